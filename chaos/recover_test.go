@@ -24,12 +24,12 @@ func TestRecover_Slow(t *testing.T) {
 	}
 	l.refused(left.hizod("recover"), 1, "is hizod still running here?")
 	left.end(syscall.SIGKILL)
-	l.refused(left.hizod(append([]string{"recover"}, give...)...), 1, "something answers where these nodes were", "Nothing was changed")
+	l.refused(left.hizod(append([]string{"recover"}, give...)...), 1, "these nodes are still reachable", "Nothing was changed")
 	for _, n := range lost {
 		n.end(syscall.SIGKILL)
 	}
 	look := left.hizod("recover")
-	for _, part := range []string{"node      " + left.name, "it takes 2 of them to go on", "report    hizorecover1_", "Nothing was changed"} {
+	for _, part := range []string{"node      " + left.name, "quorum needs 2 of them", "report    hizorecover1_", "Nothing was changed"} {
 		if err := within(look.out, part); err != nil || look.code != 0 {
 			t.Errorf("exit code %d %s: %v", look.code, look.err, err)
 		}

@@ -23,11 +23,11 @@ func (b nodeBackups) Create(ctx context.Context) (fsm.Backup, error) {
 
 // keepBackups gives a node of a test cluster a directory that all of them share.
 func keepBackups(t *testing.T, dir string, conf *api.Config) {
-	place, err := backup.OpenDir(dir)
+	destination, err := backup.OpenDir(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	k, err := scheduler.New(scheduler.Config{Destination: place, Version: "test"})
+	k, err := scheduler.New(scheduler.Config{Destination: destination, Version: "test"})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -51,8 +51,7 @@ Register-ArgumentCompleter -Native -CommandName hizo, hizo.exe -ScriptBlock {
 }
 
 func (c *completionCmd) Run(s *cli.Session) error {
-	_, err := s.Stdout.WriteString(completionScripts[c.Shell])
-	return err
+	return s.ShowDocument("script", completionScripts[c.Shell])
 }
 
 type completeCmd struct {
@@ -89,7 +88,7 @@ func complete(s *cli.Session, node *kong.Node, words []string, last string) []st
 		w := words[i]
 		if strings.HasPrefix(w, "-") {
 			if f := findFlag(flags, w); f != nil && !f.IsBool() && !strings.Contains(w, "=") {
-				i++ // its value
+				i++ // skip the flag's value
 				if i >= len(words) {
 					return flagValues(f)
 				}
@@ -145,7 +144,8 @@ func flagValues(f *kong.Flag) []string {
 	return strings.Split(f.Enum, ",")
 }
 
-// liveValues returns candidates for an argument. It asks the cluster for names and gives up after two seconds.
+// liveValues returns candidates for an argument. Names are fetched from the cluster, with a timeout
+// of two seconds.
 func liveValues(s *cli.Session, p *kong.Positional, last string) []string {
 	if p.Enum != "" {
 		return strings.Split(p.Enum, ",")
@@ -172,7 +172,7 @@ func liveValues(s *cli.Session, p *kong.Positional, last string) []string {
 	return list(ctx, cl, last)
 }
 
-// A call that fails gives no candidates: there is nobody to read its error.
+// listPipelines returns no candidates if the request fails, because completion cannot show errors.
 
 func listPipelines(ctx context.Context, cl *client.Client, _ string) (out []string) {
 	l, _ := cli.ListAllPipelines(ctx, cl, "")

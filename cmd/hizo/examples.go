@@ -6,44 +6,51 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// examples are shown by --help and in docs/cli.md. Every command that takes arguments has one.
-// TestHelpExamplesRun_Slow runs them in this order against one cluster.
+// examples are shown by --help and in docs/cli.md. Every command has one.
+// TestHelpExamplesRun_Slow runs them in this order, as written and with --json.
 var examples = []struct {
 	command string
 	lines   []string
 }{
 	{"completion", []string{"hizo completion bash >~/hizo.bash"}},
+	{"version", []string{"hizo version"}},
+	{"operator keygen", []string{"hizo operator keygen -o ~/anna.key >anna.pub"}},
 	{"cluster init", []string{
-		"hizo cluster init --bootstrap /var/lib/hizo/bootstrap --operator @anna.pub --operator @ben.pub " +
+		"hizo cluster init --bootstrap bootstrap --operator @anna.pub --operator @ben.pub " +
 			"--threshold 2 --out ~/init",
 	}},
 	{"cluster join-token", []string{
 		"hizo cluster join-token --node n2 --fingerprint $(cat identity-of-n2) --out ~/join-token",
 	}},
-	{"cluster attest", []string{"hizo cluster attest n4 --roots vendors.pem"}},
-	{"cluster approve", []string{"hizo cluster approve n4"}},
-	{"cluster unseal", []string{
-		"hizo --addrs 10.0.0.1:7300 cluster unseal --identity anna.key --share-file share-1.age",
-	}},
-	{"operator approve-access", []string{
-		"hizo operator approve-access 5f3a9c1e --identity anna.key --share-file share-1.age",
-	}},
+	{"cluster recover-access", []string{"hizo cluster recover-access --out ~/recovery-code"}},
+	{"operator approve-access", []string{"hizo operator approve-access $RECOVERY_ID --identity ~/anna.key --share-file ~/init/share-1.age"}},
+	{"operator shares", []string{"hizo operator shares --out ~/shares"}},
+	{"operator confirm", []string{"hizo operator confirm --identity ~/anna.key"}},
+	{"cluster seal", []string{"hizo cluster seal"}},
+	{"cluster unseal", []string{"hizo cluster unseal --identity ~/anna.key --share-file ~/init/share-1.age"}},
 	{"vault create", []string{"hizo vault create ml"}},
+	{"vault list", []string{"hizo vault list"}},
 	{"user create", []string{"hizo user create carol      # asks for a password"}},
 	{"user password", []string{"hizo user password carol"}},
 	{"role grant", []string{"hizo role grant Auditor carol"}},
+	{"role list", []string{"hizo role list"}},
+	{"user list", []string{"hizo user list"}},
 	{"user show", []string{"hizo user show carol"}},
 	{"user link", []string{"hizo user link carol --web https://hizo.example.com"}},
-	{"user passkey verify", []string{"hizo user passkey verify 1234"}},
-	{"user passkey revoke", []string{"hizo user passkey revoke 6f1c9e0d3b5a4c7f8e2d1a0b9c8d7e6f --user carol"}},
+	{"auth sso put", []string{"hizo auth sso put --url $SSO_URL --client-id hizo --ca sso-ca.pem --allow-local --device-code"}},
+	{"auth sso show", []string{"hizo auth sso show"}},
+	{"auth sso list", []string{"hizo auth sso list"}},
 	{"auth sso unbind", []string{"hizo auth sso unbind carol"}},
+	{"auth sso delete", []string{"hizo auth sso delete"}},
 	{"workload create", []string{"hizo workload create train"}},
 	{"workload secret-id", []string{"hizo workload secret-id train --out ~/train.id"}},
+	{"workload list", []string{"hizo workload list"}},
 	{"workload show", []string{"hizo workload show train"}},
 	{"login", []string{
 		"hizo login --user alice",
 		"hizo login --workload train --secret-id-file ~/train.id --token-file ~/train.token",
 	}},
+	{"whoami", []string{"hizo whoami"}},
 	{"auth token renew", []string{"hizo auth token renew --ttl 8h"}},
 	{"secret import", []string{
 		"hizo secret import ml/app .env --dry-run",
@@ -68,6 +75,9 @@ var examples = []struct {
 	{"secret edit", []string{"hizo secret edit ml/app"}},
 	{"secret fields", []string{"hizo secret fields ml/app"}},
 	{"secret get", []string{"hizo secret get ml/db --field password --reason 'login fails'"}},
+	{"user passkey list", []string{"hizo user passkey list --user erin"}},
+	{"user passkey verify", []string{"hizo user passkey verify $SEQUENCE"}},
+	{"user passkey revoke", []string{"hizo user passkey revoke $PASSKEY_ID --user erin"}},
 	{"secret list", []string{"hizo secret list ml"}},
 	{"secret versions", []string{"hizo secret versions ml/db"}},
 	{"secret delete", []string{"hizo secret delete ml/db --version 1"}},
@@ -82,14 +92,17 @@ var examples = []struct {
 		"hizo auth issuer put github --github",
 		"hizo auth issuer put k8s --url https://kubernetes.default.svc.cluster.local --keys jwks.json",
 	}},
+	{"auth issuer list", []string{"hizo auth issuer list"}},
 	{"auth issuer show", []string{"hizo auth issuer show k8s"}},
 	{"auth binding put", []string{
 		`hizo auth binding put train-main --issuer github --workload train --match 'repository == "org/model"'`,
 		"hizo auth binding put pod --issuer k8s --workload train --match kubernetes.io.namespace=ml",
 	}},
+	{"auth binding list", []string{"hizo auth binding list"}},
 	{"auth binding show", []string{"hizo auth binding show pod"}},
 	{"auth binding test", []string{"hizo auth binding test pod --workload-token ~/pod.jwt"}},
 	{"policy put", []string{"hizo policy put train @train.cedar"}},
+	{"policy list", []string{"hizo policy list"}},
 	{"policy show", []string{"hizo policy show train"}},
 	{"policy explain", []string{"hizo policy explain workload/train inject ml/db"}},
 	{"policy who", []string{"hizo policy who ml/db", "hizo policy who ml/db --with train.cedar"}},
@@ -101,8 +114,10 @@ var examples = []struct {
 	{"lease role list", []string{"hizo lease role list ml"}},
 	{"lease role show", []string{"hizo lease role show ml/trainer"}},
 	{"lease show", []string{"hizo lease show $LEASE_ID"}},
+	{"lease list", []string{"hizo lease list --role ml/trainer"}},
 	{"lease renew", []string{"hizo lease renew $LEASE_ID --ttl 1h"}},
 	{"lease revoke", []string{"hizo lease revoke --role ml/trainer"}},
+	{"lease failed list", []string{"hizo lease failed list"}},
 	{"lease failed retry", []string{"hizo lease failed retry --all"}},
 	{"lease failed clear", []string{"hizo lease failed clear --all --yes"}},
 	{"upstream put", []string{
@@ -132,8 +147,11 @@ var examples = []struct {
 	{"pipeline reencrypt", []string{"hizo pipeline reencrypt job.env --dry-run"}},
 	{"auth id-token setup", []string{"hizo auth id-token setup --url https://id.example.com --publisher train"}},
 	{"auth id-token publish", []string{"hizo auth id-token publish ~/www"}},
+	{"auth id-token show", []string{"hizo auth id-token show"}},
 	{"auth id-token allow", []string{"hizo auth id-token allow ml/train sts.amazonaws.com"}},
 	{"auth id-token disallow", []string{"hizo auth id-token disallow ml/train sts.amazonaws.com"}},
+	{"auth id-token rotate", []string{"hizo auth id-token rotate"}},
+	{"auth id-token delete", []string{"hizo auth id-token delete"}},
 	{"rotation set", []string{
 		"hizo rotation set ml/db --cron '0 3 * * *' --target postgresql --option host=$PGHOST " +
 			"--option port=$PGPORT --option ca=@db-ca.pem --option database=train --option admin=ml/db-admin " +
@@ -156,24 +174,34 @@ var examples = []struct {
 			"# after credential_process = in ~/.aws/config",
 	}},
 	{"integration slurm setup", []string{"hizo integration slurm setup --url https://slurm.example --max-age 7d"}},
+	{"status", []string{"hizo status"}},
+	{"audit tail", []string{"hizo audit tail -n 5"}},
 	{"audit who", []string{"hizo audit who ml/db --since 30d"}},
 	{"audit what", []string{"hizo audit what workload/train --since yesterday --valid"}},
 	{"audit search", []string{"hizo audit search --resource ml/db --since 7d"}},
+	{"audit checkpoint", []string{"hizo audit checkpoint"}},
+	{"audit checker", []string{"hizo audit checker -o checker.html"}},
+	{"audit export", []string{"hizo audit export -o log.jsonl"}},
 	{"audit verify", []string{"hizo audit verify --trust init/trust log.jsonl"}},
 	{"audit prove", []string{"hizo audit prove 1"}},
 	{"audit sink test", []string{
-		"hizo audit sink test siem --kind https --option url=https://siem.example.com/hizo " +
+		"hizo audit sink test siem --kind https --option url=$SIEM_URL --option ca=@siem-ca.pem " +
 			"--credential-file ~/siem.token",
 	}},
 	{"audit sink put", []string{
-		"hizo audit sink put siem --kind https --option url=https://siem.example.com/hizo " +
+		"hizo audit sink put siem --kind https --option url=$SIEM_URL --option ca=@siem-ca.pem " +
 			"--credential-file ~/siem.token",
 	}},
+	{"audit sink list", []string{"hizo audit sink list"}},
 	{"audit sink confirm", []string{"hizo audit sink confirm $CHANGE_ID"}},
 	{"audit sink cancel", []string{"hizo audit sink cancel $CHANGE_ID"}},
 	{"audit sink status", []string{"hizo audit sink status siem"}},
-	{"audit sink resend", []string{"hizo audit sink resend siem --from 1000 --to 2000"}},
+	{"audit sink resend", []string{"hizo audit sink resend siem --from 10 --to 20"}},
 	{"audit sink delete", []string{"hizo audit sink delete siem"}},
+	{"audit retention set", []string{"hizo audit retention set --keep 90d"}},
+	{"audit retention show", []string{"hizo audit retention show"}},
+	{"backup create", []string{"hizo backup create"}},
+	{"backup list", []string{"hizo backup list"}},
 	{"backup verify", []string{"hizo backup verify hizo.hizobackup --trust init/trust"}},
 	{"pipeline revoke-seal", []string{"hizo pipeline revoke-seal ml/train $(cat key.seal)"}},
 	{"pipeline env unset", []string{"hizo pipeline env unset ml/train API_KEY"}},
@@ -181,8 +209,8 @@ var examples = []struct {
 	{"role revoke", []string{"hizo role revoke Auditor carol"}},
 	{"user disable", []string{
 		"hizo user disable dave            # lists what dave created, and asks",
-		"hizo user disable dave --end policy/old-job",
-		"hizo user disable dave --end all",
+		"hizo user disable dave --revoke policy/old-job",
+		"hizo user disable dave --revoke all",
 	}},
 	{"user enable", []string{"hizo user enable dave"}},
 	{"user stop", []string{"hizo user stop dave --reason 'stolen laptop'"}},
@@ -196,13 +224,22 @@ var examples = []struct {
 	{"upstream delete", []string{"hizo upstream delete ml/warehouse"}},
 	{"lease role delete", []string{"hizo lease role delete ml/trainer"}},
 	{"rotation delete", []string{"hizo rotation delete ml/db --force"}},
+	{"cluster status", []string{"hizo cluster status"}},
+	{"cluster members", []string{"hizo cluster members"}},
+	{"cluster autopilot show", []string{"hizo cluster autopilot show"}},
+	{"cluster autopilot set", []string{"hizo cluster autopilot set --clean-up-after 72h"}},
+	{"cluster correct-time", []string{"hizo cluster correct-time --reason 'wrong NTP server'"}},
 	{"cluster schedule set", []string{"hizo cluster schedule set vaults --every 90d"}},
+	{"cluster schedule list", []string{"hizo cluster schedule list"}},
 	{"cluster rotate", []string{"hizo cluster rotate certificates"}},
 	{"cluster transfer-leader", []string{"hizo cluster transfer-leader"}},
 	{"cluster demote", []string{"hizo cluster demote n3"}},
 	{"cluster promote", []string{"hizo cluster promote n3"}},
 	{"cluster quarantine", []string{"hizo cluster quarantine n3"}},
 	{"cluster remove", []string{"hizo cluster remove n3"}},
+	{"cluster attest", []string{"hizo cluster attest n4 --roots vendors.pem"}},
+	{"cluster approve", []string{"hizo cluster approve n4"}},
+	{"logout", []string{"hizo logout"}},
 }
 
 // examplesOf returns the examples of a command, or nil.

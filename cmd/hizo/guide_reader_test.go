@@ -31,17 +31,20 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// reader is somebody who types the examples of one page: a SecurityEngineer with a new cluster, an empty home directory and an
+// reader runs the examples of one page as a SecurityEngineer with a new cluster, an empty home directory and an
 // empty working directory.
 type reader struct {
-	t      *testing.T
-	dir    string
-	env    []string
-	notRun map[string]bool // beginnings of the commands that docs/examples.md lists; true: the page has one
-	known  map[string]bool // files with credentials that were prepared, or have been reported
+	t       *testing.T
+	dir     string
+	env     []string
+	cluster *apitest.Cluster
+	given   string          // directory of prepared files, $GIVEN
+	notRun  map[string]bool // beginnings of the commands that docs/examples.md lists; true: the page has one
+	known   map[string]bool // files with credentials that were prepared, or have been reported
 }
 
-func newReader(t *testing.T, page string) *reader {
+// newReader starts the cluster for a page. adjust, if not nil, changes its options first.
+func newReader(t *testing.T, page string, adjust func(*apitest.Options)) *reader {
 	if testing.Short() {
 		t.Skip("starts a cluster")
 	}
@@ -66,7 +69,7 @@ func newReader(t *testing.T, page string) *reader {
 		nodes = 3
 	}
 	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"postgresql": postgres.New()}})
-	c := apitest.Start(t, apitest.Options{
+	opts := apitest.Options{
 		Options: clustertest.Options{Nodes: nodes, LeaderTasks: func(string) []cluster.LeaderTask { return []cluster.LeaderTask{rotations.RunLeaderTask} }},
 		Configure: func(conf *api.Config) {
 			conf.Rotations = rotations
@@ -75,8 +78,13 @@ func newReader(t *testing.T, page string) *reader {
 		Leases: func(string) *lease.Engine {
 			return lease.New(lease.Config{Users: map[string]target.Users{"postgresql": postgres.NewUsers()}})
 		},
-	})
+	}
+	if adjust != nil {
+		adjust(&opts)
+	}
+	c := apitest.Start(t, opts)
 	given := &testscript.Env{WorkDir: t.TempDir()}
+	r.cluster, r.given = c, given.WorkDir
 	r.must(connectScript(c, given))
 	hizo, err := exec.LookPath("hizo")
 	r.must(err)
@@ -115,13 +123,21 @@ func (r *reader) prepare(command string) {
 	r.newCredentials()
 }
 
-// example runs a command of the page and returns what it printed. With a refusal, the command has to fail with that text.
-func (r *reader) example(kind, command, refusal string) string {
+// skips reports whether docs/examples.md lists a command as not run.
+func (r *reader) skips(command string) bool {
 	for listed := range r.notRun {
 		if strings.HasPrefix(strings.TrimSpace(command), listed) {
 			r.notRun[listed] = true
-			return ""
+			return true
 		}
+	}
+	return false
+}
+
+// example runs a command of the page and returns what it printed. With a refusal, the command has to fail with that text.
+func (r *reader) example(kind, command, refusal string) string {
+	if r.skips(command) {
+		return ""
 	}
 	if strings.HasSuffix(kind, "job") {
 		command = "(HIZO_TOKEN_FILE=$GIVEN/job\n" + command + "\n)"
@@ -138,7 +154,7 @@ func (r *reader) example(kind, command, refusal string) string {
 
 // replies are typed when the screen ends with a question.
 var replies = map[*regexp.Regexp]string{
-	regexp.MustCompile(`Type yes to go on: $`): "yes", regexp.MustCompile(`or names: $`): "none",
+	regexp.MustCompile(`Type yes to continue: $`): "yes", regexp.MustCompile(`or names: $`): "none",
 	regexp.MustCompile(`(?i)(password|value)[^\n:?]*: $`): apitest.Password,
 }
 
@@ -164,9 +180,9 @@ func (r *reader) shell(command string, terminal bool) (string, error) {
 			return string(printed), cmd.Wait()
 		}
 		printed = append(printed, chunk[:n]...)
-		for question, answer := range replies {
+		for question, reply := range replies {
 			if question.Match(printed) {
-				fmt.Fprintln(screen, answer)
+				fmt.Fprintln(screen, reply)
 			}
 		}
 	}

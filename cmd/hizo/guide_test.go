@@ -34,7 +34,7 @@ func TestGuides(t *testing.T) {
 			if strings.Contains(text, "<!-- needs: make e2e SUITE=guides -->") && !*allGuides {
 				t.Skip("needs jupyter or podman: run make e2e SUITE=guides")
 			}
-			r := newReader(t, page)
+			r := newReader(t, page, nil)
 			if strings.Contains(text, "<!-- needs: postgresql -->") {
 				r.givePostgres()
 			}
@@ -46,20 +46,6 @@ func TestGuides(t *testing.T) {
 				t.Errorf("%s shows another transcript than the program's: run this test with -update\n%s", path, got)
 			}
 		})
-	}
-}
-
-// The examples of all commands run against one cluster, in the order of examples.go.
-func TestHelpExamplesRun_Slow(t *testing.T) {
-	t.Parallel()
-	r := newReader(t, "help")
-	r.givePostgres()
-	r.prepare("before start")
-	for _, e := range examples {
-		r.prepare("before '" + e.command + "'")
-		for _, line := range e.lines {
-			r.example("", line, "")
-		}
 	}
 }
 

@@ -35,7 +35,7 @@ func newFederation(t *testing.T, c *apitest.Cluster) *federation {
 			f.ci.Serve(w, r)
 			return
 		}
-		// What GitHub answers to a job that may ask for its identity.
+		// What GitHub returns to a job that may ask for its identity.
 		if r.Header.Get("Authorization") != "Bearer of-the-job" || r.URL.Query().Get("api-version") != "2.0" {
 			http.Error(w, "no", http.StatusForbidden)
 			return

@@ -81,8 +81,8 @@ type grammar struct {
 	Completion completionCmd `cmd:"" group:"other" help:"Print a shell completion script."`
 	Version    version.Cmd   `cmd:"" group:"other" help:"Show the version of this program."`
 
-	Guard    run.GuardCmd `cmd:"" name:"__guard" hidden:"" help:"Removes files in memory when the program that made them has ended."`
-	Man      about.ManCmd `cmd:"" name:"__man" hidden:"" help:"Prints the man page."`
+	Guard    run.GuardCmd `cmd:"" name:"__guard" hidden:"" help:"Remove a run's files in memory after the run has exited."`
+	Man      about.ManCmd `cmd:"" name:"__man" hidden:"" help:"Print the man page."`
 	Complete completeCmd  `cmd:"" name:"__complete" hidden:"" help:"Candidates for a completion script."`
 }
 

@@ -101,13 +101,14 @@ func TestExamples(t *testing.T) {
 	}
 }
 
-func TestEveryCommandWithArgumentsHasAnExample(t *testing.T) {
+func TestEveryCommandHasAnExample(t *testing.T) {
 	parser, err := newParser(&grammar{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, n := range parser.Model.Leaves(true) {
-		if len(n.Positional) > 0 && examplesOf(n) == nil {
+		runBySlurm := n.Path() == "integration slurm prolog" || n.Path() == "integration slurm epilog"
+		if !runBySlurm && examplesOf(n) == nil {
 			t.Errorf("hizo %s has no example in examples.go", n.Path())
 		}
 	}

@@ -206,7 +206,7 @@ func testInvisible(t *testing.T, c *apitest.Cluster) {
 			{"d/f", "mv d/new d/f", "exit status 1"},
 			{"d/f", "hizo agent --config file", "exit status 1", "mount its directory"},
 			{"d", "mv d/new d/f", "exit status 0"},
-			{"d", "hizo agent --config file", "exit status 0", "the file has a reference", "argument 1 has a reference"},
+			{"d", "hizo agent --config file", "exit status 0", "the file contains an unresolved reference", "argument 1 has a reference"},
 		} {
 			got := mounted(step[0], step[1])
 			for _, want := range step[2:] {

@@ -76,7 +76,7 @@ func startS3Job(t *testing.T, dir, endpoint string) (request func(ahead time.Dur
 	}
 }
 
-// boto3 changes its key by itself during a rotation without a grace. The old key works until its end date, across a change of leader.
+// boto3 changes its key by itself during a rotation without a grace period. The old key works until its expiry, across a change of leader.
 func TestS3ClientChangesOver(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a cluster and an S3 server")
@@ -143,7 +143,7 @@ func TestS3ClientChangesOver(t *testing.T) {
 	if key := request(0); key != old.ID {
 		t.Fatalf("the job did not keep its key, and has %s", key)
 	}
-	fresh := request(6 * time.Minute) // boto3 asks again 15 minutes before the end date
+	fresh := request(6 * time.Minute) // boto3 asks again 15 minutes before the expiry
 	if fresh == old.ID {
 		t.Fatal("the job has not changed its key")
 	}

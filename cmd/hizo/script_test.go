@@ -32,7 +32,7 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-var update = flag.Bool("update", false, "write golden files and the expectations of scripts anew")
+var update = flag.Bool("update", false, "rewrite golden files and the expectations of scripts")
 
 func TestMain(m *testing.M) {
 	testenv.Isolate()
@@ -130,13 +130,13 @@ func TestInitScripts(t *testing.T) {
 		Setup: func(env *testscript.Env) error {
 			env.Setenv("HOME", env.WorkDir)
 			env.Vars = append(env.Vars, quickRace)
-			return startNode(env.T().(testing.TB), env)
+			return startNode(env.T().(testing.TB), env, env.Defer)
 		},
 	})
 }
 
 // startNode starts one uninitialised node and writes its bootstrap file, as hizod server does.
-func startNode(t testing.TB, env *testscript.Env) error {
+func startNode(t testing.TB, env *testscript.Env, cleanup func(func())) error {
 	lis, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return err
@@ -151,7 +151,7 @@ func startNode(t testing.TB, env *testscript.Env) error {
 	}
 	served := make(chan error, 1)
 	go func() { served <- server.Serve(lis) }()
-	env.Defer(func() {
+	cleanup(func() {
 		ctx, cancel := context.WithCancel(context.Background())
 		cancel() // at once
 		_ = server.Shutdown(ctx)

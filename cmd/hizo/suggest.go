@@ -26,7 +26,7 @@ func suggestCommand(err error) error {
 		level[0] = n
 	}
 	var meant []string
-	// A deeper command wins only if its name is nearer. More than two edits are no typing mistake.
+	// A deeper command wins only if its name is a closer match. More than two edits is not a typo.
 	for best := 3; len(level) > 0; {
 		paths := map[string][]string{} // by their last word
 		var below []*kong.Node

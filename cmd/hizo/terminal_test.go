@@ -152,13 +152,13 @@ func testTerminal(t *testing.T, c *apitest.Cluster) {
 		if _, err := leaver.Identities().CreateSecretID(t.Context(), &hizov1.CreateSecretIDRequest{Workload: "terminal"}); err != nil {
 			t.Fatal(err)
 		}
-		for _, answer := range []struct {
+		for _, reply := range []struct {
 			typed, says string
 			code        int
 		}{{"\n", "nothing was changed", cli.ExitLocalError}, {"all\n", "ended secret-id/", 0}} {
-			out, code := onTerminal(t, hizoIn(t, asEngineer, "user", "disable", "terminal-leaver"), "or names: ", answer.typed)
-			if code != answer.code || !strings.Contains(out, answer.says) {
-				t.Errorf("%q: exit code %d, output %q", answer.typed, code, out)
+			out, code := onTerminal(t, hizoIn(t, asEngineer, "user", "disable", "terminal-leaver"), "or names: ", reply.typed)
+			if code != reply.code || !strings.Contains(out, reply.says) {
+				t.Errorf("%q: exit code %d, output %q", reply.typed, code, out)
 			}
 		}
 	})

@@ -26,7 +26,8 @@ func newSinks(c config.Audit, development bool, members *cluster.Directory, log 
 	}), nil
 }
 
-// markSinkDirectories shows the other nodes which directories this node shares with them.
+// markSinkDirectories writes a marker into each sink directory, so that other nodes can tell that
+// this node shares it.
 func markSinkDirectories(c config.Audit, id string, log *slog.Logger) {
 	for _, dir := range c.SinkDirectories {
 		if err := sink.MarkDirectory(dir, id); err != nil {

@@ -13,10 +13,11 @@ import (
 
 type checkCmd struct {
 	Config string `required:"" type:"path" help:"Configuration file (YAML)."`
-	Token  bool   `help:"Also try the TPM or token with test keys, measure its speed, and remove the test keys. The node may be running."`
+	Token  bool   `help:"Also test the TPM or HSM with temporary keys, measure its speed, and remove the keys. The node can be running."`
 }
 
-// Run reports all mistakes in a configuration. Without --token it opens no file, port or HSM that the configuration names.
+// Run reports all errors in a configuration. Without --token it opens no file, port or HSM that the
+// configuration names.
 func (c *checkCmd) Run() error {
 	cfg, err := config.Load(c.Config)
 	if err != nil {
@@ -37,7 +38,8 @@ func (c *checkCmd) Run() error {
 	if err := hardenProcess(false); err != nil { // this process will hold the PIN
 		return err
 	}
-	// A second signal does not end the process either, because test keys would stay. Each call to the token has a time limit.
+	// Ignore further signals too, or the test keys would be left behind. Each call to the HSM has a
+	// timeout.
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
 	defer stop()
 	return checkToken(ctx, cfg, 500*time.Millisecond, os.Stdout)

@@ -121,14 +121,14 @@ func TestHealthCommand(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if _, err := probeHealth(ctx, strings.TrimPrefix(hangs.URL, "http://"), false); err == nil {
-		t.Error("a node that does not answer is alive")
+		t.Error("an unreachable node is alive")
 	}
 	broken := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		http.Error(w, "no JSON", http.StatusServiceUnavailable)
 	}))
 	defer broken.Close()
 	if _, err := probeHealth(t.Context(), strings.TrimPrefix(broken.URL, "http://"), true); err == nil || !strings.Contains(err.Error(), "503") {
-		t.Errorf("an answer without reasons: %v", err)
+		t.Errorf("a response without reasons: %v", err)
 	}
 }
 

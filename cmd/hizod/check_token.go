@@ -12,8 +12,9 @@ import (
 	"github.com/hizo/hizo/crypto/seal/attest"
 )
 
-// checkToken tries the node's token with keys of its own, removes them, and prints what it found. Each of four measurements
-// lasts for the given time. The keys are also removed after an error, and when ctx ends.
+// checkToken tests the node's HSM or TPM with temporary keys, and prints the results. Each of the
+// four measurements runs for the given duration. The keys are always removed, including after an
+// error or when ctx is done.
 func checkToken(ctx context.Context, cfg *config.Config, measure time.Duration, out io.Writer) error {
 	s, remove, err := openScratchSeal(cfg.Seal)
 	if err != nil {
@@ -49,7 +50,7 @@ func checkAttestation(ctx context.Context, p attest.Prover) string {
 	if _, err := p.Certify(ctx, []byte("hizod check")); err != nil {
 		return fmt.Sprintf("the node can't prove to others that its keys live in this TPM: %v\n", err)
 	}
-	return "the TPM certifies its keys and has a certificate, so `hizo cluster attest` can check it against its maker's CA\n"
+	return "the TPM certifies its keys and has a certificate, so `hizo cluster attest` can check it against its vendor's CA\n"
 }
 
 func perSecond(rate float64) string {

@@ -310,7 +310,7 @@ func TestDevRunsACluster_Slow(t *testing.T) {
 			if code := r.wait(); code != 0 {
 				t.Errorf("Ctrl-C: exit code %d, want 0", code)
 			}
-			if want := fmt.Sprintf("%s (process %d) was ended by SIGKILL; 2 of 3 nodes run", status.LeaderId, pids[leader]); !strings.Contains(r.out.String(), want) {
+			if want := fmt.Sprintf("%s (process %d) was terminated by SIGKILL; 2 of 3 nodes run", status.LeaderId, pids[leader]); !strings.Contains(r.out.String(), want) {
 				t.Errorf("the dead node was not reported as %q", want)
 			}
 			r.nothingLeft()
@@ -350,7 +350,7 @@ func TestDevWithOneNode_Slow(t *testing.T) {
 	if err := syscall.Kill(r.pids(1)[1], syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	if code := r.wait(); code != 1 || !strings.Contains(r.out.String(), "all nodes have ended") {
+	if code := r.wait(); code != 1 || !strings.Contains(r.out.String(), "all nodes have exited") {
 		t.Errorf("exit code %d, want 1 and a reason", code)
 	}
 	r.nothingLeft()
@@ -369,7 +369,7 @@ func TestDevWithOneNode_Slow(t *testing.T) {
 	if code := r.wait(); code != 0 {
 		t.Errorf("SIGTERM: exit code %d, want 0", code)
 	}
-	if !strings.Contains(r.out.String(), "is running again, unsealed with the operators' shares") {
+	if !strings.Contains(r.out.String(), "is running again, unsealed with the key holders' shares") {
 		t.Error("it was not said how the node was unsealed")
 	}
 	r.nothingLeft()

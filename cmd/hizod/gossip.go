@@ -11,8 +11,8 @@ import (
 	"github.com/hizo/hizo/transport"
 )
 
-// gossipStarter returns the function with which the node starts gossip. The configuration gives address and networks, the
-// node adds its identity, the keys and the admitted members.
+// gossipStarter returns the function that starts gossip. The configuration supplies the address and
+// networks; the node adds its identity, the keys and the admitted members.
 func gossipStarter(cfg config.Gossip, log *slog.Logger) (cluster.StartGossip, error) {
 	networks, err := gossipNetworks(cfg)
 	if err != nil {
@@ -30,7 +30,8 @@ func gossipStarter(cfg config.Gossip, log *slog.Logger) (cluster.StartGossip, er
 	}, nil
 }
 
-// gossipNetworks returns the networks from which gossip is accepted. Only on loopback they have a default.
+// gossipNetworks returns the networks from which gossip is accepted. There is a default only for a
+// loopback address.
 func gossipNetworks(cfg config.Gossip) ([]netip.Prefix, error) {
 	var list []netip.Prefix
 	for _, s := range cfg.CIDRs {

@@ -17,10 +17,11 @@ import (
 type healthCmd struct {
 	Config  string        `required:"" type:"path" help:"Configuration file (YAML) of the node, with observe.listen."`
 	Ready   bool          `help:"Check whether the node can serve clients now, not only whether it is alive."`
-	Timeout time.Duration `default:"3s" help:"How long to wait for the answer."`
+	Timeout time.Duration `default:"3s" help:"How long to wait for the response."`
 }
 
-// Run asks the node on this machine. It is for health checks of containers, which often have no other HTTP client.
+// Run probes the local node. It is meant for health checks in containers, which often have no other
+// HTTP client.
 func (c *healthCmd) Run() error {
 	cfg, err := config.Load(c.Config)
 	if err != nil {
@@ -36,7 +37,7 @@ func (c *healthCmd) Run() error {
 	return nil
 }
 
-// maxHealthResponse bounds the response, in bytes. Real ones have less than 1 KiB.
+// maxHealthResponse limits the response, in bytes. Real ones have less than 1 KiB.
 const maxHealthResponse = 64 << 10
 
 // probeHealth returns "alive" or "ready", or an error with the reasons why not.
@@ -63,12 +64,12 @@ func probeHealth(ctx context.Context, listen string, ready bool) (string, error)
 	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 	response, err := client.Do(req)
 	if err != nil {
-		return "", fmt.Errorf("the node does not answer: %w", err)
+		return "", fmt.Errorf("the node is unreachable: %w", err)
 	}
 	defer response.Body.Close()
 	body, err := io.ReadAll(io.LimitReader(response.Body, maxHealthResponse))
 	if err != nil {
-		return "", fmt.Errorf("the node's answer is incomplete: %w", err)
+		return "", fmt.Errorf("the node's response is incomplete: %w", err)
 	}
 	if response.StatusCode == http.StatusOK {
 		return well, nil

@@ -11,7 +11,7 @@ type identityCmd struct {
 	Config string `required:"" type:"path" help:"Configuration file (YAML)."`
 }
 
-// Run prints the fingerprint of the node's identity key. The first run makes the key.
+// Run prints the fingerprint of the node's identity key. The first run generates the key.
 func (c *identityCmd) Run() error {
 	cfg, err := config.Load(c.Config)
 	if err != nil {

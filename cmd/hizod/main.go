@@ -32,7 +32,7 @@ type cli struct {
 	WebRequest webRequestCmd `cmd:"" group:"setup" help:"Print the certificate signing request for this node's web UI. Generates the key if there is none."`
 	Pgbouncer  pgbouncerCmd  `cmd:"" group:"setup" help:"Run beside a PgBouncer, and update its auth_file when a rotation changes a password."`
 
-	Man     about.ManCmd     `cmd:"" name:"__man" hidden:"" help:"Prints the man page."`
+	Man     about.ManCmd     `cmd:"" name:"__man" hidden:"" help:"Print the man page."`
 	Version kong.VersionFlag `help:"Print the version and exit."`
 }
 
@@ -42,7 +42,7 @@ func main() {
 		timespan.Flags(),
 		kong.Groups{"run": "Run:", "recovery": "Disaster recovery:", "setup": "Setup:"},
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true}),
-		kong.Description("A node of Hizo, a replicated secrets cluster."),
+		kong.Description("The server of Hizo, a replicated secrets manager."),
 		kong.Vars{"version": about.Build()},
 	)
 	if err != nil {

@@ -12,12 +12,14 @@ import (
 	"strings"
 )
 
-// minGarbage is how many bytes of garbage a node collects at least in one cycle. Its live heap is small, and each request leaves
-// garbage. With Go's default, a busy node would collect ten times a second.
+// minGarbage is the minimum heap growth between garbage collections, in bytes. A node's live heap
+// is small and each request allocates, so with Go's default a busy node would collect ten times a
+// second.
 const minGarbage = 32 << 20
 
-// limitMemory sets the garbage collector, unless GOGC and GOMEMLIMIT do. gcPercent says how much the heap grows between collections. The
-// collector works harder near three quarters of the memory that this process may use. The rest is for the database and the HSM's library.
+// limitMemory tunes the garbage collector, unless GOGC and GOMEMLIMIT are set. gcPercent determines
+// the heap growth between collections. The soft memory limit is three quarters of the available
+// memory, which leaves the rest for the database and the HSM's library.
 func limitMemory() {
 	if os.Getenv("GOMEMLIMIT") == "" {
 		debug.SetMemoryLimit(availableMemory(os.DirFS("/")) / 4 * 3)
@@ -36,8 +38,9 @@ func paceCollector(struct{}) {
 	runtime.AddCleanup(new([32]byte), paceCollector, struct{}{})
 }
 
-// gcPercent returns GOGC for so many live bytes, of which the collector has to scan some for pointers. The heap may double, but
-// large buffers do not count: they cost the collector nothing, and each running password hash has one of 64 MiB.
+// gcPercent returns GOGC for a heap with the given numbers of live and scannable bytes. The heap
+// can double, but large buffers without pointers do not count: they cost the collector nothing, and
+// each running password hash holds one of 64 MiB.
 func gcPercent(live, scanned uint64) int {
 	garbage := max(minGarbage, min(live, 2*scanned))
 	return int(max(1, 100*garbage/max(live, 4<<20))) // Go counts a smaller heap as 4 MiB

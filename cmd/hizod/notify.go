@@ -20,8 +20,8 @@ type notifier struct {
 	log  *slog.Logger
 }
 
-// newNotifier connects to the service manager. It removes the socket from the environment, so that commands of rotations
-// can't report in the name of hizod.
+// newNotifier connects to the service manager. It removes the socket from the environment, so that
+// rotation commands cannot send notifications as hizod.
 func newNotifier(log *slog.Logger) *notifier {
 	path := os.Getenv("NOTIFY_SOCKET")
 	os.Unsetenv("NOTIFY_SOCKET")
@@ -45,7 +45,7 @@ func (n *notifier) send(state string) {
 	}
 }
 
-// follow reports that the node is ready, and then every change of its state until ctx ends.
+// follow reports that the node is ready, and then every change of its state until ctx is done.
 func (n *notifier) follow(ctx context.Context, status func() cluster.Status) {
 	if n.conn == nil {
 		return

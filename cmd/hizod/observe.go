@@ -15,16 +15,18 @@ import (
 	"github.com/hizo/hizo/cmd/internal/about"
 )
 
-// observing has the port for probes and metrics, and the traces. Each is nil if it is not configured.
-type observing struct {
+// observability holds the server for probes and metrics, and the trace exporter. Each is nil if it is
+// not configured.
+type observability struct {
 	*observe.Server
 	traces *observe.Traces
 }
 
-// defaultSample is the part of the calls that is traced. Tracing a call costs more than the call itself.
+// defaultSample is the fraction of calls that are traced. Tracing a call costs more than the call
+// itself.
 const defaultSample = 0.01
 
-func startObserving(cfg *config.Config, log *slog.Logger) (o observing, err error) {
+func startObserving(cfg *config.Config, log *slog.Logger) (o observability, err error) {
 	if t := cfg.Observe.Traces; t != nil {
 		sample := defaultSample
 		if t.Sample != nil {
@@ -49,30 +51,30 @@ func startObserving(cfg *config.Config, log *slog.Logger) (o observing, err erro
 	return o, nil
 }
 
-// Attach makes probes and metrics show the node.
-func (o observing) Attach(node *cluster.Node, seal observe.Seal, metrics prometheus.Gatherer) {
+// Attach connects the probes and metrics to the node.
+func (o observability) Attach(node *cluster.Node, seal observe.Seal, metrics prometheus.Gatherer) {
 	if o.Server != nil {
 		o.Server.Attach(node, seal, metrics)
 	}
 }
 
-// Stopping makes the probes report that the node is stopping.
-func (o observing) Stopping() {
+// Stopping creates the probes report that the node is stopping.
+func (o observability) Stopping() {
 	if o.Server != nil {
 		o.Server.Stopping()
 	}
 }
 
 // Tracer returns the receiver for traces of API calls, or nil.
-func (o observing) Tracer() gate.Tracer {
+func (o observability) Tracer() gate.Tracer {
 	if o.traces == nil {
 		return nil
 	}
 	return o.traces
 }
 
-// Close ends the listener and the traces.
-func (o observing) Close() error {
+// Close closes the listener and flushes the traces.
+func (o observability) Close() error {
 	var err error
 	if o.Server != nil {
 		err = o.Server.Close()

@@ -30,7 +30,7 @@ import (
 	"github.com/hizo/hizo/cmd/hizod/internal/sharefile"
 )
 
-// TestOldData reads what an earlier hizod stored: state, snapshot, log, backup, a sealed value and the audit log.
+// TestOldData reads what an earlier hizod stored: state, snapshot, log, backup, an encrypted variable and the audit log.
 //
 // testdata/olddata holds one archive for each tagged release. To add one, build hizo and hizod of
 // that tag and run testdata/olddata/make.sh, which says how. Never replace the archive of a tag.
@@ -114,7 +114,7 @@ func unpack(t *testing.T, archive string) *oldCluster {
 	return c
 }
 
-// nodeConfig configures a node whose clock shows one hour after the cluster was stopped. By the real time, the sealed value
+// nodeConfig configures a node whose clock shows one hour after the cluster was stopped. By the real time, the encrypted variable
 // would expire after a year.
 func (c *oldCluster) nodeConfig(t *testing.T, data string) *config.Config {
 	t.Helper()
@@ -247,7 +247,7 @@ func (c *oldCluster) read(t *testing.T) {
 	c.verifyAudit(t, cl)
 }
 
-// inject logs the workload in. Its policy lets it have the pipeline's variables: a secret's value and a sealed value.
+// inject logs the workload in. Its policy lets it have the pipeline's variables: a secret's value and an encrypted variable.
 func (c *oldCluster) inject(t *testing.T, cl *client.Client) {
 	id, err := cl.Identities().CreateSecretID(c.change(t), &hizov1.CreateSecretIDRequest{Workload: "train"})
 	if err != nil {

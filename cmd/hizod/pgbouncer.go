@@ -22,7 +22,7 @@ type pgbouncerCmd struct {
 	Listen   string   `default:":6433" placeholder:"ADDRESS" help:"Where the nodes reach this companion: option auth_file_at of the rotation (default :6433)."`
 	AuthFile string   `required:"" placeholder:"FILE" help:"PgBouncer's auth_file. Its directory must be writable."`
 	PidFile  string   `required:"" placeholder:"FILE" help:"PgBouncer's pidfile."`
-	Roles    []string `required:"" placeholder:"ROLE" help:"The roles whose lines may be changed."`
+	Roles    []string `required:"" placeholder:"ROLE" help:"The roles whose lines can be changed."`
 	KeyFile  string   `required:"" placeholder:"FILE" help:"File with the key that signs requests: the field pgbouncer_key of the administrator's secret."`
 	TLSCert  string   `name:"tls-cert" placeholder:"FILE" help:"Certificate in PEM, for example PgBouncer's own."`
 	TLSKey   string   `name:"tls-key" placeholder:"FILE" help:"Private key of the certificate."`
@@ -51,9 +51,9 @@ func (c *pgbouncerCmd) serve(listener net.Listener) error {
 		return err
 	}
 	if key = bytes.TrimSpace(key); len(key) < postgres.CompanionKeySize {
-		return fmt.Errorf("the key in %s has fewer than %d bytes: make one with `openssl rand -hex 32`", c.KeyFile, postgres.CompanionKeySize)
+		return fmt.Errorf("the key in %s has fewer than %d bytes: generate one with `openssl rand -hex 32`", c.KeyFile, postgres.CompanionKeySize)
 	}
-	authFile, err := filepath.EvalSymlinks(c.AuthFile) // or the link would be replaced
+	authFile, err := filepath.EvalSymlinks(c.AuthFile) // otherwise the link itself would be replaced
 	if err != nil {
 		return err
 	}

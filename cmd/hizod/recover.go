@@ -19,16 +19,16 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// probeTimeout is how long a node that is to be given up has time to respond. After that it counts
-// as gone.
+// probeTimeout is how long to wait for a node that is declared lost before concluding that it is
+// unreachable.
 const probeTimeout = 2 * time.Second
 
 type recoverCmd struct {
 	Config  string   `required:"" type:"path" help:"Configuration file (YAML) of a remaining node, which must not be running."`
 	Report  []string `sep:"none" placeholder:"TEXT|FILE" help:"The report that this command printed on another remaining node, or a file with it; repeat for each node."`
-	GiveUp  []string `placeholder:"NODE" help:"A node that is lost for good; repeat for each. It is removed from the cluster and must never start with its old disk again."`
+	GiveUp  []string `placeholder:"NODE" help:"A node that is permanently lost; repeat for each. It is removed from the cluster and must never start with its old disk again."`
 	By      string   `placeholder:"NAME" help:"Your name, for the audit log."`
-	Reason  string   `placeholder:"TEXT" help:"Why you do this, for the audit log."`
+	Reason  string   `placeholder:"TEXT" help:"Reason for the recovery, for the audit log."`
 	Confirm string   `placeholder:"CODE" help:"Carry out the plan that this command printed with this code."`
 }
 
@@ -61,13 +61,13 @@ func (c *recoverCmd) recover(ctx context.Context, cfg *config.Config, log *slog.
 		return c.finish(ctx, o, plan, *o.State.Begun, out)
 	}
 	if len(c.GiveUp) == 0 && len(c.Report) == 0 {
-		return c.look(o, out)
+		return c.printState(o, out)
 	}
 	plan, err := c.plan(o)
 	if err != nil {
 		return err
 	}
-	if err := gone(ctx, plan); err != nil {
+	if err := checkUnreachable(ctx, plan); err != nil {
 		return err
 	}
 	if c.Confirm != plan.Code {
@@ -81,7 +81,7 @@ func (c *recoverCmd) recover(ctx context.Context, cfg *config.Config, log *slog.
 		return err
 	}
 	fmt.Fprintf(out, "%s is the only voter of %s now, with its log up to entry %d.\n", o.State.Node, o.State.ClusterName, o.State.LastIndex)
-	return c.next(out, c.GiveUp)
+	return c.printNextSteps(out, c.GiveUp)
 }
 
 // finisher finishes a recovery that was interrupted (cluster.Offline).
@@ -89,9 +89,10 @@ type finisher interface {
 	Finish(ctx context.Context, code string) error
 }
 
-// finish continues a recovery that was interrupted, perhaps days ago. The nodes that were given up then must still be gone.
+// finish completes an interrupted recovery, which may have started days ago. The nodes that were
+// declared lost must still be unreachable.
 func (c *recoverCmd) finish(ctx context.Context, o finisher, plan *recovery.Plan, begun fsm.Recovered, out io.Writer) error {
-	if err := gone(ctx, plan); err != nil {
+	if err := checkUnreachable(ctx, plan); err != nil {
 		return fmt.Errorf("a recovery was begun here and is not finished: %w. If those nodes are a cluster again without this node, "+
 			"wipe this node and let it join as a new one", err)
 	}
@@ -103,7 +104,7 @@ func (c *recoverCmd) finish(ctx context.Context, o finisher, plan *recovery.Plan
 		for _, m := range plan.Lost {
 			fmt.Fprintf(out, "  given up     %-10s %s\n", m.ID, m.PeerAddr)
 		}
-		fmt.Fprintln(out, "If one of them has come back since, stop it for good. If they are a cluster again without this node, wipe this one instead and let it")
+		fmt.Fprintln(out, "If one of them has come back since, stop it permanently. If they are a cluster again without this node, wipe this one instead and let it")
 		fmt.Fprintf(out, "join as a new one. To finish the recovery: hizod recover --config FILE --confirm %s\n", plan.Code)
 		return nil
 	default:
@@ -113,11 +114,11 @@ func (c *recoverCmd) finish(ctx context.Context, o finisher, plan *recovery.Plan
 		return err
 	}
 	fmt.Fprintln(out, "The recovery that was begun here is finished.")
-	return c.next(out, begun.GivenUp)
+	return c.printNextSteps(out, begun.GivenUp)
 }
 
-// look prints the state of the node, and a report for the command on another node.
-func (c *recoverCmd) look(o *recovery.Offline, out io.Writer) error {
+// printState prints the state of the node, and a report for the command on another node.
+func (c *recoverCmd) printState(o *recovery.Offline, out io.Writer) error {
 	report, err := o.Report(time.Now())
 	if err != nil {
 		return err
@@ -125,7 +126,7 @@ func (c *recoverCmd) look(o *recovery.Offline, out io.Writer) error {
 	f := o.State
 	fmt.Fprintf(out, "node      %s of %s (%x)\n", f.Node, f.ClusterName, f.Cluster)
 	fmt.Fprintf(out, "log       ends at entry %d of term %d\n", f.LastIndex, f.LastTerm)
-	fmt.Fprintf(out, "voters    %s; it takes %d of them to go on\n", strings.Join(f.Voters, " "), len(f.Voters)/2+1)
+	fmt.Fprintf(out, "voters    %s; quorum needs %d of them\n", strings.Join(f.Voters, " "), len(f.Voters)/2+1)
 	for _, m := range f.Members {
 		fmt.Fprintf(out, "member    %-10s %s\n", m.ID, m.PeerAddr)
 	}
@@ -170,10 +171,10 @@ func readReport(path string) (string, error) {
 	return "", fmt.Errorf("%s holds no report: save the output of `hizod recover` on the other node in it", path)
 }
 
-// gone returns an error if a node that is to be given up responds. It may be alive and form a
-// majority with others, and then there would be two clusters with the same name. A new, empty node
-// at the old address also responds; it must be stopped, too.
-func gone(ctx context.Context, plan *recovery.Plan) error {
+// checkUnreachable returns an error if a node that is declared lost accepts connections. It could form a quorum
+// with others, which would result in two clusters with the same name. A new, empty node at the old
+// address also accepts connections, and must be stopped too.
+func checkUnreachable(ctx context.Context, plan *recovery.Plan) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	var mu sync.Mutex
@@ -196,13 +197,13 @@ func gone(ctx context.Context, plan *recovery.Plan) error {
 	}
 	wg.Wait()
 	if len(alive) > 0 {
-		return fmt.Errorf("something answers where these nodes were: %s. A node that runs is not lost: bring it back, or stop it for good "+
-			"and see that it stays down. Nothing was changed", strings.Join(alive, ", "))
+		return fmt.Errorf("these nodes are still reachable: %s. A running node is not lost: bring it back, or stop it "+
+			"permanently. Nothing was changed", strings.Join(alive, ", "))
 	}
 	return nil
 }
 
-// printPlan shows the plan and what is lost by it.
+// printPlan prints the plan and the data loss that it implies.
 func printPlan(out io.Writer, f recovery.NodeState, plan *recovery.Plan) {
 	fmt.Fprintf(out, "This node, %s, continues alone with its log up to entry %d of term %d.\n", f.Node, f.LastIndex, f.LastTerm)
 	for _, s := range plan.Survivors {
@@ -214,10 +215,10 @@ func printPlan(out io.Writer, f recovery.NodeState, plan *recovery.Plan) {
 	fmt.Fprint(out, `
 What this means:
   - Data that only the given-up nodes had is lost, even if it was acknowledged: values, revocations, policy changes and
-    audit records. A user whose rights were removed just before the failure may have them again.
+    audit records. A user whose permissions were removed just before the failure may have them again.
   - The last entries of this log take effect, although their clients may have been told that the outcome is unknown.
   - Never start the given-up nodes with their old disks again. Enough of them would form a second cluster.
-  - Operators have to unseal the cluster. Then it renews the root key, so that the given-up nodes' shares are useless.
+  - Key holders have to unseal the cluster. Then it rotates the root key, so that the given-up nodes' shares are useless.
   - The audit log records who did this, when and why. Verifying the log fails at this record until the trust file
     knows about it: see docs/recovery.md.
 
@@ -225,10 +226,10 @@ What this means:
 	fmt.Fprintf(out, "Nothing was changed. To do it, repeat the command with --confirm %s\n", plan.Code)
 }
 
-func (c *recoverCmd) next(out io.Writer, givenUp []string) error {
+func (c *recoverCmd) printNextSteps(out io.Writer, givenUp []string) error {
 	fmt.Fprintf(out, `Now:
   1. start hizod here, with the same configuration
-  2. hizo cluster unseal: operators enter their shares
+  2. hizo cluster unseal: key holders enter their shares
   3. start the other nodes that are left, and see them come back: hizo cluster members
   4. wipe the disks of %s, and let new nodes join: hizo cluster join-token
 docs/recovery.md says what to look at afterwards.

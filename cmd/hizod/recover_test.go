@@ -19,7 +19,7 @@ func (f *finished) Finish(context.Context, string) error {
 }
 
 // A recovery that was interrupted asks again: for the code, and whether the others are gone.
-func TestUnfinishedRecoveryAsksAgain(t *testing.T) {
+func TestUnfinishedRecoveryNeedsConfirmation(t *testing.T) {
 	t.Parallel()
 	back, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -42,7 +42,7 @@ func TestUnfinishedRecoveryAsksAgain(t *testing.T) {
 	}{
 		"nothing said":        {address, "", "--confirm c0de", 0},
 		"another code":        {address, "beef", "another plan", 0},
-		"one came back":       {back.Addr().String(), "c0de", "something answers", 0},
+		"one came back":       {back.Addr().String(), "c0de", "still reachable", 0},
 		"confirmed, all gone": {address, "c0de", "is finished", 1},
 	} {
 		plan := &recovery.Plan{Code: "c0de", Lost: []fsm.Member{{ID: "n2", PeerAddr: test.addr}, {ID: "n3"}}}

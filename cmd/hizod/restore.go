@@ -28,13 +28,13 @@ import (
 )
 
 type restoreCmd struct {
-	Backup      string   `arg:"" help:"The backup: a file, or its name in the place that the configuration names under backup."`
+	Backup      string   `arg:"" help:"The backup: a file, or its name in the configured backup destination."`
 	Config      string   `required:"" type:"path" help:"Configuration file (YAML) of the first node of the restored cluster."`
 	Trust       string   `required:"" type:"path" placeholder:"FILE" help:"The trust file that \"hizo cluster init\" wrote, or that the last restore printed."`
 	Checkpoint  string   `type:"path" placeholder:"FILE" help:"The newest checkpoint that was kept outside of the cluster (hizo audit checkpoint)."`
-	Waive       string   `placeholder:"REASON" help:"Restore although there is no checkpoint, or although audit records up to it are lost. The audit log keeps the reason."`
-	Time        string   `placeholder:"TIME" help:"The current time by another clock than this machine's, such as 2026-11-24T03:00Z. Needed if this machine's clock is before the backup, or days after it."`
-	ShareFile   []string `type:"path" sep:"none" placeholder:"FILE" help:"File with an operator's share, encrypted or not; may be repeated (default: ask for each, or read one a line from standard input)."`
+	Waive       string   `placeholder:"REASON" help:"Restore even without a checkpoint, or if audit records up to it are lost. The reason is audited."`
+	Time        string   `placeholder:"TIME" help:"The current time from an independent clock, such as 2026-11-24T03:00Z. Required if this machine's clock is before the backup, or days after it."`
+	ShareFile   []string `type:"path" sep:"none" placeholder:"FILE" help:"File with a key holder's share, encrypted or not; may be repeated (default: ask for each, or read one a line from standard input)."`
 	Identity    []string `short:"i" type:"path" sep:"none" placeholder:"FILE" help:"File with an age identity that decrypts a share; may be repeated."`
 	TrustOutput string   `type:"path" placeholder:"FILE" help:"Write the trust file of the restored cluster to this file (default: standard output)."`
 }
@@ -58,7 +58,7 @@ func (c *restoreCmd) restore(ctx context.Context, cfg *config.Config, log *slog.
 	if err != nil {
 		return err
 	}
-	outside, err := c.outside(trust)
+	outside, err := c.readCheckpoint(trust)
 	if err != nil {
 		return err
 	}
@@ -66,21 +66,21 @@ func (c *restoreCmd) restore(ctx context.Context, cfg *config.Config, log *slog.
 	if err != nil {
 		return err
 	}
-	open, err := c.source(ctx, cfg)
+	open, err := c.findBackup(ctx, cfg)
 	if err != nil {
 		return err
 	}
-	report, err := verified(open, trust)
+	report, err := verifyBackup(open, trust)
 	if err != nil {
 		return err
 	}
 	h := report.Header
-	fmt.Fprintf(os.Stderr, "The backup is genuine: cluster %s %s, made %s, %d audit records.\n", h.Cluster, h.Name, audit.TimeText(report.Time), h.Records)
+	fmt.Fprintf(os.Stderr, "The backup is verified: cluster %s %s, made %s, %d audit records.\n", h.Cluster, h.Name, audit.TimeText(report.Time), h.Records)
 	if err := os.MkdirAll(cfg.DataDir, 0o700); err != nil {
 		return fmt.Errorf("data_dir: %w", err)
 	}
 	if err := recovery.CheckRestorable(cfg.DataDir); err != nil {
-		return err // check this before asking operators for their shares
+		return err // check this before asking key holders for their shares
 	}
 	if _, err := recovery.CheckRollback(h.Records, outside, c.Waive); err != nil {
 		return err
@@ -88,7 +88,7 @@ func (c *restoreCmd) restore(ctx context.Context, cfg *config.Config, log *slog.
 	if err := checkTime(cfg.Clock(), h, outside, stated); err != nil {
 		return err
 	}
-	seed, who, err := c.operators(h)
+	seed, who, err := c.collectShares(h)
 	if err != nil {
 		return err
 	}
@@ -105,7 +105,7 @@ func (c *restoreCmd) restore(ctx context.Context, cfg *config.Config, log *slog.
 	if err != nil {
 		return err
 	}
-	return errors.Join(writeIdentity(cfg.DataDir, s), c.report(cfg, trust, done))
+	return errors.Join(writeIdentity(cfg.DataDir, s), c.printResult(cfg, trust, done))
 }
 
 func (c *restoreCmd) trust() (audit.Trust, error) {
@@ -116,8 +116,9 @@ func (c *restoreCmd) trust() (audit.Trust, error) {
 	return audit.ParseTrust(string(text))
 }
 
-// outside returns the checkpoint with which the backup's audit log is compared, or nil.
-func (c *restoreCmd) outside(trust audit.Trust) (*recovery.Head, error) {
+// readCheckpoint reads the external checkpoint that the backup's audit log is compared with. It returns
+// nil if none is given.
+func (c *restoreCmd) readCheckpoint(trust audit.Trust) (*recovery.Head, error) {
 	if c.Checkpoint == "" {
 		return nil, nil
 	}
@@ -156,13 +157,13 @@ func checkTime(now time.Time, h backup.Header, outside *recovery.Head, stated ti
 	if t.Age < 0 {
 		age = recovery.FormatDuration(-t.Age) + " ahead of this clock: nothing expires until it has caught up"
 	}
-	fmt.Fprintf(os.Stderr, "This machine's clock: %s. The backup is %s. The cluster would go on at %s.\n",
+	fmt.Fprintf(os.Stderr, "This machine's clock: %s. The backup is %s. The cluster would resume at %s.\n",
 		audit.TimeText(t.Clock.UnixMilli()), age, audit.TimeText(t.Begins.UnixMilli()))
 	return err
 }
 
-// source finds the backup as a file, or in the configured backup destination.
-func (c *restoreCmd) source(ctx context.Context, cfg *config.Config) (func() (io.ReadCloser, error), error) {
+// findBackup finds the backup as a file, or in the configured backup destination.
+func (c *restoreCmd) findBackup(ctx context.Context, cfg *config.Config) (func() (io.ReadCloser, error), error) {
 	_, err := os.Stat(c.Backup)
 	if err == nil {
 		return func() (io.ReadCloser, error) { return os.Open(c.Backup) }, nil
@@ -175,13 +176,13 @@ func (c *restoreCmd) source(ctx context.Context, cfg *config.Config) (func() (io
 		return nil, err
 	}
 	if destination == nil {
-		return nil, fmt.Errorf("backup: the file %s does not exist, and the configuration names no place of backups", c.Backup)
+		return nil, fmt.Errorf("backup: the file %s does not exist, and the configuration names no backup destination", c.Backup)
 	}
 	return func() (io.ReadCloser, error) { return destination.Open(ctx, c.Backup) }, nil
 }
 
-// verified checks the backup against the trust file.
-func verified(open func() (io.ReadCloser, error), trust audit.Trust) (audit.BackupReport, error) {
+// verifyBackup checks the backup against the trust file.
+func verifyBackup(open func() (io.ReadCloser, error), trust audit.Trust) (audit.BackupReport, error) {
 	r, err := open()
 	if err != nil {
 		return audit.BackupReport{}, err
@@ -194,11 +195,12 @@ func verified(open func() (io.ReadCloser, error), trust audit.Trust) (audit.Back
 	return report, nil
 }
 
-// operators collects enough shares and combines them. It refuses a wrong share immediately and names it.
-func (c *restoreCmd) operators(h backup.Header) (seed secret.Bytes, who []int, err error) {
+// key holders collects enough shares and combines them. It rejects a wrong share immediately and
+// names it.
+func (c *restoreCmd) collectShares(h backup.Header) (seed secret.Bytes, who []int, err error) {
 	var deal shares.Deal
 	if err := deal.UnmarshalBinary(h.Deal); err != nil {
-		return seed, nil, fmt.Errorf("the backup's operators: %w", err)
+		return seed, nil, fmt.Errorf("the backup's key holders: %w", err)
 	}
 	var have []shares.Share
 	defer func() {
@@ -281,9 +283,9 @@ func (c *restoreCmd) shareSource(need int) (func(have int) (string, error), erro
 	}, nil
 }
 
-// report writes the new trust file and prints the next steps.
-func (c *restoreCmd) report(cfg *config.Config, trust audit.Trust, done recovery.Restored) error {
-	for _, leaf := range append(slices.Clone(done.Earlier), done.Leaf) { // the old file has trusted recoveries already
+// printResult writes the new trust file and prints the next steps.
+func (c *restoreCmd) printResult(cfg *config.Config, trust audit.Trust, done recovery.Restored) error {
+	for _, leaf := range append(slices.Clone(done.Earlier), done.Leaf) { // the old file already lists the recoveries that it trusts
 		if hash := audit.LeafHash(leaf); !slices.Contains(trust.Restores, hash) {
 			trust.Restores = append(trust.Restores, hash)
 		}
@@ -293,9 +295,9 @@ func (c *restoreCmd) report(cfg *config.Config, trust audit.Trust, done recovery
 	}
 	fmt.Fprintf(os.Stderr, `Restored into %s. The cluster begins again with this node alone:
   1. start it: hizod server --config %s
-  2. unseal it with the operators' shares: hizo cluster unseal; the root key is renewed at once
+  2. unseal it with the key holders' shares: hizo cluster unseal; the root key is rotated immediately
   3. join the other nodes with empty data directories
-  4. log in again: all tokens, certificates, join tokens and one-time secrets have ended, and leases are being revoked
+  4. log in again: all tokens, certificates, join tokens and one-time secrets are revoked, and leases are being revoked
   5. look at the rotations, which are paused: hizo rotation list
 Verify the audit log from now on with this trust file:
 `, cfg.DataDir, c.Config)

@@ -44,7 +44,7 @@ func TestLeaderProcessKilledDuringRotation(t *testing.T) {
 		Vault: "ml", Path: "db", Target: "postgresql", Options: options, EverySeconds: 86_400, GraceSeconds: 1,
 	}))
 
-	// Whoever changes the role waits for this transaction.
+	// Any change of the role waits for this transaction.
 	held, err := pgconn.Connect(ctx, pg.URL(pg.User, pg.Password, "postgres"))
 	if err != nil {
 		t.Fatal(err)

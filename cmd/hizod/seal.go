@@ -19,7 +19,8 @@ import (
 // identityFile, in data_dir, holds the fingerprint of the node's identity key.
 const identityFile = "identity"
 
-// openNodeSeal opens the configured seal. If data_dir belongs to a member, it refuses every seal but that member's.
+// openNodeSeal opens the configured seal. If data_dir belongs to a member, it accepts only that
+// member's seal.
 func openNodeSeal(cfg *config.Config, log *slog.Logger) (seal.Seal, error) {
 	if err := cluster.CheckFormat(cfg.DataDir); err != nil { // opening a seal may write to data_dir
 		return nil, err
@@ -45,7 +46,7 @@ func openNodeSeal(cfg *config.Config, log *slog.Logger) (seal.Seal, error) {
 		}
 	}
 	if errors.Is(err, seal.ErrIdentity) {
-		err = fmt.Errorf("%w. %s names the key %s. If that key is lost for good, replace the node (docs/membership.md)", err, path, conf.Identity)
+		err = fmt.Errorf("%w. %s names the key %s. If that key is lost permanently, replace the node (docs/membership.md)", err, path, conf.Identity)
 	}
 	return s, err
 }
@@ -66,7 +67,8 @@ func writeIdentity(dataDir string, s seal.Seal) error {
 	return os.Chmod(path, 0o644)
 }
 
-// stopAtRefusedPIN calls stop if the token of a running node refuses the PIN. Only a new process reads the PIN file again.
+// stopAtRefusedPIN calls stop if the HSM rejects the PIN while the node is running, because only a
+// new process rereads the PIN file.
 func stopAtRefusedPIN(ctx context.Context, s seal.Seal, stop context.CancelCauseFunc) {
 	if token, ok := s.(interface{ Refused() <-chan error }); ok {
 		select {

@@ -13,12 +13,13 @@ import (
 )
 
 type softhsmCmd struct {
-	Dir    string `required:"" type:"path" help:"Directory for the token. It is created if it does not exist."`
+	Dir    string `required:"" type:"path" help:"Directory for the SoftHSM2 token. It is created if it does not exist."`
 	Config string `xor:"which" required:"" type:"path" help:"Configuration file (YAML) that names the token and its PIN file."`
 	Label  string `xor:"which" required:"" help:"Label of the token. A random PIN is written to DIR/LABEL.pin."`
 }
 
-// Run makes a token unless it exists. It replaces softhsm2-util, which shows the PIN in the list of processes or asks for it.
+// Run creates a token unless it exists. It avoids softhsm2-util, which either prompts for the PIN
+// or exposes it in the process list.
 func (c *softhsmCmd) Run() error {
 	token, err := c.provision()
 	if err != nil {
@@ -44,7 +45,7 @@ func (c *softhsmCmd) provision() (softhsm.Token, error) {
 	case cfg.Seal.Type != "pkcs11" || p.TokenLabel == "":
 		return softhsm.Token{}, errors.New("the configuration names no token: set seal.pkcs11.token_label")
 	case filepath.Base(p.Module) != "libsofthsm2.so":
-		return softhsm.Token{}, fmt.Errorf("seal.pkcs11.module: %s is not SoftHSM2: make the token with the tools of that module's vendor", p.Module)
+		return softhsm.Token{}, fmt.Errorf("seal.pkcs11.module: %s is not SoftHSM2: create the token with the tools of that module's vendor", p.Module)
 	}
 	file, err := seal.ReadSecretFile(p.PINFile)
 	if err != nil {

@@ -15,10 +15,10 @@ import (
 type tpmCmd struct {
 	Config string `type:"path" default:"/etc/hizo/hizod.yaml" help:"Configuration file (YAML) with \"seal: {type: tpm}\" (default: ${default})."`
 
-	Prepare   tpmPrepareCmd   `cmd:"" default:"1" help:"Make this node's keys in the machine's TPM, unless they exist. \"hizod tpm\" does the same."`
-	BootState tpmBootStateCmd `cmd:"" help:"Print what this machine has booted, for \"hizod tpm approve\"."`
+	Prepare   tpmPrepareCmd   `cmd:"" default:"1" help:"Generate this node's keys in the machine's TPM, unless they exist. \"hizod tpm\" does the same."`
+	BootState tpmBootStateCmd `cmd:"" help:"Print this machine's boot state, for \"hizod tpm approve\"."`
 	Approve   tpmApproveCmd   `cmd:"" help:"Sign a boot state, so that nodes start in it. Needs no TPM and no configuration."`
-	Remove    tpmRemoveCmd    `cmd:"" help:"Delete this node's keys from the TPM for good. Without --confirm, it changes nothing."`
+	Remove    tpmRemoveCmd    `cmd:"" help:"Permanently delete this node's keys from the TPM. Without --confirm, it changes nothing."`
 }
 
 func (c *tpmCmd) load() (node string, _ tpm.Config, _ error) {
@@ -41,7 +41,7 @@ func (c *tpmCmd) load() (node string, _ tpm.Config, _ error) {
 
 type tpmPrepareCmd struct{}
 
-// Run makes the keys unless they exist, and says where they are.
+// Run generates the keys unless they exist, and prints where they are.
 func (*tpmPrepareCmd) Run(parent *tpmCmd) error {
 	node, cfg, err := parent.load()
 	if err != nil {
@@ -107,7 +107,7 @@ func (c *tpmApproveCmd) Run() error {
 	defer text.Wipe()
 	key, ok := config.KeyFromPEM(text.Reveal(), x509.ParsePKCS8PrivateKey).(*ecdsa.PrivateKey)
 	if !ok {
-		return fmt.Errorf("--key: %s is not an unencrypted private P-256 key in PEM; docs/tpm.md shows how to make one", c.Key)
+		return fmt.Errorf("--key: %s is not an unencrypted private P-256 key in PEM; docs/tpm.md shows how to generate one", c.Key)
 	}
 	line, err := tpm.Approve(key, state)
 	if err != nil {

@@ -7,8 +7,9 @@ import (
 	"github.com/hizo/hizo/cmd/hizod/internal/config"
 )
 
-// vaultOptions redirects nobody if a port passes connections on, because clients may be unable to reach the leader. In
-// development they reach all nodes, so the clients' port redirects beside vault_api.listen.
+// vaultOptions disables redirects if a port forwards connections, because clients may be unable to
+// reach the leader. In development all nodes are reachable, so the client port redirects even if
+// vault_api.listen is set.
 func vaultOptions(c *config.Config) vaultapi.Options {
 	_, clientsPort, _ := net.SplitHostPort(c.Clients.Listen)
 	return vaultapi.Options{JWTMounts: c.VaultAPI.JWTMounts, Redirect: func(at net.Addr) bool {

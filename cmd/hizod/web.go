@@ -19,7 +19,7 @@ import (
 	"github.com/hizo/hizo/transport"
 )
 
-// newWeb returns the configuration of the page, or nil if it is off.
+// newWeb returns the configuration of the web UI, or nil if it is off.
 func newWeb(ctx context.Context, cfg *config.Config, s seal.Seal, log *slog.Logger) (*api.WebConfig, error) {
 	if cfg.Web == nil {
 		return nil, nil
@@ -30,7 +30,7 @@ func newWeb(ctx context.Context, cfg *config.Config, s seal.Seal, log *slog.Logg
 	if cfg.Web.Certificate != "" {
 		key, err := webKey(ctx, s, cfg.DataDir)
 		if errors.Is(err, seal.ErrAuth) { // no restart would help, and the cluster needs this node's vote
-			log.Error("the web page has no key; delete the file, and get a new certificate with `hizod web-request`", "error", err)
+			log.Error("the web UI has no key; delete the file, and get a new certificate with `hizod web-request`", "error", err)
 			conf.Certificate = func() (*tls.Certificate, error) { return nil, err }
 			return conf, nil
 		}
@@ -38,7 +38,7 @@ func newWeb(ctx context.Context, cfg *config.Config, s seal.Seal, log *slog.Logg
 			return nil, err
 		}
 		conf.Certificate = (&webCertificate{Web: cfg.Web, key: key, log: log}).get
-		_, _ = conf.Certificate() // logs what is wrong; jobs need their secrets also while the page has no certificate
+		_, _ = conf.Certificate() // logs any problem; the node must serve jobs even if the web UI has no certificate
 	}
 	return conf, nil
 }
@@ -55,7 +55,7 @@ func serveWeb(cfg *config.Web, log *slog.Logger, node *cluster.Node, mux *transp
 	leader := func() (id, port string) {
 		id, port = node.ProxyTarget()
 		if _, sealed := node.Keyring(); sealed != nil || port != "" {
-			return "", "" // the page says what this node waits for
+			return "", "" // serve locally, so that the login page shows what this node is waiting for
 		}
 		return id, ""
 	}

@@ -28,7 +28,7 @@ type webRequestCmd struct {
 	Config string `required:"" type:"path" help:"Configuration file (YAML)."`
 }
 
-// Run prints a certificate request (PKCS #10) for web.name. The first run makes the key.
+// Run prints a certificate request (PKCS #10) for web.name. The first run generates the key.
 func (c *webRequestCmd) Run() error { return c.print(os.Stdout) }
 
 func (c *webRequestCmd) print(out io.Writer) error {
@@ -63,11 +63,11 @@ func (c *webRequestCmd) print(out io.Writer) error {
 	return pem.Encode(out, &pem.Block{Type: "CERTIFICATE REQUEST", Bytes: der})
 }
 
-// webKeyFile in the data directory holds the page's P-256 key (SEC 1), wrapped by the seal. The key
-// signs in memory, so the handshakes of unauthenticated clients never reach the HSM.
+// webKeyFile in the data directory holds the web UI's P-256 key (SEC 1), wrapped by the seal. The
+// key signs in memory, so the handshakes of unauthenticated clients never reach the HSM.
 const webKeyFile = "web-key"
 
-// webKey reads the key, or makes it if there is none.
+// webKey reads the key, or generates it if there is none.
 func webKey(ctx context.Context, s seal.Seal, dataDir string) (*ecdsa.PrivateKey, error) {
 	path := filepath.Join(dataDir, webKeyFile)
 	der, err := seal.ReadFile(ctx, s, path, webKeyFile)
@@ -76,7 +76,7 @@ func webKey(ctx context.Context, s seal.Seal, dataDir string) (*ecdsa.PrivateKey
 		return x509.ParseECPrivateKey(der)
 	}
 	if !errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("the key of the web page: %w", err)
+		return nil, fmt.Errorf("the key of the web UI: %w", err)
 	}
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -95,12 +95,12 @@ type webCertificate struct {
 	log *slog.Logger
 
 	mu      sync.Mutex
-	text    []byte // of the file that good came from
+	text    []byte // file content from which good was parsed
 	good    *tls.Certificate
-	problem string // the last one that was logged
+	problem string // last error that was logged
 }
 
-// get returns the last certificate that the file held for this key and name.
+// get returns the most recent certificate in the file that matched this key and name.
 func (w *webCertificate) get() (*tls.Certificate, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -144,6 +144,6 @@ func (w *webCertificate) read() error {
 		return fmt.Errorf("the certificate is valid only from %s to %s", cert.Leaf.NotBefore.Format(time.RFC3339), cert.Leaf.NotAfter.Format(time.RFC3339))
 	}
 	w.text, w.good = text, cert
-	w.log.Info("the web page has a certificate", "name", w.Name, "expires", cert.Leaf.NotAfter)
+	w.log.Info("the web UI has a certificate", "name", w.Name, "expires", cert.Leaf.NotAfter)
 	return nil
 }

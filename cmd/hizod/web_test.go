@@ -49,7 +49,7 @@ func TestWebConfig(t *testing.T) {
 	}
 }
 
-// OpenSSL is the company's CA here. The node is not initialized, so it serves the Door itself.
+// OpenSSL is the company's CA here. The node is not initialized, so it serves the login page itself.
 func TestWebWithTheCompanysCertificate(t *testing.T) {
 	testenv.Programs(t, "openssl")
 	dir := t.TempDir()
@@ -102,7 +102,7 @@ clients: {listen: '127.0.0.1:%[3]d'}, web: {listen: '127.0.0.1:%[4]d', name: hiz
 		},
 	}}
 	if _, err := browser.Get("https://hizo.example/door"); err == nil {
-		t.Fatal("the page answers without a certificate")
+		t.Fatal("the web UI responds without a certificate")
 	}
 	const sign = "openssl x509 -req -in web.csr -CA ca.pem -CAkey ca.key -copy_extensions copy -out web.pem -set_serial "
 	for _, step := range []struct {

@@ -33,8 +33,8 @@ import (
 	"github.com/hizo/hizo/transport"
 )
 
-// This file is the only place that knows which implementations exist: of seals, of servers for rotations and leases, and of
-// the transport.
+// This file is the only one that lists the implementations of seals, rotation and lease targets,
+// and the transport.
 
 // openSeal opens the configured seal.
 func openSeal(cfg config.Seal, log *slog.Logger) (seal.Seal, error) {
@@ -52,7 +52,7 @@ func openSeal(cfg config.Seal, log *slog.Logger) (seal.Seal, error) {
 		}
 		return tpm.Open(t)
 	case "software":
-		log.Warn("the keys of this node are not in hardware: whoever copies the key file and the data directory has its share of the root key; use a TPM or a PKCS#11 token in production",
+		log.Warn("the keys of this node are not in hardware: anyone who copies the key file and the data directory has its share of the root key; use a TPM or an HSM in production",
 			"file", cfg.Software.File)
 		s, err := software.Open(cfg.Software.File)
 		if errors.Is(err, seal.ErrInUse) {
@@ -63,7 +63,8 @@ func openSeal(cfg config.Seal, log *slog.Logger) (seal.Seal, error) {
 	return nil, fmt.Errorf("seal.type: %q is unknown", cfg.Type)
 }
 
-// openScratchSeal opens a seal with keys of its own in the configured device. Close it, and then call remove to delete its keys.
+// openScratchSeal opens a seal with temporary keys in the configured device. Close it, and then
+// call remove to delete the keys.
 func openScratchSeal(cfg config.Seal) (s seal.Seal, remove func() error, err error) {
 	switch cfg.Type {
 	case "pkcs11":
@@ -102,7 +103,7 @@ func openScratchSeal(cfg config.Seal) (s seal.Seal, remove func() error, err err
 	return nil, nil, fmt.Errorf("seal.type: %q is unknown", cfg.Type)
 }
 
-// fingerprint returns the name of a node's key for people: the SHA-256 of its PKIX encoding, in hex.
+// fingerprint returns the SHA-256 of the PKIX encoding of a node's identity key, in hex.
 func fingerprint(s seal.Seal) (string, error) { return seal.Fingerprint(s.Identity()) }
 
 // rotationTargets returns the kinds of servers whose credentials can be rotated.

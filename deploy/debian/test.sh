@@ -39,7 +39,7 @@ expect ':/usr/sbin/nologin' 'getent passwd hizo'
 expect '700 root /etc/hizo/credentials' 'stat -c "%a %U %n" /etc/hizo/credentials'
 expect '700 hizo /run/hizo' 'stat -c "%a %U %n" /run/hizo'
 expect disabled 'systemctl is-enabled hizod'
-expect 'A node of Hizo' 'hizod --help'
+expect 'The server of Hizo' 'hizod --help'
 expect 'Usage: hizo' 'hizo --help'
 expect inactive 'systemctl start hizod; systemctl is-active hizod' # there is no configuration
 

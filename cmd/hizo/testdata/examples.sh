@@ -47,7 +47,7 @@ release() (
   mkdir man completions
   touch man/hizo.1 completions/hizo.{bash,zsh,fish}
   printf '#!/bin/sh\nexec %s "$@"\n' "$(command -v hizo)" >hizo
-  for processor in amd64 arm64; do tar -czf hizo_v1_linux_$processor.tar.gz hizo man completions; done
+  for arch in amd64 arm64; do tar -czf hizo_v1_linux_$arch.tar.gz hizo man completions; done
   sha256sum hizo_* >SHA256SUMS
 )
 
@@ -74,9 +74,38 @@ containers() {
 
 # before COMMAND: prepares the examples in the help of a command.
 before() {
-  HIZO_TOKEN_FILE=$GIVEN/engineer
+  HIZO_TOKEN_FILE=$GIVEN/engineer HIZO_CACERT=$GIVEN/ca.pem HIZO_ADDRS=$CLUSTER_ADDRS
+  # The examples that need key shares use a second cluster, which the example of `cluster init` creates.
   case $1 in
+    'cluster init' | 'cluster join-token' | 'cluster recover-access' | 'cluster seal' | 'cluster unseal' | operator*)
+      HIZO_TOKEN_FILE=$GIVEN/first HIZO_CACERT=~/init/ca.pem HIZO_ADDRS=$NODE
+      ;;
+  esac
+  case $1 in
+    'cluster init')
+      cp "$GIVEN/bootstrap" .
+      grep -o 'age1.*' ~/anna.key >anna.pub
+      hizo operator keygen -o ~/ben.key >ben.pub
+      ;;
+    'cluster join-token')
+      echo "$PASSWORD" | hizo login --enroll --user first --code-file ~/init/enrol*ment --password-stdin
+      hizo role grant Operator first
+      echo n2 | sha256sum | cut -c-64 >identity-of-n2
+      ;;
+    'operator approve-access') RECOVERY_ID=$(hizo cluster recover-access --json | jq -r .id) ;;
+    'operator shares') hizo cluster rotate operator-shares ;;
+    'lease renew') HIZO_TOKEN_FILE=~/train.token ;;
+    'audit sink confirm')
+      CHANGE_ID=$(hizo audit sink list --json | jq -r '.changes[0].id')
+      HIZO_TOKEN_FILE=$GIVEN/erin
+      login_as erin
+      ;;
+    'audit sink status')
+      hizo audit sink put siem --kind https --option url="$SIEM_URL" --option ca=@siem-ca.pem --credential-file ~/siem.token --now
+      until hizo audit sink status siem --json | jq -e '.sinks[0].next | tonumber > 20'; do sleep 0.2; done
+      ;;
     start)
+      (umask 077; echo s3cret >~/siem.token)
       project
       cp "$GIVEN/jwks.json" .
       mkdir init
@@ -123,7 +152,6 @@ before() {
       HIZO_TOKEN_FILE=~/train.token
       ;;
     'integration s3-credentials') hizo secret put ml/s3 access_key_id=a secret_access_key=s3cret ;;
-    'audit verify') hizo audit export >log.jsonl ;;
-    'backup verify') hizo backup create; cp "$BACKUPS"/*.hizobackup hizo.hizobackup ;;
+    'backup verify') cp "$BACKUPS"/*.hizobackup hizo.hizobackup ;;
   esac
 }

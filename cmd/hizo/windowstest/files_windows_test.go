@@ -74,6 +74,6 @@ func TestOtherCommands(t *testing.T) {
 	expect(t, hizo("audit verify log.jsonl"), 0, "verified")
 	expect(t, hizo("auth cert issue workload/train --cert train.pem --key train.key"), 0, "")
 	if others("train.key") || !others("train.pem") {
-		t.Error("the key must be private, and the certificate must have the rights of its folder")
+		t.Error("the key must be private, and the certificate must have the permissions of its folder")
 	}
 }

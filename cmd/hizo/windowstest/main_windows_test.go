@@ -25,8 +25,8 @@ var (
 	self     = must(os.Executable())
 )
 
-// patience bounds the wait for something that has to happen.
-const patience = 30 * time.Second
+// waitTimeout bounds the wait for something that has to happen.
+const waitTimeout = 30 * time.Second
 
 func check(err error) {
 	if err != nil {
@@ -82,7 +82,7 @@ func job(what string, args []string) {
 		case <-pressed:
 			fmt.Printf("parent ended: %t, repeated: %d", ends(parent, time.Second), len(pressed))
 			os.Exit(42)
-		case <-time.After(patience):
+		case <-time.After(waitTimeout):
 		}
 	case "family": // starts a process that stays, prints both ids, and ends with its input
 		cmd := exec.Command(self, "job", "stay")
@@ -90,7 +90,7 @@ func job(what string, args []string) {
 		fmt.Println(os.Getpid(), cmd.Process.Pid)
 		must(io.ReadAll(os.Stdin))
 	case "stay":
-		time.Sleep(2 * patience)
+		time.Sleep(2 * waitTimeout)
 	case "file": // prints the variable FILE, and ends with its input
 		fmt.Println(os.Getenv("FILE"))
 		must(io.ReadAll(os.Stdin))

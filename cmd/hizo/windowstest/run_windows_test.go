@@ -53,7 +53,7 @@ func TestKillEndsTheJob(t *testing.T) {
 		must(fmt.Sscan(line, &child, &grandchild))
 		first, second := process(child), process(grandchild)
 		check(cmd.Process.Kill())
-		if !ends(first, patience) || !ends(second, patience) {
+		if !ends(first, waitTimeout) || !ends(second, waitTimeout) {
 			t.Fatalf("%q: the job goes on without hizo", way)
 		}
 		_ = cmd.Wait() // it was killed
@@ -80,9 +80,9 @@ func TestCaseOfNames(t *testing.T) {
 	t.Setenv("hizo_token", "x")
 	expect(t, run("", self, "job", "env", "HIZO_TOKEN"), 0, `\[\]`)
 	for _, name := range []string{"Path", "PATHEXT", "ComSpec", "SystemRoot", "PSModulePath"} {
-		expect(t, run("--env "+name+reference, self, "job", "args"), 1, name+" decides what runs")
+		expect(t, run("--env "+name+reference, self, "job", "args"), 1, name+" controls which code runs")
 	}
-	for name, want := range map[string]string{"Db_Password": "DB_PASSWORD and Db_Password are the same", "Path": "Path decides what runs"} {
+	for name, want := range map[string]string{"Db_Password": "DB_PASSWORD and Db_Password are the same", "Path": "Path controls which code runs"} {
 		expect(t, hizo("pipeline env set ml/train "+name+reference), 0, "")
 		expect(t, run("", self, "job", "args"), 1, want)
 		expect(t, hizo("pipeline env unset ml/train "+name), 0, "")
@@ -161,11 +161,11 @@ func TestSecretFilesAfterACrash(t *testing.T) {
 		guard := guardOf(cmd)
 		if guardToo {
 			check(windows.TerminateProcess(guard, 1))
-			ends(guard, patience)
+			ends(guard, waitTimeout)
 		}
 		check(cmd.Process.Kill())
 		_ = cmd.Wait() // it was killed
-		if !ends(guard, patience) || exists(path) != guardToo {
+		if !ends(guard, waitTimeout) || exists(path) != guardToo {
 			t.Errorf("guard killed: %t, file left: %t", guardToo, exists(path))
 		}
 		expect(t, run("", self, "job", "args"), 0, "")

@@ -43,7 +43,8 @@ func options(b *strings.Builder, n *kong.Node) {
 	}
 }
 
-// roff escapes a text, so that no line counts as a request, and commands can be copied from the page.
+// roff escapes text, so that no line is interpreted as a roff request and commands can be copied
+// from the page.
 func roff(text string) string {
 	return `\&` + strings.NewReplacer(`\`, `\e`, "-", `\-`, "'", `\(aq`, "`", `\(ga`, `"`, `\(dq`, "~", `\(ti`, "^", `\(ha`, "…", "...", "\n", "\n\\&").Replace(text)
 }

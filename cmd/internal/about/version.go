@@ -6,7 +6,8 @@ import (
 	"strings"
 )
 
-// The linker sets both for a release (deploy/release/build.sh). What Go records by itself differs between clones of one commit.
+// The linker sets these for a release (deploy/release/build.sh), because Go's own build information
+// differs between clones of one commit.
 var release, commit string
 
 // Version returns the name of the release, or else the version that Go derived from the repository, or else "devel".

@@ -1,4 +1,4 @@
-// Package atomicfile replaces files in one step, and creates files that are private from their first byte.
+// Package atomicfile replaces files atomically, and creates files that are private from the start.
 package atomicfile
 
 import (
@@ -8,8 +8,9 @@ import (
 	"path/filepath"
 )
 
-// Replace puts a new file, which fill writes, in the place of path. After a crash, or when fill fails, path holds the
-// whole old file or the whole new one. The new file has mode 0600 unless fill changes it.
+// Replace atomically replaces path with a new file that fill writes. After a crash, or if fill
+// fails, path holds either the complete old file or the complete new one. The new file has mode
+// 0600 unless fill changes it.
 func Replace(path string, fill func(*os.File) error) error {
 	tmp, err := Create(filepath.Join(filepath.Dir(path), ".hizo-"+rand.Text()), 0o600)
 	if err != nil {
@@ -22,7 +23,7 @@ func Replace(path string, fill func(*os.File) error) error {
 	return rename(tmp.Name(), path)
 }
 
-// Write is Replace by data, in a file of mode 0600.
+// Write atomically replaces path with data, in a file of mode 0600.
 func Write(path string, data []byte) error {
 	return Replace(path, func(f *os.File) error {
 		_, err := f.Write(data)

@@ -12,10 +12,11 @@ func Create(path string, mode os.FileMode) (*os.File, error) {
 	return os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL, mode)
 }
 
-// Mkdir makes a directory that no other user can enter. It fails if the path exists.
+// Mkdir creates a directory that no other user can enter. It fails if the path exists.
 func Mkdir(path string) error { return os.Mkdir(path, 0o700) }
 
-// CopyAccess gives f the owner and group of another file. Only root may do that. Otherwise f stays ours, as after an editor.
+// CopyAccess gives f the owner and group of another file. That requires root; otherwise f keeps its
+// owner.
 func CopyAccess(f *os.File, from string) {
 	var st syscall.Stat_t
 	if syscall.Stat(from, &st) == nil {

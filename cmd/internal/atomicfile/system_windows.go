@@ -28,7 +28,8 @@ func Create(path string, mode os.FileMode) (*os.File, error) {
 	return os.NewFile(uintptr(h), path), nil
 }
 
-// Mkdir makes a directory whose content only this user and the system can reach. It fails if the path exists.
+// Mkdir creates a directory whose content only this user and the system can reach. It fails if the
+// path exists.
 func Mkdir(path string) error {
 	name, attributes, err := private(path, "OICI") // files and directories inherit the entries
 	if err == nil {
@@ -40,8 +41,9 @@ func Mkdir(path string) error {
 	return nil
 }
 
-// private returns the path for a system call, and an access list that inherits nothing (P) and gives all rights (FA) to this user
-// and the system (SY). The notation is Microsoft's SDDL; flags are those of both entries.
+// private returns the path for a system call, and an access list that inherits nothing (P) and
+// gives full access (FA) to this user and the system (SY). The notation is Microsoft's SDDL; flags
+// are those of both entries.
 func private(path, flags string) (*uint16, *windows.SecurityAttributes, error) {
 	user, err := windows.GetCurrentProcessToken().GetTokenUser()
 	if err != nil {

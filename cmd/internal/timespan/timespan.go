@@ -1,4 +1,4 @@
-// Package timespan is the grammar for lengths of time in the flags and configuration files of hizo and hizod.
+// Package timespan parses durations in the flags and configuration files of hizo and hizod.
 package timespan
 
 import (
@@ -12,10 +12,10 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// Parse reads whole weeks, then whole days, then what time.ParseDuration takes: 2w, 30d, 1d12h, 90m. A day has 24 hours. It refuses
-// a negative length, and more than 292 years.
+// Parse parses whole weeks, then whole days, then anything that time.ParseDuration accepts: 2w,
+// 30d, 1d12h, 90m. A day has 24 hours. It rejects negative durations and those over 292 years.
 func Parse(text string) (time.Duration, error) {
-	mistake := fmt.Errorf("%q is no length of time: write 30d, 12h or 90m", text)
+	mistake := fmt.Errorf("%q is not a duration: write 30d, 12h or 90m", text)
 	days, rest := uint64(0), text
 	for _, unit := range []struct {
 		letter string
@@ -40,7 +40,7 @@ func Parse(text string) (time.Duration, error) {
 	return time.Duration(days)*day + d, nil
 }
 
-// Flags has Parse read all flags of the type time.Duration.
+// Flags returns an option that parses all time.Duration flags with Parse.
 func Flags() kong.Option {
 	return kong.TypeMapper(reflect.TypeFor[time.Duration](), kong.MapperFunc(func(ctx *kong.DecodeContext, target reflect.Value) error {
 		var text string

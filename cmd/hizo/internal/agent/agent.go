@@ -1,12 +1,14 @@
-// Package agent keeps the jobs of a host supplied with secrets. It writes files from templates, runs a command with the
-// values in its environment, and serves them on a Unix socket. It tells the cluster which versions are in use, so that a
-// rotation can wait. If the pipeline allows it, the agent keeps the values on disk, encrypted, for a start while the
-// cluster can't be reached.
+// Package agent supplies the jobs of a host with secrets. It renders files from templates, runs a
+// command with the values in its environment, and serves them on a Unix socket. It reports the
+// versions in use to the cluster, so that a rotation can wait for them. If the pipeline allows it,
+// the agent caches the values on disk, encrypted, so that it can start while the cluster is
+// unreachable.
 //
-// Failure model: when the agent ends, its files stay as they are, and its consumer leaves or goes stale. After a crash,
-// each file has its old or its new content. While the cluster can't be reached, everything continues with the values that
-// the agent has. The socket and the cache stop giving them out after the time that the pipeline allows. Secrets that are
-// fetched on demand are given out only while the cluster can be reached.
+// Failure model: when the agent exits, its files remain, and its consumer is unregistered or goes
+// stale. After a crash, each file has either its old or its new content. While the cluster is
+// unreachable, the agent continues with the values that it has. The socket and the cache stop
+// serving them after the pipeline's offline limit. Secrets that are fetched on demand are served
+// only while the cluster is reachable.
 package agent
 
 import (
@@ -32,22 +34,22 @@ import (
 
 // Agent is a configured agent.
 type Agent struct {
-	environ []string // what commands inherit
-	cfg     *Config
-	source  values.Source
-	cluster *client.Client
-	id      string           // as a consumer
-	away    func(error) bool // reports whether an error means that the cluster is unavailable
-	log     *slog.Logger
-	cache   *cache // nil: nothing is kept on disk
+	environ       []string // environment that commands inherit
+	cfg           *Config
+	source        values.Source
+	cluster       *client.Client
+	id            string           // consumer ID
+	isUnavailable func(error) bool // reports whether an error means that the cluster is unavailable
+	log           *slog.Logger
+	cache         *cache // nil if nothing is cached on disk
 
-	files  []*file
-	socket *socket
-	news   chan *values.Set       // for the command
-	used   chan map[string]uint32 // versions that the command uses; only the newest map waits here
+	files   []*file
+	socket  *socket
+	updates chan *values.Set       // new values for the command
+	used    chan map[string]uint32 // versions that the command uses; holds only the newest map
 
 	servers   []*http.Server
-	processes *processes // nil: nothing is fetched on demand
+	processes *processes // nil if nothing is fetched on demand
 
 	mu    sync.Mutex
 	inUse map[string]map[string]uint32 // versions by user (a file, the command, the socket, its processes) and secret
@@ -56,29 +58,30 @@ type Agent struct {
 
 // Options of an agent.
 type Options struct {
-	Config  *Config
-	Source  values.Source
-	Cluster *client.Client // for Config.VaultAPI and Config.OnDemand
-	Broker  *broker.Broker // for Config.Connect
-	ID      string         // under which Source registers as a consumer
-	Away    func(error) bool
-	CA      []byte // of the cluster; the cache belongs to it
-	Log     *slog.Logger
-	// Environ is what commands inherit. nil: the environment of this process without credentials.
+	Config        *Config
+	Source        values.Source
+	Cluster       *client.Client // for Config.VaultAPI and Config.OnDemand
+	Broker        *broker.Broker // for Config.Connect
+	ID            string         // consumer ID under which Source registers
+	IsUnavailable func(error) bool
+	CA            []byte // the cluster's CA, to which the cache is bound
+	Log           *slog.Logger
+	// Environ is the environment that commands inherit. If nil, they get the environment of this
+	// process without credentials.
 	Environ []string
 }
 
-// New makes an agent and opens its cache. It does not contact the cluster.
+// New creates an agent and opens its cache. It does not contact the cluster.
 func New(opts Options) (*Agent, error) {
 	if opts.Environ == nil {
 		opts.Environ = values.WithoutCredentials(os.Environ(), false)
 	}
 	a := &Agent{
 		environ: opts.Environ, cluster: opts.Cluster, id: opts.ID,
-		cfg: opts.Config, source: opts.Source, away: opts.Away, log: opts.Log,
+		cfg: opts.Config, source: opts.Source, isUnavailable: opts.IsUnavailable, log: opts.Log,
 		used: make(chan map[string]uint32, 1), inUse: map[string]map[string]uint32{},
 	}
-	a.source = &connecting{opts.Source, opts.Broker, opts.Log, opts.Config.Connect}
+	a.source = &listeningSource{opts.Source, opts.Broker, opts.Log, opts.Config.Connect}
 	for _, f := range opts.Config.Files {
 		a.files = append(a.files, &file{FileConfig: f, environ: opts.Environ})
 	}
@@ -94,51 +97,53 @@ func New(opts Options) (*Agent, error) {
 	return a, nil
 }
 
-// Run keeps everything up to date until ctx or the command ends. It returns the exit code of the command.
+// Run keeps the files, the socket and the command up to date until ctx is done or the command
+// exits. It returns the exit code of the command.
 func (a *Agent) Run(ctx context.Context) (int, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	set, until, err := a.first(ctx)
+	set, until, err := a.fetchInitial(ctx)
 	if err != nil {
 		return 0, err
 	}
 	cached := !until.IsZero()
 	if len(a.cfg.OnDemand()) > 0 {
 		a.processes = newProcesses(watchSecrets(ctx, a.cluster, a.cfg.Execution, a.log))
-		a.source = confirming{a.source, a.processes}
+		a.source = confirmingSource{a.source, a.processes}
 	}
 	defer a.closeServers()
 	if err := a.listen(); err != nil {
 		return 0, err
 	}
-	// Register as a consumer before anything gets the values. If the cluster can't be reached, this is tried again later.
+	// Register as a consumer before delivering any value. If the cluster is unreachable, the
+	// registration is retried later.
 	said := set.Versions()
 	if cached || a.source.Uses(ctx, said) != nil {
 		said = nil
 	} else if a.source.Outdated() {
-		if set, until, err = a.first(ctx); err != nil {
+		if set, until, err = a.fetchInitial(ctx); err != nil {
 			return 0, err
 		}
 		cached = !until.IsZero()
 	}
 	a.acks = values.NewAcknowledger(ctx, a.source, said, a.note)
 	if err := a.update(ctx, set, until); err != nil {
-		return 0, err // a file that can't be written ends the agent at its start, and is only logged later
+		return 0, err // a write error is fatal at startup; later it is only logged
 	}
 	if a.processes != nil {
-		go a.processes.sum(ctx, func(versions map[string]uint32) { a.uses("processes", versions) })
+		go a.processes.reportVersions(ctx, func(versions map[string]uint32) { a.recordUse("processes", versions) })
 		go a.processes.sendNotes(ctx, a.id)
 	}
 	ended := make(chan result, 1)
 	if a.cfg.Command != nil {
-		a.news = make(chan *values.Set, 1)
-		first := a.cfg.Command.part(set)
-		a.uses("command", first.Versions())
-		go func() { ended <- a.command(ctx, first) }()
+		a.updates = make(chan *values.Set, 1)
+		first := a.cfg.Command.usedValues(set)
+		a.recordUse("command", first.Versions())
+		go func() { ended <- a.runCommand(ctx, first) }()
 	}
 	source := a.source
 	if set.Offline > 0 {
-		source = &refreshing{Source: source, every: set.Offline / 2}
+		source = &refreshingSource{Source: source, every: set.Offline / 2}
 	}
 	news := values.Follow(ctx, source, cached, a.note)
 	for {
@@ -156,15 +161,15 @@ func (a *Agent) Run(ctx context.Context) (int, error) {
 				news = nil
 				continue
 			}
-			a.keep(set)
+			a.updateCache(set)
 			if err := a.update(ctx, set, time.Time{}); err != nil {
-				a.log.Error("not everything is up to date", slog.Any("error", err))
+				a.log.Error("some outputs could not be updated", slog.Any("error", err))
 			}
-			if a.news != nil {
-				values.Replace(a.news, a.cfg.Command.part(set))
+			if a.updates != nil {
+				values.Replace(a.updates, a.cfg.Command.usedValues(set))
 			}
 		case versions := <-a.used:
-			a.uses("command", versions)
+			a.recordUse("command", versions)
 		}
 	}
 }
@@ -211,27 +216,27 @@ func (a *Agent) setenv(entries ...string) {
 	}
 }
 
-// first returns the values to start with. They come from the cluster or, while it can't be reached, from the cache. Cached
-// values may be used until the returned time.
-func (a *Agent) first(ctx context.Context) (*values.Set, time.Time, error) {
+// fetchInitial returns the initial values. They come from the cluster or, while it is unreachable, from
+// the cache. Cached values are valid until the returned time.
+func (a *Agent) fetchInitial(ctx context.Context) (*values.Set, time.Time, error) {
 	for pause := time.Second; ; pause = min(2*pause, time.Minute) {
 		set, err := a.source.Fetch(ctx)
 		if err == nil {
-			a.keep(set)
+			a.updateCache(set)
 			return set, time.Time{}, nil
 		}
-		if ctx.Err() != nil || !a.away(err) {
+		if ctx.Err() != nil || !a.isUnavailable(err) {
 			return nil, time.Time{}, err
 		}
 		if a.cache != nil {
 			set, until, cerr := a.cache.load()
 			if cerr == nil {
-				a.log.Warn("the cluster can't be reached: starting with cached values", slog.Any("error", err), slog.Time("until", until))
+				a.log.Warn("the cluster is unreachable: starting with cached values", slog.Any("error", err), slog.Time("until", until))
 				return set, until, nil
 			}
-			a.log.Warn("the cluster can't be reached", slog.Any("error", err), slog.Any("cache", cerr))
+			a.log.Warn("the cluster is unreachable", slog.Any("error", err), slog.Any("cache", cerr))
 		} else {
-			a.log.Warn("the cluster can't be reached", slog.Any("error", err))
+			a.log.Warn("the cluster is unreachable", slog.Any("error", err))
 		}
 		if !values.Sleep(ctx, pause) {
 			return nil, time.Time{}, context.Cause(ctx)
@@ -239,8 +244,8 @@ func (a *Agent) first(ctx context.Context) (*values.Set, time.Time, error) {
 	}
 }
 
-// keep writes new values to the cache.
-func (a *Agent) keep(set *values.Set) {
+// updateCache writes new values to the cache.
+func (a *Agent) updateCache(set *values.Set) {
 	if a.cache == nil {
 		return
 	}
@@ -248,11 +253,12 @@ func (a *Agent) keep(set *values.Set) {
 		a.log.Warn("nothing is cached: the pipeline does not allow it (hizo pipeline set --offline)")
 	}
 	if err := a.cache.store(set); err != nil {
-		a.log.Error("the values can't be cached", slog.Any("error", err))
+		a.log.Error("cannot cache the values", slog.Any("error", err))
 	}
 }
 
-// update brings files and socket up to date. Cached values may be used until the given time; for others it is zero.
+// update writes set to the files and the socket. until is the expiry of cached values, and zero for
+// fresh ones.
 func (a *Agent) update(ctx context.Context, set *values.Set, until time.Time) error {
 	var errs []error
 	for _, f := range a.files {
@@ -265,16 +271,16 @@ func (a *Agent) update(ctx context.Context, set *values.Set, until time.Time) er
 			a.log.Info("written", slog.String("file", f.Path))
 		}
 		if changed && f.unresolved {
-			a.log.Warn("the file has a reference as text: in a template, pass it to the function secret", slog.String("file", f.Path))
+			a.log.Warn("the file contains an unresolved reference: in a template, pass it to the function secret", slog.String("file", f.Path))
 		}
-		a.uses("file "+f.Path, f.inUse.Versions())
+		a.recordUse("file "+f.Path, f.inUse.Versions())
 	}
 	if a.socket != nil {
 		if until.IsZero() && set.Offline > 0 {
 			until = time.Now().Add(set.Offline)
 		}
 		a.socket.update(set, until)
-		a.uses("socket", a.allowed(set).Versions())
+		a.recordUse("socket", a.socketValues(set).Versions())
 	}
 	return errors.Join(errs...)
 }
@@ -287,26 +293,26 @@ type fileError struct {
 func (e *fileError) Error() string { return e.path + ": " + e.err.Error() }
 func (e *fileError) Unwrap() error { return e.err }
 
-// allowed returns the values that the socket gives to at least one user.
-func (a *Agent) allowed(set *values.Set) *values.Set {
+// socketValues returns the values that the socket gives to at least one user.
+func (a *Agent) socketValues(set *values.Set) *values.Set {
 	return set.Only(func(variable string) bool {
 		return slices.ContainsFunc(a.cfg.Socket.Allow, func(allow AllowConfig) bool { return selects(allow.Variables, variable) })
 	})
 }
 
-// uses notes which versions a file, the command or the socket has now.
-func (a *Agent) uses(by string, versions map[string]uint32) {
+// recordUse records which versions a file, the command or the socket currently uses.
+func (a *Agent) recordUse(by string, versions map[string]uint32) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if before, ok := a.inUse[by]; ok && maps.Equal(before, versions) {
 		return
 	}
 	a.inUse[by] = versions
-	a.acks.Uses(a.oldest())
+	a.acks.Uses(a.oldestVersions())
 }
 
-// oldest returns for each secret the oldest version in use. a.mu is held.
-func (a *Agent) oldest() map[string]uint32 {
+// oldestVersions returns the oldest version in use of each secret. The caller must hold a.mu.
+func (a *Agent) oldestVersions() map[string]uint32 {
 	out := map[string]uint32{}
 	for _, versions := range a.inUse {
 		for secret, version := range versions {
@@ -322,14 +328,14 @@ func (a *Agent) note(format string, args ...any) {
 	a.log.Info(strings.TrimPrefix(fmt.Sprintf(format, args...), "hizo: "))
 }
 
-// result is how the command ended.
+// result is the outcome of the command.
 type result struct {
 	code int
 	err  error
 }
 
-// command runs the configured command until it ends.
-func (a *Agent) command(ctx context.Context, first *values.Set) result {
+// runCommand runs the configured command until it exits.
+func (a *Agent) runCommand(ctx context.Context, first *values.Set) result {
 	cfg := a.cfg.Command
 	path, err := exec.LookPath(cfg.Argv[0])
 	if err != nil {
@@ -342,7 +348,7 @@ func (a *Agent) command(ctx context.Context, first *values.Set) result {
 	defer supervisor.Close()
 	status, err := supervise.Run(ctx, supervise.Config{
 		Job:        &job{path: path, argv: cfg.Argv, needs: cfg.Variables, environ: a.environ},
-		Supervisor: supervisor, First: first, News: a.news,
+		Supervisor: supervisor, First: first, Updates: a.updates,
 		InUse:    func(versions map[string]uint32) { values.Replace(a.used, versions) },
 		OnChange: cfg.reaction, Splay: cfg.Splay.or(10 * time.Second), Stop: cfg.stop, Grace: cfg.KillAfter.or(30 * time.Second),
 		Note: a.note, Output: os.Stderr,
@@ -350,14 +356,14 @@ func (a *Agent) command(ctx context.Context, first *values.Set) result {
 	return result{status.ExitCode(), err}
 }
 
-// refreshing is a source that fetches the values from time to time even if nothing has changed. The time for which they
-// may be kept starts anew with each fetch.
-type refreshing struct {
+// refreshingSource is a source that periodically refetches the values even if nothing has changed,
+// because each fetch restarts the period for which they can be used offline.
+type refreshingSource struct {
 	values.Source
 	every time.Duration
 }
 
-func (r *refreshing) Await(ctx context.Context) error {
+func (r *refreshingSource) Await(ctx context.Context) error {
 	limit, cancel := context.WithTimeout(ctx, r.every)
 	defer cancel()
 	err := r.Source.Await(limit)

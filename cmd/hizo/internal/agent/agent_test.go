@@ -51,7 +51,7 @@ func command() int {
 
 var errAway = errors.New("away")
 
-// source answers what the test put into it.
+// source returns what the test put into it.
 type source struct {
 	mu      sync.Mutex
 	set     *values.Set
@@ -163,7 +163,7 @@ type running struct {
 func run(t *testing.T, cfg *Config, src values.Source) *running {
 	t.Helper()
 	a, err := New(Options{
-		Config: cfg, Source: src, Away: func(err error) bool { return errors.Is(err, errAway) }, CA: []byte("ca"),
+		Config: cfg, Source: src, IsUnavailable: func(err error) bool { return errors.Is(err, errAway) }, CA: []byte("ca"),
 		Log: slog.New(slog.NewTextHandler(t.Output(), nil)),
 	})
 	if err != nil {
@@ -261,7 +261,7 @@ files:
 	if err := os.Remove(filepath.Join(dir, "refuse")); err != nil {
 		t.Fatal(err)
 	}
-	src.put(set(3, "one", "b")) // the file is right already; the reload is made up for
+	src.put(set(3, "one", "b")) // the file is already correct; the failed reload is retried
 	src.hears(t, "map[ml/db:3 ml/other:3]")
 	src.put(set(4, "one", "b"))
 	src.hears(t, "map[ml/db:4 ml/other:4]")
@@ -271,7 +271,7 @@ files:
 	if len(hup) != 0 {
 		t.Error("a signal without a change")
 	}
-	// What somebody else wrote is put right at the next word.
+	// What another user wrote is corrected by the next update.
 	if err := os.Chmod(filepath.Join(dir, "pgpass"), 0o666); err != nil {
 		t.Fatal(err)
 	}
@@ -319,7 +319,7 @@ command:
 // Who has the oldest version holds it.
 func TestOldestCounts(t *testing.T) {
 	a := &Agent{inUse: map[string]map[string]uint32{"a": {"ml/db": 3}, "b": {"ml/db": 2, "ml/x": 9}, "c": {"ml/db": 4}, "d": {"ml/db": 5}}}
-	if got := fmt.Sprint(a.oldest()); got != "map[ml/db:2 ml/x:9]" {
+	if got := fmt.Sprint(a.oldestVersions()); got != "map[ml/db:2 ml/x:9]" {
 		t.Errorf("got %s", got)
 	}
 }
@@ -341,7 +341,7 @@ func cacheDirs(t *testing.T) string {
 }
 
 // While the cluster is away an agent starts with what it was allowed to keep, and goes on from there.
-func TestStartsWhileTheClusterIsAway(t *testing.T) {
+func TestStartsWhileTheClusterIsUnreachable(t *testing.T) {
 	dir := cacheDirs(t)
 	r := run(t, configure(t, dir, cached), newSource(offline(set(4, "hunter2", "a")), nil))
 	await(t, "the file", holds(filepath.Join(dir, "pw"), "hunter2"))
@@ -368,7 +368,7 @@ func TestStartsWhileTheClusterIsAway(t *testing.T) {
 }
 
 // A refusal is a refusal: only a cluster that is away is stood in for.
-func TestRefusedIsNotAway(t *testing.T) {
+func TestDenialIsNotUnavailability(t *testing.T) {
 	dir := cacheDirs(t)
 	r := run(t, configure(t, dir, cached), newSource(offline(set(4, "hunter2", "a")), nil))
 	await(t, "the file", holds(filepath.Join(dir, "pw"), "hunter2"))
@@ -517,7 +517,7 @@ func TestSocketSlowReader(t *testing.T) {
 	if _, err := io.WriteString(slow, "GET /v1/values/PW HTTP/1.1\r\nHost: agent\r\n\r\n"); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := io.ReadFull(slow, make([]byte, 1)); err != nil { // it is being answered
+	if _, err := io.ReadFull(slow, make([]byte, 1)); err != nil { // it is being served
 		t.Fatal(err)
 	}
 	updated := make(chan struct{})
@@ -564,7 +564,7 @@ func TestSocketOneUserOfMany(t *testing.T) {
 		c.Close()
 	}
 	held[0].Close()
-	await(t, "an answer on the connection that is free again", func() bool {
+	await(t, "a response on the connection that is free again", func() bool {
 		c, err := net.Dial("unix", cfg.Socket.Path)
 		if err != nil {
 			return false
@@ -588,7 +588,7 @@ func TestStarGivesAllVariables(t *testing.T) {
 		}
 	}
 	all := &CommandConfig{Variables: []string{"*"}}
-	if cmd, err := (&job{needs: all.Variables}).Command(all.part(set(1, "one", "a"))); err != nil || len(cmd.Env) != 2 {
+	if cmd, err := (&job{needs: all.Variables}).Command(all.usedValues(set(1, "one", "a"))); err != nil || len(cmd.Env) != 2 {
 		t.Errorf("the command gets %v, %v", cmd.Env, err)
 	}
 	if _, err := ParseConfig([]byte("pipeline: true\ncommand: {argv: [env], variables: ['DB_*']}"), dir); err == nil || !strings.Contains(err.Error(), "pattern") {

@@ -19,13 +19,13 @@ import (
 	"github.com/hizo/hizo/cmd/internal/atomicfile"
 )
 
-// AWSConfig says where the SDKs of AWS get an access key from the agent.
+// AWSConfig configures the endpoint from which AWS SDKs get an access key.
 type AWSConfig struct {
 	Listen    string   `yaml:"listen"`     // a loopback address with its port
 	Secret    string   `yaml:"secret"`     // VAULT/PATH, with the fields access_key_id and secret_access_key
-	TokenFile string   `yaml:"token_file"` // what SDKs send as Authorization; made if it is missing
+	TokenFile string   `yaml:"token_file"` // holds the Authorization header that SDKs send; created if missing
 	Users     []string `yaml:"users"`      // names, numbers, or "*" for all who have the token; default: the agent's user
-	Lifetime  Duration `yaml:"lifetime"`   // until the key's end date; default 30m
+	Lifetime  Duration `yaml:"lifetime"`   // time until the key expires; default 30m
 
 	secret   name.Resource
 	lifetime time.Duration
@@ -33,7 +33,8 @@ type AWSConfig struct {
 }
 
 const (
-	// minKeyLeft is the least time until the end date of a key. In the last 15 minutes, boto3 asks again before every request.
+	// minKeyLeft is the minimum remaining lifetime of a served key. During a key's last 15 minutes,
+	// boto3 refreshes it before every request.
 	minKeyLeft = 16 * time.Minute
 	minToken   = 16 // characters
 )
@@ -49,9 +50,9 @@ func (c *AWSConfig) check() (err error) {
 		return errors.New("token_file is missing")
 	}
 	if c.lifetime = c.Lifetime.or(30 * time.Minute); c.lifetime < minKeyLeft+time.Minute || c.lifetime > time.Hour {
-		return errors.New("lifetime is from 17m to 1h: SDKs ask for the next key up to 15 minutes early, and a rotation has to wait for the end date")
+		return errors.New("lifetime must be from 17m to 1h: SDKs refresh the key up to 15 minutes early, and a rotation must wait until the key expires")
 	}
-	c.allowed, err = lookUsers(c.Users, true)
+	c.allowed, err = lookupUsers(c.Users, true)
 	return err
 }
 
@@ -65,26 +66,27 @@ type awsCredentials struct {
 	version uint32
 }
 
-// accessKey returns a key with an end date. The cluster has recorded the date, so no rotation ends the key earlier.
+// accessKey returns a key with an expiry. The cluster records the expiry, so no rotation
+// invalidates the key earlier.
 func (s *secrets) accessKey(ctx context.Context, secret name.Resource, lifetime time.Duration) (*entry[awsCredentials], error) {
 	<-s.tried
 	return s.keys.get(ctx, secret, func() (awsCredentials, time.Duration, error) {
-		got, err := inject.Fetch(s.life, s.cluster.Secrets(), inject.Request{
+		got, err := inject.Fetch(s.baseCtx, s.cluster.Secrets(), inject.Request{
 			Execution: s.execution, Lifetime: lifetime,
 			References: []name.Reference{{Resource: secret, Field: "access_key_id"}, {Resource: secret, Field: "secret_access_key"}},
 		})
 		if err != nil {
-			return awsCredentials{}, s.keep(err), err
+			return awsCredentials{}, s.cacheTTL(err), err
 		}
 		defer got.Wipe()
 		return awsCredentials{
 			AccessKeyID: string(got.Values[0].Value.Reveal()), SecretAccessKey: string(got.Values[1].Value.Reveal()),
 			Expiration: got.Until.UTC().Format(time.RFC3339), version: got.Values[0].Version,
-		}, max(keepAtLeast, min(s.keep(nil), time.Until(got.Until)-minKeyLeft)), nil
+		}, max(keepAtLeast, min(s.cacheTTL(nil), time.Until(got.Until)-minKeyLeft)), nil
 	})
 }
 
-// listen starts serving. environ has the variables that lead an SDK to the server.
+// listen starts the server. environ holds the variables that point an SDK to it.
 func (c *AWSConfig) listen(s *secrets, log *slog.Logger) (server *http.Server, environ []string, err error) {
 	token, err := c.token()
 	if err != nil {
@@ -106,7 +108,7 @@ func (c *AWSConfig) listen(s *secrets, log *slog.Logger) (server *http.Server, e
 	}), log)
 	server.ReadTimeout = headerTimeout
 	log.Info("the endpoint for AWS SDKs is ready", slog.String("address", l.Addr().String()))
-	go serve(server, newBounded(l, c.allowed.user, func(uid uint32) int {
+	go serve(server, newLimitListener(l, c.allowed.user, func(uid uint32) int {
 		if uid == nobody {
 			return maxOfUser
 		}
@@ -115,11 +117,12 @@ func (c *AWSConfig) listen(s *secrets, log *slog.Logger) (server *http.Server, e
 	return server, []string{"AWS_CONTAINER_CREDENTIALS_FULL_URI=http://" + l.Addr().String() + "/", "AWS_CONTAINER_AUTHORIZATION_TOKEN=" + token}, nil
 }
 
-// token stays the same when the agent restarts, because running jobs have it.
+// token loads or creates the authorization token. It persists across restarts of the agent, because
+// running jobs still use it.
 func (c *AWSConfig) token() (string, error) {
 	text, err := os.ReadFile(c.TokenFile)
 	if errors.Is(err, fs.ErrNotExist) {
-		text = []byte(rand.Text()) // boto3 refuses a file that ends with a newline
+		text = []byte(rand.Text()) // boto3 rejects a file that ends with a newline
 		err = atomicfile.Write(c.TokenFile, text)
 	}
 	token := strings.TrimSpace(string(text))

@@ -24,10 +24,11 @@ import (
 //
 //	"hizo-agent-cache-1\n"  AES-256-GCM(JSON of stored)  with the AAD tuple of domain and scope
 //
-// The scope is a hash of the cluster's CA and of everything that the configuration asks for, so another configuration
-// can't read this cache. The key file holds 32 random bytes in hex. Whoever has both files has the values. The key
-// protects a copy of the cache file alone, such as a backup or a used disk; it does not protect against the agent's user
-// or root. Only the times in the file end its use, so a clock that is set back prolongs it.
+// The scope is a hash of the cluster's CA and of everything that the configuration requests, so
+// another configuration cannot read this cache. The key file holds 32 random bytes in hex. Anyone
+// with both files can read the values. The key protects a copy of the cache file alone, such as a
+// backup or a discarded disk; it does not protect against the agent's user or root. Expiry relies
+// on the timestamps in the file, so setting the clock back extends it.
 const (
 	cacheMagic  = "hizo-agent-cache-1\n"
 	cacheDomain = "hizo/agent-cache/v1"
@@ -77,18 +78,18 @@ func (s storedValue) value() values.Value {
 
 // Errors of the cache.
 var (
-	errNoCache   = errors.New("nothing is cached")
-	errCacheOver = errors.New("the cached values are too old")
-	errCacheBad  = errors.New("the cache file can't be decrypted: it was changed, or written with another key or for another configuration")
+	errNoCache      = errors.New("nothing is cached")
+	errCacheExpired = errors.New("the cached values are too old")
+	errCacheCorrupt = errors.New("the cache file can't be decrypted: it was changed, or written with another key or for another configuration")
 )
 
-// openCache reads the key file, or makes it if it is missing.
+// openCache reads the key file, or creates it if it is missing.
 func openCache(cfg CacheConfig, job values.Job, ca []byte) (*cache, error) {
 	key, err := cacheKey(cfg.KeyFile)
 	if err != nil {
 		return nil, fmt.Errorf("cache: key: %w", err)
 	}
-	// Everything that is asked for counts, but not the name under which the audit log shows the agent.
+	// The scope covers everything that is requested, except the agent's name in the audit log.
 	job.Execution = ""
 	asked, err := json.Marshal(job)
 	if err != nil {
@@ -116,7 +117,7 @@ func cacheKey(path string) ([]byte, error) {
 		return nil, err
 	}
 	if st.Mode().Perm()&0o077 != 0 {
-		return nil, fmt.Errorf("others can read %s (mode %04o): remove the file, and the agent makes a new key", path, st.Mode().Perm())
+		return nil, fmt.Errorf("others can read %s (mode %04o): remove the file, and the agent generates a new key", path, st.Mode().Perm())
 	}
 	text, err := os.ReadFile(path)
 	if err != nil {
@@ -124,7 +125,7 @@ func cacheKey(path string) ([]byte, error) {
 	}
 	key, err := hex.DecodeString(string(bytes.TrimSpace(text)))
 	if err != nil || len(key) != keySize {
-		return nil, fmt.Errorf("%s holds no key: remove the file, and the agent makes a new key", path)
+		return nil, fmt.Errorf("%s holds no key: remove the file, and the agent generates a new key", path)
 	}
 	return key, nil
 }
@@ -144,7 +145,7 @@ func (c *cache) store(set *values.Set) error {
 	s := stored{Fetched: now.Unix(), Expires: now.Add(most).Unix()}
 	for _, v := range set.Values {
 		if v.Leased {
-			continue // a lease ends with this run
+			continue // a lease is revoked when this run exits
 		}
 		s.Values = append(s.Values, toStored(v))
 	}
@@ -180,7 +181,7 @@ func (c *cache) load() (*values.Set, time.Time, error) {
 func (c *cache) decode(b []byte) (*values.Set, time.Time, error) {
 	sealed, ok := bytes.CutPrefix(b, []byte(cacheMagic))
 	if !ok {
-		return nil, time.Time{}, errCacheBad
+		return nil, time.Time{}, errCacheCorrupt
 	}
 	cipher, err := aesgcm.New(c.key)
 	if err != nil {
@@ -188,17 +189,18 @@ func (c *cache) decode(b []byte) (*values.Set, time.Time, error) {
 	}
 	plain, err := cipher.Open(sealed, c.aad())
 	if err != nil {
-		return nil, time.Time{}, errCacheBad
+		return nil, time.Time{}, errCacheCorrupt
 	}
 	defer clear(plain)
 	var s stored
 	if err := json.Unmarshal(plain, &s); err != nil {
-		return nil, time.Time{}, errCacheBad
+		return nil, time.Time{}, errCacheCorrupt
 	}
 	now, expires := c.now(), time.Unix(s.Expires, 0)
-	// If the values come from the future, the clock was set back since, and their age is unknown.
+	// A fetch time in the future means that the clock was set back, so the age of the values is
+	// unknown.
 	if !now.Before(expires) || now.Add(time.Minute).Before(time.Unix(s.Fetched, 0)) {
-		return nil, time.Time{}, errors.Join(errCacheOver, c.drop())
+		return nil, time.Time{}, errors.Join(errCacheExpired, c.drop())
 	}
 	set := &values.Set{Offline: time.Duration(s.Expires-s.Fetched) * time.Second}
 	for _, v := range s.Values {

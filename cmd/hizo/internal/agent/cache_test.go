@@ -15,7 +15,7 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-var update = flag.Bool("update", false, "write golden files anew")
+var update = flag.Bool("update", false, "rewrite golden files")
 
 func testCache(t *testing.T, dir string, job values.Job) *cache {
 	t.Helper()
@@ -44,11 +44,11 @@ func TestCacheBounds(t *testing.T) {
 	}
 	other := testJob
 	other.Pipeline = true
-	if _, _, err := testCache(t, dir, other).load(); !errors.Is(err, errCacheBad) {
+	if _, _, err := testCache(t, dir, other).load(); !errors.Is(err, errCacheCorrupt) {
 		t.Errorf("another configuration: %v", err)
 	}
 	c.now = func() time.Time { return now.Add(-time.Hour) }
-	if _, _, err := c.load(); !errors.Is(err, errCacheOver) {
+	if _, _, err := c.load(); !errors.Is(err, errCacheExpired) {
 		t.Errorf("a clock set back: %v", err)
 	}
 	c.now = func() time.Time { return now }
@@ -57,7 +57,7 @@ func TestCacheBounds(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.now = func() time.Time { return now.Add(time.Minute) }
-	if _, _, err := c.load(); !errors.Is(err, errCacheOver) {
+	if _, _, err := c.load(); !errors.Is(err, errCacheExpired) {
 		t.Errorf("too old: %v", err)
 	}
 	if _, _, err := c.load(); !errors.Is(err, errNoCache) {
@@ -73,7 +73,7 @@ func TestCacheOfAnotherKey(t *testing.T) {
 	if err := os.Remove(filepath.Join(dir, "key")); err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := testCache(t, dir, testJob).load(); !errors.Is(err, errCacheBad) {
+	if _, _, err := testCache(t, dir, testJob).load(); !errors.Is(err, errCacheCorrupt) {
 		t.Errorf("got %v", err)
 	}
 	if err := os.Chmod(filepath.Join(dir, "key"), 0o640); err != nil {

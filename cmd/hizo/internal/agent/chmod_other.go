@@ -8,6 +8,6 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func chmodMade(path string, mode os.FileMode) error {
+func chmodNoFollow(path string, mode os.FileMode) error {
 	return unix.Fchmodat(unix.AT_FDCWD, path, uint32(mode), unix.AT_SYMLINK_NOFOLLOW)
 }

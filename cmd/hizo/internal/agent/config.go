@@ -21,14 +21,14 @@ import (
 	"github.com/hizo/hizo/cmd/internal/timespan"
 )
 
-// MaxConfig bounds a configuration file, in bytes.
+// MaxConfig limits a configuration file, in bytes.
 const MaxConfig = 1 << 20
 
-// Config of an agent. It names secrets and holds none itself.
+// Config is the configuration of an agent. It refers to secrets but contains none.
 type Config struct {
 	Execution string            `yaml:"execution"` // names the agent in the audit log; default "agent"
 	Pipeline  bool              `yaml:"pipeline"`  // all variables of the pipeline that this identity runs
-	Variables map[string]string `yaml:"variables"` // name → reference or sealed value
+	Variables map[string]string `yaml:"variables"` // name → reference or encrypted variable
 	Files     []FileConfig      `yaml:"files"`
 	Command   *CommandConfig    `yaml:"command"`
 	Socket    *SocketConfig     `yaml:"socket"`
@@ -53,7 +53,7 @@ type FileConfig struct {
 	template *Template
 }
 
-// ReloadConfig says how the reader of a file is told that the file has changed.
+// ReloadConfig configures how the program that reads a file is notified of a change.
 type ReloadConfig struct {
 	Signal  string   `yaml:"signal"` // to the process in PIDFile
 	PIDFile string   `yaml:"pid_file"`
@@ -91,14 +91,15 @@ type AllowConfig struct {
 	uid uint32
 }
 
-// CacheConfig keeps values on disk, for a start while the cluster can't be reached.
+// CacheConfig configures the disk cache, which lets the agent start while the cluster is
+// unreachable.
 type CacheConfig struct {
 	File    string   `yaml:"file"`
-	KeyFile string   `yaml:"key_file"` // made if it is missing
-	MaxAge  Duration `yaml:"max_age"`  // default: as long as the pipeline allows, which is also the limit
+	KeyFile string   `yaml:"key_file"` // created if missing
+	MaxAge  Duration `yaml:"max_age"`  // defaults to, and is capped at, the pipeline's offline limit
 }
 
-// Duration is a length of time such as "90s" or "1h".
+// Duration is a duration such as "90s" or "1h".
 type Duration time.Duration
 
 // UnmarshalYAML implements yaml.InterfaceUnmarshaler.
@@ -109,7 +110,7 @@ func (d *Duration) UnmarshalYAML(read func(any) error) error {
 	}
 	v, err := timespan.Parse(text)
 	if err != nil {
-		return fmt.Errorf("%q is no duration: write it as 90s, 15m or 1h", text)
+		return fmt.Errorf("%q is not a duration: write it as 90s, 15m or 1h", text)
 	}
 	*d = Duration(v)
 	return nil
@@ -122,11 +123,11 @@ func (d Duration) or(otherwise time.Duration) time.Duration {
 	return time.Duration(d)
 }
 
-// ParseConfig reads and checks a configuration. It refuses unknown keys and names their line and column. Relative paths
-// start at dir.
+// ParseConfig reads and checks a configuration. It rejects unknown keys and names their line and
+// column. Relative paths start at dir.
 func ParseConfig(data []byte, dir string) (*Config, error) {
 	c := &Config{Execution: "agent"}
-	// Do not show the text around a mistake: it may be a secret that somebody wrote there.
+	// Omit the source text from errors: it may contain a secret.
 	if err := yaml.NewDecoder(bytes.NewReader(data), yaml.Strict()).Decode(c); err != nil && !errors.Is(err, io.EOF) {
 		return nil, errors.New(yaml.FormatError(err, false, false))
 	}
@@ -223,13 +224,13 @@ func (f *FileConfig) check() error {
 	}
 	mode, err := strconv.ParseUint(f.Mode, 8, 32)
 	if err != nil || mode&^0o777 != 0 {
-		return fmt.Errorf("mode %s is no file mode: write it like \"0440\"", f.Mode)
+		return fmt.Errorf("mode %s is not a valid file mode: write it like \"0440\"", f.Mode)
 	}
 	f.mode = os.FileMode(mode)
-	if f.uid, err = lookUser(f.Owner); err != nil {
+	if f.uid, err = lookupUser(f.Owner); err != nil {
 		return err
 	}
-	if f.gid, err = lookGroup(f.Group); err != nil {
+	if f.gid, err = lookupGroup(f.Group); err != nil {
 		return err
 	}
 	if f.Reload != nil {
@@ -276,7 +277,7 @@ func (s *SocketConfig) check() error {
 	}
 	for i := range s.Allow {
 		a := &s.Allow[i]
-		uid, err := lookUser(a.User)
+		uid, err := lookupUser(a.User)
 		if err != nil {
 			return err
 		}
@@ -324,13 +325,15 @@ func (c *Config) OnDemand() (patterns []string) {
 // everyVariable in a list of variables stands for all of them.
 const everyVariable = "*"
 
-// selects reports whether a list has a variable. References in templates are no variables, so everyVariable leaves them out.
+// selects reports whether list includes variable. everyVariable does not match the references in
+// templates, because they are not variables.
 func selects(list []string, variable string) bool {
 	_, err := name.Variable(variable)
 	return slices.Contains(list, variable) || err == nil && slices.Contains(list, everyVariable)
 }
 
-// checkNames refuses variables that are not defined. With a pipeline it can't know them and accepts all.
+// checkNames rejects undefined variables. A pipeline's variables are not known in advance, so with
+// a pipeline it accepts every name.
 func (c *Config) checkNames() error {
 	var listed []string
 	if c.Command != nil {
@@ -381,8 +384,8 @@ func (c *Config) checkNames() error {
 	return nil
 }
 
-// Job returns what the agent asks the cluster for. A reference in a template becomes a variable that has the reference as
-// its name, so no configured variable can have the same name.
+// Job returns what the agent requests from the cluster. A reference in a template becomes a
+// variable that is named after the reference, which cannot collide with a configured variable.
 func (c *Config) Job() (values.Job, error) {
 	job := values.Job{Execution: c.Execution, Pipeline: c.Pipeline}
 	add := func(variable, text string) error {

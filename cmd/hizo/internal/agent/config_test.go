@@ -19,7 +19,7 @@ func TestConfigMistakes(t *testing.T) {
 		"files: [{path: a, template: x, template_file: y}]":                           "either template or template_file",
 		"files: [{template: x}]":                                                      "path is missing",
 		"files: [{path: a, template: x}, {path: a, template: y}]":                     "configured twice",
-		"files: [{path: a, template: x, mode: \"999\"}]":                              "no file mode",
+		"files: [{path: a, template: x, mode: \"999\"}]":                              "not a valid file mode",
 		"files: [{path: a, template: x, owner: nobody-like-this}]":                    "nobody-like-this",
 		"files: [{path: a, template: '{{variable \"X\"}}'}]":                          "which is not defined",
 		"files: [{path: a, template: '{{secret \"hunter2\"}}'}]":                      "needs a reference",
@@ -77,7 +77,7 @@ command: {argv: [run]}
 		t.Errorf("path %s", cfg.Files[0].Path)
 	}
 	// The command gets variables, not the references of templates.
-	part := cfg.Command.part(&values.Set{Values: []values.Value{{Name: "A"}, {Name: "hizo://ml/c#f"}, {Name: "PIPE"}}})
+	part := cfg.Command.usedValues(&values.Set{Values: []values.Value{{Name: "A"}, {Name: "hizo://ml/c#f"}, {Name: "PIPE"}}})
 	if len(part.Values) != 2 || part.Values[1].Name != "PIPE" {
 		t.Errorf("%+v", part)
 	}

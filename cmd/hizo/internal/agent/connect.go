@@ -21,7 +21,7 @@ import (
 	"github.com/hizo/hizo/cmd/internal/atomicfile"
 )
 
-// ConnectConfig is a listener at which jobs use an upstream.
+// ConnectConfig configures a listener through which jobs reach an upstream.
 type ConnectConfig struct {
 	Upstream string   `yaml:"upstream"` // VAULT/NAME
 	Listen   string   `yaml:"listen"`   // a directory for a Unix socket, or a loopback address with its port
@@ -38,7 +38,7 @@ func (c *ConnectConfig) check(abs func(*string)) (err error) {
 		return err
 	}
 	c.tcp = strings.Contains(c.Listen, ":")
-	if c.allowed, err = lookUsers(c.Users, c.tcp); err != nil {
+	if c.allowed, err = lookupUsers(c.Users, c.tcp); err != nil {
 		return err
 	}
 	abs(&c.EnvFile)
@@ -56,7 +56,8 @@ func (c *ConnectConfig) check(abs func(*string)) (err error) {
 	return nil
 }
 
-// Untrusted returns the users of the jobs. It refuses a configuration in which a job may run as the agent's user.
+// Untrusted returns the user IDs of the jobs. It returns an error if the configuration lets a job
+// run as the agent's user.
 func (c *Config) Untrusted() (uids []uint32, err error) {
 	if c.Command != nil {
 		return nil, errors.New("the command runs as the agent's user: start it as another user, and list that one under connect")
@@ -85,16 +86,16 @@ func (c *Config) Untrusted() (uids []uint32, err error) {
 	return uids, err
 }
 
-// connecting is a source that opens the configured listeners with its first values. So the listeners wait for a cluster that can't
-// be reached, and do not hold up a start from the cache.
-type connecting struct {
+// listeningSource is a source that opens the configured listeners on its first Fetch. The listeners thus
+// wait for an unreachable cluster without delaying a start from the cache.
+type listeningSource struct {
 	values.Source
 	broker  *broker.Broker
 	log     *slog.Logger
 	pending []ConnectConfig
 }
 
-func (s *connecting) Fetch(ctx context.Context) (*values.Set, error) {
+func (s *listeningSource) Fetch(ctx context.Context) (*values.Set, error) {
 	for len(s.pending) > 0 {
 		c := s.pending[0]
 		at, err := s.broker.Listen(ctx, c.upstream, broker.Listener{Open: c.open, Admit: c.admit, Pass: c.earlierPass()})
@@ -120,7 +121,7 @@ func (c *ConnectConfig) open(socket string) (net.Listener, error) {
 	return openSocket(filepath.Join(c.Listen, socket), len(c.Users) > 0)
 }
 
-// makeOpenDir makes missing directories that every user can enter, whatever the umask is.
+// makeOpenDir creates missing directories with mode 0755, regardless of the umask.
 func makeOpenDir(path string) error {
 	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -131,7 +132,7 @@ func makeOpenDir(path string) error {
 	if err := os.Mkdir(path, 0o755); err != nil {
 		return err
 	}
-	return chmodMade(path, 0o755)
+	return chmodNoFollow(path, 0o755)
 }
 
 func (c *ConnectConfig) admit(conn net.Conn) (uint32, bool) {
@@ -139,7 +140,8 @@ func (c *ConnectConfig) admit(conn net.Conn) (uint32, bool) {
 	return uid, uid != nobody
 }
 
-// mode is that of the env_file. An agent can't give a file to another user, so the file is open wherever the user check protects.
+// mode returns the mode of env_file. The agent cannot chown the file to another user, so the file
+// is world-readable if the listener checks the connecting user.
 func (c *ConnectConfig) mode() os.FileMode {
 	if c.allowed.everybody {
 		return 0o640
@@ -147,7 +149,8 @@ func (c *ConnectConfig) mode() os.FileMode {
 	return 0o644
 }
 
-// earlierPass returns the pass from before a restart, unless another user wrote it, or more users could read it than may have it now.
+// earlierPass returns the pass that env_file held before a restart. It returns "" if another user
+// owns the file or if its mode is not the expected one.
 func (c *ConnectConfig) earlierPass() string {
 	f, err := os.OpenFile(c.EnvFile, os.O_RDONLY|syscall.O_NOFOLLOW|syscall.O_NONBLOCK, 0)
 	if err != nil {

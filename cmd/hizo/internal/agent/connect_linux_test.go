@@ -45,7 +45,7 @@ func TestPlantedFilesAreNotTrusted(t *testing.T) {
 		t.Error("the pass of another user is kept")
 	}
 	for _, path := range []string{link, file} {
-		if chmodMade(path, 0o666) == nil {
+		if chmodNoFollow(path, 0o666) == nil {
 			t.Errorf("%s was opened to everybody", path)
 		}
 	}

@@ -27,11 +27,11 @@ type file struct {
 	environ []string    // of the reload command
 	inUse   *values.Set // the values that the file's reader has: written and, if configured, reloaded
 
-	unresolved bool // the content has a reference as text
+	unresolved bool // the content contains an unresolved reference
 }
 
-// update writes the file and, if its content has changed, makes its reader reload it. The next update repeats a reload
-// that failed.
+// update writes the file and triggers a reload if its content has changed. A failed reload is
+// retried by the next update.
 func (f *file) update(ctx context.Context, set *values.Set) (changed bool, err error) {
 	content, err := f.template.Render(set)
 	if err != nil {
@@ -43,23 +43,24 @@ func (f *file) update(ctx context.Context, set *values.Set) (changed bool, err e
 	if err != nil {
 		return false, err
 	}
-	// After a start of the agent, nobody knows what the reader has. It is then told of changes only.
-	failedBefore := f.inUse != nil && len(f.part(set).Changed(f.inUse)) > 0
+	// After the agent starts, it does not know which values the reader has loaded, so only a change
+	// triggers a reload.
+	failedBefore := f.inUse != nil && len(f.usedValues(set).Changed(f.inUse)) > 0
 	if f.Reload != nil && (changed || failedBefore) {
 		if err := f.Reload.run(ctx, f.environ); err != nil {
 			return changed, fmt.Errorf("reload: %w", err)
 		}
 	}
-	f.inUse = f.part(set)
+	f.inUse = f.usedValues(set)
 	return changed, nil
 }
 
-// part returns the values that the template uses.
-func (f *file) part(set *values.Set) *values.Set { return set.Only(f.template.Uses) }
+// usedValues returns the values that the template uses.
+func (f *file) usedValues(set *values.Set) *values.Set { return set.Only(f.template.Uses) }
 
-// replace writes the file in one step, unless it has the right content, mode and owner already.
+// replace writes the file atomically, unless its content, mode and owner are already correct.
 func (f *file) replace(content []byte) (changed bool, err error) {
-	if f.same(content) {
+	if f.isUpToDate(content) {
 		return false, nil
 	}
 	err = atomicfile.Replace(f.Path, func(tmp *os.File) error {
@@ -77,10 +78,10 @@ func (f *file) replace(content []byte) (changed bool, err error) {
 	return err == nil, err
 }
 
-// same reports whether the file has this content, mode and owner already.
-func (f *file) same(content []byte) bool {
+// isUpToDate reports whether the file has this content, mode and owner already.
+func (f *file) isUpToDate(content []byte) bool {
 	st, err := os.Lstat(f.Path)
-	if err != nil || st.Mode() != f.mode || st.Size() != int64(len(content)) { // Mode has the type, too: only a regular file can be equal
+	if err != nil || st.Mode() != f.mode || st.Size() != int64(len(content)) { // Mode includes the file type, so only a regular file matches
 		return false
 	}
 	if sys, ok := st.Sys().(*syscall.Stat_t); ok && (f.uid >= 0 && int(sys.Uid) != f.uid || f.gid >= 0 && int(sys.Gid) != f.gid) {
@@ -112,7 +113,7 @@ func (r *ReloadConfig) run(ctx context.Context, environ []string) error {
 	return child.Run(cmd)
 }
 
-// maxPID bounds a pid file, in bytes.
+// maxPID limits a pid file, in bytes.
 const maxPID = 32
 
 func readPID(path string) (int, error) {
@@ -127,13 +128,13 @@ func readPID(path string) (int, error) {
 	}
 	pid, err := strconv.Atoi(strings.TrimSpace(string(b)))
 	if err != nil || pid <= 1 {
-		return 0, fmt.Errorf("%s holds no process id", path)
+		return 0, fmt.Errorf("%s does not contain a process ID", path)
 	}
 	return pid, nil
 }
 
-// lookUser returns the id of a user that is given by name or number, or -1 for an empty text.
-func lookUser(text string) (int, error) {
+// lookupUser returns the ID of a user given by name or number, or -1 if text is empty.
+func lookupUser(text string) (int, error) {
 	if text == "" {
 		return -1, nil
 	}
@@ -147,8 +148,8 @@ func lookUser(text string) (int, error) {
 	return strconv.Atoi(u.Uid)
 }
 
-// lookGroup is lookUser for groups.
-func lookGroup(text string) (int, error) {
+// lookupGroup is lookupUser for groups.
+func lookupGroup(text string) (int, error) {
 	if text == "" {
 		return -1, nil
 	}

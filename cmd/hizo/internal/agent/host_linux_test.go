@@ -104,7 +104,7 @@ func (s *site) host(cluster *client.Client, config string) *host {
 	job.Consumer, job.ConsumerID = true, ConsumerID()
 	source := values.NewCluster(job, cluster, s.t.Logf)
 	a, err := New(Options{
-		Config: h.cfg, Source: source, Cluster: cluster, ID: job.ConsumerID, Away: func(error) bool { return false }, Log: slog.New(slog.DiscardHandler),
+		Config: h.cfg, Source: source, Cluster: cluster, ID: job.ConsumerID, IsUnavailable: func(error) bool { return false }, Log: slog.New(slog.DiscardHandler),
 	})
 	s.must(nil, err)
 	ended := make(chan struct{})
@@ -126,21 +126,21 @@ func (h *host) open(request, body string) (*net.UnixConn, *http.Response) {
 	h.must(nil, err)
 	h.must(nil, conn.SetDeadline(time.Now().Add(20*time.Minute)))
 	h.must(fmt.Fprintf(conn, "%s HTTP/1.0\r\nContent-Length: %d\r\n\r\n%s", request, len(body), body))
-	answer, err := http.ReadResponse(bufio.NewReader(conn), nil)
+	resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
 	h.must(nil, err)
-	return conn, answer
+	return conn, resp
 }
 
-// call returns the status line and the body of an answer.
+// call returns the status line and the body of a response.
 func (h *host) call(request, body string) string {
-	conn, answer := h.open(request, body)
+	conn, resp := h.open(request, body)
 	defer conn.Close()
-	text, err := io.ReadAll(answer.Body)
+	text, err := io.ReadAll(resp.Body)
 	h.must(nil, err)
-	return answer.Status + " " + string(text)
+	return resp.Status + " " + string(text)
 }
 
-func (h *host) answers(request, body, want string) {
+func (h *host) expect(request, body, want string) {
 	h.t.Helper()
 	if got := h.call(request, body); !strings.Contains(got, want) {
 		h.t.Fatalf("%s: %s, want %s", request, got, want)
@@ -161,10 +161,10 @@ type worker struct {
 }
 
 func (h *host) worker(id string) *worker {
-	conn, answer := h.open("GET /v1/processes/"+id+"?name="+id, "")
+	conn, resp := h.open("GET /v1/processes/"+id+"?name="+id, "")
 	h.t.Cleanup(func() { conn.Close() })
-	h.answers("GET /v1/secrets/"+h.db+"?process="+id, "", "200 OK")
-	return &worker{h, id, conn, json.NewDecoder(answer.Body)}
+	h.expect("GET /v1/secrets/"+h.db+"?process="+id, "", "200 OK")
+	return &worker{h, id, conn, json.NewDecoder(resp.Body)}
 }
 
 func (w *worker) hears(secret string, version uint32) {
@@ -178,5 +178,5 @@ func (w *worker) hears(secret string, version uint32) {
 }
 
 func (w *worker) uses(version uint32, note string) {
-	w.answers("PUT /v1/processes/"+w.id+"/uses/"+w.db, fmt.Sprintf(`{"version": %d, "note": %q}`, version, note), "200 OK")
+	w.expect("PUT /v1/processes/"+w.id+"/uses/"+w.db, fmt.Sprintf(`{"version": %d, "note": %q}`, version, note), "200 OK")
 }

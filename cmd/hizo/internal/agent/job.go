@@ -11,8 +11,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// part returns the values that the command gets.
-func (c *CommandConfig) part(set *values.Set) *values.Set {
+// usedValues returns the values that the command gets.
+func (c *CommandConfig) usedValues(set *values.Set) *values.Set {
 	return set.Only(func(variable string) bool {
 		_, err := name.Variable(variable) // fails for references in templates, which are named after themselves
 		return err == nil && (len(c.Variables) == 0 || selects(c.Variables, variable))
@@ -28,7 +28,7 @@ type job struct {
 	environ []string // without the values
 }
 
-// Update implements supervise.Job. It has nothing to do, because the agent writes the files itself.
+// Update implements supervise.Job. It is a no-op, because the agent writes the files itself.
 func (j *job) Update(*values.Set) error { return nil }
 
 // Live implements supervise.Job.

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// maxEntries bounds a memo. Above it, a new entry replaces a random one.
+// maxEntries limits the size of a memo. When it is full, a new entry evicts a random one.
 const maxEntries = 4096
 
 // memo caches the cluster's responses, so that any number of processes cause one call.
@@ -18,7 +18,7 @@ type memo[K comparable, V any] struct {
 // entry is one call and its response.
 type entry[V any] struct {
 	began time.Time
-	valid context.Context // ends when the response must not be given to later callers
+	valid context.Context // canceled when the response must no longer be served
 	drop  context.CancelFunc
 
 	ready chan struct{} // closed when value and err are set
@@ -26,8 +26,9 @@ type entry[V any] struct {
 	err   error
 }
 
-// get returns the valid entry of a key when it is ready. Without one it calls fetch, which also says how long its response is valid.
-// fetch goes on if ctx ends, because others may wait for it. The error is that of ctx, or that of the returned entry.
+// get waits for the valid entry of key and returns it. If there is none, it calls fetch, which also
+// returns the TTL of its response. fetch continues after ctx is done, because other callers may be
+// waiting for it. The error is that of ctx or of the returned entry.
 func (m *memo[K, V]) get(ctx context.Context, key K, fetch func() (V, time.Duration, error)) (*entry[V], error) {
 	m.mu.Lock()
 	e := m.entries[key]
@@ -44,7 +45,7 @@ func (m *memo[K, V]) get(ctx context.Context, key K, fetch func() (V, time.Durat
 	}
 }
 
-// add makes an entry. m.mu is held.
+// add creates an entry. The caller must hold m.mu.
 func (m *memo[K, V]) add(key K) *entry[V] {
 	if m.entries == nil {
 		m.entries = map[K]*entry[V]{}
@@ -77,7 +78,8 @@ func (m *memo[K, V]) fill(key K, e *entry[V], fetch func() (V, time.Duration, er
 	})
 }
 
-// drop ends the entries that are outdated. It shows a call that has no response yet with the zero value.
+// drop invalidates the entries for which outdated returns true. For a call that is still in flight,
+// outdated receives the zero value.
 func (m *memo[K, V]) drop(outdated func(K, V) bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -15,26 +15,27 @@ import (
 )
 
 const (
-	maxFollowed  = 64              // with the 512 variables of a pipeline, as many secrets as a consumer can have
-	linger       = 5 * time.Minute // a secret stays followed without a process, so workers that come and go cost no records
-	registerWait = 5 * time.Second // how long the first hold of a secret waits until the cluster knows of it
-	noteAfter    = 2 * time.Second // of using an old version
+	maxFollowed  = 64              // with a pipeline's 512 variables, this adds up to a consumer's limit of secrets
+	linger       = 5 * time.Minute // how long an unused secret stays followed, so that short-lived workers cause no audit records
+	registerWait = 5 * time.Second // how long the first hold of a secret waits for the cluster's acknowledgment
+	noteAfter    = 2 * time.Second // how long an old version is in use before its holders are reported
 	noteEvery    = 10 * time.Second
 )
 
-// processes sums up which versions the processes of this host use. The cluster hears the oldest one of each secret.
+// processes tracks which versions the processes of this host use, and reports the oldest version of
+// each secret to the cluster.
 type processes struct {
 	secrets *secrets
-	changed chan struct{} // wakes sum
+	changed chan struct{} // wakes reportVersions
 
-	mu       sync.Mutex
-	all      map[processID]*process
-	followed map[name.Resource]*followed
-	known    map[string]uint32 // what the cluster has heard last
-	heard    chan struct{}     // closed when known changes
+	mu           sync.Mutex
+	all          map[processID]*process
+	followed     map[name.Resource]*followed
+	known        map[string]uint32 // versions that the cluster last acknowledged
+	acknowledged chan struct{}     // closed when known changes
 }
 
-// processID has the user in it, so no user can speak for the process of another one.
+// processID includes the user, so that no user can act for another user's process.
 type processID struct {
 	uid uint32
 	id  string
@@ -42,11 +43,11 @@ type processID struct {
 
 // process is a process with an open stream. processes.mu guards holds.
 type process struct {
-	pid   int // 0: the process is in a PID namespace that the agent can't see
-	name  string
-	end   context.CancelFunc
-	news  chan struct{} // wakes its stream
-	holds map[name.Resource]hold
+	pid    int // 0: the process is in a PID namespace that the agent can't see
+	name   string
+	end    context.CancelFunc
+	wakeup chan struct{} // wakes its stream
+	holds  map[name.Resource]hold
 }
 
 // hold is the oldest version of a secret that a process uses.
@@ -55,11 +56,11 @@ type hold struct {
 	Note    string `json:"note"`
 }
 
-// followed is a secret that a process holds, or has held lately.
+// followed is a secret that a process holds or recently held.
 type followed struct {
 	current uint32
-	since   time.Time // of current
-	refusal error     // of the last fetch
+	since   time.Time // when current last changed
+	refusal error     // permanent error of the last fetch, if any
 	held    time.Time // when a process was last seen to hold it
 	stop    context.CancelFunc
 }
@@ -73,7 +74,7 @@ var (
 
 func newProcesses(s *secrets) *processes {
 	return &processes{
-		secrets: s, changed: make(chan struct{}, 1), heard: make(chan struct{}),
+		secrets: s, changed: make(chan struct{}, 1), acknowledged: make(chan struct{}),
 		all: map[processID]*process{}, followed: map[name.Resource]*followed{},
 	}
 }
@@ -85,11 +86,11 @@ func wake(c chan struct{}) {
 	}
 }
 
-// enter adds a process. It takes over the holds of an earlier stream with the same id.
-func (ps *processes) enter(id processID, p *process) (leave func()) {
+// register registers a process. The process inherits the holds of an earlier stream with the same ID.
+func (ps *processes) register(id processID, p *process) (leave func()) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	p.news, p.holds = make(chan struct{}, 1), map[name.Resource]hold{}
+	p.wakeup, p.holds = make(chan struct{}, 1), map[name.Resource]hold{}
 	if before := ps.all[id]; before != nil {
 		p.holds = before.holds
 		before.end()
@@ -105,7 +106,8 @@ func (ps *processes) enter(id processID, p *process) (leave func()) {
 	}
 }
 
-// current returns the current version of each secret that a process holds, or 0 if the cluster refuses it.
+// current returns the current version of each secret that a process holds, or 0 if the cluster
+// denies it.
 func (ps *processes) current(p *process) map[string]uint32 {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
@@ -119,8 +121,8 @@ func (ps *processes) current(p *process) map[string]uint32 {
 	return versions
 }
 
-// use sets the hold of a process, and returns the current value. If h has no version, the process keeps its hold, or begins to hold
-// the returned value.
+// use records that a process holds a secret, and returns the current value. If h has no version,
+// the process keeps its existing hold, or starts to hold the returned version.
 func (ps *processes) use(ctx context.Context, id processID, secret name.Resource, h hold) (*hizov1.RevealResponse, error) {
 	for {
 		e, err := ps.secrets.get(ctx, name.Reference{Resource: secret}, true)
@@ -128,7 +130,7 @@ func (ps *processes) use(ctx context.Context, id processID, secret name.Resource
 			return nil, err
 		}
 		ps.mu.Lock()
-		if e.valid.Err() != nil { // the cluster may have heard already that nobody uses this version
+		if e.valid.Err() != nil { // this version may already have been reported as unused
 			ps.mu.Unlock()
 			continue
 		}
@@ -142,18 +144,18 @@ func (ps *processes) use(ctx context.Context, id processID, secret name.Resource
 	}
 }
 
-// hold is the part of use for which ps.mu is held.
+// hold is the part of use that runs with ps.mu held.
 func (ps *processes) hold(p *process, secret name.Resource, h hold, current uint32) error {
 	switch {
 	case p == nil:
 		return errNoProcess
-	case h.Version > current: // the cluster would refuse the report of the whole host
+	case h.Version > current: // the cluster would reject the report of the whole host
 		return invalid("%s has no version %d: name a version that the agent gave out", secret, h.Version)
 	case ps.followed[secret] == nil:
 		if len(ps.followed) == maxFollowed {
 			return errTooManyFollowed
 		}
-		ctx, stop := context.WithCancel(ps.secrets.life)
+		ctx, stop := context.WithCancel(ps.secrets.baseCtx)
 		ps.followed[secret] = &followed{current: current, since: time.Now(), held: time.Now(), stop: stop}
 		go ps.follow(ctx, secret, ps.followed[secret])
 	}
@@ -162,13 +164,13 @@ func (ps *processes) hold(p *process, secret name.Resource, h hold, current uint
 	} else if _, holds := p.holds[secret]; !holds {
 		p.holds[secret] = hold{Version: current}
 	}
-	wake(p.news)
+	wake(p.wakeup)
 	wake(ps.changed)
 	return nil
 }
 
-// done ends a hold.
-func (ps *processes) done(id processID, secret name.Resource) error {
+// releaseHold releases a process's hold on a secret.
+func (ps *processes) releaseHold(id processID, secret name.Resource) error {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	p := ps.all[id]
@@ -176,12 +178,12 @@ func (ps *processes) done(id processID, secret name.Resource) error {
 		return errNoProcess
 	}
 	delete(p.holds, secret)
-	wake(p.news)
+	wake(p.wakeup)
 	wake(ps.changed)
 	return nil
 }
 
-// follow fetches a secret whenever it may have changed, and tells the processes that hold it.
+// follow fetches a secret whenever it may have changed, and notifies the processes that hold it.
 func (ps *processes) follow(ctx context.Context, secret name.Resource, f *followed) {
 	for {
 		e, err := ps.secrets.get(ctx, name.Reference{Resource: secret}, true)
@@ -195,7 +197,7 @@ func (ps *processes) follow(ctx context.Context, secret name.Resource, f *follow
 			}
 			for _, p := range ps.all {
 				if _, holds := p.holds[secret]; holds {
-					wake(p.news)
+					wake(p.wakeup)
 				}
 			}
 			ps.mu.Unlock()
@@ -209,15 +211,15 @@ func (ps *processes) follow(ctx context.Context, secret name.Resource, f *follow
 	}
 }
 
-// sum reports the oldest versions in use until ctx ends.
-func (ps *processes) sum(ctx context.Context, report func(map[string]uint32)) {
+// reportVersions reports the oldest versions in use until ctx is done.
+func (ps *processes) reportVersions(ctx context.Context, report func(map[string]uint32)) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	for values.Sleep(ctx, 10*time.Millisecond) { // one scan covers a burst of new processes
 		select {
 		case <-ps.changed:
 		case <-tick.C:
-			ps.endDead()
+			ps.closeDeadStreams()
 		case <-ctx.Done():
 			return
 		}
@@ -225,8 +227,9 @@ func (ps *processes) sum(ctx context.Context, report func(map[string]uint32)) {
 	}
 }
 
-// endDead ends the streams of dead processes. Such a stream stays open if a child has inherited it.
-func (ps *processes) endDead() {
+// closeDeadStreams closes the streams of dead processes. Such a stream stays open if a child has inherited
+// it.
+func (ps *processes) closeDeadStreams() {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	for _, p := range ps.all {
@@ -236,7 +239,8 @@ func (ps *processes) endDead() {
 	}
 }
 
-// oldest returns the oldest version in use of each followed secret. It stops following those that nobody has held for long.
+// oldest returns the oldest version in use of each followed secret. It stops following secrets that
+// have been unused for longer than linger.
 func (ps *processes) oldest() map[string]uint32 {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
@@ -253,7 +257,7 @@ func (ps *processes) oldest() map[string]uint32 {
 			f.stop()
 			delete(ps.followed, secret)
 		case client.IsReason(f.refusal, hizov1.ReasonPermissionDenied), client.IsReason(f.refusal, hizov1.ReasonNotFound):
-			// With this secret, the cluster would refuse the report of all others.
+			// Omit this secret, or the cluster would reject the whole report.
 		default:
 			versions[secret.String()] = version
 		}
@@ -261,13 +265,14 @@ func (ps *processes) oldest() map[string]uint32 {
 	return versions
 }
 
-// awaitKnown waits until rotations of a secret know of this host, at most for registerWait.
+// awaitKnown waits up to registerWait for the cluster to register this host as a consumer of
+// secret.
 func (ps *processes) awaitKnown(ctx context.Context, secret name.Resource) {
 	ctx, cancel := context.WithTimeout(ctx, registerWait)
 	defer cancel()
 	for {
 		ps.mu.Lock()
-		known, heard := ps.known[secret.String()] != 0, ps.heard
+		known, heard := ps.known[secret.String()] != 0, ps.acknowledged
 		ps.mu.Unlock()
 		if known {
 			return
@@ -280,19 +285,19 @@ func (ps *processes) awaitKnown(ctx context.Context, secret name.Resource) {
 	}
 }
 
-// confirming is a source that tells the processes what the cluster has heard.
-type confirming struct {
+// confirmingSource is a source that passes the cluster's acknowledgments on to processes.
+type confirmingSource struct {
 	values.Source
 	ps *processes
 }
 
-func (c confirming) Uses(ctx context.Context, versions map[string]uint32) error {
+func (c confirmingSource) Uses(ctx context.Context, versions map[string]uint32) error {
 	if err := c.Source.Uses(ctx, versions); err != nil {
 		return err
 	}
 	c.ps.mu.Lock()
 	defer c.ps.mu.Unlock()
-	close(c.ps.heard)
-	c.ps.known, c.ps.heard = versions, make(chan struct{})
+	close(c.ps.acknowledged)
+	c.ps.known, c.ps.acknowledged = versions, make(chan struct{})
 	return nil
 }

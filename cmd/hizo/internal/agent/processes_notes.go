@@ -18,27 +18,28 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// ConsumerID returns a new id for an agent in the list of consumers. It begins with the name of the host.
+// ConsumerID returns a new consumer ID for an agent. It starts with the host name.
 func ConsumerID() string {
 	host, _ := os.Hostname()
 	host = regexp.MustCompile(`^[\w.-]{0,64}`).FindString(host)
 	return cmp.Or(host, "agent") + "-" + strings.ToLower(rand.Text()[:10])
 }
 
-// sendNotes tells the leader which processes keep old versions in use, until ctx ends. It repeats that for a new leader.
+// sendNotes reports to the leader which processes still use old versions, until ctx is done. It
+// resends periodically, so that a new leader learns them too.
 func (ps *processes) sendNotes(ctx context.Context, consumer string) {
 	var last *hizov1.AckConsumerRequest
 	var sent time.Time
 	for values.Sleep(ctx, time.Second) {
 		req := &hizov1.AckConsumerRequest{Id: consumer, Heartbeat: true, Uses: ps.notes()}
 		if len(req.Uses) > 0 && (!proto.Equal(req, last) || time.Since(sent) > noteEvery) {
-			_, _ = ps.secrets.cluster.Watches().AckConsumer(ctx, req) // repeated in any case
+			_, _ = ps.secrets.cluster.Watches().AckConsumer(ctx, req) // resent periodically anyway
 			last, sent = req, time.Now()
 		}
 	}
 }
 
-// notes names a process for each old version that the cluster knows as in use.
+// notes describes the holders of each old version that has been reported as in use.
 func (ps *processes) notes() (uses []*hizov1.ConsumerUse) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
@@ -47,7 +48,7 @@ func (ps *processes) notes() (uses []*hizov1.ConsumerUse) {
 		if version == 0 || version >= f.current || time.Since(f.since) < noteAfter {
 			continue
 		}
-		if note := ps.holders(secret, version); note != "" {
+		if note := ps.describeHolders(secret, version); note != "" {
 			uses = append(uses, &hizov1.ConsumerUse{Vault: secret.Vault, Path: secret.Path, Version: version, Note: note})
 		}
 	}
@@ -55,8 +56,8 @@ func (ps *processes) notes() (uses []*hizov1.ConsumerUse) {
 	return uses
 }
 
-// holders names one of the processes that hold a version, and counts the others. ps.mu is held.
-func (ps *processes) holders(secret name.Resource, version uint32) string {
+// describeHolders names one of the processes that hold a version, and counts the others. ps.mu is held.
+func (ps *processes) describeHolders(secret name.Resource, version uint32) string {
 	var all []string
 	for _, p := range ps.all {
 		if h := p.holds[secret]; h.Version == version {
@@ -73,7 +74,7 @@ func (ps *processes) holders(secret name.Resource, version uint32) string {
 	return printable(slices.Min(all), hizov1.MaxNote-len(others)) + others
 }
 
-// printable returns at most n characters of a text, with "?" for all that are not printable ASCII.
+// printable truncates text to n characters, and replaces all but printable ASCII with "?".
 func printable(text string, n int) string {
 	text = strings.Map(func(r rune) rune {
 		if r < ' ' || r > '~' {

@@ -17,15 +17,16 @@ import (
 
 // How long the agent caches a response.
 const (
-	keepWatched   = 15 * time.Minute // the watch ends it earlier, except where a policy reads the time
+	keepWatched   = 15 * time.Minute // the watch invalidates it earlier, unless a policy depends on the time
 	keepUnwatched = 10 * time.Second
-	keepAtLeast   = time.Second // a failure, or a value that a process wants anew
+	keepAtLeast   = time.Second // for errors, and between forced refreshes
 )
 
-// secrets fetches secrets when a process asks for them, and keeps them in memory. One watch, opened at the agent's start, tells when
-// they or the agent's rights change. So the first process that asks costs one call, and the others cost none.
+// secrets fetches secrets on demand and caches them in memory. One watch, opened at startup,
+// reports changes to them and to the agent's permissions. So only the first request for a secret
+// reaches the cluster.
 type secrets struct {
-	life      context.Context
+	baseCtx   context.Context
 	cluster   *client.Client
 	execution string
 
@@ -43,9 +44,9 @@ type listed struct {
 	Version uint32 `json:"version"`
 }
 
-// watchSecrets returns secrets that work until ctx ends.
+// watchSecrets starts the watch and returns a cache that works until ctx is done.
 func watchSecrets(ctx context.Context, cluster *client.Client, execution string, log *slog.Logger) *secrets {
-	s := &secrets{life: ctx, cluster: cluster, execution: execution, tried: make(chan struct{})}
+	s := &secrets{baseCtx: ctx, cluster: cluster, execution: execution, tried: make(chan struct{})}
 	go s.watch(log)
 	return s
 }
@@ -62,7 +63,7 @@ func (s *secrets) watch(log *slog.Logger) {
 	}
 	cfg := client.WatchConfig{Injectable: true, Retry: func(error) { startOver(false) }}
 	for pause := time.Second; ; pause = min(2*pause, time.Minute) {
-		for change, err := range s.cluster.Watch(s.life, cfg) {
+		for change, err := range s.cluster.Watch(s.baseCtx, cfg) {
 			switch change.Kind {
 			case client.ChangeStart, client.ChangeReset:
 				pause = time.Second
@@ -70,12 +71,12 @@ func (s *secrets) watch(log *slog.Logger) {
 			case client.ChangePut, client.ChangePromoted, client.ChangeRetired, client.ChangeDeleted, client.ChangeUndeleted, client.ChangeDestroyed:
 				s.changed(change)
 			}
-			if err != nil && s.life.Err() == nil {
-				log.Warn("changes of secrets can't be watched: this is tried again", slog.Any("error", err))
+			if err != nil && s.baseCtx.Err() == nil {
+				log.Warn("cannot watch for changes of secrets; retrying", slog.Any("error", err))
 			}
 		}
 		startOver(false)
-		if !values.Sleep(s.life, pause) {
+		if !values.Sleep(s.baseCtx, pause) {
 			return
 		}
 	}
@@ -101,8 +102,8 @@ func (s *secrets) changed(c client.Change) {
 	}
 }
 
-// keep returns how long a response may be cached.
-func (s *secrets) keep(err error) time.Duration {
+// cacheTTL returns how long a response may be cached.
+func (s *secrets) cacheTTL(err error) time.Duration {
 	switch {
 	case err != nil && !refused(err):
 		return keepAtLeast
@@ -112,23 +113,25 @@ func (s *secrets) keep(err error) time.Duration {
 	return keepUnwatched
 }
 
-// refused reports whether the cluster would give the same error again.
+// refused reports whether err is permanent, so that a retry would fail in the same way.
 func refused(err error) bool {
 	return statusOf(err) == http.StatusForbidden || statusOf(err) == http.StatusNotFound
 }
 
-// get returns the granted fields of a secret. followed says that the host reports which version it uses.
+// get returns the granted fields of a secret. followed is true if the host reports which version it
+// uses.
 func (s *secrets) get(ctx context.Context, ref name.Reference, followed bool) (*entry[*hizov1.RevealResponse], error) {
 	<-s.tried
 	return s.values.get(ctx, ref, func() (*hizov1.RevealResponse, time.Duration, error) {
-		got, err := inject.FetchWhole(s.life, s.cluster.Secrets(), inject.WholeRequest{
+		got, err := inject.FetchWhole(s.baseCtx, s.cluster.Secrets(), inject.WholeRequest{
 			Execution: s.execution, Secret: ref.Resource, Version: uint32(ref.Version), Consumer: followed,
 		})
-		return got, s.keep(err), err
+		return got, s.cacheTTL(err), err
 	})
 }
 
-// refresh makes the next get return a response that is newer than this call. All processes together cause one call a second.
+// refresh ensures that the next get returns a response newer than this call. Refreshes of one
+// secret are limited to one per second across all processes.
 func (s *secrets) refresh(ctx context.Context, ref name.Reference, followed bool) {
 	asked := time.Now()
 	if e, _ := s.get(ctx, ref, followed); e != nil && e.began.Before(asked) && values.Sleep(ctx, keepAtLeast-time.Since(e.began)) {
@@ -136,17 +139,17 @@ func (s *secrets) refresh(ctx context.Context, ref name.Reference, followed bool
 	}
 }
 
-// list names the secrets that the agent's identity may have.
+// list returns the secrets that the agent's identity is allowed to inject.
 func (s *secrets) list(ctx context.Context) (*entry[[]listed], error) {
 	<-s.tried
 	return s.names.get(ctx, struct{}{}, func() (all []listed, _ time.Duration, _ error) {
 		for after := ""; ; {
-			page, err := s.cluster.Secrets().ListInjectable(s.life, &hizov1.ListInjectableRequest{After: after})
+			page, err := s.cluster.Secrets().ListInjectable(s.baseCtx, &hizov1.ListInjectableRequest{After: after})
 			for _, item := range page.GetSecrets() {
 				all = append(all, listed{item.GetVault() + "/" + item.GetPath(), item.GetVersion()})
 			}
 			if after = page.GetNext(); after == "" {
-				return all, s.keep(err), err
+				return all, s.cacheTTL(err), err
 			}
 		}
 	})

@@ -44,19 +44,19 @@ func testChanges(s *site) {
 	h, get := s.host(s.workload.Client, ""), "GET /v1/secrets/"
 	s.costs("inject:3", func() {
 		for range 3 {
-			h.answers(get+s.db, "", `"version":1,"fields":{"password":{"value":"one","encoding":"utf-8"}}`)
-			h.answers(get+"changes/new", "", "NOT_FOUND")
-			h.answers(get+"other/db", "", "PERMISSION_DENIED")
-			h.answers("GET /v1/secrets", "", `[{"secret":"changes/db","version":1}]`)
+			h.expect(get+s.db, "", `"version":1,"fields":{"password":{"value":"one","encoding":"utf-8"}}`)
+			h.expect(get+"changes/new", "", "NOT_FOUND")
+			h.expect(get+"other/db", "", "PERMISSION_DENIED")
+			h.expect("GET /v1/secrets", "", `[{"secret":"changes/db","version":1}]`)
 		}
 	})
-	s.costs("inject:1", func() { h.answers(get+s.db+"?fresh=1", "", `"one"`) })
+	s.costs("inject:1", func() { h.expect(get+s.db+"?fresh=1", "", `"one"`) })
 	s.put("db", "\xff\x00")
 	s.put("new", "two")
 	h.soon(get+s.db, `{"value":"/wA=","encoding":"base64"}`)
 	h.soon(get+"changes/new", `"two"`)
 	h.soon("GET /v1/secrets", `[{"secret":"changes/db","version":2},{"secret":"changes/new","version":1}]`)
-	h.answers(get+s.db+"?version=1", "", `"one"`)
+	h.expect(get+s.db+"?version=1", "", `"one"`)
 }
 
 func testAccess(s *site) {
@@ -67,10 +67,10 @@ func testAccess(s *site) {
 	h := s.host(s.workload.Client, strings.Replace(allowing("access/db, access/team/"), "allow: [", other+", ", 1))
 	otherUser := s.host(s.workload.Client, "socket: {path: s, "+other+"]}")
 	for _, path := range []string{"secrets", "secrets/access/db", "processes/a"} {
-		otherUser.answers("GET /v1/"+path, "", "403 Forbidden")
+		otherUser.expect("GET /v1/"+path, "", "403 Forbidden")
 	}
 	h.worker("a")
-	h.answers("GET /v1/secrets", "", `[{"secret":"access/db","version":1},{"secret":"access/team/a","version":1}]`)
+	h.expect("GET /v1/secrets", "", `[{"secret":"access/db","version":1},{"secret":"access/team/a","version":1}]`)
 	for request, want := range map[string]string{
 		"GET /v1/secrets/access/team/a":          "200 OK",
 		"GET /v1/secrets/access/db2":             "403 Forbidden",
@@ -80,7 +80,7 @@ func testAccess(s *site) {
 		"PUT /v1/processes/a/uses/access/db2":    "403 Forbidden",
 		"PUT /v1/processes/a/uses/access/db":     "has no version 2",
 	} {
-		h.answers(request, `{"version": 2}`, want)
+		h.expect(request, `{"version": 2}`, want)
 	}
 }
 
@@ -88,7 +88,7 @@ func testAccess(s *site) {
 func testRevoked(s *site) {
 	s.put("other", "x")
 	w := s.host(s.workload.Client, "").worker("a")
-	w.answers("GET /v1/secrets/revoked/other?process=a", "", "200 OK")
+	w.expect("GET /v1/secrets/revoked/other?process=a", "", "200 OK")
 	s.permit(`== Hizo::Secret::"revoked/db"`)
 	w.soon("GET /v1/secrets/revoked/other", "PERMISSION_DENIED")
 	w.hears("revoked/other", 0)
@@ -190,13 +190,13 @@ func testStuck(s *site) {
 	train.uses(1, "opened at\ntrain.py:12")
 	s.put("db", "two")
 	train.hears(s.db, 2)
-	h.answers("GET /v1/secrets/stuck/db?process=train.py", "", `"two"`)
+	h.expect("GET /v1/secrets/stuck/db?process=train.py", "", `"two"`)
 	note := fmt.Sprintf("train.py (pid %d): opened at?train.py:12", os.Getpid())
 	s.shows(1, note+"; 2 processes in all")
 	s.Kill(s.Leader())
 	loader.stream.Close()
 	s.shows(1, note)
-	h.answers("DELETE /v1/processes/train.py/uses/"+s.db, "", "200 OK")
+	h.expect("DELETE /v1/processes/train.py/uses/"+s.db, "", "200 OK")
 	s.shows(2, "")
 }
 
@@ -221,10 +221,10 @@ func testAWS(s *site) {
 		req, err := http.NewRequest(http.MethodGet, "http://"+addr, nil)
 		s.must(nil, err)
 		req.Header.Set("Authorization", token)
-		answer, err := http.DefaultClient.Do(req)
+		resp, err := http.DefaultClient.Do(req)
 		s.must(nil, err)
-		defer answer.Body.Close()
-		s.must(nil, json.NewDecoder(answer.Body).Decode(&key))
+		defer resp.Body.Close()
+		s.must(nil, json.NewDecoder(resp.Body).Decode(&key))
 		return key
 	}
 	putKey("A")

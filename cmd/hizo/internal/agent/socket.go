@@ -41,11 +41,11 @@ const (
 	headerTimeout = 10 * time.Second
 	writeTimeout  = 10 * time.Second // for a client that does not read its response
 	maxBody       = 64 << 10
-	maxOfUser     = 32       // connections of an allowed user, and of all other users together
+	maxOfUser     = 32       // connections per allowed user, and for all other users combined
 	maxOnDemand   = 32 << 10 // connections of a user who gets secrets on demand: two for each process
 )
 
-// socket is the listening socket and the values that it gives out.
+// socket is the listening socket and the values that it serves.
 type socket struct {
 	SocketConfig
 	server    *http.Server
@@ -56,15 +56,15 @@ type socket struct {
 	set        *values.Set
 	generation uint64
 	changed    chan struct{} // closed at the next generation
-	until      time.Time     // the values are given out until this time; zero: without limit
+	until      time.Time     // when the values stop being served; zero means never
 }
 
 // peerKey is the context key of a request's connection.
 type peerKey struct{}
 
 // peerOf returns the connection of a request, or nil if its user is not allowed.
-func peerOf(r *http.Request) *counted {
-	peer, _ := r.Context().Value(peerKey{}).(*counted)
+func peerOf(r *http.Request) *peerConn {
+	peer, _ := r.Context().Value(peerKey{}).(*peerConn)
 	return peer
 }
 
@@ -80,7 +80,7 @@ func listen(cfg SocketConfig, ps *processes, log *slog.Logger) (*socket, error) 
 	mux.HandleFunc("GET /v1/values/{name}", s.get)
 	s.routeSecrets(mux)
 	s.server = newServer(mux, log)
-	go serve(s.server, newBounded(l, s.user, s.connections), log)
+	go serve(s.server, newLimitListener(l, s.user, s.connections), log)
 	return s, nil
 }
 
@@ -100,7 +100,8 @@ func (s *SocketConfig) connections(uid uint32) int {
 	return maxOfUser
 }
 
-// openSocket replaces the socket of an agent that has ended, but not one where a process still listens.
+// openSocket listens at path. It replaces a stale socket, but fails if a process is still listening
+// on it.
 func openSocket(path string, otherUsers bool) (net.Listener, error) {
 	if conn, err := net.Dial("unix", path); err == nil {
 		conn.Close()
@@ -115,12 +116,13 @@ func openSocket(path string, otherUsers bool) (net.Listener, error) {
 	if err != nil {
 		return nil, fmt.Errorf("socket: %w", err)
 	}
-	// If other users are allowed values, they must be able to connect. Their user id decides what they get, not the mode.
+	// Other allowed users must be able to connect. Access is decided by their user ID, not by the
+	// file mode.
 	mode := os.FileMode(0o600)
 	if otherUsers {
 		mode = 0o666
 	}
-	if err := chmodMade(path, mode); err != nil {
+	if err := chmodNoFollow(path, mode); err != nil {
 		l.Close()
 		return nil, err
 	}
@@ -130,7 +132,7 @@ func openSocket(path string, otherUsers bool) (net.Listener, error) {
 func newServer(handler http.Handler, log *slog.Logger) *http.Server {
 	return &http.Server{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if len(r.TransferEncoding) > 0 || r.ProtoMinor == 0 { // the request may hide a second one (RFC 9112, section 6.1)
+			if len(r.TransferEncoding) > 0 || r.ProtoMinor == 0 { // guard against request smuggling (RFC 9112, section 6.1)
 				w.Header().Set("Connection", "close")
 			}
 			handler.ServeHTTP(w, r)
@@ -138,7 +140,7 @@ func newServer(handler http.Handler, log *slog.Logger) *http.Server {
 		ReadHeaderTimeout: headerTimeout, WriteTimeout: maxWait + writeTimeout, IdleTimeout: time.Minute, MaxHeaderBytes: maxHeader,
 		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelWarn),
 		ConnContext: func(ctx context.Context, conn net.Conn) context.Context {
-			if c, ok := conn.(*counted); ok && c.uid != nobody {
+			if c, ok := conn.(*peerConn); ok && c.uid != nobody {
 				return context.WithValue(ctx, peerKey{}, c)
 			}
 			return ctx // an unknown user gets nothing
@@ -146,13 +148,13 @@ func newServer(handler http.Handler, log *slog.Logger) *http.Server {
 	}
 }
 
-func serve(server *http.Server, l *bounded, log *slog.Logger) {
+func serve(server *http.Server, l *limitListener, log *slog.Logger) {
 	if err := server.Serve(l); !errors.Is(err, http.ErrServerClosed) {
 		log.Error("the socket is closed", slog.Any("error", err))
 	}
 }
 
-// close ends the socket and removes it.
+// close closes the socket and removes it.
 func (s *socket) close() { _ = s.server.Close() }
 
 // update replaces what is served.
@@ -193,7 +195,8 @@ type valueResponse struct {
 	Error      string          `json:"error,omitempty"`
 }
 
-// reply may have to wait until the client reads, so the caller must not hold a lock.
+// reply writes a JSON response. It can block until the client reads, so the caller must not hold a
+// lock.
 func reply(w http.ResponseWriter, code int, a any) {
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(writeTimeout))
 	w.Header().Set("Content-Type", "application/json")
@@ -240,7 +243,7 @@ func (s *socket) get(w http.ResponseWriter, r *http.Request) {
 	set, generation, until := s.set, s.generation, s.until
 	s.mu.Unlock()
 	if set == nil || !until.IsZero() && time.Now().After(until) {
-		refuse(w, client.ReasonUnreachable, "the cluster has not answered for too long, so the values must not be used any more: ask again later")
+		refuse(w, client.ReasonUnreachable, "the cluster has been unreachable for too long, and the values have expired: try again later")
 		return
 	}
 	v, ok := set.Get(variable)
@@ -252,7 +255,7 @@ func (s *socket) get(w http.ResponseWriter, r *http.Request) {
 	reply(w, http.StatusOK, valueResponse{Generation: generation, Name: v.Name, Secret: v.Secret, Version: v.Version, Value: &e.Value, Encoding: e.Encoding})
 }
 
-// encoded is a value as JSON can carry it.
+// encoded is the JSON representation of a value.
 type encoded struct {
 	Value    string `json:"value"`
 	Encoding string `json:"encoding"`
@@ -265,7 +268,7 @@ func encode(value []byte) encoded {
 	return encoded{base64.StdEncoding.EncodeToString(value), "base64"}
 }
 
-// await returns when there is a newer generation, when the time is over, or when the client has gone.
+// await blocks until there is a newer generation, the timeout expires, or the client disconnects.
 func (s *socket) await(ctx context.Context, after uint64, most time.Duration) {
 	timer := time.NewTimer(most)
 	defer timer.Stop()
@@ -286,48 +289,48 @@ func (s *socket) await(ctx context.Context, after uint64, most time.Duration) {
 	}
 }
 
-// bounded is a listener that limits the open connections of each user.
-type bounded struct {
+// limitListener is a listener that limits the open connections per user.
+type limitListener struct {
 	net.Listener
-	each func(uid uint32) int
-	user func(net.Conn) uint32
+	limit func(uid uint32) int
+	user  func(net.Conn) uint32
 
-	mu sync.Mutex
-	of map[uint32]int // open connections by user
+	mu   sync.Mutex
+	open map[uint32]int // open connections by user
 }
 
-func newBounded(l net.Listener, user func(net.Conn) uint32, each func(uid uint32) int) *bounded {
-	return &bounded{Listener: l, each: each, user: user, of: map[uint32]int{}}
+func newLimitListener(l net.Listener, user func(net.Conn) uint32, each func(uid uint32) int) *limitListener {
+	return &limitListener{Listener: l, limit: each, user: user, open: map[uint32]int{}}
 }
 
-func (b *bounded) Accept() (net.Conn, error) {
+func (b *limitListener) Accept() (net.Conn, error) {
 	for {
 		conn, err := b.Listener.Accept()
 		if err != nil {
 			return nil, err
 		}
 		uid := b.user(conn)
-		if b.take(uid) {
-			return &counted{Conn: conn, uid: uid, done: sync.OnceFunc(func() { b.release(uid) })}, nil
+		if b.acquire(uid) {
+			return &peerConn{Conn: conn, uid: uid, done: sync.OnceFunc(func() { b.release(uid) })}, nil
 		}
 		_ = conn.Close()
 	}
 }
 
-func (b *bounded) take(uid uint32) bool {
+func (b *limitListener) acquire(uid uint32) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.of[uid] >= b.each(uid) {
+	if b.open[uid] >= b.limit(uid) {
 		return false
 	}
-	b.of[uid]++
+	b.open[uid]++
 	return true
 }
 
-func (b *bounded) release(uid uint32) {
+func (b *limitListener) release(uid uint32) {
 	b.mu.Lock()
-	if b.of[uid]--; b.of[uid] == 0 {
-		delete(b.of, uid)
+	if b.open[uid]--; b.open[uid] == 0 {
+		delete(b.open, uid)
 	}
 	b.mu.Unlock()
 }
@@ -335,14 +338,14 @@ func (b *bounded) release(uid uint32) {
 // nobody stands for all users who are unknown or not allowed. No user has this id, because setuid(2) reads it as "no change".
 const nobody = math.MaxUint32
 
-// counted is a connection that tells its listener when it is closed.
-type counted struct {
+// peerConn is a connection that releases its slot in the listener when it is closed.
+type peerConn struct {
 	net.Conn
 	uid  uint32
 	done func()
 }
 
-func (c *counted) Close() error {
+func (c *peerConn) Close() error {
 	defer c.done()
 	return c.Conn.Close()
 }

@@ -19,12 +19,13 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/sockpeer"
 )
 
-// maxProcessName bounds the id and the name of a process, in bytes.
+// maxProcessName limits the id and the name of a process, in bytes.
 const maxProcessName = 64
 
-// routeSecrets adds the calls that docs/agent.md describes under "Secrets on demand". They are for users whom allow gives secrets.
+// routeSecrets registers the endpoints that docs/agent.md describes under "Secrets on demand". Only
+// users with secrets in socket.allow can call them.
 func (s *socket) routeSecrets(mux *http.ServeMux) {
-	for pattern, call := range map[string]func(http.ResponseWriter, *http.Request, *counted) error{
+	for pattern, call := range map[string]func(http.ResponseWriter, *http.Request, *peerConn) error{
 		"GET /v1/secrets":                            s.listSecrets,
 		"GET /v1/secrets/{secret...}":                s.getSecret,
 		"GET /v1/processes/{id}":                     s.stream,
@@ -58,7 +59,7 @@ func matches(patterns []string, secret string) bool {
 }
 
 // secret returns the secret that a request names, if its user may get it.
-func (s *socket) secret(r *http.Request, peer *counted) (name.Resource, error) {
+func (s *socket) secret(r *http.Request, peer *peerConn) (name.Resource, error) {
 	secret, err := name.ParseResource(r.PathValue("secret"))
 	if err != nil {
 		return secret, invalid("%v", err)
@@ -69,7 +70,7 @@ func (s *socket) secret(r *http.Request, peer *counted) (name.Resource, error) {
 	return secret, nil
 }
 
-func (s *socket) listSecrets(w http.ResponseWriter, r *http.Request, peer *counted) error {
+func (s *socket) listSecrets(w http.ResponseWriter, r *http.Request, peer *peerConn) error {
 	all, err := s.processes.secrets.list(r.Context())
 	if err != nil {
 		return err
@@ -89,7 +90,7 @@ type secretResponse struct {
 	Fields map[string]encoded `json:"fields"`
 }
 
-func (s *socket) getSecret(w http.ResponseWriter, r *http.Request, peer *counted) error {
+func (s *socket) getSecret(w http.ResponseWriter, r *http.Request, peer *peerConn) error {
 	secret, err := s.secret(r, peer)
 	if err != nil {
 		return err
@@ -125,15 +126,16 @@ func (s *socket) fetch(ctx context.Context, ref name.Reference, id processID) (*
 	return e.value, nil
 }
 
-// stream tells a process the current versions of what it holds. Its holds end with the stream.
-func (s *socket) stream(w http.ResponseWriter, r *http.Request, peer *counted) error {
-	if len(r.PathValue("id")) > maxProcessName || r.ContentLength != 0 { // behind an unread body, the server would not see the end
+// stream sends a process the current versions of the secrets that it holds. Its holds are released
+// when the stream closes.
+func (s *socket) stream(w http.ResponseWriter, r *http.Request, peer *peerConn) error {
+	if len(r.PathValue("id")) > maxProcessName || r.ContentLength != 0 { // with an unread body, the server would not notice a disconnect
 		return invalid("the id of a process has at most %d bytes, and this request has no body", maxProcessName)
 	}
 	ctx, end := context.WithCancel(r.Context())
 	defer end()
 	p := &process{pid: sockpeer.PID(peer.Conn), name: printable(cmp.Or(r.URL.Query().Get("name"), "process"), maxProcessName), end: end}
-	leave := s.processes.enter(processID{peer.uid, r.PathValue("id")}, p)
+	leave := s.processes.register(processID{peer.uid, r.PathValue("id")}, p)
 	defer leave()
 	w.Header().Set("Content-Type", "application/x-ndjson")
 	w.Header().Set("Connection", "close")
@@ -148,14 +150,14 @@ func (s *socket) stream(w http.ResponseWriter, r *http.Request, peer *counted) e
 			told = versions
 		}
 		select {
-		case <-p.news:
+		case <-p.wakeup:
 		case <-ctx.Done():
 			return nil
 		}
 	}
 }
 
-func (s *socket) use(w http.ResponseWriter, r *http.Request, peer *counted) error {
+func (s *socket) use(w http.ResponseWriter, r *http.Request, peer *peerConn) error {
 	secret, err := s.secret(r, peer)
 	if err != nil {
 		return err
@@ -172,12 +174,12 @@ func (s *socket) use(w http.ResponseWriter, r *http.Request, peer *counted) erro
 	return nil
 }
 
-func (s *socket) done(w http.ResponseWriter, r *http.Request, peer *counted) error {
+func (s *socket) done(w http.ResponseWriter, r *http.Request, peer *peerConn) error {
 	secret, err := s.secret(r, peer)
 	if err != nil {
 		return err
 	}
-	if err := s.processes.done(processID{peer.uid, r.PathValue("id")}, secret); err != nil {
+	if err := s.processes.releaseHold(processID{peer.uid, r.PathValue("id")}, secret); err != nil {
 		return err
 	}
 	reply(w, http.StatusOK, struct{}{})

@@ -182,7 +182,7 @@ func (t *Template) Render(set *values.Set) ([]byte, error) {
 		if missing != "" {
 			return nil, fmt.Errorf("the template uses %s, for which there is no value", missing)
 		}
-		return nil, errors.New("the template can't be rendered with these values") // the template's own error could repeat a value
+		return nil, errors.New("the template can't be rendered with these values") // the original error could contain a value
 	}
 	return out.Bytes(), nil
 }

@@ -6,7 +6,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// listenUnix makes a socket that only this user can connect to until its mode is changed.
+// listenUnix creates a socket that only this user can connect to until its mode is changed.
 func listenUnix(path string) (net.Listener, error) {
 	before := unix.Umask(0o177)
 	defer unix.Umask(before)

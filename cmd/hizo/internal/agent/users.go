@@ -17,8 +17,9 @@ type localUsers struct {
 	everybody bool
 }
 
-// lookUsers reads names, numbers and "*". Without any, it returns the agent's user. tcp says that they connect to a port.
-func lookUsers(names []string, tcp bool) (u localUsers, err error) {
+// lookupUsers parses user names, numeric IDs and "*". An empty list means the agent's user. tcp is
+// true if the users connect to a TCP port.
+func lookupUsers(names []string, tcp bool) (u localUsers, err error) {
 	if len(names) == 0 {
 		u.uids = []uint32{uint32(os.Getuid())}
 	}
@@ -27,7 +28,7 @@ func lookUsers(names []string, tcp bool) (u localUsers, err error) {
 			u.everybody = true
 			continue
 		}
-		uid, err := lookUser(user)
+		uid, err := lookupUser(user)
 		if err != nil {
 			return u, err
 		}
@@ -48,7 +49,7 @@ func (u localUsers) user(conn net.Conn) uint32 {
 	if err == nil && slices.Contains(u.uids, uid) {
 		return uid
 	}
-	if u.everybody || runtime.GOOS != "linux" { // lookUsers has left only a socket of mode 0600 there
+	if u.everybody || runtime.GOOS != "linux" { // on other systems, lookupUsers allows only a socket with mode 0600
 		return uint32(os.Getuid())
 	}
 	return nobody
@@ -56,7 +57,7 @@ func (u localUsers) user(conn net.Conn) uint32 {
 
 func checkLoopback(listen string) error {
 	if addr, err := netip.ParseAddrPort(listen); err != nil || !addr.Addr().IsLoopback() {
-		return errors.New("listen must be a loopback address such as 127.0.0.1:8100, because the answers are not encrypted")
+		return errors.New("listen must be a loopback address such as 127.0.0.1:8100, because the responses are not encrypted")
 	}
 	return nil
 }

@@ -19,15 +19,16 @@ import (
 	"github.com/hizo/hizo/api/vaultapi/wire"
 )
 
-// vaultAPI serves the reads of Vault's HTTP API. It keeps no value: each read is an injection, so it is audited, and a
-// revocation holds from the next read on. It drops every body, so the credentials of a client's login go nowhere.
+// vaultAPI serves the read endpoints of Vault's HTTP API. It caches nothing: each read is an
+// injection, so it is audited, and a revocation applies from the next read. It discards all request
+// bodies, so a client's login credentials are never forwarded.
 type vaultAPI struct {
 	*VaultConfig
 	secrets   hizov1.SecretServiceClient
 	execution string
 }
 
-// localToken is the response to every login. It grants no permission: admit has decided already.
+// localToken is the response to every login. It grants no permission: access is decided by admit.
 const localToken = "hizo-agent"
 
 func (v *vaultAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -53,10 +54,11 @@ func (v *vaultAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// maxDropped is how many bytes of a body are read.
+// maxDropped is the maximum number of body bytes that are read and discarded.
 const maxDropped = 32 << 20
 
-// dropBody reads the body, because many clients read no response before they have sent everything. The server bounds the time.
+// dropBody reads and discards the body, because many clients send all of it before they read the
+// response. The server's read timeout limits the wait.
 func dropBody(r *http.Request) error {
 	n, err := io.CopyN(io.Discard, r.Body, maxDropped)
 	switch {
@@ -72,7 +74,7 @@ func (v *vaultAPI) respond(r *http.Request, req wire.Request) (*wire.Response, e
 	now, post := time.Now(), req.Verb == http.MethodPost
 	token := wire.Token{Text: localToken, Principal: "workload/agent", Path: "auth/token/create", Issued: now.Unix(), Expires: now.Add(time.Hour).Unix()}
 	segments := strings.Split(req.Path, "/")
-	// A vault may have the name auth, and a write to it must not pass for a login.
+	// A vault can be named auth, and a write to it must not be mistaken for a login.
 	vault, kind, path, notKV := req.KV()
 	if post && notKV != nil && segments[0] == "auth" && (slices.Contains(segments, "login") || req.Path == token.Path) {
 		return token.Auth(now), nil
@@ -94,7 +96,7 @@ func (v *vaultAPI) respond(r *http.Request, req wire.Request) (*wire.Response, e
 		if _, err := name.Vault(mount); err != nil {
 			return nil, wire.Denied(err.Error())
 		}
-		return &wire.Response{Data: wire.Mount(mount)}, nil // the read that follows is decided
+		return &wire.Response{Data: wire.Mount(mount)}, nil // the read that follows is authorized separately
 	case notKV != nil:
 		return nil, notKV
 	}
@@ -144,7 +146,8 @@ func (v *vaultAPI) describe(ctx context.Context, vault, path string) (*hizov1.In
 	return got.GetWhole(), err
 }
 
-// list names the pipeline's secrets in a vault. If it has none there, the identity needs the right to list.
+// list returns the pipeline's secrets in a vault. If the pipeline has none there, the identity
+// needs the list permission.
 func (v *vaultAPI) list(ctx context.Context, vault, folder string) (*wire.Response, error) {
 	granted, err := v.describe(ctx, vault, "")
 	if err != nil && !client.IsReason(err, hizov1.ReasonPermissionDenied) {
@@ -164,7 +167,8 @@ func (v *vaultAPI) list(ctx context.Context, vault, folder string) (*wire.Respon
 	return wire.Keys(folder, paths)
 }
 
-// vaultError gives an error of the cluster its HTTP status. Only reads get here, so clients may repeat them.
+// vaultError maps a cluster error to an HTTP status. All requests are reads, so clients can safely
+// retry.
 func vaultError(err error) error {
 	e, ok := errors.AsType[*client.Error](err)
 	if !ok {
@@ -176,7 +180,7 @@ func vaultError(err error) error {
 	case codes.PermissionDenied:
 		return wire.Denied(e.Message)
 	case codes.Unauthenticated:
-		return wire.Denied("the login of hizo agent has ended: " + e.Message)
+		return wire.Denied("the login of hizo agent is no longer valid: " + e.Message)
 	case codes.InvalidArgument:
 		return wire.Invalid("%s", e.Message)
 	case codes.ResourceExhausted:

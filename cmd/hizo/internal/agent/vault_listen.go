@@ -14,21 +14,24 @@ import (
 	"github.com/hizo/hizo/api/vaultapi/wire"
 )
 
-// VaultConfig says where the agent serves the reads of Vault's HTTP API, and to whom.
+// VaultConfig configures where the agent serves the read endpoints of Vault's HTTP API, and to
+// whom.
 type VaultConfig struct {
 	Socket  string   `yaml:"socket"`  // path of a Unix socket
 	Listen  string   `yaml:"listen"`  // a loopback address with its port
 	Users   []string `yaml:"users"`   // names, numbers, or "*" for all; default: the agent's user
 	Refresh Duration `yaml:"refresh"` // how often clients are told to read again; default 1m
-	// RequireHeader demands X-Vault-Request at Listen; default true. A program that is tricked into fetching a URL does not send it.
+	// RequireHeader requires the X-Vault-Request header on Listen; default true. This blocks
+	// server-side request forgery, which cannot set the header.
 	RequireHeader *bool `yaml:"require_request_header"`
-	// DeniedAsMissing returns 404 instead of 403 for what the identity may not have, for clients that try one path after another.
+	// DeniedAsMissing returns 404 instead of 403 for denied reads, for clients that probe several
+	// paths.
 	DeniedAsMissing bool `yaml:"denied_as_missing"`
 
 	allowed localUsers
 }
 
-// maxVaultOfUser bounds the connections of each allowed user, and those of all others together.
+// maxVaultOfUser limits the connections of each allowed user, and those of all others together.
 const maxVaultOfUser = 256
 
 func (c *VaultConfig) check() (err error) {
@@ -41,7 +44,7 @@ func (c *VaultConfig) check() (err error) {
 	if c.Refresh.or(time.Minute) < time.Second {
 		return errors.New("refresh is at least 1s")
 	}
-	c.allowed, err = lookUsers(c.Users, c.Listen != "")
+	c.allowed, err = lookupUsers(c.Users, c.Listen != "")
 	return err
 }
 
@@ -55,7 +58,7 @@ func (v *vaultAPI) listen(log *slog.Logger) (*http.Server, error) {
 			return fmt.Errorf("vault_api: %w", err)
 		}
 		log.Info("Vault's API is ready", slog.String("address", l.Addr().String()))
-		go serve(server, newBounded(l, v.allowed.user, func(uint32) int { return maxVaultOfUser }), log)
+		go serve(server, newLimitListener(l, v.allowed.user, func(uint32) int { return maxVaultOfUser }), log)
 		return nil
 	}
 	var err error
@@ -68,7 +71,8 @@ func (v *vaultAPI) listen(log *slog.Logger) (*http.Server, error) {
 	return server, err
 }
 
-// admit refuses other users, and requests that an allowed user's browser or web server makes on behalf of a third party.
+// admit rejects other users, and requests that an allowed user's browser or web server makes on
+// behalf of a third party.
 func (c *VaultConfig) admit(r *http.Request) error {
 	if peerOf(r) == nil {
 		return wire.Denied("this user of the machine is not in vault_api.users of the agent")
@@ -83,7 +87,7 @@ func (c *VaultConfig) admit(r *http.Request) error {
 	}
 	for _, header := range []string{"Origin", "Sec-Fetch-Site", "Forwarded", "X-Forwarded-For"} {
 		if r.Header[header] != nil {
-			return wire.Denied("the agent answers neither browsers nor proxies")
+			return wire.Denied("the agent rejects requests from browsers and proxies")
 		}
 	}
 	if (c.RequireHeader == nil || *c.RequireHeader) && r.Header.Get("X-Vault-Request") != "true" {

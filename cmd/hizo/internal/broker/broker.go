@@ -1,8 +1,11 @@
-// Package broker lets jobs use upstreams without holding their credentials. It listens on this machine, keeps the current
-// credential of each upstream, and tells the cluster which versions its sessions use. api/proxy does the talking.
+// Package broker lets jobs use upstreams without holding their credentials. It listens locally,
+// keeps the current credential of each upstream, and reports to the cluster which versions its
+// sessions use. The wire protocols are in api/proxy.
 //
-// Failure model: credentials are in memory only, and all connections end with this process. Without contact to the cluster, new
-// sessions are refused after a minute and open ones are closed after ten. The broker goes on when contact or a grant comes back.
+// Failure model: credentials are in memory only, and all connections close when this process exits.
+// While the cluster is unreachable, new sessions are rejected after one minute, and open ones are
+// closed after ten. The broker resumes when the cluster is reachable again or a revoked grant is
+// restored.
 package broker
 
 import (
@@ -23,8 +26,9 @@ import (
 type Config struct {
 	Cluster   *client.Client
 	Execution string // name of the run in the audit log; the broker adds its id
-	// Drain is the time from a new value until the sessions of the old one are ended, each when it is idle.
-	// 0: a minute if the server is going to end them anyway, otherwise never.
+	// Drain is how long after a rotation the sessions that use the old value are closed, each once
+	// it is idle. 0 means one minute if the server would disconnect them anyway, and otherwise
+	// never.
 	Drain time.Duration
 	// Dir returns a private directory for sockets. It is called at most once, and the caller removes the directory.
 	Dir  func() (string, error)
@@ -34,12 +38,12 @@ type Config struct {
 }
 
 const (
-	refuseAfter  = time.Minute      // without contact, for new sessions
-	closeAfter   = 10 * time.Minute // without contact or after a change of the upstream, for open sessions
+	refuseAfter  = time.Minute      // reject new sessions after this long without confirmation
+	closeAfter   = 10 * time.Minute // close open sessions after this long without confirmation, or after an upstream changes
 	defaultDrain = time.Minute
 	maxOfUser    = 4096 // connections at one listener
 
-	// Pauses after failures double, because each refused attempt is a record.
+	// The retry delay doubles after each failure, because every denied attempt is audited.
 	retryFirst = 250 * time.Millisecond
 	retryMax   = time.Minute
 )
@@ -49,11 +53,11 @@ type Broker struct {
 	cfg Config
 	id  string
 
-	life    context.Context // of listeners, connections and credentials
+	baseCtx context.Context // context of listeners, connections and credentials
 	end     context.CancelFunc
 	working sync.WaitGroup
 
-	// Counts and the consumer end after the last connection.
+	// The connection counters and the consumer outlive the last connection.
 	records    context.Context
 	endRecords context.CancelFunc
 	recording  sync.WaitGroup
@@ -63,18 +67,18 @@ type Broker struct {
 
 	reporting sync.Mutex // keeps reports in order
 	consumer  *client.Consumer
-	changed   chan struct{} // the versions in use may differ
+	changed   chan struct{} // signaled when the versions in use may have changed
 
 	mu        sync.Mutex // guards the state of all upstreams; never held during a call
 	upstreams map[name.Upstream]*upstream
 }
 
-// New makes a broker without upstreams. It starts nothing yet.
+// New creates a broker without upstreams. It starts nothing yet.
 func New(cfg Config) *Broker {
 	cfg.maxOfUser, cfg.Dir = cmp.Or(cfg.maxOfUser, maxOfUser), sync.OnceValues(cfg.Dir)
 	b := &Broker{cfg: cfg, id: strings.ToLower(rand.Text()[:12]), changed: make(chan struct{}, 1), upstreams: map[name.Upstream]*upstream{}}
 	b.resolved = map[name.ConnectReference]string{}
-	b.life, b.end = context.WithCancel(context.Background())
+	b.baseCtx, b.end = context.WithCancel(context.Background())
 	b.records, b.endRecords = context.WithCancel(context.Background())
 	return b
 }
@@ -86,9 +90,10 @@ func (b *Broker) Active() bool {
 	return len(b.upstreams) > 0
 }
 
-// open returns an upstream that has a credential, and that rotations wait for. b.opening is held.
+// open returns an upstream that has a credential and is registered as its consumer. The caller must
+// hold b.opening.
 func (b *Broker) open(ctx context.Context, n name.Upstream) (*upstream, error) {
-	if b.life.Err() != nil {
+	if b.baseCtx.Err() != nil {
 		return nil, values.ErrClosed
 	}
 	if u := b.upstreams[n]; u != nil {
@@ -103,8 +108,8 @@ func (b *Broker) open(ctx context.Context, n name.Upstream) (*upstream, error) {
 	b.mu.Unlock()
 	if b.consumer == nil {
 		b.consumer = b.cfg.Cluster.Consumer(client.ConsumerConfig{ID: "broker-" + b.id})
-		b.recording.Go(func() { _ = b.consumer.Run(b.records) }) // it returns only why it was ended
-		b.working.Go(func() { b.onSignal(b.changed, "the cluster can't be told which versions are in use", b.report) })
+		b.recording.Go(func() { _ = b.consumer.Run(b.records) }) // it returns only the cause of the cancellation
+		b.working.Go(func() { b.onSignal(b.changed, "cannot report the versions in use to the cluster", b.report) })
 	}
 	b.working.Go(u.watch)
 	b.working.Go(func() { b.onSignal(u.due, "the new credential of "+n.String()+" can't be fetched", u.load) })
@@ -113,7 +118,7 @@ func (b *Broker) open(ctx context.Context, n name.Upstream) (*upstream, error) {
 			b.cfg.Note("hizo: %v", err)
 		}
 	})
-	signal(b.changed) // for another attempt, if this one fails
+	signal(b.changed) // retry in the background if the report below fails
 	return u, b.report(ctx)
 }
 
@@ -125,7 +130,8 @@ func (b *Broker) report(ctx context.Context) error {
 	b.mu.Lock()
 	for _, u := range b.upstreams {
 		for c := range u.credentials {
-			// The cluster refuses the whole report if it names a secret to which no grant leads any more.
+			// The cluster rejects the whole report if it includes a secret that is no longer
+			// granted.
 			if u.current != nil && c.Secret == u.current.Secret && c.Secret != "" {
 				versions[c.Secret] = min(cmp.Or(versions[c.Secret], c.Version), c.Version)
 			}
@@ -139,17 +145,17 @@ func (b *Broker) report(ctx context.Context) error {
 func (b *Broker) onSignal(signals <-chan struct{}, failure string, do func(context.Context) error) {
 	for {
 		select {
-		case <-b.life.Done():
+		case <-b.baseCtx.Done():
 			return
 		case <-signals:
 		}
 		for pause := retryFirst; ; pause = min(2*pause, retryMax) {
-			err := do(b.life)
-			if err == nil || !values.Sleep(b.life, pause) {
+			err := do(b.baseCtx)
+			if err == nil || !values.Sleep(b.baseCtx, pause) {
 				break
 			}
 			if pause == retryFirst {
-				b.cfg.Note("hizo: %s (%v): this is tried again", failure, err)
+				b.cfg.Note("hizo: %s (%v): retrying", failure, err)
 			}
 		}
 	}
@@ -162,7 +168,7 @@ func signal(to chan<- struct{}) {
 	}
 }
 
-// Close ends all connections, records their count, gives leases back, and wipes the credentials.
+// Close closes all connections, records their count, revokes the leases, and wipes the credentials.
 func (b *Broker) Close(ctx context.Context) error {
 	b.end()
 	b.opening.Lock()

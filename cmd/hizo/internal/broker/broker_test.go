@@ -112,7 +112,7 @@ func testWithdrawn(s *stage) {
 	open := must(s.connect())
 	must(s.c.Engineer.Policies().DeletePolicy(s.Context(), &hizov1.DeletePolicyRequest{Name: s.name}))
 	began := time.Now()
-	s.awaitState(func(u *upstream) bool { return u.withdrawn })
+	s.awaitState(func(u *upstream) bool { return u.revoked })
 	if took := time.Since(began); took > testenv.TimeLimit(time.Second) {
 		s.Errorf("new connections were possible for %v", took)
 	}
@@ -137,7 +137,7 @@ func testTokens(s *stage) {
 	s.equal(s.ask(open, "select 1"), "1")
 	must(auth.Logout(s.Context(), &hizov1.LogoutRequest{}))
 	s.awaitEnd(open)
-	s.has(s.try(), "login has ended")
+	s.has(s.try(), "login is no longer valid")
 }
 
 func testRecords(s *stage) {
@@ -189,10 +189,10 @@ func testMoved(s *stage) {
 		s.putUpstream()
 	}
 	get := func() {
-		answer := must(http.Get(s.field("url") + "/models"))
-		must(io.Copy(io.Discard, answer.Body))
-		answer.Body.Close()
-		s.equal(answer.StatusCode, http.StatusOK)
+		resp := must(http.Get(s.field("url") + "/models"))
+		must(io.Copy(io.Discard, resp.Body))
+		resp.Body.Close()
+		s.equal(resp.StatusCode, http.StatusOK)
 	}
 	move(0)
 	get()
@@ -209,7 +209,7 @@ func testMoved(s *stage) {
 	s.has(err, "has changed")
 }
 
-// A session that is never idle does not outlast the right to its database.
+// A session that is never idle does not outlast the grant for its database.
 func testNarrowed(s *stage) {
 	busy := must(s.connect())
 	s.ask(busy, "begin")
@@ -232,7 +232,7 @@ func testPorts(s *stage) {
 	_, err := connect(port, pass)
 	s.equal(err != nil, true)
 	open.Close(s.Context())
-	s.c.Await("a free place, and a refusal of the real password", func() bool {
+	s.c.Await("a free slot, and a refusal of the real password", func() bool {
 		_, err := connect(port, "password-1")
 		return strings.Contains(fmt.Sprint(err), "SQLSTATE 28")
 	})

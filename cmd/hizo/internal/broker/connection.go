@@ -10,18 +10,20 @@ import (
 )
 
 const (
-	// patience bounds the wait of a session for the cluster's word. It covers an election and two confirmations.
-	patience = 8 * time.Second
-	// leaseEvery is the least time between two replacements of a refused lease. A job can have each one refused.
-	leaseEvery    = time.Minute
-	complainEvery = 10 * time.Second
+	// confirmationTimeout limits how long a session waits for the cluster's confirmation. It covers an
+	// election and two confirmations.
+	confirmationTimeout = 8 * time.Second
+	// leaseReplaceInterval is the minimum interval between two replacements of a rejected lease, because a
+	// job can make the server reject every lease.
+	leaseReplaceInterval  = time.Minute
+	failureReportInterval = 10 * time.Second
 )
 
 // connection is an accepted connection of a job. It implements proxy.Source.
 type connection struct {
 	u     *upstream
 	conn  net.Conn
-	route *route // at the time when it was accepted
+	route *route // the route when the connection was accepted
 
 	sessions map[*proxy.Credential]*credential // guarded by Broker.mu
 }
@@ -32,21 +34,22 @@ func (u *upstream) serve(conn net.Conn, pass string) {
 	c := &connection{u: u, conn: conn, route: u.route, sessions: map[*proxy.Credential]*credential{}}
 	u.connections[c] = true
 	u.b.mu.Unlock()
-	err := c.route.Serve(u.b.life, conn, proxy.Job{Pass: pass, Label: "hizo " + u.b.id, Source: c})
+	err := c.route.Serve(u.b.baseCtx, conn, proxy.Job{Pass: pass, Label: "hizo " + u.b.id, Source: c})
 	u.b.mu.Lock()
 	delete(u.connections, c)
 	u.b.mu.Unlock()
 	if err != nil {
-		u.complain(err)
+		u.reportFailure(err)
 	}
 }
 
-// complain reports few failures, because a job can cause any number of them.
-func (u *upstream) complain(err error) {
+// reportFailure reports a connection failure. It is rate-limited, because a job can cause any number of
+// failures.
+func (u *upstream) reportFailure(err error) {
 	u.b.mu.Lock()
-	due := time.Since(u.complained) >= complainEvery && u.b.life.Err() == nil
+	due := time.Since(u.lastFailureReport) >= failureReportInterval && u.b.baseCtx.Err() == nil
 	if due {
-		u.complained = time.Now()
+		u.lastFailureReport = time.Now()
 	}
 	u.b.mu.Unlock()
 	if due {
@@ -57,12 +60,12 @@ func (u *upstream) complain(err error) {
 // Acquire implements proxy.Source.
 func (c *connection) Acquire(ctx context.Context, refused *proxy.Credential) (*proxy.Credential, error) {
 	session, from, err := c.begin(ctx, refused)
-	if err != nil || refused != nil { // a second attempt is the same connection
+	if err != nil || refused != nil { // a retry does not count as a new connection
 		return session, err
 	}
 	if err := c.u.handle.Connection(ctx, from.Release); err != nil {
 		session.Release()
-		return nil, fmt.Errorf("the connection to %s can't be put on record: %w", c.u.name, err)
+		return nil, fmt.Errorf("the connection to %s could not be audited: %w", c.u.name, err)
 	}
 	return session, nil
 }
@@ -70,7 +73,7 @@ func (c *connection) Acquire(ctx context.Context, refused *proxy.Credential) (*p
 // Refused implements proxy.Source.
 func (c *connection) Refused() { c.u.handle.LoginRefused() }
 
-// begin counts a session of the current credential.
+// begin starts a session with the current credential.
 func (c *connection) begin(ctx context.Context, refused *proxy.Credential) (*proxy.Credential, *credential, error) {
 	u := c.u
 	u.b.mu.Lock()
@@ -78,13 +81,13 @@ func (c *connection) begin(ctx context.Context, refused *proxy.Credential) (*pro
 	if refused != nil {
 		u.awaitFresh(ctx, c.sessions[refused])
 	}
-	u.await(ctx, func() bool { return !u.doubted })
+	u.await(ctx, func() bool { return !u.tokenRejected })
 	from := u.current
 	switch {
-	case u.withdrawn || u.doubted:
-		return nil, nil, fmt.Errorf("the right to connect to %s was withdrawn, or the broker's login has ended: ask a SecurityEngineer", u.name)
-	case from == nil || u.silence() >= refuseAfter:
-		return nil, nil, fmt.Errorf("the cluster has not confirmed the right to connect to %s for too long: try again later", u.name)
+	case u.revoked || u.tokenRejected:
+		return nil, nil, fmt.Errorf("the permission to connect to %s was revoked, or the broker's login is no longer valid: ask a SecurityEngineer", u.name)
+	case from == nil || u.sinceConfirmation() >= refuseAfter:
+		return nil, nil, fmt.Errorf("the cluster has not confirmed the permission to connect to %s for too long: try again later", u.name)
 	case from.route != c.route:
 		return nil, nil, fmt.Errorf("the upstream %s has changed: connect again", u.name)
 	}
@@ -102,19 +105,21 @@ func (c *connection) begin(ctx context.Context, refused *proxy.Credential) (*pro
 	return session, from, nil
 }
 
-// closeIfOutdated makes a client that keeps its connection between requests connect again, to the new route. What is left of an
-// response can still be written. Broker.mu is held.
+// closeIfOutdated closes the read side of an idle keep-alive connection whose route has changed, so
+// that the client reconnects. The rest of a response can still be written. The caller must hold
+// Broker.mu.
 func (c *connection) closeIfOutdated() {
 	if half, ok := c.conn.(interface{ CloseRead() error }); ok && c.route != c.u.route && len(c.sessions) == 0 {
 		_ = half.CloseRead() // it may be closed already
 	}
 }
 
-// awaitFresh waits for a newer credential, or until the cluster has confirmed the refused one anew. That takes some seconds, and
-// they are needed: a server that holds only one password has the new one shortly before the cluster releases it. b.mu is held.
+// awaitFresh waits for a newer credential, or until the cluster reconfirms the rejected one. The
+// wait takes a few seconds and is necessary: a server that holds only one password switches to the
+// new one shortly before the cluster releases it. The caller must hold b.mu.
 func (u *upstream) awaitFresh(ctx context.Context, refused *credential) {
 	since := time.Now()
-	if refused == u.current && refused.lease != nil && since.Sub(u.leaseTried) >= leaseEvery {
+	if refused == u.current && refused.lease != nil && since.Sub(u.leaseTried) >= leaseReplaceInterval {
 		u.leaseTried = since
 		u.leases.Drop(refused.role, refused.lease)
 		signal(u.due)
@@ -124,15 +129,16 @@ func (u *upstream) awaitFresh(ctx context.Context, refused *credential) {
 	})
 }
 
-// await returns when ready is true, or when patience or ctx has ended. b.mu is held, and released while it waits.
+// await blocks until ready returns true, confirmationTimeout expires, or ctx is done. The caller
+// must hold b.mu, which is released while waiting.
 func (u *upstream) await(ctx context.Context, ready func() bool) {
 	if ready() {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, confirmationTimeout)
 	defer cancel()
 	for !ready() && ctx.Err() == nil {
-		news := u.news
+		news := u.stateChanged
 		u.b.mu.Unlock()
 		select {
 		case <-news:

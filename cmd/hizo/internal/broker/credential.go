@@ -12,7 +12,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// credential is one release of an upstream. A session is a database connection or an HTTP request, from before its login on.
+// credential is one version of an upstream's credential. A session is a database connection or an
+// HTTP request that uses it, including the login.
 type credential struct {
 	*upstreams.Release
 	route *route
@@ -21,8 +22,8 @@ type credential struct {
 
 	// Guarded by Broker.mu.
 	sessions int
-	drain    event // sessions end when they are idle
-	end      event // sessions end now
+	drain    event // closes sessions once they are idle
+	end      event // closes sessions immediately
 }
 
 func newCredential(r *upstreams.Release, to *route) *credential {
@@ -45,9 +46,9 @@ func (c *credential) addLease(ctx context.Context, from *values.Leases) (err err
 	return nil
 }
 
-// replacedBy plans the end of the sessions. drain is Config.Drain.
+// replacedBy schedules the closing of c's sessions. drain is Config.Drain.
 func (c *credential) replacedBy(next *credential, drain time.Duration) {
-	// A changed upstream may allow less than before, so the old sessions must not last.
+	// A changed upstream may be more restrictive, so the old sessions must be closed eventually.
 	moved := c.route != next.route || c.Secret != next.Secret || c.LeaseRole != next.LeaseRole
 	if moved {
 		c.end.after(closeAfter)
@@ -57,7 +58,7 @@ func (c *credential) replacedBy(next *credential, drain time.Duration) {
 	}
 }
 
-// event happens once.
+// event is a signal that fires at most once.
 type event struct {
 	done    <-chan struct{}
 	fire    func()
@@ -69,7 +70,7 @@ func newEvent() event {
 	return event{done: done, fire: sync.OnceFunc(func() { close(done) })}
 }
 
-// after plans the event, unless it is planned already.
+// after schedules the event, unless it is already scheduled.
 func (e *event) after(d time.Duration) {
 	if !e.planned {
 		e.planned = true

@@ -19,23 +19,25 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// Listener says where jobs reach an upstream, and which jobs.
+// Listener configures where jobs connect to an upstream, and which users are allowed.
 type Listener struct {
 	// Open opens a loopback port, or a Unix socket with the given file name, which clients expect.
 	Open func(socket string) (net.Listener, error)
-	// Admit names the user of a connection, and reports whether that user is allowed.
+	// Admit returns the user of a connection, and reports whether that user is allowed.
 	Admit func(net.Conn) (uid uint32, ok bool)
-	// Pass of an earlier listener at the same port, which running jobs still have. It is kept if it has the right form.
+	// Pass is the pass of an earlier listener on the same port, which running jobs still use. It is
+	// reused if it is well-formed.
 	Pass string
 }
 
 // Endpoint describes a listener by the fields of a reference, such as name.ConnectURL.
 type Endpoint map[string]string
 
-// passLength is that of a pass without its prefix. Clients that check the length of a key, as GitHub's do, expect 36 characters.
+// passLength is the length of a pass without its prefix. Clients that check the length of a key,
+// such as GitHub's, expect 36 characters.
 const passLength = 36
 
-// Listen serves an upstream until Close. Resolve then leads to this listener.
+// Listen serves an upstream until Close. Resolve then returns this listener's endpoint.
 func (b *Broker) Listen(ctx context.Context, n name.Upstream, l Listener) (Endpoint, error) {
 	b.opening.Lock()
 	defer b.opening.Unlock()
@@ -83,7 +85,8 @@ func (b *Broker) privateSocket(socket string) (net.Listener, error) {
 	return net.Listen("unix", filepath.Join(dir, socket))
 }
 
-// ownUser admits the user of this process. Where the kernel does not name users, the pass or the directory keeps others out.
+// ownUser admits only the user of this process. Where the kernel cannot identify the peer, the pass
+// or the private directory keeps other users out.
 func ownUser(named bool) func(net.Conn) (uint32, bool) {
 	return func(conn net.Conn) (uint32, bool) {
 		uid, err := sockpeer.UID(conn)
@@ -129,7 +132,7 @@ func (u *upstream) listen(cfg Listener) (at Endpoint, err error) {
 
 func (u *upstream) accept(l net.Listener, cfg Listener, pass string) {
 	defer l.Close()
-	context.AfterFunc(u.b.life, func() { l.Close() })
+	context.AfterFunc(u.b.baseCtx, func() { l.Close() })
 	var mu sync.Mutex
 	open := map[uint32]int{} // connections by user
 	count := func(uid uint32, n int) int {
@@ -138,20 +141,20 @@ func (u *upstream) accept(l net.Listener, cfg Listener, pass string) {
 		open[uid] += n
 		return open[uid]
 	}
-	for u.b.life.Err() == nil {
+	for u.b.baseCtx.Err() == nil {
 		conn, err := l.Accept()
 		if err != nil {
-			u.complain(err) // for example, this process has too many open files
-			values.Sleep(u.b.life, retryFirst)
+			u.reportFailure(err) // for example, this process has too many open files
+			values.Sleep(u.b.baseCtx, retryFirst)
 			continue
 		}
 		switch uid, ok := cfg.Admit(conn); {
 		case !ok:
 			conn.Close()
-			u.complain(errors.New("its user is not allowed at this listener"))
+			u.reportFailure(errors.New("its user is not allowed at this listener"))
 		case count(uid, 0) >= u.b.cfg.maxOfUser:
 			conn.Close()
-			u.complain(fmt.Errorf("user %d has %d connections already", uid, u.b.cfg.maxOfUser))
+			u.reportFailure(fmt.Errorf("user %d has %d connections already", uid, u.b.cfg.maxOfUser))
 		default:
 			count(uid, 1)
 			u.b.working.Go(func() {

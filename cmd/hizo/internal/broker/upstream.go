@@ -15,34 +15,35 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// upstream follows one upstream of the cluster. One goroutine watches the grant and another one loads credentials, so that a slow
-// lease does not delay a withdrawal.
+// upstream tracks one upstream of the cluster. One goroutine watches the grant and another loads
+// credentials, so that a slow lease does not delay a revocation.
 type upstream struct {
 	b      *Broker
 	name   name.Upstream
 	handle *upstreams.Handle
-	due    chan struct{} // the credential may be outdated
+	due    chan struct{} // signaled when the credential may be outdated
 
 	// Guarded by b.opening. nil: there is no such listener yet.
 	unix, tcp Endpoint
 
 	// Guarded by b.mu.
-	leases      *values.Leases // only load replaces it
-	route       *route
-	current     *credential          // nil after stop
-	credentials map[*credential]bool // the current one, and older ones with sessions
-	connections map[*connection]bool
-	latest      upstreams.State // as the cluster told it last
-	confirmed   time.Time       // start of the last call that confirmed grant and credential
-	cutoff      *time.Timer     // closes all sessions if no confirmation follows
-	doubted     bool            // the cluster refused a token that may just have been replaced
-	withdrawn   bool
-	news        chan struct{} // closed and replaced when one of the above changes
-	leaseTried  time.Time     // when a refused lease was last replaced
-	complained  time.Time
+	leases            *values.Leases // only load replaces it
+	route             *route
+	current           *credential          // nil after stop
+	credentials       map[*credential]bool // the current one, and older ones with sessions
+	connections       map[*connection]bool
+	latest            upstreams.State // last state reported by the cluster
+	confirmed         time.Time       // start of the last call that confirmed grant and credential
+	cutoff            *time.Timer     // closes all sessions if no confirmation follows
+	tokenRejected     bool            // the cluster rejected a token that may just have been replaced
+	revoked           bool
+	stateChanged      chan struct{} // closed and replaced when one of the above changes
+	leaseTried        time.Time     // when a refused lease was last replaced
+	lastFailureReport time.Time
 }
 
-// route is where credentials go, and what jobs may ask there. A credential is never used with another route than its own.
+// route is the server that receives the credentials, with the requests that jobs can make there. A
+// credential is only ever used with its own route.
 type route struct {
 	proxy.Protocol
 	kind    string
@@ -53,7 +54,7 @@ func newUpstream(b *Broker, n name.Upstream) *upstream {
 	handle := upstreams.New(b.cfg.Cluster, n, b.execution())
 	return &upstream{
 		b: b, name: n, handle: handle, leases: b.newLeases(handle),
-		due: make(chan struct{}, 1), news: make(chan struct{}), credentials: map[*credential]bool{}, connections: map[*connection]bool{},
+		due: make(chan struct{}, 1), stateChanged: make(chan struct{}), credentials: map[*credential]bool{}, connections: map[*connection]bool{},
 	}
 }
 
@@ -63,45 +64,46 @@ func (b *Broker) newLeases(h *upstreams.Handle) *values.Leases {
 	return values.NewLeases(b.cfg.Cluster, h.Leases(), b.execution(), b.cfg.Note)
 }
 
-// watch has the cluster confirm the grant again and again.
+// watch continuously asks the cluster to confirm the grant.
 func (u *upstream) watch() {
 	var have upstreams.State // a request with the zero state returns immediately
-	for pause := retryFirst; u.b.life.Err() == nil; {
+	for pause := retryFirst; u.b.baseCtx.Err() == nil; {
 		asked := time.Now()
-		state, err := u.handle.Await(u.b.life, have)
+		state, err := u.handle.Await(u.b.baseCtx, have)
 		have = state
 		switch {
 		case err == nil:
-			u.granted(state, asked)
+			u.handleGrant(state, asked)
 			pause = retryFirst
 		case !upstreams.Withdrawn(err) && !errors.Is(err, client.ErrNoToken):
-			values.Sleep(u.b.life, retryFirst)
-		case u.denied(err):
-			values.Sleep(u.b.life, pause)
+			values.Sleep(u.b.baseCtx, retryFirst)
+		case u.handleDenial(err):
+			values.Sleep(u.b.baseCtx, pause)
 			pause = min(2*pause, retryMax)
 		}
 	}
 }
 
-func (u *upstream) granted(state upstreams.State, asked time.Time) {
+func (u *upstream) handleGrant(state upstreams.State, asked time.Time) {
 	u.b.mu.Lock()
 	defer u.b.mu.Unlock()
-	u.latest, u.doubted, u.withdrawn = state, false, false
+	u.latest, u.tokenRejected, u.revoked = state, false, false
 	if u.current != nil && u.current.State() == state {
 		u.confirm(asked)
 	}
 	if u.outdated() {
 		signal(u.due)
 	}
-	u.announce()
+	u.notifyWaiters()
 }
 
-// denied reports whether a refusal is final. A call that waits is also refused when a new login replaces its token.
-func (u *upstream) denied(why error) bool {
+// handleDenial handles a denial and reports whether it is final. A pending call is also denied when a new
+// login replaces its token.
+func (u *upstream) handleDenial(why error) bool {
 	u.b.mu.Lock()
-	known := u.withdrawn
-	final := known || u.doubted || !client.IsReason(why, hizov1.ReasonUnauthenticated)
-	u.withdrawn, u.doubted = final, !final
+	known := u.revoked
+	final := known || u.tokenRejected || !client.IsReason(why, hizov1.ReasonUnauthenticated)
+	u.revoked, u.tokenRejected = final, !final
 	if final {
 		u.stop()
 		signal(u.due)
@@ -113,18 +115,19 @@ func (u *upstream) denied(why error) bool {
 	return final
 }
 
-// giveBack revokes the leases after a withdrawal. A job may have set their passwords, and would need no broker until they expire.
-func (u *upstream) giveBack(ctx context.Context) {
+// revokeLeases revokes the leases after the grant is revoked. A job may have changed their passwords,
+// and could otherwise bypass the broker until they expire.
+func (u *upstream) revokeLeases(ctx context.Context) {
 	u.b.mu.Lock()
 	old := u.leases
-	if u.withdrawn {
+	if u.revoked {
 		u.leases = u.b.newLeases(u.handle)
 	}
 	u.b.mu.Unlock()
 	if old == u.leases {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), patience) // the job often ends with its connections
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), confirmationTimeout) // the job often exits when its connections close
 	defer cancel()
 	if err := old.Close(ctx); err != nil {
 		u.b.cfg.Note("hizo: the leases for %s may stay until they expire: %v", u.name, err)
@@ -133,9 +136,9 @@ func (u *upstream) giveBack(ctx context.Context) {
 
 // load fetches a credential unless the current one is up to date. Calls must not overlap.
 func (u *upstream) load(ctx context.Context) error {
-	u.giveBack(ctx)
+	u.revokeLeases(ctx)
 	u.b.mu.Lock()
-	needed, known := !u.withdrawn && u.outdated(), u.route
+	needed, known := !u.revoked && u.outdated(), u.route
 	u.b.mu.Unlock()
 	if !needed {
 		return nil
@@ -159,7 +162,7 @@ func (u *upstream) load(ctx context.Context) error {
 	}
 	u.b.mu.Lock()
 	defer u.b.mu.Unlock()
-	if u.withdrawn {
+	if u.revoked {
 		r.Wipe()
 		return nil
 	}
@@ -168,16 +171,16 @@ func (u *upstream) load(ctx context.Context) error {
 	return nil
 }
 
-// The methods below need b.mu.
+// The methods below require b.mu to be held.
 
 func (u *upstream) outdated() bool {
 	c := u.current
 	return c == nil || c.State() != u.latest || c.lease != nil && !u.leases.Holds(c.role, c.lease)
 }
 
-func (u *upstream) announce() {
-	close(u.news)
-	u.news = make(chan struct{})
+func (u *upstream) notifyWaiters() {
+	close(u.stateChanged)
+	u.stateChanged = make(chan struct{})
 }
 
 func (u *upstream) confirm(asked time.Time) {
@@ -190,18 +193,19 @@ func (u *upstream) confirm(asked time.Time) {
 	u.cutoff = time.AfterFunc(closeAfter-time.Since(u.confirmed), func() {
 		u.b.mu.Lock()
 		defer u.b.mu.Unlock()
-		if u.silence() >= closeAfter {
+		if u.sinceConfirmation() >= closeAfter {
 			u.stop()
 		}
 	})
 }
 
-// silence is the time since the last confirmation. Only the wall clock counts the time for which the machine was suspended.
-func (u *upstream) silence() time.Duration {
+// sinceConfirmation returns the time since the last confirmation. It also checks the wall clock, because the
+// monotonic clock stops while the machine is suspended.
+func (u *upstream) sinceConfirmation() time.Duration {
 	return max(time.Since(u.confirmed), time.Since(u.confirmed.Round(0)))
 }
 
-// install makes a credential the current one, and plans the end of the older ones' sessions.
+// install makes c the current credential, and schedules the closing of older credentials' sessions.
 func (u *upstream) install(c *credential) {
 	u.current, u.route = c, c.route
 	for old := range u.credentials {
@@ -213,10 +217,10 @@ func (u *upstream) install(c *credential) {
 		conn.closeIfOutdated()
 	}
 	signal(u.b.changed)
-	u.announce()
+	u.notifyWaiters()
 }
 
-// stop ends all sessions, and wipes each credential after its last one.
+// stop closes all sessions. Each credential is wiped after its last session has closed.
 func (u *upstream) stop() {
 	u.current = nil
 	for c := range u.credentials {
@@ -224,7 +228,7 @@ func (u *upstream) stop() {
 		u.dropUnused(c)
 	}
 	signal(u.b.changed)
-	u.announce()
+	u.notifyWaiters()
 }
 
 func (u *upstream) dropUnused(c *credential) {

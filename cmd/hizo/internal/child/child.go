@@ -9,8 +9,9 @@
 //     sizes, keys and ^C are passed on. ^Z stops the child and this process, as a shell expects.
 //   - A Supervisor starts children one after another, so that a command can be restarted.
 //
-// A child has ended when its first process has ended. Only Stop ends other processes that it left in its group. If this
-// process is killed (SIGKILL), the child goes on, but nobody reads its masked output any more.
+// A child has exited when its first process has exited. Other processes in its group are terminated
+// only by Stop. If this process is killed (SIGKILL), the child keeps running, but its masked output
+// is no longer read.
 package child
 
 import (
@@ -29,15 +30,15 @@ type Command struct {
 	Path  string
 	Argv  []string
 	Env   []string
-	Files []*os.File // stay open in the command under the same numbers, which its environment names
-	// Masks hide values in the command's output. Without them (nil) the output is not read here.
+	Files []*os.File // inherited under the same descriptor numbers, which the environment refers to
+	// Masks are the values to hide in the command's output. If nil, the output is not intercepted.
 	Masks *mask.Patterns
 }
 
-// Check refuses arguments that would not arrive as they are. Only Windows has such arguments.
+// Check rejects arguments that cannot be passed unchanged. That happens only on Windows.
 func (Command) Check() error { return nil }
 
-// StartError says why the system did not start a command.
+// StartError reports why the system could not start a command.
 type StartError struct{ Err error }
 
 func (e *StartError) Error() string { return "start the command: " + e.Err.Error() }
@@ -53,7 +54,7 @@ func (c Command) Replace() error {
 	return &StartError{syscall.Exec(c.Path, c.Argv, c.Env)}
 }
 
-// Status is how a child ended.
+// Status is the exit status of a child.
 type Status struct {
 	Code   int            // exit code, if no signal ended the child
 	Signal syscall.Signal // the signal that ended the child, or 0
@@ -67,8 +68,9 @@ func (s Status) ExitCode() int {
 	return s.Code
 }
 
-// Raise ends this process by the signal that ended the child, if that is SIGHUP, SIGINT, SIGTERM or SIGKILL. Otherwise it returns:
-// the Go runtime handles other signals itself, and process 1 can't end by a signal of its own. Close the Supervisor first.
+// Raise terminates this process with the signal that killed the child, if that was SIGHUP, SIGINT,
+// SIGTERM or SIGKILL. Otherwise it returns: the Go runtime handles other signals itself, and PID 1
+// cannot kill itself with a signal. Close the Supervisor first.
 func (s Status) Raise() {
 	switch s.Signal {
 	case unix.SIGHUP, unix.SIGINT, unix.SIGTERM, unix.SIGKILL:
@@ -80,19 +82,19 @@ func (s Status) Raise() {
 
 func (s Status) String() string {
 	if s.Signal != 0 {
-		return fmt.Sprintf("ended by %s", unix.SignalName(s.Signal))
+		return fmt.Sprintf("terminated by %s", unix.SignalName(s.Signal))
 	}
 	return fmt.Sprintf("exited with %d", s.Code)
 }
 
 // Child is a running command.
 type Child struct {
-	k       *Supervisor
-	process *os.Process
-	pid     int      // also the id of its process group
-	pty     *os.File // our end of the child's own terminal; nil: it has none
-	outputs outputs
-	started time.Time
+	supervisor *Supervisor
+	process    *os.Process
+	pid        int      // also the id of its process group
+	pty        *os.File // our end of the child's own terminal; nil: it has none
+	outputs    outputs
+	started    time.Time
 
 	exited chan struct{} // closed when the first process has ended and status is set
 	done   chan struct{} // closed when its output has been written, too
@@ -100,13 +102,13 @@ type Child struct {
 	status Status
 }
 
-// Pid of the child, which is the id of its group too.
+// Pid returns the child's process ID, which is also its process group ID.
 func (c *Child) Pid() int { return c.pid }
 
 // Done is closed when the child has ended and its output has been written.
 func (c *Child) Done() <-chan struct{} { return c.done }
 
-// Status waits for the end of the child and returns how it ended.
+// Status waits for the child to exit and returns its exit status.
 func (c *Child) Status() Status {
 	<-c.exited
 	return c.status
@@ -128,11 +130,11 @@ func (c *Child) watch() {
 		case err == unix.EINTR, err == nil && pid != c.pid:
 			continue
 		case err == nil && status.Stopped():
-			c.k.stopped(c, status.StopSignal())
+			c.supervisor.stopped(c, status.StopSignal())
 			continue
 		case !leader:
 			return
-		case err != nil: // another part of this program took the status, which must not happen
+		case err != nil: // the child was reaped elsewhere in this program, which is a bug
 			c.status = Status{Code: 1}
 		case status.Signaled():
 			c.status = Status{Signal: status.Signal()}
@@ -142,7 +144,7 @@ func (c *Child) watch() {
 		leader = false
 		disown(c.pid)
 		_ = c.process.Release()
-		c.k.ended(c)
+		c.supervisor.ended(c)
 		close(c.exited)
 		go func() {
 			c.outputs.drain()
@@ -154,22 +156,23 @@ func (c *Child) watch() {
 // groupPoll is how often Stop checks whether the group is empty. Members that are not our children can't be waited for.
 const groupPoll = 20 * time.Millisecond
 
-// Stop ends the child and its whole process group. It sends the signal, and SIGKILL to every process that is left after
-// the grace time. Without a grace time it sends SIGKILL only. It returns when the child is done.
+// Stop terminates the child and its whole process group. It sends sig, and SIGKILL to every process
+// that remains after the grace period. If grace is 0, it sends only SIGKILL. It returns when the
+// child is done.
 func (c *Child) Stop(sig syscall.Signal, grace time.Duration) Status {
 	if grace > 0 {
 		c.Signal(sig)
 		c.Signal(unix.SIGCONT) // a stopped process can't handle the signal
 		c.awaitGroup(grace)
 	}
-	if !c.gone() {
+	if !c.groupEmpty() {
 		c.Signal(unix.SIGKILL)
 	}
 	<-c.done
 	return c.status
 }
 
-// awaitGroup waits until the process group is empty, or the time is over.
+// awaitGroup waits until the process group is empty, or the timeout expires.
 func (c *Child) awaitGroup(most time.Duration) {
 	deadline := time.NewTimer(most)
 	defer deadline.Stop()
@@ -180,7 +183,7 @@ func (c *Child) awaitGroup(most time.Duration) {
 	}
 	tick := time.NewTicker(groupPoll)
 	defer tick.Stop()
-	for !c.gone() {
+	for !c.groupEmpty() {
 		select {
 		case <-tick.C:
 		case <-deadline.C:
@@ -189,8 +192,9 @@ func (c *Child) awaitGroup(most time.Duration) {
 	}
 }
 
-// gone reports whether the process group is empty. The kernel does not give its id to others while a member lives.
-func (c *Child) gone() bool {
+// groupEmpty reports whether the process group is empty. The kernel does not reuse a group ID while the
+// group has members.
+func (c *Child) groupEmpty() bool {
 	select {
 	case <-c.reaped:
 		return unix.Kill(-c.pid, 0) == unix.ESRCH

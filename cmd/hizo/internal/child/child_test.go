@@ -415,7 +415,7 @@ func TestStatus(t *testing.T) {
 			t.Errorf("%s: exit code %d, want %d", script, got, want)
 		}
 	}
-	if got := (child.Status{Signal: unix.SIGTERM}).String(); got != "ended by SIGTERM" {
+	if got := (child.Status{Signal: unix.SIGTERM}).String(); got != "terminated by SIGTERM" {
 		t.Errorf("got %q", got)
 	}
 }

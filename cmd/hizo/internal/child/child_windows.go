@@ -32,13 +32,14 @@ type Command struct {
 	Masks *mask.Patterns // must be nil
 }
 
-// StartError says why the system did not start a command.
+// StartError reports why the system could not start a command.
 type StartError struct{ Err error }
 
 func (e *StartError) Error() string { return "start the command: " + e.Err.Error() }
 func (e *StartError) Unwrap() error { return e.Err }
 
-// Replace runs the command and ends this process with the command's exit code. It returns only if the start fails.
+// Replace runs the command and exits with its exit code. It returns only if the command cannot be
+// started.
 func (c Command) Replace() error {
 	child, err := NewSupervisor(Streams{os.Stdin, os.Stdout, os.Stderr}).Start(c)
 	if err == nil {
@@ -53,8 +54,9 @@ func (c Command) isBatch() bool {
 	return extension == ".bat" || extension == ".cmd"
 }
 
-// Check refuses arguments that would not arrive as they are. cmd.exe reads the arguments of a batch file again, and no quoting
-// holds in every batch file. The error does not show the argument, which may be a secret.
+// Check rejects arguments that cannot be passed unchanged. cmd.exe reparses the arguments of a
+// batch file, and no quoting is safe for all batch files. The error omits the argument, which may
+// be a secret.
 func (c Command) Check() error {
 	if !c.isBatch() {
 		return nil
@@ -94,7 +96,7 @@ func (c Command) prepare() (*exec.Cmd, error) {
 	return cmd, c.Check()
 }
 
-// Status is how a child ended.
+// Status is the exit status of a child.
 type Status struct{ Code int }
 
 // ExitCode returns all 32 bits of the exit code.
@@ -130,7 +132,7 @@ func (k *Supervisor) Close() { signal.Stop(k.signals) }
 // Signals returns the events of the console.
 func (k *Supervisor) Signals() <-chan os.Signal { return k.signals }
 
-// Forward does nothing, because the console has told the child already.
+// Forward does nothing, because the console has already delivered the event to the child.
 func (*Supervisor) Forward(os.Signal) {}
 
 // Start starts a command.
@@ -142,7 +144,7 @@ func (k *Supervisor) Start(command Command) (*Child, error) {
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = k.streams.In, k.streams.Out, k.streams.Err
 	job, err := joinJob()
 	if err != nil {
-		return nil, fmt.Errorf("make the job object that ends the command together with this process: %w", err)
+		return nil, fmt.Errorf("create the job object that terminates the command with this process: %w", err)
 	}
 	if err := cmd.Start(); err != nil {
 		return nil, errors.Join(&StartError{err}, limitJob(job, 0))
@@ -150,9 +152,9 @@ func (k *Supervisor) Start(command Command) (*Child, error) {
 	c := &Child{process: cmd.Process, done: make(chan struct{})}
 	go func() {
 		defer close(c.done)
-		_ = cmd.Wait() // the exit code tells the same
+		_ = cmd.Wait() // ProcessState holds the same information
 		c.status = Status{cmd.ProcessState.ExitCode()}
-		_ = limitJob(job, 0) // if that fails, processes that the command left end with this one
+		_ = limitJob(job, 0) // on failure, processes that the command left behind are killed when this one exits
 	}()
 	return c, nil
 }
@@ -170,7 +172,8 @@ func joinJob() (windows.Handle, error) {
 	return job, windows.AssignProcessToJobObject(job, windows.CurrentProcess())
 }
 
-// limitJob sets the limits of a job object. A process may always ask to start outside of it: otherwise that start would fail.
+// limitJob sets the limits of a job object. Breakaway is always allowed, because a process that
+// requests it would otherwise fail to start.
 func limitJob(job windows.Handle, flags uint32) error {
 	var limits windows.JOBOBJECT_EXTENDED_LIMIT_INFORMATION
 	limits.BasicLimitInformation.LimitFlags = flags | windows.JOB_OBJECT_LIMIT_BREAKAWAY_OK
@@ -188,13 +191,13 @@ type Child struct {
 	status  Status
 }
 
-// Pid of the child.
+// Pid returns the child's process ID.
 func (c *Child) Pid() int { return c.process.Pid }
 
 // Done is closed when the child has ended.
 func (c *Child) Done() <-chan struct{} { return c.done }
 
-// Status waits for the end of the child and returns how it ended.
+// Status waits for the child to exit and returns its exit status.
 func (c *Child) Status() Status {
 	<-c.done
 	return c.status
@@ -203,7 +206,7 @@ func (c *Child) Status() Status {
 // Signal has an effect only for SIGKILL.
 func (c *Child) Signal(sig syscall.Signal) { _ = c.process.Signal(sig) }
 
-// Stop kills the child, because Windows can't ask a single process to end.
+// Stop kills the child, because Windows has no way to ask a single process to exit.
 func (c *Child) Stop(syscall.Signal, time.Duration) Status {
 	c.Signal(syscall.SIGKILL)
 	return c.Status()

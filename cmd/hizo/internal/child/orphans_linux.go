@@ -9,8 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// reapOrphans makes this process the parent of the orphans that its children leave, and collects their exit status until over is
-// closed. A zombie would count against the user's limit of processes. As process 1 of a container, this process has no choice.
+// reapOrphans makes this process a subreaper, and reaps the orphans of its children until over is
+// closed. Zombies would count against the user's process limit. As PID 1 of a container, this
+// process inherits orphans in any case.
 func reapOrphans(over <-chan struct{}) {
 	_ = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) // if it fails, init gets them
 	ended := make(chan os.Signal, 1)
@@ -39,8 +40,8 @@ type childInfo struct {
 	pid int32
 }
 
-// reapEnded reaps the orphans that have ended. It returns false if an owned child is in the way: the kernel shows one ended child
-// at a time.
+// reapEnded reaps the orphans that have exited. It returns false if it is blocked by an owned
+// child, because waitid reports one exited child at a time.
 func reapEnded() bool {
 	owned.Lock()
 	defer owned.Unlock()

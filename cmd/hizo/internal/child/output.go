@@ -12,8 +12,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/mask"
 )
 
-// drainAfter is how long reading goes on without new output after the child has ended. A process that the child left may
-// keep the output open for ever.
+// drainAfter is how long to wait for more output after the child has exited. A process that the
+// child left behind can keep the output open forever.
 const drainAfter = 2 * time.Second
 
 // outputs copies the output of a child to ours and masks it.
@@ -29,7 +29,7 @@ func (o *outputs) add(from, to *os.File) {
 	o.from, o.to = append(o.from, from), append(o.to, to)
 }
 
-// pipe makes a pipe whose content is copied to a stream, and returns the child's end.
+// pipe creates a pipe whose content is copied to a stream, and returns the child's end.
 func (o *outputs) pipe(to *os.File) (*os.File, error) {
 	r, w, err := os.Pipe()
 	if err != nil {

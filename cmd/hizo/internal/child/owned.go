@@ -5,8 +5,8 @@ import (
 	"sync"
 )
 
-// owned holds the children whose exit status a part of this program waits for. A Supervisor reaps all others as orphans. The list is
-// global because children belong to the whole process.
+// owned holds the children whose exit status another part of this program waits for. A Supervisor
+// reaps all others as orphans. It is global because children belong to the whole process.
 var owned = struct {
 	sync.Mutex
 	pids map[int]bool

@@ -18,26 +18,27 @@ type Streams struct{ In, Out, Err *os.File }
 
 // Supervisor starts children one after another. It gives each the terminal and the signals of this process.
 type Supervisor struct {
-	// PassIgnored has children begin with SIGHUP and SIGINT ignored if this process did, as under nohup.
+	// PassIgnored starts children with SIGHUP and SIGINT ignored if this process started that way,
+	// as under nohup.
 	PassIgnored bool
 
 	ignored []os.Signal
 	streams Streams
-	witness *witness
+	probe   *signalProbe
 	signals chan os.Signal
 	tty     *terminal // of this process; nil: there is none
 
 	mu    sync.Mutex
-	child *Child // the newest one
-	keys  bool   // passKeys runs
+	child *Child // the most recently started child
+	keys  bool   // passKeys is running
 	over  chan struct{}
 }
 
-// caught returns the signals that are passed on to the child. These are not: SIGURG, which the Go runtime uses; SIGCHLD,
-// which is about the child; SIGPIPE, which is about our own output; SIGTTIN and SIGTTOU, which must stop this process when
-// it uses the terminal in the background (if they were caught, the kernel would repeat the call for ever); and the signals
-// that C libraries use.
-func caught() []os.Signal {
+// forwardedSignals returns the signals that are passed on to the child. These are not: SIGURG, which the Go
+// runtime uses; SIGCHLD, which is about the child; SIGPIPE, which is about our own output; SIGTTIN
+// and SIGTTOU, which must stop this process when it uses the terminal in the background (if they
+// were caught, the kernel would repeat the call forever); and the signals that C libraries use.
+func forwardedSignals() []os.Signal {
 	var out []os.Signal
 	for n := syscall.Signal(1); n <= 64; n++ {
 		switch n {
@@ -58,16 +59,16 @@ func NewSupervisor(s Streams) *Supervisor {
 			k.ignored = append(k.ignored, sig)
 		}
 	}
-	signal.Notify(k.signals, caught()...)
+	signal.Notify(k.signals, forwardedSignals()...)
 	reapOrphans(k.over)
-	k.witness = newWitness()
+	k.probe = newSignalProbe()
 	return k
 }
 
 // Close restores the terminal and stops catching signals.
 func (k *Supervisor) Close() {
 	signal.Stop(k.signals)
-	k.witness.close()
+	k.probe.close()
 	close(k.over)
 	if k.tty != nil {
 		k.tty.close()
@@ -79,7 +80,7 @@ func (k *Supervisor) Signals() <-chan os.Signal { return k.signals }
 
 // Start starts a command. The previous child must be done.
 func (k *Supervisor) Start(cmd Command) (*Child, error) {
-	c := &Child{k: k, exited: make(chan struct{}), done: make(chan struct{}), reaped: make(chan struct{})}
+	c := &Child{supervisor: k, exited: make(chan struct{}), done: make(chan struct{}), reaped: make(chan struct{})}
 	files := []*os.File{k.streams.In, k.streams.Out, k.streams.Err}
 	attr := &syscall.SysProcAttr{Setpgid: true}
 	var theirs []*os.File // the child's ends, which are closed here after the start
@@ -95,7 +96,7 @@ func (k *Supervisor) Start(cmd Command) (*Child, error) {
 			return nil, err
 		}
 	}
-	if c.pty == nil && k.tty != nil && k.tty.ours() {
+	if c.pty == nil && k.tty != nil && k.tty.inForeground() {
 		attr.Foreground, attr.Ctty = true, k.tty.fd
 	}
 	for _, f := range cmd.Files {
@@ -105,7 +106,7 @@ func (k *Supervisor) Start(cmd Command) (*Child, error) {
 		files[f.Fd()] = f
 	}
 	if c.pty != nil && k.tty != nil {
-		k.tty.raw() // before the child writes, because its own terminal converts line ends already
+		k.tty.makeRaw() // before the child writes, because its own terminal converts line ends already
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -136,10 +137,10 @@ func (k *Supervisor) Start(cmd Command) (*Child, error) {
 	return c, nil
 }
 
-// connect puts masks between the child and our output. The child gets a terminal if our output is one, and a pipe
-// otherwise. It returns the child's ends.
+// connect routes the child's output through the masks. The child gets a PTY if our output is a
+// terminal, and a pipe otherwise. It returns the child's ends.
 func (c *Child) connect(files []*os.File, attr *syscall.SysProcAttr) (theirs []*os.File, err error) {
-	streams := c.k.streams
+	streams := c.supervisor.streams
 	outs := []*os.File{streams.Out, streams.Err}
 	for i, out := range outs {
 		fd := i + 1
@@ -197,13 +198,13 @@ func (k *Supervisor) Forward(sig os.Signal) {
 	case n == unix.SIGCONT:
 		k.resume(c)
 		c.Signal(n)
-	case !k.witness.saw(n, c.started):
+	case !k.probe.saw(n, c.started):
 		c.Signal(n)
 	}
 }
 
 func (c *Child) resize() {
-	for _, out := range []*os.File{c.k.streams.Out, c.k.streams.Err} {
+	for _, out := range []*os.File{c.supervisor.streams.Out, c.supervisor.streams.Err} {
 		if isTerminal(out) {
 			_ = pty.InheritSize(out, c.pty) // the terminal may have gone
 			return
@@ -211,8 +212,8 @@ func (c *Child) resize() {
 	}
 }
 
-// suspend restores the terminal and stops this process, or its whole group if whom is 0. SIGCONT ends the stop and reaches
-// Forward.
+// suspend restores the terminal and stops this process, or its whole group if whom is 0. SIGCONT
+// resumes it and is then handled by Forward.
 func (k *Supervisor) suspend(whom int) {
 	if k.tty != nil {
 		k.tty.park()
@@ -226,25 +227,26 @@ func (k *Supervisor) resume(c *Child) {
 		return
 	}
 	k.tty.unpark()
-	if !k.tty.ours() {
+	if !k.tty.inForeground() {
 		return
 	}
 	if c.pty == nil {
-		k.tty.give(c.pid)
+		k.tty.setForeground(c.pid)
 		return
 	}
 	c.resize()
-	k.tty.raw()
+	k.tty.makeRaw()
 }
 
 // stopped handles a child that was stopped. On a terminal this process stops as well, because the shell waits for it.
 func (k *Supervisor) stopped(c *Child, sig syscall.Signal) {
 	switch {
 	case k.tty == nil || sig == unix.SIGSTOP:
-		// Without a terminal nobody typed ^Z. SIGSTOP comes from this package, which then also stops this process.
-	case c.pty == nil && (sig == unix.SIGTTIN || sig == unix.SIGTTOU) && k.tty.ours():
+		// Without a terminal, the stop did not come from ^Z. SIGSTOP comes from this package, which
+		// then stops this process itself.
+	case c.pty == nil && (sig == unix.SIGTTIN || sig == unix.SIGTTOU) && k.tty.inForeground():
 		// The shell has put this process into the foreground without a signal.
-		k.tty.give(c.pid)
+		k.tty.setForeground(c.pid)
 		c.Signal(unix.SIGCONT)
 	default:
 		k.suspend(0)
@@ -254,6 +256,6 @@ func (k *Supervisor) stopped(c *Child, sig syscall.Signal) {
 // ended takes the terminal back from a child that has ended.
 func (k *Supervisor) ended(c *Child) {
 	if k.tty != nil && c.pty == nil {
-		k.tty.takeFrom(c.pid)
+		k.tty.reclaimFrom(c.pid)
 	}
 }

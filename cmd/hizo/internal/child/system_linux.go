@@ -7,8 +7,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// quietly runs f on a thread with SIGTTOU blocked.
-func quietly(f func()) {
+// withoutSIGTTOU runs f on a thread with SIGTTOU blocked.
+func withoutSIGTTOU(f func()) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	var block, before unix.Sigset_t
@@ -19,12 +19,13 @@ func quietly(f func()) {
 	f()
 }
 
-// suspendKey returns the key that stops processes in a terminal (normally ^Z), if there is one. Linux answers for the
-// child's end of a PTY when our end is asked (tty_ioctl.c, tty_mode_ioctl).
+// suspendKey returns the key that stops processes in a terminal (normally ^Z), if there is one. On
+// Linux, querying the master of a PTY returns the settings of the slave (tty_ioctl.c,
+// tty_mode_ioctl).
 func suspendKey(pty *os.File) (byte, bool) {
 	t, err := unix.IoctlGetTermios(int(pty.Fd()), unix.TCGETS)
 	if err != nil || t.Lflag&unix.ISIG == 0 {
 		return 0, false
 	}
-	return t.Cc[unix.VSUSP], t.Cc[unix.VSUSP] != 0 // 0: no key does (termios(3), _POSIX_VDISABLE)
+	return t.Cc[unix.VSUSP], t.Cc[unix.VSUSP] != 0 // 0 means that the key is disabled (termios(3), _POSIX_VDISABLE)
 }

@@ -11,8 +11,8 @@ import (
 
 func reapOrphans(<-chan struct{}) {}
 
-// quietly runs f with SIGTTOU ignored.
-func quietly(f func()) {
+// withoutSIGTTOU runs f with SIGTTOU ignored.
+func withoutSIGTTOU(f func()) {
 	signal.Ignore(unix.SIGTTOU)
 	defer signal.Reset(unix.SIGTTOU)
 	f()

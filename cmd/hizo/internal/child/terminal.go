@@ -14,20 +14,21 @@ import (
 
 func isTerminal(f *os.File) bool { return f != nil && term.IsTerminal(int(f.Fd())) }
 
-// terminal is the terminal that this process reads from. SIGTTOU is blocked while it is changed: otherwise the signal would
-// stop this process, or, if caught, make the kernel repeat the call for ever.
+// terminal is the terminal that this process reads from. SIGTTOU is blocked while it is changed:
+// otherwise the signal would stop this process, or, if caught, make the kernel repeat the call
+// forever.
 type terminal struct {
 	fd     int
 	group  int         // process group of this process
 	before *term.State // settings at the start
 
 	mu     sync.Mutex
-	isRaw  bool // raw has changed the settings
-	parked bool // raw must not change them now, because this process is about to stop
-	closed bool // raw must not change them any more
+	isRaw  bool // makeRaw has changed the settings
+	parked bool // makeRaw is disabled, because this process is about to stop
+	closed bool // makeRaw is disabled permanently
 }
 
-// openTerminal returns nil if f is no terminal.
+// openTerminal returns nil if f is not a terminal.
 func openTerminal(f *os.File) *terminal {
 	if !isTerminal(f) {
 		return nil
@@ -48,30 +49,30 @@ func (t *terminal) foreground() int {
 	return group
 }
 
-// ours reports whether this process is in the foreground.
-func (t *terminal) ours() bool { return t.foreground() == t.group }
+// inForeground reports whether this process is in the foreground.
+func (t *terminal) inForeground() bool { return t.foreground() == t.group }
 
-// give puts a process group into the foreground.
-func (t *terminal) give(group int) {
-	quietly(func() { _ = unix.IoctlSetPointerInt(t.fd, unix.TIOCSPGRP, group) }) // fails if the terminal or the group has gone
+// setForeground puts a process group into the foreground.
+func (t *terminal) setForeground(group int) {
+	withoutSIGTTOU(func() { _ = unix.IoctlSetPointerInt(t.fd, unix.TIOCSPGRP, group) }) // fails if the terminal or the group has gone
 }
 
-// takeFrom puts this process into the foreground if the given group is there.
-func (t *terminal) takeFrom(group int) {
+// reclaimFrom puts this process into the foreground if the given group is there.
+func (t *terminal) reclaimFrom(group int) {
 	if t.foreground() == group {
-		t.give(t.group)
+		t.setForeground(t.group)
 	}
 }
 
-// raw lets all keys through unchanged, so that the child's own terminal acts on them.
-func (t *terminal) raw() {
+// makeRaw puts the terminal into raw mode, so that the child's own terminal interprets the keys.
+func (t *terminal) makeRaw() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.isRaw || t.parked || t.closed || !t.ours() {
+	if t.isRaw || t.parked || t.closed || !t.inForeground() {
 		return
 	}
 	t.isRaw = true
-	quietly(func() { _, _ = term.MakeRaw(t.fd) }) // if it fails, keys are only shown twice
+	withoutSIGTTOU(func() { _, _ = term.MakeRaw(t.fd) }) // on failure, keys are merely echoed twice
 }
 
 // restore sets the terminal as it was at the start, if this process is in the foreground.
@@ -79,8 +80,8 @@ func (t *terminal) restore() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.isRaw = false
-	if t.ours() {
-		quietly(func() { _ = term.Restore(t.fd, t.before) })
+	if t.inForeground() {
+		withoutSIGTTOU(func() { _ = term.Restore(t.fd, t.before) })
 	}
 }
 
@@ -103,7 +104,7 @@ func (t *terminal) unpark() {
 func (t *terminal) readable() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return !t.parked && t.ours()
+	return !t.parked && t.inForeground()
 }
 
 func (t *terminal) close() {
@@ -130,7 +131,7 @@ func (k *Supervisor) passKeys() {
 			time.Sleep(keyPoll)
 			continue
 		}
-		k.tty.raw() // a shell may have put this process into the foreground without a signal
+		k.tty.makeRaw() // a shell may have put this process into the foreground without a signal
 		poll := []unix.PollFd{{Fd: int32(k.tty.fd), Events: unix.POLLIN}}
 		if n, err := unix.Poll(poll, int(keyPoll/time.Millisecond)); n == 0 || err == unix.EINTR {
 			continue
@@ -142,14 +143,14 @@ func (k *Supervisor) passKeys() {
 		if n <= 0 || err != nil { // the terminal is gone: the child learns it by SIGHUP
 			return
 		}
-		k.typed(keys[:n])
+		k.forwardKeys(keys[:n])
 		clear(keys[:n])
 	}
 }
 
-// typed passes keys on. The suspend key (^Z) stops the child and this process. The child's own terminal could not do that,
+// forwardKeys passes keys on. The suspend key (^Z) stops the child and this process. The child's own terminal could not do that,
 // because the kernel does not let it stop the leader of its session.
-func (k *Supervisor) typed(keys []byte) {
+func (k *Supervisor) forwardKeys(keys []byte) {
 	c := k.newest()
 	for len(keys) > 0 {
 		n := len(keys)

@@ -7,8 +7,8 @@ import (
 	"github.com/hizo/hizo/api/name"
 )
 
-// The types of this file are arguments that the command line library checks while it parses. A mistyped name is
-// therefore reported before a command reads a value, asks a question or sends anything.
+// The argument types in this file are validated during parsing. A mistyped name is therefore
+// reported before a command reads a value, prompts or sends a request.
 
 // SecretName is an argument VAULT/PATH.
 type SecretName struct{ name.Resource }
@@ -80,8 +80,8 @@ func ParseOptions(list []string) (map[string]string, error) {
 	return out, nil
 }
 
-// PageSize is how many items the next request asks for, given --limit and the number of items so far. 0 leaves it to
-// the server.
+// PageSize returns the page size for the next request, given --limit and the number of items so
+// far. 0 selects the server's default.
 func PageSize(limit, have int) uint32 {
 	if limit <= 0 {
 		return 0

@@ -20,7 +20,7 @@ func ReadCheckpoint(path string) (audit.Note, error) {
 	return note, nil
 }
 
-// ArchiveAdvice is the work that remains if pruned records may name further values.
+// ArchiveAdvice tells the user how to find the releases whose audit records have been pruned.
 func ArchiveAdvice(gap *hizov1.AuditGap) string {
 	return fmt.Sprintf("search the archive for values that were released up to %s, or leave that time out with --since", FormatTimeMilli(gap.FirstUnixMs))
 }

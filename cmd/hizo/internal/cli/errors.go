@@ -40,7 +40,7 @@ func (s *Session) Fail(err error) int {
 	prefix := StyleOf(s.Stderr).red("hizo:") + " "
 	for line := range strings.SplitSeq(strings.TrimRight(text, "\n"), "\n") {
 		fmt.Fprintln(s.Stderr, prefix+Printable(line))
-		prefix = "      " // so that no line can pass for a message of its own
+		prefix = "      " // indent further lines, so that none can pose as a separate message
 	}
 	return code
 }
@@ -92,7 +92,7 @@ func DescribeError(err error) (string, int) {
 	return text, ExitRejected
 }
 
-// UsageError adds the command that shows help to a mistake in the command line.
+// UsageError appends the relevant help command to a command-line error.
 func UsageError(err error) error {
 	path := "hizo"
 	if p, ok := errors.AsType[*kong.ParseError](err); ok && p.Context != nil {
@@ -103,7 +103,7 @@ func UsageError(err error) error {
 	return fmt.Errorf("%w: see `%s --help`", err, path)
 }
 
-// RotationFailedError says why there is no new value.
+// RotationFailedError reports why a rotation produced no new value.
 type RotationFailedError struct{ Text string }
 
 func (e *RotationFailedError) Error() string { return e.Text }

@@ -29,7 +29,8 @@ func ReadFile(path string, most int64) ([]byte, error) {
 	return b, nil
 }
 
-// WritePrivate replaces a file by one of mode 0600 in one step, and makes its directory where it is missing.
+// WritePrivate atomically replaces a file with one of mode 0600, and creates its directory if
+// necessary.
 func WritePrivate(path string, data []byte) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
@@ -37,8 +38,8 @@ func WritePrivate(path string, data []byte) error {
 	return atomicfile.Write(path, data)
 }
 
-// WriteOver replaces a file in one step. The new file keeps mode and owner of the old one; mode is for a file that
-// did not exist. A symbolic link stays, and the file that it leads to is replaced.
+// WriteOver atomically replaces a file, preserving its mode and owner. mode applies only to a new
+// file. If path is a symbolic link, its target is replaced.
 func WriteOver(path string, data []byte, mode os.FileMode) error {
 	if target, err := filepath.EvalSymlinks(path); err == nil {
 		path = target
@@ -69,8 +70,8 @@ func WriteNew(path string, data []byte, mode os.FileMode) error {
 	return errors.Join(err, f.Sync(), f.Close())
 }
 
-// CheckNew returns an error if the file exists already. It is called before the cluster issues something that is
-// shown only once and that WriteNew then could not store. An empty path is no file.
+// CheckNew returns an error if path exists. Call it before the cluster issues a one-time secret
+// that WriteNew must store. An empty path is accepted.
 func CheckNew(path string) error {
 	if path == "" {
 		return nil

@@ -11,13 +11,14 @@ import (
 	"google.golang.org/protobuf/types/descriptorpb"
 )
 
-// errInterrupted says that a signal has ended the command. Only the session knows what had been done by then.
+// errInterrupted means that a signal interrupted the command. Session.Fail adds whether a change
+// had already been sent.
 var errInterrupted = errors.New("interrupted")
 
-// RecordRequest notes a request that may reach a node.
+// RecordRequest records that a request is about to be sent.
 func (s *Session) RecordRequest(method string) { s.sent.Store(method, true) }
 
-// interrupted returns the text and the exit code of a command that a signal has ended.
+// interrupted returns the message and exit code for a command that a signal interrupted.
 func (s *Session) interrupted() (string, int) {
 	var changes []string
 	for key := range s.sent.Range {
@@ -33,7 +34,8 @@ func (s *Session) interrupted() (string, int) {
 		"): check the current state before you repeat the command", ExitUnknownOutcome
 }
 
-// mayChange is true of every method that is not declared free of side effects. A repeatable method, such as Unseal, may have some.
+// mayChange reports whether a method can have side effects. It is true unless the method is
+// declared free of them: an idempotent method, such as Unseal, can still have some.
 func mayChange(method string) bool {
 	name := strings.ReplaceAll(strings.TrimPrefix(method, "/"), "/", ".")
 	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(name))

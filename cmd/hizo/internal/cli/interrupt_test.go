@@ -37,7 +37,7 @@ func TestInterruptedCommandTellsTheTruth(t *testing.T) {
 		check(err)
 		s.Client, err = client.New(cfg)
 		check(err)
-		_ = s.Client.Invoke(ctx, method, &hizov1.StatusRequest{}, &hizov1.StatusRequest{}) // empty messages; the answer does not matter
+		_ = s.Client.Invoke(ctx, method, &hizov1.StatusRequest{}, &hizov1.StatusRequest{}) // empty messages; the response does not matter
 		signal()
 		_, err = s.Client.Cluster().Status(ctx, &hizov1.StatusRequest{})
 		code := s.Fail(err)

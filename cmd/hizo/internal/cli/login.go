@@ -6,7 +6,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// LinkURL puts the code behind #, which browsers send to no server.
+// LinkURL returns a one-time link. The code is in the URL fragment, which browsers do not send to
+// servers.
 func LinkURL(web, code string) string { return strings.TrimRight(web, "/") + "/link#" + code }
 
 // ShowLogin shows the login that a call returned, or returns the call's error.

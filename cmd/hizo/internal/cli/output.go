@@ -19,7 +19,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Table is a result for people. Without a head, each row is a name and its value.
+// Table is a human-readable result. Without Head, each row is a name and its value.
 type Table struct {
 	Head []string
 	Rows [][]string
@@ -44,8 +44,8 @@ func (s *Session) Show(m proto.Message, t Table) error {
 	return s.ShowJSON(b)
 }
 
-// ShowResult shows what a call returned, or returns the call's error. The table may be made before: it is empty if the
-// call failed, because the getters of messages work on nil.
+// ShowResult returns err if it is not nil, and otherwise calls Show. Callers can build t before
+// checking err, because protobuf getters accept nil.
 func (s *Session) ShowResult(m proto.Message, err error, t Table) error {
 	if err != nil {
 		return err
@@ -62,7 +62,7 @@ func (s *Session) ShowNote(m proto.Message, format string, args ...any) error {
 	return nil
 }
 
-// ShowValue is Show for a result that is no protobuf message. v is encoded by encoding/json.
+// ShowValue is Show for a result that is not a protobuf message. v is encoded by encoding/json.
 func (s *Session) ShowValue(v any, t Table) error {
 	if s.Flags.Format == "table" {
 		return s.ShowTable(t)
@@ -83,12 +83,30 @@ func (s *Session) ShowText(m proto.Message, text string) error {
 	return err
 }
 
-// ShowSecretText prints a one-time secret, or writes it to a new private file.
+// ShowSecretText prints a one-time secret, or writes it to a new private file if path is set.
 func (s *Session) ShowSecretText(m proto.Message, text, path string) error {
 	if path == "" {
 		return s.ShowText(m, text)
 	}
-	return WriteNew(path, []byte(text+"\n"), 0o600)
+	return s.ShowFile(path, WriteNew(path, []byte(text+"\n"), 0o600))
+}
+
+// ShowFile reports that a command wrote its result to path, or returns err if that is not nil. It
+// prints nothing in the table format, and {"file": path} in the others.
+func (s *Session) ShowFile(path string, err error) error {
+	if err != nil || s.Flags.Format == "table" {
+		return err
+	}
+	return s.ShowValue(map[string]string{"file": path}, Table{})
+}
+
+// ShowDocument prints text unchanged in the table format, and {key: text} in the others.
+func (s *Session) ShowDocument(key, text string) error {
+	if s.Flags.Format != "table" {
+		return s.ShowValue(map[string]string{key: text}, Table{})
+	}
+	_, err := io.WriteString(s.Stdout, text)
+	return err
 }
 
 // ShowJSON prints compact JSON as indented JSON or as YAML, depending on --format.
@@ -177,7 +195,7 @@ func MarshalJSON(v any) ([]byte, error) {
 // Stream prints results one by one as they arrive: lines of a table, one JSON object a line, or YAML documents.
 type Stream struct {
 	Session *Session
-	Format  string // of one line: the widths of its columns, because later cells are not known yet
+	Format  string // format of one row, with fixed column widths because later rows are not known yet
 	Head    []string
 	begun   bool
 }
@@ -306,7 +324,7 @@ func OrDash(s string) string {
 	return s
 }
 
-// ToTerminal reports whether a person reads the standard output.
+// ToTerminal reports whether standard output is a terminal.
 func (s *Session) ToTerminal() bool { return term.IsTerminal(int(s.Stdout.Fd())) }
 
 // AddOptions adds a row for each option of a server, with the first line of its value.
@@ -320,7 +338,7 @@ func (t *Table) AddOptions(options map[string]string) {
 	}
 }
 
-// WithVersion is a secret with its version: VAULT/PATH@3. Version 0 is none.
+// WithVersion formats a secret as VAULT/PATH@3, or without the suffix for version 0.
 func WithVersion(secret string, version uint32) string {
 	if version == 0 {
 		return secret

@@ -12,7 +12,8 @@ import (
 	"github.com/hizo/hizo/api/sealedvalue"
 )
 
-// VariableText shows where the value of a variable comes from. A sealed value is described, because its text is long.
+// VariableText describes the source of a variable's value. An encrypted variable is summarized,
+// because its ciphertext is long.
 func VariableText(v *hizov1.PipelineVariable) string {
 	switch {
 	case v.GetReference() != "":
@@ -22,9 +23,9 @@ func VariableText(v *hizov1.PipelineVariable) string {
 	}
 	sealed, err := sealedvalue.Parse(v.GetEncrypted())
 	if err != nil {
-		return "sealed, kept here, not readable"
+		return "encrypted, stored in the pipeline, malformed"
 	}
-	return fmt.Sprintf("sealed, kept here, to key %x until %s", sealed.KeyID, FormatTime(sealed.Expires))
+	return fmt.Sprintf("encrypted, stored in the pipeline, key %x, expires %s", sealed.KeyID, FormatTime(sealed.Expires))
 }
 
 // ListAllPipelines returns all pipelines of a vault, or of all vaults if vault is empty.
@@ -44,8 +45,8 @@ func ListAllPipelines(ctx context.Context, cl *client.Client, vault string) (*hi
 	}
 }
 
-// ParsePipelineVariable reads NAME=REFERENCE, NAME=sealed or NAME=hizo:v1:…. It refuses a plain value and does not repeat it in
-// the error, because the value may be a secret.
+// ParsePipelineVariable reads NAME=REFERENCE, NAME=sealed or NAME=hizo:v1:…. It rejects a plain
+// value and does not repeat it in the error, because the value may be a secret.
 func ParsePipelineVariable(arg string) (*hizov1.PipelineVariable, error) {
 	if name.IsAllFields(arg) {
 		return &hizov1.PipelineVariable{Name: name.AllFields, Reference: arg}, nil
@@ -75,7 +76,7 @@ func ParsePipelineVariable(arg string) (*hizov1.PipelineVariable, error) {
 	case isReference && strings.HasPrefix(scheme, "hizo"), name.IsComposition(value):
 		v.Reference = value
 	default:
-		return nil, fmt.Errorf("the value of %s is neither a reference (hizo://VAULT/PATH#FIELD), nor a sealed value, nor the word \"sealed\": encrypt a plain value with `hizo pipeline encrypt`, or store it with `hizo secret put`", n)
+		return nil, fmt.Errorf("the value of %s is neither a reference (hizo://VAULT/PATH#FIELD), nor an encrypted variable, nor the word \"sealed\": encrypt a plain value with `hizo pipeline encrypt`, or store it with `hizo secret put`", n)
 	}
 	return v, nil
 }

@@ -11,10 +11,11 @@ import (
 	"golang.org/x/term"
 )
 
-// MaxInput bounds standard input and files with values, in bytes. The cluster accepts less.
+// MaxInput limits standard input and files with values, in bytes. The cluster accepts less.
 const MaxInput = 1 << 20
 
-// Ask prompts for a secret and does not show what is typed. The terminal is restored even if a signal ends the program.
+// Ask prompts for a secret without echo. It restores the terminal even if a signal interrupts the
+// program.
 func (s *Session) Ask(prompt string) ([]byte, error) {
 	fd := int(s.Stdin.Fd())
 	// Switch the echo off before the prompt appears. ReadPassword does so later, and would show what is typed until then.
@@ -33,21 +34,21 @@ func (s *Session) Ask(prompt string) ([]byte, error) {
 	return text, nil
 }
 
-// Interruptible returns what read returns, or errInterrupted as soon as a signal ends the program.
+// Interruptible returns what read returns, or errInterrupted as soon as a signal arrives.
 func (s *Session) Interruptible(read func() ([]byte, error)) ([]byte, error) {
-	type answer struct {
+	type result struct {
 		text []byte
 		err  error
 	}
-	answered := make(chan answer, 1)
+	done := make(chan result, 1)
 	go func() { // ends when the read returns, or with the program
 		text, err := read()
-		answered <- answer{text, err}
+		done <- result{text, err}
 	}()
 	select {
 	case <-s.Ctx.Done():
 		return nil, errInterrupted
-	case a := <-answered:
+	case a := <-done:
 		if a.err != nil {
 			a.err = fmt.Errorf("prompt: %w", a.err)
 		}
@@ -65,7 +66,7 @@ func (s *Session) ReadPassword(prompt string, fromStdin, isNew bool) ([]byte, er
 		if OnWindows {
 			advice += ", or in Git Bash put winpty before hizo"
 		}
-		return nil, fmt.Errorf("%s: there is no terminal to type it in: %s", prompt, advice)
+		return nil, fmt.Errorf("%s: there is no terminal to prompt on: %s", prompt, advice)
 	}
 	p, err := s.Ask(prompt)
 	if err != nil {
@@ -101,7 +102,7 @@ func (s *Session) ReadStdinSecret(what string) ([]byte, error) {
 	return b, nil
 }
 
-// ReadStdin reads standard input up to maxInput bytes.
+// ReadStdin reads standard input up to MaxInput bytes.
 func (s *Session) ReadStdin() ([]byte, error) {
 	b, err := io.ReadAll(io.LimitReader(s.Stdin, MaxInput+1))
 	if err != nil {
@@ -119,15 +120,16 @@ func TrimNewline(b []byte) []byte {
 	return bytes.TrimSuffix(bytes.TrimSuffix(b, []byte("\n")), []byte("\r"))
 }
 
-// Confirm asks whether to go on, unless yes is set. Every answer but "yes" is an error.
+// Confirm prompts for confirmation, unless yes is set. It returns an error for any input other than
+// "yes".
 func (s *Session) Confirm(question string, yes bool) error {
 	if yes {
 		return nil
 	}
 	if !s.Interactive() {
-		return fmt.Errorf("%s There is no terminal to answer in: pass --yes to confirm", question)
+		return fmt.Errorf("%s There is no terminal to prompt on: pass --yes to confirm", question)
 	}
-	fmt.Fprintf(s.Stderr, "%s Type yes to go on: ", Printable(question))
+	fmt.Fprintf(s.Stderr, "%s Type yes to continue: ", Printable(question))
 	line, err := s.Interruptible(func() ([]byte, error) { return bufio.NewReader(s.Stdin).ReadBytes('\n') })
 	if err != nil {
 		return err
@@ -170,5 +172,5 @@ func (s *Session) WarnNewline(field string, value []byte) {
 	}
 }
 
-// MaxPolicy bounds a policy's text in bytes. The server accepts less.
+// MaxPolicy limits a policy's text in bytes. The server accepts less.
 const MaxPolicy = 256 << 10

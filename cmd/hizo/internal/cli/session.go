@@ -22,10 +22,10 @@ import (
 type Globals struct {
 	Addrs     []string      `env:"HIZO_ADDRS" placeholder:"HOST:PORT" help:"Client addresses of one or more nodes (HIZO_ADDRS)."`
 	CACert    string        `name:"cacert" env:"HIZO_CACERT" type:"path" placeholder:"FILE" help:"The cluster's CA in PEM (HIZO_CACERT)."`
-	TokenFile string        `env:"HIZO_TOKEN_FILE" type:"path" placeholder:"FILE" help:"Where the login's token is kept (HIZO_TOKEN_FILE; default: hizo/token in the user's configuration directory)."`
+	TokenFile string        `env:"HIZO_TOKEN_FILE" type:"path" placeholder:"FILE" help:"File that stores the token (HIZO_TOKEN_FILE; default: hizo/token in the user's configuration directory)."`
 	Format    string        `enum:"table,json,yaml" default:"table" help:"Output as table, json or yaml."`
 	JSON      bool          `name:"json" help:"Short for --format json."`
-	Timeout   time.Duration `default:"30s" help:"Longest time for one request, with all its retries at all nodes."`
+	Timeout   time.Duration `default:"30s" help:"Timeout for one request, including all retries."`
 	Verbose   bool          `short:"v" help:"Report every retried request on standard error."`
 }
 
@@ -36,8 +36,8 @@ type Session struct {
 	Stdin    *os.File
 	Stdout   *os.File
 	Stderr   *os.File
-	Pipeline string         // VAULT/NAME that a run has named
-	Client   *client.Client // made at first use
+	Pipeline string         // VAULT/NAME of the pipeline selected by `hizo run --pipeline`
+	Client   *client.Client // created on first use
 	sent     sync.Map       // keys are the methods that this command has called
 }
 
@@ -48,10 +48,10 @@ func (s *Session) Close() {
 	}
 }
 
-// Config makes the configuration of a client from the global flags. It has no token yet.
+// Config builds a client configuration, without a token, from the global flags.
 func (s *Session) Config() (client.Config, error) {
 	if len(s.Flags.Addrs) == 0 {
-		return client.Config{}, errors.New("no node's address is known: set HIZO_ADDRS or --addrs to HOST:PORT of one or more nodes")
+		return client.Config{}, errors.New("no cluster address configured: set HIZO_ADDRS or --addrs to HOST:PORT of one or more nodes")
 	}
 	cfg := client.Config{Addrs: s.Flags.Addrs, Timeout: s.Flags.Timeout, UserAgent: "hizo/" + about.Version(), Sending: s.RecordRequest, Pipeline: s.Pipeline}
 	if s.Flags.Verbose {
@@ -65,7 +65,7 @@ func (s *Session) Config() (client.Config, error) {
 // ReadCA reads the cluster's CA certificate, which every server and every pipeline key is checked against.
 func (s *Session) ReadCA() ([]byte, error) {
 	if s.Flags.CACert == "" {
-		return nil, errors.New("the cluster's CA is not known: set HIZO_CACERT or --cacert to the file that `hizo cluster init` wrote")
+		return nil, errors.New("no cluster CA configured: set HIZO_CACERT or --cacert to the file that `hizo cluster init` wrote")
 	}
 	ca, err := ReadFile(s.Flags.CACert, 1<<20)
 	if err != nil {
@@ -94,7 +94,8 @@ func (s *Session) Connect() (*client.Client, error) {
 	return s.Client, err
 }
 
-// NoticeOnce returns a function that shows what the cluster has to tell the user. The file remembers what was shown last.
+// NoticeOnce returns a function that prints each notice from the cluster once. The file at path
+// stores the last notice.
 func (s *Session) NoticeOnce(path string) func(string) {
 	var mu sync.Mutex
 	var shown string
@@ -111,35 +112,35 @@ func (s *Session) NoticeOnce(path string) func(string) {
 		shown = text
 		s.Note("notice: %s", text)
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-			s.Note("this notice will come again: %v", err)
+			s.Note("this notice will be shown again: %v", err)
 		}
 	}
 }
 
-// TokenPath is where the token is kept.
+// TokenPath returns the path of the token file.
 func (s *Session) TokenPath() (string, error) {
 	if s.Flags.TokenFile != "" {
 		return s.Flags.TokenFile, nil
 	}
 	dir, err := os.UserConfigDir()
 	if OnWindows {
-		dir, err = os.UserCacheDir() // %LocalAppData%, because companies copy %AppData% to a server
+		dir, err = os.UserCacheDir() // %LocalAppData%, because %AppData% roams to company servers
 	}
 	if err != nil {
-		return "", fmt.Errorf("no place for the token is known (%w): set HIZO_TOKEN_FILE", err)
+		return "", fmt.Errorf("cannot determine the path of the token file (%w): set HIZO_TOKEN_FILE", err)
 	}
 	return filepath.Join(dir, "hizo", "token"), nil
 }
 
-// warnIfReadable warns of a credential file that other users can read. It is no error, because mounted credentials
-// often have such a mode. Windows has no modes.
+// warnIfReadable warns if other users can read a credential file. This is not an error, because
+// mounted credentials often have such a mode. Windows has no file modes.
 func (s *Session) warnIfReadable(path string) {
 	if st, err := os.Stat(path); err == nil && !OnWindows && st.Mode().IsRegular() && st.Mode().Perm()&0o077 != 0 {
 		s.Note("warning: others can read %s (mode %04o): chmod 600 it", path, st.Mode().Perm())
 	}
 }
 
-// Note prints a message for a person on standard error. Standard output holds results only.
+// Note prints a message for the user on standard error. Standard output is reserved for results.
 func (s *Session) Note(format string, args ...any) {
 	text := Printable(fmt.Sprintf(format, args...))
 	if rest, ok := strings.CutPrefix(text, "warning:"); ok {
@@ -148,7 +149,8 @@ func (s *Session) Note(format string, args ...any) {
 	fmt.Fprintln(s.Stderr, text)
 }
 
-// Interactive reports whether there is a person who can answer a question.
+// Interactive reports whether the user can be prompted: standard input and standard error are
+// terminals.
 func (s *Session) Interactive() bool {
 	return term.IsTerminal(int(s.Stdin.Fd())) && term.IsTerminal(int(s.Stderr.Fd()))
 }

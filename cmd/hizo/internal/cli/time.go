@@ -8,7 +8,7 @@ import (
 	"github.com/hizo/hizo/cmd/internal/timespan"
 )
 
-// Duration is an argument that is a length of time: 90m, 12h, 30d, 1d12h. A day has 24 hours.
+// Duration is a duration argument: 90m, 12h, 30d, 1d12h. A day has 24 hours.
 type Duration time.Duration
 
 // UnmarshalText implements encoding.TextUnmarshaler.
@@ -18,7 +18,7 @@ func (d *Duration) UnmarshalText(text []byte) error {
 	return err
 }
 
-// Seconds rounds up: 0 means "the default" in many requests, which a short time must not become.
+// Seconds returns d in seconds, rounded up, because 0 selects the default in many requests.
 func (d Duration) Seconds() int64 { return int64((time.Duration(d) + time.Second - 1) / time.Second) }
 
 // Time is an argument that is a point in time, in Unix milliseconds: a date, a time, or how long ago.
@@ -26,12 +26,13 @@ type Time int64
 
 // UnmarshalText implements encoding.TextUnmarshaler.
 func (m *Time) UnmarshalText(text []byte) (err error) {
-	*m, err = parseMoment(string(text), time.Now())
+	*m, err = parseTime(string(text), time.Now())
 	return err
 }
 
-// parseMoment returns 0 for an empty text. A day stands for its beginning. Without a zone a time is in UTC, as in all tables.
-func parseMoment(text string, now time.Time) (Time, error) {
+// parseTime parses a date, time or age. It returns 0 for an empty text. A date means the start of
+// that day. Times without a zone are in UTC, as in all tables.
+func parseTime(text string, now time.Time) (Time, error) {
 	switch today := now.UTC().Truncate(24 * time.Hour); strings.ToLower(text) {
 	case "":
 		return 0, nil
@@ -54,13 +55,13 @@ func parseMoment(text string, now time.Time) (Time, error) {
 	return Time(now.Add(-ago).UnixMilli()), nil
 }
 
-// TimeRange has the flags for the time that a question is about.
+// TimeRange holds the flags that limit a query to a period.
 type TimeRange struct {
-	Since Time `placeholder:"T" help:"From this time on, in UTC: yesterday, 2026-01-31, \"2026-01-31 15:04\", or how long ago: 90m, 12h, 7d."`
-	Until Time `placeholder:"T" help:"Only before this time. A day stands for its beginning."`
+	Since Time `placeholder:"T" help:"Start of the period, in UTC: yesterday, 2026-01-31, \"2026-01-31 15:04\", or how long ago: 90m, 12h, 7d."`
+	Until Time `placeholder:"T" help:"End of the period, exclusive. A date means the start of that day."`
 }
 
-// FormatTime shows a Unix time in UTC, so that everybody sees the same text. 0 is no time.
+// FormatTime formats a Unix time in UTC. It returns "-" for 0.
 func FormatTime(unix int64) string {
 	if unix == 0 {
 		return "-"

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-func TestParseMoment(t *testing.T) {
+func TestParseTime(t *testing.T) {
 	now := time.Date(2026, 1, 31, 12, 0, 0, 0, time.UTC)
 	for text, want := range map[string]string{
 		"2026-01-30":               "2026-01-30T00:00:00Z",
@@ -21,17 +21,17 @@ func TestParseMoment(t *testing.T) {
 		"7d":                       "2026-01-24T12:00:00Z",
 		"1d12h":                    "2026-01-30T00:00:00Z",
 	} {
-		ms, err := parseMoment(text, now)
+		ms, err := parseTime(text, now)
 		if got := time.UnixMilli(int64(ms)).UTC().Format(time.RFC3339); err != nil || got != want {
 			t.Errorf("%s: got %s, %v, want %s", text, got, err, want)
 		}
 	}
 	for _, text := range []string{"yesterweek", "1d1w", "99999w", "d", "-1d", "-5m", "1dd", "7", "1d-2h", " 7d"} {
-		if ms, err := parseMoment(text, now); err == nil {
+		if ms, err := parseTime(text, now); err == nil {
 			t.Errorf("%q: accepted as %d", text, ms)
 		}
 	}
-	if ms, err := parseMoment("", now); ms != 0 || err != nil {
+	if ms, err := parseTime("", now); ms != 0 || err != nil {
 		t.Errorf("nothing: %d, %v", ms, err)
 	}
 }

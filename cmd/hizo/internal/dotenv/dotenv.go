@@ -30,7 +30,8 @@ type Variable struct {
 	Line        int
 }
 
-// Error names the line of a mistake. It never repeats text of the file, which may be a secret.
+// Error is a syntax error with its line number. It never quotes the file, which may contain
+// secrets.
 type Error struct {
 	Line   int
 	Reason string
@@ -85,7 +86,7 @@ func Parse(text string) ([]Variable, error) {
 }
 
 type parser struct {
-	text string // what is left
+	text string // remaining input
 	line int
 }
 

@@ -32,15 +32,15 @@ func Describe(s *cli.Session, cl *client.Client, principal string) error {
 		t.Add("consumer", use.Id+" uses "+cli.WithVersion(use.Secret, use.Version))
 	}
 	if r.More {
-		s.Note("warning: there are more than the list holds")
+		s.Note("warning: the list is truncated")
 	}
 	return s.Show(r, t)
 }
 
 // StopFlags are the flags of `hizo user stop` and `hizo workload stop`.
 type StopFlags struct {
-	Reason string           `placeholder:"TEXT" help:"Why, for the audit log."`
-	Since  cli.Time         `placeholder:"T" help:"Rotate only what it got from this time on, such as 7d (default: everything)."`
+	Reason string           `placeholder:"TEXT" help:"Reason, for the audit log."`
+	Since  cli.Time         `placeholder:"T" help:"Rotate only the values received since this time, such as 7d (default: all)."`
 	Keep   []cli.SecretName `placeholder:"VAULT/PATH" help:"Do not rotate these secrets."`
 }
 
@@ -61,26 +61,27 @@ func (c *StopFlags) Stop(s *cli.Session, cl *client.Client, principal string) er
 		if _, err := cl.Identities().Stop(s.Ctx, &hizov1.StopIdentityRequest{Principal: principal, Reason: c.Reason, Rotate: some}); err != nil {
 			return fmt.Errorf("%s is disabled, but some rotations may not have begun: run the command again: %w", principal, err)
 		}
-		s.Note("rotating without grace: %s", strings.Join(some, ", "))
+		s.Note("rotating without a grace period: %s", strings.Join(some, ", "))
 	}
 	for _, line := range left {
 		s.Note("left to do: %s", cli.Printable(line))
 	}
 	if user, ok := strings.CutPrefix(principal, "user/"); ok {
-		s.Note("what %s made for others still works: `hizo user disable %s` lists and ends it", user, user)
+		s.Note("the grants that %s created still work: `hizo user disable %s` lists and revokes them", user, user)
 	}
-	s.Note("`hizo audit what %s --valid` shows what has not ended yet", principal)
+	s.Note("`hizo audit what %s --valid` shows what is still valid", principal)
 	if err := Show(s, stopped, nil); err != nil || len(left) == 0 {
 		return err
 	}
 	return &cli.ExitError{Code: cli.ExitRejected}
 }
 
-// values returns the secrets to rotate, and a line for each value that the cluster can't end.
+// values returns the secrets to rotate, and a manual step for each value that the cluster cannot
+// invalidate.
 func (c *StopFlags) values(s *cli.Session, cl *client.Client, principal string) (rotate, left []string, err error) {
-	question := &hizov1.WhatRequest{Principal: principal, SinceUnixMs: int64(c.Since)}
+	query := &hizov1.WhatRequest{Principal: principal, SinceUnixMs: int64(c.Since)}
 	for {
-		page, err := cl.Audit().What(s.Ctx, question)
+		page, err := cl.Audit().What(s.Ctx, query)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -90,10 +91,10 @@ func (c *StopFlags) values(s *cli.Session, cl *client.Client, principal string) 
 			case v.RevokedByRotation():
 				rotate = append(rotate, resource)
 			case v.Remedy == "replace":
-				left = append(left, fmt.Sprintf("change %s where it is checked (%s)", resource, v.Why))
+				left = append(left, fmt.Sprintf("change %s on the server that accepts it (%s)", resource, v.Why))
 			}
 		}
-		if question.Before, question.Continuation = page.NextBefore, page.Continuation; question.Before == 0 {
+		if query.Before, query.Continuation = page.NextBefore, page.Continuation; query.Before == 0 {
 			if page.Gap != nil {
 				left = append(left, cli.ArchiveAdvice(page.Gap))
 			}

@@ -23,12 +23,14 @@ func (c *Job) byCertificate(s *cli.Session, cfg client.Config) (*client.Client, 
 	return c.tokens.connect(s, cfg)
 }
 
-// againBefore is how long before a token's maximum a secret id is used again. It is longer than the time between two renewals.
-const againBefore = 2 * time.Hour
+// reloginMargin is how long before a token's maximum expiry the secret id is used for a new login. It
+// is longer than the interval between renewals.
+const reloginMargin = 2 * time.Hour
 
-var errSpent = errors.New("the credential of this job gives no further login")
+var errCredentialExhausted = errors.New("the credential of this job allows no further login")
 
-// bySecretID logs in with a secret id. Until the secret id expires, this process can replace its token: only it knows the client key.
+// bySecretID logs in with a secret id. Until the secret id expires, this process can use it to
+// replace its token, because only this process knows the client key.
 func (c *Job) bySecretID(s *cli.Session, cfg client.Config) (*client.Client, error) {
 	request, err := secretIDRequest(s, c.LoginWorkload, c.SecretIDFile, 0)
 	if err == nil {
@@ -38,18 +40,18 @@ func (c *Job) bySecretID(s *cli.Session, cfg client.Config) (*client.Client, err
 		return nil, err
 	}
 	t := c.tokens
-	t.unbroken = true
+	t.needsValidToken = true
 	t.login = func(ctx context.Context) (*hizov1.LoginResponse, error) {
 		request.ReplaceToken = t.token != ""
-		if request.ReplaceToken && (t.credentialEnd <= t.longest || t.now().Add(againBefore).Unix() < t.longest) {
-			return nil, errSpent
+		if request.ReplaceToken && (t.credentialEnd <= t.maxExpiry || t.now().Add(reloginMargin).Unix() < t.maxExpiry) {
+			return nil, errCredentialExhausted
 		}
 		return t.auth.LoginWorkload(ctx, request)
 	}
 	return t.connect(s, cfg)
 }
 
-// connect makes the session's client with these tokens, and logs in.
+// connect creates the session's client with t as its token source, and logs in.
 func (t *workloadTokens) connect(s *cli.Session, cfg client.Config) (_ *client.Client, err error) {
 	cfg.Token = t.get
 	if s.Client, err = client.New(cfg); err != nil {
@@ -64,7 +66,7 @@ func (t *workloadTokens) connect(s *cli.Session, cfg client.Config) (_ *client.C
 func (t *workloadTokens) refresh(ctx context.Context) error {
 	response, err := t.login(ctx)
 	if err == nil {
-		t.token, t.longest, t.credentialEnd = response.GetToken(), response.GetMaxExpiresUnix(), response.GetCredentialExpiresUnix()
+		t.token, t.maxExpiry, t.credentialEnd = response.GetToken(), response.GetMaxExpiresUnix(), response.GetCredentialExpiresUnix()
 	} else if t.auth != nil && t.now().Before(t.expires) {
 		response, err = t.auth.Renew(client.WithToken(ctx, t.token), &hizov1.RenewRequest{})
 	}
@@ -74,10 +76,11 @@ func (t *workloadTokens) refresh(ctx context.Context) error {
 	return err
 }
 
-// keepAlive refreshes the token in time, also while no call needs it. It returns when ctx or the login has ended.
+// keepAlive refreshes the token before it expires, even if no call needs it. It returns when ctx is
+// done or the token has expired.
 func (t *workloadTokens) keepAlive(ctx context.Context, note func(format string, args ...any)) {
 	for values.Sleep(ctx, retryLogin) {
-		_, _ = t.get(ctx) // it fails only after the token's end
+		_, _ = t.get(ctx) // it fails only after the token has expired
 		t.mu.Lock()
 		over := !t.now().Before(t.expires)
 		t.mu.Unlock()
@@ -88,14 +91,14 @@ func (t *workloadTokens) keepAlive(ctx context.Context, note func(format string,
 	}
 }
 
-// KeepAlive says until when the login lasts, and renews it in the background until ctx ends. The channel is closed when that is said, or
-// when the cluster did not respond.
+// KeepAlive reports how long the login can be renewed, and renews it in the background until ctx is
+// done. The returned channel is closed after that report, or if the cluster does not respond.
 func (c *Job) KeepAlive(ctx context.Context, s *cli.Session, note func(format string, args ...any)) <-chan struct{} {
-	said := make(chan struct{})
+	reported := make(chan struct{})
 	t := c.tokens
 	if t == nil {
-		go values.KeepToken(ctx, s.Client.Auth(), note, said)
-		return said
+		go values.KeepToken(ctx, s.Client.Auth(), note, reported)
+		return reported
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -105,19 +108,19 @@ func (c *Job) KeepAlive(ctx context.Context, s *cli.Session, note func(format st
 	} else if c.Given() {
 		further = ", and longer while this job's identity is valid"
 	}
-	if end := max(t.longest, t.credentialEnd); end != 0 {
+	if end := max(t.maxExpiry, t.credentialEnd); end != 0 {
 		note("hizo: the login is renewed until %s%s", time.Unix(end, 0).UTC().Format(time.RFC3339), further)
 	}
-	close(said)
+	close(reported)
 	go t.keepAlive(ctx, note)
-	return said
+	return reported
 }
 
 // TokenState describes the token of a job.
 type TokenState struct {
 	Replaced      bool      // the last refresh logged in again instead of renewing the token
-	Expires       time.Time // of the token
-	CredentialEnd time.Time // of the credential that can obtain further tokens
+	Expires       time.Time // expiry of the token
+	CredentialEnd time.Time // expiry of the credential that can obtain further tokens
 }
 
 // ForceRefresh refreshes the token as if it expired in a minute. With atMaximum, it also acts as if
@@ -128,7 +131,7 @@ func (c *Job) ForceRefresh(ctx context.Context, atMaximum bool) (TokenState, err
 	old := t.token
 	t.renew, t.expires = time.Time{}, t.now().Add(time.Minute)
 	if atMaximum {
-		t.longest = t.expires.Unix()
+		t.maxExpiry = t.expires.Unix()
 	}
 	t.mu.Unlock()
 	token, err := t.get(ctx)

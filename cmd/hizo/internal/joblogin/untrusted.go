@@ -12,9 +12,11 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// The cluster can't tell a broker from a job that has the broker's login. This file finds the ways from a job to that login.
+// The cluster cannot distinguish a broker from a job that has stolen the broker's credential. This
+// file detects the ways in which a job could obtain it.
 
-// CheckExposure says how a job of a user could get the login of this process. It returns nil if it finds no way.
+// CheckExposure returns an error that describes how a job running as uid could obtain this
+// process's credential, or nil if it finds no way.
 func (c *Job) CheckExposure(s *cli.Session, uid int) error {
 	own := uid == os.Geteuid()
 	var found error
@@ -31,7 +33,7 @@ func (c *Job) CheckExposure(s *cli.Session, uid int) error {
 		}
 	}
 	if found == nil && own {
-		path, _ := s.TokenPath() // without a path there is no such login
+		path, _ := s.TokenPath() // without a path there is no token file
 		if st, err := os.Stat(path); err == nil && st.Mode().IsRegular() {
 			found = fmt.Errorf("the job could read %s, which holds another login", path)
 		}
@@ -43,7 +45,8 @@ func (c *Job) CheckExposure(s *cli.Session, uid int) error {
 	return cmp.Or(found, memory)
 }
 
-// loginFile names the file that connect takes the credential from: "-" for standard input, "" if there is none.
+// loginFile returns the file from which Connect reads the credential: "-" for standard input, "" if
+// there is none.
 func (c *Job) loginFile(s *cli.Session) string {
 	switch {
 	case c.Kubernetes:
@@ -59,8 +62,9 @@ func (c *Job) loginFile(s *cli.Session) string {
 	return path
 }
 
-// checkNoCopy refuses a credential that a job of this user finds among the variables or arguments of a process. A pipe is often
-// filled from there. Only the first call checks, which is before the job starts.
+// checkNoCopy returns an error if a job of this user could find the credential in the environment
+// or arguments of any process, from which pipes are often filled. Only the first call checks,
+// before the job starts.
 func (w *Federated) checkNoCopy(credential string) error {
 	if !w.RefuseCopies {
 		return nil
@@ -70,7 +74,7 @@ func (w *Federated) checkNoCopy(credential string) error {
 		return fmt.Errorf("--untrusted: the job could read %s, which holds what hizo logs in with: pass it through the pipe only", where)
 	}
 	credential = strings.TrimSpace(credential)
-	for _, entry := range os.Environ() { // harden has closed the file of this process
+	for _, entry := range os.Environ() { // HardenProcess has made our own /proc entry unreadable
 		if variable, value, _ := strings.Cut(entry, "="); strings.Contains(value, credential) {
 			return refuse("the variable " + variable)
 		}

@@ -9,8 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// readableBy returns the real path of a file if a user may be able to read it after this process has, and otherwise "".
-// The groups of a future process are unknown, so every right of a group counts. That covers ACLs, whose mask is in the same bits.
+// readableBy returns the resolved path of a file if uid might be able to read it after this process
+// has, and otherwise "". The groups of a future process are unknown, so any group permission
+// counts. That also covers ACLs, whose mask uses the same bits.
 func readableBy(uid int, path string) string {
 	if path == "-" {
 		path = "/proc/self/fd/0"
@@ -21,7 +22,7 @@ func readableBy(uid int, path string) string {
 		return path // it may appear before the login
 	}
 	if fs.Type == unix.PIPEFS_MAGIC || fs.Type == unix.SOCKFS_MAGIC || st.Mode&unix.S_IFMT == unix.S_IFCHR {
-		return "" // what was read is gone; a named pipe does not count, because its writer may serve the next reader too
+		return "" // reading consumes the data; this excludes named pipes, whose writer may also serve the next reader
 	}
 	if abs, err := filepath.Abs(path); err == nil {
 		path = abs
@@ -37,7 +38,7 @@ func readableBy(uid int, path string) string {
 		return ""
 	}
 	if st.Nlink > 1 || strings.HasPrefix(path, "/proc/") {
-		return path // the directories of its other names are unknown
+		return path // the directories of its other hard links are unknown
 	}
 	for dir := filepath.Dir(path); dir != "/" && dir != "."; dir = filepath.Dir(dir) {
 		if unix.Stat(dir, &st) == nil && closed(0o011) {
@@ -47,7 +48,8 @@ func readableBy(uid int, path string) string {
 	return path
 }
 
-// memoryExposure says why a job of a user could read the memory of this process after harden.
+// memoryExposure returns an error if a job running as uid could read this process's memory despite
+// HardenProcess.
 func memoryExposure(uid int) error {
 	own := uid == os.Geteuid()
 	if uid == 0 || own && os.Getuid() == 0 {

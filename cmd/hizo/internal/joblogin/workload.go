@@ -49,9 +49,9 @@ type Federated struct {
 // kubernetesToken is the path at which the guides in docs/guides mount the projected token.
 const kubernetesToken = "/var/run/secrets/hizo/token"
 
-// Bounds and times of asking for identities.
+// Limits for fetching identities.
 const (
-	maxIdentity     = 16 << 10 // bytes, as the server has it
+	maxIdentity     = 16 << 10 // bytes; matches the server's limit
 	identityTimeout = 10 * time.Second
 )
 
@@ -60,8 +60,8 @@ func (w *Federated) Given() bool {
 	return w.WorkloadToken != "" || w.Kubernetes || w.GitHub || w.GitLab != "" || w.SPIFFE || w.SPIFFEJWT
 }
 
-// FromEnvironment takes the workload token that HIZO_WORKLOAD_TOKEN_FILE names, and reports whether there is one. It is for
-// commands without a flag that says who logs in. A token file that was named wins.
+// FromEnvironment selects the workload token in HIZO_WORKLOAD_TOKEN_FILE, and reports whether there
+// is one. It is used when no login flag is given. An explicit token file takes precedence.
 func (w *Federated) FromEnvironment(s *cli.Session) bool {
 	if s.Flags.TokenFile == "" {
 		w.WorkloadToken = values.Identity(values.WorkloadTokenFile)
@@ -98,8 +98,8 @@ func (w *Federated) loginToken(ctx context.Context, s *cli.Session, cfg client.C
 	return cl.Auth().LoginToken(ctx, &hizov1.LoginTokenRequest{Token: token, Workload: w.As, ClientKey: NewClientKey(), TtlSeconds: ttl})
 }
 
-// NewClientKey makes the key of one login. If the response is lost and the login is sent again, the key shows the cluster that
-// the same client asks.
+// NewClientKey generates the key for one login. If the response is lost and the request is retried,
+// the key proves that the same client is retrying.
 func NewClientKey() []byte {
 	key := make([]byte, 32)
 	rand.Read(key) // never fails
@@ -211,7 +211,7 @@ func ClusterAudience(ca []byte) (string, error) {
 func githubToken(ctx context.Context, audience string) (string, error) {
 	address, bearer := values.Identity(values.GitHubAddress), values.Identity(values.GitHubBearer)
 	if address == "" || bearer == "" {
-		return "", errors.New("this job may not get a token from GitHub: add `permissions: id-token: write` to it")
+		return "", errors.New("this job is not allowed to get a token from GitHub: add `permissions: id-token: write` to it")
 	}
 	u, err := url.Parse(address)
 	if err != nil || u.Scheme != "https" {
@@ -228,7 +228,7 @@ func githubToken(ctx context.Context, audience string) (string, error) {
 	}
 	req.Header.Set("Authorization", "Bearer "+bearer)
 	req.Header.Set("Accept", "application/json")
-	// Follow no redirect: whoever has the bearer token can act as this job, so it is sent to this address only.
+	// Do not follow redirects: anyone with the bearer token can act as this job.
 	cl := &http.Client{CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 	resp, err := cl.Do(req)
 	if err != nil {
@@ -246,14 +246,14 @@ func githubToken(ctx context.Context, audience string) (string, error) {
 	}
 	body, err := io.ReadAll(io.LimitReader(resp.Body, 4*maxIdentity))
 	if err != nil || json.Unmarshal(body, &response) != nil {
-		return "", errors.New("no token came from GitHub: its answer has an unknown form")
+		return "", errors.New("no token came from GitHub: its response is malformed")
 	}
 	return tokenFrom([]byte(response.Value), nil)
 }
 
-// loggedIn returns a client that has logged in over its own connection, and logs in again shortly before a token expires. Each
+// connectAndLogin returns a client that has logged in over its own connection, and logs in again shortly before a token expires. Each
 // login reads the machine's identity again, because projected tokens and SVIDs are replaced from time to time.
-func (w *Federated) loggedIn(s *cli.Session, cfg client.Config, tokens *workloadTokens) (*client.Client, error) {
+func (w *Federated) connectAndLogin(s *cli.Session, cfg client.Config, tokens *workloadTokens) (*client.Client, error) {
 	cfg.Token = tokens.get
 	var svid atomic.Pointer[tls.Certificate] // set during the first login only
 	if w.SPIFFE {
@@ -273,13 +273,13 @@ func (w *Federated) loggedIn(s *cli.Session, cfg client.Config, tokens *workload
 	tokens.login = func(ctx context.Context) (*hizov1.LoginResponse, error) {
 		switch {
 		case w.WorkloadToken == "-" && tokens.token != "": // standard input belongs to the command now
-			return nil, errSpent
+			return nil, errCredentialExhausted
 		case !w.SPIFFE:
 			return w.loginToken(ctx, s, cfg, cl, 0)
 		case svid.Load() != nil:
 			return cl.Auth().LoginSPIFFE(ctx, &hizov1.LoginSPIFFERequest{Workload: w.As})
 		}
-		return w.Login(ctx, s, cfg, 0) // only a new handshake can show a new SVID
+		return w.Login(ctx, s, cfg, 0) // only a new TLS handshake can present a new SVID
 	}
 	if _, err := tokens.get(s.Ctx); err != nil {
 		cl.Close()
@@ -290,17 +290,18 @@ func (w *Federated) loggedIn(s *cli.Session, cfg client.Config, tokens *workload
 
 // workloadTokens keeps one valid token.
 type workloadTokens struct {
-	login    func(ctx context.Context) (*hizov1.LoginResponse, error)
-	now      func() time.Time
-	auth     hizov1.AuthServiceClient // for renewals; nil: there are none
-	unbroken bool                     // a further login needs a token that has not expired
+	login           func(ctx context.Context) (*hizov1.LoginResponse, error)
+	now             func() time.Time
+	auth            hizov1.AuthServiceClient // for renewals; nil disables them
+	needsValidToken bool                     // a new login requires an unexpired token
 
 	mu      sync.Mutex
 	token   string
 	renew   time.Time // from this time on, log in again
 	expires time.Time
-	// In Unix seconds: the end of the token with all renewals, and of the credential that gives further tokens.
-	longest, credentialEnd int64
+	// In Unix seconds: the token's maximum expiry including renewals, and the expiry of the
+	// credential that obtains further tokens.
+	maxExpiry, credentialEnd int64
 }
 
 // loginQueueTimeout is how long a job waits for its turn when many jobs log in from one address.
@@ -316,8 +317,8 @@ func (t *workloadTokens) get(ctx context.Context) (string, error) {
 	if t.token != "" && now.Before(t.renew) && now.Before(t.expires) {
 		return t.token, nil
 	}
-	if t.token != "" && t.unbroken && !now.Before(t.expires) {
-		return t.token, nil // it still keeps its leases
+	if t.token != "" && t.needsValidToken && !now.Before(t.expires) {
+		return t.token, nil // an expired token can still renew its leases
 	}
 	if err := t.refresh(ctx); err != nil {
 		if t.token != "" && now.Before(t.expires) {
@@ -335,7 +336,7 @@ type Job struct {
 	Federated
 	LoginWorkload string `xor:"who" placeholder:"NAME" help:"Log in as this workload with a one-time secret id. The token stays in memory."`
 	SecretIDFile  string `name:"secret-id-file" type:"path" placeholder:"FILE" help:"File with the secret id for --login-workload."`
-	Cert          string `xor:"who" and:"cert" type:"path" placeholder:"FILE" help:"Log in with a client certificate or an X.509-SVID (PEM), again and again while it is valid. The token stays in memory."`
+	Cert          string `xor:"who" and:"cert" type:"path" placeholder:"FILE" help:"Log in with a client certificate or an X.509-SVID (PEM), repeatedly while it is valid. The token stays in memory."`
 	Key           string `and:"cert" type:"path" placeholder:"FILE" help:"The certificate's private key (PEM)."`
 	KeepIdentity  bool   `help:"Leave the identity that GitHub, GitLab, Kubernetes or SPIFFE gives this job in the command's environment. The command can then log in as this workload."`
 
@@ -347,8 +348,8 @@ func (c *Job) InheritedEnv() []string {
 	return slurm.ExportAll(values.WithoutCredentials(os.Environ(), c.KeepIdentity, c.GitLab))
 }
 
-// Connect returns a client that is logged in. A token that it gets for that is not written anywhere. The login and later calls
-// share one connection, because a new one costs three round trips.
+// Connect returns an authenticated client. Any token that it obtains stays in memory. The login and
+// later calls share one connection, because a new one costs three round trips.
 func (c *Job) Connect(s *cli.Session) (*client.Client, error) {
 	if c.LoginWorkload == "" && c.Cert == "" && !c.Given() && !c.FromEnvironment(s) {
 		return s.Connect()
@@ -361,7 +362,7 @@ func (c *Job) Connect(s *cli.Session) (*client.Client, error) {
 	c.tokens = &workloadTokens{now: time.Now}
 	switch {
 	case c.Given():
-		return c.loggedIn(s, cfg, c.tokens)
+		return c.connectAndLogin(s, cfg, c.tokens)
 	case c.Cert != "":
 		return c.byCertificate(s, cfg)
 	}

@@ -13,7 +13,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 )
 
-// Each operator has an age identity. The operator's share of the key that unseals the cluster is encrypted to it.
+// Each key holder has an age identity. The key holder's share of the key that unseals the cluster
+// is encrypted to it.
 
 // ParseRecipients reads the --operator flags. Each is an age recipient, or @FILE with one in it.
 func ParseRecipients(flags []string) ([]string, error) {
@@ -29,7 +30,7 @@ func ParseRecipients(flags []string) ([]string, error) {
 		}
 		parsed, err := age.ParseRecipients(strings.NewReader(text))
 		if err != nil || len(parsed) != 1 {
-			return nil, errors.New("--operator takes one age recipient (age1…), or @FILE with one: `hizo operator keygen` makes them")
+			return nil, errors.New("--operator takes one age recipient (age1…), or @FILE with one: `hizo operator keygen` generates them")
 		}
 		for line := range strings.Lines(text) {
 			if line = strings.TrimSpace(line); line != "" && line[0] != '#' {
@@ -46,7 +47,7 @@ func isAge(b []byte) bool {
 	return bytes.HasPrefix(b, []byte(armor.Header)) || bytes.HasPrefix(b, []byte("age-encryption.org/"))
 }
 
-// OpenAge decrypts an operator's share with the age identity in a file.
+// OpenAge decrypts a key holder's share with the age identity in a file.
 func OpenAge(sealed []byte, identityFile string) ([]byte, error) {
 	f, err := cli.ReadFile(identityFile, 1<<20)
 	if err != nil {
@@ -63,7 +64,7 @@ func OpenAge(sealed []byte, identityFile string) ([]byte, error) {
 	}
 	r, err := age.Decrypt(in, identities...)
 	if _, ok := errors.AsType[*age.NoIdentityMatchError](err); ok {
-		return nil, fmt.Errorf("the share belongs to another operator: the identity in %s can't decrypt it", identityFile)
+		return nil, fmt.Errorf("the share belongs to another key holder: the identity in %s can't decrypt it", identityFile)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("decrypt the share: %w", err)

@@ -1,2 +1,3 @@
-// Package keyshare reads the operators' shares of the unseal key, and the age keys that protect them.
+// Package keyshare reads the key holders' shares of the unseal key, and the age keys that protect
+// them.
 package keyshare

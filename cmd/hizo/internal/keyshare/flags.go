@@ -9,14 +9,15 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 )
 
-// Flags say where the operators' shares are.
+// Flags say where the key holders' shares are.
 type Flags struct {
 	File      []string `arg:"" optional:"" type:"path" help:"Files with one share each, as with --share-file."`
 	ShareFile []string `type:"path" sep:"none" placeholder:"FILE" help:"File with a share, encrypted or not; may be repeated (default: ask, or read standard input)."`
 	Identity  string   `short:"i" type:"path" placeholder:"FILE" help:"The age identity that opens an encrypted share."`
 }
 
-// ReadShares reads and decrypts the shares. It returns those read so far with an error, for wiping.
+// ReadShares reads and decrypts the shares. On error it also returns the shares read so far, so
+// that the caller can wipe them.
 func (c *Flags) ReadShares(s *cli.Session) ([][]byte, error) {
 	var out [][]byte
 	for _, path := range slices.Concat(c.File, c.ShareFile) {
@@ -27,7 +28,7 @@ func (c *Flags) ReadShares(s *cli.Session) ([][]byte, error) {
 		out = append(out, b)
 	}
 	if len(out) == 0 {
-		b, err := c.typed(s)
+		b, err := c.readFromInput(s)
 		if err != nil {
 			return nil, err
 		}
@@ -39,7 +40,7 @@ func (c *Flags) ReadShares(s *cli.Session) ([][]byte, error) {
 			continue
 		}
 		if c.Identity == "" {
-			return out, errors.New("the share is encrypted: pass --identity FILE, the age identity of its operator")
+			return out, errors.New("the share is encrypted: pass --identity FILE, the age identity of its key holder")
 		}
 		plain, err := OpenAge(b, c.Identity)
 		if err != nil {
@@ -50,7 +51,7 @@ func (c *Flags) ReadShares(s *cli.Session) ([][]byte, error) {
 	return out, nil
 }
 
-func (c *Flags) typed(s *cli.Session) ([]byte, error) {
+func (c *Flags) readFromInput(s *cli.Session) ([]byte, error) {
 	if s.Interactive() {
 		return s.Ask("Share (hizoshare1…)")
 	}

@@ -13,10 +13,11 @@ import (
 // BrokerFlags are the flags of commands that serve upstreams to jobs.
 type BrokerFlags struct {
 	Untrusted bool          `help:"Refuse to start if a job could read what hizo logs in with, or the memory of hizo."`
-	Drain     time.Duration `placeholder:"DURATION" help:"This long after a rotation, end the connections to upstreams that still use the old value, each when it is idle (default: 1m for leases and rotations that disconnect, otherwise never)."`
+	Drain     time.Duration `placeholder:"DURATION" help:"This long after a rotation, close the connections to upstreams that still use the old value, each when it is idle (default: 1m for leases and rotations that disconnect, otherwise never)."`
 }
 
-// NewBroker returns a broker and the function that ends it. Its sockets are below under, or on any tmpfs for "".
+// NewBroker returns a broker and a function that closes it. Its sockets are created in the
+// directory under, or on any tmpfs if under is "".
 func (f *BrokerFlags) NewBroker(s *cli.Session, cl *client.Client, execution, under string, note func(format string, args ...any)) (*broker.Broker, func()) {
 	var dir *ramdir.Dir
 	b := broker.New(broker.Config{Cluster: cl, Execution: execution, Drain: f.Drain, Note: note, Dir: func() (_ string, err error) {
@@ -29,7 +30,7 @@ func (f *BrokerFlags) NewBroker(s *cli.Session, cl *client.Client, execution, un
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(s.Ctx), closeTimeout)
 		defer cancel()
 		if err := b.Close(ctx); err != nil {
-			note("hizo: the cluster did not hear that this broker has ended (%v): its leases end when they expire", err)
+			note("hizo: could not notify the cluster that this broker has stopped (%v): its leases last until they expire", err)
 		}
 		if dir != nil {
 			_ = dir.Close() // it holds no secrets, and the next run removes what is left

@@ -18,7 +18,7 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// startAdvice says how to write a command that a shell would have started, or returns "".
+// startAdvice suggests how to invoke a command that a shell would have started, or returns "".
 func startAdvice(command string, err error) string {
 	switch {
 	case cli.OnWindows && strings.EqualFold(filepath.Ext(command), ".ps1"):
@@ -35,15 +35,15 @@ const (
 	exitNotFound      = 127
 )
 
-// closeTimeout bounds how long the end of a run waits for the cluster.
+// closeTimeout limits how long the end of a run waits for the cluster.
 const closeTimeout = 10 * time.Second
 
-// CloseSource gives leases back and tells the cluster that this consumer has ended.
+// CloseSource revokes the leases and unregisters the consumer.
 func CloseSource(s *cli.Session, source *values.Cluster) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(s.Ctx), closeTimeout)
 	defer cancel()
 	if err := source.Close(ctx); err != nil {
-		s.Note("hizo: the cluster did not hear that this run has ended (%v): its leases end when they expire", err)
+		s.Note("hizo: could not notify the cluster that this run has finished (%v): its leases last until they expire", err)
 	}
 }
 

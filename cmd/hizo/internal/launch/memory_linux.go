@@ -10,19 +10,20 @@ import (
 
 // HardenProcess keeps the values out of core dumps and away from debuggers of the same user. The command itself is not
 // affected: exec resets the setting.
-func HardenProcess() { _ = unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0) } // if the kernel refuses, go on without
+func HardenProcess() { _ = unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0) } // best effort
 
-// MemoryFile makes a read-only file in memory, without a name. It is gone when its last descriptor is closed.
+// MemoryFile creates a read-only file in memory, without a name. It is gone when its last
+// descriptor is closed.
 func MemoryFile(label string, content []byte, mode os.FileMode) (*os.File, error) {
 	fd, err := unix.MemfdCreate("hizo-"+label, unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
 	if err != nil {
-		return nil, fmt.Errorf("make a file in memory: %w", err)
+		return nil, fmt.Errorf("create a file in memory: %w", err)
 	}
 	f := os.NewFile(uintptr(fd), label)
 	if _, err := f.Write(content); err != nil {
 		return nil, errors.Join(fmt.Errorf("fill a file in memory: %w", err), f.Close())
 	}
-	if err := f.Chmod(mode); err != nil { // it begins as 0777, which ssh and libpq refuse
+	if err := f.Chmod(mode); err != nil { // it starts as 0777, which ssh and libpq reject
 		return nil, errors.Join(fmt.Errorf("set the mode of a file in memory: %w", err), f.Close())
 	}
 	const seals = unix.F_SEAL_SEAL | unix.F_SEAL_SHRINK | unix.F_SEAL_GROW | unix.F_SEAL_WRITE

@@ -36,8 +36,8 @@ type node struct {
 	b              byte
 }
 
-// New makes the patterns that hide these values: themselves, with line ends as a terminal writes them, their
-// single lines, and their base64, URL, hexadecimal, JSON and Go encodings.
+// New creates the patterns that hide these values: themselves, with line ends as a terminal writes
+// them, their single lines, and their base64, URL, hexadecimal, JSON and Go encodings.
 func New(values ...[]byte) *Patterns {
 	p := &Patterns{nodes: make([]node, 1)}
 	for _, v := range values {
@@ -140,7 +140,7 @@ type Masker struct {
 	out     []byte
 }
 
-// Masker makes a Masker that writes to w.
+// Masker creates a Masker that writes to w.
 func (p *Patterns) Masker(w io.Writer) *Masker { return &Masker{p: p, w: w} }
 
 // Write masks b and writes all bytes that can no longer belong to a value.
@@ -162,8 +162,8 @@ func (m *Masker) Write(b []byte) (int, error) {
 	return len(b), m.flush()
 }
 
-// Close writes the bytes that were held back, because the beginning of a value alone is no value. It does not close the
-// underlying writer.
+// Close writes the bytes that were held back, because a mere prefix of a value is not masked. It
+// does not close the underlying writer.
 func (m *Masker) Close() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -1,9 +1,10 @@
 // Package ramdir keeps files with secrets in memory, for programs that read secrets from files. The files are in a private
 // directory on a tmpfs. On macOS and Windows that directory is on the disk.
 //
-// Failure model: Close removes the directory. If this process is killed before, its guard removes the directory: a second
-// process of the same program, which waits for the end of the first. The files stay only if both are killed. The next run
-// then removes them (Sweep). The kernel may write a tmpfs to swap.
+// Failure model: Close removes the directory. If this process is killed first, a guard process
+// removes it. The guard is a second instance of this program that waits for the first to exit.
+// Files remain only if both are killed, and the next run then removes them (Sweep). The kernel may
+// swap a tmpfs to disk.
 package ramdir
 
 import (
@@ -23,7 +24,7 @@ import (
 // GuardCommand is the hidden command that starts the guard. Its argument is the directory.
 const GuardCommand = "__guard"
 
-// prefix begins the name of every directory. The guard removes no others.
+// prefix starts the name of every directory. The guard removes no other directories.
 const prefix = "hizo-run-"
 
 // onDisk is true on macOS and Windows, which have no tmpfs. Any directory will do there, and the caller has to tell the user.
@@ -34,10 +35,10 @@ var ErrNoMemory = errors.New("no file system in memory (tmpfs) is writable: moun
 
 // Dir is a private directory in memory.
 type Dir struct {
-	path  string
-	leash *os.File // the guard removes the directory when this is closed
-	guard *exec.Cmd
-	lock  *os.File // keeps Sweep away
+	path      string
+	guardPipe *os.File // the guard removes the directory when this is closed
+	guard     *exec.Cmd
+	lock      *os.File // protects the directory from Sweep
 }
 
 // candidates returns the directories where a user normally has a tmpfs.
@@ -48,7 +49,8 @@ func candidates() []string {
 	return []string{os.Getenv("XDG_RUNTIME_DIR"), fmt.Sprintf("/run/user/%d", os.Getuid()), "/dev/shm"}
 }
 
-// New makes a directory below the given one, which must be on a tmpfs. For "" it looks for a tmpfs.
+// New creates a directory below the given one, which must be on a tmpfs. For "" it looks for a
+// tmpfs.
 func New(under string) (*Dir, error) {
 	where := []string{under}
 	if under == "" {
@@ -70,20 +72,20 @@ func New(under string) (*Dir, error) {
 		if d.path, d.lock, err = hold(path); err != nil {
 			return nil, errors.Join(fmt.Errorf("lock %s: %w", path, err), os.Remove(path))
 		}
-		if err := d.watch(); err != nil {
+		if err := d.startGuard(); err != nil {
 			d.lock.Close()
 			return nil, errors.Join(fmt.Errorf("start the guard of %s: %w", d.path, err), removeAll(d.path))
 		}
 		return d, nil
 	}
 	if under != "" {
-		return nil, fmt.Errorf("%s is no writable directory in memory (tmpfs), and secrets are not written to disk: name another one", under)
+		return nil, fmt.Errorf("%s is not a writable directory in memory (tmpfs), and secrets are not written to disk: name another one", under)
 	}
 	return nil, ErrNoMemory
 }
 
-// watch starts the guard. It has a session of its own, so that no signal of a terminal ends it.
-func (d *Dir) watch() error {
+// startGuard starts the guard in its own session, so that terminal signals do not kill it.
+func (d *Dir) startGuard() error {
 	r, w, err := os.Pipe()
 	if err != nil {
 		return err
@@ -97,14 +99,14 @@ func (d *Dir) watch() error {
 		w.Close()
 		return err
 	}
-	d.leash = w
+	d.guardPipe = w
 	return nil
 }
 
 // Path returns the path of a file.
 func (d *Dir) Path(name string) string { return filepath.Join(d.path, name) }
 
-// Write replaces a file in one step: a reader gets the old content or the new one.
+// Write replaces a file atomically.
 func (d *Dir) Write(name string, content []byte, mode os.FileMode) error {
 	if name == "" || strings.ContainsRune(name, '/') || strings.HasPrefix(name, ".") {
 		return fmt.Errorf("%q is not a valid name of a file", name)
@@ -128,16 +130,16 @@ func (d *Dir) Remove(name string) error { return os.Remove(d.Path(name)) }
 func (d *Dir) Close() error {
 	err := removeAll(d.path)
 	d.lock.Close()
-	d.leash.Close()
-	_ = d.guard.Wait() // it ends, because the leash is closed
+	d.guardPipe.Close()
+	_ = d.guard.Wait() // it exits because its pipe is closed
 	return err
 }
 
-// Guard runs in the second process. It waits for the end of standard input, which comes when its parent ends or calls
-// Close, and removes the directory.
+// Guard runs in the guard process. It waits for EOF on standard input, which occurs when its parent
+// exits or calls Close, and then removes the directory.
 func Guard(path string, stdin io.Reader) error {
 	if !strings.HasPrefix(filepath.Base(path), prefix) || !filepath.IsAbs(path) {
-		return fmt.Errorf("%s is no directory of hizo run", path)
+		return fmt.Errorf("%s is not a directory of hizo run", path)
 	}
 	_, _ = io.Copy(io.Discard, stdin)
 	return removeAll(path)

@@ -78,7 +78,7 @@ func TestFiles(t *testing.T) {
 	}
 }
 
-// Whoever is killed leaves nothing.
+// A killed run leaves no files.
 func TestGuardOutlivesItsParent(t *testing.T) {
 	open(t).Close()
 	cmd := exec.Command(os.Args[0])

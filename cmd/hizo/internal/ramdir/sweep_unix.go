@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// lockedSuffix ends the name of a directory that is locked as long as it is in use. A directory gets this name after its lock. So Sweep
-// does not take one that is being made.
+// lockedSuffix marks a directory that is locked while in use. The suffix is added after the lock is
+// taken, so that Sweep never removes a directory that is being created.
 const lockedSuffix = ".locked"
 
 // hold locks a new directory until the returned file is closed, and returns the directory's new path.
@@ -41,12 +41,12 @@ func lock(path string) (*os.File, error) {
 	return f, nil
 }
 
-// Sweep removes the directories that killed runs have left, in the usual places and below the given ones. It removes those of this
-// user, and for root those of all users.
+// Sweep removes the directories left by killed runs, in the default locations and below the given
+// ones. It removes those of this user, or of all users if run as root.
 func Sweep(under ...string) error {
 	var errs []error
 	for _, dir := range append(candidates(), under...) {
-		entries, _ := os.ReadDir(dir) // most places don't exist
+		entries, _ := os.ReadDir(dir) // most candidates do not exist
 		for _, e := range entries {
 			if strings.HasPrefix(e.Name(), prefix) && strings.HasSuffix(e.Name(), lockedSuffix) {
 				errs = append(errs, removeUnused(filepath.Join(dir, e.Name())))

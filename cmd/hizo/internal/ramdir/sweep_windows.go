@@ -21,11 +21,12 @@ func hold(path string) (string, *os.File, error) {
 	return path, f, err
 }
 
-// Sweep removes the directories that killed runs of this user have left, in the usual place and below the given ones.
+// Sweep removes the directories that killed runs of this user have left, in the default location
+// and below the given ones.
 func Sweep(under ...string) error {
 	var errs []error
 	for _, dir := range append(candidates(), under...) {
-		entries, _ := os.ReadDir(dir) // a missing place holds nothing
+		entries, _ := os.ReadDir(dir) // a missing directory has nothing to remove
 		for _, e := range entries {
 			if name, ok := strings.CutSuffix(e.Name(), lockSuffix); ok && strings.HasPrefix(name, prefix) {
 				errs = append(errs, removeUnused(filepath.Join(dir, name)))
@@ -48,7 +49,7 @@ func removeUnused(path string) error {
 	if err := errors.Join(removeAll(path), windows.CloseHandle(lock)); err != nil {
 		return err
 	}
-	_ = os.Remove(path + lockSuffix) // another run may be at it
+	_ = os.Remove(path + lockSuffix) // another run may be removing it too
 	return nil
 }
 

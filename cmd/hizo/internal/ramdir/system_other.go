@@ -9,5 +9,5 @@ func executable() string {
 	return path
 }
 
-// inMemory can tell on Linux only.
+// inMemory always returns false, because only Linux has a tmpfs to detect.
 func inMemory(string) bool { return false }

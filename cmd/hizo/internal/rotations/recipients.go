@@ -8,7 +8,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 )
 
-// AddRecipients shows who was given a value of a rotated secret and does not follow its changes.
+// AddRecipients adds a row for each identity that received a value of a rotated secret and does not
+// watch it.
 func AddRecipients(t *cli.Table, r *hizov1.Rotation) {
 	for _, e := range r.GetRecipients() {
 		t.Add("recipient", recipientText(e, e.GetOld()))
@@ -18,7 +19,8 @@ func AddRecipients(t *cli.Table, r *hizov1.Rotation) {
 	}
 }
 
-// noteRecipients names the recipients of the value that a rotation has begun to replace. before is the state before it began.
+// noteRecipients prints the recipients of the value that a rotation is replacing. before is the
+// state before the rotation started.
 func noteRecipients(s *cli.Session, before *hizov1.Rotation) {
 	unknown := false
 	for _, e := range before.GetRecipients() {

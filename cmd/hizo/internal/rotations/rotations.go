@@ -24,12 +24,13 @@ func Start(s *cli.Session, cl *client.Client, secret cli.SecretName, reset bool,
 	}
 	attempt := asked.GetAttempt()
 	if before.GetAttempts() == attempt && before.GetStage() == "promoted" {
-		return nil, &cli.RotationFailedError{Text: fmt.Sprintf("no new rotation began: rotation %d has made its value current, and the value before it is valid until %s. "+
-			"Run it again after that, or end the old value now with `hizo rotation set` and `--grace 0s`, unless it was given out with an end date", attempt, cli.FormatTime(before.GetRetiresUnix()))}
+		return nil, &cli.RotationFailedError{Text: fmt.Sprintf("no new rotation began: rotation %d has made its value current, and the value before it is valid"+
+			" until %s. Run it again after that, or expire the old value now with `hizo rotation set` and "+
+			"`--grace 0s`, unless it was given out with an expiry", attempt, cli.FormatTime(before.GetRetiresUnix()))}
 	}
 	noteRecipients(s, before)
 	if before.GetAttempts() == attempt && before.GetStage() == "retiring" {
-		return nil, &cli.RotationFailedError{Text: fmt.Sprintf("no new rotation began: rotation %d tries again now to end its old value: `hizo rotation status %s`", attempt, secret)}
+		return nil, &cli.RotationFailedError{Text: fmt.Sprintf("no new rotation began: rotation %d is now retrying to invalidate its old value: `hizo rotation status %s`", attempt, secret)}
 	}
 	return asked, nil
 }

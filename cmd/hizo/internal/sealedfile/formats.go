@@ -150,7 +150,8 @@ func (f *finder) yamlNode(node ast.Node, key string) (*entry, error) {
 	case *ast.StringNode:
 		return f.yamlText(n.Value, n.GetToken().Position.Line, key), nil
 	case *ast.LiteralNode:
-		// The text of a block begins on the line after its indicator. A sealed value has one line.
+		// The text of a block begins on the line after its indicator. An encrypted variable has one
+		// line.
 		return f.yamlText(strings.TrimRight(n.Value.Value, "\n"), n.GetToken().Position.Line+1, key), nil
 	}
 	return nil, f.group(entries)

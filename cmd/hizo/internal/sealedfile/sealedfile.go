@@ -1,7 +1,8 @@
-// Package sealedfile replaces sealed values in configuration files. All other bytes of a file stay as they are: comments,
-// order, quotes and line ends.
+// Package sealedfile replaces encrypted variables in configuration files. All other bytes of a file
+// stay as they are: comments, order, quotes and line ends.
 //
-// A sealed value belongs to a variable, whose name is written before it in one of these forms:
+// An encrypted variable belongs to a variable, whose name is written before it in one of these
+// forms:
 //
 //	dotenv        NAME=hizo:v1:…
 //	YAML, JSON    NAME: hizo:v1:…                  the innermost key, in a list as well
@@ -20,7 +21,7 @@ import (
 	"github.com/hizo/hizo/api/sealedvalue"
 )
 
-// MaxFile bounds a file, in bytes.
+// MaxFile limits a file, in bytes.
 const MaxFile = 4 << 20
 
 // Format is the format of a file.
@@ -33,7 +34,7 @@ const (
 	JSON   Format = "json"
 )
 
-// Value is a sealed value in a file.
+// Value is an encrypted variable in a file.
 type Value struct {
 	Name   string
 	Sealed *sealedvalue.Sealed
@@ -42,7 +43,8 @@ type Value struct {
 	start int // offset of its text in the file, in bytes
 }
 
-// Error names the line of a mistake. It never repeats text of the file, which may be a secret.
+// Error is a syntax error with its line number. It never quotes the file, which may contain
+// secrets.
 type Error struct {
 	Line   int
 	Reason string
@@ -67,7 +69,7 @@ func FormatOf(path string) (Format, error) {
 	return "", ErrFormat
 }
 
-// Find returns the sealed values of a file, in the order of the file.
+// Find returns the encrypted variables of a file, in the order of the file.
 func Find(format Format, text []byte) ([]Value, error) {
 	if len(text) > MaxFile {
 		return nil, &Error{Line: 1, Reason: fmt.Sprintf("the file is larger than %d bytes", MaxFile)}
@@ -108,7 +110,7 @@ type finder struct {
 	found []Value
 }
 
-// entry is a text that may be a sealed value.
+// entry is a string that may be an encrypted variable.
 type entry struct {
 	key   string // the innermost key above it
 	value string
@@ -117,7 +119,7 @@ type entry struct {
 	end   int // offset at which to stop; 0: at the end of the line
 }
 
-// add adds an entry to the found values if it is a sealed value.
+// add adds an entry to the found values if it is an encrypted variable.
 func (f *finder) add(e entry) error {
 	value, variable := e.value, e.key
 	if n, rest, ok := strings.Cut(value, "="); ok && sealedvalue.Is(rest) {
@@ -131,7 +133,7 @@ func (f *finder) add(e entry) error {
 		return &Error{Line: e.line, Reason: err.Error()}
 	}
 	if _, err := name.Variable(variable); err != nil {
-		return &Error{Line: e.line, Reason: fmt.Sprintf("the name before the sealed value is not the name of a variable: %v", err)}
+		return &Error{Line: e.line, Reason: fmt.Sprintf("the name before the encrypted variable is not the name of a variable: %v", err)}
 	}
 	end := e.end
 	if end == 0 {
@@ -142,7 +144,7 @@ func (f *finder) add(e entry) error {
 	}
 	i := strings.Index(f.text[e.start:end], value)
 	if i < 0 {
-		return &Error{Line: e.line, Reason: "the sealed value has escapes or spans several lines: write it on one line without escapes"}
+		return &Error{Line: e.line, Reason: "the encrypted variable has escapes or spans several lines: write it on one line without escapes"}
 	}
 	start := e.start + i
 	for _, v := range f.found {

@@ -13,7 +13,7 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// sealOf makes sealed values with names to tell them by.
+// sealOf makes encrypted variables with names to tell them by.
 func sealOf(t testing.TB, names ...string) map[string]string {
 	t.Helper()
 	key, err := hybrid.NewKey()
@@ -31,7 +31,7 @@ func sealOf(t testing.TB, names ...string) map[string]string {
 	return out
 }
 
-// fill puts sealed values in the place of <A>, <B> and <C>.
+// fill puts encrypted variables in the place of <A>, <B> and <C>.
 func fill(text string, seals map[string]string) string {
 	for n, s := range seals {
 		text = strings.ReplaceAll(text, "<"+n+">", s)
@@ -39,7 +39,7 @@ func fill(text string, seals map[string]string) string {
 	return text
 }
 
-// Only the sealed values change: everything else stays as it is, to the byte.
+// Only the encrypted variables change: everything else stays as it is, to the byte.
 func TestReplaceKeepsEverythingElse(t *testing.T) {
 	old, fresh := sealOf(t, "A", "B", "C"), sealOf(t, "A", "B", "C")
 	for what, c := range map[string]struct {

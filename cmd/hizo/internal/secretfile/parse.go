@@ -19,8 +19,8 @@ import (
 // File is what Parse has read.
 type File struct {
 	Format  string
-	Secrets map[string]Secret // by their paths below the place of the import; "" is that place itself
-	Notes   []string          // what the user should know
+	Secrets map[string]Secret // by path relative to the import's destination; "" is the destination itself
+	Notes   []string          // warnings for the user
 }
 
 var (
@@ -61,7 +61,7 @@ func Parse(text []byte, format string) (*File, error) {
 // add adds a field to a secret.
 func (f *File) add(path, field string, value []byte, isJSON bool) error {
 	s := f.Secrets[path]
-	if _, err := name.Field(field); err != nil { // it is not quoted: in a broken file it may be a value
+	if _, err := name.Field(field); err != nil { // do not quote the name: in a malformed file it could be a value
 		return fmt.Errorf("the name of field number %d is not valid: use up to %d letters, digits, '-', '_' and '.'", len(s.Fields)+1, name.MaxField)
 	}
 	if _, twice := s.Fields[field]; twice {

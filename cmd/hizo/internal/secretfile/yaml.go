@@ -13,7 +13,8 @@ import (
 	"github.com/goccy/go-yaml/token"
 )
 
-// yamlToJSON keeps each scalar as it is spelt. The library's own conversion would make 7 of the PIN 007, and 1.1 of 1.10.
+// yamlToJSON converts YAML to JSON and preserves the spelling of scalars. The library's conversion
+// would turn the PIN 007 into 7, and 1.10 into 1.1.
 func yamlToJSON(text []byte) (out []byte, err error) {
 	file, err := parser.ParseBytes(bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n")), 0)
 	if e, ok := errors.AsType[yaml.Error](err); ok && e.GetToken() != nil {

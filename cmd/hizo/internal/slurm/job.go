@@ -34,7 +34,7 @@ type Job struct {
 	Partition string `json:"partition,omitempty"`
 }
 
-// jobName is what may become the name of a directory.
+// jobName matches the names that are safe to use as a directory name.
 var jobName = regexp.MustCompile(`^\d{1,20}@[\w.-]{1,200}$`)
 
 func (j Job) name() string { return j.ID + "@" + j.Node }
@@ -64,11 +64,12 @@ func (j Job) Begin(runDir, token string) error {
 		return err
 	}
 	path := filepath.Join(dir, tokenFile)
-	return errors.Join(os.Chtimes(path, time.Unix(0, 0), time.Time{}), letRead(path, j.UID)) // the time is for neverRead
+	return errors.Join(os.Chtimes(path, time.Unix(0, 0), time.Time{}), grantRead(path, j.UID)) // neverRead checks this access time
 }
 
-// End removes what Begin has written. It returns the job as Begin saw it, because Slurm may tell the Epilog less. used is false
-// if nobody has read the token: jobs that do not use Hizo must neither wait for it nor fill its log with refused logins.
+// End removes the files that Begin wrote. It returns the job as Begin saw it, because Slurm may
+// give the Epilog less information. used is false if the token was never read: jobs that do not use
+// Hizo must neither wait for it nor fill its audit log with failed logins.
 func (j Job) End(runDir string) (begun Job, used bool, err error) {
 	dir := filepath.Join(runDir, j.name())
 	if err := onlyRootWrites(dir); errors.Is(err, fs.ErrNotExist) {

@@ -1,7 +1,8 @@
 // Package slurm gives each job of a Slurm cluster a signed token (JWT, RFC 7519), with which it logs in as a workload.
 //
-// Prolog and Epilog run as root on machines with hostile users. So they touch only directories that nobody but root can write to,
-// and read nothing that a job has written. A process with the rights of the job's user removes that user's files.
+// Prolog and Epilog run as root on machines with untrusted users. So they use only directories that
+// only root can write to, and read nothing that a job has written. The user's files are removed by
+// a process running as that user.
 //
 // Failure model: Slurm drains a node whose Prolog or Epilog fails. So the scripts have a time limit, report errors to syslog, and
 // always exit with 0. After a failed Prolog the job has no token. After a failed Epilog its leases last until they expire.
@@ -78,11 +79,11 @@ Epilog=%[1]s/epilog
 PrologFlags=Alloc
 `
 
-// plain is text that can stand in slurm.conf and between single quotes.
+// plain matches text that is safe in slurm.conf and between single quotes.
 var plain = regexp.MustCompile(`^[\w/.,:@+\[\]-]+$`)
 
-// Write writes all files of a site into dir. It keeps a key that is there. program is the path of hizo on the nodes. Both paths
-// are absolute, and it is an error if anybody but root can change what they lead to.
+// Write writes all files of a site into dir, and keeps an existing key. program is the path of hizo
+// on the nodes. Both paths must be absolute, and writable only by root.
 func (s Site) Write(dir, program string) error {
 	addrs := strings.Join(s.Addrs, ",")
 	for _, text := range []string{dir, program, addrs, s.Issuer} {
@@ -120,7 +121,8 @@ func (s Site) Write(dir, program string) error {
 	)
 }
 
-// Open reads what Write has written. It is an error if anybody but root can change the files or read the key.
+// Open reads the files that Write wrote. It returns an error if a user other than root can change
+// them or read the key.
 func Open(dir string) (*Site, error) {
 	s := new(Site)
 	err := readJSON(dir, siteFile, s)
@@ -134,7 +136,8 @@ func Open(dir string) (*Site, error) {
 	return s, err
 }
 
-// Sign returns the token of a job on its node (ES256). Every login keeps the subject, so it tells jobs apart whatever the binding carries.
+// Sign returns the token of a job on its node (ES256). Every login retains the subject, so it
+// identifies the job regardless of which claims the binding carries.
 func (s *Site) Sign(j Job) (string, error) {
 	signer, err := jose.NewSigner(jose.SigningKey{Algorithm: jose.ES256, Key: s.key}, nil)
 	if err != nil {
@@ -161,13 +164,14 @@ func makeKey(dir string) (key jose.JSONWebKey, err error) {
 func readKey(dir string) (key jose.JSONWebKey, err error) {
 	path := filepath.Join(dir, keyFile)
 	if st, err := os.Stat(path); err == nil && st.Mode().Perm()&0o077 != 0 {
-		return key, fmt.Errorf("others can read %s (mode %04o), and could speak for every job: replace the key (docs/slurm.md)", path, st.Mode().Perm())
+		return key, fmt.Errorf("others can read %s (mode %04o), and could impersonate every job: replace the key (docs/slurm.md)", path, st.Mode().Perm())
 	}
 	err = readJSON(dir, keyFile, &key)
 	return key, err
 }
 
-// makeDir makes a directory that everybody can enter, unless it exists. Only root may be able to change it.
+// makeDir creates a world-readable directory unless it exists, and checks that only root can change
+// it.
 func makeDir(dir string) error {
 	if err := onlyRootReplaces(dir); err != nil {
 		return err

@@ -37,7 +37,7 @@ func TestJobOfRefusesOddNames(t *testing.T) {
 	}
 }
 
-func TestRootKeepsOutOfOthersPlaces(t *testing.T) {
+func TestRootAvoidsDirectoriesOfOtherUsers(t *testing.T) {
 	job := Job{ID: "7", Node: "n", UID: 1000}
 	for name, spoil := range map[string]func(dir string) error{
 		"of a user": func(dir string) error { return os.Chown(dir, 1000, 0) },

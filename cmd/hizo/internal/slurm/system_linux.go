@@ -14,7 +14,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// onlyRootWrites is an error if anybody but root can change what an absolute path leads to.
+// onlyRootWrites returns an error if a user other than root can modify or replace the file at an
+// absolute path.
 func onlyRootWrites(path string) error {
 	if err := onlyRootReplaces(path); err != nil {
 		return err
@@ -34,23 +35,25 @@ func onlyRootReplaces(path string) error {
 	return belongsToRoot(parent, fs.ModeSticky)
 }
 
-// belongsToRoot checks one file. Others may be able to write to it only if its mode has the bit excuse.
-func belongsToRoot(path string, excuse fs.FileMode) error {
+// belongsToRoot checks that root owns a file, and that others can write to it only if its mode
+// includes allowedBit.
+func belongsToRoot(path string, allowedBit fs.FileMode) error {
 	st, err := os.Lstat(path)
 	switch {
 	case err != nil:
 		return err
 	case st.Mode()&fs.ModeSymlink != 0:
 		return fmt.Errorf("%s is a symbolic link: use the path that it leads to", path)
-	case st.Sys().(*syscall.Stat_t).Uid != 0, st.Mode().Perm()&0o022 != 0 && st.Mode()&excuse == 0:
-		return fmt.Errorf("others than root can change %s: use a place that only root can write to", path)
+	case st.Sys().(*syscall.Stat_t).Uid != 0, st.Mode().Perm()&0o022 != 0 && st.Mode()&allowedBit == 0:
+		return fmt.Errorf("users other than root can change %s: use a location that only root can write to", path)
 	}
 	return nil
 }
 
-// letRead lets one user read a file of root, by an access control list (acl(5), in the form of linux/posix_acl_xattr.h). As its
-// owner the user could write to the file and fill /run, so that is only for file systems without such lists.
-func letRead(path string, uid uint32) error {
+// grantRead lets one user read a root-owned file through a POSIX ACL (acl(5), encoded as in
+// linux/posix_acl_xattr.h). On file systems without ACLs it falls back to chown, which would let
+// the user write to the file and fill /run.
+func grantRead(path string, uid uint32) error {
 	const version, owner, user, group, mask, others, readable = 2, 0x01, 0x02, 0x04, 0x10, 0x20, 4
 	acl, err := binary.Append([]byte{version, 0, 0, 0}, binary.LittleEndian, []struct {
 		Tag, Rights uint16
@@ -73,7 +76,8 @@ func neverRead(path string) bool {
 		unix.Statfs(path, &system) == nil && system.Flags&unix.ST_NOATIME == 0
 }
 
-// RunAsUser runs this program as the job's user, without groups, variables or open files. It is killed when ctx ends.
+// RunAsUser runs this program as the job's user, without groups, variables or open files. It is
+// killed when ctx is done.
 func (j Job) RunAsUser(ctx context.Context, args ...string) error {
 	const nogroup = 65534
 	program, err := os.Executable()

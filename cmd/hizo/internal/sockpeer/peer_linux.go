@@ -103,7 +103,8 @@ func loopbackUID(conn *net.TCPConn) (uint32, error) {
 	if err == nil {
 		_, err = binary.Decode(buffer[:n], binary.NativeEndian, &got)
 	}
-	// The kernel names user 0 for a socket that is closed, and a listener on the same port for one that is gone.
+	// The kernel reports UID 0 for a closed socket, and returns a listener on the same port for a
+	// socket that no longer exists.
 	if err == nil && (got.Type != unix.SOCK_DIAG_BY_FAMILY || got.Inode == 0 || got.ID.Ports != req.ID.Ports) {
 		err = errors.New("no process of this machine has the other end of the connection")
 	}

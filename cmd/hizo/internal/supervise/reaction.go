@@ -11,8 +11,8 @@ type Kind int
 
 // Kinds.
 const (
-	Keep    Kind = iota // nothing more
-	Restart             // end the command and start it with the new values
+	Keep    Kind = iota // do nothing else
+	Restart             // stop the command and start it with the new values
 	Signal              // send it a signal
 	Exec                // run another command, which gets the new values
 )

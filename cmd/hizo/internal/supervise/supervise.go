@@ -1,13 +1,15 @@
 // Package supervise keeps a command running while its values change.
 //
-// It acts on a change only if the bytes of a value differ. First it waits a random time (the splay), so that a thousand jobs
-// do not act at once. Then it replaces the files and does what is configured: nothing more, send a signal, run a reload
-// command, or restart the command (SIGTERM to its process group, SIGKILL after the grace time, then a new start). When the
-// command ends by itself, the supervision ends with its exit code; the command is not started again.
+// It acts on a change only if the bytes of a value differ. First it waits a random time (the
+// splay), so that a thousand jobs do not act at once. Then it replaces the files and does what is
+// configured: nothing more, send a signal, run a reload command, or restart the command (SIGTERM to
+// its process group, SIGKILL after the grace period, then a new start). When the command ends by
+// itself, the supervision ends with its exit code; the command is not started again.
 //
-// The new version of a secret counts as in use when everything that got the old value has the new one: a file after it was
-// replaced and the signal sent; a variable after the command was restarted, or after a reload command, which has the new
-// values in its environment, has ended with exit code 0. Until then the old version counts as in use.
+// A new version counts as in use once everything that received the old value has the new one. For a
+// file, that is after it is replaced and the signal is sent. For a variable, it is after the
+// command is restarted, or after a reload command, which gets the new values in its environment,
+// exits with 0. Until then the old version counts as in use.
 package supervise
 
 import (
@@ -34,12 +36,12 @@ type Job interface {
 	Live(variable string) bool
 }
 
-// Config of a supervision.
+// Config configures Run.
 type Config struct {
 	Job        Job
 	Supervisor *child.Supervisor
 	First      *values.Set        // the values at the start
-	News       <-chan *values.Set // newer values; nil: there will be none
+	Updates    <-chan *values.Set // updated values; nil if they are not watched
 	InUse      func(versions map[string]uint32)
 	OnChange   Reaction
 	Splay      time.Duration  // longest random pause before acting
@@ -54,17 +56,18 @@ type supervision struct {
 	Config
 	child   *child.Child
 	inUse   *values.Set // the values that the command really uses
-	acted   *values.Set // the last values that were acted on; the command may not use all of them yet
+	applied *values.Set // the last values that were acted on; the command may not use all of them yet
 	pending *values.Set // newer values that were not acted on yet
 
-	splay    <-chan time.Time
-	stopped  chan child.Status // receives how the old child ended during a restart; nil: there is no restart
-	ending   bool              // a signal asked this process to end during a restart
-	reloaded chan error        // receives the result of a reload command; nil: none runs
-	during   *values.Set       // the values of that reload command
+	splay     <-chan time.Time
+	stopped   chan child.Status // receives the old child's exit status during a restart; nil otherwise
+	ending    bool              // a termination signal arrived during a restart
+	reloaded  chan error        // receives the result of a reload command; nil: none runs
+	reloading *values.Set       // the values of that reload command
 }
 
-// Run starts the command and returns how the last child ended. An error means that the command could not be started.
+// Run starts the command and returns the exit status of the last child. It returns an error if the
+// command cannot be started.
 func Run(ctx context.Context, cfg Config) (child.Status, error) {
 	if cfg.Stop == 0 {
 		cfg.Stop = syscall.SIGTERM
@@ -74,7 +77,7 @@ func Run(ctx context.Context, cfg Config) (child.Status, error) {
 		return child.Status{}, err
 	}
 	for {
-		// During a restart the old child's end comes through s.stopped.
+		// During a restart, the old child's exit is reported on s.stopped.
 		done := s.child.Done()
 		if s.stopped != nil {
 			done = nil
@@ -88,15 +91,15 @@ func Run(ctx context.Context, cfg Config) (child.Status, error) {
 			s.Supervisor.Forward(sig)
 		case <-done:
 			return s.child.Status(), nil
-		case set, ok := <-s.News:
+		case set, ok := <-s.Updates:
 			if !ok {
-				s.News = nil
+				s.Updates = nil
 				continue
 			}
 			s.changed(set)
 		case <-s.splay:
 			s.splay = nil
-			s.act(ctx)
+			s.applyPending(ctx)
 		case err := <-s.reloaded:
 			s.afterReload(err)
 		case status := <-s.stopped:
@@ -125,36 +128,36 @@ func (s *supervision) start(set *values.Set) error {
 	if err != nil {
 		return err
 	}
-	s.child, s.acted, s.pending = c, set, nil
-	s.uses(set)
+	s.child, s.applied, s.pending = c, set, nil
+	s.recordUse(set)
 	return nil
 }
 
-// uses notes which values the command uses now.
-func (s *supervision) uses(set *values.Set) {
+// recordUse records the values that the command now uses.
+func (s *supervision) recordUse(set *values.Set) {
 	s.inUse = set
 	if s.InUse != nil {
 		s.InUse(set.Versions())
 	}
 }
 
-// changed plans the reaction to newer values.
+// changed schedules the reaction to new values.
 func (s *supervision) changed(set *values.Set) {
 	idle := s.stopped == nil && s.reloaded == nil
-	if idle && len(set.Changed(s.acted)) == 0 {
+	if idle && len(set.Changed(s.applied)) == 0 {
 		// The bytes are the same, perhaps under a newer version.
-		s.pending, s.splay, s.acted = nil, nil, set
-		s.uses(s.merged(set, func(string) bool { return false }))
+		s.pending, s.splay, s.applied = nil, nil, set
+		s.recordUse(s.merged(set, func(string) bool { return false }))
 		return
 	}
 	s.pending = set
 	if idle && s.splay == nil {
-		s.later()
+		s.startSplay()
 	}
 }
 
-// later starts the splay.
-func (s *supervision) later() {
+// startSplay starts the splay timer.
+func (s *supervision) startSplay() {
 	if s.Splay <= 0 {
 		s.splay = time.After(0)
 		return
@@ -162,13 +165,13 @@ func (s *supervision) later() {
 	s.splay = time.After(rand.N(s.Splay))
 }
 
-// act reacts to the pending values.
-func (s *supervision) act(ctx context.Context) {
+// applyPending reacts to the pending values.
+func (s *supervision) applyPending(ctx context.Context) {
 	set := s.pending
 	if set == nil {
 		return
 	}
-	names := strings.Join(set.Changed(s.acted), ", ")
+	names := strings.Join(set.Changed(s.applied), ", ")
 	if s.OnChange.Kind == Restart {
 		s.Note("hizo: changed: %s: the command is restarted", names)
 		s.restart()
@@ -176,17 +179,17 @@ func (s *supervision) act(ctx context.Context) {
 	}
 	s.pending = nil
 	if err := s.Job.Update(set); err != nil {
-		s.Note("hizo: changed: %s, but the files can't be written (%v): the command goes on with the old values", names, err)
+		s.Note("hizo: changed: %s, but the files can't be written (%v): the command continues with the old values", names, err)
 		return
 	}
 	if s.OnChange.Kind == Exec {
 		s.Note("hizo: changed: %s: the reload command is run", names)
-		s.acted = set
+		s.applied = set
 		s.reload(ctx, set)
 		return
 	}
 	var stale []string
-	for _, name := range set.Changed(s.acted) {
+	for _, name := range set.Changed(s.applied) {
 		if !s.Job.Live(name) {
 			stale = append(stale, name)
 		}
@@ -200,11 +203,11 @@ func (s *supervision) act(ctx context.Context) {
 	if len(stale) > 0 {
 		s.Note("hizo: changed: %s: variables of a running command stay as they are (use --on-change restart, or --secret-file)", strings.Join(stale, ", "))
 	}
-	s.acted = set
-	s.uses(s.merged(set, s.Job.Live))
+	s.applied = set
+	s.recordUse(s.merged(set, s.Job.Live))
 }
 
-// restart ends the child in the background. Run starts the next one.
+// restart stops the child in the background. Run starts the next one.
 func (s *supervision) restart() {
 	select {
 	case <-s.child.Done(): // the command has just ended by itself
@@ -215,7 +218,8 @@ func (s *supervision) restart() {
 	go func(c *child.Child, out chan<- child.Status) { out <- c.Stop(s.Stop, s.Grace) }(s.child, s.stopped)
 }
 
-// merged returns the values that the command uses if it has taken over those of set that live accepts.
+// merged returns the values that the command uses after it has picked up those values of set for
+// which live returns true.
 func (s *supervision) merged(set *values.Set, live func(string) bool) *values.Set {
 	out := &values.Set{Offline: set.Offline}
 	for _, v := range set.Values {
@@ -244,7 +248,7 @@ func (s *supervision) reload(ctx context.Context, set *values.Set) {
 	for _, f := range cmd.Files {
 		f.Close() // the running command has its own descriptors
 	}
-	s.reloaded, s.during = make(chan error, 1), set
+	s.reloaded, s.reloading = make(chan error, 1), set
 	run, cancel := context.WithTimeout(ctx, s.Grace)
 	hook := exec.CommandContext(run, "/bin/sh", "-c", s.OnChange.Command)
 	hook.Env = append(cmd.Env, "HIZO_CHILD_PID="+strconv.Itoa(s.child.Pid()))
@@ -262,12 +266,12 @@ func (s *supervision) reload(ctx context.Context, set *values.Set) {
 
 // afterReload handles the end of a reload command.
 func (s *supervision) afterReload(err error) {
-	set := s.during
-	s.reloaded, s.during = nil, nil
+	set := s.reloading
+	s.reloaded, s.reloading = nil, nil
 	if err != nil {
 		s.Note("hizo: the reload command failed (%v): the old values count as in use until it succeeds after the next change", err)
 	} else {
-		s.uses(set)
+		s.recordUse(set)
 	}
 	if next := s.pending; next != nil {
 		s.pending = nil

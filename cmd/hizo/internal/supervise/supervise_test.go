@@ -118,7 +118,7 @@ func start(t *testing.T, mode string, cfg supervise.Config) *run {
 	x := &run{t: t, news: make(chan *values.Set), out: bufio.NewReader(r), ended: make(chan struct{})}
 	cfg.Job = &job{dir: t.TempDir(), mode: mode}
 	cfg.Supervisor = child.NewSupervisor(child.Streams{Out: w, Err: w})
-	cfg.First, cfg.News = set(1, "one", "uno"), x.news
+	cfg.First, cfg.Updates = set(1, "one", "uno"), x.news
 	cfg.Output = w
 	if cfg.Grace == 0 {
 		cfg.Grace = time.Minute
@@ -253,7 +253,7 @@ func TestEndDuringRestart(t *testing.T) {
 }
 
 // A command that has ended is not started again.
-func TestEndIsTheEnd(t *testing.T) {
+func TestExitEndsSupervision(t *testing.T) {
 	x := start(t, "exit", supervise.Config{OnChange: supervise.Reaction{Kind: supervise.Restart}})
 	x.line("run one uno")
 	x.exits(4)

@@ -21,7 +21,7 @@ type Cluster struct {
 	cluster *client.Client
 	leases  *Leases
 	note    func(format string, args ...any)
-	life    context.Context // of the watches
+	baseCtx context.Context // context of the watches
 	end     context.CancelFunc
 
 	// Results of the last Fetch. The goroutine that fetches owns them.
@@ -37,31 +37,33 @@ type Cluster struct {
 	left     chan struct{}
 }
 
-// NewCluster makes a source. The caller closes the client, which may be nil if the job gets no values. note reports problems
-// with leases and fields to a person.
+// NewCluster creates a source. The caller closes the client, which can be nil if the job gets no
+// values. note reports problems with leases and fields to the user.
 func NewCluster(job Job, cluster *client.Client, note func(format string, args ...any)) *Cluster {
 	c := &Cluster{job: job, cluster: cluster, note: note}
 	if cluster != nil {
 		c.leases = NewLeases(cluster, cluster.Leases(), job.Execution, note)
 	}
-	c.life, c.end = context.WithCancel(context.Background())
+	c.baseCtx, c.end = context.WithCancel(context.Background())
 	return c
 }
 
 // Client returns the client that NewCluster got.
 func (c *Cluster) Client() *client.Client { return c.cluster }
 
-// Leased reports whether the last Fetch got something that ends with this process: a lease, or the address of its broker.
+// Leased reports whether the last Fetch returned a value that is valid only while this process
+// runs: a lease, or the address of its broker.
 func (c *Cluster) Leased() bool { return c.leased }
 
-// MissingError names the variables for which the pipeline expects a sealed value that the job does not have.
+// MissingError names the variables for which the pipeline expects an encrypted variable that the
+// job does not have.
 type MissingError struct {
 	Pipeline  string
 	Variables []string
 }
 
 func (e *MissingError) Error() string {
-	return fmt.Sprintf("the pipeline %s expects sealed values in these variables, which this job does not have: %s: set them in its environment or in an --env-file to the output of `hizo pipeline encrypt`",
+	return fmt.Sprintf("the pipeline %s expects encrypted variables in these variables, which this job does not have: %s: set them in its environment or in an --env-file to the output of `hizo pipeline encrypt`",
 		e.Pipeline, strings.Join(e.Variables, ", "))
 }
 

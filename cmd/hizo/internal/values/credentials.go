@@ -34,8 +34,9 @@ func Identity(variable string) string {
 	return os.Getenv(variable)
 }
 
-// WithoutCredentials returns an environment without the variables by which a command could log in to the cluster. more names further
-// ones. keepIdentity leaves those of the platform.
+// WithoutCredentials returns env without the variables that a command could use to log in to the
+// cluster. more lists additional names to remove. keepIdentity retains the identity variables of
+// the platform.
 func WithoutCredentials(env []string, keepIdentity bool, more ...string) []string {
 	var secrets []string // a job may have copied them into other variables
 	for _, entry := range env {

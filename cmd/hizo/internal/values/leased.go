@@ -13,15 +13,15 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// Leases holds the leases of this run. It renews one lease for each role. When that lease is lost, or comes near the longest
-// time that its role allows, the next Fetch gets a new one. All leases are revoked at the end and not before, because the
-// command may still use old ones.
+// Leases holds the leases of this run, and renews one lease per role. If that lease is lost or
+// approaches its role's maximum TTL, the next Fetch issues a new one. Leases are revoked only by
+// Close, because the command may still be using old ones.
 type Leases struct {
 	cluster   *client.Client
 	service   hizov1.LeaseServiceClient
 	execution string
 	note      func(format string, args ...any)
-	life      context.Context // ends the renewals
+	baseCtx   context.Context // canceling it stops the renewals
 	end       context.CancelFunc
 	ended     chan struct{} // receives when a lease was dropped
 	keeping   sync.WaitGroup
@@ -31,12 +31,13 @@ type Leases struct {
 	all  []*leases.Set                  // also the dropped ones
 }
 
-// NewLeases makes a holder without leases. It gets them through service, a stub of cluster.
+// NewLeases returns an empty Leases. It issues leases through service, which must be a stub of
+// cluster.
 func NewLeases(cluster *client.Client, service hizov1.LeaseServiceClient, execution string, note func(format string, args ...any)) *Leases {
 	l := &Leases{
 		cluster: cluster, service: service, execution: execution, note: note, ended: make(chan struct{}, 1), held: map[name.LeaseRole]*leases.Set{},
 	}
-	l.life, l.end = context.WithCancel(context.Background())
+	l.baseCtx, l.end = context.WithCancel(context.Background())
 	return l
 }
 
@@ -83,18 +84,19 @@ func (l *Leases) Holds(role name.LeaseRole, set *leases.Set) bool {
 	return l.held[role] == set
 }
 
-// keep renews a lease in the background, and drops it before its longest time is over.
+// keep renews a lease in the background, and drops it shortly before its maximum TTL.
 func (l *Leases) keep(role name.LeaseRole, set *leases.Set) {
 	l.keeping.Go(func() {
-		set.Keep(l.life, func(role name.LeaseRole, why error) {
+		set.Keep(l.baseCtx, func(role name.LeaseRole, why error) {
 			l.note("hizo: the lease of %s can't be renewed: %v", role, why)
 			l.Drop(role, set)
 		})
 	})
 	longest := time.Unix(set.Leases()[0].GetMaxExpiresUnix(), 0)
 	l.keeping.Go(func() {
-		// The last tenth of the time is for getting a new lease and restarting the command.
-		if Sleep(l.life, time.Until(longest)*9/10) {
+		// The last tenth of the lifetime is reserved for issuing a new lease and restarting the
+		// command.
+		if Sleep(l.baseCtx, time.Until(longest)*9/10) {
 			l.Drop(role, set)
 		}
 	})

@@ -9,8 +9,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// holder makes the calls for one lease with the token that got the lease. That token keeps the lease after it has expired, when the
-// client may have no other. The calls must not overlap.
+// holder makes the calls for one lease with the token that obtained it. That token can manage the
+// lease even after it has expired, when the client may have no other token. Calls must not overlap.
 type holder struct {
 	hizov1.LeaseServiceClient
 	cluster *client.Client
@@ -18,7 +18,8 @@ type holder struct {
 	until   int64 // Unix time up to which the first token can renew the lease; 0: the server does not say
 }
 
-// held makes a call with the holder's token. If there is none or it was revoked, it takes the client's token.
+// held makes a call with the holder's token. If there is none or it was revoked, it uses the
+// client's current token.
 func held[Request, Response any](ctx context.Context, h *holder, req Request, call func(context.Context, Request, ...grpc.CallOption) (*Response, error)) (*Response, error) {
 	if h.token != "" {
 		response, err := call(client.WithToken(ctx, h.token), req)

@@ -8,21 +8,22 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// leastPause is the shortest pause between two renewals of a token.
-const leastPause = 10 * time.Second
+// minRenewalInterval is the shortest pause between two renewals of a token.
+const minRenewalInterval = 10 * time.Second
 
-// KeepToken renews the client's token whenever half of its remaining time has passed. It returns when ctx ends, or when the
-// token can't be renewed any more. It closes said when it has said until when the login lasts, or has failed to find that out.
-func KeepToken(ctx context.Context, auth hizov1.AuthServiceClient, note func(format string, args ...any), said chan<- struct{}) {
-	told := sync.OnceFunc(func() { close(said) })
+// KeepToken renews the client's token whenever half of its remaining lifetime has passed. It
+// returns when ctx is done or the token can no longer be renewed. It closes reported after it has
+// reported the token's maximum expiry, or has failed to look it up.
+func KeepToken(ctx context.Context, auth hizov1.AuthServiceClient, note func(format string, args ...any), reported chan<- struct{}) {
+	told := sync.OnceFunc(func() { close(reported) })
 	var me *hizov1.WhoAmIResponse
-	for pause := leastPause; ; pause = min(2*pause, retryMax) {
+	for pause := minRenewalInterval; ; pause = min(2*pause, retryMax) {
 		var err error
 		if me, err = auth.WhoAmI(ctx, &hizov1.WhoAmIRequest{}); err == nil {
 			break
 		}
 		told()
-		if !Sleep(ctx, pause) { // no report here: the calls for the values fail in the same way and report it
+		if !Sleep(ctx, pause) { // not reported here, because the calls that fetch the values report the same error
 			return
 		}
 	}
@@ -31,7 +32,7 @@ func KeepToken(ctx context.Context, auth hizov1.AuthServiceClient, note func(for
 	told()
 	ttl := time.Until(expires)
 	for expires.Before(end) {
-		if !Sleep(ctx, max(time.Until(expires)/2, leastPause)) {
+		if !Sleep(ctx, max(time.Until(expires)/2, minRenewalInterval)) {
 			return
 		}
 		response, err := auth.Renew(ctx, &hizov1.RenewRequest{TtlSeconds: int64(max(ttl, time.Minute) / time.Second)})
@@ -43,6 +44,6 @@ func KeepToken(ctx context.Context, auth hizov1.AuthServiceClient, note func(for
 		}
 	}
 	if ctx.Err() == nil {
-		note("hizo: the login ends at %s and can't be renewed: changes of the values are not followed after that, and no rotation waits for this run", end.UTC().Format(time.RFC3339))
+		note("hizo: the login expires at %s and can't be renewed: changes of the values are not followed after that, and no rotation waits for this run", end.UTC().Format(time.RFC3339))
 	}
 }

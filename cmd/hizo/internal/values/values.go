@@ -15,16 +15,17 @@ import (
 type Value struct {
 	Name  string
 	Bytes secret.Bytes
-	// Secret ("VAULT/PATH") and Version say where the value comes from. They are empty for sealed values and leases.
+	// Secret ("VAULT/PATH") and Version say where the value comes from. They are empty for
+	// encrypted variables and leases.
 	Secret  string
 	Version uint32
-	// Pinned: the reference names a version, so the value never changes.
+	// Pinned is true if the reference names a version, so that the value never changes.
 	Pinned bool
-	// Leased: the value was made for this run and ends with it.
+	// Leased is true if the value was issued for this run and is valid only during it.
 	Leased bool
-	// Brokered: the value says how to reach a broker. It is no secret.
+	// Brokered is true if the value is a broker's address, which is not secret.
 	Brokered bool
-	// Text is the reference or sealed value that the variable was set to. It is no secret.
+	// Text is the reference or encrypted variable that the variable was set to. It is not secret.
 	Text string
 	// Parts are the values that a composed variable is made of.
 	Parts []Value
@@ -113,29 +114,31 @@ type Source interface {
 	Await(context.Context) error
 	// Uses tells the cluster which version of each secret is in use.
 	Uses(context.Context, map[string]uint32) error
-	// Outdated reports, after the first Uses, whether a value was replaced before that call. It may have ended already.
+	// Outdated reports whether a value was replaced between Fetch and the first Uses. Such a value
+	// may already be invalid.
 	Outdated() bool
-	// Close ends the leases of this job and unregisters it as a consumer.
+	// Close revokes the leases of this job and unregisters it as a consumer.
 	Close(context.Context) error
 }
 
 // ErrClosed means that a source is closed and reports no more changes.
 var ErrClosed = errors.New("changes of the values are not followed any more")
 
-// Pauses after failures. They double up to the maximum, because each refused attempt adds a record to the audit log.
+// Retry delays. They double up to the maximum, because every denied attempt is audited.
 const (
 	retryFirst = time.Second
 	retryMax   = 5 * time.Minute
 )
 
-// Follow sends the values whenever they may have changed, until ctx ends. If the receiver is slow, it gets the newest values
-// only. due means that nothing was fetched yet. Failures are reported once each through note, and tried again.
+// Follow sends the values whenever they may have changed, until ctx is done. A slow receiver gets
+// only the newest values. If due is true, it starts by fetching. Each distinct failure is reported
+// once through note, and retried.
 func Follow(ctx context.Context, src Source, due bool, note func(format string, args ...any)) <-chan *Set {
 	news := make(chan *Set, 1)
 	go func() {
 		defer close(news)
 		pause := retryFirst
-		said := ""
+		reported := ""
 		for {
 			var set *Set
 			var err error
@@ -151,9 +154,9 @@ func Follow(ctx context.Context, src Source, due bool, note func(format string, 
 				return
 			}
 			if err != nil {
-				if text := err.Error(); text != said {
-					note("hizo: changes of the values can't be followed (%v): the current values stay in use, and this is tried again", err)
-					said = text
+				if text := err.Error(); text != reported {
+					note("hizo: changes of the values can't be followed (%v): the current values stay in use; retrying", err)
+					reported = text
 				}
 				if !Sleep(ctx, pause) {
 					return
@@ -161,18 +164,18 @@ func Follow(ctx context.Context, src Source, due bool, note func(format string, 
 				pause = min(2*pause, retryMax)
 				continue
 			}
-			if said != "" {
+			if reported != "" {
 				note("hizo: changes of the values are followed again")
 			}
-			said, pause = "", retryFirst
+			reported, pause = "", retryFirst
 			Replace(news, set)
 		}
 	}()
 	return news
 }
 
-// Replace puts a value into a channel with room for one, instead of an older value that nobody has taken. Only one goroutine
-// may send on the channel.
+// Replace sends a value on a channel with capacity 1, discarding any older value that has not been
+// received. Only one goroutine may send on the channel.
 func Replace[T any](to chan T, newest T) {
 	select {
 	case <-to:
@@ -181,7 +184,7 @@ func Replace[T any](to chan T, newest T) {
 	to <- newest
 }
 
-// Sleep reports whether the whole time has passed before ctx ended.
+// Sleep waits for d. It returns false if ctx is done first.
 func Sleep(ctx context.Context, d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
@@ -193,16 +196,18 @@ func Sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// Acknowledger tells the cluster which versions are in use. It repeats the newest report until it succeeds.
+// Acknowledger reports the versions in use to the cluster. It retries the newest report until it
+// succeeds.
 type Acknowledger struct {
-	src  Source
-	news chan map[string]uint32
-	said map[string]uint32
+	src      Source
+	news     chan map[string]uint32
+	reported map[string]uint32
 }
 
-// NewAcknowledger starts an Acknowledger, which ends with ctx. said are the versions that the cluster knows already.
-func NewAcknowledger(ctx context.Context, src Source, said map[string]uint32, note func(format string, args ...any)) *Acknowledger {
-	a := &Acknowledger{src: src, news: make(chan map[string]uint32, 1), said: said}
+// NewAcknowledger starts an Acknowledger that runs until ctx is done. reported holds the versions
+// that the cluster already knows.
+func NewAcknowledger(ctx context.Context, src Source, reported map[string]uint32, note func(format string, args ...any)) *Acknowledger {
+	a := &Acknowledger{src: src, news: make(chan map[string]uint32, 1), reported: reported}
 	go a.run(ctx, note)
 	return a
 }
@@ -226,18 +231,18 @@ func (a *Acknowledger) run(ctx context.Context, note func(format string, args ..
 		case <-again:
 		}
 		again = nil
-		if maps.Equal(next, a.said) {
+		if maps.Equal(next, a.reported) {
 			continue
 		}
 		if err := a.src.Uses(ctx, next); err != nil {
 			if !told && ctx.Err() == nil {
-				note("hizo: the cluster can't be told which versions are in use (%v): this is tried again, and rotations wait for it until their deadline", err)
+				note("hizo: cannot report the versions in use to the cluster (%v): retrying; rotations wait until their deadline", err)
 				told = true
 			}
 			again = time.After(pause)
 			pause = min(2*pause, retryMax)
 			continue
 		}
-		a.said, told = next, false
+		a.reported, told = next, false
 	}
 }

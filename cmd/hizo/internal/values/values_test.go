@@ -48,18 +48,18 @@ func TestParseWant(t *testing.T) {
 	}
 }
 
-// source is told when something changed and what Fetch is to answer.
+// source is a fake whose changes and Fetch results the test controls.
 type source struct {
 	changed chan error
 	fetches int
-	answer  func(n int) (*values.Set, error)
+	respond func(n int) (*values.Set, error)
 	heard   []string
 	deaf    int // so many calls of Uses fail
 }
 
 func (s *source) Fetch(context.Context) (*values.Set, error) {
 	s.fetches++
-	return s.answer(s.fetches)
+	return s.respond(s.fetches)
 }
 
 func (s *source) Await(ctx context.Context) error {
@@ -94,7 +94,7 @@ func TestFollow(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		var notes []string
 		note := func(format string, args ...any) { notes = append(notes, fmt.Sprintf(format, args...)) }
-		src := &source{changed: make(chan error), answer: func(n int) (*values.Set, error) {
+		src := &source{changed: make(chan error), respond: func(n int) (*values.Set, error) {
 			if n == 2 || n == 3 {
 				return nil, errors.New("away")
 			}
@@ -136,7 +136,7 @@ func TestFollow(t *testing.T) {
 
 func TestFollowThatIsDue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		src := &source{changed: make(chan error), answer: func(n int) (*values.Set, error) { return version(uint32(n)), nil }}
+		src := &source{changed: make(chan error), respond: func(n int) (*values.Set, error) { return version(uint32(n)), nil }}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		if set := <-values.Follow(ctx, src, true, t.Logf); set.Values[0].Version != 1 {

@@ -12,7 +12,7 @@ import (
 	"github.com/hizo/hizo/api/sealedvalue"
 )
 
-// Want says which value a variable gets.
+// Want specifies the source of a variable's value.
 type Want struct {
 	Name   string
 	Ref    *name.Reference // exactly one of Ref, Lease, Sealed, Composed and Connect is set
@@ -23,18 +23,19 @@ type Want struct {
 	Connect  *name.ConnectReference `json:",omitempty"`
 }
 
-// Wanted reports whether a text has a reference or is a sealed value. Any other text is a plain value.
+// Wanted reports whether a text has a reference or is an encrypted variable. Any other text is a
+// plain value.
 func Wanted(text string) bool {
 	return name.HasReference(text) || sealedvalue.Is(text)
 }
 
-// Sealed reports whether a text is a sealed value.
+// Sealed reports whether a text is an encrypted variable.
 func Sealed(text string) bool { return sealedvalue.Is(text) }
 
 // ErrPlain means that a text is a plain value. It does not repeat the text, which may be a secret.
-var ErrPlain = errors.New("neither a reference (hizo://VAULT/PATH#FIELD, hizo-lease://VAULT/ROLE#username) nor a sealed value (hizo:v1:…)")
+var ErrPlain = errors.New("neither a reference (hizo://VAULT/PATH#FIELD, hizo-lease://VAULT/ROLE#username) nor an encrypted variable (hizo:v1:…)")
 
-// ParseWant reads the reference, composition or sealed value that a variable is set to.
+// ParseWant reads the reference, composition or encrypted variable that a variable is set to.
 func ParseWant(variable, text string) (Want, error) {
 	w := Want{Name: variable}
 	switch {
@@ -67,16 +68,18 @@ func ParseWant(variable, text string) (Want, error) {
 	return w, ErrPlain
 }
 
-// Resolved returns an error if the value of a variable still has a reference. The program would take that for a password.
+// Resolved returns an error if a variable's value still contains a reference, which the program
+// would mistake for a password.
 func Resolved(variable string, value []byte) error {
 	if bytes.Contains(value, []byte(name.Scheme)) || bytes.Contains(value, []byte(name.LeaseScheme)) || bytes.Contains(value, []byte(name.ConnectScheme)) {
-		return fmt.Errorf("the value of %s has an unresolved reference: references count where the variable is declared, not inside of stored or sealed values", variable)
+		return fmt.Errorf("the value of %s has an unresolved reference: references count where the variable is declared, not inside of stored or encrypted values", variable)
 	}
 	return nil
 }
 
-// WarnOfReferences warns of references that a command gets as text: in its arguments, or in inherited variables that set does not
-// replace. They are not resolved, because an attacker may have written them, as the title of a pull request for example.
+// WarnOfReferences warns about references that reach a command unresolved: in its arguments, or in
+// inherited variables that set does not replace. They are not resolved because an attacker may
+// control them, for example through the title of a pull request.
 func WarnOfReferences(argv, inherited []string, set *Set, advice string, note func(format string, args ...any)) {
 	for _, entry := range inherited {
 		key, text, _ := strings.Cut(entry, "=")
@@ -104,7 +107,8 @@ type Job struct {
 // Empty reports whether the run gets no values.
 func (j Job) Empty() bool { return len(j.Wants) == 0 && !j.Pipeline }
 
-// request makes the request for all values. at holds the index in the response for each of Wants, or that of its first part.
+// request builds the request for all values. at holds, for each of Wants, its index in the
+// response, or the index of its first part.
 func (j Job) request() (r inject.Request, at []int) {
 	r = inject.Request{Execution: j.Execution, Pipeline: j.Pipeline, Consumer: j.Consumer}
 	index := map[name.Reference]int{}

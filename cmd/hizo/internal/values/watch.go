@@ -10,18 +10,18 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// watchSecrets is how many secrets the cluster takes in one watch.
+// watchSecrets is the maximum number of secrets in one watch.
 const watchSecrets = 64
 
 // stream receives the changes of several watches: those of the secrets, and one of the pipeline.
 type stream struct {
 	secrets []string
-	changes chan told
+	changes chan watchEvent
 	stop    context.CancelFunc
 }
 
-// told is a change, or the error that ended a watch.
-type told struct {
+// watchEvent is a change, or the error that ended a watch.
+type watchEvent struct {
 	client.Change
 	pipeline bool     // from the watch of the pipeline
 	secrets  []string // of the watch
@@ -39,7 +39,7 @@ func (c *Cluster) Await(ctx context.Context) error {
 	if c.stream == nil && len(secrets)+len(c.pipeline) > 0 {
 		c.stream = c.open(secrets)
 	}
-	var changes chan told
+	var changes chan watchEvent
 	if c.stream != nil {
 		changes = c.stream.changes
 	}
@@ -59,7 +59,7 @@ func (c *Cluster) Await(ctx context.Context) error {
 				c.stream.stop()
 				c.stream = nil
 				return t.err
-			case c.concerns(t):
+			case c.affectsValues(t):
 				return nil
 			}
 		}
@@ -68,8 +68,8 @@ func (c *Cluster) Await(ctx context.Context) error {
 
 // open starts the watches. They go on until the stream is stopped, not only during one call of Await.
 func (c *Cluster) open(secrets []string) *stream {
-	ctx, stop := context.WithCancel(c.life)
-	s := &stream{secrets: secrets, changes: make(chan told), stop: stop}
+	ctx, stop := context.WithCancel(c.baseCtx)
+	s := &stream{secrets: secrets, changes: make(chan watchEvent), stop: stop}
 	for some := range slices.Chunk(secrets, watchSecrets) {
 		go s.read(ctx, c.cluster, client.WatchConfig{Secrets: some})
 	}
@@ -79,19 +79,20 @@ func (c *Cluster) open(secrets []string) *stream {
 	return s
 }
 
-// read passes on the changes of one watch. An error is the last thing that it passes on.
+// read forwards the changes of one watch. If the watch fails, the error is the last item.
 func (s *stream) read(ctx context.Context, cluster *client.Client, cfg client.WatchConfig) {
 	for again := true; again; {
 		again = false
 		began := false
 		for change, err := range cluster.Watch(ctx, cfg) {
-			// A watch ends with the token that it began with. The client may have a newer one.
+			// A watch closes when its token expires. Reopen it, because the client may have a newer
+			// token.
 			if again = began && client.IsReason(err, hizov1.ReasonUnauthenticated); again {
 				break
 			}
 			began = true
 			select {
-			case s.changes <- told{change, cfg.Pipeline, cfg.Secrets, err}:
+			case s.changes <- watchEvent{change, cfg.Pipeline, cfg.Secrets, err}:
 			case <-ctx.Done():
 				return
 			}
@@ -99,8 +100,8 @@ func (s *stream) read(ctx context.Context, cluster *client.Client, cfg client.Wa
 	}
 }
 
-// concerns reports whether the values may differ after a change.
-func (c *Cluster) concerns(t told) bool {
+// affectsValues reports whether the values may differ after a change.
+func (c *Cluster) affectsValues(t watchEvent) bool {
 	have, ours := c.have[t.Vault+"/"+t.Path]
 	switch t.Kind {
 	case client.ChangeStart, client.ChangeReset:
@@ -147,8 +148,8 @@ func (c *Cluster) Uses(ctx context.Context, versions map[string]uint32) error {
 // Outdated implements Source.
 func (c *Cluster) Outdated() bool { return c.consumer != nil && c.consumer.Outdated() }
 
-// Hold registers this process as a consumer of the values that Fetch has returned. It returns the values to start with: the same ones, or
-// newer ones if a rotation came in between.
+// Hold registers this process as a consumer of the values that Fetch has returned. It returns the
+// values to start with: the same ones, or newer ones if a rotation happened in between.
 func (c *Cluster) Hold(ctx context.Context, set *Set) (*Set, error) {
 	if err := c.Uses(ctx, set.Versions()); err != nil || !c.Outdated() {
 		return set, err
@@ -173,7 +174,7 @@ func (c *Cluster) Close(ctx context.Context) error {
 		select {
 		case <-c.left:
 		case <-ctx.Done():
-			errs = append(errs, errors.New("the cluster could not be told that this consumer has ended"))
+			errs = append(errs, errors.New("could not unregister this consumer from the cluster"))
 		}
 	}
 	return errors.Join(errs...)

@@ -1,5 +1,5 @@
-// Package vaultsource reads the secrets of a running Vault or OpenBao, and names what can't be copied. It changes nothing
-// there. Errors never repeat a response's body, which may hold a value.
+// Package vaultsource reads the secrets of a running Vault or OpenBao, and lists what cannot be
+// copied. It only reads. Errors never repeat a response's body, which may hold a value.
 package vaultsource
 
 import (
@@ -19,16 +19,17 @@ import (
 	"time"
 )
 
-// maxResponse bounds one response, in bytes. Vault accepts requests of half this size.
+// maxResponse limits one response, in bytes. Vault accepts requests of half this size.
 const maxResponse = 64 << 20
 
-// Errors that concern one path. Any other error ends the import.
+// Errors that concern one path. Any other error aborts the import.
 var (
-	errDenied  = errors.New("the token may not read it")
+	errDenied  = errors.New("the token is not allowed to read it")
 	errMissing = errors.New("it does not exist, or its current version is deleted")
 )
 
-// Client asks one server. The official client would add a dozen modules to hizo, for GET alone.
+// Client is a minimal client for one server. The official client would add a dozen modules to hizo,
+// only for GET requests.
 type Client struct {
 	http             http.Client
 	address          url.URL
@@ -100,7 +101,7 @@ func (c *Client) get(ctx context.Context, path, query string, data any) error {
 	case resp.StatusCode != http.StatusOK:
 		return fmt.Errorf("%q: Vault returned status %d: check `vault status`, and repeat the import", path, resp.StatusCode)
 	case json.Unmarshal(body, &struct{ Data any }{data}) != nil:
-		return fmt.Errorf("%q: the answer has an unexpected form: check VAULT_ADDR", path)
+		return fmt.Errorf("%q: the response is malformed: check VAULT_ADDR", path)
 	}
 	return nil
 }

@@ -37,7 +37,7 @@ type mount struct {
 	path    string // with a slash at its end
 }
 
-// at returns the API's path for a secret. Version 2 has "data" or "metadata" in between.
+// at returns the API path of a secret. KV version 2 inserts "data" or "metadata" after the mount.
 func (m mount) at(kind, path string) string {
 	if m.Options.Version == "2" {
 		return m.path + kind + "/" + path
@@ -86,12 +86,13 @@ func (c *Client) Read(ctx context.Context, below string) (*Content, error) {
 	if len(r.Secrets)+len(r.Omitted) == 0 {
 		return nil, fmt.Errorf("the token sees nothing in Vault at %q: name MOUNT or MOUNT/PATH as for `vault kv get`", below)
 	}
-	// Vault returns the same error for an expired token and a missing permission. That must not pass for a finished import.
+	// Vault returns the same error for an expired token and a missing permission. Check the token
+	// again, so that an expired one does not look like a complete import.
 	_, err = c.mounts(ctx)
 	return &r.Content, err
 }
 
-// mounts needs no right, only a valid token.
+// mounts lists the mounts. It requires only a valid token, and no permission.
 func (c *Client) mounts(ctx context.Context) (all struct{ Secret, Auth map[string]mount }, err error) {
 	if err = c.get(ctx, "sys/internal/ui/mounts", "", &all); errors.Is(err, errDenied) || errors.Is(err, errMissing) {
 		err = errors.New("the server does not accept the token: check VAULT_ADDR and VAULT_NAMESPACE, and run `vault login`")
@@ -174,13 +175,15 @@ func (r *reading) secret(ctx context.Context, m mount, path string) error {
 	return nil
 }
 
-// logins has the folder of each method's members, and what replaces one of them.
+// logins maps each auth method to the folder that lists its roles or users, and to the Hizo command
+// that replaces one.
 var logins = map[string]struct{ folder, next string }{
 	"approle": {"role", "hizo workload create"}, "userpass": {"users", "hizo user create"}, "cert": {"certs", "hizo auth cert issue"},
 	"jwt": {"role", "hizo auth binding put"}, "kubernetes": {"role", "hizo auth binding put"},
 }
 
-// access names policies, roles and users. None is copied: Vault's "read" may mean reveal or inject, and a person has to choose.
+// access lists policies, roles and users as omissions. None is copied, because Vault's "read" can
+// mean reveal or inject, and a user has to decide which.
 func (r *reading) access(ctx context.Context, methods map[string]mount) error {
 	policies, err := r.list(ctx, "sys/policies/acl")
 	if err := r.tolerate("list of policies", err); err != nil {
@@ -188,7 +191,7 @@ func (r *reading) access(ctx context.Context, methods map[string]mount) error {
 	}
 	for _, policy := range policies {
 		if !slices.Contains([]string{"root", "default", "default-ceiling"}, policy) {
-			r.omit("policy "+policy, "use `hizo pipeline env set` for jobs, `hizo role grant` for people")
+			r.omit("policy "+policy, "use `hizo pipeline env set` for jobs, `hizo role grant` for users")
 		}
 	}
 	for _, path := range slices.Sorted(maps.Keys(methods)) {

@@ -7,13 +7,16 @@ import (
 	"path/filepath"
 )
 
-// Audit bounds what audit sinks may do on this machine. The leader runs them, so it must be the same on all nodes.
+// Audit restricts what audit sinks can do on this machine. Sinks run on the leader, so all nodes
+// need the same settings.
 type Audit struct {
-	// SinkAllow are networks in which receivers are allowed although they are refused by default, as with Rotation.WebhookAllow.
+	// SinkAllow lists networks that are blocked by default but allowed for receivers, like
+	// Rotation.WebhookAllow.
 	SinkAllow []string `yaml:"sink_allow"`
 	// SinkDirectories are the directories below which sinks may write files. Without any there are no file sinks.
 	SinkDirectories []string `yaml:"sink_directories"`
-	// ArchiveBuckets are the buckets that may be an archive, as https://HOST[:PORT]/BUCKET. In a development cluster each may.
+	// ArchiveBuckets lists the buckets that can be an archive, as https://HOST[:PORT]/BUCKET. A
+	// development cluster allows any bucket.
 	ArchiveBuckets []string `yaml:"archive_buckets"`
 }
 
@@ -29,7 +32,7 @@ func (c Audit) Networks() (allow []netip.Prefix, err error) {
 	return allow, nil
 }
 
-// check returns all mistakes.
+// check returns all errors.
 func (c Audit) check(dataDir string) error {
 	_, err := c.Networks()
 	for _, dir := range c.SinkDirectories {

@@ -9,13 +9,13 @@ import (
 	"github.com/hizo/hizo/cluster/schedule"
 )
 
-// Backup says where backups are stored, when they are made, and how long they are kept. The leader makes them, so it
-// must be the same on all nodes.
+// Backup configures the destination, schedule and retention of backups. Backups run on the leader,
+// so all nodes need the same settings.
 type Backup struct {
 	Directory string `yaml:"directory"` // absolute; must exist
 	S3        *S3    `yaml:"s3"`
 
-	Every    time.Duration `yaml:"every"` // or cron; neither: only `hizo backup create` makes backups
+	Every    time.Duration `yaml:"every"` // or cron; with neither, backups run only on request
 	Cron     string        `yaml:"cron"`
 	TimeZone string        `yaml:"time_zone"` // of cron; default UTC
 
@@ -40,7 +40,7 @@ func (c Backup) Schedule() schedule.Spec {
 	return schedule.Spec{Every: c.Every, Cron: c.Cron, Zone: c.TimeZone}
 }
 
-// check returns all mistakes. It does not contact the backup destination.
+// check returns all errors. It does not contact the backup destination.
 func (c Backup) check() error {
 	var errs []error
 	if c.Directory != "" && c.S3 != nil {
@@ -48,7 +48,7 @@ func (c Backup) check() error {
 	}
 	scheduled := c.Schedule() != schedule.Spec{}
 	if c.Directory == "" && c.S3 == nil && (scheduled || c.Keep != 0 || c.KeepFor != 0) {
-		errs = append(errs, errors.New("backup: the place is missing; set directory or s3"))
+		errs = append(errs, errors.New("backup: the destination is missing; set directory or s3"))
 	}
 	if c.S3 != nil {
 		if _, err := s3.Open(c.S3.ClientConfig()); err != nil && c.S3.CAFile == "" {

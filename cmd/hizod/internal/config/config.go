@@ -20,19 +20,19 @@ import (
 	"github.com/hizo/hizo/cmd/internal/timespan"
 )
 
-// maxFileSize bounds a configuration file, in bytes. Real ones have less than 4 KiB.
+// maxFileSize limits a configuration file, in bytes. Real ones have less than 4 KiB.
 const maxFileSize = 1 << 20
 
-// refusalFile, in data_dir, exists after the token has rejected the PIN.
+// refusalFile is created in data_dir after the HSM rejects the PIN.
 const refusalFile = "pin-refused"
 
 // Config is the configuration file of a node. It holds no secrets: PIN and join token are in files that it names.
 type Config struct {
 	Node     string   `yaml:"node"`     // this node's name, unique in the cluster; it never changes
 	DataDir  string   `yaml:"data_dir"` // log, state, snapshots, share files; mode 0700
-	Peers    Peers    `yaml:"peers"`    // Raft and the nodes' own calls
+	Peers    Peers    `yaml:"peers"`    // Raft and other RPCs between nodes
 	Clients  Clients  `yaml:"clients"`  // gRPC for clients
-	Gossip   Gossip   `yaml:"gossip"`   // optional; tells where nodes are, and decides nothing
+	Gossip   Gossip   `yaml:"gossip"`   // optional; used only for address discovery
 	Seal     Seal     `yaml:"seal"`
 	Join     *Join    `yaml:"join"` // absent: this node waits to be initialized
 	Raft     Raft     `yaml:"raft"`
@@ -68,8 +68,8 @@ type Peers struct {
 type Clients struct {
 	Listen    string `yaml:"listen"`
 	Advertise string `yaml:"advertise"`
-	// Splice makes a follower forward client connections to the leader, without decrypting them. It is for clients that can
-	// reach one node only.
+	// Splice creates a follower forward client connections to the leader, without decrypting them.
+	// It is for clients that can reach one node only.
 	Splice bool `yaml:"splice"`
 	// Names are the DNS names and IP addresses that HTTP clients use for any node. The leader puts its list into the certificates of
 	// all nodes, so it must be the same on all of them.
@@ -91,7 +91,7 @@ type Seal struct {
 	PKCS11   PKCS11   `yaml:"pkcs11"`
 	Software Software `yaml:"software"`
 
-	RefusalFile string `yaml:"-"` // where a refused PIN is remembered
+	RefusalFile string `yaml:"-"` // records that the HSM rejected the PIN
 	Identity    string `yaml:"-"` // fingerprint that the identity key must have; "": any
 }
 
@@ -118,7 +118,7 @@ type Join struct {
 // Raft sets the timing of Raft and of snapshots.
 type Raft struct {
 	Profile string `yaml:"profile"` // lan (default) or wan
-	// PreferredLeader brings leadership back to this node once it has been fit for a minute.
+	// PreferredLeader moves leadership back to this node once it has been healthy for a minute.
 	PreferredLeader bool `yaml:"preferred_leader"`
 	// SnapshotMiB is how much log, in MiB, is written between two snapshots; default 64.
 	SnapshotMiB int `yaml:"snapshot_mib"`
@@ -126,12 +126,13 @@ type Raft struct {
 	CatchUpMiB int `yaml:"catch_up_mib"`
 }
 
-// Rotation limits what rotations may do on this node. The leader runs them, so it must be the same on all nodes.
+// Rotation restricts what rotations can do on this node. Rotations run on the leader, so all nodes
+// need the same settings.
 type Rotation struct {
 	// Commands that rotations may run, by the names that `hizo rotation set` uses.
 	Commands map[string]Command `yaml:"commands"`
-	// WebhookAllow are networks in which webhooks are allowed although they are refused by default: loopback, link-local,
-	// metadata services and the cluster itself.
+	// WebhookAllow lists networks that are blocked by default but allowed for webhooks. The default
+	// blocks loopback, link-local, metadata services and the cluster itself.
 	WebhookAllow []string `yaml:"webhook_allow"`
 }
 
@@ -147,9 +148,10 @@ type Command struct {
 
 // Disk says how much disk space is reserved for this node.
 type Disk struct {
-	// ReserveMiB is the free space, in MiB, below which the node gives up leadership and accepts no writes. It is at most a
-	// twentieth of the file system. A file takes half of it and is deleted when space runs out. 0: no reserve. Default 256,
-	// in development 32.
+	// ReserveMiB is the free space, in MiB, below which the node gives up leadership and rejects
+	// writes. It is capped at 5% of the file system. A ballast file occupies half of it, and is
+	// deleted when space runs out. 0 disables the reserve. The default is 256, or 32 in
+	// development.
 	ReserveMiB *int `yaml:"reserve_mib"`
 }
 
@@ -164,7 +166,7 @@ type Traces struct {
 	Endpoint  string   `yaml:"endpoint"`  // HOST:PORT of an OpenTelemetry collector (OTLP over gRPC)
 	Plaintext bool     `yaml:"plaintext"` // without TLS, for a collector on this machine
 	CAFile    string   `yaml:"ca_file"`   // default: the system's
-	Sample    *float64 `yaml:"sample"`    // part of the calls that is traced, from 0 to 1; default 0.01
+	Sample    *float64 `yaml:"sample"`    // fraction of calls that are traced, from 0 to 1; default 0.01
 }
 
 // Log is the format of the server's log on standard error.
@@ -173,7 +175,7 @@ type Log struct {
 	Format string `yaml:"format"` // text (default) or json
 }
 
-// Load reads and checks a file. It refuses unknown keys and names their line and column.
+// Load reads and checks a file. It rejects unknown keys and names their line and column.
 func Load(path string) (*Config, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -202,7 +204,7 @@ func Parse(data []byte) (*Config, error) {
 		if errors.Is(err, io.EOF) {
 			return nil, errors.New("the file is empty")
 		}
-		return nil, errors.New(yaml.FormatError(err, false, false)) // without the lines around it, which may hold a PIN
+		return nil, errors.New(yaml.FormatError(err, false, false)) // omit the source lines, which may contain a PIN
 	}
 	cfg.setDefaults()
 	return &cfg, cfg.check()
@@ -242,7 +244,7 @@ func (c *Config) setDefaults() {
 	}
 }
 
-// check returns all mistakes at once.
+// check returns all errors at once.
 func (c *Config) check() error {
 	var errs []error
 	bad := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
@@ -374,7 +376,7 @@ func (l Log) level() (slog.Level, error) {
 func (l Log) NewLogger(w io.Writer) *slog.Logger {
 	level, err := l.level()
 	if err != nil {
-		level = slog.LevelInfo // check has refused such a level already
+		level = slog.LevelInfo // check has already rejected an invalid level
 	}
 	opts := &slog.HandlerOptions{Level: level}
 	if l.Format == "json" {
@@ -383,7 +385,7 @@ func (l Log) NewLogger(w io.Writer) *slog.Logger {
 	return slog.New(slog.NewTextHandler(w, opts))
 }
 
-// decodeDuration gives lengths of time in the file the grammar of the command line.
+// decodeDuration parses durations with the same syntax as the command line.
 func decodeDuration(d *time.Duration, node []byte) (err error) {
 	var text string
 	if err := yaml.Unmarshal(node, &text); err != nil {

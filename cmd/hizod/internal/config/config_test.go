@@ -103,7 +103,7 @@ func TestSystemdExample(t *testing.T) {
 	}
 }
 
-// The server's log is no place for a PIN that somebody wrote into the configuration.
+// The server's log must not contain a PIN from the configuration.
 func TestConfigErrorsQuoteNothing(t *testing.T) {
 	_, err := Parse([]byte(strings.Replace(goodConfig, "node: n1", "node: n1\npin: hunter2", 1)))
 	if err == nil || strings.Contains(err.Error(), "hunter2") {

@@ -12,7 +12,7 @@ import (
 	"github.com/hizo/hizo/crypto/seal/tpm"
 )
 
-// TPM names a TPM 2.0. All keys are optional.
+// TPM configures a TPM 2.0. All fields are optional.
 type TPM struct {
 	Device            string `yaml:"device"`              // default /dev/tpmrm0; or the Unix socket of a software TPM
 	File              string `yaml:"file"`                // default DATA_DIR/tpm.json
@@ -54,7 +54,7 @@ func (c TPM) Load() (tpm.Config, error) {
 	}
 	key, ok := KeyFromPEM(text, x509.ParsePKIXPublicKey).(*ecdsa.PublicKey)
 	if !ok {
-		return cfg, fmt.Errorf("seal.tpm.boot.approver_file: %s is not a public P-256 key in PEM; docs/tpm.md shows how to make one", c.Boot.ApproverFile)
+		return cfg, fmt.Errorf("seal.tpm.boot.approver_file: %s is not a public P-256 key in PEM; docs/tpm.md shows how to generate one", c.Boot.ApproverFile)
 	}
 	cfg.Boot = &tpm.Boot{Approver: key, PCRs: c.Boot.PCRs, Approvals: c.Boot.ApprovalsFile}
 	return cfg, nil
@@ -70,7 +70,8 @@ func KeyFromPEM(text []byte, parse func(der []byte) (any, error)) any {
 	return nil
 }
 
-// CheckTPMPrepared keeps a server from making keys in a real TPM: a set-up that fails at every restart would wear its flash out.
+// CheckTPMPrepared prevents the server from generating keys in a real TPM, because a setup that
+// fails on every restart would wear out its flash.
 func (c *Config) CheckTPMPrepared() error {
 	if c.Seal.Type != "tpm" || c.Development {
 		return nil
@@ -82,7 +83,8 @@ func (c *Config) CheckTPMPrepared() error {
 	return nil
 }
 
-// CheckTPMOfMember keeps all commands from making new keys for a member whose state file is missing.
+// CheckTPMOfMember prevents any command from generating new keys for a member whose state file is
+// missing.
 func (c *Config) CheckTPMOfMember() error {
 	if c.Seal.Type != "tpm" || !cluster.BoundToSeal(c.DataDir) {
 		return nil

@@ -8,11 +8,11 @@ import (
 	"github.com/hizo/hizo/cluster"
 )
 
-// Web is the port for browsers. The leader serves the page, so all nodes need it.
+// Web configures the port of the web UI. The leader serves the UI, so all nodes need it.
 type Web struct {
 	Listen string `yaml:"listen"`
-	// Name is the DNS name that people use for all nodes, with the port unless that is 443. Passkeys belong to the DNS name, so a new
-	// one makes all of them useless.
+	// Name is the DNS name that browsers use for all nodes, with the port unless that is 443.
+	// Passkeys are bound to the DNS name, so changing it invalidates all of them.
 	Name string `yaml:"name"`
 	// Certificate is a PEM file with the chain for the key of `hizod web-request`. It is read again when it changes. Only a
 	// development cluster on loopback works without one.
@@ -27,7 +27,7 @@ func (w *Web) Host() string {
 	return host
 }
 
-// Origin is the page's address as browsers write it (RFC 6454, section 6.2).
+// Origin returns the origin of the web UI (RFC 6454, section 6.2).
 func (w *Web) Origin() string {
 	if w.Certificate == "" {
 		return "http://" + strings.TrimSuffix(w.Name, ":80")

@@ -22,7 +22,7 @@ import (
 const (
 	adminUser       = "admin"
 	operatorCount   = 3
-	unsealThreshold = 2              // how many of the operators unseal the cluster
+	unsealThreshold = 2              // number of key holders required to unseal the cluster
 	tokenTTL        = 12 * time.Hour // how long a token is valid; it is renewed after half of this time
 )
 
@@ -44,7 +44,7 @@ func (c *localCluster) start(ctx context.Context) error {
 				return err
 			}
 			if p, err := strconv.Atoi(port); err != nil || !portFree(p) {
-				return fmt.Errorf("node %s: another program uses %s: end that program, or use another --dir", n.Name, addr)
+				return fmt.Errorf("node %s: another program uses %s: stop that program, or use another --dir", n.Name, addr)
 			}
 		}
 	}
@@ -92,8 +92,8 @@ func (c *localCluster) bringUp(ctx context.Context) error {
 	return c.dir.writePlan()
 }
 
-// initialize starts the cluster on the first node and stores the shares and codes of the response,
-// which are given out once.
+// initialize initializes the cluster on the first node, and saves the shares and codes, which are
+// returned only once.
 func (c *localCluster) initialize(ctx context.Context) error {
 	first := c.nodes[0]
 	var file bootstrap.File
@@ -133,7 +133,7 @@ func (c *localCluster) initialize(ctx context.Context) error {
 	if err := c.dir.saveInitResponse(response); err != nil {
 		return err
 	}
-	c.out.step("cluster initialised on %s; the shares of %d operators are in %s, and any %d of them unseal it",
+	c.out.step("cluster initialised on %s; the shares of %d key holders are in %s, and any %d of them unseal it",
 		first.Name, operatorCount, filepath.Join(c.dir.shown, "operators"), unsealThreshold)
 	if c.client, err = c.dir.client(); err != nil {
 		return err
@@ -228,7 +228,7 @@ func (c *localCluster) awaitMembers(ctx context.Context) error {
 	case 1:
 		c.out.step("unsealed; after a restart this node unseals itself, which only development mode allows")
 	default:
-		c.out.step("%d voters, all unsealed; after a restart they unseal each other, without operators", len(c.nodes))
+		c.out.step("%d voters, all unsealed; after a restart they unseal each other, without key holders", len(c.nodes))
 	}
 	return nil
 }
@@ -257,7 +257,7 @@ func (c *localCluster) awaitUnsealed(ctx context.Context, n *process) error {
 	})
 }
 
-// NodeStatus asks one node and gives up after two seconds.
+// NodeStatus queries one node, with a timeout of two seconds.
 func NodeStatus(ctx context.Context, one *client.Client) (*hizov1.StatusResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
@@ -295,7 +295,7 @@ func (c *localCluster) saveToken(login *hizov1.LoginResponse) error {
 	return atomicfile.Write(c.dir.path("admin.token"), []byte(login.Token+"\n"))
 }
 
-// watch reports nodes that end. With endWithLast, the run ends when none is left.
+// watch reports nodes that exit. With endWithLast, it cancels the run when the last one has exited.
 func (c *localCluster) watch(ctx context.Context, cancel context.CancelCauseFunc, endWithLast bool) {
 	var mu sync.Mutex
 	left := len(c.nodes)
@@ -315,7 +315,7 @@ func (c *localCluster) watch(ctx context.Context, cancel context.CancelCauseFunc
 				c.out.step("to start it again: %s", n.command())
 			}
 			if endWithLast && left == 0 {
-				cancel(errors.New("all nodes have ended: see their logs"))
+				cancel(errors.New("all nodes have exited: see their logs"))
 			}
 		})
 	}

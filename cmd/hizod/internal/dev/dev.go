@@ -21,11 +21,12 @@ import (
 
 // Cmd is the command `hizod dev`. It runs a development cluster on this machine.
 //
-// Each node is a process of `hizod server` with its own data, keys and ports. A real cluster keeps the operators' shares,
-// their keys and the first engineer's password apart. Here they are all in one directory, so the state is marked as
-// development for good.
+// Each node is a process of `hizod server` with its own data, keys and ports. A real cluster keeps
+// the key holders' shares, their keys and the first engineer's password apart. Here they are all in
+// one directory, so the state is marked as development permanently.
 //
-// The nodes always end with this process: the kernel kills them when its main thread ends (Pdeathsig).
+// The nodes never outlive this process: the kernel kills them when its main thread exits
+// (Pdeathsig).
 type Cmd struct {
 	Nodes int    `help:"Number of nodes, 1 to 9 (default: 3, or as many as the cluster in --dir has)."`
 	Dir   string `default:"hizo-dev" type:"path" help:"Directory of the cluster. If it holds one, that cluster is started again."`
@@ -37,14 +38,14 @@ const maxNodes = 9
 
 // Time limits. They are far above the usual times, because the machine may be busy.
 const (
-	setupTimeout = 2 * time.Minute  // for initializing, joining and giving out shares
+	setupTimeout = 2 * time.Minute  // for initializing, joining and distributing shares
 	stopTimeout  = 10 * time.Second // from SIGTERM to SIGKILL
 )
 
 // interruption is the signal that ended a run. Without --exec, a signal is the normal end.
 type interruption struct{ signal syscall.Signal }
 
-func (i interruption) Error() string { return "ended by " + unix.SignalName(i.signal) }
+func (i interruption) Error() string { return "terminated by " + unix.SignalName(i.signal) }
 
 // exitCode is the exit code of the command that --exec ran. It is an error without a text.
 type exitCode int
@@ -158,11 +159,12 @@ type reporter struct {
 	mu    sync.Mutex
 	file  *os.File
 	start time.Time
-	tty   bool
+	color bool
 }
 
 func newReporter(file *os.File) *reporter {
-	return &reporter{file: file, start: time.Now(), tty: term.IsTerminal(int(file.Fd()))}
+	color := os.Getenv("NO_COLOR") == "" && term.IsTerminal(int(file.Fd()))
+	return &reporter{file: file, start: time.Now(), color: color}
 }
 
 // line prints one line of progress with the time since the start. mark is the escape sequence of a
@@ -171,7 +173,7 @@ func (r *reporter) line(mark, format string, args ...any) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	text := fmt.Sprintf(format, args...)
-	if r.tty && mark != "" {
+	if r.color && mark != "" {
 		text = mark + text + "\x1b[0m"
 	}
 	fmt.Fprintf(r.file, "%6.1fs  %s\n", time.Since(r.start).Seconds(), text)

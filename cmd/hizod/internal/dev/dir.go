@@ -38,8 +38,8 @@ import (
 //	nodes/<i>/log
 //	nodes/<i>/pid          exists while the node runs
 //
-// hizo-dev.json has Ready set after the setup has finished. Before that nobody could store anything in the cluster, so an
-// interrupted setup starts again from nothing.
+// Ready is set in hizo-dev.json once the setup has finished. Until then the cluster holds no user
+// data, so an interrupted setup starts over.
 type clusterDir struct {
 	root  string // absolute
 	shown string // the path for messages
@@ -54,7 +54,7 @@ type clusterPlan struct {
 	Ready  bool     `json:"ready"`
 	HSM    string   `json:"hsm"` // softhsm, tpm or software
 	Nodes  []member `json:"nodes"`
-	// WebPort is the port of the web page. Node number i has its own at WebPort+i.
+	// WebPort is the port of the web UI. Node number i has its own at WebPort+i.
 	WebPort int `json:"web_port"`
 }
 
@@ -70,7 +70,7 @@ type member struct {
 	Vault   string `json:"vault"`
 }
 
-// errForeignDir means that `hizod dev` did not make the directory.
+// errForeignDir means that `hizod dev` did not create the directory.
 var errForeignDir = errors.New("this directory holds other files: name one that is empty or does not exist, for example --dir ./hizo-dev")
 
 func openDir(cmd *Cmd, out *reporter) (_ *clusterDir, err error) {
@@ -132,7 +132,8 @@ func (d *clusterDir) path(elem ...string) string {
 
 func (d *clusterDir) node(i int) string { return d.path("nodes", strconv.Itoa(d.plan.Nodes[i].Number)) }
 
-// isClusterDir reports whether `hizod dev` made the directory: it holds hizo-dev.json, or only the lock file.
+// isClusterDir reports whether `hizod dev` created the directory: it holds hizo-dev.json, or only
+// the lock file.
 func isClusterDir(entries []fs.DirEntry) bool {
 	for _, e := range entries {
 		if e.Name() == "hizo-dev.json" {
@@ -183,7 +184,7 @@ func (d *clusterDir) writePlan() error {
 	return atomicfile.Write(d.path("hizo-dev.json"), append(data, '\n'))
 }
 
-// checkFlags checks that the flags fit the cluster in the directory.
+// checkFlags checks that the flags match the cluster in the directory.
 func (d *clusterDir) checkFlags(cmd *Cmd) error {
 	if cmd.Nodes != 0 && cmd.Nodes != len(d.plan.Nodes) {
 		return fmt.Errorf("%s holds a cluster of %d nodes, not of %d; use another --dir", d.shown, len(d.plan.Nodes), cmd.Nodes)
@@ -239,8 +240,8 @@ func newPlan(count int, kind string) (clusterPlan, error) {
 	return plan, nil
 }
 
-// FreePorts returns n consecutive free ports on loopback. They are below 32768, where the range begins from which Linux takes
-// ports for outgoing connections, so that they are still free at the next start.
+// FreePorts returns n consecutive free loopback ports. They are below Linux's ephemeral port range,
+// which starts at 32768, so that they are still free at the next start.
 func FreePorts(n int) ([]int, error) {
 	for range 200 {
 		base := 10000 + rand.IntN(32000-10000-n)
@@ -252,7 +253,7 @@ func FreePorts(n int) ([]int, error) {
 			return ports, nil
 		}
 	}
-	return nil, fmt.Errorf("there are no %d consecutive free ports on 127.0.0.1: end other programs that listen there", n)
+	return nil, fmt.Errorf("there are no %d consecutive free ports on 127.0.0.1: stop other programs that listen there", n)
 }
 
 // portFree checks TCP and UDP, because gossip uses both.

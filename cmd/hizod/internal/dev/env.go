@@ -38,7 +38,8 @@ func (c *localCluster) writeEnv() ([]string, error) {
 	if err := atomicfile.Write(c.dir.path("env.ps1"), script); err != nil {
 		return nil, err
 	}
-	// These have their own file, because somebody who imports from Vault has them set for that server.
+	// The Vault variables have their own file, because a user who imports from Vault has them set
+	// for that server.
 	vault := fmt.Appendf(nil, "export VAULT_ADDR=https://%s\nexport VAULT_CACERT=%s\nexport VAULT_TOKEN=\"$(cat %s)\"\n",
 		c.nodes[0].Vault, shellQuote(c.dir.path("ca.pem")), shellQuote(c.dir.path("admin.token")))
 	if err := atomicfile.Write(c.dir.path("vault.env"), vault); err != nil {
@@ -72,7 +73,7 @@ func findSibling(program string) (string, bool) {
 	return filepath.Dir(exe), err == nil
 }
 
-// shellQuote makes one word of s for any POSIX shell.
+// shellQuote quotes s as a single word for a POSIX shell.
 func shellQuote(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
 
 // shellWord quotes s only if it has to.
@@ -92,8 +93,9 @@ func runCommand(ctx context.Context, command string, env []string) error {
 	cmd.Env = env
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
-	// If this process is in the foreground of a terminal, the command takes its place, so that it can read from the terminal
-	// and gets Ctrl-C. This process goes back to the foreground afterwards.
+	// If this process is in the foreground of a terminal, move the command to the foreground, so
+	// that it can read from the terminal and receives Ctrl-C. This process takes the terminal back
+	// afterwards.
 	stdin := int(os.Stdin.Fd())
 	if group, err := unix.IoctlGetInt(stdin, unix.TIOCGPGRP); err == nil && group == unix.Getpgrp() {
 		cmd.SysProcAttr.Foreground, cmd.SysProcAttr.Ctty = true, stdin

@@ -72,9 +72,9 @@ func (n *process) exitStatus() string {
 	status, ok := n.cmd.ProcessState.Sys().(syscall.WaitStatus)
 	switch {
 	case ok && status.Signaled():
-		return "was ended by " + unix.SignalName(status.Signal())
+		return "was terminated by " + unix.SignalName(status.Signal())
 	case n.cmd.ProcessState.Success():
-		return "ended"
+		return "exited"
 	default:
 		return fmt.Sprintf("failed with exit code %d", n.cmd.ProcessState.ExitCode())
 	}

@@ -32,7 +32,7 @@ func scriptNode(t *testing.T, script string) *process {
 
 func TestNodeThatEndsEarlyIsExplained(t *testing.T) {
 	n := scriptNode(t, `echo "started as $1 $2 $3"; echo "hizod: wrong PIN"; exit 4`)
-	err := n.waitFor(t.Context(), "it answers", func() (bool, error) { return false, nil })
+	err := n.waitFor(t.Context(), "it responds", func() (bool, error) { return false, nil })
 	for _, want := range []string{"node n1 failed with exit code 4", "hizod: wrong PIN", "started as server --config config", filepath.Join(n.dir, "log")} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want it to say %q", err, want)
@@ -87,7 +87,7 @@ func TestStopNodesAsksThenKills(t *testing.T) {
 	if got := tail(filepath.Join(polite.dir, "log"), 1); got != "bye" {
 		t.Errorf("the polite node was not asked: its log ends with %q", got)
 	}
-	if got := stubborn.exitStatus(); got != "was ended by SIGKILL" {
+	if got := stubborn.exitStatus(); got != "was terminated by SIGKILL" {
 		t.Errorf("the stubborn node %s", got)
 	}
 }

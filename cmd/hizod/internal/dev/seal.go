@@ -35,7 +35,8 @@ func chooseHSM(want string, out *reporter) (string, error) {
 	}
 }
 
-// writeConfig makes the SoftHSM2 token of node i, unless it exists, or starts its TPM. It writes the node's configuration file.
+// writeConfig creates the SoftHSM2 token of node i if necessary, or starts its TPM, and writes the
+// node's configuration file.
 func writeConfig(dir *clusterDir, i int, out *reporter) (nodeConfig, error) {
 	m := dir.plan.Nodes[i]
 	home := dir.node(i)

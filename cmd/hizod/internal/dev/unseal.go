@@ -17,10 +17,11 @@ import (
 	"github.com/hizo/hizo/cmd/internal/atomicfile"
 )
 
-// autoUnsealTimeout is how long the nodes have time to unseal each other. After that the operators' shares are entered.
+// autoUnsealTimeout is how long to wait for the nodes to unseal each other before entering the key
+// holders' shares.
 const autoUnsealTimeout = 10 * time.Second
 
-// newOperators makes an age identity for each operator and returns the public keys.
+// newOperators generates an age identity for each key holder and returns the public keys.
 func (d *clusterDir) newOperators(count int) ([]string, error) {
 	if err := os.MkdirAll(d.path("operators"), 0o700); err != nil {
 		return nil, err
@@ -48,7 +49,7 @@ func (d *clusterDir) operator(i int, kind string) string {
 // saveInitResponse stores the shares and the trust file, which are given out only once.
 func (d *clusterDir) saveInitResponse(response *hizov1.InitResponse) error {
 	if len(response.OperatorShares) != operatorCount {
-		return fmt.Errorf("initialise: %d shares for %d operators", len(response.OperatorShares), operatorCount)
+		return fmt.Errorf("initialise: %d shares for %d key holders", len(response.OperatorShares), operatorCount)
 	}
 	for i, share := range response.OperatorShares {
 		if err := atomicfile.Write(d.operator(i, "share"), share); err != nil {
@@ -77,8 +78,8 @@ func (d *clusterDir) client() (*client.Client, error) {
 	return client.New(client.Config{Addrs: addrs, CA: ca, Token: client.TokenFile(d.path("admin.token"))})
 }
 
-// resume waits until an existing cluster is running again. Its nodes unseal each other. If they can't, resume enters the
-// operators' shares.
+// resume waits until an existing cluster is running again. Its nodes unseal each other. If they
+// can't, resume enters the key holders' shares.
 func (c *localCluster) resume(ctx context.Context) error {
 	var err error
 	if c.client, err = c.dir.client(); err != nil {
@@ -109,13 +110,13 @@ func (c *localCluster) resume(ctx context.Context) error {
 	}
 	how := "the nodes' own shares"
 	if entered {
-		how = "the operators' shares"
+		how = "the key holders' shares"
 	}
 	c.out.step("the cluster in %s is running again, unsealed with %s", c.dir.shown, how)
 	return c.login(ctx)
 }
 
-// enterShares enters operators' shares at one node until it is unsealed.
+// enterShares enters key holders' shares at one node until it is unsealed.
 func (c *localCluster) enterShares(ctx context.Context, one *client.Client) error {
 	for i := range unsealThreshold {
 		share, err := c.dir.share(i)
@@ -124,7 +125,7 @@ func (c *localCluster) enterShares(ctx context.Context, one *client.Client) erro
 		}
 		response, err := one.Cluster().Unseal(ctx, &hizov1.UnsealRequest{Share: share})
 		if err != nil {
-			return fmt.Errorf("operator %d's share: %w", i+1, err)
+			return fmt.Errorf("key holder %d's share: %w", i+1, err)
 		}
 		if !response.Sealed {
 			return nil
@@ -133,7 +134,7 @@ func (c *localCluster) enterShares(ctx context.Context, one *client.Client) erro
 	return nil
 }
 
-// share decrypts operator i's share.
+// share decrypts key holder i's share.
 func (d *clusterDir) share(i int) (string, error) {
 	identities, err := sharefile.ReadIdentities(d.operator(i, "key"))
 	if err != nil {

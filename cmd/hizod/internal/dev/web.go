@@ -19,7 +19,8 @@ func (p *clusterPlan) webAddr(number int) string {
 	return net.JoinHostPort("127.0.0.1", strconv.Itoa(p.WebPort+number))
 }
 
-// startLoadBalancer does until ctx ends what a load balancer does in production: it gives the page one address that outlives any node.
+// startLoadBalancer runs a minimal load balancer until ctx is done, so that the web UI has one
+// address that survives node failures.
 func (p *clusterPlan) startLoadBalancer(ctx context.Context) error {
 	var last atomic.Int64 // index of the node that took the last connection
 	pass := func(browser net.Conn) {
@@ -46,7 +47,7 @@ func (p *clusterPlan) startLoadBalancer(ctx context.Context) error {
 		if host == "::1" && err != nil && !errors.Is(err, syscall.EADDRINUSE) {
 			continue // this machine has no IPv6
 		} else if err != nil {
-			return fmt.Errorf("the web page: %w: end the program that uses the port, or use another --dir", err)
+			return fmt.Errorf("the web UI: %w: stop the program that uses the port, or use another --dir", err)
 		}
 		context.AfterFunc(ctx, func() { _ = l.Close() })
 		go func() {
@@ -64,7 +65,7 @@ func (c *localCluster) webLink(ctx context.Context) string {
 	code := auth.NewToken(auth.LinkCode)
 	hash := code.Hash()
 	if _, err := c.client.Passkeys().CreateLink(ctx, &hizov1.CreateLinkRequest{User: adminUser, CodeHash: hash[:], Login: true, Passkey: true}); err != nil {
-		c.out.warn("no link that logs in could be made: %v", err)
+		c.out.warn("could not create a login link: %v", err)
 		return page
 	}
 	return page + "link#" + code.Reveal()

@@ -24,7 +24,7 @@ func ReadPID(t *testing.T, path string) int {
 	return pid
 }
 
-// WaitForExit waits until a process has ended; a zombie has.
+// WaitForExit waits until a process has exited. A zombie counts as exited.
 func WaitForExit(t *testing.T, pid int) {
 	t.Helper()
 	deadline := time.Now().Add(10 * time.Second)

@@ -41,7 +41,7 @@ func Read(path string, identities []age.Identity) (string, error) {
 		return strings.TrimSpace(string(b)), nil
 	}
 	if len(identities) == 0 {
-		return "", fmt.Errorf("share %s is encrypted: pass --identity FILE, the age identity of its operator", path)
+		return "", fmt.Errorf("share %s is encrypted: pass --identity FILE, the age identity of its key holder", path)
 	}
 	opened, err := age.Decrypt(armor.NewReader(bytes.NewReader(b)), identities...)
 	if err != nil {

@@ -12,8 +12,8 @@ sub ask {
     socket(my $conn, AF_UNIX, SOCK_STREAM, 0) or die $!;
     connect($conn, pack_sockaddr_un($path)) or die $!;
     syswrite $conn, "GET $_[0] HTTP/1.0\r\n\r\n";
-    sysread $conn, my $answer, 1024;
-    $answer =~ /^\S+ 200/ or die "refused: $answer";
+    sysread $conn, my $response, 1024;
+    $response =~ /^\S+ 200/ or die "refused: $response";
     return $conn;
 }
 

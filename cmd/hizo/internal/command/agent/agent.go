@@ -24,7 +24,7 @@ import (
 // Cmd is `hizo agent`.
 type Cmd struct {
 	Config string `required:"" type:"path" placeholder:"FILE" help:"Configuration in YAML: which files, command or socket get which secrets."`
-	Check  bool   `help:"Only check the configuration and list the secrets that it asks for."`
+	Check  bool   `help:"Only validate the configuration and list the secrets that it requests."`
 
 	launch.BrokerFlags
 	joblogin.Job
@@ -77,7 +77,7 @@ func (c *Cmd) Run(s *cli.Session) error {
 	if len(cfg.Connect) > 0 && exposed != nil {
 		warn("hostile code could get the credentials of the upstreams: %v", exposed)
 	}
-	a, err := agent.New(agent.Options{Broker: b, Config: cfg, Source: source, Cluster: cl, ID: job.ConsumerID, Away: away, CA: conf.CA, Log: log, Environ: c.InheritedEnv()})
+	a, err := agent.New(agent.Options{Broker: b, Config: cfg, Source: source, Cluster: cl, ID: job.ConsumerID, IsUnavailable: isUnavailable, CA: conf.CA, Log: log, Environ: c.InheritedEnv()})
 	if err != nil {
 		return err
 	}
@@ -94,7 +94,8 @@ func (c *Cmd) Run(s *cli.Session) error {
 	return nil
 }
 
-// exposed says how one of the configured users could get the agent's login, or returns nil.
+// exposed returns an error that describes how a configured user could obtain the agent's
+// credential, or nil.
 func (c *Cmd) exposed(s *cli.Session, cfg *agent.Config) error {
 	uids, shared := cfg.Untrusted()
 	if shared != nil {
@@ -123,7 +124,7 @@ func (c *Cmd) show(s *cli.Session, job values.Job, cfg *agent.Config) error {
 		case w.Connect != nil:
 			t.Add(w.Name, w.Connect.String())
 		default:
-			t.Add(w.Name, "sealed value")
+			t.Add(w.Name, "encrypted variable")
 		}
 	}
 	if job.Pipeline {
@@ -136,13 +137,18 @@ func (c *Cmd) show(s *cli.Session, job values.Job, cfg *agent.Config) error {
 		t.Add("(connect)", l.Upstream)
 	}
 	if cfg.VaultAPI != nil {
-		t.Add("(vault_api)", "whatever this identity may have injected")
+		t.Add("(vault_api)", "any secret that this identity is allowed to inject")
 	}
-	return s.ShowTable(t)
+	list := []map[string]string{}
+	for _, row := range t.Rows {
+		list = append(list, map[string]string{"variable": row[0], "source": row[1]})
+	}
+	return s.ShowValue(list, t)
 }
 
-// away reports whether an error means that the cluster is unavailable. Any other error is a response.
-func away(err error) bool {
+// isUnavailable reports whether err means that the cluster is unavailable, as opposed to having denied the
+// request.
+func isUnavailable(err error) bool {
 	e, ok := errors.AsType[*client.Error](err)
 	if !ok {
 		return false

@@ -13,24 +13,24 @@ import (
 
 // Cmd is `hizo audit`.
 type Cmd struct {
-	Who    whoCmd    `cmd:"" help:"Show who got a value, in whatever way, newest first."`
-	What   whatCmd   `cmd:"" help:"Show what a person or job got, and what is still valid of it. With --rotate, end it."`
+	Who    whoCmd    `cmd:"" help:"Show who received a value by any method, newest first."`
+	What   whatCmd   `cmd:"" help:"Show which values an identity received, and which are still valid. With --rotate, invalidate them."`
 	Tail   tailCmd   `cmd:"" help:"Show the newest records. With --follow, also new ones as they are written."`
 	Search searchCmd `cmd:"" help:"Search records, newest first."`
 	Export exportCmd `cmd:"" help:"Write an export that can be verified offline."`
 	Prove  proveCmd  `cmd:"" help:"Prove that a record is in the log."`
 	Verify verifyCmd `cmd:"" help:"Verify an export offline, or the live log."`
 
-	Checker    checkerCmd    `cmd:"" help:"Write a web page that checks the proof of a record from disk, offline."`
-	Checkpoint checkpointCmd `cmd:"" help:"Write the newest checkpoint. Keep it outside the cluster: it later shows whether records were removed."`
+	Checker    checkerCmd    `cmd:"" help:"Write an HTML page that verifies the proof of a record offline."`
+	Checkpoint checkpointCmd `cmd:"" help:"Write the newest checkpoint. Store it outside the cluster to detect removed records later."`
 
-	Sink      sinkCmd      `cmd:"" help:"Have the cluster send the log to files, log servers and archives."`
-	Retention retentionCmd `cmd:"" help:"How long the nodes keep records."`
+	Sink      sinkCmd      `cmd:"" help:"Stream the log to files, SIEMs and archives."`
+	Retention retentionCmd `cmd:"" help:"Manage how long the nodes keep records."`
 }
 
 var RecordHead = []string{"SEQUENCE", "TIME", "PRINCIPAL", "ACTION", "RESOURCE", "DECISION", "OUTCOME", "ADDRESS", "DETAIL"}
 
-// RecordRow is an audit record as a row under recordHead.
+// RecordRow formats an audit record as a row under RecordHead.
 func RecordRow(r *hizov1.AuditRecord) []string {
 	var detail []string
 	if r.GetCount() > 1 {

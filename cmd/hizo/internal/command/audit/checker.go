@@ -1,8 +1,6 @@
 package audit
 
 import (
-	"io"
-
 	"github.com/hizo/hizo/cluster/audit"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 )
@@ -13,8 +11,7 @@ type checkerCmd struct {
 
 func (c *checkerCmd) Run(s *cli.Session) error {
 	if c.Output == "" {
-		_, err := io.WriteString(s.Stdout, audit.Checker())
-		return err
+		return s.ShowDocument("html", audit.Checker())
 	}
-	return cli.WritePrivate(c.Output, []byte(audit.Checker()))
+	return s.ShowFile(c.Output, cli.WritePrivate(c.Output, []byte(audit.Checker())))
 }

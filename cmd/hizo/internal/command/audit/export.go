@@ -21,10 +21,12 @@ func (c *exportCmd) Run(s *cli.Session, cl *client.Client) error {
 	if c.Output == "" {
 		return export(s, cl, c.From, c.To, s.Stdout)
 	}
-	return atomicfile.Replace(c.Output, func(f *os.File) error { return export(s, cl, c.From, c.To, f) })
+	err := atomicfile.Replace(c.Output, func(f *os.File) error { return export(s, cl, c.From, c.To, f) })
+	return s.ShowFile(c.Output, err)
 }
 
-// export writes the records from one sequence number to another. To 0 is that of the newest checkpoint.
+// export writes the records in a range of sequence numbers. If to is 0, the range ends at the
+// newest checkpoint.
 func export(s *cli.Session, cl *client.Client, from, to uint64, w io.Writer) error {
 	chunks, err := cl.Audit().Export(s.Ctx, &hizov1.ExportRequest{From: from, To: to})
 	if err != nil {

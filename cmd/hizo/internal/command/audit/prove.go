@@ -12,7 +12,7 @@ import (
 
 type proveCmd struct {
 	Sequence uint64 `arg:"" help:"Sequence number of the record."`
-	State    string `type:"path" placeholder:"FILE" help:"State that \"hizo audit verify --state\" keeps: the checkpoint's signatures are checked with the members that it names."`
+	State    string `type:"path" placeholder:"FILE" help:"State file from \"hizo audit verify --state\". The checkpoint's signatures are verified against the members that it lists."`
 }
 
 func (c *proveCmd) Run(s *cli.Session, cl *client.Client) error {
@@ -31,7 +31,7 @@ func (c *proveCmd) Run(s *cli.Session, cl *client.Client) error {
 			return err
 		}
 		if err := state.CheckCheckpoint(note); err != nil {
-			return fmt.Errorf("the checkpoint does not fit the members in %s: %w; if members have changed since, run `hizo audit verify --state %s` first", c.State, err, c.State)
+			return fmt.Errorf("the checkpoint does not match the members in %s: %w; if members have changed since, run `hizo audit verify --state %s` first", c.State, err, c.State)
 		}
 		signed = fmt.Sprintf("%d signatures, a majority of the members verified", len(note.Signatures))
 	}
@@ -51,7 +51,7 @@ func checkProof(sequence uint64, p *hizov1.ProveResponse) (audit.Note, error) {
 		err = fmt.Errorf("it is about record %d", record.Seq)
 	}
 	if err != nil {
-		return note, fmt.Errorf("the proof is not genuine: %w", err)
+		return note, fmt.Errorf("the proof is invalid: %w", err)
 	}
 	return note, nil
 }

@@ -10,26 +10,26 @@ import (
 )
 
 type retentionCmd struct {
-	Set  retentionSetCmd  `cmd:"" help:"Say how long the nodes keep records that are in the archive. A shorter time takes effect 24 hours after a SecurityEngineer has confirmed it."`
+	Set  retentionSetCmd  `cmd:"" help:"Set how long the nodes keep archived records. A shorter period takes effect 24 hours after a SecurityEngineer confirms it."`
 	Show retentionShowCmd `cmd:"" help:"Show the retention, and which records the nodes have."`
 }
 
-// keepSpan is a span that is not zero, or the word "forever", which is 0.
-type keepSpan cli.Duration
+// retentionPeriod is a nonzero duration, or 0 for the word "forever".
+type retentionPeriod cli.Duration
 
 // UnmarshalText implements encoding.TextUnmarshaler.
-func (k *keepSpan) UnmarshalText(text []byte) error {
+func (k *retentionPeriod) UnmarshalText(text []byte) error {
 	if *k = 0; string(text) == "forever" {
 		return nil
 	}
 	if err := (*cli.Duration)(k).UnmarshalText(text); err != nil || *k == 0 {
-		return fmt.Errorf("%q is no retention: write 90d or forever", text)
+		return fmt.Errorf("%q is not a retention period: write 90d or forever", text)
 	}
 	return nil
 }
 
 type retentionSetCmd struct {
-	Keep keepSpan `required:"" placeholder:"TIME" help:"How long the nodes keep records, such as 90d, or forever."`
+	Keep retentionPeriod `required:"" placeholder:"TIME" help:"How long the nodes keep records, such as 90d, or forever."`
 	nowFlag
 }
 
@@ -42,7 +42,7 @@ type retentionShowCmd struct{}
 
 func (*retentionShowCmd) Run(s *cli.Session, cl *client.Client) error {
 	r, err := cl.Sinks().GetSinks(s.Ctx, &hizov1.GetSinksRequest{})
-	t := cli.Pair("keep", keepText(r.GetKeepSeconds()))
+	t := cli.Pair("keep", formatRetention(r.GetKeepSeconds()))
 	t.Add("on the nodes", fmt.Sprintf("records %d to %d", r.GetFirstRecord(), r.GetRecords()-1))
 	var archives []string
 	for _, st := range r.GetSinks() {
@@ -62,11 +62,11 @@ func (*retentionShowCmd) Run(s *cli.Session, cl *client.Client) error {
 	return s.ShowResult(r, err, t)
 }
 
-// keepText words how long something is kept. 0 is for ever.
-func keepText(seconds int64) string {
+// formatRetention formats a retention period. 0 means forever.
+func formatRetention(seconds int64) string {
 	switch {
 	case seconds == 0:
-		return "for ever"
+		return "forever"
 	case seconds%86400 == 0:
 		return fmt.Sprintf("for %dd", seconds/86400)
 	}

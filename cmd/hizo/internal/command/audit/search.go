@@ -14,27 +14,27 @@ type searchCmd struct {
 	Resource   string           `placeholder:"VAULT/PATH" help:"Only requests on this resource; with a slash at the end: on everything below it."`
 	Action     []string         `placeholder:"A" help:"Only these actions, such as reveal, inject or login."`
 	Decision   string           `placeholder:"D" help:"Only this decision: allowed, denied or failed."`
-	AsPipeline cli.PipelineName `placeholder:"VAULT/NAME" help:"Only requests that people made as this pipeline."`
-	Claim      cli.ClaimFlag    `placeholder:"NAME=VALUE" help:"Only logins that have kept this claim, such as slurm.job=42, and their requests."`
+	AsPipeline cli.PipelineName `placeholder:"VAULT/NAME" help:"Only requests that users made as this pipeline."`
+	Claim      cli.ClaimFlag    `placeholder:"NAME=VALUE" help:"Only logins with this claim, such as slurm.job=42, and their requests."`
 	cli.TimeRange
-	ReleasesAndRefusals bool `help:"Only records by which a value left, or whose request was refused."`
+	ReleasesAndRefusals bool `help:"Only records of released values and of denied or failed requests."`
 	Limit               int  `default:"100" help:"Show at most this many records; 0: all."`
 }
 
 func (c *searchCmd) Run(s *cli.Session, cl *client.Client) error {
-	question := &hizov1.SearchRequest{
+	query := &hizov1.SearchRequest{
 		Principal: c.Principal, Resource: c.Resource, Action: strings.Join(c.Action, ","), Decision: c.Decision,
 		SinceUnixMs: int64(c.Since), UntilUnixMs: int64(c.Until), ReleasesAndDenials: c.ReleasesAndRefusals,
 	}
 	if c.AsPipeline.Name != "" {
-		question.AsPipeline = c.AsPipeline.String()
+		query.AsPipeline = c.AsPipeline.String()
 	}
 	var found *hizov1.SearchResponse
 	var err error
 	if c.Claim != "" {
-		found, err = c.searchByClaim(s, cl, question)
+		found, err = c.searchByClaim(s, cl, query)
 	} else {
-		found, err = searchAudit(s, cl, question, c.Limit, nil)
+		found, err = searchAudit(s, cl, query, c.Limit, nil)
 	}
 	if err != nil {
 		return err
@@ -48,13 +48,13 @@ func (c *searchCmd) Run(s *cli.Session, cl *client.Client) error {
 }
 
 // searchAudit gets up to limit records (0: all), page by page. If keep is not nil, it selects among them.
-func searchAudit(s *cli.Session, cl *client.Client, question *hizov1.SearchRequest, limit int, keep func(*hizov1.AuditRecord) bool) (*hizov1.SearchResponse, error) {
+func searchAudit(s *cli.Session, cl *client.Client, query *hizov1.SearchRequest, limit int, keep func(*hizov1.AuditRecord) bool) (*hizov1.SearchResponse, error) {
 	found := &hizov1.SearchResponse{}
 	for {
 		if keep == nil {
-			question.Limit = cli.PageSize(limit, len(found.Records))
+			query.Limit = cli.PageSize(limit, len(found.Records))
 		}
-		page, err := cl.Audit().Search(s.Ctx, question)
+		page, err := cl.Audit().Search(s.Ctx, query)
 		if err != nil {
 			return nil, err
 		}
@@ -73,23 +73,24 @@ func searchAudit(s *cli.Session, cl *client.Client, question *hizov1.SearchReque
 		if found.NextBefore == 0 || limit > 0 && len(found.Records) == limit {
 			return found, nil
 		}
-		question.Before, question.Continuation = page.GetNextBefore(), page.GetContinuation()
+		query.Before, query.Continuation = page.GetNextBefore(), page.GetContinuation()
 	}
 }
 
-// longestLogin is how long before a request its login can have been, as the server has it.
-const longestLogin = 24 * time.Hour
+// maxTokenLifetime is the server's maximum lifetime of a token, and so the longest time between a login
+// and a request.
+const maxTokenLifetime = 24 * time.Hour
 
 // searchByClaim finds the logins first, and then the records of their tokens. Only the record of a login has its claims, which
 // keeps the log small.
-func (c *searchCmd) searchByClaim(s *cli.Session, cl *client.Client, question *hizov1.SearchRequest) (*hizov1.SearchResponse, error) {
+func (c *searchCmd) searchByClaim(s *cli.Session, cl *client.Client, query *hizov1.SearchRequest) (*hizov1.SearchResponse, error) {
 	logins, err := searchAudit(s, cl, &hizov1.SearchRequest{
 		Principal: c.Principal, Action: "login", Decision: "allowed", Claim: string(c.Claim),
-		SinceUnixMs: max(0, int64(c.Since)-longestLogin.Milliseconds()), UntilUnixMs: int64(c.Until),
+		SinceUnixMs: max(0, int64(c.Since)-maxTokenLifetime.Milliseconds()), UntilUnixMs: int64(c.Until),
 	}, 0, nil)
 	if len(logins.GetRecords()) == 0 {
 		if err == nil { // the cluster has not checked the other filters yet
-			_, err = searchAudit(s, cl, question, 1, nil)
+			_, err = searchAudit(s, cl, query, 1, nil)
 		}
 		if err == nil {
 			s.Note("no login of that time has this claim")
@@ -101,10 +102,10 @@ func (c *searchCmd) searchByClaim(s *cli.Session, cl *client.Client, question *h
 		tokens[r.GetClaims()["token"]], principals[r.GetPrincipal()], first = true, true, min(first, r.GetTimeUnixMs())
 	}
 	if len(principals) == 1 {
-		question.Principal = logins.Records[0].GetPrincipal()
+		query.Principal = logins.Records[0].GetPrincipal()
 	}
-	question.SinceUnixMs = max(question.SinceUnixMs, first)
-	found, err := searchAudit(s, cl, question, c.Limit, func(r *hizov1.AuditRecord) bool {
+	query.SinceUnixMs = max(query.SinceUnixMs, first)
+	found, err := searchAudit(s, cl, query, c.Limit, func(r *hizov1.AuditRecord) bool {
 		return principals[r.GetPrincipal()] && tokens[r.GetClaims()["token"]]
 	})
 	if err == nil {
@@ -119,6 +120,6 @@ func noteIncomplete(s *cli.Session, nextBefore uint64, gap *hizov1.AuditGap) {
 		s.Note("there may be more: raise --limit")
 	}
 	if gap != nil {
-		s.Note("this answer begins at %s (record %d): earlier records are only in the archive", cli.FormatTimeMilli(gap.FirstUnixMs), gap.FirstSequence)
+		s.Note("the results begin at %s (record %d): earlier records are only in the archive", cli.FormatTimeMilli(gap.FirstUnixMs), gap.FirstSequence)
 	}
 }

@@ -15,10 +15,10 @@ type sinkCmd struct {
 	Test    sinkTestCmd    `cmd:"" help:"Send one test record to a receiver. Stores no sink."`
 	Put     sinkPutCmd     `cmd:"" help:"Propose a sink, or new settings for one. It takes effect 24 hours after a SecurityEngineer has confirmed it."`
 	Delete  sinkDeleteCmd  `cmd:"" help:"Propose to delete a sink."`
-	Confirm sinkConfirmCmd `cmd:"" help:"Confirm a change of a sink or of the retention that another person has proposed."`
-	Cancel  sinkCancelCmd  `cmd:"" help:"Drop a change of a sink or of the retention that is not in effect yet."`
-	List    sinkListCmd    `cmd:"" help:"List the sinks, and the changes that are not in effect yet."`
-	Status  sinkStatusCmd  `cmd:"" help:"Show how far each sink has come. Ends with an error if a sink fails."`
+	Confirm sinkConfirmCmd `cmd:"" help:"Confirm a change to a sink or the retention that another user proposed."`
+	Cancel  sinkCancelCmd  `cmd:"" help:"Cancel a pending change to a sink or the retention."`
+	List    sinkListCmd    `cmd:"" help:"List the sinks and pending changes."`
+	Status  sinkStatusCmd  `cmd:"" help:"Show the progress of each sink. Exits with an error if a sink is failing."`
 	Resend  sinkResendCmd  `cmd:"" help:"Send a range of records again, after a receiver has lost them."`
 }
 
@@ -29,7 +29,7 @@ type sinkFlags struct {
 	Option         []string     `placeholder:"K=V" sep:"none" help:"An option of the receiver, such as url=https://logs.example; K=@FILE reads a file; may be repeated. Options are not secret."`
 	CredentialFile string       `placeholder:"FILE" help:"File with the token or key for the receiver; - is standard input."`
 	Private        bool         `help:"Also send the addresses, reasons and claims of records."`
-	Archive        bool         `help:"Mark the sink as the archive: the nodes may drop records that were read back from it."`
+	Archive        bool         `help:"Mark the sink as the archive: the nodes can prune records after reading them back from it."`
 	LockFor        cli.Duration `placeholder:"TIME" help:"How long stored objects are locked against deletion."`
 	From           uint64       `placeholder:"N" help:"Number of the first record that a new sink gets. Default: the oldest."`
 }
@@ -44,7 +44,7 @@ func (f *sinkFlags) read(s *cli.Session) (sink *hizov1.Sink, credential []byte, 
 }
 
 type nowFlag struct {
-	Now bool `help:"Take effect at once, without a second person. Works only in a development cluster."`
+	Now bool `help:"Apply the change immediately, without a second approver. Only in a development cluster."`
 }
 
 type sinkTestCmd struct{ sinkFlags }
@@ -85,8 +85,8 @@ func (c *sinkDeleteCmd) Run(s *cli.Session, cl *client.Client) error {
 }
 
 type sinkConfirmCmd struct {
-	ID  string `arg:"" help:"Id of the change, as the list of sinks shows it."`
-	Yes bool   `help:"Do not ask."`
+	ID  string `arg:"" help:"ID of the change, as the list of sinks shows it."`
+	Yes bool   `help:"Skip the confirmation prompt."`
 }
 
 func (c *sinkConfirmCmd) Run(s *cli.Session, cl *client.Client) error {
@@ -107,7 +107,7 @@ func (c *sinkConfirmCmd) Run(s *cli.Session, cl *client.Client) error {
 }
 
 type sinkCancelCmd struct {
-	ID string `arg:"" help:"Id of the change, as the list of sinks shows it."`
+	ID string `arg:"" help:"ID of the change, as the list of sinks shows it."`
 }
 
 func (c *sinkCancelCmd) Run(s *cli.Session, cl *client.Client) error {
@@ -148,7 +148,7 @@ func (c *sinkStatusCmd) Run(s *cli.Session, cl *client.Client) error {
 	for _, st := range r.GetSinks() {
 		state := "ok"
 		if st.GetError() != "" {
-			state = "fails since " + cli.FormatTime(st.GetFailingSinceUnixMs()/1000) + ": " + st.GetError()
+			state = "failing since " + cli.FormatTime(st.GetFailingSinceUnixMs()/1000) + ": " + st.GetError()
 			failing = append(failing, st.GetSink().GetName())
 		}
 		t.Add(st.GetSink().GetName(), fmt.Sprint(st.GetNext()), fmt.Sprint(st.GetWaiting()), cli.FormatSeconds(st.GetLagSeconds()),
@@ -157,7 +157,7 @@ func (c *sinkStatusCmd) Run(s *cli.Session, cl *client.Client) error {
 	if err := s.Show(r, t); err != nil || len(failing) == 0 {
 		return err
 	}
-	return fmt.Errorf("failing sinks: %s; the leader tries again at least once a minute", strings.Join(failing, ", "))
+	return fmt.Errorf("failing sinks: %s; the leader retries at least once a minute", strings.Join(failing, ", "))
 }
 
 type sinkResendCmd struct {
@@ -176,7 +176,7 @@ func showChange(s *cli.Session, c *hizov1.SinkChange, err error) error {
 	t.Add("what", sinkChangeText(c))
 	t.Add("state", sinkChangeState(c))
 	if !c.GetInEffect() && c.GetConfirmedBy() == "" {
-		t.Add("next", "another person with the role SecurityEngineer runs: hizo audit sink confirm "+c.GetId())
+		t.Add("next", "another user with the role SecurityEngineer runs: hizo audit sink confirm "+c.GetId())
 	}
 	return s.ShowResult(c, err, t)
 }
@@ -194,7 +194,7 @@ func sinkChangeState(c *hizov1.SinkChange) string {
 func sinkChangeText(c *hizov1.SinkChange) string {
 	switch sink := c.GetSink(); {
 	case sink == nil:
-		return "keep records " + keepText(c.GetKeepSeconds())
+		return "keep records " + formatRetention(c.GetKeepSeconds())
 	case !c.GetDelete():
 		return "put the sink " + sink.GetName() + ": " + sinkText(sink)
 	case sink.GetArchive():
@@ -221,7 +221,7 @@ func sinkText(s *hizov1.Sink) string {
 	add(s.GetHasCredential(), "with a credential")
 	add(s.GetPrivate(), "with addresses and reasons")
 	add(s.GetArchive(), "archive")
-	add(s.GetLockForSeconds() > 0, "locked "+keepText(s.GetLockForSeconds()))
+	add(s.GetLockForSeconds() > 0, "locked "+formatRetention(s.GetLockForSeconds()))
 	add(s.GetFrom() > 0, fmt.Sprintf("from record %d", s.GetFrom()))
 	return strings.Join(parts, ", ")
 }

@@ -28,16 +28,17 @@ func (c *tailCmd) Run(s *cli.Session, cl *client.Client) error {
 		switch {
 		case err == nil, s.Ctx.Err() != nil: // Ctrl-C is the normal end of --follow
 			return nil
-		case !c.Follow || next == 0 || !broken(err):
+		case !c.Follow || next == 0 || !isConnectionError(err):
 			return err
 		}
-		// The connection broke after some records, as in a fail-over: continue after the last record shown.
+		// The stream broke after some records, for example in a failover. Resume after the last
+		// record shown.
 		request = &hizov1.TailRequest{From: next, Follow: true}
 	}
 }
 
-// broken reports whether an error is a connection failure rather than a response of the server.
-func broken(err error) bool {
+// isConnectionError reports whether an error is a connection failure rather than a response of the server.
+func isConnectionError(err error) bool {
 	e, ok := errors.AsType[*client.Error](err)
 	return ok && (e.Code == codes.Unavailable || e.Reason == "" && (e.Code == codes.Unknown || e.Code == codes.Internal))
 }

@@ -16,15 +16,15 @@ import (
 type verifyCmd struct {
 	Export string `arg:"" optional:"" help:"The export, a directory of the archive, or - for standard input. Without it, the cluster's log is fetched and verified."`
 	Trust  string `env:"HIZO_TRUST" type:"path" placeholder:"FILE" help:"The trust file that \"hizo cluster init\" wrote (HIZO_TRUST)."`
-	State  string `type:"path" placeholder:"FILE" help:"Continue where the last verification with this file ended, and keep the new state in it."`
+	State  string `type:"path" placeholder:"FILE" help:"Resume from the state in this file, and save the new state to it."`
 
 	MinSigners    int  `default:"1" placeholder:"N" help:"Fail unless the cluster that signed the newest checkpoint has at least N members."`
-	Complete      bool `help:"Fail if older records are missing, as they are on the nodes once a retention has dropped them."`
+	Complete      bool `help:"Fail if older records are missing, as they are on the nodes after pruning."`
 	AllowUnsigned bool `help:"Accept records after the newest checkpoint, which no member has signed yet."`
 }
 
 func (c *verifyCmd) Run(s *cli.Session) error {
-	from, err := c.begin()
+	from, err := c.initialState()
 	if err != nil {
 		return err
 	}
@@ -35,7 +35,7 @@ func (c *verifyCmd) Run(s *cli.Session) error {
 		}
 		return err
 	}
-	if err := c.vouched(report); err != nil {
+	if err := c.checkSignatures(report); err != nil {
 		return fmt.Errorf("NOT VERIFIED: %w", err)
 	}
 	if report.First > from.Size {
@@ -50,9 +50,9 @@ func (c *verifyCmd) Run(s *cli.Session) error {
 		first += " of " + cli.FormatTimeMilli(report.FirstTime)
 	}
 	if n := len(report.State.Signers); n < 3 && c.MinSigners < 2 {
-		s.Note("the cluster has only %d members: whoever holds the keys of a majority of them could have written this log; compare it with the state of an earlier verification (--state)", n)
+		s.Note("the cluster has only %d members: anyone who holds the keys of a majority of them could have written this log; compare it with the state of an earlier verification (--state)", n)
 	}
-	if err := c.keep(report.State); err != nil {
+	if err := c.saveState(report.State); err != nil {
 		return err
 	}
 	return s.ShowValue(struct {
@@ -79,8 +79,8 @@ func (c *verifyCmd) Run(s *cli.Session) error {
 	}})
 }
 
-// vouched checks that enough members signed the records. Without signatures, anybody could have invented them.
-func (c *verifyCmd) vouched(r audit.Report) error {
+// checkSignatures checks that enough members signed the records. Unsigned records could be forged.
+func (c *verifyCmd) checkSignatures(r audit.Report) error {
 	switch {
 	case r.State.Size == 0:
 		return errors.New("the export holds no checkpoint, so no member has signed its records: export again from record 0")
@@ -93,8 +93,9 @@ func (c *verifyCmd) vouched(r audit.Report) error {
 	return nil
 }
 
-// begin returns the state to verify from: that of the last verification, else the beginning that the trust file names.
-func (c *verifyCmd) begin() (audit.State, error) {
+// initialState returns the state to verify from: the saved state of the last verification, or else the
+// genesis in the trust file.
+func (c *verifyCmd) initialState() (audit.State, error) {
 	if c.State != "" {
 		state, err := readState(c.State)
 		if err == nil && c.Trust != "" {
@@ -105,14 +106,14 @@ func (c *verifyCmd) begin() (audit.State, error) {
 			if trust.Cluster != state.Cluster || trust.Genesis != state.Genesis {
 				return state, fmt.Errorf("%s and %s are of different clusters", c.Trust, c.State)
 			}
-			state.Restores = trust.Restores // a restore since the last verification is named in the trust file only
+			state.Restores = trust.Restores // only the trust file lists a restore made since the last verification
 		}
 		if err == nil || !errors.Is(err, os.ErrNotExist) {
 			return state, err
 		}
 	}
 	if c.Trust == "" {
-		return audit.State{}, errors.New("nothing is trusted yet: pass --trust FILE, which `hizo cluster init` wrote")
+		return audit.State{}, errors.New("no trust file configured: pass --trust FILE, which `hizo cluster init` wrote")
 	}
 	trust, err := cli.ReadTrust(c.Trust)
 	return trust.InitialState(), err
@@ -142,16 +143,17 @@ func (c *verifyCmd) verify(s *cli.Session, from audit.State) (audit.Report, erro
 		r, w := io.Pipe()
 		go func() { w.CloseWithError(export(s, cl, from.Size, 0, w)) }()
 		defer r.Close()
-		// Only the cluster can send the rest from any record. A file is verified as a whole.
+		// Save progress only for the live log, which can resume at any record. A file is always
+		// verified in full.
 		p := progress{cmd: c, written: time.Now()}
-		report, err := audit.VerifyWithProgress(r, from, p.reached)
+		report, err := audit.VerifyWithProgress(r, from, p.onCheckpoint)
 		if err == nil {
 			return report, nil
 		}
 		if errors.Is(err, context.Canceled) {
 			err = errors.New("interrupted")
 		}
-		return report, p.cutOff(err)
+		return report, p.saveOnError(err)
 	}
 	f, err := os.Open(c.Export)
 	if err != nil {

@@ -10,35 +10,37 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 )
 
-// keepEvery is the time between two writes of --state during a verification.
-const keepEvery = 2 * time.Second
+// saveInterval is the time between two writes of --state during a verification.
+const saveInterval = 2 * time.Second
 
-// progress keeps the state of a verification on the way.
+// progress saves the state of a running verification periodically.
 type progress struct {
 	cmd     *verifyCmd
-	state   audit.State // at the newest checkpoint that counts
+	state   audit.State // state at the newest checkpoint with enough signers
 	written time.Time
 }
 
-// reached takes the state at a verified checkpoint. A checkpoint of too few members is no ground for the next verification.
-func (p *progress) reached(state audit.State) error {
+// onCheckpoint records the state at a verified checkpoint. It ignores checkpoints with too few signers,
+// so that no later verification resumes from one.
+func (p *progress) onCheckpoint(state audit.State) error {
 	if len(state.Signers) < p.cmd.MinSigners {
 		return nil
 	}
 	p.state = state
-	if time.Since(p.written) < keepEvery {
+	if time.Since(p.written) < saveInterval {
 		return nil
 	}
 	p.written = time.Now()
-	return p.cmd.keep(state)
+	return p.cmd.saveState(state)
 }
 
-// cutOff keeps the newest state, and adds to an error how far the verification came.
-func (p *progress) cutOff(why error) error {
+// saveOnError saves the newest state after an interruption, and adds the number of verified records to
+// the error.
+func (p *progress) saveOnError(why error) error {
 	if _, forged := errors.AsType[*audit.VerifyError](why); forged || p.state.Size == 0 {
 		return why
 	}
-	if err := p.cmd.keep(p.state); err != nil {
+	if err := p.cmd.saveState(p.state); err != nil {
 		return errors.Join(why, err)
 	}
 	next := "run the command again to continue there"
@@ -48,8 +50,8 @@ func (p *progress) cutOff(why error) error {
 	return fmt.Errorf("only the first %d records are verified (%s): %w", p.state.Size, next, why)
 }
 
-// keep writes the file of --state, if there is one.
-func (c *verifyCmd) keep(state audit.State) error {
+// saveState writes the file of --state, if there is one.
+func (c *verifyCmd) saveState(state audit.State) error {
 	if c.State == "" {
 		return nil
 	}

@@ -84,9 +84,9 @@ func TestVerifyKeepsItsStateOnTheWay(t *testing.T) {
 		since   time.Duration // the last write
 		signers audit.Signers
 		kept    uint64
-	}{{keepEvery, two, 1}, {0, two, 1}, {keepEvery, one, 1}, {keepEvery, two, 4}} {
+	}{{saveInterval, two, 1}, {0, two, 1}, {saveInterval, one, 1}, {saveInterval, two, 4}} {
 		p.written = time.Now().Add(-step.since)
-		if err := p.reached(audit.State{Cluster: "ab", Size: uint64(i + 1), Signers: step.signers}); err != nil {
+		if err := p.onCheckpoint(audit.State{Cluster: "ab", Size: uint64(i + 1), Signers: step.signers}); err != nil {
 			t.Fatal(err)
 		}
 		if state, err := readState(p.cmd.State); state.Size != step.kept {

@@ -24,7 +24,7 @@ func TestVerifyDemandsSignatures(t *testing.T) {
 		{"too few signers", verifyCmd{MinSigners: 4}, audit.Report{State: audit.State{Size: 9, Signers: signers}, Checkpoints: 1}, "--min-signers 4"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			err := tt.cmd.vouched(tt.report)
+			err := tt.cmd.checkSignatures(tt.report)
 			if (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
 				t.Errorf("got %v, want %q", err, tt.want)
 			}

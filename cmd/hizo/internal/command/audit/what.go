@@ -13,20 +13,20 @@ import (
 
 type whatCmd struct {
 	Principal string        `arg:"" help:"user/NAME or workload/NAME."`
-	Claim     cli.ClaimFlag `placeholder:"NAME=VALUE" help:"Only what logins with this claim got, such as slurm.job=42. Needs the role Auditor."`
+	Claim     cli.ClaimFlag `placeholder:"NAME=VALUE" help:"Only values received by logins with this claim, such as slurm.job=42. Requires the Auditor role."`
 	cli.TimeRange
-	Valid  bool `help:"Leave out what has ended or was rotated."`
+	Valid  bool `help:"Omit values that have expired, or were revoked or rotated."`
 	Limit  int  `xor:"all" help:"Show at most this many values (default: all)."`
-	Rotate bool `xor:"all" help:"Start the rotations and revoke the leases that end these values. Exit code 2: something is left for you to do."`
+	Rotate bool `xor:"all" help:"Start the rotations and revoke the leases that invalidate these values. Exits with 2 if manual steps remain."`
 }
 
 func (c *whatCmd) Run(s *cli.Session, cl *client.Client) error {
-	question := &hizov1.WhatRequest{Principal: c.Principal, Claim: string(c.Claim), SinceUnixMs: int64(c.Since), UntilUnixMs: int64(c.Until)}
+	query := &hizov1.WhatRequest{Principal: c.Principal, Claim: string(c.Claim), SinceUnixMs: int64(c.Since), UntilUnixMs: int64(c.Until)}
 	found, seen := &hizov1.WhatResponse{}, map[string]bool{}
 	t := cli.Table{Head: []string{"VALUE", "FIELD", "HOW", "LAST", "STATE", "REMEDY", "WHY"}}
 	for more := true; more; more = found.NextBefore != 0 && (c.Limit <= 0 || len(found.Values) < c.Limit) {
-		question.Limit = cli.PageSize(c.Limit, len(found.Values))
-		page, err := cl.Audit().What(s.Ctx, question)
+		query.Limit = cli.PageSize(c.Limit, len(found.Values))
+		page, err := cl.Audit().What(s.Ctx, query)
 		if err != nil {
 			return err
 		}
@@ -37,23 +37,23 @@ func (c *whatCmd) Run(s *cli.Session, cl *client.Client) error {
 			}
 		}
 		found.NextBefore, found.Gap = page.NextBefore, page.Gap
-		question.Before, question.Continuation = page.NextBefore, page.Continuation
+		query.Before, query.Continuation = page.NextBefore, page.Continuation
 	}
 	noteIncomplete(s, found.NextBefore, found.Gap)
 	if err := s.Show(found, t); err != nil {
 		return err
 	}
 	if c.Rotate {
-		return endValues(s, cl, found.Values, found.Gap)
+		return applyRemedies(s, cl, found.Values, found.Gap)
 	}
 	if s.Flags.Format == "table" && slices.ContainsFunc(found.Values, func(v *hizov1.ReceivedValue) bool { return v.Remedy == "rotate" || v.Remedy == "revoke" }) {
-		s.Note("to rotate and revoke all of that, first end the access of %s, then repeat this command with --rotate", c.Principal)
+		s.Note("to rotate and revoke all of that, first revoke the access of %s, then repeat this command with --rotate", c.Principal)
 	}
 	return nil
 }
 
-// endValues carries out the remedies, each once. One that fails does not stop the others.
-func endValues(s *cli.Session, cl *client.Client, values []*hizov1.ReceivedValue, gap *hizov1.AuditGap) error {
+// applyRemedies applies each remedy once. It continues after a failure.
+func applyRemedies(s *cli.Session, cl *client.Client, values []*hizov1.ReceivedValue, gap *hizov1.AuditGap) error {
 	done, code := map[[3]string]bool{}, 0
 	for _, v := range values {
 		r := v.GetLast()
@@ -73,7 +73,7 @@ func endValues(s *cli.Session, cl *client.Client, values []*hizov1.ReceivedValue
 		case "wait":
 			did = v.Why
 		default:
-			err = &cli.RotationFailedError{Text: "no rotation ends this value: change it where it is checked, and store the new one"}
+			err = &cli.RotationFailedError{Text: "no rotation invalidates this value: change it on the server that accepts it, and store the new one"}
 		}
 		if err != nil && s.Ctx.Err() != nil {
 			return err

@@ -11,29 +11,29 @@ import (
 )
 
 type whoCmd struct {
-	Secret    cli.SecretName `arg:"" name:"vault/path" help:"A secret, a lease role, or a pipeline with sealed values."`
-	Field     string         `placeholder:"F" help:"Only releases that included this field, or this sealed variable."`
+	Secret    cli.SecretName `arg:"" name:"vault/path" help:"A secret, a lease role, or a pipeline with encrypted variables."`
+	Field     string         `placeholder:"F" help:"Only releases that included this field, or this encrypted variable."`
 	Version   uint32         `placeholder:"N" help:"Only this version."`
 	Principal string         `placeholder:"P" help:"Only releases to this identity."`
-	How       []string       `placeholder:"WAY" help:"Only these ways: reveal, compare, inject, open, lease, connect, upstream.check, lease.admin, rotation, backup."`
+	How       []string       `placeholder:"WAY" help:"Only these methods: reveal, compare, inject, open, lease, connect, upstream.check, lease.admin, rotation, backup."`
 	cli.TimeRange
 	Limit int `default:"100" help:"Show at most this many releases; 0: all."`
 }
 
 func (c *whoCmd) Run(s *cli.Session, cl *client.Client) error {
-	question := &hizov1.WhoRequest{
+	query := &hizov1.WhoRequest{
 		Resource: c.Secret.String(), Field: c.Field, Version: c.Version, Principal: c.Principal, How: c.How,
 		SinceUnixMs: int64(c.Since), UntilUnixMs: int64(c.Until),
 	}
 	found := &hizov1.WhoResponse{}
 	for more := true; more; more = found.NextBefore != 0 && (c.Limit <= 0 || len(found.Releases) < c.Limit) {
-		question.Limit = cli.PageSize(c.Limit, len(found.Releases))
-		page, err := cl.Audit().Who(s.Ctx, question)
+		query.Limit = cli.PageSize(c.Limit, len(found.Releases))
+		page, err := cl.Audit().Who(s.Ctx, query)
 		if err != nil {
 			return err
 		}
 		found.Releases, found.NextBefore, found.Gap = append(found.Releases, page.Releases...), page.NextBefore, page.Gap
-		question.Before, question.Continuation = page.NextBefore, page.Continuation
+		query.Before, query.Continuation = page.NextBefore, page.Continuation
 	}
 	t := cli.Table{Head: []string{"SEQUENCE", "TIME", "PRINCIPAL", "HOW", "VERSION", "FIELD", "DETAIL"}}
 	if slices.ContainsFunc(found.Releases, func(r *hizov1.Release) bool { return r.ClientAddress+r.Reason != "" }) {

@@ -15,7 +15,7 @@ type bindingCmd struct {
 	Put    bindingPutCmd    `cmd:"" help:"Let tokens with certain claims log in as a workload."`
 	List   bindingListCmd   `cmd:"" help:"List bindings."`
 	Show   bindingShowCmd   `cmd:"" help:"Show a binding."`
-	Delete bindingDeleteCmd `cmd:"" help:"Delete a binding and end every login made with it."`
+	Delete bindingDeleteCmd `cmd:"" help:"Delete a binding and revoke all tokens issued through it."`
 	Test   bindingTestCmd   `cmd:"" help:"Show whether a token matches a binding, and why, without logging in."`
 }
 
@@ -26,7 +26,7 @@ type bindingPutCmd struct {
 	Match     []string     `sep:"none" placeholder:"EXPR" help:"Claims that must be equal: 'repository == \"org/model\" && ref == \"refs/heads/main\"', or repository=org/model. May be repeated; all of them must hold."`
 	Condition string       `placeholder:"CEDAR" help:"A Cedar expression over context.claims that must also hold; @FILE reads it from a file."`
 	Carry     []string     `placeholder:"CLAIM" help:"Further claims to pass on to policies in context.claims."`
-	MaxTTL    cli.Duration `name:"max-ttl" placeholder:"DURATION" help:"Longest time of a login with all its renewals (default: 1h; at most 24h)."`
+	MaxTTL    cli.Duration `name:"max-ttl" placeholder:"DURATION" help:"Maximum lifetime of a token, including renewals (default: 1h; at most 24h)."`
 }
 
 func (c *bindingPutCmd) Run(s *cli.Session, cl *client.Client) error {
@@ -53,7 +53,8 @@ func (c *bindingPutCmd) Run(s *cli.Session, cl *client.Client) error {
 
 var errMatch = errors.New(`--match takes 'CLAIM == "VALUE" && CLAIM == "VALUE"' or CLAIM=VALUE: use --condition for any other expression`)
 
-// parseMatch reads one --match, which knows only == and &&. Everything else is Cedar, which the server parses.
+// parseMatch parses one --match, which supports only == and &&. Other expressions belong in
+// --condition, which the server parses as Cedar.
 func parseMatch(text string) ([]*hizov1.Claim, error) {
 	name, value, plain := strings.Cut(text, "=")
 	if plain && !strings.HasPrefix(value, "=") && claimName(name) {
@@ -104,7 +105,7 @@ func bindingTable(b *hizov1.Binding) cli.Table {
 	if len(b.GetCarry()) > 0 {
 		t.Add("carries", strings.Join(b.GetCarry(), ", "))
 	}
-	t.Add("logins last", cli.FormatSeconds(b.GetMaxTtlSeconds()))
+	t.Add("max TTL", cli.FormatSeconds(b.GetMaxTtlSeconds()))
 	t.Add("by", b.GetBy())
 	t.Add("created", cli.FormatTime(b.GetCreatedUnix()))
 	return t
@@ -116,16 +117,16 @@ type bindingListCmd struct{}
 
 func (bindingListCmd) Run(s *cli.Session, cl *client.Client) error {
 	l, err := cl.Issuers().ListBindings(s.Ctx, &hizov1.ListBindingsRequest{})
-	t := cli.Table{Head: []string{"BINDING", "ISSUER", "WORKLOAD", "DEMANDS"}}
+	t := cli.Table{Head: []string{"BINDING", "ISSUER", "WORKLOAD", "CONDITIONS"}}
 	for _, b := range l.GetBindings() {
-		var demands []string
+		var conditions []string
 		for _, m := range b.GetMatch() {
-			demands = append(demands, matchText(m))
+			conditions = append(conditions, matchText(m))
 		}
 		if b.GetCondition() != "" {
-			demands = append(demands, b.GetCondition())
+			conditions = append(conditions, b.GetCondition())
 		}
-		t.Add(b.GetName(), b.GetIssuer(), b.GetWorkload(), strings.Join(demands, " && "))
+		t.Add(b.GetName(), b.GetIssuer(), b.GetWorkload(), strings.Join(conditions, " && "))
 	}
 	return s.ShowResult(l, err, t)
 }
@@ -141,11 +142,11 @@ func (c *bindingShowCmd) Run(s *cli.Session, cl *client.Client) error {
 
 type bindingDeleteCmd struct {
 	Name string `arg:"" help:"Name of the binding."`
-	Yes  bool   `help:"Do not ask."`
+	Yes  bool   `help:"Skip the confirmation prompt."`
 }
 
 func (c *bindingDeleteCmd) Run(s *cli.Session, cl *client.Client) error {
-	if err := s.Confirm(fmt.Sprintf("Delete the binding %s and end every login made with it?", c.Name), c.Yes); err != nil {
+	if err := s.Confirm(fmt.Sprintf("Delete the binding %s and revoke all tokens issued through it?", c.Name), c.Yes); err != nil {
 		return err
 	}
 	r, err := cl.Issuers().DeleteBinding(s.Ctx, &hizov1.DeleteBindingRequest{Name: c.Name})

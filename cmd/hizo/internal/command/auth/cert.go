@@ -17,7 +17,7 @@ import (
 )
 
 type certCmd struct {
-	Issue certIssueCmd `cmd:"" help:"Make a key pair and a client certificate for it, signed by the cluster's CA."`
+	Issue certIssueCmd `cmd:"" help:"Generate a key pair and a client certificate signed by the cluster's CA."`
 }
 
 type certIssueCmd struct {

@@ -18,12 +18,12 @@ import (
 
 type idTokenCmd struct {
 	Setup    idTokenSetupCmd    `cmd:"" help:"Make the cluster an identity provider for its jobs, or change the publisher."`
-	Publish  idTokenPublishCmd  `cmd:"" help:"Write the discovery page and the public keys for a web server. Run it daily: it also rotates the keys."`
+	Publish  idTokenPublishCmd  `cmd:"" help:"Write the discovery document and the public keys for a web server. Run it daily: it also rotates the keys."`
 	Allow    idTokenAllowCmd    `cmd:"" help:"Let the runs of a pipeline get tokens for an audience."`
-	Disallow idTokenDisallowCmd `cmd:"" help:"Take an audience away from a pipeline."`
+	Disallow idTokenDisallowCmd `cmd:"" help:"Remove an audience from a pipeline."`
 	Show     idTokenShowCmd     `cmd:"" help:"Show the URL and the keys."`
-	Rotate   idTokenRotateCmd   `cmd:"" help:"Make the next key ahead of the schedule. It signs a day after it is published."`
-	Delete   idTokenDeleteCmd   `cmd:"" help:"Switch ID tokens off and remove the keys."`
+	Rotate   idTokenRotateCmd   `cmd:"" help:"Generate the next key ahead of schedule. It starts signing a day after it is published."`
+	Delete   idTokenDeleteCmd   `cmd:"" help:"Disable ID tokens and delete the keys."`
 }
 
 func showIDProvider(s *cli.Session, p *hizov1.IDProvider, err error) error {
@@ -78,7 +78,8 @@ func (c *idTokenPublishCmd) Run(s *cli.Session, cl *client.Client) error {
 	}
 }
 
-// writePublic replaces a file in one step. The web server's user can read it, whatever the umask is.
+// writePublic atomically replaces a file with a world-readable one, regardless of the umask, so
+// that the web server can read it.
 func writePublic(dir, file, text string) error {
 	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
 		if err := cmp.Or(os.MkdirAll(dir, 0o755), os.Chmod(dir, 0o755)); err != nil {

@@ -10,14 +10,14 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 )
 
-// maxKeySet bounds a key set in bytes, as the server does.
+// maxKeySet limits a key set in bytes, as the server does.
 const maxKeySet = 256 << 10
 
 type issuerCmd struct {
 	Put    issuerPutCmd    `cmd:"" help:"Trust an identity provider to log in workloads, or change its settings."`
 	List   issuerListCmd   `cmd:"" help:"List the trusted identity providers."`
 	Show   issuerShowCmd   `cmd:"" help:"Show the settings of an identity provider."`
-	Delete issuerDeleteCmd `cmd:"" help:"Stop trusting an identity provider and end every login made with it."`
+	Delete issuerDeleteCmd `cmd:"" help:"Stop trusting an identity provider and revoke all tokens issued through it."`
 }
 
 type issuerPutCmd struct {
@@ -34,11 +34,11 @@ type issuerPutCmd struct {
 	CA         string `name:"ca" type:"path" placeholder:"FILE" help:"The CA of the issuer's server in PEM (default: the system's)."`
 	AllowLocal bool   `help:"Allow fetching the provider's keys from loopback and link-local addresses."`
 
-	Audience  []string     `placeholder:"TEXT" help:"Audience that the provider's tokens must name (claim aud; default: this cluster)."`
-	Algorithm []string     `placeholder:"ALG" help:"Accepted signature algorithms (default: RS256,ES256)."`
-	Once      bool         `help:"Accept each token for one login only."`
-	MaxAge    cli.Duration `placeholder:"DURATION" help:"Accept tokens only up to this time after they were issued (default: 25h)."`
-	EndLogins bool         `help:"End every login made with this identity provider."`
+	Audience     []string     `placeholder:"TEXT" help:"Audience that the provider's tokens must name (claim aud; default: this cluster)."`
+	Algorithm    []string     `placeholder:"ALG" help:"Accepted signature algorithms (default: RS256,ES256)."`
+	Once         bool         `help:"Accept each token for one login only."`
+	MaxAge       cli.Duration `placeholder:"DURATION" help:"Accept tokens only up to this time after they were issued (default: 25h)."`
+	RevokeLogins bool         `help:"Revoke all tokens issued through this identity provider."`
 }
 
 // URLs of the identity providers that have a flag of their own.
@@ -83,7 +83,7 @@ func (c *issuerPutCmd) Run(s *cli.Session, cl *client.Client) error {
 			return fmt.Errorf("CA of the issuer: %w", err)
 		}
 	}
-	out, err := cl.Issuers().PutIssuer(s.Ctx, &hizov1.PutIssuerRequest{Issuer: in, RevokeLogins: c.EndLogins})
+	out, err := cl.Issuers().PutIssuer(s.Ctx, &hizov1.PutIssuerRequest{Issuer: in, RevokeLogins: c.RevokeLogins})
 	return s.ShowResult(out, err, issuerTable(out))
 }
 
@@ -102,7 +102,7 @@ func issuerTable(i *hizov1.Issuer) cli.Table {
 	}}
 }
 
-// keysOf says where the public keys of an issuer come from.
+// keysOf describes the source of an issuer's public keys.
 func keysOf(i *hizov1.Issuer) string {
 	switch {
 	case i.GetKind() == "spiffe":
@@ -148,11 +148,11 @@ func (c *issuerShowCmd) Run(s *cli.Session, cl *client.Client) error {
 
 type issuerDeleteCmd struct {
 	Name string `arg:"" help:"Name of the issuer."`
-	Yes  bool   `help:"Do not ask."`
+	Yes  bool   `help:"Skip the confirmation prompt."`
 }
 
 func (c *issuerDeleteCmd) Run(s *cli.Session, cl *client.Client) error {
-	if err := s.Confirm(fmt.Sprintf("Delete the issuer %s and end every login made with it?", c.Name), c.Yes); err != nil {
+	if err := s.Confirm(fmt.Sprintf("Delete the issuer %s and revoke all tokens issued through it?", c.Name), c.Yes); err != nil {
 		return err
 	}
 	r, err := cl.Issuers().DeleteIssuer(s.Ctx, &hizov1.DeleteIssuerRequest{Name: c.Name})

@@ -10,19 +10,19 @@ import (
 )
 
 type ssoCmd struct {
-	Put    ssoPutCmd    `cmd:"" help:"Set the identity provider for people. All logins by single sign-on end."`
-	Show   ssoShowCmd   `cmd:"" help:"Show the identity provider for people."`
-	Delete ssoDeleteCmd `cmd:"" help:"Switch single sign-on off and end its logins."`
+	Put    ssoPutCmd    `cmd:"" help:"Set the identity provider for users. Revokes all single sign-on tokens."`
+	Show   ssoShowCmd   `cmd:"" help:"Show the identity provider for users."`
+	Delete ssoDeleteCmd `cmd:"" help:"Disable single sign-on and revoke its tokens."`
 	List   ssoListCmd   `cmd:"" help:"List which user is bound to which account at the provider."`
-	Unbind ssoUnbindCmd `cmd:"" help:"Take a user's account away and end the logins made with it."`
+	Unbind ssoUnbindCmd `cmd:"" help:"Unbind a user's account and revoke the tokens issued through it."`
 }
 
 type ssoPutCmd struct {
 	URL                    string `name:"url" required:"" placeholder:"URL" help:"The provider's issuer, exactly as its tokens name it: https://…"`
 	ClientID               string `name:"client-id" required:"" placeholder:"ID" help:"The client that you registered for this cluster."`
 	ClientSecretFile       string `placeholder:"FILE" help:"File with the client's secret, or - for standard input (default: a client without a secret)."`
-	DeviceCode             bool   `help:"Also let people log in on the command line, by a device code."`
-	DeviceCodeForEngineers bool   `help:"The same, and for SecurityEngineers too. Whoever talks one of them into entering a code gets that role."`
+	DeviceCode             bool   `help:"Also allow command-line logins with a device code."`
+	DeviceCodeForEngineers bool   `help:"Also allow device codes for SecurityEngineers. An attacker who tricks one into entering a code gains that role."`
 	CA                     string `name:"ca" type:"path" placeholder:"FILE" help:"The CA of the provider's server in PEM (default: the system's)."`
 	AllowLocal             bool   `help:"Allow a provider at a loopback or link-local address."`
 }
@@ -48,7 +48,7 @@ func showProvider(s *cli.Session, p *hizov1.SSOProvider, err error) error {
 	return s.ShowResult(p, err, cli.Table{Rows: [][]string{
 		{"url", p.GetUrl()},
 		{"client id", p.GetClientId()},
-		{"redirect url", cmp.Or(p.GetRedirectUrl(), "none: the web page is off")},
+		{"redirect url", cmp.Or(p.GetRedirectUrl(), "none: the web UI is off")},
 		{"device code", cli.YesNo(p.GetDeviceCode())},
 		{"also for SecurityEngineers", cli.YesNo(p.GetDeviceCodeForEngineers())},
 		{"by", p.GetBy()},
@@ -69,7 +69,7 @@ func (ssoDeleteCmd) Run(s *cli.Session, cl *client.Client) error {
 	if err != nil {
 		return err
 	}
-	return s.ShowNote(out, "single sign-on is off, and its logins have ended")
+	return s.ShowNote(out, "single sign-on is off, and its tokens are revoked")
 }
 
 type ssoListCmd struct{}
@@ -92,5 +92,5 @@ func (c *ssoUnbindCmd) Run(s *cli.Session, cl *client.Client) error {
 	if err != nil {
 		return err
 	}
-	return s.ShowNote(out, "%s is bound to no account any more, and the logins by single sign-on have ended", c.User)
+	return s.ShowNote(out, "%s is no longer bound to an account, and the user's single sign-on tokens are revoked", c.User)
 }

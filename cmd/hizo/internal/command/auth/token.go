@@ -7,12 +7,12 @@ import (
 )
 
 type tokenCmd struct {
-	Renew  tokenRenewCmd  `cmd:"" help:"Make your login last longer, at most until the time that \"hizo whoami\" shows as \"renewable until\"."`
+	Renew  tokenRenewCmd  `cmd:"" help:"Extend your token, at most until the time that \"hizo whoami\" shows as \"renewable until\"."`
 	Revoke tokenRevokeCmd `cmd:"" help:"Revoke all tokens of an identity immediately."`
 }
 
 type tokenRenewCmd struct {
-	TTL cli.Duration `placeholder:"DURATION" help:"How long the login lasts from now on (default and limits are the server's)."`
+	TTL cli.Duration `placeholder:"DURATION" help:"New lifetime of the token, from now (the server sets the default and limits)."`
 }
 
 func (c *tokenRenewCmd) Run(s *cli.Session, cl *client.Client) error {

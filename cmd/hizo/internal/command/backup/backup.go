@@ -18,12 +18,13 @@ import (
 
 // Cmd is `hizo backup`.
 type Cmd struct {
-	Create createCmd `cmd:"" help:"Make a backup now, in the place that the nodes' configuration names."`
-	List   listCmd   `cmd:"" help:"List the backups in the place that the nodes' configuration names."`
+	Create createCmd `cmd:"" help:"Create a backup now, in the destination configured on the nodes."`
+	List   listCmd   `cmd:"" help:"List the backups in the destination configured on the nodes."`
 	Verify verifyCmd `cmd:"" help:"Verify a backup offline. To restore one, run \"hizod restore\" on a node."`
 }
 
-// backupTimeout replaces a shorter --timeout: the whole state is read, encrypted, written and read back, with rests.
+// backupTimeout overrides a shorter --timeout, because the whole state is read, encrypted, written
+// and read back at a throttled rate.
 const backupTimeout = 6 * time.Hour
 
 type createCmd struct{}
@@ -49,17 +50,17 @@ func (listCmd) Run(s *cli.Session, cl *client.Client) error {
 	if err != nil {
 		return err
 	}
-	t := cli.Table{Head: []string{"BACKUP", "MADE", "SIZE", "AUDIT RECORDS", "OPENED BY"}}
+	t := cli.Table{Head: []string{"BACKUP", "CREATED", "SIZE", "AUDIT RECORDS", "UNSEALED BY"}}
 	for _, b := range r.GetBackups() {
 		if b.GetProblem() != "" {
 			t.Add(b.GetName(), "-", sizeText(b.GetSize()), "-", b.GetProblem())
 			continue
 		}
 		t.Add(b.GetName(), cli.FormatTime(b.GetCreatedUnixMs()/1000), sizeText(b.GetSize()), fmt.Sprint(b.GetAuditRecords()),
-			fmt.Sprintf("%d of %d operators", b.GetOperatorsNeeded(), b.GetOperators()))
+			fmt.Sprintf("%d of %d key holders", b.GetOperatorsNeeded(), b.GetOperators()))
 	}
 	if s.Flags.Format == "table" {
-		s.Note("%s; the files are listed unchecked: `hizo backup verify FILE` checks one", r.GetDestination())
+		s.Note("%s; the listed files are not verified: `hizo backup verify FILE` verifies one", r.GetDestination())
 	}
 	return s.Show(r, t)
 }
@@ -82,10 +83,10 @@ type verifyCmd struct {
 	MinSigners int    `default:"1" placeholder:"N" help:"Fail unless the cluster that signed the backup has at least N members."`
 }
 
-// Run works offline: it needs the trust file, but no node and no operator's share.
+// Run works offline: it needs the trust file, but no node and no key holder's share.
 func (c *verifyCmd) Run(s *cli.Session) error {
 	if c.Trust == "" {
-		return errors.New("nothing is trusted yet: pass --trust FILE, which `hizo cluster init` wrote")
+		return errors.New("no trust file configured: pass --trust FILE, which `hizo cluster init` wrote")
 	}
 	trust, err := cli.ReadTrust(c.Trust)
 	if err != nil {
@@ -106,16 +107,16 @@ func (c *verifyCmd) Run(s *cli.Session) error {
 		return fmt.Errorf("NOT VERIFIED: the cluster has %d members, fewer than --min-signers %d", n, c.MinSigners)
 	}
 	if n := len(report.State.Signers); n < 3 && c.MinSigners < 2 {
-		s.Note("the cluster has only %d members: whoever holds the keys of a majority of them could have written this backup", n)
+		s.Note("the cluster has only %d members: anyone who holds the keys of a majority of them could have written this backup", n)
 	}
 	h := report.Header
 	rows := [][]string{
 		{"verified", "yes"},
 		{"cluster", h.Cluster + " " + h.Name},
-		{"made", audit.TimeText(report.Time)},
+		{"created", audit.TimeText(report.Time)},
 		{"audit records", fmt.Sprintf("%d (numbers 0 to %d); the record of this backup is number %d", h.Records, h.Records-1, report.Seq)},
 		{"signed by", fmt.Sprintf("a majority of the members (%d), over %d records", len(report.State.Signers), report.State.Size)},
-		{"opened by", fmt.Sprintf("%d of %d operators", h.Threshold, h.Operators)},
+		{"unsealed by", fmt.Sprintf("%d of %d key holders", h.Threshold, h.Operators)},
 		{"size of the state", sizeText(h.Bytes)},
 	}
 	behind := uint64(0)
@@ -125,7 +126,7 @@ func (c *verifyCmd) Run(s *cli.Session) error {
 			return err
 		}
 		if note.Origin != h.Origin {
-			return fmt.Errorf("%s is of the log %s, the backup's is %s", c.Checkpoint, note.Origin, h.Origin)
+			return fmt.Errorf("%s belongs to the log %s, but the backup belongs to %s", c.Checkpoint, note.Origin, h.Origin)
 		}
 		text := "none: the backup is as new as the checkpoint, or newer"
 		if note.Size > h.Records {

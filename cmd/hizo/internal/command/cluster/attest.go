@@ -10,7 +10,7 @@ import (
 
 type attestCmd struct {
 	Node  string `arg:"" help:"Name of the node."`
-	Roots string `required:"" type:"path" placeholder:"FILE" help:"Certificates of the TPM makers that you trust, with their intermediate certificates (PEM, at most 1000 KiB)."`
+	Roots string `required:"" type:"path" placeholder:"FILE" help:"Certificates of the TPM vendors that you trust, with their intermediate certificates (PEM, at most 1000 KiB)."`
 }
 
 func (c *attestCmd) Run(s *cli.Session, cl *client.Client) error {
@@ -20,12 +20,12 @@ func (c *attestCmd) Run(s *cli.Session, cl *client.Client) error {
 	}
 	r, err := cl.Cluster().Attest(s.Ctx, &hizov1.AttestRequest{Node: c.Node, RootsPem: roots})
 	if r.GetVerifier() == c.Node && err == nil {
-		s.Note("%s leads, so it has checked its own proof: to have another node check it, run `hizo cluster transfer-leader` and ask again", c.Node)
+		s.Note("%s is the leader, so it has checked its own proof: to have another node check it, run `hizo cluster transfer-leader` and try again", c.Node)
 	}
 	return s.ShowResult(r, err, cli.Table{Rows: [][]string{
-		{"proven", "the keys of " + c.Node + " were made in this TPM and can't leave it"},
+		{"proven", "the keys of " + c.Node + " were generated in this TPM and cannot leave it"},
 		{"key", r.GetKeyFingerprint()},
-		{"tpm", fmt.Sprintf("%s, maker %s, version %s", r.GetModel(), r.GetManufacturer(), r.GetVersion())},
+		{"tpm", fmt.Sprintf("%s, vendor %s, version %s", r.GetModel(), r.GetManufacturer(), r.GetVersion())},
 		{"endorsement key", r.GetEndorsementKey()},
 		{"issuer", r.GetIssuer()},
 		{"checked by", r.GetVerifier()},

@@ -19,7 +19,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// n1 leads, and the others wait for approval. n1 and n2 have a maker's TPM, n3 a TPM without a certificate, and n4 a key file.
+// n1 leads, and the others wait for approval. n1 and n2 have a vendor certificate in their TPM, n3 a TPM without a certificate, and n4 a key file.
 func TestAttest(t *testing.T) {
 	t.Parallel()
 	check := func(err error) {
@@ -92,7 +92,7 @@ func TestAttest(t *testing.T) {
 			}
 		}
 		if len(records) != 1 || records[0].Decision != step.decision || strings.Contains(records[0].Detail, " issuer=") != proven {
-			t.Errorf("%s: on record: %+v", step.node, records)
+			t.Errorf("%s: audit records: %+v", step.node, records)
 		}
 	}
 

@@ -24,8 +24,8 @@ func (autopilotShowCmd) Run(s *cli.Session, cl *client.Client) error {
 
 type autopilotSetCmd struct {
 	Stabilize    *time.Duration `placeholder:"TIME" help:"How long a member must stay up to date before it becomes a voter."`
-	CleanUpAfter *time.Duration `xor:"cleanup" placeholder:"TIME" help:"Remove members that have been unreachable for this long. At least three voters always stay, and nobody is removed while too few others are reachable."`
-	NoCleanUp    bool           `xor:"cleanup" help:"Never remove silent members (the default)."`
+	CleanUpAfter *time.Duration `xor:"cleanup" placeholder:"TIME" help:"Remove members that have been unreachable for this long. At least three voters always stay, and no member is removed while too few others are reachable."`
+	NoCleanUp    bool           `xor:"cleanup" help:"Never remove unreachable members (the default)."`
 }
 
 func (c *autopilotSetCmd) Run(s *cli.Session, cl *client.Client) error {
@@ -39,7 +39,7 @@ func (c *autopilotSetCmd) Run(s *cli.Session, cl *client.Client) error {
 	return s.ShowResult(m, err, membershipTable(m))
 }
 
-// milliseconds keeps nil, which leaves a setting as it is.
+// milliseconds converts d, preserving nil, which leaves a setting unchanged.
 func milliseconds(d *time.Duration) *int64 {
 	if d == nil {
 		return nil
@@ -50,7 +50,7 @@ func milliseconds(d *time.Duration) *int64 {
 func membershipTable(m *hizov1.MembershipSettings) cli.Table {
 	cleanUp := "never"
 	if m.GetCleanUpAfterMs() > 0 {
-		cleanUp = fmt.Sprintf("members silent for %v", time.Duration(m.GetCleanUpAfterMs())*time.Millisecond)
+		cleanUp = fmt.Sprintf("members unreachable for %v", time.Duration(m.GetCleanUpAfterMs())*time.Millisecond)
 	}
 	stabilise := (time.Duration(m.GetStabiliseMs()) * time.Millisecond).String()
 	if !m.GetSet() {

@@ -13,23 +13,23 @@ import (
 
 // Cmd is `hizo cluster`.
 type Cmd struct {
-	Init       initCmd          `cmd:"" help:"Start a cluster on its first node."`
+	Init       initCmd          `cmd:"" help:"Initialize a cluster on its first node."`
 	Status     statusCmd        `cmd:"" help:"Show the state of the cluster and of each node."`
 	Members    membersCmd       `cmd:"" help:"List the members."`
-	JoinToken  joinTokenCmd     `cmd:"" name:"join-token" help:"Make a one-time token that lets a new node join."`
-	Attest     attestCmd        `cmd:"" help:"Have a member prove that its keys live in a TPM, also before it is approved."`
+	JoinToken  joinTokenCmd     `cmd:"" name:"join-token" help:"Create a one-time token that lets a new node join."`
+	Attest     attestCmd        `cmd:"" help:"Verify that a member's keys are in a TPM. Works before the member is approved."`
 	Approve    approveCmd       `cmd:"" help:"Approve a node that has joined, so that it may hold a share of the root key."`
-	Unseal     unsealCmd        `cmd:"" help:"Enter an operator's share."`
-	Recover    recoverAccessCmd `cmd:"" name:"recover-access" help:"Begin to let a new SecurityEngineer in, when none can log in any more. Operators have to approve it."`
-	Seal       sealCmd          `cmd:"" help:"Seal the cluster: nobody can read or write until operators unseal it."`
-	Quarantine quarantineCmd    `cmd:"" help:"Cut a node off from the cluster's keys immediately."`
-	Rotate     rotateCmd        `cmd:"" help:"Renew a part of the cluster's own keys now."`
-	Schedule   scheduleCmd      `cmd:"" help:"Renew the cluster's own keys on schedules."`
-	Remove     removeCmd        `cmd:"" help:"Remove a node permanently and renew the root key."`
-	Promote    promoteCmd       `cmd:"" help:"Make a member a voter, which holds a share of the root key."`
-	Demote     demoteCmd        `cmd:"" help:"Take a member's vote and share away. The node still follows the log and serves clients."`
-	Transfer   transferCmd      `cmd:"" name:"transfer-leader" help:"Make another voter the leader."`
-	Time       timeCmd          `cmd:"" name:"correct-time" help:"Set the cluster's time back, after wrong clocks took it ahead."`
+	Unseal     unsealCmd        `cmd:"" help:"Enter a key holder's share."`
+	Recover    recoverAccessCmd `cmd:"" name:"recover-access" help:"Request a new SecurityEngineer when none can log in (break-glass). Key holders must approve it."`
+	Seal       sealCmd          `cmd:"" help:"Seal the cluster: all reads and writes fail until key holders unseal it."`
+	Quarantine quarantineCmd    `cmd:"" help:"Revoke a node's access to the cluster's keys immediately."`
+	Rotate     rotateCmd        `cmd:"" help:"Rotate some of the cluster's own keys now."`
+	Schedule   scheduleCmd      `cmd:"" help:"Rotate the cluster's own keys on a schedule."`
+	Remove     removeCmd        `cmd:"" help:"Remove a node permanently and rotate the root key."`
+	Promote    promoteCmd       `cmd:"" help:"Promote a member to voter and give it a share of the root key."`
+	Demote     demoteCmd        `cmd:"" help:"Demote a voter to non-voter and remove its key share. It still replicates the log and serves clients."`
+	Transfer   transferCmd      `cmd:"" name:"transfer-leader" help:"Transfer leadership to another voter."`
+	Time       timeCmd          `cmd:"" name:"correct-time" help:"Set the cluster time back after incorrect clocks have advanced it."`
 	Autopilot  autopilotCmd     `cmd:"" help:"Show or set when members are promoted to voters, and when unreachable members are removed."`
 }
 
@@ -47,7 +47,7 @@ func showMember(s *cli.Session, m *hizov1.Member, err error) error {
 
 // MemberTable formats members with one row each.
 func MemberTable(members ...*hizov1.Member) cli.Table {
-	t := cli.Table{Head: []string{"NODE", "STATE", "APPROVED", "SHARE", "ANSWERS", "LEVEL", "SEAL", "CLIENTS", "PEERS", "KEY"}}
+	t := cli.Table{Head: []string{"NODE", "STATE", "APPROVED", "SHARE", "REACHABLE", "LEVEL", "SEAL", "CLIENTS", "PEERS", "KEY"}}
 	for _, m := range members {
 		key := m.GetKeyFingerprint()
 		if len(key) > 16 {
@@ -81,11 +81,11 @@ func memberState(m *hizov1.Member) string {
 func formatReachability(m *hizov1.Member) string {
 	switch behind := time.Duration(m.GetLagMs()) * time.Millisecond; {
 	case m.GetUnreachableMs() > 0:
-		return "silent " + (time.Duration(m.GetUnreachableMs()) * time.Millisecond).Round(time.Second).String()
+		return "no, for " + (time.Duration(m.GetUnreachableMs()) * time.Millisecond).Round(time.Second).String()
 	case behind >= 2*time.Second:
 		return behind.Round(time.Second).String() + " behind"
 	case m.GetAppliedIndex() == 0:
-		return "-" // not asked yet
+		return "-" // not probed yet
 	}
 	return "yes"
 }
@@ -94,7 +94,7 @@ type joinTokenCmd struct {
 	Node        string       `required:"" placeholder:"NAME" help:"Name of the joining node."`
 	Fingerprint string       `required:"" placeholder:"HEX" help:"Fingerprint of the node's key. \"hizod identity\" prints it on the node."`
 	TTL         cli.Duration `placeholder:"DURATION" help:"How long the token can be used (default 1h)."`
-	NonVoter    bool         `help:"Give the node no vote: it follows the log and serves clients, and holds no share of the root key."`
+	NonVoter    bool         `help:"Join as a non-voter, which replicates the log and serves clients but holds no share of the root key."`
 	Out         string       `type:"path" placeholder:"FILE" help:"Write the token into a new file that only its owner can read."`
 }
 
@@ -124,9 +124,9 @@ func (c *approveCmd) Run(s *cli.Session, cl *client.Client) error {
 	return showMember(s, resp, err)
 }
 
-// key returns the fingerprint to approve: that of --fingerprint, or that of the node's current key, which is also
-// shown for comparison with `hizod identity`. The request names the fingerprint, so that no other node can be approved
-// that has taken the name meanwhile.
+// key returns the fingerprint to approve: that of --fingerprint, or that of the node's current key,
+// which it prints for comparison with `hizod identity`. The request includes the fingerprint, so
+// that it cannot approve another node that has taken the name in the meantime.
 func (c *approveCmd) key(s *cli.Session, cl *client.Client) (string, error) {
 	if c.Fingerprint != "" {
 		return c.Fingerprint, nil
@@ -146,7 +146,7 @@ func (c *approveCmd) key(s *cli.Session, cl *client.Client) (string, error) {
 
 type quarantineCmd struct {
 	Node string `arg:"" help:"Name of the node."`
-	Lift bool   `help:"End the quarantine."`
+	Lift bool   `help:"Lift the quarantine."`
 }
 
 func (c *quarantineCmd) Run(s *cli.Session, cl *client.Client) error {
@@ -156,11 +156,11 @@ func (c *quarantineCmd) Run(s *cli.Session, cl *client.Client) error {
 
 type removeCmd struct {
 	Node string `arg:"" help:"Name of the node."`
-	Yes  bool   `help:"Do not ask."`
+	Yes  bool   `help:"Skip the confirmation prompt."`
 }
 
 func (c *removeCmd) Run(s *cli.Session, cl *client.Client) error {
-	if err := s.Confirm(fmt.Sprintf("Remove the node %s for good?", c.Node), c.Yes); err != nil {
+	if err := s.Confirm(fmt.Sprintf("Remove the node %s permanently?", c.Node), c.Yes); err != nil {
 		return err
 	}
 	r, err := cl.Cluster().Remove(s.Ctx, &hizov1.RemoveRequest{Node: c.Node})
@@ -168,11 +168,11 @@ func (c *removeCmd) Run(s *cli.Session, cl *client.Client) error {
 }
 
 type sealCmd struct {
-	Yes bool `help:"Do not ask."`
+	Yes bool `help:"Skip the confirmation prompt."`
 }
 
 func (c *sealCmd) Run(s *cli.Session, cl *client.Client) error {
-	if err := s.Confirm("Seal the whole cluster? Nobody can read or write until operators unseal it.", c.Yes); err != nil {
+	if err := s.Confirm("Seal the whole cluster? All reads and writes fail until key holders unseal it.", c.Yes); err != nil {
 		return err
 	}
 	r, err := cl.Cluster().Seal(s.Ctx, &hizov1.SealRequest{})
@@ -186,7 +186,7 @@ type promoteCmd struct {
 func (c *promoteCmd) Run(s *cli.Session, cl *client.Client) error {
 	m, err := cl.Cluster().Promote(s.Ctx, &hizov1.PromoteRequest{Node: c.Node})
 	if err == nil && !m.GetVoter() {
-		s.Note("%s becomes a voter after it has been up to date for the stabilisation time, which `hizo cluster autopilot show` names", c.Node)
+		s.Note("%s becomes a voter after it has been up to date for the stabilisation time, which `hizo cluster autopilot show` shows", c.Node)
 	}
 	return showMember(s, m, err)
 }
@@ -204,13 +204,13 @@ func (c *demoteCmd) Run(s *cli.Session, cl *client.Client) error {
 }
 
 type timeCmd struct {
-	Reason string `placeholder:"TEXT" help:"Why, for the audit log."`
+	Reason string `placeholder:"TEXT" help:"Reason, for the audit log."`
 }
 
 func (c *timeCmd) Run(s *cli.Session, cl *client.Client) error {
 	r, err := cl.Cluster().CorrectTime(s.Ctx, &hizov1.CorrectTimeRequest{Reason: c.Reason})
 	if err == nil {
-		s.Note("what had ended by the wrong time stays ended, and logins that began more than five minutes ahead have ended too: `hizo login`")
+		s.Note("whatever expired by the wrong time stays expired, and tokens issued more than five minutes in the future are invalid: `hizo login`")
 	}
 	return s.ShowResult(r, err, cli.Table{Rows: [][]string{{"before", cli.FormatTimeMilli(r.GetBeforeUnixMs())}, {"now", cli.FormatTimeMilli(r.GetNowUnixMs())}}})
 }

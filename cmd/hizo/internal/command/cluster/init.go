@@ -17,11 +17,11 @@ import (
 
 type initCmd struct {
 	Bootstrap       string   `required:"" type:"path" placeholder:"FILE" help:"The file that the uninitialized node wrote into its data directory."`
-	Operator        []string `required:"" sep:"none" placeholder:"RECIPIENT" help:"The age recipient of an operator, or @FILE; one flag for each operator."`
-	Threshold       uint32   `required:"" placeholder:"N" help:"How many operators together unseal the cluster."`
+	Operator        []string `required:"" sep:"none" placeholder:"RECIPIENT" help:"The age recipient of a key holder, or @FILE; one flag for each key holder."`
+	Threshold       uint32   `required:"" placeholder:"N" help:"Number of key holders required to unseal the cluster."`
 	Name            string   `default:"hizo" help:"The cluster's name."`
 	Out             string   `type:"path" placeholder:"DIR" help:"Write the CA, the trust file, the encrypted shares, the enrollment code and the one-time link into this directory, which must not hold those of another cluster."`
-	RequireHardware bool     `help:"Refuse nodes whose keys are not in an HSM."`
+	RequireHardware bool     `help:"Reject nodes whose keys are not in an HSM."`
 }
 
 func (c *initCmd) Run(s *cli.Session) error {
@@ -34,7 +34,7 @@ func (c *initCmd) Run(s *cli.Session) error {
 		return err
 	}
 	if c.Threshold < 1 || int(c.Threshold) > len(operators) {
-		return fmt.Errorf("--threshold %d does not fit %d operators: choose a number from 1 to %d", c.Threshold, len(operators), len(operators))
+		return fmt.Errorf("--threshold %d does not fit %d key holders: choose a number from 1 to %d", c.Threshold, len(operators), len(operators))
 	}
 	// Check the directory before the cluster exists: its shares are shown only once.
 	if c.Out != "" {
@@ -72,7 +72,7 @@ func (c *initCmd) Run(s *cli.Session) error {
 
 func shareFile(i int) string { return fmt.Sprintf("share-%d.age", i+1) }
 
-// files returns the files of --out by their names. If the response is nil, they are empty.
+// files returns the contents of the files in --out by name. If made is nil, the contents are empty.
 func (c *initCmd) files(made *hizov1.InitResponse, operators int) map[string][]byte {
 	files := map[string][]byte{
 		"ca.pem":    made.GetCaPem(),
@@ -91,7 +91,7 @@ func (c *initCmd) files(made *hizov1.InitResponse, operators int) map[string][]b
 	return files
 }
 
-// prepare makes the directory of --out and checks that all files can be written into it.
+// prepare creates the directory of --out and checks that all files can be written into it.
 func (c *initCmd) prepare(operators int) error {
 	if err := os.MkdirAll(c.Out, 0o700); err != nil {
 		return fmt.Errorf("--out: %w", err)
@@ -120,7 +120,7 @@ func (c *initCmd) write(made *hizov1.InitResponse) error {
 	return errors.Join(errs...)
 }
 
-// initialized is the result as JSON. It has text where the protobuf message has bytes.
+// initialised is the result as JSON. It has strings where the protobuf message has bytes.
 type initialised struct {
 	ClusterID        string   `json:"cluster_id"`
 	CA               string   `json:"ca_pem"`
@@ -152,25 +152,25 @@ func (c *initCmd) print(s *cli.Session, made *hizov1.InitResponse, dir string) e
 	if dir == "" {
 		fmt.Fprintf(&b, "\nCA of the cluster (save it as a file and set HIZO_CACERT to that file):\n%s", r.CA)
 		for i, share := range r.OperatorShares {
-			fmt.Fprintf(&b, "\nShare of operator %d, encrypted to that operator's key:\n%s", i+1, strings.TrimRight(share, "\n")+"\n")
+			fmt.Fprintf(&b, "\nShare of key holder %d, encrypted to that key holder's key:\n%s", i+1, strings.TrimRight(share, "\n")+"\n")
 		}
-		fmt.Fprintf(&b, "\nEnrolment code of the first SecurityEngineer, good once until %s:\n%s\n", cli.FormatTime(r.EnrolmentExpires), r.EnrolmentCode)
+		fmt.Fprintf(&b, "\nEnrolment code of the first SecurityEngineer, valid once until %s:\n%s\n", cli.FormatTime(r.EnrolmentExpires), r.EnrolmentCode)
 	} else { // the enrollment code stays in its file and is not shown on the terminal
-		fmt.Fprintf(&b, "\nIn %s: ca.pem, trust, share-1.age to %s for the operators, and enrolment,\nthe code of the first SecurityEngineer, good once until %s\n",
+		fmt.Fprintf(&b, "\nIn %s: ca.pem, trust, share-1.age to %s for the key holders, and enrolment,\nthe code of the first SecurityEngineer, valid once until %s\n",
 			dir, shareFile(len(r.OperatorShares)-1), cli.FormatTime(r.EnrolmentExpires))
 		enrol += " --code-file " + filepath.Join(dir, "enrolment")
 	}
 	switch {
 	case r.Link == "":
-		s.Note("warning: the cluster made no one-time link for the web page: `hizo user link NAME --by-operators` makes one")
+		s.Note("warning: the cluster created no one-time link for the web UI: `hizo user link NAME --by-operators` creates one")
 	case dir == "":
-		fmt.Fprintf(&b, "\nOne-time link for that person's passkey, good as long. Put the address of the web page in front:\n%s\n", r.Link)
+		fmt.Fprintf(&b, "\nOne-time link for that user's passkey, with the same expiry. Prefix it with the address of the web UI:\n%s\n", r.Link)
 	default:
-		b.WriteString("The file link has the one-time link for that person's passkey, good as long. Put the address of the web page in front.\n")
+		b.WriteString("The file link holds the one-time link for that user's passkey, with the same expiry. Prefix it with the address of the web UI.\n")
 	}
 	if _, err := s.Stdout.WriteString(b.String()); err != nil {
 		return err
 	}
-	s.Note("next: give each operator their share, then run: %s", enrol)
+	s.Note("next: give each key holder their share, then run: %s", enrol)
 	return nil
 }

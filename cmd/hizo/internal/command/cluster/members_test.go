@@ -12,7 +12,7 @@ func TestMembersShowHowFarBehind(t *testing.T) {
 		"yes":         {AppliedIndex: 7, LagMs: 300},
 		"10s behind":  {AppliedIndex: 7, LagMs: 10_000},
 		"1m0s behind": {LagMs: 60_000}, // still receives its first snapshot
-		"silent 5s":   {AppliedIndex: 7, LagMs: 10_000, UnreachableMs: 5000},
+		"no, for 5s":  {AppliedIndex: 7, LagMs: 10_000, UnreachableMs: 5000},
 	} {
 		if got := formatReachability(m); got != want {
 			t.Errorf("%v: %q, want %q", m, got, want)

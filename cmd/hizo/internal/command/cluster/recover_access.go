@@ -12,7 +12,8 @@ type recoverAccessCmd struct {
 	Out string `type:"path" placeholder:"FILE" help:"Write the code into this new file (mode 0600). Without it, the code is shown once."`
 }
 
-// Run makes a code on this machine. The cluster learns its hash from the operators, so the code is useless until they approve it.
+// Run generates a code locally. The cluster receives only its hash, from the key holders, so the
+// code is useless until they approve it.
 func (c *recoverAccessCmd) Run(s *cli.Session) error {
 	code := auth.NewToken(auth.EnrolmentCode)
 	hash := code.Hash()
@@ -28,14 +29,14 @@ func (c *recoverAccessCmd) Run(s *cli.Session) error {
 		t.Add("code", out.Code)
 	} else {
 		if err := cli.WriteNew(c.Out, []byte(code.Reveal()+"\n"), 0o600); err != nil {
-			return fmt.Errorf("keep the code: %w", err)
+			return fmt.Errorf("save the code: %w", err)
 		}
 		enrol += " --code-file " + c.Out
 	}
 	if err := s.ShowValue(out, t); err != nil {
 		return err
 	}
-	s.Note("tell the operators the id, and nobody the code. Each operator runs: hizo operator approve-access %s", id)
+	s.Note("give the key holders the id, and keep the code secret. Each key holder runs: hizo operator approve-access %s", id)
 	s.Note("when enough of them have done so, run: %s", enrol)
 	return nil
 }

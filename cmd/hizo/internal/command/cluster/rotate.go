@@ -11,8 +11,8 @@ import (
 
 type rotateCmd struct {
 	Subject   string   `arg:"" help:"root, node-shares, operator-shares, certificates, vaults, or vault/NAME."`
-	Operator  []string `placeholder:"RECIPIENT" help:"operator-shares: the age recipient of an operator, or @FILE; one flag for each (default: the same operators as now)."`
-	Threshold uint32   `placeholder:"N" help:"operator-shares: how many operators together unseal the cluster (default: as now)."`
+	Operator  []string `placeholder:"RECIPIENT" help:"operator-shares: the age recipient of a key holder, or @FILE; one flag for each (default: the same key holders as now)."`
+	Threshold uint32   `placeholder:"N" help:"operator-shares: number of key holders required to unseal the cluster (default: unchanged)."`
 	Abort     bool     `help:"operator-shares: discard new shares that are not in force yet."`
 }
 
@@ -25,27 +25,27 @@ func (c *rotateCmd) Run(s *cli.Session, cl *client.Client) error {
 		return rotateKeys(s, cl, &hizov1.RotateRequest{Subject: c.Subject, Operators: operators, Threshold: c.Threshold})
 	}
 	if c.Subject != "operator-shares" {
-		return errors.New("--abort works for operator-shares only: other keys are renewed at once")
+		return errors.New("--abort works for operator-shares only: other keys are rotated immediately")
 	}
 	r, err := cl.Keys().AbortOperatorShares(s.Ctx, &hizov1.AbortOperatorSharesRequest{})
 	return s.ShowResult(r, err, cli.Pair("dropped", c.Subject))
 }
 
-// rotateKeys starts the renewal of some of the cluster's own keys.
+// rotateKeys starts the rotation of some of the cluster's own keys.
 func rotateKeys(s *cli.Session, cl *client.Client, req *hizov1.RotateRequest) error {
 	k, err := cl.Keys().Rotate(s.Ctx, req)
 	if err != nil {
 		return err
 	}
 	if req.GetSubject() == "operator-shares" {
-		s.Note("the old shares stay in force until enough operators have confirmed that they can read the new ones: hizo operator confirm --identity FILE")
+		s.Note("the old shares stay in force until enough key holders have confirmed that they can read the new ones: hizo operator confirm --identity FILE")
 	}
 	return s.Show(k, keyTable(k))
 }
 
-// keyTable shows the renewals of the cluster's own keys.
+// keyTable shows the rotations of the cluster's own keys.
 func keyTable(list ...*hizov1.KeyRotation) cli.Table {
-	t := cli.Table{Head: []string{"KEYS", "SCHEDULE", "NEXT", "UNDER WAY SINCE", "LAST"}}
+	t := cli.Table{Head: []string{"KEYS", "SCHEDULE", "NEXT", "IN PROGRESS SINCE", "LAST"}}
 	for _, k := range list {
 		t.Add(k.GetSubject(), scheduleText(k.GetSchedule()), cli.FormatTime(k.GetNextUnix()), cli.FormatTime(k.GetSinceUnix()), cli.FormatTime(k.GetLastUnix()))
 	}

@@ -22,10 +22,10 @@ type nodeStatus struct {
 	err    error
 }
 
-// Run asks every address. The leader's response describes the cluster, because it is the newest; without it, that of the
-// node which has applied most.
+// Run queries every address. The cluster's state is taken from the leader, or without one from the
+// node with the highest applied index.
 func (statusCmd) Run(s *cli.Session) error {
-	nodes, err := askNodes(s)
+	nodes, err := queryNodes(s)
 	if err != nil {
 		return err
 	}
@@ -40,7 +40,7 @@ func (statusCmd) Run(s *cli.Session) error {
 		{"leader", strings.TrimSpace(cli.OrDash(best.GetLeaderId()) + " " + best.GetLeaderAddr())},
 		{"cluster time", cli.FormatTimeMilli(best.GetClusterTimeUnixMs())},
 	}}
-	if best.GetLevel() > 0 { // shown only to those who are logged in
+	if best.GetLevel() > 0 { // only returned to authenticated clients
 		t.Add("level", fmt.Sprint(best.GetLevel()))
 	}
 	for _, w := range best.GetWarnings() {
@@ -56,8 +56,8 @@ func (statusCmd) Run(s *cli.Session) error {
 	return showStatusJSON(s, best, nodes)
 }
 
-// askNodes asks all nodes at the same time.
-func askNodes(s *cli.Session) ([]nodeStatus, error) {
+// queryNodes queries all nodes concurrently.
+func queryNodes(s *cli.Session) ([]nodeStatus, error) {
 	cfg, err := s.Config()
 	if err != nil {
 		return nil, err
@@ -78,7 +78,7 @@ func askNodes(s *cli.Session) ([]nodeStatus, error) {
 	done := make(chan struct{})
 	for i, addr := range all.Addrs() {
 		go func() {
-			nodes[i] = askNode(s.Ctx, all, cfg, addr)
+			nodes[i] = queryNode(s.Ctx, all, cfg, addr)
 			done <- struct{}{}
 		}()
 	}
@@ -88,7 +88,7 @@ func askNodes(s *cli.Session) ([]nodeStatus, error) {
 	return nodes, nil
 }
 
-func askNode(ctx context.Context, all *client.Client, cfg client.Config, addr string) nodeStatus {
+func queryNode(ctx context.Context, all *client.Client, cfg client.Config, addr string) nodeStatus {
 	n := nodeStatus{addr: addr}
 	one, err := all.Node(addr)
 	if err != nil {

@@ -11,8 +11,8 @@ import (
 
 type unsealCmd struct{ keyshare.Flags }
 
-// Run enters the shares at the first node that can be reached. Each node collects shares in its own memory, so all
-// operators have to enter theirs at the same node.
+// Run enters the shares at the first node that can be reached. Each node collects shares in its own
+// memory, so all key holders have to enter theirs at the same node.
 func (c *unsealCmd) Run(s *cli.Session) error {
 	cfg, err := s.Config() // without a token: nobody can log in to a sealed cluster
 	if err != nil {
@@ -61,7 +61,7 @@ func (c *unsealCmd) enter(s *cli.Session, one *client.Client, addr string, share
 		t := cli.Table{Rows: [][]string{{"node", addr}, {"sealed", cli.YesNo(p.GetSealed())}}}
 		if p.GetSealed() {
 			t.Add("shares", fmt.Sprintf("%d of %d", p.GetHave(), p.GetNeed()))
-			s.Note("the next operator has to enter their share at the same node: --addrs %s", addr)
+			s.Note("the next key holder has to enter their share at the same node: --addrs %s", addr)
 		}
 		return s.Show(p, t)
 	}

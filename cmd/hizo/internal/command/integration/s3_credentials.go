@@ -21,7 +21,7 @@ const (
 
 type s3CredentialsCmd struct {
 	Secret   cli.SecretName `arg:"" name:"vault/path" help:"The secret, with the fields access_key_id and secret_access_key."`
-	Lifetime time.Duration  `default:"30m" help:"Time until the key's end date, from 16m to 1h. A rotation keeps the key valid that long."`
+	Lifetime time.Duration  `default:"30m" help:"Lifetime of the key, from 16m to 1h. A rotation keeps the key valid that long."`
 
 	joblogin.Federated
 	Execution string `default:"s3-credentials" placeholder:"TEXT" help:"Name of this run in the audit log."`
@@ -37,7 +37,7 @@ type processCredentials struct {
 
 func (c *s3CredentialsCmd) Run(s *cli.Session) error {
 	if c.Lifetime < minKeyLifetime || c.Lifetime > maxKeyLifetime {
-		return errors.New("--lifetime is from 16m to 1h: SDKs ask for the next key up to 15 minutes early, and a rotation has to wait for the end date")
+		return errors.New("--lifetime must be from 16m to 1h: SDKs refresh the key up to 15 minutes early, and a rotation must wait until the key expires")
 	}
 	launch.HardenProcess()
 	login := joblogin.Job{Federated: c.Federated}

@@ -20,7 +20,7 @@ import (
 type slurmCmd struct {
 	Setup  slurmSetupCmd  `cmd:"" help:"Write the scripts and the key for the nodes of a Slurm cluster. Run it as root."`
 	Prolog slurmPrologCmd `cmd:"" help:"Sign the token of a job. Slurm runs this through the script that setup writes."`
-	Epilog slurmEpilogCmd `cmd:"" help:"End the leases of a job and remove its files. Slurm runs this through the script that setup writes."`
+	Epilog slurmEpilogCmd `cmd:"" help:"Revoke the leases of a job and remove its files. Slurm runs this through the script that setup writes."`
 	Sweep  slurmSweepCmd  `cmd:"" name:"__sweep" hidden:"" help:"Removes the files that killed runs of this user have left in memory."`
 }
 
@@ -55,8 +55,7 @@ func (c *slurmSetupCmd) Run(s *cli.Session) error {
 	s.Note("2. As a SecurityEngineer: hizo auth issuer put slurm --url %s --keys %s --max-age %s",
 		c.URL, filepath.Join(c.Dir, slurm.PublicKeys), time.Duration(site.MaxAgeSeconds)*time.Second)
 	s.Note("3. Add this line to slurm.conf and restart Slurm. If you have a Prolog already, see docs/slurm.md.")
-	_, err = fmt.Fprintln(s.Stdout, "Include", filepath.Join(c.Dir, slurm.Settings))
-	return err
+	return s.ShowDocument("slurm_conf", "Include "+filepath.Join(c.Dir, slurm.Settings)+"\n")
 }
 
 type slurmPrologCmd struct{ slurmDir }
@@ -80,13 +79,14 @@ func (c *slurmPrologCmd) Run() error {
 
 type slurmEpilogCmd struct{ slurmDir }
 
-// Slurm gives a node no new job during an Epilog, so it does not wait for long.
+// Timeouts of the Epilog. They are short, because Slurm starts no job on a node while an Epilog
+// runs.
 const (
 	epilogSweep  = 3 * time.Second
 	epilogRevoke = 12 * time.Second // enough for a failover, or for one wait in the login queue
 )
 
-// Run does each step even if the one before has failed.
+// Run performs every step, even if an earlier one fails.
 func (c *slurmEpilogCmd) Run(s *cli.Session) error {
 	launch.HardenProcess()
 	job, err := slurm.JobOf(os.Getenv)
@@ -107,7 +107,8 @@ func (c *slurmEpilogCmd) Run(s *cli.Session) error {
 	return failed
 }
 
-// revoke logs in as the job, so a node needs no right of its own. It signs a new token, because the job's may have expired.
+// revoke logs in as the job, so a node needs no permissions of its own. It signs a new token,
+// because the job's may have expired.
 func (c *slurmEpilogCmd) revoke(ctx context.Context, job slurm.Job) error {
 	ctx, cancel := context.WithTimeout(ctx, epilogRevoke)
 	defer cancel()

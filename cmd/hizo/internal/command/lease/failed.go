@@ -25,13 +25,13 @@ func (c *failedListCmd) Run(s *cli.Session, cl *client.Client) error {
 	})
 }
 
-// deadLeases selects leases whose users could not be dropped.
-type deadLeases struct {
-	ID  []string `arg:"" optional:"" name:"id" help:"Ids of the leases."`
+// failedLeases selects leases whose users could not be dropped.
+type failedLeases struct {
+	ID  []string `arg:"" optional:"" name:"id" help:"IDs of the leases."`
 	All bool     `help:"All users that could not be dropped."`
 }
 
-type failedRetryCmd struct{ deadLeases }
+type failedRetryCmd struct{ failedLeases }
 
 func (c *failedRetryCmd) Run(s *cli.Session, cl *client.Client) error {
 	return c.each(s, "tried again", func(r *hizov1.FailedLeasesRequest) (*hizov1.FailedLeasesResponse, error) {
@@ -40,8 +40,8 @@ func (c *failedRetryCmd) Run(s *cli.Session, cl *client.Client) error {
 }
 
 type failedClearCmd struct {
-	deadLeases
-	Yes bool `help:"Do not ask."`
+	failedLeases
+	Yes bool `help:"Skip the confirmation prompt."`
 }
 
 func (c *failedClearCmd) Run(s *cli.Session, cl *client.Client) error {
@@ -53,10 +53,11 @@ func (c *failedClearCmd) Run(s *cli.Session, cl *client.Client) error {
 	})
 }
 
-// each repeats a request until all selected leases are done, because one request handles a limited number.
-func (c *deadLeases) each(s *cli.Session, done string, ask func(*hizov1.FailedLeasesRequest) (*hizov1.FailedLeasesResponse, error)) error {
+// each repeats a request until all selected leases are processed, because one request handles a
+// limited number.
+func (c *failedLeases) each(s *cli.Session, done string, ask func(*hizov1.FailedLeasesRequest) (*hizov1.FailedLeasesResponse, error)) error {
 	if c.All == (len(c.ID) > 0) {
-		return errors.New("say which leases: pass their ids, or --all")
+		return errors.New("no leases specified: pass their ids, or --all")
 	}
 	sum := &hizov1.FailedLeasesResponse{}
 	for {

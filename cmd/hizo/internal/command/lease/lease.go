@@ -12,11 +12,11 @@ import (
 
 // Cmd is `hizo lease`.
 type Cmd struct {
-	Role   roleCmd   `cmd:"" help:"Manage lease roles: at which server a lease creates a user, and with what rights."`
+	Role   roleCmd   `cmd:"" help:"Manage lease roles, which define the server and the privileges of leased users."`
 	List   listCmd   `cmd:"" help:"List leases."`
 	Show   showCmd   `cmd:"" help:"Show one lease."`
 	Renew  renewCmd  `cmd:"" help:"Renew your own lease."`
-	Revoke revokeCmd `cmd:"" help:"End one lease, or all leases of a role, pipeline, identity or job."`
+	Revoke revokeCmd `cmd:"" help:"Revoke one lease, or all leases of a role, pipeline, identity or job."`
 	Failed failedCmd `cmd:"" help:"Manage users that could not be dropped at their server."`
 }
 
@@ -25,7 +25,7 @@ type leaseScope struct {
 	Role     string        `placeholder:"VAULT/ROLE" help:"Leases of this role."`
 	Pipeline string        `placeholder:"VAULT/NAME" help:"Leases of this pipeline."`
 	Identity string        `placeholder:"workload/NAME" help:"Leases of this identity."`
-	Claim    cli.ClaimFlag `placeholder:"NAME=VALUE" help:"Leases whose login has kept this claim, such as slurm.job=42."`
+	Claim    cli.ClaimFlag `placeholder:"NAME=VALUE" help:"Leases whose login has this claim, such as slurm.job=42."`
 }
 
 type listCmd struct {
@@ -66,7 +66,7 @@ func listLeases(s *cli.Session, limit int, page func(after string, limit uint32)
 }
 
 type showCmd struct {
-	ID string `arg:"" name:"id" help:"Id of the lease."`
+	ID string `arg:"" name:"id" help:"ID of the lease."`
 }
 
 func (c *showCmd) Run(s *cli.Session, cl *client.Client) error {
@@ -108,8 +108,8 @@ func showLease(s *cli.Session, l *hizov1.Lease, err error) error {
 }
 
 type renewCmd struct {
-	ID  string       `arg:"" name:"id" help:"Id of the lease."`
-	TTL cli.Duration `name:"ttl" default:"0s" placeholder:"TIME" help:"How long the lease lasts from now on (default: as its role says)."`
+	ID  string       `arg:"" name:"id" help:"ID of the lease."`
+	TTL cli.Duration `name:"ttl" default:"0s" placeholder:"TIME" help:"New lifetime of the lease, from now (default: the role's TTL)."`
 }
 
 func (c *renewCmd) Run(s *cli.Session, cl *client.Client) error {
@@ -118,7 +118,7 @@ func (c *renewCmd) Run(s *cli.Session, cl *client.Client) error {
 }
 
 type revokeCmd struct {
-	ID string `arg:"" optional:"" name:"id" help:"Id of the lease."`
+	ID string `arg:"" optional:"" name:"id" help:"ID of the lease."`
 	leaseScope
 }
 
@@ -133,7 +133,7 @@ func (c *revokeCmd) Run(s *cli.Session, cl *client.Client) error {
 		}
 	}
 	if given != 1 {
-		return errors.New("say which leases to revoke: pass one of an id, --role, --pipeline, --identity and --claim")
+		return errors.New("specify which leases to revoke: pass one of an id, --role, --pipeline, --identity and --claim")
 	}
 	r, err := cl.Leases().Revoke(s.Ctx, &hizov1.RevokeLeasesRequest{Id: c.ID, Role: c.Role, Pipeline: c.Pipeline, Identity: c.Identity, Claim: string(c.Claim)})
 	return s.ShowResult(r, err, cli.Pair("revoked", what))

@@ -21,9 +21,9 @@ type rolePutCmd struct {
 	Kind   string            `required:"" placeholder:"KIND" help:"Kind of server: postgresql, mariadb or redis."`
 	Admin  string            `required:"" placeholder:"VAULT/PATH" help:"The secret whose fields username and password log in at the server to create and drop users."`
 	Option []string          `placeholder:"K=V" sep:"none" help:"An option of the server, such as host=db.example; K=@FILE reads a file; may be repeated."`
-	TTL    cli.Duration      `name:"ttl" default:"1h" placeholder:"TIME" help:"How long a lease lasts."`
-	MaxTTL cli.Duration      `name:"max-ttl" default:"24h" placeholder:"TIME" help:"How long a lease lasts at most, with all its renewals."`
-	Limit  uint32            `default:"1000" placeholder:"N" help:"How many leases of this role may exist at a time."`
+	TTL    cli.Duration      `name:"ttl" default:"1h" placeholder:"TIME" help:"Lifetime of a lease."`
+	MaxTTL cli.Duration      `name:"max-ttl" default:"24h" placeholder:"TIME" help:"Maximum lifetime of a lease, including renewals."`
+	Limit  uint32            `default:"1000" placeholder:"N" help:"Maximum number of concurrent leases of this role."`
 }
 
 func (c *rolePutCmd) Run(s *cli.Session, cl *client.Client) error {
@@ -44,7 +44,7 @@ func leaseRoleTable(r *hizov1.LeaseRole) cli.Table {
 	t.Add("kind", r.GetKind())
 	t.AddOptions(r.GetConfig())
 	t.Add("admin", r.GetAdmin())
-	t.Add("lasts", cli.FormatSeconds(r.GetTtlSeconds())+", with renewals "+cli.FormatSeconds(r.GetMaxTtlSeconds()))
+	t.Add("ttl", cli.FormatSeconds(r.GetTtlSeconds())+", with renewals "+cli.FormatSeconds(r.GetMaxTtlSeconds()))
 	t.Add("leases", fmt.Sprintf("%d of at most %d", r.GetLeases(), r.GetLimit()))
 	t.Add("by", r.GetBy())
 	return t
@@ -56,7 +56,7 @@ type roleListCmd struct {
 
 func (c *roleListCmd) Run(s *cli.Session, cl *client.Client) error {
 	l, err := cl.Leases().ListRoles(s.Ctx, &hizov1.ListLeaseRolesRequest{Vault: c.Vault})
-	t := cli.Table{Head: []string{"ROLE", "KIND", "SERVER", "ADMIN", "LASTS", "LEASES"}}
+	t := cli.Table{Head: []string{"ROLE", "KIND", "SERVER", "ADMIN", "TTL", "LEASES"}}
 	for _, r := range l.GetRoles() {
 		server := cmp.Or(r.GetConfig()["host"], r.GetConfig()["master"])
 		if port := r.GetConfig()["port"]; port != "" {
@@ -78,7 +78,7 @@ func (c *roleShowCmd) Run(s *cli.Session, cl *client.Client) error {
 
 type roleDeleteCmd struct {
 	Role cli.LeaseRoleName `arg:"" name:"vault/role" help:"Name of the role."`
-	Yes  bool              `help:"Do not ask."`
+	Yes  bool              `help:"Skip the confirmation prompt."`
 }
 
 func (c *roleDeleteCmd) Run(s *cli.Session, cl *client.Client) error {

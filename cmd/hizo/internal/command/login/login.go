@@ -17,13 +17,13 @@ import (
 
 // Cmd is `hizo login`.
 type Cmd struct {
-	User          string `xor:"who" placeholder:"NAME" help:"Log in as a person, with a password."`
+	User          string `xor:"who" placeholder:"NAME" help:"Log in as a user, with a password."`
 	PasswordStdin bool   `help:"Read the password from standard input."`
 
-	SSO  bool `name:"sso" xor:"who" help:"Log in as a person, at your company's identity provider. You get a code to enter in a browser on any machine."`
+	SSO  bool `name:"sso" xor:"who" help:"Log in as a user, at your company's identity provider. You get a code to enter in a browser on any machine."`
 	Bind bool `help:"With --sso, the first time: bind your account to your user. The one-time link is asked for, or read from standard input."`
 
-	Enroll   bool   `help:"Create the user that --user names. You need a one-time enrollment code, which somebody gave you. Code and new password are asked for, or read from standard input as two lines."`
+	Enroll   bool   `help:"Create the user that --user names. Requires a one-time enrollment code. Code and new password are asked for, or read from standard input as two lines."`
 	CodeFile string `type:"path" placeholder:"FILE" help:"Read the enrollment code from a file."`
 
 	Workload      string `xor:"who" placeholder:"NAME" help:"Log in as a workload, with a one-time secret id."`
@@ -35,7 +35,7 @@ type Cmd struct {
 	Cert string `xor:"who" type:"path" placeholder:"FILE" help:"Log in with a client certificate or an X.509-SVID (PEM)."`
 	Key  string `type:"path" placeholder:"FILE" help:"The certificate's private key (PEM)."`
 
-	TTL cli.Duration `placeholder:"DURATION" help:"How long the login lasts (default and limits are the server's)."`
+	TTL cli.Duration `placeholder:"DURATION" help:"Lifetime of the token (the server sets the default and limits)."`
 }
 
 func (c *Cmd) Run(s *cli.Session) error {
@@ -96,7 +96,7 @@ func (c *Cmd) check() error {
 	case c.Bind && !c.SSO:
 		return errors.New("--bind binds an account at the identity provider: add --sso")
 	case !c.SSO && c.User == "" && c.Workload == "" && c.Cert == "" && !c.Given():
-		return errors.New("say who logs in: --user NAME, --sso, --workload NAME, --cert FILE --key FILE, or as a workload --workload-token FILE, --kubernetes, --github, --gitlab VARIABLE, --spiffe")
+		return errors.New("specify how to log in: --user NAME, --sso, --workload NAME, --cert FILE --key FILE, or as a workload --workload-token FILE, --kubernetes, --github, --gitlab VARIABLE, --spiffe")
 	}
 	return nil
 }

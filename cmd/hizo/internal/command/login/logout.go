@@ -14,7 +14,7 @@ import (
 // LogoutCmd is `hizo logout`.
 type LogoutCmd struct {
 	All    bool `help:"Revoke the tokens of all your logins, not only of this one."`
-	Leases bool `help:"End the leases of this login too. In a job with HIZO_WORKLOAD_TOKEN_FILE: those of the job."`
+	Leases bool `help:"Revoke the leases of this login too. In a job with HIZO_WORKLOAD_TOKEN_FILE: those of the job."`
 	Force  bool `help:"Delete the token file even when no node can be reached to revoke the token."`
 }
 
@@ -41,8 +41,7 @@ func (c *LogoutCmd) Run(s *cli.Session) error {
 	case c.Leases && !c.Force:
 		return fmt.Errorf("%w; the leases may last until they expire: `hizo lease list` shows them", err)
 	case errors.Is(err, client.ErrNoToken):
-		s.Note("you are not logged in: there is nothing to do")
-		return nil
+		return s.ShowNote(&hizov1.LogoutResponse{}, "you are not logged in: there is nothing to do")
 	case client.IsReason(err, hizov1.ReasonUnauthenticated):
 		s.Note("the token had expired or was revoked before")
 	case !c.Force:
@@ -56,7 +55,7 @@ func (c *LogoutCmd) Run(s *cli.Session) error {
 	return s.ShowNote(revoked, "logged out; revoked tokens: %d", revoked.GetRevoked())
 }
 
-// revoke connects by itself: --force also works without a configuration of the cluster.
+// revoke opens its own connection, so that --force works even if no cluster is configured.
 func (c *LogoutCmd) revoke(s *cli.Session) (*hizov1.LogoutResponse, error) {
 	cl, err := s.Connect()
 	if err != nil {

@@ -11,7 +11,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 )
 
-// bySSO logs in by a device code. Only the cluster talks to the identity provider, and it says how long to wait.
+// bySSO logs in with the OAuth device flow (RFC 8628). The cluster talks to the identity provider
+// and sets the polling interval.
 func (c *Cmd) bySSO(s *cli.Session, cl *client.Client) (*hizov1.LoginResponse, error) {
 	code, err := c.linkCode(s)
 	if err != nil {

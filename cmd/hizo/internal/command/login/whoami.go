@@ -18,7 +18,7 @@ func (WhoamiCmd) Run(s *cli.Session, cl *client.Client) error {
 	t := cli.Table{Rows: [][]string{
 		{"principal", me.GetPrincipal()},
 		{"roles", cli.OrDash(strings.Join(me.GetRoles(), ", "))},
-		{"logged in by", me.GetMethod()},
+		{"login method", me.GetMethod()},
 		{"until", cli.FormatTime(me.GetExpiresUnix())},
 		{"renewable until", cli.FormatTime(me.GetMaxExpiresUnix())},
 		{"cluster", me.GetClusterId()},

@@ -11,17 +11,17 @@ import (
 )
 
 type approveAccessCmd struct {
-	ID      string `arg:"" help:"The id that \"hizo cluster recover-access\" showed. Ask the person who ran it."`
-	LinkFor string `placeholder:"USER" help:"The id is from \"hizo user link USER --by-operators\". It lets no new SecurityEngineer in."`
+	ID      string `arg:"" help:"The id that \"hizo cluster recover-access\" showed. Get it from the person who ran it."`
+	LinkFor string `placeholder:"USER" help:"The id is from \"hizo user link USER --by-operators\". It does not create a SecurityEngineer."`
 	keyshare.Flags
 }
 
 func (c *approveAccessCmd) Run(s *cli.Session) error {
 	hash, err := hex.DecodeString(c.ID)
 	if err != nil || len(hash) != 32 {
-		return fmt.Errorf("%q is no id of `hizo cluster recover-access`: it has 64 hex digits", c.ID)
+		return fmt.Errorf("%q is not an ID from `hizo cluster recover-access`: it has 64 hex digits", c.ID)
 	}
-	cfg, err := s.Config() // without a token: the share is the proof
+	cfg, err := s.Config() // no token is needed: the share authenticates the request
 	if err != nil {
 		return err
 	}
@@ -50,7 +50,7 @@ func (c *approveAccessCmd) Run(s *cli.Session) error {
 		t.Add("code works until", cli.FormatTime(p.GetExpiresUnix()))
 	}
 	if n := p.GetOthers(); n > 0 {
-		s.Note("warning: %d other operators approved another id: compare the ids", n)
+		s.Note("warning: %d other key holders approved another id: compare the ids", n)
 	}
 	return s.Show(p, t)
 }

@@ -1,9 +1,8 @@
-// Package operator implements `hizo operator`, which manages the keys and shares of operators.
+// Package operator implements `hizo operator`, which manages the keys and shares of key holders.
 package operator
 
 import (
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"time"
@@ -19,10 +18,10 @@ import (
 
 // Cmd is `hizo operator`.
 type Cmd struct {
-	Keygen  keygenCmd        `cmd:"" help:"Make an operator's key pair: an age identity (hybrid post-quantum), whose recipient is printed."`
-	Shares  sharesCmd        `cmd:"" help:"Show the state of the operators' shares, and write them into files."`
-	Approve approveAccessCmd `cmd:"" name:"approve-access" help:"Approve that a new SecurityEngineer is let in, with your share."`
-	Confirm confirmCmd       `cmd:"" help:"Confirm that you can read your new share. The new shares come into force when enough operators have done so."`
+	Keygen  keygenCmd        `cmd:"" help:"Generate a key holder's key pair, a hybrid post-quantum age identity, and print its recipient."`
+	Shares  sharesCmd        `cmd:"" help:"Show the state of the key holders' shares, and write them into files."`
+	Approve approveAccessCmd `cmd:"" name:"approve-access" help:"Use your share to approve a new SecurityEngineer."`
+	Confirm confirmCmd       `cmd:"" help:"Confirm that you can read your new share. The new shares come into force when enough key holders have done so."`
 }
 
 type keygenCmd struct {
@@ -33,19 +32,18 @@ type keygenCmd struct {
 func (c *keygenCmd) Run(s *cli.Session) error {
 	identity, err := age.GenerateHybridIdentity()
 	if err != nil {
-		return fmt.Errorf("make an age identity: %w", err)
+		return fmt.Errorf("generate an age identity: %w", err)
 	}
 	recipient := identity.Recipient().String()
 	text := fmt.Sprintf("# created: %s\n# public key: %s\n%s\n", time.Now().UTC().Format(time.RFC3339), recipient, identity)
 	if c.Output == "" {
 		s.Note("Public key: %s", recipient)
-		_, err := io.WriteString(s.Stdout, text)
-		return err
+		return s.ShowDocument("identity", text)
 	}
 	if err := cli.WriteNew(c.Output, []byte(text), 0o600); err != nil {
 		return fmt.Errorf("write the identity: %w", err)
 	}
-	s.Note("the identity is in %s: keep it offline; whoever has it can decrypt your share", c.Output)
+	s.Note("the identity is in %s: keep it offline; anyone who has it can decrypt your share", c.Output)
 	if s.Flags.Format == "table" {
 		_, err = fmt.Fprintln(s.Stdout, recipient)
 		return err
@@ -57,7 +55,7 @@ func (c *keygenCmd) Run(s *cli.Session) error {
 }
 
 type sharesCmd struct {
-	Out string `type:"path" placeholder:"DIR" help:"Write each operator's encrypted share into DIR as operator-N.age."`
+	Out string `type:"path" placeholder:"DIR" help:"Write each key holder's encrypted share into DIR as operator-N.age."`
 }
 
 func (c *sharesCmd) Run(s *cli.Session, cl *client.Client) error {
@@ -72,7 +70,7 @@ func (c *sharesCmd) Run(s *cli.Session, cl *client.Client) error {
 		for _, share := range l.GetShares() {
 			path := filepath.Join(c.Out, fmt.Sprintf("operator-%d.age", share.GetOperator()))
 			if err := cli.WriteNew(path, share.GetFile(), 0o600); err != nil {
-				return fmt.Errorf("write the share of operator %d: %w", share.GetOperator(), err)
+				return fmt.Errorf("write the share of key holder %d: %w", share.GetOperator(), err)
 			}
 		}
 	}
@@ -85,7 +83,7 @@ func sharesTable(s *cli.Session, l *hizov1.OperatorSharesResponse) cli.Table {
 	} else {
 		s.Note("these shares are new: %d of %d confirmations have come; until then the old shares are in force (hizo operator confirm)", l.GetConfirmed(), l.GetNeeded())
 	}
-	t := cli.Table{Head: []string{"OPERATOR", "CONFIRMED", "RECIPIENT"}}
+	t := cli.Table{Head: []string{"KEY HOLDER", "CONFIRMED", "RECIPIENT"}}
 	for _, share := range l.GetShares() {
 		recipient := share.GetRecipient()
 		if len(recipient) > 24 {
@@ -97,7 +95,7 @@ func sharesTable(s *cli.Session, l *hizov1.OperatorSharesResponse) cli.Table {
 }
 
 type confirmCmd struct {
-	Identity string `required:"" type:"path" placeholder:"FILE" help:"The operator's age identity."`
+	Identity string `required:"" type:"path" placeholder:"FILE" help:"The key holder's age identity."`
 	Out      string `type:"path" placeholder:"FILE" help:"Write the encrypted share into this new file. The same identity decrypts it."`
 }
 
@@ -118,13 +116,13 @@ func (c *confirmCmd) Run(s *cli.Session, cl *client.Client) error {
 		share, err := sharetext.Decode(string(plain))
 		clear(plain)
 		if err != nil {
-			return fmt.Errorf("the new share of operator %d: %w", one.GetOperator(), err)
+			return fmt.Errorf("the new share of key holder %d: %w", one.GetOperator(), err)
 		}
 		code := sharetext.Confirmation(share)
 		clear(share)
 		if c.Out != "" {
 			if err := cli.WriteNew(c.Out, one.GetFile(), 0o600); err != nil {
-				return fmt.Errorf("keep the new share: %w", err)
+				return fmt.Errorf("save the new share: %w", err)
 			}
 		}
 		r, err := cl.Keys().ConfirmOperatorShare(s.Ctx, &hizov1.ConfirmOperatorShareRequest{Operator: one.GetOperator(), Code: code})

@@ -11,19 +11,19 @@ import (
 
 type allowCmd struct {
 	pipelineOf
-	User []string `arg:"" help:"The people, as user/NAME."`
+	User []string `arg:"" help:"The users, as user/NAME."`
 }
 
 func (c *allowCmd) Run(s *cli.Session, cl *client.Client) error {
 	p, err := cl.Pipelines().SetUsers(s.Ctx, &hizov1.SetUsersRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Users: c.User})
 	if err == nil {
-		s.Note("%s may now use `hizo run --pipeline %s -- COMMAND`. The command can print the values that it gets.", strings.Join(c.User, ", "), c.Pipeline)
+		s.Note("%s can now use `hizo run --pipeline %s -- COMMAND`. The command can print the values that it gets.", strings.Join(c.User, ", "), c.Pipeline)
 		noteAllFields(s, p.GetVariables())
 	}
 	return showPipeline(s, p, err)
 }
 
-// noteAllFields tells the author of a grant which references will give more than they do today.
+// noteAllFields warns that wildcard references also grant fields that are added later.
 func noteAllFields(s *cli.Session, variables []*hizov1.PipelineVariable) {
 	for _, v := range variables {
 		if ref, _ := name.ParseGrant(v.GetReference()); ref.Field == name.AllFields && ref.Version == 0 {

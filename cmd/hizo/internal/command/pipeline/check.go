@@ -28,7 +28,7 @@ func (c *checkCmd) Run(s *cli.Session, cl *client.Client) error {
 			text += fmt.Sprintf(", version %d", v.GetVersion())
 		}
 		if until := v.GetUntilUnix(); until != 0 && v.GetSource() != "" {
-			text += ", the old value ends by " + cli.FormatTime(until)
+			text += ", the old value expires by " + cli.FormatTime(until)
 		} else if until != 0 {
 			text += ", until " + cli.FormatTime(until)
 		}
@@ -44,7 +44,7 @@ func (c *checkCmd) Run(s *cli.Session, cl *client.Client) error {
 		t.Add("not shown", fmt.Sprintf("%d more variables and consumers", n))
 	}
 	for _, run := range r.GetDenials() {
-		t.Add("was refused", fmt.Sprintf("%s %s, %s: %s", cli.FormatTime(run.GetTimeUnix()), run.GetPrincipal(), run.GetAsked(), run.GetWhy()))
+		t.Add("denied", fmt.Sprintf("%s %s, %s: %s", cli.FormatTime(run.GetTimeUnix()), run.GetPrincipal(), run.GetAsked(), run.GetWhy()))
 	}
 	for _, run := range r.GetRuns() {
 		t.Add("ran", cli.FormatTime(run.GetTimeUnix())+" "+run.GetPrincipal())

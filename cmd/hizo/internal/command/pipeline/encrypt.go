@@ -20,8 +20,8 @@ type encryptCmd struct {
 	From     string           `default:"-" placeholder:"FILE" help:"Read the value from a file instead of standard input."`
 }
 
-// sealedOut is the result as JSON.
-type sealedOut struct {
+// encryptResult is the result as JSON.
+type encryptResult struct {
 	Pipeline    string `json:"pipeline"`
 	Variable    string `json:"variable"`
 	KeyID       string `json:"key_id"`
@@ -62,7 +62,7 @@ func (c *encryptCmd) Run(s *cli.Session) error {
 		return err
 	}
 	digest := sealed.Digest()
-	return s.ShowValue(sealedOut{
+	return s.ShowValue(encryptResult{
 		Pipeline: p.String(), Variable: c.Name, KeyID: hex.EncodeToString(sealed.KeyID[:]), Digest: hex.EncodeToString(digest[:]),
 		ExpiresUnix: expires, Seal: sealed.Text(),
 	}, cli.Table{})

@@ -7,15 +7,15 @@ import (
 )
 
 type envCmd struct {
-	Set   envSetCmd   `cmd:"" help:"Add variables to a pipeline, or change them. Only SecurityEngineers may add one."`
+	Set   envSetCmd   `cmd:"" help:"Add variables to a pipeline, or change them. Only SecurityEngineers can add one."`
 	Unset envUnsetCmd `cmd:"" help:"Remove variables from a pipeline."`
 }
 
 type envSetCmd struct {
 	pipelineOf
-	Variable []string `arg:"" sep:"none" name:"variable" help:"NAME=hizo://VAULT/PATH#FIELD injects a field of a secret, which only SecurityEngineers may grant. So does a text with such references in braces. NAME=hizo-connect://VAULT/NAME grants an upstream. NAME=sealed expects a sealed value in the job's own configuration. NAME=hizo:v1:... stores this sealed value in the pipeline. NAME=@FILE reads one of these from a file. 'hizo://VAULT/PATH#*' without a name gives all fields under their names, also those added later."`
+	Variable []string `arg:"" sep:"none" name:"variable" help:"NAME=hizo://VAULT/PATH#FIELD injects a field of a secret, which only SecurityEngineers can grant. So does a text with such references in braces. NAME=hizo-connect://VAULT/NAME grants an upstream. NAME=sealed expects an encrypted variable in the job's own configuration. NAME=hizo:v1:... stores this encrypted variable in the pipeline. NAME=@FILE reads one of these from a file. 'hizo://VAULT/PATH#*' without a name gives all fields under their names, also those added later."`
 
-	AllowReserved bool `help:"Allow the references named here to set PATH, HOME, LD_* and other variables that decide what runs. It does not hold for the fields of #*."`
+	AllowReserved bool `help:"Allow the references named here to set PATH, HOME, LD_* and other variables that control which code runs. It does not apply to the fields of #*."`
 }
 
 func (c *envSetCmd) Run(s *cli.Session, cl *client.Client) error {

@@ -10,8 +10,8 @@ import (
 
 type keyCmd struct {
 	pipelineOf
-	Rotate bool         `help:"Make a new key first. Then encrypt the sealed values in your files again: hizo pipeline reencrypt FILE..."`
-	Keep   cli.Duration `default:"30d" placeholder:"TIME" help:"With --rotate: how long values that were sealed to older keys can still be used, for example 30d, 12h, or 0s."`
+	Rotate bool         `help:"Generate a new key first. Then re-encrypt the variables in your files: hizo pipeline reencrypt FILE..."`
+	Keep   cli.Duration `default:"30d" placeholder:"TIME" help:"With --rotate: how long variables encrypted to older keys can still be used, for example 30d, 12h, or 0s."`
 	Output string       `short:"o" type:"path" placeholder:"FILE" help:"Write the key to a file instead of standard output."`
 }
 
@@ -28,14 +28,14 @@ func (c *keyCmd) Run(s *cli.Session, cl *client.Client) error {
 		return err
 	}
 	if c.Rotate {
-		old := fmt.Sprintf("can decrypt until %s: seal its values again before that (hizo pipeline reencrypt FILE...)", cli.FormatTime(out.GetOldUntilUnix()))
+		old := fmt.Sprintf("can decrypt until %s: re-encrypt its variables before that (hizo pipeline reencrypt FILE...)", cli.FormatTime(out.GetOldUntilUnix()))
 		if c.Keep.Seconds() == 0 {
 			old = "can't decrypt any more"
 		}
 		s.Note("new key %s; the old key %s %s", out.GetKey().GetId(), out.GetOldId(), old)
 	}
 	if c.Output != "" {
-		return cli.WriteOver(c.Output, out.GetFile(), 0o644)
+		return s.ShowFile(c.Output, cli.WriteOver(c.Output, out.GetFile(), 0o644))
 	}
 	if s.Flags.Format != "table" {
 		return s.Show(out, cli.Table{})

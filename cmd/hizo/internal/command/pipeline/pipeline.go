@@ -19,18 +19,18 @@ import (
 
 // Cmd is `hizo pipeline`.
 type Cmd struct {
-	Create    createCmd    `cmd:"" help:"Create a pipeline, which has its own key for sealed values."`
+	Create    createCmd    `cmd:"" help:"Create a pipeline, which has its own key for encrypted variables."`
 	List      listCmd      `cmd:"" help:"List pipelines."`
-	Show      showCmd      `cmd:"" help:"Show a pipeline's workloads, people, variables and keys."`
-	Check     checkCmd     `cmd:"" help:"Show what the next run would get, and why runs were refused. The exit code is 2 if a run would be refused."`
+	Show      showCmd      `cmd:"" help:"Show a pipeline's workloads, users, variables and keys."`
+	Check     checkCmd     `cmd:"" help:"Show what the next run would get, and why runs were denied. Exits with 2 if a run would be denied."`
 	Delete    deleteCmd    `cmd:"" help:"Delete a pipeline with its variables and keys."`
 	Identity  identityCmd  `cmd:"" help:"Set which workloads run a pipeline."`
-	Allow     allowCmd     `cmd:"" help:"Let people run a pipeline under their own login."`
-	Disallow  disallowCmd  `cmd:"" help:"Stop people from running a pipeline, and end the leases of their runs."`
-	Env       envCmd       `cmd:"" help:"Set which variables a run gets, and list those that no SecurityEngineer has confirmed."`
-	Set       setCmd       `cmd:"" help:"Set how long \"hizo agent\" may keep the values, for times when the cluster can't be reached."`
-	Key       keyCmd       `cmd:"" help:"Print the public key that values are sealed to, or replace it."`
-	Revoke    revokeCmd    `cmd:"" name:"revoke-seal" help:"Revoke a sealed value, so that no run gets it any more."`
+	Allow     allowCmd     `cmd:"" help:"Let users run a pipeline under their own login."`
+	Disallow  disallowCmd  `cmd:"" help:"Stop users from running a pipeline, and revoke the leases of their runs."`
+	Env       envCmd       `cmd:"" help:"Set which variables a run gets."`
+	Set       setCmd       `cmd:"" help:"Set how long \"hizo agent\" can cache the values for use while the cluster is unreachable."`
+	Key       keyCmd       `cmd:"" help:"Print or rotate the public key that variables are encrypted to."`
+	Revoke    revokeCmd    `cmd:"" name:"revoke-seal" help:"Revoke an encrypted variable, so that no run gets it any more."`
 	Encrypt   encryptCmd   `cmd:"" help:"Encrypt a value for one variable of a pipeline, offline."`
 	Reencrypt reencryptCmd `cmd:"" help:"Re-encrypt the encrypted variables in files to the newest keys of their pipelines."`
 }
@@ -72,14 +72,14 @@ func pipelineTable(p *hizov1.Pipeline) cli.Table {
 		t.Add("offline for", cli.FormatSeconds(int64(n)))
 	}
 	if n := p.GetRevokedVariables(); n > 0 {
-		t.Add("revoked sealed values", fmt.Sprint(n))
+		t.Add("revoked encrypted variables", fmt.Sprint(n))
 	}
 	return t
 }
 
 type createCmd struct {
 	pipelineOf
-	Identity []string `placeholder:"WORKLOAD" help:"Workloads that run the pipeline. A workload runs one pipeline at most. Only SecurityEngineers may use this flag."`
+	Identity []string `placeholder:"WORKLOAD" help:"Workloads that run the pipeline. A workload runs one pipeline at most. Only SecurityEngineers can use this flag."`
 }
 
 func (c *createCmd) Run(s *cli.Session, cl *client.Client) error {
@@ -112,11 +112,11 @@ func (c *showCmd) Run(s *cli.Session, cl *client.Client) error {
 
 type deleteCmd struct {
 	pipelineOf
-	Yes bool `help:"Do not ask."`
+	Yes bool `help:"Skip the confirmation prompt."`
 }
 
 func (c *deleteCmd) Run(s *cli.Session, cl *client.Client) error {
-	if err := s.Confirm(fmt.Sprintf("Delete the pipeline %s? Nobody can decrypt the values that were sealed for it any more.", c.Pipeline), c.Yes); err != nil {
+	if err := s.Confirm(fmt.Sprintf("Delete the pipeline %s? Its encrypted variables can never be decrypted again.", c.Pipeline), c.Yes); err != nil {
 		return err
 	}
 	r, err := cl.Pipelines().DeletePipeline(s.Ctx, &hizov1.DeletePipelineRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name})
@@ -151,7 +151,7 @@ func (c *identityRemoveCmd) Run(s *cli.Session, cl *client.Client) error {
 
 type setCmd struct {
 	pipelineOf
-	Offline cli.Duration `required:"" placeholder:"TIME" help:"How long \"hizo agent\" may keep the values on disk, encrypted, so that a run can start while the cluster can't be reached: 24h at most; 0s: not at all. Kept values stay usable for this time, even if access is revoked."`
+	Offline cli.Duration `required:"" placeholder:"TIME" help:"How long \"hizo agent\" can cache the values on disk, encrypted, so that a run can start while the cluster is unreachable: at most 24h; 0s disables it. Cached values stay usable for this time, even if access is revoked."`
 }
 
 func (c *setCmd) Run(s *cli.Session, cl *client.Client) error {
@@ -164,7 +164,7 @@ func (c *setCmd) Run(s *cli.Session, cl *client.Client) error {
 
 type revokeCmd struct {
 	pipelineOf
-	Seal string `arg:"" help:"The sealed value (hizo:v1:...), - for standard input, or its digest: the SHA-256 of its text in hex."`
+	Seal string `arg:"" help:"The encrypted variable (hizo:v1:...), - for standard input, or its digest: the SHA-256 of its text in hex."`
 }
 
 func (c *revokeCmd) Run(s *cli.Session, cl *client.Client) error {

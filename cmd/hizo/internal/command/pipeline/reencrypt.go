@@ -19,8 +19,8 @@ type reencryptCmd struct {
 	DryRun   bool             `help:"Only show what would change."`
 }
 
-// resealed is the result for one value.
-type resealed struct {
+// reencryptResult is the result for one value.
+type reencryptResult struct {
 	File        string `json:"file"`
 	Line        int    `json:"line"`
 	Variable    string `json:"variable"`
@@ -30,15 +30,16 @@ type resealed struct {
 	Changed     bool   `json:"changed"`
 }
 
-// configFile is a file to reseal.
+// configFile is a file to re-encrypt.
 type configFile struct {
 	path   string
 	text   []byte
 	values []sealedfile.Value
 }
 
-// Run sends all sealed values to the cluster, which encrypts them to the newest keys of their pipelines. No file is
-// changed before the cluster has responded for all values of all files. Nothing is decrypted on this machine.
+// Run sends all encrypted variables to the cluster, which encrypts them to the newest keys of their
+// pipelines. No file is changed before the cluster has responded for all values of all files.
+// Nothing is decrypted on this machine.
 func (c *reencryptCmd) Run(s *cli.Session, cl *client.Client) error {
 	files, err := c.read()
 	if err != nil {
@@ -48,7 +49,7 @@ func (c *reencryptCmd) Run(s *cli.Session, cl *client.Client) error {
 	if err != nil {
 		return err
 	}
-	out := []resealed{}
+	out := []reencryptResult{}
 	t := cli.Table{Head: []string{"FILE", "VARIABLE", "PIPELINE", "KEY", "EXPIRES", "CHANGED"}}
 	for _, f := range files {
 		var texts []string
@@ -57,7 +58,7 @@ func (c *reencryptCmd) Run(s *cli.Session, cl *client.Client) error {
 			a := results[resealKey{v.Name, v.Sealed.Text()}]
 			texts = append(texts, a.GetEncrypted())
 			changed = changed || !a.GetUnchanged()
-			out = append(out, resealed{f.path, v.Line, v.Name, a.GetPipeline(), a.GetKeyId(), a.GetExpiresUnix(), !a.GetUnchanged()})
+			out = append(out, reencryptResult{f.path, v.Line, v.Name, a.GetPipeline(), a.GetKeyId(), a.GetExpiresUnix(), !a.GetUnchanged()})
 			t.Add(fmt.Sprintf("%s:%d", f.path, v.Line), v.Name, a.GetPipeline(), a.GetKeyId(), cli.FormatTime(a.GetExpiresUnix()), cli.YesNo(!a.GetUnchanged()))
 		}
 		if changed && !c.DryRun {
@@ -91,12 +92,12 @@ func (c *reencryptCmd) read() ([]configFile, error) {
 		files = append(files, f)
 	}
 	if !some {
-		return nil, errors.New("the files hold no sealed value (hizo:v1:...): check their names")
+		return nil, errors.New("the files hold no encrypted variable (hizo:v1:...): check their names")
 	}
 	return files, nil
 }
 
-// resealKey identifies a sealed value, which may occur in several files.
+// resealKey identifies an encrypted variable, which may occur in several files.
 type resealKey struct{ variable, text string }
 
 // Limits of one request, in values and in bytes. The server accepts more.
@@ -139,11 +140,11 @@ func resealAll(s *cli.Session, cl *client.Client, pipeline cli.PipelineName, fil
 				return nil, err
 			}
 			if len(response.GetItems()) != len(req.GetItems()) {
-				return nil, fmt.Errorf("the cluster returned %d sealed values for %d: check that the server has the same version as this program", len(response.GetItems()), len(req.GetItems()))
+				return nil, fmt.Errorf("the cluster returned %d encrypted variables for %d: check that the server has the same version as this program", len(response.GetItems()), len(req.GetItems()))
 			}
 			for i, item := range response.GetItems() {
 				if _, err := sealedvalue.Parse(item.GetEncrypted()); err != nil {
-					return nil, errors.New("the cluster returned a value that is not sealed: check that the server has the same version as this program")
+					return nil, errors.New("the cluster returned a malformed encrypted variable: check that the server has the same version as this program")
 				}
 				results[rest[i]] = item
 			}
@@ -160,7 +161,7 @@ func (f *configFile) write(text []byte) error {
 		return err
 	}
 	if !bytes.Equal(now, f.text) {
-		return errors.New("the file was changed while its values were resealed: run this again")
+		return errors.New("the file was changed while its values were re-encrypted: run this again")
 	}
 	return cli.WriteOver(f.path, text, 0o600)
 }

@@ -13,11 +13,11 @@ import (
 // Cmd is `hizo policy`.
 type Cmd struct {
 	Put     putCmd     `cmd:"" help:"Store a policy, written in Cedar."`
-	List    listCmd    `cmd:"" help:"List all policies, including those that come with Hizo."`
+	List    listCmd    `cmd:"" help:"List all policies, including the built-in ones."`
 	Show    showCmd    `cmd:"" help:"Print a policy's text."`
 	Delete  deleteCmd  `cmd:"" help:"Delete a policy."`
 	Explain explainCmd `cmd:"" help:"Show which policies allow or deny a request, and what is missing for it."`
-	Who     whoCmd     `cmd:"" help:"Show who can get a secret's value, why, and what would end it."`
+	Who     whoCmd     `cmd:"" help:"Show who can get a secret's value, why, and how to revoke that access."`
 }
 
 type putCmd struct {
@@ -78,7 +78,7 @@ func (c *showCmd) Run(s *cli.Session, cl *client.Client) error {
 
 type deleteCmd struct {
 	Name string `arg:"" help:"Name of the policy."`
-	Yes  bool   `help:"Do not ask."`
+	Yes  bool   `help:"Skip the confirmation prompt."`
 }
 
 func (c *deleteCmd) Run(s *cli.Session, cl *client.Client) error {

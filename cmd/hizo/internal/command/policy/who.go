@@ -29,7 +29,7 @@ func (c *whoCmd) Run(s *cli.Session, cl *client.Client) error {
 		}
 	}
 	who, err := cl.Policies().Who(s.Ctx, req)
-	t := cli.Table{Head: []string{"PRINCIPAL", "ACTION", "BY", "GETS", "DEPENDS ON", "TO END IT"}}
+	t := cli.Table{Head: []string{"PRINCIPAL", "ACTION", "BY", "GETS", "DEPENDS ON", "TO REVOKE"}}
 	draft := c.With != "" || c.Without != ""
 	if draft {
 		t.Head[5] = "CHANGE"

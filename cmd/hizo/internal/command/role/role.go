@@ -11,8 +11,8 @@ import (
 
 // Cmd is `hizo role`.
 type Cmd struct {
-	Grant  grantCmd  `cmd:"" help:"Give a user a role."`
-	Revoke revokeCmd `cmd:"" help:"Take a role from a user."`
+	Grant  grantCmd  `cmd:"" help:"Grant a role to a user."`
+	Revoke revokeCmd `cmd:"" help:"Revoke a role from a user."`
 	List   listCmd   `cmd:"" help:"List who has which role."`
 }
 

@@ -21,13 +21,13 @@ type Cmd struct {
 	Status  statusCmd  `cmd:"" help:"Show the state of a rotation, and who may still use the old value."`
 	Test    testCmd    `cmd:"" help:"Check whether the next rotation would work, without changing anything at the server."`
 	Run     runCmd     `cmd:"" help:"Rotate a secret now."`
-	Pause   pauseCmd   `cmd:"" help:"Stop a schedule until it is resumed. A rotation that is under way goes on."`
+	Pause   pauseCmd   `cmd:"" help:"Pause a schedule. A rotation in progress continues."`
 	Resume  resumeCmd  `cmd:"" help:"Start a paused schedule again, counted from now."`
 	History historyCmd `cmd:"" help:"List the finished and failed rotations of a secret, newest first."`
 	Delete  deleteCmd  `cmd:"" help:"Delete a schedule. The secret stays as it is."`
 }
 
-// rotationOf is the secret that a command of a rotation is about.
+// rotationOf is the argument that names the rotated secret.
 type rotationOf struct {
 	Secret cli.SecretName `arg:"" name:"vault/path" help:"The secret that is rotated."`
 }
@@ -45,10 +45,10 @@ type setCmd struct {
 	Target   string       `required:"" placeholder:"KIND" help:"Kind of server whose password changes with the secret: postgresql, mariadb, redis, ldap, s3, rabbitmq, http-key, webhook, command, or generated (no server)."`
 	Option   []string     `sep:"none" placeholder:"NAME=VALUE" help:"An option of the target, such as host=db.internal or admin=VAULT/PATH; NAME=@FILE reads a file; may be repeated. Never a secret value."`
 	Field    string       `placeholder:"FIELD" help:"Short for --option field=FIELD."`
-	Grace    cli.Duration `default:"10m" help:"How long the old value stays valid at least."`
+	Grace    cli.Duration `default:"10m" help:"Grace period: the minimum time that the old value stays valid."`
 	Wait     bool         `name:"wait-for-consumers" help:"Keep the old value until all consumers use the new one, or until the deadline."`
 	Deadline cli.Duration `placeholder:"24h" help:"With --wait-for-consumers: how long the old value stays valid at most."`
-	Revoke   bool         `name:"revoke-issued" help:"When the old value ends, also revoke the leases that were created with it, and the tokens of consumers that still use it."`
+	Revoke   bool         `name:"revoke-issued" help:"When the old value expires, also revoke the leases that were created with it, and the tokens of consumers that still use it."`
 }
 
 func (c *setCmd) Run(s *cli.Session, cl *client.Client) error {
@@ -78,8 +78,8 @@ func showRotation(s *cli.Session, r *hizov1.Rotation, err error) error {
 	return s.ShowResult(r, err, rotationTable(r))
 }
 
-// duration formats seconds without trailing zero units: 24h for a day.
-func duration(seconds int64) string {
+// formatDuration formats seconds without trailing zero units: 24h for a day.
+func formatDuration(seconds int64) string {
 	text := cli.FormatSeconds(seconds)
 	if strings.HasSuffix(text, "m0s") {
 		text = strings.TrimSuffix(text, "0s")
@@ -90,9 +90,9 @@ func duration(seconds int64) string {
 	return text
 }
 
-// when shows the schedule of a rotation.
-func when(r *hizov1.Rotation) string {
-	text := "every " + duration(r.GetEverySeconds())
+// formatSchedule formats the schedule of a rotation.
+func formatSchedule(r *hizov1.Rotation) string {
+	text := "every " + formatDuration(r.GetEverySeconds())
 	if r.GetCron() != "" {
 		text = r.GetCron()
 	}
@@ -105,8 +105,8 @@ func when(r *hizov1.Rotation) string {
 	return text
 }
 
-// next shows when a rotation starts next.
-func next(r *hizov1.Rotation) string {
+// formatNextRun formats when a rotation starts next.
+func formatNextRun(r *hizov1.Rotation) string {
 	if r.GetPaused() {
 		return "paused"
 	}
@@ -125,10 +125,10 @@ func rotationTable(r *hizov1.Rotation) cli.Table {
 		}
 		t.Add("  "+option, value)
 	}
-	t.Add("when", when(r))
-	t.Add("old value", retires(r))
+	t.Add("when", formatSchedule(r))
+	t.Add("old value", formatRetirement(r))
 	t.Add("set by", r.GetBy())
-	t.Add("next run", next(r))
+	t.Add("next run", formatNextRun(r))
 	t.Add("rotations", fmt.Sprint(r.GetAttempts()))
 	t.Add("stage", r.GetStage())
 	if r.GetVersion() != 0 {
@@ -136,9 +136,9 @@ func rotationTable(r *hizov1.Rotation) cli.Table {
 		t.Add("began", cli.FormatTime(r.GetStartedUnix()))
 	}
 	if r.GetRetiresUnix() != 0 {
-		label := "old value ends"
+		label := "old value expires"
 		if r.GetWaitForConsumers() {
-			label = "old value ends by"
+			label = "old value expires by"
 		}
 		t.Add(label, cli.FormatTime(r.GetRetiresUnix()))
 	}
@@ -150,7 +150,7 @@ func rotationTable(r *hizov1.Rotation) cli.Table {
 		text := fmt.Sprintf("version %d", version)
 		switch pending := r.GetVersion() != 0 && r.GetPromotedUnix() == 0; {
 		case pending && version == r.GetVersion():
-			text += ", which nobody is given; `hizo secret put` ends the attempt and keeps this version"
+			text += ", which is not served; `hizo secret put` cancels the attempt and keeps this version"
 		case pending, version == r.GetVersion():
 			text += ", which jobs are given"
 		}
@@ -172,14 +172,14 @@ func rotationTable(r *hizov1.Rotation) cli.Table {
 	return t
 }
 
-// retires says when the old value of a rotation ends.
-func retires(r *hizov1.Rotation) string {
-	text := "valid for " + duration(r.GetGraceSeconds())
+// formatRetirement describes when the old value of a rotation expires.
+func formatRetirement(r *hizov1.Rotation) string {
+	text := "valid for " + formatDuration(r.GetGraceSeconds())
 	if r.GetWaitForConsumers() {
-		text += fmt.Sprintf(" and until its consumers have moved, %s at most", duration(r.GetDeadlineSeconds()))
+		text += fmt.Sprintf(" and until its consumers have moved, %s at most", formatDuration(r.GetDeadlineSeconds()))
 	}
 	if r.GetRevokeIssued() {
-		text += "; then what it was good for is revoked"
+		text += "; then its leases and its consumers' tokens are revoked"
 	}
 	return text
 }
@@ -192,7 +192,7 @@ func (c *listCmd) Run(s *cli.Session, cl *client.Client) error {
 	l, err := cl.Rotations().List(s.Ctx, &hizov1.ListRotationsRequest{Vault: c.Vault})
 	t := cli.Table{Head: []string{"SECRET", "TARGET", "WHEN", "NEXT RUN", "STAGE", "FAILURE"}}
 	for _, r := range l.GetRotations() {
-		t.Add(r.GetVault()+"/"+r.GetPath(), r.GetTarget(), when(r), next(r), r.GetStage(), cli.OrDash(r.GetFailure()))
+		t.Add(r.GetVault()+"/"+r.GetPath(), r.GetTarget(), formatSchedule(r), formatNextRun(r), r.GetStage(), cli.OrDash(r.GetFailure()))
 	}
 	return s.ShowResult(l, err, t)
 }
@@ -232,8 +232,8 @@ func (c *historyCmd) Run(s *cli.Session, cl *client.Client) error {
 
 type deleteCmd struct {
 	rotationOf
-	Force bool `help:"Delete the schedule even while a rotation is under way. Its new value is kept as an old version, because the server may already have it."`
-	Yes   bool `help:"Do not ask."`
+	Force bool `help:"Delete the schedule even while a rotation is in progress. Its new value is kept as an old version, because the server may already have it."`
+	Yes   bool `help:"Skip the confirmation prompt."`
 }
 
 func (c *deleteCmd) Run(s *cli.Session, cl *client.Client) error {

@@ -16,14 +16,14 @@ import (
 type runCmd struct {
 	rotationOf
 	Wait        bool          `help:"Wait until the new value is current."`
-	Finished    bool          `help:"Wait until the old value has ended, too."`
+	Finished    bool          `help:"Also wait until the old value has expired."`
 	Reset       bool          `help:"Set a new value even if the current one does not log in. The audit log records this."`
-	WaitTimeout time.Duration `default:"10m" help:"How long to wait. The rotation goes on after that."`
+	WaitTimeout time.Duration `default:"10m" help:"How long to wait. The rotation continues after that."`
 }
 
 func (c *runCmd) Run(s *cli.Session, cl *client.Client) error {
 	if !c.Wait && !c.Finished {
-		before, _ := cl.Rotations().Get(s.Ctx, &hizov1.GetRotationRequest{Vault: c.Secret.Vault, Path: c.Secret.Path}) // start reports errors
+		before, _ := cl.Rotations().Get(s.Ctx, &hizov1.GetRotationRequest{Vault: c.Secret.Vault, Path: c.Secret.Path}) // Start reports any error
 		asked, err := rotations.Start(s, cl, c.Secret, c.Reset, before)
 		return s.ShowResult(asked, err, cli.Table{Rows: [][]string{{"rotation", fmt.Sprint(asked.GetAttempt())}, {"status", "hizo rotation status " + c.Secret.String()}}})
 	}
@@ -48,18 +48,18 @@ func (c *runCmd) Run(s *cli.Session, cl *client.Client) error {
 	switch _, ended := errors.AsType[*cli.RotationFailedError](err); {
 	case err == nil, ended:
 	case s.Ctx.Err() != nil:
-		s.Note("hizo: interrupted: rotation %d goes on in the cluster: `hizo rotation status %s`", attempt, c.Secret)
+		s.Note("hizo: interrupted: rotation %d continues in the cluster: `hizo rotation status %s`", attempt, c.Secret)
 		return &cli.ExitError{Code: cli.ExitUnknownOutcome}
 	case ctx.Err() == nil:
-		s.Note("rotation %d was asked for, and may go on in the cluster: `hizo rotation status %s`", attempt, c.Secret)
+		s.Note("rotation %d was requested, and may continue in the cluster: `hizo rotation status %s`", attempt, c.Secret)
 	default:
-		err = fmt.Errorf("rotation %d of %s is still under way after %v and goes on: `hizo rotation status %s` shows its state", attempt, c.Secret, c.WaitTimeout, c.Secret)
+		err = fmt.Errorf("rotation %d of %s is still in progress after %v and continues: `hizo rotation status %s` shows its state", attempt, c.Secret, c.WaitTimeout, c.Secret)
 	}
 	return showRotation(s, r, err)
 }
 
-// wait returns when the rotation is where --wait or --finished wants it. Until then it reports each step on standard
-// error.
+// wait blocks until the rotation reaches the stage that --wait or --finished asks for. It reports
+// each step on standard error.
 func (c *runCmd) wait(s *cli.Session, next func() (*hizov1.FollowRotationResponse, error, bool), attempt uint32) (*hizov1.Rotation, error) {
 	state, failure := "", ""
 	for {
@@ -86,7 +86,7 @@ func (c *runCmd) wait(s *cli.Session, next func() (*hizov1.FollowRotationRespons
 	}
 }
 
-// outcome returns an error if a rotation that has ended did not make a new value current.
+// outcome returns an error if a completed attempt did not make a new value current.
 func (c *runCmd) outcome(h *hizov1.RotationHistoryResponse, attempt uint32) error {
 	for _, a := range h.GetAttempts() {
 		if a.GetNumber() == attempt && a.GetOutcome() == "finished" {

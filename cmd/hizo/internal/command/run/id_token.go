@@ -16,7 +16,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// idTokenFile is one --id-token. A token is a file, because a variable can't be renewed.
+// idTokenFile is one --id-token. The token is delivered in a file, because an environment variable
+// cannot be refreshed.
 type idTokenFile struct{ variable, audience string }
 
 // idTokenFiles reads the flags --id-token. vars are the other variables of the command.
@@ -69,7 +70,7 @@ func (f idTokenFile) renew(ctx context.Context, ttl time.Duration, write func(co
 		case err == nil:
 			ttl, wait, failing = next, next/3, false
 		case !failing && ctx.Err() == nil:
-			note("hizo: the ID token for %s was not renewed, trying again: %v", f.audience, err)
+			note("hizo: the ID token for %s was not renewed, retrying: %v", f.audience, err)
 			wait, failing = ttl/20, true
 		}
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// runJob is the command of one `hizo run`, with the way in which it gets its values.
+// runJob is the command of one `hizo run`, and how its values are delivered.
 type runJob struct {
 	path      string
 	argv      []string
@@ -26,14 +26,14 @@ type runJob struct {
 	inherited []string    // variables of this process, without credentials
 	mode      os.FileMode // of files in memory
 	dir       *ramdir.Dir // of files in memory; nil: there are none
-	masks     *maskings   // nil: the output is not masked
+	masks     *maskSet    // nil: the output is not masked
 }
 
 func (j *runJob) hasFiles() bool {
 	return len(j.idTokens) > 0 || slices.ContainsFunc(j.vars, func(v variable) bool { return v.as == asFile })
 }
 
-// warnOfReferences warns of references that reach the command as text.
+// warnOfReferences warns about references that reach the command unresolved.
 func (j *runJob) warnOfReferences(set *values.Set, note func(format string, args ...any)) {
 	inherited := slices.DeleteFunc(slices.Clone(j.inherited), func(entry string) bool {
 		return j.pristine || slices.ContainsFunc(j.vars, func(v variable) bool { return strings.HasPrefix(entry, v.name+"=") })
@@ -90,7 +90,7 @@ func (j *runJob) Command(set *values.Set) (child.Command, error) {
 	}
 	for _, v := range set.Values {
 		if slices.ContainsFunc(j.vars, func(given variable) bool { return given.name == v.Name && given.want == nil }) {
-			continue // a plain value from a file wins over the pipeline's; a name must not occur twice in an environment
+			continue // a plain value from a file overrides the pipeline's, and a name must not occur twice
 		}
 		if err := j.add(&cmd, v); err != nil {
 			for _, f := range cmd.Files {
@@ -140,15 +140,15 @@ func addVariable(cmd *child.Command, name string, value []byte) error {
 	return values.Resolved(name, value)
 }
 
-// maskings collects the values to hide in the output: the current ones and all earlier ones, which the command may still
+// maskSet collects the values to hide in the output: the current ones and all earlier ones, which the command may still
 // print.
-type maskings struct {
+type maskSet struct {
 	note   func(format string, args ...any)
 	values [][]byte
 	made   *mask.Patterns
 }
 
-func (m *maskings) with(set *values.Set) *mask.Patterns {
+func (m *maskSet) with(set *values.Set) *mask.Patterns {
 	grown := m.made == nil
 	for _, v := range set.WithParts() {
 		b := v.Bytes.Reveal()
@@ -162,7 +162,7 @@ func (m *maskings) with(set *values.Set) *mask.Patterns {
 		grown = true
 	}
 	if grown {
-		// Make new patterns: the old ones may still be in use for the output of the previous command.
+		// Build new patterns: the old ones may still be masking the previous command's output.
 		m.made = mask.New(m.values...)
 	}
 	return m.made

@@ -23,12 +23,12 @@ import (
 
 // Cmd is `hizo run`.
 type Cmd struct {
-	Env           []string     `group:"variables" short:"e" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Set a variable to a field of a secret. Also takes a lease (hizo-lease://VAULT/ROLE#username), an upstream (hizo-connect://VAULT/NAME), a sealed value (hizo:v1:…), or a text with references in braces."`
-	EnvFile       []string     `group:"variables" type:"path" sep:"none" placeholder:"FILE" help:"Set the variables in a file, whose references and sealed values are replaced by their values. A later file wins over an earlier one, --env wins over files, and all of them win over the pipeline's variables."`
-	Pipeline      pipelineFlag `group:"variables" xor:"pipeline" placeholder:"VAULT/NAME" help:"Set all variables of this pipeline. A person needs \"hizo pipeline allow\" for it. A workload may leave out the name, and gets its pipeline by default if there is no --env, --env-file, --secret-file or --secret-fd."`
+	Env           []string     `group:"variables" short:"e" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Set a variable to a field of a secret. Also takes a lease (hizo-lease://VAULT/ROLE#username), an upstream (hizo-connect://VAULT/NAME), an encrypted variable (hizo:v1:…), or a text with references in braces."`
+	EnvFile       []string     `group:"variables" type:"path" sep:"none" placeholder:"FILE" help:"Set the variables in a file, whose references and encrypted variables are replaced by their values. A later file wins over an earlier one, --env wins over files, and all of them win over the pipeline's variables."`
+	Pipeline      pipelineFlag `group:"variables" xor:"pipeline" placeholder:"VAULT/NAME" help:"Set all variables of this pipeline. A user needs \"hizo pipeline allow\" for it. A workload may leave out the name, and gets its pipeline by default if there is no --env, --env-file, --secret-file or --secret-fd."`
 	NoPipeline    bool         `group:"variables" xor:"pipeline" help:"Set no variables of the workload's pipeline."`
 	Pristine      bool         `group:"variables" help:"Pass no variables of this environment to the command, only those set here."`
-	AllowReserved bool         `group:"variables" help:"Allow setting PATH, HOME, LD_*, LC_* and other variables that decide what runs."`
+	AllowReserved bool         `group:"variables" help:"Allow setting PATH, HOME, LD_*, LC_* and other variables that control which code runs."`
 
 	SecretFile []string `group:"files" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Write a value into a file in memory (tmpfs), and its path into the variable. The file is removed when the command ends. On macOS and Windows it is on the disk."`
 	SecretFD   []string `group:"files" name:"secret-fd" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Pass a value as an open file without a name, and its path (/proc/self/fd/N) in the variable."`
@@ -43,8 +43,8 @@ type Cmd struct {
 	Watch      bool          `group:"rotation" help:"Follow changes of the values while the command runs. Files are updated, and a rotation waits until this command uses the new version."`
 	OnChange   string        `group:"rotation" default:"none" placeholder:"none|restart|signal:NAME|exec:COMMAND" help:"With --watch: what to do after a value has changed."`
 	Splay      time.Duration `group:"rotation" default:"10s" help:"With --watch: wait a random time up to this before acting, so that not all jobs act at once."`
-	StopSignal string        `group:"rotation" default:"TERM" placeholder:"NAME" help:"With --on-change restart: signal that asks the command to end."`
-	KillAfter  time.Duration `group:"rotation" default:"30s" help:"With --on-change restart: kill the command if it has not ended after this time. With exec: the same for the reload command."`
+	StopSignal string        `group:"rotation" default:"TERM" placeholder:"NAME" help:"With --on-change restart: signal that asks the command to exit."`
+	KillAfter  time.Duration `group:"rotation" default:"30s" help:"With --on-change restart: kill the command if it has not exited after this time. With exec: the same for the reload command."`
 
 	launch.BrokerFlags `group:"proxy"`
 	joblogin.Job       `group:"login"`
@@ -52,7 +52,7 @@ type Cmd struct {
 	Command []string `arg:"" passthrough:"partial" name:"command" help:"The command and its arguments, after --."`
 }
 
-// Run checks everything that can be checked on this machine before it uses a one-time credential or starts anything.
+// Run performs all local validation before it uses a one-time credential or starts anything.
 func (c *Cmd) Run(s *cli.Session) error {
 	argv := c.Command
 	if len(argv) > 0 && argv[0] == "--" {
@@ -62,18 +62,18 @@ func (c *Cmd) Run(s *cli.Session) error {
 		return errors.New("there is no command to run: hizo run --env NAME=hizo://VAULT/PATH#FIELD -- COMMAND")
 	}
 	s.Pipeline = c.Pipeline.name
-	job, err := c.job(argv)
+	job, err := c.newJob(argv)
 	if err != nil {
 		return err
 	}
-	reaction, stop, err := c.reaction()
+	reaction, stop, err := c.parseReaction()
 	if err != nil {
 		return err
 	}
 	if job.path, err = exec.LookPath(argv[0]); err != nil {
 		return launch.CannotStart(s, argv[0], err)
 	}
-	if err := c.fitSystem(s, job); err != nil {
+	if err := c.adaptToOS(s, job); err != nil {
 		return err
 	}
 	launch.HardenProcess()
@@ -83,19 +83,19 @@ func (c *Cmd) Run(s *cli.Session) error {
 	}
 	c.RefuseCopies = c.Untrusted
 	launch.SweepFiles(s, c.SecretDir)
-	source, err := c.source(s, job.wants)
+	source, err := c.newSource(s, job.wants)
 	if err != nil {
 		return err
 	}
 	var status child.Status
-	defer func() { status.Raise() }() // after the consumer has left
+	defer func() { status.Raise() }() // runs after the consumer is unregistered
 	defer launch.CloseSource(s, source)
 	b, closeBroker := c.NewBroker(s, source.Client(), job.wants.Execution, c.SecretDir, s.Note)
 	defer closeBroker()
 	source.Broker = b.Resolve
 	set, err := source.Fetch(s.Ctx)
 	if err == nil {
-		err = c.checkSpelling(job, set.Values)
+		err = c.checkWindowsNames(job, set.Values)
 	}
 	if err != nil {
 		return err
@@ -120,7 +120,8 @@ func (c *Cmd) Run(s *cli.Session) error {
 	return &cli.ExitError{Code: status.ExitCode()}
 }
 
-// supervise runs the command as a child process: its output is masked, its files are removed, or its values held or followed.
+// supervise runs the command as a child process, which is necessary to mask its output, remove its
+// files, or hold or watch its values.
 func (c *Cmd) supervise(s *cli.Session, job *runJob, source *values.Cluster, set *values.Set, cfg supervise.Config) (child.Status, error) {
 	ctx, cancel := context.WithCancel(s.Ctx)
 	defer cancel()
@@ -142,7 +143,7 @@ func (c *Cmd) supervise(s *cli.Session, job *runJob, source *values.Cluster, set
 		}
 	}
 	if c.Mask {
-		job.masks = &maskings{note: s.Note}
+		job.masks = &maskSet{note: s.Note}
 	}
 	cfg.Job, cfg.First, cfg.Note, cfg.Output = job, set, s.Note, s.Stderr
 	cfg.Splay, cfg.Grace = c.Splay, c.KillAfter
@@ -158,7 +159,7 @@ func (c *Cmd) supervise(s *cli.Session, job *runJob, source *values.Cluster, set
 		cfg.InUse = values.NewAcknowledger(ctx, source, cfg.First.Versions(), s.Note).Uses
 	}
 	if c.Watch {
-		cfg.News = values.Follow(ctx, source, false, s.Note)
+		cfg.Updates = values.Follow(ctx, source, false, s.Note)
 	}
 	cfg.Supervisor = child.NewSupervisor(child.Streams{In: s.Stdin, Out: s.Stdout, Err: s.Stderr})
 	cfg.Supervisor.PassIgnored = c.Hold || cfg.OnChange.Kind == supervise.Keep // other reactions may need these signals
@@ -166,8 +167,8 @@ func (c *Cmd) supervise(s *cli.Session, job *runJob, source *values.Cluster, set
 	return supervise.Run(ctx, cfg)
 }
 
-// reaction reads the flags of --watch.
-func (c *Cmd) reaction() (supervise.Reaction, syscall.Signal, error) {
+// parseReaction reads the flags of --watch.
+func (c *Cmd) parseReaction() (supervise.Reaction, syscall.Signal, error) {
 	reaction, err := supervise.ParseReaction(c.OnChange)
 	if err != nil {
 		return reaction, 0, fmt.Errorf("--on-change: %w", err)
@@ -182,11 +183,11 @@ func (c *Cmd) reaction() (supervise.Reaction, syscall.Signal, error) {
 	return reaction, stop, nil
 }
 
-// job reads the flags that name the command's values.
-func (c *Cmd) job(argv []string) (*runJob, error) {
+// newJob builds the job from the flags.
+func (c *Cmd) newJob(argv []string) (*runJob, error) {
 	mode, err := strconv.ParseUint(c.SecretMode, 8, 32)
 	if err != nil || mode&^0o777 != 0 || mode&0o400 == 0 {
-		return nil, fmt.Errorf("--secret-mode %s is no file mode that its owner can read: use one such as 0400", c.SecretMode)
+		return nil, fmt.Errorf("--secret-mode %s is not a file mode that its owner can read: use one such as 0400", c.SecretMode)
 	}
 	vars, err := c.variables(os.Environ())
 	if err != nil {
@@ -213,8 +214,8 @@ func (c *Cmd) job(argv []string) (*runJob, error) {
 	return job, nil
 }
 
-// source returns where the values come from. It logs in only if there are any.
-func (c *Cmd) source(s *cli.Session, wants values.Job) (*values.Cluster, error) {
+// newSource returns the source of the job's values. It logs in only if the job needs any.
+func (c *Cmd) newSource(s *cli.Session, wants values.Job) (*values.Cluster, error) {
 	if wants.Empty() && len(c.IDToken) == 0 {
 		return values.NewCluster(wants, nil, s.Note), nil
 	}

@@ -43,7 +43,7 @@ func TestEnvironment(t *testing.T) {
 
 // What was hidden once stays hidden: the command may print what it had before.
 func TestMasksGrow(t *testing.T) {
-	m := &maskings{note: t.Logf}
+	m := &maskSet{note: t.Logf}
 	through := func(p *mask.Patterns, text string) string {
 		var out strings.Builder
 		w := p.Masker(&out)

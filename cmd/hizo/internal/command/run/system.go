@@ -15,8 +15,9 @@ import (
 
 // This file has what `hizo run` does differently on Windows and macOS.
 
-// fitSystem refuses what this system can't do, and changes the job where the system has another way.
-func (c *Cmd) fitSystem(s *cli.Session, job *runJob) error {
+// adaptToOS rejects flags that this operating system does not support, and adapts the job where it
+// has an alternative.
+func (c *Cmd) adaptToOS(s *cli.Session, job *runJob) error {
 	if runtime.GOOS == "linux" {
 		return nil
 	}
@@ -37,12 +38,13 @@ func (c *Cmd) fitSystem(s *cli.Session, job *runJob) error {
 	if len(files) > 0 {
 		s.Note("hizo: on this system, files with secrets are on a disk: they are private, and are removed when the command ends")
 	}
-	return errors.Join(c.checkSpelling(job, nil), child.Command{Path: job.path, Argv: job.argv}.Check())
+	return errors.Join(c.checkWindowsNames(job, nil), child.Command{Path: job.path, Argv: job.argv}.Check())
 }
 
-// checkSpelling refuses names that are harmless elsewhere, but not on Windows, which ignores their case. The cluster does not know
-// where a pipeline runs, so the fetched values are checked as well.
-func (c *Cmd) checkSpelling(job *runJob, fetched []values.Value) error {
+// checkWindowsNames rejects variable names that collide or are reserved on Windows, where names are
+// case-insensitive. The cluster does not know where a pipeline runs, so the fetched variables are
+// checked too.
+func (c *Cmd) checkWindowsNames(job *runJob, fetched []values.Value) error {
 	if !cli.OnWindows {
 		return nil
 	}
@@ -61,10 +63,10 @@ func (c *Cmd) checkSpelling(job *runJob, fetched []values.Value) error {
 		}
 		spelled[upper] = n
 		if name.ReservedVariable(n) || c.AllowReserved {
-			continue // a name that is reserved everywhere comes this far only if it was allowed
+			continue // a name that is reserved on all systems has already been allowed explicitly
 		}
 		if name.ReservedVariable(upper) || slices.Contains([]string{"PATHEXT", "COMSPEC", "SYSTEMROOT", "WINDIR", "PSMODULEPATH", "USERPROFILE"}, upper) {
-			return fmt.Errorf("on Windows the variable %s decides what runs and how: use another name, or allow it with --allow-reserved", n)
+			return fmt.Errorf("on Windows the variable %s controls which code runs: use another name, or allow it with --allow-reserved", n)
 		}
 	}
 	return nil

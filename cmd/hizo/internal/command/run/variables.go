@@ -27,7 +27,7 @@ const (
 type variable struct {
 	name  string
 	plain string       // the value, if want is nil
-	want  *values.Want // the secret, lease or sealed value to get
+	want  *values.Want // the secret, lease or encrypted variable to get
 	as    delivery
 }
 
@@ -75,11 +75,11 @@ func (c *Cmd) variables(environ []string) ([]variable, error) {
 }
 
 func errReserved(variable string) error {
-	return fmt.Errorf("the variable %s decides what runs and how: use another name, or allow it with --allow-reserved", variable)
+	return fmt.Errorf("the variable %s controls which code runs: use another name, or allow it with --allow-reserved", variable)
 }
 
-// fromEnvironment finds sealed values in the environment, where the configuration of a job puts them. It ignores
-// references: they count only in flags and files, which were written for this run.
+// fromEnvironment finds encrypted variables in the environment, where a job's configuration puts
+// them. It ignores references, which are resolved only in flags and files written for this run.
 func fromEnvironment(environ []string) ([]variable, error) {
 	var out []variable
 	for _, entry := range environ {
@@ -122,7 +122,7 @@ func fromFile(path string) ([]variable, error) {
 
 func fromFlag(flag string) (variable, error) {
 	if name.IsAllFields(flag) {
-		_, err := name.ParseReference(flag) // says where it belongs
+		_, err := name.ParseReference(flag) // its error explains where a wildcard is allowed
 		return variable{}, err
 	}
 	key, text, ok := strings.Cut(flag, "=")
@@ -131,7 +131,7 @@ func fromFlag(flag string) (variable, error) {
 	}
 	want, err := values.ParseWant(key, text)
 	if errors.Is(err, values.ErrPlain) {
-		return variable{}, fmt.Errorf("the value of %s is no reference (hizo://VAULT/PATH#FIELD): set plain values in the environment or in an --env-file", key)
+		return variable{}, fmt.Errorf("the value of %s is not a reference (hizo://VAULT/PATH#FIELD): set plain values in the environment or in an --env-file", key)
 	}
 	if err != nil {
 		return variable{}, fmt.Errorf("%s: %w", key, err)
@@ -153,7 +153,7 @@ func (f *pipelineFlag) Decode(ctx *kong.DecodeContext) error {
 	}
 	f.name = ctx.Scan.Pop().String()
 	if _, err := name.ParsePipeline(f.name); err != nil {
-		return fmt.Errorf("%w (a command stands after --)", err)
+		return fmt.Errorf("%w (put the command after --)", err)
 	}
 	return nil
 }

@@ -28,7 +28,7 @@ func (c *Cmd) Run(s *cli.Session, cl *client.Client) error {
 		s.Note("Not searched, because a policy forbids you to list them: %s.", strings.Join(all.ClosedVaults, ", "))
 	}
 	if len(all.Items) == 0 {
-		return s.ShowNote(all, "Nothing that you may see is called so.")
+		return s.ShowNote(all, "No visible object matches.")
 	}
 	t := cli.Table{Head: []string{"KIND", "NAME"}}
 	for _, item := range all.Items {

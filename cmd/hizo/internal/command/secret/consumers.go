@@ -60,7 +60,7 @@ func (c *consumersCmd) Run(s *cli.Session, cl *client.Client) error {
 	return s.Show(found, t)
 }
 
-// consumerState says whether a rotation has to wait for a consumer before it retires an older version: only for "old".
+// consumerState classifies a consumer. A rotation waits only for consumers in the state "old".
 func consumerState(k *hizov1.ListConsumersResponse_Consumer) string {
 	switch {
 	case k.GetStale():

@@ -12,8 +12,8 @@ import (
 )
 
 type diffCmd struct {
-	Secrets []string `arg:"" sep:"none" name:"vault/path" help:"Up to 8 secrets, each with @VERSION if you wish. One secret alone compares its previous version, or the given one, with the current one."`
-	Names   bool     `help:"Compare only the names of the fields. That needs no right to reveal."`
+	Secrets []string `arg:"" sep:"none" name:"vault/path" help:"Up to 8 secrets, each with an optional @VERSION. One secret alone compares its previous version, or the given one, with the current one."`
+	Names   bool     `help:"Compare only the field names, which requires no reveal permission."`
 	Check   bool     `help:"Exit with code 1 if a field is missing somewhere."`
 }
 
@@ -25,7 +25,7 @@ func (c *diffCmd) Run(s *cli.Session, cl *client.Client) error {
 	req := &hizov1.FieldsRequest{Refs: refs, Compare: !c.Names}
 	got, err := cl.Secrets().Fields(s.Ctx, req)
 	if req.GetCompare() && client.IsReason(err, hizov1.ReasonPermissionDenied) {
-		s.Note("comparing values needs the right to reveal them, so only names are compared")
+		s.Note("comparing values requires the reveal permission, so only names are compared")
 		req.Compare = false
 		got, err = cl.Secrets().Fields(s.Ctx, req)
 	}
@@ -46,7 +46,7 @@ func (c *diffCmd) Run(s *cli.Session, cl *client.Client) error {
 	history := len(refs) == 2 && refs[0].GetVault() == refs[1].GetVault() && refs[0].GetPath() == refs[1].GetPath()
 	missing := false
 	for _, f := range got.GetFields() {
-		r := row{f.GetName(), difference(f.GetGroups(), req.GetCompare(), history), f.GetGroups()}
+		r := row{f.GetName(), describeDifference(f.GetGroups(), req.GetCompare(), history), f.GetGroups()}
 		cells := []string{r.Name, r.Result}
 		for _, group := range r.Groups {
 			switch {
@@ -77,7 +77,7 @@ func (c *diffCmd) refs(s *cli.Session, cl *client.Client) (refs []*hizov1.Fields
 		where, digits, pinned := strings.Cut(arg, "@")
 		version, err := strconv.ParseUint(digits, 10, 32)
 		if pinned && (err != nil || version == 0) {
-			return nil, fmt.Errorf("%s: write the number of a version behind the @", arg)
+			return nil, fmt.Errorf("%s: write the number of a version after the @", arg)
 		}
 		if err := secret.UnmarshalText([]byte(where)); err != nil {
 			return nil, err
@@ -93,8 +93,9 @@ func (c *diffCmd) refs(s *cli.Session, cl *client.Client) (refs []*hizov1.Fields
 	return refs, err
 }
 
-// difference says in a word how a field differs. history is set for two versions of one secret.
-func difference(groups []uint32, compared, history bool) string {
+// describeDifference describes in one word how a field differs. history is true for two versions of the
+// same secret.
+func describeDifference(groups []uint32, compared, history bool) string {
 	switch {
 	case history && groups[0] == 0:
 		return "added"

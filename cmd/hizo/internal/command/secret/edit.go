@@ -48,8 +48,7 @@ func (c *editCmd) Run(s *cli.Session, cl *client.Client) error {
 	}
 	defer wipeFields(after.Fields)
 	if after.Equal(before) {
-		s.Note("nothing was changed")
-		return nil
+		return s.ShowNote(&hizov1.PutResponse{Version: got.GetVersion()}, "nothing was changed")
 	}
 	put, err := cl.Secrets().Put(s.Ctx, &hizov1.PutRequest{
 		Vault: c.Secret.Vault, Path: c.Secret.Path, Fields: after.Fields, JsonFields: after.JSON, Cas: new(got.GetVersion()),
@@ -130,10 +129,9 @@ func (c *editCmd) prompt(s *cli.Session, cl *client.Client) error {
 		}
 	}
 	if len(set)+len(req.Unset) == 0 {
-		s.Note("nothing was changed")
-		return nil
+		return s.ShowNote(&hizov1.PutResponse{Version: version}, "nothing was changed")
 	}
-	req.Set, err = fields(s, set)
+	req.Set, err = readFields(s, set)
 	defer wipeFields(req.Set)
 	if err != nil {
 		return err

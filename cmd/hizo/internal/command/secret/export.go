@@ -55,7 +55,7 @@ func (c *exportCmd) Run(s *cli.Session, cl *client.Client) error {
 		secrets[strings.TrimPrefix(strings.TrimPrefix(full, c.Where), "/")] = secretfile.Secret{Fields: got.GetFields(), JSON: got.GetJsonFields()}
 	}
 	if len(secrets) == 0 {
-		return errors.New("there is no secret here that you may reveal: `hizo secret list` shows what a vault holds")
+		return errors.New("there is no secret here that you can reveal: `hizo secret list` shows what a vault holds")
 	}
 	text, err := c.text(s.Flags.Format, secrets)
 	if err != nil {
@@ -63,7 +63,10 @@ func (c *exportCmd) Run(s *cli.Session, cl *client.Client) error {
 	}
 	defer clear(text)
 	if c.Out != "" {
-		return cli.WriteNew(c.Out, text, 0o600)
+		return s.ShowFile(c.Out, cli.WriteNew(c.Out, text, 0o600))
+	}
+	if c.Dotenv {
+		return s.ShowDocument("dotenv", string(text))
 	}
 	_, err = s.Stdout.Write(text)
 	return err
@@ -76,7 +79,8 @@ func (c *exportCmd) text(format string, secrets map[string]secretfile.Secret) ([
 	compact := secretfile.Marshal(secrets)
 	defer clear(compact)
 	if format == "yaml" {
-		// The encoder rounds long numbers, among other things. Then JSON has to do, which is valid YAML.
+		// The YAML encoder is lossy, for example for long numbers. If the result does not
+		// round-trip, fall back to JSON, which is valid YAML.
 		text, _ := cli.Encode(format, compact)
 		if back, err := secretfile.Parse(text, "auto"); err == nil && maps.EqualFunc(back.Secrets, secrets, secretfile.Secret.Equal) {
 			return text, nil

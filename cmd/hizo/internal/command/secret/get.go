@@ -38,10 +38,10 @@ func (c *getCmd) Run(s *cli.Session, cl *client.Client) error {
 	if c.Out != "" || c.Field != "" && s.Flags.Format == "table" {
 		value, ok := got.GetFields()[c.Field]
 		if !ok {
-			return fmt.Errorf("the server's answer lacks the field %s: check that the server has the same version as this program", c.Field)
+			return fmt.Errorf("the server's response lacks the field %s: check that the server has the same version as this program", c.Field)
 		}
 		if c.Out != "" {
-			return cli.WriteNew(c.Out, value, 0o600)
+			return s.ShowFile(c.Out, cli.WriteNew(c.Out, value, 0o600))
 		}
 		if _, err := s.Stdout.Write(value); err != nil {
 			return err

@@ -17,7 +17,7 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/secretfile"
 )
 
-// maxImport bounds a file with whole secrets, in bytes.
+// maxImport limits a file with whole secrets, in bytes.
 const maxImport = 64 << 20
 
 type importCmd struct {
@@ -36,12 +36,13 @@ type importStep struct {
 	do   func() error
 }
 
-// importPlan collects all steps before the first is done. So a dry run shows what a real one does.
+// importPlan collects all steps before any is applied, so that a dry run shows exactly what a real
+// run does.
 type importPlan struct {
 	s      *cli.Session
 	cl     *client.Client
 	steps  []importStep
-	vaults map[string]bool // that exist or will be created
+	vaults map[string]bool // vaults that exist or will be created
 }
 
 func (c *importCmd) Run(s *cli.Session, cl *client.Client) error {
@@ -67,7 +68,7 @@ func (c *importCmd) Run(s *cli.Session, cl *client.Client) error {
 		if err := secret.UnmarshalText([]byte(strings.Trim(strings.TrimSuffix(c.Where, "/")+"/"+path, "/"))); err != nil {
 			return err
 		}
-		before, err := plan.store(secret, content, c.Replace)
+		before, err := plan.planStore(secret, content, c.Replace)
 		if err != nil {
 			return err
 		}
@@ -78,7 +79,7 @@ func (c *importCmd) Run(s *cli.Session, cl *client.Client) error {
 		if !named && c.Pipeline.UnmarshalText([]byte(secret.String())) != nil {
 			return fmt.Errorf("a pipeline can't have the name %s: name one with --pipeline, or pass --no-pipeline", secret)
 		}
-		if err := plan.declare(c.Pipeline, named, secret, content, before); err != nil {
+		if err := plan.planVariables(c.Pipeline, named, secret, content, before); err != nil {
 			return err
 		}
 	}
@@ -106,7 +107,7 @@ func (c *importCmd) read(s *cli.Session) (*secretfile.File, error) {
 	return file, nil
 }
 
-// run does the steps, and shows those that were done.
+// run applies the steps, and prints those that were applied.
 func (p *importPlan) run(dry bool) (err error) {
 	t, list := cli.Table{Head: []string{"ACTION", "WHAT", "NOTE"}}, []map[string]string{}
 	for _, step := range p.steps {
@@ -127,8 +128,8 @@ func (p *importPlan) run(dry bool) (err error) {
 	return errors.Join(err, p.s.ShowValue(list, t))
 }
 
-// vault plans to create a vault if it is missing.
-func (p *importPlan) vault(vault string) error {
+// planVault adds a step that creates a vault, if it is missing.
+func (p *importPlan) planVault(vault string) error {
 	if p.vaults[vault] {
 		return nil
 	}
@@ -147,9 +148,10 @@ func (p *importPlan) vault(vault string) error {
 	return nil
 }
 
-// store plans one new version of a secret, and returns the names of the fields that it has now.
-func (p *importPlan) store(secret cli.SecretName, content secretfile.Secret, replace bool) ([]string, error) {
-	if err := p.vault(secret.Vault); err != nil {
+// planStore adds a step that stores a new version of a secret, and returns the secret's current field
+// names.
+func (p *importPlan) planStore(secret cli.SecretName, content secretfile.Secret, replace bool) ([]string, error) {
+	if err := p.planVault(secret.Vault); err != nil {
 		return nil, err
 	}
 	have, version, err := fieldNames(p.s, p.cl, secret, 0)
@@ -190,12 +192,13 @@ func (p *importPlan) store(secret cli.SecretName, content secretfile.Secret, rep
 	return have, nil
 }
 
-// declare plans the variables. A pipeline may lack fields on purpose. So if it has variables or somebody runs it, it gets a field that
-// the secret had before only if the field is in the file and the user has named the pipeline. None of its variables changes.
-func (p *importPlan) declare(pipeline cli.PipelineName, named bool, secret cli.SecretName, content secretfile.Secret, before []string) error {
+// planVariables adds a step that grants the fields to the pipeline. A pipeline may omit fields on
+// purpose. So if it has variables or is in use, a field that the secret already had is granted only
+// if it is in the file and the user named the pipeline. Existing variables never change.
+func (p *importPlan) planVariables(pipeline cli.PipelineName, named bool, secret cli.SecretName, content secretfile.Secret, before []string) error {
 	have, err := p.cl.Pipelines().GetPipeline(p.s.Ctx, &hizov1.GetPipelineRequest{Vault: pipeline.Vault, Name: pipeline.Name})
 	if client.IsReason(err, hizov1.ReasonNotFound) {
-		err = p.vault(pipeline.Vault)
+		err = p.planVault(pipeline.Vault)
 		p.steps = append(p.steps, importStep{[][]string{{"create", "pipeline " + pipeline.String(), ""}}, func() error {
 			_, err := p.cl.Pipelines().CreatePipeline(p.s.Ctx, &hizov1.CreatePipelineRequest{Vault: pipeline.Vault, Name: pipeline.Name})
 			return err
@@ -208,7 +211,7 @@ func (p *importPlan) declare(pipeline cli.PipelineName, named bool, secret cli.S
 	req := &hizov1.SetVariablesRequest{Vault: pipeline.Vault, Name: pipeline.Name}
 	var rows [][]string
 	declared, all := map[string]string{}, false
-	wide := "" // a reference to all fields, over which a new variable would win
+	wide := "" // a wildcard reference, which a new variable would override
 	for _, v := range have.GetVariables() {
 		declared[v.GetName()], all = cli.VariableText(v), all || v.GetReference() == prefix+"*"
 		if name.IsAllFields(v.GetReference()) {
@@ -230,9 +233,9 @@ func (p *importPlan) declare(pipeline cli.PipelineName, named bool, secret cli.S
 		case old != "":
 			p.s.Note("warning: the variable %s of %s stays %s", field, pipeline, old)
 		case invalid != nil:
-			p.s.Note("warning: runs do not get %s, which is no name of a variable: `hizo pipeline env set %s NAME=%s` gives it one", field, pipeline, prefix+field)
+			p.s.Note("warning: runs do not get %s, which is not a valid variable name: `hizo pipeline env set %s NAME=%s` gives it one", field, pipeline, prefix+field)
 		case name.ReservedVariable(strings.ToUpper(field)): // as for a reference to all fields
-			p.s.Note("warning: runs do not get %s, which decides what a program runs: `hizo pipeline env set %s %s=%s --allow-reserved` allows it", field, pipeline, field, prefix+field)
+			p.s.Note("warning: runs do not get %s, which controls which code runs: `hizo pipeline env set %s %s=%s --allow-reserved` allows it", field, pipeline, field, prefix+field)
 		case all:
 		case wide != "":
 			p.s.Note("warning: %s is not granted, because it could replace a value of %s: `hizo pipeline env set %s %[1]s=%[4]s` grants it", field, wide, pipeline, prefix+field)

@@ -37,27 +37,27 @@ func (c *importCmd) fromVault(s *cli.Session, cl *client.Client) error {
 		var secret cli.SecretName
 		rest := strings.TrimPrefix(strings.TrimPrefix(theirs.Path, from), "/")
 		if err := secret.UnmarshalText([]byte(strings.Trim(strings.Trim(c.Where, "/")+"/"+rest, "/"))); err != nil {
-			plan.remark("skip", theirs.Path, err.Error())
-		} else if err := plan.mirror(secret, theirs, c.Replace); err != nil {
+			plan.addNote("skip", theirs.Path, err.Error())
+		} else if err := plan.planCopy(secret, theirs, c.Replace); err != nil {
 			return err
 		}
 	}
 	for _, o := range content.Omitted {
-		plan.remark("skip", o.What, o.Why)
+		plan.addNote("skip", o.What, o.Why)
 	}
 	s.Note("only current versions are copied, and Hizo gives them numbers of its own")
 	return plan.run(c.DryRun)
 }
 
-// remark adds a row without a change.
-func (p *importPlan) remark(action, what, note string) {
+// addNote adds a row without a change.
+func (p *importPlan) addNote(action, what, note string) {
 	p.steps = append(p.steps, importStep{[][]string{{action, what, note}}, func() error { return nil }})
 }
 
-// mirror plans to make a secret equal to Vault's. People repeat the import while both systems run, so it adds no version
-// for an equal value, and replaces a newer one only on request.
-func (p *importPlan) mirror(secret cli.SecretName, theirs vaultsource.Secret, replace bool) error {
-	if err := p.vault(secret.Vault); err != nil {
+// planCopy adds a step that copies a secret from Vault. Imports are repeated while both systems run,
+// so it skips equal values, and overwrites a newer value only with --replace.
+func (p *importPlan) planCopy(secret cli.SecretName, theirs vaultsource.Secret, replace bool) error {
+	if err := p.planVault(secret.Vault); err != nil {
 		return err
 	}
 	req := &hizov1.PutRequest{Vault: secret.Vault, Path: secret.Path, Fields: theirs.Fields, JsonFields: theirs.JSON, Cas: new(uint32), AllowEmpty: true}
@@ -74,12 +74,12 @@ func (p *importPlan) mirror(secret cli.SecretName, theirs vaultsource.Secret, re
 		last := items[len(items)-1]
 		switch {
 		case err == nil && theirs.Equal(secretfile.Secret{Fields: ours.GetFields(), JSON: ours.GetJsonFields()}):
-			p.remark("same", secret.String(), "")
+			p.addNote("same", secret.String(), "")
 			return nil
 		case replace:
 			req.Cas = nil
 		case max(last.GetCreatedUnix(), last.GetDeletedUnix()) >= theirs.Created.Unix():
-			p.remark("skip", secret.String(), "Hizo's version may be newer: --replace overwrites it")
+			p.addNote("skip", secret.String(), "Hizo's version may be newer: --replace overwrites it")
 			return nil
 		default:
 			*req.Cas = versions.GetCurrent()

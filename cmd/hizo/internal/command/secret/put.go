@@ -22,7 +22,7 @@ type putCmd struct {
 }
 
 func (c *putCmd) Run(s *cli.Session, cl *client.Client) error {
-	fields, err := fields(s, c.Fields)
+	fields, err := readFields(s, c.Fields)
 	defer wipeFields(fields)
 	if err != nil {
 		return err
@@ -34,7 +34,8 @@ func (c *putCmd) Run(s *cli.Session, cl *client.Client) error {
 		if err := s.Confirm(question, false); err != nil {
 			return err
 		}
-		// The answer holds only for the version that the question was about. Without a number, 0 has the put refused.
+		// The confirmation applies only to the version in the error. If that is missing, Cas is 0
+		// and the put is rejected.
 		current, _ := strconv.ParseUint(e.Metadata[hizov1.InfoCurrentVersion], 10, 32)
 		req.RejectDroppedFields, req.Cas = false, new(uint32(current))
 		put, err = cl.Secrets().Put(s.Ctx, req)
@@ -53,9 +54,9 @@ func wipeFields(fields map[string][]byte) {
 	}
 }
 
-// fields reads the values of FIELD, FIELD=-, FIELD=@FILE and FIELD=VALUE. It checks all names before it reads a value,
-// so that nobody has to enter a value twice because of a typing error.
-func fields(s *cli.Session, args []string) (map[string][]byte, error) {
+// readFields reads the values of FIELD, FIELD=-, FIELD=@FILE and FIELD=VALUE. It validates all names
+// first, so that a typo does not make the user enter a value twice.
+func readFields(s *cli.Session, args []string) (map[string][]byte, error) {
 	fields := make(map[string][]byte, len(args))
 	stdin := ""
 	for _, arg := range args {

@@ -2,7 +2,6 @@
 package secret
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -24,11 +23,11 @@ type Cmd struct {
 	Rollback  rollbackCmd  `cmd:"" help:"Store an earlier version again, as the newest one."`
 	Fields    fieldsCmd    `cmd:"" help:"List the names of a secret's fields."`
 	Diff      diffCmd      `cmd:"" help:"Show which fields differ between versions or environments, without their values."`
-	Get       getCmd       `cmd:"" help:"Reveal a secret. Only SecurityEngineers may."`
+	Get       getCmd       `cmd:"" help:"Reveal a secret. Requires the SecurityEngineer role."`
 	List      listCmd      `cmd:"" help:"List the paths of a vault."`
 	Versions  versionsCmd  `cmd:"" help:"List the versions of a secret."`
-	Delete    deleteCmd    `cmd:"" help:"Delete versions. \"hizo secret undelete\" brings them back."`
-	Undelete  undeleteCmd  `cmd:"" help:"Bring deleted versions back."`
+	Delete    deleteCmd    `cmd:"" help:"Delete versions. \"hizo secret undelete\" restores them."`
+	Undelete  undeleteCmd  `cmd:"" help:"Restore deleted versions."`
 	Destroy   destroyCmd   `cmd:"" help:"Destroy versions and their keys permanently."`
 	Watch     watchCmd     `cmd:"" help:"Follow changes of secrets: names and versions, never values."`
 	Consumers consumersCmd `cmd:"" help:"List which processes use which version of a secret."`
@@ -93,26 +92,26 @@ func (c *deleteCmd) Run(s *cli.Session, cl *client.Client) error {
 
 type undeleteCmd struct {
 	Secret  cli.SecretName `arg:"" name:"vault/path" help:"The secret."`
-	Version []uint32       `placeholder:"N" help:"Versions to bring back (default: the current one)."`
+	Version []uint32       `placeholder:"N" help:"Versions to restore (default: the current one)."`
 }
 
 func (c *undeleteCmd) Run(s *cli.Session, cl *client.Client) error {
 	r, err := cl.Secrets().Undelete(s.Ctx, changeVersions(c.Secret, c.Version))
-	return showVersions(s, "brought back", c.Secret, r, err)
+	return showVersions(s, "restored", c.Secret, r, err)
 }
 
 type destroyCmd struct {
 	Secret  cli.SecretName `arg:"" name:"vault/path" help:"The secret."`
 	Version []uint32       `required:"" placeholder:"N" help:"Versions to destroy."`
 	DryRun  bool           `help:"Only show what would be destroyed."`
-	Yes     bool           `help:"Do not ask."`
+	Yes     bool           `help:"Skip the confirmation prompt."`
 }
 
 func (c *destroyCmd) Run(s *cli.Session, cl *client.Client) error {
 	if c.DryRun {
 		return c.dryRun(s, cl)
 	}
-	if err := s.Confirm(fmt.Sprintf("Destroy %s of %s for good?", versionList(c.Version), c.Secret), c.Yes); err != nil {
+	if err := s.Confirm(fmt.Sprintf("Destroy %s of %s permanently?", versionList(c.Version), c.Secret), c.Yes); err != nil {
 		return err
 	}
 	r, err := cl.Secrets().Destroy(s.Ctx, changeVersions(c.Secret, c.Version))
@@ -131,7 +130,7 @@ func (c *destroyCmd) dryRun(s *cli.Session, cl *client.Client) error {
 		}
 	}
 	if len(would.GetItems()) == 0 {
-		return errors.New("there is no such version: `hizo secret versions` lists them")
+		return fmt.Errorf("%s of secret %s not found: see `hizo secret versions %[2]s`", versionList(c.Version), c.Secret)
 	}
 	s.Note("would be destroyed; nothing was changed")
 	return s.Show(would, versionTable(would.GetItems()))

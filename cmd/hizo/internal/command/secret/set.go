@@ -13,7 +13,7 @@ type setCmd struct {
 }
 
 func (c *setCmd) Run(s *cli.Session, cl *client.Client) error {
-	fields, err := fields(s, c.Fields)
+	fields, err := readFields(s, c.Fields)
 	defer wipeFields(fields)
 	if err != nil {
 		return err

@@ -14,8 +14,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/launch"
 )
 
-// checkLongest bounds the questions to the server of an upstream.
-const checkLongest = 30 * time.Second
+// checkTimeout is the timeout for checking an upstream's server.
+const checkTimeout = 30 * time.Second
 
 type checkCmd struct{ upstreamOf }
 
@@ -24,7 +24,8 @@ type upstreamFinding struct {
 	Text   string `json:"text"`
 }
 
-// Run logs in from this machine, with the code of a broker. The nodes need no route to the server.
+// Run logs in to the upstream from this machine, as a broker would. The nodes need no route to the
+// server.
 func (c *checkCmd) Run(s *cli.Session, cl *client.Client) error {
 	launch.HardenProcess()
 	h := upstreams.NewCheck(cl, c.Upstream.Upstream)
@@ -55,7 +56,7 @@ func (c *checkCmd) Run(s *cli.Session, cl *client.Client) error {
 			r.Fields[field], _ = set.Value(name.LeaseReference{LeaseRole: role, Field: field})
 		}
 	}
-	ctx, cancel := context.WithTimeout(s.Ctx, checkLongest)
+	ctx, cancel := context.WithTimeout(s.Ctx, checkTimeout)
 	defer cancel()
 	found, err := p.Check(ctx, r.Fields)
 	if err != nil {

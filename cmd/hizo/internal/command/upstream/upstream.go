@@ -16,7 +16,7 @@ import (
 // Cmd is `hizo upstream`.
 type Cmd struct {
 	Put    putCmd    `cmd:"" help:"Create or replace an upstream. Running brokers follow the change."`
-	Check  checkCmd  `cmd:"" help:"Log in from this machine, and say what a job could do to learn or replace the credential."`
+	Check  checkCmd  `cmd:"" help:"Log in from this machine, and report what a job could do to learn or replace the credential."`
 	List   listCmd   `cmd:"" help:"List the upstreams of a vault."`
 	Show   showCmd   `cmd:"" help:"Show an upstream."`
 	Delete deleteCmd `cmd:"" help:"Delete an upstream. Its brokers stop making connections."`
@@ -34,7 +34,7 @@ type putCmd struct {
 	upstreamOf
 	Kind      string   `required:"" placeholder:"KIND" help:"Kind of server: postgresql or http."`
 	Secret    string   `placeholder:"VAULT/PATH" help:"The secret with which the broker logs in. With --lease-role it has only the client certificate."`
-	LeaseRole string   `placeholder:"VAULT/ROLE" help:"The lease role that makes a user for each broker."`
+	LeaseRole string   `placeholder:"VAULT/ROLE" help:"The lease role that creates a user for each broker."`
 	Option    []string `placeholder:"K=V" sep:"none" help:"An option of the server, such as host=db.example; K=@FILE reads a file; may be repeated."`
 	Record    string   `default:"count" enum:"count,each" placeholder:"HOW" help:"count: record the number of connections every ten seconds. each: record each one before it opens."`
 }
@@ -89,11 +89,11 @@ func (c *showCmd) Run(s *cli.Session, cl *client.Client) error {
 
 type deleteCmd struct {
 	upstreamOf
-	Yes bool `help:"Do not ask."`
+	Yes bool `help:"Skip the confirmation prompt."`
 }
 
 func (c *deleteCmd) Run(s *cli.Session, cl *client.Client) error {
-	if err := s.Confirm(fmt.Sprintf("Delete the upstream %s and end the connections of its jobs?", c.Upstream), c.Yes); err != nil {
+	if err := s.Confirm(fmt.Sprintf("Delete the upstream %s and close the connections of its jobs?", c.Upstream), c.Yes); err != nil {
 		return err
 	}
 	r, err := cl.Upstreams().DeleteUpstream(s.Ctx, c.request())

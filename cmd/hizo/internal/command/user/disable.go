@@ -14,21 +14,21 @@ import (
 )
 
 type disableCmd struct {
-	Name string   `arg:"" help:"Name of the user."`
-	End  []string `xor:"grants" placeholder:"NAME" help:"End these things that the person made, and the logins by them. \"all\" ends everything that the command lists."`
-	Keep bool     `xor:"grants" help:"Leave everything that the person made."`
+	Name   string   `arg:"" help:"Name of the user."`
+	Revoke []string `xor:"grants" placeholder:"NAME" help:"Revoke these grants that the user created, and the tokens issued through them. \"all\" revokes every listed grant."`
+	Keep   bool     `xor:"grants" help:"Keep all grants that the user created."`
 }
 
-const endAll = "all"
+const revokeAll = "all"
 
-// Run shows what the person made before anything changes. It disables the person before it ends any of that, because the
-// person could make something new until then.
+// Run lists the user's grants before it changes anything. It disables the user before it revokes
+// them, because the user could create new ones until then.
 func (c *disableCmd) Run(s *cli.Session, cl *client.Client) error {
 	grants, err := c.grants(s, cl)
 	if err != nil {
 		return err
 	}
-	end, err := c.choose(s, grants)
+	end, err := c.chooseGrants(s, grants)
 	if err != nil {
 		return err
 	}
@@ -36,14 +36,15 @@ func (c *disableCmd) Run(s *cli.Session, cl *client.Client) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(identities.Show(s, i, nil), c.endGrants(s, cl, end), c.showLeft(s, cl))
+	return errors.Join(identities.Show(s, i, nil), c.revokeGrants(s, cl, end), c.showRemaining(s, cl))
 }
 
-// showLeft lists what still works. Only this list is final, because the person can't make anything any more.
-func (c *disableCmd) showLeft(s *cli.Session, cl *client.Client) error {
+// showRemaining lists the grants that remain. This list is final, because the disabled user cannot
+// create more.
+func (c *disableCmd) showRemaining(s *cli.Session, cl *client.Client) error {
 	l, err := cl.Identities().ListGrants(s.Ctx, &hizov1.ListGrantsRequest{User: c.Name})
 	if e, ok := errors.AsType[*client.Error](err); ok && e.Reason == hizov1.ReasonUnauthenticated {
-		s.Note("your login has ended: another SecurityEngineer sees what is left with `hizo user disable %s`", c.Name)
+		s.Note("your token is revoked: another SecurityEngineer can list the remaining grants with `hizo user disable %s`", c.Name)
 		return nil
 	}
 	if err != nil {
@@ -51,14 +52,15 @@ func (c *disableCmd) showLeft(s *cli.Session, cl *client.Client) error {
 	}
 	if len(l.GetGrants()) > 0 {
 		showGrants(s, l.GetGrants())
-		s.Note("these still work: end them with `hizo user disable %s --end NAME`", c.Name)
+		s.Note("these still work: revoke them with `hizo user disable %s --revoke NAME`", c.Name)
 	}
-	return c.showToCheck(s, cl)
+	return c.showItemsToReview(s, cl)
 }
 
-// showToCheck names what the person set up for others. Each could be a way back in: a second account of the person, or a server of the
-// person that gets values. --end leaves them, because ending them all would lock colleagues out and stop rotations.
-func (c *disableCmd) showToCheck(s *cli.Session, cl *client.Client) error {
+// showItemsToReview lists the roles and rotations that the user set up. Each could be a backdoor: a
+// second account of the user, or a server of theirs that receives values. --revoke does not revoke
+// them, because that would lock out colleagues and stop rotations.
+func (c *disableCmd) showItemsToReview(s *cli.Session, cl *client.Client) error {
 	person := "user/" + c.Name
 	roles, errRoles := cl.Identities().ListRoles(s.Ctx, &hizov1.ListRolesRequest{})
 	for _, b := range roles.GetBindings() {
@@ -86,21 +88,21 @@ func (c *disableCmd) grants(s *cli.Session, cl *client.Client) ([]*hizov1.Grant,
 	return l.GetGrants(), err
 }
 
-// choose returns the names of what is to end.
-func (c *disableCmd) choose(s *cli.Session, grants []*hizov1.Grant) ([]string, error) {
+// chooseGrants returns the names of the grants to revoke.
+func (c *disableCmd) chooseGrants(s *cli.Session, grants []*hizov1.Grant) ([]string, error) {
 	switch {
 	case c.Keep:
 		return nil, nil
-	case len(c.End) > 0:
-		return find(grants, c.End)
+	case len(c.Revoke) > 0:
+		return resolveGrantNames(grants, c.Revoke)
 	case len(grants) == 0:
 		return nil, nil
 	}
 	showGrants(s, grants)
 	if !s.Interactive() {
-		return nil, fmt.Errorf("nothing was changed: %s made what is listed above, and it still works when %s is disabled. Pass --end all, --end NAME, or --keep", c.Name, c.Name)
+		return nil, fmt.Errorf("nothing was changed: %s created the grants above, and they still work when %s is disabled. Pass --revoke all, --revoke NAME, or --keep", c.Name, c.Name)
 	}
-	fmt.Fprintf(s.Stderr, "%s made these, and they still work when %s is disabled. Which of them shall end? Type all, none, or names: ", cli.Printable(c.Name), cli.Printable(c.Name))
+	fmt.Fprintf(s.Stderr, "%s created these grants, and they still work when %s is disabled. Which should be revoked? Type all, none, or names: ", cli.Printable(c.Name), cli.Printable(c.Name))
 	line, err := s.Interruptible(func() ([]byte, error) { return bufio.NewReader(s.Stdin).ReadBytes('\n') })
 	if err != nil {
 		return nil, err
@@ -112,34 +114,36 @@ func (c *disableCmd) choose(s *cli.Session, grants []*hizov1.Grant) ([]string, e
 	case len(names) == 1 && names[0] == "none":
 		return nil, nil
 	}
-	return find(grants, names)
+	return resolveGrantNames(grants, names)
 }
 
-// find returns the full names of grants. A name may be cut, as the table shows it.
-func find(grants []*hizov1.Grant, names []string) ([]string, error) {
-	if len(names) == 1 && names[0] == endAll {
+// resolveGrantNames returns the full names of grants. It also accepts the abbreviated names that the table
+// shows.
+func resolveGrantNames(grants []*hizov1.Grant, names []string) ([]string, error) {
+	if len(names) == 1 && names[0] == revokeAll {
 		return names, nil
 	}
 	var out []string
 	for _, n := range names {
 		at := slices.IndexFunc(grants, func(g *hizov1.Grant) bool { return g.GetName() == n || shortGrant(g) == n })
 		if at < 0 {
-			return nil, fmt.Errorf("nothing was changed: %q is not among what this person made", n)
+			return nil, fmt.Errorf("nothing was changed: %q is not a grant that this user created", n)
 		}
 		out = append(out, grants[at].GetName())
 	}
 	return out, nil
 }
 
-// endGrants ends what was chosen. It goes on after an error, and says at the end what still works.
-func (c *disableCmd) endGrants(s *cli.Session, cl *client.Client, names []string) error {
-	all := len(names) == 1 && names[0] == endAll
+// revokeGrants revokes the chosen grants. It continues after an error, and returns the errors of all
+// grants that still work.
+func (c *disableCmd) revokeGrants(s *cli.Session, cl *client.Client, names []string) error {
+	all := len(names) == 1 && names[0] == revokeAll
 	var failed []error
 	for {
-		if all { // anew, because the person may have made something until a moment ago
+		if all { // list again, because the user may have created one just before being disabled
 			grants, err := c.grants(s, cl)
 			if err != nil {
-				return fmt.Errorf("%s is disabled, and nothing else has ended: run the command again: %w", c.Name, err)
+				return fmt.Errorf("%s is disabled, and no grant was revoked: run the command again: %w", c.Name, err)
 			}
 			names = names[:0]
 			for _, g := range grants {
@@ -152,15 +156,15 @@ func (c *disableCmd) endGrants(s *cli.Session, cl *client.Client, names []string
 				failed = append(failed, fmt.Errorf("%s still works: %w", n, err))
 				continue
 			}
-			s.Note("ended %s", n)
+			s.Note("revoked %s", n)
 		}
-		if !all || len(failed) == len(names) { // none is left, or only what can't end
+		if !all || len(failed) == len(names) { // none remains, or only those that cannot be revoked
 			return errors.Join(failed...)
 		}
 	}
 }
 
-// shortGrant cuts the hash in the name of a credential.
+// shortGrant abbreviates the hash in a credential's name.
 func shortGrant(g *hizov1.Grant) string {
 	const digits = 12
 	kind, hash, _ := strings.Cut(g.GetName(), "/")
@@ -172,7 +176,7 @@ func shortGrant(g *hizov1.Grant) string {
 }
 
 func grantTable(grants []*hizov1.Grant) cli.Table {
-	t := cli.Table{Head: []string{"NAME", "LETS IN OR PERMITS", "LAST USED", "ENDS"}}
+	t := cli.Table{Head: []string{"NAME", "ALLOWS", "LAST USED", "EXPIRES"}}
 	for _, g := range grants {
 		t.Add(shortGrant(g), g.GetAllows(), cli.FormatTime(g.GetUsedUnix()), cli.FormatTime(g.GetExpiresUnix()))
 	}

@@ -12,13 +12,13 @@ import (
 type linkCmd struct {
 	Name        string `arg:"" help:"Name of the user."`
 	Web         string `placeholder:"URL" help:"Address of the web UI, such as https://hizo.example.com. The link begins with it."`
-	Account     bool   `help:"The link also binds an account of the identity provider. Whoever has it can then log in as the user."`
-	Replace     bool   `xor:"replace" help:"The new passkey ends the user's other ones."`
+	Account     bool   `help:"The link also binds an account of the identity provider. Anyone who has it can then log in as the user."`
+	Replace     bool   `xor:"replace" help:"The new passkey replaces the user's other passkeys."`
 	Login       bool   `xor:"login" help:"The link also logs in once. Only on a development cluster."`
-	ByOperators bool   `xor:"replace,login" help:"For the only SecurityEngineer: make a link for a passkey and an account, which works once enough operators have approved it."`
+	ByOperators bool   `xor:"replace,login" help:"For the only SecurityEngineer: create a link for a passkey and an account, which works once enough key holders have approved it."`
 }
 
-// Run makes the code on this machine. The cluster gets only its hash.
+// Run generates the code locally. The cluster receives only its hash.
 func (c *linkCmd) Run(s *cli.Session, cl *client.Client) error {
 	code := auth.NewToken(auth.LinkCode)
 	hash := code.Hash()
@@ -31,7 +31,7 @@ func (c *linkCmd) Run(s *cli.Session, cl *client.Client) error {
 	t := cli.Pair("link", out.Link)
 	if c.ByOperators {
 		t.Add("id", out.ID)
-		s.Note("tell the operators the id, and nobody the link. Each operator runs: hizo operator approve-access --link-for %s %s", c.Name, out.ID)
+		s.Note("give the key holders the id, and keep the link secret. Each key holder runs: hizo operator approve-access --link-for %s %s", c.Name, out.ID)
 	} else {
 		link, err := cl.Passkeys().CreateLink(s.Ctx, &hizov1.CreateLinkRequest{
 			User: c.Name, CodeHash: hash[:], Passkey: true, Account: c.Account, Replace: c.Replace, Login: c.Login,
@@ -43,7 +43,7 @@ func (c *linkCmd) Run(s *cli.Session, cl *client.Client) error {
 		t.Add("works until", cli.FormatTime(out.Expires))
 	}
 	if c.Web == "" && s.Flags.Format == "table" {
-		s.Note("put the address of the web page in front of the link, and give it to %s only", c.Name)
+		s.Note("prefix the link with the address of the web UI, and give it to %s only", c.Name)
 	}
 	return s.ShowValue(out, t)
 }

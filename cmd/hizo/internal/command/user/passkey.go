@@ -14,7 +14,7 @@ import (
 type passkeyCmd struct {
 	List   passkeyListCmd   `cmd:"" help:"List passkeys. A link of \"hizo user link\" adds one."`
 	Revoke passkeyRevokeCmd `cmd:"" help:"Revoke a passkey immediately."`
-	Verify passkeyVerifyCmd `cmd:"" help:"Verify the signature in an audit record on this machine, and show what the person signed."`
+	Verify passkeyVerifyCmd `cmd:"" help:"Verify the signature in an audit record on this machine, and show what the user signed."`
 }
 
 func showPasskeys(s *cli.Session, l *hizov1.Passkeys, err error) error {

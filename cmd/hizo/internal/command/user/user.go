@@ -14,14 +14,14 @@ import (
 
 // Cmd is `hizo user`.
 type Cmd struct {
-	Create   createCmd   `cmd:"" help:"Create a person's identity."`
-	List     listCmd     `cmd:"" help:"List people."`
+	Create   createCmd   `cmd:"" help:"Create a user."`
+	List     listCmd     `cmd:"" help:"List users."`
 	Show     showCmd     `cmd:"" help:"Show a user's roles, logins, certificates and consumers."`
-	Disable  disableCmd  `cmd:"" help:"Disable a person. Their logins end immediately, and you decide about what they made."`
-	Enable   enableCmd   `cmd:"" help:"Enable a disabled person again."`
+	Disable  disableCmd  `cmd:"" help:"Disable a user and revoke their tokens. You choose which of their grants to revoke."`
+	Enable   enableCmd   `cmd:"" help:"Re-enable a disabled user."`
 	Stop     stopCmd     `cmd:"" help:"In an emergency: disable a user, revoke its leases, and rotate the values it received, with no grace period."`
-	Password passwordCmd `cmd:"" help:"Set a person's password."`
-	Link     linkCmd     `cmd:"" help:"Make a one-time link with which another person adds a passkey on the web UI."`
+	Password passwordCmd `cmd:"" help:"Set a user's password."`
+	Link     linkCmd     `cmd:"" help:"Create a one-time link with which another user adds a passkey in the web UI."`
 	Passkey  passkeyCmd  `cmd:"" help:"List and revoke passkeys for the web UI, and verify what they signed."`
 }
 

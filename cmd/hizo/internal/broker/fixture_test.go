@@ -93,7 +93,7 @@ func (s *stage) try() error {
 	return err
 }
 
-// ask returns the first value of the answer, or the text of the error.
+// ask returns the first value of the response, or the text of the error.
 func (s *stage) ask(conn *pgconn.PgConn, sql string) string {
 	r := conn.ExecParams(s.Context(), sql, nil, nil, nil, nil).Read()
 	if r.Err != nil || len(r.Rows) == 0 {
