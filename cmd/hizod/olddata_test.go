@@ -306,10 +306,10 @@ func (c *oldCluster) restore(t *testing.T) {
 		t.Fatalf("backups: %q, %v", backups, err)
 	}
 	config := c.nodeConfig(t, t.TempDir())
-	r := restoreCmd{
-		Backup: backups[0], Trust: c.path("trust"), TrustOutput: c.path("new-trust"), Waive: "a test",
-		ShareFile: []string{c.operator(0, "share"), c.operator(2, "share")}, Identity: []string{c.operator(0, "key"), c.operator(2, "key")},
-	}
+	r := parseExample(t, restoreExample, map[string]string{"hizo.hizobackup": backups[0], "trust": c.path("trust")}).Restore
+	r.TrustOutput = c.path("new-trust")
+	r.ShareFile = []string{c.operator(0, "share"), c.operator(2, "share")}
+	r.Identity = []string{c.operator(0, "key"), c.operator(2, "key")}
 	if err := r.restore(t.Context(), config, slog.New(slog.DiscardHandler)); err != nil {
 		t.Fatal(err)
 	}

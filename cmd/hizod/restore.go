@@ -39,6 +39,11 @@ type restoreCmd struct {
 	TrustOutput string   `type:"path" placeholder:"FILE" help:"Write the trust file of the restored cluster to this file (default: standard output)."`
 }
 
+const restoreExample = "hizod restore hizo.hizobackup --config hizod.yaml --trust trust --waive 'no checkpoint'"
+
+// Help implements kong.HelpProvider.
+func (*restoreCmd) Help() string { return "Example:\n\n  " + restoreExample }
+
 // Run restores into the data directory of a node that is not running and belongs to no cluster.
 func (c *restoreCmd) Run() error {
 	cfg, err := config.Load(c.Config)

@@ -94,6 +94,11 @@ type tpmApproveCmd struct {
 	State string `arg:"" help:"The boot state, such as 7=HEX,9=HEX."`
 }
 
+const tpmApproveExample = "hizod tpm approve --key approver.key $STATE"
+
+// Help implements kong.HelpProvider.
+func (*tpmApproveCmd) Help() string { return "Example:\n\n  " + tpmApproveExample }
+
 // Run prints a line for the file of approvals.
 func (c *tpmApproveCmd) Run() error {
 	state, err := tpm.ParseBootState(c.State)
