@@ -11,7 +11,7 @@ import (
 
 const linkTTL = 24 * time.Hour
 
-// FinishLink gives a link its end and its MAC.
+// SignLink sets the expiry and the MAC of a link.
 func FinishLink(a *gate.Attempt, l fsm.Link) (_ *fsm.Link, err error) {
 	l.Expires = a.Now + linkTTL.Milliseconds()
 	l.MAC, err = a.MAC(l)
@@ -26,7 +26,7 @@ func LinkToProto(l fsm.Link) *hizov1.Link {
 	}
 }
 
-// LinkDetail is what the record of a new link says.
+// LinkDetail returns the audit detail for a new link.
 func LinkDetail(l fsm.Link) string {
 	o := LinkToProto(l)
 	return fmt.Sprintf("link=%x passkey=%t replace=%t account=%t login=%t", l.Hash[:8], o.GetPasskey(), o.GetReplace(), o.GetAccount(), o.GetLogin())

@@ -9,15 +9,15 @@ import (
 )
 
 // SetPasskeys returns the command that replaces a user's passkeys. link is the hash of the one-time
-// link that it uses up, or nil.
+// link to consume, or nil.
 func SetPasskeys(a *gate.Attempt, user string, keys []fsm.Passkey, link []byte) (_ fsm.Body, err error) {
 	p := fsm.Passkeys{User: user, Keys: keys}
 	p.MAC, err = a.MAC(p)
 	return &fsm.PasskeysSet{Passkeys: p, Link: link}, err
 }
 
-// RemovePasskey makes the command that removes a passkey, and names the passkey in the call's
-// record. It returns none without a match.
+// RemovePasskey returns the command that removes the matching passkey, and adds its id to the
+// call's audit detail. If no passkey matches, it returns the error none.
 func RemovePasskey(a *gate.Attempt, call *gate.Call, owner string, none error, match func(fsm.Passkey) bool) (fsm.Body, error) {
 	a.DependOn(fsm.ObjPasskeys(owner))
 	keys, err := a.Passkeys(owner)

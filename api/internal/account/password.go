@@ -15,8 +15,8 @@ import (
 // Passwords hashes and checks the passwords of users. The state holds the hashes encrypted.
 type Passwords struct{ Hasher *auth.Hasher }
 
-// StoredHash returns the hash of a user's password. It is empty if the user does not exist, is
-// disabled, or has no password. The hasher then does the same work as for a wrong password.
+// StoredHash returns a user's password hash, or "" if the user does not exist, is disabled, or has
+// no password. Verifying against "" takes as long as a wrong password.
 func (p *Passwords) StoredHash(v gate.View, user string) (string, error) {
 	u, ok := v.Store.User(user)
 	if !ok || u.Disabled || len(u.Password) == 0 {
@@ -38,7 +38,7 @@ func passwordAAD(v gate.View, user string) []byte {
 
 // NewPassword is a password that a request sets.
 type NewPassword struct {
-	hash func() (string, error) // computed once, however often the gate decides the call; empty for no password
+	hash func() (string, error) // computed once, even if the gate retries; empty for no password
 }
 
 // Prepare returns a password that is hashed on first use. An empty password removes the stored one.
@@ -51,7 +51,7 @@ func (p *Passwords) Prepare(ctx context.Context, password []byte) *NewPassword {
 	})}
 }
 
-// Apply gives the password to a user, and makes the MAC of the user.
+// Apply stores the encrypted hash in u, and updates the MAC of u.
 func (n *NewPassword) Apply(v gate.View, u *fsm.User) error {
 	hash, err := n.hash()
 	if err != nil {

@@ -8,7 +8,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// RenewToken makes the command that moves the end of the caller's token.
+// RenewToken returns the command that sets the expiry of the caller's token, in Unix milliseconds.
 func RenewToken(a *gate.Attempt, expires int64) (fsm.Body, error) {
 	token, ok := a.Store.Token(a.Caller.TokenHash[:])
 	if !ok {

@@ -1,3 +1,3 @@
-// Package auditquery finds audit records, and tells which of them released which value. It defines
-// the detail texts that services write and that queries parse; they are a stored format.
+// Package auditquery searches the audit log, and determines which records released which value. It
+// defines the detail strings that services write and queries parse; they are a stored format.
 package auditquery

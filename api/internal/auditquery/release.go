@@ -27,16 +27,16 @@ const (
 	HowBackup   = "backup"
 )
 
-// ReleaseKinds has the actions whose records release a value. TestEveryDecryptionIsAccountedFor
-// fails if code is added that may be a further way.
+// ReleaseKinds maps each action that releases a value to its kind of release.
+// TestEveryDecryptionIsAccountedFor fails if new code decrypts values.
 var ReleaseKinds = map[string]string{
 	string(policy.Reveal): HowReveal, string(policy.Inject): HowInject, string(policy.Open): HowOpen, string(policy.Lease): HowLease,
 	lease.ActionAdmin: HowAdmin, string(policy.RotationUse): HowRotation, fsm.ActionBackup: HowBackup,
 	string(policy.Connect): HowConnect, string(policy.UpstreamCheck): HowCheck,
 }
 
-// Details of records that have one of those actions, and give out no value. Logs contain these
-// texts, so they can't change.
+// Details of records that have one of those actions but release no value. These strings are a
+// stored format.
 const (
 	DetailCompared     = "compared only: no value is shown"
 	DetailNoValues     = "no values"
@@ -46,11 +46,12 @@ const (
 	DetailOpens        = "opens connection "   // the same
 )
 
-// DetailThrough and the name of an upstream begin the detail of a release to its broker. Logs
-// contain this text too.
+// DetailThrough, followed by the name of an upstream, is the prefix of the detail of a release to a
+// broker. It is a stored format.
 const DetailThrough = "through the upstream "
 
-// ReleaseActions returns the actions of some ways; without any, those of all.
+// ReleaseActions returns the audit actions for the given kinds of release, or for all kinds if none
+// are given.
 func ReleaseActions(ways ...string) []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(ReleaseKinds)), func(action string) bool {
 		how := ReleaseKinds[action]
@@ -63,22 +64,21 @@ func Succeeded(rec fsm.AuditRecord) bool {
 	return rec.Decision == fsm.Allowed && rec.Outcome == fsm.CodeOK
 }
 
-// IsRelease reports whether a record with an action of ReleaseKinds has released something.
+// IsRelease reports whether a record, whose action must be in ReleaseKinds, released a value.
 func IsRelease(rec fsm.AuditRecord) bool {
 	detail := TrimDetail(rec.Detail)
 	return Succeeded(rec) && detail != DetailNoValues && detail != DetailRenew && detail != DetailCreatingUser &&
 		!strings.HasPrefix(detail, DetailCount) && !strings.HasPrefix(detail, DetailOpens)
 }
 
-// UpstreamOf returns the upstream that the detail of a record with the action connect or
-// upstream.check names, or "".
+// UpstreamOf returns the upstream named in the detail of a connect or upstream.check record, or "".
 func UpstreamOf(detail string) string {
 	_, rest, _ := strings.Cut(detail, DetailThrough)
 	return rest[:strings.IndexAny(rest+" ", ":; ")]
 }
 
-// TrimDetail is the first part of a detail, behind the pipeline as which a person acted and behind
-// the upstream.
+// TrimDetail strips the pipeline and upstream prefixes from a detail, and returns the text up to
+// the first ';'.
 func TrimDetail(detail string) string {
 	if gate.PipelineFromDetail(detail) != "" {
 		detail = strings.TrimLeft(detail[strings.IndexAny(detail+":", ":;"):], ":; ")
@@ -90,8 +90,8 @@ func TrimDetail(detail string) string {
 	return detail
 }
 
-// ReleasedPart reads "field F …", "variable V seal:DIGEST", "id-token:AUDIENCE" and "lease ID …".
-// Any other detail means all fields.
+// ReleasedPart parses the details "field F …", "variable V seal:DIGEST", "id-token:AUDIENCE" and
+// "lease ID …". Any other detail means all fields.
 func ReleasedPart(detail string) (field, id string) {
 	kind, rest, _ := strings.Cut(TrimDetail(detail), " ")
 	if strings.HasPrefix(kind, DetailIDToken) {
@@ -109,9 +109,8 @@ func ReleasedPart(detail string) (field, id string) {
 	return "", ""
 }
 
-// ParseRelease describes a record that is released, without its private part. It returns nil for
-// the record of a person who has named the admin secret of a rotation: only the leader gets that
-// value.
+// ParseRelease converts a release record, without its private part. It returns nil for the record
+// of a user who configured a rotation's admin secret, because only the leader receives that value.
 func ParseRelease(rec fsm.AuditRecord) *hizov1.Release {
 	r := &hizov1.Release{
 		Sequence: rec.Seq, TimeUnixMs: rec.Time, Principal: rec.Principal, How: ReleaseKinds[rec.Action], Resource: rec.Resource,
@@ -127,8 +126,8 @@ func ParseRelease(rec fsm.AuditRecord) *hizov1.Release {
 	return r
 }
 
-// DetailIDToken and the audience are the detail of a token's audit record. Logs contain this text,
-// so it can't change.
+// DetailIDToken, followed by the audience, is the audit detail of an ID token. It is a stored
+// format.
 const DetailIDToken = "id-token:"
 
 // SealedValueID identifies a sealed value by its SHA-256 digest, in audit records and responses.

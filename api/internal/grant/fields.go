@@ -14,13 +14,13 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// This file has the references to all fields of a secret, hizo://VAULT/PATH#*. The names of fields
-// are encrypted with their values, and each version may have others. So the names are checked at
-// every run, after the release.
+// This file expands references to all fields of a secret, hizo://VAULT/PATH#*. Field names are
+// encrypted with their values and can differ between versions, so they are validated on every run,
+// after the release.
 
-// StoredName is the name under which a pipeline stores a reference to all fields, one for each
-// secret: "*VAULT#PATH", with '#' for every '/'. No variable can have this name. For any other
-// reference it returns variable.
+// StoredName returns the key under which a pipeline stores a variable. For a reference to all
+// fields this is "*VAULT#PATH" with each '/' replaced by '#', which is not a valid variable name.
+// For any other reference it is variable itself.
 func StoredName(variable, reference string) string {
 	if ref, _ := name.ParseGrant(reference); ref.Field == name.AllFields {
 		return name.AllFields + strings.ReplaceAll(ref.Resource.String(), "/", "#")
@@ -28,7 +28,7 @@ func StoredName(variable, reference string) string {
 	return variable
 }
 
-// ShownName is the name of a stored variable as clients and audit records have it.
+// DisplayName converts a StoredName to the name that clients and audit records use.
 func ShownName(stored string) string {
 	if strings.HasPrefix(stored, name.AllFields) {
 		return name.AllFields
@@ -36,10 +36,10 @@ func ShownName(stored string) string {
 	return stored
 }
 
-// maxWarnings bounds the fields that one response names as left out.
+// maxWarnings limits the warnings about skipped fields in one response.
 const maxWarnings = 32
 
-// FieldExpander turns the references to all fields of one run into variables.
+// FieldExpander expands one run's #* references into variables.
 type FieldExpander struct {
 	run      *gate.Run
 	expanded map[string]name.Resource // the secret that each variable came from
@@ -51,9 +51,9 @@ func NewFieldExpander(run *gate.Run) *FieldExpander {
 	return &FieldExpander{run: run, expanded: map[string]name.Resource{}}
 }
 
-// Expand returns a reference for each field that becomes a variable. A variable that the pipeline
-// names wins over a field. A field with a reserved or impossible name is left out with a warning,
-// so that storing it neither controls nor stops the runs.
+// Expand returns one reference for each field that becomes a variable. A variable that the pipeline
+// declares takes precedence over a field. A field with a reserved or invalid name is skipped with a
+// warning, so that writing such a field can neither hijack nor break a run.
 func (e *FieldExpander) Expand(all Reference, value map[string]secret.Bytes, out *hizov1.InjectResponse) (refs []Reference, err error) {
 	for _, field := range slices.Sorted(maps.Keys(value)) {
 		ref := Reference{Reference: all.Reference, Variable: field}
@@ -78,7 +78,7 @@ func (e *FieldExpander) Expand(all Reference, value map[string]secret.Bytes, out
 	return refs, nil
 }
 
-// leftOut says why a field does not become a variable, or returns "".
+// skipReason returns why a field cannot become a variable, or "".
 func leftOut(pipeline string, ref name.Reference) string {
 	if _, err := name.Variable(ref.Field); err != nil {
 		return fmt.Sprintf("the field %s of %s is left out, because no variable can have this name: a SecurityEngineer gives it one with `hizo pipeline env set %s 'NAME=%s'`", ref.Field, ref.Resource, pipeline, ref)

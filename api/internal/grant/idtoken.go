@@ -14,7 +14,7 @@ const (
 	MaxIDTokenTTL     = 3600
 )
 
-// LoadAudiences returns the audiences of a pipeline. The decision then depends on them.
+// LoadAudiences returns the audiences of a pipeline, and adds them to the attempt's read set.
 func LoadAudiences(attempt *gate.Attempt, vault, pipeline string) (fsm.IDAudiences, error) {
 	object := fsm.ObjIDAudiences(vault, pipeline)
 	attempt.DependOn(object)
@@ -25,7 +25,7 @@ func LoadAudiences(attempt *gate.Attempt, vault, pipeline string) (fsm.IDAudienc
 	return a, attempt.VerifyMAC(a, a.MAC, object)
 }
 
-// LoadIDProvider returns the provider if its MAC fits. So a key that somebody has written to a
+// LoadIDProvider returns the provider after verifying its MAC, so a key that an attacker wrote to a
 // node's disk is never published.
 func LoadIDProvider(v gate.View) (fsm.IDProvider, error) {
 	p, ok := v.Store.IDProvider()
@@ -35,8 +35,8 @@ func LoadIDProvider(v gate.View) (fsm.IDProvider, error) {
 	return p, v.VerifyMAC(p, p.MAC, fsm.ObjIDProvider)
 }
 
-// SigningKey returns the provider's URL and the key that signs now. The decision then depends on
-// the provider.
+// SigningKey returns the provider's URL and its current signing key, and adds the provider to the
+// attempt's read set.
 func SigningKey(a *gate.Attempt) (string, fsm.IDKey, error) {
 	a.DependOn(fsm.ObjIDProvider)
 	p, err := LoadIDProvider(a.View)

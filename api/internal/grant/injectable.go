@@ -12,19 +12,19 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// MayInject reports whether the policies let the caller have a secret injected.
+// MayInject reports whether the policies allow the caller to inject a secret.
 func MayInject(a *gate.Attempt, vault, path string) (bool, error) {
 	return a.Allows(gate.Subject{Action: policy.Inject, Resource: policy.Secret(vault, path), Name: vault + "/" + path})
 }
 
-// Injectable says where the secrets can be that a caller may have injected. So most callers cost no
-// decision about other secrets.
+// Injectable narrows down the secrets that a caller might be allowed to inject, so that the
+// policies need not be evaluated for every secret.
 type Injectable struct {
 	run    *gate.Run
 	scopes policy.Scopes
 }
 
-// Prepare is for a call whose subject is the caller itself.
+// Prepare is the gate.Call.Prepare of a call whose subject is the caller (gate.Call.Self).
 func (in *Injectable) Prepare(a *gate.Attempt) (err error) {
 	if in.run, err = a.CallerRun(); err != nil {
 		return err
@@ -35,14 +35,15 @@ func (in *Injectable) Prepare(a *gate.Attempt) (err error) {
 			return err
 		}
 		in.scopes = set.Scopes(policy.Request{Principal: a.Caller.Principal, Roles: a.Caller.Roles, Action: policy.Inject})
-	} else { // a person has values injected only as a pipeline
+	} else { // a user can inject only as a pipeline
 		a.Subjects[0].Granted = in.run.Name != ""
 	}
 	a.Entitled = in.run.Name != "" || in.scopes.All || len(in.scopes.Vaults)+len(in.scopes.Secrets) > 0
 	return nil
 }
 
-// Candidates yields vaults and their secrets in order, beginning after VAULT/PATH, until ctx ends.
+// Candidates yields the candidate secrets with their vaults in order, starting after the given
+// VAULT/PATH. It stops when ctx is done.
 func (in *Injectable) Candidates(ctx context.Context, store *fsm.Store, after string) iter.Seq2[string, fsm.Secret] {
 	named := map[string][]string{} // paths by vault
 	for _, ref := range SecretReferences(in.run) {

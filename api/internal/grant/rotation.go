@@ -8,9 +8,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// CheckRevealable denies a call that hands secrets to a target, unless the caller may reveal them.
-// The caller chooses the server or the account, and every server learns enough: a password, a new
-// value, or any field in place of the user's name.
+// CheckRevealable denies a call that sends secrets to a target unless the caller may reveal them.
+// The caller chooses the server and the account, so it could capture what is sent: a password, a
+// new value, or any field that it passes off as the user name.
 func CheckRevealable(a *gate.Attempt, kind string, secrets ...gate.Subject) error {
 	if kind == "generated" { // it has no server
 		return nil
@@ -32,7 +32,8 @@ func CheckAdminSecret(a *gate.Attempt, kind, admin string) error {
 	return CheckRevealable(a, kind, gate.Subject{Resource: policy.Secret(vault, path), Name: admin})
 }
 
-// RetiresUnix is when the old value ends at the latest; 0 unless the rotation is waiting for that.
+// RetiresUnix returns the latest time at which the old value is retired, in Unix seconds. It
+// returns 0 unless the rotation is in its grace period.
 func RetiresUnix(store *fsm.Store, r *fsm.Rotation) int64 {
 	if r.Attempt.State != fsm.RotationPromoted {
 		return 0

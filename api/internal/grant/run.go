@@ -17,7 +17,7 @@ func References(p *fsm.Pipeline) (list []string) {
 	return list
 }
 
-// Runners returns the workloads and the people of a pipeline.
+// Runners returns the workloads and users that may run a pipeline.
 func Runners(store *fsm.Store, p *fsm.Pipeline) []string {
 	runners := slices.Clone(p.Identities)
 	for _, u := range store.PipelineUsers(p.Vault, p.Name) {
@@ -26,8 +26,8 @@ func Runners(store *fsm.Store, p *fsm.Pipeline) []string {
 	return runners
 }
 
-// ReleaseBody returns the cheapest command that does what d asks for. Most secrets have no
-// rotation, and nothing is noted of their recipients.
+// ReleaseBody returns the cheapest command that performs the delivery d. Recipients are tracked
+// only for secrets with a rotation, which most secrets lack.
 func ReleaseBody(store *fsm.Store, d fsm.Delivery) fsm.Body {
 	rotates := func(r fsm.Ref) bool { return store.Index(fsm.ObjRotation(r.Vault, r.Path)) != 0 }
 	switch {
@@ -44,7 +44,7 @@ func ReleaseBody(store *fsm.Store, d fsm.Delivery) fsm.Body {
 type Reference struct {
 	name.Reference
 	Variable string
-	Part     bool // of a composed variable; its value follows those of the request in the response
+	Part     bool // part of a composed variable; in the response it follows the request's own values
 }
 
 // StoredRef returns the secret version that the reference reads.
@@ -52,7 +52,7 @@ func (r Reference) StoredRef() fsm.Ref {
 	return fsm.Ref{Vault: r.Vault, Path: r.Path, Version: uint32(r.Version)}
 }
 
-// OnOwnPipeline is the action "open" on the pipeline that the caller runs.
+// OnOwnPipeline returns the subject for the action "open" on the pipeline that the caller runs.
 func OnOwnPipeline(a *gate.Attempt, run *gate.Run, detail string) gate.Subject {
 	if run.Name == "" {
 		t := gate.OnIdentity(policy.Open, a.Caller.Principal)

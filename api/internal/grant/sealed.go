@@ -19,7 +19,8 @@ func SealContext(v gate.View, p *fsm.Pipeline, variable string) sealedvalue.Targ
 	return sealedvalue.Target{Cluster: v.Cluster.ID, Vault: p.Vault, Pipeline: p.Name, Variable: variable}
 }
 
-// OpenedValue is a sealed value that opened. It must not leave before its record has committed.
+// OpenedValue is a decrypted sealed value. It must not be released before its audit record has
+// committed.
 type OpenedValue struct {
 	Sealed *sealedvalue.Sealed
 	Digest []byte
@@ -42,8 +43,8 @@ func OpenSealed(a *gate.Attempt, p *fsm.Pipeline, variable, text string) (*Opene
 	if !ok {
 		return refuse("the value was not sealed to a key of the pipeline %s/%s: seal it for this pipeline (`hizo pipeline key %s/%s`)", p.Vault, p.Name, p.Vault, p.Name)
 	}
-	// Apply drops a revocation when its value expires. So the revocation is read first, then the
-	// time, then the mark of a correction.
+	// Apply deletes a revocation when its value expires. So read the revocation first, then the
+	// time, then the mark left by a clock correction.
 	digest := sealed.Digest()
 	revocation := fsm.ObjSealedValueRevocation(p.Vault, p.Name, digest[:])
 	a.DependOn(revocation)
@@ -60,7 +61,7 @@ func OpenSealed(a *gate.Attempt, p *fsm.Pipeline, variable, text string) (*Opene
 		return refuse("the sealed value counts as expired, because cluster time had reached %s before it was set back: "+
 			"seal it anew with a later expiry, or to a new key (`hizo pipeline key %s/%s --rotate`)", request.FormatTime(mark.Latest), p.Vault, p.Name)
 	}
-	if sealed.Expires*1000 > a.Now+(sealedvalue.MaxLifetime+24*time.Hour).Milliseconds() { // a day for clocks that differ
+	if sealed.Expires*1000 > a.Now+(sealedvalue.MaxLifetime+24*time.Hour).Milliseconds() { // allow one day of clock skew
 		return refuse("the sealed value expires in more than %d days: seal it anew with an earlier expiry", int(sealedvalue.MaxLifetime/(24*time.Hour)))
 	}
 	if revoked {

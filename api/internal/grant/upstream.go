@@ -14,26 +14,25 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// UpstreamResource is a stored upstream as the policies see it.
+// UpstreamResource returns the policy resource for a stored upstream.
 func UpstreamResource(u fsm.Upstream) policy.Resource {
 	return policy.Upstream(u.Vault, u.Name).Releasing(u.Secret, u.LeaseRole)
 }
 
-// FindUpstream returns an upstream, and false if there is none. The decision then depends on the
-// upstream.
+// FindUpstream returns an upstream and whether it exists, and adds it to the attempt's read set.
 func FindUpstream(a *gate.Attempt, n name.Upstream) (fsm.Upstream, bool, error) {
 	object := fsm.ObjUpstream(n.Vault, n.Name)
 	a.DependOn(object)
 	u, ok := a.Store.Upstream(n.Vault, n.Name)
-	u.Vault, u.Name = n.Vault, n.Name // somebody may have copied another upstream to this storage key
+	u.Vault, u.Name = n.Vault, n.Name // an attacker may have copied another upstream to this storage key
 	if !ok {
 		return u, false, nil
 	}
 	return u, true, a.VerifyMAC(u, u.MAC, object)
 }
 
-// CheckUpstreamCredentials denies a person who chooses or tries an upstream, unless the person may
-// reveal the secrets behind it.
+// CheckUpstreamCredentials denies a user who configures or tests an upstream, unless the user may
+// reveal its secrets.
 func CheckUpstreamCredentials(a *gate.Attempt, u fsm.Upstream) error {
 	if u.Secret != "" {
 		if err := CheckAdminSecret(a, "", u.Vault+"/"+u.Secret); err != nil {
@@ -54,8 +53,8 @@ func CheckUpstreamCredentials(a *gate.Attempt, u fsm.Upstream) error {
 	return CheckAdminSecret(a, role.Target, role.AdminVault+"/"+role.AdminPath)
 }
 
-// UsedFields names the fields of an upstream's secret that a broker gets. There are none if this
-// build can't read the options.
+// UsedFields returns the fields of an upstream's secret that a broker receives. It returns nil if
+// this build cannot parse the options.
 func UsedFields(u fsm.Upstream) []string {
 	p, err := proxy.New(u.Kind, u.Options.Map())
 	if err != nil {
@@ -66,13 +65,13 @@ func UsedFields(u fsm.Upstream) []string {
 	})
 }
 
-// UpstreamUse is a call of a broker, or of `hizo upstream check`.
+// UpstreamUse is the state of one call by a broker or by `hizo upstream check`.
 type UpstreamUse struct {
 	Name  name.Upstream
 	check bool
 
-	// Reset in each attempt. They are set only for a caller who is allowed, so others can't learn
-	// what is behind a name.
+	// Reset in each attempt, and set only if the caller is authorized, so that others learn nothing
+	// about the upstream.
 	Stored fsm.Upstream
 	Found  bool
 }
@@ -91,7 +90,7 @@ func (u *UpstreamUse) Prepare(a *gate.Attempt) error {
 	if u.check {
 		t.Action = policy.UpstreamCheck
 	}
-	a.DependOn(fsm.ObjPolicies) // the gate has to decide by the same policies as Allows
+	a.DependOn(fsm.ObjPolicies) // the gate must use the same policies as Allows
 	if err := a.SetSubjects([]gate.Subject{t}); err != nil {
 		return err
 	}
@@ -110,8 +109,8 @@ func (u *UpstreamUse) Prepare(a *gate.Attempt) error {
 	return err
 }
 
-// RecordRelease has the record name the secret or the lease role that is released, because people
-// ask the audit log by that name. The policies still decide about the upstream.
+// RecordRelease makes the audit record name the released secret or lease role, because auditors
+// search by that name. The policies are still evaluated for the upstream.
 func (u *UpstreamUse) RecordRelease(a *gate.Attempt, what string) {
 	if what != "" {
 		a.Subjects[0].Name, a.Subjects[0].Detail = u.Name.Vault+"/"+what, auditquery.DetailThrough+u.Name.String()
@@ -150,7 +149,7 @@ func (u *UpstreamUse) PrepareRenewal(a *gate.Attempt) error {
 	return err
 }
 
-// CheckLeaseRole refuses any role but that of the upstream. A nil u stands for a lease without an
+// CheckLeaseRole denies any role other than the upstream's. A nil u means a lease without an
 // upstream.
 func (u *UpstreamUse) CheckLeaseRole(a *gate.Attempt, role string) error {
 	if u == nil {
@@ -176,8 +175,8 @@ func (u *UpstreamUse) State(a *gate.Attempt) (*hizov1.UpstreamState, error) {
 	return &hizov1.UpstreamState{Revision: u.Stored.Changed, Version: version}, nil
 }
 
-// SetConsumerSubjects is SetSubjects for the secrets of a consumer. A caller who may connect to an
-// upstream is granted its secret here, and nowhere else.
+// SetConsumerSubjects is like SetSubjects, for the secrets of a consumer. In addition it grants a
+// secret to a caller who may connect to an upstream that uses it. No other call does that.
 func SetConsumerSubjects(a *gate.Attempt, subjects []gate.Subject) error {
 	if err := a.SetSubjects(subjects); err != nil {
 		return err
@@ -195,11 +194,11 @@ func SetConsumerSubjects(a *gate.Attempt, subjects []gate.Subject) error {
 		list := UpstreamsWith(a.Store, of, "")
 		at := slices.IndexFunc(list, func(u fsm.Upstream) bool {
 			connect := gate.Subject{Action: policy.Connect, Resource: UpstreamResource(u), Name: u.Vault + "/" + u.Name}
-			allowed, _ := a.Allows(connect) // the gate reports an error of the policies
+			allowed, _ := a.Allows(connect) // the gate reports policy errors itself
 			return allowed
 		})
 		if at < 0 {
-			return nil // the call is denied, whatever the other secrets are
+			return nil // the call is denied regardless of the other secrets
 		}
 		u, _, err := FindUpstream(a, name.Upstream{Vault: list[at].Vault, Name: list[at].Name})
 		if err != nil {

@@ -1,3 +1,3 @@
-// Package request has what all services need to handle a request: the limits, validation of names
-// and lifetimes, pagination, and the subjects that the gate authorizes.
+// Package request contains the request handling that all services share: limits, validation of
+// names and lifetimes, pagination, and the subjects that the gate authorizes.
 package request

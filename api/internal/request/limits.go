@@ -24,42 +24,42 @@ type Limits struct {
 	Rotations int // bytes of all rotations, which the leader keeps in memory
 
 	Streams   uint32        // concurrent calls per connection
-	Handshake time.Duration // each handshake must be done by then
+	Handshake time.Duration // timeout of a TLS handshake
 	Tails     int           // open audit tails and exports
-	Waits     int           // calls that wait for a leader to be known; the others are refused at once
-	Wait      time.Duration // the longest of these waits
+	Waits     int           // calls waiting for a leader; further calls are rejected immediately
+	Wait      time.Duration // how long a call waits for a leader
 
-	// Open streams of authenticated clients. One principal may have half of the requests to the web
-	// UI, and a quarter of the other streams.
+	// Open streams of authenticated clients. One principal may use half of WebRequests and a
+	// quarter of OpenStreams.
 	OpenStreams, WebRequests int
-	TokenCheck               time.Duration // between two checks that the token of a stream is still valid
+	TokenCheck               time.Duration // interval at which the token of a stream is revalidated
 
-	Watchers, WatchersEach int           // open watches of secrets: of the node, and of one principal
-	SlowWatch              time.Duration // a client that does not read for so long is let go
-	LoneWatch              time.Duration // a node that sees no leader lets its watches go after so long
-	Heartbeat              time.Duration // between the comments in server-sent events, which keep proxies from ending them
+	Watchers, WatchersEach int           // open watches per node, and per principal
+	SlowWatch              time.Duration // a watch is closed if its client does not read for this long
+	LoneWatch              time.Duration // watches are closed if the node has no leader for this long
+	Heartbeat              time.Duration // interval of keep-alive comments in server-sent events
 
-	// Half of each of these is kept for clients that have logged in lately.
+	// Half of each of these is reserved for recently authenticated clients.
 	Connections          int // open connections
-	UnauthenticatedCalls int // calls under way without a token of this cluster
-	Ceremonies           int // of these, the ones that initialize and unseal, on their own
-	Health               int // calls of the health service under way, on their own
+	UnauthenticatedCalls int // concurrent calls without a valid token
+	Ceremonies           int // concurrent unauthenticated calls that initialize or unseal; a separate pool
+	Health               int // concurrent health checks; a separate pool
 
-	RequestReadTimeout               time.Duration // the message of a call must have arrived by then
-	UnauthenticatedCallTimeout       time.Duration // a call without a login ends so long after its message
-	UnauthenticatedConnectionTimeout time.Duration // a connection ends after so long, unless its network has shown a login
-	Credit                           time.Duration // CPU time that an unknown network may use at once; as much again for passwords
-	Incoming                         int           // bytes of messages that are being received, for clients with a login; as much again for unread responses
+	RequestReadTimeout               time.Duration // time allowed for receiving a request message
+	UnauthenticatedCallTimeout       time.Duration // time allowed for an unauthenticated call after its message has arrived
+	UnauthenticatedConnectionTimeout time.Duration // lifetime of a connection from a network without a recent login
+	Credit                           time.Duration // CPU time burst of an unknown network; password hashing has a separate budget of this size
+	Incoming                         int           // bytes being received from authenticated clients; unread responses have a separate limit of this size
 
-	Principal limit.Rate          // requests of one principal
-	Self      limit.Rate          // of these, the ones that need no right (policy.NeedsNoRight)
-	Denials   limit.Rate          // denials of one principal that get a record of their own; the rest is counted
+	Principal limit.Rate          // request rate per principal
+	Self      limit.Rate          // request rate per principal for actions that need no permission (policy.NeedsNoPermission)
+	Denials   limit.Rate          // rate of individually audited denials per principal; the rest are aggregated
 	Anonymous limit.LimiterConfig // attempts without a valid token
 
-	Hashing int // argon2id computations at a time
+	Hashing int // concurrent argon2id computations
 }
 
-// defaultLimits are the ones that docs/limits.md tells.
+// defaultLimits are documented in docs/limits.md.
 var defaultLimits = Limits{
 	Message:  1 << 20,
 	Small:    64 << 10,

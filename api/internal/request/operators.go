@@ -7,8 +7,8 @@ import (
 	"github.com/hizo/hizo/crypto/shares"
 )
 
-// ParseOperators parses the age recipients of the operators. It refuses a key that appears twice,
-// because one person would hold two shares.
+// ParseOperators parses the key holders' age recipients. It rejects duplicates, because one person
+// would hold two shares.
 func ParseOperators(texts []string) ([]age.Recipient, error) {
 	if len(texts) == 0 || len(texts) > MaxOperators {
 		return nil, apierror.Invalid("operators", "name 1 to %d operators by their age recipients (`hizo operator keygen`)", MaxOperators)

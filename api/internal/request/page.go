@@ -10,9 +10,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// A list is a sequence of items with their cursors. The cursor of an item is what a request names
-// as "after" to go on behind it. Cursors are names and not positions, so an item that exists all
-// the time is listed exactly once, whatever else changes.
+// A list is a sequence of items with their cursors. A client passes an item's cursor as "after" to
+// continue behind that item. Cursors are names, not offsets, so an item that exists throughout is
+// listed exactly once, regardless of concurrent changes.
 
 // Page tracks how many items and bytes still fit in one page of a list.
 type Page struct {
@@ -20,11 +20,11 @@ type Page struct {
 	used         bool
 }
 
-// NewPage returns an empty page for a number of items.
+// NewPage returns an empty page that holds up to items items.
 func (l *Limits) NewPage(items int) *Page { return &Page{items: items, bytes: l.Message} }
 
-// Add reports whether an item of size bytes still fits, and then counts it. The first item always
-// fits, so that a list moves on.
+// Add reports whether an item of size bytes fits, and counts it if so. The first item always fits,
+// so that pagination makes progress.
 func (r *Page) Add(size int) bool {
 	size = 1 + protowire.SizeBytes(size) // with its tag and length
 	if r.used && (r.items == 0 || size > r.bytes) {
@@ -34,8 +34,8 @@ func (r *Page) Add(size int) bool {
 	return true
 }
 
-// FillPage shows items of a list until the page is full. next is the cursor for the following page,
-// or "" if the list has ended.
+// FillPage converts the items of a list until the page is full. next is the cursor of the following
+// page, or "" at the end of the list.
 func FillPage[T any, M proto.Message](r *Page, list iter.Seq2[string, T], show func(T) M) (items []M, next string) {
 	for cursor, item := range list {
 		m := show(item)
@@ -51,7 +51,8 @@ func FillPage[T any, M proto.Message](r *Page, list iter.Seq2[string, T], show f
 // proofs beside a value.
 func (l *Limits) MaxResponseSize() int { return 2 * l.Message }
 
-// SortedAfter makes a list of items in memory. No two items may have the same cursor.
+// SortedAfter returns the items whose cursors sort after the given one, in order. Cursors must be
+// unique.
 func SortedAfter[T any](items []T, after string, cursor func(T) string) iter.Seq2[string, T] {
 	return func(yield func(string, T) bool) {
 		left := make(map[string]T)
@@ -68,8 +69,8 @@ func SortedAfter[T any](items []T, after string, cursor func(T) string) iter.Seq
 	}
 }
 
-// OneByOne makes a list of an index of the state, which tells only the cursor behind the last item
-// that was read.
+// IterateIndex turns a paged store index into a list. It reads one item at a time, because the
+// index returns only the cursor of the last item read.
 func OneByOne[T any](after string, read func(after string, limit int) ([]T, string)) iter.Seq2[string, T] {
 	return func(yield func(string, T) bool) {
 		for cursor := after; ; {
@@ -82,11 +83,11 @@ func OneByOne[T any](after string, read func(after string, limit int) ([]T, stri
 	}
 }
 
-// AsIs shows an item that is a message already.
+// AsIs is the identity conversion, for use with FillPage.
 func AsIs[M proto.Message](m M) M { return m }
 
-// TruncateLines cuts a list of messages to half the size of a page, so that three such lists fit in
-// a response. A last line says how many were omitted.
+// TruncateLines truncates lines to half the size of a page, so that three such lists fit in a
+// response. It appends a line with the number omitted.
 func (l *Limits) TruncateLines(lines []string) []string {
 	r := Page{items: l.ListPage, bytes: l.Message / 2}
 	for i, line := range lines {

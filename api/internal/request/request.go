@@ -12,7 +12,7 @@ import (
 
 // These checks of requests are shared by several services.
 
-// PageSize returns how many items a page of a list has. 0 asks for as many as possible.
+// PageSize validates a requested page size. 0 means the maximum.
 func (l *Limits) PageSize(asked uint32) (int, error) {
 	if asked > uint32(l.ListPage) {
 		return 0, apierror.Invalid("limit", "a page has at most %d items", l.ListPage)
@@ -40,7 +40,7 @@ func CheckOptionalField(field string) error {
 	return err
 }
 
-// DefaultTTL is the lifetime of a token whose request names none.
+// DefaultTTL is the token lifetime if the request specifies none.
 const DefaultTTL = time.Hour
 
 // ParseTTL validates a requested lifetime in seconds. 0 means DefaultTTL, capped at longest.
@@ -54,7 +54,8 @@ func ParseTTL(seconds int64, longest time.Duration) (time.Duration, error) {
 	return time.Duration(seconds) * time.Second, nil
 }
 
-// Truncate cuts a text that the cluster did not write, before it is stored or shown.
+// Truncate shortens untrusted text to most bytes plus an ellipsis, before it is stored or
+// displayed.
 func Truncate(text string, most int) string {
 	if len(text) <= most {
 		return text

@@ -17,7 +17,7 @@ import (
 // exportChunk is the size of one message of an export, in bytes. Some messages are a little larger.
 const exportChunk = 128 << 10
 
-// chunks makes messages of an export's bytes.
+// chunkWriter splits an export into messages.
 type chunks struct {
 	buf  bytes.Buffer
 	send func([]byte) error
@@ -83,7 +83,7 @@ func (s *Service) Export(req *hizov1.ExportRequest, stream grpc.ServerStreamingS
 	return out.flush()
 }
 
-// prunedError is the error for a record that the retention has dropped. next tells the client what to do.
+// prunedError returns the error for a record that was pruned. next tells the client what to do.
 func prunedError(store *fsm.Store, seq uint64, next string) error {
 	first, since := store.AuditFirst(), ""
 	for rec, err := range store.AuditRecords(first, first+1) {

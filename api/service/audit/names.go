@@ -17,13 +17,13 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// This file rejects queries with a mistyped name, because an empty result would read as "nobody". A
-// name is valid if the state or a record of any time has it.
+// This file rejects queries with a mistyped name, because an empty result would be mistaken for "no
+// access". A name is valid if it occurs in the state or in any audit record.
 
-// maxCandidates bounds the names of one kind among which the nearest is sought.
+// maxCandidates limits the names of one kind that are searched for a spelling suggestion.
 const maxCandidates = 10_000
 
-// auditSynonyms has the audit log's words for those that other tools use.
+// auditSynonyms maps terms from other tools to those of the audit log.
 var auditSynonyms = map[string][]string{
 	"read": {"reveal", "inject"}, "get": {"reveal", "inject"}, "export": {"reveal", "audit.export"}, "run": {"inject"},
 	"write": {"put"}, "set": {"put"}, "update": {"put"}, "logout": {"token.revoke"}, "seal": {"open"},
@@ -31,11 +31,11 @@ var auditSynonyms = map[string][]string{
 	"ok": {"allowed"}, "granted": {"allowed"}, "permitted": {"allowed"}, "success": {"allowed"}, "error": {"failed"},
 }
 
-// maxTypos is by how many bytes a mistyped name differs from a known one at most.
+// maxTypos is the largest edit distance that still counts as a typo.
 const maxTypos = 2
 
-// unknownName is the refusal of a word, with the nearest known ones. It quotes only a synonym or a mistyped name, because any other
-// word may be a pasted value.
+// unknownName returns the error for an unknown word, with spelling suggestions. It quotes the word
+// only if it is a synonym or a typo, because anything else may be a pasted secret.
 func unknownName(filter, word string, known []string) *apierror.Error {
 	meant, typos := auditSynonyms[strings.ToLower(word)], 0
 	if len(meant) == 0 || !slices.Contains(known, meant[0]) {
@@ -51,7 +51,7 @@ func unknownName(filter, word string, known []string) *apierror.Error {
 	return apierror.Invalid(filter, "no record has the %s %q: %s", filter, word, next)
 }
 
-// checkWord is for filters with a fixed list of words.
+// checkWord validates a filter that has a fixed set of values.
 func checkWord(filter, word string, known ...string) error {
 	if word == "" || slices.Contains(known, word) {
 		return nil
@@ -59,7 +59,7 @@ func checkWord(filter, word string, known ...string) error {
 	return unknownName(filter, word, known)
 }
 
-// checkInLog refuses a word unless the query finds a record.
+// checkInLog rejects a word unless the query finds a record.
 func (q *auditRequest) checkInLog(filter, word string, query fsm.AuditQuery, known func() []string) error {
 	for _, err := range auditquery.FindRecords(q.ctx, q.Store, query, 0, 0, 0) {
 		return err
@@ -109,7 +109,7 @@ func (q *auditRequest) checkPrincipal(principal string) error {
 		if strings.Contains(principal, "/") {
 			return all
 		}
-		byName := map[string][]string{} // the kind is missing, and its length must not count
+		byName := map[string][]string{} // compare without the kind prefix, which the caller omitted
 		for _, p := range all {
 			who := p[strings.IndexByte(p, '/')+1:]
 			byName[who] = append(byName[who], p)
@@ -149,13 +149,14 @@ func (q *auditRequest) hasValues(resource string) bool {
 	return isSecret || isRole || isPipeline
 }
 
-// resourcesNear names what has values, in the vault that is nearest to that of a resource.
+// resourcesNear returns spelling candidates for a resource: the secrets, pipelines and lease roles
+// in the most similar vault.
 func (q *auditRequest) resourcesNear(resource string) (all []string) {
 	if _, rest, ok := strings.Cut(resource, "://"); ok || strings.ContainsAny(resource, "#@*") { // a reference or a pattern
 		rest = cmp.Or(rest, resource)
 		rest = rest[:strings.IndexAny(rest+"#", "#@*")]
 		_, isVault := q.Store.Vault(strings.TrimSuffix(rest, "/"))
-		if _, err := name.ParseResource(strings.TrimSuffix(rest, "/")); err == nil || isVault { // and not a part of a pasted value
+		if _, err := name.ParseResource(strings.TrimSuffix(rest, "/")); err == nil || isVault { // otherwise it may be part of a pasted secret
 			return []string{rest}
 		}
 	}
@@ -218,7 +219,7 @@ func (q *auditRequest) checkWho(req *hizov1.WhoRequest) error {
 		if u, ok := q.Store.Upstream(vault, upstream); ok {
 			return apierror.Invalid("resource", "%s is an upstream: ask about its credential, %s/%s", req.Resource, vault, cmp.Or(u.LeaseRole, u.Secret))
 		}
-		// A request that failed with the same typing mistake does not make the name valid.
+		// A failed request with the same typo does not make the name valid.
 		existed := fsm.AuditQuery{Resources: []string{req.Resource}, Where: auditquery.Succeeded, Actions: append(auditquery.ReleaseActions(),
 			string(policy.Put), string(policy.Destroy), string(policy.PipelineDelete), string(policy.LeaseRoleDelete))}
 		if err := q.checkInLog("resource", req.Resource, existed, func() []string { return q.resourcesNear(req.Resource) }); err != nil {
@@ -240,7 +241,8 @@ func (q *auditRequest) checkWho(req *hizov1.WhoRequest) error {
 	return cmp.Or(q.checkPrincipal(req.Principal), q.checkField(vault, path, req.Field))
 }
 
-// checkField looks at the versions that can be read, the variables of a pipeline, and the fields that records name.
+// checkField accepts a field that occurs in a readable version, among a pipeline's variables, or in
+// an audit record.
 func (q *auditRequest) checkField(vault, path, field string) error {
 	if field == "" {
 		return nil
@@ -280,8 +282,8 @@ func (q *auditRequest) checkField(vault, path, field string) error {
 	return q.checkInLog("field", field, named, func() []string { return slices.Collect(maps.Keys(known)) })
 }
 
-// recordedActions are the actions of policies, and those that no policy decides. The list only serves to point out mistyped
-// words: a search finds the records of an action that is missing here too.
+// recordedActions returns the policy actions and the internal audit actions. The list is used only
+// for spelling suggestions; a search also finds actions that are missing here.
 func recordedActions() []string {
 	all := strings.Fields(`access.approve access.enrol approve authenticate authorise backup backup.drop clock.jump cluster.clean-up
 		cluster.unseal genesis join keys.retire lease.admin lease.drop level.raise login operators.commit recover remove restore

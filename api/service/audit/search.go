@@ -39,10 +39,11 @@ type auditRequest struct {
 	req  pagedRequest
 }
 
-// clientClockAhead is how far in the cluster's future a query may begin.
+// clientClockAhead is how far a query's start time may be ahead of cluster time.
 const clientClockAhead = 5 * time.Minute
 
-// beginRequest authorizes and records a query. filters are the texts of its request.
+// beginRequest authorizes and audits a query. filters are the request's string filters, whose
+// length it checks.
 func (s *Service) beginRequest(ctx context.Context, action policy.Action, detail string, req pagedRequest, continuation []byte, filters ...string) (*auditRequest, error) {
 	if slices.ContainsFunc(filters, func(text string) bool { return len(text) > name.MaxVault+1+name.MaxPath }) {
 		return nil, apierror.Invalid("filter", "no record has so long a text")
@@ -53,7 +54,7 @@ func (s *Service) beginRequest(ctx context.Context, action policy.Action, detail
 	call := gate.Call{Subjects: []gate.Subject{gate.OnSystem(action)}, Detail: detail}
 	res, err := s.gate.Continue(ctx, call, req, continuation)
 	if since := req.GetSinceUnixMs(); err == nil && since > res.Now+clientClockAhead.Milliseconds() {
-		if spans, failed := res.Store.AuditSpans(since, 0); failed == nil && len(spans) == 0 { // a wrong clock may have dated records so
+		if spans, failed := res.Store.AuditSpans(since, 0); failed == nil && len(spans) == 0 { // a wrong clock may have dated records in the future
 			err = apierror.Invalid("since_unix_ms", "%s is in the future: the cluster's time is %s", request.FormatTime(since), request.FormatTime(res.Now))
 		}
 	}
@@ -64,14 +65,14 @@ func (q *auditRequest) recheck() (*gate.Attempt, error) {
 	return q.gate.Recheck(q.ctx, q.Result, &q.call)
 }
 
-// records yields what a query finds in the time range of the query, from the beginning of the page
-// on, newest first.
+// records yields the matching records in the request's time range, newest first, starting at the
+// current page.
 func (q *auditRequest) records(query fsm.AuditQuery) iter.Seq2[fsm.AuditRecord, error] {
 	return auditquery.FindRecords(q.ctx, q.Store, query, q.req.GetSinceUnixMs(), q.req.GetUntilUnixMs(), q.req.GetBefore())
 }
 
-// fillResultPage converts records to rows until the page is full or SearchBudget is used up. row
-// returns nil to leave a record out. The next page begins below next; 0: there is none.
+// fillResultPage converts records to rows until the page is full or SearchBudget is exhausted. row
+// returns nil to skip a record. The next page starts below next; 0 means there is none.
 func fillResultPage[R proto.Message](l *request.Limits, asked uint32, records iter.Seq2[fsm.AuditRecord, error], row func(fsm.AuditRecord) (R, error)) (rows []R, next uint64, err error) {
 	limit, err := l.PageSize(asked)
 	if err != nil {
@@ -99,7 +100,8 @@ func fillResultPage[R proto.Message](l *request.Limits, asked uint32, records it
 	return rows, 0, nil
 }
 
-// finish checks the caller's rights again, and returns what every page ends with. By now the request must name the next page.
+// finish rechecks the caller's permissions, and returns the page's continuation and gap. The
+// request's Before must already point to the next page.
 func (q *auditRequest) finish() (continuation []byte, gap *hizov1.AuditGap, err error) {
 	if _, err := q.recheck(); err != nil {
 		return nil, nil, err
@@ -116,7 +118,7 @@ func (q *auditRequest) finish() (continuation []byte, gap *hizov1.AuditGap, err 
 	return continuation, gap, err
 }
 
-// prunedGap says where the records of the nodes begin. It is nil if none were pruned.
+// prunedGap returns the oldest record that the nodes retain, or nil if none were pruned.
 func (q *auditRequest) prunedGap() (*hizov1.AuditGap, error) {
 	first := q.Store.AuditFirst()
 	if first == 0 {
@@ -162,7 +164,7 @@ func (s *Service) Search(ctx context.Context, asked *hizov1.SearchRequest) (*hiz
 	from, to := max(out.NextBefore, q.Store.AuditFirst()), min(cmp.Or(req.Before, size), size)
 	out.Skipped = new(to - min(to, from+uint64(len(out.Records))))
 	for rec, err := range q.Store.AuditRecordsBackward(min(from, size), min(from+1, size)) {
-		if err == nil { // or it was pruned just now
+		if err == nil { // an error means it was just pruned
 			out.ReachedUnixMs = &rec.Time
 		}
 	}
@@ -184,7 +186,8 @@ func ifGiven(filter string) []string {
 	return []string{filter}
 }
 
-// hasClaim reports whether a record shows a claim, given as NAME=VALUE. Every record has the claim "".
+// hasClaim reports whether a record has a claim, given as NAME=VALUE. The empty claim matches every
+// record.
 func hasClaim(res *gate.Result, rec fsm.AuditRecord, claim string) bool {
 	if claim == "" {
 		return true

@@ -41,8 +41,8 @@ type Service struct {
 	sinks  *sink.Engine
 	limits *request.Limits
 	log    *slog.Logger
-	ctx    context.Context   // ends with the server
-	open   request.Semaphore // of tails and exports
+	ctx    context.Context   // canceled when the server shuts down
+	open   request.Semaphore // limits concurrent tails and exports
 }
 
 // New returns the service.
@@ -58,11 +58,11 @@ func New(c Config) *Service {
 }
 
 const (
-	tailBatch = 256         // records that a Tail sends before it checks the reader's rights again
-	tailLook  = time.Second // how often a Tail checks the reader's rights if there are no new records
+	tailBatch = 256         // records that Tail sends between permission checks
+	tailLook  = time.Second // interval of permission checks while there are no new records
 )
 
-// recordToProto describes an audit record to a reader who may see it.
+// recordToProto converts an audit record, including its private part, for an authorized reader.
 func (s *Service) recordToProto(res *gate.Result, rec fsm.AuditRecord) *hizov1.AuditRecord {
 	leaf := audit.LeafHash(rec.LeafBytes())
 	out := &hizov1.AuditRecord{
@@ -72,7 +72,7 @@ func (s *Service) recordToProto(res *gate.Result, rec fsm.AuditRecord) *hizov1.A
 	}
 	part, err := res.ReadPrivate(rec)
 	if err != nil {
-		// Its key is gone, or somebody has changed the record. `hizo audit verify` tells which.
+		// Its key is missing, or the record was tampered with. `hizo audit verify` tells which.
 		s.log.Warn("the private part of an audit record can't be decrypted", "sequence", rec.Seq, "error", err)
 		out.Claims = map[string]string{"sealed-part": "unreadable"}
 		return out
@@ -87,8 +87,8 @@ func (s *Service) recordToProto(res *gate.Result, rec fsm.AuditRecord) *hizov1.A
 	return out
 }
 
-// Tail streams records, and on demand also new ones. It checks the reader's rights again for each batch, after reading its
-// records and before sending them.
+// Tail streams existing records and, with follow, new ones. It rechecks the reader's permissions
+// for each batch, after reading it and before sending it.
 func (s *Service) Tail(req *hizov1.TailRequest, stream grpc.ServerStreamingServer[hizov1.AuditRecord]) error {
 	if err := s.open.TryAcquire(); err != nil {
 		return err
@@ -147,7 +147,7 @@ func (s *Service) Tail(req *hizov1.TailRequest, stream grpc.ServerStreamingServe
 	}
 }
 
-// Prove proves that a record is in the log that the newest checkpoint signs.
+// Prove returns an inclusion proof for a record against the newest checkpoint.
 func (s *Service) Prove(ctx context.Context, req *hizov1.ProveRequest) (*hizov1.ProveResponse, error) {
 	t := gate.OnSystem(policy.AuditProve)
 	t.Detail = fmt.Sprintf("record %d", req.GetSequence())
@@ -198,7 +198,7 @@ func (s *Service) proveInclusion(ctx context.Context, store *fsm.Store, seq, siz
 	return leaf, path, nil
 }
 
-// LatestCheckpoint returns the newest signed statement of the log.
+// LatestCheckpoint returns the newest signed checkpoint of the log.
 func (s *Service) LatestCheckpoint(ctx context.Context, _ *hizov1.CheckpointRequest) (*hizov1.CheckpointResponse, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.AuditVerify)}}, func(res *gate.Result) (*hizov1.CheckpointResponse, error) {
 		newest, ok := res.Store.LatestCheckpoint()

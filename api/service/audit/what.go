@@ -20,10 +20,10 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// longestLogin is how long before a request its login can have been.
+// longestLogin is the maximum time between a login and a request with its token.
 const longestLogin = 24 * time.Hour
 
-// What lists the values that a principal got, each once in a page.
+// What lists the values that a principal received, each at most once per page.
 func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.WhatResponse, error) {
 	req := proto.CloneOf(asked)
 	req.Limit, req.Continuation = 0, nil
@@ -65,7 +65,7 @@ func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.
 			return nil, nil
 		}
 		if tokens != nil {
-			if part, err := q.ReadPrivate(rec); err == nil && tokens[part.Claims["token"]] == 0 { // in doubt, the job got it
+			if part, err := q.ReadPrivate(rec); err == nil && tokens[part.Claims["token"]] == 0 { // if the record is unreadable, assume that the job received the value
 				return nil, nil
 			}
 		}
@@ -97,19 +97,20 @@ func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.
 	return out, nil
 }
 
-// timeOfLogins narrows the time range of the query to that in which some tokens can have been used.
-// It saves decrypting the other records.
+// loginTimeRange narrows the query's time range to the period in which the tokens could have been
+// used. That avoids decrypting other records.
 func (q *auditRequest) timeOfLogins(tokens map[string]int64) (since, until int64) {
 	since, until = q.req.GetSinceUnixMs(), q.req.GetUntilUnixMs()
-	if tokens == nil || q.Store.Index(fsm.ObjClock) != 0 { // after a correction, times do not tell the order
+	if tokens == nil || q.Store.Index(fsm.ObjClock) != 0 { // after a clock correction, timestamps are not ordered
 		return since, until
 	}
 	times := slices.Collect(maps.Values(tokens))
-	end := slices.Max(times) + (longestLogin + time.Hour).Milliseconds() // the hour is for requests that outlast their token
+	end := slices.Max(times) + (longestLogin + time.Hour).Milliseconds() // the extra hour covers requests that outlive their token
 	return max(since, slices.Min(times)), min(cmp.Or(until, end), end)
 }
 
-// tokensWithClaim finds the logins that a request selects, with their times; nil: all. Only the record of a login has its claims.
+// tokensWithClaim returns the tokens, with their login times, that have the request's claim, or nil
+// if it has no claim filter. Claims appear only in login records.
 func (q *auditRequest) tokensWithClaim(req *hizov1.WhatRequest) (map[string]int64, error) {
 	if req.Claim == "" {
 		return nil, nil
@@ -137,9 +138,9 @@ func (q *auditRequest) tokensWithClaim(req *hizov1.WhatRequest) (map[string]int6
 	return tokens, nil
 }
 
-// markRetired judges the versions of unknown state again, by the rotations in the time range of the
-// query or later. One search serves the whole page, because each search reads the index of all that
-// time.
+// markRetired re-evaluates the versions whose state is unknown, using the rotations since the start
+// of the query's time range. It runs one search for the whole page, because each search scans the
+// index for that whole period.
 func (q *auditRequest) markRetired(values []*hizov1.ReceivedValue) error {
 	open, retired := []*hizov1.ReceivedValue{}, map[string][]uint32{}
 	for _, v := range values {
@@ -163,7 +164,8 @@ func (q *auditRequest) markRetired(values []*hizov1.ReceivedValue) error {
 	return nil
 }
 
-// versionValidity judges by what has happened to a version. It never compares values: a caller could store a guess and ask.
+// versionValidity infers from a version's history whether it is still valid. It never compares
+// values, because a caller could use that to confirm a guess.
 func versionValidity(store *fsm.Store, r *hizov1.Release, retired []uint32) (state, remedy, why string) {
 	vault, path, _ := strings.Cut(r.Resource, "/")
 	head, _ := store.Secret(vault, path)
@@ -209,7 +211,8 @@ func leaseValidity(store *fsm.Store, r *hizov1.Release) (state, remedy, why stri
 	}
 }
 
-// idTokenValidity judges a token by the longest lifetime, because the audience may have had another one at that time.
+// idTokenValidity assumes the maximum lifetime, because the audience's TTL may have changed since
+// the token was issued.
 func idTokenValidity(r *hizov1.Release, now int64) (state, remedy, why string) {
 	if now < r.GetTimeUnixMs()+grant.MaxIDTokenTTL*1000 {
 		return "unknown", "wait", "an ID token expires within an hour; sessions that it has opened end at its audience"

@@ -26,7 +26,7 @@ func (s *Service) Who(ctx context.Context, asked *hizov1.WhoRequest) (*hizov1.Wh
 		return nil, err
 	}
 	detail := fmt.Sprint("who got ", of)
-	if req.Field != "" { // the response can show the names of fields
+	if req.Field != "" { // the response may contain field names
 		detail += ", one field" // not its name, which may be a pasted value
 	}
 	q, err := s.beginRequest(ctx, policy.AuditReleases, detail, req, asked.GetContinuation(), req.Field, req.Principal, strings.Join(req.How, ","))
@@ -37,7 +37,7 @@ func (s *Service) Who(ctx context.Context, asked *hizov1.WhoRequest) (*hizov1.Wh
 		return nil, err
 	}
 	query := fsm.AuditQuery{
-		Resources:  []string{req.Resource, "cluster"}, // the second for backups
+		Resources:  []string{req.Resource, "cluster"}, // backups are recorded under "cluster"
 		Principals: ifGiven(req.Principal), Actions: auditquery.ReleaseActions(req.How...),
 		Where: func(rec fsm.AuditRecord) bool {
 			if req.Version != 0 && rec.Version != 0 && rec.Version != req.Version {
@@ -74,8 +74,8 @@ func (s *Service) Who(ctx context.Context, asked *hizov1.WhoRequest) (*hizov1.Wh
 	return out, nil
 }
 
-// storedSince returns the time from which on backups may hold a value; 0 if that is not known. The state never holds the
-// credential of a lease.
+// storedSince returns the earliest time at which a backup could contain the value, or 0 if that is
+// unknown. Lease credentials are never stored, so no backup contains them.
 func storedSince(store *fsm.Store, of name.Resource, version uint32) int64 {
 	versions := store.Versions(of.Vault, of.Path)
 	if _, ok := store.Pipeline(of.Vault, of.Path); ok && version == 0 {
@@ -85,7 +85,7 @@ func storedSince(store *fsm.Store, of name.Resource, version uint32) int64 {
 		return math.MaxInt64
 	}
 	if store.Index(fsm.ObjClock) != 0 {
-		return 0 // after a correction, times do not tell the order
+		return 0 // after a clock correction, timestamps are not ordered
 	}
 	for _, v := range versions {
 		if v.Number == max(version, 1) {

@@ -11,7 +11,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Enrol makes the holder of a one-time code a user with the code's roles.
+// Enrol redeems a one-time code, and creates a user with the code's roles.
 func (s *Service) Enrol(ctx context.Context, req *hizov1.EnrolRequest) (*hizov1.LoginResponse, error) {
 	account, err := request.ParseUser(req.GetUser())
 	if err != nil {

@@ -14,8 +14,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// LoginCertificate logs in the owner of the key in the connection's client certificate. The state says whose key it is and until
-// when. The names and dates in the certificate do not matter.
+// LoginCertificate authenticates the owner of the key in the connection's client certificate. The
+// owner and the expiry come from the state, not from the certificate.
 func (s *Service) LoginCertificate(ctx context.Context, req *hizov1.LoginCertificateRequest) (*hizov1.LoginResponse, error) {
 	ttl, err := request.ParseTTL(req.GetTtlSeconds(), gate.MaxTokenTTL)
 	if err != nil {

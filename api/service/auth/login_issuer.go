@@ -19,8 +19,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// LoginToken logs a workload in by a token of an identity provider. An issuer that was put with "once" accepts each token one
-// time. Tokens of other issuers work until they expire, as the projected tokens of a pod must.
+// LoginToken authenticates a workload with a token from an identity provider. An issuer configured
+// with "once" accepts each token only once. Other tokens can be reused until they expire, which
+// Kubernetes projected tokens require.
 func (s *Service) LoginToken(ctx context.Context, req *hizov1.LoginTokenRequest) (*hizov1.LoginResponse, error) {
 	client, err := clientKey(req.GetClientKey())
 	if err != nil {
@@ -54,8 +55,8 @@ func (s *Service) LoginToken(ctx context.Context, req *hizov1.LoginTokenRequest)
 	return s.gate.Login(ctx, l)
 }
 
-// LoginSPIFFE logs a workload in by the X.509-SVID of its connection. TLS has proven the key for this connection, so nobody can
-// replay it.
+// LoginSPIFFE authenticates a workload with the X.509-SVID of its connection. The TLS handshake has
+// proven possession of the key, so the login cannot be replayed.
 func (s *Service) LoginSPIFFE(ctx context.Context, req *hizov1.LoginSPIFFERequest) (*hizov1.LoginResponse, error) {
 	chain, ok := clientChain(ctx)
 	if !ok {
@@ -68,7 +69,7 @@ func (s *Service) LoginSPIFFE(ctx context.Context, req *hizov1.LoginSPIFFEReques
 	return s.gate.Login(ctx, l)
 }
 
-// federatedLogin is a login whose account follows from what an identity provider says.
+// federatedLogin returns a login whose account is determined by an identity provider's claims.
 func (s *Service) federatedLogin(method string, e *federation.Evidence, asked string, seconds int64) (*gate.Login, error) {
 	if asked != "" {
 		if _, err := name.Workload(asked); err != nil {
@@ -81,7 +82,7 @@ func (s *Service) federatedLogin(method string, e *federation.Evidence, asked st
 	}
 	l := &gate.Login{Account: name.Principal{Kind: name.KindWorkload, Name: asked}, Method: method, TTL: ttl}
 	l.Verify = func(ctx context.Context, a *gate.Attempt) (bool, error) {
-		l.Proof, l.DenialReason, l.Account.Name = nil, "", asked // an earlier attempt may have found another one
+		l.Proof, l.DenialReason, l.Account.Name = nil, "", asked // reset what an earlier attempt found
 		a.DependOn(fsm.ObjIssuers)
 		a.DependOn(fsm.ObjClaimBindings)
 		trust, err := s.federation.Load(federation.State{Store: a.Store, Verify: a.VerifyMAC})
@@ -115,11 +116,12 @@ func (s *Service) federatedLogin(method string, e *federation.Evidence, asked st
 	return l, nil
 }
 
-// maxUnverified bounds text that anybody can write into the audit log, in bytes.
+// maxUnverified limits the text that an unauthenticated client can write to the audit log, in
+// bytes.
 const maxUnverified = 64
 
-// unverified returns text that nobody has vouched for as an audit record shows it. Longer text is a
-// hash, by which it can be recognized.
+// unverifiedText prepares an unverified claim for an audit record. Long text is replaced by its
+// hash.
 func unverified(text string) string {
 	if len(text) <= maxUnverified {
 		return text
@@ -127,8 +129,8 @@ func unverified(text string) string {
 	return fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(text)))
 }
 
-// shownClaims are the claims in the private part of a login's record: those that decided, or after a failure, those that say who
-// the machine claimed to be.
+// auditClaims returns the claims for the private part of a login record: the claims that matched
+// or, after a failure, the identity that the client claimed.
 func shownClaims(e *federation.Evidence, p *federation.Proof) map[string]string {
 	out := make(map[string]string)
 	switch {
@@ -151,8 +153,8 @@ func shownClaims(e *federation.Evidence, p *federation.Proof) map[string]string 
 	return out
 }
 
-// clientChain returns the client certificates of the connection. The handshake has proven the key of the first one, and nothing
-// else.
+// clientChain returns the client certificates of the connection. The handshake has proven
+// possession of the leaf's key, but has not verified the chain.
 func clientChain(ctx context.Context) ([]*x509.Certificate, bool) {
 	p, ok := peer.FromContext(ctx)
 	if !ok {

@@ -13,7 +13,7 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// Login logs a user in by password.
+// Login authenticates a user with a password.
 func (s *Service) Login(ctx context.Context, req *hizov1.LoginRequest) (*hizov1.LoginResponse, error) {
 	principal, err := request.ParseUser(req.GetUser())
 	if err != nil {

@@ -12,7 +12,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// LoginWorkload logs a workload in by a secret id. If the id works once, only the client that used it can replace its token.
+// LoginWorkload authenticates a workload with a secret id. For a single-use id, only the client
+// that used it can replace its token.
 func (s *Service) LoginWorkload(ctx context.Context, req *hizov1.LoginWorkloadRequest) (*hizov1.LoginResponse, error) {
 	account, err := request.ParseWorkload(req.GetWorkload())
 	if err != nil {
@@ -70,7 +71,7 @@ func (s *Service) LoginWorkload(ctx context.Context, req *hizov1.LoginWorkloadRe
 		},
 	}
 	if req.GetReplaceToken() {
-		l.Mutation = nil // a retry replaces the token once more
+		l.Mutation = nil // a retry simply replaces the token again
 	}
 	return s.gate.Login(ctx, l)
 }

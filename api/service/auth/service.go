@@ -44,8 +44,7 @@ func New(c Config) *Service {
 	}
 }
 
-// clientKeySize is the length of the random key by which a login that works only once recognizes
-// its own retries.
+// clientKeySize is the length of the random key that identifies the retries of a one-time login.
 const clientKeySize = 32
 
 // clientKey returns the hash of a client key.

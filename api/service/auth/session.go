@@ -29,7 +29,7 @@ func (s *Service) Logout(ctx context.Context, req *hizov1.LogoutRequest) (*hizov
 	return &hizov1.LogoutResponse{Revoked: 1}, nil
 }
 
-// Renew extends the caller's token, at most to the end that its login has set.
+// Renew extends the caller's token, up to the maximum expiry set at login.
 func (s *Service) Renew(ctx context.Context, req *hizov1.RenewRequest) (*hizov1.LoginResponse, error) {
 	ttl, err := request.ParseTTL(req.GetTtlSeconds(), gate.MaxTokenTTL)
 	if err != nil {
@@ -46,17 +46,18 @@ func (s *Service) Renew(ctx context.Context, req *hizov1.RenewRequest) (*hizov1.
 	if err != nil {
 		return nil, err
 	}
-	if token, ok := res.Store.Token(res.Caller.TokenHash[:]); ok { // a retry has computed a later one
+	if token, ok := res.Store.Token(res.Caller.TokenHash[:]); ok { // on a retry, expires is later than the stored expiry
 		expires = token.Expires
 	}
 	return &hizov1.LoginResponse{Principal: res.Caller.Name, ExpiresUnix: expires / 1000, Roles: res.Caller.Roles}, nil
 }
 
-// WhoAmI tells the caller who it is for the cluster.
+// WhoAmI returns the caller's identity.
 func (s *Service) WhoAmI(ctx context.Context, _ *hizov1.WhoAmIRequest) (*hizov1.WhoAmIResponse, error) {
 	res, err := s.gate.Do(ctx, &gate.Call{Prepare: func(a *gate.Attempt) error {
 		a.Subjects = []gate.Subject{gate.OnSystem(policy.WhoAmI)}
-		// Clients of Vault ask before each read, and whoever may reveal can add records at that rate anyway.
+		// Vault clients call this before each read, and a caller who may reveal can cause audit
+		// records at that rate anyway.
 		a.Entitled = slices.Contains(a.Caller.Roles, policy.SecurityEngineer)
 		return nil
 	}})

@@ -17,7 +17,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Scheduler makes backups and lists them. Backups are encrypted to the operators' shares, so nobody can read one without them.
+// Scheduler creates and lists backups. A backup can be decrypted only with the key holders' shares.
 type Scheduler interface {
 	Create(ctx context.Context) (fsm.Backup, error)
 	List(ctx context.Context) ([]scheduler.Stored, error)
@@ -46,7 +46,8 @@ func New(c Config) *Service {
 
 var errNoDestination = apierror.Newf(hizov1.ReasonInvalid, "this node has no backup destination: set backup.directory or backup.s3 in the configuration of every node")
 
-// CreateBackup makes a backup. One audit record says who asked for it, and a second one that it was made.
+// CreateBackup creates a backup. One audit record shows who requested it, and a second one that it
+// completed.
 func (s *Service) CreateBackup(ctx context.Context, _ *hizov1.CreateBackupRequest) (*hizov1.Backup, error) {
 	if err := s.authorize(ctx, policy.BackupCreate); err != nil {
 		return nil, err
@@ -60,7 +61,7 @@ func (s *Service) CreateBackup(ctx context.Context, _ *hizov1.CreateBackupReques
 	}, nil
 }
 
-// ListBackups lists the backups. What it says of each comes from the backup's file. It verifies nothing of that.
+// ListBackups lists the backups. The data comes from the file headers, and is not verified.
 func (s *Service) ListBackups(ctx context.Context, req *hizov1.ListBackupsRequest) (*hizov1.ListBackupsResponse, error) {
 	if err := s.authorize(ctx, policy.BackupList); err != nil {
 		return nil, err

@@ -17,21 +17,22 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// approvalTTL is how long an operator's approval waits for the others.
+// approvalTTL is how long a key holder's approval stays valid.
 const approvalTTL = 24 * time.Hour
 
-// Audit actions of operators who let a SecurityEngineer in.
+// Audit actions of break-glass access, in which key holders admit a new SecurityEngineer.
 const (
 	actionApproveAccess = "access.approve"
 	actionEnrollAccess  = "access.enrol"
 )
 
-// ApproveAccess takes an operator's approval of an enrollment code. The operator proves the right
-// to it by a share, as for Unseal. Once enough operators have approved the same code, a new
-// SecurityEngineer can enroll with it. The cluster gets only the hash of the code, so nobody who
-// sees the ceremony can use it.
+// ApproveAccess records a key holder's approval of an enrollment code. The key holder authenticates
+// with a share, as for Unseal. Once a threshold of key holders has approved the same code, a new
+// SecurityEngineer can enroll with it. The cluster receives only the hash of the code, so an
+// observer of the ceremony cannot use it.
 //
-// An approval replaces the earlier one of the same operator and no other, so nobody can cancel those of others.
+// An approval replaces only the same key holder's earlier one, so nobody can cancel the approvals
+// of others.
 func (s *Service) ApproveAccess(ctx context.Context, req *hizov1.ApproveAccessRequest) (*hizov1.ApproveAccessResponse, error) {
 	if err := s.gate.LimitCeremony(ctx); err != nil {
 		return nil, err
@@ -42,7 +43,7 @@ func (s *Service) ApproveAccess(ctx context.Context, req *hizov1.ApproveAccessRe
 	}
 	var out *hizov1.ApproveAccessResponse
 	err := s.gate.Ceremony(ctx, func(a *gate.Attempt) (fsm.Body, []fsm.Audit, error) {
-		a.DependOn(fsm.ObjCluster) // names the shares that are in force
+		a.DependOn(fsm.ObjCluster) // identifies the active shares
 		a.DependOn(fsm.ObjAccess)
 		who, err := s.verifyShare(ctx, req.GetShare())
 		if err != nil {
@@ -52,7 +53,7 @@ func (s *Service) ApproveAccess(ctx context.Context, req *hizov1.ApproveAccessRe
 		if req.GetLinkFor() != "" {
 			return approveLink(a, who, req, out)
 		}
-		if e, ok := a.Store.Enrolment(code); ok { // a retry, or more operators than it takes
+		if e, ok := a.Store.Enrolment(code); ok { // a retry, or more approvals than required
 			out.Have, out.ExpiresUnix = out.Need, e.Expires/1000
 			return nil, nil, nil
 		}
@@ -88,7 +89,7 @@ func (s *Service) ApproveAccess(ctx context.Context, req *hizov1.ApproveAccessRe
 	return out, nil
 }
 
-// verifyShare checks a share. A wrong one is counted on record, as for Unseal.
+// verifyShare checks a share. Invalid shares are counted in the audit log, as for Unseal.
 func (s *Service) verifyShare(ctx context.Context, text string) (cluster.ShareHolder, error) {
 	who, err := cluster.ShareHolder{}, error(shares.ErrText)
 	if len(text) <= maxShareText {
@@ -100,7 +101,8 @@ func (s *Service) verifyShare(ctx context.Context, text string) (cluster.ShareHo
 	return who, err
 }
 
-// addApproval adds an approval to those that still count. With the last one that is needed, it names the operators.
+// addApproval adds an approval to the unexpired ones. If that reaches the threshold, the command
+// lists the approving key holders.
 func addApproval(attempt *gate.Attempt, who cluster.ShareHolder, code []byte, out *hizov1.ApproveAccessResponse) (*fsm.AccessApprove, error) {
 	old, ok := attempt.Store.Access()
 	if ok {

@@ -15,8 +15,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Attest has a member prove that its keys live in a TPM. The caller chooses the makers, so the audit record names the maker's
-// certificate beside the key and the TPM.
+// Attest asks a member to prove that its keys are held in a TPM. The caller chooses the trusted
+// vendors, so the audit record includes the vendor certificate as well as the key and the TPM.
 func (s *Service) Attest(ctx context.Context, req *hizov1.AttestRequest) (*hizov1.AttestResponse, error) {
 	if _, err := name.Node(req.GetNode()); err != nil {
 		return nil, err

@@ -17,8 +17,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// createFirstLink stores the link of the first SecurityEngineer, and returns its code. Init has to return the shares whatever happens here,
-// so a failure only gives "".
+// createFirstLink stores a one-time link for the first SecurityEngineer, and returns its code. On
+// failure it returns "", because Init must return the shares regardless.
 func (s *Service) createFirstLink(ctx context.Context) string {
 	code := auth.NewToken(auth.LinkCode)
 	hash := code.Hash()
@@ -33,14 +33,15 @@ func (s *Service) createFirstLink(ctx context.Context) string {
 	return code.Reveal()
 }
 
-// approveLink takes an operator's approval of a link for the only SecurityEngineer. The approval covers the user's name.
+// approveLink records a key holder's approval of a link for the only SecurityEngineer. The approval
+// is bound to the user's name.
 func approveLink(a *gate.Attempt, who cluster.ShareHolder, req *hizov1.ApproveAccessRequest, out *hizov1.ApproveAccessResponse) (fsm.Body, []fsm.Audit, error) {
 	p, err := request.ParseUser(req.GetLinkFor())
 	if err != nil {
 		return nil, nil, err
 	}
 	hash := req.GetCodeHash()
-	if l, ok := a.Store.Link(hash); ok && l.User == p.Name { // a retry, or more operators than it takes
+	if l, ok := a.Store.Link(hash); ok && l.User == p.Name { // a retry, or more approvals than required
 		out.Have, out.ExpiresUnix = out.GetNeed(), l.Expires/1000
 		return nil, nil, nil
 	}

@@ -21,7 +21,7 @@ import (
 // Bounds of the membership settings.
 const (
 	maxStabilize = time.Hour
-	minCleanUp   = 30 * time.Second // restarts are shorter, upgrades may be longer: docs/membership.md
+	minCleanUp   = 30 * time.Second // longer than a restart, though an upgrade may take longer: docs/membership.md
 	maxCleanUp   = 366 * 24 * time.Hour
 
 	voteWait = 5 * time.Second // how long Promote and Demote wait for Raft's configuration to change
@@ -56,7 +56,7 @@ func keyFingerprint(pkix []byte) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// findMember describes one member after a change.
+// findMember returns the current status of one member.
 func (s *Service) findMember(id string) (*hizov1.Member, error) {
 	st := s.node.Status()
 	for _, m := range st.Members {
@@ -71,7 +71,7 @@ func onNode(action policy.Action, id string) gate.Subject {
 	return gate.OnIdentity(action, name.Principal{Kind: name.KindNode, Name: id})
 }
 
-// CreateJoinToken makes a token by which the node with one key may ask to join.
+// CreateJoinToken creates a token with which the node that has the given key can request to join.
 func (s *Service) CreateJoinToken(ctx context.Context, req *hizov1.JoinTokenRequest) (*hizov1.JoinTokenResponse, error) {
 	if _, err := name.Node(req.GetNode()); err != nil {
 		return nil, err
@@ -107,14 +107,14 @@ func (s *Service) CreateJoinToken(ctx context.Context, req *hizov1.JoinTokenRequ
 	if err != nil {
 		return nil, err
 	}
-	if res.Duplicate { // the token of the first try is not stored
+	if res.Duplicate { // the token of the first request is not stored
 		return nil, apierror.New(hizov1.ReasonResponseLost)
 	}
 	return &hizov1.JoinTokenResponse{Token: text, ExpiresUnix: (res.Now + ttl.Milliseconds()) / 1000}, nil
 }
 
-// Approve lets a member hold a share of the cluster's keys. The request names the member's key. With the name alone, it would
-// approve any other node that has joined under this name meanwhile.
+// Approve allows a member to hold a key share. The request includes the member's key fingerprint;
+// otherwise it could approve a different node that has since joined under the same name.
 func (s *Service) Approve(ctx context.Context, req *hizov1.ApproveRequest) (*hizov1.Member, error) {
 	if _, err := name.Node(req.GetNode()); err != nil {
 		return nil, err
@@ -145,8 +145,8 @@ func (s *Service) Approve(ctx context.Context, req *hizov1.ApproveRequest) (*hiz
 	return s.findMember(req.GetNode())
 }
 
-// Quarantine cuts a member off from the cluster's keys, or lifts that. It refuses the last member that may serve clients, because
-// no node could lift the quarantine after that.
+// Quarantine revokes or restores a member's access to the cluster's keys. It refuses to quarantine
+// the last member that can serve clients, because no node could then lift the quarantine.
 func (s *Service) Quarantine(ctx context.Context, req *hizov1.QuarantineRequest) (*hizov1.Member, error) {
 	if _, err := name.Node(req.GetNode()); err != nil {
 		return nil, err
@@ -176,8 +176,8 @@ func (s *Service) Quarantine(ctx context.Context, req *hizov1.QuarantineRequest)
 	return s.findMember(req.GetNode())
 }
 
-// Remove removes a member. The member loses its connections at once, and the others get new shares. Remove refuses if too few
-// voters would be left to decide anything.
+// Remove removes a member. The member is disconnected immediately, and the root key is reshared
+// among the others. Remove fails if the remaining voters would not form a quorum.
 func (s *Service) Remove(ctx context.Context, req *hizov1.RemoveRequest) (*hizov1.RemoveResponse, error) {
 	if _, err := name.Node(req.GetNode()); err != nil {
 		return nil, err
@@ -197,14 +197,14 @@ func (s *Service) Remove(ctx context.Context, req *hizov1.RemoveRequest) (*hizov
 	return &hizov1.RemoveResponse{}, nil
 }
 
-// Promote gives a vote to an approved member.
+// Promote makes an approved member a voter.
 func (s *Service) Promote(ctx context.Context, req *hizov1.PromoteRequest) (*hizov1.Member, error) {
 	return s.setVoter(ctx, req.GetNode(), true, &gate.Call{
 		Mutation: req, Subjects: []gate.Subject{onNode(policy.ClusterPromote, req.GetNode())},
 	})
 }
 
-// Demote takes a member's vote, unless too few of the other voters are reachable.
+// Demote makes a voter a non-voter, unless too few of the other voters are reachable.
 func (s *Service) Demote(ctx context.Context, req *hizov1.DemoteRequest) (*hizov1.Member, error) {
 	return s.setVoter(ctx, req.GetNode(), false, &gate.Call{
 		Mutation: req, Subjects: []gate.Subject{onNode(policy.ClusterDemote, req.GetNode())},
@@ -240,8 +240,8 @@ func (s *Service) setVoter(ctx context.Context, id string, voter bool, c *gate.C
 	return s.findMember(id)
 }
 
-// checkQuorumWithout refuses a change that would leave too few voters. The decision depends on all voters, because another one of them may
-// be removed at the same time.
+// checkQuorumWithout rejects a change that would lose the quorum. It adds all voters to the read
+// set, because another voter may be removed concurrently.
 func (s *Service) checkQuorumWithout(ctx context.Context, a *gate.Attempt, id string, removed bool) error {
 	for _, voter := range s.node.Membership().VoterReadSet() {
 		a.DependOn(voter)
@@ -256,7 +256,8 @@ func (s *Service) checkQuorumWithout(ctx context.Context, a *gate.Attempt, id st
 	return err
 }
 
-// awaitVote waits a moment until Raft's configuration has changed. After that it changes without anybody waiting.
+// awaitVote waits up to voteWait for the Raft configuration to change. After a timeout the change
+// still completes in the background.
 func (s *Service) awaitVote(ctx context.Context, id string, voter bool) {
 	ctx, cancel := context.WithTimeout(ctx, voteWait)
 	defer cancel()
@@ -275,7 +276,7 @@ func (s *Service) awaitVote(ctx context.Context, id string, voter bool) {
 	}
 }
 
-// GetMembership shows the membership settings.
+// GetMembership returns the membership settings.
 func (s *Service) GetMembership(ctx context.Context, _ *hizov1.GetMembershipRequest) (*hizov1.MembershipSettings, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.ClusterMembers)}}, func(res *gate.Result) (*hizov1.MembershipSettings, error) {
 		settings, set := res.Store.Membership()
@@ -295,7 +296,7 @@ func (s *Service) membershipOut(m fsm.Membership, set bool) *hizov1.MembershipSe
 	return &hizov1.MembershipSettings{StabiliseMs: m.Stabilise, CleanUpAfterMs: m.CleanUpAfter, Set: set}
 }
 
-// SetMembership changes the settings that the request names.
+// SetMembership changes the settings that are present in the request.
 func (s *Service) SetMembership(ctx context.Context, req *hizov1.SetMembershipRequest) (*hizov1.MembershipSettings, error) {
 	stabilise, cleanUp := time.Duration(req.GetStabiliseMs())*time.Millisecond, time.Duration(req.GetCleanUpAfterMs())*time.Millisecond
 	if req.GetStabiliseMs() < 0 || req.GetStabiliseMs() > maxStabilize.Milliseconds() {

@@ -36,7 +36,7 @@ type Config struct {
 	Node           Node
 	BootstrapToken string // authorizes Init; empty: this node rejects Init
 	Development    bool   // Init marks the cluster as a development cluster
-	Version        string // of this build, for Status
+	Version        string // build version, for Status
 }
 
 // Service implements hizov1.ClusterServiceServer.
@@ -46,7 +46,7 @@ type Service struct {
 	node       Node
 	limits     *request.Limits
 	log        *slog.Logger
-	logLimiter *rate.Limiter // about refused shares
+	logLimiter *rate.Limiter // rate-limits log lines about rejected shares
 
 	bootstrapToken string // see Config
 	development    bool
@@ -67,7 +67,7 @@ func New(c Config) *Service {
 	}
 }
 
-// Node is what the service needs of its node.
+// Node is the part of *cluster.Node that the service uses.
 type Node interface {
 	ID() string
 	Initialised() bool
@@ -87,8 +87,8 @@ const (
 	maxShareText  = 4 << 10
 )
 
-// Init starts a cluster on this node. It needs the token of the node's bootstrap file. The operators' shares leave the node
-// encrypted to the keys of their operators.
+// Init creates a cluster on this node. It requires the token from the node's bootstrap file. Each
+// share is returned encrypted to its key holder.
 func (s *Service) Init(ctx context.Context, req *hizov1.InitRequest) (*hizov1.InitResponse, error) {
 	if err := s.gate.LimitCeremony(ctx); err != nil {
 		return nil, err
@@ -110,7 +110,7 @@ func (s *Service) Init(ctx context.Context, req *hizov1.InitRequest) (*hizov1.In
 		return nil, err
 	}
 	if req.GetName() != "" {
-		if _, err := name.Vault(req.GetName()); err != nil { // the same rule for short names
+		if _, err := name.Vault(req.GetName()); err != nil { // cluster names follow the rule for vault names
 			return nil, apierror.Invalid("name", "%s", strings.Replace(err.Error(), "vault name", "cluster name", 1))
 		}
 	}
@@ -125,7 +125,7 @@ func (s *Service) Init(ctx context.Context, req *hizov1.InitRequest) (*hizov1.In
 		EnrolmentHash: hash[:], EnrolmentRoles: []string{policy.SecurityEngineer}, EnrolmentTTL: enrollmentTTL,
 		Development: s.development, RequireHardware: req.GetRequireHardware(),
 	})
-	if errors.Is(err, cluster.ErrInitSeal) { // the caller has the bootstrap file, so may read what the HSM says
+	if errors.Is(err, cluster.ErrInitSeal) { // the caller has the bootstrap file, so it may see the HSM's error
 		return nil, apierror.Newf(hizov1.ReasonTarget, "%v", err)
 	}
 	if err != nil {
@@ -161,8 +161,8 @@ func (s *Service) Init(ctx context.Context, req *hizov1.InitRequest) (*hizov1.In
 	return out, nil
 }
 
-// Status describes this node. Callers without a token learn what it takes to unseal the node and to find the leader. Callers with
-// a token learn the rest.
+// Status describes this node. Unauthenticated callers get only what they need to unseal the node
+// and find the leader.
 func (s *Service) Status(ctx context.Context, _ *hizov1.StatusRequest) (*hizov1.StatusResponse, error) {
 	st, progress := s.node.Status(), s.node.Keys().Progress()
 	out := &hizov1.StatusResponse{
@@ -188,8 +188,8 @@ func (s *Service) Status(ctx context.Context, _ *hizov1.StatusRequest) (*hizov1.
 	if !gate.HasToken(ctx) {
 		return out, nil
 	}
-	// The leader checks the token and records the call. Any other node describes only itself, so its own state is enough to check
-	// the token.
+	// The leader authorizes and audits the call. A follower describes only itself, so it may check
+	// the token against its local state.
 	if st.IsLeader && !st.Sealed {
 		if _, err := s.gate.Do(ctx, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.ClusterStatus)}}); err != nil {
 			return nil, err
@@ -244,8 +244,8 @@ func warnings(st cluster.Status) []string {
 	return out
 }
 
-// Unseal takes the share of one operator. It needs no token: the share itself proves the right. The audit log shows refused
-// shares, and the unsealing.
+// Unseal submits one key holder's share. It requires no token, because the share is the credential.
+// Rejected shares and the unsealing are audited.
 func (s *Service) Unseal(ctx context.Context, req *hizov1.UnsealRequest) (*hizov1.UnsealResponse, error) {
 	if err := s.gate.LimitCeremony(ctx); err != nil {
 		return nil, err
@@ -280,8 +280,9 @@ func (s *Service) Seal(ctx context.Context, req *hizov1.SealRequest) (*hizov1.Se
 	return &hizov1.SealResponse{}, nil
 }
 
-// TransferLeader hands leadership to another voter. Its audit record is that of the attempt. A request can only end the term in which
-// it first arrived, so its retries take effect once.
+// TransferLeader transfers leadership to another voter. The audit record shows the request, not its
+// outcome. A request is valid only in the term in which it first arrived, so retries take effect
+// once.
 func (s *Service) TransferLeader(ctx context.Context, req *hizov1.TransferLeaderRequest) (*hizov1.TransferLeaderResponse, error) {
 	to := req.GetNode()
 	t := gate.Subject{Action: policy.ClusterTransfer, Resource: policy.System()}
@@ -298,7 +299,7 @@ func (s *Service) TransferLeader(ctx context.Context, req *hizov1.TransferLeader
 	self := s.node.ID() + " in term "
 	now := fmt.Sprint(self, s.node.Status().Term)
 	first := res.FirstAttempt(ctx, now)
-	if to == s.node.ID() { // also a retry, after the response of the first try was lost
+	if to == s.node.ID() { // includes a retry whose first response was lost
 		s.node.KeepLeadership()
 		return s.currentLeader(), nil
 	}
@@ -314,7 +315,8 @@ func (s *Service) TransferLeader(ctx context.Context, req *hizov1.TransferLeader
 	return s.currentLeader(), nil
 }
 
-// CorrectTime sets cluster time back to what the voters' clocks show. The logins that have ended meanwhile stay ended.
+// CorrectTime resets cluster time to the voters' clocks. Tokens that have expired in the meantime
+// stay expired.
 func (s *Service) CorrectTime(ctx context.Context, req *hizov1.CorrectTimeRequest) (*hizov1.CorrectTimeResponse, error) {
 	if err := s.limits.CheckText("reason", req.GetReason()); err != nil {
 		return nil, err

@@ -38,7 +38,7 @@ type Config struct {
 type Service struct {
 	grpc_health_v1.UnimplementedHealthServer
 	node Node
-	ctx  context.Context // ends with the server
+	ctx  context.Context // canceled when the server shuts down
 }
 
 // New returns the service.
@@ -87,8 +87,8 @@ func (s *Service) Check(_ context.Context, req *grpc_health_v1.HealthCheckReques
 	return &grpc_health_v1.HealthCheckResponse{Status: st}, nil
 }
 
-// Watch implements the health service. It looks four times a second, because nothing tells when a node is sealed or loses its
-// lead.
+// Watch implements the health service. It polls four times a second, because sealing and leadership
+// loss have no notification.
 func (s *Service) Watch(req *grpc_health_v1.HealthCheckRequest, stream grpc.ServerStreamingServer[grpc_health_v1.HealthCheckResponse]) error {
 	if _, known := s.check(req.GetService()); !known {
 		return status.Error(codes.NotFound, "unknown service")

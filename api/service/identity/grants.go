@@ -20,7 +20,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Kinds of grants, as their names begin.
+// Kinds of grants. A grant's name starts with its kind.
 const (
 	grantSecretID    = "secret-id"
 	grantCertificate = "certificate"
@@ -33,8 +33,9 @@ const (
 	grantPolicy      = "policy"
 )
 
-// ListGrants lists what a person made that still lets somebody in, or permits something. Who leaves may have kept a copy of each
-// credential, and may have written rules with a way back in. One-time links are not listed, because they end with their maker.
+// ListGrants lists the credentials and permissions that a user created and that are still valid. A
+// departing user may have kept copies of those credentials, or left a backdoor in a rule. One-time
+// links are not listed, because disabling their creator invalidates them.
 func (s *Service) ListGrants(ctx context.Context, req *hizov1.ListGrantsRequest) (*hizov1.ListGrantsResponse, error) {
 	p, err := request.ParseUser(req.GetUser())
 	if err != nil {
@@ -59,7 +60,7 @@ func (s *Service) ListGrants(ctx context.Context, req *hizov1.ListGrantsRequest)
 	})
 }
 
-// grants collects what one person made.
+// grants collects the grants that one user created.
 type grants struct {
 	store  *fsm.Store
 	now    int64
@@ -67,7 +68,7 @@ type grants struct {
 	found  []*hizov1.Grant
 }
 
-// add adds a grant if the person made it.
+// add adds a grant if by is that user.
 func (l *grants) add(by string, g *hizov1.Grant) {
 	if by == l.person {
 		l.found = append(l.found, g)
@@ -84,7 +85,7 @@ func (l *grants) addCredentials() {
 		if id.Uses != 0 {
 			allows = fmt.Sprintf("workload/%s logs in: %d of %d times so far", id.Workload, id.Logins, id.Uses)
 			if id.Logins > 0 {
-				until = id.KeptUntil() // its logins may last so long
+				until = id.KeptUntil() // its tokens may be valid until then
 			}
 		}
 		if until > l.now {
@@ -94,7 +95,7 @@ func (l *grants) addCredentials() {
 		}
 	}
 	for _, c := range l.store.Certificates() {
-		if object := fsm.ObjCertificate(c.Key); c.Expires > l.now && c.Principal != l.person { // one's own ends with the person
+		if object := fsm.ObjCertificate(c.Key); c.Expires > l.now && c.Principal != l.person { // the user's own certificates are revoked with the user
 			l.add(l.store.Origin(object).By, &hizov1.Grant{
 				Name: grantName(grantCertificate, c.Key), Allows: c.Principal + " logs in", ExpiresUnix: c.Expires / 1000, UsedUnix: l.lastUsed(object),
 			})
@@ -109,8 +110,8 @@ func (l *grants) addCredentials() {
 	}
 }
 
-// addPasswords finds users whose password the person set and who have not changed it since. A disabled user counts too: the password
-// works again when somebody enables the user.
+// addPasswords adds the passwords that the user set for others and that are unchanged since.
+// Disabled users count too, because their passwords work again once they are re-enabled.
 func (l *grants) addPasswords() {
 	for _, u := range l.store.Users() {
 		object := fsm.ObjUser(u.Name)
@@ -122,7 +123,8 @@ func (l *grants) addPasswords() {
 	}
 }
 
-// addAccounts finds accounts for single sign-on that were bound by a link of the person, who could have used the link.
+// addAccounts adds the single sign-on accounts that were bound through a link from the user, who
+// could have redeemed that link personally.
 func (l *grants) addAccounts() {
 	for user, a := range l.store.SSOAccountsAfter("") {
 		if object := fsm.ObjUser(user); object != l.person {
@@ -133,7 +135,8 @@ func (l *grants) addAccounts() {
 	}
 }
 
-// addPasskeys finds passkeys that were added by a link of the person, who could have logged in as their user and used the link.
+// addPasskeys adds the passkeys that were enrolled through a link from the user, who could have
+// logged in as their owner and redeemed that link.
 func (l *grants) addPasskeys() {
 	for _, u := range l.store.Users() {
 		have, _ := l.store.Passkeys(u.Name)
@@ -147,7 +150,7 @@ func (l *grants) addPasskeys() {
 	}
 }
 
-// addRules finds what lets machines in, and what permits something.
+// addRules adds the bindings, issuers and permit policies that the user created.
 func (l *grants) addRules() error {
 	used := make(map[string]int64) // by issuer
 	for _, b := range l.store.ClaimBindings() {
@@ -168,7 +171,7 @@ func (l *grants) addRules() error {
 			l.add(p.By, wanted[p.Name])
 		}
 	}
-	// The records of the log name the policies that decided.
+	// A policy's last use comes from the audit log, whose records name the deciding policies.
 	size := l.store.AuditSize()
 	for rec, err := range l.store.AuditRecordsBackward(size-min(size, auditquery.SearchBudget), size) {
 		if err != nil || len(wanted) == 0 {
@@ -188,7 +191,8 @@ func (l *grants) lastUsed(object string) int64 { return l.store.Origin(object).U
 
 func grantName(kind string, hash []byte) string { return kind + "/" + hex.EncodeToString(hash) }
 
-// credentialEnd returns the name of a stored credential, and the command that ends it.
+// credentialRevocation returns the object name of a stored credential, and the command that revokes
+// it.
 func credentialEnd(kind string, hash []byte) (string, *fsm.CredentialRevoke) {
 	switch kind {
 	case grantSecretID:
@@ -199,14 +203,14 @@ func credentialEnd(kind string, hash []byte) (string, *fsm.CredentialRevoke) {
 	return fsm.ObjJoinToken(hash), &fsm.CredentialRevoke{JoinToken: hash}
 }
 
-// RevokeGrant ends something that a person made, and the logins by it.
+// RevokeGrant revokes one of a user's grants, and the tokens that were issued through it.
 func (s *Service) RevokeGrant(ctx context.Context, req *hizov1.RevokeGrantRequest) (*hizov1.RevokeGrantResponse, error) {
 	maker, err := request.ParseUser(req.GetUser())
 	if err != nil {
 		return nil, err
 	}
 	none := apierror.NotFound("user/%s has made no %q that is still in force", maker.Name, req.GetGrant())
-	// rule deletes a rule, unless somebody else has put it anew by now.
+	// rule deletes a rule, unless another user has replaced it in the meantime.
 	rule := func(attempt *gate.Attempt, object string, by func() string, body fsm.Body) (fsm.Body, error) {
 		attempt.DependOn(object)
 		if by() != maker.String() {
@@ -226,7 +230,8 @@ func (s *Service) RevokeGrant(ctx context.Context, req *hizov1.RevokeGrantReques
 		subject.Detail = kind + "/" + hex.EncodeToString(hash)
 		call.Subjects = []gate.Subject{subject}
 		call.Body = func(attempt *gate.Attempt) (fsm.Body, error) {
-			// The policies let everybody revoke their own tokens, but these credentials let others in.
+			// The policies allow everyone to revoke their own tokens, but these credentials belong
+			// to others.
 			if !slices.Contains(attempt.Caller.Roles, policy.SecurityEngineer) {
 				return nil, gate.Deny("only the role %s ends what a person made", policy.SecurityEngineer)
 			}
@@ -305,7 +310,7 @@ func (s *Service) RevokeGrant(ctx context.Context, req *hizov1.RevokeGrantReques
 			if err != nil {
 				return nil, err
 			}
-			// What the policy forbids stays forbidden.
+			// Keep the policy's forbid statements.
 			_, forbids, err := policy.Permits(policy.Source{Name: p.Name, Text: p.Text})
 			if err != nil || forbids == "" {
 				return body, nil

@@ -55,7 +55,7 @@ func New(c Config) *Service {
 	}
 }
 
-// CreateUser makes a user, with a password or without.
+// CreateUser creates a user, with an optional password.
 func (s *Service) CreateUser(ctx context.Context, req *hizov1.CreateUserRequest) (*hizov1.Identity, error) {
 	p, err := request.ParseUser(req.GetName())
 	if err != nil {
@@ -82,7 +82,7 @@ func (s *Service) CreateUser(ctx context.Context, req *hizov1.CreateUserRequest)
 	return identityOut(res.Store, p), nil
 }
 
-// identityOut describes a principal as it is now.
+// identityToProto returns the current state of a principal.
 func identityOut(store *fsm.Store, p name.Principal) *hizov1.Identity {
 	out := &hizov1.Identity{Principal: p.String()}
 	switch p.Kind {
@@ -119,7 +119,8 @@ func (s *Service) ListWorkloads(ctx context.Context, req *hizov1.ListIdentitiesR
 	})
 }
 
-// DisableUser disables or enables a user. Disabling ends all its logins, certificates and secret ids.
+// DisableUser disables or enables a user. Disabling revokes all its tokens, certificates and secret
+// ids.
 func (s *Service) DisableUser(ctx context.Context, req *hizov1.DisableRequest) (*hizov1.Identity, error) {
 	p, err := request.ParseUser(req.GetName())
 	if err != nil {
@@ -128,7 +129,8 @@ func (s *Service) DisableUser(ctx context.Context, req *hizov1.DisableRequest) (
 	return s.disable(ctx, req, p)
 }
 
-// DisableWorkload disables or enables a workload. Disabling ends all its logins, certificates and secret ids.
+// DisableWorkload disables or enables a workload. Disabling revokes all its tokens, certificates
+// and secret ids.
 func (s *Service) DisableWorkload(ctx context.Context, req *hizov1.DisableRequest) (*hizov1.Identity, error) {
 	p, err := request.ParseWorkload(req.GetName())
 	if err != nil {
@@ -163,7 +165,7 @@ func disableBody(a *gate.Attempt, p name.Principal, disabled bool) (*fsm.Princip
 	case name.KindUser:
 		u, ok := a.Store.User(p.Name)
 		if !ok {
-			return body, nil // Apply refuses it
+			return body, nil // Apply rejects it
 		}
 		if err := a.VerifyMAC(u, u.MAC, p.String()); err != nil {
 			return nil, err
@@ -184,9 +186,9 @@ func disableBody(a *gate.Attempt, p name.Principal, disabled bool) (*fsm.Princip
 	return body, err
 }
 
-// SetPassword changes a password. An empty password ends password logins. The user's other logins end, because somebody who had
-// the old password may have made them. To change their own password, users give the current one, because a token alone may have
-// been left open somewhere.
+// SetPassword changes a password; an empty one disables password login. The user's other tokens are
+// revoked, because an attacker may have obtained them with the old password. Users who change their
+// own password must give the current one, so that an unattended session is not enough.
 func (s *Service) SetPassword(ctx context.Context, req *hizov1.SetPasswordRequest) (*hizov1.Identity, error) {
 	p, err := request.ParseUser(req.GetName())
 	if err != nil {
@@ -212,14 +214,15 @@ func (s *Service) SetPassword(ctx context.Context, req *hizov1.SetPasswordReques
 	return identityOut(res.Store, p), nil
 }
 
-// passwordBody makes the command that changes a password. Users who change their own prove it by the current one.
+// passwordBody returns the command that changes a password. For the caller's own password it
+// verifies the current one.
 func (s *Service) passwordBody(ctx context.Context, a *gate.Attempt, p name.Principal, password *account.NewPassword, current *currentPassword) (fsm.Body, error) {
 	a.DependOn(fsm.ObjUser(p.Name))
 	body := &fsm.UserPut{Update: true, RevokeTokens: true}
 	u, ok := a.Store.User(p.Name)
 	if !ok {
 		body.User = fsm.User{Name: p.Name}
-		return body, nil // Apply refuses it
+		return body, nil // Apply rejects it
 	}
 	if err := a.VerifyMAC(u, u.MAC, p.String()); err != nil {
 		return nil, err
@@ -235,7 +238,7 @@ func (s *Service) passwordBody(ctx context.Context, a *gate.Attempt, p name.Prin
 	return body, err
 }
 
-// currentPassword proves that users change their password themselves.
+// currentPassword verifies the current password of users who change their own.
 type currentPassword struct {
 	*account.Passwords
 	user   name.Principal
@@ -245,10 +248,11 @@ type currentPassword struct {
 
 func (c *currentPassword) prove(ctx context.Context, a *gate.Attempt, u fsm.User) error {
 	if a.IsRetry() {
-		return nil // the first try has changed the password; Apply replays its result
+		return nil // the first request already changed the password; Apply replays its result
 	}
 	if len(u.Password) == 0 {
-		// There is nothing to prove it by. A SecurityEngineer could do the same by way of another account.
+		// There is no password to verify. A SecurityEngineer could set one through another account
+		// anyway.
 		if slices.Contains(a.Caller.Roles, policy.SecurityEngineer) {
 			return nil
 		}
@@ -283,7 +287,7 @@ func parsePrincipal(n string) (name.Principal, error) {
 	return name.ParsePrincipal(n)
 }
 
-// GrantRole gives a role to a user.
+// GrantRole grants a role to a user.
 func (s *Service) GrantRole(ctx context.Context, req *hizov1.RoleRequest) (*hizov1.RoleResponse, error) {
 	return s.changeRole(ctx, policy.RoleGrant, req, func(a *gate.Attempt, who string) (fsm.Body, error) {
 		b := fsm.RoleBinding{Role: req.GetRole(), Principal: who, By: a.Caller.Name, Created: a.Now}
@@ -293,7 +297,7 @@ func (s *Service) GrantRole(ctx context.Context, req *hizov1.RoleRequest) (*hizo
 	})
 }
 
-// RevokeRole takes a role away.
+// RevokeRole revokes a user's role.
 func (s *Service) RevokeRole(ctx context.Context, req *hizov1.RoleRequest) (*hizov1.RoleResponse, error) {
 	return s.changeRole(ctx, policy.RoleRevoke, req, func(_ *gate.Attempt, who string) (fsm.Body, error) {
 		return &fsm.RoleRevoke{Role: req.GetRole(), Principal: who}, nil
@@ -315,7 +319,8 @@ func (s *Service) changeRole(ctx context.Context, action policy.Action, req *hiz
 	res, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req, Subjects: []gate.Subject{t},
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
-			// The rule who grants roles is not a policy, so that no mistake in a policy can change it.
+			// This rule is code, not a policy, so that no policy mistake can change who grants
+			// roles.
 			if !policy.CanGrant(a.Caller.Roles, req.GetRole()) {
 				return nil, gate.Deny("only the role %s can grant and revoke roles", policy.SecurityEngineer)
 			}
@@ -343,7 +348,8 @@ func (s *Service) ListRoles(ctx context.Context, req *hizov1.ListRolesRequest) (
 	})
 }
 
-// CreateWorkload makes an identity for machines. Policies and pipelines say which values it may have injected.
+// CreateWorkload creates a machine identity. Policies and pipelines determine which values it can
+// inject.
 func (s *Service) CreateWorkload(ctx context.Context, req *hizov1.CreateWorkloadRequest) (*hizov1.Identity, error) {
 	p, err := request.ParseWorkload(req.GetName())
 	if err != nil {
@@ -365,8 +371,9 @@ func (s *Service) CreateWorkload(ctx context.Context, req *hizov1.CreateWorkload
 	return identityOut(res.Store, p), nil
 }
 
-// CreateSecretID makes a secret id, which works once. The state holds only its hash. The secret id is computed from the request id
-// and the MAC key of the keyring, so a retry returns the same one, also from another leader.
+// CreateSecretID creates a secret id, which is single-use by default. Only its hash is stored. It
+// is derived from the request id and the keyring's MAC key, so a retry returns the same one, even
+// from another leader.
 func (s *Service) CreateSecretID(ctx context.Context, req *hizov1.CreateSecretIDRequest) (*hizov1.CreateSecretIDResponse, error) {
 	p, err := request.ParseWorkload(req.GetWorkload())
 	if err != nil {
@@ -420,7 +427,8 @@ func (s *Service) CreateSecretID(ctx context.Context, req *hizov1.CreateSecretID
 // maxCertificateTTL bounds client certificates.
 const maxCertificateTTL = 365 * 24 * time.Hour
 
-// IssueCertificate signs a client certificate. After its record has committed, the owner of the key may log in.
+// IssueCertificate signs a client certificate. The key can be used to log in once the command has
+// committed.
 func (s *Service) IssueCertificate(ctx context.Context, req *hizov1.IssueCertificateRequest) (*hizov1.IssueCertificateResponse, error) {
 	p, err := name.ParsePrincipal(req.GetPrincipal())
 	if err != nil {
@@ -453,12 +461,13 @@ func (s *Service) IssueCertificate(ctx context.Context, req *hizov1.IssueCertifi
 	if err != nil {
 		return nil, err
 	}
-	// A retry gets another certificate for the same key. The state knows only the key.
+	// A retry gets a new certificate for the same key. That is fine, because only the key is
+	// stored.
 	return &hizov1.IssueCertificateResponse{ChainPem: chain, ExpiresUnix: (res.Now + ttl.Milliseconds()) / 1000}, nil
 }
 
-// RevokeTokens ends every login of a principal at once. Its client certificates and secret ids end too. A user can log in again
-// by password, and a workload by its identity provider.
+// RevokeTokens revokes all tokens, client certificates and secret ids of a principal. A user can
+// still log in with a password, and a workload through its identity provider.
 func (s *Service) RevokeTokens(ctx context.Context, req *hizov1.RevokeTokensRequest) (*hizov1.RevokeTokensResponse, error) {
 	p, err := parsePrincipal(req.GetPrincipal())
 	if err != nil {

@@ -14,10 +14,10 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// maxHeld is the length of each list in the response of Show.
+// maxListItems limits each list in the response of Get.
 const maxHeld = 100
 
-// Get describes a principal and what it holds.
+// Get returns a principal with its pipelines, policies, credentials and consumers.
 func (s *Service) Get(ctx context.Context, req *hizov1.GetIdentityRequest) (*hizov1.GetIdentityResponse, error) {
 	p, err := parsePrincipal(req.GetPrincipal())
 	if err != nil {
@@ -71,7 +71,7 @@ func (s *Service) Get(ctx context.Context, req *hizov1.GetIdentityRequest) (*hiz
 
 func firstHeld[T any](list []T) []T { return list[:min(len(list), maxHeld)] }
 
-// credentialsOf lists what lets a principal in now.
+// credentialsOf lists a principal's valid certificates, secret ids and tokens.
 func credentialsOf(res *gate.Result, p name.Principal) (out []*hizov1.GetIdentityResponse_Credential) {
 	add := func(kind, detail string, expires int64) {
 		out = append(out, &hizov1.GetIdentityResponse_Credential{Kind: kind, Detail: detail, ExpiresUnix: expires / 1000})

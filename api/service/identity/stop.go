@@ -12,8 +12,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Stop disables a principal and starts rotations without grace. It is one command, so the cluster finishes the work even if the
-// caller or the leader is gone a moment later.
+// Stop disables a principal and starts rotations without a grace period. It is a single command, so
+// the cluster completes the work even if the caller or the leader fails right afterwards.
 func (s *Service) Stop(ctx context.Context, req *hizov1.StopIdentityRequest) (*hizov1.Identity, error) {
 	p, err := parsePrincipal(req.GetPrincipal())
 	if err != nil {
@@ -30,7 +30,7 @@ func (s *Service) Stop(ctx context.Context, req *hizov1.StopIdentityRequest) (*h
 	var rotate []fsm.RotationRun
 	for _, secret := range req.GetRotate() {
 		vault, path, _ := strings.Cut(secret, "/")
-		// To take the grace away is more than to run a rotation: it needs the right to set the grace.
+		// Skipping the grace period also requires the permission to configure the rotation.
 		for _, action := range []policy.Action{policy.RotationRun, policy.RotationSet} {
 			t, err := request.OnSecret(action, vault, path)
 			if err != nil {

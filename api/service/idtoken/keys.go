@@ -34,7 +34,8 @@ func idProviderNow(res *gate.Result) (*hizov1.IDProvider, error) {
 	return out, err
 }
 
-// updateProvider replaces the provider by an edited copy. With create, edit gets an empty provider if there is none.
+// updateProvider replaces the provider with an edited copy. If there is none and create is true,
+// edit receives an empty one.
 func (s *Service) updateProvider(ctx context.Context, c *gate.Call, create bool, edit func(*gate.Attempt, *fsm.IDProvider) error) (*hizov1.IDProvider, error) {
 	c.Body = func(a *gate.Attempt) (fsm.Body, error) {
 		a.DependOn(fsm.ObjIDProvider)
@@ -63,7 +64,7 @@ func addIDKey(a *gate.Attempt, p *fsm.IDProvider) error {
 	return err
 }
 
-// PutIDProvider sets the provider up, or changes its publisher.
+// PutIDProvider creates the provider, or changes its publisher.
 func (s *Service) PutIDProvider(ctx context.Context, req *hizov1.PutIDProviderRequest) (*hizov1.IDProvider, error) {
 	iss := req.GetUrl()
 	u, err := url.Parse(iss)
@@ -96,7 +97,7 @@ func (s *Service) GetIDProvider(ctx context.Context, _ *hizov1.GetIDProviderRequ
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: onIDProvider(policy.IssuerGet, "")}, idProviderNow)
 }
 
-// DeleteIDProvider switches ID tokens off.
+// DeleteIDProvider disables ID tokens.
 func (s *Service) DeleteIDProvider(ctx context.Context, req *hizov1.DeleteIDProviderRequest) (*hizov1.DeleteIDProviderResponse, error) {
 	_, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req, Subjects: onIDProvider(policy.IssuerDelete, ""),
@@ -105,7 +106,7 @@ func (s *Service) DeleteIDProvider(ctx context.Context, req *hizov1.DeleteIDProv
 	return &hizov1.DeleteIDProviderResponse{}, err
 }
 
-// RotateIDKey makes the next key. It replaces a key that has not signed yet.
+// RotateIDKey generates the next key. It replaces a pending key that has not signed yet.
 func (s *Service) RotateIDKey(ctx context.Context, req *hizov1.RotateIDKeyRequest) (*hizov1.IDProvider, error) {
 	detail := "a new key"
 	if req.GetNow() {
@@ -119,11 +120,12 @@ func (s *Service) RotateIDKey(ctx context.Context, req *hizov1.RotateIDKeyReques
 	})
 }
 
-// PublishIDKeys moves the rotation of keys on. Not everybody may call it: a false report would let a key sign that no verifier knows.
+// PublishIDKeys advances the key rotation. It is restricted, because a false report would activate
+// a key that no verifier knows.
 func (s *Service) PublishIDKeys(ctx context.Context, req *hizov1.PublishIDKeysRequest) (*hizov1.IDProvider, error) {
 	call := &gate.Call{Mutation: req, Prepare: func(a *gate.Attempt) error {
 		a.DependOn(fsm.ObjIDProvider)
-		p, err := grant.LoadIDProvider(a.View) // change reports the error, to callers who are allowed
+		p, err := grant.LoadIDProvider(a.View) // updateProvider reports the error, after authorization
 		a.Subjects = onIDProvider(policy.IDTokenPublish, fmt.Sprintf("keys written: %d", len(req.GetWritten())))
 		a.Subjects[0].Granted = err == nil && p.Publisher == a.Caller.Name
 		return nil

@@ -42,7 +42,7 @@ func New(c Config) *Service {
 	return &Service{gate: c.Gate, limits: c.Limits}
 }
 
-// checkAudience refuses the characters that separate the parts of a record's detail.
+// checkAudience rejects the characters that act as separators in an audit detail.
 func checkAudience(audience string) error {
 	if audience == "" || len(audience) > issuer.MaxAudience || strings.ContainsFunc(audience, func(r rune) bool { return r <= ' ' || r > '~' || r == ';' }) {
 		return apierror.Invalid("audience", "an audience has 1 to %d ASCII characters, without spaces and ';'", issuer.MaxAudience)
@@ -50,7 +50,7 @@ func checkAudience(audience string) error {
 	return nil
 }
 
-// SetIDAudience allows an audience to a pipeline, or takes it away.
+// SetIDAudience adds an audience to a pipeline, or removes it.
 func (s *Service) SetIDAudience(ctx context.Context, req *hizov1.SetIDAudienceRequest) (*hizov1.SetIDAudienceResponse, error) {
 	p, err := request.ParsePipeline(req.GetVault(), req.GetPipeline())
 	if err = cmp.Or(err, checkAudience(req.GetAudience())); err != nil {
@@ -88,8 +88,8 @@ func (s *Service) SetIDAudience(ctx context.Context, req *hizov1.SetIDAudienceRe
 	return &hizov1.SetIDAudienceResponse{}, err
 }
 
-// IssueIDToken signs a token after its record has committed. Like a sealed value, a token belongs to the pipeline itself, so the
-// action is "open".
+// IssueIDToken signs a token after its audit record has committed. Like a sealed value, a token
+// belongs to the pipeline itself, so the action is "open".
 func (s *Service) IssueIDToken(ctx context.Context, req *hizov1.IssueIDTokenRequest) (*hizov1.IssueIDTokenResponse, error) {
 	audience := req.GetAudience()
 	if err := cmp.Or(checkAudience(audience), s.limits.CheckText("execution", req.GetExecution())); err != nil {
@@ -131,7 +131,7 @@ func (s *Service) IssueIDToken(ctx context.Context, req *hizov1.IssueIDTokenRequ
 	token, err := idtoken.Sign(res.Keys, key, idtoken.Claims{
 		Issuer: iss, Subject: "pipeline:" + run.Name + ":" + res.Caller.Name, Audience: audience,
 		IssuedAt: res.Now / 1000, Expires: res.Now/1000 + int64(ttl),
-		ID:    fmt.Sprintf("%d-%s", res.Audit, rand.Text()), // after a restore, the numbers of records repeat
+		ID:    fmt.Sprintf("%d-%s", res.Audit, rand.Text()), // sequence numbers can repeat after a restore
 		Vault: run.Pipeline.Vault, Pipeline: run.Name, Principal: res.Caller.Name,
 	})
 	if err != nil {

@@ -28,10 +28,10 @@ const (
 	maxClaimValue = 1024 // bytes
 )
 
-// defaultBindingTTL is how long a login by a binding lasts at most, unless the binding says otherwise.
+// defaultBindingTTL is the default maximum lifetime of a token issued through a binding.
 const defaultBindingTTL = time.Hour
 
-// PutBinding makes or changes a binding.
+// PutBinding creates or updates a binding.
 func (s *Service) PutBinding(ctx context.Context, req *hizov1.PutBindingRequest) (*hizov1.Binding, error) {
 	in := req.GetBinding()
 	if _, err := name.Binding(in.GetName()); err != nil {
@@ -138,14 +138,14 @@ func claimText(s string) bool {
 	return utf8.ValidString(s) && !strings.ContainsFunc(s, unicode.IsControl)
 }
 
-// shared are issuers that sign for everybody who has an account there, with the claims that tell
-// whose job it is. A binding has to compare one of them, and the comparison has to match the
-// expression: it must name the whole owner. A pattern such as "org*" would also match an owner that
-// an attacker can create.
+// multiTenantIssuers lists public issuers that sign tokens for all their customers, with the claims
+// that identify the tenant. A binding must constrain one of these claims, and the constraint must
+// match the regular expression, that is, name the complete owner. A pattern such as "org*" would
+// also match an owner that an attacker can register.
 //
-// GitHub's job_workflow_ref is not one of them, because everybody can call a public reusable
-// workflow. sub can have the same content: the owner of a repository chooses what it is made of. At
-// Google only a whole address counts, because many domains are public.
+// GitHub's job_workflow_ref does not qualify, because anyone can call a public reusable workflow.
+// sub can have the same content, since a repository's owner chooses its format. For Google's email
+// claim only a complete address qualifies, because many domains are public.
 var shared = map[string]map[string]*regexp.Regexp{
 	"https://token.actions.githubusercontent.com": {
 		"repository": wholeOwner, "repository_id": wholeOwner, "repository_owner": wholeOwner, "repository_owner_id": wholeOwner, "workflow_ref": wholeOwner,
@@ -164,8 +164,8 @@ var shared = map[string]map[string]*regexp.Regexp{
 // wholeOwner matches "org/model" and "org/*", but not "org*".
 var wholeOwner = regexp.MustCompile(`^[^/*]+[/\n]`)
 
-// checkTenant refuses a binding to a shared issuer that does not say whose jobs are meant. The
-// condition ref == "refs/heads/main", for example, is true for anyone's repository.
+// checkTenant rejects a binding to a multi-tenant issuer that does not restrict the tenant. The
+// condition ref == "refs/heads/main", for example, holds for anyone's repository.
 func checkTenant(url string, match []fsm.Claim, c *policy.Condition) error {
 	own, ok := shared[strings.TrimSuffix(url, "/")]
 	if !ok {
@@ -178,20 +178,20 @@ func checkTenant(url string, match []fsm.Claim, c *policy.Condition) error {
 	return apierror.Invalid("match", "this issuer signs for everybody who has an account there, and outsiders can satisfy this binding: compare one of %s with your own", strings.Join(slices.Sorted(maps.Keys(own)), ", "))
 }
 
-// storedTenant is tenant for a stored binding.
+// checkStoredTenant is checkTenant for a stored binding.
 func storedTenant(url string, b fsm.ClaimBinding) error {
 	if shared[strings.TrimSuffix(url, "/")] == nil {
 		return nil
 	}
 	var c *policy.Condition
 	if b.Condition != "" {
-		c, _ = policy.ParseCondition(b.Condition) // a condition that is no longer valid holds for nobody, and demands nothing here
+		c, _ = policy.ParseCondition(b.Condition) // an invalid condition matches nothing, and does not count as a restriction here
 	}
 	return checkTenant(url, b.Match, c)
 }
 
-// checkBindings refuses a new URL of an issuer if outsiders could then satisfy one of its bindings.
-// Bindings outlast their issuer.
+// checkBindings rejects a new issuer URL if other tenants could then satisfy one of its bindings.
+// This also applies to a new issuer, because bindings outlive their issuer.
 func checkBindings(a *gate.Attempt, next *fsm.Issuer) error {
 	a.DependOn(fsm.ObjIssuer(next.Name))
 	if old, _ := a.Store.Issuer(next.Name); old.URL == next.URL {
@@ -226,7 +226,7 @@ func (s *Service) ListBindings(ctx context.Context, req *hizov1.ListBindingsRequ
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.BindingList)}}, func(res *gate.Result) (*hizov1.ListBindingsResponse, error) {
 		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), res.Store.ClaimBindingsAfter(req.GetAfter()), func(b fsm.ClaimBinding) *hizov1.Binding {
 			one := bindingOut(b)
-			one.Condition = request.Truncate(one.Condition, 80) // GetBinding has all of it
+			one.Condition = request.Truncate(one.Condition, 80) // GetBinding returns the full text
 			return one
 		})
 		return &hizov1.ListBindingsResponse{Bindings: items, Next: next}, nil
@@ -247,7 +247,7 @@ func (s *Service) GetBinding(ctx context.Context, req *hizov1.GetBindingRequest)
 	})
 }
 
-// DeleteBinding removes a binding. Logins by this binding end.
+// DeleteBinding deletes a binding and revokes the tokens that were issued through it.
 func (s *Service) DeleteBinding(ctx context.Context, req *hizov1.DeleteBindingRequest) (*hizov1.DeleteBindingResponse, error) {
 	if _, err := name.Binding(req.GetName()); err != nil {
 		return nil, err

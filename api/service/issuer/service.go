@@ -41,11 +41,11 @@ func New(c Config) *Service {
 	return &Service{gate: c.Gate, limits: c.Limits, federation: c.Federation}
 }
 
-// defaultAudience is the audience that tokens for this cluster have, unless an issuer is put with other audiences. Clients compute
-// it from the serial number in the subject of the cluster's CA.
+// defaultAudience returns the audience that is expected unless an issuer configures others. Clients
+// derive it from the serial number in the subject of the cluster's CA.
 func defaultAudience(id [16]byte) string { return hizov1.AudiencePrefix + hex.EncodeToString(id[:]) }
 
-// PutIssuer makes or changes an issuer.
+// PutIssuer creates or updates an issuer.
 func (s *Service) PutIssuer(ctx context.Context, req *hizov1.PutIssuerRequest) (*hizov1.Issuer, error) {
 	in := req.GetIssuer()
 	if _, err := name.Issuer(in.GetName()); err != nil {
@@ -73,7 +73,7 @@ func (s *Service) PutIssuer(ctx context.Context, req *hizov1.PutIssuerRequest) (
 	}
 	t := request.OnIssuer(policy.IssuerPut, record.Name)
 	t.Detail = issuerDetail(&record)
-	valid := sync.OnceValue(func() error { return s.federation.Check(record) }) // only callers who may put issuers can have keys parsed
+	valid := sync.OnceValue(func() error { return s.federation.Check(record) }) // parse keys only for authorized callers
 	var stored fsm.Issuer
 	res, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req, Subjects: []gate.Subject{t},
@@ -103,7 +103,7 @@ func (s *Service) PutIssuer(ctx context.Context, req *hizov1.PutIssuerRequest) (
 	return issuerOut(stored), nil
 }
 
-// issuerDetail is the readable detail of the audit record: which provider, and which keys.
+// issuerDetail returns the audit detail for an issuer: its provider and its keys.
 func issuerDetail(i *fsm.Issuer) string {
 	keys := "by discovery"
 	switch {
@@ -128,7 +128,7 @@ func (s *Service) ListIssuers(ctx context.Context, req *hizov1.ListIssuersReques
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.IssuerList)}}, func(res *gate.Result) (*hizov1.ListIssuersResponse, error) {
 		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), res.Store.IssuersAfter(req.GetAfter()), func(i fsm.Issuer) *hizov1.Issuer {
 			one := issuerOut(i)
-			one.Keys, one.Ca = nil, nil // GetIssuer has them
+			one.Keys, one.Ca = nil, nil // GetIssuer returns them
 			return one
 		})
 		return &hizov1.ListIssuersResponse{Issuers: items, Next: next}, nil
@@ -151,7 +151,7 @@ func (s *Service) GetIssuer(ctx context.Context, req *hizov1.GetIssuerRequest) (
 	})
 }
 
-// DeleteIssuer removes an issuer. Logins by this issuer end.
+// DeleteIssuer deletes an issuer and revokes the tokens that were issued through it.
 func (s *Service) DeleteIssuer(ctx context.Context, req *hizov1.DeleteIssuerRequest) (*hizov1.DeleteIssuerResponse, error) {
 	if _, err := name.Issuer(req.GetName()); err != nil {
 		return nil, err

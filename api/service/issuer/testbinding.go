@@ -20,8 +20,8 @@ import (
 	"github.com/hizo/hizo/api/policy"
 )
 
-// TestBinding says why a token matches a binding or not, without logging in. The cluster does not remember the token. To test an
-// X.509-SVID, send its certificate chain in PEM.
+// TestBinding explains why a token does or does not match a binding, without logging in or
+// consuming the token. To test an X.509-SVID, send its certificate chain in PEM.
 func (s *Service) TestBinding(ctx context.Context, req *hizov1.TestBindingRequest) (*hizov1.TestBindingResponse, error) {
 	if _, err := name.Binding(req.GetName()); err != nil {
 		return nil, err
@@ -34,7 +34,7 @@ func (s *Service) TestBinding(ctx context.Context, req *hizov1.TestBindingReques
 	})
 }
 
-// trial collects the results of the checks.
+// bindingTest collects the results of the checks.
 type trial struct{ *hizov1.TestBindingResponse }
 
 func (t *trial) check(ok bool, what, detail string) {
@@ -97,7 +97,7 @@ func (s *Service) testBinding(ctx context.Context, res *gate.Result, req *hizov1
 	return t.TestBindingResponse, nil
 }
 
-// evidenceOf reads a JWT or a certificate chain in PEM, with the claims as they stand there.
+// parseEvidence parses a JWT or a PEM certificate chain, and returns its unverified claims.
 func evidenceOf(text string) (*federation.Evidence, issuer.Claims, error) {
 	if !strings.HasPrefix(text, "-----BEGIN") {
 		token, err := issuer.Parse(text)
@@ -144,7 +144,7 @@ func readable(e *federation.Evidence, claims issuer.Claims, err error) string {
 	return fmt.Sprintf("a JWT of %s about %s", request.Truncate(claims["iss"], request.MaxClaimBytes), request.Truncate(claims["sub"], request.MaxClaimBytes))
 }
 
-// detailOf says what was expected and what the token has instead.
+// mismatchDetail describes what was expected and what the token has instead.
 func detailOf(why issuer.Why, t *federation.Issuer, claims issuer.Claims, now int64) string {
 	at := time.UnixMilli(now).UTC().Format(time.RFC3339)
 	switch why {

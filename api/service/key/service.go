@@ -1,6 +1,5 @@
-// Package key implements KeyService, which lists and rotates the keys of the cluster itself, and
-// the shares of the key holders. It only records the request; the leader carries it out in the
-// background.
+// Package key implements KeyService, which lists and rotates the cluster's own keys and the key
+// holders' shares. It only commits the request; the leader performs the rotation in the background.
 package key
 
 import (
@@ -50,7 +49,7 @@ func New(c Config) *Service {
 	return &Service{gate: c.Gate, limits: c.Limits, keys: c.Keys}
 }
 
-// onKeys is an action on the keys that a subject names: root, certificates, vault/NAME, …
+// onKeys returns the subject of an action on the named keys: root, certificates, vault/NAME, …
 func onKeys(action policy.Action, subject string) gate.Subject {
 	return gate.Subject{Action: action, Resource: policy.System(), Name: subject}
 }
@@ -79,7 +78,7 @@ func (s *Service) RotateVault(ctx context.Context, req *hizov1.RotateVaultReques
 	return &hizov1.RotateVaultResponse{Vault: vault, KeyGeneration: v.Generation}, nil
 }
 
-// subject checks the name of the keys that are to be renewed.
+// checkSubject validates the name of the keys to rotate.
 func subject(store *fsm.Store, text string) error {
 	switch text {
 	case fsm.KeyRoot, fsm.KeyNodeShares, fsm.KeyOperatorShares, fsm.KeyCertificates, fsm.KeyVaults:
@@ -97,7 +96,7 @@ func subject(store *fsm.Store, text string) error {
 	return apierror.Invalid("subject", "rotate root, node-shares, operator-shares, certificates, vaults, or vault/NAME")
 }
 
-// Rotate begins to renew keys. If that is under way already, it goes on.
+// Rotate starts a key rotation. One that is already in progress continues.
 func (s *Service) Rotate(ctx context.Context, req *hizov1.RotateRequest) (*hizov1.KeyRotation, error) {
 	what := req.GetSubject()
 	t := onKeys(policy.KeysRotate, what)
@@ -140,7 +139,7 @@ func (s *Service) Rotate(ctx context.Context, req *hizov1.RotateRequest) (*hizov
 // maxSubject is enough for a vault's name with its prefix.
 const maxSubject = 128
 
-// proposeOperators makes new operators' shares.
+// proposeOperators generates new shares for the key holders.
 func (s *Service) proposeOperators(a *gate.Attempt, req *hizov1.RotateRequest) (fsm.Body, error) {
 	a.DependOn(fsm.ObjCluster)
 	a.DependOn(fsm.ObjOperatorsNext)
@@ -203,8 +202,8 @@ func rotationOut(k fsm.KeyRotation) *hizov1.KeyRotation {
 	return out
 }
 
-// ListKeyRotations lists renewals that are scheduled, under way or done, and how many data keys of each vault still need the old
-// key.
+// ListKeyRotations lists scheduled, running and finished key rotations, and how many data keys of
+// each vault are still wrapped by an old key.
 func (s *Service) ListKeyRotations(ctx context.Context, req *hizov1.ListKeyRotationsRequest) (*hizov1.ListKeyRotationsResponse, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{onKeys(policy.KeysList, "")}}, func(res *gate.Result) (*hizov1.ListKeyRotationsResponse, error) {
 		var all []proto.Message // the response has two lists, which share its pages
@@ -223,7 +222,7 @@ func (s *Service) ListKeyRotations(ctx context.Context, req *hizov1.ListKeyRotat
 				vaults[vault] = v
 				all = append(all, v)
 			}
-			if k.Generation > v.KeyGeneration { // they come in the order of their numbers
+			if k.Generation > v.KeyGeneration { // keys are sorted by generation
 				v.StaleDataKeys += v.DataKeys
 				if v.KeyGeneration != 0 {
 					v.OlderGenerations++
@@ -251,7 +250,8 @@ func (s *Service) ListKeyRotations(ctx context.Context, req *hizov1.ListKeyRotat
 	})
 }
 
-// OperatorShares returns the files of the operators' shares. Only the age identity of its operator opens a file.
+// OperatorShares returns the key holders' share files. Each is encrypted to its holder's age
+// identity.
 func (s *Service) OperatorShares(ctx context.Context, _ *hizov1.OperatorSharesRequest) (*hizov1.OperatorSharesResponse, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{onKeys(policy.KeysConfirm, fsm.KeyOperatorShares)}}, func(res *gate.Result) (*hizov1.OperatorSharesResponse, error) {
 		next, current := res.Store.OperatorSets()
@@ -282,8 +282,8 @@ func operatorsOut(set *fsm.OperatorSet, inForce bool) *hizov1.OperatorSharesResp
 	return out
 }
 
-// ConfirmOperatorShare records that an operator has a new share. The leader puts the new shares in force once enough operators have
-// confirmed theirs.
+// ConfirmOperatorShare records that a key holder has received a new share. The leader activates the
+// new shares once enough key holders have confirmed.
 func (s *Service) ConfirmOperatorShare(ctx context.Context, req *hizov1.ConfirmOperatorShareRequest) (*hizov1.OperatorSharesResponse, error) {
 	if len(req.GetCode()) != 32 || req.GetOperator() == 0 || req.GetOperator() > request.MaxOperators {
 		return nil, apierror.Invalid("code", "send what `hizo operator confirm` makes of the new share")
@@ -313,7 +313,7 @@ func (s *Service) ConfirmOperatorShare(ctx context.Context, req *hizov1.ConfirmO
 	return out, nil
 }
 
-// AbortOperatorShares drops new shares that are not in force yet.
+// AbortOperatorShares discards the pending shares.
 func (s *Service) AbortOperatorShares(ctx context.Context, req *hizov1.AbortOperatorSharesRequest) (*hizov1.AbortOperatorSharesResponse, error) {
 	_, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req,

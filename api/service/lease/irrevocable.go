@@ -10,22 +10,22 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// ListFailed lists users that could not be dropped.
+// ListFailed lists the irrevocable leases, whose database users could not be dropped.
 func (s *Service) ListFailed(ctx context.Context, req *hizov1.ListFailedLeasesRequest) (*hizov1.ListLeasesResponse, error) {
 	return s.list(ctx, gate.OnSystem(policy.LeaseDeadList), req.GetAfter(), req.GetLimit(), (*fsm.Store).IrrevocableLeases)
 }
 
-// RetryFailed tries again to drop users that could not be dropped.
+// RetryFailed retries the revocation of irrevocable leases.
 func (s *Service) RetryFailed(ctx context.Context, req *hizov1.FailedLeasesRequest) (*hizov1.FailedLeasesResponse, error) {
 	return s.changeIrrevocable(ctx, policy.LeaseDeadRetry, req, func(ids [][16]byte) fsm.Body { return &fsm.LeaseRetry{IDs: ids} })
 }
 
-// ClearFailed forgets users that could not be dropped.
+// ClearFailed deletes irrevocable leases without dropping their database users.
 func (s *Service) ClearFailed(ctx context.Context, req *hizov1.FailedLeasesRequest) (*hizov1.FailedLeasesResponse, error) {
 	return s.changeIrrevocable(ctx, policy.LeaseDeadClear, req, func(ids [][16]byte) fsm.Body { return &fsm.LeaseForget{IDs: ids} })
 }
 
-// changeIrrevocable does something with users that could not be dropped.
+// changeIrrevocable commits the command that body builds for the selected irrevocable leases.
 func (s *Service) changeIrrevocable(ctx context.Context, action policy.Action, req *hizov1.FailedLeasesRequest, body func(ids [][16]byte) fsm.Body) (*hizov1.FailedLeasesResponse, error) {
 	if req.GetAll() == (len(req.GetIds()) > 0) {
 		return nil, apierror.Invalid("ids", "name dead letters by their ids, or all")
@@ -55,7 +55,7 @@ func (s *Service) changeIrrevocable(ctx context.Context, action policy.Action, r
 			for _, id := range named {
 				l, ok := a.Store.Lease(id)
 				if !ok {
-					l = fsm.Lease{ID: id} // Apply refuses it
+					l = fsm.Lease{ID: id} // Apply rejects it
 				}
 				leases = append(leases, l)
 			}

@@ -14,13 +14,13 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// leaseSelection says which leases a list or a revocation is about.
+// leaseSelection selects the leases to list or revoke.
 type leaseSelection struct {
 	of, name string // see fsm.Store.Leases; empty: all leases
 	subject  gate.Subject
 }
 
-// selectLeases reads one of the four selectors. Callers need no role to select their own identity.
+// selectLeases parses one of the four selectors. Callers need no role to select their own leases.
 func selectLeases(action policy.Action, role, pipeline, identity, claim string) (leaseSelection, error) {
 	given := 0
 	for _, v := range []string{role, pipeline, identity, claim} {
@@ -85,9 +85,9 @@ func (s *Service) list(ctx context.Context, t gate.Subject, after string, limit 
 	})
 }
 
-// onLease sets the subject of an attempt that is about one lease: an action on the owner of the
-// lease. If the lease does not exist, it authorizes as if the caller owned it. The response is then
-// "no such lease" and not "denied".
+// onLease sets the attempt's subject to an action on the owner of a lease. If the lease does not
+// exist, it authorizes as if the caller owned it, so the error is NOT_FOUND instead of
+// PERMISSION_DENIED.
 func onLease(a *gate.Attempt, action policy.Action, id [16]byte) error {
 	t, of := gate.OnSystem(action), ""
 	if l, ok := a.Store.Lease(id); ok {
@@ -97,7 +97,7 @@ func onLease(a *gate.Attempt, action policy.Action, id [16]byte) error {
 		}
 		t, of = gate.OnIdentity(action, p), " of "+l.Vault+"/"+l.Role
 		a.Entitled = p == a.Caller.Principal
-	} else if !slices.Contains(a.Caller.Roles, policy.SecurityEngineer) { // who has that role may see all
+	} else if !slices.Contains(a.Caller.Roles, policy.SecurityEngineer) { // a SecurityEngineer may see all leases
 		t = gate.OnIdentity(action, a.Caller.Principal)
 	}
 	t.Detail = "lease " + fsm.LeaseText(id) + of
@@ -105,7 +105,7 @@ func onLease(a *gate.Attempt, action policy.Action, id [16]byte) error {
 	return nil
 }
 
-// Get shows one lease.
+// Get returns one lease.
 func (s *Service) Get(ctx context.Context, req *hizov1.GetLeaseRequest) (*hizov1.Lease, error) {
 	id, err := leaseID(req.GetId())
 	if err != nil {

@@ -27,7 +27,7 @@ const (
 	maxLeaseConfig    = 16 << 10 // bytes of all options of a role
 )
 
-// PutRole creates or changes a role.
+// PutRole creates or updates a role.
 func (s *Service) PutRole(ctx context.Context, req *hizov1.PutLeaseRoleRequest) (*hizov1.LeaseRole, error) {
 	if err := s.checkAvailable(); err != nil {
 		return nil, err
@@ -75,7 +75,7 @@ func (s *Service) PutRole(ctx context.Context, req *hizov1.PutLeaseRoleRequest) 
 	return shownRole(res.Store, role.Vault, role.Name)
 }
 
-// leaseRoleOf reads the role that a request describes, and checks it.
+// parseLeaseRole validates a request and converts it to a role.
 func leaseRoleOf(req *hizov1.PutLeaseRoleRequest, admin name.Resource) (fsm.LeaseRole, error) {
 	ttl, longest, limit := req.GetTtlSeconds(), req.GetMaxTtlSeconds(), req.GetLimit()
 	if ttl == 0 {
@@ -140,7 +140,7 @@ func (s *Service) ListRoles(ctx context.Context, req *hizov1.ListLeaseRolesReque
 	})
 }
 
-// GetRole shows one role.
+// GetRole returns one role.
 func (s *Service) GetRole(ctx context.Context, req *hizov1.LeaseRoleRequest) (*hizov1.LeaseRole, error) {
 	t, err := onLeaseRole(policy.LeaseRoleList, req.GetVault(), req.GetName())
 	if err != nil {

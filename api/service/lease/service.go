@@ -45,8 +45,8 @@ type Service struct {
 	gate   *gate.Gate
 	limits *request.Limits
 	log    *slog.Logger
-	engine *lease.Engine // nil: this node knows no targets
-	// admin releases the credential that makes the users of a role, on a record of its own. why is the detail of the record.
+	engine *lease.Engine // nil: this node has no targets
+	// admin releases a role's admin credential, with a separate audit record whose detail is why.
 	admin func(ctx context.Context, role fsm.LeaseRole, why string) (lease.Admin, error)
 }
 
@@ -63,7 +63,7 @@ func New(c Config) *Service {
 	}
 }
 
-// checkAvailable is an error if this node knows no targets.
+// checkAvailable returns an error if this node has no lease targets.
 func (s *Service) checkAvailable() error {
 	if s.engine == nil {
 		return apierror.Newf(hizov1.ReasonTarget, "this node makes no leases, because it was started without targets")
@@ -92,8 +92,9 @@ func (m *pendingLease) wipe() {
 	m.admin.Wipe()
 }
 
-// Issue makes a user and releases its credential, encrypted to the key of one execution. It records the lease as creating, calls
-// the server, and records the lease as active. If it is interrupted in between, the lease ends by itself.
+// Issue creates a database user and releases its credential, encrypted to the key of one execution.
+// It commits the lease as creating, calls the server, and commits the lease as active. If it is
+// interrupted in between, the lease expires by itself.
 func (s *Service) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest) (*hizov1.IssueLeaseResponse, error) {
 	if err := s.checkAvailable(); err != nil {
 		return nil, err
@@ -135,7 +136,8 @@ func (s *Service) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest) (*hi
 	if err := s.engine.Create(ctx, m.role, m.lease, m.password, m.admin); err != nil {
 		return nil, s.abandon(ctx, m, s.targetError(m.lease, "user could not be made", err))
 	}
-	// This decides again: a caller who has lost the right while the user was made gets nothing.
+	// Authorize again: a caller who lost the permission while the user was being created gets
+	// nothing.
 	res, err := s.gate.Do(ctx, &gate.Call{
 		Prepare: wish.prepare, Reason: req.GetExecution(),
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
@@ -148,8 +150,9 @@ func (s *Service) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest) (*hi
 	return s.release(res, req, m)
 }
 
-// overtaken is the error for a lease that ended while its user was made, because somebody revoked it or cluster time made a step.
-// The client may try again, and that decides whether the caller still has the right.
+// retryIfRevoked converts the error for a lease that was revoked, or expired through a jump in
+// cluster time, while its user was being created. The client retries, which checks its permission
+// again.
 func overtaken(err error) error {
 	if e, ok := errors.AsType[*apierror.Error](err); ok && (e.Reason == hizov1.ReasonConflict || e.Reason == hizov1.ReasonNotFound) {
 		return apierror.New(hizov1.ReasonSuperseded)
@@ -157,13 +160,13 @@ func overtaken(err error) error {
 	return err
 }
 
-// leaseRequest is a request for a lease, or for its renewal. A pipeline with a reference to the role grants both to those who
-// run it.
+// leaseRequest is a request to issue or renew a lease. A pipeline that references the role grants
+// both to its runners.
 type leaseRequest struct {
 	*Service
 	subject  gate.Subject
-	upstream *grant.UpstreamUse // if set, it decides instead of subject
-	pipeline string             // of the caller: VAULT/NAME, or none
+	upstream *grant.UpstreamUse // if set, it is authorized instead of subject
+	pipeline string             // the caller's pipeline as VAULT/NAME, or ""
 }
 
 func (w *leaseRequest) prepare(a *gate.Attempt) (err error) {
@@ -176,14 +179,16 @@ func (w *leaseRequest) prepare(a *gate.Attempt) (err error) {
 		return err
 	}
 	w.pipeline = a.PipelineName()
-	// The leases of a workload end with its pipeline, whichever one the call names. SetSubjects has made the decision depend on it.
+	// A workload's leases are tied to its own pipeline, even if the call names another. SetSubjects
+	// has added that pipeline to the read set.
 	if p, runs := a.Store.PipelineOf(a.Caller.Name); runs {
 		w.pipeline = p.Vault + "/" + p.Name
 	}
 	return nil
 }
 
-// open makes a lease and its password, and reads the credential for making the user.
+// newLease generates a lease and its password, and fetches the admin credential for creating the
+// user.
 func (w *leaseRequest) open(ctx context.Context, a *gate.Attempt, req *hizov1.IssueLeaseRequest) (*pendingLease, error) {
 	m := &pendingLease{}
 	a.DependOn(fsm.ObjLeaseRole(req.GetVault(), req.GetRole()))
@@ -224,8 +229,8 @@ func (w *leaseRequest) open(ctx context.Context, a *gate.Attempt, req *hizov1.Is
 	return m, err
 }
 
-// release encrypts the credential for the client. The state does not hold the credential, so after
-// a lost response the client asks for another lease.
+// release encrypts the credential for the client. The credential is not stored, so a client that
+// loses the response must request a new lease.
 func (s *Service) release(res *gate.Result, req *hizov1.IssueLeaseRequest, m *pendingLease) (*hizov1.IssueLeaseResponse, error) {
 	l, ok := res.Store.Lease(m.lease.ID)
 	if !ok {
@@ -253,22 +258,23 @@ func (s *Service) release(res *gate.Result, req *hizov1.IssueLeaseRequest, m *pe
 	return out, nil
 }
 
-// renewable returns the cluster time up to which the caller's token can renew a lease.
+// renewableUntil returns the cluster time until which the caller's token can renew a lease.
 func renewable(res *gate.Result, l fsm.Lease) int64 {
 	hash := res.Caller.TokenHash[:]
 	until := min(l.MaxExpires, max(res.Caller.MaxExpires, res.Store.LeasesUntil(hash)))
 	if token, _ := res.Store.Token(hash); token.Method == gate.MethodCertificate && len(token.Claims) > 0 {
 		key, _ := hex.DecodeString(token.Claims[0].Value)
-		if c, ok := res.Store.Certificate(key); ok { // the token ends with its certificate
+		if c, ok := res.Store.Certificate(key); ok { // the token expires with its certificate
 			until = min(until, c.Expires)
 		}
 	}
 	return until
 }
 
-// abandon ends a lease whose credential will not be released, without waiting for its deadline. A node that has lost its lead can't
-// record that. It drops the user itself, because it may have been suspended for so long that the others have forgotten the lease.
-// Nobody has the password.
+// abandon revokes a lease whose credential will not be released, instead of waiting for it to
+// expire. A node that has lost leadership cannot commit that, so it drops the user itself: it may
+// have been paused for so long that the cluster has already deleted the lease. The password was
+// never released.
 func (s *Service) abandon(ctx context.Context, m *pendingLease, why error) error {
 	ctx = context.WithoutCancel(ctx)
 	recording, cancel := context.WithTimeout(ctx, 2*time.Second)
@@ -283,7 +289,7 @@ func (s *Service) abandon(ctx context.Context, m *pendingLease, why error) error
 	return why
 }
 
-// targetError tells the client that a server did not do what was asked.
+// targetError logs a failure of the target server, and converts it for the client.
 func (s *Service) targetError(l fsm.Lease, what string, err error) error {
 	if errors.Is(err, context.Canceled) {
 		return err
@@ -295,7 +301,7 @@ func (s *Service) targetError(l fsm.Lease, what string, err error) error {
 	}
 }
 
-// Renew extends a lease of the caller. It needs the right to lease, like the lease itself.
+// Renew extends one of the caller's leases. Like Issue, it requires the lease permission.
 func (s *Service) Renew(ctx context.Context, req *hizov1.RenewLeaseRequest) (*hizov1.Lease, error) {
 	if err := s.checkAvailable(); err != nil {
 		return nil, err
@@ -373,9 +379,10 @@ func (s *Service) Renew(ctx context.Context, req *hizov1.RenewLeaseRequest) (*hi
 	if !ok || !known {
 		return nil, noSuchLease(req.GetId())
 	}
-	// The server learns of the new expiry after the record. If that fails, the user ends earlier than the lease, and never later.
+	// Update the server only after the commit. If that fails, the user expires before the lease,
+	// never after it.
 	if err := res.VerifyMAC(role, role.MAC, fsm.ObjLeaseRole(role.Vault, role.Name)); err != nil {
-		return nil, err // a forged role could have the credential sent to another server
+		return nil, err // a forged role could redirect the admin credential to another server
 	}
 	admin, err := s.admin(ctx, role, "to renew a user of "+role.Vault+"/"+role.Name)
 	if err == nil {
@@ -392,7 +399,7 @@ func noSuchLease(id string) error {
 	return apierror.NotFound("there is no lease %s: it has ended, or never existed", id)
 }
 
-// leaseOver gives a conflict the text that fits here.
+// expiredIfRevoking converts the CONFLICT for a lease that is being revoked to EXPIRED.
 func leaseOver(err error) error {
 	if e, ok := errors.AsType[*apierror.Error](err); ok && e.Reason == hizov1.ReasonConflict {
 		return apierror.Newf(hizov1.ReasonExpired, "the lease is being revoked: get another one")
@@ -408,7 +415,7 @@ func leaseID(text string) ([16]byte, error) {
 	return id, nil
 }
 
-// leaseTTL checks the duration that a request asks for. open compares it with the limit of the role.
+// checkTTL validates a requested TTL. newLease checks it against the role's maximum.
 func leaseTTL(seconds int64) error {
 	if seconds < 0 || seconds > int64(maxLeaseTTL/time.Second) {
 		return apierror.Invalid("ttl_seconds", "a lease lasts from 1 second to %s", maxLeaseTTL)

@@ -19,8 +19,8 @@ const (
 	scanBatch   = 200 // objects that are read from the state at a time
 )
 
-// Find searches the names that the caller may list. It does not read other names, so neither the
-// response nor its time tells of them.
+// Find searches the names that the caller may list. It never reads other names, so neither the
+// response nor its timing leaks them.
 func (s *Service) Find(ctx context.Context, req *hizov1.FindRequest) (*hizov1.FindResponse, error) {
 	if !slices.Contains([]string{"", "identity", "pipeline", "secret"}, req.GetKind()) {
 		return nil, apierror.Invalid("kind", "the kind is identity, pipeline or secret")
@@ -29,7 +29,8 @@ func (s *Service) Find(ctx context.Context, req *hizov1.FindRequest) (*hizov1.Fi
 		return nil, apierror.Invalid("text", "search for at most %d bytes", maxFindText)
 	}
 	words := strings.Fields(strings.ToLower(req.GetText()))
-	// People paste values into search fields, so the text goes into the private part of the record.
+	// Users paste secrets into search fields, so the text goes into the private part of the audit
+	// record.
 	call := &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.Find)}, Detail: req.GetKind(), Reason: req.GetText()}
 	return overview(ctx, s.gate, call, func(v *callerView) *hizov1.FindResponse {
 		out := &hizov1.FindResponse{}
@@ -102,7 +103,7 @@ func (s *callerView) pipelinesAfter(after string) iter.Seq2[string, fsm.Pipeline
 	return inBatches(after, read, func(p fsm.Pipeline) string { return p.Vault + "/" + p.Name })
 }
 
-// inBatches makes a list of a function that reads some items at a time.
+// inBatches turns a function that reads one batch at a time into a list.
 func inBatches[T any](after string, read func(after string) []T, cursor func(T) string) iter.Seq2[string, T] {
 	return func(yield func(string, T) bool) {
 		for batch := read(after); len(batch) > 0; batch = read(cursor(batch[len(batch)-1])) {
@@ -115,7 +116,7 @@ func inBatches[T any](after string, read func(after string) []T, cursor func(T) 
 	}
 }
 
-// cursorsOf leaves out the items of a list.
+// cursorsOf returns only the cursors of a list.
 func cursorsOf[T any](list func(after string) iter.Seq2[string, T]) func(string) iter.Seq[string] {
 	return func(after string) iter.Seq[string] {
 		return func(yield func(string) bool) { list(after)(func(cursor string, _ T) bool { return yield(cursor) }) }

@@ -17,20 +17,21 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// When something begins to wait for a person. docs/web.md has the same figures.
+// Thresholds for items that need attention. They are documented in docs/web.md.
 const (
 	nowPerKind  = 20
 	sealWarning = 14 * 24 * time.Hour
-	oldBackup   = 48 * time.Hour // as the shipped alert has it
+	oldBackup   = 48 * time.Hour // same as the shipped alert rule
 
-	burstSize    = 10 // refusals of one identity
+	burstSize    = 10 // denials of one identity
 	burstWindow  = 10 * time.Minute
-	burstRecords = 5000 // only the newest records are searched, so that a busy cluster responds as fast as a quiet one
+	burstRecords = 5000 // search only the newest records, so that latency does not grow with load
 )
 
 type nowItem = hizov1.GetOverviewResponse_Item
 
-// GetOverview lists what waits for a person. It reads no secrets, so their number costs nothing.
+// GetOverview lists the items that need attention. Its cost does not depend on the number of
+// secrets.
 func (s *Service) GetOverview(ctx context.Context, _ *hizov1.GetOverviewRequest) (*hizov1.GetOverviewResponse, error) {
 	return overview(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.Now)}}, func(v *callerView) *hizov1.GetOverviewResponse {
 		out, status := &hizov1.GetOverviewResponse{TimeUnix: v.Now / 1000}, s.node.Status()
@@ -140,7 +141,7 @@ func (s *callerView) waitingPipelines() (items []*nowItem) {
 func (s *callerView) waitingVariable(v fsm.PipelineVariable) *nowItem {
 	sealed, err := sealedvalue.Parse(string(v.SealedValue))
 	if err != nil {
-		return nil // the pipeline keeps no sealed value for it
+		return nil // the pipeline stores no sealed value for it
 	}
 	switch warned := sealed.Expires - int64(sealWarning.Seconds()); {
 	case s.Now/1000 >= sealed.Expires:
@@ -186,7 +187,7 @@ func (s *callerView) waitingSinks() (items []*nowItem) {
 	return items
 }
 
-// bursts finds the identities that were refused often of late.
+// denialBursts finds the identities with many recent denials.
 func (s *callerView) bursts(ctx context.Context) (items []*nowItem, err error) {
 	end := s.Store.AuditSize()
 	newest := fsm.AuditSpan{From: max(s.Store.AuditFirst(), end-min(end, burstRecords)), To: end}

@@ -1,5 +1,5 @@
-// Package overview implements OverviewService, which reports what needs attention (now.go), and
-// searches the names of all objects that the caller may list (find.go).
+// Package overview implements OverviewService, which reports what needs attention (overview.go),
+// and searches the names of all objects that the caller may list (find.go).
 package overview
 
 import (
@@ -35,10 +35,10 @@ func New(c Config) *Service {
 	return &Service{gate: c.Gate, log: c.Logger, node: c.Node}
 }
 
-// callerView is the state, with what one caller may see of it.
+// callerView combines the state with one caller's permissions.
 type callerView struct {
 	*gate.Attempt
-	err error // of a decision that could not be made
+	err error // set if a policy evaluation failed
 }
 
 func (s *callerView) mayDo(t gate.Subject) bool {
@@ -51,7 +51,7 @@ func (s *callerView) mayDo(t gate.Subject) bool {
 
 func (s *callerView) may(action policy.Action) bool { return s.mayDo(gate.OnSystem(action)) }
 
-// overview records one call, and collects its response from the parts of the state that the caller
+// readVisible audits one call, and builds its response from the parts of the state that the caller
 // may see.
 func overview[T any](ctx context.Context, g *gate.Gate, call *gate.Call, collect func(*callerView) T) (T, error) {
 	return gate.Read(ctx, g, call, func(res *gate.Result) (out T, err error) {

@@ -24,7 +24,8 @@ func linkHash(text string) ([]byte, error) {
 	return hash[:], nil
 }
 
-// CreateLink refuses a link for the caller itself: a stolen login would be enough to get a passkey.
+// CreateLink creates a one-time link. Callers cannot create one for themselves, because a stolen
+// token would then be enough to enroll a passkey.
 func (s *Service) CreateLink(ctx context.Context, req *hizov1.CreateLinkRequest) (*hizov1.Link, error) {
 	p, err := request.ParseUser(req.GetUser())
 	if err != nil {
@@ -66,7 +67,7 @@ func (s *Service) CreateLink(ctx context.Context, req *hizov1.CreateLinkRequest)
 	return account.LinkToProto(stored), nil
 }
 
-// GetLink tells the holder of a code what it is still good for.
+// GetLink returns the remaining uses of a link to anyone who has its code.
 func (s *Service) GetLink(ctx context.Context, req *hizov1.LinkRequest) (*hizov1.Link, error) {
 	hash, err := linkHash(req.GetCode())
 	if err != nil {
@@ -76,7 +77,7 @@ func (s *Service) GetLink(ctx context.Context, req *hizov1.LinkRequest) (*hizov1
 	return account.LinkToProto(link), err
 }
 
-// LoginLink logs in once. If its response is lost, the link is spent all the same.
+// LoginLink logs in with a one-time link. The link is consumed even if the response is lost.
 func (s *Service) LoginLink(ctx context.Context, req *hizov1.LinkRequest) (*hizov1.LoginResponse, error) {
 	hash, err := linkHash(req.GetCode())
 	if err != nil {

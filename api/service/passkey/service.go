@@ -42,7 +42,8 @@ func errWebOnly() error {
 	return apierror.Newf(hizov1.ReasonInvalid, "only the web page makes this call: open the page in a browser")
 }
 
-// EnrolPasskey takes the user's session and a link. So a stolen cookie alone gets no passkey.
+// EnrolPasskey adds a passkey. It requires both the user's session and a link, so a stolen cookie
+// is not enough.
 func (s *Service) EnrolPasskey(ctx context.Context, req *hizov1.EnrolPasskeyRequest) (*hizov1.Passkeys, error) {
 	hash, err := linkHash(req.GetCode())
 	if err != nil {
@@ -85,7 +86,8 @@ func (s *Service) EnrolPasskey(ctx context.Context, req *hizov1.EnrolPasskeyRequ
 	return passkeysOut(res, "")
 }
 
-// newPasskey asks the browser for a passkey beside those that stay, or verifies the new credential.
+// newPasskey returns the WebAuthn creation challenge or, once the browser has responded, verifies
+// the new credential. stay are the passkeys that the user keeps.
 func newPasskey(ctx context.Context, a *gate.Attempt, link fsm.Link, stay []fsm.Passkey) (none fsm.Passkey, err error) {
 	if len(stay) >= fsm.MaxPasskeys {
 		return none, apierror.Newf(hizov1.ReasonLimit, "a user has at most %d passkeys: revoke one first", fsm.MaxPasskeys)
@@ -108,7 +110,7 @@ func newPasskey(ctx context.Context, a *gate.Attempt, link fsm.Link, stay []fsm.
 	return fsm.Passkey{Credential: credential.ID, Key: credential.Response.PublicKey, RPID: passkey.RPID(origin), LinkBy: link.By, Created: a.Now}, nil
 }
 
-// onOwner makes a call about a user, or about the caller if the name is empty.
+// onOwner returns a call whose subject is the user owner, or the caller if owner is empty.
 func onOwner(action policy.Action, owner string) *gate.Call {
 	return &gate.Call{Prepare: func(a *gate.Attempt) error {
 		p, err := request.ParseUser(cmp.Or(owner, a.Caller.Principal.Name))
@@ -117,14 +119,14 @@ func onOwner(action policy.Action, owner string) *gate.Call {
 	}}
 }
 
-// GetPasskeys shows one's own passkeys, and those of others to a SecurityEngineer.
+// GetPasskeys returns a user's passkeys. Only a SecurityEngineer can see those of others.
 func (s *Service) GetPasskeys(ctx context.Context, req *hizov1.GetPasskeysRequest) (*hizov1.Passkeys, error) {
 	return gate.Read(ctx, s.gate, onOwner(policy.PasskeyList, req.GetUser()), func(res *gate.Result) (*hizov1.Passkeys, error) {
 		return passkeysOut(res, req.GetUser())
 	})
 }
 
-// RevokePasskey removes a passkey. Signatures that it has made and that are not used yet end with it.
+// RevokePasskey removes a passkey. Its unused signatures become invalid.
 func (s *Service) RevokePasskey(ctx context.Context, req *hizov1.RevokePasskeyRequest) (*hizov1.Passkeys, error) {
 	call := onOwner(policy.PasskeyRevoke, req.GetUser())
 	call.Mutation = req

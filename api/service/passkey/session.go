@@ -11,10 +11,11 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// sessionStep is the least by which a session is extended, because each extension is a record.
+// sessionStep is the minimum extension of a session, because each extension is a log entry.
 const sessionStep = time.Minute
 
-// Session tells the page whose session it has. The end of the session is in the replicated state, so the next leader knows it too.
+// Session returns the caller's web session, and optionally extends it. The expiry is replicated, so
+// sessions survive a failover.
 func (s *Service) Session(ctx context.Context, req *hizov1.SessionRequest) (*hizov1.WhoAmIResponse, error) {
 	var expires int64
 	call := &gate.Call{Self: policy.TokenRenew, AuditDenialsOnly: true}
@@ -22,7 +23,8 @@ func (s *Service) Session(ctx context.Context, req *hizov1.SessionRequest) (*hiz
 		if a.Caller.Method != gate.MethodWeb {
 			return errWebOnly()
 		}
-		// If the session is over by this node's clock but not yet by the log's time, Apply has to decide.
+		// If the session has expired by this node's clock but not yet by cluster time, let Apply
+		// decide.
 		call.AuditDenialsOnly, call.Body, expires = a.Now < a.Caller.Expires, nil, a.Caller.Expires
 		if next := a.Now + gate.SessionIdle.Milliseconds(); req.GetActive() && expires < a.Caller.MaxExpires && next >= expires+sessionStep.Milliseconds() {
 			call.AuditDenialsOnly, expires = false, min(next, a.Caller.MaxExpires)

@@ -32,8 +32,8 @@ const expiresSoon = 14 * 24 * time.Hour
 
 type checkedVariable = hizov1.CheckPipelineResponse_Variable
 
-// Check says what the next run of a pipeline would get. Its response has no value, and nothing
-// about other pipelines.
+// Check reports what the next run of a pipeline would receive. The response contains no values, and
+// nothing about other pipelines.
 func (s *Service) Check(ctx context.Context, req *hizov1.CheckPipelineRequest) (*hizov1.CheckPipelineResponse, error) {
 	n, err := request.ParsePipeline(req.GetVault(), req.GetName())
 	if err != nil {
@@ -76,7 +76,7 @@ type pipelineCheck struct {
 	policies *policy.Set
 	run      *gate.Run
 	expander *grant.FieldExpander
-	runners  []string         // also the disabled ones
+	runners  []string         // including disabled ones
 	requests []policy.Request // one for each runner that is enabled
 	brokered []name.Reference // the secrets of its upstreams
 	decided  map[policy.Resource]*checkedVariable
@@ -110,7 +110,7 @@ func newPipelineCheck(a *gate.Attempt, n name.PipelineName) (*pipelineCheck, err
 	return c, err
 }
 
-// add adds a variable to the response. The verdict of the policies replaces a milder one.
+// add adds a variable to the response. A policy verdict overrides a less severe one.
 func (c *pipelineCheck) add(v *checkedVariable, action policy.Action, on policy.Resource) {
 	by, known := c.decided[on]
 	if !known {
@@ -123,7 +123,7 @@ func (c *pipelineCheck) add(v *checkedVariable, action policy.Action, on policy.
 	c.out.Variables = append(c.out.Variables, v)
 }
 
-// decide returns nil if the policies allow it to every runner, however it logs in.
+// decide returns nil if the policies allow the action for every runner, however it logs in.
 func (c *pipelineCheck) decide(action policy.Action, on policy.Resource) *checkedVariable {
 	var refused, forbids, maybe []string
 	for _, q := range c.requests {
@@ -218,7 +218,7 @@ func (c *pipelineCheck) checkConnect(variable, text string) error {
 	return nil
 }
 
-// unreadable says why a version can't be read, by the reason of the error.
+// unreadable maps an error reason to an explanation of why a version cannot be read.
 var unreadable = map[string]string{
 	hizov1.ReasonNotFound:  "the secret or its version does not exist: check the spelling, or ask a SecurityEngineer to store it",
 	hizov1.ReasonDeleted:   "the version is deleted: ask a SecurityEngineer for `hizo secret undelete`",
@@ -254,7 +254,7 @@ func (c *pipelineCheck) checkSecret(variable, text string) error {
 			return refuse(apierror.From(err).Message)
 		}
 		if c.out.Warnings = append(c.out.Warnings, notes.Warnings...); len(refs) == 0 {
-			refs = []grant.Reference{ref} // a policy can still refuse the run for it
+			refs = []grant.Reference{ref} // a policy can still deny the run because of this reference
 		}
 	} else if _, ok := fields[ref.Field]; !ok {
 		return refuse(fmt.Sprintf("version %d has no field %s: check the spelling, or ask a SecurityEngineer to store it", stored.From.Version, ref.Field))

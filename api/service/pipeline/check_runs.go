@@ -20,14 +20,14 @@ import (
 )
 
 const (
-	checkedRuns = 10 // and as many refusals
+	checkedRuns = 10 // maximum number of runs, and of denials
 	checkedSpan = 7 * 24 * time.Hour
 )
 
 type checkedRun = hizov1.CheckPipelineResponse_Run
 
-// addRuns reads the last runs and refusals from the public parts of audit records: those of the pipeline's workloads, and those that
-// its people or the caller have made as this pipeline.
+// addRuns reads recent runs and denials from the public parts of the audit records. It covers the
+// pipeline's workloads, and the calls that its users or the caller made as this pipeline.
 func (c *pipelineCheck) addRuns(ctx context.Context) (err error) {
 	c.out.Runs, err = c.newestRuns(ctx, fsm.AuditQuery{Where: auditquery.IsRelease}, func(rec fsm.AuditRecord, _ *checkedRun) string { return fmt.Sprint(rec.Index) })
 	if err != nil {
@@ -43,7 +43,8 @@ func (c *pipelineCheck) addRuns(ctx context.Context) (err error) {
 	return err
 }
 
-// newestRuns makes runs of records. describe may add to a run, and returns a key. A principal has one run for each key.
+// newestRuns converts audit records to runs. describe may fill in the run, and returns a key; runs
+// are deduplicated by principal and key.
 func (c *pipelineCheck) newestRuns(ctx context.Context, query fsm.AuditQuery, describe func(fsm.AuditRecord, *checkedRun) string) (runs []*checkedRun, _ error) {
 	query.Principals, query.Actions = append(slices.Clone(c.runners), c.Caller.Name), auditquery.ReleaseActions(auditquery.HowInject, auditquery.HowOpen, auditquery.HowLease, auditquery.HowConnect)
 	seen, budget := map[[2]string]bool{}, auditquery.SearchBudget
@@ -64,7 +65,7 @@ func (c *pipelineCheck) newestRuns(ctx context.Context, query fsm.AuditQuery, de
 	return runs, nil
 }
 
-// explain says what a refused record asked for, and why it was refused.
+// explain fills in what a denied request asked for, and why it was denied.
 func (c *pipelineCheck) explain(rec fsm.AuditRecord, run *checkedRun) {
 	what, because, _ := strings.Cut(auditquery.TrimDetail(rec.Detail), ": ")
 	part, _ := auditquery.ReleasedPart(what)

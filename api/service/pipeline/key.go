@@ -19,7 +19,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// newPipelineKey makes a key pair, of which only the salt and the id are stored.
+// newPipelineKey derives a new key pair. Only its salt and its id are stored.
 func newPipelineKey(a *gate.Attempt, p name.PipelineName) (fsm.PipelineKey, error) {
 	k := fsm.PipelineKey{Salt: make([]byte, 16), Generation: a.Generation(keyring.Pipeline), Created: a.Now}
 	rand.Read(k.Salt)
@@ -32,7 +32,7 @@ func newPipelineKey(a *gate.Attempt, p name.PipelineName) (fsm.PipelineKey, erro
 	return k, nil
 }
 
-// GetPipelineKey returns the file of the public key to seal to.
+// GetPipelineKey returns the public key file that clients encrypt variables to.
 func (s *Service) GetPipelineKey(ctx context.Context, req *hizov1.GetPipelineKeyRequest) (*hizov1.PipelineKeyResponse, error) {
 	p, err := request.ParsePipeline(req.GetVault(), req.GetName())
 	if err != nil {
@@ -43,7 +43,7 @@ func (s *Service) GetPipelineKey(ctx context.Context, req *hizov1.GetPipelineKey
 	})
 }
 
-// keyFile is the current key of a pipeline, signed by the CA.
+// keyFile returns the current key of a pipeline, signed by the CA.
 func (s *Service) keyFile(res *gate.Result, n name.PipelineName) (*hizov1.PipelineKeyResponse, error) {
 	p, ok := res.Store.Pipeline(n.Vault, n.Name)
 	if !ok {
@@ -71,8 +71,8 @@ func (s *Service) keyFile(res *gate.Result, n name.PipelineName) (*hizov1.Pipeli
 	return out, nil
 }
 
-// RotatePipelineKey makes a new key. All older ones open until keep has passed, or their own earlier deadline; what the
-// pipeline itself keeps is sealed to the new one at once.
+// RotatePipelineKey generates a new key. Older keys expire after keep_seconds, unless they expire
+// earlier anyway. Values stored in the pipeline are re-encrypted to the new key immediately.
 func (s *Service) RotatePipelineKey(ctx context.Context, req *hizov1.RotatePipelineKeyRequest) (*hizov1.PipelineKeyResponse, error) {
 	p, err := request.ParsePipeline(req.GetVault(), req.GetName())
 	if err != nil {
@@ -92,11 +92,11 @@ func (s *Service) RotatePipelineKey(ctx context.Context, req *hizov1.RotatePipel
 			if err != nil {
 				return err
 			}
-			// Before the old keys get their deadline, which may be now.
+			// Do this before the old keys get their expiry, which may be now.
 			if err := s.resealKept(a, next, &key); err != nil {
 				return err
 			}
-			// At least one, or the key that was current would not end.
+			// At least 1, because 0 marks the current key.
 			until := max(a.Now+keep.Milliseconds(), 1)
 			for i := range next.Keys {
 				if k := &next.Keys[i]; k.Until == 0 || k.Until > until {
@@ -119,7 +119,8 @@ func (s *Service) RotatePipelineKey(ctx context.Context, req *hizov1.RotatePipel
 	return s.keyFile(res, p)
 }
 
-// resealKept seals what a pipeline keeps to a new key. What would not open for a run any more stays as it is.
+// reencryptStored re-encrypts the values stored in a pipeline to a new key. It skips values that a
+// run could no longer decrypt.
 func (s *Service) resealKept(a *gate.Attempt, p *fsm.Pipeline, key *fsm.PipelineKey) error {
 	pair, err := grant.PipelineKey(a.View, p, key)
 	if err != nil {

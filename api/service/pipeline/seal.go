@@ -19,9 +19,10 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Reencrypt opens sealed values within the cluster, and seals them to the newest key of their pipeline. Nobody learns a value by that:
-// its variable and its expiry stay the same, and Reseal refuses a value that would not open for a run. So a PipelineOwner may do
-// it. Each value has an audit record.
+// Reencrypt decrypts sealed values inside the cluster, and encrypts them to the newest key of their
+// pipeline. A PipelineOwner may call it, because it discloses nothing: the variable and the expiry
+// are unchanged, and values that a run could not decrypt are rejected. Each value has its own audit
+// record.
 func (s *Service) Reencrypt(ctx context.Context, req *hizov1.ReencryptRequest) (*hizov1.ReencryptResponse, error) {
 	re, err := s.newResealing(req)
 	if err != nil {
@@ -36,10 +37,10 @@ func (s *Service) Reencrypt(ctx context.Context, req *hizov1.ReencryptRequest) (
 	return &hizov1.ReencryptResponse{Items: re.out}, nil
 }
 
-// resealing is one call of Reseal.
+// reencryption is one call of Reencrypt.
 type resealing struct {
 	*Service
-	named  name.PipelineName // empty: by key id
+	named  name.PipelineName // empty: find the pipeline by key id
 	items  []*hizov1.ReencryptRequest_Item
 	sealed []*sealedvalue.Sealed
 
@@ -73,8 +74,8 @@ func (s *Service) newResealing(req *hizov1.ReencryptRequest) (*resealing, error)
 	return re, nil
 }
 
-// prepare finds the pipeline. If the request names none, it looks for the pipeline that has the key, but only for callers who may
-// see all pipelines.
+// prepare finds the pipeline. If the request names none, it searches by key id, but only for
+// callers who may see all pipelines.
 func (re *resealing) prepare(a *gate.Attempt) error {
 	where := re.named
 	if where == (name.PipelineName{}) && (slices.Contains(a.Caller.Roles, policy.PipelineOwner) || slices.Contains(a.Caller.Roles, policy.SecurityEngineer)) {
@@ -146,7 +147,7 @@ func (re *resealing) body(a *gate.Attempt) (fsm.Body, error) {
 	return body, nil
 }
 
-// RevokeEncryptedVariable revokes one sealed value. It does not open any more.
+// RevokeEncryptedVariable revokes one sealed value, so that it can no longer be decrypted.
 func (s *Service) RevokeEncryptedVariable(ctx context.Context, req *hizov1.RevokeEncryptedVariableRequest) (*hizov1.RevokeEncryptedVariableResponse, error) {
 	p, err := request.ParsePipeline(req.GetVault(), req.GetName())
 	if err != nil {

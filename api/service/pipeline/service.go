@@ -1,7 +1,7 @@
 // Package pipeline implements PipelineService, which manages pipelines, with their workloads,
-// users, variables and encryption keys. It also re-encrypts and revokes sealed values (seal.go),
-// and predicts what the next run would receive (check.go). Package secret delivers the values to a
-// run.
+// users, variables and encryption keys. It also re-encrypts and revokes encrypted variables
+// (encrypted.go), and predicts what the next run would receive (check.go). Package secret delivers
+// the values to a run.
 package pipeline
 
 import (
@@ -48,7 +48,8 @@ func New(c Config) *Service {
 	return &Service{gate: c.Gate, limits: c.Limits, ca: c.CA}
 }
 
-// CreatePipeline makes a pipeline with a key of its own. To name the identities that run it, the caller needs the right to grant.
+// CreatePipeline creates a pipeline with its own key. Assigning identities also requires the
+// pipeline.grant permission.
 func (s *Service) CreatePipeline(ctx context.Context, req *hizov1.CreatePipelineRequest) (*hizov1.Pipeline, error) {
 	p, err := request.ParsePipeline(req.GetVault(), req.GetName())
 	if err != nil {
@@ -83,7 +84,8 @@ func (s *Service) CreatePipeline(ctx context.Context, req *hizov1.CreatePipeline
 	return pipelineNow(res, p)
 }
 
-// checkRunnable refuses identities that can't run a pipeline, and says why. Apply would refuse them without a reason.
+// checkRunnable rejects identities that cannot run the pipeline. Apply would reject them too, but
+// without an explanation.
 func checkRunnable(a *gate.Attempt, p name.PipelineName, add []string) error {
 	for _, id := range add {
 		a.DependOn(fsm.ObjRunner(id))
@@ -98,7 +100,7 @@ func checkRunnable(a *gate.Attempt, p name.PipelineName, add []string) error {
 	return nil
 }
 
-// parseIdentities reads "train" and "workload/train", and returns them in order.
+// parseIdentities parses names such as "train" and "workload/train", and returns them sorted.
 func parseIdentities(given []string) ([]string, error) {
 	if len(given) > fsm.MaxPipelineIdentities {
 		return nil, apierror.Invalid("identities", "at most %d identities run one pipeline", fsm.MaxPipelineIdentities)
@@ -138,7 +140,8 @@ type pipelineChange struct {
 	edit     func(a *gate.Attempt, p *fsm.Pipeline) error  // changes p, which is a copy
 }
 
-// updatePipeline replaces a pipeline by an edited copy. The decision depends on the pipeline that was copied.
+// updatePipeline replaces a pipeline with an edited copy. The original is in the read set, so no
+// concurrent change is lost.
 func (s *Service) updatePipeline(ctx context.Context, c pipelineChange) (*gate.Result, error) {
 	var have fsm.Pipeline
 	var exists bool
@@ -167,7 +170,7 @@ func (s *Service) updatePipeline(ctx context.Context, c pipelineChange) (*gate.R
 	})
 }
 
-// SetIdentities says which workloads run a pipeline.
+// SetIdentities sets the workloads that run a pipeline.
 func (s *Service) SetIdentities(ctx context.Context, req *hizov1.SetIdentitiesRequest) (*hizov1.Pipeline, error) {
 	p, err := request.ParsePipeline(req.GetVault(), req.GetName())
 	if err != nil {
@@ -206,8 +209,8 @@ func (s *Service) SetIdentities(ctx context.Context, req *hizov1.SetIdentitiesRe
 	return pipelineNow(res, p)
 }
 
-// SetOffline says how long the machine of a run may keep values. Nobody can revoke them in that time, so the caller needs the right
-// to grant.
+// SetOffline sets how long a run's machine may cache values. Cached values cannot be revoked, so it
+// requires the pipeline.grant permission.
 func (s *Service) SetOffline(ctx context.Context, req *hizov1.SetOfflineRequest) (*hizov1.Pipeline, error) {
 	p, err := request.ParsePipeline(req.GetVault(), req.GetName())
 	if err != nil {
@@ -232,7 +235,8 @@ func (s *Service) SetOffline(ctx context.Context, req *hizov1.SetOfflineRequest)
 	return pipelineNow(res, p)
 }
 
-// DeletePipeline removes a pipeline, its grants and its keys. Values that were sealed to these keys can never be opened again.
+// DeletePipeline deletes a pipeline with its grants and keys. Values that were encrypted to these
+// keys can never be decrypted again.
 func (s *Service) DeletePipeline(ctx context.Context, req *hizov1.DeletePipelineRequest) (*hizov1.DeletePipelineResponse, error) {
 	p, err := request.ParsePipeline(req.GetVault(), req.GetName())
 	if err != nil {
@@ -294,7 +298,7 @@ func (s *Service) ListPipelines(ctx context.Context, req *hizov1.ListPipelinesRe
 	})
 }
 
-// pipelineNow describes a pipeline as it is.
+// loadPipeline returns the current state of a pipeline.
 func pipelineNow(res *gate.Result, n name.PipelineName) (*hizov1.Pipeline, error) {
 	p, ok := res.Store.Pipeline(n.Vault, n.Name)
 	if !ok {

@@ -13,7 +13,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// SetUsers lets people run a pipeline under their own login, or takes that back.
+// SetUsers grants or revokes users' permission to run a pipeline with their own login.
 func (s *Service) SetUsers(ctx context.Context, req *hizov1.SetUsersRequest) (*hizov1.Pipeline, error) {
 	p, err := request.ParsePipeline(req.GetVault(), req.GetName())
 	if err != nil {
@@ -48,7 +48,8 @@ func (s *Service) SetUsers(ctx context.Context, req *hizov1.SetUsersRequest) (*h
 		}
 		body := &fsm.PipelineUsersSet{Remove: req.GetRemove()}
 		for _, u := range users {
-			// A mistyped name is refused for a removal too: it would look as if somebody had lost the grant.
+			// Reject a mistyped name on removal too, or it would look as if the grant had been
+			// revoked.
 			if have, ok := a.Store.User(u.Name); !ok || have.Disabled && !body.Remove {
 				return nil, apierror.NotFound("%s does not exist, has not enrolled or is disabled: see `hizo user list`", u)
 			}

@@ -21,8 +21,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// SetVariables sets and removes variables of a pipeline. A new name is a grant, because many variables have an interpreter
-// or a tool run other code, and no list can name them all. Setting, replacing and removing a reference is a grant too.
+// SetVariables sets and removes variables of a pipeline. Adding a name requires the pipeline.grant
+// permission, because many variables make an interpreter or tool run other code, and no denylist is
+// complete. So does setting, replacing or removing a reference.
 func (s *Service) SetVariables(ctx context.Context, req *hizov1.SetVariablesRequest) (*hizov1.Pipeline, error) {
 	p, err := request.ParsePipeline(req.GetVault(), req.GetName())
 	if err != nil {
@@ -86,7 +87,8 @@ func checkVariables(req *hizov1.SetVariablesRequest) error {
 			}
 			continue
 		}
-		// A reserved variable is never sealed, because then a PipelineOwner or the job's configuration would choose its value.
+		// A reserved variable cannot be a sealed value, because a PipelineOwner or the job's
+		// configuration would then control it.
 		if err := allow(n, req.GetAllowReserved() && v.GetReference() != ""); err != nil {
 			return err
 		}
@@ -105,7 +107,7 @@ func checkVariables(req *hizov1.SetVariablesRequest) error {
 	return nil
 }
 
-// checkReference accepts what a run can be given, in its one spelling.
+// checkReference accepts the kinds of references that a run can receive, in canonical form.
 func checkReference(variable, text string) error {
 	if text == "" {
 		return nil
@@ -135,7 +137,8 @@ func checkReference(variable, text string) error {
 	return nil
 }
 
-// variableSubjects says for each variable whether the change is a grant.
+// variableSubjects returns one subject per variable, with the action pipeline.set or
+// pipeline.grant.
 func variableSubjects(p name.PipelineName, have *fsm.Pipeline, req *hizov1.SetVariablesRequest) []gate.Subject {
 	var out []gate.Subject
 	for _, v := range req.GetSet() {
@@ -153,7 +156,7 @@ func variableSubjects(p name.PipelineName, have *fsm.Pipeline, req *hizov1.SetVa
 			if v.GetReference() != "" {
 				is = "is " + v.GetReference()
 			}
-		case have.Name == "": // there is no pipeline, which the response says to whoever may set variables
+		case have.Name == "": // no such pipeline; callers with pipeline.set get NOT_FOUND
 		case !exists:
 			t.Action = policy.PipelineGrant
 			t.Hint = fmt.Sprintf("only the role SecurityEngineer adds a variable: ask for `hizo pipeline env set %s %s=sealed`, then set its value", p, v.GetName())
@@ -171,14 +174,15 @@ func variableSubjects(p name.PipelineName, have *fsm.Pipeline, req *hizov1.SetVa
 	return out
 }
 
-// setVariables edits. A sealed value that is to be kept must open as a run's would: who sets one learns of a mistake now.
+// setVariables applies the request to next. It decrypts each new sealed value as a run would, so
+// that mistakes are reported now.
 func (s *Service) setVariables(attempt *gate.Attempt, next *fsm.Pipeline, req *hizov1.SetVariablesRequest) error {
 	for _, n := range req.GetUnset() {
 		if _, ok := next.Variable(n); !ok {
 			return apierror.NotFound("the pipeline has no variable %s: `hizo pipeline show` lists them", grant.ShownName(n))
 		}
 	}
-	for i, v := range req.GetSet() { // their subjects are the first, in this order
+	for i, v := range req.GetSet() { // i is also the index of the subject
 		if v.GetEncrypted() == "" {
 			continue
 		}

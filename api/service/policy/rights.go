@@ -15,10 +15,12 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// maxRights bounds the resources of one call of Rights. A secret costs up to seven decisions, and a vault up to 130.
+// maxResources limits the resources in one GetPermissions call. A secret costs up to seven policy
+// evaluations, and a vault up to 130.
 const maxRights = 16
 
-// GetPermissions says what the caller may do with vaults and secrets. It does not tell whether they exist.
+// GetPermissions returns the caller's permissions on vaults and secrets, without revealing whether
+// they exist.
 func (s *Service) GetPermissions(ctx context.Context, req *hizov1.GetPermissionsRequest) (*hizov1.GetPermissionsResponse, error) {
 	if len(req.GetResources()) > maxRights {
 		return nil, apierror.Invalid("resources", "ask about at most %d at a time", maxRights)
@@ -41,7 +43,7 @@ func (s *Service) GetPermissions(ctx context.Context, req *hizov1.GetPermissions
 					item.Actions = append(item.Actions, string(t.Action))
 				}
 			}
-			if len(item.Actions) == 0 && !strings.Contains(resource, "/") { // a put policy can permit no other action on a secret
+			if len(item.Actions) == 0 && !strings.Contains(resource, "/") { // a custom policy can permit no other action on a secret
 				item.SomeSecret = s.gate.AllowsSomeSecret(a, policy.Versions, resource) || s.gate.AllowsSomeSecret(a, policy.Inject, resource)
 			}
 			out.Items = append(out.Items, item)
@@ -54,7 +56,8 @@ func (s *Service) GetPermissions(ctx context.Context, req *hizov1.GetPermissions
 	return out, nil
 }
 
-// subjectsOn returns what can be done with VAULT or VAULT/PATH. For an injection from a vault, the run's first grant in it counts.
+// subjectsOn returns the subjects to check for VAULT or VAULT/PATH. To check inject on a vault, it
+// uses the run's first reference into that vault.
 func subjectsOn(run *gate.Run, resource string) (subjects []gate.Subject, _ error) {
 	actions := []policy.Action{policy.Inject, policy.Reveal, policy.Versions, policy.Put, policy.Delete, policy.Undelete, policy.Destroy}
 	vault, path, isSecret := strings.Cut(resource, "/")

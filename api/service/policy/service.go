@@ -40,7 +40,7 @@ func New(c Config) *Service {
 	return &Service{gate: c.Gate, limits: c.Limits}
 }
 
-// policyName checks the name of a policy that is to be put or deleted.
+// checkPolicyName validates the name of a custom policy.
 func policyName(n string) error {
 	if strings.HasPrefix(n, policy.ShippedPrefix) {
 		return &apierror.Error{Reason: hizov1.ReasonInvalid, Message: "shipped policies are part of the server and can't be changed: put a policy of another name",
@@ -50,7 +50,7 @@ func policyName(n string) error {
 	return err
 }
 
-// PutPolicy stores a policy, if it is valid and fits beside the others.
+// PutPolicy stores a policy, if it is valid and compiles together with the others.
 func (s *Service) PutPolicy(ctx context.Context, req *hizov1.PutPolicyRequest) (*hizov1.Policy, error) {
 	if err := policyName(req.GetName()); err != nil {
 		return nil, err
@@ -58,7 +58,7 @@ func (s *Service) PutPolicy(ctx context.Context, req *hizov1.PutPolicyRequest) (
 	if len(req.GetText()) > s.limits.Policy {
 		return nil, apierror.Invalid("text", "a policy has at most %d bytes: split it", s.limits.Policy)
 	}
-	// Only callers who may put policies can have one parsed, and each request has its policy parsed once.
+	// Parse the policy only for authorized callers, and only once per request.
 	valid := sync.OnceValue(func() error { return policy.Validate(req.GetName(), req.GetText()) })
 	res, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req,
@@ -67,7 +67,8 @@ func (s *Service) PutPolicy(ctx context.Context, req *hizov1.PutPolicyRequest) (
 			if err := valid(); err != nil {
 				return nil, err
 			}
-			// Every decision depends on the policies. If another policy changes now, Apply refuses this one.
+			// The policies are in every read set, so a concurrent change to another one causes a
+			// retry.
 			sources := append(policiesBeside(a.Store, req.GetName()), policy.Source{Name: req.GetName(), Text: req.GetText()})
 			if _, err := policy.Compile(sources); err != nil {
 				return nil, err
@@ -84,7 +85,8 @@ func (s *Service) PutPolicy(ctx context.Context, req *hizov1.PutPolicyRequest) (
 	return &hizov1.Policy{Name: req.GetName(), Text: req.GetText(), By: res.Caller.Name, CreatedUnix: res.Time / 1000}, nil
 }
 
-// policiesAfter is the list of all policies. The cursors of shipped ones begin with a space, which sorts before every name.
+// policiesAfter lists all policies. The cursors of shipped ones start with a space, so they sort
+// first.
 func policiesAfter(store *fsm.Store, after string) iter.Seq2[string, *hizov1.Policy] {
 	return func(yield func(string, *hizov1.Policy) bool) {
 		for cursor, p := range request.SortedAfter(policy.Shipped(), after, func(p policy.Source) string { return " " + p.Name }) {
@@ -149,7 +151,7 @@ func (s *Service) DeletePolicy(ctx context.Context, req *hizov1.DeletePolicyRequ
 	return &hizov1.DeletePolicyResponse{}, nil
 }
 
-// Explain says which policies would decide a request now, and what is missing if they deny it.
+// Explain reports which policies would decide a request now, and what is missing if they deny it.
 func (s *Service) Explain(ctx context.Context, req *hizov1.ExplainRequest) (*hizov1.ExplainResponse, error) {
 	p, err := name.ParsePrincipal(req.GetPrincipal())
 	if err != nil {
@@ -162,7 +164,7 @@ func (s *Service) Explain(ctx context.Context, req *hizov1.ExplainRequest) (*hiz
 	t := gate.OnIdentity(policy.PolicyExplain, p)
 	t.Detail = req.GetAction() + " " + req.GetResource()
 	var e gate.Explanation
-	var looks bool // a run also fails if the field does not exist. Only the value tells that, so it is read on this record
+	var looks bool // the value is read, under this audit record, to check that the field exists
 	res, err := s.gate.Do(ctx, &gate.Call{Subjects: []gate.Subject{t}, Body: func(a *gate.Attempt) (_ fsm.Body, err error) {
 		if n, err := name.ParseUpstream(asked.Name); err == nil && asked.Action == policy.Connect {
 			u, _, err := grant.FindUpstream(a, n)
@@ -194,7 +196,7 @@ func (s *Service) Explain(ctx context.Context, req *hizov1.ExplainRequest) (*hiz
 	}, nil
 }
 
-// fieldExists is an error unless the version that was released has the field of a reference.
+// checkFieldExists returns an error unless the released version has the reference's field.
 func fieldExists(res *gate.Result, ref name.Reference) error {
 	data, err := res.Released(1)
 	if err != nil {
@@ -211,7 +213,8 @@ func fieldExists(res *gate.Result, ref name.Reference) error {
 	return nil
 }
 
-// subjectOf reads what an explanation is about: a resource, a field (VAULT/PATH#FIELD), or a reference as a run has it.
+// parseSubject parses the target of an explanation: a resource, a field (VAULT/PATH#FIELD), or a
+// reference.
 func subjectOf(action policy.Action, text string) (t gate.Subject, err error) {
 	t = gate.Subject{Action: action, Name: text}
 	switch field := strings.Contains(text, "#"); {
@@ -254,8 +257,8 @@ func subjectOf(action policy.Action, text string) (t gate.Subject, err error) {
 	return t, err
 }
 
-// resourceOf reads the resource that an explanation is about: "VAULT/PATH", "VAULT", "user/NAME", …, or nothing for the cluster.
-// The action decides which of them it is.
+// parseResource parses the resource of an explanation: "VAULT/PATH", "VAULT", "user/NAME", …, or ""
+// for the cluster. The action determines the expected form.
 func resourceOf(action policy.Action, text string) (policy.Resource, error) {
 	if !policy.IsAction(action) {
 		return policy.Resource{}, apierror.Invalid("action", "there is no such action: see docs/policies.md")

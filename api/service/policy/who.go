@@ -20,10 +20,11 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// unnamedDraft names a draft that replaces no policy.
+// unnamedDraft is the name of a draft that replaces no policy.
 const unnamedDraft = "draft"
 
-// Who lists everybody who can get a secret's value. It needs the right to explain the requests of others.
+// Who lists the principals that can access a secret's value. It requires the policy.explain
+// permission for other principals.
 func (s *Service) Who(ctx context.Context, req *hizov1.WhoCanRequest) (*hizov1.WhoCanResponse, error) {
 	resource, field, _ := strings.Cut(strings.TrimPrefix(req.GetResource(), name.Scheme), "#")
 	of, err := name.ParseResource(resource)
@@ -76,7 +77,8 @@ func (s *Service) Who(ctx context.Context, req *hizov1.WhoCanRequest) (*hizov1.W
 	})
 }
 
-// checkSpelling refuses a mistyped secret or field, for which the response would leave people out.
+// checkSpelling rejects a mistyped secret or field, for which the response would be misleadingly
+// short.
 func checkSpelling(a *gate.Attempt, of name.Resource, field string) error {
 	if _, ok := a.Store.Secret(of.Vault, of.Path); !ok {
 		return apierror.NotFound("there is no secret %s: check its spelling", of)
@@ -127,7 +129,7 @@ func compileDraft(store *fsm.Store, req *hizov1.WhoCanRequest) (*policy.Set, str
 	return set, n, err
 }
 
-// policiesBeside returns all stored policies but one.
+// policiesExcept returns all stored policies except the one named n.
 func policiesBeside(store *fsm.Store, n string) (sources []policy.Source) {
 	for _, p := range store.Policies() {
 		if p.Name != n {
@@ -151,7 +153,7 @@ func allPrincipals(store *fsm.Store) (principals []string) {
 type accessRoute struct {
 	action     policy.Action
 	resource   policy.Resource
-	references []string // that a policy gives; none: all
+	references []string // the references that a policy would grant; empty: all
 	grants     map[string][]*hizov1.AccessPath
 }
 
@@ -197,7 +199,8 @@ func pipelinePaths(store *fsm.Store, matches func(reference string) bool) map[st
 	return paths
 }
 
-// pathsOf returns the paths of one principal, for the action of the request or, without one, for all.
+// pathsOf returns the access paths of one principal for the request's action, or for all actions if
+// it has none.
 func pathsOf(set *policy.Set, q policy.Request, routes []accessRoute) (paths []*hizov1.AccessPath) {
 	asked := q.Action
 	reach := func(action policy.Action, granted bool) (policy.Reach, bool) {
@@ -209,7 +212,7 @@ func pathsOf(set *policy.Set, q policy.Request, routes []accessRoute) (paths []*
 		p.Principal, p.Action, p.DependsOn = q.Principal.String(), string(q.Action), request.PolicyNames(dependsOn)
 		paths = append(paths, p)
 	}
-	if r, ok := reach(policy.Reveal, false); ok { // no permit gives this without the role
+	if r, ok := reach(policy.Reveal, false); ok { // no policy can permit this without the role
 		add(&hizov1.AccessPath{Kind: "role", Name: policy.SecurityEngineer, RevokeCommand: "hizo role revoke " + policy.SecurityEngineer + " " + q.Principal.Name}, r.MaybeForbids)
 	}
 	for _, route := range routes {

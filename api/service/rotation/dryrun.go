@@ -11,8 +11,8 @@ import (
 	"github.com/hizo/hizo/api/policy"
 )
 
-// DryRun performs a dry run of a rotation. That sends values to the server, so it takes the right to
-// run the rotation.
+// DryRun checks a rotation without changing anything. It sends credentials to the server, so it
+// requires the rotation.run permission.
 func (s *Service) DryRun(ctx context.Context, req *hizov1.RotationRequest) (*hizov1.DryRunRotationResponse, error) {
 	t, err := request.OnSecret(policy.RotationRun, req.GetVault(), req.GetPath())
 	if err != nil {

@@ -16,10 +16,11 @@ import (
 
 const (
 	maxFollows = 256         // open streams of Follow on one node
-	followLook = time.Second // how often a stream looks at consumers and at the caller's rights
+	followLook = time.Second // interval at which a stream polls the consumers and rechecks permissions
 )
 
-// Follow streams the state of one rotation. It checks the caller's rights after reading each state and before sending it.
+// Follow streams the state of one rotation. It rechecks the caller's permissions after reading each
+// state and before sending it.
 func (s *Service) Follow(req *hizov1.RotationRequest, stream grpc.ServerStreamingServer[hizov1.FollowRotationResponse]) error {
 	t, err := request.OnSecret(policy.RotationShow, req.GetVault(), req.GetPath())
 	if err != nil {
@@ -41,7 +42,7 @@ func (s *Service) Follow(req *hizov1.RotationRequest, stream grpc.ServerStreamin
 		if now.Rotation, err = s.loadRotation(ctx, res, req.Vault, req.Path); err != nil {
 			return err
 		}
-		now.History = rotationHistory(res.Store, req) // read second, so that it has every attempt that the state shows as ended
+		now.History = rotationHistory(res.Store, req) // read after the state, so that it includes every attempt that the state shows as finished
 		consumers, next := res.Store.VaultConsumers(req.Vault, req.Path+"\x00", "", s.limits.ListPage)
 		a, err := s.gate.Recheck(ctx, res, call)
 		if err != nil {

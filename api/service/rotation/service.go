@@ -28,7 +28,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Engine is what the API needs of the engine that rotates; *rotate.Engine is one.
+// Engine is the part of *rotate.Engine that the service uses.
 type Engine interface {
 	// Check reports what is wrong with the options of a target.
 	Check(kind string, options map[string]string) error
@@ -51,10 +51,10 @@ type Config struct {
 type Service struct {
 	hizov1.UnimplementedRotationServiceServer
 	gate    *gate.Gate
-	node    cluster.Leader // for the engine, which releases values on record
+	node    cluster.Leader // for the engine, which audits the values that it reads
 	limits  *request.Limits
 	engine  Engine          // nil: this node has no targets
-	ctx     context.Context // ends with the server
+	ctx     context.Context // canceled when the server shuts down
 	follows request.Semaphore
 }
 
@@ -74,11 +74,11 @@ func New(c Config) *Service {
 const (
 	defaultDeadline = 24 * time.Hour
 	maxGrace        = 90 * 24 * time.Hour
-	maxShowWait     = 3 * time.Second // shorter than a client waits for one attempt
-	maxTargetKind   = 64              // bytes of it in a record
+	maxShowWait     = 3 * time.Second // shorter than the client's per-attempt timeout
+	maxTargetKind   = 64              // bytes of the target name in an audit record
 )
 
-// Set stores a schedule.
+// Set creates or updates the rotation of a secret.
 func (s *Service) Set(ctx context.Context, req *hizov1.SetRotationRequest) (*hizov1.Rotation, error) {
 	t, err := request.OnSecret(policy.RotationSet, req.GetVault(), req.GetPath())
 	if err != nil {
@@ -89,7 +89,8 @@ func (s *Service) Set(ctx context.Context, req *hizov1.SetRotationRequest) (*hiz
 	checked := sync.OnceValues(func() (*planned, error) { return s.parseRotation(ctx, req) })
 	subjects := []gate.Subject{t}
 	if admin := req.GetOptions()[rotation.OptionAdmin]; admin != "" {
-		// The rotation will use the admin credential. The caller needs a right for that, and it has a record of its own.
+		// The rotation will use the admin credential. That requires its own permission, and is
+		// audited separately.
 		where, err := name.ParseResource(admin)
 		if err != nil {
 			return nil, err
@@ -136,8 +137,9 @@ func (s *Service) Set(ctx context.Context, req *hizov1.SetRotationRequest) (*hiz
 	return s.loadRotation(ctx, res, req.GetVault(), req.GetPath())
 }
 
-// fitsAttempt refuses settings that would give the values of an attempt under way another meaning. Another target could finish without the
-// server, and another mode or field would take back the wrong password.
+// checkActiveAttempt rejects settings that would change the meaning of an attempt in progress. With
+// another target the attempt could finish without the server, and with another mode or field it
+// would roll back the wrong password.
 func fitsAttempt(a *gate.Attempt, next *fsm.Rotation) error {
 	meaning := func(r *fsm.Rotation) [5]any {
 		o := r.Options.Map()
@@ -146,7 +148,7 @@ func fitsAttempt(a *gate.Attempt, next *fsm.Rotation) error {
 	if have, ok := a.Store.Rotation(next.Vault, next.Path); !ok || meaning(&have) == meaning(next) {
 		return nil
 	}
-	a.DependOn(fsm.ObjRotation(next.Vault, next.Path)) // only here, because each step of a rotation would make the gate retry
+	a.DependOn(fsm.ObjRotation(next.Vault, next.Path)) // only in this case; otherwise every rotation step would make the gate retry
 	if have, _ := a.Store.Rotation(next.Vault, next.Path); have.Attempt.State != fsm.RotationIdle {
 		return apierror.Invalid("options", "rotation %d is under way, so the target, the mode and the fields can't change until it has ended: "+
 			"see `hizo rotation status %s/%s`", have.Number, have.Vault, have.Path)
@@ -154,14 +156,15 @@ func fitsAttempt(a *gate.Attempt, next *fsm.Rotation) error {
 	return nil
 }
 
-// planned is a rotation that a request asks for, with its schedule.
+// parsedRotation is a validated rotation with its parsed schedule.
 type planned struct {
 	fsm.Rotation
 	schedule *schedule.Schedule
 }
 
-// checkRoom refuses a new or larger rotation if all rotations together would pass their limit. Concurrent calls don't see each other,
-// so they may pass it by their own size.
+// checkTotalSize rejects a new or larger rotation if all rotations together would exceed
+// Limits.Rotations. Concurrent calls do not see each other, so each can exceed the limit by its own
+// size.
 func (s *Service) checkRoom(store *fsm.Store, r *fsm.Rotation) error {
 	size := rotationSize(r)
 	if old, ok := store.Rotation(r.Vault, r.Path); ok {
@@ -178,7 +181,7 @@ func (s *Service) checkRoom(store *fsm.Store, r *fsm.Rotation) error {
 	return nil
 }
 
-// rotationSize is about how many bytes a rotation takes in the leader's memory.
+// rotationSize estimates the bytes that a rotation takes in the leader's memory.
 func rotationSize(r *fsm.Rotation) int {
 	size := 1024 + 2*(len(r.Vault)+len(r.Path)) + len(r.Cron) + len(r.Zone) + len(r.Window)
 	for _, o := range r.Options {
@@ -253,14 +256,14 @@ func errNoTargets() error {
 	return apierror.Newf(hizov1.ReasonTarget, "this node rotates nothing, because it was started without targets")
 }
 
-// loadRotation describes the rotation as it is now.
+// loadRotation returns the current state of a rotation.
 func (s *Service) loadRotation(ctx context.Context, res *gate.Result, vault, path string) (*hizov1.Rotation, error) {
 	r, ok := res.Store.Rotation(vault, path)
 	if !ok {
-		return nil, apierror.New(hizov1.ReasonNotFound) // deleted in between
+		return nil, apierror.New(hizov1.ReasonNotFound) // never set, or deleted concurrently
 	}
 	out := s.describe(res.Store, &r)
-	if head, _ := res.Store.Secret(vault, path); r.Attempt.State == fsm.RotationIdle { // those that the last rotation has left behind
+	if head, _ := res.Store.Secret(vault, path); r.Attempt.State == fsm.RotationIdle { // consumers still on a version from before the last rotation
 		s.addLagging(out, res.Store.Lagging(vault, path, head.Current))
 	}
 	addRecipients(out, res.Store, &r)
@@ -317,7 +320,8 @@ func (s *Service) addLagging(out *hizov1.Rotation, lagging []fsm.Consumer) {
 	}
 }
 
-// serverMayHave lists the versions that the server may accept, if the cluster can't tell.
+// serverMayHave lists the versions that the server may accept, if the cluster cannot tell which one
+// it has.
 func serverMayHave(store *fsm.Store, r *fsm.Rotation) (versions []uint32) {
 	switch {
 	case r.Stuck():
@@ -354,7 +358,7 @@ func (s *Service) List(ctx context.Context, req *hizov1.ListRotationsRequest) (*
 	})
 }
 
-// Get describes one rotation. On demand it first waits for a change.
+// Get returns one rotation. If the request has a revision, it first waits for a change.
 func (s *Service) Get(ctx context.Context, req *hizov1.GetRotationRequest) (*hizov1.Rotation, error) {
 	t, err := request.OnSecret(policy.RotationShow, req.GetVault(), req.GetPath())
 	if err != nil {
@@ -366,7 +370,7 @@ func (s *Service) Get(ctx context.Context, req *hizov1.GetRotationRequest) (*hiz
 	})
 }
 
-// awaitRotation waits until the rotation has another revision than the client knows, but only for a moment.
+// awaitRotation waits up to maxPollWait for the revision to differ from the client's.
 func (s *Service) awaitRotation(ctx context.Context, store *fsm.Store, req *hizov1.GetRotationRequest) {
 	if req.GetAfter() == 0 {
 		return
@@ -377,15 +381,15 @@ func (s *Service) awaitRotation(ctx context.Context, store *fsm.Store, req *hizo
 	store.WaitOutdated(ctx, fsm.Read{Object: fsm.ObjRotation(req.GetVault(), req.GetPath()), Index: req.GetAfter()})
 }
 
-// Run asks for an attempt.
+// Run requests an immediate attempt.
 func (s *Service) Run(ctx context.Context, req *hizov1.RotationRequest) (*hizov1.RunRotationResponse, error) {
 	return s.run(ctx, req, "", func(*gate.Attempt) (fsm.Body, error) {
 		return &fsm.RotationRun{Vault: req.GetVault(), Path: req.GetPath()}, nil
 	})
 }
 
-// Reset asks for an attempt that does not prove the current value. The administrator then sets the password of whichever account the
-// secret names.
+// Reset requests an attempt that skips verifying the current value. The admin credential then sets
+// the password of whichever account the secret names.
 func (s *Service) Reset(ctx context.Context, req *hizov1.RotationRequest) (*hizov1.RunRotationResponse, error) {
 	return s.run(ctx, req, "reset: without proof of the current value", func(a *gate.Attempt) (fsm.Body, error) {
 		r, _ := a.Store.Rotation(req.GetVault(), req.GetPath())
@@ -418,7 +422,7 @@ func (s *Service) Pause(ctx context.Context, req *hizov1.RotationRequest) (*hizo
 	return s.pause(ctx, req, true)
 }
 
-// Resume lets the schedule begin again.
+// Resume restarts the schedule.
 func (s *Service) Resume(ctx context.Context, req *hizov1.RotationRequest) (*hizov1.Rotation, error) {
 	return s.pause(ctx, req, false)
 }
@@ -452,7 +456,7 @@ func (s *Service) pause(ctx context.Context, req *hizov1.RotationRequest, paused
 	return s.loadRotation(ctx, res, req.GetVault(), req.GetPath())
 }
 
-// History lists ended attempts.
+// History lists finished attempts.
 func (s *Service) History(ctx context.Context, req *hizov1.RotationRequest) (*hizov1.RotationHistoryResponse, error) {
 	t, err := request.OnSecret(policy.RotationShow, req.GetVault(), req.GetPath())
 	if err != nil {

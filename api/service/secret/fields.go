@@ -20,7 +20,8 @@ import (
 // maxCompared bounds the versions of one call of Fields, so that the names of all their fields fit into one message.
 const maxCompared = 8
 
-// Fields names the fields of versions. Comparing their values is a reveal: a caller could store a guess and compare it.
+// Fields returns the field names of versions. Comparing values requires the reveal permission,
+// because a comparison can confirm a guess.
 func (s *Service) Fields(ctx context.Context, req *hizov1.FieldsRequest) (*hizov1.FieldsResponse, error) {
 	if n := len(req.GetRefs()); n == 0 || n > maxCompared {
 		return nil, apierror.Invalid("refs", "name one secret at least and %d at most", maxCompared)
@@ -72,7 +73,7 @@ func (s *Service) Fields(ctx context.Context, req *hizov1.FieldsRequest) (*hizov
 	return out, nil
 }
 
-// groupsOf numbers the values of one field, as FieldsResponse describes it.
+// groupsOf numbers the values of one field, as documented on FieldsResponse.
 func groupsOf(field string, values []map[string]secret.Bytes, compare bool) []uint32 {
 	groups := make([]uint32, len(values))
 	var seen []secret.Bytes

@@ -25,8 +25,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Inject releases values, encrypted to the key of one execution, after their records have committed. It releases all values of a
-// request or none.
+// Inject releases values, encrypted to the key of one execution, after their audit records have
+// committed. It releases all requested values or none.
 func (s *Service) Inject(ctx context.Context, req *hizov1.InjectRequest) (*hizov1.InjectResponse, error) {
 	if req.GetWhole() != nil {
 		return s.injectWhole(ctx, req)
@@ -47,25 +47,25 @@ func (s *Service) Inject(ctx context.Context, req *hizov1.InjectRequest) (*hizov
 type injection struct {
 	*Service
 	req     *hizov1.InjectRequest
-	given   []grant.Reference   // of the request
-	checked func() error        // checks the execution key once, and only for callers who may have values
+	given   []grant.Reference   // references in the request
+	checked func() error        // validates the execution key once, and only for authorized callers
 	sealed  map[string]struct{} // variables whose sealed values are in the request
 
 	// Reset in each attempt.
 	*gate.Run
 	refs    []grant.Reference // those of the request, then those of the pipeline
 	seals   []sealedVariable
-	leases  []fsm.PipelineVariable // and upstreams and composed variables: the client makes their values
+	leases  []fsm.PipelineVariable // leases, upstreams and composed variables: the client builds their values
 	missing []string
-	values  []*grant.OpenedValue // of seals
+	values  []*grant.OpenedValue // the decrypted seals
 
 	size int // bytes of the values in the response so far
 }
 
-// sealedVariable is a sealed value that is opened.
+// sealedVariable is a sealed value to decrypt.
 type sealedVariable struct{ variable, text string }
 
-// newInjection checks everything of a request that does not depend on the state.
+// newInjection performs the validation that does not depend on the state.
 func (s *Service) newInjection(req *hizov1.InjectRequest) (*injection, error) {
 	in := &injection{Service: s, req: req, sealed: make(map[string]struct{}, len(req.GetSealed()))}
 	switch {
@@ -112,7 +112,7 @@ func (s *Service) newInjection(req *hizov1.InjectRequest) (*injection, error) {
 	return in, nil
 }
 
-// prepare finds out what is to be released, and whether the caller's pipeline grants it.
+// prepare determines what to release, and whether the caller's pipeline grants it.
 func (in *injection) prepare(a *gate.Attempt) error {
 	var err error
 	if in.Run, err = a.CallerRun(); err != nil {
@@ -175,7 +175,7 @@ func (in *injection) addDeclared() error {
 		case v.Reference != "":
 			in.leases = append(in.leases, v)
 		case len(v.SealedValue) > 0:
-			if _, given := in.sealed[v.Name]; !given { // opening refuses the value of the request
+			if _, given := in.sealed[v.Name]; !given { // if it was given, sealedSubject denies the request
 				in.seals = append(in.seals, sealedVariable{v.Name, string(v.SealedValue)})
 			}
 		default:
@@ -187,7 +187,8 @@ func (in *injection) addDeclared() error {
 	return nil
 }
 
-// sealedSubject is the subject for one sealed value. The digest in the audit record tells which value it was.
+// sealedSubject returns the subject for one sealed value. The audit record identifies the value by
+// its digest.
 func (in *injection) sealedSubject(a *gate.Attempt, v sealedVariable) gate.Subject {
 	digest := sha256.Sum256([]byte(v.text))
 	t := grant.OnOwnPipeline(a, in.Run, "variable "+v.variable+" "+auditquery.SealedValueID(digest[:]))
@@ -208,8 +209,8 @@ func (in *injection) sealedSubject(a *gate.Attempt, v sealedVariable) gate.Subje
 	return t
 }
 
-// body opens the sealed values. It has to be done before the record, which otherwise would show the release of a value that does
-// not open.
+// body decrypts the sealed values before the commit, so that the audit log never shows the release
+// of a value that cannot be decrypted.
 func (in *injection) body(a *gate.Attempt) (fsm.Body, error) {
 	in.wipe() // the values of an earlier attempt
 	if err := in.checked(); err != nil {
@@ -240,7 +241,7 @@ func (in *injection) body(a *gate.Attempt) (fsm.Body, error) {
 	return grant.ReleaseBody(a.Store, fsm.Delivery{Injection: body, Lifetime: in.lifetime().Milliseconds(), Consumer: in.req.GetConsumer()}), nil
 }
 
-// lifetime is the time from the release to its end date; 0: there is none.
+// lifetime is how long the caller will use the values; 0: unknown.
 func (in *injection) lifetime() time.Duration {
 	return time.Duration(in.req.GetLifetimeSeconds()) * time.Second
 }
@@ -372,7 +373,7 @@ func (in *injection) sealVariable(out *hizov1.InjectResponse, v *hizov1.InjectRe
 	return err
 }
 
-// countBytes stops a response that can't be sent, before it takes much memory.
+// countBytes fails an oversized response early, before it uses much memory.
 func (in *injection) countBytes(value secret.Bytes) error {
 	if in.size += len(value.Reveal()); in.size > in.limits.MaxResponseSize() {
 		return apierror.Newf(hizov1.ReasonTooLarge, "the values of one run have at most %d bytes: store large data elsewhere and its key here", in.limits.MaxResponseSize())
@@ -380,7 +381,8 @@ func (in *injection) countBytes(value secret.Bytes) error {
 	return nil
 }
 
-// checkSize bounds what every node has to read for a large pipeline: as much as the largest request without one.
+// checkSize limits the data that every node must read for a large pipeline to that of the largest
+// plain request.
 func (in *injection) checkSize(store *fsm.Store, reads []fsm.Ref) error {
 	if len(reads) <= in.limits.Refs {
 		return nil

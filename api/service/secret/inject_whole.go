@@ -19,8 +19,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// injectWhole serves a caller that names a secret and no fields, as the clients of Vault do at the
-// agent.
+// injectWhole serves a request for a whole secret, which the agent makes on behalf of Vault
+// clients.
 func (s *Service) injectWhole(ctx context.Context, req *hizov1.InjectRequest) (*hizov1.InjectResponse, error) {
 	if len(req.GetRefs())+len(req.GetSealed()) > 0 || req.GetPipeline() || req.GetLifetimeSeconds() > 0 {
 		return nil, apierror.Invalid("whole", "a request for a whole secret asks for nothing else: split the request")
@@ -63,8 +63,8 @@ func (s *Service) injectWhole(ctx context.Context, req *hizov1.InjectRequest) (*
 	return sealWhole(res, req, refs)
 }
 
-// grantedFields sets the subjects of an attempt: all fields if the caller may have them, and
-// otherwise those that its pipeline names.
+// grantedFields sets the attempt's subjects: all fields if the caller may inject them, otherwise
+// those that its pipeline references.
 func (s *Service) grantedFields(a *gate.Attempt, t gate.Subject, w *hizov1.InjectRequest_Whole) ([]name.Reference, error) {
 	run, err := a.CallerRun()
 	if err != nil {
@@ -83,7 +83,8 @@ func (s *Service) grantedFields(a *gate.Attempt, t gate.Subject, w *hizov1.Injec
 	if !s.gate.Allows(a, subject(all)) {
 		head, _ := a.Store.Secret(all.Vault, all.Path)
 		for _, ref := range grant.SecretReferences(run) {
-			// A grant of the current version also holds for a caller who names that version by its number.
+			// A grant of the current version also applies if the caller requests that version by
+			// number.
 			fits := ref.Version == all.Version || ref.Version == 0 && w.GetVersion() == head.Current
 			if ref.Resource == all.Resource && fits && !slices.Contains(refs, ref) {
 				refs = append(refs, ref)
@@ -137,7 +138,8 @@ func sealWhole(res *gate.Result, req *hizov1.InjectRequest, refs []name.Referenc
 	return out, nil
 }
 
-// grantedVersions tells what a watch of the secret would have told, and its metadata. It needs the same right.
+// grantedVersions returns a secret's versions and metadata. A watch would reveal the same versions,
+// so it requires the watch permission.
 func (s *Service) grantedVersions(ctx context.Context, t gate.Subject, w *hizov1.InjectRequest_Whole) (*hizov1.InjectResponse, error) {
 	t.Action, t.Fallback, t.Detail = policy.Watch, policy.Inject, "list of versions"
 	call := &gate.Call{Prepare: func(a *gate.Attempt) error { return a.SetSubjects([]gate.Subject{t}) }}
@@ -153,7 +155,7 @@ func (s *Service) grantedVersions(ctx context.Context, t gate.Subject, w *hizov1
 	})
 }
 
-// grantedPaths names the secrets of a vault to which the caller's pipeline refers.
+// grantedPaths lists the secrets in a vault that the caller's pipeline references.
 func (s *Service) grantedPaths(ctx context.Context, vault string) (*hizov1.InjectResponse, error) {
 	in := &injection{}
 	call := &gate.Call{Prepare: func(a *gate.Attempt) (err error) {

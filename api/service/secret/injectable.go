@@ -13,8 +13,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// ListInjectable names the secrets that the caller may have injected. A secret that it may not have
-// leaves no trace in the response.
+// ListInjectable lists the secrets that the caller may inject. The response, including its cursor,
+// reveals nothing about other secrets.
 func (s *Service) ListInjectable(ctx context.Context, req *hizov1.ListInjectableRequest) (*hizov1.ListInjectableResponse, error) {
 	limit, err := s.limits.PageSize(req.GetLimit())
 	if err != nil {

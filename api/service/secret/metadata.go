@@ -58,7 +58,7 @@ func (s *Service) PutMetadata(ctx context.Context, req *hizov1.PutMetadataReques
 	return &hizov1.PutMetadataResponse{}, nil
 }
 
-// customOf returns the metadata of a path, or nil.
+// loadMetadata returns the metadata of a path, or nil.
 func customOf(store *fsm.Store, vault, path string) *hizov1.SecretMetadata {
 	stored, ok := store.Metadata(vault, path)
 	if !ok {

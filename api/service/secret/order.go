@@ -7,13 +7,13 @@ import (
 	"github.com/hizo/hizo/api/gate"
 )
 
-// reservations gives version numbers to concurrent puts to one path. Without it, all of them would
-// encrypt for the same number, and Apply would accept only one. The numbers are a guess of the
-// leader: Apply decides, and a wrong number costs another attempt.
+// reservations assigns version numbers to concurrent puts to one path. Without it they would all
+// encrypt for the same number, and Apply would accept only one. The numbers are optimistic: Apply
+// checks them, and a wrong one costs a retry.
 //
-// A put holds its number from reserve until done. The commands must enter the log in the order of
-// their numbers, so each put waits until the one before it is queued for the log. If a put fails,
-// the numbers behind it are wrong: the line is broken, and new puts wait until it is empty.
+// A put holds its number from reserve until done. Commands must enter the log in version order, so
+// each put waits until its predecessor is enqueued. If a put fails, the numbers after it are wrong:
+// the queue is marked broken, and new puts wait until it has drained.
 type reservations struct {
 	mu    sync.Mutex
 	lines map[string]*line
@@ -23,7 +23,7 @@ type line struct {
 	next    uint32
 	holders int
 	broken  bool
-	alone   bool          // accepts no further holder
+	alone   bool          // accepts no more holders
 	tail    chan struct{} // closed when the command of the newest holder is queued
 	empty   chan struct{} // closed when the last holder is done
 }
@@ -37,9 +37,9 @@ type reservation struct {
 
 func newReservations() *reservations { return &reservations{lines: make(map[string]*line)} }
 
-// reserve waits to join the queue of a path. next returns the next version number by the state. A
-// put that was refused too often asks for a line alone, and so does one that reads the version
-// before it.
+// reserve waits to join the queue of a path. next returns the next version number according to the
+// state. A put requests exclusive use of the queue on its last attempt, or if it reads the previous
+// version.
 func (rs *reservations) reserve(ctx context.Context, path string, alone bool, next func() uint32) (*reservation, error) {
 	for {
 		rs.mu.Lock()
@@ -52,7 +52,7 @@ func (rs *reservations) reserve(ctx context.Context, path string, alone bool, ne
 		if !l.broken && !l.alone && !alone {
 			return rs.enter(path, l), nil
 		}
-		l.alone = true // so that a steady stream of puts does not keep the line open for ever
+		l.alone = true // so that a steady stream of puts cannot starve this one
 		empty := l.empty
 		rs.mu.Unlock()
 		select {
@@ -63,7 +63,7 @@ func (rs *reservations) reserve(ctx context.Context, path string, alone bool, ne
 	}
 }
 
-// enter adds a holder. rs.mu is held, and released here.
+// enter adds a holder. The caller holds rs.mu, and enter releases it.
 func (rs *reservations) enter(path string, l *line) *reservation {
 	defer rs.mu.Unlock()
 	r := &reservation{version: l.next, ordering: gate.Ordering{After: l.tail}}
@@ -74,7 +74,7 @@ func (rs *reservations) enter(path string, l *line) *reservation {
 	var once sync.Once
 	r.ordering.Enqueued = func() { once.Do(func() { close(mine) }) }
 	r.done = func(ok bool) {
-		r.ordering.Enqueued() // so that nobody waits for a put that is gone
+		r.ordering.Enqueued() // unblock the successor of a put that failed
 		rs.mu.Lock()
 		defer rs.mu.Unlock()
 		l.broken = l.broken || !ok

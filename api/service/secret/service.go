@@ -79,7 +79,8 @@ type writeRequest interface {
 	GetRetryKey() string
 }
 
-// storeVersion appends the version that encrypt makes. If encrypt reads the secret, alone has it wait for the writes before it.
+// storeVersion appends the version that encrypt returns. Set exclusive if encrypt reads the secret;
+// the write then waits for earlier writes to finish.
 func (s *Service) storeVersion(ctx context.Context, t gate.Subject, req writeRequest, current *uint32, alone bool,
 	encrypt func(a *gate.Attempt, vault fsm.Vault, version uint32) (fsm.EncryptedValue, error),
 ) (*hizov1.PutResponse, error) {
@@ -100,7 +101,7 @@ func (s *Service) storeVersion(ctx context.Context, t gate.Subject, req writeReq
 	res, err := s.gate.Do(ctx, &gate.Call{
 		Subjects: []gate.Subject{t}, Mutation: req,
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
-			leave(false) // the reservation of an earlier attempt
+			leave(false) // release the reservation of an earlier attempt
 			vault, err := a.FindVault(req.GetVault())
 			if err != nil {
 				return nil, err
@@ -141,7 +142,7 @@ func (s *Service) storeVersion(ctx context.Context, t gate.Subject, req writeReq
 	return out, nil
 }
 
-// parseValue checks the fields of a new version. The caller wipes them in the end.
+// parseValue validates the fields of a new version. The caller must wipe the result.
 func (s *Service) parseValue(fields map[string][]byte) (map[string]secret.Bytes, error) {
 	if len(fields) > s.limits.Fields {
 		return nil, apierror.Invalid("fields", "a secret has at most %d fields: use several secrets", s.limits.Fields)
@@ -161,7 +162,7 @@ func (s *Service) parseValue(fields map[string][]byte) (map[string]secret.Bytes,
 	return value, nil
 }
 
-// Reveal releases a value in the clear, after its record has committed.
+// Reveal releases a plaintext value, after its audit record has committed.
 func (s *Service) Reveal(ctx context.Context, req *hizov1.RevealRequest) (*hizov1.RevealResponse, error) {
 	t, err := request.OnSecret(policy.Reveal, req.GetVault(), req.GetPath())
 	if err != nil {
@@ -176,7 +177,8 @@ func (s *Service) Reveal(ctx context.Context, req *hizov1.RevealRequest) (*hizov
 	ref := fsm.Ref{Vault: req.GetVault(), Path: req.GetPath(), Version: req.GetVersion()}
 	call := &gate.Call{Subjects: []gate.Subject{t}, Reason: req.GetReason()}
 	call.Body = func(a *gate.Attempt) (fsm.Body, error) {
-		// The record names only a field that exists, because people also paste values into --field.
+		// Audit the field name only if the field exists, because users sometimes paste a secret
+		// into --field.
 		if f := req.GetField(); f != "" && a.IsFieldName(ref, f) {
 			call.Detail = "field " + f
 		}
@@ -217,7 +219,7 @@ func (s *Service) Reveal(ctx context.Context, req *hizov1.RevealRequest) (*hizov
 	return out, nil
 }
 
-// List names the secrets of a vault.
+// List lists the secrets of a vault.
 func (s *Service) List(ctx context.Context, req *hizov1.ListSecretsRequest) (*hizov1.ListSecretsResponse, error) {
 	vault := req.GetVault()
 	if _, err := name.Vault(vault); err != nil {
@@ -296,12 +298,12 @@ func (s *Service) Delete(ctx context.Context, req *hizov1.ChangeVersionsRequest)
 	return s.changeVersions(ctx, policy.Delete, req, func(b fsm.SecretDelete) fsm.Body { return &b })
 }
 
-// Undelete brings deleted versions back.
+// Undelete restores deleted versions.
 func (s *Service) Undelete(ctx context.Context, req *hizov1.ChangeVersionsRequest) (*hizov1.ChangeVersionsResponse, error) {
 	return s.changeVersions(ctx, policy.Undelete, req, func(b fsm.SecretDelete) fsm.Body { return (*fsm.SecretRestore)(&b) })
 }
 
-// Destroy removes versions and their data keys for good.
+// Destroy permanently removes versions and their data keys.
 func (s *Service) Destroy(ctx context.Context, req *hizov1.ChangeVersionsRequest) (*hizov1.ChangeVersionsResponse, error) {
 	if len(req.GetVersions()) == 0 {
 		return nil, apierror.Invalid("versions", "say which versions to destroy: it can't be taken back")
@@ -356,7 +358,7 @@ func changeableVersions(a *gate.Attempt, req *hizov1.ChangeVersionsRequest) (num
 	return numbers
 }
 
-// Purge removes a secret with all its versions for good.
+// Purge permanently removes a secret with all its versions.
 func (s *Service) Purge(ctx context.Context, req *hizov1.PurgeRequest) (*hizov1.PurgeResponse, error) {
 	t, err := request.OnSecret(policy.Destroy, req.GetVault(), req.GetPath())
 	if err != nil {

@@ -19,7 +19,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Update makes a new version from an existing one. It never compares values: the caller may lack the right to reveal them.
+// Update creates a new version from an existing one. It never compares values, because the caller
+// may lack the reveal permission.
 func (s *Service) Update(ctx context.Context, req *hizov1.UpdateRequest) (*hizov1.PutResponse, error) {
 	t, err := request.OnSecret(policy.Put, req.GetVault(), req.GetPath())
 	if err != nil {
@@ -92,7 +93,7 @@ func markJSON(value map[string]secret.Bytes, fields []string) error {
 	return nil
 }
 
-// refuseDrop is an error if the current version has fields that a put lacks.
+// checkDroppedFields returns an error if the current version has fields that the put lacks.
 func refuseDrop(a *gate.Attempt, req *hizov1.PutRequest) error {
 	current, err := a.OpenDraft(fsm.Ref{Vault: req.GetVault(), Path: req.GetPath()})
 	if apierror.Code(err) == codes.NotFound {
@@ -106,7 +107,7 @@ func refuseDrop(a *gate.Attempt, req *hizov1.PutRequest) error {
 		_, kept := req.GetFields()[field]
 		return kept
 	})
-	if len(dropped) == 0 || req.Cas != nil && req.GetCas() != current.From.Version { // Apply refuses the latter
+	if len(dropped) == 0 || req.Cas != nil && req.GetCas() != current.From.Version { // Apply rejects a CAS mismatch
 		return nil
 	}
 	names := request.Truncate(strings.Join(dropped, ", "), 1000)

@@ -22,10 +22,11 @@ import (
 
 const (
 	minKeepSeconds = 86400            // except in development clusters
-	confirmMargin  = 10 * time.Second // for a confirmation to commit: Apply wants the whole delay from then on
+	confirmMargin  = 10 * time.Second // time for the confirmation to commit; Apply requires the full delay after that
 )
 
-// PutSink proposes a sink. A change never takes over the old credential, so nobody can have it sent to another receiver.
+// PutSink proposes a sink. A change never inherits the old credential, so it cannot redirect that
+// credential to another receiver.
 func (s *Service) PutSink(ctx context.Context, req *hizov1.PutSinkRequest) (*hizov1.SinkChange, error) {
 	credential := secret.New(req.GetCredential())
 	defer credential.Wipe()
@@ -54,7 +55,8 @@ func (s *Service) PutSink(ctx context.Context, req *hizov1.PutSinkRequest) (*hiz
 	})
 }
 
-// sameDestination reports whether a changed sink finds what it has stored before. The CA of a store changes over the years.
+// sameDestination reports whether a changed sink still writes to the same storage. It ignores the
+// CA, which may be replaced over time.
 func sameDestination(old, next fsm.Sink) bool {
 	before, after := old.Options.Map(), next.Options.Map()
 	delete(before, "ca")
@@ -74,7 +76,7 @@ func (s *Service) DeleteSink(ctx context.Context, req *hizov1.DeleteSinkRequest)
 		if !ok {
 			return noSink(req.GetName())
 		}
-		c.Sink.Archive = have.Archive // for whoever confirms
+		c.Sink.Archive = have.Archive // shown to the confirming user
 		return nil
 	})
 }
@@ -104,7 +106,7 @@ type changeRequest interface {
 	GetNow() bool
 }
 
-// propose takes a change through the gate. fill says what changes.
+// propose authorizes and commits a proposed change. fill populates the change.
 func (s *Service) propose(ctx context.Context, t gate.Subject, req changeRequest, fill func(*gate.Attempt, *fsm.SinkChange) error) (*hizov1.SinkChange, error) {
 	var out *hizov1.SinkChange
 	call := &gate.Call{Subjects: []gate.Subject{t}, Mutation: req}
@@ -116,7 +118,7 @@ func (s *Service) propose(ctx context.Context, t gate.Subject, req changeRequest
 		}
 		c := fsm.SinkChange{ID: id, By: a.Caller.Name}
 		err = fill(a, &c)
-		out = sinkChangeOut(c) // also with an error: a retry gets the stored result
+		out = sinkChangeOut(c) // set even on error, because a retry may replay a stored success
 		if out.InEffect = req.GetNow() || keepsLonger(a, c); err != nil {
 			return nil, err
 		}
@@ -131,7 +133,8 @@ func (s *Service) propose(ctx context.Context, t gate.Subject, req changeRequest
 	return out, nil
 }
 
-// changeID is the same for the retries of a request. It is made with a key, so nobody can find another change with the same id.
+// changeID derives an id that is stable across retries. It is a keyed hash, so an attacker cannot
+// construct a different change with the same id.
 func changeID(a *gate.Attempt, req proto.Message) (string, error) {
 	body, err := proto.MarshalOptions{Deterministic: true}.MarshalAppend(slices.Concat(a.RequestID[:], []byte(a.Caller.Name+"\x00")), req)
 	defer clear(body) // may hold a credential
@@ -145,7 +148,8 @@ func changeID(a *gate.Attempt, req proto.Message) (string, error) {
 	return hex.EncodeToString(sum[:8]), nil
 }
 
-// keepsLonger reports whether a change sets a retention that is not shorter. A forged retention counts as "for ever".
+// keepsLonger reports whether a change sets a retention that is at least as long as the current
+// one. A current retention with an invalid MAC counts as infinite.
 func keepsLonger(a *gate.Attempt, c fsm.SinkChange) bool {
 	have, ok := a.Store.Retention()
 	if ok && a.VerifyMAC(have, have.MAC, fsm.ObjRetention) != nil {
@@ -199,7 +203,7 @@ func (s *Service) ConfirmChange(ctx context.Context, req *hizov1.SinkChangeReque
 	return sinkChangeOut(c), nil
 }
 
-// CancelChange drops a change. One person may do that, because everything stays as it is.
+// CancelChange discards a pending change. It needs no second user, because it changes nothing.
 func (s *Service) CancelChange(ctx context.Context, req *hizov1.SinkChangeRequest) (*hizov1.CancelSinkChangeResponse, error) {
 	_, err := s.decide(ctx, policy.SinkCancel, req, func(_ *gate.Attempt, c *fsm.SinkChange) (fsm.Body, error) {
 		return &fsm.SinkCancel{ID: c.ID}, nil
@@ -207,7 +211,8 @@ func (s *Service) CancelChange(ctx context.Context, req *hizov1.SinkChangeReques
 	return &hizov1.CancelSinkChangeResponse{}, err
 }
 
-// decide takes a call about a proposed change through the gate. The audit record says what the change is.
+// decide authorizes and commits the confirmation or cancellation of a change. The audit record
+// describes the change.
 func (s *Service) decide(ctx context.Context, action policy.Action, req *hizov1.SinkChangeRequest, body func(*gate.Attempt, *fsm.SinkChange) (fsm.Body, error)) (c fsm.SinkChange, err error) {
 	if id, err := hex.DecodeString(req.GetId()); err != nil || len(id) != 8 {
 		return c, apierror.Invalid("id", "name the change by its 16 hexadecimal digits, which `hizo audit sink list` shows")

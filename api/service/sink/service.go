@@ -37,8 +37,8 @@ func New(c Config) *Service {
 
 const (
 	maxSinkOptions = 32
-	maxSinkBytes   = 16 << 10          // of all options of a sink, and of its credential
-	maxKeepSeconds = 100 * 365 * 86400 // of a retention and of a lock
+	maxSinkBytes   = 16 << 10          // limits all options of a sink together, and its credential
+	maxKeepSeconds = 100 * 365 * 86400 // limits the retention and the object lock
 )
 
 func onSink(action policy.Action, sinkName string) (gate.Subject, error) {
@@ -52,8 +52,8 @@ func noSink(sinkName string) error {
 	return apierror.NotFound("no sink %s is in effect: see `hizo audit sink list`", sinkName)
 }
 
-// validateSink reads the sink of a request. Call it after authorization: its errors describe this
-// node's configuration.
+// validateSink converts the sink of a request. Call it after authorization: its errors describe
+// this node's configuration.
 func (s *Service) validateSink(in *hizov1.Sink, credential secret.Bytes) (fsm.Sink, error) {
 	out := fsm.Sink{
 		Name: in.GetName(), Kind: in.GetKind(), Options: fsm.NewTargetOptions(in.GetOptions()), Private: in.GetPrivate(),
@@ -79,7 +79,8 @@ func (s *Service) validateSink(in *hizov1.Sink, credential secret.Bytes) (fsm.Si
 	return out, nil
 }
 
-// TestSink needs no second person, because the receiver gets no record but that of this call.
+// TestSink sends this call's own audit record to a receiver. It sends nothing else, so it needs no
+// second user.
 func (s *Service) TestSink(ctx context.Context, req *hizov1.TestSinkRequest) (*hizov1.TestSinkResponse, error) {
 	credential := secret.New(req.GetCredential())
 	defer credential.Wipe()
@@ -110,7 +111,7 @@ func (s *Service) TestSink(ctx context.Context, req *hizov1.TestSinkRequest) (*h
 	return &hizov1.TestSinkResponse{Sequence: res.Audit}, nil
 }
 
-// Resend has a range of records sent again, beside the new ones.
+// Resend sends a range of records again, alongside the new ones.
 func (s *Service) Resend(ctx context.Context, req *hizov1.ResendRequest) (*hizov1.ResendResponse, error) {
 	t, err := onSink(policy.SinkResend, req.GetName())
 	if err != nil {
@@ -123,7 +124,7 @@ func (s *Service) Resend(ctx context.Context, req *hizov1.ResendRequest) (*hizov
 		if !ok {
 			return nil, noSink(req.GetName())
 		}
-		// Two people have agreed on Sink.From, so one person gets nothing older sent.
+		// Two users approved Sink.From, so a single user cannot resend older records.
 		first, newest := max(a.Store.AuditFirst(), have.From), a.Store.AuditSize()-1
 		last := newest
 		if req.To != nil {
@@ -141,7 +142,7 @@ func (s *Service) Resend(ctx context.Context, req *hizov1.ResendRequest) (*hizov
 	return &hizov1.ResendResponse{}, nil
 }
 
-// GetSinks shows all sinks, the retention, and the changes that are not in effect yet.
+// GetSinks returns all sinks, the retention and the pending changes.
 func (s *Service) GetSinks(ctx context.Context, _ *hizov1.GetSinksRequest) (*hizov1.GetSinksResponse, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.SinkList)}}, func(res *gate.Result) (*hizov1.GetSinksResponse, error) {
 		retention, _ := res.Store.Retention()

@@ -19,10 +19,10 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// maxSSOLogin bounds how long somebody stays logged in after the provider has disabled the account.
+// maxSSOLogin limits how long a user stays logged in after the provider has disabled the account.
 const maxSSOLogin = 8 * time.Hour
 
-// Why the cluster refuses a person whom the provider knows.
+// Reasons for denying a user whom the provider has authenticated.
 const (
 	whyUnbound  issuer.Why = "the account is bound to no enabled user"
 	whyTaken    issuer.Why = "the account is bound to another user"
@@ -30,7 +30,7 @@ const (
 	whyEngineer issuer.Why = "device codes are off for SecurityEngineers"
 )
 
-// errSSO is made of fixed sentences, because browsers and terminals show it.
+// errSSO uses only fixed strings, because browsers and terminals display the message.
 func errSSO(why issuer.Why) error {
 	next := "begin again, and tell a SecurityEngineer if it fails again"
 	switch why {
@@ -56,7 +56,7 @@ type ssoCall struct {
 	engineers bool // SecurityEngineers may log in by this method
 }
 
-// GetSSOStatus says whether the login page shows a link to the provider.
+// GetSSOStatus reports whether single sign-on is configured, for the login page.
 func (s *Service) GetSSOStatus(ctx context.Context, _ *hizov1.GetSSOStatusRequest) (*hizov1.GetSSOStatusResponse, error) {
 	a, err := s.gate.BeginLogin(ctx)
 	if err != nil {
@@ -107,7 +107,8 @@ func (s *Service) loadProvider(v gate.View, p fsm.SSOProvider) (*issuer.Provider
 	return s.provider, err
 }
 
-// link returns the hash of a link's code, or nil without a code. Nobody is sent to the provider with a link that is of no use.
+// checkLink returns the hash of a link's code, or nil if code is empty. It rejects an invalid link
+// before the user is redirected to the provider.
 func (c *ssoCall) link(code string) ([]byte, error) {
 	if code == "" {
 		return nil, nil
@@ -121,7 +122,7 @@ func (c *ssoCall) link(code string) ([]byte, error) {
 	return nil, &issuer.Refusal{Why: whyLink}
 }
 
-// BeginBrowser returns where to send the browser.
+// BeginBrowser returns the provider's authorization URL.
 func (s *Service) BeginBrowser(ctx context.Context, req *hizov1.BeginSSORequest) (*hizov1.BeginBrowserResponse, error) {
 	c, err := s.beginCall(ctx, gate.MethodSSO)
 	if err != nil {
@@ -138,7 +139,7 @@ func (s *Service) BeginBrowser(ctx context.Context, req *hizov1.BeginSSORequest)
 	return &hizov1.BeginBrowserResponse{Url: address, State: state, Ticket: ticket}, nil
 }
 
-// LoginBrowser makes a web session from the provider's code.
+// LoginBrowser exchanges the provider's authorization code for a web session.
 func (s *Service) LoginBrowser(ctx context.Context, req *hizov1.LoginBrowserRequest) (*hizov1.LoginResponse, error) {
 	c, err := s.beginCall(ctx, gate.MethodSSO)
 	if err != nil {
@@ -151,7 +152,7 @@ func (s *Service) LoginBrowser(ctx context.Context, req *hizov1.LoginBrowserRequ
 	return c.logIn(ctx, person, request.DefaultTTL)
 }
 
-// BeginDevice returns what the person types at the provider.
+// BeginDevice returns the code that the user enters at the provider.
 func (s *Service) BeginDevice(ctx context.Context, req *hizov1.BeginSSORequest) (*hizov1.BeginDeviceResponse, error) {
 	c, err := s.beginCall(ctx, gate.MethodDevice)
 	if err != nil {
@@ -168,7 +169,8 @@ func (s *Service) BeginDevice(ctx context.Context, req *hizov1.BeginSSORequest) 
 	return &hizov1.BeginDeviceResponse{Url: d.URL, UserCode: d.UserCode, Ticket: d.Ticket, ExpiresUnix: d.Expires / 1000}, nil
 }
 
-// LoginDevice returns a token once the person has approved. Until then it leaves no record.
+// LoginDevice returns a token once the user has approved the login. Polls before that are not
+// audited.
 func (s *Service) LoginDevice(ctx context.Context, req *hizov1.LoginDeviceRequest) (*hizov1.LoginDeviceResponse, error) {
 	ttl, err := request.ParseTTL(req.GetTtlSeconds(), maxSSOLogin)
 	if err != nil {
@@ -189,7 +191,7 @@ func (s *Service) LoginDevice(ctx context.Context, req *hizov1.LoginDeviceReques
 	return &hizov1.LoginDeviceResponse{Login: login}, err
 }
 
-// fail records a refusal as a failed login. It returns other errors as they are.
+// fail audits a rejection as a failed login. It returns other errors unchanged.
 func (c *ssoCall) fail(ctx context.Context, err error) error {
 	if why, ok := issuer.Reason(err); ok {
 		_, err = c.gate.Login(ctx, &gate.Login{
@@ -200,14 +202,14 @@ func (c *ssoCall) fail(ctx context.Context, err error) error {
 	return err
 }
 
-// logIn gives a person the token of an existing user. It makes no user and grants no role.
+// logIn issues a token for an existing user. It never creates users or grants roles.
 func (c *ssoCall) logIn(ctx context.Context, p *sso.Person, ttl time.Duration) (*hizov1.LoginResponse, error) {
 	l := &gate.Login{
 		Method: c.method, TTL: ttl, NotAfter: c.Now + maxSSOLogin.Milliseconds(),
 		Claims: map[string]string{"claim.iss": c.issuer, "claim.sub": p.Subject},
 	}
 	if p.Link != nil {
-		l.Claims["bound_by_link"] = hex.EncodeToString(p.Link[:8]) // as in the record of the link
+		l.Claims["bound_by_link"] = hex.EncodeToString(p.Link[:8]) // matches the audit record of the link
 	}
 	var account fsm.SSOAccount
 	l.Verify = func(_ context.Context, a *gate.Attempt) (_ bool, err error) {
@@ -219,7 +221,7 @@ func (c *ssoCall) logIn(ctx context.Context, p *sso.Person, ttl time.Duration) (
 	l.Body = func(a *gate.Attempt, token fsm.Token) (_ fsm.Body, err error) {
 		token.IssuerEpoch, token.BindingEpoch = c.Version, account.ID
 		token.MAC, err = a.MAC(token)
-		// An approval in the ticket's last second needs time to commit.
+		// Leave time to commit an approval that arrives in the ticket's last second.
 		body := &fsm.SSOLogin{Token: token, Ticket: p.Ticket, TicketExpires: p.Expires + time.Minute.Milliseconds(), Link: p.Link}
 		if p.Link != nil {
 			body.Account = account
@@ -229,7 +231,8 @@ func (c *ssoCall) logIn(ctx context.Context, p *sso.Person, ttl time.Duration) (
 	return c.gate.Login(ctx, l)
 }
 
-// account finds the binding of a person's account, or makes one from a link. Apply checks again that it stands.
+// resolveAccount finds the binding of a provider account, or creates one from a link. Apply checks
+// again that it is valid.
 func (c *ssoCall) account(attempt *gate.Attempt, p *sso.Person) (a fsm.SSOAccount, _ issuer.Why, err error) {
 	if attempt.DependOn(fsm.ObjSSO); attempt.Store.Index(fsm.ObjSSO) != c.Version {
 		return a, sso.Changed, nil
@@ -256,7 +259,7 @@ func (c *ssoCall) account(attempt *gate.Attempt, p *sso.Person) (a fsm.SSOAccoun
 	if enabled, err := attempt.Enabled(who); !enabled || err != nil {
 		return a, whyUnbound, err
 	}
-	// No policy could hold a phished SecurityEngineer back, who may delete each of them.
+	// This is not a policy, because a phished SecurityEngineer could delete any policy.
 	if engineer, err := attempt.IsEngineer(who); engineer && !c.engineers || err != nil {
 		return a, whyEngineer, err
 	}

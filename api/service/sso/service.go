@@ -40,10 +40,10 @@ type Service struct {
 	limits      *request.Limits
 	federation  *federation.Federation
 	logins      *sso.Logins
-	redirectURL string // empty: the web page is off
+	redirectURL string // empty: the web UI is off
 
 	mu       sync.Mutex
-	provider *issuer.Provider // keeps what it has fetched
+	provider *issuer.Provider // caches the discovery document and the keys
 	version  uint64           // fsm.SSOProvider.Changed of provider
 }
 
@@ -60,7 +60,8 @@ func New(c Config) *Service {
 
 const maxClientSecret = 1 << 10 // bytes
 
-// onSSO takes the actions for issuers and bindings, so that the same policies decide about both kinds of identity providers.
+// onSSO reuses the issuer and binding actions, so that the same policies govern both kinds of
+// identity provider.
 func onSSO(action policy.Action) []gate.Subject {
 	return []gate.Subject{{Action: action, Resource: policy.System(), Name: fsm.ObjSSO}}
 }
@@ -71,7 +72,8 @@ func errNoProvider() error {
 	return apierror.NotFound("single sign-on is off: a SecurityEngineer sets it up with `hizo auth sso put`")
 }
 
-// PutProvider sets the provider. It never takes over the old client secret, so nobody can have that sent to another server.
+// PutProvider sets the provider. It never inherits the old client secret, so it cannot redirect
+// that secret to another server.
 func (s *Service) PutProvider(ctx context.Context, req *hizov1.PutProviderRequest) (*hizov1.SSOProvider, error) {
 	if len(req.GetClientSecret()) > maxClientSecret {
 		return nil, apierror.Invalid("client_secret", "a client secret has at most %d bytes", maxClientSecret)
@@ -81,7 +83,7 @@ func (s *Service) PutProvider(ctx context.Context, req *hizov1.PutProviderReques
 		URL: in.GetUrl(), ClientID: in.GetClientId(), CA: in.GetCa(), Local: in.GetAllowLocal(),
 		DeviceCode: in.GetDeviceCode() || in.GetDeviceCodeForEngineers(), DeviceEngineers: in.GetDeviceCodeForEngineers(),
 	}
-	try := sync.OnceValue(func() error { // only for callers who may put it
+	try := sync.OnceValue(func() error { // contact the provider only for authorized callers
 		provider, err := s.federation.NewProvider(p, secret.Bytes{})
 		if err != nil {
 			return err
@@ -131,7 +133,7 @@ func (s *Service) GetProvider(ctx context.Context, _ *hizov1.GetProviderRequest)
 	})
 }
 
-// DeleteProvider switches single sign-on off.
+// DeleteProvider disables single sign-on.
 func (s *Service) DeleteProvider(ctx context.Context, req *hizov1.DeleteProviderRequest) (*hizov1.DeleteProviderResponse, error) {
 	_, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req, Subjects: onSSO(policy.IssuerDelete),
@@ -150,7 +152,7 @@ func (s *Service) ListAccounts(ctx context.Context, req *hizov1.ListAccountsRequ
 	})
 }
 
-// Unbind takes a user's account away.
+// Unbind disconnects a user from their provider account.
 func (s *Service) Unbind(ctx context.Context, req *hizov1.UnbindRequest) (*hizov1.UnbindResponse, error) {
 	p, err := request.ParseUser(req.GetUser())
 	if err != nil {

@@ -19,7 +19,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// ReleaseUpstream gives a broker the address and the credential, after the record has committed.
+// ReleaseUpstream returns an upstream's address and credential to a broker, after the audit record
+// has committed.
 func (s *Service) ReleaseUpstream(ctx context.Context, req *hizov1.ReleaseUpstreamRequest) (*hizov1.ReleaseUpstreamResponse, error) {
 	u, err := grant.UseUpstream(req.GetVault(), req.GetName(), req.GetCheck())
 	if err := cmp.Or(err, s.limits.CheckText("execution", req.GetExecution())); err != nil {
@@ -72,12 +73,13 @@ func (s *Service) ReleaseUpstream(ctx context.Context, req *hizov1.ReleaseUpstre
 }
 
 const (
-	awaitLongest = 2 * time.Second        // well below the time that a client gives one attempt
-	awaitLook    = 500 * time.Millisecond // between two looks at what changes without a record: the time, and who leads
+	awaitLongest = 2 * time.Second        // well below the client's per-attempt timeout
+	awaitLook    = 500 * time.Millisecond // interval for checking what changes without a log entry: the time and the leader
 )
 
-// AwaitUpstream tells a broker of a change, or that it may go on. It is no watch: a follower that is cut off serves watches for some
-// seconds, and a broker can't tell a silent stream from a dead one.
+// AwaitUpstream is a long poll that tells a broker about a change, or confirms its permission. A
+// watch would not do: a partitioned follower keeps serving watches for a few seconds, and a broker
+// cannot tell an idle stream from a dead one.
 func (s *Service) AwaitUpstream(ctx context.Context, req *hizov1.AwaitUpstreamRequest) (*hizov1.UpstreamState, error) {
 	u, err := grant.UseUpstream(req.GetVault(), req.GetName(), false)
 	if err != nil {
@@ -85,11 +87,11 @@ func (s *Service) AwaitUpstream(ctx context.Context, req *hizov1.AwaitUpstreamRe
 	}
 	call := &gate.Call{AuditDenialsOnly: true, Prepare: u.Prepare}
 	for end := time.Now().Add(awaitLongest); ; {
-		res, err := s.gate.Do(ctx, call) // records a denial
+		res, err := s.gate.Do(ctx, call) // audits a denial
 		if err != nil {
 			return nil, err
 		}
-		a, err := s.gate.Recheck(ctx, res, call) // knows when the token expires
+		a, err := s.gate.Recheck(ctx, res, call) // also checks the token's expiry
 		if err != nil {
 			return nil, err
 		}
@@ -116,7 +118,8 @@ func (s *Service) AwaitUpstream(ctx context.Context, req *hizov1.AwaitUpstreamRe
 	}
 }
 
-// RecordConnections records the counts of a broker. After a grant was withdrawn, the last counts stand in the record of the denial.
+// RecordConnections audits a broker's connection counts. If its grant was revoked, the final counts
+// appear in the audit record of the denial.
 func (s *Service) RecordConnections(ctx context.Context, req *hizov1.RecordConnectionsRequest) (*hizov1.RecordConnectionsResponse, error) {
 	u, err := grant.UseUpstream(req.GetVault(), req.GetName(), false)
 	if err := cmp.Or(err, s.limits.CheckText("execution", req.GetExecution())); err != nil {

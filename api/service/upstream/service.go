@@ -40,7 +40,7 @@ type Service struct {
 	gate   *gate.Gate
 	limits *request.Limits
 	node   Node
-	ctx    context.Context // ends with the server
+	ctx    context.Context // canceled when the server shuts down
 }
 
 // New returns the service.
@@ -71,7 +71,7 @@ func (s *Service) PutUpstream(ctx context.Context, req *hizov1.PutUpstreamReques
 		if err := checkUpstream(a, u); err != nil {
 			return nil, err
 		}
-		o := req.GetOptions() // on record only after they were checked: they could hold a pasted value
+		o := req.GetOptions() // audited only after validation, because they could contain a pasted secret
 		server := cmp.Or(o["url"], strings.TrimSuffix(o["host"]+":"+o["port"], ":"))
 		call.Detail = fmt.Sprintf("%s %s with %s", u.Kind, request.Truncate(server, 300), strings.TrimSpace(req.GetSecret()+" "+req.GetLeaseRole()))
 		next := u
@@ -86,7 +86,7 @@ func (s *Service) PutUpstream(ctx context.Context, req *hizov1.PutUpstreamReques
 	return shownUpstream(res.Store, n)
 }
 
-// upstreamOf reads the upstream that a request describes.
+// parseUpstream validates a request and converts it to an upstream.
 func upstreamOf(req *hizov1.PutUpstreamRequest) (fsm.Upstream, error) {
 	u := fsm.Upstream{
 		Vault: req.GetVault(), Name: req.GetName(), Kind: req.GetKind(), Options: fsm.NewTargetOptions(req.GetOptions()), RecordEach: req.GetRecordEach(),
@@ -117,7 +117,7 @@ func upstreamOf(req *hizov1.PutUpstreamRequest) (fsm.Upstream, error) {
 	return u, nil
 }
 
-// checkUpstream refuses an upstream that no broker could use.
+// checkUpstream rejects an upstream that no broker could use.
 func checkUpstream(a *gate.Attempt, u fsm.Upstream) error {
 	if _, err := proxy.New(u.Kind, u.Options.Map()); err != nil {
 		return apierror.Invalid("options", "%v", err)
@@ -172,7 +172,7 @@ func (s *Service) ListUpstreams(ctx context.Context, req *hizov1.ListUpstreamsRe
 	})
 }
 
-// GetUpstream shows one upstream.
+// GetUpstream returns one upstream.
 func (s *Service) GetUpstream(ctx context.Context, req *hizov1.UpstreamRequest) (*hizov1.Upstream, error) {
 	n, err := request.ParseUpstream(req.GetVault(), req.GetName())
 	if err != nil {

@@ -32,7 +32,7 @@ func New(c Config) *Service {
 	return &Service{gate: c.Gate, limits: c.Limits}
 }
 
-// CreateVault makes a vault with a key of its own.
+// CreateVault creates a vault with its own key.
 func (s *Service) CreateVault(ctx context.Context, req *hizov1.CreateVaultRequest) (*hizov1.Vault, error) {
 	vault := req.GetName()
 	if _, err := name.Vault(vault); err != nil {

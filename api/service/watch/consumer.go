@@ -23,11 +23,11 @@ import (
 // A consumer belongs to the principal of its token. Nobody can register, acknowledge or remove the consumer of another principal.
 
 const (
-	consumerTTL = 5 * time.Minute // unless the consumer names another
+	consumerTTL = 5 * time.Minute // default, if the request has none
 	beatEvery   = 10 * time.Second
 )
 
-// consumerID checks the name that a process gives itself.
+// checkConsumerID validates the id that a process has chosen.
 func consumerID(id string) error {
 	if id == "" || len(id) > fsm.MaxConsumerID {
 		return apierror.Invalid("id", "a consumer has an id of 1 to %d characters", fsm.MaxConsumerID)
@@ -40,7 +40,7 @@ func consumerID(id string) error {
 	return nil
 }
 
-// parseUses checks what a consumer says it uses, and makes a subject of each.
+// parseUses validates the versions that a consumer reports, and returns a subject for each.
 func (s *Service) parseUses(list []*hizov1.ConsumerUse) ([]fsm.Use, []gate.Subject, error) {
 	if len(list) > fsm.MaxUses {
 		return nil, nil, apierror.Invalid("uses", "a consumer has at most %d secrets: register another one", fsm.MaxUses)
@@ -128,9 +128,9 @@ func (s *Service) AckConsumer(ctx context.Context, req *hizov1.AckConsumerReques
 	return out, nil
 }
 
-// handleHeartbeat takes a heartbeat. The caller needs the same rights as for any other call, but there is one audit record for all heartbeats
-// of the last seconds. If the leader changes in between, they are lost. That does no harm, because a consumer sends several
-// heartbeats before it would go stale.
+// handleHeartbeat queues a heartbeat. It requires the same permissions as any acknowledgment, but
+// heartbeats are committed in batches with one audit record. A leader change loses the queued ones.
+// That is harmless, because a consumer sends several heartbeats per TTL.
 func (s *Service) handleHeartbeat(ctx context.Context, id string, noted []*hizov1.ConsumerUse) (*hizov1.AckConsumerResponse, error) {
 	var have []fsm.Consumer
 	res, err := s.gate.Do(ctx, &gate.Call{
@@ -156,13 +156,13 @@ func (s *Service) handleHeartbeat(ctx context.Context, id string, noted []*hizov
 		return nil, err
 	}
 	s.notes.set(res.Caller.Name, id, noted)
-	if ttl := have[0].Expires - have[0].Seen; res.Now-have[0].Seen >= ttl/5 { // a more frequent record would be of no use
+	if ttl := have[0].Expires - have[0].Seen; res.Now-have[0].Seen >= ttl/5 { // committing more often would gain nothing
 		s.heartbeats.add(fsm.ConsumerName{Principal: res.Caller.Name, ID: id})
 	}
 	return &hizov1.AckConsumerResponse{ExpiresUnixMs: have[0].Expires}, nil
 }
 
-// heartbeats are the heartbeats that the leader has heard since its last record of them.
+// heartbeats holds the heartbeats that the leader has received but not yet committed.
 type heartbeats struct {
 	mu      sync.Mutex
 	pending map[fsm.ConsumerName]bool
@@ -179,7 +179,7 @@ func (b *heartbeats) add(c fsm.ConsumerName) {
 	}
 }
 
-// take returns as many heartbeats as fit one record.
+// take removes and returns as many heartbeats as fit in one command.
 func (b *heartbeats) take() []fsm.ConsumerName {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -194,7 +194,7 @@ func (b *heartbeats) take() []fsm.ConsumerName {
 	return out
 }
 
-// recordHeartbeats records heartbeats until ctx ends.
+// recordHeartbeats periodically commits heartbeats until ctx is done.
 func (s *Service) recordHeartbeats(ctx context.Context) {
 	tick := time.NewTicker(beatEvery)
 	defer tick.Stop()
@@ -229,7 +229,7 @@ func (s *Service) FlushHeartbeats(ctx context.Context) {
 	}
 }
 
-// LeaveConsumer takes a consumer of the caller off the list.
+// LeaveConsumer unregisters one of the caller's consumers.
 func (s *Service) LeaveConsumer(ctx context.Context, req *hizov1.LeaveConsumerRequest) (*hizov1.LeaveConsumerResponse, error) {
 	if err := consumerID(req.GetId()); err != nil {
 		return nil, err
@@ -241,7 +241,7 @@ func (s *Service) LeaveConsumer(ctx context.Context, req *hizov1.LeaveConsumerRe
 			if a.Caller.Principal.Kind != name.KindUser {
 				return nil
 			}
-			a.Subjects[0].Granted = a.Entitled // also after the pipeline was taken away, or rotations would wait for this consumer
+			a.Subjects[0].Granted = a.Entitled // even if the user has lost the pipeline, or rotations would keep waiting for this consumer
 			_, err := a.CallerRun()
 			return err
 		},
@@ -253,7 +253,7 @@ func (s *Service) LeaveConsumer(ctx context.Context, req *hizov1.LeaveConsumerRe
 	return &hizov1.LeaveConsumerResponse{}, nil
 }
 
-// ListConsumers shows who uses which version.
+// ListConsumers lists the consumers and the versions that they use.
 func (s *Service) ListConsumers(ctx context.Context, req *hizov1.ListConsumersRequest) (*hizov1.ListConsumersResponse, error) {
 	vault, path := req.GetVault(), req.GetPath()
 	if _, err := name.Vault(vault); err != nil {

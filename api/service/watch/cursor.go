@@ -9,12 +9,12 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Cursors go to clients as text that only the cluster reads:
+// Cursors are opaque to clients. Their format is:
 //
 //	base64url( format(1) be64(epoch) be64(index) be32(ordinal) be32(CRC-32C of the cluster's id and of all before) )
 //
-// The checksum finds damage and cursors of another cluster. It is no protection: a cursor gives no
-// right, and one that was made up only selects a position in the log.
+// The checksum detects corruption and cursors from another cluster. It is not a security measure: a
+// cursor grants nothing, and a forged one only selects a position in the log.
 const (
 	cursorFormat = 1
 	cursorSize   = 1 + 8 + 8 + 4 + 4

@@ -9,9 +9,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// hub reads the events of this node's state once for all watches. It keeps the newest events in
-// memory. A watch that is further behind reads the store. The hub queues nothing for a watch: it
-// wakes those that an event is about (wake.go).
+// hub reads this node's events once for all watches, and keeps the newest in memory. A watch that
+// is further behind reads from the store. The hub has no per-watch queues; it only wakes the
+// watches that an event matches (wake.go).
 type hub struct {
 	store *fsm.Store
 
@@ -19,7 +19,7 @@ type hub struct {
 	ring    []fsm.Event
 	from    fsm.Cursor    // ring begins after this event
 	to      fsm.Cursor    // ring ends with this event
-	count   atomic.Uint64 // of events and new beginnings so far; may be read without mu
+	count   atomic.Uint64 // number of events and resyncs so far; may be read without mu
 	all     map[*subscriber]struct{}
 	byTopic map[topic]map[*subscriber]struct{}
 }
@@ -34,7 +34,7 @@ func newHub(store *fsm.Store) *hub {
 	return &hub{store: store, from: at, to: at, all: make(map[*subscriber]struct{}), byTopic: make(map[topic]map[*subscriber]struct{})}
 }
 
-// follow runs until ctx ends.
+// follow reads events until ctx is done.
 func (h *hub) follow(ctx context.Context) {
 	for {
 		changed := h.store.Emitted()
@@ -68,7 +68,7 @@ func (h *hub) step() bool {
 		return false
 	}
 	h.ring = append(h.ring, events...)
-	if over := len(h.ring) - hubRing; over > hubRing/4 { // now and then, not for every event
+	if over := len(h.ring) - hubRing; over > hubRing/4 { // trim in batches, not on every event
 		h.from = h.ring[over-1].At(next.History)
 		h.ring = slices.Clone(h.ring[over:])
 	}
@@ -76,8 +76,8 @@ func (h *hub) step() bool {
 }
 
 // read returns up to hubBatch events after a cursor, and the cursor to resume from. It returns
-// false if those events are gone: then the watch starts over from next. Do not change the events,
-// other watches have them too.
+// false if those events are gone; the watch must then resync from next. The events are shared and
+// must not be modified.
 func (h *hub) read(at fsm.Cursor) (events []fsm.Event, next fsm.Cursor, ok bool) {
 	h.mu.RLock()
 	defer h.mu.RUnlock()

@@ -15,8 +15,9 @@ import (
 // maxNotes is how many notes of one consumer the leader keeps.
 const maxNotes = 8
 
-// notes say what keeps an old version in use. No decision depends on them, and they change often. So they are in the leader's memory
-// and not in the log. Consumers repeat them with their heartbeats.
+// notes holds the consumers' explanations of why they still use an old version. Notes change often
+// and affect no decision, so they live in the leader's memory instead of the log. Consumers repeat
+// them in their heartbeats.
 type notes struct {
 	mu sync.Mutex
 	of map[fsm.ConsumerName][]note

@@ -47,7 +47,7 @@ type Service struct {
 	node       Node
 	limits     *request.Limits
 	log        *slog.Logger
-	ctx        context.Context // ends with the server
+	ctx        context.Context // canceled when the server shuts down
 	streams    *streams
 	hub        *hub
 	heartbeats heartbeats
@@ -69,7 +69,7 @@ func New(c Config) *Service {
 	}
 }
 
-// Run reads events for all watches, and records the heartbeats of consumers, until ctx ends.
+// Run reads events for all watches and commits consumer heartbeats, until ctx is done.
 func (s *Service) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	wg.Go(func() { s.hub.follow(ctx) })
@@ -79,16 +79,17 @@ func (s *Service) Run(ctx context.Context) {
 }
 
 const (
-	watchLook = time.Second // how often the service looks at the time, the leader and the keys
+	watchLook = time.Second // interval at which the service checks the time, the leader and the seal state
 
-	// A stream without events sends its cursor when this much time and this many events of others
-	// have passed. So a client that comes back finds its cursor in the hub's buffer, and streams on
-	// a quiet cluster send nothing.
+	// An idle stream sends its cursor once both this much time and this many unrelated events have
+	// passed. A reconnecting client then finds its cursor in the hub's buffer, and streams on a
+	// quiet cluster send nothing.
 	watchBeat       = 10 * time.Second
 	watchBeatEvents = hubRing / 2
 )
 
-// checkPeriodically checks once for all watches what can end them without a change of the state, until ctx ends.
+// checkPeriodically checks, once for all watches, the conditions that can close a watch without a
+// state change. It runs until ctx is done.
 func (s *Service) checkPeriodically(ctx context.Context) {
 	tick := time.NewTicker(watchLook)
 	defer tick.Stop()
@@ -116,12 +117,12 @@ func (s *Service) isLeaderless() bool {
 	return led == nil || time.Since(*led) > s.limits.LoneWatch
 }
 
-// watched says what one stream is about.
+// watchFilter selects the events of one stream.
 type watched struct {
 	exact      map[string]bool // VAULT/PATH
 	prefixes   []watchedPrefix
-	pipeline   bool // of the caller
-	injectable bool // all secrets that the caller may have injected
+	pipeline   bool // the caller's pipeline
+	injectable bool // all secrets that the caller may inject
 	subjects   []gate.Subject
 }
 
@@ -144,7 +145,7 @@ func (w *watched) topics() (topics []topic) {
 	return topics
 }
 
-// watchSecret is the subject of watching one secret.
+// watchSecret returns the subject for watching one secret.
 func watchSecret(vault, path string) gate.Subject {
 	return gate.Subject{
 		Action: policy.Watch, Resource: policy.Secret(vault, path), Name: vault + "/" + path, Fallback: policy.Inject,
@@ -192,21 +193,21 @@ func (s *Service) parseFilters(req *hizov1.WatchRequest) (*watched, error) {
 type watch struct {
 	*watched
 	s       *Service
-	call    *gate.Call // that opened the stream
+	call    *gate.Call // the call that opened the stream
 	result  *gate.Result
 	at      fsm.Cursor
 	out     *sender
 	alarm   alarm
-	readSet []fsm.Read // what the last check of the rights depends on
+	readSet []fsm.Read // read set of the last permission check
 	sentSet []fsm.Read // the read set of the last position
 	wokenAt time.Time  // when a change to the read set last woke the stream
-	own     string     // VAULT/NAME of the caller's pipeline, as it was at the last look
+	own     string     // the caller's pipeline as VAULT/NAME, as of the last check
 }
 
-// Watch streams events until the caller loses the right to see them.
+// Watch streams events until the caller loses the permission to see them.
 //
-// It reads events from the state of this node, and checks the rights afterwards. So the state that it checks them in contains at
-// least everything that happened before those events, including a revocation.
+// It reads events from this node's state first, and checks permissions afterwards. The check
+// therefore sees every change that preceded those events, including a revocation.
 func (s *Service) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreamingServer[hizov1.WatchResponse]) error {
 	w, err := s.parseFilters(req)
 	if err != nil {
@@ -215,7 +216,7 @@ func (s *Service) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreamingSer
 	ctx := stream.Context()
 	open := &gate.Call{AllowFollower: true, Prepare: func(a *gate.Attempt) error { return a.SetSubjects(w.subjects) }}
 	leave := func() {}
-	open.Body = func(a *gate.Attempt) (fsm.Body, error) { // the call is allowed, and not on record yet
+	open.Body = func(a *gate.Attempt) (fsm.Body, error) { // the call is authorized, but not yet audited
 		leave()
 		var err error
 		leave, err = s.streams.enter(a.Caller.Name, watchSize(req))
@@ -254,7 +255,7 @@ func (s *Service) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreamingSer
 
 // begin finds the cursor that the stream starts from.
 func (k *watch) begin(ctx context.Context, cursor string) error {
-	if cursor == "" || k.injectable { // a cursor does not tell whether the rights have changed
+	if cursor == "" || k.injectable { // a cursor does not tell whether permissions have changed
 		k.at = k.result.Store.EventsEnd()
 		return k.sendPosition(ctx, cursor != "")
 	}
@@ -264,7 +265,7 @@ func (k *watch) begin(ctx context.Context, cursor string) error {
 	}
 	k.at = at
 	if at.History != k.result.Store.EventsEnd().History {
-		return nil // the first read finds out
+		return nil // the first read triggers a resync
 	}
 	wait, cancel := context.WithTimeout(ctx, watchLook)
 	defer cancel()
@@ -281,7 +282,7 @@ func (k *watch) begin(ctx context.Context, cursor string) error {
 	}
 }
 
-// run sends what there is until the stream has to end.
+// run sends events until the stream fails or is closed.
 func (k *watch) run(ctx context.Context) error {
 	sub := k.s.hub.subscribe(k.topics())
 	defer k.s.hub.unsubscribe(sub)
@@ -320,11 +321,12 @@ func (k *watch) run(ctx context.Context) error {
 	}
 }
 
-// sleep waits until there is something to send, or a reason to check the rights again. count is as for hub.sleep.
+// sleep waits until there is something to send, or permissions must be rechecked. See hub.sleep for
+// count.
 func (k *watch) sleep(ctx context.Context, sub *subscriber, count uint64) error {
 	var outdated <-chan struct{}
 	if time.Since(k.wokenAt) < watchLook {
-		k.alarm.recheck = 0 // at the next look. Otherwise each of 500 policies in a row would wake every watch
+		k.alarm.recheck = 0 // wake at the next periodic check, or 500 policy changes in a row would wake every watch 500 times
 	} else {
 		var stop func()
 		outdated, stop = k.result.Store.Outdated(k.readSet...)
@@ -350,8 +352,8 @@ func (k *watch) send(m *hizov1.WatchResponse) error {
 	return k.out.send(m)
 }
 
-// sendPosition sends the current versions of the secrets that the client named. The cursor is older than that, so a change in between
-// is sent again as an event.
+// sendPosition sends the current versions of the watched secrets. The cursor is taken earlier, so a
+// change in between is also sent as an event.
 func (k *watch) sendPosition(ctx context.Context, startOver bool) error {
 	p := &hizov1.WatchResponse_Position{Resync: startOver}
 	for _, t := range k.subjects {
@@ -361,15 +363,15 @@ func (k *watch) sendPosition(ctx context.Context, startOver bool) error {
 			p.Secrets = append(p.Secrets, &hizov1.WatchResponse_Position_Secret{Vault: vault, Path: path, Version: head.Current})
 		}
 	}
-	if _, err := k.filterEvents(ctx, nil); err != nil { // after reading, as for events
+	if _, err := k.filterEvents(ctx, nil); err != nil { // check permissions after reading, as for events
 		return err
 	}
 	k.sentSet = k.readSet
 	return k.send(&hizov1.WatchResponse{Position: p})
 }
 
-// filterEvents picks the events that the stream is about and that its caller may see. It is an error if the caller may not have the
-// stream any more.
+// filterEvents returns the events that match the stream and that its caller may see. It returns an
+// error if the caller is no longer allowed to watch.
 func (k *watch) filterEvents(ctx context.Context, events []fsm.Event) ([]*hizov1.WatchResponse_Event, error) {
 	if k.s.isLeaderless() {
 		return nil, apierror.New(hizov1.ReasonBehind)
@@ -411,7 +413,7 @@ func (k *watch) matchesEvent(a *gate.Attempt, e *fsm.Event) (bool, error) {
 		return grant.MayInject(a, e.Vault, e.Path)
 	}
 	if secret && len(k.exact) > 0 && k.exact[e.Vault+"/"+e.Path] {
-		return true, nil // permitted has decided about it
+		return true, nil // already authorized by Recheck
 	}
 	for _, p := range k.prefixes {
 		if p.vault != e.Vault || !strings.HasPrefix(e.Path, p.path) {
@@ -420,7 +422,7 @@ func (k *watch) matchesEvent(a *gate.Attempt, e *fsm.Event) (bool, error) {
 		if !secret {
 			return true, nil
 		}
-		// The right to watch a vault does not include secrets that a policy hides.
+		// The permission to watch a vault does not cover secrets that a policy hides.
 		return a.Allows(watchSecret(e.Vault, e.Path))
 	}
 	return false, nil
@@ -443,7 +445,7 @@ type sender struct {
 
 func newSender(ctx context.Context, stream grpc.ServerStreamingServer[hizov1.WatchResponse], limit time.Duration) *sender {
 	s := &sender{ctx: ctx, next: make(chan *hizov1.WatchResponse), sent: make(chan error, 1), limit: limit}
-	go func() { // ends with the context of the stream, which ends when the handler returns
+	go func() { // exits when the handler returns, which cancels ctx
 		for {
 			select {
 			case m := <-s.next:
@@ -456,7 +458,8 @@ func newSender(ctx context.Context, stream grpc.ServerStreamingServer[hizov1.Wat
 	return s
 }
 
-// send returns when gRPC has accepted the message. It does not while the client does not read.
+// send blocks until gRPC has accepted the message. It fails if the client does not read within the
+// limit.
 func (s *sender) send(m *hizov1.WatchResponse) error {
 	select {
 	case s.next <- m:
@@ -475,7 +478,7 @@ func (s *sender) send(m *hizov1.WatchResponse) error {
 	}
 }
 
-// streams bounds open watches: of the node, and of each principal.
+// streams limits the open watches per node and per principal.
 type streams struct {
 	all, each int
 

@@ -21,7 +21,7 @@ const (
 	topicAll
 )
 
-// subscriber is a watch as the hub knows it. hub.mu guards asleep, at and alarm.
+// subscriber is the hub's record of a watch. hub.mu guards asleep, at and alarm.
 type subscriber struct {
 	topics []topic
 	woken  chan struct{}
@@ -33,18 +33,18 @@ type subscriber struct {
 
 // alarm says when a watch wakes without an event.
 type alarm struct {
-	recheck int64 // cluster time in Unix milliseconds, from which on its rights may differ
+	recheck int64 // cluster time, in Unix milliseconds, at which permissions must be rechecked
 
 	// A heartbeat is due when both are reached.
 	beatTime  time.Time
-	beatCount uint64 // of hub.count
+	beatCount uint64 // a value of hub.count
 }
 
 func (a *alarm) beatDue(now time.Time, count uint64) bool {
 	return count >= a.beatCount && !now.Before(a.beatTime)
 }
 
-// subscribe adds a watch, which is awake. Call unsubscribe at its end.
+// subscribe adds a watch, initially awake. The caller must call unsubscribe.
 func (h *hub) subscribe(topics []topic) *subscriber {
 	s := &subscriber{topics: topics, woken: make(chan struct{}, 1)}
 	h.mu.Lock()
@@ -70,8 +70,9 @@ func (h *hub) unsubscribe(s *subscriber) {
 	}
 }
 
-// sleep is for a watch that has found no events after its cursor. count is hub.count from before it
-// read: if events have come since, s.woken receives a value at once. Call resume after the wait.
+// sleep marks a watch that found no new events as asleep. count is the value of hub.count before
+// its read; if events have arrived since, s.woken is signaled immediately. Call resume after
+// waiting.
 func (h *hub) sleep(s *subscriber, at fsm.Cursor, count uint64, a alarm) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -81,8 +82,8 @@ func (h *hub) sleep(s *subscriber, at fsm.Cursor, count uint64, a alarm) {
 	}
 }
 
-// resume returns the cursor that a watch resumes from. It lies behind the events that the watch has
-// slept through.
+// resume returns the cursor from which a watch continues. It skips the unrelated events that
+// arrived while the watch slept.
 func (h *hub) resume(s *subscriber) fsm.Cursor {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -103,7 +104,7 @@ func (h *hub) wake(s *subscriber) {
 		s.at = h.to
 	}
 	s.asleep = false
-	s.woken <- struct{}{} // has room: one value for each sleep, and resume takes it
+	s.woken <- struct{}{} // never blocks: one value per sleep, and resume drains it
 }
 
 func (h *hub) wakeEach(subscribers map[*subscriber]struct{}) {
@@ -112,7 +113,8 @@ func (h *hub) wakeEach(subscribers map[*subscriber]struct{}) {
 	}
 }
 
-// wakeFor wakes the watches that an event is about. h.mu is held, and h.to is still before the event.
+// wakeFor wakes the watches that an event matches. h.mu must be held, and h.to must still precede
+// the event.
 func (h *hub) wakeFor(e *fsm.Event) {
 	h.wakeEach(h.byTopic[topic{topicPath, e.Vault, e.Path}])
 	for n := range len(e.Path) + 1 {
