@@ -219,7 +219,7 @@ func TestAllSelfServiceHasALowRate(t *testing.T) {
 		for _, action := range policy.Actions() {
 			free := false
 			for _, on := range []policy.Resource{policy.System(), policy.Identity(who), policy.Vault("ml"), policy.Secret("ml", "db"), policy.Pipeline("ml", "train"), policy.LeaseRole("ml", "db")} {
-				free = free || policy.NeedsNoRight(policy.Request{Principal: who, Action: action, Resource: on})
+				free = free || policy.NeedsNoPermission(policy.Request{Principal: who, Action: action, Resource: on})
 			}
 			call, known := calls[action]
 			switch {

@@ -192,7 +192,7 @@ func TestEveryDecryptionIsAccountedFor(t *testing.T) {
 		"cluster/internal/replica/term.go":   1, // the same
 		"api/gate/draft.go":                  2, // gives only ciphertext and the names of fields
 		"api/service/policy/service.go":      1, // says only whether a field exists
-		"api/service/pipeline/seal.go":       1, // seals again
+		"api/service/pipeline/encrypted.go":       1, // seals again
 		"api/internal/grant/sealed.go":       1, // serves the callers of OpenSealed
 		"api/service/pipeline/key.go":        1, // the same
 		"api/service/pipeline/variables.go":  1, // checks a sealed value

@@ -67,7 +67,7 @@ func TestCorrectionOpensNoSealedValue(t *testing.T) {
 	const denied = hizov1.ReasonPermissionDenied
 	p.refused("revoked", p.train, sealed("A", revoked), denied, "counts as expired")
 	p.refused("expired", p.train, sealed("A", expired), denied, "counts as expired")
-	p.refused("its key had ended", p.train, sealed("A", ofOldKey), denied, "opens nothing since")
+	p.refused("its key had ended", p.train, sealed("A", ofOldKey), denied, "expired at")
 	rotate()
 	must(fetch(ctx, p.train, sealed("A", lasting)))
 	must(fetch(ctx, p.train, sealed("A", brief())))

@@ -273,7 +273,7 @@ func TestPasskeyIsReplacedAndRevoked(t *testing.T) {
 		t.Fatal(l, err)
 	}
 	revoke := webCallOf(hizov1.NewPasskeyServiceClient, hizov1.PasskeyServiceClient.RevokePasskey, &hizov1.RevokePasskeyRequest{User: "bob", Id: l.GetPasskeys()[0].GetId()})
-	endsWith(t, "by an Operator", revoke(c.User("carol", "Operator")), "may not")
+	endsWith(t, "by an Operator", revoke(c.User("carol", "Operator")), "permission denied")
 	signed := bob.touch(last, reveal)
 	endsWith(t, "revoke", revoke(c.Engineer), "")
 	endsWith(t, "signed before", reveal(signed), "you have none")
@@ -290,7 +290,7 @@ func TestPasskeyEnrolmentIsChecked(t *testing.T) {
 	form.token = webLogin(c, "bob").token
 	endsWith(t, "another session", enrol(form), "another request")
 	carol := c.User("carol")
-	endsWith(t, "the gRPC port", webEnrol(passkeyLink(t, c.Engineer, "carol"))(carol), "only the web page")
+	endsWith(t, "the gRPC port", webEnrol(passkeyLink(t, c.Engineer, "carol"))(carol), "only the web UI")
 }
 
 func TestPasskeyFromALeaversLinkEnds(t *testing.T) {
@@ -305,7 +305,7 @@ func TestPasskeyFromALeaversLinkEnds(t *testing.T) {
 	end := func(maker string) webCall {
 		return webCallOf(hizov1.NewIdentityServiceClient, hizov1.IdentityServiceClient.RevokeGrant, &hizov1.RevokeGrantRequest{User: maker, Grant: made[0].GetName()})
 	}
-	endsWith(t, "by an Operator", end("mallory")(c.User("carol", "Operator")), "may not")
+	endsWith(t, "by an Operator", end("mallory")(c.User("carol", "Operator")), "permission denied")
 	endsWith(t, "by its user", end("mallory")(bob.touch(own, end("mallory"))), "your own")
 	endsWith(t, "under another maker", end("alice")(c.Engineer), "has made no")
 	endsWith(t, "end", end("mallory")(c.Engineer), "")
@@ -320,7 +320,7 @@ func TestOneTimeLinks(t *testing.T) {
 	_, err := tryLink(bob, &hizov1.CreateLinkRequest{User: "bob"})
 	endsWith(t, "for oneself", err, "another SecurityEngineer")
 	_, err = tryLink(carol, &hizov1.CreateLinkRequest{User: "bob"})
-	endsWith(t, "by an Operator", err, "may not")
+	endsWith(t, "by an Operator", err, "permission denied")
 	_, err = tryLink(bob, &hizov1.CreateLinkRequest{User: "carol", Login: true})
 	endsWith(t, "one that logs in", err, "development")
 

@@ -80,7 +80,7 @@ func testPeopleRunWhatIsAllowed(t *testing.T, p *pipelines) {
 			t.Errorf("on record: %v, %v", r, err)
 		}
 	}
-	p.fails(errorOf(dana.Secrets().Reveal(p.as("ml/train"), &hizov1.RevealRequest{Vault: "ml", Path: "people"})), "may not reveal")
+	p.fails(errorOf(dana.Secrets().Reveal(p.as("ml/train"), &hizov1.RevealRequest{Vault: "ml", Path: "people"})), "cannot reveal")
 	p.fails(errorOf(p.run(p.train, "ml/other")), "does not run")
 	p.ok(errorOf(p.run(p.train, "ml/train")))
 
@@ -125,7 +125,7 @@ func testGrantsOfPeopleEnd(t *testing.T, p *pipelines) {
 	for err == nil {
 		_, err = stream.Recv()
 	}
-	p.fails(err, "may not watch")
+	p.fails(err, "cannot watch")
 
 	p.ok(p.allow(p.Engineer, "erik", true))
 	p.ok(errorOf(p.Engineer.Pipelines().DeletePipeline(ctx, &hizov1.DeletePipelineRequest{Vault: "ml", Name: "train"})))

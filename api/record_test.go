@@ -41,7 +41,7 @@ func TestRecordsOfRefusals(t *testing.T) {
 		References: []name.Reference{{Resource: name.Resource{Vault: "ml", Path: "db"}, Field: "password"}},
 		Sealed:     []inject.Sealed{{Name: "A", Text: a}, {Name: "B", Text: b}},
 	})
-	if apitest.Reason(err) != hizov1.ReasonPermissionDenied || !strings.Contains(err.Error(), "workload/train may not open ml/train: variable B: ") {
+	if apitest.Reason(err) != hizov1.ReasonPermissionDenied || !strings.Contains(err.Error(), "permission denied: workload/train cannot run pipeline ml/train: variable B: ") {
 		t.Errorf("a value of another variable: %v", err)
 	}
 	expect("a value that does not open", told("workload/train", 3), []string{

@@ -61,12 +61,12 @@ func testSealedValuesOpenInTheirPlaceOnly(t *testing.T, p *pipelines) {
 
 	p.refused("a value under another variable", p.train, sealed("A", b), denied, "variable A: the sealed value does not open here")
 	p.refused("two values swapped", p.train, inject.Request{Sealed: []inject.Sealed{{Name: "A", Text: b}, {Name: "B", Text: a}}}, denied, elsewhere)
-	p.refused("a replay under another pipeline", fork, sealed("A", a), denied, "not sealed to a key of the pipeline ml/fork")
+	p.refused("a replay under another pipeline", fork, sealed("A", a), denied, "not encrypted to a key of the pipeline ml/fork")
 	p.refused("a fork's configuration, run by an identity of no pipeline", outsider, sealed("A", a), denied, "workload/outsider runs no pipeline")
 	p.refused("a variable that is not declared", p.train, sealed("C", p.seal("train", "C", "x")), denied, "declares no variable C")
 	p.refused("a variable that is a reference", p.train, sealed("REF", p.seal("train", "REF", "x")), denied, "as a reference")
-	p.refused("a user", p.Engineer, sealed("A", a), denied, "user/alice may not open: a person gets values only as a pipeline")
-	p.refused("a user who asks for a pipeline", p.owner, inject.Request{Pipeline: true}, denied, "user/olga may not open: a person gets values only as a pipeline")
+	p.refused("a user", p.Engineer, sealed("A", a), denied, "permission denied: user/alice cannot run a pipeline: a user receives values only as a pipeline")
+	p.refused("a user who asks for a pipeline", p.owner, inject.Request{Pipeline: true}, denied, "permission denied: user/olga cannot run a pipeline: a user receives values only as a pipeline")
 	p.refused("an identity of no pipeline that asks for it", outsider, inject.Request{Pipeline: true}, denied, "workload/outsider runs no pipeline")
 
 	// The pipeline is the caller's, whatever was sealed for whom: a key of one's own pipeline in the head of another's
@@ -182,8 +182,8 @@ func testSealedValuesEnd(t *testing.T, p *pipelines) {
 	}
 	fresh := p.seal("train", "A", "to the new key")
 	rotate(0) // brings the older deadline forward as well
-	p.refused("past its key's deadline", p.train, sealed("A", old), denied, "which opens nothing since")
-	p.refused("past its key's deadline, the second key", p.train, sealed("A", fresh), denied, "which opens nothing since")
+	p.refused("past its key's deadline", p.train, sealed("A", old), denied, "which expired at")
+	p.refused("past its key's deadline, the second key", p.train, sealed("A", fresh), denied, "which expired at")
 
 	// A pipeline that was deleted and made again under the same name opens nothing of the old one.
 	current := p.seal("train", "A", "x")
@@ -193,7 +193,7 @@ func testSealedValuesEnd(t *testing.T, p *pipelines) {
 	p.refused("of a deleted pipeline", p.train, sealed("A", current), denied, "runs no pipeline")
 	p.create("train", "train")
 	p.mustSet("train", "A")
-	p.refused("of a pipeline that was made again", p.train, sealed("A", current), denied, "not sealed to a key")
+	p.refused("of a pipeline that was made again", p.train, sealed("A", current), denied, "not encrypted to a key")
 }
 
 func testKeptSealsFollowTheKey(t *testing.T, p *pipelines) {
@@ -300,16 +300,16 @@ func testGrantsOfPipelines(t *testing.T, p *pipelines) {
 		return inject.Request{References: []name.Reference{{Resource: name.Resource{Vault: "ml", Path: "db"}, Field: field, Version: version}}}
 	}
 	const denied = hizov1.ReasonPermissionDenied
-	p.refused("before it is granted", p.train, ref("password", 0), denied, "workload/train may not inject ml/db")
+	p.refused("before it is granted", p.train, ref("password", 0), denied, "permission denied: workload/train cannot inject ml/db")
 	p.mustSet("train", "DB_PASSWORD=hizo://ml/db#password")
 	if got, err := fetch(ctx, p.train, ref("password", 0)); err != nil || string(got.Values[0].Value.Reveal()) != "second" {
 		t.Errorf("granted: %v", err)
 	}
-	p.refused("another version than granted", p.train, ref("password", 1), denied, "may not inject")
-	p.refused("another field than granted", p.train, ref("user", 0), denied, "may not inject")
+	p.refused("another version than granted", p.train, ref("password", 1), denied, "cannot inject")
+	p.refused("another field than granted", p.train, ref("user", 0), denied, "cannot inject")
 	other := p.Workload("other", "")
-	p.refused("another workload", other, ref("password", 0), denied, "may not inject")
-	p.refused("a user with every right", p.Engineer, ref("password", 0), denied, "a person gets values only as a pipeline")
+	p.refused("another workload", other, ref("password", 0), denied, "cannot inject")
+	p.refused("a user with every right", p.Engineer, ref("password", 0), denied, "a user receives values only as a pipeline")
 	free := p.Workload("free", `permit (principal == Hizo::Workload::"free", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");`)
 	if _, err := fetch(ctx, free, ref("password", 0)); err != nil {
 		t.Errorf("by a policy, without a pipeline: %v", err)
@@ -333,10 +333,10 @@ func testGrantsOfPipelines(t *testing.T, p *pipelines) {
 
 	// What has committed counts: a reference that was taken away, an identity that was.
 	must(p.Engineer.Pipelines().SetVariables(ctx, &hizov1.SetVariablesRequest{Vault: "ml", Name: "train", Unset: []string{"DB_PASSWORD"}}))
-	p.refused("taken away", p.train, ref("password", 0), denied, "may not inject")
+	p.refused("taken away", p.train, ref("password", 0), denied, "cannot inject")
 	p.mustSet("train", "DB_PASSWORD=hizo://ml/db#password")
 	must(p.Engineer.Pipelines().SetIdentities(ctx, &hizov1.SetIdentitiesRequest{Vault: "ml", Name: "train", Remove: []string{"train"}}))
-	p.refused("no longer its identity", p.train, ref("password", 0), denied, "may not inject")
+	p.refused("no longer its identity", p.train, ref("password", 0), denied, "cannot inject")
 	p.refused("no longer its identity, all", p.train, inject.Request{Pipeline: true}, denied, "runs no pipeline")
 	explained, err := p.Engineer.Policies().Explain(ctx, &hizov1.ExplainRequest{Principal: "workload/train", Action: "inject", Resource: "ml/db"})
 	if err != nil || explained.GetAllowed() || !strings.Contains(strings.Join(explained.GetMissing(), " "), "hizo pipeline env set") {
@@ -469,7 +469,7 @@ func testWhatCommittedInBetweenCounts(t *testing.T, p *pipelines) {
 	}{
 		{"a reference", inject.Request{References: []name.Reference{{Resource: name.Resource{Vault: "ml", Path: "db"}, Field: "password"}}}, func() error {
 			return errorOf(pipelines.SetVariables(ctx, &hizov1.SetVariablesRequest{Vault: "ml", Name: "train", Unset: []string{"DB"}}))
-		}, "may not inject"},
+		}, "cannot inject"},
 		{"an identity", all, func() error {
 			return errorOf(pipelines.SetIdentities(ctx, &hizov1.SetIdentitiesRequest{Vault: "ml", Name: "train", Remove: []string{"train"}}))
 		}, "runs no pipeline"},

@@ -38,5 +38,5 @@ func testWholeSecretsHaveGrantedFieldsOnly(t *testing.T, p *pipelines) {
 		}
 	}
 	describe := &hizov1.InjectRequest_Whole{Vault: "ml", Path: "whole/below", Describe: true}
-	p.fails(errorOf(p.train.Secrets().Inject(t.Context(), &hizov1.InjectRequest{Whole: describe})), "may not")
+	p.fails(errorOf(p.train.Secrets().Inject(t.Context(), &hizov1.InjectRequest{Whole: describe})), "permission denied")
 }

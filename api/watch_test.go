@@ -611,7 +611,7 @@ func TestWatchSurvivesEverything_Slow(t *testing.T) {
 // TestLoneNodeLetsGo: a node that sees no leader can't tell what happens, and says so.
 func TestLoneNodeLetsGo(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{Limits: api.Limits{LoneWatch: 100 * time.Millisecond}})
+	c := apitest.Start(t, apitest.Options{Limits: api.Limits{LeaderlessWatch: 100 * time.Millisecond}})
 	c.Vault("ml")
 	lone := c.Leader()
 	ctx := metadata.AppendToOutgoingContext(t.Context(), hizov1.MetaAuthorization, "Bearer "+c.Engineer.Token)

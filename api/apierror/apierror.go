@@ -1,5 +1,5 @@
-// Package apierror has the one table of the errors that clients see. For each reason it says which gRPC code the reason has,
-// what the client reads, and which errors of other packages and which outcomes of Apply it stands for.
+// Package apierror defines the errors that clients see. One table maps each reason to its gRPC
+// code, its default message, and the sentinel errors and Apply results that it represents.
 package apierror
 
 import (
@@ -55,11 +55,11 @@ func (e *Error) GRPCStatus() *status.Status {
 
 // reason is a row of the table.
 type reason struct {
-	code   codes.Code
-	next   string     // what happened and what to do next
-	speaks bool       // clients read the text of the error itself instead of next
-	codes  []fsm.Code // the outcomes of Apply that have this reason
-	errs   []error    // the errors of other packages that have this reason
+	code        codes.Code
+	next        string     // what happened and what to do next
+	passThrough bool       // clients read the text of the error itself instead of next
+	codes       []fsm.Code // the outcomes of Apply that have this reason
+	errs        []error    // the errors of other packages that have this reason
 }
 
 // reasons is the table. Every error that leaves a service has its code from here.
@@ -81,7 +81,7 @@ var reasons = map[string]reason{
 		code: codes.Unknown, next: "it is not known whether the request took effect: retry with the same request id",
 	},
 	hizov1.ReasonSuperseded: {
-		code: codes.Unavailable, next: "the data behind the decision kept changing: retry",
+		code: codes.Unavailable, next: "the request kept conflicting with concurrent changes: retry",
 		codes: []fsm.Code{fsm.CodeSuperseded, fsm.CodeFenced}, errs: []error{keyring.ErrOtherRoot},
 	},
 	hizov1.ReasonUnauthenticated: {
@@ -89,11 +89,11 @@ var reasons = map[string]reason{
 		errs: []error{auth.ErrMalformedToken},
 	},
 	hizov1.ReasonPermissionDenied: {
-		code: codes.PermissionDenied, next: "denied: `hizo policy explain` says which policies decide",
+		code: codes.PermissionDenied, next: "permission denied: `hizo policy explain` says which policies decide",
 		codes: []fsm.Code{fsm.CodeDenied}, errs: []error{cluster.ErrNotAllowed},
 	},
 	hizov1.ReasonNotFound: {
-		code: codes.NotFound, next: "there is no such thing, or no such version of it: check the name",
+		code: codes.NotFound, next: "not found: check the name",
 		codes: []fsm.Code{fsm.CodeNotFound}, errs: []error{cluster.ErrUnknownMember},
 	},
 	hizov1.ReasonDeleted: {
@@ -101,11 +101,11 @@ var reasons = map[string]reason{
 		codes: []fsm.Code{fsm.CodeDeleted},
 	},
 	hizov1.ReasonDestroyed: {
-		code: codes.NotFound, next: "this version is destroyed for good: ask for another version",
+		code: codes.NotFound, next: "this version is permanently destroyed: request another version",
 		codes: []fsm.Code{fsm.CodeDestroyed},
 	},
 	hizov1.ReasonExists: {
-		code: codes.AlreadyExists, next: "it exists already: use it, or choose another name",
+		code: codes.AlreadyExists, next: "already exists: use it, or choose another name",
 		codes: []fsm.Code{fsm.CodeExists},
 	},
 	hizov1.ReasonConflict: {
@@ -132,7 +132,7 @@ var reasons = map[string]reason{
 		codes: []fsm.Code{fsm.CodeUsed},
 	},
 	hizov1.ReasonInvalid: {
-		code: codes.InvalidArgument, next: "the request is not valid: correct it", speaks: true,
+		code: codes.InvalidArgument, next: "the request is not valid: correct it", passThrough: true,
 		codes: []fsm.Code{fsm.CodeInvalid},
 		errs: []error{
 			name.ErrNotCanonical, policy.ErrDuplicate, hybrid.ErrPublicKey, shares.ErrThreshold, auth.ErrWeakPassword,
@@ -150,7 +150,7 @@ var reasons = map[string]reason{
 		errs: []error{cluster.ErrOverloaded, auth.ErrBusy},
 	},
 	hizov1.ReasonLimit: {
-		code: codes.ResourceExhausted, next: "the cluster holds as many of these as it may: delete some first", speaks: true,
+		code: codes.ResourceExhausted, next: "the cluster holds as many of these as it may: delete some first", passThrough: true,
 		codes: []fsm.Code{fsm.CodeLimit}, errs: []error{policy.ErrTooMany},
 	},
 	hizov1.ReasonLastSecurityEngineer: {
@@ -158,7 +158,7 @@ var reasons = map[string]reason{
 		codes: []fsm.Code{fsm.CodeLastSecurityEngineer},
 	},
 	hizov1.ReasonLevel: {
-		code: codes.FailedPrecondition, next: "this needs a feature level that not every node's hizod knows: upgrade the nodes that `hizo cluster members` shows at a lower level", speaks: true,
+		code: codes.FailedPrecondition, next: "this needs a feature level that not every node's hizod knows: upgrade the nodes that `hizo cluster members` shows at a lower level", passThrough: true,
 		codes: []fsm.Code{fsm.CodeLevel},
 	},
 	hizov1.ReasonKeyExhausted: {
@@ -166,7 +166,7 @@ var reasons = map[string]reason{
 		codes: []fsm.Code{fsm.CodeKeyExhausted},
 	},
 	hizov1.ReasonWrongShare: {
-		code: codes.InvalidArgument, next: "this is not a share of the current deal: check what was entered", speaks: true,
+		code: codes.InvalidArgument, next: "this is not a share of the current deal: check what was entered", passThrough: true,
 		errs: []error{
 			shares.ErrText, shares.ErrFormat, shares.ErrOtherCluster, shares.ErrOtherSet, shares.ErrOtherDeal,
 			shares.ErrWrongShare, shares.ErrDuplicateShare,
@@ -191,15 +191,15 @@ var reasons = map[string]reason{
 		code: codes.FailedPrecondition, next: "a server outside the cluster did not do what was asked: see what it says, then try again",
 	},
 	hizov1.ReasonBackup: {
-		code: codes.FailedPrecondition, next: "no backup was made: see why, then try again", speaks: true,
+		code: codes.FailedPrecondition, next: "no backup was made: see why, then try again", passThrough: true,
 		errs: []error{cluster.ErrRootKeyRotated, cluster.ErrBackupUnsigned, scheduler.ErrBusy},
 	},
 	hizov1.ReasonLeadershipTransfer: {
-		code: codes.FailedPrecondition, next: "leadership was not handed over: see why, then try again", speaks: true,
+		code: codes.FailedPrecondition, next: "leadership transfer failed: fix the cause, then retry", passThrough: true,
 		errs: []error{cluster.ErrLeadershipTransfer},
 	},
 	hizov1.ReasonDiskFull: {
-		code: codes.Unavailable, next: "the disk of the node that leads is nearly full, and no other voter has room: free some space where its data_dir lies, then retry",
+		code: codes.Unavailable, next: "the leader's disk is nearly full, and no other voter has room: free some space where its data_dir lies, then retry",
 		errs: []error{cluster.ErrDiskFull},
 	},
 	hizov1.ReasonInternal: {code: codes.Internal, next: "internal error: the node's log says more"},
@@ -260,14 +260,14 @@ func From(err error) *Error {
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return &Error{Reason: hizov1.ReasonCancelled, Cause: err}
 	}
-	// Apply refused a record that this node made by itself, for example for a backup. Clients may retry only where the cause
-	// passes by itself.
+	// Apply rejected a command that this node proposed itself, such as for a backup. Pass on only
+	// the reasons that are safe to retry.
 	if e, ok := errors.AsType[*cluster.CodeError](err); ok && reasons[byCode(e.Code)].code == codes.Unavailable {
 		return &Error{Reason: byCode(e.Code), Cause: err}
 	}
 	if name, ok := bySentinel(err); ok {
 		e := &Error{Reason: name, Cause: err}
-		if reasons[name].speaks {
+		if reasons[name].passThrough {
 			e.Message = err.Error()
 		}
 		return e
@@ -318,7 +318,7 @@ func Conflict(format string, args ...any) *Error {
 	return Newf(hizov1.ReasonConflict, format, args...)
 }
 
-// NotFound is the error for a thing that is not there.
+// NotFound returns a NOT_FOUND error. The message must name the kind and name of the object.
 func NotFound(format string, args ...any) *Error { return Newf(hizov1.ReasonNotFound, format, args...) }
 
 // New makes an error with the text of the table.
@@ -329,17 +329,23 @@ func Newf(reason, format string, args ...any) *Error {
 	return &Error{Reason: reason, Message: fmt.Sprintf(format, args...)}
 }
 
-// About names what a "not found" or "exists" error is about, unless the error has a message of its own.
-func About(err error, name string) error {
-	if errors.Is(err, cluster.ErrUnknownMember) {
-		err = New(hizov1.ReasonNotFound)
+// LacksObject reports whether err is a NOT_FOUND or EXISTS error that does not yet name its object.
+func LacksObject(err error) bool {
+	if err == nil {
+		return false
 	}
-	e, ok := errors.AsType[*Error](err)
-	if !ok || e.Message != "" || name == "" || e.Reason != hizov1.ReasonNotFound && e.Reason != hizov1.ReasonExists {
+	e := From(err)
+	return e.Message == "" && (e.Reason == hizov1.ReasonNotFound || e.Reason == hizov1.ReasonExists)
+}
+
+// WithObject names the object of an error for which LacksObject is true, and returns other errors
+// unchanged. object is a kind and a name, such as "secret ml/db".
+func WithObject(err error, object string) error {
+	if !LacksObject(err) || object == "" {
 		return err
 	}
-	named := *e
-	named.Message = name + ": " + reasons[e.Reason].next
+	named := *From(err)
+	named.Message = object + " " + reasons[named.Reason].next
 	return &named
 }
 

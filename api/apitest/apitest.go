@@ -100,10 +100,10 @@ func Start(t testing.TB, opts Options) *Cluster {
 		opts: opts, addrs: make(map[string]string), servers: make(map[string]*Server), engines: make(map[string]*lease.Engine),
 	}
 	if opts.Leases != nil {
-		duties := opts.LeaderTasks
+		tasks := opts.LeaderTasks
 		c.opts.LeaderTasks = func(id string) (list []cluster.LeaderTask) {
-			if duties != nil {
-				list = duties(id)
+			if tasks != nil {
+				list = tasks(id)
 			}
 			return append(list, c.engine(id).RunLeaderTask)
 		}

@@ -14,12 +14,13 @@ const (
 	fieldNamesBytes = 4 << 20
 )
 
-// cacheAge is how long a cache takes entries before it begins empty again. Entries belong to tokens, and most tokens are used only
-// for a short time. Without an age, their entries would fill the caches of every leader.
+// cacheAge is how often a cache is cleared. Entries belong to tokens, which are mostly short-lived,
+// and would otherwise fill the caches of every leader.
 const cacheAge = time.Minute
 
-// cache is a map with a bound in bytes. When it is full or old, it begins empty again: its entries are cheap to make, and an order of use
-// would need an exclusive lock for every read. It is safe for concurrent use.
+// cache is a map with a size limit in bytes. It is cleared when it is full or old: entries are
+// cheap to rebuild, and LRU would need an exclusive lock for every read. It is safe for concurrent
+// use.
 type cache[K comparable, V interface{ size() int }] struct {
 	limit int
 
@@ -95,7 +96,7 @@ func readsSize(reads []fsm.Read) (n int) {
 	return n
 }
 
-// textsSize counts strings with their headers, and with what the allocator rounds up.
+// textsSize estimates the memory of strings, including headers and allocator rounding.
 func textsSize(texts ...string) (n int) {
 	for _, s := range texts {
 		n += 32 + len(s) + len(s)/8

@@ -54,7 +54,7 @@ func TestTablesAreBoundedInBytes_Slow(t *testing.T) {
 		p := newPolicies()
 		return func(i int) {
 			k := verdictKey{resource: policy.Secret("ml", text(i, path)), name: "ml/" + text(i, path), detail: text(i, detail)}
-			p.remember(k, &verdict{
+			p.cacheVerdict(k, &verdict{
 				reads: reads(i), audit: fsm.Audit{Resource: k.name, Detail: k.detail}, bind: envelope.AuditBind(principal(i), "reveal", k.name),
 			})
 		}
@@ -78,7 +78,7 @@ func TestTablesAreBoundedInBytes_Slow(t *testing.T) {
 		}},
 		{"rates of principals", 10, 40_000, func(i int) {
 			rates.budget(principal(i), limits)
-			f.worthRecord(&Attempt{Caller: &Caller{Name: principal(i)}}, fsm.Denied)
+			f.allowRecord(&Attempt{Caller: &Caller{Name: principal(i)}}, fsm.Denied)
 		}},
 		{"counts of refusals", 8, 30_000, func(i int) {
 			f.count(countKey{principal: principal(i / maxExamples)}, addr(i), text(i, name.MaxVault+1+name.MaxPath))
@@ -103,10 +103,10 @@ func TestTablesAreBoundedInBytes_Slow(t *testing.T) {
 func TestVerdictOfOlderPoliciesIsNotKept(t *testing.T) {
 	p := newPolicies()
 	p.set = new(policy.Set)
-	if p.remember(verdictKey{}, &verdict{set: new(policy.Set)}); p.verdicts.get(verdictKey{}) != nil {
+	if p.cacheVerdict(verdictKey{}, &verdict{set: new(policy.Set)}); p.verdicts.get(verdictKey{}) != nil {
 		t.Error("a verdict of older policies is kept")
 	}
-	if p.remember(verdictKey{}, &verdict{set: p.set}); p.verdicts.get(verdictKey{}) == nil {
+	if p.cacheVerdict(verdictKey{}, &verdict{set: p.set}); p.verdicts.get(verdictKey{}) == nil {
 		t.Error("a verdict of the current policies is not kept")
 	}
 }

@@ -15,12 +15,13 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Subject is what the gate decides about: one action on one resource. Each subject of a call has an audit record of its own.
+// Subject is the unit of authorization: one action on one resource. Each subject of a call has its
+// own audit record.
 type Subject struct {
 	Action   policy.Action
 	Resource policy.Resource
 	Name     string          // of the resource, as the audit record shows it
-	Detail   string          // further text of the audit record; not for values
+	Detail   string          // additional text for the audit record; must not contain values
 	Ref      *name.Reference // the field and version of an injection; nil for other actions
 	Granted  bool            // the caller runs a pipeline that grants the action
 	Hint     string          // tells a denied caller what to do, if no pipeline grants the action
@@ -49,19 +50,23 @@ type Call struct {
 	Mutation proto.Message
 	Reason   string // why the caller wants it; in the private part of the audit records
 	Detail   string // further text of all audit records of the call
+	// Object is the kind and name that a NOT_FOUND or EXISTS error shows, such as "vault ml". If it is
+	// empty, the gate derives them from the subjects.
+	Object string
 	// AllowFollower lets a follower serve the call too. Such a call releases no value. Its audit
 	// record goes through the leader.
 	AllowFollower bool
 	// AuditDenialsOnly calls leave a record only if they are denied. They release no value and change nothing.
 	AuditDenialsOnly bool
-	// NoReplay has a retry decided again. The first response was not stored, as it may hold a
-	// password.
+	// NoReplay makes a retry run again instead of replaying a stored result, because the response
+	// may contain a password.
 	NoReplay bool
-	// ForLeaseHolders admits an expired token that still keeps leases. Apply checks what the command does with it.
+	// ForLeaseHolders accepts an expired token that still holds leases. Apply checks what the
+	// command does with it.
 	ForLeaseHolders bool
-	// Body makes the command that changes or releases something. It runs in each attempt, after the
-	// call was allowed. nil: the call only leaves its audit records. The audit log shows an error
-	// of Deny as a denial, and any other error as a failure.
+	// Body builds the command that changes or releases something. It runs in each attempt, after
+	// authorization. If it is nil, the call is only audited. An error from Deny is audited as a
+	// denial, and any other error as a failure.
 	Body func(a *Attempt) (fsm.Body, error)
 }
 
@@ -75,23 +80,24 @@ type Attempt struct {
 	Now       int64     // cluster time in Unix milliseconds
 	RequestID [16]byte  // the request id; zero for reads
 	Ordering  *Ordering // Body may set it, to say when the command may enter the log
-	// Entitled is set by Prepare if the call is about something that the caller got by a right, such as its own lease. Then the limit
-	// for calls that need no right does not hold, because a thousand runs of one workload may end at once.
+	// Entitled exempts the call from the self-service rate limit. Prepare sets it if the call
+	// concerns something that the caller was granted, such as its own lease, because a thousand
+	// runs of one workload may exit at once.
 	Entitled bool
 
-	gate    *Gate
-	origin  origin
-	holders bool       // see Call.ForLeaseHolders
-	named   string     // the pipeline that the call names; not checked yet
-	run     *Run       // set by CallerRun
-	guessed bool       // the caller has given a password
-	timed   bool       // set by Recheck: a policy has read the time
-	counted bool       // a call that needs no right was taken from its budget
-	reads   []fsm.Read // what the decision depends on; shared by many attempts, do not append
-	more    []fsm.Read // what the service added to that (DependOn)
+	gate            *Gate
+	origin          origin
+	forLeaseHolders bool       // see Call.ForLeaseHolders
+	named           string     // the pipeline that the call names; not checked yet
+	run             *Run       // set by CallerRun
+	sentPassword    bool       // the caller has given a password
+	timed           bool       // set by Recheck: a policy has read the time
+	counted         bool       // the call was charged to the self-service rate limit
+	reads           []fsm.Read // what the decision depends on; shared by many attempts, do not append
+	extraReads      []fsm.Read // what the service added to that (DependOn)
 
 	confirmed bool       // see needsSignature
-	signed    *signature // set by confirm
+	signed    *signature // set by checkWebSession
 }
 
 // Ordering makes a command wait until another one is queued for the log, so that concurrent calls
@@ -101,22 +107,21 @@ type Ordering struct {
 	Enqueued func()          // is called once the command is queued for the log
 }
 
-// DependOn makes the decision depend on an object: if the object changes before the command
-// applies, Apply refuses the command, and the gate begins another attempt. Call it before reading
-// the object.
+// DependOn adds an object to the read set. If the object changes before the command is applied,
+// Apply rejects the command and the gate retries. Call it before reading the object.
 func (a *Attempt) DependOn(object string) { a.dependOnIndex(object, a.Store.Index(object)) }
 
 // dependOnIndex is DependOn for an object that was read already. index is what the object had at that time.
 func (a *Attempt) dependOnIndex(object string, index uint64) {
-	a.more = append(a.more, fsm.Read{Object: object, Index: index})
+	a.extraReads = append(a.extraReads, fsm.Read{Object: object, Index: index})
 }
 
 // readSet returns all objects that the decision depends on.
 func (a *Attempt) readSet() []fsm.Read {
-	if len(a.more) == 0 {
+	if len(a.extraReads) == 0 {
 		return a.reads
 	}
-	return slices.Concat(a.reads, a.more)
+	return slices.Concat(a.reads, a.extraReads)
 }
 
 // FindVault returns a vault, or the error that there is none.
@@ -136,14 +141,15 @@ func (a *Attempt) IsRetry() bool {
 
 // LimitLoginAttempt counts an attempt to log in to an account, or to give its password. It returns an error if there were too many.
 func (a *Attempt) LimitLoginAttempt(account name.Principal) error {
-	a.guessed = true
+	a.sentPassword = true
 	if wait, ok := a.gate.throttle.allowLogin(a.origin.addr, account); !ok {
 		return apierror.RateLimited(wait)
 	}
 	return nil
 }
 
-// denial is a refusal by a rule that is not a policy, such as the rule that only a SecurityEngineer grants roles.
+// denial is an error from a rule in code rather than a policy, such as the rule that only a
+// SecurityEngineer grants roles.
 type denial struct {
 	why     string
 	subject int // of the attempt, from 1; 0: all of them
@@ -151,7 +157,7 @@ type denial struct {
 
 func (d *denial) Error() string { return d.why }
 
-// Deny makes a denial. Its text says which rule refuses, and what to do instead.
+// Deny returns a denial. The message should name the rule and what to do instead.
 func Deny(format string, args ...any) error { return &denial{why: fmt.Sprintf(format, args...)} }
 
 // IsDenial reports whether an error is from Deny.
@@ -175,9 +181,10 @@ type Result struct {
 	Caller *Caller
 	Now    int64 // cluster time of the decision in Unix milliseconds
 
-	gate   *Gate
-	origin origin
-	reads  []fsm.Read // what the decision depended on
+	gate     *Gate
+	origin   origin
+	reads    []fsm.Read // what the decision depended on
+	subjects []Subject
 }
 
 // Released returns the ciphertexts that Apply has released. A service decrypts only these, and never those of the state.

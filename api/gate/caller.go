@@ -27,12 +27,12 @@ import (
 
 // origin is where a call came from, and its token.
 type origin struct {
-	addr  netip.Addr
-	token [32]byte // hash
-	bears bool     // the call has a token that is well-formed
-	known bool     // the cluster had this token when the call arrived
-	http  bool     // see OverHTTP
-	web   string   // see OverWeb
+	addr     netip.Addr
+	token    [32]byte // hash
+	hasToken bool     // the call has a token that is well-formed
+	known    bool     // the cluster had this token when the call arrived
+	http     bool     // see WithHTTP
+	web      string   // see WithWebOrigin
 }
 
 type httpKey struct{}
@@ -40,7 +40,7 @@ type httpKey struct{}
 // WithHTTP marks the context of a connection. The records of its calls have the claim protocol=http.
 func WithHTTP(ctx context.Context) context.Context { return context.WithValue(ctx, httpKey{}, true) }
 
-// withProtocol adds that claim.
+// withProtocol adds the claim protocol=http.
 func withProtocol(claims map[string]string) map[string]string {
 	claims["protocol"] = "http"
 	return claims
@@ -68,7 +68,7 @@ func readOrigin(ctx context.Context, headers []string) origin {
 		return o
 	}
 	if t, err := auth.ParseToken(auth.AccessToken, text); err == nil {
-		o.token, o.bears = t.Hash(), true
+		o.token, o.hasToken = t.Hash(), true
 	}
 	return o
 }
@@ -78,9 +78,9 @@ func readOrigin(ctx context.Context, headers []string) origin {
 // permissions are checked later.
 func (g *Gate) ReadToken(ctx context.Context, headers []string) (_ context.Context, principal string) {
 	o := readOrigin(ctx, headers)
-	if o.bears {
+	if o.hasToken {
 		store := g.node.Store()
-		if t, ok := store.Token(o.token[:]); ok && o.takes(t.Method) && !expired(store, g.now(store), t.Expires) {
+		if t, ok := store.Token(o.token[:]); ok && o.acceptsMethod(t.Method) && !expired(store, g.now(store), t.Expires) {
 			o.known, principal = true, t.Principal
 		}
 	}
@@ -93,7 +93,7 @@ func (g *Gate) ReadToken(ctx context.Context, headers []string) (_ context.Conte
 func (g *Gate) TokenOwner(ctx context.Context) string {
 	o, store := originOf(ctx), g.node.Store()
 	t, ok := store.Token(o.token[:])
-	if !o.bears || !ok || expired(store, g.now(store), max(t.Expires, store.LeasesUntil(o.token[:]))) {
+	if !o.hasToken || !ok || expired(store, g.now(store), max(t.Expires, store.LeasesUntil(o.token[:]))) {
 		return ""
 	}
 	p, _ := name.ParsePrincipal(t.Principal)
@@ -107,9 +107,10 @@ func (g *Gate) TokenOwner(ctx context.Context) string {
 }
 
 // HasToken reports whether a call has a token. The token may be invalid.
-func HasToken(ctx context.Context) bool { return originOf(ctx).bears }
+func HasToken(ctx context.Context) bool { return originOf(ctx).hasToken }
 
-// IsTokenValid reports whether the call's token is good by the state of this node. It asks no leader and makes no record.
+// IsTokenValid reports whether the call's token is valid in this node's local state. It neither
+// contacts the leader nor audits.
 func (g *Gate) IsTokenValid(ctx context.Context) bool {
 	v, err := g.localView()
 	if err != nil {
@@ -117,7 +118,7 @@ func (g *Gate) IsTokenValid(ctx context.Context) bool {
 	}
 	c, err := g.authenticate(ctx, &Attempt{View: v, gate: g, origin: originOf(ctx), Now: g.now(v.Store)})
 	if err == nil {
-		notify(ctx, v.Store, c.Principal, c.Roles)
+		sendAccessNotice(ctx, v.Store, c.Principal, c.Roles)
 	}
 	return err == nil
 }
@@ -131,8 +132,9 @@ func ClientAddr(ctx context.Context) netip.Addr {
 	return limit.AddrOf(p.Addr)
 }
 
-// requestID demands a UUIDv7 (RFC 9562, section 5.7): the state machine reads its time. now is cluster time, in Unix
-// milliseconds: by its own clock a leader whose clock is days behind would refuse everybody.
+// requestID returns the call's request id. It must be a UUIDv7 (RFC 9562, section 5.7), because the
+// state machine reads its timestamp. now is cluster time in Unix milliseconds; with the local
+// clock, a leader that is days behind would reject every request.
 func requestID(ctx context.Context, now int64) ([16]byte, error) {
 	values := metadata.ValueFromIncomingContext(ctx, hizov1.MetaRequestID)
 	if len(values) != 1 || len(values[0]) != 36 {
@@ -155,7 +157,7 @@ type Caller struct {
 	Roles      []string
 	Method     string   // of the login
 	TokenHash  [32]byte // names the token in the state; nobody can compute the token from it
-	Expires    int64    // end of the token, in Unix milliseconds
+	Expires    int64    // token expiry in Unix milliseconds
 	MaxExpires int64    // renewals included
 	Issuer     string
 	Binding    string
@@ -167,10 +169,10 @@ type Caller struct {
 	budget      *budget // shared by all tokens of the principal
 }
 
-// budget limits how often a principal may ask.
+// budget holds a principal's rate limiters.
 type budget struct {
 	all  *rate.Limiter
-	self *rate.Limiter // for calls that need no right. Each leaves a record, so any token would be enough to fill the log
+	self *rate.Limiter // for calls that need no permission; each is audited, so any token could otherwise fill the log
 }
 
 // allow takes one call from a budget. If the budget is empty, it returns how long to wait.
@@ -181,8 +183,9 @@ func allow(l *rate.Limiter, now time.Time) (time.Duration, bool) {
 	return time.Duration(float64(time.Second) / float64(l.Limit())), false
 }
 
-// callers remembers the owners of tokens. An entry counts only while nothing that it was read from has changed. An old entry
-// would do no harm: the command carries its indexes, and Apply refuses the command.
+// callers caches authenticated callers by token. An entry is valid only while its read set is
+// unchanged. A stale entry would be harmless, because Apply rejects a command with an outdated read
+// set.
 type callers struct {
 	cache[[32]byte, *Caller] // by the hash of the token
 
@@ -216,8 +219,8 @@ func (cs *callers) budget(principal string, l Limits) *budget {
 	return b
 }
 
-// current reports whether none of the objects has changed since it was read.
-func current(store *fsm.Store, reads []fsm.Read) bool {
+// isCurrent reports whether none of the objects has changed since it was read.
+func isCurrent(store *fsm.Store, reads []fsm.Read) bool {
 	for i := range reads {
 		if store.Index(reads[i].Object) != reads[i].Index {
 			return false
@@ -226,15 +229,16 @@ func current(store *fsm.Store, reads []fsm.Read) bool {
 	return true
 }
 
-// authenticate finds out who calls, from the token alone. Cluster time decides whether the token has expired, because a node
-// whose own clock is far ahead would refuse everybody. After the cluster was off, cluster time is far behind: then the record
-// of the call decides. It waits until cluster time has moved on, and Apply checks the token again.
+// authenticate identifies the caller from its token. Expiry is checked against cluster time,
+// because a node whose clock is far ahead would reject every token. After a full outage cluster
+// time is far behind; the call's command then waits until it has caught up, and Apply checks the
+// token again.
 func (g *Gate) authenticate(ctx context.Context, a *Attempt) (*Caller, error) {
-	if !a.origin.bears {
+	if !a.origin.hasToken {
 		return nil, g.rejectUnauthenticated(ctx, a.origin)
 	}
 	c := g.callers.get(a.origin.token)
-	if c == nil || !current(a.Store, c.reads) {
+	if c == nil || !isCurrent(a.Store, c.reads) {
 		var err error
 		if c, err = g.identify(ctx, a); err != nil {
 			return nil, err
@@ -242,10 +246,10 @@ func (g *Gate) authenticate(ctx context.Context, a *Attempt) (*Caller, error) {
 		g.callers.put(c.TokenHash, c)
 	}
 	end := c.Expires
-	if a.holders {
+	if a.forLeaseHolders {
 		end = max(end, a.Store.LeasesUntil(c.TokenHash[:]))
 	}
-	if !a.origin.takes(c.Method) || expired(a.Store, a.Now, end) {
+	if !a.origin.acceptsMethod(c.Method) || expired(a.Store, a.Now, end) {
 		return nil, g.rejectUnauthenticated(ctx, a.origin)
 	}
 	if !a.origin.known && g.onAuthenticated != nil {
@@ -254,7 +258,7 @@ func (g *Gate) authenticate(ctx context.Context, a *Attempt) (*Caller, error) {
 	return c, nil
 }
 
-// expired reports whether the end of a token has come. Times are Unix milliseconds.
+// expired reports whether a token with the expiry end has expired. Times are Unix milliseconds.
 func expired(store *fsm.Store, now, end int64) bool {
 	return min(now, store.Time()+fsm.MaxClockStep.Milliseconds()) >= end
 }
@@ -304,7 +308,8 @@ func (g *Gate) identify(ctx context.Context, a *Attempt) (*Caller, error) {
 	if err != nil {
 		return nil, err
 	}
-	// The role may be newer than the login. The provider needs no read of its own, because each change of it ends the token.
+	// The role may have been granted after the login. The provider need not be in the read set,
+	// because any change to it revokes the token.
 	if token.Method == MethodDevice && slices.Contains(roles, policy.SecurityEngineer) {
 		p, _ := a.Store.SSOProvider()
 		if !p.DeviceEngineers {
@@ -336,6 +341,7 @@ func (g *Gate) identify(ctx context.Context, a *Attempt) (*Caller, error) {
 	}, nil
 }
 
+// ObjPrincipal returns the name of the stored object of a user or workload.
 func ObjPrincipal(p name.Principal) string {
 	if p.Kind == name.KindWorkload {
 		return fsm.ObjWorkload(p.Name)

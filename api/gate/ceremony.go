@@ -17,11 +17,11 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Ceremony records what operators decide. They have no login: the service checks their shares in body, which makes the command and
-// its audit records. Without a command there is nothing to record.
+// Ceremony commits a decision of the key holders. They have no token: body verifies their shares,
+// and returns the command and its audit records. If it returns no command, nothing is committed.
 func (g *Gate) Ceremony(ctx context.Context, body func(attempt *Attempt) (fsm.Body, []fsm.Audit, error)) error {
 	from := originOf(ctx)
-	ctx, done := outliving(ctx)
+	ctx, done := auditContext(ctx)
 	defer done()
 	for range maxAttempts {
 		attempt, err := g.newAttempt(&Call{}, from)
@@ -51,14 +51,14 @@ func (g *Gate) Ceremony(ctx context.Context, body func(attempt *Attempt) (fsm.Bo
 	return apierror.New(hizov1.ReasonSuperseded)
 }
 
-// notify tells everybody with a role that operators have let a SecurityEngineer in. If the operators did that without a good reason,
-// somebody will notice. Clients show the notice once.
-func notify(ctx context.Context, store *fsm.Store, who name.Principal, roles []string) {
+// sendAccessNotice tells every user with a role that key holders have admitted a SecurityEngineer,
+// so that abuse of break-glass access is noticed. Clients show the notice once.
+func sendAccessNotice(ctx context.Context, store *fsm.Store, who name.Principal, roles []string) {
 	a, _ := store.Access()
 	if len(roles) == 0 || a.Enrolled == 0 {
 		return
 	}
-	if u, _ := store.User(who.Name); u.Created > a.Enrolled { // who came later may be that engineer
+	if u, _ := store.User(who.Name); u.Created > a.Enrolled { // a newer user may be that engineer
 		return
 	}
 	text := fmt.Sprintf("%s: %s let a new SecurityEngineer in. If you don't know why, ask them, and look at `hizo role list`",

@@ -10,8 +10,8 @@ import (
 	"github.com/hizo/hizo/crypto/keyring"
 )
 
-// Continuation returns the proof that next asks for a further page of a question that is on record. It is a MAC, and only good for
-// this request and this login.
+// Continuation returns a MAC that proves that next requests another page of an already audited
+// query. It is valid only for that request and this token.
 func (res *Result) Continuation(next proto.Message) ([]byte, error) {
 	return continuationOf(res.View, res.Caller.TokenHash, next)
 }
@@ -25,9 +25,9 @@ func continuationOf(v View, token [32]byte, request proto.Message) ([]byte, erro
 	return v.Keys.Fingerprint(v.Generation(keyring.Fingerprint), domain, slices.Concat(token[:], body))
 }
 
-// Continue is Do for one page of a query, and replaces c.Prepare. If continuation fits the request,
-// only a denial is recorded. Otherwise the call is a new query. Call Recheck before the page
-// leaves. It is not for calls that release values.
+// Continue is Do for one page of a query, and replaces c.Prepare. If continuation is valid for the
+// request, only a denial is audited; otherwise the call counts as a new query. Call Recheck before
+// returning the page. Do not use it for calls that release values.
 func (g *Gate) Continue(ctx context.Context, c Call, request proto.Message, continuation []byte) (*Result, error) {
 	c.Prepare = func(a *Attempt) error {
 		want, err := continuationOf(a.View, a.Caller.TokenHash, request)
@@ -38,7 +38,7 @@ func (g *Gate) Continue(ctx context.Context, c Call, request proto.Message, cont
 	if err != nil || !c.AuditDenialsOnly {
 		return res, err
 	}
-	if err := g.node.VerifyLeader(ctx); err != nil { // another leader may have revoked the right
+	if err := g.node.VerifyLeader(ctx); err != nil { // a new leader may have revoked the permission
 		return nil, err
 	}
 	return res, nil

@@ -18,19 +18,19 @@ import (
 
 // verdict is the decision about one subject, with everything that it depends on. It never changes, and many calls share it.
 type verdict struct {
-	decision policy.Decision
-	granted  bool        // as in the subject
-	free     bool        // everybody may do it
-	reads    []fsm.Read  // token, principal, roles, and policies as the last
-	audit    fsm.Audit   // the record of an allowed call, without its private part
-	bind     []byte      // ties the private part to the record
-	set      *policy.Set // nil: a rule that is not a policy has denied the call, and the next two say why
-	missing  string
-	subject  int // see denial
+	decision          policy.Decision
+	granted           bool        // as in the subject
+	needsNoPermission bool        // the action needs no permission
+	reads             []fsm.Read  // token, principal, roles, and policies as the last
+	audit             fsm.Audit   // the record of an allowed call, without its private part
+	bind              []byte      // ties the private part to the record
+	set               *policy.Set // nil: denied by a rule in code; missing and subject say why
+	missing           string
+	subject           int // see denial
 }
 
-// verdictKey says which decisions are the same, as long as their reads are current. Two decisions with different audit records must
-// have different keys, even if the policies see no difference.
+// verdictKey identifies a cached verdict. Verdicts with different audit records must have different
+// keys, even if the policies treat them alike.
 type verdictKey struct {
 	token    [32]byte
 	action   policy.Action
@@ -40,10 +40,10 @@ type verdictKey struct {
 	granted  bool
 }
 
-// forget has the caller looked up anew in the next attempt.
-func (g *Gate) forget(a *Attempt) { g.callers.drop(a.Caller.TokenHash) }
+// evictCaller makes the next attempt authenticate the caller again.
+func (g *Gate) evictCaller(a *Attempt) { g.callers.drop(a.Caller.TokenHash) }
 
-// policies are the compiled policies, as they were when their object had the index.
+// policies holds the compiled policies as of the log index in index.
 type policies struct {
 	mu    sync.Mutex
 	set   *policy.Set
@@ -51,8 +51,8 @@ type policies struct {
 	err   error
 	known bool
 
-	// verdicts are decisions by set. An entry counts only while its reads are current. The command carries the reads, so Apply
-	// refuses a decision that is out of date. Reading them does not need mu.
+	// verdicts caches the decisions of set. An entry is valid only while its read set is unchanged;
+	// Apply rejects a command with an outdated one. Reads do not need mu.
 	verdicts cache[verdictKey, *verdict]
 }
 
@@ -60,8 +60,8 @@ func newPolicies() *policies {
 	return &policies{verdicts: cache[verdictKey, *verdict]{limit: verdictsBytes}}
 }
 
-// remember keeps a verdict, unless the policies have changed meanwhile. Such a verdict would keep its whole set in memory.
-func (p *policies) remember(k verdictKey, v *verdict) {
+// cacheVerdict keeps a verdict, unless the policies have changed meanwhile. Such a verdict would keep its whole set in memory.
+func (p *policies) cacheVerdict(k verdictKey, v *verdict) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if v.set == p.set {
@@ -69,8 +69,8 @@ func (p *policies) remember(k verdictKey, v *verdict) {
 	}
 }
 
-// get compiles the policies of the state, once after each change. If one of them does not compile or has a wrong MAC, the gate
-// decides nothing by policies at all: the policy may be the one that forbids something.
+// get returns the compiled policies, and recompiles them after a change. If one fails to compile or
+// has an invalid MAC, get fails closed, because that policy may contain a forbid.
 func (p *policies) get(v View) (*policy.Set, uint64, error) {
 	index := v.Store.Index(fsm.ObjPolicies) // before the policies, as in identify
 	p.mu.Lock()
@@ -84,7 +84,7 @@ func (p *policies) get(v View) (*policy.Set, uint64, error) {
 	return p.set, p.index, p.err
 }
 
-// errTransient marks an error that may pass without a change of the policies.
+// errTransient marks an error that may go away without a policy change.
 var errTransient = errors.New("policies could not be read now")
 
 func (v View) compilePolicies() (*policy.Set, error) {
@@ -119,7 +119,8 @@ func (g *Gate) authorize(a *Attempt) ([]*verdict, error) {
 	return verdicts, nil
 }
 
-// Allows lets Prepare choose between subjects. It grants nothing: the gate still decides those that Prepare sets.
+// Allows evaluates a subject so that Prepare can choose between subjects. It grants nothing: the
+// gate still authorizes the subjects that Prepare sets.
 func (g *Gate) Allows(a *Attempt, t Subject) bool {
 	v, err := g.decide(a, &t)
 	return err == nil && v.decision.Allowed
@@ -128,15 +129,15 @@ func (g *Gate) Allows(a *Attempt, t Subject) bool {
 // AllowsSomeSecret reports whether the policies allow an action on some path of a vault. Like Allows, it grants nothing.
 func (g *Gate) AllowsSomeSecret(a *Attempt, action policy.Action, vault string) bool {
 	set, _, err := g.policies.get(a.View)
-	return err == nil && set.AllowsSomeSecret(a.question(&Subject{Action: action}), vault)
+	return err == nil && set.AllowsSomeSecret(a.policyRequest(&Subject{Action: action}), vault)
 }
 
 func (g *Gate) decide(a *Attempt, t *Subject) (*verdict, error) {
 	key := verdictKey{token: a.Caller.TokenHash, action: t.Action, resource: t.Resource, name: t.Name, detail: t.Detail, granted: t.Granted}
-	// Decisions also depend on the caller's roles, so the remembered one must be for the roles of now.
-	// authenticate has found those reads current, so only that of the policies is left to check.
+	// A cached verdict is valid only for the caller's current roles. authenticate has validated the
+	// caller's read set, so only the policies remain to be checked.
 	if v := g.policies.verdicts.get(key); v != nil {
-		if n := len(v.reads) - 1; slices.Equal(v.reads[:n], a.Caller.reads) && current(a.Store, v.reads[n:]) {
+		if n := len(v.reads) - 1; slices.Equal(v.reads[:n], a.Caller.reads) && isCurrent(a.Store, v.reads[n:]) {
 			return v, nil
 		}
 	}
@@ -144,9 +145,9 @@ func (g *Gate) decide(a *Attempt, t *Subject) (*verdict, error) {
 	if err != nil {
 		return nil, err
 	}
-	decision := set.Decide(a.question(t))
+	decision := set.Decide(a.policyRequest(t))
 	if t.Fallback != "" && !decision.Allowed && len(decision.Policies) == 0 {
-		q, before := a.question(t), decision
+		q, before := a.policyRequest(t), decision
 		q.Action = t.Fallback
 		second := set.Decide(q)
 		if second.Allowed { // otherwise the first explains better what is missing
@@ -155,12 +156,12 @@ func (g *Gate) decide(a *Attempt, t *Subject) (*verdict, error) {
 		decision.Cacheable, decision.ReadsTime = before.Cacheable && second.Cacheable, before.ReadsTime || second.ReadsTime
 	}
 	v := &verdict{
-		decision: decision,
-		free:     decision.Allowed && policy.NeedsNoRight(a.question(t)),
-		granted:  t.Granted,
-		set:      set,
-		reads:    append(append(make([]fsm.Read, 0, len(a.Caller.reads)+1), a.Caller.reads...), fsm.Read{Object: fsm.ObjPolicies, Index: index}),
-		bind:     envelope.AuditBind(a.Caller.Name, string(t.Action), t.Name),
+		decision:          decision,
+		needsNoPermission: decision.Allowed && policy.NeedsNoPermission(a.policyRequest(t)),
+		granted:           t.Granted,
+		set:               set,
+		reads:             append(append(make([]fsm.Read, 0, len(a.Caller.reads)+1), a.Caller.reads...), fsm.Read{Object: fsm.ObjPolicies, Index: index}),
+		bind:              envelope.AuditBind(a.Caller.Name, string(t.Action), t.Name),
 	}
 	v.audit = fsm.Audit{
 		Action: string(t.Action), Resource: t.Name, Detail: t.Detail,
@@ -170,12 +171,12 @@ func (g *Gate) decide(a *Attempt, t *Subject) (*verdict, error) {
 		g.log.Warn("a policy failed while deciding", "policy", e)
 	}
 	if v.decision.Cacheable {
-		g.policies.remember(key, v)
+		g.policies.cacheVerdict(key, v)
 	}
 	return v, nil
 }
 
-func (a *Attempt) question(t *Subject) policy.Request {
+func (a *Attempt) policyRequest(t *Subject) policy.Request {
 	return policy.Request{
 		Principal: a.Caller.Principal, Roles: a.Caller.Roles, Action: t.Action, Resource: t.Resource,
 		Time: time.UnixMilli(a.Now), Addr: a.origin.addr, Method: a.Caller.Method, Granted: t.Granted,
@@ -192,7 +193,7 @@ func firstDenied(verdicts []*verdict) *verdict {
 	return nil
 }
 
-// denied is the error that the caller gets, after the denial is on record.
+// denied returns the caller's error. Return it only after the denial is audited.
 func (v *verdict) denied(a *Attempt) error {
 	t, missing := a.Subjects[max(0, v.subject-1)], v.missing
 	for i := range a.Subjects {
@@ -201,24 +202,24 @@ func (v *verdict) denied(a *Attempt) error {
 		}
 	}
 	if v.set != nil {
-		if list := reasons(v.set.Explain(a.question(&t)), &t); len(list) > 0 {
+		if list := reasons(v.set.Explain(a.policyRequest(&t)), &t); len(list) > 0 {
 			missing = list[0]
 		}
 	}
 	on := ""
 	if t.Name != "" && (t.Name != a.Caller.Name || t.Hint == "") {
-		on = " " + t.Name
+		on = t.Name
 	}
 	if t.Ref != nil {
-		on = " " + strings.TrimPrefix(t.Ref.String(), name.Scheme)
+		on = strings.TrimPrefix(t.Ref.String(), name.Scheme)
 	}
 	e := &apierror.Error{
 		Reason:  hizov1.ReasonPermissionDenied,
-		Message: fmt.Sprintf("%s may not %s%s: %s", a.Caller.Name, t.Action, on, missing),
+		Message: fmt.Sprintf("permission denied: %s cannot %s: %s", a.Caller.Name, describeAction(t.Action, on), missing),
 		Info:    map[string]string{hizov1.InfoMissing: missing},
 	}
 	if missing == "" {
-		e.Message = fmt.Sprintf("%s may not %s%s: `hizo policy explain` says why", a.Caller.Name, t.Action, on)
+		e.Message = fmt.Sprintf("permission denied: %s cannot %s: `hizo policy explain` says why", a.Caller.Name, describeAction(t.Action, on))
 		e.Info = nil
 	}
 	return e

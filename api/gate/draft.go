@@ -12,8 +12,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Draft is a stored version on its way to become a new version of the same secret. No record has released its values, so they
-// leave the draft only as ciphertext.
+// Draft is a decrypted version that is being edited into a new version of the same secret. Its
+// values were not released, so they leave the draft only as ciphertext.
 type Draft struct {
 	From fsm.Ref // with the number of the version
 
@@ -49,9 +49,9 @@ func (a *Attempt) OpenDraft(ref fsm.Ref) (*Draft, error) {
 	return &Draft{From: ref, view: a.View, value: value, asJSON: envelope.TakeJSONMarks(value)}, nil
 }
 
-// IsFieldName reports whether a text is the name of a field, and so no pasted value. It is true if
-// the version can be opened and has the field, and may be true if another version of the secret has
-// it. The decision does not depend on the result.
+// IsFieldName reports whether field is a field name rather than a pasted secret. It is true if the
+// version is readable and has the field, and may be true if another version has it. Authorization
+// does not depend on the result.
 func (a *Attempt) IsFieldName(ref fsm.Ref, field string) bool {
 	name := fieldName{ref.Vault, ref.Path, field}
 	if a.gate.fieldNames.get(name) == name { // saves a second decryption

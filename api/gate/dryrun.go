@@ -12,7 +12,8 @@ func (a *Attempt) Policies() (*policy.Set, error) {
 	return set, err
 }
 
-// PolicyRequestFor begins a request of a principal, with its roles. It is false if the principal does not exist or is disabled.
+// PolicyRequestFor returns a policy request with a principal and its roles filled in. enabled is
+// false if the principal does not exist or is disabled.
 func (v View) PolicyRequestFor(principal string) (r policy.Request, enabled bool, err error) {
 	if r.Principal, err = name.ParsePrincipal(principal); err != nil {
 		return r, false, err

@@ -31,7 +31,7 @@ func (a *Attempt) Explain(p name.Principal, pipeline string, t Subject) (Explana
 		return Explanation{}, err
 	}
 	run.MarkGranted(&t)
-	question := a.question(&t)
+	question := a.policyRequest(&t)
 	if p != a.Caller.Principal { // how another principal would log in is not known
 		question.Principal, question.Roles, question.Method, question.Claims = p, roles, "", nil
 	}
@@ -54,7 +54,8 @@ func (a *Attempt) Explain(p name.Principal, pipeline string, t Subject) (Explana
 	return e, err
 }
 
-// reasons says why a subject is denied. A refusal gives the first reason, which names the policy and the role that can help.
+// reasons explains why a subject is denied. The error shows the first reason, which names the
+// policy and the role that can help.
 func reasons(e policy.Explanation, t *Subject) []string {
 	if len(e.Missing) == 0 {
 		return nil

@@ -1,9 +1,10 @@
-// Package gate is the one way that every call of a client takes:
+// Package gate is the single path that every client call takes:
 //
 //	authenticate → authorise → (encrypt) → record in the log → apply → release
 //
-// A service says what it wants in a Call. It never sees a token, never decides and never writes to the log by itself, and it
-// decrypts only what Apply has released. To make one version from another it gets a Draft, which shows no value.
+// A service describes its request in a Call. It never sees a token, authorizes, or writes to the
+// log itself, and it decrypts only what Apply has released. To derive one version from another it
+// gets a Draft, which exposes no value.
 //
 // A crash before the command is in the log leaves nothing behind. After that the log has a record,
 // and the client may or may not have received a response.
@@ -30,8 +31,7 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// maxAttempts is how often the gate decides a call at most. It decides again if the read set has
-// changed.
+// maxAttempts limits how often the gate tries a call. It retries if the read set has changed.
 const maxAttempts = 3
 
 // followerLag is how long a call waits until a follower has applied what the leader had applied.
@@ -59,19 +59,19 @@ type Config struct {
 	Federation      *federation.Federation
 	Clock           func() time.Time
 	Logger          *slog.Logger
-	Tracer          Tracer                    // nil: nobody follows calls
-	KnownNetworks   *limit.KnownNetworks      // from where clients have called with a login lately
+	Tracer          Tracer                    // nil: no tracing
+	KnownNetworks   *limit.KnownNetworks      // networks with a recent authenticated call
 	OnAuthenticated func(ctx context.Context) // the call has a good token that ReadToken did not know; may be nil
 	Limits          Limits
 
 	Metrics prometheus.Registerer // nil: no metrics are registered
 }
 
-// Limits bound how often clients may ask.
+// Limits are the gate's rate limits.
 type Limits struct {
 	Principal limit.Rate          // calls of one principal
-	Self      limit.Rate          // of these, the ones that need no right (policy.NeedsNoRight)
-	Denials   limit.Rate          // denials of one principal that get a record of their own; the others are counted
+	Self      limit.Rate          // calls of one principal that need no permission (policy.NeedsNoPermission)
+	Denials   limit.Rate          // individually audited denials of one principal; the rest are aggregated
 	Anonymous limit.LimiterConfig // attempts without a valid token
 }
 
@@ -102,7 +102,8 @@ func New(c Config) *Gate {
 	}
 }
 
-// Do takes a call through the gate. It returns after the command has been applied. Only then may a value leave the cluster.
+// Do authenticates, authorizes and commits a call. It returns after the command has been applied.
+// Only then may a value leave the cluster.
 func (g *Gate) Do(ctx context.Context, c *Call) (*Result, error) {
 	from := originOf(ctx)
 	var request [16]byte
@@ -131,7 +132,7 @@ func (g *Gate) Do(ctx context.Context, c *Call) (*Result, error) {
 		a.RequestID = request
 		if err := g.prepare(ctx, c, a); err != nil {
 			g.countForged(a, err)
-			if c.AuditDenialsOnly { // no record will show whether this node still leads
+			if c.AuditDenialsOnly { // no commit will confirm that this node is still the leader
 				if lost := g.confirmLead(ctx); lost != nil {
 					return nil, lost
 				}
@@ -142,21 +143,21 @@ func (g *Gate) Do(ctx context.Context, c *Call) (*Result, error) {
 			if err := g.limit(a, a.Caller.budget.all); err != nil {
 				return nil, err
 			}
-			notify(ctx, a.Store, a.Caller.Principal, a.Caller.Roles)
+			sendAccessNotice(ctx, a.Store, a.Caller.Principal, a.Caller.Roles)
 		}
 		a.counted = counted
-		res, err := g.tryLive(ctx, c, a)
+		res, err := g.runLiveAttempt(ctx, c, a)
 		counted = a.counted
 		if !errors.Is(err, ErrSuperseded) {
-			return res, named(err, a.Subjects)
+			return res, nameObject(err, c, a.Subjects, a.Store)
 		}
 	}
 	return nil, apierror.New(hizov1.ReasonSuperseded)
 }
 
-// Read takes a call through the gate whose response is read from the state after its record has
-// applied. The state may change while collect reads it. If the change concerns the decision, the
-// gate drops the response and decides again, on a new record.
+// Read is Do for a call whose response is read from the state after its audit record is applied. If
+// the read set changes while collect runs, the gate discards the response and repeats the call,
+// with a new audit record.
 func Read[T any](ctx context.Context, g *Gate, c *Call, collect func(res *Result) (T, error)) (T, error) {
 	var none T
 	for range maxAttempts {
@@ -165,20 +166,19 @@ func Read[T any](ctx context.Context, g *Gate, c *Call, collect func(res *Result
 			return none, err
 		}
 		out, err := collect(res)
-		if !current(res.Store, res.reads) {
+		if !isCurrent(res.Store, res.reads) {
 			continue
 		}
 		if err != nil {
-			return none, named(err, c.Subjects)
+			return none, nameObject(err, c, res.subjects, res.Store)
 		}
 		return out, nil
 	}
 	return none, apierror.New(hizov1.ReasonSuperseded)
 }
 
-// Recheck decides whether the caller of a long call may go on: whether the token is still good and
-// the policies still allow what the call wants. It makes no record. Use the attempt for further
-// checks of the caller.
+// Recheck verifies that the caller of a long-running call still has a valid token and the required
+// permissions. It audits nothing. Use the returned attempt for further checks.
 func (g *Gate) Recheck(ctx context.Context, res *Result, c *Call) (*Attempt, error) {
 	for range maxAttempts {
 		a, err := g.newAttempt(c, res.origin)
@@ -207,9 +207,9 @@ func (g *Gate) Recheck(ctx context.Context, res *Result, c *Call) (*Attempt, err
 	return nil, apierror.New(hizov1.ReasonSuperseded)
 }
 
-// Validity says how long the result of Recheck holds on an unsealed node: while the objects keep
-// their indexes, and before a cluster time in Unix milliseconds. That time is 0 if a policy has
-// read the time.
+// Validity returns the conditions under which the result of Recheck stays valid on an unsealed
+// node: the read set is unchanged, and cluster time is before until (Unix milliseconds). until is 0
+// if a policy depends on the time.
 func (a *Attempt) Validity() (readSet []fsm.Read, until int64) {
 	if a.timed {
 		return a.readSet(), 0
@@ -217,7 +217,7 @@ func (a *Attempt) Validity() (readSet []fsm.Read, until int64) {
 	return a.readSet(), a.Caller.Expires
 }
 
-// Allows decides about one more subject for the caller of a long call, without a record.
+// Allows evaluates another subject for the caller, without auditing it.
 func (a *Attempt) Allows(t Subject) (bool, error) {
 	t.Granted = a.run != nil && a.run.grants(&t)
 	v, err := a.gate.decide(a, &t)
@@ -249,7 +249,7 @@ func (g *Gate) newAttempt(c *Call, from origin) (*Attempt, error) {
 
 // prepare finds out who calls and what the call is about.
 func (g *Gate) prepare(ctx context.Context, c *Call, a *Attempt) (err error) {
-	a.holders, a.confirmed = c.ForLeaseHolders, a.needsSignature(ctx)
+	a.forLeaseHolders, a.confirmed = c.ForLeaseHolders, a.needsSignature(ctx)
 	if a.Caller, err = g.authenticate(ctx, a); err != nil {
 		return err
 	}
@@ -257,7 +257,7 @@ func (g *Gate) prepare(ctx context.Context, c *Call, a *Attempt) (err error) {
 		a.Subjects = []Subject{OnIdentity(c.Self, a.Caller.Principal)}
 	}
 	if c.Prepare != nil {
-		a.named = strings.Join(metadata.ValueFromIncomingContext(ctx, hizov1.MetaPipeline), ",") // several are no valid name
+		a.named = strings.Join(metadata.ValueFromIncomingContext(ctx, hizov1.MetaPipeline), ",") // several values join to an invalid name
 		if err := c.Prepare(a); err != nil {
 			return err
 		}
@@ -268,7 +268,8 @@ func (g *Gate) prepare(ctx context.Context, c *Call, a *Attempt) (err error) {
 	return nil
 }
 
-// limit takes a call from a budget of its caller. It counts the call if the budget is empty.
+// limit charges a call to one of the caller's rate limiters. If the limit is exceeded, it counts
+// the rejection and returns an error.
 func (g *Gate) limit(a *Attempt, budget *rate.Limiter) error {
 	wait, ok := allow(budget, g.clock())
 	if ok {
@@ -279,27 +280,26 @@ func (g *Gate) limit(a *Attempt, budget *rate.Limiter) error {
 	return apierror.RateLimited(wait)
 }
 
-// ErrSuperseded has the gate begin another attempt, because the data behind the decision has
-// changed.
+// ErrSuperseded makes the gate start another attempt, because the read set has changed.
 var ErrSuperseded = errors.New("superseded")
 
-// try decides a call, records it, and has its command applied.
-func (g *Gate) try(ctx context.Context, c *Call, a *Attempt) (*Result, error) {
+// runAttempt authorizes a call, and commits its command with the audit records.
+func (g *Gate) runAttempt(ctx context.Context, c *Call, a *Attempt) (*Result, error) {
 	verdicts, err := g.authorize(a)
 	if err != nil {
 		g.countForged(a, err)
 		return nil, err
 	}
 	if v := firstDenied(verdicts); v != nil {
-		return nil, g.refuse(ctx, c, a, verdicts, v)
+		return nil, g.deny(ctx, c, a, verdicts, v)
 	}
-	if err := a.confirm(ctx, c); err != nil {
+	if err := a.checkWebSession(ctx, c); err != nil {
 		return nil, g.reject(ctx, c, a, verdicts, err)
 	}
 	if c.AuditDenialsOnly {
 		return a.newResult(fsm.Result{}), nil
 	}
-	if !a.counted && !a.Entitled && !slices.ContainsFunc(verdicts, func(v *verdict) bool { return !v.free }) {
+	if !a.counted && !a.Entitled && !slices.ContainsFunc(verdicts, func(v *verdict) bool { return !v.needsNoPermission }) {
 		a.counted = true
 		if err := g.limit(a, a.Caller.budget.self); err != nil {
 			return nil, err
@@ -315,7 +315,7 @@ func (g *Gate) try(ctx context.Context, c *Call, a *Attempt) (*Result, error) {
 			return nil, g.reject(ctx, c, a, verdicts, err)
 		}
 	}
-	if err := g.spend(ctx, c, a, &cmd); err != nil {
+	if err := g.consumeSignature(ctx, c, a, &cmd); err != nil {
 		return nil, g.reject(ctx, c, a, verdicts, err)
 	}
 	if c.Mutation != nil {
@@ -323,13 +323,13 @@ func (g *Gate) try(ctx context.Context, c *Call, a *Attempt) (*Result, error) {
 			return nil, err
 		}
 	}
-	if cmd.Audits, err = g.audits(c, a, verdicts); err != nil {
+	if cmd.Audits, err = g.buildAudits(c, a, verdicts); err != nil {
 		return nil, err
 	}
 	cmd.Reads = a.readSet()
-	if a.guessed {
+	if a.sentPassword {
 		var done context.CancelFunc
-		ctx, done = outliving(ctx)
+		ctx, done = auditContext(ctx)
 		defer done()
 	}
 	result, err := g.traced(ctx, func(ctx context.Context) (fsm.Result, error) { return g.propose(ctx, c, a, cmd) })
@@ -337,19 +337,19 @@ func (g *Gate) try(ctx context.Context, c *Call, a *Attempt) (*Result, error) {
 		g.countAbandoned(ctx, a, err)
 		return nil, err
 	}
-	if err := g.settle(a, result); err != nil {
+	if err := g.checkResult(a, result); err != nil {
 		g.catchUp(ctx, c, a, result)
 		return nil, err
 	}
-	if result.Duplicate && !c.NoReplay && !current(a.Store, cmd.Reads) {
-		g.forget(a) // Apply has replayed the result, before checking whether the decision is still good
+	if result.Duplicate && !c.NoReplay && !isCurrent(a.Store, cmd.Reads) {
+		g.evictCaller(a) // Apply has replayed the result, before checking whether the decision is still good
 		return nil, ErrSuperseded
 	}
 	return a.newResult(result), nil
 }
 
 func (a *Attempt) newResult(result fsm.Result) *Result {
-	return &Result{View: a.View, Result: result, Caller: a.Caller, gate: a.gate, origin: a.origin, Now: a.Now, reads: a.readSet()}
+	return &Result{View: a.View, Result: result, Caller: a.Caller, gate: a.gate, origin: a.origin, Now: a.Now, reads: a.readSet(), subjects: a.Subjects}
 }
 
 // isReplay reports whether a call is a retry for which Apply will replay the stored result. It may
@@ -377,65 +377,66 @@ func (g *Gate) propose(ctx context.Context, c *Call, a *Attempt, cmd fsm.Command
 	return g.node.ProposeAfter(ctx, cmd, a.Ordering.Enqueued)
 }
 
-// settle turns what Apply said into an error, and CodeOK into nil.
-func (g *Gate) settle(a *Attempt, result fsm.Result) error {
+// checkResult converts the result of Apply to an error, and CodeOK to nil.
+func (g *Gate) checkResult(a *Attempt, result fsm.Result) error {
 	switch result.Code {
 	case fsm.CodeSuperseded:
-		g.forget(a)
+		g.evictCaller(a)
 		return ErrSuperseded
 	case fsm.CodeExpired:
 		if token, ok := a.Store.Token(a.origin.token[:]); ok && a.Store.Time() < token.Expires {
-			return ErrSuperseded // something else has expired, which the command makes or changes
+			return ErrSuperseded // not the token, but an object that the command creates or changes
 		}
 		return apierror.New(hizov1.ReasonUnauthenticated)
 	}
 	return apierror.FromResult(result)
 }
 
-// grace is how long a record may take after the caller has hung up.
-const grace = 10 * time.Second
+// auditTimeout is how long an audit record may take to commit after the client has disconnected.
+const auditTimeout = 10 * time.Second
 
-// outliving returns a context for the record of a decision. A caller that hangs up must not keep
-// the decision out of the log: it may have learned the decision from the time that it took.
-func outliving(ctx context.Context) (context.Context, context.CancelFunc) {
+// auditContext returns a context that outlives ctx by auditTimeout. A client must not be able to
+// suppress an audit record by disconnecting, because it may have inferred the decision from the
+// timing.
+func auditContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	own, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	stop := context.AfterFunc(ctx, func() { time.AfterFunc(grace, cancel) })
+	stop := context.AfterFunc(ctx, func() { time.AfterFunc(auditTimeout, cancel) })
 	return own, func() { stop(); cancel() }
 }
 
-// countAbandoned counts an allowed call whose client hung up before the command was proposed. The command is dropped, because nobody
-// wants its effect any more.
+// countAbandoned counts an authorized call whose client disconnected before the command was
+// proposed. The command is dropped.
 func (g *Gate) countAbandoned(ctx context.Context, a *Attempt, err error) {
 	if _, proposed := errors.AsType[*cluster.UnknownOutcomeError](err); proposed || ctx.Err() == nil {
 		return
 	}
 	g.throttle.count(countKey{
 		principal: a.Caller.Name, action: string(a.Subjects[0].Action), decision: fsm.Failed, detail: "not carried out: the client hung up",
-	}, a.origin.addr, names(a.Subjects)...)
+	}, a.origin.addr, subjectNames(a.Subjects)...)
 }
 
 // reject ends a call that the policies allow: with a denial for an error of Deny, and otherwise with a failure.
 func (g *Gate) reject(ctx context.Context, c *Call, a *Attempt, verdicts []*verdict, err error) error {
 	if d, ok := errors.AsType[*denial](err); ok {
-		return g.refuse(ctx, c, a, verdicts, &verdict{missing: d.why, subject: d.subject})
+		return g.deny(ctx, c, a, verdicts, &verdict{missing: d.why, subject: d.subject})
 	}
 	return g.fail(ctx, c, a, verdicts, err)
 }
 
-// refuse records a denial, and then returns it.
-func (g *Gate) refuse(ctx context.Context, c *Call, a *Attempt, verdicts []*verdict, why *verdict) error {
+// deny audits a denial, and then returns it.
+func (g *Gate) deny(ctx context.Context, c *Call, a *Attempt, verdicts []*verdict, why *verdict) error {
 	for i := range a.Subjects {
 		g.metrics.countDenial(a.Subjects[i].Action)
 	}
-	if !g.throttle.worthRecord(a, fsm.Denied) {
+	if !g.throttle.allowRecord(a, fsm.Denied) {
 		return apierror.RateLimited(g.limits.Denials.Every)
 	}
-	audits, err := g.denials(c, a, verdicts, why)
+	audits, err := g.buildDenials(c, a, verdicts, why)
 	if err != nil {
 		return err
 	}
 	if err := g.record(ctx, c, a, audits); err != nil {
-		return err // the caller learns of no decision that is not on record
+		return err // never disclose a decision that was not audited
 	}
 	return why.denied(a)
 }
@@ -449,15 +450,15 @@ func (g *Gate) fail(ctx context.Context, c *Call, a *Attempt, verdicts []*verdic
 	case hizov1.ReasonRateLimited:
 		return why // was counted where it was limited
 	case hizov1.ReasonPasskeyNeeded:
-		return why // the call comes again, and is recorded then
+		return why // the client repeats the call, which is audited then
 	}
 	if errors.Is(why, ErrSuperseded) {
 		return why
 	}
-	if !g.throttle.worthRecord(a, fsm.Failed) {
+	if !g.throttle.allowRecord(a, fsm.Failed) {
 		return apierror.RateLimited(g.limits.Denials.Every)
 	}
-	audits, err := g.audits(c, a, verdicts)
+	audits, err := g.buildAudits(c, a, verdicts)
 	if err != nil {
 		return err
 	}
@@ -467,7 +468,7 @@ func (g *Gate) fail(ctx context.Context, c *Call, a *Attempt, verdicts []*verdic
 		if reason == hizov1.ReasonInvalid {
 			audits[i].Detail = a.withPipeline("")
 		}
-		audits[i].Decision, audits[i].Detail = fsm.Failed, because(audits[i].Detail, "not carried out: "+reason)
+		audits[i].Decision, audits[i].Detail = fsm.Failed, appendReason(audits[i].Detail, "not carried out: "+reason)
 	}
 	if err := g.record(ctx, c, a, audits); err != nil {
 		return err
@@ -477,7 +478,7 @@ func (g *Gate) fail(ctx context.Context, c *Call, a *Attempt, verdicts []*verdic
 
 // record records a call that changes nothing.
 func (g *Gate) record(ctx context.Context, c *Call, a *Attempt, audits []fsm.Audit) error {
-	ctx, done := outliving(ctx)
+	ctx, done := auditContext(ctx)
 	defer done()
 	propose := g.node.Propose
 	if c.AllowFollower {
@@ -487,12 +488,13 @@ func (g *Gate) record(ctx context.Context, c *Call, a *Attempt, audits []fsm.Aud
 	if err != nil {
 		return err
 	}
-	return g.settle(a, result)
+	return g.checkResult(a, result)
 }
 
-// awaitToken gives a follower a moment to learn of a login that the client has just had at another node.
+// awaitToken waits briefly for a follower to apply a login that the client has just made on the
+// leader.
 func (g *Gate) awaitToken(ctx context.Context, a *Attempt) {
-	if !a.origin.bears || g.node.IsLeader() {
+	if !a.origin.hasToken || g.node.IsLeader() {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, followerLag)
@@ -511,18 +513,10 @@ func (g *Gate) catchUp(ctx context.Context, c *Call, a *Attempt, result fsm.Resu
 	_ = a.Store.WaitApplied(ctx, result.Index) // if it fails, the next attempt says so
 }
 
-// confirmLead is an error if this node believes that it leads and does not.
+// confirmLead returns an error if this node wrongly believes that it is the leader.
 func (g *Gate) confirmLead(ctx context.Context) error {
 	if !g.node.IsLeader() {
 		return nil
 	}
 	return g.node.VerifyLeader(ctx)
-}
-
-// named adds the resource's name to an error that lacks it. The caller asked for that name and was allowed to.
-func named(err error, subjects []Subject) error {
-	if len(subjects) == 0 || slices.ContainsFunc(subjects, func(t Subject) bool { return t.Name != subjects[0].Name }) {
-		return err // it may be any of them
-	}
-	return apierror.About(err, subjects[0].Name)
 }

@@ -11,15 +11,16 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// FindLink returns a one-time link that is still good for one of these uses. Its User is never empty. A link ends when its maker is
-// no enabled SecurityEngineer any more, because the maker knows the code. Any change of the maker's user ends it for good.
+// FindLink returns a one-time link that is still valid for one of the given uses. Its User is never
+// empty. The creator of a link knows its code, so the link is invalid once the creator is no longer
+// an enabled SecurityEngineer. Any change to the creator's user record invalidates it permanently.
 func (a *Attempt) FindLink(hash []byte, use fsm.LinkUse) (fsm.Link, bool, error) {
 	a.DependOn(fsm.ObjLink(hash))
 	l, ok := a.Store.Link(hash)
 	if !ok || l.Remaining()&use == 0 || l.Expires <= a.Now {
 		return fsm.Link{}, false, nil
 	}
-	l.Hash = hash // the MAC of another link must not fit
+	l.Hash = hash // so that the MAC of another link does not verify
 	if err := a.VerifyMAC(l, l.MAC, fsm.ObjLink(hash)); err != nil {
 		return fsm.Link{}, false, err
 	}
@@ -57,7 +58,8 @@ func firstUser(store *fsm.Store) string {
 	return ""
 }
 
-// GetLink is FindLink for a caller who has nothing but the code. It makes no record. A bad code is counted like a bad token.
+// GetLink is FindLink for an unauthenticated caller. It is not audited, but an invalid code is
+// counted like an invalid token.
 func (g *Gate) GetLink(ctx context.Context, hash []byte) (fsm.Link, error) {
 	a, err := g.newAttempt(&Call{}, originOf(ctx))
 	if err != nil {

@@ -12,15 +12,16 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// LiveView is a screen that stays open and asks the same questions again whenever the state changes. Its first call is recorded, with
-// the name of the screen. The gate decides all further calls as usual, and records only the first denial of each action. These calls
-// must have the same token, and can neither change anything nor release a value.
+// LiveView is a page of the web UI that repeats its queries whenever the state changes. Its first
+// call is audited, with the name of the page. Later calls are authorized as usual, but only the
+// first denial of each action is audited. They must use the same token, and can neither change
+// anything nor release a value.
 //
-// Only code in this process can make a Live. No header of a request does.
+// Only code in this process can create a LiveView; no request header can.
 type LiveView struct {
 	screen, address string
 	opened          atomic.Pointer[Result] // of the first call, once its record has committed
-	denied          sync.Map               // the actions whose denial is on record
+	denied          sync.Map               // the actions whose denial was audited
 }
 
 type liveKey struct{}
@@ -34,11 +35,11 @@ func WithLiveView(ctx context.Context, screen, address string) (context.Context,
 	return context.WithValue(ctx, liveKey{}, l), l
 }
 
-// tryLive is try for any call, which may be that of a live screen.
-func (g *Gate) tryLive(ctx context.Context, c *Call, a *Attempt) (*Result, error) {
+// runLiveAttempt is runAttempt, with the special rules for the calls of a LiveView.
+func (g *Gate) runLiveAttempt(ctx context.Context, c *Call, a *Attempt) (*Result, error) {
 	l, live := ctx.Value(liveKey{}).(*LiveView)
 	if !live {
-		return g.try(ctx, c, a)
+		return g.runAttempt(ctx, c, a)
 	}
 	first := l.opened.Load()
 	if c.Body != nil || c.Mutation != nil || first != nil && first.Caller.TokenHash != a.Caller.TokenHash {
@@ -47,7 +48,7 @@ func (g *Gate) tryLive(ctx context.Context, c *Call, a *Attempt) (*Result, error
 	if first == nil {
 		opening := *c
 		opening.AuditDenialsOnly, opening.Detail, opening.Reason = false, "live screen "+l.screen, l.address
-		res, err := g.try(ctx, &opening, a)
+		res, err := g.runAttempt(ctx, &opening, a)
 		if err == nil {
 			l.opened.Store(res)
 		}
@@ -65,8 +66,8 @@ func (g *Gate) tryLive(ctx context.Context, c *Call, a *Attempt) (*Result, error
 		if _, recorded := l.denied.Load(action); recorded {
 			return nil, v.denied(a)
 		}
-		_, err := g.try(ctx, c, a)
-		if err == nil { // the right has come just now
+		_, err := g.runAttempt(ctx, c, a)
+		if err == nil { // the permission was just granted
 			return nil, ErrSuperseded
 		}
 		if apierror.From(err).Reason == hizov1.ReasonPermissionDenied {
@@ -74,7 +75,7 @@ func (g *Gate) tryLive(ctx context.Context, c *Call, a *Attempt) (*Result, error
 		}
 		return nil, err
 	}
-	if a.confirmed || a.confirm(ctx, c) != nil {
+	if a.confirmed || a.checkWebSession(ctx, c) != nil {
 		return nil, errNotLive
 	}
 	return a.newResult(fsm.Result{}), nil
@@ -88,14 +89,15 @@ func (l *LiveView) Changed() <-chan struct{} {
 	return nil
 }
 
-// confirmWait is how long Confirm waits for a majority.
+// confirmWait is how long ConfirmLeader waits for a quorum.
 const confirmWait = 5 * time.Second
 
-// ConfirmLeader is an error unless this node still leads. Call it before news leave: another leader may have revoked the right to them.
+// ConfirmLeader returns an error unless this node is still the leader. Call it before sending an
+// update, because a new leader may have revoked the permission.
 func (l *LiveView) ConfirmLeader(ctx context.Context) error {
 	res := l.opened.Load()
 	if res == nil {
-		return nil // nothing was read without a record
+		return nil // no unaudited read has happened yet
 	}
 	ctx, cancel := context.WithTimeout(ctx, confirmWait)
 	defer cancel()

@@ -38,15 +38,17 @@ const (
 
 var loginMethods = []string{MethodPassword, MethodSecretID, MethodCertificate, MethodEnrolment, MethodOIDC, MethodSPIFFE, MethodSSO, MethodDevice, MethodLink}
 
-// Login is one attempt to get a token. For callers without a token it replaces a Call.
+// Login is one attempt to obtain a token. It is the counterpart of Call for unauthenticated
+// callers.
 type Login struct {
 	Account name.Principal
 	Method  string
 	TTL     time.Duration
-	// Certificate is the hash of the client certificate's key, for MethodCertificate. The login ends with the certificate.
+	// Certificate is the hash of the client certificate's key, for MethodCertificate. Revoking the
+	// certificate revokes the token.
 	Certificate []byte
-	SecretID    []byte // the hash of a secret id with several uses. The login ends with it
-	NotAfter    int64  // the latest end of the token, renewals included, in Unix milliseconds; 0: no such limit
+	SecretID    []byte // hash of a multi-use secret id; revoking it revokes the token
+	NotAfter    int64  // latest expiry of the token, including renewals, in Unix milliseconds; 0: no limit
 	// CredentialExpiry tells the client up to when it can log in again in the same way, in Unix milliseconds; 0: unknown.
 	CredentialExpiry int64
 	// Mutation is the request of a login that takes effect once, by its request id, because it uses something up. nil: the login
@@ -60,15 +62,14 @@ type Login struct {
 	// Body makes the command that stores the token. nil: an fsm.Login.
 	Body func(a *Attempt, token fsm.Token) (fsm.Body, error)
 
-	// Prove sets these for logins by an identity provider.
+	// Verify sets these for logins through an identity provider.
 	Proof        *federation.Proof
 	DenialReason string            // why the identity was not accepted, one of a fixed set
-	DenialError  error             // the response after a Refusal; nil: that for workloads
+	DenialError  error             // returned if DenialReason is set; nil: errFederated
 	Claims       map[string]string // further claims in the private part of the record
 }
 
-// errLogin is the one response to every login that proves nothing. It does not tell whether the
-// account exists.
+// errLogin is the error for every failed login. It does not disclose whether the account exists.
 func errLogin() error {
 	return apierror.Newf(hizov1.ReasonUnauthenticated, "login failed: check name and password, or ask a SecurityEngineer whether the account is enabled")
 }
@@ -105,13 +106,13 @@ func (g *Gate) Login(ctx context.Context, l *Login) (*hizov1.LoginResponse, erro
 			g.countUndecided(a, l, err)
 			return nil, err
 		}
-		ctx, done := outliving(ctx) // what was decided goes on record, whoever hangs up
+		ctx, done := auditContext(ctx) // audit the decision even if the client disconnects
 		defer done()
 		var out *hizov1.LoginResponse
 		if proven {
 			out, err = g.logIn(ctx, l, a)
 		} else {
-			err = g.refuseLogin(ctx, l, a)
+			err = g.rejectLogin(ctx, l, a)
 		}
 		if !errors.Is(err, ErrSuperseded) {
 			return out, err
@@ -145,13 +146,13 @@ func (g *Gate) countUndecided(a *Attempt, l *Login, err error) {
 	why := apierror.From(err).Reason
 	if why == hizov1.ReasonInvalid || errors.Is(err, keyring.ErrMAC) {
 		g.countForged(a, err)
-		return // a request without form is no attempt
+		return // a malformed request is not a login attempt
 	}
 	g.throttle.count(countKey{principal: anonymousText, action: actionLogin, decision: fsm.Failed, detail: "not decided: " + why}, a.origin.addr, l.Account.String())
 }
 
-// refuseLogin records a failed attempt, and then returns its error. After a few attempts from one network it counts them instead.
-func (g *Gate) refuseLogin(ctx context.Context, l *Login, a *Attempt) error {
+// rejectLogin records a failed attempt, and then returns its error. After a few attempts from one network it counts them instead.
+func (g *Gate) rejectLogin(ctx context.Context, l *Login, a *Attempt) error {
 	g.metrics.countLogin(l.Method, "failure")
 	refusal := errLogin()
 	if l.DenialReason != "" {
@@ -159,7 +160,7 @@ func (g *Gate) refuseLogin(ctx context.Context, l *Login, a *Attempt) error {
 	}
 	if !g.throttle.failures.Allow(a.origin.addr, "").OK {
 		g.throttle.count(countKey{principal: anonymousText, action: actionLogin, decision: fsm.Failed, detail: l.detail()}, a.origin.addr, l.Account.String())
-		if err := g.confirmLead(ctx); err != nil { // the response has no record of its own that would show it
+		if err := g.confirmLead(ctx); err != nil { // no commit will confirm leadership for this response
 			return err
 		}
 		return refusal
@@ -191,8 +192,9 @@ func (l *Login) detail() string {
 	return l.Method + ": " + l.DenialReason
 }
 
-// limitSpent treats attempts with a used or expired one-time credential like other failed logins. Apply refuses the first few of a
-// network, each on record. limitSpent counts the others, and returns the same error.
+// limitSpent throttles logins with a used or expired one-time credential like other failed logins.
+// The first few from a network reach Apply, which rejects and audits each. limitSpent counts the
+// rest, and returns the same error.
 func (g *Gate) limitSpent(l *Login, a *Attempt) error {
 	if l.CheckUnused == nil {
 		return nil
@@ -278,7 +280,7 @@ func (g *Gate) logIn(ctx context.Context, l *Login, a *Attempt) (*hizov1.LoginRe
 	for _, b := range a.Store.Roles(who) {
 		out.Roles = append(out.Roles, b.Role)
 	}
-	notify(ctx, a.Store, l.Account, out.GetRoles())
+	sendAccessNotice(ctx, a.Store, l.Account, out.GetRoles())
 	return out, nil
 }
 

@@ -36,7 +36,8 @@ const (
 	maxReason     = 1024            // bytes
 )
 
-// namingFields are the fields of requests that a statement shows in the clear. They never hold a value.
+// namingFields are the request fields that a signed statement shows in plaintext. They never hold a
+// value.
 var namingFields = []protoreflect.Name{
 	"vault", "path", "version", "field", "name", "node", "user", "principal", "role", "id", "key_fingerprint", "enable", "lift",
 }
@@ -44,9 +45,9 @@ var namingFields = []protoreflect.Name{
 // signable is a request as it arrived, before its service wiped the values in it. It lasts over all
 // attempts of one call.
 type signable struct {
-	digest [sha256.Size]byte
-	names  map[string]string
-	spent  bool // this call has spent its signature
+	digest       [sha256.Size]byte
+	subjectNames map[string]string
+	spent        bool // this call has spent its signature
 }
 
 type signableKey struct{}
@@ -59,13 +60,13 @@ func WithRequest(ctx context.Context, method string, request any) context.Contex
 	}
 	body, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
 	if err != nil {
-		return ctx // confirm refuses the call
+		return ctx // checkWebSession rejects the call
 	}
 	defer clear(body)
-	s := &signable{digest: sha256.Sum256(body), names: map[string]string{}}
+	s := &signable{digest: sha256.Sum256(body), subjectNames: map[string]string{}}
 	for field, value := range m.ProtoReflect().Range {
 		if slices.Contains(namingFields, field.Name()) && !field.IsList() && field.Message() == nil && field.Kind() != protoreflect.BytesKind {
-			s.names[string(field.Name())] = value.String()
+			s.subjectNames[string(field.Name())] = value.String()
 		}
 	}
 	return context.WithValue(ctx, signableKey{}, s)
@@ -80,8 +81,8 @@ type signature struct {
 	claims    []byte // for the private part of the first record
 }
 
-// needsSignature reports whether a call goes on only with a signature. Policies read that as context.confirmed. So a person is not
-// asked for a touch that would not help.
+// needsSignature reports whether a call requires a passkey signature. Policies see that as
+// context.confirmed, so users are prompted only for calls that would be allowed.
 func (a *Attempt) needsSignature(ctx context.Context) bool {
 	if a.origin.web == "" {
 		return false
@@ -90,8 +91,8 @@ func (a *Attempt) needsSignature(ctx context.Context) bool {
 	return webRuleOf(method) == webSigned
 }
 
-// confirm applies the rules for web sessions to a call that the policies allow. It sets a.signed.
-func (a *Attempt) confirm(ctx context.Context, c *Call) error {
+// checkWebSession applies the rules for web sessions to a call that the policies allow. It sets a.signed.
+func (a *Attempt) checkWebSession(ctx context.Context, c *Call) error {
 	if a.origin.web == "" {
 		return nil
 	}
@@ -99,14 +100,14 @@ func (a *Attempt) confirm(ctx context.Context, c *Call) error {
 	rule, reveal := webRuleOf(method), method == hizov1.SecretService_Reveal_FullMethodName
 	request, _ := ctx.Value(signableKey{}).(*signable)
 	switch {
-	case rule == webNever, rule == webSigned && request == nil, !reveal && slices.ContainsFunc(a.Subjects, releases):
+	case rule == webNever, rule == webSigned && request == nil, !reveal && slices.ContainsFunc(a.Subjects, releasesValue):
 		return Deny("a web session can't do this: use the command line")
-	case rule == webFree:
+	case rule == webCookieOnly:
 		return nil
-	case reveal && request.names["field"] == "":
+	case reveal && request.subjectNames["field"] == "":
 		return Deny("one touch of a passkey shows one field: name the field")
 	}
-	reason := cmp.Or(c.Reason, incoming(ctx, hizov1.MetaReason))
+	reason := cmp.Or(c.Reason, incomingHeader(ctx, hizov1.MetaReason))
 	if strings.TrimSpace(reason) == "" || len(reason) > maxReason || !utf8.ValidString(reason) {
 		return apierror.Invalid("reason", "give a reason of at most %d bytes: your passkey signs it, and the audit log keeps it", maxReason)
 	}
@@ -120,9 +121,9 @@ func (a *Attempt) confirm(ctx context.Context, c *Call) error {
 	}
 	s := passkey.Statement{
 		Cluster: hex.EncodeToString(a.Cluster.ID[:]), Origin: a.origin.web, Principal: a.Caller.Name, Session: auth.TokenID(a.Caller.TokenHash),
-		Method: method, RequestID: uuid.UUID(id).String(), Names: request.names, Request: keyed, Reason: reason, Time: a.Now,
+		Method: method, RequestID: uuid.UUID(id).String(), Names: request.subjectNames, Request: keyed, Reason: reason, Time: a.Now,
 	}
-	proof, err := a.verify(&s, PasskeyCredential(ctx))
+	proof, err := a.verifySignature(&s, PasskeyCredential(ctx))
 	if err != nil {
 		return err
 	}
@@ -133,8 +134,8 @@ func (a *Attempt) confirm(ctx context.Context, c *Call) error {
 	return nil
 }
 
-// verify checks that a passkey of the caller has signed a statement, and sets the statement's time to the signed one.
-func (a *Attempt) verify(s *passkey.Statement, text string) (proof string, err error) {
+// verifySignature checks that a passkey of the caller has signed a statement, and sets the statement's time to the signed one.
+func (a *Attempt) verifySignature(s *passkey.Statement, text string) (proof string, err error) {
 	user := a.Caller.Principal.Name
 	a.DependOn(fsm.ObjPasskeys(user))
 	keys, err := a.Passkeys(user)
@@ -167,9 +168,10 @@ func (a *Attempt) verify(s *passkey.Statement, text string) (proof string, err e
 	return p.String(), nil
 }
 
-// spend makes a signature count once, on any leader. A change needs nothing for that: the signature covers its request id, which takes
-// effect once. For other calls the log gets an entry first. If the leader dies after that entry, the person has to sign again.
-func (g *Gate) spend(ctx context.Context, c *Call, a *Attempt, cmd *fsm.Command) error {
+// consumeSignature prevents the replay of a signature, on any leader. A mutation needs nothing
+// extra, because the signature covers its request id. For other calls it first commits a log entry;
+// if the leader fails after that, the user must sign again.
+func (g *Gate) consumeSignature(ctx context.Context, c *Call, a *Attempt, cmd *fsm.Command) error {
 	s := a.signed
 	if s == nil || s.request.spent || c.Mutation != nil && !c.NoReplay && !cmd.Kind().NoDedup {
 		return nil
@@ -194,9 +196,9 @@ func PasskeyNeeded(options string) error {
 }
 
 // PasskeyCredential returns the credential that the browser sent after PasskeyNeeded, or "".
-func PasskeyCredential(ctx context.Context) string { return incoming(ctx, hizov1.MetaPasskey) }
+func PasskeyCredential(ctx context.Context) string { return incomingHeader(ctx, hizov1.MetaPasskey) }
 
-func incoming(ctx context.Context, key string) string {
+func incomingHeader(ctx context.Context, key string) string {
 	if values := metadata.ValueFromIncomingContext(ctx, key); len(values) == 1 {
 		return values[0]
 	}
@@ -209,7 +211,7 @@ func (v View) Passkeys(user string) ([]fsm.Passkey, error) {
 	if !ok {
 		return nil, nil
 	}
-	p.User = user // the MAC of another user's list must not fit
+	p.User = user // so that the MAC of another user's list does not verify
 	return slices.Clone(p.Keys), v.VerifyMAC(p, p.MAC, fsm.ObjPasskeys(user))
 }
 

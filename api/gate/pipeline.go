@@ -132,7 +132,8 @@ func (run *Run) MarkGranted(t *Subject) {
 	}
 }
 
-// grants takes any reference to a secret as enough for a subject without a field.
+// grants reports whether the pipeline grants a subject. For a subject without a field, any
+// reference to the secret is enough.
 func (run *Run) grants(t *Subject) bool {
 	switch t.Action {
 	case policy.Open:
@@ -153,7 +154,8 @@ func (run *Run) grants(t *Subject) bool {
 	return false
 }
 
-// hint says the same whether a pipeline exists or not, unless the principal runs it.
+// hint tells a denied caller what to do. It does not disclose whether a pipeline exists, unless the
+// principal runs it.
 func (run *Run) hint(t *Subject) string {
 	person := run.who.Kind == name.KindUser
 	switch {
@@ -168,7 +170,7 @@ func (run *Run) hint(t *Subject) string {
 	case run.Name != "":
 		return fmt.Sprintf("the pipeline %s has no reference to it: ask a SecurityEngineer for `hizo pipeline env set`", run.Name)
 	case person && run.named == "":
-		return fmt.Sprintf("a person gets values only as a pipeline: pass --pipeline VAULT/NAME, which a SecurityEngineer allows with `hizo pipeline allow VAULT/NAME %s`", run.who)
+		return fmt.Sprintf("a user receives values only as a pipeline: pass --pipeline VAULT/NAME, which a SecurityEngineer allows with `hizo pipeline allow VAULT/NAME %s`", run.who)
 	case person:
 		return fmt.Sprintf("this user is not allowed to run the pipeline %s: ask a SecurityEngineer for `hizo pipeline allow %[1]s %s`", run.named, run.who)
 	case run.named != "":

@@ -42,8 +42,8 @@ func OpenPrivate(keys *keyring.Keyring, rec fsm.AuditRecord) (envelope.PrivatePa
 	return envelope.DecodePrivatePart(b)
 }
 
-// ReadPrivate decrypts the private part of a record. A long call may outlive its keyring, which closes when the root key is
-// renewed.
+// ReadPrivate decrypts the private part of a record. A long-running call may outlive its keyring,
+// which is closed when the root key is rotated.
 func (res *Result) ReadPrivate(rec fsm.AuditRecord) (envelope.PrivatePart, error) {
 	part, err := OpenPrivate(res.Keys, rec)
 	if errors.Is(err, keyring.ErrClosed) {
@@ -54,8 +54,8 @@ func (res *Result) ReadPrivate(rec fsm.AuditRecord) (envelope.PrivatePart, error
 	return part, err
 }
 
-// audits makes the records of an allowed call, one for each subject.
-func (g *Gate) audits(c *Call, a *Attempt, verdicts []*verdict) ([]fsm.Audit, error) {
+// buildAudits makes the records of an allowed call, one for each subject.
+func (g *Gate) buildAudits(c *Call, a *Attempt, verdicts []*verdict) ([]fsm.Audit, error) {
 	claims := a.Caller.private
 	if a.origin.http {
 		claims = a.Caller.privateHTTP
@@ -84,10 +84,10 @@ func (g *Gate) audits(c *Call, a *Attempt, verdicts []*verdict) ([]fsm.Audit, er
 	return audits, nil
 }
 
-// denials makes the records of a denied call, one for each subject, because the caller has attempted each of them. A subject that
+// buildDenials makes the records of a denied call, one for each subject, because the caller has attempted each of them. A subject that
 // would have been allowed alone is recorded as failed.
-func (g *Gate) denials(c *Call, a *Attempt, verdicts []*verdict, why *verdict) ([]fsm.Audit, error) {
-	audits, err := g.audits(c, a, verdicts)
+func (g *Gate) buildDenials(c *Call, a *Attempt, verdicts []*verdict, why *verdict) ([]fsm.Audit, error) {
+	audits, err := g.buildAudits(c, a, verdicts)
 	if err != nil {
 		return nil, err
 	}
@@ -97,10 +97,10 @@ func (g *Gate) denials(c *Call, a *Attempt, verdicts []*verdict, why *verdict) (
 			audits[i].Decision = fsm.Denied
 		case why.set == nil && (why.subject == 0 || why.subject == i+1): // the policies allowed it, and another rule did not
 			audits[i].Decision, audits[i].Policies = fsm.Denied, nil
-			audits[i].Detail = because(audits[i].Detail, why.missing)
+			audits[i].Detail = appendReason(audits[i].Detail, why.missing)
 		default:
 			audits[i].Decision = fsm.Failed
-			audits[i].Detail = because(audits[i].Detail, DeniedTogether)
+			audits[i].Detail = appendReason(audits[i].Detail, DeniedTogether)
 		}
 	}
 	return audits, nil
@@ -109,8 +109,8 @@ func (g *Gate) denials(c *Call, a *Attempt, verdicts []*verdict, why *verdict) (
 // DeniedTogether ends the detail of a subject that would have been allowed alone. The log stores it.
 const DeniedTogether = "refused together with another reference"
 
-// because adds to a detail why the call did not succeed.
-func because(detail, why string) string {
+// appendReason adds to a detail why the call did not succeed.
+func appendReason(detail, why string) string {
 	if detail == "" {
 		return why
 	}

@@ -6,11 +6,11 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// FirstAttempt is for a call whose effect lies outside of the log. It has the cluster remember a short, public note under the
-// call's request id, and returns the note of the first attempt with that id.
+// FirstAttempt deduplicates a call whose effect is outside the log. It stores a short, public note
+// under the call's request id, and returns the note of the first attempt with that id.
 //
-// If the cluster can't remember, this attempt counts as the first: without a request id, or if the log takes
-// no such entry. So the call still works on a leader that is in trouble.
+// If the note cannot be stored, because there is no request id or the commit fails, this attempt
+// counts as the first. So the call still works on a degraded leader.
 func (res *Result) FirstAttempt(ctx context.Context, note string) string {
 	id, err := requestID(ctx, res.Now)
 	if err != nil {

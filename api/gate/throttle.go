@@ -26,8 +26,8 @@ import (
 // own record. The rest are counted, and the counts are recorded every second. A crash loses at most
 // the counts that are not recorded yet.
 type auditThrottle struct {
-	// Each limiter has totals of its own. Somebody who tries tokens from many addresses can't stop logins, and neither of them
-	// can stop operators from unsealing.
+	// The limiters are independent, so that guessing tokens from many addresses cannot block
+	// logins, and neither can block unsealing.
 	unauthenticated *limit.Limiter // calls without a valid token
 	logins          *limit.Limiter
 	ceremonies      *limit.Limiter // Init and Unseal
@@ -40,13 +40,13 @@ type auditThrottle struct {
 	pending map[countKey]*tally
 }
 
-// countKey is what the record of a count says.
+// countKey identifies an aggregated audit record.
 type countKey struct {
 	principal, action, detail string
 	decision                  fsm.Decision
 }
 
-// tally is how often that happened, with a few examples for the private part of the record.
+// tally is the count for one countKey, with a few examples for the private part of the record.
 type tally struct {
 	count     uint32
 	sources   []string // networks
@@ -58,12 +58,12 @@ const maxExamples = 8
 
 func (t *tally) add(other tally) {
 	t.count += min(other.count, 1<<32-1-t.count)
-	t.sources = examples(t.sources, other.sources)
-	t.resources = examples(t.resources, other.resources)
+	t.sources = addExamples(t.sources, other.sources)
+	t.resources = addExamples(t.resources, other.resources)
 }
 
-// examples adds to a list and keeps the newest entries.
-func examples(list, more []string) []string {
+// addExamples adds to a list and keeps the newest entries.
+func addExamples(list, more []string) []string {
 	for _, s := range more {
 		if s == "" || slices.Contains(list, s) {
 			continue
@@ -75,7 +75,7 @@ func examples(list, more []string) []string {
 	return list
 }
 
-// addr is where all of it came from, or no address if that was not one network.
+// addr returns the source network if there was only one, and otherwise the zero address.
 func (t tally) addr() netip.Addr {
 	if len(t.sources) != 1 {
 		return netip.Addr{}
@@ -113,9 +113,9 @@ const (
 	detailElsewhere  = "of more principals than are told apart"
 )
 
-// Unauthenticated clients cause records in a permanent log. A node writes at most this many of
-// them, which is below 5 MB a day. More of them in a row is enough to see each kind of attempt at
-// once.
+// The audit log is permanent, so these rates cap the records that unauthenticated clients can cause
+// at under 5 MB per node and day. The bursts are large enough to show each kind of attempt
+// immediately.
 var (
 	anonymousRecordRate = limit.Rate{Every: 15 * time.Second, Burst: 30}
 	failedLogins        = limit.LimiterConfig{
@@ -188,27 +188,28 @@ func (g *Gate) LimitCeremony(ctx context.Context) error {
 	return nil
 }
 
-// CountRejectedShare has the audit log say that an operator's share was refused. Calls with a share have no token.
+// CountRejectedShare counts a rejected key share for the audit log.
 func (g *Gate) CountRejectedShare(ctx context.Context) {
 	g.throttle.count(countKey{principal: anonymousText, action: actionUnseal, decision: fsm.Failed, detail: "share refused"}, ClientAddr(ctx))
 }
 
-// What CountRefused says of connections and calls that were not served.
+// Reasons for CountRejected.
 const (
 	TooManyConnections = "too many connections are open"
 	TooManyCalls       = "too many calls are under way"
 	TooManyBytes       = "too many large messages are being received"
-	TooManyResponses   = "too many answers are not read"
-	CPUBudgetExceeded  = "the network has used up its share of the processor"
+	TooManyResponses   = "too many responses are unread"
+	CPUBudgetExceeded  = "the network has exhausted its CPU budget"
 	TimedOut           = "the call took too long to arrive or to finish"
 )
 
-// CountRejected has the audit log say that a connection or a call was not served. principal is the owner of its token, or "".
+// CountRejected counts a rejected connection or call for the audit log. principal is the owner of
+// its token, or "".
 func (g *Gate) CountRejected(addr netip.Addr, principal, why string) {
 	g.throttle.count(countKey{principal: cmp.Or(principal, anonymousText), action: actionAuth, decision: fsm.Failed, detail: why}, addr)
 }
 
-func names(subjects []Subject) []string {
+func subjectNames(subjects []Subject) []string {
 	list := make([]string, 0, min(len(subjects), maxExamples))
 	for i := range subjects[:min(len(subjects), maxExamples)] {
 		list = append(list, subjects[i].Name)
@@ -220,7 +221,7 @@ func names(subjects []Subject) []string {
 func (th *auditThrottle) countRateLimited(a *Attempt, decision fsm.Decision) {
 	th.count(countKey{
 		principal: a.Caller.Name, action: string(a.Subjects[0].Action), decision: decision, detail: detailStopped,
-	}, a.origin.addr, names(a.Subjects)...)
+	}, a.origin.addr, subjectNames(a.Subjects)...)
 }
 
 // countForged counts a call that can't be decided, because somebody has changed a stored record outside the cluster. It ignores
@@ -237,11 +238,12 @@ func (g *Gate) countForged(a *Attempt, err error) {
 	if len(a.Subjects) > 0 {
 		k.action = string(a.Subjects[0].Action)
 	}
-	g.throttle.count(k, a.origin.addr, names(a.Subjects)...)
+	g.throttle.count(k, a.origin.addr, subjectNames(a.Subjects)...)
 }
 
-// worthRecord reports whether a refusal gets a record of its own. Otherwise it counts the refusal.
-func (th *auditThrottle) worthRecord(a *Attempt, decision fsm.Decision) bool {
+// allowRecord reports whether a rejection gets its own audit record. If not, it counts the
+// rejection.
+func (th *auditThrottle) allowRecord(a *Attempt, decision fsm.Decision) bool {
 	th.mu.Lock()
 	l, ok := th.byName[a.Caller.Name]
 	if !ok {
@@ -253,7 +255,7 @@ func (th *auditThrottle) worthRecord(a *Attempt, decision fsm.Decision) bool {
 	}
 	th.mu.Unlock()
 	if now := time.UnixMilli(a.Now); l.AllowN(now, 1) {
-		for range len(a.Subjects) - 1 { // each subject has a record, so the others are a debt
+		for range len(a.Subjects) - 1 { // each subject has a record, so charge the others too
 			l.ReserveN(now, 1)
 		}
 		return true

@@ -10,8 +10,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Tracer follows calls through this node; package observe has one. It learns the names of methods and outcomes, and never who
-// calls or for what.
+// Tracer traces calls on this node; package observe implements it. It receives method names and
+// outcomes, but never principals or resources.
 type Tracer interface {
 	// Begin begins a span below that of ctx. If ctx has none, the span is below parent, a W3C traceparent of the client. end is
 	// called once.

@@ -10,7 +10,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// View is what a request is decided on: the state and the keys of an unsealed node.
+// View is the state and the keys of an unsealed node.
 type View struct {
 	Store   *fsm.Store
 	Keys    *keyring.Keyring
@@ -18,8 +18,8 @@ type View struct {
 	log     *slog.Logger
 }
 
-// leaderView is the view of a node that leads. It is an error unless the node leads, is unsealed, and has applied all that
-// was committed before its term. A node that has lost its lead without knowing has a view, but Propose refuses its records.
+// leaderView returns an error unless this node is the leader, is unsealed, and has applied all
+// entries of earlier terms. A deposed leader may still get a view, but its proposals fail.
 func (g *Gate) leaderView() (View, error) {
 	if g.node.TermBegun() {
 		return g.localView()
@@ -36,8 +36,9 @@ func (g *Gate) leaderView() (View, error) {
 	return View{}, &cluster.NotLeaderError{Leader: leader} // may name this node, whose term is about to begin
 }
 
-// localView is the view of any unsealed node. The state of a follower may be old. A decision on it counts only if the
-// leader confirms its record, or if it is about events of the same state.
+// localView returns the view of any unsealed node. A follower's state may be stale, so a decision
+// based on it is valid only if the leader commits its audit record, or if it concerns events from
+// the same state.
 func (g *Gate) localView() (View, error) {
 	store := g.node.Store()
 	c, ok := store.Cluster()

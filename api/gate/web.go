@@ -19,20 +19,22 @@ const (
 
 type webKey struct{}
 
-// WithWebOrigin marks the context of a request to the web port, before ReadToken. origin is the page's configured address, such as
-// https://hizo.example.com:8443. A login in such a context makes a web session. Only web sessions count there, and only there.
+// WithWebOrigin marks the context of a request to the web port; call it before ReadToken. origin is
+// the configured address of the web UI, such as https://hizo.example.com:8443. A login in this
+// context creates a web session. The web port accepts only web sessions, and no other port accepts
+// them.
 func WithWebOrigin(ctx context.Context, origin string) context.Context {
 	return context.WithValue(ctx, webKey{}, origin)
 }
 
-// WebOrigin returns the origin of OverWeb, or "" for a call to another port.
+// WebOrigin returns the origin set by WithWebOrigin, or "" for a call to another port.
 func WebOrigin(ctx context.Context) string {
 	origin, _ := ctx.Value(webKey{}).(string)
 	return origin
 }
 
-// takes reports whether the port of a call takes tokens of this method.
-func (o origin) takes(method string) bool { return (method == MethodWeb) == (o.web != "") }
+// acceptsMethod reports whether the port of a call takes tokens of this method.
+func (o origin) acceptsMethod(method string) bool { return (method == MethodWeb) == (o.web != "") }
 
 // asSession makes a new token a web session, if the login came to the web port.
 func (a *Attempt) asSession(account name.Principal, token *fsm.Token) error {

@@ -5,13 +5,13 @@ import (
 	"github.com/hizo/hizo/api/policy"
 )
 
-// webRule says what a web session needs for a method, beside the right to it.
+// webRule is what a web session needs for a method, in addition to the permission.
 type webRule int
 
 const (
-	webNever  webRule = iota // no web session may call it
-	webFree                  // the cookie is enough
-	webSigned                // a reason, and a passkey's signature of the request
+	webNever      webRule = iota // no web session may call it
+	webCookieOnly                // the cookie is enough
+	webSigned                    // a reason, and a passkey's signature of the request
 )
 
 // webRuleOf returns the rule of a method. A method that changes something needs a signature unless it is named here.
@@ -21,7 +21,7 @@ func webRuleOf(method string) webRule {
 		hizov1.SinkService_TestSink_FullMethodName: // connects to an address that the caller chooses
 		return webSigned
 
-	// These would give many values, or a credential for a port at which no passkey is asked for.
+	// These would release many values, or a credential for a port that requires no passkey.
 	case "", hizov1.SecretService_Inject_FullMethodName,
 		hizov1.LeaseService_Issue_FullMethodName,
 		hizov1.UpstreamService_ReleaseUpstream_FullMethodName,
@@ -42,7 +42,7 @@ func webRuleOf(method string) webRule {
 		hizov1.WatchService_LeaveConsumer_FullMethodName:
 		return webNever
 
-	// These give nobody a value or a right.
+	// These release no value and grant no permission.
 	case hizov1.AuthService_Logout_FullMethodName,
 		hizov1.RotationService_Run_FullMethodName,
 		hizov1.RotationService_Pause_FullMethodName,
@@ -52,17 +52,17 @@ func webRuleOf(method string) webRule {
 		hizov1.ClusterService_TransferLeader_FullMethodName,
 		hizov1.BackupService_CreateBackup_FullMethodName,
 		hizov1.PasskeyService_EnrolPasskey_FullMethodName: // takes a one-time link instead
-		return webFree
+		return webCookieOnly
 	}
 	if hizov1.Repeatable(method) {
-		return webFree
+		return webCookieOnly
 	}
 	return webSigned
 }
 
-// releases reports whether a subject gives the caller a value, or tells something about one. A web session has such a subject in
+// releasesValue reports whether a subject gives the caller a value, or tells something about one. A web session has such a subject in
 // SecretService/Reveal only, whatever the rule of another method says.
-func releases(t Subject) bool {
+func releasesValue(t Subject) bool {
 	return t.Action == policy.Reveal || t.Action == policy.Inject || t.Action == policy.Open || t.Action == policy.Lease ||
 		t.Action == policy.Connect || t.Action == policy.UpstreamCheck
 }

@@ -11,11 +11,12 @@ const (
 	MetaLeaderGone = "hizo-leader-gone"
 	// MetaPipeline is the pipeline (VAULT/NAME) that the caller runs. A person must name it. A workload may name its own.
 	MetaPipeline = "hizo-pipeline"
-	// MetaNotice comes with answers. It is a text that the caller should read once.
+	// MetaNotice is a response header with a notice that the client should show once.
 	MetaNotice = "hizo-notice"
 	// MetaReason is the reason of a call that a passkey signs, unless the request has a field for it.
 	MetaReason = "hizo-reason-bin"
-	// MetaPasskey is the browser's answer to ReasonPasskeyNeeded: the JSON of a PublicKeyCredential.
+	// MetaPasskey is the browser's response to ReasonPasskeyNeeded: the JSON of a
+	// PublicKeyCredential.
 	MetaPasskey = "hizo-passkey-bin"
 )
 
@@ -26,7 +27,7 @@ const ServerName = "cluster.hizo.internal"
 // Services of the health service beside those of the API.
 const (
 	HealthReady  = "hizo.ready"  // a member, unsealed, a leader is known
-	HealthLive   = "hizo.live"   // the process answers
+	HealthLive   = "hizo.live"   // the process responds
 	HealthLeader = "hizo.leader" // ready, and leads
 )
 
@@ -67,14 +68,14 @@ const (
 	ReasonUsed                 = "USED"
 	ReasonWrongShare           = "WRONG_SHARE" // metadata index
 	ReasonClockSkew            = "CLOCK_SKEW"
-	ReasonResponseLost         = "RESPONSE_LOST" // the request took effect before, its one-time answer can't be repeated
-	ReasonBehind               = "BEHIND"      // this node has not come as far as it would have to: use another one
+	ReasonResponseLost         = "RESPONSE_LOST" // the request took effect before, its one-time response can't be repeated
+	ReasonBehind               = "BEHIND"        // this node has not come as far as it would have to: use another one
 	ReasonCancelled            = "CANCELLED"
 	ReasonShutdown             = "SHUTDOWN"
-	ReasonBackup               = "BACKUP"    // none was made
-	ReasonTarget               = "TARGET"    // a server outside the cluster did not do what was asked
+	ReasonBackup               = "BACKUP"              // none was made
+	ReasonTarget               = "TARGET"              // a server outside the cluster did not do what was asked
 	ReasonLeadershipTransfer   = "LEADERSHIP_TRANSFER" // leadership did not go where it was asked to go
-	ReasonDiskFull             = "DISK_FULL" // the leader's, and no other voter has room
+	ReasonDiskFull             = "DISK_FULL"           // the leader's, and no other voter has room
 	ReasonInternal             = "INTERNAL"
 )
 

@@ -11,7 +11,8 @@ import (
 //
 //	postgres://{hizo://ml/pg#username}:{hizo://ml/pg#password}@db/iris
 //
-// Each value is quoted for the place where it stands. {REFERENCE|QUOTING} names a quoting instead.
+// Each value is quoted according to its position in the text. {REFERENCE|QUOTING} selects a quoting
+// explicitly.
 type Composition struct {
 	Text  string
 	Parts []Part
@@ -103,7 +104,8 @@ func parsePart(text string) (Part, error) {
 	return Part{Ref: &ref}, err
 }
 
-// Fill returns the text with one value for each part. It fails if a value can't be written at its place.
+// Fill returns the text with one value for each part. It fails if a value can't be quoted for its
+// position.
 func (c Composition) Fill(values [][]byte) ([]byte, error) {
 	size := len(c.Text)
 	for _, v := range values {

@@ -1,4 +1,4 @@
-// Package name decides which names exist.
+// Package name validates the names of all objects, and parses references.
 //
 // Each name is checked once, when it arrives, and refused unless it is written in its one canonical form. The package never
 // trims or changes a name. Other secrets managers lost their access rules to names with two spellings: "..", "//", upper case,
@@ -28,7 +28,7 @@ const (
 	MaxField    = 128
 )
 
-// ErrNotCanonical matches every refusal of this package.
+// ErrNotCanonical matches every validation error of this package.
 var ErrNotCanonical = errors.New("not a canonical name")
 
 // Error says which name was refused and what to write instead.

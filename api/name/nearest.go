@@ -15,7 +15,8 @@ func DidYouMean(words []string) string {
 	return "did you mean " + strings.Join(quoted, " or ") + "?"
 }
 
-// Nearest returns the known words that the fewest edits make of word, and that number. Completing a word is one edit.
+// Nearest returns the known words with the smallest edit distance to word, and that distance.
+// Completing a word counts as one edit.
 func Nearest(word string, known []string) (near []string, edits int) {
 	word, edits = strings.ToLower(word), math.MaxInt
 	for _, k := range known {

@@ -12,7 +12,7 @@ const (
 	KindNode     Kind = "node"
 )
 
-// Principal is the identity that a call counts for: "user/alice", "workload/train" or "node/n1".
+// Principal is an identity: "user/alice", "workload/train" or "node/n1".
 type Principal struct {
 	Kind Kind
 	Name string

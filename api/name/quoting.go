@@ -33,7 +33,7 @@ var (
 	escaped     = regexp.MustCompile(`\\.`)
 )
 
-// quotingAt returns the quoting for the place between two texts.
+// quotingAt returns the quoting for a value between before and after.
 func quotingAt(before, after string) Quoting {
 	open := func(quote string) bool { return strings.Count(escaped.ReplaceAllString(before, ""), quote)%2 == 1 }
 	libpq := isLibpq.MatchString(before + after)

@@ -5,8 +5,9 @@ import "slices"
 // Action is what a principal wants to do. Its text is the identifier of the Cedar action: Hizo::Action::"reveal".
 type Action string
 
-// Actions on secrets. Policies that users put decide about these actions only. The shipped policies alone decide about all
-// others, so no put policy can lock SecurityEngineers out or let somebody else manage the cluster.
+// Actions on secrets. Custom policies apply only to these. All other actions are governed by the
+// shipped policies alone, so no custom policy can lock out SecurityEngineers or let others manage
+// the cluster.
 const (
 	Reveal   Action = "reveal"   // on a Secret: plaintext to the caller
 	Inject   Action = "inject"   // on a Secret: a value, encrypted to an execution key
@@ -19,7 +20,7 @@ const (
 	Open     Action = "open"     // on a Pipeline: one of its sealed values or ID tokens, encrypted to an execution key
 )
 
-// Actions on watches and consumers. Put policies decide about them too. If no policy mentions Watch or Consume, Inject decides:
+// Actions on watches and consumers. Custom policies decide about them too. If no policy mentions Watch or Consume, Inject decides:
 // a workload that gets a value may learn that there is a new one, and may report which one it uses.
 const (
 	Watch        Action = "watch"         // on a Secret, on a Vault, or on the caller: its pipeline
@@ -59,7 +60,8 @@ const (
 	PasskeyRevoke Action = "passkey.revoke"
 )
 
-// Questions across all services: on the System. Everybody may ask, and the caller's other rights decide what the answer holds.
+// Actions of the overview, on the System. Everyone has them; the caller's other permissions
+// determine the response.
 const (
 	Now  Action = "now"
 	Find Action = "find"
@@ -114,7 +116,7 @@ const (
 	PipelineReseal     Action = "pipeline.reseal"
 )
 
-// Actions on leases. Put policies decide about the first one too.
+// Actions on leases. Custom policies decide about the first one too.
 const (
 	Lease           Action = "lease"           // on a LeaseRole: get a lease, and renew it
 	LeaseRolePut    Action = "lease.role.put"  // on the LeaseRole
@@ -213,7 +215,7 @@ func Actions() []Action {
 // IsAction reports whether an action exists.
 func IsAction(a Action) bool { return slices.Contains(Actions(), a) }
 
-// secretActions are the actions that put policies decide about.
+// secretActions are the actions that custom policies decide about.
 func secretActions() []Action {
 	return []Action{
 		Reveal, Inject, Put, List, Versions, Delete, Undelete, Destroy, Open, Lease,
@@ -221,7 +223,7 @@ func secretActions() []Action {
 	}
 }
 
-// grantableActions are the actions that a put policy can permit to principals to whom the shipped policies do not permit them.
+// grantableActions are the actions that a custom policy can permit to principals to whom the shipped policies do not permit them.
 func grantableActions() []Action {
 	return []Action{Inject, List, Versions, Lease, Watch, Consume, ConsumerList, Connect}
 }

@@ -1,12 +1,12 @@
-// Package policy decides who may do what, by Cedar policies. Some policies are shipped as part of the program, and
-// SecurityEngineers put others.
+// Package policy implements access control with Cedar policies. Shipped policies are part of the
+// program, and SecurityEngineers add custom ones.
 //
-// The two kinds are not equal. Put policies decide about actions on secrets only. The shipped policies alone decide who manages
-// vaults, identities, the audit log and the cluster. They also forbid some actions on secrets, which no put policy can permit:
+// The two kinds are not equal. Custom policies decide about actions on secrets only. The shipped policies alone decide who manages
+// vaults, identities, the audit log and the cluster. They also forbid some actions on secrets, which no custom policy can permit:
 // only SecurityEngineers reveal, and a person has values injected only as a pipeline.
 //
-// A Set never changes and is safe for concurrent use. Decide uses no clock and no state: the same request gets the same answer
-// from the same set.
+// A Set is immutable and safe for concurrent use. Decide uses no clock and no state, so it is
+// deterministic.
 package policy
 
 import (
@@ -25,7 +25,7 @@ import (
 	"github.com/hizo/hizo/api/name"
 )
 
-// Limits on put policies.
+// Limits on custom policies.
 const (
 	MaxText       = 16 << 10 // bytes of one policy's text
 	MaxStatements = 64       // permits and forbids in one policy
@@ -33,7 +33,7 @@ const (
 	maxNesting    = 64       // brackets, unary operators and ifs within one another
 )
 
-// ShippedPrefix begins the ids of the shipped policies. The name of a put policy can't contain the slash.
+// ShippedPrefix begins the ids of the shipped policies. The name of a custom policy can't contain the slash.
 const ShippedPrefix = "shipped/"
 
 var (
@@ -43,7 +43,7 @@ var (
 	ErrDuplicate = errors.New("two policies have the same name")
 )
 
-// Source is the text of one put policy.
+// Source is the text of one custom policy.
 type Source struct {
 	Name string
 	Text string

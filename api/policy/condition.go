@@ -63,7 +63,7 @@ func ParseCondition(text string) (*Condition, error) {
 		return nil, ownLines(err)
 	}
 	if problem != "" {
-		return nil, ownLines(textError(conditionName, place{text: conditionHead + text, from: len(conditionHead), to: len(conditionHead) + len(text)}.problem(problem)))
+		return nil, ownLines(textError(conditionName, locator{text: conditionHead + text, from: len(conditionHead), to: len(conditionHead) + len(text)}.problem(problem)))
 	}
 	return c, nil
 }
@@ -79,7 +79,7 @@ func parseCondition(text string) (c *Condition, problem string, err error) {
 	tree := (*ast.Policy)(list[0].AST())
 	if err := conditionValidator().Policy("", tree); err != nil {
 		first, _, _ := strings.Cut(err.Error(), "\n")
-		return nil, clearer(first), nil
+		return nil, addSuggestion(first), nil
 	}
 	c = &Condition{policy: list[0]}
 	ast.Inspect(ast.NewNode(tree.Conditions[0].Body), func(n ast.IsNode) bool {
@@ -122,9 +122,9 @@ func ownLines(err error) error {
 // Claims returns the names of the claims that the condition reads.
 func (c *Condition) Claims() []string { return c.claims }
 
-// Demands reports whether the condition can hold only if a claim has a value that says accepts. For a comparison by ==, text is the value
-// and a line end. For like, it is the pattern as Cedar writes it. Claims that are only mentioned, and those that must differ from a
-// value, demand nothing.
+// Demands reports whether the condition can hold only if some claim has a value that the function
+// says accepts. For ==, text is the value followed by a newline. For like, it is the Cedar pattern.
+// Merely mentioning a claim, or requiring it to differ from a value, does not count.
 func (c *Condition) Demands(says func(claim, text string) bool) bool {
 	return demands((*ast.Policy)(c.policy.AST()).Conditions[0].Body, says)
 }

@@ -12,13 +12,13 @@ import (
 
 // Decide decides about one request.
 func (s *Set) Decide(r Request) Decision {
-	w := newWorld(r)
+	w := newEvaluation(r)
 	if w.principal.Type == "" {
 		return Decision{} // the principal is empty or of an unknown kind
 	}
 	var (
 		buffer [16]*rule
-		rules  = rulesInQuestion(buffer[:0])
+		rules  = ruleList(buffer[:0])
 		facts  bool
 		varies bool
 		timed  bool
@@ -54,17 +54,17 @@ var bare = sync.OnceValue(func() *Set {
 	return set
 })
 
-// NeedsNoRight reports whether everybody may do what a request asks: the shipped policies alone permit it to the principal, even if
-// the principal has no role and its pipeline grants nothing.
-func NeedsNoRight(r Request) bool {
+// NeedsNoPermission reports whether the shipped policies allow a request even if the principal has
+// no role and no pipeline grant.
+func NeedsNoPermission(r Request) bool {
 	r.Roles, r.Granted = nil, false
 	return bare().Decide(r).Allowed
 }
 
-// rulesInQuestion gives Cedar the rules in a fixed order, so decisions list their policies in the same order everywhere.
-type rulesInQuestion []*rule
+// ruleList gives Cedar the rules in a fixed order, so decisions list their policies in the same order everywhere.
+type ruleList []*rule
 
-func (rules rulesInQuestion) All() iter.Seq2[cedar.PolicyID, *cedar.Policy] {
+func (rules ruleList) All() iter.Seq2[cedar.PolicyID, *cedar.Policy] {
 	return func(yield func(cedar.PolicyID, *cedar.Policy) bool) {
 		for _, r := range rules {
 			if !yield(cedar.PolicyID(r.id), r.policy) {
@@ -74,14 +74,14 @@ func (rules rulesInQuestion) All() iter.Seq2[cedar.PolicyID, *cedar.Policy] {
 	}
 }
 
-func (rules rulesInQuestion) find(id cedar.PolicyID) *rule {
+func (rules ruleList) find(id cedar.PolicyID) *rule {
 	i := slices.IndexFunc(rules, func(r *rule) bool { return r.id == string(id) })
 	return rules[i] // Cedar returns only ids that it was given
 }
 
-// world is what policies can read of a request: the principal with its roles as parents, the resource with its vault as parent,
-// and the context.
-type world struct {
+// evaluation holds what policies can read of a request: the principal with its roles as parents,
+// the resource with its vault as parent, and the context.
+type evaluation struct {
 	request   Request
 	principal types.EntityUID
 	roles     []string
@@ -91,8 +91,8 @@ type world struct {
 	object *types.Entity // the resource, once asked for
 }
 
-func newWorld(r Request) *world {
-	w := &world{request: r, principal: principalUID(r.Principal)}
+func newEvaluation(r Request) *evaluation {
+	w := &evaluation{request: r, principal: principalUID(r.Principal)}
 	if CanHold(r.Principal.Kind) {
 		w.roles = r.Roles
 	}
@@ -101,7 +101,7 @@ func newWorld(r Request) *world {
 
 // mayMatch returns false if the scope of a rule certainly does not match. That only saves time, because Cedar checks the scope
 // again. Entities have at most one level of parents, so comparing with them is enough.
-func (w *world) mayMatch(r *rule) bool {
+func (w *evaluation) mayMatch(r *rule) bool {
 	if !w.mayMatchPrincipal(r) {
 		return false
 	}
@@ -118,7 +118,7 @@ func (w *world) mayMatch(r *rule) bool {
 	return true
 }
 
-func (w *world) mayMatchPrincipal(r *rule) bool {
+func (w *evaluation) mayMatchPrincipal(r *rule) bool {
 	switch scope := r.tree.Principal.(type) {
 	case ast.ScopeTypeEq:
 		if scope.Entity != w.principal {
@@ -136,7 +136,7 @@ func (w *world) mayMatchPrincipal(r *rule) bool {
 	return true
 }
 
-func (w *world) authorize(rules rulesInQuestion, facts, fields bool) Decision {
+func (w *evaluation) authorize(rules ruleList, facts, fields bool) Decision {
 	if len(rules) == 0 {
 		return Decision{}
 	}
@@ -169,7 +169,7 @@ func (w *world) authorize(rules rulesInQuestion, facts, fields bool) Decision {
 }
 
 // Get implements the entity store of Cedar. Cedar asks for the same two entities for each policy, so they are built once.
-func (w *world) Get(uid types.EntityUID) (types.Entity, bool) {
+func (w *evaluation) Get(uid types.EntityUID) (types.Entity, bool) {
 	switch {
 	case uid == w.principal:
 		if w.actor == nil {
@@ -190,7 +190,7 @@ func (w *world) Get(uid types.EntityUID) (types.Entity, bool) {
 	return types.Entity{}, false
 }
 
-func (w *world) resource() *types.Entity {
+func (w *evaluation) resource() *types.Entity {
 	r := w.request.Resource
 	e := &types.Entity{UID: r.uid}
 	if r.vault != "" {
@@ -214,7 +214,7 @@ func named(s string) types.Record {
 	return types.NewRecord(types.RecordMap{"name": types.String(s)})
 }
 
-func (w *world) claims(uid types.EntityUID) types.Entity {
+func (w *evaluation) claims(uid types.EntityUID) types.Entity {
 	tags := make(types.RecordMap, len(w.request.Claims))
 	for k, v := range w.request.Claims {
 		tags[types.String(k)] = types.String(v)
@@ -222,7 +222,7 @@ func (w *world) claims(uid types.EntityUID) types.Entity {
 	return types.Entity{UID: uid, Tags: types.NewRecord(tags)}
 }
 
-func (w *world) facts() types.Record {
+func (w *evaluation) facts() types.Record {
 	facts := types.RecordMap{
 		"time":      types.NewDatetime(w.request.Time),
 		"method":    types.String(w.request.Method),

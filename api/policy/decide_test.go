@@ -153,9 +153,9 @@ func TestDecideAgreesWithCedar_Slow(t *testing.T) {
 		r := randomRequest(random)
 		got := set.Decide(r)
 
-		w := newWorld(r)
+		w := newEvaluation(r)
 		w.fields = true
-		all := rulesInQuestion(set.byAction[r.Action])
+		all := ruleList(set.byAction[r.Action])
 		answer, diagnostic := cedar.Authorize(all, w, cedar.Request{
 			Principal: w.principal, Action: actionUID(r.Action), Resource: r.Resource.uid, Context: w.facts(),
 		})

@@ -12,11 +12,12 @@ import (
 // maxExamples bounds the decisions of one call of AllowsSomeSecret.
 const maxExamples = 64
 
-// AllowsSomeSecret reports whether the request is allowed for at least one path of a vault. It ignores the request's resource. The
-// secret need not exist. It tries the paths that the policies for this principal name, so it never claims a right wrongly. It can
-// miss one if a path has to fit several patterns at once, or if the policies name more than maxExamples paths.
+// AllowsSomeSecret reports whether the request is allowed for at least one path of a vault,
+// existing or not. It ignores the request's resource, and tries the paths that the principal's
+// policies mention. It has no false positives. It can have false negatives if a path must match
+// several patterns at once, or if there are more than maxExamples paths.
 func (s *Set) AllowsSomeSecret(r Request, vault string) bool {
-	w, tried := newWorld(r), map[string]bool{}
+	w, tried := newEvaluation(r), map[string]bool{}
 	for _, one := range s.byAction[r.Action] {
 		if one.forbid || !w.mayMatchPrincipal(one) {
 			continue
@@ -36,8 +37,8 @@ func (s *Set) AllowsSomeSecret(r Request, vault string) bool {
 	return false
 }
 
-// examples returns texts that may be paths which the rule covers in a vault: its secrets, its strings, a match for each of its
-// patterns, and one path for the case that it names none.
+// examples returns candidate paths that the rule may cover in a vault: its secrets, its string
+// literals, a match for each of its patterns, and one arbitrary path.
 func (r *rule) examples(vault string) []string {
 	const anyName = "any-secret"
 	paths := []string{anyName}

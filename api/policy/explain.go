@@ -42,7 +42,7 @@ type Explanation struct {
 // Explain decides like Decide, and says why. It is for people, and takes many times as long.
 func (s *Set) Explain(r Request) Explanation {
 	e := Explanation{Decision: s.Decide(r)}
-	w := newWorld(r)
+	w := newEvaluation(r)
 	for _, rule := range s.byAction[r.Action] {
 		e.Verdicts = append(e.Verdicts, w.verdict(rule))
 	}
@@ -60,9 +60,9 @@ func (s *Set) Explain(r Request) Explanation {
 	return e
 }
 
-func (w *world) verdict(r *rule) Verdict {
+func (w *evaluation) verdict(r *rule) Verdict {
 	v := Verdict{ID: r.id, Forbid: r.forbid}
-	alone := w.authorize(rulesInQuestion{r}, true, true)
+	alone := w.authorize(ruleList{r}, true, true)
 	switch {
 	case len(alone.Errors) > 0:
 		v.Result, v.Detail = Failed, strings.TrimPrefix(alone.Errors[0], r.id+": ")
@@ -77,11 +77,11 @@ func (w *world) verdict(r *rule) Verdict {
 }
 
 // inScope evaluates a statement without its conditions.
-func (w *world) inScope(r *rule) bool {
+func (w *evaluation) inScope(r *rule) bool {
 	bare := *r.tree
 	bare.Conditions = nil
 	scope := &rule{id: r.id, policy: cedar.NewPolicyFromAST((*ast.Policy)(&bare))}
-	return len(w.authorize(rulesInQuestion{scope}, true, true).Policies) > 0
+	return len(w.authorize(ruleList{scope}, true, true).Policies) > 0
 }
 
 func (s *Set) missing(r Request, e Explanation) []string {

@@ -9,7 +9,8 @@ import (
 	"github.com/cedar-policy/cedar-go/x/exp/ast"
 )
 
-// Reach is the answer to a request whose time, address, method of login and claims are left open. The lists have ids of statements.
+// Reach is the result for a request whose time, address, login method and claims are unknown. The
+// lists hold statement ids.
 type Reach struct {
 	Permits      []string // match every such request
 	MaybePermits []string // may match one
@@ -20,9 +21,10 @@ type Reach struct {
 // Possible reports whether such a request may be allowed. If it is false, Decide denies every one.
 func (r Reach) Possible() bool { return len(r.Forbids) == 0 && len(r.Permits)+len(r.MaybePermits) > 0 }
 
-// Reach decides about somebody who has not logged in yet. It ignores Time, Addr, Method and Claims of the request.
+// Reach evaluates a request for all possible logins of its principal. It ignores Time, Addr, Method
+// and Claims.
 func (s *Set) Reach(r Request) (out Reach) {
-	w := newWorld(r)
+	w := newEvaluation(r)
 	for _, one := range s.byAction[r.Action] {
 		if !w.mayMatch(one) {
 			continue
@@ -31,7 +33,7 @@ func (s *Set) Reach(r Request) (out Reach) {
 		if one.forbid {
 			always, maybe = &out.Forbids, &out.MaybeForbids
 		}
-		alone := func(r *rule) Decision { return w.authorize(rulesInQuestion{r}, one.readsFacts, one.readsFields) }
+		alone := func(r *rule) Decision { return w.authorize(ruleList{r}, one.readsFacts, one.readsFields) }
 		if !one.varies {
 			if len(alone(one).Policies) > 0 {
 				*always = append(*always, one.id)
@@ -52,7 +54,8 @@ func (s *Set) Reach(r Request) (out Reach) {
 	return out
 }
 
-// assuming returns a rule in which every test of the open context comes out in favour of a match, or against it.
+// assuming returns a copy of the rule in which every test of the unknown context favors a match, or
+// if match is false, prevents one.
 func (r *rule) assuming(match bool) *rule {
 	tree := *r.tree
 	tree.Conditions = slices.Clone(tree.Conditions)

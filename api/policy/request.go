@@ -64,6 +64,14 @@ func Role(role string) Resource {
 // Identity is a user, a workload or a node that an action is about.
 func Identity(p name.Principal) Resource { return Resource{uid: principalUID(p)} }
 
+// Kind returns "vault", "secret", "pipeline", "lease role" or "upstream", for use in messages. It
+// returns "" for the system, identities and roles.
+func (r Resource) Kind() string {
+	return map[types.EntityType]string{
+		typeVault: "vault", typeSecret: "secret", typePipeline: "pipeline", typeLease: "lease role", typeUpstream: "upstream",
+	}[r.uid.Type]
+}
+
 // String returns the resource as in Cedar: Hizo::Secret::"ml/db".
 func (r Resource) String() string { return r.uid.String() }
 
@@ -86,7 +94,7 @@ type Request struct {
 	Confirmed bool
 }
 
-// Decision is the answer to a Request.
+// Decision is the result of evaluating a Request.
 type Decision struct {
 	Allowed bool
 	// Policies are the ids of the policies that have decided, in a fixed order: those that forbid, if there are any, or else

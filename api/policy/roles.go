@@ -20,12 +20,13 @@ func Roles() []string { return []string{SecurityEngineer, Operator, Auditor, Pip
 // IsRole reports whether role exists.
 func IsRole(role string) bool { return slices.Contains(Roles(), role) }
 
-// CanHold reports whether principals of a kind may have roles. Workloads may not: a workload with the role SecurityEngineer
-// could reveal values, and workloads only have values injected.
+// CanHold reports whether principals of a kind can have roles. Workloads cannot, because the
+// SecurityEngineer role would let them reveal values.
 func CanHold(kind name.Kind) bool { return kind == name.KindUser }
 
-// CanGrant reports whether a caller with these roles may grant and revoke a role. Only SecurityEngineers may. The state machine
-// makes sure that the last SecurityEngineer stays, because only there two revocations have an order.
+// CanGrant reports whether a caller with these roles may grant and revoke a role. Only
+// SecurityEngineers may. The state machine protects the last SecurityEngineer, because only it can
+// order concurrent revocations.
 func CanGrant(granter []string, role string) bool {
 	return IsRole(role) && slices.Contains(granter, SecurityEngineer)
 }

@@ -17,7 +17,7 @@ type Scopes struct {
 // Scopes returns where policies other than the shipped ones can permit the action of a request to its principal. It ignores conditions
 // and forbid statements, so each secret still needs a decision.
 func (s *Set) Scopes(r Request) (out Scopes) {
-	w := newWorld(r)
+	w := newEvaluation(r)
 	for _, rule := range s.byAction[r.Action] {
 		if rule.shipped || rule.forbid || !w.mayMatchPrincipal(rule) {
 			continue

@@ -6,7 +6,7 @@ import (
 	"github.com/cedar-policy/cedar-go/types"
 )
 
-// Actions on upstreams: on the Upstream. Put policies decide about the first one too.
+// Actions on upstreams: on the Upstream. Custom policies decide about the first one too.
 const (
 	Connect        Action = "connect" // a broker gets the address and the credential; it neither needs nor implies Inject or Lease
 	UpstreamPut    Action = "upstream.put"
@@ -28,8 +28,9 @@ func (r Resource) Releasing(secret, leaseRole string) Resource {
 	return r
 }
 
-// direct returns the requests that would get the same credentials without an upstream. Whoever may connect can have the credentials,
-// so a forbid of these requests holds for Connect too. They need no permit.
+// direct returns the requests that would obtain the same credentials without an upstream.
+// Connecting gives access to the credentials, so a forbid of these requests also applies to
+// Connect. They need no permit.
 func (r Request) direct() (list []Request) {
 	if r.Action != Connect {
 		return nil
@@ -46,8 +47,8 @@ func (r Request) direct() (list []Request) {
 	return list
 }
 
-// coversConnect reports whether a rule for all actions counts for Connect. A permit's condition may leave out a secret, and would
-// still match the upstream of that secret. So such a permit has to speak of upstreams.
+// coversConnect reports whether a rule for all actions applies to Connect. A permit that excludes a
+// secret would still match that secret's upstream, so a permit must mention upstreams explicitly.
 func (r *rule) coversConnect() bool {
 	return r.forbid || len(r.tree.Conditions) == 0 || upstreamWords.Match(r.policy.MarshalCedar())
 }

@@ -60,7 +60,7 @@ var schemaValidator = sync.OnceValue(func() *validate.Validator {
 	return validate.New(resolved)
 })
 
-// Validate checks whether a policy may be put. It must parse, fit the schema, and be about actions that put policies decide
+// Validate checks whether a policy may be put. It must parse, fit the schema, and be about actions that custom policies decide
 // about. The error is a *TextError, or that of name.Policy.
 func Validate(policy, text string) error {
 	if _, err := name.Policy(policy); err != nil {
@@ -79,7 +79,7 @@ func Validate(policy, text string) error {
 		if i+1 < len(list) {
 			end = list[i+1].Position().Offset
 		}
-		problems = append(problems, validateStatement(place{text: text, from: p.Position().Offset, to: end}, p)...)
+		problems = append(problems, validateStatement(locator{text: text, from: p.Position().Offset, to: end}, p)...)
 	}
 	if len(problems) == 0 {
 		return nil
@@ -95,16 +95,16 @@ func textError(policy string, problems ...Problem) error {
 	return &TextError{Policy: policy, Problems: problems}
 }
 
-func validateStatement(at place, p *cedar.Policy) []Problem {
+func validateStatement(at locator, p *cedar.Policy) []Problem {
 	tree := (*ast.Policy)(p.AST())
 	var problems []Problem
 	if err := schemaValidator().Policy("", tree); err != nil {
 		for message := range strings.SplitSeq(err.Error(), "\n") {
-			problems = append(problems, at.problem(clearer(message)))
+			problems = append(problems, at.problem(addSuggestion(message)))
 		}
 		// The validator also says that no action applies to an unknown name. The name is the mistake.
 		if slices.ContainsFunc(problems, func(p Problem) bool { return strings.HasPrefix(p.Message, "unrecognized ") }) {
-			problems = slices.DeleteFunc(problems, func(p Problem) bool { return p.Message == clearer(noAction) })
+			problems = slices.DeleteFunc(problems, func(p Problem) bool { return p.Message == addSuggestion(noAction) })
 		}
 	}
 	for uid := range entities(tree) {
@@ -161,8 +161,8 @@ const noAction = "unable to find an applicable action given the policy scope con
 
 var unknownType = regexp.MustCompile("^unrecognized entity type `([A-Za-z]+)`$")
 
-// clearer adds what to write instead.
-func clearer(message string) string {
+// addSuggestion adds what to write instead.
+func addSuggestion(message string) string {
 	if message == noAction {
 		return "no action fits such a principal and resource: inject is on a Secret, reveal for a User on a Secret, list is on a Vault, lease is on a LeaseRole, connect is on an Upstream"
 	}
@@ -235,9 +235,9 @@ func checkEntity(uid types.EntityUID) string {
 	return fmt.Sprintf("`%s`: %v", uid, err)
 }
 
-// parse reads the statements of a put policy, within the limits.
+// parse reads the statements of a custom policy, within the limits.
 func parse(policy, text string) (cedar.PolicyList, error) {
-	whole := place{text: text, to: len(text)}
+	whole := locator{text: text, to: len(text)}
 	switch {
 	case len(text) > MaxText:
 		return nil, textError(policy, Problem{Line: 1, Column: 1, Message: fmt.Sprintf("has %d bytes, at most %d are allowed: split it", len(text), MaxText)})
@@ -326,8 +326,8 @@ type level struct{ base, ifs int }
 
 func letter(c byte) bool { return c == '_' || 'a' <= c|0x20 && c|0x20 <= 'z' }
 
-// place turns messages into Problems with a position in the text of the policy.
-type place struct {
+// locator turns messages into Problems with a position in the policy text.
+type locator struct {
 	text     string
 	from, to int // the statement's bytes
 }
@@ -339,7 +339,7 @@ var (
 )
 
 // syntax reads the position from the text of a parser's error.
-func (p place) syntax(err error) Problem {
+func (p locator) syntax(err error) Problem {
 	problem := Problem{Line: 1, Column: 1, Message: strings.TrimPrefix(err.Error(), "parser error: ")}
 	if at := position.FindStringSubmatch(problem.Message); at != nil {
 		line, _ := strconv.Atoi(at[1] + at[3])
@@ -358,7 +358,7 @@ func (p place) syntax(err error) Problem {
 
 // problem finds the position of a message. The validator gives none, so problem looks for what the message quotes, and
 // otherwise points at the statement.
-func (p place) problem(message string) Problem {
+func (p locator) problem(message string) Problem {
 	for _, match := range quoted.FindAllStringSubmatch(message, -1) {
 		if i := strings.Index(p.text[p.from:p.to], match[1]); i >= 0 {
 			return p.problemAt(p.from+i, message)
@@ -367,7 +367,7 @@ func (p place) problem(message string) Problem {
 	return p.problemAt(p.from, message)
 }
 
-func (p place) problemAt(offset int, message string) Problem {
+func (p locator) problemAt(offset int, message string) Problem {
 	before := p.text[:min(offset, len(p.text))]
 	lineStart := strings.LastIndexByte(before, '\n') + 1
 	return Problem{

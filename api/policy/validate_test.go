@@ -13,7 +13,7 @@ import (
 	"github.com/hizo/hizo/api/name"
 )
 
-// TestShippedPoliciesFitTheSchema: they pass what put policies must pass, and
+// TestShippedPoliciesFitTheSchema: they pass what custom policies must pass, and
 // each has an ID of its own; a forbid says why.
 func TestShippedPoliciesFitTheSchema(t *testing.T) {
 	seen := make(map[string]bool)

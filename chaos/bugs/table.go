@@ -182,7 +182,7 @@ func (s *Stream) Write(b []byte) (int, error) { return s.NetConn().Write(b) }
 	},
 	{
 		name: "overtaken-called-denied", promise: "2: a decision that was overtaken is made again",
-		edits:  []edit{{"api/gate/gate.go", "		if !errors.Is(err, ErrSuperseded) {\n			return res, named", "		if errors.Is(err, ErrSuperseded) && a.Subjects[0].Action == \"reveal\" {\n			return nil, apierror.New(hizov1.ReasonPermissionDenied)\n		}\n		if !errors.Is(err, ErrSuperseded) {\n			return res, named"}},
+		edits:  []edit{{"api/gate/gate.go", "		if !errors.Is(err, ErrSuperseded) {\n			return res, nameObject", "		if errors.Is(err, ErrSuperseded) && a.Subjects[0].Action == \"reveal\" {\n			return nil, apierror.New(hizov1.ReasonPermissionDenied)\n		}\n		if !errors.Is(err, ErrSuperseded) {\n			return res, nameObject"}},
 		faults: "gossip-only", seeds: 3, says: `refused: .* PERMISSION_DENIED`,
 	},
 	{

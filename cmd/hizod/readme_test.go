@@ -113,7 +113,7 @@ func TestFirstWeek(t *testing.T) {
 			hizo pipeline allow ml/app user/carol
 			HIZO_TOKEN_FILE=carol.token
 			echo a-long-password-of-hers | hizo login --user carol --password-stdin` + run + "\n! hizo secret export ml/app 2>&1",
-			"\none" + values + ",new\nhizo: user/carol may not reveal"},
+			"\none" + values + ",new\nhizo: permission denied: user/carol cannot reveal"},
 		{"use in CI", `hizo workload create ci
 			hizo pipeline identity add ml/app-prod ci
 			hizo auth issuer put gitlab --gitlab --keys jwks.json --audience hizo-ci

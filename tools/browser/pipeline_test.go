@@ -8,7 +8,7 @@ import (
 func TestPipelineOwnerFindsOutAndAsks(t *testing.T) {
 	j := newProject(t, "ranking")
 	j.gets("PGPASSWORD", "first-password")
-	j.gets("U", "may not inject", "-e", "U=hizo://ranking/db#username")
+	j.gets("U", "cannot inject", "-e", "U=hizo://ranking/db#username")
 	p, engineer := j.As(t, "PipelineOwner"), j.As(t, "SecurityEngineer")
 	grant := func(from string) {
 		t.Helper()

@@ -166,7 +166,7 @@ forbid(principal == Hizo::Workload::"vision", action == Hizo::Action::"inject", 
 	takeAway("workload/notebook policy swap")
 	takeAway("user/leaver role SecurityEngineer")
 	takeAway("workload/vision pipeline vision/train")
-	j.gets("P", "may not inject", "-e", "P=hizo://vision/db#password")
+	j.gets("P", "cannot inject", "-e", "P=hizo://vision/db#password")
 	p.Click("Grant it to a pipeline")
 	sendForm(p, "#grant", "pipeline", j.pipeline, "variable", "PGUSER", "field", "username", "reason", "it logs in")
 	j.gets("PGUSER", "trainer")

@@ -94,7 +94,7 @@ echo = urllib.request.urlopen(os.environ["OPENAI_BASE_URL"] + "/open/echo").read
             user_at(job["DATABASE_URL"], **wish)
 
     def test_by_asking_the_cluster_to_inject_it(self, broker):
-        with pytest.raises(AssertionError, match="may not inject"):
+        with pytest.raises(AssertionError, match="cannot inject"):
             run(BIN / "hizo", "run", f"--env=VALUE=hizo://ml/{broker.role}#password", "--", "true", env=broker.job.direct())
 
     def test_in_a_crash_or_a_log(self, broker, cluster, postgres):

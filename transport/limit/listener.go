@@ -20,7 +20,7 @@ const (
 )
 
 // ErrOverBudget is returned by a read when an unknown network has used up its CPU time.
-var ErrOverBudget = errors.New("the network of this client has used up its share of the processor")
+var ErrOverBudget = errors.New("the network of this client has exhausted its CPU budget")
 
 // AddrOf is the IP address of a connection's end.
 func AddrOf(a net.Addr) netip.Addr {

@@ -12,7 +12,7 @@ import (
 const linkTTL = 24 * time.Hour
 
 // SignLink sets the expiry and the MAC of a link.
-func FinishLink(a *gate.Attempt, l fsm.Link) (_ *fsm.Link, err error) {
+func SignLink(a *gate.Attempt, l fsm.Link) (_ *fsm.Link, err error) {
 	l.Expires = a.Now + linkTTL.Milliseconds()
 	l.MAC, err = a.MAC(l)
 	return &l, err

@@ -29,7 +29,7 @@ func StoredName(variable, reference string) string {
 }
 
 // DisplayName converts a StoredName to the name that clients and audit records use.
-func ShownName(stored string) string {
+func DisplayName(stored string) string {
 	if strings.HasPrefix(stored, name.AllFields) {
 		return name.AllFields
 	}
@@ -61,7 +61,7 @@ func (e *FieldExpander) Expand(all Reference, value map[string]secret.Bytes, out
 		if _, named := e.run.Pipeline.Variable(field); named {
 			continue
 		}
-		if why := leftOut(e.run.Name, ref.Reference); why != "" {
+		if why := skipReason(e.run.Name, ref.Reference); why != "" {
 			if len(out.Warnings) < maxWarnings && !slices.Contains(References(&e.run.Pipeline), ref.String()) {
 				out.Warnings = append(out.Warnings, why)
 			}
@@ -79,7 +79,7 @@ func (e *FieldExpander) Expand(all Reference, value map[string]secret.Bytes, out
 }
 
 // skipReason returns why a field cannot become a variable, or "".
-func leftOut(pipeline string, ref name.Reference) string {
+func skipReason(pipeline string, ref name.Reference) string {
 	if _, err := name.Variable(ref.Field); err != nil {
 		return fmt.Sprintf("the field %s of %s is left out, because no variable can have this name: a SecurityEngineer gives it one with `hizo pipeline env set %s 'NAME=%s'`", ref.Field, ref.Resource, pipeline, ref)
 	}

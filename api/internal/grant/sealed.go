@@ -41,7 +41,7 @@ func OpenSealed(a *gate.Attempt, p *fsm.Pipeline, variable, text string) (*Opene
 	}
 	k, ok := p.Key(sealed.KeyID[:])
 	if !ok {
-		return refuse("the value was not sealed to a key of the pipeline %s/%s: seal it for this pipeline (`hizo pipeline key %s/%s`)", p.Vault, p.Name, p.Vault, p.Name)
+		return refuse("the value was not encrypted to a key of the pipeline %s/%s: encrypt it for this pipeline (`hizo pipeline key %s/%s`)", p.Vault, p.Name, p.Vault, p.Name)
 	}
 	// Apply deletes a revocation when its value expires. So read the revocation first, then the
 	// time, then the mark left by a clock correction.
@@ -52,20 +52,20 @@ func OpenSealed(a *gate.Attempt, p *fsm.Pipeline, variable, text string) (*Opene
 	now := max(a.Now, a.Store.Time())
 	mark := a.Store.KeyMark(p.Vault, p.Name, k.ID)
 	if mark.Ended || k.Until != 0 && now >= k.Until {
-		return refuse("the value was sealed to the key %x, which opens nothing since %s: seal it anew (`hizo pipeline key %s/%s`)", k.ID, request.FormatTime(k.Until), p.Vault, p.Name)
+		return refuse("the value was encrypted to the key %x, which expired at %s: encrypt it again (`hizo pipeline key %s/%s`)", k.ID, request.FormatTime(k.Until), p.Vault, p.Name)
 	}
 	if now >= sealed.Expires*1000 {
-		return refuse("the sealed value has expired at %s: seal it anew", request.FormatTime(sealed.Expires*1000))
+		return refuse("the encrypted variable has expired at %s: encrypt it again", request.FormatTime(sealed.Expires*1000))
 	}
 	if mark.Latest >= sealed.Expires*1000 {
-		return refuse("the sealed value counts as expired, because cluster time had reached %s before it was set back: "+
-			"seal it anew with a later expiry, or to a new key (`hizo pipeline key %s/%s --rotate`)", request.FormatTime(mark.Latest), p.Vault, p.Name)
+		return refuse("the encrypted variable counts as expired, because cluster time had reached %s before it was set back: "+
+			"encrypt it again with a later expiry, or to a new key (`hizo pipeline key %s/%s --rotate`)", request.FormatTime(mark.Latest), p.Vault, p.Name)
 	}
 	if sealed.Expires*1000 > a.Now+(sealedvalue.MaxLifetime+24*time.Hour).Milliseconds() { // allow one day of clock skew
-		return refuse("the sealed value expires in more than %d days: seal it anew with an earlier expiry", int(sealedvalue.MaxLifetime/(24*time.Hour)))
+		return refuse("the encrypted variable expires in more than %d days: encrypt it again with an earlier expiry", int(sealedvalue.MaxLifetime/(24*time.Hour)))
 	}
 	if revoked {
-		return refuse("the sealed value was revoked: seal a new one")
+		return refuse("the encrypted variable was revoked: encrypt a new one")
 	}
 	key, err := PipelineKey(a.View, p, &k)
 	if err != nil {

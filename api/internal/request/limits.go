@@ -36,7 +36,7 @@ type Limits struct {
 
 	Watchers, WatchersEach int           // open watches per node, and per principal
 	SlowWatch              time.Duration // a watch is closed if its client does not read for this long
-	LoneWatch              time.Duration // watches are closed if the node has no leader for this long
+	LeaderlessWatch        time.Duration // watches are closed if the node has no leader for this long
 	Heartbeat              time.Duration // interval of keep-alive comments in server-sent events
 
 	// Half of each of these is reserved for recently authenticated clients.
@@ -82,7 +82,7 @@ var defaultLimits = Limits{
 	OpenStreams: 8192, WebRequests: 2048, TokenCheck: 5 * time.Second,
 
 	Watchers: 4096, WatchersEach: 1024,
-	SlowWatch: 30 * time.Second, LoneWatch: 5 * time.Second, Heartbeat: 15 * time.Second,
+	SlowWatch: 30 * time.Second, LeaderlessWatch: 5 * time.Second, Heartbeat: 15 * time.Second,
 
 	Connections:          4096,
 	UnauthenticatedCalls: 1024,
@@ -140,7 +140,7 @@ func (l Limits) WithDefaults() Limits {
 		OpenStreams: cmp.Or(l.OpenStreams, d.OpenStreams), WebRequests: cmp.Or(l.WebRequests, d.WebRequests),
 		TokenCheck: cmp.Or(l.TokenCheck, d.TokenCheck),
 		Watchers:   cmp.Or(l.Watchers, d.Watchers), WatchersEach: cmp.Or(l.WatchersEach, d.WatchersEach),
-		SlowWatch: cmp.Or(l.SlowWatch, d.SlowWatch), LoneWatch: cmp.Or(l.LoneWatch, d.LoneWatch), Heartbeat: cmp.Or(l.Heartbeat, d.Heartbeat),
+		SlowWatch: cmp.Or(l.SlowWatch, d.SlowWatch), LeaderlessWatch: cmp.Or(l.LeaderlessWatch, d.LeaderlessWatch), Heartbeat: cmp.Or(l.Heartbeat, d.Heartbeat),
 		Connections: cmp.Or(l.Connections, d.Connections), UnauthenticatedCalls: cmp.Or(l.UnauthenticatedCalls, d.UnauthenticatedCalls),
 		Ceremonies: cmp.Or(l.Ceremonies, d.Ceremonies), Health: cmp.Or(l.Health, d.Health), UnauthenticatedConnectionTimeout: cmp.Or(l.UnauthenticatedConnectionTimeout, d.UnauthenticatedConnectionTimeout),
 		RequestReadTimeout: cmp.Or(l.RequestReadTimeout, d.RequestReadTimeout), UnauthenticatedCallTimeout: cmp.Or(l.UnauthenticatedCallTimeout, d.UnauthenticatedCallTimeout), Incoming: cmp.Or(l.Incoming, d.Incoming),

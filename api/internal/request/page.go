@@ -71,7 +71,7 @@ func SortedAfter[T any](items []T, after string, cursor func(T) string) iter.Seq
 
 // IterateIndex turns a paged store index into a list. It reads one item at a time, because the
 // index returns only the cursor of the last item read.
-func OneByOne[T any](after string, read func(after string, limit int) ([]T, string)) iter.Seq2[string, T] {
+func IterateIndex[T any](after string, read func(after string, limit int) ([]T, string)) iter.Seq2[string, T] {
 	return func(yield func(string, T) bool) {
 		for cursor := after; ; {
 			var items []T

@@ -109,7 +109,7 @@ forbid (principal, action in [Hizo::Action::"vault.rotate-key", Hizo::Action::"k
 unless { principal in Hizo::Role::"SecurityEngineer" };
 
 @id("shipped/only-operators-rotate-keys")
-@reason("only the roles Operator and SecurityEngineer renew the cluster's keys")
+@reason("only the roles Operator and SecurityEngineer rotate the cluster's keys")
 forbid (
   principal,
   action in [Hizo::Action::"keys.rotate", Hizo::Action::"keys.schedule", Hizo::Action::"keys.list", Hizo::Action::"keys.confirm"],
@@ -153,7 +153,7 @@ forbid (principal, action in [Hizo::Action::"sink.resend"], resource)
 unless { principal in Hizo::Role::"Auditor" || principal in Hizo::Role::"Operator" };
 
 @id("shipped/only-pipelines-open")
-@reason("sealed values are opened only for a run of the pipeline that they were sealed for, in a variable that it declares as sealed")
+@reason("encrypted variables are decrypted only for a run of the pipeline that declares them")
 forbid (principal, action == Hizo::Action::"open", resource)
 unless { context.granted };
 
@@ -163,7 +163,7 @@ forbid (principal, action in [Hizo::Action::"pipeline.grant", Hizo::Action::"pip
 unless { principal in Hizo::Role::"SecurityEngineer" };
 
 @id("shipped/only-pipeline-owners-own")
-@reason("only the roles PipelineOwner and SecurityEngineer create and see pipelines, change sealed values and rotate, reseal and revoke")
+@reason("only the roles PipelineOwner and SecurityEngineer create and see pipelines, rotate their keys, and change, re-encrypt and revoke encrypted variables")
 forbid (
   principal,
   action in [
@@ -208,7 +208,7 @@ unless { principal in Hizo::Role::"SecurityEngineer" };
 forbid (principal, action in [Hizo::Action::"lease.list", Hizo::Action::"lease.revoke"], resource)
 unless { principal in Hizo::Role::"SecurityEngineer" || resource == principal };
 
-@id("shipped/only-operators-bury")
+@id("shipped/only-operators-clear-failed-leases")
 @reason("only the roles Operator and SecurityEngineer see, retry and clear users that could not be dropped")
 forbid (
   principal,

@@ -60,7 +60,7 @@ permit (
   resource
 );
 
-// Renewing keys releases nothing; who the operators are decides who can open
+// Rotating keys releases nothing; who the operators are decides who can open
 // the cluster, so that is not the Operator's to say.
 @id("shipped/operator-keys")
 permit (
@@ -207,7 +207,7 @@ permit (
 permit (principal, action in [Hizo::Action::"lease.list", Hizo::Action::"lease.revoke"], resource)
 when { resource == principal };
 
-// A user that could not be dropped is the Operator's business too: it takes a server that answers.
+// A user that could not be dropped is the Operator's business too: it takes a reachable server.
 @id("shipped/operator-dead-leases")
 permit (
   principal,

@@ -18,12 +18,12 @@ import (
 const exportChunk = 128 << 10
 
 // chunkWriter splits an export into messages.
-type chunks struct {
+type chunkWriter struct {
 	buf  bytes.Buffer
 	send func([]byte) error
 }
 
-func (c *chunks) Write(p []byte) (int, error) {
+func (c *chunkWriter) Write(p []byte) (int, error) {
 	c.buf.Write(p)
 	if c.buf.Len() < exportChunk {
 		return len(p), nil
@@ -31,7 +31,7 @@ func (c *chunks) Write(p []byte) (int, error) {
 	return len(p), c.flush()
 }
 
-func (c *chunks) flush() error {
+func (c *chunkWriter) flush() error {
 	if c.buf.Len() == 0 {
 		return nil
 	}
@@ -71,7 +71,7 @@ func (s *Service) Export(req *hizov1.ExportRequest, stream grpc.ServerStreamingS
 		}
 		part.From, part.WithStart = first, true
 	}
-	out := &chunks{send: func(b []byte) error {
+	out := &chunkWriter{send: func(b []byte) error {
 		if _, err := s.gate.Recheck(stream.Context(), res, export); err != nil {
 			return err
 		}

@@ -64,12 +64,12 @@ func (q *auditRequest) checkInLog(filter, word string, query fsm.AuditQuery, kno
 	for _, err := range auditquery.FindRecords(q.ctx, q.Store, query, 0, 0, 0) {
 		return err
 	}
-	refusal := unknownName(filter, word, known())
+	rejection := unknownName(filter, word, known())
 	gap, err := q.prunedGap()
 	if gap != nil {
-		refusal.Message += fmt.Sprintf(" (Records before %s are only in the archive.)", request.FormatTime(gap.FirstUnixMs))
+		rejection.Message += fmt.Sprintf(" (Records before %s are only in the archive.)", request.FormatTime(gap.FirstUnixMs))
 	}
-	return cmp.Or(err, error(refusal))
+	return cmp.Or(err, error(rejection))
 }
 
 func (q *auditRequest) checkSearch(req *hizov1.SearchRequest, actions []string) error {

@@ -153,7 +153,7 @@ func (s *Service) Search(ctx context.Context, asked *hizov1.SearchRequest) (*hiz
 	}
 	out, size := &hizov1.SearchResponse{}, q.Store.AuditSize()
 	out.Records, out.NextBefore, err = fillResultPage(s.limits, asked.GetLimit(), q.records(query), func(rec fsm.AuditRecord) (*hizov1.AuditRecord, error) {
-		if req.ReleasesAndDenials && !releaseOrRefusal(rec) || !hasClaim(q.Result, rec, req.Claim) {
+		if req.ReleasesAndDenials && !isReleaseOrDenial(rec) || !hasClaim(q.Result, rec, req.Claim) {
 			return nil, nil
 		}
 		return s.recordToProto(q.Result, rec), nil
@@ -175,7 +175,7 @@ func (s *Service) Search(ctx context.Context, asked *hizov1.SearchRequest) (*hiz
 	return out, nil
 }
 
-func releaseOrRefusal(rec fsm.AuditRecord) bool {
+func isReleaseOrDenial(rec fsm.AuditRecord) bool {
 	return !auditquery.Succeeded(rec) || auditquery.ReleaseKinds[rec.Action] != "" && auditquery.IsRelease(rec)
 }
 

@@ -58,8 +58,8 @@ func New(c Config) *Service {
 }
 
 const (
-	tailBatch = 256         // records that Tail sends between permission checks
-	tailLook  = time.Second // interval of permission checks while there are no new records
+	tailBatch           = 256         // records that Tail sends between permission checks
+	tailRecheckInterval = time.Second // interval of permission checks while there are no new records
 )
 
 // recordToProto converts an audit record, including its private part, for an authorized reader.
@@ -110,7 +110,7 @@ func (s *Service) Tail(req *hizov1.TailRequest, stream grpc.ServerStreamingServe
 		}
 		next = first
 	}
-	look := time.NewTicker(tailLook)
+	look := time.NewTicker(tailRecheckInterval)
 	defer look.Stop()
 	for {
 		changed := res.Store.Changed()

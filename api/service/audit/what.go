@@ -53,7 +53,7 @@ func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.
 		Principals: []string{req.Principal}, Where: auditquery.IsRelease, Distinct: tokens == nil,
 		Actions: auditquery.ReleaseActions(auditquery.HowReveal, auditquery.HowInject, auditquery.HowOpen, auditquery.HowLease, auditquery.HowConnect, auditquery.HowCheck, auditquery.HowAdmin, auditquery.HowRotation),
 	}
-	since, until := q.timeOfLogins(tokens)
+	since, until := q.loginTimeRange(tokens)
 	seen, out := map[string]bool{}, &hizov1.WhatResponse{}
 	out.Values, out.NextBefore, err = fillResultPage(s.limits, asked.GetLimit(), auditquery.FindRecords(q.ctx, q.Store, query, since, until, req.Before), func(rec fsm.AuditRecord) (*hizov1.ReceivedValue, error) {
 		r := auditquery.ParseRelease(rec)
@@ -75,7 +75,7 @@ func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.
 		case isLease(r):
 			v.State, v.Remedy, v.Why = leaseValidity(q.Store, r)
 		case r.How == auditquery.HowOpen:
-			v.State, v.Remedy, v.Why = "unknown", "replace", "a sealed value works until it is changed where it is checked"
+			v.State, v.Remedy, v.Why = "unknown", "replace", "an encrypted variable works until it is changed where it is checked"
 			if strings.HasPrefix(r.Field, auditquery.DetailIDToken) {
 				v.State, v.Remedy, v.Why = idTokenValidity(r, q.Now)
 			}
@@ -99,7 +99,7 @@ func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.
 
 // loginTimeRange narrows the query's time range to the period in which the tokens could have been
 // used. That avoids decrypting other records.
-func (q *auditRequest) timeOfLogins(tokens map[string]int64) (since, until int64) {
+func (q *auditRequest) loginTimeRange(tokens map[string]int64) (since, until int64) {
 	since, until = q.req.GetSinceUnixMs(), q.req.GetUntilUnixMs()
 	if tokens == nil || q.Store.Index(fsm.ObjClock) != 0 { // after a clock correction, timestamps are not ordered
 		return since, until
@@ -131,9 +131,9 @@ func (q *auditRequest) tokensWithClaim(req *hizov1.WhatRequest) (map[string]int6
 		}
 	}
 	if len(tokens) == 0 {
-		refusal := unknownName("claim", req.Claim, slices.Collect(maps.Keys(others)))
-		refusal.Message = "for this principal and time, " + refusal.Message
-		return nil, refusal
+		rejection := unknownName("claim", req.Claim, slices.Collect(maps.Keys(others)))
+		rejection.Message = "for this principal and time, " + rejection.Message
+		return nil, rejection
 	}
 	return tokens, nil
 }

@@ -90,7 +90,7 @@ func (s *Service) federatedLogin(method string, e *federation.Evidence, asked st
 			return false, err
 		}
 		found, err := trust.Prove(ctx, e, asked, a.Now)
-		l.Claims = shownClaims(e, found)
+		l.Claims = auditClaims(e, found)
 		if why, ok := issuer.Reason(err); ok {
 			l.DenialReason = string(why)
 			return false, nil
@@ -122,7 +122,7 @@ const maxUnverified = 64
 
 // unverifiedText prepares an unverified claim for an audit record. Long text is replaced by its
 // hash.
-func unverified(text string) string {
+func unverifiedText(text string) string {
 	if len(text) <= maxUnverified {
 		return text
 	}
@@ -131,7 +131,7 @@ func unverified(text string) string {
 
 // auditClaims returns the claims for the private part of a login record: the claims that matched
 // or, after a failure, the identity that the client claimed.
-func shownClaims(e *federation.Evidence, p *federation.Proof) map[string]string {
+func auditClaims(e *federation.Evidence, p *federation.Proof) map[string]string {
 	out := make(map[string]string)
 	switch {
 	case p != nil && p.Binding != nil:
@@ -144,10 +144,10 @@ func shownClaims(e *federation.Evidence, p *federation.Proof) map[string]string 
 		out["claim.iss"], out["claim.sub"] = request.Truncate(p.Assertion.Claims["iss"], request.MaxClaimBytes), request.Truncate(p.Assertion.Claims["sub"], request.MaxClaimBytes)
 	case e.Token != nil:
 		_, iss := e.Token.From()
-		out["unverified.iss"], out["unverified.sub"] = unverified(iss), unverified(e.Token.Subject())
+		out["unverified.iss"], out["unverified.sub"] = unverifiedText(iss), unverifiedText(e.Token.Subject())
 	default:
 		if id, ok := issuer.TrustDomain(e.Chain[0]); ok {
-			out["unverified.trust_domain"] = unverified(id)
+			out["unverified.trust_domain"] = unverifiedText(id)
 		}
 	}
 	return out

@@ -46,7 +46,7 @@ func (s *Service) verifyAttestation(ctx context.Context, a *gate.Attempt, req *h
 	}
 	m, ok := a.Store.Member(req.GetNode())
 	if !ok {
-		return nil, apierror.NotFound("%s has not asked to join: start it with its join token first", req.GetNode())
+		return nil, apierror.NotFound("node %s has not asked to join: start it with its join token first", req.GetNode())
 	}
 	result, err := s.node.Membership().Attest(ctx, m, roots)
 	if err != nil {

@@ -23,7 +23,7 @@ func (s *Service) createFirstLink(ctx context.Context) string {
 	code := auth.NewToken(auth.LinkCode)
 	hash := code.Hash()
 	err := s.gate.Ceremony(ctx, func(a *gate.Attempt) (fsm.Body, []fsm.Audit, error) {
-		link, err := account.FinishLink(a, fsm.Link{Hash: hash[:], Uses: fsm.LinkPasskey | fsm.LinkAccount, By: "cluster init"})
+		link, err := account.SignLink(a, fsm.Link{Hash: hash[:], Uses: fsm.LinkPasskey | fsm.LinkAccount, By: "cluster init"})
 		return link, []fsm.Audit{{Action: string(policy.LinkCreate), Resource: "cluster", Detail: account.LinkDetail(*link) + " for the first user, by cluster init"}}, err
 	})
 	if err != nil {
@@ -63,7 +63,7 @@ func approveLink(a *gate.Attempt, who cluster.ShareHolder, req *hizov1.ApproveAc
 	if len(body.Operators) == 0 {
 		return body, audits, nil
 	}
-	link, err := account.FinishLink(a, fsm.Link{Hash: hash, User: p.Name, Uses: fsm.LinkPasskey | fsm.LinkAccount, By: gate.FormatOperators(body.Operators)})
+	link, err := account.SignLink(a, fsm.Link{Hash: hash, User: p.Name, Uses: fsm.LinkPasskey | fsm.LinkAccount, By: gate.FormatOperators(body.Operators)})
 	out.ExpiresUnix = link.Expires / 1000
 	audits = append(audits, fsm.Audit{Action: string(policy.LinkCreate), Resource: p.String(), Detail: account.LinkDetail(*link) + " by " + link.By})
 	return &fsm.LinkApprove{Approvals: body.Approvals, MAC: body.MAC, Link: *link}, audits, err

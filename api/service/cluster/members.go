@@ -36,13 +36,13 @@ func (s *Service) Members(ctx context.Context, _ *hizov1.MembersRequest) (*hizov
 		}
 		st := s.node.Status()
 		for _, m := range st.Members {
-			out.Members = append(out.Members, memberOut(st, m))
+			out.Members = append(out.Members, memberToProto(st, m))
 		}
 		return out, nil
 	})
 }
 
-func memberOut(st cluster.Status, m cluster.MemberStatus) *hizov1.Member {
+func memberToProto(st cluster.Status, m cluster.MemberStatus) *hizov1.Member {
 	return &hizov1.Member{
 		Id: m.ID, PeerAddr: m.PeerAddr, ClientAddr: m.ClientAddr, KeyFingerprint: keyFingerprint(m.Key),
 		SealKind: m.SealKind, Approved: m.Approved, Quarantined: m.Quarantined, Voter: m.Voter,
@@ -61,10 +61,10 @@ func (s *Service) findMember(id string) (*hizov1.Member, error) {
 	st := s.node.Status()
 	for _, m := range st.Members {
 		if m.ID == id {
-			return memberOut(st, m), nil
+			return memberToProto(st, m), nil
 		}
 	}
-	return nil, apierror.New(hizov1.ReasonNotFound)
+	return nil, apierror.WithObject(apierror.New(hizov1.ReasonNotFound), "node "+id)
 }
 
 func onNode(action policy.Action, id string) gate.Subject {
@@ -130,7 +130,7 @@ func (s *Service) Approve(ctx context.Context, req *hizov1.ApproveRequest) (*hiz
 			a.DependOn(fsm.ObjMember(req.GetNode()))
 			m, ok := a.Store.Member(req.GetNode())
 			if !ok {
-				return nil, apierror.NotFound("%s has not asked to join: start it with its join token first", req.GetNode())
+				return nil, apierror.NotFound("node %s has not asked to join: start it with its join token first", req.GetNode())
 			}
 			if want != keyFingerprint(m.Key) {
 				return nil, apierror.Invalid("key_fingerprint", "the key of %s is %s, not the one given: find out which node this is before approving it", m.ID, keyFingerprint(m.Key))
@@ -285,11 +285,11 @@ func (s *Service) GetMembership(ctx context.Context, _ *hizov1.GetMembershipRequ
 				return nil, err
 			}
 		}
-		return s.membershipOut(settings, set), nil
+		return s.membershipToProto(settings, set), nil
 	})
 }
 
-func (s *Service) membershipOut(m fsm.Membership, set bool) *hizov1.MembershipSettings {
+func (s *Service) membershipToProto(m fsm.Membership, set bool) *hizov1.MembershipSettings {
 	if !set {
 		m.Stabilise = s.node.Membership().Stabilise().Milliseconds()
 	}
@@ -336,5 +336,5 @@ func (s *Service) SetMembership(ctx context.Context, req *hizov1.SetMembershipRe
 		return nil, err
 	}
 	settings, set := res.Store.Membership()
-	return s.membershipOut(settings, set), nil
+	return s.membershipToProto(settings, set), nil
 }

@@ -310,7 +310,7 @@ func (s *Service) TransferLeader(ctx context.Context, req *hizov1.TransferLeader
 		return nil, apierror.Newf(hizov1.ReasonRequestReused, "there was an election since this request was first sent, and %s leads now: ask again if another node shall lead", s.node.ID())
 	}
 	if err := s.node.TransferLeadership(ctx, to); err != nil {
-		return nil, apierror.About(err, t.Name)
+		return nil, apierror.WithObject(err, "node "+to)
 	}
 	return s.currentLeader(), nil
 }

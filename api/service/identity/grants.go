@@ -44,7 +44,7 @@ func (s *Service) ListGrants(ctx context.Context, req *hizov1.ListGrantsRequest)
 	list := &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.UserList)}, Detail: "what " + p.String() + " made"}
 	return gate.Read(ctx, s.gate, list, func(res *gate.Result) (*hizov1.ListGrantsResponse, error) {
 		if _, ok := res.Store.User(p.Name); !ok {
-			return nil, apierror.About(apierror.New(hizov1.ReasonNotFound), p.String())
+			return nil, apierror.WithObject(apierror.New(hizov1.ReasonNotFound), "user "+p.Name)
 		}
 		l := grants{store: res.Store, now: res.Now, person: p.String()}
 		l.addCredentials()
@@ -143,7 +143,7 @@ func (l *grants) addPasskeys() {
 		for _, k := range have.Keys {
 			if object := fsm.ObjUser(u.Name); object != l.person {
 				l.add(k.LinkBy, &hizov1.Grant{
-					Name: grantPasskey + "/" + u.Name + "/" + passkey.ID(k.Key), Allows: "signs the reveals and changes of " + object + " in the web page",
+					Name: grantPasskey + "/" + u.Name + "/" + passkey.ID(k.Key), Allows: "signs the reveals and changes of " + object + " in the web UI",
 				})
 			}
 		}
@@ -193,7 +193,7 @@ func grantName(kind string, hash []byte) string { return kind + "/" + hex.Encode
 
 // credentialRevocation returns the object name of a stored credential, and the command that revokes
 // it.
-func credentialEnd(kind string, hash []byte) (string, *fsm.CredentialRevoke) {
+func credentialRevocation(kind string, hash []byte) (string, *fsm.CredentialRevoke) {
 	switch kind {
 	case grantSecretID:
 		return fsm.ObjSecretID(hash), &fsm.CredentialRevoke{SecretID: hash}
@@ -235,7 +235,7 @@ func (s *Service) RevokeGrant(ctx context.Context, req *hizov1.RevokeGrantReques
 			if !slices.Contains(attempt.Caller.Roles, policy.SecurityEngineer) {
 				return nil, gate.Deny("only the role %s ends what a person made", policy.SecurityEngineer)
 			}
-			object, body := credentialEnd(kind, hash)
+			object, body := credentialRevocation(kind, hash)
 			attempt.DependOn(object)
 			if by := attempt.Store.Origin(object).By; by != "" && by != maker.String() {
 				return nil, none

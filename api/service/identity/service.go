@@ -79,11 +79,11 @@ func (s *Service) CreateUser(ctx context.Context, req *hizov1.CreateUserRequest)
 	if err != nil {
 		return nil, err
 	}
-	return identityOut(res.Store, p), nil
+	return identityToProto(res.Store, p), nil
 }
 
 // identityToProto returns the current state of a principal.
-func identityOut(store *fsm.Store, p name.Principal) *hizov1.Identity {
+func identityToProto(store *fsm.Store, p name.Principal) *hizov1.Identity {
 	out := &hizov1.Identity{Principal: p.String()}
 	switch p.Kind {
 	case name.KindUser:
@@ -103,7 +103,7 @@ func identityOut(store *fsm.Store, p name.Principal) *hizov1.Identity {
 func (s *Service) ListUsers(ctx context.Context, req *hizov1.ListIdentitiesRequest) (*hizov1.ListIdentitiesResponse, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.UserList)}}, func(res *gate.Result) (*hizov1.ListIdentitiesResponse, error) {
 		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), res.Store.UsersAfter(req.GetAfter()), func(u fsm.User) *hizov1.Identity {
-			return identityOut(res.Store, name.Principal{Kind: name.KindUser, Name: u.Name})
+			return identityToProto(res.Store, name.Principal{Kind: name.KindUser, Name: u.Name})
 		})
 		return &hizov1.ListIdentitiesResponse{Identities: items, Next: next}, nil
 	})
@@ -113,7 +113,7 @@ func (s *Service) ListUsers(ctx context.Context, req *hizov1.ListIdentitiesReque
 func (s *Service) ListWorkloads(ctx context.Context, req *hizov1.ListIdentitiesRequest) (*hizov1.ListIdentitiesResponse, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.WorkloadList)}}, func(res *gate.Result) (*hizov1.ListIdentitiesResponse, error) {
 		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), res.Store.WorkloadsAfter(req.GetAfter()), func(w fsm.Workload) *hizov1.Identity {
-			return identityOut(res.Store, name.Principal{Kind: name.KindWorkload, Name: w.Name})
+			return identityToProto(res.Store, name.Principal{Kind: name.KindWorkload, Name: w.Name})
 		})
 		return &hizov1.ListIdentitiesResponse{Identities: items, Next: next}, nil
 	})
@@ -154,7 +154,7 @@ func (s *Service) disable(ctx context.Context, req *hizov1.DisableRequest, p nam
 	if err != nil {
 		return nil, err
 	}
-	return identityOut(res.Store, p), nil
+	return identityToProto(res.Store, p), nil
 }
 
 func disableBody(a *gate.Attempt, p name.Principal, disabled bool) (*fsm.PrincipalDisable, error) {
@@ -211,7 +211,7 @@ func (s *Service) SetPassword(ctx context.Context, req *hizov1.SetPasswordReques
 	if err != nil {
 		return nil, err
 	}
-	return identityOut(res.Store, p), nil
+	return identityToProto(res.Store, p), nil
 }
 
 // passwordBody returns the command that changes a password. For the caller's own password it
@@ -229,7 +229,7 @@ func (s *Service) passwordBody(ctx context.Context, a *gate.Attempt, p name.Prin
 	}
 	if a.Caller.Principal == p {
 		body.Keep = a.Caller.TokenHash[:]
-		if err := current.prove(ctx, a, u); err != nil {
+		if err := current.verify(ctx, a, u); err != nil {
 			return nil, err
 		}
 	}
@@ -246,7 +246,7 @@ type currentPassword struct {
 	proven string // the hash that given was checked against
 }
 
-func (c *currentPassword) prove(ctx context.Context, a *gate.Attempt, u fsm.User) error {
+func (c *currentPassword) verify(ctx context.Context, a *gate.Attempt, u fsm.User) error {
 	if a.IsRetry() {
 		return nil // the first request already changed the password; Apply replays its result
 	}
@@ -316,7 +316,12 @@ func (s *Service) changeRole(ctx context.Context, action policy.Action, req *hiz
 		return nil, apierror.Invalid("name", "only users hold roles: grant a workload its references by a policy")
 	}
 	t := gate.Subject{Action: action, Resource: policy.Role(req.GetRole()), Name: p.String(), Detail: "role " + req.GetRole()}
+	var object string // empty: the user
+	if action == policy.RoleRevoke {
+		object = t.Detail + " of " + t.Name
+	}
 	res, err := s.gate.Do(ctx, &gate.Call{
+		Object:   object,
 		Mutation: req, Subjects: []gate.Subject{t},
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
 			// This rule is code, not a policy, so that no policy mistake can change who grants
@@ -368,7 +373,7 @@ func (s *Service) CreateWorkload(ctx context.Context, req *hizov1.CreateWorkload
 	if err != nil {
 		return nil, err
 	}
-	return identityOut(res.Store, p), nil
+	return identityToProto(res.Store, p), nil
 }
 
 // CreateSecretID creates a secret id, which is single-use by default. Only its hash is stored. It

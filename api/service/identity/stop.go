@@ -42,7 +42,8 @@ func (s *Service) Stop(ctx context.Context, req *hizov1.StopIdentityRequest) (*h
 		rotate = append(rotate, fsm.RotationRun{Vault: vault, Path: path})
 	}
 	res, err := s.gate.Do(ctx, &gate.Call{
-		Mutation: req, Subjects: subjects, Reason: req.GetReason(),
+		Mutation: req,
+		Object:   string(p.Kind) + " " + p.Name, Subjects: subjects, Reason: req.GetReason(),
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
 			disable, err := disableBody(a, p, true)
 			if err != nil {
@@ -57,5 +58,5 @@ func (s *Service) Stop(ctx context.Context, req *hizov1.StopIdentityRequest) (*h
 	if err != nil {
 		return nil, err
 	}
-	return identityOut(res.Store, p), nil
+	return identityToProto(res.Store, p), nil
 }

@@ -21,7 +21,7 @@ func onIDProvider(action policy.Action, detail string) []gate.Subject {
 	return []gate.Subject{{Action: action, Resource: policy.System(), Name: fsm.ObjIDProvider, Detail: detail}}
 }
 
-func idProviderNow(res *gate.Result) (*hizov1.IDProvider, error) {
+func loadProvider(res *gate.Result) (*hizov1.IDProvider, error) {
 	p, err := grant.LoadIDProvider(res.View)
 	if err != nil {
 		return nil, err
@@ -55,7 +55,7 @@ func (s *Service) updateProvider(ctx context.Context, c *gate.Call, create bool,
 	if err != nil {
 		return nil, err
 	}
-	return idProviderNow(res)
+	return loadProvider(res)
 }
 
 func addIDKey(a *gate.Attempt, p *fsm.IDProvider) error {
@@ -94,13 +94,13 @@ func (s *Service) PutIDProvider(ctx context.Context, req *hizov1.PutIDProviderRe
 
 // GetIDProvider describes the provider and its keys.
 func (s *Service) GetIDProvider(ctx context.Context, _ *hizov1.GetIDProviderRequest) (*hizov1.IDProvider, error) {
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: onIDProvider(policy.IssuerGet, "")}, idProviderNow)
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: onIDProvider(policy.IssuerGet, "")}, loadProvider)
 }
 
 // DeleteIDProvider disables ID tokens.
 func (s *Service) DeleteIDProvider(ctx context.Context, req *hizov1.DeleteIDProviderRequest) (*hizov1.DeleteIDProviderResponse, error) {
 	_, err := s.gate.Do(ctx, &gate.Call{
-		Mutation: req, Subjects: onIDProvider(policy.IssuerDelete, ""),
+		Mutation: req, Subjects: onIDProvider(policy.IssuerDelete, ""), Object: "ID token provider",
 		Body: func(*gate.Attempt) (fsm.Body, error) { return &fsm.IDProviderDelete{}, nil },
 	})
 	return &hizov1.DeleteIDProviderResponse{}, err

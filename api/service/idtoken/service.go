@@ -79,7 +79,7 @@ func (s *Service) SetIDAudience(ctx context.Context, req *hizov1.SetIDAudienceRe
 			if !req.GetRemove() {
 				a.Audiences = append(a.Audiences, fsm.IDAudience{Name: audience, Seconds: uint32(ttl)})
 			} else if len(a.Audiences) == before {
-				return nil, apierror.NotFound("the pipeline %s does not have this audience: see `hizo pipeline show %[1]s`", p)
+				return nil, apierror.NotFound("the pipeline %s has no audience %s: see `hizo pipeline show %[1]s`", p, audience)
 			}
 			a.MAC, err = attempt.MAC(a)
 			return &a, err

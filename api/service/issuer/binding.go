@@ -50,11 +50,11 @@ func (s *Service) PutBinding(ctx context.Context, req *hizov1.PutBindingRequest)
 	if err != nil {
 		return nil, err
 	}
-	match, err := matchesIn(in.GetMatch())
+	match, err := parseMatches(in.GetMatch())
 	if err != nil {
 		return nil, err
 	}
-	if err := claimNames(in.GetCarry()); err != nil {
+	if err := checkClaimNames(in.GetCarry()); err != nil {
 		return nil, err
 	}
 	record := fsm.ClaimBinding{
@@ -74,6 +74,7 @@ func (s *Service) PutBinding(ctx context.Context, req *hizov1.PutBindingRequest)
 	t.Detail = "workload/" + record.Workload + " by issuer " + record.Issuer
 	res, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req, Subjects: []gate.Subject{t},
+		Object: "issuer " + record.Issuer + " or workload " + record.Workload,
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
 			c, err := condition()
 			if err != nil {
@@ -96,19 +97,19 @@ func (s *Service) PutBinding(ctx context.Context, req *hizov1.PutBindingRequest)
 	if now, ok := res.Store.ClaimBinding(record.Name); ok {
 		record = now
 	}
-	return bindingOut(record), nil
+	return bindingToProto(record), nil
 }
 
-func matchesIn(in []*hizov1.Claim) ([]fsm.Claim, error) {
+func parseMatches(in []*hizov1.Claim) ([]fsm.Claim, error) {
 	if len(in) > maxMatches {
 		return nil, apierror.Invalid("match", "a binding compares at most %d claims", maxMatches)
 	}
 	var out []fsm.Claim
 	for _, c := range in {
-		if err := claimNames([]string{c.GetName()}); err != nil {
+		if err := checkClaimNames([]string{c.GetName()}); err != nil {
 			return nil, err
 		}
-		if len(c.GetValue()) > maxClaimValue || !claimText(c.GetValue()) {
+		if len(c.GetValue()) > maxClaimValue || !isClaimText(c.GetValue()) {
 			return nil, apierror.Invalid("match", "the value of a claim is text of at most %d bytes", maxClaimValue)
 		}
 		out = append(out, fsm.Claim{Name: c.GetName(), Value: c.GetValue()})
@@ -122,19 +123,19 @@ func matchesIn(in []*hizov1.Claim) ([]fsm.Claim, error) {
 	return out, nil
 }
 
-func claimNames(names []string) error {
+func checkClaimNames(names []string) error {
 	if len(names) > maxCarry {
 		return apierror.Invalid("carry", "a login carries at most %d further claims", maxCarry)
 	}
 	for _, n := range names {
-		if n == "" || len(n) > maxClaimName || !claimText(n) {
+		if n == "" || len(n) > maxClaimName || !isClaimText(n) {
 			return apierror.Invalid("claim", "the name of a claim is text of 1 to %d bytes", maxClaimName)
 		}
 	}
 	return nil
 }
 
-func claimText(s string) bool {
+func isClaimText(s string) bool {
 	return utf8.ValidString(s) && !strings.ContainsFunc(s, unicode.IsControl)
 }
 
@@ -146,7 +147,7 @@ func claimText(s string) bool {
 // GitHub's job_workflow_ref does not qualify, because anyone can call a public reusable workflow.
 // sub can have the same content, since a repository's owner chooses its format. For Google's email
 // claim only a complete address qualifies, because many domains are public.
-var shared = map[string]map[string]*regexp.Regexp{
+var multiTenantIssuers = map[string]map[string]*regexp.Regexp{
 	"https://token.actions.githubusercontent.com": {
 		"repository": wholeOwner, "repository_id": wholeOwner, "repository_owner": wholeOwner, "repository_owner_id": wholeOwner, "workflow_ref": wholeOwner,
 		"sub": regexp.MustCompile(`^([^*]*:)?(repo|repository|repository_id|repository_owner|repository_owner_id):[^:/*]+[:/\n]`),
@@ -167,7 +168,7 @@ var wholeOwner = regexp.MustCompile(`^[^/*]+[/\n]`)
 // checkTenant rejects a binding to a multi-tenant issuer that does not restrict the tenant. The
 // condition ref == "refs/heads/main", for example, holds for anyone's repository.
 func checkTenant(url string, match []fsm.Claim, c *policy.Condition) error {
-	own, ok := shared[strings.TrimSuffix(url, "/")]
+	own, ok := multiTenantIssuers[strings.TrimSuffix(url, "/")]
 	if !ok {
 		return nil
 	}
@@ -179,8 +180,8 @@ func checkTenant(url string, match []fsm.Claim, c *policy.Condition) error {
 }
 
 // checkStoredTenant is checkTenant for a stored binding.
-func storedTenant(url string, b fsm.ClaimBinding) error {
-	if shared[strings.TrimSuffix(url, "/")] == nil {
+func checkStoredTenant(url string, b fsm.ClaimBinding) error {
+	if multiTenantIssuers[strings.TrimSuffix(url, "/")] == nil {
 		return nil
 	}
 	var c *policy.Condition
@@ -199,21 +200,21 @@ func checkBindings(a *gate.Attempt, next *fsm.Issuer) error {
 	}
 	a.DependOn(fsm.ObjClaimBindings)
 	for _, b := range a.Store.ClaimBindings() {
-		if b.Issuer == next.Name && storedTenant(next.URL, b) != nil {
+		if b.Issuer == next.Name && checkStoredTenant(next.URL, b) != nil {
 			return apierror.Invalid("url", "this issuer signs for everybody who has an account there, and outsiders could satisfy the binding %s: change or delete the binding first", b.Name)
 		}
 	}
 	return nil
 }
 
-func bindingOut(b fsm.ClaimBinding) *hizov1.Binding {
+func bindingToProto(b fsm.ClaimBinding) *hizov1.Binding {
 	return &hizov1.Binding{
-		Name: b.Name, Issuer: b.Issuer, Workload: b.Workload, Match: claimsOut(b.Match), Condition: b.Condition, Carry: b.Carry,
+		Name: b.Name, Issuer: b.Issuer, Workload: b.Workload, Match: claimsToProto(b.Match), Condition: b.Condition, Carry: b.Carry,
 		MaxTtlSeconds: b.MaxTTL / 1000, By: b.By, CreatedUnix: b.Created / 1000,
 	}
 }
 
-func claimsOut(in []fsm.Claim) []*hizov1.Claim {
+func claimsToProto(in []fsm.Claim) []*hizov1.Claim {
 	var out []*hizov1.Claim
 	for _, c := range in {
 		out = append(out, &hizov1.Claim{Name: c.Name, Value: c.Value})
@@ -225,7 +226,7 @@ func claimsOut(in []fsm.Claim) []*hizov1.Claim {
 func (s *Service) ListBindings(ctx context.Context, req *hizov1.ListBindingsRequest) (*hizov1.ListBindingsResponse, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.BindingList)}}, func(res *gate.Result) (*hizov1.ListBindingsResponse, error) {
 		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), res.Store.ClaimBindingsAfter(req.GetAfter()), func(b fsm.ClaimBinding) *hizov1.Binding {
-			one := bindingOut(b)
+			one := bindingToProto(b)
 			one.Condition = request.Truncate(one.Condition, 80) // GetBinding returns the full text
 			return one
 		})
@@ -243,7 +244,7 @@ func (s *Service) GetBinding(ctx context.Context, req *hizov1.GetBindingRequest)
 		if !ok {
 			return nil, apierror.New(hizov1.ReasonNotFound)
 		}
-		return bindingOut(b), nil
+		return bindingToProto(b), nil
 	})
 }
 

@@ -100,7 +100,7 @@ func (s *Service) PutIssuer(ctx context.Context, req *hizov1.PutIssuerRequest) (
 	if now, ok := res.Store.Issuer(record.Name); ok {
 		stored = now
 	}
-	return issuerOut(stored), nil
+	return issuerToProto(stored), nil
 }
 
 // issuerDetail returns the audit detail for an issuer: its provider and its keys.
@@ -115,7 +115,7 @@ func issuerDetail(i *fsm.Issuer) string {
 	return fmt.Sprintf("%s %s, keys %s", request.Truncate(i.Kind, 16), request.Truncate(i.URL, issuer.MaxURL), keys)
 }
 
-func issuerOut(i fsm.Issuer) *hizov1.Issuer {
+func issuerToProto(i fsm.Issuer) *hizov1.Issuer {
 	return &hizov1.Issuer{
 		Name: i.Name, Kind: i.Kind, Url: i.URL, Audiences: i.Audiences, Algorithms: i.Algorithms, Keys: i.Keys,
 		KeysUrl: i.KeysURL, Ca: i.CA, AllowLocal: i.Local, Once: i.Once, MaxAgeSeconds: i.MaxAge / 1000,
@@ -127,7 +127,7 @@ func issuerOut(i fsm.Issuer) *hizov1.Issuer {
 func (s *Service) ListIssuers(ctx context.Context, req *hizov1.ListIssuersRequest) (*hizov1.ListIssuersResponse, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.IssuerList)}}, func(res *gate.Result) (*hizov1.ListIssuersResponse, error) {
 		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), res.Store.IssuersAfter(req.GetAfter()), func(i fsm.Issuer) *hizov1.Issuer {
-			one := issuerOut(i)
+			one := issuerToProto(i)
 			one.Keys, one.Ca = nil, nil // GetIssuer returns them
 			return one
 		})
@@ -145,7 +145,7 @@ func (s *Service) GetIssuer(ctx context.Context, req *hizov1.GetIssuerRequest) (
 		if !ok {
 			return nil, apierror.New(hizov1.ReasonNotFound)
 		}
-		out := issuerOut(i)
+		out := issuerToProto(i)
 		out.FetchFailure, out.UnknownKeyUnix = s.federation.KeyStatus(i)
 		return out, nil
 	})

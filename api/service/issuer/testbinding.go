@@ -35,9 +35,9 @@ func (s *Service) TestBinding(ctx context.Context, req *hizov1.TestBindingReques
 }
 
 // bindingTest collects the results of the checks.
-type trial struct{ *hizov1.TestBindingResponse }
+type bindingTest struct{ *hizov1.TestBindingResponse }
 
-func (t *trial) check(ok bool, what, detail string) {
+func (t *bindingTest) check(ok bool, what, detail string) {
 	t.Checks = append(t.Checks, &hizov1.TestBindingResponse_Check{What: what, Ok: ok, Detail: request.Truncate(detail, maxClaimValue)})
 	t.Matches = t.Matches && ok
 }
@@ -51,9 +51,9 @@ func (s *Service) testBinding(ctx context.Context, res *gate.Result, req *hizov1
 	if b == nil {
 		return nil, apierror.New(hizov1.ReasonNotFound)
 	}
-	t := &trial{&hizov1.TestBindingResponse{Matches: true}}
-	e, claims, err := evidenceOf(req.GetToken())
-	t.check(err == nil, "readable", readable(e, claims, err))
+	t := &bindingTest{&hizov1.TestBindingResponse{Matches: true}}
+	e, claims, err := parseEvidence(req.GetToken())
+	t.check(err == nil, "readable", describeEvidence(e, claims, err))
 	if err != nil {
 		return t.TestBindingResponse, nil
 	}
@@ -64,7 +64,7 @@ func (s *Service) testBinding(ctx context.Context, res *gate.Result, req *hizov1
 	}
 	assertion, err := own.Verify(ctx, e, res.Now)
 	if why, refused := issuer.Reason(err); refused {
-		detail := detailOf(why, own, claims, res.Now)
+		detail := mismatchDetail(why, own, claims, res.Now)
 		if failure, _ := s.federation.KeyStatus(own.Issuer); why == issuer.NoKeys && failure != "" {
 			detail = string(why) + ": " + failure
 		}
@@ -98,7 +98,7 @@ func (s *Service) testBinding(ctx context.Context, res *gate.Result, req *hizov1
 }
 
 // parseEvidence parses a JWT or a PEM certificate chain, and returns its unverified claims.
-func evidenceOf(text string) (*federation.Evidence, issuer.Claims, error) {
+func parseEvidence(text string) (*federation.Evidence, issuer.Claims, error) {
 	if !strings.HasPrefix(text, "-----BEGIN") {
 		token, err := issuer.Parse(text)
 		if err != nil {
@@ -131,7 +131,7 @@ func evidenceOf(text string) (*federation.Evidence, issuer.Claims, error) {
 	return e, claims, nil
 }
 
-func readable(e *federation.Evidence, claims issuer.Claims, err error) string {
+func describeEvidence(e *federation.Evidence, claims issuer.Claims, err error) string {
 	switch {
 	case err != nil:
 		if why, ok := issuer.Reason(err); ok {
@@ -145,7 +145,7 @@ func readable(e *federation.Evidence, claims issuer.Claims, err error) string {
 }
 
 // mismatchDetail describes what was expected and what the token has instead.
-func detailOf(why issuer.Why, t *federation.Issuer, claims issuer.Claims, now int64) string {
+func mismatchDetail(why issuer.Why, t *federation.Issuer, claims issuer.Claims, now int64) string {
 	at := time.UnixMilli(now).UTC().Format(time.RFC3339)
 	switch why {
 	case issuer.OtherIssuer:
@@ -153,14 +153,14 @@ func detailOf(why issuer.Why, t *federation.Issuer, claims issuer.Claims, now in
 	case issuer.OtherAudience:
 		return fmt.Sprintf("%s: aud is %s, taken is %s and nothing beside it", why, request.Truncate(claims["aud"], request.MaxClaimBytes), strings.Join(t.Audiences, ", "))
 	case issuer.Expired, issuer.NotYet, issuer.TooOld:
-		return fmt.Sprintf("%s: iat %s, nbf %s, exp %s; cluster time is %s", why, moment(claims["iat"]), moment(claims["nbf"]), moment(claims["exp"]), at)
+		return fmt.Sprintf("%s: iat %s, nbf %s, exp %s; cluster time is %s", why, formatTimeClaim(claims["iat"]), formatTimeClaim(claims["nbf"]), formatTimeClaim(claims["exp"]), at)
 	case issuer.Algorithm:
 		return fmt.Sprintf("%s: allowed are %s", why, strings.Join(t.Algorithms, ", "))
 	}
 	return string(why)
 }
 
-func moment(seconds string) string {
+func formatTimeClaim(seconds string) string {
 	var n float64
 	if _, err := fmt.Sscanf(seconds, "%g", &n); err != nil {
 		return "absent"

@@ -79,7 +79,7 @@ func (s *Service) RotateVault(ctx context.Context, req *hizov1.RotateVaultReques
 }
 
 // checkSubject validates the name of the keys to rotate.
-func subject(store *fsm.Store, text string) error {
+func checkSubject(store *fsm.Store, text string) error {
 	switch text {
 	case fsm.KeyRoot, fsm.KeyNodeShares, fsm.KeyOperatorShares, fsm.KeyCertificates, fsm.KeyVaults:
 		return nil
@@ -111,7 +111,7 @@ func (s *Service) Rotate(ctx context.Context, req *hizov1.RotateRequest) (*hizov
 		return nil, apierror.Invalid("subject", "rotate root, node-shares, operator-shares, certificates, vaults, or vault/NAME")
 	}
 	c.Body = func(a *gate.Attempt) (fsm.Body, error) {
-		if err := subject(a.Store, what); err != nil {
+		if err := checkSubject(a.Store, what); err != nil {
 			return nil, err
 		}
 		if err := s.keys.CheckRotatable(what); err != nil {
@@ -133,7 +133,7 @@ func (s *Service) Rotate(ctx context.Context, req *hizov1.RotateRequest) (*hizov
 		return nil, err
 	}
 	k, _ := res.Store.KeyRotation(what)
-	return rotationOut(k), nil
+	return rotationToProto(k), nil
 }
 
 // maxSubject is enough for a vault's name with its prefix.
@@ -173,7 +173,7 @@ func (s *Service) SetKeySchedule(ctx context.Context, req *hizov1.SetKeySchedule
 	res, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req, Subjects: []gate.Subject{onKeys(policy.KeysSchedule, what)},
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
-			if err := subject(a.Store, what); err != nil {
+			if err := checkSubject(a.Store, what); err != nil {
 				return nil, err
 			}
 			k := fsm.KeyRotation{Every: in.GetEverySeconds() * 1000, Cron: in.GetCron(), Zone: in.GetZone(), Window: in.GetWindow()}
@@ -191,10 +191,10 @@ func (s *Service) SetKeySchedule(ctx context.Context, req *hizov1.SetKeySchedule
 		return nil, err
 	}
 	k, _ := res.Store.KeyRotation(what)
-	return rotationOut(k), nil
+	return rotationToProto(k), nil
 }
 
-func rotationOut(k fsm.KeyRotation) *hizov1.KeyRotation {
+func rotationToProto(k fsm.KeyRotation) *hizov1.KeyRotation {
 	out := &hizov1.KeyRotation{Subject: k.Name, NextUnix: k.Next / 1000, SinceUnix: k.Due / 1000, LastUnix: k.Last / 1000}
 	if k.Next != 0 {
 		out.Schedule = &hizov1.KeySchedule{EverySeconds: k.Every / 1000, Cron: k.Cron, Zone: k.Zone, Window: k.Window}
@@ -208,7 +208,7 @@ func (s *Service) ListKeyRotations(ctx context.Context, req *hizov1.ListKeyRotat
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{onKeys(policy.KeysList, "")}}, func(res *gate.Result) (*hizov1.ListKeyRotationsResponse, error) {
 		var all []proto.Message // the response has two lists, which share its pages
 		for _, k := range res.Store.KeyRotations() {
-			all = append(all, rotationOut(k))
+			all = append(all, rotationToProto(k))
 		}
 		vaults := make(map[string]*hizov1.VaultKeys)
 		for _, k := range res.Store.Keys() {
@@ -265,11 +265,11 @@ func (s *Service) OperatorShares(ctx context.Context, _ *hizov1.OperatorSharesRe
 		if err := res.VerifyMAC(*set, set.MAC, fsm.ObjOperatorsNext); err != nil {
 			return nil, err
 		}
-		return operatorsOut(set, next == nil), nil
+		return operatorsToProto(set, next == nil), nil
 	})
 }
 
-func operatorsOut(set *fsm.OperatorSet, inForce bool) *hizov1.OperatorSharesResponse {
+func operatorsToProto(set *fsm.OperatorSet, inForce bool) *hizov1.OperatorSharesResponse {
 	out := &hizov1.OperatorSharesResponse{
 		InForce: inForce, Threshold: uint32(set.Threshold), Confirmed: uint32(set.Confirmations()), Needed: uint32(set.RequiredConfirmations()),
 		ProposedUnix: set.Proposed / 1000,
@@ -304,9 +304,9 @@ func (s *Service) ConfirmOperatorShare(ctx context.Context, req *hizov1.ConfirmO
 		set = current
 	}
 	if set == nil {
-		return nil, apierror.New(hizov1.ReasonNotFound)
+		return nil, apierror.WithObject(apierror.New(hizov1.ReasonNotFound), "set of operator shares")
 	}
-	out := operatorsOut(set, next == nil)
+	out := operatorsToProto(set, next == nil)
 	for _, share := range out.Shares {
 		share.File = nil // OperatorShares returns the files, with an audit record of its own
 	}

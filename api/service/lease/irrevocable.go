@@ -28,14 +28,14 @@ func (s *Service) ClearFailed(ctx context.Context, req *hizov1.FailedLeasesReque
 // changeIrrevocable commits the command that body builds for the selected irrevocable leases.
 func (s *Service) changeIrrevocable(ctx context.Context, action policy.Action, req *hizov1.FailedLeasesRequest, body func(ids [][16]byte) fsm.Body) (*hizov1.FailedLeasesResponse, error) {
 	if req.GetAll() == (len(req.GetIds()) > 0) {
-		return nil, apierror.Invalid("ids", "name dead letters by their ids, or all")
+		return nil, apierror.Invalid("ids", "name failed leases by their ids, or all")
 	}
 	if len(req.GetIds()) > fsm.MaxLeaseBatch {
 		return nil, apierror.Invalid("ids", "at most %d at a time", fsm.MaxLeaseBatch)
 	}
 	var named [][16]byte
 	for _, text := range req.GetIds() {
-		id, err := leaseID(text)
+		id, err := parseLeaseID(text)
 		if err != nil {
 			return nil, err
 		}

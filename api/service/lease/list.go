@@ -79,8 +79,8 @@ func (s *Service) list(ctx context.Context, t gate.Subject, after string, limit 
 		return nil, apierror.Invalid("after", "this is not the field \"next\" of an earlier page")
 	}
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(res *gate.Result) (*hizov1.ListLeasesResponse, error) {
-		leases := request.OneByOne(after, func(after string, limit int) ([]fsm.Lease, string) { return read(res.Store, after, limit) })
-		items, next := request.FillPage(s.limits.NewPage(n), leases, leaseOf)
+		leases := request.IterateIndex(after, func(after string, limit int) ([]fsm.Lease, string) { return read(res.Store, after, limit) })
+		items, next := request.FillPage(s.limits.NewPage(n), leases, leaseToProto)
 		return &hizov1.ListLeasesResponse{Leases: items, Next: next}, nil
 	})
 }
@@ -107,7 +107,7 @@ func onLease(a *gate.Attempt, action policy.Action, id [16]byte) error {
 
 // Get returns one lease.
 func (s *Service) Get(ctx context.Context, req *hizov1.GetLeaseRequest) (*hizov1.Lease, error) {
-	id, err := leaseID(req.GetId())
+	id, err := parseLeaseID(req.GetId())
 	if err != nil {
 		return nil, err
 	}
@@ -118,6 +118,6 @@ func (s *Service) Get(ctx context.Context, req *hizov1.GetLeaseRequest) (*hizov1
 		if !ok {
 			return nil, noSuchLease(req.GetId())
 		}
-		return leaseOf(l), nil
+		return leaseToProto(l), nil
 	})
 }

@@ -26,7 +26,7 @@ func (s *Service) Revoke(ctx context.Context, req *hizov1.RevokeLeasesRequest) (
 	}
 	switch one, many, own := req.GetId() != "", sel.of != "", req.GetOwnLogin(); {
 	case one && !many && !own:
-		if body.ID, err = leaseID(req.GetId()); err != nil {
+		if body.ID, err = parseLeaseID(req.GetId()); err != nil {
 			return nil, err
 		}
 		c.Prepare = func(a *gate.Attempt) error { return onLease(a, policy.LeaseRevoke, body.ID) }

@@ -40,7 +40,7 @@ func (s *Service) PutRole(ctx context.Context, req *hizov1.PutLeaseRoleRequest) 
 	if err != nil {
 		return nil, err
 	}
-	role, err := leaseRoleOf(req, admin)
+	role, err := parseLeaseRole(req, admin)
 	if err != nil {
 		return nil, err
 	}
@@ -72,11 +72,11 @@ func (s *Service) PutRole(ctx context.Context, req *hizov1.PutLeaseRoleRequest) 
 	if err != nil {
 		return nil, err
 	}
-	return shownRole(res.Store, role.Vault, role.Name)
+	return loadRole(res.Store, role.Vault, role.Name)
 }
 
 // parseLeaseRole validates a request and converts it to a role.
-func leaseRoleOf(req *hizov1.PutLeaseRoleRequest, admin name.Resource) (fsm.LeaseRole, error) {
+func parseLeaseRole(req *hizov1.PutLeaseRoleRequest, admin name.Resource) (fsm.LeaseRole, error) {
 	ttl, longest, limit := req.GetTtlSeconds(), req.GetMaxTtlSeconds(), req.GetLimit()
 	if ttl == 0 {
 		ttl = int64(defaultLeaseTTL / time.Second)
@@ -109,15 +109,15 @@ func leaseRoleOf(req *hizov1.PutLeaseRoleRequest, admin name.Resource) (fsm.Leas
 	return role, nil
 }
 
-func shownRole(store *fsm.Store, vault, role string) (*hizov1.LeaseRole, error) {
+func loadRole(store *fsm.Store, vault, role string) (*hizov1.LeaseRole, error) {
 	r, ok := store.LeaseRole(vault, role)
 	if !ok {
-		return nil, apierror.New(hizov1.ReasonNotFound)
+		return nil, apierror.WithObject(apierror.New(hizov1.ReasonNotFound), "lease role "+vault+"/"+role)
 	}
-	return leaseRoleOut(store, r), nil
+	return leaseRoleToProto(store, r), nil
 }
 
-func leaseRoleOut(store *fsm.Store, r fsm.LeaseRole) *hizov1.LeaseRole {
+func leaseRoleToProto(store *fsm.Store, r fsm.LeaseRole) *hizov1.LeaseRole {
 	_, leases, _ := store.LeaseTerms(r.Revision)
 	return &hizov1.LeaseRole{
 		Vault: r.Vault, Name: r.Name, Kind: r.Target, Config: r.Config.Map(),
@@ -135,7 +135,7 @@ func (s *Service) ListRoles(ctx context.Context, req *hizov1.ListLeaseRolesReque
 	t.Name = req.GetVault()
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(res *gate.Result) (*hizov1.ListLeaseRolesResponse, error) {
 		roles := res.Store.LeaseRolesAfter(req.GetVault(), req.GetAfter())
-		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), roles, func(r fsm.LeaseRole) *hizov1.LeaseRole { return leaseRoleOut(res.Store, r) })
+		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), roles, func(r fsm.LeaseRole) *hizov1.LeaseRole { return leaseRoleToProto(res.Store, r) })
 		return &hizov1.ListLeaseRolesResponse{Roles: items, Next: next}, nil
 	})
 }
@@ -147,7 +147,7 @@ func (s *Service) GetRole(ctx context.Context, req *hizov1.LeaseRoleRequest) (*h
 		return nil, err
 	}
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(res *gate.Result) (*hizov1.LeaseRole, error) {
-		return shownRole(res.Store, req.GetVault(), req.GetName())
+		return loadRole(res.Store, req.GetVault(), req.GetName())
 	})
 }
 

@@ -106,26 +106,26 @@ func (s *Service) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest) (*hi
 	if err := s.limits.CheckText("execution", req.GetExecution()); err != nil {
 		return nil, err
 	}
-	if err := leaseTTL(req.GetTtlSeconds()); err != nil {
+	if err := checkTTL(req.GetTtlSeconds()); err != nil {
 		return nil, err
 	}
-	wish := &leaseRequest{Service: s, subject: t}
+	leaseReq := &leaseRequest{Service: s, subject: t}
 	if req.GetUpstream() != "" {
-		if wish.upstream, err = grant.UseUpstream(req.GetVault(), req.GetUpstream(), req.GetCheck()); err != nil {
+		if leaseReq.upstream, err = grant.UseUpstream(req.GetVault(), req.GetUpstream(), req.GetCheck()); err != nil {
 			return nil, err
 		}
 	}
 	m := &pendingLease{}
 	defer func() { m.wipe() }()
 	if _, err := s.gate.Do(ctx, &gate.Call{
-		NoReplay: true, Prepare: wish.prepare, Mutation: req, Reason: req.GetExecution(), Detail: auditquery.DetailCreatingUser,
+		NoReplay: true, Prepare: leaseReq.prepare, Mutation: req, Reason: req.GetExecution(), Detail: auditquery.DetailCreatingUser,
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
-			if err := cmp.Or(wish.upstream.CheckLeaseRole(a, req.GetRole()), hybrid.CheckPublic(req.GetExecutionKey())); err != nil {
+			if err := cmp.Or(leaseReq.upstream.CheckLeaseRole(a, req.GetRole()), hybrid.CheckPublic(req.GetExecutionKey())); err != nil {
 				return nil, err
 			}
 			m.wipe()
 			var err error
-			if m, err = wish.open(ctx, a, req); err != nil {
+			if m, err = leaseReq.newLease(ctx, a, req); err != nil {
 				return nil, err
 			}
 			return &fsm.LeaseCreate{Lease: m.lease}, nil
@@ -139,13 +139,13 @@ func (s *Service) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest) (*hi
 	// Authorize again: a caller who lost the permission while the user was being created gets
 	// nothing.
 	res, err := s.gate.Do(ctx, &gate.Call{
-		Prepare: wish.prepare, Reason: req.GetExecution(),
+		Prepare: leaseReq.prepare, Reason: req.GetExecution(),
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
-			return &fsm.LeaseActivate{ID: m.lease.ID}, wish.upstream.CheckLeaseRole(a, req.GetRole())
+			return &fsm.LeaseActivate{ID: m.lease.ID}, leaseReq.upstream.CheckLeaseRole(a, req.GetRole())
 		},
 	})
 	if err != nil {
-		return nil, s.abandon(ctx, m, overtaken(err))
+		return nil, s.abandon(ctx, m, retryIfRevoked(err))
 	}
 	return s.release(res, req, m)
 }
@@ -153,7 +153,7 @@ func (s *Service) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest) (*hi
 // retryIfRevoked converts the error for a lease that was revoked, or expired through a jump in
 // cluster time, while its user was being created. The client retries, which checks its permission
 // again.
-func overtaken(err error) error {
+func retryIfRevoked(err error) error {
 	if e, ok := errors.AsType[*apierror.Error](err); ok && (e.Reason == hizov1.ReasonConflict || e.Reason == hizov1.ReasonNotFound) {
 		return apierror.New(hizov1.ReasonSuperseded)
 	}
@@ -189,7 +189,7 @@ func (w *leaseRequest) prepare(a *gate.Attempt) (err error) {
 
 // newLease generates a lease and its password, and fetches the admin credential for creating the
 // user.
-func (w *leaseRequest) open(ctx context.Context, a *gate.Attempt, req *hizov1.IssueLeaseRequest) (*pendingLease, error) {
+func (w *leaseRequest) newLease(ctx context.Context, a *gate.Attempt, req *hizov1.IssueLeaseRequest) (*pendingLease, error) {
 	m := &pendingLease{}
 	a.DependOn(fsm.ObjLeaseRole(req.GetVault(), req.GetRole()))
 	var ok bool
@@ -237,8 +237,8 @@ func (s *Service) release(res *gate.Result, req *hizov1.IssueLeaseRequest, m *pe
 		l = m.lease
 	}
 	out := &hizov1.IssueLeaseResponse{
-		Lease: leaseOf(l), ClusterId: inject.ClusterText(res.Cluster.ID), AuditSequence: res.Audit,
-		RenewableUnix: renewable(res, l) / 1000,
+		Lease: leaseToProto(l), ClusterId: inject.ClusterText(res.Cluster.ID), AuditSequence: res.Audit,
+		RenewableUnix: renewableUntil(res, l) / 1000,
 	}
 	for field, half := range map[string]struct {
 		value secret.Bytes
@@ -259,7 +259,7 @@ func (s *Service) release(res *gate.Result, req *hizov1.IssueLeaseRequest, m *pe
 }
 
 // renewableUntil returns the cluster time until which the caller's token can renew a lease.
-func renewable(res *gate.Result, l fsm.Lease) int64 {
+func renewableUntil(res *gate.Result, l fsm.Lease) int64 {
 	hash := res.Caller.TokenHash[:]
 	until := min(l.MaxExpires, max(res.Caller.MaxExpires, res.Store.LeasesUntil(hash)))
 	if token, _ := res.Store.Token(hash); token.Method == gate.MethodCertificate && len(token.Claims) > 0 {
@@ -306,11 +306,11 @@ func (s *Service) Renew(ctx context.Context, req *hizov1.RenewLeaseRequest) (*hi
 	if err := s.checkAvailable(); err != nil {
 		return nil, err
 	}
-	id, err := leaseID(req.GetId())
+	id, err := parseLeaseID(req.GetId())
 	if err != nil {
 		return nil, err
 	}
-	if err := leaseTTL(req.GetTtlSeconds()); err != nil {
+	if err := checkTTL(req.GetTtlSeconds()); err != nil {
 		return nil, err
 	}
 	var upstream *grant.UpstreamUse
@@ -372,7 +372,7 @@ func (s *Service) Renew(ctx context.Context, req *hizov1.RenewLeaseRequest) (*hi
 		},
 	})
 	if err != nil {
-		return nil, leaseOver(err)
+		return nil, expiredIfRevoking(err)
 	}
 	l, ok := res.Store.Lease(id)
 	role, _, known := res.Store.LeaseTerms(l.Revision)
@@ -392,7 +392,7 @@ func (s *Service) Renew(ctx context.Context, req *hizov1.RenewLeaseRequest) (*hi
 	if err != nil {
 		return nil, s.targetError(l, "user could not be renewed", err)
 	}
-	return leaseOf(l), nil
+	return leaseToProto(l), nil
 }
 
 func noSuchLease(id string) error {
@@ -400,14 +400,14 @@ func noSuchLease(id string) error {
 }
 
 // expiredIfRevoking converts the CONFLICT for a lease that is being revoked to EXPIRED.
-func leaseOver(err error) error {
+func expiredIfRevoking(err error) error {
 	if e, ok := errors.AsType[*apierror.Error](err); ok && e.Reason == hizov1.ReasonConflict {
 		return apierror.Newf(hizov1.ReasonExpired, "the lease is being revoked: get another one")
 	}
 	return err
 }
 
-func leaseID(text string) ([16]byte, error) {
+func parseLeaseID(text string) ([16]byte, error) {
 	id, err := fsm.ParseLease(text)
 	if err != nil {
 		return id, apierror.Invalid("id", "%s", err)
@@ -416,7 +416,7 @@ func leaseID(text string) ([16]byte, error) {
 }
 
 // checkTTL validates a requested TTL. newLease checks it against the role's maximum.
-func leaseTTL(seconds int64) error {
+func checkTTL(seconds int64) error {
 	if seconds < 0 || seconds > int64(maxLeaseTTL/time.Second) {
 		return apierror.Invalid("ttl_seconds", "a lease lasts from 1 second to %s", maxLeaseTTL)
 	}
@@ -429,7 +429,7 @@ var leaseStates = map[fsm.LeaseState]string{
 	fsm.LeaseCreating: "creating", fsm.LeaseActive: "active", fsm.LeaseRevoking: "revoking", fsm.LeaseIrrevocable: "dead",
 }
 
-func leaseOf(l fsm.Lease) *hizov1.Lease {
+func leaseToProto(l fsm.Lease) *hizov1.Lease {
 	return &hizov1.Lease{
 		Id: fsm.LeaseText(l.ID), Vault: l.Vault, Role: l.Role, Principal: l.Principal, Pipeline: l.Pipeline,
 		Username: l.Username, State: leaseStates[l.State], IssuedUnix: l.Issued / 1000, ExpiresUnix: l.Expires / 1000,

@@ -32,7 +32,7 @@ func (s *Service) Find(ctx context.Context, req *hizov1.FindRequest) (*hizov1.Fi
 	// Users paste secrets into search fields, so the text goes into the private part of the audit
 	// record.
 	call := &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.Find)}, Detail: req.GetKind(), Reason: req.GetText()}
-	return overview(ctx, s.gate, call, func(v *callerView) *hizov1.FindResponse {
+	return readVisible(ctx, s.gate, call, func(v *callerView) *hizov1.FindResponse {
 		out := &hizov1.FindResponse{}
 		var lists []nameList
 		lists, out.ClosedVaults = v.nameLists(req.GetKind())

@@ -53,7 +53,7 @@ func (s *callerView) may(action policy.Action) bool { return s.mayDo(gate.OnSyst
 
 // readVisible audits one call, and builds its response from the parts of the state that the caller
 // may see.
-func overview[T any](ctx context.Context, g *gate.Gate, call *gate.Call, collect func(*callerView) T) (T, error) {
+func readVisible[T any](ctx context.Context, g *gate.Gate, call *gate.Call, collect func(*callerView) T) (T, error) {
 	return gate.Read(ctx, g, call, func(res *gate.Result) (out T, err error) {
 		s := &callerView{}
 		if s.Attempt, err = g.Recheck(ctx, res, call); err != nil {

@@ -57,7 +57,7 @@ func (s *Service) CreateLink(ctx context.Context, req *hizov1.CreateLinkRequest)
 				return nil, gate.Deny("another SecurityEngineer makes your link. If there is none, run `hizo user link %s --by-operators`", p.Name)
 			}
 			link.By = a.Caller.Name
-			return account.FinishLink(a, link)
+			return account.SignLink(a, link)
 		},
 	})
 	if err != nil {

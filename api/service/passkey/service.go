@@ -39,7 +39,7 @@ func New(c Config) *Service {
 const maxPasskeyLabel = 64 // bytes
 
 func errWebOnly() error {
-	return apierror.Newf(hizov1.ReasonInvalid, "only the web page makes this call: open the page in a browser")
+	return apierror.Newf(hizov1.ReasonInvalid, "only the web UI makes this call: open the page in a browser")
 }
 
 // EnrolPasskey adds a passkey. It requires both the user's session and a link, so a stolen cookie
@@ -83,7 +83,7 @@ func (s *Service) EnrolPasskey(ctx context.Context, req *hizov1.EnrolPasskeyRequ
 	if err != nil {
 		return nil, err
 	}
-	return passkeysOut(res, "")
+	return loadPasskeys(res, "")
 }
 
 // newPasskey returns the WebAuthn creation challenge or, once the browser has responded, verifies
@@ -122,7 +122,7 @@ func onOwner(action policy.Action, owner string) *gate.Call {
 // GetPasskeys returns a user's passkeys. Only a SecurityEngineer can see those of others.
 func (s *Service) GetPasskeys(ctx context.Context, req *hizov1.GetPasskeysRequest) (*hizov1.Passkeys, error) {
 	return gate.Read(ctx, s.gate, onOwner(policy.PasskeyList, req.GetUser()), func(res *gate.Result) (*hizov1.Passkeys, error) {
-		return passkeysOut(res, req.GetUser())
+		return loadPasskeys(res, req.GetUser())
 	})
 }
 
@@ -139,13 +139,13 @@ func (s *Service) RevokePasskey(ctx context.Context, req *hizov1.RevokePasskeyRe
 	if err != nil {
 		return nil, err
 	}
-	return passkeysOut(res, req.GetUser())
+	return loadPasskeys(res, req.GetUser())
 }
 
-func passkeysOut(res *gate.Result, owner string) (*hizov1.Passkeys, error) {
+func loadPasskeys(res *gate.Result, owner string) (*hizov1.Passkeys, error) {
 	out := &hizov1.Passkeys{User: cmp.Or(owner, res.Caller.Principal.Name)}
 	if _, ok := res.Store.User(out.User); !ok {
-		return nil, apierror.About(apierror.New(hizov1.ReasonNotFound), fsm.ObjUser(out.User))
+		return nil, apierror.WithObject(apierror.New(hizov1.ReasonNotFound), "user "+out.User)
 	}
 	keys, err := res.Passkeys(out.User)
 	for _, k := range keys {

@@ -154,7 +154,7 @@ func (c *pipelineCheck) checkVariable(v fsm.PipelineVariable) error {
 		} else if name.IsConnectReference(text) {
 			check = c.checkConnect
 		}
-		if err := check(grant.ShownName(v.Name), text); err != nil {
+		if err := check(grant.DisplayName(v.Name), text); err != nil {
 			return err
 		}
 	}
@@ -165,7 +165,7 @@ func (c *pipelineCheck) checkSealed(v fsm.PipelineVariable) error {
 	p := &c.run.Pipeline
 	out := &checkedVariable{Name: v.Name, Kind: "sealed", Verdict: verdictGets}
 	if len(v.SealedValue) == 0 {
-		out.Verdict, out.Why = verdictDepends, "the job has to bring the sealed value"
+		out.Verdict, out.Why = verdictDepends, "the job has to bring the encrypted variable"
 	} else if o, err := grant.OpenSealed(c.Attempt, p, v.Name, string(v.SealedValue)); gate.IsDenial(err) {
 		out.Verdict, out.Why = verdictRefused, strings.TrimPrefix(err.Error(), "variable "+v.Name+": ")
 	} else if err != nil {
@@ -175,7 +175,7 @@ func (c *pipelineCheck) checkSealed(v fsm.PipelineVariable) error {
 		key, _ := p.Key(o.Sealed.KeyID[:])
 		out.UntilUnix = min(o.Sealed.Expires, cmp.Or(key.Until/1000, o.Sealed.Expires))
 		if out.UntilUnix*1000-c.Now < expiresSoon.Milliseconds() {
-			out.Verdict, out.Why = verdictExpires, "seal the value anew before it expires"
+			out.Verdict, out.Why = verdictExpires, "encrypt the value again before it expires"
 		}
 	}
 	c.add(out, policy.Open, policy.Pipeline(p.Vault, p.Name))
@@ -187,7 +187,7 @@ func (c *pipelineCheck) checkLease(variable, text string) error {
 	if err != nil {
 		return err
 	}
-	out := &checkedVariable{Name: variable, Kind: "lease", Source: text, Verdict: verdictGets, Why: "a new user for each run, if its server answers"}
+	out := &checkedVariable{Name: variable, Kind: "lease", Source: text, Verdict: verdictGets, Why: "a new user for each run, if its server is reachable"}
 	if _, ok := c.Store.LeaseRole(ref.Vault, ref.Role); !ok {
 		out.Verdict, out.Why = verdictRefused, fmt.Sprintf("there is no lease role %s: ask a SecurityEngineer for `hizo lease role put`", ref.LeaseRole)
 	}

@@ -63,7 +63,7 @@ func (s *Service) keyFile(res *gate.Result, n name.PipelineName) (*hizov1.Pipeli
 	if k.Signature, err = s.ca.SignByCA(k.Statement()); err != nil {
 		return nil, err
 	}
-	out := &hizov1.PipelineKeyResponse{File: k.File(), Key: keyOut(current)}
+	out := &hizov1.PipelineKeyResponse{File: k.File(), Key: keyToProto(current)}
 	if len(p.Keys) > 1 {
 		old := p.Keys[len(p.Keys)-2]
 		out.OldId, out.OldUntilUnix = hex.EncodeToString(old.ID), old.Until/1000
@@ -93,7 +93,7 @@ func (s *Service) RotatePipelineKey(ctx context.Context, req *hizov1.RotatePipel
 				return err
 			}
 			// Do this before the old keys get their expiry, which may be now.
-			if err := s.resealKept(a, next, &key); err != nil {
+			if err := s.reencryptStored(a, next, &key); err != nil {
 				return err
 			}
 			// At least 1, because 0 marks the current key.
@@ -121,7 +121,7 @@ func (s *Service) RotatePipelineKey(ctx context.Context, req *hizov1.RotatePipel
 
 // reencryptStored re-encrypts the values stored in a pipeline to a new key. It skips values that a
 // run could no longer decrypt.
-func (s *Service) resealKept(a *gate.Attempt, p *fsm.Pipeline, key *fsm.PipelineKey) error {
+func (s *Service) reencryptStored(a *gate.Attempt, p *fsm.Pipeline, key *fsm.PipelineKey) error {
 	pair, err := grant.PipelineKey(a.View, p, key)
 	if err != nil {
 		return err

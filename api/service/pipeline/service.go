@@ -81,7 +81,7 @@ func (s *Service) CreatePipeline(ctx context.Context, req *hizov1.CreatePipeline
 	if err != nil {
 		return nil, err
 	}
-	return pipelineNow(res, p)
+	return loadPipeline(res, p)
 }
 
 // checkRunnable rejects identities that cannot run the pipeline. Apply would reject them too, but
@@ -206,7 +206,7 @@ func (s *Service) SetIdentities(ctx context.Context, req *hizov1.SetIdentitiesRe
 	if err != nil {
 		return nil, err
 	}
-	return pipelineNow(res, p)
+	return loadPipeline(res, p)
 }
 
 // SetOffline sets how long a run's machine may cache values. Cached values cannot be revoked, so it
@@ -232,7 +232,7 @@ func (s *Service) SetOffline(ctx context.Context, req *hizov1.SetOfflineRequest)
 	if err != nil {
 		return nil, err
 	}
-	return pipelineNow(res, p)
+	return loadPipeline(res, p)
 }
 
 // DeletePipeline deletes a pipeline with its grants and keys. Values that were encrypted to these
@@ -262,7 +262,7 @@ func (s *Service) GetPipeline(ctx context.Context, req *hizov1.GetPipelineReques
 		return nil, err
 	}
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{request.OnPipeline(policy.PipelineShow, p, "")}}, func(res *gate.Result) (*hizov1.Pipeline, error) {
-		out, err := pipelineNow(res, p)
+		out, err := loadPipeline(res, p)
 		if err == nil {
 			out.RevokedVariables = uint32(len(res.Store.SealedValueRevocations(p.Vault, p.Name)))
 		}
@@ -299,7 +299,7 @@ func (s *Service) ListPipelines(ctx context.Context, req *hizov1.ListPipelinesRe
 }
 
 // loadPipeline returns the current state of a pipeline.
-func pipelineNow(res *gate.Result, n name.PipelineName) (*hizov1.Pipeline, error) {
+func loadPipeline(res *gate.Result, n name.PipelineName) (*hizov1.Pipeline, error) {
 	p, ok := res.Store.Pipeline(n.Vault, n.Name)
 	if !ok {
 		return nil, request.PipelineNotFound(n)
@@ -310,7 +310,7 @@ func pipelineNow(res *gate.Result, n name.PipelineName) (*hizov1.Pipeline, error
 	}
 	for _, v := range p.Variables {
 		out.Variables = append(out.Variables, &hizov1.PipelineVariable{
-			Name: grant.ShownName(v.Name), Reference: v.Reference, Encrypted: string(v.SealedValue),
+			Name: grant.DisplayName(v.Name), Reference: v.Reference, Encrypted: string(v.SealedValue),
 		})
 	}
 	allowed, _ := res.Store.IDAudiences(n.Vault, n.Name)
@@ -319,11 +319,11 @@ func pipelineNow(res *gate.Result, n name.PipelineName) (*hizov1.Pipeline, error
 		out.Audiences[audience.Name] = audience.Seconds
 	}
 	for _, k := range p.Keys {
-		out.Keys = append(out.Keys, keyOut(k))
+		out.Keys = append(out.Keys, keyToProto(k))
 	}
 	return out, nil
 }
 
-func keyOut(k fsm.PipelineKey) *hizov1.PipelineKey {
+func keyToProto(k fsm.PipelineKey) *hizov1.PipelineKey {
 	return &hizov1.PipelineKey{Id: hex.EncodeToString(k.ID), CreatedUnix: k.Created / 1000, UntilUnix: k.Until / 1000}
 }

@@ -66,5 +66,5 @@ func (s *Service) SetUsers(ctx context.Context, req *hizov1.SetUsersRequest) (*h
 	if err != nil {
 		return nil, err
 	}
-	return pipelineNow(res, p)
+	return loadPipeline(res, p)
 }

@@ -47,7 +47,7 @@ func (s *Service) SetVariables(ctx context.Context, req *hizov1.SetVariablesRequ
 	if err != nil {
 		return nil, err
 	}
-	return pipelineNow(res, p)
+	return loadPipeline(res, p)
 }
 
 func checkVariables(req *hizov1.SetVariablesRequest) error {
@@ -161,7 +161,7 @@ func variableSubjects(p name.PipelineName, have *fsm.Pipeline, req *hizov1.SetVa
 			t.Action = policy.PipelineGrant
 			t.Hint = fmt.Sprintf("only the role SecurityEngineer adds a variable: ask for `hizo pipeline env set %s %s=sealed`, then set its value", p, v.GetName())
 		}
-		t.Detail = "variable " + grant.ShownName(v.GetName()) + " " + is
+		t.Detail = "variable " + grant.DisplayName(v.GetName()) + " " + is
 		out = append(out, t)
 	}
 	for _, n := range req.GetUnset() {
@@ -169,7 +169,7 @@ func variableSubjects(p name.PipelineName, have *fsm.Pipeline, req *hizov1.SetVa
 		if old, _ := have.Variable(n); old.Reference != "" {
 			action, was = policy.PipelineGrant, ", was "+old.Reference
 		}
-		out = append(out, request.OnPipeline(action, p, "variable "+grant.ShownName(n)+" is removed"+was))
+		out = append(out, request.OnPipeline(action, p, "variable "+grant.DisplayName(n)+" is removed"+was))
 	}
 	return out
 }
@@ -179,7 +179,7 @@ func variableSubjects(p name.PipelineName, have *fsm.Pipeline, req *hizov1.SetVa
 func (s *Service) setVariables(attempt *gate.Attempt, next *fsm.Pipeline, req *hizov1.SetVariablesRequest) error {
 	for _, n := range req.GetUnset() {
 		if _, ok := next.Variable(n); !ok {
-			return apierror.NotFound("the pipeline has no variable %s: `hizo pipeline show` lists them", grant.ShownName(n))
+			return apierror.NotFound("the pipeline has no variable %s: `hizo pipeline show` lists them", grant.DisplayName(n))
 		}
 	}
 	for i, v := range req.GetSet() { // i is also the index of the subject
@@ -209,7 +209,7 @@ func (s *Service) setVariables(attempt *gate.Attempt, next *fsm.Pipeline, req *h
 	case len(grant.References(next)) > fsm.MaxPipelineVariables:
 		return apierror.Invalid("set", "the variables of a pipeline have at most %d references in all", fsm.MaxPipelineVariables)
 	case sealed > fsm.MaxPipelineSealed:
-		return apierror.Invalid("set", "a pipeline keeps at most %d bytes of sealed values: leave them in the job's configuration (NAME=sealed), or use references", fsm.MaxPipelineSealed)
+		return apierror.Invalid("set", "a pipeline keeps at most %d bytes of encrypted variables: leave them in the job's configuration (NAME=sealed), or use references", fsm.MaxPipelineSealed)
 	}
 	slices.SortFunc(next.Variables, func(a, b fsm.PipelineVariable) int { return strings.Compare(a.Name, b.Name) })
 	return nil

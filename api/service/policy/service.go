@@ -41,7 +41,7 @@ func New(c Config) *Service {
 }
 
 // checkPolicyName validates the name of a custom policy.
-func policyName(n string) error {
+func checkPolicyName(n string) error {
 	if strings.HasPrefix(n, policy.ShippedPrefix) {
 		return &apierror.Error{Reason: hizov1.ReasonInvalid, Message: "shipped policies are part of the server and can't be changed: put a policy of another name",
 			Info: map[string]string{hizov1.InfoField: "name"}}
@@ -52,7 +52,7 @@ func policyName(n string) error {
 
 // PutPolicy stores a policy, if it is valid and compiles together with the others.
 func (s *Service) PutPolicy(ctx context.Context, req *hizov1.PutPolicyRequest) (*hizov1.Policy, error) {
-	if err := policyName(req.GetName()); err != nil {
+	if err := checkPolicyName(req.GetName()); err != nil {
 		return nil, err
 	}
 	if len(req.GetText()) > s.limits.Policy {
@@ -69,7 +69,7 @@ func (s *Service) PutPolicy(ctx context.Context, req *hizov1.PutPolicyRequest) (
 			}
 			// The policies are in every read set, so a concurrent change to another one causes a
 			// retry.
-			sources := append(policiesBeside(a.Store, req.GetName()), policy.Source{Name: req.GetName(), Text: req.GetText()})
+			sources := append(policiesExcept(a.Store, req.GetName()), policy.Source{Name: req.GetName(), Text: req.GetText()})
 			if _, err := policy.Compile(sources); err != nil {
 				return nil, err
 			}
@@ -95,7 +95,7 @@ func policiesAfter(store *fsm.Store, after string) iter.Seq2[string, *hizov1.Pol
 			}
 		}
 		for cursor, p := range store.PoliciesAfter(after) {
-			if !yield(cursor, policyOut(p)) {
+			if !yield(cursor, policyToProto(p)) {
 				return
 			}
 		}
@@ -110,7 +110,7 @@ func (s *Service) ListPolicies(ctx context.Context, req *hizov1.ListPoliciesRequ
 	})
 }
 
-func policyOut(p fsm.Policy) *hizov1.Policy {
+func policyToProto(p fsm.Policy) *hizov1.Policy {
 	return &hizov1.Policy{Name: p.Name, Text: p.Text, By: p.By, CreatedUnix: p.Created / 1000}
 }
 
@@ -119,7 +119,7 @@ func (s *Service) GetPolicy(ctx context.Context, req *hizov1.GetPolicyRequest) (
 	n := req.GetName()
 	shipped := slices.IndexFunc(policy.Shipped(), func(p policy.Source) bool { return p.Name == n })
 	if shipped < 0 {
-		if err := policyName(n); err != nil {
+		if err := checkPolicyName(n); err != nil {
 			return nil, err
 		}
 	}
@@ -131,13 +131,13 @@ func (s *Service) GetPolicy(ctx context.Context, req *hizov1.GetPolicyRequest) (
 		if !ok {
 			return nil, apierror.New(hizov1.ReasonNotFound)
 		}
-		return policyOut(p), nil
+		return policyToProto(p), nil
 	})
 }
 
 // DeletePolicy removes a policy.
 func (s *Service) DeletePolicy(ctx context.Context, req *hizov1.DeletePolicyRequest) (*hizov1.DeletePolicyResponse, error) {
-	if err := policyName(req.GetName()); err != nil {
+	if err := checkPolicyName(req.GetName()); err != nil {
 		return nil, err
 	}
 	_, err := s.gate.Do(ctx, &gate.Call{
@@ -157,7 +157,7 @@ func (s *Service) Explain(ctx context.Context, req *hizov1.ExplainRequest) (*hiz
 	if err != nil {
 		return nil, err
 	}
-	asked, err := subjectOf(policy.Action(req.GetAction()), req.GetResource())
+	asked, err := parseSubject(policy.Action(req.GetAction()), req.GetResource())
 	if err != nil {
 		return nil, err
 	}
@@ -180,7 +180,7 @@ func (s *Service) Explain(ctx context.Context, req *hizov1.ExplainRequest) (*hiz
 		return &fsm.ReadVersions{Refs: []fsm.Ref{grant.Reference{Reference: *asked.Ref}.StoredRef()}}, nil
 	}})
 	if looks && err == nil {
-		err = fieldExists(res, *asked.Ref)
+		err = checkFieldExists(res, *asked.Ref)
 	}
 	if err != nil {
 		absent := []string{hizov1.ReasonNotFound, hizov1.ReasonDeleted, hizov1.ReasonDestroyed}
@@ -197,7 +197,7 @@ func (s *Service) Explain(ctx context.Context, req *hizov1.ExplainRequest) (*hiz
 }
 
 // checkFieldExists returns an error unless the released version has the reference's field.
-func fieldExists(res *gate.Result, ref name.Reference) error {
+func checkFieldExists(res *gate.Result, ref name.Reference) error {
 	data, err := res.Released(1)
 	if err != nil {
 		return err
@@ -215,7 +215,7 @@ func fieldExists(res *gate.Result, ref name.Reference) error {
 
 // parseSubject parses the target of an explanation: a resource, a field (VAULT/PATH#FIELD), or a
 // reference.
-func subjectOf(action policy.Action, text string) (t gate.Subject, err error) {
+func parseSubject(action policy.Action, text string) (t gate.Subject, err error) {
 	t = gate.Subject{Action: action, Name: text}
 	switch field := strings.Contains(text, "#"); {
 	case name.IsConnectReference(text) || field && action == policy.Connect:
@@ -253,13 +253,13 @@ func subjectOf(action policy.Action, text string) (t gate.Subject, err error) {
 			return t, nil
 		}
 	}
-	t.Resource, err = resourceOf(t.Action, t.Name)
+	t.Resource, err = parseResource(t.Action, t.Name)
 	return t, err
 }
 
 // parseResource parses the resource of an explanation: "VAULT/PATH", "VAULT", "user/NAME", …, or ""
 // for the cluster. The action determines the expected form.
-func resourceOf(action policy.Action, text string) (policy.Resource, error) {
+func parseResource(action policy.Action, text string) (policy.Resource, error) {
 	if !policy.IsAction(action) {
 		return policy.Resource{}, apierror.Invalid("action", "there is no such action: see docs/policies.md")
 	}

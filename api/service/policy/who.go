@@ -113,10 +113,10 @@ func compileDraft(store *fsm.Store, req *hizov1.WhoCanRequest) (*policy.Set, str
 			n = fmt.Sprint(unnamedDraft, "-", i)
 		}
 	}
-	if err := policyName(n); err != nil {
+	if err := checkPolicyName(n); err != nil {
 		return nil, "", err
 	}
-	sources := policiesBeside(store, n)
+	sources := policiesExcept(store, n)
 	if text != "" {
 		if err := policy.Validate(n, text); err != nil {
 			return nil, "", err
@@ -130,7 +130,7 @@ func compileDraft(store *fsm.Store, req *hizov1.WhoCanRequest) (*policy.Set, str
 }
 
 // policiesExcept returns all stored policies except the one named n.
-func policiesBeside(store *fsm.Store, n string) (sources []policy.Source) {
+func policiesExcept(store *fsm.Store, n string) (sources []policy.Source) {
 	for _, p := range store.Policies() {
 		if p.Name != n {
 			sources = append(sources, policy.Source{Name: p.Name, Text: p.Text})

@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	maxFollows = 256         // open streams of Follow on one node
-	followLook = time.Second // interval at which a stream polls the consumers and rechecks permissions
+	maxFollows         = 256         // open streams of Follow on one node
+	followPollInterval = time.Second // interval at which a stream polls the consumers and rechecks permissions
 )
 
 // Follow streams the state of one rotation. It rechecks the caller's permissions after reading each
@@ -56,7 +56,7 @@ func (s *Service) Follow(req *hizov1.RotationRequest, stream grpc.ServerStreamin
 				})
 			}
 		}
-		if !proto.Equal(now, last) || time.Since(sent) >= maxShowWait {
+		if !proto.Equal(now, last) || time.Since(sent) >= maxPollWait {
 			if err := stream.Send(now); err != nil {
 				return err
 			}
@@ -65,7 +65,7 @@ func (s *Service) Follow(req *hizov1.RotationRequest, stream grpc.ServerStreamin
 		changed, stop := res.Store.Outdated(fsm.Read{Object: fsm.ObjRotation(req.Vault, req.Path), Index: now.Rotation.Revision})
 		select {
 		case <-changed:
-		case <-time.After(followLook):
+		case <-time.After(followPollInterval):
 		case <-ctx.Done():
 			err = ctx.Err()
 		case <-s.ctx.Done():

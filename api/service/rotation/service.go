@@ -74,7 +74,7 @@ func New(c Config) *Service {
 const (
 	defaultDeadline = 24 * time.Hour
 	maxGrace        = 90 * 24 * time.Hour
-	maxShowWait     = 3 * time.Second // shorter than the client's per-attempt timeout
+	maxPollWait     = 3 * time.Second // shorter than the client's per-attempt timeout
 	maxTargetKind   = 64              // bytes of the target name in an audit record
 )
 
@@ -86,7 +86,7 @@ func (s *Service) Set(ctx context.Context, req *hizov1.SetRotationRequest) (*hiz
 	}
 	t.Detail = "target " + request.Truncate(req.GetTarget(), maxTargetKind)
 	// Check the options after authorization: the error messages describe this node's configuration.
-	checked := sync.OnceValues(func() (*planned, error) { return s.parseRotation(ctx, req) })
+	checked := sync.OnceValues(func() (*parsedRotation, error) { return s.parseRotation(ctx, req) })
 	subjects := []gate.Subject{t}
 	if admin := req.GetOptions()[rotation.OptionAdmin]; admin != "" {
 		// The rotation will use the admin credential. That requires its own permission, and is
@@ -119,10 +119,10 @@ func (s *Service) Set(ctx context.Context, req *hizov1.SetRotationRequest) (*hiz
 			if !ok {
 				return nil, apierror.Invalid("cron", "the schedule has no next run")
 			}
-			if err := s.checkRoom(a.Store, &r.Rotation); err != nil {
+			if err := s.checkTotalSize(a.Store, &r.Rotation); err != nil {
 				return nil, err
 			}
-			if err := fitsAttempt(a, &r.Rotation); err != nil {
+			if err := checkActiveAttempt(a, &r.Rotation); err != nil {
 				return nil, err
 			}
 			body := r.Rotation
@@ -140,7 +140,7 @@ func (s *Service) Set(ctx context.Context, req *hizov1.SetRotationRequest) (*hiz
 // checkActiveAttempt rejects settings that would change the meaning of an attempt in progress. With
 // another target the attempt could finish without the server, and with another mode or field it
 // would roll back the wrong password.
-func fitsAttempt(a *gate.Attempt, next *fsm.Rotation) error {
+func checkActiveAttempt(a *gate.Attempt, next *fsm.Rotation) error {
 	meaning := func(r *fsm.Rotation) [5]any {
 		o := r.Options.Map()
 		return [...]any{r.Target, o["mode"] == "alternating", o["field"], o["username_field"], o["password_field"]}
@@ -157,7 +157,7 @@ func fitsAttempt(a *gate.Attempt, next *fsm.Rotation) error {
 }
 
 // parsedRotation is a validated rotation with its parsed schedule.
-type planned struct {
+type parsedRotation struct {
 	fsm.Rotation
 	schedule *schedule.Schedule
 }
@@ -165,7 +165,7 @@ type planned struct {
 // checkTotalSize rejects a new or larger rotation if all rotations together would exceed
 // Limits.Rotations. Concurrent calls do not see each other, so each can exceed the limit by its own
 // size.
-func (s *Service) checkRoom(store *fsm.Store, r *fsm.Rotation) error {
+func (s *Service) checkTotalSize(store *fsm.Store, r *fsm.Rotation) error {
 	size := rotationSize(r)
 	if old, ok := store.Rotation(r.Vault, r.Path); ok {
 		if size -= rotationSize(&old); size <= 0 {
@@ -191,8 +191,8 @@ func rotationSize(r *fsm.Rotation) int {
 }
 
 // parseRotation checks a request, and completes its options.
-func (s *Service) parseRotation(ctx context.Context, req *hizov1.SetRotationRequest) (*planned, error) {
-	fail := func(err error) (*planned, error) { return nil, err }
+func (s *Service) parseRotation(ctx context.Context, req *hizov1.SetRotationRequest) (*parsedRotation, error) {
+	fail := func(err error) (*parsedRotation, error) { return nil, err }
 	if s.engine == nil {
 		return fail(errNoTargets())
 	}
@@ -202,7 +202,7 @@ func (s *Service) parseRotation(ctx context.Context, req *hizov1.SetRotationRequ
 	grace, deadline := req.GetGraceSeconds(), req.GetDeadlineSeconds()
 	switch most := int64(maxGrace / time.Second); {
 	case grace < 0 || grace > most:
-		return fail(apierror.Invalid("grace", "a grace is from 0 to %v", maxGrace))
+		return fail(apierror.Invalid("grace", "a grace period is from 0 to %v", maxGrace))
 	case deadline < 0 || deadline > most:
 		return fail(apierror.Invalid("deadline", "a deadline is at most %v", maxGrace))
 	case deadline != 0 && !req.GetWaitForConsumers():
@@ -249,7 +249,7 @@ func (s *Service) parseRotation(ctx context.Context, req *hizov1.SetRotationRequ
 		return fail(apierror.Invalid("options", "%s: %v", req.GetTarget(), err))
 	}
 	r.Options = fsm.NewTargetOptions(options)
-	return &planned{r, plan}, nil
+	return &parsedRotation{r, plan}, nil
 }
 
 func errNoTargets() error {
@@ -260,7 +260,7 @@ func errNoTargets() error {
 func (s *Service) loadRotation(ctx context.Context, res *gate.Result, vault, path string) (*hizov1.Rotation, error) {
 	r, ok := res.Store.Rotation(vault, path)
 	if !ok {
-		return nil, apierror.New(hizov1.ReasonNotFound) // never set, or deleted concurrently
+		return nil, apierror.WithObject(apierror.New(hizov1.ReasonNotFound), "rotation of secret "+vault+"/"+path) // never set, or deleted concurrently
 	}
 	out := s.describe(res.Store, &r)
 	if head, _ := res.Store.Secret(vault, path); r.Attempt.State == fsm.RotationIdle { // consumers still on a version from before the last rotation
@@ -375,7 +375,7 @@ func (s *Service) awaitRotation(ctx context.Context, store *fsm.Store, req *hizo
 	if req.GetAfter() == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, maxShowWait)
+	ctx, cancel := context.WithTimeout(ctx, maxPollWait)
 	defer cancel()
 	defer context.AfterFunc(s.ctx, cancel)()
 	store.WaitOutdated(ctx, fsm.Read{Object: fsm.ObjRotation(req.GetVault(), req.GetPath()), Index: req.GetAfter()})

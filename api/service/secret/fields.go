@@ -34,7 +34,7 @@ func (s *Service) Fields(ctx context.Context, req *hizov1.FieldsRequest) (*hizov
 	call := &gate.Call{Detail: detail, Body: func(a *gate.Attempt) (fsm.Body, error) {
 		for _, ref := range refs { // Apply would not say which one is missing
 			if _, ok := a.Store.Secret(ref.Vault, ref.Path); !ok {
-				return nil, apierror.About(apierror.New(hizov1.ReasonNotFound), ref.Vault+"/"+ref.Path)
+				return nil, apierror.WithObject(apierror.New(hizov1.ReasonNotFound), "secret "+ref.Vault+"/"+ref.Path)
 			}
 		}
 		return &fsm.ReadVersions{Refs: refs}, nil

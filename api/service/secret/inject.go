@@ -76,7 +76,7 @@ func (s *Service) newInjection(req *hizov1.InjectRequest) (*injection, error) {
 	case len(req.GetRefs()) > s.limits.Refs:
 		return nil, apierror.Invalid("refs", "at most %d references at a time: split the request", s.limits.Refs)
 	case len(req.GetSealed()) > fsm.MaxPipelineVariables:
-		return nil, apierror.Invalid("sealed", "at most %d sealed values at a time: split the request", fsm.MaxPipelineVariables)
+		return nil, apierror.Invalid("sealed", "at most %d encrypted variables at a time: split the request", fsm.MaxPipelineVariables)
 	}
 	if err := s.limits.CheckText("execution", req.GetExecution()); err != nil {
 		return nil, err
@@ -158,7 +158,7 @@ func (in *injection) addDeclared() error {
 				return err
 			}
 			if ref.Version > math.MaxUint32 {
-				return apierror.New(hizov1.ReasonNotFound)
+				return apierror.WithObject(apierror.New(hizov1.ReasonNotFound), fmt.Sprintf("version %d of secret %s", ref.Version, ref.Resource))
 			}
 			in.refs = append(in.refs, grant.Reference{Reference: ref, Variable: v.Name})
 		case name.IsComposition(v.Reference):

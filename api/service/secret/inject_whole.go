@@ -119,7 +119,7 @@ func sealWhole(res *gate.Result, req *hizov1.InjectRequest, refs []name.Referenc
 	}
 	defer envelope.WipeValue(value)
 	whole := &hizov1.InjectResponse_Whole{Version: d.Ref.Version, CreatedUnix: d.Created / 1000, Sealed: map[string][]byte{}}
-	whole.Metadata = customOf(res.Store, d.Ref.Vault, d.Ref.Path)
+	whole.Metadata = loadMetadata(res.Store, d.Ref.Vault, d.Ref.Path)
 	out := &hizov1.InjectResponse{ClusterId: inject.ClusterText(res.Cluster.ID), Principal: res.Caller.Name, Whole: whole}
 	for _, field := range slices.Sorted(maps.Keys(value)) {
 		if !slices.ContainsFunc(refs, func(r name.Reference) bool { return r.Field == field || r.Field == name.AllFields }) {

@@ -43,7 +43,7 @@ func (s *Service) PutMetadata(ctx context.Context, req *hizov1.PutMetadataReques
 			if _, err := a.FindVault(put.Vault); err != nil {
 				return nil, err
 			}
-			if _, exists := a.Store.Secret(put.Vault, put.Path); !exists && req.GetMustExist() && customOf(a.Store, put.Vault, put.Path) == nil {
+			if _, exists := a.Store.Secret(put.Vault, put.Path); !exists && req.GetMustExist() && loadMetadata(a.Store, put.Vault, put.Path) == nil {
 				return nil, apierror.New(hizov1.ReasonNotFound)
 			}
 			return put, nil
@@ -59,7 +59,7 @@ func (s *Service) PutMetadata(ctx context.Context, req *hizov1.PutMetadataReques
 }
 
 // loadMetadata returns the metadata of a path, or nil.
-func customOf(store *fsm.Store, vault, path string) *hizov1.SecretMetadata {
+func loadMetadata(store *fsm.Store, vault, path string) *hizov1.SecretMetadata {
 	stored, ok := store.Metadata(vault, path)
 	if !ok {
 		return nil

@@ -15,17 +15,17 @@ import (
 // each put waits until its predecessor is enqueued. If a put fails, the numbers after it are wrong:
 // the queue is marked broken, and new puts wait until it has drained.
 type reservations struct {
-	mu    sync.Mutex
-	lines map[string]*line
+	mu     sync.Mutex
+	queues map[string]*versionQueue
 }
 
-type line struct {
-	next    uint32
-	holders int
-	broken  bool
-	alone   bool          // accepts no more holders
-	tail    chan struct{} // closed when the command of the newest holder is queued
-	empty   chan struct{} // closed when the last holder is done
+type versionQueue struct {
+	next      uint32
+	holders   int
+	broken    bool
+	exclusive bool          // accepts no more holders
+	tail      chan struct{} // closed when the command of the newest holder is queued
+	empty     chan struct{} // closed when the last holder is done
 }
 
 // reservation is the version number that one put holds.
@@ -35,24 +35,24 @@ type reservation struct {
 	done     func(ok bool) // call it once, at the end
 }
 
-func newReservations() *reservations { return &reservations{lines: make(map[string]*line)} }
+func newReservations() *reservations { return &reservations{queues: make(map[string]*versionQueue)} }
 
 // reserve waits to join the queue of a path. next returns the next version number according to the
 // state. A put requests exclusive use of the queue on its last attempt, or if it reads the previous
 // version.
-func (rs *reservations) reserve(ctx context.Context, path string, alone bool, next func() uint32) (*reservation, error) {
+func (rs *reservations) reserve(ctx context.Context, path string, exclusive bool, next func() uint32) (*reservation, error) {
 	for {
 		rs.mu.Lock()
-		l := rs.lines[path]
+		l := rs.queues[path]
 		if l == nil {
-			l = &line{next: max(1, next()), empty: make(chan struct{}), alone: alone}
-			rs.lines[path] = l
+			l = &versionQueue{next: max(1, next()), empty: make(chan struct{}), exclusive: exclusive}
+			rs.queues[path] = l
 			return rs.enter(path, l), nil // unlocks
 		}
-		if !l.broken && !l.alone && !alone {
+		if !l.broken && !l.exclusive && !exclusive {
 			return rs.enter(path, l), nil
 		}
-		l.alone = true // so that a steady stream of puts cannot starve this one
+		l.exclusive = true // so that a steady stream of puts cannot starve this one
 		empty := l.empty
 		rs.mu.Unlock()
 		select {
@@ -64,7 +64,7 @@ func (rs *reservations) reserve(ctx context.Context, path string, alone bool, ne
 }
 
 // enter adds a holder. The caller holds rs.mu, and enter releases it.
-func (rs *reservations) enter(path string, l *line) *reservation {
+func (rs *reservations) enter(path string, l *versionQueue) *reservation {
 	defer rs.mu.Unlock()
 	r := &reservation{version: l.next, ordering: gate.Ordering{After: l.tail}}
 	l.next++
@@ -79,7 +79,7 @@ func (rs *reservations) enter(path string, l *line) *reservation {
 		defer rs.mu.Unlock()
 		l.broken = l.broken || !ok
 		if l.holders--; l.holders == 0 {
-			delete(rs.lines, path)
+			delete(rs.queues, path)
 			close(l.empty)
 		}
 	}

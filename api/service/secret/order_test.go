@@ -14,7 +14,7 @@ func TestEndedPutsLeaveNoEntries(t *testing.T) {
 		}
 		r.done(i%2 == 0)
 	}
-	if len(puts.lines) > 0 {
-		t.Errorf("%d paths are left", len(puts.lines))
+	if len(puts.queues) > 0 {
+		t.Errorf("%d paths are left", len(puts.queues))
 	}
 }

@@ -62,7 +62,7 @@ func (s *Service) Put(ctx context.Context, req *hizov1.PutRequest) (*hizov1.PutR
 	}
 	return s.storeVersion(ctx, t, req, req.Cas, req.GetRejectDroppedFields(), func(a *gate.Attempt, vault fsm.Vault, version uint32) (fsm.EncryptedValue, error) {
 		if req.GetRejectDroppedFields() {
-			if err := refuseDrop(a, req); err != nil {
+			if err := checkDroppedFields(a, req); err != nil {
 				return fsm.EncryptedValue{}, err
 			}
 		}
@@ -81,7 +81,7 @@ type writeRequest interface {
 
 // storeVersion appends the version that encrypt returns. Set exclusive if encrypt reads the secret;
 // the write then waits for earlier writes to finish.
-func (s *Service) storeVersion(ctx context.Context, t gate.Subject, req writeRequest, current *uint32, alone bool,
+func (s *Service) storeVersion(ctx context.Context, t gate.Subject, req writeRequest, current *uint32, exclusive bool,
 	encrypt func(a *gate.Attempt, vault fsm.Vault, version uint32) (fsm.EncryptedValue, error),
 ) (*hizov1.PutResponse, error) {
 	cas := int64(-1)
@@ -106,7 +106,7 @@ func (s *Service) storeVersion(ctx context.Context, t gate.Subject, req writeReq
 			if err != nil {
 				return nil, err
 			}
-			reserved, err = s.versions.reserve(ctx, t.Name, alone || a.Last, func() uint32 {
+			reserved, err = s.versions.reserve(ctx, t.Name, exclusive || a.Last, func() uint32 {
 				if sec, ok := a.Store.Secret(req.GetVault(), req.GetPath()); ok {
 					return sec.Next
 				}
@@ -200,7 +200,7 @@ func (s *Service) Reveal(ctx context.Context, req *hizov1.RevealRequest) (*hizov
 		Version: data[0].Ref.Version, CreatedUnix: data[0].Created / 1000, AuditSequence: res.Audit,
 	}
 	if req.GetWithMetadata() {
-		out.Metadata = customOf(res.Store, ref.Vault, ref.Path)
+		out.Metadata = loadMetadata(res.Store, ref.Vault, ref.Path)
 	}
 	if f := req.GetField(); f != "" {
 		b, ok := value[f]
@@ -271,7 +271,7 @@ func versionsOf(store *fsm.Store, vault, path string, withMetadata bool) (*hizov
 	versions := store.Versions(vault, path)
 	out := &hizov1.VersionsResponse{Current: head.Current}
 	if withMetadata {
-		out.Metadata = customOf(store, vault, path)
+		out.Metadata = loadMetadata(store, vault, path)
 	}
 	if len(versions) == 0 && out.Metadata == nil {
 		return nil, apierror.New(hizov1.ReasonNotFound)

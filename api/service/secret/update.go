@@ -94,7 +94,7 @@ func markJSON(value map[string]secret.Bytes, fields []string) error {
 }
 
 // checkDroppedFields returns an error if the current version has fields that the put lacks.
-func refuseDrop(a *gate.Attempt, req *hizov1.PutRequest) error {
+func checkDroppedFields(a *gate.Attempt, req *hizov1.PutRequest) error {
 	current, err := a.OpenDraft(fsm.Ref{Vault: req.GetVault(), Path: req.GetPath()})
 	if apierror.Code(err) == codes.NotFound {
 		return nil // there is nothing to lose

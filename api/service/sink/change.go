@@ -88,7 +88,7 @@ func (s *Service) SetRetention(ctx context.Context, req *hizov1.SetRetentionRequ
 	return s.propose(ctx, t, req, func(a *gate.Attempt, c *fsm.SinkChange) error {
 		keep := req.GetKeepSeconds()
 		if keep < 0 || keep > maxKeepSeconds || keep > 0 && keep < minKeepSeconds && !a.Cluster.Development {
-			return apierror.Invalid("keep_seconds", "the nodes keep records from one day to 100 years, or for ever")
+			return apierror.Invalid("keep_seconds", "the nodes keep records from one day to 100 years, or forever")
 		}
 		c.Keep = keep * 1000
 		for _, have := range a.Store.Sinks() {
@@ -118,7 +118,7 @@ func (s *Service) propose(ctx context.Context, t gate.Subject, req changeRequest
 		}
 		c := fsm.SinkChange{ID: id, By: a.Caller.Name}
 		err = fill(a, &c)
-		out = sinkChangeOut(c) // set even on error, because a retry may replay a stored success
+		out = sinkChangeToProto(c) // set even on error, because a retry may replay a stored success
 		if out.InEffect = req.GetNow() || keepsLonger(a, c); err != nil {
 			return nil, err
 		}
@@ -200,7 +200,7 @@ func (s *Service) ConfirmChange(ctx context.Context, req *hizov1.SinkChangeReque
 	if err != nil {
 		return nil, err
 	}
-	return sinkChangeOut(c), nil
+	return sinkChangeToProto(c), nil
 }
 
 // CancelChange discards a pending change. It needs no second user, because it changes nothing.
@@ -237,12 +237,12 @@ func (s *Service) decide(ctx context.Context, action policy.Action, req *hizov1.
 	return c, err
 }
 
-func sinkChangeOut(c fsm.SinkChange) *hizov1.SinkChange {
+func sinkChangeToProto(c fsm.SinkChange) *hizov1.SinkChange {
 	out := &hizov1.SinkChange{
 		Id: c.ID, Delete: c.Delete, KeepSeconds: c.Keep / 1000, ProposedBy: c.By, ConfirmedBy: c.Confirmation.By, DueUnixMs: c.Confirmation.Due,
 	}
 	if !c.OfRetention() {
-		out.Sink = sinkOut(c.Sink)
+		out.Sink = sinkToProto(c.Sink)
 	}
 	return out
 }

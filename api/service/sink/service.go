@@ -155,19 +155,19 @@ func (s *Service) GetSinks(ctx context.Context, _ *hizov1.GetSinksRequest) (*hiz
 				st.Cursor = stored
 			}
 			out.Sinks = append(out.Sinks, &hizov1.SinkStatus{
-				Sink: sinkOut(have), Next: st.Cursor.Next, Waiting: res.Audit - min(res.Audit, st.Cursor.Next),
+				Sink: sinkToProto(have), Next: st.Cursor.Next, Waiting: res.Audit - min(res.Audit, st.Cursor.Next),
 				LagSeconds: int64(sink.Lag(res.Store, st.Cursor.Next) / time.Second), Resending: stored.ResendTo - stored.ResendFrom,
 				Skipped: st.Cursor.Skipped, Error: st.Error, FailingSinceUnixMs: st.FailingSince,
 			})
 		}
 		for _, c := range res.Store.SinkChanges() {
-			out.Changes = append(out.Changes, sinkChangeOut(c))
+			out.Changes = append(out.Changes, sinkChangeToProto(c))
 		}
 		return out, nil
 	})
 }
 
-func sinkOut(s fsm.Sink) *hizov1.Sink {
+func sinkToProto(s fsm.Sink) *hizov1.Sink {
 	return &hizov1.Sink{
 		Name: s.Name, Kind: s.Kind, Options: s.Options.Map(), Private: s.Private, Archive: s.Archive,
 		LockForSeconds: s.LockFor / 1000, From: s.From, HasCredential: len(s.Credential) > 0,

@@ -39,7 +39,7 @@ func errSSO(why issuer.Why) error {
 	case whyUnbound, whyLink:
 		next = "ask a SecurityEngineer for a one-time link that binds your account"
 	case whyEngineer:
-		next = "use the web page, a password or a certificate, or see `hizo auth sso put --help`"
+		next = "use the web UI, a password or a certificate, or see `hizo auth sso put --help`"
 	case whyTaken:
 		next = "use another account, or ask a SecurityEngineer for `hizo auth sso unbind`"
 	}
@@ -50,7 +50,7 @@ func errSSO(why issuer.Why) error {
 type ssoCall struct {
 	sso.Cluster
 	gate      *gate.Gate
-	round     *gate.Attempt
+	attempt   *gate.Attempt
 	method    string
 	issuer    string
 	engineers bool // SecurityEngineers may log in by this method
@@ -76,12 +76,12 @@ func (s *Service) beginCall(ctx context.Context, method string) (*ssoCall, error
 	case !ok:
 		return nil, errNoProvider()
 	case (gate.WebOrigin(ctx) != "") != (method == gate.MethodSSO):
-		return nil, apierror.Newf(hizov1.ReasonPermissionDenied, "this kind of login does not work on this port: use the web page, or `hizo login --sso`")
+		return nil, apierror.Newf(hizov1.ReasonPermissionDenied, "this kind of login does not work on this port: use the web UI, or `hizo login --sso`")
 	case method == gate.MethodDevice && !p.DeviceCode:
 		return nil, apierror.NotFound("single sign-on is off for the command line: a SecurityEngineer allows it with `hizo auth sso put --device-code`")
 	}
 	provider, err := s.loadProvider(a.View, p)
-	return &ssoCall{gate: s.gate, round: a, method: method, issuer: p.URL, engineers: method == gate.MethodSSO || p.DeviceEngineers, Cluster: sso.Cluster{
+	return &ssoCall{gate: s.gate, attempt: a, method: method, issuer: p.URL, engineers: method == gate.MethodSSO || p.DeviceEngineers, Cluster: sso.Cluster{
 		Provider: provider, Version: p.Changed, Now: a.Now, From: gate.ClientAddr(ctx),
 		Key: func(id string) ([]byte, error) {
 			return a.Keys.MAC(a.Cluster.MACGeneration, "hizo/sso/ticket/v1", []byte(id))
@@ -109,13 +109,13 @@ func (s *Service) loadProvider(v gate.View, p fsm.SSOProvider) (*issuer.Provider
 
 // checkLink returns the hash of a link's code, or nil if code is empty. It rejects an invalid link
 // before the user is redirected to the provider.
-func (c *ssoCall) link(code string) ([]byte, error) {
+func (c *ssoCall) checkLink(code string) ([]byte, error) {
 	if code == "" {
 		return nil, nil
 	}
 	if t, err := auth.ParseToken(auth.LinkCode, code); err == nil {
 		hash := t.Hash()
-		if _, ok, err := c.round.FindLink(hash[:], fsm.LinkAccount); ok || err != nil {
+		if _, ok, err := c.attempt.FindLink(hash[:], fsm.LinkAccount); ok || err != nil {
 			return hash[:], err
 		}
 	}
@@ -128,7 +128,7 @@ func (s *Service) BeginBrowser(ctx context.Context, req *hizov1.BeginSSORequest)
 	if err != nil {
 		return nil, err
 	}
-	link, err := c.link(req.GetLinkCode())
+	link, err := c.checkLink(req.GetLinkCode())
 	if err != nil {
 		return nil, c.fail(ctx, err)
 	}
@@ -158,7 +158,7 @@ func (s *Service) BeginDevice(ctx context.Context, req *hizov1.BeginSSORequest) 
 	if err != nil {
 		return nil, err
 	}
-	link, err := c.link(req.GetLinkCode())
+	link, err := c.checkLink(req.GetLinkCode())
 	if err != nil {
 		return nil, c.fail(ctx, err)
 	}
@@ -214,7 +214,7 @@ func (c *ssoCall) logIn(ctx context.Context, p *sso.Person, ttl time.Duration) (
 	var account fsm.SSOAccount
 	l.Verify = func(_ context.Context, a *gate.Attempt) (_ bool, err error) {
 		var why issuer.Why
-		account, why, err = c.account(a, p)
+		account, why, err = c.resolveAccount(a, p)
 		l.Account, l.DenialReason, l.DenialError = name.Principal{Kind: name.KindUser, Name: account.User}, string(why), errSSO(why)
 		return why == "" && err == nil, err
 	}
@@ -233,7 +233,7 @@ func (c *ssoCall) logIn(ctx context.Context, p *sso.Person, ttl time.Duration) (
 
 // resolveAccount finds the binding of a provider account, or creates one from a link. Apply checks
 // again that it is valid.
-func (c *ssoCall) account(attempt *gate.Attempt, p *sso.Person) (a fsm.SSOAccount, _ issuer.Why, err error) {
+func (c *ssoCall) resolveAccount(attempt *gate.Attempt, p *sso.Person) (a fsm.SSOAccount, _ issuer.Why, err error) {
 	if attempt.DependOn(fsm.ObjSSO); attempt.Store.Index(fsm.ObjSSO) != c.Version {
 		return a, sso.Changed, nil
 	}

@@ -112,10 +112,10 @@ func (s *Service) PutProvider(ctx context.Context, req *hizov1.PutProviderReques
 	if err != nil {
 		return nil, err
 	}
-	return s.providerOut(p), nil
+	return s.providerToProto(p), nil
 }
 
-func (s *Service) providerOut(p fsm.SSOProvider) *hizov1.SSOProvider {
+func (s *Service) providerToProto(p fsm.SSOProvider) *hizov1.SSOProvider {
 	return &hizov1.SSOProvider{
 		Url: p.URL, ClientId: p.ClientID, Ca: p.CA, AllowLocal: p.Local, DeviceCode: p.DeviceCode, DeviceCodeForEngineers: p.DeviceEngineers,
 		By: p.By, RedirectUrl: s.redirectURL,
@@ -129,14 +129,14 @@ func (s *Service) GetProvider(ctx context.Context, _ *hizov1.GetProviderRequest)
 		if !ok {
 			return nil, errNoProvider()
 		}
-		return s.providerOut(p), nil
+		return s.providerToProto(p), nil
 	})
 }
 
 // DeleteProvider disables single sign-on.
 func (s *Service) DeleteProvider(ctx context.Context, req *hizov1.DeleteProviderRequest) (*hizov1.DeleteProviderResponse, error) {
 	_, err := s.gate.Do(ctx, &gate.Call{
-		Mutation: req, Subjects: onSSO(policy.IssuerDelete),
+		Mutation: req, Subjects: onSSO(policy.IssuerDelete), Object: "single sign-on provider",
 		Body: func(*gate.Attempt) (fsm.Body, error) { return &fsm.SSODelete{}, nil },
 	})
 	return &hizov1.DeleteProviderResponse{}, err
@@ -159,7 +159,7 @@ func (s *Service) Unbind(ctx context.Context, req *hizov1.UnbindRequest) (*hizov
 		return nil, err
 	}
 	_, err = s.gate.Do(ctx, &gate.Call{
-		Mutation: req, Subjects: request.OnSSOAccount(p),
+		Mutation: req, Subjects: request.OnSSOAccount(p), Object: "single sign-on account of " + p.String(),
 		Body: func(*gate.Attempt) (fsm.Body, error) { return &fsm.SSOUnbind{User: p.Name}, nil },
 	})
 	return &hizov1.UnbindResponse{}, err

@@ -45,7 +45,7 @@ func (s *Service) ReleaseUpstream(ctx context.Context, req *hizov1.ReleaseUpstre
 	if err != nil {
 		return nil, err
 	}
-	release := &hizov1.UpstreamRelease{Upstream: upstreamOut(u.Stored), Fields: map[string][]byte{}}
+	release := &hizov1.UpstreamRelease{Upstream: upstreamToProto(u.Stored), Fields: map[string][]byte{}}
 	if u.Stored.Secret != "" {
 		data, err := res.Released(1)
 		if err != nil {
@@ -73,8 +73,8 @@ func (s *Service) ReleaseUpstream(ctx context.Context, req *hizov1.ReleaseUpstre
 }
 
 const (
-	awaitLongest = 2 * time.Second        // well below the client's per-attempt timeout
-	awaitLook    = 500 * time.Millisecond // interval for checking what changes without a log entry: the time and the leader
+	awaitLongest      = 2 * time.Second        // well below the client's per-attempt timeout
+	awaitPollInterval = 500 * time.Millisecond // interval for checking what changes without a log entry: the time and the leader
 )
 
 // AwaitUpstream is a long poll that tells a broker about a change, or confirms its permission. A
@@ -106,7 +106,7 @@ func (s *Service) AwaitUpstream(ctx context.Context, req *hizov1.AwaitUpstreamRe
 		outdated, stop := a.Store.Outdated(readSet...)
 		select {
 		case <-outdated:
-		case <-time.After(min(awaitLook, time.Until(end))):
+		case <-time.After(min(awaitPollInterval, time.Until(end))):
 		case <-ctx.Done():
 			err = ctx.Err()
 		case <-s.ctx.Done():

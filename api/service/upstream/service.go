@@ -59,7 +59,7 @@ func (s *Service) PutUpstream(ctx context.Context, req *hizov1.PutUpstreamReques
 	if err != nil {
 		return nil, err
 	}
-	u, err := upstreamOf(req)
+	u, err := parseUpstream(req)
 	if err != nil {
 		return nil, err
 	}
@@ -83,11 +83,11 @@ func (s *Service) PutUpstream(ctx context.Context, req *hizov1.PutUpstreamReques
 	if err != nil {
 		return nil, err
 	}
-	return shownUpstream(res.Store, n)
+	return loadUpstream(res.Store, n)
 }
 
 // parseUpstream validates a request and converts it to an upstream.
-func upstreamOf(req *hizov1.PutUpstreamRequest) (fsm.Upstream, error) {
+func parseUpstream(req *hizov1.PutUpstreamRequest) (fsm.Upstream, error) {
 	u := fsm.Upstream{
 		Vault: req.GetVault(), Name: req.GetName(), Kind: req.GetKind(), Options: fsm.NewTargetOptions(req.GetOptions()), RecordEach: req.GetRecordEach(),
 	}
@@ -127,7 +127,7 @@ func checkUpstream(a *gate.Attempt, u fsm.Upstream) error {
 	}
 	current, err := a.OpenDraft(fsm.Ref{Vault: u.Vault, Path: u.Secret})
 	if err != nil {
-		return apierror.About(err, u.Vault+"/"+u.Secret)
+		return apierror.WithObject(err, "current version of secret "+u.Vault+"/"+u.Secret)
 	}
 	defer current.Wipe()
 	used := grant.UsedFields(u)
@@ -137,15 +137,15 @@ func checkUpstream(a *gate.Attempt, u fsm.Upstream) error {
 	return nil
 }
 
-func shownUpstream(store *fsm.Store, n name.Upstream) (*hizov1.Upstream, error) {
+func loadUpstream(store *fsm.Store, n name.Upstream) (*hizov1.Upstream, error) {
 	u, ok := store.Upstream(n.Vault, n.Name)
 	if !ok {
 		return nil, request.UpstreamNotFound(n)
 	}
-	return upstreamOut(u), nil
+	return upstreamToProto(u), nil
 }
 
-func upstreamOut(u fsm.Upstream) *hizov1.Upstream {
+func upstreamToProto(u fsm.Upstream) *hizov1.Upstream {
 	out := &hizov1.Upstream{Vault: u.Vault, Name: u.Name, Kind: u.Kind, Options: u.Options.Map(), RecordEach: u.RecordEach, By: u.By, Revision: u.Changed}
 	if u.Secret != "" {
 		out.Secret = u.Vault + "/" + u.Secret
@@ -165,9 +165,9 @@ func (s *Service) ListUpstreams(ctx context.Context, req *hizov1.ListUpstreamsRe
 	t.Name = req.GetVault()
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(res *gate.Result) (*hizov1.ListUpstreamsResponse, error) {
 		if _, ok := res.Store.Vault(req.GetVault()); !ok {
-			return nil, apierror.New(hizov1.ReasonNotFound)
+			return nil, apierror.WithObject(apierror.New(hizov1.ReasonNotFound), "vault "+req.GetVault())
 		}
-		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), res.Store.UpstreamsAfter(req.GetVault(), req.GetAfter()), upstreamOut)
+		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), res.Store.UpstreamsAfter(req.GetVault(), req.GetAfter()), upstreamToProto)
 		return &hizov1.ListUpstreamsResponse{Upstreams: items, Next: next}, nil
 	})
 }
@@ -179,7 +179,7 @@ func (s *Service) GetUpstream(ctx context.Context, req *hizov1.UpstreamRequest) 
 		return nil, err
 	}
 	call := &gate.Call{Subjects: []gate.Subject{request.OnUpstream(policy.UpstreamList, n)}}
-	return gate.Read(ctx, s.gate, call, func(res *gate.Result) (*hizov1.Upstream, error) { return shownUpstream(res.Store, n) })
+	return gate.Read(ctx, s.gate, call, func(res *gate.Result) (*hizov1.Upstream, error) { return loadUpstream(res.Store, n) })
 }
 
 // DeleteUpstream removes an upstream. Its brokers learn that from AwaitUpstream.

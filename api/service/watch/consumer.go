@@ -28,7 +28,7 @@ const (
 )
 
 // checkConsumerID validates the id that a process has chosen.
-func consumerID(id string) error {
+func checkConsumerID(id string) error {
 	if id == "" || len(id) > fsm.MaxConsumerID {
 		return apierror.Invalid("id", "a consumer has an id of 1 to %d characters", fsm.MaxConsumerID)
 	}
@@ -67,7 +67,7 @@ func (s *Service) parseUses(list []*hizov1.ConsumerUse) ([]fsm.Use, []gate.Subje
 
 // RegisterConsumer registers a consumer of the caller, or replaces what it uses.
 func (s *Service) RegisterConsumer(ctx context.Context, req *hizov1.RegisterConsumerRequest) (*hizov1.RegisterConsumerResponse, error) {
-	if err := consumerID(req.GetId()); err != nil {
+	if err := checkConsumerID(req.GetId()); err != nil {
 		return nil, err
 	}
 	ttl := time.Duration(req.GetTtlSeconds()) * time.Second
@@ -103,7 +103,7 @@ func (s *Service) RegisterConsumer(ctx context.Context, req *hizov1.RegisterCons
 
 // AckConsumer records the versions that a consumer uses now. Without any versions it is a heartbeat.
 func (s *Service) AckConsumer(ctx context.Context, req *hizov1.AckConsumerRequest) (*hizov1.AckConsumerResponse, error) {
-	if err := consumerID(req.GetId()); err != nil {
+	if err := checkConsumerID(req.GetId()); err != nil {
 		return nil, err
 	}
 	uses, subjects, err := s.parseUses(req.GetUses())
@@ -115,7 +115,8 @@ func (s *Service) AckConsumer(ctx context.Context, req *hizov1.AckConsumerReques
 	}
 	res, err := s.gate.Do(ctx, &gate.Call{
 		Prepare: func(a *gate.Attempt) error { return grant.SetConsumerSubjects(a, subjects) }, Detail: "use " + req.GetId(),
-		Body: func(*gate.Attempt) (fsm.Body, error) { return &fsm.ConsumerAck{ID: req.GetId(), Uses: uses}, nil },
+		Object: "consumer " + req.GetId() + ", or a secret version that it reports,",
+		Body:   func(*gate.Attempt) (fsm.Body, error) { return &fsm.ConsumerAck{ID: req.GetId(), Uses: uses}, nil },
 	})
 	if err != nil {
 		return nil, err
@@ -231,11 +232,12 @@ func (s *Service) FlushHeartbeats(ctx context.Context) {
 
 // LeaveConsumer unregisters one of the caller's consumers.
 func (s *Service) LeaveConsumer(ctx context.Context, req *hizov1.LeaveConsumerRequest) (*hizov1.LeaveConsumerResponse, error) {
-	if err := consumerID(req.GetId()); err != nil {
+	if err := checkConsumerID(req.GetId()); err != nil {
 		return nil, err
 	}
 	_, err := s.gate.Do(ctx, &gate.Call{
 		Self: policy.Consume, Detail: "leave " + req.GetId(),
+		Object: "consumer " + req.GetId(),
 		Prepare: func(a *gate.Attempt) error {
 			_, a.Entitled = a.Store.Consumer(a.Caller.Name, req.GetId())
 			if a.Caller.Principal.Kind != name.KindUser {
@@ -280,7 +282,7 @@ func (s *Service) ListConsumers(ctx context.Context, req *hizov1.ListConsumersRe
 			return nil, apierror.New(hizov1.ReasonNotFound)
 		}
 		now := res.Store.Time()
-		list := request.OneByOne(string(after), func(after string, limit int) ([]fsm.Consumer, string) {
+		list := request.IterateIndex(string(after), func(after string, limit int) ([]fsm.Consumer, string) {
 			return res.Store.VaultConsumers(vault, path, after, limit)
 		})
 		items, next := request.FillPage(s.limits.NewPage(limit), list, func(c fsm.Consumer) *hizov1.ListConsumersResponse_Consumer {

@@ -208,9 +208,9 @@ func TestHubAfterRestores(t *testing.T) {
 	lost := fsm.Cursor{History: 0, Index: at.Index + 1000}
 	ahead := &reader{h: h, at: lost}
 	ahead.want(t, 1)
-	w := &watch{watched: &watched{}, result: &gate.Result{View: gate.View{Store: follower.store}}}
+	w := &watch{watchFilter: &watchFilter{}, result: &gate.Result{View: gate.View{Store: follower.store}}}
 	begun := time.Now()
-	if err := w.begin(t.Context(), EncodeCursor([16]byte{}, lost)); err != nil || w.at != lost || time.Since(begun) >= watchLook {
+	if err := w.begin(t.Context(), EncodeCursor([16]byte{}, lost)); err != nil || w.at != lost || time.Since(begun) >= watchCheckInterval {
 		t.Errorf("a watch from there: %v, at %+v, after %v", err, w.at, time.Since(begun))
 	}
 }

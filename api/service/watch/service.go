@@ -79,7 +79,7 @@ func (s *Service) Run(ctx context.Context) {
 }
 
 const (
-	watchLook = time.Second // interval at which the service checks the time, the leader and the seal state
+	watchCheckInterval = time.Second // interval at which the service checks the time, the leader and the seal state
 
 	// An idle stream sends its cursor once both this much time and this many unrelated events have
 	// passed. A reconnecting client then finds its cursor in the hub's buffer, and streams on a
@@ -91,7 +91,7 @@ const (
 // checkPeriodically checks, once for all watches, the conditions that can close a watch without a
 // state change. It runs until ctx is done.
 func (s *Service) checkPeriodically(ctx context.Context) {
-	tick := time.NewTicker(watchLook)
+	tick := time.NewTicker(watchCheckInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -114,11 +114,11 @@ func (s *Service) isLeaderless() bool {
 		return false
 	}
 	led := s.led.Load()
-	return led == nil || time.Since(*led) > s.limits.LoneWatch
+	return led == nil || time.Since(*led) > s.limits.LeaderlessWatch
 }
 
 // watchFilter selects the events of one stream.
-type watched struct {
+type watchFilter struct {
 	exact      map[string]bool // VAULT/PATH
 	prefixes   []watchedPrefix
 	pipeline   bool // the caller's pipeline
@@ -128,7 +128,7 @@ type watched struct {
 
 type watchedPrefix struct{ vault, path string }
 
-func (w *watched) topics() (topics []topic) {
+func (w *watchFilter) topics() (topics []topic) {
 	for secret := range w.exact {
 		vault, path, _ := strings.Cut(secret, "/")
 		topics = append(topics, topic{topicPath, vault, path})
@@ -153,8 +153,8 @@ func watchSecret(vault, path string) gate.Subject {
 }
 
 // parseFilters checks what a client wants to watch.
-func (s *Service) parseFilters(req *hizov1.WatchRequest) (*watched, error) {
-	w := &watched{exact: make(map[string]bool), pipeline: req.GetPipeline(), injectable: req.GetInjectable()}
+func (s *Service) parseFilters(req *hizov1.WatchRequest) (*watchFilter, error) {
+	w := &watchFilter{exact: make(map[string]bool), pipeline: req.GetPipeline(), injectable: req.GetInjectable()}
 	if w.injectable && (w.pipeline || len(req.GetFilters()) > 0) {
 		return nil, apierror.Invalid("injectable", "watch the injectable secrets on a stream of their own")
 	}
@@ -191,7 +191,7 @@ func (s *Service) parseFilters(req *hizov1.WatchRequest) (*watched, error) {
 
 // watch is one open stream.
 type watch struct {
-	*watched
+	*watchFilter
 	s       *Service
 	call    *gate.Call // the call that opened the stream
 	result  *gate.Result
@@ -244,7 +244,7 @@ func (s *Service) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreamingSer
 	if err != nil {
 		return err
 	}
-	k := &watch{watched: w, s: s, call: open, result: res, own: own, out: newSender(ctx, stream, s.limits.SlowWatch)}
+	k := &watch{watchFilter: w, s: s, call: open, result: res, own: own, out: newSender(ctx, stream, s.limits.SlowWatch)}
 	k.alarm.beatTime = time.Now().Add(watchBeat) // the first heartbeat needs no events: it tells the client that its cursor was accepted
 	if err := k.begin(ctx, req.GetCursor()); err != nil {
 		return err
@@ -267,7 +267,7 @@ func (k *watch) begin(ctx context.Context, cursor string) error {
 	if at.History != k.result.Store.EventsEnd().History {
 		return nil // the first read triggers a resync
 	}
-	wait, cancel := context.WithTimeout(ctx, watchLook)
+	wait, cancel := context.WithTimeout(ctx, watchCheckInterval)
 	defer cancel()
 	for {
 		changed := k.result.Store.Changed()
@@ -296,7 +296,7 @@ func (k *watch) run(ctx context.Context) error {
 			}
 			continue
 		}
-		told, err := k.filterEvents(ctx, events)
+		matched, err := k.filterEvents(ctx, events)
 		if err != nil {
 			return err
 		}
@@ -307,8 +307,8 @@ func (k *watch) run(ctx context.Context) error {
 			}
 			continue
 		}
-		if len(told) > 0 || k.alarm.beatDue(time.Now(), count) {
-			if err := k.send(&hizov1.WatchResponse{Events: told}); err != nil {
+		if len(matched) > 0 || k.alarm.beatDue(time.Now(), count) {
+			if err := k.send(&hizov1.WatchResponse{Events: matched}); err != nil {
 				return err
 			}
 		}
@@ -325,7 +325,7 @@ func (k *watch) run(ctx context.Context) error {
 // count.
 func (k *watch) sleep(ctx context.Context, sub *subscriber, count uint64) error {
 	var outdated <-chan struct{}
-	if time.Since(k.wokenAt) < watchLook {
+	if time.Since(k.wokenAt) < watchCheckInterval {
 		k.alarm.recheck = 0 // wake at the next periodic check, or 500 policy changes in a row would wake every watch 500 times
 	} else {
 		var stop func()
@@ -354,8 +354,8 @@ func (k *watch) send(m *hizov1.WatchResponse) error {
 
 // sendPosition sends the current versions of the watched secrets. The cursor is taken earlier, so a
 // change in between is also sent as an event.
-func (k *watch) sendPosition(ctx context.Context, startOver bool) error {
-	p := &hizov1.WatchResponse_Position{Resync: startOver}
+func (k *watch) sendPosition(ctx context.Context, resync bool) error {
+	p := &hizov1.WatchResponse_Position{Resync: resync}
 	for _, t := range k.subjects {
 		vault, path, _ := strings.Cut(t.Name, "/")
 		if k.exact[t.Name] {
@@ -381,7 +381,7 @@ func (k *watch) filterEvents(ctx context.Context, events []fsm.Event) ([]*hizov1
 		return nil, err
 	}
 	k.readSet, k.alarm.recheck = a.Validity()
-	var told []*hizov1.WatchResponse_Event
+	var matched []*hizov1.WatchResponse_Event
 	for i := range events {
 		e := &events[i]
 		ok, err := k.matchesEvent(a, e)
@@ -389,12 +389,12 @@ func (k *watch) filterEvents(ctx context.Context, events []fsm.Event) ([]*hizov1
 			return nil, err
 		}
 		if ok {
-			told = append(told, &hizov1.WatchResponse_Event{
+			matched = append(matched, &hizov1.WatchResponse_Event{
 				Kind: eventText[e.Kind], Vault: e.Vault, Path: e.Path, Version: e.Version, TimeUnixMs: e.Time,
 			})
 		}
 	}
-	return told, nil
+	return matched, nil
 }
 
 // matchesEvent reports whether an event belongs to the stream.

@@ -29,7 +29,7 @@ def test_values(cluster, secret, job, transport, tmp_path):
 
 
 def test_errors_have_a_reason_and_a_next_step(cluster, secret, transport):
-    with pytest.raises(hizo.Denied, match="may not inject ml/other") as caught:
+    with pytest.raises(hizo.Denied, match="cannot inject ml/other") as caught:
         hizo.get("ml/other#password")
     error = pickle.loads(pickle.dumps(caught.value))  # as on the way out of a worker
     assert error.reason == "PERMISSION_DENIED"

@@ -15,7 +15,7 @@ import (
 )
 
 // maxListItems limits each list in the response of Get.
-const maxHeld = 100
+const maxListItems = 100
 
 // Get returns a principal with its pipelines, policies, credentials and consumers.
 func (s *Service) Get(ctx context.Context, req *hizov1.GetIdentityRequest) (*hizov1.GetIdentityResponse, error) {
@@ -36,7 +36,7 @@ func (s *Service) Get(ctx context.Context, req *hizov1.GetIdentityRequest) (*hiz
 		if err != nil {
 			return nil, err
 		}
-		out := &hizov1.GetIdentityResponse{Identity: identityOut(res.Store, p), Credentials: credentialsOf(res, p)}
+		out := &hizov1.GetIdentityResponse{Identity: identityToProto(res.Store, p), Credentials: credentialsOf(res, p)}
 		if pipeline, ok := res.Store.PipelineOf(p.String()); ok {
 			out.Pipelines = []string{pipeline.Vault + "/" + pipeline.Name}
 		}
@@ -50,10 +50,10 @@ func (s *Service) Get(ctx context.Context, req *hizov1.GetIdentityRequest) (*hiz
 				}
 			}
 		}
-		consumers := res.Store.ConsumersOf(p.String(), maxHeld+1)
-		out.More = max(len(consumers), len(out.Credentials), len(out.Policies), len(out.Pipelines)) > maxHeld
-		out.Credentials, out.Policies, out.Pipelines = firstHeld(out.Credentials), firstHeld(out.Policies), firstHeld(out.Pipelines)
-		for _, c := range firstHeld(consumers) {
+		consumers := res.Store.ConsumersOf(p.String(), maxListItems+1)
+		out.More = max(len(consumers), len(out.Credentials), len(out.Policies), len(out.Pipelines)) > maxListItems
+		out.Credentials, out.Policies, out.Pipelines = truncateList(out.Credentials), truncateList(out.Policies), truncateList(out.Pipelines)
+		for _, c := range truncateList(consumers) {
 			if may, _ := a.Allows(gate.Subject{Action: policy.ConsumerList, Resource: policy.Vault(c.Vault), Name: c.Vault}); may {
 				out.Consumers = append(out.Consumers, &hizov1.GetIdentityResponse_Consumer{
 					Id: c.ID, Secret: c.Vault + "/" + c.Path, Version: c.Version, SeenUnix: c.Seen / 1000,
@@ -69,7 +69,7 @@ func (s *Service) Get(ctx context.Context, req *hizov1.GetIdentityRequest) (*hiz
 	})
 }
 
-func firstHeld[T any](list []T) []T { return list[:min(len(list), maxHeld)] }
+func truncateList[T any](list []T) []T { return list[:min(len(list), maxListItems)] }
 
 // credentialsOf lists a principal's valid certificates, secret ids and tokens.
 func credentialsOf(res *gate.Result, p name.Principal) (out []*hizov1.GetIdentityResponse_Credential) {
@@ -86,7 +86,7 @@ func credentialsOf(res *gate.Result, p name.Principal) (out []*hizov1.GetIdentit
 			add(grantSecretID, "logins left: "+strconv.Itoa(int(left)), id.Expires)
 		}
 	}
-	for _, t := range res.Store.TokensOf(p.String(), res.Now, maxHeld+1) {
+	for _, t := range res.Store.TokensOf(p.String(), res.Now, maxListItems+1) {
 		detail := []string{"by " + t.Method}
 		if t.Issuer != "" { // the claims of other logins are hashes of credentials
 			detail = append(detail, "issuer "+t.Issuer)

@@ -17,13 +17,13 @@ import (
 
 // maxResources limits the resources in one GetPermissions call. A secret costs up to seven policy
 // evaluations, and a vault up to 130.
-const maxRights = 16
+const maxResources = 16
 
 // GetPermissions returns the caller's permissions on vaults and secrets, without revealing whether
 // they exist.
 func (s *Service) GetPermissions(ctx context.Context, req *hizov1.GetPermissionsRequest) (*hizov1.GetPermissionsResponse, error) {
-	if len(req.GetResources()) > maxRights {
-		return nil, apierror.Invalid("resources", "ask about at most %d at a time", maxRights)
+	if len(req.GetResources()) > maxResources {
+		return nil, apierror.Invalid("resources", "ask about at most %d at a time", maxResources)
 	}
 	out := &hizov1.GetPermissionsResponse{}
 	_, err := s.gate.Do(ctx, &gate.Call{Self: policy.PolicyExplain, Detail: "own rights", Body: func(a *gate.Attempt) (fsm.Body, error) {

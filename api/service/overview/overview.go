@@ -19,44 +19,44 @@ import (
 
 // Thresholds for items that need attention. They are documented in docs/web.md.
 const (
-	nowPerKind  = 20
-	sealWarning = 14 * 24 * time.Hour
-	oldBackup   = 48 * time.Hour // same as the shipped alert rule
+	maxItemsPerKind = 20
+	sealWarning     = 14 * 24 * time.Hour
+	oldBackup       = 48 * time.Hour // same as the shipped alert rule
 
 	burstSize    = 10 // denials of one identity
 	burstWindow  = 10 * time.Minute
 	burstRecords = 5000 // search only the newest records, so that latency does not grow with load
 )
 
-type nowItem = hizov1.GetOverviewResponse_Item
+type overviewItem = hizov1.GetOverviewResponse_Item
 
 // GetOverview lists the items that need attention. Its cost does not depend on the number of
 // secrets.
 func (s *Service) GetOverview(ctx context.Context, _ *hizov1.GetOverviewRequest) (*hizov1.GetOverviewResponse, error) {
-	return overview(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.Now)}}, func(v *callerView) *hizov1.GetOverviewResponse {
+	return readVisible(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.Now)}}, func(v *callerView) *hizov1.GetOverviewResponse {
 		out, status := &hizov1.GetOverviewResponse{TimeUnix: v.Now / 1000}, s.node.Status()
-		part := func(kind string, right policy.Action, collect func() []*nowItem) {
+		part := func(kind string, right policy.Action, collect func() []*overviewItem) {
 			if !v.may(right) {
 				return
 			}
 			items := collect()
 			slices.SortStableFunc(items, failingFirst)
-			shown := items[:min(len(items), nowPerKind)]
+			shown := items[:min(len(items), maxItemsPerKind)]
 			for _, item := range shown {
 				item.Kind = kind
 			}
 			out.Items, out.Checked = append(out.Items, shown...), append(out.Checked, kind)
 			out.Omitted += uint32(len(items) - len(shown))
 		}
-		part("node", policy.ClusterMembers, func() []*nowItem { return v.waitingNodes(status) })
+		part("node", policy.ClusterMembers, func() []*overviewItem { return v.waitingNodes(status) })
 		part("rotation", policy.RotationList, v.waitingRotations)
 		part("lease", policy.LeaseDeadList, v.waitingLeases)
 		part("pipeline", policy.PipelineList, v.waitingPipelines)
 		part("shares", policy.KeysConfirm, v.waitingShares)
-		part("backup", policy.BackupList, func() []*nowItem { return v.waitingBackup(status) })
+		part("backup", policy.BackupList, func() []*overviewItem { return v.waitingBackup(status) })
 		part("sink", policy.SinkList, v.waitingSinks)
-		part("refusals", policy.AuditRead, func() []*nowItem {
-			items, err := v.bursts(ctx)
+		part("refusals", policy.AuditRead, func() []*overviewItem {
+			items, err := v.denialBursts(ctx)
 			if err != nil && ctx.Err() == nil {
 				s.log.Warn("the newest audit records could not be read", "error", err)
 				out.Unavailable = append(out.Unavailable, "refusals")
@@ -68,7 +68,7 @@ func (s *Service) GetOverview(ctx context.Context, _ *hizov1.GetOverviewRequest)
 	})
 }
 
-func failingFirst(a, b *nowItem) int {
+func failingFirst(a, b *overviewItem) int {
 	switch {
 	case a.Failing == b.Failing:
 		return 0
@@ -78,16 +78,16 @@ func failingFirst(a, b *nowItem) int {
 	return 1
 }
 
-func (s *callerView) waitingNodes(status cluster.Status) (items []*nowItem) {
+func (s *callerView) waitingNodes(status cluster.Status) (items []*overviewItem) {
 	for _, m := range status.Members {
-		item := &nowItem{Name: m.ID, Command: "hizo cluster members"}
+		item := &overviewItem{Name: m.ID, Command: "hizo cluster members"}
 		switch {
 		case m.Quarantined:
 			item.Text = "The node is in quarantine. Lift that, or remove the node."
 		case !m.Approved:
 			item.Text = "The node has joined, and waits for a SecurityEngineer to approve it."
 		case m.UnreachableFor > 0:
-			item.Text, item.Failing, item.SinceUnix = "The node does not answer the leader.", true, (s.Now-m.UnreachableFor.Milliseconds())/1000
+			item.Text, item.Failing, item.SinceUnix = "The leader cannot reach the node.", true, (s.Now-m.UnreachableFor.Milliseconds())/1000
 		default:
 			continue
 		}
@@ -96,10 +96,10 @@ func (s *callerView) waitingNodes(status cluster.Status) (items []*nowItem) {
 	return items
 }
 
-func (s *callerView) waitingRotations() (items []*nowItem) {
+func (s *callerView) waitingRotations() (items []*overviewItem) {
 	for _, r := range s.Store.RotationsAfter("", "") {
 		name, graceEnds := r.Vault+"/"+r.Path, r.Attempt.Promoted+r.Grace
-		item := &nowItem{Name: name, Command: "hizo rotation status " + name}
+		item := &overviewItem{Name: name, Command: "hizo rotation status " + name}
 		if r.Failure != "" {
 			item.Text, item.Failing, item.SinceUnix = "The rotation fails: "+r.Failure, true, r.FailedAt/1000
 		} else if r.Attempt.State == fsm.RotationPromoted && r.Wait && graceEnds <= s.Now {
@@ -114,10 +114,10 @@ func (s *callerView) waitingRotations() (items []*nowItem) {
 	return items
 }
 
-func (s *callerView) waitingLeases() (items []*nowItem) {
+func (s *callerView) waitingLeases() (items []*overviewItem) {
 	dead, _ := s.Store.IrrevocableLeases("", scanBatch)
 	for _, l := range dead {
-		items = append(items, &nowItem{
+		items = append(items, &overviewItem{
 			Name: l.Principal, Failing: true, Command: "hizo lease failed list",
 			Text: fmt.Sprintf("The user %s of %s/%s could not be dropped: %s", l.Username, l.Vault, l.Role, l.LastError),
 		})
@@ -125,7 +125,7 @@ func (s *callerView) waitingLeases() (items []*nowItem) {
 	return items
 }
 
-func (s *callerView) waitingPipelines() (items []*nowItem) {
+func (s *callerView) waitingPipelines() (items []*overviewItem) {
 	for name, p := range s.pipelinesAfter("") {
 		for _, v := range p.Variables {
 			item := s.waitingVariable(v)
@@ -138,57 +138,57 @@ func (s *callerView) waitingPipelines() (items []*nowItem) {
 	return items
 }
 
-func (s *callerView) waitingVariable(v fsm.PipelineVariable) *nowItem {
+func (s *callerView) waitingVariable(v fsm.PipelineVariable) *overviewItem {
 	sealed, err := sealedvalue.Parse(string(v.SealedValue))
 	if err != nil {
 		return nil // the pipeline stores no sealed value for it
 	}
 	switch warned := sealed.Expires - int64(sealWarning.Seconds()); {
 	case s.Now/1000 >= sealed.Expires:
-		return &nowItem{Text: "The sealed value of " + v.Name + " has expired. Seal it anew.", Failing: true, SinceUnix: sealed.Expires}
+		return &overviewItem{Text: "The encrypted variable " + v.Name + " has expired. Encrypt it again.", Failing: true, SinceUnix: sealed.Expires}
 	case s.Now/1000 >= warned:
-		return &nowItem{Text: "The sealed value of " + v.Name + " expires at " + request.FormatTime(sealed.Expires*1000) + ". Seal it anew."}
+		return &overviewItem{Text: "The encrypted variable " + v.Name + " expires at " + request.FormatTime(sealed.Expires*1000) + ". Encrypt it again."}
 	}
 	return nil
 }
 
-func (s *callerView) waitingShares() []*nowItem {
+func (s *callerView) waitingShares() []*overviewItem {
 	next, current := s.Store.OperatorSets()
 	set := cmp.Or(next, current)
 	if set == nil || !slices.Contains(set.Confirmed, 0) {
 		return nil
 	}
 	confirmed := slices.DeleteFunc(slices.Clone(set.Confirmed), func(at int64) bool { return at == 0 })
-	return []*nowItem{{
+	return []*overviewItem{{
 		Text:      fmt.Sprintf("%d of %d operators have confirmed their new share.", len(confirmed), len(set.Recipients)),
 		SinceUnix: set.Proposed / 1000, Command: "hizo operator shares",
 	}}
 }
 
-func (s *callerView) waitingBackup(status cluster.Status) []*nowItem {
+func (s *callerView) waitingBackup(status cluster.Status) []*overviewItem {
 	switch last, _ := s.Store.LastBackup(); {
 	case status.Development:
 	case last.Verified == 0:
-		return []*nowItem{{Text: "The cluster has no verified backup.", Command: "hizo backup create"}}
+		return []*overviewItem{{Text: "The cluster has no verified backup.", Command: "hizo backup create"}}
 	case s.Now-last.Verified > oldBackup.Milliseconds():
-		return []*nowItem{{Text: "The newest verified backup is more than two days old.", SinceUnix: last.Verified / 1000, Command: "hizo backup create"}}
+		return []*overviewItem{{Text: "The newest verified backup is more than two days old.", SinceUnix: last.Verified / 1000, Command: "hizo backup create"}}
 	}
 	return nil
 }
 
-func (s *callerView) waitingSinks() (items []*nowItem) {
+func (s *callerView) waitingSinks() (items []*overviewItem) {
 	for _, c := range s.Store.SinkChanges() {
 		text := c.By + " has proposed to change an audit sink or the retention. A second person has to confirm or cancel that."
 		if c.Confirmation.By != "" {
 			text = "A change of an audit sink or the retention takes effect at " + request.FormatTime(c.Confirmation.Due) + ", unless somebody cancels it."
 		}
-		items = append(items, &nowItem{Name: c.ID, Text: text, Command: "hizo audit sink list"})
+		items = append(items, &overviewItem{Name: c.ID, Text: text, Command: "hizo audit sink list"})
 	}
 	return items
 }
 
 // denialBursts finds the identities with many recent denials.
-func (s *callerView) bursts(ctx context.Context) (items []*nowItem, err error) {
+func (s *callerView) denialBursts(ctx context.Context) (items []*overviewItem, err error) {
 	end := s.Store.AuditSize()
 	newest := fsm.AuditSpan{From: max(s.Store.AuditFirst(), end-min(end, burstRecords)), To: end}
 	counts, first := map[string]uint32{}, map[string]int64{}
@@ -203,7 +203,7 @@ func (s *callerView) bursts(ctx context.Context) (items []*nowItem, err error) {
 	}
 	for _, who := range slices.Sorted(maps.Keys(counts)) {
 		if counts[who] >= burstSize {
-			items = append(items, &nowItem{
+			items = append(items, &overviewItem{
 				Name: who, Text: fmt.Sprintf("Refused %d times within ten minutes.", counts[who]), SinceUnix: first[who] / 1000,
 				Command: "hizo audit search --decision denied",
 			})

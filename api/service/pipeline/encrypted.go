@@ -24,7 +24,7 @@ import (
 // are unchanged, and values that a run could not decrypt are rejected. Each value has its own audit
 // record.
 func (s *Service) Reencrypt(ctx context.Context, req *hizov1.ReencryptRequest) (*hizov1.ReencryptResponse, error) {
-	re, err := s.newResealing(req)
+	re, err := s.newReencryption(req)
 	if err != nil {
 		return nil, err
 	}
@@ -38,7 +38,7 @@ func (s *Service) Reencrypt(ctx context.Context, req *hizov1.ReencryptRequest) (
 }
 
 // reencryption is one call of Reencrypt.
-type resealing struct {
+type reencryption struct {
 	*Service
 	named  name.PipelineName // empty: find the pipeline by key id
 	items  []*hizov1.ReencryptRequest_Item
@@ -50,8 +50,8 @@ type resealing struct {
 	out      []*hizov1.ReencryptResponse_Item
 }
 
-func (s *Service) newResealing(req *hizov1.ReencryptRequest) (*resealing, error) {
-	re := &resealing{Service: s, items: req.GetItems()}
+func (s *Service) newReencryption(req *hizov1.ReencryptRequest) (*reencryption, error) {
+	re := &reencryption{Service: s, items: req.GetItems()}
 	if req.GetVault() != "" || req.GetName() != "" {
 		var err error
 		if re.named, err = request.ParsePipeline(req.GetVault(), req.GetName()); err != nil {
@@ -59,7 +59,7 @@ func (s *Service) newResealing(req *hizov1.ReencryptRequest) (*resealing, error)
 		}
 	}
 	if n := len(re.items); n == 0 || n > s.limits.Refs {
-		return nil, apierror.Invalid("items", "from 1 to %d sealed values at a time", s.limits.Refs)
+		return nil, apierror.Invalid("items", "from 1 to %d encrypted variables at a time", s.limits.Refs)
 	}
 	for _, item := range re.items {
 		if _, err := name.Variable(item.GetVariable()); err != nil {
@@ -76,7 +76,7 @@ func (s *Service) newResealing(req *hizov1.ReencryptRequest) (*resealing, error)
 
 // prepare finds the pipeline. If the request names none, it searches by key id, but only for
 // callers who may see all pipelines.
-func (re *resealing) prepare(a *gate.Attempt) error {
+func (re *reencryption) prepare(a *gate.Attempt) error {
 	where := re.named
 	if where == (name.PipelineName{}) && (slices.Contains(a.Caller.Roles, policy.PipelineOwner) || slices.Contains(a.Caller.Roles, policy.SecurityEngineer)) {
 		for _, p := range a.Store.Pipelines("", "", math.MaxInt) {
@@ -108,13 +108,13 @@ func (re *resealing) prepare(a *gate.Attempt) error {
 	return nil
 }
 
-func (re *resealing) body(a *gate.Attempt) (fsm.Body, error) {
+func (re *reencryption) body(a *gate.Attempt) (fsm.Body, error) {
 	p := &re.pipeline
 	switch {
 	case !re.exists && re.named != (name.PipelineName{}):
 		return nil, request.PipelineNotFound(re.named)
 	case !re.exists:
-		return nil, apierror.NotFound("no pipeline of this cluster has the key %x: seal the value anew", re.sealed[0].KeyID)
+		return nil, apierror.NotFound("no pipeline of this cluster has the key %x: encrypt the value again", re.sealed[0].KeyID)
 	}
 	current := &p.Keys[len(p.Keys)-1]
 	pair, err := grant.PipelineKey(a.View, p, current)
@@ -156,7 +156,7 @@ func (s *Service) RevokeEncryptedVariable(ctx context.Context, req *hizov1.Revok
 	digest, expires := req.GetDigest(), int64(0)
 	switch {
 	case (req.GetEncrypted() == "") == (len(digest) == 0):
-		return nil, apierror.Invalid("encrypted", "give the sealed value or its digest")
+		return nil, apierror.Invalid("encrypted", "give the encrypted variable or its digest")
 	case req.GetEncrypted() != "":
 		sealed, err := sealedvalue.Parse(req.GetEncrypted())
 		if err != nil {
@@ -165,14 +165,15 @@ func (s *Service) RevokeEncryptedVariable(ctx context.Context, req *hizov1.Revok
 		sum := sealed.Digest()
 		digest, expires = sum[:], sealed.Expires
 	case len(digest) != sha256.Size:
-		return nil, apierror.Invalid("digest", "a digest is the SHA-256 of the sealed value's text: 64 hex digits")
+		return nil, apierror.Invalid("digest", "a digest is the SHA-256 of the encrypted variable's text: 64 hex digits")
 	}
 	_, err = s.gate.Do(ctx, &gate.Call{
 		Mutation: req,
 		Subjects: []gate.Subject{request.OnPipeline(policy.PipelineRevokeSeal, p, auditquery.SealedValueID(digest))},
+		Object:   "revocation of " + auditquery.SealedValueID(digest) + " in pipeline " + p.String(),
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
 			if expires != 0 && expires*1000 <= a.Now {
-				return nil, apierror.Newf(hizov1.ReasonExpired, "the sealed value has expired at %s and opens no more: there is nothing to revoke", request.FormatTime(expires*1000))
+				return nil, apierror.Newf(hizov1.ReasonExpired, "the encrypted variable has expired at %s and opens no more: there is nothing to revoke", request.FormatTime(expires*1000))
 			}
 			if _, ok := a.Store.Pipeline(p.Vault, p.Name); !ok {
 				return nil, request.PipelineNotFound(p)

@@ -1,0 +1,121 @@
+package api_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+	"google.golang.org/protobuf/types/dynamicpb"
+
+	"github.com/hizo/hizo/api/apitest"
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+// missingObjects lists, for each request, what the NOT_FOUND error of these RPCs must name. The vault
+// ml, the secret ml/db, the pipeline ml/train and the workload train exist.
+var missingObjects = []struct{ service, methods, request, want string }{
+	{"Secret", "Reveal Versions Delete Undelete Purge", `"vault":"ml","path":"x"`, "secret ml/x"},
+	{"Secret", "Destroy", `"vault":"ml","path":"x","versions":[1]`, "secret ml/x"},
+	{"Secret", "Reveal", `"vault":"ml","path":"db","version":9`, "version of secret ml/db"},
+	{"Secret", "Update", `"vault":"ml","path":"x","unset":["a"]`, "secret ml/x"},
+	{"Secret", "PutMetadata", `"vault":"ml","path":"x","must_exist":true`, "secret ml/x"},
+	{"Secret", "Fields", `"refs":[{"vault":"ml","path":"db"},{"vault":"ml","path":"x"}]`, "secret ml/x"},
+	{"Secret", "Put", `"vault":"x","path":"db","allow_empty":true`, "vault x"},
+	{"Secret", "List", `"vault":"x"`, "vault x"},
+	{"Identity", "DisableUser SetPassword", `"name":"x"`, "user x"},
+	{"Identity", "GrantRole", `"name":"x","role":"Auditor"`, "user x"},
+	{"Identity", "RevokeRole", `"name":"alice","role":"PipelineOwner"`, "role PipelineOwner of user/alice"},
+	{"Identity", "DisableWorkload", `"name":"x"`, "workload x"},
+	{"Identity", "CreateSecretID", `"workload":"x"`, "workload x"},
+	{"Identity", "Get", `"principal":"user/x"`, "user/x"},
+	{"Identity", "Stop", `"principal":"workload/x"`, "workload x"},
+	{"Identity", "ListGrants", `"user":"x"`, "user x"},
+	{"Identity", "RevokeGrant", `"user":"alice","grant":"policy/x"`, "policy/x"},
+	{"Policy", "GetPolicy DeletePolicy", `"name":"x"`, "policy x"},
+	{"Policy", "Who", `"resource":"ml/x"`, "secret ml/x"},
+	{"Cluster", "Quarantine Remove Promote Demote", `"node":"x"`, "node x"},
+	{"Cluster", "Approve", `"node":"x","key_fingerprint":"` + strings.Repeat("0", 64) + `"`, "node x"},
+	{"Issuer", "GetIssuer DeleteIssuer", `"name":"x"`, "issuer x"},
+	{"Issuer", "GetBinding DeleteBinding TestBinding", `"name":"x"`, "binding x"},
+	{"Issuer", "PutBinding", `"binding":{"name":"b","issuer":"x","workload":"train","match":[{"name":"a"}]}`, "issuer x"},
+	{"Key", "RotateVault", `"vault":"x"`, "vault x"},
+	{"Key", "Rotate SetKeySchedule", `"subject":"vault/x"`, "vault x"},
+	{"Lease", "GetRole DeleteRole", `"vault":"ml","name":"x"`, "lease role ml/x"},
+	{"Lease", "Get Revoke", `"id":"` + strings.Repeat("1", 32) + `"`, "lease 1111"},
+	{"Passkey", "GetPasskeys", `"user":"x"`, "user x"},
+	{"Passkey", "RevokePasskey", `"user":"alice","id":"x"`, "user/alice has no passkey"},
+	{"Pipeline", "GetPipeline Check DeletePipeline SetOffline GetPipelineKey RotatePipelineKey", `"vault":"ml","name":"x"`, "pipeline ml/x"},
+	{"Pipeline", "CreatePipeline", `"vault":"x","name":"p"`, "vault x"},
+	{"Pipeline", "SetIdentities", `"vault":"ml","name":"train","add":["x"]`, "workload x"},
+	{"Pipeline", "SetUsers", `"vault":"ml","name":"train","users":["x"]`, "user/x"},
+	{"Pipeline", "SetVariables", `"vault":"ml","name":"train","unset":["X"]`, "variable X"},
+	{"Pipeline", "RevokeEncryptedVariable", `"vault":"ml","name":"x","digest":"` + strings.Repeat("A", 43) + `="`, "pipeline ml/x"},
+	{"IDToken", "SetIDAudience", `"vault":"ml","pipeline":"train","audience":"x","remove":true`, "audience x"},
+	{"Rotation", "Get Run Reset DryRun Pause Resume History Delete", `"vault":"ml","path":"db"`, "rotation of secret ml/db"},
+	{"Rotation", "Set", `"vault":"x","path":"db"`, "vault x"},
+	{"Sink", "DeleteSink Resend", `"name":"x"`, "sink x"},
+	{"Sink", "ConfirmChange CancelChange", `"id":"1111111111111111"`, "change 1111"},
+	{"SSO", "Unbind", `"user":"x"`, "single sign-on account of user/x"},
+	{"Upstream", "GetUpstream DeleteUpstream", `"vault":"ml","name":"x"`, "upstream ml/x"},
+	{"Upstream", "ListUpstreams", `"vault":"x"`, "vault x"},
+	{"Watch", "ListConsumers", `"vault":"x"`, "vault x"},
+}
+
+// otherNamedMethods lists the RPCs that take a name and are not in missingObjects, by reason.
+var otherNamedMethods = map[string]string{
+	"logins do not disclose what exists": "Auth.Login Auth.LoginWorkload Auth.LoginToken Auth.LoginSPIFFE Auth.Enrol",
+	"the name is that of a new object": `Vault.CreateVault Identity.CreateUser Identity.CreateWorkload Policy.PutPolicy
+		Cluster.Init Cluster.CreateJoinToken Lease.PutRole Upstream.PutUpstream`,
+	"the name is a filter": `Audit.Search Audit.Who Audit.What Policy.Explain Identity.RevokeTokens Lease.ListRoles
+		Pipeline.ListPipelines Rotation.List`,
+	"the request needs a run, a key or a server": `Identity.IssueCertificate Cluster.Attest Cluster.TransferLeader
+		Lease.Issue Lease.Renew Passkey.CreateLink Pipeline.Reencrypt Rotation.Follow Upstream.ReleaseUpstream
+		Upstream.AwaitUpstream Upstream.RecordConnections Watch.RegisterConsumer Watch.AckConsumer Watch.LeaveConsumer`,
+}
+
+func TestNotFoundNamesTheObject(t *testing.T) {
+	c := apitest.StartAny(t, apitest.Options{})
+	c.Vault("ml")
+	c.Put("ml", "db", "password", "value")
+	c.Workload("train", "")
+	must(c.Engineer.Pipelines().CreatePipeline(t.Context(), &hizov1.CreatePipelineRequest{Vault: "ml", Name: "train"}))
+
+	var covered []string
+	for _, methods := range otherNamedMethods {
+		covered = append(covered, strings.Fields(methods)...)
+	}
+	for _, row := range missingObjects {
+		for method := range strings.FieldsSeq(row.methods) {
+			covered = append(covered, row.service+"."+method)
+			m := methodNamed(t, row.service+"Service."+method)
+			var req proto.Message = dynamicpb.NewMessage(m.Input())
+			if err := protojson.Unmarshal([]byte("{"+row.request+"}"), req); err != nil {
+				t.Fatal(m.FullName(), err)
+			}
+			err := c.Engineer.Invoke(t.Context(), "/hizo.v1."+row.service+"Service/"+method, req, dynamicpb.NewMessage(m.Output()))
+			if apitest.Reason(err) != hizov1.ReasonNotFound || !strings.Contains(err.Error(), row.want) {
+				t.Errorf("%s: got %v, want NOT_FOUND that names %q", m.FullName(), err, row.want)
+			}
+		}
+	}
+
+	names := []protoreflect.Name{"vault", "path", "name", "node", "user", "principal", "workload", "id"}
+	protoregistry.GlobalFiles.RangeFilesByPackage("hizo.v1", func(file protoreflect.FileDescriptor) bool {
+		for i := range file.Services().Len() {
+			service := file.Services().Get(i)
+			for j := range service.Methods().Len() {
+				m := service.Methods().Get(j)
+				takesName := slices.ContainsFunc(names, func(n protoreflect.Name) bool { return m.Input().Fields().ByName(n) != nil })
+				short := strings.TrimSuffix(string(service.Name()), "Service") + "." + string(m.Name())
+				if takesName && !slices.Contains(covered, short) {
+					t.Errorf("%s is in neither missingObjects nor otherNamedMethods", short)
+				}
+			}
+		}
+		return true
+	})
+}
