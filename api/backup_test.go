@@ -239,7 +239,7 @@ func TestDamagedBackupIsRefused(t *testing.T) {
 	}
 	other = trust
 	other.Cluster = strings.Repeat("ab", 16)
-	if _, err := verifyBackup(file, other); err == nil || !strings.Contains(err.Error(), "trusted is abab") {
+	if _, err := verifyBackup(file, other); err == nil || !strings.Contains(err.Error(), "the trust file is for abab") {
 		t.Errorf("another cluster: %v", err)
 	}
 }

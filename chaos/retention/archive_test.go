@@ -41,7 +41,7 @@ func TestNothingIsDroppedThatTheArchiveCannotShow(t *testing.T) {
 	for reason, damage := range map[string]func(first, second string) error{
 		"no such file":  func(first, _ string) error { return os.Remove(first) },
 		"other records": func(first, second string) error { return errors.Join(os.Remove(first), os.Link(second, first)) },
-		"forged": func(first, _ string) error {
+		"failed verification": func(first, _ string) error {
 			text, err := os.ReadFile(first)
 			return errors.Join(err, os.Remove(first), os.WriteFile(first, bytes.Replace(text, []byte("first"), []byte("frist"), 1), 0o600))
 		},

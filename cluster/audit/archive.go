@@ -53,7 +53,7 @@ func VerifyArchive(ctx context.Context, dir fs.FS, from State) (Report, error) {
 		}
 	}
 	if !found {
-		return Report{}, errors.New("the directory holds no object of an archive: name the directory that is called like the cluster's id")
+		return Report{}, errors.New("the directory contains no archive objects: pass the directory that is named after the cluster's ID")
 	}
 	return all, nil
 }

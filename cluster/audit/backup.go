@@ -34,7 +34,7 @@ func VerifyBackup(r io.Reader, trust Trust) (BackupReport, error) {
 	}
 	h := file.Header()
 	if h.Cluster != trust.Cluster {
-		return BackupReport{}, fmt.Errorf("the backup is of cluster %s, trusted is %s", h.Cluster, trust.Cluster)
+		return BackupReport{}, fmt.Errorf("the backup is of cluster %s, but the trust file is for %s", h.Cluster, trust.Cluster)
 	}
 	if err := file.Skip(); err != nil {
 		return BackupReport{}, err
@@ -45,7 +45,7 @@ func VerifyBackup(r io.Reader, trust Trust) (BackupReport, error) {
 	}
 	report := BackupReport{Header: h, Digest: digest}
 	if err := report.check(proof, trust); err != nil {
-		return BackupReport{}, fmt.Errorf("the backup is not genuine: %w", err)
+		return BackupReport{}, fmt.Errorf("the backup failed verification: %w", err)
 	}
 	return report, nil
 }
@@ -239,7 +239,7 @@ func (s *State) checkQuorum(n Note, live Signers) error {
 // Only the trust file can confirm it.
 func (s *State) applyRecovery(r Record, hash tlog.Hash, live Signers) error {
 	if !slices.Contains(s.Restores, hash) {
-		return fmt.Errorf("it says that most nodes were lost for good and that the cluster went on without them (%s), which the other nodes can't "+
+		return fmt.Errorf("it says that most nodes were lost permanently and that the cluster continued without them (%s), which the other nodes can't "+
 			"prove: if that is true (docs/recovery.md), append %s to the line of the trust file, after a space", r.Detail, hex.EncodeToString(hash[:]))
 	}
 	first, _, _ := strings.Cut(r.Detail, " ")

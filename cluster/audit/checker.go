@@ -17,5 +17,5 @@ func Checker() string { return checker }
 func CheckerScript() string {
 	_, script, _ := strings.Cut(checker, `<script type="module">`)
 	script, _, _ = strings.Cut(script, "</script>")
-	return "{" + script + "}\n" // its names stay its own, also outside a module
+	return "{" + script + "}\n" // the block scopes its names, as a module would
 }

@@ -30,7 +30,7 @@ func (f *VerifyError) Error() string {
 	if f.From < f.Seq {
 		where = fmt.Sprintf("records %d to %d", f.From, f.Seq)
 	}
-	return fmt.Sprintf("the audit export is not genuine: line %d (%s): %s", f.Line, where, f.Reason)
+	return fmt.Sprintf("the audit export failed verification: line %d (%s): %s", f.Line, where, f.Reason)
 }
 
 // State is the result of a verification, from which the next one can continue. It is stored as JSON.
@@ -191,7 +191,7 @@ func (v *verifier) verifyHeader() error {
 	case h.Format != Format && h.Format != FormatWithStart:
 		return v.errorf("the export has format %d, which a newer release wrote: verify it with that release", h.Format)
 	case h.Cluster != v.state.Cluster:
-		return v.errorf("the export is of cluster %s, trusted is %s", h.Cluster, v.state.Cluster)
+		return v.errorf("the export is of cluster %s, but the trust file is for %s", h.Cluster, v.state.Cluster)
 	case h.Genesis != hex.EncodeToString(v.state.Genesis[:]):
 		return v.errorf("the genesis fingerprint is not the trusted one")
 	case (h.Format == FormatWithStart) != (h.Start != nil):
@@ -236,7 +236,7 @@ func (v *verifier) verifyLeaf(line, leaf []byte) error {
 		return v.errorf("the line was changed: it is not the encoding of its leaf")
 	}
 	if r.Seq != v.tree.size {
-		return v.errorf("record %d is in the place of record %d", r.Seq, v.tree.size)
+		return v.errorf("found record %d instead of record %d", r.Seq, v.tree.size)
 	}
 	if r.Seq == 0 && h != v.state.Genesis {
 		return v.errorf("the first record is not the trusted one")

@@ -534,7 +534,7 @@ func TestRecoveryInTheLog(t *testing.T) {
 	trust := l.trust()
 	_, err := audit.Verify(bytes.NewReader(export), trust.InitialState())
 	hash := audit.LeafHash(l.leaves[5])
-	if err == nil || !strings.Contains(err.Error(), "most nodes were lost for good") || !strings.Contains(err.Error(), hex.EncodeToString(hash[:])) {
+	if err == nil || !strings.Contains(err.Error(), "most nodes were lost permanently") || !strings.Contains(err.Error(), hex.EncodeToString(hash[:])) {
 		t.Errorf("without trust in it: %v", err)
 	}
 	// As the message says.

@@ -42,7 +42,8 @@ func TestLittleOfABackupWaitsForTheDisk(t *testing.T) {
 	}
 }
 
-// Old backups are freed in steps. That must not cut a file that somebody else still has.
+// Old backups are freed in steps. That must not truncate a file that still has another link or
+// reader.
 func TestRemoveLeavesOthersTheirCopy(t *testing.T) {
 	path, content := t.TempDir(), bytes.Repeat([]byte{7}, 9<<20)
 	dir, err := backup.OpenDir(path)

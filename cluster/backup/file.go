@@ -60,7 +60,7 @@ var (
 		"Restore it with the older build and run `hizo secret export`, " +
 		"then create a new cluster and run `hizo secret import`")
 	// ErrFormat means that a newer release wrote the file.
-	ErrFormat = errors.New("the backup has a format that this release does not know: use the release that made it, or a newer one")
+	ErrFormat = errors.New("the backup has a format that this release does not know: use the release that created it, or a newer one")
 )
 
 func damaged(format string, args ...any) error {
@@ -73,7 +73,7 @@ type Header struct {
 	Name        string `json:"name"`
 	Origin      string `json:"origin"`          // of the audit log's checkpoints
 	Created     int64  `json:"created_unix_ms"` // cluster time
-	Version     string `json:"version"`         // of the release that made it
+	Version     string `json:"version"`         // of the release that created it
 	Development bool   `json:"development"`
 
 	Index   uint64 `json:"index"` // of the Raft log
@@ -84,7 +84,7 @@ type Header struct {
 
 	Threshold int    `json:"operators_needed"`
 	Operators int    `json:"operators"`
-	Deal      []byte `json:"operators_deal"` // commitments to their shares, by which a wrong share is recognised
+	Deal      []byte `json:"operators_deal"` // commitments to their shares, to detect a wrong share
 	Key       []byte `json:"key"`            // of this file, sealed to the operators' public key
 }
 

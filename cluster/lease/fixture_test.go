@@ -74,7 +74,7 @@ func (w *fixture) ok(cmd fsm.Command) fsm.Result {
 	return r
 }
 
-// secret makes the vault ml, and in it the administrator's login that roles name.
+// secret creates the vault ml, and the administrator's secret that roles refer to.
 func (w *fixture) secret() {
 	w.t.Helper()
 	keys := w.keys()
@@ -120,7 +120,7 @@ func (w *fixture) mac(record fsm.MACed) []byte {
 	return mac
 }
 
-// role makes a lease role at the server with this name.
+// role creates a lease role at the server with this name.
 func (w *fixture) role(name, server string) { w.roleOf(name, server, "admin") }
 
 func (w *fixture) roleOf(name, server, admin string) {
@@ -134,7 +134,7 @@ func (w *fixture) roleOf(name, server, admin string) {
 	w.ok(w.command("user/test", &fsm.LeaseRolePut{Role: role}))
 }
 
-// open makes an active lease of a role, which expires at a time.
+// open creates an active lease of a role with the given expiry.
 func (w *fixture) open(role string, expires int64) fsm.Lease {
 	w.t.Helper()
 	l := w.newLease(role, expires)

@@ -86,7 +86,7 @@ func New(cfg Config) *Engine {
 func (e *Engine) usersOfKind(kind string) (target.Users, error) {
 	users, ok := e.cfg.Users[kind]
 	if !ok {
-		return nil, fmt.Errorf("%w: %q; possible are %s", ErrKind, kind, strings.Join(slices.Sorted(maps.Keys(e.cfg.Users)), ", "))
+		return nil, fmt.Errorf("%w: %q; supported kinds: %s", ErrKind, kind, strings.Join(slices.Sorted(maps.Keys(e.cfg.Users)), ", "))
 	}
 	return users, nil
 }
@@ -233,9 +233,9 @@ func (e *Engine) SafeMessage(err error) string {
 	}
 	switch {
 	case errors.Is(err, context.DeadlineExceeded):
-		return "the server gave no answer in time"
+		return "the server did not respond in time"
 	case errors.Is(err, ErrAdmin), errors.Is(err, ErrKind), errors.Is(err, errTampered):
 		return err.Error()
 	}
-	return "the call failed: the log of the leading node says more"
+	return "the call failed: see the leader's log for details"
 }

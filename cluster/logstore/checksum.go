@@ -37,7 +37,7 @@ func (e *CorruptError) Error() string {
 	if e.Index != 0 {
 		where = fmt.Sprintf(" at entry %d", e.Index)
 	}
-	return fmt.Sprintf("raft log %s is damaged%s (%v); nothing was changed: keep a copy of this node's data directory, remove the node from the cluster and join it anew (with no other node left, restore a backup)", e.Path, where, e.Err)
+	return fmt.Sprintf("raft log %s is damaged%s (%v); nothing was changed: keep a copy of this node's data directory, remove the node from the cluster and join it again (with no other node left, restore a backup)", e.Path, where, e.Err)
 }
 
 func (e *CorruptError) Unwrap() error { return e.Err }

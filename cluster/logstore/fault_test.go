@@ -309,7 +309,7 @@ func TestDamagedFile(t *testing.T) {
 		if _, ok := errors.AsType[*CorruptError](err); !ok {
 			t.Fatalf("got %v, want a CorruptError", err)
 		}
-		if !strings.Contains(err.Error(), "join it anew") {
+		if !strings.Contains(err.Error(), "join it again") {
 			t.Errorf("the error does not say what to do: %v", err)
 		}
 		after, _ := os.ReadFile(p)

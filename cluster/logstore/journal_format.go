@@ -20,7 +20,7 @@ import (
 //	label   "hizo journal 1\n" ‖ id (16) ‖ zeros
 //	record  id (16) ‖ number (8) ‖ length of the entries (4) ‖ their CRC-32C (4) ‖ CRC-32C of these 32 bytes (4) ‖ entries
 //	entry   index (8) ‖ term (8) ‖ type (1) ‖ appended at (8, Unix ns or 0) ‖ length (4) ‖ data ‖ length (4) ‖ extensions
-//	anchor  id (16) ‖ size of the file (8) ‖ number of the first record that counts (8) ‖ CRC-32C (4) ‖ 2
+//	anchor  id (16) ‖ size of the file (8) ‖ number of the first live record (8) ‖ CRC-32C (4) ‖ 2
 //
 // The anchor is stored in bbolt. Records numbered below the anchor are obsolete and may be
 // overwritten. The id is random and never leaves the node, so a client cannot craft data that looks

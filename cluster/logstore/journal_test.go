@@ -189,7 +189,7 @@ func TestJournalEndsTheProcess(t *testing.T) {
 	}
 }
 
-// While bbolt has no room, the journal fills up and then refuses. It overwrites nothing.
+// While bbolt has no space, the journal fills up and then rejects appends. It overwrites nothing.
 func TestFailedMoveGoesOnLater(t *testing.T) {
 	for _, op := range []string{"append", "set"} {
 		for _, persisted := range []bool{false, true} {
@@ -300,7 +300,7 @@ func FuzzJournal(f *testing.F) {
 	})
 }
 
-// Prepare promises space only where bbolt is not needed, and refuses while the disk is full.
+// Prepare reserves space only if bbolt is not needed, and fails while the disk is full.
 func TestPrepare(t *testing.T) {
 	var room error
 	s := open(t, path(t), Config{Room: func(int) error { return room }, journalSize: smallJournal})

@@ -87,7 +87,7 @@ func TestDryRun(t *testing.T) {
 			}
 		}
 		w.set("db", "plain", nil)
-		try("not checked addresses, rights", 1)
+		try("not checked addresses, privileges", 1)
 		w.set("db", "single", withOptions("admin=ml/admin"))
 		try(" 50ms", 2)
 		w.set("db", "single", func(r *fsm.Rotation) { r.Wait = true })

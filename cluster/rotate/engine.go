@@ -221,7 +221,7 @@ func (t *runner) startWorker(ctx context.Context, e *entry) {
 	t.workers.Go(func() {
 		e.notBefore = time.Time{}
 		if err := t.runSteps(ctx, e); err != nil && ctx.Err() == nil {
-			t.log.Info("rotation is interrupted, and goes on", "secret", e.key, "error", err)
+			t.log.Info("rotation was interrupted and will resume", "secret", e.key, "error", err)
 			e.notBefore = t.Now().Add(pollInterval)
 		}
 		t.finished <- e

@@ -57,9 +57,9 @@ func failureOf(err error) *failure {
 	case ok:
 		f.message = known.Error()
 	case errors.Is(err, context.DeadlineExceeded):
-		f.message = "the target did not answer in time"
+		f.message = "the target did not respond in time"
 	default:
-		f.message = "the target failed, in words that are not shown because they could hold a value"
+		f.message = "the target failed; its error is hidden because it could contain a secret"
 	}
 	return f
 }

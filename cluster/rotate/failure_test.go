@@ -15,8 +15,8 @@ import (
 
 var (
 	errAway     = &target.Error{Message: "the server is away"}
-	errNoRight  = &target.Error{Message: "the administrator may not", Err: target.ErrPermanent}
-	errNotBegun = &target.Error{Message: "the administrator may not", Err: errors.Join(target.ErrPermanent, target.ErrUnchanged)}
+	errDenied   = &target.Error{Message: "permission denied", Err: target.ErrPermanent}
+	errNotBegun = &target.Error{Message: "permission denied", Err: errors.Join(target.ErrPermanent, target.ErrUnchanged)}
 )
 
 // onePassword is an account whose old password ends when the new one is set.
@@ -123,11 +123,11 @@ func TestOldValueIsBackWhenTheServerIs(t *testing.T) {
 }
 
 func TestGivingUpEndsWithoutPermissionToFence(t *testing.T) {
-	for response, want := range map[error]fsm.RotationState{errNotBegun: fsm.RotationGivenUp, errNoRight: fsm.RotationDropped} {
+	for response, want := range map[error]fsm.RotationState{errNotBegun: fsm.RotationGivenUp, errDenied: fsm.RotationDropped} {
 		synctest.Test(t, func(t *testing.T) {
 			s := newAccount("first")
 			s.fails = func(_ context.Context, call string, _ target.Attempt) (error, bool) {
-				return map[string]error{"apply": response, "fence": errNoRight}[call], false
+				return map[string]error{"apply": response, "fence": errDenied}[call], false
 			}
 			w := rotateNow(t, onePassword{s})
 			pass(time.Second)
@@ -186,7 +186,7 @@ func TestPutEndsAnAttemptThatIsStuck(t *testing.T) {
 			if repaired.Load() {
 				return nil, false
 			}
-			return map[string]error{"verify": errNoRight, "fence": errAway}[call], false
+			return map[string]error{"verify": errDenied, "fence": errAway}[call], false
 		}
 		w := rotateNow(t, onePassword{s})
 		pass(time.Minute)

@@ -29,7 +29,7 @@ var points = []string{
 	"before retire", "called retire", "recorded retire",
 }
 
-// dieAt makes an engine whose worker stops when it first comes to this point.
+// dieAt returns an engine whose worker stops when it first reaches this point.
 func dieAt(e *rotate.Engine, at string, died func()) {
 	var once atomic.Bool
 	e.SetHook(func(point string) {

@@ -19,7 +19,7 @@ import (
 // Audit actions. There is one record for each state that an attempt reaches, for each value sent to
 // a server, and for each failure.
 const (
-	ActionUse    = "rotation.use" // a value leaves for the server
+	ActionUse    = "rotation.use" // a value is sent to the server
 	ActionStage  = "rotation.stage"
 	ActionFail   = "rotation.fail"
 	ActionGiveUp = "rotation.give-up"
@@ -204,7 +204,7 @@ func (t *runner) stage(ctx context.Context, r *fsm.Rotation) error {
 	body.Data = fsm.EncryptedValue(sealed)
 	detail := ""
 	if r.Reset {
-		detail = "reset: the current value was not proven"
+		detail = "reset: the current value was not verified"
 	}
 	return t.record(ctx, r, ActionStage, detail, &body)
 }

@@ -31,7 +31,8 @@ type group[S groupServer] struct {
 	user, rotator string
 }
 
-// newGroup names the first server in the options. The caller makes the accounts, both with the password "first".
+// newGroup lists the first server in the options. The caller creates the accounts, both with the
+// password "first".
 func newGroup[S groupServer](t *testing.T, kind target.Target, servers []S) *group[S] {
 	id := rand.Text()[:8]
 	g := &group[S]{t: t, servers: servers, down: map[S]bool{}, user: "train_" + id, rotator: "rotator_" + id}
@@ -109,7 +110,8 @@ func (g *group[S]) stageFails(reason string) {
 	}
 }
 
-// resets checks that a secret that is out of step is refused, until a person asks for a reset.
+// resets checks that a secret that is out of sync with the server fails to rotate until a user
+// requests a reset.
 func (g *group[S]) resets() {
 	g.first = loginOf(g.user, "wrong")
 	g.finds(target.Failed, "--reset")

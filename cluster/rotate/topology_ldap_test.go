@@ -55,7 +55,7 @@ func TestTopologyLDAP(t *testing.T) {
 	try("the host is a replica", func(_ *testing.T, d *directory) {
 		d.options["host"], d.refusal = d.replica.HostPort(), "add the primary"
 	})
-	try("no right to write", func(t *testing.T, d *directory) {
+	try("no permission to write", func(t *testing.T, d *directory) {
 		dn := d.primary.Account(t, "fixed", "", "first")
 		d.replica.Await(t, dn)
 		d.first, d.refusal = loginOf(dn, "first"), "write access"

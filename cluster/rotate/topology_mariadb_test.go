@@ -138,11 +138,11 @@ func TestTopologyMariaDB(t *testing.T) {
 			g.run(t)
 		})
 	}
-	try("no right to change accounts", func(_ *testing.T, g myGroup) {
+	try("no permission to change accounts", func(_ *testing.T, g myGroup) {
 		g.exec("REVOKE CREATE USER ON *.* FROM $rotator")
 		g.refused("needs CREATE USER")
 	})
-	try("no right to read accounts", func(_ *testing.T, g myGroup) {
+	try("no permission to read accounts", func(_ *testing.T, g myGroup) {
 		g.exec("REVOKE SELECT ON mysql.global_priv FROM $rotator")
 		g.refused("SELECT on mysql.global_priv")
 	})

@@ -116,7 +116,7 @@ func TestTopologyPostgreSQLSettings(t *testing.T) {
 	for _, c := range []struct{ name, statement, refusal string }{
 		{"host rules shut the node out", "GRANT shut_out TO %s", "pg_hba.conf of"},
 		{"a client certificate is needed", "GRANT certified TO %s", "client certificate"},
-		{"the administrator lacks a right", "ALTER ROLE %s SUPERUSER", "the administrator may not"},
+		{"the administrator lacks a privilege", "ALTER ROLE %s SUPERUSER", "permission denied"},
 	} {
 		inBothModes(t, pg, c.name, func(t *testing.T, pg *servertest.Postgres, l *pgTopology) {
 			pg.Exec(t, fmt.Sprintf(c.statement, l.next))
@@ -140,7 +140,7 @@ func TestTopologyPostgreSQLSettings(t *testing.T) {
 			return login(v)
 		}
 	})
-	inBothModes(t, pg, "no right on the administrator's database", func(_ *testing.T, _ *servertest.Postgres, l *pgTopology) {
+	inBothModes(t, pg, "no permission on the administrator's database", func(_ *testing.T, _ *servertest.Postgres, l *pgTopology) {
 		l.options["database"] = "closed"
 	})
 	inBothModes(t, pg, "the administrator in a second secret", func(t *testing.T, pg *servertest.Postgres, l *pgTopology) {

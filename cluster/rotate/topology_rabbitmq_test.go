@@ -12,7 +12,7 @@ import (
 	"github.com/hizo/hizo/cluster/target/servertest"
 )
 
-// rabbitAccounts makes two users without tags. Jobs log in over AMQP.
+// rabbitAccounts creates two users without tags. Jobs log in over AMQP.
 func rabbitAccounts(t *testing.T, mq *servertest.RabbitMQ) topology {
 	name := `train /?"` + rand.Text()
 	mq.AddUser(t, name, "first-password", "")

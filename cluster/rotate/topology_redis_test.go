@@ -27,7 +27,7 @@ func atRedis(t *testing.T, name string, servers []*servertest.Redis, test func(*
 		g := newGroup(t, redis.New(), servers)
 		for _, s := range servers {
 			for _, user := range s.Do(t, "ACL", "USERS").([]any) {
-				if strings.HasPrefix(fmt.Sprintf("%s", user), "hizo-servers-") { // each test finds the servers anew
+				if strings.HasPrefix(fmt.Sprintf("%s", user), "hizo-servers-") { // each test discovers the servers again
 					s.Do(t, "ACL", "DELUSER", user)
 				}
 			}
@@ -101,11 +101,11 @@ func TestTopologyRedis(t *testing.T) {
 		g.options["servers"] = "named"
 		g.refused("is a replica")
 	})
-	try("no right to find replicas", func(t *testing.T, g *redisGroup) {
+	try("no permission to find replicas", func(t *testing.T, g *redisGroup) {
 		a.Do(t, "ACL", "SETUSER", g.rotator, "-info")
 		g.refused("needs +info")
 	})
-	try("no right to save", func(t *testing.T, g *redisGroup) {
+	try("no permission to save", func(t *testing.T, g *redisGroup) {
 		g.at, g.trouble, g.refusal = "before apply", func() { a.Do(t, "ACL", "SETUSER", g.rotator, "-acl|save") }, "needs +acl|save"
 		g.run(t)
 		g.finds(target.Failed, g.refusal)

@@ -51,7 +51,7 @@ func TestTopologyS3(t *testing.T) {
 	})
 	try("a gateway with other users", func(t *testing.T, l *topology, _ string) {
 		l.options["endpoint"] += "," + servertest.StartS3(t, 1).Config()["endpoint"]
-		l.refusal = "refuses the current key"
+		l.refusal = "rejects the current key"
 	})
 	for _, point := range callPoints {
 		try("IAM stops "+point, func(t *testing.T, l *topology, _ string) {

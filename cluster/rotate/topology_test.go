@@ -50,8 +50,8 @@ type topology struct {
 	unproven bool
 }
 
-// run rotates until the rotation has finished or is refused. After trouble, an attempt may be given up. The next one then has to finish
-// without a person's help. So has a further rotation after the first.
+// run rotates until the rotation finishes or fails. After an injected fault an attempt may be given
+// up. The next one must then finish without manual help, and so must one more rotation.
 func (l topology) run(t *testing.T) {
 	t.Helper()
 	w := newFixture(t)

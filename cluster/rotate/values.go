@@ -13,7 +13,7 @@ import (
 )
 
 // stepDryRun is the step name of a dry run, which belongs to no attempt and no term.
-const stepDryRun = "try"
+const stepDryRun = "dry-run"
 
 // releaseValues decrypts the values that a step needs, with one audit record for each. wipe clears
 // them.
@@ -124,7 +124,7 @@ func (t *runner) record(ctx context.Context, r *fsm.Rotation, action, detail str
 }
 
 func errFull() error {
-	return &failure{permanent: true, message: "the secret has as many versions as are kept, all but one of attempts that were given up: mend the target, then put a version by hand"}
+	return &failure{permanent: true, message: "the secret has as many versions as are kept, all but one of attempts that were given up: fix the target, then put a version by hand"}
 }
 
 // isSuperseded reports whether the state changed after the step was chosen. The caller then reads

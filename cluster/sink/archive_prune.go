@@ -33,7 +33,7 @@ type readMark struct {
 // the records. keep is the retention in milliseconds; 0 means forever.
 func CheckLock(s fsm.Sink, keep int64) error {
 	if s.Archive && s.LockFor <= keep {
-		return fmt.Errorf("the locks of the archive %s would end before the nodes drop its records: its --lock-for has to be longer than the retention", s.Name)
+		return fmt.Errorf("the locks of the archive %s would expire before the nodes drop its records: its --lock-for has to be longer than the retention", s.Name)
 	}
 	return nil
 }
@@ -53,7 +53,7 @@ func (a *archiver) prune(ctx context.Context) (err error) {
 	}
 	if now := a.term.Now(); now.Sub(a.selfTestedAt).Abs() >= selfTestInterval {
 		if err := a.selfTest(ctx); err != nil {
-			return fmt.Errorf("no records are dropped, because the archive fails its trial: %w", err)
+			return fmt.Errorf("no records are dropped, because the archive failed its self-test: %w", err)
 		}
 		a.selfTestedAt = now
 	}
@@ -97,7 +97,7 @@ func (a *archiver) pruneOldest(ctx context.Context) (dropped bool, failed error)
 	again := fmt.Sprintf("`hizo audit sink resend %s --from %d", a.sink.Name, first)
 	objects := objectsWith(store, a.sink, first)
 	if len(objects) == 0 {
-		return false, fmt.Errorf("the archive has never got record %d: run %s`", first, again)
+		return false, fmt.Errorf("the archive never received record %d: run %s`", first, again)
 	}
 	for _, o := range objects {
 		if written, err := store.AuditRetentionStart(o.To-1, o.Time); err != nil || written > limit {
@@ -110,7 +110,7 @@ func (a *archiver) pruneOldest(ctx context.Context) (dropped bool, failed error)
 			return false, err
 		}
 		if err := a.readBack(ctx, o); err != nil {
-			failed = fmt.Errorf("read back %s: %w; %s --to %d` stores its records anew", o.Name, err, again, o.To-1)
+			failed = fmt.Errorf("read back %s: %w; %s --to %d` stores its records again", o.Name, err, again, o.To-1)
 			continue
 		}
 		a.readBacks.Store(a.sink.Name, readMark{a.sink.Changed, o.To, a.term.Now()})

@@ -81,7 +81,7 @@ func (a *archiver) prove(ctx context.Context, seq, size uint64) ([]byte, tlog.Re
 func (a *archiver) leaves(ctx context.Context, from, to uint64) (all [][]byte, err error) {
 	for from < to {
 		var part [][]byte
-		err = fmt.Errorf("sink %s has never got record %d", a.sink.Name, from)
+		err = fmt.Errorf("sink %s never received record %d", a.sink.Name, from)
 		for _, o := range objectsWith(a.term.Store(), a.sink, from) {
 			if part, err = a.leavesIn(ctx, o, from, min(to, o.To)); err == nil {
 				break

@@ -26,7 +26,7 @@ import (
 const (
 	ActionEnact = "sink.enact" // a change of a sink or of the retention took effect
 	ActionOpen  = "sink.open"  // a leader decrypted the credential of a sink
-	ActionSkip  = "sink.skip"  // a sink went on without some records
+	ActionSkip  = "sink.skip"  // a sink skipped records
 )
 
 const (

@@ -139,7 +139,7 @@ func statusError(status int) error {
 	case status == http.StatusBadRequest, status == http.StatusRequestEntityTooLarge, status == http.StatusUnprocessableEntity:
 		return fmt.Errorf("%w with status %d", ErrRejected, status)
 	case status == http.StatusUnauthorized, status == http.StatusForbidden:
-		return fmt.Errorf("status %d; check the credential and its rights", status)
+		return fmt.Errorf("status %d; check the credential and its permissions", status)
 	case status/100 == 3, status == http.StatusNotFound, status == http.StatusMethodNotAllowed:
 		return fmt.Errorf("status %d; check option url", status)
 	}
@@ -149,5 +149,5 @@ func statusError(status int) error {
 // unexpectedResponse is the error for a 2xx response in the wrong format, for example the login
 // page of a proxy.
 func unexpectedResponse(receiver string) error {
-	return fmt.Errorf("the answer is not that of %s; check option url", receiver)
+	return fmt.Errorf("the response is not from %s; check option url", receiver)
 }

@@ -15,8 +15,8 @@ var errLokiBehind = fmt.Errorf("%w, because they are too far behind the newest o
 // than the newest line of its stream:
 //
 //	app="hizo"         records
-//	app="hizo-late"    records that came too late for the first stream, as when an operator sends a range again
-//	app="hizo-status"  heartbeats and tests; in the first stream they would shut out the backlog of an outage
+//	app="hizo-late"    records that came too late for the first stream, for example in a resent range
+//	app="hizo-status"  heartbeats and tests; in the first stream they would make Loki reject the backlog after an outage
 type lokiSender struct {
 	httpsSender
 	app string // app label of the current request
@@ -61,7 +61,7 @@ func checkLoki(_ context.Context, a httpsResponse, _ []Line) error {
 	case a.status == http.StatusBadRequest && bytes.Contains(a.body, []byte("too far behind")): // Loki has no codes for errors
 		return errLokiBehind
 	case a.status/100 == 2 && a.status != http.StatusNoContent: // 260 says that Loki drops the lines of this tenant
-		return fmt.Errorf("status %d, but Loki answers 204 when it stores lines; check option url and the tenant's limits", a.status)
+		return fmt.Errorf("status %d, but Loki returns 204 when it stores lines; check option url and the tenant's limits", a.status)
 	}
 	return statusError(a.status)
 }

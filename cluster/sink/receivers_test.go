@@ -102,9 +102,9 @@ func openSender(t *testing.T, s sink.Settings) sink.Sender {
 func verdict(err error) string {
 	switch {
 	case err == nil:
-		return "taken"
+		return "accepted"
 	case errors.Is(err, sink.ErrRejected):
-		return "refused"
+		return "rejected"
 	case errors.Is(err, sink.ErrLost):
 		return "lost"
 	}
@@ -139,7 +139,7 @@ func TestConformance(t *testing.T) {
 			// What was taken is stored, whole and in order. The awkward batch is above 1 MiB.
 			var want []sink.Line
 			for _, b := range []sink.Batch{sampleBatch(500), awkwardBatch(200), sampleHeartbeat()} {
-				expectSend(t, sender, b, "taken")
+				expectSend(t, sender, b, "accepted")
 				want = append(want, b.Lines()...)
 			}
 			r.Stop(t)
@@ -166,7 +166,7 @@ func TestConformance(t *testing.T) {
 			expectSend(t, sender, sampleBatch(1), map[bool]string{true: "lost", false: "again"}[kind == "syslog"])
 			expectSend(t, sender, sampleBatch(1), "again")
 			r.Start(t)
-			expectSend(t, sender, sampleBatch(1), "taken")
+			expectSend(t, sender, sampleBatch(1), "accepted")
 		})
 	}
 }

@@ -18,7 +18,7 @@ const (
 	relpOffer       = "relp_version=0\nrelp_software=hizo\ncommands=syslog"
 )
 
-var errNotRELP = errors.New("the answer is not RELP; check the port")
+var errNotRELP = errors.New("the response is not RELP; check the port")
 
 type relpSender struct{ *endpoint }
 
@@ -104,7 +104,7 @@ func (s *relpSession) response() (number int, data []byte, err error) {
 		return 0, nil, err
 	}
 	if _, err := s.in.Peek(1); err != nil {
-		return 0, nil, fmt.Errorf("no answer: %w", err)
+		return 0, nil, fmt.Errorf("no response: %w", err)
 	}
 	var command string
 	var length int

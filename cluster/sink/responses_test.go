@@ -77,14 +77,14 @@ func TestResponsesOverHTTPS(t *testing.T) {
 		status     int
 		body, want string
 	}{
-		{"https", 202, "", "taken"}, {"https", 400, page, "refused"}, {"https", 413, page, "refused"}, {"https", 302, page, "again"},
+		{"https", 202, "", "accepted"}, {"https", 400, page, "rejected"}, {"https", 413, page, "rejected"}, {"https", 302, page, "again"},
 		{"https", 401, page, "again"}, {"https", 404, page, "again"}, {"https", 429, page, "again"}, {"https", 500, page, "again"},
-		{"splunk", 200, `{"code":0}`, "taken"}, {"splunk", 400, `{"text":"s3cret","code":6}`, "refused"}, {"splunk", 200, page, "again"},
-		{"elastic", 200, bulk(201, 409), "taken"}, {"elastic", 200, bulk(400, 201), "refused"}, {"elastic", 200, bulk(400, 429), "again"},
+		{"splunk", 200, `{"code":0}`, "accepted"}, {"splunk", 400, `{"text":"s3cret","code":6}`, "rejected"}, {"splunk", 200, page, "again"},
+		{"elastic", 200, bulk(201, 409), "accepted"}, {"elastic", 200, bulk(400, 201), "rejected"}, {"elastic", 200, bulk(400, 429), "again"},
 		{"elastic", 200, bulk(201, 403), "again"}, {"elastic", 200, `{}`, "again"},
-		{"loki", 204, "", "taken"}, {"loki", 400, page, "refused"}, {"loki", 260, "", "again"}, {"loki", 200, page, "again"},
-		{"otlp", 200, "", "taken"}, {"otlp", 200, page, "again"}, {"otlp", 503, "", "again"},
-		{"otlp", 200, "\x0a\x02\x08\x01", "refused"}, // partial_success { rejected_log_records: 1 }
+		{"loki", 204, "", "accepted"}, {"loki", 400, page, "rejected"}, {"loki", 260, "", "again"}, {"loki", 200, page, "again"},
+		{"otlp", 200, "", "accepted"}, {"otlp", 200, page, "again"}, {"otlp", 503, "", "again"},
+		{"otlp", 200, "\x0a\x02\x08\x01", "rejected"}, // partial_success { rejected_log_records: 1 }
 	} {
 		withFakeReceiver(t, c.kind, respondWith(func(*http.Request, string) (int, string) { return c.status, c.body }),
 			func(t *testing.T, s sink.Sender) {
@@ -97,8 +97,8 @@ func TestResponsesOverHTTPS(t *testing.T) {
 func TestResponsesOfRELP(t *testing.T) {
 	const opened = "1 rsp 6 200 OK\n"
 	for responses, want := range map[string]string{
-		opened + "3 rsp 6 200 OK\n2 rsp 3 200\n4 rsp 0\n": "taken",
-		opened + "2 rsp 6 200 OK\n3 rsp 6 500 no\n":       "refused",
+		opened + "3 rsp 6 200 OK\n2 rsp 3 200\n4 rsp 0\n": "accepted",
+		opened + "2 rsp 6 200 OK\n3 rsp 6 500 no\n":       "rejected",
 		opened + "2 rsp 6 200 OK\n2 rsp 6 200 OK\n":       "again",
 		opened + "2 rsp 6 200 OK\n0 serverclose 0\n":      "again",
 		opened + "2 rsp 6 200 OK\n":                       "again",
@@ -146,7 +146,7 @@ func TestSyslogDetectsRejectedCertificate(t *testing.T) {
 		io.Copy(io.Discard, conn)
 		time.Sleep(time.Millisecond)
 	}, func(t *testing.T, s sink.Sender) {
-		expectSend(t, s, sampleBatch(1), "taken")
+		expectSend(t, s, sampleBatch(1), "accepted")
 		permitted = false
 		time.Sleep(31 * time.Second)
 		expectSend(t, s, sampleBatch(1), "lost")
@@ -166,15 +166,15 @@ func TestSplunkRefusesAfterFiveMinutesOf500(t *testing.T) {
 			expectSend(t, s, b, "again")
 			time.Sleep(time.Minute)
 		}
-		expectSend(t, s, b, "refused")
-		expectSend(t, s, sampleBatch(1), "taken")
+		expectSend(t, s, b, "rejected")
+		expectSend(t, s, sampleBatch(1), "accepted")
 		b.Records = b.Records[1:]
-		expectSend(t, s, b, "refused")
+		expectSend(t, s, b, "rejected")
 	})
 }
 
 func TestSplunkWaitsForTheAcknowledgement(t *testing.T) {
-	for delay, want := range map[time.Duration]string{110 * time.Second: "taken", 130 * time.Second: "again"} {
+	for delay, want := range map[time.Duration]string{110 * time.Second: "accepted", 130 * time.Second: "again"} {
 		var taken time.Time
 		withFakeReceiver(t, "splunk", respondWith(func(r *http.Request, body string) (int, string) {
 			switch {
@@ -202,8 +202,8 @@ func TestLokiGetsLateRecordsAndHeartbeatsInOtherStreams(t *testing.T) {
 		}
 		return 204, ""
 	}), func(t *testing.T, s sink.Sender) {
-		expectSend(t, s, sampleHeartbeat(), "taken")
-		expectSend(t, s, sampleBatch(2), "taken")
+		expectSend(t, s, sampleHeartbeat(), "accepted")
+		expectSend(t, s, sampleBatch(2), "accepted")
 		if fmt.Sprint(apps) != "[hizo-status hizo hizo-late]" {
 			t.Errorf("streams: %v", apps)
 		}

@@ -63,7 +63,7 @@ func NewS3(s Settings) (Sender, error) {
 	// A single SecurityEngineer can create the Auditor who proposes a sink. So the node's
 	// configuration must also allow any bucket that may hold the only copy of a record.
 	if bucketURL := "https://" + u.Host + "/" + b.name; s.Sink.Archive && s.ArchiveAllowed != nil && !s.ArchiveAllowed(bucketURL) {
-		return nil, fmt.Errorf("this bucket may not be an archive: add %s to audit.archive_buckets in the configuration of all nodes", bucketURL)
+		return nil, fmt.Errorf("this bucket is not allowed as an archive: add %s to audit.archive_buckets in the configuration of all nodes", bucketURL)
 	}
 	b.transport = &http.Transport{
 		DialContext: s.Dial, TLSClientConfig: &tls.Config{MinVersion: tls.VersionTLS12}, DisableCompression: true,
@@ -158,11 +158,11 @@ func (b *bucket) lockedUntil(ctx context.Context, o fsm.ArchiveObject) (time.Tim
 	lock, err := b.retention(ctx, o)
 	switch {
 	case err != nil:
-		err = b.describeError("look at the lock", err)
+		err = b.describeError("read the lock", err)
 	case lock.Mode != minio.Compliance:
 		err = errors.New("the store shows no lock in mode COMPLIANCE on the object")
 	case lock.RetainUntilDate.Before(time.Now()):
-		err = fmt.Errorf("its lock ended at %s: --lock-for has to be longer than the retention", lock.RetainUntilDate.Format(time.RFC3339))
+		err = fmt.Errorf("its lock expired at %s: --lock-for has to be longer than the retention", lock.RetainUntilDate.Format(time.RFC3339))
 	}
 	return lock.RetainUntilDate, err
 }
@@ -270,7 +270,7 @@ func (b *bucket) putTestObject(ctx context.Context, lockFor time.Duration) (o fs
 func (b *bucket) expectDenied(what string, response error) error {
 	switch status := minio.ToErrorResponse(response).StatusCode; {
 	case response == nil:
-		return fmt.Errorf("bucket %s does not hold locks: it lets this key %s", b.name, what)
+		return fmt.Errorf("bucket %s does not enforce locks: it lets this key %s", b.name, what)
 	case status == http.StatusBadRequest || status == http.StatusForbidden:
 		return nil
 	}

@@ -81,7 +81,7 @@ type Record struct {
 var (
 	// ErrRejected means that the receiver will never accept this batch, because of its content or
 	// size. The engine splits the batch, and skips a record that is rejected on its own.
-	ErrRejected = errors.New("the receiver refuses the records")
+	ErrRejected = errors.New("the receiver rejects the records")
 	// ErrLost means that the receiver may have lost batches that it had accepted. The engine
 	// resends the last minute.
 	ErrLost = errors.New("the receiver may have lost records")

@@ -114,7 +114,7 @@ func (h *splunkSender) awaitAck(ctx context.Context, id uint64) error {
 		select {
 		case <-time.After(pause):
 		case <-ctx.Done():
-			return errors.New("the receiver has taken the batch, but has not acknowledged it in time")
+			return errors.New("the receiver has accepted the batch, but has not acknowledged it in time")
 		}
 	}
 }

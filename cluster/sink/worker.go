@@ -242,7 +242,7 @@ func (w *worker) deliver(ctx context.Context, records []Record, next *uint64) er
 			}
 		default:
 			if len(w.skipped) == 0 {
-				w.engine.log.Warn("a sink skips a refused record", "sink", w.sink.Name, "sequence", *next, "error", redactError(err, w.credential))
+				w.engine.log.Warn("a sink skips a rejected record", "sink", w.sink.Name, "sequence", *next, "error", redactError(err, w.credential))
 			}
 			if records[0].Action == ActionSkip {
 				w.cursor.Skipped++ // auditing this skip would produce another rejected record, endlessly

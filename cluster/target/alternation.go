@@ -52,7 +52,7 @@ func (t Alternation) VerifyOld(ctx context.Context) error {
 	err := t.Server.VerifyLogin(ctx, t.Attempt.Old)
 	if IsRefused(err) {
 		return PermanentIfRefused(t.Transient(ErrRefused,
-			"the server refuses the current value of the secret: store the right one with `hizo secret put`, or use `hizo rotation run --reset`"))
+			"the server rejects the current value of the secret: store the right one with `hizo secret put`, or use `hizo rotation run --reset`"))
 	}
 	return err
 }
@@ -69,7 +69,7 @@ func (t Alternation) Apply(ctx context.Context) error {
 func (t Alternation) VerifyNew(ctx context.Context) error {
 	err := t.Server.VerifyLogin(ctx, t.Attempt.New)
 	if IsRefused(err) {
-		return t.Transient(ErrRefused, "the server no longer accepts the new value, so the old one is not ended")
+		return t.Transient(ErrRefused, "the server no longer accepts the new value, so the old one is not revoked")
 	}
 	return err
 }
@@ -104,7 +104,7 @@ func (t Alternation) revoke(ctx context.Context, v Value) error {
 func (t Alternation) VerifyRevoked(ctx context.Context, v Value) error {
 	valid, err := t.IsValid(ctx, v)
 	if valid {
-		return t.Transient(nil, "the server still accepts the value that should have ended: if that lasts, end it by hand")
+		return t.Transient(nil, "the server still accepts the value that should have been revoked: if that persists, revoke it by hand")
 	}
 	return err
 }
@@ -124,7 +124,7 @@ func (t Alternation) IsValid(ctx context.Context, v Value) (bool, error) {
 // TwoAccounts checks the value of option accounts.
 func (o *Options) TwoAccounts(names []string) []string {
 	if len(names) != 2 || names[0] == names[1] || slices.Contains(names, "") {
-		o.Fail("an account holds one password here, so two accounts take turns: accounts=train_a,train_b")
+		o.Fail("an account holds one password here, so two accounts alternate: accounts=train_a,train_b")
 	}
 	return names
 }

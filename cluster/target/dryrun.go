@@ -37,7 +37,7 @@ const (
 	Passed    Result = "ok"
 	Warning   Result = "warning"     // the rotation would finish, but jobs may suffer
 	Failed    Result = "fails"       // the rotation would not finish
-	Unchecked Result = "not checked" // only a change would show it, or the administrator may not look
+	Unchecked Result = "not checked" // only a change would show it, or the administrator lacks the privilege to check
 )
 
 // Add appends a finding.

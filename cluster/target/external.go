@@ -20,7 +20,7 @@ func VerifyCurrent(ctx context.Context, to Target, a Attempt, field string) erro
 	if !ok {
 		return err
 	}
-	message := "the present value could not be verified: " + e.Message
+	message := "the current value could not be verified: " + e.Message
 	if errors.Is(err, ErrPermanent) {
 		message += "; `hizo rotation run --reset` sets a new value without this proof"
 	}
@@ -40,9 +40,9 @@ func AttemptForVerify(a Attempt) Attempt {
 // code in the findings.
 func DryRunByVerify(ctx context.Context, to Target, a Attempt, field, who string) (r Report) {
 	if a.Old[field].Len() == 0 {
-		r.Add(Unchecked, "whether %s answers: the secret has no field %s to verify yet", who, field)
+		r.Add(Unchecked, "whether %s is reachable: the secret has no field %s to verify yet", who, field)
 	} else {
-		r.Check(VerifyCurrent(ctx, to, a, field), "%s verifies the present value", who)
+		r.Check(VerifyCurrent(ctx, to, a, field), "%s verifies the current value", who)
 	}
 	r.Add(Unchecked, "whether %s can apply a new value, keeps the old one valid beside it, and can take it back", who)
 	return r

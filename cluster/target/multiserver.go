@@ -30,7 +30,7 @@ func (s Step) VisitAll(ctx context.Context, all []Address, visit func(ctx contex
 			ctx, cancel := context.WithCancel(ctx)
 			timer := time.AfterFunc(timeout, cancel)
 			if errs[i] = visit(ctx, i); !timer.Stop() {
-				errs[i] = s.Transient(nil, "%s does not answer in time", a)
+				errs[i] = s.Transient(nil, "%s does not respond in time", a)
 			}
 		})
 	}

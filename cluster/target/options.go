@@ -91,7 +91,7 @@ func (o *Options) Err() error {
 	if len(unknown) > 0 {
 		slices.Sort(unknown)
 		slices.Sort(o.known)
-		o.Fail("unknown option %s; known are %s", strings.Join(unknown, ", "), strings.Join(slices.Compact(o.known), ", "))
+		o.Fail("unknown option %s; known options: %s", strings.Join(unknown, ", "), strings.Join(slices.Compact(o.known), ", "))
 	}
 	if len(o.errs) == 0 {
 		return nil

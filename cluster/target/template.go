@@ -10,7 +10,7 @@ import (
 // two placeholders, each of which is replaced by fully quoted text:
 //
 //	{{name}}      the user, as an identifier
-//	{{expires}}   when the lease ends at the latest, as a literal
+//	{{expires}}   the expiry of the lease, as a literal
 //
 // There is no placeholder for the password, because Hizo sets the password as a hash.
 
@@ -28,12 +28,12 @@ func (o *Options) Template(name string) string {
 		case "{{password}}":
 			o.Fail("option %s: there is no {{password}}: the password is set as a hash, before these statements", name)
 		default:
-			o.Fail("option %s: %s is no placeholder; there are {{name}} and {{expires}}, which stand without quotes", name, p)
+			o.Fail("option %s: %s is no placeholder; there are {{name}} and {{expires}}, which must not be quoted", name, p)
 		}
 	}
 	for _, quote := range []string{`'`, `"`, "`"} {
 		if strings.Contains(text, quote+"{{") || strings.Contains(text, "}}"+quote) {
-			o.Fail("option %s: {{name}} and {{expires}} stand without quotes", name)
+			o.Fail("option %s: {{name}} and {{expires}} must not be quoted", name)
 		}
 	}
 	return text

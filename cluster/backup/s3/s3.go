@@ -119,7 +119,7 @@ func DescribeError(bucket, what string, err error) error {
 		return err
 	}
 	if r, ok := errors.AsType[minio.ErrorResponse](err); ok {
-		return fmt.Errorf("%s: %s: the store answers %s (HTTP %d)", bucket, what, sanitizeCode(r.Code), r.StatusCode)
+		return fmt.Errorf("%s: %s: the store returned %s (HTTP %d)", bucket, what, sanitizeCode(r.Code), r.StatusCode)
 	}
 	if _, ok := errors.AsType[*url.Error](err); ok {
 		return fmt.Errorf("%s: %s: %w", bucket, what, err)

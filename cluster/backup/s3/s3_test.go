@@ -79,7 +79,7 @@ func server(t *testing.T) s3.Config {
 		case <-time.After(50 * time.Millisecond):
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("the S3 server does not answer: %v\n%s", err, said.Bytes())
+			t.Fatalf("the S3 server does not respond: %v\n%s", err, said.Bytes())
 		}
 	}
 }

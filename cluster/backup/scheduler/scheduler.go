@@ -47,7 +47,7 @@ type Config struct {
 }
 
 // ErrBusy means that another backup is in progress.
-var ErrBusy = errors.New("a backup is being made already: wait for it (hizo backup list)")
+var ErrBusy = errors.New("a backup is already in progress: wait for it (hizo backup list)")
 
 // DestinationError is a failure of the backup destination rather than of the cluster.
 type DestinationError struct{ Err error }
@@ -113,7 +113,7 @@ func (s *Scheduler) Create(ctx context.Context, n *cluster.Node) (fsm.Backup, er
 		return made, err
 	}
 	s.metrics.created.Inc()
-	s.log.Info("backup made", "name", made.Name, "bytes", made.Bytes, "took", time.Since(start).Round(time.Millisecond))
+	s.log.Info("backup created", "name", made.Name, "bytes", made.Bytes, "took", time.Since(start).Round(time.Millisecond))
 	if err := s.prune(ctx, n, made.Name); err != nil {
 		s.log.Error("old backups could not be removed: the next backup tries again", "error", err)
 	}
@@ -138,7 +138,7 @@ func (s *Scheduler) create(ctx context.Context, n *cluster.Node) (fsm.Backup, er
 	}
 	if err := file.Commit(); err != nil {
 		file.Abort()
-		return fsm.Backup{}, &DestinationError{fmt.Errorf("keep the backup: %w", err)}
+		return fsm.Backup{}, &DestinationError{fmt.Errorf("store the backup: %w", err)}
 	}
 	if err := s.verify(ctx, n, name); err != nil {
 		// A file that does not verify must not count among the backups to keep.

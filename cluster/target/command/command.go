@@ -225,13 +225,13 @@ func (c *rotator) run(ctx context.Context, name string, a target.Attempt) error 
 	case err == nil:
 		return nil
 	case ctx.Err() != nil:
-		return s.Transient(ctx.Err(), "the command had not ended after %v and was killed", timeout)
+		return s.Transient(ctx.Err(), "the command timed out after %v and was killed", timeout)
 	case exited && exit.ExitCode() == exitRefused:
-		return s.Permanent("the command ended with code %d: refused", exitRefused)
+		return s.Permanent("the command exited with code %d: refused", exitRefused)
 	case exited && exit.ExitCode() >= 0:
-		return s.Transient(nil, "the command ended with code %d", exit.ExitCode())
+		return s.Transient(nil, "the command exited with code %d", exit.ExitCode())
 	case exited:
-		return s.Transient(nil, "a signal ended the command")
+		return s.Transient(nil, "the command was killed by a signal")
 	}
 	return s.Transient(nil, "the command could not be started: check that its user can run %s", run.Path)
 }

@@ -144,7 +144,7 @@ func TestCommandExitCodes(t *testing.T) {
 	}{
 		{"exit 0", "", false},
 		{"exit 65", "refused", true},
-		{"echo canary-new >&2; exit 3", "ended with code 3", false},
+		{"echo canary-new >&2; exit 3", "exited with code 3", false},
 		{"kill -SEGV $$", "signal", false},
 		{"exec 0<&-; exit 0", "", false}, // it need not read
 	} {

@@ -147,7 +147,7 @@ func (g Spec) Generate(s target.Step, old target.Value) (target.Value, error) {
 	}
 	private, public, err := keyPairs[g.key]()
 	if err != nil {
-		return nil, s.Transient(nil, "no key pair could be made")
+		return nil, s.Transient(nil, "the key pair could not be generated")
 	}
 	next[g.Field], next[g.Field+"_public"] = secret.New(private), secret.New(public)
 	return next, nil

@@ -111,11 +111,11 @@ func (d *description) validate() error {
 	}
 	switch id := d.Make.Take["new.id"]; {
 	case !d.Proof.uses("{key.password}") || len(d.Proof.OK) == 0 || len(d.Proof.Refused) == 0:
-		return errors.New("proof must send {key.password}, and list the answers ok and refused")
+		return errors.New("proof must send {key.password}, and list the responses ok and refused")
 	case !d.serviceGenerates() && !d.Make.uses("{new.password}"):
-		return errors.New("make must send {new.password}, or take it from the answer")
+		return errors.New("make must send {new.password}, or take it from the response")
 	case id != "" && (!d.serviceGenerates() || id == d.Make.Take["new.password"]):
-		return errors.New("make takes new.id only beside new.password, and from another place: ids stand in URLs")
+		return errors.New("make takes new.id only beside new.password, and from another field: ids appear in URLs")
 	case d.Left == nil && (!d.Make.uses("{new.username}") || !d.End.uses("{old.username}")):
 		return errors.New("without left, two accounts take turns: make must send {new.username}, and end {old.username}")
 	case d.Left != nil && (id == "" || !d.Make.uses("{name}") || !d.End.uses("{old.id}") || d.End.uses("{old.password}")):
@@ -126,7 +126,7 @@ func (d *description) validate() error {
 
 func (r *keyRequest) validate(part string, scopes []string) error {
 	if !requestLine.MatchString(r.Do) {
-		return errors.New("do has the form METHOD /path; only {….username} and {….id} may stand in it, because URLs are logged")
+		return errors.New("do has the form METHOD /path; only {….username} and {….id} are allowed in it, because URLs are logged")
 	}
 	for _, match := range r.placeholders() {
 		if bare := match[1] == "name" || match[1] == "random"; !slices.Contains(scopes, match[1]) || bare != (match[2] == "") {
@@ -140,7 +140,7 @@ func (r *keyRequest) validate(part string, scopes []string) error {
 	}
 	for _, response := range slices.Concat(r.OK, r.Refused) {
 		if !responsePattern.MatchString(response) {
-			return fmt.Errorf(`the answer %q has neither the form "404" nor "401 /reason=Login failed"`, response)
+			return fmt.Errorf(`the response %q has neither the form "404" nor "401 /reason=Login failed"`, response)
 		}
 	}
 	pointers := slices.Collect(maps.Values(r.Take))

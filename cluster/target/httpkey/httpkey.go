@@ -121,7 +121,7 @@ func (c *call) prepare(ctx context.Context) (next target.Value, keys []listedKey
 		return nil, nil, err
 	}
 	if c.Attempt.Old != nil && !c.Attempt.Reset && !slices.ContainsFunc(keys, c.isOld) {
-		return nil, nil, c.Permanent("the current key could not be ended later: store its id, as %s lists it, in the field %s of the secret",
+		return nil, nil, c.Permanent("the current key could not be revoked later: store its id, as %s lists it, in the field %s of the secret",
 			c.service.Left.Do, c.idField)
 	}
 	return next, keys, nil
@@ -195,7 +195,7 @@ func (h rotator) Fence(ctx context.Context, a target.Attempt) error {
 }
 
 func (h rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
-	err := h.call("try", a, func(c *call) error {
+	err := h.call("dry-run", a, func(c *call) error {
 		next, keys, err := c.prepare(ctx)
 		if err != nil {
 			return err
@@ -209,11 +209,11 @@ func (h rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report)
 			}
 		}
 		if lost := c.orphanedKeys(keys); len(lost) > 0 {
-			r.Add(target.Warning, "the next rotation ends %d more keys of this secret, which earlier attempts have made", len(lost))
+			r.Add(target.Warning, "the next rotation revokes %d more keys of this secret, which earlier attempts created", len(lost))
 		}
-		r.Add(target.Unchecked, "the right to make and end keys: only a change would show it")
+		r.Add(target.Unchecked, "the permission to create and revoke keys: only a change would show it")
 		if c.Accounts != nil {
-			r.Add(target.Unchecked, "whether %s and %s have the same rights", c.Accounts[0], c.Accounts[1])
+			r.Add(target.Unchecked, "whether %s and %s have the same permissions", c.Accounts[0], c.Accounts[1])
 		}
 		valid, err := c.IsValid(ctx, next)
 		if valid {
@@ -221,7 +221,7 @@ func (h rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report)
 		}
 		return err
 	})
-	r.Check(err, "the service refuses a random key")
+	r.Check(err, "the service rejects a random key")
 	return r
 }
 
@@ -262,7 +262,7 @@ func (c *call) list(ctx context.Context) ([]listedKey, error) {
 	}
 	items, ok := jsonapi.At(body, left.Items).([]any)
 	if !ok {
-		return nil, c.Permanent("%s: the answer has no list at %q", left.Do, left.Items)
+		return nil, c.Permanent("%s: the response has no list at %q", left.Do, left.Items)
 	}
 	keys := make([]listedKey, len(items))
 	for i, item := range items {

@@ -117,14 +117,14 @@ func (c *call) do(ctx context.Context, r *keyRequest, common map[string]string) 
 	}
 	switch ok := response.Matches(r.OK...) || len(r.OK) == 0 && response.Status/100 == 2; {
 	case !ok && r == c.service.Login && response.Status == http.StatusBadRequest: // as 401: the administrator's password may be rotating too
-		return nil, c.Transient(nil, "%s: %s answers with status 400: check the administrator's secret", r.Do, c.url.Host)
+		return nil, c.Transient(nil, "%s: %s responded with status 400: check the administrator's secret", r.Do, c.url.Host)
 	case !ok:
 		return nil, c.api.StatusError(r.Do, response.Status)
 	}
 	for into, pointer := range r.Take {
 		text := jsonapi.Text(response.Body, pointer)
 		if text == "" {
-			return nil, c.Permanent("%s: the answer has no text or number at %s", r.Do, pointer)
+			return nil, c.Permanent("%s: the response has no text or number at %s", r.Do, pointer)
 		}
 		scope, name, _ := strings.Cut(into, ".")
 		c.scopes[scope][c.fieldFor(scope, name)] = secret.Copy([]byte(text))
@@ -140,9 +140,9 @@ func (c *call) VerifyLogin(ctx context.Context, v target.Value) error {
 	case err != nil:
 		return err
 	case ok == wrong:
-		return c.Transient(nil, "%s: the answer of %s, with status %d, does not say whether the key is valid", proof.Do, c.url.Host, response.Status)
+		return c.Transient(nil, "%s: the response of %s, with status %d, does not say whether the key is valid", proof.Do, c.url.Host, response.Status)
 	case wrong:
-		return c.Transient(target.ErrRefused, "%s: %s refuses the key, with status %d", proof.Do, c.url.Host, response.Status)
+		return c.Transient(target.ErrRefused, "%s: %s rejects the key, with status %d", proof.Do, c.url.Host, response.Status)
 	}
 	return nil
 }

@@ -89,11 +89,11 @@ func (s *session) describeError(ctx context.Context, dn string, err error) error
 	}
 	switch code := e.ResultCode; code {
 	case ldap.LDAPResultInvalidCredentials:
-		return s.Transient(target.ErrRefused, "%s refuses the login of %s (LDAP result 49): the password is wrong, or the account is locked, or access rules shut this node out", s.at, dn)
+		return s.Transient(target.ErrRefused, "%s rejects the login of %s (LDAP result 49): the password is wrong, or the account is locked, or access rules shut this node out", s.at, dn)
 	case ldap.LDAPResultReferral, ldap.LDAPResultUnwillingToPerform:
 		return s.Transient(errReplica, "%s is a replica or read-only (LDAP result %d): option host has to list the primary", s.at, code)
 	case ldap.LDAPResultAssertionFailed:
-		return s.Transient(errChanged, "somebody else has just changed %s", dn)
+		return s.Transient(errChanged, "%s was changed concurrently", dn)
 	case ldap.LDAPResultInsufficientAccessRights:
 		return s.Permanent("%s does not allow the change of %s (LDAP result 50): its administrator has to grant write access to userPassword (olcAccess), "+
 			"or manage access if a password policy forbids it", s.at, dn)
@@ -104,7 +104,7 @@ func (s *session) describeError(ctx context.Context, dn string, err error) error
 	case ldap.LDAPResultConfidentialityRequired, ldap.LDAPResultStrongAuthRequired:
 		return s.Permanent("%s asks for a safer connection (LDAP result %d): check option tls", s.at, code)
 	default:
-		return s.Transient(nil, "%s answers with LDAP result %d", s.at, code)
+		return s.Transient(nil, "%s responded with LDAP result %d", s.at, code)
 	}
 }
 
@@ -226,7 +226,7 @@ func (s *session) verifyLogin(ctx context.Context, l target.Login) error {
 	if err == nil {
 		job.close()
 	} else if target.IsRefused(err) && len(same) > 0 {
-		return s.Permanent("%s has the password of %s, yet refuses the login: its administrator has to check the access rules for this node (olcAccess), "+
+		return s.Permanent("%s has the password of %s, yet rejects the login: its administrator has to check the access rules for this node (olcAccess), "+
 			"the password policy (pwdAccountLockedTime, pwdMaxAge) and the module for the hash", s.at, s.dn)
 	}
 	return err

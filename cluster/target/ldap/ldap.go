@@ -207,13 +207,13 @@ func (rotator) Fence(ctx context.Context, a target.Attempt) error {
 }
 
 func (rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
-	c, err := beginCall(a, "try")
+	c, err := beginCall(a, "dry-run")
 	if !r.Check(err, "the options are valid") {
 		return r
 	}
 	err = c.atPrimary(ctx, func(s *session, old []string) error {
 		if others := len(s.values) - len(old); others > 0 {
-			r.Add(target.Warning, "%s has other passwords (%d), which no rotation ends", c.dn, others)
+			r.Add(target.Warning, "%s has other passwords (%d), which no rotation revokes", c.dn, others)
 		}
 		return nil
 	})
@@ -230,7 +230,7 @@ func (rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
 			r.Add(target.Warning, "%s can't be reached, and a rotation does not wait for it unless option verify_at lists it", at)
 			continue
 		}
-		r.Check(err, "%s answers, and does not refuse the current value", at)
+		r.Check(err, "%s is reachable, and does not reject the current value", at)
 	}
 	r.Add(target.Unchecked, "write access to userPassword, the password policy, and whether the servers know the hash %s", c.scheme)
 	r.Add(target.Unchecked, "replicas that are in neither host nor verify_at, because a primary does not list them")

@@ -116,7 +116,7 @@ func TestLDAPEntries(t *testing.T) {
 			}
 			fenced := to.Fence(t.Context(), a)
 			proxy.Thaw()
-			if err := <-done; fenced == nil && err != nil && strings.Contains(err.Error(), "has just changed") {
+			if err := <-done; fenced == nil && err != nil && strings.Contains(err.Error(), "was changed concurrently") {
 				return
 			}
 			if err := errors.Join(fenced, to.Fence(t.Context(), a)); err != nil {

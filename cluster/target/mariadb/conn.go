@@ -22,7 +22,7 @@ import (
 
 // Sentinel errors that classify failures.
 var (
-	errRejected      = errors.New("the server runs, and has turned the login away")
+	errRejected      = errors.New("the server runs, and has rejected the login")
 	errAuthenticated = errors.New("the server has accepted the password, and then ended the login")
 	errBlocked       = errors.New("too many wrong passwords have blocked the account")
 	errNoAccount     = errors.New("there is no such account")
@@ -208,7 +208,7 @@ func (m *session) rules(ctx context.Context, a accountName) ([]authRule, error) 
 	}
 	rules, err := parseRules(text)
 	if err != nil {
-		return nil, m.Permanent("mysql.global_priv of %s holds what this program does not know", a)
+		return nil, m.Permanent("mysql.global_priv of %s has an unknown format", a)
 	}
 	return rules, nil
 }
@@ -275,13 +275,13 @@ func describeError(ctx context.Context, s target.Step, a target.Address, err err
 		}
 		if errors.Is(err, mysql.ErrMalformPkt) && ctx.Err() == nil {
 			// The driver reports this when the server asks a third time.
-			return s.Transient(target.ErrRefused, "%s refuses the login of %s, or the account has more than two passwords", a, account)
+			return s.Transient(target.ErrRefused, "%s rejects the login of %s, or the account has more than two passwords", a, account)
 		}
 		return s.NetworkError(ctx, a, err)
 	}
 	switch n := e.Number; n {
 	case 1045, 1698:
-		return s.Transient(target.ErrRefused, "%s refuses the login of %s (error %d)", a, account, n)
+		return s.Transient(target.ErrRefused, "%s rejects the login of %s (error %d)", a, account, n)
 	case 4151:
 		return s.Permanent("%s is locked at %s (error %d): ALTER USER with ACCOUNT UNLOCK opens it", account, a, n)
 	case 4150:
@@ -289,36 +289,36 @@ func describeError(ctx context.Context, s target.Step, a target.Address, err err
 	case 1820, 1862:
 		return s.Transient(errAuthenticated, "the password of %s has expired at %s (error %d, PASSWORD EXPIRE)", account, a, n)
 	case 1203, 1226:
-		return s.Transient(errAuthenticated, "%s has reached a limit at %s (error %d): look at max_user_connections and the account's limits", account, a, n)
+		return s.Transient(errAuthenticated, "%s has reached a limit at %s (error %d): check max_user_connections and the account's limits", account, a, n)
 	case 1129:
 		return s.Transient(nil, "%s blocks the address of this node (error %d, max_connect_errors): FLUSH HOSTS lifts that", a, n)
 	case 1130:
 		return s.Permanent("%s has no account whose host part matches the address of this node (error %d)", a, n)
 	case 3159:
-		return s.Permanent("%s has require_secure_transport (error %d): look at option tls", a, n)
+		return s.Permanent("%s has require_secure_transport (error %d): check option tls", a, n)
 	case 1047:
 		return s.Transient(nil, "%s is not ready (error %d): a Galera node is joining, or is cut off from the others", a, n)
 	case 1524:
-		return s.Permanent("%s has not loaded the plugin for %s (error %d): look at option plugin", a, account, n)
+		return s.Permanent("%s has not loaded the plugin for %s (error %d): check option plugin", a, account, n)
 	case 1044, 1142, 1143, 1227, 1370:
-		return s.Permanent("the administrator may not do this to %s (error %d): it needs CREATE USER on *.* and SELECT on mysql.global_priv", account, n)
+		return s.Permanent("permission denied: the administrator cannot change %s (error %d): it needs CREATE USER on *.* and SELECT on mysql.global_priv", account, n)
 	case 1396:
-		return s.Permanent("there is no account %s at %s, or it may not be changed (error %d)", account, a, n)
+		return s.Permanent("there is no account %s at %s, or it cannot be changed (error %d)", account, a, n)
 	case 1290, 1836:
-		return s.Transient(nil, "%s refuses the change (error %d): look at its read_only and strict_password_validation", a, n)
+		return s.Transient(nil, "%s rejects the change (error %d): check its read_only and strict_password_validation", a, n)
 	case 1040:
-		return s.Transient(nil, "%s has no connection left (error %d): look at its max_connections", a, n)
+		return s.Transient(nil, "%s has no connection left (error %d): check its max_connections", a, n)
 	case 1205, 1969, 3024:
 		return s.Transient(nil, "%s takes too long (error %d): another session holds a lock", a, n)
 	case 1053, 1317, 1927:
 		return s.Transient(nil, "%s ended the session (error %d)", a, n)
 	case 1095:
-		return s.Permanent("the administrator may not end the sessions of %s (error %d): it needs CONNECTION ADMIN on *.*", account, n)
+		return s.Permanent("permission denied: the administrator cannot kill the sessions of %s (error %d): it needs CONNECTION ADMIN on *.*", account, n)
 	case 1049, 1146, 1147, 1141, 1959:
-		return s.Permanent("what a statement names is not there (error %d): look at the options creation and revocation", n)
+		return s.Permanent("what a statement names is not there (error %d): check the options creation and revocation", n)
 	case 1064:
-		return s.Permanent("%s does not understand a statement (error %d): look at the options creation and revocation", a, n)
+		return s.Permanent("%s does not understand a statement (error %d): check the options creation and revocation", a, n)
 	default:
-		return s.Transient(nil, "%s answers with error %d", a, n)
+		return s.Transient(nil, "%s responded with error %d", a, n)
 	}
 }

@@ -13,7 +13,7 @@ import (
 )
 
 func (rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
-	c, err := beginCall(a, "try")
+	c, err := beginCall(a, "dry-run")
 	var name string
 	if err == nil {
 		name, err = c.NextAccount()
@@ -21,7 +21,7 @@ func (rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
 	if !r.Check(err, "the options name an account and an administrator") {
 		return r
 	}
-	g := c.connect(ctx, c.Step, target.AdminLogin(a.Admin), "hizo try", false)
+	g := c.connect(ctx, c.Step, target.AdminLogin(a.Admin), "hizo dry-run", false)
 	defer g.close()
 	if g.err != nil {
 		r.Check(g.err, "there is a primary")
@@ -60,10 +60,10 @@ func (rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
 func (c *call) checkServer(ctx context.Context, r *target.Report, g *group, s *server) {
 	switch {
 	case s.down() && !s.required:
-		r.Add(target.Warning, "%s does not answer: the rotation would not wait for it", s.addr)
+		r.Add(target.Warning, "%s does not respond: the rotation would not wait for it", s.addr)
 		return
 	case s.err != nil:
-		r.Check(s.err, "%s answers", s.addr)
+		r.Check(s.err, "%s is reachable", s.addr)
 		return
 	case c.MustVerifyOld():
 		switch err := c.verifyLogin(ctx, g, s, c.Old); {
@@ -112,7 +112,7 @@ func checkPrivileges(ctx context.Context, r *target.Report, s *server) {
 func (m *session) readSettings(ctx context.Context, a accountName) (members map[string]json.RawMessage, _ error) {
 	text, err := m.priv(ctx, a)
 	if err == nil && json.Unmarshal(text, &members) != nil {
-		err = m.Permanent("mysql.global_priv of %s holds what this program does not know", a)
+		err = m.Permanent("mysql.global_priv of %s has an unknown format", a)
 	}
 	return members, err
 }

@@ -203,7 +203,7 @@ func (g *group) waitForRules(ctx context.Context, s *server, a accountName, want
 		case wanted(rules):
 			return nil
 		case caughtUp:
-			return s.Permanent("%s has caught up with the primary, but %s differs there: look at its replication filters, such as replicate_do_db", s.addr, a)
+			return s.Permanent("%s has caught up with the primary, but %s differs there: check its replication filters, such as replicate_do_db", s.addr, a)
 		case last:
 			return s.Transient(nil, "%s does not have the change of %s yet: its replication lags or is stopped", s.addr, a)
 		}

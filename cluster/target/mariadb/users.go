@@ -121,7 +121,7 @@ func (users) Renew(ctx context.Context, u target.User) error {
 		Changed int64 `json:"password_last_changed"`
 	}
 	if err := json.Unmarshal(text, &priv); err != nil {
-		return c.Permanent("mysql.global_priv of %s holds what this program does not know", c.account)
+		return c.Permanent("mysql.global_priv of %s has an unknown format", c.account)
 	}
 	return s.exec(ctx, c.account.String(), "ALTER USER "+c.account.quoted()+" "+expiryClause(time.Unix(priv.Changed, 0), u.Expires))
 }

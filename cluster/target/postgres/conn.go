@@ -41,9 +41,9 @@ type session struct {
 
 // Sentinel errors that classify failed logins.
 var (
-	errDown          = errors.New("the server does not answer")
+	errDown          = errors.New("the server does not respond")
 	errAuthenticated = errors.New("the server has accepted the password, and refused the session for another reason")
-	errPooler        = errors.New("a pooler refuses the login")
+	errPooler        = errors.New("a pooler rejects the login")
 )
 
 // openSession logs in. name is what the server shows of the session in pg_stat_activity.
@@ -111,13 +111,13 @@ func loginError(ctx context.Context, s target.Step, at server, err error, role s
 		case certificate, ctx.Err() != nil:
 			return s.NetworkError(ctx, at.Address, err)
 		case errors.Is(err, context.DeadlineExceeded):
-			return s.Transient(errDown, "%s does not answer in time", at)
+			return s.Transient(errDown, "%s does not respond in time", at)
 		}
 		return markError(s.NetworkError(ctx, at.Address, err), errDown)
 	}
 	switch code := e.Code; {
 	case code == "28P01":
-		return s.Transient(target.ErrRefused, "%s refuses the login of %s: the password is wrong (SQLSTATE %s)", at, role, code)
+		return s.Transient(target.ErrRefused, "%s rejects the login of %s: the password is wrong (SQLSTATE %s)", at, role, code)
 	case code == "28000" && proven:
 		return s.Transient(setting, "the role %s has NOLOGIN at %s (SQLSTATE %s): give it LOGIN", role, at, code)
 	case code == "28000" && strings.Contains(e.Message, "pg_hba.conf"): // the file name is the same in every locale
@@ -129,7 +129,7 @@ func loginError(ctx context.Context, s target.Step, at server, err error, role s
 	case code == "53300" && proven:
 		return s.Transient(errAuthenticated, "%s has no connection left for %s (SQLSTATE %s): see CONNECTION LIMIT of the role and of database %s, and max_connections", at, role, code, at.database)
 	case code == "42501" && proven:
-		return s.Transient(errors.Join(target.ErrPermanent, errAuthenticated), "%s lacks the right CONNECT on database %s at %s (SQLSTATE %s): grant it, or set option database", role, at.database, at, code)
+		return s.Transient(errors.Join(target.ErrPermanent, errAuthenticated), "%s lacks the CONNECT privilege on database %s at %s (SQLSTATE %s): grant it, or set option database", role, at.database, at, code)
 	case code == "57P01", code == "57P02", code == "57P03":
 		return s.Transient(errDown, "%s is starting or stopping (SQLSTATE %s)", at, code)
 	case proven:
@@ -237,7 +237,7 @@ func describeError(ctx context.Context, s target.Step, a target.Address, err err
 	}
 	switch code := refused.Code; code {
 	case "42501":
-		return s.Permanent("the administrator may not do this to %s (SQLSTATE %s): %s", role, code, requiredPrivileges)
+		return s.Permanent("permission denied: the administrator cannot change %s (SQLSTATE %s): %s", role, code, requiredPrivileges)
 	case "42704":
 		return s.Permanent("there is no role %s at %s (SQLSTATE %s)", role, a, code)
 	case "3D000":
@@ -253,7 +253,7 @@ func describeError(ctx context.Context, s target.Step, a target.Address, err err
 	case "57P01", "57P02", "57P03", "25P03":
 		return s.Transient(nil, "%s ended the session (SQLSTATE %s)", a, code)
 	default:
-		return s.Transient(nil, "%s answers with SQLSTATE %s", a, code)
+		return s.Transient(nil, "%s responded with SQLSTATE %s", a, code)
 	}
 }
 

@@ -74,7 +74,7 @@ func (v *preflight) checks() []preflightCheck {
 		{v.checkHostRules, fmt.Sprintf("pg_hba.conf lets %s in from this node", v.next)},
 	}
 	if v.Old.IsSet() && !v.Attempt.Reset {
-		checks = append(checks, preflightCheck{v.checkCurrentValue, "the current value logs in at every server that answers"})
+		checks = append(checks, preflightCheck{v.checkCurrentValue, "the current value logs in at every reachable server"})
 	}
 	if len(v.roles()) == 2 {
 		checks = append(checks, preflightCheck{v.checkDatabases, fmt.Sprintf("%s may connect to every database that %s may", v.next, v.Old.Username)})
@@ -118,11 +118,11 @@ func (v *preflight) checkPrivileges(ctx context.Context) error {
 		case err != nil:
 			return err
 		case row == nil:
-			return v.Permanent("there is no role %s at %s: make it with CREATE ROLE", role, v.s.server)
+			return v.Permanent("there is no role %s at %s: create it with CREATE ROLE", role, v.s.server)
 		case row[0] != "t" && role == v.s.user:
-			return v.Permanent("%s may not change its own password, because it has REPLICATION or the setting role: set option admin", role)
+			return v.Permanent("%s is not allowed to change its own password, because it has REPLICATION or the setting role: set option admin", role)
 		case row[0] != "t":
-			return v.Permanent("the administrator may not do this to %s: %s", role, requiredPrivileges)
+			return v.Permanent("permission denied: the administrator cannot change %s: %s", role, requiredPrivileges)
 		case row[4] == "t":
 			return v.Permanent("%s is the administrator of other rotations, whose secret would keep the old password: rotate that secret instead; if those rotations are gone, remove Hizo's line from the comments of their roles", role)
 		case role != v.next && v.Attempt.Reset:
@@ -174,7 +174,7 @@ func (v *preflight) checkDatabases(ctx context.Context) error {
 	row, err := v.s.row(ctx, `SELECT datname FROM pg_database, pg_roles a, pg_roles b WHERE a.rolname = $1 AND b.rolname = $2 AND datallowconn AND NOT datistemplate
 		AND has_database_privilege(a.oid, datname, 'CONNECT') AND NOT has_database_privilege(b.oid, datname, 'CONNECT')`, v.Old.Username, v.next)
 	if row != nil {
-		return v.Permanent("%s lacks the right CONNECT on database %.63q, which %s has: grant it", v.next, row[0], v.Old.Username)
+		return v.Permanent("%s lacks the CONNECT privilege on database %.63q, which %s has: grant it", v.next, row[0], v.Old.Username)
 	}
 	return err
 }
@@ -197,7 +197,7 @@ func (v *preflight) checkStandbys(ctx context.Context) error {
 		err := retryWhileBehind(ctx, func() error {
 			behind, err := s.row(ctx, `SELECT 1 WHERE pg_is_in_recovery() AND pg_last_wal_replay_lsn() < $1::pg_lsn`, written[0])
 			if behind != nil {
-				return v.Transient(errBehind, "the replay at the standby %s is behind, and jobs would be refused until it has caught up; mode=alternating does not have to wait", s.server)
+				return v.Transient(errBehind, "the replay at the standby %s is behind, and logins would fail until it has caught up; mode=alternating does not have to wait", s.server)
 			}
 			return err
 		})
@@ -217,7 +217,7 @@ func (rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
 		v, err = c.beginPreflight(ctx)
 	}
 	if !r.Check(err, "the role that changes the password logs in at a server that takes writes") {
-		r.Add(target.Unchecked, "rights, limits, host rules and the current value: these checks need that login")
+		r.Add(target.Unchecked, "privileges, limits, host rules and the current value: these checks need that login")
 		return r
 	}
 	defer v.found.close()
@@ -225,7 +225,7 @@ func (rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
 		r.Check(check.run(ctx), "%s", check.passed)
 	}
 	for _, at := range v.down {
-		r.Add(target.Warning, "%s does not answer: the rotation goes on without it, unless option verify_at names it too", at)
+		r.Add(target.Warning, "%s does not respond: the rotation continues without it, unless option verify_at names it too", at)
 	}
 	v.addWarnings(ctx, &r)
 	if v.Accounts != nil {
@@ -312,12 +312,12 @@ func (v *preflight) compareRoles(ctx context.Context, r *target.Report) {
 		return
 	}
 	for i, text := range []string{
-		"differ in ownership: one owns objects that the other may not use; give them to a group role with REASSIGN OWNED",
-		"differ in rights: a grant or a row policy names only one of them; name a group role there",
+		"differ in ownership: one owns objects that the other cannot use; give them to a group role with REASSIGN OWNED",
+		"differ in privileges: a grant or a row policy names only one of them; name a group role there",
 		`differ in settings: ALTER ROLE … SET holds for one role only; \drds in psql lists them`,
 		"differ in memberships: grant both the same roles",
 		`differ in attributes, such as CONNECTION LIMIT or BYPASSRLS; \du in psql lists them`,
-		"may not use the tables that the other will make: run ALTER ROLE … SET role = GROUP for both",
+		"cannot use the tables that the other will create: run ALTER ROLE … SET role = GROUP for both",
 	} {
 		if row[i] == "t" {
 			r.Add(target.Warning, "%s %s", both, text)

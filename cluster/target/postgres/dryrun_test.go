@@ -16,7 +16,8 @@ import (
 	"github.com/hizo/hizo/cluster/target/targettest"
 )
 
-// pgAttempt makes two roles, a group and an administrator, and runs statements in which these are $a, $b, $g and $r.
+// pgAttempt creates two roles, a group and an administrator, and runs statements in which these are
+// $a, $b, $g and $r.
 func pgAttempt(t *testing.T, db *servertest.Postgres, mode, statements string) (target.Attempt, func(string) string) {
 	n := fmt.Sprint(targettest.NextID())
 	named := strings.NewReplacer("$a", "a"+n, "$b", "b"+n, "$g", "g"+n, "$r", "r"+n).Replace
@@ -73,9 +74,9 @@ func TestPostgresChecks_Slow(t *testing.T) {
 		{"alternating", "DROP ROLE $b", target.Failed, "there is no role $b"},
 		{"alternating", "ALTER ROLE $b NOLOGIN", target.Failed, "$b has NOLOGIN"},
 		{"alternating", "ALTER ROLE $b CONNECTION LIMIT 0", target.Failed, "$b has CONNECTION LIMIT 0"},
-		{"alternating", "GRANT CONNECT ON DATABASE closed TO $a", target.Failed, "$b lacks the right CONNECT"},
+		{"alternating", "GRANT CONNECT ON DATABASE closed TO $a", target.Failed, "$b lacks the CONNECT privilege"},
 		{"alternating", "CREATE TABLE $a (); ALTER TABLE $a OWNER TO $a", target.Warning, "differ in ownership"},
-		{"alternating", "CREATE TABLE $a (); GRANT SELECT ON $a TO $a", target.Warning, "differ in rights"},
+		{"alternating", "CREATE TABLE $a (); GRANT SELECT ON $a TO $a", target.Warning, "differ in privileges"},
 		{"alternating", "ALTER ROLE $a SET statement_timeout = '1h'", target.Warning, "differ in settings"},
 		{"alternating", "GRANT $g TO $b", target.Warning, "differ in memberships"},
 		{"alternating", "ALTER ROLE $a BYPASSRLS", target.Warning, "differ in attributes"},

@@ -101,9 +101,9 @@ func (c *call) sendToCompanion(ctx context.Context, at target.Address, request c
 	case http.StatusUnauthorized:
 		return c.Permanent("the companion at %s does not accept the signature: compare its --key-file with the field %s of the administrator's secret, and its clock with this node's", at, companionKeyField)
 	case http.StatusForbidden:
-		return c.Permanent("the companion at %s may not change %s: add the role to its --roles", at, request.Role)
+		return c.Permanent("the companion at %s is not allowed to change %s: add the role to its --roles", at, request.Role)
 	}
-	return c.Transient(nil, "the companion at %s answers with status %d: see its log, and whether PgBouncer runs", at, response.StatusCode)
+	return c.Transient(nil, "the companion at %s responded with status %d: see its log, and whether PgBouncer runs", at, response.StatusCode)
 }
 
 // Companion is the http.Handler of `hizod pgbouncer`. It runs as PgBouncer's user. A request names no file, and can only set the SCRAM

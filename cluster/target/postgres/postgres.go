@@ -1,8 +1,8 @@
 // Package postgres changes the password of a PostgreSQL role, at the primary among the servers of
 // option host (hosts.go).
 //
-//	mode=alternating   two roles with the same rights in turn; the old role's password ends when it is retired
-//	mode=single        one role; its old password ends when the new one is set
+//	mode=alternating   two roles with the same privileges alternate; Retire revokes the old role's password
+//	mode=single        one role; setting the new password invalidates the old one
 //
 // The administrator changes the password. Without an administrator, the role changes its own.
 //
@@ -70,7 +70,7 @@ func (rotator) Complete(config map[string]string, _ target.Value) (map[string]st
 		return config, nil
 	}
 	if config["roles"] == "" {
-		return nil, errors.New("with an administrator, two roles take turns by default, so that no login fails: make the second one " +
+		return nil, errors.New("with an administrator, two roles take turns by default, so that no login fails: create the second one " +
 			"(CREATE ROLE train_b LOGIN IN ROLE train; ALTER ROLE train_b SET role = train) and add --option roles=train,train_b; " +
 			"or add --option mode=single, with which logins fail for a moment in each rotation")
 	}
@@ -265,7 +265,7 @@ func (c *call) logins() ([]target.Login, error) {
 	}
 	logins := slices.DeleteFunc([]target.Login{c.Old, c.New}, func(l target.Login) bool { return !l.IsSet() })
 	if len(logins) == 0 {
-		return nil, c.Permanent("there is no login that may change the password: write the present password into the secret, or set option admin")
+		return nil, c.Permanent("there is no login that may change the password: write the current password into the secret, or set option admin")
 	}
 	return logins, nil
 }

@@ -41,8 +41,8 @@ type mark byte
 const (
 	markNone    mark = 0   // no attempt set the password
 	markApplied mark = 'a' // it is the attempt's new value
-	markUndone  mark = 'u' // the attempt was given up, and this is the password from before it, or one that nobody knows
-	markRetired mark = 'r' // it is a password that nobody knows
+	markUndone  mark = 'u' // the attempt was given up, and this is the password from before it, or a random one
+	markRetired mark = 'r' // the role was retired, and has a random password
 )
 
 const saltIDLen = 12

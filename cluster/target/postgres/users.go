@@ -256,7 +256,7 @@ func (c *userCall) fill(text string) string {
 func (c *userCall) describeStatementError(err error, option string) error {
 	classes := []string{"42", "3D", "3F", "22", "0L", "0P"} // syntax and access, names, data, grants, roles
 	if e := sqlState(err); e != "" && slices.Contains(classes, e[:2]) {
-		return c.Permanent("the server refuses a statement of option %s (SQLSTATE %s)", option, e)
+		return c.Permanent("the server rejects a statement of option %s (SQLSTATE %s)", option, e)
 	}
 	return err
 }

@@ -172,7 +172,7 @@ func (m rotator) Fence(ctx context.Context, a target.Attempt) error {
 }
 
 func (m rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
-	err := m.withAdmin(ctx, "try", a, func(c *call) error {
+	err := m.withAdmin(ctx, "dry-run", a, func(c *call) error {
 		if _, err := c.prepare(ctx); err != nil {
 			return err
 		}
@@ -181,12 +181,12 @@ func (m rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report)
 		}
 		for i, node := range c.nodes {
 			if c.node = node; c.canSkip(ctx, i) {
-				r.Add(target.Warning, "%s takes no connections, so a rotation would pass over it", node.Base.Host)
+				r.Add(target.Warning, "%s takes no connections, so a rotation would skip it", node.Base.Host)
 			} else if a.Old != nil {
 				r.Check(c.VerifyLogin(ctx, a.Old), "%s accepts the current password", c.node.Base.Host)
 			}
 		}
-		r.Add(target.Unchecked, "logins over AMQP, and loopback_users for the other account: passwords are proven at the management API")
+		r.Add(target.Unchecked, "logins over AMQP, and loopback_users for the other account: passwords are verified at the management API")
 		return nil
 	})
 	r.Check(err, "both accounts exist, and the administrator may change them")
@@ -277,9 +277,9 @@ func (c *call) VerifyLogin(ctx context.Context, v target.Value) error {
 	case err != nil, response.Matches("200 /name="+user.Username, responseNoTag):
 		return err
 	case response.Matches("401 /reason=Login failed", "401 /reason=Not_Authorized"): // the text depends on the version
-		return c.Transient(target.ErrRefused, "%s refuses the password of %s", c.node.Base.Host, user.Username)
+		return c.Transient(target.ErrRefused, "%s rejects the password of %s", c.node.Base.Host, user.Username)
 	}
-	return c.Transient(nil, "the answer of %s, with status %d, does not say whether the password is valid", c.node.Base.Host, response.Status)
+	return c.Transient(nil, "the response of %s, with status %d, does not say whether the password is valid", c.node.Base.Host, response.Status)
 }
 
 // Grant sends the password as RabbitMQ stores it: four bytes of salt, then the SHA-256 of salt and password

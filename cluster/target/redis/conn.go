@@ -74,7 +74,7 @@ func loginError(ctx context.Context, s target.Step, a target.Address, err error,
 	case op != nil && op.Op == "remote error":
 		return s.Transient(nil, "%s ends the TLS handshake: a node has no client certificate, so the server needs tls-auth-clients optional or no", a)
 	case errors.Is(err, io.EOF), errors.Is(err, syscall.ECONNRESET), errors.Is(err, syscall.EPIPE):
-		return s.Transient(nil, "%s closes the connection before the login: look at its maxclients and tls-auth-clients, and at option tls", a)
+		return s.Transient(nil, "%s closes the connection before the login: check its maxclients and tls-auth-clients, and at option tls", a)
 	}
 	return describeError(ctx, s, a, err, user)
 }
@@ -91,7 +91,7 @@ func (r *connection) do(ctx context.Context, about, command string, args ...any)
 		if command != "INFO" { // all others have subcommands
 			command += fmt.Sprint("|", args[0])
 		}
-		return nil, r.Permanent("the administrator may not do this to %s at %s (NOPERM): it needs +%s", about, r.addr, strings.ToLower(command))
+		return nil, r.Permanent("permission denied: the administrator cannot access %s at %s (NOPERM): it needs +%s", about, r.addr, strings.ToLower(command))
 	}
 	return response, describeError(ctx, r.Step, r.addr, err, about)
 }
@@ -134,7 +134,7 @@ func (r *connection) user(ctx context.Context, name string) (*aclUser, error) {
 		rights := slices.Sorted(strings.FieldsSeq(f["commands"] + " " + f["keys"] + " " + f["channels"])) // each server has its own order
 		return &aclUser{slices.Sorted(strings.FieldsSeq(hashes)), strings.Fields(f["flags"]), strings.Join(rights, " ")}, nil
 	}
-	return nil, r.Permanent("%s describes its accounts in a way that this program does not know: it needs Redis 6 or later", r.addr)
+	return nil, r.Permanent("%s describes its accounts in an unknown format: it needs Redis 6 or later", r.addr)
 }
 
 func (u *aclUser) admits(l target.Login) bool {
@@ -183,7 +183,7 @@ func (r *connection) kill(ctx context.Context, name string) error {
 const (
 	saveACLFile = "aclfile" // ACL SAVE
 	saveConfig  = "config"  // CONFIG REWRITE, for accounts in redis.conf
-	saveNone    = "none"    // people have to save the accounts themselves
+	saveNone    = "none"    // the operator persists the accounts
 )
 
 func readSaveMode(o *target.Options) string {
@@ -215,19 +215,19 @@ func describeError(ctx context.Context, s target.Step, a target.Address, err err
 	word, _, _ := strings.Cut(text, " ")
 	switch word {
 	case "WRONGPASS":
-		return s.Transient(target.ErrRefused, "%s refuses the login of %s (WRONGPASS)", a, about)
+		return s.Transient(target.ErrRefused, "%s rejects the login of %s (WRONGPASS)", a, about)
 	case "NOAUTH":
 		return s.Transient(target.ErrRefused, "%s wants a login (NOAUTH)", a)
 	case "LOADING", "BUSY", "TRYAGAIN", "OOM", "MISCONF", "CLUSTERDOWN", "MASTERDOWN":
 		return s.Transient(nil, "%s cannot do this now (%s)", a, word)
 	case "DENIED":
-		return s.Permanent("%s lets no other host in (DENIED): look at its protected-mode", a)
+		return s.Permanent("%s lets no other host in (DENIED): check its protected-mode", a)
 	}
 	switch {
 	case strings.HasPrefix(text, "ERR max number of clients"):
-		return s.Transient(nil, "%s has no connection left: look at its maxclients", a)
+		return s.Transient(nil, "%s has no connection left: check its maxclients", a)
 	case strings.HasPrefix(text, "ERR No such master"):
-		return s.Permanent("the sentinel %s does not know %s: look at option master", a, about)
+		return s.Permanent("the sentinel %s does not know %s: check option master", a, about)
 	case strings.Contains(text, "trying to save the ACLs"), strings.HasPrefix(text, "ERR Rewriting config file"):
 		return s.Permanent("%s can't write its users to disk: its log says why", a)
 	case strings.Contains(text, "not configured to use an ACL file"):
@@ -239,5 +239,5 @@ func describeError(ctx context.Context, s target.Step, a target.Address, err err
 	case strings.HasPrefix(text, "ERR Error in ACL SETUSER modifier"):
 		return s.Permanent("%s does not accept the rules for %s", a, about)
 	}
-	return s.Transient(nil, "%s answers with an error about %s", a, about)
+	return s.Transient(nil, "%s responded with an error about %s", a, about)
 }

@@ -11,7 +11,7 @@ import (
 )
 
 func (rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
-	c, err := beginCall(a, "try")
+	c, err := beginCall(a, "dry-run")
 	var name string
 	if err == nil {
 		name, err = c.NextAccount()
@@ -22,7 +22,7 @@ func (rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
 	g := c.connect(ctx, c.Step, a.Admin)
 	defer g.close()
 	for _, err := range g.errs {
-		r.Check(err, "all servers answer")
+		r.Check(err, "all servers are reachable")
 	}
 	var first *node
 	for _, s := range g.servers {
@@ -32,7 +32,7 @@ func (rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
 		if first == nil {
 			first = s
 		} else if !s.account.sameAs(first.account) {
-			r.Add(target.Warning, "%s has other passwords or rights at %s than at %s: compare ACL GETUSER", name, s.addr, first.addr)
+			r.Add(target.Warning, "%s has other passwords or permissions at %s than at %s: compare ACL GETUSER", name, s.addr, first.addr)
 		}
 		switch {
 		case !c.MustVerifyOld():

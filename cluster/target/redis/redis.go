@@ -166,7 +166,7 @@ func (c *call) withAllServers(ctx context.Context, account string, f func(*call,
 // read sets s.account.
 func (s *node) read(ctx context.Context, name string) (err error) {
 	if s.account, err = s.user(ctx, name); err == nil && s.account == nil {
-		return s.Permanent("there is no user %s at %s: make it with ACL SETUSER at each server", name, s.addr)
+		return s.Permanent("there is no user %s at %s: create it with ACL SETUSER at each server", name, s.addr)
 	}
 	return err
 }

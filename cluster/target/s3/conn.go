@@ -99,7 +99,7 @@ func (c *call) send(ctx context.Context, to *url.URL, key target.Login, form url
 		return a, c.HTTPError(ctx, to, err)
 	}
 	if err := xml.Unmarshal(text, &a); err != nil {
-		return a, c.Transient(nil, "%s answers %s with status %d, and not in the format of AWS: check the address", to.Host, action, a.status)
+		return a, c.Transient(nil, "%s responded to %s with status %d, and not in the format of AWS: check the address", to.Host, action, a.status)
 	}
 	a.Code += a.IAMCode
 	return a, c.describeError(to, key, action, a)
@@ -120,7 +120,7 @@ func (c *call) describeError(to *url.URL, key target.Login, action string, a aws
 	case time.Since(a.date).Abs() > 15*time.Minute: // IAM reports clock skew as SignatureDoesNotMatch
 		return c.Transient(nil, "the clocks of %s and of this node differ by more than 15 minutes, so signatures are refused", to.Host)
 	case a.Code == "InvalidAccessKeyId", a.Code == "InvalidClientTokenId", a.Code == "SignatureDoesNotMatch":
-		return c.Transient(target.ErrRefused, "%s refuses %s (%s)", to.Host, who, a.Code)
+		return c.Transient(target.ErrRefused, "%s rejects %s (%s)", to.Host, who, a.Code)
 	case a.Code == "AccessDenied":
 		return c.Permanent("%s does not allow iam:%s to %s: its administrator has to allow that in a policy, also for the addresses of the nodes "+
 			"(aws:SourceIp); SeaweedFS needs -s3.iam.readOnly=false", to.Host, action, who)
@@ -131,7 +131,7 @@ func (c *call) describeError(to *url.URL, key target.Login, action string, a aws
 	case a.status == http.StatusNotImplemented, a.status == http.StatusMethodNotAllowed, a.Code == "InvalidAction":
 		return c.Permanent("%s does not know the call %s: check the options iam and endpoint", to.Host, action)
 	}
-	return c.Transient(nil, "%s answers %s with status %d (%s)", to.Host, action, a.status, sanitizeWord(a.Code))
+	return c.Transient(nil, "%s responded to %s with status %d (%s)", to.Host, action, a.status, sanitizeWord(a.Code))
 }
 
 // callIAM calls an IAM action for the user. params alternates names and values.
@@ -188,7 +188,7 @@ func (c *call) checkRejectsUnknownKey(ctx context.Context, endpoint *url.URL) er
 	err := c.verifyKeyAt(ctx, endpoint, target.Login{Username: "AKIA0HIZO0NO0KEY0000", Password: target.NewPassword(40)})
 	switch {
 	case err == nil:
-		return c.Permanent("%s does not refuse a key that does not exist, so no key can be proven there: check option endpoint", endpoint.Host)
+		return c.Permanent("%s does not reject a key that does not exist, so no key can be verified there: check option endpoint", endpoint.Host)
 	case errors.Is(err, target.ErrRefused):
 		return nil
 	}

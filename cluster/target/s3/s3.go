@@ -100,7 +100,7 @@ func (c *call) checkEndpoint(ctx context.Context, endpoint *url.URL) error {
 	}
 	err := c.verifyKeyAt(ctx, endpoint, c.old)
 	if target.IsRefused(err) {
-		return target.PermanentIfRefused(c.Transient(target.ErrRefused, "%s refuses the current key: store a valid one with `hizo secret put`, or set option admin and use "+
+		return target.PermanentIfRefused(c.Transient(target.ErrRefused, "%s rejects the current key: store a valid one with `hizo secret put`, or set option admin and use "+
 			"`hizo rotation run --reset`", endpoint.Host))
 	}
 	return err
@@ -139,10 +139,10 @@ func (c *call) plan(ctx context.Context) (obsolete []string, now time.Time, err 
 	case len(list.Keys)-len(obsolete) < 2:
 		return obsolete, list.date, nil
 	case tag.probablyCreatedKey(other):
-		return nil, now, c.Permanent("the user has two keys already. %s was made just when an answer of CreateAccessKey was lost, so probably nobody has it: "+
+		return nil, now, c.Permanent("the user has two keys already. %s was created just when a response to CreateAccessKey was lost, so it is probably unused: "+
 			"delete it, or set option lost_key=delete", sanitizeWord(other.ID))
 	}
-	return nil, now, c.Permanent("the user has two keys already, and somebody else may use %s: Hizo leaves it alone, its owner has to delete it", sanitizeWord(other.ID))
+	return nil, now, c.Permanent("the user has two keys already, and %s may be in use elsewhere: Hizo leaves it alone, its owner has to delete it", sanitizeWord(other.ID))
 }
 
 func (t rotator) Stage(ctx context.Context, a target.Attempt) (target.Value, error) {
@@ -194,7 +194,7 @@ func (c *call) create(ctx context.Context, now time.Time) (accessKey, error) {
 		_ = c.writeTag(ctx, "done", "-")
 	case err != nil:
 	case response.Made.ID == "" || len(response.Made.Secret) == 0:
-		err = c.Permanent("%s answers CreateAccessKey without a key: check option iam", c.iam.Host)
+		err = c.Permanent("%s responded to CreateAccessKey without a key: check option iam", c.iam.Host)
 	default:
 		_ = c.writeTag(ctx, "made", response.Made.ID)
 	}
@@ -286,19 +286,19 @@ func (t rotator) Fence(ctx context.Context, a target.Attempt) error {
 }
 
 func (t rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
-	c, err := t.begin(a, "try")
+	c, err := t.begin(a, "dry-run")
 	if !r.Check(err, "the options are valid") {
 		return r
 	}
 	for _, endpoint := range c.endpoints {
-		r.Check(c.checkEndpoint(ctx, endpoint), "%s checks keys, and does not refuse the current one", endpoint.Host)
+		r.Check(c.checkEndpoint(ctx, endpoint), "%s checks keys, and does not reject the current one", endpoint.Host)
 	}
 	if _, _, err := c.plan(ctx); !r.Check(err, "%s lists the user's keys, and there is room for a new one", c.iam.Host) {
 		return r
 	}
 	if _, err := c.readTag(ctx); err != nil {
-		r.Add(target.Warning, "the user's tags can't be read (iam:ListUserTags): if the leader fails just after it has made a key, a person has to delete that key")
+		r.Add(target.Warning, "the user's tags can't be read (iam:ListUserTags): if the leader fails just after it has created a key, an operator has to delete that key")
 	}
-	r.Add(target.Unchecked, "the rights iam:CreateAccessKey, iam:UpdateAccessKey, iam:DeleteAccessKey and iam:TagUser")
+	r.Add(target.Unchecked, "the permissions iam:CreateAccessKey, iam:UpdateAccessKey, iam:DeleteAccessKey and iam:TagUser")
 	return r
 }

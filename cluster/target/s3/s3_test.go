@@ -124,7 +124,7 @@ func TestS3Keys(t *testing.T) {
 		a.ID[0]++
 		refuses(t, user, a, s3Key(a.New).ID) // as after a restore: jobs may have this key
 	})
-	try("the answer of CreateAccessKey is lost", func(t *testing.T, user string, a target.Attempt) {
+	try("the response to CreateAccessKey is lost", func(t *testing.T, user string, a target.Attempt) {
 		proxy, through := servertest.StartProxy(t, s.Port), a
 		through.Config = throughIAM(a.Config, proxy.Port)
 		// The server's data comes in a varying number of pieces, so a cut can miss that response.
@@ -151,7 +151,7 @@ func TestS3Keys(t *testing.T) {
 			t.Errorf("want to wait for the endpoint: %v", err)
 		}
 	})
-	try("without rights to tags and buckets", func(t *testing.T, user string, a target.Attempt) {
+	try("without permissions for tags and buckets", func(t *testing.T, user string, a target.Attempt) {
 		s.Policy(t, user, "s3", `"Effect": "Deny", "Action": ["s3:*", "iam:TagUser", "iam:ListUserTags"], "Resource": "*"`)
 		stage(t, &a)
 		targettest.Finish(t, to, a)
@@ -182,7 +182,7 @@ func TestS3Keys(t *testing.T) {
 		a.Config = map[string]string{"iam": web.URL, "endpoint": web.URL}
 		refuses(t, user, a, "tls=disable")
 		a.Config["tls"] = "disable"
-		refuses(t, user, a, "no key can be proven")
+		refuses(t, user, a, "no key can be verified")
 	})
 	try("an address of the node", func(t *testing.T, _ string, a target.Attempt) {
 		_ = targettest.DryRunAndStage(t, s3.New(target.Guard{}), &a, "webhook_allow")

@@ -76,7 +76,7 @@ func apiTemplate(t testing.TB, pkg, name string, patterns ...string) *template {
 	must(t, err)
 	tpl, err := newTemplate(name, a, func(tpl *template) error { tpl.bin = bin; return nil })
 	must(t, err)
-	t.Cleanup(func() { must(t, tpl.supervisorScript.close()) })
+	t.Cleanup(func() { must(t, tpl.supervisor.close()) })
 	return tpl
 }
 

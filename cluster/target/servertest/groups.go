@@ -25,7 +25,7 @@ func (s *Redis) Await(t testing.TB, text, command string, args ...any) {
 	t.Helper()
 	for deadline := time.Now().Add(Timeout); !strings.Contains(fmt.Sprintf("%s", s.Do(t, command, args...)), text); {
 		if time.Now().After(deadline) {
-			t.Fatalf("%s never answers with %q", command, text)
+			t.Fatalf("%s never returns %q", command, text)
 		}
 		time.Sleep(20 * time.Millisecond) // another process cannot notify this one
 	}

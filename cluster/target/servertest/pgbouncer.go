@@ -26,7 +26,7 @@ func (s *Postgres) StartPgBouncer(t testing.TB, settings, users string) *PgBounc
 	must(t, err)
 	tpl, err := newTemplate("pgbouncer", a, func(t *template) error { return a.write(in(t.dir, "users"), []byte(users)) })
 	must(t, err)
-	defer func() { must(t, tpl.supervisorScript.close()) }()
+	defer func() { must(t, tpl.supervisor.close()) }()
 	b := &PgBouncer{CertFile: in(s.process.dir, "server.crt"), KeyFile: in(s.process.dir, "server.key")}
 	inner, err := tpl.launch("pgbouncer", "KILL", func(dir string, port int) []string {
 		b.AuthFile, b.PIDFile = in(dir, "users"), in(dir, "pid")

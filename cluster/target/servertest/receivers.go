@@ -37,7 +37,7 @@ func StartCollector(t testing.TB, bin, kind string) *Receiver {
 	t.Helper()
 	tpl, err := newTemplate("collector", account{os.Getuid(), os.Getgid()}, func(*template) error { return nil })
 	must(t, err)
-	t.Cleanup(func() { must(t, tpl.supervisorScript.close()) })
+	t.Cleanup(func() { must(t, tpl.supervisor.close()) })
 	return startReceiver(t, tpl, func(dir string, port int) []string {
 		settings := fmt.Sprintf(`{"endpoint":"%s:%d","tls":{"cert_file":%q,"key_file":%q,"client_ca_file":%q}}`,
 			Host, port, in(dir, "server.crt"), in(dir, "server.key"), in(dir, "ca.crt"))

@@ -11,11 +11,11 @@ import (
 // directory is deleted when the test binary ends, by a supervisor that has no server.
 type template struct {
 	account
-	dir              string
-	ca               string
-	password         string // of the administrator
-	bin              string // the server's program, or the directory of its programs
-	supervisorScript *process
+	dir        string
+	ca         string
+	password   string // of the administrator
+	bin        string // the server's program, or the directory of its programs
+	supervisor *process
 }
 
 // newTemplate creates a template with a certificate. fill adds the server's data.
@@ -24,16 +24,16 @@ func newTemplate(name string, a account, fill func(*template) error) (*template,
 	if err != nil {
 		return nil, err
 	}
-	supervisorScript, err := a.supervise(dir, "KILL")
+	supervisor, err := a.supervise(dir, "KILL")
 	if err != nil {
 		return nil, errors.Join(err, os.RemoveAll(dir))
 	}
-	t := &template{account: a, dir: dir, supervisorScript: supervisorScript}
+	t := &template{account: a, dir: dir, supervisor: supervisor}
 	if t.ca, err = a.certificate(dir); err == nil {
 		err = fill(t)
 	}
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("prepare a %s server: %w", name, err), supervisorScript.close())
+		return nil, errors.Join(fmt.Errorf("prepare a %s server: %w", name, err), supervisor.close())
 	}
 	return t, nil
 }

@@ -56,10 +56,10 @@ func Target(t *testing.T, start func(*testing.T) Subject) {
 		{"first value", first, admin || !like.External},
 		{"late calls change nothing", late, true},
 		{"given up", givenUp, true},
-		{"answers lost in stage", lostInStage, proxied && like.ServerGenerates},
-		{"answers lost in apply", lost(applying), proxied},
-		{"answers lost in retire", lost(retiring), proxied},
-		{"answers lost in fence", lost(fencing), proxied},
+		{"responses lost in stage", lostInStage, proxied && like.ServerGenerates},
+		{"responses lost in apply", lost(applying), proxied},
+		{"responses lost in retire", lost(retiring), proxied},
+		{"responses lost in fence", lost(fencing), proxied},
 		{"another goes on beside a frozen caller", frozen, proxied},
 		{"a frozen caller is fenced off", fencedOff, proxied},
 		{"wrong administrator", wrongAdmin, proxied && admin},
@@ -167,7 +167,7 @@ func (x *rotationTest) refused(t *testing.T, what string, v target.Value) {
 	}
 }
 
-// notApplied checks that a staged value is not valid yet, unless the server has made it.
+// notApplied checks that a staged value is not valid yet, unless the server generated it.
 func (x *rotationTest) notApplied(t *testing.T, a target.Attempt) {
 	t.Helper()
 	if !x.ServerGenerates {
@@ -335,7 +335,7 @@ func lost(l losing) func(*testing.T, *rotationTest) {
 			if err != nil {
 				checkTargetError(t, err, x.Kind)
 				if !met || errors.Is(err, target.ErrPermanent) {
-					t.Fatalf("answer %d lost: %v", n, err)
+					t.Fatalf("response %d lost: %v", n, err)
 				}
 			}
 			x.do(t, a, l.call)
@@ -362,7 +362,7 @@ func lostInStage(t *testing.T, x *rotationTest) {
 		met := isClosed(cut)
 		proxy.Thaw()
 		if err != nil && (!met || errors.Is(err, target.ErrPermanent)) {
-			t.Fatalf("answer %d lost: %v", n, err)
+			t.Fatalf("response %d lost: %v", n, err)
 		}
 		x.valid(t, "the old value", old)
 		a := x.attempt(t, old)
@@ -370,7 +370,7 @@ func lostInStage(t *testing.T, x *rotationTest) {
 		x.valid(t, "the new value", a.New)
 		x.refused(t, "the old value", old)
 		if x.Count != nil && x.Count(t) != 1 {
-			t.Fatalf("answer %d lost: the account has %d values after the next rotation", n, x.Count(t))
+			t.Fatalf("response %d lost: the account has %d values after the next rotation", n, x.Count(t))
 		}
 		old = a.New
 		return met
@@ -425,12 +425,12 @@ func freezing(t *testing.T, x *rotationTest, freeze freezer, meanwhile func(*tes
 		met := isClosed(frozen)
 		if err != nil { // nil if only the response to the disconnect was frozen, which the target does not wait for
 			if !met || !errors.Is(err, context.Canceled) {
-				t.Fatalf("frozen at answer %d: %v", n, err)
+				t.Fatalf("frozen at response %d: %v", n, err)
 			}
 			checkTargetError(t, err, x.Kind)
 		}
 		old = meanwhile(t, a, proxy.Thaw)
-		x.valid(t, fmt.Sprintf("the value, frozen at answer %d", n), old)
+		x.valid(t, fmt.Sprintf("the value, frozen at response %d", n), old)
 		return met
 	})
 	return old

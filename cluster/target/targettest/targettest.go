@@ -2,7 +2,7 @@
 // target.Users. They run against real servers.
 //
 //	targettest.Target(t, func(t *testing.T) targettest.Subject { … })   // the function makes a new account
-//	targettest.Users(t, func(t *testing.T) targettest.Maker { … })
+//	targettest.Users(t, func(t *testing.T) targettest.UsersSubject { … })
 //
 // If the server can be proxied, the tests also cut and freeze the connection at each of the
 // server's responses.
@@ -149,7 +149,7 @@ func forEachResponse(t *testing.T, server Server, stride int, round func(p *serv
 			return
 		}
 	}
-	t.Fatalf("the call did not succeed within %d answers", maxResponses)
+	t.Fatalf("the call did not succeed within %d responses", maxResponses)
 }
 
 // checkTargetError fails the test unless the error is a *target.Error, which can be stored and shown.

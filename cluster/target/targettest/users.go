@@ -37,21 +37,21 @@ type UsersSubject struct {
 func Users(t *testing.T, start func(*testing.T) UsersSubject) {
 	for _, test := range []struct {
 		name string
-		f    func(*testing.T, *making)
+		f    func(*testing.T, *usersTest)
 	}{
-		{"makes and drops", makes},
+		{"creates and drops", createsAndDrops},
 		{"drops what is in use", dropsUsed},
 		{"time over", timeOver},
 		{"renews", renews},
 		{"refuses", refuses},
-		{"answers lost in create", lostInCreate},
-		{"answers lost in drop", lostInDrop},
-		{"a frozen maker is overtaken", overtaken},
+		{"responses lost in create", lostInCreate},
+		{"responses lost in drop", lostInDrop},
+		{"a frozen create is overtaken", overtaken},
 		{"wrong administrator, users", wrongUsersAdmin},
 		{"server down, users", usersDown},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			m := &making{UsersSubject: start(t)}
+			m := &usersTest{UsersSubject: start(t)}
 			m.addSecret(m.Admin)
 			test.f(t, m)
 			m.check(t, m.Server.Log)
@@ -59,14 +59,14 @@ func Users(t *testing.T, start func(*testing.T) UsersSubject) {
 	}
 }
 
-// making runs calls against a UsersSubject, and watches for leaked secrets.
-type making struct {
+// usersTest runs calls against a UsersSubject, and watches for leaked secrets.
+type usersTest struct {
 	UsersSubject
 	leakDetector
 }
 
 // user returns a new user, which the server does not know yet.
-func (m *making) user() target.User {
+func (m *usersTest) user() target.User {
 	u := target.User{
 		Name: "hizo_" + uuid.NewString(), Password: secret.Copy([]byte("password-" + uuid.NewString())),
 		Expires: time.Now().Add(time.Hour), Config: m.Config, Admin: m.Admin,
@@ -87,12 +87,12 @@ var (
 	drop   = act{"drop", target.Users.Drop}
 )
 
-func (m *making) try(t *testing.T, a act, u target.User) error {
+func (m *usersTest) try(t *testing.T, a act, u target.User) error {
 	t.Helper()
 	return m.recordError(within(t, callTimeout, func(ctx context.Context) error { return a.call(m.Users, ctx, u) }))
 }
 
-func (m *making) do(t *testing.T, u target.User, acts ...act) {
+func (m *usersTest) do(t *testing.T, u target.User, acts ...act) {
 	t.Helper()
 	for _, a := range acts {
 		if err := m.try(t, a, u); err != nil {
@@ -101,21 +101,21 @@ func (m *making) do(t *testing.T, u target.User, acts ...act) {
 	}
 }
 
-func (m *making) works(t *testing.T, what string, u target.User) {
+func (m *usersTest) works(t *testing.T, what string, u target.User) {
 	t.Helper()
 	if err := m.Use(u.Name, string(u.Password.Reveal())); err != nil {
 		t.Fatalf("%s: the user is of no use: %v", what, err)
 	}
 }
 
-func (m *making) closed(t *testing.T, what string, u target.User) {
+func (m *usersTest) closed(t *testing.T, what string, u target.User) {
 	t.Helper()
 	if m.Login(u.Name, string(u.Password.Reveal())) == nil {
 		t.Fatalf("%s: the user logs in", what)
 	}
 }
 
-func (m *making) gone(t *testing.T, what string, u target.User) {
+func (m *usersTest) gone(t *testing.T, what string, u target.User) {
 	t.Helper()
 	m.closed(t, what, u)
 	if m.Known(t, u.Name) {
@@ -123,7 +123,7 @@ func (m *making) gone(t *testing.T, what string, u target.User) {
 	}
 }
 
-func makes(t *testing.T, m *making) {
+func createsAndDrops(t *testing.T, m *usersTest) {
 	if err := m.Users.Check(m.Config); err != nil {
 		t.Fatal(err)
 	}
@@ -149,7 +149,7 @@ func makes(t *testing.T, m *making) {
 	m.gone(t, "dropped at last", u)
 }
 
-func dropsUsed(t *testing.T, m *making) {
+func dropsUsed(t *testing.T, m *usersTest) {
 	u := m.user()
 	m.do(t, u, create)
 	var sessions []func() error
@@ -170,7 +170,7 @@ func dropsUsed(t *testing.T, m *making) {
 	}
 }
 
-func timeOver(t *testing.T, m *making) {
+func timeOver(t *testing.T, m *usersTest) {
 	if !m.ServerExpires {
 		t.Skip("this server knows no such bound")
 	}
@@ -182,7 +182,7 @@ func timeOver(t *testing.T, m *making) {
 	m.gone(t, "dropped", u)
 }
 
-func renews(t *testing.T, m *making) {
+func renews(t *testing.T, m *usersTest) {
 	u := m.user()
 	if err := m.try(t, renew, u); m.Renews && !errors.Is(err, target.ErrPermanent) {
 		t.Fatalf("renew of a user that is not there: %v", err)
@@ -201,7 +201,7 @@ func renews(t *testing.T, m *making) {
 	m.gone(t, "dropped", u)
 }
 
-func refuses(t *testing.T, m *making) {
+func refuses(t *testing.T, m *usersTest) {
 	for _, name := range []string{"", `x"y`, "x y", "x`y", "x'; DROP ROLE postgres; --", "über", string(make([]byte, 64))} {
 		u := m.user()
 		u.Name = name
@@ -235,7 +235,7 @@ func refuses(t *testing.T, m *making) {
 	}
 }
 
-func lostInCreate(t *testing.T, m *making) {
+func lostInCreate(t *testing.T, m *usersTest) {
 	m.losing(t, create, nil, func(u target.User) {
 		m.works(t, "made after all", u)
 		m.do(t, u, drop)
@@ -243,11 +243,11 @@ func lostInCreate(t *testing.T, m *making) {
 	})
 }
 
-func lostInDrop(t *testing.T, m *making) {
+func lostInDrop(t *testing.T, m *usersTest) {
 	m.losing(t, drop, []act{create}, func(u target.User) { m.gone(t, "dropped after all", u) })
 }
 
-func (m *making) losing(t *testing.T, a act, before []act, after func(target.User)) {
+func (m *usersTest) losing(t *testing.T, a act, before []act, after func(target.User)) {
 	t.Helper()
 	forEachResponse(t, m.Server, m.Stride, func(proxy *servertest.Proxy, n int) bool {
 		u := m.user()
@@ -261,7 +261,7 @@ func (m *making) losing(t *testing.T, a act, before []act, after func(target.Use
 		if err != nil {
 			checkTargetError(t, err, m.Kind)
 			if !met || errors.Is(err, target.ErrPermanent) {
-				t.Fatalf("answer %d lost: %v", n, err)
+				t.Fatalf("response %d lost: %v", n, err)
 			}
 		}
 		m.do(t, u, a)
@@ -272,12 +272,12 @@ func (m *making) losing(t *testing.T, a act, before []act, after func(target.Use
 
 // overtaken freezes a Create at each response and at each request in turn. Meanwhile another caller
 // drops the user.
-func overtaken(t *testing.T, m *making) {
+func overtaken(t *testing.T, m *usersTest) {
 	m.overtake(t, (*servertest.Proxy).Freeze)
 	m.overtake(t, (*servertest.Proxy).FreezeRequest)
 }
 
-func (m *making) overtake(t *testing.T, freeze freezer) {
+func (m *usersTest) overtake(t *testing.T, freeze freezer) {
 	t.Helper()
 	forEachResponse(t, m.Server, m.Stride, func(proxy *servertest.Proxy, n int) bool {
 		u := m.user()
@@ -293,14 +293,14 @@ func (m *making) overtake(t *testing.T, freeze freezer) {
 			}
 		}
 		m.do(t, u, drop)
-		m.gone(t, fmt.Sprintf("frozen at answer %d, dropped", n), u)
+		m.gone(t, fmt.Sprintf("frozen at response %d, dropped", n), u)
 		proxy.Thaw()
-		m.gone(t, fmt.Sprintf("frozen at answer %d, awake again", n), u)
+		m.gone(t, fmt.Sprintf("frozen at response %d, awake again", n), u)
 		return met
 	})
 }
 
-func wrongUsersAdmin(t *testing.T, m *making) {
+func wrongUsersAdmin(t *testing.T, m *usersTest) {
 	u := m.user()
 	wrong := u
 	wrong.Admin = target.Value{"username": u.Admin["username"], "password": secret.Copy([]byte("wrong-administrator-password"))}
@@ -319,7 +319,7 @@ func wrongUsersAdmin(t *testing.T, m *making) {
 	}
 }
 
-func usersDown(t *testing.T, m *making) {
+func usersDown(t *testing.T, m *usersTest) {
 	u := m.user()
 	m.do(t, u, create)
 	m.Server.Stop(t)

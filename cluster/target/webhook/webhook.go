@@ -6,7 +6,7 @@
 //	2xx                  done
 //	401, 403             try again: the key may be rotating too
 //	408, 425, 429, 5xx   try again
-//	any other            a person has to change something
+//	any other            permanent failure
 package webhook
 
 import (
@@ -96,7 +96,7 @@ func (w rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report)
 		r.Add(target.Failed, "%v", err)
 	case !slices.Contains(c.actions, "verify"):
 		r.Add(target.Warning, "option actions has no verify: a rotation finishes without proof that the new value is valid")
-		r.Add(target.Unchecked, "whether %s answers: only verify asks without a change", c.url.Host)
+		r.Add(target.Unchecked, "whether %s is reachable: only verify asks without a change", c.url.Host)
 	default:
 		r = target.DryRunByVerify(ctx, w, a, c.fields.PasswordField, c.url.Host)
 	}
@@ -193,10 +193,10 @@ func (w rotator) post(ctx context.Context, a target.Attempt, action string) erro
 	case code == http.StatusUnauthorized, code == http.StatusForbidden:
 		return s.Transient(nil, "%s does not accept the signature (status %d): check that both sides have the same key", c.url.Host, code)
 	case code >= 500, code == http.StatusRequestTimeout, code == http.StatusTooEarly, code == http.StatusTooManyRequests:
-		return s.Transient(nil, "%s answers with status %d", c.url.Host, code)
+		return s.Transient(nil, "%s responded with status %d", c.url.Host, code)
 	case code >= 300 && code < 400:
-		return s.Permanent("%s answers with status %d: redirections are not followed, set option url to where it points", c.url.Host, code)
+		return s.Permanent("%s responded with status %d: redirects are not followed, set option url to where it points", c.url.Host, code)
 	default:
-		return s.Permanent("%s answers with status %d", c.url.Host, code)
+		return s.Permanent("%s responded with status %d", c.url.Host, code)
 	}
 }

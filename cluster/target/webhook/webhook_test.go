@@ -366,7 +366,7 @@ i = json.load(sys.stdin)
 headers = email.message.Message()
 for name, value in i["headers"].items():
     headers[name] = value
-print(genuine(i["key"].encode(), i["url"], headers, base64.b64decode(i["body"])))
+print(verify_signature(i["key"].encode(), i["url"], headers, base64.b64decode(i["body"])))
 `)
 		cmd.Stdin = bytes.NewReader(input)
 		out, err := cmd.CombinedOutput()
@@ -377,7 +377,7 @@ print(genuine(i["key"].encode(), i["url"], headers, base64.b64decode(i["body"]))
 	}
 	url := config["url"]
 	if got := verify(url, body); got != "True" {
-		t.Fatalf("a genuine request: %s", got)
+		t.Fatalf("a valid request: %s", got)
 	}
 	if got := verify(url, append([]byte(" "), body...)); got != "False" {
 		t.Errorf("another body: %s", got)

@@ -76,7 +76,7 @@ func (h Client) Send(ctx context.Context, method, path string, headers map[strin
 		return Response{}, h.HTTPError(ctx, h.Base, err)
 	}
 	if len(text) > maxResponseBytes {
-		return Response{}, h.Permanent("%s answers with more than %d bytes", h.Base.Host, maxResponseBytes)
+		return Response{}, h.Permanent("%s responded with more than %d bytes", h.Base.Host, maxResponseBytes)
 	}
 	result := Response{Status: response.StatusCode}
 	decoder := json.NewDecoder(bytes.NewReader(text))
@@ -90,13 +90,13 @@ func (h Client) Send(ctx context.Context, method, path string, headers map[strin
 func (h Client) StatusError(call string, status int) error {
 	switch {
 	case status == http.StatusUnauthorized, status == http.StatusForbidden:
-		return h.Transient(nil, "%s: %s answers with status %d: check the administrator's secret and rights", call, h.Base.Host, status)
+		return h.Transient(nil, "%s: %s responded with status %d: check the administrator's secret and permissions", call, h.Base.Host, status)
 	case status >= 500, status == http.StatusRequestTimeout, status == http.StatusTooEarly, status == http.StatusTooManyRequests:
-		return h.Transient(nil, "%s: %s answers with status %d", call, h.Base.Host, status)
+		return h.Transient(nil, "%s: %s responded with status %d", call, h.Base.Host, status)
 	case status/100 == 3:
-		return h.Permanent("%s: %s answers with status %d: redirects are not followed", call, h.Base.Host, status)
+		return h.Permanent("%s: %s responded with status %d: redirects are not followed", call, h.Base.Host, status)
 	}
-	return h.Permanent("%s: %s gives an answer that is not expected, with status %d", call, h.Base.Host, status)
+	return h.Permanent("%s: %s sent an unexpected response, with status %d", call, h.Base.Host, status)
 }
 
 // Response is a response of an API. Its body can hold keys, so no part of it goes into an error.
