@@ -89,6 +89,7 @@ func TestExamples(t *testing.T) {
 		for _, line := range e.lines {
 			command, _, _ := strings.Cut(line, "  #")
 			command, _, _ = strings.Cut(command, " >")
+			command = strings.ReplaceAll(command, "$SEQUENCE", "1") // must parse as a number
 			ctx, err := parse(&grammar{}, shellWords(command)[1:])
 			if err != nil {
 				t.Errorf("%s: %v", line, err)
