@@ -136,26 +136,3 @@ func (h *handler) updateFor(ctx context.Context, w write, vault, path string) (_
 	req.Set, req.JsonFields = fieldsOf(set)
 	return req, nil
 }
-
-// merge is MergePatch of RFC 7396, section 2. patch is valid JSON.
-func merge(target, patch []byte) []byte {
-	var changes, merged object
-	if patch[0] != '{' || json.Unmarshal(patch, &changes) != nil {
-		return patch
-	}
-	if json.Unmarshal(target, &merged) != nil || merged == nil {
-		merged = object{}
-	}
-	for key, value := range changes {
-		if isNull(value) {
-			delete(merged, key)
-		} else {
-			merged[key] = merge(merged[key], value)
-		}
-	}
-	var text bytes.Buffer
-	encoder := json.NewEncoder(&text)
-	encoder.SetEscapeHTML(false)
-	_ = encoder.Encode(merged) // its members are valid JSON
-	return text.Bytes()
-}
