@@ -136,9 +136,9 @@ func TestPasskeySignsOneRequest(t *testing.T) {
 		want   string
 		change func(*passkeytest.Key)
 	}{
-		{"another site", func(k *passkeytest.Key) { k.Origin = "https://hizo.test" }},
-		{"another site", func(k *passkeytest.Key) { k.RPID = "test" }},
-		{"another site", func(k *passkeytest.Key) { k.Framed = true }},
+		{"another origin", func(k *passkeytest.Key) { k.Origin = "https://hizo.test" }},
+		{"another origin", func(k *passkeytest.Key) { k.RPID = "test" }},
+		{"another origin", func(k *passkeytest.Key) { k.Framed = true }},
 		{"not verified", func(k *passkeytest.Key) { k.Flags = 1 }},
 		{"not verified", func(k *passkeytest.Key) { k.Flags = 4 }},
 		{"is wrong", func(k *passkeytest.Key) { k.Signer = passkeytest.New(t, pageOrigin).Signer }},
@@ -283,7 +283,7 @@ func TestPasskeyEnrolmentIsChecked(t *testing.T) {
 	c, _ := startWithClock(t)
 	bob, first := webEngineer(c)
 	key, enrol := passkeytest.New(t, pageOrigin), webEnrol(passkeyLink(t, c.Engineer, "bob"))
-	endsWith(t, "another site", enrol(bob.touch(passkeytest.New(t, "https://other.test"), enrol)), "another site")
+	endsWith(t, "another origin", enrol(bob.touch(passkeytest.New(t, "https://other.test"), enrol)), "another origin")
 	endsWith(t, "a signature", enrol(bob.touch(key, webReveal("db", "password", 0))), "malformed")
 	endsWith(t, "the same passkey", enrol(bob.touch(first, enrol)), "already")
 	form := bob.touch(key, enrol)

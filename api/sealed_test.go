@@ -57,9 +57,9 @@ func testSealedValuesOpenInTheirPlaceOnly(t *testing.T, p *pipelines) {
 	}
 	opens("a in its place", p.train, "A", a, "value of a")
 	opens("b in its place", p.train, "B", b, "value of b")
-	const denied, elsewhere = hizov1.ReasonPermissionDenied, "does not open here"
+	const denied, elsewhere = hizov1.ReasonPermissionDenied, "cannot decrypt the variable"
 
-	p.refused("a value under another variable", p.train, sealed("A", b), denied, "variable A: the sealed value does not open here")
+	p.refused("a value under another variable", p.train, sealed("A", b), denied, "variable A: cannot decrypt the variable")
 	p.refused("two values swapped", p.train, inject.Request{Sealed: []inject.Sealed{{Name: "A", Text: b}, {Name: "B", Text: a}}}, denied, elsewhere)
 	p.refused("a replay under another pipeline", fork, sealed("A", a), denied, "not encrypted to a key of the pipeline ml/fork")
 	p.refused("a fork's configuration, run by an identity of no pipeline", outsider, sealed("A", a), denied, "workload/outsider runs no pipeline")
@@ -86,8 +86,8 @@ func testSealedValuesOpenInTheirPlaceOnly(t *testing.T, p *pipelines) {
 		}
 	}
 	invalid := hizov1.ReasonInvalid
-	p.refused("cut off in the head", p.train, sealed("A", a[:30]), invalid, "variable A: not a sealed value")
-	p.refused("cut off in the middle", p.train, sealed("A", a[:1000]), invalid, "variable A: not a sealed value")
+	p.refused("cut off in the head", p.train, sealed("A", a[:30]), invalid, "variable A: not an encrypted variable")
+	p.refused("cut off in the middle", p.train, sealed("A", a[:1000]), invalid, "variable A: not an encrypted variable")
 	raw, err := base64.RawURLEncoding.DecodeString(strings.TrimPrefix(a, sealedvalue.Prefix))
 	if err != nil {
 		t.Fatal(err)
@@ -97,7 +97,7 @@ func testSealedValuesOpenInTheirPlaceOnly(t *testing.T, p *pipelines) {
 	}
 	p.refused("cut off at the end", p.train, rewritten(raw[:len(raw)-1]), denied, elsewhere)
 	p.refused("longer than it was", p.train, rewritten(append(raw, 0)), denied, elsewhere)
-	p.refused("a plain value", p.train, sealed("A", "hunter2"), invalid, "variable A: not a sealed value")
+	p.refused("a plain value", p.train, sealed("A", "hunter2"), invalid, "variable A: not an encrypted variable")
 	if _, err := fetch(ctx, p.train, sealed("A", a+strings.Repeat("A", sealedvalue.MaxText))); apitest.Reason(err) != invalid {
 		t.Errorf("over-long: %v", err)
 	}
@@ -260,11 +260,11 @@ func testReseal(t *testing.T, p *pipelines) {
 		reason, says string
 		pairs        []string
 	}{
-		"swapped":            {p.owner, denied, "variable A: the sealed value does not open here", []string{"A", b, "B", a}},
-		"by a workload":      {p.train, denied, "PipelineOwner", []string{"A", a}},
-		"expired":            {p.owner, denied, "has expired", []string{"A", sealUntil(t, p.key("train"), "A", "x", 1)}},
-		"of no pipeline":     {p.owner, hizov1.ReasonNotFound, "no pipeline", []string{"A", strangeSeal(t)}},
-		"not a sealed value": {p.owner, hizov1.ReasonInvalid, "variable A", []string{"A", "hunter2"}},
+		"swapped":                   {p.owner, denied, "variable A: cannot decrypt the variable", []string{"A", b, "B", a}},
+		"by a workload":             {p.train, denied, "PipelineOwner", []string{"A", a}},
+		"expired":                   {p.owner, denied, "has expired", []string{"A", sealUntil(t, p.key("train"), "A", "x", 1)}},
+		"of no pipeline":            {p.owner, hizov1.ReasonNotFound, "no pipeline", []string{"A", strangeSeal(t)}},
+		"not an encrypted variable": {p.owner, hizov1.ReasonInvalid, "variable A", []string{"A", "hunter2"}},
 	} {
 		if _, err := reseal(c.as, c.pairs...); apitest.Reason(err) != c.reason || !strings.Contains(err.Error(), c.says) {
 			t.Errorf("%s: %v", what, err)

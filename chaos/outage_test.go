@@ -49,7 +49,7 @@ func TestMinority_Slow(t *testing.T) {
 				}
 				switch {
 				case r.code == 2 && strings.Contains(r.err, "a majority of the nodes is running"):
-				case r.code == 1 && args[1] == "get" && strings.Contains(r.err, "no answer in time"):
+				case r.code == 1 && args[1] == "get" && strings.Contains(r.err, "no response in time"):
 				case r.code == 3 && args[1] == "put" && strings.Contains(r.err, "not known"):
 				default:
 					l.t.Errorf("%v: exit code %d: %s", args, r.code, r.err)

@@ -48,7 +48,7 @@ const (
 )
 
 var (
-	// ErrWeakPassword matches every refusal of CheckPassword.
+	// ErrWeakPassword matches every error of CheckPassword.
 	ErrWeakPassword = errors.New("password refused")
 	// ErrBusy means that too many passwords are being checked already.
 	ErrBusy = errors.New("too many passwords are being checked at once: try again in a moment")
@@ -87,37 +87,38 @@ func CheckPassword(user string, password []byte) error {
 	return nil
 }
 
-// Hasher hashes and checks passwords. Each hash needs Params.Memory and one core, so only a few run at the same time. Logins
-// and password changes have separate limits, so that somebody who changes passwords all the time can't stop logins.
+// Hasher hashes and verifies passwords. Each hash needs Params.Memory and one core, so concurrency
+// is limited. Logins and password changes have separate limits, so that a flood of password changes
+// cannot block logins.
 type Hasher struct {
 	params  Params
-	logins  lane
-	changes lane
+	logins  hashQueue
+	changes hashQueue
 
-	throttled *limit.Pool   // logins that wait or run, from networks where nobody has logged in lately
-	turns     chan struct{} // held by those of them that use logins
-	dummy     phc           // is checked for users that do not exist
-	key       func(password, salt []byte, p Params, length uint32) []byte
+	throttled      *limit.Pool   // queued or running logins from networks without a recent login
+	throttledSlots chan struct{} // limits how many of those may use the login slots
+	dummy          phc           // verified for unknown users, so that they take as long
+	key            func(password, salt []byte, p Params, length uint32) []byte
 }
 
-// lane limits one kind of work.
-type lane struct {
+// hashQueue limits the running and waiting hashes of one kind.
+type hashQueue struct {
 	slots chan struct{} // held while hashing
 	queue chan struct{} // held while hashing or waiting for a slot
 }
 
-func newLane(slots int) lane {
-	return lane{slots: make(chan struct{}, slots), queue: make(chan struct{}, slots*(1+waiting))}
+func newHashQueue(slots int) hashQueue {
+	return hashQueue{slots: make(chan struct{}, slots), queue: make(chan struct{}, slots*(1+waitersPerSlot))}
 }
 
-// changing is how many hashes for password changes run at the same time.
-const changing = 1
+// changeConcurrency is the number of concurrent hashes for password changes.
+const changeConcurrency = 1
 
 // perNetwork is how many throttled logins from one network may wait or run.
 const perNetwork = 2
 
-// waiting is how many calls may wait for each slot. After that, the result is ErrBusy.
-const waiting = 16
+// waitersPerSlot is how many calls may wait for each slot. Further calls get ErrBusy.
+const waitersPerSlot = 16
 
 // NewHasher makes a Hasher that computes at most concurrency hashes for logins at the same time, and one more for password
 // changes.
@@ -130,12 +131,12 @@ func NewHasher(p Params, concurrency int) (*Hasher, error) {
 	}
 	h := &Hasher{
 		params:  p,
-		logins:  newLane(concurrency),
-		changes: newLane(changing),
+		logins:  newHashQueue(concurrency),
+		changes: newHashQueue(changeConcurrency),
 
-		throttled: limit.NewPool(waiting, perNetwork),
-		turns:     make(chan struct{}, max(1, concurrency/2)),
-		key:       argon2id,
+		throttled:      limit.NewPool(waitersPerSlot, perNetwork),
+		throttledSlots: make(chan struct{}, max(1, concurrency/2)),
+		key:            argon2id,
 	}
 	h.dummy = phc{params: p, salt: random(saltBytes), key: random(keyBytes)}
 	return h, nil
@@ -150,15 +151,16 @@ func (p Params) check() error {
 
 func argon2id(password, salt []byte, p Params, length uint32) []byte {
 	size := uint64(p.Memory) << 10
-	giveBack(size) // so that the hash does not come on top of the garbage
-	defer giveBack(size)
+	releaseMemory(size) // so that the hash's memory does not add to uncollected garbage
+	defer releaseMemory(size)
 	return argon2.IDKey(password, salt, p.Time, p.Memory, p.Threads, length)
 }
 
-// giveBack returns unused memory to the kernel. The library allocates size bytes for each hash, which starts a garbage
-// collection. That collection finds the memory in use, and lets the heap grow by as much again. Without giveBack, each hash would cost
-// twice its size. It does nothing in a heap so large that a collection would cost more time than the hash.
-func giveBack(size uint64) {
+// releaseMemory returns unused memory to the kernel. argon2 allocates size bytes per hash, which
+// triggers a garbage collection. That collection sees the memory in use and raises the heap target
+// by as much again, so each hash would cost twice its size. releaseMemory does nothing if the heap
+// is so large that a collection would take longer than the hash.
+func releaseMemory(size uint64) {
 	scanned := []metrics.Sample{{Name: "/gc/scan/heap:bytes"}}
 	if metrics.Read(scanned); scanned[0].Value.Uint64() < 2*size {
 		debug.FreeOSMemory()
@@ -195,8 +197,8 @@ func (h *Hasher) VerifyThrottled(ctx context.Context, from limit.Client, hash st
 	}
 	defer slot.Release()
 	select {
-	case h.turns <- struct{}{}:
-		defer func() { <-h.turns }()
+	case h.throttledSlots <- struct{}{}:
+		defer func() { <-h.throttledSlots }()
 	case <-ctx.Done():
 		return false, context.Cause(ctx)
 	}
@@ -208,7 +210,7 @@ func (h *Hasher) VerifyForChange(ctx context.Context, hash string, password []by
 	return h.verify(ctx, h.changes, hash, password)
 }
 
-func (h *Hasher) verify(ctx context.Context, l lane, hash string, password []byte) (bool, error) {
+func (h *Hasher) verify(ctx context.Context, l hashQueue, hash string, password []byte) (bool, error) {
 	want, known := h.dummy, hash != ""
 	if known {
 		var err error
@@ -226,7 +228,7 @@ func (h *Hasher) verify(ctx context.Context, l lane, hash string, password []byt
 	return subtle.ConstantTimeCompare(got, want.key) == 1 && known, nil
 }
 
-func (h *Hasher) derive(ctx context.Context, l lane, password []byte, p phc, length uint32) ([]byte, error) {
+func (h *Hasher) derive(ctx context.Context, l hashQueue, password []byte, p phc, length uint32) ([]byte, error) {
 	select {
 	case l.queue <- struct{}{}:
 		defer func() { <-l.queue }()

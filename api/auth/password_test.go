@@ -162,7 +162,7 @@ func TestConcurrencyIsBounded(t *testing.T) {
 		gone := errors.New("client went away")
 		var wg sync.WaitGroup
 		var left atomic.Int32
-		fill := slots * (1 + waiting)
+		fill := slots * (1 + waitersPerSlot)
 		for i := range fill {
 			wg.Go(func() {
 				c := t.Context()
@@ -225,7 +225,7 @@ func TestChangesTakeNothingFromLogins(t *testing.T) {
 			})
 		}
 		synctest.Wait()
-		if running.Load() != changing || busy.Load() != 100-changing*(1+waiting) {
+		if running.Load() != changeConcurrency || busy.Load() != 100-changeConcurrency*(1+waitersPerSlot) {
 			t.Errorf("%d changes run, %d were refused", running.Load(), busy.Load())
 		}
 		if _, err := h.Verify(t.Context(), "", []byte("a login")); err != nil {

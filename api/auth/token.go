@@ -18,15 +18,15 @@ type TokenKind string
 
 // The kinds of bearer secrets.
 const (
-	AccessToken   TokenKind = "hizo_"  // result of a login
+	AccessToken   TokenKind = "hizo_"  // returned by a login
 	SecretID      TokenKind = "hizos_" // a workload's one-time secret
-	EnrolmentCode TokenKind = "hizoe_" // makes the first SecurityEngineer
-	LinkCode      TokenKind = "hizol_" // stands behind the # of a one-time link
+	EnrolmentCode TokenKind = "hizoe_" // creates the first SecurityEngineer
+	LinkCode      TokenKind = "hizol_" // the URL fragment of a one-time link
 )
 
-// The text of a token is the prefix, 43 random characters of base 62 (256 bits), and 6 characters with the CRC-32 (IEEE) of
-// everything before them. The checksum is no protection. It detects text that was cut or mistyped without a lookup and without
-// an audit record, and it saves scanners from false alarms.
+// A token's text is the prefix, 43 random base-62 characters (256 bits), and 6 characters with the
+// CRC-32 (IEEE) of everything before them. The checksum adds no security. It detects truncated or
+// mistyped tokens without a lookup or an audit record, and spares secret scanners false positives.
 const (
 	alphabet     = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 	randomChars  = 43 // ⌈256 / log2(62)⌉
@@ -34,10 +34,11 @@ const (
 	redactedText = "[redacted]"
 )
 
-// ErrMalformedToken means that a text is no token of the expected kind. The error does not quote the text.
+// ErrMalformedToken means that a text is not a token of the expected kind. The error does not quote
+// the text.
 var ErrMalformedToken = errors.New("malformed token: it is cut, mistyped, or of another kind")
 
-// Token is a secret that gives its owner the rights of a login. It never prints itself.
+// Token is a bearer secret. It is redacted when it is printed, logged or marshaled.
 type Token struct {
 	kind TokenKind
 	text string
@@ -51,7 +52,7 @@ func NewToken(kind TokenKind) Token {
 	return DeriveToken(kind, seed[:])
 }
 
-// seedBytes is the least that a token may be derived from.
+// seedBytes is the minimum length of a token's seed.
 const seedBytes = 32
 
 // DeriveToken computes a token from a secret seed of at least 32 bytes. The same seed gives the
@@ -59,12 +60,13 @@ const seedBytes = 32
 // hash. Everybody who has the seed has the token.
 func DeriveToken(kind TokenKind, seed []byte) Token {
 	if len(seed) < seedBytes {
-		panic("auth: a token needs a seed of 32 bytes") // a token from less could be guessed
+		panic("auth: a token needs a seed of 32 bytes") // a shorter seed could be guessed
 	}
 	var b strings.Builder
 	b.WriteString(string(kind))
 	for block := 0; b.Len() < len(kind)+randomChars; block++ {
-		// RFC 5869. One expansion is enough, except one time in 10^50. Then the next block follows.
+		// HKDF (RFC 5869). The first block yields enough characters, except with probability
+		// 10^-50.
 		stream, err := hkdf.Key(sha256.New, seed, nil, fmt.Sprintf("hizo/token-text/v1/%s/%d", kind, block), 128)
 		if err != nil {
 			panic(fmt.Sprintf("auth: hkdf: %v", err)) // only for more than 255 hashes of output
@@ -122,7 +124,7 @@ func hashText(domain, text string) [sha256.Size]byte {
 	return sha256.Sum256([]byte(domain + "\x00" + text)) // no domain contains a zero byte
 }
 
-// Reveal returns the text of the token. It is for the response or the file of the owner only.
+// Reveal returns the text of the token. Use it only to deliver the token to its owner.
 func (t Token) Reveal() string { return t.text }
 
 func (Token) String() string               { return redactedText }

@@ -130,8 +130,7 @@ func TestTokenFormat(t *testing.T) {
 	golden(t, "token.txt", got)
 }
 
-// TestSecretsRedactThemselves prints each secret in every way that logs,
-// errors and answers use.
+// TestSecretsRedactThemselves prints each secret in every way that logs, errors and responses use.
 func TestSecretsRedactThemselves(t *testing.T) {
 	token := NewToken(AccessToken)
 	hidden := []string{token.Reveal(), token.Reveal()[10:30], base64.StdEncoding.EncodeToString([]byte(token.Reveal())), fmt.Sprintf("%x", token.Reveal())}

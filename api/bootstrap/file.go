@@ -1,6 +1,6 @@
-// Package bootstrap reads and writes the file that allows `hizo cluster init`. A node that is not initialised writes it into
-// its data directory. Everybody who can read the file may initialise the cluster. The file also names the node's key, so nobody
-// can intercept the call on the network.
+// Package bootstrap reads and writes the file that authorizes `hizo cluster init`. An uninitialized
+// node writes it into its data directory. Anyone who can read the file can initialize the cluster.
+// The file also pins the node's key, so an attacker cannot intercept the call.
 package bootstrap
 
 import (
@@ -20,7 +20,7 @@ import (
 
 const maxSize = 4 << 10
 
-// ErrPermissions means that other users than the owner can read the file.
+// ErrPermissions means that users other than the owner can read the file.
 var ErrPermissions = errors.New("readable by others than its owner; chmod 600 it, and if others may have read it, restart the node for a new one")
 
 // File is the content of the file: JSON, with mode 0600. It is of no use after the cluster was initialised.
@@ -55,7 +55,7 @@ func (f File) Pin() (pin [32]byte, err error) {
 	return [32]byte(b), nil
 }
 
-// Write replaces the file in one step. After a crash, there is the old file or the new one.
+// Write replaces the file atomically.
 func (f File) Write(path string) error {
 	data, err := json.MarshalIndent(f, "", "  ")
 	if err != nil {
@@ -76,7 +76,8 @@ func (f File) Write(path string) error {
 	return nil
 }
 
-// Read reads a file that only its owner can read.
+// Read reads and parses the file. It returns ErrPermissions if others than its owner have access to
+// it.
 func Read(path string) (File, error) {
 	h, err := os.Open(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -100,7 +101,7 @@ func Read(path string) (File, error) {
 	return Parse(data)
 }
 
-// Parse decodes strictly.
+// Parse decodes the file's content, and rejects unknown or missing fields.
 func Parse(data []byte) (File, error) {
 	var f File
 	dec := json.NewDecoder(bytes.NewReader(data))

@@ -10,10 +10,10 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// Each watch prefers the nodes in a random order of its own (Client.ranked). If it had to leave its
-// first node, it goes back when that node is ready again. Otherwise, after a restart of all nodes
-// one by one, all watches would be on the first ones. A watch continues from its cursor, so it
-// misses nothing when it moves.
+// Each watch ranks the nodes in its own random order (Client.ranked). After a failover, it returns
+// to its preferred node once that is ready again. Otherwise, a rolling restart would leave all
+// watches on the nodes that restarted first. A watch resumes from its cursor, so it misses nothing
+// when it moves.
 
 // affinity holds the preferred order of nodes for a call that any node can serve, and the node that
 // it uses now.
@@ -67,7 +67,7 @@ func (c *Client) awaitPreferredNode(ctx context.Context, p *affinity, leave cont
 		c.refresh(false)
 		for _, addr := range c.preferred(p) {
 			check, cancel := context.WithTimeout(ctx, c.cfg.SuspectAfter)
-			_, ready := c.serving(check, addr, hizov1.HealthReady)
+			_, ready := c.checkHealth(check, addr, hizov1.HealthReady)
 			cancel()
 			if ready && ctx.Err() == nil {
 				c.markHealthy(addr)

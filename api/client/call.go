@@ -42,7 +42,7 @@ func (c *Client) invoke(ctx context.Context, method string, args, reply any, opt
 	searchStart := time.Now()
 	for {
 		if slices.Contains(longRunning, method) && time.Since(searchStart) > c.cfg.Timeout {
-			// the work itself may take hours, but not the search for a node that does it
+			// the work may take hours, but the search for the leader is bounded
 			return k.giveUpError(context.DeadlineExceeded)
 		}
 		if err := k.next(ctx); err != nil {
@@ -55,7 +55,7 @@ func (c *Client) invoke(ctx context.Context, method string, args, reply any, opt
 		}
 		if err == nil {
 			c.setLeader(k.current)
-			c.reserve(k.current)
+			c.openSpareConns(k.current)
 			return nil
 		}
 		if wait, ok := k.loginQueueWait(fromStatus(err, k.current)); ok && !bounded && time.Since(k.started)+wait < c.cfg.LoginQueue {
@@ -63,7 +63,7 @@ func (c *Client) invoke(ctx context.Context, method string, args, reply any, opt
 			ctx, cancel = context.WithTimeout(caller, wait+c.cfg.Timeout)
 			defer cancel()
 		}
-		if err := k.failed(ctx, sent, err); err != nil {
+		if err := k.handleFailure(ctx, sent, err); err != nil {
 			return err
 		}
 	}
@@ -103,7 +103,7 @@ func (c *Client) attempt(ctx context.Context, k *call, args, reply any, opts []g
 		if bad := unsendable(args, err); bad != nil {
 			return false, bad
 		}
-		k.movedBy(ctx)
+		k.noteNewLeader(ctx)
 	}
 	return true, err
 }
@@ -128,11 +128,11 @@ type call struct {
 	last      error
 	notLeader *Error // the last NOT_LEADER response, while no leader has been found
 
-	affinity *affinity // for calls that any node can serve; nil: only the leader can
-	hint     string    // the leader that the last response named
-	found    string    // address at which monitorAttempt found the leader
-	own      bool      // since the last pause, a node has named itself as the leader
-	heard    bool      // a node has responded since the last pause
+	affinity  *affinity // for calls that any node can serve; nil: only the leader can
+	hint      string    // the leader that the last response named
+	found     string    // address at which monitorAttempt found the leader
+	selfNamed bool      // since the last pause, a node has named itself as the leader
+	responded bool      // a node has responded since the last pause
 	// names of nodes that could not be reached, or broke the connection; one may have been the
 	// leader
 	gone  []string
@@ -140,12 +140,12 @@ type call struct {
 	round int             // number of pauses so far
 	wait  time.Duration   // pause that the server asked for
 	// refused holds the errors of nodes that would return the same error again.
-	refused map[string]*Error
-	away    map[string]*ConnectError // nodes that could not be reached at the last try
+	refused     map[string]*Error
+	unreachable map[string]*ConnectError // nodes that were unreachable at the last attempt
 }
 
 func (c *Client) newCall(ctx context.Context, method string) *call {
-	k := &call{c: c, method: method, started: time.Now(), tried: map[string]bool{}, refused: map[string]*Error{}, away: map[string]*ConnectError{}}
+	k := &call{c: c, method: method, started: time.Now(), tried: map[string]bool{}, refused: map[string]*Error{}, unreachable: map[string]*ConnectError{}}
 	if md, ok := metadata.FromOutgoingContext(ctx); ok {
 		if ids := md.Get(hizov1.MetaRequestID); len(ids) > 0 {
 			k.id = ids[len(ids)-1]
@@ -201,15 +201,15 @@ func (k *call) next(ctx context.Context) error {
 		}
 		if len(k.gone) > 0 {
 			k.c.refresh(true)
-			if !k.heard {
-				k.c.await(ctx, func() bool { return false }) // all known addresses may be out of date
+			if !k.responded {
+				k.c.awaitLookups(ctx, func() bool { return false }) // all known addresses may be out of date
 			}
 		}
-		if h := k.notLeader; h != nil && h.Metadata[hizov1.InfoLeaderAddr] != "" && k.onlyReaches(h.Node) {
+		if h := k.notLeader; h != nil && h.Metadata[hizov1.InfoLeaderAddr] != "" && k.isOnlyReachable(h.Node) {
 			k.c.replaceConn(h.Node)
 		}
 		clear(k.tried)
-		k.own, k.heard = false, false
+		k.selfNamed, k.responded = false, false
 		if addr = k.choose(); addr == "" {
 			return k.giveUpError(errClosed) // can't happen: a client always has addresses
 		}
@@ -221,10 +221,10 @@ func (k *call) next(ctx context.Context) error {
 	return nil
 }
 
-// onlyReaches reports whether addr is the only address that can be reached, as with a load balancer
-// or a firewall. A new connection to it may then reach the leader: a load balancer may choose
-// another node, or the node forwards to the leader.
-func (k *call) onlyReaches(addr string) bool {
+// isOnlyReachable reports whether addr is the only reachable address, as behind a load balancer or
+// a firewall. A new connection to it may then reach the leader: the load balancer may choose
+// another node, or the node may forward the connection.
+func (k *call) isOnlyReachable(addr string) bool {
 	return !k.c.pinned && !slices.ContainsFunc(k.candidates(), func(a string) bool { return a != addr && !k.c.suspended(a) })
 }
 
@@ -276,19 +276,19 @@ func (k *call) backOff(ctx context.Context) error {
 	}
 }
 
-// failed handles the error of an attempt. It returns the error of the call, or nil if there should
-// be another attempt.
-func (k *call) failed(ctx context.Context, sent bool, err error) error {
+// handleFailure handles the error of an attempt. It returns the error of the call, or nil if there
+// should be another attempt.
+func (k *call) handleFailure(ctx context.Context, sent bool, err error) error {
 	addr := k.current
 	if !sent {
-		return k.notSent(ctx, addr, err)
+		return k.handleNotSent(ctx, addr, err)
 	}
 	k.reached = true
 	e := fromStatus(err, addr)
 	k.last = e
 	v := classifyError(e)
 	delete(k.refused, addr)
-	delete(k.away, addr)
+	delete(k.unreachable, addr)
 	// the caller canceled the call: that is no failure of the node
 	if v == ambiguous && errors.Is(ctx.Err(), context.Canceled) {
 		k.unknown = true
@@ -313,11 +313,11 @@ func (k *call) failed(ctx context.Context, sent bool, err error) error {
 			k.c.setLeader(addr)
 		}
 		return e
-	case elsewhere:
+	case tryOtherNode:
 		k.notLeader = e
 		k.c.forgetLeader(addr)
 		k.followLeaderHint(e.Metadata[hizov1.InfoLeaderAddr])
-	case again:
+	case retryLater:
 		wait := e.retryAfter()
 		_, queued := k.loginQueueWait(e)
 		if deadline, ok := ctx.Deadline(); wait > k.c.cfg.BackoffMax && !queued || ok && time.Until(deadline) <= wait {
@@ -328,7 +328,7 @@ func (k *call) failed(ctx context.Context, sent bool, err error) error {
 		for _, a := range k.candidates() {
 			k.tried[a] = true
 		}
-	case node:
+	case nodeUnusable:
 		k.c.forgetLeader(addr)
 		k.refused[addr] = e
 		if k.allRefused() && !k.mayUnseal(e) {
@@ -350,8 +350,8 @@ func (k *call) loginQueueWait(e *Error) (time.Duration, bool) {
 
 func isLogin(method string) bool { return strings.HasPrefix(method, "/hizo.v1.AuthService/Login") }
 
-// notSent handles an attempt whose request was certainly not sent.
-func (k *call) notSent(ctx context.Context, addr string, err error) error {
+// handleNotSent handles an attempt whose request was certainly not sent.
+func (k *call) handleNotSent(ctx context.Context, addr string, err error) error {
 	ce, ok := errors.AsType[*ConnectError](err)
 	if !ok {
 		k.last = err
@@ -368,10 +368,10 @@ func (k *call) notSent(ctx context.Context, addr string, err error) error {
 	}
 	switch {
 	case !errors.Is(ce, errSlow):
-		k.away[addr] = ce
+		k.unreachable[addr] = ce
 		k.markGone(k.c.nameOf(addr))
 	case ctx.Err() == nil:
-		delete(k.away, addr)
+		delete(k.unreachable, addr)
 	}
 	if ce.failedVerification() {
 		k.refused[addr] = &Error{
@@ -383,7 +383,7 @@ func (k *call) notSent(ctx context.Context, addr string, err error) error {
 		}
 	}
 	if !k.reached && time.Since(k.started) > k.c.cfg.Patience {
-		return k.unreachable(nil)
+		return k.unreachableError(nil)
 	}
 	k.log(ctx, addr, ReasonUnreachable, "")
 	return nil
@@ -398,24 +398,24 @@ func (k *call) mayUnseal(e *Error) bool {
 
 // followLeaderHint makes the leader that a response named the next node to try.
 func (k *call) followLeaderHint(text string) {
-	if parseName(text) == nil || !k.c.learn(text) {
+	if parseName(text) == nil || !k.c.learnAddress(text) {
 		return
 	}
 	k.hint = text
-	if slices.Contains(k.c.addresses(text), k.current) && !k.own { // it has become the leader since it responded
-		k.own, k.found = true, k.current
+	if slices.Contains(k.c.addresses(text), k.current) && !k.selfNamed { // it has become the leader since it responded
+		k.selfNamed, k.found = true, k.current
 		return
 	}
-	if !slices.ContainsFunc(k.c.addresses(text), func(a string) bool { return k.away[a] == nil }) {
+	if !slices.ContainsFunc(k.c.addresses(text), func(a string) bool { return k.unreachable[a] == nil }) {
 		k.markGone(text)
 	}
 }
 
-// maxGone bounds the number of nodes that a request names as gone.
+// maxGone bounds the number of unreachable nodes that a request reports.
 const maxGone = 8
 
-// markGone records that a node refused or broke a connection. If it was the leader, this call knows
-// that before the other nodes do, and tells them.
+// markGone records that a node refused or broke a connection. Later attempts report this, because
+// the other nodes may still take that node for the leader.
 func (k *call) markGone(name string) {
 	if !slices.Contains(k.gone, name) && len(k.gone) < maxGone {
 		k.gone = append(k.gone, name)
@@ -424,7 +424,7 @@ func (k *call) markGone(name string) {
 
 // markResponsive records that a node has responded, and removes it from k.gone.
 func (k *call) markResponsive(addr string) {
-	k.heard = true
+	k.responded = true
 	k.c.markHealthy(addr)
 	k.gone = slices.DeleteFunc(k.gone, func(name string) bool {
 		return name == addr || slices.Contains(k.c.addresses(name), addr)
@@ -434,7 +434,7 @@ func (k *call) markResponsive(addr string) {
 // allRefused reports whether each node is either unreachable or would return the same error again.
 func (k *call) allRefused() bool {
 	for _, a := range k.candidates() {
-		if k.refused[a] == nil && k.away[a] == nil {
+		if k.refused[a] == nil && k.unreachable[a] == nil {
 			return false
 		}
 	}

@@ -67,7 +67,7 @@ func (k *call) connect(ctx context.Context, stream bool) (*conn, error) {
 			return nil, first.connectError(errSlow)
 		case <-next.C:
 			addr := k.choose()
-			if addr == "" && k.heard { // the nodes that have responded may know another leader by now
+			if addr == "" && k.responded { // the nodes that have responded may know another leader by now
 				return nil, &ConnectError{Addr: k.current, Err: errSlow}
 			}
 			if addr == "" {
@@ -84,8 +84,8 @@ func (k *call) connect(ctx context.Context, stream bool) (*conn, error) {
 	}
 }
 
-// movedBy notes the new leader if monitorAttempt canceled the attempt because it had found one.
-func (k *call) movedBy(ctx context.Context) {
+// noteNewLeader records the new leader if monitorAttempt canceled the attempt because it found one.
+func (k *call) noteNewLeader(ctx context.Context) {
 	if moved, ok := errors.AsType[*movedError](context.Cause(ctx)); ok {
 		k.found = moved.to
 	}

@@ -19,7 +19,7 @@ func (k *call) finalError(e *Error) error {
 	return e
 }
 
-func (k *call) unreachable(cause error) error {
+func (k *call) unreachableError(cause error) error {
 	return &Error{
 		Reason: ReasonUnreachable, Code: codes.Unavailable, cause: errors.Join(cause, k.last),
 		Message: fmt.Sprintf("no node could be reached (last tried: %v): check that the nodes are running, and that these are their addresses for clients, not for peers", k.last),
@@ -36,11 +36,11 @@ func (k *call) giveUpError(cause error) error {
 	case k.unknown && isMutation(k.method):
 		return &UnknownOutcomeError{Method: k.method, RequestID: k.id, Attempts: k.attempts, Err: k.last, cause: cause}
 	case !k.reached && !errors.Is(cause, context.Canceled) && k.attempts > 0:
-		return k.unreachable(cause)
+		return k.unreachableError(cause)
 	}
 	e, ok := errors.AsType[*Error](k.last)
 	_, away := errors.AsType[*ConnectError](k.last)
-	cut := ok && e.Reason == "" && e.Code == codes.DeadlineExceeded // the call ended during an attempt
+	cut := ok && e.Reason == "" && e.Code == codes.DeadlineExceeded // the deadline passed during an attempt
 	barrier := k.leaderUnreachableError()
 	if k.notLeader != nil && (away || barrier != nil || cut && k.notLeader.Metadata[hizov1.InfoLeaderAddr] == "") {
 		e, ok = k.notLeader, true // more helpful than an error about the node that was tried last
@@ -66,7 +66,7 @@ func (k *call) giveUpError(cause error) error {
 	}
 	return &Error{
 		Reason: ReasonTimeout, Code: code, cause: errors.Join(cause, k.last),
-		Message: fmt.Sprintf("no answer in time after %d attempts (last: %v): try again, or allow more time", k.attempts, k.last),
+		Message: fmt.Sprintf("no response in time after %d attempts (last: %v): try again, or allow more time", k.attempts, k.last),
 	}
 }
 
@@ -81,7 +81,7 @@ func (k *call) leaderUnreachableError() *Error {
 		if refusal := k.refused[addr]; refusal != nil {
 			return refusal
 		}
-		if why := k.away[addr]; why != nil {
+		if why := k.unreachable[addr]; why != nil {
 			e := *k.notLeader
 			e.Message = fmt.Sprintf("%s says that %s is the leader, which can't be reached (%v): if that node is down, a majority of the nodes must be running to elect another; if it is running, correct its address for clients (clients.advertise)", e.Node, leader, why)
 			return &e

@@ -33,7 +33,7 @@ func TestJoinPages(t *testing.T) {
 			return nil
 		})
 		if !errors.Is(err, tt.err) || err == nil && !proto.Equal(all, whole) || request.After != nil {
-			t.Errorf("%s: request %v, answer %v, error %v", name, request, all, err)
+			t.Errorf("%s: request %v, response %v, error %v", name, request, all, err)
 		}
 	}
 }

@@ -86,7 +86,7 @@ func TestTokensAreTrimmed(t *testing.T) {
 }
 
 // The name server is gone together with the leader. The other nodes' addresses are known.
-func TestNameServerIsNotWaitedForWhileNodesAnswer(t *testing.T) {
+func TestNameServerIsNotWaitedForWhileNodesRespond(t *testing.T) {
 	ca, w := newAuthority(t), newNetwork()
 	leader := newNode(t, ca, ok)
 	follower := newNode(t, ca, func(_ context.Context, attempt int) error {
@@ -100,14 +100,14 @@ func TestNameServerIsNotWaitedForWhileNodesAnswer(t *testing.T) {
 	w.set("10.0.0.1:1", leader)
 	w.set("10.0.0.2:1", follower)
 	var down atomic.Bool
-	answered := make(chan struct{})
+	responded := make(chan struct{})
 	c := newClient(t, ca, func(cfg *client.Config) {
 		cfg.Addrs, cfg.Dial, cfg.Timeout = []string{"n1.hizo.example:1", "n2.hizo.example:1"}, w.dial, 10*time.Second
 		cfg.BackoffBase = time.Second // so that a lookup is due again
 		cfg.BackoffMax = time.Second
 		cfg.Resolve = func(ctx context.Context, host string) ([]string, error) {
 			if down.Load() {
-				<-answered
+				<-responded
 			}
 			return w.resolve(ctx, host)
 		}
@@ -118,7 +118,7 @@ func TestNameServerIsNotWaitedForWhileNodesAnswer(t *testing.T) {
 	down.Store(true)
 	leader.server.Stop()
 	err := whoAmI(t, c)
-	close(answered)
+	close(responded)
 	if err != nil {
 		t.Error(err)
 	}
@@ -172,7 +172,7 @@ func TestQuietStreamFailsOver(t *testing.T) {
 }
 
 // After a stream's first response, the client stops probing the other nodes.
-func TestStreamThatAnsweredIsLeftAlone(t *testing.T) {
+func TestStreamThatRespondedIsLeftAlone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newAuthority(t)
 		var asked atomic.Int64
@@ -222,7 +222,7 @@ func TestStreamThatAnsweredIsLeftAlone(t *testing.T) {
 }
 
 // A node that shuts down completes its running calls, even while it rejects new connections.
-func TestCallsUnderWayAreAnsweredByANodeThatEnds(t *testing.T) {
+func TestStoppingNodeCompletesRunningCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newAuthority(t)
 		begun, finish := make(chan struct{}), make(chan struct{})
@@ -356,7 +356,7 @@ func TestCloseEndsEverything(t *testing.T) {
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		if _, err := c.Auth().WhoAmI(t.Context(), &hizov1.WhoAmIRequest{}); err == nil {
-			t.Error("a call was answered by nobody")
+			t.Error("a call succeeded without a node")
 		}
 	})
 	wg.Go(func() {

@@ -13,17 +13,17 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// health says until when an address is suspended because it failed. Suspended addresses are still
-// used, but last.
+// health tracks the backoff of an address that has failed. Suspended addresses are still used, but
+// last.
 type health struct {
 	fails int
 	until time.Time
 }
 
-// Times of suspension after a failure. They double with each failure in a row.
+// The minimum and maximum suspension after a failure. It doubles with each consecutive failure.
 const (
-	suspendFirst = 250 * time.Millisecond
-	suspendMost  = 10 * time.Second
+	minSuspension = 250 * time.Millisecond
+	maxSuspension = 10 * time.Second
 )
 
 // suspend notes that a node could not be reached, did not respond, or is stopping.
@@ -38,9 +38,9 @@ func (c *Client) suspend(addr string) {
 		h = &health{}
 		c.health[addr] = h
 	}
-	d := suspendMost
+	d := maxSuspension
 	if h.fails < 6 {
-		d = min(d, suspendFirst<<h.fails)
+		d = min(d, minSuspension<<h.fails)
 	}
 	h.fails++
 	h.until = time.Now().Add(d)
@@ -209,7 +209,7 @@ func (c *Client) probeForLeader(n *conn) string {
 		asked++
 		go func() {
 			said := ""
-			if by, ok := c.serving(ctx, other, hizov1.HealthLeader); ok && !by.same(n) {
+			if by, ok := c.checkHealth(ctx, other, hizov1.HealthLeader); ok && !by.same(n) {
 				said = other
 			}
 			select {
@@ -231,8 +231,9 @@ func (c *Client) probeForLeader(n *conn) string {
 	return ""
 }
 
-// serving asks a node's health service. That needs no token and adds nothing to the audit log.
-func (c *Client) serving(ctx context.Context, addr, service string) (by *conn, ok bool) {
+// checkHealth reports whether a node's health service returns SERVING. The call needs no token and
+// is not audited.
+func (c *Client) checkHealth(ctx context.Context, addr, service string) (by *conn, ok bool) {
 	n, err := c.conn(addr, false)
 	if err != nil {
 		return nil, false

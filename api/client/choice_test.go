@@ -56,13 +56,13 @@ func TestSuspendedNodesComeLast(t *testing.T) {
 	c.suspend("10.0.0.1:1")
 	is("two that failed", "10.0.0.3:1", "10.0.0.1:1", "10.0.0.2:1")
 	c.markHealthy("10.0.0.1:1")
-	is("one that answers again", "10.0.0.1:1", "10.0.0.3:1", "10.0.0.2:1")
+	is("one that responds again", "10.0.0.1:1", "10.0.0.3:1", "10.0.0.2:1")
 	c.health["10.0.0.2:1"].until = time.Now()
 	is("in the end it is tried again", "10.0.0.1:1", "10.0.0.2:1", "10.0.0.3:1")
 	for range 100 {
 		c.suspend("10.0.0.3:1")
 	}
-	if left := time.Until(c.health["10.0.0.3:1"].until); left > suspendMost {
+	if left := time.Until(c.health["10.0.0.3:1"].until); left > maxSuspension {
 		t.Errorf("suspended for %v", left)
 	}
 }
@@ -71,7 +71,7 @@ func TestSuspendedNodesComeLast(t *testing.T) {
 func TestHintsAreBounded(t *testing.T) {
 	c := clientOf(t, "10.0.0.1:1")
 	for i := range 100 {
-		if !c.learn(fmt.Sprintf("10.1.0.%d:1", i)) {
+		if !c.learnAddress(fmt.Sprintf("10.1.0.%d:1", i)) {
 			t.Fatal("a hint was refused")
 		}
 	}
@@ -79,7 +79,7 @@ func TestHintsAreBounded(t *testing.T) {
 		t.Errorf("%d addresses: %v", len(got), got)
 	}
 	c.pinned = true
-	if c.learn("10.2.0.1:1") || c.learn("nonsense") {
+	if c.learnAddress("10.2.0.1:1") || c.learnAddress("nonsense") {
 		t.Error("a client of one node follows hints")
 	}
 }

@@ -98,7 +98,7 @@ type Client struct {
 	health         map[string]*health       // of addresses that failed recently
 	leader         string                   // address at which the last call succeeded
 	leaderSearches map[string]*leaderSearch // running searches for another leader than this address
-	reserved       time.Time                // when reserve was last run
+	sparesOpened   time.Time                // when openSpareConns last ran
 	closed         bool
 }
 
@@ -135,10 +135,10 @@ func New(cfg Config) (*Client, error) {
 	}
 	c := &Client{
 		cfg: cfg, tls: conf, lookedUp: make(chan struct{}), conns: map[string]*conn{}, dropped: map[*conn]struct{}{},
-		health: map[string]*health{}, leaderSearches: map[string]*leaderSearch{}, reserved: time.Now(),
+		health: map[string]*health{}, leaderSearches: map[string]*leaderSearch{}, sparesOpened: time.Now(),
 	}
 	for _, a := range cfg.Addrs {
-		if c.named(a) == nil {
+		if c.findName(a) == nil {
 			c.names = append(c.names, c.newName(a))
 		}
 	}

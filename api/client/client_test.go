@@ -122,7 +122,7 @@ func TestRetriesUnderOneRequestID(t *testing.T) {
 	}
 }
 
-func TestFinalAnswersAreNotRepeated(t *testing.T) {
+func TestFinalErrorsAreNotRetried(t *testing.T) {
 	for reason, code := range map[string]codes.Code{
 		hizov1.ReasonPermissionDenied: codes.PermissionDenied,
 		hizov1.ReasonConflict:         codes.FailedPrecondition,
@@ -194,7 +194,7 @@ func TestHangingNodeDoesNotUseUpTheCall(t *testing.T) {
 }
 
 // The port accepts connections, but never completes the handshake.
-func TestSilentPortDoesNotUseUpTheCall(t *testing.T) {
+func TestUnresponsivePortDoesNotUseUpTheCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newAuthority(t)
 		silent := &node{addr: "10.0.0.1:1", dial: func(context.Context) (net.Conn, error) {
@@ -437,7 +437,7 @@ func TestTokensGoOnlyWhereTheyAreNeeded(t *testing.T) {
 	}
 }
 
-func TestStreamFailsOverUntilItsFirstAnswer(t *testing.T) {
+func TestStreamFailsOverUntilItsFirstResponse(t *testing.T) {
 	ca := newAuthority(t)
 	leader, follower := newNode(t, ca, ok), newNode(t, ca, ok)
 	follower.stream = func(hizov1.AuditService_TailServer, int) error { return notLeader(leader.addr) }

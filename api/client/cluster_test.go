@@ -80,7 +80,7 @@ func TestFailOverOfARealCluster(t *testing.T) {
 	_, err = short.Secrets().Put(t.Context(), request)
 	_, unknown := errors.AsType[*client.UnknownOutcomeError](err)
 	if !unknown && !client.IsReason(err, hizov1.ReasonNotLeader) {
-		t.Errorf("a minority answered %v", err)
+		t.Errorf("a minority responded with %v", err)
 	}
 }
 
@@ -160,7 +160,7 @@ func TestPlannedChangesFailNoCall(t *testing.T) {
 		progress("a hand-over")
 	}
 	leader := c.Leader()
-	if err := leader.TransferLeadership(t.Context(), ""); err != nil { // as hizod does before it closes its door
+	if err := leader.TransferLeadership(t.Context(), ""); err != nil { // as hizod does before it closes its listeners
 		t.Log(err)
 	}
 	c.Stop(leader)

@@ -18,8 +18,8 @@ import (
 	"google.golang.org/grpc/keepalive"
 )
 
-// conn is a connection to one node. It finds out three things that gRPC does not tell a program:
-// whether a request was sent, why a connection failed, and which node responds.
+// conn is a connection to one node. It tracks three things that gRPC does not expose: whether a
+// request was sent, why connecting failed, and which node responds.
 type conn struct {
 	addr  string
 	key   string // key in Client.conns
@@ -90,7 +90,7 @@ func (c *Client) conn(addr string, stream bool) (*conn, error) {
 		grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 			d, err := c.dial(ctx, addr)
 			if err != nil {
-				n.failed(err)
+				n.recordFailure(err)
 			}
 			return d, err
 		}),
@@ -119,7 +119,7 @@ func (c *Client) dial(ctx context.Context, addr string) (net.Conn, error) {
 	return d.DialContext(ctx, "tcp", addr)
 }
 
-func (n *conn) failed(err error) { n.cause.Store(&err) }
+func (n *conn) recordFailure(err error) { n.cause.Store(&err) }
 
 // same reports whether two connections lead to the same node, as far as is known.
 func (n *conn) same(other *conn) bool {
@@ -215,26 +215,25 @@ func (c *Client) closeStaleConns() {
 	}
 }
 
-// A client that is used for longer keeps spare connections to some nodes besides the leader.
-// Without them, all clients would connect to a new leader at the same time, and its HSM, which may
-// be slow, would have to sign each handshake.
+// A long-lived client keeps spare connections to some followers. Without them, all clients would
+// connect to a new leader at once, and its possibly slow HSM would have to sign each handshake.
 const (
-	reserveEvery = time.Second // also the minimum age of a client with spare connections
-	reserveMost  = 4
+	spareConnInterval = time.Second // also the minimum age of a client with spare connections
+	maxSpareConns     = 4
 )
 
-// reserve opens or reopens the spare connections. It never waits for them.
-func (c *Client) reserve(leader string) {
+// openSpareConns opens or reopens the spare connections. It never waits for them.
+func (c *Client) openSpareConns(leader string) {
 	c.mu.Lock()
-	due := !c.pinned && time.Since(c.reserved) >= reserveEvery
+	due := !c.pinned && time.Since(c.sparesOpened) >= spareConnInterval
 	if due {
-		c.reserved = time.Now()
+		c.sparesOpened = time.Now()
 	}
 	c.mu.Unlock()
 	if !due {
 		return
 	}
-	left := reserveMost
+	left := maxSpareConns
 	for _, addr := range c.candidates() {
 		if addr == leader || left == 0 || c.suspended(addr) {
 			continue
@@ -250,7 +249,7 @@ func (c *Client) reserve(leader string) {
 	}
 }
 
-// handshake tells a conn why a TLS handshake failed, or which node has responded.
+// handshake records in a conn why its TLS handshake failed, or which node it reached.
 type handshake struct {
 	credentials.TransportCredentials
 	conn *conn
@@ -259,7 +258,7 @@ type handshake struct {
 func (h handshake) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	c, info, err := h.TransportCredentials.ClientHandshake(ctx, authority, raw)
 	if err != nil {
-		h.conn.failed(err)
+		h.conn.recordFailure(err)
 	} else if t, ok := info.(credentials.TLSInfo); ok && len(t.State.PeerCertificates) > 0 {
 		h.conn.node.Store(&t.State.PeerCertificates[0].Subject.CommonName)
 	}

@@ -105,11 +105,11 @@ func (k *Consumer) register(ctx context.Context, versions map[string]uint32) err
 	if err != nil {
 		return err
 	}
-	answer, err := k.c.Watches().RegisterConsumer(ctx, &hizov1.RegisterConsumerRequest{
+	resp, err := k.c.Watches().RegisterConsumer(ctx, &hizov1.RegisterConsumerRequest{
 		Id: k.id, TtlSeconds: int64(k.ttl / time.Second), Uses: uses,
 	})
 	if err == nil {
-		k.uses, k.registered, k.outdated = maps.Clone(versions), true, answer.GetOutdated()
+		k.uses, k.registered, k.outdated = maps.Clone(versions), true, resp.GetOutdated()
 	}
 	return err
 }
@@ -147,13 +147,13 @@ func (k *Consumer) Run(ctx context.Context) error {
 			timer.Stop()
 			return context.Cause(ctx)
 		}
-		if err := k.beat(ctx); err != nil && ctx.Err() == nil {
+		if err := k.sendHeartbeat(ctx); err != nil && ctx.Err() == nil {
 			k.c.cfg.Logger.LogAttrs(ctx, slog.LevelWarn, "a heartbeat failed, the next one follows", slog.String("consumer", k.id), slog.Any("error", err))
 		}
 	}
 }
 
-func (k *Consumer) beat(ctx context.Context) error {
+func (k *Consumer) sendHeartbeat(ctx context.Context) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if !k.registered {

@@ -62,7 +62,7 @@ type UnknownOutcomeError struct {
 // Error names the last failure, and says what to do next.
 func (e *UnknownOutcomeError) Error() string {
 	if isLogin(e.Method) { // there is nothing to check: nobody has the token
-		return fmt.Sprintf("the login got no answer (%d attempts; last: %v): log in again; a one-time credential may be used up", e.Attempts, e.Err)
+		return fmt.Sprintf("the login got no response (%d attempts; last: %v): log in again; a one-time credential may be used up", e.Attempts, e.Err)
 	}
 	return fmt.Sprintf("it is not known whether the request took effect (%s, request %s, %d attempts; last: %v): check the current state before you repeat it",
 		e.Method[strings.LastIndexByte(e.Method, '/')+1:], e.RequestID, e.Attempts, e.Err)
@@ -85,15 +85,15 @@ func (e *AddressError) Error() string {
 	return fmt.Sprintf("address %q is not of the form HOST:PORT", e.Address)
 }
 
-// verdict says how a call continues after the error of an attempt.
-type verdict uint8
+// retryAction says how a call continues after a failed attempt.
+type retryAction uint8
 
 const (
-	final     verdict = iota // a definitive response: the call ends
-	elsewhere                // this node can't serve the call: try another
-	again                    // nothing was done, but the same request may succeed later
-	node                     // this node would fail again: try each other node once
-	ambiguous                // the request may have taken effect
+	final        retryAction = iota // a definitive response: the call ends
+	tryOtherNode                    // this node can't serve the call: try another
+	retryLater                      // nothing was done, but the same request may succeed later
+	nodeUnusable                    // this node would fail again: try each other node once
+	ambiguous                       // the request may have taken effect
 )
 
 // fromStatus turns an error of gRPC into an Error.
@@ -121,16 +121,16 @@ func unsendable(request any, err error) error {
 	return &Error{Reason: hizov1.ReasonInvalid, Code: codes.InvalidArgument, Message: fmt.Sprintf("the request can't be sent: %v", err), cause: err}
 }
 
-// classifyError returns the verdict for the error's reason. An error without a reason comes from
-// gRPC or from a proxy.
-func classifyError(e *Error) verdict {
+// classifyError returns the retryAction for the error's reason. An error without a reason comes
+// from gRPC or from a proxy.
+func classifyError(e *Error) retryAction {
 	switch e.Reason {
 	case hizov1.ReasonNotLeader, hizov1.ReasonShutdown, hizov1.ReasonBehind:
-		return elsewhere
+		return tryOtherNode
 	case hizov1.ReasonSuperseded, hizov1.ReasonClockSkew, hizov1.ReasonDiskFull, hizov1.ReasonOverloaded, hizov1.ReasonRateLimited:
-		return again
+		return retryLater
 	case hizov1.ReasonSealed, hizov1.ReasonNotInitialised:
-		return node
+		return nodeUnusable
 	case hizov1.ReasonUnknownOutcome, hizov1.ReasonCancelled:
 		return ambiguous
 	case "":

@@ -159,7 +159,7 @@ func TestHintByName(t *testing.T) {
 
 // Powered-off machines drop connection attempts silently. The next address is tried in parallel,
 // long before AttemptTimeout, and the next call tries them last.
-func TestSilentMachinesAreNotWaitedFor(t *testing.T) {
+func TestUnreachableMachinesAreNotWaitedFor(t *testing.T) {
 	ca, w := newAuthority(t), newNetwork()
 	w.set("10.0.0.1:1", nil)
 	w.set("10.0.0.2:1", nil)
@@ -256,7 +256,7 @@ func TestSlowLeaderAtTwoAddresses(t *testing.T) {
 }
 
 // A backup or a demotion may outlast AttemptTimeout. It is not canceled and restarted.
-func TestLastingCallIsNotCut(t *testing.T) {
+func TestLongRunningCallIsNotCutOff(t *testing.T) {
 	ca := newAuthority(t)
 	leader := newNode(t, ca, func(ctx context.Context, _ int) error {
 		select {
@@ -274,7 +274,7 @@ func TestLastingCallIsNotCut(t *testing.T) {
 }
 
 // A call that may take an hour does not look for a leader for an hour.
-func TestLastingCallFindsNobody(t *testing.T) {
+func TestLongRunningCallWithoutLeaderTimesOut(t *testing.T) {
 	ca := newAuthority(t)
 	follower := newNode(t, ca, func(context.Context, int) error { return notLeader("") })
 	c := newClient(t, ca, func(cfg *client.Config) { cfg.Timeout = 100 * time.Millisecond }, follower)
@@ -321,7 +321,7 @@ func TestNodesAreToldWhoIsGone(t *testing.T) {
 		w.mu.Lock()
 		delete(w.nodes, "10.0.0.1:7902")
 		w.mu.Unlock()
-		follower.answer = func(_ context.Context, attempt int) error {
+		follower.respond = func(_ context.Context, attempt int) error {
 			if attempt == 1 {
 				return notLeader("n1.hizo.example:7902")
 			}
@@ -357,7 +357,7 @@ func TestNodeThatNamesItself(t *testing.T) {
 		}
 		// A node that keeps naming itself is retried with backoff.
 		always := newVirtualNode(t, ca, nil)
-		always.answer = func(context.Context, int) error { return notLeader(always.addr) }
+		always.respond = func(context.Context, int) error { return notLeader(always.addr) }
 		c = newClient(t, ca, func(cfg *client.Config) { cfg.BackoffBase = 10000 * time.Hour }, always)
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 		defer cancel()
@@ -370,7 +370,7 @@ func TestNodeThatNamesItself(t *testing.T) {
 
 // A watch on a node that stops resumes from its cursor at another one, and returns when the first
 // is ready again.
-func TestWatchComesHome(t *testing.T) {
+func TestWatchReturnsToItsPreferredNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca, w := newAuthority(t), newNetwork()
 		addrs := []string{"10.0.0.1:1", "10.0.0.2:1", "10.0.0.3:1"}
@@ -460,7 +460,7 @@ func TestNewClientsBeginAtDifferentNodes(t *testing.T) {
 }
 
 // A long-lived client opens spare connections before it needs them.
-func TestConnectionsInReserve(t *testing.T) {
+func TestSpareConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca, w := newAuthority(t), newNetwork()
 		follower := newVirtualNode(t, ca, func(context.Context, int) error { return notLeader("") })

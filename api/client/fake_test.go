@@ -89,24 +89,24 @@ type node struct {
 	server *grpc.Server
 	dial   func(context.Context) (net.Conn, error) // nil: TCP
 
-	mu     sync.Mutex
-	ids    []string // request ids seen, in order
-	tokens []string
-	gone   []string                                     // of leaders, as the last call told
-	watch  func(attempt int) error                      // nil error: the watch lasts
-	health func(service string) bool                    // nil: not serving
-	answer func(ctx context.Context, attempt int) error // nil error: success
-	stream func(hizov1.AuditService_TailServer, int) error
+	mu      sync.Mutex
+	ids     []string // request ids seen, in order
+	tokens  []string
+	gone    []string                                     // of leaders, as the last call told
+	watch   func(attempt int) error                      // nil error: the watch lasts
+	health  func(service string) bool                    // nil: not serving
+	respond func(ctx context.Context, attempt int) error // nil error: success
+	stream  func(hizov1.AuditService_TailServer, int) error
 }
 
-func newNode(t *testing.T, ca *authority, answer func(ctx context.Context, attempt int) error) *node {
+func newNode(t *testing.T, ca *authority, respond func(ctx context.Context, attempt int) error) *node {
 	t.Helper()
-	return newNodeNamed(t, ca, hizov1.ServerName, answer)
+	return newNodeNamed(t, ca, hizov1.ServerName, respond)
 }
 
-func newNodeNamed(t *testing.T, ca *authority, name string, answer func(ctx context.Context, attempt int) error) *node {
+func newNodeNamed(t *testing.T, ca *authority, name string, respond func(ctx context.Context, attempt int) error) *node {
 	t.Helper()
-	n := &node{answer: answer}
+	n := &node{respond: respond}
 	n.serve(t, ca, name, "127.0.0.1:0")
 	return n
 }
@@ -166,42 +166,42 @@ func (n *node) calls() []string {
 }
 
 func (n *node) Put(ctx context.Context, _ *hizov1.PutRequest) (*hizov1.PutResponse, error) {
-	if err := n.answer(ctx, n.seen(ctx)); err != nil {
+	if err := n.respond(ctx, n.seen(ctx)); err != nil {
 		return nil, err
 	}
 	return &hizov1.PutResponse{Version: 7}, nil
 }
 
 func (n *node) WhoAmI(ctx context.Context, _ *hizov1.WhoAmIRequest) (*hizov1.WhoAmIResponse, error) {
-	if err := n.answer(ctx, n.seen(ctx)); err != nil {
+	if err := n.respond(ctx, n.seen(ctx)); err != nil {
 		return nil, err
 	}
 	return &hizov1.WhoAmIResponse{Principal: "user/alice"}, nil
 }
 
 func (n *node) Login(ctx context.Context, _ *hizov1.LoginRequest) (*hizov1.LoginResponse, error) {
-	if err := n.answer(ctx, n.seen(ctx)); err != nil {
+	if err := n.respond(ctx, n.seen(ctx)); err != nil {
 		return nil, err
 	}
 	return &hizov1.LoginResponse{}, nil
 }
 
 func (n *node) Logout(ctx context.Context, _ *hizov1.LogoutRequest) (*hizov1.LogoutResponse, error) {
-	if err := n.answer(ctx, n.seen(ctx)); err != nil {
+	if err := n.respond(ctx, n.seen(ctx)); err != nil {
 		return nil, err
 	}
 	return &hizov1.LogoutResponse{}, nil
 }
 
 func (n *node) Init(ctx context.Context, _ *hizov1.InitRequest) (*hizov1.InitResponse, error) {
-	if err := n.answer(ctx, n.seen(ctx)); err != nil {
+	if err := n.respond(ctx, n.seen(ctx)); err != nil {
 		return nil, err
 	}
 	return &hizov1.InitResponse{}, nil
 }
 
 func (n *node) Demote(ctx context.Context, _ *hizov1.DemoteRequest) (*hizov1.Member, error) {
-	if err := n.answer(ctx, n.seen(ctx)); err != nil {
+	if err := n.respond(ctx, n.seen(ctx)); err != nil {
 		return nil, err
 	}
 	return &hizov1.Member{}, nil

@@ -42,8 +42,8 @@ func (f *far) Addr() net.Addr  { return f }
 func (f *far) Network() string { return "far" }
 func (f *far) String() string  { return f.name }
 
-func newFar(t *testing.T, ca *authority, name string, trip time.Duration, answer func(context.Context, int) error) *far {
-	f := &far{node: &node{answer: answer}, name: name, trip: trip, conns: make(chan net.Conn), done: make(chan struct{})}
+func newFar(t *testing.T, ca *authority, name string, trip time.Duration, respond func(context.Context, int) error) *far {
+	f := &far{node: &node{respond: respond}, name: name, trip: trip, conns: make(chan net.Conn), done: make(chan struct{})}
 	t.Cleanup(f.links.Wait)
 	f.serveOn(t, ca, hizov1.ServerName, f)
 	return f
@@ -53,8 +53,8 @@ var virtualNodes atomic.Int64
 
 // newVirtualNode starts a node for a test in a synctest bubble. Use it if the result depends on a
 // timer of the client: a short deadline, or the delay after which it also dials the next node.
-func newVirtualNode(t *testing.T, ca *authority, answer func(context.Context, int) error) *node {
-	f := newFar(t, ca, fmt.Sprintf("192.0.2.1:%d", virtualNodes.Add(1)), 2*time.Millisecond, answer)
+func newVirtualNode(t *testing.T, ca *authority, respond func(context.Context, int) error) *node {
+	f := newFar(t, ca, fmt.Sprintf("192.0.2.1:%d", virtualNodes.Add(1)), 2*time.Millisecond, respond)
 	f.node.dial = f.dial
 	return f.node
 }

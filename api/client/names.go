@@ -21,11 +21,11 @@ type name struct {
 }
 
 const (
-	maxLearned   = 16              // names learned from responses
-	maxAddrs     = 64              // addresses of one name
-	lookupLimit  = 2 * time.Second // longest time of one lookup
-	lookupAgain  = time.Second     // shortest time between two lookups while all nodes fail
-	lookupFailed = 5 * time.Second // time before a failed lookup is repeated
+	maxLearned    = 16              // names learned from responses
+	maxAddrs      = 64              // addresses of one name
+	lookupTimeout = 2 * time.Second // longest time of one lookup
+	lookupAgain   = time.Second     // shortest time between two lookups while all nodes fail
+	lookupFailed  = 5 * time.Second // time before a failed lookup is repeated
 )
 
 func parseName(text string) *name {
@@ -45,8 +45,8 @@ func (c *Client) newName(text string) *name {
 	return n
 }
 
-// named finds a name. mu is held, or c is not shared yet.
-func (c *Client) named(text string) *name {
+// findName finds a name. mu is held, or c is not shared yet.
+func (c *Client) findName(text string) *name {
 	for _, n := range c.names {
 		if n.text == text {
 			return n
@@ -55,12 +55,12 @@ func (c *Client) named(text string) *name {
 	return nil
 }
 
-// learn adds the address of a leader that a response named. It returns false if the client must not
+// learnAddress adds the address of a leader that a response named. It returns false if the client must not
 // use it.
-func (c *Client) learn(text string) bool {
+func (c *Client) learnAddress(text string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.named(text) != nil {
+	if c.findName(text) != nil {
 		return true
 	}
 	if c.pinned || parseName(text) == nil {
@@ -119,13 +119,13 @@ func (c *Client) anyAddress() bool {
 func (c *Client) awaitNames(ctx context.Context) {
 	limited, cancel := context.WithTimeout(ctx, stagger)
 	defer cancel()
-	c.await(limited, c.allLooked)
-	c.await(ctx, c.anyAddress)
+	c.awaitLookups(limited, c.allLooked)
+	c.awaitLookups(ctx, c.anyAddress)
 }
 
-// await waits until enough, which is called with mu held, returns true, or until no name is being
-// looked up.
-func (c *Client) await(ctx context.Context, enough func() bool) {
+// awaitLookups waits until enough returns true, or until no DNS lookup is running. It calls enough
+// with mu held.
+func (c *Client) awaitLookups(ctx context.Context, enough func() bool) {
 	for {
 		c.mu.Lock()
 		done := enough() || !slices.ContainsFunc(c.names, func(n *name) bool { return n.looking })
@@ -144,7 +144,7 @@ func (c *Client) await(ctx context.Context, enough func() bool) {
 
 // lookup resolves one name. If that fails, the name keeps its addresses.
 func (c *Client) lookup(n *name) {
-	ctx, cancel := context.WithTimeout(context.Background(), lookupLimit)
+	ctx, cancel := context.WithTimeout(context.Background(), lookupTimeout)
 	defer cancel()
 	found, err := c.cfg.Resolve(ctx, n.host)
 	if err != nil || len(found) == 0 {
@@ -183,7 +183,7 @@ func (n *name) addrsOf() []string {
 func (c *Client) addresses(text string) []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if n := c.named(text); n != nil {
+	if n := c.findName(text); n != nil {
 		return slices.Clone(n.addrsOf())
 	}
 	return nil

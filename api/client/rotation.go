@@ -9,9 +9,9 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// followSilence is the idle timeout of a Follow stream. The server sends a message every three
+// followIdleTimeout is the idle timeout of a Follow stream. The server sends a message every three
 // seconds.
-const followSilence = 8 * time.Second
+const followIdleTimeout = 8 * time.Second
 
 // FollowRotation yields the state of a rotation, at once and after each change. A state may repeat.
 // If the leader changes or sends nothing for 8 seconds, it opens a new stream, which adds an audit
@@ -32,7 +32,7 @@ func (c *Client) followOnce(ctx context.Context, req *hizov1.RotationRequest, yi
 	defer cancel()
 	stream, err := c.Rotations().Follow(attempt, req)
 	begun := false
-	for patience := c.cfg.Timeout + time.Second; err == nil; patience = followSilence {
+	for patience := c.cfg.Timeout + time.Second; err == nil; patience = followIdleTimeout {
 		var state *hizov1.FollowRotationResponse
 		silent := time.AfterFunc(patience, cancel)
 		state, err = stream.Recv()

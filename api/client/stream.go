@@ -82,12 +82,12 @@ func (s *stream) RecvMsg(m any) error {
 			return e
 		}
 		s.inner = nil
-		s.call.movedBy(s.attempt)
+		s.call.noteNewLeader(s.attempt)
 		// the stream was open for a while, so the search for a node restarts
 		if time.Since(s.opened) > s.c.cfg.AttemptTimeout {
 			s.call.started = time.Now()
 		}
-		if err := s.call.failed(s.ctx, true, err); err != nil {
+		if err := s.call.handleFailure(s.ctx, true, err); err != nil {
 			s.done = err
 			return err
 		}
@@ -107,7 +107,7 @@ func (s *stream) open() error {
 		if err == nil {
 			return nil
 		}
-		if err := s.call.failed(limit, sent, err); err != nil {
+		if err := s.call.handleFailure(limit, sent, err); err != nil {
 			return err
 		}
 	}
@@ -160,7 +160,7 @@ func (s *stream) monitorAttempt(ctx context.Context, n *conn, giveUp context.Can
 	time.AfterFunc(s.c.cfg.SuspectAfter, func() {
 		check, cancel := context.WithTimeout(ctx, s.c.cfg.SuspectAfter)
 		defer cancel()
-		if _, alive := s.c.serving(check, n.addr, hizov1.HealthLive); !alive && ctx.Err() == nil {
+		if _, alive := s.c.checkHealth(check, n.addr, hizov1.HealthLive); !alive && ctx.Err() == nil {
 			giveUp(errors.New("the node hangs"))
 		}
 	})

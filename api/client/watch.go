@@ -39,9 +39,8 @@ type WatchConfig struct {
 	Prefixes []string // everything below, such as "ml/" or "ml/train/"; needs permission to watch the vault
 	Pipeline bool     // instead of these: all secrets of the caller's pipeline
 	Cursor   string   // cursor of a Change after which to continue; "": from now on
-	// Injectable watches all secrets that the caller may have injected, and nothing else.
-	// ChangeReset comes whenever the caller's permissions may have changed, and after each
-	// interruption.
+	// Injectable watches exactly the secrets that the caller is allowed to inject. ChangeReset is
+	// sent whenever the caller's permissions may have changed, and after each interruption.
 	Injectable bool
 	// Retry, if set, gets the reason each time the stream is opened again.
 	Retry func(error)
@@ -109,11 +108,11 @@ type watcher struct {
 	affinity *affinity
 }
 
-// steady is how long a stream must last before the next pause is short again.
-const steady = 10 * time.Second
+// backoffResetAfter is how long a stream must last to reset the backoff.
+const backoffResetAfter = 10 * time.Second
 
 func (w *watcher) run(ctx context.Context) error {
-	k := w.c.newCall(ctx, hizov1.WatchService_Watch_FullMethodName) // only for its pauses
+	k := w.c.newCall(ctx, hizov1.WatchService_Watch_FullMethodName) // only for its backoff
 	for {
 		opened := time.Now()
 		received, err := w.stream(ctx)
@@ -134,7 +133,7 @@ func (w *watcher) run(ctx context.Context) error {
 			w.cfg.Retry(err)
 		}
 		w.c.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "watch is opened again", slog.Any("error", err))
-		if time.Since(opened) > steady {
+		if time.Since(opened) > backoffResetAfter {
 			k.round = 0
 		}
 		if err := k.backOff(ctx); err != nil {

@@ -20,21 +20,23 @@ type Injector interface {
 	Inject(ctx context.Context, in *hizov1.InjectRequest, opts ...grpc.CallOption) (*hizov1.InjectResponse, error)
 }
 
-// Request says which values one execution needs. The cluster returns all of them or none.
+// Request lists the values that one execution needs. The cluster returns all of them or none.
 type Request struct {
 	Execution  string // names the run in the audit log
 	References []name.Reference
-	Sealed     []Sealed // sealed values in the job's own configuration
+	Sealed     []Sealed // encrypted variables from the job's own configuration
 	Pipeline   bool     // all variables of the caller's pipeline
 
-	// Lifetime asks for an end date (Values.Until), before which no rotation retires the values: whole seconds, at most one hour.
-	// No reference may name a version then. 0: the end of their use is unknown.
+	// Lifetime asks the cluster not to retire the values by rotation before an expiry
+	// (Values.Until). It is in whole seconds, at most one hour, and requires references without a
+	// version. 0 means that the values are used for an unknown time.
 	Lifetime time.Duration
-	// Consumer says that the caller registers as a consumer, so rotations do not list it as a recipient.
+	// Consumer means that the caller will register as a consumer, so rotations do not also list it
+	// as a recipient.
 	Consumer bool
 }
 
-// Sealed is a sealed value with the name of the variable that it stood in.
+// Sealed is an encrypted variable: its name and its ciphertext.
 type Sealed struct {
 	Name string
 	Text string // hizo:v1:…
@@ -46,10 +48,10 @@ type Values struct {
 	Pipeline  string        // VAULT/NAME, if the request had Sealed or Pipeline
 	Values    []Value       // of References, in their order
 	Variables []Variable    // of Sealed, in their order, then those of the pipeline by name
-	Offline   time.Duration // how long this machine may keep the values; 0: not at all
-	Until     time.Time     // end date by the clock of this machine, if the request had a Lifetime
-	Missing   []string      // variables that the pipeline expects from the job, and that Sealed did not have
-	Warnings  []string      // for people: which fields of a reference with #* are left out
+	Offline   time.Duration // how long this machine may cache the values; 0: not at all
+	Until     time.Time     // expiry on this machine's clock, if the request had a Lifetime
+	Missing   []string      // variables that the pipeline expects from the job, but Sealed lacks
+	Warnings  []string      // for the user: fields that a #* reference skipped
 }
 
 // Value is the value of one reference.
@@ -64,10 +66,11 @@ type Variable struct {
 	Value   secret.Bytes // empty for a lease and for an upstream
 	Source  string       // a reference as declared, or "seal:" and a digest
 	Version uint32       // of a reference
-	Lease   bool         // Source refers to a lease, which the caller has to request
-	Connect bool         // Source refers to an upstream, for which the caller has to be the broker
+	Lease   bool         // Source refers to a lease, which the caller must request
+	Connect bool         // Source refers to an upstream, for which the caller must run a broker
 
-	// Composition is set if Source is one. Value is empty then, and Parts has the values of its references to secrets, in their order.
+	// Composition is set if Source is a composition. Value is then empty, and Parts holds the
+	// values of its secret references, in order.
 	Composition *name.Composition
 	Parts       []Value
 }
@@ -101,32 +104,32 @@ func Fetch(ctx context.Context, cluster Injector, r Request) (*Values, error) {
 	}
 	request.LifetimeSeconds, request.Consumer = uint32(r.Lifetime/time.Second), r.Consumer
 	asked := time.Now()
-	answer, err := cluster.Inject(ctx, request)
+	resp, err := cluster.Inject(ctx, request)
 	if err != nil {
 		return nil, err
 	}
-	if r.Lifetime != 0 && answer.GetUntilUnix() == 0 {
-		return nil, errors.New("the cluster has recorded no end date for the values: upgrade hizod")
+	if r.Lifetime != 0 && resp.GetUntilUnix() == 0 {
+		return nil, errors.New("the cluster has recorded no expiry for the values: upgrade hizod")
 	}
-	values, err := open(key, r, answer)
+	values, err := decryptResponse(key, r, resp)
 	if err != nil {
 		values.Wipe()
 		return nil, err
 	}
 	if r.Lifetime != 0 {
-		// A machine whose clock is behind would reach the cluster's date too late.
-		values.Until = time.Unix(min(answer.GetUntilUnix(), asked.Add(r.Lifetime).Unix()), 0)
+		// If the local clock is behind, it would reach the cluster's expiry too late.
+		values.Until = time.Unix(min(resp.GetUntilUnix(), asked.Add(r.Lifetime).Unix()), 0)
 	}
 	return values, nil
 }
 
-// open checks that the answer fits the request, and decrypts it.
-func open(key *hybrid.Key, r Request, answer *hizov1.InjectResponse) (*Values, error) {
-	out := &Values{Principal: answer.GetPrincipal(), Pipeline: answer.GetPipeline(), Missing: answer.GetMissing(), Warnings: answer.GetWarnings()}
-	out.Offline = time.Duration(answer.GetOfflineSeconds()) * time.Second
+// decryptResponse checks that the response matches the request, and decrypts it.
+func decryptResponse(key *hybrid.Key, r Request, resp *hizov1.InjectResponse) (*Values, error) {
+	out := &Values{Principal: resp.GetPrincipal(), Pipeline: resp.GetPipeline(), Missing: resp.GetMissing(), Warnings: resp.GetWarnings()}
+	out.Offline = time.Duration(resp.GetOfflineSeconds()) * time.Second
 	// The values of composed variables follow those that the request names.
 	refs, composed := slices.Clone(r.References), map[int]composedAt{}
-	for i, v := range answer.GetVariables() {
+	for i, v := range resp.GetVariables() {
 		if !name.IsComposition(v.GetSource()) {
 			continue
 		}
@@ -142,16 +145,16 @@ func open(key *hybrid.Key, r Request, answer *hizov1.InjectResponse) (*Values, e
 		}
 		composed[i] = composedAt{&c, from, len(refs)}
 	}
-	if len(answer.GetValues()) != len(refs) || len(answer.GetVariables()) < len(r.Sealed) {
-		return out, fmt.Errorf("the cluster answered %d values for %d references: check that the server is of the same version", len(answer.GetValues()), len(refs))
+	if len(resp.GetValues()) != len(refs) || len(resp.GetVariables()) < len(r.Sealed) {
+		return out, fmt.Errorf("the cluster returned %d values for %d references: check that the server is of the same version", len(resp.GetValues()), len(refs))
 	}
 	for i, ref := range refs {
-		v := answer.GetValues()[i]
+		v := resp.GetValues()[i]
 		if ref.Version != 0 && uint64(v.GetVersion()) != ref.Version {
-			return out, fmt.Errorf("the cluster answered version %d for %s: this must not happen, do not trust the server", v.GetVersion(), ref)
+			return out, fmt.Errorf("the cluster returned version %d for %s: this must not happen, do not trust the server", v.GetVersion(), ref)
 		}
 		value, err := OpenValue(key, Target{
-			Cluster: answer.GetClusterId(), Principal: answer.GetPrincipal(),
+			Cluster: resp.GetClusterId(), Principal: resp.GetPrincipal(),
 			Vault: ref.Vault, Path: ref.Path, Field: ref.Field, Version: v.GetVersion(),
 		}, v.GetSealed())
 		if err != nil {
@@ -160,9 +163,9 @@ func open(key *hybrid.Key, r Request, answer *hizov1.InjectResponse) (*Values, e
 		out.Values = append(out.Values, Value{value, v.GetVersion()})
 	}
 	seen := map[string]bool{}
-	for i, v := range answer.GetVariables() {
+	for i, v := range resp.GetVariables() {
 		if i < len(r.Sealed) && v.GetName() != r.Sealed[i].Name || seen[v.GetName()] {
-			return out, fmt.Errorf("the cluster answered the variable %s where another was asked for: this must not happen, do not trust the server", v.GetName())
+			return out, fmt.Errorf("the cluster returned the unexpected variable %s: this must not happen, do not trust the server", v.GetName())
 		}
 		seen[v.GetName()] = true
 		if _, err := name.Variable(v.GetName()); err != nil {
@@ -178,7 +181,7 @@ func open(key *hybrid.Key, r Request, answer *hizov1.InjectResponse) (*Values, e
 		}
 		var err error
 		variable.Value, err = OpenVariable(key, VariableTarget{
-			Cluster: answer.GetClusterId(), Principal: answer.GetPrincipal(), Pipeline: answer.GetPipeline(),
+			Cluster: resp.GetClusterId(), Principal: resp.GetPrincipal(), Pipeline: resp.GetPipeline(),
 			Variable: v.GetName(), Source: v.GetSource(), Version: v.GetVersion(),
 		}, v.GetSealed())
 		if err != nil {
@@ -190,7 +193,7 @@ func open(key *hybrid.Key, r Request, answer *hizov1.InjectResponse) (*Values, e
 	return out, nil
 }
 
-// composedAt says where the values of a composed variable are in an answer.
+// composedAt is the range of a response's values that belongs to a composed variable.
 type composedAt struct {
 	text     *name.Composition
 	from, to int

@@ -16,7 +16,7 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// liar is a cluster that answers a right answer with one thing changed.
+// liar is a cluster that returns a correct response with one thing changed.
 type liar struct {
 	t      *testing.T
 	change func(*hizov1.InjectResponse)
@@ -59,7 +59,7 @@ func (l *liar) Inject(_ context.Context, req *hizov1.InjectRequest, _ ...grpc.Ca
 	return out, nil
 }
 
-func TestFetchBelievesNothing(t *testing.T) {
+func TestFetchValidatesTheResponse(t *testing.T) {
 	ref := name.Reference{Resource: name.Resource{Vault: "ml", Path: "db"}, Field: "password", Version: 3}
 	request := inject.Request{
 		Execution: "run", Pipeline: true, References: []name.Reference{ref},
@@ -114,13 +114,13 @@ func TestFetchBelievesNothing(t *testing.T) {
 }
 
 // An end date is never later than the cluster has recorded, by either clock.
-func TestFetchNeedsTheEndDateOnRecord(t *testing.T) {
+func TestFetchRequiresARecordedExpiry(t *testing.T) {
 	fetch := func(recorded int64) (*inject.Values, error) {
 		cluster := &liar{t: t, change: func(r *hizov1.InjectResponse) { r.UntilUnix = recorded }}
 		return inject.Fetch(t.Context(), cluster, inject.Request{Pipeline: true, Lifetime: time.Hour})
 	}
 	if _, err := fetch(0); err == nil {
-		t.Error("got values without an end date")
+		t.Error("got values without an expiry")
 	}
 	soon := time.Now().Unix() + 600
 	if got, err := fetch(soon); err != nil || got.Until.Unix() != soon {

@@ -11,7 +11,9 @@ import (
 
 func idTokenInfo(audience string) []byte { return []byte("hizo/inject/id-token/v1/" + audience) }
 
-// SealIDToken encrypts an ID token to the public key of an execution.
+// SealIDToken encrypts token with HPKE (RFC 9180) and binds it to audience. executionKey is an
+// MLKEM768-X25519 public key of hybrid.PublicSize bytes; anything else returns hybrid.ErrPublicKey.
+// The result is hybrid.Overhead bytes longer than token.
 func SealIDToken(executionKey []byte, audience string, token secret.Bytes) ([]byte, error) {
 	return hybrid.Seal(executionKey, idTokenInfo(audience), token.Reveal())
 }

@@ -1,9 +1,10 @@
 // Package inject delivers values to one execution of a job. Server and client share it.
 //
-// The execution makes a key pair and sends the public key with the request. The cluster encrypts the values to it with HPKE.
-// The private key never leaves the process. Each ciphertext is bound to the cluster, the principal, the reference and the
-// version, so nobody can exchange one value for another. HPKE's base mode does not authenticate the sender. The TLS connection
-// proves that the answer is from the cluster.
+// The execution generates a key pair and sends the public key with the request. The cluster
+// encrypts the values to it with HPKE (RFC 9180). The private key never leaves the process. Each
+// ciphertext is bound to the cluster, the principal, the reference and the version, so an attacker
+// cannot swap values. HPKE's base mode does not authenticate the sender; TLS proves that the
+// response comes from the cluster.
 package inject
 
 import (
@@ -17,7 +18,7 @@ import (
 
 const domain = "hizo/inject/v1"
 
-// Target says what a value is and whom it is for. The ciphertext is bound to it.
+// Target identifies a value and its recipient. The ciphertext is bound to it.
 type Target struct {
 	Cluster   string // cluster id, 32 hex digits
 	Principal string // "workload/train"
@@ -39,7 +40,7 @@ func (t Target) Info() []byte {
 	return aad.AppendUint32(b, t.Version)
 }
 
-// ClusterText writes the id of a cluster as in a Target and in messages.
+// ClusterText formats a cluster ID as 32 hex digits, as Target and messages use it.
 func ClusterText(id [16]byte) string { return hex.EncodeToString(id[:]) }
 
 // SealValue encrypts a value to the public key of an execution.

@@ -13,7 +13,7 @@ import (
 
 const upstreamDomain = "hizo/upstream/v1"
 
-// UpstreamTarget is the Target of a release to a broker.
+// UpstreamTarget is the Target of an upstream's credential that is sent to a broker.
 type UpstreamTarget struct {
 	Cluster   string // cluster id, 32 hex digits
 	Principal string // "workload/train"
@@ -28,7 +28,8 @@ func (t UpstreamTarget) Info() []byte {
 	return aad.AppendString(b, t.Upstream.String())
 }
 
-// SealUpstream encrypts address and credential as one message, so nobody on the way can pair the credential with another address.
+// SealUpstream encrypts the address and the credential as one message, so that an attacker cannot
+// pair the credential with another address.
 func SealUpstream(executionKey []byte, t UpstreamTarget, r *hizov1.UpstreamRelease) ([]byte, error) {
 	plain, err := proto.Marshal(r)
 	defer clear(plain)

@@ -17,30 +17,30 @@ type WholeRequest struct {
 	Consumer  bool
 }
 
-// FetchWhole gets all fields of one version that the caller may have injected, and decrypts them as
-// Fetch does. The result has the form of a reveal. Clear its fields after use.
+// FetchWhole gets all fields of one version that the caller is allowed to inject, and decrypts them
+// as Fetch does. The result has the type of a reveal's response. Clear its fields after use.
 func FetchWhole(ctx context.Context, cluster Injector, r WholeRequest) (*hizov1.RevealResponse, error) {
 	secret, version := r.Secret, r.Version
 	key, err := hybrid.NewKey()
 	if err != nil {
 		return nil, err
 	}
-	answer, err := cluster.Inject(ctx, &hizov1.InjectRequest{
+	resp, err := cluster.Inject(ctx, &hizov1.InjectRequest{
 		ExecutionKey: key.Public(), Execution: r.Execution, Consumer: r.Consumer,
 		Whole: &hizov1.InjectRequest_Whole{Vault: secret.Vault, Path: secret.Path, Version: version},
 	})
 	if err != nil {
 		return nil, err
 	}
-	w := answer.GetWhole()
+	w := resp.GetWhole()
 	if w == nil || version != 0 && w.GetVersion() != version {
-		return nil, fmt.Errorf("the cluster answered version %d for %s: this must not happen, do not trust the server", w.GetVersion(), secret)
+		return nil, fmt.Errorf("the cluster returned version %d for %s: this must not happen, do not trust the server", w.GetVersion(), secret)
 	}
 	out := &hizov1.RevealResponse{Version: w.GetVersion(), CreatedUnix: w.GetCreatedUnix(), JsonFields: w.GetJsonFields(), Fields: map[string][]byte{}}
 	out.Metadata = w.GetMetadata()
 	for field, sealed := range w.GetSealed() {
 		value, err := OpenValue(key, Target{
-			Cluster: answer.GetClusterId(), Principal: answer.GetPrincipal(),
+			Cluster: resp.GetClusterId(), Principal: resp.GetPrincipal(),
 			Vault: secret.Vault, Path: secret.Path, Field: field, Version: w.GetVersion(),
 		}, sealed)
 		if err != nil {

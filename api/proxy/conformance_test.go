@@ -38,28 +38,28 @@ func TestConformance(t *testing.T) {
 }
 
 func conform(t *testing.T, kind string, s subject) {
-	p, right, stale := build(t, kind, s.options), login("job", canary), login("job", "stale"+canary)
+	p, valid, stale := build(t, kind, s.options), login("job", canary), login("job", "stale"+canary)
 	use := func(url string) error {
 		got, err := s.echo(t.Context(), url, "hello")
 		if err == nil && got != "hello" {
-			return fmt.Errorf("the answer is %q", got)
+			return fmt.Errorf("the response is %q", got)
 		}
 		return err
 	}
 	t.Run("bytes pass unchanged", func(t *testing.T) {
-		b := startBroker(t, p, right)
+		b := startBroker(t, p, valid)
 		for _, size := range []int{1, smallBuffer / 2, 500_000} {
 			data := make([]byte, size)
 			rand.Read(data)
 			got, err := s.echo(t.Context(), b.url, hex.EncodeToString(data))
 			must(t, err)
-			equal(t, "answer", got, hex.EncodeToString(data))
+			equal(t, "response", got, hex.EncodeToString(data))
 		}
 		equal(t, "credentials", b.acquired.Load(), 3)
 		eventually(t, "release", func() bool { return b.held.Load() == 0 })
 	})
 	t.Run("a refused job gets no credential", func(t *testing.T) {
-		b := startBroker(t, p, right)
+		b := startBroker(t, p, valid)
 		for _, wrong := range []string{"", pass[:len(pass)-1], pass + "x"} {
 			says(t, use(p.URL(Endpoint{Address: b.address, Pass: wrong})), "pass is wrong")
 		}
@@ -74,7 +74,7 @@ func conform(t *testing.T, kind string, s subject) {
 		says(t, use(startBroker(t, p).url), "withdrawn")
 	})
 	t.Run("a fresh value is tried once", func(t *testing.T) {
-		b := startBroker(t, p, stale, right)
+		b := startBroker(t, p, stale, valid)
 		must(t, use(b.url))
 		equal(t, "reports", b.refused.Load(), 0)
 		b = startBroker(t, p, stale, login("job", "fresh"+canary))
@@ -84,7 +84,7 @@ func conform(t *testing.T, kind string, s subject) {
 	})
 	t.Run("the name leads to another server", func(t *testing.T) {
 		for _, change := range [][]string{{"ca", ""}, {"server_name", "other.test"}} {
-			says(t, use(startBroker(t, build(t, kind, s.options, change...), right).url), "certificate")
+			says(t, use(startBroker(t, build(t, kind, s.options, change...), valid).url), "certificate")
 		}
 	})
 	t.Run("a server without TLS gets nothing", func(t *testing.T) {
@@ -94,11 +94,11 @@ func conform(t *testing.T, kind string, s subject) {
 			got, _ := io.ReadAll(conn)
 			noCanary(t, got)
 		})
-		says(t, use(startBroker(t, build(t, kind, s.options, s.at(address)...), right).url), "TLS")
+		says(t, use(startBroker(t, build(t, kind, s.options, s.at(address)...), valid).url), "TLS")
 	})
 	for name, end := range map[string]func(*broker){"End": func(b *broker) { close(b.end) }, "the context": func(b *broker) { b.stop() }} {
 		t.Run(name+" ends work with an error", func(t *testing.T) {
-			b := startBroker(t, p, right)
+			b := startBroker(t, p, valid)
 			wait := s.hang(t, b.url)
 			equal(t, "credentials in use", b.held.Load(), 1)
 			end(b)
@@ -107,7 +107,7 @@ func conform(t *testing.T, kind string, s subject) {
 		})
 	}
 	t.Run("check logs in", func(t *testing.T) {
-		found, err := p.Check(t.Context(), right)
+		found, err := p.Check(t.Context(), valid)
 		must(t, err)
 		says(t, found, "login works")
 		_, err = p.Check(t.Context(), stale)

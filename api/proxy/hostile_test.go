@@ -57,17 +57,17 @@ func TestUnreadBodyGetsNoKey(t *testing.T) {
 	}
 }
 
-func TestEarlyAnswerLeavesTheUploadWhole(t *testing.T) {
+func TestEarlyResponseLeavesTheUploadWhole(t *testing.T) {
 	options := startAPI(t, true, func(w http.ResponseWriter, r *http.Request) {
 		w.(http.Flusher).Flush()
 		io.Copy(w, r.Body)
 	})
 	b := startBroker(t, build(t, "http", options), login("job", canary))
 	conn := dial(t, b.address, "POST /"+pass+"/echo HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n")
-	answer, err := http.ReadResponse(bufio.NewReader(conn), nil)
+	response, err := http.ReadResponse(bufio.NewReader(conn), nil)
 	must(t, err)
 	io.WriteString(conn, "1\r\nb\r\n0\r\n\r\n")
-	got, err := io.ReadAll(answer.Body)
+	got, err := io.ReadAll(response.Body)
 	must(t, err)
 	equal(t, "the upload", string(got), "ab")
 }
@@ -100,15 +100,15 @@ func TestEndlessLoginIsCut(t *testing.T) {
 
 func TestCapitalsChangeNoLogin(t *testing.T) {
 	p := build(t, "postgresql", map[string]string{"host": "db", "database": "iris"}).(*postgres)
-	admit := func(pairs ...string) (map[string]string, error) {
-		return p.admit(nil, Job{Label: "run"}, pgproto3.ProtocolVersion30, []byte(wire(t, startup(pairs...))[8:]))
+	authenticate := func(pairs ...string) (map[string]string, error) {
+		return p.authenticate(nil, Job{Label: "run"}, pgproto3.ProtocolVersion30, []byte(wire(t, startup(pairs...))[8:]))
 	}
-	got, err := admit("USER", "other", "Application_Name", "mine", "DateStyle", "ISO")
+	got, err := authenticate("USER", "other", "Application_Name", "mine", "DateStyle", "ISO")
 	must(t, err)
 	equal(t, "parameters", fmt.Sprint(got), "map[DateStyle:ISO application_name:run mine database:iris]")
-	_, err = admit("Database", "other")
+	_, err = authenticate("Database", "other")
 	says(t, err, "only these databases")
-	_, err = admit("Replication", "on")
+	_, err = authenticate("Replication", "on")
 	says(t, err, "does not allow replication")
 }
 
@@ -124,7 +124,7 @@ func TestSessionEndsThoughTheServerDoesNotRead(t *testing.T) {
 		close(drain)
 		go func() {
 			defer close(ended)
-			(&pgSession{status: 'I', server: &pgconn.HijackedConn{Conn: server}}).join(ctx, job, drain, time.Second)
+			(&pgSession{status: 'I', server: &pgconn.HijackedConn{Conn: server}}).relayTraffic(ctx, job, drain, time.Second)
 		}()
 		select {
 		case <-ended:

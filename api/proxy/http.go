@@ -34,17 +34,18 @@ const (
 )
 
 var (
-	// TRACE would return the key, and CONNECT would name another host.
+	// TRACE is excluded because it would echo the key, and CONNECT because it names another host.
 	httpMethods = []string{"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"}
 	// RFC 9110, section 7.6.1.
 	hopHeaders = []string{"Connection", "Proxy-Connection", "Keep-Alive", "Te", "Trailer", "Transfer-Encoding", "Upgrade", "Expect", "Alt-Svc"}
-	// credentialHeaders pass in neither direction.
+	// credentialHeaders are stripped in both directions.
 	credentialHeaders = []string{
 		"Authorization", "Proxy-Authorization", "Cookie", "Set-Cookie", "X-Api-Key", "Api-Key", "Apikey", "X-Goog-Api-Key",
 		"Private-Token", "Job-Token", "X-Auth-Token", "X-Vault-Token", "X-Amz-Security-Token",
 	}
-	// steeringHeaders are the beginnings of headers that make some servers use another host, path, method or character set.
-	steeringHeaders = []string{
+	// overrideHeaders are the prefixes of headers that make some servers use another host, path,
+	// method or character set.
+	overrideHeaders = []string{
 		"Forwarded", "X-Forwarded-", "X-Original-", "X-Rewrite-", "X-Http-", "X-Method-", "X-Host", "X-Real-Ip", "Accept-Charset", "Request-Range",
 		"Proxy", "Script-Name", "X-Script-Name", "Path-Info", "X-Envoy-",
 	}
@@ -99,7 +100,7 @@ func newHTTP(o *options) Protocol {
 	for _, text := range o.list("allow", example) {
 		method, path, _ := strings.Cut(text, " ")
 		partial := slices.ContainsFunc(strings.Split(strings.TrimSuffix(path, "/**"), "/"), func(s string) bool { return s != "*" && strings.ContainsAny(s, "* ") })
-		o.require((method == "*" || slices.Contains(httpMethods, method)) && plainPath(path) && !partial, "allow", "must list methods with paths, such as "+example)
+		o.require((method == "*" || slices.Contains(httpMethods, method)) && isUnambiguousPath(path) && !partial, "allow", "must list methods with paths, such as "+example)
 		h.rules = append(h.rules, httpRule{method, path})
 	}
 	return h
@@ -118,8 +119,8 @@ func (*httpAPI) URL(e Endpoint) string {
 	return strings.TrimSuffix("http://"+e.Address+"/"+e.Pass, "/")
 }
 
-// plainPath reports whether servers agree on what a decoded path means.
-func plainPath(path string) bool {
+// isUnambiguousPath reports whether all servers interpret a decoded path in the same way.
+func isUnambiguousPath(path string) bool {
 	if !strings.HasPrefix(path, "/") || !utf8.ValidString(path) {
 		return false
 	}
@@ -129,8 +130,9 @@ func plainPath(path string) bool {
 		!slices.ContainsFunc(strings.Split(path, "/"), func(s string) bool { return s != "" && strings.Trim(s, ". ") == "" })
 }
 
-// namesMethod reports whether a query may make a server use another method. url.ParseQuery would skip pairs that servers read.
-func namesMethod(query string) bool {
+// overridesMethod reports whether a query may make a server use another HTTP method. It avoids
+// url.ParseQuery, which skips pairs that servers accept.
+func overridesMethod(query string) bool {
 	for pair := range strings.FieldsFuncSeq(query, func(r rune) bool { return r == '&' || r == ';' }) {
 		escaped, _, _ := strings.Cut(pair, "=")
 		if name, err := url.QueryUnescape(escaped); err != nil || methodName.MatchString(name) {
@@ -152,7 +154,7 @@ func (r httpRule) allows(method, escapedPath string) bool {
 		if i == len(have) {
 			return false
 		}
-		// Some servers take %2F for a slash and some do not, so only ** matches it.
+		// Servers disagree on whether %2F is a slash, so only ** matches it.
 		segment, err := url.PathUnescape(have[i])
 		if err != nil || strings.Contains(segment, "/") || segment != w && (w != "*" || segment == "") {
 			return false
@@ -163,7 +165,7 @@ func (r httpRule) allows(method, escapedPath string) bool {
 
 func (h *httpAPI) allows(method, escapedPath string) bool {
 	path, err := url.PathUnescape(escapedPath)
-	return err == nil && plainPath(path) && slices.Contains(httpMethods, method) &&
+	return err == nil && isUnambiguousPath(path) && slices.Contains(httpMethods, method) &&
 		slices.ContainsFunc(h.rules, func(r httpRule) bool { return r.allows(method, escapedPath) })
 }
 
@@ -200,7 +202,7 @@ func (h *httpAPI) Serve(ctx context.Context, conn net.Conn, job Job) (failure er
 			if status, failure = h.serve(w, r, conn, job); failure == nil {
 				return
 			}
-			if failure == errPass { // git shows its password only when asked
+			if failure == errPass { // git sends its password only after a challenge
 				w.Header().Set("WWW-Authenticate", `Basic realm="hizo"`)
 			}
 			w.Header().Set("Connection", "close")
@@ -213,26 +215,27 @@ func (h *httpAPI) Serve(ctx context.Context, conn net.Conn, job Job) (failure er
 	return failure
 }
 
-// admit looks for the pass. root is the beginning of the path that holds it, if any, and path is the rest. Both are escaped.
-func (h *httpAPI) admit(r *http.Request, job Job) (root, path string, ok bool) {
+// authenticate looks for the job's pass in the path and the headers. root is the path prefix that
+// holds the pass, if any, and path is the rest. Both are escaped.
+func (h *httpAPI) authenticate(r *http.Request, job Job) (root, path string, ok bool) {
 	path = r.URL.EscapedPath()
 	if job.Pass == "" {
 		return "", path, true
 	}
-	if first, _, _ := strings.Cut(strings.TrimPrefix(path, "/"), "/"); job.admits(first) {
+	if first, _, _ := strings.Cut(strings.TrimPrefix(path, "/"), "/"); job.acceptsPass(first) {
 		return "/" + first, strings.TrimPrefix(path, "/"+first), true
 	}
 	inHeader := func(name string) bool {
 		value := r.Header.Get(name)
-		return job.admits(value[strings.LastIndexByte(value, ' ')+1:])
+		return job.acceptsPass(value[strings.LastIndexByte(value, ' ')+1:])
 	}
 	user, password, _ := r.BasicAuth()
-	return "", path, job.admits(user) || job.admits(password) || inHeader(h.header) || slices.ContainsFunc(credentialHeaders, inHeader)
+	return "", path, job.acceptsPass(user) || job.acceptsPass(password) || inHeader(h.header) || slices.ContainsFunc(credentialHeaders, inHeader)
 }
 
-// serve answers one request, or returns the status and the reason of a refusal.
+// serve proxies one request, or returns the HTTP status and the error to report.
 func (h *httpAPI) serve(w http.ResponseWriter, r *http.Request, conn net.Conn, job Job) (int, error) {
-	root, path, ok := h.admit(r, job)
+	root, path, ok := h.authenticate(r, job)
 	switch {
 	case !ok:
 		return http.StatusUnauthorized, errPass
@@ -240,7 +243,7 @@ func (h *httpAPI) serve(w http.ResponseWriter, r *http.Request, conn net.Conn, j
 		return http.StatusBadRequest, errors.New("the broker is no proxy: use its URL as the base URL")
 	case strings.EqualFold(r.Header.Get("Upgrade"), "websocket"):
 		return http.StatusNotImplemented, errors.New("the broker does not carry WebSockets")
-	case namesMethod(r.URL.RawQuery):
+	case overridesMethod(r.URL.RawQuery):
 		return http.StatusForbidden, errors.New("the query is malformed, or has a parameter such as _method that overrides the method")
 	case !h.allows(r.Method, cmp.Or(path, "/")):
 		return http.StatusForbidden, fmt.Errorf("the upstream does not allow %.10s %.200q: see its option allow with `hizo upstream show`", r.Method, path)
@@ -253,8 +256,8 @@ func (h *httpAPI) serve(w http.ResponseWriter, r *http.Request, conn net.Conn, j
 	out := &http.Request{Method: r.Method, URL: target, Header: h.requestHeader(r.Header, job), ContentLength: r.ContentLength}
 	streamed := r.ContentLength < 0 || r.ContentLength > maxReplay
 	if streamed {
-		// The answer may begin, or end, while the transport still reads the body. So net/http must neither discard the rest
-		// nor read another request.
+		// The response may begin, or end, while the transport is still reading the request body.
+		// net/http must therefore neither discard the rest nor read another request.
 		_ = http.NewResponseController(w).EnableFullDuplex() // never fails for HTTP/1
 		w.Header().Set("Connection", "close")
 		out.Body = io.NopCloser(r.Body)
@@ -283,26 +286,26 @@ func (h *httpAPI) serve(w http.ResponseWriter, r *http.Request, conn net.Conn, j
 			w.Header().Set("Retry-After", "0")
 			return errors.New("the credential has just changed: send the request again")
 		}
-		defer context.AfterFunc(ctx, func() { _ = conn.Close() })() // also ends a job that has stopped reading
+		defer context.AfterFunc(ctx, func() { _ = conn.Close() })() // also disconnects a job that has stopped reading
 		scrub := h.scrubber(c.Fields["username"], key)
 		defer scrub.wipe()
 		status = http.StatusBadGateway
-		answer, err := h.send(ctx, out, c.Fields["username"], key, scrub)
+		resp, err := h.send(ctx, out, c.Fields["username"], key, scrub)
 		if err != nil {
 			return err
 		}
-		defer answer.Body.Close()
-		if answer.StatusCode == http.StatusUnauthorized {
+		defer resp.Body.Close()
+		if resp.StatusCode == http.StatusUnauthorized {
 			status = http.StatusUnauthorized
 			return errRefused
 		}
-		return h.answer(w, answer, scrub, r.Host, root)
+		return h.writeResponse(w, resp, scrub, r.Host, root)
 	})
 	return status, err
 }
 
-// strip removes the headers that pass in neither direction.
-func (h *httpAPI) strip(header http.Header) {
+// stripHeaders removes the headers that are not forwarded in either direction.
+func (h *httpAPI) stripHeaders(header http.Header) {
 	for name := range strings.SplitSeq(strings.Join(header["Connection"], ","), ",") {
 		header.Del(strings.TrimSpace(name))
 	}
@@ -311,17 +314,17 @@ func (h *httpAPI) strip(header http.Header) {
 			if unicode.IsLetter(r) || unicode.IsDigit(r) {
 				return r
 			}
-			return '-' // CGI and WSGI do not tell other characters apart
+			return '-' // CGI and WSGI map all other characters to the same one
 		}, name))
 		return name == h.header || plain == h.header || slices.Contains(hopHeaders, plain) || slices.Contains(credentialHeaders, plain) ||
 			!h.ranges && (plain == "Range" || plain == "Accept-Ranges") ||
-			slices.ContainsFunc(steeringHeaders, func(prefix string) bool { return strings.HasPrefix(plain, prefix) })
+			slices.ContainsFunc(overrideHeaders, func(prefix string) bool { return strings.HasPrefix(plain, prefix) })
 	})
 }
 
 func (h *httpAPI) requestHeader(from http.Header, job Job) http.Header {
 	header := from.Clone()
-	h.strip(header)
+	h.stripHeaders(header)
 	maps.DeleteFunc(header, func(_ string, values []string) bool {
 		return job.Pass != "" && strings.Contains(strings.Join(values, ""), job.Pass)
 	})
@@ -347,7 +350,8 @@ func (h *httpAPI) basic(user, key secret.Bytes) []byte {
 	return base64.StdEncoding.AppendEncode(nil, fmt.Appendf(nil, "%.1024s:%s", cmp.Or(h.user, string(user.Reveal()), "hizo"), key.Reveal()))
 }
 
-// scrubber hides the key, and also the form in which it was sent, because a server may encode that form again.
+// scrubber returns a scrubber for the key, and for its Basic auth encoding if that is used, because
+// a server may echo that in a further encoding.
 func (h *httpAPI) scrubber(user, key secret.Bytes) scrubber {
 	if h.auth == "basic" {
 		return newScrubber(key.Reveal(), h.basic(user, key))
@@ -362,9 +366,9 @@ func (h *httpAPI) send(ctx context.Context, r *http.Request, user, key secret.By
 		r.Body, _ = r.GetBody() // from memory
 	}
 	switch r.Method {
-	case http.MethodHead: // net/http would log a body that a careless server sends after the answer
+	case http.MethodHead: // net/http would log a body that a faulty server sends after the response
 		r.Close = true
-	case http.MethodGet, http.MethodDelete, http.MethodOptions: // a body that stays unread would get the key of the next request
+	case http.MethodGet, http.MethodDelete, http.MethodOptions: // an unread body could capture the key of the next request (smuggling)
 		r.Close = r.ContentLength != 0
 	}
 	switch value := string(key.Reveal()); h.auth {
@@ -375,16 +379,17 @@ func (h *httpAPI) send(ctx context.Context, r *http.Request, user, key secret.By
 	default:
 		r.Header.Set(h.header, value)
 	}
-	answer, err := h.transport.RoundTrip(r)
+	resp, err := h.transport.RoundTrip(r)
 	if err != nil {
-		return nil, fmt.Errorf("no answer from %s: %s", h.base.Host, scrub.text(err.Error()))
+		return nil, fmt.Errorf("no response from %s: %s", h.base.Host, scrub.text(err.Error()))
 	}
-	return answer, nil
+	return resp, nil
 }
 
-// answer passes the server's answer on, without the key. It returns an error only if it has written nothing.
-func (h *httpAPI) answer(w http.ResponseWriter, answer *http.Response, scrub scrubber, host, root string) (err error) {
-	body, header := io.Reader(answer.Body), answer.Header
+// writeResponse forwards the server's response, with the key masked. It returns an error only if it
+// has written nothing.
+func (h *httpAPI) writeResponse(w http.ResponseWriter, resp *http.Response, scrub scrubber, host, root string) (err error) {
+	body, header := io.Reader(resp.Body), resp.Header
 	encoding := strings.Join(header["Content-Encoding"], ",")
 	if encoding == "gzip" {
 		if body, err = gzip.NewReader(body); err == io.EOF {
@@ -393,11 +398,11 @@ func (h *httpAPI) answer(w http.ResponseWriter, answer *http.Response, scrub scr
 		header.Del("Content-Encoding")
 		header.Del("Content-Length")
 	}
-	if err != nil || answer.StatusCode < 200 || !slices.Contains([]string{"", "identity", "gzip"}, encoding) {
-		return errors.New("the server answers in an encoding that the broker can't search for the credential")
+	if err != nil || resp.StatusCode < 200 || !slices.Contains([]string{"", "identity", "gzip"}, encoding) {
+		return errors.New("the server responds in an encoding that the broker can't search for the credential")
 	}
-	h.strip(header)
-	w.Header()["Content-Type"] = nil // no guessing
+	h.stripHeaders(header)
+	w.Header()["Content-Type"] = nil // no content sniffing
 	for name, values := range header {
 		if scrub.inName(name) {
 			continue
@@ -405,7 +410,7 @@ func (h *httpAPI) answer(w http.ResponseWriter, answer *http.Response, scrub scr
 		for _, value := range values {
 			switch value = scrub.text(value); name {
 			case "Location":
-				if to, err := answer.Request.URL.Parse(value); err == nil {
+				if to, err := resp.Request.URL.Parse(value); err == nil {
 					value = to.String()
 					if rest, ok := strings.CutPrefix(value, h.base.String()+"/"); ok {
 						value = root + "/" + strings.TrimLeft(rest, "/")
@@ -417,9 +422,9 @@ func (h *httpAPI) answer(w http.ResponseWriter, answer *http.Response, scrub scr
 			w.Header().Add(name, value)
 		}
 	}
-	w.WriteHeader(answer.StatusCode)
+	w.WriteHeader(resp.StatusCode)
 	flush := http.NewResponseController(w).Flush
-	if answer.ContentLength < 0 {
+	if resp.ContentLength < 0 {
 		_ = flush() // a stream's first event may come late; the next write reports a failure
 	}
 	err = scrub.copy(func(b []byte) error {
@@ -429,7 +434,7 @@ func (h *httpAPI) answer(w http.ResponseWriter, answer *http.Response, scrub scr
 		return flush()
 	}, body)
 	if err != nil {
-		panic(http.ErrAbortHandler) // cuts the connection, so that the job does not take a part for the whole
+		panic(http.ErrAbortHandler) // aborts the connection, so that the job sees the truncation
 	}
 	return nil
 }
@@ -454,25 +459,25 @@ func (h *httpAPI) Check(ctx context.Context, fields map[string]secret.Bytes) ([]
 		return nil, err
 	}
 	if status == http.StatusUnauthorized {
-		return nil, fmt.Errorf("%w: GET %s answers 401", errRefused, path)
+		return nil, fmt.Errorf("%w: GET %s returns 401", errRefused, path)
 	}
 	wrongStatus, wrongEchoed, err := h.probe(ctx, path, fields["username"], secret.New([]byte(h.prefix+rand.Text())))
 	if err != nil {
 		return nil, err
 	}
-	found := []Finding{fact("The login works: GET %s answers %d, and %d with a wrong key.", path, status, wrongStatus)}
+	found := []Finding{fact("The login works: GET %s returns %d, and %d with a wrong key.", path, status, wrongStatus)}
 	if status >= 300 || wrongStatus < 300 {
-		found[0] = warning("The login is not proven: GET %s answers %d, and %d with a wrong key. Set the option check to a path that needs the key.", path, status, wrongStatus)
+		found[0] = warning("The login is not proven: GET %s returns %d, and %d with a wrong key. Set the option check to a path that needs the key.", path, status, wrongStatus)
 	}
 	warn := func(holds bool, format string, a ...any) {
 		if holds {
 			found = append(found, warning(format, a...))
 		}
 	}
-	warn(echoed || wrongEchoed, "The server repeats the key in its answer to GET %s. The broker hides only whole keys in common encodings: allow no such path.", path)
-	warn(h.base.Scheme == "http", "With tls=disable, whoever is on the way to the server can read the key.")
-	warn(h.ranges, "With ranges=yes, a job can fetch an answer that holds the key in pieces, which the broker does not recognise.")
-	warn(key.Len() < minScrubbed, "The key is shorter than %d bytes, so the broker does not hide it in answers.", minScrubbed)
+	warn(echoed || wrongEchoed, "The server repeats the key in its response to GET %s. The broker hides only whole keys in common encodings: allow no such path.", path)
+	warn(h.base.Scheme == "http", "With tls=disable, an attacker on the network can read the key.")
+	warn(h.ranges, "With ranges=yes, a job can fetch a response that holds the key in pieces, which the broker does not recognise.")
+	warn(key.Len() < minScrubbed, "The key is shorter than %d bytes, so the broker does not hide it in responses.", minScrubbed)
 	for _, r := range h.rules {
 		warn(strings.Trim(r.path, "/*") == "" && r.path != "/" || strings.HasSuffix(r.path, "**") && r.method != "GET" && r.method != "HEAD",
 			"%s %s also allows paths that create or show credentials, if the server has any there. List the paths that jobs need.", r.method, r.path)
@@ -481,7 +486,8 @@ func (h *httpAPI) Check(ctx context.Context, fields map[string]secret.Bytes) ([]
 	return append(found, fact("A job can read, change and spend all that the allowed requests can. The broker does not inspect their queries or bodies.")), nil
 }
 
-// probe sends a GET, and reports whether the headers or the first MiB of the answer hold the key.
+// probe sends a GET, and reports whether the headers or the first MiB of the response contain the
+// key.
 func (h *httpAPI) probe(ctx context.Context, path string, user, key secret.Bytes) (status int, echoed bool, err error) {
 	r, err := http.NewRequest(http.MethodGet, h.base.String()+path, nil)
 	if err != nil {
@@ -489,12 +495,12 @@ func (h *httpAPI) probe(ctx context.Context, path string, user, key secret.Bytes
 	}
 	scrub := h.scrubber(user, key)
 	defer scrub.wipe()
-	answer, err := h.send(ctx, r, user, key, scrub)
+	resp, err := h.send(ctx, r, user, key, scrub)
 	if err != nil {
 		return 0, false, err
 	}
-	defer answer.Body.Close()
-	body, _ := io.ReadAll(io.LimitReader(answer.Body, 1<<20)) // a part is searched as well
-	text := fmt.Sprint(answer.Header, string(body))
-	return answer.StatusCode, scrub.text(text) != text, nil
+	defer resp.Body.Close()
+	body, _ := io.ReadAll(io.LimitReader(resp.Body, 1<<20)) // a partial body is searched too
+	text := fmt.Sprint(resp.Header, string(body))
+	return resp.StatusCode, scrub.text(text) != text, nil
 }

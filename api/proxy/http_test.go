@@ -47,19 +47,19 @@ func fetch(ctx context.Context, method, url, body string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	answer, err := http.DefaultClient.Do(r)
+	response, err := http.DefaultClient.Do(r)
 	if err != nil {
 		return "", err
 	}
-	defer answer.Body.Close()
-	got, err := io.ReadAll(answer.Body)
-	if answer.StatusCode != http.StatusOK {
-		err = fmt.Errorf("%s: %s", answer.Status, got)
+	defer response.Body.Close()
+	got, err := io.ReadAll(response.Body)
+	if response.StatusCode != http.StatusOK {
+		err = fmt.Errorf("%s: %s", response.Status, got)
 	}
 	return string(got), err
 }
 
-// raw sends a request as it is written, with a false Host, and returns all bytes of the answer.
+// raw sends a request verbatim, with a false Host, and returns all bytes of the response.
 func raw(t *testing.T, b *broker, line string, headers ...string) string {
 	got, err := io.ReadAll(dial(t, b.address, line+" HTTP/1.1\r\n"+strings.Join(append(headers, "Host: evil.test", "Connection: close", "\r\n"), "\r\n")))
 	must(t, err)
@@ -85,11 +85,11 @@ func httpSubject(t *testing.T) subject {
 			return fetch(ctx, "POST", url+"/echo", text)
 		},
 		hang: func(t *testing.T, url string) func() error {
-			answer, err := (&http.Client{Timeout: 2 * patience}).Get(url + "/models/stream")
+			response, err := (&http.Client{Timeout: 2 * patience}).Get(url + "/models/stream")
 			must(t, err)
-			event, _ := bufio.NewReader(answer.Body).ReadString('\n')
+			event, _ := bufio.NewReader(response.Body).ReadString('\n')
 			equal(t, "the event of an open stream", event, "data: first\n")
-			return func() error { defer answer.Body.Close(); _, err := io.ReadAll(answer.Body); return err }
+			return func() error { defer response.Body.Close(); _, err := io.ReadAll(response.Body); return err }
 		},
 		outside: func(ctx context.Context, url string) error {
 			_, err := fetch(ctx, "DELETE", url+"/echo", "")

@@ -11,7 +11,7 @@ import (
 	"unicode"
 )
 
-// options reads the options of an upstream and keeps the first fault.
+// options reads the options of an upstream, and records the first error.
 type options struct {
 	given map[string]string
 	known []string
@@ -30,7 +30,7 @@ func (o *options) text(key, otherwise string) string {
 	return cmp.Or(o.given[key], otherwise)
 }
 
-// choice reads one of the values. The first is the default.
+// choice reads an option that must be one of values. The first is the default.
 func (o *options) choice(key string, values ...string) string {
 	v := o.text(key, values[0])
 	o.require(slices.Contains(values, v), key, "must be "+strings.Join(values, " or "))
@@ -47,7 +47,8 @@ func (o *options) list(key, example string) []string {
 	return items
 }
 
-// tls returns nil for tls=disable. No mode encrypts without verifying the server.
+// tls returns the TLS configuration, or nil for tls=disable. There is no mode that skips
+// verification.
 func (o *options) tls(host string) *tls.Config {
 	c := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: o.text("server_name", host)}
 	ca := o.text("ca", "")

@@ -29,8 +29,8 @@ const (
 	pgCancelRequest = 80877102
 	pgSSLRequest    = 80877103
 	pgGSSRequest    = 80877104
-	pgMaxPacket     = 10000   // bytes of a packet before the login, as in the server
-	pgMaxLogin      = 1 << 20 // bytes that a server may send during a login or a check; the driver keeps them
+	pgMaxPacket     = 10000   // bytes of a startup packet; the server has the same limit
+	pgMaxLogin      = 1 << 20 // bytes that a server may send during a login or a check; the driver buffers them
 	pgMaxName       = 63      // bytes; the server cuts longer names
 )
 
@@ -44,7 +44,8 @@ type postgres struct {
 	sessions    sync.Map      // pgCancelKey → *pgSession
 }
 
-// pgCancelKey is what a job must have to cancel a query. The server's own key stays in the broker.
+// pgCancelKey is what a job must present to cancel a query. The server's own key stays in the
+// broker.
 type pgCancelKey struct {
 	pass, label string
 	key         [8]byte // the process id, and four random bytes
@@ -83,7 +84,7 @@ func (p *postgres) Serve(ctx context.Context, conn net.Conn, job Job) error {
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
 	err := p.serve(ctx, conn, job)
-	if err == nil || err == io.EOF { // libpq hangs up to ask its user for a password
+	if err == nil || err == io.EOF { // libpq disconnects to prompt for a password
 		return nil
 	}
 	code := "08006"
@@ -100,7 +101,7 @@ func (p *postgres) serve(ctx context.Context, conn net.Conn, job Job) error {
 	if err != nil {
 		return err
 	}
-	if code == pgCancelRequest { // has no answer, so a guess learns nothing
+	if code == pgCancelRequest { // gets no response, so guessing reveals nothing
 		if len(body) == 8 {
 			if s, ok := p.sessions.Load(pgCancelKey{job.Pass, job.Label, [8]byte(body)}); ok {
 				s.(*pgSession).cancel(loginTimeout)
@@ -108,7 +109,7 @@ func (p *postgres) serve(ctx context.Context, conn net.Conn, job Job) error {
 		}
 		return nil
 	}
-	params, err := p.admit(conn, job, code, body)
+	params, err := p.authenticate(conn, job, code, body)
 	if err != nil {
 		return err
 	}
@@ -135,7 +136,7 @@ func (p *postgres) serve(ctx context.Context, conn net.Conn, job Job) error {
 		if err := pgSend(conn, append(welcome, &pgproto3.ReadyForQuery{TxStatus: s.server.TxStatus})...); err != nil {
 			return err
 		}
-		s.join(ctx, conn, c.Drain, p.idleAfter)
+		s.relayTraffic(ctx, conn, c.Drain, p.idleAfter)
 		return nil
 	})
 }
@@ -145,7 +146,8 @@ type pgError struct{ code, text string }
 
 func (e pgError) Error() string { return e.text }
 
-// Is counts PgBouncer's refusal too, which has no code of its own.
+// Is matches errRefused for a failed login, including at PgBouncer, which has no specific SQLSTATE
+// for it.
 func (e pgError) Is(target error) bool {
 	return target == errRefused && (e.code == "28P01" || e.code == "08P01" && strings.Contains(e.text, "authentication failed"))
 }
@@ -163,13 +165,14 @@ func pgSend(w io.Writer, messages ...pgproto3.Message) (err error) {
 	return err
 }
 
-// pgFatal tells the job why its connection ends, if the job still listens.
+// pgFatal sends the job a FATAL error before its connection is closed, on a best-effort basis.
 func pgFatal(conn net.Conn, code, text string) {
 	_ = conn.SetWriteDeadline(time.Now().Add(time.Second))
 	_ = pgSend(conn, &pgproto3.ErrorResponse{Severity: "FATAL", SeverityUnlocalized: "FATAL", Code: code, Message: "hizo: " + text})
 }
 
-// pgPacket reads a length and exactly the bytes that it counts. A query that the job sends ahead stays in the socket.
+// pgPacket reads one length-prefixed packet, and nothing more: a pipelined query stays in the
+// socket.
 func pgPacket(r io.Reader, least uint32) ([]byte, error) {
 	var n uint32
 	if err := binary.Read(r, binary.BigEndian, &n); err != nil {
@@ -183,7 +186,7 @@ func pgPacket(r io.Reader, least uint32) ([]byte, error) {
 	return b, err
 }
 
-// pgStart declines encryption and returns the first other packet.
+// pgStart declines SSL and GSS encryption requests, and returns the first other packet.
 func pgStart(conn io.ReadWriter) (code uint32, body []byte, err error) {
 	for range 3 {
 		b, err := pgPacket(conn, 4)
@@ -202,8 +205,9 @@ func pgStart(conn io.ReadWriter) (code uint32, body []byte, err error) {
 	return 0, nil, errPgPacket
 }
 
-// admit checks a StartupMessage and the pass. It returns the parameters for the server.
-func (p *postgres) admit(conn io.ReadWriter, job Job, version uint32, body []byte) (map[string]string, error) {
+// authenticate checks a StartupMessage and the job's pass. It returns the parameters for the
+// server.
+func (p *postgres) authenticate(conn io.ReadWriter, job Job, version uint32, body []byte) (map[string]string, error) {
 	text, ended := strings.CutSuffix(string(body), "\x00\x00")
 	words := strings.Split(text, "\x00")
 	if version>>16 != 3 || !ended || len(words)%2 != 0 {
@@ -213,12 +217,12 @@ func (p *postgres) admit(conn io.ReadWriter, job Job, version uint32, body []byt
 	var extensions []string
 	for pair := range slices.Chunk(words, 2) {
 		switch {
-		case pair[0] == "": // would end the list that the server reads
+		case pair[0] == "": // would terminate the parameter list at the server
 			return nil, errPgPacket
 		case strings.HasPrefix(pair[0], "_pq_."):
 			extensions = append(extensions, pair[0])
 		case slices.Contains([]string{"user", "database", "replication", "application_name"}, strings.ToLower(pair[0])):
-			params[strings.ToLower(pair[0])] = pair[1] // a server may ignore the case of what the broker decides
+			params[strings.ToLower(pair[0])] = pair[1] // a server may match these names case-insensitively
 		default:
 			params[pair[0]] = pair[1]
 		}
@@ -263,7 +267,7 @@ func pgAskPass(conn io.ReadWriter, job Job) error {
 		return errPgPacket
 	}
 	b, err := pgPacket(conn, 1)
-	if err == nil && !job.admits(string(b[:len(b)-1])) {
+	if err == nil && !job.acceptsPass(string(b[:len(b)-1])) {
 		return pgError{"28P01", errPass.Error()}
 	}
 	return err
@@ -284,7 +288,7 @@ func (p *postgres) config(fields map[string]secret.Bytes, params map[string]stri
 	c.Host, c.Port, c.TLSConfig, c.Fallbacks = p.host, p.port, p.tls.Clone(), nil
 	c.Database, c.RuntimeParams, c.MaxProtocolMessageBodyLen = params["database"], params, pgMaxLogin
 	c.BuildFrontend = func(r io.Reader, w io.Writer) *pgproto3.Frontend {
-		return pgproto3.NewFrontend(&limited{R: r, N: pgMaxLogin}, w)
+		return pgproto3.NewFrontend(&limitedReader{R: r, N: pgMaxLogin}, w)
 	}
 	c.User, c.Password = cmp.Or(p.user, string(fields["username"].Reveal())), string(fields["password"].Reveal())
 	if c.User == "" || strings.ContainsRune(c.User, 0) {
@@ -293,7 +297,7 @@ func (p *postgres) config(fields map[string]secret.Bytes, params map[string]stri
 	if p.tls == nil {
 		return c, nil
 	}
-	c.RequireAuth = "scram-sha-256,md5,password,none" // only a verified server may choose
+	c.RequireAuth = "scram-sha-256,md5,password,none" // only a verified server may choose the method
 	if fields["client_cert"].Len()+fields["client_key"].Len() > 0 {
 		pair, err := tls.X509KeyPair(fields["client_cert"].Reveal(), fields["client_key"].Reveal())
 		if err != nil {
@@ -348,22 +352,23 @@ func (p *postgres) open(ctx context.Context, fields map[string]secret.Bytes, par
 	return s, nil
 }
 
-// pgSession is a connection after its login. The broker reads only the types and lengths of its messages, to know when it is idle.
+// pgSession is a logged-in connection. The broker reads only the types and lengths of its messages,
+// to detect when it is idle.
 type pgSession struct {
 	server *pgconn.HijackedConn
 
 	mu       sync.Mutex
 	up, down pgFrames
 	recent   [2]byte // the types of the job's last requests
-	awaited  int     // ReadyForQuery messages that the server owes
+	awaited  int     // outstanding ReadyForQuery messages
 	unsynced bool    // the job has begun an extended query and sent no Sync yet
 	status   byte    // of the last ReadyForQuery; 'I' outside a transaction
-	active   bool    // a request or its answer has passed since the last call of retire
-	writing  bool    // bytes are on their way to the job
-	retired  bool    // nothing passes any more
+	active   bool    // a request or response has passed since the last call of retire
+	writing  bool    // a write to the job is in progress
+	retired  bool    // nothing is forwarded any more
 }
 
-// pgFrames follows the borders of messages in one direction.
+// pgFrames tracks message boundaries in one direction.
 type pgFrames struct {
 	head [5]byte // type and length
 	have int     // bytes of head; 0 between messages
@@ -411,7 +416,7 @@ func (s *pgSession) toServer(write func([]byte) (int, error), b []byte) (more bo
 		s.recent = [2]byte{s.recent[1], kind}
 	})
 	s.mu.Unlock()
-	_, _ = write(b) // the other direction ends the session, after it has passed on the server's last words
+	_, _ = write(b) // the other direction ends the session, after forwarding the server's last messages
 	return s.up.have > 0 || s.up.head[0] == 'd', nil
 }
 
@@ -443,11 +448,11 @@ func (s *pgSession) retire() bool {
 	return s.retired
 }
 
-func (s *pgSession) join(ctx context.Context, conn net.Conn, drain <-chan struct{}, idleAfter time.Duration) {
+func (s *pgSession) relayTraffic(ctx context.Context, conn net.Conn, drain <-chan struct{}, idleAfter time.Duration) {
 	read, write := s.server.Conn.Read, s.server.Conn.Write
 	if above, ok := s.server.Conn.(*tls.Conn); ok {
 		if below, ok := above.NetConn().(*readAhead); ok {
-			read = func(b []byte) (int, error) { return below.gather(above, b) }
+			read = func(b []byte) (int, error) { return below.readAvailable(above, b) }
 			write = func(b []byte) (int, error) { return below.writeThrough(above, b) }
 		}
 	}
@@ -455,7 +460,10 @@ func (s *pgSession) join(ctx context.Context, conn net.Conn, drain <-chan struct
 	defer end()
 	var both sync.WaitGroup
 	both.Go(func() { defer end(); relay(conn.Read, func(b []byte) (bool, error) { return s.toServer(write, b) }) })
-	both.Go(func() { defer end(); relay(read, gathering(func(b []byte) (bool, error) { return s.toJob(conn, b) })) })
+	both.Go(func() {
+		defer end()
+		relay(read, withBatching(func(b []byte) (bool, error) { return s.toJob(conn, b) }))
+	})
 	var look <-chan time.Time
 	for ctx.Err() == nil {
 		select {
@@ -469,7 +477,7 @@ func (s *pgSession) join(ctx context.Context, conn net.Conn, drain <-chan struct
 			if look = time.After(idleAfter); s.retire() {
 				pgFatal(conn, "57P01", "terminating connection because its credential is being retired: connect again")
 				_ = s.server.Conn.SetWriteDeadline(time.Now().Add(time.Second)) // the server may have stopped reading
-				_ = pgSend(s.server.Conn, &pgproto3.Terminate{})                // spares the server's log a complaint
+				_ = pgSend(s.server.Conn, &pgproto3.Terminate{})                // avoids an error in the server's log
 				end()
 			}
 		}
@@ -491,20 +499,20 @@ func (s *pgSession) cancel(timeout time.Duration) {
 	}
 	defer conn.Close()
 	_ = conn.SetDeadline(time.Now().Add(timeout))
-	var answer [1]byte
+	var resp [1]byte
 	if s.server.TLSConfig != nil {
 		_ = pgSend(conn, &pgproto3.SSLRequest{}) // the read fails too
-		if _, err := io.ReadFull(conn, answer[:]); err != nil || answer[0] != 'S' {
+		if _, err := io.ReadFull(conn, resp[:]); err != nil || resp[0] != 'S' {
 			return
 		}
 		conn = tls.Client(conn, s.server.TLSConfig)
 	}
 	if pgSend(conn, &pgproto3.CancelRequest{ProcessID: s.server.PID, SecretKey: s.server.SecretKey}) == nil {
-		_, _ = conn.Read(answer[:]) // the server hangs up when it has acted; an earlier return could hit the job's next query
+		_, _ = conn.Read(resp[:]) // wait for the server to close; an earlier return could cancel the job's next query
 	}
 }
 
-// pgRisks lists the dangerous rights of the user, including those that SET ROLE gives.
+// pgRisks lists the user's dangerous privileges, including those available through SET ROLE.
 const pgRisks = `
 SELECT DISTINCT risk FROM pg_roles r, LATERAL (VALUES
   (rolsuper, 'act as a superuser'),
@@ -525,34 +533,35 @@ func (p *postgres) Check(ctx context.Context, fields map[string]secret.Bytes) ([
 	if err != nil {
 		return nil, err
 	}
-	found := []Finding{fact("The login works. A job has all rights of the user in: %s.", strings.Join(p.databases, ", "))}
+	found := []Finding{fact("The login works. A job has all privileges of the user in: %s.", strings.Join(p.databases, ", "))}
 	for _, c.Database = range p.databases {
 		conn, err := pgConnect(ctx, c)
 		if err != nil {
 			return nil, err
 		}
-		// A job can change its user's default search_path, and so could answer in place of the catalog.
+		// A job can change its user's default search_path, and could then shadow the system
+		// catalogs.
 		results, err := conn.Exec(ctx, "SET LOCAL search_path = pg_catalog, pg_temp;"+pgRisks).ReadAll()
-		_ = conn.Close(ctx) // the answer has been read
+		_ = conn.Close(ctx) // the results have been read
 		if err != nil || len(results) != 2 {
-			found = append(found, warning("The user's rights in %s can't be read: check them by hand.", c.Database))
+			found = append(found, warning("The user's privileges in %s can't be read: check them by hand.", c.Database))
 			continue
 		}
 		for _, row := range results[1].Rows {
-			if f := warning("A job can %s. Use a user without this right.", bytes.Join(row, nil)); !slices.Contains(found, f) {
+			if f := warning("A job can %s. Use a user without this privilege.", bytes.Join(row, nil)); !slices.Contains(found, f) {
 				found = append(found, f)
 			}
 		}
 	}
 	if p.tls == nil {
-		found = append(found, warning("With tls=disable, whoever is on the way to the server can take over a session and test guesses of the password."))
+		found = append(found, warning("With tls=disable, an attacker on the network can take over a session and test guesses of the password."))
 	}
 	return append(found, p.checkBypass(ctx, c),
 		fact("A job can lock the broker out by changing the password, and can see and end other sessions of the same user. A lease role gives each run its own user.")), nil
 }
 
-// checkBypass tries to get in as a job would: without the client certificate, with and without TLS. It sends no password, because
-// the server applies its host rules before it asks for one.
+// checkBypass tries to log in directly, as a job would: without the client certificate, with and
+// without TLS. It sends no password, because the server applies pg_hba.conf before it asks for one.
 func (p *postgres) checkBypass(ctx context.Context, c *pgconn.Config) Finding {
 	result := fact("From this host the server refuses the user without the broker's client certificate, so a password that a job sets is useless here.")
 	c.Password, c.RequireAuth = "", "none"

@@ -93,7 +93,7 @@ func startup(pairs ...string) *pgproto3.StartupMessage {
 
 func TestPostgres(t *testing.T) {
 	db := startPostgres(t)
-	p, right := build(t, "postgresql", db.Config()), login("job", canary)
+	p, valid := build(t, "postgresql", db.Config()), login("job", canary)
 	p.(*postgres).idleAfter = 30 * time.Millisecond
 	talk := func(t *testing.T, address string, messages ...pgproto3.Message) string {
 		got, _ := io.ReadAll(dial(t, address, wire(t, messages...))) // a refusal may end in a reset
@@ -102,7 +102,7 @@ func TestPostgres(t *testing.T) {
 	showPass, who := &pgproto3.PasswordMessage{Password: pass}, &pgproto3.Query{String: "SELECT 'I am ' || session_user || ' in ' || current_database()"}
 
 	t.Run("psql over a Unix socket", func(t *testing.T) {
-		b := startBroker(t, p, right)
+		b := startBroker(t, p, valid)
 		dir, err := os.MkdirTemp("", "a b")
 		must(t, err)
 		defer os.RemoveAll(dir)
@@ -115,11 +115,11 @@ func TestPostgres(t *testing.T) {
 		says(t, db.Log(t), "job@postgres hizo run-8 psql")
 	})
 	t.Run("a query sent ahead waits for the second login", func(t *testing.T) {
-		b := startBroker(t, p, login("job", "stale"), right)
+		b := startBroker(t, p, login("job", "stale"), valid)
 		says(t, talk(t, b.address, &pgproto3.GSSEncRequest{}, &pgproto3.SSLRequest{}, startup(), showPass, who, &pgproto3.Terminate{}), "I am job in postgres")
 	})
 	t.Run("hostile logins", func(t *testing.T) {
-		b := startBroker(t, p, right)
+		b := startBroker(t, p, valid)
 		says(t, talk(t, b.address, startup(), startup()), "08P01")
 		says(t, talk(t, b.address, startup("", "x")), "08P01")
 		says(t, talk(t, b.address, startup("database", "postgres2"), showPass), "42501")
@@ -131,7 +131,7 @@ func TestPostgres(t *testing.T) {
 		}
 	})
 	t.Run("a newer client is told the version", func(t *testing.T) {
-		url := startBroker(t, p, right).url + "&max_protocol_version=3.2&search_path=mine"
+		url := startBroker(t, p, valid).url + "&max_protocol_version=3.2&search_path=mine"
 		got, err := ask(t.Context(), url, "SHOW search_path")
 		must(t, err)
 		equal(t, "search_path", got, "mine")
@@ -144,12 +144,12 @@ func TestPostgres(t *testing.T) {
 			t.Setenv(name, value)
 		}
 		query := &pgproto3.Query{String: "SELECT user || ' ' || ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()"}
-		says(t, talk(t, startBroker(t, p, right).address, startup(), showPass, query, &pgproto3.Terminate{}), "job true")
+		says(t, talk(t, startBroker(t, p, valid).address, startup(), showPass, query, &pgproto3.Terminate{}), "job true")
 	})
 	t.Run("without TLS only SCRAM", func(t *testing.T) {
 		plain := with(db.Config(), "tls", "disable", "ca", "")
-		connect(t, startBroker(t, build(t, "postgresql", plain), right).url)
-		says(t, warnings(t, build(t, "postgresql", plain), right), "tls=disable")
+		connect(t, startBroker(t, build(t, "postgresql", plain), valid).url)
+		says(t, warnings(t, build(t, "postgresql", plain), valid), "tls=disable")
 		address := listen(t, "tcp", "127.0.0.1:0", func(conn net.Conn) {
 			defer conn.Close()
 			io.WriteString(conn, askCleartext)
@@ -157,10 +157,10 @@ func TestPostgres(t *testing.T) {
 			got, _ := io.ReadAll(conn)
 			noCanary(t, got)
 		})
-		says(t, talk(t, startBroker(t, build(t, "postgresql", plain, hostAndPort(address)...), right).address, startup(), showPass), "08001")
+		says(t, talk(t, startBroker(t, build(t, "postgresql", plain, hostAndPort(address)...), valid).address, startup(), showPass), "08001")
 	})
 	t.Run("only its own key cancels a query", func(t *testing.T) {
-		b := startBroker(t, p, right)
+		b := startBroker(t, p, valid)
 		c, neighbour := connect(t, b.url), connect(t, b.url)
 		wait := longQuery(t, db, c)
 		own := &pgproto3.CancelRequest{ProcessID: c.PID(), SecretKey: c.SecretKey()}
@@ -172,7 +172,7 @@ func TestPostgres(t *testing.T) {
 		says(t, wait(), "57014")
 	})
 	t.Run("draining ends only idle sessions", func(t *testing.T) {
-		b := startBroker(t, p, right)
+		b := startBroker(t, p, valid)
 		idle, transaction, busy := connect(t, b.url), connect(t, b.url), connect(t, b.url)
 		ctx, cancel := context.WithTimeout(t.Context(), patience)
 		defer cancel()
@@ -192,12 +192,12 @@ func TestPostgres(t *testing.T) {
 	t.Run("PgBouncer", func(t *testing.T) {
 		pooler := db.StartPgBouncer(t, "auth_type = scram-sha-256", `"job" "`+canary+`"`)
 		p := build(t, "postgresql", with(db.Config(), "tls", "disable", "ca", ""), "port", strconv.Itoa(pooler.Port))
-		got, err := ask(t.Context(), startBroker(t, p, login("job", "stale"), right).url, "SELECT user")
+		got, err := ask(t.Context(), startBroker(t, p, login("job", "stale"), valid).url, "SELECT user")
 		must(t, err)
 		equal(t, "user", got, "job")
 	})
-	t.Run("check names dangerous rights", func(t *testing.T) {
-		equal(t, "warnings for a plain user", strings.Count(warnings(t, p, right), "\n"), 1)
+	t.Run("check names dangerous privileges", func(t *testing.T) {
+		equal(t, "warnings for a plain user", strings.Count(warnings(t, p, valid), "\n"), 1)
 		db.Exec(t, "CREATE USER mighty NOINHERIT CREATEROLE REPLICATION PASSWORD 'x' IN ROLE postgres, pg_read_server_files, pg_monitor", "CREATE EXTENSION dblink",
 			"CREATE VIEW public.pg_roles AS SELECT * FROM pg_roles WHERE false", "GRANT SELECT ON public.pg_roles TO mighty", "ALTER USER mighty SET search_path = public, pg_catalog")
 		got := warnings(t, p, login("mighty", "x"))
@@ -260,7 +260,7 @@ func FuzzPostgresLogin(f *testing.F) {
 		if err != nil {
 			return
 		}
-		params, err := p.admit(conn, Job{Pass: pass}, code, body)
+		params, err := p.authenticate(conn, Job{Pass: pass}, code, body)
 		if err == nil && (!bytes.Contains(data, []byte(pass)) || params["database"] != "iris" || params["user"]+params["replication"] != "") {
 			t.Errorf("admitted: %q", params)
 		}

@@ -1,7 +1,10 @@
-// Package proxy logs in at a server for a job and then joins the two, so that the job uses a credential which it never has.
+// Package proxy implements the credential proxy's protocols. It logs in to a server on behalf of a
+// job and relays their traffic, so that the job uses a credential without ever seeing it.
 //
-// The job is hostile. Nothing that it sends decides where the credential goes: only the options of New do. The package knows no
-// cluster and no listener. docs/connect-protocols.md lists the options, and DESIGN.md says how to add a protocol.
+// The job is untrusted: only the options of New determine where the credential is sent. The job
+// authenticates with a pass, a random password for one run. The package knows nothing about the
+// cluster or listeners. docs/connect-protocols.md lists the options, and DESIGN.md explains how to
+// add a protocol.
 package proxy
 
 import (
@@ -18,8 +21,9 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// Protocol is the way to one upstream. It is safe for concurrent use. Use the same Protocol for all connections to the upstream,
-// because it keeps what they share: cancel keys and idle connections.
+// Protocol proxies connections to one upstream. It is safe for concurrent use. Use the same
+// Protocol for all connections to the upstream, because it holds their shared state: cancel keys
+// and idle connections.
 type Protocol interface {
 	// Fields names the fields of a secret that the protocol may use. Not all have to exist.
 	Fields() []string
@@ -37,7 +41,7 @@ type Protocol interface {
 // Local is what the clients of a protocol expect of the broker.
 type Local struct {
 	Socket     string // the name of the Unix socket in its directory; "" if clients need TCP
-	PassPrefix string // how a pass must begin, such as "sk-"
+	PassPrefix string // the prefix that a pass must have, such as "sk-"
 }
 
 // Endpoint is a listener of the broker.
@@ -49,25 +53,26 @@ type Endpoint struct {
 
 // Job is the client of a connection.
 type Job struct {
-	Pass   string // what the client must show; "" if the listener has identified the client
+	Pass   string // the password that the client must present; "" if the listener has authenticated it
 	Label  string // names the run in the server's log
 	Source Source
 }
 
-func (j Job) admits(pass string) bool {
+func (j Job) acceptsPass(pass string) bool {
 	return j.Pass == "" || subtle.ConstantTimeCompare([]byte(pass), []byte(j.Pass)) == 1
 }
 
-// Source has the credentials of an upstream.
+// Source provides the credentials of an upstream.
 type Source interface {
-	// Acquire returns the credential for one session or request that has passed all checks. If refused is not nil, the server has
-	// refused that credential, and Acquire looks for a newer one. The job sees the text of the error.
+	// Acquire returns the credential for one session or request that has passed all checks. If
+	// refused is not nil, the server has rejected that credential, and Acquire looks for a newer
+	// one. The text of the error is shown to the job.
 	Acquire(ctx context.Context, refused *Credential) (*Credential, error)
-	// Refused reports that the server has refused the fresh credential too.
+	// Refused reports that the server has rejected the refreshed credential too.
 	Refused()
 }
 
-// Credential is one use of one version of a secret.
+// Credential is a version of a secret, held for one session or request.
 type Credential struct {
 	Fields  map[string]secret.Bytes // must stay intact until Release
 	Version uint32
@@ -78,7 +83,7 @@ type Credential struct {
 
 // Finding is one result of Check.
 type Finding struct {
-	Warning bool // a job may be able to learn, replace or do without the credential
+	Warning bool // a job may be able to read, replace or bypass the credential
 	Text    string
 }
 
@@ -113,8 +118,9 @@ func New(kind string, given map[string]string) (Protocol, error) {
 	return p, nil
 }
 
-// withCredential calls use with the current credential. If use returns errRefused, it is called once more with a fresh one. The
-// context of use ends with the credential's End.
+// withCredential calls use with the current credential. If use returns errRefused, it is called
+// once more with a refreshed one. The context of use is canceled when the credential's End is
+// closed.
 func withCredential(ctx context.Context, source Source, use func(context.Context, *Credential) error) error {
 	try := func(c *Credential) error {
 		ctx, cancel := context.WithCancel(ctx)

@@ -17,33 +17,35 @@ type bulkBuffer [128 << 10]byte
 
 var bulkBuffers = sync.Pool{New: func() any { return new(bulkBuffer) }}
 
-// limited is an io.LimitedReader that says why it ends.
-type limited io.LimitedReader
+// limitedReader is an io.LimitedReader that returns an error instead of EOF at the limit.
+type limitedReader io.LimitedReader
 
-func (l *limited) Read(b []byte) (int, error) {
+func (l *limitedReader) Read(b []byte) (int, error) {
 	if l.N <= 0 {
 		return 0, errors.New("the server sends too much")
 	}
 	return (*io.LimitedReader)(l).Read(b)
 }
 
-// joinedWrites lies below TLS, which writes each record of 16 KiB by itself. It sends the records of a large write together.
-// TLS calls Write from one goroutine at a time.
+// joinedWrites wraps the connection underneath TLS, which writes each 16 KiB record separately. It
+// coalesces the records of a large write into one system call. TLS calls Write from one goroutine
+// at a time.
 type joinedWrites struct {
 	net.Conn
-	coming atomic.Int64 // bytes that are certain to be written without a pause
-	buffer *bulkBuffer
-	filled int
+	remaining atomic.Int64 // bytes that the current writeThrough has yet to write
+	buffer    *bulkBuffer
+	filled    int
 }
 
-// writeThrough writes b to the connection above w. The records are longer than b, so the last one does not stay behind.
+// writeThrough writes b to the TLS connection that wraps w. The records total more bytes than b, so
+// the last one always flushes the buffer.
 func (w *joinedWrites) writeThrough(above io.Writer, b []byte) (int, error) {
-	w.coming.Store(int64(min(len(b), len(bulkBuffer{}))))
+	w.remaining.Store(int64(min(len(b), len(bulkBuffer{}))))
 	return above.Write(b)
 }
 
 func (w *joinedWrites) Write(b []byte) (int, error) {
-	if w.coming.Add(-int64(len(b))) > 0 {
+	if w.remaining.Add(-int64(len(b))) > 0 {
 		if w.buffer == nil {
 			w.buffer = bulkBuffers.Get().(*bulkBuffer)
 		}
@@ -59,8 +61,9 @@ func (w *joinedWrites) Write(b []byte) (int, error) {
 	return len(b), err
 }
 
-// readAhead lies below TLS. crypto/tls returns one record for each Read, and databases write records of 8 KiB. With readAhead, one
-// system call reads many records and one writes them. Only the reading goroutine touches the fields that it adds.
+// readAhead wraps the connection underneath TLS. crypto/tls returns one record per Read, and
+// databases write records of 8 KiB. With readAhead, one system call reads many records, and one
+// writes them. Only the reading goroutine uses its own fields.
 type readAhead struct {
 	joinedWrites
 	bulk   bool // read more than is asked for
@@ -92,8 +95,9 @@ func (r *readAhead) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-// gather fills b with all that has arrived at the connection above r. It waits for the first byte only.
-func (r *readAhead) gather(above io.Reader, b []byte) (int, error) {
+// readAvailable fills b with all data that has arrived at the TLS connection that wraps r. It
+// blocks only for the first byte.
+func (r *readAhead) readAvailable(above io.Reader, b []byte) (int, error) {
 	r.bulk = len(b) > smallBuffer
 	n, err := above.Read(b)
 	r.noWait = true
@@ -104,9 +108,10 @@ func (r *readAhead) gather(above io.Reader, b []byte) (int, error) {
 	return n, err
 }
 
-// gathering returns a write for relay that pauses after small pieces of a long download, so that the next piece is large. Otherwise
-// each 8 KiB wake the broker and then the job, which slows a server on the same machine. The end comes at most one pause later.
-func gathering(write func([]byte) (bool, error)) func([]byte) (bool, error) {
+// withBatching wraps write so that, during a long download, it pauses after a small chunk to let
+// the next one grow. Otherwise every 8 KiB would wake the broker and then the job, which slows down
+// a server on the same machine. It delays the end of a download by at most one pause.
+func withBatching(write func([]byte) (bool, error)) func([]byte) (bool, error) {
 	const long, pause = 2 << 20, time.Millisecond
 	var passed int64
 	return func(b []byte) (bool, error) {
@@ -120,7 +125,8 @@ func gathering(write func([]byte) (bool, error)) func([]byte) (bool, error) {
 	}
 }
 
-// relay passes what it reads to write until one of them fails. write reports whether more bytes are likely to follow soon.
+// relay copies from read to write until one of them fails. write reports whether more bytes are
+// likely to follow soon.
 func relay(read func([]byte) (int, error), write func([]byte) (more bool, err error)) {
 	step := func(b []byte) (bulk, ok bool) {
 		n, readErr := read(b)

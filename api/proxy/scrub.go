@@ -8,10 +8,12 @@ import (
 	"github.com/hizo/hizo/api/name/spelling"
 )
 
-// minScrubbed is the length in bytes of the shortest form that is hidden. Shorter forms would match ordinary data and damage it.
+// minScrubbed is the length in bytes of the shortest encoding that is masked. Shorter ones would
+// match ordinary data and corrupt it.
 const minScrubbed = 8
 
-// scrubber holds the forms of a value, longest first. It overwrites them with as many asterisks, so lengths stay true.
+// scrubber masks a value in data. It holds the value's encodings, longest first, and overwrites
+// each match with asterisks, so lengths do not change.
 type scrubber [][]byte
 
 func newScrubber(values ...[]byte) scrubber {
@@ -36,7 +38,7 @@ func (s scrubber) wipe() {
 	}
 }
 
-func (s scrubber) hide(b []byte) []byte {
+func (s scrubber) mask(b []byte) []byte {
 	for _, form := range s {
 		for rest := b; ; {
 			at := bytes.Index(rest, form)
@@ -52,9 +54,10 @@ func (s scrubber) hide(b []byte) []byte {
 	return b
 }
 
-func (s scrubber) text(t string) string { return string(s.hide([]byte(t))) }
+func (s scrubber) text(t string) string { return string(s.mask([]byte(t))) }
 
-// inName reports whether the name of a header holds the value. HTTP changes the case of names.
+// inName reports whether a header name contains the value. It ignores case, because HTTP does not
+// preserve it.
 func (s scrubber) inName(name string) bool {
 	for _, form := range s {
 		for at := range len(name) - len(form) + 1 {
@@ -66,16 +69,18 @@ func (s scrubber) inName(name string) bool {
 	return false
 }
 
-// copy hides the value in a stream. The value must have no line end and at most maxKey bytes.
+// copy copies a stream and masks the value in it. The value must have no line break and at most
+// maxKey bytes.
 //
-// The end of an unfinished line is always held back, whether it resembles the value or not. Otherwise a job could have the server
-// repeat its guesses, and learn the value byte by byte from what arrives late.
+// The tail of an incomplete line is always withheld, whether or not it resembles the value.
+// Otherwise, a job could have the server echo its guesses, and learn the value byte by byte from
+// which ones are delayed.
 func (s scrubber) copy(write func([]byte) error, from io.Reader) error {
 	buffer := bulkBuffers.Get().(*bulkBuffer)
 	defer bulkBuffers.Put(buffer)
 	for held := 0; ; {
 		n, err := from.Read(buffer[held:])
-		b := s.hide(buffer[:held+n])
+		b := s.mask(buffer[:held+n])
 		ready := len(b)
 		if err != io.EOF && len(s) > 0 {
 			ready = max(0, len(b)-len(s[0])+1)

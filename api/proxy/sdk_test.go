@@ -15,8 +15,9 @@ import (
 
 var python = flag.String("python", "", "a Python with huggingface_hub and mlflow, for TestSDKs")
 
-// The real clients of MLflow and Hugging Face, with the rules of docs/connect-protocols.md. MLflow's server is real too. The Hub
-// can't be run locally, so a handler answers with its redirect and headers.
+// This test runs the real clients of MLflow and Hugging Face, with the rules of
+// docs/connect-protocols.md. MLflow's server is real too. The Hub can't run locally, so a handler
+// imitates its redirect and headers.
 func TestSDKs(t *testing.T) {
 	if *python == "" {
 		t.Skip("needs a Python with huggingface_hub and mlflow: pass it as -python")

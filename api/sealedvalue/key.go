@@ -37,21 +37,22 @@ const (
 )
 
 var (
-	// ErrKeyFile means that a file holds no key of a pipeline, or that somebody has changed it.
+	// ErrKeyFile means that a file is not a pipeline key, or was modified.
 	ErrKeyFile = errors.New("not a pipeline's key file: print it again with `hizo pipeline key VAULT/NAME`")
 	// ErrKeySignature means that the expected CA has not signed the key.
-	ErrKeySignature = errors.New("the key file is not signed by the pinned CA: it is of another cluster, or was changed; do not seal to it")
+	ErrKeySignature = errors.New("the key file is not signed by the pinned CA: it belongs to another cluster, or was modified; do not encrypt with it")
 )
 
-// ID names the key.
+// ID returns the key ID of k.Public.
 func (k *Key) ID() [KeyIDSize]byte { return KeyID(k.Public) }
 
-// Target returns the place of one variable of the pipeline.
+// Target returns the Target for one variable of the key's pipeline.
 func (k *Key) Target(variable string) Target {
 	return Target{Cluster: k.Cluster, Vault: k.Vault, Pipeline: k.Pipeline, Variable: variable}
 }
 
-// Statement is the text that the CA signs. It begins with a zero byte, so it can't be mistaken for a certificate.
+// Statement returns the bytes that the CA signs. They begin with a zero byte, so they can't be
+// mistaken for a certificate.
 func (k *Key) Statement() []byte {
 	b := aad.AppendString(nil, keyDomain)
 	b = aad.AppendBytes(b, k.Cluster[:])
@@ -78,8 +79,9 @@ func (k *Key) File() []byte {
 	})
 }
 
-// ParseKey reads a key file. It accepts only the exact form that File writes, so what a person reads in the headers is what was
-// signed. It does not check the signature: see Verify.
+// ParseKey parses a key file, or returns ErrKeyFile. It accepts only the exact form that File
+// writes, so the readable headers match what was signed. It does not check the signature: see
+// Verify.
 func ParseKey(file []byte) (*Key, error) {
 	if len(file) > MaxKeyFile {
 		return nil, ErrKeyFile

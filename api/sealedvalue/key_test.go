@@ -52,7 +52,7 @@ func (a *authority) sign(t testing.TB, k *sealedvalue.Key) {
 }
 
 func keyFile(t testing.TB, ca *authority) *sealedvalue.Key {
-	k := &sealedvalue.Key{Cluster: place.Cluster, Vault: "ml", Pipeline: "train", Created: time.Unix(1_800_000_000, 0).UTC(), Public: keyOf(t, 1).Public()}
+	k := &sealedvalue.Key{Cluster: target.Cluster, Vault: "ml", Pipeline: "train", Created: time.Unix(1_800_000_000, 0).UTC(), Public: keyOf(t, 1).Public()}
 	ca.sign(t, k)
 	return k
 }

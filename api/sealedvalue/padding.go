@@ -6,8 +6,8 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// A value is padded, with its length in front, to 256, 512, 1024, 2048 or 4096 bytes, or to a multiple of 4096. So the
-// ciphertexts of passwords and tokens of usual lengths have the same size.
+// A value and its length prefix are padded to 256, 512, 1024, 2048 or 4096 bytes, or to a multiple
+// of 4096. Typical passwords and tokens therefore have ciphertexts of the same size.
 const (
 	minPadded  = 256
 	padStep    = 4096
@@ -26,7 +26,7 @@ func padded(n int) int {
 	return (n + padStep - 1) / padStep * padStep
 }
 
-// pad makes the plaintext: info, the length of the value, the value, and zeros.
+// pad builds the plaintext: info, the length of the value, the value, and zeros.
 func pad(info []byte, value secret.Bytes) secret.Bytes {
 	b := make([]byte, len(info)+padded(lengthSize+value.Len()))
 	n := copy(b, info)
@@ -35,7 +35,8 @@ func pad(info []byte, value secret.Bytes) secret.Bytes {
 	return secret.New(b)
 }
 
-// unpad returns the value from the text after info. It accepts only what pad makes.
+// unpad extracts the value from the plaintext that follows info. It accepts only the exact output
+// of pad.
 func unpad(b []byte) (secret.Bytes, error) {
 	if len(b) < lengthSize {
 		return secret.Bytes{}, ErrOpen

@@ -1,17 +1,18 @@
-// Package sealedvalue makes and opens sealed values. A sealed value is an encrypted environment variable that stands in the
-// configuration of a job. Anybody can make one offline, and only the cluster can open it. docs/seal-format.md describes the
-// format.
+// Package sealedvalue encrypts and decrypts encrypted variables: environment variables whose
+// ciphertext is stored in a job's configuration. Anyone with the pipeline's public key can create
+// one offline, and only the cluster can decrypt it. docs/seal-format.md describes the format.
 //
 //	text  = "hizo:v1:" base64url(raw), without padding
 //	raw   = key id(16) seal id(16) expires(8, Unix seconds) hybrid message
 //	info  = tuple(domain, cluster, vault, pipeline, variable, key id, seal id, expires)
-//	plain = info uint32(len(value)) value zeros, up to the next size of a fixed row
+//	plain = info uint32(len(value)) value zeros, up to the next padded size
 //
-// HPKE binds the ciphertext to info, and the plaintext repeats info. So a sealed value opens only for the variable that it was
-// made for, even if somebody copies it. The text does not show the names: the cluster knows the pipeline from the caller, and
-// the variable from the request.
+// HPKE binds the ciphertext to info, and the plaintext repeats info. A copied ciphertext therefore
+// decrypts only as the variable that it was created for. The text does not contain the names: the
+// cluster takes the pipeline from the caller, and the variable from the request.
 //
-// A sealed value does not prove who has made it, because HPKE's base mode does not authenticate the sender.
+// An encrypted variable does not prove who created it, because HPKE's base mode does not
+// authenticate the sender.
 package sealedvalue
 
 import (
@@ -32,7 +33,7 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// Prefix begins every sealed value of this format.
+// Prefix starts the text of every encrypted variable of this format.
 const Prefix = "hizo:v1:"
 
 // Sizes and bounds.
@@ -46,27 +47,27 @@ const (
 	maxRaw   = headSize + hybrid.Overhead + infoSize + maxPadded
 	minRaw   = headSize + hybrid.Overhead + minPadded
 
-	// MaxText limits the text of a sealed value, in bytes.
+	// MaxText is the maximum length of an encrypted variable's text, in bytes.
 	MaxText = len(Prefix) + (maxRaw*8+5)/6
 )
 
-// MaxLifetime is how far in the future the expiry of a sealed value may be.
+// MaxLifetime is how far in the future an encrypted variable may expire.
 const MaxLifetime = 366 * 24 * time.Hour
 
 const domain = "hizo/seal/v1"
 
 var (
-	// ErrFormat means that a text is no sealed value, or is cut.
-	ErrFormat = errors.New("not a sealed value (hizo:v1:…): it was cut off, changed, or is of another version; copy it again or seal anew")
-	// ErrOpen means that a sealed value was made for another variable, or was changed.
-	ErrOpen = errors.New("the sealed value does not open here: it was sealed for another variable, pipeline or cluster, or was changed")
-	// ErrTooLarge means that a value is too large to be sealed.
+	// ErrFormat means that a text is not an encrypted variable, or is truncated.
+	ErrFormat = errors.New("not an encrypted variable (hizo:v1:…): it is truncated, modified, or of another version; copy or encrypt it again")
+	// ErrOpen means that a ciphertext was created for another Target or key, or was modified.
+	ErrOpen = errors.New("cannot decrypt the variable: it was encrypted for another variable, pipeline or cluster, or was modified")
+	// ErrTooLarge means that a value has more than MaxValue bytes.
 	ErrTooLarge = fmt.Errorf("the value has more than %d bytes: store it with `hizo secret put` and give the pipeline a reference", MaxValue)
 	// ErrExpiry means that an expiry is in the past or too far in the future.
-	ErrExpiry = fmt.Errorf("a sealed value expires in the future and within %d days", int(MaxLifetime/(24*time.Hour)))
+	ErrExpiry = fmt.Errorf("an encrypted variable must expire in the future, and within %d days", int(MaxLifetime/(24*time.Hour)))
 )
 
-// Target is the variable that a sealed value is made for.
+// Target identifies the variable to which a ciphertext is bound.
 type Target struct {
 	Cluster  [16]byte
 	Vault    string
@@ -74,8 +75,8 @@ type Target struct {
 	Variable string
 }
 
-// Sealed is a sealed value. Everybody can read its key id, its id and its expiry. They are proven only after the value has been
-// opened.
+// Sealed is an encrypted variable. Its key ID, ID and expiry are not encrypted, and are
+// authenticated only once Open has succeeded.
 type Sealed struct {
 	KeyID   [KeyIDSize]byte
 	ID      [IDSize]byte // random
@@ -85,17 +86,18 @@ type Sealed struct {
 	message []byte
 }
 
-// Is reports whether a text begins like a sealed value. Files of variables mix sealed and plain values. The text may still be
-// invalid.
+// Is reports whether text starts with Prefix; it may still be invalid. Env files mix encrypted and
+// plain values.
 func Is(text string) bool { return strings.HasPrefix(text, Prefix) }
 
-// KeyID names a public key.
+// KeyID returns the ID of a public key: the first 16 bytes of its SHA-256.
 func KeyID(public []byte) [KeyIDSize]byte {
 	sum := sha256.Sum256(public)
 	return [KeyIDSize]byte(sum[:KeyIDSize])
 }
 
-// Parse reads the text of a sealed value. Each sealed value has only one text, so the digest of the text names it.
+// Parse parses the text of an encrypted variable, or returns ErrFormat. It accepts only the
+// canonical encoding, so the digest of the text identifies the ciphertext.
 func Parse(text string) (*Sealed, error) {
 	digits, ok := strings.CutPrefix(text, Prefix)
 	if !ok || len(text) > MaxText {
@@ -116,7 +118,7 @@ func Parse(text string) (*Sealed, error) {
 	return s, nil
 }
 
-// Text returns the sealed value as it stands in a configuration.
+// Text returns the encoded form, as it appears in a configuration.
 func (s *Sealed) Text() string { return s.text }
 
 // Digest is the SHA-256 of the text.
@@ -139,8 +141,8 @@ func (s *Sealed) info(p Target) []byte {
 	return aad.AppendUint64(b, uint64(s.Expires))
 }
 
-// New seals a value for a variable, to the public key of its pipeline. expires is in Unix seconds. Check it with CheckExpiry
-// first.
+// New encrypts value for a variable, with the public key of its pipeline. expires is in Unix
+// seconds; validate it with CheckExpiry first.
 func New(public []byte, p Target, expires int64, value secret.Bytes) (*Sealed, error) {
 	if err := p.check(); err != nil {
 		return nil, err
@@ -172,7 +174,7 @@ func (p Target) check() error {
 	return err
 }
 
-// CheckExpiry returns ErrExpiry unless a sealed value may have this expiry.
+// CheckExpiry returns ErrExpiry unless expires (Unix seconds) is after now and within MaxLifetime.
 func CheckExpiry(now time.Time, expires int64) error {
 	if at := time.Unix(expires, 0); !at.After(now) || at.After(now.Add(MaxLifetime)) {
 		return ErrExpiry
@@ -180,8 +182,8 @@ func CheckExpiry(now time.Time, expires int64) error {
 	return nil
 }
 
-// Open opens a sealed value for a variable, with the key that it names. The caller checks whether that key may still be used,
-// and whether the value has expired or was revoked.
+// Open decrypts s for a variable, with the key that s.KeyID names, or returns ErrOpen. The caller
+// must check that the key is still valid, and that s has not expired or been revoked.
 func (s *Sealed) Open(key *hybrid.Key, p Target) (secret.Bytes, error) {
 	if KeyID(key.Public()) != s.KeyID {
 		return secret.Bytes{}, ErrOpen

@@ -20,7 +20,7 @@ import (
 
 var update = flag.Bool("update", false, "write the golden files")
 
-var place = sealedvalue.Target{Cluster: [16]byte(bytes.Repeat([]byte{0xab}, 16)), Vault: "ml", Pipeline: "train", Variable: "DB_PASSWORD"}
+var target = sealedvalue.Target{Cluster: [16]byte(bytes.Repeat([]byte{0xab}, 16)), Vault: "ml", Pipeline: "train", Variable: "DB_PASSWORD"}
 
 // keyOf is the key of a seed of equal bytes.
 func keyOf(t testing.TB, seed byte) *hybrid.Key {
@@ -45,40 +45,40 @@ func make1(t testing.TB, k *hybrid.Key, p sealedvalue.Target, value string) *sea
 	return back
 }
 
-func TestOpensInItsPlaceOnly(t *testing.T) {
+func TestOpensOnlyForItsTarget(t *testing.T) {
 	k := keyOf(t, 1)
-	s := make1(t, k, place, "hunter2")
-	value, err := s.Open(k, place)
+	s := make1(t, k, target, "hunter2")
+	value, err := s.Open(k, target)
 	if err != nil || string(value.Reveal()) != "hunter2" {
 		t.Fatalf("Open: %v", err)
 	}
 	for what, change := range map[string]func(*sealedvalue.Target){
-		"cluster":  func(p *sealedvalue.Target) { p.Cluster[15]++ },
-		"vault":    func(p *sealedvalue.Target) { p.Vault = "mm" },
-		"pipeline": func(p *sealedvalue.Target) { p.Pipeline = "train2" },
-		"variable": func(p *sealedvalue.Target) { p.Variable = "DB_PASSWORDS" },
-		"border":   func(p *sealedvalue.Target) { p.Vault, p.Pipeline = "mlt", "rain" },
-		"no place": func(p *sealedvalue.Target) { *p = sealedvalue.Target{} },
+		"cluster":   func(p *sealedvalue.Target) { p.Cluster[15]++ },
+		"vault":     func(p *sealedvalue.Target) { p.Vault = "mm" },
+		"pipeline":  func(p *sealedvalue.Target) { p.Pipeline = "train2" },
+		"variable":  func(p *sealedvalue.Target) { p.Variable = "DB_PASSWORDS" },
+		"border":    func(p *sealedvalue.Target) { p.Vault, p.Pipeline = "mlt", "rain" },
+		"no target": func(p *sealedvalue.Target) { *p = sealedvalue.Target{} },
 	} {
-		other := place
+		other := target
 		change(&other)
 		if _, err := s.Open(k, other); !errors.Is(err, sealedvalue.ErrOpen) {
 			t.Errorf("another %s: %v", what, err)
 		}
 	}
-	if _, err := s.Open(keyOf(t, 2), place); !errors.Is(err, sealedvalue.ErrOpen) {
+	if _, err := s.Open(keyOf(t, 2), target); !errors.Is(err, sealedvalue.ErrOpen) {
 		t.Errorf("another key: %v", err)
 	}
-	twin := make1(t, k, place, "hunter2")
+	twin := make1(t, k, target, "hunter2")
 	if twin.ID == s.ID || twin.Digest() == s.Digest() {
-		t.Error("two sealed values are one")
+		t.Error("two encryptions are equal")
 	}
 }
 
 // Every bit is authenticated: of the head, of the encapsulated key, of the ciphertext.
 func TestEveryBitCounts(t *testing.T) {
 	k := keyOf(t, 1)
-	s := make1(t, k, place, "hunter2")
+	s := make1(t, k, target, "hunter2")
 	raw, err := base64.RawURLEncoding.DecodeString(strings.TrimPrefix(s.Text(), sealedvalue.Prefix))
 	if err != nil {
 		t.Fatal(err)
@@ -91,15 +91,15 @@ func TestEveryBitCounts(t *testing.T) {
 		if err != nil {
 			continue
 		}
-		if _, err := bad.Open(k, place); !errors.Is(err, sealedvalue.ErrOpen) {
+		if _, err := bad.Open(k, target); !errors.Is(err, sealedvalue.ErrOpen) {
 			t.Fatalf("with bit %d changed: %v", bit, err)
 		}
 	}
 }
 
-// One text for one sealed value: revoking its digest revokes it in every spelling.
+// A ciphertext has only one encoding, so revoking its digest cannot be bypassed by re-encoding it.
 func TestOneSpelling(t *testing.T) {
-	at := place
+	at := target
 	text := make1(t, keyOf(t, 1), at, "hunter2").Text()
 	digits := strings.TrimPrefix(text, sealedvalue.Prefix)
 	for len(digits)%4 == 0 { // whole groups leave no bits over
@@ -140,7 +140,7 @@ func TestLengthsAreHidden(t *testing.T) {
 	k := keyOf(t, 1)
 	lengths := map[int]string{}
 	for _, c := range []struct{ from, to int }{{0, 252}, {253, 508}, {509, 1020}, {1021, 2044}, {2045, 4092}, {4093, 8188}, {sealedvalue.MaxValue - 3, sealedvalue.MaxValue}} {
-		a, b := make1(t, k, place, strings.Repeat("x", c.from)), make1(t, k, place, strings.Repeat("x", c.to))
+		a, b := make1(t, k, target, strings.Repeat("x", c.from)), make1(t, k, target, strings.Repeat("x", c.to))
 		if len(a.Text()) != len(b.Text()) {
 			t.Errorf("values of %d and %d bytes differ in length", c.from, c.to)
 		}
@@ -152,23 +152,23 @@ func TestLengthsAreHidden(t *testing.T) {
 			*sealedvalue.Sealed
 			n int
 		}{{a, c.from}, {b, c.to}} {
-			if value, err := s.Open(k, place); err != nil || value.Len() != s.n {
+			if value, err := s.Open(k, target); err != nil || value.Len() != s.n {
 				t.Errorf("%d bytes: %v", s.n, err)
 			}
 		}
 	}
-	longest := place
+	longest := target
 	longest.Vault, longest.Pipeline, longest.Variable = strings.Repeat("v", name.MaxVault), strings.Repeat("p", name.MaxPipeline), strings.Repeat("V", name.MaxVariable)
 	if n := len(make1(t, k, longest, strings.Repeat("x", sealedvalue.MaxValue)).Text()); n != sealedvalue.MaxText {
 		t.Errorf("the longest text has %d bytes, the bound is %d", n, sealedvalue.MaxText)
 	}
-	if _, err := sealedvalue.New(k.Public(), place, 1, secret.New(make([]byte, sealedvalue.MaxValue+1))); !errors.Is(err, sealedvalue.ErrTooLarge) {
+	if _, err := sealedvalue.New(k.Public(), target, 1, secret.New(make([]byte, sealedvalue.MaxValue+1))); !errors.Is(err, sealedvalue.ErrTooLarge) {
 		t.Errorf("too large a value: %v", err)
 	}
-	if _, err := sealedvalue.New([]byte("no key"), place, 1, secret.New([]byte("x"))); !errors.Is(err, hybrid.ErrPublicKey) {
+	if _, err := sealedvalue.New([]byte("no key"), target, 1, secret.New([]byte("x"))); !errors.Is(err, hybrid.ErrPublicKey) {
 		t.Errorf("no key: %v", err)
 	}
-	bad := place
+	bad := target
 	bad.Variable = "A=B"
 	if _, err := sealedvalue.New(k.Public(), bad, 1, secret.New([]byte("x"))); !errors.Is(err, name.ErrNotCanonical) {
 		t.Errorf("no variable: %v", err)
@@ -204,9 +204,9 @@ func vectors(t testing.TB) map[string]string {
 func TestVectors(t *testing.T) {
 	k := keyOf(t, 1)
 	if *update {
-		s := make1(t, k, place, "hunter2")
+		s := make1(t, k, target, "hunter2")
 		out := fmt.Sprintf("seed %x\nkey-id %x\nseal-id %x\nexpires %d\ncluster %x\nplace %s/%s %s\nvalue %q\ntext %s\n",
-			bytes.Repeat([]byte{1}, 32), s.KeyID, s.ID, s.Expires, place.Cluster, place.Vault, place.Pipeline, place.Variable, "hunter2", s.Text())
+			bytes.Repeat([]byte{1}, 32), s.KeyID, s.ID, s.Expires, target.Cluster, target.Vault, target.Pipeline, target.Variable, "hunter2", s.Text())
 		if err := os.MkdirAll("testdata", 0o755); err != nil {
 			t.Fatal(err)
 		}
@@ -222,7 +222,7 @@ func TestVectors(t *testing.T) {
 	if hex.EncodeToString(s.KeyID[:]) != vector["key-id"] || hex.EncodeToString(s.ID[:]) != vector["seal-id"] || fmt.Sprint(s.Expires) != vector["expires"] {
 		t.Errorf("the head is read as %+v", s)
 	}
-	value, err := s.Open(k, place)
+	value, err := s.Open(k, target)
 	if err != nil || fmt.Sprintf("%q", value.Reveal()) != vector["value"] {
 		t.Errorf("opens as %q, %v", value.Reveal(), err)
 	}
@@ -251,7 +251,7 @@ func FuzzParse(f *testing.F) {
 			t.Errorf("%q is read as %+v", s, parsed)
 		}
 		parsed.KeyID = sealedvalue.KeyID(k.Public()) // as if it named the right key
-		if value, err := parsed.Open(k, place); err == nil && s != text {
+		if value, err := parsed.Open(k, target); err == nil && s != text {
 			t.Errorf("%q opens as %q", s, value.Reveal())
 		}
 	})

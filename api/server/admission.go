@@ -16,20 +16,20 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// This file is admission control. It bounds the connections, calls, streams, memory and CPU time that
-// clients can take from a node before the gate looks at their calls, and after it.
+// This file implements admission control. It bounds the connections, calls, streams, memory and CPU
+// time that clients can use on a node, both before and after the gate authenticates their calls.
 
 // unauthenticatedLimits holds the slots and CPU budgets of clients without a valid token. Each kind
 // of call has its own slots, so that a flood of logins cannot block unsealing. Half of the slots are
 // reserved for networks from which a client has recently authenticated.
 type unauthenticatedLimits struct {
 	connections *limit.Slots
-	calls       *limit.Slots // all calls but the following
+	calls       *limit.Slots // all calls except those below
 	ceremonies  *limit.Slots // the calls that initialize and unseal
 	health      *limit.Slots // health checks, with or without a token
 
 	cpu       *limit.Budget // for connections, bytes and calls
-	passwords *limit.Budget // separate, so that a user who mistypes keeps the connection
+	passwords *limit.Budget // separate, so that a mistyped password does not close the connection
 }
 
 func newUnauthenticatedLimits(l *request.Limits, known *limit.KnownNetworks) unauthenticatedLimits {
@@ -55,9 +55,9 @@ func (u *unauthenticatedLimits) slotsFor(method string) *limit.Slots {
 	return u.calls
 }
 
-// admission is what one call holds. An unauthenticated call holds its slot until it ends, which it
-// must do in time. An authenticated call holds its slot until its request has arrived; if it is a
-// stream, it then holds a stream slot until it ends.
+// admission tracks the resources that one call holds. An unauthenticated call holds its slot until
+// it finishes or times out. An authenticated call holds its slot until its request has arrived; a
+// stream then holds a stream slot until it ends.
 type admission struct {
 	client  limit.Client
 	bytes   *limit.Pool // for a large request, and for its decoded form
@@ -65,13 +65,13 @@ type admission struct {
 	streams *limit.Pool // nil: the call is not a stream
 	slot    *limit.Slot
 	cancel  context.CancelCauseFunc
-	stop    func(why string) func() // returns a function that ends the call and counts the rejection
-	timer   *time.Timer             // ends the call
-	unwatch func() bool             // stops the release of slot at the end of a gRPC call
+	stop    func(why string) func() // returns a function that cancels the call and counts the rejection
+	timer   *time.Timer             // cancels the call on timeout
+	unwatch func() bool             // stops the AfterFunc that releases slot when a gRPC call ends
 
-	authenticated bool // the cluster had the call's token when the call began
-	health        bool // the call may last as long as its connection
-	ceremony      bool // the call ends at once unless an operator makes it
+	authenticated bool // the token was valid when the call began
+	health        bool // a health check, which has no timeout
+	ceremony      bool // an init or unseal call, which is short unless it is an operator's
 	timing        bool // Limits.UnauthenticatedCallTimeout is running
 
 	mu        sync.Mutex
@@ -91,7 +91,8 @@ func admissionOf(ctx context.Context) (*admission, bool) {
 // small request.
 const callSize = 16 << 10
 
-// admitGRPC admits a call that may end without ever reaching its handler.
+// admitGRPC admits a gRPC call. The call may never reach its handler, so its context releases the
+// slot.
 func (s *Server) admitGRPC(stream context.Context, call *tap.Info) (context.Context, error) {
 	ctx, a, err := s.admit(stream, call.FullMethodName, call.Header, func() {})
 	if err == nil {
@@ -101,9 +102,9 @@ func (s *Server) admitGRPC(stream context.Context, call *tap.Info) (context.Cont
 }
 
 // admit runs when the headers of a call have arrived, before its request is read: a client may
-// announce a request and never send it. To end the call, the admission cancels the context and then
-// calls interrupt, which must not block. The caller must call releaseSlot, and finish if a handler
-// has run.
+// announce a request and never send it. To abort the call, the admission cancels the context and
+// then calls interrupt, which must not block. The caller must call releaseSlot, and also finish if
+// a handler has run.
 func (s *Server) admit(
 	ctx context.Context, method string, md metadata.MD, interrupt func(),
 ) (context.Context, *admission, error) {
@@ -221,8 +222,8 @@ func (s *Server) tokenAccepted(ctx context.Context) {
 	}
 }
 
-// admitStream gives a stream a slot of its principal, and ends the stream when its token is no longer
-// valid. Most handlers notice that sooner, and say why; this covers those that do not look.
+// admitStream takes one of the principal's stream slots, and cancels the stream when its token is
+// no longer valid. Most handlers detect that sooner and give a better error; this is the fallback.
 func (s *Server) admitStream(ctx context.Context, a *admission) error {
 	if a.streams == nil {
 		return nil

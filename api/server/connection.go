@@ -15,17 +15,18 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// This file bounds what a connection holds outside of its calls: its own slot, and responses that
-// the client does not read. A call ends when its response is queued, and after that only closing
-// the connection frees the response.
+// This file bounds what a connection holds apart from its calls: its own slot, and responses that
+// the client does not read. A call ends when its response is queued; if the client does not read
+// it, only closing the connection frees the memory.
 
-// clientListener accepts connections that their calls can close.
+// clientListener wraps accepted connections so that a call can close its own connection.
 type clientListener struct {
 	net.Listener
 	s *Server
 }
 
-// Accept ends a connection after Limits.UnauthenticatedConnectionTimeout, unless its network has shown a login by then.
+// Accept returns a connection that is closed after Limits.UnauthenticatedConnectionTimeout, unless
+// a client from its network has authenticated by then.
 func (l clientListener) Accept() (net.Conn, error) {
 	conn, err := l.Listener.Accept()
 	if err != nil {
@@ -44,12 +45,12 @@ func (l clientListener) Accept() (net.Conn, error) {
 
 type clientConn struct {
 	net.Conn
-	open context.Context // ends with Close
+	open context.Context // canceled by Close
 	end  context.CancelFunc
 	http bool // net/http serves it; set during the handshake
 
 	mu      sync.Mutex
-	leaving []pendingResponse // of HTTP/2; while there are any, a timer will call holdUnread
+	pending []pendingResponse // HTTP/2 only; while it is not empty, a timer will call holdUnread
 }
 
 func (c *clientConn) Close() error {
@@ -57,7 +58,8 @@ func (c *clientConn) Close() error {
 	return c.Conn.Close()
 }
 
-// LocalAddr leads back to the connection, because gRPC shows a call only the addresses.
+// LocalAddr returns an address that carries the connection, because gRPC exposes only the addresses
+// to a call.
 func (c *clientConn) LocalAddr() net.Addr { return connAddr{c.Conn.LocalAddr(), c} }
 
 type connAddr struct {
@@ -65,12 +67,12 @@ type connAddr struct {
 	conn *clientConn
 }
 
-// unreadAfter is how long a response may wait for its client before it needs a slot. So clients
-// that read never compete for slots.
+// unreadAfter is how long a response may stay unread before it needs a slot. Clients that read
+// promptly never compete for slots.
 const unreadAfter = time.Second
 
-// outgoing is a response on its way. It is also the pool of its own buffer, and so learns when gRPC
-// has sent or dropped it.
+// outgoing is a response that is being sent. It acts as the mem.BufferPool of its own buffer, so
+// that Put tells it when gRPC has sent or dropped the response.
 type outgoing struct {
 	message proto.Message
 	call    *admission
@@ -91,12 +93,11 @@ func outgoingOf(ctx context.Context, response any) any {
 	return response
 }
 
-// smallResponse is the size of the buffers for most responses. gRPC does not give back buffers of
-// up to 1 KiB.
+// smallResponse is the buffer size for most responses. It must exceed 1 KiB, because gRPC does not
+// return smaller buffers to their pool.
 const smallResponse = 2 << 10
 
-// smallResponses holds wiped buffers. The pool of gRPC would wipe 4 KiB once more for each
-// response.
+// smallResponses holds zeroed buffers. gRPC's pool would zero another 4 KiB for each response.
 var smallResponses = sync.Pool{New: func() any { return new(make([]byte, 0, smallResponse)) }}
 
 // Get implements mem.BufferPool.
@@ -120,19 +121,19 @@ func (o *outgoing) Put(b *[]byte) {
 	}
 }
 
-// begin starts the time for a response of size bytes.
+// begin starts the unreadAfter timer for a response of size bytes.
 func (o *outgoing) begin(size int) {
 	o.timer = time.AfterFunc(unreadAfter, func() { o.holdSlot(callSize+size, o.sent) })
 }
 
-// end says that the response was sent or dropped.
+// end records that the response was sent or dropped.
 func (o *outgoing) end() {
 	o.timer.Stop()
 	close(o.sent)
 }
 
-// holdSlot keeps a slot of size bytes until the response is gone. Without a slot, the connection
-// ends.
+// holdSlot holds a slot of size bytes until the response is sent or dropped. If no slot is
+// available, it closes the connection.
 func (o *outgoing) holdSlot(size int, gone <-chan bool) {
 	refuse := func() {
 		if o.conn.open.Err() == nil {
@@ -156,7 +157,7 @@ func (o *outgoing) holdSlot(size int, gone <-chan bool) {
 	}
 }
 
-// responseCodec is the codec of protocol buffers, and also takes an outgoing.
+// responseCodec is the protobuf codec, extended to marshal an *outgoing.
 type responseCodec struct{ encoding.CodecV2 }
 
 // Marshal implements encoding.CodecV2.

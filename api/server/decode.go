@@ -21,8 +21,9 @@ const (
 	maxElements = 4096
 	// elementSize is the memory reserved for each of them, in bytes.
 	elementSize = 512
-	// rawElementSize is the same for the elements of a form or of a request to Vault's API, most of which
-	// stay undecoded. It is small enough for every value within Limits.Value to fit a principal's share.
+	// rawElementSize is the memory reserved for each element of a form or a Vault API request, most
+	// of which stay undecoded. It is small enough that any value within Limits.Value fits a
+	// principal's memory quota.
 	rawElementSize = 64
 	// maxHeaderLines bounds the headers of an HTTP request, so that callSize covers them.
 	maxHeaderLines = 100
@@ -37,7 +38,7 @@ func admitElements(ctx context.Context, n int) error {
 	return reserveDecoded(ctx, n*elementSize)
 }
 
-// admitHeaders bounds what the header and the query of an HTTP request hold while it lasts.
+// admitHeaders bounds the memory that the headers and the query of an HTTP request use.
 func admitHeaders(r *http.Request) error {
 	lines := 0
 	for _, values := range r.Header {

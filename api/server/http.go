@@ -20,8 +20,8 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// This file is the way that every HTTP request takes, whatever its path: admission, the body, a
-// handler, the response. Each step takes its slots from the same pools as a gRPC call.
+// This file implements the steps of every HTTP request: admission, reading the body, calling the
+// handler and writing the response. Each step takes its slots from the same pools as a gRPC call.
 
 // route says how the requests to a path are served.
 type route struct {
@@ -37,7 +37,7 @@ func (s *Server) routeOf(r *http.Request) route {
 	if to, ok := s.routes[path]; ok {
 		return to
 	}
-	if strings.HasPrefix(path, "/v1/") || strings.HasPrefix(path, "//v1/") { // the latter is refused, in the form that its client reads
+	if strings.HasPrefix(path, "/v1/") || strings.HasPrefix(path, "//v1/") { // the latter is rejected, but in Vault's error format
 		return s.vaultRoute(path)
 	}
 	return route{serve: func(x *exchange, _ *http.Request) {
@@ -49,11 +49,11 @@ func (s *Server) serveHTTP(w http.ResponseWriter, r *http.Request) { s.serveRout
 
 func (s *Server) serveRoute(w http.ResponseWriter, r *http.Request, to route) {
 	x := &exchange{w: w, s: s, conn: r.Context().Value(connKey{}).(*clientConn)}
-	defer x.leave()
+	defer x.release()
 	w.Header()["Cache-Control"] = []string{"no-store"}
 	if r.ProtoMajor == 1 && (len(r.TransferEncoding) > 0 || r.ProtoMinor == 0) {
-		// net/http hides whether the request also had another length. A proxy may have believed that one, so nothing may follow
-		// on this connection (RFC 9112, section 6.1).
+		// net/http hides whether the request also had a Content-Length, which a proxy may have
+		// used. Close the connection to prevent request smuggling (RFC 9112, section 6.1).
 		w.Header().Set("Connection", "close")
 	}
 	if err := x.run(r, to); err != nil {
@@ -71,7 +71,7 @@ func (s *Server) serveRoute(w http.ResponseWriter, r *http.Request, to route) {
 	if unread {
 		w.Header().Set("Connection", "close") // or net/http would wait for the body before it responds
 	}
-	if !x.begun && len(x.pending) > 0 && (r.ProtoMajor == 1 || len(x.pending) > smallResponse) { // HTTP/2 measures small responses itself
+	if !x.begun && len(x.pending) > 0 && (r.ProtoMajor == 1 || len(x.pending) > smallResponse) { // HTTP/2 sets it for small responses
 		w.Header()["Content-Length"] = []string{strconv.Itoa(len(x.pending))}
 	}
 	if r.ProtoMajor == 2 {
@@ -79,19 +79,19 @@ func (s *Server) serveRoute(w http.ResponseWriter, r *http.Request, to route) {
 		return
 	}
 	x.Flush()
-	if unread { // many clients read no response before they have sent everything
+	if unread { // many clients read the response only after sending the whole body
 		_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(s.limits.RequestReadTimeout / 2))
 		_, _ = io.CopyN(io.Discard, r.Body, maxDiscarded)
 	}
 }
 
-// maxDiscarded is how many bytes of a refused request are read and dropped. Unauthenticated clients
-// are charged for them like for any others.
+// maxDiscarded is how many bytes of a rejected request's body are drained. They count against an
+// unauthenticated client's budget like any other bytes.
 const maxDiscarded = 32 << 20
 
-// exchange is one HTTP request with its response. As an http.ResponseWriter it collects the
-// response until Flush or endStream. So only these wait for the client, and count what the client
-// does not read.
+// exchange is one HTTP request and its response. As an http.ResponseWriter, it buffers the response
+// until Flush or endStream. Only those two can block on the client, and they account for unread
+// bytes.
 type exchange struct {
 	w       http.ResponseWriter
 	s       *Server
@@ -166,16 +166,17 @@ func (x *exchange) run(r *http.Request, to route) (err error) {
 		if !to.vault || ctx.Err() != nil {
 			return err
 		}
-		r.Body = io.NopCloser(refusedBody{err})
+		r.Body = io.NopCloser(rejectedBody{err})
 	}
 	to.serve(x, r)
 	return nil
 }
 
-// refusedBody hands a status error to Config.Vault, which writes the response.
-type refusedBody struct{ err error }
+// rejectedBody is a request body whose Read passes a status error to Config.Vault, which writes the
+// response.
+type rejectedBody struct{ err error }
 
-func (b refusedBody) Read([]byte) (int, error) { return 0, b.err }
+func (b rejectedBody) Read([]byte) (int, error) { return 0, b.err }
 
 // metadataHeaders are the headers that services read. No other header has an effect: X-Forwarded-For, for example, has none.
 var metadataHeaders = [...]struct{ header, key string }{
@@ -190,7 +191,7 @@ func metadataOf(h http.Header, vault bool) metadata.MD {
 			md[m.key] = values
 		}
 	}
-	if token := strings.Join(h["X-Vault-Token"], ","); vault && token != "" { // two tokens are no valid token
+	if token := strings.Join(h["X-Vault-Token"], ","); vault && token != "" { // two tokens join to an invalid one
 		md[hizov1.MetaAuthorization] = []string{"Bearer " + token}
 	}
 	return md
@@ -200,7 +201,8 @@ func tooLarge(most int) error {
 	return apierror.Newf(hizov1.ReasonTooLarge, "the request has more than the %d bytes that this call accepts: send less", most)
 }
 
-// readBody reads at most most bytes, until the admission ends the call. It returns what it has read also with an error.
+// readBody reads the body, up to most bytes, unless admission control cancels the call. Even with
+// an error, it returns the bytes read so far.
 func (x *exchange) readBody(r *http.Request, most int) (body []byte, err error) {
 	if r.ContentLength > int64(most) {
 		return nil, tooLarge(most)
@@ -212,7 +214,7 @@ func (x *exchange) readBody(r *http.Request, most int) (body []byte, err error) 
 			err = context.Cause(ctx)
 		}
 	}()
-	if ctx.Err() != nil { // interrupt has come too early
+	if ctx.Err() != nil { // interrupt ran before reading was set
 		return nil, nil
 	}
 	size := most
@@ -240,7 +242,7 @@ func (x *exchange) setReading(reading bool) {
 	x.reading = reading
 }
 
-// interrupt runs when the admission has ended the call. It ends readBody.
+// interrupt unblocks readBody. It runs when admission control has canceled the call.
 func (x *exchange) interrupt() {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -249,14 +251,15 @@ func (x *exchange) interrupt() {
 	}
 }
 
-func (x *exchange) leave() {
+func (x *exchange) release() {
 	if x.call != nil {
 		x.call.releaseSlot()
 		x.call.finish()
 	}
 }
 
-// appendAtMost reads until r ends or b has most bytes. b grows with what arrives, and leaves no copy behind.
+// appendAtMost appends from r to b until EOF, or until b has most bytes. It grows b on demand, and
+// zeroes each buffer that it replaces.
 func appendAtMost(b []byte, r io.Reader, most int) ([]byte, error) {
 	for len(b) < most {
 		if full := b; len(b) == cap(b) {
@@ -288,12 +291,13 @@ func (x *exchange) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// Flush implements http.Flusher. It returns when the connection has taken everything, or has ended.
+// Flush implements http.Flusher. It blocks until the connection has accepted all bytes or is
+// closed.
 func (x *exchange) Flush() {
 	o := &outgoing{call: x.admitted(), conn: x.conn, sent: make(chan bool)}
 	o.begin(cap(x.pending))
 	defer o.end()
-	if x.handOver(); x.err == nil {
+	if x.writePending(); x.err == nil {
 		x.err = http.NewResponseController(x.w).Flush()
 	}
 }
@@ -304,11 +308,12 @@ func (x *exchange) endStream() {
 	//nolint:staticcheck // The request's context ends with the handler. Only this channel tells when the stream has ended.
 	ended := x.w.(http.CloseNotifier).CloseNotify()
 	x.conn.trackResponse(pendingResponse{ended: ended, call: x.admitted(), size: cap(x.pending)})
-	x.handOver()
+	x.writePending()
 }
 
-// handOver gives net/http what was collected. It waits for the client if that is more than net/http's buffer holds.
-func (x *exchange) handOver() {
+// writePending passes the buffered response to net/http. It blocks on the client if the response
+// exceeds net/http's buffer.
+func (x *exchange) writePending() {
 	if !x.begun {
 		x.begun = true
 		x.w.WriteHeader(cmp.Or(x.status, http.StatusOK))
@@ -322,13 +327,13 @@ func (x *exchange) handOver() {
 	x.pending = nil
 }
 
-// admitted returns the admission that pays for this response if the client does not read it. A
-// refused request counts as unauthenticated.
+// admitted returns the admission that is charged if the client does not read the response. A
+// rejected request counts as unauthenticated.
 func (x *exchange) admitted() *admission {
 	if x.call != nil {
 		return x.call
 	}
-	addr := limit.AddrOf(x.conn.RemoteAddr()) // the refusal is counted already, but it takes memory too
+	addr := limit.AddrOf(x.conn.RemoteAddr()) // the rejection is already counted, but its response takes memory too
 	return &admission{client: limit.Network(addr), unread: x.s.unauthenticatedUnread, stop: func(string) func() { return func() {} }}
 }
 
@@ -345,8 +350,8 @@ func (x *exchange) reject(status int, err error) {
 	_ = x.s.connectErrors.Write(x, &http.Request{}, connectError(context.Background(), err))
 }
 
-// allows reports whether the request has this HTTP method, and rejects it otherwise.
-func (x *exchange) allows(r *http.Request, verb string) bool {
+// requireMethod reports whether the request has this HTTP method, and rejects it otherwise.
+func (x *exchange) requireMethod(r *http.Request, verb string) bool {
 	if r.Method != verb {
 		x.Header().Set("Allow", verb)
 		x.reject(http.StatusMethodNotAllowed, apierror.Newf(hizov1.ReasonInvalid, "this path does not take this HTTP method: use %s", verb))
@@ -362,7 +367,7 @@ var openAPI []byte
 // serveOpenAPI needs no login. Unauthenticated clients are charged for each kilobyte, as for gRPC's
 // reflection.
 func (s *Server) serveOpenAPI(x *exchange, r *http.Request) {
-	if !x.allows(r, http.MethodGet) {
+	if !x.requireMethod(r, http.MethodGet) {
 		return
 	}
 	if !s.unauthenticated.cpu.Charge(gate.ClientAddr(r.Context()), time.Duration(len(openAPI)>>10)*limit.CostCall) {

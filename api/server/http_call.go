@@ -44,7 +44,8 @@ func (s *Server) registerHTTP(desc *grpc.ServiceDesc, service any) {
 	}
 }
 
-// httpCall is one call. It is the grpc.ServerTransportStream in which services find their method and leave headers.
+// httpCall is one RPC that arrived over HTTP. It implements grpc.ServerTransportStream, through
+// which services get the method name and set headers.
 type httpCall struct {
 	*rpc
 	s      *Server
@@ -66,13 +67,14 @@ func (c *httpCall) SetHeader(md metadata.MD) error {
 	return nil
 }
 
-// SendHeader implements grpc.ServerTransportStream. The headers leave with the first message.
+// SendHeader implements grpc.ServerTransportStream. The headers are sent with the first message.
 func (c *httpCall) SendHeader(md metadata.MD) error { return c.SetHeader(md) }
 
 // SetTrailer implements grpc.ServerTransportStream. No service has trailers.
 func (c *httpCall) SetTrailer(metadata.MD) error { return nil }
 
-// decodeRequest decodes the request. Its size counts as it would in gRPC, however short its JSON is.
+// decodeRequest decodes the request. The size limit applies to its protobuf encoding, as in gRPC,
+// however short its JSON is.
 func (c *httpCall) decodeRequest(ctx context.Context, m any) error {
 	message := m.(proto.Message)
 	if err := c.decode(ctx, message); err != nil {
@@ -148,7 +150,7 @@ func (h *httpStream) SendMsg(m any) error {
 	}
 	message, err := h.checkResponse(m)
 	if err == nil && h.send(message) != nil {
-		return context.Canceled // the client has gone, which is nothing for the node's log
+		return context.Canceled // the client disconnected; not worth logging
 	}
 	return err
 }

@@ -15,8 +15,9 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// codec is a connect.Codec for all methods, in JSON or in the binary form. It leaves a request encoded until the method's handler
-// has made a message for it. So a mistake in a body gets a reason and is counted, like any other error.
+// codec is a connect.Codec for all methods, in JSON or binary protobuf. It defers decoding until
+// the method's handler has allocated the request message, so that a malformed body gets a reason
+// and is counted like any other error.
 type codec struct{ json bool }
 
 // Name implements connect.Codec.
@@ -82,13 +83,13 @@ func (e *encoded) decode(ctx context.Context, into proto.Message) error {
 	}
 	switch into.(type) {
 	case *hizov1.PutRequest, *hizov1.UpdateRequest, interface{ GetPasswordText() string }, interface{ GetCredentialText() string }:
-		return exactBase64(e.data)
+		return checkStrictBase64(e.data)
 	}
 	return nil
 }
 
-// jsonError matches the harmless beginning of an error of protojson, which has no types for its errors. If their texts change,
-// clients get a less exact message.
+// jsonError matches the part of a protojson error that quotes no value. protojson has no typed
+// errors; if its texts change, clients get a less precise message.
 var jsonError = regexp.MustCompile(`^[^(]*(\(line \d+:\d+\)): (?:(unknown field|duplicate)(?: field| map key)? (?:("[\w.-]{1,64}")$)?|invalid value for (\w+) field (\w+):)?`)
 
 const base64Advice = "send standard base64 with padding, or send text in `text`, `passwordText` or `credentialText`"
@@ -117,9 +118,9 @@ func describeJSONError(err error) error {
 	return apierror.Newf(hizov1.ReasonInvalid, "%s", text)
 }
 
-// exactBase64 refuses values and passwords that would not come back as they were sent. protojson also takes base64 without
-// padding, so it would store the text hunter2 as five other bytes.
-func exactBase64(body []byte) error {
+// checkStrictBase64 rejects values and passwords that are not canonical, padded base64. protojson
+// also accepts unpadded base64, so it would silently store the text hunter2 as five other bytes.
+func checkStrictBase64(body []byte) error {
 	var values struct {
 		Fields, Set                   map[string]base64Text
 		Password, Current, Credential base64Text
@@ -130,10 +131,11 @@ func exactBase64(body []byte) error {
 	return nil
 }
 
-// base64Text checks a JSON string and keeps nothing of it.
+// base64Text validates a JSON string as base64, and discards it.
 type base64Text struct{}
 
-// UnmarshalText implements encoding.TextUnmarshaler. Line breaks pass, because the program base64 writes them.
+// UnmarshalText implements encoding.TextUnmarshaler. Line breaks are allowed, because base64(1)
+// writes them.
 func (*base64Text) UnmarshalText(text []byte) error {
 	b, err := base64.StdEncoding.Strict().AppendDecode(nil, text)
 	clear(b)

@@ -23,11 +23,12 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// This file serves every method by the Connect protocol (https://connectrpc.com/docs/protocol).
+// This file serves every method over the Connect protocol (https://connectrpc.com/docs/protocol).
 
 var errNoMethod = status.Error(codes.Unimplemented, "there is no such method: GET /openapi.json lists all paths")
 
-// connectRoute serves one method. It also takes gRPC from clients and proxies that offer HTTP/1.1 beside HTTP/2.
+// connectRoute returns the route of one method. It also accepts gRPC, from clients and proxies that
+// offer both HTTP/1.1 and HTTP/2.
 func (s *Server) connectRoute(m *rpc) route {
 	types := []string{"application/json", "application/proto", "application/grpc", "application/grpc+proto"}
 	if m.stream != nil {
@@ -35,7 +36,7 @@ func (s *Server) connectRoute(m *rpc) route {
 	}
 	handler := sync.OnceValue(func() http.Handler { return s.connectHandler(m) })
 	return route{method: m.name, serve: func(x *exchange, r *http.Request) {
-		if !x.allows(r, http.MethodPost) {
+		if !x.requireMethod(r, http.MethodPost) {
 			return
 		}
 		if !hasContentType(r, types) {
@@ -52,7 +53,7 @@ func (s *Server) connectRoute(m *rpc) route {
 		}
 		handler().ServeHTTP(x, r)
 		if x.status == 0 {
-			delete(x.Header(), "Accept-Encoding") // empty; only the refusal of a compressed request needs it
+			delete(x.Header(), "Accept-Encoding") // empty; needed only when a compressed request is rejected
 		}
 	}}
 }
@@ -72,11 +73,11 @@ func hasContentType(r *http.Request, types []string) bool {
 func (s *Server) connectHandler(m *rpc) http.Handler {
 	options := connect.WithHandlerOptions(
 		connect.WithCodec(codec{json: true}), connect.WithCodec(codec{}),
-		connect.WithCompression("gzip", nil, nil), // compression would get around size limits, and lengths would tell about values
+		connect.WithCompression("gzip", nil, nil), // compression would bypass size limits, and lengths would leak values
 	)
 	if m.stream != nil {
 		return connect.NewServerStreamHandler(m.name, func(ctx context.Context, req *connect.Request[encoded], out *connect.ServerStream[proto.Message]) error {
-			unbuffered(out.ResponseHeader())
+			disableProxyBuffering(out.ResponseHeader())
 			call := &httpCall{rpc: m, s: s, decode: req.Msg.decode, header: out.ResponseHeader().Add}
 			return connectError(ctx, call.runStream(ctx, func(m proto.Message) error { return out.Send(&m) }))
 		}, options)
@@ -90,7 +91,7 @@ func (s *Server) connectHandler(m *rpc) http.Handler {
 		out, err := call.runUnary(ctx)
 		if err != nil {
 			if m.changes && req.Peer().Protocol == connect.ProtocolConnect {
-				err = no5xxInDoubt(err)
+				err = abortIfOutcomeUnknown(err)
 			}
 			return nil, connectError(ctx, err)
 		}
@@ -98,9 +99,10 @@ func (s *Server) connectHandler(m *rpc) http.Handler {
 	}, options)
 }
 
-// no5xxInDoubt gives the error of a change that may have taken effect the code "aborted", whose HTTP status is 409. After a 500,
-// curl and many libraries would repeat the change by themselves, without its request id.
-func no5xxInDoubt(err error) error {
+// abortIfOutcomeUnknown changes the error of a mutation that may have taken effect to the code
+// Aborted, which is HTTP 409. After a 500, curl and many libraries would retry automatically,
+// without the request ID.
+func abortIfOutcomeUnknown(err error) error {
 	st := status.Convert(err).Proto()
 	if code := codes.Code(st.Code); code == codes.Unknown || code == codes.Internal {
 		st.Code = int32(codes.Aborted)
@@ -108,8 +110,9 @@ func no5xxInDoubt(err error) error {
 	return status.ErrorProto(st)
 }
 
-// unbuffered asks nginx to pass each message on at once. By default it waits for the end of the stream.
-func unbuffered(h http.Header) { h.Set("X-Accel-Buffering", "no") }
+// disableProxyBuffering tells nginx to forward each message at once. By default, it buffers until
+// the stream ends.
+func disableProxyBuffering(h http.Header) { h.Set("X-Accel-Buffering", "no") }
 
 // connectError gives a status error the same code, message and details in the Connect protocol. nil stays nil.
 func connectError(ctx context.Context, err error) error {

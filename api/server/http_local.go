@@ -17,12 +17,12 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// localConn calls the methods of this node for an HTTP request that was admitted. It is the only way of Config.Vault and
-// Config.Web to the services.
+// localConn calls this node's methods in-process, on behalf of an admitted HTTP request.
+// Config.Vault and Config.Web reach the services only through it.
 type localConn struct{ s *Server }
 
-// enter turns the context of a caller into that of a service.
-func (l localConn) enter(ctx context.Context, method string) (context.Context, error) {
+// serviceContext converts a caller's outgoing context to the incoming context of a service.
+func (l localConn) serviceContext(ctx context.Context, method string) (context.Context, error) {
 	a, admitted := admissionOf(ctx)
 	if !admitted {
 		return nil, status.Error(codes.Internal, "a call in this process needs the context of a request")
@@ -40,8 +40,9 @@ func (l localConn) enter(ctx context.Context, method string) (context.Context, e
 	return metadata.NewIncomingContext(ctx, md), nil
 }
 
-// copyOf returns a decoder for httpCall. The service gets a copy of the request, because it wipes the values in it.
-func copyOf(request any) func(context.Context, proto.Message) error {
+// decoderFor returns a decoder for httpCall that yields a copy of request, because services wipe
+// the values in their requests.
+func decoderFor(request any) func(context.Context, proto.Message) error {
 	b, err := proto.Marshal(request.(proto.Message))
 	return func(ctx context.Context, into proto.Message) error {
 		if err != nil {
@@ -57,12 +58,12 @@ func (l localConn) Invoke(ctx context.Context, method string, args, reply any, o
 	if m == nil || m.unary == nil {
 		return errNoMethod
 	}
-	ctx, err := l.enter(ctx, method)
+	ctx, err := l.serviceContext(ctx, method)
 	if err != nil {
 		return err
 	}
 	var header metadata.MD
-	call := &httpCall{rpc: m, s: l.s, decode: copyOf(args), header: func(key, value string) { header = metadata.Join(header, metadata.Pairs(key, value)) }}
+	call := &httpCall{rpc: m, s: l.s, decode: decoderFor(args), header: func(key, value string) { header = metadata.Join(header, metadata.Pairs(key, value)) }}
 	out, err := call.runUnary(ctx)
 	for _, opt := range opts {
 		if h, ok := opt.(grpc.HeaderCallOption); ok {
@@ -82,7 +83,7 @@ func (l localConn) NewStream(ctx context.Context, _ *grpc.StreamDesc, method str
 	if m == nil || m.stream == nil {
 		return nil, errNoMethod
 	}
-	ctx, err := l.enter(ctx, method)
+	ctx, err := l.serviceContext(ctx, method)
 	if err != nil {
 		return nil, err
 	}
@@ -99,7 +100,7 @@ type localStream struct {
 
 // SendMsg takes the one request, and starts the service.
 func (l *localStream) SendMsg(request any) error {
-	l.call.decode = copyOf(request)
+	l.call.decode = decoderFor(request)
 	l.call.s.localStreams.Go(func() {
 		defer close(l.messages)
 		l.err = cmp.Or(l.call.runStream(l.ctx, func(m proto.Message) error {

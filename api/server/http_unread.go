@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// This file bounds the HTTP/2 responses that clients do not read.
+// This file bounds the memory of HTTP/2 responses that clients do not read.
 
 // pendingResponse is a response that net/http sends after its handler has returned. Nearly all are
-// gone at once, so they share one timer of their connection.
+// sent at once, so those of a connection share one timer.
 type pendingResponse struct {
 	ended <-chan bool // delivers once, when the stream has ended
 	call  *admission
@@ -16,9 +16,9 @@ type pendingResponse struct {
 	old   bool // holdUnread has seen it before
 }
 
-// gone reports whether the stream has ended. It says so only once, so the caller must then drop the
-// response.
-func (a pendingResponse) gone() bool {
+// isDone reports whether the stream has ended. It returns true only once, so the caller must then
+// drop the response.
+func (a pendingResponse) isDone() bool {
 	select {
 	case <-a.ended:
 		return true
@@ -27,24 +27,24 @@ func (a pendingResponse) gone() bool {
 	}
 }
 
-// trackResponse counts a response as unread if it is not gone within unreadAfter.
+// trackResponse counts a response as unread if it is not sent within unreadAfter.
 func (c *clientConn) trackResponse(a pendingResponse) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(c.leaving) == 0 {
+	if len(c.pending) == 0 {
 		time.AfterFunc(unreadAfter/2, c.holdUnread)
 	}
-	c.leaving = append(slices.DeleteFunc(c.leaving, pendingResponse.gone), a)
+	c.pending = append(slices.DeleteFunc(c.pending, pendingResponse.isDone), a)
 }
 
-// holdUnread takes a slot for each response that it finds for the second time.
+// holdUnread takes a slot for each response that was already pending at its previous run.
 func (c *clientConn) holdUnread() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var young []pendingResponse
-	for _, a := range c.leaving {
+	for _, a := range c.pending {
 		switch {
-		case a.gone():
+		case a.isDone():
 		case a.old:
 			go (&outgoing{call: a.call, conn: c}).holdSlot(callSize+a.size, a.ended)
 		default:
@@ -52,7 +52,7 @@ func (c *clientConn) holdUnread() {
 			young = append(young, a)
 		}
 	}
-	if c.leaving = young; len(young) > 0 {
+	if c.pending = young; len(young) > 0 {
 		time.AfterFunc(unreadAfter/2, c.holdUnread)
 	}
 }

@@ -29,7 +29,7 @@ const (
 	maxPollWait     = 300
 )
 
-// watchQuery is the query of a URL that watches.
+// watchQuery holds the query parameters of a watch over HTTP.
 type watchQuery struct {
 	r      *http.Request
 	cursor string
@@ -75,7 +75,7 @@ func (s *Server) watchCall(x *exchange, q *watchQuery, begun func()) *httpCall {
 
 // serveEvents sends each message of a watch as a server-sent event (HTML Standard, section 9.2). Its id is the cursor.
 func (s *Server) serveEvents(x *exchange, r *http.Request) {
-	if !x.allows(r, http.MethodGet) {
+	if !x.requireMethod(r, http.MethodGet) {
 		return
 	}
 	var writing sync.Mutex
@@ -84,7 +84,7 @@ func (s *Server) serveEvents(x *exchange, r *http.Request) {
 		defer writing.Unlock()
 		if !x.begun {
 			x.Header().Set("Content-Type", "text/event-stream")
-			unbuffered(x.Header())
+			disableProxyBuffering(x.Header())
 		}
 		fmt.Fprintf(x, format, args...)
 		x.Flush()
@@ -120,10 +120,10 @@ func (s *Server) serveEvents(x *exchange, r *http.Request) {
 
 var errPolled = errors.New("the long poll is complete")
 
-// servePoll responds with the first message of a watch that has news. If there is none in time, the
+// servePoll responds with the first watch message that has events or a position. On timeout, the
 // response has only a cursor.
 func (s *Server) servePoll(x *exchange, r *http.Request) {
-	if !x.allows(r, http.MethodGet) {
+	if !x.requireMethod(r, http.MethodGet) {
 		return
 	}
 	ctx, end := context.WithCancelCause(r.Context())

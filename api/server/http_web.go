@@ -22,17 +22,19 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// This file is the port for browsers. Its connections and requests take their slots from the same
-// pools as all others.
+// This file serves the port of the web UI. Its connections and requests take their slots from the
+// same pools as all others.
 
-// WebConfig turns the web page on.
+// WebConfig enables the web UI.
 type WebConfig struct {
-	// Origin is the address that people use for all nodes, such as https://hizo.example.com:8443. Passkeys sign it.
+	// Origin is the origin under which users reach all nodes, such as
+	// https://hizo.example.com:8443. Passkey signatures cover it.
 	Origin string
 	// Certificate is called for each handshake. nil: plain HTTP, for clients on loopback only.
 	Certificate func() (*tls.Certificate, error)
-	// Handler makes the handler of all paths. It gets requests that were admitted, with their bodies in memory. The connection has
-	// this node's unary methods and server streams, and needs the context of such a request. A call has only its outgoing metadata.
+	// Handler returns the handler for all paths. It receives admitted requests with their bodies in
+	// memory. The connection calls this node's unary and server-streaming methods, and needs the
+	// context of such a request. A call carries only its outgoing metadata.
 	Handler func(grpc.ClientConnInterface) http.Handler
 }
 
@@ -58,7 +60,7 @@ func (s *Server) newWebPort(c *WebConfig) *webPort {
 		}
 	}
 	w.ConnContext = func(_ context.Context, accepted net.Conn) context.Context {
-		conn, _ := layersOf(accepted)
+		conn, _ := unwrapConn(accepted)
 		return peer.NewContext(context.WithValue(gate.WithWebOrigin(conn.open, c.Origin), connKey{}, conn), &peer.Peer{Addr: conn.RemoteAddr()})
 	}
 	return w
@@ -73,7 +75,7 @@ func (s *Server) ServeWeb(listener net.Listener) error {
 		switch {
 		case err == nil:
 			go func() {
-				if !s.web.take(conn.(*clientConn), s.limits.Handshake) {
+				if !s.web.dispatch(conn.(*clientConn), s.limits.Handshake) {
 					_ = conn.Close()
 				}
 			}()
@@ -87,15 +89,16 @@ func (s *Server) ServeWeb(listener net.Listener) error {
 	}
 }
 
-// take reports whether it has handed a connection to net/http.
-func (w *webPort) take(conn *clientConn, handshake time.Duration) bool {
+// dispatch performs the TLS handshake, if any, and passes conn to net/http. It reports whether that
+// succeeded.
+func (w *webPort) dispatch(conn *clientConn, handshake time.Duration) bool {
 	conn.http = true
 	if w.port.config != nil {
 		_ = conn.Conn.SetDeadline(time.Now().Add(handshake)) // fails only if the connection has ended
 		_, _, err := w.port.ServerHandshake(conn)
 		return errors.Is(err, credentials.ErrConnDispatched)
 	}
-	if !limit.AddrOf(conn.RemoteAddr()).IsLoopback() { // a follower with another configuration may have passed it on
+	if !limit.AddrOf(conn.RemoteAddr()).IsLoopback() { // a follower with another configuration may have forwarded it
 		return false
 	}
 	select {
@@ -124,7 +127,7 @@ func (s *Server) serveBrowser(w http.ResponseWriter, r *http.Request) {
 	s.serveRoute(w, r, to)
 }
 
-// sessionOf returns the metadata by which a browser's request is admitted.
+// sessionOf converts the session cookie to the metadata that admission control reads.
 func sessionOf(r *http.Request) metadata.MD {
 	md := metadata.MD{}
 	for _, c := range r.CookiesNamed(sessionCookie) {
@@ -133,10 +136,10 @@ func sessionOf(r *http.Request) metadata.MD {
 	return md
 }
 
-// writeWebError writes the error for a request that the page's handler has not responded to.
+// writeWebError writes the error for a request that the web UI's handler has not responded to.
 func writeWebError(x *exchange, err error) {
 	if x.begun {
-		panic(http.ErrAbortHandler) // half a response must not look like a whole one
+		panic(http.ErrAbortHandler) // a truncated response must not look complete
 	}
 	h := x.Header()
 	h.Del("Content-Encoding")
@@ -159,7 +162,8 @@ func writeWebError(x *exchange, err error) {
 	fmt.Fprintln(x, st.Message())
 }
 
-// webConn is a localConn whose calls do not inherit the token of their request. So the page alone decides when a cookie counts.
+// webConn is a localConn whose calls do not inherit the request's token, so that only the web UI
+// decides when the session cookie is used.
 type webConn localConn
 
 // Invoke implements grpc.ClientConnInterface.

@@ -31,7 +31,8 @@ const (
 	pingTimeout  = 10 * time.Second
 )
 
-// grpcOptions of the gRPC server: the interceptors, and bounds on everything that a client can make the server hold.
+// grpcOptions returns the options of the gRPC server: the interceptors, and limits on every
+// resource that a client can make it hold.
 func (s *Server) grpcOptions(handshake credentials.TransportCredentials) []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.Creds(handshake),
@@ -43,7 +44,8 @@ func (s *Server) grpcOptions(handshake credentials.TransportCredentials) []grpc.
 		grpc.ConnectionTimeout(s.limits.Handshake),
 		grpc.MaxSendMsgSize(s.limits.MaxResponseSize()),
 		grpc.MaxConcurrentStreams(s.limits.Streams),
-		// What may arrive before it is read. The window of a connection is no memory of its own: it is free again at once.
+		// These bound the bytes that may arrive unread. The connection window holds no memory
+		// itself, because gRPC replenishes it at once.
 		grpc.StaticStreamWindowSize(streamWindow),
 		grpc.StaticConnWindowSize(connWindow),
 		grpc.MaxHeaderListSize(maxHeaders),
@@ -56,7 +58,8 @@ func (s *Server) grpcOptions(handshake credentials.TransportCredentials) []grpc.
 	}
 }
 
-// interceptUnary wraps the handler of every call: it follows the call, counts it, and gives errors and panics a form that clients know.
+// interceptUnary wraps every unary handler: it traces and counts the call, and converts errors and
+// panics to status errors.
 func (s *Server) interceptUnary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (out any, err error) {
 	begin := time.Now()
 	ctx, end := s.gate.Trace(ctx, info.FullMethod)
@@ -106,15 +109,15 @@ func (s *Server) reportPanic(method string, p any) error {
 			error
 			RuntimeError()
 		}](e); ok {
-			kind = r.Error() // the texts of the runtime quote only numbers and types
+			kind = r.Error() // runtime errors quote only numbers and types
 		}
 	}
 	s.log.Error("a request panicked", "method", method, "panic", kind, "stack", string(debug.Stack()))
 	return apierror.New(hizov1.ReasonInternal)
 }
 
-// finishCall gives an error its form, and logs and counts the call. The log does not show who asked
-// for what: that is in the audit log. Requests and responses are in neither of them.
+// finishCall converts err to a status error, and logs and counts the call. Principals and resources
+// appear only in the audit log, and neither log contains requests or responses.
 func (s *Server) finishCall(ctx context.Context, method string, begin time.Time, err error) error {
 	err = s.toStatusError(ctx, method, err)
 	s.metrics.observeRequest(method, status.Code(err), begin)
@@ -124,7 +127,8 @@ func (s *Server) finishCall(ctx context.Context, method string, begin time.Time,
 	return err
 }
 
-// toStatusError gives an error the form that clients know. It logs internal errors only, because refusals are in the audit log.
+// toStatusError converts err to a gRPC status error. It logs only internal errors, because denials
+// are in the audit log.
 func (s *Server) toStatusError(ctx context.Context, method string, err error) error {
 	if err == nil {
 		return nil
@@ -136,7 +140,7 @@ func (s *Server) toStatusError(ctx context.Context, method string, err error) er
 	}
 	e := apierror.From(err)
 	if why, ok := errors.AsType[*apierror.Error](context.Cause(ctx)); ok && e.Reason == hizov1.ReasonCancelled {
-		e = why // this node has ended the call
+		e = why // this node canceled the call
 	}
 	if e.Reason == hizov1.ReasonInternal && ctx.Err() == nil {
 		s.log.Error("a request failed", "method", method, "error", e.Cause)

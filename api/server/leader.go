@@ -43,7 +43,8 @@ func (s *Server) waitForLeaderIfNeeded(ctx context.Context, method string) {
 // deadline, the client would have to report an unknown outcome for a change that was never tried.
 const deadlineMargin = 100 * time.Millisecond
 
-// awaitLeader returns once this node leads, or knows another leader that the client has not found gone.
+// awaitLeader waits until this node is the leader, or knows a leader that the client has not
+// reported as unreachable, for at most Limits.Wait.
 func (s *Server) awaitLeader(ctx context.Context) {
 	var gone []string
 	if md, ok := metadata.FromIncomingContext(ctx); ok {

@@ -22,18 +22,18 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// This file reads the messages of clients. gRPC would do it too, but it has one limit for all methods, and it begins to read before
-// anybody can say whether there is memory for the message.
+// This file reads request messages in place of gRPC, which has one size limit for all methods, and
+// starts reading before memory can be reserved for the message.
 
-// incoming is the stream of a call below gRPC's own reading of messages.
+// incoming is gRPC's transport-level stream, which gives access to a call's raw bytes.
 type incoming interface {
 	ReadMessageHeader(header []byte) error
 	Read(n int) (mem.BufferSlice, error)
 }
 
-// chunk is how many bytes are read at a time. A client may send each byte in a frame of its own, which takes 50 times the memory until
-// the chunk is complete.
-const chunk = 256
+// readChunkSize is how many bytes are read at a time. It is small because a client may send each
+// byte in its own frame, which takes 50 times the memory until the chunk is complete.
+const readChunkSize = 256
 
 // receive reads the message of a call. single means that no other message may follow.
 func (s *Server) receive(ctx context.Context, m any, single bool) error {
@@ -45,7 +45,7 @@ func (s *Server) receive(ctx context.Context, m any, single bool) error {
 			err = nil
 		}
 	}
-	if single && errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) { // no fault of this node, so not for its log
+	if single && errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) { // the client's fault, so it is not logged
 		err = status.Error(codes.Internal, "the call ended before its message was complete")
 	}
 	if err != nil {
@@ -67,7 +67,7 @@ func (s *Server) read(ctx context.Context, m any) error {
 	if !ok || !isProto || !admitted {
 		return errors.New("this version of gRPC reads messages in another way")
 	}
-	var header [5]byte // compressed, and the length
+	var header [5]byte // compression flag and length
 	if err := in.ReadMessageHeader(header[:]); err != nil {
 		return err
 	}
@@ -89,7 +89,7 @@ func (s *Server) read(ctx context.Context, m any) error {
 	}
 	b := make([]byte, 0, min(size, 4<<10)) // grows with what arrives
 	for len(b) < size {
-		data, err := in.Read(min(chunk, size-len(b)))
+		data, err := in.Read(min(readChunkSize, size-len(b)))
 		if err != nil {
 			return err
 		}
@@ -121,7 +121,8 @@ func (s *Server) authenticateLarge(ctx context.Context, a *admission, method str
 	return err
 }
 
-// registrar registers services whose calls read their message by receive.
+// registrar registers services for gRPC and HTTP, and makes their unary handlers read requests with
+// receive.
 type registrar struct {
 	*grpc.Server
 	s *Server
@@ -144,7 +145,7 @@ func (r registrar) RegisterService(desc *grpc.ServiceDesc, impl any) {
 	r.Server.RegisterService(&d, impl)
 }
 
-// readingStream is the same for streams.
+// readingStream makes a streaming handler read its requests with receive.
 type readingStream struct {
 	grpc.ServerStream
 	s      *Server
@@ -155,8 +156,8 @@ type readingStream struct {
 // RecvMsg implements grpc.ServerStream.
 func (r *readingStream) RecvMsg(m any) error { return r.s.receive(r.Context(), m, r.single) }
 
-// SendMsg waits until the message before is on its way. So a stream has one unread message at most.
-// That counts like any unread response, also after the stream has ended.
+// SendMsg waits until the previous message was sent, so a stream has at most one unread message.
+// That message counts like any unread response, even after the stream has ended.
 func (r *readingStream) SendMsg(m any) error {
 	if r.last != nil {
 		select {
@@ -170,13 +171,14 @@ func (r *readingStream) SendMsg(m any) error {
 	return r.ServerStream.SendMsg(m)
 }
 
-// publicStream is a stream that needs no login: of reflection or health.
+// publicStream is a stream that needs no login: reflection or health.
 type publicStream struct {
 	grpc.ServerStream
 	work *limit.Budget
 }
 
-// SendMsg counts each kilobyte as a call, because a question of a few bytes can ask for the description of the whole API.
+// SendMsg charges each kilobyte like one call, because a request of a few bytes can ask for the
+// descriptors of the whole API.
 func (p publicStream) SendMsg(m any) error {
 	message, _ := m.(proto.Message)
 	cost := time.Duration(proto.Size(message)>>10) * limit.CostCall

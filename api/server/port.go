@@ -20,8 +20,9 @@ import (
 	"github.com/hizo/hizo/api/internal/request"
 )
 
-// sharedPort divides the connections of the clients' port between gRPC and net/http. For gRPC it is the TLS handshake, and for
-// net/http the listener. A client that offers h2 and not http/1.1 stays with gRPC's own transport, which is much cheaper.
+// sharedPort splits the connections on the client port between gRPC and net/http. It acts as gRPC's
+// transport credentials and as net/http's listener. A client that offers h2 but not http/1.1 stays
+// with gRPC's own transport, which is much cheaper.
 type sharedPort struct {
 	credentials.TransportCredentials
 	config *tls.Config
@@ -73,8 +74,9 @@ func tlsInfo(conn *tls.Conn) credentials.TLSInfo {
 	return credentials.TLSInfo{State: conn.ConnectionState(), CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity}}
 }
 
-// SetDeadline does nothing on a connection of net/http. gRPC clears the deadline after it has handed the connection over, which
-// would remove the time limit for headers. net/http sets its deadlines for reading and writing separately.
+// SetDeadline does nothing on a connection that net/http serves. gRPC clears the deadline after
+// dispatching the connection, which would remove the header timeout. net/http itself uses only
+// SetReadDeadline and SetWriteDeadline.
 func (c *clientConn) SetDeadline(t time.Time) error {
 	if c.http {
 		return nil
@@ -101,11 +103,12 @@ func (p *sharedPort) Close() error {
 // Addr implements net.Listener. The connections come from several listeners.
 func (p *sharedPort) Addr() net.Addr { return &net.TCPAddr{} }
 
-// connKey finds the *clientConn in the context of an HTTP request.
+// connKey is the context key for the *clientConn of an HTTP request.
 type connKey struct{}
 
-// layersOf returns what lies below a connection of net/http. secure is nil for plain HTTP.
-func layersOf(conn net.Conn) (_ *clientConn, secure *tls.Conn) {
+// unwrapConn returns the clientConn and the TLS layer of a connection that net/http serves. secure
+// is nil for plain HTTP.
+func unwrapConn(conn net.Conn) (_ *clientConn, secure *tls.Conn) {
 	if secure, _ = conn.(*tls.Conn); secure != nil {
 		conn = secure.NetConn()
 	}
@@ -119,15 +122,16 @@ type httpServer struct {
 	ended   bool
 }
 
-// newHTTPServer has the bounds that Server.options gives to gRPC.
+// newHTTPServer returns a server with the same limits that grpcOptions sets for gRPC.
 func newHTTPServer(l *request.Limits, handle http.HandlerFunc) *httpServer {
 	h := &httpServer{Server: http.Server{
 		ReadHeaderTimeout: l.Handshake, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeaders,
 		DisableGeneralOptionsHandler: true,                       // it would respond without admission
 		ErrorLog:                     log.New(io.Discard, "", 0), // an attacker could fill the log, and the lines quote requests
-		// Only for the responses that net/http gives to malformed requests, which no exchange
-		// counts. HTTP/2 needs it too: there, each such response holds a goroutine for as long as
-		// the client gives it no window. The handler lifts it, because it would end watches.
+		// This timeout is only for net/http's own responses to malformed requests, which no
+		// exchange accounts for. In HTTP/2, each of them holds a goroutine while the client's
+		// flow-control window is closed. The handler clears the deadline, because it would cut off
+		// watches.
 		WriteTimeout: 2 * unreadAfter,
 		HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams: int(l.Streams), MaxReadFrameSize: 16 << 10,
@@ -135,7 +139,7 @@ func newHTTPServer(l *request.Limits, handle http.HandlerFunc) *httpServer {
 			SendPingTimeout: pingAfter, PingTimeout: pingTimeout, WriteByteTimeout: pingAfter + pingTimeout,
 		},
 		ConnContext: func(_ context.Context, accepted net.Conn) context.Context {
-			c, conn := layersOf(accepted)
+			c, conn := unwrapConn(accepted)
 			// Without a LocalAddr, outgoingOf leaves responses as they are. An exchange counts them
 			// instead.
 			return peer.NewContext(context.WithValue(gate.WithHTTP(c.open), connKey{}, c), &peer.Peer{Addr: c.RemoteAddr(), AuthInfo: tlsInfo(conn)})

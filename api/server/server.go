@@ -42,7 +42,7 @@ type Config struct {
 	Limits request.Limits
 	Clock  func() time.Time // nil: time.Now
 	Logger *slog.Logger
-	Tracer gate.Tracer // nil: nobody follows calls
+	Tracer gate.Tracer // nil: no tracing
 
 	// Register adds the services. New calls it once. Their methods are served over gRPC and HTTP.
 	Register func(grpc.ServiceRegistrar, Environment)
@@ -54,7 +54,7 @@ type Config struct {
 	// unauthenticated client fails with the status error to respond with.
 	Vault func(grpc.ClientConnInterface) http.Handler
 
-	Web *WebConfig // nil: the web page is off
+	Web *WebConfig // nil: the web UI is disabled
 
 	Metrics prometheus.Registerer // nil: no metrics are registered
 }
@@ -95,7 +95,7 @@ type Server struct {
 
 	// bytes of messages that are being received, from authenticated and unauthenticated clients
 	incoming, unauthenticatedIncoming *limit.Pool
-	// the same for responses that their clients do not read
+	// bytes of responses that their clients do not read
 	unread, unauthenticatedUnread *limit.Pool
 
 	// slots of open streams, and of requests to the web UI, any of which may be a stream
@@ -177,7 +177,8 @@ func (s *Server) limitListener(listener net.Listener) clientListener {
 	return clientListener{bounded, s}
 }
 
-// Shutdown ends open streams, records what was counted, and lets calls finish until ctx ends.
+// Shutdown cancels open streams, flushes the gate's counters to the audit log, and lets calls
+// finish until ctx is done.
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.stop() // ends the streams that GracefulStop would wait for
 	s.wg.Wait()

@@ -51,7 +51,8 @@ func (h TestHooks) Methods() (names []string) {
 	return names
 }
 
-// InvokeAsPage calls any unary method as the web page would, also those for which the page has no form.
+// InvokeAsPage calls any unary method as the web UI would, including those for which it has no
+// form.
 func (h TestHooks) InvokeAsPage(ctx context.Context, origin, method string, args, reply any, opts ...grpc.CallOption) error {
 	ctx = context.WithValue(gate.WithWebOrigin(ctx, origin), admissionKey{}, &admission{authenticated: true})
 	return localConn(h).Invoke(ctx, method, args, reply, opts...)

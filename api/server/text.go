@@ -7,7 +7,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// textToBytes moves values and passwords that came as text into the request's fields of bytes, which are all that services read.
+// textToBytes moves values and passwords from a request's text fields to its bytes fields. Services
+// read only the latter.
 func textToBytes(req any) error {
 	switch r := req.(type) {
 	case *hizov1.PutRequest:

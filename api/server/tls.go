@@ -9,8 +9,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// tlsConfig is TLS 1.3 with the certificate that the node has at the time of the handshake. Clients may show a certificate of the
-// cluster's CA. It gives no right by itself: LoginCertificate asks the state whose key it is.
+// tlsConfig returns a TLS 1.3 configuration that serves the node's current certificate. Clients may
+// present a certificate. It grants nothing by itself: LoginCertificate looks up who owns its key.
 func (s *Server) tlsConfig() *tls.Config {
 	return &tls.Config{
 		MinVersion:             tls.VersionTLS13,
@@ -22,9 +22,9 @@ func (s *Server) tlsConfig() *tls.Config {
 	}
 }
 
-// verifyClient accepts client certificates that are of use for a login: those of the cluster's own CA, and X.509-SVIDs of a
-// trust domain that the cluster knows. The leader verifies the chain of an SVID at the login. A follower or a sealed node can't
-// tell whether the trust bundle in its state is genuine.
+// verifyClient accepts the client certificates that can be used to log in: those of the cluster's
+// own CA, and X.509-SVIDs of a known trust domain. The leader verifies an SVID's chain at login,
+// because a follower or a sealed node can't authenticate the trust bundle in its state.
 func (s *Server) verifyClient(c tls.ConnectionState) error {
 	if len(c.PeerCertificates) == 0 {
 		return nil

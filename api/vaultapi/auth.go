@@ -15,7 +15,7 @@ import (
 	"github.com/hizo/hizo/api/vaultapi/wire"
 )
 
-// login answers auth/MOUNT/login.
+// login serves auth/MOUNT/login.
 func (h *handler) login(ctx context.Context, r request) (*wire.Response, error) {
 	mount, rest, _ := strings.Cut(strings.TrimPrefix(r.Path, "auth/"), "/")
 	action, user, _ := strings.Cut(rest, "/")
@@ -49,7 +49,7 @@ func (h *handler) login(ctx context.Context, r request) (*wire.Response, error) 
 	}
 	out, err := login(ctx, body)
 	if err != nil {
-		if code := translate(err).Status; code == http.StatusForbidden || code == http.StatusNotFound {
+		if code := toVaultError(err).Status; code == http.StatusForbidden || code == http.StatusNotFound {
 			err = wire.Invalid("%s", messageOf(err))
 		}
 		return nil, err
@@ -77,7 +77,7 @@ func (h *handler) bySecretID(ctx context.Context, body object) (_ *hizov1.LoginR
 	if req.SecretId, err = body.text("secret_id"); err != nil {
 		return nil, err
 	}
-	out, err := change(ctx, h.auth.LoginWorkload, req)
+	out, err := mutate(ctx, h.auth.LoginWorkload, req)
 	switch reasonOf(err) {
 	case hizov1.ReasonUsed:
 		err = wire.Invalid("the secret id is used up: log in at auth/jwt, or make one for many logins with `hizo workload secret-id --uses`")
@@ -98,7 +98,7 @@ func (h *handler) byJWT(ctx context.Context, body object) (*hizov1.LoginResponse
 			return nil, err
 		}
 	}
-	return change(ctx, h.auth.LoginToken, req)
+	return mutate(ctx, h.auth.LoginToken, req)
 }
 
 func clientKey() []byte {
@@ -111,7 +111,7 @@ func authOf(token string, out *hizov1.LoginResponse) *wire.Response {
 	return wire.Token{Text: token, Principal: out.GetPrincipal(), Roles: out.GetRoles(), Expires: out.GetExpiresUnix()}.Auth(time.Now())
 }
 
-// token answers the paths below auth/token/.
+// token serves the paths below auth/token/.
 func (h *handler) token(ctx context.Context, r request) (*wire.Response, error) {
 	action, self := strings.CutSuffix(strings.TrimPrefix(r.Path, "auth/token/"), "-self")
 	switch {
@@ -129,7 +129,7 @@ func (h *handler) token(ctx context.Context, r request) (*wire.Response, error) 
 		return nil, err
 	}
 	token := wire.TokenOf(r.http)
-	if !self { // whoever knows a token could also send it in the header
+	if !self { // safe: anyone who knows a token could also send it in the header
 		if _, err := h.auth.WhoAmI(ctx, &hizov1.WhoAmIRequest{}); err != nil {
 			return nil, err
 		}
@@ -144,7 +144,7 @@ func (h *handler) token(ctx context.Context, r request) (*wire.Response, error) 
 	case "renew":
 		return h.renew(ctx, token, body)
 	}
-	_, err = change(ctx, h.auth.Logout, &hizov1.LogoutRequest{})
+	_, err = mutate(ctx, h.auth.Logout, &hizov1.LogoutRequest{})
 	return nil, err
 }
 
@@ -168,13 +168,14 @@ func (h *handler) lookup(ctx context.Context, token string) (*wire.Response, err
 	}.Lookup(time.Now()), nil
 }
 
-// renew answers with the time that is really left. A shorter time than it asked for tells a client to log in again.
+// renew responds with the actual remaining TTL. A TTL shorter than requested tells a client to log
+// in again.
 func (h *handler) renew(ctx context.Context, token string, body object) (*wire.Response, error) {
 	seconds, err := body.seconds("increment")
 	if err != nil {
 		return nil, err
 	}
-	out, err := change(ctx, h.auth.Renew, &hizov1.RenewRequest{TtlSeconds: min(seconds, int64(gate.MaxTokenTTL/time.Second))})
+	out, err := mutate(ctx, h.auth.Renew, &hizov1.RenewRequest{TtlSeconds: min(seconds, int64(gate.MaxTokenTTL/time.Second))})
 	if err != nil {
 		return nil, err
 	}

@@ -29,7 +29,7 @@ func TestPasswordLoginAndItsToken(t *testing.T) {
 	nobody.want(`PUT auth/userpass/login/alice {"password":"wrong"}`, 400, "login failed")
 	login := nobody.want(`POST auth/userpass/login/alice {"password":"`+apitest.Password+`"}`, 200, `"data":null`, `"SecurityEngineer"`).Auth
 	if login.Accessor == "" || strings.Contains(login.Token, login.Accessor) || !recorded(t, c, "login", "allowed", "") {
-		t.Errorf("the login has the accessor %q, or is not on record", login.Accessor)
+		t.Errorf("the login has the accessor %q, or is not audited", login.Accessor)
 	}
 	session := alice.as(login.Token)
 	session.want(lookup, 200, `"id":"`+login.Token, `"accessor":"`+login.Accessor, `"type":"service"`, `"creation_ttl":3600`, `"ttl":3`, `"expire_time":"2`)

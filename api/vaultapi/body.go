@@ -16,17 +16,19 @@ import (
 // maxDepth bounds the nesting of a body.
 const maxDepth = 64
 
-// object is a JSON object. It is no struct, because encoding/json would then take "DATA" for "data".
+// object is a JSON object. Structs are avoided, because encoding/json matches their fields
+// case-insensitively.
 //
 // The errors of encoding/json quote their input, so none of them is passed on.
 type object map[string]json.RawMessage
 
-// body reads the body as JSON, whatever its content type. No body and null are an empty object.
+// body parses the body as JSON, regardless of its content type. An empty body and null count as an
+// empty object.
 func (r request) body() (object, error) {
 	text, err := io.ReadAll(r.http.Body)
 	defer clear(text)
 	if err != nil {
-		return nil, err // the server has refused to have it decoded
+		return nil, err // admission control has rejected the body
 	}
 	return parseObject(text)
 }
@@ -41,7 +43,8 @@ func parseObject(text []byte) (o object, _ error) {
 	return o, checkLossless(text)
 }
 
-// checkLossless refuses valid JSON that encoding/json would change without an error (RFC 7493, sections 2.1 and 2.3).
+// checkLossless rejects valid JSON that encoding/json would silently alter: lone surrogates and
+// duplicate names (RFC 7493, sections 2.1 and 2.3). It also enforces maxDepth.
 func checkLossless(text []byte) error {
 	var open []map[string]bool // the names so far, for each open object or list
 	var last []byte            // the last string, with its quotes

@@ -35,8 +35,8 @@ func messageOf(err error) string { return status.Convert(err).Message() }
 // wrongCAS reports whether a write has failed because another version is current.
 func wrongCAS(err error) bool { return infoOf(err).GetMetadata()[hizov1.InfoCurrentVersion] != "" }
 
-// translate gives an error the status that Vault's clients act on.
-func translate(err error) *wire.Error {
+// toVaultError maps an error to the HTTP status and message that Vault clients expect.
+func toVaultError(err error) *wire.Error {
 	if e, ok := errors.AsType[*wire.Error](err); ok {
 		return e
 	}
@@ -60,7 +60,7 @@ func translate(err error) *wire.Error {
 		if leader := info.GetMetadata()[hizov1.InfoLeaderAddr]; leader != "" {
 			e.Message = "this node does not lead the cluster: try again, or use the leader at https://" + leader
 		}
-	case reason == hizov1.ReasonUnknownOutcome: // of a read or a login that may be repeated
+	case reason == hizov1.ReasonUnknownOutcome: // of a read or a login, which is safe to retry
 		e.Status, e.Message = http.StatusServiceUnavailable, "the leader has changed: try again"
 	case code == codes.Unavailable, code == codes.Canceled, code == codes.DeadlineExceeded, reason == hizov1.ReasonNotInitialised:
 		e.Status = http.StatusServiceUnavailable
@@ -70,36 +70,38 @@ func translate(err error) *wire.Error {
 	return e
 }
 
-// A change with an unknown outcome is repeated so often, with this pause. Each try waits for a leader by itself.
+// The number of retries of a mutation with an unknown outcome, and the pause between them. Each
+// attempt also waits for a leader.
 const (
-	repeats     = 3
-	repeatPause = 100 * time.Millisecond
+	maxRetries = 3
+	retryPause = 100 * time.Millisecond
 )
 
-// change makes a call that changes something, under a new request id. If the outcome is unknown, it repeats the call under that id.
-// If no repeat succeeds, the error is a 409, because the refusal of a repeat says nothing about the first try.
-func change[In, Out any](ctx context.Context, call func(context.Context, In, ...grpc.CallOption) (Out, error), in In) (Out, error) {
+// mutate calls a mutating RPC with a new request ID. If the outcome is unknown, it retries with the
+// same ID. If no retry succeeds, it returns a 409, because a failed retry says nothing about the
+// first attempt.
+func mutate[In, Out any](ctx context.Context, call func(context.Context, In, ...grpc.CallOption) (Out, error), in In) (Out, error) {
 	ctx = metadata.AppendToOutgoingContext(ctx, hizov1.MetaRequestID, uuid.Must(uuid.NewV7()).String())
 	out, err := call(ctx, in)
-	if err == nil || !inDoubt(err) {
+	if err == nil || !isOutcomeUnknown(err) {
 		return out, err
 	}
-	for n := 0; n < repeats && ctx.Err() == nil; n++ {
-		time.Sleep(repeatPause)
-		if out, err = call(ctx, in); err == nil || wrongCAS(err) { // Apply has decided both
+	for n := 0; n < maxRetries && ctx.Err() == nil; n++ {
+		time.Sleep(retryPause)
+		if out, err = call(ctx, in); err == nil || wrongCAS(err) { // both outcomes come from the state machine, so they are final
 			return out, err
 		}
 	}
 	return out, wire.Errorf(http.StatusConflict, "outcome unknown: the request may or may not have taken effect; read the present state before you repeat it")
 }
 
-// inDoubt reports whether a call may have taken effect in spite of its error.
-func inDoubt(err error) bool {
+// isOutcomeUnknown reports whether a call may have taken effect despite its error.
+func isOutcomeUnknown(err error) bool {
 	switch reasonOf(err) {
 	case hizov1.ReasonUnknownOutcome, hizov1.ReasonInternal:
 		return true
 	case "":
-		return translate(err).Status >= http.StatusInternalServerError
+		return toVaultError(err).Status >= http.StatusInternalServerError
 	}
 	return false
 }

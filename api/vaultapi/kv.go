@@ -15,16 +15,16 @@ import (
 	"github.com/hizo/hizo/api/vaultapi/wire"
 )
 
-// Bounds on the names of one folder, because Vault's lists have no pages.
+// Limits on the listing of one folder, because Vault's lists are not paginated.
 const (
 	maxKeys     = 100_000
-	maxKeyBytes = 2 << 20 // of their whole paths; the size of the largest answer in gRPC
+	maxKeyBytes = 2 << 20 // of their full paths; the size of the largest gRPC response
 )
 
-// forJobs is what a caller reads who may not reveal.
-const forJobs = "a job gets its values from `hizo agent`, which answers this API too, or from `hizo run`"
+// jobHint is appended to the error for a caller who lacks permission to reveal.
+const jobHint = "a job gets its values from `hizo agent`, which serves this API too, or from `hizo run`"
 
-// kv answers the paths of KV version 2.
+// kv serves the paths of KV version 2.
 func (h *handler) kv(ctx context.Context, r request) (*wire.Response, error) {
 	vault, kind, path, err := r.KV()
 	if err != nil {
@@ -38,8 +38,8 @@ func (h *handler) kv(ctx context.Context, r request) (*wire.Response, error) {
 	case "PATCH data":
 		return h.patch(ctx, r, vault, path)
 	case "DELETE data":
-		_, err := change(ctx, h.secrets.Delete, &hizov1.ChangeVersionsRequest{Vault: vault, Path: path})
-		return nil, h.unlessAbsent(ctx, vault, err)
+		_, err := mutate(ctx, h.secrets.Delete, &hizov1.ChangeVersionsRequest{Vault: vault, Path: path})
+		return nil, h.ignoreNotFound(ctx, vault, err)
 	case "POST delete":
 		return nil, h.changeVersions(ctx, r, vault, path, h.secrets.Delete)
 	case "POST undelete":
@@ -55,8 +55,8 @@ func (h *handler) kv(ctx context.Context, r request) (*wire.Response, error) {
 	case "LIST metadata":
 		return h.list(ctx, vault, path)
 	case "DELETE metadata":
-		_, err := change(ctx, h.secrets.Purge, &hizov1.PurgeRequest{Vault: vault, Path: path})
-		return nil, h.unlessAbsent(ctx, vault, err)
+		_, err := mutate(ctx, h.secrets.Purge, &hizov1.PurgeRequest{Vault: vault, Path: path})
+		return nil, h.ignoreNotFound(ctx, vault, err)
 	case "POST metadata", "PATCH metadata":
 		return nil, h.putMetadata(ctx, r, vault, path)
 	case "GET config":
@@ -67,7 +67,8 @@ func (h *handler) kv(ctx context.Context, r request) (*wire.Response, error) {
 	return nil, wire.WrongVerb()
 }
 
-// bare404 turns "not found" into the answer without a text, by which clients know that there is no such secret.
+// bare404 converts NotFound to a 404 without a message, which is how Vault clients recognize a
+// missing secret.
 func bare404(err error) error {
 	if status.Code(err) == codes.NotFound {
 		return wire.NotFound()
@@ -80,14 +81,14 @@ func (h *handler) read(ctx context.Context, r request, vault, path string) (*wir
 	if err != nil {
 		return nil, err
 	}
-	for range repeats {
+	for range maxRetries {
 		out, err := h.secrets.Reveal(ctx, &hizov1.RevealRequest{Vault: vault, Path: path, Version: number, WithMetadata: true})
 		switch reason := reasonOf(err); {
 		case err == nil:
 			version := wire.Version{Number: out.GetVersion(), Created: out.GetCreatedUnix(), Custom: out.GetMetadata().GetCustom()}
 			return wire.Secret(version, out.GetFields(), out.GetJsonFields())
 		case reason == hizov1.ReasonPermissionDenied:
-			return nil, wire.Denied(messageOf(err) + "; " + forJobs)
+			return nil, wire.Denied(messageOf(err) + "; " + jobHint)
 		case reason != hizov1.ReasonDeleted && reason != hizov1.ReasonDestroyed:
 			return nil, bare404(err)
 		}
@@ -150,12 +151,13 @@ func (h *handler) changeVersions(ctx context.Context, r request, vault, path str
 			return err
 		}
 	}
-	_, err = change(ctx, call, req)
-	return h.unlessAbsent(ctx, vault, err)
+	_, err = mutate(ctx, call, req)
+	return h.ignoreNotFound(ctx, vault, err)
 }
 
-// unlessAbsent drops the error that there was nothing to change. A mistyped vault stays an error.
-func (h *handler) unlessAbsent(ctx context.Context, vault string, err error) error {
+// ignoreNotFound drops a NotFound error for a secret, but still reports a vault that does not
+// exist.
+func (h *handler) ignoreNotFound(ctx context.Context, vault string, err error) error {
 	if status.Code(err) != codes.NotFound {
 		return err
 	}
@@ -165,7 +167,8 @@ func (h *handler) unlessAbsent(ctx context.Context, vault string, err error) err
 	return nil
 }
 
-// findVault is an error unless the vault exists and the caller may list it. The audit record has the reason.
+// findVault returns an error unless the vault exists and the caller is allowed to list it. reason
+// goes into the audit record.
 func (h *handler) findVault(ctx context.Context, vault, reason string) error {
 	_, err := h.secrets.List(ctx, &hizov1.ListSecretsRequest{Vault: vault, Limit: 1, Reason: reason})
 	return err

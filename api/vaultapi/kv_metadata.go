@@ -12,17 +12,18 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// configure changes nothing, and records what was asked for.
+// configure accepts a mount's configuration without applying it, and notes the request in the audit
+// log.
 func (h *handler) configure(ctx context.Context, r request, vault string) error {
 	body, err := r.body()
 	if err != nil {
 		return err
 	}
-	wish, err := checkSettings(body)
+	note, err := checkSettings(body)
 	if err != nil {
 		return err
 	}
-	return h.findVault(ctx, vault, "config: "+wish)
+	return h.findVault(ctx, vault, "config: "+note)
 }
 
 // putMetadata replaces custom_metadata if a POST has it, and merges that of a PATCH.
@@ -56,12 +57,13 @@ func (h *handler) putMetadata(ctx context.Context, r request, vault, path string
 			return wire.Invalid("the values of custom_metadata must be strings")
 		}
 	}
-	_, err = change(ctx, h.secrets.PutMetadata, req)
+	_, err = mutate(ctx, h.secrets.PutMetadata, req)
 	return err
 }
 
-// checkSettings refuses settings whose absence would lose or expose data. It returns a wish for fewer versions, for the record.
-func checkSettings(body object) (wish string, err error) {
+// checkSettings rejects settings that Hizo does not implement, if ignoring them could lose or
+// expose data. It returns a note for the audit record, which mentions an ignored max_versions.
+func checkSettings(body object) (note string, err error) {
 	var most uint32
 	if value := body["max_versions"]; !isNull(value) {
 		if most, err = number("max_versions", value); err != nil {

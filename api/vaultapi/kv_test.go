@@ -18,7 +18,7 @@ func TestKV(t *testing.T) {
 	c, alice := start(t, apitest.Options{Limits: api.Limits{ListPage: 2}})
 	for name, test := range map[string]func(*testing.T, *apitest.Cluster, caller){
 		"values": testValues, "cas": testCAS, "patch": testPatch, "versions": testVersions, "purge": testPurge, "list": testList,
-		"mounts": testMounts, "rights": testRights, "bad input": testBadInput, "metadata": testMetadata, "capabilities": testCapabilities,
+		"mounts": testMounts, "permissions": testPermissions, "bad input": testBadInput, "metadata": testMetadata, "capabilities": testCapabilities,
 	} {
 		t.Run(name, func(t *testing.T) {
 			alice.t = t
@@ -141,14 +141,14 @@ func testMounts(t *testing.T, c *apitest.Cluster, alice caller) {
 	alice.want("GET ml/config", 200, `"cas_required":false`)
 	alice.want(`POST ml/config {"max_versions":1,"delete_version_after":"0s","cas_required":null}`, 204)
 	if !recorded(t, c, "list", "allowed", "max_versions 1;") {
-		t.Error("the wish for fewer versions is not on record")
+		t.Error("the request for fewer versions is not audited")
 	}
 	for _, body := range []string{`{"max_versions":101}`, `{"cas_required":true}`, `{"delete_version_after":"1h"}`} {
 		alice.want("POST ml/config "+body, 400)
 	}
 }
 
-func testRights(t *testing.T, c *apitest.Cluster, alice caller) {
+func testPermissions(t *testing.T, c *apitest.Cluster, alice caller) {
 	c.Put("ml", "db", "password", "hunter2")
 	job := alice.as(c.Workload("job", `permit(principal == Hizo::Workload::"job", action in [Hizo::Action::"inject", Hizo::Action::"versions"], resource);`).Token)
 	job.want("GET ml/data/db", 403, `["permission denied",`, "hizo agent", "hizo run")
@@ -165,11 +165,11 @@ func testRights(t *testing.T, c *apitest.Cluster, alice caller) {
 	}
 	alice.want("GET ml/data/db", 200, "hunter2", `"version":1`)
 	if !recorded(t, c, "reveal", "allowed", "") || !recorded(t, c, "reveal", "denied", "") {
-		t.Error("a reveal is not on record as one over HTTP")
+		t.Error("a reveal is not audited as one over HTTP")
 	}
 	must(c.Engineer.Secrets().Reveal(t.Context(), &hizov1.RevealRequest{Vault: "ml", Path: "db"}))
 	if recorded(t, c, "reveal", "allowed", "") {
-		t.Error("a reveal over gRPC is on record as one over HTTP")
+		t.Error("a reveal over gRPC is audited as one over HTTP")
 	}
 	alice.with("X-Vault-Wrap-TTL", "60").want("GET ml/data/db", 400)
 	alice.with("X-Vault-Inline-Auth-Path", "auth/jwt/login").want("GET ml/data/db", 400)

@@ -22,7 +22,7 @@ type write struct {
 	retryKey string // with cas: the same for all requests with one token
 }
 
-func readWrite(r request) (w write, _ error) {
+func parseWrite(r request) (w write, _ error) {
 	body, err := r.body()
 	if err != nil {
 		return w, err
@@ -42,8 +42,8 @@ func readWrite(r request) (w write, _ error) {
 	return w, err
 }
 
-// fieldsOf stores a string as its text, null as no bytes, and anything else as its JSON text. The names are sorted, so that a
-// repeated write is an equal request.
+// fieldsOf converts JSON members to fields: a string to its text, null to no bytes, and anything
+// else to its JSON text. jsonFields is sorted, so that a retried write yields an identical request.
 func fieldsOf(data object) (fields map[string][]byte, jsonFields []string) {
 	fields = make(map[string][]byte, len(data))
 	for field, value := range data {
@@ -53,7 +53,7 @@ func fieldsOf(data object) (fields map[string][]byte, jsonFields []string) {
 		}
 		var text bytes.Buffer
 		if !isNull(value) {
-			_ = json.Compact(&text, value) // it was parsed before
+			_ = json.Compact(&text, value) // already validated
 		}
 		fields[field], jsonFields = text.Bytes(), append(jsonFields, field)
 	}
@@ -61,18 +61,18 @@ func fieldsOf(data object) (fields map[string][]byte, jsonFields []string) {
 	return fields, jsonFields
 }
 
-func written(out *hizov1.PutResponse, err error) (*wire.Response, error) {
+func writeResponse(out *hizov1.PutResponse, err error) (*wire.Response, error) {
 	return wire.Written(wire.Version{Number: out.GetVersion(), Created: out.GetCreatedUnix()}), err
 }
 
 func (h *handler) put(ctx context.Context, r request, vault, path string) (*wire.Response, error) {
-	w, err := readWrite(r)
+	w, err := parseWrite(r)
 	if err != nil {
 		return nil, err
 	}
 	req := &hizov1.PutRequest{Vault: vault, Path: path, Cas: w.cas, RetryKey: w.retryKey, AllowEmpty: true}
 	req.Fields, req.JsonFields = fieldsOf(w.data)
-	return written(change(ctx, h.secrets.Put, req))
+	return writeResponse(mutate(ctx, h.secrets.Put, req))
 }
 
 func (r request) checkMergePatch() error {
@@ -82,7 +82,8 @@ func (r request) checkMergePatch() error {
 	return nil
 }
 
-// patchTries is how often a patch begins again if the secret has changed since the patch read it.
+// patchTries bounds the read-modify-write attempts of a patch while the secret changes
+// concurrently.
 const patchTries = 10
 
 // patch applies a JSON merge patch (RFC 7396).
@@ -90,7 +91,7 @@ func (h *handler) patch(ctx context.Context, r request, vault, path string) (*wi
 	if err := r.checkMergePatch(); err != nil {
 		return nil, err
 	}
-	w, err := readWrite(r)
+	w, err := parseWrite(r)
 	if err != nil {
 		return nil, err
 	}
@@ -99,14 +100,15 @@ func (h *handler) patch(ctx context.Context, r request, vault, path string) (*wi
 		if err != nil {
 			return nil, bare404(err)
 		}
-		if out, err := change(ctx, h.secrets.Update, req); w.cas != nil || !wrongCAS(err) {
-			return written(out, bare404(err))
+		if out, err := mutate(ctx, h.secrets.Update, req); w.cas != nil || !wrongCAS(err) {
+			return writeResponse(out, bare404(err))
 		}
 	}
 	return nil, wire.Errorf(http.StatusTooManyRequests, "the secret kept changing, and the patch was not applied: try again")
 }
 
-// updateFor turns a patch into a request. Only an object has to be merged with the old value, which is then revealed on record.
+// updateFor converts a patch to an UpdateRequest. Only object values must be merged with the old
+// value, which requires an audited reveal.
 func (h *handler) updateFor(ctx context.Context, w write, vault, path string) (_ *hizov1.UpdateRequest, err error) {
 	req := &hizov1.UpdateRequest{Vault: vault, Path: path, Cas: w.cas, RetryKey: w.retryKey, Lenient: true}
 	set := object{}

@@ -16,7 +16,7 @@ import (
 )
 
 // It counts the memory of the whole process, so it does not run in parallel.
-func TestLargeBodyOfAStrangerIsNotDecoded(t *testing.T) {
+func TestLargeUnauthenticatedBodyIsNotDecoded(t *testing.T) {
 	_, alice := start(t, apitest.Options{})
 	var fields strings.Builder
 	for i := range 130_000 {

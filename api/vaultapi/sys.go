@@ -16,7 +16,8 @@ import (
 	"github.com/hizo/hizo/transport"
 )
 
-// status describes the node that was asked. Clients send their token here too, and a token that has ended must not hide the answer.
+// status serves the status of this node. It drops the token that clients also send here, so that an
+// expired one does not fail the request.
 func (h *handler) status(ctx context.Context, w http.ResponseWriter, r request) error {
 	node, err := h.cluster.Status(metadata.AppendToOutgoingContext(ctx, hizov1.MetaAuthorization, ""), &hizov1.StatusRequest{})
 	if err != nil {
@@ -28,7 +29,7 @@ func (h *handler) status(ctx context.Context, w http.ResponseWriter, r request) 
 		SharesNeeded: node.GetUnsealNeed(), SharesGiven: node.GetUnsealHave(),
 	}
 	if localAddr(ctx).Network() == transport.PassedOn {
-		s.Standby = true // only followers pass connections on
+		s.Standby = true // only followers forward connections
 	}
 	if addr := node.GetLeaderAddr(); addr != "" {
 		s.Leader = "https://" + addr
@@ -37,7 +38,8 @@ func (h *handler) status(ctx context.Context, w http.ResponseWriter, r request) 
 	return nil
 }
 
-// sys answers which mount holds a path. It never says 404, which clients take for KV version 1.
+// sys serves the lookup of the mount that holds a path. It never returns 404, which clients take to
+// mean KV version 1.
 func (h *handler) sys(ctx context.Context, r request) (*wire.Response, error) {
 	vault, ok := r.Mount()
 	if !ok || r.Verb != http.MethodGet {
@@ -51,7 +53,7 @@ func (h *handler) sys(ctx context.Context, r request) (*wire.Response, error) {
 	}
 	switch status.Code(err) {
 	case codes.NotFound, codes.PermissionDenied, codes.InvalidArgument:
-		return nil, wire.Denied("there is no such vault, or you have no right in it; " + forJobs)
+		return nil, wire.Denied("there is no such vault, or you have no permission in it; " + jobHint)
 	}
 	return &wire.Response{Data: wire.Mount(vault)}, err
 }
@@ -71,15 +73,16 @@ func (h *handler) mounts(ctx context.Context, w http.ResponseWriter) error {
 			break
 		}
 	}
-	writeTwice(w, mounts)
+	writeWithLegacyFields(w, mounts)
 	return nil
 }
 
-// writeTwice sends data in the envelope and also beside it, where older clients look.
-func writeTwice(w http.ResponseWriter, data wire.Object) {
-	answer := maps.Clone(data)
-	maps.Copy(answer, wire.Object{
+// writeWithLegacyFields sends data both in the envelope's "data" and at the top level, where older
+// clients read it.
+func writeWithLegacyFields(w http.ResponseWriter, data wire.Object) {
+	resp := maps.Clone(data)
+	maps.Copy(resp, wire.Object{
 		"request_id": uuid.NewString(), "lease_id": "", "renewable": false, "lease_duration": 0, "data": data, "wrap_info": nil, "warnings": nil, "auth": nil,
 	})
-	wire.WriteBare(w, http.StatusOK, answer)
+	wire.WriteBare(w, http.StatusOK, resp)
 }

@@ -1,8 +1,9 @@
-// Package vaultapi answers Vault's HTTP API by calling Hizo's services. It decides nothing and keeps nothing, so each request has
-// the decision, the audit record and the limits of the calls that it becomes. docs/vault.md lists the paths.
+// Package vaultapi serves Vault's HTTP API by calling Hizo's services. It is stateless and makes no
+// access decisions: authorization, auditing and limits are those of the RPCs. docs/vault.md lists
+// the paths.
 //
-// Stock clients repeat a write after any 5xx, without a request id. So a write that may have taken effect is never answered with
-// 5xx: see change.
+// Stock clients retry a write after any 5xx, without a request ID. A write that may have taken
+// effect therefore never gets a 5xx: see mutate.
 package vaultapi
 
 import (
@@ -21,16 +22,18 @@ import (
 type Options struct {
 	// JWTMounts are further names for auth/jwt, such as "gitlab" for auth/gitlab/login.
 	JWTMounts []string
-	// Redirect reports whether a follower answers 307 with the leader's address instead of 503, at one of its own addresses. It is
-	// for ports that pass no connections on. nil: nowhere.
+	// Redirect reports whether a follower that receives a request at this local address responds
+	// with a 307 to the leader instead of a 503. It is for ports that do not forward connections.
+	// nil: never.
 	Redirect func(at net.Addr) bool
 }
 
 // New is Options.New without options.
 func New(conn grpc.ClientConnInterface) http.Handler { return Options{}.New(conn) }
 
-// New returns the handler for the paths below /v1/. conn must call as the client of the request whose context it is given. The
-// caller bounds the size of bodies, and the time in which they arrive.
+// New returns the handler for the paths below /v1/. conn must make each call on behalf of the HTTP
+// client whose request context it gets. The caller must limit the size of bodies and the time to
+// read them.
 func (o Options) New(conn grpc.ClientConnInterface) http.Handler {
 	return &handler{
 		jwtMounts: append([]string{"jwt", "kubernetes"}, o.JWTMounts...), redirect: o.Redirect,
@@ -63,21 +66,21 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if err == nil {
 		return
 	}
-	refusal := translate(err)
-	if refusal.Status == http.StatusServiceUnavailable || refusal.Status == http.StatusConflict {
-		w.Header().Set("Connection", "close") // only a new connection is passed on to the next leader
+	vaultErr := toVaultError(err)
+	if vaultErr.Status == http.StatusServiceUnavailable || vaultErr.Status == http.StatusConflict {
+		w.Header().Set("Connection", "close") // only new connections are forwarded to the next leader
 	}
 	if leader := infoOf(err).GetMetadata()[hizov1.InfoLeaderAddr]; leader != "" && h.redirect != nil && h.redirect(localAddr(r.Context())) {
 		w.Header().Set("Location", "https://"+leader+r.URL.RequestURI())
-		refusal.Status = http.StatusTemporaryRedirect
+		vaultErr.Status = http.StatusTemporaryRedirect
 	}
-	wire.WriteError(w, refusal)
+	wire.WriteError(w, vaultErr)
 }
 
 // localAddr is the address at which a request has arrived.
 func localAddr(ctx context.Context) net.Addr { return ctx.Value(http.LocalAddrContextKey).(net.Addr) }
 
-// serve writes the answer, or returns an error.
+// serve writes the response, or returns an error.
 func (h *handler) serve(ctx context.Context, w http.ResponseWriter, r request) error {
 	part := h.kv
 	switch {
@@ -88,7 +91,7 @@ func (h *handler) serve(ctx context.Context, w http.ResponseWriter, r request) e
 	case r.Path == "sys/capabilities-self" && r.Verb == http.MethodPost:
 		return h.capabilities(ctx, w, r)
 	case strings.HasPrefix(r.Path, "sys/wrapping/"):
-		return wire.Invalid("wrapping token is not valid or does not exist: Hizo does not wrap answers")
+		return wire.Invalid("wrapping token is not valid or does not exist: Hizo does not wrap responses")
 	case strings.HasPrefix(r.Path, "sys/"):
 		part = h.sys
 	case strings.HasPrefix(r.Path, "auth/token/"):
@@ -96,14 +99,14 @@ func (h *handler) serve(ctx context.Context, w http.ResponseWriter, r request) e
 	case strings.HasPrefix(r.Path, "auth/"):
 		part = h.login
 	}
-	answer, err := part(ctx, r)
+	resp, err := part(ctx, r)
 	if err == nil {
-		wire.Write(w, answer)
+		wire.Write(w, resp)
 	}
 	return err
 }
 
-// unsupported answers the paths below sys/ and auth/ that Hizo does not have.
+// unsupported returns the error for paths below sys/ and auth/ that Hizo does not implement.
 func unsupported(r request) error {
 	if r.Verb == http.MethodGet || r.Verb == wire.MethodList {
 		return wire.NoRoute()

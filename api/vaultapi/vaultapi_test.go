@@ -56,7 +56,7 @@ func (c caller) at(addr string) caller         { c.addr = addr; return c }
 func (c caller) with(key, value string) caller { c.header = [2]string{key, value}; return c }
 
 type reply struct {
-	status int // 0: no answer
+	status int // 0: no response
 	header http.Header
 	text   string
 	Auth   struct {
@@ -66,7 +66,7 @@ type reply struct {
 	}
 }
 
-// try sends "VERB PATH BODY", and checks the rules for every answer.
+// try sends "VERB PATH BODY", and checks the invariants of every response.
 func (c caller) try(line string) reply {
 	c.t.Helper()
 	verb, rest, _ := strings.Cut(line, " ")
@@ -95,7 +95,7 @@ func (c caller) try(line string) reply {
 	return r
 }
 
-// want demands a status, and texts in the answer.
+// want requires a status, and texts in the response.
 func (c caller) want(line string, status int, texts ...string) reply {
 	c.t.Helper()
 	r := c.try(line)

@@ -15,7 +15,7 @@ type accountView struct {
 	User  string
 	Keys  []*hizov1.Passkey
 	Added bool                   // the newest passkey is less than a minute old
-	Me    *hizov1.WhoAmIResponse // nil if a SecurityEngineer looks at another user
+	Me    *hizov1.WhoAmIResponse // nil if a SecurityEngineer views another user
 }
 
 func loadAccount(r *request) (page, error) {

@@ -11,22 +11,24 @@ import (
 	"strings"
 )
 
-// assetTypes does not depend on the machine, as package mime does.
+// assetTypes maps extensions to content types. Package mime is avoided, because its results depend
+// on the machine.
 var assetTypes = map[string]string{".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8", ".svg": "image/svg+xml"}
 
-// assetRoutes serves the files of assets/. Only these are compressed or cached: the size of a compressed page would tell of its content.
+// assetRoutes serves the files in assets/. Only these are compressed or cached, because the size of
+// a compressed page would leak its content.
 func (h *handler) assetRoutes() {
 	entries, _ := files.ReadDir("assets") // embedded
 	for _, entry := range entries {
 		plain, _ := files.ReadFile("assets/" + entry.Name())
-		var packed bytes.Buffer
-		z := gzip.NewWriter(&packed)
+		var compressed bytes.Buffer
+		z := gzip.NewWriter(&compressed)
 		_, _ = z.Write(plain)
 		_ = z.Close()
 		tag := fmt.Sprintf(`W/"%.12x"`, sha256.Sum256(plain))
 		h.mux.HandleFunc("GET /assets/"+entry.Name(), func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Content-Type", cmp.Or(assetTypes[path.Ext(entry.Name())], "text/plain; charset=utf-8"))
-			w.Header().Set("Cache-Control", "no-cache") // the next node may have another build
+			w.Header().Set("Cache-Control", "no-cache") // the next node may run another build
 			w.Header().Set("Vary", "Accept-Encoding")
 			w.Header().Set("ETag", tag)
 			switch {
@@ -34,7 +36,7 @@ func (h *handler) assetRoutes() {
 				w.WriteHeader(http.StatusNotModified)
 			case strings.Contains(r.Header.Get("Accept-Encoding"), "gzip"):
 				w.Header().Set("Content-Encoding", "gzip")
-				_, _ = w.Write(packed.Bytes())
+				_, _ = w.Write(compressed.Bytes())
 			default:
 				_, _ = w.Write(plain)
 			}

@@ -11,34 +11,34 @@ import (
 
 func (h *handler) clusterRoutes() {
 	h.screen("/cluster", screen{template: "cluster", load: loadCluster, live: true})
-	h.action("/cluster/lead", action{do: handOverLead})
-	h.action("/cluster/join", action{do: makeJoinToken})
+	h.action("/cluster/lead", action{do: transferLeadership})
+	h.action("/cluster/join", action{do: createJoinToken})
 	h.action("/cluster/approve", action{do: approveNode})
 	h.action("/cluster/member", action{do: changeMember})
-	h.action("/cluster/backup", action{do: backUp})
+	h.action("/cluster/backup", action{do: createBackup})
 	h.action("/cluster/seal", action{do: sealCluster})
 }
 
 const shownBackups = 5
 
 type clusterView struct {
-	Name               string // that a person types to seal
+	Name               string // the user must type it to confirm a seal
 	Warnings           []string
 	Operator, Engineer bool
-	Margin             margin
+	Tolerance          faultTolerance
 	Members            []memberRow
 
-	Verified   int64 // Unix time of the newest verified backup
-	Backups    []backupRow
-	Place      string
-	BackupsErr error
-	Keys       []keyRow
-	KeysErr    error
+	Verified    int64 // Unix time of the newest verified backup
+	Backups     []backupRow
+	Destination string
+	BackupsErr  error
+	Keys        []keyRow
+	KeysErr     error
 }
 
 type memberRow struct{ *hizov1.Member }
 
-func (m memberRow) Silent() int64 { return (m.UnreachableMs + 999) / 1000 }
+func (m memberRow) UnreachableSeconds() int64 { return (m.UnreachableMs + 999) / 1000 }
 
 type backupRow struct{ *hizov1.Backup }
 
@@ -58,15 +58,15 @@ func (k keyRow) When() string {
 	}
 }
 
-// margin says how many more voters may fail.
-type margin struct {
+// faultTolerance describes how many more voters can fail without losing quorum.
+type faultTolerance struct {
 	Voters, Needed int
 	Missing        []string
-	Spare          int // below 0: there is no majority
+	Spare          int // negative: quorum is lost
 }
 
-// marginOf does not count on a quarantined voter, because that node can't serve as the leader.
-func marginOf(members []*hizov1.Member) (m margin) {
+// faultToleranceOf counts a quarantined voter as missing, because it can't serve as the leader.
+func faultToleranceOf(members []*hizov1.Member) (m faultTolerance) {
 	for _, member := range members {
 		if !member.Voter {
 			continue
@@ -93,29 +93,29 @@ func loadCluster(r *request) (page, error) {
 		return page{}, err
 	}
 	v := &clusterView{
-		Name: clusterName(status), Warnings: status.Warnings, Operator: r.has("Operator"), Engineer: r.has("SecurityEngineer"),
-		Margin: marginOf(members.Members), Verified: members.GetVerifiedBackupUnix(),
+		Name: clusterName(status), Warnings: status.Warnings, Operator: r.hasRole("Operator"), Engineer: r.hasRole("SecurityEngineer"),
+		Tolerance: faultToleranceOf(members.Members), Verified: members.GetVerifiedBackupUnix(),
 	}
 	for _, m := range members.Members {
 		v.Members = append(v.Members, memberRow{m})
 	}
-	if !r.live { // a list of backups reads every file, maybe from S3
-		v.readStored(r)
+	if !r.live { // listing backups reads every file, possibly from S3
+		v.loadBackupsAndKeys(r)
 	}
 	return page{Title: "Cluster", Question: "Does it survive the next failure?", Data: v, Commands: []string{
 		"hizo cluster status", "hizo cluster members", "hizo cluster transfer-leader", "hizo backup create", "hizo backup list", "hizo cluster schedule list",
 	}}, nil
 }
 
-func (v *clusterView) readStored(r *request) {
-	// A place that does not answer must not keep an operator from the members.
+func (v *clusterView) loadBackupsAndKeys(r *request) {
+	// An unreachable backup destination must not delay the list of members.
 	ctx, cancel := context.WithTimeout(r.ctx, 2*time.Second)
 	defer cancel()
 	backups, err := hizov1.NewBackupServiceClient(r.conn).ListBackups(ctx, &hizov1.ListBackupsRequest{After: new("")})
 	if err != nil && ctx.Err() != nil {
-		err = invalid("The place of the backups is slow to answer. `hizo backup list` waits longer.")
+		err = invalid("The backup destination is slow to respond. `hizo backup list` waits longer.")
 	}
-	v.Place, v.BackupsErr = backups.GetDestination(), err
+	v.Destination, v.BackupsErr = backups.GetDestination(), err
 	for _, b := range backups.GetBackups()[:min(len(backups.GetBackups()), shownBackups)] {
 		v.Backups = append(v.Backups, backupRow{b})
 	}
@@ -126,9 +126,10 @@ func (v *clusterView) readStored(r *request) {
 	}
 }
 
-// withoutMajority says what to do when no node leads. A node still describes itself then, to a session that it knows.
-func (r *request) withoutMajority() string {
-	text := "If this lasts, there is no majority: start the missing nodes. If they are lost for good, follow docs/runbooks/disaster-recovery.md."
+// noQuorumAdvice returns the advice to show when there is no leader. It includes the node's
+// warnings, which a known session can read even then.
+func (r *request) noQuorumAdvice() string {
+	text := "If this lasts, there is no majority: start the missing nodes. If they are permanently lost, follow docs/runbooks/disaster-recovery.md."
 	status, _ := hizov1.NewClusterServiceClient(r.conn).Status(r.ctx, &hizov1.StatusRequest{})
 	for _, warning := range status.GetWarnings() {
 		text += " Warning: " + warning + "."
@@ -136,16 +137,16 @@ func (r *request) withoutMajority() string {
 	return text + " The command “hizo cluster status” asks every node."
 }
 
-func handOverLead(r *request) (outcome, error) {
+func transferLeadership(r *request) (outcome, error) {
 	node := r.get("node")
 	if node == "" {
 		return outcome{}, invalid("Choose the node that shall lead.")
 	}
 	_, err := hizov1.NewClusterServiceClient(r.conn).TransferLeader(r.ctx, &hizov1.TransferLeaderRequest{Node: node})
-	return outcome{Message: "The lead was handed over to " + node + "."}, err
+	return outcome{Message: "Leadership was transferred to " + node + "."}, err
 }
 
-func makeJoinToken(r *request) (outcome, error) {
+func createJoinToken(r *request) (outcome, error) {
 	token, err := hizov1.NewClusterServiceClient(r.conn).CreateJoinToken(r.ctx, &hizov1.JoinTokenRequest{
 		Node: r.get("node"), KeyFingerprint: r.get("fingerprint"), NonVoter: r.get("non-voter") != "",
 	})
@@ -182,7 +183,7 @@ func changeMember(r *request) (_ outcome, err error) {
 	return outcome{Message: node + " " + done + "."}, err
 }
 
-func backUp(r *request) (outcome, error) {
+func createBackup(r *request) (outcome, error) {
 	b, err := hizov1.NewBackupServiceClient(r.conn).CreateBackup(r.ctx, &hizov1.CreateBackupRequest{})
 	return outcome{Message: b.GetName() + " is written and verified."}, err
 }
@@ -197,5 +198,5 @@ func sealCluster(r *request) (outcome, error) {
 		return outcome{}, invalid("This cluster is called " + name + ". Type that name to seal it.")
 	}
 	_, err = cluster.Seal(r.ctx, &hizov1.SealRequest{})
-	return outcome{Go: "/door"}, err
+	return outcome{Go: "/login"}, err
 }

@@ -6,8 +6,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-func TestMargin(t *testing.T) {
-	// v: a voter; s: a silent one; q: one in quarantine; n: a member without a vote.
+func TestFaultTolerance(t *testing.T) {
+	// v: a voter; s: an unreachable one; q: one in quarantine; n: a member without a vote.
 	for nodes, spare := range map[string]int{"v": 0, "vv": 0, "vvn": 0, "vvv": 1, "vvs": 0, "vvq": 0, "vss": -1, "vvvv": 1, "vvvvv": 2, "vvvvs": 1} {
 		var members []*hizov1.Member
 		for _, kind := range nodes {
@@ -17,7 +17,7 @@ func TestMargin(t *testing.T) {
 			}
 			members = append(members, m)
 		}
-		if got := marginOf(members).Spare; got != spare {
+		if got := faultToleranceOf(members).Spare; got != spare {
 			t.Errorf("%s: %d may fail, want %d", nodes, got, spare)
 		}
 	}

@@ -6,7 +6,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// findScreens has the screen for each kind of name.
+// findScreens maps each kind of search result to the path of its screen.
 var findScreens = map[string]string{"identity": "/identity", "pipeline": "/pipeline", "secret": "/secret"}
 
 type findView struct {
@@ -20,7 +20,7 @@ type findView struct {
 func loadFind(r *request) (page, error) {
 	text, kind := r.get("q"), r.get("kind")
 	found, err := hizov1.NewOverviewServiceClient(r.conn).Find(r.ctx, &hizov1.FindRequest{Text: text, Kind: kind, After: r.get("after")})
-	view := findView{FindResponse: found, Text: text, Kind: kind, Screens: findScreens, Engineer: r.has("SecurityEngineer")}
+	view := findView{FindResponse: found, Text: text, Kind: kind, Screens: findScreens, Engineer: r.hasRole("SecurityEngineer")}
 	for _, k := range [][2]string{{"", "All"}, {"pipeline", "Pipelines"}, {"secret", "Secrets"}, {"identity", "Identities"}} {
 		view.Kinds = append(view.Kinds, menuItem{k[1], link("/find", "q", text, "kind", k[0]), k[0] == kind})
 	}

@@ -8,50 +8,52 @@ import (
 	"time"
 )
 
-// action is what a form does. The browser may send a form many times, always with the same request id.
+// action handles a form. The browser may submit a form several times, always with the same request
+// ID.
 type action struct {
 	do     func(*request) (outcome, error)
 	public bool // needs no login
 }
 
-// outcome is what the person sees after an action.
+// outcome is what the user sees after an action.
 type outcome struct {
-	Message  string    // stands beside the form
-	Go       string    // an address of our own to go to; never taken from the request
-	Block    string    // a template to show beside the form
+	Message  string    // shown next to the form
+	Go       string    // a local path to navigate to; never taken from the request
+	Block    string    // a template to render next to the form
 	Data     any       // for Block
-	Value    string    // a secret; only the script gets it, and shows it for 30 seconds
-	Ceremony *ceremony // the script uses a passkey, and sends the form again with the field "passkey"
+	Value    string    // a secret; sent only to the script, which shows it for 30 seconds
+	Ceremony *ceremony // the script runs it, and resubmits the form with the field "passkey"
 }
 
-// ceremony is one use of a passkey. It has one of the two options, in their JSON form (WebAuthn level 3, sections 5.1.8 and 5.1.9).
+// ceremony is a WebAuthn ceremony for the browser to run. Exactly one field is set, to the options
+// in their JSON form (WebAuthn Level 3, sections 5.1.8 and 5.1.9).
 type ceremony struct {
 	Get    any `json:"get,omitempty"`
 	Create any `json:"create,omitempty"`
 }
 
-// reply is what the script gets, as an answer or as an event.
+// reply is the JSON that the script receives, as a response or as a server-sent event.
 type reply struct {
 	Message  string    `json:"message,omitempty"`
 	Problem  string    `json:"problem,omitempty"`
 	Reason   string    `json:"reason,omitempty"` // of the problem
-	Again    bool      `json:"again,omitempty"`  // the problem will pass
+	Again    bool      `json:"again,omitempty"`  // the problem is transient
 	Go       string    `json:"go,omitempty"`
 	Tree     []any     `json:"tree,omitempty"` // see treeOf
 	Value    string    `json:"value,omitempty"`
 	Ceremony *ceremony `json:"ceremony,omitempty"`
-	Expires  int64     `json:"expires,omitempty"` // end of the session, in Unix seconds
+	Expires  int64     `json:"expires,omitempty"` // session expiry, in Unix seconds
 	Now      int64     `json:"now"`               // the node's clock, in Unix milliseconds
 }
 
-// encode returns a reply as one line.
+// encode returns a reply as one line of JSON.
 func (r *request) encode(out reply) []byte {
 	out.Expires, out.Now = r.me.GetExpiresUnix(), time.Now().UnixMilli()
-	b, _ := json.Marshal(out) // has only texts, numbers, lists and maps
+	b, _ := json.Marshal(out) // cannot fail: only strings, numbers, slices and maps
 	return b
 }
 
-// writeReply answers the script. A refusal is an answer too, so the status is 200.
+// writeReply responds to the script. Errors are reported in the body, so the status is always 200.
 func (r *request) writeReply(out reply) {
 	r.w.Header().Set("Content-Type", "application/json")
 	b := r.encode(out)
@@ -59,11 +61,11 @@ func (r *request) writeReply(out reply) {
 	clear(b)
 }
 
-// action adds the address of a form.
+// action registers the handler of a form.
 func (h *handler) action(path string, a action) {
-	h.raw("POST "+path, func(_ http.ResponseWriter, r *request) error {
+	h.handleRaw("POST "+path, func(_ http.ResponseWriter, r *request) error {
 		r.unattended = a.public
-		if err := r.identify(); err != nil && !a.public {
+		if err := r.authenticate(); err != nil && !a.public {
 			return err
 		}
 		out, err := a.do(r)
@@ -72,7 +74,7 @@ func (h *handler) action(path string, a action) {
 				return err
 			}
 		}
-		if r.scripted() {
+		if r.wantsJSON() {
 			return r.replyWith(out)
 		}
 		return r.showOutcome(out)
@@ -80,23 +82,23 @@ func (h *handler) action(path string, a action) {
 }
 
 func (r *request) replyWith(out outcome) error {
-	answer := reply{Message: out.Message, Go: out.Go, Value: out.Value, Ceremony: out.Ceremony}
+	resp := reply{Message: out.Message, Go: out.Go, Value: out.Value, Ceremony: out.Ceremony}
 	if out.Block != "" {
-		root, err := r.h.parsed(out.Block, out.Data)
+		root, err := r.h.renderTree(out.Block, out.Data)
 		if err != nil {
 			return err
 		}
-		answer.Tree = childrenOf(root)
+		resp.Tree = childrenOf(root)
 	}
-	r.writeReply(answer)
+	r.writeReply(resp)
 	return nil
 }
 
-// outcomeView is the page after a form that was sent without the script.
+// outcomeView is the result page of a form that was submitted without JavaScript.
 type outcomeView struct {
 	Message  string
 	Block    template.HTML
-	Withheld bool // there is a secret, which must not stand in a page's source
+	Withheld bool // the result is a secret, which must not appear in the page source
 	Back     string
 }
 

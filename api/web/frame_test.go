@@ -11,8 +11,9 @@ import (
 	"testing"
 )
 
-// answerOf asks a page that has no cluster. So a request that gets as far as a call panics.
-func answerOf(method, address string, header ...string) *httptest.ResponseRecorder {
+// responseTo sends a request to a web UI without a cluster, so a request that reaches an RPC
+// panics.
+func responseTo(method, address string, header ...string) *httptest.ResponseRecorder {
 	w, r := httptest.NewRecorder(), httptest.NewRequest(method, address, nil)
 	for pair := range slices.Chunk(header, 2) {
 		r.Header.Set(pair[0], pair[1])
@@ -29,16 +30,16 @@ func TestRequestsFromElsewhereReachNoService(t *testing.T) {
 		got  *httptest.ResponseRecorder
 		want int
 	}{
-		"another host":          {answerOf("GET", "http://example.org/door"), 421},
-		"another site's form":   {answerOf("POST", "/login", from("cross-site", "navigate", "document")...), 403},
-		"an old browser's form": {answerOf("POST", "/login", "Origin", "https://example.org"), 403},
-		"a neighbour's picture": {answerOf("GET", "/door", from("same-site", "no-cors", "image")...), 403},
-		"a frame":               {answerOf("GET", "/door", from("cross-site", "navigate", "iframe")...), 403},
-		"a prefetch":            {answerOf("GET", "/door", from("same-site", "navigate", "document", "Sec-Purpose", "prefetch")...), 403},
-		"a link from a chat":    {answerOf("GET", "/find?q=a", from("cross-site", "navigate", "document")...), 200},
-		"an action by GET":      {answerOf("GET", "/logout"), 404},
-		"a file upload":         {answerOf("POST", "/login", "Content-Type", "multipart/form-data; boundary=x"), 400},
-		"no session":            {answerOf("GET", "/"), 303},
+		"another host":          {responseTo("GET", "http://example.org/login"), 421},
+		"another site's form":   {responseTo("POST", "/login", from("cross-site", "navigate", "document")...), 403},
+		"an old browser's form": {responseTo("POST", "/login", "Origin", "https://example.org"), 403},
+		"a neighbour's picture": {responseTo("GET", "/login", from("same-site", "no-cors", "image")...), 403},
+		"a frame":               {responseTo("GET", "/login", from("cross-site", "navigate", "iframe")...), 403},
+		"a prefetch":            {responseTo("GET", "/login", from("same-site", "navigate", "document", "Sec-Purpose", "prefetch")...), 403},
+		"a link from a chat":    {responseTo("GET", "/find?q=a", from("cross-site", "navigate", "document")...), 200},
+		"an action by GET":      {responseTo("GET", "/logout"), 404},
+		"a file upload":         {responseTo("POST", "/login", "Content-Type", "multipart/form-data; boundary=x"), 400},
+		"no session":            {responseTo("GET", "/"), 303},
 	} {
 		h := test.got.Header()
 		if test.got.Code != test.want || h.Get("Content-Security-Policy") != contentPolicy || h.Get("Content-Type") == "" ||
@@ -52,7 +53,7 @@ func TestAssetsAreSmall(t *testing.T) {
 	total, assets := 0, sources(t, "assets/*")
 	assets["assets/checker.js"] = "" // has its source in another package
 	for name := range assets {
-		got := answerOf("GET", "/"+name, "Accept-Encoding", "gzip")
+		got := responseTo("GET", "/"+name, "Accept-Encoding", "gzip")
 		if total += got.Body.Len(); got.Code != http.StatusOK {
 			t.Errorf("%s: status %d", name, got.Code)
 		}

@@ -15,9 +15,9 @@ func (h *handler) identityRoutes() {
 }
 
 const (
-	identityPeriod    = 30 * 24 * time.Hour // how far back the screen looks, unless it is asked for all
+	identityPeriod    = 30 * 24 * time.Hour // how far back the screen looks by default
 	identityLeases    = 100
-	identityRotations = 20 // whose progress is read; each is a call
+	identityRotations = 20 // rotations whose progress is loaded, at one call each
 )
 
 type identityView struct {
@@ -32,10 +32,10 @@ type identityView struct {
 
 	Given    []givenValue
 	GivenErr error
-	Partial  bool            // there may be more values than Given has
-	Rotate   []exposedSecret // still valid, and a rotation ends them
-	Replace  []string        // still valid, and only a person can end them
-	Rotated  []string        // ended by a rotation, and not in Rotate
+	Partial  bool            // Given may be incomplete
+	Rotate   []exposedSecret // still valid; a rotation can revoke them
+	Replace  []string        // still valid; they must be replaced manually
+	Rotated  []string        // revoked by a rotation, and not in Rotate
 }
 
 type givenValue struct {
@@ -45,11 +45,11 @@ type givenValue struct {
 
 type exposedSecret struct {
 	Name     string
-	Rotation *hizov1.Rotation // nil if it was not read
+	Rotation *hizov1.Rotation // nil if it was not loaded
 }
 
-// Begun reports whether the rotation is under way or has failed. After a stop only those stay ticked, so that a second stop spares
-// what the first one has spared.
+// Begun reports whether the rotation is in progress or has failed. After a stop, only those secrets
+// stay checked, so that a second stop does not rotate secrets that the user left out of the first.
 func (s exposedSecret) Begun() bool {
 	return s.Rotation != nil && (s.Rotation.Stage != "idle" || s.Rotation.Failure != "")
 }
@@ -68,7 +68,7 @@ func loadIdentity(r *request) (page, error) {
 	if !v.AllTime {
 		question.SinceUnixMs, since = time.Now().Add(-identityPeriod).UnixMilli(), " --since 30d"
 	}
-	v.readGiven(r, question)
+	v.loadReceivedValues(r, question)
 	return page{
 		Title: v.Name, Question: "What can it do, what does it hold, and how do I stop it?", Data: v,
 		Commands: []string{
@@ -78,7 +78,7 @@ func loadIdentity(r *request) (page, error) {
 	}, nil
 }
 
-func (v *identityView) readGiven(r *request, question *hizov1.WhatRequest) {
+func (v *identityView) loadReceivedValues(r *request, question *hizov1.WhatRequest) {
 	what, err := hizov1.NewAuditServiceClient(r.conn).What(r.ctx, question)
 	var rotate []string
 	for _, value := range what.GetValues() {
@@ -103,15 +103,16 @@ func (v *identityView) readGiven(r *request, question *hizov1.WhatRequest) {
 	for i, name := range rotate[:min(len(rotate), hizov1.MaxStopRotations)] {
 		s := exposedSecret{Name: name}
 		if vault, path, _ := strings.Cut(name, "/"); v.Identity.GetDisabled() && i < identityRotations {
-			// Without an answer, the line still says that the value is valid.
+			// On error, the row still shows the value as valid.
 			s.Rotation, _ = hizov1.NewRotationServiceClient(r.conn).Get(r.ctx, &hizov1.GetRotationRequest{Vault: vault, Path: path})
 		}
 		v.Rotate = append(v.Rotate, s)
 	}
 }
 
-// stopIdentity makes one call, so one touch signs all of it. The screen reads the steps from the state: they are right for
-// everybody who opens it, also after a fail-over.
+// stopIdentity makes a single call, so that one passkey signature covers all steps. The screen
+// derives the progress from the cluster's state, so it is the same for every viewer and survives a
+// failover.
 func stopIdentity(r *request) (outcome, error) {
 	req := &hizov1.StopIdentityRequest{Principal: r.get("name"), Reason: r.get("reason")}
 	req.Rotate = r.PostForm["rotate"]

@@ -2,7 +2,8 @@ package web
 
 import "github.com/hizo/hizo/api/hizov1"
 
-// The code of a one-time link stands behind #, so the page loads without it. The script sends it in a form.
+// The code of a one-time link is in the URL fragment, so the page loads without it. The script
+// submits it in a form.
 func (h *handler) linkRoutes() {
 	h.screen("/link", screen{template: "link", public: true, load: func(*request) (page, error) {
 		return page{Title: "One-time link", Question: "What is this link good for?", Commands: []string{"hizo user link NAME"}}, nil
@@ -15,7 +16,7 @@ type linkView struct {
 	*hizov1.Link
 	Code string
 	Mine bool // the browser has a session of the link's user
-	SSO  bool // there is an identity provider
+	SSO  bool // an identity provider is configured
 }
 
 func openLink(r *request) (outcome, error) {

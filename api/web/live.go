@@ -14,32 +14,33 @@ import (
 )
 
 const (
-	minPause   = time.Second      // between two renderings of one screen
-	maxPause   = 3 * time.Second  // some facts change without the state: a node falls silent, a time passes
-	restFactor = 20               // a screen rests so many times as long as its rendering took, with the wait for a place
-	maxRest    = 10 * time.Second // but no longer
-	heartbeat  = 10 * time.Second // the script takes a stream for dead that is silent much longer
-	maxLoad    = 10 * time.Second
-	maxRenders = 2    // live screens that one node renders at a time
-	maxAddress = 1024 // bytes; the whole address goes into the audit record
+	minPause      = time.Second      // between two renders of one screen
+	maxPause      = 3 * time.Second  // catches changes outside the state, such as an unreachable node
+	backoffFactor = 20               // the pause as a multiple of the last render's duration, queueing included
+	maxBackoff    = 10 * time.Second // caps the pause that backoffFactor gives
+	heartbeat     = 10 * time.Second // the script reconnects if a stream is idle for much longer
+	loadTimeout   = 10 * time.Second
+	maxRenders    = 2    // concurrent renders of live screens per node
+	maxAddress    = 1024 // bytes; the whole URL goes into the audit record
 )
 
-// liveScreen is one open screen. Between renderings it keeps only hashes.
+// liveScreen is the state of one open screen. Between renders, it keeps only hashes.
 type liveScreen struct {
 	screen
 	shown   [][sha256.Size]byte // of the parts that the browser has
-	expires int64               // end of the session, as the browser knows it
+	expires int64               // session expiry that was last sent to the browser
 	sent    time.Time
 }
 
-// stream sends the live parts of a screen as server-sent events: first all, then those that have changed. It leaves one audit record.
-// It ends with the session, with the right to the screen, and with this node's lead.
+// stream sends the live parts of a screen as server-sent events: first all, then those that have
+// changed. It writes one audit record. It stops when the session ends, when the user loses
+// permission to view the screen, or when this node loses leadership.
 func (r *request) stream(s screen) error {
 	if !s.live {
 		return errNoPage
 	}
 	r.w.Header().Set("Content-Type", "text/event-stream")
-	err := r.keepLive(&liveScreen{screen: s})
+	err := r.streamUpdates(&liveScreen{screen: s})
 	if r.Context().Err() == nil {
 		last := replyTo(err)
 		last.Again = last.Again || last.Reason == hizov1.ReasonRateLimited
@@ -48,15 +49,15 @@ func (r *request) stream(s screen) error {
 	return nil
 }
 
-// keepLive returns why the stream has ended.
-func (r *request) keepLive(s *liveScreen) error {
+// streamUpdates sends updates until an error stops the stream, and returns that error.
+func (r *request) streamUpdates(s *liveScreen) error {
 	if len(r.URL.RequestURI()) > maxAddress {
 		return invalid("The address is too long for live updates. Use fewer filters.")
 	}
 	var live *gate.LiveView
 	r.ctx, live = gate.WithLiveView(r.ctx, s.template, r.URL.RequestURI())
 	if !s.public {
-		_, err := onOwnStack(func() (any, error) { // the one record
+		_, err := onOwnStack(func() (any, error) { // writes the stream's audit record
 			return hizov1.NewAuthServiceClient(r.conn).WhoAmI(r.ctx, &hizov1.WhoAmIRequest{})
 		})
 		if err != nil {
@@ -65,11 +66,11 @@ func (r *request) keepLive(s *liveScreen) error {
 	}
 	for {
 		changed, began := live.Changed(), time.Now()
-		parts, err := onOwnStack(func() ([]any, error) { return s.changes(r) })
+		parts, err := onOwnStack(func() ([]any, error) { return s.renderChanges(r) })
 		if err == nil && len(parts) > 0 {
 			err = live.ConfirmLeader(r.ctx)
 		}
-		rest := min(max(minPause, restFactor*time.Since(began)), maxRest)
+		rest := min(max(minPause, backoffFactor*time.Since(began)), maxBackoff)
 		if err == nil && (len(parts) > 0 || s.expires != r.me.GetExpiresUnix() || time.Since(s.sent) >= heartbeat) {
 			s.expires, s.sent = r.me.GetExpiresUnix(), time.Now()
 			err = r.sendEvent(reply{Tree: parts})
@@ -83,7 +84,8 @@ func (r *request) keepLive(s *liveScreen) error {
 	}
 }
 
-// onOwnStack calls f in another goroutine and waits. Policies and templates need a deep stack, which each open screen would keep.
+// onOwnStack runs f in a new goroutine and waits for it. Policies and templates grow the stack,
+// which the long-lived goroutine of each open screen would otherwise keep.
 func onOwnStack[T any](f func() (T, error)) (out T, err error) {
 	panicked := make(chan any)
 	go func() {
@@ -91,12 +93,13 @@ func onOwnStack[T any](f func() (T, error)) (out T, err error) {
 		out, err = f()
 	}()
 	if p := <-panicked; p != nil {
-		panic(p) // in the request's goroutine it ends only the request
+		panic(p) // net/http recovers it here, so only the request fails
 	}
 	return out, err
 }
 
-// pause waits for a time or until wake is closed. It reports whether ctx still lasts.
+// pause waits for d, or until wake is closed or ctx is done. It reports whether ctx is still
+// active.
 func pause(ctx context.Context, d time.Duration, wake <-chan struct{}) bool {
 	select {
 	case <-time.After(d):
@@ -106,39 +109,39 @@ func pause(ctx context.Context, d time.Duration, wake <-chan struct{}) bool {
 	return ctx.Err() == nil
 }
 
-// changes renders the screen, and returns the parts that the browser does not have.
-func (s *liveScreen) changes(r *request) (parts []any, err error) {
-	places := r.h.renders
+// renderChanges renders the screen, and returns the parts that differ from those last sent.
+func (s *liveScreen) renderChanges(r *request) (parts []any, err error) {
+	slots := r.h.renders
 	if s.public {
-		places = r.h.doors
+		slots = r.h.publicRenders
 	}
 	select {
-	case places <- struct{}{}:
-		defer func() { <-places }()
+	case slots <- struct{}{}:
+		defer func() { <-slots }()
 	case <-r.ctx.Done():
 		return nil, r.ctx.Err()
 	}
 	if !s.public {
-		if err := r.identify(); err != nil {
+		if err := r.authenticate(); err != nil {
 			return nil, err
 		}
 	}
 	bounded := *r
 	var cancel context.CancelFunc
-	bounded.ctx, cancel = context.WithTimeout(r.ctx, maxLoad)
+	bounded.ctx, cancel = context.WithTimeout(r.ctx, loadTimeout)
 	defer cancel()
 	p, err := s.load(&bounded)
 	if err != nil {
 		return nil, err
 	}
-	root, err := r.h.parsed(s.template, p.Data)
+	root, err := r.h.renderTree(s.template, p.Data)
 	if err != nil {
 		return nil, err
 	}
 	before := s.shown
 	s.shown = nil
 	for _, part := range liveParts(root) {
-		b, _ := json.Marshal(part) // has only texts, lists and maps
+		b, _ := json.Marshal(part) // cannot fail: only strings, slices and maps
 		sum := sha256.Sum256(b)
 		if s.shown = append(s.shown, sum); !slices.Contains(before, sum) {
 			parts = append(parts, json.RawMessage(b))

@@ -99,11 +99,11 @@ func (s *site) open(path string) func(string) {
 	}
 }
 
-func TestStrangersAndPeopleRenderInPlacesOfTheirOwn(t *testing.T) {
+func TestPublicAndPrivateScreensHaveSeparateRenderSlots(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, nil)
 	s.browser.Timeout = 10 * time.Second
-	for path, others := range map[string]chan struct{}{"/vaults": s.h.doors, "/door": s.h.renders} {
+	for path, others := range map[string]chan struct{}{"/vaults": s.h.publicRenders, "/login": s.h.renders} {
 		for range cap(others) {
 			others <- struct{}{}
 		}
@@ -133,7 +133,7 @@ func TestALinkOfAnotherSiteDoesNotExtendTheSession(t *testing.T) {
 			}
 		}
 	}
-	s.ask("GET", "/door")  // /sso/start goes on to it
+	s.ask("GET", "/login") // /sso/start goes on to it
 	s.ask("POST", "/link") // the script sends a link's code by itself
 	clock.Advance(6 * time.Minute)
 	s.Vault("later")
@@ -192,7 +192,7 @@ func TestStreamsOfTheLoginPageAreBoundedAndEnd(t *testing.T) {
 	s := startSite(t, nil, func(c *api.Config) { c.Limits.WebRequests, c.Limits.TokenCheck = 6, 10*time.Millisecond })
 	var open []*http.Response
 	for _, want := range []int{http.StatusOK, http.StatusOK, http.StatusOK, http.StatusServiceUnavailable} {
-		got := s.ask("GET", "/door", "Accept", "text/event-stream")
+		got := s.ask("GET", "/login", "Accept", "text/event-stream")
 		if got.StatusCode != want {
 			t.Fatalf("stream %d: status %d, want %d", len(open)+1, got.StatusCode, want)
 		}

@@ -19,10 +19,10 @@ import (
 func (h *handler) logRoutes() {
 	h.screen("/log", screen{template: "log", load: loadLog, live: true})
 	h.screen("/log/record", screen{template: "log-record", load: loadRecord, live: true})
-	h.raw("GET /log/export", exportLog)
-	h.raw("GET /log/checkpoint", keepCheckpoint)
-	h.raw("GET /log/proof", keepProof)
-	h.raw("GET /assets/checker.js", func(w http.ResponseWriter, _ *request) error {
+	h.handleRaw("GET /log/export", exportLog)
+	h.handleRaw("GET /log/checkpoint", downloadCheckpoint)
+	h.handleRaw("GET /log/proof", downloadProof)
+	h.handleRaw("GET /assets/checker.js", func(w http.ResponseWriter, _ *request) error {
 		w.Header().Set("Content-Type", "text/javascript; charset=utf-8")
 		_, _ = io.WriteString(w, audit.CheckerScript())
 		return nil
@@ -40,13 +40,13 @@ type logView struct {
 	Records  []logRecord
 	LeftOut  uint64
 	Reached  int64  // Unix time back to which the log was searched
-	Older    string // address of the next page
+	Older    string // URL of the next page
 	Paged    bool
 	Archived bool
 	Err      error
 }
 
-// With is the address of the newest records, with one filter changed.
+// With returns the URL of the first page of records, with one filter changed.
 func (v logView) With(key, value string) string {
 	filter := maps.Clone(v.Filter)
 	if filter.Set(key, value); value == "" {
@@ -67,7 +67,8 @@ func (r logRecord) Result() string {
 	return r.Decision
 }
 
-// Signed says what the node finds when it checks the signature of a passkey. It is "" for a record without one.
+// Signed verifies the record's passkey signature and describes the result. It returns "" for an
+// unsigned record.
 func (r logRecord) Signed() string {
 	if r.Claims[passkey.Claim] == "" {
 		return ""
@@ -105,7 +106,7 @@ func loadLog(r *request) (page, error) {
 	if reason := reasonOf(err); err != nil && reason != hizov1.ReasonInvalid && reason != hizov1.ReasonNotFound {
 		return page{}, err
 	}
-	v.Err = err // about a filter, which stays on the screen to be corrected
+	v.Err = err // an invalid filter; the screen keeps it so that the user can correct it
 	v.LeftOut, v.Reached, v.Archived = found.GetSkipped(), found.GetReachedUnixMs()/1000, found.GetGap() != nil
 	for _, record := range found.GetRecords() {
 		v.Records = append(v.Records, logRecord{record})
@@ -159,12 +160,13 @@ func proveRecord(r *request) (recordView, error) {
 	return recordView{Record: logRecord{proof.Record}, Proof: string(text)}, err
 }
 
-// unprovenRecord finds a record that is newer than the newest checkpoint. refusal is the answer of Prove.
-func unprovenRecord(r *request, refusal error) (recordView, error) {
+// unprovenRecord loads a record that no checkpoint covers yet. proveErr is the error that Prove
+// returned.
+func unprovenRecord(r *request, proveErr error) (recordView, error) {
 	sequence, _ := sequenceOf(r, "sequence") // proveRecord has checked it
 	found, err := hizov1.NewAuditServiceClient(r.conn).Search(r.ctx, &hizov1.SearchRequest{Before: sequence + 1, Limit: 1})
 	if len(found.GetRecords()) == 0 {
-		return recordView{}, cmp.Or(err, refusal)
+		return recordView{}, cmp.Or(err, proveErr)
 	}
 	record := logRecord{found.Records[0]}
 	if record.Sequence != sequence {
@@ -173,14 +175,14 @@ func unprovenRecord(r *request, refusal error) (recordView, error) {
 	return recordView{Record: record, Next: record.Unix() + checkpointEvery + 1}, nil
 }
 
-// download begins an answer that the browser saves as a file.
+// download starts a response that the browser saves as a file.
 func download(w http.ResponseWriter, name, text string) {
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("Content-Disposition", `attachment; filename="`+name+`"`)
 	_, _ = io.WriteString(w, text)
 }
 
-func keepProof(w http.ResponseWriter, r *request) error {
+func downloadProof(w http.ResponseWriter, r *request) error {
 	v, err := proveRecord(r)
 	if err == nil {
 		download(w, "proof-"+strconv.FormatUint(v.Record.Sequence, 10)+".json", v.Proof)
@@ -188,7 +190,7 @@ func keepProof(w http.ResponseWriter, r *request) error {
 	return err
 }
 
-func keepCheckpoint(w http.ResponseWriter, r *request) error {
+func downloadCheckpoint(w http.ResponseWriter, r *request) error {
 	newest, err := hizov1.NewAuditServiceClient(r.conn).LatestCheckpoint(r.ctx, &hizov1.CheckpointRequest{})
 	if err == nil {
 		download(w, "checkpoint-"+strconv.FormatUint(newest.Size, 10)+".txt", newest.Checkpoint)

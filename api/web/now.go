@@ -11,10 +11,10 @@ func (h *handler) nowRoutes() {
 	h.screen("/find", screen{template: "find", load: loadFind})
 }
 
-// nowPipelines is how many pipelines the screen offers as a start.
+// nowPipelines is the number of pipelines that the start screen lists.
 const nowPipelines = 12
 
-// nowTopics names the kinds of hizov1.GetOverviewResponse for people.
+// nowTopics maps the kinds in hizov1.GetOverviewResponse to display names.
 var nowTopics = map[string]string{
 	"node": "nodes", "rotation": "rotations", "lease": "leases", "pipeline": "pipelines", "shares": "operators' shares",
 	"backup": "backups", "sink": "audit sinks", "refusals": "refusals",
@@ -24,7 +24,7 @@ type nowView struct {
 	*hizov1.GetOverviewResponse
 	Lines       []nowLine
 	Topics      []string
-	Looked      int64 // Unix seconds, in whole minutes, so that an open screen seldom changes
+	Looked      int64 // Unix seconds, rounded down to the minute to avoid needless live updates
 	Pipelines   *hizov1.ListPipelinesResponse
 	PipelineErr error
 }
@@ -32,7 +32,7 @@ type nowView struct {
 type nowLine struct {
 	*hizov1.GetOverviewResponse_Item
 	Label   string
-	Address string // "": no screen helps, only the command
+	Address string // "": there is no screen for it, only a command
 }
 
 func loadNow(r *request) (page, error) {
@@ -50,7 +50,7 @@ func loadNow(r *request) (page, error) {
 	if !r.live && slices.Contains(now.Checked, "pipeline") {
 		view.Pipelines, view.PipelineErr = hizov1.NewPipelineServiceClient(r.conn).ListPipelines(r.ctx, &hizov1.ListPipelinesRequest{Limit: nowPipelines})
 	}
-	return page{Title: "Now", Question: "What waits for a person?", Commands: []string{"hizo status"}, Data: view}, nil
+	return page{Title: "Now", Question: "What needs attention?", Commands: []string{"hizo status"}, Data: view}, nil
 }
 
 func nowLineOf(item *hizov1.GetOverviewResponse_Item) nowLine {

@@ -23,18 +23,18 @@ func (h *handler) pipelineRoutes() {
 	}
 }
 
-// pipelineView is the screen Pipeline.
+// pipelineView is the data of the Pipeline screen.
 type pipelineView struct {
 	*hizov1.CheckPipelineResponse
 	Name, Me string
 	Engineer bool
 
-	// What the link of somebody who asks for a grant has filled in.
+	// Asked holds the form values that a grant request link prefills.
 	Asked struct{ Variable, Reference, User string }
 }
 
 func newPipelineView(r *request, p name.PipelineName) *pipelineView {
-	return &pipelineView{Name: p.String(), Me: r.me.GetPrincipal(), Engineer: r.has("SecurityEngineer")}
+	return &pipelineView{Name: p.String(), Me: r.me.GetPrincipal(), Engineer: r.hasRole("SecurityEngineer")}
 }
 
 func loadPipeline(r *request) (page, error) {
@@ -47,7 +47,8 @@ func loadPipeline(r *request) (page, error) {
 	if err != nil {
 		return page{}, err
 	}
-	// Anybody can write such a link. So it fills in one plain name, and no composition in which a second reference could hide.
+	// Anyone can craft such a link, so it prefills only one plain name. A composition could hide a
+	// second reference.
 	ask := r.get("ask")
 	if ref, err := name.ParseGrant(ask); err == nil {
 		v.Asked.Reference, v.Asked.Variable = ask, strings.ToUpper(strings.NewReplacer("-", "_", ".", "_").Replace(ref.Field))
@@ -64,17 +65,17 @@ func loadPipeline(r *request) (page, error) {
 	}, nil
 }
 
-// Ask is the address that opens a missing grant for a SecurityEngineer.
+// Ask returns a link that shows a SecurityEngineer a prefilled form for a missing grant.
 func (v *pipelineView) Ask(missing string) string {
 	return link("/pipeline", "name", v.Name, "ask", missing)
 }
 
-// Depends reports whether the run itself decides about a variable.
+// Depends reports whether access to some variable can only be decided at run time.
 func (v *pipelineView) Depends() bool {
 	return slices.ContainsFunc(v.Variables, func(v *hizov1.CheckPipelineResponse_Variable) bool { return v.Verdict == "depends" })
 }
 
-// SecretOf is VAULT/PATH of a reference to a secret, or empty.
+// SecretOf returns the VAULT/PATH of a secret reference, or "" for any other source.
 func (*pipelineView) SecretOf(source string) string {
 	ref, err := name.ParseGrant(source)
 	if err != nil {
@@ -83,12 +84,13 @@ func (*pipelineView) SecretOf(source string) string {
 	return ref.Resource.String()
 }
 
-// Seal is the command that seals a value.
+// Seal returns the shell command that encrypts a value for a variable.
 func (v *pipelineView) Seal(variable string) string {
 	return command("hizo pipeline key", v.Name, "-o", "pipeline.pub") + " && " + command("hizo pipeline encrypt", "--pipeline", v.Name, "--name", variable, "--key", "pipeline.pub")
 }
 
-// pipelineDeclare declares a sealed variable. A new name is a grant, so a PipelineOwner gets a link for a SecurityEngineer instead.
+// pipelineDeclare declares an encrypted variable. Adding a name counts as a grant, so a
+// PipelineOwner instead gets a link to send to a SecurityEngineer.
 func pipelineDeclare(r *request, p name.PipelineName) (outcome, error) {
 	v := newPipelineView(r, p)
 	v.Asked.Variable = r.get("variable")

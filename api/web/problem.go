@@ -16,10 +16,10 @@ var (
 	errNoSession = apierror.New(hizov1.ReasonUnauthenticated)
 )
 
-// invalid is an error in what a person has typed. The text says what to do.
+// invalid returns an error for bad user input. text should say how to correct it.
 func invalid(text string) error { return apierror.Newf(hizov1.ReasonInvalid, "%s", text) }
 
-// statusOf returns an error as clients may see it. The text of an unknown error is left out.
+// statusOf converts err to a status that is safe to show. The text of an unknown error is left out.
 func statusOf(err error) *status.Status {
 	if st, ok := status.FromError(err); ok {
 		return st
@@ -27,9 +27,9 @@ func statusOf(err error) *status.Status {
 	return apierror.From(err).GRPCStatus()
 }
 
-// sentence returns the server's own words for an error, and "" for nil.
-func sentence(err error) string {
-	if reasonOf(err) == hizov1.ReasonNotLeader { // its advice is for clients that can choose a node
+// errorMessage returns the message to show for err, or "" for nil.
+func errorMessage(err error) string {
+	if reasonOf(err) == hizov1.ReasonNotLeader { // the usual message is for clients that can choose a node
 		return "The leader is changing. If this lasts, no majority of the nodes is running: tell an operator."
 	}
 	return statusOf(err).Message()
@@ -47,8 +47,8 @@ func errorInfo(err error) *errdetails.ErrorInfo {
 func reasonOf(err error) string          { return errorInfo(err).GetReason() }
 func infoOf(err error) map[string]string { return errorInfo(err).GetMetadata() }
 
-// passing reports whether the same request may succeed in a moment, perhaps at another node.
-func passing(err error) bool {
+// isTransient reports whether a retry of the request may succeed, possibly at another node.
+func isTransient(err error) bool {
 	switch reasonOf(err) {
 	case hizov1.ReasonNotLeader, hizov1.ReasonUnknownOutcome, hizov1.ReasonSuperseded, hizov1.ReasonShutdown, hizov1.ReasonBehind,
 		hizov1.ReasonOverloaded, hizov1.ReasonCancelled:
@@ -59,31 +59,31 @@ func passing(err error) bool {
 	return statusOf(err).Code() == codes.DeadlineExceeded
 }
 
-// problemView is the error page.
+// problemView is the data of the error page.
 type problemView struct {
 	Err    error
 	Advice string
 }
 
-// fail answers with an error.
+// fail writes an error response.
 func (r *request) fail(err error) {
-	if passing(err) {
-		r.w.Header().Set("Connection", "close") // only a new connection is passed on to the next leader
+	if isTransient(err) {
+		r.w.Header().Set("Connection", "close") // only new connections are forwarded to the next leader
 	}
 	if _, fromService := status.FromError(err); !fromService && reasonOf(err) == hizov1.ReasonInternal {
-		r.h.Logger.Error("a web page failed", "route", r.Pattern, "error", err)
+		r.h.Logger.Error("a web UI request failed", "route", r.Pattern, "error", err)
 	}
-	if r.scripted() {
+	if r.wantsJSON() {
 		r.writeReply(replyTo(err))
 		return
 	}
-	code, title, advice := describe(err)
+	code, title, advice := describeError(err)
 	switch {
-	case passing(err) && r.Method == http.MethodPost:
+	case isTransient(err) && r.Method == http.MethodPost:
 		advice = "Reload this page to send the form again. It takes effect once, however often you send it."
-	case passing(err) && r.URL.Path == "/cluster":
-		advice += " " + r.withoutMajority()
-	case passing(err) && r.h.screens[r.URL.Path].load != nil:
+	case isTransient(err) && r.URL.Path == "/cluster":
+		advice += " " + r.noQuorumAdvice()
+	case isTransient(err) && r.h.screens[r.URL.Path].load != nil:
 		r.w.Header().Set("Refresh", "2")
 		advice = "This page tries again by itself."
 	case r.Method == http.MethodPost && code == http.StatusBadRequest:
@@ -98,13 +98,13 @@ func replyTo(err error) reply {
 	if r := reasonOf(err); r == hizov1.ReasonUnauthenticated {
 		return reply{Problem: "Your session has ended. Log in again in another tab: what you have typed here stays.", Reason: r}
 	}
-	return reply{Problem: sentence(err), Reason: reasonOf(err), Again: passing(err)}
+	return reply{Problem: errorMessage(err), Reason: reasonOf(err), Again: isTransient(err)}
 }
 
-func describe(err error) (code int, title, advice string) {
+func describeError(err error) (code int, title, advice string) {
 	switch c := statusOf(err).Code(); {
-	case passing(err), c == codes.Unavailable:
-		return http.StatusServiceUnavailable, "The cluster can't answer now", "Reload this page in a moment."
+	case isTransient(err), c == codes.Unavailable:
+		return http.StatusServiceUnavailable, "The cluster is unavailable", "Reload this page in a moment."
 	case c == codes.Unauthenticated:
 		return http.StatusForbidden, "You are not logged in", "Log in, and try again."
 	case c == codes.PermissionDenied:

@@ -21,7 +21,7 @@ var files embed.FS
 
 func parseTemplates() *template.Template {
 	return template.Must(template.New("").Funcs(template.FuncMap{
-		"link": link, "command": command, "join": strings.Join, "sentence": sentence,
+		"link": link, "command": command, "join": strings.Join, "errorMessage": errorMessage,
 		"identityCommand": identityCommand,
 		"requestID":       func() string { return uuid.Must(uuid.NewV7()).String() },
 		"unix":            func(n any) time.Time { return time.Unix(reflect.ValueOf(n).Int(), 0).UTC() },
@@ -37,7 +37,7 @@ func (h *handler) render(name string, data any) (template.HTML, error) {
 	return template.HTML(b.String()), err
 }
 
-// layoutView is what stands around every screen.
+// layoutView is the data of the layout that surrounds every screen.
 type layoutView struct {
 	Page  page
 	Body  template.HTML
@@ -53,14 +53,14 @@ type menuItem struct {
 	Current       bool
 }
 
-// menu returns the screens that the person's roles have a use for.
+// menu returns the navigation entries for the user's roles.
 func (r *request) menu() (items []menuItem) {
 	here := r.URL.Path
 	if here == "/find" {
 		here = "/" + r.get("kind")
 	}
 	add := func(text, address, screen string, roles ...string) {
-		if len(roles) == 0 || r.has(roles...) {
+		if len(roles) == 0 || r.hasRole(roles...) {
 			items = append(items, menuItem{text, address, r.URL.Path == screen || screen != "/" && strings.HasPrefix(here, screen)})
 		}
 	}
@@ -94,7 +94,8 @@ func (r *request) writePage(code int, name string, p page) error {
 	return nil
 }
 
-// link returns an address of our own. path is a constant. pairs are names and values of the query; empty values are left out.
+// link returns a local URL. path must be a constant. pairs are the names and values of query
+// parameters; empty values are left out.
 func link(path string, pairs ...string) string {
 	query := url.Values{}
 	for i := 0; i+1 < len(pairs); i += 2 {
@@ -105,7 +106,8 @@ func link(path string, pairs ...string) string {
 	return path + queryOf(query)
 }
 
-// queryOf leaves slashes as they are, so that a name reads as on the command line.
+// queryOf encodes a query but leaves slashes unescaped, so that names look as they do on the
+// command line.
 func queryOf(query url.Values) string {
 	if len(query) == 0 {
 		return ""
@@ -115,23 +117,26 @@ func queryOf(query url.Values) string {
 
 var plainWord = regexp.MustCompile(`^[\w@%+:,./-][\w@%+=:,./-]*$`)
 
-// shellQuotes puts backslashes outside the quotes too, because fish reads them inside.
+// shellQuotes escapes text for single quotes. Backslashes go outside the quotes too, because fish
+// interprets them inside.
 var shellQuotes = strings.NewReplacer(`'`, `'\''`, `\`, `'\\'`)
 
-// visible replaces a character that a person can't see. No quote stops a terminal from taking a control character as a key.
-func visible(c rune) rune {
+// replaceInvisible replaces a non-printing character. Quoting is not enough: a terminal treats a
+// pasted control character as a keystroke.
+func replaceInvisible(c rune) rune {
 	if !unicode.IsGraphic(c) && c != '\n' {
 		return unicode.ReplacementChar
 	}
 	return c
 }
 
-// command returns a command for a POSIX shell. People paste it, so stored text and text from a link must stay one argument each.
+// command formats a command for a POSIX shell. Users paste it, so each argument is quoted: it may
+// come from stored text or from a link.
 func command(start string, args ...string) string {
 	words := []string{start}
 	for _, arg := range args {
 		if !plainWord.MatchString(arg) {
-			arg = "'" + shellQuotes.Replace(strings.Map(visible, arg)) + "'"
+			arg = "'" + shellQuotes.Replace(strings.Map(replaceInvisible, arg)) + "'"
 		}
 		words = append(words, arg)
 	}

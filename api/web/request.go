@@ -13,34 +13,35 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// requestField is the field of each form that holds its request id.
+// requestField is the form field that holds the request ID.
 const requestField = "request-id"
 
-// request is a request of a browser, with what a screen needs to call the services.
+// request is a browser's HTTP request, plus what a screen needs to call the services.
 type request struct {
 	*http.Request
 	h    *handler
 	w    http.ResponseWriter
 	conn grpc.ClientConnInterface
-	ctx  context.Context        // for calls: has the session and the form's request id
+	ctx  context.Context        // for RPCs; carries the session and the form's request ID
 	id   uuid.UUID              // the form's request id; zero without one
 	me   *hizov1.WhoAmIResponse // nil without a login
-	live bool                   // an open screen is being brought up to date; no person has done anything
+	live bool                   // a live update of an open screen, not a user action
 
-	// unattended requests do not extend the session. They include those that need no login, which another site's link can set off.
+	// unattended requests do not extend the session. They include requests that need no login,
+	// because a link on another site can trigger those.
 	unattended bool
 }
 
 // newRequest returns a request even with an error, so that the error can be shown.
 func (h *handler) newRequest(w http.ResponseWriter, in *http.Request) (*request, error) {
 	r := &request{Request: in, h: h, w: w, conn: h.conn, ctx: in.Context()}
-	// A multipart form could put values into temporary files.
+	// Parsing a multipart form could write values to temporary files.
 	if strings.Contains(strings.ToLower(in.Header.Get("Content-Type")), "multipart/") || in.ParseForm() != nil {
 		return r, invalid("The request is too large or malformed. Use the command line for large values.")
 	}
 	r.live = in.Method == http.MethodGet && in.Header.Get("Accept") == "text/event-stream"
 	md := r.credentials()
-	if id, err := uuid.Parse(in.PostForm.Get(requestField)); err == nil { // a GET has none, so the gate lets it change nothing
+	if id, err := uuid.Parse(in.PostForm.Get(requestField)); err == nil { // a GET has none, so the gate rejects its mutations
 		r.id = id
 		md.Set(hizov1.MetaRequestID, id.String())
 	}
@@ -48,20 +49,22 @@ func (h *handler) newRequest(w http.ResponseWriter, in *http.Request) (*request,
 	return r, nil
 }
 
-// get returns a field of the form or of the query, without the space around it.
+// get returns a form field or query parameter, without surrounding white space.
 func (r *request) get(name string) string { return strings.TrimSpace(r.Form.Get(name)) }
 
-// has reports whether the person has one of the roles. It chooses what to offer. The gate decides what is allowed.
-func (r *request) has(roles ...string) bool {
+// hasRole reports whether the user has one of the roles. It only selects what the UI shows; the
+// gate enforces permissions.
+func (r *request) hasRole(roles ...string) bool {
 	return slices.ContainsFunc(r.me.GetRoles(), func(role string) bool { return slices.Contains(roles, role) })
 }
 
-// scripted reports whether the script asks, which takes a reply instead of a page.
-func (r *request) scripted() bool { return r.Header.Get("Accept") == "application/json" }
+// wantsJSON reports whether the request comes from the script, which expects a reply instead of a
+// page.
+func (r *request) wantsJSON() bool { return r.Header.Get("Accept") == "application/json" }
 
-// onward answers with a small page that goes on to an address of our own. After a redirect the browser would still hold back the
-// session's cookie, if the visit began at another site.
-func (r *request) onward(address string) error {
+// navigateTo responds with a small page that loads a local URL. A redirect would not work: if the
+// navigation began at another site, the browser would still withhold the SameSite session cookie.
+func (r *request) navigateTo(address string) error {
 	r.w.Header().Set("Refresh", "0; url="+address)
 	return r.writePage(http.StatusOK, "onward", page{Title: "One moment", Data: address})
 }

@@ -1,8 +1,8 @@
 package web
 
-// routes adds all screens and their actions.
+// routes registers all screens and their actions.
 func (h *handler) routes() {
-	h.doorRoutes()
+	h.loginRoutes()
 	h.secretRoutes()
 	h.pipelineRoutes()
 	h.ssoRoutes()

@@ -7,49 +7,50 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// screen is a page that answers one question. Loading it changes nothing.
+// screen is one page of the web UI. Loading it has no side effects.
 type screen struct {
 	template string
 	load     func(*request) (page, error)
-	live     bool // the elements with data-live follow the cluster; see live.go
+	live     bool // elements with data-live update automatically; see live.go
 	public   bool // needs no login
 }
 
 // page is what a screen shows.
 type page struct {
 	Title    string
-	Question string   // that the screen answers
-	Commands []string // that do the same on the command line
+	Question string   // the subtitle
+	Commands []string // the CLI equivalents
 	Data     any      // for the screen's template
-	Script   string   // a further file of assets/
+	Script   string   // an additional script in assets/
 }
 
-// screen adds a screen. Its address serves the page, the same as a tree for the script, and the stream of its changes.
+// screen registers a screen. Depending on the Accept header, its path serves HTML, a JSON tree for
+// the script, or a stream of changes.
 func (h *handler) screen(path string, s screen) {
 	h.screens[path] = s
 	pattern := "GET " + path
 	if strings.HasSuffix(path, "/") {
 		pattern += "{$}"
 	}
-	h.raw(pattern, func(_ http.ResponseWriter, r *request) error {
-		if fromElsewhere(r.Request) && !s.public { // a screen is on record in the person's name, so the person decides
+	h.handleRaw(pattern, func(_ http.ResponseWriter, r *request) error {
+		if isCrossOrigin(r.Request) && !s.public { // a view is audited under the user's name, so ask for a click first
 			return r.writePage(http.StatusOK, "linked", page{Title: "Open this screen?", Data: path + queryOf(r.URL.Query())})
 		}
-		r.unattended = r.live || s.public && !r.scripted()
+		r.unattended = r.live || s.public && !r.wantsJSON()
 		if r.live {
 			return r.stream(s)
 		}
-		if err := r.identify(); err != nil && !s.public {
-			return r.turnAway(err)
+		if err := r.authenticate(); err != nil && !s.public {
+			return r.redirectToLogin(err)
 		}
 		p, err := s.load(r)
 		if err != nil {
 			return err
 		}
-		if !r.scripted() {
+		if !r.wantsJSON() {
 			return r.writePage(http.StatusOK, s.template, p)
 		}
-		root, err := h.parsed(s.template, p.Data)
+		root, err := h.renderTree(s.template, p.Data)
 		if err == nil {
 			r.writeReply(reply{Tree: childrenOf(root)})
 		}
@@ -57,12 +58,13 @@ func (h *handler) screen(path string, s screen) {
 	})
 }
 
-// turnAway answers a person whom the cluster does not recognise. The door says why.
-func (r *request) turnAway(err error) error {
+// redirectToLogin sends the browser to the login page if err means that there is no valid session,
+// or that the node is sealed or uninitialized. Otherwise, and for the script, it returns err.
+func (r *request) redirectToLogin(err error) error {
 	switch reason := reasonOf(err); {
-	case r.scripted():
+	case r.wantsJSON():
 	case reason == hizov1.ReasonUnauthenticated, reason == hizov1.ReasonSealed, reason == hizov1.ReasonNotInitialised:
-		http.Redirect(r.w, r.Request, "/door", http.StatusSeeOther)
+		http.Redirect(r.w, r.Request, "/login", http.StatusSeeOther)
 		return nil
 	}
 	return err

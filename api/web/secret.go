@@ -13,7 +13,7 @@ func (h *handler) secretRoutes() {
 	h.screen("/secret", screen{template: "secret", load: loadSecret, live: true})
 	for path, do := range map[string]func(*request, name.Resource) (outcome, error){
 		"reveal": secretReveal, "set": secretSet, "rotate": secretRotate, "pause": secretPause, "resume": secretResume,
-		"grant": secretGrant, "take": secretTakeAway, "draft": secretTryDraft, "policy": secretPutPolicy,
+		"grant": secretGrant, "take": secretRevokeAccess, "draft": secretDryRunPolicy, "policy": secretPutPolicy,
 		"preview": secretPreview, "version": secretChangeVersion,
 	} {
 		h.action("/secret/"+path, action{do: func(r *request) (outcome, error) {
@@ -26,7 +26,8 @@ func (h *handler) secretRoutes() {
 	}
 }
 
-// secretView is the screen Secret. A part that could not be read has its error, and the rest stands.
+// secretView is the data of the Secret screen. Each section has its own error, so that one failure
+// does not hide the others.
 type secretView struct {
 	Name     string
 	Engineer bool
@@ -38,7 +39,7 @@ type secretView struct {
 	Consumers    *hizov1.ListConsumersResponse
 	ConsumersErr error
 
-	// These are not live: reading them costs too much, or needs a record.
+	// These are not updated live, because loading them is expensive or must be audited.
 	Fields    *hizov1.FieldsResponse
 	FieldsErr error
 	Access    *hizov1.WhoCanResponse
@@ -52,10 +53,10 @@ func loadSecret(r *request) (page, error) {
 	if err != nil {
 		return page{}, err
 	}
-	v := &secretView{Name: of.String(), Engineer: r.has("SecurityEngineer")}
+	v := &secretView{Name: of.String(), Engineer: r.hasRole("SecurityEngineer")}
 	secrets := hizov1.NewSecretServiceClient(r.conn)
 	if v.Versions, err = secrets.Versions(r.ctx, &hizov1.VersionsRequest{Vault: of.Vault, Path: of.Path}); err != nil {
-		// A rotation may exist before the first version, and may be failing to make it.
+		// A rotation may exist before the first version, and may be failing to create it.
 		if reasonOf(err) == hizov1.ReasonNotFound && v.Engineer {
 			v.loadRotation(r, of)
 		}
@@ -104,7 +105,7 @@ type secretStep struct {
 	Done, Current bool
 }
 
-// Steps are those of the attempt under way, or else of the last one if it has finished.
+// Steps returns the progress of the running attempt, or else of the last one if it finished.
 func (v *secretView) Steps() []secretStep {
 	steps := []secretStep{
 		{stage: "requested", Text: "Make a value"}, {stage: "staged", Text: "Set it at the server"}, {stage: "applied", Text: "Log in with it"},
@@ -117,7 +118,7 @@ func (v *secretView) Steps() []secretStep {
 	return steps
 }
 
-// Moved counts the consumers that are alive, and those of them that use the current version.
+// Moved counts the active consumers, and those of them that use the current version.
 func (v *secretView) Moved() (n struct{ Current, Alive int }) {
 	for _, c := range v.Consumers.GetConsumers() {
 		if !c.Stale {
@@ -129,12 +130,13 @@ func (v *secretView) Moved() (n struct{ Current, Alive int }) {
 	return n
 }
 
-// Waiting reports whether the old value stays valid for the sake of consumers.
+// Waiting reports whether the rotation keeps the old value valid because consumers still use it.
 func (v *secretView) Waiting() bool {
 	return v.Rotation.GetStage() == "promoted" && v.Rotation.GetWaitForConsumers() && len(v.Rotation.GetLagging()) > 0
 }
 
-// RotationCommands set up a rotation. A secret does not say which kind of server it belongs to.
+// RotationCommands returns an example command to set up a rotation for each kind of server, because
+// the secret's kind is unknown.
 func (v *secretView) RotationCommands() map[string]string {
 	set := command("hizo rotation set", v.Name, "--every", "720h", "--wait-for-consumers", "--target")
 	commands := map[string]string{"No server: a random value": set + " generated --field FIELD"}

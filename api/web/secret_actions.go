@@ -22,7 +22,7 @@ func secretVersion(r *request) (uint32, error) {
 	return uint32(n), nil
 }
 
-// textArea reads a text area. Browsers send its line ends as CR LF.
+// textArea returns the value of a textarea, with the browser's CR LF converted to LF.
 func textArea(r *request, field string) string {
 	return strings.ReplaceAll(r.PostFormValue(field), "\r\n", "\n")
 }
@@ -65,7 +65,7 @@ func secretSet(r *request, of name.Resource) (outcome, error) {
 	return outcomeOf(err, "Stored as version %d. The other fields are unchanged.", put.GetVersion())
 }
 
-// outcomeOf is the outcome of an action with one call.
+// outcomeOf returns err if it is not nil, and otherwise an outcome with a formatted message.
 func outcomeOf(err error, format string, args ...any) (outcome, error) {
 	if err != nil {
 		return outcome{}, err
@@ -96,8 +96,8 @@ func secretGrant(r *request, of name.Resource) (outcome, error) {
 	return pipelineSet(r, p, &hizov1.PipelineVariable{Name: r.get("variable"), Reference: name.Reference{Resource: of, Field: r.get("field")}.String()})
 }
 
-// secretTakeAway ends one path of access.
-func secretTakeAway(r *request, _ name.Resource) (_ outcome, err error) {
+// secretRevokeAccess removes one source of access: a role, a policy or a pipeline's variables.
+func secretRevokeAccess(r *request, _ name.Resource) (_ outcome, err error) {
 	switch by := r.get("by"); r.get("kind") {
 	case "role":
 		_, err = hizov1.NewIdentityServiceClient(r.conn).RevokeRole(r.ctx, &hizov1.RoleRequest{Role: by, Name: r.get("principal")})
@@ -111,10 +111,10 @@ func secretTakeAway(r *request, _ name.Resource) (_ outcome, err error) {
 	default:
 		err = invalid("Choose a role, a policy or a pipeline.")
 	}
-	return outcomeOf(err, "Taken away. Whoever was given the value still knows it, until you rotate it.")
+	return outcomeOf(err, "Taken away. Anyone who was given the value still knows it, until you rotate it.")
 }
 
-// secretDraft is a policy that was tried.
+// secretDraft is the result of a dry run of a policy.
 type secretDraft struct {
 	Name, Policy, Text string
 	Replaces           bool
@@ -122,7 +122,7 @@ type secretDraft struct {
 	More               bool
 }
 
-func secretTryDraft(r *request, of name.Resource) (outcome, error) {
+func secretDryRunPolicy(r *request, of name.Resource) (outcome, error) {
 	d, policies := secretDraft{Name: of.String(), Policy: r.get("policy"), Text: textArea(r, "text")}, hizov1.NewPolicyServiceClient(r.conn)
 	who, err := policies.Who(r.ctx, &hizov1.WhoCanRequest{Resource: d.Name, DraftName: d.Policy, DraftText: d.Text})
 	if err != nil {
@@ -142,8 +142,8 @@ func secretPutPolicy(r *request, _ name.Resource) (outcome, error) {
 	return outcomeOf(err, "The policy %s is in force.", p.GetName())
 }
 
-// secretHits says whom a change of a version concerns.
-type secretHits struct {
+// versionImpact lists who is affected if a version is deleted, restored or destroyed.
+type versionImpact struct {
 	Name, Change string
 	Version      uint32
 	Current      bool
@@ -172,15 +172,15 @@ func secretPreview(r *request, of name.Resource) (outcome, error) {
 	if err != nil {
 		return outcome{}, err
 	}
-	hits := secretHits{Name: of.String(), Change: r.get("change"), Version: version, Current: version == versions.Current, More: who.Omitted > 0 || users.Next != ""}
-	hits.Consumers = slices.DeleteFunc(users.Consumers, func(c *hizov1.ListConsumersResponse_Consumer) bool { return c.Version != version })
-	hits.Paths = slices.DeleteFunc(who.Paths, func(p *hizov1.AccessPath) bool {
+	impact := versionImpact{Name: of.String(), Change: r.get("change"), Version: version, Current: version == versions.Current, More: who.Omitted > 0 || users.Next != ""}
+	impact.Consumers = slices.DeleteFunc(users.Consumers, func(c *hizov1.ListConsumersResponse_Consumer) bool { return c.Version != version })
+	impact.Paths = slices.DeleteFunc(who.Paths, func(p *hizov1.AccessPath) bool {
 		return p.Kind == "role" || len(p.References) > 0 && !slices.ContainsFunc(p.References, func(text string) bool {
 			ref, _ := name.ParseGrant(text)
 			return cmp.Or(uint32(ref.Version), versions.Current) == version
 		})
 	})
-	return outcome{Block: "secret-preview", Data: hits}, nil
+	return outcome{Block: "secret-preview", Data: impact}, nil
 }
 
 func secretChangeVersion(r *request, of name.Resource) (outcome, error) {

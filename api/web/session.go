@@ -16,16 +16,18 @@ func (h *handler) sessionRoutes() {
 	h.action("/logout", action{do: logOut, public: true})
 }
 
-// session returns the cookie's token, or "". SameSite lets a neighbour in the company's domain send the cookie, but it does not count.
+// session returns the token in the session cookie, or "". It ignores the cookie in cross-origin
+// requests, because SameSite still lets sibling subdomains send it.
 func (r *request) session() string {
 	c, err := r.Cookie(sessionCookie)
-	if err != nil || fromElsewhere(r.Request) {
+	if err != nil || isCrossOrigin(r.Request) {
 		return ""
 	}
 	return c.Value
 }
 
-// credentials returns what the browser has sent to prove who asks.
+// credentials returns the session token, reason and passkey credential of the request as gRPC
+// metadata.
 func (r *request) credentials() metadata.MD {
 	md := metadata.MD{}
 	if token := r.session(); token != "" {
@@ -39,8 +41,9 @@ func (r *request) credentials() metadata.MD {
 	return md
 }
 
-// identify sets r.me. What a person does extends the session; a live screen does not.
-func (r *request) identify() (err error) {
+// authenticate validates the session and sets r.me. User actions extend the session; live updates
+// do not.
+func (r *request) authenticate() (err error) {
 	if r.session() == "" {
 		return errNoSession
 	}
@@ -56,7 +59,7 @@ func (r *request) clearSession() {
 	http.SetCookie(r.w, &http.Cookie{Name: sessionCookie, MaxAge: -1, Path: "/", Secure: true, HttpOnly: true, SameSite: http.SameSiteStrictMode})
 }
 
-// ceremonyOf returns the use of a passkey that an error asks for, or nil.
+// ceremonyOf returns the WebAuthn ceremony that err asks for, or nil.
 func ceremonyOf(err error) *ceremony {
 	var options map[string]any
 	switch {
@@ -70,7 +73,7 @@ func ceremonyOf(err error) *ceremony {
 
 func logIn(r *request) (outcome, error) {
 	login, err := hizov1.NewAuthServiceClient(r.conn).Login(r.ctx, &hizov1.LoginRequest{User: r.get("user"), Password: []byte(r.PostFormValue("password"))})
-	if reason := reasonOf(err); passing(err) || reason == hizov1.ReasonRateLimited || reason == hizov1.ReasonSealed || reason == hizov1.ReasonLevel {
+	if reason := reasonOf(err); isTransient(err) || reason == hizov1.ReasonRateLimited || reason == hizov1.ReasonSealed || reason == hizov1.ReasonLevel {
 		return outcome{}, err
 	}
 	if err != nil {
@@ -80,11 +83,12 @@ func logIn(r *request) (outcome, error) {
 	return outcome{Go: "/"}, nil
 }
 
-// logOut also succeeds if the session has ended, for example by an earlier try whose answer was lost.
+// logOut also succeeds if the session is already gone, for example after an earlier attempt whose
+// response was lost.
 func logOut(r *request) (outcome, error) {
 	if _, err := hizov1.NewAuthServiceClient(r.conn).Logout(r.ctx, &hizov1.LogoutRequest{}); err != nil && reasonOf(err) != hizov1.ReasonUnauthenticated {
 		return outcome{}, err
 	}
 	r.clearSession()
-	return outcome{Go: "/door"}, nil
+	return outcome{Go: "/login"}, nil
 }

@@ -11,31 +11,33 @@ import (
 )
 
 const (
-	ssoCookie     = "__Host-sso-" // and the state: one cookie for each login, because people use several tabs
-	ssoLinkCookie = "__Host-link" // takes the code of a link from the form to the start of the login
-	maxSSOCookies = 5             // more would fill the headers of all requests
+	ssoCookie     = "__Host-sso-" // plus the state: one cookie per login, because users open several tabs
+	ssoLinkCookie = "__Host-link" // carries a link's code from the form to the start of the login
+	maxSSOCookies = 5             // more would bloat the headers of every request
 )
 
 func (h *handler) ssoRoutes() {
-	h.raw("GET /sso/start", startSSO)
-	h.raw("GET /sso/callback", finishSSO)
+	h.handleRaw("GET /sso/start", startSSO)
+	h.handleRaw("GET /sso/callback", finishSSO)
 	h.action("/sso/bind", action{do: bindSSO, public: true})
-	// The content policy stops a form whose redirects lead to another site. This page ends the form's redirects.
-	h.raw("GET /sso/onward", func(_ http.ResponseWriter, r *request) error {
-		if fromElsewhere(r.Request) {
-			return r.onward("/door")
+	// The Content Security Policy blocks a form that redirects to another site. This page breaks
+	// the form's redirect chain.
+	h.handleRaw("GET /sso/onward", func(_ http.ResponseWriter, r *request) error {
+		if isCrossOrigin(r.Request) {
+			return r.navigateTo("/login")
 		}
-		return r.onward("/sso/start")
+		return r.navigateTo("/sso/start")
 	})
 }
 
-// ssoOffered reports whether there is an identity provider. It leaves no record.
+// ssoOffered reports whether an identity provider is configured. The call is not audited.
 func ssoOffered(r *request) bool {
-	answer, _ := hizov1.NewSSOServiceClient(r.conn).GetSSOStatus(r.Context(), &hizov1.GetSSOStatusRequest{})
-	return answer.GetEnabled()
+	resp, _ := hizov1.NewSSOServiceClient(r.conn).GetSSOStatus(r.Context(), &hizov1.GetSSOStatusRequest{})
+	return resp.GetEnabled()
 }
 
-// setLoginCookie sets a cookie that also comes back from the provider's site. An empty value deletes it.
+// setLoginCookie sets a SameSite=Lax cookie, which is also sent when the provider redirects back.
+// An empty value deletes it.
 func setLoginCookie(w http.ResponseWriter, name, value string) {
 	age := int(sso.Lifetime / time.Second)
 	if value == "" {
@@ -54,8 +56,8 @@ func bindSSO(r *request) (outcome, error) {
 }
 
 func startSSO(w http.ResponseWriter, r *request) error {
-	if fromElsewhere(r.Request) { // the provider may remember the person, and then another site's link would log in
-		return r.onward("/door")
+	if isCrossOrigin(r.Request) { // login CSRF: the provider may log the user in without asking
+		return r.navigateTo("/login")
 	}
 	req := &hizov1.BeginSSORequest{}
 	if c, err := r.Cookie(ssoLinkCookie); err == nil {
@@ -80,7 +82,8 @@ func startSSO(w http.ResponseWriter, r *request) error {
 	return nil
 }
 
-// finishSSO reads only state and code. Anybody can write the rest of the address: error texts, for example, or where to go next.
+// finishSSO handles the provider's callback. It reads only state and code, because an attacker can
+// forge the other parameters, such as error texts or a redirect target.
 func finishSSO(w http.ResponseWriter, r *request) error {
 	state := r.get("state")
 	c, err := r.Cookie(ssoCookie + state)
@@ -89,7 +92,7 @@ func finishSSO(w http.ResponseWriter, r *request) error {
 	}
 	setLoginCookie(w, c.Name, "")
 	login, err := hizov1.NewSSOServiceClient(r.conn).LoginBrowser(r.ctx, &hizov1.LoginBrowserRequest{Ticket: c.Value, State: state, Code: r.get("code")})
-	if passing(err) { // the code may have been redeemed
+	if isTransient(err) { // the code may have been redeemed
 		w.Header().Set("Connection", "close")
 		return invalid("The cluster could not finish this login. Log in again.")
 	}
@@ -97,5 +100,5 @@ func finishSSO(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	r.setSession(login.GetToken())
-	return r.onward("/")
+	return r.navigateTo("/")
 }

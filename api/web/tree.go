@@ -8,10 +8,11 @@ import (
 	"golang.org/x/net/html/atom"
 )
 
-// The content policy lets no script parse HTML. So the server parses what its own templates have made, and sends the result.
+// The Content Security Policy forbids scripts to parse HTML. The server therefore parses the output
+// of its templates, and sends the script a JSON tree.
 
-// parsed renders a template, and returns an element that has the result as its children.
-func (h *handler) parsed(name string, data any) (*html.Node, error) {
+// renderTree renders a template, and returns an element that has the result as its children.
+func (h *handler) renderTree(name string, data any) (*html.Node, error) {
 	text, err := h.render(name, data)
 	if err != nil {
 		return nil, err
@@ -31,7 +32,7 @@ func treeOf(n *html.Node) []any {
 		attributes[a.Key] = a.Val
 	}
 	if attributes["name"] == requestField {
-		delete(attributes, "value") // would differ each time; the script makes its own
+		delete(attributes, "value") // differs in each render; the script generates its own
 	}
 	return append([]any{n.Data, attributes}, childrenOf(n)...)
 }

@@ -1,8 +1,10 @@
-// Package web is Hizo's web page. It renders what the services answer and turns forms into calls. It decides nothing and keeps
-// nothing, so each request has the decisions, audit records and limits of the calls that it becomes.
+// Package web is Hizo's web UI. It renders the responses of the services, and turns forms into
+// RPCs. It is stateless and makes no access decisions: authorization, auditing and limits are those
+// of the RPCs.
 //
-// A node may die at any moment. The session is a token of the cluster, each form has a request id, and a live screen begins with its
-// whole state. So the browser only has to ask another node again. DESIGN.md has the reasons.
+// A node may fail at any moment. The session is a cluster token, each form has a request ID, and a
+// live stream begins with the screen's whole state, so the browser can simply retry at another
+// node. See DESIGN.md.
 package web
 
 import (
@@ -16,9 +18,9 @@ import (
 	"google.golang.org/grpc"
 )
 
-// Options of the page.
+// Options configures the web UI.
 type Options struct {
-	Name   string       // host name of the page, without a port; requests for other names get 421
+	Name   string       // host name of the web UI, without a port; requests for other names get 421
 	Logger *slog.Logger // nil: nothing is logged
 }
 
@@ -28,7 +30,7 @@ const maxForm = 3 << 19
 const contentPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"form-action 'self'; base-uri 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
 
-// headers are on every answer, errors included.
+// headers are set on every response, including errors.
 var headers = map[string]string{
 	"Content-Security-Policy":      contentPolicy,
 	"Content-Type":                 "text/plain; charset=utf-8",
@@ -43,25 +45,26 @@ var headers = map[string]string{
 
 type handler struct {
 	Options
-	conn      grpc.ClientConnInterface
-	mux       *http.ServeMux
-	origins   http.CrossOriginProtection
-	templates *template.Template
-	screens   map[string]screen // by path
-	renders   chan struct{}     // places for live screens that are being rendered
-	doors     chan struct{}     // the same for strangers, so that nobody with a login waits for them
+	conn          grpc.ClientConnInterface
+	mux           *http.ServeMux
+	origins       http.CrossOriginProtection
+	templates     *template.Template
+	screens       map[string]screen // by path
+	renders       chan struct{}     // semaphore for rendering live screens
+	publicRenders chan struct{}     // the same for public screens, so that they cannot delay logged-in users
 }
 
-// New returns the page. conn must call as the client of the request whose context it is given, and keep the values of that context.
+// New returns the handler of the web UI. conn must make each call on behalf of the HTTP client
+// whose request context it gets, and must preserve that context's values.
 func New(conn grpc.ClientConnInterface, o Options) http.Handler {
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	h := &handler{
 		Options: o, conn: conn, mux: http.NewServeMux(), templates: parseTemplates(),
-		screens: map[string]screen{}, renders: make(chan struct{}, maxRenders), doors: make(chan struct{}, 1),
+		screens: map[string]screen{}, renders: make(chan struct{}, maxRenders), publicRenders: make(chan struct{}, 1),
 	}
 	h.assetRoutes()
 	h.routes()
-	h.raw("/", func(http.ResponseWriter, *request) error { return errNoPage })
+	h.handleRaw("/", func(http.ResponseWriter, *request) error { return errNoPage })
 	return h
 }
 
@@ -72,7 +75,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case !strings.EqualFold((&url.URL{Host: r.Host}).Hostname(), h.Name):
 		http.Error(w, "This is not the name of this page.", http.StatusMisdirectedRequest)
-	case h.origins.Check(r) != nil, fromElsewhere(r) && !isPageLoad(r):
+	case h.origins.Check(r) != nil, isCrossOrigin(r) && !isPageLoad(r):
 		http.Error(w, "Other sites may only link to this page.", http.StatusForbidden)
 	default:
 		r.Body = http.MaxBytesReader(w, r.Body, maxForm)
@@ -80,20 +83,23 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// fromElsewhere reports whether another origin has caused a request. A neighbour in the company's domain is another origin too.
-func fromElsewhere(r *http.Request) bool {
+// isCrossOrigin reports whether another origin caused the request. A sibling subdomain counts as
+// another origin.
+func isCrossOrigin(r *http.Request) bool {
 	site := r.Header.Get("Sec-Fetch-Site")
 	return site == "cross-site" || site == "same-site"
 }
 
-// isPageLoad reports whether the person will see the answer in a tab of its own: not in a frame, and not fetched ahead.
+// isPageLoad reports whether the request is a top-level navigation, as opposed to a frame or a
+// prefetch.
 func isPageLoad(r *http.Request) bool {
 	return r.Method == http.MethodGet && r.Header.Get("Sec-Fetch-Mode") == "navigate" &&
 		r.Header.Get("Sec-Fetch-Dest") == "document" && r.Header.Get("Sec-Purpose") == ""
 }
 
-// raw adds a route that writes its answer itself, and checks no login. An error becomes the error page.
-func (h *handler) raw(pattern string, serve func(http.ResponseWriter, *request) error) {
+// handleRaw registers a handler that writes its own response. It does not check the session. If
+// serve returns an error, the error page is shown.
+func (h *handler) handleRaw(pattern string, serve func(http.ResponseWriter, *request) error) {
 	h.mux.HandleFunc(pattern, func(w http.ResponseWriter, in *http.Request) {
 		r, err := h.newRequest(w, in)
 		if err == nil {

@@ -101,7 +101,7 @@ clients: {listen: '127.0.0.1:%[3]d'}, web: {listen: '127.0.0.1:%[4]d', name: hiz
 			}
 		},
 	}}
-	if _, err := browser.Get("https://hizo.example/door"); err == nil {
+	if _, err := browser.Get("https://hizo.example/login"); err == nil {
 		t.Fatal("the web UI responds without a certificate")
 	}
 	const sign = "openssl x509 -req -in web.csr -CA ca.pem -CAkey ca.key -copy_extensions copy -out web.pem -set_serial "
@@ -110,14 +110,14 @@ clients: {listen: '127.0.0.1:%[3]d'}, web: {listen: '127.0.0.1:%[4]d', name: hiz
 		serial int64
 	}{{sign + "1", 1}, {"cp ca.pem web.pem", 1}, {sign + "2", 2}, {"rm web.pem", 2}} {
 		sh(step.script)
-		got, err := browser.Get("https://hizo.example/door")
+		got, err := browser.Get("https://hizo.example/login")
 		must(err)
 		got.Body.Close()
 		if serial := got.TLS.PeerCertificates[0].SerialNumber.Int64(); got.StatusCode != http.StatusOK || got.ProtoMajor != 2 || serial != step.serial {
 			t.Errorf("after %s: %s %s with certificate %d", step.script, got.Proto, got.Status, serial)
 		}
 	}
-	plain, err := browser.Get("http://hizo.example/door")
+	plain, err := browser.Get("http://hizo.example/login")
 	must(err)
 	plain.Body.Close()
 	if plain.StatusCode != http.StatusBadRequest {

@@ -9,11 +9,12 @@ import (
 	"time"
 )
 
-// canaryIn fails unless a text is in exactly these places of a tab. The page must also have no database, cache or service worker.
+// canaryIn fails unless a text is in exactly these locations of a tab. The page must also have no
+// database, cache or service worker.
 func canaryIn(p *Page, when, canary string, want ...string) {
 	p.t.Helper()
 	p.Until("true")
-	var places map[string]json.RawMessage
+	var locations map[string]json.RawMessage
 	p.Eval(`(async () => ({
 		page: document.body.outerHTML,
 		head: [document.head.outerHTML, name],
@@ -22,18 +23,18 @@ func canaryIn(p *Page, when, canary string, want ...string) {
 		addresses: [history.state, performance.getEntries().map(e => e.name)],
 		source: await (await fetch(location.href)).text(),
 		stores: [...await indexedDB.databases(), ...await caches.keys(), ...await navigator.serviceWorker.getRegistrations()].length,
-	}))()`, &places)
-	for place, method := range map[string]string{"history": "Page.getNavigationHistory", "cookies": "Network.getCookies"} {
+	}))()`, &locations)
+	for location, method := range map[string]string{"history": "Page.getNavigationHistory", "cookies": "Network.getCookies"} {
 		var content json.RawMessage
 		p.CDP(method, nil, &content)
-		places[place] = content
+		locations[location] = content
 	}
-	for place, content := range places {
-		if has := strings.Contains(string(content), canary); has != slices.Contains(want, place) {
-			p.t.Errorf("%s: the canary is in %q: %t", when, place, has)
+	for location, content := range locations {
+		if has := strings.Contains(string(content), canary); has != slices.Contains(want, location) {
+			p.t.Errorf("%s: the canary is in %q: %t", when, location, has)
 		}
 	}
-	if n := string(places["stores"]); n != "0" {
+	if n := string(locations["stores"]); n != "0" {
 		p.t.Errorf("%s: %s databases, caches or service workers", when, n)
 	}
 }

@@ -1,4 +1,4 @@
-// Package browser tests the web page in Chromium, against real clusters of three processes.
+// Package browser tests the web UI in Chromium, against real clusters of three processes.
 //
 // It imports nothing of Hizo. It builds the two programs, starts `hizod dev`, and prepares everything by the command line. HIZO_BIN
 // may name a directory that has the programs already.
@@ -35,12 +35,12 @@ func Full(t testing.TB) {
 	}
 }
 
-// patience limits each wait. It is far above the usual times, because the machine may be busy.
-const patience = 30 * time.Second
+// waitTimeout limits each wait. It is far above the usual times, because the machine may be busy.
+const waitTimeout = 30 * time.Second
 
 var (
 	work    string   // directory of this run
-	atExit  []func() // ends what the tests share
+	atExit  []func() // cleans up what the tests share
 	exiting sync.Mutex
 )
 
@@ -50,7 +50,7 @@ func onExit(f func()) {
 	atExit = append(atExit, f)
 }
 
-// Main runs the tests, and ends the shared cluster and browser.
+// Main runs the tests, and stops the shared cluster and browser.
 func Main(m *testing.M) {
 	var err error
 	if work, err = os.MkdirTemp("", "hizo-web-"); err != nil {
@@ -96,8 +96,8 @@ var programs = sync.OnceValues(func() (string, error) {
 
 // Cluster is a run of `hizod dev`.
 type Cluster struct {
-	URL  string // of the page, without a final slash
-	Link string // the one that `hizod dev` has printed
+	URL  string // of the web UI, without a final slash
+	Link string // the login link that `hizod dev` has printed
 	Dir  string
 
 	shared  bool
@@ -155,7 +155,7 @@ func (c *Cluster) start() (err error) {
 	}
 	var out []byte
 	link := regexp.MustCompile(`http://localhost:\d+/\S*`)
-	_ = retry(4*patience, func() error {
+	_ = retry(4*waitTimeout, func() error {
 		if out, _ = os.ReadFile(log); !link.Match(out) && !bytes.Contains(out, []byte("hizod: ")) {
 			return errors.New("not yet")
 		}
@@ -185,7 +185,7 @@ func (c *Cluster) start() (err error) {
 	}
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM([]byte(c.file("ca.pem")))
-	c.api = &http.Client{Timeout: patience, Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, ForceAttemptHTTP2: true}}
+	c.api = &http.Client{Timeout: waitTimeout, Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, ForceAttemptHTTP2: true}}
 	return nil
 }
 
@@ -251,7 +251,7 @@ func (c *Cluster) Hizo(t testing.TB, args ...string) string {
 }
 
 // Call calls a method such as "ClusterService/Status" at one node as admin, in JSON.
-func (c *Cluster) Call(node, method string, request, answer any) error {
+func (c *Cluster) Call(node, method string, request, response any) error {
 	body, err := json.Marshal(request)
 	if err != nil {
 		return err
@@ -269,7 +269,7 @@ func (c *Cluster) Call(node, method string, request, answer any) error {
 	if body, err = io.ReadAll(got.Body); err != nil || got.StatusCode != http.StatusOK {
 		return errors.Join(fmt.Errorf("%s: %s", method, body), err)
 	}
-	return json.Unmarshal(body, &answer)
+	return json.Unmarshal(body, &response)
 }
 
 type nodeStatus struct {
@@ -285,7 +285,7 @@ func (c *Cluster) status(node string) (st nodeStatus, err error) {
 // Leader waits for a leader and returns its name.
 func (c *Cluster) Leader(t testing.TB) (name string) {
 	t.Helper()
-	must(t, retry(patience, func() error {
+	must(t, retry(waitTimeout, func() error {
 		for name = range c.nodes {
 			if st, _ := c.status(name); st.Leader == name {
 				return nil
@@ -334,7 +334,7 @@ func (c *Cluster) restart(t testing.TB, name string) {
 	var err error
 	c.nodes[name].pid, err = c.hizod(c.home(name)+"/log", "server", "--config", c.home(name)+"/config.yaml")
 	must(t, err)
-	must(t, retry(patience, func() error {
+	must(t, retry(waitTimeout, func() error {
 		st, err := c.status(name)
 		if st.Sealed || st.Leader == "" {
 			return errors.Join(fmt.Errorf("%s has not come back", name), err)

@@ -29,11 +29,11 @@ func TestARowArrivesAndNothingMoves(t *testing.T) {
 	p.CDP("Emulation.setTimezoneOverride", object{"timezoneId": "Asia/Tokyo"}, nil)
 	p.Go("/")
 	p.Until(streamIsOpen)
-	const places = `JSON.stringify([...document.querySelectorAll(".card, .commands")].map(e => e.getBoundingClientRect()))`
-	before := p.read(places)
+	const positions = `JSON.stringify([...document.querySelectorAll(".card, .commands")].map(e => e.getBoundingClientRect()))`
+	before := p.read(positions)
 	refused.Eval(`Promise.all(Array.from({length: 10}, () => fetch("/secret?name=ml/db", {headers: {Accept: "application/json"}})))`, nil)
 	p.Wait("Refusals of user/" + refused.User)
-	if after := p.read(places); after != before {
+	if after := p.read(positions); after != before {
 		t.Errorf("the layout was %s, and is %s", before, after)
 	}
 	if title := p.read(`document.querySelector("#waiting time").title`); !strings.Contains(title, " um ") || !strings.Contains(title, "+9") {
@@ -41,7 +41,7 @@ func TestARowArrivesAndNothingMoves(t *testing.T) {
 	}
 }
 
-// The hard case: the change has committed, and the leader dies before the browser has the answer.
+// The hard case: the change has committed, and the leader dies before the browser has the response.
 func TestAFormAndAStreamSurviveTheLeader(t *testing.T) {
 	c := Shared(t)
 	c.Hizo(t, "vault", "create", "survivor")
@@ -53,9 +53,9 @@ func TestAFormAndAStreamSurviveTheLeader(t *testing.T) {
 	p.Eval(`{
 		const real = fetch;
 		fetch = async (address, options) => {
-			const answer = await real(address, options);
+			const response = await real(address, options);
 			if (options.body?.has("passkey") && !window.lose) await new Promise((_, reject) => window.lose = reject);
-			return answer;
+			return response;
 		};
 	}; true`, nil)
 	p.Type("css=#reveal [name=reason]", "half a thought")

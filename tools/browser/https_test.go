@@ -29,7 +29,7 @@ func turnOnHTTPS(t testing.TB, c *Cluster) *tls.Config {
 		config = regexp.MustCompile(`(?m)^( +)name: localhost:\d+(\s+certificate:.*)?`).ReplaceAll(config, []byte("${1}name: "+address+"\n${1}certificate: "+home+"/web.pem"))
 		must(t, os.WriteFile(home+"/config.yaml", config, 0o600))
 		var text []byte
-		must(t, retry(patience, func() error { // until the killed node has let go of its seal
+		must(t, retry(waitTimeout, func() error { // until the killed node has let go of its seal
 			text, err = exec.Command(c.bin+"/hizod", "web-request", "--config", home+"/config.yaml").Output()
 			return err
 		}))

@@ -43,7 +43,7 @@ func TestStopAnIdentity(t *testing.T) {
 	p.Wait("No lease is left")
 	p.Until(`document.querySelector('#given [data-key^="crawl/db@1"] .badge').innerText == "rotated"`)
 	p.Axe()
-	p.Shot("identity-stopped")
+	p.Screenshot("identity-stopped")
 
 	stop("Stop it again")
 	if runs := c.Hizo(t, "audit", "search", "--resource", "crawl/", "--action", "rotation.run"); strings.Count(runs, "without grace") != 1 {

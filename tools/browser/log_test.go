@@ -18,7 +18,7 @@ import (
 func auditorState(t *testing.T, c *Cluster) string {
 	t.Helper()
 	state := t.TempDir() + "/state.json"
-	must(t, retry(patience, func() error {
+	must(t, retry(waitTimeout, func() error {
 		_, err := c.Try("", "audit", "verify", "--trust", c.Dir+"/trust", "--state", state, "--min-signers", "3")
 		return err
 	}))
@@ -55,7 +55,7 @@ func TestLogShowsAndProves(t *testing.T) {
 	p.Click("Check the proof")
 	p.Wait("Proven: ")
 	p.Axe()
-	p.Shot("log-proof")
+	p.Screenshot("log-proof")
 
 	saved := func(link string) string {
 		file := t.TempDir() + "/saved"
@@ -118,7 +118,7 @@ func TestCheckerRefusesTamperedProofs(t *testing.T) {
 	must(t, err)
 	for _, sequence := range []int{0, size - 1, 5} {
 		proof = c.Hizo(t, "audit", "prove", fmt.Sprint(sequence), "--format", "json")
-		check("genuine", fmt.Sprintf("have signed record %d.", sequence), func(*evidence) {})
+		check("authentic", fmt.Sprintf("have signed record %d.", sequence), func(*evidence) {})
 	}
 	check("record", "not in the log", func(e *evidence) { e.Leaf[len(e.Leaf)-2] ^= 2 })
 	check("longer record", "no known format", func(e *evidence) { e.Leaf = append(e.Leaf, 0) })

@@ -44,7 +44,7 @@ func TestOperatorTasks(t *testing.T) {
 	}
 	others := map[string][]string{"n1": {"n2", "n3"}, "n2": {"n3", "n1"}, "n3": {"n1", "n2"}}[c.Leader(t)]
 
-	task(func() { p.Wait("One more node may fail") })
+	task(func() { p.Wait("Can tolerate 1 node failure") })
 	task(func() {
 		p.Wait("No backup was verified yet")
 		p.Click("Back up now")
@@ -55,8 +55,8 @@ func TestOperatorTasks(t *testing.T) {
 		}
 	})
 	task(func() {
-		p.Click("Hand the lead to " + others[0])
-		p.Wait("The lead was handed over")
+		p.Click("Transfer leadership to " + others[0])
+		p.Wait("Leadership was transferred")
 		awaitMember(p, others[0], "leader")
 		if got := c.Leader(t); got != others[0] {
 			t.Errorf("%s leads", got)
@@ -78,9 +78,9 @@ func TestOperatorTasks(t *testing.T) {
 	if *full {
 		changeMembers(t, c, p, fingerprint)
 	}
-	p.Wait("One more node may fail")
+	p.Wait("Can tolerate 1 node failure")
 	c.Kill(t, others[1])
-	p.Wait("No more node may fail")
+	p.Wait("The next node failure will lose quorum")
 	p.Wait("Bring back or replace: " + others[1])
 	task(func() {
 		p.Click("Seal the cluster")
@@ -103,11 +103,11 @@ func TestClusterWithoutMajority(t *testing.T) {
 	p := c.As(t, "Operator")
 	p.Allow("net::ERR_", "status of 503")
 	p.Click("Cluster")
-	p.Wait("One more node may fail")
+	p.Wait("Can tolerate 1 node failure")
 	c.Kill(t, "n2")
 	c.Kill(t, "n3")
 	p.Wait("Not known now")
-	p.WaitGone("may fail")
+	p.WaitGone("node failure")
 	p.await(func() error { // gossip takes some seconds to miss a node
 		if page := p.read(`fetch("/cluster").then(r => r.text())`); strings.Count(page, " is missing") != 2 {
 			return fmt.Errorf("the page does not name two nodes: %s", page)

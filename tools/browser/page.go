@@ -22,7 +22,7 @@ import (
 // chromium returns the context of the one browser.
 var chromium = sync.OnceValues(func() (context.Context, error) {
 	ctx, end := chromedp.NewExecAllocator(context.Background(), append(chromedp.DefaultExecAllocatorOptions[:],
-		chromedp.NoSandbox, chromedp.DisableGPU, chromedp.StartTimeout(4*patience), chromedp.UserDataDir(work+"/chromium"),
+		chromedp.NoSandbox, chromedp.DisableGPU, chromedp.StartTimeout(4*waitTimeout), chromedp.UserDataDir(work+"/chromium"),
 		chromedp.Flag("no-proxy-server", true), chromedp.Flag("lang", "en-GB"),
 		// Each window would otherwise draw its own address bar in further processes, which costs more than the page.
 		chromedp.Flag("disable-features", "Translate,WebUIOmniboxPopup,WebUIOmniboxAimPopup,WebUIOmniboxFullPopup,InitialWebUI,WebUIReloadButton,"+
@@ -44,8 +44,8 @@ var chromium = sync.OnceValues(func() (context.Context, error) {
 
 type object = map[string]any
 
-// Page is a tab. Its methods end the test when they fail. An error in the console fails the test too; Chromium reports
-// violations of the content policy there.
+// Page is a browser tab. Its methods fail the test on error. So does an error in the console, where
+// Chromium reports violations of the Content Security Policy.
 type Page struct {
 	User          string // "" unless the page is from Cluster.As
 	Authenticator string // id of the tab's virtual authenticator
@@ -91,7 +91,7 @@ func (c *Cluster) open(parent context.Context, t testing.TB, opts ...chromedp.Co
 		}
 	})
 	t.Cleanup(func() {
-		_ = p.eval("0", nil) // earlier messages arrive before the answer
+		_ = p.eval("0", nil) // earlier console messages arrive before the result
 		end()
 		reading.Wait()
 		for _, text := range p.errors {
@@ -108,7 +108,7 @@ func (c *Cluster) open(parent context.Context, t testing.TB, opts ...chromedp.Co
 			p.loading.Store(false)
 		}
 	}))
-	p.Look(1280, "light")
+	p.SetViewport(1280, "light")
 	p.CDP("Emulation.setFocusEmulationEnabled", object{"enabled": true}, nil)
 	p.CDP("WebAuthn.enable", nil, nil)
 	var made struct{ AuthenticatorID string }
@@ -124,13 +124,13 @@ func (c *Cluster) open(parent context.Context, t testing.TB, opts ...chromedp.Co
 func (p *Page) Allow(texts ...string) { p.allowed = append(p.allowed, texts...) }
 
 func (p *Page) call(method string, params, out any) error {
-	ctx, cancel := context.WithTimeout(p.ctx, 2*patience)
+	ctx, cancel := context.WithTimeout(p.ctx, 2*waitTimeout)
 	defer cancel()
-	var answer json.RawMessage
-	if err := chromedp.FromContext(ctx).Target.Call(ctx, method, params, &answer); err != nil {
+	var response json.RawMessage
+	if err := chromedp.FromContext(ctx).Target.Call(ctx, method, params, &response); err != nil {
 		return fmt.Errorf("%s: %w", method, err)
 	}
-	return json.Unmarshal(answer, &out)
+	return json.Unmarshal(response, &out)
 }
 
 // CDP sends a command of the Chrome DevTools Protocol. params and out may be nil.
@@ -162,10 +162,11 @@ func (p *Page) Eval(js string, out any) {
 	must(p.t, p.eval(js, out))
 }
 
-// await retries, also while the next page loads. A failure shows the page.
+// await retries try until it succeeds, even across page loads. On timeout, it fails the test and
+// prints the page.
 func (p *Page) await(try func() error) {
 	p.t.Helper()
-	if err := retry(patience, try); err != nil {
+	if err := retry(waitTimeout, try); err != nil {
 		var shown string
 		_ = p.eval(`location.href + "\n" + document.body.innerText.slice(0, 3000)`, &shown)
 		p.t.Fatalf("%v\nat %s", err, shown)
@@ -216,8 +217,8 @@ func (p *Page) HTML() string { return p.read("document.documentElement.outerHTML
 // URL is the tab's address.
 func (p *Page) URL() string { return p.read("location.href") }
 
-// settle waits for the page that the last input has asked for, if any.
-func (p *Page) settle() {
+// waitForLoad waits for the navigation that the last input has triggered, if any.
+func (p *Page) waitForLoad() {
 	p.t.Helper()
 	p.await(func() error {
 		if err := p.eval("0", nil); err != nil || !p.loading.Load() {
@@ -227,14 +228,14 @@ func (p *Page) settle() {
 	})
 }
 
-// Go loads a URL, or a path of the cluster's page.
+// Go loads a URL, or a path of the cluster's web UI.
 func (p *Page) Go(to string) {
 	p.t.Helper()
 	if strings.HasPrefix(to, "/") {
 		to = p.c.URL + to
 	}
 	p.CDP("Page.navigate", object{"url": to}, nil)
-	p.settle()
+	p.waitForLoad()
 }
 
 // Back presses the browser's back button.
@@ -246,7 +247,7 @@ func (p *Page) Back() {
 	}
 	p.CDP("Page.getNavigationHistory", nil, &history)
 	p.CDP("Page.navigateToHistoryEntry", object{"entryId": history.Entries[history.CurrentIndex-1].ID}, nil)
-	p.settle()
+	p.waitForLoad()
 }
 
 // NoScript turns the scripts of pages off. Eval still works, without timers.
@@ -255,7 +256,7 @@ func (p *Page) NoScript() { p.CDP("Emulation.setScriptExecutionDisabled", object
 //go:embed locate.js
 var locateJS string
 
-// locate is an expression for the element that a person knows by this name.
+// locate returns a JavaScript expression for the element with this visible name.
 func locate(kinds, name string) string {
 	return fmt.Sprintf("(%s)(%q, %s)", locateJS, kinds, jsString(name))
 }
@@ -277,7 +278,7 @@ func (p *Page) Click(name string) {
 		p.CDP("Input.dispatchMouseEvent", object{"type": kind, "x": at.X, "y": at.Y, "button": "left", "clickCount": 1}, nil)
 	}
 	p.clicks++
-	p.settle()
+	p.waitForLoad()
 }
 
 // AtMostClicks checks the number of clicks since the login or since the last check.
@@ -323,5 +324,5 @@ func (p *Page) Press(key string) {
 		key = named
 	}
 	must(p.t, chromedp.Do(p.ctx, chromedp.KeyEvent(key)))
-	p.settle()
+	p.waitForLoad()
 }

@@ -32,11 +32,11 @@ func TestLifeOfAPasskey(t *testing.T) {
 		t.Error("the code stays in the address")
 	}
 	p.Axe()
-	p.Shot("link")
+	p.Screenshot("link")
 	p.Click("Add a passkey")
 	p.Wait("<b>laptop</b>")
 	p.Axe()
-	p.Shot("account")
+	p.Screenshot("account")
 	p.Go(link)
 	p.Wait("used up")
 
@@ -53,7 +53,7 @@ func TestLifeOfAPasskey(t *testing.T) {
 	if out := c.Hizo(t, "user", "passkey", "verify", record[1]); id == "" || !strings.Contains(out, id) || !strings.Contains(out, "Störung 7") {
 		t.Errorf("passkey %q:\n%s", id, out)
 	}
-	token := cookieAtOtherDoors(t, c, p)
+	token := cookieAtOtherAPIs(t, c, p)
 
 	p.Go("/account")
 	p.Type("Reason", "sold")
@@ -61,10 +61,10 @@ func TestLifeOfAPasskey(t *testing.T) {
 	p.Wait("No passkey yet")
 	c.Hizo(t, "user", "passkey", "verify", record[1])
 	p.Click("Log out")
-	p.Until(`location.pathname == "/door"`)
+	p.Until(`location.pathname == "/login"`)
 	for _, stolen := range []string{token, c.file("admin.token")} {
 		p.Eval(`document.cookie = "__Host-hizo=`+stolen+`; Secure; Path=/"`, nil)
-		if p.Go("/account"); p.read("location.pathname") != "/door" || !strings.Contains(p.read("document.cookie"), stolen) {
+		if p.Go("/account"); p.read("location.pathname") != "/login" || !strings.Contains(p.read("document.cookie"), stolen) {
 			t.Errorf("with an ended session, or a token of the command line: %s", p.URL())
 		}
 	}
@@ -78,8 +78,8 @@ func TestLifeOfAPasskey(t *testing.T) {
 	}))
 }
 
-// cookieAtOtherDoors tries the session's token at the JSON API and at Vault's, and returns it.
-func cookieAtOtherDoors(t *testing.T, c *Cluster, p *Page) string {
+// cookieAtOtherAPIs tries the session's token at the JSON API and at Vault's, and returns it.
+func cookieAtOtherAPIs(t *testing.T, c *Cluster, p *Page) string {
 	var jar struct {
 		Cookies []struct {
 			Value, SameSite  string
@@ -95,12 +95,12 @@ func cookieAtOtherDoors(t *testing.T, c *Cluster, p *Page) string {
 	}
 	must(t, json.Unmarshal([]byte(c.file("hizo-dev.json")), &plan))
 	node := plan.Nodes[c.nodes[c.Leader(t)].Number-1]
-	for _, door := range [][3]string{
+	for _, endpoint := range [][3]string{
 		{"POST", node.Clients + "/hizo.v1.SecretService/Reveal", `{"vault":"signed","path":"db","field":"password"}`},
 		{"GET", node.Vault + "/v1/signed/data/db", ""},
 	} {
 		for token, works := range map[string]bool{jar.Cookies[0].Value: false, c.file("admin.token"): true} {
-			r, err := http.NewRequest(door[0], "https://"+door[1], strings.NewReader(door[2]))
+			r, err := http.NewRequest(endpoint[0], "https://"+endpoint[1], strings.NewReader(endpoint[2]))
 			must(t, err)
 			r.Header = http.Header{"Content-Type": {"application/json"}, "Authorization": {"Bearer " + token}}
 			got, err := c.api.Do(r)
@@ -108,7 +108,7 @@ func cookieAtOtherDoors(t *testing.T, c *Cluster, p *Page) string {
 			body, _ := io.ReadAll(got.Body)
 			must(t, got.Body.Close())
 			if strings.Contains(string(body), "s3cret-signed") != works {
-				t.Errorf("%s, should work: %t: %s", door[1], works, body)
+				t.Errorf("%s, should work: %t: %s", endpoint[1], works, body)
 			}
 		}
 	}

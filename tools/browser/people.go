@@ -10,14 +10,14 @@ import (
 // Password is that of all users whom As makes.
 const Password = "correct horse battery staple"
 
-// person is what a user keeps from one test to the next.
+// person is a test user, with the passkey and cookies that are reused across tests.
 type person struct {
 	name                 string
 	Credentials, Cookies []object
 }
 
-// As opens the screen Now for a user who has exactly these roles and a passkey. Tests that name the same roles share the user and
-// its session, so none of them may disable it.
+// As opens the start screen for a user who has exactly these roles and a passkey. Tests that name
+// the same roles share the user and its session, so they must not disable it.
 func (c *Cluster) As(t testing.TB, roles ...string) *Page {
 	t.Helper()
 	c.mu.Lock()
@@ -52,10 +52,10 @@ func (c *Cluster) As(t testing.TB, roles ...string) *Page {
 	return p
 }
 
-// Login logs in at the Door.
+// Login logs in on the login page.
 func (p *Page) Login(user, password string) {
 	p.t.Helper()
-	p.Go("/door")
+	p.Go("/login")
 	p.Type("css=#login [name=user]", user)
 	p.Type("css=#login [name=password]", password)
 	p.Press("Enter")

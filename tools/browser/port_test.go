@@ -15,10 +15,10 @@ func TestTheLinkOfHizodDevLogsInOnce(t *testing.T) {
 	p.Go(c.Link)
 	p.Wait("You are logged in as admin")
 	p.CDP("Network.clearBrowserCookies", nil, nil)
-	p.Go("/door")
+	p.Go("/login")
 	p.Go(c.Link)
 	p.Until(`document.querySelector("#link:not([aria-busy]) .result")`)
-	if p.Go("/"); p.URL() != c.URL+"/door" {
+	if p.Go("/"); p.URL() != c.URL+"/login" {
 		t.Errorf("the link has logged in again: %s", p.Text())
 	}
 }
@@ -53,39 +53,39 @@ func TestOtherSitesCanOnlyLink(t *testing.T) {
 		p.Go(site)
 		p.Click("Look")
 		p.Click("Open it")
-		p.Wait("may fail")
+		p.Wait("node failure")
 	}
 	for _, host := range []string{"127.0.0.1", "rebound.localhost"} {
-		p.Go(strings.Replace(c.URL, "localhost", host, 1) + "/door")
+		p.Go(strings.Replace(c.URL, "localhost", host, 1) + "/login")
 		p.Wait("This is not the name of this page")
 	}
 }
 
-func TestTheLastNodeServesTheDoor(t *testing.T) {
+func TestTheLastNodeServesTheLoginPage(t *testing.T) {
 	Full(t)
 	c := Start(t)
 	p := c.Page(t)
 	p.Allow("net::ERR_")
-	p.Go("/door")
+	p.Go("/login")
 	p.Wait("Ready")
 	c.KillLeader(t)
 	c.KillLeader(t)
 	p.Wait("electing a leader")
 }
 
-func TestSealedNodesServeTheirOwnDoor(t *testing.T) {
+func TestSealedNodesServeTheirOwnLoginPage(t *testing.T) {
 	Full(t)
 	c := Start(t)
 	must(t, c.Call(c.Leader(t), "ClusterService/Seal", object{}, nil))
 	for name := range c.nodes {
-		must(t, retry(patience, func() error {
+		must(t, retry(waitTimeout, func() error {
 			got, err := http.Get(c.NodeURL(name))
 			if err != nil {
 				return err
 			}
 			defer got.Body.Close()
 			if page, _ := io.ReadAll(got.Body); !strings.Contains(string(page), "Sealed") || !strings.Contains(string(page), "This node</dt><dd>"+name) {
-				return fmt.Errorf("the Door of %s: %s", name, page)
+				return fmt.Errorf("the login page of %s: %s", name, page)
 			}
 			return nil
 		}))

@@ -50,7 +50,7 @@ func (s scene) stage(t *testing.T, c *Cluster) []sceneScreen {
 	input, err := job.StdinPipe()
 	must(t, errors.Join(err, job.Start()))
 	t.Cleanup(func() { _, _ = input.Close(), job.Wait() })
-	must(t, retry(patience, func() error {
+	must(t, retry(waitTimeout, func() error {
 		if !strings.Contains(c.Hizo(t, "secret", "consumers", secret), s.workload) {
 			return errors.New("the job is no consumer")
 		}
@@ -62,7 +62,7 @@ func (s scene) stage(t *testing.T, c *Cluster) []sceneScreen {
 		return "/log/record?sequence=" + regexp.MustCompile(`"sequence":\s*"(\d+)"`).FindStringSubmatch(c.Hizo(t, "audit", "search", "--action", action, "--limit", "1", "--format", "json"))[1]
 	}
 	return []sceneScreen{
-		{"door", "/door", ""},
+		{"login", "/login", ""},
 		{"now", "/", ""},
 		{"find", "/find?q=" + s.vault, ""},
 		{"pipeline", "/pipeline?name=" + pipeline, "SecurityEngineer PipelineOwner"},
@@ -113,7 +113,7 @@ func TestPictures(t *testing.T) {
 	c.Hizo(t, "pipeline", "env", "set", "ml/train", "WANDB_API_KEY=sealed", "PGUSER=hizo://ml/feature-db#username")
 	for _, s := range screens[:8] {
 		p := p
-		if s.name == "door" {
+		if s.name == "login" {
 			p = c.Page(t)
 		}
 		if s.name == "cluster" {
@@ -122,6 +122,6 @@ func TestPictures(t *testing.T) {
 		if status := s.visit(p); status != 200 {
 			t.Fatalf("%s: status %d", s.name, status)
 		}
-		p.Shot(s.name)
+		p.Screenshot(s.name)
 	}
 }

@@ -31,7 +31,7 @@ func TestEveryScreen(t *testing.T) {
 			}
 			for _, width := range []int{1600, 360} {
 				var needs int
-				p.Look(width, "dark")
+				p.SetViewport(width, "dark")
 				if p.Eval("document.documentElement.scrollWidth", &needs); needs > width {
 					t.Errorf("%s is %d pixels wide in a window of %d", s.name, needs, width)
 				}
@@ -61,8 +61,8 @@ func TestEveryScreen(t *testing.T) {
 		}
 		p := c.Page(t)
 		for _, s := range screens {
-			if s.visit(p); s.name != "link" && p.URL() != c.URL+"/door" {
-				t.Errorf("%s leads a stranger to %s", s.name, p.URL())
+			if s.visit(p); s.name != "link" && p.URL() != c.URL+"/login" {
+				t.Errorf("%s leads an unauthenticated client to %s", s.name, p.URL())
 			}
 		}
 	})
@@ -72,7 +72,7 @@ func TestEveryScreen(t *testing.T) {
 		p := c.As(t, allRoles...)
 		p.Allow("status of 40")
 		for _, path := range []string{
-			"/", "/door?error=", "/find?q=", "/find?kind=", "/secret?name=sweep/", "/pipeline?name=", screens[3].path + "&ask=",
+			"/", "/login?error=", "/find?q=", "/find?kind=", "/secret?name=sweep/", "/pipeline?name=", screens[3].path + "&ask=",
 			"/identity?name=user/", "/log?principal=", "/log?resource=", "/log?action=", "/log/record?sequence=", "/account?user=", "/link#",
 		} {
 			p.Go(path + url.QueryEscape(hostileMarkup))

@@ -67,7 +67,7 @@ func findFromNow(p *Page, name string) {
 	p.Click(name)
 }
 
-// sendForm fills in pairs of name and text, clicks the form's button, and waits for the answer.
+// sendForm fills in pairs of name and text, clicks the form's button, and waits for the result.
 func sendForm(p *Page, form string, fields ...string) {
 	p.t.Helper()
 	for i := 0; i < len(fields); i += 2 {
@@ -97,7 +97,7 @@ func TestRotationIsSeenLive(t *testing.T) {
 	p.Wait("1 of 2 consumers")
 	p.Wait("The old value waits for consumers")
 	waitIn(p, "#consumers", "version 2\nholds it up")
-	p.Shot("rotation")
+	p.Screenshot("rotation")
 
 	findFromNow(owner, j.pipeline)
 	waitIn(owner, "#consumers", "old version 2")
@@ -118,7 +118,7 @@ func TestRotationIsSeenLive(t *testing.T) {
 func TestFailedRotationIsSeenLive(t *testing.T) {
 	Full(t)
 	j := newProject(t, "broken")
-	_, _ = j.Try("", "rotation", "set", j.secret, "--every", "720h", "--target", "postgresql", // stores it, though the rehearsal fails
+	_, _ = j.Try("", "rotation", "set", j.secret, "--every", "720h", "--target", "postgresql", // stores it, although the dry run fails
 		"--option", "host=127.0.0.1", "--option", "port=1", "--option", "tls=disable", "--option", "database=train")
 	defer j.Hizo(t, "rotation", "delete", j.secret, "--force", "--yes")
 	p := j.As(t, "SecurityEngineer")
@@ -150,7 +150,7 @@ forbid(principal == Hizo::Workload::"vision", action == Hizo::Action::"inject", 
 	p.Wait("gains access\tworkload/notebook")
 	p.Wait("loses access\tworkload/vision")
 	p.Axe()
-	p.Shot("draft")
+	p.Screenshot("draft")
 	j.gets("PGPASSWORD", "first-password")
 	sendForm(p, "#put-policy", "reason", "move to the notebook")
 	j.gets("PGPASSWORD", "forbidden by policy swap")

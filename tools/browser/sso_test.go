@@ -70,9 +70,9 @@ func startProvider(t *testing.T, c *Cluster) *provider {
 		case who != nil && id != "" && idp.CheckUsernamePassword(*who, "provider-password", id) == nil:
 			http.Redirect(w, r, "/auth/callback?id="+id, http.StatusFound)
 		case r.URL.Path == "/auth/callback" && idp.withholds.Load():
-			answer := httptest.NewRecorder()
-			example.ServeHTTP(answer, r)
-			fmt.Fprint(w, answer.Header().Get("Location"))
+			response := httptest.NewRecorder()
+			example.ServeHTTP(response, r)
+			fmt.Fprint(w, response.Header().Get("Location"))
 		default:
 			example.ServeHTTP(w, r)
 		}
@@ -145,7 +145,7 @@ func TestSingleSignOn(t *testing.T) {
 		p.Until(`location.href == "` + c.URL + `/" && document.body.innerText.includes("sso-erin")`)
 	}
 	begin := func(p *Page) {
-		p.Go("/door")
+		p.Go("/login")
 		p.Click(companyLogin)
 	}
 
@@ -230,10 +230,10 @@ func TestSingleSignOnCookies(t *testing.T) {
 		r, err := http.NewRequest(http.MethodGet, c.URL+"/sso/start", nil)
 		must(t, err)
 		r.Header, r.Close = header, true
-		answer, err := http.DefaultTransport.RoundTrip(r)
+		response, err := http.DefaultTransport.RoundTrip(r)
 		must(t, err)
-		must(t, answer.Body.Close())
-		return answer.Cookies()
+		must(t, response.Body.Close())
+		return response.Cookies()
 	}
 	set := start(http.Header{"Cookie": {"__Host-sso-a=1; __Host-sso-b=1; __Host-sso-c=1; __Host-sso-d=1; __Host-sso-e=1"}})
 	if len(set) != 2 || set[0].Name != "__Host-sso-a" || set[0].MaxAge >= 0 ||

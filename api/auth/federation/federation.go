@@ -1,9 +1,10 @@
-// Package federation finds out which workload a machine is, from what an identity provider says of the machine.
+// Package federation maps a machine to a workload, based on the claims that an identity provider
+// makes about it.
 //
-// The state holds the providers that the cluster trusts (issuers) and the rules that map their claims to workloads
-// (bindings). This package keeps both compiled. It compiles a record again only after the record has changed, so an issuer
-// keeps the public keys that it has fetched. A record whose MAC is wrong, or that this version can't read, grants nothing
-// and does not affect the others.
+// The replicated state holds the trusted providers (issuers) and the rules that map their claims to
+// workloads (bindings). This package caches both in compiled form. An issuer is recompiled only
+// when its record changes, so it keeps the public keys that it has fetched. A record that has an
+// invalid MAC or does not compile grants nothing, and does not affect the others.
 package federation
 
 import (
@@ -23,7 +24,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Federation is safe for concurrent use.
+// Federation caches the compiled issuers and bindings. It is safe for concurrent use.
 type Federation struct {
 	fetcher *issuer.Fetcher
 	log     *slog.Logger
@@ -33,14 +34,14 @@ type Federation struct {
 	bindings compiled[Binding]
 }
 
-// compiled are records of one type, as they were when their object had the index.
+// compiled caches the records of one type, as of the given modification index.
 type compiled[T any] struct {
 	known  bool
 	index  uint64
 	byName map[string]*T
 }
 
-// New makes a Federation. Close ends it.
+// New returns a Federation. The caller must close it.
 func New(log *slog.Logger) *Federation {
 	return &Federation{fetcher: issuer.NewFetcher(time.Now, log), log: log}
 }
@@ -48,10 +49,11 @@ func New(log *slog.Logger) *Federation {
 // Close stops fetching keys.
 func (f *Federation) Close() { f.fetcher.Close() }
 
-// State is what decisions are based on.
+// State gives access to the stored issuers and bindings.
 type State struct {
 	Store *fsm.Store
-	// Verify checks the MAC of a stored record. A record whose MAC is wrong was changed outside the cluster.
+	// Verify checks the MAC of a stored record. An invalid MAC means that the record was tampered
+	// with.
 	Verify func(record fsm.MACed, mac []byte, object string) error
 }
 
@@ -67,7 +69,7 @@ type Binding struct {
 	Compiled *policy.Condition // of Condition; nil: none
 }
 
-// matches reports whether the claims are those that the binding demands.
+// matches reports whether the claims satisfy the binding.
 func (b *Binding) matches(claims map[string]string) bool {
 	for _, m := range b.Match {
 		if value, ok := claims[m.Name]; !ok || value != m.Value {
@@ -77,8 +79,9 @@ func (b *Binding) matches(claims map[string]string) bool {
 	return b.Compiled == nil || b.Compiled.Holds(claims)
 }
 
-// kept are the claims that a login keeps: those that the binding names, the issuer and the subject.
-func (b *Binding) kept(claims map[string]string) []fsm.Claim {
+// retainedClaims returns the claims to store with a login: iss, sub, and those that the binding
+// names.
+func (b *Binding) retainedClaims(claims map[string]string) []fsm.Claim {
 	names := slices.Concat([]string{"iss", "sub"}, b.Carry)
 	for _, m := range b.Match {
 		names = append(names, m.Name)
@@ -99,7 +102,7 @@ func (b *Binding) kept(claims map[string]string) []fsm.Claim {
 // maxClaimBytes bounds the names and values of the claims that one login keeps.
 const maxClaimBytes = 8 << 10
 
-// Facts are the claims of a login, as policies read them.
+// Facts converts the claims of a login to the map that policies read.
 func Facts(claims []fsm.Claim) map[string]string {
 	facts := make(map[string]string, len(claims))
 	for _, c := range claims {
@@ -108,7 +111,7 @@ func Facts(claims []fsm.Claim) map[string]string {
 	return facts
 }
 
-// Check reports what is wrong with an issuer that is to be stored.
+// Check validates an issuer before it is stored.
 func (f *Federation) Check(i fsm.Issuer) error {
 	_, err := f.compile(i)
 	return err
@@ -121,12 +124,12 @@ func (f *Federation) compile(i fsm.Issuer) (*issuer.Issuer, error) {
 	}, f.fetcher)
 }
 
-// NewProvider makes the client of the identity provider for people. Close also ends its fetches.
+// NewProvider returns a client for the single sign-on provider. Closing f also cancels its fetches.
 func (f *Federation) NewProvider(p fsm.SSOProvider, clientSecret secret.Bytes) (*issuer.Provider, error) {
 	return issuer.NewProvider(issuer.ProviderConfig{URL: p.URL, ClientID: p.ClientID, ClientSecret: clientSecret, CA: p.CA, Local: p.Local}, f.fetcher)
 }
 
-// Trust are the issuers and the bindings of a state, by name.
+// Trust is a snapshot of the issuers and bindings, by name.
 type Trust struct {
 	Issuers  map[string]*Issuer
 	Bindings map[string]*Binding
@@ -134,7 +137,7 @@ type Trust struct {
 
 // Load returns the issuers and the bindings of the state.
 func (f *Federation) Load(s State) (*Trust, error) {
-	issuers, bindings := s.Store.Index(fsm.ObjIssuers), s.Store.Index(fsm.ObjClaimBindings) // before the records
+	issuers, bindings := s.Store.Index(fsm.ObjIssuers), s.Store.Index(fsm.ObjClaimBindings) // must be read before the records
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if !f.issuers.known || f.issuers.index != issuers {
@@ -197,7 +200,7 @@ func (f *Federation) loadBindings(s State) (map[string]*Binding, error) {
 	return all, nil
 }
 
-// Evidence is what a machine shows to prove who it is: a token, or the certificates of its connection.
+// Evidence is the credential that a machine presents: a JWT, or its TLS client certificate chain.
 type Evidence struct {
 	Token *issuer.Token
 	Chain []*x509.Certificate
@@ -224,8 +227,8 @@ func (e *Evidence) issuer(issuers map[string]*Issuer) *Issuer {
 	return find(issuer.OIDC, iss)
 }
 
-// Verify checks the evidence by the keys and the rules of the issuer. now is in Unix milliseconds. An *issuer.Refusal says
-// why the evidence is not accepted.
+// Verify checks the evidence against the issuer's keys and rules. now is in Unix milliseconds. If
+// the evidence is rejected, the error is an *issuer.Refusal.
 func (i *Issuer) Verify(ctx context.Context, e *Evidence, now int64) (*issuer.Assertion, error) {
 	if e.Token == nil {
 		return i.verifier.VerifySVID(e.Chain, time.UnixMilli(now))
@@ -233,8 +236,9 @@ func (i *Issuer) Verify(ctx context.Context, e *Evidence, now int64) (*issuer.As
 	return i.verifier.Verify(ctx, e.Token, time.UnixMilli(now))
 }
 
-// KeyStatus returns what this node has seen since the issuer was put: why the last fetch of its keys failed, and when the last
-// token with an unknown key came, in Unix seconds. Zero values mean none.
+// KeyStatus returns why the last fetch of the issuer's keys failed, and when a token with an
+// unknown key last arrived, in Unix seconds. It covers only this node, since the issuer was last
+// changed. Zero values mean none.
 func (f *Federation) KeyStatus(i fsm.Issuer) (fetchFailure string, unknownKey int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -244,16 +248,18 @@ func (f *Federation) KeyStatus(i fsm.Issuer) (fetchFailure string, unknownKey in
 	return "", 0
 }
 
-// Proof is why a machine is a workload. After a refusal it holds what was found until then.
+// Proof records the issuer, binding and claims that map a machine to a workload. After a rejection,
+// it holds what was established up to that point.
 type Proof struct {
 	Issuer    *Issuer
 	Binding   *Binding
 	Assertion *issuer.Assertion
-	Claims    []fsm.Claim // that the login keeps
+	Claims    []fsm.Claim // to store with the login
 }
 
-// Prove finds the one workload that the evidence is bound to. Where workload is given, only its bindings count. An
-// *issuer.Refusal says why there is none. Prove may wait for the keys of one issuer.
+// Prove verifies the evidence and finds the one workload that it is bound to. If workload is not
+// empty, only its bindings are considered. If the evidence is rejected, the error is an
+// *issuer.Refusal. Prove may block while the issuer's keys are fetched.
 func (t *Trust) Prove(ctx context.Context, e *Evidence, workload string, now int64) (*Proof, error) {
 	out := &Proof{Issuer: e.issuer(t.Issuers)}
 	if out.Issuer == nil {
@@ -279,7 +285,7 @@ func (t *Trust) Prove(ctx context.Context, e *Evidence, workload string, now int
 	if out.Binding == nil {
 		return out, &issuer.Refusal{Why: issuer.NoBinding}
 	}
-	out.Claims = out.Binding.kept(out.Assertion.Claims)
+	out.Claims = out.Binding.retainedClaims(out.Assertion.Claims)
 	size := 0
 	for _, c := range out.Claims {
 		size += len(c.Name) + len(c.Value)
@@ -290,8 +296,9 @@ func (t *Trust) Prove(ctx context.Context, e *Evidence, workload string, now int
 	return out, nil
 }
 
-// BindingStillMatches reports whether the binding of a login still accepts the login's claims, and what that was read
-// from. The state machine itself ends the logins of a deleted issuer or binding.
+// BindingStillMatches reports whether a login's binding still accepts its claims, and returns the
+// read set of that decision. The state machine itself revokes the logins of a deleted issuer or
+// binding.
 func (f *Federation) BindingStillMatches(s State, t *fsm.Token) (bool, []fsm.Read, error) {
 	reads := []fsm.Read{
 		{Object: fsm.ObjIssuer(t.Issuer), Index: s.Store.Index(fsm.ObjIssuer(t.Issuer))},

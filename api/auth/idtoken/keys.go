@@ -1,9 +1,11 @@
-// Package idtoken signs the tokens by which jobs prove their identity to clouds, and rotates the keys that sign them.
+// Package idtoken signs the OpenID Connect ID tokens with which jobs authenticate to cloud
+// providers, and rotates the signing keys.
 //
 //	unpublished ── Published ──▶ waiting ── Notice ──▶ signing ── the next key signs ──▶ retired ── Notice ──▶ dropped
 //
-// Verifiers read static files, which the cluster can't update. So publishing moves a rotation on, and no timer does. If the publisher
-// stops at any point, the key that verifiers know goes on signing.
+// Verifiers read the keys from static files, which the cluster can't update. A rotation therefore
+// advances when a key is published, not on a timer. If publishing stops, the key that verifiers
+// already know keeps signing.
 package idtoken
 
 import (
@@ -21,17 +23,18 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// The schedule of keys.
+// The key rotation schedule.
 const (
-	Notice = 24 * time.Hour      // a key is published for this long before it signs, and after it has signed
+	Notice = 24 * time.Hour      // how long a key is published before it starts signing, and after it stops
 	Period = 30 * 24 * time.Hour // the next key is due when a key has signed for this long
 )
 
 // Keys are the keys of the provider, oldest first. There is at least one. All times are Unix milliseconds.
 type Keys []fsm.IDKey
 
-// NewKey makes an RSA key, because RS256 is the one algorithm that OpenID Connect requires (Discovery 1.0, section 3). It is encrypted
-// under this generation of the audit key, which is renewed together with the root key.
+// NewKey generates an RSA key, because RS256 is the only algorithm that OpenID Connect requires
+// (Discovery 1.0, section 3). The private key is encrypted with the given generation of the audit
+// key, which is rotated together with the root key.
 func NewKey(ring *keyring.Keyring, generation uint32) (fsm.IDKey, error) {
 	pair, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
@@ -50,8 +53,8 @@ func NewKey(ring *keyring.Keyring, generation uint32) (fsm.IDKey, error) {
 
 func keyAAD(k fsm.IDKey) []byte { return []byte("hizo/id-token/key/v1/" + k.ID) }
 
-// Signing returns the position of the key that signs, or -1 if none is published. The oldest key also signs before its time, because
-// cluster time can be corrected backwards.
+// Signing returns the index of the signing key, or -1 if none is published. The oldest key signs
+// even before its SignsFrom, because cluster time can be corrected backwards.
 func (keys Keys) Signing(now int64) int {
 	for i, k := range slices.Backward(keys) {
 		if k.SignsFrom != 0 && (k.SignsFrom <= now || i == 0) {
@@ -61,7 +64,7 @@ func (keys Keys) Signing(now int64) int {
 	return -1
 }
 
-// State names the state of the key at a position, as in the package comment.
+// State returns the state of the key at index i, as named in the package comment.
 func (keys Keys) State(i int, now int64) string {
 	switch signing := keys.Signing(now); {
 	case keys[i].SignsFrom == 0:
@@ -89,7 +92,8 @@ func hasSigned(k fsm.IDKey, d time.Duration, now int64) bool {
 	return k.SignsFrom != 0 && now >= k.SignsFrom+d.Milliseconds()
 }
 
-// Published notes that verifiers can read the keys with these ids. A first key does not wait, because no other could sign meanwhile.
+// Published records that verifiers can read the keys with these IDs. The first key starts signing
+// at once, because there is no other; later keys wait for Notice.
 func (keys Keys) Published(ids []string, now int64) {
 	for i := range keys {
 		if k := &keys[i]; k.SignsFrom == 0 && slices.Contains(ids, k.ID) {

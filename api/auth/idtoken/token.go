@@ -53,8 +53,8 @@ func Sign(ring *keyring.Keyring, k fsm.IDKey, c Claims) (secret.Bytes, error) {
 	return secret.New([]byte(token)), err
 }
 
-// Documents returns the discovery page (OpenID Connect Discovery 1.0, section 3) and the public keys (RFC 7517, section 5). The page
-// names no endpoint for logins, because there is none.
+// Documents returns the discovery document (OpenID Connect Discovery 1.0, section 3) and the JWKS
+// (RFC 7517, section 5). The document names no authorization endpoint, because there is none.
 func Documents(p fsm.IDProvider) (discovery, jwks []byte, err error) {
 	var set jose.JSONWebKeySet
 	for _, k := range p.Keys {

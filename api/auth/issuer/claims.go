@@ -17,7 +17,7 @@ const (
 	maxName   = 256
 )
 
-// Claims are the claims of an assertion, as names and texts:
+// Claims are the claims of an assertion, flattened to strings:
 //
 //	"sub": "x"                          sub = x
 //	"kubernetes.io": {"namespace": "m"} kubernetes.io.namespace = m
@@ -28,39 +28,40 @@ const (
 // If two claims would get the same name, the whole assertion is malformed.
 type Claims map[string]string
 
-// standard are the claims that decide whether an assertion is believed.
-type standard struct {
+// registeredClaims are the claims that decide whether an assertion is valid (RFC 7519, section
+// 4.1).
+type registeredClaims struct {
 	issuer, subject, id  string
 	audience             []string
 	expires, before, iat time.Time // zero: absent
 }
 
-// parseClaims reads a JSON object strictly. Other readers of JSON treat a name that appears twice in different ways, and the
-// issuer and the cluster must read the same claims.
-func parseClaims(payload []byte) (Claims, standard, error) {
+// parseClaims parses a JSON object strictly. It rejects duplicate names, because JSON parsers
+// disagree about them, and the issuer and the cluster must see the same claims.
+func parseClaims(payload []byte) (Claims, registeredClaims, error) {
 	r := &claimReader{claims: make(Claims)}
 	if !utf8.Valid(payload) {
-		return nil, standard{}, refuse(Malformed)
+		return nil, registeredClaims{}, refuse(Malformed)
 	}
 	r.dec = json.NewDecoder(bytes.NewReader(payload))
 	r.dec.UseNumber()
 	if t, err := r.dec.Token(); err != nil || t != json.Delim('{') {
-		return nil, standard{}, refuse(Malformed)
+		return nil, registeredClaims{}, refuse(Malformed)
 	}
 	if !r.object("", 1) {
-		return nil, standard{}, refuse(Malformed)
+		return nil, registeredClaims{}, refuse(Malformed)
 	}
 	if _, err := r.dec.Token(); err != io.EOF {
-		return nil, standard{}, refuse(Malformed)
+		return nil, registeredClaims{}, refuse(Malformed)
 	}
-	return r.claims, r.standard, nil
+	return r.claims, r.registeredClaims, nil
 }
 
 type claimReader struct {
 	dec    *json.Decoder
 	claims Claims
 	count  int
-	standard
+	registeredClaims
 }
 
 // object reads the members of an object whose brace has been read.
@@ -95,7 +96,7 @@ func (r *claimReader) member(name string, depth int) bool {
 	switch t := t.(type) {
 	case json.Delim:
 		if t == '{' {
-			return !registered(name) && r.object(name+".", depth+1)
+			return !isRegisteredClaim(name) && r.object(name+".", depth+1)
 		}
 		return r.array(name, depth+1)
 	case string:
@@ -115,21 +116,21 @@ func (r *claimReader) member(name string, depth int) bool {
 	case json.Number:
 		switch name {
 		case "exp":
-			return r.moment(&r.expires, t) && r.set(name, t.String())
+			return r.readDate(&r.expires, t) && r.set(name, t.String())
 		case "nbf":
-			return r.moment(&r.before, t) && r.set(name, t.String())
+			return r.readDate(&r.before, t) && r.set(name, t.String())
 		case "iat":
-			return r.moment(&r.iat, t) && r.set(name, t.String())
+			return r.readDate(&r.iat, t) && r.set(name, t.String())
 		}
-		return !registered(name) && r.set(name, t.String())
+		return !isRegisteredClaim(name) && r.set(name, t.String())
 	case bool:
-		return !registered(name) && r.set(name, strconv.FormatBool(t))
+		return !isRegisteredClaim(name) && r.set(name, strconv.FormatBool(t))
 	}
-	return !registered(name) // null
+	return !isRegisteredClaim(name) // null
 }
 
-// registered claims (RFC 7519, section 4.1) have types of their own.
-func registered(name string) bool {
+// isRegisteredClaim reports whether RFC 7519, section 4.1, defines the claim and its type.
+func isRegisteredClaim(name string) bool {
 	switch name {
 	case "iss", "sub", "aud", "exp", "nbf", "iat", "jti":
 		return true
@@ -145,8 +146,8 @@ func (r *claimReader) set(name, value string) bool {
 	return true
 }
 
-// moment reads a NumericDate (RFC 7519, section 2). Fractions are cut.
-func (r *claimReader) moment(to *time.Time, n json.Number) bool {
+// readDate reads a NumericDate (RFC 7519, section 2), and truncates it to seconds.
+func (r *claimReader) readDate(to *time.Time, n json.Number) bool {
 	seconds, err := n.Float64()
 	if err != nil || seconds < 1 || seconds > 1<<40 {
 		return false
@@ -165,7 +166,7 @@ func (r *claimReader) array(name string, depth int) bool {
 		if json.Unmarshal(out.Bytes(), &r.audience) != nil || len(r.audience) > MaxAudiences {
 			return false
 		}
-	} else if registered(name) {
+	} else if isRegisteredClaim(name) {
 		return false
 	}
 	return r.set(name, out.String())

@@ -25,10 +25,10 @@ import (
 // attacker can't use the cluster to flood an issuer.
 const (
 	fetchTimeout = 5 * time.Second  // discovery and keys together
-	minInterval  = 10 * time.Second // between the beginnings of two fetches of one issuer
+	minInterval  = 10 * time.Second // between the starts of two fetches
 	freshFor     = 15 * time.Minute // after this time, keys are fetched again while logins still use the old ones
-	staleAfter   = 12 * time.Hour   // after this time, old keys are not used any more, because the issuer may have withdrawn one
-	maxWaiting   = 16               // logins that wait for one fetch; all others have to try again
+	staleAfter   = 12 * time.Hour   // after this time, cached keys are dropped, because the issuer may have revoked one
+	maxWaiting   = 16               // logins that may wait for one fetch; further ones are rejected
 	maxRedirects = 3
 )
 
@@ -44,14 +44,15 @@ type Fetcher struct {
 	wg     sync.WaitGroup
 }
 
-// NewFetcher makes a Fetcher. Close ends it. clock is the clock of this node and not cluster time.
+// NewFetcher returns a Fetcher, which the caller must close. clock is this node's clock, not
+// cluster time.
 func NewFetcher(clock func() time.Time, log *slog.Logger) *Fetcher {
 	f := &Fetcher{log: log, clock: clock}
 	f.ctx, f.stop = context.WithCancel(context.Background())
 	return f
 }
 
-// Close cancels all fetches and waits for their end.
+// Close cancels all fetches and waits for them to return.
 func (f *Fetcher) Close() {
 	f.mu.Lock()
 	f.closed = true
@@ -70,20 +71,20 @@ func (f *Fetcher) start(fetch func()) bool {
 	return !f.closed
 }
 
-// remote are the keys of an issuer that publishes them.
+// remote caches the keys that an issuer publishes at a URL.
 type remote struct {
 	conf    Config
 	fetcher *Fetcher
 	client  *http.Client
 
-	mu      sync.Mutex
-	keys    keySet
-	fetched time.Time // when keys were fetched
-	begun   time.Time // when the last fetch began
-	failure string    // why the last fetch failed, from reasonOf; empty if it did not
-	flight  chan struct{}
-	waiting int
-	people  endpoints // from the last discovery
+	mu           sync.Mutex
+	keys         keySet
+	fetched      time.Time // when keys were fetched
+	begun        time.Time // when the last fetch began
+	failure      string    // why the last fetch failed, from reasonOf; empty if it did not
+	flight       chan struct{}
+	waiting      int
+	ssoEndpoints endpoints // from the last discovery
 }
 
 func newRemote(c Config, f *Fetcher) (*remote, error) {
@@ -91,17 +92,18 @@ func newRemote(c Config, f *Fetcher) (*remote, error) {
 	if len(c.CA) > 0 {
 		conf.RootCAs = x509.NewCertPool()
 		if !conf.RootCAs.AppendCertsFromPEM(c.CA) {
-			return nil, wrong("ca", "holds no certificate in PEM")
+			return nil, configError("ca", "holds no certificate in PEM")
 		}
 	}
 	dialer := &net.Dialer{Timeout: fetchTimeout}
 	if !c.Local {
-		dialer.Control = refuseLocal
+		dialer.Control = denyLocalAddr
 	}
 	return &remote{conf: c, fetcher: f, client: &http.Client{
 		Timeout: fetchTimeout,
 		Transport: &http.Transport{
-			// No proxy, because a proxy would resolve names itself, and refuseLocal could not check the addresses.
+			// No proxy, because a proxy would resolve names itself, and denyLocalAddr could not
+			// check the addresses.
 			DialContext: dialer.DialContext, TLSClientConfig: conf, ForceAttemptHTTP2: true, DisableKeepAlives: true,
 			TLSHandshakeTimeout: fetchTimeout, ResponseHeaderTimeout: fetchTimeout, MaxResponseHeaderBytes: 16 << 10,
 		},
@@ -117,22 +119,22 @@ func newRemote(c Config, f *Fetcher) (*remote, error) {
 var (
 	errRedirect = errors.New("redirected to another host, or too often")
 	errLocal    = errors.New("its address is of this machine or this link: an issuer there is put with --allow-local")
-	errResponse = errors.New("its answer is not what it should be")
+	errResponse = errors.New("its response is malformed")
 )
 
 // statusError is an HTTP status other than 200.
 type statusError int
 
 func (e statusError) Error() string {
-	text := strings.TrimSpace(fmt.Sprintf("it answers with HTTP status %d %s", int(e), http.StatusText(int(e))))
+	text := strings.TrimSpace(fmt.Sprintf("it responds with HTTP status %d %s", int(e), http.StatusText(int(e))))
 	if e == http.StatusUnauthorized || e == http.StatusForbidden {
 		text += ": let anonymous callers read the keys (in Kubernetes with the role system:service-account-issuer-discovery), or put the issuer with --keys"
 	}
 	return text
 }
 
-// FetchFailure says why the last fetch of the keys failed, without any text of the issuer's server. It is empty if that fetch
-// succeeded, or if there was none.
+// FetchFailure returns why the last fetch of the keys failed, or "" if none has been made or it
+// succeeded. It contains no text from the issuer's server.
 func (i *Issuer) FetchFailure() string {
 	r, ok := i.keys.(*remote)
 	if !ok {
@@ -143,37 +145,38 @@ func (i *Issuer) FetchFailure() string {
 	return r.failure
 }
 
-// refuseLocal refuses addresses of this machine and of its local network. Otherwise the URL of an issuer could lead to services
-// that trust this machine, or to the metadata service of a cloud.
-func refuseLocal(_, address string, _ syscall.RawConn) error {
+// denyLocalAddr blocks loopback, link-local and similar addresses, to prevent SSRF: an issuer's URL
+// could otherwise reach services that trust this machine, or a cloud metadata service.
+func denyLocalAddr(_, address string, _ syscall.RawConn) error {
 	at, err := netip.ParseAddrPort(address)
-	if err != nil || local(at.Addr()) {
+	if err != nil || isLocalAddr(at.Addr()) {
 		return errLocal
 	}
 	return nil
 }
 
-func local(addr netip.Addr) bool {
+func isLocalAddr(addr netip.Addr) bool {
 	addr = addr.Unmap()
 	return addr.IsLoopback() || addr.IsUnspecified() || addr.IsMulticast() ||
 		addr.IsLinkLocalUnicast() || addr == metadataIPv6
 }
 
-// metadataIPv6 is where a cloud serves credentials of machines over IPv6, outside the link-local range.
+// metadataIPv6 is the IPv6 address of the AWS metadata service, which is outside the link-local
+// range.
 var metadataIPv6 = netip.MustParseAddr("fd00:ec2::254")
 
 // find returns keys from memory if it can. Otherwise it starts a fetch, and all callers that wait share it.
 func (r *remote) find(ctx context.Context, kid string) ([]jose.JSONWebKey, error) {
 	for {
-		keys, flight, err := r.look(kid)
+		keys, flight, err := r.lookup(kid)
 		if flight == nil {
 			return keys, err
 		}
 		select {
 		case <-flight:
-			r.done()
+			r.stopWaiting()
 		case <-ctx.Done():
-			r.done()
+			r.stopWaiting()
 			return nil, context.Cause(ctx)
 		}
 	}
@@ -187,24 +190,25 @@ func (r *remote) refresh(ctx context.Context) {
 func (r *remote) discovered() (_ endpoints, fresh bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.people, r.fetcher.clock().Sub(r.fetched) < freshFor
+	return r.ssoEndpoints, r.fetcher.clock().Sub(r.fetched) < freshFor
 }
 
-func (r *remote) done() {
+func (r *remote) stopWaiting() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.waiting--
 }
 
-// look returns the keys, an error, or a channel to wait for.
-func (r *remote) look(kid string) ([]jose.JSONWebKey, <-chan struct{}, error) {
+// lookup returns the cached keys, an error, or a channel that is closed when the running fetch
+// completes.
+func (r *remote) lookup(kid string) ([]jose.JSONWebKey, <-chan struct{}, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := r.fetcher.clock()
 	age := now.Sub(r.fetched)
 	due := r.begun.IsZero() || now.Sub(r.begun) >= minInterval || now.Before(r.begun)
 	if len(r.keys) > 0 && age < staleAfter {
-		if keys := r.keys.named(kid); len(keys) > 0 {
+		if keys := r.keys.withKeyID(kid); len(keys) > 0 {
 			if age >= freshFor && due && r.flight == nil {
 				r.fetch(now)
 			}
@@ -251,7 +255,7 @@ func (r *remote) fetch(now time.Time) bool {
 	return started
 }
 
-// reasonOf describes an error without the text of a foreign server, which must not reach the log.
+// reasonOf describes an error without quoting the remote server, whose text must not reach the log.
 func reasonOf(err error) string {
 	for _, known := range []error{errRedirect, errLocal, errResponse} {
 		if errors.Is(err, known) {
@@ -268,7 +272,7 @@ func reasonOf(err error) string {
 		return e.Error()
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
-		return "it does not answer in time"
+		return "it does not respond in time"
 	}
 	return "it cannot be reached"
 }
@@ -289,13 +293,13 @@ func (r *remote) load(ctx context.Context) (keySet, error) {
 			return nil, errResponse
 		}
 		from = doc.Keys
-		var people endpoints
-		_ = json.Unmarshal(data, &people) // an issuer for machines needs none of them
+		var ssoEndpoints endpoints
+		_ = json.Unmarshal(data, &ssoEndpoints) // optional for workload issuers
 		r.mu.Lock()
-		r.people = people
+		r.ssoEndpoints = ssoEndpoints
 		r.mu.Unlock()
 	}
-	// A Kubernetes API server has its keys only in the media type of RFC 7517, section 8.5.
+	// A Kubernetes API server serves its keys only with the media type of RFC 7517, section 8.5.
 	data, err := r.get(ctx, from, "application/jwk-set+json, application/json")
 	if err != nil {
 		return nil, err

@@ -181,15 +181,15 @@ func TestWaitingIsBounded(t *testing.T) {
 	}
 }
 
-// TestFetchRefuses lists the answers and places that keys are not taken from.
+// TestFetchRefuses lists the responses and addresses from which keys are not accepted.
 func TestFetchRefuses(t *testing.T) {
 	elsewhere := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { t.Error("the redirect was followed") }))
 	defer elsewhere.Close()
 	canary := "do-not-repeat-me"
 	for name, c := range map[string]struct {
-		answer func(ci *issuertest.Issuer) http.HandlerFunc
-		change func(*issuer.Config)
-		says   string
+		response func(ci *issuertest.Issuer) http.HandlerFunc
+		change   func(*issuer.Config)
+		says     string
 	}{
 		"loopback":   {nil, func(c *issuer.Config) { c.Local = false }, "--allow-local"},
 		"unknown CA": {nil, func(c *issuer.Config) { c.CA = nil }, "--ca"},
@@ -200,20 +200,20 @@ func TestFetchRefuses(t *testing.T) {
 			return func(w http.ResponseWriter, r *http.Request) {
 				fmt.Fprintf(w, `{"issuer":"https://other.example","jwks_uri":%q}`, ci.URL+"/keys")
 			}
-		}, nil, "its answer"},
+		}, nil, "its response"},
 		"keys over http": {func(ci *issuertest.Issuer) http.HandlerFunc {
 			return func(w http.ResponseWriter, r *http.Request) {
 				fmt.Fprintf(w, `{"issuer":%q,"jwks_uri":"http://%s"}`, ci.URL, canary)
 			}
-		}, nil, "its answer"},
-		"an endless answer": {func(*issuertest.Issuer) http.HandlerFunc {
+		}, nil, "its response"},
+		"an endless response": {func(*issuertest.Issuer) http.HandlerFunc {
 			return func(w http.ResponseWriter, r *http.Request) {
 				fmt.Fprintf(w, `{"issuer": "%s"}`, strings.Repeat("x", issuer.MaxKeySet))
 			}
-		}, nil, "its answer"},
+		}, nil, "its response"},
 		"no JSON": {func(*issuertest.Issuer) http.HandlerFunc {
 			return func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, canary) }
-		}, nil, "its answer"},
+		}, nil, "its response"},
 		"a private key": {func(ci *issuertest.Issuer) http.HandlerFunc {
 			return func(w http.ResponseWriter, r *http.Request) {
 				if r.URL.Path == "/keys" {
@@ -227,8 +227,8 @@ func TestFetchRefuses(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			ci := issuertest.New(t)
-			if c.answer != nil {
-				ci.SetHandler(c.answer(ci))
+			if c.response != nil {
+				ci.SetHandler(c.response(ci))
 			}
 			p := fetching(t, ci, c.change)
 			if got := p.login(t); got != string(issuer.NoKeys) {

@@ -11,7 +11,8 @@ import (
 	"github.com/hizo/hizo/api/auth/issuer/issuertest"
 )
 
-// FuzzParse: whatever comes in place of a token is refused for a reason, and nothing unsigned is believed.
+// FuzzParse checks that any malformed token is rejected with a reason, and that nothing unsigned is
+// accepted.
 func FuzzParse(f *testing.F) {
 	ci := issuertest.New(f)
 	i, err := issuer.New(issuer.Config{

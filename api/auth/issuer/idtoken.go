@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	maxIDToken    = 64 << 10 // bytes; some providers list all groups of a person unasked
+	maxIDToken    = 64 << 10 // bytes; some providers always include all groups of the user
 	maxIDTokenAge = 5 * time.Minute
 	maxSubject    = 255 // bytes (OpenID Connect Core 1.0, section 2)
 )
@@ -20,13 +20,13 @@ func (p *Provider) verify(ctx context.Context, text, nonce string, now time.Time
 	if err != nil {
 		return "", err
 	}
-	if p.verifier.signature(ctx, t) != nil {
+	if p.verifier.verifySignature(ctx, t) != nil {
 		p.remote.refresh(ctx) // the provider may have a new key under an old id
-		if err := p.verifier.signature(ctx, t); err != nil {
+		if err := p.verifier.verifySignature(ctx, t); err != nil {
 			return "", err
 		}
 	}
-	s := &t.standard
+	s := &t.registeredClaims
 	party, named := t.claims["azp"]
 	switch {
 	case s.issuer != p.conf.URL:
@@ -40,26 +40,27 @@ func (p *Provider) verify(ctx context.Context, text, nonce string, now time.Time
 	case s.iat.IsZero() || len(s.subject) > maxSubject:
 		return "", refuse(Malformed)
 	}
-	if err := p.verifier.times(s, now); err != nil {
+	if err := p.verifier.checkTimes(s, now); err != nil {
 		return "", err
 	}
 	return s.subject, nil
 }
 
-// parseIDClaims is parseClaims for the claims that decide. It skips all others, whatever their number and form.
-func parseIDClaims(payload []byte) (Claims, standard, error) {
+// parseIDClaims is like parseClaims, but parses only the claims that verification needs. It skips
+// all others, regardless of their number and form.
+func parseIDClaims(payload []byte) (Claims, registeredClaims, error) {
 	dec := json.NewDecoder(bytes.NewReader(payload))
 	if t, _ := dec.Token(); t != json.Delim('{') || !json.Valid(payload) {
-		return nil, standard{}, refuse(Malformed)
+		return nil, registeredClaims{}, refuse(Malformed)
 	}
 	var kept [][]byte
 	for dec.More() {
 		t, err := dec.Token()
 		var value json.RawMessage
 		if err != nil || dec.Decode(&value) != nil {
-			return nil, standard{}, refuse(Malformed)
+			return nil, registeredClaims{}, refuse(Malformed)
 		}
-		if name, _ := t.(string); registered(name) || name == "azp" || name == "nonce" {
+		if name, _ := t.(string); isRegisteredClaim(name) || name == "azp" || name == "nonce" {
 			kept = append(kept, append([]byte(quote(name)+":"), value...))
 		}
 	}

@@ -1,5 +1,6 @@
-// Package issuer verifies the statements of identity providers about machines: JWTs of OIDC issuers such as Kubernetes, GitHub
-// and GitLab, and X.509-SVIDs and JWT-SVIDs of SPIFFE trust domains. A Provider does the same for people.
+// Package issuer verifies workload identities: JWTs of OIDC issuers such as Kubernetes, GitHub and
+// GitLab, and X.509-SVIDs and JWT-SVIDs of SPIFFE trust domains. Provider verifies the ID tokens of
+// users for single sign-on.
 //
 // A token can't choose how it is verified. The configuration says which algorithms are allowed. The
 // keys come from the issuer's own key set, which is configured or fetched over verified TLS. Keys,
@@ -48,8 +49,8 @@ const (
 // shortly after its 24th hour at the latest, so a day would be too short.
 const DefaultMaxAge = 25 * time.Hour
 
-// Algorithms of signatures that can be allowed (RFC 7518, section 3.1, RFC 8037). The algorithm "none" is missing because it is
-// no signature. HS256 and its relatives are missing because everybody who can verify them can also sign.
+// Algorithms returns the signature algorithms that can be allowed (RFC 7518, section 3.1, and RFC
+// 8037). It excludes "none", and the HMAC algorithms, with which any verifier could also sign.
 func Algorithms() []string {
 	return []string{"RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"}
 }
@@ -60,7 +61,7 @@ func DefaultAlgorithms() []string { return []string{"RS256", "ES256"} }
 // Config describes an issuer.
 type Config struct {
 	Kind       string
-	URL        string // iss, exactly; of SPIFFE the trust domain, "spiffe://example.org"
+	URL        string // the exact iss claim; for SPIFFE, the trust domain: "spiffe://example.org"
 	Audiences  []string
 	Algorithms []string
 	Keys       []byte // a JWKS, or a trust bundle as JSON or PEM; empty: fetched
@@ -75,7 +76,7 @@ type ConfigError struct{ Field, Problem string }
 
 func (e *ConfigError) Error() string { return e.Field + ": " + e.Problem }
 
-func wrong(field, format string, args ...any) error {
+func configError(field, format string, args ...any) error {
 	return &ConfigError{Field: field, Problem: fmt.Sprintf(format, args...)}
 }
 
@@ -89,8 +90,8 @@ type Issuer struct {
 	unknownKey atomic.Int64         // see LastUnknownKey
 }
 
-// LastUnknownKey returns when this Issuer last refused a token because of an unknown key, in Unix seconds; 0: never.
-// Everybody can send such a token, so this is a hint and proves nothing.
+// LastUnknownKey returns when this Issuer last rejected a token with an unknown key, in Unix
+// seconds, or 0. Anyone can send such a token, so this is only a hint.
 func (i *Issuer) LastUnknownKey() int64 { return i.unknownKey.Load() }
 
 // keySource finds the keys that may have signed a token. kid is empty if the token names no key.
@@ -129,30 +130,30 @@ func New(c Config, fetcher *Fetcher) (*Issuer, error) {
 func (c *Config) check() error {
 	switch {
 	case c.Kind != OIDC && c.Kind != SPIFFE:
-		return wrong("kind", "is %s or %s", OIDC, SPIFFE)
+		return configError("kind", "is %s or %s", OIDC, SPIFFE)
 	case len(c.Audiences) == 0:
-		return wrong("audiences", "name at least one audience for the tokens of the issuer")
+		return configError("audiences", "name at least one audience for the tokens of the issuer")
 	case len(c.Audiences) > MaxAudiences:
-		return wrong("audiences", "has at most %d", MaxAudiences)
+		return configError("audiences", "has at most %d", MaxAudiences)
 	case len(c.Algorithms) == 0:
-		return wrong("algorithms", "name at least one of %s", strings.Join(Algorithms(), ", "))
+		return configError("algorithms", "name at least one of %s", strings.Join(Algorithms(), ", "))
 	case len(c.Keys) > MaxKeySet:
-		return wrong("keys", "has more than %d bytes", MaxKeySet)
+		return configError("keys", "has more than %d bytes", MaxKeySet)
 	case len(c.CA) > MaxCA:
-		return wrong("ca", "has more than %d bytes", MaxCA)
+		return configError("ca", "has more than %d bytes", MaxCA)
 	case c.MaxAge <= 0 || c.MaxAge > MaxAge:
-		return wrong("max_age", "is between a second and a year")
+		return configError("max_age", "is between a second and a year")
 	case len(c.Keys) > 0 && (c.KeysURL != "" || len(c.CA) > 0 || c.Local):
-		return wrong("keys", "come from a file or from the network, not from both")
+		return configError("keys", "come from a file or from the network, not from both")
 	}
 	for _, a := range c.Audiences {
 		if a == "" || len(a) > MaxAudience || !printable(a) {
-			return wrong("audiences", "an audience is printable text of at most %d bytes", MaxAudience)
+			return configError("audiences", "an audience is printable text of at most %d bytes", MaxAudience)
 		}
 	}
 	for _, a := range c.Algorithms {
 		if !slices.Contains(Algorithms(), a) {
-			return wrong("algorithms", "%q is not one of %s", a, strings.Join(Algorithms(), ", "))
+			return configError("algorithms", "%q is not one of %s", a, strings.Join(Algorithms(), ", "))
 		}
 	}
 	if c.Kind == SPIFFE {
@@ -167,14 +168,15 @@ func (c *Config) check() error {
 	return nil
 }
 
-// checkURL accepts only https URLs without a password, and without parts that could write the same URL in two ways.
+// checkURL accepts only https URLs without user information or a fragment. An issuer's URL must not
+// have a query either, so that it has only one spelling.
 func checkURL(field, text string) error {
 	u, err := url.Parse(text)
 	if err != nil || u.Scheme != "https" || u.Host == "" || len(text) > MaxURL || !printable(text) {
-		return wrong(field, "is https://HOST[:PORT][/PATH], of at most %d bytes", MaxURL)
+		return configError(field, "is https://HOST[:PORT][/PATH], of at most %d bytes", MaxURL)
 	}
 	if u.User != nil || u.Fragment != "" || field == "url" && u.RawQuery != "" {
-		return wrong(field, "carries no user, query or fragment")
+		return configError(field, "carries no user, query or fragment")
 	}
 	return nil
 }
@@ -198,13 +200,13 @@ type Assertion struct {
 	ID [sha256.Size]byte
 }
 
-// Refusal says why an assertion is not accepted. Its text quotes nothing of the assertion.
+// Refusal is the error for a rejected assertion. Its text never quotes the assertion.
 type Refusal struct{ Why Why }
 
-// Why is the reason of a refusal. Audit records show it, so it is one of a fixed set.
+// Why is the reason for a Refusal. It appears in audit records, so it comes from a fixed set.
 type Why string
 
-// The reasons.
+// Reasons for rejecting an assertion.
 const (
 	Malformed     Why = "malformed"
 	Oversize      Why = "too large"

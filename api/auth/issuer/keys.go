@@ -21,17 +21,17 @@ const (
 // keySet are the usable keys of an issuer.
 type keySet []jose.JSONWebKey
 
-// parseKeySet reads a JWKS (RFC 7517, section 5). It skips keys that can't verify signatures, because some issuers publish such
-// keys. A key that must never be published is an error.
+// parseKeySet parses a JWKS (RFC 7517, section 5). It skips keys that can't verify signatures,
+// because some issuers publish such keys. A private key is an error.
 func parseKeySet(data []byte) (keySet, error) {
 	var doc struct {
 		Keys []json.RawMessage `json:"keys"`
 	}
 	if err := json.Unmarshal(data, &doc); err != nil {
-		return nil, wrong("keys", "are not a JWKS: a JSON object with the list \"keys\"")
+		return nil, configError("keys", "are not a JWKS: a JSON object with the list \"keys\"")
 	}
 	if len(doc.Keys) > maxKeys {
-		return nil, wrong("keys", "has more than %d keys", maxKeys)
+		return nil, configError("keys", "has more than %d keys", maxKeys)
 	}
 	var set keySet
 	for _, raw := range doc.Keys {
@@ -40,19 +40,19 @@ func parseKeySet(data []byte) (keySet, error) {
 			continue // a kind of key that is not known here
 		}
 		if _, symmetric := k.Key.([]byte); !symmetric && !k.IsPublic() {
-			return nil, wrong("keys", "hold a private key: publish public ones only, and replace this one")
+			return nil, configError("keys", "hold a private key: publish public ones only, and replace this one")
 		}
-		if (k.Use == "" || k.Use == "sig") && usable(k.Key) {
+		if (k.Use == "" || k.Use == "sig") && isUsableKey(k.Key) {
 			set = append(set, k)
 		}
 	}
 	if len(set) == 0 {
-		return nil, wrong("keys", "hold no public key that verifies signatures (RSA of %d to %d bits, P-256, P-384, P-521, Ed25519)", minRSABits, maxRSABits)
+		return nil, configError("keys", "hold no public key that verifies signatures (RSA of %d to %d bits, P-256, P-384, P-521, Ed25519)", minRSABits, maxRSABits)
 	}
 	return set, nil
 }
 
-func usable(key any) bool {
+func isUsableKey(key any) bool {
 	switch k := key.(type) {
 	case *rsa.PublicKey:
 		return k.N.BitLen() >= minRSABits && k.N.BitLen() <= maxRSABits
@@ -64,8 +64,9 @@ func usable(key any) bool {
 	return false
 }
 
-// named returns the keys with a key id. If a token names no key, there must be only one.
-func (set keySet) named(kid string) []jose.JSONWebKey {
+// withKeyID returns the keys with this key ID. An empty kid matches only if the set has exactly one
+// key.
+func (set keySet) withKeyID(kid string) []jose.JSONWebKey {
 	if kid == "" {
 		if len(set) == 1 {
 			return set
@@ -84,7 +85,7 @@ func (set keySet) named(kid string) []jose.JSONWebKey {
 type staticKeys keySet
 
 func (s staticKeys) find(_ context.Context, kid string) ([]jose.JSONWebKey, error) {
-	if keys := keySet(s).named(kid); len(keys) > 0 {
+	if keys := keySet(s).withKeyID(kid); len(keys) > 0 {
 		return keys, nil
 	}
 	return nil, refuse(UnknownKey)

@@ -15,9 +15,9 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// Reasons for which the login of a person is refused, beside those of any token.
+// Reasons for rejecting a single sign-on login, in addition to those for any token.
 const (
-	Unavailable  Why = "the identity provider does not answer"
+	Unavailable  Why = "the identity provider does not respond"
 	WrongClient  Why = "the identity provider does not accept the client id or secret for this kind of login"
 	Denied       Why = "the identity provider has refused the login"
 	NoDeviceCode Why = "the identity provider offers no device code"
@@ -26,7 +26,8 @@ const (
 	SlowDown     Why = "the identity provider wants to be asked less often"
 )
 
-// ProviderConfig describes an OpenID provider at which people log in, and the cluster's client there.
+// ProviderConfig describes an OpenID provider for single sign-on, and the cluster's OAuth client at
+// it.
 type ProviderConfig struct {
 	URL          string // iss, exactly
 	ClientID     string
@@ -35,15 +36,16 @@ type ProviderConfig struct {
 	Local        bool
 }
 
-// Provider asks an OpenID provider who a person is. It keeps no token, and sends no request twice. Errors of the provider
-// become a *Refusal, which quotes nothing of them. It is safe for concurrent use.
+// Provider is an OpenID Connect client that authenticates users. It stores no tokens and never
+// retries a request. Errors from the provider become a *Refusal, which does not quote them. It is
+// safe for concurrent use.
 type Provider struct {
 	conf     ProviderConfig
 	verifier *Issuer
 	remote   *remote
 }
 
-// endpoints are the parts of a discovery document for the logins of people.
+// endpoints are the parts of a discovery document that single sign-on needs.
 type endpoints struct {
 	Authorization string   `json:"authorization_endpoint"`
 	Token         string   `json:"token_endpoint"`
@@ -54,7 +56,7 @@ type endpoints struct {
 // NewProvider checks a configuration without using the network. The error is a *ConfigError.
 func NewProvider(c ProviderConfig, fetcher *Fetcher) (*Provider, error) {
 	if c.ClientID == "" || len(c.ClientID) > MaxAudience || !printable(c.ClientID) {
-		return nil, wrong("client_id", "is printable text of 1 to %d bytes", MaxAudience)
+		return nil, configError("client_id", "is printable text of 1 to %d bytes", MaxAudience)
 	}
 	verifier, err := New(Config{
 		Kind: OIDC, URL: c.URL, Audiences: []string{c.ClientID}, Algorithms: Algorithms(), CA: c.CA, Local: c.Local, MaxAge: maxIDTokenAge,
@@ -70,11 +72,11 @@ func (p *Provider) CheckDiscovery(ctx context.Context, deviceCode bool) error {
 	e, err := p.endpoints(ctx)
 	switch why := p.verifier.FetchFailure(); {
 	case why != "":
-		return wrong("url", "the provider's discovery document and keys can't be read: %s. The URL must equal the provider's issuer, a final slash included", why)
+		return configError("url", "the provider's discovery document and keys can't be read: %s. The URL must equal the provider's issuer, a final slash included", why)
 	case err != nil:
-		return wrong("url", "the provider names no https addresses for the logins of people")
+		return configError("url", "the provider names no https addresses for the logins of people")
 	case deviceCode && checkURL("", e.Device) != nil:
-		return wrong("device_code", "%s: switch it on there, or leave out --device-code", NoDeviceCode)
+		return configError("device_code", "%s: switch it on there, or leave out --device-code", NoDeviceCode)
 	}
 	return nil
 }
@@ -91,14 +93,15 @@ func (p *Provider) endpoints(ctx context.Context) (endpoints, error) {
 	return e, nil
 }
 
-// CodeFlow is one login in a browser (OpenID Connect Core 1.0, section 3.1). All but RedirectURL is random and used once.
+// CodeFlow is one authorization code flow (OpenID Connect Core 1.0, section 3.1). All fields except
+// RedirectURL are random and used once.
 type CodeFlow struct {
 	RedirectURL  string
 	State, Nonce string
 	Verifier     string // of PKCE: 43 to 128 characters (RFC 7636, section 4.1)
 }
 
-// AuthorizationURL returns the address at which the person logs in.
+// AuthorizationURL returns the URL at which the user logs in.
 func (p *Provider) AuthorizationURL(ctx context.Context, f CodeFlow) (string, error) {
 	e, err := p.endpoints(ctx)
 	if err != nil {
@@ -116,13 +119,13 @@ func (p *Provider) AuthorizationURL(ctx context.Context, f CodeFlow) (string, er
 	return e.Authorization + "?" + query, nil
 }
 
-// Redeem exchanges an authorization code, and returns the person's subject. now is cluster time.
+// Redeem exchanges an authorization code, and returns the user's subject. now is cluster time.
 func (p *Provider) Redeem(ctx context.Context, f CodeFlow, code string, now time.Time) (string, error) {
 	form := url.Values{"grant_type": {"authorization_code"}, "code": {code}, "redirect_uri": {f.RedirectURL}, "code_verifier": {f.Verifier}}
 	return p.subject(ctx, form, f.Nonce, now)
 }
 
-// DeviceCode is the beginning of a login on another device (RFC 8628, section 3.2).
+// DeviceCode is a device authorization response (RFC 8628, section 3.2).
 type DeviceCode struct {
 	Code     string `json:"device_code"` // at most 2 KiB
 	UserCode string `json:"user_code"`   // printable, like URL
@@ -152,8 +155,8 @@ func (p *Provider) BeginDevice(ctx context.Context) (*DeviceCode, error) {
 	return d, nil
 }
 
-// PollDevice asks once whether the person has approved, and returns the subject (RFC 8628, section 3.4). After Pending,
-// SlowDown and Unavailable, ask again later.
+// PollDevice polls once for the user's approval, and returns the subject (RFC 8628, section 3.4).
+// After Pending, SlowDown or Unavailable, poll again later.
 func (p *Provider) PollDevice(ctx context.Context, code string, now time.Time) (string, error) {
 	return p.subject(ctx, url.Values{"grant_type": {"urn:ietf:params:oauth:grant-type:device_code"}, "device_code": {code}}, "", now)
 }
@@ -213,7 +216,7 @@ func (p *Provider) post(ctx context.Context, e endpoints, to string, form url.Va
 // oauthError reads an error response (RFC 6749, section 5.2, and RFC 8628, section 3.5).
 func oauthError(data []byte) Why {
 	var response struct{ Error string }
-	_ = json.Unmarshal(data, &response) // anything else is a denial too
+	_ = json.Unmarshal(data, &response) // a malformed body counts as Denied
 	switch response.Error {
 	case "authorization_pending":
 		return Pending

@@ -13,13 +13,13 @@ import (
 	"github.com/spiffe/go-spiffe/v2/svid/x509svid"
 )
 
-// Claims of an X.509-SVID, beside sub, its SPIFFE ID. A JWT-SVID has them too.
+// Claims that are derived from the SPIFFE ID in sub, for both X.509-SVIDs and JWT-SVIDs.
 const (
 	ClaimTrustDomain = "spiffe.trust_domain"
 	ClaimPath        = "spiffe.path"
 )
 
-// maxChain bounds the certificates that a client shows.
+// maxChain bounds the length of a client's certificate chain.
 const maxChain = 8
 
 // trustBundle reads the bundle of a trust domain: the SPIFFE format (SPIFFE Trust Domain and Bundle, section 4) or, for
@@ -27,29 +27,29 @@ const maxChain = 8
 func (i *Issuer) trustBundle() error {
 	domain, err := spiffeid.TrustDomainFromString(i.conf.URL)
 	if err != nil || domain.IDString() != i.conf.URL {
-		return wrong("url", "is a trust domain: spiffe://example.org")
+		return configError("url", "is a trust domain: spiffe://example.org")
 	}
 	if len(i.conf.Keys) == 0 || i.conf.KeysURL != "" {
-		return wrong("keys", "the trust bundle of a SPIFFE trust domain comes from a file: spire-server bundle show -format spiffe")
+		return configError("keys", "the trust bundle of a SPIFFE trust domain comes from a file: spire-server bundle show -format spiffe")
 	}
 	i.domain = domain
 	if bytes.HasPrefix(bytes.TrimSpace(i.conf.Keys), []byte("-----BEGIN")) {
 		b, err := x509bundle.Parse(domain, i.conf.Keys)
 		if err != nil {
-			return wrong("keys", "are not certificates in PEM")
+			return configError("keys", "are not certificates in PEM")
 		}
 		i.bundle = spiffebundle.FromX509Bundle(b)
 	} else if i.bundle, err = spiffebundle.Parse(domain, i.conf.Keys); err != nil {
-		return wrong("keys", "are not a SPIFFE trust bundle: spire-server bundle show -format spiffe")
+		return configError("keys", "are not a SPIFFE trust bundle: spire-server bundle show -format spiffe")
 	}
 	var set keySet
 	for kid, key := range i.bundle.JWTAuthorities() {
-		if usable(key) {
+		if isUsableKey(key) {
 			set = append(set, jose.JSONWebKey{Key: key, KeyID: kid})
 		}
 	}
 	if n := len(i.bundle.X509Authorities()); n == 0 && len(set) == 0 || n > maxKeys || len(set) > maxKeys {
-		return wrong("keys", "a trust bundle has between 1 and %d authorities of each kind", maxKeys)
+		return configError("keys", "a trust bundle has between 1 and %d authorities of each kind", maxKeys)
 	}
 	i.keys = staticKeys(set)
 	return nil

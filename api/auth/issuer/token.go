@@ -27,20 +27,20 @@ const tokenAlphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz01234
 // maxCandidates limits how many keys are tried for one token, if an issuer uses one key id for several keys.
 const maxCandidates = 4
 
-// Token is a JWT that was read and not verified.
+// Token is a parsed JWT that has not been verified.
 type Token struct {
-	jws       *jose.JSONWebSignature
-	signed    string // header ‖ "." ‖ payload: what the signature covers
-	kid       string
-	algorithm string
-	standard  standard
-	claims    Claims
+	jws              *jose.JSONWebSignature
+	signed           string // header ‖ "." ‖ payload: what the signature covers
+	kid              string
+	algorithm        string
+	registeredClaims registeredClaims
+	claims           Claims
 }
 
 // Parse reads a JWT (RFC 7519) in compact serialization. It verifies nothing.
 func Parse(text string) (*Token, error) { return parse(text, MaxToken, parseClaims) }
 
-func parse(text string, maxBytes int, readClaims func([]byte) (Claims, standard, error)) (*Token, error) {
+func parse(text string, maxBytes int, readClaims func([]byte) (Claims, registeredClaims, error)) (*Token, error) {
 	if len(text) > maxBytes {
 		return nil, refuse(Oversize)
 	}
@@ -61,7 +61,7 @@ func parse(text string, maxBytes int, readClaims func([]byte) (Claims, standard,
 		return nil, refuse(Malformed)
 	}
 	if _, err := base64.RawURLEncoding.Strict().DecodeString(rest[:last]); err != nil {
-		return nil, refuse(Malformed) // go-jose writes the token again before it verifies, so one signature would fit many texts
+		return nil, refuse(Malformed) // go-jose re-encodes before verifying, so one signature would match many texts
 	}
 	jws, err := jose.ParseSignedCompact(text, allAlgorithms)
 	if _, ok := errors.AsType[*jose.ErrUnexpectedSignatureAlgorithm](err); ok {
@@ -77,7 +77,7 @@ func parse(text string, maxBytes int, readClaims func([]byte) (Claims, standard,
 	if t.kid != fields["kid"] || t.algorithm != fields["alg"] {
 		return nil, refuse(Malformed) // the two decoders must read the same header
 	}
-	if t.claims, t.standard, err = readClaims(jws.UnsafePayloadWithoutVerification()); err != nil {
+	if t.claims, t.registeredClaims, err = readClaims(jws.UnsafePayloadWithoutVerification()); err != nil {
 		return nil, err
 	}
 	return t, nil
@@ -90,8 +90,8 @@ var allAlgorithms = func() (all []jose.SignatureAlgorithm) {
 	return all
 }()
 
-// parseHeader reads a header (RFC 7515, section 4) as strictly as claims. It ignores what the header says about keys (jwk, jku,
-// x5u, x5c). It refuses a header with "crit", because it knows no such extension.
+// parseHeader parses a JOSE header (RFC 7515, section 4) as strictly as claims. It ignores the key
+// parameters (jwk, jku, x5u, x5c), and rejects "crit", because no extension is supported.
 func parseHeader(encoded string) (Claims, error) {
 	raw, err := base64.RawURLEncoding.Strict().DecodeString(encoded)
 	if err != nil {
@@ -111,18 +111,18 @@ func parseHeader(encoded string) (Claims, error) {
 	return nil, refuse(Malformed) // a token of another purpose, such as an access token
 }
 
-// From returns the issuers that the token may be from: the trust domain if it may be a JWT-SVID, and iss. For a JWT-SVID, iss
-// means nothing (SPIFFE JWT-SVID, section 3). Either may be empty.
+// From returns the token's possible issuers: the trust domain, if sub is a SPIFFE ID, and iss.
+// Either may be empty. A JWT-SVID's iss has no meaning (SPIFFE JWT-SVID, section 3).
 func (t *Token) From() (domain, iss string) {
-	domain, _ = trustDomainOf(t.standard.subject)
-	return domain, t.standard.issuer
+	domain, _ = trustDomainOf(t.registeredClaims.subject)
+	return domain, t.registeredClaims.issuer
 }
 
-// Unverified returns the claims without verifying them, for people to look at.
+// Unverified returns the claims without verifying them. Use them only for display.
 func (t *Token) Unverified() Claims { return t.claims }
 
 // Subject returns the subject that the token claims.
-func (t *Token) Subject() string { return t.standard.subject }
+func (t *Token) Subject() string { return t.registeredClaims.subject }
 
 // Verify verifies a token. A *Refusal says why it is not accepted. now is cluster time.
 func (i *Issuer) Verify(ctx context.Context, t *Token, now time.Time) (*Assertion, error) {
@@ -136,39 +136,39 @@ func (i *Issuer) Verify(ctx context.Context, t *Token, now time.Time) (*Assertio
 	if !slices.Contains(i.conf.Algorithms, t.algorithm) {
 		return nil, refuse(Algorithm)
 	}
-	if err := i.signature(ctx, t); err != nil {
+	if err := i.verifySignature(ctx, t); err != nil {
 		if why, _ := Reason(err); why == UnknownKey {
 			i.unknownKey.Store(now.Unix())
 		}
 		return nil, err
 	}
-	if err := i.times(&t.standard, now); err != nil {
+	if err := i.checkTimes(&t.registeredClaims, now); err != nil {
 		return nil, err
 	}
-	// If a token had several audiences, each of them could use it to log in here.
-	if len(t.standard.audience) == 0 || slices.ContainsFunc(t.standard.audience, func(a string) bool {
+	// Every audience must be ours: any other audience could replay the token to log in here.
+	if len(t.registeredClaims.audience) == 0 || slices.ContainsFunc(t.registeredClaims.audience, func(a string) bool {
 		return !slices.Contains(i.conf.Audiences, a)
 	}) {
 		return nil, refuse(OtherAudience)
 	}
-	if t.standard.subject == "" {
+	if t.registeredClaims.subject == "" {
 		return nil, refuse(NoSubject)
 	}
 	claims := maps.Clone(t.claims)
 	if i.conf.Kind == SPIFFE {
 		withSPIFFE(claims)
 	}
-	return &Assertion{Claims: claims, Expires: t.standard.expires.Add(Leeway), Issued: i.issued(&t.standard), ID: i.id(t)}, nil
+	return &Assertion{Claims: claims, Expires: t.registeredClaims.expires.Add(Leeway), Issued: i.earliestIssueTime(&t.registeredClaims), ID: i.id(t)}, nil
 }
 
-func (i *Issuer) signature(ctx context.Context, t *Token) error {
+func (i *Issuer) verifySignature(ctx context.Context, t *Token) error {
 	keys, err := i.keys.find(ctx, t.kid)
 	if err != nil {
 		return err
 	}
 	tried := 0
 	for _, k := range keys {
-		if k.Algorithm != "" && k.Algorithm != t.algorithm || !fits(k.Key, t.algorithm) {
+		if k.Algorithm != "" && k.Algorithm != t.algorithm || !keyMatchesAlgorithm(k.Key, t.algorithm) {
 			continue
 		}
 		if tried++; tried > maxCandidates {
@@ -184,9 +184,9 @@ func (i *Issuer) signature(ctx context.Context, t *Token) error {
 	return refuse(Signature)
 }
 
-// fits reports whether a key is of the kind that an algorithm needs. The verifier checks that too. Mixing up two kinds of keys
-// is the oldest attack on signed JWTs.
-func fits(key any, algorithm string) bool {
+// keyMatchesAlgorithm reports whether key has the type that the algorithm requires. go-jose checks
+// this too; it is repeated as a defense against algorithm confusion.
+func keyMatchesAlgorithm(key any, algorithm string) bool {
 	switch k := key.(type) {
 	case *rsa.PublicKey:
 		return strings.HasPrefix(algorithm, "RS") || strings.HasPrefix(algorithm, "PS")
@@ -205,7 +205,7 @@ func fits(key any, algorithm string) bool {
 	return false
 }
 
-func (i *Issuer) times(s *standard, now time.Time) error {
+func (i *Issuer) checkTimes(s *registeredClaims, now time.Time) error {
 	switch {
 	case s.expires.IsZero():
 		return refuse(Malformed)
@@ -220,9 +220,9 @@ func (i *Issuer) times(s *standard, now time.Time) error {
 	return nil
 }
 
-// issued computes Issued from iat, minus the leeway. Without iat, it computes the earliest time at which a token with this
-// expiry would have been accepted.
-func (i *Issuer) issued(s *standard) time.Time {
+// earliestIssueTime returns iat minus the leeway. Without iat, it returns the earliest time at
+// which a token with this expiry would have been accepted.
+func (i *Issuer) earliestIssueTime(s *registeredClaims) time.Time {
 	at := s.iat
 	if at.IsZero() {
 		at = s.expires.Add(-i.conf.MaxAge)
@@ -230,10 +230,10 @@ func (i *Issuer) issued(s *standard) time.Time {
 	return at.Add(-Leeway)
 }
 
-// id computes the ID from jti, or without jti from the signed text. The signature itself is no ID, because it can be written in
-// several ways.
+// id derives the assertion's ID from jti or, without jti, from the signed text. The signature is
+// unsuitable, because it is malleable.
 func (i *Issuer) id(t *Token) [sha256.Size]byte {
-	what, text := "jti", t.standard.id
+	what, text := "jti", t.registeredClaims.id
 	if text == "" {
 		what, text = "signed", t.signed
 	}

@@ -1,6 +1,8 @@
-// Package passkey checks what browsers return for WebAuthn (W3C Web Authentication Level 3), and defines what a person signs.
+// Package passkey verifies WebAuthn credentials (W3C Web Authentication Level 3), and defines the
+// statement that a user signs.
 //
-// It asks for no attestation: a one-time link says whose passkey it is. It keeps no counters: synced passkeys have none.
+// It requests no attestation, because a one-time link establishes who owns a passkey. It ignores
+// signature counters, because synced passkeys have none.
 package passkey
 
 import (
@@ -28,12 +30,12 @@ const (
 
 // The errors of this package quote nothing of their input, so they may go into audit records.
 var (
-	errForm      = errors.New("the passkey's answer is malformed")
-	errRequest   = errors.New("the passkey has answered another request")
-	errSite      = errors.New("the passkey has answered another site")
-	errPerson    = errors.New("the passkey has not verified the person by a PIN, a fingerprint or a face")
-	errKey       = errors.New("the passkey's key is none of P-256, Ed25519 and RSA with 2048 to 4096 bits")
-	errSignature = errors.New("the passkey's signature is wrong")
+	errMalformed        = errors.New("the passkey credential is malformed")
+	errRequest          = errors.New("the passkey has signed another request")
+	errOrigin           = errors.New("the passkey has signed for another origin")
+	errUserVerification = errors.New("the passkey has not verified the person by a PIN, a fingerprint or a face")
+	errKey              = errors.New("the passkey's key is none of P-256, Ed25519 and RSA with 2048 to 4096 bits")
+	errSignature        = errors.New("the passkey's signature is wrong")
 )
 
 // Bytes are base64url without padding in JSON.
@@ -48,13 +50,14 @@ func (b *Bytes) UnmarshalText(text []byte) (err error) {
 	return err
 }
 
-// Credential is what is used of PublicKeyCredential.toJSON (section 5.1).
+// Credential is the subset of PublicKeyCredential.toJSON (section 5.1) that Hizo uses.
 type Credential struct {
 	ID       Bytes    `json:"rawId"`
 	Response Response `json:"response"`
 }
 
-// Response has the bytes as the browser sent them. JSON that was written anew would not fit the signature.
+// Response holds the bytes exactly as the browser sent them. Re-encoded JSON would not match the
+// signature.
 type Response struct {
 	ClientData        Bytes `json:"clientDataJSON"`
 	AuthenticatorData Bytes `json:"authenticatorData"`
@@ -72,7 +75,7 @@ type clientData struct {
 // ParseCredential reads at most 16 KiB of JSON. It verifies nothing.
 func ParseCredential(text string) (a Credential, err error) {
 	if len(text) > maxCredential || json.Unmarshal([]byte(text), &a) != nil || len(a.ID) == 0 || len(a.ID) > maxID {
-		return Credential{}, errForm
+		return Credential{}, errMalformed
 	}
 	return a, nil
 }
@@ -90,21 +93,21 @@ func (a Credential) CheckNew(origin string, challenge []byte) error {
 func (r Response) check(kind, origin string, challenge []byte) error {
 	const presentAndVerified = 1 | 4
 	var client clientData
-	site := sha256.Sum256([]byte(RPID(origin)))
-	switch data := r.AuthenticatorData; { // hash of the site (32), flags (1), counter (4)
+	rpIDHash := sha256.Sum256([]byte(RPID(origin)))
+	switch data := r.AuthenticatorData; { // RP ID hash (32), flags (1), counter (4)
 	case json.Unmarshal(r.ClientData, &client) != nil || client.Type != kind || len(data) < 37:
-		return errForm
+		return errMalformed
 	case !bytes.Equal(client.Challenge, challenge):
 		return errRequest
-	case client.Origin != origin || client.CrossOrigin || !bytes.Equal(data[:32], site[:]):
-		return errSite
+	case client.Origin != origin || client.CrossOrigin || !bytes.Equal(data[:32], rpIDHash[:]):
+		return errOrigin
 	case data[32]&presentAndVerified != presentAndVerified:
-		return errPerson
+		return errUserVerification
 	}
 	return nil
 }
 
-// verifier returns the check of signatures by a PKIX key.
+// verifier returns a function that verifies signatures with a PKIX public key.
 func verifier(pkix []byte) (func(message, signature []byte) bool, error) {
 	digest := func(m []byte) []byte { h := sha256.Sum256(m); return h[:] }
 	key, err := x509.ParsePKIXPublicKey(pkix)
@@ -150,8 +153,9 @@ func RequestOptions(origin string, challenge []byte, credentials [][]byte) strin
 	})
 }
 
-// CreationOptions returns the PublicKeyCredentialCreationOptionsJSON for a new passkey. The user's id is random: with the same id, an
-// authenticator would overwrite the old passkey before the new one is committed.
+// CreationOptions returns the PublicKeyCredentialCreationOptionsJSON for a new passkey. The user
+// handle is random: with the same handle, an authenticator would overwrite the old passkey before
+// the new one is committed.
 func CreationOptions(origin, user string, challenge []byte, exclude [][]byte) string {
 	var algorithms []object
 	for _, n := range []int{-7, -8, -257} { // ES256, EdDSA, RS256
@@ -174,6 +178,6 @@ func descriptors(credentials [][]byte) []object {
 }
 
 func encode(v any) string {
-	b, _ := json.Marshal(v) // texts, numbers and Bytes can't fail
+	b, _ := json.Marshal(v) // cannot fail: only strings, numbers and Bytes
 	return string(b)
 }

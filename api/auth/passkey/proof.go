@@ -15,7 +15,7 @@ import (
 // Claim is the claim of an audit record that holds a Proof.
 const Claim = "passkey"
 
-// Statement is what a person signs. Its JSON is a stored format.
+// Statement is what a user signs with a passkey. Its JSON is a stored format.
 type Statement struct {
 	Cluster   string            `json:"cluster"`
 	Origin    string            `json:"origin"`
@@ -23,14 +23,15 @@ type Statement struct {
 	Session   string            `json:"session"`    // id of the token
 	Method    string            `json:"method"`     // "/hizo.v1.SecretService/Reveal"
 	RequestID string            `json:"request_id"` // UUID
-	Names     map[string]string `json:"names"`      // fields of the request that name what it is about
+	Names     map[string]string `json:"names"`      // the request's fields that identify its object
 	Request   Bytes             `json:"request"`    // keyed hash of the whole request, which may hold a value
 	Reason    string            `json:"reason"`
-	Time      int64             `json:"time_unix_ms"` // when the cluster asked
+	Time      int64             `json:"time_unix_ms"` // when the cluster issued the challenge
 }
 
-// Challenge returns 40 bytes: the time (big-endian), and the SHA-256 of the JSON. So any later leader can write the same statement
-// again, and nothing is stored while the person decides.
+// Challenge returns 40 bytes: the time (big-endian) and the SHA-256 of the JSON. Any later leader
+// can reconstruct the statement from the retried request and that time, so the cluster stores no
+// pending challenges.
 func (s Statement) Challenge() []byte { return challengeOf(s.Time, encode(s)) }
 
 func challengeOf(time int64, statement string) []byte {
@@ -38,8 +39,8 @@ func challengeOf(time int64, statement string) []byte {
 	return append(binary.BigEndian.AppendUint64(nil, uint64(time)), h[:]...)
 }
 
-// Time returns the time that the credential's challenge names, in Unix milliseconds, or 0. Only
-// Proof.Verify shows that it is signed.
+// Time returns the time in the credential's challenge, in Unix milliseconds, or 0. It is not
+// authenticated until Proof.Verify succeeds.
 func (a Credential) Time() int64 {
 	var client clientData
 	if json.Unmarshal(a.Response.ClientData, &client) != nil || len(client.Challenge) < 8 {
@@ -67,12 +68,13 @@ func (p Proof) String() string { return encode(p) }
 // ParseProof reads the claim of a record.
 func ParseProof(text string) (p Proof, err error) {
 	if json.Unmarshal([]byte(text), &p) != nil {
-		return Proof{}, errForm
+		return Proof{}, errMalformed
 	}
 	return p, nil
 }
 
-// Verify checks that the proof's key has signed its statement (section 7.2). The record passkey.enrol says whose key that is.
+// Verify checks that the proof's key signed its statement (section 7.2). The audit record
+// passkey.enrol shows who owns that key.
 func (p Proof) Verify() error {
 	_, err := p.verified()
 	return err
@@ -80,7 +82,7 @@ func (p Proof) Verify() error {
 
 func (p Proof) verified() (s Statement, err error) {
 	if json.Unmarshal([]byte(p.Statement), &s) != nil {
-		return s, errForm
+		return s, errMalformed
 	}
 	if err := p.check("webauthn.get", s.Origin, challengeOf(s.Time, p.Statement)); err != nil {
 		return s, err
@@ -95,8 +97,9 @@ func (p Proof) verified() (s Statement, err error) {
 	return s, nil
 }
 
-// VerifyRecord checks the signature in an audit record, and that it was made for this record: for its principal, session, request id
-// and reason, and for the secret, field and version of a reveal. It returns what was signed, and the ID of the passkey.
+// VerifyRecord verifies the signature in an audit record, and checks that the statement matches the
+// record: its principal, session, request ID and reason and, for a reveal, the secret, field and
+// version. It returns the statement and the ID of the passkey.
 func VerifyRecord(r *hizov1.AuditRecord) (Statement, string, error) {
 	text, ok := r.GetClaims()[Claim]
 	if !ok {
@@ -110,14 +113,14 @@ func VerifyRecord(r *hizov1.AuditRecord) (Statement, string, error) {
 	if err != nil {
 		return Statement{}, "", err
 	}
-	fits := s.Principal == r.GetPrincipal() && s.Session == r.GetClaims()["token"] && s.RequestID == r.GetRequestId() && s.Reason == r.GetReason()
+	matches := s.Principal == r.GetPrincipal() && s.Session == r.GetClaims()["token"] && s.RequestID == r.GetRequestId() && s.Reason == r.GetReason()
 	if reveal := s.Method == hizov1.SecretService_Reveal_FullMethodName; reveal || r.GetAction() == "reveal" {
 		field, hasField := strings.CutPrefix(r.GetDetail(), "field ") // records name only fields that exist
 		version, named := s.Names["version"]
-		fits = fits && reveal && r.GetAction() == "reveal" && r.GetResource() == s.Names["vault"]+"/"+s.Names["path"] &&
+		matches = matches && reveal && r.GetAction() == "reveal" && r.GetResource() == s.Names["vault"]+"/"+s.Names["path"] &&
 			(!hasField || field == s.Names["field"]) && (!named || r.GetVersion() == 0 || version == strconv.FormatUint(uint64(r.GetVersion()), 10))
 	}
-	if !fits {
+	if !matches {
 		return Statement{}, "", errRequest
 	}
 	return s, ID(p.PublicKey), nil

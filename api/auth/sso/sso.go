@@ -1,11 +1,13 @@
-// Package sso takes people through a login at their company's identity provider: in a browser by an authorization code with PKCE,
-// and on the command line by a device code.
+// Package sso implements single sign-on with an OpenID provider: the authorization code flow with
+// PKCE for browsers, and the device flow for the CLI.
 //
-// Everybody can begin a login, so beginning one stores nothing and starts nothing. The client gets the whole login as an encrypted
-// ticket, and any later leader can finish it. The cluster asks the provider only inside a client's call, at a bounded rate.
+// Anyone can begin a login, so doing so stores no state and starts no background work. The client
+// holds the login's state as an encrypted ticket, and any later leader can finish the login. The
+// cluster contacts the provider only during a client's call, at a limited rate.
 //
-// A leader remembers in memory when it may ask about a ticket again. A new leader does not know that, and may ask once too often.
-// The state machine ensures that a ticket still gives only one token.
+// The leader tracks in memory when it may next contact the provider for each ticket. A new leader
+// lacks that state, and may send one extra request. The state machine still issues only one token
+// per ticket.
 package sso
 
 import (
@@ -21,10 +23,10 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// Lifetime is the longest time between the beginning of a login and its end.
+// Lifetime is the maximum time to complete a login.
 const Lifetime = 10 * time.Minute
 
-// Reasons for a refusal, beside those of package issuer.
+// Reasons for rejecting a login, in addition to those of package issuer.
 const (
 	NotBegun issuer.Why = "the login was not begun here"
 	Changed  issuer.Why = "the settings of the identity provider have changed"
@@ -42,14 +44,14 @@ var (
 )
 
 const (
-	remembered = 16 << 10 // tickets in one generation of turns: more than the total rate admits in a Lifetime
-	maxCode    = 8 << 10  // bytes of an authorization code
-	slower     = 5000     // ms that slow_down adds to the interval (RFC 8628, section 3.5)
-	lastSecond = 1000     // ms before its end at which a device code is polled once more
-	never      = math.MaxInt64
+	maxTrackedTickets = 16 << 10 // per generation of Logins.polls; more than the total rate admits in a Lifetime
+	maxCode           = 8 << 10  // bytes of an authorization code
+	slowDownStep      = 5000     // ms that slow_down adds to the interval (RFC 8628, section 3.5)
+	finalPollMargin   = 1000     // ms before its expiry at which a device code is polled one last time
+	never             = math.MaxInt64
 )
 
-// Cluster is what one call knows of the cluster and its client.
+// Cluster holds the cluster state and the client address for one call.
 type Cluster struct {
 	Provider *issuer.Provider
 	Version  uint64                          // changes with the provider's settings
@@ -58,12 +60,12 @@ type Cluster struct {
 	From     netip.Addr
 }
 
-// Person is the result of a login at the provider.
+// Person is the user whom the provider has authenticated.
 type Person struct {
 	Subject string
-	Link    []byte // as given at the beginning
+	Link    []byte // as passed to BeginBrowser or BeginDevice
 	Ticket  []byte // a hash that names this login
-	Expires int64  // end of the ticket in Unix milliseconds
+	Expires int64  // expiry of the ticket, in Unix milliseconds
 }
 
 func (t *ticket) person(subject string) *Person {
@@ -71,55 +73,58 @@ func (t *ticket) person(subject string) *Person {
 	return &Person{Subject: subject, Link: t.Link, Ticket: hash[:], Expires: t.Expires}
 }
 
-// Logins is safe for concurrent use. Its methods refuse a login with an *issuer.Refusal.
+// Logins runs login flows and rate-limits their requests to the provider. It is safe for concurrent
+// use. Its methods reject a login with an *issuer.Refusal.
 type Logins struct {
 	requests *limit.Limiter
 
 	mu           sync.Mutex
-	turns, older map[string]*turn // by the ID of the ticket
+	polls, older map[string]*pollState // by the ID of the ticket
 }
 
-// turn says when the provider may be asked about a ticket. Logins.mu guards it.
-type turn struct {
+// pollState tracks when the provider may next be contacted for a ticket. Logins.mu guards it.
+type pollState struct {
 	next, interval int64 // ms
-	asking         bool
+	inFlight       bool
 }
 
 // New makes Logins. Half of the total rate is reserved for known networks.
 func New(known *limit.KnownNetworks, clock func() time.Time) *Logins {
 	return &Logins{
 		requests: limit.NewLimiter(limit.LimiterConfig{Address: perAddress, Total: total, Now: clock}, known),
-		turns:    make(map[string]*turn),
+		polls:    make(map[string]*pollState),
 	}
 }
 
-// take returns the turn of a ticket if the provider may be asked now. Otherwise it returns the ms to wait, or never.
-func (l *Logins) take(c *Cluster, t *ticket) (*turn, int64) {
+// acquirePoll marks a ticket as in flight and returns its state, if the provider may be contacted
+// now. Otherwise it returns nil and the wait in milliseconds, or the constant never.
+func (l *Logins) acquirePoll(c *Cluster, t *ticket) (*pollState, int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	u := l.turns[t.ID]
+	u := l.polls[t.ID]
 	if u == nil {
 		u = l.older[t.ID]
 	}
 	if u == nil {
-		u = &turn{next: t.FirstPoll, interval: t.Interval}
+		u = &pollState{next: t.FirstPoll, interval: t.Interval}
 	}
 	switch {
-	case u.next == never, u.asking && t.DeviceCode == "":
+	case u.next == never, u.inFlight && t.DeviceCode == "":
 		return nil, never
 	case c.Now < u.next:
 		return nil, u.next - c.Now
-	case u.asking || !l.requests.Allow(c.From, "").OK:
+	case u.inFlight || !l.requests.Allow(c.From, "").OK:
 		return nil, u.interval
 	}
-	if len(l.turns) >= remembered {
-		l.turns, l.older = make(map[string]*turn), l.turns
+	if len(l.polls) >= maxTrackedTickets {
+		l.polls, l.older = make(map[string]*pollState), l.polls
 	}
-	u.asking, l.turns[t.ID] = true, u
+	u.inFlight, l.polls[t.ID] = true, u
 	return u, 0
 }
 
-// BeginBrowser returns the provider's address for the browser, the state that comes back from there, and the ticket.
+// BeginBrowser returns the provider's authorization URL, the OAuth state parameter, and the
+// encrypted ticket.
 func (c *Cluster) BeginBrowser(ctx context.Context, redirectURL string, link []byte) (address, state, sealed string, err error) {
 	t := c.newTicket(link)
 	t.Flow = issuer.CodeFlow{RedirectURL: redirectURL, State: rand.Text(), Nonce: rand.Text(), Verifier: rand.Text() + rand.Text()}
@@ -142,7 +147,7 @@ func (l *Logins) FinishBrowser(ctx context.Context, c *Cluster, sealed, state, c
 	case code == "" || len(code) > maxCode:
 		return nil, refuse(issuer.Denied)
 	}
-	switch u, wait := l.take(c, t); {
+	switch u, wait := l.acquirePoll(c, t); {
 	case wait == never:
 		return nil, refuse(Used)
 	case u == nil:
@@ -155,7 +160,8 @@ func (l *Logins) FinishBrowser(ctx context.Context, c *Cluster, sealed, state, c
 	return t.person(subject), nil
 }
 
-// Device is what the command line gets of a device code. The code itself stays inside the ticket.
+// Device is the part of a device authorization that the CLI gets. The device code itself stays
+// inside the ticket.
 type Device struct {
 	URL, UserCode, Ticket string
 	Expires               int64 // Unix milliseconds
@@ -180,19 +186,20 @@ func (l *Logins) BeginDevice(ctx context.Context, c *Cluster, link []byte) (*Dev
 
 // nextPoll shortens the last interval, so that a late approval is not lost.
 func (t *ticket) nextPoll(now, interval int64) int64 {
-	if last := t.Expires - lastSecond; now < last {
+	if last := t.Expires - finalPollMargin; now < last {
 		return min(now+interval, last)
 	}
 	return t.Expires
 }
 
-// PollDevice asks the provider if it is time to. It returns the person, or the cluster time at which to call again.
+// PollDevice polls the provider if the interval has elapsed. It returns the user, or the cluster
+// time at which to call again.
 func (l *Logins) PollDevice(ctx context.Context, c *Cluster, sealed string) (_ *Person, again int64, _ error) {
 	t, err := c.open(deviceTicket, sealed)
 	if err != nil {
 		return nil, 0, err
 	}
-	u, wait := l.take(c, t)
+	u, wait := l.acquirePoll(c, t)
 	if wait == never {
 		return nil, 0, refuse(Used)
 	}
@@ -202,12 +209,12 @@ func (l *Logins) PollDevice(ctx context.Context, c *Cluster, sealed string) (_ *
 	subject, err := c.Provider.PollDevice(ctx, t.DeviceCode, time.UnixMilli(c.Now))
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	u.asking, u.next = false, never
+	u.inFlight, u.next = false, never
 	switch why, _ := issuer.Reason(err); {
 	case err == nil:
 		return t.person(subject), 0, nil
 	case why == issuer.SlowDown:
-		u.interval += slower
+		u.interval += slowDownStep
 	case why != issuer.Pending && why != issuer.Unavailable:
 		return nil, 0, err
 	}

@@ -23,8 +23,8 @@ import (
 
 type claims = map[string]any
 
-// world has one clock, Cluster.Now, which only the test moves.
-type world struct {
+// fixture has one clock, Cluster.Now, which only the test advances.
+type fixture struct {
 	*testing.T
 	*Cluster
 	*Logins
@@ -32,8 +32,8 @@ type world struct {
 	known *limit.KnownNetworks
 }
 
-func newWorld(t *testing.T) *world {
-	w := &world{T: t, idp: issuertest.NewProvider(t), known: limit.NewKnownNetworks(nil)}
+func newFixture(t *testing.T) *fixture {
+	w := &fixture{T: t, idp: issuertest.NewProvider(t), known: limit.NewKnownNetworks(nil)}
 	w.Cluster = &Cluster{Now: time.Now().UnixMilli(), From: netip.MustParseAddr("192.0.2.1"), Key: func(id string) ([]byte, error) {
 		key := sha256.Sum256([]byte(id))
 		return key[:], nil
@@ -50,22 +50,23 @@ func newWorld(t *testing.T) *world {
 	return w
 }
 
-func (w *world) want(err error, why issuer.Why) {
+func (w *fixture) want(err error, why issuer.Why) {
 	w.Helper()
 	if got, _ := issuer.Reason(err); got != why || why == "" && err != nil {
 		w.Fatalf("got %v, want %q", err, why)
 	}
 }
 
-func (w *world) asked(want int) {
+func (w *fixture) asked(want int) {
 	w.Helper()
 	if got := len(w.idp.Posts()); got != want {
 		w.Fatalf("the provider was asked %d times, want %d", got, want)
 	}
 }
 
-// begin returns the query for the provider and the ticket. The provider will answer with a good ID token but for the changes.
-func (w *world) begin(changes claims) (url.Values, string) {
+// begin returns the query for the provider, and the ticket. The provider will respond with a valid
+// ID token, with changes applied.
+func (w *fixture) begin(changes claims) (url.Values, string) {
 	address, _, sealed, err := w.BeginBrowser(w.Context(), "https://hizo.test/sso/callback", nil)
 	w.want(err, "")
 	u, _ := url.Parse(address)
@@ -75,12 +76,12 @@ func (w *world) begin(changes claims) (url.Values, string) {
 	return u.Query(), sealed
 }
 
-func (w *world) finish(q url.Values, sealed string) error {
+func (w *fixture) finish(q url.Values, sealed string) error {
 	_, err := w.FinishBrowser(w.Context(), w.Cluster, sealed, q.Get("state"), "code")
 	return err
 }
 
-func (w *world) device(seconds int) string {
+func (w *fixture) device(seconds int) string {
 	w.idp.ReplyDeviceCode(seconds)
 	d, err := w.BeginDevice(w.Context(), w.Cluster, nil)
 	w.want(err, "")
@@ -91,7 +92,7 @@ func (w *world) device(seconds int) string {
 }
 
 func TestOnlyOpenIDIsAskedForWithPKCE(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	q, sealed := w.begin(nil)
 	w.want(w.finish(q, sealed), "")
 	verifier := w.idp.Posts()[0].PostForm.Get("code_verifier")
@@ -104,7 +105,7 @@ func TestOnlyOpenIDIsAskedForWithPKCE(t *testing.T) {
 
 func TestEndpointsNeedHTTPS(t *testing.T) {
 	for _, schemes := range [][2]string{{"http", "https"}, {"https", "http"}} {
-		w := newWorld(t)
+		w := newFixture(t)
 		w.idp.SetHandler(func(out http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == "/keys" {
 				w.idp.Serve(out, r)
@@ -119,7 +120,7 @@ func TestEndpointsNeedHTTPS(t *testing.T) {
 }
 
 func TestIDTokens(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	for _, tt := range []struct {
 		claims claims
 		want   issuer.Why
@@ -151,7 +152,7 @@ func TestIDTokens(t *testing.T) {
 }
 
 func TestNewKeyUnderAnOldID(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.idp.Rotate("k", true)
 	w.want(w.finish(w.begin(nil)), "")
 	w.idp.Rotate("k", true)
@@ -164,7 +165,7 @@ func TestNewKeyUnderAnOldID(t *testing.T) {
 }
 
 func TestCodeIsRedeemedOnce(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	for _, status := range []int{0, 307, 401, 503} {
 		q, sealed := w.begin(nil)
 		if status != 0 {
@@ -185,7 +186,7 @@ func TestCodeIsRedeemedOnce(t *testing.T) {
 }
 
 func TestOnlyItsTicketFinishesALogin(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	device := w.device(300)
 	_, other := w.begin(nil)
 	q, sealed := w.begin(nil)
@@ -203,7 +204,7 @@ func TestOnlyItsTicketFinishesALogin(t *testing.T) {
 
 // The client calls twice a second, and the provider is asked at its own pace all the same.
 func TestDeviceCodePace(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	sealed, start := w.device(40), w.Now
 	var asked []int64
 	for person := (*Person)(nil); person == nil; w.Now += 500 {
@@ -230,12 +231,12 @@ func TestDeviceCodePace(t *testing.T) {
 }
 
 func TestDeviceCodeEnds(t *testing.T) {
-	w := newWorld(t)
-	for answer, why := range map[string]issuer.Why{
+	w := newFixture(t)
+	for response, why := range map[string]issuer.Why{
 		"expired_token": issuer.Expired, "access_denied": issuer.Denied, "invalid_grant": issuer.Denied, "invalid_client": issuer.WrongClient,
 	} {
 		sealed := w.device(1 << 30)
-		w.idp.Reply(400, fmt.Sprintf(`{"error": %q}`, answer))
+		w.idp.Reply(400, fmt.Sprintf(`{"error": %q}`, response))
 		for _, want := range []issuer.Why{why, Used, TooLate} {
 			w.Now += Lifetime.Milliseconds() / 3
 			_, _, err := w.PollDevice(t.Context(), w.Cluster, sealed)
@@ -246,7 +247,7 @@ func TestDeviceCodeEnds(t *testing.T) {
 }
 
 func TestProviderCannotWriteToTheTerminal(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	for _, fields := range []string{`"user_code": "\u001b[2J", "verification_uri": "https://a"`, `"user_code": "A", "verification_uri": "javascript:1"`} {
 		w.idp.Reply(200, `{"device_code": "d", "expires_in": 60, `+fields+`}`)
 		_, err := w.BeginDevice(t.Context(), w.Cluster, nil)
@@ -255,7 +256,7 @@ func TestProviderCannotWriteToTheTerminal(t *testing.T) {
 }
 
 func TestUnauthenticatedRequestsAreBounded(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	flood := func(addresses int) {
 		for i := range 1000 {
 			w.From = netip.AddrFrom4([4]byte{10, byte(i % addresses), 0, 1})
@@ -268,8 +269,8 @@ func TestUnauthenticatedRequestsAreBounded(t *testing.T) {
 	w.asked(perAddress.Burst)
 	flood(250)
 	w.asked(total.Burst/2 - perAddress.Burst)
-	if len(w.turns) > total.Burst/2 || w.idp.Fetched.Load() != 1 {
-		t.Errorf("%d tickets remembered, %d fetches", len(w.turns), w.idp.Fetched.Load())
+	if len(w.polls) > total.Burst/2 || w.idp.Fetched.Load() != 1 {
+		t.Errorf("%d tickets remembered, %d fetches", len(w.polls), w.idp.Fetched.Load())
 	}
 	w.From = netip.MustParseAddr("192.0.2.7")
 	w.known.Add(w.From)
@@ -277,11 +278,11 @@ func TestUnauthenticatedRequestsAreBounded(t *testing.T) {
 
 	// At the highest rate, memory stays bounded and no ticket is forgotten while it is valid.
 	valid := int(Lifetime/total.Every) + total.Burst
-	for i := range 3 * remembered {
+	for i := range 3 * maxTrackedTickets {
 		w.Now += 1000
-		w.take(w.Cluster, &ticket{ID: fmt.Sprint(i)})
-		if _, wait := w.take(w.Cluster, &ticket{ID: fmt.Sprint(max(0, i-valid))}); wait != never || len(w.turns)+len(w.older) > 2*remembered {
-			t.Fatalf("after %d tickets: wait %d, %d remembered", i, wait, len(w.turns)+len(w.older))
+		w.acquirePoll(w.Cluster, &ticket{ID: fmt.Sprint(i)})
+		if _, wait := w.acquirePoll(w.Cluster, &ticket{ID: fmt.Sprint(max(0, i-valid))}); wait != never || len(w.polls)+len(w.older) > 2*maxTrackedTickets {
+			t.Fatalf("after %d tickets: wait %d, %d remembered", i, wait, len(w.polls)+len(w.older))
 		}
 	}
 }

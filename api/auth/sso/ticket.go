@@ -18,7 +18,8 @@ const (
 
 const maxTicket = 8 << 10 // bytes
 
-// ticket is a login under way. Its client holds it as ID ‖ "." ‖ base64url(AES-GCM(JSON)).
+// ticket is the state of a login in progress. The client holds it as ID ‖ "." ‖
+// base64url(AES-GCM(JSON)).
 type ticket struct {
 	ID       string
 	Provider uint64 // Cluster.Version
@@ -36,7 +37,8 @@ func (c *Cluster) newTicket(link []byte) *ticket {
 	return &ticket{ID: rand.Text(), Provider: c.Version, Expires: c.Now + Lifetime.Milliseconds(), Link: link}
 }
 
-// cipher has a key for one ticket alone, so an attacker can't exhaust a key by starting logins.
+// cipher derives a separate key for each ticket, so an attacker can't exceed AES-GCM's usage limit
+// by starting logins.
 func (c *Cluster) cipher(id string) (*aesgcm.Cipher, error) {
 	key, err := c.Key(id)
 	if err != nil {

@@ -24,8 +24,8 @@ import (
 )
 
 const (
-	reportEvery = 10 * time.Second
-	lastReport  = 5 * time.Second // how long the end of Run waits for the cluster
+	reportEvery        = 10 * time.Second
+	finalReportTimeout = 5 * time.Second // timeout of the final report in Run
 )
 
 // Handle is one upstream for one broker. It is safe for concurrent use.
@@ -54,7 +54,7 @@ func NewCheck(cluster *client.Client, n name.Upstream) *Handle {
 type Release struct {
 	Kind        string
 	Options     map[string]string
-	Fields      map[string]secret.Bytes // of Secret, as far as the upstream uses them
+	Fields      map[string]secret.Bytes // the fields of Secret that the upstream uses
 	Secret      string                  // VAULT/PATH, or empty
 	Version     uint32                  // of Secret
 	LeaseRole   string                  // VAULT/ROLE, or empty; see Handle.Leases
@@ -89,14 +89,14 @@ func (h *Handle) Fetch(ctx context.Context) (*Release, error) {
 	if err != nil {
 		return nil, err
 	}
-	answer, err := h.cluster.Upstreams().ReleaseUpstream(ctx, &hizov1.ReleaseUpstreamRequest{
+	resp, err := h.cluster.Upstreams().ReleaseUpstream(ctx, &hizov1.ReleaseUpstreamRequest{
 		Vault: h.name.Vault, Name: h.name.Name, ExecutionKey: key.Public(), Execution: h.execution, Check: h.check,
 	})
 	if err != nil {
 		return nil, err
 	}
-	to := inject.UpstreamTarget{Cluster: answer.GetClusterId(), Principal: answer.GetPrincipal(), Upstream: h.name}
-	opened, err := inject.OpenUpstream(key, to, answer.GetSealed())
+	to := inject.UpstreamTarget{Cluster: resp.GetClusterId(), Principal: resp.GetPrincipal(), Upstream: h.name}
+	opened, err := inject.OpenUpstream(key, to, resp.GetSealed())
 	if err != nil {
 		return nil, err
 	}
@@ -156,7 +156,7 @@ func (h *Handle) Run(ctx context.Context) error {
 		case <-time.After(reportEvery):
 			_ = h.report(ctx) // the next report has these counts too
 		case <-ctx.Done():
-			last, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastReport)
+			last, cancel := context.WithTimeout(context.WithoutCancel(ctx), finalReportTimeout)
 			defer cancel()
 			return h.report(last)
 		}

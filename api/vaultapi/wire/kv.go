@@ -37,8 +37,8 @@ func (v Version) json() versionJSON {
 	return versionJSON{v.Number, Time(v.Created), Time(v.Deleted), v.Destroyed, v.Custom}
 }
 
-// Secret answers a read. jsonFields hold JSON text, or no bytes for null; the others are strings. It refuses a field that JSON
-// would damage, and names it.
+// Secret returns the response to a read. The fields in jsonFields hold JSON text, or no bytes for
+// null; the others are strings. It returns an error that names a field that is not UTF-8.
 func Secret(v Version, fields map[string][]byte, jsonFields []string) (*Response, error) {
 	data := make(Object, len(fields))
 	for field, value := range fields {
@@ -70,7 +70,8 @@ func versionsIn(secret *hizov1.VersionsResponse) (list []Version) {
 	return list
 }
 
-// Gone answers a read of a deleted or destroyed version (0: the current one) with 404 and its metadata. For any other it is nil.
+// Gone returns the response to a read of a deleted or destroyed version (0: the current one): a 404
+// with its metadata. For any other version, it returns nil.
 func Gone(secret *hizov1.VersionsResponse, number uint32) *Response {
 	for _, v := range versionsIn(secret) {
 		if v.Number == cmp.Or(number, secret.GetCurrent()) && (v.Deleted != 0 || v.Destroyed) {
@@ -80,7 +81,7 @@ func Gone(secret *hizov1.VersionsResponse, number uint32) *Response {
 	return nil
 }
 
-// Written answers a write.
+// Written returns the response to a write.
 func Written(v Version) *Response { return &Response{Data: v.json()} }
 
 // Config is the configuration of every mount and secret.
@@ -106,7 +107,7 @@ func Metadata(secret *hizov1.VersionsResponse) (*Response, error) {
 	data := Config()
 	data["current_version"], data["oldest_version"] = last.Number, first.Number
 	if first.Number == 1 {
-		data["oldest_version"] = 0 // as Vault says until it has dropped a version
+		data["oldest_version"] = 0 // as Vault reports until it has pruned a version
 	}
 	data["created_time"] = Time(min(first.Created, cmp.Or(noted.GetCreatedUnix(), first.Created)))
 	data["updated_time"] = Time(max(last.Created, noted.GetUpdatedUnix()))
@@ -132,7 +133,7 @@ func Keys(folder string, paths []string) (*Response, error) {
 	return &Response{Data: Object{"keys": slices.Compact(keys)}}, nil
 }
 
-// Mount describes a vault as a mount of KV version 2. It is the data of an answer.
+// Mount describes a vault as a KV version 2 mount, for Response.Data.
 func Mount(vault string) Object {
 	return Object{
 		"path": vault + "/", "type": "kv", "options": Object{"version": "2"}, "accessor": "kv_" + vault, "description": "",

@@ -22,8 +22,9 @@ type Request struct {
 	Query url.Values
 }
 
-// Parse reads the method, the URL and the headers. It refuses paths that are not canonical, and headers whose meaning a server
-// must not ignore: namespaces, wrapping and inline logins. All errors of this package are of type *Error.
+// Parse parses the method, the URL and the headers. It rejects paths that are not canonical, and
+// headers that are unsafe to ignore: namespaces, response wrapping and inline authentication. All
+// errors of this package are of type *Error.
 func Parse(r *http.Request) (Request, error) {
 	if strings.HasPrefix(r.URL.Path, "//") {
 		return Request{}, Invalid(`the path begins with "//": remove the slash at the end of VAULT_ADDR`)
@@ -73,7 +74,7 @@ func checkHeaders(header http.Header) error {
 			case key == "X-Vault-Namespace" && value != "":
 				return Errorf(http.StatusNotFound, "Hizo has no namespaces: unset VAULT_NAMESPACE")
 			case key == "X-Vault-Wrap-Ttl" && value != "":
-				return Invalid("Hizo does not wrap answers: send the request without X-Vault-Wrap-TTL")
+				return Invalid("Hizo does not wrap responses: send the request without X-Vault-Wrap-TTL")
 			case strings.HasPrefix(key, "X-Vault-Inline-Auth-"):
 				return Invalid("Hizo has no inline authentication: log in first, and send the token")
 			}

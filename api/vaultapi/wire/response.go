@@ -1,4 +1,5 @@
-// Package wire reads the requests of Vault's HTTP API and writes its answers. The server and the agent share it.
+// Package wire parses the requests of Vault's HTTP API and writes its responses. The server and the
+// agent share it.
 //
 // Stock clients decode strictly, so the JSON type of every field matters. docs/vault.md lists the calls.
 package wire
@@ -15,10 +16,10 @@ import (
 	"time"
 )
 
-// Object is a JSON object of an answer.
+// Object is a JSON object in a response.
 type Object = map[string]any
 
-// Response is the envelope of every answer but those of WriteBare.
+// Response is Vault's response envelope. Only WriteBare responds without it.
 type Response struct {
 	Status        int      `json:"-"`          // 0: 200
 	RequestID     string   `json:"request_id"` // "": a random one
@@ -31,7 +32,7 @@ type Response struct {
 	Auth          any      `json:"auth"`
 }
 
-// Write sends an answer. nil is 204 without a body.
+// Write sends a response. nil sends 204 without a body.
 func Write(w http.ResponseWriter, a *Response) {
 	if a == nil {
 		setHeaders(w)
@@ -67,7 +68,7 @@ func setHeaders(w http.ResponseWriter) {
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 }
 
-// Error is a refusal with its HTTP status. The message never quotes a value.
+// Error is an error with its HTTP status. The message never quotes a value.
 type Error struct {
 	Status     int
 	Message    string        // "": an empty list of errors, which is how Vault says "no such secret"

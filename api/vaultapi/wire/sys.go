@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// The release of Vault whose calls clients should choose. They compare it as SemVer.
+// The Vault release that Hizo reports. Clients compare it as SemVer to choose their calls.
 const (
 	apiVersion = "1.15.0+hizo"
 	apiDate    = "2023-09-27T00:00:00Z"
@@ -20,12 +20,12 @@ type Status struct {
 	SharesNeeded, SharesGiven    uint32
 }
 
-// IsStatus reports whether WriteStatus answers the request. These paths need no token.
+// IsStatus reports whether WriteStatus serves the request. These paths need no token.
 func (r Request) IsStatus() bool {
 	return r.Path == "sys/health" || r.Path == "sys/seal-status" || r.Path == "sys/leader" || r.Path == "sys/init"
 }
 
-// WriteStatus answers sys/health, sys/seal-status, sys/leader and sys/init.
+// WriteStatus serves sys/health, sys/seal-status, sys/leader and sys/init.
 func WriteStatus(w http.ResponseWriter, r Request, s Status) {
 	if r.Verb != http.MethodGet && r.Verb != http.MethodHead {
 		WriteError(w, Errorf(http.StatusMethodNotAllowed, "unsupported operation: `hizo cluster` initialises and changes a cluster"))

@@ -14,10 +14,10 @@ type Token struct {
 	Roles           []string
 	Path            string // of the login, such as auth/approle/login
 	Issued, Expires int64
-	MaxExpires      int64 // with all renewals; 0: no such end
+	MaxExpires      int64 // including all renewals; 0: no limit
 }
 
-// Auth answers a login or a renewal.
+// Auth returns the response to a login or a renewal.
 func (t Token) Auth(now time.Time) *Response {
 	return &Response{Auth: Object{
 		"client_token": t.Text, "accessor": t.accessor(), "policies": t.policies(), "token_policies": t.policies(),
@@ -26,7 +26,7 @@ func (t Token) Auth(now time.Time) *Response {
 	}}
 }
 
-// Lookup answers auth/token/lookup-self.
+// Lookup returns the response to auth/token/lookup-self.
 func (t Token) Lookup(now time.Time) *Response {
 	return &Response{Data: Object{
 		"id": t.Text, "accessor": t.accessor(), "type": "service", "ttl": t.ttl(now), "creation_ttl": t.Expires - t.Issued,
@@ -39,7 +39,7 @@ func (t Token) Lookup(now time.Time) *Response {
 // ttl is never 0, which clients read as "does not expire".
 func (t Token) ttl(now time.Time) int64 { return max(1, t.Expires-now.Unix()) }
 
-// accessor names the token and gives no right.
+// accessor returns an identifier of the token that grants no access.
 func (t Token) accessor() string {
 	sum := sha256.Sum256([]byte("hizo accessor\x00" + t.Text))
 	return hex.EncodeToString(sum[:12])

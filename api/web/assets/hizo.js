@@ -1,12 +1,12 @@
-// The page's one script. Links and forms work without it. It adds passkeys, live updates, values that hide again, and forms that
+// The web UI's only script. Links and forms work without it. It adds passkeys, live updates, values that hide again, and forms that
 // are sent again when the leader dies. It never parses HTML and stores nothing. form.go and tree.go define what the server sends.
 
-const SHOW_MS = 30_000; // a value stays so long in the page and in the clipboard
-const RETRY_MS = 60_000; // a form is sent again for so long
-const ANSWER_MS = 60_000; // a request without an answer is lost after this time
-const SILENCE_MS = 35_000; // and so is a stream without a heartbeat
+const SHOW_MS = 30_000; // how long a revealed value stays in the page and in the clipboard
+const RETRY_MS = 60_000; // how long a form is retried
+const REQUEST_TIMEOUT_MS = 60_000;
+const STREAM_IDLE_MS = 35_000; // a stream without a heartbeat counts as broken after this time
 const PASSKEY_MS = 120_000;
-const AIM_MS = 600; // live updates wait so long after the pointer has moved
+const AIM_MS = 600; // how long live updates are deferred after the pointer has moved
 const WARN_SECONDS = 120; // before the session ends
 
 const root = document.documentElement;
@@ -14,14 +14,14 @@ const byId = (id) => document.getElementById(id);
 const sleep = (ms) => new Promise((wake) => setTimeout(wake, ms));
 const here = () => location.pathname + location.search;
 
-// ---- Times and numbers in the reader's own form ----
+// ---- Times and numbers in the user's locale ----
 
-let skew = Number(root.dataset.now) - Date.now(); // the reader's clock may be wrong
+let skew = Number(root.dataset.now) - Date.now(); // the user's clock may be wrong
 const now = () => Date.now() + skew;
 
 const dates = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });
 const fullDates = new Intl.DateTimeFormat(undefined, { dateStyle: "full", timeStyle: "long" });
-const spans = new Intl.RelativeTimeFormat("en"); // these stand in English sentences
+const spans = new Intl.RelativeTimeFormat("en"); // these appear in English sentences
 const numbers = new Intl.NumberFormat();
 
 function ago(date) {
@@ -36,7 +36,7 @@ function setText(node, text) {
   if (node.textContent !== text) node.textContent = text;
 }
 
-// adapt finishes one element that the server has made.
+// adapt localizes and enhances one element that the server has rendered.
 function adapt(element) {
   if (element.matches("time[datetime]")) {
     const date = new Date(element.dateTime);
@@ -67,7 +67,7 @@ function build(tree) {
   return element;
 }
 
-// keyOf says which old node a new node continues. A form never becomes a form about something else.
+// keyOf returns the key that matches a new node to an old one, so a form is never reused for another object.
 function keyOf(node) {
   if (node.nodeType !== Node.ELEMENT_NODE) return node.nodeName;
   const names = ["id", "data-key", "action", "name"].map((name) => node.getAttribute(name));
@@ -79,9 +79,9 @@ function keyOf(node) {
   return JSON.stringify([node.nodeName, names]);
 }
 
-const KEPT = new Set(["open", "aria-busy"]); // attributes that the person or this script has set
+const KEPT = new Set(["open", "aria-busy"]); // attributes that the user or this script has set
 
-// patch makes old look like fresh. Nodes stay where they can, and with them the focus, typed text and results of forms.
+// patch makes old look like fresh. It reuses nodes, which preserves the focus, typed text and results of forms.
 function patch(old, fresh) {
   if (old.nodeType !== Node.ELEMENT_NODE) return setText(old, fresh.textContent);
   if (old.matches("[name=request-id], [data-fragment], [data-keep]")) return;
@@ -97,14 +97,14 @@ function patch(old, fresh) {
   let next = old.firstChild;
   for (const [node, match] of pairs) {
     if (match) patch(match, node);
-    // Texts give way to elements, because an element that moves loses the focus.
+    // Replace text nodes rather than move elements, because a moved element loses the focus.
     while (match && match !== next && match.nodeType === Node.ELEMENT_NODE && next?.nodeType === Node.TEXT_NODE) next = next.nextSibling;
     if (match && match === next) next = next.nextSibling;
     else old.insertBefore(match ?? node, next);
   }
 }
 
-// update patches parts of the page by their ids. What the person points at or types in keeps its place on the screen.
+// update patches parts of the page by their ids. The hovered or focused element keeps its position on the screen.
 function update(trees) {
   const anchor = document.querySelector("#screen :is(a, button, summary):hover") ?? document.querySelector("#screen :focus");
   const top = anchor?.getBoundingClientRect().top;
@@ -131,7 +131,7 @@ function notice(node) {
 let expires = Number(root.dataset.expires ?? 0); // Unix seconds; 0: nobody is logged in
 let sessionState = "good";
 
-// learn takes what every reply says about the clock and the session.
+// learn updates the clock skew and the session expiry from a reply.
 function learn(reply) {
   skew = reply.now - Date.now();
   if (expires) expires = reply.reason === "UNAUTHENTICATED" ? 1 : (reply.expires ?? expires);
@@ -153,22 +153,22 @@ function countDown() {
     ending: [note("warn", "Your session ends soon."), button("Stay logged in", "stay")],
     ended: [
       note("warn", "Your session has ended. What you have typed here stays."),
-      ["p", {}, ["a", { href: "/door", target: "_blank" }, "Log in again in a new tab"]],
+      ["p", {}, ["a", { href: "/login", target: "_blank" }, "Log in again in a new tab"]],
     ],
   }[state].map(build));
 }
 
-// ask sends one request. A lost connection is a problem that will pass.
+// ask sends one request. A lost connection counts as a transient error.
 async function ask(address, body) {
   try {
     const response = await fetch(address, {
-      method: body ? "POST" : "GET", body, headers: { Accept: "application/json" }, signal: AbortSignal.timeout(ANSWER_MS),
+      method: body ? "POST" : "GET", body, headers: { Accept: "application/json" }, signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS),
     });
     if (response.ok) return learn(await response.json());
     const again = response.status >= 500 || response.status === 429;
     return { again, problem: `The node has refused the request (status ${response.status}). Try the command line.` };
   } catch {
-    return { again: true, problem: "No node answers." };
+    return { again: true, problem: "No node responds." };
   }
 }
 
@@ -205,7 +205,7 @@ function reconnect() {
 function listen() {
   const expect = () => {
     clearTimeout(streamTimer);
-    streamTimer = setTimeout(reconnect, SILENCE_MS);
+    streamTimer = setTimeout(reconnect, STREAM_IDLE_MS);
   };
   source?.close();
   source = new EventSource(here());
@@ -217,7 +217,7 @@ function listen() {
       if (sessionState !== "ended") byId("session").replaceChildren(build(note("warn", `This screen is no longer live: ${reply.problem}`)));
       return hangUp("ended", "Not live");
     }
-    // Plain HTTP, which only `hizod dev` has, gives all tabs six connections together.
+    // Plain HTTP, which only `hizod dev` has, limits all tabs together to six connections.
     if (document.hidden && !reply.tree && location.protocol === "http:") return hangUp("paused", "Paused");
     if (sessionState === "good") byId("session").replaceChildren();
     failures = 0;
@@ -229,7 +229,7 @@ function listen() {
   expect();
 }
 
-// flush shows what has arrived, unless the person is aiming at something.
+// flush applies pending updates, unless the pointer has just moved.
 function flush() {
   clearTimeout(flushTimer);
   const wait = aimed + AIM_MS - performance.now();
@@ -247,7 +247,7 @@ let hideTimer, clipboardDue = Infinity;
 
 function valueTree(value) {
   return ["div", { "data-secret": "" },
-    // A screen reader reads the value only when the person goes to it. Browsers must not send it to a translator.
+    // A screen reader reads the value only when the user moves to it. Browsers must not send it to a translator.
     ["pre", { class: "value", translate: "no", tabindex: "0", "aria-live": "off" }, value],
     ["div", { class: "actions" }, button("Copy", "copy"), button("Hide", "hide")],
     ["p", { class: "muted" }, "Hides after 30 seconds, or when you leave this tab. This page overwrites the clipboard 30 seconds " +
@@ -304,7 +304,7 @@ const PASSKEY_PROBLEMS = {
   TypeError: "This browser is too old for passkeys. Update it, or use the command line.",
 };
 
-// deliver sends a form until the cluster has answered. With unsure, the form may have taken effect in spite of the problem.
+// deliver retries a form until the cluster responds. If unsure is set, the form may have taken effect despite the error.
 async function deliver(address, body, say) {
   let unsure = false, touches = 0, until = Date.now() + RETRY_MS;
   for (let pause = 200; ; pause = Math.min(1.5 * pause, 2000)) {
@@ -383,7 +383,7 @@ document.addEventListener("visibilitychange", () => {
   if (document.hidden) hideValues();
   else if (root.dataset.live === "paused") listen();
 });
-addEventListener("focus", () => sessionState === "ended" && refresh()); // the person may have logged in in another tab
+addEventListener("focus", () => sessionState === "ended" && refresh()); // the user may have logged in from another tab
 
 // A browser may keep the page for "back", in spite of no-store.
 addEventListener("pagehide", () => {

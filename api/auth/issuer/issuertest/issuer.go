@@ -4,7 +4,7 @@
 //	ci := issuertest.New(t)
 //	token := ci.GitHub(audience, map[string]any{"ref": "refs/heads/main"})
 //
-// The shapes of tokens in testdata are those of the named systems; every value is invented.
+// The tokens in testdata have the structure of those systems' tokens, with invented values.
 package issuertest
 
 import (
@@ -45,7 +45,7 @@ type Issuer struct {
 
 	mu      sync.Mutex
 	keys    []jose.JSONWebKey // private; the last one signs
-	handler http.HandlerFunc  // instead of the usual one
+	handler http.HandlerFunc  // overrides Serve
 }
 
 var rsaKey = sync.OnceValue(func() *rsa.PrivateKey {
@@ -70,10 +70,10 @@ func New(t testing.TB) *Issuer {
 
 func (i *Issuer) serve(w http.ResponseWriter, r *http.Request) {
 	i.mu.Lock()
-	answer := i.handler
+	response := i.handler
 	i.mu.Unlock()
-	if answer != nil {
-		answer(w, r)
+	if response != nil {
+		response(w, r)
 		return
 	}
 	i.Serve(w, r)
@@ -97,7 +97,7 @@ func (i *Issuer) Serve(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// SetHandler replaces the responses of the server. nil brings the usual ones back.
+// SetHandler replaces the server's handler. nil restores the default.
 func (i *Issuer) SetHandler(h http.HandlerFunc) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -184,8 +184,8 @@ func SignWith(t testing.TB, key jose.SigningKey, payload []byte) string {
 	return text
 }
 
-// Claims are those of a system's token ("kubernetes", "github", "gitlab") that is good for ten minutes, with changes;
-// a change to nil takes the claim away.
+// Claims returns the claims of a token of system ("kubernetes", "github" or "gitlab") that is valid
+// for ten minutes, with changes applied. A nil value in changes removes the claim.
 func (i *Issuer) Claims(system, audience string, changes map[string]any) map[string]any {
 	i.t.Helper()
 	data, err := shapes.ReadFile("testdata/" + system + ".json")

@@ -11,8 +11,8 @@ import (
 // ClientID is the client that a Provider makes ID tokens for.
 const ClientID = "hizo"
 
-// Provider is an OpenID provider whose responses a test dictates, also those that no real one gives
-// on demand. It checks nothing.
+// Provider is a fake OpenID provider whose responses the test sets, including those that are hard
+// to get from a real one. It validates nothing.
 type Provider struct {
 	*Issuer
 
@@ -52,8 +52,8 @@ func (p *Provider) Reply(status int, body string) {
 	p.status, p.body = status, body
 }
 
-// ReplyToken sets the response to an ID token with these claims beside iss, aud, iat and exp. A nil
-// takes a claim away.
+// ReplyToken sets the response to an ID token with iss, aud, iat, exp and these claims. A nil value
+// removes a claim.
 func (p *Provider) ReplyToken(changes map[string]any) {
 	now := p.Now().Unix()
 	claims := map[string]any{"iss": p.URL, "aud": ClientID, "iat": now, "exp": now + 3600}

@@ -30,7 +30,7 @@ type TrustDomain struct {
 	next int64
 }
 
-// NewTrustDomain makes one.
+// NewTrustDomain returns a trust domain with new keys.
 func NewTrustDomain(t testing.TB, name string) *TrustDomain {
 	t.Helper()
 	d := &TrustDomain{Name: name, Now: time.Now, t: t, next: 1}
@@ -84,7 +84,8 @@ func (d *TrustDomain) Bundle() []byte {
 	return data
 }
 
-// SVID is an X.509-SVID of a path, such as "/ns/ml/sa/train", that is good for ttl; change may spoil it.
+// SVID issues an X.509-SVID for a path, such as "/ns/ml/sa/train", that is valid for ttl. change,
+// if not nil, edits the certificate before it is signed.
 func (d *TrustDomain) SVID(path string, ttl time.Duration, change func(*x509.Certificate)) tls.Certificate {
 	d.t.Helper()
 	key := p256(d.t)

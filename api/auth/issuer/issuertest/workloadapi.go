@@ -15,8 +15,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// WorkloadAPI serves the SPIFFE Workload API for one workload of the trust domain, as an agent on the workload's machine
-// does, and returns what belongs into SPIFFE_ENDPOINT_SOCKET.
+// WorkloadAPI serves the SPIFFE Workload API for one workload of the trust domain, as a SPIRE agent
+// does. It returns the value for SPIFFE_ENDPOINT_SOCKET.
 func (d *TrustDomain) WorkloadAPI(t testing.TB, path string, ttl time.Duration) string {
 	t.Helper()
 	socket := filepath.Join(t.TempDir(), "agent.sock")

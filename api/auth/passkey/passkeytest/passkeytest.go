@@ -16,7 +16,7 @@ import (
 	"github.com/hizo/hizo/api/auth/passkey"
 )
 
-// Key is one passkey and its browser. Tests change the fields to make wrong responses.
+// Key simulates a passkey and its browser. Tests change the fields to produce invalid credentials.
 type Key struct {
 	ID     []byte
 	Signer crypto.Signer
@@ -37,7 +37,8 @@ func New(t testing.TB, origin string) *Key {
 	return &Key{ID: []byte(rand.Text()), Signer: signer, Origin: origin, RPID: passkey.RPID(origin), Flags: 1 | 4, t: t}
 }
 
-// Respond returns what a browser sends for the JSON of creation options or request options.
+// Respond returns the credential that a browser would send for these creation or request options,
+// as JSON.
 func (k *Key) Respond(options string) string {
 	k.t.Helper()
 	var o struct {
@@ -49,10 +50,10 @@ func (k *Key) Respond(options string) string {
 	if o.User != nil {
 		kind = "webauthn.create"
 	}
-	site := sha256.Sum256([]byte(k.RPID))
+	rpIDHash := sha256.Sum256([]byte(k.RPID))
 	r := passkey.Response{
 		ClientData:        k.must(json.Marshal(map[string]any{"type": kind, "challenge": o.Challenge, "origin": k.Origin, "crossOrigin": k.Framed})),
-		AuthenticatorData: append(site[:], k.Flags, 0, 0, 0, 0),
+		AuthenticatorData: append(rpIDHash[:], k.Flags, 0, 0, 0, 0),
 		PublicKey:         k.must(x509.MarshalPKIXPublicKey(k.Signer.Public())),
 	}
 	client, hash := sha256.Sum256(r.ClientData), crypto.SHA256

@@ -120,7 +120,7 @@ func TestFindRefuses(t *testing.T) {
 		line   int
 		says   string
 	}{
-		"cut off":          {sealedfile.Dotenv, "X=1\nA=" + a[:len(a)-9], 2, "not a sealed value"},
+		"cut off":          {sealedfile.Dotenv, "X=1\nA=" + a[:len(a)-9], 2, "not an encrypted variable"},
 		"escaped":          {sealedfile.JSON, "{\n\"A\": \"h\\u0069" + a[2:] + "\"}", 2, "escapes"},
 		"no name":          {sealedfile.YAML, "- " + a, 1, "not the name of a variable"},
 		"not a variable":   {sealedfile.YAML, "a-b: " + a, 1, "not the name of a variable"},
@@ -128,7 +128,7 @@ func TestFindRefuses(t *testing.T) {
 		"unfinished JSON":  {sealedfile.JSON, "{\"A\": \"" + a + "\"", 1, "not valid JSON"},
 		"not YAML":         {sealedfile.YAML, "a: [", 1, "not valid YAML"},
 		"not dotenv":       {sealedfile.Dotenv, "x", 1, "NAME=VALUE"},
-		"over two lines":   {sealedfile.YAML, "A: >-\n  " + a[:40] + "\n  " + a[40:], 2, "not a sealed value"},
+		"over two lines":   {sealedfile.YAML, "A: >-\n  " + a[:40] + "\n  " + a[40:], 2, "not an encrypted variable"},
 		"larger than that": {sealedfile.JSON, strings.Repeat(" ", sealedfile.MaxFile+1), 1, "larger"},
 	} {
 		_, err := sealedfile.Find(c.format, []byte(c.text))

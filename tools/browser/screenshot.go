@@ -12,16 +12,17 @@ import (
 
 var pictures = flag.Bool("pictures", false, "write the screenshots of docs/web")
 
-// Look sets the width of the tab in pixels, and the scheme "light" or "dark".
-func (p *Page) Look(width int, scheme string) {
+// SetViewport sets the width of the tab in pixels, and the color scheme "light" or "dark".
+func (p *Page) SetViewport(width int, scheme string) {
 	p.t.Helper()
 	p.CDP("Emulation.setDeviceMetricsOverride", object{"width": width, "height": 720, "deviceScaleFactor": 1, "mobile": false}, nil)
 	p.CDP("Emulation.setScrollbarsHidden", object{"hidden": true}, nil)
 	p.CDP("Emulation.setEmulatedMedia", object{"features": []object{{"name": "prefers-color-scheme", "value": scheme}}}, nil)
 }
 
-// Shot takes pictures at two widths in both schemes: with -pictures into docs/web, and as PNG into the directory that SHOTS names.
-func (p *Page) Shot(name string) {
+// Screenshot takes screenshots at two widths in both color schemes. With -pictures it writes them
+// to docs/web, and if SHOTS is set, as PNG to that directory.
+func (p *Page) Screenshot(name string) {
 	p.t.Helper()
 	dirs := map[string]string{}
 	if *pictures && p.t.Name() == "TestPictures" { // the docs keep only the screens
@@ -37,7 +38,7 @@ func (p *Page) Shot(name string) {
 			texts.currentNode.data = texts.currentNode.data.replaceAll(`+jsString(p.c.Dir)+`, "hizo-dev")`, nil)
 		for _, width := range []int{360, 1280} {
 			for _, scheme := range []string{"dark", "light"} {
-				p.Look(width, scheme)
+				p.SetViewport(width, scheme)
 				var height int
 				p.Eval("scrollTo(0, 0), document.documentElement.scrollHeight", &height)
 				var shot struct{ Data []byte }
@@ -76,7 +77,7 @@ var axeSource = sync.OnceValues(func() (string, error) {
 	return string(source), err
 })
 
-// Axe fails the test for each fault of accessibility that axe-core finds with its default rules.
+// Axe fails the test for each accessibility violation that axe-core finds with its default rules.
 func (p *Page) Axe() {
 	p.t.Helper()
 	source, err := axeSource()

@@ -13,7 +13,7 @@ import (
 	"github.com/hizo/hizo/api/vaultapi/wire"
 )
 
-// capabilitiesOf gives Vault's words for Hizo's actions, by the kind of path.
+// capabilitiesOf maps Hizo's actions to Vault's capabilities, for each kind of path.
 var capabilitiesOf = map[string]map[policy.Action][]string{
 	"data":     {policy.Reveal: {"read"}, policy.Put: {"create", "patch", "update"}, policy.Delete: {"delete"}},
 	"metadata": {policy.Versions: {"read"}, policy.Put: {"create", "patch", "update"}, policy.Destroy: {"delete"}, policy.List: {"list"}},
@@ -23,17 +23,18 @@ var capabilitiesOf = map[string]map[policy.Action][]string{
 	"config":   {policy.List: {"read", "update"}},
 }
 
-// rights returns the caller's rights for those resources in which it has some.
-func (h *handler) rights(ctx context.Context, resources []string) (map[string]*hizov1.GetPermissionsResponse_Item, error) {
+// permissions returns the caller's permissions by resource, omitting resources on which it has
+// none.
+func (h *handler) permissions(ctx context.Context, resources []string) (map[string]*hizov1.GetPermissionsResponse_Item, error) {
 	resources = slices.Compact(slices.Sorted(slices.Values(resources)))
 	out, err := h.policies.GetPermissions(ctx, &hizov1.GetPermissionsRequest{Resources: resources})
-	rights := map[string]*hizov1.GetPermissionsResponse_Item{}
+	permissions := map[string]*hizov1.GetPermissionsResponse_Item{}
 	for i, item := range out.GetItems() {
 		if len(item.GetActions()) > 0 || item.GetSomeSecret() {
-			rights[resources[i]] = item
+			permissions[resources[i]] = item
 		}
 	}
-	return rights, err
+	return permissions, err
 }
 
 // resourcesOf returns the vault and the secret that a path of KV names, and nothing for any other path.
@@ -48,7 +49,7 @@ func resourcesOf(apiPath string) (kind string, resources []string) {
 	return kind, []string{vault, vault + "/" + path}
 }
 
-// capabilities answers sys/capabilities-self.
+// capabilities serves sys/capabilities-self.
 func (h *handler) capabilities(ctx context.Context, w http.ResponseWriter, r request) error {
 	body, err := r.body()
 	if err != nil {
@@ -68,7 +69,7 @@ func (h *handler) capabilities(ctx context.Context, w http.ResponseWriter, r req
 		_, resources := resourcesOf(path)
 		asked = append(asked, resources...)
 	}
-	rights, err := h.rights(ctx, asked)
+	permissions, err := h.permissions(ctx, asked)
 	if err != nil {
 		return err
 	}
@@ -77,7 +78,7 @@ func (h *handler) capabilities(ctx context.Context, w http.ResponseWriter, r req
 		var words []string
 		kind, resources := resourcesOf(path)
 		for _, resource := range resources {
-			for _, action := range rights[resource].GetActions() {
+			for _, action := range permissions[resource].GetActions() {
 				words = append(words, capabilitiesOf[kind][policy.Action(action)]...)
 			}
 		}
@@ -88,17 +89,18 @@ func (h *handler) capabilities(ctx context.Context, w http.ResponseWriter, r req
 			data["capabilities"] = words
 		}
 	}
-	writeTwice(w, data)
+	writeWithLegacyFields(w, data)
 	return nil
 }
 
-// mayUse reports whether the caller has a right to the vault, to some secret in it, or to what VAULT/PATH or VAULT/data/PATH names.
+// mayUse reports whether the caller has any permission on the vault, on some secret in it, or on
+// the secret that VAULT/PATH or VAULT/data/PATH names.
 func (h *handler) mayUse(ctx context.Context, apiPath string) (bool, error) {
 	vault, path, _ := strings.Cut(apiPath, "/")
 	_, resources := resourcesOf(apiPath)
 	if _, err := name.Path(path); err == nil {
 		resources = append(resources, apiPath)
 	}
-	rights, err := h.rights(ctx, append(resources, vault))
-	return len(rights) > 0, err
+	permissions, err := h.permissions(ctx, append(resources, vault))
+	return len(permissions) > 0, err
 }

@@ -1,0 +1,27 @@
+package web
+
+import (
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+func (h *handler) loginRoutes() {
+	h.screen("/login", screen{template: "login", load: loadLogin, live: true, public: true})
+}
+
+type loginView struct {
+	Status *hizov1.StatusResponse
+	Me     *hizov1.WhoAmIResponse
+	SSO    bool
+}
+
+// loadLogin requests the status without the session. It therefore shows only what any
+// unauthenticated client can see, and writes no audit record.
+func loadLogin(r *request) (page, error) {
+	status, err := hizov1.NewClusterServiceClient(r.conn).Status(r.Context(), &hizov1.StatusRequest{})
+	view := loginView{Status: status, Me: r.me}
+	view.SSO = status.GetLeaderId() != "" && ssoOffered(r) // without a leader, the call would block
+	return page{
+		Title: "Log in", Question: "Can I get in, and if not, what is the cluster waiting for?",
+		Commands: []string{"hizo login --user NAME", "hizo cluster status"}, Data: view,
+	}, err
+}
