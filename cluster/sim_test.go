@@ -21,6 +21,7 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/fsm/fsmtest"
+	"github.com/hizo/hizo/fsm/snapshot"
 )
 
 // TestSim runs three nodes in one process, with Raft, the proposer and the state machine. Network and disks are in memory, and
@@ -116,7 +117,7 @@ func (w *simCluster) start(n *simNode, bootstrap bool) {
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	snaps, err := fsm.NewSnapshots(store, fsm.SnapshotOptions{Dir: "snapshots", FS: n.fs, Logger: w.log})
+	snaps, err := store.OpenSnapshots(snapshot.Options{Dir: "snapshots", FS: n.fs, Logger: w.log})
 	if err != nil {
 		w.t.Fatal(err)
 	}

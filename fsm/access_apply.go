@@ -2,7 +2,7 @@ package fsm
 
 func (b *AccessApprove) apply(t *tx) outcome {
 	if len(b.Approvals) > maxOperators {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	next := Access{Approvals: b.Approvals, MAC: b.MAC, Changed: t.index}
 	if have := find[Access](t, ObjAccess); have != nil {
@@ -10,7 +10,7 @@ func (b *AccessApprove) apply(t *tx) outcome {
 	}
 	if len(b.Enrolment.Hash) > 0 {
 		if code := t.putEnrolment(b.Enrolment); code != CodeOK {
-			return refuse(code)
+			return reject(code)
 		}
 		next.Enrolled, next.Operators = t.time, b.Operators
 	}

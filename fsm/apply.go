@@ -19,7 +19,7 @@ func (s *Store) Apply(log *raft.Log) any {
 	}
 	t := newTx(s, log.Index, log.Term)
 	entry, err := DecodeEntry(log.Data)
-	if s.stopAtUnknown(log, err); err != nil {
+	if s.haltOnUnknownFormat(log, err); err != nil {
 		t.commit()
 		return err
 	}
@@ -27,7 +27,7 @@ func (s *Store) Apply(log *raft.Log) any {
 	for i, data := range entry.Records {
 		r := &records[i]
 		r.cmd, r.kind, r.err = decodeCommand(data)
-		s.stopAtUnknown(log, r.err)
+		s.haltOnUnknownFormat(log, r.err)
 		t.notable = t.notable || r.kind == nil || !r.kind.Routine
 	}
 	results := make([]Result, len(records))
@@ -37,15 +37,15 @@ func (s *Store) Apply(log *raft.Log) any {
 		results[i] = t.apply()
 	}
 	t.sweep(sweepLimit(len(records)))
-	t.tidyAudit()
+	t.maintainAuditLog()
 	t.writeEvents()
 	t.commit()
 	return results
 }
 
-// stopAtUnknown stops the node if err says that another version of Hizo wrote the log entry. If
+// haltOnUnknownFormat stops the node if err says that another version of Hizo wrote the log entry. If
 // this node skipped the entry, its state would differ from that of nodes which know it.
-func (s *Store) stopAtUnknown(log *raft.Log, err error) {
+func (s *Store) haltOnUnknownFormat(log *raft.Log, err error) {
 	if unknown, ok := errors.AsType[*UnknownFormatError](err); ok {
 		s.fatal(fmt.Errorf("raft entry %d: %w", log.Index, unknown))
 	}
@@ -68,10 +68,10 @@ type outcome struct {
 	note     string   // what Apply adds to the proposer's detail
 }
 
-func refuse(code Code) outcome { return outcome{Result: Result{Code: code}} }
+func reject(code Code) outcome { return outcome{Result: Result{Code: code}} }
 func done() outcome            { return outcome{Result: Result{Code: CodeOK}} }
 
-func wrote(version uint32) outcome {
+func wroteVersion(version uint32) outcome {
 	return outcome{Result: Result{Code: CodeOK, Version: version}, versions: []uint32{version}}
 }
 
@@ -95,13 +95,13 @@ func (t *tx) apply() Result {
 	if out.Code == CodeOK {
 		t.accept()
 	} else {
-		t.reject()
+		t.discard()
 	}
-	if (!out.Duplicate || out.replaced) && t.remembers() && settled(out.Code) {
-		t.remember(&out)
+	if (!out.Duplicate || out.replaced) && t.deduplicates() && isFinal(out.Code) {
+		t.storeResult(&out)
 	}
 	if t.first {
-		t.lookAtClockAgain()
+		t.recheckEntryTime()
 	}
 	out.Time = t.time
 	switch out.Code {
@@ -109,8 +109,8 @@ func (t *tx) apply() Result {
 		// Nothing happened, and the proposer tries again. The next attempt leaves the audit
 		// records.
 	default:
-		out.Audit = t.size
-		t.audit(&out)
+		out.Audit = t.audit.Size()
+		t.writeAuditRecords(&out)
 	}
 	return out.Result
 }
@@ -119,28 +119,28 @@ func (t *tx) apply() Result {
 func (t *tx) decide() outcome {
 	cmd := &t.cmd
 	if cmd.Term != 0 && cmd.Term != t.term {
-		return refuse(CodeFenced)
+		return reject(CodeFenced)
 	}
 	if _, jump := t.kind.Body.(*ClockJump); t.timeTooFar && !(t.first && jump) {
-		return refuse(CodeClock)
+		return reject(CodeClock)
 	}
 	if len(cmd.Audits) > MaxRefs {
 		cmd.Audits = nil
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	if t.err != nil || !t.wellFormed() {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	cluster := t.cluster()
 	if _, genesis := cmd.Body.(*Genesis); cluster == nil && !genesis {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	if max(t.kind.Since, bodySince(cmd.Body)) > t.level() {
-		return refuse(CodeLevel)
+		return reject(CodeLevel)
 	}
 	t.firstAttempt = nil
-	if t.remembers() {
-		if out := t.recall(); out.Code != 0 {
+	if t.deduplicates() {
+		if out := t.replayResult(); out.Code != 0 {
 			return out
 		}
 	}
@@ -148,7 +148,7 @@ func (t *tx) decide() outcome {
 		return out
 	}
 	if cluster != nil && cluster.Sealed && !t.kind.WhileSealed {
-		return refuse(CodeSealed)
+		return reject(CodeSealed)
 	}
 	if cmd.Body == nil {
 		return done()
@@ -212,7 +212,7 @@ func (t *tx) checkReads(reads []Read) outcome {
 		}
 		if token, ok := o.(*storedToken); ok && token.Token.Expires <= t.time {
 			if !t.allowedAfterExpiry(token) {
-				return refuse(CodeExpired)
+				return reject(CodeExpired)
 			}
 			checked = nil // the next record may not be allowed
 		}

@@ -15,7 +15,7 @@ import (
 )
 
 func TestGenesisHappensOnce(t *testing.T) {
-	w := emptyWorld(t)
+	w := emptyFixture(t)
 	w.want(fsm.CodeInvalid, w.Vault("early"))
 	if w.s.Time() != 0 {
 		t.Errorf("cluster time %d before Genesis", w.s.Time())
@@ -34,60 +34,60 @@ func TestSupersededByEveryObject(t *testing.T) {
 	token := fsmtest.HashOf("bob's")
 	for _, c := range []struct {
 		object string
-		change func(*world) fsm.Command
+		change func(*fixture) fsm.Command
 	}{
-		{fsm.ObjToken(token), func(w *world) fsm.Command { return w.do(&fsm.TokenRevoke{Hash: token}) }},
-		{fsm.ObjToken(token), func(w *world) fsm.Command {
+		{fsm.ObjToken(token), func(w *fixture) fsm.Command { return w.do(&fsm.TokenRevoke{Hash: token}) }},
+		{fsm.ObjToken(token), func(w *fixture) fsm.Command {
 			return w.do(&fsm.TokenRevoke{Principal: "user/bob"})
 		}},
-		{fsm.ObjToken(token), func(w *world) fsm.Command { return w.disable("user/bob", true) }},
-		{fsm.ObjToken(token), func(w *world) fsm.Command {
+		{fsm.ObjToken(token), func(w *fixture) fsm.Command { return w.disable("user/bob", true) }},
+		{fsm.ObjToken(token), func(w *fixture) fsm.Command {
 			return w.do(&fsm.TokenRenew{Hash: token, Expires: w.Now() + 7_200_000})
 		}},
-		{fsm.ObjUser("bob"), func(w *world) fsm.Command { return w.disable("user/bob", true) }},
-		{fsm.ObjUser("carol"), func(w *world) fsm.Command { return w.user("carol") }},
-		{fsm.ObjRoles("user/bob"), func(w *world) fsm.Command {
+		{fsm.ObjUser("bob"), func(w *fixture) fsm.Command { return w.disable("user/bob", true) }},
+		{fsm.ObjUser("carol"), func(w *fixture) fsm.Command { return w.user("carol") }},
+		{fsm.ObjRoles("user/bob"), func(w *fixture) fsm.Command {
 			return w.do(&fsm.RoleRevoke{Role: "Auditor", Principal: "user/bob"})
 		}},
-		{fsm.ObjRoles("user/bob"), func(w *world) fsm.Command { return w.grant("Operator", "user/bob") }},
-		{fsm.ObjPolicies, func(w *world) fsm.Command {
+		{fsm.ObjRoles("user/bob"), func(w *fixture) fsm.Command { return w.grant("Operator", "user/bob") }},
+		{fsm.ObjPolicies, func(w *fixture) fsm.Command {
 			return w.do(&fsm.PolicyPut{Policy: fsm.Policy{Name: "p", Text: "forbid"}})
 		}},
-		{fsm.ObjPolicies, func(w *world) fsm.Command { return w.do(&fsm.PolicyDelete{Name: "old"}) }},
-		{fsm.ObjVault("new"), func(w *world) fsm.Command { return w.Vault("new") }},
-		{fsm.ObjVault("ml"), func(w *world) fsm.Command {
+		{fsm.ObjPolicies, func(w *fixture) fsm.Command { return w.do(&fsm.PolicyDelete{Name: "old"}) }},
+		{fsm.ObjVault("new"), func(w *fixture) fsm.Command { return w.Vault("new") }},
+		{fsm.ObjVault("ml"), func(w *fixture) fsm.Command {
 			return w.do(&fsm.KeyAdd{Key: fsm.WrappedKey{Purpose: "vault/ml", Generation: 2, Ciphertext: []byte("k")}})
 		}},
-		{fsm.ObjKey("vault/ml"), func(w *world) fsm.Command {
+		{fsm.ObjKey("vault/ml"), func(w *fixture) fsm.Command {
 			return w.do(&fsm.KeyAdd{Key: fsm.WrappedKey{Purpose: "vault/ml", Generation: 2, Ciphertext: []byte("k")}})
 		}},
-		{fsm.ObjSecret("ml", "db"), func(w *world) fsm.Command { return w.Put("ml", "db", 3) }},
-		{fsm.ObjSecret("ml", "db"), func(w *world) fsm.Command {
+		{fsm.ObjSecret("ml", "db"), func(w *fixture) fsm.Command { return w.Put("ml", "db", 3) }},
+		{fsm.ObjSecret("ml", "db"), func(w *fixture) fsm.Command {
 			return w.do(&fsm.SecretDelete{Vault: "ml", Path: "db"})
 		}},
-		{fsm.ObjCluster, func(w *world) fsm.Command { return w.do(&fsm.SealFlag{Sealed: true}) }},
-		{fsm.ObjMember("n1"), func(w *world) fsm.Command { return w.do(&fsm.Quarantine{ID: "n1", On: true}) }},
-		{fsm.ObjJoinToken(token), func(w *world) fsm.Command {
+		{fsm.ObjCluster, func(w *fixture) fsm.Command { return w.do(&fsm.SealFlag{Sealed: true}) }},
+		{fsm.ObjMember("n1"), func(w *fixture) fsm.Command { return w.do(&fsm.Quarantine{ID: "n1", On: true}) }},
+		{fsm.ObjJoinToken(token), func(w *fixture) fsm.Command {
 			return w.do(&fsm.JoinTokenPut{JoinToken: fsm.JoinToken{
 				Hash: token, Node: "n2", Fingerprint: fsmtest.Fingerprint("n2"), Expires: w.Now() + 1000,
 			}})
 		}},
-		{fsm.ObjSecretID(token), func(w *world) fsm.Command {
+		{fsm.ObjSecretID(token), func(w *fixture) fsm.Command {
 			return w.do(&fsm.SecretIDPut{SecretID: fsm.SecretID{Hash: token, Workload: "train", Expires: w.Now() + 1000}})
 		}},
-		{fsm.ObjEnrolment(token), func(w *world) fsm.Command {
+		{fsm.ObjEnrolment(token), func(w *fixture) fsm.Command {
 			return w.do(&fsm.EnrolmentPut{Enrolment: fsm.Enrolment{Hash: token, Expires: w.Now() + 1000}})
 		}},
-		{fsm.ObjCertificate(token), func(w *world) fsm.Command {
+		{fsm.ObjCertificate(token), func(w *fixture) fsm.Command {
 			return w.do(&fsm.Certificate{Principal: "user/bob", Key: token, Expires: w.Now() + 1000})
 		}},
-		{fsm.ObjWorkload("other"), func(w *world) fsm.Command {
+		{fsm.ObjWorkload("other"), func(w *fixture) fsm.Command {
 			return w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "other"}})
 		}},
 	} {
 		for _, sameEntry := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s/%t", c.object, sameEntry), func(t *testing.T) {
-				w := newWorld(t)
+				w := newFixture(t)
 				w.ok(w.Put("ml", "db", 2), w.user("bob"), w.grant("Auditor", "user/bob"), w.login("user/bob", "bob's"),
 					w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "train"}}),
 					w.do(&fsm.PolicyPut{Policy: fsm.Policy{Name: "old", Text: "permit"}}))
@@ -118,7 +118,7 @@ func TestSupersededByEveryObject(t *testing.T) {
 }
 
 func TestReadReleasesAllOrNothing(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.ok(w.Put("ml", "db", 2), w.Put("ml", "gone", 1), w.Put("ml", "gone", 2), w.Put("ml", "dead", 1),
 		w.do(&fsm.SecretDelete{Vault: "ml", Path: "gone"}),
 		w.do(&fsm.SecretDestroy{Vault: "ml", Path: "dead"}))
@@ -178,7 +178,7 @@ func TestReadReleasesAllOrNothing(t *testing.T) {
 }
 
 func TestPutNeedsItsNumberAndKey(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	put := func(cas int64, version, generation uint32) fsm.Command {
 		data := fsmtest.Sealed("ml", "db", version)
 		data.Generation = generation
@@ -221,7 +221,7 @@ func TestPutNeedsItsNumberAndKey(t *testing.T) {
 }
 
 func TestOldestVersionIsForgotten(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	for n := uint32(2); n <= fsm.MaxVersions+3; n++ {
 		w.ok(w.Put("ml", "db", n))
 	}
@@ -236,7 +236,7 @@ func TestOldestVersionIsForgotten(t *testing.T) {
 }
 
 func TestListsPage(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	for _, path := range []string{"a/1", "a/2", "a-1", "a/10", "b"} {
 		w.ok(w.Put("ml", path, 1))
 	}
@@ -262,7 +262,7 @@ func TestListsPage(t *testing.T) {
 }
 
 func TestRequestTakesEffectOnce(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	put := w.Put("ml", "db", 2)
 	first := w.want(fsm.CodeOK, put)
 	again := w.want(fsm.CodeOK, put)
@@ -313,7 +313,7 @@ func TestRequestTakesEffectOnce(t *testing.T) {
 }
 
 func TestRequestMemoryEnds(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	day := fsm.RequestRetention.Milliseconds()
 	old, ahead, random := w.Put("ml", "db", 2), w.Put("ml", "db", 2), w.Put("ml", "db", 2)
 	old.Request = fsmtest.RequestID(w.Now()-day-1, 1)
@@ -339,7 +339,7 @@ func TestRequestMemoryEnds(t *testing.T) {
 // Each entry deletes a limited number of expired objects, and later entries go on until none is
 // left.
 func TestSweepIsBoundedAndFinishes(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	for range 10 {
 		commands := make([]fsm.Command, 50)
 		for i := range commands {
@@ -373,12 +373,12 @@ func TestSweepIsBoundedAndFinishes(t *testing.T) {
 	}
 }
 
-func (w *world) jump(to int64) fsm.Command {
+func (w *fixture) jump(to int64) fsm.Command {
 	return w.Command("node/n1", "clock", "cluster", &fsm.ClockJump{To: to, Readings: []fsm.ClockReading{fsmtest.Reading(w.s, "n1", to)}})
 }
 
 func TestClusterTime(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	start := w.s.Time()
 	w.Time = start - 1000
 	if r := w.want(fsm.CodeOK, w.user("a")); r.Time != start {
@@ -431,7 +431,7 @@ func TestClusterTime(t *testing.T) {
 }
 
 func TestDutiesAreFencedByTerm(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	c := w.tick()
 	c.Term = 1
 	w.want(fsm.CodeOK, c)
@@ -443,7 +443,7 @@ func TestDutiesAreFencedByTerm(t *testing.T) {
 
 // A record that can't be decoded doesn't affect the others.
 func TestBadRecordStandsAlone(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	good := func(n uint32) []byte { return fsm.EncodeCommand(w.Put("ml", "db", n)) }
 	withBody := func(body []byte) []byte {
 		c := w.Put("ml", "db", 2)
@@ -519,7 +519,7 @@ func TestUnknownFormatHalts(t *testing.T) {
 
 // An entry that no version of Hizo wrote changes nothing but the position, on every node.
 func TestMalformedEntryIsSkipped(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	before, err := fsmtest.Hash(w.s)
 	if err != nil {
 		t.Fatal(err)
@@ -544,7 +544,7 @@ func TestMalformedEntryIsSkipped(t *testing.T) {
 }
 
 func TestWaitApplied(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	next := w.s.Position().Index + 1

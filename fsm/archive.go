@@ -59,12 +59,12 @@ func (s *Store) AuditRetentionStart(seq uint64, dated int64) (int64, error) {
 }
 
 func (b *ArchiveObject) apply(t *tx) outcome {
-	if b.From >= b.To || b.To > t.s.size || b.Name == "" || max(len(b.Name), len(b.Version)) > maxObjectName {
-		return refuse(CodeInvalid)
+	if b.From >= b.To || b.To > t.s.auditSize || b.Name == "" || max(len(b.Name), len(b.Version)) > maxObjectName {
+		return reject(CodeInvalid)
 	}
 	leaf, err := t.s.AuditLeaf(b.To - 1)
 	if errors.Is(err, ErrPruned) {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	t.must(err)
 	last, err := ParseLeaf(leaf)
@@ -78,18 +78,18 @@ func (b *ArchiveObject) apply(t *tx) outcome {
 func (b *AuditPrune) apply(t *tx) outcome {
 	sink, retention := find[Sink](t, ObjSink(b.Sink)), find[Retention](t, ObjRetention)
 	if sink == nil || !sink.Archive || retention == nil || retention.Keep == 0 {
-		return refuse(CodeDenied)
+		return reject(CodeDenied)
 	}
 	o := find[ArchiveObject](t, objArchived(sink.ID, b.From, b.To))
 	if o == nil || o.From > t.s.AuditFirst() {
-		return refuse(CodeDenied)
+		return reject(CodeDenied)
 	}
 	written, err := t.s.AuditRetentionStart(o.To-1, o.Time)
 	if t.must(err); t.time-written < retention.Keep {
-		return refuse(CodeDenied)
+		return reject(CodeDenied)
 	}
 	if code := t.pruneAudit(o.To); code != CodeOK {
-		return refuse(code)
+		return reject(code)
 	}
 	return done()
 }

@@ -1,28 +1,28 @@
 package fsm
 
 import (
-	"encoding/binary"
+	"bytes"
+	"context"
+	"errors"
 	"fmt"
-	"slices"
+	"iter"
+
+	"github.com/cockroachdb/pebble/v2"
+	"golang.org/x/mod/sumdb/tlog"
+
+	"github.com/hizo/hizo/fsm/internal/auditlog"
+	"github.com/hizo/hizo/fsm/internal/db"
 )
 
-// AuditRecord is one leaf of the audit tree.
-type AuditRecord struct {
-	Seq        uint64 // leaf number, from 0
-	Index      uint64 // Raft index
-	Time       int64
-	Principal  string
-	Action     string
-	Resource   string
-	Version    uint32
-	Decision   Decision
-	Policies   []string
-	Outcome    Code
-	Detail     string
-	Count      uint32
-	Generation uint32
-	Private    []byte
-}
+// AuditRecord is one leaf of the audit tree. Its LeafBytes method returns the canonical encoding that
+// the tree hashes (RFC 6962, section 2.1). Seq counts from 0, Index is the Raft index, and Time is
+// cluster time in Unix milliseconds. The other fields come from Audit and Result.
+type AuditRecord = auditlog.Record
+
+// AuditQuery selects audit records by Principals, Resources and Actions. A record must match one name
+// in each non-empty list, and a name that ends in a slash matches as a prefix. Where is an optional
+// filter on the remaining public fields. Distinct allows the search to skip repeated records.
+type AuditQuery = auditlog.Query
 
 // Actions of audit records that change who may sign checkpoints. Apply writes these records itself,
 // and rejects other records with these actions, because an offline verifier learns the signers from
@@ -34,121 +34,282 @@ const (
 	ActionRemove  = "remove"
 )
 
-// leafFormat leads every leaf.
-const leafFormat = 1
+var (
+	// ErrOutOfRange means that a record number or tree size is outside the audit log.
+	ErrOutOfRange = auditlog.ErrOutOfRange
+	// ErrPruned means that a read needs audit records that only the archive still has.
+	ErrPruned = auditlog.ErrPruned
 
-// LeafBytes returns the canonical encoding of an audit record. The audit tree hashes these bytes
-// (RFC 6962 section 2.1), the store returns them, and exports have them. The form is
-//
-//	format ‖ private ‖ seq ‖ index ‖ time ‖ principal ‖ action ‖ resource ‖ version ‖ decision ‖ policies ‖
-//	outcome ‖ detail ‖ count ‖ generation
-//
-// with numbers as unsigned varints of the shortest form. Strings and lists are prefixed with their
-// length.
-func (r AuditRecord) LeafBytes() []byte {
-	return r.appendLeaf(make([]byte, 0, 96+len(r.Private)+len(r.Principal)+len(r.Resource)+len(r.Detail)))
-}
+	errStopIteration = errors.New("iteration was stopped")
+)
 
-func (r *AuditRecord) appendLeaf(b []byte) []byte {
-	t := tuple(append(b, leafFormat)).bytes(r.Private)
-	t = binary.AppendUvarint(t, r.Seq)
-	t = binary.AppendUvarint(t, r.Index)
-	t = binary.AppendUvarint(t, uint64(r.Time))
-	t = t.text(r.Principal).text(r.Action).text(r.Resource)
-	t = binary.AppendUvarint(t, uint64(r.Version))
-	t = append(t, byte(r.Decision))
-	t = binary.AppendUvarint(t, uint64(len(r.Policies)))
-	for _, p := range r.Policies {
-		t = t.text(p)
+// ParseLeaf decodes a result of AuditRecord.LeafBytes. It returns an *UnknownFormatError for another
+// format byte, and ErrMalformed for any other input that is not canonical.
+func ParseLeaf(data []byte) (AuditRecord, error) { return auditlog.ParseLeaf(data) }
+
+// writeAuditRecords appends the audit records of the command to the tree.
+func (t *tx) writeAuditRecords(out *outcome) {
+	cmd := &t.cmd
+	for i := range cmd.Audits {
+		a := &cmd.Audits[i]
+		r := AuditRecord{
+			Seq: t.audit.Size(), Index: t.index, Time: t.time, Principal: cmd.Principal,
+			Action: a.Action, Resource: a.Resource, Decision: a.Decision, Policies: a.Policies,
+			Outcome: out.Code, Detail: a.Detail, Count: max(a.Count, 1),
+			Generation: a.Generation, Private: a.Private,
+		}
+		if a.Decision != Allowed && out.Code == CodeOK {
+			r.Outcome = CodeDenied
+		}
+		if i < len(out.versions) {
+			r.Version = out.versions[i]
+		}
+		if t.kind.Action != "" {
+			r.Action, r.Detail = t.kind.Action, out.detail
+		}
+		if out.note != "" {
+			r.Detail = joinDetails(r.Detail, out.note)
+		}
+		switch {
+		case out.Duplicate:
+			r.Detail = joinDetails(r.Detail, "duplicate")
+		case i < len(out.withheld) && out.withheld[i]:
+			r.Detail = joinDetails(r.Detail, "withheld: another reference of the request was refused")
+		}
+		t.must(t.audit.Append(&r))
 	}
-	t = append(t, byte(r.Outcome))
-	t = t.text(r.Detail)
-	t = binary.AppendUvarint(t, uint64(r.Count))
-	return binary.AppendUvarint(t, uint64(r.Generation))
 }
 
-// ParseLeaf decodes a result of LeafBytes. It returns an *UnknownFormatError for another format
-// byte, and ErrMalformed for any other input that is not canonical.
-func ParseLeaf(data []byte) (AuditRecord, error) {
-	var r AuditRecord
-	if err := formatOf("audit leaf", data, leafFormat); err != nil {
-		return r, err
+// joinDetails joins two parts of a detail.
+func joinDetails(detail, more string) string {
+	if detail == "" {
+		return more
 	}
-	d := leafReader{rest: data[1:]}
-	r.Private = slices.Clone(d.view())
-	r.Seq, r.Index, r.Time = d.number(), d.number(), int64(d.number())
-	r.Principal, r.Action, r.Resource = d.text(), d.text(), d.text()
-	d.fromVersion(&r)
-	if d.failed || len(d.rest) != 0 {
-		return AuditRecord{}, fmt.Errorf("audit leaf: %w", ErrMalformed)
+	return detail + "; " + more
+}
+
+// AuditSize returns the number of audit records, including pruned ones.
+func (s *Store) AuditSize() uint64 {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.auditSize
+}
+
+// AuditLeaf returns audit record seq, counted from 0, as encoded by LeafBytes. It returns
+// ErrOutOfRange, ErrPruned, or an error if the store is closed or unreadable.
+func (s *Store) AuditLeaf(seq uint64) (leaf []byte, err error) {
+	err = readLog(s, func(l *auditlog.Reader) error {
+		return l.Leaves(seq, seq+1, func(data []byte) error {
+			leaf = bytes.Clone(data)
+			return nil
+		})
+	})
+	if err == nil && leaf == nil {
+		err = fmt.Errorf("leaf %d: %w", seq, ErrOutOfRange)
 	}
-	return r, nil
+	return leaf, err
 }
 
-type leafReader struct {
-	rest   []byte
-	failed bool
+// AuditRecords yields the records [from, to), oldest first. An error ends the sequence: ErrPruned
+// at the first record that is pruned.
+func (s *Store) AuditRecords(from, to uint64) iter.Seq2[AuditRecord, error] {
+	return iterateRecords(s, AuditSpan{from, to}, func(l *auditlog.Reader, visit func(AuditRecord) error) error {
+		return l.Records(from, to, visit)
+	})
 }
 
-// fromVersion reads the end of a leaf.
-func (d *leafReader) fromVersion(r *AuditRecord) {
-	r.Version = d.small()
-	r.Decision = Decision(d.one())
-	if n := d.number(); n > uint64(len(d.rest)) {
-		d.failed = true
-	} else if n > 0 {
-		r.Policies = make([]string, n)
-		for i := range r.Policies {
-			r.Policies[i] = d.text()
+// AuditRecordsBackward yields the records [from, to), newest first, back to AuditFirst. It has the
+// errors of AuditFind.
+func (s *Store) AuditRecordsBackward(from, to uint64) iter.Seq2[AuditRecord, error] {
+	return s.AuditFind(context.Background(), AuditSpan{from, to}, AuditQuery{})
+}
+
+// AuditFind yields the matching records of a span, newest first, back to AuditFirst. It reads only
+// the blocks that the index selects, and the records that are not in a block yet. The sequence
+// stops at the first error: that of ctx, ErrMalformed for damaged data, or that of a closed store
+// or of Pebble.
+func (s *Store) AuditFind(ctx context.Context, in AuditSpan, q AuditQuery) iter.Seq2[AuditRecord, error] {
+	return iterateRecords(s, in, func(l *auditlog.Reader, visit func(AuditRecord) error) error {
+		return l.Find(ctx, in.From, in.To, q, visit)
+	})
+}
+
+// AuditSpan is the audit records [From, To).
+type AuditSpan struct{ From, To uint64 }
+
+// objClockBefore names what ObjClock was before the correction at a Raft index; zeros before the
+// first.
+func objClockBefore(index uint64) string { return ObjClock + "/" + string(be64(index)) }
+
+// AuditSpans returns where the records are whose time t has since <= t < until (Unix milliseconds;
+// 0: no bound), newest span first. Cluster time only goes back at a correction, so there is one
+// binary search between each two corrections. No span begins before AuditFirst. It returns the
+// errors of AuditBefore.
+func (s *Store) AuditSpans(since, until int64) ([]AuditSpan, error) {
+	var spans []AuditSpan
+	first := s.AuditFirst()
+	end := s.AuditSize() // before the mark, so that no correction below it is missed
+	mark, _ := read[clockMark](s, ObjClock)
+	for ; end > first; mark, _ = read[clockMark](s, objClockBefore(mark.Changed)) {
+		begin, err := s.AuditBefore(mark.Changed)
+		begin = min(begin, end)
+		span := AuditSpan{begin, end}
+		if since != 0 && err == nil {
+			span.From, err = s.firstRecord(span, func(r AuditRecord) bool { return r.Time >= since })
+		}
+		if until != 0 && err == nil {
+			span.To, err = s.firstRecord(span, func(r AuditRecord) bool { return r.Time >= until })
+		}
+		if err != nil {
+			return nil, err
+		}
+		if span.From < span.To {
+			spans = append(spans, span)
+		}
+		end = begin
+	}
+	return spans, nil
+}
+
+// AuditBefore returns the number of audit records written before a Raft index, but at least
+// AuditFirst. It uses binary search. It returns ErrMalformed for a damaged record, or an error if
+// the store is closed or unreadable.
+func (s *Store) AuditBefore(index uint64) (uint64, error) {
+	if index == 0 {
+		return s.AuditFirst(), nil
+	}
+	return s.firstRecord(AuditSpan{0, s.AuditSize()}, func(r AuditRecord) bool { return r.Index >= index })
+}
+
+// firstRecord finds the record from which on reached is true, or in.To. It skips pruned records.
+// reached may use Index and Time.
+func (s *Store) firstRecord(in AuditSpan, reached func(AuditRecord) bool) (seq uint64, err error) {
+	err = readLog(s, func(l *auditlog.Reader) (err error) {
+		seq, err = l.Search(in.From, in.To, reached)
+		return err
+	})
+	return seq, err
+}
+
+// AuditHashes reads the hashes of the audit tree, for the proofs of package tlog. The store has all
+// that are needed for the records and sizes from AuditFirst on, for the kept records, and for its
+// checkpoints. For other hashes it asks archived for the 256 leaves [from, to), and checks them
+// against the tree. If archived is nil, the error is ErrPruned.
+func (s *Store) AuditHashes(archived func(from, to uint64) ([][]byte, error)) tlog.HashReader {
+	return tlog.HashReaderFunc(func(indexes []int64) (hashes []tlog.Hash, err error) {
+		err = readLog(s, func(l *auditlog.Reader) error {
+			l.Archived = archived
+			hashes, err = l.ReadHashes(indexes)
+			return err
+		})
+		return hashes, err
+	})
+}
+
+// TreeRoot returns the SHA-256 Merkle tree hash of the first size records (RFC 6962, section 2.1).
+// It returns ErrOutOfRange if size exceeds AuditSize, ErrPruned if it needs pruned hashes, or an error
+// if the store is closed or unreadable.
+func (s *Store) TreeRoot(size uint64) ([32]byte, error) {
+	return proof(s, size, func(r tlog.HashReader) ([32]byte, error) {
+		h, err := tlog.TreeHash(int64(size), r)
+		return h, err
+	})
+}
+
+// ProveRecord returns the inclusion proof of record seq in the tree of size records (RFC 6962,
+// section 2.1.1). It returns ErrOutOfRange unless seq < size, and the errors of TreeRoot.
+func (s *Store) ProveRecord(seq, size uint64) (tlog.RecordProof, error) {
+	if seq >= size {
+		return nil, fmt.Errorf("leaf %d of %d: %w", seq, size, ErrOutOfRange)
+	}
+	return proof(s, size, func(r tlog.HashReader) (tlog.RecordProof, error) {
+		return tlog.ProveRecord(int64(size), int64(seq), r)
+	})
+}
+
+// ProveTree returns the consistency proof between the trees of old and of size records (RFC 6962,
+// section 2.1.2). It returns ErrOutOfRange unless 0 < old ≤ size, and the errors of TreeRoot.
+func (s *Store) ProveTree(old, size uint64) (tlog.TreeProof, error) {
+	if old == 0 || old > size {
+		return nil, fmt.Errorf("from %d to %d leaves: %w", old, size, ErrOutOfRange)
+	}
+	return proof(s, size, func(r tlog.HashReader) (tlog.TreeProof, error) {
+		return tlog.ProveTree(int64(size), int64(old), r)
+	})
+}
+
+func proof[T any](s *Store, size uint64, make func(tlog.HashReader) (T, error)) (T, error) {
+	var none T
+	if have := s.AuditSize(); size > have {
+		return none, fmt.Errorf("%d leaves of %d: %w", size, have, ErrOutOfRange)
+	}
+	return make(s.AuditHashes(nil))
+}
+
+// iterateRecords yields what walk visits, and then its error. For an empty span it reads nothing.
+func iterateRecords(s *Store, in AuditSpan, walk func(l *auditlog.Reader, visit func(AuditRecord) error) error) iter.Seq2[AuditRecord, error] {
+	return func(yield func(AuditRecord, error) bool) {
+		if in.From >= in.To {
+			return
+		}
+		err := readLog(s, func(l *auditlog.Reader) error {
+			return walk(l, func(r AuditRecord) error {
+				if !yield(r, nil) {
+					return errStopIteration
+				}
+				return nil
+			})
+		})
+		if err != nil && !errors.Is(err, errStopIteration) {
+			yield(AuditRecord{}, err)
 		}
 	}
-	r.Outcome = Code(d.one())
-	r.Detail = d.text()
-	r.Count, r.Generation = d.small(), d.small()
 }
 
-func (d *leafReader) number() uint64 {
-	n, used := binary.Uvarint(d.rest)
-	// Longer forms of the same number are refused, so that each record has one form.
-	if used <= 0 || used > 1 && d.rest[used-1] == 0 {
-		d.failed, d.rest = true, nil
-		return 0
+// readLog reads from a snapshot of the database, because Apply moves records into packs meanwhile.
+func readLog(s *Store, read func(*auditlog.Reader) error) error {
+	d := s.acquire()
+	if d == nil {
+		return errClosed
 	}
-	d.rest = d.rest[used:]
-	return n
+	defer d.Release()
+	snap := db.Pebble(d).NewSnapshot()
+	defer snap.Close()
+	l, err := openAuditLog(snap)
+	if err != nil {
+		return err
+	}
+	return read(l)
 }
 
-func (d *leafReader) small() uint32 {
-	n := d.number()
-	if n > 1<<32-1 {
-		d.failed = true
+// openAuditLog returns a reader of the audit log in source. It bypasses the cache, because source may
+// be older than the committed state.
+func openAuditLog(source pebble.Reader) (*auditlog.Reader, error) {
+	data, closer, err := source.Get([]byte(objAuditMarks))
+	if errors.Is(err, pebble.ErrNotFound) {
+		return auditlog.NewReader(source, auditlog.Marks{}, &keptRecords), nil
 	}
-	return uint32(n)
+	if err != nil {
+		return nil, fmt.Errorf("read the marks of the audit log: %w", err)
+	}
+	defer closer.Close()
+	o, err := decodeObject(objAuditMarks, data)
+	if err != nil {
+		return nil, fmt.Errorf("read the marks of the audit log: %w", err)
+	}
+	return auditlog.NewReader(source, *o.(*auditlog.Marks), &keptRecords), nil
 }
 
-func (d *leafReader) one() byte {
-	if len(d.rest) == 0 {
-		d.failed = true
-		return 0
+// checkAuditLog checks the stored audit log, and that each checkpoint matches it.
+func (v *verifier) checkAuditLog() {
+	roots := map[uint64]tlog.Hash{}
+	for _, o := range v.objects {
+		if c, ok := o.(*Checkpoint); ok {
+			roots[c.Size] = tlog.Hash(c.Root)
+		}
 	}
-	b := d.rest[0]
-	d.rest = d.rest[1:]
-	return b
+	size := v.s.AuditSize()
+	if err := readLog(v.s, func(l *auditlog.Reader) error { return v.audit.Check(l, size, roots) }); err != nil {
+		v.reportf("the audit log has %d records: %w", size, err)
+	}
 }
-
-// view reads bytes without copying them.
-func (d *leafReader) view() []byte {
-	n := d.number()
-	if n > uint64(len(d.rest)) {
-		d.failed, d.rest = true, nil
-		return nil
-	}
-	if n == 0 {
-		return nil
-	}
-	b := d.rest[:n]
-	d.rest = d.rest[n:]
-	return b
-}
-
-func (d *leafReader) text() string { return string(d.view()) }

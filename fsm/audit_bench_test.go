@@ -40,10 +40,10 @@ func BenchmarkAuditIndex(b *testing.B) {
 	index := func(b *testing.B, fill func(*pebble.DB)) *pebble.DB {
 		db := must(pebble.Open(b.TempDir(), &pebble.Options{DisableWAL: true, MemTableSize: 8 << 20, L0CompactionThreshold: 12, L0StopWritesThreshold: 36}))
 		b.Cleanup(func() { must(0, db.Close()) })
-		began := processorTime()
+		began := cpuTime()
 		fill(db)
 		must(0, db.Flush())
-		b.ReportMetric(float64(processorTime()-began)/float64(size), "cpu-ns/record")
+		b.ReportMetric(float64(cpuTime()-began)/float64(size), "cpu-ns/record")
 		b.ReportMetric(float64(must(db.EstimateDiskUsage(nil, []byte{0xff})))/float64(size), "B/record")
 		return db
 	}
@@ -75,7 +75,7 @@ func BenchmarkAuditIndex(b *testing.B) {
 	b.Run("replicated", func(b *testing.B) {
 		var filters []func() []byte // Apply has each pack in memory anyway
 		for first := uint64(0); first < size; first += 256 {
-			filter, _ := s.ReadPack(first)
+			filter, _ := s.ReadBlock(first)
 			filters = append(filters, filter)
 		}
 		index(b, func(db *pebble.DB) {
@@ -88,7 +88,7 @@ func BenchmarkAuditIndex(b *testing.B) {
 	b.Run("filters beside", func(b *testing.B) {
 		index(b, func(db *pebble.DB) {
 			for first := uint64(0); first < size; first += 256 {
-				filter, _ := s.ReadPack(first)
+				filter, _ := s.ReadBlock(first)
 				must(0, db.Set(key("", first), filter(), pebble.NoSync))
 			}
 		})
@@ -96,7 +96,7 @@ func BenchmarkAuditIndex(b *testing.B) {
 	b.Run("sorted beside", func(b *testing.B) {
 		db := index(b, func(db *pebble.DB) {
 			for first := uint64(0); first < size; first += 256 {
-				_, names := s.ReadPack(first)
+				_, names := s.ReadBlock(first)
 				batch := db.NewBatch()
 				for _, name := range slices.Concat(names...) {
 					must(0, batch.Set(key(string(name), first), nil, nil))
@@ -117,7 +117,7 @@ func BenchmarkAuditIndex(b *testing.B) {
 	})
 }
 
-func processorTime() time.Duration {
+func cpuTime() time.Duration {
 	var used syscall.Rusage
 	must(0, syscall.Getrusage(syscall.RUSAGE_SELF, &used))
 	return time.Duration(used.Utime.Nano() + used.Stime.Nano())
@@ -134,11 +134,11 @@ func BenchmarkAuditDistinct(b *testing.B) {
 		s.Apply(build.Entry(fsm.Command{Principal: "workload/train", Audits: audits}))
 	}
 	query := fsm.AuditQuery{Principals: []string{"workload/train"}, Actions: []string{"inject"}, Distinct: true}
-	began := processorTime()
+	began := cpuTime()
 	for b.Loop() {
 		for r, err := range s.AuditFind(b.Context(), fsm.AuditSpan{To: s.AuditSize()}, query) {
 			must(r, err)
 		}
 	}
-	b.ReportMetric((processorTime()-began).Seconds()*1000/float64(b.N), "cpu-ms/op")
+	b.ReportMetric((cpuTime()-began).Seconds()*1000/float64(b.N), "cpu-ms/op")
 }

@@ -9,7 +9,7 @@ import (
 
 // Cluster time is set back twice. No record is missed, and no other record is read.
 func TestAuditSpansAcrossCorrections(t *testing.T) {
-	w := clockWorld(t)
+	w := clockFixture(t)
 	start := w.s.Time()
 	bounds := []int64{0, 1}
 	for _, hours := range []int64{2, 6, 1, 4, 7, 3, 5} {

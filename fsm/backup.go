@@ -9,6 +9,9 @@ import (
 	"strings"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/hizo/hizo/fsm/internal/db"
+	"github.com/hizo/hizo/fsm/snapshot"
 )
 
 // A backup is an export of the whole state (Export). The log records that it was made (Backup) and
@@ -64,11 +67,11 @@ func (s *Store) LastBackup() (Backup, bool) { return read[Backup](s, ObjBackup) 
 
 func (b *Backup) apply(t *tx) outcome {
 	if !isSegment(b.Name) || strings.ContainsAny(b.Name, " \n\t") || len(b.Digest) != sha256.Size || len(b.MAC) != sha256.Size ||
-		b.Records == 0 || b.Records > t.size || b.Index >= t.index {
-		return refuse(CodeInvalid)
+		b.Records == 0 || b.Records > t.audit.Size() || b.Index >= t.index {
+		return reject(CodeInvalid)
 	}
 	made := *b
-	made.Time, made.Seq, made.Changed = t.time, t.size, t.index
+	made.Time, made.Seq, made.Changed = t.time, t.audit.Size(), t.index
 	made.Verified, made.VerifiedBytes = 0, 0
 	if before := find[Backup](t, ObjBackup); before != nil {
 		made.Verified, made.VerifiedBytes = before.Verified, before.VerifiedBytes
@@ -83,7 +86,7 @@ func (b *Backup) apply(t *tx) outcome {
 func (b *BackupVerified) apply(t *tx) outcome {
 	have := find[Backup](t, ObjBackup)
 	if have == nil || have.Seq != b.Seq {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	kept := *have
 	kept.Verified, kept.VerifiedBytes, kept.Changed = have.Time, have.Bytes, t.index
@@ -125,35 +128,35 @@ var droppedAtRestore = []string{
 // passing the store to Raft. It is not a log command, because a leader could then make itself the
 // only member.
 //
-// It returns ErrOtherCluster if a.Cluster is not the state's cluster, an error that names any other
+// It returns snapshot.ErrOtherCluster if a.Cluster is not the state's cluster, an error that names any other
 // invalid field, or Pebble's error.
 func (s *Store) BootstrapRestored(a BootstrapParams) error {
 	s.applying.Lock()
 	defer s.applying.Unlock()
 	last := len(a.Cluster.Restored) - 1
 	switch {
-	case last < 0 || len(a.Cluster.Restored[last].ID) != restoreIDSize || a.Cluster.Restored[last].Record != s.size:
-		return errors.New("begin anew: the last of Cluster.Restored is not this restore")
+	case last < 0 || len(a.Cluster.Restored[last].ID) != restoreIDSize || a.Cluster.Restored[last].Record != s.auditSize:
+		return errors.New("bootstrap restored state: the last of Cluster.Restored is not this restore")
 	case a.Time < s.time || a.Cluster.Restored[last].Time != a.Time:
-		return errors.New("begin anew: Time is before the backup, or differs from that in Cluster.Restored")
+		return errors.New("bootstrap restored state: Time is before the backup, or differs from that in Cluster.Restored")
 	case a.History == 0 || a.History == s.history:
-		return errors.New("begin anew: History must be a new number")
+		return errors.New("bootstrap restored state: History must be a new number")
 	case !isSegment(a.Member.ID) || len(a.Member.Key) == 0 || !a.Member.Approved || a.Member.Quarantined:
-		return errors.New("begin anew: Member must be approved and have an id and a key")
+		return errors.New("bootstrap restored state: Member must be approved and have an id and a key")
 	}
 	t := newTx(s, s.position.Index+1, s.position.Term+1)
 	if have := t.cluster(); have == nil || have.ID != a.Cluster.ID {
-		return ErrOtherCluster
+		return snapshot.ErrOtherCluster
 	}
 	t.time = a.Time
-	t.restart(&a)
+	t.resetForRestore(&a)
 	t.cmd = Command{Principal: "node/" + a.Member.ID, Audits: []Audit{{
 		Action: ActionRestore, Resource: "cluster", Decision: Allowed,
 		Detail: signerDetail(&a.Cluster, &a.Member) + " " + a.Detail, Generation: a.PrivateGeneration, Private: a.Private,
 	}}}
 	t.kind = t.cmd.Kind()
 	out := done()
-	t.audit(&out)
+	t.writeAuditRecords(&out)
 	t.writeEvents()
 	t.setUint64(keyHistory, a.History)
 	t.must(batchOf(t).Delete([]byte(localConfiguration), pebble.NoSync))
@@ -162,13 +165,13 @@ func (s *Store) BootstrapRestored(a BootstrapParams) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.history = a.History
-	s.cache = newCache(s.cache.limit)
+	s.cache.Clear()
 	s.sweeps = sweeps{}
-	return pebbleOf(s.db).Flush()
+	return db.Pebble(s.db).Flush()
 }
 
-// restart stages what BootstrapRestored changes in the state.
-func (t *tx) restart(a *BootstrapParams) {
+// resetForRestore stages what BootstrapRestored changes in the state.
+func (t *tx) resetForRestore(a *BootstrapParams) {
 	for _, prefix := range droppedAtRestore {
 		for name := range t.names(prefix, "") {
 			t.del(name)
@@ -193,8 +196,8 @@ func (t *tx) restart(a *BootstrapParams) {
 	t.putSigners()
 
 	// The shares of the old nodes open the root key of the backup, so it is renewed.
-	t.changeRenewal(KeyRoot, func(k *KeyRotation) { k.Due = t.time })
-	t.finishRenewal(KeyNodeShares) // no node has a share any more
+	t.updateKeyRotation(KeyRoot, func(k *KeyRotation) { k.Due = t.time })
+	t.finishKeyRotation(KeyNodeShares) // no node has a share any more
 	t.accept()
 
 	// The users of leases still exist at their servers. Revoking the leases drops them.
@@ -208,7 +211,7 @@ func (t *tx) restart(a *BootstrapParams) {
 	for _, have := range all[Rotation](t, "rotation/") {
 		r := *have
 		r.Paused, r.Requested, r.Changed = true, false, t.index
-		r.Reset = r.Reset && r.underWay()
+		r.Reset = r.Reset && r.inProgress()
 		t.put(ObjRotation(r.Vault, r.Path), &r)
 	}
 	t.accept()

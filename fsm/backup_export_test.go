@@ -14,6 +14,7 @@ import (
 
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/fsm/fsmtest"
+	"github.com/hizo/hizo/fsm/snapshot"
 )
 
 // exportFS follows what happens to the tables of an export.
@@ -52,8 +53,8 @@ func (f exportedTable) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// exportWorld has a snapshot of its whole state.
-func exportWorld(t *testing.T) (*world, *exportFS, *fsm.Snapshots) {
+// exportFixture has a snapshot of its whole state.
+func exportFixture(t *testing.T) (*fixture, *exportFS, *snapshot.Store) {
 	t.Helper()
 	check := func(err error) {
 		t.Helper()
@@ -65,23 +66,23 @@ func exportWorld(t *testing.T) (*world, *exportFS, *fsm.Snapshots) {
 	s, err := fsm.Open(fsm.Options{Dir: "state", FS: fs})
 	check(err)
 	t.Cleanup(func() { check(s.Close()) })
-	w := &world{Builder: &fsmtest.Builder{}, t: t, s: s}
+	w := &fixture{Builder: &fsmtest.Builder{}, t: t, s: s}
 	w.ok(w.Genesis(), w.Vault("ml"))
 	for range 100 {
 		w.ok(w.Command("user/alice", "list", "ml", nil))
 	}
-	snaps, err := fsm.NewSnapshots(s, fsm.SnapshotOptions{Dir: "snapshots"})
+	snaps, err := s.OpenSnapshots(snapshot.Options{Dir: "snapshots"})
 	check(err)
-	point, err := s.Snapshot() // too few flushes for a compaction, so the tables stay those of the snapshot
+	fsmSnapshot, err := s.Snapshot() // too few flushes for a compaction, so the tables stay those of the snapshot
 	check(err)
 	sink, err := snaps.Create(1, s.Position().Index, s.Position().Term, raft.Configuration{}, 1, nil)
 	check(err)
-	check(point.Persist(sink))
+	check(fsmSnapshot.Persist(sink))
 	return w, fs, snaps
 }
 
 func TestApplyGoesOnDuringAnExport(t *testing.T) {
-	w, fs, _ := exportWorld(t)
+	w, fs, _ := exportFixture(t)
 	applied := make(chan struct{})
 	fs.linked = sync.OnceFunc(func() {
 		go func() {
@@ -103,7 +104,7 @@ func TestApplyGoesOnDuringAnExport(t *testing.T) {
 }
 
 func TestExportReadsTablesOnce(t *testing.T) {
-	w, fs, snaps := exportWorld(t)
+	w, fs, snaps := exportFixture(t)
 	for _, fs.rotten = range []bool{false, true} {
 		fs.read.Store(0)
 		e, err := w.s.Export(fsm.ExportOptions{Snapshots: snaps})
@@ -111,7 +112,7 @@ func TestExportReadsTablesOnce(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, err = io.Copy(io.Discard, e)
-		if err = errors.Join(err, e.Close()); fs.rotten && !errors.Is(err, fsm.ErrDamaged) || !fs.rotten && err != nil {
+		if err = errors.Join(err, e.Close()); fs.rotten && !errors.Is(err, snapshot.ErrDamaged) || !fs.rotten && err != nil {
 			t.Errorf("a table has changed since the snapshot: %t; the export ends with %v", fs.rotten, err)
 		}
 		if read := fs.read.Load(); read == 0 || read > e.Bytes {

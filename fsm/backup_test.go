@@ -34,7 +34,7 @@ func restored(t *testing.T, from *fsm.Store) *fsm.Store {
 	return s
 }
 
-func anew(s *fsm.Store) fsm.BootstrapParams {
+func bootstrapParams(s *fsm.Store) fsm.BootstrapParams {
 	cl, _ := s.Cluster()
 	at := s.Time() + 86_400_000
 	cl.Restored = append(cl.Restored, fsm.Restore{ID: []byte("8 bytes!"), Record: s.AuditSize(), Time: at})
@@ -59,7 +59,7 @@ func TestExportedStateBeginsAnew(t *testing.T) {
 		t.Fatalf("a second export: %v", err)
 	}
 	size := s.AuditSize()
-	if err := s.BootstrapRestored(anew(s)); err != nil {
+	if err := s.BootstrapRestored(bootstrapParams(s)); err != nil {
 		t.Fatal(err)
 	}
 	fsmtest.Check(t, s)
@@ -82,7 +82,7 @@ func TestExportedStateBeginsAnew(t *testing.T) {
 
 // After a restore, credentials are gone, and leases are revoked.
 func TestRestoreEndsWhatWasGivenOut(t *testing.T) {
-	w := leaseWorld(t)
+	w := leaseFixture(t)
 	w.ok(w.do(&fsm.RotationSet{Rotation: fsm.Rotation{
 		Vault: "ml", Path: "db", Target: "generated", Every: 86_400_000, Grace: 60_000, By: "user/alice", NextRun: w.Now() + 1000, MAC: []byte("mac"),
 	}}))
@@ -96,7 +96,7 @@ func TestRestoreEndsWhatWasGivenOut(t *testing.T) {
 	cursor := w.s.EventsEnd()
 
 	s := restored(t, w.s)
-	a := anew(s)
+	a := bootstrapParams(s)
 	a.Time = s.Time() + 1000 // the leases would go on
 	a.Cluster.Restored[0].Time = a.Time
 	if err := s.BootstrapRestored(a); err != nil {
@@ -139,7 +139,7 @@ func TestRestoreEndsWhatWasGivenOut(t *testing.T) {
 
 // BootstrapRestored refuses a restore that doesn't name itself in the cluster.
 func TestBeginAnewRefuses(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	for name, change := range map[string]func(*fsm.BootstrapParams){
 		"another record": func(a *fsm.BootstrapParams) { a.Cluster.Restored[0].Record++ },
 		"another time":   func(a *fsm.BootstrapParams) { a.Time++ },
@@ -154,7 +154,7 @@ func TestBeginAnewRefuses(t *testing.T) {
 		"the same history": func(a *fsm.BootstrapParams) { a.History = 0 },
 	} {
 		s := restored(t, w.s)
-		a := anew(s)
+		a := bootstrapParams(s)
 		change(&a)
 		at := s.Position()
 		if err := s.BootstrapRestored(a); err == nil || s.Position() != at {
@@ -166,7 +166,7 @@ func TestBeginAnewRefuses(t *testing.T) {
 // Apply words the audit record of a backup, so that nobody else can say that a file is a backup of
 // the cluster.
 func TestBackupRecord(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	duty := func(b fsm.Backup) fsm.Command {
 		c := w.Command("node/n1", "", "", &b)
 		c.Request, c.Term = [16]byte{}, 1

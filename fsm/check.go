@@ -8,6 +8,9 @@ import (
 	"strings"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/hizo/hizo/fsm/internal/auditlog"
+	"github.com/hizo/hizo/fsm/internal/db"
 )
 
 // Replicated calls visit for every replicated key and its value, in key order. Two stores at the
@@ -15,16 +18,16 @@ import (
 // out. Key and value are valid only during the call. It returns the first error of visit, or an
 // error if the store is closed or unreadable.
 func (s *Store) Replicated(visit func(key, value []byte) error) error {
-	db := s.acquire()
-	if db == nil {
+	d := s.acquire()
+	if d == nil {
 		return errClosed
 	}
-	defer db.release()
-	return replicated(db, visit)
+	defer d.Release()
+	return replicated(d, visit)
 }
 
-func replicated(db *database, visit func(key, value []byte) error) error {
-	it, err := pebbleOf(db).NewIter(&pebble.IterOptions{LowerBound: after(localPrefix)})
+func replicated(d *db.DB, visit func(key, value []byte) error) error {
+	it, err := db.Pebble(d).NewIter(&pebble.IterOptions{LowerBound: prefixEnd(localPrefix)})
 	if err != nil {
 		return err
 	}
@@ -43,49 +46,47 @@ func replicated(db *database, visit func(key, value []byte) error) error {
 func (s *Store) Verify() error {
 	s.applying.Lock() // it also looks at what only Apply may touch
 	defer s.applying.Unlock()
-	db := s.acquire()
-	if db == nil {
+	d := s.acquire()
+	if d == nil {
 		return errClosed
 	}
-	defer db.release()
+	defer d.Release()
 	v := verifier{
-		s: s, objects: map[string]object{}, expiry: map[string]int64{}, auditKeys: map[string]uint64{},
-		hashes: map[uint64][]byte{}, now: s.Time(),
+		s: s, objects: map[string]object{}, expiry: map[string]int64{}, audit: auditlog.NewChecker(), now: s.Time(),
 	}
 	if clock, ok := read[clockMark](s, ObjClock); ok {
 		v.now = max(v.now, clock.Latest)
 	}
-	if err := replicated(db, v.load); err != nil {
+	if err := replicated(d, v.load); err != nil {
 		return err
 	}
-	v.secrets()
-	v.rotations()
-	v.keys()
-	v.deals()
-	v.signers()
-	v.identities()
-	v.requests()
-	v.expiries()
-	v.leases()
-	v.events()
-	v.consumers()
-	v.recipients()
-	v.pipelines()
-	v.tree()
+	v.checkSecrets()
+	v.checkRotations()
+	v.checkKeys()
+	v.checkDeals()
+	v.checkSigners()
+	v.checkIdentities()
+	v.checkRequests()
+	v.checkExpiryIndex()
+	v.checkLeases()
+	v.checkEvents()
+	v.checkConsumers()
+	v.checkRecipients()
+	v.checkPipelines()
+	v.checkAuditLog()
 	return errors.Join(v.problems...)
 }
 
 type verifier struct {
-	s         *Store
-	now       int64
-	objects   map[string]object
-	expiry    map[string]int64
-	auditKeys map[string]uint64 // how many, by prefix
-	hashes    map[uint64][]byte
-	problems  []error
+	s        *Store
+	now      int64
+	objects  map[string]object
+	expiry   map[string]int64
+	audit    *auditlog.Checker
+	problems []error
 }
 
-func (v *verifier) problem(format string, args ...any) {
+func (v *verifier) reportf(format string, args ...any) {
 	v.problems = append(v.problems, fmt.Errorf(format, args...))
 }
 
@@ -94,12 +95,12 @@ func (v *verifier) lookup(name string) object { return v.objects[name] }
 // load reads one key and checks what can be checked without the others.
 func (v *verifier) load(key, value []byte) error {
 	name := string(key)
-	if v.auditKey(key, value) {
+	if v.audit.AddKey(key, value) {
 		return nil
 	}
 	if rest, ok := strings.CutPrefix(name, prefixExpiry); ok {
 		if _, twice := v.expiry[rest[8:]]; twice {
-			v.problem("the expiry index holds %q twice", rest[8:])
+			v.reportf("the expiry index holds %q twice", rest[8:])
 		}
 		v.expiry[rest[8:]] = int64(binary.BigEndian.Uint64([]byte(rest)))
 		return nil
@@ -112,14 +113,14 @@ func (v *verifier) load(key, value []byte) error {
 		return fmt.Errorf("object %q: %w", name, err)
 	}
 	if !bytes.Equal(encodeObject(o), value) {
-		v.problem("object %q is not in its canonical form", name)
+		v.reportf("object %q is not in its canonical form", name)
 	}
 	if o, ok := o.(indexed); ok && o.changed() > v.s.Position().Index {
-		v.problem("object %q changed at index %d, after the last entry", name, o.changed())
+		v.reportf("object %q changed at index %d, after the last entry", name, o.changed())
 	}
-	if cached, known := v.s.cache.get(name); known {
+	if cached, known := v.s.cache.Get(name); known {
 		if cached == nil || !bytes.Equal(encodeObject(cached), value) {
-			v.problem("object %q is not the one in the cache", name)
+			v.reportf("object %q is not the one in the cache", name)
 		}
 	}
 	v.objects[name] = o

@@ -7,6 +7,8 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/raft"
+
+	"github.com/hizo/hizo/fsm/internal/db"
 )
 
 // Verify finds each kind of damage.
@@ -16,8 +18,8 @@ func TestVerifyFindsDamage(t *testing.T) {
 		object  object // nil: the key is removed
 		problem string
 	}{
-		"hash":           {prefixHash + string(be64(1)), &marker{}, "hash/1"},
-		"leaf":           {prefixLeaf + string(be64(1)), nil, "leaves"},
+		"hash":           {"hash/" + string(be64(1)), &marker{}, "hash/1"},
+		"leaf":           {"leaf/" + string(be64(1)), nil, "leaves"},
 		"version":        {objVersion("ml", "p", 1), nil, "lacks version"},
 		"data":           {objData("ml", "p", 1), nil, "ciphertext is there"},
 		"head":           {ObjSecret("ml", "p"), &Secret{Vault: "ml", Path: "p", Current: 1, Oldest: 1, Next: 3}, "secret"},
@@ -52,9 +54,9 @@ func TestVerifyFindsDamage(t *testing.T) {
 				t.Fatal(err)
 			}
 			if c.object == nil {
-				err = pebbleOf(s.db).Delete([]byte(c.key), pebble.NoSync)
+				err = db.Pebble(s.db).Delete([]byte(c.key), pebble.NoSync)
 			} else {
-				err = pebbleOf(s.db).Set([]byte(c.key), encodeObject(c.object), pebble.NoSync)
+				err = db.Pebble(s.db).Set([]byte(c.key), encodeObject(c.object), pebble.NoSync)
 			}
 			if err != nil {
 				t.Fatal(err)

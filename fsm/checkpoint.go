@@ -9,6 +9,8 @@ import (
 	"strconv"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/hizo/hizo/fsm/internal/db"
 )
 
 // A checkpoint is a statement about the audit tree, signed by nodes. Whoever has one can check
@@ -102,7 +104,7 @@ func (s *Store) CheckpointFrom(size uint64) (Checkpoint, bool) {
 
 // LatestCheckpoint returns the largest checkpoint.
 func (s *Store) LatestCheckpoint() (Checkpoint, bool) {
-	return s.lastCheckpoint(after(prefixCheckpoint))
+	return s.lastCheckpoint(prefixEnd(prefixCheckpoint))
 }
 
 // checkpointUpTo returns the largest checkpoint of at most this size.
@@ -111,12 +113,12 @@ func (s *Store) checkpointUpTo(size uint64) (Checkpoint, bool) {
 }
 
 func (s *Store) lastCheckpoint(below []byte) (Checkpoint, bool) {
-	db := s.acquire()
-	if db == nil {
+	d := s.acquire()
+	if d == nil {
 		return Checkpoint{}, false
 	}
-	defer db.release()
-	it, err := pebbleOf(db).NewIter(&pebble.IterOptions{LowerBound: []byte(prefixCheckpoint), UpperBound: below})
+	defer d.Release()
+	it, err := db.Pebble(d).NewIter(&pebble.IterOptions{LowerBound: []byte(prefixCheckpoint), UpperBound: below})
 	if err != nil {
 		s.fatal(err)
 	}

@@ -12,21 +12,21 @@ import (
 // apply stores a checkpoint. Signatures over the same checkpoint are gathered in one object. The
 // root is compared with the tree as it was before this entry, because no signer can have seen more.
 func (b *Checkpoint) apply(t *tx) outcome {
-	if b.Size == 0 || b.Size > t.s.size || len(b.Root) != tlog.HashSize || len(b.Signatures) == 0 ||
+	if b.Size == 0 || b.Size > t.s.auditSize || len(b.Root) != tlog.HashSize || len(b.Signatures) == 0 ||
 		len(b.Signatures) > 255 || b.Size < marksOf(t).First {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	root, err := tlog.TreeHash(int64(b.Size), committedLog(t))
 	if err != nil {
 		t.must(err)
 	}
 	if tlog.Hash(b.Root) != root {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	c := *b
 	if have := find[Checkpoint](t, objCheckpoint(b.Size)); have != nil {
 		if have.Origin != b.Origin || have.Time != b.Time {
-			return refuse(CodeConflict) // signatures cover origin and time, so the two sets can't stand under one text
+			return reject(CodeConflict) // signatures cover origin and time, so the two sets can't stand under one text
 		}
 		c = *have
 		c.Signatures = append(slices.Clone(have.Signatures), b.Signatures...)
@@ -91,7 +91,7 @@ func (t *tx) putSigners() {
 			set.Signers = append(set.Signers, Signer{ID: m.ID, Key: m.Key})
 		}
 	}
-	t.put(objSigners(t.size+1), set)
+	t.put(objSigners(t.audit.Size()+1), set)
 }
 
 // signersChanged is the outcome of a command that changed who may sign checkpoints. Its audit

@@ -2,8 +2,8 @@ package fsm
 
 import "strings"
 
-// signers checks that the newest set of signers is the approved members.
-func (v *verifier) signers() {
+// checkSigners checks that the newest set of signers is the approved members.
+func (v *verifier) checkSigners() {
 	var newest string
 	for name := range v.objects {
 		if strings.HasPrefix(name, prefixSigners) {
@@ -21,11 +21,11 @@ func (v *verifier) signers() {
 		set = new(signerSet)
 	}
 	if len(set.Signers) != len(want) {
-		v.problem("%d members may sign checkpoints, %d are approved", len(set.Signers), len(want))
+		v.reportf("%d members may sign checkpoints, %d are approved", len(set.Signers), len(want))
 	}
 	for _, node := range set.Signers {
 		if want[ObjMember(node.ID)] != string(node.Key) {
-			v.problem("%s may sign checkpoints and is not an approved member", node.ID)
+			v.reportf("%s may sign checkpoints and is not an approved member", node.ID)
 		}
 	}
 }

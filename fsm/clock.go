@@ -108,17 +108,17 @@ type clockMark struct {
 	Corrected int64 // what cluster time was set to last
 }
 
-// correction returns the last correction of cluster time, or zeros.
-func (t *tx) correction() clockMark {
+// lastCorrection returns the last correction of cluster time, or zeros.
+func (t *tx) lastCorrection() clockMark {
 	if m := find[clockMark](t, ObjClock); m != nil {
 		return *m
 	}
 	return clockMark{}
 }
 
-// forgotten returns the time up to which request ids may have been forgotten. After a correction,
+// oldestRequestTime returns the time up to which request ids may have been forgotten. After a correction,
 // that includes ids from before it that were forgotten by the wrong time.
-func (t *tx) forgotten() int64 {
+func (t *tx) oldestRequestTime() int64 {
 	oldest := t.time - millis(RequestRetention)
 	if m := find[clockMark](t, ObjClock); m != nil {
 		oldest = max(oldest, min(m.Latest-millis(RequestRetention), m.Corrected))
@@ -132,22 +132,22 @@ func (*Tick) apply(*tx) outcome { return done() }
 // time.
 func (b *ClockJump) apply(t *tx) outcome {
 	if !t.first {
-		return refuse(CodeClock)
+		return reject(CodeClock)
 	}
 	if b.To <= 0 || b.To > math.MaxInt64/4 {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
-	if now, ok := t.reached(b.Readings); !ok || b.To > now {
-		return refuse(CodeInvalid)
+	if now, ok := t.verifyReadings(b.Readings); !ok || b.To > now {
+		return reject(CodeInvalid)
 	}
 	t.time = max(t.time, b.To)
 	return done()
 }
 
-// reached checks readings, and returns the time that a majority of the voters has reached.
-func (t *tx) reached(readings []ClockReading) (int64, bool) {
+// verifyReadings checks readings, and returns the time that a majority of the voters has reached.
+func (t *tx) verifyReadings(readings []ClockReading) (int64, bool) {
 	known := find[voters](t, ObjVoters)
-	state := clockState(t.correction().Changed, t.s.time)
+	state := clockState(t.lastCorrection().Changed, t.s.time)
 	named := make(map[string]bool, len(readings))
 	for _, r := range readings {
 		m := find[Member](t, ObjMember(r.Node))
@@ -177,9 +177,9 @@ func (t *tx) setTime(proposed int64) {
 	t.time = max(t.time, proposed)
 }
 
-// lookAtClockAgain accepts the time of the entry, if its first record was a ClockJump that made it
+// recheckEntryTime accepts the time of the entry, if its first record was a ClockJump that made it
 // possible.
-func (t *tx) lookAtClockAgain() {
+func (t *tx) recheckEntryTime() {
 	if t.timeTooFar && t.proposed <= t.time+millis(MaxClockStep) {
 		t.timeTooFar = false
 		t.time = max(t.time, t.proposed)

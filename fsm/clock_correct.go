@@ -13,40 +13,40 @@ import (
 // apply sets cluster time back. Only the first record of an entry may, as with ClockJump.
 func (b *ClockCorrect) apply(t *tx) outcome {
 	if !t.first {
-		return refuse(CodeClock)
+		return reject(CodeClock)
 	}
-	now, ok := t.reached(b.Readings)
+	now, ok := t.verifyReadings(b.Readings)
 	if ok {
 		// The earliest time that a majority has not passed. A majority has "reached" whatever early
 		// time one of them names.
 		now = sortedTimes(b.Readings)[len(find[voters](t, ObjVoters).IDs)/2]
 	}
 	if !ok || now <= 0 {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	if now >= t.time {
-		return refuse(CodeConflict)
+		return reject(CodeConflict)
 	}
 	t.sweep(math.MaxInt)
 	t.sweepLeases(math.MaxInt)
-	t.dropEnded()
-	t.dropMisdated(now)
+	t.dropExpiredCredentials()
+	t.dropFutureLogins(now)
 	t.requeueLeases(now)
 	t.markPipelines()
 	t.markIssuers()
-	t.put(objClockBefore(t.index), new(t.correction()))
+	t.put(objClockBefore(t.index), new(t.lastCorrection()))
 	if a := find[Access](t, ObjAccess); a != nil && len(a.Approvals) > 0 {
 		t.del(ObjAccess) // operators approve again
 	}
 	t.unconfirmSinkChanges()
-	t.put(ObjClock, &clockMark{Latest: max(t.time, t.correction().Latest), Corrected: now, Changed: t.index})
+	t.put(ObjClock, &clockMark{Latest: max(t.time, t.lastCorrection().Latest), Corrected: now, Changed: t.index})
 	t.time = now
 	return done()
 }
 
-// dropEnded drops the credentials that have ended and are still stored, to tell those who use them
+// dropExpiredCredentials drops the credentials that have ended and are still stored, to tell those who use them
 // late. With an earlier cluster time they would be good again.
-func (t *tx) dropEnded() {
+func (t *tx) dropExpiredCredentials() {
 	var ended []string
 	for k := range t.s.keys(prefixExpiry, prefixExpiry) {
 		var expires int64
@@ -73,9 +73,9 @@ func (t *tx) dropEnded() {
 	}
 }
 
-// dropMisdated ends the logins that began ahead of now: they would last longer than was granted. It
+// dropFutureLogins ends the logins that began ahead of now: they would last longer than was granted. It
 // also drops stale consumers, because rotations would wait for them again.
-func (t *tx) dropMisdated(now int64) {
+func (t *tx) dropFutureLogins(now int64) {
 	for _, o := range all[storedToken](t, ObjToken(nil)) {
 		if o.Token.Issued > now+millis(MaxClockStep) {
 			t.dropToken(o.Token.Hash)
@@ -181,7 +181,7 @@ func (t *tx) markIssuers() {
 // admitAssertion notes the use of a one-time assertion. It returns false if the assertion may have
 // been used, and forgotten, before cluster time was set back.
 func (t *tx) admitAssertion(b *Login) bool {
-	clock, m := t.correction(), t.issuerMark(b.Token.Issuer)
+	clock, m := t.lastCorrection(), t.issuerMark(b.Token.Issuer)
 	if b.AssertionExpires <= clock.Latest && b.AssertionIssued <= max(clock.Corrected, m.Forgotten) {
 		return false
 	}

@@ -7,12 +7,12 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-func (w *world) readings(ms int64) []fsm.ClockReading {
+func (w *fixture) readings(ms int64) []fsm.ClockReading {
 	return []fsm.ClockReading{fsmtest.Reading(w.s, "n1", ms), fsmtest.Reading(w.s, "n2", ms)}
 }
 
 // moveTime lets cluster time jump, or sets it back.
-func (w *world) moveTime(to int64) {
+func (w *fixture) moveTime(to int64) {
 	w.t.Helper()
 	if to > w.s.Time() {
 		w.ok(w.clock(&fsm.ClockJump{To: to, Readings: w.readings(to)}))
@@ -24,7 +24,7 @@ func (w *world) moveTime(to int64) {
 
 // A leader keeps signed readings, and uses them later.
 func TestOldReadingsMoveNoTime(t *testing.T) {
-	w := clockWorld(t)
+	w := clockFixture(t)
 	start := w.s.Time()
 	early, ahead := w.readings(start), w.readings(start+2*hour)
 	w.moveTime(start + 2*hour)
@@ -35,7 +35,7 @@ func TestOldReadingsMoveNoTime(t *testing.T) {
 
 // A leader puts its own early reading beside a right one.
 func TestMinorityDoesNotSetTimeBack(t *testing.T) {
-	w := clockWorld(t)
+	w := clockFixture(t)
 	now := w.s.Time()
 	readings := []fsm.ClockReading{fsmtest.Reading(w.s, "n1", now-9*hour), fsmtest.Reading(w.s, "n2", now)}
 	w.want(fsm.CodeConflict, w.clock(&fsm.ClockCorrect{Readings: readings}))
@@ -44,7 +44,7 @@ func TestMinorityDoesNotSetTimeBack(t *testing.T) {
 func TestCorrectionRevivesNoAssertion(t *testing.T) {
 	for name, issuerAhead := range map[string]int64{"the issuer's clock was right": 0, "the issuer's clock was ahead too": hour} {
 		t.Run(name, func(t *testing.T) {
-			w := clockWorld(t)
+			w := clockFixture(t)
 			issuer := fsmtest.Issuer("ci")
 			issuer.Once = true
 			w.ok(w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "train"}}), w.do(&fsm.IssuerPut{Issuer: issuer}),
@@ -64,7 +64,7 @@ func TestCorrectionRevivesNoAssertion(t *testing.T) {
 
 // A login for an hour must not last longer because it began at a wrong time.
 func TestCorrectionEndsLoginsFromAhead(t *testing.T) {
-	w := clockWorld(t)
+	w := clockFixture(t)
 	start := w.s.Time()
 	w.moveTime(start + hour/2)
 	w.ok(w.login("user/alice", "ahead"))
@@ -78,7 +78,7 @@ func TestCorrectionEndsLoginsFromAhead(t *testing.T) {
 }
 
 func TestCorrectionKeepsDroppingUsers(t *testing.T) {
-	w := clockWorld(t)
+	w := clockFixture(t)
 	w.ok(w.Vault("ml"), w.Put("ml", "db", 1))
 	w.ok(w.LeaseRole("ml", "db", "rev1", "db1"), w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "train"}}))
 	l, start := w.active("one"), w.s.Time()
@@ -90,7 +90,7 @@ func TestCorrectionKeepsDroppingUsers(t *testing.T) {
 }
 
 func TestCorrectionRevivesNoConsumer(t *testing.T) {
-	w := clockWorld(t)
+	w := clockFixture(t)
 	w.ok(w.Vault("ml"), w.Put("ml", "db", 1), w.Put("ml", "db", 2))
 	w.ok(w.do(&fsm.ConsumerPut{ID: "c", TTL: 60_000, Uses: []fsm.Use{{Vault: "ml", Path: "db", Version: 1}}}))
 	start := w.s.Time()

@@ -9,11 +9,11 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// clockWorld has a cluster that knows its voters: n1, n2 and n3, and the approved member n4 without
+// clockFixture has a cluster that knows its voters: n1, n2 and n3, and the approved member n4 without
 // a vote.
-func clockWorld(t *testing.T) *world {
+func clockFixture(t *testing.T) *fixture {
 	t.Helper()
-	w := emptyWorld(t)
+	w := emptyFixture(t)
 	w.ok(w.Genesis(), w.Enrol("alice", "t"))
 	var c raft.Configuration
 	for _, id := range []string{"n2", "n3", "n4"} {
@@ -31,14 +31,14 @@ func clockWorld(t *testing.T) *world {
 	return w
 }
 
-func (w *world) clock(body fsm.Body) fsm.Command {
+func (w *fixture) clock(body fsm.Body) fsm.Command {
 	return w.Command("node/n1", "clock", "cluster", body)
 }
 
 // Cluster time jumps only to a time that the signed clocks of a majority of the voters have
 // reached.
 func TestJumpNeedsAMajorityOfVoters(t *testing.T) {
-	w := clockWorld(t)
+	w := clockFixture(t)
 	start := w.s.Time()
 	to := start + 2*hour
 	at := func(ms int64, nodes ...string) (list []fsm.ClockReading) {
@@ -71,7 +71,7 @@ func TestJumpNeedsAMajorityOfVoters(t *testing.T) {
 // After cluster time has followed wrong clocks, operators set it back. What has expired by the
 // wrong time stays expired, and a request that was forgotten by it is not carried out again.
 func TestCorrectedTime(t *testing.T) {
-	w := clockWorld(t)
+	w := clockFixture(t)
 	start := w.s.Time()
 	majority := func(ms int64) []fsm.ClockReading {
 		return []fsm.ClockReading{fsmtest.Reading(w.s, "n1", ms), fsmtest.Reading(w.s, "n3", ms)}
@@ -99,7 +99,7 @@ func TestCorrectedTime(t *testing.T) {
 
 // After a restart Raft repeats configurations that the state has seen already.
 func TestVotersDoNotGoBack(t *testing.T) {
-	w := clockWorld(t)
+	w := clockFixture(t)
 	w.s.StoreConfiguration(1, raft.Configuration{Servers: []raft.Server{{ID: "n1", Address: "n1"}}})
 	to := w.s.Time() + hour
 	w.want(fsm.CodeInvalid, w.clock(&fsm.ClockJump{To: to, Readings: []fsm.ClockReading{fsmtest.Reading(w.s, "n1", to)}}))
@@ -108,7 +108,7 @@ func TestVotersDoNotGoBack(t *testing.T) {
 // A token that has just ended is still stored, to tell those who use it late. The correction must
 // not make it good again.
 func TestCorrectionRevivesNoToken(t *testing.T) {
-	w := clockWorld(t)
+	w := clockFixture(t)
 	to := w.s.Time() + hour + 1000
 	majority := func(ms int64) []fsm.ClockReading {
 		return []fsm.ClockReading{fsmtest.Reading(w.s, "n1", ms), fsmtest.Reading(w.s, "n2", ms)}

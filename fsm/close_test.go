@@ -17,7 +17,7 @@ func TestCloseWaitsForReaders(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &world{Builder: &fsmtest.Builder{}, t: t, s: s}
+	w := &fixture{Builder: &fsmtest.Builder{}, t: t, s: s}
 	w.ok(w.Genesis(), w.Enrol("alice", "t"), w.Vault("ml"))
 	closed := make(chan error, 1)
 	seen := 0

@@ -2,27 +2,27 @@ package fsm
 
 func (b *Genesis) apply(t *tx) outcome {
 	if t.cluster() != nil {
-		return refuse(CodeInitialised)
+		return reject(CodeInitialised)
 	}
 	if b.Cluster.ID == [16]byte{} || len(b.Cluster.Restored) > 0 || !isSegment(b.Member.ID) || len(b.Member.Key) == 0 || b.Member.NonVoter {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	if b.Cluster.RequireHardware && b.Member.SealKind == SealSoftware {
-		return refuse(CodeDenied)
+		return reject(CodeDenied)
 	}
 	// refusing would not do: nodes that know the level accept the command, and states would differ
-	if b.Level > t.s.highest {
-		t.s.fatal(&LevelError{Cluster: b.Level, Build: t.s.highest})
+	if b.Level > t.s.highestLevel {
+		t.s.fatal(&LevelError{Cluster: b.Level, Build: t.s.highestLevel})
 	}
 	for _, key := range b.Keys {
 		if !isPath(key.Purpose) || key.Generation == 0 || t.lookup(ObjKey(key.Purpose)) != nil {
-			return refuse(CodeInvalid)
+			return reject(CodeInvalid)
 		}
 		t.putKey(key)
 	}
 	if len(b.Enrolment.Hash) > 0 {
 		if code := t.putEnrolment(b.Enrolment); code != CodeOK {
-			return refuse(code)
+			return reject(code)
 		}
 	}
 	c := b.Cluster
@@ -59,25 +59,25 @@ func (b *SealFlag) apply(t *tx) outcome {
 func (b *Unsealed) apply(t *tx) outcome {
 	m := find[Member](t, ObjMember(b.Node))
 	if m == nil {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	if !m.Approved || m.Quarantined {
-		return refuse(CodeDenied)
+		return reject(CodeDenied)
 	}
 	switch c := t.cluster(); b.Method {
 	case "quorum", "handover":
 		if c.Sealed {
-			return refuse(CodeSealed)
+			return reject(CodeSealed)
 		}
 	case "operators":
 		if c.Sealed && c.Changed != b.Changed {
-			return refuse(CodeSealed)
+			return reject(CodeSealed)
 		}
 		if c.Sealed {
 			t.putCluster(func(c *Cluster) { c.Sealed = false })
 		}
 	default:
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	return done()
 }

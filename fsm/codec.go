@@ -2,20 +2,14 @@ package fsm
 
 import (
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"reflect"
-	"sync"
-
-	"github.com/hashicorp/go-msgpack/v2/codec"
 
 	"github.com/hizo/hizo/crypto/identity"
+	"github.com/hizo/hizo/fsm/internal/format"
 )
 
-// Everything stored is one format byte, followed by msgpack with structs as arrays. Fields have no
-// names there, so renaming one changes nothing. After a tagged release, adding, moving or removing
-// a field takes a new format number and a new feature level. A build that doesn't know a format
-// number stops.
+// Package internal/format describes the encoding of entries, commands and stored objects.
 
 // BodyFormat is the format version of command bodies this build writes.
 const BodyFormat = 2
@@ -23,39 +17,13 @@ const BodyFormat = 2
 // objectFormat is the format version of stored objects this build writes.
 const objectFormat = 2
 
-// UnknownFormatError means that data was written by another version of Hizo. A node can't skip such
-// data, because its state would diverge from that of the other nodes.
-type UnknownFormatError struct {
-	What string // "entry", "command", …
-	Got  uint64
-}
-
-// Error names the unknown format.
-func (e *UnknownFormatError) Error() string {
-	return fmt.Sprintf("unknown %s %d: written by another version of Hizo; install that version on this node", e.What, e.Got)
-}
+// UnknownFormatError means that data was written by another version of Hizo. Its field What names
+// the kind of data, and Got is the format number. A node cannot skip such data, because its state
+// would diverge from that of the other nodes.
+type UnknownFormatError = format.UnknownError
 
 // ErrMalformed means that data is not a valid encoding.
-var ErrMalformed = errors.New("malformed encoding")
-
-// handle holds the settings of the msgpack library. They never change.
-var handle = func() *codec.MsgpackHandle {
-	h := new(codec.MsgpackHandle)
-	h.WriteExt = true // distinguishes strings from bytes
-	h.StructToArray = true
-	h.Canonical = true
-	h.PositiveIntUnsigned = true // a number has one form, whatever the type of its field
-	h.ErrorIfNoArrayExpand = true
-	h.ErrorIfNoField = true
-	h.MaxDepth = 16
-	h.MaxInitLen = 256 // a false length can't allocate more than this
-	return h
-}()
-
-var (
-	encoders = sync.Pool{New: func() any { return codec.NewEncoderBytes(nil, handle) }}
-	decoders = sync.Pool{New: func() any { return codec.NewDecoderBytes(nil, handle) }}
-)
+var ErrMalformed = format.ErrMalformed
 
 // bodySince is the feature level that the content of a body needs.
 func bodySince(body Body) uint32 {
@@ -67,51 +35,15 @@ func bodySince(body Body) uint32 {
 	return 0
 }
 
-func encode(format byte, v any) []byte {
-	e := encoders.Get().(*codec.Encoder)
-	defer encoders.Put(e)
-	out := make([]byte, 0, 256)
-	e.ResetBytes(&out)
-	e.MustEncode(format)
-	if v != nil {
-		e.MustEncode(v)
-	}
-	return out
-}
-
-func decode(data []byte, v any) (err error) {
-	d := decoders.Get().(*codec.Decoder)
-	defer decoders.Put(d)
-	d.ResetBytes(data)
-	if err := d.Decode(v); err != nil {
-		// The library's error may quote the data, which must not get into logs.
-		return ErrMalformed
-	}
-	if d.NumBytesRead() != len(data) {
-		return fmt.Errorf("%w: %d bytes follow its end", ErrMalformed, len(data)-d.NumBytesRead())
-	}
-	return nil
-}
-
 // newLike returns a new zero value of the type that example points to.
 func newLike[T any](example T) T {
 	return reflect.New(reflect.TypeOf(example).Elem()).Interface().(T)
 }
 
-func formatOf(what string, data []byte, known byte) error {
-	if len(data) == 0 {
-		return fmt.Errorf("%w: empty %s", ErrMalformed, what)
-	}
-	if data[0] != known {
-		return &UnknownFormatError{What: what + " format", Got: uint64(data[0])}
-	}
-	return nil
-}
-
 // EncodeEntry encodes an entry for raft.Apply. The first byte is EntryFormat. It checks no limits.
 func EncodeEntry(e Entry) []byte {
 	if e.Time < 0 {
-		return encode(EntryFormat, &e)
+		return format.Encode(EntryFormat, &e)
 	}
 	return writeEntry(&e)
 }
@@ -121,12 +53,12 @@ func EncodeEntry(e Entry) []byte {
 // data or more than MaxRecords records.
 func DecodeEntry(data []byte) (Entry, error) {
 	var e Entry
-	if err := formatOf("entry", data, EntryFormat); err != nil {
+	if err := format.Check("entry", data, EntryFormat); err != nil {
 		return e, err
 	}
 	if !readEntry(data[1:], &e) {
 		e = Entry{}
-		if err := decode(data[1:], &e); err != nil {
+		if err := format.Decode(data[1:], &e); err != nil {
 			return e, err
 		}
 	}
@@ -159,13 +91,13 @@ func decodeCommand(data []byte) (Command, *Kind, error) {
 	if len(data) > MaxRecord {
 		return Command{}, nil, fmt.Errorf("%w: a record of %d bytes, at most %d", ErrMalformed, len(data), MaxRecord)
 	}
-	if err := formatOf("command", data, CommandFormat); err != nil {
+	if err := format.Check("command", data, CommandFormat); err != nil {
 		return Command{}, nil, err
 	}
 	stored := storedCommand{}
 	if !readCommand(data[1:], &stored) {
 		stored = storedCommand{}
-		if err := decode(data[1:], &stored); err != nil {
+		if err := format.Decode(data[1:], &stored); err != nil {
 			return Command{}, nil, err
 		}
 	}
@@ -190,7 +122,7 @@ func EncodeBody(body Body) []byte {
 	if read, ok := body.(*ReadVersions); ok && read.Refs != nil {
 		return writeReadVersions(read)
 	}
-	return encode(BodyFormat, body)
+	return format.Encode(BodyFormat, body)
 }
 
 func (k *Kind) decodeBody(data []byte) (Body, error) {
@@ -201,7 +133,7 @@ func (k *Kind) decodeBody(data []byte) (Body, error) {
 		}
 		return nil, nil
 	}
-	if err := formatOf("body", data, BodyFormat); err != nil {
+	if err := format.Check("body", data, BodyFormat); err != nil {
 		return nil, err
 	}
 	if read, ok := body.(*ReadVersions); ok {
@@ -210,7 +142,7 @@ func (k *Kind) decodeBody(data []byte) (Body, error) {
 		}
 		*read = ReadVersions{}
 	}
-	if err := decode(data[1:], body); err != nil {
+	if err := format.Decode(data[1:], body); err != nil {
 		return nil, err
 	}
 	return body, nil

@@ -6,6 +6,9 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+
+	"github.com/hizo/hizo/fsm/internal/format"
+	"github.com/hizo/hizo/fsm/snapshot"
 )
 
 func commandSamples() []storedCommand {
@@ -29,7 +32,7 @@ func commandSamples() []storedCommand {
 // The encoding that is written out by hand is the same as that of the library.
 func TestWireEqualsLibrary(t *testing.T) {
 	for i, c := range commandSamples() {
-		want := encode(CommandFormat, &c)
+		want := format.Encode(CommandFormat, &c)
 		if got := writeCommand(&c); !bytes.Equal(got, want) {
 			t.Errorf("command %d: wrote\n%.200x, the library\n%.200x", i, got, want)
 		}
@@ -37,7 +40,7 @@ func TestWireEqualsLibrary(t *testing.T) {
 		if !readCommand(want[1:], &fast) {
 			t.Errorf("command %d: left to the library", i)
 		}
-		if err := decode(want[1:], &library); err != nil {
+		if err := format.Decode(want[1:], &library); err != nil {
 			t.Fatal(err)
 		}
 		if !reflect.DeepEqual(fast, library) {
@@ -48,7 +51,7 @@ func TestWireEqualsLibrary(t *testing.T) {
 		{}, {Time: 1}, {Time: 1 << 40, Records: [][]byte{}}, {Time: 1 << 62, Records: [][]byte{nil, {}, {1}, make([]byte, 70000)}},
 		{Time: -5}, {Records: make([][]byte, 70)},
 	} {
-		want := encode(EntryFormat, &e)
+		want := format.Encode(EntryFormat, &e)
 		if got := EncodeEntry(e); !bytes.Equal(got, want) {
 			t.Errorf("entry %d: wrote %.50x, the library %.50x", i, got, want)
 		}
@@ -58,8 +61,8 @@ func TestWireEqualsLibrary(t *testing.T) {
 		}
 	}
 	for i, b := range []ReadVersions{{}, {Refs: []Ref{}}, {Refs: []Ref{{"v", "p", 0}, {"v", strings.Repeat("p", 500), 1 << 31}}}} {
-		data := encode(BodyFormat, &b)
-		if library := encode(BodyFormat, &b); !bytes.Equal(EncodeBody(&b), library) {
+		data := format.Encode(BodyFormat, &b)
+		if library := format.Encode(BodyFormat, &b); !bytes.Equal(EncodeBody(&b), library) {
 			t.Errorf("%d: encoded as %x, by the library as %x", i, EncodeBody(&b), library)
 		}
 		var fast ReadVersions
@@ -82,7 +85,7 @@ func FuzzDecodeCommand(f *testing.F) {
 			return
 		}
 		if fast, library := (storedCommand{}), (storedCommand{}); readCommand(data[1:], &fast) {
-			if err := decode(data[1:], &library); err != nil {
+			if err := format.Decode(data[1:], &library); err != nil {
 				t.Fatalf("read what the library refuses: %v", err)
 			}
 			if !reflect.DeepEqual(fast, library) {
@@ -108,7 +111,7 @@ func FuzzDecodeEntry(f *testing.F) {
 			return
 		}
 		var library Entry
-		if err := decode(data[1:], &library); err != nil {
+		if err := format.Decode(data[1:], &library); err != nil {
 			t.Fatalf("read what the library refuses: %v", err)
 		}
 		if !reflect.DeepEqual(got, library) {
@@ -125,7 +128,7 @@ func FuzzDecodeReadVersions(f *testing.F) {
 			return
 		}
 		var library ReadVersions
-		if err := decode(data[1:], &library); err != nil || !reflect.DeepEqual(got, &library) {
+		if err := format.Decode(data[1:], &library); err != nil || !reflect.DeepEqual(got, &library) {
 			t.Fatalf("read %+v, the library %+v, %v", got, library, err)
 		}
 	})
@@ -167,10 +170,10 @@ func FuzzParseLeaf(f *testing.F) {
 }
 
 func FuzzDecodeManifest(f *testing.F) {
-	m := manifest{Index: 5, Files: []manifestFile{{Name: "000001.sst", Size: 3, Sum: make([]byte, 32)}}}
-	f.Add(streamHead(&m, 5, 1))
+	m := snapshot.Manifest{Index: 5, Files: []snapshot.File{{Name: "000001.sst", Size: 3, Sum: make([]byte, 32)}}}
+	f.Add(snapshot.EncodeHeader(&m, 5, 1))
 	f.Fuzz(func(t *testing.T, data []byte) {
-		m, _, _, err := readStreamHead(bytes.NewReader(data))
+		m, _, _, err := snapshot.ReadHeader(bytes.NewReader(data))
 		if err != nil {
 			return
 		}
@@ -183,9 +186,9 @@ func FuzzDecodeManifest(f *testing.F) {
 }
 
 func FuzzDecodeMeta(f *testing.F) {
-	f.Add(encodeMeta(&snapshot{ID: "1-2-3", Index: 2, Term: 1}))
+	f.Add(snapshot.EncodeMeta(&snapshot.Meta{ID: "1-2-3", Index: 2, Term: 1}))
 	f.Fuzz(func(t *testing.T, data []byte) {
-		if snap, err := decodeMeta(data); err == nil && !bytes.Equal(encodeMeta(snap), data) {
+		if snap, err := snapshot.DecodeMeta(data); err == nil && !bytes.Equal(snapshot.EncodeMeta(snap), data) {
 			t.Fatalf("two forms of one snapshot: %x", data)
 		}
 	})

@@ -1,5 +1,7 @@
 package fsm
 
+import "github.com/hizo/hizo/fsm/internal/auditlog"
+
 // EntryFormat is the format of Entry that this build writes.
 const EntryFormat = 2
 
@@ -44,7 +46,7 @@ type Read struct {
 }
 
 // Decision is how the proposer decided a request.
-type Decision uint8
+type Decision = auditlog.Decision
 
 // Decisions.
 const (

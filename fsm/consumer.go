@@ -104,8 +104,8 @@ func compareUses(a, b Use) int {
 	return strings.Compare(a.Path, b.Path)
 }
 
-// use finds a secret among those that the consumer uses, nil if it is not there.
-func (o *consumer) use(vault, path string) *Use {
+// findUse finds a secret among those that the consumer uses, nil if it is not there.
+func (o *consumer) findUse(vault, path string) *Use {
 	i, found := slices.BinarySearchFunc(o.Uses, Use{Vault: vault, Path: path}, compareUses)
 	if !found {
 		return nil
@@ -113,7 +113,7 @@ func (o *consumer) use(vault, path string) *Use {
 	return &o.Uses[i]
 }
 
-func (o *consumer) of(u *Use) Consumer {
+func (o *consumer) describeUse(u *Use) Consumer {
 	return Consumer{
 		ID: o.ID, Principal: o.Principal, Vault: u.Vault, Path: u.Path, Version: u.Version, Since: u.Since,
 		Seen: o.Seen, Expires: o.expires(),
@@ -145,8 +145,8 @@ func (s *Store) VaultConsumers(vault, prefix, after string, limit int) (out []Co
 	for _, place := range places {
 		path, id, _ := strings.Cut(place, "\x00")
 		c, _ := read[consumer](s, prefixConsumer+id)
-		if u := c.use(vault, path); u != nil { // otherwise the consumer has left since
-			out = append(out, c.of(u))
+		if u := c.findUse(vault, path); u != nil { // otherwise the consumer has left since
+			out = append(out, c.describeUse(u))
 		}
 	}
 	return out, next
@@ -168,7 +168,7 @@ func (s *Store) Consumer(principal, id string) ([]Consumer, bool) {
 	}
 	out := make([]Consumer, len(c.Uses))
 	for i := range c.Uses {
-		out[i] = c.of(&c.Uses[i])
+		out[i] = c.describeUse(&c.Uses[i])
 	}
 	return out, true
 }

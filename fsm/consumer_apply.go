@@ -31,9 +31,9 @@ func (t *tx) checkUses(list []Use) ([]Use, Code) {
 	return out, CodeOK
 }
 
-// keepSince returns a use with the time at which it began, if the consumer used the same version
+// preserveSince returns a use with the time at which it began, if the consumer used the same version
 // before.
-func keepSince(before []Use, now Use) Use {
+func preserveSince(before []Use, now Use) Use {
 	if i, found := slices.BinarySearchFunc(before, now, compareUses); found && before[i].Version == now.Version {
 		return before[i]
 	}
@@ -43,22 +43,22 @@ func keepSince(before []Use, now Use) Use {
 func (b *ConsumerPut) apply(t *tx) outcome {
 	if !isIdentity(t.cmd.Principal) || !isSegment(b.ID) || len(b.ID) > MaxConsumerID ||
 		b.TTL < millis(MinConsumerTTL) || b.TTL > millis(MaxConsumerTTL) {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	uses, code := t.checkUses(b.Uses)
 	if code != CodeOK {
-		return refuse(code)
+		return reject(code)
 	}
 	next := consumer{
 		ID: strings.Clone(b.ID), Principal: strings.Clone(t.cmd.Principal), TTL: b.TTL, Seen: t.time, Uses: uses, Changed: t.index,
 	}
 	if have := find[consumer](t, next.name()); have != nil {
 		for i := range uses {
-			uses[i] = keepSince(have.Uses, uses[i])
+			uses[i] = preserveSince(have.Uses, uses[i])
 		}
 		t.dropUses(have)
 	} else if !t.countConsumer(next.Principal) {
-		return refuse(CodeLimit)
+		return reject(CodeLimit)
 	}
 	for i := range uses {
 		t.put(objUsing(&uses[i], &next), &marker{})
@@ -134,27 +134,27 @@ func (t *tx) dropConsumer(c *consumer) {
 func (b *ConsumerAck) apply(t *tx) outcome {
 	have := find[consumer](t, ObjConsumer(t.cmd.Principal, b.ID))
 	if have == nil {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	uses, code := t.checkUses(b.Uses)
 	if code != CodeOK {
-		return refuse(code)
+		return reject(code)
 	}
 	next := *have
 	next.Uses = slices.Clone(have.Uses)
 	for _, u := range uses {
 		i, found := slices.BinarySearchFunc(next.Uses, u, compareUses)
 		if !found {
-			return refuse(CodeNotFound)
+			return reject(CodeNotFound)
 		}
-		next.Uses[i] = keepSince(have.Uses, u)
+		next.Uses[i] = preserveSince(have.Uses, u)
 	}
-	t.heardOf(have, &next)
+	t.recordHeartbeat(have, &next)
 	return usesRecorded(b.Uses)
 }
 
-// heardOf stores a consumer that has just sent something.
-func (t *tx) heardOf(have, next *consumer) {
+// recordHeartbeat stores a consumer that has just sent something.
+func (t *tx) recordHeartbeat(have, next *consumer) {
 	next.Seen, next.Changed = t.time, t.index
 	if next.Seen != have.Seen {
 		t.clearExpiry(have.expires()+millis(ConsumerRetention), have.name())
@@ -167,7 +167,7 @@ func (t *tx) heardOf(have, next *consumer) {
 func (b *ConsumerLeave) apply(t *tx) outcome {
 	have := find[consumer](t, ObjConsumer(t.cmd.Principal, b.ID))
 	if have == nil {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	t.dropConsumer(have)
 	return done()
@@ -175,12 +175,12 @@ func (b *ConsumerLeave) apply(t *tx) outcome {
 
 func (b *ConsumerHeartbeats) apply(t *tx) outcome {
 	if len(b.Consumers) > MaxHeartbeats {
-		return refuse(CodeLimit)
+		return reject(CodeLimit)
 	}
 	for i := range b.Consumers {
 		if have := find[consumer](t, ObjConsumer(b.Consumers[i].Principal, b.Consumers[i].ID)); have != nil {
 			next := *have
-			t.heardOf(have, &next)
+			t.recordHeartbeat(have, &next)
 		}
 	}
 	return done()
@@ -191,17 +191,17 @@ func (b *ConsumerHeartbeats) apply(t *tx) outcome {
 func (t *tx) consumersOf(vault, path string) (list []*consumer) {
 	prefix := usingPrefix(vault, path)
 	for name := range t.scan(prefix) {
-		if c := find[consumer](t, prefixConsumer+name[len(prefix):]); c != nil && c.use(vault, path) != nil {
+		if c := find[consumer](t, prefixConsumer+name[len(prefix):]); c != nil && c.findUse(vault, path) != nil {
 			list = append(list, c)
 		}
 	}
 	return list
 }
 
-// lagging lists the live consumers that use an older version of a secret, as consumersOf does.
-func (t *tx) lagging(vault, path string, version uint32) []*consumer {
+// laggingConsumers lists the live consumers that use an older version of a secret, as consumersOf does.
+func (t *tx) laggingConsumers(vault, path string, version uint32) []*consumer {
 	return slices.DeleteFunc(t.consumersOf(vault, path), func(c *consumer) bool {
-		u := c.use(vault, path)
+		u := c.findUse(vault, path)
 		return c.expires() <= t.time || u.Version == 0 || u.Version >= version
 	})
 }

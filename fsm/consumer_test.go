@@ -93,7 +93,7 @@ func (c *consumers) using(path string) (out []string) {
 
 func (c *consumers) lagging(path string, version uint32) int {
 	c.t.Helper()
-	n := len(newTx(c.s, c.index+1, 1).lagging("ml", path, version))
+	n := len(newTx(c.s, c.index+1, 1).laggingConsumers("ml", path, version))
 	if m := len(c.s.Lagging("ml", path, version)); m != n {
 		c.t.Errorf("Apply counts %d that lag, readers %d", n, m)
 	}

@@ -108,8 +108,8 @@ const ClaimCertificate = "certificate"
 // the hash in hex. The token is revoked with that secret id.
 const ClaimSecretID = "secret-id"
 
-// secretIDStands says whether the secret id that a token names is still there.
-func secretIDStands(f finder, t *Token) bool {
+// secretIDValid says whether the secret id that a token names is still there.
+func secretIDValid(f finder, t *Token) bool {
 	if t.Binding != "" || len(t.Claims) != 1 || t.Claims[0].Name != ClaimSecretID {
 		return true
 	}

@@ -3,28 +3,28 @@ package fsm
 func (b *SecretIDPut) apply(t *tx) outcome {
 	id := b.SecretID
 	if !isHash(id.Hash) || !isSegment(id.Workload) || id.Used || id.Logins != 0 {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	if id.Expires <= t.time {
-		return refuse(CodeExpired)
+		return reject(CodeExpired)
 	}
 	if code := t.enabled(ObjWorkload(id.Workload)); code != CodeOK {
-		return refuse(code)
+		return reject(code)
 	}
 	name := ObjSecretID(id.Hash)
 	if t.lookup(name) != nil {
-		return refuse(CodeExists)
+		return reject(CodeExists)
 	}
 	id.UsedRequest, id.UsedClient, id.UsedToken, id.Changed = [16]byte{}, nil, nil, t.index
 	id.Revocations = revocationsOf(t, ObjWorkload(id.Workload)).Credentials
 	t.put(name, &id)
-	t.madeNow(name, t.index)
+	t.recordCreation(name, t.index)
 	t.setExpiry(id.Expires+millis(OneTimeRetention), name)
 	return done()
 }
 
 func (b *EnrolmentPut) apply(t *tx) outcome {
-	return refuse(t.putEnrolment(b.Enrolment))
+	return reject(t.putEnrolment(b.Enrolment))
 }
 
 func (t *tx) putEnrolment(e Enrolment) Code {
@@ -49,12 +49,12 @@ func (t *tx) putEnrolment(e Enrolment) Code {
 func (b *Enrol) apply(t *tx) outcome {
 	name := ObjUser(b.User.Name)
 	if b.Token.Principal != name {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	if t.firstAttempt != nil {
 		t.dropToken(t.firstAttempt.Token)
 		if code := t.putToken(b.Token); code != CodeOK {
-			return refuse(code)
+			return reject(code)
 		}
 		out := done()
 		out.Duplicate, out.replaced = true, true
@@ -63,24 +63,24 @@ func (b *Enrol) apply(t *tx) outcome {
 	have := find[Enrolment](t, ObjEnrolment(b.Hash))
 	switch {
 	case have == nil:
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	case have.Used:
-		return refuse(CodeUsed)
+		return reject(CodeUsed)
 	case have.Expires <= t.time:
-		return refuse(CodeExpired)
+		return reject(CodeExpired)
 	case len(b.Roles) != len(have.Roles):
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	if out := (&UserPut{User: b.User}).apply(t); out.Code != CodeOK {
 		return out
 	}
 	for i, role := range have.Roles {
-		if b.Roles[i].Role != role || b.Roles[i].Principal != name || !isSegment(role) || !t.bind(b.Roles[i]) {
-			return refuse(CodeInvalid)
+		if b.Roles[i].Role != role || b.Roles[i].Principal != name || !isSegment(role) || !t.addRoleBinding(b.Roles[i]) {
+			return reject(CodeInvalid)
 		}
 	}
 	if code := t.putToken(b.Token); code != CodeOK {
-		return refuse(code)
+		return reject(code)
 	}
 	used := *have
 	used.Used, used.Changed = true, t.index
@@ -90,18 +90,18 @@ func (b *Enrol) apply(t *tx) outcome {
 
 func (b *Certificate) apply(t *tx) outcome {
 	if !isHash(b.Key) || !isIdentity(b.Principal) {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	if b.Expires <= t.time {
-		return refuse(CodeExpired)
+		return reject(CodeExpired)
 	}
 	if code := t.enabled(b.Principal); code != CodeOK {
-		return refuse(code)
+		return reject(code)
 	}
 	name, made := ObjCertificate(b.Key), t.index
 	if have := find[Certificate](t, name); have != nil {
 		if have.Principal != b.Principal {
-			return refuse(CodeExists)
+			return reject(CodeExists)
 		}
 		made = originOf(t, name).Epoch
 		t.clearExpiry(have.Expires, name)
@@ -109,7 +109,7 @@ func (b *Certificate) apply(t *tx) outcome {
 	c := *b
 	c.Revocations, c.Changed = revocationsOf(t, b.Principal).Credentials, t.index
 	t.put(name, &c)
-	t.madeNow(name, made)
+	t.recordCreation(name, made)
 	t.setExpiry(c.Expires, name)
 	return done()
 }
@@ -136,27 +136,27 @@ func (b *CredentialRevoke) apply(t *tx) outcome {
 		}
 	}
 	if expires == 0 {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	t.clearExpiry(expires, name)
-	t.forget(name)
+	t.deleteWithOrigin(name)
 	return done()
 }
 
-// madeNow records who made an object that lets somebody in. made is Origin.Epoch.
-func (t *tx) madeNow(object string, made uint64) {
+// recordCreation records who made an object that lets somebody in. made is Origin.Epoch.
+func (t *tx) recordCreation(object string, made uint64) {
 	t.put(objOrigin(object), &Origin{By: t.cmd.Principal, Epoch: made})
 }
 
-// usedNow records a login by an object.
-func (t *tx) usedNow(object string) {
+// recordUse records a login by an object.
+func (t *tx) recordUse(object string) {
 	next := originOf(t, object)
 	next.Used = t.time
 	t.put(objOrigin(object), &next)
 }
 
-// forget deletes an object and its origin.
-func (t *tx) forget(object string) {
+// deleteWithOrigin deletes an object and its origin.
+func (t *tx) deleteWithOrigin(object string) {
 	t.del(object)
 	if origin := objOrigin(object); t.lookup(origin) != nil {
 		t.del(origin)

@@ -11,7 +11,7 @@ import (
 const hour = 3_600_000
 
 func TestTokenExpiresByClusterTime(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.ok(w.user("bob"), w.login("user/bob", "b"))
 	object := fsm.ObjToken(fsmtest.HashOf("b"))
 	read := w.Read("user/bob", fsm.Ref{Vault: "ml", Path: "db"})
@@ -32,7 +32,7 @@ func TestTokenExpiresByClusterTime(t *testing.T) {
 }
 
 func TestTokenRenewal(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.ok(w.user("bob"), w.login("user/bob", "b"))
 	renew := func(expires int64) fsm.Command {
 		return w.do(&fsm.TokenRenew{Hash: fsmtest.HashOf("b"), Expires: expires, MAC: []byte("new")})
@@ -51,20 +51,20 @@ func TestTokenRenewal(t *testing.T) {
 }
 
 func TestRevokingAllTokensAtOnce(t *testing.T) {
-	for name, revoke := range map[string]func(*world) fsm.Command{
-		"revoke": func(w *world) fsm.Command {
+	for name, revoke := range map[string]func(*fixture) fsm.Command{
+		"revoke": func(w *fixture) fsm.Command {
 			return w.do(&fsm.TokenRevoke{Principal: "user/bob"})
 		},
-		"credentials": func(w *world) fsm.Command {
+		"credentials": func(w *fixture) fsm.Command {
 			return w.do(&fsm.TokenRevoke{Principal: "user/bob", Credentials: true})
 		},
-		"password": func(w *world) fsm.Command {
+		"password": func(w *fixture) fsm.Command {
 			return w.do(&fsm.UserPut{User: fsm.User{Name: "bob"}, Update: true, RevokeTokens: true})
 		},
-		"disable": func(w *world) fsm.Command { return w.disable("user/bob", true) },
+		"disable": func(w *fixture) fsm.Command { return w.disable("user/bob", true) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newWorld(t)
+			w := newFixture(t)
 			w.ok(w.user("bob"), w.user("carol"), w.login("user/bob", "b1"), w.login("user/bob", "b2"), w.login("user/carol", "c"))
 			w.ok(revoke(w))
 			for token, want := range map[string]bool{"b1": false, "b2": false, "c": true, "t": true} {
@@ -90,7 +90,7 @@ func TestRevokingAllTokensAtOnce(t *testing.T) {
 			w.want(fsm.CodeExists, w.login("user/bob", "b4"))
 		})
 	}
-	w := newWorld(t)
+	w := newFixture(t)
 	w.want(fsm.CodeNotFound, w.do(&fsm.TokenRevoke{Principal: "user/none"}))
 	w.want(fsm.CodeInvalid, w.do(&fsm.TokenRevoke{Principal: "cluster/x"}))
 	w.want(fsm.CodeInvalid, w.do(&fsm.TokenRevoke{Hash: fsmtest.HashOf("t"), Credentials: true}))
@@ -101,7 +101,7 @@ func TestRevokingAllTokensAtOnce(t *testing.T) {
 // It gets a new token, and the first one is revoked.
 func TestLoginRetry(t *testing.T) {
 	for _, oneTime := range []bool{true, false} {
-		w := newWorld(t)
+		w := newFixture(t)
 		id := fsmtest.HashOf("id")
 		w.ok(w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "train"}}),
 			w.do(&fsm.SecretIDPut{SecretID: fsm.SecretID{Hash: id, Workload: "train", Expires: w.Now() + hour}}))
@@ -142,7 +142,7 @@ func TestLoginRetry(t *testing.T) {
 }
 
 func TestSecretIDRules(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	id := fsmtest.HashOf("id")
 	put := func(workload string, expires int64) fsm.Command {
 		return w.do(&fsm.SecretIDPut{SecretID: fsm.SecretID{Hash: id, Workload: workload, Expires: expires}})
@@ -167,7 +167,7 @@ func TestSecretIDRules(t *testing.T) {
 }
 
 func TestEnrolment(t *testing.T) {
-	w := emptyWorld(t)
+	w := emptyFixture(t)
 	w.ok(w.Genesis())
 	wrong := w.Enrol("alice", "t")
 	wrong.Body = &fsm.Enrol{
@@ -212,7 +212,7 @@ func TestEnrolment(t *testing.T) {
 }
 
 func TestLastSecurityEngineerStays(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.ok(w.user("bob"))
 	revoke := func(principal string) fsm.Command {
 		return w.do(&fsm.RoleRevoke{Role: fsm.RoleSecurityEngineer, Principal: principal})
@@ -239,7 +239,7 @@ func TestLastSecurityEngineerStays(t *testing.T) {
 }
 
 func TestUsersAndRoles(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.want(fsm.CodeOK, w.user("bob"))
 	w.want(fsm.CodeExists, w.user("bob"))
 	w.want(fsm.CodeInvalid, w.user("a/b"))
@@ -278,7 +278,7 @@ func TestUsersAndRoles(t *testing.T) {
 }
 
 func TestCertificates(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	key := fsmtest.HashOf("cert")
 	certificate := func(principal string, expires int64) fsm.Command {
 		return w.do(&fsm.Certificate{Principal: principal, Key: key, Serial: "1", Expires: expires})
@@ -301,17 +301,17 @@ func TestCertificates(t *testing.T) {
 
 // TokenRevoke can also revoke the credentials of a principal. Later ones are not affected.
 func TestCredentialsAreRevoked(t *testing.T) {
-	for name, revoke := range map[string]func(w *world, principal string) fsm.Command{
-		"tokens alone": func(w *world, principal string) fsm.Command {
+	for name, revoke := range map[string]func(w *fixture, principal string) fsm.Command{
+		"tokens alone": func(w *fixture, principal string) fsm.Command {
 			return w.do(&fsm.TokenRevoke{Principal: principal})
 		},
-		"revoke": func(w *world, principal string) fsm.Command {
+		"revoke": func(w *fixture, principal string) fsm.Command {
 			return w.do(&fsm.TokenRevoke{Principal: principal, Credentials: true})
 		},
-		"disable": func(w *world, principal string) fsm.Command { return w.disable(principal, true) },
+		"disable": func(w *fixture, principal string) fsm.Command { return w.disable(principal, true) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newWorld(t)
+			w := newFixture(t)
 			key, id := fsmtest.HashOf("cert"), fsmtest.HashOf("id")
 			certificate := func() fsm.Command {
 				return w.do(&fsm.Certificate{Principal: "user/bob", Key: key, Serial: "1", Expires: w.Now() + 2*hour, Revocations: 7})
@@ -358,7 +358,7 @@ func TestCredentialsAreRevoked(t *testing.T) {
 }
 
 func TestCertificateLoginEndsWithTheCertificate(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	key := fsmtest.HashOf("cert")
 	w.ok(w.user("bob"), w.do(&fsm.Certificate{Principal: "user/bob", Key: key, Serial: "1", Expires: w.Now() + hour}))
 	login := func(principal string, most int64) fsm.Command {
@@ -375,7 +375,7 @@ func TestCertificateLoginEndsWithTheCertificate(t *testing.T) {
 }
 
 func TestPasswordChangeKeepsOneLogin(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.ok(w.user("bob"), w.login("user/bob", "b1"), w.login("user/bob", "b2"))
 	rest := w.reads(fsm.ObjToken(fsmtest.HashOf("b1")))
 	change := func(keep string) fsm.Command {
@@ -403,7 +403,7 @@ func TestPasswordChangeKeepsOneLogin(t *testing.T) {
 
 // Whoever made a credential, or set a password, is stored with it, and so is the last login by it.
 func TestOriginOfCredentials(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	key, id, join := fsmtest.HashOf("cert"), fsmtest.HashOf("id"), fsmtest.HashOf("join")
 	train := w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "train"}})
 	w.ok(w.user("bob"), train)
@@ -461,7 +461,7 @@ func TestOriginOfCredentials(t *testing.T) {
 // Operators' approvals let a SecurityEngineer in. The proposer checks shares and counts; the state
 // keeps what was decided.
 func TestAccessByOperators(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	code := fsmtest.HashOf("code")
 	approvals := []fsm.AccessApproval{{Operator: 1, Deal: []byte("deal"), Code: code, At: w.Now()}}
 	w.ok(w.do(&fsm.AccessApprove{Approvals: approvals}))

@@ -5,12 +5,12 @@ import "slices"
 func (b *DealPropose) apply(t *tx) outcome {
 	cluster := t.cluster()
 	if cluster.PendingDeal != 0 {
-		return refuse(CodeConflict)
+		return reject(CodeConflict)
 	}
 	d := b.Deal
 	n := len(d.Members)
 	if n == 0 || n > 255 || d.Threshold < 1 || d.Threshold > n || len(d.Root) == 0 {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	// A deal splits the root key in force, or the next one, which RootKeyRotate puts in force together
 	// with the deal.
@@ -21,10 +21,10 @@ func (b *DealPropose) apply(t *tx) outcome {
 	for _, id := range d.Members {
 		m := find[Member](t, ObjMember(id))
 		if m == nil || !m.Approved || m.Quarantined || m.NonVoter {
-			return refuse(CodeDenied)
+			return reject(CodeDenied)
 		}
 		if seen[id] {
-			return refuse(CodeInvalid)
+			return reject(CodeInvalid)
 		}
 		seen[id] = true
 	}
@@ -42,7 +42,7 @@ func (b *DealCommit) apply(t *tx) outcome {
 func (t *tx) commitDeal(number uint64, proved []string, root uint32) outcome {
 	have := find[Deal](t, objDeal(number))
 	if have == nil || t.cluster().PendingDeal != number {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	if have.RootGeneration != root {
 		return superseded(ObjCluster)
@@ -50,24 +50,24 @@ func (t *tx) commitDeal(number uint64, proved []string, root uint32) outcome {
 	provers := slices.Compact(slices.Sorted(slices.Values(proved)))
 	for _, id := range provers {
 		if !slices.Contains(have.Members, id) {
-			return refuse(CodeDenied)
+			return reject(CodeDenied)
 		}
 	}
 	n := len(have.Members)
 	if len(provers) < max(n/2+1, min(n, have.Threshold+1)) {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	d := *have
 	d.Provers, d.Changed = provers, t.index
 	t.put(objDeal(number), &d)
 	t.putCluster(func(c *Cluster) { c.Deal, c.PendingDeal = number, 0 })
-	t.finishRenewal(KeyNodeShares)
+	t.finishKeyRotation(KeyNodeShares)
 	return done()
 }
 
 func (b *DealAbort) apply(t *tx) outcome {
 	if t.cluster().PendingDeal != b.Number || b.Number == 0 {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	t.del(objDeal(b.Number))
 	t.putCluster(func(c *Cluster) { c.PendingDeal = 0 })
@@ -76,7 +76,7 @@ func (b *DealAbort) apply(t *tx) outcome {
 
 func (b *DealRetire) apply(t *tx) outcome {
 	if t.cluster().Deal != b.Number || b.Number == 0 {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	for _, d := range all[Deal](t, prefixDeal) {
 		if d.Number < b.Number {
@@ -89,18 +89,18 @@ func (b *DealRetire) apply(t *tx) outcome {
 
 func (b *ShareRelease) apply(t *tx) outcome {
 	if t.cluster().Sealed {
-		return refuse(CodeSealed)
+		return reject(CodeSealed)
 	}
 	to := find[Member](t, ObjMember(b.Node))
 	if to == nil || !to.Approved || to.Quarantined {
-		return refuse(CodeDenied)
+		return reject(CodeDenied)
 	}
 	deal := find[Deal](t, objDeal(b.Deal))
 	if deal == nil || b.Deal != t.cluster().Deal {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	if t.lookup(ObjMember(b.Holder)) == nil || !slices.Contains(deal.Members, b.Holder) {
-		return refuse(CodeDenied)
+		return reject(CodeDenied)
 	}
 	return done()
 }

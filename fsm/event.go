@@ -5,6 +5,8 @@ import (
 	"math"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/hizo/hizo/fsm/internal/db"
 )
 
 // Events tell watchers what changed: names and versions, never values. They are part of the
@@ -110,14 +112,12 @@ func (s *Store) Events(from Cursor, limit int) (events []Event, next Cursor, ok 
 		s.mu.RUnlock()
 		return nil, end, true
 	}
-	db := s.db
-	db.mu.Lock()
-	db.users++
-	db.mu.Unlock()
-	defer db.release()
+	d := s.db
+	d.Acquire()
+	defer d.Release()
 	// Under the lock, so that the iterator sees exactly the events before end.
-	it, err := pebbleOf(db).NewIter(&pebble.IterOptions{
-		LowerBound: []byte(objEvent(from.Index, from.Ordinal) + "\x00"), UpperBound: after(prefixEvent),
+	it, err := db.Pebble(d).NewIter(&pebble.IterOptions{
+		LowerBound: []byte(objEvent(from.Index, from.Ordinal) + "\x00"), UpperBound: prefixEnd(prefixEvent),
 	})
 	s.mu.RUnlock()
 	if err != nil {

@@ -1,7 +1,7 @@
 package fsm
 
-// events checks that events are counted, and where they stand.
-func (v *verifier) events() {
+// checkEvents checks that events are counted, and where they stand.
+func (v *verifier) checkEvents() {
 	mark, _ := v.objects[keyEvents].(*eventMark)
 	if mark == nil {
 		mark = &eventMark{}
@@ -15,10 +15,10 @@ func (v *verifier) events() {
 		count++
 		if name != objEvent(e.Index, e.Ordinal) || e.Index > v.s.Position().Index || e.Time > v.now || e.Kind == 0 ||
 			!(Cursor{Index: mark.FloorIndex, Ordinal: mark.FloorOrdinal}).Before(e.At(0)) {
-			v.problem("event %+v is out of place", *e)
+			v.reportf("event %+v is out of place", *e)
 		}
 	}
 	if count != mark.Count || count > MaxEvents {
-		v.problem("%d events exist, and %d are counted", count, mark.Count)
+		v.reportf("%d events exist, and %d are counted", count, mark.Count)
 	}
 }

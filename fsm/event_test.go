@@ -11,7 +11,7 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-func (w *world) events(from fsm.Cursor) (out []string) {
+func (w *fixture) events(from fsm.Cursor) (out []string) {
 	w.t.Helper()
 	list, _, ok := w.s.Events(from, math.MaxInt)
 	if !ok {
@@ -23,12 +23,12 @@ func (w *world) events(from fsm.Cursor) (out []string) {
 	return out
 }
 
-func (w *world) remove(path string, numbers ...uint32) fsm.Command {
+func (w *fixture) remove(path string, numbers ...uint32) fsm.Command {
 	return w.do(&fsm.SecretDelete{Vault: "ml", Path: path, Versions: numbers})
 }
 
 func TestEventsTellWhatHappened(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	begin := w.s.EventsEnd()
 	if all := w.events(fsm.Cursor{}); !slices.Equal(all, []string{"1 ml/db@1"}) {
 		t.Errorf("from the beginning: %q", all)
@@ -81,7 +81,7 @@ func TestEventsTellWhatHappened(t *testing.T) {
 
 // Only the newest MaxEvents are kept. A watcher that has missed older ones starts over.
 func TestEventsHaveAFloor_Slow(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	begin := w.s.EventsEnd()
 	var numbers []uint32
 	for v := uint32(2); v <= fsm.MaxVersions; v++ {

@@ -57,7 +57,7 @@ func (t *tx) dropExpired(name string) {
 	}
 	switch kindOf(name).object.(type) {
 	case *SecretID, *Certificate, *JoinToken:
-		t.forget(name)
+		t.deleteWithOrigin(name)
 	default:
 		t.del(name)
 	}

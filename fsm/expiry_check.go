@@ -1,7 +1,7 @@
 package fsm
 
-// expiries checks that the expiry index has every object that expires, and nothing else.
-func (v *verifier) expiries() {
+// checkExpiryIndex checks that the expiry index has every object that expires, and nothing else.
+func (v *verifier) checkExpiryIndex() {
 	expected := map[string]int64{}
 	for name, o := range v.objects {
 		switch o := o.(type) {
@@ -29,12 +29,12 @@ func (v *verifier) expiries() {
 	}
 	for name, at := range expected {
 		if v.expiry[name] != at {
-			v.problem("%q expires at %d, and the expiry index says %d", name, at, v.expiry[name])
+			v.reportf("%q expires at %d, and the expiry index says %d", name, at, v.expiry[name])
 		}
 	}
 	for name := range v.expiry {
 		if _, ok := expected[name]; !ok {
-			v.problem("the expiry index holds %q, which is not there", name)
+			v.reportf("the expiry index holds %q, which is not there", name)
 		}
 	}
 }

@@ -1,6 +1,13 @@
 package fsm
 
-import "github.com/cockroachdb/pebble/v2"
+import (
+	"bytes"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/hizo/hizo/fsm/internal/auditlog"
+	"github.com/hizo/hizo/fsm/internal/db"
+)
 
 // Kinds is the table of commands, for tests outside this package.
 func Kinds() []Kind { return kinds }
@@ -18,38 +25,37 @@ func (s *Store) Prune(index, below uint64) Code {
 	t := newTx(s, index, s.position.Term)
 	code := t.pruneAudit(below)
 	t.accept()
-	t.tidyAudit()
+	t.maintainAuditLog()
 	t.commit()
 	return code
 }
 
 // Overwrite damages the state: it changes the value of a numbered key.
 func (s *Store) Overwrite(prefix string, n uint64, change func([]byte)) error {
-	l := logReader{db: pebbleOf(s.db)}
-	return l.get(prefix, n, func(value []byte) error {
-		value = append([]byte(nil), value...)
-		change(value)
-		return pebbleOf(s.db).Set(numberedKey(prefix, n), value, pebble.NoSync)
-	})
+	key := db.NumberedKey(prefix, n)
+	value, closer, err := db.Pebble(s.db).Get(key)
+	if err != nil {
+		return err
+	}
+	defer closer.Close()
+	value = bytes.Clone(value)
+	change(value)
+	return db.Pebble(s.db).Set(key, value, pebble.NoSync)
 }
 
 // Flush writes the memtables to the disk.
-func (s *Store) Flush() error { return pebbleOf(s.db).Flush() }
+func (s *Store) Flush() error { return db.Pebble(s.db).Flush() }
 
 // Sublevels counts the sublevels of Pebble's level 0.
-func (s *Store) Sublevels() int32 { return pebbleOf(s.db).Metrics().Levels[0].Sublevels }
+func (s *Store) Sublevels() int32 { return db.Pebble(s.db).Metrics().Levels[0].Sublevels }
 
-// ReadPack returns a function that makes the filter of a pack, and the pack's principals, actions
-// and resources.
-func (s *Store) ReadPack(first uint64) (filter func() []byte, names [][][]byte) {
-	p, err := (&logReader{db: pebbleOf(s.db)}).pack(first)
+// ReadBlock returns the results of auditlog.Reader.BlockIndex.
+func (s *Store) ReadBlock(first uint64) (filter func() []byte, names [][][]byte) {
+	filter, names, err := auditlog.NewReader(db.Pebble(s.db), marksOf(s), &keptRecords).BlockIndex(first)
 	if err != nil {
 		panic(err)
 	}
-	for c := range columnRest {
-		names = append(names, p.columns[c].texts)
-	}
-	return p.filter, names
+	return filter, names
 }
 
 // CacheBytes returns the size of the cache of decoded objects.

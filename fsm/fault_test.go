@@ -16,6 +16,7 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/fsm/fsmtest"
+	"github.com/hizo/hizo/fsm/snapshot"
 )
 
 var errFault = errors.New("injected fault")
@@ -156,7 +157,7 @@ func faulty(t *testing.T, n int, persisted bool, prepare func(*replica), step fu
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r.snaps, err = fsm.NewSnapshots(r.store, fsm.SnapshotOptions{Dir: "snapshots"}); err != nil {
+	if r.snaps, err = r.store.OpenSnapshots(snapshot.Options{Dir: "snapshots"}); err != nil {
 		t.Fatal(err)
 	}
 	prepare(r)

@@ -11,6 +11,8 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+
+	"github.com/hizo/hizo/fsm/snapshot"
 )
 
 var update = flag.Bool("update", false, "add formats that are new to the golden file")
@@ -114,13 +116,13 @@ func goldens() (names []string, forms map[string][]byte, back map[string]func([]
 	leaf := *filled(&AuditRecord{})
 	add("leaf", leaf.LeafBytes(), leaf, func(b []byte) (any, error) { return ParseLeaf(b) })
 	add("position", Position{1, 2, 3}.encode(), nil, nil)
-	m := manifest{Cluster: [16]byte{1}, Index: 5, Term: 2, Files: []manifestFile{{Name: "000004.sst", Size: 3, Sum: bytes.Repeat([]byte{4}, 32)}}}
-	add("snapshot/lead", streamHead(&m, 6, 3), m, func(b []byte) (any, error) {
-		m, _, _, err := readStreamHead(bytes.NewReader(b))
+	m := snapshot.Manifest{Cluster: [16]byte{1}, Index: 5, Term: 2, Files: []snapshot.File{{Name: "000004.sst", Size: 3, Sum: bytes.Repeat([]byte{4}, 32)}}}
+	add("snapshot/lead", snapshot.EncodeHeader(&m, 6, 3), m, func(b []byte) (any, error) {
+		m, _, _, err := snapshot.ReadHeader(bytes.NewReader(b))
 		return m, err
 	})
-	meta := &snapshot{ID: "2-5-1", Version: 1, Index: 5, Term: 2, Configuration: []byte("c"), ConfigurationIndex: 4, Number: 1, RestoreID: 9, Database: "db-000001", Manifest: m}
-	add("snapshot/meta", encodeMeta(meta), meta, func(b []byte) (any, error) { return decodeMeta(b) })
+	meta := &snapshot.Meta{ID: "2-5-1", Version: 1, Index: 5, Term: 2, Configuration: []byte("c"), ConfigurationIndex: 4, Number: 1, RestoreID: 9, Database: "db-000001", Manifest: m}
+	add("snapshot/meta", snapshot.EncodeMeta(meta), meta, func(b []byte) (any, error) { return snapshot.DecodeMeta(b) })
 	for _, r := range []MACed{
 		*filled(&Cluster{}), *filled(&Member{}), *filled(&Vault{}), *filled(&User{}), *filled(&Workload{}),
 		*filled(&RoleBinding{}), *filled(&Token{}), *filled(&SecretID{}), *filled(&Enrolment{}), *filled(&Policy{}),

@@ -21,7 +21,7 @@ func enabled(f finder, name string) Code {
 
 func (b *UserPut) apply(t *tx) outcome {
 	if !isSegment(b.User.Name) {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	name := ObjUser(b.User.Name)
 	have := find[User](t, name)
@@ -29,20 +29,20 @@ func (b *UserPut) apply(t *tx) outcome {
 	user.Created, user.Changed = t.time, t.index
 	switch {
 	case !b.Update && have != nil:
-		return refuse(CodeExists)
+		return reject(CodeExists)
 	case b.Update && have == nil:
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	case b.Update && have.Disabled != user.Disabled, !b.Update && user.Disabled:
 		// PrincipalDisable changes that flag: it also revokes tokens, and keeps the last
 		// SecurityEngineer enabled
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	case b.Update:
 		user.Created = have.Created
 	}
 	t.put(name, &user)
-	t.madeNow(name, t.index)
+	t.recordCreation(name, t.index)
 	if b.RevokeTokens {
-		t.endLogins(name, b.Keep)
+		t.revokeTokensExcept(name, b.Keep)
 	}
 	return done()
 }
@@ -50,10 +50,10 @@ func (b *UserPut) apply(t *tx) outcome {
 func (b *WorkloadPut) apply(t *tx) outcome {
 	w := b.Workload
 	if !isSegment(w.Name) || w.Disabled {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	if t.lookup(ObjWorkload(w.Name)) != nil {
-		return refuse(CodeExists)
+		return reject(CodeExists)
 	}
 	w.Created, w.Changed = t.time, t.index
 	t.put(ObjWorkload(w.Name), &w)
@@ -62,10 +62,10 @@ func (b *WorkloadPut) apply(t *tx) outcome {
 
 func (b *PrincipalDisable) apply(t *tx) outcome {
 	if !isIdentity(b.Principal) {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
-	if b.Disabled && t.lastEngineer(b.Principal) {
-		return refuse(CodeLastSecurityEngineer)
+	if b.Disabled && t.isLastSecurityEngineer(b.Principal) {
+		return reject(CodeLastSecurityEngineer)
 	}
 	switch have := t.lookup(b.Principal).(type) {
 	case *User:
@@ -77,11 +77,11 @@ func (b *PrincipalDisable) apply(t *tx) outcome {
 		next.Disabled, next.MAC, next.Changed = b.Disabled, b.MAC, t.index
 		t.put(b.Principal, &next)
 	default:
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	if b.Disabled {
 		t.revokeCredentials(b.Principal)
-		t.leavePipelines(b.Principal)
+		t.removePipelineGrants(b.Principal)
 	}
 	return done()
 }

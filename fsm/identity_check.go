@@ -2,8 +2,8 @@ package fsm
 
 import "strings"
 
-// identities checks role bindings, and that credentials of disabled principals are dead.
-func (v *verifier) identities() {
+// checkIdentities checks role bindings, and that credentials of disabled principals are dead.
+func (v *verifier) checkIdentities() {
 	holders, engineers, able := 0, 0, 0
 	for name, o := range v.objects {
 		set, ok := o.(*roleSet)
@@ -11,13 +11,13 @@ func (v *verifier) identities() {
 			continue
 		}
 		if len(set.Bindings) == 0 {
-			v.problem("%q is empty", name)
+			v.reportf("%q is empty", name)
 		}
 		for i, b := range set.Bindings {
 			holders++
 			if ObjRoles(b.Principal) != name || v.objects[objHolder(b.Role, b.Principal)] == nil ||
 				v.objects[b.Principal] == nil || i > 0 && set.Bindings[i-1].Role >= b.Role {
-				v.problem("role binding %q of %q is out of place", b.Role, b.Principal)
+				v.reportf("role binding %q of %q is out of place", b.Role, b.Principal)
 			}
 			if b.Role == RoleSecurityEngineer {
 				engineers++
@@ -28,13 +28,13 @@ func (v *verifier) identities() {
 		}
 	}
 	if engineers > 0 && able == 0 {
-		v.problem("no enabled SecurityEngineer is left")
+		v.reportf("no enabled SecurityEngineer is left")
 	}
 	for name, o := range v.objects {
 		switch o := o.(type) {
 		case *Origin:
 			if v.objects[name[len(prefixOrigin):]] == nil {
-				v.problem("%q is about nothing", name)
+				v.reportf("%q is about nothing", name)
 			}
 		case *marker:
 			if strings.HasPrefix(name, prefixHolder) {
@@ -49,16 +49,16 @@ func (v *verifier) identities() {
 		}
 	}
 	if holders != 0 {
-		v.problem("%d holders without a role binding", -holders)
+		v.reportf("%d holders without a role binding", -holders)
 	}
 }
 
 func (v *verifier) checkCredential(name string, o object, principal string) {
 	if alive(v, o) && v.disabled(principal) {
-		v.problem("%s is alive, and its principal %q is disabled", name, principal)
+		v.reportf("%s is alive, and its principal %q is disabled", name, principal)
 	}
 	if live := indexOf(v.s, name) != 0; live != alive(v, o) {
-		v.problem("%s of %q: Index disagrees with the state", name, principal)
+		v.reportf("%s of %q: Index disagrees with the state", name, principal)
 	}
 }
 

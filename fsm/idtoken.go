@@ -72,7 +72,7 @@ func (s *Store) IDAudiences(vault, pipeline string) (IDAudiences, bool) {
 
 func (b *IDProvider) apply(t *tx) outcome {
 	if b.URL == "" || len(b.Keys) == 0 || len(b.Keys) > MaxIDKeys {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	next := *b
 	next.Changed = t.index
@@ -82,7 +82,7 @@ func (b *IDProvider) apply(t *tx) outcome {
 
 func (b *IDProviderDelete) apply(t *tx) outcome {
 	if t.lookup(ObjIDProvider) == nil {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	t.del(ObjIDProvider)
 	return done()
@@ -91,9 +91,9 @@ func (b *IDProviderDelete) apply(t *tx) outcome {
 func (b *IDAudiences) apply(t *tx) outcome {
 	switch {
 	case len(b.Audiences) > MaxIDAudiences:
-		return refuse(CodeLimit)
+		return reject(CodeLimit)
 	case t.lookup(ObjPipeline(b.Vault, b.Pipeline)) == nil:
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	next := *b
 	next.Changed = t.index

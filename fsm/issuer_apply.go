@@ -3,18 +3,18 @@ package fsm
 func (b *IssuerPut) apply(t *tx) outcome {
 	i := b.Issuer
 	if !isSegment(i.Name) || i.URL == "" || i.Kind != IssuerOIDC && i.Kind != IssuerSPIFFE {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	name := ObjIssuer(i.Name)
 	have := find[Issuer](t, name)
 	issuers := all[Issuer](t, ObjIssuer(""))
 	for _, other := range issuers {
 		if other.Name != i.Name && other.URL == i.URL {
-			return refuse(CodeExists) // it would be open whose keys count for this URL
+			return reject(CodeExists) // it would be open whose keys count for this URL
 		}
 	}
 	if have == nil && len(issuers) >= MaxIssuers {
-		return refuse(CodeLimit)
+		return reject(CodeLimit)
 	}
 	i.Created, i.Epoch, i.Changed = t.time, t.index, t.index
 	if have != nil {
@@ -24,7 +24,7 @@ func (b *IssuerPut) apply(t *tx) outcome {
 		}
 	}
 	t.put(name, &i)
-	t.mark(ObjIssuers)
+	t.touchMark(ObjIssuers)
 	return done()
 }
 
@@ -36,34 +36,34 @@ func (b *IssuerDelete) apply(t *tx) outcome {
 func (b *ClaimBindingPut) apply(t *tx) outcome {
 	c := b.Binding
 	if !isSegment(c.Name) || c.MaxTTL <= 0 || len(c.Match) == 0 && c.Condition == "" {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	if t.lookup(ObjIssuer(c.Issuer)) == nil || t.lookup(ObjWorkload(c.Workload)) == nil {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	name := ObjClaimBinding(c.Name)
 	c.Created, c.Epoch, c.Changed = t.time, t.index, t.index
 	if have := find[ClaimBinding](t, name); have != nil {
 		c.Created, c.Epoch = have.Created, have.Epoch
 	} else if t.count(ObjClaimBinding("")) >= MaxClaimBindings {
-		return refuse(CodeLimit)
+		return reject(CodeLimit)
 	}
 	t.put(name, &c)
-	t.mark(ObjClaimBindings)
+	t.touchMark(ObjClaimBindings)
 	return done()
 }
 
 func (b *ClaimBindingDelete) apply(t *tx) outcome {
 	name := ObjClaimBinding(b.Name)
 	out := t.remove(name, ObjClaimBindings)
-	t.forget(name)
+	t.deleteWithOrigin(name)
 	return out
 }
 
-// bindingStands says whether the issuer and the binding of a token are still those of its login.
+// bindingValid says whether the issuer and the binding of a token are still those of its login.
 // Their conditions may have changed since. The proposer checks that, because it has to evaluate
 // claims.
-func bindingStands(f finder, t *Token) bool {
+func bindingValid(f finder, t *Token) bool {
 	if t.Binding == "" {
 		return true
 	}
@@ -73,8 +73,8 @@ func bindingStands(f finder, t *Token) bool {
 		b.Issuer == t.Issuer && ObjWorkload(b.Workload) == t.Principal
 }
 
-// certificateStands says whether the client certificate of a token's login is still there.
-func certificateStands(f finder, t *Token) bool {
+// certificateValid says whether the client certificate of a token's login is still there.
+func certificateValid(f finder, t *Token) bool {
 	if t.Binding != "" || len(t.Claims) != 1 || t.Claims[0].Name != ClaimCertificate {
 		return true
 	}
@@ -86,25 +86,25 @@ func certificateStands(f finder, t *Token) bool {
 func (t *tx) checkFederated(b *Login) outcome {
 	token := &b.Token
 	if token.Issuer == "" || token.Binding == "" || len(token.Claims) > MaxTokenClaims {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
-	if !bindingStands(t, token) {
-		return refuse(CodeNotFound)
+	if !bindingValid(t, token) {
+		return reject(CodeNotFound)
 	}
 	if binding := find[ClaimBinding](t, ObjClaimBinding(token.Binding)); token.MaxExpires > token.Issued+binding.MaxTTL {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	if !find[Issuer](t, ObjIssuer(token.Issuer)).Once {
 		return done()
 	}
-	if !isHash(b.Assertion) || b.AssertionExpires <= t.time || b.AssertionIssued <= t.forgottenUntil() || !t.admitAssertion(b) {
-		return refuse(CodeExpired)
+	if !isHash(b.Assertion) || b.AssertionExpires <= t.time || b.AssertionIssued <= t.historyLostUntil() || !t.admitAssertion(b) {
+		return reject(CodeExpired)
 	}
 	out := done()
 	name := ObjAssertion(b.Assertion)
 	if have := find[assertion](t, name); have != nil {
 		if have.Request != t.cmd.Request || t.cmd.Request == [16]byte{} || string(have.Client) != string(b.ClientKey) {
-			return refuse(CodeUsed)
+			return reject(CodeUsed)
 		}
 		t.dropToken(have.Token)
 		t.clearExpiry(have.Expires, name)
@@ -117,9 +117,9 @@ func (t *tx) checkFederated(b *Login) outcome {
 	return out
 }
 
-// forgottenUntil is the cluster time up to which assertions may have been used that nobody
+// historyLostUntil is the cluster time up to which assertions may have been used that nobody
 // remembers. A restore from a backup and a recovery both lose the end of the history.
-func (t *tx) forgottenUntil() (until int64) {
+func (t *tx) historyLostUntil() (until int64) {
 	if c := t.cluster(); c != nil && len(c.Restored) > 0 {
 		until = c.Restored[len(c.Restored)-1].Time
 	}

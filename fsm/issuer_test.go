@@ -10,9 +10,9 @@ import (
 
 // federated is a world with the issuer ci and a binding: machines with the repository org/b are the
 // workload train.
-func federated(t *testing.T, change func(*fsm.Issuer)) *world {
+func federated(t *testing.T, change func(*fsm.Issuer)) *fixture {
 	t.Helper()
-	w := newWorld(t)
+	w := newFixture(t)
 	issuer := fsmtest.Issuer("ci")
 	if change != nil {
 		change(&issuer)
@@ -63,32 +63,32 @@ func TestFederatedLogin(t *testing.T) {
 
 // If its issuer or binding is deleted or made again, a login ends within the same entry.
 func TestFederatedLoginEndsWithItsGround(t *testing.T) {
-	for name, end := range map[string]func(w *world) []fsm.Command{
-		"binding deleted": func(w *world) []fsm.Command {
+	for name, end := range map[string]func(w *fixture) []fsm.Command{
+		"binding deleted": func(w *fixture) []fsm.Command {
 			return []fsm.Command{w.do(&fsm.ClaimBindingDelete{Name: "b"})}
 		},
-		"binding made again": func(w *world) []fsm.Command {
+		"binding made again": func(w *fixture) []fsm.Command {
 			return []fsm.Command{
 				w.do(&fsm.ClaimBindingDelete{Name: "b"}),
 				w.do(&fsm.ClaimBindingPut{Binding: fsmtest.Binding("b", "ci", "train")}),
 			}
 		},
-		"binding of another workload": func(w *world) []fsm.Command {
+		"binding of another workload": func(w *fixture) []fsm.Command {
 			return []fsm.Command{w.do(&fsm.ClaimBindingPut{Binding: fsmtest.Binding("b", "ci", "eval")})}
 		},
-		"issuer deleted": func(w *world) []fsm.Command {
+		"issuer deleted": func(w *fixture) []fsm.Command {
 			return []fsm.Command{w.do(&fsm.IssuerDelete{Name: "ci"})}
 		},
-		"issuer made again": func(w *world) []fsm.Command {
+		"issuer made again": func(w *fixture) []fsm.Command {
 			return []fsm.Command{
 				w.do(&fsm.IssuerDelete{Name: "ci"}),
 				w.do(&fsm.IssuerPut{Issuer: fsmtest.Issuer("ci")}),
 			}
 		},
-		"logins ended": func(w *world) []fsm.Command {
+		"logins ended": func(w *fixture) []fsm.Command {
 			return []fsm.Command{w.do(&fsm.IssuerPut{Issuer: fsmtest.Issuer("ci"), RevokeTokens: true})}
 		},
-		"workload disabled": func(w *world) []fsm.Command {
+		"workload disabled": func(w *fixture) []fsm.Command {
 			return []fsm.Command{w.do(&fsm.PrincipalDisable{Principal: "workload/train", Disabled: true})}
 		},
 	} {
@@ -184,7 +184,7 @@ func TestIssuersAndBindings(t *testing.T) {
 // A restore and a recovery lose the end of the history. An assertion from before may have logged in
 // there, so it is refused.
 func TestAssertionFromBeforeARestoreIsRefused(t *testing.T) {
-	hold := func(t *testing.T, s *fsm.Store, w *world, until int64) {
+	hold := func(t *testing.T, s *fsm.Store, w *fixture, until int64) {
 		t.Helper()
 		for _, test := range []struct {
 			token  string
@@ -209,7 +209,7 @@ func TestAssertionFromBeforeARestoreIsRefused(t *testing.T) {
 	w := federated(t, func(i *fsm.Issuer) { i.Once = true })
 	w.ok(w.Federated(w.s, "b", "before", "jwt"))
 	s := restored(t, w.s)
-	a := anew(s)
+	a := bootstrapParams(s)
 	a.Time = s.Time() + 120_000
 	a.Cluster.Restored[0].Time = a.Time
 	if err := s.BootstrapRestored(a); err != nil {

@@ -2,21 +2,21 @@ package fsm
 
 func (b *KeyAdd) apply(t *tx) outcome {
 	if len(all[WrappedKey](t, prefixKeyGen)) >= MaxKeys {
-		return refuse(CodeLimit)
+		return reject(CodeLimit)
 	}
-	return t.nextKey(b)
+	return t.addKeyGeneration(b)
 }
 
-func (t *tx) nextKey(b *KeyAdd) outcome {
+func (t *tx) addKeyGeneration(b *KeyAdd) outcome {
 	if !isPath(b.Key.Purpose) || b.Key.Generation == 0 || len(b.Key.Ciphertext) == 0 {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	current := uint32(0)
 	if head := find[keyHead](t, ObjKey(b.Key.Purpose)); head != nil {
 		current = head.Current
 	}
 	if b.Key.Generation <= current {
-		return refuse(CodeExists)
+		return reject(CodeExists)
 	}
 	if b.Key.Generation != current+1 {
 		return superseded(ObjKey(b.Key.Purpose))
@@ -24,7 +24,7 @@ func (t *tx) nextKey(b *KeyAdd) outcome {
 	if name, isVault := vaultOf(b.Key.Purpose); isVault {
 		have := find[Vault](t, ObjVault(name))
 		if have == nil {
-			return refuse(CodeNotFound)
+			return reject(CodeNotFound)
 		}
 		vault := *have
 		vault.Generation, vault.Changed = b.Key.Generation, t.index
@@ -46,9 +46,9 @@ func (t *tx) putKey(key WrappedKey) {
 	t.put(ObjKey(key.Purpose), &keyHead{Purpose: key.Purpose, Current: key.Generation, Changed: t.index})
 }
 
-// countLive changes the counts of a key generation. Its index stays, because the key itself has not
+// updateKeyCounts changes the counts of a key generation. Its index stays, because the key itself has not
 // changed.
-func (t *tx) countLive(purpose string, generation uint32, change func(*WrappedKey)) {
+func (t *tx) updateKeyCounts(purpose string, generation uint32, change func(*WrappedKey)) {
 	name := objKeyGen(purpose, generation)
 	if have := find[WrappedKey](t, name); have != nil {
 		next := *have

@@ -9,18 +9,18 @@ import (
 
 func (b *KeySchedule) apply(t *tx) outcome {
 	scheduled := b.Every > 0 || b.Cron != ""
-	if !t.renewable(b.Name) || b.Every < 0 || scheduled != (b.Next > 0) ||
+	if !t.isRotatableKey(b.Name) || b.Every < 0 || scheduled != (b.Next > 0) ||
 		len(b.Cron) > MaxName || len(b.Zone) > MaxName || len(b.Window) > MaxName {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
-	t.changeRenewal(b.Name, func(k *KeyRotation) {
+	t.updateKeyRotation(b.Name, func(k *KeyRotation) {
 		k.Every, k.Cron, k.Zone, k.Window, k.Next = b.Every, b.Cron, b.Zone, b.Window, b.Next
 	})
 	return done()
 }
 
-// renewable says whether there are such keys.
-func (t *tx) renewable(name string) bool {
+// isRotatableKey says whether there are such keys.
+func (t *tx) isRotatableKey(name string) bool {
 	switch name {
 	case KeyRoot, KeyNodeShares, KeyOperatorShares, KeyCertificates, KeyVaults:
 		return true
@@ -29,8 +29,8 @@ func (t *tx) renewable(name string) bool {
 	return ok && isSegment(vault) && find[Vault](t, ObjVault(vault)) != nil
 }
 
-// changeRenewal stores a changed copy of a renewal.
-func (t *tx) changeRenewal(name string, change func(*KeyRotation)) {
+// updateKeyRotation stores a changed copy of a renewal.
+func (t *tx) updateKeyRotation(name string, change func(*KeyRotation)) {
 	next := KeyRotation{Name: name}
 	if have := find[KeyRotation](t, ObjKeyRotation(name)); have != nil {
 		next = *have
@@ -41,14 +41,14 @@ func (t *tx) changeRenewal(name string, change func(*KeyRotation)) {
 }
 
 func (b *KeyRotationBegin) apply(t *tx) outcome {
-	if !t.renewable(b.Name) || b.Next < 0 || b.Skip && b.Done || b.Done && b.Next != 0 {
-		return refuse(CodeInvalid)
+	if !t.isRotatableKey(b.Name) || b.Next < 0 || b.Skip && b.Done || b.Done && b.Next != 0 {
+		return reject(CodeInvalid)
 	}
 	begins := !b.Skip && !b.Done
-	if begins && !t.canRenew(b.Name) {
-		return refuse(CodeConflict)
+	if begins && !t.canRotateKey(b.Name) {
+		return reject(CodeConflict)
 	}
-	t.changeRenewal(b.Name, func(k *KeyRotation) {
+	t.updateKeyRotation(b.Name, func(k *KeyRotation) {
 		if b.Next != 0 && k.Next != 0 {
 			k.Next = b.Next
 		}
@@ -62,10 +62,10 @@ func (b *KeyRotationBegin) apply(t *tx) outcome {
 	return done()
 }
 
-// canRenew says whether the state allows to renew these keys now. Other nodes get a new root key
+// canRotateKey says whether the state allows to renew these keys now. Other nodes get a new root key
 // only through their shares. So without a deal the root key can be renewed only while there is a
 // single node.
-func (t *tx) canRenew(name string) bool {
+func (t *tx) canRotateKey(name string) bool {
 	switch name {
 	case KeyNodeShares:
 		return t.cluster().Deal != 0
@@ -77,10 +77,10 @@ func (t *tx) canRenew(name string) bool {
 	return true
 }
 
-// finishRenewal records the end of a renewal, if one is under way.
-func (t *tx) finishRenewal(name string) {
+// finishKeyRotation records the end of a renewal, if one is under way.
+func (t *tx) finishKeyRotation(name string) {
 	if have := find[KeyRotation](t, ObjKeyRotation(name)); have != nil && have.Due != 0 {
-		t.changeRenewal(name, func(k *KeyRotation) { k.Due, k.Last = 0, t.time })
+		t.updateKeyRotation(name, func(k *KeyRotation) { k.Due, k.Last = 0, t.time })
 	}
 }
 
@@ -90,7 +90,7 @@ func (b *RootKeyRotate) apply(t *tx) outcome {
 		return superseded(ObjCluster)
 	}
 	if len(b.RootID) == 0 || len(b.OperatorRoot) == 0 || len(b.Keys) == 0 {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	if b.Deal != 0 {
 		if out := t.commitDeal(b.Deal, b.Provers, b.RootGeneration); out.Code != CodeOK {
@@ -108,11 +108,11 @@ func (b *RootKeyRotate) apply(t *tx) outcome {
 	}
 	for _, key := range b.Keys {
 		if !isPath(key.Purpose) || key.RootGeneration != b.RootGeneration || len(key.Ciphertext) == 0 {
-			return refuse(CodeInvalid)
+			return reject(CodeInvalid)
 		}
 		name := objKeyGen(key.Purpose, key.Generation)
 		if !missing[name] {
-			if out := t.nextKey(&KeyAdd{Key: key}); out.Code != CodeOK {
+			if out := t.addKeyGeneration(&KeyAdd{Key: key}); out.Code != CodeOK {
 				return out
 			}
 			continue
@@ -123,7 +123,7 @@ func (b *RootKeyRotate) apply(t *tx) outcome {
 		t.put(name, &next)
 	}
 	for _, name := range slices.Sorted(maps.Keys(missing)) {
-		if t.unused(name) {
+		if t.isUnusedKey(name) {
 			t.del(name)
 			continue
 		}
@@ -133,13 +133,13 @@ func (b *RootKeyRotate) apply(t *tx) outcome {
 	t.putCluster(func(c *Cluster) {
 		c.RootGeneration, c.RootID, c.OperatorRoot, c.MAC = b.RootGeneration, b.RootID, b.OperatorRoot, b.MAC
 	})
-	t.finishRenewal(KeyRoot)
+	t.finishKeyRotation(KeyRoot)
 	return done()
 }
 
-// unused says whether a generation of a vault's key is old and wraps nothing, so that RootKeyRotate may
+// isUnusedKey says whether a generation of a vault's key is old and wraps nothing, so that RootKeyRotate may
 // leave it out.
-func (t *tx) unused(name string) bool {
+func (t *tx) isUnusedKey(name string) bool {
 	key := find[WrappedKey](t, name)
 	_, isVault := vaultOf(key.Purpose)
 	head := find[keyHead](t, ObjKey(key.Purpose))
@@ -149,7 +149,7 @@ func (t *tx) unused(name string) bool {
 // apply skips versions that were destroyed or rewrapped since the proposer looked.
 func (b *KeyRewrap) apply(t *tx) outcome {
 	if !isSegment(b.Vault) || len(b.Items) == 0 || len(b.Items) > MaxRewraps {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	vault := find[Vault](t, ObjVault(b.Vault))
 	purpose := vaultPurpose(b.Vault)
@@ -158,14 +158,14 @@ func (b *KeyRewrap) apply(t *tx) outcome {
 		return superseded(ObjKey(purpose))
 	}
 	if to.Wraps+uint64(len(b.Items)) > MaxWraps {
-		return refuse(CodeKeyExhausted)
+		return reject(CodeKeyExhausted)
 	}
 	moved := make(map[uint32]uint64) // how many, by their old generation
 	seen := make(map[string]bool, len(b.Items))
 	for i := range b.Items {
 		item := &b.Items[i]
 		if !isPath(item.Path) || len(item.WrappedKey) == 0 || item.From >= b.Generation {
-			return refuse(CodeInvalid)
+			return reject(CodeInvalid)
 		}
 		name := objData(b.Vault, item.Path, item.Version)
 		data := find[EncryptedValue](t, name)
@@ -181,9 +181,9 @@ func (b *KeyRewrap) apply(t *tx) outcome {
 	count := uint64(0)
 	for _, from := range slices.Sorted(maps.Keys(moved)) {
 		count += moved[from]
-		t.countLive(purpose, from, func(k *WrappedKey) { k.Live -= min(k.Live, moved[from]) })
+		t.updateKeyCounts(purpose, from, func(k *WrappedKey) { k.Live -= min(k.Live, moved[from]) })
 	}
-	t.countLive(purpose, b.Generation, func(k *WrappedKey) { k.Wraps, k.Live = k.Wraps+count, k.Live+count })
+	t.updateKeyCounts(purpose, b.Generation, func(k *WrappedKey) { k.Wraps, k.Live = k.Wraps+count, k.Live+count })
 	return done()
 }
 
@@ -192,13 +192,13 @@ func (b *KeyRetire) apply(t *tx) outcome {
 	key := find[WrappedKey](t, name)
 	head := find[keyHead](t, ObjKey(b.Purpose))
 	if _, isVault := vaultOf(b.Purpose); !isVault || b.Generation == math.MaxUint32 {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	if key == nil || head == nil {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	if key.Live != 0 || b.Generation >= head.Current {
-		return refuse(CodeConflict)
+		return reject(CodeConflict)
 	}
 	t.del(name)
 	return done()

@@ -10,7 +10,7 @@ import (
 // Data keys are moved only from the generation that they have. A generation is retired only when it
 // wraps nothing. The counts are always right.
 func TestRewrapAndRetire(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	put := func(path string, version, generation uint32) {
 		t.Helper()
 		data := fsmtest.Sealed("ml", path, version)
@@ -74,7 +74,7 @@ func TestRewrapAndRetire(t *testing.T) {
 
 // Asking again for a renewal that is under way changes nothing. The schedule moves on by itself.
 func TestKeyRotations(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	begin := func(b fsm.KeyRotationBegin) fsm.Command {
 		return w.do(&b)
 	}
@@ -119,7 +119,7 @@ func TestKeyRotations(t *testing.T) {
 // A new set of operators' shares comes into force when one more operator than the threshold has
 // confirmed. Then the root key is renewed too.
 func TestOperatorSets(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	set := fsmtest.Operators("deal", 2, "age1a", "age1b", "age1c", "age1d")
 	propose := func(s fsm.OperatorSet) fsm.Command {
 		return w.do(&fsm.OperatorsPropose{Set: s})

@@ -36,8 +36,8 @@ const (
 
 	LeaseTries          = 12 // failed tries to drop a user, until the lease is dead
 	LeasePermanentTries = 3  // the same if the server says that another try won't help
-	leaseFirstPause     = time.Second
-	leaseLongestPause   = 15 * time.Minute
+	minLeaseBackoff     = time.Second
+	maxLeaseBackoff     = 15 * time.Minute
 	maxLeaseError       = 256
 )
 
@@ -47,7 +47,7 @@ type LeaseRole struct {
 	Vault, Name string
 	Revision    [16]byte      // random, and new with each change; leases name the revision that they were made under
 	Target      string        // "postgresql", "mariadb" or "redis"
-	Server      string        // for example "postgresql db.example:5432"; each server has its own queue of revocations
+	Server      string        // for example "postgresql d.example:5432"; each server has its own queue of revocations
 	Config      TargetOptions // of the server
 	AdminVault  string        // the secret with the login that may make users
 	AdminPath   string

@@ -17,13 +17,13 @@ func (r *LeaseRole) wellFormed() bool {
 func (b *LeaseRolePut) apply(t *tx) outcome {
 	role := b.Role
 	if !role.wellFormed() {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	if t.lookup(ObjVault(role.Vault)) == nil || t.lookup(ObjVault(role.AdminVault)) == nil {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	if t.lookup(objLeaseTerms(role.Revision)) != nil {
-		return refuse(CodeExists)
+		return reject(CodeExists)
 	}
 	name := ObjLeaseRole(role.Vault, role.Name)
 	role.Created, role.Changed = t.time, t.index
@@ -47,7 +47,7 @@ func (b *LeaseRoleDelete) apply(t *tx) outcome {
 	name := ObjLeaseRole(b.Vault, b.Name)
 	have := find[LeaseRole](t, name)
 	if have == nil {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	t.del(name)
 	t.dropTerms(have.Revision)
@@ -59,28 +59,28 @@ func (b *LeaseCreate) apply(t *tx) outcome {
 	l := b.Lease
 	if l.ID == [16]byte{} || !isSegment(l.Vault) || !isSegment(l.Role) || !isPath(l.Username) || !isIdentity(l.Principal) ||
 		l.Principal != t.cmd.Principal || l.Pipeline != "" && !isPath(l.Pipeline) || l.Login != "" && !isPath(l.Login) || l.MaxExpires < l.Expires {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	if l.Expires <= t.time {
-		return refuse(CodeExpired)
+		return reject(CodeExpired)
 	}
 	if code := t.enabled(l.Principal); code != CodeOK {
-		return refuse(code)
+		return reject(code)
 	}
 	name := ObjLeaseRole(l.Vault, l.Role)
 	role := find[LeaseRole](t, name)
 	terms := find[leaseTerms](t, objLeaseTerms(l.Revision))
 	switch {
 	case role == nil:
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	case role.Revision != l.Revision || terms == nil:
 		return superseded(name)
 	case terms.Leases >= role.Limit:
-		return refuse(CodeLimit)
+		return reject(CodeLimit)
 	case l.Server != role.Server:
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	case t.lookup(ObjLease(l.ID)) != nil:
-		return refuse(CodeExists)
+		return reject(CodeExists)
 	}
 	out := done()
 	if t.firstAttempt != nil {
@@ -110,13 +110,13 @@ func (b *LeaseActivate) apply(t *tx) outcome {
 	have := find[Lease](t, ObjLease(b.ID))
 	switch {
 	case have == nil:
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	case have.Principal != t.cmd.Principal:
-		return refuse(CodeDenied)
-	case have.State != LeaseCreating || t.marked(have):
-		return refuse(CodeConflict)
+		return reject(CodeDenied)
+	case have.State != LeaseCreating || t.isMarkedRevoked(have):
+		return reject(CodeConflict)
 	case have.Deadline <= t.time || have.Expires <= t.time:
-		return refuse(CodeExpired)
+		return reject(CodeExpired)
 	}
 	next := *have
 	next.State, next.Confirmed = LeaseActive, true
@@ -127,15 +127,15 @@ func (b *LeaseRenew) apply(t *tx) outcome {
 	have := find[Lease](t, ObjLease(b.ID))
 	switch {
 	case have == nil:
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	case have.Principal != t.cmd.Principal:
-		return refuse(CodeDenied)
-	case have.State != LeaseActive || t.marked(have):
-		return refuse(CodeConflict)
+		return reject(CodeDenied)
+	case have.State != LeaseActive || t.isMarkedRevoked(have):
+		return reject(CodeConflict)
 	case have.Expires <= t.time || b.Expires <= t.time:
-		return refuse(CodeExpired)
+		return reject(CodeExpired)
 	case b.Expires > have.MaxExpires:
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	next := *have
 	next.Expires, next.MAC = b.Expires, b.MAC
@@ -148,7 +148,7 @@ func (t *tx) changeLease(have, next *Lease) outcome {
 	next.Changed = t.index
 	t.put(ObjLease(next.ID), next)
 	t.setDue(next)
-	t.holdLease(next)
+	t.retainTokenForLease(next)
 	out := done()
 	out.note = leaseNote(next)
 	return out

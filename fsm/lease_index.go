@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/hizo/hizo/fsm/internal/db"
 )
 
 // ObjLeaseRole returns the key "leaserole/VAULT/NAME" of a lease role.
@@ -29,18 +31,18 @@ func ParseLease(text string) (id [16]byte, err error) {
 }
 
 const (
-	prefixLease      = "lease/"
-	prefixLeaseTerms = "leaseterms/"
-	prefixLeaseDue   = "leasedue/"
-	prefixLeaseQueue = "leasequeue/"
-	prefixLeaseDead  = "leasedead/"
-	prefixLeaseOf    = "leaseof/"
-	prefixLeaseMark  = "leasemark/"
+	prefixLease            = "lease/"
+	prefixLeaseTerms       = "leaseterms/"
+	prefixLeaseDue         = "leasedue/"
+	prefixLeaseQueue       = "leasequeue/"
+	prefixLeaseIrrevocable = "leasedead/"
+	prefixLeaseOf          = "leaseof/"
+	prefixLeaseMark        = "leasemark/"
 )
 
 func objLeaseHash(id []byte) string          { return prefixLease + hex.EncodeToString(id) }
 func objLeaseTerms(revision [16]byte) string { return prefixLeaseTerms + LeaseText(revision) }
-func objLeaseDead(id [16]byte) string        { return prefixLeaseDead + string(id[:]) }
+func objLeaseIrrevocable(id [16]byte) string { return prefixLeaseIrrevocable + string(id[:]) }
 func leasesOf(scope string) string           { return prefixLeaseOf + scope + "\x00" }
 func leaseQueueOf(server string) string      { return prefixLeaseQueue + server + "\x00" }
 
@@ -89,7 +91,7 @@ func (s *Store) Leases(of, name, place string, limit int) (leases []Lease, next 
 
 // IrrevocableLeases lists at most limit irrevocable leases. It pages like Leases.
 func (s *Store) IrrevocableLeases(place string, limit int) (leases []Lease, next string) {
-	return s.pageLeases(prefixLeaseDead, place, limit, func(string) bool { return true })
+	return s.pageLeases(prefixLeaseIrrevocable, place, limit, func(string) bool { return true })
 }
 
 // LeaseQueue lists at most limit leases whose users are to be dropped at a server until a time, the
@@ -112,15 +114,15 @@ func (s *Store) pageLeases(prefix, place string, limit int, want func(key string
 		}
 		from = prefix + string(end) + "\x00"
 	}
-	db := s.acquire()
-	if db == nil {
+	d := s.acquire()
+	if d == nil {
 		return nil, ""
 	}
-	defer db.release()
+	defer d.Release()
 	// The snapshot shows the index and the leases as of one moment, although Apply goes on.
-	snap := pebbleOf(db).NewSnapshot()
+	snap := db.Pebble(d).NewSnapshot()
 	defer snap.Close()
-	it, err := snap.NewIter(&pebble.IterOptions{LowerBound: []byte(from), UpperBound: after(prefix)})
+	it, err := snap.NewIter(&pebble.IterOptions{LowerBound: []byte(from), UpperBound: prefixEnd(prefix)})
 	if err != nil {
 		s.fatal(err)
 	}
@@ -195,7 +197,7 @@ type LeaseCounts struct {
 
 // LeaseCounts counts the leases. It reads keys only: 100,000 leases take some ten milliseconds.
 func (s *Store) LeaseCounts() LeaseCounts {
-	c := LeaseCounts{Revoking: s.count(prefixLeaseQueue), Irrevocable: s.count(prefixLeaseDead)}
+	c := LeaseCounts{Revoking: s.count(prefixLeaseQueue), Irrevocable: s.count(prefixLeaseIrrevocable)}
 	c.Held = max(0, s.count(prefixLease)-c.Revoking-c.Irrevocable)
 	return c
 }

@@ -115,7 +115,7 @@ func (t *tx) forgetLease(l *Lease) {
 	case LeaseRevoking:
 		t.del(objLeaseQueue(l.Server, l.NextTry, l.ID))
 	case LeaseIrrevocable:
-		t.del(objLeaseDead(l.ID))
+		t.del(objLeaseIrrevocable(l.ID))
 	}
 	t.del(ObjLease(l.ID))
 	for _, scope := range l.scopes() {
@@ -137,7 +137,7 @@ func (b *LeaseRevoke) apply(t *tx) outcome {
 	case b.ID != [16]byte{} && b.Of == "" && b.Name == "" && b.Version == 0:
 		have := find[Lease](t, ObjLease(b.ID))
 		if have == nil {
-			return refuse(CodeNotFound)
+			return reject(CodeNotFound)
 		}
 		out := done()
 		out.note = leaseNote(have)
@@ -147,24 +147,24 @@ func (b *LeaseRevoke) apply(t *tx) outcome {
 		t.beginRevocation(*have)
 		return out
 	case b.ID != [16]byte{} || !isPath(b.Name) || b.Version != 0 && b.Of != LeasesOfAdmin:
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	switch b.Of {
 	case LeasesOfRole, LeasesOfPipeline, LeasesOfLogin, LeasesOfClaim:
 		t.revokeLeases(b.Of, b.Name)
 	case LeasesOfPrincipal:
 		if !isIdentity(b.Name) {
-			return refuse(CodeInvalid)
+			return reject(CodeInvalid)
 		}
 		t.revokeLeases(b.Of, b.Name)
 	case LeasesOfAdmin:
 		vault, path, ok := strings.Cut(b.Name, "/")
 		if !ok {
-			return refuse(CodeInvalid)
+			return reject(CodeInvalid)
 		}
 		t.revokeLeasesOfAdmin(vault, path, b.Version)
 	default:
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	return done()
 }
@@ -233,8 +233,8 @@ func (m *leaseMark) covers(f finder, l *Lease) bool {
 	return terms != nil && terms.Role.AdminVault == m.Vault && terms.Role.AdminPath == m.Path && l.AdminVersion <= m.Version
 }
 
-// marked says whether any mark revokes a lease.
-func (t *tx) marked(l *Lease) bool {
+// isMarkedRevoked says whether any mark revokes a lease.
+func (t *tx) isMarkedRevoked(l *Lease) bool {
 	scopes := l.scopes()
 	names := make([]string, 0, len(scopes)+1)
 	for _, scope := range scopes {
@@ -266,7 +266,7 @@ func (b *LeaseSweep) apply(t *tx) outcome {
 	}
 	for _, name := range marks {
 		if left > 0 {
-			left = t.followMark(name, left)
+			left = t.sweepMark(name, left)
 		}
 	}
 	left, more := t.sweepLeases(left)
@@ -275,9 +275,9 @@ func (b *LeaseSweep) apply(t *tx) outcome {
 	return out
 }
 
-// followMark revokes up to left leases of a mark. It returns how many leases may still be looked
+// sweepMark revokes up to left leases of a mark. It returns how many leases may still be looked
 // at.
-func (t *tx) followMark(name string, left int) int {
+func (t *tx) sweepMark(name string, left int) int {
 	m := *find[leaseMark](t, name)
 	root := leasesOf(m.Scope)
 	from := ""
@@ -321,7 +321,7 @@ func (t *tx) sweepLeases(left int) (rest int, more bool) {
 		return 0, true
 	}
 	var keys []string
-	floor := string(after(prefixLeaseDue))
+	floor := string(prefixEnd(prefixLeaseDue))
 	for key := range t.names(prefixLeaseDue, t.s.sweeps.lease) {
 		if due := leaseDueAt(key) <= t.time; !due || len(keys) == left {
 			floor, more = key, due
@@ -345,7 +345,7 @@ func leaseDueAt(key string) int64 {
 
 func (b *LeaseOutcomes) apply(t *tx) outcome {
 	if len(b.Outcomes) == 0 || len(b.Outcomes) > MaxLeaseBatch {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	for i := range b.Outcomes {
 		o := &b.Outcomes[i]
@@ -353,13 +353,13 @@ func (b *LeaseOutcomes) apply(t *tx) outcome {
 		if have == nil || have.State != LeaseRevoking || have.Changed != o.Changed {
 			continue // another leader was faster
 		}
-		t.leaseOutcome(*have, o)
+		t.recordLeaseOutcome(*have, o)
 		t.accept()
 	}
 	return done()
 }
 
-func (t *tx) leaseOutcome(l Lease, o *LeaseOutcome) {
+func (t *tx) recordLeaseOutcome(l Lease, o *LeaseOutcome) {
 	second := l.Deadline + millis(LeaseSecondDropDelay) // time of the second drop
 	if o.Dropped && (l.Confirmed || t.time >= second || l.Drops > 0) {
 		t.forgetLease(&l)
@@ -375,25 +375,25 @@ func (t *tx) leaseOutcome(l Lease, o *LeaseOutcome) {
 	} else {
 		l.Tries++
 		l.LastError = strings.ToValidUTF8(o.Error[:min(len(o.Error), maxLeaseError)], "")
-		l.NextTry = t.time + millis(leasePause(l.Tries))
+		l.NextTry = t.time + millis(leaseBackoff(l.Tries))
 	}
 	if l.Tries >= LeaseTries || o.Permanent && l.Tries >= LeasePermanentTries {
 		l.State, l.NextTry = LeaseIrrevocable, 0
-		t.put(objLeaseDead(l.ID), &marker{})
+		t.put(objLeaseIrrevocable(l.ID), &marker{})
 	} else {
 		t.put(objLeaseQueue(l.Server, l.NextTry, l.ID), &marker{})
 	}
 	t.put(ObjLease(l.ID), &l)
 }
 
-// leasePause is the time until the next try. It doubles with every try, up to leaseLongestPause.
-func leasePause(tries uint32) time.Duration {
-	return min(leaseFirstPause<<min(tries-1, 20), leaseLongestPause)
+// leaseBackoff is the time until the next try. It doubles with every try, up to leaseLongestPause.
+func leaseBackoff(tries uint32) time.Duration {
+	return min(minLeaseBackoff<<min(tries-1, 20), maxLeaseBackoff)
 }
 
 func (b *LeaseRetry) apply(t *tx) outcome {
-	return t.deadLeases(b.IDs, func(l Lease) {
-		t.del(objLeaseDead(l.ID))
+	return t.updateIrrevocableLeases(b.IDs, func(l Lease) {
+		t.del(objLeaseIrrevocable(l.ID))
 		l.State, l.Tries, l.NextTry, l.Changed = LeaseRevoking, 0, t.time, t.index
 		t.put(objLeaseQueue(l.Server, l.NextTry, l.ID), &marker{})
 		t.put(ObjLease(l.ID), &l)
@@ -401,18 +401,18 @@ func (b *LeaseRetry) apply(t *tx) outcome {
 }
 
 func (b *LeaseForget) apply(t *tx) outcome {
-	return t.deadLeases(b.IDs, func(l Lease) { t.forgetLease(&l) })
+	return t.updateIrrevocableLeases(b.IDs, func(l Lease) { t.forgetLease(&l) })
 }
 
-// deadLeases changes all dead leases that are named, or none if one of them is not dead.
-func (t *tx) deadLeases(ids [][16]byte, change func(Lease)) outcome {
+// updateIrrevocableLeases changes all dead leases that are named, or none if one of them is not dead.
+func (t *tx) updateIrrevocableLeases(ids [][16]byte, change func(Lease)) outcome {
 	if len(ids) == 0 || len(ids) > MaxLeaseBatch {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	for i, id := range ids {
 		have := find[Lease](t, ObjLease(id))
 		if have == nil || have.State != LeaseIrrevocable || slices.Contains(ids[:i], id) {
-			return refuse(CodeNotFound)
+			return reject(CodeNotFound)
 		}
 	}
 	for _, id := range ids {

@@ -9,16 +9,16 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// leaseWorld has the role ml/db on the server db1 and the workload train.
-func leaseWorld(t *testing.T) *world {
+// leaseFixture has the role ml/db on the server db1 and the workload train.
+func leaseFixture(t *testing.T) *fixture {
 	t.Helper()
-	w := newWorld(t)
+	w := newFixture(t)
 	w.ok(w.LeaseRole("ml", "db", "rev1", "db1"),
 		w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "train"}}))
 	return w
 }
 
-func (w *world) newLease(id string) fsm.Lease {
+func (w *fixture) newLease(id string) fsm.Lease {
 	w.t.Helper()
 	role, ok := w.s.LeaseRole("ml", "db")
 	if !ok {
@@ -28,7 +28,7 @@ func (w *world) newLease(id string) fsm.Lease {
 }
 
 // active opens a lease and activates it.
-func (w *world) active(id string) fsm.Lease {
+func (w *fixture) active(id string) fsm.Lease {
 	w.t.Helper()
 	l := w.newLease(id)
 	w.ok(w.Lease(l))
@@ -36,7 +36,7 @@ func (w *world) active(id string) fsm.Lease {
 	return w.lease(id)
 }
 
-func (w *world) lease(id string) fsm.Lease {
+func (w *fixture) lease(id string) fsm.Lease {
 	w.t.Helper()
 	l, ok := w.s.Lease(fsmtest.LeaseID(id))
 	if !ok {
@@ -45,14 +45,14 @@ func (w *world) lease(id string) fsm.Lease {
 	return l
 }
 
-func (w *world) gone(id string) {
+func (w *fixture) gone(id string) {
 	w.t.Helper()
 	if l, ok := w.s.Lease(fsmtest.LeaseID(id)); ok {
 		w.t.Errorf("lease %s is there: %+v", id, l)
 	}
 }
 
-func (w *world) state(id string, want fsm.LeaseState) fsm.Lease {
+func (w *fixture) state(id string, want fsm.LeaseState) fsm.Lease {
 	w.t.Helper()
 	l := w.lease(id)
 	if l.State != want {
@@ -62,7 +62,7 @@ func (w *world) state(id string, want fsm.LeaseState) fsm.Lease {
 }
 
 // sweep repeats LeaseSweep until it finds nothing to do.
-func (w *world) sweep() {
+func (w *fixture) sweep() {
 	w.t.Helper()
 	for {
 		r := w.apply(w.Sweep(fsm.MaxLeaseBatch))[0]
@@ -83,16 +83,16 @@ func failed(l fsm.Lease, permanent bool) fsm.LeaseOutcome {
 	return fsm.LeaseOutcome{ID: l.ID, Changed: l.Changed, Error: "cannot connect", Permanent: permanent}
 }
 
-func (w *world) revoke(of, name string) fsm.Command {
+func (w *fixture) revoke(of, name string) fsm.Command {
 	return w.do(&fsm.LeaseRevoke{Of: of, Name: name})
 }
 
-func (w *world) renew(id string, expires int64) fsm.Command {
+func (w *fixture) renew(id string, expires int64) fsm.Command {
 	return w.Command("workload/train", "lease", "ml/db", &fsm.LeaseRenew{ID: fsmtest.LeaseID(id), Expires: expires, MAC: []byte("new")})
 }
 
 func TestLeaseLives(t *testing.T) {
-	w := leaseWorld(t)
+	w := leaseFixture(t)
 	l := w.newLease("a")
 	r := w.want(fsm.CodeOK, w.Lease(l))
 	if leaf := w.leaf(r.Audit); !strings.Contains(leaf.Detail, fsm.LeaseText(l.ID)) || !strings.Contains(leaf.Detail, "user hizo_a") {
@@ -126,7 +126,7 @@ func TestLeaseLives(t *testing.T) {
 // If the leader stops between two records, the lease ends by itself. A user that may be made late
 // is dropped again.
 func TestLeaseThatWasNeverReleased(t *testing.T) {
-	w := leaseWorld(t)
+	w := leaseFixture(t)
 	l := w.newLease("a")
 	w.ok(w.Lease(l))
 	w.later(61_000)
@@ -147,7 +147,7 @@ func TestLeaseThatWasNeverReleased(t *testing.T) {
 
 // A retry gets another lease, and the first one ends.
 func TestLeaseRetried(t *testing.T) {
-	w := leaseWorld(t)
+	w := leaseFixture(t)
 	c := w.Lease(w.newLease("first"))
 	w.ok(c)
 	w.ok(w.Activate(w.lease("first")))
@@ -168,7 +168,7 @@ func TestLeaseRetried(t *testing.T) {
 }
 
 func TestLeaseRefused(t *testing.T) {
-	w := leaseWorld(t)
+	w := leaseFixture(t)
 	w.ok(w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "off"}}), w.disable("workload/off", true))
 	change := func(f func(*fsm.Lease)) fsm.Command {
 		l := w.newLease("x")
@@ -215,7 +215,7 @@ func TestLeaseRefused(t *testing.T) {
 // A role can be changed and deleted while it has leases. They keep the terms that they were made
 // under.
 func TestLeaseRolesChangeUnderLeases(t *testing.T) {
-	w := leaseWorld(t)
+	w := leaseFixture(t)
 	old := w.active("old")
 	w.ok(w.LeaseRole("ml", "db", "rev2", "db2"))
 	w.active("new")
@@ -240,22 +240,22 @@ func TestLeaseRolesChangeUnderLeases(t *testing.T) {
 func TestLeasesRevokedTogether(t *testing.T) {
 	for _, c := range []struct {
 		name   string
-		revoke func(*world) fsm.Command
+		revoke func(*fixture) fsm.Command
 		spared string
 	}{
-		{"role", func(w *world) fsm.Command { return w.revoke(fsm.LeasesOfRole, "ml/db") }, "other-role"},
-		{"principal", func(w *world) fsm.Command { return w.revoke(fsm.LeasesOfPrincipal, "workload/train") }, "other-principal"},
-		{"pipeline", func(w *world) fsm.Command { return w.revoke(fsm.LeasesOfPipeline, "ml/nightly") }, "no-pipeline"},
-		{"admin", func(w *world) fsm.Command {
+		{"role", func(w *fixture) fsm.Command { return w.revoke(fsm.LeasesOfRole, "ml/db") }, "other-role"},
+		{"principal", func(w *fixture) fsm.Command { return w.revoke(fsm.LeasesOfPrincipal, "workload/train") }, "other-principal"},
+		{"pipeline", func(w *fixture) fsm.Command { return w.revoke(fsm.LeasesOfPipeline, "ml/nightly") }, "no-pipeline"},
+		{"admin", func(w *fixture) fsm.Command {
 			return w.do(&fsm.LeaseRevoke{Of: fsm.LeasesOfAdmin, Name: "ml/admin", Version: 1})
 		}, "newer-admin"},
-		{"disabled", func(w *world) fsm.Command { return w.disable("workload/train", true) }, "other-principal"},
-		{"tokens", func(w *world) fsm.Command {
+		{"disabled", func(w *fixture) fsm.Command { return w.disable("workload/train", true) }, "other-principal"},
+		{"tokens", func(w *fixture) fsm.Command {
 			return w.do(&fsm.TokenRevoke{Principal: "workload/train", Credentials: true})
 		}, "other-principal"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			w := leaseWorld(t)
+			w := leaseFixture(t)
 			w.ok(w.LeaseRole("ml", "cache", "rev-cache", "db3"),
 				w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "serve"}}))
 			const n = 300
@@ -312,7 +312,7 @@ func TestLeasesRevokedTogether(t *testing.T) {
 // If a user can't be dropped, the leader tries again after growing pauses. Then the lease is dead.
 // Outcomes of other leases don't affect it.
 func TestLeaseDeadLetters(t *testing.T) {
-	w := leaseWorld(t)
+	w := leaseFixture(t)
 	w.active("a")
 	w.active("b")
 	w.ok(w.revoke(fsm.LeasesOfRole, "ml/db"))
@@ -355,7 +355,7 @@ func TestLeaseDeadLetters(t *testing.T) {
 }
 
 func TestLeasesRevokedOneByOne(t *testing.T) {
-	w := leaseWorld(t)
+	w := leaseFixture(t)
 	l := w.active("a")
 	before, _, _ := w.s.Events(w.s.EventsEnd(), 10)
 	w.want(fsm.CodeNotFound, w.do(&fsm.LeaseRevoke{ID: fsmtest.LeaseID("none")}))
@@ -374,7 +374,7 @@ func TestLeasesRevokedOneByOne(t *testing.T) {
 // More leases than one sweep handles expire together. Each sweep goes on where the last one
 // stopped, and none is forgotten.
 func TestLeasesExpireTogether(t *testing.T) {
-	w := leaseWorld(t)
+	w := leaseFixture(t)
 	const n = 3*fsm.MaxLeaseBatch + 7
 	for i := range n {
 		w.active(fmt.Sprint(i))

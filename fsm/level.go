@@ -52,7 +52,7 @@ func (s *Store) Level() uint32 {
 }
 
 // HighestLevel is the highest level that this node's build knows.
-func (s *Store) HighestLevel() uint32 { return s.highest }
+func (s *Store) HighestLevel() uint32 { return s.highestLevel }
 
 // level is the level by whose rules this record is decided.
 func (t *tx) level() uint32 {
@@ -67,25 +67,25 @@ func (t *tx) level() uint32 {
 // go on from there.
 func (b *LevelRaise) apply(t *tx) outcome {
 	if have := find[level](t, ObjLevel); b.Level == 0 || have != nil && b.Level <= have.Level {
-		return refuse(CodeExists)
+		return reject(CodeExists)
 	}
 	for _, m := range all[Member](t, ObjMember("")) {
-		if !m.knows(b.Level) {
-			return refuse(CodeLevel)
+		if !m.supportsLevel(b.Level) {
+			return reject(CodeLevel)
 		}
 	}
-	if b.Level > t.s.highest {
-		t.s.fatal(&LevelError{Cluster: b.Level, Build: t.s.highest})
+	if b.Level > t.s.highestLevel {
+		t.s.fatal(&LevelError{Cluster: b.Level, Build: t.s.highestLevel})
 	}
 	t.put(ObjLevel, &level{Level: b.Level, Changed: t.index})
 	return done()
 }
 
-func (m *Member) knows(level uint32) bool { return max(m.Level, 1) >= level }
+func (m *Member) supportsLevel(level uint32) bool { return max(m.Level, 1) >= level }
 
 // checkLevel refuses a database of a higher level, before anything else of it is read.
-func checkLevel(s *Store, db *pebble.DB) error {
-	data, closer, err := db.Get([]byte(ObjLevel))
+func checkLevel(s *Store, d *pebble.DB) error {
+	data, closer, err := d.Get([]byte(ObjLevel))
 	if errors.Is(err, pebble.ErrNotFound) {
 		return nil
 	}
@@ -96,8 +96,8 @@ func checkLevel(s *Store, db *pebble.DB) error {
 	if err := errors.Join(err, closer.Close()); err != nil {
 		return fmt.Errorf("read the cluster's level: %w", err)
 	}
-	if have := o.(*level).Level; have > s.highest {
-		return &LevelError{Cluster: have, Build: s.highest}
+	if have := o.(*level).Level; have > s.highestLevel {
+		return &LevelError{Cluster: have, Build: s.highestLevel}
 	}
 	return nil
 }

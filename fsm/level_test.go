@@ -11,6 +11,7 @@ import (
 
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/fsm/fsmtest"
+	"github.com/hizo/hizo/fsm/snapshot"
 )
 
 // build opens a store as a build does that knows levels up to highest. If it stops, *stopped has
@@ -144,7 +145,7 @@ func TestOlderBuildStops(t *testing.T) {
 		t.Errorf("the older build stopped at %d, level %d, and not before the raise", got, older.Level())
 	}
 
-	snaps, err := fsm.NewSnapshots(newer, fsm.SnapshotOptions{Dir: "snapshots", FS: disk})
+	snaps, err := newer.OpenSnapshots(snapshot.Options{Dir: "snapshots", FS: disk})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -215,15 +216,15 @@ func wantLevelError(t *testing.T, what string, err error) {
 }
 
 // snapshotOf takes a snapshot and returns a function that reads it as a stream.
-func snapshotOf(t *testing.T, s *fsm.Store, snaps *fsm.Snapshots) func() io.Reader {
+func snapshotOf(t *testing.T, s *fsm.Store, snaps *snapshot.Store) func() io.Reader {
 	t.Helper()
-	point, err := s.Snapshot()
+	fsmSnapshot, err := s.Snapshot()
 	if err != nil {
 		t.Fatal(err)
 	}
 	k, err := snaps.Create(1, s.Position().Index, s.Position().Term, raft.Configuration{}, 1, nil)
 	if err == nil {
-		err = errors.Join(point.Persist(k), k.Close())
+		err = errors.Join(fsmSnapshot.Persist(k), k.Close())
 	}
 	if err != nil {
 		t.Fatal(err)

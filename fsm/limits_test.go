@@ -56,27 +56,3 @@ func TestExhaustion(t *testing.T) {
 		t.Errorf("the version after the last came to %d", code)
 	}
 }
-
-// The cache stays within its limit, and objects that left it are read again.
-func TestCacheIsBounded(t *testing.T) {
-	c := newCache(10_000)
-	for i := range 1000 {
-		c.put(string(rune('a'+i%26))+string(be64(uint64(i))), &Policy{Text: "text"}, 100)
-		if c.used > c.limit {
-			t.Fatalf("%d bytes of %d", c.used, c.limit)
-		}
-	}
-	if n := len(c.byName); n == 0 || n > 50 {
-		t.Errorf("%d objects are kept", n)
-	}
-	c.put("x", &Policy{Name: "1"}, 100)
-	for i := range 15 {
-		c.put(string(be64(uint64(i))), nil, 0)
-		if o, known := c.get("x"); !known || o.(*Policy).Name != "1" {
-			t.Fatal("what is used all the time left first")
-		}
-	}
-	if o, known := c.get(string(be64(14))); !known || o != nil {
-		t.Error("absence is not remembered")
-	}
-}

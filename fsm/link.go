@@ -66,10 +66,10 @@ func (s *Store) Link(hash []byte) (Link, bool) { return read[Link](s, ObjLink(ha
 func (s *Store) LinkValid(l Link, user string) bool {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return l.stands(s, user)
+	return l.validFor(s, user)
 }
 
-func (l Link) stands(f finder, user string) bool {
+func (l Link) validFor(f finder, user string) bool {
 	name := ObjUser(user)
 	return (l.User == user || l.User == "") && enabled(f, name) == CodeOK && revocationsOf(f, name).Credentials == l.Revocations
 }
@@ -78,14 +78,14 @@ func (b *Link) apply(t *tx) outcome {
 	l, name := *b, ObjLink(b.Hash)
 	switch {
 	case !isHash(l.Hash) || l.Uses == 0 || l.User != "" && !isSegment(l.User):
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	case l.Expires <= t.time:
-		return refuse(CodeExpired)
+		return reject(CodeExpired)
 	case t.lookup(name) != nil:
-		return refuse(CodeExists)
+		return reject(CodeExists)
 	}
 	if code := t.enabled(ObjUser(l.User)); l.User != "" && code != CodeOK {
-		return refuse(code)
+		return reject(code)
 	}
 	l.Spent, l.Revocations, l.Changed = 0, revocationsOf(t, ObjUser(l.User)).Credentials, t.index
 	t.put(name, &l)
@@ -102,19 +102,19 @@ func (b *LinkApprove) apply(t *tx) outcome {
 
 func (b *LinkLogin) apply(t *tx) outcome {
 	if b.Token.Principal != ObjUser(b.User) {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	if code := t.spendLink(b.Hash, b.User, LinkSession); code != CodeOK {
-		return refuse(code)
+		return reject(code)
 	}
-	return refuse(t.putToken(b.Token))
+	return reject(t.putToken(b.Token))
 }
 
 // spendLink spends one use of a link for a user.
 func (t *tx) spendLink(hash []byte, user string, use LinkUse) Code {
 	have := find[Link](t, ObjLink(hash))
 	switch {
-	case have == nil || !isSegment(user) || !have.stands(t, user):
+	case have == nil || !isSegment(user) || !have.validFor(t, user):
 		return CodeNotFound
 	case have.Remaining()&use == 0:
 		return CodeUsed

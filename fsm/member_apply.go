@@ -9,18 +9,18 @@ import (
 func (b *JoinTokenPut) apply(t *tx) outcome {
 	j := b.JoinToken
 	if !isHash(j.Hash) || !isSegment(j.Node) || len(j.Fingerprint) != sha256.Size || j.Used {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	if j.Expires <= t.time {
-		return refuse(CodeExpired)
+		return reject(CodeExpired)
 	}
 	name := ObjJoinToken(j.Hash)
 	if t.lookup(name) != nil {
-		return refuse(CodeExists)
+		return reject(CodeExists)
 	}
 	j.Changed = t.index
 	t.put(name, &j)
-	t.madeNow(name, t.index)
+	t.recordCreation(name, t.index)
 	t.setExpiry(j.Expires+millis(OneTimeRetention), name)
 	return done()
 }
@@ -30,15 +30,15 @@ func (b *JoinTokenPut) apply(t *tx) outcome {
 func (b *MemberJoin) apply(t *tx) outcome {
 	m := b.Member
 	if !isSegment(m.ID) || len(m.Key) == 0 || m.Approved || m.Quarantined {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	token := find[JoinToken](t, ObjJoinToken(b.Token))
 	if token == nil {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	fingerprint := sha256.Sum256(m.Key)
 	if token.Node != m.ID || !bytes.Equal(token.Fingerprint, fingerprint[:]) || token.NonVoter != m.NonVoter {
-		return refuse(CodeDenied)
+		return reject(CodeDenied)
 	}
 	have := find[Member](t, ObjMember(m.ID))
 	if token.Used {
@@ -47,20 +47,20 @@ func (b *MemberJoin) apply(t *tx) outcome {
 			out.Duplicate = true
 			return out
 		}
-		return refuse(CodeUsed)
+		return reject(CodeUsed)
 	}
 	if token.Expires <= t.time {
-		return refuse(CodeExpired)
+		return reject(CodeExpired)
 	}
 	if t.cluster().RequireHardware && m.SealKind == SealSoftware {
-		return refuse(CodeDenied)
+		return reject(CodeDenied)
 	}
-	if !m.knows(t.level()) {
-		return refuse(CodeLevel)
+	if !m.supportsLevel(t.level()) {
+		return reject(CodeLevel)
 	}
 	sameKey := func(other *Member) bool { return bytes.Equal(other.Key, m.Key) }
 	if have != nil || slices.ContainsFunc(all[Member](t, ObjMember("")), sameKey) {
-		return refuse(CodeExists)
+		return reject(CodeExists)
 	}
 	used := *token
 	used.Used, used.Changed = true, t.index
@@ -77,11 +77,11 @@ func (b *MemberJoin) apply(t *tx) outcome {
 func (t *tx) changeMember(id string, change func(*Member) Code) outcome {
 	have := find[Member](t, ObjMember(id))
 	if have == nil {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	m := *have
 	if code := change(&m); code != CodeOK {
-		return refuse(code)
+		return reject(code)
 	}
 	m.Changed = t.index
 	t.put(ObjMember(id), &m)
@@ -128,10 +128,10 @@ func (b *MemberUpdate) apply(t *tx) outcome {
 func (b *MemberRemove) apply(t *tx) outcome {
 	have := find[Member](t, ObjMember(b.ID))
 	if have == nil {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
-	if !t.otherVoter(b.ID) {
-		return refuse(CodeInvalid) // no voter would be left
+	if !t.hasOtherVoter(b.ID) {
+		return reject(CodeInvalid) // no voter would be left
 	}
 	t.del(ObjMember(b.ID))
 	t.putSigners()
@@ -149,8 +149,8 @@ func (b *Quarantine) apply(t *tx) outcome {
 }
 
 func (b *MemberVote) apply(t *tx) outcome {
-	if !b.Voter && !t.otherVoter(b.ID) {
-		return refuse(CodeInvalid)
+	if !b.Voter && !t.hasOtherVoter(b.ID) {
+		return reject(CodeInvalid)
 	}
 	return t.changeMember(b.ID, func(m *Member) Code {
 		if b.Voter && (!m.Approved || m.Quarantined) {
@@ -161,9 +161,9 @@ func (b *MemberVote) apply(t *tx) outcome {
 	})
 }
 
-// otherVoter says whether another member may vote. After a recovery the surviving node votes, even
+// hasOtherVoter says whether another member may vote. After a recovery the surviving node votes, even
 // if it was a NonVoter before.
-func (t *tx) otherVoter(id string) bool {
+func (t *tx) hasOtherVoter(id string) bool {
 	survivor := ""
 	if r := find[Recovery](t, ObjRecovered); r != nil {
 		survivor = r.Recovered.Node
@@ -176,7 +176,7 @@ func (t *tx) otherVoter(id string) bool {
 func (b *MembershipSet) apply(t *tx) outcome {
 	m := b.Membership
 	if m.Stabilise < 0 || m.CleanUpAfter < 0 {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	m.Changed = t.index
 	t.put(ObjMembership, &m)

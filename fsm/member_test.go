@@ -13,13 +13,13 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-func (w *world) joinToken(node string) fsm.Command {
+func (w *fixture) joinToken(node string) fsm.Command {
 	return w.do(&fsm.JoinTokenPut{JoinToken: fsm.JoinToken{
 		Hash: fsmtest.HashOf("join " + node), Node: node, Fingerprint: fsmtest.Fingerprint(node), Expires: w.Now() + hour,
 	}})
 }
 
-func (w *world) join(node string, change func(*fsm.MemberJoin)) fsm.Command {
+func (w *fixture) join(node string, change func(*fsm.MemberJoin)) fsm.Command {
 	body := fsm.MemberJoin{
 		Token:  fsmtest.HashOf("join " + node),
 		Member: fsm.Member{ID: node, PeerAddr: node + ":1", Key: fsmtest.Key(node), SealKind: "pkcs11", MAC: []byte("m")},
@@ -30,12 +30,12 @@ func (w *world) join(node string, change func(*fsm.MemberJoin)) fsm.Command {
 	return w.Command("node/"+node, "join", node, &body)
 }
 
-func (w *world) approve(node string) fsm.Command {
+func (w *fixture) approve(node string) fsm.Command {
 	return w.do(&fsm.MemberApprove{ID: node, Key: fsmtest.Key(node), MAC: []byte("approved")})
 }
 
 func TestJoin(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.want(fsm.CodeNotFound, w.join("n2", nil))
 	w.ok(w.joinToken("n2"))
 	w.want(fsm.CodeExists, w.joinToken("n2"))
@@ -62,7 +62,7 @@ func TestJoin(t *testing.T) {
 }
 
 func TestHardwareIsDemanded(t *testing.T) {
-	w := emptyWorld(t)
+	w := emptyFixture(t)
 	body := fsm.Genesis{Cluster: fsm.Cluster{ID: [16]byte{9}, RequireHardware: true}, Member: fsm.Member{ID: "n1", Key: fsmtest.Key("n1"), SealKind: fsm.SealSoftware}}
 	w.want(fsm.CodeDenied, w.do(&body))
 	body.Member.SealKind = "pkcs11"
@@ -73,7 +73,7 @@ func TestHardwareIsDemanded(t *testing.T) {
 }
 
 func TestMemberChanges(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.ok(w.joinToken("n2"), w.join("n2", nil))
 	w.want(fsm.CodeDenied, w.do(&fsm.MemberApprove{ID: "n2", Key: fsmtest.Key("other")}))
 	w.want(fsm.CodeOK, w.approve("n2"))
@@ -92,7 +92,7 @@ func TestMemberChanges(t *testing.T) {
 
 // An offline verifier learns who may sign checkpoints from audit records that no proposer can word.
 func TestSignerLeaves(t *testing.T) {
-	w := emptyWorld(t)
+	w := emptyFixture(t)
 	detail := func(node string) string {
 		return "cluster=01020300000000000000000000000000 node=" + node + " key=" + base64.StdEncoding.EncodeToString(fsmtest.Key(node))
 	}
@@ -137,18 +137,18 @@ func TestSignerLeaves(t *testing.T) {
 	w.want(fsm.CodeInvalid, double)
 }
 
-func (w *world) propose(threshold int, root uint32, members ...string) fsm.Command {
+func (w *fixture) propose(threshold int, root uint32, members ...string) fsm.Command {
 	return w.do(&fsm.DealPropose{Deal: fsm.Deal{
 		Members: members, Threshold: threshold, Root: []byte("root"), RootGeneration: root,
 	}})
 }
 
-func (w *world) commitDeal(deal uint64, provers ...string) fsm.Command {
+func (w *fixture) commitDeal(deal uint64, provers ...string) fsm.Command {
 	return w.do(&fsm.DealCommit{Number: deal, Provers: provers})
 }
 
-func threeNodes(t *testing.T) *world {
-	w := newWorld(t)
+func threeNodes(t *testing.T) *fixture {
+	w := newFixture(t)
 	for _, n := range []string{"n2", "n3"} {
 		w.ok(w.joinToken(n), w.join(n, nil), w.approve(n))
 	}
@@ -232,7 +232,7 @@ func TestShareReleases(t *testing.T) {
 }
 
 // lift is an unsealing by operators who decide now.
-func (w *world) lift(node string) fsm.Command {
+func (w *fixture) lift(node string) fsm.Command {
 	c, _ := w.s.Cluster()
 	return w.do(&fsm.Unsealed{Node: node, Method: "operators", Changed: c.Changed})
 }
@@ -354,7 +354,7 @@ func TestRootRotation(t *testing.T) {
 // RootKeyRotate has every key generation in one record. It must fit with the longest names, all provers
 // and new generations.
 func TestKeysFitOneRotation(t *testing.T) {
-	w := emptyWorld(t)
+	w := emptyFixture(t)
 	var b fsm.RootKeyRotate
 	b.Deal, b.RootGeneration, b.RootID, b.OperatorRoot, b.MAC = 1<<63, 1<<31, make([]byte, 8), make([]byte, 2048), make([]byte, 32)
 	for range 255 {
@@ -385,7 +385,7 @@ func TestKeysFitOneRotation(t *testing.T) {
 }
 
 func TestCheckpoints(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	root := func(size uint64) []byte {
 		h, err := w.s.TreeRoot(size)
 		if err != nil {
@@ -429,7 +429,7 @@ func TestCheckpoints(t *testing.T) {
 
 // Checkpoints are read a page at a time. None is missing or repeated where a page ends.
 func TestManyCheckpoints(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	const many = 600
 	var want []uint64
 	for i := range many {
@@ -464,7 +464,7 @@ func TestManyCheckpoints(t *testing.T) {
 // Removals are gaps if no majority of the nodes that signed before is left, whatever else happened
 // in between.
 func TestSignerGaps(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	signed := func() {
 		t.Helper()
 		size := w.s.AuditSize()
@@ -519,7 +519,7 @@ func TestSignerGaps(t *testing.T) {
 // Every record can be proven in a tree of every size, and every tree is the beginning of every
 // later one (RFC 6962 section 2.1).
 func TestAuditProofs(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	for range 40 {
 		w.ok(w.do(nil))
 	}

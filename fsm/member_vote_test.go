@@ -8,12 +8,12 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-func (w *world) vote(node string, voter bool) fsm.Command {
+func (w *fixture) vote(node string, voter bool) fsm.Command {
 	return w.do(&fsm.MemberVote{ID: node, Voter: voter, MAC: []byte("vote")})
 }
 
 func TestVotes(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.ok(w.joinToken("n2"), w.join("n2", nil))
 	w.want(fsm.CodeNotFound, w.vote("n9", true))
 	w.want(fsm.CodeDenied, w.vote("n2", true))   // not approved
@@ -37,7 +37,7 @@ func TestVotes(t *testing.T) {
 
 // The join token decides whether a node votes. The node can't say otherwise.
 func TestNonVoterJoins(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.ok(w.do(&fsm.JoinTokenPut{JoinToken: fsm.JoinToken{
 		Hash: fsmtest.HashOf("join n2"), Node: "n2", Fingerprint: fsmtest.Fingerprint("n2"), Expires: w.Now() + hour, NonVoter: true,
 	}}), w.joinToken("n3"))
@@ -51,7 +51,7 @@ func TestNonVoterJoins(t *testing.T) {
 }
 
 func TestMembershipSettings(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	if _, set := w.s.Membership(); set || w.s.Index(fsm.ObjMembership) != 0 {
 		t.Error("settings before anybody made some")
 	}

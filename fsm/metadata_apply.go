@@ -8,10 +8,10 @@ import (
 
 func (b *MetadataPut) apply(t *tx) outcome {
 	if !isSegment(b.Vault) || !isPath(b.Path) {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	if find[Vault](t, ObjVault(b.Vault)) == nil {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	name := objMetadata(b.Vault, b.Path)
 	next, custom := Metadata{Created: t.time, Updated: t.time}, map[string]string{}
@@ -28,12 +28,12 @@ func (b *MetadataPut) apply(t *tx) outcome {
 	}
 	for _, p := range b.Set {
 		if p.Key == "" || len(p.Key) > MaxMetadataKey || len(p.Value) > MaxMetadataValue {
-			return refuse(CodeLimit)
+			return reject(CodeLimit)
 		}
 		custom[strings.Clone(p.Key)] = strings.Clone(p.Value)
 	}
 	if len(custom) > MaxMetadataKeys {
-		return refuse(CodeLimit)
+		return reject(CodeLimit)
 	}
 	for _, key := range slices.Sorted(maps.Keys(custom)) {
 		next.Custom = append(next.Custom, MetadataPair{key, custom[key]})

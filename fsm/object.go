@@ -3,6 +3,9 @@ package fsm
 import (
 	"strings"
 	"unicode/utf8"
+
+	"github.com/hizo/hizo/fsm/internal/auditlog"
+	"github.com/hizo/hizo/fsm/internal/format"
 )
 
 // object is something stored: a pointer to one of the types in the table below. Never change an
@@ -40,7 +43,7 @@ var stored = map[string]storedKind{
 	"givenup":    {object: &GivenUp{}},                    // HASH of the node's key
 	"deal":       {object: &Deal{}},                       // NUMBER
 	"checkpoint": {object: &Checkpoint{}, uncached: true}, // SIZE
-	"auditmarks": {object: &auditMarks{}},
+	"auditmarks": {object: &auditlog.Marks{}},
 	"signers":    {object: &signerSet{}}, // SIZE of the tree from which on they sign
 
 	"user":        {object: &User{}, readable: true},        // NAME
@@ -131,18 +134,18 @@ func kindOf(name string) storedKind {
 	return stored[kind]
 }
 
-func encodeObject(o object) []byte { return encode(objectFormat, o) }
+func encodeObject(o object) []byte { return format.Encode(objectFormat, o) }
 
 func decodeObject(name string, data []byte) (object, error) {
 	kind := kindOf(name)
 	if kind.object == nil {
 		return nil, &UnknownFormatError{What: "object prefix"}
 	}
-	if err := formatOf("object", data, objectFormat); err != nil {
+	if err := format.Check("object", data, objectFormat); err != nil {
 		return nil, err
 	}
 	o := newLike(kind.object)
-	if err := decode(data[1:], o); err != nil {
+	if err := format.Decode(data[1:], o); err != nil {
 		return nil, err
 	}
 	return o, nil
@@ -157,8 +160,8 @@ type changeMark struct{ Changed uint64 }
 
 func (o *changeMark) changed() uint64 { return o.Changed }
 
-// mark records that an object of a kind has changed. name is that of the kind's mark.
-func (t *tx) mark(name string) {
+// touchMark records that an object of a kind has changed. name is that of the kind's mark.
+func (t *tx) touchMark(name string) {
 	t.notable = true
 	t.put(name, &changeMark{Changed: t.index})
 }
@@ -166,10 +169,10 @@ func (t *tx) mark(name string) {
 // remove deletes an object of a kind that has a mark.
 func (t *tx) remove(name, mark string) outcome {
 	if t.lookup(name) == nil {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	t.del(name)
-	t.mark(mark)
+	t.touchMark(mark)
 	return done()
 }
 

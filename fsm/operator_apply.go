@@ -13,19 +13,19 @@ func (b *OperatorsPropose) apply(t *tx) outcome {
 	n := len(s.Recipients)
 	if n == 0 || n > maxOperators || s.Threshold < 1 || s.Threshold > n || len(s.Files) != n || len(s.Proofs) != n ||
 		len(s.Deal) == 0 || len(s.Key) == 0 || b.Next < 0 {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	for i, r := range s.Recipients {
 		if r == "" || slices.Index(s.Recipients, r) != i || len(s.Files[i]) == 0 || len(s.Proofs[i]) != sha256.Size {
-			return refuse(CodeInvalid)
+			return reject(CodeInvalid)
 		}
 	}
 	if t.lookup(ObjOperatorsNext) != nil {
-		return refuse(CodeConflict)
+		return reject(CodeConflict)
 	}
 	s.Confirmed, s.Proposed, s.Changed = make([]int64, n), t.time, t.index
 	t.put(ObjOperatorsNext, &s)
-	t.changeRenewal(KeyOperatorShares, func(k *KeyRotation) {
+	t.updateKeyRotation(KeyOperatorShares, func(k *KeyRotation) {
 		k.Due = t.time
 		if b.Next != 0 && k.Next != 0 {
 			k.Next = b.Next
@@ -51,7 +51,7 @@ func (b *OperatorsConfirm) apply(t *tx) outcome {
 		t.put(name, &next)
 		return done()
 	}
-	return refuse(CodeNotFound)
+	return reject(CodeNotFound)
 }
 
 // apply also asks for a new root key, because the shares of the old operators open the present one
@@ -59,10 +59,10 @@ func (b *OperatorsConfirm) apply(t *tx) outcome {
 func (b *OperatorsCommit) apply(t *tx) outcome {
 	have := find[OperatorSet](t, ObjOperatorsNext)
 	if have == nil || string(have.Deal) != string(b.Deal) {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	if have.Confirmations() < have.RequiredConfirmations() || len(b.OperatorRoot) == 0 {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	now := *have
 	now.Changed = t.index
@@ -72,9 +72,9 @@ func (b *OperatorsCommit) apply(t *tx) outcome {
 		c.OperatorDeal, c.OperatorKey, c.OperatorRoot, c.MAC = now.Deal, now.Key, b.OperatorRoot, b.MAC
 		c.OperatorRecipients = now.Recipients
 	})
-	t.finishRenewal(KeyOperatorShares)
-	if t.canRenew(KeyRoot) {
-		t.changeRenewal(KeyRoot, func(k *KeyRotation) {
+	t.finishKeyRotation(KeyOperatorShares)
+	if t.canRotateKey(KeyRoot) {
+		t.updateKeyRotation(KeyRoot, func(k *KeyRotation) {
 			if k.Due == 0 {
 				k.Due = t.time
 			}
@@ -86,9 +86,9 @@ func (b *OperatorsCommit) apply(t *tx) outcome {
 func (b *OperatorsAbort) apply(t *tx) outcome {
 	have := find[OperatorSet](t, ObjOperatorsNext)
 	if have == nil || string(have.Deal) != string(b.Deal) {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	t.del(ObjOperatorsNext)
-	t.changeRenewal(KeyOperatorShares, func(k *KeyRotation) { k.Due = 0 })
+	t.updateKeyRotation(KeyOperatorShares, func(k *KeyRotation) { k.Due = 0 })
 	return done()
 }

@@ -54,15 +54,15 @@ func (s *Store) Passkeys(user string) (Passkeys, bool) { return read[Passkeys](s
 func (b *PasskeysSet) apply(t *tx) outcome {
 	next := b.Passkeys
 	if !isSegment(next.User) || len(next.Keys) > MaxPasskeys {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	name := ObjPasskeys(next.User)
 	if len(b.Link) > 0 {
 		if code := t.spendLink(b.Link, next.User, LinkPasskey); code != CodeOK {
-			return refuse(code)
+			return reject(code)
 		}
 	} else if have := find[Passkeys](t, name); have == nil || len(next.Keys) >= len(have.Keys) {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	next.Changed = t.index
 	t.put(name, &next)
@@ -70,8 +70,8 @@ func (b *PasskeysSet) apply(t *tx) outcome {
 }
 
 func (b *PasskeyUse) apply(t *tx) outcome {
-	if !t.remembers() {
-		return refuse(CodeInvalid)
+	if !t.deduplicates() {
+		return reject(CodeInvalid)
 	}
 	return done()
 }

@@ -10,13 +10,20 @@ import (
 )
 
 // Other packages see all fields and methods of the types that they use, also the unexported ones.
-// If one of them mentions a type of Pebble, their builds take longer: see pebbleOf.
+// If one of them mentions a type of Pebble, their builds take longer: see db.Pebble.
 func TestTypesHidePebble(t *testing.T) {
 	files, err := filepath.Glob("*.go")
 	if err != nil {
 		t.Fatal(err)
 	}
-	inside := map[string]bool{"logReader": true} // no other package can reach these types
+	for _, pattern := range []string{"internal/*/*.go", "snapshot/*.go"} {
+		more, err := filepath.Glob(pattern)
+		if err != nil {
+			t.Fatal(err)
+		}
+		files = append(files, more...)
+	}
+	inside := map[string]bool{"Reader": true} // auditlog.Reader is not reachable from outside fsm
 	for _, name := range files {
 		if strings.HasSuffix(name, "_test.go") {
 			continue

@@ -36,19 +36,19 @@ func (p *Pipeline) valid() bool {
 func (b *PipelinePut) apply(t *tx) outcome {
 	p := b.Pipeline
 	if !p.valid() || len(p.Variables) > MaxPipelineVariables {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	name := ObjPipeline(p.Vault, p.Name)
 	have := find[Pipeline](t, name)
 	switch {
 	case b.Create && have != nil:
-		return refuse(CodeExists)
+		return reject(CodeExists)
 	case !b.Create && have == nil, t.lookup(ObjVault(p.Vault)) == nil:
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	if b.Create {
 		if t.count("pipeline/") >= MaxPipelines {
-			return refuse(CodeLimit)
+			return reject(CodeLimit)
 		}
 		have = &Pipeline{Created: t.time}
 	}
@@ -60,14 +60,14 @@ func (b *PipelinePut) apply(t *tx) outcome {
 	}
 	for _, id := range p.Identities {
 		if t.lookup(id) == nil {
-			return refuse(CodeNotFound)
+			return reject(CodeNotFound)
 		}
 		r := find[runner](t, ObjRunner(id))
 		switch {
 		case r == nil:
 			t.put(ObjRunner(id), &runner{Vault: p.Vault, Name: p.Name, Changed: t.index})
 		case r.Vault != p.Vault || r.Name != p.Name:
-			return refuse(CodeExists) // a workload runs one pipeline at most
+			return reject(CodeExists) // a workload runs one pipeline at most
 		}
 	}
 	p.Created, p.Changed = have.Created, t.index
@@ -79,7 +79,7 @@ func (b *PipelinePut) apply(t *tx) outcome {
 func (b *PipelineDelete) apply(t *tx) outcome {
 	have := find[Pipeline](t, ObjPipeline(b.Vault, b.Name))
 	if have == nil {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	for _, id := range have.Identities {
 		t.del(ObjRunner(id))
@@ -107,20 +107,20 @@ func (b *PipelineDelete) apply(t *tx) outcome {
 // again.
 func (b *SealedValueRevocation) apply(t *tx) outcome {
 	if len(b.Digest) != 32 || b.Expires < 0 || b.By == "" {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	if t.lookup(ObjPipeline(b.Vault, b.Pipeline)) == nil {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	name := ObjSealedValueRevocation(b.Vault, b.Pipeline, b.Digest)
 	if t.lookup(name) != nil {
-		return refuse(CodeExists)
+		return reject(CodeExists)
 	}
 	if b.Expires != 0 && b.Expires <= t.time {
-		return refuse(CodeExpired)
+		return reject(CodeExpired)
 	}
 	if len(all[SealedValueRevocation](t, revocationPrefix(b.Vault, b.Pipeline))) >= MaxSealRevocations {
-		return refuse(CodeLimit)
+		return reject(CodeLimit)
 	}
 	r := *b
 	r.Created, r.Changed = t.time, t.index
@@ -135,7 +135,7 @@ func (b *SealedValueRevocation) apply(t *tx) outcome {
 func (b *Injection) apply(t *tx) outcome {
 	n := len(b.Refs) + len(b.SealedValues)
 	if n == 0 || n > MaxRefs || len(t.cmd.Audits) != n {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	codes := make([]Code, n)
 	for i := range codes {

@@ -9,21 +9,21 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-func (w *world) workload(name string) fsm.Command {
+func (w *fixture) workload(name string) fsm.Command {
 	return w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: name}})
 }
 
-func (w *world) pipeline(p fsm.Pipeline, create bool) fsm.Command {
+func (w *fixture) pipeline(p fsm.Pipeline, create bool) fsm.Command {
 	return w.do(&fsm.PipelinePut{Pipeline: p, Create: create})
 }
 
-func (w *world) revokeSeal(pipeline, seal string, expires int64) fsm.Command {
+func (w *fixture) revokeSeal(pipeline, seal string, expires int64) fsm.Command {
 	return w.do(&fsm.SealedValueRevocation{
 		Vault: "ml", Pipeline: pipeline, Digest: fsmtest.HashOf(seal), By: "user/alice", Expires: expires,
 	})
 }
 
-func (w *world) inject(pipeline string, refs []fsm.Ref, seals ...string) fsm.Command {
+func (w *fixture) inject(pipeline string, refs []fsm.Ref, seals ...string) fsm.Command {
 	body := fsm.Injection{Vault: "ml", Pipeline: pipeline, Refs: refs}
 	for _, s := range seals {
 		body.SealedValues = append(body.SealedValues, fsmtest.HashOf(s))
@@ -37,7 +37,7 @@ func (w *world) inject(pipeline string, refs []fsm.Ref, seals ...string) fsm.Com
 }
 
 func TestPipelineOfAnIdentityHasOneAnswer(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	start := w.s.EventsEnd()
 	w.want(fsm.CodeNotFound, w.pipeline(fsmtest.Pipeline("ml", "train", "train"), true)) // no such workload
 	w.ok(w.workload("train"), w.workload("eval"))
@@ -71,7 +71,7 @@ func TestPipelineOfAnIdentityHasOneAnswer(t *testing.T) {
 }
 
 func TestMalformedPipelines(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.ok(w.workload("train"), w.workload("eval"))
 	many := func(n int) (list []fsm.PipelineVariable) {
 		for i := range n {
@@ -111,7 +111,7 @@ func TestMalformedPipelines(t *testing.T) {
 }
 
 func TestRevokedSealsAreNotReleased(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.ok(w.workload("train"), w.pipeline(fsmtest.Pipeline("ml", "train", "train"), true))
 	db := []fsm.Ref{{Vault: "ml", Path: "db"}}
 	if r := w.want(fsm.CodeOK, w.inject("train", db, "a", "b")); len(r.Value.([]fsm.VersionData)) != 1 {
@@ -152,7 +152,7 @@ func TestRevokedSealsAreNotReleased(t *testing.T) {
 }
 
 func TestLargePipeline(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	p := fsmtest.Pipeline("ml", "train")
 	w.ok(w.pipeline(p, true), w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "train"}}))
 	var names []string

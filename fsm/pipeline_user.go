@@ -57,35 +57,35 @@ func isUser(principal string) bool {
 // apply takes users of one pipeline only.
 func (b *PipelineUsersSet) apply(t *tx) outcome {
 	if len(b.Users) == 0 || len(b.Users) > MaxPipelineUsers {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	vault, pipeline := b.Users[0].Vault, b.Users[0].Pipeline
 	if t.lookup(ObjPipeline(vault, pipeline)) == nil {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	for _, u := range b.Users {
 		switch {
 		case u.Vault != vault || u.Pipeline != pipeline || !isUser(u.Principal):
-			return refuse(CodeInvalid)
+			return reject(CodeInvalid)
 		case b.Remove:
 			t.del(u.name())
 			t.revokeLeases(leasesOfPipelineUser, vault+"/"+pipeline+"/"+u.Principal)
 		case t.enabled(u.Principal) != CodeOK:
-			return refuse(t.enabled(u.Principal))
+			return reject(t.enabled(u.Principal))
 		default:
 			u.Changed = t.index
 			t.put(u.name(), &u)
 		}
 	}
 	if len(all[PipelineUser](t, ObjPipelineUser(vault, pipeline, ""))) > MaxPipelineUsers {
-		return refuse(CodeLimit)
+		return reject(CodeLimit)
 	}
 	return done()
 }
 
-// leavePipelines removes all grants of pipelines to a principal. Whoever gets its name later starts
+// removePipelineGrants removes all grants of pipelines to a principal. Whoever gets its name later starts
 // without them.
-func (t *tx) leavePipelines(principal string) {
+func (t *tx) removePipelineGrants(principal string) {
 	for name, o := range t.scan(prefixPipelineUser) {
 		if o.(*PipelineUser).Principal == principal {
 			t.del(name)

@@ -38,12 +38,12 @@ func (s *Store) Policies() []Policy { return list[Policy](s, ObjPolicy("")) }
 
 func (b *PolicyPut) apply(t *tx) outcome {
 	if !isPath(b.Policy.Name) || b.Policy.Text == "" {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	p := b.Policy
 	p.Created, p.Changed = t.time, t.index
 	t.put(ObjPolicy(p.Name), &p)
-	t.mark(ObjPolicies)
+	t.touchMark(ObjPolicies)
 	return done()
 }
 

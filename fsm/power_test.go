@@ -18,7 +18,7 @@ func TestMembershipSurvivesPowerLossWithoutTheLog(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &world{Builder: &fsmtest.Builder{}, t: t, s: s}
+	w := &fixture{Builder: &fsmtest.Builder{}, t: t, s: s}
 	w.ok(w.Genesis(), w.Enrol("alice", "t"))
 	w.ok(w.joinToken("n2"))
 	w.ok(w.join("n2", nil))
@@ -54,7 +54,7 @@ func TestFailedFlushHalts(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		w := &world{Builder: &fsmtest.Builder{}, t: t, s: s}
+		w := &fixture{Builder: &fsmtest.Builder{}, t: t, s: s}
 		w.ok(w.Genesis(), w.Enrol("alice", "t")) // members are flushed at once
 		w.ok(w.Vault("ml"))
 		fs.arm(n, false)

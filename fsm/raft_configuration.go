@@ -7,6 +7,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/hashicorp/raft"
+
+	"github.com/hizo/hizo/fsm/internal/db"
 )
 
 // StoreConfiguration implements raft.ConfigurationStore. It keeps the newest Raft configuration
@@ -32,9 +34,9 @@ func (s *Store) StoreConfiguration(index uint64, configuration raft.Configuratio
 		t.must(batchOf(t).Set([]byte(ObjVoters), encoded, nil))
 	}
 	s.mu.Lock()
-	t.must(pebbleOf(s.db).Apply(batchOf(t), pebble.NoSync))
+	t.must(db.Pebble(s.db).Apply(batchOf(t), pebble.NoSync))
 	if store {
-		s.cache.put(ObjVoters, &next, len(encoded))
+		s.cacheObject(ObjVoters, &next, len(encoded))
 	}
 	s.mu.Unlock()
 	t.must(batchOf(t).Close())
@@ -45,12 +47,12 @@ func (s *Store) StoreConfiguration(index uint64, configuration raft.Configuratio
 // Configuration returns Raft's newest configuration and its index, which is 0 if there is none. It
 // returns ErrMalformed for a truncated value, or an error if the store is closed or unreadable.
 func (s *Store) Configuration() (raft.Configuration, uint64, error) {
-	db := s.acquire()
-	if db == nil {
+	d := s.acquire()
+	if d == nil {
 		return raft.Configuration{}, 0, errClosed
 	}
-	defer db.release()
-	data, closer, err := pebbleOf(db).Get([]byte(localConfiguration))
+	defer d.Release()
+	data, closer, err := db.Pebble(d).Get([]byte(localConfiguration))
 	if errors.Is(err, pebble.ErrNotFound) {
 		return raft.Configuration{}, 0, nil
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/fsm/fsmtest"
+	"github.com/hizo/hizo/fsm/snapshot"
 )
 
 // raftNode is a store with hashicorp/raft, in memory.
@@ -136,8 +137,8 @@ func TestUnderRaft(t *testing.T) {
 // Readers go on while entries apply, snapshots are taken and the state is replaced. Everything that
 // they see is as of one entry. The race detector checks the rest.
 func TestReadersDuringSwap(t *testing.T) {
-	w := newWorld(t)
-	snaps, err := fsm.NewSnapshots(w.s, fsm.SnapshotOptions{Dir: "snapshots"})
+	w := newFixture(t)
+	snaps, err := w.s.OpenSnapshots(snapshot.Options{Dir: "snapshots"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -193,7 +194,7 @@ func TestReadersDuringSwap(t *testing.T) {
 			version++
 			w.ok(w.Put("ml", "db", version))
 		}
-		point, err := w.s.Snapshot()
+		fsmSnapshot, err := w.s.Snapshot()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -202,7 +203,7 @@ func TestReadersDuringSwap(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := point.Persist(k); err != nil {
+		if err := fsmSnapshot.Persist(k); err != nil {
 			t.Fatal(err)
 		}
 		_, stream, err := snaps.Open(k.ID())
@@ -222,7 +223,7 @@ func TestPersistToForeignSink(t *testing.T) {
 	from := newReplica(t)
 	historyOf(from, 20)
 	store := raft.NewInmemSnapshotStore()
-	point, err := from.store.Snapshot()
+	fsmSnapshot, err := from.store.Snapshot()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -230,7 +231,7 @@ func TestPersistToForeignSink(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := point.Persist(k); err != nil {
+	if err := fsmSnapshot.Persist(k); err != nil {
 		t.Fatal(err)
 	}
 	_, stream, err := store.Open(k.ID())

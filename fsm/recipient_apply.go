@@ -11,7 +11,7 @@ import (
 func (b *Delivery) apply(t *tx) outcome {
 	pinned := func(r Ref) bool { return r.Version != 0 }
 	if b.Lifetime < 0 || b.Lifetime > millis(MaxLifetime) || b.Lifetime > 0 && slices.ContainsFunc(b.Injection.Refs, pinned) {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	out := b.Injection.apply(t)
 	if out.Code != CodeOK {
@@ -25,7 +25,7 @@ func (b *Delivery) apply(t *tx) outcome {
 	noted := map[Ref]bool{} // several fields of one version are one release
 	for i, ref := range b.Injection.Refs {
 		// An end date is noted without a rotation too: one may be set before that date.
-		if until == 0 && (b.Consumer && !pinned(ref) || !t.listsRecipients(ref.Vault, ref.Path)) {
+		if until == 0 && (b.Consumer && !pinned(ref) || !t.tracksRecipients(ref.Vault, ref.Path)) {
 			continue
 		}
 		if ref.Version = out.versions[i]; !noted[ref] {
@@ -40,8 +40,8 @@ func (b *Delivery) apply(t *tx) outcome {
 
 func timeText(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }
 
-// listsRecipients says whether releases of a secret are noted that have no end date.
-func (t *tx) listsRecipients(vault, path string) bool {
+// tracksRecipients says whether releases of a secret are noted that have no end date.
+func (t *tx) tracksRecipients(vault, path string) bool {
 	return t.lookup(ObjRotation(vault, path)) != nil
 }
 
@@ -74,9 +74,9 @@ func (t *tx) promoteRecipients(r *Rotation) {
 // keepAsRecipient notes a stale consumer that is about to be forgotten.
 func (t *tx) keepAsRecipient(c *consumer) {
 	for _, u := range c.Uses {
-		if t.listsRecipients(u.Vault, u.Path) {
+		if t.tracksRecipients(u.Vault, u.Path) {
 			r := t.recipients(u.Vault, u.Path)
-			r.addStale(c.of(&u), t.time)
+			r.addStale(c.describeUse(&u), t.time)
 			t.put(objRecipients(u.Vault, u.Path), r)
 		}
 	}
@@ -85,19 +85,19 @@ func (t *tx) keepAsRecipient(c *consumer) {
 // namedRecipients is how many recipients the record of a rotation names.
 const namedRecipients = 3
 
-// recipientsAllow says whether the end dates of the old value have passed. It completes why, the
+// checkRecipients says whether the end dates of the old value have passed. It completes why, the
 // reason that grace and consumers gave, by who may still use that value.
-func (t *tx) recipientsAllow(r *Rotation, why string) (string, bool) {
+func (t *tx) checkRecipients(r *Rotation, why string) (string, bool) {
 	given := t.recipients(r.Vault, r.Path)
 	until := given.promisedUntil(&r.Attempt)
 	if t.time < until {
 		return "", false
 	}
 	for _, c := range t.consumersOf(r.Vault, r.Path) {
-		given.addStale(c.of(c.use(r.Vault, r.Path)), t.time)
+		given.addStale(c.describeUse(c.findUse(r.Vault, r.Path)), t.time)
 	}
 	if !r.Wait {
-		if behind := len(t.lagging(r.Vault, r.Path, r.Attempt.Version)); behind > 0 {
+		if behind := len(t.laggingConsumers(r.Vault, r.Path, r.Attempt.Version)); behind > 0 {
 			why += fmt.Sprintf("; consumers that still use an older version: %d", behind)
 		}
 	}

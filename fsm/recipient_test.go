@@ -16,7 +16,7 @@ var (
 
 // newListed is a world without a rotation.
 func newListed(t *testing.T) *rotated {
-	return &rotated{newWorld(t)}
+	return &rotated{newFixture(t)}
 }
 
 // schedule sets a rotation without a grace, which waits one second for consumers.

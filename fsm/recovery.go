@@ -69,16 +69,16 @@ const maxReason = 200
 func (b *Recovered) apply(t *tx) outcome {
 	before := find[Recovery](t, ObjRecovered)
 	if before != nil && before.Recovered.ID == b.ID {
-		return refuse(CodeExists)
+		return reject(CodeExists)
 	}
 	self := find[Member](t, ObjMember(b.Node))
 	if self == nil || b.ID == [16]byte{} || len(b.GivenUp) == 0 || len(b.By) > maxReason || len(b.Reason) > maxReason {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	for _, id := range b.GivenUp {
 		// the detail of the audit record lists them
 		if id == b.Node || !isSegment(id) || strings.ContainsAny(id, " \n\t,=") {
-			return refuse(CodeInvalid)
+			return reject(CodeInvalid)
 		}
 		m := find[Member](t, ObjMember(id))
 		if m == nil { // an entry at the end of the log has removed it already
@@ -90,7 +90,7 @@ func (b *Recovered) apply(t *tx) outcome {
 	if before != nil {
 		o.Records = slices.Clone(before.Records)
 	}
-	o.Records = append(o.Records, t.size) // the audit record of this command is the next one
+	o.Records = append(o.Records, t.audit.Size()) // the audit record of this command is the next one
 	t.put(ObjRecovered, o)
 	t.putVoters(b.Node)
 	out := done()

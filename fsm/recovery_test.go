@@ -10,7 +10,7 @@ import (
 // A recovery is recorded once, also while the cluster is sealed, and Apply words the audit record.
 // The nodes that were given up are known by their keys until they join again.
 func TestRecovered(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	join := func(node string) {
 		t.Helper()
 		token := fsmtest.HashOf("join " + node + string(rune(w.Index)))

@@ -14,6 +14,7 @@ import (
 
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/fsm/fsmtest"
+	"github.com/hizo/hizo/fsm/snapshot"
 )
 
 // replica is a store with the log and the snapshots that Raft would keep. A crash takes away what
@@ -22,7 +23,7 @@ type replica struct {
 	t     *testing.T
 	fs    *vfs.MemFS
 	store *fsm.Store
-	snaps *fsm.Snapshots
+	snaps *snapshot.Store
 	log   *raft.InmemStore // survives crashes: the real one syncs every entry
 }
 
@@ -39,7 +40,7 @@ func (r *replica) open() {
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	r.snaps, err = fsm.NewSnapshots(r.store, fsm.SnapshotOptions{Dir: "snapshots", FS: r.fs})
+	r.snaps, err = r.store.OpenSnapshots(snapshot.Options{Dir: "snapshots", FS: r.fs})
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -87,7 +88,7 @@ func (r *replica) apply(entry *raft.Log) any {
 // entries.
 func (r *replica) snapshot(trailing uint64) error {
 	r.t.Helper()
-	point, err := r.store.Snapshot()
+	fsmSnapshot, err := r.store.Snapshot()
 	if err != nil {
 		return err
 	}
@@ -96,7 +97,7 @@ func (r *replica) snapshot(trailing uint64) error {
 	if err != nil {
 		return err
 	}
-	if err := point.Persist(k); err != nil {
+	if err := fsmSnapshot.Persist(k); err != nil {
 		k.Cancel()
 		return err
 	}

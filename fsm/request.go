@@ -23,12 +23,12 @@ type request struct {
 	ClientKey   []byte // of Login
 }
 
-// remembers says whether the request id of the present command is remembered.
-func (t *tx) remembers() bool { return !t.kind.NoDedup && t.cmd.Request != [16]byte{} }
+// deduplicates says whether the request id of the present command is remembered.
+func (t *tx) deduplicates() bool { return !t.kind.NoDedup && t.cmd.Request != [16]byte{} }
 
-// settled says whether a retry must get the same answer again. After the other answers nothing has
+// isFinal says whether a retry must get the same answer again. After the other answers nothing has
 // happened. The same request may be tried again, and may succeed then.
-func settled(c Code) bool {
+func isFinal(c Code) bool {
 	switch c {
 	case CodeOK, CodeNotFound, CodeExists, CodeConflict, CodeDeleted, CodeDestroyed, CodeUsed,
 		CodeLastSecurityEngineer:
@@ -43,24 +43,24 @@ func requestTime(id [16]byte) (ms int64, ok bool) {
 	return ms, id[6]>>4 == 7 && id[8]>>6 == 2
 }
 
-// recall answers a retry with the first answer. Code 0 means that the command has to be decided.
+// replayResult answers a retry with the first answer. Code 0 means that the command has to be decided.
 // That also holds for a retry that is decided afresh; firstAttempt is set then.
-func (t *tx) recall() outcome {
+func (t *tx) replayResult() outcome {
 	cmd := &t.cmd
 	ms, ok := requestTime(cmd.Request)
 	if !ok || ms > t.time+millis(RequestRetention) {
-		return refuse(CodeInvalid) // an id from the future would be remembered for too long
+		return reject(CodeInvalid) // an id from the future would be remembered for too long
 	}
 	// ClockCorrect is needed when cluster time is far ahead, and then every new id looks too old.
-	if _, correct := cmd.Body.(*ClockCorrect); !correct && ms < t.forgotten() {
-		return refuse(CodeRequestExpired)
+	if _, correct := cmd.Body.(*ClockCorrect); !correct && ms < t.oldestRequestTime() {
+		return reject(CodeRequestExpired)
 	}
 	known := find[request](t, objRequest(cmd.Request, cmd.Principal))
 	if known == nil {
 		return outcome{}
 	}
 	if !bytes.Equal(known.Fingerprint, cmd.Fingerprint) {
-		return refuse(CodeRequestReused)
+		return reject(CodeRequestReused)
 	}
 	if known.Code == CodeOK && t.kind.NoReplay {
 		t.firstAttempt = known
@@ -79,8 +79,8 @@ func (t *tx) recall() outcome {
 	return out
 }
 
-// remember stores the answer to a request, also to a refused one.
-func (t *tx) remember(out *outcome) {
+// storeResult stores the answer to a request, also to a refused one.
+func (t *tx) storeResult(out *outcome) {
 	m := &request{
 		Fingerprint: t.cmd.Fingerprint, Code: out.Code, Version: out.Version, Index: out.Index, Time: t.time,
 	}

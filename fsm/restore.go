@@ -7,31 +7,33 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/hashicorp/raft"
+
+	"github.com/hizo/hizo/fsm/internal/db"
+	"github.com/hizo/hizo/fsm/snapshot"
 )
 
 // Restore implements raft.FSM. It replaces the state with a snapshot, which it first unpacks and
 // verifies in a separate directory. Running reads continue on the old state.
 //
-// It returns ErrDamaged, ErrOtherCluster, an *UnknownFormatError, a *LevelError or an I/O error,
+// It returns snapshot.ErrDamaged, snapshot.ErrOtherCluster, an *UnknownFormatError, a *LevelError or an I/O error,
 // and the state is then unchanged. It halts the node (Options.Halt) if the switch to the new state
 // fails, or instead of a *LevelError if the node already has a cluster.
-func (s *Store) Restore(snapshot io.ReadCloser) error {
+func (s *Store) Restore(stream io.ReadCloser) error {
 	s.applying.Lock()
 	defer s.applying.Unlock()
-	m, index, term, err := readStreamHead(snapshot)
+	m, index, term, err := snapshot.ReadHeader(stream)
 	if err != nil {
 		return err
 	}
 	if c, ok := s.Cluster(); ok && m.Cluster != [16]byte{} && m.Cluster != c.ID {
-		return ErrOtherCluster
+		return snapshot.ErrOtherCluster
 	}
-	name, err := s.nextDatabase()
+	name, err := s.dir.NextName(s.db.Name())
 	if err != nil {
 		return err
 	}
-	dir := s.fs.PathJoin(s.dir, name)
-	if err := s.prepare(snapshot, dir, &m, index, term); err != nil {
-		err = errors.Join(err, s.fs.RemoveAll(dir))
+	if err := s.prepareRestore(stream, name, &m, index, term); err != nil {
+		err = errors.Join(err, s.dir.FS.RemoveAll(s.dir.Join(name)))
 		// This build can never accept the snapshot, and the leader would send it again and again.
 		// So the node stops.
 		if _, newer := errors.AsType[*LevelError](err); newer && s.lookup(ObjCluster) != nil {
@@ -39,52 +41,52 @@ func (s *Store) Restore(snapshot io.ReadCloser) error {
 		}
 		return err
 	}
-	if err := s.setCurrent(name); err != nil {
+	if err := s.dir.SetCurrent(name); err != nil {
 		// CURRENT may name the old state or the new one. The next start can use either, but this
 		// process can't know which.
 		s.fatal(err)
 	}
-	db, err := s.openDatabase(name)
+	d, err := s.dir.Open(name)
 	if err != nil {
 		s.fatal(err)
 	}
 	s.mu.Lock()
 	old := s.db
-	err = s.adopt(db)
+	err = s.switchDatabase(d)
 	s.mu.Unlock()
 	if err != nil {
 		s.fatal(err)
 	}
-	old.retire()
+	old.Retire()
 	s.wake()
 	s.log.Info("state restored from a snapshot", "index", s.position.Index, "term", s.position.Term)
 	return nil
 }
 
-// prepare makes the database of a snapshot in dir. It opens the database without compactions,
+// prepareRestore makes the database of a snapshot in dir. It opens the database without compactions,
 // because Pebble panics if opening fails during one, and a failure here must leave everything as it
 // was.
-func (s *Store) prepare(r io.Reader, dir string, m *manifest, index, term uint64) (err error) {
-	if err := unpack(r, s.fs, dir, m); err != nil {
+func (s *Store) prepareRestore(r io.Reader, name string, m *snapshot.Manifest, index, term uint64) (err error) {
+	if err := snapshot.Unpack(r, s.dir.FS, s.dir.Join(name), m); err != nil {
 		return err
 	}
-	db, err := openPebble(s.fs, dir, s.log, s.halt, true)
+	d, err := db.OpenStaged(s.dir, name)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, db.Close()) }()
-	if err := checkLevel(s, db); err != nil {
+	defer func() { err = errors.Join(err, d.Close()) }()
+	if err := checkLevel(s, d); err != nil {
 		return err
 	}
-	held, err := loadPosition(db)
+	held, err := loadPosition(d)
 	if err != nil {
 		return err
 	}
 	// The files may hold a few entries more than the snapshot's index says. Raft brings these
 	// again, and Apply skips them. A snapshot with another index than it was made at comes from a
 	// backup. This log doesn't have those entries, so the given index counts.
-	position := Position{Index: index, Term: term, RestoreID: restoreIDOf(streamHead(m, index, term))}
-	batch := db.NewBatch()
+	position := Position{Index: index, Term: term, RestoreID: snapshot.RestoreID(snapshot.EncodeHeader(m, index, term))}
+	batch := d.NewBatch()
 	keys := map[string][]byte{}
 	if m.Index != index || m.Term != term {
 		// A restore from a backup begins another history for watchers. Its number follows from the
@@ -106,7 +108,7 @@ func (s *Store) prepare(r io.Reader, dir string, m *manifest, index, term uint64
 	if err := batch.Commit(pebble.NoSync); err != nil {
 		return err
 	}
-	return db.Flush()
+	return d.Flush()
 }
 
 // RecoveryError means that this node's state, snapshots and log are inconsistent.
@@ -129,11 +131,11 @@ func (e *RecoveryError) Error() string {
 //
 // It returns a *RecoveryError if state, snapshots and log are inconsistent, and the errors of
 // Restore and of logs.
-func (s *Store) Recover(snaps *Snapshots, logs raft.LogStore) (noRestoreOnStart bool, err error) {
-	newest := snaps.newest()
+func (s *Store) Recover(snaps *snapshot.Store, logs raft.LogStore) (noRestoreOnStart bool, err error) {
+	newest := snaps.NewestMeta()
 	at := s.Position()
 	if newest != nil {
-		fits := at.RestoreID == newest.RestoreID || at.RestoreID == restoreIDOf(newest.streamHead())
+		fits := at.RestoreID == newest.RestoreID || at.RestoreID == snapshot.RestoreID(newest.Header())
 		if at.Index < newest.Index || !fits {
 			_, r, err := snaps.Open(newest.ID)
 			if err != nil {
@@ -146,14 +148,14 @@ func (s *Store) Recover(snaps *Snapshots, logs raft.LogStore) (noRestoreOnStart 
 			at = s.Position()
 		}
 	}
-	if err := s.fitsLog(newest, logs); err != nil {
+	if err := s.checkAgainstLog(newest, logs); err != nil {
 		return false, err
 	}
 	return newest == nil || at.Index >= newest.Index, nil
 }
 
-// fitsLog returns a RecoveryError if the state doesn't fit the log and the newest snapshot.
-func (s *Store) fitsLog(newest *snapshot, logs raft.LogStore) error {
+// checkAgainstLog returns a RecoveryError if the state doesn't fit the log and the newest snapshot.
+func (s *Store) checkAgainstLog(newest *snapshot.Meta, logs raft.LogStore) error {
 	at := s.Position()
 	problem := &RecoveryError{Position: at}
 	base := uint64(0)
@@ -169,7 +171,7 @@ func (s *Store) fitsLog(newest *snapshot, logs raft.LogStore) error {
 		return fmt.Errorf("read the log: %w", err)
 	}
 	problem.First, problem.Last = first, last
-	restored, err := loadUint64(pebbleOf(s.db), localRestored)
+	restored, err := loadUint64(db.Pebble(s.db), localRestored)
 	if err != nil {
 		return err
 	}

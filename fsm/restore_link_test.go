@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/fsm/snapshot"
 )
 
 // wrapped is a snapshot as Raft hands it to Restore.
@@ -27,7 +28,7 @@ func TestReceivedStateIsWrittenOnce(t *testing.T) {
 	store, err := fsm.Open(fsm.Options{Dir: filepath.Join(dir, "state")})
 	must(err)
 	defer store.Close()
-	snaps, err := fsm.NewSnapshots(store, fsm.SnapshotOptions{Dir: filepath.Join(dir, "snapshots")})
+	snaps, err := store.OpenSnapshots(snapshot.Options{Dir: filepath.Join(dir, "snapshots")})
 	must(err)
 	must(receive(&replica{snaps: snaps}, 30, 1, streamOf(t, from)))
 	list, _ := snaps.List()

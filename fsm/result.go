@@ -1,7 +1,9 @@
 package fsm
 
+import "github.com/hizo/hizo/fsm/internal/auditlog"
+
 // Code says how Apply decided a command.
-type Code uint8
+type Code = auditlog.Code
 
 // Codes. Numbers are part of the audit format.
 const (

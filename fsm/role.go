@@ -71,19 +71,19 @@ func (s *Store) Bindings() []RoleBinding {
 
 func (b *RoleBinding) apply(t *tx) outcome {
 	if !isSegment(b.Role) || !isIdentity(b.Principal) {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	if t.lookup(b.Principal) == nil {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
-	if !t.bind(*b) {
-		return refuse(CodeExists)
+	if !t.addRoleBinding(*b) {
+		return reject(CodeExists)
 	}
 	return done()
 }
 
-// bind adds a role binding. It returns false if the principal has the role already.
-func (t *tx) bind(b RoleBinding) bool {
+// addRoleBinding adds a role binding. It returns false if the principal has the role already.
+func (t *tx) addRoleBinding(b RoleBinding) bool {
 	b.Created, b.Changed = t.time, t.index
 	next := roleSet{Changed: t.index}
 	if have := find[roleSet](t, ObjRoles(b.Principal)); have != nil {
@@ -104,14 +104,14 @@ func byRole(b RoleBinding, role string) int { return strings.Compare(b.Role, rol
 func (b *RoleRevoke) apply(t *tx) outcome {
 	have := find[roleSet](t, ObjRoles(b.Principal))
 	if have == nil {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	at, found := slices.BinarySearchFunc(have.Bindings, b.Role, byRole)
 	if !found {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
-	if b.Role == RoleSecurityEngineer && t.lastEngineer(b.Principal) {
-		return refuse(CodeLastSecurityEngineer)
+	if b.Role == RoleSecurityEngineer && t.isLastSecurityEngineer(b.Principal) {
+		return reject(CodeLastSecurityEngineer)
 	}
 	t.del(objHolder(b.Role, b.Principal))
 	if len(have.Bindings) == 1 {
@@ -124,8 +124,8 @@ func (b *RoleRevoke) apply(t *tx) outcome {
 	return done()
 }
 
-// lastEngineer says whether name is the only enabled holder of SecurityEngineer.
-func (t *tx) lastEngineer(name string) bool {
+// isLastSecurityEngineer says whether name is the only enabled holder of SecurityEngineer.
+func (t *tx) isLastSecurityEngineer(name string) bool {
 	if t.lookup(objHolder(RoleSecurityEngineer, name)) == nil || t.enabled(name) != CodeOK {
 		return false
 	}

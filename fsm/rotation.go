@@ -83,7 +83,7 @@ type Rotation struct {
 // Stuck reports whether an attempt is under way whose last try has failed. A SecretPut ends such an
 // attempt.
 func (r *Rotation) Stuck() bool {
-	return r.Attempt.State == RotationGivingUp || r.underWay() && r.Tries > 0
+	return r.Attempt.State == RotationGivingUp || r.inProgress() && r.Tries > 0
 }
 
 // RotationAttempt is the attempt under way. Without one, State is RotationIdle.

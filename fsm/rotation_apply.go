@@ -6,8 +6,8 @@ import (
 	"unicode/utf8"
 )
 
-// underWay says whether an attempt is under way.
-func (r *Rotation) underWay() bool { return r.Attempt.State != RotationIdle }
+// inProgress says whether an attempt is under way.
+func (r *Rotation) inProgress() bool { return r.Attempt.State != RotationIdle }
 
 func (t *tx) putRotation(r *Rotation) {
 	r.Changed = t.index
@@ -18,15 +18,15 @@ func (b *RotationSet) apply(t *tx) outcome {
 	r := b.Rotation
 	if !isSegment(r.Vault) || !isPath(r.Path) || !isSegment(r.Target) || len(r.Options) > MaxRotationOptions ||
 		r.Every < 0 || r.Grace < 0 || r.Deadline < 0 || (r.Every == 0) == (r.Cron == "") {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	for i, o := range r.Options {
 		if !isSegment(o.Name) || len(o.Value) > MaxRotationOption || i > 0 && r.Options[i-1].Name >= o.Name {
-			return refuse(CodeInvalid)
+			return reject(CodeInvalid)
 		}
 	}
 	if find[Vault](t, ObjVault(r.Vault)) == nil {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	r.Number, r.Attempt, r.Paused, r.Requested, r.Created = 0, RotationAttempt{}, false, false, t.time
 	r.Tries, r.RetryAt, r.Failure, r.FailedAt = 0, 0, "", 0 // the person may have mended what failed, so try at once
@@ -37,19 +37,19 @@ func (b *RotationSet) apply(t *tx) outcome {
 	}
 	t.beginRecipients(r.Vault, r.Path)
 	t.putRotation(&r)
-	t.mark(ObjRotations)
+	t.touchMark(ObjRotations)
 	return done()
 }
 
 func (b *RotationDelete) apply(t *tx) outcome {
 	have := find[Rotation](t, ObjRotation(b.Vault, b.Path))
 	if have == nil {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	out := done()
-	if have.underWay() {
+	if have.inProgress() {
 		if !b.Force {
-			return refuse(CodeRotating)
+			return reject(CodeRotating)
 		}
 		r := *have
 		out.note = fmt.Sprintf("the attempt under way was dropped; version %d is kept", r.Attempt.Version)
@@ -60,14 +60,14 @@ func (b *RotationDelete) apply(t *tx) outcome {
 	for name := range t.scan(rotatedPrefix(b.Vault, b.Path)) {
 		t.del(name)
 	}
-	t.mark(ObjRotations)
+	t.touchMark(ObjRotations)
 	return out
 }
 
 func (b *RotationPause) apply(t *tx) outcome {
 	have := find[Rotation](t, ObjRotation(b.Vault, b.Path))
 	if have == nil {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	r := *have
 	if r.Paused && !b.Paused {
@@ -75,24 +75,24 @@ func (b *RotationPause) apply(t *tx) outcome {
 	}
 	r.Paused = b.Paused
 	t.putRotation(&r)
-	t.mark(ObjRotations)
+	t.touchMark(ObjRotations)
 	return done()
 }
 
 func (b *RotationRun) apply(t *tx) outcome {
 	have := find[Rotation](t, ObjRotation(b.Vault, b.Path))
 	if have == nil {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	r := *have
 	r.RetryAt = 0 // a person is waiting: don't wait for the next try
 	number := r.Number
-	if !r.underWay() {
+	if !r.inProgress() {
 		r.Requested = true
 		number++
 	}
 	t.putRotation(&r)
-	t.mark(ObjRotations)
+	t.touchMark(ObjRotations)
 	return outcome{Result: Result{Code: CodeOK, Version: number}}
 }
 
@@ -100,9 +100,9 @@ func (b *RotationReset) apply(t *tx) outcome {
 	have := find[Rotation](t, ObjRotation(b.Vault, b.Path))
 	switch {
 	case have == nil:
-		return refuse(CodeNotFound)
-	case have.underWay():
-		return refuse(CodeRotating)
+		return reject(CodeNotFound)
+	case have.inProgress():
+		return reject(CodeRotating)
 	}
 	r := *have
 	r.Reset = true
@@ -122,7 +122,7 @@ func (t *tx) endStuckAttempt(vault, path string, version uint32) string {
 	r.FailedAt = t.time
 	t.endAttempt(&r, RotationDropped, r.Failure)
 	t.putRotation(&r)
-	t.mark(ObjRotations)
+	t.touchMark(ObjRotations)
 	return r.Failure
 }
 
@@ -135,7 +135,7 @@ func (s *Secret) Full() bool { return s.Next+1-s.Oldest > MaxVersions && s.Oldes
 // term, so that a deposed leader can't change an attempt.
 func (t *tx) attemptOf(vault, path string, id [16]byte, from RotationState) (*Rotation, outcome) {
 	if t.cmd.Term == 0 {
-		return nil, refuse(CodeInvalid)
+		return nil, reject(CodeInvalid)
 	}
 	name := ObjRotation(vault, path)
 	have := find[Rotation](t, name)
@@ -148,7 +148,7 @@ func (t *tx) attemptOf(vault, path string, id [16]byte, from RotationState) (*Ro
 
 func (b *RotationBegin) apply(t *tx) outcome {
 	if b.ID == [16]byte{} || len(b.Data.Ciphertext) == 0 || len(b.Data.WrappedKey) == 0 {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	r, out := t.attemptOf(b.Vault, b.Path, [16]byte{}, RotationIdle)
 	if out.Code != CodeOK {
@@ -163,7 +163,7 @@ func (b *RotationBegin) apply(t *tx) outcome {
 		return superseded(name)
 	}
 	if head.Full() {
-		return refuse(CodeLimit)
+		return reject(CodeLimit)
 	}
 	if out := t.appendVersion(&head, b.Version, &b.Data); out.Code != CodeOK {
 		return out
@@ -176,7 +176,7 @@ func (b *RotationBegin) apply(t *tx) outcome {
 	}
 	r.Requested, r.NextRun = false, b.NextRun
 	t.enterState(r)
-	return wrote(b.Version)
+	return wroteVersion(b.Version)
 }
 
 // enterState stores a rotation whose attempt has entered another state.
@@ -201,13 +201,13 @@ var nextStates = map[[2]RotationState]bool{
 
 func (b *RotationStep) apply(t *tx) outcome {
 	if !nextStates[[2]RotationState{b.From, b.To}] {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	r, out := t.attemptOf(b.Vault, b.Path, b.ID, b.From)
 	if out.Code != CodeOK {
 		return out
 	}
-	out = wrote(r.Attempt.Version)
+	out = wroteVersion(r.Attempt.Version)
 	switch b.To {
 	case RotationPromoted:
 		t.promote(r)
@@ -255,17 +255,17 @@ func (t *tx) canRetire(r *Rotation) (why string, due bool) {
 	if r.Attempt.Old == 0 {
 		return "there is no old value", true
 	}
-	if e := find[exposure](t, objExposure(r.Vault, r.Path)); e.hurries(r) {
+	if e := find[exposure](t, objExposure(r.Vault, r.Path)); e.skipsGrace(r) {
 		return "without grace: " + e.Principal + " was stopped", true
 	}
 	behind := 0
 	if r.Wait {
-		behind = len(t.lagging(r.Vault, r.Path, r.Attempt.Version))
+		behind = len(t.laggingConsumers(r.Vault, r.Path, r.Attempt.Version))
 	}
 	if why, due = CanRetire(r, t.time, behind); !due {
 		return why, due
 	}
-	return t.recipientsAllow(r, why)
+	return t.checkRecipients(r, why)
 }
 
 const allMoved = "all consumers have moved"
@@ -308,7 +308,7 @@ func (t *tx) retire(r *Rotation) (detail string) {
 		return ""
 	}
 	principals := map[string]bool{}
-	for _, c := range t.lagging(r.Vault, r.Path, r.Attempt.Version) {
+	for _, c := range t.laggingConsumers(r.Vault, r.Path, r.Attempt.Version) {
 		if !principals[c.Principal] {
 			t.revokeTokens(c.Principal)
 		}
@@ -334,7 +334,7 @@ func (t *tx) endAttempt(r *Rotation, state RotationState, detail string) {
 	}
 	head.Pending, head.Rotating, head.Changed = 0, false, t.index
 	t.put(name, &head)
-	t.keepRecord(r, RotationRecord{
+	t.appendRotationRecord(r, RotationRecord{
 		Number: r.Number, ID: a.ID, Version: a.Version, Old: a.Old, Started: a.Started, Promoted: a.Promoted, Ended: t.time,
 		State: state, Detail: detail, Failures: a.Failures, Requested: a.Requested,
 	})
@@ -343,7 +343,7 @@ func (t *tx) endAttempt(r *Rotation, state RotationState, detail string) {
 	t.emit(Event{Kind: EventRotation, Vault: r.Vault, Path: r.Path, Version: a.Version})
 }
 
-func (t *tx) keepRecord(r *Rotation, ended RotationRecord) {
+func (t *tx) appendRotationRecord(r *Rotation, ended RotationRecord) {
 	t.put(objRotated(r.Vault, r.Path, ended.Number), &ended)
 	if ended.Number > MaxRotationRecords {
 		t.del(objRotated(r.Vault, r.Path, ended.Number-MaxRotationRecords))
@@ -352,7 +352,7 @@ func (t *tx) keepRecord(r *Rotation, ended RotationRecord) {
 
 func (b *RotationFail) apply(t *tx) outcome {
 	if len(b.Message) > MaxRotationText || !utf8.ValidString(b.Message) || b.Message == "" {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	r, out := t.attemptOf(b.Vault, b.Path, b.ID, b.From)
 	if out.Code != CodeOK {
@@ -367,7 +367,7 @@ func (b *RotationFail) apply(t *tx) outcome {
 	case !b.GiveUp:
 	case b.From == RotationIdle:
 		r.Number++
-		t.keepRecord(r, RotationRecord{
+		t.appendRotationRecord(r, RotationRecord{
 			Number: r.Number, Started: t.time, Ended: t.time, State: RotationGivenUp, Detail: out.note, Failures: r.Tries,
 			Requested: r.Requested,
 		})
@@ -378,7 +378,7 @@ func (b *RotationFail) apply(t *tx) outcome {
 			r.NextRun = b.NextRun
 		}
 	default:
-		return refuse(CodeInvalid) // a promoted value is never given up
+		return reject(CodeInvalid) // a promoted value is never given up
 	}
 	if b.From == RotationIdle {
 		r.Attempt = RotationAttempt{}
@@ -394,7 +394,7 @@ func (b *RotationFail) apply(t *tx) outcome {
 func (b *RotationUse) apply(t *tx) outcome {
 	n := len(b.Refs)
 	if t.cmd.Term == 0 || n == 0 || n > MaxRefs || len(t.cmd.Audits) != n {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	name := ObjRotation(b.Vault, b.Path)
 	r := find[Rotation](t, name)
@@ -402,7 +402,7 @@ func (b *RotationUse) apply(t *tx) outcome {
 		return superseded(name)
 	}
 	return t.release(b.Refs, make([]Code, n), func(ref Ref) (VersionData, Code) {
-		if r.underWay() && ref == (Ref{b.Vault, b.Path, r.Attempt.Version}) {
+		if r.inProgress() && ref == (Ref{b.Vault, b.Path, r.Attempt.Version}) {
 			return t.version(ref)
 		}
 		return t.resolve(ref)

@@ -9,13 +9,13 @@ import (
 )
 
 // rotated is a world with a rotation of ml/db. Version 1 is current.
-type rotated struct{ *world }
+type rotated struct{ *fixture }
 
 var attempt = [16]byte{1, 2, 3}
 
 func newRotated(t *testing.T, change func(*fsm.Rotation)) *rotated {
 	t.Helper()
-	w := &rotated{newWorld(t)}
+	w := &rotated{newFixture(t)}
 	r := fsm.Rotation{
 		Vault: "ml", Path: "db", Target: "generated", Options: fsm.TargetOptions{{Name: "field", Value: "password"}},
 		Every: 86_400_000, Grace: 60_000, By: "user/alice", NextRun: w.Now() + 1000, MAC: []byte("mac"),
@@ -27,25 +27,25 @@ func newRotated(t *testing.T, change func(*fsm.Rotation)) *rotated {
 	return w
 }
 
-func (w *rotated) duty(body fsm.Body) fsm.Command {
+func (w *rotated) leaderCommand(body fsm.Body) fsm.Command {
 	c := w.Command("node/n1", "rotation", "ml/db", body)
 	c.Request, c.Term = [16]byte{}, 1
 	return c
 }
 
 func (w *rotated) stage(version uint32) fsm.Command {
-	return w.duty(&fsm.RotationBegin{
+	return w.leaderCommand(&fsm.RotationBegin{
 		Vault: "ml", Path: "db", ID: attempt, Version: version, Old: version - 1, NextRun: w.Now() + 86_400_000,
 		Data: fsmtest.Sealed("ml", "db", version),
 	})
 }
 
 func (w *rotated) advance(from, to fsm.RotationState) fsm.Command {
-	return w.duty(&fsm.RotationStep{Vault: "ml", Path: "db", ID: attempt, From: from, To: to})
+	return w.leaderCommand(&fsm.RotationStep{Vault: "ml", Path: "db", ID: attempt, From: from, To: to})
 }
 
 func (w *rotated) fail(from fsm.RotationState, giveUp bool) fsm.Command {
-	return w.duty(&fsm.RotationFail{
+	return w.leaderCommand(&fsm.RotationFail{
 		Vault: "ml", Path: "db", ID: attempt, From: from, Message: "the server refuses the password", RetryAt: w.Now() + 1000, GiveUp: giveUp,
 	})
 }
@@ -87,11 +87,11 @@ func TestRotationStepByStep(t *testing.T) {
 	}
 	w.want(fsm.CodeNotFound, w.Read("user/alice", fsm.Ref{Vault: "ml", Path: "db", Version: 2}))
 	use := fsm.RotationUse{Vault: "ml", Path: "db", ID: attempt, Refs: []fsm.Ref{{Vault: "ml", Path: "db", Version: 2}}}
-	if got := w.want(fsm.CodeOK, w.duty(&use)).Value.([]fsm.VersionData); got[0].Ref.Version != 2 {
+	if got := w.want(fsm.CodeOK, w.leaderCommand(&use)).Value.([]fsm.VersionData); got[0].Ref.Version != 2 {
 		t.Errorf("the attempt got %+v", got)
 	}
 	use.ID = [16]byte{9}
-	w.want(fsm.CodeSuperseded, w.duty(&use))
+	w.want(fsm.CodeSuperseded, w.leaderCommand(&use))
 
 	// Each step can be recorded once, and in order.
 	w.want(fsm.CodeInvalid, w.advance(1, 3))
@@ -147,7 +147,7 @@ func TestRotationIsFenced(t *testing.T) {
 	stage.Term = 0
 	w.want(fsm.CodeInvalid, stage)
 	w.ok(w.stage(2))
-	for _, c := range []fsm.Command{w.advance(1, 2), w.fail(1, false), w.duty(&fsm.RotationUse{
+	for _, c := range []fsm.Command{w.advance(1, 2), w.fail(1, false), w.leaderCommand(&fsm.RotationUse{
 		Vault: "ml", Path: "db", ID: attempt, Refs: []fsm.Ref{{Vault: "ml", Path: "db"}},
 	})} {
 		c.Term = 7
@@ -162,7 +162,7 @@ func TestRotationIsFenced(t *testing.T) {
 func TestRotationKeepsOthersOut(t *testing.T) {
 	w := newRotated(t, nil)
 	w.ok(w.stage(2))
-	second := w.duty(&fsm.RotationBegin{
+	second := w.leaderCommand(&fsm.RotationBegin{
 		Vault: "ml", Path: "db", ID: [16]byte{5}, Version: 3, Old: 1, Data: fsmtest.Sealed("ml", "db", 3),
 	})
 	w.want(fsm.CodeSuperseded, second)
@@ -230,7 +230,7 @@ func TestRotationCannotStage(t *testing.T) {
 	if got := w.want(fsm.CodeOK, w.do(&fsm.RotationRun{Vault: "ml", Path: "db"})); got.Version != 1 {
 		t.Errorf("asked for attempt %d", got.Version)
 	}
-	c := w.duty(&fsm.RotationFail{Vault: "ml", Path: "db", Message: "there is no field", GiveUp: true, NextRun: 77})
+	c := w.leaderCommand(&fsm.RotationFail{Vault: "ml", Path: "db", Message: "there is no field", GiveUp: true, NextRun: 77})
 	w.ok(c)
 	if r := w.rotation(); r.Number != 1 || r.Requested || r.NextRun != 77 || r.Failure != "there is no field" || r.Attempt != (fsm.RotationAttempt{}) {
 		t.Errorf("%+v", r)
@@ -286,7 +286,7 @@ func TestRotationRunPauseSetDelete(t *testing.T) {
 }
 
 func TestRotationSetIsChecked(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	good := fsm.Rotation{Vault: "ml", Path: "db", Target: "generated", Every: 1000, By: "user/alice"}
 	for name, change := range map[string]func(*fsm.Rotation){
 		"no schedule":   func(r *fsm.Rotation) { r.Every = 0 },
@@ -313,14 +313,14 @@ func TestRotationSetIsChecked(t *testing.T) {
 
 // A rotation can make the first version of a secret.
 func TestRotationMakesTheFirstVersion(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.ok(w.do(&fsm.RotationSet{Rotation: fsm.Rotation{Vault: "ml", Path: "key", Target: "generated", Every: 1000}}))
 	r := &rotated{w}
 	steps := []fsm.Command{
-		r.duty(&fsm.RotationBegin{Vault: "ml", Path: "key", ID: attempt, Version: 1, Data: fsmtest.Sealed("ml", "key", 1)}),
+		r.leaderCommand(&fsm.RotationBegin{Vault: "ml", Path: "key", ID: attempt, Version: 1, Data: fsmtest.Sealed("ml", "key", 1)}),
 	}
 	for _, s := range [][2]fsm.RotationState{{1, 2}, {2, 3}, {3, 4}, {4, 5}, {5, 7}} {
-		steps = append(steps, r.duty(&fsm.RotationStep{Vault: "ml", Path: "key", ID: attempt, From: s[0], To: s[1]}))
+		steps = append(steps, r.leaderCommand(&fsm.RotationStep{Vault: "ml", Path: "key", ID: attempt, From: s[0], To: s[1]}))
 	}
 	w.ok(steps[0])
 	w.want(fsm.CodeNotFound, w.Read("user/alice", fsm.Ref{Vault: "ml", Path: "key"}))
@@ -341,7 +341,7 @@ func TestRotationGivenUpForEver(t *testing.T) {
 		}
 		w.ok(w.fail(1, true), w.advance(6, 8))
 	}
-	c := w.duty(&fsm.RotationBegin{
+	c := w.leaderCommand(&fsm.RotationBegin{
 		Vault: "ml", Path: "db", ID: attempt, Version: fsm.MaxVersions + 1, Old: 1, Data: fsmtest.Sealed("ml", "db", 101),
 	})
 	w.want(fsm.CodeLimit, c)

@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/hizo/hizo/fsm/internal/db"
 )
 
 // Objects are listed by the beginning of their names, in the order of names.
@@ -16,12 +18,12 @@ import (
 // values. Both are valid until the next pair. Once the store is closed there are none.
 func (s *Store) keys(prefix, from string) iter.Seq2[[]byte, []byte] {
 	return func(yield func(key, value []byte) bool) {
-		db := s.acquire()
-		if db == nil {
+		d := s.acquire()
+		if d == nil {
 			return
 		}
-		defer db.release()
-		it, err := pebbleOf(db).NewIter(&pebble.IterOptions{LowerBound: []byte(cmp.Or(from, prefix)), UpperBound: after(prefix)})
+		defer d.Release()
+		it, err := db.Pebble(d).NewIter(&pebble.IterOptions{LowerBound: []byte(cmp.Or(from, prefix)), UpperBound: prefixEnd(prefix)})
 		if err != nil {
 			s.fatal(err)
 		}
@@ -53,8 +55,8 @@ func (s *Store) count(prefix string) (n int) {
 	return n
 }
 
-// after returns the first key behind all keys that begin with prefix.
-func after(prefix string) []byte {
+// prefixEnd returns the first key behind all keys that begin with prefix.
+func prefixEnd(prefix string) []byte {
 	end := []byte(prefix)
 	for i := len(end) - 1; i >= 0; i-- {
 		if end[i]++; end[i] != 0 {
@@ -139,7 +141,7 @@ func (t *tx) names(prefix, from string) iter.Seq[string] {
 			}
 		}
 		slices.Sort(added)
-		if from < string(after(prefix)) {
+		if from < string(prefixEnd(prefix)) {
 			for key := range t.s.keys(prefix, from) {
 				if _, touched := t.overlay[string(key)]; touched {
 					continue

@@ -11,7 +11,7 @@ import (
 func (b *ReadVersions) apply(t *tx) outcome {
 	n := len(b.Refs)
 	if n == 0 || n > MaxRefs || len(t.cmd.Audits) != n {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	return t.release(b.Refs, make([]Code, n), t.resolve)
 }
@@ -84,18 +84,18 @@ func (t *tx) version(ref Ref) (VersionData, Code) {
 // If either has changed since, the proposer has to encrypt the value again.
 func (b *SecretPut) apply(t *tx) outcome {
 	if !isSegment(b.Vault) || !isPath(b.Path) || len(b.Data.Ciphertext) == 0 || len(b.Data.WrappedKey) == 0 {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	vault := find[Vault](t, ObjVault(b.Vault))
 	if vault == nil {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	name := ObjSecret(b.Vault, b.Path)
 	head := Secret{Vault: b.Vault, Path: b.Path, Oldest: 1, Next: 1}
 	if have := find[Secret](t, name); have != nil {
 		head = *have
 	}
-	out := wrote(b.Version)
+	out := wroteVersion(b.Version)
 	if head.Rotating {
 		if out.note = t.endStuckAttempt(b.Vault, b.Path, b.Version); out.note == "" {
 			// The rotation has made another value valid at the server, which this version would
@@ -122,12 +122,12 @@ func (b *SecretPut) apply(t *tx) outcome {
 
 func (b *SecretPutOnce) apply(t *tx) outcome {
 	if b.CAS < 0 || b.CAS > math.MaxUint32 || len(t.cmd.Fingerprint) == 0 {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	own := find[storedVersion](t, objVersion(b.Vault, b.Path, uint32(b.CAS)+1))
 	if own != nil && own.By == t.cmd.Principal && bytes.Equal(own.Fingerprint, t.cmd.Fingerprint) &&
 		own.Deleted == 0 && !own.Destroyed && t.time < own.Created+millis(PutOnceWindow) {
-		out := wrote(own.Number)
+		out := wroteVersion(own.Number)
 		out.Duplicate = true
 		return out
 	}
@@ -152,10 +152,10 @@ func (t *tx) appendVersion(head *Secret, number uint32, data *EncryptedValue) ou
 		return superseded(ObjKey(purpose))
 	}
 	if key.Wraps >= MaxWraps {
-		return refuse(CodeKeyExhausted)
+		return reject(CodeKeyExhausted)
 	}
 	if head.Next == math.MaxUint32 {
-		return refuse(CodeLimit)
+		return reject(CodeLimit)
 	}
 	used := *key
 	used.Wraps++
@@ -178,7 +178,7 @@ func (t *tx) appendVersion(head *Secret, number uint32, data *EncryptedValue) ou
 func (t *tx) dropData(vault, path string, number uint32) {
 	name := objData(vault, path, number)
 	if data := find[EncryptedValue](t, name); data != nil {
-		t.countLive(vaultPurpose(vault), data.Generation, func(k *WrappedKey) { k.Live -= min(k.Live, 1) })
+		t.updateKeyCounts(vaultPurpose(vault), data.Generation, func(k *WrappedKey) { k.Live -= min(k.Live, 1) })
 		t.del(name)
 	}
 }
@@ -199,17 +199,17 @@ func (b *SecretPurge) apply(t *tx) outcome {
 	metadata := objMetadata(b.Vault, b.Path)
 	if head == nil {
 		if t.lookup(metadata) == nil {
-			return refuse(CodeNotFound)
+			return reject(CodeNotFound)
 		}
 		t.del(metadata)
 		return done()
 	}
-	if t.lookup(ObjRotation(b.Vault, b.Path)) != nil || t.makesLeases(b.Vault, b.Path) {
-		return refuse(CodeConflict)
+	if t.lookup(ObjRotation(b.Vault, b.Path)) != nil || t.isLeaseAdminSecret(b.Vault, b.Path) {
+		return reject(CodeConflict)
 	}
 	for _, c := range t.consumersOf(b.Vault, b.Path) {
 		if c.expires() > t.time {
-			return refuse(CodeConflict)
+			return reject(CodeConflict)
 		}
 		t.keepAsRecipient(c) // of its other secrets
 		t.dropConsumer(c)    // if it comes back, it registers again
@@ -226,9 +226,9 @@ func (b *SecretPurge) apply(t *tx) outcome {
 	return done()
 }
 
-// makesLeases says whether a secret holds the administrator of a lease role, in any revision that
+// isLeaseAdminSecret says whether a secret holds the administrator of a lease role, in any revision that
 // is kept.
-func (t *tx) makesLeases(vault, path string) bool {
+func (t *tx) isLeaseAdminSecret(vault, path string) bool {
 	for _, terms := range all[leaseTerms](t, prefixLeaseTerms) {
 		if terms.Role.AdminVault == vault && terms.Role.AdminPath == path {
 			return true
@@ -242,14 +242,14 @@ func (t *tx) changeVersions(b SecretDelete, event EventKind) outcome {
 	name := ObjSecret(b.Vault, b.Path)
 	have := find[Secret](t, name)
 	if have == nil {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	numbers := b.Versions
 	if len(numbers) == 0 {
 		numbers = []uint32{have.Current}
 	}
 	if len(numbers) > MaxRefs {
-		return refuse(CodeLimit)
+		return reject(CodeLimit)
 	}
 	seen := make(map[uint32]bool, len(numbers))
 	changed := make([]*storedVersion, 0, len(numbers))
@@ -257,13 +257,13 @@ func (t *tx) changeVersions(b SecretDelete, event EventKind) outcome {
 		v := find[storedVersion](t, objVersion(b.Vault, b.Path, number))
 		switch {
 		case v == nil:
-			return refuse(CodeNotFound)
+			return reject(CodeNotFound)
 		case seen[number]:
-			return refuse(CodeInvalid)
+			return reject(CodeInvalid)
 		case v.Destroyed && event != EventDestroyed:
-			return refuse(CodeDestroyed)
-		case have.Rotating && event != EventUndeleted && have.needs(number):
-			return refuse(CodeRotating)
+			return reject(CodeDestroyed)
+		case have.Rotating && event != EventUndeleted && have.rotationNeeds(number):
+			return reject(CodeRotating)
 		}
 		seen[number] = true
 		next := *v
@@ -291,12 +291,12 @@ func (t *tx) changeVersions(b SecretDelete, event EventKind) outcome {
 	head.Changed = t.index
 	t.put(name, &head)
 	if len(numbers) == 1 {
-		return wrote(numbers[0])
+		return wroteVersion(numbers[0])
 	}
 	return done()
 }
 
-// needs says whether the rotation that is under way may still log in with a version.
-func (s *Secret) needs(number uint32) bool {
+// rotationNeeds says whether the rotation that is under way may still log in with a version.
+func (s *Secret) rotationNeeds(number uint32) bool {
 	return number == s.Pending || number == s.Current || number == s.Previous
 }

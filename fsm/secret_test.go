@@ -8,7 +8,7 @@ import (
 )
 
 func TestPurgeWaitsForAllThatCompareVersions(t *testing.T) {
-	w := longWorld(t)
+	w := longLoginFixture(t)
 	purge := func(vault, path string) fsm.Command { return w.do(&fsm.SecretPurge{Vault: vault, Path: path}) }
 	w.ok(w.Put("ml", "a", 1), w.Put("ml", "a", 2))
 	w.ok(w.do(&fsm.RotationSet{Rotation: fsm.Rotation{Vault: "ml", Path: "a", Target: "generated", Every: 24 * hour}}))
@@ -32,7 +32,7 @@ func TestPurgeWaitsForAllThatCompareVersions(t *testing.T) {
 }
 
 func TestPutOnceIsRecognisedForAWhile(t *testing.T) {
-	w := longWorld(t)
+	w := longLoginFixture(t)
 	put := func(principal string) fsm.Command {
 		c := w.Command(principal, "put", "ml/a", &fsm.SecretPutOnce{Vault: "ml", Path: "a", Version: 1, Data: fsmtest.Sealed("ml", "a", 1)})
 		c.Fingerprint = []byte("equal")
@@ -48,7 +48,7 @@ func TestPutOnceIsRecognisedForAWhile(t *testing.T) {
 }
 
 func TestRetriedLoginTakesOneUse(t *testing.T) {
-	w := longWorld(t)
+	w := longLoginFixture(t)
 	id := w.do(&fsm.SecretIDPut{SecretID: fsm.SecretID{Hash: fsmtest.HashOf("two"), Workload: "train", Expires: w.Now() + hour, Uses: 2}})
 	w.ok(id)
 	login := func(token string) *fsm.Login {
@@ -67,7 +67,7 @@ func TestRetriedLoginTakesOneUse(t *testing.T) {
 }
 
 func TestDestroyLeavesNoFingerprintOfTheValue(t *testing.T) {
-	w := longWorld(t)
+	w := longLoginFixture(t)
 	put := w.do(&fsm.SecretPutOnce{Vault: "ml", Path: "a", Version: 1, Data: fsmtest.Sealed("ml", "a", 1)})
 	put.Fingerprint = []byte("of the value")
 	w.ok(put)

@@ -2,7 +2,7 @@ package fsm
 
 func (b *SinkPropose) apply(t *tx) outcome {
 	if code := t.admitSinkChange(&b.Change); code != CodeOK {
-		return refuse(code)
+		return reject(code)
 	}
 	t.putSinkChange(b.Change, SinkConfirm{})
 	return done()
@@ -35,18 +35,18 @@ func (t *tx) admitSinkChange(c *SinkChange) Code {
 func (t *tx) putSinkChange(c SinkChange, confirmation SinkConfirm) {
 	c.Confirmation, c.Changed = confirmation, t.index
 	t.put(prefixSinkChange+c.ID, &c)
-	t.mark(ObjSinks)
+	t.touchMark(ObjSinks)
 }
 
 func (b *SinkConfirm) apply(t *tx) outcome {
 	c := find[SinkChange](t, prefixSinkChange+b.ID)
 	switch {
 	case c == nil:
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	case !isPrincipal(b.By) || b.By == c.By:
-		return refuse(CodeDenied)
+		return reject(CodeDenied)
 	case c.Confirmed():
-		return refuse(CodeExists)
+		return reject(CodeExists)
 	case b.Due < t.time+millis(SinkDelay): // cluster time has moved since the proposer looked
 		return superseded(ObjSinks)
 	}
@@ -60,9 +60,9 @@ func (b *SinkEnact) apply(t *tx) outcome {
 	c := find[SinkChange](t, prefixSinkChange+b.ID)
 	switch {
 	case c == nil:
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	case !c.Confirmed() || t.time < c.Confirmation.Due:
-		return refuse(CodeDenied)
+		return reject(CodeDenied)
 	}
 	t.del(prefixSinkChange + b.ID)
 	return t.enact(c, b.MAC)
@@ -70,10 +70,10 @@ func (b *SinkEnact) apply(t *tx) outcome {
 
 func (b *SinkEnactNow) apply(t *tx) outcome {
 	if !t.cluster().Development {
-		return refuse(CodeDenied)
+		return reject(CodeDenied)
 	}
 	if code := t.admitSinkChange(&b.Change); code != CodeOK {
-		return refuse(code)
+		return reject(code)
 	}
 	return t.enact(&b.Change, b.MAC)
 }
@@ -90,12 +90,12 @@ func (t *tx) enact(c *SinkChange, mac []byte) outcome {
 		// A changed sink goes on at its cursor. An archive in a new place needs everything that the
 		// nodes still have.
 		if old := find[Sink](t, ObjSink(s.Name)); old == nil || s.Archive && old.ID != s.ID {
-			t.put(objSinkCursor(s.Name), &SinkCursor{Next: min(s.From, t.size)})
+			t.put(objSinkCursor(s.Name), &SinkCursor{Next: min(s.From, t.audit.Size())})
 		}
 		s.MAC, s.Changed = mac, t.index
 		t.put(ObjSink(s.Name), &s)
 	}
-	t.mark(ObjSinks)
+	t.touchMark(ObjSinks)
 	return done()
 }
 
@@ -105,7 +105,7 @@ func (b *Retention) apply(t *tx) outcome {
 		have = &Retention{}
 	}
 	if b.Keep < 0 || have.Shortens(b.Keep) {
-		return refuse(CodeDenied)
+		return reject(CodeDenied)
 	}
 	return t.enact(&SinkChange{Keep: b.Keep}, b.MAC)
 }
@@ -114,11 +114,11 @@ func (b *SinkAdvance) apply(t *tx) outcome {
 	s, have := find[Sink](t, ObjSink(b.Name)), find[SinkCursor](t, objSinkCursor(b.Name))
 	switch {
 	case s == nil || have == nil:
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	case s.ID != b.ID || *have != b.Old:
-		return refuse(CodeConflict)
-	case b.New.Next > t.size || b.New.ResendTo > t.size || b.New.ResendFrom > b.New.ResendTo:
-		return refuse(CodeInvalid)
+		return reject(CodeConflict)
+	case b.New.Next > t.audit.Size() || b.New.ResendTo > t.audit.Size() || b.New.ResendFrom > b.New.ResendTo:
+		return reject(CodeInvalid)
 	}
 	t.put(objSinkCursor(b.Name), new(b.New))
 	return done()
@@ -128,9 +128,9 @@ func (b *SinkResend) apply(t *tx) outcome {
 	have := find[SinkCursor](t, objSinkCursor(b.Name))
 	switch {
 	case have == nil:
-		return refuse(CodeNotFound)
-	case b.From >= b.To || b.To > t.size:
-		return refuse(CodeInvalid)
+		return reject(CodeNotFound)
+	case b.From >= b.To || b.To > t.audit.Size():
+		return reject(CodeInvalid)
 	}
 	c := *have
 	if c.ResendFrom, c.ResendTo = b.From, b.To; have.ResendFrom < have.ResendTo {

@@ -8,7 +8,7 @@ import (
 )
 
 // sinkStep applies one command about sinks, and expects a code.
-func (w *world) sinkStep(code fsm.Code, body fsm.Body) {
+func (w *fixture) sinkStep(code fsm.Code, body fsm.Body) {
 	w.t.Helper()
 	c := w.Command("user/ann", "sink", "sink", body)
 	if c.Kind().Unaudited {
@@ -22,7 +22,7 @@ func sinkChange(id, name string) fsm.SinkChange {
 }
 
 // enactSink takes a change through all of its steps.
-func (w *world) enactSink(c fsm.SinkChange) {
+func (w *fixture) enactSink(c fsm.SinkChange) {
 	w.t.Helper()
 	due := w.s.Time() + 25*hour
 	w.sinkStep(fsm.CodeOK, &fsm.SinkPropose{Change: c})
@@ -32,7 +32,7 @@ func (w *world) enactSink(c fsm.SinkChange) {
 }
 
 func TestSinkChangeNeedsTwoPeopleAndADay(t *testing.T) {
-	w := clockWorld(t)
+	w := clockFixture(t)
 	start, enact := w.s.Time(), &fsm.SinkEnact{ID: "a"}
 	w.sinkStep(fsm.CodeDenied, &fsm.SinkEnactNow{Change: sinkChange("a", "s")})
 	w.sinkStep(fsm.CodeOK, &fsm.SinkPropose{Change: sinkChange("a", "s")})
@@ -59,7 +59,7 @@ func TestSinkChangeNeedsTwoPeopleAndADay(t *testing.T) {
 }
 
 func TestOnePersonOnlyLengthensTheRetention(t *testing.T) {
-	w := clockWorld(t)
+	w := clockFixture(t)
 	w.sinkStep(fsm.CodeDenied, &fsm.Retention{Keep: 90})
 	w.enactSink(fsm.SinkChange{ID: "a", By: "user/ann", Keep: 90})
 	w.sinkStep(fsm.CodeDenied, &fsm.Retention{Keep: 89})
@@ -69,7 +69,7 @@ func TestOnePersonOnlyLengthensTheRetention(t *testing.T) {
 }
 
 func TestSinkCursor(t *testing.T) {
-	w := clockWorld(t)
+	w := clockFixture(t)
 	c, at := sinkChange("a", "s"), fsm.SinkCursor{Next: 3}
 	w.enactSink(c)
 	w.sinkStep(fsm.CodeInvalid, &fsm.SinkAdvance{Name: "s", New: fsm.SinkCursor{Next: 1 << 20}})

@@ -1,414 +1,134 @@
 package fsm
 
 import (
-	"bytes"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
-	"slices"
-	"strings"
-	"sync"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2"
 	"github.com/hashicorp/raft"
+
+	"github.com/hizo/hizo/fsm/internal/db"
+	"github.com/hizo/hizo/fsm/snapshot"
 )
 
-var _ raft.SnapshotStore = (*Snapshots)(nil)
-
-// SnapshotOptions configures Snapshots. Dir is required.
-type SnapshotOptions struct {
-	Dir    string // must be on the file system of the store, so that snapshots can be hard links
-	FS     vfs.FS // nil: that of the store
-	Logger *slog.Logger
-	Keep   int // how many snapshots are kept; 0 means 2
-	// Room returns an error if the disk has no room for so many bytes. It may be nil.
-	Room func(size int64) error
+// OpenSnapshots opens the snapshot store that belongs to this state. It sets opts.Cluster, and
+// defaults opts.FS and opts.Logger to those of the state. It returns the errors of snapshot.Open.
+func (s *Store) OpenSnapshots(opts snapshot.Options) (*snapshot.Store, error) {
+	if opts.FS == nil {
+		opts.FS = s.dir.FS
+	}
+	if opts.Logger == nil {
+		opts.Logger = s.log
+	}
+	opts.Cluster = func() ([16]byte, bool) {
+		c, ok := s.Cluster()
+		return c.ID, ok
+	}
+	return snapshot.Open(opts)
 }
 
-// Snapshots is a raft.SnapshotStore. Its snapshots are Pebble checkpoints.
-//
-// On disk, below SnapshotOptions.Dir:
-//
-//	TERM-INDEX-N/meta    the type snapshot, with a checksum
-//	TERM-INDEX-N/db/     the files of a Pebble checkpoint
-//	TERM-INDEX-N.tmp/    an unfinished snapshot; removed at start
-type Snapshots struct {
+// Snapshot implements raft.FSM. It only records the position, and never fails. Persist writes the
+// files while Apply continues.
+func (s *Store) Snapshot() (raft.FSMSnapshot, error) {
+	return &fsmSnapshot{store: s, at: s.Position()}, nil
+}
+
+// fsmSnapshot is the position at which Raft asked for a snapshot. The files that Persist makes may have a
+// few entries more. Their own position says so, and Apply skips these entries when Raft brings them
+// again.
+type fsmSnapshot struct {
 	store *Store
-	fs    vfs.FS
-	dir   string
-	log   *slog.Logger
-	keep  int
-	room  func(int64) error
-
-	mu     sync.Mutex
-	stored []*snapshot // newest first
-	pins   map[string]int
-	made   int
+	at    Position
 }
 
-// snapshot is the content of a meta file.
-type snapshot struct {
-	ID                 string
-	Version            int
-	Index, Term        uint64
-	Configuration      []byte
-	ConfigurationIndex uint64
-	Number             int
-	RestoreID          uint64 // of the state that it was made from; for a received snapshot, of the state that it gives
-	// directory that it was made from; as long as that is in use, its table files don't change
-	Database string
-	Manifest manifest
+// Release implements raft.FSMSnapshot.
+func (*fsmSnapshot) Release() {}
+
+// Persist implements raft.FSMSnapshot.
+func (p *fsmSnapshot) Persist(to raft.SnapshotSink) error {
+	if own, ok := to.(*snapshot.Sink); ok {
+		return p.checkpoint(own)
+	}
+	return p.stream(to)
 }
 
-const (
-	metaFile   = "meta"
-	metaFormat = 2
-	filesDir   = "db"
-	tmpSuffix  = ".tmp"
-)
-
-// NewSnapshots opens the snapshots in opts.Dir, and removes unfinished ones. It returns the file
-// system's errors, and an error for a damaged snapshot, because skipping it could leave a gap
-// between the state and the log.
-func NewSnapshots(store *Store, opts SnapshotOptions) (*Snapshots, error) {
-	s := &Snapshots{store: store, fs: opts.FS, dir: opts.Dir, log: opts.Logger, keep: opts.Keep, room: opts.Room, pins: map[string]int{}}
-	if s.fs == nil {
-		s.fs = store.fs
-	}
-	if s.log == nil {
-		s.log = store.log
-	}
-	if s.keep <= 0 {
-		s.keep = 2
-	}
-	if err := makeDir(s.fs, s.dir); err != nil {
-		return nil, fmt.Errorf("make snapshot directory: %w", err)
-	}
-	names, err := s.fs.List(s.dir)
+func (p *fsmSnapshot) checkpoint(sink *snapshot.Sink) error {
+	s := p.store
+	index, term := sink.Position()
+	d, err := s.flushUpTo(p.at.RestoreID, index, term)
 	if err != nil {
-		return nil, fmt.Errorf("list snapshots: %w", err)
+		return fmt.Errorf("snapshot %s: %w", sink.ID(), err)
 	}
-	for _, name := range names {
-		if strings.HasSuffix(name, tmpSuffix) {
-			if err := s.fs.RemoveAll(s.fs.PathJoin(s.dir, name)); err != nil {
-				return nil, fmt.Errorf("remove an unfinished snapshot: %w", err)
-			}
-			continue
-		}
-		snap, err := s.load(name)
-		if err != nil {
-			return nil, fmt.Errorf("snapshot %s: %w; if there is a newer snapshot, remove this one; otherwise restore this node from its peers",
-				s.fs.PathJoin(s.dir, name), err)
-		}
-		s.stored = append(s.stored, snap)
-		s.made = max(s.made, snap.Number)
+	defer d.Release()
+	if err := db.Pebble(d).Checkpoint(sink.CheckpointDir()); err != nil {
+		return fmt.Errorf("snapshot %s: %w", sink.ID(), err)
 	}
-	s.sort()
-	s.reap()
-	return s, nil
+	cluster, _ := s.Cluster()
+	return sink.CommitCheckpoint(cluster.ID, p.at.RestoreID, d.Name())
 }
 
-func (s *Snapshots) load(name string) (*snapshot, error) {
-	data, err := readFile(s.fs, s.fs.PathJoin(s.dir, name, metaFile))
+// stream writes a snapshot to a sink of another type, as tests have. It makes a checkpoint beside
+// the database first.
+func (p *fsmSnapshot) stream(to raft.SnapshotSink) error {
+	s := p.store
+	d, err := s.flushUpTo(p.at.RestoreID, p.at.Index, p.at.Term)
 	if err != nil {
+		return err
+	}
+	defer d.Release()
+	dir := s.dir.Join("stream.tmp")
+	if err := s.dir.FS.RemoveAll(dir); err != nil {
+		return err
+	}
+	if err := db.Pebble(d).Checkpoint(dir); err != nil {
+		return err
+	}
+	cluster, _ := s.Cluster()
+	r, _, err := snapshot.NewStream(snapshot.Source{FS: s.dir.FS, Dir: dir, Cluster: cluster.ID, Index: p.at.Index, Term: p.at.Term})
+	if err == nil {
+		_, err = io.Copy(to, r)
+		err = errors.Join(err, r.Close())
+	}
+	if err == nil {
+		err = to.Close()
+	}
+	return errors.Join(err, s.dir.FS.RemoveAll(dir))
+}
+
+// flushUpTo writes everything that has applied to the disk, and returns the database. Raft's index
+// can be past the last command, because Raft has entries of its own. The position then moves to
+// that index. Otherwise the state would look older than its snapshot after every restart, and would
+// be restored each time.
+func (s *Store) flushUpTo(restoreID, index, term uint64) (*db.DB, error) {
+	s.applying.Lock()
+	defer s.applying.Unlock()
+	d := s.acquire()
+	if d == nil {
+		return nil, errClosed
+	}
+	if s.position.RestoreID != restoreID {
+		d.Release()
+		return nil, errors.New("the state was replaced by a restore in the meantime")
+	}
+	if s.position.Index < index {
+		position := Position{Index: index, Term: term, RestoreID: restoreID}
+		if err := db.Pebble(d).Set([]byte(localPosition), position.encode(), pebble.NoSync); err != nil {
+			d.Release()
+			return nil, err
+		}
+		s.mu.Lock()
+		s.position = position
+		s.mu.Unlock()
+		s.wake()
+	}
+	done, err := db.Pebble(d).AsyncFlush()
+	if err != nil {
+		d.Release()
 		return nil, err
 	}
-	snap, err := decodeMeta(data)
-	if err == nil && snap.ID != name {
-		err = fmt.Errorf("%w: it calls itself %q", ErrDamaged, snap.ID)
-	}
-	return snap, err
-}
-
-func encodeMeta(snap *snapshot) []byte {
-	data := encode(metaFormat, snap)
-	sum := sha256.Sum256(data)
-	return append(data, sum[:]...)
-}
-
-func decodeMeta(data []byte) (*snapshot, error) {
-	if len(data) < sha256.Size {
-		return nil, fmt.Errorf("%w: it is too short", ErrDamaged)
-	}
-	data, sum := data[:len(data)-sha256.Size], data[len(data)-sha256.Size:]
-	if got := sha256.Sum256(data); !bytes.Equal(got[:], sum) {
-		return nil, fmt.Errorf("%w: checksum", ErrDamaged)
-	}
-	if err := formatOf("snapshot", data, metaFormat); err != nil {
-		return nil, err
-	}
-	snap := new(snapshot)
-	if err := decode(data[1:], snap); err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
-	}
-	return snap, snap.Manifest.check()
-}
-
-func (s *Snapshots) sort() {
-	slices.SortFunc(s.stored, func(a, b *snapshot) int {
-		switch {
-		case a.Index != b.Index:
-			return int(int64(b.Index - a.Index))
-		case a.Term != b.Term:
-			return int(int64(b.Term - a.Term))
-		}
-		return b.Number - a.Number
-	})
-}
-
-// reap removes old snapshots that nobody reads. The caller holds mu, or nobody else has the store
-// yet.
-func (s *Snapshots) reap() {
-	kept := s.stored[:0]
-	for i, snap := range s.stored {
-		if i < s.keep || s.pins[snap.ID] > 0 {
-			kept = append(kept, snap)
-			continue
-		}
-		// Rename it first, so that after a crash a half removed snapshot doesn't look complete.
-		path := s.fs.PathJoin(s.dir, snap.ID)
-		err := s.fs.Rename(path, path+tmpSuffix)
-		if err == nil {
-			err = s.fs.RemoveAll(path + tmpSuffix)
-		}
-		if err != nil {
-			s.log.Error("can't remove an old snapshot; the next snapshot tries again", "snapshot", snap.ID, "error", err)
-			kept = append(kept, snap)
-		}
-	}
-	clear(s.stored[len(kept):])
-	s.stored = kept
-}
-
-func (snap *snapshot) meta() *raft.SnapshotMeta {
-	return &raft.SnapshotMeta{
-		Version: raft.SnapshotVersion(snap.Version), ID: snap.ID, Index: snap.Index, Term: snap.Term,
-		Configuration: raft.DecodeConfiguration(snap.Configuration), ConfigurationIndex: snap.ConfigurationIndex,
-		Size: int64(len(snap.streamHead())) + snap.Manifest.size(),
-	}
-}
-
-func (snap *snapshot) streamHead() []byte { return streamHead(&snap.Manifest, snap.Index, snap.Term) }
-
-// List implements raft.SnapshotStore. It returns the newest snapshot first, and never fails.
-func (s *Snapshots) List() ([]*raft.SnapshotMeta, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	var out []*raft.SnapshotMeta
-	for _, snap := range s.stored {
-		out = append(out, snap.meta())
-	}
-	return out, nil
-}
-
-// newest returns the newest snapshot, nil if there is none.
-func (s *Snapshots) newest() *snapshot {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if len(s.stored) == 0 {
-		return nil
-	}
-	return s.stored[0]
-}
-
-// Newest returns index and term of the newest snapshot, zeros if there is none.
-func (s *Snapshots) Newest() (index, term uint64) {
-	if snap := s.newest(); snap != nil {
-		return snap.Index, snap.Term
-	}
-	return 0, 0
-}
-
-// Open implements raft.SnapshotStore. The snapshot is kept until the reader is closed. It returns
-// an error if id is unknown.
-func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	i := slices.IndexFunc(s.stored, func(snap *snapshot) bool { return snap.ID == id })
-	if i < 0 {
-		return nil, nil, fmt.Errorf("no snapshot %q", id)
-	}
-	snap := s.stored[i]
-	s.pins[id]++
-	return snap.meta(), &streamReader{
-		fs: s.fs, dir: s.fs.PathJoin(s.dir, id, filesDir), lead: snap.streamHead(), files: snap.Manifest.Files,
-		done: func() { s.unpin(id) },
-	}, nil
-}
-
-func (s *Snapshots) unpin(id string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.pins[id]--; s.pins[id] == 0 {
-		delete(s.pins, id)
-	}
-	s.reap()
-}
-
-// Create implements raft.SnapshotStore. For a snapshot of this node, Persist puts a checkpoint into
-// the sink. For one from another node, the sink unpacks and verifies the bytes as they come. It
-// returns an error unless version is 1, or if the directory can't be created.
-func (s *Snapshots) Create(version raft.SnapshotVersion, index, term uint64, configuration raft.Configuration,
-	configurationIndex uint64, _ raft.Transport,
-) (raft.SnapshotSink, error) {
-	if version != 1 {
-		return nil, fmt.Errorf("snapshot version %d is not supported", version)
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.made++
-	id := fmt.Sprintf("%d-%d-%d", term, index, s.made)
-	k := &sink{snaps: s, tmp: s.fs.PathJoin(s.dir, id+tmpSuffix), snap: &snapshot{
-		ID: id, Version: int(version), Index: index, Term: term, Number: s.made,
-		Configuration: raft.EncodeConfiguration(configuration), ConfigurationIndex: configurationIndex,
-	}}
-	if err := s.fs.MkdirAll(k.tmp, 0o700); err != nil {
-		return nil, fmt.Errorf("make snapshot: %w", err)
-	}
-	return k, nil
-}
-
-// known returns the checksums of table files that earlier snapshots of the same database have.
-// Table files never change, so they don't have to be read again.
-func (s *Snapshots) known(database string) func(name string, size int64) []byte {
-	sums := map[string]manifestFile{}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, snap := range s.stored {
-		if snap.Database == database {
-			for _, f := range snap.Manifest.Files {
-				sums[f.Name] = f
-			}
-		}
-	}
-	return func(name string, size int64) []byte {
-		if f, ok := sums[name]; ok && strings.HasSuffix(name, ".sst") && f.Size == size {
-			return f.Sum
-		}
-		return nil
-	}
-}
-
-// publish makes a complete snapshot visible. It syncs the files, renames the directory, and syncs
-// that.
-func (s *Snapshots) publish(k *sink) error {
-	if err := writeFile(s.fs, k.tmp, metaFile, encodeMeta(k.snap)); err != nil {
-		return err
-	}
-	if err := s.fs.Rename(k.tmp, s.fs.PathJoin(s.dir, k.snap.ID)); err != nil {
-		return err
-	}
-	s.mu.Lock()
-	s.stored = append(s.stored, k.snap)
-	s.sort()
-	s.mu.Unlock()
-	if err := syncDir(s.fs, s.dir); err != nil {
-		// It is there, but may be gone after a crash: Raft must not truncate its log because of it.
-		return err
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.reap()
-	return nil
-}
-
-// sink is a snapshot that is being made.
-type sink struct {
-	snaps *Snapshots
-	snap  *snapshot
-	tmp   string
-
-	pipe     *io.PipeWriter // to the goroutine that unpacks
-	unpacked chan error
-	ready    bool // files and manifest are complete
-	closed   bool
-	result   error
-}
-
-func (k *sink) ID() string { return k.snap.ID }
-
-// Write takes the next bytes of a received stream.
-func (k *sink) Write(p []byte) (int, error) {
-	if k.pipe == nil {
-		r, w := io.Pipe()
-		k.pipe, k.unpacked = w, make(chan error, 1)
-		go func() {
-			err := k.receive(r)
-			r.CloseWithError(errors.Join(err, io.ErrClosedPipe))
-			k.unpacked <- err
-		}()
-	}
-	n, err := k.pipe.Write(p)
-	return n, err
-}
-
-func (k *sink) receive(r io.Reader) error {
-	m, _, _, err := readStreamHead(r)
-	if err != nil {
-		return err
-	}
-	if c, ok := k.snaps.store.Cluster(); ok && m.Cluster != [16]byte{} && m.Cluster != c.ID {
-		return ErrOtherCluster
-	}
-	if k.snaps.room != nil {
-		if err := k.snaps.room(m.size()); err != nil {
-			return err
-		}
-	}
-	k.snap.Manifest = m
-	k.snap.RestoreID = restoreIDOf(k.snap.streamHead())
-	return unpack(r, k.snaps.fs, k.snaps.fs.PathJoin(k.tmp, filesDir), &m)
-}
-
-// Close publishes the snapshot if it is complete. Raft calls it once more after Persist.
-func (k *sink) Close() error {
-	if k.closed {
-		return k.result
-	}
-	k.closed = true
-	k.result = k.finish()
-	if k.result != nil {
-		k.result = fmt.Errorf("snapshot %s: %w", k.snap.ID, k.result)
-		k.remove()
-	}
-	return k.result
-}
-
-func (k *sink) finish() error {
-	if k.pipe != nil {
-		if err := k.pipe.Close(); err != nil {
-			return err
-		}
-		if err := <-k.unpacked; err != nil {
-			return err
-		}
-		k.ready = true
-	}
-	if !k.ready {
-		return fmt.Errorf("%w: it is empty", ErrDamaged)
-	}
-	return k.snaps.publish(k)
-}
-
-// Cancel drops the snapshot.
-func (k *sink) Cancel() error {
-	if k.closed {
-		return nil
-	}
-	k.closed, k.result = true, errors.New("snapshot was cancelled")
-	if k.pipe != nil {
-		k.pipe.CloseWithError(k.result)
-		<-k.unpacked
-	}
-	return k.remove()
-}
-
-func (k *sink) remove() error {
-	err := k.snaps.fs.RemoveAll(k.tmp)
-	if err != nil {
-		k.snaps.log.Error("can't remove an unfinished snapshot; the next start tries again", "snapshot", k.snap.ID, "error", err)
-	}
-	return err
+	s.applying.Unlock() // Apply goes on while the disk works
+	<-done
+	s.applying.Lock()
+	return d, nil
 }

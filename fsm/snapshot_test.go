@@ -13,6 +13,7 @@ import (
 
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/fsm/fsmtest"
+	"github.com/hizo/hizo/fsm/snapshot"
 )
 
 // streamOf takes a snapshot and returns it as a stream.
@@ -103,7 +104,7 @@ func TestDamagedStreamIsRefused(t *testing.T) {
 			"received": receive(r, 30, 1, bad), "restored": r.store.Restore(io.NopCloser(bytes.NewReader(bad))),
 		} {
 			_, unknown := errors.AsType[*fsm.UnknownFormatError](err)
-			if !errors.Is(err, fsm.ErrDamaged) && !unknown {
+			if !errors.Is(err, snapshot.ErrDamaged) && !unknown {
 				t.Fatalf("variant %d, %s: %v", i, name, err)
 			}
 		}
@@ -126,10 +127,10 @@ func TestOtherClustersSnapshotIsRefused(t *testing.T) {
 	r := newReplica(t)
 	historyOf(r, 5)
 	check := untouched(t, r)
-	if err := receive(r, 1, 1, data); !errors.Is(err, fsm.ErrOtherCluster) {
+	if err := receive(r, 1, 1, data); !errors.Is(err, snapshot.ErrOtherCluster) {
 		t.Error(err)
 	}
-	if err := r.store.Restore(io.NopCloser(bytes.NewReader(data))); !errors.Is(err, fsm.ErrOtherCluster) {
+	if err := r.store.Restore(io.NopCloser(bytes.NewReader(data))); !errors.Is(err, snapshot.ErrOtherCluster) {
 		t.Error(err)
 	}
 	check()
@@ -179,14 +180,14 @@ func TestDamagedSnapshotOnDisk(t *testing.T) {
 			t.Fatal(err)
 		}
 		to := newReplica(t)
-		if err := to.store.Restore(stream); !errors.Is(err, fsm.ErrDamaged) {
+		if err := to.store.Restore(stream); !errors.Is(err, snapshot.ErrDamaged) {
 			t.Errorf("%s of a file: %v", name, err)
 		}
 		if err := stream.Close(); err != nil {
 			t.Error(err)
 		}
 		damage(from, dir+"/meta", change)
-		if _, err := fsm.NewSnapshots(from.store, fsm.SnapshotOptions{Dir: "snapshots"}); !errors.Is(err, fsm.ErrDamaged) {
+		if _, err := from.store.OpenSnapshots(snapshot.Options{Dir: "snapshots"}); !errors.Is(err, snapshot.ErrDamaged) {
 			t.Errorf("%s of the description: %v", name, err)
 		}
 	}
@@ -253,7 +254,7 @@ func TestTwoSnapshotsAreKeptAndReadersPin(t *testing.T) {
 	if _, err := r.snaps.Create(1, 99, 1, raft.Configuration{}, 1, nil); err != nil {
 		t.Fatal(err)
 	}
-	if r.snaps, err = fsm.NewSnapshots(r.store, fsm.SnapshotOptions{Dir: "snapshots"}); err != nil {
+	if r.snaps, err = r.store.OpenSnapshots(snapshot.Options{Dir: "snapshots"}); err != nil {
 		t.Fatal(err)
 	}
 	if n := count(); n != 2 {
@@ -269,7 +270,7 @@ func TestSnapshotAheadOfItsIndex(t *testing.T) {
 	for range 20 {
 		from.apply(random.Log(random.Entry()))
 	}
-	point, err := from.store.Snapshot()
+	fsmSnapshot, err := from.store.Snapshot()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -280,7 +281,7 @@ func TestSnapshotAheadOfItsIndex(t *testing.T) {
 	for range 10 {
 		from.apply(random.Log(random.Entry()))
 	}
-	if err := errors.Join(point.Persist(k), k.Close()); err != nil {
+	if err := errors.Join(fsmSnapshot.Persist(k), k.Close()); err != nil {
 		t.Fatal(err)
 	}
 	to := newReplica(t)
@@ -341,7 +342,7 @@ func TestRecoverRule(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { s.Close() })
-		snaps, err := fsm.NewSnapshots(s, fsm.SnapshotOptions{Dir: "snapshots"})
+		snaps, err := s.OpenSnapshots(snapshot.Options{Dir: "snapshots"})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -461,7 +462,7 @@ func TestRecoverRule(t *testing.T) {
 func TestSnapshotMovesThePosition(t *testing.T) {
 	r := newReplica(t)
 	historyOf(r, 20)
-	point, err := r.store.Snapshot()
+	fsmSnapshot, err := r.store.Snapshot()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -469,7 +470,7 @@ func TestSnapshotMovesThePosition(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(point.Persist(k), k.Close()); err != nil {
+	if err := errors.Join(fsmSnapshot.Persist(k), k.Close()); err != nil {
 		t.Fatal(err)
 	}
 	want := fsm.Position{Index: 25, Term: 3}

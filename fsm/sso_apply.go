@@ -4,7 +4,7 @@ import "strings"
 
 func (b *SSOProvider) apply(t *tx) outcome {
 	if b.URL == "" || b.ClientID == "" {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	next := *b
 	next.Changed = t.index
@@ -14,25 +14,25 @@ func (b *SSOProvider) apply(t *tx) outcome {
 
 func (b *SSODelete) apply(t *tx) outcome {
 	if t.lookup(ObjSSO) == nil {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	t.del(ObjSSO)
 	return done()
 }
 
 func (b *SSOUnbind) apply(t *tx) outcome {
-	if !t.unbind(b.User) {
-		return refuse(CodeNotFound)
+	if !t.unbindSSOAccount(b.User) {
+		return reject(CodeNotFound)
 	}
 	return done()
 }
 
-// unbind is false if the user has no account.
-func (t *tx) unbind(user string) bool {
+// unbindSSOAccount is false if the user has no account.
+func (t *tx) unbindSSOAccount(user string) bool {
 	have := find[SSOAccount](t, ObjSSOAccount(user))
 	if have != nil {
 		t.del(ObjSSOAccount(user))
-		t.forget(ObjSSOAccount(user))
+		t.deleteWithOrigin(ObjSSOAccount(user))
 		t.del(objSSOSubject(have.Issuer, have.Subject))
 	}
 	return have != nil
@@ -42,26 +42,26 @@ func (b *SSOLogin) apply(t *tx) outcome {
 	ticket := ObjAssertion(b.Ticket)
 	switch {
 	case !isHash(b.Ticket) || !b.Token.bySSO():
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	case b.TicketExpires <= t.time:
-		return refuse(CodeExpired)
+		return reject(CodeExpired)
 	case t.lookup(ticket) != nil:
-		return refuse(CodeUsed)
+		return reject(CodeUsed)
 	}
 	if len(b.Link) > 0 {
 		if code := b.bind(t); code != CodeOK {
-			return refuse(code)
+			return reject(code)
 		}
 	}
-	if !ssoStands(t, &b.Token) {
-		return refuse(CodeNotFound)
+	if !ssoValid(t, &b.Token) {
+		return reject(CodeNotFound)
 	}
 	if code := t.putToken(b.Token); code != CodeOK {
-		return refuse(code)
+		return reject(code)
 	}
 	t.put(ticket, &assertion{Token: b.Token.Hash, Expires: b.TicketExpires, Changed: t.index})
 	t.setExpiry(b.TicketExpires, ticket)
-	t.usedNow(b.Token.ssoAccount())
+	t.recordUse(b.Token.ssoAccount())
 	return done()
 }
 
@@ -73,7 +73,7 @@ func (b *SSOLogin) bind(t *tx) Code {
 	if code := t.spendLink(b.Link, a.User, LinkAccount); code != CodeOK {
 		return code
 	}
-	t.unbind(a.User)
+	t.unbindSSOAccount(a.User)
 	index := objSSOSubject(a.Issuer, a.Subject)
 	if t.lookup(index) != nil {
 		return CodeExists
@@ -90,8 +90,8 @@ func (t *Token) ssoAccount() string {
 	return ObjSSOAccount(strings.TrimPrefix(t.Principal, ObjUser("")))
 }
 
-// ssoStands says whether provider and account are still those of a token's login.
-func ssoStands(f finder, t *Token) bool {
+// ssoValid says whether provider and account are still those of a token's login.
+func ssoValid(f finder, t *Token) bool {
 	if !t.bySSO() {
 		return true
 	}

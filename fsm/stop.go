@@ -19,15 +19,15 @@ type exposure struct {
 
 func objExposure(vault, path string) string { return "exposure/" + vault + "/" + path }
 
-func (e *exposure) hurries(r *Rotation) bool {
-	return e != nil && r.underWay() && r.Attempt.Old <= e.Through
+func (e *exposure) skipsGrace(r *Rotation) bool {
+	return e != nil && r.inProgress() && r.Attempt.Old <= e.Through
 }
 
 // WithoutGrace reports whether the attempt under way replaces a value that a stopped principal may
 // have.
 func (s *Store) WithoutGrace(r *Rotation) bool {
 	e, ok := read[exposure](s, objExposure(r.Vault, r.Path))
-	return ok && e.hurries(r)
+	return ok && e.skipsGrace(r)
 }
 
 // TokensOf returns up to limit tokens of a principal that are valid at a cluster time. It reads all
@@ -50,7 +50,7 @@ func (s *Store) TokensOf(principal string, now int64, limit int) (out []Token) {
 func (s *Store) ConsumersOf(principal string, limit int) (out []Consumer) {
 	for _, c := range listAfter[consumer](s, ObjConsumer(principal, ""), "") {
 		for i := range c.Uses {
-			if out = append(out, c.of(&c.Uses[i])); len(out) == limit {
+			if out = append(out, c.describeUse(&c.Uses[i])); len(out) == limit {
 				return out
 			}
 		}

@@ -3,7 +3,7 @@ package fsm
 func (b *PrincipalStop) apply(t *tx) outcome {
 	principal := b.Disable.Principal
 	if !b.Disable.Disabled || !isIdentity(principal) || len(b.Rotate) > MaxRefs {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	var again bool
 	switch have := t.lookup(principal).(type) {
@@ -23,12 +23,12 @@ func (b *PrincipalStop) apply(t *tx) outcome {
 		r, name := *have, objExposure(s.Vault, s.Path)
 		r.RetryAt = 0
 		// A repeated stop leaves the value alone that the first one has made.
-		if e := find[exposure](t, name); !again || !e.hurries(&r) || e.Principal != principal {
+		if e := find[exposure](t, name); !again || !e.skipsGrace(&r) || e.Principal != principal {
 			t.put(name, &exposure{Through: head.Current, Principal: principal})
 			r.Requested = r.Requested || !r.Attempt.Pending() // a pending value is one that nobody was given
 		}
 		t.putRotation(&r)
-		t.mark(ObjRotations)
+		t.touchMark(ObjRotations)
 	}
 	return done()
 }

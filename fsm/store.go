@@ -26,7 +26,6 @@
 package fsm
 
 import (
-	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -37,12 +36,19 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/raft"
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/hizo/hizo/fsm/internal/auditlog"
+	"github.com/hizo/hizo/fsm/internal/db"
+	"github.com/hizo/hizo/fsm/internal/format"
 )
 
 var (
 	_ raft.FSM                = (*Store)(nil)
 	_ raft.ConfigurationStore = (*Store)(nil)
 )
+
+// errClosed is returned by reads after Close.
+var errClosed = errors.New("state store is closed")
 
 // Options configures a Store. Dir is required.
 type Options struct {
@@ -77,23 +83,22 @@ type Position struct {
 //	CURRENT       the name of the database directory in use
 //	db-000001/    a Pebble database; object.go lists its keys
 type Store struct {
-	dir     string
-	fs      vfs.FS
-	log     *slog.Logger
-	halt    func(error)
-	highest uint32 // feature level that this build knows
+	dir          *db.Dir
+	log          *slog.Logger
+	halt         func(error)
+	highestLevel uint32 // feature level that this build knows
 
 	// mu guards the committed state. Apply and Restore hold it while they publish, and readers
 	// share it. So everything that a reader finds under one lock is as of one entry, and a reader
 	// never puts an old object into the cache.
-	mu       sync.RWMutex
-	db       *database
-	cache    *cache
-	position Position
-	time     int64 // cluster time, Unix milliseconds
-	size     uint64
-	history  uint64 // of events (event.go); the same on all nodes, unlike position.RestoreID
-	closed   bool
+	mu        sync.RWMutex
+	db        *db.DB
+	cache     *db.Cache
+	position  Position
+	time      int64 // cluster time, Unix milliseconds
+	auditSize uint64
+	history   uint64 // of events (event.go); the same on all nodes, unlike position.RestoreID
+	closed    bool
 
 	changed, notable, emitted broadcast
 	waiters                   waiters
@@ -104,9 +109,8 @@ type Store struct {
 	// and snapshots, which may move the position.
 	applying sync.Mutex
 	// Only the holder of applying uses these.
-	edge   edge
-	sweeps sweeps
-	packer packer
+	auditWriter auditlog.Writer
+	sweeps      sweeps
 }
 
 // Keys of replicated numbers. Each value has 8 bytes, big-endian.
@@ -131,9 +135,9 @@ const (
 // another format, an error if the file CURRENT is damaged or missing beside a database, and the
 // errors of Pebble and the file system.
 func Open(opts Options) (*Store, error) {
-	s := &Store{dir: opts.Dir, fs: opts.FS, log: opts.Logger, halt: opts.Halt}
-	if s.fs == nil {
-		s.fs = vfs.Default
+	s := &Store{log: opts.Logger, halt: opts.Halt}
+	if opts.FS == nil {
+		opts.FS = vfs.Default
 	}
 	if s.log == nil {
 		s.log = slog.New(slog.DiscardHandler)
@@ -141,28 +145,35 @@ func Open(opts Options) (*Store, error) {
 	if s.halt == nil {
 		s.halt = func(error) {}
 	}
-	if s.highest = opts.Level; s.highest == 0 {
-		s.highest = HighestLevel
+	if s.highestLevel = opts.Level; s.highestLevel == 0 {
+		s.highestLevel = HighestLevel
 	}
 	if opts.CacheBytes == 0 {
 		opts.CacheBytes = 32 << 20
 	}
-	s.cache = newCache(opts.CacheBytes)
-	name, err := s.currentDatabase()
+	s.cache = db.NewCache(opts.CacheBytes)
+	s.dir = &db.Dir{
+		FS: opts.FS, Path: opts.Dir, Log: s.log, Halt: s.halt,
+		AppendOnly: append(auditlog.AppendOnlyPrefixes(), prefixRequest),
+	}
+	name, err := s.dir.Current(func(d *db.DB) (empty bool, _ error) {
+		position, err := loadPosition(db.Pebble(d))
+		return position == Position{}, err
+	})
 	if err != nil {
 		return nil, err
 	}
-	db, err := s.openDatabase(name)
+	d, err := s.dir.Open(name)
 	if err != nil {
 		return nil, err
 	}
-	if err := s.adopt(db); err != nil {
-		return nil, errors.Join(err, pebbleOf(db).Close())
+	if err := s.switchDatabase(d); err != nil {
+		return nil, errors.Join(err, db.Pebble(d).Close())
 	}
-	if err := s.setCurrent(name); err != nil {
-		return nil, errors.Join(err, pebbleOf(db).Close())
+	if err := s.dir.SetCurrent(name); err != nil {
+		return nil, errors.Join(err, db.Pebble(d).Close())
 	}
-	s.removeStale()
+	s.dir.RemoveStale(name)
 	s.registerMetrics(opts.Metrics)
 	return s, nil
 }
@@ -178,61 +189,45 @@ func (s *Store) Close() error {
 	s.closed = true
 	s.wake()
 	s.mu.Unlock()
-	s.db.drain() // without mu, which readers may need to end
+	s.db.Drain() // without mu, which readers may need to end
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	flushed := pebbleOf(s.db).Flush()
-	return errors.Join(flushed, pebbleOf(s.db).Close())
+	flushed := db.Pebble(s.db).Flush()
+	return errors.Join(flushed, db.Pebble(s.db).Close())
 }
 
-func (s *Store) openDatabase(name string) (*database, error) {
-	db, err := openPebble(s.fs, s.fs.PathJoin(s.dir, name), s.log, s.halt, false)
-	if err != nil {
-		return nil, err
-	}
-	d := &database{handle: db, name: name}
-	d.inUse, d.endUse = context.WithCancel(context.Background())
-	d.drop = func() {
-		if err := db.Close(); err != nil {
-			s.log.Error("state store: can't close the database of before the restore", "error", err)
-		}
-		if err := s.fs.RemoveAll(s.fs.PathJoin(s.dir, name)); err != nil {
-			s.log.Error("state store: can't remove the database of before the restore", "error", err)
-		}
-	}
-	return d, nil
-}
-
-// adopt makes db the committed state. The caller holds mu, or nobody else has the store yet.
-func (s *Store) adopt(db *database) error {
-	if err := checkLevel(s, pebbleOf(db)); err != nil {
+// switchDatabase makes d the committed state. The caller holds mu, or nobody else has the store yet.
+func (s *Store) switchDatabase(d *db.DB) error {
+	if err := checkLevel(s, db.Pebble(d)); err != nil {
 		return err
 	}
-	position, err := loadPosition(pebbleOf(db))
+	position, err := loadPosition(db.Pebble(d))
 	if err != nil {
 		return err
 	}
-	now, err := loadUint64(pebbleOf(db), keyTime)
+	now, err := loadUint64(db.Pebble(d), keyTime)
 	if err != nil {
 		return err
 	}
-	size, err := loadUint64(pebbleOf(db), keySize)
+	size, err := loadUint64(db.Pebble(d), keySize)
 	if err != nil {
 		return err
 	}
-	history, err := loadUint64(pebbleOf(db), keyHistory)
+	history, err := loadUint64(db.Pebble(d), keyHistory)
 	if err != nil {
 		return err
 	}
-	edge, err := loadEdge(pebbleOf(db), size)
+	log, err := openAuditLog(db.Pebble(d))
 	if err != nil {
 		return err
 	}
-	s.db, s.position, s.time, s.size, s.edge = db, position, int64(now), size, edge
-	s.packer.since = size
+	if err := auditlog.Reset(&s.auditWriter, log, size); err != nil {
+		return err
+	}
+	s.db, s.position, s.time, s.auditSize = d, position, int64(now), size
 	s.history = history
 	s.sweeps = sweeps{}
-	s.cache = newCache(s.cache.limit)
+	s.cache.Clear()
 	s.waiters.signalAll()
 	return nil
 }
@@ -247,15 +242,15 @@ func (s *Store) fatal(err error) {
 // lookup returns an object of the committed state, nil if it is absent. The caller holds mu or
 // applying.
 func (s *Store) lookup(name string) object {
-	if o, known := s.cache.get(name); known {
+	if o, known := s.cache.Get(name); known {
 		return o
 	}
 	if s.closed {
 		return nil
 	}
-	data, closer, err := pebbleOf(s.db).Get([]byte(name))
+	data, closer, err := db.Pebble(s.db).Get([]byte(name))
 	if errors.Is(err, pebble.ErrNotFound) {
-		s.cache.put(name, nil, 0)
+		s.cacheObject(name, nil, 0)
 		return nil
 	}
 	if err != nil {
@@ -266,8 +261,25 @@ func (s *Store) lookup(name string) object {
 	if err := errors.Join(err, closer.Close()); err != nil {
 		s.fatal(fmt.Errorf("read state: object %q: %w", name, err))
 	}
-	s.cache.put(name, o, size)
+	s.cacheObject(name, o, size)
 	return o
+}
+
+// cacheObject caches an object whose encoding has size bytes, or its absence if o is nil, unless its
+// kind is uncached.
+func (s *Store) cacheObject(name string, o object, size int) {
+	if !kindOf(name).uncached {
+		s.cache.Put(name, o, size)
+	}
+}
+
+// cacheWritten updates the cache for an object that was just written or deleted.
+func (s *Store) cacheWritten(name string, o object, size int) {
+	if kindOf(name).cold {
+		s.cache.Remove(name)
+	} else {
+		s.cacheObject(name, o, size)
+	}
 }
 
 // finder looks up objects, in the committed state (Store) or with the changes of an entry (tx).
@@ -293,15 +305,13 @@ func read[T any](s *Store, name string) (T, bool) {
 }
 
 // acquire returns the present database for reading. The caller releases it. It is nil after Close.
-func (s *Store) acquire() *database {
+func (s *Store) acquire() *db.DB {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	if s.closed {
 		return nil
 	}
-	s.db.mu.Lock()
-	s.db.users++
-	s.db.mu.Unlock()
+	s.db.Acquire()
 	return s.db
 }
 
@@ -339,7 +349,7 @@ func loadPosition(r pebble.Reader) (Position, error) {
 		return Position{}, fmt.Errorf("read position: %w", err)
 	}
 	defer closer.Close()
-	if err := formatOf("position", data, positionFormat); err != nil {
+	if err := format.Check("position", data, positionFormat); err != nil {
 		return Position{}, err
 	}
 	if len(data) != 25 {

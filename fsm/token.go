@@ -111,8 +111,8 @@ func revocationsOf(f finder, principal string) revocationCount {
 func alive(f finder, o object) bool {
 	switch o := o.(type) {
 	case *storedToken:
-		return revocationsOf(f, o.Token.Principal).Tokens == o.Revocations && bindingStands(f, &o.Token) &&
-			certificateStands(f, &o.Token) && secretIDStands(f, &o.Token) && ssoStands(f, &o.Token)
+		return revocationsOf(f, o.Token.Principal).Tokens == o.Revocations && bindingValid(f, &o.Token) &&
+			certificateValid(f, &o.Token) && secretIDValid(f, &o.Token) && ssoValid(f, &o.Token)
 	case *Certificate:
 		return revocationsOf(f, o.Principal).Credentials == o.Revocations
 	case *SecretID:

@@ -41,12 +41,12 @@ func (t *tx) dropToken(hash []byte) bool {
 // lost, so that nobody holds two.
 func (b *Login) apply(t *tx) outcome {
 	if b.ReplaceToken {
-		return b.again(t)
+		return b.replaceToken(t)
 	}
 	out := done()
 	if t.firstAttempt != nil {
 		if !bytes.Equal(t.firstAttempt.ClientKey, b.ClientKey) {
-			return refuse(CodeUsed)
+			return reject(CodeUsed)
 		}
 		t.dropToken(t.firstAttempt.Token)
 		out.Duplicate, out.replaced = true, true
@@ -56,16 +56,16 @@ func (b *Login) apply(t *tx) outcome {
 		have := find[SecretID](t, name)
 		switch {
 		case have == nil || !alive(t, have):
-			return refuse(CodeNotFound)
+			return reject(CodeNotFound)
 		case ObjWorkload(have.Workload) != b.Token.Principal:
-			return refuse(CodeDenied)
+			return reject(CodeDenied)
 		case have.Expires <= t.time:
-			return refuse(CodeExpired)
+			return reject(CodeExpired)
 		case have.Uses != 0 && have.Spent() && t.firstAttempt == nil:
-			return refuse(CodeUsed)
+			return reject(CodeUsed)
 		case have.Used && (have.UsedRequest != t.cmd.Request || t.cmd.Request == [16]byte{} ||
 			!bytes.Equal(have.UsedClient, b.ClientKey)):
-			return refuse(CodeUsed)
+			return reject(CodeUsed)
 		}
 		if have.Used {
 			t.dropToken(have.UsedToken)
@@ -84,24 +84,24 @@ func (b *Login) apply(t *tx) outcome {
 		have := find[Certificate](t, ObjCertificate(b.Certificate))
 		switch {
 		case have == nil || !alive(t, have):
-			return refuse(CodeNotFound)
+			return reject(CodeNotFound)
 		case have.Principal != b.Token.Principal:
-			return refuse(CodeDenied)
+			return reject(CodeDenied)
 		case have.Expires <= t.time:
-			return refuse(CodeExpired)
+			return reject(CodeExpired)
 		case b.Token.MaxExpires > have.Expires:
-			return refuse(CodeInvalid)
+			return reject(CodeInvalid)
 		}
 	}
 	switch {
 	case len(b.SecretID) > 0:
-		t.usedNow(ObjSecretID(b.SecretID))
+		t.recordUse(ObjSecretID(b.SecretID))
 	case len(b.Certificate) > 0:
-		t.usedNow(ObjCertificate(b.Certificate))
+		t.recordUse(ObjCertificate(b.Certificate))
 	case b.Token.Binding != "":
-		t.usedNow(ObjClaimBinding(b.Token.Binding))
+		t.recordUse(ObjClaimBinding(b.Token.Binding))
 	default:
-		t.usedNow(b.Token.Principal) // by its password
+		t.recordUse(b.Token.Principal) // by its password
 	}
 	if b.Token.Binding != "" || b.Token.Issuer != "" {
 		first := t.checkFederated(b)
@@ -111,53 +111,53 @@ func (b *Login) apply(t *tx) outcome {
 		out.Duplicate, out.replaced = out.Duplicate || first.Duplicate, out.replaced || first.replaced
 	}
 	if code := t.putToken(b.Token); code != CodeOK {
-		return refuse(code)
+		return reject(code)
 	}
 	return out
 }
 
-// again replaces the token of a secret id. So a secret id has one token at a time, and revoking
+// replaceToken replaces the token of a secret id. So a secret id has one token at a time, and revoking
 // that token ends the login permanently.
-func (b *Login) again(t *tx) outcome {
+func (b *Login) replaceToken(t *tx) outcome {
 	name := ObjSecretID(b.SecretID)
 	have := find[SecretID](t, name)
 	switch {
 	case have == nil || !alive(t, have):
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	case !have.Used || ObjWorkload(have.Workload) != b.Token.Principal:
-		return refuse(CodeDenied)
+		return reject(CodeDenied)
 	case have.Expires <= t.time:
-		return refuse(CodeExpired)
+		return reject(CodeExpired)
 	}
 	old := find[storedToken](t, ObjToken(have.UsedToken))
 	if old == nil || !alive(t, old) || old.Token.Expires <= t.time || !bytes.Equal(have.UsedClient, b.ClientKey) {
-		return refuse(CodeUsed)
+		return reject(CodeUsed)
 	}
 	if code := t.putToken(b.Token); code != CodeOK {
-		return refuse(code)
+		return reject(code)
 	}
-	t.keepToken(ObjToken(b.Token.Hash), old.LeasesUntil)
+	t.retainToken(ObjToken(b.Token.Hash), old.LeasesUntil)
 	t.dropToken(have.UsedToken)
 	used := *have
 	used.UsedToken, used.Changed = b.Token.Hash, t.index
 	t.put(name, &used)
-	t.usedNow(name)
+	t.recordUse(name)
 	return done()
 }
 
 func (b *TokenRevoke) apply(t *tx) outcome {
 	switch {
 	case len(b.Hash) > 0 && (b.Principal != "" || b.Credentials):
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	case len(b.Hash) > 0:
 		if !t.dropToken(b.Hash) {
-			return refuse(CodeNotFound)
+			return reject(CodeNotFound)
 		}
 		return done()
 	case !isIdentity(b.Principal):
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	case t.lookup(b.Principal) == nil:
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	if b.Credentials {
 		t.revokeCredentials(b.Principal)
@@ -172,11 +172,11 @@ func (b *TokenRenew) apply(t *tx) outcome {
 	have := find[storedToken](t, name)
 	switch {
 	case have == nil || !alive(t, have):
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	case have.Token.Expires <= t.time || b.Expires <= t.time:
-		return refuse(CodeExpired)
+		return reject(CodeExpired)
 	case b.Expires > have.Token.MaxExpires:
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	next := *have
 	next.Token.Expires, next.Token.MAC, next.Token.Changed = b.Expires, b.MAC, t.index
@@ -202,9 +202,9 @@ func (t *tx) revokeCredentials(principal string) {
 	t.revokeLeases(LeasesOfPrincipal, principal)
 }
 
-// endLogins revokes all tokens of a principal but one. The index of that token stays, so that
+// revokeTokensExcept revokes all tokens of a principal but one. The index of that token stays, so that
 // requests under way with it go on.
-func (t *tx) endLogins(name string, keep []byte) {
+func (t *tx) revokeTokensExcept(name string, keep []byte) {
 	kept := find[storedToken](t, ObjToken(keep))
 	live := kept != nil && kept.Token.Principal == name && alive(t, kept)
 	t.revokeTokens(name)

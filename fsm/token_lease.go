@@ -22,17 +22,17 @@ func (s *Store) LeasesUntil(hash []byte) int64 {
 	return t.LeasesUntil
 }
 
-// holdLease lets the token of this command keep a lease.
-func (t *tx) holdLease(l *Lease) {
+// retainTokenForLease lets the token of this command keep a lease.
+func (t *tx) retainTokenForLease(l *Lease) {
 	for _, read := range t.cmd.Reads {
 		if strings.HasPrefix(read.Object, ObjToken(nil)) {
-			t.keepToken(read.Object, l.MaxExpires)
+			t.retainToken(read.Object, l.MaxExpires)
 		}
 	}
 }
 
-// keepToken raises LeasesUntil. The token's index stays, so that requests under way with it go on.
-func (t *tx) keepToken(name string, until int64) {
+// retainToken raises LeasesUntil. The token's index stays, so that requests under way with it go on.
+func (t *tx) retainToken(name string, until int64) {
 	have := find[storedToken](t, name)
 	if have == nil || have.LeasesUntil >= until {
 		return

@@ -7,10 +7,10 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// longWorld has the workload train, which has logged in with a secret id for three hours. Its token
+// longLoginFixture has the workload train, which has logged in with a secret id for three hours. Its token
 // is "t".
-func longWorld(t *testing.T) *world {
-	w := emptyWorld(t)
+func longLoginFixture(t *testing.T) *fixture {
+	w := emptyFixture(t)
 	w.ok(w.Genesis(), w.Enrol("alice", "a"), w.Vault("ml"), w.Put("ml", "db", 1))
 	w.ok(w.LeaseRole("ml", "db", "rev1", "db1"), w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "train"}}),
 		w.do(&fsm.SecretIDPut{SecretID: fsm.SecretID{Hash: fsmtest.HashOf("id"), Workload: "train", Expires: w.Now() + 3*hour}}),
@@ -18,18 +18,18 @@ func longWorld(t *testing.T) *world {
 	return w
 }
 
-func (w *world) bySecretID(token, client string, again bool) fsm.Command {
+func (w *fixture) bySecretID(token, client string, again bool) fsm.Command {
 	return w.do(&fsm.Login{Token: w.Token("workload/train", token), SecretID: fsmtest.HashOf("id"), ClientKey: []byte(client), ReplaceToken: again})
 }
 
-func (w *world) withToken(body fsm.Body) fsm.Command {
+func (w *fixture) withToken(body fsm.Body) fsm.Command {
 	c := w.Command("workload/train", "lease", "ml/db", body)
 	c.Reads = w.reads(fsm.ObjToken(fsmtest.HashOf("t")))
 	return c
 }
 
 // heldLease gets a lease for four hours with the token "t".
-func (w *world) heldLease() *fsm.LeaseRenew {
+func (w *fixture) heldLease() *fsm.LeaseRenew {
 	l := w.newLease("held")
 	l.Expires, l.MaxExpires = w.Now()+3*hour, w.Now()+4*hour
 	w.ok(w.Lease(l), w.withToken(&fsm.LeaseActivate{ID: l.ID}))
@@ -37,7 +37,7 @@ func (w *world) heldLease() *fsm.LeaseRenew {
 }
 
 func TestExpiredTokenKeepsOnlyItsLeases(t *testing.T) {
-	w := longWorld(t)
+	w := longLoginFixture(t)
 	renew := w.heldLease()
 	w.later(2*hour + 1)
 	w.want(fsm.CodeOK, w.withToken(renew))
@@ -67,7 +67,7 @@ func TestRevocationEndsLongLogins(t *testing.T) {
 		&fsm.PrincipalDisable{Principal: "workload/train", Disabled: true},
 	} {
 		for _, age := range []int64{0, hour} {
-			w := longWorld(t)
+			w := longLoginFixture(t)
 			renew := w.heldLease()
 			w.later(age)
 			got := w.apply(w.do(revocation), w.withToken(renew), w.bySecretID("u", "client", true))
@@ -79,7 +79,7 @@ func TestRevocationEndsLongLogins(t *testing.T) {
 }
 
 func TestLoginAgainEndsWithTheSecretID(t *testing.T) {
-	w := longWorld(t)
+	w := longLoginFixture(t)
 	renew := w.heldLease()
 	w.want(fsm.CodeUsed, w.bySecretID("stolen", "thief", true))
 	for token := "t"; len(token) < 4; token += "t" {

@@ -8,6 +8,9 @@ import (
 	"strings"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/hizo/hizo/fsm/internal/auditlog"
+	"github.com/hizo/hizo/fsm/internal/db"
 )
 
 // tx applies one entry. It sees the state in three layers: the committed state below, then what
@@ -32,12 +35,10 @@ type tx struct {
 
 	events, stagedEvents []Event // of earlier records, and of the present one
 
-	batch  any    // a *pebble.Batch; see batchOf
-	size   uint64 // of the audit tree
-	edge   edge
-	hashes []byte     // that the leaves of this entry have completed
-	due    sweeps     // the earliest that this entry has added
-	freed  []keyRange // to compact after this entry
+	batch any // a *pebble.Batch; see batchOf
+	audit auditlog.Tx
+	due   sweeps        // the earliest that this entry has added
+	freed []db.KeyRange // to compact after this entry
 }
 
 type staged struct {
@@ -45,9 +46,13 @@ type staged struct {
 	object object
 }
 
+// batchOf is a function, and tx.batch has type any, for the reason given at db.Pebble.
+func batchOf(t *tx) *pebble.Batch { return t.batch.(*pebble.Batch) }
+
 func newTx(s *Store, index, term uint64) *tx {
+	batch := db.Pebble(s.db).NewBatch()
 	return &tx{
-		s: s, index: index, term: term, time: s.time, batch: pebbleOf(s.db).NewBatch(), size: s.size, edge: s.edge,
+		s: s, index: index, term: term, time: s.time, batch: batch, audit: auditlog.Begin(&s.auditWriter, batch),
 		due: sweeps{expiry: math.MaxInt64, requests: math.MaxInt64, lease: "\xff"},
 	}
 }
@@ -81,23 +86,14 @@ func (t *tx) accept() {
 		t.overlay[w.name] = w.object
 	}
 	t.events = append(t.events, t.stagedEvents...)
-	t.reject()
+	t.discard()
 }
 
-// reject drops the changes of the present record.
-func (t *tx) reject() {
+// discard drops the changes of the present record.
+func (t *tx) discard() {
 	clear(t.staged)
 	t.staged = t.staged[:0]
 	t.stagedEvents = t.stagedEvents[:0]
-}
-
-// set writes a numbered key straight into the batch.
-func (t *tx) set(prefix string, n uint64, value []byte) {
-	op := batchOf(t).SetDeferred(len(prefix)+8, len(value))
-	copy(op.Key, prefix)
-	binary.BigEndian.PutUint64(op.Key[len(prefix):], n)
-	copy(op.Value, value)
-	t.must(op.Finish())
 }
 
 func (t *tx) setUint64(key string, n uint64) {
@@ -117,7 +113,7 @@ func (t *tx) must(err error) {
 func (t *tx) commit() {
 	s := t.s
 	// Pebble finds the place of a key fastest if it follows the key before it.
-	t.writeHashes()
+	t.must(t.audit.WriteHashes())
 	slices.Sort(t.order)
 	sizes := make([]int, len(t.order)) // of the encoded objects, for the cache
 	for i, name := range t.order {
@@ -137,27 +133,30 @@ func (t *tx) commit() {
 		t.notable = t.notable || t.time/1000 != s.time/1000
 		t.setUint64(keyTime, uint64(t.time))
 	}
-	if t.size != s.size {
-		t.setUint64(keySize, t.size)
+	if t.audit.Size() != s.auditSize {
+		t.setUint64(keySize, t.audit.Size())
 	}
 	position := Position{Index: t.index, Term: t.term, RestoreID: s.position.RestoreID}
 	t.must(batchOf(t).Set([]byte(localPosition), position.encode(), nil))
 
 	s.mu.Lock()
-	t.must(pebbleOf(s.db).Apply(batchOf(t), pebble.NoSync))
+	t.must(db.Pebble(s.db).Apply(batchOf(t), pebble.NoSync))
 	for i, name := range t.order {
-		s.cache.wrote(name, t.overlay[name], sizes[i])
+		s.cacheWritten(name, t.overlay[name], sizes[i])
 	}
-	s.position, s.time, s.size, s.edge = position, t.time, t.size, t.edge
+	s.position, s.time, s.auditSize = position, t.time, t.audit.Size()
 	s.mu.Unlock()
 
+	t.audit.Commit()
 	s.sweeps.lower(t.due)
 	t.must(batchOf(t).Close())
 	if t.changesMembers() {
-		t.must(pebbleOf(s.db).Flush())
+		t.must(db.Pebble(s.db).Flush())
 	}
 	if len(t.freed) > 0 {
-		s.compact(t.freed)
+		if d := s.acquire(); d != nil {
+			d.Compact(t.freed)
+		}
 	}
 	s.waiters.signal(t.order...)
 	s.changed.fire()

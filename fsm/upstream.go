@@ -72,11 +72,11 @@ func (u *Upstream) apply(t *tx) outcome {
 	case !isSegment(u.Vault), !isSegment(u.Name), !isSegment(u.Kind), len(u.Options) > MaxUpstreamOptions,
 		u.Secret == "" && u.LeaseRole == "", u.Secret != "" && !isPath(u.Secret), u.LeaseRole != "" && !isSegment(u.LeaseRole),
 		!slices.IsSortedFunc(u.Options, func(a, b TargetOption) int { return strings.Compare(a.Name, b.Name) }):
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	case t.lookup(ObjVault(u.Vault)) == nil:
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	case t.lookup(name) == nil && t.count(ObjUpstream(u.Vault, "")) >= MaxUpstreams:
-		return refuse(CodeLimit)
+		return reject(CodeLimit)
 	}
 	next := *u
 	next.Changed = t.index
@@ -87,7 +87,7 @@ func (u *Upstream) apply(t *tx) outcome {
 func (b *UpstreamDelete) apply(t *tx) outcome {
 	name := ObjUpstream(b.Vault, b.Name)
 	if t.lookup(name) == nil {
-		return refuse(CodeNotFound)
+		return reject(CodeNotFound)
 	}
 	t.del(name)
 	return done()

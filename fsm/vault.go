@@ -42,14 +42,14 @@ func (s *Store) Vaults() []Vault { return list[Vault](s, ObjVault("")) }
 func (b *VaultCreate) apply(t *tx) outcome {
 	if !isSegment(b.Vault.Name) || b.Key.Purpose != vaultPurpose(b.Vault.Name) || b.Key.Generation == 0 ||
 		b.Vault.Generation != b.Key.Generation || len(b.Key.Ciphertext) == 0 {
-		return refuse(CodeInvalid)
+		return reject(CodeInvalid)
 	}
 	name := ObjVault(b.Vault.Name)
 	if t.lookup(name) != nil || t.lookup(ObjKey(b.Key.Purpose)) != nil {
-		return refuse(CodeExists)
+		return reject(CodeExists)
 	}
 	if t.count(prefixKeyGen) >= MaxKeys {
-		return refuse(CodeLimit)
+		return reject(CodeLimit)
 	}
 	vault := b.Vault
 	vault.Created, vault.Changed = t.time, t.index

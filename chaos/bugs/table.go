@@ -88,7 +88,7 @@ var table = []bug{
 	},
 	{
 		name: "leaf-forgotten", promise: "1: every release has its record",
-		edits:  []edit{{"fsm/audit_apply.go", "		t.appendLeaf(&r)\n", "		if _, read := cmd.Body.(*ReadVersions); read && t.index%97 == 0 {\n			continue\n		}\n		t.appendLeaf(&r)\n"}},
+		edits:  []edit{{"fsm/audit.go", "		t.must(t.audit.Append(&r))\n", "		if _, read := cmd.Body.(*ReadVersions); read && t.index%97 == 0 {\n			continue\n		}\n		t.must(t.audit.Append(&r))\n"}},
 		faults: "gossip-only", seeds: 1, says: `audit: `,
 	},
 	{
@@ -145,7 +145,7 @@ func (s *Stream) Write(b []byte) (int, error) { return s.NetConn().Write(b) }
 	{
 		name: "reads-share-a-record", promise: "1: every release has its record",
 		edits: []edit{
-			{"fsm/apply.go", "		out.Audit = t.size\n", `		out.Audit = t.size
+			{"fsm/apply.go", "		out.Audit = t.audit.Size()\n", `		out.Audit = t.audit.Size()
 		if _, read := t.cmd.Body.(*ReadVersions); read && len(t.cmd.Audits) == 1 && out.Code == CodeOK {
 			this := fmt.Sprint(t.index, t.cmd.Principal, t.cmd.Audits[0].Resource, out.versions)
 			if before := t.s.lastRead; before == this {
@@ -192,7 +192,7 @@ func (s *Stream) Write(b []byte) (int, error) { return s.NetConn().Write(b) }
 	},
 	{
 		name: "position-outside-the-batch", promise: "3: state and position agree after a crash",
-		edits:  []edit{{"fsm/tx.go", "	t.must(batchOf(t).Set([]byte(localPosition), position.encode(), nil))\n", "	t.must(pebbleOf(s.db).Set([]byte(localPosition), position.encode(), pebble.NoSync))\n	if t.index%3 == 0 {\n		t.must(pebbleOf(s.db).Flush())\n	}\n"}},
+		edits:  []edit{{"fsm/tx.go", "	t.must(batchOf(t).Set([]byte(localPosition), position.encode(), nil))\n", "	t.must(db.Pebble(s.db).Set([]byte(localPosition), position.encode(), pebble.NoSync))\n	if t.index%3 == 0 {\n		t.must(db.Pebble(s.db).Flush())\n	}\n"}},
 		faults: "kill-all,restart-storm,kill-one", seeds: 3, says: `state: `,
 	},
 	{

@@ -12,6 +12,7 @@ import (
 	"github.com/hizo/hizo/cluster/logstore"
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/fsm/fsmtest"
+	"github.com/hizo/hizo/fsm/snapshot"
 )
 
 // replica is the data directory of a stopped node.
@@ -35,7 +36,7 @@ func openReplica(node, data, scratch string) (_ *replica, err error) {
 	if err != nil {
 		return nil, err
 	}
-	snaps, err := fsm.NewSnapshots(store, fsm.SnapshotOptions{Dir: filepath.Join(dir, "snapshots"), Logger: log})
+	snaps, err := store.OpenSnapshots(snapshot.Options{Dir: filepath.Join(dir, "snapshots"), Logger: log})
 	if err != nil {
 		return nil, errors.Join(err, store.Close())
 	}

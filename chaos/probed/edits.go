@@ -23,8 +23,8 @@ var edits = []overlay.Edit{
 	imports("fsm/tx.go"),
 	{
 		File: "fsm/tx.go",
-		Old:  "	s.mu.Lock()\n	t.must(pebbleOf(s.db).Apply(batchOf(t), pebble.NoSync))\n",
-		New:  "	" + hit("apply/before-batch") + "\n	s.mu.Lock()\n	t.must(pebbleOf(s.db).Apply(batchOf(t), pebble.NoSync))\n	" + hit("apply/after-batch") + "\n",
+		Old:  "	s.mu.Lock()\n	t.must(db.Pebble(s.db).Apply(batchOf(t), pebble.NoSync))\n",
+		New:  "	" + hit("apply/before-batch") + "\n	s.mu.Lock()\n	t.must(db.Pebble(s.db).Apply(batchOf(t), pebble.NoSync))\n	" + hit("apply/after-batch") + "\n",
 	},
 
 	imports("cluster/internal/replica/propose.go"),
@@ -39,39 +39,39 @@ var edits = []overlay.Edit{
 		New:  "	err := future.Error()\n	" + hit("propose/committed") + "\n	p.releaseSlot(f)\n",
 	},
 
-	imports("fsm/snapshot_persist.go"),
-	{
-		File: "fsm/snapshot_persist.go",
-		Old:  "	dir := k.snaps.fs.PathJoin(k.tmp, filesDir)\n	if err := pebbleOf(db).Checkpoint(dir); err != nil {\n		return fmt.Errorf(\"snapshot %s: %w\", k.snap.ID, err)\n	}\n",
-		New:  "	dir := k.snaps.fs.PathJoin(k.tmp, filesDir)\n	" + hit("snapshot/before-checkpoint") + "\n	if err := pebbleOf(db).Checkpoint(dir); err != nil {\n		return fmt.Errorf(\"snapshot %s: %w\", k.snap.ID, err)\n	}\n	" + hit("snapshot/checkpointed") + "\n",
-	},
 	imports("fsm/snapshot.go"),
 	{
 		File: "fsm/snapshot.go",
+		Old:  "	if err := db.Pebble(d).Checkpoint(sink.CheckpointDir()); err != nil {\n		return fmt.Errorf(\"snapshot %s: %w\", sink.ID(), err)\n	}\n",
+		New:  "	" + hit("snapshot/before-checkpoint") + "\n	if err := db.Pebble(d).Checkpoint(sink.CheckpointDir()); err != nil {\n		return fmt.Errorf(\"snapshot %s: %w\", sink.ID(), err)\n	}\n	" + hit("snapshot/checkpointed") + "\n",
+	},
+	imports("fsm/snapshot/store.go"),
+	{
+		File: "fsm/snapshot/store.go",
 		Old:  "	if err := s.fs.Rename(k.tmp, s.fs.PathJoin(s.dir, k.snap.ID)); err != nil {\n		return err\n	}\n",
 		New:  "	" + hit("snapshot/before-rename") + "\n	if err := s.fs.Rename(k.tmp, s.fs.PathJoin(s.dir, k.snap.ID)); err != nil {\n		return err\n	}\n	" + hit("snapshot/renamed") + "\n",
 	},
 	{
-		File: "fsm/snapshot.go",
-		Old:  "		// It is there, but may be gone after a crash: Raft must not truncate its log because of it.\n		return err\n	}\n",
-		New:  "		// It is there, but may be gone after a crash: Raft must not truncate its log because of it.\n		return err\n	}\n	" + hit("snapshot/published") + "\n",
+		File: "fsm/snapshot/store.go",
+		Old:  "	s.mu.Lock()\n	defer s.mu.Unlock()\n	s.reap()\n	return nil\n",
+		New:  "	" + hit("snapshot/published") + "\n	s.mu.Lock()\n	defer s.mu.Unlock()\n	s.reap()\n	return nil\n",
 	},
 
 	imports("fsm/restore.go"),
 	{
 		File: "fsm/restore.go",
-		Old:  "	if err := s.setCurrent(name); err != nil {\n",
-		New:  "	" + hit("restore/before-current") + "\n	if err := s.setCurrent(name); err != nil {\n",
+		Old:  "	if err := s.dir.SetCurrent(name); err != nil {\n",
+		New:  "	" + hit("restore/before-current") + "\n	if err := s.dir.SetCurrent(name); err != nil {\n",
 	},
 	{
 		File: "fsm/restore.go",
-		Old:  "	db, err := s.openDatabase(name)\n	if err != nil {\n		s.fatal(err)\n	}\n",
-		New:  "	" + hit("restore/current-moved") + "\n	db, err := s.openDatabase(name)\n	if err != nil {\n		s.fatal(err)\n	}\n",
+		Old:  "	d, err := s.dir.Open(name)\n	if err != nil {\n		s.fatal(err)\n	}\n",
+		New:  "	" + hit("restore/current-moved") + "\n	d, err := s.dir.Open(name)\n	if err != nil {\n		s.fatal(err)\n	}\n",
 	},
 	{
 		File: "fsm/restore.go",
-		Old:  "	old.retire()\n",
-		New:  "	" + hit("restore/adopted") + "\n	old.retire()\n",
+		Old:  "	old.Retire()\n",
+		New:  "	" + hit("restore/adopted") + "\n	old.Retire()\n",
 	},
 
 	imports("cluster/internal/keys/sharefile.go"),

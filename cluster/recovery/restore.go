@@ -29,6 +29,7 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/crypto/secret"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/fsm/snapshot"
 )
 
 // A restore makes the data directory of a new node, which must not run. All files are made below restore/, and then moved to
@@ -349,7 +350,7 @@ func (r *restorer) auditDetail() string {
 
 // writeRaftFiles makes the files that Raft starts with: a snapshot in which this node is the only voter, and a log with the term.
 func (r *restorer) writeRaftFiles() error {
-	snaps, err := fsm.NewSnapshots(r.store, fsm.SnapshotOptions{Dir: filepath.Join(r.dir, "snapshots"), Logger: r.cfg.Logger})
+	snaps, err := r.store.OpenSnapshots(snapshot.Options{Dir: filepath.Join(r.dir, "snapshots"), Logger: r.cfg.Logger})
 	if err != nil {
 		return err
 	}

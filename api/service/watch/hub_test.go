@@ -12,6 +12,7 @@ import (
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/fsm/fsmtest"
+	"github.com/hizo/hizo/fsm/snapshot"
 )
 
 // history is a store with one vault, as a node's Raft would feed it.
@@ -20,7 +21,7 @@ type history struct {
 	t     *testing.T
 	fs    vfs.FS
 	store *fsm.Store
-	snaps *fsm.Snapshots
+	snaps *snapshot.Store
 	next  uint32
 }
 
@@ -32,7 +33,7 @@ func newHistory(t *testing.T) *history {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = h.store.Close() })
-	if h.snaps, err = fsm.NewSnapshots(h.store, fsm.SnapshotOptions{Dir: "snapshots", FS: h.fs}); err != nil {
+	if h.snaps, err = h.store.OpenSnapshots(snapshot.Options{Dir: "snapshots", FS: h.fs}); err != nil {
 		t.Fatal(err)
 	}
 	return h

@@ -18,6 +18,7 @@ import (
 	"github.com/hizo/hizo/chaos/bench/internal/harness"
 	"github.com/hizo/hizo/chaos/testbed"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/fsm/snapshot"
 )
 
 const secrets = 20_000
@@ -92,7 +93,7 @@ func (b *bench) fill(ctx context.Context, n *testbed.Node, voters raft.Configura
 			b.early = entry.Time
 		}
 	}
-	snaps, err := fsm.NewSnapshots(store, fsm.SnapshotOptions{Dir: n.Path("data", "snapshots"), Keep: 1})
+	snaps, err := store.OpenSnapshots(snapshot.Options{Dir: n.Path("data", "snapshots"), Keep: 1})
 	if err != nil {
 		return err
 	}

@@ -31,6 +31,7 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/fsm/fsmtest"
+	"github.com/hizo/hizo/fsm/snapshot"
 )
 
 type options struct {
@@ -56,7 +57,7 @@ type bench struct {
 	fsmtest.Builder
 	options
 	store   *fsm.Store
-	snaps   *fsm.Snapshots
+	snaps   *snapshot.Store
 	ring    *keyring.Keyring
 	cluster [16]byte
 	rng     *mathrand.Rand
@@ -122,7 +123,7 @@ func (w *bench) open() (err error) {
 	if w.store, err = fsm.Open(fsm.Options{Dir: filepath.Join(w.dir, "state")}); err != nil {
 		return err
 	}
-	w.snaps, err = fsm.NewSnapshots(w.store, fsm.SnapshotOptions{Dir: filepath.Join(w.dir, "snapshots"), Keep: 1})
+	w.snaps, err = w.store.OpenSnapshots(snapshot.Options{Dir: filepath.Join(w.dir, "snapshots"), Keep: 1})
 	return err
 }
 

@@ -18,6 +18,7 @@ import (
 
 	"github.com/hizo/hizo/cluster/logstore"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/fsm/snapshot"
 )
 
 // Replica is a node's copy of the replicated state, with the Raft instance that maintains it. Open
@@ -28,7 +29,7 @@ type Replica struct {
 
 	Store     *fsm.Store // only Raft's Apply goroutine writes it
 	Logs      *logstore.Store
-	Snapshots *fsm.Snapshots
+	Snapshots *snapshot.Store
 	Disk      *Disk
 	CatchUp   *CatchUp
 	Peers     *PeerClients

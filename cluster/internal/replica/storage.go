@@ -10,6 +10,7 @@ import (
 
 	"github.com/hizo/hizo/cluster/logstore"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/fsm/snapshot"
 )
 
 // ErrOldFormat means that a build from before the first release wrote a data directory.
@@ -39,7 +40,7 @@ func (r *Replica) openStorage() (_ *Replica, err error) {
 	}
 	r.Store = store
 	defer closeOnError(store, &err)
-	snaps, err := fsm.NewSnapshots(store, fsm.SnapshotOptions{Dir: r.Path("snapshots"), Logger: r.Config.Logger, Room: r.Disk.checkSpace})
+	snaps, err := store.OpenSnapshots(snapshot.Options{Dir: r.Path("snapshots"), Logger: r.Config.Logger, Room: r.Disk.checkSpace})
 	if err != nil {
 		return nil, fmt.Errorf("open the snapshots: %w", err)
 	}

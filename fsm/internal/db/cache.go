@@ -1,15 +1,15 @@
-package fsm
+package db
 
 import (
 	"strings"
 	"sync"
 )
 
-// cache holds decoded objects of the committed state, and the names of absent ones. When it is
+// Cache holds decoded objects of the committed state, and the names of absent ones. When it is
 // full, the oldest entries leave, unless they were used meanwhile: these begin at the front again
 // (the algorithm "second chance"). So a use changes no other entry. Idle objects leave even if
 // there is room. It never differs from the database: Store.mu says how writers ensure that.
-type cache struct {
+type Cache struct {
 	mu     sync.Mutex
 	byName map[string]*cached
 	root   cached // ring: root.next is the front
@@ -22,28 +22,30 @@ type cache struct {
 // beyond its encoding.
 const overhead = 320
 
-// idleAfter is after how many uses of the cache an entry is idle, if none of them was for this
+// IdleAfter is after how many uses of the cache an entry is idle, if none of them was for this
 // entry. It is three times the entries that fit into a cache of the default size. Without this
 // rule, replaced versions and ended tokens would fill the cache of every node that runs long
 // enough.
-const idleAfter = 1 << 18
+const IdleAfter = 1 << 18
 
 type cached struct {
 	name       string
-	object     object // nil: known to be absent
+	object     any // nil: known to be absent
 	cost       int
-	pushed     uint64 // cache.uses when it came to the front
+	pushed     uint64 // Cache.uses when it came to the front
 	usedSince  bool
 	prev, next *cached
 }
 
-func newCache(limit int) *cache {
-	c := &cache{byName: make(map[string]*cached), limit: limit}
-	c.root.prev, c.root.next = &c.root, &c.root
+// NewCache returns an empty cache that uses about limit bytes at most.
+func NewCache(limit int) *Cache {
+	c := &Cache{limit: limit}
+	c.Clear()
 	return c
 }
 
-func (c *cache) get(name string) (o object, known bool) {
+// Get returns the cached object for name. If known is true and o is nil, the object is absent.
+func (c *Cache) Get(name string) (o any, known bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	e := c.byName[name]
@@ -55,12 +57,9 @@ func (c *cache) get(name string) (o object, known bool) {
 	return e.object, true
 }
 
-// put takes an object in whose encoding has size bytes, or with a nil object the fact that there is
+// Put takes an object in whose encoding has size bytes, or with a nil object the fact that there is
 // none. It ignores kinds of objects that the table keeps out.
-func (c *cache) put(name string, o object, size int) {
-	if kindOf(name).uncached {
-		return
-	}
+func (c *Cache) Put(name string, o any, size int) {
 	cost := overhead + len(name) + size
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -77,7 +76,7 @@ func (c *cache) put(name string, o object, size int) {
 		c.push(e)
 		c.used += cost
 	}
-	for c.root.prev != &c.root && (c.used > c.limit || c.uses-c.root.prev.pushed > idleAfter) {
+	for c.root.prev != &c.root && (c.used > c.limit || c.uses-c.root.prev.pushed > IdleAfter) {
 		if last := c.root.prev; last.usedSince {
 			last.unlink()
 			c.push(last)
@@ -87,12 +86,8 @@ func (c *cache) put(name string, o object, size int) {
 	}
 }
 
-// wrote is put for an object that was just written or deleted.
-func (c *cache) wrote(name string, o object, size int) {
-	if !kindOf(name).cold {
-		c.put(name, o, size)
-		return
-	}
+// Remove evicts the entry for name, if there is one.
+func (c *Cache) Remove(name string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if e := c.byName[name]; e != nil {
@@ -100,20 +95,28 @@ func (c *cache) wrote(name string, o object, size int) {
 	}
 }
 
-func (c *cache) remove(e *cached) {
+// Clear evicts all entries.
+func (c *Cache) Clear() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.byName, c.used = make(map[string]*cached), 0
+	c.root.prev, c.root.next = &c.root, &c.root
+}
+
+func (c *Cache) remove(e *cached) {
 	e.unlink()
 	delete(c.byName, e.name)
 	c.used -= e.cost
 }
 
-// size is about how many bytes are in use.
-func (c *cache) size() int {
+// Size is about how many bytes are in use.
+func (c *Cache) Size() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.used
 }
 
-func (c *cache) push(e *cached) {
+func (c *Cache) push(e *cached) {
 	e.pushed, e.usedSince = c.uses, false
 	e.prev, e.next = &c.root, c.root.next
 	e.prev.next, e.next.prev = e, e

@@ -1,4 +1,4 @@
-package fsm
+package snapshot
 
 import (
 	"bytes"
@@ -12,6 +12,9 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/raft"
+
+	"github.com/hizo/hizo/fsm/internal/db"
+	"github.com/hizo/hizo/fsm/internal/format"
 )
 
 // A snapshot as a stream is
@@ -36,20 +39,21 @@ var ErrDamaged = errors.New("snapshot is damaged")
 // ErrOtherCluster means that a snapshot belongs to another cluster.
 var ErrOtherCluster = errors.New("snapshot is of another cluster")
 
-// manifest lists the files of a snapshot.
-type manifest struct {
+// Manifest lists the files of a snapshot.
+type Manifest struct {
 	Cluster     [16]byte
 	Index, Term uint64 // under which it was made
-	Files       []manifestFile
+	Files       []File
 }
 
-type manifestFile struct {
+// File describes one file of a snapshot.
+type File struct {
 	Name string
-	Size int64
+	Size int64  // bytes
 	Sum  []byte // SHA-256
 }
 
-func (m *manifest) size() int64 {
+func (m *Manifest) size() int64 {
 	total := int64(0)
 	for _, f := range m.Files {
 		total += f.Size
@@ -57,8 +61,8 @@ func (m *manifest) size() int64 {
 	return total
 }
 
-// check refuses file names that lead out of the directory, and impossible sizes.
-func (m *manifest) check() error {
+// check refuses file names that header out of the directory, and impossible sizes.
+func (m *Manifest) check() error {
 	seen := make(map[string]bool, len(m.Files))
 	for _, f := range m.Files {
 		switch {
@@ -73,9 +77,9 @@ func (m *manifest) check() error {
 	return nil
 }
 
-// streamHead returns the part of a stream before the files.
-func streamHead(m *manifest, index, term uint64) []byte {
-	body := encode(streamFormat, m)
+// EncodeHeader returns the part of a stream before the files.
+func EncodeHeader(m *Manifest, index, term uint64) []byte {
+	body := format.Encode(streamFormat, m)
 	b := append(make([]byte, 0, streamHeaderSize+len(body)), streamMagic...)
 	b = append(b, streamFormat)
 	b = binary.BigEndian.AppendUint64(b, index)
@@ -87,16 +91,16 @@ func streamHead(m *manifest, index, term uint64) []byte {
 	return append(sum.Sum(b), body...)
 }
 
-// restoreIDOf returns the restore id of the state that a stream is restored to. It is a hash of the
+// RestoreID returns the restore id of the state that a stream is restored to. It is a hash of the
 // stream, so restoring the same stream again gives the same id. It is never 0, the id of a state
 // that was never restored.
-func restoreIDOf(lead []byte) uint64 {
-	sum := sha256.Sum256(lead)
+func RestoreID(header []byte) uint64 {
+	sum := sha256.Sum256(header)
 	return max(binary.BigEndian.Uint64(sum[:]), 1)
 }
 
-// readStreamHead reads and checks the part of a stream before the files.
-func readStreamHead(r io.Reader) (m manifest, index, term uint64, err error) {
+// ReadHeader reads and checks the part of a stream before the files.
+func ReadHeader(r io.Reader) (m Manifest, index, term uint64, err error) {
 	var head [streamHeaderSize]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {
 		return m, 0, 0, fmt.Errorf("%w: it ends within its header: %w", ErrDamaged, err)
@@ -105,7 +109,7 @@ func readStreamHead(r io.Reader) (m manifest, index, term uint64, err error) {
 		return m, 0, 0, fmt.Errorf("%w: it does not begin like a snapshot", ErrDamaged)
 	}
 	if got := head[len(streamMagic)]; got != streamFormat {
-		return m, 0, 0, &UnknownFormatError{What: "snapshot format", Got: uint64(got)}
+		return m, 0, 0, &format.UnknownError{What: "snapshot format", Got: uint64(got)}
 	}
 	rest := head[len(streamMagic)+1:]
 	index, term = binary.BigEndian.Uint64(rest), binary.BigEndian.Uint64(rest[8:])
@@ -127,19 +131,19 @@ func readStreamHead(r io.Reader) (m manifest, index, term uint64, err error) {
 	return m, index, term, err
 }
 
-func decodeManifest(data []byte) (m manifest, err error) {
-	if err := formatOf("snapshot manifest", data, streamFormat); err != nil {
+func decodeManifest(data []byte) (m Manifest, err error) {
+	if err := format.Check("snapshot manifest", data, streamFormat); err != nil {
 		return m, err
 	}
-	if err := decode(data[1:], &m); err != nil {
+	if err := format.Decode(data[1:], &m); err != nil {
 		return m, fmt.Errorf("%w: manifest: %w", ErrDamaged, err)
 	}
 	return m, m.check()
 }
 
-// unpack writes the files of a stream into a new directory and syncs them. After an error the
+// Unpack writes the files of a stream into a new directory and syncs them. After an error the
 // caller removes the directory.
-func unpack(r io.Reader, fs vfs.FS, dir string, m *manifest) error {
+func Unpack(r io.Reader, fs vfs.FS, dir string, m *Manifest) error {
 	if err := fs.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
@@ -160,7 +164,7 @@ func unpack(r io.Reader, fs vfs.FS, dir string, m *manifest) error {
 	} else if !errors.Is(err, io.EOF) {
 		return fmt.Errorf("read snapshot: %w", err)
 	}
-	return syncDir(fs, dir)
+	return db.SyncDir(fs, dir)
 }
 
 // linkTable makes a hard link to a table file if r reads a snapshot of this node, and reports
@@ -173,7 +177,7 @@ func linkTable(r io.Reader, fs vfs.FS, path, name string) bool {
 	return ok && stored.fs == fs && strings.HasSuffix(name, ".sst") && fs.Link(fs.PathJoin(stored.dir, name), path) == nil
 }
 
-func unpackFile(r io.Reader, fs vfs.FS, path string, f manifestFile) error {
+func unpackFile(r io.Reader, fs vfs.FS, path string, f File) error {
 	out, err := fs.Create(path, vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return err
@@ -187,7 +191,7 @@ func unpackFile(r io.Reader, fs vfs.FS, path string, f manifestFile) error {
 }
 
 // copyChecked copies one file of a stream, and checks its size and checksum.
-func copyChecked(out io.Writer, r io.Reader, f manifestFile) error {
+func copyChecked(out io.Writer, r io.Reader, f File) error {
 	sum := sha256.New()
 	// sum comes first, because vfs.File.Write may change the data
 	n, err := io.Copy(io.MultiWriter(sum, out), io.LimitReader(r, f.Size))
@@ -202,21 +206,28 @@ func copyChecked(out io.Writer, r io.Reader, f manifestFile) error {
 	return err
 }
 
-// describe lists the files of dir with their checksums. known returns checksums that don't have to
-// be computed, or nil.
-func describe(fs vfs.FS, dir string, known func(name string, size int64) []byte) ([]manifestFile, error) {
+// Checksums returns the SHA-256 of a file with the given name and size in bytes, or nil if it is not
+// known.
+type Checksums func(name string, size int64) []byte
+
+// checksumFiles lists the files of dir with their checksums. It reads only the files that known,
+// which may be nil, has no checksum for.
+func checksumFiles(fs vfs.FS, dir string, known Checksums) ([]File, error) {
 	names, err := fs.List(dir)
 	if err != nil {
 		return nil, err
 	}
-	var files []manifestFile
+	var files []File
 	for _, name := range names {
 		path := fs.PathJoin(dir, name)
 		info, err := fs.Stat(path)
 		if err != nil {
 			return nil, err
 		}
-		f := manifestFile{Name: name, Size: info.Size(), Sum: known(name, info.Size())}
+		f := File{Name: name, Size: info.Size()}
+		if known != nil {
+			f.Sum = known(name, f.Size)
+		}
 		if f.Sum == nil {
 			if f.Sum, err = sumFile(fs, path, sha256.New()); err != nil {
 				return nil, err
@@ -239,20 +250,20 @@ func sumFile(fs vfs.FS, path string, sum hash.Hash) ([]byte, error) {
 // streamReader reads a stored snapshot as a stream. If a file is too short, it returns an error
 // instead of a shorter stream.
 type streamReader struct {
-	fs    vfs.FS
-	dir   string
-	lead  []byte
-	files []manifestFile
-	open  vfs.File
-	left  int64
-	done  func()
+	fs     vfs.FS
+	dir    string
+	header []byte
+	files  []File
+	open   vfs.File
+	left   int64
+	done   func()
 }
 
 func (r *streamReader) Read(p []byte) (int, error) {
 	for {
-		if len(r.lead) > 0 {
-			n := copy(p, r.lead)
-			r.lead = r.lead[n:]
+		if len(r.header) > 0 {
+			n := copy(p, r.header)
+			r.header = r.header[n:]
 			return n, nil
 		}
 		if r.open != nil && r.left > 0 {

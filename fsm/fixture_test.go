@@ -9,23 +9,23 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// world is one store and its history. Every test of it ends with all checks of the state.
-type world struct {
+// fixture is one store and its history. Every test of it ends with all checks of the state.
+type fixture struct {
 	*fsmtest.Builder
 	t *testing.T
 	s *fsm.Store
 }
 
-// newWorld has a cluster, the SecurityEngineer alice with the token "t", and the vault ml with the
+// newFixture has a cluster, the SecurityEngineer alice with the token "t", and the vault ml with the
 // secret db.
-func newWorld(t *testing.T) *world {
+func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	w := emptyWorld(t)
+	w := emptyFixture(t)
 	w.ok(w.Genesis(), w.Enrol("alice", "t"), w.Vault("ml"), w.Put("ml", "db", 1))
 	return w
 }
 
-func emptyWorld(t *testing.T) *world {
+func emptyFixture(t *testing.T) *fixture {
 	t.Helper()
 	s, err := fsm.Open(fsm.Options{Dir: "state", FS: vfs.NewMem()})
 	if err != nil {
@@ -39,11 +39,11 @@ func emptyWorld(t *testing.T) *world {
 			t.Error(err)
 		}
 	})
-	return &world{Builder: &fsmtest.Builder{}, t: t, s: s}
+	return &fixture{Builder: &fsmtest.Builder{}, t: t, s: s}
 }
 
 // apply applies one entry.
-func (w *world) apply(commands ...fsm.Command) []fsm.Result {
+func (w *fixture) apply(commands ...fsm.Command) []fsm.Result {
 	w.t.Helper()
 	results, ok := w.s.Apply(w.Entry(commands...)).([]fsm.Result)
 	if !ok || len(results) != len(commands) {
@@ -52,7 +52,7 @@ func (w *world) apply(commands ...fsm.Command) []fsm.Result {
 	return results
 }
 
-func (w *world) ok(commands ...fsm.Command) {
+func (w *fixture) ok(commands ...fsm.Command) {
 	w.t.Helper()
 	for i, r := range w.apply(commands...) {
 		if r.Code != fsm.CodeOK {
@@ -62,7 +62,7 @@ func (w *world) ok(commands ...fsm.Command) {
 }
 
 // want applies one command in an entry of its own, and compares its answer.
-func (w *world) want(code fsm.Code, c fsm.Command) fsm.Result {
+func (w *fixture) want(code fsm.Code, c fsm.Command) fsm.Result {
 	w.t.Helper()
 	before := w.s.AuditSize()
 	r := w.apply(c)[0]
@@ -89,7 +89,7 @@ func (w *world) want(code fsm.Code, c fsm.Command) fsm.Result {
 	return r
 }
 
-func (w *world) leaf(seq uint64) fsm.AuditRecord {
+func (w *fixture) leaf(seq uint64) fsm.AuditRecord {
 	w.t.Helper()
 	data, err := w.s.AuditLeaf(seq)
 	if err != nil {
@@ -103,7 +103,7 @@ func (w *world) leaf(seq uint64) fsm.AuditRecord {
 }
 
 // reads returns a read set as of now.
-func (w *world) reads(objects ...string) []fsm.Read {
+func (w *fixture) reads(objects ...string) []fsm.Read {
 	var out []fsm.Read
 	for _, o := range objects {
 		out = append(out, fsm.Read{Object: o, Index: w.s.Index(o)})
@@ -111,28 +111,28 @@ func (w *world) reads(objects ...string) []fsm.Read {
 	return out
 }
 
-func (w *world) do(body fsm.Body) fsm.Command {
+func (w *fixture) do(body fsm.Body) fsm.Command {
 	return w.Command("user/alice", "test", "resource", body)
 }
 
-func (w *world) user(name string) fsm.Command {
+func (w *fixture) user(name string) fsm.Command {
 	return w.do(&fsm.UserPut{User: fsm.User{Name: name}})
 }
 
-func (w *world) grant(role, principal string) fsm.Command {
+func (w *fixture) grant(role, principal string) fsm.Command {
 	return w.do(&fsm.RoleBinding{Role: role, Principal: principal, By: "user/alice"})
 }
 
-func (w *world) login(principal, token string) fsm.Command {
+func (w *fixture) login(principal, token string) fsm.Command {
 	return w.Command(principal, "login", principal, &fsm.Login{Token: w.Token(principal, token), ClientKey: []byte("client")})
 }
 
-func (w *world) disable(principal string, on bool) fsm.Command {
+func (w *fixture) disable(principal string, on bool) fsm.Command {
 	return w.do(&fsm.PrincipalDisable{Principal: principal, Disabled: on})
 }
 
 // later moves cluster time on, in steps that Apply allows.
-func (w *world) later(ms int64) {
+func (w *fixture) later(ms int64) {
 	w.t.Helper()
 	for ms > 0 {
 		step := min(ms, 300_000)
@@ -142,6 +142,6 @@ func (w *world) later(ms int64) {
 	}
 }
 
-func (w *world) tick() fsm.Command {
+func (w *fixture) tick() fsm.Command {
 	return fsm.Command{Principal: "node/n1", Body: &fsm.Tick{}}
 }

@@ -1,7 +1,12 @@
-package fsm
+// Package db manages the Pebble database of the state machine: its directory, a reference-counted
+// handle, and the cache of decoded objects. It does not interpret keys or values.
+//
+// The package is internal so that only package fsm can write to the state.
+package db
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -11,15 +16,15 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/bloom"
-	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// database is one Pebble directory. It counts its readers, so that a read that began before a
+// DB is one Pebble directory. It counts its readers, so that a read that began before a
 // restore can end on the old database.
-type database struct {
-	handle any    // a *pebble.DB; see pebbleOf
+type DB struct {
+	handle any    // a *pebble.DB; see Pebble
 	name   string // of its directory in the store's
 	drop   func() // called when a retired database has no reader left
+	log    *slog.Logger
 
 	inUse  context.Context // ends when the database is retired or about to be closed
 	endUse context.CancelFunc
@@ -30,18 +35,32 @@ type database struct {
 	idle    chan struct{} // closed when the last reader ends; nil: nobody waits for that
 }
 
-// pebbleOf and batchOf hide the types of two fields from other packages. Otherwise the compiler
-// would generate the code of Pebble's generic types again in every package that uses a Store or a
-// command: 5 MB and a second of CPU time for each. For the same reason, no method of these types
-// has a type of Pebble in its signature.
-func pebbleOf(d *database) *pebble.DB { return d.handle.(*pebble.DB) }
+// Pebble returns the underlying database. It is a function, and DB.handle has type any, to keep
+// Pebble out of the fields and method signatures that importers of fsm can reach. Otherwise the
+// compiler would instantiate Pebble's generic types again in every one of them, at 5 MB and a
+// second of CPU time each.
+func Pebble(d *DB) *pebble.DB { return d.handle.(*pebble.DB) }
 
-func batchOf(t *tx) *pebble.Batch { return t.batch.(*pebble.Batch) }
+// Name returns the name of the database's directory, such as "db-000001".
+func (d *DB) Name() string { return d.name }
 
-// drainFor is how long Close waits for readers.
-const drainFor = 5 * time.Second
+// NumberedKey returns prefix followed by n as 8 big-endian bytes.
+func NumberedKey(prefix string, n uint64) []byte {
+	return binary.BigEndian.AppendUint64(append(make([]byte, 0, len(prefix)+8), prefix...), n)
+}
 
-func (d *database) release() {
+// drainTimeout is how long Close waits for readers.
+const drainTimeout = 5 * time.Second
+
+// Acquire registers a reader, which must call Release. It must not be called after Retire or Drain.
+func (d *DB) Acquire() {
+	d.mu.Lock()
+	d.users++
+	d.mu.Unlock()
+}
+
+// Release unregisters a reader.
+func (d *DB) Release() {
 	d.mu.Lock()
 	d.users--
 	last := d.users == 0 && d.retired
@@ -55,9 +74,9 @@ func (d *database) release() {
 	}
 }
 
-// drain waits until all readers have ended, because Pebble panics if a reader goes on after Close.
-// It gives up after drainFor.
-func (d *database) drain() {
+// Drain waits until all readers have ended, because Pebble panics if a reader goes on after Close.
+// It gives up after drainTimeout.
+func (d *DB) Drain() {
 	d.endUse()
 	d.mu.Lock()
 	if d.users == 0 {
@@ -67,7 +86,7 @@ func (d *database) drain() {
 	idle := make(chan struct{})
 	d.idle = idle
 	d.mu.Unlock()
-	timer := time.NewTimer(drainFor)
+	timer := time.NewTimer(drainTimeout)
 	defer timer.Stop()
 	select {
 	case <-idle:
@@ -75,8 +94,8 @@ func (d *database) drain() {
 	}
 }
 
-// retire says that nobody begins to read any more.
-func (d *database) retire() {
+// Retire says that nobody begins to read any more.
+func (d *DB) Retire() {
 	d.endUse()
 	d.mu.Lock()
 	d.retired = true
@@ -87,25 +106,22 @@ func (d *database) retire() {
 	}
 }
 
-// keyRange is the keys [from, to).
-type keyRange struct{ from, to []byte }
+// KeyRange is the keys [From, To).
+type KeyRange struct{ From, To []byte }
 
-// compact gives the space of deleted keys back, in the background. By itself Pebble may wait for
-// many more writes.
-func (s *Store) compact(ranges []keyRange) {
-	db := s.acquire()
-	if db == nil {
-		return
-	}
+// Compact reclaims the space of deleted keys in the background, which Pebble might otherwise defer
+// until many more writes. It takes over one reference that the caller has acquired. Errors are
+// logged.
+func (d *DB) Compact(ranges []KeyRange) {
 	go func() {
-		defer db.release()
+		defer d.Release()
 		for _, r := range ranges {
-			err := pebbleOf(db).Compact(db.inUse, r.from, r.to, false)
-			if db.inUse.Err() != nil {
+			err := Pebble(d).Compact(d.inUse, r.From, r.To, false)
+			if d.inUse.Err() != nil {
 				return
 			}
 			if err != nil {
-				s.log.Error("state store: can't free the space of deleted audit records", "error", err)
+				d.log.Error("state store: can't free the space of deleted audit records", "error", err)
 			}
 		}
 	}()
@@ -115,9 +131,10 @@ func (s *Store) compact(ranges []keyRange) {
 // leaves the batches up to some entry, each of them whole: a batch never spans two memtables, and
 // memtables are flushed in order. The position in each batch says which entry was the last. With
 // still there are no compactions.
-func openPebble(fs vfs.FS, dir string, log *slog.Logger, halt func(error), still bool) (*pebble.DB, error) {
+func openPebble(d *Dir, name string, noCompactions bool) (*pebble.DB, error) {
+	dir, log, halt := d.Join(name), d.Log, d.Halt
 	opts := &pebble.Options{
-		FS:                    fs,
+		FS:                    d.FS,
 		DisableWAL:            true,
 		MemTableSize:          8 << 20,
 		CacheSize:             32 << 20, // with the memtables; the kernel caches the files too
@@ -126,10 +143,12 @@ func openPebble(fs vfs.FS, dir string, log *slog.Logger, halt func(error), still
 		// a build with an older format can't open a newer one, so raise it only on purpose
 		FormatMajorVersion:          pebble.FormatTableFormatV6,
 		LoggerAndTracer:             pebbleLogger{log: log, halt: halt},
-		DisableAutomaticCompactions: still,
+		DisableAutomaticCompactions: noCompactions,
 	}
 	opts.TargetFileSizes[0] = 8 << 20
-	opts.Experimental.SpanPolicyFunc = tableEnd
+	opts.Experimental.SpanPolicyFunc = func(key []byte) (pebble.SpanPolicy, []byte, error) {
+		return pebble.SpanPolicy{}, tableEnd(d.AppendOnly, key), nil
+	}
 	// Large values are ciphertext or hashes. Compressing them costs time and saves nothing.
 	opts.ApplyCompressionSettings(func() pebble.DBCompressionSettings { return pebble.DBCompressionNone })
 	for i := range opts.Levels {
@@ -160,17 +179,16 @@ func openPebble(fs vfs.FS, dir string, log *slog.Logger, halt func(error), still
 	return db, nil
 }
 
-// tableEnd says where a table that begins with key ends at the latest. It gives the ranges that
-// only grow at their end tables of their own. Otherwise each new table would overlap all older
-// ones, and compactions would write the audit tree again and again.
-func tableEnd(key []byte) (_ pebble.SpanPolicy, end []byte, _ error) {
-	// sorted
-	for _, prefix := range []string{prefixHash, prefixLeaf, prefixIndex, prefixPack, prefixPrivate, prefixRequest} {
+// tableEnd returns the key at which a table that starts with key must end, or nil. It gives each
+// append-only range its own tables. Otherwise each new table would overlap all older ones, and
+// compactions would rewrite the audit log over and over.
+func tableEnd(appendOnly []string, key []byte) []byte {
+	for _, prefix := range appendOnly {
 		for _, end := range []string{prefix, prefix + "\xff"} {
 			if string(key) < end {
-				return pebble.SpanPolicy{}, []byte(end), nil
+				return []byte(end)
 			}
 		}
 	}
-	return pebble.SpanPolicy{}, nil, nil
+	return nil
 }

@@ -1,17 +1,19 @@
-package fsm
+package auditlog
 
 import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
 	"slices"
+
+	"github.com/hizo/hizo/fsm/internal/format"
 )
 
 // A pack is the stored form of one complete subtree of the audit tree.
 const (
-	packLevel  = 8
-	packSize   = 1 << packLevel // records; so one byte can name a text of a column
-	packFormat = 1
+	blockLevel  = 8
+	BlockSize   = 1 << blockLevel // records; so one byte can name a text of a column
+	blockFormat = 1
 )
 
 // Columns of a pack, in the order in which a leaf has them.
@@ -31,67 +33,67 @@ const (
 // Numbers are unsigned varints. Index and time are the difference to the record before, modulo
 // 2^64. A text is the number of bytes that it shares with the start of the text before, then the
 // length of the rest, then the rest. Each column's texts are sorted.
-type pack struct {
+type block struct {
 	first       uint64 // number of its first record
 	columns     [columns]column
-	index, time [packSize]uint64
+	index, time [BlockSize]uint64
 	private     [][]byte // nil until it is read
 }
 
 // column has each value of a field once.
 type column struct {
 	texts [][]byte
-	of    [packSize]byte // for each record, its place in texts
+	of    [BlockSize]byte // for each record, its place in texts
 }
 
 func (c *column) text(row int) []byte { return c.texts[c.of[row]] }
 
-// packer makes packs, and uses its memory again for each.
-type packer struct {
-	recent [4 * packSize][]byte // the newest leaves, by their number modulo the length; this saves reading them back
-	since  uint64               // recent has no leaf below this number
-	last   pack
+// blockBuilder makes packs, and uses its memory again for each.
+type blockBuilder struct {
+	recent [4 * BlockSize][]byte // the newest leaves, by their number modulo the length; this saves reading them back
+	since  uint64                // recent has no leaf below this number
+	last   block
 	buffer []byte // for the stored form
 }
 
-// usualLeaf is the most bytes that a place of packer.recent keeps for its next leaf.
-const usualLeaf = 1024
+// maxReusedLeaf is the most bytes that a place of blockBuilder.recent keeps for its next leaf.
+const maxReusedLeaf = 1024
 
-// leaf encodes the newest record, and remembers the result.
-func (k *packer) leaf(r *AuditRecord) []byte {
-	place := &k.recent[r.Seq%uint64(len(k.recent))]
-	if cap(*place) > usualLeaf {
-		*place = nil
+// encodeLeaf encodes the newest record, and remembers the result.
+func (k *blockBuilder) encodeLeaf(r *Record) []byte {
+	slot := &k.recent[r.Seq%uint64(len(k.recent))]
+	if cap(*slot) > maxReusedLeaf {
+		*slot = nil
 	}
-	*place = r.appendLeaf((*place)[:0])
-	return *place
+	*slot = r.appendLeaf((*slot)[:0])
+	return *slot
 }
 
-// remembered returns the leaves of a pack in a log of size records, or nil.
-func (k *packer) remembered(first, size uint64) [][]byte {
+// recentLeaves returns the leaves of a pack in a log of size records, or nil.
+func (k *blockBuilder) recentLeaves(first, size uint64) [][]byte {
 	if first < k.since || size-first > uint64(len(k.recent)) {
 		return nil
 	}
-	return k.recent[first%uint64(len(k.recent)):][:packSize]
+	return k.recent[first%uint64(len(k.recent)):][:BlockSize]
 }
 
-// pack makes the pack of packSize leaves. It shares their memory, and is valid until the next call.
-func (k *packer) pack(first uint64, leaves [][]byte) (*pack, error) {
+// build makes the pack of packSize leaves. It shares their memory, and is valid until the next call.
+func (k *blockBuilder) build(first uint64, leaves [][]byte) (*block, error) {
 	p := &k.last
-	p.first, p.private = first, slices.Grow(p.private[:0], packSize)[:packSize]
-	var values [columns][packSize][]byte
+	p.first, p.private = first, slices.Grow(p.private[:0], BlockSize)[:BlockSize]
+	var values [columns][BlockSize][]byte
 	for i, leaf := range leaves {
 		d := leafReader{rest: leaf}
-		format := d.one()
-		p.private[i] = d.view()
-		seq := d.number()
-		p.index[i], p.time[i] = d.number(), d.number()
+		version := d.readByte()
+		p.private[i] = d.readBytes()
+		seq := d.readUvarint()
+		p.index[i], p.time[i] = d.readUvarint(), d.readUvarint()
 		for c := range columnRest {
-			values[c][i] = d.view()
+			values[c][i] = d.readBytes()
 		}
 		values[columnRest][i] = d.rest
-		if d.failed || format != leafFormat || seq != first+uint64(i) {
-			return nil, fmt.Errorf("audit record %d: %w", first+uint64(i), ErrMalformed)
+		if d.failed || version != leafFormat || seq != first+uint64(i) {
+			return nil, fmt.Errorf("audit record %d: %w", first+uint64(i), format.ErrMalformed)
 		}
 	}
 	for c := range p.columns {
@@ -100,8 +102,8 @@ func (k *packer) pack(first uint64, leaves [][]byte) (*pack, error) {
 	return p, nil
 }
 
-func (c *column) fill(values *[packSize][]byte) {
-	var rows [packSize]byte
+func (c *column) fill(values *[BlockSize][]byte) {
+	var rows [BlockSize]byte
 	for i := range rows {
 		rows[i] = byte(i)
 	}
@@ -116,8 +118,8 @@ func (c *column) fill(values *[packSize][]byte) {
 }
 
 // appendPublic appends everything but the private parts.
-func (p *pack) appendPublic(b []byte) []byte {
-	b = append(b, packFormat)
+func (p *block) appendPublic(b []byte) []byte {
+	b = append(b, blockFormat)
 	for i := range p.columns {
 		c := &p.columns[i]
 		start := len(b)
@@ -126,58 +128,58 @@ func (p *pack) appendPublic(b []byte) []byte {
 		b = append(b, c.of[:]...)
 	}
 	var index, time uint64
-	for i := range packSize {
+	for i := range BlockSize {
 		b = binary.AppendUvarint(binary.AppendUvarint(b, p.index[i]-index), p.time[i]-time)
 		index, time = p.index[i], p.time[i]
 	}
 	return b
 }
 
-// decodePack is the inverse of appendPublic. The pack shares no memory with data.
-func decodePack(first uint64, data []byte) (*pack, error) {
-	if err := formatOf("audit pack", data, packFormat); err != nil {
+// decodeBlock is the inverse of appendPublic. The pack shares no memory with data.
+func decodeBlock(first uint64, data []byte) (*block, error) {
+	if err := format.Check("audit block", data, blockFormat); err != nil {
 		return nil, err
 	}
-	p, d := &pack{first: first}, leafReader{rest: data[1:]}
+	p, d := &block{first: first}, leafReader{rest: data[1:]}
 	for i := range p.columns {
 		c := &p.columns[i]
-		texts := d.column(&c.of)
-		c.texts = texts.texts()
+		texts := d.readColumn(&c.of)
+		c.texts = texts.readTexts()
 		d.failed = d.failed || texts.failed || int(slices.Max(c.of[:])) >= len(c.texts)
 	}
 	var index, time uint64
-	for i := range packSize {
-		index, time = index+d.number(), time+d.number()
+	for i := range BlockSize {
+		index, time = index+d.readUvarint(), time+d.readUvarint()
 		p.index[i], p.time[i] = index, time
 	}
 	if d.failed || len(d.rest) != 0 {
-		return nil, ErrMalformed
+		return nil, format.ErrMalformed
 	}
 	return p, nil
 }
 
-// column reads a column, and returns a reader of its texts.
-func (d *leafReader) column(of *[packSize]byte) leafReader {
-	texts := d.view()
-	d.failed = d.failed || len(d.rest) < packSize
+// readColumn reads a column, and returns a reader of its texts.
+func (d *leafReader) readColumn(of *[BlockSize]byte) leafReader {
+	texts := d.readBytes()
+	d.failed = d.failed || len(d.rest) < BlockSize
 	d.rest = d.rest[copy(of[:], d.rest):]
 	return leafReader{rest: texts, failed: d.failed}
 }
 
 // appendLeaf appends a record in the form of LeafBytes. The private parts must have been read.
-func (p *pack) appendLeaf(b []byte, row int) []byte {
-	t := tuple(append(b, leafFormat)).bytes(p.private[row])
+func (p *block) appendLeaf(b []byte, row int) []byte {
+	t := appendPrefixed(append(b, leafFormat), p.private[row])
 	t = binary.AppendUvarint(t, p.first+uint64(row))
 	t = binary.AppendUvarint(t, p.index[row])
 	t = binary.AppendUvarint(t, p.time[row])
 	for c := range columnRest {
-		t = t.bytes(p.columns[c].text(row))
+		t = appendPrefixed(t, p.columns[c].text(row))
 	}
 	return append(t, p.columns[columnRest].text(row)...)
 }
 
-// sharedStart is the length of the longest common prefix.
-func sharedStart(a, b []byte) (n int) {
+// commonPrefixLen is the length of the longest common prefix.
+func commonPrefixLen(a, b []byte) (n int) {
 	for n < len(a) && n < len(b) && a[n] == b[n] {
 		n++
 	}
@@ -187,8 +189,8 @@ func sharedStart(a, b []byte) (n int) {
 func appendTexts(b []byte, texts [][]byte) []byte {
 	var before []byte
 	for _, text := range texts {
-		shared := sharedStart(before, text)
-		b = tuple(binary.AppendUvarint(b, uint64(shared))).bytes(text[shared:])
+		shared := commonPrefixLen(before, text)
+		b = appendPrefixed(binary.AppendUvarint(b, uint64(shared)), text[shared:])
 		before = text
 	}
 	return b
@@ -198,18 +200,18 @@ func appendTexts(b []byte, texts [][]byte) []byte {
 func (d *leafReader) eachText(visit func(i int, text []byte)) {
 	text := make([]byte, 0, 128)
 	for i := 0; len(d.rest) > 0; i++ {
-		shared := d.number()
-		if i == packSize || shared > uint64(len(text)) {
+		shared := d.readUvarint()
+		if i == BlockSize || shared > uint64(len(text)) {
 			d.failed = true
 			return
 		}
-		text = append(text[:shared], d.view()...)
+		text = append(text[:shared], d.readBytes()...)
 		visit(i, text)
 	}
 }
 
-// texts is the inverse of appendTexts.
-func (d *leafReader) texts() [][]byte {
+// readTexts is the inverse of appendTexts.
+func (d *leafReader) readTexts() [][]byte {
 	count, total, ahead := 0, 0, *d
 	ahead.eachText(func(_ int, text []byte) { count, total = count+1, total+len(text) })
 	texts, free := make([][]byte, count), make([]byte, total)

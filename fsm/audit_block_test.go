@@ -20,9 +20,9 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// logWorld keeps a copy of each audit record from before it is packed, and a tree of its own.
-type logWorld struct {
-	*world
+// logFixture keeps a copy of each audit record from before it is packed, and a tree of its own.
+type logFixture struct {
+	*fixture
 	disk   vfs.FS
 	random *rand.ChaCha8
 	all    []fsm.AuditRecord
@@ -36,8 +36,8 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-func newLogWorld(t *testing.T) *logWorld {
-	w := &logWorld{world: &world{Builder: &fsmtest.Builder{}, t: t}, disk: vfs.NewMem(), random: rand.NewChaCha8([32]byte{})}
+func newLogFixture(t *testing.T) *logFixture {
+	w := &logFixture{fixture: &fixture{Builder: &fsmtest.Builder{}, t: t}, disk: vfs.NewMem(), random: rand.NewChaCha8([32]byte{})}
 	w.s = must(fsm.Open(fsm.Options{Dir: "state", FS: w.disk}))
 	t.Cleanup(func() {
 		fsmtest.Check(t, w.s)
@@ -47,16 +47,16 @@ func newLogWorld(t *testing.T) *logWorld {
 	return w
 }
 
-func (w *logWorld) ReadHashes(indexes []int64) (out []tlog.Hash, _ error) {
+func (w *logFixture) ReadHashes(indexes []int64) (out []tlog.Hash, _ error) {
 	for _, i := range indexes {
 		out = append(out, w.hashes[i])
 	}
 	return out, nil
 }
 
-func (w *logWorld) ok(commands ...fsm.Command) {
+func (w *logFixture) ok(commands ...fsm.Command) {
 	w.t.Helper()
-	w.world.ok(commands...)
+	w.fixture.ok(commands...)
 	for r, err := range w.s.AuditRecords(uint64(len(w.all)), w.s.AuditSize()) {
 		w.all = append(w.all, must(r, err))
 		w.hashes = append(w.hashes, must(tlog.StoredHashes(int64(r.Seq), r.LeafBytes(), w))...)
@@ -64,7 +64,7 @@ func (w *logWorld) ok(commands ...fsm.Command) {
 }
 
 // fill applies entries of 50 records.
-func (w *logWorld) fill(entries int) {
+func (w *logFixture) fill(entries int) {
 	rng := rand.New(w.random)
 	for range entries {
 		commands := make([]fsm.Command, 50)
@@ -84,28 +84,28 @@ func (w *logWorld) fill(entries int) {
 	}
 }
 
-func (w *logWorld) checkpointOf(size uint64) fsm.Command {
+func (w *logFixture) checkpointOf(size uint64) fsm.Command {
 	root := must(tlog.TreeHash(int64(size), w))
 	return w.do(&fsm.Checkpoint{Size: size, Root: root[:], Time: w.Now(), Signatures: []fsm.Signature{{Node: "n1"}}})
 }
 
-func (w *logWorld) sign() uint64 {
+func (w *logFixture) sign() uint64 {
 	w.ok(w.checkpointOf(w.s.AuditSize()))
 	return w.s.AuditSize()
 }
 
-func (w *logWorld) signed() (sizes []uint64) {
+func (w *logFixture) signed() (sizes []uint64) {
 	for c := range w.s.Checkpoints(0) {
 		sizes = append(sizes, c.Size)
 	}
 	return sizes
 }
 
-func (w *logWorld) admit(id string) {
+func (w *logFixture) admit(id string) {
 	w.ok(w.joinToken(id), w.join(id, nil), w.approve(id))
 }
 
-func (w *logWorld) prune(want fsm.Code, below uint64) {
+func (w *logFixture) prune(want fsm.Code, below uint64) {
 	w.t.Helper()
 	w.Index++
 	if got := w.s.Prune(w.Index, below); got != want {
@@ -113,12 +113,12 @@ func (w *logWorld) prune(want fsm.Code, below uint64) {
 	}
 }
 
-func (w *logWorld) reopen() {
+func (w *logFixture) reopen() {
 	must(0, w.s.Close())
 	w.s = must(fsm.Open(fsm.Options{Dir: "state", FS: w.disk}))
 }
 
-func (w *logWorld) provable(seq uint64) {
+func (w *logFixture) provable(seq uint64) {
 	w.t.Helper()
 	size := w.s.AuditSize()
 	if !bytes.Equal(must(w.s.AuditLeaf(seq)), w.all[seq].LeafBytes()) ||
@@ -128,7 +128,7 @@ func (w *logWorld) provable(seq uint64) {
 }
 
 // compare checks all ways to read the log against the copy.
-func (w *logWorld) compare() {
+func (w *logFixture) compare() {
 	w.t.Helper()
 	fsmtest.Check(w.t, w.s)
 	first, size := w.s.AuditFirst(), w.s.AuditSize()
@@ -191,7 +191,7 @@ func (w *logWorld) compare() {
 }
 
 // keys counts the keys with a prefix, and hashes them with their values.
-func (w *logWorld) keys(prefix string) (n int, sum string) {
+func (w *logFixture) keys(prefix string) (n int, sum string) {
 	h := sha256.New()
 	must(0, w.s.Replicated(func(key, value []byte) error {
 		if bytes.HasPrefix(key, []byte(prefix)) {
@@ -204,7 +204,7 @@ func (w *logWorld) keys(prefix string) (n int, sum string) {
 }
 
 func TestPackingAcrossRestarts(t *testing.T) {
-	w := newLogWorld(t)
+	w := newLogFixture(t)
 	w.fill(30)
 	for range 7 {
 		w.compare()
@@ -218,7 +218,7 @@ func TestPackingAcrossRestarts(t *testing.T) {
 
 // Nodes of different builds have to make the same packs and filters.
 func TestPacksKeepTheirForm(t *testing.T) {
-	w := newLogWorld(t)
+	w := newLogFixture(t)
 	w.fill(12)
 	if _, sum := w.keys("leaf"); sum != "bc301828f93bb4b63800ab11" {
 		t.Errorf("the stored form has the hash %s", sum)
@@ -226,7 +226,7 @@ func TestPacksKeepTheirForm(t *testing.T) {
 }
 
 func TestPrunedLog_Slow(t *testing.T) {
-	w := newLogWorld(t)
+	w := newLogFixture(t)
 	var sizes []uint64
 	for i := range 9 {
 		w.fill(7)
@@ -288,7 +288,7 @@ func TestPrunedLog_Slow(t *testing.T) {
 
 func TestPruningFreesTheDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newLogWorld(t)
+		w := newLogFixture(t)
 		used := func() (total int64) {
 			synctest.Wait()
 			for _, name := range must(w.disk.List("state/db-000001")) {
@@ -308,7 +308,7 @@ func TestPruningFreesTheDisk(t *testing.T) {
 }
 
 func TestOldCheckpointsAreThinned(t *testing.T) {
-	w := newLogWorld(t)
+	w := newLogFixture(t)
 	w.later(hour - w.Now()%hour)
 	var all []uint64
 	sign := func(n int) {
@@ -335,7 +335,7 @@ func TestOldCheckpointsAreThinned(t *testing.T) {
 }
 
 func TestReadersMissNothingWhileRecordsArePacked(t *testing.T) {
-	w := newLogWorld(t)
+	w := newLogFixture(t)
 	w.fill(9)
 	size, next := w.s.AuditSize(), uint64(0)
 	for r, err := range w.s.AuditRecords(0, size) {
@@ -351,7 +351,7 @@ func TestReadersMissNothingWhileRecordsArePacked(t *testing.T) {
 
 // A search for an absent name does not notice that a pack is damaged, so it has not read the pack.
 func TestSearchesUseTheIndex(t *testing.T) {
-	w := newLogWorld(t)
+	w := newLogFixture(t)
 	w.fill(12)
 	search := func(ctx context.Context, resource string) (last error) {
 		for _, last = range w.s.AuditFind(ctx, fsm.AuditSpan{To: 600}, fsm.AuditQuery{Resources: []string{resource}}) {
@@ -372,7 +372,7 @@ func TestSearchesUseTheIndex(t *testing.T) {
 }
 
 func TestVerifyFindsDamagedPacks(t *testing.T) {
-	w := newLogWorld(t)
+	w := newLogFixture(t)
 	w.fill(18)
 	w.sign()
 	w.prune(fsm.CodeOK, 520)
@@ -395,7 +395,7 @@ func TestVerifyFindsDamagedPacks(t *testing.T) {
 // Each sublevel makes every read of the state slower.
 func TestPackingPilesUpNoSublevels(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newLogWorld(t)
+		w := newLogFixture(t)
 		for range 30 {
 			w.fill(6)
 			must(0, w.s.Flush())
@@ -409,7 +409,7 @@ func TestPackingPilesUpNoSublevels(t *testing.T) {
 
 // The leaves that a node remembers may be those of another history.
 func TestPackingAfterARestore(t *testing.T) {
-	w, other := newLogWorld(t), newLogWorld(t)
+	w, other := newLogFixture(t), newLogFixture(t)
 	other.random = rand.NewChaCha8([32]byte{1})
 	w.fill(8)
 	other.fill(8)

@@ -1,0 +1,347 @@
+package auditlog
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/binary"
+	"fmt"
+	"hash/maphash"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/hizo/hizo/fsm/internal/db"
+	"github.com/hizo/hizo/fsm/internal/format"
+)
+
+// Query selects audit records. A record has to match one name of each list that is not empty.
+// A name that ends with a slash matches all names that begin with it.
+type Query struct {
+	Principals, Resources, Actions []string
+	// Where, if it is set, has to accept the record too. It sees only Version, Decision, Policies,
+	// Outcome, Detail, Count and Generation, because its result is reused for all records that
+	// agree in these.
+	Where func(Record) bool
+	// Distinct lets the search leave out a record if it has yielded one that differs only in Seq,
+	// Index, Time and Private. Some repetitions remain. The search keeps some bytes for each record
+	// that it yields.
+	Distinct bool
+
+	whereCache map[string]bool // of Where during one search, by the text of columnRest; nil: none are kept
+}
+
+// maxWhereCache bounds Query.answers.
+const maxWhereCache = 1024
+
+// matchesWhere asks Where about a text of columnRest.
+func (q *Query) matchesWhere(text []byte) bool {
+	match, known := q.whereCache[string(text)]
+	if known {
+		return match
+	}
+	var r Record
+	rest := leafReader{rest: text}
+	rest.readTrailer(&r)
+	match = rest.failed || q.Where(r) // ParseLeaf reports a malformed record
+	if len(q.whereCache) == maxWhereCache {
+		clear(q.whereCache)
+	}
+	if q.whereCache != nil {
+		q.whereCache[string(text)] = match
+	}
+	return match
+}
+
+// seenRecords has a 64-bit hash of the records of one search. The seed is random, so nobody can hide a
+// record behind another one.
+type seenRecords struct {
+	seed   maphash.Seed
+	hashes map[uint64]bool
+	recent [1024]uint64 // some of hashes, by their low bits; faster than the map
+	last   [columns]hashedTexts
+}
+
+// hashedTexts is a column's texts in the pack before. If a job repeats its reads, the next pack has
+// the same.
+type hashedTexts struct {
+	stored []byte
+	hashes [BlockSize]uint64
+}
+
+// keepNew returns the newest row of each kind of record that is not known yet. rows are oldest
+// first, and so is the result.
+func (y *seenRecords) keepNew(public []byte, rows []int) (kept []int, _ error) {
+	d := leafReader{rest: public[1:]}
+	var ofRow [BlockSize]uint64
+	for c := range columns {
+		var of [BlockSize]byte
+		texts, last := d.readColumn(&of), &y.last[c]
+		if !bytes.Equal(texts.rest, last.stored) {
+			last.stored = append(last.stored[:0], texts.rest...)
+			texts.eachText(func(i int, text []byte) { last.hashes[i] = maphash.Bytes(y.seed, text) })
+		}
+		if texts.failed {
+			return nil, format.ErrMalformed
+		}
+		for _, row := range rows {
+			ofRow[row] = 31*ofRow[row] + last.hashes[of[row]]
+		}
+	}
+	for _, row := range slices.Backward(rows) {
+		h := ofRow[row]
+		recent := &y.recent[h%uint64(len(y.recent))]
+		if *recent != h && !y.hashes[h] {
+			y.hashes[h], kept = true, append(kept, row)
+		}
+		*recent = h
+	}
+	slices.Reverse(kept)
+	return kept, nil
+}
+
+func (q *Query) names() [columnRest][]string {
+	return [...][]string{columnPrincipal: q.Principals, columnAction: q.Actions, columnResource: q.Resources}
+}
+
+func matchesName[T string | []byte](names []string, text T) bool {
+	for _, name := range names {
+		if (len(text) == len(name) || len(text) > len(name) && strings.HasSuffix(name, "/")) && string(text[:len(name)]) == name {
+			return true
+		}
+	}
+	return len(names) == 0
+}
+
+func (q *Query) matches(r Record) bool {
+	named := matchesName(q.Principals, r.Principal) && matchesName(q.Actions, r.Action) && matchesName(q.Resources, r.Resource)
+	r.Seq, r.Index, r.Time, r.Principal, r.Action, r.Resource, r.Private = 0, 0, 0, "", "", "", nil // as in a pack
+	return named && (q.Where == nil || q.Where(r))
+}
+
+// matchingRows appends the records that match in the public part of a pack, oldest first. It decodes only
+// the columns that q asks about.
+func (q *Query) matchingRows(rows []int, public []byte) ([]int, error) {
+	if err := format.Check("audit block", public, blockFormat); err != nil {
+		return nil, err
+	}
+	d, names := leafReader{rest: public[1:]}, q.names()
+	var excluded [BlockSize]bool
+	for c := range columns {
+		var of [BlockSize]byte
+		var unwanted [BlockSize]bool
+		texts := d.readColumn(&of)
+		switch {
+		case c < columnRest && len(names[c]) > 0:
+			texts.eachText(func(i int, text []byte) { unwanted[i] = !matchesName(names[c], text) })
+		case c == columnRest && q.Where != nil && slices.Contains(excluded[:], false):
+			texts.eachText(func(i int, text []byte) { unwanted[i] = !q.matchesWhere(text) })
+		}
+		if texts.failed {
+			return nil, format.ErrMalformed
+		}
+		if unwanted == [BlockSize]bool{} {
+			continue
+		}
+		for row, i := range of {
+			excluded[row] = excluded[row] || unwanted[i]
+		}
+	}
+	for row := range excluded {
+		if !excluded[row] {
+			rows = append(rows, row)
+		}
+	}
+	return rows, nil
+}
+
+// publicParts returns a function that reads the public part of a pack, which is valid until the
+// next call. For the pack before the last one, that costs a fraction of get.
+func (l *Reader) publicParts() (read func(first uint64) ([]byte, error), _ io.Closer, _ error) {
+	it, err := l.db.NewIter(&pebble.IterOptions{LowerBound: db.NumberedKey(prefixBlock, 0), UpperBound: db.NumberedKey(prefixBlock, l.InBlocks)})
+	at := func(first uint64) bool {
+		return it.Valid() && binary.BigEndian.Uint64(it.Key()[len(prefixBlock):]) == first
+	}
+	return func(first uint64) ([]byte, error) {
+		if at(first + BlockSize) {
+			it.Prev()
+		} else {
+			it.SeekGE(db.NumberedKey(prefixBlock, first))
+		}
+		if !at(first) {
+			return nil, cmp.Or(it.Error(), pebble.ErrNotFound)
+		}
+		return it.ValueAndErr()
+	}, it, err
+}
+
+// searchBlock lists the records of a pack that match, oldest first. If there are any, it returns the
+// whole pack too. known may be nil.
+func (l *Reader) searchBlock(first uint64, read func(uint64) ([]byte, error), q *Query, known *seenRecords, buffer []int) (p *block, rows []int, _ error) {
+	public, err := read(first)
+	if err == nil {
+		rows, err = q.matchingRows(buffer, public)
+	}
+	if len(rows) > 0 && known != nil {
+		rows, err = known.keepNew(public, rows)
+	}
+	if len(rows) > 0 {
+		p, err = decodeBlock(first, public)
+	}
+	if err != nil {
+		return nil, nil, fmt.Errorf("audit log: %s%d: %w", prefixBlock, first, err)
+	}
+	if p != nil {
+		err = l.readPrivate(p)
+	}
+	return p, rows, err
+}
+
+// The index is a Bloom filter for each pack. Its terms are the principals, actions and resources,
+// and their prefixes up to each slash. About 1 filter in 100 claims a term that its pack lacks. All
+// of this is part of packFormat.
+const (
+	filterBitsPerTerm = 10
+	filterProbes      = 6
+)
+
+// term is the 64-bit FNV-1a hash of a column's number and a name.
+type term uint64
+
+func newTerm(column int) term { return term(14695981039346656037).add(byte(column)) }
+
+func (t term) add(b byte) term { return (t ^ term(b)) * 1099511628211 }
+
+// bitPositions are the term's positions in a filter of size bytes. They depend on the pack's first record,
+// because otherwise a false claim would be repeated by all packs with the same names. The mixing is
+// that of SplitMix64.
+func (t term) bitPositions(first uint64, size int) (positions [filterProbes]uint64) {
+	for i := range positions {
+		h := uint64(t) + (first+uint64(i))*0x9e3779b97f4a7c15
+		h = (h ^ h>>30) * 0xbf58476d1ce4e5b9
+		h = (h ^ h>>27) * 0x94d049bb133111eb
+		positions[i] = h >> 32 * uint64(size*8) >> 32
+	}
+	return positions
+}
+
+func (t term) inFilter(first uint64, filter []byte) bool {
+	for _, bit := range t.bitPositions(first, len(filter)) {
+		if filter[bit/8]&(1<<(bit%8)) == 0 {
+			return false
+		}
+	}
+	return true
+}
+
+func (p *block) filter() []byte {
+	terms := make([]term, 0, 4*BlockSize)
+	for c := range columnRest {
+		var before []byte
+		for _, text := range p.columns[c].texts {
+			t, known := newTerm(c), commonPrefixLen(before, text)
+			for i, b := range text {
+				if t = t.add(b); b == '/' && i >= known {
+					terms = append(terms, t)
+				}
+			}
+			terms, before = append(terms, t), text
+		}
+	}
+	filter := make([]byte, 8+len(terms)*filterBitsPerTerm/8)
+	for _, t := range terms {
+		for _, bit := range t.bitPositions(p.first, len(filter)) {
+			filter[bit/8] |= 1 << (bit % 8)
+		}
+	}
+	return filter
+}
+
+// filterMatcher returns a function that says whether a pack can have records that match.
+func (q *Query) filterMatcher() func(first uint64, filter []byte) bool {
+	var terms [columnRest][]term
+	for c, names := range q.names() {
+		for _, name := range names {
+			t := newTerm(c)
+			for _, b := range []byte(name) {
+				t = t.add(b)
+			}
+			terms[c] = append(terms[c], t)
+		}
+	}
+	return func(first uint64, filter []byte) bool {
+		for _, oneOf := range terms {
+			if len(oneOf) > 0 && !slices.ContainsFunc(oneOf, func(t term) bool { return t.inFilter(first, filter) }) {
+				return false
+			}
+		}
+		return true
+	}
+}
+
+// Find visits the records in [from, to) that match q, newest first, back to Marks.First. It reads only
+// the blocks that the index selects, and the records that are not in a block yet. It returns the
+// first error of visit, of ctx or of Pebble, and format.ErrMalformed for damaged data.
+func (l *Reader) Find(ctx context.Context, from, to uint64, q Query, visit func(Record) error) error {
+	from = max(from, l.First)
+	err := l.each(prefixLeaf, max(from, l.InBlocks), to, true, func(_ uint64, leaf []byte) error {
+		r, err := ParseLeaf(leaf)
+		if err == nil && q.matches(r) {
+			err = visit(r)
+		}
+		return cmp.Or(err, ctx.Err())
+	})
+	if err != nil || BlockStart(from) >= l.InBlocks {
+		return err
+	}
+	read, parts, err := l.publicParts()
+	if err != nil {
+		return err
+	}
+	defer parts.Close()
+	possible, buffer := q.filterMatcher(), make([]int, 0, BlockSize)
+	q.whereCache = map[string]bool{}
+	var leaf []byte
+	var known *seenRecords
+	return l.each(prefixIndex, BlockStart(from), min(to, l.InBlocks), true, func(first uint64, filter []byte) error {
+		if len(filter) == 0 {
+			return fmt.Errorf("index of the audit records from %d on: %w", first, format.ErrMalformed)
+		}
+		if !possible(first, filter) {
+			return ctx.Err()
+		}
+		if q.Distinct && known == nil && first+BlockSize <= to { // records above the span must not count
+			known = &seenRecords{seed: maphash.MakeSeed(), hashes: map[uint64]bool{}}
+		}
+		p, rows, err := l.searchBlock(first, read, &q, known, buffer)
+		if err != nil {
+			return err
+		}
+		for _, row := range slices.Backward(rows) {
+			if seq := first + uint64(row); seq < from || seq >= to {
+				continue
+			}
+			leaf = p.appendLeaf(leaf[:0], row)
+			if err := visitParsed(leaf, visit); err != nil {
+				return err
+			}
+		}
+		return ctx.Err()
+	})
+}
+
+// BlockIndex reads the block that starts at record first. It returns a function that computes the
+// block's filter, and its distinct principals, actions and resources. Benchmarks use it to compare
+// index layouts.
+func (l *Reader) BlockIndex(first uint64) (filter func() []byte, names [][][]byte, _ error) {
+	p, err := l.readBlock(first)
+	if err != nil {
+		return nil, nil, err
+	}
+	for c := range columnRest {
+		names = append(names, p.columns[c].texts)
+	}
+	return p.filter, names, nil
+}

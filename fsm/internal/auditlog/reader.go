@@ -1,0 +1,215 @@
+package auditlog
+
+import (
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"sort"
+
+	"github.com/cockroachdb/pebble/v2"
+	"golang.org/x/mod/sumdb/tlog"
+
+	"github.com/hizo/hizo/fsm/internal/db"
+	"github.com/hizo/hizo/fsm/internal/format"
+)
+
+// Keys of the audit log. The number of a record follows the slash, big-endian. For a pack it is
+// that of its first record.
+const (
+	prefixHash    = "hash/"        // the hashes that the last leaf of a pack completed
+	prefixLeaf    = "leaf/"        // a leaf that is not packed yet
+	prefixHashes  = "leafhashes/"  // the leaf hashes of a dropped pack that proofs still need
+	prefixIndex   = "leafindex/"   // the filter of a pack
+	prefixKept    = "leafkept/"    // a copy of a packed leaf that is never pruned
+	prefixBlock   = "leafpack/"    // the public part of a pack
+	prefixPrivate = "leafprivate/" // the private parts of a pack
+)
+
+// AppendOnlyPrefixes returns the log's key prefixes whose ranges grow only at their end, sorted.
+func AppendOnlyPrefixes() []string {
+	return []string{prefixHash, prefixLeaf, prefixIndex, prefixBlock, prefixPrivate}
+}
+
+// BlockStart is the first record of the pack that record seq belongs to.
+func BlockStart(seq uint64) uint64 { return seq &^ (BlockSize - 1) }
+
+// Marks says in which form the audit log is stored. While it is absent, all marks are 0.
+type Marks struct {
+	First    uint64 // records below it are pruned
+	InBlocks uint64 // records below it were packed
+	Dropped  uint64 // packs below it are deleted; it follows First and Packed
+	Thinned  uint64 // checkpoints up to this size are thinned
+}
+
+var (
+	// ErrOutOfRange means that a record number or tree size is outside the audit log.
+	ErrOutOfRange = errors.New("beyond the audit log")
+	// ErrPruned means that a read needs audit records that only the archive still has.
+	ErrPruned = errors.New("pruned from the audit log")
+)
+
+// Reader reads the audit log from a database that does not change meanwhile, such as a Pebble
+// snapshot. It is not safe for concurrent use. Unless stated otherwise, its methods return Pebble's
+// errors, and format.ErrMalformed for damaged data.
+type Reader struct {
+	Marks
+	// Archived returns the BlockSize leaves [from, to) of a pruned block, which are then verified
+	// against the tree. It may be nil.
+	Archived func(from, to uint64) ([][]byte, error)
+
+	db     pebble.Reader
+	kept   *Query
+	hashed map[uint64][]tlog.Hash // leaf hashes, by the first record of their block
+}
+
+// NewReader returns a reader of the log in source, whose stored marks are marks. kept selects the
+// records that are never pruned, and must be the same for the lifetime of the log.
+func NewReader(source pebble.Reader, marks Marks, kept *Query) *Reader {
+	return &Reader{Marks: marks, db: source, kept: kept}
+}
+
+func (l *Reader) isKept(leaf []byte) bool {
+	r, err := ParseLeaf(leaf)
+	return err == nil && l.kept.matches(r)
+}
+
+// get calls use with a value, which is valid during the call. If there is none, the error is
+// pebble.ErrNotFound.
+func (l *Reader) get(prefix string, n uint64, use func([]byte) error) error {
+	data, closer, err := l.db.Get(db.NumberedKey(prefix, n))
+	if err == nil {
+		defer closer.Close()
+		err = use(data)
+	}
+	if err != nil {
+		return fmt.Errorf("audit log: %s%d: %w", prefix, n, err)
+	}
+	return nil
+}
+
+// visitor gets a number and its value, which is valid during the call. An error ends the visits.
+type visitor func(n uint64, value []byte) error
+
+// each visits the keys of a prefix with the numbers [from, to).
+func (l *Reader) each(prefix string, from, to uint64, backward bool, visit visitor) error {
+	if from >= to {
+		return nil
+	}
+	it, err := l.db.NewIter(&pebble.IterOptions{LowerBound: db.NumberedKey(prefix, from), UpperBound: db.NumberedKey(prefix, to)})
+	if err != nil {
+		return err
+	}
+	defer it.Close()
+	first, next := it.First, it.Next
+	if backward {
+		first, next = it.Last, it.Prev
+	}
+	for ok := first(); ok; ok = next() {
+		if err := visit(binary.BigEndian.Uint64(it.Key()[len(prefix):]), it.Value()); err != nil {
+			return err
+		}
+	}
+	return it.Error()
+}
+
+// readBlock reads a pack without its private parts.
+func (l *Reader) readBlock(first uint64) (p *block, err error) {
+	err = l.get(prefixBlock, first, func(data []byte) error {
+		p, err = decodeBlock(first, data)
+		return err
+	})
+	return p, err
+}
+
+func (l *Reader) readPrivate(p *block) error {
+	return l.get(prefixPrivate, p.first, func(data []byte) error {
+		d := leafReader{rest: data}
+		if p.private = d.readTexts(); d.failed || len(p.private) != BlockSize {
+			return format.ErrMalformed
+		}
+		return nil
+	})
+}
+
+// eachStoredLeaf visits those of the leaves [from, to) that are on the disk, oldest first. Some of them may
+// be pruned and not dropped yet.
+func (l *Reader) eachStoredLeaf(from, to uint64, visit visitor) error {
+	if err := l.each(prefixKept, from, min(to, l.Dropped), false, visit); err != nil {
+		return err
+	}
+	var leaf []byte
+	for seq := max(from, l.Dropped); seq < min(to, l.InBlocks); {
+		p, err := l.readBlock(BlockStart(seq))
+		if err == nil {
+			err = l.readPrivate(p)
+		}
+		for ; err == nil && seq < min(to, p.first+BlockSize); seq++ {
+			leaf = p.appendLeaf(leaf[:0], int(seq-p.first))
+			err = visit(seq, leaf)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return l.each(prefixLeaf, max(from, l.InBlocks), to, false, visit)
+}
+
+// Leaves visits the leaves [from, to), oldest first. It ends with ErrPruned at the first one that
+// is pruned.
+func (l *Reader) Leaves(from, to uint64, visit func(leaf []byte) error) error {
+	next := from
+	pruned := func() error { return fmt.Errorf("record %d: %w, which begins at record %d", next, ErrPruned, l.First) }
+	err := l.eachStoredLeaf(from, to, func(seq uint64, leaf []byte) error {
+		if next < l.First && (seq != next || !l.isKept(leaf)) {
+			return pruned()
+		}
+		next++
+		return visit(leaf)
+	})
+	if err == nil && next < min(to, l.First) {
+		return pruned()
+	}
+	return err
+}
+
+// Records is like Leaves, but decodes each leaf.
+func (l *Reader) Records(from, to uint64, visit func(Record) error) error {
+	return l.Leaves(from, to, func(leaf []byte) error { return visitParsed(leaf, visit) })
+}
+
+func visitParsed(leaf []byte, visit func(Record) error) error {
+	r, err := ParseLeaf(leaf)
+	if err != nil {
+		return err
+	}
+	return visit(r)
+}
+
+// Search returns the first record in [from, to) for which reached is true, or to if there is none.
+// It uses binary search and skips pruned records. reached may use only Index and Time.
+func (l *Reader) Search(from, to uint64, reached func(Record) bool) (seq uint64, failed error) {
+	from = min(max(from, l.First), to)
+	seq = from + uint64(sort.Search(int(to-from), func(i int) bool {
+		r, err := l.indexAndTime(from + uint64(i))
+		failed = cmp.Or(failed, err)
+		return reached(r)
+	}))
+	return seq, failed
+}
+
+// indexAndTime reads at least Index and Time of a record.
+func (l *Reader) indexAndTime(seq uint64) (r Record, err error) {
+	if seq >= l.InBlocks {
+		err = l.get(prefixLeaf, seq, func(leaf []byte) error {
+			r, err = ParseLeaf(leaf)
+			return err
+		})
+		return r, err
+	}
+	p, err := l.readBlock(BlockStart(seq))
+	if err != nil {
+		return r, err
+	}
+	return Record{Index: p.index[seq-p.first], Time: int64(p.time[seq-p.first])}, nil
+}

@@ -1,0 +1,168 @@
+// Package auditlog stores the audit log in the state database: the records, their Merkle tree (RFC
+// 6962), and an index for searches.
+//
+// A new record has its own key. Each complete subtree of BlockSize records is then replaced by a
+// block, which stores repeated values once and has a Bloom filter as its index. Pruning deletes whole
+// blocks.
+//
+// The package never commits anything. A Tx adds its changes to the batch of the Raft entry that
+// package fsm is applying. The stored bytes are replicated state, so they must be deterministic.
+package auditlog
+
+import (
+	"encoding/binary"
+	"fmt"
+	"slices"
+
+	"github.com/hizo/hizo/fsm/internal/format"
+)
+
+// Decision is the proposer's decision on a request. Package fsm defines the values.
+type Decision uint8
+
+// Code is the result of applying a command. Package fsm defines the values.
+type Code uint8
+
+// Record is one leaf of the audit tree.
+type Record struct {
+	Seq        uint64 // leaf number, from 0
+	Index      uint64 // Raft index
+	Time       int64  // cluster time, Unix milliseconds
+	Principal  string // such as "user/alice"
+	Action     string // such as "reveal"
+	Resource   string // such as "VAULT/PATH"
+	Version    uint32 // version of the secret; 0: none
+	Decision   Decision
+	Policies   []string // the policies that determined the decision
+	Outcome    Code
+	Detail     string // human-readable; never contains a secret
+	Count      uint32 // number of attempts that the record represents; at least 1
+	Generation uint32 // key generation of Private; 0: encrypted to the audit public key, or empty
+	Private    []byte // ciphertext of the client's address, claims, reason and request ID
+}
+
+// leafFormat leads every leaf.
+const leafFormat = 1
+
+// LeafBytes returns the canonical encoding of an audit record. The audit tree hashes these bytes
+// (RFC 6962 section 2.1), the store returns them, and exports have them. The form is
+//
+//	format ‖ private ‖ seq ‖ index ‖ time ‖ principal ‖ action ‖ resource ‖ version ‖ decision ‖ policies ‖
+//	outcome ‖ detail ‖ count ‖ generation
+//
+// with numbers as unsigned varints of the shortest form. Strings and lists are prefixed with their
+// length.
+func (r Record) LeafBytes() []byte {
+	return r.appendLeaf(make([]byte, 0, 96+len(r.Private)+len(r.Principal)+len(r.Resource)+len(r.Detail)))
+}
+
+func (r *Record) appendLeaf(b []byte) []byte {
+	b = appendPrefixed(append(b, leafFormat), r.Private)
+	b = binary.AppendUvarint(b, r.Seq)
+	b = binary.AppendUvarint(b, r.Index)
+	b = binary.AppendUvarint(b, uint64(r.Time))
+	b = appendPrefixed(b, r.Principal)
+	b = appendPrefixed(b, r.Action)
+	b = appendPrefixed(b, r.Resource)
+	b = binary.AppendUvarint(b, uint64(r.Version))
+	b = append(b, byte(r.Decision))
+	b = binary.AppendUvarint(b, uint64(len(r.Policies)))
+	for _, p := range r.Policies {
+		b = appendPrefixed(b, p)
+	}
+	b = append(b, byte(r.Outcome))
+	b = appendPrefixed(b, r.Detail)
+	b = binary.AppendUvarint(b, uint64(r.Count))
+	return binary.AppendUvarint(b, uint64(r.Generation))
+}
+
+// appendPrefixed appends the length of s as an unsigned varint, and then s.
+func appendPrefixed[T string | []byte](b []byte, s T) []byte {
+	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
+}
+
+// ParseLeaf decodes a result of LeafBytes. It returns an *format.UnknownError for another format
+// byte, and format.ErrMalformed for any other input that is not canonical.
+func ParseLeaf(data []byte) (Record, error) {
+	var r Record
+	if err := format.Check("audit leaf", data, leafFormat); err != nil {
+		return r, err
+	}
+	d := leafReader{rest: data[1:]}
+	r.Private = slices.Clone(d.readBytes())
+	r.Seq, r.Index, r.Time = d.readUvarint(), d.readUvarint(), int64(d.readUvarint())
+	r.Principal, r.Action, r.Resource = d.readString(), d.readString(), d.readString()
+	d.readTrailer(&r)
+	if d.failed || len(d.rest) != 0 {
+		return Record{}, fmt.Errorf("audit leaf: %w", format.ErrMalformed)
+	}
+	return r, nil
+}
+
+type leafReader struct {
+	rest   []byte
+	failed bool
+}
+
+// readTrailer reads the end of a leaf.
+func (d *leafReader) readTrailer(r *Record) {
+	r.Version = d.readUint32()
+	r.Decision = Decision(d.readByte())
+	if n := d.readUvarint(); n > uint64(len(d.rest)) {
+		d.failed = true
+	} else if n > 0 {
+		r.Policies = make([]string, n)
+		for i := range r.Policies {
+			r.Policies[i] = d.readString()
+		}
+	}
+	r.Outcome = Code(d.readByte())
+	r.Detail = d.readString()
+	r.Count, r.Generation = d.readUint32(), d.readUint32()
+}
+
+func (d *leafReader) readUvarint() uint64 {
+	n, used := binary.Uvarint(d.rest)
+	// Longer forms of the same number are refused, so that each record has one form.
+	if used <= 0 || used > 1 && d.rest[used-1] == 0 {
+		d.failed, d.rest = true, nil
+		return 0
+	}
+	d.rest = d.rest[used:]
+	return n
+}
+
+func (d *leafReader) readUint32() uint32 {
+	n := d.readUvarint()
+	if n > 1<<32-1 {
+		d.failed = true
+	}
+	return uint32(n)
+}
+
+func (d *leafReader) readByte() byte {
+	if len(d.rest) == 0 {
+		d.failed = true
+		return 0
+	}
+	b := d.rest[0]
+	d.rest = d.rest[1:]
+	return b
+}
+
+// readBytes reads bytes without copying them.
+func (d *leafReader) readBytes() []byte {
+	n := d.readUvarint()
+	if n > uint64(len(d.rest)) {
+		d.failed, d.rest = true, nil
+		return nil
+	}
+	if n == 0 {
+		return nil
+	}
+	b := d.rest[:n]
+	d.rest = d.rest[n:]
+	return b
+}
+
+func (d *leafReader) readString() string { return string(d.readBytes()) }

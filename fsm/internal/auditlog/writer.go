@@ -1,0 +1,197 @@
+package auditlog
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math/bits"
+	"slices"
+
+	"github.com/cockroachdb/pebble/v2"
+	"golang.org/x/mod/sumdb/tlog"
+
+	"github.com/hizo/hizo/fsm/internal/db"
+)
+
+// Writer holds the in-memory state that appending needs: the right edge of the tree, and the newest
+// leaves. It is not safe for concurrent use, and allows one Tx at a time.
+type Writer struct {
+	size    uint64
+	edge    edge
+	builder blockBuilder
+}
+
+// Reset positions w at the end of a stored log of size records. It returns the errors of l.
+//
+// Like the other functions in this file that take a Reader or a batch, it is not a method, for the
+// reason given at db.Pebble.
+func Reset(w *Writer, l *Reader, size uint64) error {
+	edge, err := loadEdge(l, size)
+	if err == nil {
+		w.size, w.edge, w.builder.since = size, edge, size
+	}
+	return err
+}
+
+// Tx adds the audit log changes of one Raft entry to a Pebble batch. After an error, the batch must
+// be discarded.
+type Tx struct {
+	w      *Writer
+	batch  any // a *pebble.Batch
+	size   uint64
+	edge   edge
+	hashes []byte // the tree hashes that the appended leaves completed
+}
+
+// Begin starts a transaction that writes to batch.
+func Begin(w *Writer, batch *pebble.Batch) Tx {
+	return Tx{w: w, batch: batch, size: w.size, edge: w.edge}
+}
+
+func batchOf(t *Tx) *pebble.Batch { return t.batch.(*pebble.Batch) }
+
+// Size returns the number of records in the log, including those appended by t.
+func (t *Tx) Size() uint64 { return t.size }
+
+// Append adds a record, whose Seq must equal Size. It returns the batch's error.
+func (t *Tx) Append(r *Record) error {
+	leaf := t.w.builder.encodeLeaf(r)
+	t.hashes = t.edge.appendLeaf(t.hashes, t.size, tlog.RecordHash(leaf))
+	t.size++
+	return t.set(prefixLeaf, r.Seq, leaf)
+}
+
+// WriteHashes must be called once, after the last Append. For the last leaf of each block, it stores
+// the leaf's hash and the root of each subtree that ends with it. It returns the batch's error.
+func (t *Tx) WriteHashes() error {
+	for n, rest := t.w.size, t.hashes; n < t.size; n++ {
+		size := (1 + bits.TrailingZeros64(n+1)) * tlog.HashSize
+		if (n+1)%BlockSize == 0 {
+			if err := t.set(prefixHash, n, rest[:size]); err != nil {
+				return err
+			}
+		}
+		rest = rest[size:]
+	}
+	return nil
+}
+
+// Commit advances the Writer. Call it after the batch was applied.
+func (t *Tx) Commit() { t.w.size, t.w.edge = t.size, t.edge }
+
+// set writes a numbered key without allocating it.
+func (t *Tx) set(prefix string, n uint64, value []byte) error {
+	op := batchOf(t).SetDeferred(len(prefix)+8, len(value))
+	copy(op.Key, prefix)
+	binary.BigEndian.PutUint64(op.Key[len(prefix):], n)
+	copy(op.Value, value)
+	return op.Finish()
+}
+
+// deleteRange deletes the numbered keys [from, to).
+func (t *Tx) deleteRange(prefix string, from, to uint64) error {
+	return batchOf(t).DeleteRange(db.NumberedKey(prefix, from), db.NumberedKey(prefix, to), nil)
+}
+
+// BuildBlock replaces the BlockSize leaves that start at first with their block. committed reads the
+// log as of before t, and must contain them all. It returns an error if any is missing or malformed,
+// and the errors of Pebble.
+func BuildBlock(t *Tx, committed *Reader, first uint64) error {
+	k := &t.w.builder
+	leaves := k.recentLeaves(first, t.size)
+	if leaves == nil {
+		var err error
+		if leaves, err = committed.blockLeaves(first); err != nil {
+			return err
+		}
+	}
+	p, err := k.build(first, leaves)
+	if err != nil {
+		return err
+	}
+	if err := t.set(prefixIndex, first, p.filter()); err != nil {
+		return err
+	}
+	k.buffer = p.appendPublic(k.buffer[:0])
+	kept, err := committed.kept.matchingRows(nil, k.buffer)
+	if err != nil {
+		return err
+	}
+	for _, row := range kept {
+		if err := t.set(prefixKept, first+uint64(row), leaves[row]); err != nil {
+			return err
+		}
+	}
+	if err := t.set(prefixBlock, first, k.buffer); err != nil {
+		return err
+	}
+	k.buffer = appendTexts(k.buffer[:0], p.private)
+	return errors.Join(
+		t.set(prefixPrivate, first, k.buffer),
+		t.deleteRange(prefixLeaf, first, first+BlockSize),
+		// This key makes all new tables of leaves overlap, so that Pebble merges them. If each
+		// overlapped only its predecessor, they would pile up as sublevels of level 0, and every read
+		// of the state would have to check each sublevel.
+		batchOf(t).Delete(db.NumberedKey(prefixLeaf, 0), nil),
+	)
+}
+
+// blockLeaves reads the BlockSize individually stored leaves that start at first.
+func (l *Reader) blockLeaves(first uint64) (leaves [][]byte, err error) {
+	err = l.each(prefixLeaf, first, first+BlockSize, false, func(_ uint64, leaf []byte) error {
+		leaves = append(leaves, slices.Clone(leaf))
+		return nil
+	})
+	if err == nil && len(leaves) != BlockSize {
+		err = fmt.Errorf("%d of the audit records %d to %d are missing", BlockSize-len(leaves), first, first+BlockSize-1)
+	}
+	return leaves, err
+}
+
+// blockPrefixes are the prefixes of the keys that make up a block.
+var blockPrefixes = []string{prefixIndex, prefixBlock, prefixPrivate}
+
+// DropBlocks deletes the blocks of the records [from, to), which must be multiples of BlockSize. So
+// that proofs remain possible, it retains the leaf hashes of every block that contains a kept record
+// or one of the positions in provable. It returns the errors of committed and of the batch.
+func DropBlocks(t *Tx, committed *Reader, from, to uint64, provable []uint64) error {
+	var needed []uint64
+	for _, seq := range provable {
+		needed = append(needed, BlockStart(seq))
+	}
+	err := committed.each(prefixKept, from, to, false, func(seq uint64, _ []byte) error {
+		needed = append(needed, BlockStart(seq))
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	slices.Sort(needed)
+	for _, first := range slices.Compact(needed) {
+		hashes, err := committed.leafHashes(first)
+		if err != nil {
+			return err
+		}
+		var joined []byte
+		for _, h := range hashes {
+			joined = append(joined, h[:]...)
+		}
+		if err := t.set(prefixHashes, first, joined); err != nil {
+			return err
+		}
+	}
+	for _, prefix := range blockPrefixes {
+		if err := t.deleteRange(prefix, from, to); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// BlockRanges returns the key ranges of all blocks below a record number.
+func BlockRanges(below uint64) (ranges []db.KeyRange) {
+	for _, prefix := range blockPrefixes {
+		ranges = append(ranges, db.KeyRange{From: db.NumberedKey(prefix, 0), To: db.NumberedKey(prefix, below)})
+	}
+	return ranges
+}

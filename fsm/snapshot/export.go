@@ -1,0 +1,81 @@
+package snapshot
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"fmt"
+	"hash"
+	"io"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+)
+
+// Source describes a Pebble checkpoint that NewStream turns into a snapshot stream.
+type Source struct {
+	FS          vfs.FS
+	Dir         string // directory of the checkpoint
+	Cluster     [16]byte
+	Index, Term uint64
+	Known       Checksums    // may be nil
+	Pace        func() error // called before each file read; may block, and an error ends the stream; may be nil
+	Done        func()       // called when the stream is closed; may be nil
+}
+
+// NewStream returns the stream of a checkpoint that is not in a Store, and its size in bytes. It
+// returns the errors of the file system and of src.Pace. Reading fails with ErrDamaged if a file does
+// not match its checksum.
+func NewStream(src Source) (stream io.ReadCloser, size int64, err error) {
+	fs := &checkedFS{FS: src.FS, pace: src.Pace, files: map[string]File{}}
+	files, err := checksumFiles(fs, src.Dir, src.Known)
+	if err != nil {
+		return nil, 0, err
+	}
+	for _, f := range files {
+		fs.files[f.Name] = f
+	}
+	m := Manifest{Cluster: src.Cluster, Index: src.Index, Term: src.Term, Files: files}
+	header := EncodeHeader(&m, m.Index, m.Term)
+	stream = &streamReader{fs: fs, dir: src.Dir, header: header, files: files, done: src.Done}
+	return stream, int64(len(header)) + m.size(), nil
+}
+
+// checkedFS paces the reads of an export, and compares the files that it knows with their
+// checksums.
+type checkedFS struct {
+	vfs.FS
+	pace  func() error    // may be nil
+	files map[string]File // by name
+}
+
+func (fs *checkedFS) Open(path string, opts ...vfs.OpenOption) (vfs.File, error) {
+	f, err := fs.FS.Open(path, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return &checkedFile{File: f, pace: fs.pace, want: fs.files[fs.PathBase(path)], sum: sha256.New()}, nil
+}
+
+type checkedFile struct {
+	vfs.File
+	pace func() error
+	want File // zero: not known yet
+	sum  hash.Hash
+	read int64
+}
+
+func (f *checkedFile) Read(p []byte) (int, error) {
+	if f.pace != nil {
+		if err := f.pace(); err != nil {
+			return 0, err
+		}
+	}
+	n, err := f.File.Read(p)
+	if f.want.Sum == nil {
+		return n, err
+	}
+	f.sum.Write(p[:n])
+	if f.read += int64(n); f.read == f.want.Size && !bytes.Equal(f.sum.Sum(nil), f.want.Sum) {
+		return 0, fmt.Errorf("%w: file %q has changed on this node's disk: let another node header, and check the disk", ErrDamaged, f.want.Name)
+	}
+	return n, err
+}
