@@ -86,3 +86,159 @@ func (s *Store) Users() []User { return list[User](s, ObjUser("")) }
 
 // Workload returns a workload.
 func (s *Store) Workload(name string) (Workload, bool) { return read[Workload](s, ObjWorkload(name)) }
+
+// enabled returns CodeOK for a user or workload that may log in, and otherwise why not.
+func (t *tx) enabled(name string) Code { return enabled(t, name) }
+
+func enabled(f finder, name string) Code {
+	var disabled bool
+	switch o := f.lookup(name).(type) {
+	case *User:
+		disabled = o.Disabled
+	case *Workload:
+		disabled = o.Disabled
+	default:
+		return CodeNotFound
+	}
+	if disabled {
+		return CodeDenied
+	}
+	return CodeOK
+}
+
+func (b *UserPut) apply(t *tx) outcome {
+	if !isSegment(b.User.Name) {
+		return reject(CodeInvalid)
+	}
+	name := ObjUser(b.User.Name)
+	have := find[User](t, name)
+	user := b.User
+	user.Created, user.Changed = t.time, t.index
+	switch {
+	case !b.Update && have != nil:
+		return reject(CodeExists)
+	case b.Update && have == nil:
+		return reject(CodeNotFound)
+	case b.Update && have.Disabled != user.Disabled, !b.Update && user.Disabled:
+		// PrincipalDisable changes that flag: it also revokes tokens, and keeps the last
+		// SecurityEngineer enabled
+		return reject(CodeInvalid)
+	case b.Update:
+		user.Created = have.Created
+	}
+	t.put(name, &user)
+	t.recordCreation(name, t.index)
+	if b.RevokeTokens {
+		t.revokeTokensExcept(name, b.Keep)
+	}
+	return done()
+}
+
+func (b *WorkloadPut) apply(t *tx) outcome {
+	w := b.Workload
+	if !isSegment(w.Name) || w.Disabled {
+		return reject(CodeInvalid)
+	}
+	if t.lookup(ObjWorkload(w.Name)) != nil {
+		return reject(CodeExists)
+	}
+	w.Created, w.Changed = t.time, t.index
+	t.put(ObjWorkload(w.Name), &w)
+	return done()
+}
+
+func (b *PrincipalDisable) apply(t *tx) outcome {
+	if !isIdentity(b.Principal) {
+		return reject(CodeInvalid)
+	}
+	if b.Disabled && t.isLastSecurityEngineer(b.Principal) {
+		return reject(CodeLastSecurityEngineer)
+	}
+	switch have := t.lookup(b.Principal).(type) {
+	case *User:
+		next := *have
+		next.Disabled, next.MAC, next.Changed = b.Disabled, b.MAC, t.index
+		t.put(b.Principal, &next)
+	case *Workload:
+		next := *have
+		next.Disabled, next.MAC, next.Changed = b.Disabled, b.MAC, t.index
+		t.put(b.Principal, &next)
+	default:
+		return reject(CodeNotFound)
+	}
+	if b.Disabled {
+		t.revokeCredentials(b.Principal)
+		t.removePipelineGrants(b.Principal)
+	}
+	return done()
+}
+
+// checkIdentities checks role bindings, and that credentials of disabled principals are dead.
+func (v *verifier) checkIdentities() {
+	holders, engineers, able := 0, 0, 0
+	for name, o := range v.objects {
+		set, ok := o.(*roleSet)
+		if !ok {
+			continue
+		}
+		if len(set.Bindings) == 0 {
+			v.reportf("%q is empty", name)
+		}
+		for i, b := range set.Bindings {
+			holders++
+			if ObjRoles(b.Principal) != name || v.objects[objHolder(b.Role, b.Principal)] == nil ||
+				v.objects[b.Principal] == nil || i > 0 && set.Bindings[i-1].Role >= b.Role {
+				v.reportf("role binding %q of %q is out of place", b.Role, b.Principal)
+			}
+			if b.Role == RoleSecurityEngineer {
+				engineers++
+				if !v.disabled(b.Principal) {
+					able++
+				}
+			}
+		}
+	}
+	if engineers > 0 && able == 0 {
+		v.reportf("no enabled SecurityEngineer is left")
+	}
+	for name, o := range v.objects {
+		switch o := o.(type) {
+		case *Origin:
+			if v.objects[name[len(prefixOrigin):]] == nil {
+				v.reportf("%q is about nothing", name)
+			}
+		case *marker:
+			if strings.HasPrefix(name, prefixHolder) {
+				holders--
+			}
+		case *storedToken:
+			v.checkCredential(name, o, o.Token.Principal)
+		case *Certificate:
+			v.checkCredential(name, o, o.Principal)
+		case *SecretID:
+			v.checkCredential(name, o, ObjWorkload(o.Workload))
+		}
+	}
+	if holders != 0 {
+		v.reportf("%d holders without a role binding", -holders)
+	}
+}
+
+func (v *verifier) checkCredential(name string, o object, principal string) {
+	if alive(v, o) && v.disabled(principal) {
+		v.reportf("%s is alive, and its principal %q is disabled", name, principal)
+	}
+	if live := indexOf(v.s, name) != 0; live != alive(v, o) {
+		v.reportf("%s of %q: Index disagrees with the state", name, principal)
+	}
+}
+
+func (v *verifier) disabled(name string) bool {
+	switch o := v.objects[name].(type) {
+	case *User:
+		return o.Disabled
+	case *Workload:
+		return o.Disabled
+	}
+	return true
+}

@@ -1,5 +1,7 @@
 package fsm
 
+import "strings"
+
 // The keyring is all keys of the cluster below the root key. A key has a purpose, such as "mac" or
 // "vault/ml", and generations: each renewal adds one. New data is encrypted under the newest
 // generation, and older ones stay as long as data needs them.
@@ -61,3 +63,100 @@ func (s *Store) KeyGeneration(purpose string) uint32 {
 
 // Keys lists all generations of all keys, by purpose and generation.
 func (s *Store) Keys() []WrappedKey { return list[WrappedKey](s, prefixKeyGen) }
+
+func (b *KeyAdd) apply(t *tx) outcome {
+	if len(all[WrappedKey](t, prefixKeyGen)) >= MaxKeys {
+		return reject(CodeLimit)
+	}
+	return t.addKeyGeneration(b)
+}
+
+func (t *tx) addKeyGeneration(b *KeyAdd) outcome {
+	if !isPath(b.Key.Purpose) || b.Key.Generation == 0 || len(b.Key.Ciphertext) == 0 {
+		return reject(CodeInvalid)
+	}
+	current := uint32(0)
+	if head := find[keyHead](t, ObjKey(b.Key.Purpose)); head != nil {
+		current = head.Current
+	}
+	if b.Key.Generation <= current {
+		return reject(CodeExists)
+	}
+	if b.Key.Generation != current+1 {
+		return superseded(ObjKey(b.Key.Purpose))
+	}
+	if name, isVault := vaultOf(b.Key.Purpose); isVault {
+		have := find[Vault](t, ObjVault(name))
+		if have == nil {
+			return reject(CodeNotFound)
+		}
+		vault := *have
+		vault.Generation, vault.Changed = b.Key.Generation, t.index
+		t.put(ObjVault(name), &vault)
+	}
+	switch b.Key.Purpose {
+	case PurposeMAC:
+		t.putCluster(func(c *Cluster) { c.MACGeneration = b.Key.Generation })
+	case PurposeAudit:
+		t.putCluster(func(c *Cluster) { c.AuditGeneration = b.Key.Generation })
+	}
+	t.putKey(b.Key)
+	return done()
+}
+
+func (t *tx) putKey(key WrappedKey) {
+	key.Created, key.Wraps, key.Live, key.Retired, key.Changed = t.time, 0, 0, false, t.index
+	t.put(objKeyGen(key.Purpose, key.Generation), &key)
+	t.put(ObjKey(key.Purpose), &keyHead{Purpose: key.Purpose, Current: key.Generation, Changed: t.index})
+}
+
+// updateKeyCounts changes the counts of a key generation. Its index stays, because the key itself has not
+// changed.
+func (t *tx) updateKeyCounts(purpose string, generation uint32, change func(*WrappedKey)) {
+	name := objKeyGen(purpose, generation)
+	if have := find[WrappedKey](t, name); have != nil {
+		next := *have
+		change(&next)
+		t.put(name, &next)
+	}
+}
+
+// checkKeys checks that all data keys are counted and can be unwrapped, and that the newest generations
+// are there.
+func (v *verifier) checkKeys() {
+	live := make(map[string]uint64)
+	for name, o := range v.objects {
+		if data, ok := o.(*EncryptedValue); ok {
+			vault, _, _ := strings.Cut(strings.TrimPrefix(name, prefixData), "/")
+			live[objKeyGen(vaultPurpose(vault), data.Generation)]++
+		}
+	}
+	for name, o := range v.objects {
+		if key, ok := o.(*WrappedKey); ok && key.Live != live[name] {
+			v.reportf("key %q generation %d wraps %d data keys, not %d", key.Purpose, key.Generation, live[name], key.Live)
+		} else if ok {
+			delete(live, name)
+		}
+	}
+	for name := range live {
+		v.reportf("data keys are under %q, which is missing", name)
+	}
+	for name, o := range v.objects {
+		switch o := o.(type) {
+		case *keyHead:
+			if find[WrappedKey](v, objKeyGen(o.Purpose, o.Current)) == nil || name != ObjKey(o.Purpose) {
+				v.reportf("key %q: generation %d is missing", name, o.Current)
+			}
+		case *WrappedKey:
+			head := find[keyHead](v, ObjKey(o.Purpose))
+			if head == nil || o.Generation > head.Current || o.Wraps > MaxWraps {
+				v.reportf("key %q generation %d is out of place", o.Purpose, o.Generation)
+			}
+		case *Vault:
+			head := find[keyHead](v, ObjKey(vaultPurpose(o.Name)))
+			if head == nil || head.Current != o.Generation {
+				v.reportf("vault %q names generation %d of its key, which is not the newest", o.Name, o.Generation)
+			}
+		}
+	}
+}

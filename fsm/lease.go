@@ -1,6 +1,17 @@
 package fsm
 
-import "time"
+import (
+	"encoding/binary"
+	"encoding/hex"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/hizo/hizo/fsm/internal/db"
+)
 
 // A lease is a user that the cluster makes at a database server for one run, and drops again. The
 // state never holds its password. Each step has a record in the log before or after it, in an order
@@ -47,7 +58,7 @@ type LeaseRole struct {
 	Vault, Name string
 	Revision    [16]byte      // random, and new with each change; leases name the revision that they were made under
 	Target      string        // "postgresql", "mariadb" or "redis"
-	Server      string        // for example "postgresql d.example:5432"; each server has its own queue of revocations
+	Server      string        // for example "postgresql db.example:5432"; each server has its own queue of revocations
 	Config      TargetOptions // of the server
 	AdminVault  string        // the secret with the login that may make users
 	AdminPath   string
@@ -184,4 +195,419 @@ func (l Lease) MACBody() []byte {
 	return tuple(nil).bytes(l.ID[:]).text(l.Vault).text(l.Role).bytes(l.Revision[:]).text(l.Server).text(l.Principal).
 		text(l.Pipeline).text(l.Username).number(uint64(l.Issued)).number(uint64(l.Expires)).
 		number(uint64(l.MaxExpires)).number(uint64(l.AdminVersion)).text(l.Login).claims(l.Claims)
+}
+
+// ObjLeaseRole returns the key "leaserole/VAULT/NAME" of a lease role.
+func ObjLeaseRole(vault, name string) string { return "leaserole/" + vault + "/" + name }
+
+// ObjLease names a lease.
+func ObjLease(id [16]byte) string { return prefixLease + LeaseText(id) }
+
+// LeaseText returns a lease ID as users and audit records write it: 32 lowercase hex digits.
+func LeaseText(id [16]byte) string { return hex.EncodeToString(id[:]) }
+
+// ParseLease decodes a result of LeaseText. It returns an error unless text is exactly 32 lowercase
+// hex digits.
+func ParseLease(text string) (id [16]byte, err error) {
+	b, err := hex.DecodeString(text)
+	if err != nil || len(b) != len(id) || hex.EncodeToString(b) != text {
+		return id, errors.New("the id of a lease has 32 digits of 0-9 and a-f")
+	}
+	return [16]byte(b), nil
+}
+
+const (
+	prefixLease            = "lease/"
+	prefixLeaseTerms       = "leaseterms/"
+	prefixLeaseDue         = "leasedue/"
+	prefixLeaseQueue       = "leasequeue/"
+	prefixLeaseIrrevocable = "leasedead/"
+	prefixLeaseOf          = "leaseof/"
+	prefixLeaseMark        = "leasemark/"
+)
+
+func objLeaseHash(id []byte) string          { return prefixLease + hex.EncodeToString(id) }
+func objLeaseTerms(revision [16]byte) string { return prefixLeaseTerms + LeaseText(revision) }
+func objLeaseIrrevocable(id [16]byte) string { return prefixLeaseIrrevocable + string(id[:]) }
+func leasesOf(scope string) string           { return prefixLeaseOf + scope + "\x00" }
+func leaseQueueOf(server string) string      { return prefixLeaseQueue + server + "\x00" }
+
+func objLeaseDue(at int64, id [16]byte) string {
+	return prefixLeaseDue + string(be64(uint64(at))) + string(id[:])
+}
+
+func objLeaseQueue(server string, at int64, id [16]byte) string {
+	return leaseQueueOf(server) + string(be64(uint64(at))) + string(id[:])
+}
+
+func objLeaseOf(scope string, created uint64, id [16]byte) string {
+	return leasesOf(scope) + string(be64(created)) + string(id[:])
+}
+
+// leaseOfKey reads what stands behind the scope in a name of leaseof/.
+func leaseOfKey(end string) (created uint64, id [16]byte) {
+	copy(id[:], end[8:])
+	return binary.BigEndian.Uint64([]byte(end)), id
+}
+
+// LeaseRole returns a role.
+func (s *Store) LeaseRole(vault, name string) (LeaseRole, bool) {
+	return read[LeaseRole](s, ObjLeaseRole(vault, name))
+}
+
+// LeaseTerms returns a role as it was in a revision, and how many leases that revision has.
+func (s *Store) LeaseTerms(revision [16]byte) (LeaseRole, uint32, bool) {
+	terms, ok := read[leaseTerms](s, objLeaseTerms(revision))
+	return terms.Role, terms.Leases, ok
+}
+
+// Lease returns a lease.
+func (s *Store) Lease(id [16]byte) (Lease, bool) { return read[Lease](s, ObjLease(id)) }
+
+// Leases lists at most limit leases of a scope, for example LeasesOfRole and a role, in the order
+// in which they were made. With of == "" it lists the leases of all scopes by id. place is a
+// cursor: "" for the first page, and then next, which is empty after the last page.
+func (s *Store) Leases(of, name, place string, limit int) (leases []Lease, next string) {
+	prefix := prefixLease
+	if of != "" {
+		prefix = leasesOf(leaseScope(of, name))
+	}
+	return s.pageLeases(prefix, place, limit, func(string) bool { return true })
+}
+
+// IrrevocableLeases lists at most limit irrevocable leases. It pages like Leases.
+func (s *Store) IrrevocableLeases(place string, limit int) (leases []Lease, next string) {
+	return s.pageLeases(prefixLeaseIrrevocable, place, limit, func(string) bool { return true })
+}
+
+// LeaseQueue lists at most limit leases whose users are to be dropped at a server until a time, the
+// earliest first. It pages like Leases.
+func (s *Store) LeaseQueue(server string, until int64, place string, limit int) (leases []Lease, next string) {
+	prefix := leaseQueueOf(server)
+	return s.pageLeases(prefix, place, limit, func(key string) bool {
+		return int64(binary.BigEndian.Uint64([]byte(key[len(prefix):]))) <= until
+	})
+}
+
+// pageLeases reads leases by the keys of an index, which end with the id. A place is the hex of
+// what follows the prefix.
+func (s *Store) pageLeases(prefix, place string, limit int, want func(key string) bool) (leases []Lease, next string) {
+	from := prefix
+	if place != "" {
+		end, err := hex.DecodeString(place)
+		if err != nil {
+			return nil, ""
+		}
+		from = prefix + string(end) + "\x00"
+	}
+	d := s.acquire()
+	if d == nil {
+		return nil, ""
+	}
+	defer d.Release()
+	// The snapshot shows the index and the leases as of one moment, although Apply goes on.
+	snap := db.Pebble(d).NewSnapshot()
+	defer snap.Close()
+	it, err := snap.NewIter(&pebble.IterOptions{LowerBound: []byte(from), UpperBound: prefixEnd(prefix)})
+	if err != nil {
+		s.fatal(err)
+	}
+	defer it.Close()
+	last := ""
+	for ok := it.First(); ok; ok = it.Next() {
+		key := string(it.Key())
+		if !want(key) {
+			break
+		}
+		if len(leases) == limit {
+			return leases, hex.EncodeToString([]byte(last))
+		}
+		last = key[len(prefix):]
+		name := key
+		if prefix != prefixLease {
+			name = ObjLease([16]byte([]byte(key[len(key)-16:])))
+		}
+		data, closer, err := snap.Get([]byte(name))
+		if errors.Is(err, pebble.ErrNotFound) {
+			continue // Verify reports it
+		}
+		if err != nil {
+			s.fatal(err)
+		}
+		o, err := decodeObject(name, data)
+		if err := errors.Join(err, closer.Close()); err != nil {
+			s.fatal(err)
+		}
+		leases = append(leases, *o.(*Lease))
+	}
+	if err := it.Error(); err != nil {
+		s.fatal(err)
+	}
+	return leases, ""
+}
+
+// LeaseServers lists the servers at which users are to be dropped, with the time of the earliest
+// next try. It seeks once for each server, however many leases there are.
+func (s *Store) LeaseServers() map[string]int64 {
+	out := map[string]int64{}
+	for from := ""; ; {
+		key, ok := s.first(prefixLeaseQueue, from)
+		if !ok {
+			return out
+		}
+		server, rest, _ := strings.Cut(key[len(prefixLeaseQueue):], "\x00")
+		out[server] = int64(binary.BigEndian.Uint64([]byte(rest)))
+		from = prefixLeaseQueue + server + "\x01"
+	}
+}
+
+// LeasesDue says when LeaseSweep has something to do next: 0 means now, false means not before
+// there are other leases. The time may be too early.
+func (s *Store) LeasesDue() (int64, bool) {
+	if _, marked := s.first(prefixLeaseMark, ""); marked {
+		return 0, true
+	}
+	key, ok := s.first(prefixLeaseDue, "")
+	if !ok {
+		return 0, false
+	}
+	return leaseDueAt(key), true
+}
+
+// LeaseCounts says how many leases there are.
+type LeaseCounts struct {
+	Held        int // creating or active
+	Revoking    int // their users are to be dropped
+	Irrevocable int // their users could not be dropped
+}
+
+// LeaseCounts counts the leases. It reads keys only: 100,000 leases take some ten milliseconds.
+func (s *Store) LeaseCounts() LeaseCounts {
+	c := LeaseCounts{Revoking: s.count(prefixLeaseQueue), Irrevocable: s.count(prefixLeaseIrrevocable)}
+	c.Held = max(0, s.count(prefixLease)-c.Revoking-c.Irrevocable)
+	return c
+}
+
+func (r *LeaseRole) wellFormed() bool {
+	if !isSegment(r.Vault) || !isSegment(r.Name) || r.Revision == [16]byte{} || !isSegment(r.Target) || !isPath(r.Server) ||
+		!isSegment(r.AdminVault) || !isPath(r.AdminPath) || len(r.Config) > MaxLeaseOptions || r.Limit == 0 || r.Limit > MaxRoleLeases ||
+		r.DefaultTTL <= 0 || r.MaxTTL < r.DefaultTTL {
+		return false
+	}
+	return slices.IsSortedFunc(r.Config, func(a, b TargetOption) int { return strings.Compare(a.Name, b.Name) })
+}
+
+func (b *LeaseRolePut) apply(t *tx) outcome {
+	role := b.Role
+	if !role.wellFormed() {
+		return reject(CodeInvalid)
+	}
+	if t.lookup(ObjVault(role.Vault)) == nil || t.lookup(ObjVault(role.AdminVault)) == nil {
+		return reject(CodeNotFound)
+	}
+	if t.lookup(objLeaseTerms(role.Revision)) != nil {
+		return reject(CodeExists)
+	}
+	name := ObjLeaseRole(role.Vault, role.Name)
+	role.Created, role.Changed = t.time, t.index
+	if have := find[LeaseRole](t, name); have != nil {
+		role.Created = have.Created
+		t.dropTerms(have.Revision)
+	}
+	t.put(name, &role)
+	t.put(objLeaseTerms(role.Revision), &leaseTerms{Role: role, Changed: t.index})
+	return done()
+}
+
+// dropTerms removes terms that no lease has any more. The caller knows that no role has them.
+func (t *tx) dropTerms(revision [16]byte) {
+	if terms := find[leaseTerms](t, objLeaseTerms(revision)); terms != nil && terms.Leases == 0 {
+		t.del(objLeaseTerms(revision))
+	}
+}
+
+func (b *LeaseRoleDelete) apply(t *tx) outcome {
+	name := ObjLeaseRole(b.Vault, b.Name)
+	have := find[LeaseRole](t, name)
+	if have == nil {
+		return reject(CodeNotFound)
+	}
+	t.del(name)
+	t.dropTerms(have.Revision)
+	t.markLeases(leaseMark{Scope: leaseScope(LeasesOfRole, leaseRoleOf(b.Vault, b.Name))})
+	return done()
+}
+
+func (b *LeaseCreate) apply(t *tx) outcome {
+	l := b.Lease
+	if l.ID == [16]byte{} || !isSegment(l.Vault) || !isSegment(l.Role) || !isPath(l.Username) || !isIdentity(l.Principal) ||
+		l.Principal != t.cmd.Principal || l.Pipeline != "" && !isPath(l.Pipeline) || l.Login != "" && !isPath(l.Login) || l.MaxExpires < l.Expires {
+		return reject(CodeInvalid)
+	}
+	if l.Expires <= t.time {
+		return reject(CodeExpired)
+	}
+	if code := t.enabled(l.Principal); code != CodeOK {
+		return reject(code)
+	}
+	name := ObjLeaseRole(l.Vault, l.Role)
+	role := find[LeaseRole](t, name)
+	terms := find[leaseTerms](t, objLeaseTerms(l.Revision))
+	switch {
+	case role == nil:
+		return reject(CodeNotFound)
+	case role.Revision != l.Revision || terms == nil:
+		return superseded(name)
+	case terms.Leases >= role.Limit:
+		return reject(CodeLimit)
+	case l.Server != role.Server:
+		return reject(CodeInvalid)
+	case t.lookup(ObjLease(l.ID)) != nil:
+		return reject(CodeExists)
+	}
+	out := done()
+	if t.firstAttempt != nil {
+		if first := find[Lease](t, objLeaseHash(t.firstAttempt.Token)); first != nil {
+			t.beginRevocation(*first)
+		}
+		out.Duplicate, out.replaced = true, true
+	}
+	l.State, l.Created, l.Deadline, l.Changed = LeaseCreating, t.index, t.time+millis(LeaseDeadline), t.index
+	l.Confirmed, l.Drops, l.Tries, l.NextTry, l.LastError = false, 0, 0, 0, ""
+	t.put(ObjLease(l.ID), &l)
+	t.setDue(&l)
+	for _, scope := range l.scopes() {
+		t.put(objLeaseOf(scope, l.Created, l.ID), &marker{})
+	}
+	more := *find[leaseTerms](t, objLeaseTerms(l.Revision))
+	more.Leases++
+	t.put(objLeaseTerms(l.Revision), &more)
+	out.note = leaseNote(&l)
+	return out
+}
+
+// leaseNote names a lease in audit records.
+func leaseNote(l *Lease) string { return "lease " + LeaseText(l.ID) + " user " + l.Username }
+
+func (b *LeaseActivate) apply(t *tx) outcome {
+	have := find[Lease](t, ObjLease(b.ID))
+	switch {
+	case have == nil:
+		return reject(CodeNotFound)
+	case have.Principal != t.cmd.Principal:
+		return reject(CodeDenied)
+	case have.State != LeaseCreating || t.isMarkedRevoked(have):
+		return reject(CodeConflict)
+	case have.Deadline <= t.time || have.Expires <= t.time:
+		return reject(CodeExpired)
+	}
+	next := *have
+	next.State, next.Confirmed = LeaseActive, true
+	return t.changeLease(have, &next)
+}
+
+func (b *LeaseRenew) apply(t *tx) outcome {
+	have := find[Lease](t, ObjLease(b.ID))
+	switch {
+	case have == nil:
+		return reject(CodeNotFound)
+	case have.Principal != t.cmd.Principal:
+		return reject(CodeDenied)
+	case have.State != LeaseActive || t.isMarkedRevoked(have):
+		return reject(CodeConflict)
+	case have.Expires <= t.time || b.Expires <= t.time:
+		return reject(CodeExpired)
+	case b.Expires > have.MaxExpires:
+		return reject(CodeInvalid)
+	}
+	next := *have
+	next.Expires, next.MAC = b.Expires, b.MAC
+	return t.changeLease(have, &next)
+}
+
+// changeLease stores a lease that ends at another time now.
+func (t *tx) changeLease(have, next *Lease) outcome {
+	t.clearDue(have)
+	next.Changed = t.index
+	t.put(ObjLease(next.ID), next)
+	t.setDue(next)
+	t.retainTokenForLease(next)
+	out := done()
+	out.note = leaseNote(next)
+	return out
+}
+
+func (t *tx) setDue(l *Lease) {
+	key := objLeaseDue(l.due(), l.ID)
+	t.put(key, &marker{})
+	t.due.lease = min(t.due.lease, key)
+}
+
+func (t *tx) clearDue(l *Lease) { t.del(objLeaseDue(l.due(), l.ID)) }
+
+// checkLeases checks that roles, terms, leases and their indexes agree.
+func (v *verifier) checkLeases() {
+	expected := map[string]bool{}
+	counts := map[string]uint32{}
+	for name, o := range v.objects {
+		l, ok := o.(*Lease)
+		if !ok {
+			continue
+		}
+		if name != ObjLease(l.ID) || l.Created == 0 || l.State == LeaseActive && !l.Confirmed ||
+			l.State == LeaseCreating && l.Confirmed || l.Drops > 0 && l.Confirmed {
+			v.reportf("lease %q: %+v", name, *l)
+		}
+		terms := objLeaseTerms(l.Revision)
+		counts[terms]++
+		if find[leaseTerms](v, terms) == nil {
+			v.reportf("the terms of lease %q are missing", name)
+		}
+		switch l.State {
+		case LeaseCreating, LeaseActive:
+			expected[objLeaseDue(l.due(), l.ID)] = true
+		case LeaseRevoking:
+			expected[objLeaseQueue(l.Server, l.NextTry, l.ID)] = true
+		case LeaseIrrevocable:
+			expected[objLeaseIrrevocable(l.ID)] = true
+		default:
+			v.reportf("lease %q has state %d", name, l.State)
+		}
+		for _, scope := range l.scopes() {
+			expected[objLeaseOf(scope, l.Created, l.ID)] = true
+		}
+	}
+	for name, o := range v.objects {
+		switch o := o.(type) {
+		case *leaseTerms:
+			role := find[LeaseRole](v, ObjLeaseRole(o.Role.Vault, o.Role.Name))
+			if o.Leases != counts[name] || o.Leases == 0 && (role == nil || role.Revision != o.Role.Revision) {
+				v.reportf("%q counts %d leases, and there are %d", name, o.Leases, counts[name])
+			}
+		case *LeaseRole:
+			if find[leaseTerms](v, objLeaseTerms(o.Revision)) == nil || name != ObjLeaseRole(o.Vault, o.Name) {
+				v.reportf("lease role %q is out of place", name)
+			}
+		case *leaseMark:
+			if name != o.name() || o.Index > v.s.Position().Index {
+				v.reportf("mark %q is out of place", name)
+			}
+		case *marker:
+			if strings.HasPrefix(name, "lease") && !expected[name] {
+				v.reportf("the index key %q leads to no lease", name)
+			}
+		}
+	}
+	for name := range expected {
+		if v.objects[name] == nil {
+			v.reportf("the index key %q is missing", name)
+		}
+	}
+	if floor := v.s.sweeps.lease; floor != "" {
+		for name := range v.objects {
+			if strings.HasPrefix(name, prefixLeaseDue) && name < floor {
+				v.reportf("%q comes before the place where sweeps begin", name)
+			}
+		}
+	}
 }

@@ -1,6 +1,11 @@
 package fsm
 
-import "time"
+import (
+	"bytes"
+	"math"
+	"strings"
+	"time"
+)
 
 // Secret is the head of a path. Each version is stored under a name of its own (Store.Versions), so
 // that writing costs the same however many there are.
@@ -195,4 +200,349 @@ func (s *Store) VersionData(vault, path string, number uint32) (VersionData, boo
 		return VersionData{}, false
 	}
 	return VersionData{Ref: Ref{vault, path, number}, Created: v.Created, Data: *data}, true
+}
+
+// apply releases the ciphertexts of all references or of none. Each reference has its own audit
+// record with the number of the version.
+func (b *ReadVersions) apply(t *tx) outcome {
+	n := len(b.Refs)
+	if n == 0 || n > MaxRefs || len(t.cmd.Audits) != n {
+		return reject(CodeInvalid)
+	}
+	return t.release(b.Refs, make([]Code, n), t.resolve)
+}
+
+// release resolves references and writes how that went into the first of codes. If any code is not
+// CodeOK, also one that the caller has set behind them, nothing is released.
+func (t *tx) release(refs []Ref, codes []Code, resolve func(Ref) (VersionData, Code)) outcome {
+	out := done()
+	out.versions = make([]uint32, len(refs))
+	values := make([]VersionData, len(refs))
+	for i := range refs {
+		values[i], codes[i] = resolve(refs[i])
+		out.versions[i] = values[i].Ref.Version
+	}
+	for _, code := range codes {
+		if code != CodeOK {
+			out.Code = code
+			break
+		}
+	}
+	if out.Code == CodeOK {
+		out.Value = values
+		return out
+	}
+	out.withheld = make([]bool, len(codes))
+	for i, code := range codes {
+		out.withheld[i] = code == CodeOK
+	}
+	return out
+}
+
+// resolve finds the version that a reference names. The answer has the number of the version also
+// if the version can't be read.
+func (t *tx) resolve(ref Ref) (VersionData, Code) {
+	v := VersionData{Ref: ref}
+	head := find[Secret](t, ObjSecret(ref.Vault, ref.Path))
+	if head == nil {
+		return v, CodeNotFound
+	}
+	if ref.Version == 0 {
+		v.Ref.Version = head.Current
+	}
+	if head.Pending != 0 && v.Ref.Version == head.Pending {
+		return v, CodeNotFound // before its promotion only its rotation may read it
+	}
+	return t.version(v.Ref)
+}
+
+// version returns a version by its number.
+func (t *tx) version(ref Ref) (VersionData, Code) {
+	v := VersionData{Ref: ref}
+	version := find[storedVersion](t, objVersion(ref.Vault, ref.Path, v.Ref.Version))
+	switch {
+	case version == nil:
+		return v, CodeNotFound
+	case version.Destroyed:
+		return v, CodeDestroyed
+	case version.Deleted != 0:
+		return v, CodeDeleted
+	}
+	data := find[EncryptedValue](t, objData(ref.Vault, ref.Path, v.Ref.Version))
+	if data == nil {
+		return v, CodeDestroyed
+	}
+	v.Created, v.Data = version.Created, *data
+	return v, CodeOK
+}
+
+// apply appends a version. The value was encrypted for one version number and one key generation.
+// If either has changed since, the proposer has to encrypt the value again.
+func (b *SecretPut) apply(t *tx) outcome {
+	if !isSegment(b.Vault) || !isPath(b.Path) || len(b.Data.Ciphertext) == 0 || len(b.Data.WrappedKey) == 0 {
+		return reject(CodeInvalid)
+	}
+	vault := find[Vault](t, ObjVault(b.Vault))
+	if vault == nil {
+		return reject(CodeNotFound)
+	}
+	name := ObjSecret(b.Vault, b.Path)
+	head := Secret{Vault: b.Vault, Path: b.Path, Oldest: 1, Next: 1}
+	if have := find[Secret](t, name); have != nil {
+		head = *have
+	}
+	out := wroteVersion(b.Version)
+	if head.Rotating {
+		if out.note = t.endStuckAttempt(b.Vault, b.Path, b.Version); out.note == "" {
+			// The rotation has made another value valid at the server, which this version would
+			// replace.
+			return outcome{Result: Result{Code: CodeRotating, Version: head.Current}}
+		}
+		head = *find[Secret](t, name)
+	}
+	if b.CAS >= 0 && uint64(b.CAS) != uint64(head.Current) {
+		return outcome{Result: Result{Code: CodeConflict, Version: head.Current}}
+	}
+	if b.Version != head.Next {
+		return superseded(name)
+	}
+	head.Previous, head.Current = head.Current, b.Version
+	if out := t.appendVersion(&head, b.Version, &b.Data); out.Code != CodeOK {
+		return out
+	}
+	head.Changed = t.index
+	t.put(name, &head)
+	t.emit(Event{Kind: EventPut, Vault: b.Vault, Path: b.Path, Version: b.Version})
+	return out
+}
+
+func (b *SecretPutOnce) apply(t *tx) outcome {
+	if b.CAS < 0 || b.CAS > math.MaxUint32 || len(t.cmd.Fingerprint) == 0 {
+		return reject(CodeInvalid)
+	}
+	own := find[storedVersion](t, objVersion(b.Vault, b.Path, uint32(b.CAS)+1))
+	if own != nil && own.By == t.cmd.Principal && bytes.Equal(own.Fingerprint, t.cmd.Fingerprint) &&
+		own.Deleted == 0 && !own.Destroyed && t.time < own.Created+millis(PutOnceWindow) {
+		out := wroteVersion(own.Number)
+		out.Duplicate = true
+		return out
+	}
+	out := (*SecretPut)(b).apply(t)
+	if out.Code == CodeOK {
+		name := objVersion(b.Vault, b.Path, b.Version)
+		stored := *find[storedVersion](t, name)
+		stored.Fingerprint = bytes.Clone(t.cmd.Fingerprint)
+		t.put(name, &stored)
+	}
+	return out
+}
+
+// appendVersion stores a version under the head's next number. If there are too many versions, it
+// removes the oldest. The caller has checked the number, and stores the head afterwards.
+func (t *tx) appendVersion(head *Secret, number uint32, data *EncryptedValue) outcome {
+	purpose := vaultPurpose(head.Vault)
+	keyName := objKeyGen(purpose, data.Generation)
+	key := find[WrappedKey](t, keyName)
+	vault := find[Vault](t, ObjVault(head.Vault))
+	if vault == nil || data.Generation != vault.Generation || key == nil {
+		return superseded(ObjKey(purpose))
+	}
+	if key.Wraps >= MaxWraps {
+		return reject(CodeKeyExhausted)
+	}
+	if head.Next == math.MaxUint32 {
+		return reject(CodeLimit)
+	}
+	used := *key
+	used.Wraps++
+	used.Live++
+	t.put(keyName, &used)
+	head.Next++
+	if head.Next-head.Oldest > MaxVersions {
+		t.del(objVersion(head.Vault, head.Path, head.Oldest))
+		t.dropData(head.Vault, head.Path, head.Oldest)
+		head.Oldest++
+	}
+	t.put(objVersion(head.Vault, head.Path, number), &storedVersion{
+		Number: number, Created: t.time, By: strings.Clone(t.cmd.Principal), Size: uint32(len(data.Ciphertext)),
+	})
+	t.put(objData(head.Vault, head.Path, number), data)
+	return done()
+}
+
+// dropData removes the ciphertext and the data key of a version.
+func (t *tx) dropData(vault, path string, number uint32) {
+	name := objData(vault, path, number)
+	if data := find[EncryptedValue](t, name); data != nil {
+		t.updateKeyCounts(vaultPurpose(vault), data.Generation, func(k *WrappedKey) { k.Live -= min(k.Live, 1) })
+		t.del(name)
+	}
+}
+
+func (b *SecretDelete) apply(t *tx) outcome { return t.changeVersions(*b, EventDeleted) }
+
+func (b *SecretRestore) apply(t *tx) outcome {
+	return t.changeVersions(SecretDelete(*b), EventUndeleted)
+}
+
+func (b *SecretDestroy) apply(t *tx) outcome {
+	return t.changeVersions(SecretDelete(*b), EventDestroyed)
+}
+
+func (b *SecretPurge) apply(t *tx) outcome {
+	name := ObjSecret(b.Vault, b.Path)
+	head := find[Secret](t, name)
+	metadata := objMetadata(b.Vault, b.Path)
+	if head == nil {
+		if t.lookup(metadata) == nil {
+			return reject(CodeNotFound)
+		}
+		t.del(metadata)
+		return done()
+	}
+	if t.lookup(ObjRotation(b.Vault, b.Path)) != nil || t.isLeaseAdminSecret(b.Vault, b.Path) {
+		return reject(CodeConflict)
+	}
+	for _, c := range t.consumersOf(b.Vault, b.Path) {
+		if c.expires() > t.time {
+			return reject(CodeConflict)
+		}
+		t.keepAsRecipient(c) // of its other secrets
+		t.dropConsumer(c)    // if it comes back, it registers again
+	}
+	for number := head.Oldest; number < head.Next; number++ {
+		t.del(objVersion(b.Vault, b.Path, number))
+		t.dropData(b.Vault, b.Path, number)
+		t.emit(Event{Kind: EventDestroyed, Vault: b.Vault, Path: b.Path, Version: number})
+	}
+	t.del(objRecipients(b.Vault, b.Path))
+	t.del(objExposure(b.Vault, b.Path))
+	t.del(metadata)
+	t.del(name)
+	return done()
+}
+
+// isLeaseAdminSecret says whether a secret holds the administrator of a lease role, in any revision that
+// is kept.
+func (t *tx) isLeaseAdminSecret(vault, path string) bool {
+	for _, terms := range all[leaseTerms](t, prefixLeaseTerms) {
+		if terms.Role.AdminVault == vault && terms.Role.AdminPath == path {
+			return true
+		}
+	}
+	return false
+}
+
+// changeVersions deletes, restores or destroys versions, as the event says.
+func (t *tx) changeVersions(b SecretDelete, event EventKind) outcome {
+	name := ObjSecret(b.Vault, b.Path)
+	have := find[Secret](t, name)
+	if have == nil {
+		return reject(CodeNotFound)
+	}
+	numbers := b.Versions
+	if len(numbers) == 0 {
+		numbers = []uint32{have.Current}
+	}
+	if len(numbers) > MaxRefs {
+		return reject(CodeLimit)
+	}
+	seen := make(map[uint32]bool, len(numbers))
+	changed := make([]*storedVersion, 0, len(numbers))
+	for _, number := range numbers {
+		v := find[storedVersion](t, objVersion(b.Vault, b.Path, number))
+		switch {
+		case v == nil:
+			return reject(CodeNotFound)
+		case seen[number]:
+			return reject(CodeInvalid)
+		case v.Destroyed && event != EventDestroyed:
+			return reject(CodeDestroyed)
+		case have.Rotating && event != EventUndeleted && have.rotationNeeds(number):
+			return reject(CodeRotating)
+		}
+		seen[number] = true
+		next := *v
+		switch event {
+		case EventDeleted:
+			if next.Deleted == 0 {
+				next.Deleted = t.time
+			}
+		case EventUndeleted:
+			next.Deleted = 0
+		case EventDestroyed:
+			// with the cluster's keys, it would confirm a guess of the value
+			next.Destroyed, next.Fingerprint = true, nil
+		}
+		changed = append(changed, &next)
+	}
+	for _, v := range changed {
+		t.put(objVersion(b.Vault, b.Path, v.Number), v)
+		if v.Destroyed {
+			t.dropData(b.Vault, b.Path, v.Number)
+		}
+		t.emit(Event{Kind: event, Vault: b.Vault, Path: b.Path, Version: v.Number})
+	}
+	head := *have
+	head.Changed = t.index
+	t.put(name, &head)
+	if len(numbers) == 1 {
+		return wroteVersion(numbers[0])
+	}
+	return done()
+}
+
+// rotationNeeds says whether the rotation that is under way may still log in with a version.
+func (s *Secret) rotationNeeds(number uint32) bool {
+	return number == s.Pending || number == s.Current || number == s.Previous
+}
+
+func (v *verifier) checkSecrets() {
+	kept := 0
+	for name, o := range v.objects {
+		head, ok := o.(*Secret)
+		if !ok {
+			continue
+		}
+		if name != ObjSecret(head.Vault, head.Path) || v.objects[ObjVault(head.Vault)] == nil {
+			v.reportf("secret %q is misplaced", name)
+		}
+		// Numbers behind the current one are of rotations: one under way, or such as ended without
+		// a new value.
+		if head.Current >= head.Next || head.Previous >= max(head.Current, 1) || head.Oldest == 0 ||
+			head.Next-head.Oldest > MaxVersions || head.Current != 0 && head.Oldest > head.Current ||
+			head.Pending != 0 && (head.Pending != head.Next-1 || head.Pending <= head.Current || !head.Rotating) {
+			v.reportf("secret %q: %+v", name, *head)
+		}
+		if r := find[Rotation](v, ObjRotation(head.Vault, head.Path)); head.Rotating != (r != nil && r.inProgress()) {
+			v.reportf("secret %q: an attempt is under way is %t, its rotation disagrees", name, head.Rotating)
+		}
+		current := 0
+		for n := head.Oldest; n < head.Next; n++ {
+			version := find[storedVersion](v, objVersion(head.Vault, head.Path, n))
+			data := find[EncryptedValue](v, objData(head.Vault, head.Path, n))
+			kept++
+			switch {
+			case version == nil || version.Number != n:
+				v.reportf("secret %q lacks version %d", name, n)
+				continue
+			case version.Destroyed != (data == nil):
+				v.reportf("secret %q version %d: destroyed is %t, ciphertext is there: %t", name, n, version.Destroyed, data != nil)
+			}
+			if stage := version.describe(head).Stage; stage == StageCurrent || stage == StageDestroyed && n == head.Current {
+				current++
+			}
+		}
+		if current != min(int(head.Current), 1) {
+			v.reportf("secret %q has %d current versions", name, current)
+		}
+	}
+	for name := range v.objects {
+		if strings.HasPrefix(name, prefixVersion) {
+			kept--
+		}
+	}
+	if kept != 0 {
+		v.reportf("%d versions belong to no secret", -kept)
+	}
 }

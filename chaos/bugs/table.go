@@ -63,7 +63,7 @@ var table = []bug{
 	},
 	{
 		name: "cas-decided-at-the-leader", promise: "2: compare-and-set",
-		edits:  []edit{{"fsm/secret_apply.go", "	if b.CAS >= 0 && uint64(b.CAS) != uint64(head.Current) {\n", "	if b.CAS >= 0 && uint64(b.CAS) > uint64(head.Current) {\n"}},
+		edits:  []edit{{"fsm/secret.go", "	if b.CAS >= 0 && uint64(b.CAS) != uint64(head.Current) {\n", "	if b.CAS >= 0 && uint64(b.CAS) > uint64(head.Current) {\n"}},
 		faults: "gossip-only", seeds: 2, says: `linearizability`,
 	},
 	{
@@ -83,7 +83,7 @@ var table = []bug{
 	},
 	{
 		name: "clock-in-apply", promise: "replicas are equal",
-		edits:  []edit{{"fsm/secret_apply.go", "		Number: number, Created: t.time,", "		Number: number, Created: time.Now().UnixNano(),"}, {"fsm/secret_apply.go", "import (\n", "import (\n	\"time\"\n"}},
+		edits:  []edit{{"fsm/secret.go", "		Number: number, Created: t.time,", "		Number: number, Created: time.Now().UnixNano(),"}},
 		faults: "kill-one", seeds: 1, says: `state: the nodes differ`,
 	},
 	{
@@ -161,7 +161,7 @@ func (s *Stream) Write(b []byte) (int, error) { return s.NetConn().Write(b) }
 	},
 	{
 		name: "versions-forgotten-early", promise: "3: an acknowledged write is durable",
-		edits:  []edit{{"fsm/secret_apply.go", "	if head.Next-head.Oldest > MaxVersions {\n", "	if head.Next-head.Oldest > MaxVersions/2 {\n"}},
+		edits:  []edit{{"fsm/secret.go", "	if head.Next-head.Oldest > MaxVersions {\n", "	if head.Next-head.Oldest > MaxVersions/2 {\n"}},
 		faults: "gossip-only", seeds: 1, says: `lost: version`,
 	},
 	{

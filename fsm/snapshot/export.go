@@ -75,7 +75,7 @@ func (f *checkedFile) Read(p []byte) (int, error) {
 	}
 	f.sum.Write(p[:n])
 	if f.read += int64(n); f.read == f.want.Size && !bytes.Equal(f.sum.Sum(nil), f.want.Sum) {
-		return 0, fmt.Errorf("%w: file %q has changed on this node's disk: let another node header, and check the disk", ErrDamaged, f.want.Name)
+		return 0, fmt.Errorf("%w: file %q has changed on this node's disk: transfer leadership to another node, and check the disk", ErrDamaged, f.want.Name)
 	}
 	return n, err
 }
