@@ -1,17 +1,17 @@
 package fsm
 
-// When no SecurityEngineer can log in any more, the operators let one in: enough of them approve
-// the hash of one enrollment code. The code itself never leaves the person who made it, until that
-// person uses it.
+// Break-glass access: when no SecurityEngineer can log in, a threshold of key holders approves the
+// hash of an enrollment code. The code itself stays with the person who generated it until they use
+// it.
 
 // Access holds the key holders' approvals for break-glass access, and describes the last enrollment
 // that they granted.
 type Access struct {
-	Approvals []AccessApproval // one for each operator, the latest
+	Approvals []AccessApproval // the latest approval of each key holder
 	MAC       []byte
 
 	Enrolled  int64    // cluster time at which operators last made an enrollment; 0: never
-	Operators []uint32 // who did, by the numbers of their shares
+	Operators []uint32 // share numbers of the key holders who approved it
 	Changed   uint64
 }
 

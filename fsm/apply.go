@@ -7,10 +7,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Apply applies one committed entry. It returns []Result, one for each record in order. For an
-// entry that it had applied before a restart, the list is nil. For data that is no entry it returns
-// an error and only moves the position. An entry that another version of Hizo wrote, with a format
-// or command unknown to this build, stops the node.
+// Apply implements raft.FSM. It applies one committed entry and returns a []Result with one element
+// per record, or a nil slice if the entry was already applied before a restart. For malformed data
+// it returns ErrMalformed and only advances the position. An entry with a format or command unknown
+// to this build halts the node.
 func (s *Store) Apply(log *raft.Log) any {
 	s.applying.Lock()
 	defer s.applying.Unlock()
@@ -58,13 +58,13 @@ type record struct {
 	err  error // why the rest could not be decoded
 }
 
-// outcome is the decision on one record: the result, and what the audit records say of it.
+// outcome is the result of one record, with the information that its audit records need.
 type outcome struct {
 	Result
-	versions []uint32 // for each audit record, the version that it is about
-	detail   string   // of an audit record that Apply words (Kind.Action)
-	withheld []bool   // for each audit record, whether it was refused only because another reference was
-	replaced bool     // a retry was decided afresh, and the memory of the request takes the new answer
+	versions []uint32 // the secret version for each audit record
+	detail   string   // detail of an audit record that Apply generates (Kind.Action)
+	withheld []bool   // for each audit record: it was rejected only because another reference was
+	replaced bool     // a retry was applied again, and this result replaces the stored one
 	note     string   // what Apply adds to the proposer's detail
 }
 
@@ -79,14 +79,13 @@ func superseded(object string) outcome {
 	return outcome{Result: Result{Code: CodeSuperseded, Changed: object}}
 }
 
-// apply decides one record. Its changes become visible to the records behind it only if it was
-// accepted.
+// apply processes one record. Its changes become visible to later records only if it is accepted.
 func (t *tx) apply() Result {
 	if t.err != nil && (t.kind == nil || len(t.cmd.Audits) > MaxRefs) {
 		return Result{Code: CodeInvalid, Index: t.index, Time: t.time}
 	}
 	out := t.decide()
-	if _, read := t.cmd.Body.(*ReadVersions); !read || t.first { // only reads leave objects and time as they are
+	if _, read := t.cmd.Body.(*ReadVersions); !read || t.first { // any other command may invalidate the checked read set
 		t.checked = nil
 	}
 	if out.Index == 0 {
@@ -115,7 +114,7 @@ func (t *tx) apply() Result {
 	return out.Result
 }
 
-// decide checks what is the same for all commands, and then applies the rules of this one.
+// decide runs the checks common to all commands, and then the command's own rules.
 func (t *tx) decide() outcome {
 	cmd := &t.cmd
 	if cmd.Term != 0 && cmd.Term != t.term {
@@ -168,7 +167,7 @@ func (t *tx) wellFormed() bool {
 		}
 	}
 	if t.kind.Unaudited {
-		return len(cmd.Audits) == 0 // otherwise a command that decides nothing could carry a false audit record
+		return len(cmd.Audits) == 0 // prevents a forged audit record from being attached to such a command
 	}
 	if len(cmd.Audits) == 0 {
 		return false
@@ -196,9 +195,8 @@ func (t *tx) wellFormed() bool {
 	return true
 }
 
-// checkReads compares the objects that the proposer's decision depended on with the present ones.
-// Earlier records of this entry may have changed them too. If one has changed, the proposer has to
-// decide again.
+// checkReads validates the read set: each object must still have the index that the proposer saw,
+// including changes by earlier records of this entry. Otherwise the proposer must decide again.
 func (t *tx) checkReads(reads []Read) outcome {
 	checked := reads
 	for i := range reads {
@@ -214,7 +212,7 @@ func (t *tx) checkReads(reads []Read) outcome {
 			if !t.allowedAfterExpiry(token) {
 				return reject(CodeExpired)
 			}
-			checked = nil // the next record may not be allowed
+			checked = nil // the exception applies to this record only
 		}
 		if o != nil && !alive(t, o) {
 			index = 0

@@ -28,7 +28,7 @@ func TestGenesisHappensOnce(t *testing.T) {
 	}
 }
 
-// If anything that a decision depended on has changed, the command does nothing, and the answer
+// If anything that a decision depended on has changed, the command does nothing, and the result
 // names the object. The change may be in an earlier entry or in an earlier record of the same one.
 func TestSupersededByEveryObject(t *testing.T) {
 	token := fsmtest.HashOf("bob's")
@@ -430,7 +430,7 @@ func TestClusterTime(t *testing.T) {
 	w.want(fsm.CodeOK, w.jump(to+1))
 }
 
-func TestDutiesAreFencedByTerm(t *testing.T) {
+func TestLeaderTasksAreFencedByTerm(t *testing.T) {
 	w := newFixture(t)
 	c := w.tick()
 	c.Term = 1

@@ -5,9 +5,10 @@ import (
 	"iter"
 )
 
-// ArchiveObject says where a sink has stored the audit records [From, To), and is the command that
-// records this. It has no MAC, because the object is always read before it is relied on. It has no
-// audit record, which would make the next object due.
+// ArchiveObject locates the object in which a sink has stored the audit records [From, To). It is
+// also the command that records this. It needs no MAC, because the object is always read back
+// before it is trusted. The command is not audited, because its record would in turn need
+// archiving.
 type ArchiveObject struct {
 	Sink     [8]byte // Sink.ID
 	From, To uint64
@@ -16,9 +17,9 @@ type ArchiveObject struct {
 	Time     int64  // of the last record; set by Apply
 }
 
-// AuditPrune drops the audit records below To, after the leader has read their object back. The
-// result is CodeDenied unless the sink is an archive, the object begins no later than the nodes'
-// records, and its last record is older than the retention.
+// AuditPrune deletes the audit records below To, after the leader has read their archive object
+// back. The result is CodeDenied unless the sink is an archive, From is at most AuditFirst, and the
+// object's last record is older than the retention period.
 type AuditPrune struct {
 	Sink     string
 	From, To uint64 // of the object
@@ -33,8 +34,7 @@ func objArchived(sink [8]byte, from, to uint64) string {
 	return prefixArchived + string(sink[:]) + string(be64(to)) + string(be64(from))
 }
 
-// ArchiveObjects yields the objects of a sink that end after record seq, in the order of their
-// ends. Objects may overlap.
+// ArchiveObjects yields a sink's objects with To > seq, ordered by To. Objects may overlap.
 func (s *Store) ArchiveObjects(sink [8]byte, seq uint64) iter.Seq[ArchiveObject] {
 	return func(yield func(ArchiveObject) bool) {
 		for _, o := range s.scan(prefixArchived+string(sink[:]), objArchived(sink, 0, seq+1)) {
@@ -45,10 +45,10 @@ func (s *Store) ArchiveObjects(sink [8]byte, seq uint64) iter.Seq[ArchiveObject]
 	}
 }
 
-// AuditRetentionStart returns the time from which the retention of record seq counts, in Unix
-// milliseconds. That is dated, the record's own time, unless cluster time was later corrected to an
-// earlier time. Otherwise a clock that was once years ahead would stop pruning for years. It
-// returns the errors of AuditBefore.
+// AuditRetentionStart returns the start of the retention period of record seq, in Unix
+// milliseconds. This is dated, the record's timestamp, unless cluster time was later corrected to
+// an earlier time. Without that exception, a clock that once ran years ahead would block pruning
+// for years. It returns the errors of AuditBefore.
 func (s *Store) AuditRetentionStart(seq uint64, dated int64) (int64, error) {
 	mark, _ := read[clockMark](s, ObjClock)
 	before, err := s.AuditBefore(mark.Changed)

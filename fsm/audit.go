@@ -134,21 +134,21 @@ func (s *Store) AuditFind(ctx context.Context, in AuditSpan, q AuditQuery) iter.
 	})
 }
 
-// AuditSpan is the audit records [From, To).
+// AuditSpan is the range of audit records [From, To).
 type AuditSpan struct{ From, To uint64 }
 
-// objClockBefore names what ObjClock was before the correction at a Raft index; zeros before the
-// first.
+// objClockBefore returns the key that preserves the value of ObjClock from before the correction at
+// a Raft index. For the first correction that value is zero.
 func objClockBefore(index uint64) string { return ObjClock + "/" + string(be64(index)) }
 
-// AuditSpans returns where the records are whose time t has since <= t < until (Unix milliseconds;
-// 0: no bound), newest span first. Cluster time only goes back at a correction, so there is one
-// binary search between each two corrections. No span begins before AuditFirst. It returns the
-// errors of AuditBefore.
+// AuditSpans returns the ranges of records with since <= Time < until (Unix milliseconds; 0:
+// unbounded), newest first and none before AuditFirst. Cluster time is monotonic between clock
+// corrections, so it runs a binary search in each such interval. It returns the errors of
+// AuditBefore.
 func (s *Store) AuditSpans(since, until int64) ([]AuditSpan, error) {
 	var spans []AuditSpan
 	first := s.AuditFirst()
-	end := s.AuditSize() // before the mark, so that no correction below it is missed
+	end := s.AuditSize() // read before ObjClock, so that no correction below end is missed
 	mark, _ := read[clockMark](s, ObjClock)
 	for ; end > first; mark, _ = read[clockMark](s, objClockBefore(mark.Changed)) {
 		begin, err := s.AuditBefore(mark.Changed)
@@ -181,8 +181,7 @@ func (s *Store) AuditBefore(index uint64) (uint64, error) {
 	return s.firstRecord(AuditSpan{0, s.AuditSize()}, func(r AuditRecord) bool { return r.Index >= index })
 }
 
-// firstRecord finds the record from which on reached is true, or in.To. It skips pruned records.
-// reached may use Index and Time.
+// firstRecord runs auditlog.Reader.Search on a snapshot of the log.
 func (s *Store) firstRecord(in AuditSpan, reached func(AuditRecord) bool) (seq uint64, err error) {
 	err = readLog(s, func(l *auditlog.Reader) (err error) {
 		seq, err = l.Search(in.From, in.To, reached)
@@ -191,10 +190,11 @@ func (s *Store) firstRecord(in AuditSpan, reached func(AuditRecord) bool) (seq u
 	return seq, err
 }
 
-// AuditHashes reads the hashes of the audit tree, for the proofs of package tlog. The store has all
-// that are needed for the records and sizes from AuditFirst on, for the kept records, and for its
-// checkpoints. For other hashes it asks archived for the 256 leaves [from, to), and checks them
-// against the tree. If archived is nil, the error is ErrPruned.
+// AuditHashes returns a reader of the audit tree's hashes, for proofs with package tlog. The store
+// can prove all records and sizes from AuditFirst on, the records that are never pruned, and its
+// checkpoints. For other hashes the reader calls archived for the 256 leaves [from, to) and
+// verifies them against the tree. It returns ErrPruned if archived is nil, and otherwise the error
+// of archived or of the verification.
 func (s *Store) AuditHashes(archived func(from, to uint64) ([][]byte, error)) tlog.HashReader {
 	return tlog.HashReaderFunc(func(indexes []int64) (hashes []tlog.Hash, err error) {
 		err = readLog(s, func(l *auditlog.Reader) error {
@@ -266,7 +266,8 @@ func iterateRecords(s *Store, in AuditSpan, walk func(l *auditlog.Reader, visit 
 	}
 }
 
-// readLog reads from a snapshot of the database, because Apply moves records into packs meanwhile.
+// readLog calls read with a snapshot of the log, because Apply moves records into blocks
+// concurrently.
 func readLog(s *Store, read func(*auditlog.Reader) error) error {
 	d := s.acquire()
 	if d == nil {

@@ -33,7 +33,7 @@ func BenchmarkAuditIndex(b *testing.B) {
 		}
 		s.Apply(build.Entry(commands...))
 	}
-	size := s.AuditSize()&^255 - 256 // all of them are packed
+	size := s.AuditSize()&^255 - 256 // all of them are in blocks
 
 	// index reports the CPU time, with that of compactions, and the bytes that fill takes for each
 	// record.
@@ -73,7 +73,7 @@ func BenchmarkAuditIndex(b *testing.B) {
 	}
 
 	b.Run("replicated", func(b *testing.B) {
-		var filters []func() []byte // Apply has each pack in memory anyway
+		var filters []func() []byte // Apply has each block in memory anyway
 		for first := uint64(0); first < size; first += 256 {
 			filter, _ := s.ReadBlock(first)
 			filters = append(filters, filter)

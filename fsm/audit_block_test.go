@@ -20,7 +20,7 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// logFixture keeps a copy of each audit record from before it is packed, and a tree of its own.
+// logFixture keeps a copy of each audit record from before it moves into a block, and its own tree.
 type logFixture struct {
 	*fixture
 	disk   vfs.FS
@@ -203,7 +203,7 @@ func (w *logFixture) keys(prefix string) (n int, sum string) {
 	return n, fmt.Sprintf("%x", h.Sum(nil)[:12])
 }
 
-func TestPackingAcrossRestarts(t *testing.T) {
+func TestBlocksAcrossRestarts(t *testing.T) {
 	w := newLogFixture(t)
 	w.fill(30)
 	for range 7 {
@@ -212,12 +212,12 @@ func TestPackingAcrossRestarts(t *testing.T) {
 		w.fill(1)
 	}
 	if n, _ := w.keys("hash/"); n != 7 {
-		t.Errorf("%d keys of hashes for 7 packs", n)
+		t.Errorf("%d keys of hashes for 7 blocks", n)
 	}
 }
 
-// Nodes of different builds have to make the same packs and filters.
-func TestPacksKeepTheirForm(t *testing.T) {
+// Nodes of different builds have to make the same blocks and filters.
+func TestBlocksKeepTheirEncoding(t *testing.T) {
 	w := newLogFixture(t)
 	w.fill(12)
 	if _, sum := w.keys("leaf"); sum != "bc301828f93bb4b63800ab11" {
@@ -298,11 +298,11 @@ func TestPruningFreesTheDisk(t *testing.T) {
 		}
 		w.fill(400)
 		w.reopen()
-		packed := used()
+		inBlocks := used()
 		w.prune(fsm.CodeOK, w.sign())
 		w.ok(w.tick())
-		if pruned := used(); pruned > packed/20 {
-			t.Errorf("%d bytes packed, %d pruned", packed, pruned)
+		if pruned := used(); pruned > inBlocks/20 {
+			t.Errorf("%d bytes in blocks, %d pruned", inBlocks, pruned)
 		}
 	})
 }
@@ -334,7 +334,7 @@ func TestOldCheckpointsAreThinned(t *testing.T) {
 	}
 }
 
-func TestReadersMissNothingWhileRecordsArePacked(t *testing.T) {
+func TestReadersMissNothingWhileBlocksAreBuilt(t *testing.T) {
 	w := newLogFixture(t)
 	w.fill(9)
 	size, next := w.s.AuditSize(), uint64(0)
@@ -349,7 +349,7 @@ func TestReadersMissNothingWhileRecordsArePacked(t *testing.T) {
 	}
 }
 
-// A search for an absent name does not notice that a pack is damaged, so it has not read the pack.
+// A search for an absent name does not notice that a block is damaged, so it has not read the block.
 func TestSearchesUseTheIndex(t *testing.T) {
 	w := newLogFixture(t)
 	w.fill(12)
@@ -371,7 +371,7 @@ func TestSearchesUseTheIndex(t *testing.T) {
 	}
 }
 
-func TestVerifyFindsDamagedPacks(t *testing.T) {
+func TestVerifyFindsDamagedBlocks(t *testing.T) {
 	w := newLogFixture(t)
 	w.fill(18)
 	w.sign()
@@ -393,7 +393,7 @@ func TestVerifyFindsDamagedPacks(t *testing.T) {
 }
 
 // Each sublevel makes every read of the state slower.
-func TestPackingPilesUpNoSublevels(t *testing.T) {
+func TestBlocksPileUpNoSublevels(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLogFixture(t)
 		for range 30 {
@@ -408,7 +408,7 @@ func TestPackingPilesUpNoSublevels(t *testing.T) {
 }
 
 // The leaves that a node remembers may be those of another history.
-func TestPackingAfterARestore(t *testing.T) {
+func TestBlocksAfterARestore(t *testing.T) {
 	w, other := newLogFixture(t), newLogFixture(t)
 	other.random = rand.NewChaCha8([32]byte{1})
 	w.fill(8)

@@ -15,8 +15,7 @@ var keptRecords = AuditQuery{
 	Where:   func(r AuditRecord) bool { return r.Decision == Allowed && r.Outcome == CodeOK },
 }
 
-// AuditFirst returns the number from which the store has all audit records. It is 0 until records
-// are pruned.
+// AuditFirst returns the number of the first audit record that is not pruned.
 func (s *Store) AuditFirst() uint64 {
 	marks, _ := read[auditlog.Marks](s, objAuditMarks)
 	return marks.First
@@ -34,8 +33,8 @@ func committedLog(t *tx) *auditlog.Reader {
 	return auditlog.NewReader(db.Pebble(t.s.db), marksOf(t.s), &keptRecords)
 }
 
-// pruneAudit stages that the records below a number are pruned. A checkpoint of an earlier entry
-// has to cover them. Readers miss them at once, and the next entry deletes their packs.
+// pruneAudit marks the records below a number as pruned. They must be covered by a checkpoint from
+// an earlier entry. They become unreadable immediately, and the next entry deletes their blocks.
 func (t *tx) pruneAudit(below uint64) Code {
 	marks := marksOf(t)
 	if newest, _ := t.s.LatestCheckpoint(); below <= marks.First || below > newest.Size {
@@ -46,8 +45,8 @@ func (t *tx) pruneAudit(below uint64) Code {
 	return CodeOK
 }
 
-// maintainAuditLog ends each entry. It drops what earlier entries have pruned, and packs what they have
-// completed.
+// maintainAuditLog runs at the end of each entry. It deletes the blocks that earlier entries
+// pruned, and builds the blocks that they completed.
 func (t *tx) maintainAuditLog() {
 	before := marksOf(t.s)
 	dropTo := min(auditlog.BlockStart(before.First), before.InBlocks)

@@ -27,11 +27,11 @@ const (
 	ActionRestore = "restore"
 )
 
-// ObjBackup names the newest Backup.
+// ObjBackup is the key of the newest Backup.
 const ObjBackup = "backup"
 
-// Backup describes a backup, and is the command that records one. The audit record has the digest
-// of the file. So the members' signatures under the next checkpoint also vouch for the file.
+// Backup describes a backup, and is the command that records one. Its audit record contains the
+// file's digest, so the signatures on the next checkpoint also authenticate the file.
 type Backup struct {
 	Name    string
 	Digest  []byte // SHA-256 of the file, without the proof at its end
@@ -49,15 +49,15 @@ type Backup struct {
 	VerifiedBytes uint64
 }
 
-// BackupVerified records that the newest backup is complete and was read back. Backup can't say so,
-// because the end of the file is written after it.
+// BackupVerified records that the newest backup is complete and was read back. It is separate from
+// Backup, which is committed before the end of the file is written.
 type BackupVerified struct {
 	Seq uint64 // of the backup
 }
 
 func (o *Backup) changed() uint64 { return o.Changed }
 
-// detail is the detail of the audit record. Verifiers compare the file with it.
+// detail returns the audit record's detail, against which verifiers check the file.
 func (o *Backup) detail() string {
 	return "name=" + o.Name + " sha256=" + hex.EncodeToString(o.Digest) + " mac=" + hex.EncodeToString(o.MAC) +
 		" bytes=" + strconv.FormatUint(o.Bytes, 10) + " records=" + strconv.FormatUint(o.Records, 10) +
@@ -100,18 +100,18 @@ func (b *BackupVerified) apply(t *tx) outcome {
 type Restore struct {
 	ID     []byte // 8 random bytes, which become part of the audit log's name
 	Record uint64 // number of its audit record
-	Time   int64  // cluster time; it is unknown whether older assertions were used
+	Time   int64  // cluster time; single-use assertions issued up to then are rejected
 }
 
 const restoreIDSize = 8
 
 // BootstrapParams holds the parameters of Store.BootstrapRestored.
 type BootstrapParams struct {
-	Cluster Cluster // as it will be, with its MAC; the last of Restored is this restore
+	Cluster Cluster // the new value, with its MAC; Restored must end with this restore
 	Member  Member  // the only member from now on, approved, with its MAC
-	History uint64  // a new number, so that watchers start over
+	History uint64  // a new event history number, so that watchers resynchronize
 	Time    int64   // cluster time from now on; not before that of the backup
-	Detail  string  // for the audit record, behind the signer
+	Detail  string  // appended to the signer in the audit record's detail
 
 	PrivateGeneration uint32 // key generation of Private
 	Private           []byte // private part of the audit record
@@ -197,19 +197,20 @@ func (t *tx) resetForRestore(a *BootstrapParams) {
 	t.accept()
 	t.putSigners()
 
-	// The shares of the old nodes open the root key of the backup, so it is renewed.
+	// The old nodes' shares still unlock the backup's root key, so it must be rotated.
 	t.updateKeyRotation(KeyRoot, func(k *KeyRotation) { k.Due = t.time })
 	t.finishKeyRotation(KeyNodeShares) // no node has a share any more
 	t.accept()
 
-	// The users of leases still exist at their servers. Revoking the leases drops them.
+	// The database users of leases still exist. Revoking the leases drops them.
 	for _, terms := range all[leaseTerms](t, prefixLeaseTerms) {
 		t.revokeLeases(LeasesOfRole, leaseRoleOf(terms.Role.Vault, terms.Role.Name))
 		t.accept()
 	}
 
-	// Servers may have newer values than the backup, so rotations wait until a person has looked.
-	// The leader still finishes an attempt that was under way, because the backup has its value.
+	// Targets may have newer credentials than the backup, so rotations are paused until an operator
+	// has reviewed them. An attempt in progress still completes, because the backup contains its
+	// value.
 	for _, have := range all[Rotation](t, "rotation/") {
 		r := *have
 		r.Paused, r.Requested, r.Changed = true, false, t.index
@@ -219,9 +220,9 @@ func (t *tx) resetForRestore(a *BootstrapParams) {
 	t.accept()
 }
 
-// Export is the whole state as of one entry, as the stream that Store.Restore reads. Reading fails
-// with snapshot.ErrDamaged if a file does not match its checksum, because such a stream could not be
-// restored.
+// Export is a snapshot stream of the whole state as of one entry, which Store.Restore accepts.
+// Bytes is its length. Reading fails with snapshot.ErrDamaged if a file does not match its
+// checksum.
 type Export struct {
 	io.ReadCloser
 	At      Position
@@ -230,10 +231,10 @@ type Export struct {
 	Bytes   int64
 }
 
-// ExportOptions make an export cheaper for a running node. Both may be nil.
+// ExportOptions reduces the load that an export puts on a running node. Both fields may be nil.
 type ExportOptions struct {
-	Snapshots *snapshot.Store // of this store; they have the checksums of most tables
-	Pace      func() error    // is called before each read of a file, and may wait; an error ends the export
+	Snapshots *snapshot.Store // this store's snapshots, whose table checksums are reused
+	Pace      func() error    // called before each file read; may block, and an error aborts the export
 }
 
 // Export returns a consistent copy of the state while Apply continues. It blocks until the previous
@@ -286,8 +287,8 @@ func (s *Store) export(dir string, opts ExportOptions, done func()) (*Export, er
 	return e, nil
 }
 
-// exportOf reads from a Pebble checkpoint which entry was its last. A checkpoint holds whole
-// entries only.
+// exportOf reads the position, time and audit size from a Pebble checkpoint, which always contains
+// whole entries.
 func (s *Store) exportOf(dir string) (*Export, error) {
 	d, err := db.OpenReadOnly(s.dir, db.ExportDir)
 	if err != nil {

@@ -44,7 +44,7 @@ func bootstrapParams(s *fsm.Store) fsm.BootstrapParams {
 }
 
 // An export of any state is as of one entry, and the state that comes of it passes all checks.
-func TestExportedStateBeginsAnew(t *testing.T) {
+func TestExportedStateBootstraps(t *testing.T) {
 	r := newReplica(t)
 	random := fsmtest.NewRandom(11, r.store)
 	for range 400 {
@@ -137,8 +137,8 @@ func TestRestoreEndsWhatWasGivenOut(t *testing.T) {
 	fsmtest.Check(t, s)
 }
 
-// BootstrapRestored refuses a restore that doesn't name itself in the cluster.
-func TestBeginAnewRefuses(t *testing.T) {
+// BootstrapRestored rejects a restore that doesn't name itself in the cluster.
+func TestBootstrapRestoredRejects(t *testing.T) {
 	w := newFixture(t)
 	for name, change := range map[string]func(*fsm.BootstrapParams){
 		"another record": func(a *fsm.BootstrapParams) { a.Cluster.Restored[0].Record++ },
@@ -167,14 +167,14 @@ func TestBeginAnewRefuses(t *testing.T) {
 // the cluster.
 func TestBackupRecord(t *testing.T) {
 	w := newFixture(t)
-	duty := func(b fsm.Backup) fsm.Command {
+	fromLeader := func(b fsm.Backup) fsm.Command {
 		c := w.Command("node/n1", "", "", &b)
 		c.Request, c.Term = [16]byte{}, 1
 		c.Audits = []fsm.Audit{{Action: "anything", Resource: "cluster", Decision: fsm.Allowed, Detail: "sha256=00"}}
 		return c
 	}
 	good := fsm.Backup{Name: "b1", Digest: make([]byte, 32), MAC: make([]byte, 32), Bytes: 9, Records: 2, Index: 1}
-	r := w.want(fsm.CodeOK, duty(good))
+	r := w.want(fsm.CodeOK, fromLeader(good))
 	if leaf := w.leaf(r.Audit); leaf.Action != fsm.ActionBackup || leaf.Detail != "name=b1 sha256="+zeros+" mac="+zeros+" bytes=9 records=2 index=1" {
 		t.Errorf("leaf %+v", leaf)
 	}
@@ -182,7 +182,7 @@ func TestBackupRecord(t *testing.T) {
 		t.Errorf("last backup %+v", b)
 	}
 	kept := func(seq uint64) fsm.Command {
-		c := duty(fsm.Backup{})
+		c := fromLeader(fsm.Backup{})
 		c.Audits, c.Body = nil, &fsm.BackupVerified{Seq: seq}
 		return c
 	}
@@ -193,7 +193,7 @@ func TestBackupRecord(t *testing.T) {
 		t.Errorf("kept: %+v, %d records", first, w.s.AuditSize()-size)
 	}
 	w.later(1000)
-	w.ok(duty(good))
+	w.ok(fromLeader(good))
 	if b, _ := w.s.LastBackup(); b.Verified != first.Verified || b.Time == first.Time {
 		t.Errorf("a later one that nobody has read back: %+v", b)
 	}
@@ -209,7 +209,7 @@ func TestBackupRecord(t *testing.T) {
 	} {
 		bad := good
 		change(&bad)
-		if r := w.apply(duty(bad))[0]; r.Code != fsm.CodeInvalid {
+		if r := w.apply(fromLeader(bad))[0]; r.Code != fsm.CodeInvalid {
 			t.Errorf("%s: %+v", name, r)
 		}
 	}

@@ -41,10 +41,10 @@ func replicated(d *db.DB, visit func(key, value []byte) error) error {
 }
 
 // Verify checks the invariants of the whole state, and returns all violations as one joined error.
-// It also fails if the store is closed or unreadable. It is slow and blocks Apply. The checks of a
-// topic are in its file TOPIC_check.go.
+// It also fails if the store is closed or unreadable. It is slow and blocks Apply. Each topic
+// defines its checks at the end of its file.
 func (s *Store) Verify() error {
-	s.applying.Lock() // it also looks at what only Apply may touch
+	s.applying.Lock() // some checks read fields that belong to Apply
 	defer s.applying.Unlock()
 	d := s.acquire()
 	if d == nil {
@@ -92,7 +92,7 @@ func (v *verifier) reportf(format string, args ...any) {
 
 func (v *verifier) lookup(name string) object { return v.objects[name] }
 
-// load reads one key and checks what can be checked without the others.
+// load decodes one key and runs the checks that need no other keys.
 func (v *verifier) load(key, value []byte) error {
 	name := string(key)
 	if v.audit.AddKey(key, value) {

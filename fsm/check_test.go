@@ -30,7 +30,7 @@ func TestVerifyFindsDamage(t *testing.T) {
 		"later than P":   {ObjPolicies, &changeMark{Changed: 99}, "after the last entry"},
 		"request":        {prefixRequest + strings.Repeat("x", 16) + "user/x", &request{}, "remembered"},
 		"event":          {objEvent(1, 0), nil, "are counted"},
-		"event's place":  {objEvent(1, 0), &Event{Index: 1, Ordinal: 3, Kind: EventPut}, "out of place"},
+		"event's key":    {objEvent(1, 0), &Event{Index: 1, Ordinal: 3, Kind: EventPut}, "out of place"},
 		"other in cache": {ObjVault("ml"), &Vault{Name: "ml", Generation: 1, Created: 7}, "in the cache"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -16,9 +16,9 @@ import (
 	"github.com/hizo/hizo/fsm/internal/db"
 )
 
-// A checkpoint is a statement about the audit tree, signed by nodes. Whoever has one can check
-// later that no record was changed or removed. Which nodes may sign is itself on record, so that
-// somebody without access to the cluster can follow the signers from genesis on.
+// A checkpoint is a statement about the audit tree, signed by nodes. Anyone who holds one can later
+// verify that no record was changed or removed. Changes of signers are audited too, so an offline
+// verifier can follow the signers from genesis on.
 
 // Checkpoint is a signed statement of the audit tree's size and root hash, like a signed tree head
 // (RFC 6962, section 3.5).
@@ -36,15 +36,15 @@ type Signature struct {
 	Signature []byte // by the algorithm of the node's key (package identity)
 }
 
-// Signer is a node whose signatures under checkpoints count.
+// Signer is a node that is authorized to sign checkpoints.
 type Signer struct {
 	ID  string
 	Key []byte // PKIX
 }
 
-// signerSet lists the nodes that may sign checkpoints of at least the size in its name, until the
-// next set. All sets stay: a verifier needs the signers of the last checkpoint to trust the next
-// one, however many changes lie between them.
+// signerSet lists the nodes authorized to sign checkpoints, from the tree size in its key up to
+// that of the next set. Sets are never deleted: to trust a checkpoint, a verifier needs the signers
+// of the previous one, however many changes lie between them.
 type signerSet struct{ Signers []Signer }
 
 const (
@@ -139,7 +139,7 @@ func (s *Store) lastCheckpoint(below []byte) (Checkpoint, bool) {
 	return *o.(*Checkpoint), true
 }
 
-// SignersAt returns the nodes whose signatures count under a checkpoint of this size.
+// SignersAt returns the nodes authorized to sign a checkpoint of this size.
 func (s *Store) SignersAt(size uint64) (signers []Signer) {
 	for name, o := range s.scan(prefixSigners, "") {
 		if name > objSigners(size) {
@@ -159,11 +159,11 @@ func (s *Store) SignerChanges(from uint64) (records []uint64) {
 	return records
 }
 
-// SignerGaps lists the audit records of removals that no checkpoint can vouch for, beginning with
-// record number from. Such a removal left no majority of the nodes that signed the checkpoint
-// before it: one of two members went, or several members went within a second. An offline verifier
-// has to be told to trust these records. The same holds for the records of recoveries, which are
-// not listed here.
+// SignerGaps lists the audit records, from number from on, of member removals that no checkpoint
+// can authenticate. After such a removal, no majority of the previous checkpoint's signers remains:
+// for example, one of two members left, or several left within a second. An offline verifier must
+// be told to trust these records explicitly. That also applies to recovery records, which are not
+// listed.
 func (s *Store) SignerGaps(from uint64) []uint64 {
 	recovery, _ := s.Recovery()
 	var gaps []uint64
@@ -206,12 +206,12 @@ func (b *Checkpoint) apply(t *tx) outcome {
 	c := *b
 	if have := find[Checkpoint](t, objCheckpoint(b.Size)); have != nil {
 		if have.Origin != b.Origin || have.Time != b.Time {
-			return reject(CodeConflict) // signatures cover origin and time, so the two sets can't stand under one text
+			return reject(CodeConflict) // signatures cover origin and time, so they cannot be merged
 		}
 		c = *have
 		c.Signatures = append(slices.Clone(have.Signatures), b.Signatures...)
 	}
-	// The first signature of each node stays, so that nobody can replace it by a wrong one.
+	// Keep each node's first signature, so that it cannot be replaced with an invalid one.
 	slices.SortStableFunc(c.Signatures, func(a, b Signature) int { return strings.Compare(a.Node, b.Node) })
 	c.Signatures = slices.CompactFunc(c.Signatures, func(a, b Signature) bool { return a.Node == b.Node })
 	t.put(objCheckpoint(b.Size), &c)
@@ -219,9 +219,9 @@ func (b *Checkpoint) apply(t *tx) outcome {
 	return done()
 }
 
-// A later checkpoint proves all that an earlier one proves, except how early the records were
-// there. So of the checkpoints that are older than thinAfter, only the last of each thinPeriod and
-// of each thinRecords stays.
+// A later checkpoint proves everything that an earlier one does, except how early the records
+// existed. Checkpoints older than thinAfter are therefore thinned to the last one per thinPeriod
+// and per thinRecords.
 const (
 	thinAfter   = 24 * thinPeriod
 	thinPeriod  = 3_600_000 // ms
@@ -262,8 +262,8 @@ func (s *Store) trustChanges() []uint64 {
 	return append(s.SignerChanges(0), recovery.Records...)
 }
 
-// putSigners stores that from the audit record of this command on, the approved members may sign
-// checkpoints.
+// putSigners makes the approved members the checkpoint signers, starting with this command's audit
+// record.
 func (t *tx) putSigners() {
 	set := new(signerSet)
 	for _, m := range all[Member](t, ObjMember("")) {

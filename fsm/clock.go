@@ -9,10 +9,10 @@ import (
 	"github.com/hizo/hizo/crypto/identity"
 )
 
-// Cluster time is the time that everything expires by. An entry carries the leader's clock, and
-// moves cluster time by MaxClockStep at most: one wrong clock would otherwise expire everything
-// permanently. ClockJump moves it further, and ClockCorrect sets it back. Both need what the clocks
-// of a majority of the voters show, signed by their HSM keys.
+// Cluster time is the replicated clock that determines all expiry. Each entry carries the leader's
+// clock and advances cluster time by at most MaxClockStep, so that one wrong clock cannot expire
+// everything. ClockJump advances it further, and ClockCorrect sets it back. Both require clock
+// readings from a majority of the voters, signed with their HSM keys.
 
 // Tick advances cluster time and runs expiry while the log is idle. Every other entry does both as
 // well.
@@ -26,8 +26,7 @@ type ClockJump struct {
 }
 
 // ClockCorrect sets cluster time back to a time that a majority of the voters has not passed. It
-// first removes everything that had expired by the wrong time, so that nothing expired becomes
-// valid again.
+// first deletes everything that expired under the wrong time, so that nothing becomes valid again.
 type ClockCorrect struct{ Readings []ClockReading }
 
 // ClockReading is one node's signed clock.
@@ -37,12 +36,12 @@ type ClockReading struct {
 	Signature []byte
 }
 
-// ClockState returns what makes a reading fresh: the index of the last correction and cluster time,
-// 8 bytes each. A node signs its own state with its clock, and Apply accepts the reading only in
-// that state. No state returns once cluster time has moved, so a leader can't keep readings for
-// later.
+// ClockState returns the value that protects clock readings against replay: the index of the last
+// correction and cluster time, 8 big-endian bytes each. A node signs it together with its clock,
+// and Apply accepts the reading only while the value is unchanged. It never repeats once cluster
+// time has moved.
 func (s *Store) ClockState() []byte {
-	m, _ := read[clockMark](s, ObjClock) // before the time: a correction in between then gives a state that is over
+	m, _ := read[clockMark](s, ObjClock) // read before the time, so that a concurrent correction yields a stale state
 	return clockState(m.Changed, s.Time())
 }
 
@@ -83,10 +82,10 @@ func sortedTimes(readings []ClockReading) []int64 {
 	return times
 }
 
-// ObjVoters names the voters of Raft's configuration, as of the last change that has applied.
+// ObjVoters is the key of the list of voters in the last applied Raft configuration.
 const ObjVoters = "voters"
 
-// voters is that object. It exists from Genesis on.
+// voters is stored under ObjVoters, from Genesis on.
 type voters struct {
 	IDs     []string
 	Changed uint64
@@ -94,7 +93,7 @@ type voters struct {
 
 func (o *voters) changed() uint64 { return o.Changed }
 
-// putVoters stores the first voters: at genesis, and when one node continues alone.
+// putVoters sets the voters at genesis, and after a restore or recovery.
 func (t *tx) putVoters(ids ...string) {
 	t.put(ObjVoters, &voters{IDs: ids, Changed: t.index})
 }
@@ -102,11 +101,11 @@ func (t *tx) putVoters(ids ...string) {
 // ObjClock is the key of the object that records the last correction of cluster time.
 const ObjClock = "clock"
 
-// clockMark is that object. Times are Unix milliseconds.
+// clockMark is stored under ObjClock. Times are Unix milliseconds.
 type clockMark struct {
-	Latest    int64 // the latest cluster time that there was
+	Latest    int64 // the highest cluster time before any correction
 	Changed   uint64
-	Corrected int64 // what cluster time was set to last
+	Corrected int64 // the target time of the last correction
 }
 
 // lastCorrection returns the last correction of cluster time, or zeros.
@@ -117,8 +116,8 @@ func (t *tx) lastCorrection() clockMark {
 	return clockMark{}
 }
 
-// oldestRequestTime returns the time up to which request ids may have been forgotten. After a correction,
-// that includes ids from before it that were forgotten by the wrong time.
+// oldestRequestTime returns the time before which stored request results may have been deleted.
+// That includes results deleted early because cluster time was wrong before a correction.
 func (t *tx) oldestRequestTime() int64 {
 	oldest := t.time - millis(RequestRetention)
 	if m := find[clockMark](t, ObjClock); m != nil {
@@ -129,8 +128,8 @@ func (t *tx) oldestRequestTime() int64 {
 
 func (*Tick) apply(*tx) outcome { return done() }
 
-// apply moves cluster time on. Only the first record of an entry may, so that an entry has one
-// time.
+// apply advances cluster time. It must be the first record of its entry, so that all records of an
+// entry see the same time.
 func (b *ClockJump) apply(t *tx) outcome {
 	if !t.first {
 		return reject(CodeClock)
@@ -163,8 +162,8 @@ func (t *tx) verifyReadings(readings []ClockReading) (int64, bool) {
 	return MajorityTime(readings, len(known.IDs))
 }
 
-// setTime sets the entry's time. Cluster time does not go back here, and moves by MaxClockStep at
-// most.
+// setTime sets the entry's time. Cluster time never decreases here, and advances by at most
+// MaxClockStep.
 func (t *tx) setTime(proposed int64) {
 	t.proposed = proposed
 	if t.cluster() == nil {
@@ -178,8 +177,8 @@ func (t *tx) setTime(proposed int64) {
 	t.time = max(t.time, proposed)
 }
 
-// recheckEntryTime accepts the time of the entry, if its first record was a ClockJump that made it
-// possible.
+// recheckEntryTime accepts the entry's time if a ClockJump in its first record has brought it
+// within range.
 func (t *tx) recheckEntryTime() {
 	if t.timeTooFar && t.proposed <= t.time+millis(MaxClockStep) {
 		t.timeTooFar = false
@@ -190,19 +189,19 @@ func (t *tx) recheckEntryTime() {
 // millis converts a duration to milliseconds.
 func millis[D ~int64](d D) int64 { return int64(d) / 1e6 }
 
-// Setting cluster time back must bring nothing back. Stored credentials that have ended are
-// dropped. Sealed values and assertions are not stored, and Apply has forgotten that they were
-// revoked or used when they expired. So pipelines and issuers keep a mark of what is over.
+// Setting cluster time back must not revive anything that has expired. Expired stored credentials
+// are deleted. Encrypted variables and assertions are not stored, and the records of their
+// revocation or use are deleted at expiry, so pipelines and issuers keep a high-water mark instead.
 
-// apply sets cluster time back. Only the first record of an entry may, as with ClockJump.
+// apply sets cluster time back. Like ClockJump, it must be the first record of its entry.
 func (b *ClockCorrect) apply(t *tx) outcome {
 	if !t.first {
 		return reject(CodeClock)
 	}
 	now, ok := t.verifyReadings(b.Readings)
 	if ok {
-		// The earliest time that a majority has not passed. A majority has "reached" whatever early
-		// time one of them names.
+		// Use the earliest time that a majority has not passed. With MajorityTime, a single slow
+		// clock could determine the result.
 		now = sortedTimes(b.Readings)[len(find[voters](t, ObjVoters).IDs)/2]
 	}
 	if !ok || now <= 0 {
@@ -228,8 +227,8 @@ func (b *ClockCorrect) apply(t *tx) outcome {
 	return done()
 }
 
-// dropExpiredCredentials drops the credentials that have ended and are still stored, to tell those who use them
-// late. With an earlier cluster time they would be good again.
+// dropExpiredCredentials deletes the expired credentials that are retained only for error messages.
+// They would become valid again under an earlier cluster time.
 func (t *tx) dropExpiredCredentials() {
 	var ended []string
 	for k := range t.s.keys(prefixExpiry, prefixExpiry) {
@@ -257,8 +256,8 @@ func (t *tx) dropExpiredCredentials() {
 	}
 }
 
-// dropFutureLogins ends the logins that began ahead of now: they would last longer than was granted. It
-// also drops stale consumers, because rotations would wait for them again.
+// dropFutureLogins revokes tokens issued later than now, which would otherwise outlive their TTL.
+// It also deletes stale consumers, which would otherwise block rotations again.
 func (t *tx) dropFutureLogins(now int64) {
 	for _, o := range all[storedToken](t, ObjToken(nil)) {
 		if o.Token.Issued > now+millis(MaxClockStep) {
@@ -274,8 +273,8 @@ func (t *tx) dropFutureLogins(now int64) {
 	}
 }
 
-// requeueLeases moves the next tries of ended leases back with cluster time. Otherwise their users
-// would stay at the servers until the wrong time has come.
+// requeueLeases shifts the retry times of revoked leases back along with cluster time. Otherwise
+// their database users would not be dropped until the wrong time is reached.
 func (t *tx) requeueLeases(now int64) {
 	for _, key := range slices.Collect(t.names(prefixLeaseQueue, "")) {
 		have := find[Lease](t, ObjLease([16]byte([]byte(key[len(key)-16:]))))
@@ -294,14 +293,14 @@ func (t *tx) requeueLeases(now int64) {
 // KeyMark records what had expired for one pipeline key when cluster time was set back.
 type KeyMark struct {
 	ID []byte
-	// the latest cluster time that the key has seen, Unix milliseconds; values that expire by then
-	// stay expired
+	// Latest is the highest cluster time during the key's life, in Unix milliseconds. Values that
+	// expire by then stay expired.
 	Latest int64
-	Ended  bool // the key had stopped opening values
+	Ended  bool // the key itself had expired
 }
 
-// pipelineMark has the keys that a pipeline had at the last correction. It stands beside the
-// pipeline, because Apply can't make the pipeline's MAC.
+// pipelineMark holds the marks of a pipeline's keys as of the last correction. It is a separate
+// object because Apply cannot recompute the pipeline's MAC.
 type pipelineMark struct{ Keys []KeyMark }
 
 func objPipelineMark(vault, name string) string { return "pipelinemark/" + vault + "/" + name }
@@ -337,10 +336,10 @@ func (t *tx) markPipelines() {
 	}
 }
 
-// issuerMark says up to which time of issue the one-time assertions of an issuer were used. Times
-// are Unix milliseconds by the issuer's clock, which may have been as wrong as the cluster's.
+// issuerMark is the high-water mark of the issue times of an issuer's used single-use assertions.
+// Times are Unix milliseconds by the issuer's clock, which may have been wrong too.
 type issuerMark struct {
-	Newest    int64 // of all that have logged in
+	Newest    int64 // latest issue time of any used assertion
 	Forgotten int64 // Newest at the last correction
 }
 
@@ -362,8 +361,8 @@ func (t *tx) markIssuers() {
 	}
 }
 
-// admitAssertion notes the use of a one-time assertion. It returns false if the assertion may have
-// been used, and forgotten, before cluster time was set back.
+// admitAssertion records the use of a single-use assertion. It returns false if the record of an
+// earlier use may have been deleted before cluster time was set back.
 func (t *tx) admitAssertion(b *Login) bool {
 	clock, m := t.lastCorrection(), t.issuerMark(b.Token.Issuer)
 	if b.AssertionExpires <= clock.Latest && b.AssertionIssued <= max(clock.Corrected, m.Forgotten) {

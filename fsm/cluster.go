@@ -22,8 +22,8 @@ type Cluster struct {
 	Restored           []Restore // every restore from a backup so far
 	MAC                []byte
 
-	Deal         uint64 // number of the deal in force; 0: none, nodes are unsealed by operators
-	PendingDeal  uint64 // number of the deal that was proposed and is not in force yet; 0: none
+	Deal         uint64 // number of the active deal; 0: none, so key holders must unseal the nodes
+	PendingDeal  uint64 // number of the proposed deal; 0: none
 	RetiredBelow uint64 // share keys of deals with a lower number may be destroyed
 	Changed      uint64
 }
@@ -45,9 +45,9 @@ const SealSoftware = "software"
 // SealFlag sets or clears Cluster.Sealed.
 type SealFlag struct{ Sealed bool }
 
-// Unsealed records that a node has its keys. Method says from whom: "quorum" for the shares of
-// other nodes, "operators", or "handover" for a node that operators had unsealed. Operators also
-// lift the seal flag, unless it was set after they decided.
+// Unsealed records that a node has obtained its keys. Method names the source: "quorum" (the shares
+// of other nodes), "operators" (key holders), or "handover" (a node that key holders had unsealed).
+// The method "operators" also clears Cluster.Sealed, unless it was set after their decision.
 type Unsealed struct {
 	Node, Method string
 	Changed      uint64 // Cluster.Changed at the time of the decision
@@ -85,7 +85,8 @@ func (b *Genesis) apply(t *tx) outcome {
 	if b.Cluster.RequireHardware && b.Member.SealKind == SealSoftware {
 		return reject(CodeDenied)
 	}
-	// refusing would not do: nodes that know the level accept the command, and states would differ
+	// Halt rather than reject: nodes that support the level accept the command, so states would
+	// diverge.
 	if b.Level > t.s.highestLevel {
 		t.s.fatal(&LevelError{Cluster: b.Level, Build: t.s.highestLevel})
 	}

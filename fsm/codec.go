@@ -25,9 +25,9 @@ type UnknownFormatError = format.UnknownError
 // ErrMalformed means that data is not a valid encoding.
 var ErrMalformed = format.ErrMalformed
 
-// bodySince is the feature level that the content of a body needs.
+// bodySince returns the feature level that a body's content requires.
 func bodySince(body Body) uint32 {
-	if join, ok := body.(*MemberJoin); ok { // every member has to be able to check the signatures of the new one
+	if join, ok := body.(*MemberJoin); ok { // all members must support the new member's signature algorithm
 		if _, algorithm, err := identity.Parse(join.Member.Key); err == nil {
 			return algorithm.Level
 		}
@@ -85,8 +85,8 @@ func DecodeCommand(data []byte) (Command, error) {
 	return c, err
 }
 
-// decodeCommand also returns the kind. If there is a kind and an error, only the body can't be
-// decoded.
+// decodeCommand is like DecodeCommand, but also returns the kind. A kind together with an error
+// means that only the body is malformed.
 func decodeCommand(data []byte) (Command, *Kind, error) {
 	if len(data) > MaxRecord {
 		return Command{}, nil, fmt.Errorf("%w: a record of %d bytes, at most %d", ErrMalformed, len(data), MaxRecord)

@@ -5,16 +5,14 @@ import (
 	"math"
 )
 
-// Every node decodes the command of every request. Doing that by reflection took half the time of
-// Apply. So the encoding of Entry, Command and ReadVersions is written out here. The format is the
-// same as that of the library, which tests compare byte for byte. Data that these readers don't
-// expect goes to the library.
+// Every node decodes every command, and reflection took half the time of Apply. Entry, Command and
+// ReadVersions therefore have hand-written codecs here. Tests compare their output byte for byte
+// with the msgpack library's. Unexpected input falls back to the library.
 
-// wireReader reads msgpack. At the first thing that it doesn't expect, ok becomes false, and it
-// reads nothing more.
+// wireReader reads msgpack. On unexpected input it sets ok to false and stops reading.
 type wireReader struct {
 	data []byte
-	text string // data as one string, so that all texts of a small record cost one allocation; empty for large records
+	text string // a copy of data that all decoded strings share; empty for large records
 	at   int
 	ok   bool
 }
@@ -59,7 +57,7 @@ func (r *wireReader) sized(width int) uint64 {
 	return binary.BigEndian.Uint64(b)
 }
 
-// array reads the header of a list. It refuses a length for which there is not enough data.
+// array reads an array header. It rejects a length that exceeds the remaining data.
 func (r *wireReader) array() (n int, null bool) {
 	var length uint64
 	switch c := r.byte(); {

@@ -5,7 +5,7 @@ import "github.com/hizo/hizo/fsm/internal/auditlog"
 // EntryFormat is the format of Entry that this build writes.
 const EntryFormat = 2
 
-// Entry is one entry of the Raft log. It has the records that the leader gathered for one commit.
+// Entry is one Raft log entry: a batch of at most MaxRecords commands that commit together.
 type Entry struct {
 	Time    int64    // cluster time proposed by the leader, Unix milliseconds
 	Records [][]byte // each an encoded Command; a record that can't be decoded doesn't affect the others
@@ -18,12 +18,12 @@ const CommandFormat = 2
 // that Apply is deterministic.
 type Command struct {
 	Principal   string   // "user/alice", "workload/train", "node/n1", "anonymous"
-	Request     [16]byte // UUIDv7 (RFC 9562), by which a retry is recognized; zero for commands that are not remembered
-	Fingerprint []byte   // of the request, keyed; the same id with another fingerprint is an error
+	Request     [16]byte // UUIDv7 (RFC 9562) that identifies retries; zero disables deduplication
+	Fingerprint []byte   // keyed hash of the request; a mismatch on retry gives CodeRequestReused
 	Term        uint64   // if not 0, the command is rejected in another term, so that a deposed leader changes nothing
 	Reads       []Read   // objects that the decision depended on; if one has changed, the result is CodeSuperseded
 	Audits      []Audit  // one audit record each; for ReadVersions one for each reference, in order
-	Body        Body     // what the command does; nil: it only leaves its audit records
+	Body        Body     // the operation; nil: only write the audit records
 }
 
 // storedCommand is a Command as it is encoded.
@@ -45,30 +45,30 @@ type Read struct {
 	Index  uint64
 }
 
-// Decision is how the proposer decided a request.
+// Decision is the proposer's authorization decision: Allowed, Denied or Failed.
 type Decision = auditlog.Decision
 
 // Decisions.
 const (
 	Allowed Decision = 1
 	Denied  Decision = 2
-	Failed  Decision = 3 // the caller was not authenticated, or the request was refused before a decision
+	Failed  Decision = 3 // the caller was not authenticated, or the request was rejected before a decision
 )
 
-// Audit is an audit record as far as the proposer knows it. Apply adds number, time, version and
+// Audit is the proposer's part of an audit record. Apply adds the number, time, version and
 // outcome.
 type Audit struct {
 	Action     string // as policies name it, for example "reveal"
 	Resource   string // "vault/path", "user/alice", …
 	Decision   Decision
 	Policies   []string // the deciding policies
-	Detail     string   // more for people to read, for example a new member's public key; holds no secret
-	Count      uint32   // how many attempts this record stands for; 0 means 1
+	Detail     string   // human-readable, for example a new member's public key; never contains a secret
+	Count      uint32   // number of attempts that this record represents; 0 means 1
 	Generation uint32   // key generation of Private; 0: encrypted to the audit public key, or empty
 	Private    []byte   // private part: ciphertext of the client's address, claims, reason and request id
 }
 
-// Code says how Apply decided a command.
+// Code is the result of applying a command.
 type Code = auditlog.Code
 
 // Codes. Numbers are part of the audit format.
@@ -76,7 +76,8 @@ const (
 	CodeOK            Code = 1
 	CodeSuperseded    Code = 2 // something that the decision depended on has changed; the proposer decides again
 	CodeRequestReused Code = 3 // the request id was used for another request
-	// the request id is too old to be remembered; whether the request took effect is unknown
+	// CodeRequestExpired means that the request ID is older than RequestRetention, so it is unknown
+	// whether the request took effect.
 	CodeRequestExpired       Code = 4
 	CodeNotFound             Code = 5
 	CodeExists               Code = 6
@@ -94,7 +95,7 @@ const (
 	CodeDenied               Code = 18
 	CodeInitialised          Code = 19
 	CodeLimit                Code = 20
-	CodeRotating             Code = 21 // a rotation of the secret is under way
+	CodeRotating             Code = 21 // a rotation of the secret is in progress
 	CodeLevel                Code = 22 // the cluster's feature level, or a member's build, is too low
 )
 
@@ -107,5 +108,5 @@ type Result struct {
 	Audit     uint64 // number of the first audit record
 	Duplicate bool   // the command was a retry
 	Changed   string // with CodeSuperseded: the object that has changed
-	Value     any    // for example []VersionData for ReadVersions; the command's type says what
+	Value     any    // depends on the command, for example []VersionData for ReadVersions
 }

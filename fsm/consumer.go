@@ -5,9 +5,9 @@ import (
 	"strings"
 )
 
-// A consumer is one running process that says which versions of secrets it uses. A rotation can
-// wait for its consumers, so that an old value is only retired when nobody uses it any more. A
-// consumer that was not heard of for its time to live is stale, and no rotation waits for it.
+// A consumer is a running process that reports which secret versions it uses. A rotation can wait
+// for consumers, so that the old value is retired only when it is no longer in use. A consumer
+// without a heartbeat within its TTL is stale, and rotations do not wait for it.
 //
 // On disk:
 //
@@ -15,8 +15,8 @@ import (
 //	using/ VAULT / PATH NUL PRINCIPAL / ID     marker: finds the consumers of a secret
 //	consumers, consumers/ PRINCIPAL            consumerCount: of all, of one principal
 //
-// A stale consumer is shown for another ConsumerRetention. Then the expiry index removes it with its
-// markers.
+// A stale consumer remains visible for ConsumerRetention, and is then deleted with its index
+// entries.
 //
 // A consumer costs one record when it registers, one for each version that it acknowledges, and one
 // when it leaves. The leader gathers the heartbeats of many consumers into one record
@@ -26,18 +26,19 @@ import (
 type Use struct {
 	Vault, Path string
 	Version     uint32
-	Since       int64 // cluster time at which the consumer said so; set by Apply
+	Since       int64 // cluster time at which the consumer reported this version; set by Apply
 }
 
-// ConsumerPut registers a consumer of the command's principal, or replaces the list of what it
-// uses.
+// ConsumerPut registers a consumer of the command's principal, or replaces its list of secrets. ID
+// has at most MaxConsumerID bytes, TTL is between MinConsumerTTL and MaxConsumerTTL, and Uses has 1
+// to MaxUses elements.
 type ConsumerPut struct {
 	ID   string
 	TTL  int64 // ms
 	Uses []Use
 }
 
-// ConsumerAck records that a consumer uses other versions of its secrets now.
+// ConsumerAck records that a consumer has switched to other versions of its secrets.
 type ConsumerAck struct {
 	ID   string
 	Uses []Use
@@ -49,8 +50,7 @@ type ConsumerLeave struct{ ID string }
 // ConsumerName names a consumer.
 type ConsumerName struct{ Principal, ID string }
 
-// ConsumerHeartbeats records the heartbeats of many consumers. It skips consumers that have left in the
-// meantime.
+// ConsumerHeartbeats records up to MaxHeartbeats heartbeats. It skips consumers that have left.
 type ConsumerHeartbeats struct{ Consumers []ConsumerName }
 
 // Consumer is one use of one secret by one consumer. The consumer is stale once cluster time has
@@ -86,7 +86,7 @@ const (
 	keyConsumers   = "consumers"
 )
 
-// ObjConsumer names a consumer of a principal.
+// ObjConsumer returns the key of a consumer of a principal.
 func ObjConsumer(principal, id string) string { return prefixConsumer + principal + "/" + id }
 
 func objConsumerCount(principal string) string { return keyConsumers + "/" + principal }
@@ -134,16 +134,16 @@ func (s *Store) VaultConsumers(vault, prefix, after string, limit int) (out []Co
 	if after != "" {
 		from = root + after + "\x00"
 	}
-	var places []string // PATH NUL PRINCIPAL / ID
+	var suffixes []string // PATH NUL PRINCIPAL / ID
 	for name := range s.scan(root+prefix, from) {
-		if len(places) == limit {
-			next = places[limit-1]
+		if len(suffixes) == limit {
+			next = suffixes[limit-1]
 			break
 		}
-		places = append(places, name[len(root):])
+		suffixes = append(suffixes, name[len(root):])
 	}
-	for _, place := range places {
-		path, id, _ := strings.Cut(place, "\x00")
+	for _, suffix := range suffixes {
+		path, id, _ := strings.Cut(suffix, "\x00")
 		c, _ := read[consumer](s, prefixConsumer+id)
 		if u := c.findUse(vault, path); u != nil { // otherwise the consumer has left since
 			out = append(out, c.describeUse(u))
@@ -185,7 +185,7 @@ func (t *tx) checkUses(list []Use) ([]Use, Code) {
 		}
 		head := find[Secret](t, ObjSecret(u.Vault, u.Path))
 		if head == nil || u.Version > head.Current {
-			// with a version that is still to come, no rotation would ever wait for this consumer
+			// a consumer that claims a future version would never be waited for
 			return nil, CodeNotFound
 		}
 		out[i] = Use{Vault: strings.Clone(u.Vault), Path: strings.Clone(u.Path), Version: u.Version, Since: t.time}
@@ -199,8 +199,7 @@ func (t *tx) checkUses(list []Use) ([]Use, Code) {
 	return out, CodeOK
 }
 
-// preserveSince returns a use with the time at which it began, if the consumer used the same version
-// before.
+// preserveSince returns now, with its earlier Since if the version is unchanged.
 func preserveSince(before []Use, now Use) Use {
 	if i, found := slices.BinarySearchFunc(before, now, compareUses); found && before[i].Version == now.Version {
 		return before[i]
@@ -235,8 +234,8 @@ func (b *ConsumerPut) apply(t *tx) outcome {
 	return usesRecorded(b.Uses)
 }
 
-// usesRecorded is success with a version for each audit record, in the order in which the command
-// names its uses.
+// usesRecorded returns a successful outcome whose audit records carry the versions of uses, in
+// order.
 func usesRecorded(uses []Use) outcome {
 	out := done()
 	for i := range uses {
@@ -245,8 +244,8 @@ func usesRecorded(uses []Use) outcome {
 	return out
 }
 
-// countConsumer counts one more consumer of a principal. Where the principal has too many, its
-// stale ones are removed first. It is false if there is no room.
+// countConsumer increments the consumer counts for a new consumer of a principal, or returns false
+// if a limit is reached. If the principal is at its limit, its stale consumers are deleted first.
 func (t *tx) countConsumer(principal string) bool {
 	total, own := t.consumerCount(keyConsumers), t.consumerCount(objConsumerCount(principal))
 	if own >= MaxConsumersPerPrincipal {
@@ -279,7 +278,7 @@ func (t *tx) putConsumer(c *consumer) {
 	t.setExpiry(c.expires()+millis(ConsumerRetention), c.name())
 }
 
-// dropUses removes the markers that lead to a consumer, and its expiry. The consumer itself stays.
+// dropUses deletes a consumer's index and expiry entries, but not the consumer itself.
 func (t *tx) dropUses(c *consumer) {
 	for i := range c.Uses {
 		t.del(objUsing(&c.Uses[i], c))
@@ -321,7 +320,7 @@ func (b *ConsumerAck) apply(t *tx) outcome {
 	return usesRecorded(b.Uses)
 }
 
-// recordHeartbeat stores a consumer that has just sent something.
+// recordHeartbeat stores next as seen now, and updates its expiry.
 func (t *tx) recordHeartbeat(have, next *consumer) {
 	next.Seen, next.Changed = t.time, t.index
 	if next.Seen != have.Seen {
@@ -374,7 +373,7 @@ func (t *tx) laggingConsumers(vault, path string, version uint32) []*consumer {
 	})
 }
 
-// checkConsumers checks that consumers are counted, and that the markers lead to all of them.
+// checkConsumers checks the consumer counts and the index by secret.
 func (v *verifier) checkConsumers() {
 	counts := map[string]uint32{}
 	uses := 0

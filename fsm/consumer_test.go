@@ -145,7 +145,7 @@ func TestConsumersSayWhatTheyUse(t *testing.T) {
 	c.want(CodeInvalid, "workload/train", &ConsumerAck{ID: "run-1", Uses: []Use{use("db", 3), use("db", 2)}})
 	c.want(CodeInvalid, "workload/train", &ConsumerAck{ID: "run-1"})
 	if n := c.lagging("db", 3); n != 2 {
-		t.Errorf("refused acknowledgements moved somebody: %d", n)
+		t.Errorf("refused acknowledgements moved a consumer: %d", n)
 	}
 	c.ok("workload/train", &ConsumerAck{ID: "run-1", Uses: []Use{use("db", 3), use("other", 3)}})
 	if n := c.lagging("db", 3); n != 1 {

@@ -16,13 +16,12 @@ type SecretID struct {
 	Revocations uint64 // set by Apply: the revocation count of the workload's credentials
 	Changed     uint64
 
-	// A secret id with several uses leaves the fields Used* empty. Its tokens have ClaimSecretID
-	// instead.
-	Uses   uint32 // how many logins it gives; 0: it works once
-	Logins uint32 // set by Apply: how many it has given
+	// A multi-use secret ID leaves the Used* fields empty. Its tokens carry ClaimSecretID instead.
+	Uses   uint32 // maximum number of logins; 0: single use
+	Logins uint32 // set by Apply: logins so far
 }
 
-// Spent reports whether the secret id has given all its logins.
+// Spent reports whether the secret ID has no logins left.
 func (s SecretID) Spent() bool { return s.Used || s.Uses != 0 && s.Logins >= s.Uses }
 
 // KeptUntil is the cluster time at which the secret id is deleted.
@@ -81,7 +80,7 @@ type Enrol struct {
 // Origin records who created a credential, and when it was last used.
 type Origin struct {
 	By    string // the principal that made it, or that set the password of a user; empty: not known
-	Epoch uint64 // Raft index; the renewal of a certificate leaves it
+	Epoch uint64 // Raft index of the creation; unchanged when a certificate is renewed
 	Used  int64  // cluster time of the last login by it; 0: none
 }
 
@@ -99,16 +98,16 @@ const (
 
 func objOrigin(object string) string { return prefixOrigin + object }
 
-// ClaimCertificate is the one claim of a token that came from a login by a client certificate. It
-// names the key, as ObjCertificate does, and BindingEpoch of the token is the certificate's
-// Origin.Epoch. The token is revoked with that certificate.
+// ClaimCertificate is the only claim of a token issued for a client certificate. Its value is the
+// hex hash of the key, and the token's BindingEpoch is the certificate's Origin.Epoch. Revoking the
+// certificate revokes the token.
 const ClaimCertificate = "certificate"
 
 // ClaimSecretID is the one claim of a token that came from a secret id with several uses. It holds
 // the hash in hex. The token is revoked with that secret id.
 const ClaimSecretID = "secret-id"
 
-// secretIDValid says whether the secret id that a token names is still there.
+// secretIDValid reports whether the secret id that a token names is still there.
 func secretIDValid(f finder, t *Token) bool {
 	if t.Binding != "" || len(t.Claims) != 1 || t.Claims[0].Name != ClaimSecretID {
 		return true
@@ -122,7 +121,7 @@ func ObjSecretID(hash []byte) string { return "secretid/" + hex.EncodeToString(h
 // ObjEnrolment returns the key "enrolment/HEX" of a one-time enrolment.
 func ObjEnrolment(hash []byte) string { return "enrolment/" + hex.EncodeToString(hash) }
 
-// ObjCertificate names a client certificate by the SHA-256 of its PKIX public key.
+// ObjCertificate returns the key of a client certificate by the SHA-256 of its PKIX public key.
 func ObjCertificate(key []byte) string { return prefixCertificate + hex.EncodeToString(key) }
 
 // MACDomain implements MACed.
@@ -150,7 +149,8 @@ func (c Certificate) MACBody() []byte {
 	return tuple(nil).text(c.Principal).bytes(c.Key).text(c.Serial).number(uint64(c.Expires))
 }
 
-// Origin says who made the object of this name, and when it was last used.
+// Origin returns who created the credential with the given key, and when it was last used. It is
+// zero if unknown.
 func (s *Store) Origin(object string) Origin {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -230,8 +230,7 @@ func (t *tx) putEnrolment(e Enrolment) Code {
 	return CodeOK
 }
 
-// apply makes the user. A retry only gets another token, because the first attempt has made the
-// user.
+// apply creates the user. A retry only replaces the token, because the user already exists.
 func (b *Enrol) apply(t *tx) outcome {
 	name := ObjUser(b.User.Name)
 	if b.Token.Principal != name {
@@ -284,18 +283,18 @@ func (b *Certificate) apply(t *tx) outcome {
 	if code := t.enabled(b.Principal); code != CodeOK {
 		return reject(code)
 	}
-	name, made := ObjCertificate(b.Key), t.index
+	name, epoch := ObjCertificate(b.Key), t.index
 	if have := find[Certificate](t, name); have != nil {
 		if have.Principal != b.Principal {
 			return reject(CodeExists)
 		}
-		made = originOf(t, name).Epoch
+		epoch = originOf(t, name).Epoch
 		t.clearExpiry(have.Expires, name)
 	}
 	c := *b
 	c.Revocations, c.Changed = revocationsOf(t, b.Principal).Credentials, t.index
 	t.put(name, &c)
-	t.recordCreation(name, made)
+	t.recordCreation(name, epoch)
 	t.setExpiry(c.Expires, name)
 	return done()
 }
@@ -329,12 +328,12 @@ func (b *CredentialRevoke) apply(t *tx) outcome {
 	return done()
 }
 
-// recordCreation records who made an object that lets somebody in. made is Origin.Epoch.
-func (t *tx) recordCreation(object string, made uint64) {
-	t.put(objOrigin(object), &Origin{By: t.cmd.Principal, Epoch: made})
+// recordCreation records the command's principal as the creator of a credential.
+func (t *tx) recordCreation(object string, epoch uint64) {
+	t.put(objOrigin(object), &Origin{By: t.cmd.Principal, Epoch: epoch})
 }
 
-// recordUse records a login by an object.
+// recordUse records a login with a credential.
 func (t *tx) recordUse(object string) {
 	next := originOf(t, object)
 	next.Used = t.time

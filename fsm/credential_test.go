@@ -85,7 +85,7 @@ func TestRevokingAllTokensAtOnce(t *testing.T) {
 				t.Error("a revoked token came back")
 			}
 			if _, ok := w.s.Token(fsmtest.HashOf("b4")); !ok {
-				t.Error("a new token is dead")
+				t.Error("a new token is revoked")
 			}
 			w.want(fsm.CodeExists, w.login("user/bob", "b4"))
 		})
@@ -97,8 +97,8 @@ func TestRevokingAllTokensAtOnce(t *testing.T) {
 	w.want(fsm.CodeNotFound, w.login("user/none", "x"))
 }
 
-// The answer to a one-time login was lost, and the client retries with the same request id and key.
-// It gets a new token, and the first one is revoked.
+// The response to a one-time login was lost, and the client retries with the same request id and
+// key. It gets a new token, and the first one is revoked.
 func TestLoginRetry(t *testing.T) {
 	for _, oneTime := range []bool{true, false} {
 		w := newFixture(t)
@@ -125,7 +125,7 @@ func TestLoginRetry(t *testing.T) {
 				t.Errorf("one-time %t: token %s lives: %t", oneTime, token, ok)
 			}
 		}
-		// With another client key the retry is refused, and the token stays.
+		// With another client key the retry is rejected, and the token stays.
 		w.want(fsm.CodeUsed, login("thief", "other", request))
 		if oneTime {
 			w.want(fsm.CodeUsed, login("thief", "client", w.RequestID()))
@@ -323,22 +323,22 @@ func TestCredentialsAreRevoked(t *testing.T) {
 				certificate(), secretID(id))
 			rests := w.reads(fsm.ObjCertificate(key), fsm.ObjSecretID(id))
 			w.ok(revoke(w, "user/bob"), revoke(w, "workload/train"))
-			dead := name != "tokens alone"
+			revoked := name != "tokens alone"
 			_, lives1 := w.s.Certificate(key)
 			_, lives2 := w.s.SecretID(id)
-			if lives1 == dead || lives2 == dead {
+			if lives1 == revoked || lives2 == revoked {
 				t.Errorf("the certificate lives: %t, the secret id: %t", lives1, lives2)
 			}
 			for _, read := range rests {
 				c := w.Command("anonymous", "login", "", nil)
 				c.Reads = []fsm.Read{read}
 				want := fsm.CodeOK
-				if dead {
+				if revoked {
 					want = fsm.CodeSuperseded
 				}
 				w.want(want, c)
 			}
-			if !dead {
+			if !revoked {
 				return
 			}
 			if name == "disable" {
@@ -394,14 +394,14 @@ func TestPasswordChangeKeepsOneLogin(t *testing.T) {
 	still := w.Read("user/bob", fsm.Ref{Vault: "ml", Path: "db"})
 	still.Reads = rest
 	w.want(fsm.CodeOK, still) // a decision that rests on the kept one stands
-	w.ok(change("b2"))        // brings no dead one back
+	w.ok(change("b2"))        // revives no revoked token
 	lives(map[string]bool{"b1": false, "b2": false})
 	w.ok(w.login("user/bob", "b3"))
 	w.ok(change("t")) // nor spares another's
 	lives(map[string]bool{"b3": false, "t": true})
 }
 
-// Whoever made a credential, or set a password, is stored with it, and so is the last login by it.
+// The creator of a credential or password is stored with it, and so is its last use.
 func TestOriginOfCredentials(t *testing.T) {
 	w := newFixture(t)
 	key, id, join := fsmtest.HashOf("cert"), fsmtest.HashOf("id"), fsmtest.HashOf("join")

@@ -2,10 +2,9 @@ package fsm
 
 import "slices"
 
-// Nodes unseal each other with shares: the root key is split among them, and a threshold of shares
-// opens it. Splitting it is a deal. The leader proposes a deal and sends each node its share. Once
-// enough nodes have proven that they hold theirs, it commits the deal, and the shares of older
-// deals are destroyed.
+// Nodes unseal each other with Shamir shares of the root key. A deal is one set of such shares. To
+// reshare, the leader proposes a deal and sends each node its share. Once enough nodes have proven
+// that they hold theirs, it commits the deal, and the shares of older deals are destroyed.
 
 // Deal is one split of the root key among nodes.
 type Deal struct {
@@ -21,21 +20,21 @@ type Deal struct {
 
 func (o *Deal) changed() uint64 { return o.Changed }
 
-// DealPropose opens a deal. One deal can be open at a time.
+// DealPropose starts a reshare. Only one deal can be pending at a time.
 type DealPropose struct{ Deal Deal }
 
-// DealCommit puts the open deal in force. It needs proofs from a majority of the deal's members and
-// from one node more than the threshold. With fewer, one lost node could leave too few shares.
+// DealCommit activates the pending deal. It requires proofs from a majority of the deal's members,
+// and from one node more than the threshold so that losing a node still leaves enough shares.
 type DealCommit struct {
 	Number  uint64
 	Provers []string
 }
 
-// DealAbort drops the open deal.
+// DealAbort discards the pending deal.
 type DealAbort struct{ Number uint64 }
 
-// DealRetire says that every prover knows of the deal in force. Shares of older deals may be
-// destroyed then.
+// DealRetire records that every prover has seen the active deal, so shares of older deals can be
+// destroyed.
 type DealRetire struct{ Number uint64 }
 
 // ShareRelease records that Holder sends its share to Node. Holder waits for this record before it
@@ -51,7 +50,7 @@ const prefixDeal = "deal/"
 
 func objDeal(number uint64) string { return prefixDeal + string(be64(number)) }
 
-// Deal returns a deal that is open or in force, or was in force and is not retired yet.
+// Deal returns a deal that is pending, active, or replaced but not yet retired.
 func (s *Store) Deal(number uint64) (Deal, bool) { return read[Deal](s, objDeal(number)) }
 
 // Deals lists the deals that are not retired, oldest first.
@@ -67,8 +66,8 @@ func (b *DealPropose) apply(t *tx) outcome {
 	if n == 0 || n > 255 || d.Threshold < 1 || d.Threshold > n || len(d.Root) == 0 {
 		return reject(CodeInvalid)
 	}
-	// A deal splits the root key in force, or the next one, which RootKeyRotate puts in force together
-	// with the deal.
+	// A deal splits either the current root key or the next one, which RootKeyRotate activates
+	// together with the deal.
 	if d.RootGeneration != cluster.RootGeneration && d.RootGeneration != cluster.RootGeneration+1 {
 		return superseded(ObjCluster)
 	}
@@ -93,7 +92,7 @@ func (b *DealCommit) apply(t *tx) outcome {
 	return t.commitDeal(b.Number, b.Provers, t.cluster().RootGeneration)
 }
 
-// commitDeal puts the open deal in force. It must split the root key of generation root.
+// commitDeal activates the pending deal, which must split the root key of generation root.
 func (t *tx) commitDeal(number uint64, proved []string, root uint32) outcome {
 	have := find[Deal](t, objDeal(number))
 	if have == nil || t.cluster().PendingDeal != number {

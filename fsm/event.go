@@ -11,9 +11,8 @@ import (
 	"github.com/hizo/hizo/fsm/internal/db"
 )
 
-// Events tell watchers what changed: names and versions, never values. They are part of the
-// replicated state. So every node has the same events in the order of the log, and a watcher can go
-// on at any node.
+// Events tell watchers what changed: names and versions, never values. They are replicated, so
+// every node has the same events in log order, and a watcher can resume on any node.
 //
 // On disk:
 //
@@ -21,8 +20,8 @@ import (
 //	events                             eventMark: how many there are, and the newest that was dropped
 //	epoch                              number of the history; a restore from a backup changes it, on all nodes to the same number
 //
-// The newest MaxEvents are kept. A watcher that has missed older ones, or that knows another
-// history, is told to start over.
+// The newest MaxEvents are retained. A watcher whose cursor is older, or belongs to another
+// history, must resynchronize.
 
 // EventKind says what happened. Numbers are part of the log format.
 type EventKind uint8
@@ -66,12 +65,12 @@ func (a Cursor) Before(b Cursor) bool {
 // At returns the cursor just after e.
 func (e Event) At(history uint64) Cursor { return Cursor{history, e.Index, e.Ordinal} }
 
-// eventMark says which events are kept.
+// eventMark describes the range of retained events.
 type eventMark struct {
 	Count        uint64
 	FloorIndex   uint64 // of the newest event that was dropped
 	FloorOrdinal uint32
-	LastIndex    uint64 // of the newest event, so that a watcher without news costs little
+	LastIndex    uint64 // of the newest event; spares an up-to-date watcher a database read
 }
 
 const (
@@ -144,7 +143,7 @@ func (s *Store) Events(from Cursor, limit int) (events []Event, next Cursor, ok 
 
 // emit adds an event, if the record is accepted.
 func (t *tx) emit(e Event) {
-	e.Vault, e.Path = strings.Clone(e.Vault), strings.Clone(e.Path) // they may be part of a whole log record
+	e.Vault, e.Path = strings.Clone(e.Vault), strings.Clone(e.Path) // do not retain the whole log record
 	t.stagedEvents = append(t.stagedEvents, e)
 }
 
@@ -189,14 +188,14 @@ func (t *tx) dropEvents(mark *eventMark, n uint64) {
 			break
 		}
 		n--
-		place := key[len(prefixEvent):]
+		suffix := key[len(prefixEvent):]
 		mark.Count--
-		mark.FloorIndex, mark.FloorOrdinal = binary.BigEndian.Uint64(place), binary.BigEndian.Uint32(place[8:])
+		mark.FloorIndex, mark.FloorOrdinal = binary.BigEndian.Uint64(suffix), binary.BigEndian.Uint32(suffix[8:])
 		t.must(batchOf(t).Delete(key, nil))
 	}
 }
 
-// checkEvents checks that events are counted, and where they stand.
+// checkEvents checks the number of events, and their keys.
 func (v *verifier) checkEvents() {
 	mark, _ := v.objects[keyEvents].(*eventMark)
 	if mark == nil {

@@ -6,15 +6,15 @@ import (
 	"strings"
 )
 
-// Apply deletes what has expired, by cluster time. At the end of every entry it deletes the oldest,
-// up to a limit, so that no entry takes long. The limit grows with the entry, so that deleting
-// keeps up with adding. All nodes delete the same objects at the same index.
+// At the end of every entry, Apply deletes a bounded number of expired objects, oldest first. The
+// bound grows with the number of records, so that deletion keeps up with insertion. Expiry uses
+// cluster time, so all nodes delete the same objects at the same index.
 
 func sweepLimit(records int) int { return 64 + 2*records }
 
-// sweeps says from where on Apply looks for objects that have expired. Where nothing is due, Apply
-// reads nothing. Otherwise it skips what was deleted before, which is slow to read over. The values
-// may be too early, never too late. So they only save time.
+// sweeps holds lower bounds at which the scans for expired objects start. They let Apply skip the
+// scan when nothing is due, and avoid iterating over tombstones. A bound may be too early but never
+// too late, so it affects only performance.
 type sweeps struct {
 	expiry, requests int64  // ms
 	lease            string // key of leasedue/
@@ -24,17 +24,16 @@ func (s *sweeps) lower(due sweeps) {
 	s.expiry, s.requests, s.lease = min(s.expiry, due.expiry), min(s.requests, due.requests), min(s.lease, due.lease)
 }
 
-// setExpiry has an object deleted once cluster time has reached at.
+// setExpiry schedules the deletion of an object at the given cluster time.
 func (t *tx) setExpiry(at int64, object string) {
 	t.put(objExpiry(at, object), &marker{})
 	t.due.expiry = min(t.due.expiry, at)
 }
 
-// clearExpiry takes back a setExpiry with the same time.
+// clearExpiry cancels a setExpiry with the same arguments.
 func (t *tx) clearExpiry(at int64, object string) { t.del(objExpiry(at, object)) }
 
-// sweep drops up to limit objects that have expired, and as many requests that are too old to be
-// remembered.
+// sweep deletes up to limit expired objects, and up to limit expired request results.
 func (t *tx) sweep(limit int) {
 	if t.s.sweeps.expiry <= t.time {
 		t.s.sweeps.expiry = t.sweepKeys(prefixExpiry, t.s.sweeps.expiry, 8, t.time, limit, func(key string) {
@@ -46,7 +45,7 @@ func (t *tx) sweep(limit int) {
 	}
 }
 
-// dropExpired drops an object whose time is over.
+// dropExpired deletes an expired object.
 func (t *tx) dropExpired(name string) {
 	if strings.HasPrefix(name, prefixConsumer) {
 		if c := find[consumer](t, name); c != nil {
@@ -63,9 +62,9 @@ func (t *tx) dropExpired(name string) {
 	}
 }
 
-// sweepKeys deletes committed keys that begin with prefix and then a time of width bytes. It
-// deletes up to limit keys with a time of at most until, and calls drop for each. It returns a time
-// that none of the remaining keys is before.
+// sweepKeys deletes up to limit committed keys whose time is at most until, and calls drop for
+// each. A key consists of prefix and a big-endian time of width bytes. It returns a lower bound on
+// the times of the remaining keys.
 func (t *tx) sweepKeys(prefix string, from int64, width int, until int64, limit int, drop func(key string)) int64 {
 	lower := binary.BigEndian.AppendUint64([]byte(prefix), uint64(max(from, 0))<<(8*(8-width)))[:len(prefix)+width]
 	for k := range t.s.keys(prefix, string(lower)) {
@@ -78,7 +77,7 @@ func (t *tx) sweepKeys(prefix string, from int64, width int, until int64, limit 
 		}
 		limit--
 		if o, touched := t.overlay[key]; touched && o == nil {
-			continue // this entry has taken back the expiry, for example of a renewed token
+			continue // canceled earlier in this entry, for example by a token renewal
 		}
 		t.del(key)
 		drop(key)

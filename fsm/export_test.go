@@ -59,11 +59,11 @@ func (s *Store) ReadBlock(first uint64) (filter func() []byte, names [][][]byte)
 }
 
 // CacheBytes returns the size of the cache of decoded objects.
-func (s *Store) CacheBytes() int { return s.cacheBytes() }
+func (s *Store) CacheBytes() int { return s.cache.Size() }
 
 // WrittenBytes returns the bytes that flushes and compactions have written since Open.
 func (s *Store) WrittenBytes() (n uint64) {
-	m := s.pebbleMetrics()
+	m := pebbleMetrics(s)
 	for i := range m.Levels {
 		n += m.Levels[i].TableBytesFlushed + m.Levels[i].TableBytesCompacted
 	}

@@ -140,7 +140,7 @@ func (f *faultFile) SyncData() error {
 	return f.fs.do("sync "+f.name, f.File.SyncData)
 }
 
-// faulty runs a step on a node, and lets operation n on its disk fail. It says whether the step got
+// faulty runs a step on a node, and lets operation n on its disk fail. It reports whether the step got
 // that far. A node that halts counts as crashed.
 func faulty(t *testing.T, n int, persisted bool, prepare func(*replica), step func(*replica) error, check func(r *replica, stepErr error)) bool {
 	t.Helper()

@@ -61,7 +61,7 @@ func (w *fixture) ok(commands ...fsm.Command) {
 	}
 }
 
-// want applies one command in an entry of its own, and compares its answer.
+// want applies one command in an entry of its own, and compares its result.
 func (w *fixture) want(code fsm.Code, c fsm.Command) fsm.Result {
 	w.t.Helper()
 	before := w.s.AuditSize()
@@ -69,7 +69,7 @@ func (w *fixture) want(code fsm.Code, c fsm.Command) fsm.Result {
 	if r.Code != code {
 		w.t.Errorf("code %d, want %d: %+v", r.Code, code, r)
 	}
-	// After every answer except these three there is an audit record with the outcome.
+	// After every result except these three there is an audit record with the outcome.
 	leaves := w.s.AuditSize() - before
 	switch r.Code {
 	case fsm.CodeSuperseded, fsm.CodeFenced, fsm.CodeClock:

@@ -56,8 +56,8 @@ func ObjUser(name string) string { return "user/" + name }
 // ObjWorkload returns the key "workload/NAME" of a workload. It is also the name of the principal.
 func ObjWorkload(name string) string { return "workload/" + name }
 
-// isIdentity says whether name can be the principal of a user or a workload. Nodes are principals
-// too, but no identities.
+// isIdentity reports whether name is a well-formed user or workload principal. Node principals are
+// not identities.
 func isIdentity(name string) bool {
 	return isPrincipal(name) && (strings.HasPrefix(name, "user/") || strings.HasPrefix(name, "workload/"))
 }
@@ -87,7 +87,8 @@ func (s *Store) Users() []User { return list[User](s, ObjUser("")) }
 // Workload returns a workload.
 func (s *Store) Workload(name string) (Workload, bool) { return read[Workload](s, ObjWorkload(name)) }
 
-// enabled returns CodeOK for a user or workload that may log in, and otherwise why not.
+// enabled returns CodeOK for an enabled user or workload, CodeDenied for a disabled one, and
+// otherwise CodeNotFound.
 func (t *tx) enabled(name string) Code { return enabled(t, name) }
 
 func enabled(f finder, name string) Code {
@@ -173,7 +174,8 @@ func (b *PrincipalDisable) apply(t *tx) outcome {
 	return done()
 }
 
-// checkIdentities checks role bindings, and that credentials of disabled principals are dead.
+// checkIdentities checks role bindings, and that the credentials of disabled principals are
+// revoked.
 func (v *verifier) checkIdentities() {
 	holders, engineers, able := 0, 0, 0
 	for name, o := range v.objects {

@@ -2,8 +2,8 @@ package fsm
 
 import "slices"
 
-// The cluster signs ID tokens for its jobs. The state has the keys and the allowed audiences. A
-// token leaves only an audit record.
+// The cluster issues OIDC ID tokens to jobs. The state holds the signing keys and the allowed
+// audiences. Issued tokens are audited but not stored.
 
 // IDProvider configures the cluster as an OpenID Connect provider. As a command, it replaces the
 // previous configuration.
@@ -48,7 +48,7 @@ const (
 	MaxIDAudiences = 32 // of one pipeline
 )
 
-// ObjIDProvider names the provider.
+// ObjIDProvider is the key of the provider.
 const ObjIDProvider = "idprovider"
 
 // ObjIDAudiences returns the key "idaudiences/VAULT/PIPELINE" of the audiences of a pipeline.

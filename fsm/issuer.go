@@ -2,13 +2,13 @@ package fsm
 
 import "encoding/hex"
 
-// A machine can log in with an assertion: a token or certificate that an identity provider gave it.
-// The cluster calls the providers that it trusts issuers. A binding says which workload a machine
-// with certain claims is. The token of such a login keeps the claims (Token.Claims).
+// A machine can log in with an assertion: a token or certificate from a trusted identity provider,
+// called an issuer. A claim binding maps the assertion's claims to a workload. The resulting token
+// carries selected claims (Token.Claims).
 //
-// The proposer verifies assertions, because that needs keys and sometimes the network. Apply checks
-// what only the order of the log can decide: issuer and binding are still those of the decision,
-// and an assertion for one login is used once.
+// The proposer verifies assertions, because that requires keys and sometimes the network. Apply
+// checks what depends on log order: that the issuer and the binding are unchanged, and that a
+// single-use assertion is used only once.
 
 // Limits of workload identity.
 const (
@@ -41,12 +41,12 @@ type Issuer struct {
 	Created    int64
 	MAC        []byte
 
-	Epoch   uint64 // set by Apply: Raft index; tokens of earlier logins are invalid
+	Epoch   uint64 // set by Apply: Raft index; tokens with another IssuerEpoch are invalid
 	Changed uint64
 }
 
-// ClaimBinding says that a machine with certain claims from an issuer is a workload. All of Match
-// must hold, and Condition.
+// ClaimBinding maps assertions from an issuer to a workload. They must satisfy every claim in
+// Match, and Condition.
 type ClaimBinding struct {
 	Name      string
 	Issuer    string
@@ -81,7 +81,7 @@ type ClaimBindingPut struct{ Binding ClaimBinding }
 // ClaimBindingDelete removes a binding, and revokes the tokens of all logins through it.
 type ClaimBindingDelete struct{ Name string }
 
-// assertion remembers an assertion that has logged in, where its issuer allows one login.
+// assertion records that a single-use assertion has been used.
 type assertion struct {
 	Request [16]byte // of the login, which may be retried
 	Client  []byte
@@ -90,7 +90,7 @@ type assertion struct {
 	Changed uint64
 }
 
-// Names of the marks that change with any issuer, and with any binding.
+// Keys of the objects that change whenever any issuer, or any claim binding, changes.
 const (
 	ObjIssuers       = "issuers"
 	ObjClaimBindings = "claimbindings"
@@ -142,7 +142,7 @@ func (i Issuer) MACBody() []byte {
 // MACDomain implements MACed.
 func (ClaimBinding) MACDomain() string { return "hizo/mac/claimbinding/1" }
 
-// MACBody implements MACed. It covers all that decides which machine is which workload.
+// MACBody implements MACed. It covers every field that affects the mapping.
 func (b ClaimBinding) MACBody() []byte {
 	return tuple(nil).text(b.Name).text(b.Issuer).text(b.Workload).claims(b.Match).text(b.Condition).
 		texts(b.Carry).number(uint64(b.MaxTTL)).text(b.By)
@@ -158,7 +158,7 @@ func (b *IssuerPut) apply(t *tx) outcome {
 	issuers := all[Issuer](t, ObjIssuer(""))
 	for _, other := range issuers {
 		if other.Name != i.Name && other.URL == i.URL {
-			return reject(CodeExists) // it would be open whose keys count for this URL
+			return reject(CodeExists) // it would be ambiguous whose keys apply to this URL
 		}
 	}
 	if have == nil && len(issuers) >= MaxIssuers {
@@ -208,9 +208,8 @@ func (b *ClaimBindingDelete) apply(t *tx) outcome {
 	return out
 }
 
-// bindingValid says whether the issuer and the binding of a token are still those of its login.
-// Their conditions may have changed since. The proposer checks that, because it has to evaluate
-// claims.
+// bindingValid reports whether a token's issuer and binding still exist with the same epochs. Their
+// conditions may have changed; the proposer checks those, because it has to evaluate claims.
 func bindingValid(f finder, t *Token) bool {
 	if t.Binding == "" {
 		return true
@@ -221,7 +220,7 @@ func bindingValid(f finder, t *Token) bool {
 		b.Issuer == t.Issuer && ObjWorkload(b.Workload) == t.Principal
 }
 
-// certificateValid says whether the client certificate of a token's login is still there.
+// certificateValid reports whether the client certificate of a token's login is still there.
 func certificateValid(f finder, t *Token) bool {
 	if t.Binding != "" || len(t.Claims) != 1 || t.Claims[0].Name != ClaimCertificate {
 		return true
@@ -265,8 +264,8 @@ func (t *tx) checkFederated(b *Login) outcome {
 	return out
 }
 
-// historyLostUntil is the cluster time up to which assertions may have been used that nobody
-// remembers. A restore from a backup and a recovery both lose the end of the history.
+// historyLostUntil returns the cluster time up to which records of used assertions may have been
+// lost. Both a restore from a backup and a recovery lose the end of the log.
 func (t *tx) historyLostUntil() (until int64) {
 	if c := t.cluster(); c != nil && len(c.Restored) > 0 {
 		until = c.Restored[len(c.Restored)-1].Time

@@ -8,7 +8,7 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// federated is a world with the issuer ci and a binding: machines with the repository org/b are the
+// federated is a fixture with the issuer ci and a binding: machines with the repository org/b are the
 // workload train.
 func federated(t *testing.T, change func(*fsm.Issuer)) *fixture {
 	t.Helper()
@@ -62,7 +62,7 @@ func TestFederatedLogin(t *testing.T) {
 }
 
 // If its issuer or binding is deleted or made again, a login ends within the same entry.
-func TestFederatedLoginEndsWithItsGround(t *testing.T) {
+func TestFederatedLoginEndsWithItsIssuerOrBinding(t *testing.T) {
 	for name, end := range map[string]func(w *fixture) []fsm.Command{
 		"binding deleted": func(w *fixture) []fsm.Command {
 			return []fsm.Command{w.do(&fsm.ClaimBindingDelete{Name: "b"})}
@@ -131,7 +131,7 @@ func TestAssertionLogsInOnce(t *testing.T) {
 	w.want(fsm.CodeUsed, w.Federated(w.s, "b", "two", "jwt"))
 	w.ok(w.Federated(w.s, "b", "three", "another"))
 
-	// The answer to a login was lost. The retry gets another token, and the first one is revoked.
+	// The response to a login was lost. The retry gets another token, and the first one is revoked.
 	retry := w.Federated(w.s, "b", "four", "jwt")
 	retry.Request, retry.Fingerprint = first.Request, first.Fingerprint
 	if got := w.apply(retry); got[0].Code != fsm.CodeOK || !got[0].Duplicate {
@@ -146,14 +146,14 @@ func TestAssertionLogsInOnce(t *testing.T) {
 	stolen.Body = b
 	w.want(fsm.CodeUsed, stolen)
 
-	// An expired assertion is refused because of that, and forgotten.
+	// An expired assertion is rejected because of that, and forgotten.
 	late := w.Federated(w.s, "b", "six", "jwt")
 	b = body(late)
 	b.AssertionExpires = w.Now()
 	late.Body = b
 	w.want(fsm.CodeExpired, late)
 	w.later(600_001)
-	w.ok(w.Federated(w.s, "b", "seven", "jwt")) // the proposer refuses it by its exp
+	w.ok(w.Federated(w.s, "b", "seven", "jwt")) // the proposer rejects it by its exp
 }
 
 func TestIssuersAndBindings(t *testing.T) {
@@ -182,7 +182,7 @@ func TestIssuersAndBindings(t *testing.T) {
 }
 
 // A restore and a recovery lose the end of the history. An assertion from before may have logged in
-// there, so it is refused.
+// there, so it is rejected.
 func TestAssertionFromBeforeARestoreIsRefused(t *testing.T) {
 	hold := func(t *testing.T, s *fsm.Store, w *fixture, until int64) {
 		t.Helper()

@@ -2,9 +2,9 @@ package fsm
 
 import "strings"
 
-// The keyring is all keys of the cluster below the root key. A key has a purpose, such as "mac" or
-// "vault/ml", and generations: each renewal adds one. New data is encrypted under the newest
-// generation, and older ones stay as long as data needs them.
+// The keyring holds all cluster keys below the root key. A key has a purpose, such as "mac" or
+// "vault/ml", and generations: each rotation adds one. New data is encrypted under the newest
+// generation, and older ones are retained while data needs them.
 
 // WrappedKey is one generation of a key, encrypted under the root key.
 type WrappedKey struct {

@@ -58,8 +58,8 @@ type KeyRotationBegin struct {
 // too, which become current. It may leave out old generations of vaults' keys that wrap nothing,
 // which are then removed.
 //
-// With Deal != 0 the command also commits that open deal, which must be of the new root key.
-// Without a deal no nodes hold shares from then on.
+// With Deal != 0, the command also commits that pending deal, which must split the new root key.
+// Otherwise no node holds a share afterward.
 type RootKeyRotate struct {
 	Deal           uint64
 	Provers        []string
@@ -67,7 +67,7 @@ type RootKeyRotate struct {
 	RootID         []byte
 	OperatorRoot   []byte
 	Keys           []WrappedKey
-	MAC            []byte // of Cluster as it will be
+	MAC            []byte // of the updated Cluster
 }
 
 // KeyRewrap moves data keys of a vault to the newest generation of its key. The encrypted values
@@ -110,14 +110,14 @@ type StaleData struct {
 	Data    EncryptedValue // without the value's ciphertext
 }
 
-// StaleData lists at most limit versions of a vault whose data keys are wrapped by a generation
-// below the given one. Pass last as behind to get the next page; an empty last means that there are
-// no more.
-func (s *Store) StaleData(vault string, below uint32, behind string, limit int) (list []StaleData, last string) {
+// StaleData lists up to limit versions in a vault whose data keys are wrapped by a generation lower
+// than below. cursor is "" for the first page, and then the returned last, which is "" after the
+// final page.
+func (s *Store) StaleData(vault string, below uint32, cursor string, limit int) (list []StaleData, last string) {
 	prefix := prefixData + vault + "/"
 	from := prefix
-	if behind != "" {
-		from = behind + "\x00"
+	if cursor != "" {
+		from = cursor + "\x00"
 	}
 	for name, o := range s.scan(prefix, from) {
 		data := *o.(*EncryptedValue)
@@ -148,7 +148,7 @@ func (b *KeySchedule) apply(t *tx) outcome {
 	return done()
 }
 
-// isRotatableKey says whether there are such keys.
+// isRotatableKey reports whether name identifies existing keys that can be rotated.
 func (t *tx) isRotatableKey(name string) bool {
 	switch name {
 	case KeyRoot, KeyNodeShares, KeyOperatorShares, KeyCertificates, KeyVaults:
@@ -158,7 +158,7 @@ func (t *tx) isRotatableKey(name string) bool {
 	return ok && isSegment(vault) && find[Vault](t, ObjVault(vault)) != nil
 }
 
-// updateKeyRotation stores a changed copy of a renewal.
+// updateKeyRotation stores a modified copy of a KeyRotation.
 func (t *tx) updateKeyRotation(name string, change func(*KeyRotation)) {
 	next := KeyRotation{Name: name}
 	if have := find[KeyRotation](t, ObjKeyRotation(name)); have != nil {
@@ -191,9 +191,8 @@ func (b *KeyRotationBegin) apply(t *tx) outcome {
 	return done()
 }
 
-// canRotateKey says whether the state allows to renew these keys now. Other nodes get a new root key
-// only through their shares. So without a deal the root key can be renewed only while there is a
-// single node.
+// canRotateKey reports whether the named keys can be rotated now. Other nodes obtain a new root key
+// only through their shares, so without a deal it can be rotated only in a single-node cluster.
 func (t *tx) canRotateKey(name string) bool {
 	switch name {
 	case KeyNodeShares:
@@ -206,7 +205,7 @@ func (t *tx) canRotateKey(name string) bool {
 	return true
 }
 
-// finishKeyRotation records the end of a renewal, if one is under way.
+// finishKeyRotation marks a key rotation as finished, if one is in progress.
 func (t *tx) finishKeyRotation(name string) {
 	if have := find[KeyRotation](t, ObjKeyRotation(name)); have != nil && have.Due != 0 {
 		t.updateKeyRotation(name, func(k *KeyRotation) { k.Due, k.Last = 0, t.time })
@@ -266,7 +265,7 @@ func (b *RootKeyRotate) apply(t *tx) outcome {
 	return done()
 }
 
-// isUnusedKey says whether a generation of a vault's key is old and wraps nothing, so that RootKeyRotate may
+// isUnusedKey reports whether a generation of a vault's key is old and wraps nothing, so that RootKeyRotate may
 // leave it out.
 func (t *tx) isUnusedKey(name string) bool {
 	key := find[WrappedKey](t, name)

@@ -72,7 +72,8 @@ func TestRewrapAndRetire(t *testing.T) {
 	w.want(fsm.CodeInvalid, w.do(&fsm.KeyRetire{Purpose: "mac", Generation: 1}))
 }
 
-// Asking again for a renewal that is under way changes nothing. The schedule moves on by itself.
+// Requesting a key rotation that is already in progress changes nothing. The schedule advances by
+// itself.
 func TestKeyRotations(t *testing.T) {
 	w := newFixture(t)
 	begin := func(b fsm.KeyRotationBegin) fsm.Command {
@@ -116,8 +117,8 @@ func TestKeyRotations(t *testing.T) {
 	w.ok(begin(fsm.KeyRotationBegin{Name: "root"})) // one member alone
 }
 
-// A new set of operators' shares comes into force when one more operator than the threshold has
-// confirmed. Then the root key is renewed too.
+// A new set of key holders' shares takes effect when one more than the threshold have confirmed.
+// The root key is then rotated too.
 func TestOperatorSets(t *testing.T) {
 	w := newFixture(t)
 	set := fsmtest.Operators("deal", 2, "age1a", "age1b", "age1c", "age1d")

@@ -5,29 +5,29 @@ import (
 	"reflect"
 )
 
-// Body says what a command does. Each type of body is one kind of command. Its apply method holds
-// the rules, and its Kind holds its other properties.
+// Body is the operation of a command. Each implementation is one kind of command: its apply method
+// holds the rules, and its Kind holds its other properties.
 type Body interface {
-	// apply decides the command by the state that tx shows, and stages its changes. They take
-	// effect only with CodeOK.
+	// apply validates the command against the state in t, and stages its changes. They take effect
+	// only if the result is CodeOK.
 	apply(t *tx) outcome
 }
 
 // Kind is one kind of command.
 type Kind struct {
 	Number uint16 // stored in the log; never changed or reused
-	Body   Body   // an example of its type; nil: the command only leaves its audit records
+	Body   Body   // a value of its type; nil: the command only writes audit records
 	Since  uint32 // feature level that it belongs to (level.go); 0: every build knows it
 
 	Unaudited bool // has no audit record, because it releases and grants nothing
 	NoDedup   bool // retries are not recognized, because a second copy changes nothing
-	// a retry is decided again, because the first response had a token or password that is not
-	// stored
+	// NoReplay means that a retry is applied again instead of returning the stored result, because
+	// the first response contained a token or password that is not stored.
 	NoReplay    bool
 	WhileSealed bool   // allowed while the cluster is sealed
 	Keyless     bool   // a leader without keys may propose it; such a leader can neither make nor check MACs
-	Routine     bool   // frequent, and gives no work to the background (Store.Notable)
-	Action      string // action of its audit record if Apply writes that record; no other command may use this action
+	Routine     bool   // frequent, and need not wake background tasks (Store.Notable)
+	Action      string // if set, Apply generates the audit record with this reserved action
 }
 
 // kinds is the table of commands. To add one: write a type with an apply method, and a line here.
@@ -177,7 +177,7 @@ var kindByNumber, kindByBody = func() (map[uint16]*Kind, map[reflect.Type]*Kind)
 	return numbers, bodies
 }()
 
-// Kind returns the command's entry in the table of commands.
+// Kind returns the command's entry in the table of commands. It panics if there is none.
 func (c *Command) Kind() *Kind {
 	k := kindByBody[reflect.TypeOf(c.Body)]
 	if k == nil {

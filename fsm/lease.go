@@ -13,9 +13,9 @@ import (
 	"github.com/hizo/hizo/fsm/internal/db"
 )
 
-// A lease is a user that the cluster makes at a database server for one run, and drops again. The
-// state never holds its password. Each step has a record in the log before or after it, in an order
-// that leaves no user behind after a crash:
+// A lease is a dynamic credential: a database user that the cluster creates for one run and later
+// drops. The state never holds its password. Log records bracket each step, in an order that leaves
+// no orphaned user after a crash:
 //
 //	record         state      meaning
 //	LeaseCreate    creating   the user may be made now, until a deadline
@@ -24,7 +24,7 @@ import (
 //	LeaseSweep     revoking   the lease has ended: deadline, expiry, or a revocation
 //	               ─ the leader drops the user at the server ─
 //	LeaseOutcomes  (none)     the user is gone, and the lease with it. After a failure the leader tries again later. After too
-//	                          many failures the lease is dead, and an operator decides
+//	                          many failures the lease is irrevocable, and an operator decides
 //
 // On disk:
 //
@@ -33,20 +33,20 @@ import (
 //	lease/ID                     Lease
 //	leasedue/TIME ID             finds creating and active leases by the time at which they end
 //	leasequeue/SERVER 0 TIME ID  finds revoking leases by server and next try, so that a server that is down delays its own only
-//	leasedead/ID                 finds dead leases
+//	leasedead/ID                 finds irrevocable leases
 //	leaseof/SCOPE 0 INDEX ID     finds leases by role, principal, pipeline, login and claim, in the order in which they were made
 //	leasemark/SCOPE              leaseMark: revokes all leases of a scope, until LeaseSweep has reached each of them
 
-// Limits of leases. They are replicated behavior, as those in limits.go.
+// Limits of leases. Like those in limits.go, they must be the same on all nodes.
 const (
 	MaxLeaseBatch        = 128             // leases that one command changes
 	MaxLeaseOptions      = 64              // settings of a role
 	MaxRoleLeases        = 1_000_000       // the highest limit that a role may have
 	LeaseDeadline        = time.Minute     // the longest time from LeaseCreate to LeaseActivate
-	LeaseSecondDropDelay = 5 * time.Minute // after that time a user that was never confirmed is dropped a second time
+	LeaseSecondDropDelay = 5 * time.Minute // after Lease.Deadline; an unconfirmed user is then dropped again
 
-	LeaseTries          = 12 // failed tries to drop a user, until the lease is dead
-	LeasePermanentTries = 3  // the same if the server says that another try won't help
+	LeaseTries          = 12 // failed attempts to drop a user before the lease becomes irrevocable
+	LeasePermanentTries = 3  // the same, if the server reports a permanent error
 	minLeaseBackoff     = time.Second
 	maxLeaseBackoff     = 15 * time.Minute
 	maxLeaseError       = 256
@@ -56,15 +56,15 @@ const (
 // and for how long.
 type LeaseRole struct {
 	Vault, Name string
-	Revision    [16]byte      // random, and new with each change; leases name the revision that they were made under
+	Revision    [16]byte      // random, and new with each change; each lease refers to one revision
 	Target      string        // "postgresql", "mariadb" or "redis"
 	Server      string        // for example "postgresql db.example:5432"; each server has its own queue of revocations
 	Config      TargetOptions // of the server
-	AdminVault  string        // the secret with the login that may make users
+	AdminVault  string        // with AdminPath: the secret holding the credentials that create users
 	AdminPath   string
 	DefaultTTL  int64  // ms
 	MaxTTL      int64  // ms, with all renewals
-	Limit       uint32 // leases at a time
+	Limit       uint32 // maximum number of concurrent leases
 	By          string
 	MAC         []byte
 
@@ -74,7 +74,8 @@ type LeaseRole struct {
 
 func (o *LeaseRole) changed() uint64 { return o.Changed }
 
-// leaseTerms is a role as some leases were made under it. It stays as long as one of them does.
+// leaseTerms is one revision of a role. It is retained while it is current or any lease refers to
+// it.
 type leaseTerms struct {
 	Role    LeaseRole
 	Leases  uint32
@@ -112,29 +113,29 @@ type Lease struct {
 	// Set by Apply.
 	State     LeaseState
 	Created   uint64 // Raft index
-	Deadline  int64  // when a creating lease ends
-	Confirmed bool   // the lease was active, so the call that made the user has ended, and one drop is enough
+	Deadline  int64  // when the lease is revoked unless it was activated
+	Confirmed bool   // it was activated, so user creation has finished and one drop suffices
 	Drops     uint32 // drops that the server confirmed; see LeaseSecondDropDelay
-	Tries     uint32 // failed tries since
+	Tries     uint32 // failed drop attempts since the last success
 	NextTry   int64
 	LastError string
 	Changed   uint64
 
 	Login  string  // names the login that asked for the lease; see LoginScope
-	Claims []Claim // that this login keeps, sorted
+	Claims []Claim // the claims of that login's token, sorted
 }
 
 func (o *Lease) changed() uint64 { return o.Changed }
 
-// LeaseRolePut creates or changes a role. Existing leases keep the terms that they were made under.
+// LeaseRolePut creates or updates a role. Existing leases keep their revision of it.
 type LeaseRolePut struct{ Role LeaseRole }
 
 // LeaseRoleDelete removes a role and revokes its leases.
 type LeaseRoleDelete struct{ Vault, Name string }
 
-// LeaseCreate opens a lease. A retry with the same request id revokes the first lease and opens
-// another. The password of the first may have been lost, and a call that is still under way could
-// change the password of a user that both share.
+// LeaseCreate creates a lease. A retry with the same request ID revokes the first lease and creates
+// another. The first password may have been lost, and reusing the user would let a delayed call
+// overwrite the new password.
 type LeaseCreate struct{ Lease Lease }
 
 // LeaseActivate marks a lease as active, so that its password can be released. It is rejected once
@@ -150,7 +151,7 @@ type LeaseRenew struct {
 
 func leaseRoleOf(vault, name string) string { return vault + "/" + name }
 
-// due is when a lease ends by itself.
+// due returns the cluster time at which the lease expires.
 func (l *Lease) due() int64 {
 	if l.State == LeaseCreating {
 		return l.Deadline
@@ -179,8 +180,8 @@ func (l *Lease) scopes() []string {
 // MACDomain implements MACed.
 func (LeaseRole) MACDomain() string { return "hizo/mac/leaserole/1" }
 
-// MACBody implements MACed. It covers the whole role: it decides where the admin login is sent, and
-// what is done with it.
+// MACBody implements MACed. It covers the whole role, which determines where the admin credentials
+// are sent and how they are used.
 func (r LeaseRole) MACBody() []byte {
 	return tuple(nil).text(r.Vault).text(r.Name).bytes(r.Revision[:]).text(r.Target).text(r.Server).options(r.Config).
 		text(r.AdminVault).text(r.AdminPath).number(uint64(r.DefaultTTL)).number(uint64(r.MaxTTL)).
@@ -200,7 +201,7 @@ func (l Lease) MACBody() []byte {
 // ObjLeaseRole returns the key "leaserole/VAULT/NAME" of a lease role.
 func ObjLeaseRole(vault, name string) string { return "leaserole/" + vault + "/" + name }
 
-// ObjLease names a lease.
+// ObjLease returns the key of a lease.
 func ObjLease(id [16]byte) string { return prefixLease + LeaseText(id) }
 
 // LeaseText returns a lease ID as users and audit records write it: 32 lowercase hex digits.
@@ -244,7 +245,7 @@ func objLeaseOf(scope string, created uint64, id [16]byte) string {
 	return leasesOf(scope) + string(be64(created)) + string(id[:])
 }
 
-// leaseOfKey reads what stands behind the scope in a name of leaseof/.
+// leaseOfKey decodes the part of a leaseof/ key that follows the scope.
 func leaseOfKey(end string) (created uint64, id [16]byte) {
 	copy(id[:], end[8:])
 	return binary.BigEndian.Uint64([]byte(end)), id
@@ -264,37 +265,37 @@ func (s *Store) LeaseTerms(revision [16]byte) (LeaseRole, uint32, bool) {
 // Lease returns a lease.
 func (s *Store) Lease(id [16]byte) (Lease, bool) { return read[Lease](s, ObjLease(id)) }
 
-// Leases lists at most limit leases of a scope, for example LeasesOfRole and a role, in the order
-// in which they were made. With of == "" it lists the leases of all scopes by id. place is a
-// cursor: "" for the first page, and then next, which is empty after the last page.
-func (s *Store) Leases(of, name, place string, limit int) (leases []Lease, next string) {
+// Leases lists up to limit leases of a scope, for example LeasesOfRole and "VAULT/NAME", in order
+// of creation. With of == "" it lists all leases by ID. cursor is "" for the first page, and then
+// the returned next, which is "" after the last page.
+func (s *Store) Leases(of, name, cursor string, limit int) (leases []Lease, next string) {
 	prefix := prefixLease
 	if of != "" {
 		prefix = leasesOf(leaseScope(of, name))
 	}
-	return s.pageLeases(prefix, place, limit, func(string) bool { return true })
+	return s.pageLeases(prefix, cursor, limit, func(string) bool { return true })
 }
 
 // IrrevocableLeases lists at most limit irrevocable leases. It pages like Leases.
-func (s *Store) IrrevocableLeases(place string, limit int) (leases []Lease, next string) {
-	return s.pageLeases(prefixLeaseIrrevocable, place, limit, func(string) bool { return true })
+func (s *Store) IrrevocableLeases(cursor string, limit int) (leases []Lease, next string) {
+	return s.pageLeases(prefixLeaseIrrevocable, cursor, limit, func(string) bool { return true })
 }
 
-// LeaseQueue lists at most limit leases whose users are to be dropped at a server until a time, the
-// earliest first. It pages like Leases.
-func (s *Store) LeaseQueue(server string, until int64, place string, limit int) (leases []Lease, next string) {
+// LeaseQueue lists up to limit leases whose users are due to be dropped at a server by cluster time
+// until, earliest first. It pages like Leases.
+func (s *Store) LeaseQueue(server string, until int64, cursor string, limit int) (leases []Lease, next string) {
 	prefix := leaseQueueOf(server)
-	return s.pageLeases(prefix, place, limit, func(key string) bool {
+	return s.pageLeases(prefix, cursor, limit, func(key string) bool {
 		return int64(binary.BigEndian.Uint64([]byte(key[len(prefix):]))) <= until
 	})
 }
 
-// pageLeases reads leases by the keys of an index, which end with the id. A place is the hex of
-// what follows the prefix.
-func (s *Store) pageLeases(prefix, place string, limit int, want func(key string) bool) (leases []Lease, next string) {
+// pageLeases reads leases through an index whose keys end with the lease ID. A cursor is the hex
+// encoding of a key without the prefix.
+func (s *Store) pageLeases(prefix, cursor string, limit int, want func(key string) bool) (leases []Lease, next string) {
 	from := prefix
-	if place != "" {
-		end, err := hex.DecodeString(place)
+	if cursor != "" {
+		end, err := hex.DecodeString(cursor)
 		if err != nil {
 			return nil, ""
 		}
@@ -305,7 +306,7 @@ func (s *Store) pageLeases(prefix, place string, limit int, want func(key string
 		return nil, ""
 	}
 	defer d.Release()
-	// The snapshot shows the index and the leases as of one moment, although Apply goes on.
+	// A snapshot keeps the index and the leases consistent while Apply continues.
 	snap := db.Pebble(d).NewSnapshot()
 	defer snap.Close()
 	it, err := snap.NewIter(&pebble.IterOptions{LowerBound: []byte(from), UpperBound: prefixEnd(prefix)})
@@ -361,8 +362,8 @@ func (s *Store) LeaseServers() map[string]int64 {
 	}
 }
 
-// LeasesDue says when LeaseSweep has something to do next: 0 means now, false means not before
-// there are other leases. The time may be too early.
+// LeasesDue returns the cluster time at which LeaseSweep next has work, where 0 means now. The time
+// may be too early. It returns false if no lease can become due.
 func (s *Store) LeasesDue() (int64, bool) {
 	if _, marked := s.first(prefixLeaseMark, ""); marked {
 		return 0, true
@@ -419,7 +420,8 @@ func (b *LeaseRolePut) apply(t *tx) outcome {
 	return done()
 }
 
-// dropTerms removes terms that no lease has any more. The caller knows that no role has them.
+// dropTerms deletes a role revision if no lease refers to it. It must not be a role's current
+// revision.
 func (t *tx) dropTerms(revision [16]byte) {
 	if terms := find[leaseTerms](t, objLeaseTerms(revision)); terms != nil && terms.Leases == 0 {
 		t.del(objLeaseTerms(revision))
@@ -525,7 +527,7 @@ func (b *LeaseRenew) apply(t *tx) outcome {
 	return t.changeLease(have, &next)
 }
 
-// changeLease stores a lease that ends at another time now.
+// changeLease stores a lease whose expiry has changed, and updates the index.
 func (t *tx) changeLease(have, next *Lease) outcome {
 	t.clearDue(have)
 	next.Changed = t.index
@@ -606,7 +608,7 @@ func (v *verifier) checkLeases() {
 	if floor := v.s.sweeps.lease; floor != "" {
 		for name := range v.objects {
 			if strings.HasPrefix(name, prefixLeaseDue) && name < floor {
-				v.reportf("%q comes before the place where sweeps begin", name)
+				v.reportf("%q comes before the key at which sweeps begin", name)
 			}
 		}
 	}

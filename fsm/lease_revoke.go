@@ -22,9 +22,9 @@ const (
 	leasesOfPipelineUser = "pipelineuser" // VAULT/NAME/user/NAME
 )
 
-// LoginScope names a login for LeasesOfLogin. A job logs in again and again by its identity
-// provider. So all such logins of one principal with the same issuer and claims have the same name.
-// Every other login has a name of its own.
+// LoginScope returns a token's scope name for LeasesOfLogin. Jobs log in repeatedly through their
+// issuer, so all such tokens with the same principal, issuer and claims share a scope. Any other
+// token has its own.
 func LoginScope(t Token) string {
 	if t.Issuer != "" {
 		return scopeHash(tuple(nil).text(t.Principal).text(t.Issuer).claims(t.Claims))
@@ -43,9 +43,8 @@ func scopeHash(t tuple) string {
 
 func leaseScope(kind, name string) string { return kind + "/" + name }
 
-// leaseMark revokes all leases of a scope that exist when it is written. It is one write, however
-// many leases there are. LeaseSweep revokes them in batches. Until it has reached a lease, the mark
-// keeps that lease from being renewed or handed out.
+// leaseMark revokes all existing leases of a scope with a single write. LeaseSweep then processes
+// them in batches. Until then, the mark prevents them from being renewed or activated.
 type leaseMark struct {
 	Scope   string
 	Index   uint64 // Raft index; the mark covers leases that were created up to it
@@ -96,7 +95,7 @@ type LeaseRetry struct{ IDs [][16]byte }
 // LeaseForget deletes irrevocable leases (LeaseIrrevocable). Their users stay at the server.
 type LeaseForget struct{ IDs [][16]byte }
 
-// beginRevocation ends a lease, unless that has happened before. The leader then drops its user.
+// beginRevocation queues a creating or active lease for revocation. The leader then drops its user.
 func (t *tx) beginRevocation(l Lease) {
 	if l.State != LeaseCreating && l.State != LeaseActive {
 		return
@@ -107,7 +106,7 @@ func (t *tx) beginRevocation(l Lease) {
 	t.put(objLeaseQueue(l.Server, l.NextTry, l.ID), &marker{})
 }
 
-// forgetLease deletes a lease with everything that finds it.
+// forgetLease deletes a lease and its index entries.
 func (t *tx) forgetLease(l *Lease) {
 	switch l.State {
 	case LeaseCreating, LeaseActive:
@@ -169,7 +168,7 @@ func (b *LeaseRevoke) apply(t *tx) outcome {
 	return done()
 }
 
-// revokeLeases revokes all present leases of a scope.
+// revokeLeases revokes all existing leases of a scope.
 func (t *tx) revokeLeases(of, name string) { t.markLeases(leaseMark{Scope: leaseScope(of, name)}) }
 
 // revokeLeasesOfAdmin revokes the leases whose users were made with a secret, up to a version of it
@@ -212,8 +211,8 @@ func (t *tx) markLeases(m leaseMark) {
 	}
 }
 
-// name returns the name of a mark. A role can have a mark for all its leases, and one for each
-// secret that made users.
+// name returns the mark's key. A role can have one mark for all its leases, and one per admin
+// secret.
 func (m *leaseMark) name() string {
 	if m.Admin {
 		return prefixLeaseMark + LeasesOfAdmin + "/" + m.Vault + "/" + m.Path + "\x00" + m.Scope
@@ -221,7 +220,7 @@ func (m *leaseMark) name() string {
 	return prefixLeaseMark + m.Scope
 }
 
-// covers says whether a mark revokes a lease of its scope.
+// covers reports whether a mark revokes a lease of its scope.
 func (m *leaseMark) covers(f finder, l *Lease) bool {
 	if l.Created > m.Index {
 		return false
@@ -233,7 +232,7 @@ func (m *leaseMark) covers(f finder, l *Lease) bool {
 	return terms != nil && terms.Role.AdminVault == m.Vault && terms.Role.AdminPath == m.Path && l.AdminVersion <= m.Version
 }
 
-// isMarkedRevoked says whether any mark revokes a lease.
+// isMarkedRevoked reports whether any mark revokes a lease.
 func (t *tx) isMarkedRevoked(l *Lease) bool {
 	scopes := l.scopes()
 	names := make([]string, 0, len(scopes)+1)
@@ -252,9 +251,8 @@ func (t *tx) isMarkedRevoked(l *Lease) bool {
 	return false
 }
 
-// apply handles marks first, then leases that have ended, oldest first. It accepts each lease by
-// itself, because every lookup walks through all staged changes, and with hundreds of leases that
-// would be slow.
+// apply processes marks first, and then expired leases, oldest first. It calls accept after each
+// lease, because lookups scan all staged changes and would be slow with hundreds of them.
 func (b *LeaseSweep) apply(t *tx) outcome {
 	limit := int(min(max(b.Limit, 1), MaxLeaseBatch))
 	left := limit
@@ -275,8 +273,8 @@ func (b *LeaseSweep) apply(t *tx) outcome {
 	return out
 }
 
-// sweepMark revokes up to left leases of a mark. It returns how many leases may still be looked
-// at.
+// sweepMark examines up to left leases of a mark, and revokes those it covers. It returns the
+// remaining budget.
 func (t *tx) sweepMark(name string, left int) int {
 	m := *find[leaseMark](t, name)
 	root := leasesOf(m.Scope)
@@ -314,8 +312,8 @@ func (t *tx) sweepMark(name string, left int) int {
 	return max(0, left-max(1, len(keys)))
 }
 
-// sweepLeases revokes up to left leases that have ended. It returns how many may still be looked
-// at, and whether more have ended.
+// sweepLeases revokes up to left expired leases. It returns the remaining budget, and whether more
+// have expired.
 func (t *tx) sweepLeases(left int) (rest int, more bool) {
 	if left == 0 {
 		return 0, true
@@ -368,7 +366,7 @@ func (t *tx) recordLeaseOutcome(l Lease, o *LeaseOutcome) {
 	t.del(objLeaseQueue(l.Server, l.NextTry, l.ID))
 	l.Changed = t.index
 	if o.Dropped {
-		// A former leader's call to make the user may still be under way. So the user is dropped
+		// A former leader's call to make the user may still be in progress. So the user is dropped
 		// again later.
 		l.Drops++
 		l.Tries, l.LastError, l.NextTry = 0, "", second
@@ -386,7 +384,8 @@ func (t *tx) recordLeaseOutcome(l Lease, o *LeaseOutcome) {
 	t.put(ObjLease(l.ID), &l)
 }
 
-// leaseBackoff is the time until the next try. It doubles with every try, up to leaseLongestPause.
+// leaseBackoff returns the delay before the next attempt. It doubles each time, up to
+// maxLeaseBackoff.
 func leaseBackoff(tries uint32) time.Duration {
 	return min(minLeaseBackoff<<min(tries-1, 20), maxLeaseBackoff)
 }
@@ -404,7 +403,7 @@ func (b *LeaseForget) apply(t *tx) outcome {
 	return t.updateIrrevocableLeases(b.IDs, func(l Lease) { t.forgetLease(&l) })
 }
 
-// updateIrrevocableLeases changes all dead leases that are named, or none if one of them is not dead.
+// updateIrrevocableLeases applies change to all given leases, or to none if any is not irrevocable.
 func (t *tx) updateIrrevocableLeases(ids [][16]byte, change func(Lease)) outcome {
 	if len(ids) == 0 || len(ids) > MaxLeaseBatch {
 		return reject(CodeInvalid)

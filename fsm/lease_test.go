@@ -309,9 +309,9 @@ func TestLeasesRevokedTogether(t *testing.T) {
 	}
 }
 
-// If a user can't be dropped, the leader tries again after growing pauses. Then the lease is dead.
+// If a user can't be dropped, the leader retries with backoff until the lease becomes irrevocable.
 // Outcomes of other leases don't affect it.
-func TestLeaseDeadLetters(t *testing.T) {
+func TestIrrevocableLeases(t *testing.T) {
 	w := leaseFixture(t)
 	w.active("a")
 	w.active("b")
@@ -340,7 +340,7 @@ func TestLeaseDeadLetters(t *testing.T) {
 	dead, next := w.s.IrrevocableLeases("", 1)
 	rest, end := w.s.IrrevocableLeases(next, 5)
 	if len(dead) != 1 || len(rest) != 1 || end != "" || dead[0].ID == rest[0].ID {
-		t.Errorf("dead letters %+v, %+v", dead, rest)
+		t.Errorf("irrevocable leases %+v, %+v", dead, rest)
 	}
 	ids := [][16]byte{fsmtest.LeaseID("a"), fsmtest.LeaseID("b")}
 	w.want(fsm.CodeNotFound, w.do(&fsm.LeaseForget{IDs: append(ids, fsmtest.LeaseID("c"))}))

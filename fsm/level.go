@@ -19,8 +19,8 @@ import (
 // HighestLevel is the highest level that this build knows.
 const HighestLevel = 1
 
-// ObjLevel is the name of the cluster's level. Its form never changes, so that an old build can
-// read it and stop.
+// ObjLevel is the key of the cluster's feature level. Its encoding never changes, so that an old
+// build can read it and halt.
 const ObjLevel = "level"
 
 // LevelRaise raises the cluster's level. The result is CodeLevel if a member has not announced that
@@ -54,7 +54,7 @@ func (s *Store) Level() uint32 {
 // HighestLevel is the highest level that this node's build knows.
 func (s *Store) HighestLevel() uint32 { return s.highestLevel }
 
-// level is the level by whose rules this record is decided.
+// level returns the feature level that applies to the current record.
 func (t *tx) level() uint32 {
 	if l := find[level](t, ObjLevel); l != nil {
 		return max(l.Level, 1)
@@ -62,9 +62,8 @@ func (t *tx) level() uint32 {
 	return 1
 }
 
-// apply stops a node whose build doesn't know the new level. That happens to a node that was put
-// back to an older build. It stops before anything of the entry is written, so the newer build can
-// go on from there.
+// apply halts the node if its build does not support the new level, as after a downgrade. Nothing
+// of the entry has been written by then, so a newer build can resume from there.
 func (b *LevelRaise) apply(t *tx) outcome {
 	if have := find[level](t, ObjLevel); b.Level == 0 || have != nil && b.Level <= have.Level {
 		return reject(CodeExists)
@@ -83,7 +82,7 @@ func (b *LevelRaise) apply(t *tx) outcome {
 
 func (m *Member) supportsLevel(level uint32) bool { return max(m.Level, 1) >= level }
 
-// checkLevel refuses a database of a higher level, before anything else of it is read.
+// checkLevel rejects a database of a higher level, before anything else of it is read.
 func checkLevel(s *Store, d *pebble.DB) error {
 	data, closer, err := d.Get([]byte(ObjLevel))
 	if errors.Is(err, pebble.ErrNotFound) {

@@ -2,8 +2,8 @@ package fsm
 
 import "time"
 
-// Limits of commands and of the state. Apply decides by them, so all nodes of a cluster must have
-// the same. Changing one takes a new feature level.
+// Limits of commands and of the state. They affect the results of Apply, so they must be the same
+// on all nodes. Changing one requires a new feature level.
 const (
 	MaxEntry      = 256 << 10 // bytes of records after which the leader begins another entry
 	MaxRecord     = 1 << 20   // bytes of one encoded command
@@ -25,27 +25,28 @@ const (
 	MaxWraps = 1 << 31 // data keys that one key generation wraps (random 96-bit nonces, NIST SP 800-38D section 8.3)
 )
 
-// MaxKeys lets RootKeyRotate, which has every key generation, fit in one record. A generation takes at
-// most 183 bytes there: purpose "vault/" and 64 characters with its head 72, two generations 10,
-// ciphertext 61 with its head 63, creation, wraps, live and change 36, retired 1, the array 1. So
-// 5,000 take 915,000 of the 1,048,576 bytes of MaxRecord. The rest has room for 255 provers of 66
-// bytes, and for 600 more generations of audit and gossip keys. A renewal adds those even when
-// there are too many generations to renew the vaults' keys.
+// MaxKeys ensures that RootKeyRotate, which contains every key generation, fits in one record. A
+// generation encodes to at most 183 bytes: 72 for the purpose, 10 for two generation numbers, 63
+// for the ciphertext, 36 for four counters and 2 for the flag and the array header. 5,000
+// generations take 915,000 of MaxRecord's 1,048,576 bytes. The rest fits 255 provers of 66 bytes
+// and 600 more generations of audit and gossip keys, which a rotation adds even when MaxKeys
+// prevents it from rotating vault keys.
 
-// Times, in cluster time. They are limits as those above.
+// Durations in cluster time. Like the limits above, they must be the same on all nodes.
 const (
 	RequestRetention  = 24 * time.Hour   // how long request ids are remembered
 	MaxClockStep      = 5 * time.Minute  // the furthest that one entry may move cluster time without a ClockJump
-	TokenRetention    = time.Hour        // how long an expired token is kept, so that its owner hears that it expired
+	TokenRetention    = time.Hour        // how long an expired token is retained, to report it as expired
 	MinConsumerTTL    = 10 * time.Second // the shortest and the longest time to live of a consumer
 	MaxConsumerTTL    = 24 * time.Hour
 	ConsumerRetention = time.Hour // how long a stale consumer is shown
 
 	OneTimeRetention = 24 * time.Hour // how long an expired one-time credential is kept, for retries
 
-	// from a release to its end date; a recipient can delay the end of an old value by this much
+	// MaxLifetime is the longest Delivery.Lifetime, and so the longest that a recipient can delay
+	// the retirement of an old value.
 	MaxLifetime    = time.Hour
-	LifetimeMargin = time.Minute // how long an old value outlives its last end date, for requests that are under way
+	LifetimeMargin = time.Minute // how long an old value outlives its last promised expiry, for in-flight requests
 )
 
 // RoleSecurityEngineer is the one role that Apply knows: at least one enabled user or workload must

@@ -2,7 +2,7 @@ package fsm
 
 import "encoding/hex"
 
-// LinkUse is a set of things that a one-time link is good for. Each of them works once.
+// LinkUse is a bit set of the operations that a one-time link permits. Each works once.
 type LinkUse uint8
 
 // Uses of a link.
@@ -18,8 +18,8 @@ type Link struct {
 	Hash    []byte
 	User    string // empty: the first user of the cluster, who does not exist yet
 	Uses    LinkUse
-	Replace bool   // its passkey revokes the user's other ones
-	By      string // a principal, or a text about operators
+	Replace bool   // the new passkey replaces all others of the user
+	By      string // a principal, or a description of the approving key holders
 	Expires int64
 	MAC     []byte
 
@@ -30,7 +30,7 @@ type Link struct {
 
 func (o *Link) changed() uint64 { return o.Changed }
 
-// LinkApprove stores a link that enough operators have approved, and the approvals that are left.
+// LinkApprove stores a link that enough key holders have approved, and the remaining approvals.
 type LinkApprove struct {
 	Approvals []AccessApproval
 	MAC       []byte // of Access

@@ -10,8 +10,7 @@ type MACed interface {
 	MACBody() []byte   // the fields that the MAC covers
 }
 
-// tuple encodes fields, each behind its length. So two different lists of fields never have the
-// same encoding.
+// tuple builds an unambiguous encoding of a list of fields by prefixing each with its length.
 type tuple []byte
 
 func (t tuple) bytes(b []byte) tuple {

@@ -63,7 +63,7 @@ type MemberJoin struct {
 type MemberApprove struct {
 	ID  string
 	Key []byte // the PKIX key that a person has approved; must be that of the member
-	MAC []byte // of the member as it will be
+	MAC []byte // of the updated Member
 }
 
 // MemberUpdate changes the addresses, the client certificate or the level of a member. Empty fields
@@ -77,15 +77,15 @@ type MemberRemove struct{ ID string }
 type Quarantine struct {
 	ID  string
 	On  bool
-	MAC []byte // of the member as it will be
+	MAC []byte // of the updated Member
 }
 
-// MemberVote makes a member a voter or a NonVoter. The leader then changes Raft's configuration and
+// MemberVote creates a member a voter or a NonVoter. The leader then changes Raft's configuration and
 // reshares the root key.
 type MemberVote struct {
 	ID    string
 	Voter bool
-	MAC   []byte // of the member as it will be
+	MAC   []byte // of the updated Member
 }
 
 // MembershipSet changes the settings for members.
@@ -97,17 +97,17 @@ func ObjMember(id string) string { return "member/" + id }
 // ObjJoinToken returns the key "jointoken/HEX" of a join token.
 func ObjJoinToken(hash []byte) string { return "jointoken/" + hex.EncodeToString(hash) }
 
-// ObjMembership names the one Membership. It is absent until a setting is changed.
+// ObjMembership is the key of the one Membership. It is absent until a setting is changed.
 const ObjMembership = "membership"
 
 // MACDomain implements MACed.
 func (Member) MACDomain() string { return "hizo/mac/member/1" }
 
-// MACBody implements MACed. It covers which key the member has and what it is allowed. It leaves
-// out addresses, which the member changes by itself.
+// MACBody implements MACed. It covers the member's key and privileges. It omits the addresses,
+// which the member updates itself.
 func (m Member) MACBody() []byte {
 	t := tuple(nil).text(m.ID).bytes(m.Key).text(m.SealKind).flag(m.Approved).flag(m.Quarantined)
-	if m.NonVoter { // only then, so that the MACs of older members still verify
+	if m.NonVoter { // the MAC of a voter omits this flag
 		t = t.flag(true)
 	}
 	return t
@@ -169,8 +169,8 @@ func (b *JoinTokenPut) apply(t *tx) outcome {
 	return done()
 }
 
-// apply adds a member. If the same node asks again, because the first answer was lost, it hears
-// that it is a member.
+// apply adds a member. A repeated join by the same node, whose response may have been lost,
+// succeeds as a duplicate.
 func (b *MemberJoin) apply(t *tx) outcome {
 	m := b.Member
 	if !isSegment(m.ID) || len(m.Key) == 0 || m.Approved || m.Quarantined {
@@ -211,7 +211,7 @@ func (b *MemberJoin) apply(t *tx) outcome {
 	t.put(ObjJoinToken(b.Token), &used)
 	m.Joined, m.Changed = t.index, t.index
 	if name := objGivenUp(m.Key); t.lookup(name) != nil {
-		t.del(name) // the node was given up in a recovery, and joins again with an empty disk
+		t.del(name) // a node abandoned in a recovery is rejoining with an empty disk
 	}
 	t.put(ObjMember(m.ID), &m)
 	return signersChanged(t.cluster(), &m)
@@ -247,7 +247,7 @@ func (b *MemberApprove) apply(t *tx) outcome {
 	return out
 }
 
-// apply changes what a member may say of itself.
+// apply updates the fields that a member reports about itself.
 func (b *MemberUpdate) apply(t *tx) outcome {
 	return t.changeMember(b.Member.ID, func(m *Member) Code {
 		if len(b.Member.Key) > 0 && !bytes.Equal(b.Member.Key, m.Key) {
@@ -305,7 +305,7 @@ func (b *MemberVote) apply(t *tx) outcome {
 	})
 }
 
-// hasOtherVoter says whether another member may vote. After a recovery the surviving node votes, even
+// hasOtherVoter reports whether another member may vote. After a recovery the surviving node votes, even
 // if it was a NonVoter before.
 func (t *tx) hasOtherVoter(id string) bool {
 	survivor := ""

@@ -239,7 +239,7 @@ func (w *fixture) lift(node string) fsm.Command {
 
 // A member that is not approved, or is quarantined, can never unseal, and loses its certificate for
 // clients.
-func TestUnsealingOfWhoMayNot(t *testing.T) {
+func TestUnauthorizedUnsealing(t *testing.T) {
 	w := threeNodes(t)
 	w.ok(w.joinToken("n7"))
 	w.ok(w.join("n7", nil))
@@ -404,7 +404,7 @@ func TestCheckpoints(t *testing.T) {
 	w.want(fsm.CodeOK, checkpoint(size, root(size), "n2", "b"))
 	w.want(fsm.CodeOK, checkpoint(size, root(size), "n1", "a"))
 	w.want(fsm.CodeOK, checkpoint(size, root(size), "n2", "again"))
-	// A signature covers the time of the checkpoint, so one with another time is refused.
+	// A signature covers the time of the checkpoint, so one with another time is rejected.
 	w.want(fsm.CodeConflict, w.do(&fsm.Checkpoint{
 		Origin: "hizo/x", Size: size, Root: root(size), Time: 6, Signatures: []fsm.Signature{{Node: "n3", Signature: []byte("c")}},
 	}))

@@ -5,15 +5,15 @@ import (
 	"sync"
 )
 
-// Outdated returns a channel that receives a value when an object may no longer have the index that
-// it was read at, and at once if it has another index already. Unlike Changed, it costs nothing for
-// entries about other objects. Call stop when you no longer wait.
+// Outdated returns a channel that receives a value when any object in reads may have changed, or
+// immediately if one already has. Unlike Changed, it is not woken by unrelated entries. Call stop
+// to unregister.
 func (s *Store) Outdated(reads ...Read) (outdated <-chan struct{}, stop func()) {
 	w := make(waiter, 1)
 	s.mu.RLock() // no entry commits between reading and registering
 	defer s.mu.RUnlock()
-	// An index can depend on other objects: a token is revoked by a change to a count of its
-	// principal.
+	// An index can depend on other objects. For example, a token is revoked by incrementing its
+	// principal's revocation count.
 	used := &lookups{finder: s}
 	for _, r := range reads {
 		if indexOf(used, r.Object) != r.Index {
@@ -25,7 +25,7 @@ func (s *Store) Outdated(reads ...Read) (outdated <-chan struct{}, stop func()) 
 	return w, func() { s.waiters.remove(w, used.names) }
 }
 
-// WaitOutdated waits until an object has another index than it was read at, or until ctx ends.
+// WaitOutdated blocks until the object's index differs from r.Index, or ctx is done.
 func (s *Store) WaitOutdated(ctx context.Context, r Read) {
 	for ctx.Err() == nil && s.Index(r.Object) == r.Index {
 		outdated, stop := s.Outdated(r)
@@ -37,7 +37,7 @@ func (s *Store) WaitOutdated(ctx context.Context, r Read) {
 	}
 }
 
-// lookups is a finder that notes the names that it is asked for.
+// lookups is a finder that records the keys it is asked for.
 type lookups struct {
 	finder
 	names []string

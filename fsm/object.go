@@ -8,8 +8,8 @@ import (
 	"github.com/hizo/hizo/fsm/internal/format"
 )
 
-// object is something stored: a pointer to one of the types in the table below. Never change an
-// object that was stored. Change a copy, because readers and the cache share it.
+// object is a pointer to one of the types in the table below. Stored objects are shared with
+// readers and the cache, so they must be copied before they are modified.
 type object any
 
 // indexed is an object that knows the Raft index of its last change.
@@ -18,18 +18,17 @@ type indexed interface{ changed() uint64 }
 // storedKind is one kind of object in the store.
 type storedKind struct {
 	object   object // an example of its type
-	readable bool   // read sets may name it, so that decisions can depend on it; its type must be indexed
-	uncached bool   // the cache leaves it out, because it is looked up only once or found by scanning
-	cold     bool   // the cache takes it only when it is read, because most objects of this kind are not read soon
+	readable bool   // it can appear in read sets; its type must implement indexed
+	uncached bool   // never cached, because it is looked up only once or only scanned
+	cold     bool   // cached on read but not on write, because it is rarely read soon
 }
 
-// stored is the table of everything that the state consists of. The name of an object is also its
-// key on the disk and in read sets. The word before the first slash decides the type. The comment
-// says what follows behind the slash. Numbers in names are big-endian, so that the order of names
-// is the order of numbers. Hashes are hex.
+// stored is the table of all object types, by the part of the key before the first slash. An
+// object's name is its key on disk and in read sets. Each line's comment gives the rest of the key.
+// Numbers in keys are big-endian, so that they sort numerically, and hashes are hex.
 //
-// To store something new, write a type and add a line here. The state also has the audit log
-// (audit_read.go), the position and some numbers (store.go).
+// To store a new type, add a line here. The database also contains the audit log
+// (internal/auditlog), the position and some counters (store.go).
 var stored = map[string]storedKind{
 	"cluster":    {object: &Cluster{}, readable: true},
 	"level":      {object: &level{}},
@@ -44,7 +43,7 @@ var stored = map[string]storedKind{
 	"deal":       {object: &Deal{}},                       // NUMBER
 	"checkpoint": {object: &Checkpoint{}, uncached: true}, // SIZE
 	"auditmarks": {object: &auditlog.Marks{}},
-	"signers":    {object: &signerSet{}}, // SIZE of the tree from which on they sign
+	"signers":    {object: &signerSet{}}, // SIZE of the first tree that they sign
 
 	"user":        {object: &User{}, readable: true},        // NAME
 	"workload":    {object: &Workload{}, readable: true},    // NAME
@@ -127,8 +126,7 @@ var stored = map[string]storedKind{
 	"expiry":  {object: &marker{}, uncached: true},  // TIME, name of the object that expires
 }
 
-// kindOf returns the line of a name in the table. If nothing is stored under such names, the line
-// is empty.
+// kindOf returns the table entry for a key, or the zero value if there is none.
 func kindOf(name string) storedKind {
 	kind, _, _ := strings.Cut(name, "/")
 	return stored[kind]
@@ -151,22 +149,22 @@ func decodeObject(name string, data []byte) (object, error) {
 	return o, nil
 }
 
-// marker is an object without content. Its name says everything.
+// marker is an empty object, used for index entries whose key holds all the information.
 type marker struct{}
 
 // changeMark holds the index of the last change to any object of a kind. A decision that depends on
-// all of them names the mark.
+// all such objects puts the mark in its read set.
 type changeMark struct{ Changed uint64 }
 
 func (o *changeMark) changed() uint64 { return o.Changed }
 
-// touchMark records that an object of a kind has changed. name is that of the kind's mark.
+// touchMark updates the changeMark with the given key.
 func (t *tx) touchMark(name string) {
 	t.notable = true
 	t.put(name, &changeMark{Changed: t.index})
 }
 
-// remove deletes an object of a kind that has a mark.
+// remove deletes an object and updates its kind's changeMark.
 func (t *tx) remove(name, mark string) outcome {
 	if t.lookup(name) == nil {
 		return reject(CodeNotFound)
@@ -176,21 +174,20 @@ func (t *tx) remove(name, mark string) outcome {
 	return done()
 }
 
-// isSegment says whether s can be one part of an object's name. Package api/name is much stricter
-// with the names that people choose. This check only ensures that two objects never have the same
-// name.
+// isSegment reports whether s is valid as one segment of a key. It only ensures that keys are
+// unambiguous; package api/name validates user-chosen names much more strictly.
 func isSegment(s string) bool { return isPath(s) && !strings.Contains(s, "/") }
 
-// isPath says whether s can be the end of an object's name, which may have several parts.
+// isPath reports whether s can be the end of an object's name, which may have several parts.
 func isPath(s string) bool {
 	return s != "" && len(s) <= MaxName && utf8.ValidString(s) && strings.IndexByte(s, 0) < 0
 }
 
-// isPrincipal says whether s can be a principal, such as user/alice.
+// isPrincipal reports whether s can be a principal, such as user/alice.
 func isPrincipal(s string) bool {
 	kind, name, found := strings.Cut(s, "/")
 	return found && isSegment(kind) && isSegment(name)
 }
 
-// isHash says whether h can be the hash of a credential.
+// isHash reports whether h can be the hash of a credential.
 func isHash(h []byte) bool { return len(h) >= 16 && len(h) <= 64 }

@@ -6,9 +6,8 @@ import (
 	"slices"
 )
 
-// OperatorSet is a set of operators' shares. A new set is offered to its operators first. It comes
-// into force once enough of them have confirmed that they can read their shares. Until then the old
-// set opens the cluster.
+// OperatorSet is a set of key holders' shares. A proposed set takes effect once enough key holders
+// have confirmed that they can decrypt their shares. Until then, the old set unseals the cluster.
 type OperatorSet struct {
 	Deal       []byte // crypto/shares.Deal, encoded
 	Key        []byte // HPKE public key derived from the operators' seed
@@ -44,24 +43,24 @@ type OperatorsPropose struct {
 	Next int64 // as in KeyRotationBegin
 }
 
-// OperatorsConfirm shows that an operator can read the new share: Code stands beside it in the
-// encrypted file.
+// OperatorsConfirm proves that a key holder can decrypt the new share, by presenting the code from
+// the same encrypted file.
 type OperatorsConfirm struct {
 	Index int // from 1
 	Code  []byte
 }
 
-// OperatorsCommit puts the confirmed set in force.
+// OperatorsCommit activates the confirmed set.
 type OperatorsCommit struct {
 	Deal         []byte
 	OperatorRoot []byte
-	MAC          []byte // of Cluster as it will be
+	MAC          []byte // of the updated Cluster
 }
 
-// OperatorsAbort drops a set that is not in force yet.
+// OperatorsAbort discards the proposed set.
 type OperatorsAbort struct{ Deal []byte }
 
-// Names of the set that waits for its operators, and of the one in force.
+// Keys of the proposed set and of the active set.
 const (
 	ObjOperatorsNext = "operators/next"
 	objOperators     = "operators/current"
@@ -82,8 +81,8 @@ func (o OperatorSet) MACBody() []byte {
 	return t
 }
 
-// OperatorSets returns the set that waits for its operators, and the one in force. The second is
-// nil as long as the shares of genesis are in force.
+// OperatorSets returns the proposed set and the active set. next is nil if none is proposed, and
+// current is nil while the shares from genesis are in use.
 func (s *Store) OperatorSets() (next, current *OperatorSet) {
 	if o, ok := read[OperatorSet](s, ObjOperatorsNext); ok {
 		next = &o
@@ -124,7 +123,7 @@ func (b *OperatorsPropose) apply(t *tx) outcome {
 
 func (b *OperatorsConfirm) apply(t *tx) outcome {
 	code := sha256.Sum256(b.Code)
-	// a late operator confirms the set that is in force already
+	// A late key holder confirms a set that is already active.
 	for _, name := range []string{ObjOperatorsNext, objOperators} {
 		have := find[OperatorSet](t, name)
 		if have == nil || b.Index < 1 || b.Index > len(have.Proofs) || !bytes.Equal(have.Proofs[b.Index-1], code[:]) {
@@ -142,8 +141,8 @@ func (b *OperatorsConfirm) apply(t *tx) outcome {
 	return reject(CodeNotFound)
 }
 
-// apply also asks for a new root key, because the shares of the old operators open the present one
-// forever.
+// apply also requests a root key rotation, because the old shares can always unlock the current
+// root key.
 func (b *OperatorsCommit) apply(t *tx) outcome {
 	have := find[OperatorSet](t, ObjOperatorsNext)
 	if have == nil || string(have.Deal) != string(b.Deal) {

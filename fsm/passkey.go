@@ -23,14 +23,15 @@ type Passkeys struct {
 
 func (o *Passkeys) changed() uint64 { return o.Changed }
 
-// PasskeysSet replaces the passkeys of a user. The proposer names them in its read set.
+// PasskeysSet replaces a user's passkeys, at most MaxPasskeys. The proposer must include
+// ObjPasskeys in its read set.
 type PasskeysSet struct {
 	Passkeys Passkeys
-	Link     []byte // hash of the link that a new passkey spends; empty: the list must get shorter
+	Link     []byte // hash of the link that authorizes a new passkey; if empty, the list must shrink
 }
 
-// PasskeyUse spends a signature. Its request id is derived from the signed challenge, so a second
-// use is a Duplicate.
+// PasskeyUse prevents the replay of a passkey signature. Its request ID is derived from the signed
+// challenge, so a second use is a Duplicate.
 type PasskeyUse struct{}
 
 // ObjPasskeys returns the key "passkeys/USER" of the passkeys of a user.

@@ -6,74 +6,74 @@ import (
 	"strings"
 )
 
-// Pipeline says which workloads may run a job and which variables a run gets. Identities and
-// references are grants. The MAC covers the whole pipeline, so every change is a new pipeline as a
-// whole.
+// Pipeline defines which workloads can run a job, and which variables a run receives. Its
+// identities and references grant access. One MAC covers the whole pipeline, so every change
+// replaces all of it.
 type Pipeline struct {
 	Vault, Name string
 	Identities  []string           // "workload/x", sorted; each workload runs one pipeline at most
 	Variables   []PipelineVariable // sorted by name
-	Keys        []PipelineKey      // oldest first; new values are sealed to the last one
-	// seconds for which a machine may keep values, to start runs while the cluster is down; 0: not
-	// at all
+	Keys        []PipelineKey      // oldest first; new variables are encrypted to the last one
+	// Offline is the number of seconds for which a machine may cache values in order to start runs
+	// while the cluster is down. 0 disables that.
 	Offline uint32
 	Created int64
 	MAC     []byte
 	Changed uint64
 }
 
-// PipelineVariable is one variable of a run. Without Reference and SealedValue, the job's own
-// configuration holds the sealed value.
+// PipelineVariable is one variable of a run. If Reference and SealedValue are both empty, the job
+// supplies the encrypted variable from its own configuration.
 type PipelineVariable struct {
 	Name        string
 	Reference   string // hizo://VAULT/PATH#FIELD, or that of a lease
-	SealedValue []byte // kept with the pipeline
+	SealedValue []byte // an encrypted variable stored with the pipeline
 }
 
-// PipelineKey is a key pair that values are sealed to. The private key is derived from the keyring
-// and Salt, and stored nowhere.
+// PipelineKey is a key pair to which variables are encrypted. The private key is derived from the
+// keyring and Salt, and is never stored.
 type PipelineKey struct {
 	ID         []byte // the first 16 bytes of the SHA-256 of the public key
 	Salt       []byte
 	Generation uint32 // of the keyring's key "pipeline"
 	Created    int64
-	Until      int64 // when the key stops opening values; 0: the current key
+	Until      int64 // when the key stops decrypting; 0: the current key
 }
 
-// PipelinePut makes a pipeline (Create) or replaces it. The read set of a change names the pipeline
+// PipelinePut creates a pipeline (Create) or replaces it. The read set of a change names the pipeline
 // that it replaces.
 type PipelinePut struct {
 	Pipeline Pipeline
 	Create   bool
 }
 
-// PipelineDelete removes a pipeline with its keys and revocations. Values that were sealed for it
-// can never be opened again.
+// PipelineDelete removes a pipeline with its keys and revocations. Variables encrypted for it can
+// never be decrypted again.
 type PipelineDelete struct{ Vault, Name string }
 
-// SealedValueRevocation says that one sealed value must not be opened any more. It is also the
-// command that stores one.
+// SealedValueRevocation revokes one encrypted variable. It is also the command that stores the
+// revocation.
 type SealedValueRevocation struct {
 	Vault, Pipeline string
-	Digest          []byte // SHA-256 of the sealed value
+	Digest          []byte // SHA-256 of the encrypted variable
 	By              string
-	Expires         int64 // when the sealed value expires by itself; 0: not known
+	Expires         int64 // when the encrypted variable expires by itself; 0: not known
 	Created         int64
 	MAC             []byte
 	Changed         uint64
 }
 
-// Injection releases the variables of one run. For the references of the run, it releases the
-// encrypted values, as ReadVersions does. For sealed values it records that they are opened. The
-// command has an audit for each reference, then one for each sealed value.
+// Injection releases the variables of one run. It releases the ciphertexts of Refs as ReadVersions
+// does, and audits the decryption of SealedValues. The command must have one Audit per reference,
+// followed by one per encrypted variable, at most MaxRefs in all.
 type Injection struct {
 	Vault, Pipeline string
 	Refs            []Ref
 	SealedValues    [][]byte // digests
 }
 
-// runner says which pipeline a workload runs. It grants nothing: the pipeline itself has to name
-// the workload.
+// runner is the index from a workload to its pipeline. It grants nothing: the pipeline itself must
+// list the workload.
 type runner struct {
 	Vault, Name string
 	Changed     uint64
@@ -83,9 +83,9 @@ type runner struct {
 const (
 	MaxPipelines          = 2000
 	MaxPipelineIdentities = 64
-	MaxPipelineVariables  = 512 // see CountsAt
+	MaxPipelineVariables  = 512 // of one pipeline
 	MaxPipelineKeys       = 16
-	MaxPipelineSealed     = 256 << 10 // bytes of the sealed values of one pipeline
+	MaxPipelineSealed     = 256 << 10 // bytes of the encrypted variables of one pipeline
 	MaxSealRevocations    = 4096      // of one pipeline
 	MaxPipelineOffline    = 24 * 3600 // seconds
 )
@@ -96,7 +96,7 @@ func ObjPipeline(vault, name string) string { return "pipeline/" + vault + "/" +
 // ObjRunner returns the name of the stored object that says which pipeline a principal runs.
 func ObjRunner(principal string) string { return "runner/" + principal }
 
-// ObjSealedValueRevocation names the revocation of a sealed value.
+// ObjSealedValueRevocation returns the key of the revocation of an encrypted variable.
 func ObjSealedValueRevocation(vault, pipeline string, digest []byte) string {
 	return revocationPrefix(vault, pipeline) + hex.EncodeToString(digest)
 }
@@ -150,8 +150,8 @@ func (s *Store) Pipeline(vault, name string) (Pipeline, bool) {
 	return read[Pipeline](s, ObjPipeline(vault, name))
 }
 
-// Pipelines lists at most limit pipelines of a vault, or with vault == "" of all vaults. They are
-// in the order of VAULT/NAME and begin behind the one that after names.
+// Pipelines lists up to limit pipelines of a vault, or of all vaults if vault is "". They are
+// sorted by VAULT/NAME, and start after the one given in that form by after.
 func (s *Store) Pipelines(vault, after string, limit int) []Pipeline {
 	prefix, from := "pipeline/", ""
 	if vault != "" {
@@ -170,7 +170,7 @@ func (s *Store) Pipelines(vault, after string, limit int) []Pipeline {
 	return out
 }
 
-// SealedValueRevocations lists the revoked sealed values of a pipeline by digest.
+// SealedValueRevocations lists the revoked encrypted variables of a pipeline by digest.
 func (s *Store) SealedValueRevocations(vault, pipeline string) []SealedValueRevocation {
 	return list[SealedValueRevocation](s, revocationPrefix(vault, pipeline))
 }
@@ -292,8 +292,7 @@ func (b *PipelineDelete) apply(t *tx) outcome {
 	return done()
 }
 
-// apply revokes a sealed value permanently. If its sender still needs it, the sender seals it
-// again.
+// apply revokes an encrypted variable permanently. To keep using the value, encrypt it again.
 func (b *SealedValueRevocation) apply(t *tx) outcome {
 	if len(b.Digest) != 32 || b.Expires < 0 || b.By == "" {
 		return reject(CodeInvalid)
@@ -342,9 +341,9 @@ func (b *Injection) apply(t *tx) outcome {
 	return t.release(b.Refs, codes, t.resolve)
 }
 
-// PipelineUser lets a person run a pipeline under their own login. It is no part of the Pipeline,
-// because Apply has no key for a new MAC, and must remove the grant when the user is disabled.
-// Deleting the pipeline removes it too.
+// PipelineUser allows a user to run a pipeline with their own login. It is separate from Pipeline
+// because Apply must remove the grant when the user is disabled, and cannot recompute the
+// pipeline's MAC. Deleting the pipeline also removes it.
 type PipelineUser struct {
 	Vault, Pipeline string
 	Principal       string // "user/alice"
@@ -352,8 +351,8 @@ type PipelineUser struct {
 	Changed         uint64
 }
 
-// PipelineUsersSet allows users to run a pipeline, or with Remove takes that back and revokes the
-// leases of their runs.
+// PipelineUsersSet allows users to run a pipeline. With Remove, it withdraws that permission and
+// revokes the leases of their runs.
 type PipelineUsersSet struct {
 	Users  []PipelineUser
 	Remove bool
@@ -364,7 +363,7 @@ const MaxPipelineUsers = 256
 
 const prefixPipelineUser = "pipelineuser/"
 
-// ObjPipelineUser names the grant of a pipeline to a user.
+// ObjPipelineUser returns the key of the grant of a pipeline to a user.
 func ObjPipelineUser(vault, pipeline, principal string) string {
 	return prefixPipelineUser + vault + "/" + pipeline + "/" + principal
 }
@@ -394,7 +393,7 @@ func isUser(principal string) bool {
 	return isPrincipal(principal) && strings.HasPrefix(principal, "user/")
 }
 
-// apply takes users of one pipeline only.
+// apply requires all users to name the same pipeline.
 func (b *PipelineUsersSet) apply(t *tx) outcome {
 	if len(b.Users) == 0 || len(b.Users) > MaxPipelineUsers {
 		return reject(CodeInvalid)
@@ -423,8 +422,8 @@ func (b *PipelineUsersSet) apply(t *tx) outcome {
 	return done()
 }
 
-// removePipelineGrants removes all grants of pipelines to a principal. Whoever gets its name later starts
-// without them.
+// removePipelineGrants removes all of a principal's pipeline grants, so that a later holder of the
+// name does not inherit them.
 func (t *tx) removePipelineGrants(principal string) {
 	for name, o := range t.scan(prefixPipelineUser) {
 		if o.(*PipelineUser).Principal == principal {

@@ -36,7 +36,7 @@ func (w *fixture) inject(pipeline string, refs []fsm.Ref, seals ...string) fsm.C
 	return c
 }
 
-func TestPipelineOfAnIdentityHasOneAnswer(t *testing.T) {
+func TestPipelineOfAnIdentityIsUnique(t *testing.T) {
 	w := newFixture(t)
 	start := w.s.EventsEnd()
 	w.want(fsm.CodeNotFound, w.pipeline(fsmtest.Pipeline("ml", "train", "train"), true)) // no such workload
@@ -141,7 +141,7 @@ func TestRevokedSealsAreNotReleased(t *testing.T) {
 	if n := len(w.s.SealedValueRevocations("ml", "train")); n != 2 {
 		t.Errorf("%d revocations", n)
 	}
-	w.later(3_000) // what has expired is refused without its revocation
+	w.later(3_000) // what has expired is rejected without its revocation
 	if n := len(w.s.SealedValueRevocations("ml", "train")); n != 1 {
 		t.Errorf("%d revocations after one has expired", n)
 	}

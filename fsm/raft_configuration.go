@@ -11,10 +11,10 @@ import (
 	"github.com/hizo/hizo/fsm/internal/db"
 )
 
-// StoreConfiguration implements raft.ConfigurationStore. It keeps the newest Raft configuration
-// beside the state, for tools that look at a node that is down, and the voters in the state
-// (ObjVoters). It does not move the position, because Raft does not tell the term. After a restart
-// Raft may bring configurations again that the state has gone past.
+// StoreConfiguration implements raft.ConfigurationStore. It stores the configuration as node-local
+// data for offline tools, and replicates its voters as ObjVoters. It does not advance the position,
+// because Raft does not pass the term. After a restart, Raft may replay configurations that are
+// older than the state.
 func (s *Store) StoreConfiguration(index uint64, configuration raft.Configuration) {
 	s.applying.Lock()
 	defer s.applying.Unlock()

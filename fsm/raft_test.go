@@ -261,7 +261,7 @@ func TestReadsAfterClose(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, ok := s.User("x"); ok || s.Vaults() != nil || s.Versions("ml", "x") != nil {
-		t.Error("a closed store answers")
+		t.Error("a closed store returns data")
 	}
 	if _, err := s.AuditLeaf(0); err == nil {
 		t.Error("a closed store reads leaves")

@@ -5,9 +5,9 @@ import "context"
 // All reads show the committed state. They share memory with the store, so don't change what they
 // return.
 //
-// A read set needs the index of an object as of the value that you decided by. Take it from the
-// value (Changed), or call Index before you read the value. An index that is too old only makes the
-// proposer decide again. One that is too new would let a decision on an old value pass.
+// A read set must contain the index that belongs to the value the decision was based on. Take it
+// from the value's Changed field, or call Index before reading the value. An index that is too old
+// only causes a retry, but one that is too new would let a stale decision pass.
 
 // Position returns the position of the last applied entry.
 func (s *Store) Position() Position {
@@ -23,8 +23,8 @@ func (s *Store) Time() int64 {
 	return s.time
 }
 
-// Index is the Raft index of the last change to an object, 0 if the object is absent. It is for
-// objects that read sets may name.
+// Index returns the Raft index of the last change to an object, or 0 if it is absent or revoked.
+// The object must be of a kind that read sets can contain.
 func (s *Store) Index(object string) uint64 {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -39,17 +39,17 @@ func indexOf(f finder, name string) uint64 {
 	return o.(indexed).changed()
 }
 
-// Changed returns a channel that is closed when the next entry or Raft configuration has applied.
-// Call it before you look at the state, so that you miss no change. Every entry wakes every caller,
-// so calls of clients wait by Outdated where they can.
+// Changed returns a channel that is closed when the next entry or Raft configuration is applied.
+// Call it before reading the state, so that no change is missed. Every entry wakes every caller, so
+// request handlers should prefer Outdated.
 func (s *Store) Changed() <-chan struct{} { return s.changed.wait() }
 
-// Notable is like Changed, for work in the background. Entries that have only routine commands
-// (Kind.Routine) close the channel once in a second of cluster time, so that a busy node does not
-// look at its members or leases for each request.
+// Notable is like Changed, but for background tasks. Entries with only routine commands
+// (Kind.Routine) close the channel at most once per second of cluster time, so that a busy node
+// does not wake those tasks for every request.
 func (s *Store) Notable() <-chan struct{} { return s.notable.wait() }
 
-// Emitted is like Notable, and the channel is also closed by each entry that has events.
+// Emitted is like Notable, but its channel is also closed by every entry that emits events.
 func (s *Store) Emitted() <-chan struct{} { return s.emitted.wait() }
 
 // wake closes the channels of Changed, Notable and Emitted.

@@ -8,34 +8,34 @@ import (
 	"time"
 )
 
-// A recipient is a principal that was given a value and does not report what it uses, as a consumer
-// does. If the value came with an end date, a rotation keeps it valid until then. Otherwise the end
-// of its use is unknown, and a rotation can only name the recipient.
+// A recipient is a principal that received a value but, unlike a consumer, does not report what it
+// uses. If the value was released with an expiry, a rotation keeps it valid until then. Otherwise
+// the rotation can only report the recipient's name.
 //
 // On disk:
 //
-//	recipients/ VAULT / PATH     Recipients; only of secrets that have had a rotation or were released with an end date
+//	recipients/ VAULT / PATH     Recipients; only of secrets that have had a rotation or were released with an expiry
 
-// Delivery releases values as Injection does, and notes the command's principal as their recipient.
+// Delivery releases values as Injection does, and records the command's principal as their recipient.
 type Delivery struct {
 	Injection Injection
-	// Lifetime in ms, at most MaxLifetime: the values are used until Result.Time + Lifetime. 0: the
-	// end is unknown. With a lifetime no reference may name a version, because a recipient could
-	// keep an old value valid forever that way.
+	// Lifetime, in ms and at most MaxLifetime, declares that the values are used until Result.Time
+	// + Lifetime. 0 means unknown. With a lifetime, no reference can pin a version, because a
+	// recipient could otherwise keep an old value valid forever.
 	Lifetime int64
-	// Consumer says that the process registers as a consumer. Only references that name a version
-	// are noted then.
+	// Consumer is true if the process registers as a consumer. Only references that pin a version
+	// are then recorded.
 	Consumer bool
 }
 
-// Recipient sums up the releases of one secret to one principal: either those with an end date, or
-// those without.
+// Recipient aggregates the releases of one secret to one principal. Releases with and without an
+// expiry have separate entries.
 type Recipient struct {
-	Principal   string // "": all principals for which the list had no room
+	Principal   string // "": all principals beyond MaxRecipients
 	Version     uint32 // the newest version that was released
 	Count       uint64 // releases
 	First, Last int64  // cluster time of the first and the last release
-	Until       int64  // the last end date, in cluster time; 0: unknown
+	Until       int64  // the last expiry, in cluster time; 0: unknown
 }
 
 // RecipientList has the recipients of the values between two promotions.
@@ -44,7 +44,7 @@ type RecipientList struct {
 	Entries []Recipient // at most MaxRecipients, and two without a principal
 }
 
-// Recipients of one secret.
+// Recipients holds the recipients of one secret.
 type Recipients struct {
 	Promoted uint32        // the version that a rotation made current last; 0: none
 	Current  RecipientList // of that version and later ones
@@ -53,7 +53,7 @@ type Recipients struct {
 
 func objRecipients(vault, path string) string { return "recipients/" + vault + "/" + path }
 
-// add notes one release. It copies the list that it changes, so r may be a shallow copy of a stored
+// add records one release. It copies the list that it changes, so r may be a shallow copy of a stored
 // object.
 func (r *Recipients) add(principal string, version uint32, at, until int64) {
 	l := &r.Current
@@ -76,20 +76,19 @@ func (r *Recipients) add(principal string, version uint32, at, until int64) {
 	e.Version, e.First, e.Last, e.Until = max(e.Version, version), min(e.First, at), max(e.Last, at), max(e.Until, until)
 }
 
-// addStale notes a consumer that is stale at now. It has not left, so its process may still run.
+// addStale records a consumer that is stale at now. It has not left, so its process may still run.
 func (r *Recipients) addStale(c Consumer, now int64) {
 	if c.Expires <= now && c.Version != 0 {
 		r.add(c.Principal, c.Version, c.Since, 0)
 	}
 }
 
-// promisedUntil is the cluster time before which the old value of a promoted attempt must not end;
-// 0: there is none.
+// promisedUntil returns the cluster time until which the old value of a promoted attempt must stay
+// valid, or 0.
 func (r *Recipients) promisedUntil(a *RotationAttempt) (until int64) {
 	for _, e := range r.Old.Entries {
 		if e.Until != 0 {
-			// A later date than the longest lifetime allows is from before cluster time was set
-			// back.
+			// An expiry beyond MaxLifetime dates from before a clock correction.
 			until = max(until, min(e.Until, a.Promoted+millis(MaxLifetime))+millis(LifetimeMargin))
 		}
 	}
@@ -109,9 +108,9 @@ func (s *Store) Recipients(vault, path string) Recipients {
 	return r
 }
 
-// PromisedUntil is the cluster time, in Unix milliseconds, before which the old value of a promoted
-// attempt must not end: its last end date and LifetimeMargin. It is 0 if the value was never
-// released with an end date.
+// PromisedUntil returns the cluster time, in Unix milliseconds, until which the old value of a
+// promoted attempt must stay valid: its latest promised expiry plus LifetimeMargin. It is 0 if the
+// value was never released with an expiry.
 func (s *Store) PromisedUntil(r *Rotation) int64 {
 	given, _ := read[Recipients](s, objRecipients(r.Vault, r.Path))
 	return given.promisedUntil(&r.Attempt)
@@ -133,7 +132,7 @@ func (b *Delivery) apply(t *tx) outcome {
 	}
 	noted := map[Ref]bool{} // several fields of one version are one release
 	for i, ref := range b.Injection.Refs {
-		// An end date is noted without a rotation too: one may be set before that date.
+		// An expiry is recorded even without a rotation, because one may be configured before then.
 		if until == 0 && (b.Consumer && !pinned(ref) || !t.tracksRecipients(ref.Vault, ref.Path)) {
 			continue
 		}
@@ -149,7 +148,7 @@ func (b *Delivery) apply(t *tx) outcome {
 
 func timeText(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }
 
-// tracksRecipients says whether releases of a secret are noted that have no end date.
+// tracksRecipients reports whether releases of a secret are recorded even if they have no expiry.
 func (t *tx) tracksRecipients(vault, path string) bool {
 	return t.lookup(ObjRotation(vault, path)) != nil
 }
@@ -162,7 +161,7 @@ func (t *tx) recipients(vault, path string) *Recipients {
 	return &Recipients{Current: RecipientList{Since: t.time}}
 }
 
-// beginRecipients records from when on releases are noted. Call it before a rotation is stored.
+// beginRecipients records the time at which tracking starts. Call it before storing a rotation.
 func (t *tx) beginRecipients(vault, path string) {
 	if t.lookup(ObjRotation(vault, path)) == nil && t.lookup(ObjSecret(vault, path)) != nil {
 		r := t.recipients(vault, path)
@@ -180,7 +179,7 @@ func (t *tx) promoteRecipients(r *Rotation) {
 	t.put(objRecipients(r.Vault, r.Path), next)
 }
 
-// keepAsRecipient notes a stale consumer that is about to be forgotten.
+// keepAsRecipient records a stale consumer as a recipient before it is deleted.
 func (t *tx) keepAsRecipient(c *consumer) {
 	for _, u := range c.Uses {
 		if t.tracksRecipients(u.Vault, u.Path) {
@@ -194,8 +193,8 @@ func (t *tx) keepAsRecipient(c *consumer) {
 // namedRecipients is how many recipients the record of a rotation names.
 const namedRecipients = 3
 
-// checkRecipients says whether the end dates of the old value have passed. It completes why, the
-// reason that grace and consumers gave, by who may still use that value.
+// checkRecipients reports whether all promised expiries of the old value have passed. It extends
+// why, the reason for retiring the value, with the principals that may still use it.
 func (t *tx) checkRecipients(r *Rotation, why string) (string, bool) {
 	given := t.recipients(r.Vault, r.Path)
 	until := given.promisedUntil(&r.Attempt)
@@ -234,8 +233,8 @@ func (t *tx) checkRecipients(r *Rotation, why string) (string, bool) {
 	return why, true
 }
 
-// checkRecipients checks that the lists belong to a secret, keep their bound, and have each version on
-// its side of the promotion.
+// checkRecipients checks that each list belongs to a secret, is within its limit, and contains only
+// the versions that belong in it.
 func (v *verifier) checkRecipients() {
 	for name, o := range v.objects {
 		r, ok := o.(*Recipients)

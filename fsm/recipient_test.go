@@ -14,7 +14,7 @@ var (
 	firstDB   = fsm.Ref{Vault: "ml", Path: "db", Version: 1}
 )
 
-// newListed is a world without a rotation.
+// newListed is a fixture without a rotation.
 func newListed(t *testing.T) *rotated {
 	return &rotated{newFixture(t)}
 }
@@ -91,7 +91,7 @@ func TestStaleConsumersAreRecipients(t *testing.T) {
 	}
 }
 
-// An end date counts whatever grace and deadline say, also if it is older than the rotation or the
+// An expiry counts whatever grace and deadline say, also if it is older than the rotation or the
 // list is full.
 func TestRecipientsKeepTheirEndDates(t *testing.T) {
 	w := newListed(t)

@@ -8,10 +8,9 @@ import (
 	"strings"
 )
 
-// When most voters are lost permanently, an operator makes one surviving node the only voter (hizod
-// recover). As soon as that node leads, it records the recovery in the log. The record names the
-// nodes that were given up. Entries that only their disks have are not part of the cluster's
-// history any more.
+// When quorum is lost permanently, an operator makes one surviving node the only voter (hizod
+// recover). Once that node is the leader, it logs the recovery and the nodes that were abandoned.
+// Entries that exist only on their disks are no longer part of the cluster's history.
 
 // ActionRecover is the action of the audit record. Apply writes that record, because an offline
 // verifier that is told to trust the record learns the signers from it.
@@ -21,7 +20,7 @@ const ActionRecover = "recover"
 type Recovered struct {
 	ID        [16]byte
 	Node      string // the surviving node, whose log goes on
-	By        string // who did it, as typed at that node; nobody has checked it
+	By        string // the operator's name, as entered on that node; not authenticated
 	Reason    string
 	At        int64  // by that node's clock, in ms
 	LastIndex uint64 // of the last entry of its log
@@ -30,11 +29,11 @@ type Recovered struct {
 	GivenUp   []string // nodes that the leader removes next
 }
 
-// ObjRecovered names the last Recovery.
+// ObjRecovered is the key of the last Recovery.
 const ObjRecovered = "recovered"
 
-// objGivenUp names a node that was given up, by its key. If it comes back with its old disk, it is
-// told so.
+// objGivenUp returns the key of the GivenUp for a node's public key. It is used to reject the node
+// if it returns with its old disk.
 func objGivenUp(key []byte) string {
 	sum := sha256.Sum256(key)
 	return "givenup/" + hex.EncodeToString(sum[:])
@@ -47,7 +46,7 @@ type Recovery struct {
 	Changed   uint64
 }
 
-// GivenUp says that a node was given up in a recovery.
+// GivenUp records that a node was abandoned in a recovery.
 type GivenUp struct {
 	Node    string
 	By      string // the surviving node of that recovery
@@ -61,7 +60,8 @@ func (o *GivenUp) changed() uint64  { return o.Changed }
 // Recovery returns the last recovery.
 func (s *Store) Recovery() (Recovery, bool) { return read[Recovery](s, ObjRecovered) }
 
-// GivenUp says whether the node with this key (PKIX) was given up, and has not joined again since.
+// GivenUp returns the record for the node with this PKIX key, if it was abandoned in a recovery and
+// has not rejoined.
 func (s *Store) GivenUp(key []byte) (GivenUp, bool) { return read[GivenUp](s, objGivenUp(key)) }
 
 const maxReason = 200

@@ -36,7 +36,7 @@ func TestRecovered(t *testing.T) {
 		"itself given up":        func(r *fsm.Recovered) { r.GivenUp = []string{"n1"} },
 		"a stranger goes on":     func(r *fsm.Recovered) { r.Node = "n9" },
 		"more than a few words":  func(r *fsm.Recovered) { r.Reason = string(make([]byte, 1000)) },
-		"somebody with no end":   func(r *fsm.Recovered) { r.By = string(make([]byte, 1000)) },
+		"overlong operator name": func(r *fsm.Recovered) { r.By = string(make([]byte, 1000)) },
 		"given up twice, one is": func(r *fsm.Recovered) { r.GivenUp = []string{"n3", "n1"} },
 	} {
 		r := record
@@ -69,6 +69,6 @@ func TestRecovered(t *testing.T) {
 	w.ok(w.do(&fsm.Unsealed{Node: "n1", Method: "operators", Changed: w.s.Index(fsm.ObjCluster)}))
 	join("n3")
 	if _, ok := w.s.GivenUp(fsmtest.Key("n3")); ok {
-		t.Error("n3 has joined anew and is still known as given up")
+		t.Error("n3 has rejoined and is still known as given up")
 	}
 }

@@ -209,7 +209,7 @@ func TestCrashedReplicaEqualsOther(t *testing.T) {
 	t.Logf("outcomes %v, %d leaves", outcomes, steady.store.AuditSize())
 }
 
-// The random histories must reach the success of every command, and every answer. If one seed
+// The random histories must reach the success of every command, and every result. If one seed
 // doesn't reach something, another may. What needs more than a few seeds is too rare to be tested
 // by chance.
 func TestRandomReachesEverything_Slow(t *testing.T) {

@@ -5,14 +5,14 @@ import (
 	"encoding/binary"
 )
 
-// Requests that change something are remembered by principal and request id. So a retry takes
-// effect once, also if another leader gets it.
+// The results of mutating requests are stored by principal and request ID, so that a retry takes
+// effect only once, even under another leader.
 //
-// A request id is a UUIDv7 (RFC 9562 section 5.7), which begins with its time in milliseconds. So
-// the memory is in the order of age without an index. A request is forgotten exactly when its id is
-// too old to be accepted.
+// A request ID is a UUIDv7 (RFC 9562, section 5.7), which starts with its time in milliseconds.
+// Results are therefore sorted by age without an index, and each is deleted only when its ID is too
+// old to be accepted.
 
-// request is what is remembered of one request.
+// request is the stored result of one request.
 type request struct {
 	Fingerprint []byte
 	Code        Code
@@ -23,11 +23,11 @@ type request struct {
 	ClientKey   []byte // of Login
 }
 
-// deduplicates says whether the request id of the present command is remembered.
+// deduplicates reports whether the current command's result is stored for retries.
 func (t *tx) deduplicates() bool { return !t.kind.NoDedup && t.cmd.Request != [16]byte{} }
 
-// isFinal says whether a retry must get the same answer again. After the other answers nothing has
-// happened. The same request may be tried again, and may succeed then.
+// isFinal reports whether a retry must get the same code. Any other code means that nothing
+// changed, and that a retry may succeed.
 func isFinal(c Code) bool {
 	switch c {
 	case CodeOK, CodeNotFound, CodeExists, CodeConflict, CodeDeleted, CodeDestroyed, CodeUsed,
@@ -43,8 +43,8 @@ func requestTime(id [16]byte) (ms int64, ok bool) {
 	return ms, id[6]>>4 == 7 && id[8]>>6 == 2
 }
 
-// replayResult answers a retry with the first answer. Code 0 means that the command has to be decided.
-// That also holds for a retry that is decided afresh; firstAttempt is set then.
+// replayResult returns the stored result for a retry. Code 0 means that the command must be
+// applied: it is either new, or a retry of a NoReplay command, in which case t.firstAttempt is set.
 func (t *tx) replayResult() outcome {
 	cmd := &t.cmd
 	ms, ok := requestTime(cmd.Request)
@@ -70,7 +70,7 @@ func (t *tx) replayResult() outcome {
 		Code: known.Code, Index: known.Index, Version: known.Version, Duplicate: true,
 	}}
 	switch cmd.Body.(type) {
-	case *RotationRun, *RotationReset: // the answer is the number of an attempt, not a version
+	case *RotationRun, *RotationReset: // the result is the number of an attempt, not a version
 	default:
 		if known.Code == CodeOK {
 			out.versions = []uint32{known.Version}
@@ -79,7 +79,7 @@ func (t *tx) replayResult() outcome {
 	return out
 }
 
-// storeResult stores the answer to a request, also to a refused one.
+// storeResult stores the result of a request, whether it succeeded or not.
 func (t *tx) storeResult(out *outcome) {
 	m := &request{
 		Fingerprint: t.cmd.Fingerprint, Code: out.Code, Version: out.Version, Index: out.Index, Time: t.time,
@@ -122,7 +122,7 @@ func (s *Store) RequestResult(principal string, id [16]byte) (RequestResult, boo
 	return RequestResult{Fingerprint: r.Fingerprint, Code: r.Code, Version: r.Version, Index: r.Index, Time: r.Time}, ok
 }
 
-// checkRequests checks what is remembered of requests.
+// checkRequests checks the stored request results.
 func (v *verifier) checkRequests() {
 	for name, o := range v.objects {
 		r, ok := o.(*request)

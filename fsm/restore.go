@@ -63,9 +63,8 @@ func (s *Store) Restore(stream io.ReadCloser) error {
 	return nil
 }
 
-// prepareRestore makes the database of a snapshot in dir. It opens the database without compactions,
-// because Pebble panics if opening fails during one, and a failure here must leave everything as it
-// was.
+// prepareRestore unpacks a snapshot into a new database with the given name, and sets its position.
+// A failure leaves the current state untouched.
 func (s *Store) prepareRestore(r io.Reader, name string, m *snapshot.Manifest, index, term uint64) (err error) {
 	if err := snapshot.Unpack(r, s.dir.FS, s.dir.Join(name), m); err != nil {
 		return err
@@ -82,16 +81,15 @@ func (s *Store) prepareRestore(r io.Reader, name string, m *snapshot.Manifest, i
 	if err != nil {
 		return err
 	}
-	// The files may hold a few entries more than the snapshot's index says. Raft brings these
-	// again, and Apply skips them. A snapshot with another index than it was made at comes from a
-	// backup. This log doesn't have those entries, so the given index counts.
+	// The files may contain a few entries beyond the snapshot's index. Apply skips those when Raft
+	// replays them. A snapshot whose index differs from its manifest's comes from a backup. This
+	// log lacks those entries, so the given index is used.
 	position := Position{Index: index, Term: term, RestoreID: snapshot.RestoreID(snapshot.EncodeHeader(m, index, term))}
 	batch := d.NewBatch()
 	keys := map[string][]byte{}
 	if m.Index != index || m.Term != term {
-		// A restore from a backup begins another history for watchers. Its number follows from the
-		// stream, so all nodes have the same. Nodes that get a later snapshot find the number
-		// inside.
+		// A restore from a backup starts a new event history. Its number is derived from the
+		// stream, so it is the same on all nodes. Later snapshots carry it in their state.
 		keys[keyHistory] = be64(position.RestoreID)
 	} else if held.Index > index {
 		position.Index, position.Term = held.Index, held.Term

@@ -124,7 +124,7 @@ func (b *RoleRevoke) apply(t *tx) outcome {
 	return done()
 }
 
-// isLastSecurityEngineer says whether name is the only enabled holder of SecurityEngineer.
+// isLastSecurityEngineer reports whether name is the only enabled holder of SecurityEngineer.
 func (t *tx) isLastSecurityEngineer(name string) bool {
 	if t.lookup(objHolder(RoleSecurityEngineer, name)) == nil || t.enabled(name) != CodeOK {
 		return false

@@ -6,28 +6,26 @@ import (
 	"unicode/utf8"
 )
 
-// A rotation changes the value of a secret together with its server. The state holds its schedule
-// and, while one is under way, the attempt. Each step of an attempt is a record of the log, so a
-// new leader reads here what has been done and goes on.
+// A rotation changes a secret both in Hizo and on its target server. The state holds the schedule
+// and the current attempt. Each step of an attempt is a log record, so a new leader can resume it.
 //
 //	          target.Stage        Apply           Verify                        grace        Retire
 //	(idle) ───────────────> staged ────> applied ────> verified ──> promoted ──────> retiring ────> (idle)
 //	                          │             │   ^          │
-//	                          └─────────────┴───┼──────────┘ the server refuses permanently
+//	                          └─────────────┴───┼──────────┘ the server rejects permanently
 //	                                        giving up ──────> (idle), the new value destroyed
 //
-// The first record stores the new value, encrypted, before anything changes at the server. The
-// value of an attempt never changes afterwards. So a call that is made twice, or arrives late, sets
-// what the server has already. After a crash the next leader repeats the step: every step can be
-// repeated within one attempt.
+// The first record stores the new value, encrypted, before anything changes on the server. An
+// attempt's value never changes, so a duplicate or delayed call sets what the server already has.
+// Every step is idempotent within an attempt, and the next leader repeats it after a crash.
 //
 // On disk:
 //
 //	rotation/ vault / path                    Rotation
 //	rotated/  vault / path NUL be32(number)   RotationRecord, the newest MaxRotationRecords
-//	rotations                                 changeMark: the last change to any schedule by a person
+//	rotations                                 changeMark: the last change to any schedule by a user
 
-// Limits of rotations. They are replicated behavior, as those in limits.go.
+// Limits of rotations. Like those in limits.go, they must be the same on all nodes.
 const (
 	MaxRotationOptions = 32   // options of one target
 	MaxRotationOption  = 8192 // bytes of one option: room for two certificates
@@ -43,9 +41,9 @@ const (
 	RotationIdle     RotationState = 0
 	RotationStaged   RotationState = 1 // the new value is pending
 	RotationApplied  RotationState = 2 // the server has the new value
-	RotationVerified RotationState = 3 // the new value logs in
+	RotationVerified RotationState = 3 // a login with the new value succeeded
 	RotationPromoted RotationState = 4 // the new value is current; the old one is still valid
-	RotationRetiring RotationState = 5 // the old value may go
+	RotationRetiring RotationState = 5 // the old value can be revoked
 	RotationGivingUp RotationState = 6 // the server permanently rejects the new value
 	RotationRetired  RotationState = 7 // finished
 	RotationGivenUp  RotationState = 8 // ended without a new value
@@ -56,43 +54,43 @@ const (
 type Rotation struct {
 	Vault, Path string
 
-	// What a person set. The MAC covers it, because it decides where values are sent.
+	// User settings. The MAC covers them, because they determine where values are sent.
 	Target       string // "postgresql", "command", …
 	Options      TargetOptions
 	Every        int64 // ms
 	Cron         string
 	Zone         string
 	Window       string
-	Grace        int64 // ms for which the old value stays valid at least
-	Wait         bool  // also until no consumer uses the old version
+	Grace        int64 // minimum time in ms for which the old value stays valid
+	Wait         bool  // also wait until no consumer uses the old version
 	Deadline     int64 // ms after which Wait ends, even if consumers still use the old version
-	RevokeIssued bool  // with the old value, revoke the leases made with it and the tokens of lagging consumers
+	RevokeIssued bool  // on retirement, also revoke the old value's leases and lagging consumers' tokens
 	By           string
 	MAC          []byte
 
 	Paused    bool
-	Requested bool  // a person asked for an attempt now
+	Requested bool  // a user asked for an attempt now
 	NextRun   int64 // cluster time of the next attempt
 
 	Number   uint32 // attempts begun so far
 	Attempt  RotationAttempt
-	Tries    uint32 // failed tries of the present step
+	Tries    uint32 // failed tries of the current step
 	RetryAt  int64  // when the next try may begin
 	Failure  string // message of the last failed try; holds no secret value
 	FailedAt int64
 	Created  int64
 	Changed  uint64
 
-	Reset bool // the attempt that is requested or under way does not prove the current value
+	Reset bool // the requested or running attempt does not verify the current value
 }
 
-// Stuck reports whether an attempt is under way whose last try has failed. A SecretPut ends such an
+// Stuck reports whether an attempt is in progress whose last try has failed. A SecretPut ends such an
 // attempt.
 func (r *Rotation) Stuck() bool {
 	return r.Attempt.State == RotationGivingUp || r.inProgress() && r.Tries > 0
 }
 
-// RotationAttempt is the attempt under way. Without one, State is RotationIdle.
+// RotationAttempt is the attempt in progress. Without one, State is RotationIdle.
 type RotationAttempt struct {
 	ID        [16]byte
 	State     RotationState
@@ -102,8 +100,8 @@ type RotationAttempt struct {
 	Since     int64 // when State began
 	Promoted  int64
 	Failures  uint32
-	Requested bool   // a person asked for it, not the schedule
-	Why       string // in state RotationRetiring: why the old value may go
+	Requested bool   // a user asked for it, not the schedule
+	Why       string // in RotationRetiring: why the old value can be revoked
 }
 
 // Pending reports whether the attempt has a new value that is not current.
@@ -120,7 +118,7 @@ type RotationRecord struct {
 	Promoted     int64
 	Ended        int64
 	State        RotationState // RotationRetired, RotationGivenUp or RotationDropped
-	Detail       string        // why the old value went, or what went wrong
+	Detail       string        // why the old value was retired, or the error
 	Failures     uint32
 	Requested    bool
 }
@@ -128,20 +126,20 @@ type RotationRecord struct {
 // MACDomain implements MACed.
 func (Rotation) MACDomain() string { return "hizo/mac/rotation/1" }
 
-// MACBody implements MACed. It covers what a person set. It leaves out how far an attempt has come:
-// editing that on a disk can only make the leader repeat or skip a step, and reveals no value.
+// MACBody implements MACed. It covers the user's settings. It omits the attempt's progress:
+// tampering with that can only make the leader repeat or skip a step, and reveals no value.
 func (r Rotation) MACBody() []byte {
 	return tuple(nil).text(r.Vault).text(r.Path).text(r.Target).options(r.Options).
 		number(uint64(r.Every)).text(r.Cron).text(r.Zone).text(r.Window).number(uint64(r.Grace)).flag(r.Wait).
 		number(uint64(r.Deadline)).flag(r.RevokeIssued).text(r.By)
 }
 
-// RotationSet stores the schedule of a secret. An attempt that is under way continues with the new
+// RotationSet stores the schedule of a secret. An attempt that is in progress continues with the new
 // settings.
 type RotationSet struct{ Rotation Rotation }
 
-// RotationDelete removes a schedule. While an attempt is under way this takes Force. The new value
-// then stays as a version that is not current, because the server may have it already.
+// RotationDelete removes a schedule. During an attempt it requires Force. The new value is then
+// retained as a non-current version, because the server may already have it.
 type RotationDelete struct {
 	Vault, Path string
 	Force       bool
@@ -158,8 +156,8 @@ type RotationPause struct {
 // under way.
 type RotationRun struct{ Vault, Path string }
 
-// RotationReset is RotationRun for an attempt that does not prove the current value. The result is
-// CodeRotating if an attempt is under way.
+// RotationReset is like RotationRun, but the attempt does not verify that the current value works.
+// The result is CodeRotating if an attempt is in progress.
 type RotationReset struct{ Vault, Path string }
 
 // RotationBegin begins an attempt and stores its value as a pending version. Version must be the
@@ -173,15 +171,15 @@ type RotationBegin struct {
 	Data        EncryptedValue
 }
 
-// RotationStep records that a step is done, which took the attempt from one state to the next.
+// RotationStep records a completed step, which moves the attempt from state From to state To.
 type RotationStep struct {
 	Vault, Path string
 	ID          [16]byte
 	From, To    RotationState
 }
 
-// RotationFail records a failed try. With a zero ID no attempt has begun: making the new value
-// failed.
+// RotationFail records a failed step. A zero ID means that generating the new value failed, so no
+// attempt was started.
 type RotationFail struct {
 	Vault, Path string
 	ID          [16]byte
@@ -192,7 +190,7 @@ type RotationFail struct {
 	NextRun     int64 // with GiveUp: when the next attempt is due. During an attempt 0 changes nothing
 }
 
-// RotationUse releases the values that the present step needs at the server. Result.Value is
+// RotationUse releases the values that the current step needs at the server. Result.Value is
 // []VersionData in the order of Refs. Each release has its audit record. A pending version is
 // released to its own attempt only.
 type RotationUse struct {
@@ -206,7 +204,7 @@ func (o *Rotation) changed() uint64 { return o.Changed }
 // ObjRotation returns the key "rotation/VAULT/PATH" of the rotation of a secret.
 func ObjRotation(vault, path string) string { return "rotation/" + vault + "/" + path }
 
-// ObjRotations changes when a person changes any schedule.
+// ObjRotations changes when a user changes any schedule.
 const ObjRotations = "rotations"
 
 func objRotated(vault, path string, number uint32) string {
@@ -228,7 +226,7 @@ func (s *Store) RotationHistory(vault, path string) []RotationRecord {
 	return list[RotationRecord](s, rotatedPrefix(vault, path))
 }
 
-// inProgress says whether an attempt is under way.
+// inProgress reports whether an attempt is in progress.
 func (r *Rotation) inProgress() bool { return r.Attempt.State != RotationIdle }
 
 func (t *tx) putRotation(r *Rotation) {
@@ -251,7 +249,7 @@ func (b *RotationSet) apply(t *tx) outcome {
 		return reject(CodeNotFound)
 	}
 	r.Number, r.Attempt, r.Paused, r.Requested, r.Created = 0, RotationAttempt{}, false, false, t.time
-	r.Tries, r.RetryAt, r.Failure, r.FailedAt = 0, 0, "", 0 // the person may have mended what failed, so try at once
+	r.Tries, r.RetryAt, r.Failure, r.FailedAt = 0, 0, "", 0 // the new settings may fix the failure, so retry now
 	r.Reset = false
 	if have := find[Rotation](t, ObjRotation(r.Vault, r.Path)); have != nil {
 		r.Reset = have.Reset
@@ -307,7 +305,7 @@ func (b *RotationRun) apply(t *tx) outcome {
 		return reject(CodeNotFound)
 	}
 	r := *have
-	r.RetryAt = 0 // a person is waiting: don't wait for the next try
+	r.RetryAt = 0 // a manual run skips the backoff
 	number := r.Number
 	if !r.inProgress() {
 		r.Requested = true
@@ -332,8 +330,8 @@ func (b *RotationReset) apply(t *tx) outcome {
 	return (*RotationRun)(b).apply(t)
 }
 
-// endStuckAttempt ends the attempt at a secret because a person stores a version. It returns the
-// text for the audit record, or "" if the attempt goes on.
+// endStuckAttempt ends a secret's stuck attempt because a user is writing a version. It returns the
+// note for the audit record, or "" if the attempt is not stuck.
 func (t *tx) endStuckAttempt(vault, path string, version uint32) string {
 	have := find[Rotation](t, ObjRotation(vault, path))
 	if have == nil || !have.Stuck() {
@@ -348,13 +346,13 @@ func (t *tx) endStuckAttempt(vault, path string, version uint32) string {
 	return r.Failure
 }
 
-// Full reports whether a further pending version would push the current one out. Attempts that were
-// given up count as versions too.
+// Full reports whether another pending version would evict the current one under MaxVersions.
+// Versions of failed attempts count too.
 func (s *Secret) Full() bool { return s.Next+1-s.Oldest > MaxVersions && s.Oldest == s.Current }
 
-// attemptOf returns a copy of the rotation whose attempt a command of the leader names. If that
-// attempt is in another state by now, the leader has to look again. Such commands must carry a
-// term, so that a deposed leader can't change an attempt.
+// attemptOf returns a copy of the rotation that a leader's command refers to, or CodeSuperseded if
+// its attempt has a different ID or state. The command must carry a term, which fences off a
+// deposed leader.
 func (t *tx) attemptOf(vault, path string, id [16]byte, from RotationState) (*Rotation, outcome) {
 	if t.cmd.Term == 0 {
 		return nil, reject(CodeInvalid)
@@ -409,7 +407,7 @@ func (t *tx) enterState(r *Rotation) {
 	t.emit(Event{Kind: EventRotation, Vault: r.Vault, Path: r.Path, Version: r.Attempt.Version})
 }
 
-// nextStates lists the steps that may be recorded, as the state before and after.
+// nextStates lists the valid state transitions.
 var nextStates = map[[2]RotationState]bool{
 	{RotationStaged, RotationApplied}:    true,
 	{RotationApplied, RotationVerified}:  true,
@@ -472,7 +470,7 @@ func (t *tx) promote(r *Rotation) {
 	t.emit(Event{Kind: EventPromoted, Vault: r.Vault, Path: r.Path, Version: head.Current})
 }
 
-// canRetire says whether the old value may go now, and why.
+// canRetire reports whether the old value can be retired now, and why.
 func (t *tx) canRetire(r *Rotation) (why string, due bool) {
 	if r.Attempt.Old == 0 {
 		return "there is no old value", true
@@ -492,9 +490,9 @@ func (t *tx) canRetire(r *Rotation) (why string, due bool) {
 
 const allMoved = "all consumers have moved"
 
-// CanRetire says whether the old value of a promoted attempt may go, and why. now is cluster time,
-// and behind is how many consumers still use an older version. End dates can keep the value longer
-// (Store.PromisedUntil).
+// CanRetire reports whether the old value of a promoted attempt can be retired, and why. now is
+// cluster time, and behind is the number of consumers that still use an older version. Promised
+// expiries can delay retirement further; see Store.PromisedUntil.
 func CanRetire(r *Rotation, now int64, behind int) (why string, due bool) {
 	a := &r.Attempt
 	switch {
@@ -512,9 +510,8 @@ func CanRetire(r *Rotation, now int64, behind int) (why string, due bool) {
 	return "", false
 }
 
-// retire takes the old value out of use. Its version is deleted, which can be taken back. Where the
-// rotation says so, the tokens of lagging consumers and the leases made with the old value are
-// revoked.
+// retire soft-deletes the old version. With RevokeIssued, it also revokes the tokens of lagging
+// consumers and the leases created with the old value.
 func (t *tx) retire(r *Rotation) (detail string) {
 	if r.Attempt.Old == 0 {
 		return ""

@@ -8,7 +8,7 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// rotated is a world with a rotation of ml/db. Version 1 is current.
+// rotated is a fixture with a rotation of ml/db. Version 1 is current.
 type rotated struct{ *fixture }
 
 var attempt = [16]byte{1, 2, 3}
@@ -157,7 +157,7 @@ func TestRotationIsFenced(t *testing.T) {
 	}
 }
 
-// There is one attempt at a time. While it is under way, nobody else changes the versions that it
+// There is one attempt at a time. While it is in progress, nobody else changes the versions that it
 // needs.
 func TestRotationKeepsOthersOut(t *testing.T) {
 	w := newRotated(t, nil)
@@ -184,7 +184,7 @@ func TestRotationKeepsOthersOut(t *testing.T) {
 			w.ok(w.advance(1, 2), w.advance(2, 3), w.advance(3, 4))
 		}
 	}
-	// An attempt began before a put. The put is refused, and may come again later with its own id.
+	// An attempt began before a put. The put is rejected, and may come again later with its own id.
 	put := w.Put("ml", "db", 3)
 	w.want(fsm.CodeRotating, put)
 	w.later(60_000)
@@ -224,7 +224,7 @@ func TestRotationFailsAndGivesUp(t *testing.T) {
 	w.want(fsm.CodeOK, w.fail(4, false))
 }
 
-// If the new value can't be made, the attempt ends, also if a person asked for it.
+// If the new value can't be made, the attempt ends, also if a user asked for it.
 func TestRotationCannotStage(t *testing.T) {
 	w := newRotated(t, nil)
 	if got := w.want(fsm.CodeOK, w.do(&fsm.RotationRun{Vault: "ml", Path: "db"})); got.Version != 1 {
@@ -336,7 +336,7 @@ func TestRotationGivenUpForEver(t *testing.T) {
 		body := fsm.RotationBegin{Vault: "ml", Path: "db", ID: attempt, Version: n, Old: 1, Data: fsmtest.Sealed("ml", "db", n)}
 		c.Body = &body
 		w.ok(c)
-		if err := w.s.Verify(); err != nil { // with every record that is kept, and one attempt under way
+		if err := w.s.Verify(); err != nil { // with every record that is kept, and one attempt in progress
 			t.Fatal(err)
 		}
 		w.ok(w.fail(1, true), w.advance(6, 8))
@@ -375,7 +375,7 @@ func TestRotationWaitsForConsumers(t *testing.T) {
 			}))
 			w.toPromoted()
 			w.later(60_000)
-			w.want(fsm.CodeSuperseded, w.advance(4, 5)) // somebody still uses it
+			w.want(fsm.CodeSuperseded, w.advance(4, 5)) // a consumer still uses it
 			c.then(w)
 			w.ok(w.advance(4, 5))
 			if l := w.last(); l.Detail != c.detail {

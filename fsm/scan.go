@@ -12,7 +12,7 @@ import (
 	"github.com/hizo/hizo/fsm/internal/db"
 )
 
-// Objects are listed by the beginning of their names, in the order of names.
+// Objects are listed by key prefix, in key order.
 
 // keys yields the committed keys that begin with prefix, starting at the key from, with their
 // values. Both are valid until the next pair. Once the store is closed there are none.
@@ -55,7 +55,8 @@ func (s *Store) count(prefix string) (n int) {
 	return n
 }
 
-// prefixEnd returns the first key behind all keys that begin with prefix.
+// prefixEnd returns the smallest key that is greater than all keys with the prefix, or nil if there
+// is none.
 func prefixEnd(prefix string) []byte {
 	end := []byte(prefix)
 	for i := len(end) - 1; i >= 0; i-- {
@@ -91,8 +92,8 @@ func list[T any](s *Store, prefix string) []T {
 	return out
 }
 
-// scan yields the objects whose names begin with prefix, with everything that this entry has
-// changed. It reads all of them before it yields the first, so it is for rare commands.
+// scan yields the objects with a key prefix, including this entry's changes. It loads all of them
+// first, so it is suitable only for infrequent commands.
 func (t *tx) scan(prefix string) iter.Seq2[string, object] {
 	found := maps.Collect(t.s.scan(prefix, ""))
 	change := func(name string, o object) {
@@ -119,7 +120,7 @@ func (t *tx) scan(prefix string) iter.Seq2[string, object] {
 	}
 }
 
-// all returns what scan yields, as its type.
+// all collects the objects that t.scan yields, as type T.
 func all[T any](t *tx, prefix string) []*T {
 	var out []*T
 	for _, o := range t.scan(prefix) {
@@ -128,9 +129,8 @@ func all[T any](t *tx, prefix string) []*T {
 	return out
 }
 
-// names yields the names that begin with prefix, starting at the name from, with what this entry's
-// earlier records changed. Unlike scan it reads no further than its caller asks and decodes
-// nothing, so it is for indexes of any length.
+// names yields the keys with a prefix, starting at from, including changes by earlier records of
+// this entry. Unlike scan, it is lazy and decodes nothing, so it is suitable for large indexes.
 func (t *tx) names(prefix, from string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		from := max(from, prefix)
@@ -174,7 +174,7 @@ func (t *tx) count(prefix string) (n int) {
 	return n
 }
 
-// The methods in this file page through lists of any length. Each reads little more than its caller
+// The methods below page through lists of any length. Each reads little more than its caller
 // consumes.
 
 // UsersAfter yields the users whose names sort after the given one, in order; "" yields all.

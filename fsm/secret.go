@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// Secret is the head of a path. Each version is stored under a name of its own (Store.Versions), so
-// that writing costs the same however many there are.
+// Secret is the head of a path: it holds the version numbers. Each version is a separate object
+// (Store.Versions), so the cost of a write does not depend on their number.
 type Secret struct {
 	Vault, Path string
 	Current     uint32 // number of the current version; 0: none
@@ -16,7 +16,7 @@ type Secret struct {
 	Oldest      uint32 // number of the oldest version that is kept
 	Next        uint32 // number of the next version; 1 for a path that never had one
 	Pending     uint32 // a rotation's new version before it is promoted; 0: none
-	Rotating    bool   // an attempt of a rotation is under way, also while the old value is still valid
+	Rotating    bool   // a rotation is in progress, including its grace period
 	Changed     uint64
 }
 
@@ -28,7 +28,7 @@ type Ref struct {
 	Version     uint32
 }
 
-// Stage says what a version is at present.
+// Stage is the current status of a version.
 type Stage uint8
 
 // Stages of a version.
@@ -46,7 +46,7 @@ type Version struct {
 	Stage   Stage
 	Created int64
 	By      string
-	Deleted int64  // cluster time at which it was deleted, which can be taken back; 0: not deleted
+	Deleted int64  // cluster time of its soft deletion; 0: not deleted
 	Size    uint32 // bytes of ciphertext
 }
 
@@ -78,8 +78,8 @@ func (v *storedVersion) describe(head *Secret) Version {
 	return Version{Number: v.Number, Stage: stage, Created: v.Created, By: v.By, Deleted: v.Deleted, Size: v.Size}
 }
 
-// EncryptedValue is the ciphertext of one version, with its data key wrapped by the vault's key of
-// a generation.
+// EncryptedValue is the ciphertext of one version, with its data key wrapped by the given
+// generation of the vault's key.
 type EncryptedValue struct {
 	Format     uint8
 	Generation uint32
@@ -94,8 +94,8 @@ type VersionData struct {
 	Data    EncryptedValue
 }
 
-// ReadVersions releases the ciphertexts of versions. Result.Value is []VersionData in the order of
-// Refs.
+// ReadVersions releases the ciphertexts of 1 to MaxRefs versions, either all or none. The command
+// must have one Audit per reference. Result.Value is a []VersionData in the order of Refs.
 type ReadVersions struct{ Refs []Ref }
 
 // SecretPut appends a version. Version must be the path's next number, otherwise the result is
@@ -189,8 +189,8 @@ func (s *Store) Versions(vault, path string) []Version {
 	return out
 }
 
-// VersionData returns the ciphertext of a version without a record in the log. It is for encrypting
-// again and for tests. A value must never be released this way: releases go through ReadVersions.
+// VersionData returns the ciphertext of a version without auditing the read. It is only for
+// re-encryption and tests. Values must be released through ReadVersions.
 func (s *Store) VersionData(vault, path string, number uint32) (VersionData, bool) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -212,8 +212,9 @@ func (b *ReadVersions) apply(t *tx) outcome {
 	return t.release(b.Refs, make([]Code, n), t.resolve)
 }
 
-// release resolves references and writes how that went into the first of codes. If any code is not
-// CodeOK, also one that the caller has set behind them, nothing is released.
+// release resolves refs and stores their result codes in the first len(refs) elements of codes. It
+// releases nothing unless all of codes are CodeOK, including any further ones that the caller has
+// set.
 func (t *tx) release(refs []Ref, codes []Code, resolve func(Ref) (VersionData, Code)) outcome {
 	out := done()
 	out.versions = make([]uint32, len(refs))
@@ -239,8 +240,8 @@ func (t *tx) release(refs []Ref, codes []Code, resolve func(Ref) (VersionData, C
 	return out
 }
 
-// resolve finds the version that a reference names. The answer has the number of the version also
-// if the version can't be read.
+// resolve returns the version that a reference names. The result contains the version number even
+// if the version is unreadable.
 func (t *tx) resolve(ref Ref) (VersionData, Code) {
 	v := VersionData{Ref: ref}
 	head := find[Secret](t, ObjSecret(ref.Vault, ref.Path))
@@ -294,8 +295,7 @@ func (b *SecretPut) apply(t *tx) outcome {
 	out := wroteVersion(b.Version)
 	if head.Rotating {
 		if out.note = t.endStuckAttempt(b.Vault, b.Path, b.Version); out.note == "" {
-			// The rotation has made another value valid at the server, which this version would
-			// replace.
+			// This write would replace a value that the rotation has made valid on the server.
 			return outcome{Result: Result{Code: CodeRotating, Version: head.Current}}
 		}
 		head = *find[Secret](t, name)
@@ -422,8 +422,8 @@ func (b *SecretPurge) apply(t *tx) outcome {
 	return done()
 }
 
-// isLeaseAdminSecret says whether a secret holds the administrator of a lease role, in any revision that
-// is kept.
+// isLeaseAdminSecret reports whether a secret holds the admin credentials of any retained revision
+// of a lease role.
 func (t *tx) isLeaseAdminSecret(vault, path string) bool {
 	for _, terms := range all[leaseTerms](t, prefixLeaseTerms) {
 		if terms.Role.AdminVault == vault && terms.Role.AdminPath == path {
@@ -471,7 +471,7 @@ func (t *tx) changeVersions(b SecretDelete, event EventKind) outcome {
 		case EventUndeleted:
 			next.Deleted = 0
 		case EventDestroyed:
-			// with the cluster's keys, it would confirm a guess of the value
+			// With the cluster's keys, the fingerprint could confirm a guess of the value.
 			next.Destroyed, next.Fingerprint = true, nil
 		}
 		changed = append(changed, &next)
@@ -492,7 +492,7 @@ func (t *tx) changeVersions(b SecretDelete, event EventKind) outcome {
 	return done()
 }
 
-// rotationNeeds says whether the rotation that is under way may still log in with a version.
+// rotationNeeds reports whether the rotation that is in progress may still log in with a version.
 func (s *Secret) rotationNeeds(number uint32) bool {
 	return number == s.Pending || number == s.Current || number == s.Previous
 }
@@ -507,8 +507,8 @@ func (v *verifier) checkSecrets() {
 		if name != ObjSecret(head.Vault, head.Path) || v.objects[ObjVault(head.Vault)] == nil {
 			v.reportf("secret %q is misplaced", name)
 		}
-		// Numbers behind the current one are of rotations: one under way, or such as ended without
-		// a new value.
+		// Versions after the current one belong to rotation attempts that are in progress or have
+		// failed.
 		if head.Current >= head.Next || head.Previous >= max(head.Current, 1) || head.Oldest == 0 ||
 			head.Next-head.Oldest > MaxVersions || head.Current != 0 && head.Oldest > head.Current ||
 			head.Pending != 0 && (head.Pending != head.Next-1 || head.Pending <= head.Current || !head.Rotating) {

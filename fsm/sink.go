@@ -2,8 +2,8 @@ package fsm
 
 import "time"
 
-// A sink receives the audit log, and the retention says how long the nodes keep it. A change of
-// either can destroy evidence. So it takes two people and a day:
+// A sink receives the audit log, and the retention period determines how long nodes keep it.
+// Changing either can destroy evidence, so a change requires two people and a delay:
 //
 //	SinkPropose ──▶ SinkConfirm, by another person ──▶ SinkDelay ──▶ SinkEnact, by the leader
 //
@@ -17,37 +17,36 @@ const (
 // Sink describes a destination of the audit log.
 type Sink struct {
 	Name       string
-	ID         [8]byte // random; a change keeps it if Kind, Archive and the Options but ca stay the same
+	ID         [8]byte // random; preserved by changes that affect neither Kind, Archive nor any option but ca
 	Kind       string
 	Options    TargetOptions
 	Credential []byte // ciphertext under the audit key, bound to Name and ID; empty: none
 	Private    bool   // the receiver also gets addresses, reasons and claims
-	Archive    bool   // the nodes may drop what was read back from it
+	Archive    bool   // nodes can prune records after reading them back from this sink
 	LockFor    int64  // how long objects of an archive are locked, in ms
 	From       uint64 // number of the first record that a new sink gets
 	MAC        []byte // only a sink in effect has one
 	Changed    uint64
 }
 
-// Retention says how long the nodes keep audit records. It is also the command that makes that time
-// longer, which needs no second person.
+// Retention is how long nodes keep audit records. It is also the command that extends this period,
+// which needs no second approver.
 type Retention struct {
 	Keep    int64 // ms; 0: forever
 	MAC     []byte
 	Changed uint64
 }
 
-// SinkChange is a change that is not in effect yet. Each sink has one at most, and so has the
-// retention.
+// SinkChange is a pending change to a sink or to the retention period. Each can have at most one.
 type SinkChange struct {
-	ID     string // random; a confirmation names it, so that nobody can swap the change after it was looked at
+	ID     string // random; the confirmation refers to it, so a reviewed change cannot be swapped
 	Sink   Sink   // without a name: the change is about the retention
-	Delete bool   // the sink of that name goes
+	Delete bool   // delete the sink with that name
 	Keep   int64  // the new Retention.Keep
 	By     string
 	MAC    []byte
 
-	Confirmation SinkConfirm // zero until then
+	Confirmation SinkConfirm // zero until confirmed
 	Changed      uint64
 }
 
@@ -98,8 +97,8 @@ type SinkAdvance struct {
 	Old, New SinkCursor
 }
 
-// SinkResend has the records from From to below To sent again. If another range is still under way,
-// one range covers both.
+// SinkResend schedules the records [From, To) to be sent again. If a resend is already in progress,
+// the range is extended to cover both.
 type SinkResend struct {
 	Name     string
 	From, To uint64
@@ -172,7 +171,7 @@ func (s *Store) Sink(name string) (Sink, bool) { return read[Sink](s, ObjSink(na
 // Sinks lists the sinks in effect by name.
 func (s *Store) Sinks() []Sink { return list[Sink](s, ObjSink("")) }
 
-// SinkCursor returns how far a sink has come.
+// SinkCursor returns a sink's delivery progress, or the zero value if there is no such sink.
 func (s *Store) SinkCursor(name string) SinkCursor {
 	c, _ := read[SinkCursor](s, objSinkCursor(name))
 	return c
@@ -276,7 +275,7 @@ func (t *tx) enact(c *SinkChange, mac []byte) outcome {
 		t.del(ObjSink(s.Name))
 		t.del(objSinkCursor(s.Name))
 	default:
-		// A changed sink goes on at its cursor. An archive in a new place needs everything that the
+		// An updated sink resumes at its cursor, but a relocated archive needs all records that the
 		// nodes still have.
 		if old := find[Sink](t, ObjSink(s.Name)); old == nil || s.Archive && old.ID != s.ID {
 			t.put(objSinkCursor(s.Name), &SinkCursor{Next: min(s.From, t.audit.Size())})
@@ -329,8 +328,8 @@ func (b *SinkResend) apply(t *tx) outcome {
 	return done()
 }
 
-// unconfirmSinkChanges has all changes confirmed again after cluster time was set back: their
-// delays were measured by a wrong clock.
+// unconfirmSinkChanges clears all confirmations after a clock correction, because their delays were
+// based on the wrong time.
 func (t *tx) unconfirmSinkChanges() {
 	for _, c := range all[SinkChange](t, prefixSinkChange) {
 		t.putSinkChange(*c, SinkConfirm{})

@@ -34,9 +34,9 @@ func (s *Store) Snapshot() (raft.FSMSnapshot, error) {
 	return &fsmSnapshot{store: s, at: s.Position()}, nil
 }
 
-// fsmSnapshot is the position at which Raft asked for a snapshot. The files that Persist makes may have a
-// few entries more. Their own position says so, and Apply skips these entries when Raft brings them
-// again.
+// fsmSnapshot is the position at which Raft requested a snapshot. The files that Persist writes may
+// contain a few later entries. Their stored position reflects that, and Apply skips those entries
+// when Raft replays them.
 type fsmSnapshot struct {
 	store *Store
 	at    Position
@@ -45,7 +45,8 @@ type fsmSnapshot struct {
 // Release implements raft.FSMSnapshot.
 func (*fsmSnapshot) Release() {}
 
-// Persist implements raft.FSMSnapshot.
+// Persist implements raft.FSMSnapshot. It fails if the store was closed or restored since Snapshot,
+// and on I/O errors.
 func (p *fsmSnapshot) Persist(to raft.SnapshotSink) error {
 	if own, ok := to.(*snapshot.Sink); ok {
 		return p.checkpoint(own)
@@ -68,8 +69,8 @@ func (p *fsmSnapshot) checkpoint(sink *snapshot.Sink) error {
 	return sink.CommitCheckpoint(cluster.ID, p.at.RestoreID, d.Name())
 }
 
-// stream writes a snapshot to a sink of another type, as tests have. It makes a checkpoint beside
-// the database first.
+// stream writes the snapshot to a sink of another type, as used in tests, through a temporary
+// checkpoint.
 func (p *fsmSnapshot) stream(to raft.SnapshotSink) error {
 	s := p.store
 	d, err := s.flushUpTo(p.at.RestoreID, p.at.Index, p.at.Term)
@@ -96,10 +97,10 @@ func (p *fsmSnapshot) stream(to raft.SnapshotSink) error {
 	return errors.Join(err, s.dir.FS.RemoveAll(dir))
 }
 
-// flushUpTo writes everything that has applied to the disk, and returns the database. Raft's index
-// can be past the last command, because Raft has entries of its own. The position then moves to
-// that index. Otherwise the state would look older than its snapshot after every restart, and would
-// be restored each time.
+// flushUpTo flushes all applied entries to disk, and returns the database, which the caller must
+// release. Raft's index can be ahead of the last command because of Raft's internal entries. The
+// position then advances to index; otherwise the state would appear older than its snapshot, and be
+// restored on every start.
 func (s *Store) flushUpTo(restoreID, index, term uint64) (*db.DB, error) {
 	s.applying.Lock()
 	defer s.applying.Unlock()

@@ -75,7 +75,7 @@ func untouched(t *testing.T, r *replica) (check func()) {
 	}
 }
 
-// A stream with a wrong bit, cut off, or too long is refused with a clear error, and changes
+// A stream with a wrong bit, cut off, or too long is rejected with a clear error, and changes
 // nothing.
 func TestDamagedStreamIsRefused(t *testing.T) {
 	from := newReplica(t)

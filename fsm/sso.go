@@ -7,10 +7,10 @@ import (
 	"strings"
 )
 
-// People can log in at their company's identity provider (single sign-on). A user has at most one
-// account there, and an account belongs to at most one user. The token of such a login has no
-// Binding. Its IssuerEpoch is SSOProvider.Changed, and its BindingEpoch is SSOAccount.ID. So the
-// token is dead once the provider or the account changes.
+// Users can log in through their organization's identity provider (single sign-on). Users and
+// provider accounts map one to one. The token of such a login has no Binding. Its IssuerEpoch is
+// SSOProvider.Changed and its BindingEpoch is SSOAccount.ID, so it becomes invalid when the
+// provider or the account changes.
 
 // SSOProvider is the OpenID Connect provider for users. As a command, it replaces the previous one.
 type SSOProvider struct {
@@ -19,8 +19,8 @@ type SSOProvider struct {
 	ClientSecret    []byte // encrypted under the audit key
 	CA              []byte // as in Issuer
 	Local           bool
-	DeviceCode      bool // the command line may log in
-	DeviceEngineers bool // SecurityEngineers too
+	DeviceCode      bool // the CLI can log in with the device flow (RFC 8628)
+	DeviceEngineers bool // the device flow is also open to SecurityEngineers
 	By              string
 	MAC             []byte
 	Changed         uint64
@@ -40,8 +40,8 @@ type SSOAccount struct {
 // ssoSubject finds the user of an account.
 type ssoSubject struct{ User string }
 
-// SSODelete removes the provider. Accounts stay bound, and count again if a provider with their
-// issuer is put.
+// SSODelete removes the provider. Accounts stay bound, and become usable again if a provider with
+// their issuer is configured.
 type SSODelete struct{}
 
 // SSOUnbind removes the binding between a user and an account.
@@ -51,13 +51,13 @@ type SSOUnbind struct{ User string }
 // Account first.
 type SSOLogin struct {
 	Token         Token
-	Ticket        []byte // a hash that names the login; it gives one token
+	Ticket        []byte // hash that identifies the login; single use
 	TicketExpires int64
 	Link          []byte // hash, or empty
 	Account       SSOAccount
 }
 
-// ObjSSO names the provider.
+// ObjSSO is the key of the provider.
 const ObjSSO = "sso"
 
 // ObjSSOAccount returns the key "ssoaccount/USER" of the account of a user.
@@ -76,8 +76,8 @@ func (s *Store) SSOAccount(user string) (SSOAccount, bool) {
 	return read[SSOAccount](s, ObjSSOAccount(user))
 }
 
-// SSOAccountOf finds an account by issuer and subject. The index has no MAC, so only the account
-// itself counts.
+// SSOAccountOf looks up an account by issuer and subject. The index has no MAC, so the match is
+// confirmed against the account itself.
 func (s *Store) SSOAccountOf(issuer, subject string) (SSOAccount, bool) {
 	index, _ := read[ssoSubject](s, objSSOSubject(issuer, subject))
 	a, ok := s.SSOAccount(index.User)
@@ -133,7 +133,7 @@ func (b *SSOUnbind) apply(t *tx) outcome {
 	return done()
 }
 
-// unbindSSOAccount is false if the user has no account.
+// unbindSSOAccount removes a user's account binding, and reports whether there was one.
 func (t *tx) unbindSSOAccount(user string) bool {
 	have := find[SSOAccount](t, ObjSSOAccount(user))
 	if have != nil {
@@ -196,7 +196,7 @@ func (t *Token) ssoAccount() string {
 	return ObjSSOAccount(strings.TrimPrefix(t.Principal, ObjUser("")))
 }
 
-// ssoValid says whether provider and account are still those of a token's login.
+// ssoValid reports whether a token's SSO provider and account are unchanged since the login.
 func ssoValid(f finder, t *Token) bool {
 	if !t.bySSO() {
 		return true

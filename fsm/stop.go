@@ -2,10 +2,10 @@ package fsm
 
 import "slices"
 
-// PrincipalStop disables a principal and has secrets rotated without a grace period, atomically.
-// The current value is revoked as soon as a newer one is promoted, regardless of the grace period,
-// consumers and promised lifetimes. A secret without a rotation is skipped, because that must not
-// keep the principal enabled.
+// PrincipalStop atomically disables a principal and requests emergency rotations of secrets. Each
+// current value is revoked as soon as its successor is promoted, regardless of grace period,
+// consumers and promised lifetimes. Secrets without a rotation are skipped, so that they cannot
+// prevent the principal from being disabled.
 type PrincipalStop struct {
 	Disable PrincipalDisable
 	Rotate  []RotationRun
@@ -23,7 +23,7 @@ func (e *exposure) skipsGrace(r *Rotation) bool {
 	return e != nil && r.inProgress() && r.Attempt.Old <= e.Through
 }
 
-// WithoutGrace reports whether the attempt under way replaces a value that a stopped principal may
+// WithoutGrace reports whether the attempt in progress replaces a value that a stopped principal may
 // have.
 func (s *Store) WithoutGrace(r *Rotation) bool {
 	e, ok := read[exposure](s, objExposure(r.Vault, r.Path))
@@ -85,10 +85,10 @@ func (b *PrincipalStop) apply(t *tx) outcome {
 		}
 		r, name := *have, objExposure(s.Vault, s.Path)
 		r.RetryAt = 0
-		// A repeated stop leaves the value alone that the first one has made.
+		// A repeated stop does not invalidate the value that the first stop generated.
 		if e := find[exposure](t, name); !again || !e.skipsGrace(&r) || e.Principal != principal {
 			t.put(name, &exposure{Through: head.Current, Principal: principal})
-			r.Requested = r.Requested || !r.Attempt.Pending() // a pending value is one that nobody was given
+			r.Requested = r.Requested || !r.Attempt.Pending() // a pending value has not been released to anyone
 		}
 		t.putRotation(&r)
 		t.touchMark(ObjRotations)

@@ -4,12 +4,13 @@
 //
 // After a crash:
 //
-//   - The state is as of some earlier entry, complete. Each entry is written as one batch with its
-//     position. Raft brings the later entries again, and Apply skips those that the state has.
-//   - There are the old snapshots, or also the new one. A snapshot is made under a temporary name,
-//     synced and renamed.
-//   - After an interrupted restore there is the old state or the new one. The new state is
-//     unpacked, verified and synced in a directory of its own before the file CURRENT names it.
+//   - The state reflects a prefix of the log, because each entry is written in one batch together
+//     with its position. Raft replays the log, and Apply skips the entries that the state already
+//     contains.
+//   - A snapshot is either complete or absent. It is written under a temporary name, synced and
+//     renamed.
+//   - An interrupted restore leaves either the old state or the new one. The new state is unpacked,
+//     verified and synced in its own directory before the file CURRENT points to it.
 //
 // If Apply can't read or write an entry, the node stops (Options.Halt) before anything of that
 // entry is visible.
@@ -113,7 +114,7 @@ type Store struct {
 	sweeps      sweeps
 }
 
-// Keys of replicated numbers. Each value has 8 bytes, big-endian.
+// Keys of replicated counters. Each value has 8 bytes, big-endian.
 const (
 	keyTime    = "time"  // cluster time in ms
 	keySize    = "size"  // leaves of the audit tree
@@ -196,7 +197,7 @@ func (s *Store) Close() error {
 	return errors.Join(flushed, db.Pebble(s.db).Close())
 }
 
-// switchDatabase makes d the committed state. The caller holds mu, or nobody else has the store yet.
+// switchDatabase makes d the committed state. The caller must hold mu, except during Open.
 func (s *Store) switchDatabase(d *db.DB) error {
 	if err := checkLevel(s, db.Pebble(d)); err != nil {
 		return err
@@ -232,8 +233,8 @@ func (s *Store) switchDatabase(d *db.DB) error {
 	return nil
 }
 
-// fatal stops the node. If it went on, its state could differ from that of other nodes, or it could
-// confirm a change that is not stored.
+// fatal halts the node. Continuing could let its state diverge from the other nodes, or acknowledge
+// a change that is not stored.
 func (s *Store) fatal(err error) {
 	s.halt(err)
 	panic(err)
@@ -304,7 +305,7 @@ func read[T any](s *Store, name string) (T, bool) {
 	return none, false
 }
 
-// acquire returns the present database for reading. The caller releases it. It is nil after Close.
+// acquire returns the current database for reading. The caller releases it. It is nil after Close.
 func (s *Store) acquire() *db.DB {
 	s.mu.RLock()
 	defer s.mu.RUnlock()

@@ -31,14 +31,14 @@ type Token struct {
 type storedToken struct {
 	Token       Token
 	Revocations uint64
-	LeasesUntil int64 // cluster time; see token_lease.go
+	LeasesUntil int64 // cluster time until which the token can manage its leases
 }
 
 func (o *storedToken) changed() uint64 { return o.Token.Changed }
 
-// revocationCount says how often all tokens of a principal were revoked, and how often all its
-// credentials. A token is dead if it was issued under another count. So revoking all of them is one
-// write, however many there are.
+// revocationCount counts the bulk revocations of a principal's tokens and credentials. Each token
+// or credential is valid only while the count equals its value at issue, so revoking all of them
+// takes one write.
 type revocationCount struct {
 	Tokens      uint64
 	Credentials uint64 // client certificates and one-time secret ids
@@ -61,7 +61,7 @@ type Login struct {
 	// the issuer allows each assertion one login, it is remembered until AssertionExpires.
 	Assertion        []byte
 	AssertionExpires int64
-	AssertionIssued  int64 // cluster time; the assertion can't have logged in before
+	AssertionIssued  int64 // cluster time; the earliest that the assertion can have been used
 	// ReplaceToken replaces the token of a used secret id. The secret id and that token must still be
 	// valid, and the client key the same.
 	ReplaceToken bool
@@ -110,9 +110,9 @@ func revocationsOf(f finder, principal string) revocationCount {
 	return revocationCount{}
 }
 
-// alive says whether an object still counts. A token, client certificate or secret id is dead once
-// all of its principal were revoked; a token also once its issuer, binding or client certificate is
-// gone. All other objects live until they are deleted.
+// alive reports whether an object is not revoked. Tokens, client certificates and secret IDs are
+// revoked through their principal's revocationCount. A token is also revoked when the issuer,
+// binding or credential that it came from is gone. Other objects are never revoked.
 func alive(f finder, o object) bool {
 	switch o := o.(type) {
 	case *storedToken:
@@ -140,7 +140,7 @@ func listAlive[T any](s *Store, prefix string) []T {
 	return out
 }
 
-// readAlive reads an object of the committed state and takes a revoked one for absent.
+// readAlive is like read, but treats a revoked object as absent.
 func readAlive[T any](s *Store, name string) (T, bool) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -174,7 +174,7 @@ func (t *tx) putToken(token Token) Code {
 	return CodeOK
 }
 
-// dropToken revokes one token. It returns false if the token was dead already.
+// dropToken revokes one token. It returns false if the token was absent or already revoked.
 func (t *tx) dropToken(hash []byte) bool {
 	name := ObjToken(hash)
 	have := find[storedToken](t, name)
@@ -187,8 +187,8 @@ func (t *tx) dropToken(hash []byte) bool {
 	return live
 }
 
-// apply stores a token. A retry revokes the token of the first attempt, whose answer may have been
-// lost, so that nobody holds two.
+// apply stores a token. A retry revokes the token of the first attempt, whose response may have
+// been lost, so that one login never yields two valid tokens.
 func (b *Login) apply(t *tx) outcome {
 	if b.ReplaceToken {
 		return b.replaceToken(t)
@@ -266,8 +266,8 @@ func (b *Login) apply(t *tx) outcome {
 	return out
 }
 
-// replaceToken replaces the token of a secret id. So a secret id has one token at a time, and revoking
-// that token ends the login permanently.
+// replaceToken replaces the token of a used secret ID. A secret ID thus has one valid token at a
+// time, and revoking that token prevents further logins with it.
 func (b *Login) replaceToken(t *tx) outcome {
 	name := ObjSecretID(b.SecretID)
 	have := find[SecretID](t, name)
@@ -336,8 +336,7 @@ func (b *TokenRenew) apply(t *tx) outcome {
 	return done()
 }
 
-// revokeTokens revokes all tokens of a principal. The dead tokens stay on the disk until they
-// expire.
+// revokeTokens revokes all tokens of a principal. They remain stored until they expire.
 func (t *tx) revokeTokens(principal string) {
 	next := revocationsOf(t, principal)
 	next.Tokens, next.Changed = next.Tokens+1, t.index
@@ -352,8 +351,8 @@ func (t *tx) revokeCredentials(principal string) {
 	t.revokeLeases(LeasesOfPrincipal, principal)
 }
 
-// revokeTokensExcept revokes all tokens of a principal but one. The index of that token stays, so that
-// requests under way with it go on.
+// revokeTokensExcept revokes all tokens of a principal except one. That token's index is unchanged,
+// so its in-flight requests are not affected.
 func (t *tx) revokeTokensExcept(name string, keep []byte) {
 	kept := find[storedToken](t, ObjToken(keep))
 	live := kept != nil && kept.Token.Principal == name && alive(t, kept)
@@ -365,9 +364,9 @@ func (t *tx) revokeTokensExcept(name string, keep []byte) {
 	}
 }
 
-// A job may run longer than its login. So a token that has got or renewed a lease stays stored
-// until the lease's maximum. After it has expired, it can renew and revoke leases and log out, and
-// do nothing else. Whatever revokes the token ends that too.
+// A job can outlive its token. A token that has obtained or renewed a lease is therefore retained
+// until the lease's maximum expiry. Once expired, it can only renew and revoke leases, and log out.
+// Revoking the token ends that too.
 
 // deleteAt is the cluster time at which the token is deleted.
 func (o *storedToken) deleteAt() int64 {
@@ -381,7 +380,7 @@ func (s *Store) LeasesUntil(hash []byte) int64 {
 	return t.LeasesUntil
 }
 
-// retainTokenForLease lets the token of this command keep a lease.
+// retainTokenForLease retains the command's token until the lease's maximum expiry.
 func (t *tx) retainTokenForLease(l *Lease) {
 	for _, read := range t.cmd.Reads {
 		if strings.HasPrefix(read.Object, ObjToken(nil)) {
@@ -390,7 +389,8 @@ func (t *tx) retainTokenForLease(l *Lease) {
 	}
 }
 
-// retainToken raises LeasesUntil. The token's index stays, so that requests under way with it go on.
+// retainToken extends LeasesUntil. The token's index is unchanged, so its in-flight requests are
+// not affected.
 func (t *tx) retainToken(name string, until int64) {
 	have := find[storedToken](t, name)
 	if have == nil || have.LeasesUntil >= until {
@@ -403,7 +403,7 @@ func (t *tx) retainToken(name string, until int64) {
 	t.setExpiry(next.deleteAt(), name)
 }
 
-// allowedAfterExpiry reports whether this command may rest on an expired token.
+// allowedAfterExpiry reports whether the current command is allowed with an expired token.
 func (t *tx) allowedAfterExpiry(o *storedToken) bool {
 	if o.LeasesUntil <= t.time {
 		return false
@@ -411,7 +411,7 @@ func (t *tx) allowedAfterExpiry(o *storedToken) bool {
 	held := func(id [16]byte) bool {
 		l := find[Lease](t, ObjLease(id))
 		if l == nil {
-			return true // the command fails and says so
+			return true // let the command fail with CodeNotFound
 		}
 		return l.Principal == o.Token.Principal && l.Issued < o.Token.Expires && l.MaxExpires <= o.LeasesUntil
 	}
@@ -425,7 +425,7 @@ func (t *tx) allowedAfterExpiry(o *storedToken) bool {
 		return b.Of == "" && held(b.ID)
 	case *TokenRevoke:
 		return bytes.Equal(b.Hash, o.Token.Hash)
-	case nil: // the record of a refusal
+	case nil: // an audit record of a denial
 		return !slices.ContainsFunc(t.cmd.Audits, func(a Audit) bool { return a.Decision == Allowed })
 	}
 	return false

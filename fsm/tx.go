@@ -13,9 +13,8 @@ import (
 	"github.com/hizo/hizo/fsm/internal/db"
 )
 
-// tx applies one entry. It sees the state in three layers: the committed state below, then what
-// earlier records of this entry have changed, and on top what the present record would change. Only
-// an accepted record gets into the middle layer.
+// tx applies one entry. It reads through three layers: the changes staged by the current record,
+// the changes of earlier accepted records in this entry, and the committed state.
 type tx struct {
 	s           *Store
 	index, term uint64
@@ -26,18 +25,18 @@ type tx struct {
 
 	record                // the one that is being decided
 	first        bool     // it is the first of its entry
-	firstAttempt *request // set if it is a retry that is decided afresh
-	checked      []Read   // of the record before; they still hold
+	firstAttempt *request // set if it is a retry of a NoReplay command
+	checked      []Read   // the previous record's read set, known to be still valid
 
 	overlay map[string]object // changes of earlier records; nil: deleted
-	order   []string          // names in overlay, because the order of a map must not reach the disk
-	staged  []staged          // changes of the present record
+	order   []string          // keys of overlay, to avoid nondeterministic map iteration
+	staged  []staged          // changes of the current record
 
-	events, stagedEvents []Event // of earlier records, and of the present one
+	events, stagedEvents []Event // of earlier records, and of the current one
 
 	batch any // a *pebble.Batch; see batchOf
 	audit auditlog.Tx
-	due   sweeps        // the earliest that this entry has added
+	due   sweeps        // the earliest expiries that this entry has added
 	freed []db.KeyRange // to compact after this entry
 }
 
@@ -74,7 +73,7 @@ func (t *tx) put(name string, o object) { t.staged = append(t.staged, staged{nam
 
 func (t *tx) del(name string) { t.staged = append(t.staged, staged{name: name}) }
 
-// accept makes the changes of the present record visible to the records behind it.
+// accept makes the current record's changes visible to later records.
 func (t *tx) accept() {
 	for _, w := range t.staged {
 		if t.overlay == nil {
@@ -89,7 +88,7 @@ func (t *tx) accept() {
 	t.discard()
 }
 
-// discard drops the changes of the present record.
+// discard drops the changes of the current record.
 func (t *tx) discard() {
 	clear(t.staged)
 	t.staged = t.staged[:0]
@@ -109,10 +108,10 @@ func (t *tx) must(err error) {
 	}
 }
 
-// commit writes the whole entry in one batch. Then readers see it.
+// commit writes the whole entry in one batch, and publishes it to readers.
 func (t *tx) commit() {
 	s := t.s
-	// Pebble finds the place of a key fastest if it follows the key before it.
+	// Pebble inserts keys fastest in sorted order.
 	t.must(t.audit.WriteHashes())
 	slices.Sort(t.order)
 	sizes := make([]int, len(t.order)) // of the encoded objects, for the cache
@@ -168,10 +167,10 @@ func (t *tx) commit() {
 	}
 }
 
-// changesMembers says whether the entry changed how nodes recognise each other. Such changes go to
-// the disk before anybody hears of them. A node that starts needs its peers' keys to reach them,
-// and learns only from them how much of the log is committed. If all nodes lost power with the keys
-// in memory alone, they could not elect a leader.
+// changesMembers reports whether the entry changed the data by which nodes authenticate each other.
+// Such changes are flushed before waiters are notified. A starting node needs its peers' keys to
+// reach them, and only they can tell it how much of the log is committed. If all nodes lost power
+// with those keys only in memory, they could never elect a leader.
 func (t *tx) changesMembers() bool {
 	return slices.ContainsFunc(t.order, func(name string) bool {
 		return name == ObjCluster || strings.HasPrefix(name, ObjMember(""))

@@ -6,21 +6,21 @@ import (
 	"strings"
 )
 
-// Limits of upstreams. They are replicated behavior, as those in limits.go.
+// Limits of upstreams. Like those in limits.go, they must be the same on all nodes.
 const (
 	MaxUpstreams       = 256 // of one vault
 	MaxUpstreamOptions = 64
 )
 
-// Upstream says to which server a broker may send a credential. As a command it creates or replaces
-// the upstream.
+// Upstream defines the server to which a broker is allowed to send a credential. As a command, it
+// creates or replaces the upstream.
 type Upstream struct {
 	Vault, Name string
 	Kind        string // the protocol
 	Options     TargetOptions
 	Secret      string // path in the same vault, or empty
 	LeaseRole   string // name in the same vault, or empty
-	RecordEach  bool   // each connection is an audit record
+	RecordEach  bool   // audit every connection
 	By          string
 	MAC         []byte
 	Changed     uint64 // set by Apply

@@ -13,7 +13,7 @@ type Vault struct {
 
 func (o *Vault) changed() uint64 { return o.Changed }
 
-// VaultCreate makes a vault with its first key generation.
+// VaultCreate creates a vault with its first key generation.
 type VaultCreate struct {
 	Vault Vault
 	Key   WrappedKey
@@ -22,7 +22,7 @@ type VaultCreate struct {
 // ObjVault returns the key "vault/NAME" of a vault.
 func ObjVault(name string) string { return "vault/" + name }
 
-// vaultPurpose is the purpose of a vault's key in the keyring, and vaultOf the way back.
+// vaultPurpose returns the keyring purpose of a vault's key. vaultOf is its inverse.
 func vaultPurpose(vault string) string              { return "vault/" + vault }
 func vaultOf(purpose string) (name string, ok bool) { return strings.CutPrefix(purpose, "vault/") }
 

@@ -19,7 +19,7 @@ const Start = 1_750_000_000_000
 // clusterID is the cluster that Genesis makes.
 var clusterID = [16]byte{1, 2, 3}
 
-// Builder makes commands and log entries. The zero Builder begins at index 1, term 1 and time
+// Builder creates commands and log entries. The zero Builder begins at index 1, term 1 and time
 // Start.
 type Builder struct {
 	Index, Term uint64
@@ -27,7 +27,7 @@ type Builder struct {
 	ids         uint64
 }
 
-// Entry makes the next log entry from commands.
+// Entry creates the next log entry from commands.
 func (b *Builder) Entry(commands ...fsm.Command) *raft.Log {
 	e := fsm.Entry{Time: b.Now()}
 	for _, c := range commands {
@@ -36,7 +36,7 @@ func (b *Builder) Entry(commands ...fsm.Command) *raft.Log {
 	return b.Log(e)
 }
 
-// Log makes the next log entry from an Entry.
+// Log creates the next log entry from an Entry.
 func (b *Builder) Log(e fsm.Entry) *raft.Log {
 	b.Index++
 	b.Term = max(b.Term, 1)
@@ -51,13 +51,13 @@ func (b *Builder) Now() int64 {
 	return b.Time
 }
 
-// RequestID makes a new UUIDv7 with the present time.
+// RequestID creates a new UUIDv7 with the current time.
 func (b *Builder) RequestID() [16]byte {
 	b.ids++
 	return RequestID(b.Now(), b.ids)
 }
 
-// RequestID makes a UUIDv7 (RFC 9562 section 5.7) from a time in ms and a number.
+// RequestID creates a UUIDv7 (RFC 9562 section 5.7) from a time in ms and a number.
 func RequestID(ms int64, n uint64) (id [16]byte) {
 	binary.BigEndian.PutUint64(id[:8], uint64(ms)<<16)
 	binary.BigEndian.PutUint64(id[8:], n)
@@ -65,7 +65,7 @@ func RequestID(ms int64, n uint64) (id [16]byte) {
 	return id
 }
 
-// Command makes a command that was allowed. It has one audit record and a request id, if commands
+// Command creates a command that was allowed. It has one audit record and a request id, if commands
 // of its kind have them.
 func (b *Builder) Command(principal, action, resource string, body fsm.Body) fsm.Command {
 	c := fsm.Command{Principal: principal, Body: body}
@@ -81,7 +81,7 @@ func (b *Builder) Command(principal, action, resource string, body fsm.Body) fsm
 	return c
 }
 
-// Read makes a ReadVersions with an audit record for each reference.
+// Read creates a ReadVersions with an audit record for each reference.
 func (b *Builder) Read(principal string, refs ...fsm.Ref) fsm.Command {
 	c := b.Command(principal, "reveal", "", &fsm.ReadVersions{Refs: refs})
 	c.Audits = nil
@@ -124,7 +124,7 @@ func (b *Builder) Enrol(name, token string) fsm.Command {
 	})
 }
 
-// Token makes a token for one hour, which can be renewed for a day.
+// Token creates a token for one hour, which can be renewed for a day.
 func (b *Builder) Token(principal, token string) fsm.Token {
 	return fsm.Token{
 		Hash: HashOf(token), Principal: principal, Method: "password", Issued: b.Now(),
@@ -132,7 +132,7 @@ func (b *Builder) Token(principal, token string) fsm.Token {
 	}
 }
 
-// Vault makes a vault with its first key.
+// Vault creates a vault with its first key.
 func (b *Builder) Vault(name string) fsm.Command {
 	return b.Command("user/alice", "vault.create", name, &fsm.VaultCreate{
 		Vault: fsm.Vault{Name: name, Generation: 1, MAC: []byte("mac")},
@@ -147,7 +147,7 @@ func (b *Builder) Put(vault, path string, version uint32) fsm.Command {
 	})
 }
 
-// Sealed returns something in place of a ciphertext under key generation 1.
+// Sealed returns a fake ciphertext under key generation 1.
 func Sealed(vault, path string, version uint32) fsm.EncryptedValue {
 	sum := HashOf(vault + "/" + path + string(rune(version)))
 	return fsm.EncryptedValue{Format: 1, Generation: 1, WrappedKey: sum, Ciphertext: append([]byte("ciphertext "), sum...)}
@@ -177,8 +177,8 @@ func Key(node string) []byte {
 	return public
 }
 
-// Reading is what the clock of a node shows, signed by the node in the present state of store. The
-// cluster is that of Genesis.
+// Reading returns a clock reading of ms, signed by node for the current state of store and the
+// cluster of Builder.Genesis.
 func Reading(store *fsm.Store, node string, ms int64) fsm.ClockReading {
 	r := fsm.ClockReading{Node: node, Time: ms}
 	signature, err := crypto.SignMessage(NodeKey(node), nil, r.Message(clusterID, store.ClockState()), crypto.SHA256)

@@ -10,7 +10,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Hash is a hash of the replicated state. It is the same on all nodes at the same index.
+// Hash returns the SHA-256 of the replicated state, which is equal on all nodes at the same index.
+// It returns the errors of fsm.Store.Replicated.
 func Hash(s *fsm.Store) ([32]byte, error) {
 	sum := sha256.New()
 	var length [8]byte
@@ -25,7 +26,7 @@ func Hash(s *fsm.Store) ([32]byte, error) {
 	return [32]byte(sum.Sum(nil)), err
 }
 
-// Check checks each store. Stores at the same index must also hold the same.
+// Check fails the test if a store violates an invariant, or if two stores at the same index differ.
 func Check(t testing.TB, stores ...*fsm.Store) {
 	t.Helper()
 	type state struct {

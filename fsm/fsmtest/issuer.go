@@ -14,7 +14,7 @@ func Issuer(name string) fsm.Issuer {
 	}
 }
 
-// Binding returns a binding: a machine with the claim repository from an issuer is a workload.
+// Binding returns a claim binding that maps the issuer's claim repository=org/NAME to a workload.
 func Binding(name, issuer, workload string) fsm.ClaimBinding {
 	return fsm.ClaimBinding{
 		Name: name, Issuer: issuer, Workload: workload, MaxTTL: 2 * 3_600_000,
@@ -22,7 +22,7 @@ func Binding(name, issuer, workload string) fsm.ClaimBinding {
 	}
 }
 
-// Federated makes a login with an assertion, by a binding in store.
+// Federated creates a login with an assertion, by a binding in store.
 func (b *Builder) Federated(store *fsm.Store, binding, token, assertion string) fsm.Command {
 	c, _ := store.ClaimBinding(binding)
 	i, _ := store.Issuer(c.Issuer)
@@ -38,7 +38,7 @@ func (b *Builder) Federated(store *fsm.Store, binding, token, assertion string) 
 	return b.Command(body.Token.Principal, "login", body.Token.Principal, &body)
 }
 
-// federation makes a random command about issuers, bindings and logins with assertions.
+// federation creates a random command about issuers, bindings and logins with assertions.
 func (r *Random) federation(who string) fsm.Command {
 	issuer, binding := r.name("issuer", 3), r.name("binding", 4)
 	switch r.rng.IntN(12) {

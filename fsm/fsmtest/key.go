@@ -19,7 +19,7 @@ func Operators(deal string, threshold int, recipients ...string) fsm.OperatorSet
 // OperatorCode returns the code with which operator i confirms.
 func OperatorCode(i int) []byte { return []byte{'c', 'o', 'd', 'e', byte(i)} }
 
-// keys makes a random command about the cluster's own keys, or about backups.
+// keys creates a random command about the cluster's own keys, or about backups.
 func (r *Random) keys(who, vault string) fsm.Command {
 	subject := []string{
 		fsm.KeyRoot, fsm.KeyNodeShares, fsm.KeyOperatorShares, fsm.KeyCertificates, fsm.KeyVaults,

@@ -32,7 +32,7 @@ func (b *Builder) Lease(l fsm.Lease) fsm.Command {
 	return b.Command(l.Principal, "lease", l.Vault+"/"+l.Role, &fsm.LeaseCreate{Lease: l})
 }
 
-// Activate makes a lease active.
+// Activate creates a lease active.
 func (b *Builder) Activate(l fsm.Lease) fsm.Command {
 	c := b.Command(l.Principal, "lease", l.Vault+"/"+l.Role, &fsm.LeaseActivate{ID: l.ID})
 	c.Request, c.Fingerprint = [16]byte{}, nil
@@ -53,7 +53,7 @@ func (b *Builder) Outcomes(list ...fsm.LeaseOutcome) fsm.Command {
 	return c
 }
 
-// lease makes a random command about leases. There are few roles, so that leases soon have every
+// lease creates a random command about leases. There are few roles, so that leases soon have every
 // state.
 func (r *Random) lease(who, vault string) fsm.Command {
 	role := r.name("r", 2)

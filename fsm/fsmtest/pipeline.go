@@ -20,7 +20,7 @@ func Pipeline(vault, name string, workloads ...string) fsm.Pipeline {
 	return p
 }
 
-// pipeline makes a random command about pipelines.
+// pipeline creates a random command about pipelines.
 func (r *Random) pipeline(who string) fsm.Command {
 	vault, name := r.name("v", 3), r.name("job", 3)
 	where := vault + "/" + name

@@ -7,7 +7,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Random makes random commands. Most of them fit the state of a store, and some are stale, repeated
+// Random creates random commands. Most of them fit the state of a store, and some are stale, repeated
 // or malformed. For the same states, one seed gives the same commands.
 type Random struct {
 	Builder
@@ -17,12 +17,12 @@ type Random struct {
 	recent []fsm.Command
 }
 
-// NewRandom makes commands for the state of store.
+// NewRandom creates commands for the state of store.
 func NewRandom(seed uint64, store *fsm.Store) *Random {
 	return &Random{rng: rand.New(rand.NewPCG(seed, 0x68697a6f)), store: store}
 }
 
-// Entry makes the next log entry, with some random commands. Its time mostly moves a little.
+// Entry creates the next log entry, with some random commands. Its time mostly moves a little.
 func (r *Random) Entry() fsm.Entry {
 	r.Now()
 	switch n := r.rng.IntN(100); {
@@ -54,7 +54,7 @@ func (r *Random) Entry() fsm.Entry {
 		}
 	}
 	if r.rng.IntN(200) == 0 {
-		to := r.store.Time() + int64(r.rng.IntN(30*3_600_000)) // everything short-lived goes
+		to := r.store.Time() + int64(r.rng.IntN(30*3_600_000)) // expires everything short-lived
 		jump := r.Command("node/n1", "clock", "cluster", &fsm.ClockJump{
 			To: to, Readings: r.readings(to),
 		})
@@ -72,7 +72,7 @@ func (r *Random) Entry() fsm.Entry {
 	e := r.entry(commands...)
 	if n := len(commands) - 1; n >= 0 && r.rng.IntN(6) == 0 {
 		if body := fsm.EncodeBody(commands[n].Body); len(body) > 1 {
-			e.Records[n][len(e.Records[n])-len(body)+1] = 0xc1 // begins nothing in msgpack
+			e.Records[n][len(e.Records[n])-len(body)+1] = 0xc1 // never valid in msgpack
 		}
 	}
 	if r.rng.IntN(50) == 0 {
@@ -118,7 +118,7 @@ func (r *Random) role() string {
 
 func (r *Random) expires() int64 { return r.Time + int64(r.rng.IntN(3_600_000)) - 60_000 }
 
-// one makes one command, sometimes with wrong fields.
+// one returns a random command, which sometimes has invalid fields.
 func (r *Random) one() fsm.Command {
 	if len(r.recent) > 0 && r.rng.IntN(10) == 0 {
 		c := r.recent[r.rng.IntN(len(r.recent))] // a retry

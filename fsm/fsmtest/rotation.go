@@ -2,7 +2,7 @@ package fsmtest
 
 import "github.com/hizo/hizo/fsm"
 
-// rotation makes a random command of a person or of the leader. Most of them fit the state of a
+// rotation creates a random command of a user or of the leader. Most of them fit the state of a
 // rotation's attempt.
 func (r *Random) rotation(who string) fsm.Command {
 	all := r.store.Rotations()
@@ -33,19 +33,19 @@ func (r *Random) rotation(who string) fsm.Command {
 		return r.Command(who, "rotation.run", on, &fsm.RotationRun{Vault: have.Vault, Path: have.Path})
 	}
 	a := have.Attempt
-	duty := func(body fsm.Body) fsm.Command {
+	fromLeader := func(body fsm.Body) fsm.Command {
 		c := r.Command("node/n1", "rotation", on, body)
 		c.Request, c.Term = [16]byte{}, max(r.Term, 1)
 		return c
 	}
 	switch r.rng.IntN(8) {
 	case 0:
-		return duty(&fsm.RotationFail{
+		return fromLeader(&fsm.RotationFail{
 			Vault: have.Vault, Path: have.Path, ID: a.ID, From: a.State, Message: "no route to the server", RetryAt: r.Time + 1000,
 			GiveUp: r.rng.IntN(2) == 0, NextRun: r.Time + 60_000,
 		})
 	case 1:
-		c := duty(&fsm.RotationUse{
+		c := fromLeader(&fsm.RotationUse{
 			Vault: have.Vault, Path: have.Path, ID: a.ID, Refs: []fsm.Ref{{Vault: have.Vault, Path: have.Path, Version: a.Version}},
 		})
 		return c
@@ -58,14 +58,14 @@ func (r *Random) rotation(who string) fsm.Command {
 			NextRun: r.Time + 60_000, Data: Sealed(have.Vault, have.Path, head.Next),
 		}
 		body.Data.Generation = v.Generation
-		return duty(&body)
+		return fromLeader(&body)
 	}
 	to := map[fsm.RotationState][]fsm.RotationState{
 		fsm.RotationStaged: {fsm.RotationApplied}, fsm.RotationApplied: {fsm.RotationVerified}, fsm.RotationVerified: {fsm.RotationPromoted},
 		fsm.RotationPromoted: {fsm.RotationRetiring}, fsm.RotationRetiring: {fsm.RotationRetired},
 		fsm.RotationGivingUp: {fsm.RotationGivenUp, fsm.RotationVerified, fsm.RotationDropped},
 	}[a.State]
-	return duty(&fsm.RotationStep{
+	return fromLeader(&fsm.RotationStep{
 		Vault: have.Vault, Path: have.Path, ID: a.ID, From: a.State, To: to[r.rng.IntN(len(to))],
 	})
 }

@@ -2,7 +2,7 @@ package fsmtest
 
 import "github.com/hizo/hizo/fsm"
 
-// sink makes a command about sinks or the retention.
+// sink creates a command about sinks or the retention.
 func (r *Random) sink(who string) fsm.Command {
 	if cp, ok := r.store.LatestCheckpoint(); ok && r.rng.IntN(3) == 0 {
 		return r.prune(who, cp.Size)
@@ -41,7 +41,7 @@ func (r *Random) sink(who string) fsm.Command {
 	return r.Command(who, "sink", name, bodies[r.rng.IntN(len(bodies))])
 }
 
-// prune makes the next step towards dropping the records below size. Chance alone would rarely take
+// prune creates the next step towards dropping the records below size. Chance alone would rarely take
 // all four steps.
 func (r *Random) prune(who string, size uint64) fsm.Command {
 	archive := fsm.Sink{Name: "archive", Kind: "file", Archive: true}

@@ -6,7 +6,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// SSOLogin makes a login at the provider in store. With a link it binds the subject to the user.
+// SSOLogin creates a login at the provider in store. With a link it binds the subject to the user.
 // The ticket also names the token.
 func (b *Builder) SSOLogin(store *fsm.Store, user, subject, ticket string, link []byte) *fsm.SSOLogin {
 	p, _ := store.SSOProvider()
@@ -18,7 +18,7 @@ func (b *Builder) SSOLogin(store *fsm.Store, user, subject, ticket string, link 
 	return body
 }
 
-// sso makes a command about single sign-on, mostly the next one on the way to a login.
+// sso creates a command about single sign-on, mostly the next one on the way to a login.
 func (r *Random) sso(who string) fsm.Command {
 	user, subject, hash := "u0", r.name("s", 2), HashOf(fmt.Sprint("account", r.Time/3_600_000))
 	_, on := r.store.SSOProvider()

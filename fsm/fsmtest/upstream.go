@@ -2,7 +2,7 @@ package fsmtest
 
 import "github.com/hizo/hizo/fsm"
 
-// upstream makes a command about upstreams.
+// upstream creates a command about upstreams.
 func (r *Random) upstream(who, vault string) fsm.Command {
 	bodies := []fsm.Body{
 		&fsm.Upstream{Vault: vault, Name: "api", Kind: "http", Secret: "key", By: who},

@@ -39,8 +39,7 @@ func NewStream(src Source) (stream io.ReadCloser, size int64, err error) {
 	return stream, int64(len(header)) + m.size(), nil
 }
 
-// checkedFS paces the reads of an export, and compares the files that it knows with their
-// checksums.
+// checkedFS throttles reads, and verifies files against their known checksums.
 type checkedFS struct {
 	vfs.FS
 	pace  func() error    // may be nil

@@ -61,7 +61,7 @@ type Store struct {
 	lastNumber int
 }
 
-// Meta is the content of a meta file.
+// Meta describes a stored snapshot. It is the content of the snapshot's meta file.
 type Meta struct {
 	ID                 string
 	Version            int
@@ -69,8 +69,9 @@ type Meta struct {
 	Configuration      []byte
 	ConfigurationIndex uint64
 	Number             int
-	RestoreID          uint64 // of the state that it was made from; for a received snapshot, of the state that it gives
-	// directory that it was made from; as long as that is in use, its table files don't change
+	RestoreID          uint64 // of the source state; for a received snapshot, of the state that restoring it yields
+	// Database names the source database, whose table files are immutable. It is empty for a
+	// received snapshot.
 	Database string
 	Manifest Manifest
 }
@@ -170,8 +171,8 @@ func (s *Store) sort() {
 	})
 }
 
-// reap removes old snapshots that nobody reads. The caller holds mu, or nobody else has the store
-// yet.
+// reap removes the snapshots beyond Options.Keep that have no readers. The caller must hold mu,
+// except during Open.
 func (s *Store) reap() {
 	kept := s.stored[:0]
 	for i, snap := range s.stored {
@@ -304,8 +305,8 @@ func (s *Store) Checksums(database string) Checksums {
 	}
 }
 
-// publish makes a complete snapshot visible. It syncs the files, renames the directory, and syncs
-// that.
+// publish creates a complete snapshot visible: it writes the meta file, renames the directory, and
+// syncs the parent.
 func (s *Store) publish(k *Sink) error {
 	if err := db.WriteFile(s.fs, k.tmp, metaFile, EncodeMeta(k.snap)); err != nil {
 		return err
@@ -318,7 +319,7 @@ func (s *Store) publish(k *Sink) error {
 	s.sort()
 	s.mu.Unlock()
 	if err := db.SyncDir(s.fs, s.dir); err != nil {
-		// It is there, but may be gone after a crash: Raft must not truncate its log because of it.
+		// The snapshot exists but might not survive a crash, so Raft must not truncate its log.
 		return err
 	}
 	s.mu.Lock()
@@ -327,7 +328,8 @@ func (s *Store) publish(k *Sink) error {
 	return nil
 }
 
-// Sink is a snapshot that is being made.
+// Sink is a snapshot in progress. It implements raft.SnapshotSink. A received snapshot is passed to
+// Write, and a local one to CommitCheckpoint.
 type Sink struct {
 	snaps *Store
 	snap  *Meta
@@ -362,7 +364,8 @@ func (k *Sink) CommitCheckpoint(cluster [16]byte, restoreID uint64, database str
 	return k.Close()
 }
 
-// Write takes the next bytes of a received stream.
+// Write unpacks the next bytes of a received stream. It returns ErrOtherCluster, and the errors of
+// ReadHeader, Unpack and Options.Room, possibly on a later call or from Close.
 func (k *Sink) Write(p []byte) (int, error) {
 	if k.pipe == nil {
 		r, w := io.Pipe()
@@ -395,7 +398,9 @@ func (k *Sink) receive(r io.Reader) error {
 	return Unpack(r, k.snaps.fs, k.CheckpointDir(), &m)
 }
 
-// Close publishes the snapshot if it is complete. Raft calls it once more after Persist.
+// Close publishes the snapshot. It returns ErrDamaged if the snapshot is incomplete, and the errors
+// of Write and of the file system; the snapshot is then removed. Later calls return the same
+// result.
 func (k *Sink) Close() error {
 	if k.closed {
 		return k.result
@@ -425,7 +430,8 @@ func (k *Sink) finish() error {
 	return k.snaps.publish(k)
 }
 
-// Cancel drops the snapshot.
+// Cancel discards the snapshot, unless the sink is already closed. It returns the file system's
+// error.
 func (k *Sink) Cancel() error {
 	if k.closed {
 		return nil

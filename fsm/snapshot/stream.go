@@ -17,14 +17,14 @@ import (
 	"github.com/hizo/hizo/fsm/internal/format"
 )
 
-// A snapshot as a stream is
+// The format of a snapshot stream is
 //
 //	"HIZOSNAP" ‖ format (1) ‖ index (8) ‖ term (8) ‖ length of manifest (4) ‖ SHA-256 of all before and the manifest ‖
 //	manifest ‖ the files, in the order of the manifest
 //
-// Index and term are those under which Raft stores the snapshot now. The manifest has those at
-// which it was made. They differ after a backup was restored into a running cluster, because Raft
-// gives it a new index.
+// The index and term in the header are those under which Raft currently stores the snapshot, and
+// the manifest has those at which it was taken. They differ after a backup is restored into a
+// running cluster, because Raft assigns it a new index.
 
 const (
 	streamMagic      = "HIZOSNAP"
@@ -42,7 +42,7 @@ var ErrOtherCluster = errors.New("snapshot is of another cluster")
 // Manifest lists the files of a snapshot.
 type Manifest struct {
 	Cluster     [16]byte
-	Index, Term uint64 // under which it was made
+	Index, Term uint64 // at which the snapshot was taken
 	Files       []File
 }
 
@@ -61,7 +61,7 @@ func (m *Manifest) size() int64 {
 	return total
 }
 
-// check refuses file names that header out of the directory, and impossible sizes.
+// check rejects file names that escape the directory, and invalid sizes.
 func (m *Manifest) check() error {
 	seen := make(map[string]bool, len(m.Files))
 	for _, f := range m.Files {
@@ -91,15 +91,16 @@ func EncodeHeader(m *Manifest, index, term uint64) []byte {
 	return append(sum.Sum(b), body...)
 }
 
-// RestoreID returns the restore id of the state that a stream is restored to. It is a hash of the
-// stream, so restoring the same stream again gives the same id. It is never 0, the id of a state
-// that was never restored.
+// RestoreID returns the ID of the state that results from restoring the stream with this header. It
+// is a hash of the header, so the same stream always gives the same ID. It is never 0, which
+// denotes a state that was never restored.
 func RestoreID(header []byte) uint64 {
 	sum := sha256.Sum256(header)
 	return max(binary.BigEndian.Uint64(sum[:]), 1)
 }
 
-// ReadHeader reads and checks the part of a stream before the files.
+// ReadHeader reads and verifies a result of EncodeHeader, whose manifest is at most 64 MiB. It
+// returns an *fsm.UnknownFormatError for another format, and ErrDamaged for any other failure.
 func ReadHeader(r io.Reader) (m Manifest, index, term uint64, err error) {
 	var head [streamHeaderSize]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {
@@ -141,8 +142,9 @@ func decodeManifest(data []byte) (m Manifest, err error) {
 	return m, m.check()
 }
 
-// Unpack writes the files of a stream into a new directory and syncs them. After an error the
-// caller removes the directory.
+// Unpack reads the rest of a stream after ReadHeader, and durably writes its files into the new
+// directory dir. It returns ErrDamaged if the data does not match m, and I/O errors. After an
+// error, the caller must remove dir.
 func Unpack(r io.Reader, fs vfs.FS, dir string, m *Manifest) error {
 	if err := fs.MkdirAll(dir, 0o700); err != nil {
 		return err
@@ -167,7 +169,7 @@ func Unpack(r io.Reader, fs vfs.FS, dir string, m *Manifest) error {
 	return db.SyncDir(fs, dir)
 }
 
-// linkTable makes a hard link to a table file if r reads a snapshot of this node, and reports
+// linkTable creates a hard link to a table file if r reads a snapshot of this node, and reports
 // whether it did. Tables never change, so the state can share them with the snapshot.
 func linkTable(r io.Reader, fs vfs.FS, path, name string) bool {
 	if w, ok := r.(raft.ReadCloserWrapper); ok {
@@ -182,7 +184,7 @@ func unpackFile(r io.Reader, fs vfs.FS, path string, f File) error {
 	if err != nil {
 		return err
 	}
-	// one large sync would hold up the log's syncs
+	// Sync incrementally: one large sync would stall the Raft log's syncs.
 	out = vfs.NewSyncingFile(out, vfs.SyncingFileOptions{BytesPerSync: 1 << 20})
 	if err = copyChecked(out, r, f); err == nil {
 		err = out.Sync()
@@ -295,7 +297,7 @@ func (r *streamReader) Read(p []byte) (int, error) {
 	}
 }
 
-// Close lets the snapshot be removed.
+// Close releases the snapshot, which can then be removed.
 func (r *streamReader) Close() error {
 	var err error
 	if r.open != nil {

@@ -9,30 +9,30 @@ import (
 	"github.com/hizo/hizo/fsm/internal/format"
 )
 
-// A pack is the stored form of one complete subtree of the audit tree.
+// A block is the stored form of one complete subtree of the audit tree.
 const (
 	blockLevel  = 8
-	BlockSize   = 1 << blockLevel // records; so one byte can name a text of a column
+	BlockSize   = 1 << blockLevel // records per block; one byte can index a column's values
 	blockFormat = 1
 )
 
-// Columns of a pack, in the order in which a leaf has them.
+// Columns of a block, in the order in which a leaf has them.
 const (
 	columnPrincipal = iota
 	columnAction
 	columnResource
-	columnRest // the leaf from its version on
+	columnRest // the rest of the leaf, starting at the version
 	columns
 )
 
-// pack holds packSize records. It is stored as two values, so that a search reads no ciphertext:
+// block holds BlockSize records. It is stored as two values, so that a search reads no ciphertext:
 //
 //	public:  format ‖ 4 × { bytes of the texts ‖ texts ‖ 256 × number of a text (1 byte) } ‖ 256 × { index ‖ time }
 //	private: 256 × text
 //
-// Numbers are unsigned varints. Index and time are the difference to the record before, modulo
-// 2^64. A text is the number of bytes that it shares with the start of the text before, then the
-// length of the rest, then the rest. Each column's texts are sorted.
+// Numbers are unsigned varints. Index and time are deltas from the previous record, modulo 2^64.
+// Texts are prefix-compressed: the length of the prefix shared with the previous text, the length
+// of the suffix, and the suffix. Each column's texts are sorted.
 type block struct {
 	first       uint64 // number of its first record
 	columns     [columns]column
@@ -40,26 +40,27 @@ type block struct {
 	private     [][]byte // nil until it is read
 }
 
-// column has each value of a field once.
+// column is one dictionary-encoded field of a block.
 type column struct {
 	texts [][]byte
-	of    [BlockSize]byte // for each record, its place in texts
+	of    [BlockSize]byte // for each record, its index in texts
 }
 
 func (c *column) text(row int) []byte { return c.texts[c.of[row]] }
 
-// blockBuilder makes packs, and uses its memory again for each.
+// blockBuilder builds blocks, reusing its buffers.
 type blockBuilder struct {
-	recent [4 * BlockSize][]byte // the newest leaves, by their number modulo the length; this saves reading them back
+	recent [4 * BlockSize][]byte // ring buffer of the newest leaves, which avoids reading them back
 	since  uint64                // recent has no leaf below this number
 	last   block
 	buffer []byte // for the stored form
 }
 
-// maxReusedLeaf is the most bytes that a place of blockBuilder.recent keeps for its next leaf.
+// maxReusedLeaf is the capacity, in bytes, above which a buffer in blockBuilder.recent is not
+// reused.
 const maxReusedLeaf = 1024
 
-// encodeLeaf encodes the newest record, and remembers the result.
+// encodeLeaf encodes the newest record into the ring buffer.
 func (k *blockBuilder) encodeLeaf(r *Record) []byte {
 	slot := &k.recent[r.Seq%uint64(len(k.recent))]
 	if cap(*slot) > maxReusedLeaf {
@@ -69,7 +70,8 @@ func (k *blockBuilder) encodeLeaf(r *Record) []byte {
 	return *slot
 }
 
-// recentLeaves returns the leaves of a pack in a log of size records, or nil.
+// recentLeaves returns a block's leaves from the ring buffer, or nil if it lacks any. size is the
+// current size of the log.
 func (k *blockBuilder) recentLeaves(first, size uint64) [][]byte {
 	if first < k.since || size-first > uint64(len(k.recent)) {
 		return nil
@@ -77,7 +79,8 @@ func (k *blockBuilder) recentLeaves(first, size uint64) [][]byte {
 	return k.recent[first%uint64(len(k.recent)):][:BlockSize]
 }
 
-// build makes the pack of packSize leaves. It shares their memory, and is valid until the next call.
+// build returns the block for BlockSize leaves. It shares their memory, and is valid until the next
+// call.
 func (k *blockBuilder) build(first uint64, leaves [][]byte) (*block, error) {
 	p := &k.last
 	p.first, p.private = first, slices.Grow(p.private[:0], BlockSize)[:BlockSize]
@@ -135,7 +138,7 @@ func (p *block) appendPublic(b []byte) []byte {
 	return b
 }
 
-// decodeBlock is the inverse of appendPublic. The pack shares no memory with data.
+// decodeBlock is the inverse of appendPublic. The block shares no memory with data.
 func decodeBlock(first uint64, data []byte) (*block, error) {
 	if err := format.Check("audit block", data, blockFormat); err != nil {
 		return nil, err
@@ -196,7 +199,7 @@ func appendTexts(b []byte, texts [][]byte) []byte {
 	return b
 }
 
-// eachText reads what appendTexts wrote, at most packSize texts. A text is valid during its visit.
+// eachText reads what appendTexts wrote, at most BlockSize texts. A text is valid during its visit.
 func (d *leafReader) eachText(visit func(i int, text []byte)) {
 	text := make([]byte, 0, 128)
 	for i := 0; len(d.rest) > 0; i++ {

@@ -64,7 +64,7 @@ func (c *Checker) reportf(format string, args ...any) {
 	c.problems = append(c.problems, fmt.Errorf(format, args...))
 }
 
-// checkBlocks compares the index and the copies of kept records with the packs.
+// checkBlocks compares the index and the copies of kept records with the blocks.
 func (l *Reader) checkBlocks() error {
 	return l.each(prefixIndex, l.Dropped, l.InBlocks, false, func(first uint64, filter []byte) error {
 		p, err := l.readBlock(first)
@@ -95,14 +95,14 @@ func (l *Reader) checkBlocks() error {
 	})
 }
 
-// checkHashes computes every stored hash again, with the code of x/mod instead of ours. Of a
-// dropped pack it takes the root as given.
+// checkHashes recomputes every stored hash, using x/mod as an independent implementation. It trusts
+// the roots of deleted blocks.
 func (c *Checker) checkHashes(l *Reader, size uint64, roots map[uint64]tlog.Hash) error {
 	computed := map[int64]tlog.Hash{}
 	reader := tlog.HashReaderFunc(func(indexes []int64) (out []tlog.Hash, err error) {
 		for _, index := range indexes {
 			h, ok := computed[index]
-			if !ok { // inside a dropped pack
+			if !ok { // inside a dropped block
 				if h, err = l.hash(tlog.SplitStoredHashIndex(index)); err != nil {
 					return nil, err
 				}

@@ -25,18 +25,17 @@ type Query struct {
 	// Outcome, Detail, Count and Generation, because its result is reused for all records that
 	// agree in these.
 	Where func(Record) bool
-	// Distinct lets the search leave out a record if it has yielded one that differs only in Seq,
-	// Index, Time and Private. Some repetitions remain. The search keeps some bytes for each record
-	// that it yields.
+	// Distinct allows the search to skip records that differ from an earlier result only in Seq,
+	// Index, Time and Private. Some duplicates remain. It costs a few bytes of memory per result.
 	Distinct bool
 
-	whereCache map[string]bool // of Where during one search, by the text of columnRest; nil: none are kept
+	whereCache map[string]bool // results of Where by columnRest value; nil disables caching
 }
 
-// maxWhereCache bounds Query.answers.
+// maxWhereCache bounds Query.whereCache.
 const maxWhereCache = 1024
 
-// matchesWhere asks Where about a text of columnRest.
+// matchesWhere evaluates Where for a value of columnRest.
 func (q *Query) matchesWhere(text []byte) bool {
 	match, known := q.whereCache[string(text)]
 	if known {
@@ -55,24 +54,24 @@ func (q *Query) matchesWhere(text []byte) bool {
 	return match
 }
 
-// seenRecords has a 64-bit hash of the records of one search. The seed is random, so nobody can hide a
-// record behind another one.
+// seenRecords holds a 64-bit hash of each record that a search has returned. The seed is random, so
+// an attacker cannot hide a record by causing a collision.
 type seenRecords struct {
 	seed   maphash.Seed
 	hashes map[uint64]bool
-	recent [1024]uint64 // some of hashes, by their low bits; faster than the map
+	recent [1024]uint64 // direct-mapped cache in front of hashes
 	last   [columns]hashedTexts
 }
 
-// hashedTexts is a column's texts in the pack before. If a job repeats its reads, the next pack has
-// the same.
+// hashedTexts caches the hashes of a column's values from the previous block. Consecutive blocks
+// often have the same values, because jobs repeat their reads.
 type hashedTexts struct {
 	stored []byte
 	hashes [BlockSize]uint64
 }
 
-// keepNew returns the newest row of each kind of record that is not known yet. rows are oldest
-// first, and so is the result.
+// keepNew filters rows down to the newest occurrence of each record not seen before. Both rows and
+// the result are ordered oldest first.
 func (y *seenRecords) keepNew(public []byte, rows []int) (kept []int, _ error) {
 	d := leafReader{rest: public[1:]}
 	var ofRow [BlockSize]uint64
@@ -117,11 +116,11 @@ func matchesName[T string | []byte](names []string, text T) bool {
 
 func (q *Query) matches(r Record) bool {
 	named := matchesName(q.Principals, r.Principal) && matchesName(q.Actions, r.Action) && matchesName(q.Resources, r.Resource)
-	r.Seq, r.Index, r.Time, r.Principal, r.Action, r.Resource, r.Private = 0, 0, 0, "", "", "", nil // as in a pack
+	r.Seq, r.Index, r.Time, r.Principal, r.Action, r.Resource, r.Private = 0, 0, 0, "", "", "", nil // as in a block
 	return named && (q.Where == nil || q.Where(r))
 }
 
-// matchingRows appends the records that match in the public part of a pack, oldest first. It decodes only
+// matchingRows appends the records that match in the public part of a block, oldest first. It decodes only
 // the columns that q asks about.
 func (q *Query) matchingRows(rows []int, public []byte) ([]int, error) {
 	if err := format.Check("audit block", public, blockFormat); err != nil {
@@ -157,8 +156,8 @@ func (q *Query) matchingRows(rows []int, public []byte) ([]int, error) {
 	return rows, nil
 }
 
-// publicParts returns a function that reads the public part of a pack, which is valid until the
-// next call. For the pack before the last one, that costs a fraction of get.
+// publicParts returns a function that reads the public part of a block. Each result is valid until
+// the next call. Reading blocks in descending order is much cheaper this way than with get.
 func (l *Reader) publicParts() (read func(first uint64) ([]byte, error), _ io.Closer, _ error) {
 	it, err := l.db.NewIter(&pebble.IterOptions{LowerBound: db.NumberedKey(prefixBlock, 0), UpperBound: db.NumberedKey(prefixBlock, l.InBlocks)})
 	at := func(first uint64) bool {
@@ -177,8 +176,8 @@ func (l *Reader) publicParts() (read func(first uint64) ([]byte, error), _ io.Cl
 	}, it, err
 }
 
-// searchBlock lists the records of a pack that match, oldest first. If there are any, it returns the
-// whole pack too. known may be nil.
+// searchBlock lists the records of a block that match, oldest first. If there are any, it returns the
+// whole block too. known may be nil.
 func (l *Reader) searchBlock(first uint64, read func(uint64) ([]byte, error), q *Query, known *seenRecords, buffer []int) (p *block, rows []int, _ error) {
 	public, err := read(first)
 	if err == nil {
@@ -199,9 +198,9 @@ func (l *Reader) searchBlock(first uint64, read func(uint64) ([]byte, error), q 
 	return p, rows, err
 }
 
-// The index is a Bloom filter for each pack. Its terms are the principals, actions and resources,
-// and their prefixes up to each slash. About 1 filter in 100 claims a term that its pack lacks. All
-// of this is part of packFormat.
+// The index is one Bloom filter per block. Its terms are the principals, actions and resources, and
+// their prefixes up to each slash. The false positive rate is about 1%. These parameters are part
+// of blockFormat.
 const (
 	filterBitsPerTerm = 10
 	filterProbes      = 6
@@ -214,9 +213,9 @@ func newTerm(column int) term { return term(14695981039346656037).add(byte(colum
 
 func (t term) add(b byte) term { return (t ^ term(b)) * 1099511628211 }
 
-// bitPositions are the term's positions in a filter of size bytes. They depend on the pack's first record,
-// because otherwise a false claim would be repeated by all packs with the same names. The mixing is
-// that of SplitMix64.
+// bitPositions returns the term's bits in a filter of size bytes. They depend on the block's first
+// record, so that a false positive does not repeat in all blocks with the same names. The mixing
+// function is that of SplitMix64.
 func (t term) bitPositions(first uint64, size int) (positions [filterProbes]uint64) {
 	for i := range positions {
 		h := uint64(t) + (first+uint64(i))*0x9e3779b97f4a7c15
@@ -259,7 +258,7 @@ func (p *block) filter() []byte {
 	return filter
 }
 
-// filterMatcher returns a function that says whether a pack can have records that match.
+// filterMatcher returns a function that reports whether a block can have records that match.
 func (q *Query) filterMatcher() func(first uint64, filter []byte) bool {
 	var terms [columnRest][]term
 	for c, names := range q.names() {

@@ -14,16 +14,16 @@ import (
 	"github.com/hizo/hizo/fsm/internal/format"
 )
 
-// Keys of the audit log. The number of a record follows the slash, big-endian. For a pack it is
-// that of its first record.
+// Key prefixes of the audit log. Each is followed by a big-endian record number; for a block, that
+// of its first record.
 const (
-	prefixHash    = "hash/"        // the hashes that the last leaf of a pack completed
-	prefixLeaf    = "leaf/"        // a leaf that is not packed yet
-	prefixHashes  = "leafhashes/"  // the leaf hashes of a dropped pack that proofs still need
-	prefixIndex   = "leafindex/"   // the filter of a pack
-	prefixKept    = "leafkept/"    // a copy of a packed leaf that is never pruned
-	prefixBlock   = "leafpack/"    // the public part of a pack
-	prefixPrivate = "leafprivate/" // the private parts of a pack
+	prefixHash    = "hash/"        // the hashes that the last leaf of a block completed
+	prefixLeaf    = "leaf/"        // a leaf that is not in a block yet
+	prefixHashes  = "leafhashes/"  // the leaf hashes of a dropped block that proofs still need
+	prefixIndex   = "leafindex/"   // the filter of a block
+	prefixKept    = "leafkept/"    // a copy of a leaf in a block that is never pruned
+	prefixBlock   = "leafpack/"    // the public part of a block
+	prefixPrivate = "leafprivate/" // the private parts of a block
 )
 
 // AppendOnlyPrefixes returns the log's key prefixes whose ranges grow only at their end, sorted.
@@ -31,14 +31,14 @@ func AppendOnlyPrefixes() []string {
 	return []string{prefixHash, prefixLeaf, prefixIndex, prefixBlock, prefixPrivate}
 }
 
-// BlockStart is the first record of the pack that record seq belongs to.
+// BlockStart returns the first record of the block that contains record seq.
 func BlockStart(seq uint64) uint64 { return seq &^ (BlockSize - 1) }
 
-// Marks says in which form the audit log is stored. While it is absent, all marks are 0.
+// Marks holds the boundaries between the storage forms of the log, as record numbers.
 type Marks struct {
 	First    uint64 // records below it are pruned
-	InBlocks uint64 // records below it were packed
-	Dropped  uint64 // packs below it are deleted; it follows First and Packed
+	InBlocks uint64 // records below it were moved into blocks
+	Dropped  uint64 // blocks below it are deleted; at most First and InBlocks
 	Thinned  uint64 // checkpoints up to this size are thinned
 }
 
@@ -88,7 +88,8 @@ func (l *Reader) get(prefix string, n uint64, use func([]byte) error) error {
 	return nil
 }
 
-// visitor gets a number and its value, which is valid during the call. An error ends the visits.
+// visitor receives a key's number and its value, which is valid only during the call. An error
+// stops the iteration.
 type visitor func(n uint64, value []byte) error
 
 // each visits the keys of a prefix with the numbers [from, to).
@@ -113,7 +114,7 @@ func (l *Reader) each(prefix string, from, to uint64, backward bool, visit visit
 	return it.Error()
 }
 
-// readBlock reads a pack without its private parts.
+// readBlock reads a block without its private parts.
 func (l *Reader) readBlock(first uint64) (p *block, err error) {
 	err = l.get(prefixBlock, first, func(data []byte) error {
 		p, err = decodeBlock(first, data)
@@ -132,8 +133,8 @@ func (l *Reader) readPrivate(p *block) error {
 	})
 }
 
-// eachStoredLeaf visits those of the leaves [from, to) that are on the disk, oldest first. Some of them may
-// be pruned and not dropped yet.
+// eachStoredLeaf visits the leaves in [from, to) that are still on disk, oldest first. This
+// includes pruned leaves whose blocks are not deleted yet.
 func (l *Reader) eachStoredLeaf(from, to uint64, visit visitor) error {
 	if err := l.each(prefixKept, from, min(to, l.Dropped), false, visit); err != nil {
 		return err
@@ -155,8 +156,8 @@ func (l *Reader) eachStoredLeaf(from, to uint64, visit visitor) error {
 	return l.each(prefixLeaf, max(from, l.InBlocks), to, false, visit)
 }
 
-// Leaves visits the leaves [from, to), oldest first. It ends with ErrPruned at the first one that
-// is pruned.
+// Leaves visits the encoded leaves [from, to), oldest first. Each is valid only during the call. It
+// returns the first error of visit, or ErrPruned at the first pruned leaf.
 func (l *Reader) Leaves(from, to uint64, visit func(leaf []byte) error) error {
 	next := from
 	pruned := func() error { return fmt.Errorf("record %d: %w, which begins at record %d", next, ErrPruned, l.First) }

@@ -41,7 +41,7 @@ type Record struct {
 	Private    []byte // ciphertext of the client's address, claims, reason and request ID
 }
 
-// leafFormat leads every leaf.
+// leafFormat is the first byte of every leaf.
 const leafFormat = 1
 
 // LeafBytes returns the canonical encoding of an audit record. The audit tree hashes these bytes
@@ -123,7 +123,7 @@ func (d *leafReader) readTrailer(r *Record) {
 
 func (d *leafReader) readUvarint() uint64 {
 	n, used := binary.Uvarint(d.rest)
-	// Longer forms of the same number are refused, so that each record has one form.
+	// Longer forms of the same number are rejected, so that each record has one form.
 	if used <= 0 || used > 1 && d.rest[used-1] == 0 {
 		d.failed, d.rest = true, nil
 		return 0

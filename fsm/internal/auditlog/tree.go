@@ -47,8 +47,8 @@ func loadEdge(l *Reader, size uint64) (edge, error) {
 	return e, nil
 }
 
-// hash returns the root of subtree n of a level. Below packLevel it is computed, unless it is
-// stored.
+// hash returns the root of subtree n of a level. Hashes below blockLevel are computed unless they
+// are stored.
 func (l *Reader) hash(level int, n int64) (h tlog.Hash, err error) {
 	from, to := uint64(n)<<level, uint64(n+1)<<level
 	err = l.get(prefixHash, to-1, func(data []byte) error {
@@ -72,7 +72,7 @@ func (l *Reader) hash(level int, n int64) (h tlog.Hash, err error) {
 	return subtreeRoot(leaves[from-first : to-first]), nil
 }
 
-// subtreeRoot is the root over leaf hashes whose number is a power of two.
+// subtreeRoot returns the Merkle root of leaves, whose length must be a power of two.
 func subtreeRoot(leaves []tlog.Hash) tlog.Hash {
 	if half := len(leaves) / 2; half > 0 {
 		return tlog.NodeHash(subtreeRoot(leaves[:half]), subtreeRoot(leaves[half:]))
@@ -80,7 +80,7 @@ func subtreeRoot(leaves []tlog.Hash) tlog.Hash {
 	return leaves[0]
 }
 
-// leafHashes returns the hashes of the leaves of a pack, as far as the log has come.
+// leafHashes returns the leaf hashes of a block, which may still be incomplete.
 func (l *Reader) leafHashes(first uint64) (hashes []tlog.Hash, err error) {
 	if hashes, ok := l.hashed[first]; ok {
 		return hashes, nil
@@ -103,8 +103,8 @@ func (l *Reader) leafHashes(first uint64) (hashes []tlog.Hash, err error) {
 	return hashes, nil
 }
 
-// droppedHashes returns the leaf hashes of a dropped pack: those that were kept, or else those of
-// the archive's leaves.
+// droppedHashes returns the leaf hashes of a deleted block: the retained ones if any, and otherwise
+// those of the archived leaves.
 func (l *Reader) droppedHashes(first uint64) (hashes []tlog.Hash, err error) {
 	err = l.get(prefixHashes, first, func(data []byte) error {
 		if len(data) != BlockSize*tlog.HashSize {
@@ -135,7 +135,8 @@ func (l *Reader) droppedHashes(first uint64) (hashes []tlog.Hash, err error) {
 	return hashes, err
 }
 
-// ReadHashes implements tlog.HashReader.
+// ReadHashes implements tlog.HashReader. It returns ErrOutOfRange for a hash beyond the log, and
+// ErrPruned for a pruned one if Archived is nil.
 func (l *Reader) ReadHashes(indexes []int64) ([]tlog.Hash, error) {
 	hashes := make([]tlog.Hash, len(indexes))
 	for i, index := range indexes {

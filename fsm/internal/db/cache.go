@@ -5,27 +5,24 @@ import (
 	"sync"
 )
 
-// Cache holds decoded objects of the committed state, and the names of absent ones. When it is
-// full, the oldest entries leave, unless they were used meanwhile: these begin at the front again
-// (the algorithm "second chance"). So a use changes no other entry. Idle objects leave even if
-// there is room. It never differs from the database: Store.mu says how writers ensure that.
+// Cache holds decoded objects of the committed state, and negative entries for absent ones. It uses
+// second-chance eviction, so a hit modifies no other entry, and also evicts idle entries when it is
+// not full. It is safe for concurrent use. The caller keeps it consistent with the database.
 type Cache struct {
 	mu     sync.Mutex
 	byName map[string]*cached
 	root   cached // ring: root.next is the front
 	used   int
 	limit  int
-	uses   uint64 // of all entries so far
+	uses   uint64 // total number of accesses
 }
 
-// overhead of one entry in bytes: itself, its slot in the map, and what an object takes in memory
-// beyond its encoding.
+// overhead is the estimated cost of an entry in bytes, beyond its name and its object's encoding.
 const overhead = 320
 
-// IdleAfter is after how many uses of the cache an entry is idle, if none of them was for this
-// entry. It is three times the entries that fit into a cache of the default size. Without this
-// rule, replaced versions and ended tokens would fill the cache of every node that runs long
-// enough.
+// IdleAfter is the number of cache accesses after which an unused entry is evicted. It is three
+// times the number of entries that fit in a cache of the default size. Without it, old versions and
+// expired tokens would eventually fill the cache of every node.
 const IdleAfter = 1 << 18
 
 type cached struct {
@@ -57,8 +54,7 @@ func (c *Cache) Get(name string) (o any, known bool) {
 	return e.object, true
 }
 
-// Put takes an object in whose encoding has size bytes, or with a nil object the fact that there is
-// none. It ignores kinds of objects that the table keeps out.
+// Put caches an object whose encoding has size bytes. A nil o records that the object is absent.
 func (c *Cache) Put(name string, o any, size int) {
 	cost := overhead + len(name) + size
 	c.mu.Lock()
@@ -70,7 +66,7 @@ func (c *Cache) Put(name string, o any, size int) {
 		e.unlink()
 		c.push(e)
 	} else {
-		name = strings.Clone(name) // it may be part of a whole log record
+		name = strings.Clone(name) // do not retain the whole log record
 		e := &cached{name: name, object: o, cost: cost}
 		c.byName[name] = e
 		c.push(e)
@@ -109,7 +105,7 @@ func (c *Cache) remove(e *cached) {
 	c.used -= e.cost
 }
 
-// Size is about how many bytes are in use.
+// Size returns the estimated number of bytes in use.
 func (c *Cache) Size() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -18,11 +18,11 @@ import (
 	"github.com/cockroachdb/pebble/v2/bloom"
 )
 
-// DB is one Pebble directory. It counts its readers, so that a read that began before a
-// restore can end on the old database.
+// DB is a reference-counted Pebble database, so that a read that started before a restore can
+// finish on the old one.
 type DB struct {
 	handle any    // a *pebble.DB; see Pebble
-	name   string // of its directory in the store's
+	name   string // directory name within Dir
 	drop   func() // called when a retired database has no reader left
 	log    *slog.Logger
 
@@ -49,7 +49,7 @@ func NumberedKey(prefix string, n uint64) []byte {
 	return binary.BigEndian.AppendUint64(append(make([]byte, 0, len(prefix)+8), prefix...), n)
 }
 
-// drainTimeout is how long Close waits for readers.
+// drainTimeout is how long Drain waits for readers.
 const drainTimeout = 5 * time.Second
 
 // Acquire registers a reader, which must call Release. It must not be called after Retire or Drain.
@@ -74,8 +74,8 @@ func (d *DB) Release() {
 	}
 }
 
-// Drain waits until all readers have ended, because Pebble panics if a reader goes on after Close.
-// It gives up after drainTimeout.
+// Drain cancels compactions and waits up to 5 seconds for readers to finish. Call it before closing
+// the database, because Pebble panics on reads after Close.
 func (d *DB) Drain() {
 	d.endUse()
 	d.mu.Lock()
@@ -94,7 +94,7 @@ func (d *DB) Drain() {
 	}
 }
 
-// Retire says that nobody begins to read any more.
+// Retire marks the database as replaced. It is closed and deleted when its last reader finishes.
 func (d *DB) Retire() {
 	d.endUse()
 	d.mu.Lock()
@@ -127,10 +127,9 @@ func (d *DB) Compact(ranges []KeyRange) {
 	}()
 }
 
-// openPebble opens a database without a write-ahead log, because the Raft log is one. A crash
-// leaves the batches up to some entry, each of them whole: a batch never spans two memtables, and
-// memtables are flushed in order. The position in each batch says which entry was the last. With
-// still there are no compactions.
+// openPebble opens a database without a write-ahead log, because the Raft log serves as one. A
+// crash leaves a prefix of whole batches: a batch never spans two memtables, and memtables are
+// flushed in order. Each batch contains the position of its entry.
 func openPebble(d *Dir, name string, noCompactions bool) (*pebble.DB, error) {
 	dir, log, halt := d.Join(name), d.Log, d.Halt
 	opts := &pebble.Options{
@@ -140,7 +139,7 @@ func openPebble(d *Dir, name string, noCompactions bool) (*pebble.DB, error) {
 		CacheSize:             32 << 20, // with the memtables; the kernel caches the files too
 		L0CompactionThreshold: 12,       // six flushes are merged at once
 		L0StopWritesThreshold: 36,
-		// a build with an older format can't open a newer one, so raise it only on purpose
+		// Raise this only deliberately: older builds cannot open a newer format.
 		FormatMajorVersion:          pebble.FormatTableFormatV6,
 		LoggerAndTracer:             pebbleLogger{log: log, halt: halt},
 		DisableAutomaticCompactions: noCompactions,
@@ -152,14 +151,14 @@ func openPebble(d *Dir, name string, noCompactions bool) (*pebble.DB, error) {
 	// Large values are ciphertext or hashes. Compressing them costs time and saves nothing.
 	opts.ApplyCompressionSettings(func() pebble.DBCompressionSettings { return pebble.DBCompressionNone })
 	for i := range opts.Levels {
-		// 10 bits for each key: most request ids are new, and then nothing is read
+		// Most request IDs are new, so a Bloom filter usually avoids the disk read.
 		opts.Levels[i].FilterPolicy = bloom.FilterPolicy(10)
 	}
 	var flush atomic.Pointer[error] // error of the last flush
 	opts.EventListener = &pebble.EventListener{
-		// A failed flush must stop the node. After a failed sync the kernel may call pages clean
-		// that it never wrote, so another try could succeed without the data. After a restart the
-		// log brings the entries again. Pebble reports the end of every flush, and then each error.
+		// A failed flush must halt the node. After a failed fsync the kernel may mark unwritten
+		// pages as clean, so a retry could succeed without the data. After a restart, Raft replays
+		// the entries. Pebble calls FlushEnd first, and then BackgroundError.
 		FlushEnd: func(info pebble.FlushInfo) { flush.Store(&info.Err) },
 		BackgroundError: func(err error) {
 			if ended := flush.Load(); ended != nil && *ended != nil && errors.Is(err, *ended) {

@@ -67,7 +67,10 @@ func OpenReadOnly(d *Dir, name string) (*pebble.DB, error) {
 	})
 }
 
-// Current returns the name of the directory that holds the state.
+// Current creates the directory if necessary, and returns the name of the database in use. If
+// CURRENT is missing, it accepts only a first database for which isEmpty is true. It returns an
+// error if CURRENT is damaged or missing beside existing state, and the errors of isEmpty, Pebble
+// and the file system.
 func (d *Dir) Current(isEmpty func(*DB) (bool, error)) (string, error) {
 	if err := MakeDir(d.FS, d.Path); err != nil {
 		return "", fmt.Errorf("make state directory: %w", err)
@@ -86,9 +89,9 @@ func (d *Dir) Current(isEmpty func(*DB) (bool, error)) (string, error) {
 	return name, nil
 }
 
-// firstDatabase handles a state directory without the file CURRENT. That is right if the directory
-// is new, or if a crash came before CURRENT was first written. If there is state, it returns an
-// error, because it can't know which state is the right one.
+// firstDatabase handles a missing CURRENT file, which is expected in a new directory or after a
+// crash during the first start. If state exists, it returns an error, because it cannot tell which
+// database is valid.
 func (d *Dir) firstDatabase(isEmpty func(*DB) (bool, error)) (string, error) {
 	names, err := d.FS.List(d.Path)
 	if err != nil {
@@ -126,7 +129,8 @@ func (d *Dir) SetCurrent(name string) error {
 	return nil
 }
 
-// NextName returns a new name for a database directory.
+// NextName returns an unused database name that sorts after current. It returns an error if current
+// is malformed or the directory is unreadable.
 func (d *Dir) NextName(current string) (string, error) {
 	var n int
 	if _, err := fmt.Sscanf(current, databasePrefix+"%d", &n); err != nil {
@@ -143,7 +147,8 @@ func (d *Dir) NextName(current string) (string, error) {
 	}
 }
 
-// RemoveStale removes files that interrupted restores and exports have left.
+// RemoveStale removes the leftovers of interrupted restores and exports, including every database
+// but current. Errors are logged.
 func (d *Dir) RemoveStale(current string) {
 	names, err := d.FS.List(d.Path)
 	if err != nil {

@@ -18,7 +18,7 @@ func ReadFile(fsys vfs.FS, path string) ([]byte, error) {
 	return data, errors.Join(err, f.Close())
 }
 
-// WriteFile replaces dir/name. After a crash there is the old file or the new one, never a part.
+// WriteFile atomically and durably replaces dir/name. It returns the file system's error.
 func WriteFile(fsys vfs.FS, dir, name string, data []byte) error {
 	path := fsys.PathJoin(dir, name)
 	f, err := fsys.Create(path+".tmp", vfs.WriteCategoryUnspecified)
@@ -38,7 +38,8 @@ func WriteFile(fsys vfs.FS, dir, name string, data []byte) error {
 	return SyncDir(fsys, dir)
 }
 
-// MakeDir makes dir and missing directories above it, and syncs them.
+// MakeDir durably creates dir and any missing parents, with mode 0700. It returns the file system's
+// error.
 func MakeDir(fsys vfs.FS, dir string) error {
 	if _, err := fsys.Stat(dir); err == nil {
 		return nil
