@@ -17,8 +17,8 @@ import (
 // stream to the peer port of the leader, because each stream costs two signatures by HSMs, and
 // unauthenticated clients could otherwise overload the HSMs by connecting.
 //
-// gRPC separates the connections on this stream. Each connection is one call. The first message is
-// the client's address, and the others are the bytes that client and server send.
+// gRPC multiplexes the connections on this stream, with one call per connection. The first message
+// is the client's address. The others carry the bytes that client and server send.
 
 const (
 	passMethod    = "/hizo.Clients/Pass"
@@ -31,23 +31,22 @@ var passDesc = grpc.StreamDesc{StreamName: "Pass", ClientStreams: true, ServerSt
 // the API accepts, so that the leader's limits decide which clients are served.
 const maxForwarded = 8192
 
-// How many bytes may be sent before they are read: for one connection, and for all connections of a
-// stream.
+// Flow control windows, in bytes: for one forwarded connection, and for the whole stream.
 const (
 	forwardedWindow = 256 << 10
 	sharedWindow    = 8 << 20
 )
 
-// Clients accepts the connections of clients that other members forward. RemoteAddr of such a
-// connection is the address of the client. Closing the listener does not end connections that are
-// already accepted.
+// Clients returns the listener for client connections that other members forward. Their RemoteAddr
+// is the client's address. Closing the listener does not close connections that it has already
+// accepted.
 func (m *Mux) Clients() net.Listener { return m.clients }
 
 // Browsers is like Clients, for the connections to the web ports of other members. A node without a
 // web port closes it.
 func (m *Mux) Browsers() net.Listener { return m.browsers }
 
-func (m *Mux) newPassServer() *grpc.Server {
+func (m *Mux) newForwardServer() *grpc.Server {
 	s := grpc.NewServer(grpc.Creds(m.Credentials()), grpc.MaxConcurrentStreams(maxForwarded),
 		grpc.StaticStreamWindowSize(forwardedWindow), grpc.StaticConnWindowSize(sharedWindow))
 	clients, browsers := passDesc, passDesc
@@ -85,16 +84,16 @@ type forwardedConn struct {
 func (c *forwardedConn) RemoteAddr() net.Addr { return c.client }
 func (c *forwardedConn) LocalAddr() net.Addr  { return forwardedAddr{} }
 
-// PassedOn is the network of the local address of a connection from Mux.Clients.
-const PassedOn = "passed on"
+// ForwardedNetwork is the result of LocalAddr().Network() for a connection from Mux.Clients.
+const ForwardedNetwork = "forwarded"
 
 type forwardedAddr struct{}
 
-func (forwardedAddr) Network() string { return PassedOn }
-func (forwardedAddr) String() string  { return PassedOn }
+func (forwardedAddr) Network() string { return ForwardedNetwork }
+func (forwardedAddr) String() string  { return ForwardedNetwork }
 
-// clientAddrSize is the size of an address on the wire: 16 bytes of an IPv6 address, in which an
-// IPv4 address is mapped (RFC 4291, section 2.5.5.2), and 2 bytes of the port.
+// clientAddrSize is the size of an address on the wire: 16 bytes for an IPv6 or IPv4-mapped address
+// (RFC 4291, section 2.5.5.2), and 2 bytes for the port.
 const clientAddrSize = 18
 
 func appendClientAddr(b []byte, a netip.AddrPort) []byte {
@@ -118,19 +117,19 @@ func parseClientAddr(b []byte) (netip.AddrPort, error) {
 // clientWriteTimeout is how long a client may take to read what its server has sent.
 const clientWriteTimeout = 30 * time.Second
 
-// reader is a client's connection with a write timeout. A client that does not read loses its
+// timeoutConn is a client's connection with a write timeout. A client that does not read loses its
 // connection and its slot.
-type reader struct{ net.Conn }
+type timeoutConn struct{ net.Conn }
 
-func (r reader) Write(b []byte) (int, error) {
+func (r timeoutConn) Write(b []byte) (int, error) {
 	if err := r.SetWriteDeadline(time.Now().Add(clientWriteTimeout)); err != nil {
 		return 0, err
 	}
 	return r.Conn.Write(b)
 }
 
-// relay copies bytes between a client and its server until the server ends the connection. When the
-// client ends it, relay calls ended, which tells the server. The caller then closes both.
+// relay copies bytes between a client and its server until the server closes the connection. When
+// the client closes it, relay calls ended to notify the server. The caller then closes both.
 func relay(client, server io.ReadWriter, ended func() error) {
 	go func() {
 		_, _ = io.Copy(server, client)
@@ -139,13 +138,13 @@ func relay(client, server io.ReadWriter, ended func() error) {
 	_, _ = io.Copy(client, server)
 }
 
-// messageStream is a stream of bytes in the messages of a gRPC call.
+// messageStream carries a byte stream in the messages of a gRPC call.
 type messageStream struct {
 	call interface {
 		SendMsg(any) error
 		RecvMsg(any) error
 	}
-	left []byte // of the last message
+	left []byte // unread part of the last message
 }
 
 func (p *messageStream) Read(b []byte) (int, error) {

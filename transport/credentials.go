@@ -15,11 +15,11 @@ type AuthInfo struct {
 	Peer Peer
 }
 
-// AuthType names the way in which the node was authenticated.
+// AuthType implements credentials.AuthInfo.
 func (AuthInfo) AuthType() string { return "hizo-pinned-key" }
 
-// PeerOf returns the node that makes the gRPC call with this context. ok means that the call came
-// over a stream of this package. For a stream of Joiners only the peer's key is set.
+// PeerOf returns the calling node of a gRPC handler's context. ok is false unless the call arrived
+// on a stream of this package. On a join stream, only the peer's key is set.
 func (*Mux) PeerOf(ctx context.Context) (p Peer, ok bool) {
 	from, ok := peer.FromContext(ctx)
 	if !ok {

@@ -17,36 +17,37 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// In TLS 1.3 the called node signs before it knows the caller. So it signs with a delegated key in
-// memory, and unauthenticated callers cause no work for its HSM. The caller signs with its identity
-// key.
+// In TLS 1.3 the server signs before it knows the client. A node therefore signs incoming
+// handshakes with a delegated key in memory, so that unauthenticated callers cause no load on its
+// HSM. The caller signs with its identity key.
 //
 //	called node  certificates of the delegated key (signed by the identity key) and the identity key
 //	caller       certificate of its identity key
 //	called node  to others:   admitted(1)
 //	             to a member: confirmed(1) length(2) confirmation
 //
-// A confirmation is another X.509 certificate of the delegated key, for this stream alone. So
-// members rely neither on a key in memory nor on clocks. Only a node that joins does.
+// A confirmation is a second X.509 certificate for the delegated key, valid only for this stream.
+// Authentication between members thus depends neither on a key in memory nor on clocks. Only a
+// joining node relies on the delegated certificate and its dates.
 
 const (
 	delegatedName = "hizo delegated key" // subject of the certificate
 
-	delegationLasts = 4 * time.Hour // before and after it was made, because clocks differ
-	delegateEvery   = time.Hour
+	delegationValidity = 4 * time.Hour // valid this long before and after its creation, to tolerate clock skew
+	delegateEvery      = time.Hour
 )
 
 var (
-	errDelegation = errors.New("the node's identity key has not signed the key that it answers with")
+	errDelegation = errors.New("the node's delegated key is not signed by its identity key")
 	errDates      = errors.New("the node's certificate is not valid now; set the clocks of both machines, and check that node's HSM")
 	errTooOften   = errors.New("this member is not approved, or is quarantined, and connects too often")
 )
 
-// certify has the identity key sign a key under a name.
+// certify issues a certificate for public with the given common name, signed by the identity key.
 func (m *Mux) certify(public crypto.PublicKey, name string) (*x509.Certificate, error) {
 	now := m.cfg.Clock()
 	der, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{
-		Subject: pkix.Name{CommonName: name}, NotBefore: now.Add(-delegationLasts), NotAfter: now.Add(delegationLasts),
+		Subject: pkix.Name{CommonName: name}, NotBefore: now.Add(-delegationValidity), NotAfter: now.Add(delegationValidity),
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}, m.cert.Leaf, public, m.cfg.Signer)
 	if err != nil {
@@ -55,15 +56,15 @@ func (m *Mux) certify(public crypto.PublicKey, name string) (*x509.Certificate, 
 	return x509.ParseCertificate(der)
 }
 
-// certified says whether the key of identity has signed cert under this name.
-func certified(cert, identity *x509.Certificate, name string) bool {
+// isCertified reports whether cert has this common name and is signed by the key of identity.
+func isCertified(cert, identity *x509.Certificate, name string) bool {
 	return cert.Subject.CommonName == name && identity.CheckSignature(cert.SignatureAlgorithm, cert.RawTBSCertificate, cert.Signature) == nil
 }
 
-// delegate makes a new delegated key, unless the current one was created within delegateEvery of
-// what the clock shows.
-func (m *Mux) delegate() error {
-	if have := m.delegated.Load(); have != nil && m.cfg.Clock().Sub(have.Leaf.NotBefore.Add(delegationLasts)).Abs() < delegateEvery {
+// rotateDelegatedKey generates a new delegated key, unless the current one's creation time is
+// within delegateEvery of the clock.
+func (m *Mux) rotateDelegatedKey() error {
+	if have := m.delegated.Load(); have != nil && m.cfg.Clock().Sub(have.Leaf.NotBefore.Add(delegationValidity)).Abs() < delegateEvery {
 		return nil
 	}
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -78,7 +79,7 @@ func (m *Mux) delegate() error {
 	return nil
 }
 
-// delegateLoop rotates the delegated key. It checks every second, because the clock may be set.
+// delegateLoop rotates the delegated key. It checks every second, because the clock may jump.
 func (m *Mux) delegateLoop() {
 	for pause := time.Second; ; {
 		select {
@@ -87,18 +88,18 @@ func (m *Mux) delegateLoop() {
 			return
 		}
 		pause = time.Second
-		if err := m.delegate(); err != nil {
+		if err := m.rotateDelegatedKey(); err != nil {
 			pause = time.Minute
-			m.log.Warn("the key of the peer port was not renewed; when it expires, no node can join here", "error", err)
+			m.log.Warn("cannot rotate the delegated key of the peer port; when it expires, no node can join through this one", "error", err)
 		}
 	}
 }
 
-// calledKey returns the fingerprint of the called node's identity key, which has signed the
+// serverKey returns the fingerprint of the called node's identity key, which has signed either the
 // handshake or the delegated key.
-func calledKey(state tls.ConnectionState) ([32]byte, error) {
+func serverKey(state tls.ConnectionState) ([32]byte, error) {
 	if chain := state.PeerCertificates; len(chain) > 1 {
-		if !certified(chain[0], chain[1], delegatedName) {
+		if !isCertified(chain[0], chain[1], delegatedName) {
 			return [32]byte{}, errors.Join(ErrWrongKey, errDelegation)
 		}
 		state.PeerCertificates = chain[1:]
@@ -106,15 +107,15 @@ func calledKey(state tls.ConnectionState) ([32]byte, error) {
 	return peerKey(state)
 }
 
-// streamName is a name that both ends of a stream compute, and that no other stream has (RFC 8446,
-// section 7.5).
+// streamName returns a channel binding: a name that both ends derive, and that is unique to the
+// stream (RFC 8446, section 7.5).
 func streamName(state tls.ConnectionState) (string, error) {
 	b, err := state.ExportKeyingMaterial("EXPORTER-hizo-confirmation-v1", nil, 32)
 	return fmt.Sprintf("%x", b), err
 }
 
-// admission returns what this node sends first on a stream after its handshake.
-func (m *Mux) admission(s *Stream, shown *tls.Certificate) ([]byte, error) {
+// buildAdmission returns the first message that this node sends after an incoming handshake.
+func (m *Mux) buildAdmission(s *Stream, shown *tls.Certificate) ([]byte, error) {
 	peer, member := s.peer, true
 	if s.proto == protoJoin {
 		peer, member = m.cfg.Directory.ByKey(s.peer.Key)
@@ -122,7 +123,7 @@ func (m *Mux) admission(s *Stream, shown *tls.Certificate) ([]byte, error) {
 	if !member {
 		return []byte{admitted}, nil
 	}
-	if !peer.Raft && !peer.Clients { // it may be stolen
+	if !peer.Raft && !peer.Clients { // an unapproved or quarantined node may be compromised
 		pace, _ := m.untrusted.LoadOrStore(peer.ID, rate.NewLimiter(1, 10))
 		if !pace.(*rate.Limiter).Allow() {
 			return nil, errTooOften
@@ -143,7 +144,7 @@ func (m *Mux) admission(s *Stream, shown *tls.Certificate) ([]byte, error) {
 func (m *Mux) readAdmission(s *Stream) error {
 	var kind [1]byte
 	if _, err := io.ReadFull(s, kind[:]); err != nil {
-		// The other node closed the stream. It says the reason in its own log, not on the wire.
+		// The other node closed the stream. It logs the reason, but does not send it.
 		return errors.Join(ErrRefused, err)
 	}
 	chain := s.ConnectionState().PeerCertificates
@@ -176,7 +177,7 @@ func readConfirmation(s *Stream, identity *x509.Certificate) error {
 	if err != nil {
 		return err
 	}
-	if cert, err := x509.ParseCertificate(der); err != nil || !certified(cert, identity, name) {
+	if cert, err := x509.ParseCertificate(der); err != nil || !isCertified(cert, identity, name) {
 		return errDelegation
 	}
 	return nil

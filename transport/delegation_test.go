@@ -54,11 +54,11 @@ func TestStolenDelegatedKeyIsNoMember(t *testing.T) {
 		first func(*Stream) ([]byte, error)
 		want  error
 	}{
-		"with the HSM":                   {stolen, protoPeer, func(s *Stream) ([]byte, error) { return b.admission(s, &stolen) }, nil},
+		"with the HSM":                   {stolen, protoPeer, func(s *Stream) ([]byte, error) { return b.buildAdmission(s, &stolen) }, nil},
 		"no confirmation":                {stolen, protoPeer, plain, errDelegation},
 		"no confirmation for Raft":       {stolen, protoRaft, plain, errDelegation},
-		"confirmation of another stream": {stolen, protoPeer, func(*Stream) ([]byte, error) { return b.admission(earlier, &stolen) }, errDelegation},
-		"confirmation by another key":    {stolen, protoPeer, func(s *Stream) ([]byte, error) { return thief.admission(s, &stolen) }, errDelegation},
+		"confirmation of another stream": {stolen, protoPeer, func(*Stream) ([]byte, error) { return b.buildAdmission(earlier, &stolen) }, errDelegation},
+		"confirmation by another key":    {stolen, protoPeer, func(s *Stream) ([]byte, error) { return thief.buildAdmission(s, &stolen) }, errDelegation},
 		"a key that was not delegated":   {forged, protoJoin, plain, errDelegation},
 	} {
 		l, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{Certificates: []tls.Certificate{c.cert}, NextProtos: []string{c.proto}})

@@ -8,15 +8,15 @@ import (
 	"time"
 )
 
-// DialPeer opens a stream for calls to a member. The Directory says where the member is now, and
-// which key it has to prove. It returns ErrNotMember if the Directory lacks id, and the errors of
+// DialPeer opens a stream for RPCs to a member. The Directory supplies the member's current address
+// and its pinned key. It returns ErrNotMember if the Directory lacks id, and the errors of
 // DialJoin.
 func (m *Mux) DialPeer(ctx context.Context, id string) (net.Conn, error) {
 	return asConn(m.dialMember(ctx, id, protoPeer))
 }
 
-// DialJoin opens a join stream to the node at addr. The node has to prove the key with the
-// fingerprint want.
+// DialJoin opens a join stream to the node at addr, which must authenticate with the key whose
+// fingerprint is want.
 //
 // The dial is limited to Config.HandshakeTimeout. It returns ErrWrongKey, ErrRefused, ErrProtocol,
 // the context's error, or a network or TLS error.
@@ -45,7 +45,7 @@ func (m *Mux) dialMember(ctx context.Context, id, proto string) (*Stream, error)
 	// As in deliver: if the member was removed since the lookup, the second lookup shows it. A
 	// later removal calls Drop.
 	if again, ok := m.cfg.Directory.Peer(id); !ok || again.Key != peer.Key {
-		s.cut()
+		s.abort()
 		return nil, fmt.Errorf("dial %q: %w", id, ErrNotMember)
 	}
 	m.members.Add(addrOf(s))
@@ -66,7 +66,7 @@ func (m *Mux) dial(ctx context.Context, peer Peer, proto string) (*Stream, error
 	}
 	ctx, cancel := context.WithTimeout(ctx, m.cfg.HandshakeTimeout)
 	defer cancel()
-	// Close ends this dial.
+	// Close cancels this dial.
 	defer context.AfterFunc(m.ctx, cancel)()
 
 	dialer := net.Dialer{KeepAliveConfig: keepAlive}
@@ -78,16 +78,16 @@ func (m *Mux) dial(ctx context.Context, peer Peer, proto string) (*Stream, error
 		MinVersion:   tls.VersionTLS13,
 		Certificates: []tls.Certificate{m.cert},
 		NextProtos:   []string{proto},
-		// Nodes have no CA. VerifyConnection compares the pinned key, instead of chain, name and
+		// Nodes have no CA. VerifyConnection checks the pinned key instead of the chain, name and
 		// dates.
 		InsecureSkipVerify: true,
 		VerifyConnection: func(state tls.ConnectionState) error {
-			key, err := calledKey(state)
+			key, err := serverKey(state)
 			if err != nil {
 				return err
 			}
 			if key != peer.Key {
-				return fmt.Errorf("got key %s, pinned is %s: %w", short(key), short(peer.Key), ErrWrongKey)
+				return fmt.Errorf("got key %s, pinned is %s: %w", shortFingerprint(key), shortFingerprint(peer.Key), ErrWrongKey)
 			}
 			if state.NegotiatedProtocol != proto {
 				return ErrProtocol
@@ -101,11 +101,11 @@ func (m *Mux) dial(ctx context.Context, peer Peer, proto string) (*Stream, error
 	}
 	s := &Stream{Conn: tc, peer: peer, proto: proto, registry: &m.streams}
 	if err := m.streams.add(s); err != nil {
-		s.cut()
+		s.abort()
 		return fail(err)
 	}
 	if err := m.awaitAdmission(ctx, s); err != nil {
-		s.cut()
+		s.abort()
 		return fail(err)
 	}
 	return s, nil

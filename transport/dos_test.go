@@ -56,7 +56,7 @@ func TestMembersHaveHandshakesOfTheirOwn(t *testing.T) {
 	}
 }
 
-func TestJoinersShareTheirPlaces(t *testing.T) {
+func TestJoinersShareSlots(t *testing.T) {
 	t.Parallel()
 	b := listenWith(t, Config{ID: "b", Signer: newKey(t), Directory: &members{}, MaxJoiners: 2})
 	outsider := listen(t, "x", &members{})
@@ -93,7 +93,7 @@ func TestPeerPortLimitsCPUOfNonMembers(t *testing.T) {
 	}
 }
 
-func TestSpliceSharesItsPlaces(t *testing.T) {
+func TestSpliceSharesSlots(t *testing.T) {
 	t.Parallel()
 	var dir members
 	n0, n1 := listen(t, "n0", &dir), listen(t, "n1", &dir)

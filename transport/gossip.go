@@ -23,20 +23,20 @@ type GossipConfig struct {
 	ID       string
 	BindAddr string         // host:port, UDP and TCP; port 0 picks one
 	Keys     [][]byte       // 32 bytes each; the first one encrypts, all of them decrypt
-	Label    string         // the cluster's id: keeps clusters apart, even with one key
-	CIDRs    []netip.Prefix // networks that members live in
-	Seeds    []string       // gossip addresses to try beside those of the members
+	Label    string         // the cluster ID; separates clusters even if they share a key
+	CIDRs    []netip.Prefix // networks from which members may connect
+	Seeds    []string       // gossip addresses to try in addition to the members'
 
-	PeerAddr string               // what this node tells the others: where its peer port is
-	Admit    func(id string) bool // is this a member; must not block, nor call Gossip
+	PeerAddr string               // address of this node's peer port, advertised to the others
+	Admit    func(id string) bool // reports whether id is a member; must not block or call Gossip
 	Logger   *slog.Logger
 
 	tune func(*memberlist.Config) // tests shorten intervals
 }
 
-// Gossip spreads the members' peer addresses, with memberlist. Every holder of a gossip key can say
-// anything about any node, so nothing is decided by what gossip says: an address is only tried. One
-// goroutine at a time may call the methods.
+// Gossip spreads the members' peer addresses with memberlist. Any holder of a gossip key can forge
+// data about any node, so the addresses are only hints, and no decision depends on them. The
+// methods must not be called concurrently.
 type Gossip struct {
 	cfg  GossipConfig
 	log  *slog.Logger
@@ -47,7 +47,7 @@ type Gossip struct {
 	// mu guards alive. memberlist's callbacks take it inside of memberlist's own locks: never call
 	// memberlist while holding it.
 	mu    sync.Mutex
-	alive map[string]string // peer addresses of the other live nodes, by id; "" if a node's build speaks another format
+	alive map[string]string // peer addresses of the other live nodes, by ID; "" if a node's metadata has an unknown format
 }
 
 // ErrGossipKey means that a gossip key does not have the 32 bytes of an AES-256 key.
@@ -97,8 +97,8 @@ func (g *Gossip) memberlistConfig() (*memberlist.Config, error) {
 	mc.Keyring = g.ring
 	mc.SecretKey = g.cfg.Keys[0]
 	mc.GossipVerifyIncoming, mc.GossipVerifyOutgoing = true, true
-	mc.DeadNodeReclaimTime = 30 * time.Second // then a node may come back from another address
-	mc.RequireNodeNames = false               // Join has addresses only
+	mc.DeadNodeReclaimTime = 30 * time.Second // after that, a node may rejoin from another address
+	mc.RequireNodeNames = false               // Join knows addresses, but no names
 	var err error
 	if mc.BindAddr, mc.BindPort, err = splitAddr(g.cfg.BindAddr); err != nil {
 		return nil, fmt.Errorf("gossip address: %w", err)
@@ -132,8 +132,7 @@ func splitAddr(addr string) (string, int, error) {
 	return host, int(n), nil
 }
 
-// PeerAddrs returns the peer addresses of the other live members, by id, as the members themselves
-// say.
+// PeerAddrs returns the peer addresses that the other live members advertise, by ID.
 func (g *Gossip) PeerAddrs() map[string]string {
 	g.mu.Lock()
 	all := maps.Clone(g.alive)

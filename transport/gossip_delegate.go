@@ -6,8 +6,8 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// delegate has the callbacks for memberlist. memberlist holds its node lock during most of them, so
-// none may call memberlist.
+// delegate implements memberlist's callbacks. memberlist holds its node lock during most of them,
+// so they must not call memberlist.
 type delegate struct{ g *Gossip }
 
 var errNotAdmitted = errors.New("no member by that name")
@@ -51,7 +51,7 @@ func (d delegate) record(n *memberlist.Node, alive bool) {
 	}
 }
 
-// NodeMeta returns what this node tells the others. It is shorter than memberlist allows.
+// NodeMeta returns the metadata that this node advertises. It is always within memberlist's limit.
 func (d delegate) NodeMeta(int) []byte { return d.g.meta }
 
 // Gossip does not use memberlist's user messages and state.

@@ -9,9 +9,9 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// gossipLog passes memberlist's lines, such as "[WARN] memberlist: text", on to slog. Anybody who
-// reaches the gossip port can cause such lines, so their rate is limited. The node can work without
-// gossip, so an error of memberlist is logged as a warning.
+// gossipLog forwards memberlist's log lines, such as "[WARN] memberlist: text", to slog. They are
+// rate-limited, because anyone who can reach the gossip port can cause them. Errors are logged as
+// warnings, because the node works without gossip.
 type gossipLog struct {
 	log        *slog.Logger
 	limit      *rate.Limiter

@@ -15,7 +15,7 @@ const (
 	maxMetaAddr = 200 // bytes
 )
 
-// ErrMeta means that metadata is not of this format.
+// ErrMeta means that gossip metadata is malformed or too long.
 var ErrMeta = errors.New("gossip metadata is malformed or too long")
 
 func encodeMeta(peerAddr string) ([]byte, error) {

@@ -10,25 +10,25 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// Bounds of the TCP connections to the gossip port. Only a whole message shows whether its sender
-// has the key.
+// Limits for TCP connections to the gossip port. A sender is unauthenticated until a whole message
+// has been read and decrypted.
 const (
 	gossipConnections = 32
-	gossipBytes       = 256 << 10 // of one connection; the state of one member has a few hundred bytes
+	gossipBytes       = 256 << 10 // per connection; one member's state takes a few hundred bytes
 )
 
-// gossipPort is memberlist's transport with these bounds.
+// gossipPort is memberlist's transport with these limits.
 type gossipPort struct {
 	*memberlist.NetTransport
 	streams chan net.Conn
 	done    chan struct{}
 }
 
-// listenForGossip opens the port of a configuration, and enters its number there.
+// listenForGossip opens the port that mc specifies, and stores the actual port number in mc.
 func listenForGossip(mc *memberlist.Config) (*gossipPort, error) {
 	cfg := &memberlist.NetTransportConfig{BindAddrs: []string{mc.BindAddr}, BindPort: mc.BindPort, Logger: mc.Logger}
 	inner, err := memberlist.NewNetTransport(cfg)
-	for try := 0; err != nil && mc.BindPort == 0 && try < 10; try++ { // a free TCP port may be taken for UDP
+	for try := 0; err != nil && mc.BindPort == 0 && try < 10; try++ { // a free TCP port may be in use for UDP
 		inner, err = memberlist.NewNetTransport(cfg)
 	}
 	if err != nil {
@@ -55,7 +55,7 @@ func (p *gossipPort) serve() {
 			}
 			if held, ok := slots.Hold(conn, func(netip.Addr) {}); ok {
 				select {
-				case p.streams <- shortConn{Conn: held, rest: io.LimitReader(held, gossipBytes)}:
+				case p.streams <- limitedConn{Conn: held, rest: io.LimitReader(held, gossipBytes)}:
 				case <-p.done:
 					_ = held.Close()
 				}
@@ -75,10 +75,10 @@ func (p *gossipPort) Shutdown() error {
 	return p.NetTransport.Shutdown()
 }
 
-// shortConn is a connection that ends after a number of bytes.
-type shortConn struct {
+// limitedConn is a connection from which only a fixed number of bytes can be read.
+type limitedConn struct {
 	net.Conn
 	rest io.Reader
 }
 
-func (c shortConn) Read(b []byte) (int, error) { return c.rest.Read(b) }
+func (c limitedConn) Read(b []byte) (int, error) { return c.rest.Read(b) }

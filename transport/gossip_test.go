@@ -55,7 +55,7 @@ func gossip(t testing.TB, cfg GossipConfig) *Gossip {
 	return g
 }
 
-// quickDeath makes a node declare a silent one dead after two probe intervals.
+// quickDeath makes a node declare an unreachable one dead after two probe intervals.
 func quickDeath(mc *memberlist.Config) { mc.SuspicionMult = 2 }
 
 // eventually waits until a condition holds.
@@ -86,7 +86,7 @@ func (g *Gossip) peerPort() string {
 	return net.JoinHostPort(n.Addr.String(), strconv.Itoa(int(n.Port)-1))
 }
 
-// knows tells whether a node answers, as far as g has heard.
+// knows reports whether g considers a node alive.
 func (g *Gossip) knows(id string) bool {
 	_, ok := g.PeerAddrs()[id]
 	return ok

@@ -16,7 +16,7 @@ import (
 	"github.com/hizo/hizo/crypto/identity"
 )
 
-// Peer is a node as the membership knows it. On a join stream only Key is set. Peer is an alias of
+// Peer is a node's entry in the membership. On a join stream only Key is set. Peer is an alias of
 // an unnamed type, so that other packages can implement Directory and use a Mux without importing
 // this one.
 type Peer = struct {
@@ -46,22 +46,22 @@ var (
 	ErrNoRaft = errors.New("this member has no vote, is not approved, or is quarantined: it opens no Raft streams (hizo cluster members)")
 	// ErrNoClients means that the other node is a member, but is not allowed to forward client
 	// connections.
-	ErrNoClients = errors.New("this member is not approved, or is quarantined: it may not speak for clients (hizo cluster members)")
+	ErrNoClients = errors.New("this member is not approved, or is quarantined: it is not allowed to forward client connections (hizo cluster members)")
 	// ErrWrongKey means that the other node's identity key is not the pinned one.
 	ErrWrongKey = errors.New("the node at this address has another identity key than the one pinned for it; check the address, or remove and join the node again if its HSM was replaced")
 	// ErrRefused means that the other node closed the stream instead of admitting it.
 	ErrRefused = errors.New("the node did not admit this node: it does not know this node's key as a member, or it is overloaded, stopping or without its HSM. " +
-		"A node that was removed (hizo cluster members) has to be emptied and to join anew")
+		"A node that was removed (hizo cluster members) must be wiped and join again")
 	// ErrUnsupportedKey means that an identity key has none of the algorithms of package identity.
 	ErrUnsupportedKey = identity.ErrAlgorithm
 	// ErrProtocol means that the handshake agreed on no protocol of Hizo (ALPN).
 	ErrProtocol = errors.New("no Hizo protocol was negotiated on this stream")
 )
 
-// Fingerprint names a public key: it is the SHA-256 of the key's PKIX SubjectPublicKeyInfo
-// (RFC 5280, section 4.1.2.7). It is made from the key and not from the bytes of a certificate, so
-// each key has one fingerprint, however it was encoded. An unusable key has the zero fingerprint.
-// No directory may hold that, and every check rejects it.
+// Fingerprint returns the SHA-256 of a public key's PKIX SubjectPublicKeyInfo (RFC 5280, section
+// 4.1.2.7). The key is re-encoded, so its fingerprint does not depend on how a certificate encodes
+// it. An unsupported key has the zero fingerprint, which every check rejects and a Directory must
+// not contain.
 func Fingerprint(pub crypto.PublicKey) [32]byte {
 	der, err := x509.MarshalPKIXPublicKey(pub)
 	if err != nil {
@@ -70,10 +70,9 @@ func Fingerprint(pub crypto.PublicKey) [32]byte {
 	return sha256.Sum256(der)
 }
 
-// peerKey returns the fingerprint of the key that the other node has proven in the TLS 1.3
-// handshake (CertificateVerify, RFC 8446, section 4.4.3). It ignores the rest of the certificate. A
-// node signs its own certificate, so the names in it prove nothing. And dates would keep a cluster
-// from starting that was off for a year.
+// peerKey returns the fingerprint of the key with which the other node signed the TLS 1.3 handshake
+// (CertificateVerify, RFC 8446, section 4.4.3). It ignores the rest of the certificate: the names
+// are self-asserted, and checking dates would keep a cluster from starting after a long shutdown.
 func peerKey(state tls.ConnectionState) ([32]byte, error) {
 	if state.Version != tls.VersionTLS13 || state.DidResume || len(state.PeerCertificates) == 0 {
 		return [32]byte{}, fmt.Errorf("stream without a fresh TLS 1.3 certificate: %w", ErrUnsupportedKey)
@@ -89,7 +88,7 @@ func peerKey(state tls.ConnectionState) ([32]byte, error) {
 	return key, nil
 }
 
-// selfSigned makes the certificate that TLS needs for the identity key. Its NotAfter,
+// selfSigned creates the certificate that TLS needs for the identity key. Its NotAfter,
 // 99991231235959Z, means that it never expires (RFC 5280, section 4.1.2.5).
 func selfSigned(id string, signer crypto.Signer) (tls.Certificate, error) {
 	algorithm, err := identity.Of(signer.Public())
@@ -125,5 +124,5 @@ func selfSigned(id string, signer crypto.Signer) (tls.Certificate, error) {
 	}, nil
 }
 
-// short returns the beginning of a fingerprint, for messages.
-func short(key [32]byte) string { return hex.EncodeToString(key[:8]) }
+// shortFingerprint returns a prefix of a fingerprint, for messages.
+func shortFingerprint(key [32]byte) string { return hex.EncodeToString(key[:8]) }

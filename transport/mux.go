@@ -7,7 +7,7 @@
 // again after it was registered. To disconnect a member, change the Directory first and call Drop
 // second. Then no stream of that member survives, even if one was just being opened.
 //
-// This package writes nothing to a disk, so a crash loses connections only.
+// This package writes nothing to disk, so a crash loses only connections.
 package transport
 
 import (
@@ -46,7 +46,7 @@ type Config struct {
 	Clock     func() time.Time // for the dates of delegated keys; default time.Now
 
 	HandshakeTimeout time.Duration // from accept to admission; default 5 s
-	MaxHandshakes    int           // concurrent, for members and for others each; default 64
+	MaxHandshakes    int           // concurrent handshakes, limited separately for members and others; default 64
 	MaxJoiners       int           // concurrent streams of non-members; default 64
 	JoinerLifetime   time.Duration // maximum duration of a join stream; default 5 min
 }
@@ -57,18 +57,18 @@ type Mux struct {
 	log    *slog.Logger
 	tcp    net.Listener
 	server *tls.Config
-	cert   tls.Certificate // of the identity key
+	cert   tls.Certificate // for the identity key
 
-	delegated atomic.Pointer[tls.Certificate] // of the key in memory that signs incoming handshakes
-	// id to *rate.Limiter: confirmations for unapproved or quarantined members
+	delegated atomic.Pointer[tls.Certificate] // for the in-memory key that signs incoming handshakes
+	// ID to *rate.Limiter; limits confirmations for unapproved or quarantined members
 	untrusted sync.Map
 
 	raft, peers, joiners *acceptQueue
-	passing              *acceptQueue // streams on which members forward clients
-	passServer           *grpc.Server // serves them
-	clients, browsers    *acceptQueue // the clients on these streams
+	forwarding           *acceptQueue // streams on which members forward clients
+	forwardServer        *grpc.Server // serves these streams
+	clients, browsers    *acceptQueue // the forwarded connections
 
-	members        *limit.KnownNetworks // addresses at which a member has proven its key
+	members        *limit.KnownNetworks // addresses from which a member has authenticated
 	pendingMembers pending              // handshakes from these addresses
 	pending        pending              // all other handshakes
 	joining        *limit.Slots
@@ -78,7 +78,7 @@ type Mux struct {
 	warm     spareStreams
 	refusals *rate.Limiter // bounds the log lines that unauthenticated peers can cause
 
-	ctx    context.Context // ends with Close
+	ctx    context.Context // canceled by Close
 	cancel context.CancelCauseFunc
 	wg     sync.WaitGroup
 }
@@ -125,7 +125,7 @@ func Listen(cfg Config) (*Mux, error) {
 		members:  limit.NewKnownNetworks(nil),
 		refusals: rate.NewLimiter(1, 20),
 	}
-	if err := m.delegate(); err != nil {
+	if err := m.rotateDelegatedKey(); err != nil {
 		return nil, errors.Join(err, tcp.Close())
 	}
 	m.tcp = limit.NewBudget(unauthenticatedCPUBurst, m.members).Listener(tcp, m.limited.Add)
@@ -137,24 +137,24 @@ func Listen(cfg Config) (*Mux, error) {
 		MinVersion:             tls.VersionTLS13,
 		NextProtos:             []string{protoRaft, protoPeer, protoClients, protoJoin},
 		ClientAuth:             tls.RequireAnyClientCert,
-		SessionTicketsDisabled: true, // a resumed session would skip the proof of the key
+		SessionTicketsDisabled: true, // a resumed session would skip authentication by key
 		VerifyConnection: func(state tls.ConnectionState) error {
 			_, err := m.admit(state)
 			return err
 		},
 	}
 	closer := func(proto string) func() {
-		return func() { m.streams.cut(func(s *Stream) bool { return s.proto == proto }) }
+		return func() { m.streams.abort(func(s *Stream) bool { return s.proto == proto }) }
 	}
 	m.raft = newAcceptQueue(nodeAddr(cfg.ID), acceptBacklog, closer(protoRaft))
 	m.peers = newAcceptQueue(tcp.Addr(), acceptBacklog, closer(protoPeer))
 	m.joiners = newAcceptQueue(tcp.Addr(), acceptBacklog, closer(protoJoin))
-	m.passing = newAcceptQueue(tcp.Addr(), acceptBacklog, closer(protoClients))
+	m.forwarding = newAcceptQueue(tcp.Addr(), acceptBacklog, closer(protoClients))
 	m.clients = newAcceptQueue(tcp.Addr(), maxForwarded, func() {}) // after a failover, all clients reconnect at once
 	m.browsers = newAcceptQueue(tcp.Addr(), maxForwarded, func() {})
-	m.passServer = m.newPassServer()
+	m.forwardServer = m.newForwardServer()
 	m.warm.init()
-	m.wg.Go(func() { _ = m.passServer.Serve(m.passing) }) // ends with Close
+	m.wg.Go(func() { _ = m.forwardServer.Serve(m.forwarding) }) // canceled by Close
 	m.wg.Go(m.serve)
 	m.wg.Go(m.delegateLoop)
 	return m, nil
@@ -169,14 +169,14 @@ var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interv
 // Addr returns the address of the peer port.
 func (m *Mux) Addr() net.Addr { return m.tcp.Addr() }
 
-// Peers accepts the streams on which members call this node.
+// Peers returns the listener for the streams on which members call this node.
 func (m *Mux) Peers() net.Listener { return m.peers }
 
-// Joiners accepts streams of any node. The node has proven its key, which PeerOf returns, but need
-// not be a member.
+// Joiners returns the listener for join streams. The caller has authenticated with its key, which
+// PeerOf returns, but need not be a member.
 func (m *Mux) Joiners() net.Listener { return m.joiners }
 
-// Limited returns how many connections the limits of this port and of a Splicer have closed since
+// Limited returns the connections that this port or a Splicer has rejected because of a limit since
 // the last call.
 func (m *Mux) Limited() limit.Flood { return m.limited.Drain() }
 
@@ -184,7 +184,7 @@ func (m *Mux) Limited() limit.Flood { return m.limited.Drain() }
 // can't open new ones.
 func (m *Mux) Drop(id string) {
 	m.warm.drop(id)
-	if n := m.streams.cut(func(s *Stream) bool { return s.peer.ID == id }); n > 0 {
+	if n := m.streams.abort(func(s *Stream) bool { return s.peer.ID == id }); n > 0 {
 		m.log.Info("closed the streams of a removed member", "peer", id, "streams", n)
 	}
 }
@@ -203,14 +203,14 @@ func (m *Mux) Close() error {
 	for _, l := range []*acceptQueue{m.raft, m.peers, m.joiners, m.clients, m.browsers} {
 		_ = l.Close()
 	}
-	m.passServer.Stop()
+	m.forwardServer.Stop()
 	m.streams.close()
 	m.wg.Wait()
 	return err
 }
 
-// serve accepts connections, and never waits for a client: each handshake has a goroutine of its
-// own. pending bounds their number.
+// serve accepts connections. It runs each handshake in its own goroutine, so a slow client can't
+// block it. pending limits their number.
 func (m *Mux) serve() {
 	var pause time.Duration
 	for {
@@ -259,32 +259,32 @@ func (m *Mux) handshake(conn net.Conn) {
 	tc := tls.Server(conn, conf)
 	if err := tc.HandshakeContext(ctx); err != nil {
 		_ = conn.Close()
-		m.refused(conn, err)
+		m.logRejection(conn, err)
 		return
 	}
 	state := tc.ConnectionState()
 	peer, err := m.admit(state)
 	if err != nil {
 		_ = conn.Close()
-		m.refused(conn, err)
+		m.logRejection(conn, err)
 		return
 	}
 	s := &Stream{Conn: tc, peer: peer, proto: state.NegotiatedProtocol, registry: &m.streams}
 	if err := m.deliver(s, shown, deadline); err != nil {
-		s.cut()
-		m.refused(conn, err)
+		s.abort()
+		m.logRejection(conn, err)
 	}
 }
 
-// deliver registers the stream, checks the membership once more, tells the dialer that the stream
-// is admitted, and hands it to its acceptQueue.
+// deliver registers the stream, checks the membership again, sends the admission to the dialer, and
+// queues the stream for Accept.
 func (m *Mux) deliver(s *Stream, shown *tls.Certificate, deadline time.Time) error {
 	queue := m.raft
 	switch s.proto {
 	case protoPeer:
 		queue = m.peers
 	case protoClients:
-		queue = m.passing
+		queue = m.forwarding
 	case protoJoin:
 		queue = m.joiners
 	}
@@ -301,7 +301,7 @@ func (m *Mux) deliver(s *Stream, shown *tls.Certificate, deadline time.Time) err
 			m.limited.Add(from)
 			return errTooManyJoiners
 		}
-		s.expire = time.AfterFunc(m.cfg.JoinerLifetime, s.cut)
+		s.expire = time.AfterFunc(m.cfg.JoinerLifetime, s.abort)
 	} else {
 		m.members.Add(from)
 	}
@@ -311,7 +311,7 @@ func (m *Mux) deliver(s *Stream, shown *tls.Certificate, deadline time.Time) err
 	if again, err := m.admit(s.ConnectionState()); err != nil || again.ID != s.peer.ID {
 		return fmt.Errorf("removed while it connected: %w", ErrNotMember)
 	}
-	first, err := m.admission(s, shown)
+	first, err := m.buildAdmission(s, shown)
 	if err != nil {
 		return err
 	}
@@ -334,15 +334,15 @@ func (m *Mux) admit(state tls.ConnectionState) (Peer, error) {
 	case protoRaft, protoPeer, protoClients:
 		peer, ok := m.cfg.Directory.ByKey(key)
 		if !ok || peer.ID == "" {
-			return Peer{}, fmt.Errorf("key %s: %w", short(key), ErrNotMember)
+			return Peer{}, fmt.Errorf("key %s: %w", shortFingerprint(key), ErrNotMember)
 		}
-		// A node that opens Raft streams can depose leaders and write logs. So members without a
-		// vote may not open any.
+		// A node with a Raft stream can depose leaders and append to logs, so non-voters are not
+		// allowed to open one.
 		if state.NegotiatedProtocol == protoRaft && !peer.Raft {
-			return Peer{}, fmt.Errorf("%s, key %s: %w", peer.ID, short(key), ErrNoRaft)
+			return Peer{}, fmt.Errorf("%s, key %s: %w", peer.ID, shortFingerprint(key), ErrNoRaft)
 		}
 		if state.NegotiatedProtocol == protoClients && !peer.Clients {
-			return Peer{}, fmt.Errorf("%s, key %s: %w", peer.ID, short(key), ErrNoClients)
+			return Peer{}, fmt.Errorf("%s, key %s: %w", peer.ID, shortFingerprint(key), ErrNoClients)
 		}
 		peer.Key = key
 		return peer, nil
@@ -353,7 +353,7 @@ func (m *Mux) admit(state tls.ConnectionState) (Peer, error) {
 	}
 }
 
-func (m *Mux) refused(conn net.Conn, err error) {
+func (m *Mux) logRejection(conn net.Conn, err error) {
 	if m.ctx.Err() != nil || !m.refusals.Allow() {
 		return
 	}

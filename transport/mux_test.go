@@ -28,7 +28,7 @@ import (
 type members struct {
 	mu    sync.Mutex
 	peers map[string]Peer
-	hook  func(key [32]byte) // runs after every answer of ByKey
+	hook  func(key [32]byte) // runs after every call of ByKey
 }
 
 // Key returns the fingerprint of this node's identity key.
@@ -698,7 +698,7 @@ func TestJoinersAreBounded(t *testing.T) {
 	<-in
 }
 
-func TestUnservedLaneDoesNotBlock(t *testing.T) {
+func TestUnservedProtocolDoesNotBlock(t *testing.T) {
 	dir := &members{}
 	a, b := listen(t, "a", dir), listen(t, "b", dir)
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
@@ -826,7 +826,7 @@ func TestWarm(t *testing.T) {
 	in = accepted(b.Raft())
 	a.Warm(t.Context(), []string{"b"})
 	s = <-in
-	s.cut()
+	s.abort()
 	a.warm.mu.Lock()
 	sp := a.warm.spares["b"]
 	a.warm.mu.Unlock()
@@ -843,7 +843,7 @@ func TestWarm(t *testing.T) {
 
 	in = accepted(b.Raft())
 	a.Warm(t.Context(), []string{"b"})
-	(<-in).cut()
+	(<-in).abort()
 	a.warm.mu.Lock()
 	sp = a.warm.spares["b"]
 	a.warm.mu.Unlock()

@@ -9,17 +9,17 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// pending holds the connections whose handshake is under way, oldest first. If there are too many,
-// the newest one is accepted nevertheless, and the network with the most handshakes loses its
-// oldest. So an attacker who opens connections and sends nothing evicts only their own, and a
-// member, whose handshake takes milliseconds, gets through.
+// pending holds the connections whose handshake is in progress, oldest first. When it is full, a
+// new connection evicts the oldest one of the network with the most handshakes. An attacker who
+// opens idle connections thus evicts only their own, and a member, whose handshake takes
+// milliseconds, gets through.
 type pending struct {
 	mu      sync.Mutex
 	limit   int
 	refused func(netip.Addr) // is called for each evicted connection; may be nil
 	conns   []net.Conn
 	closed  bool
-	peak    int // most at once, for tests
+	peak    int // highest number of connections, for tests
 }
 
 func (p *pending) add(c net.Conn) bool {
@@ -36,8 +36,8 @@ func (p *pending) add(c net.Conn) bool {
 	return true
 }
 
-// evict closes the oldest connection of the network that has most. The same rule chooses among the
-// smaller networks inside it.
+// evict closes the oldest connection of the network that has the most. The rule applies recursively
+// to the subnets of that network.
 func (p *pending) evict() {
 	among := slices.Clone(p.conns)
 	for level := 0; level < len(networkOf(among[0])); level++ {
@@ -70,7 +70,7 @@ func (p *pending) remove(c net.Conn) {
 	}
 }
 
-// closeAll ends all handshakes, and keeps new ones from beginning.
+// closeAll aborts all handshakes, and rejects new ones.
 func (p *pending) closeAll() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

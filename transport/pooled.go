@@ -7,10 +7,10 @@ import (
 	"time"
 )
 
-// pooled is a Raft stream that dials again if the other end closed it while it was idle in raft's
-// pool. Raft sends a request and waits for the response, so an unused stream carries nothing and
-// can be replaced. Without pooled, a node whose neighbors were restarted would lose votes when it
-// stands for election: it would send its requests on dead streams, and raft does not repeat them.
+// pooled is a Raft stream that reconnects if the other end closed it while it was idle in raft's
+// pool. Raft waits for the response to each request, so an idle stream has no data in flight and
+// can be replaced. Without this, a candidate whose peers had restarted would lose their votes: it
+// would send its requests on dead streams, and raft does not retry them.
 //
 // Raft uses a pooled connection from one goroutine at a time.
 type pooled struct {
@@ -29,16 +29,15 @@ func (p *pooled) Read(b []byte) (int, error) {
 	return p.Conn.Read(b)
 }
 
-// slowestLink is the rate, in bytes a second, at which a follower still keeps up: 1 Mbit/s.
+// slowestLink is the lowest supported bandwidth to a follower, in bytes per second: 1 Mbit/s.
 const slowestLink = 1e6 / 8
 
-// Write gives the request the time that these bytes need on the slowest link, on top of what raft
-// allows for a response.
+// Write extends raft's deadline by the time that b takes on the slowest link.
 func (p *pooled) Write(b []byte) (int, error) {
 	if p.idle {
 		p.idle = false
 		if !isOpenAndIdle(p.Conn) {
-			if err := p.renew(); err != nil {
+			if err := p.reconnect(); err != nil {
 				return 0, err
 			}
 		}
@@ -51,7 +50,7 @@ func (p *pooled) Write(b []byte) (int, error) {
 	return p.Conn.Write(b)
 }
 
-func (p *pooled) renew() error {
+func (p *pooled) reconnect() error {
 	fresh, err := p.dial()
 	if err != nil {
 		return err
@@ -68,8 +67,8 @@ func (p *pooled) SetDeadline(t time.Time) error {
 	return p.Conn.SetDeadline(t)
 }
 
-// isOpenAndIdle says whether a stream is open and nothing has arrived on it. Between requests, only
-// the end of the stream can arrive.
+// isOpenAndIdle reports whether a stream is open and has no unread data. Between requests, the peer
+// sends nothing unless it closes the stream.
 func isOpenAndIdle(conn net.Conn) bool {
 	s, ok := conn.(*Stream)
 	if !ok {

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// answer sends back each byte that it reads, until the stream ends.
-func answer(c net.Conn) {
+// echoBytes sends back each byte that it reads, until the stream ends.
+func echoBytes(c net.Conn) {
 	b := make([]byte, 1)
 	for {
 		if _, err := io.ReadFull(c, b); err != nil {
@@ -48,7 +48,7 @@ func TestPooledStreamsOutliveRestarts(t *testing.T) {
 					return
 				}
 				streams <- c
-				go answer(c)
+				go echoBytes(c)
 			}
 		}()
 	}
@@ -76,7 +76,7 @@ func TestPooledStreamsOutliveRestarts(t *testing.T) {
 	ended(t, "the last stream", first)
 	dir.remove("b")
 	if _, err := conn.Write([]byte("x")); err == nil {
-		t.Error("a stream to a member that was removed was made anew")
+		t.Error("a stream to a member that was removed was redialed")
 	}
 }
 
@@ -103,7 +103,7 @@ func TestLargeRequestsGetMoreTime(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := conn.Read(make([]byte, 1)); err != nil {
-			t.Errorf("the answer after the bytes had arrived: %v", err)
+			t.Errorf("the response after the bytes had arrived: %v", err)
 		}
 	})
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// nodeAddr is a node's id as an address. In Hizo, a node's address in Raft's configuration is its
-// id. So Dial knows which key the node has to prove, and the node may move to another address.
+// nodeAddr is a node ID as a net.Addr. Raft's configuration holds IDs instead of network addresses,
+// so Dial can look up the pinned key, and a node can change its address.
 type nodeAddr string
 
 func (nodeAddr) Network() string  { return "hizo" }
@@ -22,7 +22,7 @@ type raftLayer struct {
 
 var _ raft.StreamLayer = raftLayer{}
 
-// Raft returns the stream layer for a raft.NetworkTransport. Closing it ends Raft's streams only.
+// Raft returns the stream layer for a raft.NetworkTransport. Closing it closes only Raft's streams.
 func (m *Mux) Raft() raft.StreamLayer { return raftLayer{acceptQueue: m.raft, m: m} }
 
 // Dial opens a Raft stream to the node with this id, or takes the spare one.

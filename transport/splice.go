@@ -21,23 +21,23 @@ import (
 type SpliceConfig struct {
 	Mux *Mux // of this node
 
-	// Leader returns the id of the node to which new connections go. "" keeps them here, for
-	// example because this node leads or knows no leader.
+	// Leader returns the ID of the node to forward new connections to. "" means that this node
+	// serves them, for example because it is the leader or knows none.
 	//
-	// If port is not "", the leader accepts no clients at its peer port. Connections then go to
-	// port, which is the address of its client port, and the leader sees this node's address
-	// instead of the client's. Leader must not block.
+	// A non-empty port is the address of the leader's client port. It is used if the leader accepts
+	// no forwarded connections from this node at its peer port. The leader then sees this node's
+	// address instead of the client's. Leader must not block.
 	Leader func() (id, port string)
-	// Changed returns a channel that is closed when another node leads.
+	// Changed returns a channel that is closed when the leader changes.
 	Changed func() <-chan struct{}
 
-	// Browsers sends connections to the leader's Mux.Browsers; Leader must return no port then. A
-	// browser can't look for the leader itself. So connections that have stayed here are closed
-	// within a second of Leader naming a node.
+	// Browsers forwards connections to the leader's Mux.Browsers; Leader must then return no port.
+	// A browser can't find the leader by itself, so locally served connections are closed within a
+	// second after Leader returns a node.
 	Browsers bool
-	// Leaderless reports whether this node knows no leader; Browsers needs it. One late heartbeat
-	// causes that, and usually the leader stays the same. So browsers that were forwarded keep
-	// their connections for leaderlessGrace. Leaderless must not block.
+	// Leaderless reports whether this node knows no leader. It is required with Browsers, and must
+	// not block. One late heartbeat can cause this state without a leader change, so forwarded
+	// browsers keep their connections for leaderlessGrace.
 	Leaderless func() bool
 
 	MaxConns int // connections that are forwarded at the same time; default 8192
@@ -47,8 +47,8 @@ type SpliceConfig struct {
 const leaderlessGrace = 2 * time.Second
 
 // Splicer is the listener for clients. While this node is a follower, it forwards each connection
-// to the leader without decrypting it. TLS ends at the leader, so this node sees no value. Accept
-// returns only the connections that stay here.
+// to the leader without decrypting it. TLS terminates at the leader, so this node sees no secret.
+// Accept returns only the connections that this node serves itself.
 type Splicer struct {
 	net.Listener
 	cfg      SpliceConfig
@@ -56,12 +56,12 @@ type Splicer struct {
 	warnings *rate.Limiter
 	slots    *limit.Pool // one for each connection that is forwarded
 
-	ctx    context.Context // ends with Close
+	ctx    context.Context // canceled by Close
 	cancel context.CancelFunc
 
 	mu   sync.Mutex
-	path *path     // to the current leader; nil: connections stay here
-	lost time.Time // since when path is kept without a leader; zero: it is not
+	path *path     // to the current leader; nil: connections are served locally
+	lost time.Time // when the leader was lost while path was kept; zero otherwise
 
 	localConns sync.Map // the open *localConn, as keys
 }
@@ -79,7 +79,7 @@ func NewSplicer(ln net.Listener, cfg SpliceConfig) *Splicer {
 		warnings: rate.NewLimiter(1, 5), slots: limit.NewPool(cfg.MaxConns, cfg.MaxConns),
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
-	go s.follow()
+	go s.watchLeader()
 	return s
 }
 
@@ -90,11 +90,11 @@ func (s *Splicer) Close() error {
 	return s.Listener.Close()
 }
 
-// follow ends the connections to a former leader, so that their clients connect again.
-func (s *Splicer) follow() {
+// watchLeader closes the connections to a former leader, so that their clients reconnect.
+func (s *Splicer) watchLeader() {
 	var tick <-chan time.Time
 	if s.cfg.Browsers {
-		tick = time.Tick(time.Second) // Leader may depend on more than who leads
+		tick = time.Tick(time.Second) // the result of Leader can change without a leader change
 	}
 	for {
 		changed := s.cfg.Changed()
@@ -165,7 +165,7 @@ func (s *Splicer) forward(p *path, conn net.Conn) {
 	go func() {
 		defer cancel()
 		defer slot.Release()
-		if err := p.pass(ctx, conn); err != nil && ctx.Err() == nil {
+		if err := p.forward(ctx, conn); err != nil && ctx.Err() == nil {
 			s.warn("cannot pass a client on to the leader", "leader", p.id, "error", err)
 		}
 	}()
@@ -177,8 +177,8 @@ func (s *Splicer) warn(text string, args ...any) {
 	}
 }
 
-// currentPath returns the path to the current leader, and nil if connections stay here. It closes
-// the path to a former leader.
+// currentPath returns the path to the current leader, or nil if connections are served locally. It
+// closes the path to a former leader.
 func (s *Splicer) currentPath() *path {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -202,7 +202,7 @@ func (s *Splicer) currentPath() *path {
 		return nil
 	}
 	if port != "" {
-		s.log.Warn("clients are passed on to the leader's client port, so the leader sees this node's address instead of theirs: this node is not approved yet",
+		s.log.Warn("clients are forwarded to the leader's client port, so the leader sees this node's address instead of theirs: this node is not approved yet",
 			"leader", id, "address", port)
 	}
 	s.path = newPath(s.cfg.Mux, id, port)
@@ -212,7 +212,7 @@ func (s *Splicer) currentPath() *path {
 	return s.path
 }
 
-// path leads to one leader. Closing it ends all connections that were forwarded over it.
+// path is the route to one leader. Closing it closes all connections that were forwarded over it.
 type path struct {
 	id, port string
 	method   string
@@ -220,7 +220,7 @@ type path struct {
 	end      context.CancelFunc
 	shared   *grpc.ClientConn // the stream to the leader's peer port; unused if there is a port
 
-	// Only with a port:
+	// Used only when forwarding to the leader's client port.
 	dialing sync.RWMutex // held for reading by each dial
 	dialed  sync.Map     // local addresses of the connections to port
 }
@@ -236,7 +236,7 @@ func newPath(m *Mux, id, port string) *path {
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
 			return asConn(m.dialMember(ctx, id, protoClients))
 		}),
-		grpc.WithConnectParams(grpc.ConnectParams{Backoff: retry, MinConnectTimeout: passTimeout}),
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: retry, MinConnectTimeout: forwardTimeout}),
 		grpc.WithStaticStreamWindowSize(forwardedWindow), grpc.WithStaticConnWindowSize(sharedWindow),
 		grpc.WithDisableServiceConfig(), grpc.WithIdleTimeout(0),
 	)
@@ -254,15 +254,16 @@ func (p *path) close() {
 	_ = p.shared.Close()
 }
 
-// passTimeout limits how long a client waits for a stream to the leader.
-const passTimeout = 5 * time.Second
+// forwardTimeout limits how long a client waits for a stream to the leader.
+const forwardTimeout = 5 * time.Second
 
-// pass joins a client with the leader until one of them ends the connection, or ctx ends.
-func (p *path) pass(ctx context.Context, client net.Conn) error {
+// forward relays between a client and the leader until one of them closes the connection, or ctx is
+// done.
+func (p *path) forward(ctx context.Context, client net.Conn) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	context.AfterFunc(ctx, func() { _ = client.Close() })
-	slow := time.AfterFunc(passTimeout, cancel)
+	slow := time.AfterFunc(forwardTimeout, cancel)
 	if p.port != "" {
 		leader, err := p.dial(ctx)
 		if err != nil {
@@ -271,7 +272,7 @@ func (p *path) pass(ctx context.Context, client net.Conn) error {
 		slow.Stop()
 		defer p.dialed.Delete(leader.LocalAddr().String())
 		context.AfterFunc(ctx, func() { _ = leader.Close() })
-		relay(reader{client}, leader, leader.(*net.TCPConn).CloseWrite)
+		relay(timeoutConn{client}, leader, leader.(*net.TCPConn).CloseWrite)
 		return nil
 	}
 	from, ok := client.RemoteAddr().(*net.TCPAddr)
@@ -286,7 +287,7 @@ func (p *path) pass(ctx context.Context, client net.Conn) error {
 	if err != nil {
 		return err
 	}
-	relay(reader{client}, &messageStream{call: call}, call.CloseSend)
+	relay(timeoutConn{client}, &messageStream{call: call}, call.CloseSend)
 	return nil
 }
 
@@ -306,8 +307,8 @@ func (p *path) dial(ctx context.Context) (net.Conn, error) {
 	return conn, err
 }
 
-// isOwnConn reports whether this node has made an accepted connection itself. It waits for dials
-// that are under way, because a connection can be accepted before its dial returns.
+// isOwnConn reports whether this node itself dialed an accepted connection. It waits for dials in
+// progress, because a connection can be accepted before its dial returns.
 func (p *path) isOwnConn(conn net.Conn) bool {
 	if p.port == "" {
 		return false

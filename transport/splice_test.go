@@ -133,7 +133,7 @@ func TestSpliceFollowsTheLeader(t *testing.T) {
 
 	c0 := tcp(t, s.Addr())
 	if got := says(t, c0); got != "0" {
-		t.Errorf("without a leader %q answers", got)
+		t.Errorf("without a leader %q serves", got)
 	}
 	before := c0
 	for _, next := range []struct{ id, port, who string }{{"n1", "", "1"}, {"n2", "", "2"}, {"n3", older.String(), "3"}, {"", "", "0"}} {
@@ -143,7 +143,7 @@ func TestSpliceFollowsTheLeader(t *testing.T) {
 		}
 		c := tcp(t, s.Addr())
 		if got := says(t, c); got != next.who {
-			t.Errorf("%q leads, but %q answers", next.who, got)
+			t.Errorf("%q leads, but %q serves", next.who, got)
 		}
 		echo(t, c, "hello")
 		before = c
@@ -191,9 +191,9 @@ func TestClientAddresses(t *testing.T) {
 	}
 }
 
-// Only members that the directory lets speak for clients may do so, and only with a correct
+// Only members with Peer.Clients may forward clients, and only with a correct
 // address.
-func TestWhoMayPassClientsOn(t *testing.T) {
+func TestWhoMayForwardClients(t *testing.T) {
 	var here, there members
 	n1 := listen(t, "n1", &here, &there)
 	taken := make(chan net.Conn, 1)
@@ -237,7 +237,7 @@ func TestWhoMayPassClientsOn(t *testing.T) {
 	client := <-taken
 	here.put(Peer{ID: "n0", Key: n0.Key()})
 	n1.Drop("n0")
-	ended(t, "the client of a node that may not speak for it any more", client)
+	ended(t, "the client of a node that is no longer allowed to forward it", client)
 }
 
 func TestSpliceMovesEveryByte(t *testing.T) {
@@ -318,7 +318,7 @@ func TestSpliceIsBounded(t *testing.T) {
 	_ = first.Close()
 	eventually(t, "room again", func() bool { return s.slots.Used() == 1 })
 	if got := says(t, tcp(t, s.Addr())); got != "1" {
-		t.Errorf("%q answers", got)
+		t.Errorf("%q serves", got)
 	}
 }
 
@@ -335,7 +335,7 @@ func TestSpliceServesItsOwnConnections(t *testing.T) {
 	for range 20 {
 		c := tcp(t, s.Addr())
 		if got := says(t, c); got != "0" {
-			t.Errorf("%q answers", got)
+			t.Errorf("%q serves", got)
 		}
 		_ = c.Close()
 	}
@@ -361,7 +361,7 @@ func (c *counter) Accept() (net.Conn, error) {
 func TestSpliceDialsInTheBackground(t *testing.T) {
 	var dir members
 	n0 := listen(t, "n0", &dir)
-	silent, err := net.Listen("tcp", "127.0.0.1:0") // takes connections and answers no handshake
+	silent, err := net.Listen("tcp", "127.0.0.1:0") // accepts connections but never completes a handshake
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -374,7 +374,7 @@ func TestSpliceDialsInTheBackground(t *testing.T) {
 	eventually(t, "the first is being passed on", func() bool { return s.slots.Used() == 1 })
 	leader.set("", "")
 	if got := says(t, tcp(t, s.Addr())); got != "0" {
-		t.Errorf("%q answers", got)
+		t.Errorf("%q serves", got)
 	}
 	ended(t, "a client of a leader that has gone", stuck)
 	leader.set("n1", "")
@@ -403,7 +403,7 @@ func TestBrowsersReachOnlyTheLeadersWebPort(t *testing.T) {
 
 	localConns := tcp(t, s.Addr())
 	if got := says(t, localConns); got != "0" {
-		t.Fatalf("without a leader, %s answers", got)
+		t.Fatalf("without a leader, %s serves", got)
 	}
 	leader.set("n1", "")
 	if _, err := io.ReadAll(localConns); err != nil {
@@ -411,12 +411,12 @@ func TestBrowsersReachOnlyTheLeadersWebPort(t *testing.T) {
 	}
 	passed := tcp(t, s.Addr())
 	if got := says(t, passed); got != "b" {
-		t.Errorf("%s answers, want the leader's web port", got)
+		t.Errorf("%s serves, want the leader's web port", got)
 	}
 
 	leader.set("", "") // a late heartbeat
 	if got := says(t, tcp(t, s.Addr())); got != "0" {
-		t.Errorf("without a leader, %s answers a new connection", got)
+		t.Errorf("without a leader, %s serves a new connection", got)
 	}
 	leader.set("n1", "")
 	if _, err := passed.Write([]byte("x")); err != nil || says(t, passed) != "x" {

@@ -19,7 +19,7 @@ const admitted = 0x01
 // confirmed replaces admitted when a confirmation follows (delegation.go).
 const confirmed = 0x02
 
-// Stream is an admitted TLS connection. Either end may have dialed it.
+// Stream is an authenticated TLS connection between two nodes, incoming or outgoing.
 type Stream struct {
 	*tls.Conn
 	peer     Peer
@@ -36,17 +36,17 @@ func (s *Stream) Peer() Peer { return s.peer }
 //
 // It returns the error of tls.Conn.Close.
 func (s *Stream) Close() error {
-	s.leave()
+	s.unregister()
 	return s.Conn.Close()
 }
 
-// cut ends the stream at once. Close could take seconds if the other node does not read.
-func (s *Stream) cut() {
-	s.leave()
+// abort closes the stream immediately. Close could take seconds if the other node does not read.
+func (s *Stream) abort() {
+	s.unregister()
 	_ = s.NetConn().Close()
 }
 
-func (s *Stream) leave() {
+func (s *Stream) unregister() {
 	s.registry.remove(s)
 	s.slot.Release()
 	if s.expire != nil {
@@ -54,9 +54,9 @@ func (s *Stream) leave() {
 	}
 }
 
-var errTooManyJoiners = errors.New("too many streams of nodes that are no members; try again later")
+var errTooManyJoiners = errors.New("too many streams from non-members; try again later")
 
-// registry holds all open streams, so that the streams of a removed member can be cut.
+// registry holds all open streams, so that those of a removed member can be aborted.
 type registry struct {
 	mu      sync.Mutex
 	streams map[*Stream]struct{}
@@ -83,18 +83,18 @@ func (r *registry) remove(s *Stream) {
 	delete(r.streams, s)
 }
 
-// cut cuts the streams for which a condition holds, and returns their number.
-func (r *registry) cut(which func(*Stream) bool) int {
+// abort aborts the streams that match, and returns their number.
+func (r *registry) abort(match func(*Stream) bool) int {
 	r.mu.Lock()
 	var picked []*Stream
 	for s := range r.streams {
-		if which(s) {
+		if match(s) {
 			picked = append(picked, s)
 		}
 	}
 	r.mu.Unlock()
 	for _, s := range picked {
-		s.cut()
+		s.abort()
 	}
 	return len(picked)
 }
@@ -103,7 +103,7 @@ func (r *registry) close() {
 	r.mu.Lock()
 	r.closed = true
 	r.mu.Unlock()
-	r.cut(func(*Stream) bool { return true })
+	r.abort(func(*Stream) bool { return true })
 }
 
 // acceptQueue is the listener for the streams of one protocol, or for the clients that members
@@ -123,7 +123,7 @@ func newAcceptQueue(addr net.Addr, backlog int, onClose func()) *acceptQueue {
 	return &acceptQueue{addr: addr, queue: make(chan net.Conn, backlog), done: make(chan struct{}), onClose: onClose}
 }
 
-var errBacklog = errors.New("nobody accepts the streams of this protocol fast enough")
+var errBacklog = errors.New("the accept queue of this protocol is full")
 
 // offer hands a connection to the queue. It never blocks, so a stalled queue can't delay
 // handshakes.
@@ -155,7 +155,7 @@ func (l *acceptQueue) Accept() (net.Conn, error) {
 	}
 }
 
-// Close ends the streams of this protocol. The other protocols go on.
+// Close closes the streams of this protocol. Other protocols are not affected.
 func (l *acceptQueue) Close() error {
 	l.once.Do(func() {
 		close(l.done)

@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// spareStreams keeps one spare Raft stream for each other member. Followers have no streams to each
-// other while there is a leader. So without spares, each election would begin with handshakes, for
-// which two HSMs have to sign. A stream that breaks while it waits is replaced by the next Warm.
+// spareStreams keeps one idle Raft stream open to each other member. Followers do not talk to each
+// other while there is a leader, so each election would otherwise start with handshakes that need
+// signatures from two HSMs. The next Warm replaces a spare that has broken.
 type spareStreams struct {
 	mu     sync.Mutex
 	spares map[string]*spare
@@ -17,13 +17,13 @@ type spareStreams struct {
 
 type spare struct {
 	s    *Stream
-	read chan error // how reading from the stream ended: it works only if that was a timeout
+	read chan error // result of the background read; anything but a timeout means that the stream broke
 }
 
 func (w *spareStreams) init() { w.spares = make(map[string]*spare) }
 
-// Warm makes sure that there is a spare Raft stream to each of these members, and to no others. It
-// dials all at the same time, and waits for them. Call it every second or so.
+// Warm keeps a spare Raft stream open to exactly these members. It dials them concurrently, and
+// waits for the dials. Call it about once a second.
 func (m *Mux) Warm(ctx context.Context, ids []string) {
 	want := make(map[string]bool, len(ids))
 	var wg sync.WaitGroup
@@ -88,11 +88,11 @@ func (w *spareStreams) put(id string, s *Stream) {
 	}
 	w.mu.Unlock()
 	if closed {
-		s.cut()
+		s.abort()
 		return
 	}
 	if old != nil {
-		old.s.cut()
+		old.s.abort()
 	}
 	// The other node sends nothing before it gets a request. So this read ends when the stream
 	// breaks, or when take sets a deadline.
@@ -105,7 +105,7 @@ func (w *spareStreams) put(id string, s *Stream) {
 	}()
 }
 
-// take returns the spare stream, or nil if there is none that works.
+// take removes and returns the spare stream, or nil if there is no working one.
 func (w *spareStreams) take(id string) *Stream {
 	w.mu.Lock()
 	sp := w.spares[id]
@@ -116,7 +116,7 @@ func (w *spareStreams) take(id string) *Stream {
 	}
 	_ = sp.s.SetReadDeadline(time.Unix(1, 0))
 	if err := <-sp.read; !isTimeout(err) {
-		sp.s.cut()
+		sp.s.abort()
 		return nil
 	}
 	_ = sp.s.SetReadDeadline(time.Time{})
@@ -129,7 +129,7 @@ func (w *spareStreams) drop(id string) {
 	delete(w.spares, id)
 	w.mu.Unlock()
 	if sp != nil {
-		sp.s.cut()
+		sp.s.abort()
 	}
 }
 
@@ -140,7 +140,7 @@ func (w *spareStreams) close() {
 	w.spares = make(map[string]*spare)
 	w.mu.Unlock()
 	for _, sp := range spares {
-		sp.s.cut()
+		sp.s.abort()
 	}
 }
 

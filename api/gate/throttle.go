@@ -169,7 +169,7 @@ func (th *auditThrottle) allowLogin(addr netip.Addr, account name.Principal) (ti
 	}
 	v := th.logins.Allow(addr, who)
 	if who == "" { // many workloads log in at once
-		return v.Turn, v.OK
+		return v.Backoff, v.OK
 	}
 	return v.RetryAfter, v.OK
 }

@@ -6,8 +6,8 @@ import (
 	"go.opentelemetry.io/otel/trace"
 )
 
-// Answers is what /healthz asks.
-func (s *Server) Answers(ctx context.Context) bool { return s.answers(ctx, s.node.Load()) }
+// IsResponsive runs the liveness check of /healthz.
+func (s *Server) IsResponsive(ctx context.Context) bool { return s.isResponsive(ctx, s.node.Load()) }
 
 // Recording says whether a span is kept.
 func Recording(ctx context.Context) bool { return trace.SpanFromContext(ctx).IsRecording() }

@@ -10,7 +10,7 @@ import (
 	"github.com/hizo/hizo/cluster"
 )
 
-// The reasons why a node is not ready, as /readyz shows them.
+// Reasons why a node is not ready, as /readyz reports them.
 const (
 	Starting       = "starting"
 	Stopping       = "stopping"
@@ -21,13 +21,14 @@ const (
 	DiskFull       = "disk-full"
 )
 
-// Reason is one of them, with what to do about it.
+// Reason is one reason why a node is not ready. Text says how to resolve it.
 type Reason struct {
 	Reason string `json:"reason"`
 	Text   string `json:"text"`
 }
 
-// Readiness is the answer of /readyz. It has nothing that `hizo status` would not show without a login.
+// Readiness is the response of /readyz. It contains only what `hizo cluster status` shows to
+// unauthenticated clients.
 type Readiness struct {
 	Ready       bool     `json:"ready"`
 	Node        string   `json:"node"`
@@ -39,37 +40,38 @@ type Readiness struct {
 	Reasons     []Reason `json:"reasons"`
 }
 
-// readiness decides by the status of a node and by its lag.
-func readiness(st cluster.Status, late, silent time.Duration) Readiness {
+// evaluateReadiness derives a node's readiness from its status and the results of
+// lagTracker.behind.
+func evaluateReadiness(st cluster.Status, late, silent time.Duration) Readiness {
 	r := Readiness{
 		Node: st.ID, Initialised: st.Initialised, Sealed: st.Sealed || st.SealedFlag, Leading: st.IsLeader,
 		Leader: st.Leader.ID, LagMS: late.Milliseconds(), Reasons: []Reason{},
 	}
-	if st.Leader.ID != "" && silent > maxLag { // on a full link the answers are lost just when the node falls behind
+	if st.Leader.ID != "" && silent > maxLag { // a saturated link drops responses just when the node falls behind
 		r.LagMS = max(late, silent).Milliseconds()
 	}
-	no := func(reason, format string, args ...any) {
+	addReason := func(reason, format string, args ...any) {
 		r.Reasons = append(r.Reasons, Reason{reason, fmt.Sprintf(format, args...)})
 	}
 	switch {
 	case !st.Initialised:
-		no(NotInitialised, "this node belongs to no cluster yet: run hizo cluster init, or give it a join token")
+		addReason(NotInitialised, "this node belongs to no cluster yet: run hizo cluster init, or give it a join token")
 	case st.SealedFlag:
-		no(Sealed, "the cluster was sealed on purpose (hizo cluster seal): enter operators' shares with hizo cluster unseal")
+		addReason(Sealed, "the cluster was sealed manually (hizo cluster seal): enter the key holders' shares with hizo cluster unseal")
 	case st.Sealed:
-		no(Sealed, "this node holds no keys: wait until enough nodes are up to unseal each other, or enter operators' shares with hizo cluster unseal")
+		addReason(Sealed, "this node holds no keys: wait until enough nodes are up to unseal each other, or enter the key holders' shares with hizo cluster unseal")
 	}
 	switch {
 	case !st.Initialised:
 	case st.Leader.ID == "":
-		no(Leaderless, "no leader is known: a majority of the voters has to be up and to reach each other; a node that was removed (hizo cluster members) has to join anew")
+		addReason(Leaderless, "no leader is known: a quorum of voters must be up and reachable; a removed node (hizo cluster members) must join again")
 	case late > maxLag:
-		no(Behind, "the state of this node is %s behind its leader's: it catches up by itself while it can reach the leader and its disk keeps up", late.Round(100*time.Millisecond))
+		addReason(Behind, "the state of this node is %s behind its leader's: it catches up by itself while it can reach the leader and its disk keeps up", late.Round(100*time.Millisecond))
 	case silent > 2*maxLag:
-		no(Behind, "%s has not told for %s how far it is: this node may be cut off from it", st.Leader.ID, silent.Round(time.Second))
+		addReason(Behind, "the leader %s has not reported its applied index for %s: this node may be partitioned from it", st.Leader.ID, silent.Round(time.Second))
 	}
 	if d := st.Disk; d.Low {
-		no(DiskFull, "%s", d.Describe())
+		addReason(DiskFull, "%s", d.Describe())
 	}
 	r.Ready = len(r.Reasons) == 0
 	return r
@@ -81,27 +83,28 @@ func (s *Server) readyz(w http.ResponseWriter, _ *http.Request) {
 	if !r.Ready {
 		code = http.StatusServiceUnavailable
 	}
-	answer(w, code, r)
+	writeJSON(w, code, r)
 }
 
-// Readiness returns what /readyz answers.
+// Readiness returns the response of /readyz.
 func (s *Server) Readiness() Readiness {
 	node := s.node.Load()
 	if s.stopping.Load() || node == nil {
-		r := Readiness{Node: s.cfg.Node, Reasons: []Reason{{Starting, "this node opens its state"}}}
+		r := Readiness{Node: s.cfg.Node, Reasons: []Reason{{Starting, "this node is loading its state"}}}
 		if s.stopping.Load() {
-			r.Reasons[0] = Reason{Stopping, "this node shuts down: ask another one"}
+			r.Reasons[0] = Reason{Stopping, "this node is shutting down: use another node"}
 		}
 		return r
 	}
 	late, silent := s.lag.behind(node.Applied())
-	return readiness(node.Status(), late, silent)
+	return evaluateReadiness(node.Status(), late, silent)
 }
 
-// alive is how long the state may take to answer. Nothing holds its lock for longer than one entry takes.
-const aliveWithin = 3 * time.Second
+// livenessTimeout is how long the state may take to respond. Its lock is never held for longer than
+// it takes to apply one entry.
+const livenessTimeout = 3 * time.Second
 
-// Health is the answer of /healthz.
+// Health is the response of /healthz.
 type Health struct {
 	Alive bool   `json:"alive"`
 	Node  string `json:"node"`
@@ -113,18 +116,19 @@ type Health struct {
 func (s *Server) healthz(w http.ResponseWriter, req *http.Request) {
 	h := Health{Alive: true, Node: s.cfg.Node}
 	if node := s.node.Load(); node != nil && !s.stopping.Load() {
-		h.Alive = s.answers(req.Context(), node)
+		h.Alive = s.isResponsive(req.Context(), node)
 	}
 	code := http.StatusOK
 	if !h.Alive {
-		code, h.Text = http.StatusServiceUnavailable, "the state of this node does not answer: restart it"
+		code, h.Text = http.StatusServiceUnavailable, "the state machine is unresponsive: restart this node"
 	}
-	answer(w, code, h)
+	writeJSON(w, code, h)
 }
 
-// answers asks the state for its position. Only one question runs at a time, so probes do not pile up at a node that hangs.
-func (s *Server) answers(ctx context.Context, node *attached) bool {
-	ctx, cancel := context.WithTimeout(ctx, aliveWithin)
+// isResponsive reports whether the state returns its position in time. Concurrent probes share one
+// read, so goroutines do not pile up on a node that hangs.
+func (s *Server) isResponsive(ctx context.Context, node *attached) bool {
+	ctx, cancel := context.WithTimeout(ctx, livenessTimeout)
 	defer cancel()
 	s.probe.mu.Lock()
 	done := s.probe.done
@@ -148,7 +152,7 @@ func (s *Server) answers(ctx context.Context, node *attached) bool {
 	}
 }
 
-func answer(w http.ResponseWriter, code int, body any) {
+func writeJSON(w http.ResponseWriter, code int, body any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Cache-Control", "no-store")
 	w.WriteHeader(code)

@@ -76,11 +76,11 @@ func await(t *testing.T, s *observe.Server, reason string) {
 func alive(t *testing.T, s *observe.Server) {
 	t.Helper()
 	if code, body := get(t, s, "/healthz"); code != http.StatusOK {
-		t.Errorf("healthz answered %d: %s", code, body)
+		t.Errorf("healthz returned %d: %s", code, body)
 	}
 }
 
-func TestReadyTellsWhyNot(t *testing.T) {
+func TestReadinessGivesReasons(t *testing.T) {
 	c := clustertest.New(t, clustertest.Options{})
 	first := c.Nodes[0]
 	s := listen(t, first.ID)
@@ -109,7 +109,7 @@ func TestReadyTellsWhyNot(t *testing.T) {
 	c.AwaitReady()
 	await(t, s, "")
 
-	// Sealed on purpose.
+	// Sealed manually.
 	leader := c.Leader()
 	cl, _ := leader.Store().Cluster()
 	cmd := fsm.Command{
@@ -132,7 +132,7 @@ func TestOnlyReadsAndOnlyItsPaths(t *testing.T) {
 	s := listen(t, "n1")
 	for path, want := range map[string]int{"/": 404, "/debug/pprof/": 404, "/healthz": 200, "/readyz/": 404} {
 		if code, _ := get(t, s, path); code != want {
-			t.Errorf("%s answered %d, want %d", path, code, want)
+			t.Errorf("%s returned %d, want %d", path, code, want)
 		}
 	}
 	resp, err := http.Post("http://"+s.Addr()+"/healthz", "text/plain", strings.NewReader("x"))
@@ -141,7 +141,7 @@ func TestOnlyReadsAndOnlyItsPaths(t *testing.T) {
 	}
 	resp.Body.Close()
 	if resp.StatusCode != http.StatusMethodNotAllowed {
-		t.Errorf("POST answered %d", resp.StatusCode)
+		t.Errorf("POST returned %d", resp.StatusCode)
 	}
 }
 
@@ -153,7 +153,7 @@ func TestHangingStateIsNotAlive(t *testing.T) {
 	s.Attach(node, nil, nil)
 	for range 2 {
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-		if s.Answers(ctx) {
+		if s.IsResponsive(ctx) {
 			t.Error("a hanging state was called alive")
 		}
 		cancel()
@@ -163,12 +163,12 @@ func TestHangingStateIsNotAlive(t *testing.T) {
 		t.Errorf("%d questions at once", n)
 	}
 	close(node.release)
-	if !s.Answers(t.Context()) {
-		t.Error("not alive any more once the state answers")
+	if !s.IsResponsive(t.Context()) {
+		t.Error("not alive any more once the state responds")
 	}
 }
 
-// hanging is a node whose state does not answer until it is released.
+// hanging is a node whose state blocks until it is released.
 type hanging struct {
 	*cluster.Node
 	asked   chan struct{}
@@ -184,28 +184,28 @@ func (h *hanging) Store() *fsm.Store {
 // Connections to this port are open files of the whole node.
 func TestConnectionsAreShared(t *testing.T) {
 	s := listen(t, "n1")
-	stranger := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 1, 1)}}
-	answered := 0
+	attacker := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 1, 1)}}
+	served := 0
 	for range 200 {
-		conn, err := stranger.Dial("tcp", s.Addr())
+		conn, err := attacker.Dial("tcp", s.Addr())
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer conn.Close()
 		_, _ = io.WriteString(conn, "GET /healthz HTTP/1.1\r\nHost: node\r\n\r\n")
 		if _, err := conn.Read(make([]byte, 1)); err == nil {
-			answered++
+			served++
 		}
 	}
-	if answered != 128 {
-		t.Errorf("one address holds %d connections", answered)
+	if served != 128 {
+		t.Errorf("one address holds %d connections", served)
 	}
 	if code, body := get(t, s, "/healthz"); code != http.StatusOK {
 		t.Errorf("a probe from elsewhere: %d %s", code, body)
 	}
 }
 
-func TestScrapesAboveTheBudgetTakeTurns(t *testing.T) {
+func TestScrapesOverBudgetAreThrottled(t *testing.T) {
 	s := listen(t, "n1")
 	scrapes := func(n int) time.Duration {
 		begin := time.Now()

@@ -9,37 +9,37 @@ import (
 	"github.com/hizo/hizo/cluster"
 )
 
-// A node is behind when it has not reached what its leader had applied maxLag ago.
+// A node is behind if it has not applied the index that its leader had applied maxLag ago.
 const (
-	askEvery = time.Second
-	maxLag   = 5 * time.Second
+	pollInterval = time.Second
+	maxLag       = 5 * time.Second
 )
 
-// progress is what lag needs of its node.
+// progress is the part of a node that lagTracker uses.
 type progress interface {
-	// LeaderPosition returns what the leader says that it has applied.
+	// LeaderPosition asks the leader for its applied index.
 	LeaderPosition(ctx context.Context) (uint64, error)
-	// Applied returns what this node has applied.
+	// Applied returns this node's applied index.
 	Applied() uint64
 }
 
-// lag remembers positions of the leader that this node has not reached yet.
-type lag struct {
+// lagTracker records the leader's applied indexes that this node has not reached yet.
+type lagTracker struct {
 	now func() time.Time
 
-	mu    sync.Mutex // guards all below
-	lag   cluster.Lag
-	asked time.Time // when the leader was asked for the newest answer, or else first asked; zero: never
+	mu     sync.Mutex // guards the fields below
+	lag    cluster.Lag
+	polled time.Time // start of the last successful poll, or else of the first failed one; zero: never polled
 }
 
-func newLag(now func() time.Time) *lag { return &lag{now: now} }
+func newLagTracker(now func() time.Time) *lagTracker { return &lagTracker{now: now} }
 
-// follow asks the leader regularly until ctx ends.
-func (l *lag) follow(ctx context.Context, node progress) {
-	tick := time.NewTicker(askEvery)
+// run polls the leader until ctx is done.
+func (l *lagTracker) run(ctx context.Context, node progress) {
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for {
-		l.ask(ctx, node)
+		l.poll(ctx, node)
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
@@ -48,45 +48,45 @@ func (l *lag) follow(ctx context.Context, node progress) {
 	}
 }
 
-func (l *lag) ask(ctx context.Context, node progress) {
-	ctx, cancel := context.WithTimeout(ctx, askEvery)
+func (l *lagTracker) poll(ctx context.Context, node progress) {
+	ctx, cancel := context.WithTimeout(ctx, pollInterval)
 	defer cancel()
 	begin := l.now()
 	index, err := node.LeaderPosition(ctx)
 	if err != nil {
 		if _, leaderless := errors.AsType[*cluster.NotLeaderError](err); !leaderless {
-			l.unanswered(begin)
+			l.recordFailure(begin)
 		}
 		return
 	}
-	l.note(begin, index, node.Applied())
+	l.record(begin, index, node.Applied())
 }
 
-// unanswered starts the time of silence for a node that has never had an answer.
-func (l *lag) unanswered(at time.Time) {
+// recordFailure starts measuring the time without a response, if no poll has succeeded yet.
+func (l *lagTracker) recordFailure(at time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.asked.IsZero() {
-		l.asked = at
+	if l.polled.IsZero() {
+		l.polled = at
 	}
 }
 
-func (l *lag) note(at time.Time, index, applied uint64) {
+func (l *lagTracker) record(at time.Time, index, applied uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.asked = at
+	l.polled = at
 	l.lag.Record(at, index, applied)
 }
 
-// behind returns how old the oldest position is that this node has not reached, and how long ago the leader has answered. The
-// second value is negative until a leader has been asked.
-func (l *lag) behind(applied uint64) (late, silent time.Duration) {
+// behind returns the age of the oldest leader index that this node has not applied, and the time
+// since the leader last responded. The second value is negative until a leader has been polled.
+func (l *lagTracker) behind(applied uint64) (late, silent time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := l.now()
 	late = l.lag.Behind(applied, now)
-	if l.asked.IsZero() {
+	if l.polled.IsZero() {
 		return late, -1
 	}
-	return late, max(0, now.Sub(l.asked))
+	return late, max(0, now.Sub(l.polled))
 }

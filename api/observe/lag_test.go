@@ -11,7 +11,7 @@ import (
 func TestLag(t *testing.T) {
 	start := time.Unix(1000, 0)
 	now := start
-	l := newLag(func() time.Time { return now })
+	l := newLagTracker(func() time.Time { return now })
 	at := func(seconds int) time.Time { now = start.Add(time.Duration(seconds) * time.Second); return now }
 	expect := func(applied uint64, late, silent time.Duration) {
 		t.Helper()
@@ -20,11 +20,11 @@ func TestLag(t *testing.T) {
 		}
 	}
 	expect(0, 0, -1)
-	l.note(at(0), 100, 100)
+	l.record(at(0), 100, 100)
 	expect(100, 0, 0)
-	l.note(at(1), 150, 100)
-	l.note(at(2), 200, 120)
-	l.note(at(3), 200, 120)
+	l.record(at(1), 150, 100)
+	l.record(at(2), 200, 120)
+	l.record(at(3), 200, 120)
 	expect(120, 2*time.Second, 0)
 	at(4)
 	expect(149, 3*time.Second, time.Second)
@@ -33,7 +33,7 @@ func TestLag(t *testing.T) {
 	// A node that hangs for long: its lag goes on growing when there is no room for more samples.
 	const many = 128
 	for i := 5; i < 5+many; i++ {
-		l.note(at(i), uint64(300+i), 200)
+		l.record(at(i), uint64(300+i), 200)
 	}
 	expect(200, (many-1)*time.Second, 0)
 	expect(300+4+many, 0, 0)
@@ -46,17 +46,17 @@ func (u unanswered) LeaderPosition(context.Context) (uint64, error) { return 0, 
 func (unanswered) Applied() uint64                                  { return 1 }
 
 // A node that joins over a full link never learns how far the leader is. It must not say that it keeps up.
-func TestLagWithoutAnyAnswer(t *testing.T) {
+func TestLagWithoutAnyResponse(t *testing.T) {
 	now := time.Unix(1000, 0)
-	l := newLag(func() time.Time { return now })
-	l.ask(t.Context(), unanswered{&cluster.NotLeaderError{}})
+	l := newLagTracker(func() time.Time { return now })
+	l.poll(t.Context(), unanswered{&cluster.NotLeaderError{}})
 	now = now.Add(time.Hour) // the wait for a join token does not count
 	for range 40 {
-		l.ask(t.Context(), unanswered{context.DeadlineExceeded})
+		l.poll(t.Context(), unanswered{context.DeadlineExceeded})
 		now = now.Add(time.Second)
 	}
 	late, silent := l.behind(1)
-	if r := readiness(cluster.Status{Initialised: true, Leader: cluster.LeaderInfo{ID: "n2"}}, late, silent); r.Ready || r.LagMS != 40_000 {
+	if r := evaluateReadiness(cluster.Status{Initialised: true, Leader: cluster.LeaderInfo{ID: "n2"}}, late, silent); r.Ready || r.LagMS != 40_000 {
 		t.Errorf("ready %v with a lag of %d ms, want not ready and 40 s", r.Ready, r.LagMS)
 	}
 }
@@ -81,13 +81,13 @@ func TestReadinessReasons(t *testing.T) {
 		{"the leader is silent", fine, 0, 2*maxLag + 1, []string{Behind}},
 		{"not initialised", cluster.Status{ID: "n1", Sealed: true}, 0, -1, []string{NotInitialised}},
 		{"sealed", with(func(s *cluster.Status) { s.Sealed = true }), 0, 0, []string{Sealed}},
-		{"sealed on purpose, keys still held", with(func(s *cluster.Status) { s.SealedFlag = true }), 0, 0, []string{Sealed}},
+		{"sealed manually, keys still held", with(func(s *cluster.Status) { s.SealedFlag = true }), 0, 0, []string{Sealed}},
 		{"leaderless: late is a matter of course", with(func(s *cluster.Status) { s.Leader.ID = "" }), time.Hour, time.Hour, []string{Leaderless}},
 		{"full disk", with(func(s *cluster.Status) { s.Disk.Low = true }), 0, 0, []string{DiskFull}},
 		{"several", with(func(s *cluster.Status) { s.Sealed, s.Disk.Low = true, true }), time.Minute, 0, []string{Sealed, Behind, DiskFull}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			r := readiness(tt.st, tt.late, tt.silent)
+			r := evaluateReadiness(tt.st, tt.late, tt.silent)
 			var got []string
 			for _, reason := range r.Reasons {
 				got = append(got, reason.Reason)

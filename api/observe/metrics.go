@@ -57,7 +57,7 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	r := s.Readiness()
 	g.setByLabel("hizo_build_info", "Always 1. The label is the version of hizod.", "version", map[string]int{s.cfg.Version: 1})
 	g.collectReadiness(r)
-	g.collectSeal(&s.healthy)
+	g.collectSeal(&s.sealHealth)
 	node := s.node.Load()
 	if node == nil || s.stopping.Load() {
 		return
@@ -66,7 +66,7 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 		"Age of the oldest state of the leader that this node has not applied; 0 if it is up to date. If the leader has not responded for over 5 s, at least that time.",
 		float64(r.LagMS)/1000)
 	g.collectStatus(node.Status())
-	g.collectState(node.Store(), s.slow.read(node.Store()))
+	g.collectState(node.Store(), s.counts.read(node.Store()))
 	g.collectAudit(node.Store(), s.cfg.Clock())
 }
 
@@ -106,7 +106,7 @@ func (g gauges) collectReadiness(r Readiness) {
 func (g gauges) collectSeal(h *sealHealth) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if !h.told {
+	if !h.checked {
 		return
 	}
 	g.setBool("hizo_seal_healthy", "1 if the seal (HSM or key file) passed its last health check, or was only busy.", h.ok)
@@ -144,7 +144,7 @@ func (g gauges) collectStatus(st cluster.Status) {
 	g.setBool("hizo_disk_low", "1 while free space is below the reserve.", st.Disk.Low)
 }
 
-func (g gauges) collectState(store *fsm.Store, counts counted) {
+func (g gauges) collectState(store *fsm.Store, counts stateCounts) {
 	g.set("hizo_cluster_time_seconds", "Cluster time in Unix seconds.", float64(store.Time())/1000)
 	g.set("hizo_security_engineers", "Enabled users with the role SecurityEngineer. Keep at least two, because only they can manage users.", float64(store.SecurityEngineers()))
 	access, _ := store.Access()

@@ -28,7 +28,7 @@ func scrape(t *testing.T, s *observe.Server) (map[string]*dto.MetricFamily, stri
 	t.Helper()
 	code, body := get(t, s, "/metrics")
 	if code != 200 {
-		t.Fatalf("/metrics answered %d: %s", code, body)
+		t.Fatalf("/metrics returned %d: %s", code, body)
 	}
 	parser := expfmt.NewTextParser(model.LegacyValidation)
 	families, err := parser.TextToMetricFamilies(strings.NewReader(body))
@@ -96,7 +96,7 @@ func TestMetricsOfACluster(t *testing.T) {
 		t.Fatal("a wrong password logged in")
 	}
 	leader := c.Leader()
-	c.Await("the first answer of the seal", func() bool {
+	c.Await("the first health check of the seal", func() bool {
 		families, _ := scrape(t, watch[leader.ID])
 		return families["hizo_seal_healthy"] != nil
 	})
@@ -223,7 +223,7 @@ func TestMetricsWithoutANode(t *testing.T) {
 	}
 }
 
-// Two metrics tell how many SecurityEngineers there are, and that operators have let one in.
+// Two metrics report the number of SecurityEngineers, and the last break-glass enrollment.
 func TestMetricsOfSecurityEngineers(t *testing.T) {
 	c := apitest.StartAny(t, apitest.Options{})
 	n := c.Leader()
@@ -232,9 +232,9 @@ func TestMetricsOfSecurityEngineers(t *testing.T) {
 	check := func(engineers float64, enrolled bool) {
 		t.Helper()
 		families, _ := scrape(t, s)
-		count, at := value(t, families, "hizo_security_engineers"), value(t, families, "hizo_break_glass_timestamp_seconds")
-		if count != engineers || (at > 0) != enrolled {
-			t.Errorf("%v SecurityEngineers and an enrolment at %v, want %v and %t", count, at, engineers, enrolled)
+		countState, at := value(t, families, "hizo_security_engineers"), value(t, families, "hizo_break_glass_timestamp_seconds")
+		if countState != engineers || (at > 0) != enrolled {
+			t.Errorf("%v SecurityEngineers and an enrolment at %v, want %v and %t", countState, at, engineers, enrolled)
 		}
 	}
 	check(1, false)

@@ -9,28 +9,28 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// Seal is a node's seal, which is asked whether it works.
+// Seal is the health check of a node's seal.
 type Seal interface{ Healthy(context.Context) error }
 
-// sealHealth is the last answer of the seal.
+// sealHealth holds the result of the seal's last health check.
 type sealHealth struct {
-	mu   sync.Mutex
-	told bool
-	ok   bool
-	busy bool
-	took time.Duration
+	mu      sync.Mutex
+	checked bool
+	ok      bool
+	busy    bool
+	took    time.Duration
 }
 
 const (
-	sealEvery  = 10 * time.Second
-	sealWithin = 5 * time.Second
+	sealCheckInterval = 10 * time.Second
+	sealCheckTimeout  = 5 * time.Second
 )
 
-func (h *sealHealth) follow(ctx context.Context, s Seal) {
-	tick := time.NewTicker(sealEvery)
+func (h *sealHealth) run(ctx context.Context, s Seal) {
+	tick := time.NewTicker(sealCheckInterval)
 	defer tick.Stop()
 	for {
-		h.ask(ctx, s)
+		h.check(ctx, s)
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
@@ -39,8 +39,8 @@ func (h *sealHealth) follow(ctx context.Context, s Seal) {
 	}
 }
 
-func (h *sealHealth) ask(ctx context.Context, s Seal) {
-	within, cancel := context.WithTimeout(ctx, sealWithin)
+func (h *sealHealth) check(ctx context.Context, s Seal) {
+	within, cancel := context.WithTimeout(ctx, sealCheckTimeout)
 	defer cancel()
 	begin := time.Now()
 	err := s.Healthy(within)
@@ -50,5 +50,5 @@ func (h *sealHealth) ask(ctx context.Context, s Seal) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.busy = errors.Is(err, seal.ErrBusy)
-	h.told, h.ok, h.took = true, err == nil || h.busy, time.Since(begin)
+	h.checked, h.ok, h.took = true, err == nil || h.busy, time.Since(begin)
 }

@@ -7,14 +7,14 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-type sealAnswer struct{ err error }
+type stubSeal struct{ err error }
 
-func (a sealAnswer) Healthy(context.Context) error { return a.err }
+func (a stubSeal) Healthy(context.Context) error { return a.err }
 
 func TestBusySealIsHealthy(t *testing.T) {
 	var h sealHealth
 	for err, want := range map[error][2]bool{nil: {true, false}, seal.ErrBusy: {true, true}, seal.ErrDevice: {false, false}} {
-		if h.ask(t.Context(), sealAnswer{err}); [2]bool{h.ok, h.busy} != want {
+		if h.check(t.Context(), stubSeal{err}); [2]bool{h.ok, h.busy} != want {
 			t.Errorf("%v: healthy %v, busy %v", err, h.ok, h.busy)
 		}
 	}

@@ -27,17 +27,17 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// Node is the node that is observed; *cluster.Node is one.
+// Node is the observed node. *cluster.Node implements it.
 type Node interface {
 	Status() cluster.Status
 	LeaderPosition(ctx context.Context) (uint64, error)
 	Store() *fsm.Store
 }
 
-// maxConnections keeps clients of this port from using up the open files of the node.
+// maxConnections keeps clients of this port from exhausting the node's file descriptors.
 const maxConnections = 128
 
-// Config of a Server.
+// Config configures a Server.
 type Config struct {
 	Listen  string
 	Node    string // name
@@ -46,41 +46,41 @@ type Config struct {
 	Clock   func() time.Time // default time.Now
 }
 
-// Server serves probes and metrics. It starts before the node, so that a probe does not kill a node that is still reading a
-// long log.
+// Server serves probes and metrics. It starts before the node, so that a liveness probe does not
+// kill a node that is still replaying a long log.
 type Server struct {
 	cfg  Config
 	log  *slog.Logger
 	http *http.Server
 	addr net.Addr
-	lag  *lag
+	lag  *lagTracker
 
-	healthy sealHealth
-	slow    slowly
+	sealHealth sealHealth
+	counts     countCache
 
 	node     atomic.Pointer[attached]
 	stopping atomic.Bool
 	probe    struct {
 		mu   sync.Mutex
-		done chan struct{} // of the question that is being asked
+		done chan struct{} // closed when the running liveness check finishes; nil if none runs
 	}
 
-	ctx       context.Context // ends before the node closes
-	cancel    context.CancelFunc
-	followers sync.WaitGroup
-	serving   sync.WaitGroup
+	ctx     context.Context // canceled before the node closes
+	cancel  context.CancelFunc
+	pollers sync.WaitGroup
+	serving sync.WaitGroup
 }
 
-// attached is the node, once it has opened.
+// attached is a node that has opened, with its metrics.
 type attached struct {
 	Node
 	metrics prometheus.Gatherer // may be nil
 }
 
-// Applied returns what the node has applied.
+// Applied returns the node's applied index.
 func (a *attached) Applied() uint64 { return a.Store().Position().Index }
 
-// Listen opens the listener and answers probes.
+// Listen opens the listener and starts serving. It returns the error of net.Listen.
 func Listen(cfg Config) (*Server, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
@@ -93,21 +93,21 @@ func Listen(cfg Config) (*Server, error) {
 		return nil, fmt.Errorf("observe.listen: %w", err)
 	}
 	l = limit.NewPublicSlots(maxConnections).Listener(l, func(netip.Addr) {})
-	s := &Server{cfg: cfg, log: cfg.Logger.With("component", "observe"), addr: l.Addr(), lag: newLag(cfg.Clock)}
+	s := &Server{cfg: cfg, log: cfg.Logger.With("component", "observe"), addr: l.Addr(), lag: newLagTracker(cfg.Clock)}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /healthz", s.healthz)
 	mux.HandleFunc("GET /readyz", s.readyz)
 	budget := limit.NewBudget(time.Second, limit.NewKnownNetworks(nil))
-	mux.Handle("GET /metrics", paced(budget, costScrape, s.handler()))
+	mux.Handle("GET /metrics", throttle(budget, costScrape, s.handler()))
 	s.http = &http.Server{
-		Handler: paced(budget, limit.CostCall, mux), DisableGeneralOptionsHandler: true,
+		Handler: throttle(budget, limit.CostCall, mux), DisableGeneralOptionsHandler: true,
 		ReadHeaderTimeout: 5 * time.Second, ReadTimeout: 5 * time.Second, WriteTimeout: 30 * time.Second,
 		IdleTimeout: 2 * time.Minute, MaxHeaderBytes: 16 << 10, ErrorLog: slog.NewLogLogger(s.log.Handler(), slog.LevelDebug),
 	}
 	s.serving.Go(func() {
 		if err := s.http.Serve(l); !errors.Is(err, http.ErrServerClosed) {
-			s.log.Error("the observe listener ended", "error", err)
+			s.log.Error("the observe listener failed", "error", err)
 		}
 	})
 	return s, nil
@@ -122,16 +122,17 @@ func (s *Server) Attach(node Node, seal Seal, metrics prometheus.Gatherer) {
 	a := &attached{node, metrics}
 	s.node.Store(a)
 	if seal != nil {
-		s.followers.Go(func() { s.healthy.follow(s.ctx, seal) })
+		s.pollers.Go(func() { s.sealHealth.run(s.ctx, seal) })
 	}
-	s.followers.Go(func() { s.lag.follow(s.ctx, a) })
+	s.pollers.Go(func() { s.lag.run(s.ctx, a) })
 }
 
-// Stopping makes /readyz answer no from now on. Call it before the node closes. After that, nothing reads the node any more.
+// Stopping makes /readyz fail from now on, and stops reading from the node. Call it before the node
+// closes.
 func (s *Server) Stopping() {
 	s.stopping.Store(true)
 	s.cancel()
-	s.followers.Wait()
+	s.pollers.Wait()
 }
 
 // Close closes the listener.

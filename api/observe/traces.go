@@ -24,22 +24,23 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// TracesConfig says where traces are sent.
+// TracesConfig configures the export of traces.
 type TracesConfig struct {
 	Endpoint  string  // host:port of an OTLP/gRPC collector
 	Plaintext bool    // without TLS
 	CAFile    string  // PEM; empty: the certificate authorities of the system
-	Sample    float64 // the part of the traces that is sent, from 0 to 1
+	Sample    float64 // fraction of traces to export, from 0 to 1
 	Node      string
 	Version   string
 	Logger    *slog.Logger
 }
 
-// Traces sends spans to a collector, in batches and in the background. If the collector is slow or gone, spans are lost and
-// nothing else happens: up to 2048 spans wait, and further ones are dropped.
+// Traces exports spans to a collector in background batches. A slow or unreachable collector never
+// delays a request: up to 2048 spans are queued, and further ones are dropped.
 //
-// A span has the method, the step, the duration and the code. It does not say who called or for what. Whether a trace is sent
-// depends on its id alone. A client can't demand it, because then anybody could cause load by asking.
+// A span has the method, the step, the duration and the status code, but neither caller nor
+// resource. Sampling depends only on the trace ID. A client's sampled flag is ignored, because any
+// client could otherwise add load.
 type Traces struct {
 	provider *sdk.TracerProvider
 	tracer   trace.Tracer
@@ -81,8 +82,9 @@ func NewTraces(ctx context.Context, cfg TracesConfig) (*Traces, error) {
 		return nil, fmt.Errorf("observe.traces: %w", err)
 	}
 	if cfg.Logger != nil {
-		// The SDK has one error handler for the whole process. Without one, it prints what the collector says.
-		otel.SetErrorHandler(&spansLost{log: cfg.Logger.With("component", "observe")})
+		// The SDK has one error handler per process. The default one prints the collector's error
+		// messages.
+		otel.SetErrorHandler(&exportErrorHandler{log: cfg.Logger.With("component", "observe")})
 	}
 	provider := sdk.NewTracerProvider(
 		sdk.WithBatcher(exporter, sdk.WithMaxQueueSize(spansWaiting), sdk.WithMaxExportBatchSize(spansAtOnce),
@@ -111,18 +113,19 @@ func (t *Traces) Begin(ctx context.Context, name, parent string) (context.Contex
 			span.SetAttributes(attribute.String("rpc.system", "grpc"), attribute.Int("rpc.grpc.status_code", int(code)))
 			switch code {
 			case codes.Unknown, codes.DeadlineExceeded, codes.Unimplemented, codes.Internal, codes.Unavailable, codes.DataLoss:
-				span.SetStatus(otelcodes.Error, code.String()) // the codes that OpenTelemetry counts as errors of a server
+				span.SetStatus(otelcodes.Error, code.String()) // the codes that OpenTelemetry treats as server errors
 			}
 		}
 		span.End()
 	}
 }
 
-// Close sends the waiting spans, until ctx ends.
+// Close exports the queued spans, until ctx is done.
 func (t *Traces) Close(ctx context.Context) error { return t.provider.Shutdown(ctx) }
 
-// spansLost logs at most once a minute that spans were not delivered. It does not log what the collector says.
-type spansLost struct {
+// exportErrorHandler logs failed exports at most once a minute, without the collector's error
+// message.
+type exportErrorHandler struct {
 	log *slog.Logger
 
 	mu   sync.Mutex
@@ -130,7 +133,7 @@ type spansLost struct {
 }
 
 // Handle implements otel.ErrorHandler.
-func (s *spansLost) Handle(err error) {
+func (s *exportErrorHandler) Handle(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if now := time.Now(); s.last.IsZero() || now.Sub(s.last) >= time.Minute {

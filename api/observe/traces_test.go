@@ -117,7 +117,7 @@ func hex(b []byte) string {
 	return string(out)
 }
 
-// A collector that does not answer costs spans, not calls; and a client has no say in what is kept.
+// An unresponsive collector loses spans but delays no request, and a client can't force sampling.
 func TestTracesNeedNoCollector(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0") // takes connections and says nothing
 	if err != nil {

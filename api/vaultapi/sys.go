@@ -28,7 +28,7 @@ func (h *handler) status(ctx context.Context, w http.ResponseWriter, r request) 
 		ClusterName: node.GetClusterName(), ClusterID: node.GetClusterId(),
 		SharesNeeded: node.GetUnsealNeed(), SharesGiven: node.GetUnsealHave(),
 	}
-	if localAddr(ctx).Network() == transport.PassedOn {
+	if localAddr(ctx).Network() == transport.ForwardedNetwork {
 		s.Standby = true // only followers forward connections
 	}
 	if addr := node.GetLeaderAddr(); addr != "" {

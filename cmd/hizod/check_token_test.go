@@ -58,7 +58,7 @@ func newCheckedNode(t *testing.T, kind string) *checkedNode {
 		testenv.Integration(t, "swtpm")
 		memory := t.TempDir()
 		if kind != "tpm" {
-			attesttest.NewMaker(t).Manufacture(t, memory)
+			attesttest.NewVendor(t).Manufacture(t, memory)
 		}
 		chip, err := swtpm.Start(memory)
 		n.must(err)

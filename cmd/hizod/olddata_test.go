@@ -192,7 +192,7 @@ func (c *oldCluster) start(t *testing.T, config *config.Config) *client.Client {
 	await(t, "the node's identity file", func() bool {
 		select {
 		case err := <-done:
-			t.Fatalf("hizod ended at its start: %v", err)
+			t.Fatalf("hizod exited during startup: %v", err)
 		default:
 		}
 		b, err := os.ReadFile(filepath.Join(config.DataDir, "identity"))

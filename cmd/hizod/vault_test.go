@@ -60,7 +60,7 @@ func TestVaultAPIConfig(t *testing.T) {
 func TestDevelopmentRedirectsOnlyAtTheClientsPort(t *testing.T) {
 	cfg := &config.Config{Development: true, VaultAPI: &config.VaultAPI{Listen: "127.0.0.1:3"}}
 	cfg.Clients.Listen = "127.0.0.1:2"
-	for at, want := range map[net.Addr]bool{&net.TCPAddr{Port: 2}: true, &net.TCPAddr{Port: 3}: false, &net.UnixAddr{Name: transport.PassedOn}: false} {
+	for at, want := range map[net.Addr]bool{&net.TCPAddr{Port: 2}: true, &net.TCPAddr{Port: 3}: false, &net.UnixAddr{Name: transport.ForwardedNetwork}: false} {
 		if got := vaultOptions(cfg).Redirect(at); got != want {
 			t.Errorf("redirects at %s: %t", at, got)
 		}

@@ -1,5 +1,5 @@
-// Package aad encodes the context that a ciphertext, a MAC or a commitment is bound to. (AAD is
-// additional authenticated data.) A ciphertext of one context does not open in another.
+// Package aad encodes additional authenticated data (AAD): the context that a ciphertext, a MAC or
+// a commitment is bound to. A ciphertext does not decrypt in any other context.
 //
 // A tuple is a domain and any number of fields. A domain names the purpose, for example
 // "hizo/value/v1". Each item is preceded by its length as 4 bytes, big endian, so two different

@@ -19,7 +19,7 @@ const (
 
 // ErrAuth means that a ciphertext was modified, or was created with another key or other additional
 // data.
-var ErrAuth = errors.New("ciphertext does not authenticate: it was changed, moved from another place, or made under another key")
+var ErrAuth = errors.New("ciphertext does not authenticate: it was modified, or belongs to another context or key")
 
 // KeySize is the length of a key, in bytes.
 const KeySize = 32

@@ -9,9 +9,9 @@ type File interface {
 	Sync() error
 }
 
-// Writer writes a large file and syncs it in small steps. One sync of gigabytes would hold up all
-// other syncs on the same disk for seconds, among them those of the Raft log. The caller syncs the
-// file once more at the end, and closes it.
+// Writer writes a large file and syncs it in small steps. A single sync of gigabytes would stall
+// all other syncs on the same disk for seconds, including those of the Raft log. The caller syncs
+// the file once more at the end, and closes it.
 type Writer struct {
 	file           File
 	step, unsynced int

@@ -20,8 +20,8 @@ import (
 // random nonces. Scheme 1 used the audit key itself; old records have it. A sealed node has no
 // keys. It uses scheme 2, which encrypts to the replicated audit public key.
 //
-// The audit tree holds hashes of these bytes. The salt keeps anybody from guessing a private part
-// by its hash.
+// The audit tree holds hashes of these bytes. The salt prevents guessing a private part from its
+// hash.
 const (
 	auditKeyring = 1
 	auditHPKE    = 2

@@ -155,7 +155,7 @@ func openDataKey(kr *keyring.Keyring, bind Bind, s Sealed) ([]byte, error) {
 	return key, nil
 }
 
-// WipeValue overwrites a value in memory. Package secret says what can remain.
+// WipeValue overwrites a value in memory. See package secret for the copies that can remain.
 func WipeValue(value map[string]secret.Bytes) {
 	for _, v := range value {
 		v.Wipe()
@@ -182,10 +182,10 @@ func encodeValue(value map[string]secret.Bytes) []byte {
 	return b
 }
 
-// decodeValue accepts only encodings that encodeValue can make. The fields share b's memory.
+// decodeValue accepts only the canonical encoding of encodeValue. The fields share b's memory.
 func decodeValue(b []byte) (map[string]secret.Bytes, error) {
 	count, b, ok := uvarint(b)
-	if !ok || count > uint64(len(b))/2 { // a field takes two bytes at least
+	if !ok || count > uint64(len(b))/2 { // a field takes at least two bytes
 		return nil, ErrEncoding
 	}
 	value := make(map[string]secret.Bytes, count)
@@ -211,7 +211,7 @@ func decodeValue(b []byte) (map[string]secret.Bytes, error) {
 	return value, nil
 }
 
-// uvarint reads a number in its shortest encoding.
+// uvarint decodes a varint, and rejects any encoding but the shortest.
 func uvarint(b []byte) (uint64, []byte, bool) {
 	v, n := binary.Uvarint(b)
 	if n <= 0 || n > 1 && b[n-1] == 0 {

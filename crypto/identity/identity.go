@@ -1,4 +1,4 @@
-// Package identity has the signature algorithms of the nodes' identity keys. A node signs
+// Package identity defines the signature algorithms of the nodes' identity keys. A node signs
 // checkpoints, clock readings and reports with this key, and uses it to authenticate to other
 // nodes.
 //
@@ -20,7 +20,7 @@ import (
 
 // Algorithm describes how one kind of identity key signs.
 type Algorithm struct {
-	Level uint32      // the feature level from which a member may have such a key
+	Level uint32      // lowest feature level that allows members with such a key
 	Hash  crypto.Hash // 0 if the key signs the message itself
 	TLS   tls.SignatureScheme
 	X509  x509.SignatureAlgorithm

@@ -29,7 +29,7 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// Purposes of keys. A vault has a purpose of its own: see Vault.
+// Key purposes. Each vault has its own purpose: see Vault.
 const (
 	Audit       = "audit"       // private parts of audit records
 	AuditHPKE   = "audit-hpke"  // key pair to which a sealed node encrypts the private parts of its audit records
@@ -128,7 +128,7 @@ type key struct {
 	aead   *aesgcm.Cipher
 	salted salted
 
-	macs sync.Pool // of keyed hash.Hash; making one costs more than using it
+	macs sync.Pool // keyed hash.Hash values; creating one costs more than using it
 	fps  sync.Pool
 
 	hpke func() (*hybrid.Key, error)
@@ -304,7 +304,7 @@ func (kr *Keyring) get(purpose string, generation uint32) (*key, error) {
 		k.raw.Wipe()
 		return nil, ErrClosed
 	}
-	if first, ok := kr.keys[id]; ok { // another caller was faster
+	if first, ok := kr.keys[id]; ok { // a concurrent caller won the race
 		k.raw.Wipe()
 		return first, nil
 	}

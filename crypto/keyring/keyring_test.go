@@ -66,11 +66,11 @@ func want(t *testing.T, what string, err, target error) {
 
 func TestSealOpen(t *testing.T) {
 	kr, s := filled(t, keyring.NewRoot())
-	type place struct {
+	type keyVersion struct {
 		purpose string
 		gen     uint32
 	}
-	sealed := map[place][]byte{}
+	sealed := map[keyVersion][]byte{}
 	for _, p := range purposes {
 		for gen := uint32(1); gen <= 2; gen++ {
 			b, err := kr.Seal(p, gen, []byte("plain"), []byte("here"))
@@ -80,7 +80,7 @@ func TestSealOpen(t *testing.T) {
 			if len(b) != 5+29 {
 				t.Errorf("5 bytes sealed to %d", len(b))
 			}
-			sealed[place{p, gen}] = b
+			sealed[keyVersion{p, gen}] = b
 		}
 	}
 	for at, b := range sealed {
@@ -101,7 +101,7 @@ func TestSealOpen(t *testing.T) {
 		t.Errorf("the state was asked %d times for %d keys", n, len(sealed))
 	}
 	kr.Forget(keyring.Audit, 1)
-	if _, err := kr.Open(keyring.Audit, 1, sealed[place{keyring.Audit, 1}], []byte("here")); err != nil {
+	if _, err := kr.Open(keyring.Audit, 1, sealed[keyVersion{keyring.Audit, 1}], []byte("here")); err != nil {
 		t.Errorf("forgotten, but still in the state: %v", err)
 	}
 	if n := s.loads.Load(); n != int64(len(sealed))+1 {
@@ -443,7 +443,7 @@ func TestRootWrappings(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	handover, err := keyring.SealRootTo(call.Public(), root, ctx, "node-2")
+	transfer, err := keyring.SealRootTo(call.Public(), root, ctx, "node-2")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -465,8 +465,8 @@ func TestRootWrappings(t *testing.T) {
 			},
 			func(w []byte, c keyring.Context) (keyring.Root, error) { return keyring.OpenForOperators(nodes, w, c) },
 		},
-		"handover": {
-			handover,
+		"transfer": {
+			transfer,
 			func(w []byte, c keyring.Context) (keyring.Root, error) { return keyring.OpenRoot(call, w, c, "node-2") },
 			func(w []byte, c keyring.Context) (keyring.Root, error) { return keyring.OpenRoot(call, w, c, "node-3") },
 		},
@@ -500,7 +500,7 @@ func TestRootWrappings(t *testing.T) {
 	for name, f := range map[string]func() ([]byte, error){
 		"nodes":     func() ([]byte, error) { return keyring.WrapForNodes(nodes, keyring.Root{}, ctx) },
 		"operators": func() ([]byte, error) { return keyring.SealForOperators(operatorKey.Public(), keyring.Root{}, ctx) },
-		"handover":  func() ([]byte, error) { return keyring.SealRootTo(call.Public(), keyring.Root{}, ctx, "n") },
+		"transfer":  func() ([]byte, error) { return keyring.SealRootTo(call.Public(), keyring.Root{}, ctx, "n") },
 	} {
 		_, err := f()
 		want(t, "wrap nothing for "+name, err, keyring.ErrRoot)

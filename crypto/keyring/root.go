@@ -22,7 +22,7 @@ const RootSize = 32
 var ErrRoot = errors.New("not a root key")
 
 // Root is the root key, which wraps the keyring. Unsealed nodes have it in memory. It is stored
-// encrypted only: once for the nodes and once for the operators.
+// only in encrypted form: once for the nodes and once for the key holders.
 type Root struct{ key secret.Bytes }
 
 // RootID is a public fingerprint of a root key.
@@ -56,7 +56,7 @@ func (r Root) Valid() bool { return r.key.Len() == RootSize }
 // Bytes returns the bytes of the key. The slice shares r's memory.
 func (r Root) Bytes() secret.Bytes { return r.key }
 
-// Wipe overwrites the key in memory. Package secret says what can remain.
+// Wipe overwrites the key in memory. See package secret for the copies that can remain.
 func (r Root) Wipe() { r.key.Wipe() }
 
 // ID returns the public fingerprint, or the zero RootID for the zero Root. It is derived with

@@ -9,17 +9,17 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// With random nonces of 96 bits, one key may encrypt 2^32 messages (NIST SP 800-38D, section 8.3).
-// Every request has an audit record, so one key for all of them would reach this limit within
-// weeks. Therefore each keyring derives a key of its own by HKDF from a random salt. The ciphertext
-// begins with the salt. A keyring lives as long as its node stays unsealed.
+// With random 96-bit nonces, one key may encrypt 2^32 messages (NIST SP 800-38D, section 8.3).
+// Every request has an audit record, so a single key would reach this limit within weeks. Each
+// keyring therefore derives its own subkey with HKDF from a random salt, which prefixes the
+// ciphertext. A keyring lives as long as its node stays unsealed.
 const (
 	saltSize     = 16
-	saltMessages = 1 << 31 // after so many messages a new salt is made
+	saltMessages = 1 << 31 // messages per salt
 	saltsKept    = 256     // number of derived keys that are kept for decryption
 )
 
-// salted derives keys from salts and keeps them.
+// salted derives subkeys from salts and caches them.
 type salted struct {
 	base secret.Bytes
 
@@ -44,15 +44,15 @@ func (s *salted) derive(salt [saltSize]byte) (*aesgcm.Cipher, error) {
 	return aesgcm.New(k.Reveal())
 }
 
-// sealing returns the cipher for the next message.
-func (s *salted) sealing() (*saltedCipher, error) {
+// nextCipher returns the cipher for the next message.
+func (s *salted) nextCipher() (*saltedCipher, error) {
 	if c := s.current.Load(); c != nil && c.used.Add(1) <= saltMessages {
 		return c, nil
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if c := s.current.Load(); c != nil && c.used.Add(1) <= saltMessages {
-		return c, nil // another caller was faster
+		return c, nil // a concurrent caller won the race
 	}
 	c := &saltedCipher{}
 	rand.Read(c.salt[:])
@@ -95,7 +95,7 @@ func (kr *Keyring) SealSalted(purpose string, generation uint32, plaintext, aad 
 	if err != nil {
 		return nil, err
 	}
-	c, err := k.salted.sealing()
+	c, err := k.salted.nextCipher()
 	if err != nil {
 		return nil, err
 	}

@@ -60,7 +60,8 @@ func checkSignature(key crypto.Signer) error {
 	return nil
 }
 
-// checkKey creates, uses and destroys one wrapping key. It fills in all of the Report but Signs.
+// checkKey creates, uses and destroys one wrapping key. It fills in every field of the Report
+// except Signs.
 func checkKey(ctx context.Context, s Seal, h Handle, measure time.Duration) (r Report, err error) {
 	if err := s.CreateKey(ctx, h); err != nil {
 		return r, err
@@ -123,18 +124,18 @@ func checkKey(ctx context.Context, s Seal, h Handle, measure time.Duration) (r R
 }
 
 func speed(ctx context.Context, d time.Duration, op func() error) (s Speed, err error) {
-	if s.Alone, err = rate(ctx, 1, d, op); err != nil {
+	if s.Alone, err = measureRate(ctx, 1, d, op); err != nil {
 		return s, err
 	}
-	if s.Concurrent, err = rate(ctx, CheckCallers, d, op); err != nil {
+	if s.Concurrent, err = measureRate(ctx, CheckCallers, d, op); err != nil {
 		return s, fmt.Errorf("%d calls at a time: %w", CheckCallers, err)
 	}
 	return s, nil
 }
 
-// rate returns how often op runs in a second. Each caller runs it once, and again until d has
-// passed or a call has failed.
-func rate(ctx context.Context, callers int, d time.Duration, op func() error) (float64, error) {
+// measureRate returns the throughput of op per second. Each caller runs it at least once, and
+// repeats it until d has passed or a call has failed.
+func measureRate(ctx context.Context, callers int, d time.Duration, op func() error) (float64, error) {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	var (

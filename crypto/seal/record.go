@@ -10,7 +10,7 @@ import (
 	"github.com/hizo/hizo/crypto/aad"
 )
 
-// A record is what Wrap returns. Only the seal that made a record can decrypt it. The first byte
+// A record is the result of Wrap. Only the seal that created it can decrypt it. The first byte
 // names the algorithm.
 //
 //	FormatAES(1)  nonce(12) sealed(n) tag(16)    AES-256-GCM in the seal

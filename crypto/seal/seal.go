@@ -65,7 +65,7 @@ var (
 	// ErrAuth means that a ciphertext was modified, or was created with another key or aad.
 	ErrAuth = errors.New("the wrapped data does not authenticate: it was changed, or made under another key or for another purpose; check that the HSM and the data directory belong to the same node")
 	// ErrDevice means that the HSM is unreachable or has failed. The next call reconnects.
-	ErrDevice = errors.New("the HSM does not answer; check that it is connected and its service runs")
+	ErrDevice = errors.New("the HSM does not respond; check that it is connected and that its service is running")
 	// ErrBusy means that the HSM works, but is too overloaded to serve this call in time.
 	ErrBusy = errors.New("the HSM is busy; try again, and compare its load with the speed that `hizod check --token` measures")
 	// ErrPIN means that the token rejected the PIN. The seal does not retry, because tokens lock
@@ -122,7 +122,7 @@ type Seal interface {
 	// DestroyKey deletes a key permanently. A missing key is not an error.
 	DestroyKey(ctx context.Context, h Handle) error
 
-	// Keys returns the sorted handles of all wrapping keys. It has only the common errors.
+	// Keys returns the sorted handles of all wrapping keys. It returns only the common errors.
 	Keys(ctx context.Context) ([]Handle, error)
 
 	// Healthy returns nil if the HSM works, and otherwise an error such as ErrDevice.

@@ -21,9 +21,9 @@ const Redacted = "[redacted]"
 // Bytes refers to secret bytes. Copies of a Bytes share the memory, so wiping one wipes all. The
 // zero value is an empty secret.
 //
-// The field is a *byte and not a slice, because fmt can't call methods of unexported fields in
-// other packages' structs. It would print the content of a slice there. Of a pointer it prints the
-// address.
+// The field is a *byte and not a slice, because fmt can't call methods on unexported fields of
+// other packages' structs. It would print the content of a slice there, but prints only the address
+// of a pointer.
 type Bytes struct {
 	data *byte
 	n    int
@@ -42,7 +42,7 @@ func Copy(b []byte) Bytes {
 // Random returns a secret of n bytes from crypto/rand.
 func Random(n int) Bytes {
 	b := make([]byte, n)
-	rand.Read(b) // never fails: without random bytes the process ends
+	rand.Read(b) // never fails: crypto/rand crashes the program instead
 	return New(b)
 }
 

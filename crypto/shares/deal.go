@@ -104,8 +104,8 @@ func Split(cluster [16]byte, set Set, t, n int) (secret.Bytes, Deal, []Share, er
 	rand.Read(deal.ID[:])
 
 	scalar := group.Ristretto255.RandomNonZeroScalar(rand.Reader)
-	// The t of package secretsharing is the number of shares that reveal nothing. That is one less
-	// than ours.
+	// In package secretsharing, t is the largest number of shares that reveals nothing: the
+	// threshold minus one.
 	dealt := secretsharing.New(rand.Reader, uint(t-1), scalar).Share(uint(n))
 
 	list := make([]Share, n)
@@ -130,7 +130,8 @@ func Split(cluster [16]byte, set Set, t, n int) (secret.Bytes, Deal, []Share, er
 	return root, deal, list, nil
 }
 
-// commit hashes all fields of a share. Nobody can guess the value, because it has 252 random bits.
+// commit hashes all fields of a share. The value can't be guessed from the hash, because it has 252
+// random bits.
 func commit(s Share, salt [16]byte) [32]byte {
 	return sha256.Sum256(aad.Tuple("hizo/share/commitment/v1", salt[:],
 		s.Cluster[:], []byte{byte(s.Set)}, s.Deal[:], []byte{s.Threshold}, []byte{s.Index}, s.value.Reveal()))
@@ -165,7 +166,7 @@ func (d Deal) Check(s Share) error {
 		if c.Index != s.Index {
 			continue
 		}
-		// The hash covers the threshold as well, so nobody can change it in a share.
+		// The hash also covers the threshold, so a modified threshold is detected.
 		if got := commit(s, c.Salt); subtle.ConstantTimeCompare(got[:], c.Hash[:]) == 1 {
 			return nil
 		}
@@ -198,7 +199,7 @@ func (d Deal) Combine(list []Share) (secret.Bytes, error) {
 	return out, err
 }
 
-// interpolate computes the secret. list has Threshold shares, which were checked.
+// interpolate computes the secret from exactly Threshold verified shares.
 func (d Deal) interpolate(list []Share) (secret.Bytes, error) {
 	points := make([]secretsharing.Share, len(list))
 	for i, s := range list {

@@ -31,7 +31,7 @@ type Set uint8
 // There are two sets. The root key is stored twice, encrypted once for each set.
 const (
 	NodeSet     Set = 1 // each voter has a share, encrypted by its HSM
-	OperatorSet Set = 2 // each operator has a share
+	OperatorSet Set = 2 // each key holder has a share
 )
 
 // String implements fmt.Stringer.

@@ -297,7 +297,7 @@ func TestStorageAAD(t *testing.T) {
 		shares.StorageAAD(cluster, shares.DealID{2}, "a"), shares.StorageAAD([16]byte{}, shares.DealID{1}, "a"),
 	} {
 		if seen[string(b)] {
-			t.Error("two places have one AAD")
+			t.Error("two contexts have one AAD")
 		}
 		seen[string(b)] = true
 	}

@@ -9,8 +9,9 @@ import (
 	"testing"
 )
 
-// Build builds the program "hizo" or "hizod" into dir, and returns its path. The program never has
-// the race detector, under which nodes miss their own timeouts on two cores.
+// Build builds the program "hizo" or "hizod" into dir, and returns its path. The race detector is
+// always off, because it makes nodes miss their own timeouts on two cores. A failed build returns
+// an error with the go command's output.
 func Build(dir, program string) (string, error) {
 	path := filepath.Join(dir, program)
 	// Unlike `go build`, `go run` caches the linked program. -exec copies it instead of running it.

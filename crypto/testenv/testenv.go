@@ -39,8 +39,9 @@ func Size(small, full int) int {
 	return small
 }
 
-// TimeLimit returns how long a step may take that is specified to take at most d. Only the integration
-// tier holds it to d. Elsewhere the machine may be busy, and the test only tells slow from stuck.
+// TimeLimit returns the time limit for a step that is specified to take at most d. It is d in the
+// integration tier. Otherwise it is ten times d, because the machine may be busy, and the test only
+// has to detect a hang.
 func TimeLimit(d time.Duration) time.Duration { return d * time.Duration(Size(10, 1)) }
 
 // Missing skips the test because a program is not installed; err must name the program. In CI and
@@ -76,9 +77,9 @@ func Programs(t testing.TB, first string, more ...string) string {
 	return path
 }
 
-// Isolate keeps the programs that tests start from inheriting the settings of whoever runs the
-// tests: HTTP proxies, the variables that configure Hizo, Vault and PostgreSQL clients, and ignored
-// signals. nohup ignores SIGHUP, and a shell script ignores SIGINT in background jobs.
+// Isolate keeps the programs that tests start from inheriting the developer's settings: HTTP
+// proxies, the variables that configure Hizo, Vault and PostgreSQL clients, and ignored signals.
+// nohup ignores SIGHUP, and a shell script ignores SIGINT in background jobs.
 //
 // Isolate changes the whole process. A test binary that runs as a helper process must not call it.
 func Isolate() { isolate() }

@@ -37,8 +37,8 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: '{{ $labels.instance }} is sealed'
-          description: 'It unseals itself once enough nodes are up and its HSM responds; otherwise enter operators'' shares: hizo cluster unseal.'
-      - alert: HizoSealedOnPurpose
+          description: 'It unseals itself once enough nodes are up and its HSM responds; otherwise enter the key holders'' shares: hizo cluster unseal.'
+      - alert: HizoSealedManually
         expr: 'max by (job) (hizo_sealed_manually) == 1'
         for: 0m
         labels: {severity: info}
@@ -52,7 +52,7 @@ groups:
         annotations:
           summary: 'Only one SecurityEngineer is enabled'
           description: 'If that person leaves or forgets the password, operators have to let another one in. Give somebody else that role too: hizo role grant SecurityEngineer NAME.'
-      - alert: HizoEnrolledByOperators
+      - alert: HizoBreakGlassUsed
         expr: 'max by (job) (hizo_cluster_time_seconds - hizo_break_glass_timestamp_seconds) < 86400'
         for: 0m
         labels: {severity: critical}
@@ -73,7 +73,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} is short of disk and does not lead'
           description: 'Free space where data_dir lies; the node goes on by itself. When every voter is short, nothing is written.'
-      - alert: HizoDiskFillsUp
+      - alert: HizoDiskFillingUp
         expr: 'predict_linear(hizo_disk_free_bytes[6h], 24 * 3600) < hizo_disk_reserve_bytes'
         for: 30m
         labels: {severity: warning}
@@ -157,7 +157,7 @@ groups:
         annotations:
           summary: 'A rotation of the cluster''s own keys is stuck'
           description: 'hizo cluster schedule list, and the leader''s log.'
-      - alert: HizoLeasesDead
+      - alert: HizoLeaseRevocationFailed
         expr: 'max by (job) (hizo_leases{state="failed"}) > 0'
         for: 0m
         labels: {severity: warning}
@@ -213,7 +213,7 @@ groups:
         annotations:
           summary: 'A voter has no share of the current deal'
           description: 'Unsealing by quorum has one node less to rely on: hizo cluster members.'
-      - alert: HizoMemberWaits
+      - alert: HizoMemberUnapproved
         expr: 'max by (job) (hizo_members{state="unapproved"}) > 0'
         for: 1h
         labels: {severity: info}

@@ -33,15 +33,15 @@ tests:
       - {series: 'hizo_cluster_time_seconds{job="hizo",instance="n1"}', values: '1750000000+1800x100'}
       - {series: 'hizo_break_glass_timestamp_seconds{job="hizo",instance="n1"}', values: '0x9 1750018000x90'}
     alert_rule_test:
-      - {eval_time: 4h, alertname: HizoEnrolledByOperators, exp_alerts: []}
+      - {eval_time: 4h, alertname: HizoBreakGlassUsed, exp_alerts: []}
       - eval_time: 6h
-        alertname: HizoEnrolledByOperators
+        alertname: HizoBreakGlassUsed
         exp_alerts:
           - exp_labels: {severity: critical, job: hizo}
             exp_annotations:
               summary: Operators let a new SecurityEngineer in
               description: "If nobody knows why: hizo audit search --action access.enrol, and hizo role list."
-      - {eval_time: 40h, alertname: HizoEnrolledByOperators, exp_alerts: []}
+      - {eval_time: 40h, alertname: HizoBreakGlassUsed, exp_alerts: []}
   - name: an audit sink fails
     interval: 30m
     input_series:

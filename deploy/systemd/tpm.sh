@@ -29,7 +29,7 @@ runs_on_its_tpm() {
   ! on 'hizod-offline tpm remove --confirm n2' || fail "the keys were removed without a confirmation"
   local dropin=/etc/systemd/system/hizod.service.d/tpm.conf
   on "sed -i.whole /^SupplementaryGroups/d $dropin"
-  refused 'this user must not open the TPM'
+  refused 'this user is not allowed to open the TPM'
   on "rm $dropin"
   refused '/dev/tpmrm0 does not exist'
   on "mv $dropin.whole $dropin; systemctl daemon-reload; systemctl restart hizod"

@@ -62,7 +62,7 @@ refused() {
   local out
   if out=$("$@" 2>&1); then fail "$* succeeded, but the token was known to lack $lacks"; fi
   echo "$out"
-  [[ $out == *"lacks $lacks"* && $out != *"does not answer"* ]] || fail "$* does not say that the token lacks $lacks"
+  [[ $out == *"lacks $lacks"* && $out != *"does not respond"* ]] || fail "$* does not say that the token lacks $lacks"
 }
 
 listens() { [ -n "$(ss -Hltn src "127.0.0.${1#n}:7301")" ]; }

@@ -6,12 +6,12 @@ import (
 	"time"
 )
 
-// Budget shares CPU time among unauthenticated clients. Work for such a client adds to the debt of
-// its network. Debts shrink over time, and a network whose debt exceeds its credit gets no new work.
-// Known networks have no debts.
+// Budget shares CPU time among unauthenticated clients, with a leaky bucket per network. Work for a
+// client adds to its network's debt, which drains over time. A network whose debt exceeds the
+// credit cannot start new work. Known networks are never charged.
 //
-// All debts shrink equally fast, together by 1/80 of a core. So several attackers get no more than
-// one, and a network that has asked for little is served at once, whatever the others do.
+// All debts drain at the same rate, in total 1/80 of a core. Several attackers thus get no more CPU
+// time than one, and a network with little traffic is served immediately.
 type Budget struct {
 	credit time.Duration
 	known  *KnownNetworks
@@ -23,18 +23,19 @@ type Budget struct {
 
 type debt struct {
 	time.Duration
-	widest bool // of an IPv4 address or an IPv6 /48
+	widest bool // the key is an IPv4 address or an IPv6 /48
 }
 
 const (
-	sharedPart  = 80  // all networks together get 1/80 of a core
-	leastPart   = 500 // but each gets 1/500, which is enough for a health check on a new connection every 2 s
+	totalShare  = 80  // all networks together get 1/80 of a core
+	minShare    = 500 // but each gets at least 1/500, enough for a health check on a new connection every 2 s
 	maxDebts    = 8192
 	settleEvery = 100 * time.Millisecond
 )
 
-// NewBudget makes a Budget. credit is the CPU time that one IPv4 address or IPv6 /64 may use at once. A /56 and a /48 have
-// twice the credit and twice the share, so that one /64 can't shut its neighbors out.
+// NewBudget returns a Budget. credit is the CPU time that one IPv4 address or IPv6 /64 may use in a
+// burst. A /56 and a /48 get twice the credit and twice the rate, so that one /64 can't lock out
+// its neighbors.
 func NewBudget(credit time.Duration, known *KnownNetworks) *Budget {
 	return &Budget{credit: credit, known: known, debts: make(map[Key]debt), settled: time.Now()}
 }
@@ -42,13 +43,14 @@ func NewBudget(credit time.Duration, known *KnownNetworks) *Budget {
 // Allows reports whether new work may begin for the client at an address.
 func (b *Budget) Allows(addr netip.Addr) bool { return b.charge(addr, 0) < b.credit }
 
-// Charge adds the cost of work to the debt of a client. It reports whether work that has begun may go on, which it may up to twice the
-// credit. Otherwise many honest clients behind one address could all begin, and none would get as far as its login.
+// Charge adds cost to a client's debt, and reports whether work in progress may continue. That
+// limit is twice the credit: otherwise, many legitimate clients behind one address could all start,
+// and none would finish its login.
 func (b *Budget) Charge(addr netip.Addr, cost time.Duration) bool {
 	return b.charge(addr, cost) < 2*b.credit
 }
 
-// charge returns the highest debt among the networks of an address.
+// charge adds cost to each network that contains addr, and returns their highest debt.
 func (b *Budget) charge(addr netip.Addr, cost time.Duration) (highest time.Duration) {
 	if b.known.Has(addr) {
 		return 0
@@ -66,7 +68,8 @@ func (b *Budget) charge(addr netip.Addr, cost time.Duration) (highest time.Durat
 			d.Duration += cost / 2
 		}
 		d.Duration = min(d.Duration, 3*b.credit) // so that a network is served again soon after an attack
-		// A full table lets further networks pass. If they shared one debt, whoever fills the table could refuse all newcomers.
+		// If the table is full, new networks are not charged. With a shared debt, an attacker who
+		// fills the table could lock out all new clients.
 		if cost > 0 && (listed || len(b.debts) < maxDebts) {
 			b.debts[k] = d
 		}
@@ -75,7 +78,7 @@ func (b *Budget) charge(addr netip.Addr, cost time.Duration) (highest time.Durat
 	return highest
 }
 
-// settle shrinks the debts by the time that has passed.
+// settle reduces the debts according to the elapsed time.
 func (b *Budget) settle() {
 	passed := time.Since(b.settled)
 	if passed < settleEvery {
@@ -88,7 +91,7 @@ func (b *Budget) settle() {
 			debtors++
 		}
 	}
-	paid := passed / time.Duration(min(max(debtors, 1)*sharedPart, leastPart))
+	paid := passed / time.Duration(min(max(debtors, 1)*totalShare, minShare))
 	for k, d := range b.debts {
 		if d.Duration -= paid; d.Duration > 0 {
 			b.debts[k] = d

@@ -112,7 +112,7 @@ func TestBytesAreCharged(t *testing.T) {
 	}
 }
 
-// Many addresses, each within its rate, can't take the last attempts from somebody who makes few.
+// Many addresses, each within its rate, can't exhaust the attempts of a client that makes few.
 func TestTotalKeepsRoomForQuietClients(t *testing.T) {
 	now := time.Now()
 	l := NewLimiter(LimiterConfig{Address: Rate{Every: 100 * time.Millisecond, Burst: 60}, Now: func() time.Time { return now }}, NewKnownNetworks(nil))
@@ -128,7 +128,7 @@ func TestTotalKeepsRoomForQuietClients(t *testing.T) {
 }
 
 // Guesses from one /48 lock nobody else out of the account, and guesses from everywhere don't lock out a known network.
-func TestGuessesReleaseTheAccountToItsOwner(t *testing.T) {
+func TestGuessesDoNotLockOutTheOwner(t *testing.T) {
 	now, known := time.Now(), NewKnownNetworks(nil)
 	office := netip.MustParseAddr("198.51.100.1")
 	known.Add(office)

@@ -16,10 +16,10 @@ import (
 // is a client. An IPv6 client may own a /64, a /56 or a /48 network, so all three count.
 type Client []Key
 
-// Key names one level of a Client.
+// Key identifies a principal, or one of the nested networks of a Client.
 type Key struct {
 	Net  netip.Prefix
-	Name string // of a principal
+	Name string // of a principal; empty for a network
 }
 
 // String implements fmt.Stringer.
@@ -33,7 +33,7 @@ func (k Key) String() string {
 	return k.Net.String()
 }
 
-// Principal returns the client with this login, from whichever address it calls.
+// Principal returns the Client for an authenticated principal, regardless of its address.
 func Principal(name string) Client { return Client{{Name: name}} }
 
 // Network returns the client at this address. All clients without an address count as one client.
@@ -53,7 +53,7 @@ func prefix(addr netip.Addr, bits int) netip.Prefix {
 	return p
 }
 
-// String is the smallest network or the principal, as audit records name the client.
+// String returns the smallest network or the principal. Audit records name the client this way.
 func (c Client) String() string { return c.narrowest().String() }
 
 // narrowest returns the smallest network, or the principal.
@@ -61,23 +61,23 @@ func (c Client) narrowest() Key { return c[len(c)-1] }
 
 // KnownNetworks remembers the networks from which clients have recently authenticated.
 //
-// It forgets a network one to two weeks after its last call, or sooner when it is full. A /48 with
-// logins from many of its /64s is remembered as a whole; otherwise its owner could evict all other
-// networks with one login.
+// A network expires one to two weeks after its last call, or sooner if the set is full. A /48 with
+// logins from many of its /64s is stored as one entry; otherwise its owner could evict all other
+// networks with one account.
 type KnownNetworks struct {
 	now func() time.Time
 
 	mu     sync.RWMutex
 	recent map[Key]struct{}
 	older  map[Key]struct{}
-	within map[Key]int // how many entries of recent each /48 has
-	since  time.Time   // when recent was made
+	within map[Key]int // number of entries in recent, by /48
+	since  time.Time   // when recent was created
 }
 
 const (
 	knownFor  = 7 * 24 * time.Hour
 	maxKnown  = 8192 // in each of the two maps
-	maxWithin = 256  // of one /48
+	maxWithin = 256  // entries per /48
 )
 
 // NewKnownNetworks returns an empty set. A nil now means time.Now.
@@ -88,7 +88,7 @@ func NewKnownNetworks(now func() time.Time) *KnownNetworks {
 	return &KnownNetworks{now: now, recent: make(map[Key]struct{}), within: make(map[Key]int), since: now()}
 }
 
-// Add remembers where a client with a login has called from.
+// Add records the address of an authenticated client.
 func (r *KnownNetworks) Add(addr netip.Addr) {
 	who, now := Network(addr), r.now()
 	r.mu.RLock()
@@ -113,7 +113,7 @@ func (r *KnownNetworks) Add(addr netip.Addr) {
 	r.recent[k] = struct{}{}
 }
 
-// Has tells whether a client has called with a login from the network of this address.
+// Has reports whether a client has recently authenticated from the network of addr.
 func (r *KnownNetworks) Has(addr netip.Addr) bool {
 	who := Network(addr)
 	r.mu.RLock()

@@ -12,17 +12,17 @@ import (
 // Costs of work for an unauthenticated client. Go cannot measure the CPU time of one connection, so
 // these are generous estimates.
 const (
-	CostCall       = 100 * time.Microsecond // a call that is refused or answered from memory
+	CostCall       = 100 * time.Microsecond // a call that is rejected or served from memory
 	CostPassword   = 200 * time.Millisecond // an argon2id hash
 	costConnection = 2 * time.Millisecond   // a TLS handshake
 	costRead       = 20 * time.Microsecond  // waking up for a packet
-	costByte       = 500 * time.Nanosecond  // in the smallest frames of HTTP/2
+	costByte       = 500 * time.Nanosecond  // per byte, assuming the smallest HTTP/2 frames
 )
 
 // ErrOverBudget is returned by a read when an unknown network has used up its CPU time.
-var ErrOverBudget = errors.New("the network of this client has exhausted its CPU budget")
+var ErrOverBudget = errors.New("the client's network has exceeded its CPU budget")
 
-// AddrOf is the IP address of a connection's end.
+// AddrOf returns the IP address of a TCP address, or the zero Addr for any other kind.
 func AddrOf(a net.Addr) netip.Addr {
 	if tcp, ok := a.(*net.TCPAddr); ok {
 		return tcp.AddrPort().Addr().Unmap()
@@ -36,12 +36,13 @@ func (b *Budget) Listener(l net.Listener, refused func(netip.Addr)) net.Listener
 	return &chargingListener{Listener: l, budget: b, refused: refused}
 }
 
-// A node that has just started knows no networks, so an attacker could lock out all clients that share
-// its address before any of them authenticates. Therefore a random few connections may send a
-// handshake and one call over budget. They cost about as much as rejecting the others.
+// A node that has just started has no known networks, so an attacker could lock out all clients
+// that share its address before any of them authenticates. Therefore a small random sample of
+// connections may send a handshake and one call over budget. They cost about as much as rejecting
+// the others.
 const (
-	luckyOneIn = 64
-	luckyBytes = 6 << 10
+	sampleOneIn = 64
+	sampleBytes = 6 << 10
 )
 
 type chargingListener struct {
@@ -62,35 +63,36 @@ func (l *chargingListener) Accept() (net.Conn, error) {
 	}
 }
 
-// Admit does for one connection what Listener does. It returns false if it has closed the connection.
+// Admit applies the rules of Listener to one connection. It returns false if it closed the
+// connection.
 func (b *Budget) Admit(conn net.Conn, refused func(netip.Addr)) (net.Conn, bool) {
-	addr, gift := AddrOf(conn.RemoteAddr()), 0
+	addr, allowance := AddrOf(conn.RemoteAddr()), 0
 	switch {
 	case b.Allows(addr):
 		b.Charge(addr, costConnection)
-	case rand.N(luckyOneIn) == 0:
-		gift = luckyBytes
+	case rand.N(sampleOneIn) == 0:
+		allowance = sampleBytes
 	default:
 		refused(addr)
 		_ = conn.Close()
 		return nil, false
 	}
-	return &chargedConn{Conn: conn, budget: b, refused: refused, addr: addr, gift: gift}, true
+	return &chargedConn{Conn: conn, budget: b, refused: refused, addr: addr, allowance: allowance}, true
 }
 
 type chargedConn struct {
 	net.Conn
-	budget  *Budget
-	refused func(netip.Addr)
-	addr    netip.Addr
-	gift    int         // bytes that it may still send above the budget; owned by the reader
-	free    atomic.Bool // its network is known, so nothing is charged
+	budget    *Budget
+	refused   func(netip.Addr)
+	addr      netip.Addr
+	allowance int         // bytes that may still be read over budget; used only by Read
+	free      atomic.Bool // its network is known, so nothing is charged
 }
 
 func (c *chargedConn) Read(p []byte) (int, error) {
-	if c.gift > 0 {
-		n, err := c.Conn.Read(p[:min(len(p), c.gift)])
-		c.gift -= n
+	if c.allowance > 0 {
+		n, err := c.Conn.Read(p[:min(len(p), c.allowance)])
+		c.allowance -= n
 		return n, err
 	}
 	n, err := c.Conn.Read(p)
@@ -134,7 +136,7 @@ func (c *heldConn) Close() error {
 	return c.Conn.Close()
 }
 
-// Listener accepts the connections that get a slot by Hold.
+// Listener returns a listener that accepts only connections for which Hold gets a slot.
 func (p *Slots) Listener(l net.Listener, refused func(netip.Addr)) net.Listener {
 	return &holdingListener{Listener: l, slots: p, refused: refused}
 }

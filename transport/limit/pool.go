@@ -6,17 +6,18 @@ import (
 	"sync"
 )
 
-// Pool shares a fixed capacity among clients. While capacity is free, each client gets what it asks
-// for. When the pool is full, the client that holds the most is evicted from a slot in favor of one
-// that holds less.
+// Pool shares a fixed capacity fairly among clients. While capacity is free, each client gets what
+// it asks for. When the pool is full, a new request evicts a slot of the client that holds the
+// most, if the requester holds less.
 //
 // The rule applies at each level of nested networks. So the owner of a /48 counts as one client,
 // however many addresses it uses.
 type Pool struct {
 	size int
-	each int // the most that one client may have
-	// turnover lets a client without a slot evict the oldest one when all clients hold equally many.
-	// It suits short calls: honest clients have finished by then, and attackers lose their slots.
+	each int // limit per client
+	// turnover lets a client without a slot evict the oldest slot when all clients hold equally
+	// many. It suits short calls: legitimate clients have finished by then, so only attackers lose
+	// their slots.
 	turnover bool
 
 	mu    sync.Mutex
@@ -24,7 +25,8 @@ type Pool struct {
 	order list.List // of *Slot, oldest first
 }
 
-// group is one level of a client, with all slots of that level.
+// group is a node in the tree of nested networks and principals. It accounts for all slots below
+// it.
 type group struct {
 	key     Key
 	parent  *group
@@ -36,7 +38,7 @@ type group struct {
 // Slot is a part of a Pool that a client holds.
 type Slot struct {
 	pool  *Pool
-	group *group // nil after the slot was given back
+	group *group // nil after release or eviction
 	size  int
 	end   func()
 
@@ -98,7 +100,7 @@ func (p *Pool) Take(who Client, size int, end func()) (*Slot, bool) {
 	return slot, true
 }
 
-// Used returns how much is taken.
+// Used returns the capacity in use.
 func (p *Pool) Used() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -129,16 +131,16 @@ func (p *Slot) remove() {
 	p.group = nil
 }
 
-// victim returns the slot that a client may evict, or nil. It belongs to the member that holds the
-// most, who afterwards still holds at least as much as the client.
+// victim returns the slot that a client may evict, or nil. The slot belongs to the subgroup that
+// holds the most, and that subgroup still holds at least as much as the client afterward.
 func (g *group) victim(who Client, size int) *Slot {
 	for len(who) > 0 {
-		own, most := g.members[who[0]], g.most()
+		own, most := g.members[who[0]], g.largest()
 		if most == nil {
 			return nil
 		}
 		if own != nil && own.used >= most.used {
-			g, who = own, who[1:] // share within the network of the client
+			g, who = own, who[1:] // descend into the client's own network
 			continue
 		}
 		slot := most.oldest()
@@ -150,7 +152,7 @@ func (g *group) victim(who Client, size int) *Slot {
 	return nil
 }
 
-// inUse returns how much a member holds. It is 0 for nil, a client without slots.
+// inUse returns the capacity that a group holds. It is 0 for a nil group.
 func (g *group) inUse() int {
 	if g == nil {
 		return 0
@@ -158,7 +160,7 @@ func (g *group) inUse() int {
 	return g.used
 }
 
-func (g *group) most() (most *group) {
+func (g *group) largest() (most *group) {
 	for _, m := range g.members {
 		if most == nil || m.used > most.used {
 			most = m
@@ -167,10 +169,10 @@ func (g *group) most() (most *group) {
 	return most
 }
 
-// oldest returns the oldest slot of the member with the most slots, at the innermost level.
+// oldest descends into the largest subgroup at each level, and returns the oldest slot there.
 func (g *group) oldest() *Slot {
 	for len(g.members) > 0 {
-		g = g.most()
+		g = g.largest()
 	}
 	return g.slots.Front().Value.(*Slot)
 }
@@ -191,7 +193,7 @@ func NewSlots(size int, known *KnownNetworks) *Slots {
 // NewPublicSlots returns size slots for a port that has no authentication.
 func NewPublicSlots(size int) *Slots { return NewSlots(2*size, NewKnownNetworks(nil)) }
 
-// Take asks for one slot for the client at an address.
+// Take acquires one slot for the client at addr. See Pool.Take.
 func (p *Slots) Take(addr netip.Addr, end func()) (*Slot, bool) {
 	who := Network(addr)
 	if p.known.Has(addr) {
@@ -202,5 +204,5 @@ func (p *Slots) Take(addr netip.Addr, end func()) (*Slot, bool) {
 	return p.others.Take(who, 1, end)
 }
 
-// Used returns how many slots are taken.
+// Used returns the number of slots in use.
 func (p *Slots) Used() int { return p.reserved.Used() + p.others.Used() }

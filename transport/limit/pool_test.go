@@ -38,7 +38,7 @@ func takes(p *Pool, who Client, n int) func() int {
 	return func() int { mu.Lock(); defer mu.Unlock(); return got - ended }
 }
 
-func TestWhoHasMostGivesWay(t *testing.T) {
+func TestLargestHolderIsEvicted(t *testing.T) {
 	p := NewPool(100, 100)
 	first := takes(p, Network(addr("192.0.2.1")), 1000)
 	if first() != 100 {
@@ -54,7 +54,7 @@ func TestWhoHasMostGivesWay(t *testing.T) {
 	}
 }
 
-// Whoever owns a /48 is one client to the others, and the networks in it share what it has.
+// A /48 counts as one client, and its subnets share its slots.
 func TestOneOwnerOfManyNetworks(t *testing.T) {
 	p := NewPool(100, 100)
 	var owned []func() int

@@ -12,13 +12,13 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// Rate says how often something may happen: Burst times at once, then once every Every.
+// Rate describes a token bucket that holds Burst tokens and gains one per Every.
 type Rate struct {
 	Every time.Duration
 	Burst int
 }
 
-// Limiter makes a bucket that is full.
+// Limiter returns a full token bucket with this rate.
 func (r Rate) Limiter() *rate.Limiter { return rate.NewLimiter(rate.Every(r.Every), r.Burst) }
 
 // times returns a rate that is n times as high.
@@ -29,18 +29,19 @@ func (r Rate) times(n int) Rate {
 // half returns half of a rate.
 func (r Rate) half() Rate { return Rate{Every: 2 * r.Every, Burst: (r.Burst + 1) / 2} }
 
-// LimiterConfig sets up a Limiter. Zero values take the defaults.
+// LimiterConfig configures a Limiter. Zero values take the defaults.
 type LimiterConfig struct {
-	Address Rate // attempts from one IPv4 address or IPv6 /64; a /56 and a /48 have twice as much, unless they are known
+	Address Rate // attempts per IPv4 address or IPv6 /64; an unknown /56 or /48 is limited to twice that
 	Pair    Rate // attempts on one account from one address
-	Account Rate // attempts on one account from all unknown networks, and from all known ones; higher than Pair, so that one address can't use it up
-	Total   Rate // attempts altogether, half of them reserved for known networks
-	Entries int  // how many addresses, accounts and pairs of them are remembered
+	Account Rate // attempts per account, with separate buckets for known and unknown networks; higher than Pair, so that one address can't exhaust it
+	Total   Rate // attempts in total, half of them reserved for known networks
+	Entries int  // size of each table of buckets
 	Now     func() time.Time
 }
 
-// Defaults of a LimiterConfig. They stop no person who mistypes, even while somebody else is guessing the same password. An
-// attacker can try 8,640 passwords a day on one account from one address, and 86,400 from many addresses.
+// Defaults of a LimiterConfig. A user who mistypes is never limited, even during a brute-force
+// attack on the same account. An attacker can try 8,640 passwords a day on one account from one
+// address, and 86,400 from many addresses.
 var (
 	defaultAddress = Rate{Every: 500 * time.Millisecond, Burst: 30}
 	defaultPair    = Rate{Every: 10 * time.Second, Burst: 10}
@@ -50,10 +51,10 @@ var (
 
 const defaultEntries = 8192
 
-// LimitedBy names what stopped an attempt.
+// LimitedBy names the limit that rejected an attempt.
 type LimitedBy string
 
-// What can stop an attempt.
+// The limits of a Limiter.
 const (
 	ByAddress LimitedBy = "address"
 	ByPair    LimitedBy = "account at an address"
@@ -61,17 +62,18 @@ const (
 	ByTotal   LimitedBy = "total"
 )
 
-// Verdict answers one attempt.
+// Verdict is the decision on one attempt.
 type Verdict struct {
 	OK         bool
 	By         LimitedBy
 	RetryAfter time.Duration
-	// Turn is the wait behind the others that were stopped at the same address, and at least RetryAfter. If all of them wait
-	// that long, they come back at the rate that is allowed. It reserves nothing.
-	Turn time.Duration
+	// Backoff is the suggested wait, at least RetryAfter. It is staggered among the rejected
+	// clients of one address, so that their retries arrive at the allowed rate. It reserves no
+	// token.
+	Backoff time.Duration
 }
 
-// Flood is a count of stopped attempts. It becomes one audit record.
+// Flood summarizes rejected attempts. It becomes one audit record.
 type Flood struct {
 	By    LimitedBy
 	Key   string // network, account, or "" for all attempts that are not counted separately
@@ -85,13 +87,14 @@ type Flood struct {
 // maxSources bounds Flood.Sources.
 const maxSources = 8
 
-// Refusals counts what was refused, until an audit record tells of it. The zero value is ready for use.
+// Refusals counts rejected clients until Drain collects them for an audit record. The zero value is
+// ready for use.
 type Refusals struct {
 	mu    sync.Mutex
 	flood Flood
 }
 
-// Add counts one refusal of the client at an address.
+// Add counts one rejection of the client at addr.
 func (r *Refusals) Add(addr netip.Addr) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -107,29 +110,30 @@ func (r *Refusals) Drain() Flood {
 	return out
 }
 
-// LogLines bounds one kind of line that unauthenticated clients can cause in the process log.
+// LogLines returns a rate limiter for one kind of log line that unauthenticated clients can cause.
 func LogLines() *rate.Limiter { return Rate{Every: 10 * time.Second, Burst: 20}.Limiter() }
 
-// Limiter limits attempts without a login, before they cost an argon2id hash or an audit record.
+// Limiter rate-limits unauthenticated attempts, before they cost an argon2id hash or an audit
+// record.
 //
-// Its memory is limited too. It forgets an entry only when the entry's bucket is full again, which is the same as no entry. So
-// nobody gets a new bucket by filling the table with other addresses. If there is no such entry, all new addresses share one
-// bucket.
+// Its memory is bounded. An entry is evicted only when its bucket is full again, so an attacker
+// can't reset a bucket by filling the table with other addresses. If no entry can be evicted, all
+// new addresses share one bucket.
 type Limiter struct {
 	now   func() time.Time
 	known *KnownNetworks
 
-	mu           sync.Mutex
-	knownTotal   entry // total of the clients that have logged in lately
-	unknownTotal entry // total of everybody else
-	address      table
-	wide         table // IPv6 /56 and /48
-	scarce       table // what each network may take of the second half of a total
-	pairs        table
-	accounts     table
+	mu            sync.Mutex
+	knownTotal    entry // total for known networks
+	unknownTotal  entry // total for all other networks
+	address       table
+	wide          table // IPv6 /56 and /48
+	underPressure table // per-network limit while the total is more than half used
+	pairs         table
+	accounts      table
 }
 
-// NewLimiter makes a Limiter.
+// NewLimiter returns a Limiter whose buckets are all full.
 func NewLimiter(c LimiterConfig, known *KnownNetworks) *Limiter {
 	c.Address = cmp.Or(c.Address, defaultAddress)
 	c.Pair = cmp.Or(c.Pair, defaultPair)
@@ -140,19 +144,20 @@ func NewLimiter(c LimiterConfig, known *KnownNetworks) *Limiter {
 		c.Now = time.Now
 	}
 	return &Limiter{
-		now:          c.Now,
-		known:        known,
-		knownTotal:   entry{bucket: c.Total.half().Limiter()},
-		unknownTotal: entry{bucket: c.Total.half().Limiter()},
-		address:      newTable(c.Address, c.Entries),
-		wide:         newTable(c.Address.times(2), c.Entries),
-		scarce:       newTable(Rate{Every: 100 * c.Address.Every, Burst: 5}, c.Entries),
-		pairs:        newTable(c.Pair, c.Entries),
-		accounts:     newTable(c.Account, c.Entries),
+		now:           c.Now,
+		known:         known,
+		knownTotal:    entry{bucket: c.Total.half().Limiter()},
+		unknownTotal:  entry{bucket: c.Total.half().Limiter()},
+		address:       newTable(c.Address, c.Entries),
+		wide:          newTable(c.Address.times(2), c.Entries),
+		underPressure: newTable(Rate{Every: 100 * c.Address.Every, Burst: 5}, c.Entries),
+		pairs:         newTable(c.Pair, c.Entries),
+		accounts:      newTable(c.Account, c.Entries),
 	}
 }
 
-// Allow asks for one attempt from addr on an account. If there is no account, only the address is limited.
+// Allow decides on one attempt from addr on an account. If account is empty, the per-account limits
+// do not apply.
 func (l *Limiter) Allow(addr netip.Addr, account string) Verdict {
 	now, who, total := l.now(), Network(addr), &l.unknownTotal
 	isKnown := l.known.Has(addr)
@@ -162,9 +167,9 @@ func (l *Limiter) Allow(addr netip.Addr, account string) Verdict {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	// The narrowest bucket comes first. An attempt that it stops takes nothing from the other buckets, so one attacker can't
-	// use up the total. The total is checked before the accounts and charged last, so accounts are charged at most at the rate
-	// of the total.
+	// Check the narrowest bucket first. An attempt that it rejects takes no token from the others,
+	// so one attacker can't exhaust the total. The total is checked before the accounts and charged
+	// last, so accounts are charged at most at the rate of the total.
 	source := who.narrowest().String()
 	if v := l.address.take(source, "", ByAddress, source, now); !v.OK {
 		return v
@@ -174,15 +179,16 @@ func (l *Limiter) Allow(addr netip.Addr, account string) Verdict {
 			return v
 		}
 	}
-	// Many networks can use up a total, although each stays within its rate. So its second half is for those that try seldom.
+	// Many networks together can exhaust the total while each stays within its rate. The second
+	// half of the total is therefore reserved for networks with few attempts.
 	if !isKnown && total.bucket.TokensAt(now) < float64(total.bucket.Burst())/2 {
-		if v := l.scarce.take(who[0].String(), "", ByTotal, source, now); !v.OK {
+		if v := l.underPressure.take(who[0].String(), "", ByTotal, source, now); !v.OK {
 			return v
 		}
 	}
 	if account != "" && total.bucket.TokensAt(now) >= 1 {
-		// All addresses of an unknown network count as one, and cannot use up the attempts of known
-		// networks. Otherwise guesses would lock out the account's owner.
+		// All addresses of an unknown network share one bucket, and can't take tokens from known
+		// networks. Otherwise password guessing would lock out the account's owner.
 		at, among := who[0].String(), ""
 		if isKnown {
 			at, among = source, "known"
@@ -197,16 +203,16 @@ func (l *Limiter) Allow(addr netip.Addr, account string) Verdict {
 	return total.take(ByTotal, source, now)
 }
 
-// Drain returns the counts of stopped attempts since the last Drain, in a fixed order.
+// Drain returns the attempts rejected since the last Drain, in a deterministic order.
 func (l *Limiter) Drain() []Flood {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	var out []Flood
 	collect := func(by LimitedBy, e *entry) {
-		if e.stopped.Count > 0 {
-			e.stopped.By, e.stopped.Key = by, e.key.name
-			out = append(out, e.stopped)
-			e.stopped = Flood{}
+		if e.rejected.Count > 0 {
+			e.rejected.By, e.rejected.Key = by, e.key.name
+			out = append(out, e.rejected)
+			e.rejected = Flood{}
 		}
 	}
 	collect(ByTotal, &l.knownTotal)
@@ -214,7 +220,7 @@ func (l *Limiter) Drain() []Flood {
 	for _, t := range []struct {
 		by LimitedBy
 		*table
-	}{{ByAddress, &l.address}, {ByAddress, &l.wide}, {ByTotal, &l.scarce}, {ByPair, &l.pairs}, {ByAccount, &l.accounts}} {
+	}{{ByAddress, &l.address}, {ByAddress, &l.wide}, {ByTotal, &l.underPressure}, {ByPair, &l.pairs}, {ByAccount, &l.accounts}} {
 		collect(t.by, &t.overflow)
 		for _, e := range t.entries {
 			collect(t.by, e)
@@ -230,12 +236,12 @@ func (l *Limiter) Drain() []Flood {
 type key struct{ name, at string }
 
 type entry struct {
-	key     key
-	bucket  *rate.Limiter
-	stopped Flood
-	queued  time.Time // the latest turn that was named
+	key       key
+	bucket    *rate.Limiter
+	rejected  Flood
+	lastRetry time.Time // the latest retry time suggested so far
 
-	idleAt time.Time // when the bucket is full again, so that e can be forgotten
+	idleAt time.Time // when the bucket is full again, so that the entry can be evicted
 	index  int       // in the heap
 }
 
@@ -243,24 +249,24 @@ func (e *entry) take(by LimitedBy, source string, now time.Time) Verdict {
 	if e.bucket.AllowN(now, 1) {
 		return Verdict{OK: true}
 	}
-	e.stopped.add(Flood{Count: 1, First: now, Last: now, Sources: []string{source}})
-	wait := e.until(1, now)
-	if by != ByAddress { // attackers could make everybody's wait long
-		return Verdict{By: by, RetryAfter: wait, Turn: wait}
+	e.rejected.add(Flood{Count: 1, First: now, Last: now, Sources: []string{source}})
+	wait := e.timeUntil(1, now)
+	if by != ByAddress { // in a shared bucket, attackers could inflate every client's backoff
+		return Verdict{By: by, RetryAfter: wait, Backoff: wait}
 	}
 	every := time.Duration(float64(time.Second) / float64(e.bucket.Limit()))
-	turn := max(wait, min(e.queued.Add(every).Sub(now), maxTurn))
-	if turn < maxTurn {
-		e.queued = now.Add(turn)
+	backoff := max(wait, min(e.lastRetry.Add(every).Sub(now), maxBackoff))
+	if backoff < maxBackoff {
+		e.lastRetry = now.Add(backoff)
 	}
-	return Verdict{By: by, RetryAfter: wait, Turn: turn}
+	return Verdict{By: by, RetryAfter: wait, Backoff: backoff}
 }
 
-// maxTurn bounds what others add to a wait, because they may never come back.
-const maxTurn = 10 * time.Second
+// maxBackoff limits the staggering, because the clients that are ahead may never retry.
+const maxBackoff = 10 * time.Second
 
-// until returns how long it takes until the bucket holds n.
-func (e *entry) until(n float64, now time.Time) time.Duration {
+// timeUntil returns how long it takes until the bucket holds n tokens.
+func (e *entry) timeUntil(n float64, now time.Time) time.Duration {
 	missing := max(0, n-e.bucket.TokensAt(now))
 	return time.Duration(math.Ceil(missing / float64(e.bucket.Limit()) * float64(time.Second)))
 }
@@ -286,24 +292,24 @@ func (f *Flood) add(other Flood) {
 	}
 }
 
-// table remembers a limited number of entries. It is a heap, and the entry whose bucket is full first is on top.
+// table holds a limited number of entries, in a min-heap ordered by idleAt.
 type table struct {
 	rate     Rate
-	most     int
+	capacity int
 	byKey    map[key]*entry
 	entries  []*entry
-	overflow entry // for new keys when there is no room; also keeps the counts of forgotten entries
+	overflow entry // shared by new keys while the table is full; also keeps the counts of evicted entries
 }
 
-func newTable(r Rate, most int) table {
-	return table{rate: r, most: most, byKey: make(map[key]*entry), overflow: entry{bucket: r.Limiter()}}
+func newTable(r Rate, capacity int) table {
+	return table{rate: r, capacity: capacity, byKey: make(map[key]*entry), overflow: entry{bucket: r.Limiter()}}
 }
 
 func (t *table) take(name, at string, by LimitedBy, source string, now time.Time) Verdict {
 	k := key{name, at}
 	e := t.byKey[k]
 	if e == nil {
-		if len(t.entries) >= t.most && !t.evict(now) {
+		if len(t.entries) >= t.capacity && !t.evict(now) {
 			return t.overflow.take(by, source, now)
 		}
 		e = &entry{key: k, bucket: t.rate.Limiter(), idleAt: now}
@@ -311,7 +317,7 @@ func (t *table) take(name, at string, by LimitedBy, source string, now time.Time
 		heap.Push(t, e)
 	}
 	v := e.take(by, source, now)
-	e.idleAt = now.Add(e.until(float64(e.bucket.Burst()), now))
+	e.idleAt = now.Add(e.timeUntil(float64(e.bucket.Burst()), now))
 	heap.Fix(t, e.index)
 	return v
 }
@@ -323,8 +329,8 @@ func (t *table) evict(now time.Time) bool {
 	}
 	heap.Pop(t)
 	delete(t.byKey, e.key)
-	if e.stopped.Count > 0 {
-		t.overflow.stopped.add(e.stopped)
+	if e.rejected.Count > 0 {
+		t.overflow.rejected.add(e.rejected)
 	}
 	return true
 }

@@ -73,9 +73,9 @@ func TestLimitByAccountFromEverywhere(t *testing.T) {
 	}
 }
 
-// TestOneGuesserReleasesTheTotal: what is stopped by a narrow bucket takes
+// TestOneAttackerCannotExhaustTheTotal: what is stopped by a narrow bucket takes
 // nothing from the wide one, and what the wide one stops drains no account.
-func TestOneGuesserReleasesTheTotal(t *testing.T) {
+func TestOneAttackerCannotExhaustTheTotal(t *testing.T) {
 	l, _ := newLimiter(LimiterConfig{Address: address, Account: account, Total: Rate{Every: time.Hour, Burst: 10}})
 	attempts(l, 1000, home, user("alice")) // 2 of the total's 5 pass
 	for i, want := range []bool{true, true, true, false} {
@@ -119,9 +119,9 @@ func TestOneClientsAddresses(t *testing.T) {
 	}
 }
 
-// TestOneOwnerReleasesTheLogins: neither the owner of a /56, nor one of a /48, nor four addresses use up what all share, and a client that
+// TestOneNetworkCannotExhaustLogins: neither the owner of a /56, nor one of a /48, nor four addresses use up what all share, and a client that
 // has logged in lately does not notice more of them.
-func TestOneOwnerReleasesTheLogins(t *testing.T) {
+func TestOneNetworkCannotExhaustLogins(t *testing.T) {
 	l, k := newLimiter(LimiterConfig{Address: Rate{Every: 100 * time.Millisecond, Burst: 60}})
 	l.known.Add(home)
 	v6 := func(nets, second int) (list []netip.Addr) {
@@ -232,8 +232,8 @@ func TestMemoryIsBounded(t *testing.T) {
 	}
 }
 
-// TestRoomComesFromWhoIsIdleFirst: in whatever order they came.
-func TestRoomComesFromWhoIsIdleFirst(t *testing.T) {
+// TestIdleEntryIsEvictedFirst: in whatever order they came.
+func TestIdleEntryIsEvictedFirst(t *testing.T) {
 	l, k := newLimiter(LimiterConfig{Address: roomy, Account: account, Total: roomy, Entries: 2})
 	attempts(l, 1, home, user("alice"))
 	attempts(l, 2, home, user("bob"))
@@ -282,8 +282,8 @@ func TestLimiterDefaults(t *testing.T) {
 	}
 }
 
-// TestNobodyIsLockedOut: whoever guesses at one address stops nobody of that
-// name at another; from many addresses together he is stopped as well.
+// Password guessing from one address does not lock out the account at another. Guessing from many
+// addresses is limited too.
 func TestNobodyIsLockedOut(t *testing.T) {
 	l, k := newLimiter(LimiterConfig{})
 	for range 24 * 60 {
@@ -332,13 +332,13 @@ func BenchmarkAllow(b *testing.B) {
 }
 
 // 500 clients at one address ask in the same moment, and each comes back when it is told to.
-func TestClientsAtOneAddressTakeTurns(t *testing.T) {
+func TestBackoffIsStaggeredPerAddress(t *testing.T) {
 	l, k := newLimiter(LimiterConfig{Address: Rate{Every: 100 * time.Millisecond, Burst: 60}, Total: roomy})
 	start, tries := k.now, 0
 	for due := slices.Repeat([]time.Time{start}, 500); len(due) > 0; tries++ {
 		k.now, due = due[0], due[1:]
 		if v := l.Allow(home, ""); !v.OK {
-			due = append(due, k.now.Add(v.Turn))
+			due = append(due, k.now.Add(v.Backoff))
 			slices.SortFunc(due, time.Time.Compare)
 		}
 	}

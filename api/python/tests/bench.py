@@ -29,7 +29,7 @@ print((time.perf_counter() - wall) * 1e3, (time.process_time() - cpu) * 1e3, (re
 
 
 def import_cost(statement, runs):
-    """Returns the medians of wall time (ms), processor time (ms) and added resident memory (MB) in new processes. Linux only."""
+    """Returns the medians of wall time (ms), CPU time (ms) and added resident memory (MB) in new processes. Linux only."""
     with tempfile.TemporaryDirectory() as cache:
         env = {"PYTHONPYCACHEPREFIX": cache, "PYTHONDONTWRITEBYTECODE": "", "PYTHONPATH": str(PACKAGE / "src")}
         run(sys.executable, "-c", statement, env=env)  # compiles, as pip does when it installs
@@ -78,12 +78,12 @@ def aws_readers():
     from aws_secretsmanager_caching import SecretCache
     from botocore.stub import Stubber
 
-    # Two prepared answers fill the cache. The timed reads are hits, which reach no server.
+    # Two stubbed responses fill the cache. The timed reads are hits, which reach no server.
     client, id_ = boto3.Session("unused", "unused").client("secretsmanager", "us-east-1"), "1" * 32
-    answers = Stubber(client)
-    answers.add_response("describe_secret", {"VersionIdsToStages": {id_: ["AWSCURRENT"]}})
-    answers.add_response("get_secret_value", {"Name": "db", "VersionId": id_, "SecretString": VALUE})
-    answers.activate()
+    stubber = Stubber(client)
+    stubber.add_response("describe_secret", {"VersionIdsToStages": {id_: ["AWSCURRENT"]}})
+    stubber.add_response("get_secret_value", {"Name": "db", "VersionId": id_, "SecretString": VALUE})
+    stubber.activate()
     cache = SecretCache(client=client)
     return {
         f"aws-secretsmanager-caching {version('aws-secretsmanager-caching')}, from memory": lambda: cache.get_secret_string("db")
@@ -116,7 +116,7 @@ def main():
     print("| read | median, ms | 99th percentile, ms |\n|---|--:|--:|")
     for name, times in reads.items():
         print(f"| {name} | {statistics.median(times):.3f} | {statistics.quantiles(times, n=100)[-1]:.3f} |")
-    print("\n| in a new process | time, ms | processor time, ms | added memory, MB |\n|---|--:|--:|--:|")
+    print("\n| in a new process | time, ms | CPU time, ms | added memory, MB |\n|---|--:|--:|--:|")
     for statement, costs in imports.items():
         print(f"| `{statement}` |", *(f"{cost:.1f} |" for cost in costs))
     wall, _, size = imports["import hizo"]

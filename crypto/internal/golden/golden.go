@@ -1,4 +1,4 @@
-// Package golden keeps test vectors in testdata. They show that a new release can read what older
+// Package golden keeps test vectors in testdata. They verify that a new release can read what older
 // ones have stored.
 package golden
 
@@ -12,7 +12,7 @@ import (
 
 var update = flag.Bool("update", false, "make new test vectors instead of checking the old ones; only for a new format")
 
-// Load reads a vector from testdata/name. With -update it makes a new one first.
+// Load reads a vector from testdata/name. With -update, it first regenerates the file.
 func Load[T any](t *testing.T, name string, fresh func() T) T {
 	t.Helper()
 	path := filepath.Join("testdata", name)

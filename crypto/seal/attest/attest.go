@@ -34,8 +34,8 @@ type Prover interface {
 	Activate(ctx context.Context, c Credential) ([]byte, error)
 }
 
-// Evidence is what a TPM says about a node's keys. Nothing in it is secret. The structures are
-// those of the TPM 2.0 Library, Part 2, and each names its algorithms.
+// Evidence holds a TPM's signed statements about a node's keys. Nothing in it is secret. The
+// structures are those of the TPM 2.0 Library, Part 2, and each names its algorithms.
 type Evidence struct {
 	Certificate        []byte // of the endorsement key, DER
 	AttestationKey     []byte // TPMT_PUBLIC
@@ -59,20 +59,20 @@ type Credential struct {
 var (
 	// ErrNoCertificate means that the TPM has no endorsement key certificate.
 	ErrNoCertificate = errors.New("the TPM holds no certificate for an RSA-2048 or P-256 endorsement key; many virtual TPMs have none")
-	// ErrMaker means that the certificate is not a supported endorsement key certificate from a
+	// ErrVendor means that the certificate is not a supported endorsement key certificate from a
 	// trusted vendor.
-	ErrMaker = errors.New("no trusted maker vouches for the TPM")
+	ErrVendor = errors.New("the TPM is not certified by a trusted vendor")
 	// ErrKey means that a key is not the expected one, or that it could exist outside the TPM.
 	ErrKey = errors.New("a key is not bound to the TPM")
-	// ErrStatement means that a statement is forged, old, or about another key.
+	// ErrStatement means that a statement is forged, replayed, or about another key.
 	ErrStatement = errors.New("the TPM's statement does not verify")
-	// ErrCredential means that the statements may be from another TPM than the certificate, or from
-	// none.
+	// ErrCredential means that credential activation failed, so the statements are not proven to
+	// come from the certified TPM.
 	ErrCredential = errors.New("the node did not show that its keys are in the TPM of the certificate")
 )
 
-// endorsementKey returns the template from which a TPM derives the key of its certificate, and the
-// public area that results (TCG EK Credential Profile, templates L-1 and L-2).
+// endorsementKey returns the template from which a TPM derives the given endorsement key, and the
+// resulting public area (TCG EK Credential Profile, templates L-1 and L-2).
 func endorsementKey(public crypto.PublicKey) (template, area tpm2.TPMTPublic, err error) {
 	switch key := public.(type) {
 	case *rsa.PublicKey:
@@ -88,7 +88,7 @@ func endorsementKey(public crypto.PublicKey) (template, area tpm2.TPMTPublic, er
 			return tpm2.ECCEKTemplate, area, nil
 		}
 	}
-	return template, area, fmt.Errorf("%w: the key of its certificate is neither RSA-2048 nor P-256", ErrMaker)
+	return template, area, fmt.Errorf("%w: the key of its certificate is neither RSA-2048 nor P-256", ErrVendor)
 }
 
 func point(x, y []byte) tpm2.TPMUPublicID {

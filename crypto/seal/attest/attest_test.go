@@ -17,12 +17,12 @@ import (
 
 func TestProof(t *testing.T) {
 	t.Parallel()
-	maker := attesttest.NewMaker(t)
-	m := newMachine(t, maker)
+	vendor := attesttest.NewVendor(t)
+	m := newMachine(t, vendor)
 	proves := func(what string, cert *x509.Certificate) {
 		t.Helper()
 		r, err := m.verify(t)
-		if err != nil || r.Model != "swtpm" || r.Manufacturer != "id:00001014" || !r.Issuer.Equal(maker.Certificate) ||
+		if err != nil || r.Model != "swtpm" || r.Manufacturer != "id:00001014" || !r.Issuer.Equal(vendor.Certificate) ||
 			r.EndorsementKey != sha256.Sum256(cert.RawSubjectPublicKeyInfo) {
 			t.Errorf("%s: %+v, %v", what, r, err)
 		}
@@ -37,7 +37,7 @@ func TestProof(t *testing.T) {
 
 	key, _, err := derive(m.tpm, tpm2.ECCEKTemplate)
 	template := &x509.Certificate{NotBefore: cert.NotBefore, NotAfter: cert.NotAfter, ExtraExtensions: cert.Extensions}
-	der := must(x509.CreateCertificate(rand.Reader, template, maker.Certificate, m.publicKey(must(key, err)), maker.Key))
+	der := must(x509.CreateCertificate(rand.Reader, template, vendor.Certificate, m.publicKey(must(key, err)), vendor.Key))
 	flush(m.tpm, key.Handle)
 	m.writeIndex(certificateP256, slices.Concat(der, bytes.Repeat([]byte{0xff}, 100)))
 	proves("a P-256 key, with padding behind its certificate", must(x509.ParseCertificate(der)))
@@ -56,29 +56,29 @@ func TestProof(t *testing.T) {
 
 func TestForgeries(t *testing.T) {
 	t.Parallel()
-	maker := attesttest.NewMaker(t)
-	honest, other := newMachine(t, maker), newMachine(t, maker)
+	vendor := attesttest.NewVendor(t)
+	honest, other := newMachine(t, vendor), newMachine(t, vendor)
 	for _, c := range []struct {
 		name  string
 		want  error
 		forge func(m *machine)
 	}{
 		{"none", nil, func(*machine) {}},
-		{"unknown maker of the same name", ErrMaker, func(m *machine) {
+		{"unknown vendor of the same name", ErrVendor, func(m *machine) {
 			m.want.Roots = x509.NewCertPool()
-			m.want.Roots.AddCert(attesttest.NewMaker(t).Certificate)
+			m.want.Roots.AddCert(attesttest.NewVendor(t).Certificate)
 		}},
-		{"expired maker", ErrMaker, func(m *machine) { m.want.Now = m.want.Now.AddDate(2, 0, 0) }},
-		{"the maker's certificate for a web server", ErrMaker, func(m *machine) {
+		{"expired vendor", ErrVendor, func(m *machine) { m.want.Now = m.want.Now.AddDate(2, 0, 0) }},
+		{"the vendor's certificate for a web server", ErrVendor, func(m *machine) {
 			cert := must(readCertificate(m.tpm))
 			template := &x509.Certificate{NotBefore: cert.NotBefore, NotAfter: cert.NotAfter, DNSNames: []string{"example.com"}}
 			m.edit = func(e *Evidence, _ []byte) {
-				e.Certificate = must(x509.CreateCertificate(rand.Reader, template, maker.Certificate, cert.PublicKey, maker.Key))
+				e.Certificate = must(x509.CreateCertificate(rand.Reader, template, vendor.Certificate, cert.PublicKey, vendor.Key))
 			}
 		}},
 		{"another TPM's certificate, with that TPM's help", ErrCredential, func(m *machine) {
 			m.edit = func(e *Evidence, _ []byte) { e.Certificate = must(readCertificate(other.tpm)).Raw }
-			m.answer = func(c Credential) ([]byte, error) { return Activate(other.tpm, c) }
+			m.activate = func(c Credential) ([]byte, error) { return Activate(other.tpm, c) }
 		}},
 		{"another node's whole proof", ErrKey, func(m *machine) { m.tpm, m.identity, m.wrapping = other.tpm, other.identity, other.wrapping }},
 		{"wrapping key in another TPM", ErrStatement, func(m *machine) {
@@ -92,9 +92,9 @@ func TestForgeries(t *testing.T) {
 		}},
 		{"replayed secret", ErrCredential, func(m *machine) {
 			var old []byte
-			m.answer = func(c Credential) ([]byte, error) { old = must(Activate(m.tpm, c)); return old, nil }
+			m.activate = func(c Credential) ([]byte, error) { old = must(Activate(m.tpm, c)); return old, nil }
 			must(m.verify(t))
-			m.answer = func(Credential) ([]byte, error) { return old, nil }
+			m.activate = func(Credential) ([]byte, error) { return old, nil }
 		}},
 		{"software key, with the statement about a real one", ErrStatement, func(m *machine) {
 			key, area := softwareKey(signingTemplate())
@@ -131,15 +131,15 @@ func TestForgeries(t *testing.T) {
 // likes with a key of its own, which only the credential exposes. No change of a key's description
 // may pass, and none of a statement under the TPM's signature.
 func FuzzEvidence(f *testing.F) {
-	m, nonce := newMachine(f, attesttest.NewMaker(f)), make([]byte, 32)
-	genuine := must(m.Certify(f.Context(), nonce))
+	m, nonce := newMachine(f, attesttest.NewVendor(f)), make([]byte, 32)
+	authentic := must(m.Certify(f.Context(), nonce))
 	endorsement := sha256.Sum256(must(readCertificate(m.tpm)).RawSubjectPublicKeyInfo)
 	for part := range uint8(8) {
 		f.Add(part, uint16(7), uint16(1), []byte{0x70}, false)
 		f.Add(part, uint16(0), uint16(maxPart), []byte{}, true)
 	}
 	f.Fuzz(func(t *testing.T, part uint8, at, drop uint16, insert []byte, signAgain bool) {
-		e := genuine
+		e := authentic
 		p := []*[]byte{
 			&e.Certificate, &e.AttestationKey, &e.Identity.Public, &e.Identity.Statement, &e.Identity.Signature,
 			&e.Wrapping.Public, &e.Wrapping.Statement, &e.Wrapping.Signature,
@@ -153,7 +153,7 @@ func FuzzEvidence(f *testing.F) {
 		same := func(a, b CertifiedKey) bool {
 			return bytes.Equal(a.Public, b.Public) && (signAgain || bytes.Equal(a.Statement, b.Statement))
 		}
-		if err == nil && (result.EndorsementKey != endorsement || !same(e.Identity, genuine.Identity) || !same(e.Wrapping, genuine.Wrapping)) {
+		if err == nil && (result.EndorsementKey != endorsement || !same(e.Identity, authentic.Identity) || !same(e.Wrapping, authentic.Wrapping)) {
 			t.Errorf("changed evidence passes: %x", e)
 		}
 	})

@@ -33,16 +33,16 @@ type machine struct {
 	identity, wrapping tpm2.AuthHandle
 	want               Expected
 
-	edit   func(e *Evidence, nonce []byte)
-	answer func(Credential) ([]byte, error)
+	edit     func(e *Evidence, nonce []byte)
+	activate func(Credential) ([]byte, error)
 }
 
-// newMachine starts a TPM with a node's two keys. Without a maker it has no certificate.
-func newMachine(t testing.TB, maker *attesttest.Maker) *machine {
+// newMachine starts a TPM with a node's two keys. Without a vendor it has no certificate.
+func newMachine(t testing.TB, vendor *attesttest.Vendor) *machine {
 	dir, roots := t.TempDir(), x509.NewCertPool()
-	if maker != nil {
-		maker.Manufacture(t, dir)
-		roots.AddCert(maker.Certificate)
+	if vendor != nil {
+		vendor.Manufacture(t, dir)
+		roots.AddCert(vendor.Certificate)
 	}
 	chip := must(swtpm.Start(dir))
 	conn := must(net.Dial("unix", chip.Socket))
@@ -62,8 +62,8 @@ func (m *machine) Certify(_ context.Context, nonce []byte) (Evidence, error) {
 }
 
 func (m *machine) Activate(_ context.Context, c Credential) ([]byte, error) {
-	if m.answer != nil {
-		return m.answer(c)
+	if m.activate != nil {
+		return m.activate(c)
 	}
 	return Activate(m.tpm, c)
 }
@@ -175,10 +175,10 @@ func (m *machine) signInTPM(template tpm2.TPMTPublic, e *Evidence, keys ...*Cert
 		hash := must(tpm2.Hash{Data: tpm2.TPM2BMaxBuffer{Buffer: k.Statement}, HashAlg: tpm2.TPMAlgSHA256, Hierarchy: tpm2.TPMRHEndorsement}.Execute(m.tpm))
 		k.Signature = tpm2.Marshal(must(tpm2.Sign{KeyHandle: signer, Digest: hash.OutHash, Validation: hash.Validation}.Execute(m.tpm)).Signature)
 	}
-	m.answer = func(c Credential) ([]byte, error) { return activate(m.tpm, template, c) }
+	m.activate = func(c Credential) ([]byte, error) { return activate(m.tpm, template, c) }
 }
 
-// writeIndex stores data as makers store certificates.
+// writeIndex stores data the way vendors store certificates.
 func (m *machine) writeIndex(index tpm2.TPMHandle, data []byte) {
 	must(tpm2.NVDefineSpace{AuthHandle: tpm2.TPMRHOwner, PublicInfo: tpm2.New2B(tpm2.TPMSNVPublic{
 		NVIndex: index, NameAlg: tpm2.TPMAlgSHA256, DataSize: uint16(len(data)), Attributes: tpm2.TPMANV{OwnerWrite: true, AuthRead: true, NoDA: true},

@@ -22,8 +22,8 @@ const (
 // errTooLarge rejects requests that no legitimate verifier sends, before they reach the TPM.
 var errTooLarge = errors.New("the request for a proof is too large")
 
-// attestationTemplate gives the same key each time in one TPM, so nothing stays loaded between
-// Certify and Activate. The text in it makes the key Hizo's own: Activate can't open the
+// attestationTemplate yields the same key every time in one TPM, so nothing has to stay loaded
+// between Certify and Activate. Its unique field is specific to Hizo, so Activate can't decrypt the
 // credentials of other programs.
 func attestationTemplate() tpm2.TPMTPublic {
 	return tpm2.TPMTPublic{
@@ -181,7 +181,7 @@ func readCertificate(t transport.TPM) (*x509.Certificate, error) {
 }
 
 func readIndex(t transport.TPM, index tpm2.TPMHandle) ([]byte, error) {
-	const chunk = 512 // bytes that every TPM reads at once
+	const chunk = 512 // a read size that every TPM supports
 	about, err := tpm2.NVReadPublic{NVIndex: index}.Execute(t)
 	if err != nil {
 		return nil, err

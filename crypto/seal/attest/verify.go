@@ -21,14 +21,14 @@ import (
 	"github.com/google/go-tpm/tpm2"
 )
 
-// Expected is what a proof is checked against. All fields are required.
+// Expected is what an attestation is verified against. All fields are required.
 type Expected struct {
-	Identity crypto.PublicKey // the key by which the cluster knows the node
+	Identity crypto.PublicKey // the node's identity key, as pinned by the cluster
 	Roots    *x509.CertPool   // one of these must have issued the TPM's certificate
 	Now      time.Time
 }
 
-// Result describes an attested TPM, as its endorsement key certificate does.
+// Result describes an attested TPM, according to its endorsement key certificate.
 type Result struct {
 	Manufacturer, Model, Version string
 	EndorsementKey               [32]byte          // SHA-256 of its PKIX form; identifies the TPM permanently
@@ -55,22 +55,22 @@ func Verify(ctx context.Context, p Prover, want Expected) (Result, error) {
 	if err != nil {
 		return Result{}, err
 	}
-	answer, err := p.Activate(ctx, credential)
+	decrypted, err := p.Activate(ctx, credential)
 	if err != nil {
 		return Result{}, fmt.Errorf("%w: %w", ErrCredential, err)
 	}
-	if subtle.ConstantTimeCompare(answer, secret) != 1 {
+	if subtle.ConstantTimeCompare(decrypted, secret) != 1 {
 		return Result{}, ErrCredential
 	}
 	return result, nil
 }
 
-// challenge checks the evidence and encrypts the secret. The result holds only if the prover can
-// decrypt the secret.
+// challenge verifies the evidence, and encrypts secret to the TPM. The result can be trusted only
+// after the prover has decrypted the secret.
 func (e Evidence) challenge(want Expected, nonce, secret []byte) (result Result, c Credential, err error) {
 	result, public, err := checkCertificate(e.Certificate, want)
 	if err != nil {
-		return result, c, fmt.Errorf("%w: %w", ErrMaker, err)
+		return result, c, fmt.Errorf("%w: %w", ErrVendor, err)
 	}
 	if err := e.checkKeys(want.Identity, nonce); err != nil {
 		return result, c, err
@@ -88,12 +88,12 @@ func (e Evidence) challenge(want Expected, nonce, secret []byte) (result Result,
 }
 
 func (e Evidence) checkKeys(identity crypto.PublicKey, nonce []byte) error {
-	area, err := boundKey(e.AttestationKey)
+	area, err := parseBoundKey(e.AttestationKey)
 	if err != nil {
 		return fmt.Errorf("attestation key: %w", err)
 	}
-	// A restricted key signs nothing that looks like a statement of the TPM, unless the TPM has
-	// made it.
+	// A restricted key signs data in the format of a TPM statement only if the TPM itself produced
+	// it.
 	signer, ok := ecdsaKey(area)
 	if !ok || !area.ObjectAttributes.Restricted {
 		return fmt.Errorf("attestation key: %w: it is not a restricted ECDSA key", ErrKey)
@@ -124,12 +124,12 @@ func (k CertifiedKey) check(signer *ecdsa.PublicKey, nonce []byte) (*tpm2.TPMTPu
 		return nil, fmt.Errorf("%w: the TPM has not made it", ErrStatement)
 	}
 	if !bytes.Equal(statement.ExtraData.Buffer, nonce) {
-		return nil, fmt.Errorf("%w: it answers another request", ErrStatement)
+		return nil, fmt.Errorf("%w: it is for another nonce", ErrStatement)
 	}
 	if about, err := statement.Attested.Certify(); err != nil || !bytes.Equal(about.Name.Buffer, nameOf(k.Public)) {
 		return nil, fmt.Errorf("%w: it is not about this key", ErrStatement)
 	}
-	return boundKey(k.Public)
+	return parseBoundKey(k.Public)
 }
 
 func (k CertifiedKey) signedBy(signer *ecdsa.PublicKey) bool {
@@ -143,9 +143,9 @@ func (k CertifiedKey) signedBy(signer *ecdsa.PublicKey) bool {
 		ecdsa.Verify(signer, digest[:], new(big.Int).SetBytes(s.SignatureR.Buffer), new(big.Int).SetBytes(s.SignatureS.Buffer))
 }
 
-// boundKey reads the public area of a signing or HMAC key that a TPM has generated and does not
-// export.
-func boundKey(public []byte) (*tpm2.TPMTPublic, error) {
+// parseBoundKey parses the public area of a signing or HMAC key, and checks that the TPM generated
+// the key and can't export it.
+func parseBoundKey(public []byte) (*tpm2.TPMTPublic, error) {
 	area, ok := parse[tpm2.TPMTPublic](public)
 	if !ok || area.NameAlg != tpm2.TPMAlgSHA256 {
 		return nil, fmt.Errorf("%w: its description is unreadable", ErrKey)
@@ -193,10 +193,10 @@ const (
 	oidVersion      = "2.23.133.2.3"
 )
 
-// checkCertificate returns what the certificate of an endorsement key says, and the key.
+// checkCertificate verifies an endorsement key certificate, and returns its attributes and its key.
 func checkCertificate(der []byte, want Expected) (Result, crypto.PublicKey, error) {
-	if want.Roots == nil { // x509 would take the system's
-		return Result{}, nil, errors.New("no maker is trusted")
+	if want.Roots == nil { // x509 would use the system roots
+		return Result{}, nil, errors.New("no vendor is trusted")
 	}
 	if len(der) > maxPart {
 		return Result{}, nil, errors.New("its certificate is too large")
@@ -209,7 +209,8 @@ func checkCertificate(der []byte, want Expected) (Result, crypto.PublicKey, erro
 	if cert.IsCA || names[oidManufacturer] == "" {
 		return Result{}, nil, errors.New("its certificate is not that of an endorsement key")
 	}
-	// x509 does not read directory names, and would reject the extension that tpmNames has read.
+	// x509 does not parse directory names, and would reject this critical extension. tpmNames has
+	// handled it.
 	cert.UnhandledCriticalExtensions = slices.DeleteFunc(cert.UnhandledCriticalExtensions,
 		func(id asn1.ObjectIdentifier) bool { return id.String() == oidAltName })
 	chains, err := cert.Verify(x509.VerifyOptions{Roots: want.Roots, CurrentTime: want.Now, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})

@@ -10,22 +10,22 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// semaphore limits the calls of one kind. It has an element for each running call, also for those
-// that hang.
+// semaphore limits concurrent calls of one kind. It holds an element for each running call,
+// including those that hang.
 type semaphore chan struct{}
 
-// calls runs calls into a module, and distinguishes a busy token from an unresponsive one.
-type calls struct {
-	timeout  time.Duration // a call that runs longer counts as hanging
-	answered atomic.Uint64
-	hanging  atomic.Int64
+// callRunner runs calls into a module, and distinguishes a busy token from an unresponsive one.
+type callRunner struct {
+	timeout   time.Duration // a call that runs longer counts as hanging
+	completed atomic.Uint64
+	hanging   atomic.Int64
 }
 
-// run runs f and returns its error. If ctx ends first, f keeps running and keeps its slot in l. The
-// error is then ErrBusy if other calls succeeded meanwhile and none hangs, else ErrDevice. It is
-// neither if the caller canceled.
-func (c *calls) run(ctx context.Context, l semaphore, f func() error) error {
-	before := c.answered.Load()
+// run runs f and returns its error. If ctx is done first, f keeps running and keeps its slot in l.
+// run then returns the cancellation error if the caller canceled, ErrBusy if other calls succeeded
+// meanwhile and none hangs, and ErrDevice otherwise.
+func (c *callRunner) run(ctx context.Context, l semaphore, f func() error) error {
+	before := c.completed.Load()
 	done := make(chan error, 1)
 	select {
 	case l <- struct{}{}:
@@ -43,20 +43,20 @@ func (c *calls) run(ctx context.Context, l semaphore, f func() error) error {
 	switch {
 	case errors.Is(ctx.Err(), context.Canceled):
 		return context.Cause(ctx)
-	case c.answered.Load() != before && c.hanging.Load() == 0:
+	case c.completed.Load() != before && c.hanging.Load() == 0:
 		return fmt.Errorf("%w (%w)", seal.ErrBusy, context.Cause(ctx))
 	}
 	return fmt.Errorf("%w (%w)", seal.ErrDevice, context.Cause(ctx))
 }
 
-func (c *calls) watch(f func() error) error {
+func (c *callRunner) watch(f func() error) error {
 	overdue := time.AfterFunc(c.timeout, func() { c.hanging.Add(1) })
 	err := f()
 	if !overdue.Stop() {
 		c.hanging.Add(-1)
 	}
 	if err == nil {
-		c.answered.Add(1)
+		c.completed.Add(1)
 	}
 	return err
 }

@@ -15,7 +15,7 @@ import (
 // than there are sessions.
 func TestHungModule(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		slots, c := make(semaphore, 2), &calls{timeout: time.Minute}
+		slots, c := make(semaphore, 2), &callRunner{timeout: time.Minute}
 		release := make(chan struct{})
 		var started atomic.Int64
 		call := func() error {
@@ -46,7 +46,7 @@ func TestHungModule(t *testing.T) {
 // A call that times out while others succeed reports ErrBusy, unless a call hangs.
 func TestBusyIsNotDead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, release := &calls{timeout: 2500 * time.Millisecond}, make(chan struct{})
+		c, release := &callRunner{timeout: 2500 * time.Millisecond}, make(chan struct{})
 		defer close(release)
 		keyOps, signatures := make(semaphore, 1), make(semaphore, 1)
 		// in the module, waiting, behind one that hangs

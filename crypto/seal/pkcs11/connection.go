@@ -32,7 +32,7 @@ type connection struct {
 	keys map[seal.Handle]key
 }
 
-// notOpen stands for a session that is opened when a call needs it. It is CK_INVALID_HANDLE.
+// notOpen is a placeholder for a session that is opened on demand. It equals CK_INVALID_HANDLE.
 const notOpen p11.SessionHandle = 0
 
 // initMu is locked while a PKCS#11 module is initialized or finalized. A module has one state in
@@ -48,7 +48,7 @@ func connect(cfg Config) (*connection, error) {
 	}
 }
 
-// errMoved happens behind p11-kit, which renumbers all slots when any token comes or goes.
+// errMoved occurs behind p11-kit, which renumbers all slots when any token is added or removed.
 var errMoved = errors.New("the token moved to another slot while it was opened")
 
 func connectOnce(cfg Config) (_ *connection, err error) {
@@ -68,18 +68,18 @@ func connectOnce(cfg Config) (_ *connection, err error) {
 	if c.slot, err = findSlot(finder, cfg); err != nil {
 		return nil, err
 	}
-	signing := 1 + cfg.signSessions() // crypto11 keeps one more open, so that the login lasts
+	signing := 1 + cfg.signSessions() // crypto11 keeps one extra session open to stay logged in
 	c.ctx, err = crypto11.Configure(&crypto11.Config{
 		Path: cfg.Module, SlotNumber: new(int(c.slot)), LoginNotSupported: true, MaxSessions: signing, PoolWaitTimeout: cfg.Timeout,
 	})
-	if _, answered := errors.AsType[p11.Error](err); err != nil && !answered { // crypto11 has not found the slot
+	if _, fromToken := errors.AsType[p11.Error](err); err != nil && !fromToken { // crypto11 has not found the slot
 		err = fmt.Errorf("%w: %w", errMoved, err)
 	}
 	if err != nil {
 		return nil, classify("sessions that may write", err)
 	}
 	c.module = moduleOf(c.ctx)
-	// crypto11 has initialized the module anew, and a module may then number its slots differently.
+	// crypto11 has reinitialized the module, which may have renumbered its slots.
 	slot, token, err := findToken(c.module, cfg)
 	if err != nil {
 		return nil, err
@@ -99,10 +99,10 @@ func connectOnce(cfg Config) (_ *connection, err error) {
 	return c, nil
 }
 
-// moduleOf returns the module as crypto11 has loaded it. Loading it a second time is not the same:
-// p11-kit gives each caller of C_GetFunctionList a module of its own, which knows nothing of the
-// other's sessions. crypto11 has no method for this. If a new version renames the field, every test
-// of this package fails.
+// moduleOf returns the module instance that crypto11 has loaded. Loading the module again would not
+// work: p11-kit gives each caller of C_GetFunctionList a separate instance with separate sessions.
+// crypto11 has no accessor for the field. If a new version renames it, every test of this package
+// fails.
 func moduleOf(ctx *crypto11.Context) *p11.Ctx {
 	field := reflect.ValueOf(ctx).Elem().FieldByName("ctx").FieldByName("Ctx")
 	return reflect.NewAt(field.Type().Elem(), field.UnsafePointer()).Interface().(*p11.Ctx)
@@ -112,7 +112,7 @@ func moduleOf(ctx *crypto11.Context) *p11.Ctx {
 func findSlot(module *p11.Ctx, cfg Config) (uint, error) {
 	switch err := module.Initialize(); err {
 	case nil:
-		defer func() { _ = module.Finalize() }() // crypto11 wants to initialize it itself
+		defer func() { _ = module.Finalize() }() // crypto11 has to initialize the module itself
 	case p11.Error(p11.CKR_CRYPTOKI_ALREADY_INITIALIZED):
 	default:
 		return 0, classify("a module that starts without parameters", err)
@@ -157,7 +157,7 @@ func unpad(field string) string { return strings.TrimRight(field, " \x00") }
 func (c *connection) describe() seal.Description {
 	version := c.token.FirmwareVersion
 	if slot, err := c.module.GetSlotInfo(c.slot); err == nil && version == (p11.Version{}) {
-		// NSS has its version here; behind p11-kit, the version of the library is that of the proxy
+		// NSS reports its version here; behind p11-kit, the library version is the proxy's
 		version = slot.HardwareVersion
 	}
 	if info, err := c.module.GetInfo(); err == nil && version == (p11.Version{}) {
@@ -201,9 +201,9 @@ type session struct {
 	handle p11.SessionHandle
 }
 
-// with runs f in a session. It closes the session after an error, because an operation may still be
-// active in it.
-func (c *connection) with(f func(session) error) (err error) {
+// withSession runs f in a session. It closes the session after an error, because an operation may
+// still be active in it.
+func (c *connection) withSession(f func(session) error) (err error) {
 	handle, ok := <-c.idle
 	if !ok {
 		return fmt.Errorf("%w (the connection was lost)", seal.ErrDevice)
@@ -230,8 +230,8 @@ func (s session) search(class uint, label string) (all []p11.ObjectHandle, err e
 	if label != "" {
 		template = append(template, p11.NewAttribute(p11.CKA_LABEL, label))
 	} else {
-		// This leaves out a key that another process is just making. In SoftHSM 2.6.1, reading its
-		// attributes can damage it.
+		// This skips a key that another process is still creating. In SoftHSM 2.6.1, reading its
+		// attributes can corrupt it.
 		template = append(template, p11.NewAttribute(p11.CKA_SENSITIVE, true))
 	}
 	if err := s.module.FindObjectsInit(s.handle, template); err != nil {
@@ -257,7 +257,7 @@ func (s session) attribute(object p11.ObjectHandle, which uint) ([]byte, error) 
 	return values[0].Value, nil
 }
 
-// ping asks for random bytes, which a module can't take from a cache as it does with objects.
+// ping requests random bytes. Unlike objects, a module can't serve them from a cache.
 func (s session) ping() error {
 	_, err := s.module.GenerateRandom(s.handle, 16)
 	if err = classify("random numbers", err); unsupported(err) {
@@ -266,8 +266,8 @@ func (s session) ping() error {
 	return err
 }
 
-// alive returns an error if the token does not respond or does not show the identity key.
-func (s session) alive() error {
+// checkAlive returns an error if the token does not respond, or if the identity key is not visible.
+func (s session) checkAlive() error {
 	if err := s.ping(); err != nil {
 		return err
 	}

@@ -14,10 +14,10 @@ var (
 	// ErrConfig means that a Config is incomplete, or names a module that can't be loaded.
 	ErrConfig = errors.New("PKCS#11 configuration")
 	// ErrFull means that the token has no memory left.
-	ErrFull = errors.New("the token is full; delete objects that nobody needs with the tools of its vendor")
+	ErrFull = errors.New("the token is full; delete unused objects with its vendor's tools")
 )
 
-// What a node needs of a token, as seal.UnsupportedError names it.
+// The capabilities that a node needs from a token, as named in seal.UnsupportedError.
 const (
 	needP256    = "P-256 keys"
 	needECDSA   = "ECDSA signatures"
@@ -30,9 +30,9 @@ const (
 // ckrAEADDecryptFailed is CKR_AEAD_DECRYPT_FAILED of PKCS#11 3.0, which miekg/pkcs11 (2.40) lacks.
 const ckrAEADDecryptFailed = 0x42
 
-// classify turns an error of the module into one of package seal. need says what the call asked of
-// the token. An error that is not known to be a rejection becomes ErrDevice. The seal then
-// reconnects, which is always safe.
+// classify maps a module's error to an error of package seal. need names the capability that the
+// call used. An error that is not a known rejection becomes ErrDevice. The seal then reconnects,
+// which is always safe.
 func classify(need string, err error) error {
 	if err == nil {
 		return nil

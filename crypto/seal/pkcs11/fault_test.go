@@ -66,7 +66,7 @@ func find(t *testing.T, ctx *p11.Ctx, s p11.SessionHandle, label string) []p11.O
 	return found
 }
 
-// plant makes an AES key as somebody else would.
+// plant creates an AES key as another application would.
 func plant(t *testing.T, ctx *p11.Ctx, s p11.SessionHandle, label string, extractable, sensitive bool) {
 	t.Helper()
 	_, err := ctx.GenerateKey(s, []*p11.Mechanism{p11.NewMechanism(p11.CKM_AES_KEY_GEN, nil)}, []*p11.Attribute{
@@ -430,7 +430,7 @@ func TestLostToken(t *testing.T) {
 	check(t)
 }
 
-// While a token is away, somebody puts another one of the same label in its place.
+// While a token is disconnected, it is replaced by another one with the same label.
 func TestExchangedToken(t *testing.T) {
 	token := provision(t, "hizo")[0]
 	s, check := used(t, config(token))

@@ -17,7 +17,7 @@ import (
 
 const identityLabel = "identity"
 
-// findIdentity sets c.identity, if the token shows an identity key.
+// findIdentity sets c.identity if the token has a visible identity key.
 func (c *connection) findIdentity() error {
 	label := c.prefix + identityLabel
 	pairs, err := c.ctx.FindKeyPairs(nil, []byte(label))
@@ -44,7 +44,7 @@ func (c *connection) findIdentity() error {
 	return nil
 }
 
-// createIdentity makes the identity key and tries it. It deletes a key that is of no use.
+// createIdentity generates the identity key and tests it. It deletes the key if it is unusable.
 func (c *connection) createIdentity() error {
 	id := make([]byte, 16)
 	rand.Read(id)
@@ -59,7 +59,7 @@ func (c *connection) createIdentity() error {
 	private.AddIfNotPresent(flags(false, p11.CKA_EXTRACTABLE, p11.CKA_DERIVE))
 	made, err := c.ctx.GenerateECDSAKeyPairWithAttributes(public, private, elliptic.P256())
 	if err != nil {
-		return c.failedTry(needP256, err)
+		return c.classifyProbeError(needP256, err)
 	}
 	if err = c.findIdentity(); err == nil {
 		err = c.trySigning()
@@ -72,7 +72,7 @@ func (c *connection) createIdentity() error {
 
 func (c *connection) trySigning() error {
 	if c.identity == nil {
-		return c.failedTry(needSearch, errors.New("it does not find the key that it has just made"))
+		return c.classifyProbeError(needSearch, errors.New("it does not find the key that it has just made"))
 	}
 	digest := sha256.Sum256([]byte("hizo/seal/probe/v1"))
 	signature, err := c.identity.Sign(rand.Reader, digest[:], crypto.SHA256)
@@ -80,7 +80,7 @@ func (c *connection) trySigning() error {
 		err = errors.New("its signature is wrong")
 	}
 	if err != nil {
-		return c.failedTry(needECDSA, err)
+		return c.classifyProbeError(needECDSA, err)
 	}
 	return nil
 }

@@ -51,9 +51,9 @@ func (s session) find(label string) ([]p11.ObjectHandle, error) {
 	if err != nil || len(found) > 0 {
 		return found, err
 	}
-	// If something has logged the session out, the token hides private objects. alive notices that.
-	// Search again after it, because another connection may have logged in between.
-	if err := s.alive(); err != nil {
+	// If the session was logged out, the token hides private objects, which checkAlive detects.
+	// Search again afterward, because another connection may have logged in meanwhile.
+	if err := s.checkAlive(); err != nil {
 		return nil, err
 	}
 	return s.search(p11.CKO_SECRET_KEY, label)
@@ -99,8 +99,8 @@ func (c *connection) forget(h seal.Handle) {
 	delete(c.keys, h)
 }
 
-// absent returns ErrKeyExists if the handle has a key.
-func (s session) absent(h seal.Handle) error {
+// checkAbsent returns ErrKeyExists if the handle has a key.
+func (s session) checkAbsent(h seal.Handle) error {
 	found, err := s.find(s.label(h))
 	if len(found) > 0 {
 		return fmt.Errorf("create key %s: %w", h, seal.ErrKeyExists)
@@ -166,7 +166,7 @@ func (s session) list() ([]seal.Handle, error) {
 	var handles []seal.Handle
 	for _, object := range found {
 		label, err := s.attribute(object, p11.CKA_LABEL)
-		if hasCode(err, p11.CKR_OBJECT_HANDLE_INVALID) && s.alive() == nil {
+		if hasCode(err, p11.CKR_OBJECT_HANDLE_INVALID) && s.checkAlive() == nil {
 			continue // another process has deleted its key since the search
 		}
 		if err != nil {

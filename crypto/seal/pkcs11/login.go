@@ -28,17 +28,17 @@ func (c *connection) login(cfg Config, pin string) error {
 	}
 	mark := refusal{marker: cfg.RefusalFile, pinFile: cfg.PINFile, attempt: aad.Tuple("hizo/seal/refused-pin/v1", []byte(c.token.Label), []byte(c.token.SerialNumber), []byte(pin))}
 	defer clear(mark.attempt)
-	if why := mark.blocks(); why != "" {
+	if why := mark.blockReason(); why != "" {
 		return refused("No login was tried this time, because %s. %s. To try the PIN as it is, delete %s", why, triesLeft(c.token.Flags), mark.marker)
 	}
-	// If the last rejection could not be recorded, this one might not be either. Restarts would
-	// then use up all tries.
+	// The token has rejected a PIN before. Make sure that a rejection can be recorded, or restarts
+	// would use up all attempts.
 	if c.token.Flags&(p11.CKF_USER_PIN_COUNT_LOW|p11.CKF_USER_PIN_FINAL_TRY) != 0 {
 		if err := mark.writable(); err != nil {
 			return refused("No login was tried this time, because another refusal could not be recorded: %v", err)
 		}
 	}
-	return c.with(func(s session) error {
+	return c.withSession(func(s session) error {
 		err := s.module.Login(s.handle, p11.CKU_USER, pin)
 		switch {
 		case err == nil:
@@ -50,12 +50,13 @@ func (c *connection) login(cfg Config, pin string) error {
 			return classify("a login with a user's PIN", err)
 		}
 		recorded := mark.record()
-		now, _ := s.module.GetTokenInfo(s.slot) // without flags, triesLeft says that the token does not tell
+		now, _ := s.module.GetTokenInfo(s.slot) // on failure the flags are 0, and triesLeft reports an unknown count
 		return errors.Join(refused("If %s is right, check that this is the node's own token. %s (%v)", cfg.PINFile, triesLeft(now.Flags), err), recorded)
 	})
 }
 
-// triesLeft puts a token's flags into words. PKCS#11 has no counter (version 2.40, section 3.2).
+// triesLeft describes the remaining PIN attempts from a token's flags. PKCS#11 has no counter
+// (version 2.40, section 3.2).
 func triesLeft(flags uint) string {
 	switch {
 	case flags&p11.CKF_USER_PIN_LOCKED != 0:
@@ -69,8 +70,8 @@ func triesLeft(flags uint) string {
 }
 
 // refusal remembers a rejected PIN across restarts. It compares the PIN itself, because a pipe or a
-// credential of systemd is a new file at each start. A rejected PIN may be the correct one with a
-// typo, so nothing that depends on it may be on the data disk. There are two files:
+// systemd credential is a new file at each start. A rejected PIN may be the correct one with a
+// typo, so nothing derived from it may be stored on the data disk. There are two files:
 //
 //	marker   on the data disk                   a random key
 //	digest   in memory, or beside the PIN file  HMAC-SHA-256(key, token and PIN)
@@ -87,7 +88,7 @@ type refusal struct {
 func (r refusal) digestFiles(key []byte) (paths []string) {
 	runtime, _, _ := strings.Cut(os.Getenv("RUNTIME_DIRECTORY"), ":") // of systemd
 	dirs := []string{runtime, "/dev/shm"}
-	// beside a pipe or link, the disk holds no PIN
+	// otherwise the PIN is not on this disk, and its digest must not be either
 	if info, err := os.Lstat(r.pinFile); err == nil && info.Mode().IsRegular() {
 		dirs = []string{runtime, filepath.Dir(r.pinFile), "/dev/shm"}
 	}
@@ -105,8 +106,8 @@ func (r refusal) digest(key []byte) []byte {
 	return mac.Sum(nil)
 }
 
-// blocks returns the reason not to try the PIN, or "".
-func (r refusal) blocks() string {
+// blockReason returns the reason not to try the PIN, or "".
+func (r refusal) blockReason() string {
 	key, err := os.ReadFile(r.marker)
 	if errors.Is(err, fs.ErrNotExist) {
 		return ""

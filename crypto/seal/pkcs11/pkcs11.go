@@ -4,11 +4,11 @@
 // back before it uses a key. A key is for HMAC-SHA-256 or for AES-GCM, which determines the format
 // of its records (see package seal). Open probes which of them the token supports.
 //
-// Failures: after any error that the caller did not cause, the seal closes its connection to the
-// token. Then it connects again, logs in and finds its keys again: once within the same call, and
-// at every later call. So it recovers when a token comes back. It does not reconnect after a
-// rejected PIN, because tokens lock. It never uses a token with another serial number or identity
-// key. A call into the module that hangs can't be interrupted. Its caller gets seal.ErrDevice after
+// After any error that the caller did not cause, the seal closes its connection to the token. It
+// then reconnects, logs in and looks up its keys: once within the same call, and again on every
+// later call, so it recovers when the token returns. It does not reconnect after a rejected PIN,
+// because tokens lock. It never uses a token with another serial number or identity key. A call
+// that hangs in the module can't be interrupted; its caller gets seal.ErrDevice after
 // Config.Timeout.
 //
 // A process initializes a PKCS#11 module once. All seals of a process share that, and with it the
@@ -40,10 +40,12 @@ type Config struct {
 	PINFile     string // mode 0600, or a pipe such as /dev/fd/3; Open reads it once
 
 	// RefusalFile is written when the token rejects the PIN. Open then does not try that PIN on
-	// that token again. The file says nothing about the PIN. "": each Open tries.
+	// that token again. The file reveals nothing about the PIN. If it is "", every Open tries the
+	// PIN.
 	RefusalFile string
-	// Identity is the seal.Fingerprint that the identity key must have. With another key or none,
-	// Open returns seal.ErrIdentity and creates nothing. "": any key, or a new one.
+	// Identity is the expected seal.Fingerprint of the identity key. If the token has another key
+	// or none, Open returns seal.ErrIdentity and creates nothing. If it is "", Open accepts any
+	// key, or generates one.
 	Identity string
 
 	// KeyPrefix is the first part of all keys' labels. With different prefixes, nodes can share a
@@ -76,7 +78,7 @@ func (c Config) token() string {
 // unusable key. After Config.Timeout it returns seal.ErrBusy or seal.ErrDevice.
 type Seal struct {
 	cfg                Config
-	calls              calls
+	calls              callRunner
 	signatures, keyOps semaphore
 	refused            chan error
 
@@ -89,10 +91,10 @@ type Seal struct {
 	// accepts a second key with the same label, and SoftHSM 2.6.1 fails searches with
 	// CKR_GENERAL_ERROR meanwhile.
 	objects sync.RWMutex
-	can     ability // guarded by objects
+	can     capabilities // guarded by objects
 
 	mu      sync.Mutex
-	pin     string // miekg/pkcs11 wants a string, so it can't be wiped
+	pin     string // miekg/pkcs11 takes a string, so it can't be wiped
 	conn    *connection
 	closing <-chan struct{} // open while the last connection is being closed
 	fatal   error           // if set, the seal does not connect again
@@ -152,10 +154,10 @@ func (c *Config) load() (pin string, err error) {
 
 func openWithPIN(cfg Config, pin string) (_ *Seal, err error) {
 	s := &Seal{
-		cfg: cfg, pin: pin, calls: calls{timeout: cfg.Timeout}, refused: make(chan error, 1),
+		cfg: cfg, pin: pin, calls: callRunner{timeout: cfg.Timeout}, refused: make(chan error, 1),
 		signatures: make(semaphore, cfg.signSessions()), keyOps: make(semaphore, cfg.MaxSessions-cfg.signSessions()),
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), 3*cfg.Timeout) // the login, the probes, the identity key
+	ctx, cancel := context.WithTimeout(context.Background(), 3*cfg.Timeout) // one Timeout each for the login, the probes and the identity key
 	defer cancel()
 	err = s.calls.run(ctx, s.keyOps, func() error {
 		conn, err := connect(cfg)
@@ -166,7 +168,7 @@ func openWithPIN(cfg Config, pin string) (_ *Seal, err error) {
 			err = s.prepare(conn)
 		}
 		s.mu.Lock()
-		if err = cmp.Or(err, s.fatal); err == nil { // fatal: Open has returned already
+		if err = cmp.Or(err, s.fatal); err == nil { // s.fatal is set if Open has already returned
 			s.conn = conn
 		}
 		s.mu.Unlock()
@@ -192,10 +194,10 @@ func (s *Seal) prepare(c *connection) (err error) {
 			return fmt.Errorf("%s: %w", s.cfg.token(), err)
 		}
 	}
-	if s.can, err = c.findAbility(); err != nil {
+	if s.can, err = c.probeCapabilities(); err != nil {
 		// A token that can't create more keys, for example a full one, still serves the node whose
 		// keys it has.
-		if errors.Is(err, seal.ErrDevice) || c.with(func(s session) error { _, err := s.key(seal.Local); return err }) != nil {
+		if errors.Is(err, seal.ErrDevice) || c.withSession(func(s session) error { _, err := s.key(seal.Local); return err }) != nil {
 			return fmt.Errorf("%s: %w", s.cfg.token(), err)
 		}
 	}
@@ -207,17 +209,17 @@ func (s *Seal) prepare(c *connection) (err error) {
 	if err != nil {
 		return fmt.Errorf("%s: %w", s.cfg.token(), err)
 	}
-	s.identity = &signer{seal: s, public: c.identity.Public().(*ecdsa.PublicKey)} // findIdentity checked
+	s.identity = &signer{seal: s, public: c.identity.Public().(*ecdsa.PublicKey)} // findIdentity has checked the type
 	s.serial, s.description = c.token.SerialNumber, c.describe()
 	return nil
 }
 
-// read runs f, which creates and destroys no keys.
+// read runs f, which must not create or destroy keys.
 func (s *Seal) read(ctx context.Context, f func(session) error) error {
 	return s.do(ctx, s.keyOps, func(c *connection) error {
 		s.objects.RLock()
 		defer s.objects.RUnlock()
-		return c.with(f)
+		return c.withSession(f)
 	})
 }
 
@@ -294,7 +296,7 @@ func (s *Seal) connection(ctx context.Context) (*connection, error) {
 	return conn, nil
 }
 
-// resume logs in again, if the token is still the one that Open found.
+// resume logs in again if the token is still the one that Open found.
 func (s *Seal) resume(c *connection) error {
 	if c.token.SerialNumber != s.serial {
 		return fmt.Errorf("%s: %w (its serial number is %q instead of %q, so no PIN was tried; if the keys were moved to it, restart the node)",
@@ -343,21 +345,21 @@ func (s *Seal) CreateKey(ctx context.Context, h seal.Handle) error {
 	if err := h.Check(); err != nil {
 		return err
 	}
-	// seal.WriteFile asks for a key that exists, at each checkpoint. That must not wait for all
-	// other calls.
-	absent := func(s session) error { return s.absent(h) }
+	// seal.WriteFile calls CreateKey for an existing key at each checkpoint. Check first without
+	// the exclusive lock, which waits for all other calls.
+	absent := func(s session) error { return s.checkAbsent(h) }
 	if err := s.read(ctx, absent); err != nil {
 		return err
 	}
 	return s.write(ctx, func(c *connection) error {
-		if err := c.with(absent); err != nil {
+		if err := c.withSession(absent); err != nil {
 			return err
 		}
 		t, err := s.nextTemplate(c)
 		if err != nil {
 			return fmt.Errorf("create key %s: %w", h, err)
 		}
-		return c.with(func(s session) error { return s.create(h, t) })
+		return c.withSession(func(s session) error { return s.create(h, t) })
 	})
 }
 
@@ -370,10 +372,10 @@ func (s *Seal) Wrap(ctx context.Context, h seal.Handle, plaintext, aad []byte) (
 	if len(plaintext) > seal.MaxPlaintext {
 		return nil, fmt.Errorf("wrap: %w", seal.ErrTooLarge)
 	}
-	// Copy the input: after a timeout the call runs on, and the caller may already have wiped the
-	// input or used it again.
+	// Copy the input: after a timeout the call keeps running, while the caller may wipe or reuse
+	// the input.
 	plaintext, aad = slices.Clone(plaintext), slices.Clone(aad)
-	defer clear(plaintext) // a call that runs on then wraps zeros, and its result is dropped
+	defer clear(plaintext) // a call that is still running then wraps zeros, and its result is discarded
 	out := make(chan []byte, 1)
 	err := s.read(ctx, func(s session) error {
 		k, err := s.key(h)
@@ -423,7 +425,7 @@ func (s *Seal) DestroyKey(ctx context.Context, h seal.Handle) error {
 		return err
 	}
 	return s.write(ctx, func(c *connection) error {
-		return c.with(func(s session) error { return s.destroy(h) })
+		return c.withSession(func(s session) error { return s.destroy(h) })
 	})
 }
 
@@ -446,7 +448,7 @@ func (s *Seal) Keys(ctx context.Context) ([]seal.Handle, error) {
 // Healthy implements seal.Seal. It reconnects if the connection was lost. It returns the errors
 // listed at Seal.
 func (s *Seal) Healthy(ctx context.Context) error {
-	return s.read(ctx, session.alive)
+	return s.read(ctx, session.checkAlive)
 }
 
 // Close closes all sessions, which logs out. It waits for running operations, and returns
@@ -481,7 +483,8 @@ type signer struct {
 // Public implements crypto.Signer.
 func (s *signer) Public() crypto.PublicKey { return s.public }
 
-// Sign implements crypto.Signer. The token uses its own random numbers.
+// Sign implements crypto.Signer. It ignores random, because the token has its own generator. It
+// returns seal.ErrDigest and the errors listed at Seal.
 func (s *signer) Sign(random io.Reader, digest []byte, opts crypto.SignerOpts) ([]byte, error) {
 	if err := seal.CheckDigest(digest, opts); err != nil {
 		return nil, err

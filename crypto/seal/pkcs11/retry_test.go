@@ -29,7 +29,7 @@ func TestRetry(t *testing.T) {
 		t.Errorf("the error does not say that the outcome is unknown: %s", text)
 	}
 	for name, c := range map[string]struct {
-		answers []error // of one call after the other
+		results []error // of one call after the other
 		want    error
 		calls   int
 		keeps   bool // the connection
@@ -49,7 +49,7 @@ func TestRetry(t *testing.T) {
 			var seen []*connection
 			err := s.do(t.Context(), s.keyOps, func(conn *connection) error {
 				seen = append(seen, conn)
-				return c.answers[len(seen)-1]
+				return c.results[len(seen)-1]
 			})
 			if !errors.Is(err, c.want) || c.want == nil && err != nil {
 				t.Errorf("got error %v, want %v", err, c.want)

@@ -27,8 +27,7 @@ type Scratch struct {
 // cfg.Identity. It returns ErrConfig, seal.ErrPIN for an empty PIN file, or an error of
 // seal.ReadSecretFile.
 func NewScratch(cfg Config) (*Scratch, error) {
-	// With this prefix a share's key has a label of 40 bytes, which is what a YubiHSM 2 stores with
-	// a key.
+	// With this prefix, the label of a share's key has 40 bytes, the maximum of a YubiHSM 2.
 	cfg.KeyPrefix, cfg.Identity = "check-"+rand.Text()[:7]+"/", ""
 	pin, err := cfg.load()
 	if err != nil {
@@ -40,9 +39,10 @@ func NewScratch(cfg Config) (*Scratch, error) {
 // Open is like the function Open, and returns the same errors. Each call returns a seal with the
 // same keys, until Clear. After seal.ErrPIN, it does not try the PIN again.
 func (s *Scratch) Open() (*Seal, error) {
-	// Log in first, to know whether Clear has to and may log in after a failure.
+	// Log in first, to learn whether Clear needs to log in after a failure, and whether it safely
+	// can.
 	var found seal.Description
-	if err := s.loggedIn(func(s session) error { found = s.describe(); return nil }); err != nil {
+	if err := s.withLogin(func(s session) error { found = s.describe(); return nil }); err != nil {
 		return nil, err
 	}
 	s.used, s.description = true, found
@@ -59,7 +59,7 @@ func (s *Scratch) Clear() error {
 	if !s.used {
 		return nil
 	}
-	err := s.loggedIn(func(s session) error {
+	err := s.withLogin(func(s session) error {
 		identity := s.prefix + identityLabel
 		return errors.Join(s.deleteOwn(p11.CKO_SECRET_KEY, ""), s.deleteOwn(p11.CKO_PRIVATE_KEY, identity), s.deleteOwn(p11.CKO_PUBLIC_KEY, identity))
 	})
@@ -70,14 +70,14 @@ func (s *Scratch) Clear() error {
 	return nil
 }
 
-// loggedIn runs f on a connection of its own.
-func (s *Scratch) loggedIn(f func(session) error) error {
+// withLogin runs f on a separate, logged-in connection.
+func (s *Scratch) withLogin(f func(session) error) error {
 	if s.refused != nil {
 		return s.refused
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 3*s.cfg.Timeout)
 	defer cancel()
-	err := (&calls{timeout: s.cfg.Timeout}).run(ctx, make(semaphore, 1), func() error {
+	err := (&callRunner{timeout: s.cfg.Timeout}).run(ctx, make(semaphore, 1), func() error {
 		c, err := connect(s.cfg)
 		if err != nil {
 			return err
@@ -86,7 +86,7 @@ func (s *Scratch) loggedIn(f func(session) error) error {
 		if err := c.login(s.cfg, s.pin); err != nil {
 			return err
 		}
-		return c.with(f)
+		return c.withSession(f)
 	})
 	if errors.Is(err, seal.ErrPIN) {
 		s.refused = err

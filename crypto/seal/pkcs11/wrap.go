@@ -41,7 +41,7 @@ func (s session) wrap(k key, plaintext, aad []byte) ([]byte, error) {
 	if err != nil {
 		return nil, classify(needGCM, err)
 	}
-	// AWS CloudHSM writes an IV of its own over ours. Luna in FIPS mode appends one.
+	// AWS CloudHSM overwrites the IV with its own. Luna in FIPS mode appends one.
 	if len(sealed) != len(plaintext)+seal.TagSize || !bytes.Equal(params.IV(), nonce) {
 		return nil, &seal.UnsupportedError{Lacks: needGCM, Err: errors.New("it chose another IV or length")}
 	}

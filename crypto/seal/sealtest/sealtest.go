@@ -27,8 +27,8 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// Device stores the keys of one test and is empty at first. Open can be called again after the seal
-// was closed. It then returns a seal with the same keys.
+// Device is an initially empty key store for one test. After the seal was closed, Open can be
+// called again, and returns a seal with the same keys.
 type Device struct {
 	Open func(t *testing.T) seal.Seal
 }
@@ -49,7 +49,7 @@ func Run(t *testing.T, device func(t *testing.T) Device) {
 		{"another aad or key is refused", misplaced},
 		{"missing key", missingKey},
 		{"key exists", keyExists},
-		{"destroyed for good", destroyed},
+		{"destroyed permanently", destroyed},
 		{"keys are listed", listed},
 		{"keys survive reopening", survive},
 		{"bad handles", badHandles},
@@ -232,7 +232,7 @@ func changed(t *testing.T, d Device) {
 	want(t, "one byte more", err, seal.ErrAuth)
 	_, err = s.Unwrap(t.Context(), "a", make([]byte, 10<<20), nil)
 	want(t, "10 MiB of zeros", err, seal.ErrAuth)
-	// The seal still works after it has refused something.
+	// The seal still works after rejecting an input.
 	if got, err := s.Unwrap(t.Context(), "a", b, []byte("here")); err != nil || string(got) != "0123456789" {
 		t.Errorf("afterwards: %q, %v", got, err)
 	}

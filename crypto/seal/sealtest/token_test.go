@@ -24,7 +24,7 @@ var (
 	dir     = flag.String("dir", ".", "directory that remembers a refused PIN, and keys in a TPM, from one run to the next")
 )
 
-// token is somebody's real token, which may hold the keys of others.
+// token is a real token, which may hold the keys of other applications.
 type token struct {
 	module   string
 	open     func() (seal.Seal, error)

@@ -33,7 +33,7 @@ var (
 	ErrLabel = errors.New("a token label has 1 to 32 characters of a-z, A-Z, 0-9, '-' and '_'")
 )
 
-// Token says how a process finds a token.
+// Token holds what a process needs to use a token.
 type Token struct {
 	Module  string // path of the PKCS#11 library
 	Conf    string // path of softhsm2.conf; see Env
@@ -71,7 +71,8 @@ var mu sync.Mutex
 
 // Provision creates a token in dir and writes its random PIN to a file. It returns the existing
 // token if dir has one with this label. All tokens in dir share one configuration, so a process can
-// use several of them.
+// use several of them. It returns ErrLabel, ErrNotInstalled, ErrBusy, and the errors of the module
+// and of package os.
 //
 //	dir/softhsm2.conf  dir/tokens/  dir/<label>.pin
 //
@@ -84,7 +85,8 @@ func Provision(dir, label string) (Token, error) {
 }
 
 // ProvisionPIN is like Provision, with a PIN that the caller stores. Token.PINFile is empty. An
-// existing token is returned without a check of its PIN.
+// existing token is returned without a check of its PIN. It returns ErrPIN and the errors of
+// Provision.
 func ProvisionPIN(dir, label string, pin secret.Bytes) (Token, error) {
 	if pin.Len() < minPIN || pin.Len() > maxPIN {
 		return Token{}, fmt.Errorf("provision SoftHSM2 token %s: %w", label, ErrPIN)
@@ -203,7 +205,7 @@ func load(module, conf string) (*pkcs11.Ctx, func(), error) {
 	}
 	restore := func() {
 		if had {
-			_ = os.Setenv(ConfEnv, old) // it was set to this before
+			_ = os.Setenv(ConfEnv, old) // restores a value that was valid before
 		} else {
 			_ = os.Unsetenv(ConfEnv)
 		}

@@ -280,7 +280,7 @@ func (s *Seal) Close() error {
 	return s.lock.Close()
 }
 
-// signer signs until its seal is closed.
+// signer is the identity key. It stops signing when its seal is closed.
 type signer struct {
 	seal *Seal
 	key  *ecdsa.PrivateKey
@@ -288,6 +288,7 @@ type signer struct {
 
 func (s *signer) Public() crypto.PublicKey { return s.key.Public() }
 
+// Sign implements crypto.Signer. It returns seal.ErrDigest or seal.ErrClosed.
 func (s *signer) Sign(_ io.Reader, digest []byte, opts crypto.SignerOpts) ([]byte, error) {
 	if err := seal.CheckDigest(digest, opts); err != nil {
 		return nil, err

@@ -23,7 +23,7 @@ const (
 	startLimit    = 30 * time.Second
 )
 
-// TPM is a software TPM. It ends with this process at the latest. Its methods must not be called
+// TPM is a swtpm process. It exits with this process at the latest. Its methods must not be called
 // concurrently.
 type TPM struct {
 	// Socket is the path for tpm.Config.Device. swtpm serves one connection at a time, and others
@@ -36,7 +36,7 @@ type TPM struct {
 	done    chan struct{} // closed when the process has ended
 }
 
-// Installed returns ErrNotInstalled if Start can't work.
+// Installed returns ErrNotInstalled if swtpm is not in PATH.
 func Installed() error {
 	if _, err := exec.LookPath("swtpm"); err != nil {
 		return ErrNotInstalled
@@ -44,7 +44,8 @@ func Installed() error {
 	return nil
 }
 
-// Start starts the TPM whose memory is in dir. If dir is empty or missing, the TPM is a new one.
+// Start starts a TPM with its state in dir. An empty or missing dir yields a new TPM. It returns
+// ErrNotInstalled, the errors of PowerOn, and those of package os.
 func Start(dir string) (*TPM, error) {
 	if err := Installed(); err != nil {
 		return nil, err
@@ -69,7 +70,8 @@ func Start(dir string) (*TPM, error) {
 	return t, nil
 }
 
-// PowerOn starts the TPM again after PowerOff, on the same socket. Its PCRs are reset.
+// PowerOn restarts the TPM after PowerOff, on the same socket, with its PCRs reset. It returns an
+// error if swtpm can't be started, or does not accept connections.
 func (t *TPM) PowerOn() error {
 	// The paths are relative, because swtpm's options can't hold a comma.
 	cmd := exec.Command("swtpm", "socket", "--tpm2", "--tpmstate", "dir=.,mode=0600", "--flags", "not-need-init,startup-clear",
@@ -83,7 +85,7 @@ func (t *TPM) PowerOn() error {
 		runtime.LockOSThread() // the kernel sends Pdeathsig when the thread that started the process ends
 		defer runtime.UnlockOSThread()
 		started <- cmd.Start()
-		_ = cmd.Wait() // it ends by a signal
+		_ = cmd.Wait() // it exits on a signal
 	}()
 	if err := <-started; err != nil {
 		return fmt.Errorf("start swtpm: %w", err)
@@ -96,7 +98,7 @@ func (t *TPM) PowerOn() error {
 		}
 		select {
 		case <-done:
-			return fmt.Errorf("swtpm in %s ended at its start: %s", t.dir, bytes.TrimSpace(output.Bytes()))
+			return fmt.Errorf("swtpm in %s exited during startup: %s", t.dir, bytes.TrimSpace(output.Bytes()))
 		case <-limit:
 			t.PowerOff()
 			return fmt.Errorf("swtpm did not start within %v: %w", startLimit, err)
@@ -121,7 +123,8 @@ func (t *TPM) PowerOff() {
 	t.process = nil
 }
 
-// Close stops the TPM. Its memory stays in its directory.
+// Close stops the TPM, and keeps its state in its directory. It returns an error if the socket
+// can't be removed.
 func (t *TPM) Close() error {
 	t.PowerOff()
 	return errors.Join(os.RemoveAll(t.Socket), os.RemoveAll(t.temp))

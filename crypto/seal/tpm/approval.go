@@ -29,7 +29,7 @@ const (
 
 var errApprover = errors.New("the approver's key must be a P-256 key")
 
-// BootState is the SHA-256 values of some PCRs, by number.
+// BootState maps PCR numbers to their SHA-256 values.
 type BootState map[uint][32]byte
 
 // String returns the form "7=HEX,9=HEX".

@@ -14,7 +14,7 @@ var _ attest.Prover = (*Seal)(nil)
 func (s *Seal) Certify(ctx context.Context, nonce []byte) (attest.Evidence, error) {
 	nonce = slices.Clone(nonce) // the operation may outlast this call
 	return call(ctx, s, s.proving, func(c *conn) (attest.Evidence, error) {
-		return attest.Certify(c, c.use(c.state.Identity), c.use(c.state.Wrapping), nonce)
+		return attest.Certify(c, c.authorize(c.state.Identity), c.authorize(c.state.Wrapping), nonce)
 	})
 }
 

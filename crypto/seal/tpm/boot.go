@@ -17,8 +17,8 @@ type Boot struct {
 	Approvals string           // path of a file with lines from Approve; not secret
 }
 
-// ErrBinding means that Config.Boot does not fit the seal.
-var ErrBinding = errors.New("seal.tpm.boot was added, removed or given another approver after the node's keys were made; undo that change, or " + joinAnew)
+// ErrBinding means that Config.Boot differs from the setting that the seal was created with.
+var ErrBinding = errors.New("seal.tpm.boot was added, removed or given another approver after the node's keys were made; undo that change, or " + rejoinAdvice)
 
 // BootError means that the machine's boot state has no valid approval. The keys are intact.
 type BootError struct {
@@ -40,7 +40,7 @@ type bound struct {
 	Password blob   `json:"password"`
 }
 
-// approver returns the approver's key as the TPM sees it.
+// approver returns the TPM public area and name of the approver's key.
 func (b *Boot) approver() (tpm2.TPMTPublic, *tpm2.TPM2BName, error) {
 	public := identityTemplate()
 	point, err := b.Approver.Bytes()
@@ -128,8 +128,8 @@ func (c *conn) unseal() ([]byte, error) {
 	return r.OutData.Buffer, nil
 }
 
-// verifyApproval has the TPM check the approval of a state, and returns the command that presents
-// the TPM's ticket.
+// verifyApproval lets the TPM verify the approval of a state, and returns the TPM2_PolicyAuthorize
+// command with the resulting ticket.
 func (c *conn) verifyApproval(state BootState) (*tpm2.PolicyAuthorize, error) {
 	public, name, err := c.cfg.Boot.approver()
 	if err != nil {
@@ -146,7 +146,7 @@ func (c *conn) verifyApproval(state BootState) (*tpm2.PolicyAuthorize, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Tickets of the null hierarchy don't count.
+	// Tickets of the null hierarchy can't authorize a policy.
 	key, err := tpm2.LoadExternal{InPublic: tpm2.New2B(public), Hierarchy: tpm2.TPMRHOwner}.Execute(c)
 	if err != nil {
 		return nil, err
@@ -170,7 +170,7 @@ func (c *conn) verifyApproval(state BootState) (*tpm2.PolicyAuthorize, error) {
 // while the seal is open. It returns ErrAccess, seal.ErrDevice, or an error if the TPM has no
 // SHA-256 value for a PCR.
 func ReadBootState(cfg Config) (state BootState, err error) {
-	err = (&Seal{cfg: cfg.withDefaults()}).connected(func(c *conn) error {
+	err = (&Seal{cfg: cfg.withDefaults()}).withConn(func(c *conn) error {
 		state, err = c.bootState()
 		return err
 	})

@@ -136,7 +136,7 @@ func TestNoSecretOnTheBus(t *testing.T) {
 	recordKey, err := s.mac(t.Context(), "kept")([]byte("message"))
 	must(t, err)
 	index := object{s.state.Index, execute(t, cfg, tpm2.NVReadPublic{NVIndex: s.state.Index}).NVName.Buffer}
-	tableKey := execute(t, cfg, tpm2.NVRead{AuthHandle: (&conn{Seal: s}).use(index), NVIndex: index.named(), Size: tableKeySize}).Data.Buffer
+	tableKey := execute(t, cfg, tpm2.NVRead{AuthHandle: (&conn{Seal: s}).authorize(index), NVIndex: index.named(), Size: tableKeySize}).Data.Buffer
 	mu.Lock()
 	defer mu.Unlock()
 	if !bytes.Contains(heard, s.state.Identity.Name) {

@@ -87,7 +87,7 @@ func cutAt(step int, lasting bool) tap {
 // outside acts on the TPM as another program.
 func outside(t *testing.T, cfg Config, f func(*conn) error) {
 	t.Helper()
-	must(t, (&Seal{cfg: cfg.withDefaults()}).connected(f))
+	must(t, (&Seal{cfg: cfg.withDefaults()}).withConn(f))
 }
 
 func execute[R any](t *testing.T, cfg Config, command tpm2.Command[R, *R]) (r *R) {

@@ -28,9 +28,9 @@ type conn struct {
 	device io.ReadWriteCloser
 }
 
-// connected opens the device for the time that f runs. The caller holds s.turn, or is the only user
-// of s.
-func (s *Seal) connected(f func(*conn) error) error {
+// withConn opens the device, runs f, and closes it. The caller holds s.turn, or is the only user of
+// s.
+func (s *Seal) withConn(f func(*conn) error) error {
 	device, err := dial(s.cfg)
 	switch {
 	case errors.Is(err, fs.ErrPermission):
@@ -42,7 +42,7 @@ func (s *Seal) connected(f func(*conn) error) error {
 		return fmt.Errorf("%w (%v)", seal.ErrDevice, err)
 	}
 	defer device.Close()
-	return explain(f(&conn{s, device}))
+	return explainError(f(&conn{s, device}))
 }
 
 func dial(cfg Config) (io.ReadWriteCloser, error) {
@@ -58,21 +58,22 @@ func dial(cfg Config) (io.ReadWriteCloser, error) {
 		if err == nil {
 			return c, c.SetDeadline(deadline)
 		}
-		if !errors.Is(err, syscall.EAGAIN) || time.Now().After(deadline) { // swtpm lets only few connections wait
+		if !errors.Is(err, syscall.EAGAIN) || time.Now().After(deadline) { // swtpm has a short listen backlog
 			return nil, err
 		}
 	}
 }
 
-// Send sends one command and returns the response.
+// Send implements transport.TPM: it sends one command and returns the response. It returns
+// seal.ErrDevice if that fails, and tpm2.TPMRCRetry if the TPM stays busy.
 func (c *conn) Send(command []byte) ([]byte, error) {
-	c.unanswered.CompareAndSwap(nil, new(time.Now()))
+	c.pendingSince.CompareAndSwap(nil, new(time.Now()))
 	response, err := tpmutil.RunCommandRaw(c.device, command)
 	if err != nil {
 		return nil, fmt.Errorf("%w (TPM %s: %v)", seal.ErrDevice, c.cfg.Device, err)
 	}
-	c.unanswered.Store(nil)
-	if response == nil { // go-tpm has given up repeating the command
+	c.pendingSince.Store(nil)
+	if response == nil { // go-tpm has stopped retrying the command
 		return nil, tpm2.TPMRCRetry
 	}
 	return response, nil
@@ -91,18 +92,18 @@ func session(password []byte, options ...tpm2.AuthOption) tpm2.Session {
 	return tpm2.HMAC(tpm2.TPMAlgSHA256, 16, append(options, tpm2.Auth(password))...)
 }
 
-// use authorizes one command with a key or the NV index. The session needs no salt, because its
-// keys come from a random password.
-func (c *conn) use(o object, options ...tpm2.AuthOption) tpm2.AuthHandle {
+// authorize returns the authorization for one command with a key or the NV index. The session needs
+// no salt, because its keys derive from a random password.
+func (c *conn) authorize(o object, options ...tpm2.AuthOption) tpm2.AuthHandle {
 	return tpm2.AuthHandle{Handle: o.Handle, Name: o.named().Name, Auth: session(c.password, options...)}
 }
 
 // flush unloads a key or a session. If that fails, the resource manager or the next sweep does it.
 func (c *conn) flush(h tpm2.TPMHandle) { _, _ = tpm2.FlushContext{FlushHandle: h}.Execute(c) }
 
-// sweep unloads what an interrupted operation has left, because a TPM has room for only three keys
-// and three sessions. It harms no running program: a resource manager hides what others have
-// loaded, and a TPM without one serves one program at a time.
+// sweep flushes the handles left by an interrupted operation, because a TPM has room for only three
+// keys and three sessions. Other programs are not affected: a resource manager hides their handles,
+// and a TPM without one serves one program at a time.
 func (c *conn) sweep() {
 	for _, kind := range []tpm2.TPMHT{tpm2.TPMHTTransient, tpm2.TPMHTHMACSession} {
 		loaded, _ := c.handles(kind) // the next command reports a TPM that does not work

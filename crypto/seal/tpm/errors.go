@@ -10,28 +10,28 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-const joinAnew = `remove the node from the cluster and join it anew (docs/tpm.md, "Starting over")`
+const rejoinAdvice = `remove the node from the cluster and join it again (docs/tpm.md, "Starting over")`
 
 var (
 	// ErrOtherTPM means that the TPM lacks the keys or the NV index that the state file names.
 	ErrOtherTPM = errors.New("this TPM does not have the node's keys: it is another machine's TPM, or it was cleared; " +
-		"start the node on its own TPM, or " + joinAnew)
+		"start the node on its own TPM, or " + rejoinAdvice)
 	// ErrOldFile means that the table has changed since this copy of the state file was written.
-	ErrOldFile = errors.New("the state file is older than the TPM's memory, or the other way round; put the newest one back, or " + joinAnew)
+	ErrOldFile = errors.New("the state file is older than the TPM's memory, or the other way round; put the newest one back, or " + rejoinAdvice)
 	// ErrFile means that the state file can't be parsed.
-	ErrFile = errors.New("the state file is damaged or from a newer version of Hizo; put the right file or version back, or " + joinAnew)
+	ErrFile = errors.New("the state file is damaged or from a newer version of Hizo; put the right file or version back, or " + rejoinAdvice)
 	// ErrLockout means that the TPM's dictionary attack protection blocks a storage key that
 	// another program created.
 	ErrLockout = errors.New("the TPM is in lockout after wrong passwords or power losses; " +
 		"wait until that ends, or run `tpm2_dictionarylockout --clear-lockout`")
 	// ErrOwner means that the password of the owner hierarchy is missing or wrong.
-	ErrOwner = errors.New("the TPM wants its owner's password to make or remove keys; " +
+	ErrOwner = errors.New("the TPM requires its owner password to create or remove keys; " +
 		"put it into a file of mode 0600, and name that file in seal.tpm.owner_password_file")
 	// ErrFull means that the TPM has no room for the keys.
 	ErrFull = errors.New("the TPM has no room for two keys and 32 bytes; " +
 		"list its keys with `tpm2_getcap handles-persistent`, and remove unused ones with `tpm2_evictcontrol`")
 	// ErrAccess means that this process lacks permission to open the device.
-	ErrAccess = errors.New("this user must not open the TPM; install the package tpm-udev and add the user to the group tss, " +
+	ErrAccess = errors.New("this user is not allowed to open the TPM; install the package tpm-udev and add the user to the group tss, " +
 		"or under systemd install the drop-in tpm.conf (docs/tpm.md)")
 )
 
@@ -39,9 +39,9 @@ func isAny(err error, codes ...tpm2.TPMRC) bool {
 	return slices.ContainsFunc(codes, func(code tpm2.TPMRC) bool { return errors.Is(err, code) })
 }
 
-// explain adds what to do to the response codes that mean the same for all commands (TPM 2.0
-// Library, part 2, 6.6).
-func explain(err error) error {
+// explainError adds advice to the response codes whose meaning does not depend on the command (TPM
+// 2.0 Library, Part 2, section 6.6).
+func explainError(err error) error {
 	var meaning error
 	switch {
 	case isAny(err, tpm2.TPMRCLockout):
@@ -59,16 +59,16 @@ func explain(err error) error {
 	return fmt.Errorf("%w (%w)", meaning, err)
 }
 
-// lacks turns the rejection of a command or an algorithm into a *seal.UnsupportedError.
-func lacks(what string, err error) error {
+// asUnsupported turns the rejection of a command or an algorithm into a *seal.UnsupportedError.
+func asUnsupported(what string, err error) error {
 	if isAny(err, tpm2.TPMRCCommandCode, tpm2.TPMRCCurve, tpm2.TPMRCScheme, tpm2.TPMRCHash, tpm2.TPMRCSymmetric) {
 		return &seal.UnsupportedError{Lacks: what, Err: err}
 	}
 	return err
 }
 
-// asOwner explains the failure of a command that the owner has to authorize.
-func asOwner(err error) error {
+// explainOwnerError explains the failure of a command that needs the owner's authorization.
+func explainOwnerError(err error) error {
 	if isAny(err, tpm2.TPMRCBadAuth) {
 		return ErrOwner
 	}

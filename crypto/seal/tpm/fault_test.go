@@ -122,10 +122,10 @@ func TestCleared(t *testing.T) {
 	s := open(t, cfg)
 	intact := remember(t, s)
 	execute(t, cfg, tpm2.Clear{AuthHandle: tpm2.AuthHandle{Handle: tpm2.TPMRHLockout, Auth: tpm2.PasswordAuth(nil)}})
-	says(t, intact(s), ErrOtherTPM, "join it anew")
-	says(t, s.Healthy(t.Context()), ErrOtherTPM, "join it anew")
+	says(t, intact(s), ErrOtherTPM, "join it again")
+	says(t, s.Healthy(t.Context()), ErrOtherTPM, "join it again")
 	must(t, s.Close())
-	says(t, tryOpen(cfg), ErrOtherTPM, "join it anew")
+	says(t, tryOpen(cfg), ErrOtherTPM, "join it again")
 	must(t, Remove(cfg))
 	must(t, tryOpen(cfg))
 }
@@ -209,7 +209,7 @@ func TestCrashAtEachStepOfAChange(t *testing.T) {
 	for step := range steps {
 		h := seal.Handle(fmt.Sprint("key-", step))
 		set(cutAt(step, false))
-		must(t, s.CreateKey(t.Context(), h)) // not ErrKeyExists, even if only the answer was lost
+		must(t, s.CreateKey(t.Context(), h)) // not ErrKeyExists, even if only the response was lost
 		set(cutAt(step, true))
 		says(t, s.DestroyKey(t.Context(), h), seal.ErrDevice, "")
 		must(t, s.Close())
@@ -242,7 +242,7 @@ func TestFailedSetUpLeavesNothing(t *testing.T) {
 	}
 }
 
-func TestSignaturesStarveNobody(t *testing.T) {
+func TestSignaturesDoNotStarveOtherCalls(t *testing.T) {
 	_, cfg := machine(t)
 	cfg, set := tapped(t, cfg)
 	s := open(t, cfg)
@@ -279,14 +279,14 @@ func TestBusyIsNotDead(t *testing.T) {
 		defer cancel()
 		return s.Healthy(ctx)
 	}
-	hanging, answer := context.WithCancel(t.Context())
-	defer answer()
+	hanging, release := context.WithCancel(t.Context())
+	defer release()
 	set(func(_ []byte, send func() []byte) []byte {
 		<-hanging.Done()
 		return send()
 	})
 	says(t, healthy(unresponsiveAfter/10), seal.ErrBusy, "try again")
 	says(t, healthy(unresponsiveAfter*3/2), seal.ErrDevice, "check that it is connected")
-	answer()
+	release()
 	must(t, healthy(time.Minute))
 }

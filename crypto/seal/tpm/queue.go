@@ -75,21 +75,21 @@ func (s *Seal) timeoutError(ctx context.Context) error {
 	if errors.Is(ctx.Err(), context.Canceled) {
 		return ctx.Err()
 	}
-	if since := s.unanswered.Load(); since != nil && time.Since(*since) > unresponsiveAfter {
+	if since := s.pendingSince.Load(); since != nil && time.Since(*since) > unresponsiveAfter {
 		return fmt.Errorf("%w (TPM %s: %w)", seal.ErrDevice, s.cfg.Device, ctx.Err())
 	}
 	return fmt.Errorf("%w (%w)", seal.ErrBusy, ctx.Err())
 }
 
-// run tries f twice. After a failure nothing is certain: the TPM may have restarted, be another
-// one, or have stored a write whose response was lost. So the next attempt first compares the TPM
-// with the state file.
+// run tries f up to twice. After a failure, the TPM's state is unknown: it may have restarted, been
+// replaced, or stored a write whose response was lost. The next attempt therefore first compares
+// the TPM with the state file.
 func (s *Seal) run(ctx context.Context, f func(*conn) error) (err error) {
 	if s.lock == nil {
 		return seal.ErrClosed
 	}
 	for range 2 {
-		err = s.connected(func(c *conn) error {
+		err = s.withConn(func(c *conn) error {
 			if s.salts == nil {
 				c.sweep()
 				if err := c.load(); err != nil {

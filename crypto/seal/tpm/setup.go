@@ -14,8 +14,8 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// Handles, from TCG's "Registry of Reserved TPM 2.0 Handles and Localities". A seal takes random
-// ones of the owner's ranges. Should one be taken, setup fails and leaves it alone.
+// Handles, from the TCG's "Registry of Reserved TPM 2.0 Handles and Localities". A seal picks
+// random handles in the owner's ranges. If one is in use, setup fails without touching it.
 const (
 	storageHandle       tpm2.TPMHandle = 0x81000001
 	firstKey, keyRange  tpm2.TPMHandle = 0x81020000, 0x7e0000
@@ -46,7 +46,8 @@ func wrappingTemplate() tpm2.TPMTPublic {
 	}))
 }
 
-// setUp reads the state file. If there is no finished one, it makes a new seal.
+// setUp reads the state file. If it is missing or its setup was interrupted, setUp creates a new
+// seal.
 func (c *conn) setUp() (err error) {
 	c.state, err = readState(c.cfg.File)
 	switch {
@@ -58,15 +59,15 @@ func (c *conn) setUp() (err error) {
 			return err
 		}
 	}
-	// The password has no zero byte, because go-tpm's sessions cut a password at the first one. A
-	// TPM takes 32 bytes.
+	// The password has no zero byte, because go-tpm's sessions truncate a password at the first
+	// one. A TPM accepts up to 32 bytes.
 	c.password = base64.RawStdEncoding.AppendEncode(nil, random(24))
 	c.state = state{Format: stateFormat, Unfinished: true, Index: firstIndex + rand.N(nvRange)}
 	if err = c.provision(); err != nil && c.state.Wrapping.Handle != 0 {
 		_ = c.remove() // if this fails too, the file stays and the next Open tries again
 	}
 	clear(c.password)
-	c.password = nil // the first start gets it in the same way as all later ones
+	c.password = nil // read it back, so that the first start takes the same path as later ones
 	return err
 }
 
@@ -90,11 +91,11 @@ func (c *conn) provision() error {
 	}
 	identity, err := c.create(parent, identityTemplate(), c.password, nil)
 	if err != nil {
-		return lacks("P-256 keys", err)
+		return asUnsupported("P-256 keys", err)
 	}
 	wrapping, err := c.create(parent, wrappingTemplate(), c.password, nil)
 	if err != nil {
-		return lacks("HMAC-SHA-256", err)
+		return asUnsupported("HMAC-SHA-256", err)
 	}
 	h := firstKey + rand.N(keyRange-1)
 	c.state.Identity, c.state.Wrapping = object{h, identity.Name}, object{h + 1, wrapping.Name}
@@ -118,7 +119,7 @@ func (c *conn) provision() error {
 	_, err = tpm2.NVDefineSpace{
 		AuthHandle: owner(password, parent.salt, encryptIn), Auth: tpm2.TPM2BAuth{Buffer: c.password},
 		PublicInfo: tpm2.New2B(tpm2.TPMSNVPublic{
-			NVIndex: c.state.Index, NameAlg: tpm2.TPMAlgSHA256, DataSize: tableKeySize, AuthPolicy: tpm2.TPM2BDigest{Buffer: c.state.mark()},
+			NVIndex: c.state.Index, NameAlg: tpm2.TPMAlgSHA256, DataSize: tableKeySize, AuthPolicy: tpm2.TPM2BDigest{Buffer: c.state.indexMarker()},
 			Attributes: tpm2.TPMANV{AuthRead: true, AuthWrite: true, NoDA: true, NT: tpm2.TPMNTOrdinary},
 		}),
 	}.Execute(c)
@@ -128,7 +129,7 @@ func (c *conn) provision() error {
 	return c.writeTable(map[seal.Handle][]byte{})
 }
 
-// remove deletes what the TPM has of c.state, and the state file last.
+// remove deletes the TPM objects of c.state, and then the state file.
 func (c *conn) remove() error {
 	password, err := c.ownerPassword()
 	if err != nil {
@@ -144,12 +145,12 @@ func (c *conn) remove() error {
 			return err
 		}
 	}
-	index, err := c.index()
+	index, err := c.findIndex()
 	if err == nil {
 		_, err = tpm2.NVUndefineSpace{AuthHandle: owner(password), NVIndex: index.named()}.Execute(c)
 	}
 	if err != nil && !errors.Is(err, ErrOtherTPM) {
-		return asOwner(err)
+		return explainOwnerError(err)
 	}
 	for _, path := range []string{c.nextFile(), c.cfg.File} {
 		if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -177,14 +178,14 @@ func owner(password []byte, options ...tpm2.AuthOption) tpm2.AuthHandle {
 // evict stores a loaded key at a persistent handle, or deletes the key if it is the persistent one.
 func (c *conn) evict(owner tpm2.AuthHandle, key object, at tpm2.TPMHandle) error {
 	_, err := tpm2.EvictControl{Auth: owner, ObjectHandle: key.named(), PersistentHandle: at}.Execute(c)
-	return asOwner(err)
+	return explainOwnerError(err)
 }
 
 // storage is the machine's storage key: the parent of other keys. It has no password, and other
 // programs use it too.
 type storage struct {
 	object
-	salt tpm2.AuthOption // gives a session a secret that only the TPM can decrypt
+	salt tpm2.AuthOption // salts a session with a secret that only the TPM can decrypt
 }
 
 func (s storage) use(options ...tpm2.AuthOption) tpm2.AuthHandle {
@@ -207,12 +208,12 @@ func (c *conn) storageKey() (storage, error) {
 	return storage{object{storageHandle, name.Buffer}, tpm2.Salted(storageHandle, *public)}, nil
 }
 
-// makeStorageKey makes the key persistent. Deriving it at each start would need the owner's
-// password each time.
+// makeStorageKey creates the storage key and persists it. Deriving it at each start would need the
+// owner's password each time.
 func (c *conn) makeStorageKey(password []byte) (storage, error) {
 	r, err := tpm2.CreatePrimary{PrimaryHandle: owner(password), InPublic: tpm2.New2B(tpm2.ECCSRKTemplate)}.Execute(c)
 	if err != nil {
-		return storage{}, lacks("P-256 keys", asOwner(err))
+		return storage{}, asUnsupported("P-256 keys", explainOwnerError(err))
 	}
 	defer c.flush(r.ObjectHandle)
 	if err := c.evict(owner(password), object{r.ObjectHandle, r.Name.Buffer}, storageHandle); err != nil {
@@ -228,8 +229,8 @@ type blob struct {
 	Private []byte `json:"private"`
 }
 
-// create makes a key, or with data a sealed data object. Some chips lack TPM2_CreateLoaded, so
-// loading is a step of its own.
+// create creates a key, or a sealed data object if data is set. It does not load the result,
+// because some chips lack TPM2_CreateLoaded.
 func (c *conn) create(parent storage, template tpm2.TPMTPublic, password, data []byte) (blob, error) {
 	r, err := tpm2.Create{
 		ParentHandle: parent.use(parent.salt, encryptBoth), InPublic: tpm2.New2B(template),

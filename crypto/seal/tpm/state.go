@@ -67,22 +67,22 @@ func (s state) write(path string) error {
 	return durable.WriteFile(path, content)
 }
 
-// mark tells this seal's NV index from others. It is stored as the index's policy, which no
-// attribute puts to use.
-func (s state) mark() []byte {
+// indexMarker distinguishes this seal's NV index from others. It is stored as the index's policy,
+// which the index's attributes leave unused.
+func (s state) indexMarker() []byte {
 	sum := sha256.Sum256(s.Identity.Name)
 	return sum[:]
 }
 
-// index finds the NV index. Its name changes with the first write.
-func (c *conn) index() (object, error) {
+// findIndex looks up the NV index. Its TPM name changes with the first write.
+func (c *conn) findIndex() (object, error) {
 	r, err := tpm2.NVReadPublic{NVIndex: c.state.Index}.Execute(c)
 	if isAny(err, tpm2.TPMRCHandle) {
 		return object{}, ErrOtherTPM
 	} else if err != nil {
 		return object{}, err
 	}
-	if public, err := r.NVPublic.Contents(); err != nil || !bytes.Equal(public.AuthPolicy.Buffer, c.state.mark()) {
+	if public, err := r.NVPublic.Contents(); err != nil || !bytes.Equal(public.AuthPolicy.Buffer, c.state.indexMarker()) {
 		return object{}, ErrOtherTPM
 	}
 	return object{c.state.Index, r.NVName.Buffer}, nil
@@ -95,7 +95,7 @@ func (c *conn) load() error {
 			return err
 		}
 	}
-	index, err := c.index()
+	index, err := c.findIndex()
 	if err != nil {
 		return err
 	}
@@ -104,7 +104,7 @@ func (c *conn) load() error {
 			return err
 		}
 	}
-	r, err := tpm2.NVRead{AuthHandle: c.use(index, encryptOut), NVIndex: index.named(), Size: tableKeySize}.Execute(c)
+	r, err := tpm2.NVRead{AuthHandle: c.authorize(index, encryptOut), NVIndex: index.named(), Size: tableKeySize}.Execute(c)
 	if isAny(err, tpm2.TPMRCBadAuth) {
 		return ErrFile
 	} else if err != nil {
@@ -136,8 +136,8 @@ func (c *conn) load() error {
 	return ErrOldFile
 }
 
-// writeTable stores the table under a new key. The write to the NV index decides whether the old or
-// the new file is valid.
+// writeTable stores the table under a new key. The write to the NV index is the commit point: it
+// determines whether the old or the new file is valid.
 func (c *conn) writeTable(salts map[seal.Handle][]byte) error {
 	table, err := json.Marshal(salts)
 	if err != nil {
@@ -150,7 +150,7 @@ func (c *conn) writeTable(salts map[seal.Handle][]byte) error {
 	if err != nil {
 		return err
 	}
-	index, err := c.index()
+	index, err := c.findIndex()
 	if err != nil {
 		return err
 	}
@@ -159,7 +159,7 @@ func (c *conn) writeTable(salts map[seal.Handle][]byte) error {
 	if err := next.write(c.nextFile()); err != nil {
 		return err
 	}
-	_, err = tpm2.NVWrite{AuthHandle: c.use(index, encryptIn), NVIndex: index.named(), Data: tpm2.TPM2BMaxNVBuffer{Buffer: key}}.Execute(c)
+	_, err = tpm2.NVWrite{AuthHandle: c.authorize(index, encryptIn), NVIndex: index.named(), Data: tpm2.TPM2BMaxNVBuffer{Buffer: key}}.Execute(c)
 	if err != nil {
 		return fmt.Errorf("write the NV index: %w", err)
 	}
@@ -169,7 +169,7 @@ func (c *conn) writeTable(salts map[seal.Handle][]byte) error {
 
 func (s *Seal) nextFile() string { return s.cfg.File + ".next" }
 
-// install makes path the state file, if it isn't yet, so that it stays so after a crash.
+// install durably renames path to the state file, unless it already is the state file.
 func (s *Seal) install(path string) error {
 	if err := os.Rename(path, s.cfg.File); err != nil {
 		return err

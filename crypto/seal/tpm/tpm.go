@@ -1,5 +1,5 @@
-// Package tpm is a seal in a TPM 2.0. It speaks to the TPM directly, without PKCS#11 and without a
-// PIN. DESIGN.md says why.
+// Package tpm is a seal in a TPM 2.0. It talks to the TPM directly, without PKCS#11 and without a
+// PIN. DESIGN.md explains why.
 //
 // The TPM keeps an identity key (P-256), a wrapping key (HMAC-SHA-256) and 32 bytes in an NV index.
 // A handle is a random salt. The salts are in a table in the state file, encrypted under the bytes
@@ -73,7 +73,7 @@ type Seal struct {
 	description seal.Description
 
 	turn, signing, wrapping, proving semaphore
-	unanswered                       atomic.Pointer[time.Time] // when the pending command was sent
+	pendingSince                     atomic.Pointer[time.Time] // when the pending command was sent
 
 	// Owned by the holder of turn.
 	lock     *os.File // nil after Close
@@ -99,7 +99,7 @@ func Open(cfg Config) (*Seal, error) {
 	if err != nil {
 		return nil, err
 	}
-	err = s.connected(func(c *conn) (err error) {
+	err = s.withConn(func(c *conn) (err error) {
 		c.sweep()
 		if s.description, err = c.describe(); err != nil {
 			return err
@@ -146,7 +146,7 @@ func Remove(cfg Config) error {
 		return err
 	}
 	if s.state, err = readState(cfg.File); err == nil {
-		err = s.connected(func(c *conn) error { return c.remove() })
+		err = s.withConn(func(c *conn) error { return c.remove() })
 	} else if errors.Is(err, os.ErrNotExist) {
 		err = nil
 	}
@@ -156,7 +156,7 @@ func Remove(cfg Config) error {
 	return errors.Join(err, s.Close())
 }
 
-// lock returns a seal that owns the state file and has not yet read it.
+// lock locks the state file, and returns a seal that has not read it yet.
 func lock(cfg Config) (*Seal, error) {
 	if err := os.MkdirAll(filepath.Dir(cfg.File), 0o700); err != nil {
 		return nil, err
@@ -165,7 +165,7 @@ func lock(cfg Config) (*Seal, error) {
 	if err != nil {
 		return nil, err
 	}
-	var info syscall.Stat_t // without links, Remove has deleted the file in the meantime
+	var info syscall.Stat_t // a link count of 0 means that Remove has deleted the file meanwhile
 	if syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) != nil || syscall.Fstat(int(f.Fd()), &info) != nil || info.Nlink == 0 {
 		return nil, errors.Join(fmt.Errorf("%s: %w; stop the node first", cfg.File, seal.ErrInUse), f.Close())
 	}
@@ -212,14 +212,14 @@ func (s *Seal) Unwrap(ctx context.Context, h seal.Handle, ciphertext, aad []byte
 	if !errors.Is(err, seal.ErrAuth) {
 		return plaintext, err
 	}
-	// A malformed record is rejected before the key is looked up. A missing key is the better
-	// explanation.
+	// A malformed record is rejected before the key is looked up. If the key is missing too, report
+	// that instead.
 	if keys, err := s.Keys(ctx); err != nil {
 		return nil, err
 	} else if !slices.Contains(keys, h) {
 		return nil, fmt.Errorf("%s: %w", h, seal.ErrNoKey)
 	}
-	return nil, fmt.Errorf("%w; if it comes from another node's TPM, put this node's own data back, or %s", err, joinAnew)
+	return nil, fmt.Errorf("%w; if it comes from another node's TPM, put this node's own data back, or %s", err, rejoinAdvice)
 }
 
 // mac is TPM2_HMAC(wrapping key, salt of the handle || message).
@@ -237,10 +237,10 @@ func (s *Seal) mac(ctx context.Context, h seal.Handle) seal.MAC {
 
 func (c *conn) hmac(message []byte) ([]byte, error) {
 	r, err := tpm2.Hmac{
-		Handle: c.use(c.state.Wrapping, encryptBoth), Buffer: tpm2.TPM2BMaxBuffer{Buffer: message}, HashAlg: tpm2.TPMAlgSHA256,
+		Handle: c.authorize(c.state.Wrapping, encryptBoth), Buffer: tpm2.TPM2BMaxBuffer{Buffer: message}, HashAlg: tpm2.TPMAlgSHA256,
 	}.Execute(c)
 	if err != nil {
-		return nil, lacks("TPM2_HMAC", err)
+		return nil, asUnsupported("TPM2_HMAC", err)
 	}
 	return r.OutHMAC.Buffer, nil
 }
@@ -289,8 +289,8 @@ func (s *Seal) Keys(ctx context.Context) ([]seal.Handle, error) {
 	return call(ctx, s, s.wrapping, func(c *conn) ([]seal.Handle, error) { return slices.Sorted(maps.Keys(c.salts)), nil })
 }
 
-// Healthy implements seal.Seal. It waits for at most one signature, one wrap and one step of a
-// proof. It returns the errors listed at Seal.
+// Healthy implements seal.Seal. It waits behind at most one signature, one wrap and one attestation
+// step. It returns the errors listed at Seal.
 func (s *Seal) Healthy(ctx context.Context) error {
 	_, err := call(ctx, s, nil, (*conn).identityKey)
 	return err
@@ -303,6 +303,7 @@ type signer struct{ seal *Seal }
 
 func (s signer) Public() crypto.PublicKey { return s.seal.public }
 
+// Sign implements crypto.Signer. It returns seal.ErrDigest and the errors listed at Seal.
 func (s signer) Sign(_ io.Reader, digest []byte, opts crypto.SignerOpts) ([]byte, error) {
 	if err := seal.CheckDigest(digest, opts); err != nil {
 		return nil, err
@@ -310,7 +311,7 @@ func (s signer) Sign(_ io.Reader, digest []byte, opts crypto.SignerOpts) ([]byte
 	digest = slices.Clone(digest) // the operation may outlast this call
 	return call(context.Background(), s.seal, s.seal.signing, func(c *conn) ([]byte, error) {
 		r, err := tpm2.Sign{
-			KeyHandle: c.use(c.state.Identity), Digest: tpm2.TPM2BDigest{Buffer: digest},
+			KeyHandle: c.authorize(c.state.Identity), Digest: tpm2.TPM2BDigest{Buffer: digest},
 			Validation: tpm2.TPMTTKHashCheck{Tag: tpm2.TPMSTHashCheck, Hierarchy: tpm2.TPMRHNull},
 		}.Execute(c)
 		if err != nil {

@@ -1,6 +1,5 @@
-// Package sharetext encodes shares for people. It knows a share's bytes and not their meaning, so
-// that the client can read a share without the arithmetic of package shares and the libraries for
-// it.
+// Package sharetext encodes shares as text. It treats a share as opaque bytes, so that the client
+// can read one without linking package shares and its libraries.
 //
 //	text: bech32m (BIP 350) with the human-readable part "hizoshare"
 package sharetext
@@ -20,7 +19,7 @@ const (
 	// Size is the length of a share in bytes.
 	Size = 60
 	hrp  = "hizoshare"
-	// textSize is the exact length of a text: with the separator and 6 characters of checksum.
+	// textSize is the exact length of a text, including the separator and the 6-character checksum.
 	textSize = len(hrp) + 1 + (Size*8+4)/5 + 6
 )
 

@@ -1,4 +1,4 @@
-"""The way through the socket of `hizo agent` (docs/agent.md)."""
+"""The transport over the socket of `hizo agent` (docs/agent.md)."""
 
 import json
 import os
@@ -33,21 +33,21 @@ class Agent(Endpoint):
         except OSError as error:
             connection.close()
             if isinstance(error, PermissionError):
-                raise Denied("SOCKET_DENIED", f"this user may not open {address}", "add the user to socket.allow") from error
+                raise Denied("SOCKET_DENIED", f"this user cannot open {address}", "add the user to socket.allow") from error
             raise
         return connection
 
-    def refused(self, address: str, status: int, answer: Any) -> Error:
-        if "error" not in answer:
+    def refused(self, address: str, status: int, payload: Any) -> Error:
+        if "error" not in payload:
             return Invalid(
                 "UNSUPPORTED", f"the agent at {address} does not know this request", "check the name, and upgrade hizo"
             )
         if status == 503:
-            return Unavailable(answer.get("reason") or "UNREACHABLE", answer["error"], "try again, and read the agent's log")
-        return from_reason(answer.get("reason") or ("NOT_FOUND" if status == 404 else "INTERNAL"), answer["error"])
+            return Unavailable(payload.get("reason") or "UNREACHABLE", payload["error"], "try again, and read the agent's log")
+        return from_reason(payload.get("reason") or ("NOT_FOUND" if status == 404 else "INTERNAL"), payload["error"])
 
     def unreachable(self, address: str, why: str) -> Error:
-        return Unavailable("UNREACHABLE", f"no agent answers at {address}: {why}", "start `hizo agent`, or correct HIZO_AGENT")
+        return Unavailable("UNREACHABLE", f"no agent responds at {address}: {why}", "start `hizo agent`, or correct HIZO_AGENT")
 
     def get(self, references: Sequence[Reference]) -> list[Secret]:
         secrets = {which: self.fields(*which) for which in {(r.secret, r.version) for r in references}}
@@ -57,8 +57,8 @@ class Agent(Endpoint):
         return self.read(secret, f"?version={version}" if version else "")
 
     def read(self, secret: str, query: str) -> Fields:
-        answer = self.request("GET", f"/v1/secrets/{quote(secret)}{query}")
-        return Fields(secret, answer["version"], {name: _decode(field) for name, field in answer["fields"].items()})
+        payload = self.request("GET", f"/v1/secrets/{quote(secret)}{query}")
+        return Fields(secret, payload["version"], {name: _decode(field) for name, field in payload["fields"].items()})
 
     def available(self) -> dict[str, int]:
         return {item["secret"]: item["version"] for item in self.request("GET", "/v1/secrets")["secrets"] or ()}
@@ -71,7 +71,7 @@ class Agent(Endpoint):
             values = [self.request("GET", f"/v1/values/{item['name']}") for item in names.get("values", ())]
             if names["generation"] and not values:  # an agent that is still starting has the generation 0
                 raise NotFound("NOT_FOUND", "the agent has no variables for this user", next_step)
-            if {value["generation"] for value in values} == {names["generation"]}:  # so a user name fits its password
+            if {value["generation"] for value in values} == {names["generation"]}:  # so that a user name matches its password
                 return {value["name"]: Secret(value["name"], value.get("version", 0), _decode(value)) for value in values}
             time.sleep(next(pause))
         raise Unavailable("TIMEOUT", "the agent has not got its variables", next_step)
@@ -89,7 +89,7 @@ def _decode(value: Mapping[str, str]) -> bytes:
 
 
 class _Subscription:
-    """The agent counts the use for as long as the stream is open, so a killed process holds nothing."""
+    """The agent counts the version as in use while the stream is open, so a killed process holds nothing."""
 
     def __init__(self, agent: Agent, secret: str) -> None:
         self._agent = agent
@@ -143,7 +143,7 @@ class _Subscription:
             self._agent.request("PUT", f"/v1/processes/{self._id}/uses/{quote(self._secret)}", self._use)
 
     def heartbeat(self) -> None:
-        pass  # the open stream says it
+        pass  # the open stream shows that the process is alive
 
     def close(self) -> None:
         self._closed = True

@@ -1,4 +1,4 @@
-"""One API in front of both ways to the cluster."""
+"""The client: one API over both transports, the agent and the cluster."""
 
 from __future__ import annotations
 

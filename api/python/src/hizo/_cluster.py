@@ -14,7 +14,7 @@ from ._http import Endpoint
 
 _SERVER_NAME = "cluster.hizo.internal"
 _CONNECT_TIMEOUT = 3  # seconds
-_RENEW_BEFORE = 600  # seconds before the login's end
+_RENEW_BEFORE = 600  # seconds before the token expires
 
 
 def default_token_file() -> str:
@@ -37,13 +37,13 @@ class Cluster(Endpoint):
         self._cacert = cacert
         self._token_file = token_file
         self._pipeline = pipeline
-        self._renew_at = 0, 0.0  # for the token with which hash, and when
+        self._renew_at = 0, 0.0  # the token's hash, and the time
 
     def call(self, method: str, body: object, timeout: float | None = None) -> Any:
         return self.request("POST", f"/hizo.v1.{method}", body, timeout)
 
     def keep_login(self) -> None:
-        """Renews the login if it ends soon."""
+        """Renews the token if it expires soon."""
         token = hash(self._token())  # error reporters print variables
         if self._renew_at[0] == token and time.time() < self._renew_at[1]:
             return
@@ -85,10 +85,10 @@ class Cluster(Endpoint):
             plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             return tls.wrap_socket(plain, server_hostname=_SERVER_NAME)
 
-    def refused(self, address: str, status: int, answer: Any) -> Error:
-        info = (answer.get("details") or [{}])[0].get("debug", {})
+    def refused(self, address: str, status: int, payload: Any) -> Error:
+        info = (payload.get("details") or [{}])[0].get("debug", {})
         reason = info.get("reason") or {404: "UNSUPPORTED", 501: "UNSUPPORTED", 503: "UNREACHABLE"}.get(status, "INTERNAL")
-        error = from_reason(reason, answer.get("message", f"{address} answers with the status {status}"))
+        error = from_reason(reason, payload.get("message", f"{address} returned the status {status}"))
         if leader := info.get("metadata", {}).get("leader_addr"):
             self._next = leader
             if leader not in self._addrs:
@@ -100,10 +100,10 @@ class Cluster(Endpoint):
     def unreachable(self, address: str, why: str) -> Error:
         self._leave(address)
         next_step = "check that the nodes run, and that HIZO_ADDRS and HIZO_CACERT are those of the cluster"
-        return Unavailable("UNREACHABLE", f"no node answers; the last attempt went to {address}: {why}", next_step)
+        return Unavailable("UNREACHABLE", f"no node is reachable; the last attempt went to {address}: {why}", next_step)
 
     def _leave(self, address: str) -> None:
-        """Takes the nodes in turn, so that a follower that names a dead leader can't keep us from the others."""
+        """Tries the nodes round-robin, so that a follower that redirects to a dead leader can't block failover."""
         for _ in self._addrs:
             if self._next == address:
                 self._turn += 1

@@ -24,7 +24,7 @@ def references(text: str) -> list[str]:
 
 
 def fill(variable: str, text: str, get: Callable[[str], Secret]) -> Secret:
-    """Replaces the references from left to right, and quotes each value for its place."""
+    """Replaces the references from left to right, and quotes each value for its position in the text."""
     if "hizo-lease://" in text:
         raise Invalid("UNSUPPORTED", f"{variable} refers to a lease", "get it from `hizo run`, or as a variable of `hizo agent`")
     if "hizo-connect://" in text:

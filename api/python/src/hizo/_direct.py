@@ -1,4 +1,4 @@
-"""The way without an agent. The cluster encrypts each answer to a key that exists only during the request."""
+"""The direct transport, without an agent. The cluster encrypts each response to a key that exists only during the request."""
 
 import contextlib
 import json
@@ -35,13 +35,13 @@ def _program() -> str:
 
 
 class _Injection:
-    """One call of Inject, with the key to its answer."""
+    """One call of Inject, with the key that decrypts its response."""
 
     def __init__(self, cluster: Cluster, **request: object) -> None:
         self._key = ExecutionKey()
-        self.answer = cluster.call("SecretService/Inject", request | {"executionKey": self._key.public, "execution": _program()})
-        self._caller = self.answer["clusterId"], self.answer["principal"]
-        self._values = iter(self.answer["values"])
+        self.payload = cluster.call("SecretService/Inject", request | {"executionKey": self._key.public, "execution": _program()})
+        self._caller = self.payload["clusterId"], self.payload["principal"]
+        self._values = iter(self.payload["values"])
 
     def open(self, sealed: str, secret: str, field: str, version: int) -> bytes:
         return self._key.open(sealed, "hizo/inject/v1", *self._caller, *secret.split("/", 1), field, version)
@@ -53,13 +53,13 @@ class _Injection:
         return Secret(f"{secret}#{field}", version, self.open(value["sealed"], secret, field, version))
 
     def variables(self) -> dict[str, Secret]:
-        return {variable["name"]: self._variable(variable) for variable in self.answer["variables"]}
+        return {variable["name"]: self._variable(variable) for variable in self.payload["variables"]}
 
     def _variable(self, variable: Any) -> Secret:
         name, source, version = variable["name"], variable["source"], variable["version"]
         if not variable["sealed"]:
             return _composition.fill(name, source, lambda reference: self.next_value(parse(reference)))
-        bound_to = *self._caller, self.answer["pipeline"], name, source, version
+        bound_to = *self._caller, self.payload["pipeline"], name, source, version
         return Secret(name, version, self._key.open(variable["sealed"], "hizo/inject/variable/v1", *bound_to))
 
 
@@ -75,7 +75,7 @@ class Direct:
 
     def fields(self, secret: str, version: int, consumer: bool = False) -> Fields:
         injection = _Injection(self._cluster, whole=_named(secret) | {"version": version}, consumer=consumer)
-        whole = injection.answer["whole"]
+        whole = injection.payload["whole"]
         version = version or whole["version"]
         values = {field: injection.open(sealed, secret, field, version) for field, sealed in whole["sealed"].items()}
         return Fields(secret, version, values)
@@ -92,13 +92,13 @@ class Direct:
     def variables(self) -> dict[str, Secret]:
         sealed = [{"name": name, "text": text} for name, text in os.environ.items() if text.startswith("hizo:v1:")]
         injection = _Injection(self._cluster, pipeline=True, sealed=sealed)
-        # A variable that is set and not sealed was decrypted by an earlier call.
-        if missing := [name for name in injection.answer["missing"] if name not in os.environ]:
+        # A variable that is set and not encrypted was decrypted by an earlier call.
+        if missing := [name for name in injection.payload["missing"] if name not in os.environ]:
             message = f"the pipeline expects sealed values in {', '.join(missing)}"
             raise Invalid(
                 "INVALID", message, "set these variables to the output of `hizo pipeline encrypt`, or call hizo.load_env() first"
             )
-        for warning in injection.answer["warnings"]:
+        for warning in injection.payload["warnings"]:
             logging.getLogger("hizo").warning("%s", warning)
         return injection.variables()
 
@@ -127,7 +127,7 @@ class _Consumer:
 
     def start(self) -> Fields:
         self._cluster.keep_login()
-        while True:  # a rotation may end a version before it knows of this consumer
+        while True:  # a rotation may revoke a version before it knows of this consumer
             fields = self._fetch()
             self._use["version"] = fields.version
             if not self._register(self._use)["outdated"]:
@@ -163,7 +163,7 @@ class _Consumer:
         """A heartbeat costs no audit record. It repeats the note, which only the leader's memory holds."""
         try:
             self._cluster.call("WatchService/AckConsumer", {"id": self._id, "uses": [use], "heartbeat": heartbeat})
-        except NotFound:  # the cluster has removed the consumer after a long silence
+        except NotFound:  # the cluster has removed the consumer after missed heartbeats
             self._register(use)
         self._use = use
 

@@ -1,4 +1,4 @@
-"""What keeps a forked child apart from its parent: it shares no lock, thread or connection with it."""
+"""Fork safety: a forked child shares no lock, thread or connection with its parent."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ _forks = 0
 
 
 class PerProcess(Generic[T]):
-    """Makes a value at its first use in each process. If threads race, all get the same result."""
+    """Creates a value on first use in each process. If threads race, all get the same result."""
 
     def __init__(self, make: Callable[[], T]) -> None:
         self._make = make
         self._values: dict[tuple[int, int], T] = {}
 
     def __call__(self) -> T:
-        key = os.getpid(), _forks  # an id can come again, and a fork in C may skip Python's hooks
+        key = os.getpid(), _forks  # a process ID can be reused, and a fork in C may skip Python's hooks
         if key not in self._values:
             self._values.setdefault(key, self._make())
         return self._values[key]

@@ -38,8 +38,8 @@ class ExecutionKey:
         suite = hpke.Suite(hpke.KEM.MLKEM768_X25519, hpke.KDF.HKDF_SHA256, hpke.AEAD.AES_256_GCM)
         message = b64decode(sealed)
         if message[:1] != _FORMAT:
-            raise Error("BAD_ANSWER", "the cluster has encrypted a value in an unknown format", "upgrade this package")
+            raise Error("BAD_RESPONSE", "the cluster has encrypted a value in an unknown format", "upgrade this package")
         try:
             return suite.decrypt(message[1:], self._private, info)
         except InvalidTag:
-            raise Error("BAD_ANSWER", "the answer is not the value that was asked for", "do not trust this server") from None
+            raise Error("BAD_RESPONSE", "the response does not contain the requested value", "do not trust this server") from None

@@ -1,4 +1,4 @@
-"""JSON over HTTP/1.1 with retries. All requests of this package can be repeated without harm."""
+"""JSON over HTTP/1.1 with retries. All requests of this package are safe to retry."""
 
 from __future__ import annotations
 
@@ -39,33 +39,33 @@ class Endpoint(ABC):
 
     @abstractmethod
     def address(self) -> str:
-        """Returns where the next attempt goes."""
+        """Returns the address for the next attempt."""
 
     @abstractmethod
     def connect(self, address: str, timeout: float) -> socket.socket: ...
 
     @abstractmethod
-    def refused(self, address: str, status: int, answer: Any) -> Error:
-        """Returns the error for an answer. Only Unavailable leads to another attempt."""
+    def refused(self, address: str, status: int, payload: Any) -> Error:
+        """Returns the error for a response. Only Unavailable leads to another attempt."""
 
     @abstractmethod
     def unreachable(self, address: str, why: str) -> Error:
-        """Returns the error for an attempt without an answer."""
+        """Returns the error for an attempt without a response."""
 
     def headers(self) -> dict[str, str]:
         return {"Content-Type": "application/json"}
 
     def request(self, method: str, path: str, body: object = None, timeout: float | None = None) -> Any:
-        """Returns the decoded answer."""
-        connection, answer = self._send(method, path, body, timeout or self._timeout, stream=False)
+        """Returns the decoded response."""
+        connection, payload = self._send(method, path, body, timeout or self._timeout, stream=False)
         if connection.sock and len(self._idle()) < _MAX_IDLE:
             self._idle().append(connection)
         else:
             connection.close()
-        return answer
+        return payload
 
     def stream(self, path: str, silence: float | None) -> Stream:
-        """Opens an endless answer. It counts as broken after `silence` seconds without a line."""
+        """Opens a streaming response. It counts as broken after `silence` seconds without a line."""
         connection, response = self._send("GET", path, None, self._timeout, stream=True)
         connection.socket.settimeout(silence)
         return Stream(connection, response)
@@ -89,7 +89,7 @@ class Endpoint(ABC):
                     method, path, data, min(max(end - time.monotonic(), _SHORTEST_ATTEMPT), self.attempt_timeout), stream
                 )
             except Unavailable:
-                self.close()  # idle connections lead to the same place
+                self.close()  # idle connections lead to the same node
                 wait = next(pause)
                 if time.monotonic() + wait >= end:
                     raise
@@ -106,14 +106,14 @@ class Endpoint(ABC):
                 connection.request(method, path, data, self.headers())  # in no variable: error reporters would print the token
                 response = connection.getresponse()
                 if response.status == 200:
-                    answer = response if stream else json.loads(response.read())
+                    payload = response if stream else json.loads(response.read())
                     on_failure.pop_all()
-                    return connection, answer
+                    return connection, payload
                 is_json = "json" in response.getheader("Content-Type", "")
                 error = self.refused(address, response.status, json.loads(response.read()) if is_json else {})
             except _BROKEN as broken:
-                error = self.unreachable(address, str(broken) if isinstance(broken, OSError) else "the answer is damaged")
-        raise error  # outside of the handler, because the error that it caught may hold a part of the answer
+                error = self.unreachable(address, str(broken) if isinstance(broken, OSError) else "the response is malformed")
+        raise error  # outside of the handler, because the error that it caught may hold a part of the response
 
 
 class _Connection(http.client.HTTPConnection):
@@ -127,7 +127,7 @@ class _Connection(http.client.HTTPConnection):
 
 
 class Stream:
-    """The lines of an endless answer."""
+    """The lines of a streaming response."""
 
     def __init__(self, connection: _Connection, response: http.client.HTTPResponse) -> None:
         self._connection = connection
@@ -142,7 +142,7 @@ class Stream:
     def interrupt(self) -> None:
         """Ends lines() from another thread."""
         with contextlib.suppress(OSError):
-            socket.socket.shutdown(self._connection.socket, socket.SHUT_RDWR)  # below TLS, whose state is the reader's
+            socket.socket.shutdown(self._connection.socket, socket.SHUT_RDWR)  # bypass TLS: the reader owns its state
 
     def close(self) -> None:
         self._response.close()

@@ -34,7 +34,7 @@ def follower_of(secret: Source) -> Follower:
 
 
 def label(library: str) -> str:
-    """Names the line of the program that has called the library."""
+    """Returns the source line that called the library."""
     stacks: list[FrameType | None] = [sys._getframe()]
     # SQLAlchemy runs async calls in a greenlet, whose stack does not reach the caller.
     if (greenlet := sys.modules.get("greenlet")) and (parent := greenlet.getcurrent().parent):

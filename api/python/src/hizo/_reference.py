@@ -16,7 +16,7 @@ def parse(text: str) -> Reference:
     """Reads [hizo://]VAULT/PATH[#FIELD][@VERSION]."""
     match = re.fullmatch(r"(?:hizo://)?([^/#@:\s]+/[^#@\s]+)(?:#([^#@*\s]+))?(?:@([1-9][0-9]{0,8}))?", text)
     if not match:
-        # The error does not repeat the text, which may be a value in the wrong place.
+        # The error does not repeat the text, which may be a secret that was passed by mistake.
         raise Invalid("INVALID", "this is not a reference", "write VAULT/PATH#FIELD, for example ml/db#password")
     return Reference(match[1], match[2] or "", int(match[3] or 0))
 

@@ -1,4 +1,4 @@
-"""Values that do not show themselves by accident."""
+"""Values that cannot be printed by accident."""
 
 from __future__ import annotations
 

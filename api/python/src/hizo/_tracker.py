@@ -46,10 +46,10 @@ class Tracker:
         self._exiting = False
         self._wakes: queue.SimpleQueue[None] = queue.SimpleQueue()  # put() is safe in finalizers
         self._calling = threading.Lock()  # held while callbacks run
-        self._fetching = threading.Lock()  # keeps answers in order
+        self._fetching = threading.Lock()  # keeps responses in order
         self._refreshed = float("-inf")  # when the last successful refresh began
 
-        # A hold and a report exclude each other, so that nobody gets a version after it was reported as unused. Removing
+        # Holds and reports are mutually exclusive, so that no version is held after it was reported as unused. Removing
         # from the dictionaries needs no lock.
         self._lock = threading.RLock()
         self._followers: dict[weakref.ref[object], list[Callback]] = {}
@@ -132,7 +132,7 @@ class Tracker:
         self._wakes.put(None)
 
     def _remember(self, error: Exception) -> None:
-        """A refusal ends the use of the value. An outage or the end of a login does not."""
+        """A denial or a missing secret invalidates the value. An outage or an expired token does not."""
         if isinstance(error, Error) and (isinstance(error, NotFound) or error.reason == "PERMISSION_DENIED"):
             self._refusal = type(error)(*error.args)  # a traceback would keep the caller's holds alive
 
@@ -151,7 +151,7 @@ class Tracker:
                 return
 
     def _catch_up(self, version: int) -> None:
-        """Fetches until it succeeds. The stream stays open meanwhile, because at the agent its end would end our holds."""
+        """Fetches until it succeeds. The stream stays open meanwhile, because closing it would release our holds at the agent."""
         for pause in pauses(_LONGEST_PAUSE):
             try:
                 with self._fetching:
@@ -184,7 +184,7 @@ class Tracker:
         self._subscription.close()
 
     def _wait(self, seconds: float) -> bool:
-        """Returns whether the tracker goes on."""
+        """Returns whether the tracker is still running."""
         with contextlib.suppress(queue.Empty):
             self._wakes.get(timeout=seconds)
             for _ in range(self._wakes.qsize()):  # they pile up during an outage, and one round serves them all
@@ -264,6 +264,6 @@ class Trackers:
             tracker.stop(exiting)
 
     def _at_exit(self) -> None:
-        # In older Pythons, a worker comes here before it waits for its threads. Their holds have to count on.
+        # In older Pythons, a worker comes here before it waits for its threads. Their holds must stay in effect.
         if all(thread.daemon or thread is threading.current_thread() for thread in threading.enumerate()):
             self.stop(exiting=True)

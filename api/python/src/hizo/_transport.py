@@ -14,19 +14,19 @@ class Subscription(Protocol):
         """Returns the current version, which counts as in use from now on."""
 
     def fetch(self, fresh: bool) -> Fields:
-        """Returns the current version. fresh goes past all caches."""
+        """Returns the current version. fresh bypasses all caches."""
 
     def changes(self) -> Generator[int, None, None]:
-        """Yields the current version, now and after each change; 0 if only a fetch can tell. Call it again after its end."""
+        """Yields the current version, now and after each change; 0 if only a fetch can tell. Call it again when it stops."""
 
     def report(self, version: int, note: str) -> None:
-        """Names the oldest version in use, and what holds it."""
+        """Reports the oldest version in use, and what holds it."""
 
     def heartbeat(self) -> None:
-        """Says that the process is alive."""
+        """Reports that the process is alive."""
 
     def close(self) -> None:
-        """Ends the use, and changes() with it."""
+        """Closes the subscription, which also stops changes()."""
 
 
 class Transport(Protocol):
@@ -42,7 +42,7 @@ class Transport(Protocol):
     def variables(self) -> dict[str, Secret]: ...
 
     def decrypt(self, sealed: Mapping[str, str]) -> dict[str, Secret]:
-        """Returns the values of sealed variables."""
+        """Returns the values of encrypted variables."""
 
     def subscribe(self, secret: str) -> Subscription: ...
 

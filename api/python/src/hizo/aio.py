@@ -18,7 +18,7 @@ from ._client import FilePath
 
 __all__ = ["Client", "Follower", "available", "env", "fields", "follow", "get", "load_env", "variables"]
 
-_CHECK_EVERY = 0.5  # seconds; no callback tells of a refusal or of close()
+_CHECK_EVERY = 0.5  # seconds; no callback reports a denial or close()
 
 
 class Follower:

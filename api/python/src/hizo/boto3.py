@@ -13,7 +13,7 @@ from ._logins import Source, follower_of, label, replaced
 
 __all__ = ["session"]
 
-# The answer to HEAD has no body, so its code is the bare status.
+# The response to HEAD has no body, so its code is the bare status.
 _REFUSALS = {"InvalidAccessKeyId", "SignatureDoesNotMatch", "InvalidClientTokenId", "UnrecognizedClientException", "403"}
 
 
@@ -45,7 +45,7 @@ def session(secret: Source, *, fields: tuple[str, str] = ("access_key_id", "secr
 
 
 class _Key(Credentials):
-    """Unlike RefreshableCredentials, this needs no end date and changes at once."""
+    """Unlike RefreshableCredentials, this needs no expiry and changes at once."""
 
     def __init__(self, follower: Follower, fields: tuple[str, str]) -> None:
         self._follower, self._fields, self.method = follower, fields, "hizo"

@@ -4,7 +4,7 @@
     ${hizo.reveal:'ml/db#password'}    its text
     ${hizo:ml/db}                      all fields of one version; also with hizo.reveal
 
-Each access reads anew. OmegaConf turns a hizo.Error into an InterpolationResolutionError.
+Each access fetches the value again. OmegaConf turns a hizo.Error into an InterpolationResolutionError.
 """
 
 from collections.abc import Callable

@@ -164,5 +164,5 @@ def _pool_options(options: dict[str, Any], connection_class: type, logins: Login
 def _given_back(connection: Connection | AsyncConnection) -> None:
     connection._end_if_closed()  # The pool drops a broken connection without calling close().
     if connection.outdated:
-        # drain() alone is not enough. It goes by the time at which a login has ended, and misses a login that is under way.
+        # drain() alone is not enough. It compares the times at which logins completed, and misses a login in progress.
         connection._expire_at = 0

@@ -136,17 +136,17 @@ def test_a_thread_follows_after_its_workers_function_has_returned(cluster, secre
 
 @pytest.mark.parametrize("failure", [ValueError, SystemExit])
 def test_a_failing_callback_keeps_the_old_version(caplog, failure):
-    mended = threading.Event()
+    repaired = threading.Event()
 
     def reload(fields):
-        if not mended.is_set():
+        if not repaired.is_set():
             raise failure(fields["password"].reveal())
 
     with Fake({"ml/db": {"password": "one"}}) as fake:
         cancel = hizo.follow("ml/db").on_change(reload)
         fake.put("ml/db", {"password": "hunter2"})
         assert fake.in_use("ml/db") == 1
-        mended.set()
+        repaired.set()
         until(lambda: fake.in_use("ml/db") == 2)
         cancel()
         del cancel

@@ -1,4 +1,4 @@
-"""Both ways give the same answers."""
+"""Both transports return the same results."""
 
 import asyncio
 import pickle

@@ -11,7 +11,7 @@ import hizo.aio
 
 
 def echo(request, respond):
-    """Answers with a model that is named after the request's key."""
+    """Responds with a model that is named after the request's key."""
     respond("200 OK", [("Content-Type", "application/json")])
     return [json.dumps({"id": request["HTTP_AUTHORIZATION"]}).encode()]
 

@@ -21,7 +21,7 @@ def work(number, follower=FOLLOWER):
     with follower.hold(f"worker {number}") as hold:
         (MARKS / f"holds-{number}-{hold.fields['password'].reveal()}").touch()
         until(lambda: follower() == "two")
-        # Workers that shared a connection would get each other's answers.
+        # Workers that shared a connection would get each other's responses.
         for _ in range(10):
             assert hizo.get(f"{SECRET}#password").reveal() == "two"
             assert SECRET in hizo.available()

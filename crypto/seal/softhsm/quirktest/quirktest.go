@@ -1,5 +1,5 @@
-// Package quirktest is for tests. It builds a PKCS#11 module that passes calls on to SoftHSM2, and
-// can behave as other tokens do. testdata/quirks.c lists the behaviors. They can be changed while a
+// Package quirktest builds a PKCS#11 module for tests, which forwards calls to SoftHSM2 and can
+// imitate the quirks of other tokens. testdata/quirks.c lists them. They can be changed while a
 // process uses the module.
 package quirktest
 
@@ -25,7 +25,7 @@ type Module struct {
 	dir  string
 }
 
-// Build compiles a module that stands in front of the module at the path behind.
+// Build compiles a module that forwards to the module at the path behind.
 func Build(t testing.TB, behind string) *Module {
 	t.Helper()
 	dir := t.TempDir()

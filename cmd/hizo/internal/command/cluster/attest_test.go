@@ -28,7 +28,7 @@ func TestAttest(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	maker, chips := attesttest.NewMaker(t), map[string]*swtpm.TPM{}
+	maker, chips := attesttest.NewVendor(t), map[string]*swtpm.TPM{}
 	for _, id := range []string{"n1", "n2", "n3"} {
 		dir := t.TempDir()
 		if id != "n3" {
@@ -63,7 +63,7 @@ func TestAttest(t *testing.T) {
 	}{
 		{c.Engineer, "n2", maker.PEM, fsm.Allowed, fmt.Sprintf("%x", c.Nodes[1].Key())},
 		{c.Engineer, "n1", slices.Repeat(maker.PEM, 1000), fsm.Allowed, "has checked its own proof"},
-		{c.Engineer, "n2", attesttest.NewMaker(t).PEM, fsm.Failed, `no trusted maker vouches for the TPM: its certificate names the issuer "CN=Example TPM CA"`},
+		{c.Engineer, "n2", attesttest.NewVendor(t).PEM, fsm.Failed, `the TPM is not certified by a trusted vendor: its certificate names the issuer "CN=Example TPM CA"`},
 		{c.Engineer, "n2", maker.Certificate.Raw, fsm.Failed, "in PEM"},
 		{c.Engineer, "n3", maker.PEM, fsm.Failed, "the TPM holds no certificate"},
 		{c.Engineer, "n4", maker.PEM, fsm.Failed, "its seal is of the type software"},

@@ -66,7 +66,7 @@ func refused(t *testing.T, cfg pkcs11.Config, words ...string) error {
 	return err
 }
 
-func TestKindOfKeyIsFoundByTrying(t *testing.T) {
+func TestKeyKindIsProbed(t *testing.T) {
 	const aes, hmac = seal.FormatAES, seal.FormatHMAC
 	for behaviour, format := range map[string]byte{
 		"plain": hmac, "no-hmac": aes,
@@ -97,7 +97,7 @@ func TestTokenIsNamedWithWhatItLacks(t *testing.T) {
 	cfg, module := quirky(t, token)
 	for behaviour, says := range map[string]string{
 		"no-gcm no-hmac": "lacks HMAC-SHA-256", "no-p256": "lacks P-256 keys", "no-ecdsa": "lacks ECDSA signatures",
-		"full": "the token is full", "device-error": "does not answer",
+		"full": "the token is full", "device-error": "does not respond",
 	} {
 		module.Set(strings.Fields(behaviour)...)
 		if err := refused(t, cfg, says, `"hizo"`); errors.Is(err, seal.ErrDevice) != (behaviour == "device-error") {
@@ -148,7 +148,7 @@ func TestRecordOfAnotherToken(t *testing.T) {
 	}
 }
 
-func TestSignaturesLeaveSessionsForDuties(t *testing.T) {
+func TestSignaturesLeaveSessionsForKeyOperations(t *testing.T) {
 	cfg, module := quirky(t, provision(t, "hizo")[0])
 	cfg.Timeout = 2 * time.Second
 	s := open(t, cfg)

@@ -1,4 +1,5 @@
-// Package attesttest makes software TPMs that have a maker's certificate, as chips have.
+// Package attesttest creates software TPMs with a vendor's endorsement key certificate, like real
+// chips.
 package attesttest
 
 import (
@@ -18,8 +19,8 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// Maker is a maker of TPMs with its certificate authority.
-type Maker struct {
+// Vendor is a TPM manufacturer with its own certificate authority.
+type Vendor struct {
 	Certificate *x509.Certificate
 	PEM         []byte // of Certificate
 	Key         *ecdsa.PrivateKey
@@ -27,13 +28,13 @@ type Maker struct {
 	dir string
 }
 
-// NewMaker returns a maker with a new key. It puts the test in the integration tier.
-func NewMaker(t testing.TB) *Maker {
+// NewVendor returns a vendor with a new key. It puts the test in the integration tier.
+func NewVendor(t testing.TB) *Vendor {
 	t.Helper()
 	testenv.Integration(t, "swtpm-tools")
 	tool := testenv.Programs(t, "swtpm_localca")
 	var err error
-	m := &Maker{dir: t.TempDir()}
+	m := &Vendor{dir: t.TempDir()}
 	m.Key, err = ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	check(t, err)
 	template := &x509.Certificate{
@@ -61,7 +62,7 @@ func NewMaker(t testing.TB) *Maker {
 
 // Manufacture writes the state of a new swtpm into dir, with an RSA endorsement key and its
 // certificate.
-func (m *Maker) Manufacture(t testing.TB, dir string) {
+func (m *Vendor) Manufacture(t testing.TB, dir string) {
 	t.Helper()
 	check(t, os.MkdirAll(dir, 0o700))
 	cmd := exec.CommandContext(t.Context(), "swtpm_setup", "--tpm2", "--tpmstate", dir, "--create-ek-cert", "--config", filepath.Join(m.dir, "setup.conf"))

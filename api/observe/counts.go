@@ -7,41 +7,41 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Some numbers need a walk over the state. They are counted at most once every countEvery, however often a scraper asks.
-const countEvery = 10 * time.Second
+// countInterval is how long the counts that need a scan of the state are cached between scrapes.
+const countInterval = 10 * time.Second
 
-// overdueAfter is how late a rotation, or one of its steps, may be before it counts as overdue. A change of the leader, a
-// restart of a server or the start of a window takes less time.
+// overdueAfter is how late a rotation or one of its steps must be to count as overdue. It exceeds
+// the delay that a leader change, a server restart or the start of a window causes.
 const overdueAfter = 15 * time.Minute
 
-// counted holds the last counts.
-type counted struct {
+// stateCounts are the metrics that need a scan of the state.
+type stateCounts struct {
 	rotations map[string]int
 	overdue   time.Duration
 	keys      int
 	leases    fsm.LeaseCounts
 }
 
-// slowly returns the last counts, and counts again if they are old.
-type slowly struct {
+// countCache caches stateCounts for countInterval.
+type countCache struct {
 	mu   sync.Mutex
 	at   time.Time
-	last counted
+	last stateCounts
 }
 
-func (s *slowly) read(store *fsm.Store) counted {
+func (s *countCache) read(store *fsm.Store) stateCounts {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if now := time.Now(); s.at.IsZero() || now.Sub(s.at) >= countEvery {
-		s.last = count(store)
+	if now := time.Now(); s.at.IsZero() || now.Sub(s.at) >= countInterval {
+		s.last = countState(store)
 		s.at = time.Now()
 	}
 	return s.last
 }
 
-func count(store *fsm.Store) counted {
-	c := counted{leases: store.LeaseCounts()}
-	c.rotations, c.overdue = rotations(store.Rotations(), store.Time())
+func countState(store *fsm.Store) stateCounts {
+	c := stateCounts{leases: store.LeaseCounts()}
+	c.rotations, c.overdue = countRotations(store.Rotations(), store.Time())
 	for _, k := range store.KeyRotations() {
 		if k.Due != 0 {
 			c.keys++
@@ -50,8 +50,9 @@ func count(store *fsm.Store) counted {
 	return c
 }
 
-// rotations counts rotations by state, and finds the latest one. now is cluster time in ms.
-func rotations(list []fsm.Rotation, now int64) (states map[string]int, worst time.Duration) {
+// countRotations counts rotations by state, and returns the delay of the most overdue one. now is
+// cluster time in milliseconds.
+func countRotations(list []fsm.Rotation, now int64) (states map[string]int, worst time.Duration) {
 	states = map[string]int{"waiting": 0, "due": 0, "running": 0, "failing": 0, "overdue": 0, "paused": 0}
 	for i := range list {
 		r := &list[i]
@@ -73,7 +74,7 @@ func rotations(list []fsm.Rotation, now int64) (states map[string]int, worst tim
 		}
 		if r.Tries > 0 {
 			states["failing"]++
-			if running { // waiting for the end of the grace is not late
+			if running { // waiting for the grace period to expire is not a delay
 				late = max(late, time.Duration(now-r.Attempt.Since)*time.Millisecond)
 			}
 		}

@@ -9,12 +9,12 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// template is one way to ask a token for a secret key.
+// template is one set of attributes for generating a secret key.
 type template struct {
 	need               string
 	mechanism, keyType uint
-	length             int    // in bytes; 0: the token knows it from the key's type
-	allowed, forbidden []uint // uses
+	length             int    // in bytes; 0: implied by the key type
+	allowed, forbidden []uint // key usage attributes
 }
 
 var aesTemplate = &template{
@@ -25,9 +25,9 @@ var aesTemplate = &template{
 // hmacTemplates are tried in this order.
 var hmacTemplates = []*template{
 	hmacTemplate(p11.CKK_GENERIC_SECRET, 32, p11.CKA_DERIVE, p11.CKA_ENCRYPT, p11.CKA_DECRYPT, p11.CKA_WRAP, p11.CKA_UNWRAP),
-	// Some tokens reject the attributes of ciphers on other keys, even as false.
+	// Some tokens reject cipher attributes on other kinds of keys, even if they are false.
 	hmacTemplate(p11.CKK_GENERIC_SECRET, 32, p11.CKA_DERIVE),
-	// YubiHSM 2 wants the hash in the key's type, and rejects a length.
+	// YubiHSM 2 requires a key type that names the hash, and rejects a length.
 	hmacTemplate(p11.CKK_SHA256_HMAC, 0, p11.CKA_DERIVE),
 }
 
@@ -35,7 +35,7 @@ func hmacTemplate(keyType uint, length int, forbidden ...uint) *template {
 	return &template{needHMAC, p11.CKM_GENERIC_SECRET_KEY_GEN, keyType, length, []uint{p11.CKA_SIGN}, forbidden}
 }
 
-// generate makes a key. Unless stored is set, the key ends with the session.
+// generate generates a token key if stored is set, and otherwise a session key.
 func (s session) generate(t *template, label string, stored bool) (p11.ObjectHandle, error) {
 	attributes := slices.Concat(
 		[]*p11.Attribute{
@@ -51,43 +51,44 @@ func (s session) generate(t *template, label string, stored bool) (p11.ObjectHan
 	return object, classify(t.need, err)
 }
 
-// ability says which keys a token can wrap with. It is found by probing, because mechanism lists
-// are unreliable, and say nothing about templates, IVs and sizes.
-type ability struct {
+// capabilities says which kinds of wrapping keys a token supports. They are found by probing,
+// because mechanism lists are unreliable, and say nothing about templates, IVs and sizes.
+type capabilities struct {
 	aes  bool
 	hmac *template // nil: none works
 }
 
 const probeLabel = "probe"
 
-// findAbility returns *seal.UnsupportedError if the token can wrap with neither kind of key.
-func (c *connection) findAbility() (can ability, lacks error) {
+// probeCapabilities returns *seal.UnsupportedError if the token can wrap with neither kind of key.
+func (c *connection) probeCapabilities() (can capabilities, lacks error) {
 	for _, t := range hmacTemplates {
-		err := c.try(t)
+		err := c.probeTemplate(t)
 		if err == nil {
 			can.hmac = t
 			break
 		}
 		if !unsupported(err) {
-			return ability{}, err
+			return capabilities{}, err
 		}
 		if lacks == nil {
 			lacks = err
 		}
 	}
-	err := c.try(aesTemplate)
+	err := c.probeTemplate(aesTemplate)
 	if err != nil && !unsupported(err) {
-		return ability{}, err
+		return capabilities{}, err
 	}
-	if can.aes = err == nil; can == (ability{}) {
+	if can.aes = err == nil; can == (capabilities{}) {
 		return can, lacks
 	}
 	return can, nil
 }
 
-// try makes a key, wraps the shortest and the longest plaintext with it, and deletes it.
-func (c *connection) try(t *template) error {
-	err := c.with(func(s session) (err error) {
+// probeTemplate generates a key, wraps the shortest and the longest plaintext with it, and deletes
+// it.
+func (c *connection) probeTemplate(t *template) error {
+	err := c.withSession(func(s session) (err error) {
 		object, err := s.probeKey(t)
 		if err != nil {
 			return err
@@ -103,14 +104,14 @@ func (c *connection) try(t *template) error {
 		return s.roundTrip(k, 0)
 	})
 	if err != nil {
-		return c.failedTry(t.need, err)
+		return c.classifyProbeError(t.need, err)
 	}
 	return nil
 }
 
-// probeKey makes a session key, which takes no room in the token and leaves nothing after a crash.
-// Some tokens have stored keys only, such as YubiHSM 2. There it first deletes the key that a crash
-// has left.
+// probeKey generates a session key, which uses no token storage and does not survive a crash. Some
+// tokens, such as YubiHSM 2, support only token keys. On those, it first deletes any probe key left
+// by a crash.
 func (s session) probeKey(t *template) (p11.ObjectHandle, error) {
 	label := s.prefix + probeLabel
 	if object, err := s.generate(t, label, false); err == nil {
@@ -126,14 +127,14 @@ func (s session) probeKey(t *template) (p11.ObjectHandle, error) {
 	return s.generate(t, label, true)
 }
 
-// failedTry explains why the first use of something failed. Tokens report a missing feature with
-// many different codes, even CKR_GENERAL_ERROR. So if the token still responds, it lacks the
-// feature.
-func (c *connection) failedTry(need string, err error) error {
+// classifyProbeError explains why the first use of a feature failed. Tokens report a missing
+// feature with many different codes, even CKR_GENERAL_ERROR. If the token still responds, the
+// feature is therefore taken to be missing.
+func (c *connection) classifyProbeError(need string, err error) error {
 	if known := classify(need, tokenError(err)); errors.Is(known, ErrFull) || errors.Is(known, seal.ErrBusy) || isSessionLost(err) {
 		return known
 	}
-	if err := c.with(session.ping); err != nil {
+	if err := c.withSession(session.ping); err != nil {
 		return err
 	}
 	return &seal.UnsupportedError{Lacks: need, Err: tokenError(err)}
@@ -141,8 +142,8 @@ func (c *connection) failedTry(need string, err error) error {
 
 // nextTemplate returns the template for a new key. The caller holds s.objects for writing.
 func (s *Seal) nextTemplate(c *connection) (_ *template, err error) {
-	if s.can == (ability{}) {
-		if s.can, err = c.findAbility(); err != nil {
+	if s.can == (capabilities{}) {
+		if s.can, err = c.probeCapabilities(); err != nil {
 			return nil, err
 		}
 	}
