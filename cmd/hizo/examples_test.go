@@ -73,7 +73,7 @@ func runWithJSON(r *reader, line string) {
 // Preparations that the shell can do are in testdata/examples.sh.
 func runHelpExamples(t *testing.T, run func(r *reader, line string)) {
 	t.Parallel()
-	vendor, sinks := attesttest.NewMaker(t), sink.New(sink.Config{Kinds: sink.Kinds()})
+	vendor, sinks := attesttest.NewVendor(t), sink.New(sink.Config{Kinds: sink.Kinds()})
 	var chip *swtpm.TPM // of the node that joins last
 	r := newReader(t, "help", func(o *apitest.Options) {
 		tasks, configure := o.LeaderTasks, o.Configure

@@ -20,7 +20,7 @@ const (
 )
 
 // ErrOverBudget is returned by a read when an unknown network has used up its CPU time.
-var ErrOverBudget = errors.New("the client's network has exceeded its CPU budget")
+var ErrOverBudget = errors.New("the network of this client has exhausted its CPU budget")
 
 // AddrOf returns the IP address of a TCP address, or the zero Addr for any other kind.
 func AddrOf(a net.Addr) netip.Addr {
