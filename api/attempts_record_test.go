@@ -30,8 +30,8 @@ func (h *hangingUp) Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, e
 	return h.Node.Propose(ctx, cmd)
 }
 
-// What was allowed is on record like what was denied, also if the client has hung up.
-func TestHangingUpHidesNoPermission(t *testing.T) {
+// Allowed calls are audited like denied ones, even if the client disconnects.
+func TestDisconnectedCallsAreAudited(t *testing.T) {
 	t.Parallel()
 	node := &hangingUp{}
 	c := apitest.Start(t, apitest.Options{
@@ -44,7 +44,7 @@ func TestHangingUpHidesNoPermission(t *testing.T) {
 		return ctx
 	}
 	if _, err := c.Engineer.Identities().ListUsers(hurried(), &hizov1.ListIdentitiesRequest{}); err == nil {
-		t.Fatal("a client that hung up got an answer")
+		t.Fatal("a client that hung up got a response")
 	}
 	c.Await("the call on record", func() bool { return counted(t, c, "user/alice", "user.list", fsm.Failed) == 1 })
 
@@ -53,7 +53,7 @@ func TestHangingUpHidesNoPermission(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := c.Client().Cluster().ApproveAccess(hurried(), &hizov1.ApproveAccessRequest{CodeHash: make([]byte, 32), Share: share}); err == nil {
-		t.Fatal("an operator who hung up got an answer")
+		t.Fatal("an operator who hung up got a response")
 	}
 	c.Await("the approval on record", func() bool { return counted(t, c, "anonymous", "access.approve", fsm.Allowed) == 1 })
 }

@@ -57,8 +57,8 @@ func TestWorkComesAfterTheDecision(t *testing.T) {
 	}
 }
 
-// An attempt that was allowed and could not be carried out is on record before its answer.
-func TestFailedAttemptsAreOnRecord(t *testing.T) {
+// An allowed call that fails is audited before its response.
+func TestFailedAttemptsAreAudited(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})
 	ctx := t.Context()
@@ -111,7 +111,8 @@ func TestFailedAttemptsAreOnRecord(t *testing.T) {
 	}
 }
 
-// Whoever holds any token can't fill the log with what needs no right; secrets go on at full speed.
+// Calls that need no permission can't fill the log, and their limit does not slow down access to
+// secrets.
 func TestSelfServiceHasALowRate(t *testing.T) {
 	t.Parallel()
 	c := apitest.StartAny(t, apitest.Options{Limits: api.Limits{Self: limit.Rate{Every: time.Hour, Burst: 5}}})
@@ -237,7 +238,7 @@ func TestAllSelfServiceHasALowRate(t *testing.T) {
 	}
 }
 
-// between calls hook once between a record's commit and its answer.
+// between calls hook once, after a record has committed and before the response.
 type between struct {
 	api.Node
 	action string
@@ -253,8 +254,8 @@ func (b *between) Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, err
 	return r, err
 }
 
-// What is read from the state after the record is not shown to somebody whose right has ended since.
-func TestListsAreDecidedAnew(t *testing.T) {
+// Data read after the audit record is not returned to a caller who has since lost the permission.
+func TestListsAreReauthorized(t *testing.T) {
 	t.Parallel()
 	for action, list := range map[string]func(ctx context.Context, s *apitest.Session) error{
 		"list": func(ctx context.Context, s *apitest.Session) error {
@@ -311,7 +312,7 @@ func TestListsAreDecidedAnew(t *testing.T) {
 				t.Errorf("%s after the revocation: %v", action, err)
 			}
 			if counted(t, c, "user/bob", action, fsm.Denied) != 1 {
-				t.Error("the denial is not on record")
+				t.Error("the denial is not audited")
 			}
 		})
 	}
@@ -356,7 +357,8 @@ func TestOnesOwnPassword(t *testing.T) {
 	if _, err := c.Client().Auth().Login(ctx, &hizov1.LoginRequest{User: "bob", Password: []byte(apitest.Password)}); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
 		t.Errorf("the old password: %v", err)
 	}
-	// Another's takes the right, no password, and ends every login.
+	// Changing another user's password needs the permission but no current password, and revokes
+	// all tokens.
 	if err := set(ctx, c.Engineer, "bob", ""); err != nil {
 		t.Fatal(err)
 	}
@@ -473,8 +475,8 @@ func (f *refusing) Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, er
 	return f.Node.Propose(ctx, cmd)
 }
 
-// Counts that did not get on record are kept, whatever the log said.
-func TestCountsAreKeptUntilTheyAreOnRecord_Slow(t *testing.T) {
+// Counts that failed to commit are kept, whatever the error was.
+func TestCountsAreKeptUntilCommitted_Slow(t *testing.T) {
 	t.Parallel()
 	for what, fault := range map[string]*refusing{
 		"superseded": {code: fsm.CodeSuperseded}, "fenced": {code: fsm.CodeFenced}, "error": {err: errors.New("no majority")},

@@ -17,7 +17,7 @@ func oneSigningNode(t *testing.T) *apitest.Cluster {
 }
 
 // Each record that is read allocates. The test is not parallel, because it counts the allocations of the process.
-func TestQuestionsReadOnlyTheirRecords(t *testing.T) {
+func TestQueriesReadOnlyTheirRecords(t *testing.T) {
 	const records = 20_000
 	c := oneSigningNode(t)
 	c.Vault("ml")
@@ -43,7 +43,7 @@ func TestQuestionsReadOnlyTheirRecords(t *testing.T) {
 		right := ask()
 		runtime.ReadMemStats(&after)
 		if n := after.Mallocs - before.Mallocs; !right || n > records {
-			t.Errorf("%s: %d allocations with %d records; right answer: %t", name, n, records, right)
+			t.Errorf("%s: %d allocations with %d records; right response: %t", name, n, records, right)
 		}
 	}
 }

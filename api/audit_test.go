@@ -228,7 +228,7 @@ func TestTailFollowsAndIsCut(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// The leader's duties write at any time.
+	// Leader tasks write at any time.
 	ofNode := func(rec *hizov1.AuditRecord) bool { return strings.HasPrefix(rec.GetPrincipal(), "node/") }
 	var last *hizov1.AuditRecord
 	for n := uint64(0); ; n++ {
@@ -358,7 +358,7 @@ func TestRecordsNameTheirOwn(t *testing.T) {
 			got = append(got, r.GetResource())
 		}
 		if !slices.Equal(got, want) {
-			t.Errorf("%s is on record for %v, want %v", action, got, want)
+			t.Errorf("%s is audited for %v, want %v", action, got, want)
 		}
 	}
 }

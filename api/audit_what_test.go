@@ -18,8 +18,8 @@ import (
 
 var jobReads = flag.Int("job-reads", 52_000, "audit records of the job in TestWhatSkipsRepeatedReads")
 
-// A job reads the same values for months. They are too few to fill a page, so the question reads the whole log. The answer has the
-// last read of each value.
+// A job reads the same values for months. They are too few to fill a page, so the query scans the
+// whole log. The response has the last read of each value.
 func TestWhatSkipsRepeatedReads(t *testing.T) {
 	t.Parallel()
 	c := oneSigningNode(t)
@@ -60,7 +60,7 @@ func TestWhatSkipsRepeatedReads(t *testing.T) {
 	}
 }
 
-func TestAnswersNameTheGap(t *testing.T) {
+func TestResponsesNameTheGap(t *testing.T) {
 	t.Parallel()
 	clock, ctx := &clustertest.Clock{}, t.Context()
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1, Clock: clock, Development: true, CheckpointEvery: 50 * time.Millisecond}})
@@ -80,7 +80,7 @@ func TestAnswersNameTheGap(t *testing.T) {
 	gaps(0, 0)
 	asked := must(c.Engineer.Audit().Search(ctx, &hizov1.SearchRequest{Action: "audit.releases"})).Records
 	if len(asked) != 2 || asked[1].Detail != `who got ml/db, one field` {
-		t.Errorf("the questions are on record as %v", asked)
+		t.Errorf("the questions are audited as %v", asked)
 	}
 	first := c.PruneLog(t, clock)
 	begins := gaps(0, first)
@@ -91,8 +91,8 @@ func TestAnswersNameTheGap(t *testing.T) {
 	}
 }
 
-// A value that was pasted in place of a name gets neither into the refusal nor into the audit log.
-func TestQuestionsRepeatNoPastedValue(t *testing.T) {
+// A secret pasted instead of a name appears in neither the error nor the audit log.
+func TestQueriesEchoNoPastedValue(t *testing.T) {
 	t.Parallel()
 	c, ctx := oneSigningNode(t), t.Context()
 	c.Vault("ml")

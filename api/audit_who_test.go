@@ -192,7 +192,7 @@ func TestEveryDecryptionIsAccountedFor(t *testing.T) {
 		"cluster/internal/replica/term.go":   1, // the same
 		"api/gate/draft.go":                  2, // gives only ciphertext and the names of fields
 		"api/service/policy/service.go":      1, // says only whether a field exists
-		"api/service/pipeline/encrypted.go":       1, // seals again
+		"api/service/pipeline/encrypted.go":  1, // seals again
 		"api/internal/grant/sealed.go":       1, // serves the callers of OpenSealed
 		"api/service/pipeline/key.go":        1, // the same
 		"api/service/pipeline/variables.go":  1, // checks a sealed value
@@ -217,7 +217,8 @@ func TestEveryDecryptionIsAccountedFor(t *testing.T) {
 	}
 }
 
-// One stream shows a whole rotation and its consumer. It goes on at the next leader, and ends with the caller's right.
+// One stream shows a whole rotation and its consumer. It resumes on the next leader, and closes
+// when the caller loses the permission.
 func TestFollowLeavesOneRecordForEachLeader(t *testing.T) {
 	t.Parallel()
 	c := startRotating(t, 3)

@@ -23,8 +23,8 @@ import (
 	"github.com/hizo/hizo/cluster/clustertest"
 )
 
-// A failed login says and costs the same whether the account exists or not, and is on record before it
-// is answered.
+// A failed login has the same error and cost whether or not the account exists, and is audited
+// before the response.
 func TestLoginTellsNothing_Slow(t *testing.T) {
 	t.Parallel()
 	c := apitest.StartAny(t, apitest.Options{Passwords: auth.Params{Memory: 64 << 10, Time: 2, Threads: 1}})
@@ -124,7 +124,7 @@ func TestSecretIDWorksOnce(t *testing.T) {
 	if _, err := c.As(first).Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{}); err != nil {
 		t.Fatal(err)
 	}
-	// The answer was lost: the same request gets another token, and the first one is dead.
+	// The response was lost: the same request gets a new token, and the first one is revoked.
 	second, err := c.Client().Auth().LoginWorkload(once, req)
 	if err != nil {
 		t.Fatal(err)
@@ -276,7 +276,7 @@ func TestTokensExpireByClusterTime(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if rec.Action == "whoami" { // refused at the door, it did not cost a record of its own
+		if rec.Action == "whoami" { // rejected by validation, so it has no audit record
 			t.Errorf("%+v", rec)
 		}
 	}

@@ -173,8 +173,8 @@ func TestBackupComesBack(t *testing.T) {
 	})
 }
 
-// A byte changed anywhere, a cut anywhere, somebody else's trust: refused without any key. An attacker who mends the
-// checksum gets no further.
+// A changed byte, a truncation or a foreign trust anchor is detected without any key. Fixing the
+// checksum does not help an attacker.
 func TestDamagedBackupIsRefused(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 1, Operators: 3, Threshold: 2})
@@ -315,7 +315,8 @@ func TestRestoreRefuses(t *testing.T) {
 		t.Error("a node that runs may be overwritten")
 	}
 
-	// As new as the checkpoint: no waiver is needed. Behind it: the loss is counted and on record.
+	// A backup as new as the checkpoint needs no waiver. For an older one, the loss is counted and
+	// audited.
 	if _, err := restoreInto(t, n, file, report, seed, func(r *recovery.RestoreRequest) { r.Waiver, r.Checkpoint = "", head }); err != nil {
 		t.Fatal(err)
 	}
@@ -353,7 +354,7 @@ func withMAC(t *testing.T, file []byte) []byte {
 	return fmt.Appendf(forged, "sha256 %x\n", sha256.Sum256(forged))
 }
 
-// A restore that was stopped while it moved its files into place is begun again, not run on.
+// A restore that was interrupted while moving its files restarts from the beginning.
 func TestInterruptedRestore(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 1, Operators: 1, Threshold: 1})

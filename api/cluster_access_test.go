@@ -76,8 +76,8 @@ func (c *ceremony) enrol(user string) (*hizov1.LoginResponse, error) {
 	})
 }
 
-// When no SecurityEngineer can log in any more, a threshold of operators lets one in: over a change of leaders, whatever others try
-// meanwhile, and on record.
+// When no SecurityEngineer can log in, a threshold of key holders can admit one. That survives a
+// leader change and interference by others, and is audited.
 func TestOperatorsLetASecurityEngineerIn(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})
@@ -124,7 +124,7 @@ func TestOperatorsLetASecurityEngineerIn(t *testing.T) {
 		t.Errorf("the new SecurityEngineer gives alice a new password: %v", err)
 	}
 
-	// It is on record, and people with a role are told.
+	// It is audited, and users with a role are notified.
 	login, err = c.Client().Auth().Login(ctx, &hizov1.LoginRequest{User: "alice", Password: []byte("another long password")})
 	if err != nil {
 		t.Fatal(err)

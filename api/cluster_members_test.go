@@ -14,8 +14,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Votes come and go by an Operator's word, each on record, and never below what the cluster needs.
-func TestVotesAtTheDoor(t *testing.T) {
+// An Operator promotes and demotes voters. Each change is audited, and none may lose the quorum.
+func TestPromoteAndDemote(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})
 	ctx := t.Context()
@@ -114,7 +114,7 @@ func TestVotesAtTheDoor(t *testing.T) {
 		"cluster.demote user/bob node/" + third.ID + " failed", "cluster.remove user/bob node/" + third.ID + " failed",
 	} {
 		if seen[want] == 0 {
-			t.Errorf("not on record: %s", want)
+			t.Errorf("not audited: %s", want)
 		}
 	}
 	if t.Failed() {
@@ -181,7 +181,7 @@ func decision(d fsm.Decision) string {
 	return map[fsm.Decision]string{fsm.Allowed: "allowed", fsm.Denied: "denied", fsm.Failed: "failed"}[d]
 }
 
-func TestMembershipAtTheDoor(t *testing.T) {
+func TestMembershipSettings(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})
 	ctx := t.Context()
@@ -230,7 +230,7 @@ func TestMembershipAtTheDoor(t *testing.T) {
 	})
 }
 
-func TestAHandOverTakesEffectOnce(t *testing.T) {
+func TestLeadershipTransferTakesEffectOnce(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})
 	op, first := c.User("bob", "Operator").Cluster(), c.Leader()

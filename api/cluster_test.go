@@ -240,7 +240,7 @@ func TestInitAndUnseal(t *testing.T) {
 	if _, err := hizov1.NewAuthServiceClient(again).WhoAmI(bearer(ctx, login.GetToken()), &hizov1.WhoAmIRequest{}); err != nil {
 		t.Errorf("the old token after the unsealing: %v", err)
 	}
-	// What was refused while sealed is on record once there are keys.
+	// Rejections while sealed are audited after unsealing.
 	c.Await("the refused shares", func() bool {
 		store := n.Store()
 		count := uint32(0)
@@ -366,7 +366,7 @@ func TestMembership(t *testing.T) {
 	}
 }
 
-// What a follower refuses by itself is on record in a moment, through the leader, and says which node it was.
+// A follower's rejections are audited shortly afterwards through the leader, and name the node.
 func TestFollowersRefusalsAreRecorded(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})

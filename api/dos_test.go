@@ -45,7 +45,7 @@ func alone(limits api.Limits) apitest.Options {
 	return opts
 }
 
-// silent begins n calls that never send their message, and returns when the node has seen them.
+// silent starts n calls that never send their message, and returns when the node has seen them.
 func silent(t *testing.T, conn *grpc.ClientConn, n int) []grpc.ClientStream {
 	t.Helper()
 	var list []grpc.ClientStream
@@ -56,7 +56,8 @@ func silent(t *testing.T, conn *grpc.ClientConn, n int) []grpc.ClientStream {
 		}
 		list = append(list, s)
 	}
-	// The node reads the headers of a connection in their order, so an answer shows that it has seen those before.
+	// The node reads a connection's headers in order, so a response shows that it has seen the
+	// earlier ones.
 	_, _ = grpc_health_v1.NewHealthClient(conn).Check(t.Context(), &grpc_health_v1.HealthCheckRequest{})
 	return list
 }
@@ -69,7 +70,7 @@ func TestSilentCallsStopNobody(t *testing.T) {
 	for i := range 4 {
 		conn := dial(t, c, leader, fromAddr(fmt.Sprintf("127.0.1.%d", i+1)))
 		silent(t, conn, 100)
-		for range 20 { // the same for the places of operators and of probes
+		for range 20 { // the same for the slots of key holders and probes
 			for _, method := range []string{hizov1.ClusterService_Unseal_FullMethodName, grpc_health_v1.Health_Check_FullMethodName} {
 				if _, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true}, method); err != nil {
 					t.Fatal(err)
@@ -102,7 +103,8 @@ func TestSilentCallsStopNobody(t *testing.T) {
 	}
 }
 
-// A place ends some seconds after it was taken, also for clients with a login. A stream that has sent its message stays.
+// A slot times out after a few seconds, even for authenticated clients. A stream that has sent its
+// message stays open.
 func TestSilentCallsEnd(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, alone(api.Limits{RequestReadTimeout: time.Second, UnauthenticatedCallTimeout: time.Second}))
@@ -188,7 +190,8 @@ func announce(t *testing.T, c *apitest.Cluster, token, method string, size uint3
 	rawCalls(t, c, token, method, binary.BigEndian.AppendUint32([]byte{0}, size), 0, n)
 }
 
-// rawCalls begins n calls with one DATA frame each, and gives the node no window for answers. The channel is closed with the connection.
+// rawCalls starts n calls with one DATA frame each, and gives the node no flow-control window for
+// responses. The channel is closed with the connection.
 func rawCalls(t *testing.T, c *apitest.Cluster, token, method string, data []byte, flags byte, n int) <-chan struct{} {
 	t.Helper()
 	roots := x509.NewCertPool()
@@ -290,7 +293,7 @@ func TestFailedLoginsAreCounted(t *testing.T) {
 }
 
 // A client that hangs up while its password is checked has made an attempt like any other.
-func TestHangingUpLeavesARecord_Slow(t *testing.T) {
+func TestDisconnectedLoginsAreAudited_Slow(t *testing.T) {
 	t.Parallel()
 	opts := alone(api.Limits{})
 	opts.Passwords = auth.Params{Memory: 64 << 10, Time: 16, Threads: 1} // more than half a second
@@ -300,7 +303,7 @@ func TestHangingUpLeavesARecord_Slow(t *testing.T) {
 		ctx, cancel := context.WithTimeout(bearer(t.Context(), c.Engineer.Token), 200*time.Millisecond)
 		defer cancel()
 		if err := call(ctx); status.Code(err) != codes.DeadlineExceeded && status.Code(err) != codes.ResourceExhausted {
-			t.Errorf("a client in a hurry got an answer: %v", err)
+			t.Errorf("a client in a hurry got a response: %v", err)
 		}
 	}
 	c.Await("failed logins on record", func() bool {
@@ -310,7 +313,7 @@ func TestHangingUpLeavesARecord_Slow(t *testing.T) {
 		})
 		return counted(t, c, "anonymous", "login", fsm.Failed) >= 3
 	})
-	// Whoever gives the right password knows it from the time that the answer takes.
+	// A client can tell a correct password from the response time.
 	c.Await("the right guess on record", func() bool {
 		hurried(func(ctx context.Context) error {
 			_, err := hizov1.NewIdentityServiceClient(conn).SetPassword(ctx, &hizov1.SetPasswordRequest{
@@ -322,7 +325,8 @@ func TestHangingUpLeavesARecord_Slow(t *testing.T) {
 	})
 }
 
-// A call whose time is over when it arrives gets a refusal like any other. Anybody can send it while all places are taken.
+// A call whose deadline has passed on arrival is rejected like any other. Anyone can send one while
+// all slots are taken.
 func TestRefusalOfACallWithoutTime(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, alone(api.Limits{Health: 8}))

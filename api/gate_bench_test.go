@@ -22,7 +22,7 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// canned answers every read with the first one's result: what is left is the API's own work.
+// canned returns the first read's result for every read, so only the API's own work is measured.
 type canned struct {
 	Node
 	result *fsm.Result

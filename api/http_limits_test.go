@@ -36,17 +36,17 @@ func (w web) head(path string, length int, further string) string {
 	return fmt.Sprintf("POST %s HTTP/1.1\r\nHost: a\r\nContent-Type: application/json\r\nAuthorization: Bearer %s\r\nContent-Length: %d\r\n%s\r\n", path, w.token, length, further)
 }
 
-func (w web) next(answers *bufio.Reader) webAnswer {
+func (w web) next(responses *bufio.Reader) webResponse {
 	w.t.Helper()
-	resp, err := http.ReadResponse(answers, nil)
+	resp, err := http.ReadResponse(responses, nil)
 	w.must(err)
 	return w.read(resp)
 }
 
 // rest reads until the node closes the connection.
-func (w web) rest(answers io.Reader) string {
+func (w web) rest(responses io.Reader) string {
 	w.t.Helper()
-	b, err := io.ReadAll(answers)
+	b, err := io.ReadAll(responses)
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		w.t.Error("the connection stays open")
 	}
@@ -63,15 +63,15 @@ func httpLimitsSizes(w web, vault string) {
 	w.post(whoPath, "{}"+strings.Repeat(" ", 96<<10)).is(400, reasonAt, hizov1.ReasonTooLarge)
 	huge := strings.Repeat(" ", 10<<20)
 	w.read(w.open("POST", putPath, io.MultiReader(strings.NewReader(huge)))).is(400, reasonAt, hizov1.ReasonTooLarge) // without a length
-	_, answers := w.raw(w.head("/v1/a/data/b", len(huge), "") + huge)                                                 // sends everything before it reads
-	if a := w.next(answers).is(413); !strings.Contains(a.at("errors.0"), "send less") {
+	_, responses := w.raw(w.head("/v1/a/data/b", len(huge), "") + huge)                                               // sends everything before it reads
+	if a := w.next(responses).is(413); !strings.Contains(a.at("errors.0"), "send less") {
 		w.t.Errorf("not an error of Vault's API: %s", a.text)
 	}
 }
 
 func httpRefusesSmuggling(w web) {
 	// The server may send its SETTINGS frame before it sees the wrong preface (RFC 9113, section 3.4).
-	if _, answers := w.raw(strings.Repeat("GET / HTTP/1.1\r\nHost: a\r\n\r\n", 2)+"GET", "h2", "http/1.1"); strings.Contains(w.rest(answers), "HTTP/1.") {
+	if _, responses := w.raw(strings.Repeat("GET / HTTP/1.1\r\nHost: a\r\n\r\n", 2)+"GET", "h2", "http/1.1"); strings.Contains(w.rest(responses), "HTTP/1.") {
 		w.t.Error("a client that has agreed on HTTP/2 is answered in HTTP/1.1")
 	}
 	second := w.head(whoPath, 2, "Connection: close\r\n") + "{}"
@@ -81,14 +81,15 @@ func httpRefusesSmuggling(w web) {
 		w.head(whoPath, 2, "X: "+strings.Repeat("x", 24<<10)+"\r\n") + "{}":                        "431",
 		w.head(whoPath, 2, "Connection: close\r\nAuthorization: Bearer "+w.token+"\r\n") + "{}":    "401",
 	} {
-		_, answers := w.raw(request + second)
-		if got := w.rest(answers); !strings.HasPrefix(got, "HTTP/1.1 "+status) || strings.Count(got, "HTTP/1.1 ") != 1 {
-			w.t.Errorf("want one answer with %s: %s", status, got)
+		_, responses := w.raw(request + second)
+		if got := w.rest(responses); !strings.HasPrefix(got, "HTTP/1.1 "+status) || strings.Count(got, "HTTP/1.1 ") != 1 {
+			w.t.Errorf("want one response with %s: %s", status, got)
 		}
 	}
 }
 
-// deaf sends n requests in HTTP/2, and gives the node no window for their answers. further are headers in HPACK.
+// deaf sends n HTTP/2 requests, and gives the node no flow-control window for the responses.
+// further are HPACK-encoded headers.
 func (w web) deaf(n int, further ...byte) (*tls.Conn, *bufio.Reader) {
 	out := []byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x06\x04\x00\x00\x00\x00\x00\x00\x04\x00\x00\x00\x00")
 	headers := []byte{0x82, 0x87, 0x84}                                                       // GET, https, / (RFC 7541, appendix A)
@@ -132,10 +133,10 @@ func TestHTTPHasTheLimitsOfGRPC_Slow(t *testing.T) {
 		_, headers := w.raw("POST / HTTP/1.1\r\n")
 		var bodies []*bufio.Reader
 		for range 4 { // all slots of unauthenticated clients
-			_, answers := w.raw(w.head("/v1/auth/x", 100, "Expect: 100-continue\r\n"))
-			_, err := http.ReadResponse(answers, nil) // the node waits for the body
+			_, responses := w.raw(w.head("/v1/auth/x", 100, "Expect: 100-continue\r\n"))
+			_, err := http.ReadResponse(responses, nil) // the node waits for the body
 			w.must(err)
-			bodies = append(bodies, answers)
+			bodies = append(bodies, responses)
 		}
 		w.post(whoPath, "{}").is(429, "message", refusal(gate.TooManyCalls))
 		w.get("/v1/sys/health").is(200)
@@ -143,9 +144,9 @@ func TestHTTPHasTheLimitsOfGRPC_Slow(t *testing.T) {
 		w.post(whoPath, "{}").is(200)
 		never, _ := io.Pipe()
 		w.read(w.open("POST", putPath, never)).is(429, "message", refusal(gate.TimedOut))
-		for _, answers := range bodies {
-			w.next(answers).is(429, "errors.0", refusal(gate.TimedOut))
-			w.rest(answers)
+		for _, responses := range bodies {
+			w.next(responses).is(429, "errors.0", refusal(gate.TimedOut))
+			w.rest(responses)
 		}
 		w.rest(headers)
 	})
@@ -156,31 +157,31 @@ func TestHTTPHasTheLimitsOfGRPC_Slow(t *testing.T) {
 	})
 	t.Run("memory for bodies", func(t *testing.T) {
 		w := web{t: t, c: c, from: "127.0.1.2"}
-		conn, answers := w.raw(w.head(putPath, 1<<20, "") + strings.Repeat(" ", 20<<10))
-		w.next(answers).is(429, "message", refusal(gate.TooManyBytes))
+		conn, responses := w.raw(w.head(putPath, 1<<20, "") + strings.Repeat(" ", 20<<10))
+		w.next(responses).is(429, "message", refusal(gate.TooManyBytes))
 		w.must(conn.Close())
 		conn, _ = loggedIn.raw(loggedIn.head(putPath, 1<<20, "") + strings.Repeat(" ", 20<<10))
 		c.Await("the body to count", func() bool { return server.Hooks().Incoming() >= 1<<20 })
 		w.must(conn.Close())
 		c.Await("the memory to be free", func() bool { return server.Hooks().Incoming() == 0 })
 	})
-	t.Run("unread answers", func(t *testing.T) {
+	t.Run("unread responses", func(t *testing.T) {
 		w := web{t: t, c: c, from: "127.0.1.3"}
 		if _, frames := w.deaf(100); !strings.Contains(w.rest(frames), "\x00\x03\x00\x00\x00\x80") {
 			t.Error("SETTINGS_MAX_CONCURRENT_STREAMS is not 128")
 		}
 	})
-	t.Run("an answer counts until it is gone", func(t *testing.T) {
+	t.Run("a response counts until it is gone", func(t *testing.T) {
 		w := web{t: t, c: c, token: loggedIn.token}
 		await := func(n int) {
-			c.Await(fmt.Sprint(n, " unread answers"), func() bool { return server.Hooks().Unread()/(16<<10) == n })
+			c.Await(fmt.Sprint(n, " unread responses"), func() bool { return server.Hooks().Unread()/(16<<10) == n })
 		}
 		conn, frames := w.deaf(10)
 		await(10)
 		_, err := conn.Write([]byte{0, 0, 4, windowFrame, 0, 0, 0, 0, 1, 0, 0, 16, 0})
 		w.must(err)
 		if endStream := byte(1); w.frame(frames, dataFrame) != endStream {
-			t.Error("the end of a small answer takes a frame of its own")
+			t.Error("the end of a small response takes a frame of its own")
 		}
 		await(9)
 		_, err = conn.Write([]byte{0, 0, 4, resetFrame, 0, 0, 0, 0, 3, 0, 0, 0, 0})
@@ -189,14 +190,14 @@ func TestHTTPHasTheLimitsOfGRPC_Slow(t *testing.T) {
 		w.must(conn.Close())
 		await(0)
 	})
-	t.Run("unread answers to malformed requests", func(t *testing.T) { web{t: t}.frame(malformed, resetFrame) })
+	t.Run("unread responses to malformed requests", func(t *testing.T) { web{t: t}.frame(malformed, resetFrame) })
 	t.Run("budget", func(t *testing.T) {
 		w := web{t: t, c: c, from: "127.0.1.4"}
-		conn, answers := w.raw("")
+		conn, responses := w.raw("")
 		n := 0
 		for ; n < 200; n++ {
 			_, _ = io.WriteString(conn, "GET /openapi.json HTTP/1.1\r\nHost: a\r\n\r\n")
-			resp, err := http.ReadResponse(answers, nil)
+			resp, err := http.ReadResponse(responses, nil)
 			if err != nil { // above the budget, the connection ends
 				break
 			}
@@ -219,7 +220,8 @@ func TestHTTPHasTheLimitsOfGRPC_Slow(t *testing.T) {
 	}
 }
 
-// In HTTP/2 a request can announce an empty body and stay open. Its call has given up its place and its time limit by then.
+// In HTTP/2 a request can announce an empty body and stay open. By then its call has released its
+// slot and its timeout.
 func httpAwaitsNoEmptyBody(w web) {
 	headers := []byte{0x83, 0x87} // POST, https
 	for _, h := range [][2]string{{":path", hizov1.ClusterService_Status_FullMethodName}, {"content-type", "application/json"}, {"content-length", "0"}} {

@@ -46,7 +46,8 @@ func misfit(doc, schema, value any) string {
 	return ""
 }
 
-// The document has exactly the server's methods. Each method knows the fields of its schema, and answers as the document says.
+// The document lists exactly the server's methods. Each accepts the fields of its schema, and
+// responds as documented.
 func httpFitsOpenAPI(w web) {
 	doc := w.get("/openapi.json").is(200, "openapi", "3.1.0").json
 	paths := dig(doc, "paths").(map[string]any)

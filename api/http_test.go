@@ -89,32 +89,32 @@ func (w web) open(verb, path string, body io.Reader, headers ...string) *http.Re
 	return resp
 }
 
-// webAnswer is an answer in JSON.
-type webAnswer struct {
+// webResponse is a JSON response.
+type webResponse struct {
 	*http.Response
 	t    *testing.T
 	text string
 	json any
 }
 
-func (w web) read(resp *http.Response) webAnswer {
+func (w web) read(resp *http.Response) webResponse {
 	w.t.Helper()
 	defer resp.Body.Close()
 	b, err := io.ReadAll(resp.Body)
 	w.must(err)
-	a := webAnswer{Response: resp, t: w.t, text: string(b)}
+	a := webResponse{Response: resp, t: w.t, text: string(b)}
 	if err := json.Unmarshal(b, &a.json); err != nil || resp.Header.Get("Content-Type") != "application/json" {
 		w.t.Fatalf("%s is no JSON: %v, %q", resp.Status, resp.Header, b)
 	}
 	return a
 }
 
-func (w web) post(path, body string, headers ...string) webAnswer {
+func (w web) post(path, body string, headers ...string) webResponse {
 	w.t.Helper()
 	return w.read(w.open("POST", path, strings.NewReader(body), headers...))
 }
 
-func (w web) get(path string, headers ...string) webAnswer {
+func (w web) get(path string, headers ...string) webResponse {
 	w.t.Helper()
 	return w.read(w.open("GET", path, nil, headers...))
 }
@@ -134,12 +134,12 @@ func dig(v any, steps ...string) any {
 
 const reasonAt = "details.0.debug.reason"
 
-func (a webAnswer) at(path string) string {
+func (a webResponse) at(path string) string {
 	return fmt.Sprint(dig(a.json, strings.Split(path, ".")...))
 }
 
 // is checks the status, and paths and values in turn.
-func (a webAnswer) is(status int, values ...string) webAnswer {
+func (a webResponse) is(status int, values ...string) webResponse {
 	a.t.Helper()
 	ok := a.StatusCode == status
 	for i := 0; i < len(values); i += 2 {
@@ -333,9 +333,9 @@ func TestHTTPAtFollowers(t *testing.T) {
 				}
 				w.get("/v1/sys/health").is(404) // Vault's API is off
 			}
-			_, answers := web{t: t, c: c, node: others[0].ID}.raw(strings.Repeat("GET / HTTP/1.1\r\nHost: a\r\n\r\n", 2))
+			_, responses := web{t: t, c: c, node: others[0].ID}.raw(strings.Repeat("GET / HTTP/1.1\r\nHost: a\r\n\r\n", 2))
 			for range 2 { // the connection stays usable
-				web{t: t}.next(answers).is(404)
+				web{t: t}.next(responses).is(404)
 			}
 		})
 	}

@@ -61,12 +61,12 @@ func httpPolls(w web, vault string) {
 	open := func() int { return w.c.Server(w.c.Leader().ID).OpenWatches("user/" + vault) }
 	request := "GET " + url + "&wait=300&cursor=" + cursor + " HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer " + token + "\r\n\r\n"
 	impatient, _ := w.raw(request)
-	_, answers := w.raw(request)
+	_, responses := w.raw(request)
 	w.c.Await("two polls to wait", func() bool { return open() == 2 })
 	w.must(impatient.Close())
 	w.c.Await("a poll to end with its connection", func() bool { return open() == 1 })
 	w.c.Put(vault, "db", "f", "z")
-	w.next(answers).is(200, "events.0.version", "3")
+	w.next(responses).is(200, "events.0.version", "3")
 	for _, wrong := range []string{"&curser=x", "&cursor=x", "&wait=301", "&wait=1&wait=2", "&prefix=a/%ff"} {
 		w.get(url+wrong).is(400, reasonAt, hizov1.ReasonInvalid)
 	}

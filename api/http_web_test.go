@@ -73,7 +73,7 @@ func TestWebPort(t *testing.T) {
 		fmt.Fprint(conn, request, "\nHost: localhost\n\n")
 		got, err := http.ReadResponse(bufio.NewReader(conn), nil)
 		if err != nil {
-			return "no answer"
+			return "no response"
 		}
 		body, _ := io.ReadAll(got.Body)
 		if got.StatusCode != http.StatusOK {
@@ -88,7 +88,7 @@ func TestWebPort(t *testing.T) {
 		"a cookie that the page does not pass": {"GET / HTTP/1.1\nCookie: __Host-hizo=" + token, refused},
 		"too large":                            {"POST / HTTP/1.1\nContent-Length: 9000000", "413 nosniff"},
 		"a body that never comes":              {"POST / HTTP/1.1\nContent-Length: 9", "503 nosniff"},
-		"far away without TLS":                 {"GET / HTTP/1.1", "no answer"},
+		"far away without TLS":                 {"GET / HTTP/1.1", "no response"},
 	} {
 		if got := send(strings.HasPrefix(name, "far"), test.request); got != test.want {
 			t.Errorf("%s: %s, want %s", name, got, test.want)

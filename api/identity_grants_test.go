@@ -85,7 +85,7 @@ func kindsOf(grants []*hizov1.Grant) string {
 }
 
 // Disabling a person ends that person's logins. What the person made goes on, is listed, and ends one by one with the logins by it.
-func TestWhatALeaverMade(t *testing.T) {
+func TestGrantsOfADepartingUser(t *testing.T) {
 	t.Parallel()
 	ci := startCI(t)
 	c := ci.Cluster
@@ -165,8 +165,8 @@ func TestWhatALeaverMade(t *testing.T) {
 	}
 }
 
-// Everybody may revoke their own tokens. That is no right to end what lets others in.
-func TestOnlySecurityEngineersEndGrants(t *testing.T) {
+// Everyone may revoke their own tokens, but that does not extend to the credentials of others.
+func TestOnlySecurityEngineersRevokeGrants(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}})
 	ctx := t.Context()

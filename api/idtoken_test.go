@@ -238,7 +238,7 @@ func TestIDTokenKeyIsPublishedADayBeforeItSigns(t *testing.T) {
 }
 
 // A signing key stays under the generation of the audit key with which it was made. So that generation must never be dropped.
-func TestIDTokenKeyOutlivesRenewalAndRestore(t *testing.T) {
+func TestIDTokenKeySurvivesKeyRotationAndRestore(t *testing.T) {
 	t.Parallel()
 	s, ctx := startIDSite(t, 1), t.Context()
 	s.publish()

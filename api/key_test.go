@@ -297,7 +297,7 @@ func TestOperatorSharesRotation(t *testing.T) {
 		return nil
 	}
 	offered, dropped := client.WithRequestID(ctx, client.NewRequestID()), client.WithRequestID(ctx, client.NewRequestID())
-	for range 2 { // a retry, whose first answer was lost, finds what that try has made
+	for range 2 { // a retry after a lost response finds what the first request created
 		if _, err := keys.Rotate(offered, ask); err != nil {
 			t.Fatal(err)
 		}

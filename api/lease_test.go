@@ -289,7 +289,7 @@ func leaseIsAUserForOneRun(t *testing.T, l *leases) {
 	if err := l.pg.Login(got.username, got.password); err == nil {
 		t.Error("the user of an expired lease gets in")
 	}
-	// EXPIRED until the drop is on record, then the lease is gone.
+	// EXPIRED until the drop has committed; then the lease is gone.
 	_, err = l.train.Leases().Renew(ctx, &hizov1.RenewLeaseRequest{Id: got.Id})
 	if reason := apitest.Reason(err); reason != hizov1.ReasonNotFound && reason != hizov1.ReasonExpired {
 		t.Errorf("an expired lease is renewed: %v", err)

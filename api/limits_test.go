@@ -156,7 +156,7 @@ func (rawCodec) Name() string                    { return "proto" }
 
 var _ encoding.Codec = rawCodec{}
 
-// Hostile bytes in place of a message: nested without end, groups that never close, lengths that lie.
+// Malformed messages: unbounded nesting, unclosed groups, wrong lengths.
 func TestHostileMessages(t *testing.T) {
 	t.Parallel()
 	c := apitest.StartAny(t, apitest.Options{})
@@ -211,7 +211,7 @@ func TestRatesAndStreams(t *testing.T) {
 		if reasons[hizov1.ReasonPermissionDenied] != 3 || reasons[hizov1.ReasonRateLimited] != 7 {
 			t.Errorf("%v", reasons)
 		}
-		// The flood is on record as one count.
+		// The flood is audited as one aggregated record.
 		c.Await("the count", func() bool { return counted(t, c, "user/bob", "reveal", fsm.Denied) == 10 })
 	})
 
@@ -291,7 +291,7 @@ func TestRatesAndStreams(t *testing.T) {
 	})
 
 	t.Run("connections that say nothing", func(t *testing.T) {
-		// They take no place of a handshake away, and end at its deadline.
+		// They take no handshake slot from others, and are closed at the handshake deadline.
 		start := time.Now()
 		closed := make(chan time.Duration, 6)
 		for range cap(closed) {
@@ -345,8 +345,8 @@ func reasonOf(err error) string {
 	return status.Code(err).String()
 }
 
-// Names that are not canonical are refused at the door of every call that takes one, and leave no record.
-func TestNamesAreRefusedAtTheDoor(t *testing.T) {
+// Every call rejects non-canonical names during validation, without an audit record.
+func TestNonCanonicalNamesAreRejected(t *testing.T) {
 	t.Parallel()
 	c := apitest.StartAny(t, apitest.Options{})
 	ctx := t.Context()
@@ -391,8 +391,8 @@ func TestNamesAreRefusedAtTheDoor(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if !strings.HasPrefix(r.Principal, "node/") { // the leader's duties write at any time
-			t.Errorf("a record of what was refused at the door: %+v", r)
+		if !strings.HasPrefix(r.Principal, "node/") { // leader tasks write at any time
+			t.Errorf("a record of what was rejected by validation: %+v", r)
 		}
 	}
 }

@@ -37,19 +37,19 @@ func newFiller(t *testing.T) *filler {
 	k, err := scheduler.New(scheduler.Config{Destination: dir})
 	f.check(err)
 	f.Cluster = apitest.Start(t, apitest.Options{
-		Options: clustertest.Options{Nodes: 1}, Configure: func(c *api.Config) { c.Backups = keeperOf{k, f} },
+		Options: clustertest.Options{Nodes: 1}, Configure: func(c *api.Config) { c.Backups = schedulerOf{k, f} },
 	})
 	f.Vault("ml")
 	return f
 }
 
-// keeperOf binds a keeper to the node, as hizod does.
-type keeperOf struct {
+// schedulerOf binds a backup scheduler to the node, as hizod does.
+type schedulerOf struct {
 	*scheduler.Scheduler
 	f *filler
 }
 
-func (k keeperOf) Create(ctx context.Context) (fsm.Backup, error) {
+func (k schedulerOf) Create(ctx context.Context) (fsm.Backup, error) {
 	return k.Scheduler.Create(ctx, k.f.Leader().Node)
 }
 

@@ -23,7 +23,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// fullList is a field of a method's answer, a request in JSON, and how many different items the list then has.
+// fullList is a field of a method's response, a JSON request, and the expected number of distinct
+// items.
 type fullList struct {
 	method, field, request string
 	want                   int
@@ -90,7 +91,7 @@ var fullLists = map[string]struct {
 	"audit":     {fillAudit, []fullList{{"AuditService.Search", "records", `{"action": "long"}`, 1100}}},
 }
 
-// shortLists are all other lists in answers, by the reason why they need no pages.
+// shortLists are all other lists in responses, by the reason why they need no pagination.
 var shortLists = map[string]string{
 	"fsm.MaxIDKeys and fsm.MaxIDAudiences": "IDProvider.keys Pipeline.audiences",
 
@@ -139,7 +140,7 @@ func TestListsReachTheirLimits_Slow(t *testing.T) {
 	}
 }
 
-// A new list in any answer, however deep, needs a line in fullLists or in shortLists.
+// A new list in any response, however deeply nested, needs a line in fullLists or in shortLists.
 func TestNoListIsForgotten(t *testing.T) {
 	known := make(map[protoreflect.FullName]bool)
 	for _, tt := range fullLists {

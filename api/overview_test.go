@@ -12,7 +12,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-func TestNowShowsEachRoleItsOwn(t *testing.T) {
+func TestOverviewIsFilteredByRole(t *testing.T) {
 	t.Parallel()
 	f := newFiller(t)
 	f.deadLeases(1, 21)

@@ -21,7 +21,7 @@ func TestPagesEndByCountOrByBytes(t *testing.T) {
 	if got := len(first.GetRotations()); got != 3 {
 		t.Fatalf("%d rotations on the first page: %v", got, err)
 	}
-	// The list goes on in the same place although the cursor's item is gone.
+	// The list continues at the same position although the cursor's item is gone.
 	f.check(f.propose("user/alice", &fsm.RotationDelete{Vault: "ml", Path: padded(2, name.MaxPath)}))
 	last, err := f.Engineer.Rotations().List(t.Context(), &hizov1.ListRotationsRequest{After: &first.Next})
 	if got := len(last.GetRotations()); got != 3 || last.GetNext() != "" {

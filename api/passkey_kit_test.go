@@ -66,7 +66,7 @@ func (f webForm) fresh() webForm {
 	return f
 }
 
-// touch returns a new form with the key's answer to the challenge of a call.
+// touch returns a new form with the key's response to the challenge of a call.
 func (f webForm) touch(key *passkeytest.Key, call webCall) webForm {
 	f.c.T.Helper()
 	f = f.fresh()

@@ -20,7 +20,7 @@ func TestForgedStateGivesNoLinkThatLogsIn(t *testing.T) {
 		return err
 	}
 	code, err := tryLink(c.Engineer, &hizov1.CreateLinkRequest{User: "alice", Login: true})
-	endsWith(t, "a genuine link", err, "")
+	endsWith(t, "a valid link", err, "")
 	endsWith(t, "its login", logIn(code), "")
 
 	forged := auth.NewToken(auth.LinkCode)

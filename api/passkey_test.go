@@ -146,7 +146,7 @@ func TestPasskeySignsOneRequest(t *testing.T) {
 	} {
 		k := *key
 		wrong.change(&k)
-		endsWith(t, "a wrong answer", reveal(bob.touch(&k, reveal)), wrong.want)
+		endsWith(t, "a wrong response", reveal(bob.touch(&k, reveal)), wrong.want)
 	}
 	silent := bob
 	silent.reason = " "
@@ -293,7 +293,7 @@ func TestPasskeyEnrolmentIsChecked(t *testing.T) {
 	endsWith(t, "the gRPC port", webEnrol(passkeyLink(t, c.Engineer, "carol"))(carol), "only the web UI")
 }
 
-func TestPasskeyFromALeaversLinkEnds(t *testing.T) {
+func TestPasskeyFromADepartingUsersLinkIsRevoked(t *testing.T) {
 	c, _ := startWithClock(t)
 	bob, own := webEngineer(c)
 	planted := bob.enrol(passkeyLink(t, c.User("mallory", "SecurityEngineer"), "bob"))

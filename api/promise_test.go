@@ -201,7 +201,7 @@ func TestRevocationIsLinearizable(t *testing.T) {
 				}
 			}
 			if at == 0 {
-				t.Error("the revocation is not on record")
+				t.Error("the revocation is not audited")
 			}
 		})
 	}
@@ -370,7 +370,7 @@ func TestWhoRevealsAndWhoInjects(t *testing.T) {
 			}
 		})
 	}
-	// Each denial is on record, with who, what and why.
+	// Each denial is audited with its principal, action and reason.
 	found, err := c.Engineer.Audit().Search(ctx, &hizov1.SearchRequest{Resource: "ml/db/main", Decision: "denied"})
 	if err != nil {
 		t.Fatal(err)
@@ -389,7 +389,8 @@ func TestWhoRevealsAndWhoInjects(t *testing.T) {
 	}
 }
 
-// A retry of what has taken effect gets the same answer, also where the state by now would refuse the request.
+// A retry of an applied request gets the same response, even if the current state would reject the
+// request.
 func TestRetriesOfWhatIsDone(t *testing.T) {
 	t.Parallel()
 	p := startPipelines(t)
@@ -425,7 +426,7 @@ func TestRetriesOfWhatIsDone(t *testing.T) {
 			}
 		}
 		if r := p.newest(c.by.Principal, 1)[0]; r.GetDecision() != "allowed" || !strings.HasSuffix(r.GetDetail(), "duplicate") {
-			t.Errorf("%s: the retry is on record as %v", c.what, r)
+			t.Errorf("%s: the retry is audited as %v", c.what, r)
 		}
 		if err := c.call(t.Context()); err == nil {
 			t.Errorf("%s: done twice", c.what)
@@ -433,7 +434,7 @@ func TestRetriesOfWhatIsDone(t *testing.T) {
 	}
 }
 
-// What Apply answers from memory is released by rights that hold then, as all else.
+// A replayed result is released only if the caller still has the permission.
 func TestRetryBehindARevocation(t *testing.T) {
 	t.Parallel()
 	p := startPipelines(t)

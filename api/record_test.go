@@ -16,7 +16,7 @@ import (
 var digests = regexp.MustCompile(` seal:[0-9a-f]+`)
 
 // Records say of each thing that was attempted what became of that thing.
-func TestRecordsOfRefusals(t *testing.T) {
+func TestDenialsAreAudited(t *testing.T) {
 	t.Parallel()
 	p := startPipelines(t)
 	p.create("train", "train")

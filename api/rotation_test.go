@@ -76,7 +76,7 @@ func TestTargetsGetOnlyWhatTheCallerMayReveal(t *testing.T) {
 		}
 	}
 	if n := denialRecords(t, c, "user/alice"); n < len(refused) {
-		t.Errorf("%d denials are on record", n)
+		t.Errorf("%d denials are audited", n)
 	}
 	if err := errors.Join(set("http-key", "key", "ml/admin"), reset("key"), role("ml/admin"), set("generated", "hidden", "ml/admin")); err != nil {
 		t.Error(err)

@@ -41,7 +41,7 @@ func TestUnauthenticatedConnectionsTimeOut(t *testing.T) {
 	}
 }
 
-func TestUnreadAnswersAreBounded(t *testing.T) {
+func TestUnreadResponsesAreBounded(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, alone(api.Limits{Incoming: 8 << 20, Streams: 1000}))
 	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Second)
@@ -49,7 +49,7 @@ func TestUnreadAnswersAreBounded(t *testing.T) {
 	const endStream = 1
 	bob, empty := c.User("bob").Token, make([]byte, 5)
 	reader := dial(t, c, c.Leader().ID)
-	for range 100 { // more than there are places for
+	for range 100 { // more than there are slots
 		if _, err := grpc_health_v1.NewHealthClient(reader).Check(ctx, &grpc_health_v1.HealthCheckRequest{}); err != nil {
 			t.Fatal(err)
 		}
@@ -62,10 +62,10 @@ func TestUnreadAnswersAreBounded(t *testing.T) {
 		select {
 		case <-rawCalls(t, c, "", method, message, endStream, 100):
 		case <-ctx.Done():
-			t.Fatalf("%s: the node keeps 100 answers in 1 MiB", method)
+			t.Fatalf("%s: the node keeps 100 responses in 1 MiB", method)
 		}
 	}
-	c.Await("the answers of a login to count", func() bool { return c.Server(c.Leader().ID).Hooks().Unread() >= 10*16<<10 })
+	c.Await("the responses of a login to count", func() bool { return c.Server(c.Leader().ID).Hooks().Unread() >= 10*16<<10 })
 	c.Await("a count of what was refused", func() bool { return counted(t, c, "anonymous", "authenticate", fsm.Failed) >= 2 })
 	if state := reader.GetState(); state != connectivity.Ready {
 		t.Errorf("the connection of a client that reads is %v", state)
@@ -93,9 +93,9 @@ func TestLargeUnauthenticatedResponsesAreCharged_Slow(t *testing.T) {
 		_ = talk.Send(&reflectionpb.ServerReflectionRequest{ // Recv has the error
 			MessageRequest: &reflectionpb.ServerReflectionRequest_FileContainingSymbol{FileContainingSymbol: "hizo.v1.AuthService"},
 		})
-		var answer *reflectionpb.ServerReflectionResponse
-		answer, err = talk.Recv()
-		for _, file := range answer.GetFileDescriptorResponse().GetFileDescriptorProto() {
+		var response *reflectionpb.ServerReflectionResponse
+		response, err = talk.Recv()
+		for _, file := range response.GetFileDescriptorResponse().GetFileDescriptorProto() {
 			size += len(file)
 		}
 	}

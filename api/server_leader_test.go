@@ -59,7 +59,7 @@ func TestHeldCallsAreBounded(t *testing.T) {
 	c := apitest.Start(t, apitest.Options{Limits: api.Limits{Wait: 50 * time.Millisecond, Waits: 1}})
 	leader, others := followers(c)
 	users := hizov1.NewAuthServiceClient(dial(t, c, others[0].ID))
-	// The leader lives, and the client says that it does not: the answer is still where it is.
+	// The client wrongly reports the leader as gone: the response still names that leader.
 	ctx := metadata.AppendToOutgoingContext(bearer(t.Context(), c.Engineer.Token), hizov1.MetaLeaderGone, c.Addr(leader.ID))
 	var wg sync.WaitGroup
 	for range 8 {
@@ -80,8 +80,9 @@ type young struct {
 
 func (y *young) TermBegun() bool { return !y.is.Load() && y.Node.TermBegun() }
 
-// A login that was given out just before a fail-over may not be in the state of the new leader when its term begins: it
-// says that it does not lead yet, not that the token is wrong. Calls that come then wait and are answered as soon as it has.
+// A token issued just before a failover may not be applied yet when the new leader's term starts.
+// The node must then report that it is not the leader yet, not that the token is invalid. Calls
+// wait until it has caught up.
 func TestTokensAreJudgedByWholeStatesOnly(t *testing.T) {
 	t.Parallel()
 	var is atomic.Bool
@@ -175,7 +176,7 @@ func TestWaitingIsNoLongerThanItHelps(t *testing.T) {
 	// One that needs a leader hears that there is none before its own deadline, be that as short as it may: afterwards the
 	// outcome of a change would be called unknown that nobody has looked at.
 	users := hizov1.NewAuthServiceClient(dial(t, c, others[1].ID))
-	c.Await("an answer in time", func() bool {
+	c.Await("a response in time", func() bool {
 		short, cancel := context.WithTimeout(bearer(t.Context(), c.Engineer.Token), time.Second)
 		defer cancel()
 		_, err := users.Logout(short, &hizov1.LogoutRequest{})

@@ -90,7 +90,8 @@ func servedKey(t *testing.T, c *apitest.Cluster, n *clustertest.Node) [32]byte {
 	return transport.Fingerprint(conn.ConnectionState().PeerCertificates[0].PublicKey)
 }
 
-// knock makes a handshake at a peer port with an unknown key, waits for the answer, and returns the key that signed.
+// knock performs a handshake at a peer port with an unknown key, waits for the response, and
+// returns the key that signed.
 func knock(t *testing.T, n *clustertest.Node, protos ...string) [32]byte {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -175,7 +176,7 @@ func TestServingKeyThroughItsLife(t *testing.T) {
 	}
 	awaitNew("after the join")
 	if knock(t, n, "hizo-peer/1") == n.Key() {
-		t.Error("the peer port answers with the identity key")
+		t.Error("the peer port responds with the identity key")
 	}
 	c.AwaitReady()
 	issued := time.Now().Unix() // certificates have whole seconds
@@ -190,14 +191,14 @@ func TestServingKeyThroughItsLife(t *testing.T) {
 	}
 	c.Restart(n)
 	if servedKey(t, c, n) != key || !n.Status().Sealed {
-		t.Error("the sealed node does not answer with its key")
+		t.Error("the sealed node does not respond with its key")
 	}
 	if err := os.WriteFile(filepath.Join(n.Dir, "data", "serving-keys"), []byte("damaged"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	c.Restart(n)
 	if servedKey(t, c, n) != n.Key() {
-		t.Error("without its file, the node does not answer with its identity key")
+		t.Error("without its file, the node does not respond with its identity key")
 	}
 	c.Restart(c.Nodes[0])
 	c.Restart(c.Nodes[2])
@@ -205,7 +206,7 @@ func TestServingKeyThroughItsLife(t *testing.T) {
 }
 
 // To a follower whose clock is years ahead, every certificate looks old.
-func TestWrongClockRenewsTheServingKeyOnce(t *testing.T) {
+func TestWrongClockRotatesTheServingKeyOnce(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Clocks: map[string]*clustertest.Clock{"n3": clock}}})

@@ -267,7 +267,7 @@ func TestSinkPacesItself(t *testing.T) {
 	own := store.AuditSize()
 	l.ends("")(l.Engineer.Sinks().PutSink(t.Context(), put))
 	l.missing()
-	for l.copies(own)[0].Principal != l.Engineer.Principal { // the leader's duties write at any time
+	for l.copies(own)[0].Principal != l.Engineer.Principal { // leader tasks write at any time
 		own++
 	}
 	if !l.copies(own)[0].Part.Addr.IsValid() {

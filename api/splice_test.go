@@ -47,7 +47,7 @@ func TestClientsOfAFollowerKeepTheirAddress(t *testing.T) {
 		}
 		_, err = hizov1.NewSecretServiceClient(conn).Reveal(bearer(ctx, login.GetToken()), &hizov1.RevealRequest{Vault: "ml", Path: "db"})
 		if got := reasonOf(err); got != want {
-			t.Errorf("a policy that permits 127.0.0.9 answers %s with %q, want %q", ip, got, want)
+			t.Errorf("a policy that permits 127.0.0.9 returns %s with %q, want %q", ip, got, want)
 		}
 		found, err := c.Engineer.Audit().Search(ctx, &hizov1.SearchRequest{Principal: "user/alice", Action: "reveal"})
 		if err != nil || len(found.GetRecords()) == 0 || found.GetRecords()[0].GetClientAddress() != ip {

@@ -15,7 +15,7 @@ import (
 // These commands go past the gate and have no MAC, as if somebody had written to the log.
 func TestForgedLinksPasskeysAndAccountsGiveNothing(t *testing.T) {
 	t.Parallel()
-	w := newSSOWorld(t)
+	w := newSSOFixture(t)
 	bob, _ := webEngineer(w.Cluster)
 	apply := func(what string, body fsm.Body, want fsm.Code) {
 		t.Helper()

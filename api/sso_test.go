@@ -14,48 +14,48 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// ssoWorld logs people in by device codes. The tests in tools/browser have a real provider and a browser.
-type ssoWorld struct {
+// ssoFixture logs people in by device codes. The tests in tools/browser have a real provider and a browser.
+type ssoFixture struct {
 	*apitest.Cluster
 	t     *testing.T
 	idp   *issuertest.Provider
 	ahead atomic.Int64 // of the servers' clock, so that nobody waits for a poll
 }
 
-func newSSOWorld(t *testing.T) *ssoWorld {
-	w := &ssoWorld{t: t, idp: issuertest.NewProvider(t)}
+func newSSOFixture(t *testing.T) *ssoFixture {
+	w := &ssoFixture{t: t, idp: issuertest.NewProvider(t)}
 	w.idp.Now = func() time.Time { return time.Now().Add(time.Duration(w.ahead.Load())) }
 	w.Cluster = apitest.Start(t, apitest.Options{Configure: func(c *api.Config) { c.Clock = w.idp.Now }})
 	must(w.Engineer.SSO().PutProvider(t.Context(), w.settings()))
 	return w
 }
 
-func (w *ssoWorld) settings() *hizov1.PutProviderRequest {
+func (w *ssoFixture) settings() *hizov1.PutProviderRequest {
 	return &hizov1.PutProviderRequest{ClientSecret: "client-s3cret", Provider: &hizov1.SSOProvider{
 		Url: w.idp.URL, ClientId: issuertest.ClientID, Ca: w.idp.CA, AllowLocal: true, DeviceCodeForEngineers: true,
 	}}
 }
 
-func (w *ssoWorld) link(by *apitest.Session, user string, account bool) string {
+func (w *ssoFixture) link(by *apitest.Session, user string, account bool) string {
 	code := auth.NewToken(auth.LinkCode)
 	hash := code.Hash()
 	must(hizov1.NewPasskeyServiceClient(by).CreateLink(w.t.Context(), &hizov1.CreateLinkRequest{User: user, CodeHash: hash[:], Account: account, Passkey: true}))
 	return code.Reveal()
 }
 
-func (w *ssoWorld) begin(link string) (*hizov1.BeginDeviceResponse, error) {
+func (w *ssoFixture) begin(link string) (*hizov1.BeginDeviceResponse, error) {
 	w.idp.ReplyDeviceCode(300)
 	return w.Client().SSO().BeginDevice(w.t.Context(), &hizov1.BeginSSORequest{LinkCode: link})
 }
 
-func (w *ssoWorld) approve(d *hizov1.BeginDeviceResponse, subject string) (*hizov1.LoginResponse, error) {
+func (w *ssoFixture) approve(d *hizov1.BeginDeviceResponse, subject string) (*hizov1.LoginResponse, error) {
 	w.ahead.Add(int64(5 * time.Second))
 	w.idp.ReplyToken(map[string]any{"sub": subject, "preferred_username": "alice", "groups": []string{"SecurityEngineer"}})
-	answer, err := w.Client().SSO().LoginDevice(w.t.Context(), &hizov1.LoginDeviceRequest{Ticket: d.GetTicket()})
-	return answer.GetLogin(), err
+	response, err := w.Client().SSO().LoginDevice(w.t.Context(), &hizov1.LoginDeviceRequest{Ticket: d.GetTicket()})
+	return response.GetLogin(), err
 }
 
-func (w *ssoWorld) login(subject, link string) (*hizov1.LoginResponse, error) {
+func (w *ssoFixture) login(subject, link string) (*hizov1.LoginResponse, error) {
 	d, err := w.begin(link)
 	if err != nil {
 		return nil, err
@@ -63,7 +63,7 @@ func (w *ssoWorld) login(subject, link string) (*hizov1.LoginResponse, error) {
 	return w.approve(d, subject)
 }
 
-func (w *ssoWorld) refused(text string, err error) {
+func (w *ssoFixture) refused(text string, err error) {
 	w.t.Helper()
 	if err == nil || !strings.Contains(apitest.Reason(err)+err.Error(), text) {
 		w.t.Fatalf("got %v, want %q", err, text)
@@ -71,7 +71,7 @@ func (w *ssoWorld) refused(text string, err error) {
 }
 
 // ends checks that a login works before a change and not after it.
-func (w *ssoWorld) ends(login *hizov1.LoginResponse, change func()) {
+func (w *ssoFixture) ends(login *hizov1.LoginResponse, change func()) {
 	w.t.Helper()
 	must(w.As(login).Auth().WhoAmI(w.t.Context(), &hizov1.WhoAmIRequest{}))
 	change()
@@ -80,7 +80,7 @@ func (w *ssoWorld) ends(login *hizov1.LoginResponse, change func()) {
 
 func TestSSOLogsInBoundUsersOnly(t *testing.T) {
 	t.Parallel()
-	w, ctx := newSSOWorld(t), t.Context()
+	w, ctx := newSSOFixture(t), t.Context()
 	alice, carol := w.Engineer, w.User("carol", "SecurityEngineer")
 	w.User("bob")
 	w.refused("bound to no enabled user", errorOf(w.login("alice", "")))
@@ -128,7 +128,7 @@ func TestSSOLogsInBoundUsersOnly(t *testing.T) {
 
 func TestSSOSettings(t *testing.T) {
 	t.Parallel()
-	w, ctx := newSSOWorld(t), t.Context()
+	w, ctx := newSSOFixture(t), t.Context()
 	other, fetched := w.User("olga", "Operator", "Auditor", "PipelineOwner").SSO(), w.idp.Fetched.Load()
 	w.refused(hizov1.ReasonPermissionDenied, errorOf(other.PutProvider(ctx, w.settings())))
 	w.refused(hizov1.ReasonPermissionDenied, errorOf(other.DeleteProvider(ctx, &hizov1.DeleteProviderRequest{})))
@@ -183,7 +183,7 @@ func TestSSOSettings(t *testing.T) {
 // The provider of this test gives its token as often as it is asked, as some real ones do.
 func TestSSOTicketOutlivesTheLeaderAndGivesOneToken(t *testing.T) {
 	t.Parallel()
-	w := newSSOWorld(t)
+	w := newSSOFixture(t)
 	w.User("bob")
 	must(w.login("b", w.link(w.Engineer, "bob", true)))
 	used, open := must(w.begin("")), must(w.begin(""))

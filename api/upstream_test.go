@@ -98,7 +98,7 @@ func testUpstreamRelease(ctx context.Context, b *brokered) {
 	raw := must(b.job.Upstreams().ReleaseUpstream(ctx, &hizov1.ReleaseUpstreamRequest{Vault: "ml", Name: "release", ExecutionKey: key.Public()}))
 	other := inject.UpstreamTarget{Cluster: raw.ClusterId, Principal: raw.Principal, Upstream: name.Upstream{Vault: "ml", Name: "other"}}
 	if _, err := inject.OpenUpstream(key, other, raw.Sealed); err == nil || strings.Contains(raw.String(), "hunter2") {
-		b.t.Error("the answer is not sealed for this upstream")
+		b.t.Error("the response is not sealed for this upstream")
 	}
 	must(upstreams.NewCheck(b.Engineer.Client, b.name).Fetch(ctx))
 	b.equal(must(whoGot(ctx, b.audit, &hizov1.WhoRequest{Resource: r.Secret})),

@@ -12,8 +12,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// BenchmarkWatchers is one event told to a thousand open streams of one node: over TLS, each with its rights looked at.
-// ns/watcher is what one event costs for one watcher; both ends are in this process.
+// BenchmarkWatchers delivers one event to a thousand TLS streams of one node, with a permission
+// check for each. ns/watcher is the cost of one event for one watcher; both ends run in this
+// process.
 func BenchmarkWatchers(b *testing.B) {
 	const watchers = 1000
 	c := apitest.Start(b, apitest.Options{Options: clustertest.Options{Nodes: 1}, Limits: api.Limits{Streams: watchers}})

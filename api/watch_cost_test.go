@@ -31,7 +31,7 @@ func TestWatchesOfOtherSecretsCostNothing(t *testing.T) {
 		}
 	}
 	cost := func() uint64 {
-		const puts = 256 // as many as a pack of the audit log has records, so that each measurement pays for one
+		const puts = 256 // as many as an audit block has records, so that each measurement pays for one block
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
 		for range puts {

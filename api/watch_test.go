@@ -142,7 +142,7 @@ func TestWatch_Slow(t *testing.T) {
 			if err != nil || len(first.GetPosition().GetSecrets()) != 1 || first.GetPosition().GetSecrets()[0].GetVersion() != head.Current {
 				t.Fatalf("%s: %v, %v", n.ID, first, err)
 			}
-			// On record before the first message, with the node that it went through.
+			// Audited before the first message, with the serving node.
 			record := watchRecords(t, c, before)
 			if len(record) != 1 || !strings.HasPrefix(record[0], "workload/train ml/db allowed") ||
 				(n.ID != c.Leader().ID) != strings.HasSuffix(record[0], "via="+n.ID) {
@@ -293,7 +293,7 @@ forbid(principal == Hizo::User::"olga", action == Hizo::Action::"watch", resourc
 			c.Put("ml", "cursor/x", "f", "v")
 			want = append(want, fmt.Sprintf("put ml/cursor/x@%d", v+1))
 		}
-		// From any node, from any place.
+		// From any node and any cursor.
 		caughtUp(c)
 		cursor, got := first.GetCursor(), []string(nil)
 		for i := 0; len(got) < len(want); i++ {
@@ -352,7 +352,7 @@ forbid(principal == Hizo::User::"olga", action == Hizo::Action::"watch", resourc
 	t.Run("streams are bounded", func(t *testing.T) {
 		eve := c.Workload("eve", fmt.Sprintf(mayInject, "eve", "db"))
 		caughtUp(c)                                                          // a follower waits only a second for a new token
-		watches := hizov1.NewWatchServiceClient(raw(t, c.Addr(follower.ID))) // which does not wait for a place
+		watches := hizov1.NewWatchServiceClient(raw(t, c.Addr(follower.ID))) // which does not wait for a slot
 		open := func(ctx context.Context) error {
 			ctx = metadata.AppendToOutgoingContext(ctx, hizov1.MetaAuthorization, "Bearer "+eve.Token)
 			stream, err := watches.Watch(ctx, secretFilter("db"))
@@ -608,8 +608,8 @@ func TestWatchSurvivesEverything_Slow(t *testing.T) {
 	}
 }
 
-// TestLoneNodeLetsGo: a node that sees no leader can't tell what happens, and says so.
-func TestLoneNodeLetsGo(t *testing.T) {
+// TestLeaderlessNodeClosesWatches: a node that sees no leader can't tell what happens, and says so.
+func TestLeaderlessNodeClosesWatches(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Limits: api.Limits{LeaderlessWatch: 100 * time.Millisecond}})
 	c.Vault("ml")
@@ -681,7 +681,8 @@ func TestConsumers(t *testing.T) {
 	}
 	is("workload/train run-1 2/2 false")
 
-	// Nobody registers for what it may not have, or speaks for another; users and roles consume nothing.
+	// Nobody can register for a secret without access to it, or on behalf of another principal;
+	// users and roles consume nothing.
 	for what, err := range map[string]error{
 		"not granted": train.Consumer(client.ConsumerConfig{}).Use(ctx, map[string]uint32{"ml/other": 1}),
 		"in part":     train.Consumer(client.ConsumerConfig{}).Use(ctx, map[string]uint32{"ml/db": 1, "ml/other": 1}),
@@ -719,7 +720,7 @@ func TestConsumers(t *testing.T) {
 	}
 	is("workload/train run-1 2/2 false")
 
-	// Each registration and acknowledgement is on record, with its version.
+	// Each registration and acknowledgement is audited, with its version.
 	var records []string
 	for rec, err := range c.Leader().Store().AuditRecords(0, c.Leader().Store().AuditSize()) {
 		if err != nil {
@@ -786,7 +787,7 @@ func TestHeartbeatsAreOneRecord(t *testing.T) {
 			}
 		}
 		if beats != due {
-			t.Errorf("%d beats are on record, want %d", beats, due)
+			t.Errorf("%d beats are audited, want %d", beats, due)
 		}
 		return consume
 	}

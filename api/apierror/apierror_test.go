@@ -98,7 +98,7 @@ var internal = map[string][]string{
 		"ErrCommand", "ErrCheckpoint", "ErrTooOld", "ErrOldFormat",
 		"ErrInitSeal", // Init words it itself
 		"ErrRootKeyRotated",
-		"ErrNoNodeShares", "ErrRootRotation", // of duties and node-to-node calls
+		"ErrNoNodeShares", "ErrRootRotation", // of leader tasks and node-to-node calls
 	},
 	"../auth":              {"ErrPasswordHash"},
 	"../name":              {},
@@ -109,7 +109,7 @@ var internal = map[string][]string{
 }
 
 // A backup whose leader led, lost its lead and led again is refused by the fence of its term: a thing to try again.
-func TestOwnRecordsThatAreOvertaken(t *testing.T) {
+func TestSupersededInternalCommands(t *testing.T) {
 	for code, want := range map[fsm.Code]string{
 		fsm.CodeFenced: hizov1.ReasonSuperseded, fsm.CodeSuperseded: hizov1.ReasonSuperseded, fsm.CodeInvalid: hizov1.ReasonInternal,
 	} {

@@ -200,8 +200,8 @@ func newCallers() *callers {
 	return &callers{cache: cache[[32]byte, *Caller]{limit: callersBytes}, budgets: make(map[string]*budget)}
 }
 
-// budget returns the budget of a principal. Principals are authenticated, so an attacker can't fill
-// the table. If there are more principals than it holds, all start anew with a full budget.
+// budget returns the rate limiters of a principal. Principals are authenticated, so an attacker
+// can't fill the table. If it overflows, all limiters are reset.
 func (cs *callers) budget(principal string, l Limits) *budget {
 	cs.budgeting.Lock()
 	defer cs.budgeting.Unlock()

@@ -174,11 +174,11 @@ func (c *Condition) Holds(claims map[string]string) bool {
 	for k, v := range claims {
 		tags[types.String(k)] = types.String(v)
 	}
-	answer, _ := cedar.Authorize(one{c.policy}, types.EntityMap{uid: {UID: uid, Tags: types.NewRecord(tags)}}, cedar.Request{
+	decision, _ := cedar.Authorize(one{c.policy}, types.EntityMap{uid: {UID: uid, Tags: types.NewRecord(tags)}}, cedar.Request{
 		Principal: types.NewEntityUID(typeWorkload, "login"), Action: types.NewEntityUID(typeAction, "login"),
 		Resource: types.NewEntityUID(typeSystem, "hizo"), Context: types.NewRecord(types.RecordMap{"claims": uid}),
 	})
-	return answer == cedar.Allow
+	return decision == cedar.Allow
 }
 
 // one is a set with a single policy.

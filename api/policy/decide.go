@@ -145,9 +145,9 @@ func (w *evaluation) authorize(rules ruleList, facts, fields bool) Decision {
 	if facts {
 		request.Context = w.facts()
 	}
-	answer, diagnostic := cedar.Authorize(rules, w, request)
+	decision, diagnostic := cedar.Authorize(rules, w, request)
 
-	d := Decision{Allowed: answer == cedar.Allow}
+	d := Decision{Allowed: decision == cedar.Allow}
 	// cedar-go skips a policy that fails. That is right for a permit. If a forbid fails, the request must be denied.
 	var failed []string
 	for _, e := range diagnostic.Errors {

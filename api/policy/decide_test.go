@@ -156,7 +156,7 @@ func TestDecideAgreesWithCedar_Slow(t *testing.T) {
 		w := newEvaluation(r)
 		w.fields = true
 		all := ruleList(set.byAction[r.Action])
-		answer, diagnostic := cedar.Authorize(all, w, cedar.Request{
+		decision, diagnostic := cedar.Authorize(all, w, cedar.Request{
 			Principal: w.principal, Action: actionUID(r.Action), Resource: r.Resource.uid, Context: w.facts(),
 		})
 		var deciding []string
@@ -170,9 +170,9 @@ func TestDecideAgreesWithCedar_Slow(t *testing.T) {
 				broken = append(broken, string(e.PolicyID))
 			}
 		}
-		want := answer == cedar.Allow && len(broken) == 0
+		want := decision == cedar.Allow && len(broken) == 0
 		if len(broken) > 0 {
-			if answer == cedar.Allow {
+			if decision == cedar.Allow {
 				deciding = nil
 			}
 			deciding = append(deciding, broken...)

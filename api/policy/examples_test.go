@@ -7,7 +7,7 @@ import (
 	"github.com/hizo/hizo/api/name"
 )
 
-func TestPathsOfOtherVaultsHideNoRight(t *testing.T) {
+func TestPathsOfOtherVaultsHideNoPermission(t *testing.T) {
 	const permit = `permit(principal, action == Hizo::Action::"versions", resource `
 	paths := `"first"`
 	for i := range maxExamples {

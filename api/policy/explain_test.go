@@ -36,11 +36,11 @@ func TestExplain(t *testing.T) {
 		{Principal: alice, Action: "fly", Resource: System()},
 	} {
 		e := set.Explain(r)
-		answer := "denied"
+		decision := "denied"
 		if e.Allowed {
-			answer = "allowed"
+			decision = "allowed"
 		}
-		fmt.Fprintf(&b, "%s %v %s on %s: %s by %v\n", r.Principal, r.Roles, r.Action, r.Resource, answer, e.Policies)
+		fmt.Fprintf(&b, "%s %v %s on %s: %s by %v\n", r.Principal, r.Roles, r.Action, r.Resource, decision, e.Policies)
 		for _, m := range e.Missing {
 			fmt.Fprintf(&b, "  ! %s\n", m)
 		}

@@ -166,9 +166,9 @@ func golden(t *testing.T, file, got string) {
 	}
 }
 
-// TestPutPoliciesNeverWiden states what the golden table must never be
+// TestCustomPoliciesNeverWiden states what the golden table must never be
 // updated to say.
-func TestPutPoliciesNeverWiden(t *testing.T) {
+func TestCustomPoliciesNeverWiden(t *testing.T) {
 	bare := compile(t)
 	put := compile(t, Source{"widest", widest}, Source{"more", `permit(principal, action, resource) when { true };`})
 	grantable := map[Action]bool{Inject: true, List: true, Versions: true, Lease: true, Connect: true, Watch: true, Consume: true, ConsumerList: true}
@@ -224,8 +224,8 @@ func TestShippedForbidsStandAlone(t *testing.T) {
 	}
 }
 
-// TestPutForbidsLockNobodyOut: whoever put a bad policy can delete it.
-func TestPutForbidsLockNobodyOut(t *testing.T) {
+// TestCustomForbidsLockNobodyOut: whoever put a bad policy can delete it.
+func TestCustomForbidsLockNobodyOut(t *testing.T) {
 	bare := compile(t)
 	locked := compile(t, Source{"lock", `forbid(principal, action, resource);`}, Source{"broken", `forbid(principal, action, resource) when { context.nothing };`})
 	for _, action := range Actions() {

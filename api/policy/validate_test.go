@@ -137,7 +137,7 @@ func TestValidate(t *testing.T) {
 	}
 }
 
-// TestHostileTexts: what is within the limits is answered soon, whatever it says.
+// Any text within the limits is validated quickly.
 func TestHostileTexts(t *testing.T) {
 	const head = `permit(principal, action, resource) when { `
 	fill := func(unit, end string) string {

@@ -316,12 +316,7 @@ func (s *Service) changeRole(ctx context.Context, action policy.Action, req *hiz
 		return nil, apierror.Invalid("name", "only users hold roles: grant a workload its references by a policy")
 	}
 	t := gate.Subject{Action: action, Resource: policy.Role(req.GetRole()), Name: p.String(), Detail: "role " + req.GetRole()}
-	var object string // empty: the user
-	if action == policy.RoleRevoke {
-		object = t.Detail + " of " + t.Name
-	}
-	res, err := s.gate.Do(ctx, &gate.Call{
-		Object:   object,
+	call := &gate.Call{
 		Mutation: req, Subjects: []gate.Subject{t},
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
 			// This rule is code, not a policy, so that no policy mistake can change who grants
@@ -331,7 +326,9 @@ func (s *Service) changeRole(ctx context.Context, action policy.Action, req *hiz
 			}
 			return body(a, p.String())
 		},
-	})
+	}
+	call.Prepare = objectIfExists(call, p, t.Detail+" of "+t.Name)
+	res, err := s.gate.Do(ctx, call)
 	if err != nil {
 		return nil, err
 	}
@@ -454,7 +451,7 @@ func (s *Service) IssueCertificate(ctx context.Context, req *hizov1.IssueCertifi
 		return nil, apierror.Invalid("csr", "the certificate request has more than 8 KiB: send a PKCS#10 request in DER")
 	}
 	var chain []byte
-	res, err := s.gate.Do(ctx, &gate.Call{
+	call := &gate.Call{
 		Mutation: req,
 		Subjects: []gate.Subject{gate.OnIdentity(policy.CertificateIssue, p)},
 		Body: func(*gate.Attempt) (fsm.Body, error) {
@@ -462,7 +459,9 @@ func (s *Service) IssueCertificate(ctx context.Context, req *hizov1.IssueCertifi
 			chain = pem
 			return &body, err
 		},
-	})
+	}
+	call.Prepare = objectIfExists(call, p, "a certificate for this key")
+	res, err := s.gate.Do(ctx, call)
 	if err != nil {
 		return nil, err
 	}
@@ -489,4 +488,16 @@ func (s *Service) RevokeTokens(ctx context.Context, req *hizov1.RevokeTokensRequ
 		return nil, err
 	}
 	return &hizov1.RevokeTokensResponse{}, nil
+}
+
+// objectIfExists returns a gate.Call.Prepare that makes the call's NOT_FOUND and EXISTS errors name
+// object. If the principal does not exist, they name the principal instead.
+func objectIfExists(call *gate.Call, p name.Principal, object string) func(*gate.Attempt) error {
+	return func(a *gate.Attempt) error {
+		call.Object = ""
+		if a.Store.Index(gate.ObjPrincipal(p)) != 0 {
+			call.Object = object
+		}
+		return nil
+	}
 }

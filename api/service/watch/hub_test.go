@@ -110,7 +110,7 @@ func (h *history) restore(from *history, index, term uint64) {
 	h.Index, h.Term, h.next = index, term, from.next
 }
 
-// reader follows a hub from a place as a watch does.
+// reader follows a hub from a cursor, as a watch does.
 type reader struct {
 	h    *hub
 	at   fsm.Cursor
@@ -165,7 +165,7 @@ func TestHubTellsTheSameFromMemoryAndStore_Slow(t *testing.T) {
 	}
 	near.want(t, 0, want...)
 	far.want(t, 0, want...)
-	// From every place in a batch, at the seam of memory and store too.
+	// From every position in a batch, including the boundary between memory and store.
 	for _, back := range []int{1, 2, 5, len(h.ring) - 1, len(h.ring), len(h.ring) + 1} {
 		list, _, ok := n.store.Events(fsm.Cursor{}, len(want)-back)
 		if !ok {
@@ -205,7 +205,7 @@ func TestHubAfterRestores(t *testing.T) {
 	step(h)
 	r.want(t, 1, again...)
 
-	// A place of the history before, beyond everything that there is now: it will not come.
+	// A cursor from the previous history, beyond the current end, is never reached.
 	lost := fsm.Cursor{History: 0, Index: at.Index + 1000}
 	ahead := &reader{h: h, at: lost}
 	ahead.want(t, 1)
