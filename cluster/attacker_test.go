@@ -26,7 +26,7 @@ import (
 	"github.com/hizo/hizo/transport"
 )
 
-// openDirectory is the Directory of a thief. It lets in all nodes.
+// openDirectory is an attacker's Directory, which admits every node.
 type openDirectory map[string]transport.Peer
 
 func (d openDirectory) Peer(id string) (transport.Peer, bool) { p, ok := d[id]; return p, ok }
@@ -40,7 +40,7 @@ func (d openDirectory) ByKey(key [32]byte) (transport.Peer, bool) {
 	return transport.Peer{}, false
 }
 
-// lyingLeader answers each forwarded record as if it were committed.
+// lyingLeader reports every forwarded record as committed.
 type lyingLeader struct {
 	peerpb.UnimplementedPeersServer
 	index func() uint64
@@ -159,7 +159,8 @@ func (th *attacker) steal(ctx context.Context, victims []*clustertest.Node) int 
 	return got
 }
 
-// stealAs lets a thief pretend to be the leader. It has the key of a member that may not have shares.
+// stealAs lets an attacker impersonate the leader, with the key of a member that is not allowed to
+// hold shares.
 func stealAs(t *testing.T, c *clustertest.Cluster, x *clustertest.Node, victims []*clustertest.Node) {
 	t.Helper()
 	leader := c.Leader()
@@ -188,7 +189,7 @@ func TestUnapprovedMemberGetsNothing_Slow(t *testing.T) {
 	c := clustertest.Start(t, clustertest.Options{})
 	x := c.Add()
 	c.Join(x)
-	// The duty that issues certificates has passed by once somebody who came later has one.
+	// Once a later member has a certificate, the task that issues them has seen this one too.
 	y := c.Add()
 	c.Join(y)
 	c.Approve(y.ID)
@@ -240,7 +241,8 @@ func TestNoShareOnALeadersWord_Slow(t *testing.T) {
 	before := leader.Store().AuditSize()
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second)
 	defer cancel()
-	// An index that the victims reach by themselves: their clocks and checkpoints go on when the thief pauses.
+	// An index that the victims reach by themselves: their ticks and checkpoints continue when the
+	// attacker pauses.
 	th.lead(ctx, term+100, func() uint64 { return leader.Store().Position().Index + 1 }, victims)
 	got := th.steal(ctx, victims)
 	for _, v := range victims { // either may lead by now, and have records that the other has not applied yet
@@ -258,8 +260,9 @@ func TestNoShareOnALeadersWord_Slow(t *testing.T) {
 	}
 }
 
-// While the cluster is off, somebody adds an entry to the log on one disk. It makes the thief's key an approved member, without
-// a valid MAC. Sealed nodes cannot check MACs, but they have a list of the members that they checked before.
+// While the cluster is off, an attacker appends an entry to the log on one disk. It makes the
+// attacker's key an approved member, without a valid MAC. Sealed nodes cannot verify MACs, but they
+// have a list of the members that they verified earlier.
 func TestEditedLogGivesNoShare_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -288,7 +291,7 @@ func TestEditedLogGivesNoShare_Slow(t *testing.T) {
 		forged("approve", &fsm.MemberApprove{ID: "x", Key: public, MAC: []byte("junk")}),
 	)
 
-	// One share is not enough for the two nodes, so they stay sealed for as long as the thief tries.
+	// One share is not enough for the two nodes, so they stay sealed throughout the attack.
 	if err := os.RemoveAll(filepath.Join(n1.Dir, "data", "shares")); err != nil {
 		t.Fatal(err)
 	}

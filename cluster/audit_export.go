@@ -13,16 +13,16 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Export is a part of the audit log in the format of docs/audit-format.md.
+// Export is a range of the audit log, written in the format of docs/audit-format.md.
 type Export struct {
 	From, To uint64 // the records [From, To)
-	// WithStart adds the proof with which the export can be verified without the records before it.
+	// WithStart adds a proof that lets the export be verified without the preceding records.
 	WithStart bool
 	// Signed, if not nil, is called after each checkpoint. If it returns false, the export ends there.
 	Signed func(fsm.Checkpoint) bool
 }
 
-// Write writes the export. The error is fsm.ErrPruned if records are not here any more.
+// Write writes the export to out. It returns fsm.ErrPruned if part of the range has been pruned.
 func (e Export) Write(out io.Writer, store *fsm.Store) error {
 	known, err := signersBefore(store, e.From)
 	if err != nil {
@@ -63,7 +63,8 @@ func (e Export) Write(out io.Writer, store *fsm.Store) error {
 	return w.Close()
 }
 
-// writeHeader writes the header. proven is the checkpoint that the proof in the header leads to, if there is a proof.
+// writeHeader writes the header. With WithStart, proven is the checkpoint at which the header's
+// proof ends.
 func (e Export) writeHeader(out io.Writer, store *fsm.Store) (w *audit.Writer, proven audit.Note, err error) {
 	trust, err := TrustOf(store)
 	if err != nil {
@@ -97,18 +98,18 @@ func (e Export) writeHeader(out io.Writer, store *fsm.Store) (w *audit.Writer, p
 	return w, proven, err
 }
 
-// signers are the keys of all nodes that the log names, by node. Removed nodes count too.
+// signers maps each node in the audit log, including removed nodes, to its identity keys.
 type signers map[string][][]byte
 
-// add reads a record of membership.
+// add stores the member's key if rec is a successful membership change.
 func (k signers) add(rec *fsm.AuditRecord) {
 	if node, key, ok := audit.ParseMemberRecord(rec.Action, rec.Detail); ok && rec.Outcome == fsm.CodeOK {
 		k[node] = append(k[node], key)
 	}
 }
 
-// formatNote writes a checkpoint with the signatures whose keys are known. If a node had several keys, the note names the key that has
-// signed.
+// formatNote formats a checkpoint as a signed note, omitting signatures whose key is unknown. If a
+// node has had several keys, the note names the one that signed.
 func (k signers) formatNote(c fsm.Checkpoint) (string, error) {
 	n := audit.Note{Checkpoint: audit.Checkpoint{Origin: c.Origin, Size: c.Size, Time: c.Time}}
 	if copy(n.Root[:], c.Root) != len(n.Root) {
@@ -126,7 +127,7 @@ func (k signers) formatNote(c fsm.Checkpoint) (string, error) {
 	return n.Format(), nil
 }
 
-// signersBefore reads the records of membership below seq, and no others.
+// signersBefore returns the signers known before record seq. It reads only membership records.
 func signersBefore(store *fsm.Store, seq uint64) (signers, error) {
 	k := make(signers)
 	for _, change := range store.SignerChanges(0) {
@@ -140,7 +141,7 @@ func signersBefore(store *fsm.Store, seq uint64) (signers, error) {
 	return k, nil
 }
 
-// NoteOf writes a checkpoint as a signed note.
+// NoteOf formats a checkpoint as a signed note (C2SP signed-note).
 func NoteOf(store *fsm.Store, c fsm.Checkpoint) (string, error) {
 	known, err := signersBefore(store, c.Size)
 	if err != nil {
@@ -149,11 +150,13 @@ func NoteOf(store *fsm.Store, c fsm.Checkpoint) (string, error) {
 	return known.formatNote(c)
 }
 
-// TrustOf returns what an offline verification of the audit log has to trust: the first record, and the records of events after
-// which no majority of the earlier members could sign. Such events are restores, recoveries, and some removals of members.
+// TrustOf returns the trust anchors for offline verification of the audit log: the first record,
+// and each record after which a majority of the previous members could no longer sign. Those are
+// restores, recoveries, and some member removals.
 func TrustOf(store *fsm.Store) (audit.Trust, error) { return TrustAt(store, store.AuditSize()) }
 
-// TrustAt is TrustOf for a verification that begins at record from, which may lie before the last restore.
+// TrustAt is like TrustOf for a verification that starts at record from, which may precede the last
+// restore.
 func TrustAt(store *fsm.Store, from uint64) (audit.Trust, error) {
 	c, ok := store.Cluster()
 	if !ok {

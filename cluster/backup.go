@@ -10,9 +10,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Backup writes the state to w as a backup file (package backup). Only the leader can do that. The file is complete when its
-// audit record is committed, and a majority of the members has signed a checkpoint that covers this record. After an error, the
-// data in w is useless.
+// Backup writes the state to w as a backup file (package backup). It returns *NotLeaderError on a
+// follower. The file is complete once its audit record is committed and a majority of the members
+// has signed a checkpoint that covers the record. After an error, discard the data written to w.
 func (n *Node) Backup(ctx context.Context, name, version string, w io.Writer) (fsm.Backup, error) {
 	if !n.Leading() {
 		return fsm.Backup{}, &NotLeaderError{Leader: n.replica.Leader()}

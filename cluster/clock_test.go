@@ -49,7 +49,7 @@ func TestIdleClusterAfterASuspension_Slow(t *testing.T) {
 	clock := &clustertest.Clock{}
 	c := clustertest.Start(t, clustertest.Options{Clock: clock})
 	index, since := uint64(0), time.Now()
-	c.Await("the duties to have nothing left to do", func() bool {
+	c.Await("the leader tasks to have nothing left to do", func() bool {
 		if now := c.Leader().Store().Position().Index; now != index {
 			index, since = now, time.Now()
 		}
@@ -126,7 +126,8 @@ func TestCorrectTime(t *testing.T) {
 	}
 }
 
-// Sealed nodes need records to unseal, and a leader with a wrong clock takes none. So it has to hand over to one of them.
+// Sealed nodes must commit records to unseal, and a leader with a wrong clock accepts none. So it
+// has to transfer leadership to one of them.
 func TestWrongClockYieldsToSealedVoters(t *testing.T) {
 	t.Parallel()
 	clocks := map[string]*clustertest.Clock{"n1": {}, "n2": {}, "n3": {}}

@@ -19,7 +19,7 @@ func TestOneNode(t *testing.T) {
 	n := c.Nodes[0]
 	before := n.Store().AuditSize()
 	result := c.Must(record("list"))
-	// The leader's duties may write records of their own before and after it.
+	// The leader tasks may write their own records before and after it.
 	var found []uint64
 	at := before
 	for r, err := range n.Store().AuditRecords(before, n.Store().AuditSize()) {

@@ -10,7 +10,8 @@ import (
 // diskTransferInterval is the time between two attempts to transfer leadership for lack of space.
 const diskTransferInterval = 2 * time.Second
 
-// diskLoop measures the free space until the node closes, and hands the leadership over while the disk is nearly full.
+// diskLoop measures free space until the node closes. While the disk is nearly full, a leader tries
+// to transfer leadership.
 func (n *Node) diskLoop() {
 	if n.cfg.DiskReserve == 0 {
 		return
@@ -29,7 +30,8 @@ func (n *Node) diskLoop() {
 	}
 }
 
-// transferForDiskSpace hands the leadership to a voter with enough disk space. It returns an error if there is none.
+// transferForDiskSpace transfers leadership to a voter with enough disk space. It returns an error
+// if there is none.
 func (n *Node) transferForDiskSpace() error {
 	ctx, cancel := context.WithTimeout(n.replica.Ctx, 10*time.Second)
 	defer cancel()

@@ -207,7 +207,7 @@ func (w *diskWriter) run(ctx context.Context) {
 			continue
 		}
 		select {
-		case <-time.After(10 * time.Millisecond): // somebody may lead by then, or have room
+		case <-time.After(10 * time.Millisecond): // by then there may be a leader with enough space
 		case <-ctx.Done():
 		}
 	}

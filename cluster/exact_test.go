@@ -186,7 +186,7 @@ func (x *exact) append(kind raft.LogType, data []byte) {
 	}
 }
 
-// commit commits the leader's entry, and answers it with the result of Apply.
+// commit commits the leader's entry, and completes it with the result of Apply.
 func (x *exact) commit() {
 	n := x.leader
 	if n == nil || n.held == nil {
@@ -391,7 +391,7 @@ func (x *exact) next(c *exactClient) *exactCall {
 	return call
 }
 
-// collect takes the answers that have arrived, in the order of the clients.
+// collect takes the results that have arrived, in client order.
 func (x *exact) collect() {
 	for _, c := range x.clients {
 		var a callResult
@@ -429,7 +429,7 @@ func (x *exact) collect() {
 	}
 }
 
-// run runs a cluster from its beginning to its end, and then checks the answers.
+// run runs the simulation from start to finish, and then checks the results.
 func (x *exact) run() {
 	x.append(raft.LogNoop, nil)
 	var records [][]byte

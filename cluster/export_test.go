@@ -26,7 +26,8 @@ func TokenWithOtherSecret(text string) (string, error) {
 	return t.Text(), nil
 }
 
-// AskForShare asks a member for its share of the current deal, even if this node may not have it.
+// AskForShare requests a member's share of the current deal, even if this node is not entitled to
+// it.
 func (n *Node) AskForShare(ctx context.Context, holder string) error {
 	cl, _ := n.store.Cluster()
 	stored, ok := n.store.Deal(cl.Deal)
@@ -168,13 +169,13 @@ func RaftTransport(stream raft.StreamLayer) interface {
 // Joining is the service that nodes call which want to join.
 func (n *Node) Joining() peerpb.JoiningServer { return n.joins }
 
-// DropKeys seals this node alone, as a renewal of the root key can.
+// DropKeys seals only this node, as a root key rotation can.
 func (n *Node) DropKeys() { n.keys.Seal() }
 
 // EndCooldown ends the pause of a preferred leader after a short term. It reports whether there was one.
 func (n *Node) EndCooldown() bool { return n.preference.cooldownUntil.Swap(nil) != nil }
 
-// Reaches reports whether another member answers this node.
+// Reaches reports whether this node can reach another member.
 func (n *Node) Reaches(id string) bool {
 	_, err := n.replica.CatchUp.FetchApplied(n.replica.Ctx, id)
 	return err == nil

@@ -73,8 +73,8 @@ func TestKillLeader(t *testing.T) {
 	})
 }
 
-// A leader that was cut off answers proposed records with an unknown outcome, and never with success or failure. The client
-// repeats the request with the same request id, and it takes effect once.
+// A partitioned leader reports an unknown outcome for proposed records, never success or failure.
+// The client retries with the same request ID, and the request takes effect once.
 func TestCutLeader(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})

@@ -17,36 +17,38 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// A node that does not lead has two kinds of records, and sends both to the leader:
+// A follower forwards two kinds of records to the leader:
 //
-//	record         its own: it was unsealed, or gives its share away
-//	ForwardRecord  what a client of this node did or tried
+//	commitOwnRecord  its own: it was unsealed, or it releases its share
+//	ForwardRecord    audit records of its clients' requests
 //
-// Before anything is released, the node waits until it has applied the record and found it in its own log. The leader's word is
-// not enough. The leader's end is takeForwarded.
+// Before it releases anything, the follower waits until it has applied the record and found it in
+// its own log, because it does not trust the leader's response alone. The leader's side is
+// handleForwarded.
 
-// Bounds of what a member may forward. Rates are in bytes, because bytes fill the log.
+// Limits on what a member may forward. The rate is in bytes, because bytes are what fills the log.
 const (
-	maxForwarded       = 128 << 10 // one record of clients
-	maxForwardedOwn    = 4096      // one record of the member's own
-	maxForwardedAudits = 64        // audits of one record
-	maxForwardText     = 16 << 10  // the encrypted part of one audit
-	forwardMinCost     = 1 << 10   // a smaller record counts as this
-	forwardRate        = 512 << 10 // a second
+	maxForwarded       = 128 << 10 // bytes of a record about a client
+	maxForwardedOwn    = 4096      // bytes of a member's own record
+	maxForwardedAudits = 64        // audits per record
+	maxForwardText     = 16 << 10  // bytes of an audit's encrypted part
+	forwardMinCost     = 1 << 10   // smaller records are charged this many bytes
+	forwardRate        = 512 << 10 // bytes per second
 	forwardBurst       = 2 << 20
 )
 
-// viaPrefix stands at the end of a record's readable detail, before the member that forwarded the record.
+// viaPrefix precedes the ID of the forwarding member at the end of an audit record's detail.
 const viaPrefix = "via="
 
-// forwardedActions are the actions that a member may report as allowed. It may report any action as refused.
+// forwardedActions are the actions that a member may report as allowed. It may report any action as
+// denied or failed.
 var forwardedActions = []string{"watch"}
 
-// errNoRecord says that the log of this node does not have a record that the leader called committed.
+// errNoRecord means that this node's log lacks a record that the leader reported as committed.
 var errNoRecord = errors.New("the leader said that the record is committed, but this node's log does not have it")
 
-// forward sends a record to the leader, and returns once this node has found it in its own log with these audits. It makes one
-// try of at most five seconds.
+// forward sends a record to the leader, and returns once this node has found the given audits in
+// its own log. It makes one attempt, with a timeout of five seconds.
 func (n *Node) forward(ctx context.Context, encoded []byte, principal string, audits []fsm.Audit) (fsm.Result, error) {
 	leader := n.replica.Leader().ID
 	if leader == "" || leader == n.cfg.ID {
@@ -74,7 +76,8 @@ func (n *Node) forward(ctx context.Context, encoded []byte, principal string, au
 	return result, nil
 }
 
-// waitForAuditRecords waits for an entry here and looks for all these audits in it. after is a position from before the record was sent.
+// waitForAuditRecords waits until this node has applied the entry of result, and checks that the
+// entry produced all the given audits. after is the applied index from before the record was sent.
 func (n *Node) waitForAuditRecords(ctx context.Context, after uint64, result fsm.Result, principal string, audits []fsm.Audit) error {
 	if result.Index <= after {
 		return errNoRecord
@@ -103,17 +106,17 @@ func (n *Node) waitForAuditRecords(ctx context.Context, after uint64, result fsm
 	return errNoRecord
 }
 
-// commitOwnRecord commits a record of this node's own through whoever leads, and returns the index of its entry. It tries until ctx
-// ends, because leadership may be moving. It also tries again after an unknown outcome, so a second copy of the record must do
-// no harm.
+// commitOwnRecord commits one of this node's own records through the current leader, and returns
+// the index of its entry. It retries until ctx is done, because leadership may be changing. It also
+// retries after an unknown outcome, so the record must be safe to apply twice.
 func (n *Node) commitOwnRecord(ctx context.Context, cmd fsm.Command) (index uint64, err error) {
-	const first, slowest = 20 * time.Millisecond, 500 * time.Millisecond
+	const first, maxWait = 20 * time.Millisecond, 500 * time.Millisecond
 	encoded, err := replica.EncodeRecord(cmd)
 	if err != nil {
 		return 0, err
 	}
 	var last error
-	for wait := first; ; wait = min(2*wait, slowest) {
+	for wait := first; ; wait = min(2*wait, maxWait) {
 		var result fsm.Result
 		if n.IsLeader() {
 			result, err = n.Propose(ctx, cmd)
@@ -126,7 +129,7 @@ func (n *Node) commitOwnRecord(ctx context.Context, cmd fsm.Command) (index uint
 		case errors.Is(err, ErrNotAllowed), errors.Is(err, ErrTooLarge), errors.Is(err, errNoRecord):
 			return 0, err
 		case ctx.Err() == nil:
-			last = err // otherwise err says no more than that ctx has ended
+			last = err // otherwise err only repeats that ctx is done
 		}
 		select {
 		case <-time.After(wait):
@@ -138,12 +141,12 @@ func (n *Node) commitOwnRecord(ctx context.Context, cmd fsm.Command) (index uint
 	}
 }
 
-// ForwardRecord commits a record of what a client of this node did or tried: through the leader, or here if this node leads.
-// The record has no body, and an encrypted part in each audit. A sealed node may forward failed attempts without a login only,
-// such as a wrong operator's share.
+// ForwardRecord commits the audit records of a client's request to this node, through the leader if
+// this node is a follower. cmd has no body, and each audit has an encrypted part. A sealed node can
+// forward only failed unauthenticated attempts, such as a wrong operator share.
 //
-// The error is that of Propose; refusals by Apply are in the result. If the outcome is unknown, the record may be forwarded
-// again: the log then has it twice, and both are true.
+// It returns the errors of Propose; a rejection by Apply is reported in the result. After an
+// unknown outcome the record may be forwarded again, and may then appear in the log twice.
 func (n *Node) ForwardRecord(ctx context.Context, cmd fsm.Command) (fsm.Result, error) {
 	if n.IsLeader() {
 		return n.Propose(ctx, cmd)
@@ -168,7 +171,8 @@ func isAnonymousFailure(cmd fsm.Command) bool {
 	return cmd.Principal == "anonymous" && !slices.ContainsFunc(cmd.Audits, func(a fsm.Audit) bool { return a.Decision != fsm.Failed })
 }
 
-// markForwarded names the member that forwarded them in audits.
+// markForwarded returns a copy of audits with the ID of the forwarding member appended to each
+// detail.
 func markForwarded(audits []fsm.Audit, from string) []fsm.Audit {
 	audits = slices.Clone(audits)
 	for i := range audits {
@@ -177,8 +181,8 @@ func markForwarded(audits []fsm.Audit, from string) []fsm.Audit {
 	return audits
 }
 
-// checkForwardable says why a member may not forward a record of its clients. The leader asks because it trusts no member with more,
-// and the member to find its own mistakes before it sends them.
+// checkForwardable returns an error if a member is not allowed to forward this record for a client.
+// The leader calls it to enforce the rules, and the member calls it to catch its own bugs early.
 func checkForwardable(from string, size int, cmd fsm.Command) error {
 	no := func(what string) error { return fmt.Errorf("%s forwards %s: %w", from, what, ErrNotAllowed) }
 	kind, name, _ := strings.Cut(cmd.Principal, "/")
@@ -219,8 +223,9 @@ func isPrintable(s string, most int) bool {
 	return len(s) <= most && utf8.ValidString(s) && !strings.ContainsFunc(s, unicode.IsControl)
 }
 
-// handleForwarded is the leader's end. It takes the audits of a member's clients as they are, and adds who forwarded them. Of a
-// member's own record it takes the body only, and writes the audit itself: the stream says which member calls.
+// handleForwarded proposes a forwarded record on the leader. It keeps the audits about a member's
+// clients unchanged, except that it adds the member's ID. From a member's own record it keeps only
+// the body, and builds the audit from the authenticated identity of the caller.
 func (n *Node) handleForwarded(ctx context.Context, from fsm.Member, size int, cmd fsm.Command) (fsm.Result, error) {
 	if !replica.IsTrusted(from) {
 		return fsm.Result{}, fmt.Errorf("%s is not approved: %w", from.ID, ErrNotAllowed)
@@ -230,7 +235,7 @@ func (n *Node) handleForwarded(ctx context.Context, from fsm.Member, size int, c
 	}
 	var err error
 	if cmd.Body == nil {
-		if err = checkForwardable(from.ID, size, cmd); err == nil && n.keys.Sealed() { // sealed, it cannot check the member
+		if err = checkForwardable(from.ID, size, cmd); err == nil && n.keys.Sealed() { // a sealed leader cannot verify the member's MAC
 			err = ErrSealed
 		}
 		cmd = fsm.Command{Principal: cmd.Principal, Reads: cmd.Reads, Audits: markForwarded(cmd.Audits, from.ID)}
@@ -246,7 +251,7 @@ func (n *Node) handleForwarded(ctx context.Context, from fsm.Member, size int, c
 	return n.Propose(ctx, cmd)
 }
 
-// rebuildMemberRecord makes the record anew that a member has sent of itself.
+// rebuildMemberRecord validates a member's own record, and rebuilds it from its body.
 func rebuildMemberRecord(from string, size int, cmd fsm.Command) (fsm.Command, error) {
 	if size > maxForwardedOwn {
 		return fsm.Command{}, ErrTooLarge
@@ -261,12 +266,13 @@ func rebuildMemberRecord(from string, size int, cmd fsm.Command) (fsm.Command, e
 		}
 		return replica.NodeCommand(from, b, keys.ShareReleaseAudit(*b)), nil
 	case *fsm.Unsealed:
-		// A member may speak of another member only right after operators unsealed it (handRootOver).
+		// A member may report that another member was unsealed only when it distributes the root
+		// key (keys.Manager.DistributeRootKey).
 		own := b.Node == from && (b.Method == keys.MethodQuorum || b.Method == keys.MethodOperators)
 		if !own && (b.Node == from || b.Method != keys.MethodRootTransfer) {
 			return fsm.Command{}, fmt.Errorf("%s forwarded the unsealing of %s: %w", from, b.Node, ErrNotAllowed)
 		}
 		return replica.NodeCommand(from, b, keys.UnsealAudit(b.Node, b.Method)), nil
 	}
-	return fsm.Command{}, fmt.Errorf("%s forwarded a record that it may not forward, %T: %w", from, cmd.Body, ErrNotAllowed)
+	return fsm.Command{}, fmt.Errorf("%s is not allowed to forward a %T: %w", from, cmd.Body, ErrNotAllowed)
 }

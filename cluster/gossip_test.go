@@ -71,8 +71,8 @@ func TestGossipKeys(t *testing.T) {
 		if keys := r.keys(); !slices.EqualFunc(keys, first.keys(), bytes.Equal) || len(keys[0]) != 32 {
 			t.Errorf("%s has other gossip keys", n.ID)
 		}
-		if r.config.Label != first.config.Label || !r.config.Admit("n1") || r.config.Admit("stranger") {
-			t.Errorf("%s: label %q, admits strangers %v", n.ID, r.config.Label, r.config.Admit("stranger"))
+		if r.config.Label != first.config.Label || !r.config.Admit("n1") || r.config.Admit("unknown") {
+			t.Errorf("%s: label %q, admits non-members %v", n.ID, r.config.Label, r.config.Admit("unknown"))
 		}
 	}
 	// Two of three gone: the third comes up sealed, and gossips all the same.

@@ -9,10 +9,12 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// runSealHealthTask hands leadership over when this leader's seal does not answer. Such a leader goes on replicating over the streams
-// that it has, but it can sign no checkpoint and no new stream: nodes that come back could not reach it.
+// runSealHealthTask transfers leadership when this leader's seal stops responding. Such a leader
+// keeps replicating over existing streams, but it cannot sign checkpoints or authenticate new
+// streams, so restarted nodes could not reach it.
 //
-// If all nodes have lost their HSMs, no successor is better. So a node hands over for this reason once a minute at most.
+// If every node has lost its HSM, a transfer does not help. So a node transfers for this reason at
+// most once a minute.
 func (n *Node) runSealHealthTask(ctx context.Context) {
 	const pause, limit, between = time.Second, 2 * time.Second, time.Minute
 	failed := 0
@@ -20,16 +22,16 @@ func (n *Node) runSealHealthTask(ctx context.Context) {
 		check, cancel := context.WithTimeout(ctx, limit)
 		err := n.cfg.Seal.Healthy(check)
 		cancel()
-		if err == nil || errors.Is(err, seal.ErrBusy) || ctx.Err() != nil { // the load would follow to the next leader
+		if err == nil || errors.Is(err, seal.ErrBusy) || ctx.Err() != nil { // ErrBusy: the load would move to the next leader
 			failed = 0
 			continue
 		}
-		// Only the second failure in a row counts: a session that was lost is opened again.
+		// Ignore a single failure, because the seal reopens a lost session.
 		if failed++; failed < 2 || time.Since(n.lastSealTransfer) < between {
 			continue
 		}
 		n.lastSealTransfer = time.Now()
-		n.log.Warn("this leader's seal does not answer; another node has to lead", "error", err)
-		n.membership.Leadership.TryTransfer(ctx, "the seal does not answer", "")
+		n.log.Warn("this leader's seal is not responding; transferring leadership", "error", err)
+		n.membership.Leadership.TryTransfer(ctx, "the seal is not responding", "")
 	}
 }

@@ -81,11 +81,11 @@ func TestLeaderWithoutHSMDoesNotBlock(t *testing.T) {
 	c.Must(record("list"))
 }
 
-// hanging is a seal whose HSM accepts requests and never answers.
+// hanging is a seal whose HSM accepts requests and never responds.
 type hanging struct {
 	seal.Seal
 	hangs  *atomic.Bool
-	waits  chan struct{} // capacity 1: somebody does
+	waits  chan struct{} // capacity 1; signaled when a call hangs
 	resume chan struct{}
 }
 

@@ -21,20 +21,20 @@ import (
 // InitRequest describes a new cluster.
 type InitRequest struct {
 	Name      string
-	Operators int // how many get a share
-	Threshold int // how many of them it takes to unseal
-	// Recipients are the operators' age recipients, in the order of their shares. When the shares are renewed later, the new
-	// shares are encrypted to them. Init itself returns unencrypted shares.
+	Operators int // number of operator shares
+	Threshold int // shares needed to unseal
+	// Recipients are the operators' age recipients, in share order. Later rotations encrypt the new
+	// shares to them. Init itself returns unencrypted shares.
 	Recipients []string
 
-	// The first users enrol with a one-time code. These are its hash, the roles that it gives (default: SecurityEngineer), and
-	// how long it is valid.
+	// The first users enroll with a one-time code. These fields are its hash, the roles that it
+	// grants (default: SecurityEngineer), and its lifetime.
 	EnrolmentHash  []byte
 	EnrolmentRoles []string
 	EnrolmentTTL   time.Duration
 
 	Development     bool
-	RequireHardware bool // members with a software seal are refused
+	RequireHardware bool // reject members with a software seal
 }
 
 // InitResult contains the operators' shares. The cluster keeps no copy of them.
@@ -44,14 +44,15 @@ type InitResult struct {
 	CA        []byte // PEM
 }
 
-// ErrInitSeal means that Init has stopped at an error of the seal, before it changed anything.
+// ErrInitSeal means that Init failed with a seal error before it changed anything.
 var ErrInitSeal = errors.New("the cluster was not initialised")
 
 var errInitBadRequest = errors.New("init: bad request")
 
-// Init makes this node the first node of a new cluster, and leaves it unsealed. If the node belongs to a cluster already, Init
-// changes nothing and returns ErrAlreadyInitialised. After a crash before the first record is committed, the node can be
-// initialised again. The shares of the first attempt are then useless.
+// Init makes this node the first node of a new cluster, and leaves it unsealed. If the node already
+// belongs to a cluster, Init changes nothing and returns ErrAlreadyInitialised. After a crash
+// before the first record is committed, Init can be called again; the shares of the first attempt
+// are then invalid.
 func (n *Node) Init(ctx context.Context, req InitRequest) (InitResult, error) {
 	n.membership.JoinMu.Lock()
 	defer n.membership.JoinMu.Unlock()
@@ -110,7 +111,7 @@ func (n *Node) Init(ctx context.Context, req InitRequest) (InitResult, error) {
 	return InitResult{ClusterID: cl.ID, Shares: list, CA: cl.CA}, nil
 }
 
-// makeGenesis makes all keys of a new cluster, and its first record.
+// makeGenesis generates the keys of a new cluster and its first record.
 func makeGenesis(cfg Config, level uint32, serving []byte, req InitRequest) (*fsm.Genesis, keyring.Root, []shares.Share, error) {
 	fail := func(err error) (*fsm.Genesis, keyring.Root, []shares.Share, error) {
 		return nil, keyring.Root{}, nil, err
@@ -182,7 +183,7 @@ func makeGenesis(cfg Config, level uint32, serving []byte, req InitRequest) (*fs
 		ID: cfg.ID, PeerAddr: cfg.AdvertisePeer, ClientAddr: cfg.AdvertiseClient,
 		Key: public, SealKind: string(cfg.Seal.Kind()), Approved: true, Level: level,
 	}
-	// Clients trust the CA from now on, so this node needs a certificate from it at once.
+	// Clients trust only the CA from now on, so this node needs its certificate immediately.
 	genesis.Member.ClientCert, err = keys.SignNodeCertificates(ring, ca, genesis.Member, serving, cfg.ClientNames, cfg.Clock())
 	if err != nil {
 		return fail(err)
@@ -203,8 +204,9 @@ func makeGenesis(cfg Config, level uint32, serving []byte, req InitRequest) (*fs
 	return genesis, root, list, nil
 }
 
-// bootstrap makes this node the only voter of a new Raft cluster. Raft returns ErrCantBootstrap if there is a log already. If
-// this node is its only voter, an earlier Init left it in a crash, and the new one can go on with it.
+// bootstrap makes this node the only voter of a new Raft cluster. Raft returns ErrCantBootstrap if
+// a log exists. If this node is that log's only voter, it is left over from an Init that crashed,
+// and is reused.
 func (n *Node) bootstrap(ctx context.Context) error {
 	err := n.replica.Raft.BootstrapCluster(raft.Configuration{Servers: []raft.Server{{
 		Suffrage: raft.Voter, ID: raft.ServerID(n.cfg.ID), Address: raft.ServerAddress(n.cfg.ID),

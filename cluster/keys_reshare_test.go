@@ -10,8 +10,8 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// If a leader does not finish a deal, the next leader aborts it. The earlier deal stays in force, and the files and HSM keys of
-// the aborted one are deleted.
+// If a leader does not finish a deal, the next leader aborts it. The earlier deal stays current,
+// and the files and HSM keys of the aborted one are deleted.
 func TestUnfinishedDealIsAborted(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})

@@ -9,8 +9,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// A renewal that fails does not stop others. A damaged data key does not stop the data keys of other vaults, and a schedule
-// that cannot be computed does not stop the data keys.
+// A failed rotation does not block others. Rewrapping continues despite a damaged data key in
+// another vault, and despite a schedule that cannot be evaluated.
 func TestKeyRotationTaskContinues(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 1})

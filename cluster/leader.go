@@ -17,8 +17,9 @@ var (
 	errNewTerm  = errors.New("a new term has begun")
 )
 
-// followLeadership starts a term's duties and ends them. Of Raft's notifications the newest counts. Two `true`s in a row mean
-// that this node has lost and regained leadership.
+// followLeadership starts and stops the leader tasks as Raft reports leadership changes. It acts
+// only on the latest notification. Two consecutive true values mean that this node lost and
+// regained leadership.
 func (n *Node) followLeadership() {
 	end := func(error) {}
 	defer func() { end(ErrShutdown) }()
@@ -58,8 +59,9 @@ func (n *Node) followLeadership() {
 	}
 }
 
-// lead is one term, from the notification to the end of all duties. Raft notifies before the term's first entry commits. The
-// state has everything that earlier terms committed only after a Barrier, and records that arrive before wait in the proposer.
+// lead runs one term as leader, until its tasks have returned. Raft notifies before the term's
+// first entry commits, and the state includes all earlier terms only after a Barrier. Records that
+// arrive before then wait in the proposer.
 func (n *Node) lead(ctx context.Context) {
 	n.replica.Proposer.Hold()
 	term := n.Term()
@@ -67,7 +69,7 @@ func (n *Node) lead(ctx context.Context) {
 	defer n.coolDownAfterShortTerm(time.Now())
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { n.runSealHealthTask(ctx) }) // first, because a dead seal signs no clock reading, and the term would never open
+	wg.Go(func() { n.runSealHealthTask(ctx) }) // first: without a working seal the clock is never confirmed
 	if err := replica.AwaitFuture(ctx, n.replica.Raft.Barrier(0)); err != nil {
 		n.log.Info("the term ended before it began", "term", term.Number(), "error", err)
 		return
@@ -80,7 +82,7 @@ func (n *Node) lead(ctx context.Context) {
 		return
 	}
 	n.log.Info("leads", "term", term.Number(), "sealed", n.keys.Sealed())
-	wg.Go(func() { clockTask.Run(ctx) }) // before anything is proposed, because the proposer may hold a record until the clock is checked
+	wg.Go(func() { clockTask.Run(ctx) }) // before the other tasks, whose records may wait for a clock check
 	wg.Go(func() { n.membership.RunHealthTask(ctx) })
 	wg.Go(func() { n.membership.RunReconcileTask(ctx, term) })
 	wg.Go(func() { n.keys.RunReshareTask(ctx, term) })
@@ -94,11 +96,11 @@ func (n *Node) lead(ctx context.Context) {
 	}
 }
 
-// Term returns the tools for the leader's own work in the present term.
+// Term returns a Term for the current Raft term.
 func (n *Node) Term() *Term { return replica.NewTerm(n, n.replica.Raft.CurrentTerm(), n.cfg.Clock) }
 
-// runSealedLeaderTask hands leadership over while this leader is sealed and an unsealed voter answers. A leader that may unseal by
-// itself gets two seconds to do so.
+// runSealedLeaderTask transfers leadership while this leader is sealed and an unsealed voter is
+// reachable. A leader that can unseal itself gets two seconds to do so.
 func (n *Node) runSealedLeaderTask(ctx context.Context) {
 	const pause, patience = 500 * time.Millisecond, 2 * time.Second
 	var since time.Time
@@ -119,16 +121,19 @@ func (n *Node) runSealedLeaderTask(ctx context.Context) {
 	}
 }
 
-// Leading says whether this node leads and takes records: its term has begun and its clock is confirmed.
+// Leading reports whether this node is the leader and accepts records: its term has begun and its
+// clock is confirmed.
 func (n *Node) Leading() bool { return n.IsLeader() && n.replica.Proposer.Accepting() }
 
-// TermBegun says whether this node believes that it leads, and has applied everything that earlier terms have committed. Before
-// that its state may lack a token that was just given out. LeaderChanged signals this too.
+// TermBegun reports whether this node believes that it leads and has applied all entries of earlier
+// terms. Until then its state may lack a token that was just issued. LeaderChanged signals when
+// this becomes true.
 func (n *Node) TermBegun() bool {
 	return n.IsLeader() && n.begun.Load() == n.replica.Raft.CurrentTerm()
 }
 
-// VerifyLeader asks a majority whether this node still leads, and returns a *NotLeaderError if not. It takes a heartbeat.
+// VerifyLeader confirms with a majority that this node still leads, and returns *NotLeaderError if
+// not. It costs one round of heartbeats.
 func (n *Node) VerifyLeader(ctx context.Context) error {
 	err := replica.AwaitFuture(ctx, n.replica.Raft.VerifyLeader())
 	if err == nil || ctx.Err() != nil {
@@ -147,9 +152,9 @@ func (n *Node) Leader() (LeaderInfo, bool) {
 	return info, info.ID != ""
 }
 
-// ProxyTarget says to which node a follower may pass on the connections of its clients: the leader, or "" if there is none beside
-// this node. port is the leader's address for clients. It is set if the leader does not take them at its peer port, because this
-// node is not approved.
+// ProxyTarget returns the ID of the leader to which a follower can proxy client connections, or ""
+// if no other node leads. port is empty if the connections go through the leader's peer port. If
+// this node is not trusted, that is not allowed, and port is the leader's client address.
 func (n *Node) ProxyTarget() (leader, port string) {
 	info := n.replica.Leader()
 	if info.ID == n.cfg.ID {
@@ -165,16 +170,17 @@ func (n *Node) ProxyTarget() (leader, port string) {
 	return "", ""
 }
 
-// LeaderChanged returns a channel. It is closed when this node learns that another node leads, or that none does, and when this
-// node's own term has begun. Take the channel before you ask Leader or TermBegun.
+// LeaderChanged returns a channel that is closed when this node observes a change or loss of the
+// leader, and when its own term has begun. Get the channel before calling Leader or TermBegun.
 func (n *Node) LeaderChanged() <-chan struct{} { return n.replica.Leaders.Next() }
 
-// TransferLeadership hands leadership to another voter, or to the best one if to is empty. It returns nil once the successor
-// leads. Requests that arrive meanwhile wait, and are then sent to the successor. The error is *NotLeaderError if this node
-// does not lead, ErrUnknownMember, or ErrHandOver. After an error this node usually still leads. Ask Leader to be sure.
+// TransferLeadership transfers leadership to the voter to, or to the best candidate if to is empty.
+// It returns nil once the successor leads. Requests that arrive meanwhile wait, and are then
+// redirected to the successor. The error is *NotLeaderError, ErrUnknownMember or
+// ErrLeadershipTransfer. After an error this node usually still leads; call Leader to find out.
 //
-// This overrules Config.PreferredLeader. A successor that is named keeps leadership for its term. Without a name, this node is
-// not preferred until it restarts or leads again.
+// A transfer overrides Config.PreferredLeader. A named successor keeps leadership for its term. If
+// no successor is named, this node stops being preferred until it restarts or leads again.
 func (n *Node) TransferLeadership(ctx context.Context, to string) error {
 	if err := n.membership.Leadership.Transfer(ctx, "asked for", to); err != nil {
 		return err
@@ -183,8 +189,9 @@ func (n *Node) TransferLeadership(ctx context.Context, to string) error {
 	return nil
 }
 
-// LeaderPosition asks the leader for the index that its state has reached, so that this node can tell whether it is behind.
-// Raft's commit index does not tell it, because a follower that lacks entries does not learn the newest one.
+// LeaderPosition returns the leader's applied index, from which this node can compute its lag.
+// Raft's commit index is not enough, because a follower that lacks entries does not learn the
+// latest one.
 func (n *Node) LeaderPosition(ctx context.Context) (uint64, error) {
 	leader := n.replica.Leader().ID
 	switch leader {

@@ -4,12 +4,14 @@ import (
 	"context"
 )
 
-// LeaderTask is work that the leader does in each of its terms. The node calls it when it has applied all entries of earlier terms
-// and its clock is confirmed. The node may be sealed. A duty returns when ctx ends.
+// LeaderTask is background work that runs on the leader, once per term. It starts after the node
+// has applied all entries of earlier terms and its clock is confirmed. The node may be sealed. The
+// task must return when ctx is done.
 type LeaderTask func(ctx context.Context, n *Node, t *Term)
 
-// serializeTask has a duty of the next term wait for that of the last. The next term itself does not wait: a backup may hang in a
-// write to a file server, which no context ends, and until then nobody could write to the cluster.
+// serializeTask makes each run of task wait until the previous term's run has returned. The new
+// term itself does not wait: a backup can hang in a write to a file server that no context cancels,
+// and that must not block all writes to the cluster.
 func serializeTask(task LeaderTask) LeaderTask {
 	turn := make(chan struct{}, 1)
 	return func(ctx context.Context, n *Node, t *Term) {

@@ -9,8 +9,8 @@ import (
 	"github.com/hizo/hizo/cluster/clustertest"
 )
 
-// A duty may hang in a call that no context ends, such as a write to a file server. Its node can nevertheless serve in its next
-// term, and does not start the duty a second time.
+// A leader task may hang in a call that no context cancels, such as a write to a file server. Its
+// node still serves in its next term, and does not start a second instance of the task.
 func TestHangingLeaderTaskDoesNotBlockNextTerm(t *testing.T) {
 	t.Parallel()
 	release := make(chan struct{})
@@ -31,7 +31,7 @@ func TestHangingLeaderTaskDoesNotBlockNextTerm(t *testing.T) {
 	if leader := c.Leader(); leader != n {
 		c.Transfer(leader, n)
 	}
-	c.Await("the duty to begin", func() bool { return begun.Load() == 1 })
+	c.Await("the task to begin", func() bool { return begun.Load() == 1 })
 	c.Transfer(n, other)
 	c.Await("the node to serve again", func() bool {
 		if leader := c.Leader(); leader != n {
@@ -41,6 +41,6 @@ func TestHangingLeaderTaskDoesNotBlockNextTerm(t *testing.T) {
 	})
 	c.Must(record("list"))
 	if most.Load() != 1 {
-		t.Errorf("the duty ran %d times at once", most.Load())
+		t.Errorf("the task ran %d times at once", most.Load())
 	}
 }

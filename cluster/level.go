@@ -9,15 +9,17 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Feature levels (fsm/level.go) let nodes of two builds work together while a cluster is upgraded node by node. Each node
-// announces the highest level that its build knows, and the leader raises the cluster's level once every member has announced a
-// higher one. No record of a higher level is proposed before that, so no node gets a record that it does not know. The level
-// never falls: an older build refuses to start, to join, and to apply the raise.
+// Feature levels (fsm/level.go) let two builds coexist during a rolling upgrade. Each node
+// announces the highest level that its build supports, and the leader raises the cluster's level
+// once every member supports a higher one. Until then no record of the higher level is proposed, so
+// no node receives a record that it cannot decode. The level never decreases: an older build
+// refuses to start, to join, and to apply the raise.
 
-// LevelError says that a command needs a feature level that the cluster is not at. Nothing was proposed.
+// LevelError means that a command needs a higher feature level than the cluster's. Nothing was
+// proposed.
 type LevelError struct {
 	Needs, Has uint32
-	Behind     []string // members whose build does not know Needs, as far as they announced
+	Behind     []string // members that have announced a level below Needs
 }
 
 func (e *LevelError) Error() string {
@@ -28,8 +30,8 @@ func (e *LevelError) Error() string {
 	return fmt.Sprintf("this needs feature level %d, and the cluster is at %d: %s", e.Needs, e.Has, who)
 }
 
-// checkLevel refuses records of a higher level than the cluster's. The level that this node has applied is at most the
-// committed one, so no record gets through that a member's build does not know.
+// checkLevel rejects a record above the cluster's feature level. The level applied on this node
+// never exceeds the committed one, so every member supports the records that pass.
 func (n *Node) checkLevel(cmd fsm.Command) error {
 	needs, has := cmd.Since(), n.store.Level()
 	if _, first := cmd.Body.(*fsm.Genesis); needs <= has || first {
@@ -44,8 +46,8 @@ func (n *Node) checkLevel(cmd fsm.Command) error {
 	return e
 }
 
-// runLevelTask raises the cluster's level when every member knows a higher one. Members that are down or wait for approval count
-// too, because they will apply the log.
+// runLevelTask raises the cluster's level when every member supports a higher one. That includes
+// members that are down or awaiting approval, because they will apply the log too.
 func (n *Node) runLevelTask(ctx context.Context, t *Term) {
 	n.replica.Reconcile(ctx, func() error {
 		members := n.store.Members()

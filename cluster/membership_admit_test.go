@@ -31,7 +31,7 @@ func TestJoinFloodDoesNotBlockJoins_Slow(t *testing.T) {
 			Addr: &net.TCPAddr{IP: addr, Port: 1}, AuthInfo: transport.AuthInfo{Peer: transport.Peer{Key: sha256.Sum256(key)}},
 		})
 		ctx, cancel := context.WithCancel(ctx)
-		cancel() // whoever hangs up is on record too
+		cancel() // a caller that disconnects is audited too
 		_, err := n.Joining().Join(ctx, &peerpb.JoinRequest{Node: "n9", PublicKey: key, Secret: make([]byte, 32)})
 		return err
 	}

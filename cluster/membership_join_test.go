@@ -81,7 +81,7 @@ func TestJoinTokens(t *testing.T) {
 	if s := first.Status(); len(s.Members) != 2 || s.Members[1].Voter {
 		t.Fatalf("unapproved member votes: %+v", s.Members)
 	}
-	// The same node asks again after its answer was lost: from scratch, with the same token and key.
+	// The same node retries after the response was lost: from scratch, with the same token and key.
 	c.Forget(second)
 	if err := join(second, good); err != nil {
 		t.Errorf("join again with the same token and key: %v", err)
@@ -226,8 +226,8 @@ func TestRemovedLeaderDropsItsKeys(t *testing.T) {
 	c.Must(record("list"))
 }
 
-// The last remaining member renews the root key too, because the shares of the removed members open the old one. It gets no new
-// share, so operators have to unseal it.
+// The last remaining member rotates the root key too, because the removed members' shares can
+// recover the old one. It gets no new share, so operators have to unseal it.
 func TestShrinkToOneRotatesTheRoot(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})

@@ -66,7 +66,7 @@ type fakeGossip struct{ *fakeGossipNetwork }
 func (s *fakeGossip) PeerAddrs() map[string]string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	seen := map[string]string{"stranger": "127.0.0.1:1"}
+	seen := map[string]string{"unknown": "127.0.0.1:1"}
 	maps.Copy(seen, s.said)
 	return seen
 }

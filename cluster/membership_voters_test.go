@@ -20,7 +20,7 @@ func vote(t *testing.T, c *clustertest.Cluster, id string, voter bool) {
 	t.Helper()
 	var body fsm.MemberVote
 	var err error
-	c.Await("a leader with keys", func() bool { // a deal may just have renewed the root key
+	c.Await("a leader with keys", func() bool { // a reshare may just have rotated the root key
 		body, err = c.Leader().Membership().VoteBody(id, voter)
 		return !errors.Is(err, cluster.ErrSealed)
 	})
@@ -45,7 +45,7 @@ func membership(t *testing.T, c *clustertest.Cluster, settings fsm.Membership) {
 	})
 }
 
-// holders returns the members that have a share of the deal in force.
+// holders returns the members that have a share of the current deal.
 func holders(c *clustertest.Cluster) []string {
 	s := c.Leader().Store()
 	cl, _ := s.Cluster()
@@ -207,7 +207,7 @@ func TestCheckQuorumDuringDemotion_Slow(t *testing.T) {
 	leader := c.Leader()
 	others := slices.DeleteFunc(slices.Clone(c.Nodes), func(n *clustertest.Node) bool { return n == leader })
 	dead, leaving, live := others[0].ID, others[1].ID, others[2].ID
-	c.Kill(others[0]) // so the shares are not dealt anew, and the demotion waits
+	c.Kill(others[0]) // this blocks the reshare, and so the demotion
 	vote(t, c, leaving, false)
 	var few *cluster.QuorumError
 	if err := leader.Membership().CheckQuorumWithout(t.Context(), live, true); !errors.As(err, &few) || !slices.Equal(few.Leaving, []string{leaving}) || few.Reachable != 2 || few.Needed != 3 {
@@ -293,8 +293,9 @@ func TestForgedSettings(t *testing.T) {
 	}
 }
 
-// Somebody approves a member by a change on a disk. If an operator then promotes, quarantines or approves that member, the
-// record must be refused. Otherwise its new MAC would make the change valid.
+// An attacker approves a member by editing a disk. If an operator then promotes, quarantines or
+// approves that member, the request must be rejected. Otherwise the new MAC would legitimize the
+// edit.
 func TestForgedMember(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})

@@ -1,23 +1,24 @@
-// Package cluster runs a node of a cluster. It commits records with Raft, keeps the cluster's keys and its membership, and does
-// the duties of a leader. DESIGN.md shows the parts and the path of a request.
+// Package cluster runs one node of a cluster. A Node commits records with Raft, manages the
+// cluster's keys and membership, and runs the leader tasks. DESIGN.md describes the packages it is
+// made of and the path of a request.
 //
-// These files are below DataDir:
+// The data directory contains:
 //
 //	raft.db      Raft's log and vote (package logstore)
 //	raft.journal the newest entries of the log
 //	state/       the replicated state (package fsm); after a crash it is brought up to date from the log
 //	snapshots/   snapshots of the state
-//	shares/      this node's share of each deal that is still needed, encrypted by its HSM (keys_sharefile.go)
-//	reserve      takes up disk space, which the node frees when the disk is full (disk.go)
-//	seeds        the members that the answer to a join named; kept until this node has the state
+//	shares/      this node's share of each deal that is still needed, encrypted by its HSM
+//	reserve      takes up disk space, which the node frees when the disk is full
+//	seeds        the member list from the join response, used until this node has the state
 //	head         the last checkpoint that this node signed
 //	gossip       the gossip keys
 //	recovery     a recovery from a lost quorum that is not in the log yet
-//	members      the members whose MACs this node has checked; it needs them while it is sealed (keys_known.go)
-//	serving-keys the keys for the TLS handshakes of clients (keys_serving.go)
+//	members      the members whose MACs this node has checked; it needs them while it is sealed
+//	serving-keys the keys for the TLS handshakes of clients
 //
-// The last six are encrypted by this node's HSM (seal.WriteFile). A crash leaves either the old or the new content of each
-// file. No key is on the disk unencrypted.
+// The last six are encrypted by this node's HSM (seal.WriteFile). A crash leaves either the old or
+// the new content of each file. No key is stored unencrypted.
 package cluster
 
 import (
@@ -132,8 +133,9 @@ func (n *Node) start() (err error) {
 	return nil
 }
 
-// Close stops the node. A leader first hands its leadership over, which ctx limits. Callers whose record is being committed get
-// *UnknownOutcomeError. Callers whose record still waits get ErrShutdown.
+// Close stops the node. A leader first tries to transfer leadership until ctx is done. Callers
+// whose record is being committed get *UnknownOutcomeError, and callers whose record is still
+// queued get ErrShutdown.
 func (n *Node) Close(ctx context.Context) error {
 	if n.closed.Swap(true) {
 		return nil
@@ -162,27 +164,28 @@ func (n *Node) Initialised() bool { return n.replica.Initialised() }
 // IsLeader reports whether this node believes that it leads. Only a committed record proves it.
 func (n *Node) IsLeader() bool { return n.replica.IsLeader() }
 
-// Keys returns the part of the node that keeps the cluster's keys.
+// Keys returns the node's key manager.
 func (n *Node) Keys() KeyManager { return n.keys }
 
-// Roster returns the part of the node that keeps the membership.
+// Membership returns the node's membership manager.
 func (n *Node) Membership() MembershipManager { return n.membership }
 
 // Keyring returns the keys, or ErrSealed.
 func (n *Node) Keyring() (*keyring.Keyring, error) { return n.keys.Keyring() }
 
-// Propose commits one record. This node must lead. It returns the decision of Apply, as soon as this node has applied the
-// record. If the error is *UnknownOutcomeError, the record may still be committed. With any other error nothing was proposed:
-// *NotLeaderError, ErrSealed, ErrOverloaded, ErrTooLarge, ErrClockSkew, ErrShutdown, ErrDiskFull or the context's error.
+// Propose commits one record on the leader, and returns the result of Apply once this node has
+// applied it. After *UnknownOutcomeError the record may still commit. Any other error means that
+// nothing was proposed: *NotLeaderError, *LevelError, ErrSealed, ErrOverloaded, ErrTooLarge,
+// ErrClockSkew, ErrShutdown, ErrDiskFull or the context's error.
 func (n *Node) Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, error) {
 	return n.ProposeAfter(ctx, cmd, nil)
 }
 
-// ProposeAfter is like Propose. It also calls the function enqueued as soon as the record is in the queue. Records commit in the order of the
-// queue. enqueued must not block.
+// ProposeAfter is like Propose, and calls enqueued as soon as the record is queued. Records commit
+// in queue order. enqueued must not block.
 func (n *Node) ProposeAfter(ctx context.Context, cmd fsm.Command, enqueued func()) (fsm.Result, error) {
 	if n.keys.Sealed() && !cmd.Kind().Keyless {
-		if !n.IsLeader() { // the leader may be unsealed, so the caller should ask there
+		if !n.IsLeader() { // redirect: the leader may be unsealed
 			return fsm.Result{}, &NotLeaderError{Leader: n.replica.Leader()}
 		}
 		return fsm.Result{}, ErrSealed

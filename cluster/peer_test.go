@@ -29,7 +29,7 @@ func TestForwardedRecords(t *testing.T) {
 		"a share of another holder": member.OwnCommand(&fsm.ShareRelease{Deal: cl.Deal, Holder: other.ID, Node: member.ID}, lie),
 		"another's unsealing":       member.OwnCommand(&fsm.Unsealed{Node: other.ID, Method: "quorum"}, lie),
 		"operators at another node": member.OwnCommand(&fsm.Unsealed{Node: other.ID, Method: "operators", Changed: cl.Changed}, lie),
-		"a hand-over to itself":     member.OwnCommand(&fsm.Unsealed{Node: member.ID, Method: "handover"}, lie),
+		"a root key sent to itself": member.OwnCommand(&fsm.Unsealed{Node: member.ID, Method: "handover"}, lie),
 		"a release without a nonce": member.OwnCommand(&fsm.ShareRelease{Deal: cl.Deal, Holder: member.ID, Node: other.ID}, lie),
 		"a made-up method":          member.OwnCommand(&fsm.Unsealed{Node: member.ID, Method: "magic"}, lie),
 		"the seal flag":             member.OwnCommand(&fsm.SealFlag{Sealed: true}, lie),
@@ -149,7 +149,7 @@ func TestRootKeyDistribution(t *testing.T) {
 	unseal()
 	c.Await("the second node to be handed the root key", func() bool { return !second.Status().Sealed })
 	if !audited(t, second, func(r fsm.AuditRecord) bool { return r.Action == "unseal" && r.Resource == "node/"+second.ID }) {
-		t.Error("the hand-over was not recorded")
+		t.Error("the root key transfer was not recorded")
 	}
 }
 
@@ -212,7 +212,7 @@ func TestForwardRecord(t *testing.T) {
 		"too much sealed":        record(func(_ *fsm.Command, a *fsm.Audit) { a.Private = make([]byte, 16<<10+1) }),
 		"too many policies":      record(func(_ *fsm.Command, a *fsm.Audit) { a.Policies = make([]string, 33) }),
 		"a request to remember":  record(func(cmd *fsm.Command, _ *fsm.Audit) { cmd.Request[0] = 1 }),
-		"a duty of a term":       record(func(cmd *fsm.Command, _ *fsm.Audit) { cmd.Term = 1 }),
+		"a fenced record":        record(func(cmd *fsm.Command, _ *fsm.Audit) { cmd.Term = 1 }),
 		"a body":                 record(func(cmd *fsm.Command, _ *fsm.Audit) { cmd.Body = &fsm.Tick{} }),
 		"no audit":               record(func(cmd *fsm.Command, _ *fsm.Audit) { cmd.Audits = []fsm.Audit{} }),
 		"more audits than allow": record(func(cmd *fsm.Command, a *fsm.Audit) { cmd.Audits = slices.Repeat([]fsm.Audit{*a}, 65) }),
@@ -243,7 +243,7 @@ func TestForwardRecord(t *testing.T) {
 	}
 }
 
-// Members that may not have keys may not forward records of clients either.
+// Untrusted members cannot forward records about clients.
 func TestForwardRecordNeedsTrustedMember(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t, clustertest.Options{Nodes: 2}) // no node set: who restarts stays sealed

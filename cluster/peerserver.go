@@ -21,7 +21,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// startPeerServers starts both services of the peer port: one for members, one for nodes that want to join.
+// startPeerServers starts the two gRPC services of the peer port: one for members, and one for
+// joining nodes.
 func (n *Node) startPeerServers() {
 	options := func(streams uint32, message int) []grpc.ServerOption {
 		return []grpc.ServerOption{
@@ -35,7 +36,7 @@ func (n *Node) startPeerServers() {
 	}
 	peers := grpc.NewServer(options(64, replica.MaxPeerMessage)...)
 	peerpb.RegisterPeersServer(peers, &peerServer{n: n})
-	joiners := grpc.NewServer(append(options(4, membership.MaxJoinMessage), // what a stranger can make this node hold
+	joiners := grpc.NewServer(append(options(4, membership.MaxJoinMessage), // bounds the memory that a non-member can use
 		grpc.MaxHeaderListSize(8<<10), grpc.StaticStreamWindowSize(64<<10), grpc.StaticConnWindowSize(64<<10))...)
 	n.joins = membership.NewJoinServer(n.membership, n.ForwardRecord)
 	peerpb.RegisterJoiningServer(joiners, n.joins)
@@ -56,8 +57,9 @@ func withStatus(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler g
 	return reply, replica.ToStatusError(err)
 }
 
-// peerServer answers members. Transport has checked the key of the stream against the Directory. Every handler checks the
-// caller against the replicated state again, because rights change while streams are open.
+// peerServer serves the RPCs of other members. The transport has checked the stream's key against
+// the Directory. Each handler checks the caller against the replicated state again, because
+// permissions can change while a stream is open.
 type peerServer struct {
 	peerpb.UnimplementedPeersServer
 	n *Node
@@ -65,7 +67,7 @@ type peerServer struct {
 	records, hsmCalls, forwards memberLimiter
 }
 
-// authenticate returns the member that calls.
+// authenticate returns the calling member.
 func (s *peerServer) authenticate(ctx context.Context) (fsm.Member, error) {
 	p, ok := s.n.cfg.Transport.PeerOf(ctx)
 	if !ok || p.ID == "" {
@@ -84,8 +86,9 @@ func (s *peerServer) authenticate(ctx context.Context) (fsm.Member, error) {
 	return m, nil
 }
 
-// authorizeMember returns the calling member, for calls that every member may make. It may announce its addresses and ask for a share,
-// which releaseShare refuses to members that are not trusted.
+// authorizeMember returns the calling member and applies its rate limit, for the RPCs that even
+// untrusted members may call: announcing addresses, and requesting a share, which ReleaseShare then
+// denies.
 func (s *peerServer) authorizeMember(ctx context.Context) (fsm.Member, error) {
 	m, err := s.authenticate(ctx)
 	if err == nil {
@@ -94,7 +97,7 @@ func (s *peerServer) authorizeMember(ctx context.Context) (fsm.Member, error) {
 	return m, err
 }
 
-// authorizeTrusted returns the calling member, for calls that only members may make that are approved and not quarantined.
+// authorizeTrusted returns the calling member if it is approved and not quarantined.
 func (s *peerServer) authorizeTrusted(ctx context.Context) (fsm.Member, error) {
 	m, err := s.authenticate(ctx)
 	if err == nil && !replica.IsTrusted(m) {
@@ -103,13 +106,14 @@ func (s *peerServer) authorizeTrusted(ctx context.Context) (fsm.Member, error) {
 	return m, err
 }
 
-// Limits for each member, a second and at once: records in the log, and calls that need the HSM.
+// Per-member rate limits (per second, and burst) for records in the log and for RPCs that use the
+// HSM.
 const (
 	recordRate, recordBurst = 2, 20
 	hsmRate, hsmBurst       = 20, 100
 )
 
-// memberLimiter limits the calls of each member.
+// memberLimiter is a token bucket per member.
 type memberLimiter struct {
 	mu      sync.Mutex
 	buckets map[string]*rate.Limiter
@@ -123,7 +127,7 @@ func (l *memberLimiter) allow(id string, every rate.Limit, burst, cost int) erro
 	}
 	limiter := l.buckets[id]
 	if limiter == nil {
-		// A full bucket is the same as none. So members that were removed don't stay here.
+		// A full bucket is equivalent to no bucket. Dropping those evicts removed members.
 		maps.DeleteFunc(l.buckets, func(_ string, b *rate.Limiter) bool { return b.Tokens() >= float64(b.Burst()) })
 		limiter = rate.NewLimiter(every, burst)
 		l.buckets[id] = limiter
@@ -134,12 +138,13 @@ func (l *memberLimiter) allow(id string, every rate.Limit, burst, cost int) erro
 	return nil
 }
 
-// throttle limits the records that a member can cause.
+// throttle limits the rate at which a member can add records to the log.
 func (s *peerServer) throttle(id string) error {
 	return s.records.allow(id, recordRate, recordBurst, 1)
 }
 
-// authorizeHSMCall returns the calling member, for calls of trusted members that need the HSM or make a key.
+// authorizeHSMCall is authorizeTrusted with a rate limit, for RPCs that use the HSM or generate a
+// key.
 func (s *peerServer) authorizeHSMCall(ctx context.Context) (fsm.Member, error) {
 	m, err := s.authorizeTrusted(ctx)
 	if err == nil {
@@ -149,7 +154,8 @@ func (s *peerServer) authorizeHSMCall(ctx context.Context) (fsm.Member, error) {
 }
 
 func (s *peerServer) Status(ctx context.Context, req *peerpb.StatusRequest) (*peerpb.StatusReply, error) {
-	// A node that has just joined has no state yet when the leader calls it. But its Directory knows the leader.
+	// Check the Directory and not the state: a node that has just joined has no state yet when the
+	// leader calls it.
 	p, _ := s.n.cfg.Transport.PeerOf(ctx)
 	if now, ok := s.n.cfg.Directory.ByKey(p.Key); !ok || !now.Raft && !req.GetBrief() {
 		return nil, ErrNotAllowed
@@ -212,7 +218,7 @@ func (s *peerServer) Forward(ctx context.Context, req *peerpb.ForwardRequest) (*
 	return &peerpb.ForwardReply{Code: uint32(result.Code), Index: result.Index, Time: result.Time, Changed: result.Changed}, err
 }
 
-// decodeForwarded decodes a record, and counts it against the member's limits before anything else is done.
+// decodeForwarded decodes a forwarded record and charges it to the member's rate limits.
 func (s *peerServer) decodeForwarded(id string, encoded []byte) (fsm.Command, error) {
 	if len(encoded) > maxForwarded {
 		return fsm.Command{}, ErrTooLarge
@@ -273,7 +279,7 @@ func (s *peerServer) SignCheckpoint(ctx context.Context, req *peerpb.SignCheckpo
 	return &peerpb.SignCheckpointReply{Signature: signature}, err
 }
 
-// prover returns this node's TPM, if the caller may give it work.
+// prover authorizes the caller and returns this node's TPM.
 func (s *peerServer) prover(ctx context.Context) (attest.Prover, error) {
 	if _, err := s.authorizeHSMCall(ctx); err != nil {
 		return nil, err

@@ -12,27 +12,29 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// preference is what overrules Config.PreferredLeader. A preference never changes an election: a leader that is not preferred
-// hands over later, once a preferred voter has been fit for Config.ReturnAfter. Nothing of this is stored.
+// preference holds the in-memory overrides of Config.PreferredLeader. A preference never affects an
+// election. Instead, a leader that is not preferred transfers leadership once a preferred voter has
+// been healthy for Config.ReturnAfter.
 type preference struct {
-	pinnedTerm    atomic.Uint64             // the term for which an operator has named this node
-	yielded       atomic.Bool               // an operator has moved leadership away from this node, to work on it
-	cooldownUntil atomic.Pointer[time.Time] // until when this node stands back after a short term
+	pinnedTerm    atomic.Uint64             // term in which an operator chose this node as leader
+	yielded       atomic.Bool               // an operator moved leadership away, for maintenance
+	cooldownUntil atomic.Pointer[time.Time] // after a short term, this node is not preferred until then
 }
 
 const (
-	preferredChecks      = 12              // how often a leader asks within ReturnAfter
-	preferredCallTimeout = 3 * time.Second // for each answer
-	cooldownFactor       = 10              // times ReturnAfter: the pause after a return that failed or did not last
+	preferredChecks      = 12 // checks per ReturnAfter
+	preferredCallTimeout = 3 * time.Second
+	cooldownFactor       = 10 // cooldown after a failed or short-lived transfer, in ReturnAfters
 )
 
-// isPreferred says whether this node is a preferred leader that does not stand back.
+// isPreferred reports whether this node is a preferred leader and no override applies.
 func (n *Node) isPreferred() bool {
 	rests := n.preference.cooldownUntil.Load()
 	return n.cfg.PreferredLeader && !n.preference.yielded.Load() && (rests == nil || time.Now().After(*rests))
 }
 
-// couldLead makes the checks that would end this node's term. Comparing the clocks also proves that it reaches a majority.
+// couldLead runs the checks whose failure would make this node give up leadership. The clock
+// comparison also proves that it can reach a majority.
 func (n *Node) couldLead(ctx context.Context) bool {
 	if n.keys.Sealed() || n.replica.Disk.Status().Low {
 		return false
@@ -44,18 +46,20 @@ func (n *Node) couldLead(ctx context.Context) bool {
 	return err == nil && c.Confirmed()
 }
 
-// coolDownAfterShortTerm is called when a term ends. It keeps leadership from going back and forth if this node has a fault that
-// shows only while it leads.
+// coolDownAfterShortTerm is called when a term ends. It prevents leadership from flapping if this
+// node has a fault that appears only while it leads.
 func (n *Node) coolDownAfterShortTerm(began time.Time) {
 	if rest := cooldownFactor * n.cfg.ReturnAfter; time.Since(began) < rest {
 		n.preference.cooldownUntil.Store(new(time.Now().Add(rest)))
 	}
 }
 
-// KeepLeadership keeps this leader from handing over to a preferred leader during the present term.
+// KeepLeadership stops this leader from transferring leadership to a preferred leader during the
+// current term.
 func (n *Node) KeepLeadership() { n.preference.pinnedTerm.Store(n.replica.Raft.CurrentTerm()) }
 
-// overridePreference makes a transfer last that an operator has asked for. to is the successor, if the operator has named it.
+// overridePreference keeps an operator's leadership transfer from being undone. to is the successor
+// that the operator named, or empty.
 func (n *Node) overridePreference(to string) {
 	if to == "" {
 		n.preference.yielded.Store(true)
@@ -65,16 +69,17 @@ func (n *Node) overridePreference(to string) {
 	defer cancel()
 	_, err := n.peers.Client(to).KeepLead(ctx, &peerpb.KeepLeadRequest{})
 	if err != nil {
-		n.log.Warn("the new leader may hand over to a preferred leader: repeat hizo cluster transfer-leader", "leader", to, "error", err)
+		n.log.Warn("the new leader may transfer leadership to a preferred leader: repeat hizo cluster transfer-leader", "leader", to, "error", err)
 	}
 }
 
-// runPreferredLeaderTask hands leadership to a preferred voter that has wanted it, and has kept up with the log, for ReturnAfter.
+// runPreferredLeaderTask transfers leadership to a preferred voter that has been healthy and caught
+// up for ReturnAfter.
 func (n *Node) runPreferredLeaderTask(ctx context.Context, t *Term) {
 	if n.cfg.PreferredLeader {
 		return
 	}
-	passed := map[string]int{} // checks in a row, by voter
+	passed := map[string]int{} // consecutive successful checks, by voter
 	for range replica.Every(ctx, n.cfg.ReturnAfter/preferredChecks) {
 		ids := slices.DeleteFunc(n.replica.Voters(), func(id string) bool { return id == n.cfg.ID })
 		wants := replica.MapConcurrently(ids, func(id string) bool { return n.wantsLeadership(ctx, id) })
@@ -88,8 +93,8 @@ func (n *Node) runPreferredLeaderTask(ctx context.Context, t *Term) {
 			if passed[id] <= preferredChecks || !n.membership.Health.StableFor(id, n.cfg.ReturnAfter, time.Now()) {
 				continue
 			}
-			n.membership.Leadership.TryTransfer(ctx, "a preferred leader is fit", id)
-			replica.Pause(ctx, cooldownFactor*n.cfg.ReturnAfter) // ends with the term, unless the hand-over has failed
+			n.membership.Leadership.TryTransfer(ctx, "a preferred leader is healthy", id)
+			replica.Pause(ctx, cooldownFactor*n.cfg.ReturnAfter) // canceled with the term if the transfer succeeded
 			clear(passed)
 			break
 		}

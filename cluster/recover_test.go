@@ -120,7 +120,7 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 			r.Reports, r.GiveUp = append(r.Reports, reportOf(ofLost)), r.GiveUp[1:]
 		}, recovery.ErrQuorumIntact},
 		"nobody is given up":       {ahead, func(r *recovery.Request) { r.GiveUp = nil }, recovery.ErrPlan},
-		"a stranger is given up":   {ahead, func(r *recovery.Request) { r.GiveUp = append(r.GiveUp, "n9") }, recovery.ErrPlan},
+		"a non-member is given up": {ahead, func(r *recovery.Request) { r.GiveUp = append(r.GiveUp, "n9") }, recovery.ErrPlan},
 		"a survivor is given up":   {ahead, func(r *recovery.Request) { r.GiveUp = append(r.GiveUp, "n2") }, recovery.ErrPlan},
 		"nobody says who":          {ahead, func(r *recovery.Request) { r.By = "" }, recovery.ErrPlan},
 		"a report of this node":    {ahead, func(r *recovery.Request) { r.Reports = []string{reportOf(ahead)} }, recovery.ErrReport},
@@ -167,7 +167,8 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 	for _, o := range []stopped{ahead, behind, ofLost} {
 		o.close()
 	}
-	// Somebody who thinks that it did not work goes on at the other survivor: two would lead.
+	// An operator who thinks that it failed tries again on the other survivor, which would create
+	// two leaders.
 	ahead = offline(t, newest)
 	if _, err := ahead.Report(time.Now()); !errors.Is(err, recovery.ErrRecoveredHere) {
 		t.Errorf("a node that goes on alone reports to another one: %v", err)

@@ -127,6 +127,6 @@ func TestBusySealKeepsTheLead(t *testing.T) {
 	faults.busy.Store(true)
 	c.Await("three checks of the seal", func() bool { return faults.busyChecks.Load() >= 3 })
 	if now := c.Leader(); now != leader {
-		t.Errorf("%s has handed over to %s", leader.ID, now.ID)
+		t.Errorf("%s has transferred leadership to %s", leader.ID, now.ID)
 	}
 }

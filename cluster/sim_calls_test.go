@@ -127,7 +127,8 @@ func simOutcome(e history.Event, err error) history.Event {
 	return e
 }
 
-// simVerify compares the answers of the clients with each other, and with a store that has applied all entries.
+// simVerify checks the clients' results against each other, and against a store that has applied
+// all entries.
 func simVerify(store *fsm.Store, events []history.Event) (linear, refused int, violations []string) {
 	violations = check.Requests(events)
 	linear, more := check.Linearizable(events, time.Minute)

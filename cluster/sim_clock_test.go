@@ -77,7 +77,7 @@ func newClockSim(t *testing.T, size int) *simCluster {
 	w := newSimCluster(t, 1, size)
 	w.taskOpens = true
 	w.task = func(ctx context.Context, n *simNode, term uint64) {
-		// The term needs no Leader: that is for ticks, and this world is never idle.
+		// The Term needs no Leader: only ticks use it, and this cluster is never idle.
 		d := clock.NewTask(w.clocks(n), n.proposer, NewTerm(nil, term, nil), func(to string) { n.transferTo(raft.ServerID(to)) })
 		if d.Open(ctx) == nil {
 			d.Run(ctx)

@@ -24,7 +24,7 @@ var errPowerCut = errors.New("the disk has no power")
 // is cut is lost.
 type simLog struct {
 	*raft.InmemStore
-	snapshot  func() (index, term uint64) // the newest
+	snapshot  func() (index, term uint64) // the latest snapshot
 	off, full atomic.Bool
 	hang      atomic.Int64 // how many ns longer the next append takes
 	synced    sync.Map     // index and term of each entry that was ever on the disk

@@ -18,8 +18,8 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// Clean-up of silent members while the network is cut again and again, in a cluster of five nodes. Some cuts are shorter than
-// the time after which a member is removed, and some are longer.
+// Clean-up of unreachable members under repeated partitions, in a cluster of five nodes. Some
+// partitions are shorter than the clean-up timeout, and some are longer.
 const simCleanUp = 4 * time.Second
 
 func TestSimCleanUp_Slow(t *testing.T) {
@@ -44,8 +44,8 @@ func TestSimCleanUp_Slow(t *testing.T) {
 	}
 }
 
-// cleanUpSim is a world whose members are removed and join again. Its first node is never cut off for long, so it is still a
-// member at the end.
+// cleanUpSim is a simulated cluster whose members are removed by clean-up. Its first node is never
+// partitioned for long, so it is still a member at the end.
 type cleanUpSim struct {
 	*simCluster
 	partitionedSince map[[2]int]time.Time // since when a pair has not reached each other
@@ -111,7 +111,7 @@ func (v *cleanUpSim) votersAt(n *simNode) (ids []string) {
 	return ids
 }
 
-// runLeaderTask does the work of censusDuty and reconcileServers in this world.
+// runLeaderTask stands in for the health and reconcile tasks of membership.Manager.
 func (v *cleanUpSim) runLeaderTask(ctx context.Context, n *simNode, term uint64) {
 	census := &membership.HealthTracker{Probe: func(ctx context.Context, id string) (uint64, error) {
 		for _, o := range v.nodes {
@@ -177,7 +177,8 @@ func (v *cleanUpSim) applyChange(ctx context.Context, n *simNode, term uint64, c
 // partition is a time for which two nodes were cut off from each other.
 type partition struct{ since, until time.Time }
 
-// checkRemoval returns the members that the leader could have reached within the time, so that they may not be removed.
+// checkRemoval fails the test if the leader could have reached the member within the clean-up
+// timeout.
 func (v *cleanUpSim) checkRemoval(n *simNode, id string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -186,7 +187,7 @@ func (v *cleanUpSim) checkRemoval(n *simNode, id string) {
 			continue
 		}
 		const grain = 200 * time.Millisecond
-		const unheard = 300*time.Millisecond + grain // a call that began before it was mended is given up, and decided on
+		const unheard = 300*time.Millisecond + grain // a call that began before the partition healed can still time out
 		pair := [2]int{n.number, o.number}
 		since, apart := v.partitionedSince[pair]
 		if last := v.lastPartition[pair]; !apart && time.Since(last.until) <= unheard {
@@ -226,7 +227,7 @@ func (v *cleanUpSim) populate() {
 }
 
 func (v *cleanUpSim) run() {
-	pin, duty := v.admits, v.task
+	pin, task := v.admits, v.task
 	v.simCluster.admits, v.simCluster.task = nil, nil // nobody is a member yet
 	for _, n := range v.nodes {
 		v.start(n, true)
@@ -235,7 +236,7 @@ func (v *cleanUpSim) run() {
 	for _, n := range v.nodes {
 		v.crash(n)
 	}
-	v.simCluster.admits, v.simCluster.task, v.initialized = pin, duty, true
+	v.simCluster.admits, v.simCluster.task, v.initialized = pin, task, true
 	for _, n := range v.nodes {
 		v.start(n, false)
 	}
@@ -284,7 +285,7 @@ func (v *cleanUpSim) injectFault() {
 			v.crash(v.nodes[number])
 		}
 		time.Sleep(hold)
-	case 3: // never silent for long enough
+	case 3: // never unreachable for long enough
 		for end := time.Now().Add(hold); time.Now().Before(end); {
 			v.setCut(cut)
 			time.Sleep(simCleanUp / 2)

@@ -76,7 +76,7 @@ type simCluster struct {
 	task   func(ctx context.Context, n *simNode, term uint64) // of a leader; nil: none
 	admits func(at, of *simNode) bool                         // does a node let another one in; nil: all
 
-	taskOpens bool // duty opens the proposer
+	taskOpens bool // task opens the proposer
 }
 
 // simNode is a node. Of its log, the finished appends survive a crash. Of its state, the synced data survives,
@@ -256,7 +256,7 @@ func (w *simCluster) crash(n *simNode) {
 
 const registerClients = 4
 
-// run runs a world from its beginning to its end.
+// run runs the simulation from start to finish.
 func (w *simCluster) run() {
 	for _, n := range w.nodes {
 		w.start(n, true)

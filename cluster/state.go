@@ -7,11 +7,13 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// minFollowInterval is the shortest time between two looks at the state: under load, entries apply by the thousand.
+// minFollowInterval is the minimum time between two reactions to state changes. Under load,
+// thousands of entries are applied per second.
 const minFollowInterval = 10 * time.Millisecond
 
-// followState has this node follow its state: which nodes transport lets in, the seal flag, and a new root key. It never waits
-// for the HSM: while one hangs, removed members must still be cut off and keys dropped.
+// followState reacts to state changes: it updates the Directory, and handles the cluster's seal
+// flag and root key rotations. It never waits for the HSM, because removed members must be
+// disconnected and keys dropped even while the HSM hangs.
 func (n *Node) followState() {
 	var members, cluster uint64
 	var voters []string
@@ -28,8 +30,8 @@ func (n *Node) followState() {
 	})
 }
 
-// followFiles keeps the files that need the HSM as the state says: it destroys shares of deals that are over, and writes down
-// the members whose MACs are right.
+// followFiles reacts to the state changes that need the HSM: it destroys the shares of obsolete
+// deals, and saves the list of verified members.
 func (n *Node) followFiles() {
 	var members, cluster uint64
 	n.onStateChange(func() {
@@ -64,11 +66,11 @@ func (n *Node) onStateChange(step func()) {
 	}
 }
 
-// membersIndex changes whenever any member does.
+// membersIndex returns a value that changes whenever a member is added, changed or removed.
 func membersIndex(store *fsm.Store) (newest uint64) {
 	list := store.Members()
 	for _, m := range list {
 		newest = max(newest, m.Changed)
 	}
-	return newest<<16 | uint64(len(list)) // a removal changes the number only
+	return newest<<16 | uint64(len(list)) // a removal changes only the count
 }

@@ -37,12 +37,12 @@ type MemberStatus struct {
 	fsm.Member
 	Voter             bool
 	HasShare          bool // has proven its share of the current deal
-	MissingFromGossip bool // gossip runs, and does not show the member as alive
+	MissingFromGossip bool // gossip is running and does not show the member as alive
 
 	// Known only to the leader:
-	UnreachableFor time.Duration // how long the member has not answered; 0: it answers, or was not asked yet
-	AppliedIndex   uint64        // of its last answer
-	Behind         time.Duration // how long ago the leader reached the first state that the member has not reached; 0: it keeps up
+	UnreachableFor time.Duration // 0 if the member is reachable or has not been polled yet
+	AppliedIndex   uint64        // as of the last successful poll
+	Behind         time.Duration // replication lag (see Lag); 0 if the member is caught up
 }
 
 // Status returns what this node knows. It makes no calls to other nodes.

@@ -13,7 +13,8 @@ import (
 	"github.com/hizo/hizo/cluster/clustertest"
 )
 
-// Records that arrive during a hand-over wait. Then they are committed, or their callers get the address of the new leader.
+// Records that arrive during a leadership transfer wait. They are then committed, or their callers
+// are redirected to the new leader.
 func TestTransferUnderLoad(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -48,10 +49,11 @@ func TestTransferUnderLoad(t *testing.T) {
 			}
 		})
 	}
-	// A machine under load may hold an election of its own, which is no hand-over: only terms that follow each other count.
+	// A loaded machine may hold an unrelated election, so count only transfers between consecutive
+	// terms.
 	for clean, tries := 0, 0; clean < 3; tries++ {
 		if tries == 15 {
-			t.Fatal("no three hand-overs without an election beside them")
+			t.Fatal("no three transfers without an election beside them")
 		}
 		from := c.Leader()
 		term, before := from.Status().Term, [...]int64{acked.Load(), unknown.Load(), hintless.Load()}

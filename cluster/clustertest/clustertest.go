@@ -4,7 +4,7 @@
 //	c := clustertest.Start(t, clustertest.Options{})    // three voters, unsealed, shares dealt
 //	leader := c.Leader()
 //	leader.Propose(ctx, …)
-//	c.Kill(leader)                                      // like SIGKILL: the leader does not hand over
+//	c.Kill(leader)                                      // like SIGKILL: no leadership transfer
 //	c.Leader()                                          // a new leader
 //	c.Restart(leader)
 package clustertest
@@ -39,7 +39,8 @@ import (
 	"github.com/hizo/hizo/transport"
 )
 
-// Patience limits each wait. It is long, because machines that run many tests at once are slow.
+// Patience is the timeout of each wait. It is long because machines that run many tests at once are
+// slow.
 const Patience = 60 * time.Second
 
 // Options of a cluster. The zero value gives three nodes with software seals, and three operators, of whom two unseal it.
@@ -72,7 +73,8 @@ type Options struct {
 	Loopback        string                 // address at which nodes listen; default: a new one from Loopback
 	// Levels holds the highest feature level that the build of a node knows. It is read at each start of the node.
 	Levels map[string]uint32
-	// LeaderTasks returns more leader duties for a node. It is called at each start of the node.
+	// LeaderTasks returns additional leader tasks for a node. It is called each time the node
+	// starts.
 	LeaderTasks func(id string) []cluster.LeaderTask
 }
 
@@ -128,7 +130,7 @@ type Node struct {
 	running bool
 }
 
-// New starts the nodes, without making a cluster of them.
+// New starts the nodes without initializing a cluster.
 func New(t testing.TB, opts Options) *Cluster {
 	t.Helper()
 	if opts.Nodes == 0 {
@@ -214,7 +216,7 @@ func (c *Cluster) Init() {
 	c.ID, c.CA, c.Shares = result.ClusterID, result.CA, result.Shares
 }
 
-// Token makes and commits a join token for a node.
+// Token creates and commits a join token for a node.
 func (c *Cluster) Token(n *Node, ttl time.Duration) string {
 	c.T.Helper()
 	text, body, err := c.Leader().Membership().NewJoinToken(n.ID, n.Key(), ttl, n.NonVoter)
@@ -228,7 +230,7 @@ func (c *Cluster) Token(n *Node, ttl time.Duration) string {
 	return text
 }
 
-// Join has a node join with a new token.
+// Join joins n to the cluster with a new token.
 func (c *Cluster) Join(n *Node) {
 	c.T.Helper()
 	ctx, cancel := c.context()
@@ -311,7 +313,7 @@ func (c *Cluster) unsealedLeader() (leader *Node) {
 	return leader
 }
 
-// Running returns the nodes that run.
+// Running returns the running nodes.
 func (c *Cluster) Running() (list []*Node) {
 	for _, n := range c.Nodes {
 		if n.running {
@@ -369,7 +371,7 @@ func (c *Cluster) Await(what string, holds func() bool) {
 	}
 }
 
-// Stop stops a node in an orderly way. A leader hands its leadership over.
+// Stop shuts a node down gracefully. A leader transfers leadership first.
 func (c *Cluster) Stop(n *Node) {
 	c.T.Helper()
 	ctx, cancel := c.context()
@@ -377,8 +379,8 @@ func (c *Cluster) Stop(n *Node) {
 	n.stop(ctx)
 }
 
-// Kill stops a node as SIGKILL would: it cuts the node's connections first, so that a leader cannot hand over. Afterwards the
-// state directory is as it was before, without the data that an orderly stop writes.
+// Kill stops a node as SIGKILL would. It closes the node's connections first, so that a leader
+// cannot transfer leadership, and it discards the state that a graceful shutdown flushes to disk.
 func (c *Cluster) Kill(n *Node) {
 	c.T.Helper()
 	if !n.running {
@@ -417,7 +419,7 @@ func listing(dir string) string {
 	return names.String()
 }
 
-// Cut cuts a node off from the network until it is restarted.
+// Cut disconnects a node from the network until it is restarted.
 func (c *Cluster) Cut(n *Node) { _ = n.Mux.Close() }
 
 func (n *Node) stop(ctx context.Context) {
@@ -496,7 +498,7 @@ func (c *Cluster) TryRestart(n *Node) error {
 	return nil
 }
 
-// Move makes a node listen at another port from its next start on.
+// Move makes a node listen on a different port after its next start.
 func (n *Node) Move() {
 	n.c.mu.Lock()
 	defer n.c.mu.Unlock()
@@ -542,7 +544,7 @@ func (c *Cluster) context() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.Background(), Patience)
 }
 
-// Transfer moves the leadership from one node to another, and waits until that node leads.
+// Transfer transfers leadership from one node to another, and waits until that node leads.
 func (c *Cluster) Transfer(from, to *Node) {
 	c.T.Helper()
 	c.Await("leadership to move", func() bool {

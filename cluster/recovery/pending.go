@@ -29,8 +29,9 @@ func OpenPending(r *replica.Replica) (*Pending, error) {
 	return p, nil
 }
 
-// Commit commits the record of a recovery, and removes the members that were given up. These are the first records of
-// the term. Each step can be repeated: Apply recognises the recovery by its id, and does not remove a member twice.
+// Commit commits the record of a pending recovery, if there is one, and removes the lost members.
+// These are the first records of the term. Each step is idempotent: Apply recognizes the recovery
+// by its ID, and does not remove a member twice.
 func (p *Pending) Commit(ctx context.Context, t *replica.Term) {
 	rec, exists, err := p.file.Load(ctx)
 	if err != nil || !exists {
@@ -44,16 +45,16 @@ func (p *Pending) Commit(ctx context.Context, t *replica.Term) {
 		if err != nil {
 			return err
 		}
-		// Propose refuses records on a sealed node, and this node is still sealed. The record has the last cluster time,
-		// because only the voters may let the time jump, and this record decides who they are.
+		// Bypass the queue, because this node is still sealed. The entry keeps the last cluster
+		// time: only the voters can authorize a time jump, and this record determines who they are.
 		result, err := p.replica.Proposer.ProposeDirect(ctx, encoded, p.replica.Store.Time())
 		if err == nil && result.Code != settled {
 			err = replica.ResultError(result)
 		}
 		return err
 	}
-	const first, slowest = 200 * time.Millisecond, 30 * time.Second
-	for wait := first; ; wait = min(2*wait, slowest) { // wait longer each time, because each refusal adds an audit record
+	const first, maxWait = 200 * time.Millisecond, 30 * time.Second
+	for wait := first; ; wait = min(2*wait, maxWait) { // back off, because each rejection adds an audit record
 		err := step(&record, fsm.CodeExists, fsm.Audit{Action: fsm.ActionRecover, Resource: "cluster", Decision: fsm.Allowed})
 		for _, id := range record.GivenUp {
 			if err == nil {

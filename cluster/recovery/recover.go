@@ -29,42 +29,45 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Recovery from a lost quorum. If most voters are lost for good, the cluster can commit no records, so it cannot remove them
-// either. Then hizod recover makes one of the remaining nodes, the survivors, the only voter. These are the steps:
+// Recovery from a lost quorum. If a majority of the voters is permanently lost, the cluster cannot
+// commit anything, including their removal. hizod recover then makes one of the surviving nodes the
+// only voter, in four steps:
 //
-//  1. Report: on each survivor, the command prints how far the log of that node goes. The node's identity key signs this report.
+//  1. Report: on each survivor, the command prints the last index and term of the log, signed with
+//     the node's identity key.
 //  2. Plan: on the survivor with the newest log, the command gets the reports of all other survivors and the names of the lost
 //     nodes. The newest log has the highest last term, and then the highest last index. By Raft's rules (sections 5.4.1 and 5.4.3
 //     of its paper) it contains all committed entries that any survivor has.
 //  3. Rewrite: raft.RecoverCluster applies the whole log, writes a snapshot in which this node is the only voter, and deletes the
 //     log.
-//  4. Record: the node is started. Its first record says who recovered the cluster, when and why, and names the lost nodes
-//     (recordRecovery). The next records remove these nodes. Then operators unseal the node, the other survivors become voters
-//     again, and the root key is renewed, as after each removal.
+//  4. Record: when the node starts, its first record states who recovered the cluster, when and
+//     why, and names the lost nodes (Pending.Commit). The next records remove those nodes.
+//     Operators then unseal the node, the other survivors become voters again, and the root key is
+//     rotated, as after any removal.
 //
-// The file "recovery" says how far the recovery is. After a crash during the rewrite it says "begun": the node does not start,
-// and the command finishes the rewrite when the operator confirms it again. After the rewrite it says "done", until the first
-// record is committed.
+// The file "recovery" tracks progress. It says "begun" during the rewrite: after a crash the node
+// refuses to start until the operator confirms the command again. It says "done" from the end of
+// the rewrite until the first record is committed.
 
 // Errors of a recovery.
 var (
-	// ErrUnfinished says that a recovery of this node did not finish.
+	// ErrUnfinished means that a recovery of this node did not finish.
 	ErrUnfinished = errors.New("a recovery of this node was begun and not finished: run hizod recover --config FILE, which says how to finish it")
-	// ErrQuorumIntact refuses a recovery, because the quorum is not lost.
+	// ErrQuorumIntact rejects a recovery because the quorum is not lost.
 	ErrQuorumIntact = errors.New("the remaining nodes are a majority: start them, and remove the lost ones with hizo cluster remove")
-	// ErrNotNewest says that the recovery has to be done on another survivor.
+	// ErrNotNewest means that the recovery has to be done on another survivor.
 	ErrNotNewest = errors.New("another remaining node has a newer log than this node: recover there")
-	// ErrRecoveredHere says that a recovery has made this node the only voter, and the node has not run since.
+	// ErrRecoveredHere means that a recovery has made this node the only voter, and the node has not run since.
 	ErrRecoveredHere = errors.New("a recovery has made this node the only voter: start it. Do not recover on another node as well, or there are two clusters. " +
 		"If another node is to go on instead, delete the data of this node, and give it up there")
-	// ErrReport says that a text is not the report of another member.
+	// ErrReport means that a text is not the report of another member.
 	ErrReport = errors.New("not a report of hizod recover on another member of this cluster")
-	// ErrPlan refuses a recovery, because the operator's request is incomplete or wrong.
+	// ErrPlan rejects a recovery request that is incomplete or invalid.
 	ErrPlan = errors.New("recovery refused, nothing was changed")
 )
 
-// maxReportAge is how old the report of another survivor may be, by this node's clock. If that node has run since its report, its
-// log may be longer than the report says.
+// maxReportAge is the maximum age of another survivor's report, by this node's clock. If that node
+// has run since, its log may be longer than reported.
 const maxReportAge = time.Hour
 
 const (
@@ -72,7 +75,7 @@ const (
 	stageDone  = "done"
 )
 
-// progress is the content of the file "recovery". Stage is recoveryBegun or recoveryDone.
+// progress is the content of the file "recovery". Stage is stageBegun or stageDone.
 type progress struct {
 	Stage  string
 	Record fsm.Recovered
@@ -82,7 +85,7 @@ func progressFile(r *replica.Replica) replica.SealedFile[progress] {
 	return replica.NewSealedFile[progress](r, replica.RecoveryFile, replica.RecoveryFile)
 }
 
-// Offline is the data of a node that does not run, opened by hizod recover.
+// Offline is the data directory of a stopped node, opened by hizod recover.
 type Offline struct {
 	replica *replica.Replica // nil after Close
 	file    replica.SealedFile[progress]
@@ -98,11 +101,11 @@ type NodeState struct {
 	LastIndex, LastTerm uint64 // of the last entry of the log
 	Voters, NonVoters   []string
 	Members             []fsm.Member
-	Begun               *fsm.Recovered // a recovery that did not finish; nil: there is none
-	Done                bool           // a recovery finished, and is not in the log yet
+	Begun               *fsm.Recovered // an unfinished recovery, or nil
+	Done                bool           // a recovery has finished, but is not committed yet
 }
 
-// OpenOffline opens the data directory of a node. No process may use it.
+// OpenOffline opens the data directory of a node. It fails if another process is using it.
 func OpenOffline(ctx context.Context, id, dataDir string, s seal.Seal, log *slog.Logger) (_ *Offline, err error) {
 	cfg := replica.Config{ID: id, DataDir: dataDir, Seal: s, Logger: log}
 	cfg.SetDefaults()
@@ -201,7 +204,8 @@ func (o *Offline) lastEntry(f *NodeState) (configuration raft.Configuration, err
 	return configuration, nil
 }
 
-// report says how far the log of a survivor goes. Operators copy its text to the node on which they recover.
+// report gives the end of a survivor's log. Operators copy its text form to the node on which they
+// recover.
 type report struct {
 	Node                string
 	Cluster             []byte
@@ -250,19 +254,20 @@ func parseReport(text string) (r report, err error) {
 // Request is an operator's request for a recovery.
 type Request struct {
 	Reports []string // the reports of all other survivors
-	GiveUp  []string // the ids of all other members, which are lost for good
-	By      string   // who recovers
+	GiveUp  []string // the IDs of all other members, which are permanently lost
+	By      string   // the operator's name
 	Reason  string
 	Now     time.Time
 }
 
-// Plan is a request that was checked.
+// Plan is a validated Request.
 type Plan struct {
 	record fsm.Recovered
-	// Code confirms the plan. It depends on this node, the end of its log, and the nodes that are given up.
+	// Code is the confirmation code. It is derived from this node's ID, the end of its log, and the
+	// lost nodes.
 	Code      string
 	Survivors []Survivor
-	Lost      []fsm.Member // the nodes that are given up
+	Lost      []fsm.Member // the nodes to be removed
 }
 
 // Survivor is another remaining node.
@@ -346,7 +351,7 @@ func (o *Offline) Plan(req Request) (*Plan, error) {
 	switch {
 	case len(open) > 0:
 		return no("the request does not name %s: give each of them up, or pass its report (run hizod recover --config FILE there)", strings.Join(open, ", "))
-	case left > len(f.Voters)/2: // also checked on a node without a vote, because the voters could go on without it
+	case left > len(f.Voters)/2: // also checked on a non-voter, without which the voters could continue
 		return nil, ErrQuorumIntact
 	case len(p.Lost) == 0:
 		return no("the request gives no node up")

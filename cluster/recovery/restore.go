@@ -32,37 +32,39 @@ import (
 	"github.com/hizo/hizo/fsm/snapshot"
 )
 
-// A restore makes the data directory of a new node, which must not run. All files are made below restore/, and then moved to
-// their places, raft.db last. While restore/raft.db exists, Open refuses to start the node, and another restore begins anew. So
-// after a crash the node is not initialised, or it reports an interrupted restore, or it is restored completely.
+// A restore creates the data directory of a new, stopped node. It writes all files below restore/,
+// and then moves them into the data directory, raft.db last. While restore/raft.db exists, the node
+// refuses to start, and another restore starts over. So after a crash the node is uninitialized,
+// reports an interrupted restore, or is fully restored.
 
 const restoreDir = "restore"
 
 var (
-	// ErrInvalidBackup says that a backup cannot be restored here, or that its content is wrong.
+	// ErrInvalidBackup means that a backup cannot be restored here, or that its content is wrong.
 	ErrInvalidBackup = errors.New("the backup was not restored, and nothing was changed")
-	// ErrRolledBack says that audit records would be lost, and the operator has not agreed to that.
+	// ErrRolledBack means that audit records would be lost, and the operator has not agreed to that.
 	ErrRolledBack = errors.New("the backup was not restored, and nothing was changed: audit records would be lost")
-	// ErrInterrupted says that a restore did not finish, and has to be repeated.
+	// ErrInterrupted means that a restore did not finish, and has to be repeated.
 	ErrInterrupted = errors.New("a restore into this data directory was interrupted: run hizod restore again")
 )
 
-// Head is a checkpoint of the audit log that was kept outside of the cluster.
+// Head is an audit log checkpoint that was stored outside the cluster.
 type Head struct {
 	Size uint64
 	Root []byte
 	Time int64 // cluster time of the checkpoint, Unix milliseconds
 }
 
-// RestoreRequest describes a restore. The caller has verified the backup, and found its Digest.
+// RestoreRequest describes a restore. The caller must have verified the backup and computed its
+// Digest.
 type RestoreRequest struct {
 	Open   func() (io.ReadCloser, error) // opens the file at its beginning
 	Digest [32]byte
 	Seed   secret.Bytes // combined from the operators' shares (Deal.Combine); the caller wipes it
 	Shares []int        // the numbers of these shares, for the audit record
 
-	Checkpoint *Head  // newest checkpoint kept outside; nil: there is none
-	Waiver     string // why there is no checkpoint, or why the lost records are given up; it goes into the audit log
+	Checkpoint *Head  // the latest external checkpoint, or nil
+	Waiver     string // audited reason for a missing checkpoint or for accepting lost records
 
 	ConfirmedTime time.Time // time that the operator read from another clock; may be zero (CheckRestoreTime)
 }
@@ -78,8 +80,9 @@ type Restored struct {
 // maxWaiver is the longest waiver, in bytes.
 const maxWaiver = 200
 
-// Restore makes cfg.DataDir the data directory of the first node of the restored cluster. The nodes of the old cluster are not
-// members any more.
+// Restore creates the first node of the restored cluster in cfg.DataDir. The nodes of the old
+// cluster are no longer members. It returns ErrInvalidBackup, ErrRolledBack or ErrRestoreTime if a
+// check fails, and cluster.ErrAlreadyInitialised if the directory belongs to a member.
 func Restore(ctx context.Context, cfg replica.Config, req RestoreRequest) (Restored, error) {
 	if cfg.ID == "" || cfg.DataDir == "" || cfg.Seal == nil {
 		return Restored{}, errors.New("a restore needs an ID, a DataDir and a Seal")
@@ -96,8 +99,8 @@ func Restore(ctx context.Context, cfg replica.Config, req RestoreRequest) (Resto
 	}
 	dir := filepath.Join(cfg.DataDir, restoreDir)
 	if errors.Is(FinishRestore(cfg.DataDir), ErrInterrupted) {
-		// Delete the files that were moved already, before the directory restore/. Without that, they would look like a node's
-		// data.
+		// Delete the files that were already moved before deleting restore/. Otherwise a crash
+		// would leave them looking like a node's data.
 		if err := removeParts(cfg.DataDir); err != nil {
 			return Restored{}, err
 		}
@@ -224,7 +227,8 @@ func (r *restorer) checkState() (fsm.Cluster, error) {
 	return cl, nil
 }
 
-// openRoot decrypts the root key. With it, it checks the MAC of the backup, which only the cluster itself can make.
+// openRoot decrypts the root key and uses it to verify the backup's MAC, which only the cluster can
+// compute.
 func (r *restorer) openRoot(cl fsm.Cluster, p backup.Proof) (keyring.Root, error) {
 	deal, err := keys.OperatorDeal(cl)
 	if err != nil {
@@ -245,7 +249,7 @@ func (r *restorer) openRoot(cl fsm.Cluster, p backup.Proof) (keyring.Root, error
 	return root, nil
 }
 
-// checkHead compares the audit log with the newest checkpoint that was kept outside.
+// checkHead compares the audit log with the external checkpoint.
 func (r *restorer) checkHead() (err error) {
 	size, head := r.store.AuditSize(), r.req.Checkpoint
 	if r.result.Lost, err = CheckRollback(size, head, r.req.Waiver); err != nil || head == nil || head.Size > size {
@@ -348,7 +352,8 @@ func (r *restorer) auditDetail() string {
 	return text
 }
 
-// writeRaftFiles makes the files that Raft starts with: a snapshot in which this node is the only voter, and a log with the term.
+// writeRaftFiles creates Raft's initial files: a snapshot in which this node is the only voter, and
+// an empty log with the current term.
 func (r *restorer) writeRaftFiles() error {
 	snaps, err := r.store.OpenSnapshots(snapshot.Options{Dir: filepath.Join(r.dir, "snapshots"), Logger: r.cfg.Logger})
 	if err != nil {
@@ -378,7 +383,8 @@ func (r *restorer) writeRaftFiles() error {
 	return errors.Join(logs.SetUint64([]byte("CurrentTerm"), at.Term), logs.Close())
 }
 
-// restoredParts are the parts of a data directory that a restore makes, in the order in which they are moved.
+// restoredParts are the files and directories that a restore creates, in the order in which they
+// are moved.
 var restoredParts = []string{"state", "snapshots", logstore.JournalPath("raft.db"), "raft.db"}
 
 func removeParts(dataDir string) error {
@@ -408,7 +414,8 @@ func (r *restorer) publish() error {
 	return FinishRestore(r.cfg.DataDir)
 }
 
-// FinishRestore returns ErrInterrupted after an interrupted restore. Otherwise it deletes the rest of a completed one.
+// FinishRestore removes the leftovers of a completed restore. It returns ErrInterrupted if a
+// restore did not complete.
 func FinishRestore(dataDir string) error {
 	dir := filepath.Join(dataDir, restoreDir)
 	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
@@ -457,7 +464,7 @@ func CheckRestorable(dataDir string) error {
 	return nil
 }
 
-// hasClusterData tells whether a directory contains more than a server without a cluster writes.
+// hasClusterData reports whether a directory contains more than an uninitialized server writes.
 func hasClusterData(dir, name string) (bool, error) {
 	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
 		return false, nil
@@ -474,7 +481,7 @@ func hasClusterData(dir, name string) (bool, error) {
 	return has || store.Position().Index > 0, store.Close()
 }
 
-// contextReader ends a long copy when ctx ends.
+// contextReader is a reader that fails once ctx is done.
 type contextReader struct {
 	ctx context.Context
 	io.Reader

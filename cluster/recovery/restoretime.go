@@ -6,10 +6,10 @@ import (
 	"time"
 )
 
-// At a restore, the clock of one machine decides the cluster time, because there are no other members to compare with. Cluster
-// time never goes back. If the clock is days ahead, all tokens and leases expire. If it is behind, nothing expires until it has
-// caught up. So the clock is compared with the times of the backup and of the checkpoint that was kept outside, which are in
-// the past.
+// During a restore, one machine's clock determines cluster time, because there are no other members
+// to compare with. Cluster time never goes back. If the clock is days ahead, all tokens and leases
+// expire; if it is behind, nothing expires until it catches up. So the clock is checked against two
+// times known to be in the past: the backup's and the external checkpoint's.
 
 const (
 	// maxClockAhead is how far the clock may be ahead of the newest known time.
@@ -20,10 +20,10 @@ const (
 	confirmedTimeTolerance = 10 * time.Minute
 )
 
-// ErrRestoreTime refuses a restore, because the clock may be wrong.
+// ErrRestoreTime rejects a restore because the clock may be wrong.
 var ErrRestoreTime = errors.New("the backup was not restored, and nothing was changed: the clock may be wrong")
 
-// RestoreTime is the time at which a restored cluster goes on.
+// RestoreTime is the time at which a restored cluster resumes.
 type RestoreTime struct {
 	Backup time.Time     // cluster time in the backup
 	Clock  time.Time     // of this machine
@@ -31,9 +31,11 @@ type RestoreTime struct {
 	Begins time.Time     // new cluster time: the later of the two
 }
 
-// CheckRestoreTime compares this machine's clock with the known times. said is the time that the operator read from another
-// clock; it may be zero. If it agrees with this machine's clock, the clock is accepted.
-func CheckRestoreTime(clock time.Time, backup int64, head *Head, said time.Time) (RestoreTime, error) {
+// CheckRestoreTime checks this machine's clock against the backup's cluster time (Unix
+// milliseconds) and head, which may be nil. confirmed is the time that the operator read from
+// another clock, or zero; if it agrees with clock, the clock is accepted. The error wraps
+// ErrRestoreTime.
+func CheckRestoreTime(clock time.Time, backup int64, head *Head, confirmed time.Time) (RestoreTime, error) {
 	t := RestoreTime{Backup: time.UnixMilli(backup), Clock: clock, Age: clock.Sub(time.UnixMilli(backup)), Begins: clock}
 	if t.Age < 0 {
 		t.Begins = t.Backup
@@ -45,9 +47,9 @@ func CheckRestoreTime(clock time.Time, backup int64, head *Head, said time.Time)
 	show := func(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 	ahead := clock.Sub(known)
 	switch {
-	case !said.IsZero() && clock.Sub(said).Abs() > confirmedTimeTolerance:
-		return t, fmt.Errorf("%w. This machine's clock says %s, and --time says %s: set the clock", ErrRestoreTime, show(clock), show(said))
-	case !said.IsZero():
+	case !confirmed.IsZero() && clock.Sub(confirmed).Abs() > confirmedTimeTolerance:
+		return t, fmt.Errorf("%w. This machine's clock says %s, and --time says %s: set the clock", ErrRestoreTime, show(clock), show(confirmed))
+	case !confirmed.IsZero():
 		return t, nil
 	case ahead < -maxClockBehind:
 		return t, fmt.Errorf("%w. This machine's clock says %s, but %s was made later, at %s: set the clock. If the clock is right, because the "+
@@ -61,7 +63,7 @@ func CheckRestoreTime(clock time.Time, backup int64, head *Head, said time.Time)
 	return t, nil
 }
 
-// FormatDuration returns a long duration in words.
+// FormatDuration formats a long duration in whole minutes, hours or days.
 func FormatDuration(d time.Duration) string {
 	switch {
 	case d < 2*time.Hour:

@@ -50,7 +50,7 @@ func (o *Objects) CheckCluster() []string {
 		say("Kubernetes puts HIZO_* variables of its own into the pods: enableServiceLinks is not false")
 	}
 	if s := pod.Spec.TerminationGracePeriodSeconds; s == nil || *s < 15 {
-		say("a node is killed before it has handed leadership over and ended its calls (10 s)")
+		say("a node is killed before it has transferred leadership and ended its calls (10 s)")
 	}
 	return bad
 }

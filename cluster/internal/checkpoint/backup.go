@@ -14,45 +14,46 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// backupTimeout is how long a backup waits for the signatures that vouch for it.
+// backupTimeout is how long a backup waits for a signed checkpoint.
 const backupTimeout = 30 * time.Second
 
-// ErrBackupUnsigned says that a backup could not be proven.
+// ErrBackupUnsigned means that no checkpoint covered the backup's audit record in time.
 var ErrBackupUnsigned = errors.New("no majority of the members signed a checkpoint over the record of the backup in time, and without that nobody could verify it")
 
-// ProveBackup waits for the first checkpoint over a backup's record, and makes the proof that leads from the first record of the log
-// to that checkpoint.
-func (c *Manager) ProveBackup(ctx context.Context, made fsm.Backup) (backup.Proof, error) {
+// ProveBackup waits for the first checkpoint that covers a backup's audit record, and builds the
+// proof from the first record of the log to that checkpoint.
+func (cm *Manager) ProveBackup(ctx context.Context, made fsm.Backup) (backup.Proof, error) {
 	p := backup.Proof{MAC: made.MAC}
-	last, err := c.waitForCheckpoint(ctx, made.Seq)
+	last, err := cm.waitForCheckpoint(ctx, made.Seq)
 	if err != nil {
 		return p, err
 	}
-	if p.Record, err = c.store.AuditLeaf(made.Seq); err != nil {
+	if p.Record, err = cm.store.AuditLeaf(made.Seq); err != nil {
 		return p, err
 	}
-	path, err := c.store.ProveRecord(made.Seq, last.Size)
+	path, err := cm.store.ProveRecord(made.Seq, last.Size)
 	if err != nil {
 		return p, err
 	}
-	prefix, err := c.store.ProveTree(made.Records, last.Size)
+	prefix, err := cm.store.ProveTree(made.Records, last.Size)
 	if err != nil {
 		return p, err
 	}
 	p.Path, p.Prefix = hashesToBytes(path), hashesToBytes(prefix)
-	p.Chain, err = ChainTo(c.store, last)
+	p.Chain, err = ChainTo(cm.store, last)
 	return p, err
 }
 
-// waitForCheckpoint returns the first checkpoint over a record, and has the duty make one at once.
-func (c *Manager) waitForCheckpoint(ctx context.Context, seq uint64) (fsm.Checkpoint, error) {
+// waitForCheckpoint returns the first checkpoint that covers record seq. It asks the leader task to
+// create one immediately.
+func (cm *Manager) waitForCheckpoint(ctx context.Context, seq uint64) (fsm.Checkpoint, error) {
 	ctx, cancel := context.WithTimeout(ctx, backupTimeout)
 	defer cancel()
-	for want := c.requestedSize.Load(); want <= seq && !c.requestedSize.CompareAndSwap(want, seq+1); want = c.requestedSize.Load() {
+	for want := cm.requestedSize.Load(); want <= seq && !cm.requestedSize.CompareAndSwap(want, seq+1); want = cm.requestedSize.Load() {
 	}
 	for {
-		changed := c.store.Changed()
-		if cp, ok := c.store.CheckpointFrom(seq + 1); ok {
+		changed := cm.store.Changed()
+		if cp, ok := cm.store.CheckpointFrom(seq + 1); ok {
 			return cp, nil
 		}
 		select {
@@ -63,8 +64,9 @@ func (c *Manager) waitForCheckpoint(ctx context.Context, seq uint64) (fsm.Checkp
 	}
 }
 
-// ChainTo is what an offline verification needs to get from the first record, or that of the last restore, to a checkpoint: every
-// checkpoint after which the signers change, and the records that change them.
+// ChainTo returns the links that offline verification follows from the first record, or from the
+// last restore, to a checkpoint: each checkpoint at which the signers changed, with the records
+// that changed them.
 func ChainTo(store *fsm.Store, to fsm.Checkpoint) ([]backup.Link, error) {
 	cl, _ := store.Cluster()
 	first := uint64(0)
@@ -75,7 +77,7 @@ func ChainTo(store *fsm.Store, to fsm.Checkpoint) ([]backup.Link, error) {
 	}
 	var links []backup.Link
 	changes := store.SignerChanges(first)
-	if r, ok := store.Recovery(); ok { // after a lost quorum the survivors sign alone, before the lost members are removed
+	if r, ok := store.Recovery(); ok { // after a recovery the survivors sign before the lost members are removed
 		for _, seq := range r.Records {
 			if seq >= first {
 				changes = append(changes, seq)
@@ -123,7 +125,8 @@ func proveLeaf(store *fsm.Store, seq, size uint64) (backup.Leaf, error) {
 	return backup.Leaf{Leaf: leaf, Seq: seq, Path: hashesToBytes(path)}, err
 }
 
-// signaturesOf names the key of each signature. A signer is one of this checkpoint, or of the one before.
+// signaturesOf returns the signatures of cp with their key hints. Each signer was a member at cp or
+// at the previous checkpoint, whose size is before.
 func signaturesOf(store *fsm.Store, cp fsm.Checkpoint, before uint64) []backup.Signature {
 	who := append(slices.Clone(store.SignersAt(cp.Size)), store.SignersAt(max(before, 1))...)
 	text := cp.NoteText()

@@ -24,8 +24,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// OriginOf names the audit log of a cluster in its checkpoints. A restore from a backup begins another log, because it may hold
-// other records under the same numbers. The first record of the new log names the old one.
+// OriginOf returns the name of a cluster's audit log in its checkpoints. A restore from a backup
+// starts a log with a new name, because it may reuse sequence numbers for different records. The
+// first record of the new log names the old one.
 func OriginOf(cl fsm.Cluster) string {
 	if n := len(cl.Restored); n > 0 {
 		return fmt.Sprintf("hizo/%x/%x", cl.ID, cl.Restored[n-1].ID)
@@ -33,14 +34,13 @@ func OriginOf(cl fsm.Cluster) string {
 	return fmt.Sprintf("hizo/%x", cl.ID)
 }
 
-// keyHint is how signed notes name a key (C2SP signed-note).
+// keyHint returns the key ID used in signed notes (C2SP signed-note).
 func keyHint(pkix []byte) []byte {
 	sum := sha256.Sum256(pkix)
 	return sum[:4]
 }
 
-// Manager has the members sign the audit log, and proves backups by what they have signed (checkpoints_backup.go). Both
-// ends are here: the leader asks, and every member signs.
+// Manager collects checkpoint signatures on the leader, and signs checkpoints on every member.
 type Manager struct {
 	replica *replica.Replica
 	cfg     replica.Config
@@ -48,14 +48,15 @@ type Manager struct {
 	store   *fsm.Store
 	peers   *replica.PeerClients
 
-	requestedSize atomic.Uint64 // number of audit records that somebody waits to have signed
+	requestedSize atomic.Uint64 // log size for which a caller is waiting for a checkpoint
 
-	// The last checkpoint that this node signed. It is stored outside of the state and its snapshots, and before the signature
-	// is made. Whoever rolls back the state of this node, or of the leader, gets no signature for another history. A crash
-	// between the two leaves a head without a signature, which does no harm.
-	mu      sync.Mutex // one signature at a time; guards all below
+	// head is the last checkpoint that this node signed. It is stored outside the state and its
+	// snapshots, and before signing, so an attacker who rolls back this node's or the leader's
+	// state gets no signature for a different history. A crash between storing and signing is
+	// harmless.
+	mu      sync.Mutex // serializes signing; guards the fields below
 	head    replica.SealedFile[head]
-	checked uint64 // checkpoints up to this size are checked: none has a signature of ours that is newer than head
+	checked uint64 // log size up to which checkHeadRollback has scanned
 }
 
 // NewManager returns the checkpoint manager of a replica.
@@ -72,83 +73,85 @@ type head struct {
 	Root   []byte
 }
 
-// Sign signs a checkpoint if this node's own audit tree has the same root, and if the checkpoint extends the last one that this
-// node signed. The consistency proof for that (RFC 6962, section 2.1.2) is made from this node's own leaves, and checked
-// against the stored root.
-func (c *Manager) Sign(ctx context.Context, cp fsm.Checkpoint) ([]byte, error) {
-	cl, ok := c.store.Cluster()
+// Sign signs a checkpoint if this node's audit tree has the same root, and if the checkpoint
+// extends the last one that this node signed. It builds the consistency proof (RFC 6962, section
+// 2.1.2) from its own leaves and checks it against the stored root. Otherwise the error wraps
+// replica.ErrCheckpoint.
+func (cm *Manager) Sign(ctx context.Context, cp fsm.Checkpoint) ([]byte, error) {
+	cl, ok := cm.store.Cluster()
 	if !ok {
 		return nil, replica.ErrNotInitialised
 	}
 	if cp.Origin != OriginOf(cl) || cp.Size == 0 || len(cp.Root) != tlog.HashSize {
 		return nil, fmt.Errorf("%w: it belongs to another cluster", replica.ErrCheckpoint)
 	}
-	if err := c.waitForAuditSize(ctx, cp.Size); err != nil {
+	if err := cm.waitForAuditSize(ctx, cp.Size); err != nil {
 		return nil, err
 	}
-	if d := cp.Time - c.store.Time(); max(d, -d) > fsm.MaxClockStep.Milliseconds() {
+	if d := cp.Time - cm.store.Time(); max(d, -d) > fsm.MaxClockStep.Milliseconds() {
 		return nil, fmt.Errorf("%w: its time differs too much from cluster time", replica.ErrCheckpoint)
 	}
-	root, err := c.store.TreeRoot(cp.Size)
+	root, err := cm.store.TreeRoot(cp.Size)
 	if err != nil {
 		return nil, err
 	}
 	if !bytes.Equal(root[:], cp.Root) {
 		return nil, fmt.Errorf("%w: this node's audit log has another hash at record %d", replica.ErrCheckpoint, cp.Size)
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	last, signed, err := c.head.Load(ctx)
+	cm.mu.Lock()
+	defer cm.mu.Unlock()
+	last, signed, err := cm.head.Load(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("read the last checkpoint that this node signed: %w", err)
 	}
-	if err := c.checkHeadRollback(cl, last); err != nil {
+	if err := cm.checkHeadRollback(cl, last); err != nil {
 		return nil, err
 	}
 	if signed {
-		if err := c.checkConsistency(last, cp); err != nil {
+		if err := cm.checkConsistency(last, cp); err != nil {
 			return nil, err
 		}
 	}
-	if err := c.head.Store(ctx, head{Origin: cp.Origin, Size: cp.Size, Root: cp.Root}); err != nil {
+	if err := cm.head.Store(ctx, head{Origin: cp.Origin, Size: cp.Size, Root: cp.Root}); err != nil {
 		return nil, err
 	}
-	signature, err := identity.Sign(c.cfg.Seal.Identity(), cp.NoteText())
+	signature, err := identity.Sign(cm.cfg.Seal.Identity(), cp.NoteText())
 	if err != nil {
 		return nil, fmt.Errorf("sign the checkpoint: %w", err)
 	}
 	return signature, nil
 }
 
-// checkHeadRollback returns an error if the state holds a signature of this node that is newer than its head file: the file was
-// deleted, or replaced by an old copy, and could let another history be signed. Checkpoints from before this node last joined
-// do not count, because it had to give up its files to be let in again. They are not read either: there may be years of them.
-func (c *Manager) checkHeadRollback(cl fsm.Cluster, last head) error {
-	me, ok := c.store.Member(c.cfg.ID)
+// checkHeadRollback returns an error if the state contains a signature by this node that is newer
+// than its head file. The file was then deleted or rolled back, which could let the node sign a
+// different history. Checkpoints from before the node last joined are skipped: rejoining requires
+// an empty data directory, and there may be years of them.
+func (cm *Manager) checkHeadRollback(cl fsm.Cluster, last head) error {
+	me, ok := cm.store.Member(cm.cfg.ID)
 	if !ok {
 		return replica.ErrUnknownMember
 	}
-	joined, err := c.store.AuditBefore(me.Joined)
+	joined, err := cm.store.AuditBefore(me.Joined)
 	if err != nil {
 		return err
 	}
-	for cp := range c.store.Checkpoints(max(last.Size, c.checked, joined) + 1) {
-		i := slices.IndexFunc(cp.Signatures, func(s fsm.Signature) bool { return s.Node == c.cfg.ID })
+	for cp := range cm.store.Checkpoints(max(last.Size, cm.checked, joined) + 1) {
+		i := slices.IndexFunc(cp.Signatures, func(s fsm.Signature) bool { return s.Node == cm.cfg.ID })
 		if i < 0 || cp.Origin != OriginOf(cl) {
-			c.checked = cp.Size
+			cm.checked = cp.Size
 			continue
 		}
 		if replica.VerifySignature(me, cp.NoteText(), cp.Signatures[i].Signature) != nil {
-			continue // the record says that it is ours, and it is not
+			continue // attributed to this node, but not signed by it
 		}
 		return fmt.Errorf("%w: this node signed %d records, and the file %s remembers %d: it was deleted or is an old copy; "+
-			"remove this node from the cluster and join it with an empty data directory (one node alone: see docs/running.md)", replica.ErrCheckpoint, cp.Size, c.head.Path, last.Size)
+			"remove this node from the cluster and join it with an empty data directory (one node alone: see docs/running.md)", replica.ErrCheckpoint, cp.Size, cm.head.Path, last.Size)
 	}
 	return nil
 }
 
 // checkConsistency returns an error unless a checkpoint extends the last one that this node signed.
-func (c *Manager) checkConsistency(last head, cp fsm.Checkpoint) error {
+func (cm *Manager) checkConsistency(last head, cp fsm.Checkpoint) error {
 	if last.Origin != cp.Origin {
 		return fmt.Errorf("%w: this node has signed checkpoints of another log before, %q", replica.ErrCheckpoint, last.Origin)
 	}
@@ -161,7 +164,7 @@ func (c *Manager) checkConsistency(last head, cp fsm.Checkpoint) error {
 		}
 		return nil
 	}
-	proof, err := c.store.ProveTree(last.Size, cp.Size)
+	proof, err := cm.store.ProveTree(last.Size, cp.Size)
 	if errors.Is(err, fsm.ErrPruned) {
 		return fmt.Errorf("%w: this node last signed %d records, and they were pruned since, so it can't check that the log continues them; "+
 			"remove this node from the cluster and join it with an empty data directory", replica.ErrCheckpoint, last.Size)
@@ -175,12 +178,12 @@ func (c *Manager) checkConsistency(last head, cp fsm.Checkpoint) error {
 	return nil
 }
 
-func (c *Manager) waitForAuditSize(ctx context.Context, size uint64) error {
+func (cm *Manager) waitForAuditSize(ctx context.Context, size uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	for {
-		changed := c.store.Changed()
-		if c.store.AuditSize() >= size {
+		changed := cm.store.Changed()
+		if cm.store.AuditSize() >= size {
 			return nil
 		}
 		select {
@@ -191,40 +194,41 @@ func (c *Manager) waitForAuditSize(ctx context.Context, size uint64) error {
 	}
 }
 
-// RunLeaderTask has the members sign the audit tree: every Config.CheckpointEvery while it grows, and at once when the signers change,
-// so that the old signers vouch for the record that changes them.
+// RunLeaderTask creates a checkpoint every Config.CheckpointEvery while the audit log grows. It
+// also creates one immediately when the signers change, so that the old signers sign the record of
+// the change.
 //
-// A checkpoint needs the signatures of two majorities: of the signers at the last checkpoint, so that an offline verification
-// can go on from there, and of the signers at this one.
-func (c *Manager) RunLeaderTask(ctx context.Context, t *replica.Term) {
+// A checkpoint needs two majorities: one of the current signers, and one of the signers of the last
+// checkpoint, so that offline verification can continue from there.
+func (cm *Manager) RunLeaderTask(ctx context.Context, t *replica.Term) {
 	var last time.Time
-	c.replica.Reconcile(ctx, func() error {
-		cl, ok := c.store.Cluster()
+	cm.replica.Reconcile(ctx, func() error {
+		cl, ok := cm.store.Cluster()
 		if !ok {
 			return nil
 		}
-		size := c.store.AuditSize()
-		latest, ok := c.store.LatestCheckpoint()
+		size := cm.store.AuditSize()
+		latest, ok := cm.store.LatestCheckpoint()
 		if size == 0 || ok && size <= latest.Size {
 			return nil
 		}
-		signers := c.store.SignersAt(size)
-		asked := c.requestedSize.Load()
-		due := !ok || latest.Size < asked && size >= asked || time.Since(last) >= c.cfg.CheckpointEvery || !sameSigners(latest, signers) && time.Since(last) >= time.Second
+		signers := cm.store.SignersAt(size)
+		asked := cm.requestedSize.Load()
+		due := !ok || latest.Size < asked && size >= asked || time.Since(last) >= cm.cfg.CheckpointEvery || !sameSigners(latest, signers) && time.Since(last) >= time.Second
 		if !due {
 			return nil
 		}
 		last = time.Now()
-		root, err := c.store.TreeRoot(size)
+		root, err := cm.store.TreeRoot(size)
 		if err != nil {
 			return err
 		}
-		cp := fsm.Checkpoint{Origin: OriginOf(cl), Size: size, Root: root[:], Time: c.store.Time()}
-		before := c.store.SignersAt(max(latest.Size, 1)) // the first record names the first signer
+		cp := fsm.Checkpoint{Origin: OriginOf(cl), Size: size, Root: root[:], Time: cm.store.Time()}
+		before := cm.store.SignersAt(max(latest.Size, 1)) // the first record names the first signer
 		if ok && latest.Origin != cp.Origin {
-			before = signers // a restore began another log, in which the signers of the old one have no part
+			before = signers // a restore started a new log, which the old signers do not sign
 		}
-		if cp.Signatures, err = c.CollectSignatures(ctx, cp, before, signers); err != nil {
+		if cp.Signatures, err = cm.CollectSignatures(ctx, cp, before, signers); err != nil {
 			return err
 		}
 		_, err = t.Propose(ctx, &cp)
@@ -245,44 +249,45 @@ func sameSigner(a fsm.Signer) func(fsm.Signer) bool {
 	return func(b fsm.Signer) bool { return a.ID == b.ID && bytes.Equal(a.Key, b.Key) }
 }
 
-// CollectSignatures asks the signers of the last checkpoint (before) and of this one (now) for their signatures, and checks them. A
-// majority of both has to sign. If most signers of the last checkpoint have been removed since, a majority of now is enough: no
-// offline verification can pass that gap, and the log still gets signatures.
-func (c *Manager) CollectSignatures(ctx context.Context, cp fsm.Checkpoint, before, now []fsm.Signer) ([]fsm.Signature, error) {
+// CollectSignatures requests and verifies the signatures of the last checkpoint's signers (before)
+// and the current ones (now). A majority of each must sign. If most of before have been removed, a
+// majority of now is enough: offline verification cannot cross that gap, but the log keeps being
+// signed.
+func (cm *Manager) CollectSignatures(ctx context.Context, cp fsm.Checkpoint, before, now []fsm.Signer) ([]fsm.Signature, error) {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
 	text := cp.NoteText()
 	ask := slices.Clone(now)
 	left := 0 // signers of before that are still members
 	for _, who := range before {
-		if m, ok := c.store.Member(who.ID); ok && bytes.Equal(m.Key, who.Key) {
+		if m, ok := cm.store.Member(who.ID); ok && bytes.Equal(m.Key, who.Key) {
 			left++
 			if !slices.ContainsFunc(ask, sameSigner(who)) {
 				ask = append(ask, who)
 			}
 		}
 	}
-	type answer struct {
+	type response struct {
 		signature []byte
 		err       error
 	}
-	answers := replica.MapConcurrently(ask, func(who fsm.Signer) answer {
+	results := replica.MapConcurrently(ask, func(who fsm.Signer) response {
 		m := fsm.Member{ID: who.ID, Key: who.Key}
-		signature, err := c.requestSignature(ctx, m, cp)
+		signature, err := cm.requestSignature(ctx, m, cp)
 		if err == nil {
 			err = replica.VerifySignature(m, text, signature)
 		}
-		return answer{signature, err}
+		return response{signature, err}
 	})
 	var list []fsm.Signature
 	var errs []error
 	ofBefore, ofNow := 0, 0
 	for i, who := range ask {
-		if answers[i].err != nil {
-			errs = append(errs, fmt.Errorf("%s: %w", who.ID, answers[i].err))
+		if results[i].err != nil {
+			errs = append(errs, fmt.Errorf("%s: %w", who.ID, results[i].err))
 			continue
 		}
-		list = append(list, fsm.Signature{Node: who.ID, Signature: answers[i].signature})
+		list = append(list, fsm.Signature{Node: who.ID, Signature: results[i].signature})
 		if slices.ContainsFunc(before, sameSigner(who)) {
 			ofBefore++
 		}
@@ -298,18 +303,18 @@ func (c *Manager) CollectSignatures(ctx context.Context, cp fsm.Checkpoint, befo
 			return nil, fmt.Errorf("checkpoint of %d records: only %d of the %d members at the last checkpoint signed: %w",
 				cp.Size, ofBefore, len(before), errors.Join(errs...))
 		}
-		c.log.Warn("most of those who signed the last checkpoint are members no more: offline verification cannot pass this one from before",
+		cm.log.Warn("most of those who signed the last checkpoint are members no more: offline verification cannot pass this one from before",
 			"records", cp.Size, "signers", len(before), "left", left)
 	}
 	slices.SortFunc(list, func(a, b fsm.Signature) int { return strings.Compare(a.Node, b.Node) })
 	return list, nil
 }
 
-func (c *Manager) requestSignature(ctx context.Context, m fsm.Member, cp fsm.Checkpoint) ([]byte, error) {
-	if m.ID == c.cfg.ID {
-		return c.Sign(ctx, cp)
+func (cm *Manager) requestSignature(ctx context.Context, m fsm.Member, cp fsm.Checkpoint) ([]byte, error) {
+	if m.ID == cm.cfg.ID {
+		return cm.Sign(ctx, cp)
 	}
-	reply, err := c.peers.Client(m.ID).SignCheckpoint(ctx, &peerpb.SignCheckpointRequest{
+	reply, err := cm.peers.Client(m.ID).SignCheckpoint(ctx, &peerpb.SignCheckpointRequest{
 		Origin: cp.Origin, Size: cp.Size, Root: cp.Root, Time: cp.Time,
 	})
 	if err != nil {

@@ -10,14 +10,14 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// BackupKeys returns the cluster record after checking its MAC. The record names the key to which backups are encrypted, and
-// the deal of the operators' shares that open it.
-func (c *Manager) BackupKeys() (cl fsm.Cluster, deal shares.Deal, err error) {
-	cl, ok := c.store.Cluster()
+// BackupKeys returns the cluster record after verifying its MAC. The record names the key to which
+// backups are encrypted, and the deal of the operator shares that decrypt them.
+func (km *Manager) BackupKeys() (cl fsm.Cluster, deal shares.Deal, err error) {
+	cl, ok := km.store.Cluster()
 	if !ok {
 		return cl, deal, replica.ErrNotInitialised
 	}
-	ring, err := c.Keyring()
+	ring, err := km.Keyring()
 	if err != nil {
 		return cl, deal, err
 	}
@@ -28,14 +28,15 @@ func (c *Manager) BackupKeys() (cl fsm.Cluster, deal shares.Deal, err error) {
 	return cl, deal, err
 }
 
-// BackupMAC makes the MAC of a backup under the root key that the exported state names. cl is the cluster record from before
-// the export: if the root key or the operators' shares were renewed since, the error is ErrRootKeyRotated.
-func (c *Manager) BackupMAC(cl fsm.Cluster, digest []byte) (mac []byte, err error) {
-	now, _ := c.store.Cluster()
+// BackupMAC computes the MAC of a backup under the root key. cl is the cluster record from before
+// the export. It returns ErrRootKeyRotated if the root key or the operator shares have changed
+// since.
+func (km *Manager) BackupMAC(cl fsm.Cluster, digest []byte) (mac []byte, err error) {
+	now, _ := km.store.Cluster()
 	if now.RootGeneration != cl.RootGeneration || !bytes.Equal(now.OperatorDeal, cl.OperatorDeal) {
 		return nil, ErrRootKeyRotated
 	}
-	err = c.withRoot(func(root keyring.Root, generation uint32) error {
+	err = km.withRoot(func(root keyring.Root, generation uint32) error {
 		if generation != cl.RootGeneration {
 			return ErrRootKeyRotated
 		}
@@ -45,5 +46,5 @@ func (c *Manager) BackupMAC(cl fsm.Cluster, digest []byte) (mac []byte, err erro
 	return mac, err
 }
 
-// ErrRootKeyRotated says that a backup failed, because the root key was renewed meanwhile.
-var ErrRootKeyRotated = errors.New("the root key or the operators' shares were renewed while the backup was made: repeat the backup")
+// ErrRootKeyRotated means that a backup failed because the root key was rotated while it ran.
+var ErrRootKeyRotated = errors.New("the root key or the operators' shares were rotated during the backup: repeat the backup")

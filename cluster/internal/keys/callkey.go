@@ -10,7 +10,7 @@ import (
 	"github.com/hizo/hizo/crypto/hybrid"
 )
 
-// callKeys are HPKE keys that this node has made for the next call of a member. Each opens one message.
+// callKeys are single-use HPKE keys, each generated for the next RPC of one member.
 type callKeys struct {
 	mu   sync.Mutex // guards keys
 	keys map[string]callKey
@@ -24,7 +24,7 @@ type callKey struct {
 
 const (
 	callKeyTTL  = time.Minute
-	maxCallKeys = 4 // of one member
+	maxCallKeys = 4 // per member
 )
 
 var errCallKey = errors.New("no such call key: it was used, has expired or belongs to another member")
@@ -57,7 +57,7 @@ func (c *callKeys) create(owner string) (id, public []byte, err error) {
 	return id, key.Public(), nil
 }
 
-// take returns a key once, to its owner.
+// take removes and returns a key, if it belongs to owner and has not expired.
 func (c *callKeys) take(id []byte, owner string) (*hybrid.Key, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -77,6 +77,6 @@ func (c *callKeys) clear() {
 
 // NewCallKey generates a single-use HPKE key, to which the member owner encrypts its next share or
 // root key. It returns replica.ErrOverloaded if that member has too many unused keys.
-func (c *Manager) NewCallKey(owner string) (id, public []byte, err error) {
-	return c.calls.create(owner)
+func (km *Manager) NewCallKey(owner string) (id, public []byte, err error) {
+	return km.calls.create(owner)
 }

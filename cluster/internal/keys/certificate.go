@@ -22,21 +22,22 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// ServerName is in every node's certificate for clients. A client verifies by it that it talks to the cluster, whichever node
-// answers.
+// ServerName is in the client-facing certificate of every node. Clients verify this name, whichever
+// node they connect to.
 const ServerName = "cluster.hizo.internal"
 
-// Validity of certificates. A node's certificate is renewed when half of its validity is over. A cluster may be off for a
-// year and then need operators to unseal it before any node can renew. Their client verifies dates, so a shorter validity
-// would lock them out.
+// Certificate lifetimes. A node's certificate is renewed halfway through its lifetime. A cluster
+// may be off for a year, and no certificate can be renewed until operators unseal it. Their client
+// checks the expiry, so a shorter lifetime would lock them out.
 const (
 	caValidity   = 20 * 365 * 24 * time.Hour
 	nodeValidity = 2 * 365 * 24 * time.Hour
-	backdate     = time.Hour // clients' clocks differ
+	backdate     = time.Hour // allows for clock skew of clients
 )
 
-// caKey derives the CA's private key from its key in the keyring, so that it is stored nowhere else. Candidates have 32 bytes,
-// and the first that is a scalar of P-256 is the key (FIPS 186-5, A.2.2; all but 2^-32 of them are).
+// caKey derives the CA's private key from the keyring, so that it is never stored. It derives
+// 32-byte candidates until one is a valid P-256 scalar (FIPS 186-5, A.2.2); a candidate is invalid
+// with probability 2^-32.
 func caKey(ring *keyring.Keyring, generation uint32) (*ecdsa.PrivateKey, error) {
 	for try := range 8 {
 		candidate, err := ring.Derive(keyring.CA, generation, fmt.Sprintf("p256/%d", try), 32)
@@ -61,7 +62,7 @@ func newSerialNumber() (*big.Int, error) {
 	return s.Add(s, big.NewInt(1)), nil
 }
 
-// NewCA makes the self-signed certificate that clients pin.
+// NewCA creates the self-signed CA certificate that clients pin, as PEM.
 func NewCA(ring *keyring.Keyring, generation uint32, cluster [16]byte, name string, now time.Time) ([]byte, error) {
 	key, err := caKey(ring, generation)
 	if err != nil {
@@ -95,13 +96,13 @@ func ParseCertificate(pemBytes []byte) (*x509.Certificate, error) {
 	return x509.ParseCertificate(block.Bytes)
 }
 
-// issue signs a certificate by the cluster's CA.
-func (c *Manager) issue(template *x509.Certificate, public crypto.PublicKey) ([]byte, error) {
-	ring, err := c.Keyring()
+// issue signs a certificate with the cluster's CA.
+func (km *Manager) issue(template *x509.Certificate, public crypto.PublicKey) ([]byte, error) {
+	ring, err := km.Keyring()
 	if err != nil {
 		return nil, err
 	}
-	cl, _ := c.store.Cluster()
+	cl, _ := km.store.Cluster()
 	return signByCA(ring, cl.CA, template, public)
 }
 
@@ -127,13 +128,14 @@ func signByCA(ring *keyring.Keyring, ca []byte, template *x509.Certificate, publ
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), nil
 }
 
-// SignByCA signs a statement with the CA's key, by ECDSA over its SHA-256. The signature is deterministic (RFC 6979), so that
-// a statement has one signed form. A statement begins with a zero byte, so that it can never pass for a certificate.
-func (c *Manager) SignByCA(statement []byte) ([]byte, error) {
+// SignByCA signs a statement with the CA's key, using ECDSA with SHA-256. The signature is
+// deterministic (RFC 6979), so a statement has only one signed form. A statement must start with a
+// zero byte, so that it cannot be mistaken for a certificate.
+func (km *Manager) SignByCA(statement []byte) ([]byte, error) {
 	if len(statement) == 0 || statement[0] != 0 {
 		return nil, errors.New("the CA signs certificates and tuples only")
 	}
-	ring, err := c.Keyring()
+	ring, err := km.Keyring()
 	if err != nil {
 		return nil, err
 	}
@@ -145,13 +147,13 @@ func (c *Manager) SignByCA(statement []byte) ([]byte, error) {
 	return key.Sign(nil, sum[:], crypto.SHA256)
 }
 
-// ErrCSR says that a certificate request cannot be signed.
+// ErrCSR means that a certificate request cannot be signed.
 var ErrCSR = errors.New("not a usable certificate request")
 
-// IssueClientCertificate signs a client's key, given as PEM or DER of a PKCS#10 request. It takes only the key from the
-// request, not the names, dates and uses. The certificate admits nobody before the returned record has committed, which the
-// caller authorises and proposes.
-func (c *Manager) IssueClientCertificate(principal string, request []byte, ttl time.Duration) ([]byte, fsm.Certificate, error) {
+// IssueClientCertificate issues a certificate for a PKCS#10 request in PEM or DER. It uses only the
+// request's public key, and returns ErrCSR if the request is invalid. The certificate is not
+// accepted until the caller has authorized and committed the returned record.
+func (km *Manager) IssueClientCertificate(principal string, request []byte, ttl time.Duration) ([]byte, fsm.Certificate, error) {
 	der := request
 	if block, _ := pem.Decode(request); block != nil {
 		der = block.Bytes
@@ -167,38 +169,38 @@ func (c *Manager) IssueClientCertificate(principal string, request []byte, ttl t
 	if err != nil {
 		return nil, fsm.Certificate{}, fmt.Errorf("%w: %w", ErrCSR, err)
 	}
-	cl, _ := c.store.Cluster()
-	now := c.replica.Now()
+	cl, _ := km.store.Cluster()
+	now := km.replica.Now()
 	template := &x509.Certificate{
 		Subject:   pkix.Name{CommonName: principal},
 		NotBefore: now.Add(-backdate), NotAfter: now.Add(ttl),
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 		URIs:        []*url.URL{{Scheme: "hizo", Host: fmt.Sprintf("%x", cl.ID), Path: "/" + principal}},
 	}
-	cert, err := c.issue(template, csr.PublicKey)
+	cert, err := km.issue(template, csr.PublicKey)
 	if err != nil {
 		return nil, fsm.Certificate{}, err
 	}
 	key := sha256.Sum256(public)
 	body := fsm.Certificate{Principal: principal, Key: key[:], Serial: template.SerialNumber.Text(16), Expires: now.Add(ttl).UnixMilli()}
-	if body.MAC, err = c.ComputeMAC(body); err != nil {
+	if body.MAC, err = km.ComputeMAC(body); err != nil {
 		return nil, fsm.Certificate{}, err
 	}
 	return cert, body, nil
 }
 
-// IssueNodeCertificates makes a member's certificates for the clients' port.
-func (c *Manager) IssueNodeCertificates(m fsm.Member, serving []byte) ([]byte, error) {
-	ring, err := c.Keyring()
+// IssueNodeCertificates issues a member's client-facing certificates.
+func (km *Manager) IssueNodeCertificates(m fsm.Member, serving []byte) ([]byte, error) {
+	ring, err := km.Keyring()
 	if err != nil {
 		return nil, err
 	}
-	cl, _ := c.store.Cluster()
-	return SignNodeCertificates(ring, cl.CA, m, serving, c.cfg.ClientNames, c.replica.Now())
+	cl, _ := km.store.Cluster()
+	return SignNodeCertificates(ring, cl.CA, m, serving, km.cfg.ClientNames, km.replica.Now())
 }
 
-// SignNodeCertificates signs a member's serving key (PKIX), and then its identity key. With the second
-// certificate, operators can still unseal a node that has lost the file of its serving keys.
+// SignNodeCertificates returns two PEM certificates: for a member's serving key (PKIX), and for its
+// identity key. The second lets operators unseal a node that has lost its serving key file.
 func SignNodeCertificates(ring *keyring.Keyring, ca []byte, m fsm.Member, serving []byte, names []string, now time.Time) (list []byte, _ error) {
 	for _, key := range [][]byte{serving, m.Key} {
 		public, err := x509.ParsePKIXPublicKey(key)
@@ -231,21 +233,24 @@ func nodeTemplate(m fsm.Member, names []string, now time.Time) *x509.Certificate
 	return template
 }
 
-// IsClientName says whether a text may be one of Config.ClientNames. A DNS name may begin with "*.".
+// IsClientName reports whether s is valid in Config.ClientNames: an IP address, or a DNS name that
+// may start with "*.".
 func IsClientName(s string) bool {
 	host := strings.TrimPrefix(s, "*.")
 	return net.ParseIP(s) != nil || isDNSName(host) && !slices.Contains(strings.Split(host, "."), "")
 }
 
-// CertificateHasNames says whether a member's certificate has exactly its own names and these.
+// CertificateHasNames reports whether a member's certificate contains exactly the node's own names
+// and the given ones.
 func CertificateHasNames(m fsm.Member, names []string) bool {
 	cert, err := ParseCertificate(m.ClientCert)
 	want := nodeTemplate(m, names, time.Time{})
 	return err == nil && slices.Equal(cert.DNSNames, want.DNSNames) && slices.EqualFunc(cert.IPAddresses, want.IPAddresses, net.IP.Equal)
 }
 
-// nodeNames are the names in a node's certificate: the cluster's, and the node's own, which was approved with its key. They
-// hold no address: a member announces its own addresses, and could name another node's.
+// nodeNames returns the names in every certificate of a node: the cluster's name and the node's ID,
+// which was approved along with its key. Addresses are left out, because a member announces its own
+// and could claim another node's.
 func nodeNames(id string) []string {
 	if isDNSName(id) && id != ServerName {
 		return []string{ServerName, id}
@@ -259,19 +264,21 @@ func isDNSName(s string) bool {
 	})
 }
 
-// needsCertificate says whether a member's certificate is missing or half over.
-func (c *Manager) needsCertificate(m fsm.Member, now time.Time) bool {
+// needsCertificate reports whether a member's certificate is missing, past half of its lifetime, or
+// older than a requested rotation.
+func (km *Manager) needsCertificate(m fsm.Member, now time.Time) bool {
 	cert, err := ParseCertificate(m.ClientCert)
 	if err != nil {
 		return true
 	}
-	if k, ok := c.store.KeyRotation(fsm.KeyCertificates); ok && k.Due != 0 && !issuedSince(m, k.Due) {
+	if k, ok := km.store.KeyRotation(fsm.KeyCertificates); ok && k.Due != 0 && !issuedSince(m, k.Due) {
 		return true
 	}
 	return now.After(cert.NotBefore.Add(nodeValidity/2)) || now.Before(cert.NotBefore)
 }
 
-// issuedSince says whether a member's certificate was issued at a time or later. Certificates have whole seconds.
+// issuedSince reports whether a member's certificate was issued at or after ms, in Unix
+// milliseconds. Certificate times have a resolution of one second.
 func issuedSince(m fsm.Member, ms int64) bool {
 	cert, err := ParseCertificate(m.ClientCert)
 	return err == nil && cert.NotBefore.Add(backdate).Unix() >= ms/1000

@@ -14,20 +14,21 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// DistributeRootKey gives the root key to every approved member that is sealed, after operators have entered their shares at
-// this node. It never happens because a member asks: one node's word would then be as good as a quorum of shares.
-func (c *Manager) DistributeRootKey(ctx context.Context) {
-	cl, _ := c.store.Cluster()
+// DistributeRootKey sends the root key to every trusted member that is sealed, after operators have
+// unsealed this node. It never runs at a member's request, because one stolen node would then be
+// worth as much as a quorum of shares.
+func (km *Manager) DistributeRootKey(ctx context.Context) {
+	cl, _ := km.store.Cluster()
 	var wg sync.WaitGroup
-	for _, m := range c.store.Members() {
-		if m.ID == c.cfg.ID || !replica.IsTrusted(m) {
+	for _, m := range km.store.Members() {
+		if m.ID == km.cfg.ID || !replica.IsTrusted(m) {
 			continue
 		}
 		wg.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 			defer cancel()
-			if err := c.sendRootKey(ctx, m, cl); err != nil && !errors.Is(err, errNotSealed) {
-				c.log.Info("the root key was not handed over", "to", m.ID, "error", err)
+			if err := km.sendRootKey(ctx, m, cl); err != nil && !errors.Is(err, errNotSealed) {
+				km.log.Info("failed to send the root key", "to", m.ID, "error", err)
 			}
 		})
 	}
@@ -36,11 +37,11 @@ func (c *Manager) DistributeRootKey(ctx context.Context) {
 
 var errNotSealed = errors.New("this member is not sealed")
 
-func (c *Manager) sendRootKey(ctx context.Context, m fsm.Member, cl fsm.Cluster) error {
-	if err := c.VerifyMember(m); err != nil {
+func (km *Manager) sendRootKey(ctx context.Context, m fsm.Member, cl fsm.Cluster) error {
+	if err := km.VerifyMember(m); err != nil {
 		return err
 	}
-	peer := c.peers.Client(m.ID)
+	peer := km.peers.Client(m.ID)
 	status, err := peer.Status(ctx, &peerpb.StatusRequest{})
 	if err != nil {
 		return replica.FromStatusError(err)
@@ -52,21 +53,21 @@ func (c *Manager) sendRootKey(ctx context.Context, m fsm.Member, cl fsm.Cluster)
 	if err != nil {
 		return replica.FromStatusError(err)
 	}
-	index, err := c.commit(ctx, unsealedCommand(c.cfg.ID, m.ID, MethodRootTransfer, cl))
+	index, err := km.commit(ctx, unsealedCommand(km.cfg.ID, m.ID, MethodRootTransfer, cl))
 	if err != nil {
 		return err
 	}
 	// The member may have been quarantined or removed, or the cluster sealed, since the checks above.
-	if now, ok := c.store.Member(m.ID); !ok || !replica.IsTrusted(now) || !bytes.Equal(now.Key, m.Key) {
+	if now, ok := km.store.Member(m.ID); !ok || !replica.IsTrusted(now) || !bytes.Equal(now.Key, m.Key) {
 		return fmt.Errorf("%s is not an approved member any more: %w", m.ID, replica.ErrNotAllowed)
-	} else if err := c.VerifyMember(now); err != nil {
+	} else if err := km.VerifyMember(now); err != nil {
 		return err
 	}
-	if now, _ := c.store.Cluster(); now.Sealed {
+	if now, _ := km.store.Cluster(); now.Sealed {
 		return replica.ErrSealed
 	}
 	var sealed []byte
-	err = c.withRoot(func(root keyring.Root, generation uint32) error {
+	err = km.withRoot(func(root keyring.Root, generation uint32) error {
 		sealed, err = keyring.SealRootTo(call.PublicKey, root, keyring.Context{Cluster: cl.ID, Generation: generation}, m.ID)
 		return err
 	})
@@ -76,32 +77,32 @@ func (c *Manager) sendRootKey(ctx context.Context, m fsm.Member, cl fsm.Cluster)
 	if _, err := peer.TakeRoot(ctx, &peerpb.TakeRootRequest{CallKey: call.Id, Sealed: sealed, Index: index}); err != nil {
 		return replica.FromStatusError(err)
 	}
-	c.log.Info("handed the root key over", "to", m.ID)
+	km.log.Info("sent the root key", "to", m.ID)
 	return nil
 }
 
-// ReceiveRootKey takes the root key from a member. Whether it is the cluster's is decided by the fingerprint in the replicated
-// state, and by MACs under keys that only the right root key opens.
-func (c *Manager) ReceiveRootKey(ctx context.Context, from fsm.Member, req *peerpb.TakeRootRequest) error {
-	if err := c.store.WaitApplied(ctx, req.Index); err != nil {
+// ReceiveRootKey unseals this node with a root key sent by a member. It authenticates the key by
+// the fingerprint in the replicated state, and by MACs that verify only under the right root key.
+func (km *Manager) ReceiveRootKey(ctx context.Context, from fsm.Member, req *peerpb.TakeRootRequest) error {
+	if err := km.store.WaitApplied(ctx, req.Index); err != nil {
 		return err
 	}
-	cl, ok := c.store.Cluster()
+	cl, ok := km.store.Cluster()
 	if !ok {
 		return replica.ErrNotInitialised
 	}
-	if !c.Sealed() {
+	if !km.Sealed() {
 		return nil
 	}
-	key, err := c.calls.take(req.CallKey, from.ID)
+	key, err := km.calls.take(req.CallKey, from.ID)
 	if err != nil {
 		return err
 	}
-	root, err := keyring.OpenRoot(key, req.Sealed, keyring.Context{Cluster: cl.ID, Generation: cl.RootGeneration}, c.cfg.ID)
+	root, err := keyring.OpenRoot(key, req.Sealed, keyring.Context{Cluster: cl.ID, Generation: cl.RootGeneration}, km.cfg.ID)
 	if err != nil {
 		return err
 	}
-	ring, err := OpenKeyring(root, cl, KeyLoader(c.store))
+	ring, err := OpenKeyring(root, cl, KeyLoader(km.store))
 	if err != nil {
 		root.Wipe()
 		return err
@@ -111,5 +112,5 @@ func (c *Manager) ReceiveRootKey(ctx context.Context, from fsm.Member, req *peer
 		root.Wipe()
 		return fmt.Errorf("member %s: %w", from.ID, err)
 	}
-	return c.activateKeys(ctx, ring, root, cl, req.Index)
+	return km.activateKeys(ctx, ring, root, cl, req.Index)
 }

@@ -13,20 +13,21 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// knownMembers says to whom a sealed node may give its share. A sealed node cannot check MACs, and its log may have been
-// edited on a disk. So while it is unsealed it writes the members whose MACs are right into a file that only its seal makes.
+// knownMembers lists the members to which a sealed node may release its share. A sealed node cannot
+// verify MACs, and its log may have been tampered with on disk. So while it is unsealed, it saves
+// the members with valid MACs in a file that only its seal can write.
 //
-// A node that is sealed may be dealt a share too. The dealer knows every share of that deal, so its list of members is
-// trusted for that deal, and for no other.
+// A sealed node can also receive a new share. The dealer knows every share of that deal anyway, so
+// its list of members is trusted for that deal only.
 type knownMembers struct {
-	mu   sync.Mutex // one caller at a time reads or writes the file
+	mu   sync.Mutex // guards file
 	file replica.SealedFile[knownFile]
 }
 
 type knownFile struct {
 	Cluster []byte
 	Members []knownMember            // as of the last time that this node was unsealed
-	Deals   map[uint64][]knownMember // by deal number, of deals made since
+	Deals   map[uint64][]knownMember // the dealers' lists of later deals, by deal number
 }
 
 type knownMember struct {
@@ -41,7 +42,7 @@ func (k knownMember) equal(o knownMember) bool {
 
 var errUnverifiedMember = fmt.Errorf("this node is sealed, and did not verify that member while it was unsealed: %w", replica.ErrNotAllowed)
 
-// checkAllowed says whether a sealed node may give its share of a deal to a member.
+// checkAllowed returns an error unless a sealed node may release its share of a deal to m.
 func (k *knownMembers) checkAllowed(ctx context.Context, cluster [16]byte, deal uint64, m fsm.Member) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -59,7 +60,8 @@ func (k *knownMembers) checkAllowed(ctx context.Context, cluster [16]byte, deal 
 	return nil
 }
 
-// storeDealerList keeps the dealer's list of members, and forgets the lists of deals that cl says are over.
+// storeDealerList saves the dealer's list of members for a deal, and drops the lists of retired
+// deals.
 func (k *knownMembers) storeDealerList(ctx context.Context, cl fsm.Cluster, deal uint64, list []knownMember) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -77,20 +79,21 @@ func (k *knownMembers) storeDealerList(ctx context.Context, cl fsm.Cluster, deal
 	return k.file.Store(ctx, next)
 }
 
-// saveVerifiedMembers writes the members whose MACs are right into the file. It needs the keys.
-func (c *Manager) saveVerifiedMembers(ctx context.Context) error {
-	k := c.known
+// saveVerifiedMembers saves the members with valid MACs. It returns replica.ErrSealed on a sealed
+// node.
+func (km *Manager) saveVerifiedMembers(ctx context.Context) error {
+	k := km.known
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	file, exists, err := k.file.Load(ctx)
 	if err != nil {
-		c.log.Warn("the file of verified members is made anew", "error", err)
+		km.log.Warn("recreating the file of verified members", "error", err)
 	}
-	cl, ok := c.store.Cluster()
+	cl, ok := km.store.Cluster()
 	if !ok {
 		return replica.ErrNotInitialised
 	}
-	list, err := c.verifiedMembers(cl)
+	list, err := km.verifiedMembers(cl)
 	if err != nil {
 		return err
 	}
@@ -100,18 +103,18 @@ func (c *Manager) saveVerifiedMembers(ctx context.Context) error {
 	return k.file.Store(ctx, knownFile{Cluster: cl.ID[:], Members: list})
 }
 
-func (c *Manager) verifiedMembers(cl fsm.Cluster) ([]knownMember, error) {
-	ring, err := c.Keyring()
+func (km *Manager) verifiedMembers(cl fsm.Cluster) ([]knownMember, error) {
+	ring, err := km.Keyring()
 	if err != nil {
 		return nil, err
 	}
 	var list []knownMember
-	for _, m := range c.store.Members() {
+	for _, m := range km.store.Members() {
 		if err := replica.VerifyMAC(ring, cl, m, m.MAC); err != nil {
-			if c.Sealed() {
-				return nil, replica.ErrSealed // the keyring was closed meanwhile: that says nothing about the member
+			if km.Sealed() {
+				return nil, replica.ErrSealed // the keyring was closed, so the MAC may well be valid
 			}
-			c.log.Error("a member's record was changed outside the cluster", "member", m.ID, "error", err)
+			km.log.Error("a member's record was changed outside the cluster", "member", m.ID, "error", err)
 			continue
 		}
 		list = append(list, knownMember{ID: m.ID, Key: m.Key, Approved: m.Approved, Quarantined: m.Quarantined})
@@ -119,9 +122,10 @@ func (c *Manager) verifiedMembers(cl fsm.Cluster) ([]knownMember, error) {
 	return list, nil
 }
 
-// SyncVerifiedMembers calls rememberMembers in the background of a change. If it fails, the next change and the next deal try again.
-func (c *Manager) SyncVerifiedMembers() {
-	if err := c.saveVerifiedMembers(c.replica.Ctx); err != nil && !errors.Is(err, replica.ErrSealed) && !errors.Is(err, replica.ErrNotInitialised) && c.replica.Ctx.Err() == nil {
-		c.log.Error("the verified members were not written: while sealed this node may refuse shares to new ones", "error", err)
+// SyncVerifiedMembers saves the members with valid MACs, and logs a failure. The next membership
+// change and the next reshare retry it.
+func (km *Manager) SyncVerifiedMembers() {
+	if err := km.saveVerifiedMembers(km.replica.Ctx); err != nil && !errors.Is(err, replica.ErrSealed) && !errors.Is(err, replica.ErrNotInitialised) && km.replica.Ctx.Err() == nil {
+		km.log.Error("the verified members were not written: while sealed this node may refuse shares to new ones", "error", err)
 	}
 }

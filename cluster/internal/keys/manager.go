@@ -29,10 +29,10 @@ type Manager struct {
 
 	commit   CommitFunc
 	Shares   *ShareFiles    // this node's shares
-	known    *knownMembers  // whom a sealed node may give its share
-	calls    callKeys       // for messages from other members
-	operator operatorShares // entered here, not enough yet
-	next     nextRoot       // while this leader renews the root key
+	known    *knownMembers  // members to which a sealed node may release its share
+	calls    callKeys       // decrypt shares and root keys from other members
+	operator operatorShares // entered at this node, still below the threshold
+	next     nextRoot       // set while this leader rotates the root key
 
 	Serving *ServingKeys
 }
@@ -57,20 +57,20 @@ func NewManager(r *replica.Replica, commit CommitFunc) (_ *Manager, err error) {
 	return c, nil
 }
 
-// unsealedKeys is what an unsealed node holds, in memory only. Every request reads the keyring, so that is an atomic pointer. The
-// root key is needed for dealing and renewing only.
+// unsealedKeys holds the keys of an unsealed node, in memory only. The keyring is an atomic pointer
+// because every request reads it. The root key is needed only for resharing, rotation and backups.
 type unsealedKeys struct {
 	ring    atomic.Pointer[keyring.Keyring]
-	dropped chan struct{} // capacity 1: this node had keys and has dropped them
+	dropped chan struct{} // capacity 1; signaled when the keys are dropped
 
-	mu         sync.Mutex // guards changes of ring, and all below
+	mu         sync.Mutex // guards writes to ring, and the fields below
 	root       keyring.Root
 	generation uint32
 }
 
 func (k *unsealedKeys) Sealed() bool { return k.ring.Load() == nil }
 
-// Install makes the node unsealed. It takes ownership of root.
+// Install unseals the node. It takes ownership of ring and root.
 func (k *unsealedKeys) Install(ring *keyring.Keyring, root keyring.Root, generation uint32) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -83,8 +83,8 @@ func (k *unsealedKeys) Install(ring *keyring.Keyring, root keyring.Root, generat
 	k.root, k.generation = root, generation
 }
 
-// Seal drops the keys, and wipes what Go lets us wipe. Calls that are using the keyring end with keyring.ErrClosed, or as if
-// they had ended before.
+// Seal drops the keys, wipes them as far as Go allows, and reports whether the node was unsealed.
+// Concurrent calls on the keyring either complete normally or return keyring.ErrClosed.
 func (k *unsealedKeys) Seal() (was bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -115,25 +115,25 @@ func (k *unsealedKeys) withRoot(f func(root keyring.Root, generation uint32) err
 	return f(k.root, k.generation)
 }
 
-// Close drops everything that is secret.
-func (c *Manager) Close() {
-	c.Seal()
-	c.operator.clear()
-	c.calls.clear()
+// Close drops all keys and shares held in memory.
+func (km *Manager) Close() {
+	km.Seal()
+	km.operator.clear()
+	km.calls.clear()
 }
 
 // Keyring returns the keys, or ErrSealed.
-func (c *Manager) Keyring() (*keyring.Keyring, error) {
-	if ring := c.ring.Load(); ring != nil {
+func (km *Manager) Keyring() (*keyring.Keyring, error) {
+	if ring := km.ring.Load(); ring != nil {
 		return ring, nil
 	}
-	if !c.replica.Initialised() {
+	if !km.replica.Initialised() {
 		return nil, replica.ErrNotInitialised
 	}
 	return nil, replica.ErrSealed
 }
 
-// KeyLoader finds wrapped keys in a state.
+// KeyLoader returns a loader for the wrapped keys in store.
 func KeyLoader(store *fsm.Store) keyring.Loader {
 	return func(purpose string, generation uint32) (keyring.WrappedKey, error) {
 		k, ok := store.Key(purpose, generation)
@@ -152,11 +152,11 @@ func ToStoredKey(k keyring.WrappedKey, created int64) fsm.WrappedKey {
 	return fsm.WrappedKey{Purpose: k.Purpose, Generation: k.Generation, RootGeneration: k.RootGeneration, Ciphertext: k.Ciphertext, Created: created}
 }
 
-// errWrongRoot says that a key is not the cluster's root key.
+// errWrongRoot means that a key is not the cluster's root key.
 var errWrongRoot = errors.New("the key is not this cluster's root key")
 
-// OpenKeyring opens the keyring of a state under a root key that somebody claims to be the cluster's. It checks that claim by the
-// key's fingerprint, and by the MAC of the cluster record.
+// OpenKeyring opens the keyring under an untrusted root key. It authenticates the key by its
+// fingerprint and by the MAC of the cluster record.
 func OpenKeyring(root keyring.Root, cl fsm.Cluster, load keyring.Loader) (*keyring.Keyring, error) {
 	id := root.ID()
 	if !bytes.Equal(id[:], cl.RootID) {
@@ -173,8 +173,8 @@ func OpenKeyring(root keyring.Root, cl fsm.Cluster, load keyring.Loader) (*keyri
 	return ring, nil
 }
 
-// verifyCluster verifies the MAC of the cluster record. The record says who the operators are, and to which key of theirs the
-// root key is sealed.
+// verifyCluster verifies the MAC of the cluster record, which names the operators and the public
+// key to which the root key is encrypted for them.
 func verifyCluster(ring *keyring.Keyring, cl fsm.Cluster) error {
 	if err := replica.VerifyMAC(ring, cl, cl, cl.MAC); err != nil {
 		return fmt.Errorf("the cluster record: %w", err)
@@ -182,25 +182,25 @@ func verifyCluster(ring *keyring.Keyring, cl fsm.Cluster) error {
 	return nil
 }
 
-// VerifyMember verifies a member's MAC. A sealed node cannot, and lets every member pass.
-func (c *Manager) VerifyMember(m fsm.Member) error {
-	ring := c.ring.Load()
+// VerifyMember verifies a member's MAC. A sealed node cannot verify MACs, and returns nil.
+func (km *Manager) VerifyMember(m fsm.Member) error {
+	ring := km.ring.Load()
 	if ring == nil {
 		return nil
 	}
-	cl, _ := c.store.Cluster()
+	cl, _ := km.store.Cluster()
 	if err := replica.VerifyMAC(ring, cl, m, m.MAC); err != nil {
 		return fmt.Errorf("member %s: %w", m.ID, err)
 	}
 	return nil
 }
 
-// ComputeMAC makes the MAC of a record that is about to be proposed.
-func (c *Manager) ComputeMAC(record fsm.MACed) ([]byte, error) {
-	ring, err := c.Keyring()
+// ComputeMAC returns the MAC of a record that is about to be proposed.
+func (km *Manager) ComputeMAC(record fsm.MACed) ([]byte, error) {
+	ring, err := km.Keyring()
 	if err != nil {
 		return nil, err
 	}
-	cl, _ := c.store.Cluster()
+	cl, _ := km.store.Cluster()
 	return replica.ComputeMAC(ring, cl, record)
 }

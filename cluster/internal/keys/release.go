@@ -13,23 +13,25 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// ReleaseNonceSize is the length of the nonce that tells the records of two releases apart.
+// ReleaseNonceSize is the length in bytes of the nonce that makes each share release record unique.
 const ReleaseNonceSize = 16
 
-// ReleaseShare gives this node's share of a deal to a member that asks, encrypted to its key.
+// ReleaseShare returns this node's share of a deal for the member to, encrypted to the HPKE key
+// public.
 //
-// The share leaves only after the record of its release has committed and this node has found that record in its own log: a
-// leader's word is not enough. Apply checks the record too, as of the log: it refuses members that are unknown, not approved or
-// quarantined, and all while the cluster is sealed. This node checks the member itself before and after.
-func (c *Manager) ReleaseShare(ctx context.Context, to fsm.Member, number uint64, public []byte) ([]byte, error) {
+// The share is returned only after the audit record of the release has committed and this node has
+// found it in its own log, because the leader may be compromised. Apply rejects that record if the
+// member is unknown, unapproved or quarantined, or if the cluster is sealed. This node also checks
+// the member itself, before and after the commit.
+func (km *Manager) ReleaseShare(ctx context.Context, to fsm.Member, number uint64, public []byte) ([]byte, error) {
 	if err := hybrid.CheckPublic(public); err != nil {
 		return nil, err
 	}
-	cl, ok := c.store.Cluster()
+	cl, ok := km.store.Cluster()
 	if !ok {
 		return nil, replica.ErrNotInitialised
 	}
-	stored, err := c.waitForDeal(ctx, number)
+	stored, err := km.waitForDeal(ctx, number)
 	if err != nil {
 		return nil, err
 	}
@@ -37,22 +39,22 @@ func (c *Manager) ReleaseShare(ctx context.Context, to fsm.Member, number uint64
 	if err != nil {
 		return nil, err
 	}
-	share, err := c.Shares.get(ctx, number, deal)
+	share, err := km.Shares.get(ctx, number, deal)
 	if err != nil {
 		return nil, err
 	}
 	defer share.Wipe()
-	if replica.IsTrusted(to) { // otherwise Apply refuses, and puts the refusal on record
-		if err := c.authorizeRelease(ctx, to, number); err != nil {
+	if replica.IsTrusted(to) { // otherwise Apply denies the release and audits the denial
+		if err := km.authorizeRelease(ctx, to, number); err != nil {
 			return nil, err
 		}
 	}
-	release := fsm.ShareRelease{Deal: number, Holder: c.cfg.ID, Node: to.ID, Nonce: make([]byte, ReleaseNonceSize)}
+	release := fsm.ShareRelease{Deal: number, Holder: km.cfg.ID, Node: to.ID, Nonce: make([]byte, ReleaseNonceSize)}
 	rand.Read(release.Nonce)
-	if _, err := c.commit(ctx, replica.NodeCommand(c.cfg.ID, &release, ShareReleaseAudit(release))); err != nil {
+	if _, err := km.commit(ctx, replica.NodeCommand(km.cfg.ID, &release, ShareReleaseAudit(release))); err != nil {
 		return nil, err
 	}
-	if err := c.authorizeRelease(ctx, to, number); err != nil {
+	if err := km.authorizeRelease(ctx, to, number); err != nil {
 		return nil, err
 	}
 	plain, err := share.MarshalBinary()
@@ -60,19 +62,19 @@ func (c *Manager) ReleaseShare(ctx context.Context, to fsm.Member, number uint64
 		return nil, err
 	}
 	defer clear(plain)
-	return hybrid.Seal(public, shareInfo(cl.ID, number, c.cfg.ID, to.ID), plain)
+	return hybrid.Seal(public, shareInfo(cl.ID, number, km.cfg.ID, to.ID), plain)
 }
 
-// waitForDeal waits up to two seconds for a deal to be in force here: the member that asks may have applied its commit before
-// this node.
-func (c *Manager) waitForDeal(ctx context.Context, number uint64) (fsm.Deal, error) {
+// waitForDeal waits up to two seconds for a deal to become current on this node. The requesting
+// member may have applied its commit first.
+func (km *Manager) waitForDeal(ctx context.Context, number uint64) (fsm.Deal, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	for {
-		changed := c.store.Changed()
-		cl, _ := c.store.Cluster()
+		changed := km.store.Changed()
+		cl, _ := km.store.Cluster()
 		if cl.Deal == number {
-			if deal, ok := c.store.Deal(number); ok {
+			if deal, ok := km.store.Deal(number); ok {
 				return deal, nil
 			}
 		}
@@ -91,11 +93,11 @@ func dealReplacedError(number uint64, cl fsm.Cluster) error {
 	return fmt.Errorf("deal %d was replaced by deal %d", number, cl.Deal)
 }
 
-// authorizeRelease decides by what this node itself knows: its own state, and the MACs that it checks now or has checked while it
-// was unsealed.
-func (c *Manager) authorizeRelease(ctx context.Context, to fsm.Member, number uint64) error {
-	cl, _ := c.store.Cluster()
-	m, ok := c.store.Member(to.ID)
+// authorizeRelease checks a share release using only local knowledge: this node's state, and MACs
+// that it verifies now or verified while it was unsealed.
+func (km *Manager) authorizeRelease(ctx context.Context, to fsm.Member, number uint64) error {
+	cl, _ := km.store.Cluster()
+	m, ok := km.store.Member(to.ID)
 	switch {
 	case cl.Sealed:
 		return replica.ErrSealed
@@ -104,10 +106,10 @@ func (c *Manager) authorizeRelease(ctx context.Context, to fsm.Member, number ui
 	case cl.Deal != number:
 		return dealReplacedError(number, cl)
 	}
-	if c.Sealed() {
-		return c.known.checkAllowed(ctx, cl.ID, number, m)
+	if km.Sealed() {
+		return km.known.checkAllowed(ctx, cl.ID, number, m)
 	}
-	return c.VerifyMember(m)
+	return km.VerifyMember(m)
 }
 
 func ShareReleaseAudit(r fsm.ShareRelease) fsm.Audit {
@@ -117,7 +119,8 @@ func ShareReleaseAudit(r fsm.ShareRelease) fsm.Audit {
 	}
 }
 
-// shareInfo binds an encrypted share to its deal, the node that gives it and the node that gets it.
+// shareInfo returns the HPKE info that binds a released share to its deal, its holder and its
+// recipient.
 func shareInfo(cluster [16]byte, number uint64, holder, node string) []byte {
 	b := aad.AppendString(nil, "hizo/share/release/v1")
 	b = aad.AppendBytes(b, cluster[:])

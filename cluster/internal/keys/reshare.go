@@ -18,26 +18,28 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Dealing gives the voters shares of the root key, by which they unseal each other:
+// Resharing gives the voters a new deal: a set of shares of the root key, with which they unseal
+// each other. It has four steps:
 //
 //	propose  the index of this record is the deal's number
 //	prove    every member stores its share under a new HSM key, reads it back, and proves that it has it
-//	commit   from now on the deal is in force
+//	commit   the deal becomes the current one
 //	retire   older shares are destroyed, once every member that proved its share has applied the commit
 //
-// A leader that stops in between leaves a deal that the next leader aborts. The deal before it stays in force, because none
-// of its shares is destroyed before the new deal is proven and committed.
+// If the leader fails midway, the next leader aborts the deal. The previous deal stays current,
+// because none of its shares is destroyed until the new deal is proven and committed.
 const (
-	proofTimeout      = 10 * time.Second // for the proofs
-	maxReshareBackoff = 30 * time.Second // longest pause after a deal that failed; the first is one second
-	MinVoters         = 3                // voters before the first deal
+	proofTimeout      = 10 * time.Second // for the members to prove their shares
+	maxReshareBackoff = 30 * time.Second // after failed attempts; the backoff starts at one second
+	MinVoters         = 3                // voters needed for the first deal
 
-	shareCheckInterval    = 2 * time.Second // how often members are asked whether they still have their shares
-	maxShareCheckInterval = 5 * time.Minute // the longest pause of that, while some members have none
+	shareCheckInterval    = 2 * time.Second // how often the leader checks that members still have their shares
+	maxShareCheckInterval = 5 * time.Minute // limit of that interval's backoff while a share is missing
 )
 
-// shareCheckBackoff decides when to ask members for their shares again. The pauses grow while a member cannot store one, for
-// example because its HSM has no room for another key: otherwise all members would get new shares every two seconds.
+// shareCheckBackoff schedules the checks for missing shares. It backs off while a member cannot
+// store a share, for example because its HSM is full. Otherwise the leader would reshare every two
+// seconds.
 type shareCheckBackoff struct {
 	next  time.Time
 	pause time.Duration
@@ -53,20 +55,21 @@ func (w *shareCheckBackoff) observe(lacking bool, now time.Time) {
 	w.next = now.Add(w.pause)
 }
 
-// ResharePlan is what should be done about shares.
+// ResharePlan describes the deal that the cluster should have.
 type ResharePlan struct {
-	holders    []string // who should hold shares; none: nodes do not unseal each other
-	threshold  int      // how many shares open the root key
-	Reshare    bool     // the deal in force is another one
-	RotateRoot bool     // the root key is to be replaced as well
+	holders    []string // members that should hold shares; empty disables auto-unseal
+	threshold  int      // shares needed to recover the root key
+	Reshare    bool     // the current deal differs from the plan
+	RotateRoot bool     // the root key must be rotated as well
 }
 
-// PlanReshare compares the deal in force with the voters. The threshold is n/2+1, Raft's quorum: where Raft has a quorum there
-// are enough shares, and fewer nodes than Raft's majority open nothing.
-func (c *Manager) PlanReshare(cl fsm.Cluster, members []fsm.Member) (p ResharePlan) {
-	voters := c.replica.Voters()
+// PlanReshare compares the current deal with the voters. The threshold is n/2+1, like Raft's
+// quorum. So there are enough shares whenever Raft has a quorum, and a minority of nodes cannot
+// recover the root key.
+func (km *Manager) PlanReshare(cl fsm.Cluster, members []fsm.Member) (p ResharePlan) {
+	voters := km.replica.Voters()
 	for _, m := range members {
-		if m.NonVoter { // it loses its vote once the others hold shares without it
+		if m.NonVoter { // it is demoted after a reshare that excludes it
 			voters = replica.Without(voters, m.ID)
 			continue
 		}
@@ -76,17 +79,17 @@ func (c *Manager) PlanReshare(cl fsm.Cluster, members []fsm.Member) (p ResharePl
 	}
 	slices.Sort(p.holders)
 	switch n := len(p.holders); {
-	case cl.Development && n >= 1, // such a cluster is marked for good
+	case cl.Development && n >= 1, // development clusters are permanently marked as such
 		n >= MinVoters,
-		n == MinVoters-1 && cl.Deal != 0: // there were three: both nodes together
+		n == MinVoters-1 && cl.Deal != 0: // shrunk from three voters: both shares are needed
 		p.threshold = len(voters)/2 + 1
 	default:
 		p.holders = nil
 	}
-	deal, ok := c.store.Deal(cl.Deal)
+	deal, ok := km.store.Deal(cl.Deal)
 	p.Reshare = p.threshold > 0 && (cl.Deal == 0 || !ok || deal.Threshold != p.threshold || deal.RootGeneration != cl.RootGeneration ||
 		!slices.Equal(sorted(deal.Members), p.holders))
-	p.RotateRoot = c.rootRotationDue(cl, members, p.threshold)
+	p.RotateRoot = km.rootRotationDue(cl, members, p.threshold)
 	return p
 }
 
@@ -96,19 +99,19 @@ func sorted(ids []string) []string {
 	return ids
 }
 
-// dealer deals during one term of this leader.
+// dealer reshares the root key during one leader term.
 type dealer struct {
 	*Manager
 	term *replica.Term
 
-	lastAttempt time.Time     // when the last deal ended
-	backoff     time.Duration // after it; 0: it succeeded
+	lastAttempt time.Time     // when the last reshare ended
+	backoff     time.Duration // wait before the next attempt; 0 after a success
 	shareCheck  shareCheckBackoff
-	lastLogged  string // why older shares stay, as it was logged last
+	lastLogged  string // last logged error of retireOldDeals
 }
 
-func (c *Manager) RunReshareTask(ctx context.Context, t *replica.Term) {
-	d := &dealer{Manager: c, term: t}
+func (km *Manager) RunReshareTask(ctx context.Context, t *replica.Term) {
+	d := &dealer{Manager: km, term: t}
 	d.replica.Reconcile(ctx, func() error { return d.step(ctx) })
 }
 
@@ -117,7 +120,7 @@ func (d *dealer) step(ctx context.Context) error {
 	if !ok || d.Sealed() {
 		return nil
 	}
-	if cl.PendingDeal != 0 { // of an earlier leader: this one ends each deal in the step that began it
+	if cl.PendingDeal != 0 { // left by an earlier leader: step always finishes its own deals
 		if _, err := d.term.Propose(ctx, &fsm.DealAbort{Number: cl.PendingDeal}); err != nil {
 			return fmt.Errorf("abort deal %d: %w", cl.PendingDeal, err)
 		}
@@ -127,7 +130,7 @@ func (d *dealer) step(ctx context.Context) error {
 	if cl.Deal != 0 && cl.RetiredBelow < cl.Deal {
 		if err := d.retireOldDeals(ctx, cl); err == nil {
 			d.lastLogged = ""
-		} else if err.Error() != d.lastLogged { // logged once, as reconcile does
+		} else if err.Error() != d.lastLogged { // log each error only once
 			d.lastLogged = err.Error()
 			d.log.Info("older shares stay for now", "deal", cl.Deal, "error", err)
 		}
@@ -135,7 +138,7 @@ func (d *dealer) step(ctx context.Context) error {
 	members, voters := d.store.Members(), d.replica.Voters()
 	for _, id := range voters {
 		if _, member := d.store.Member(id); !member {
-			return nil // Raft's configuration has not followed a removal yet
+			return nil // a removed member is still in Raft's configuration
 		}
 	}
 	if time.Since(d.lastAttempt) < d.backoff {
@@ -160,12 +163,12 @@ func (d *dealer) step(ctx context.Context) error {
 		if len(lacks) == 0 {
 			return nil
 		}
-		d.log.Warn("members have no share of the deal in force: deals anew", "deal", cl.Deal, "members", lacks)
+		d.log.Warn("members lack a share of the current deal; resharing", "deal", cl.Deal, "members", lacks)
 	}
 	return d.recordOutcome(d.reshare(ctx, cl, plan))
 }
 
-// recordOutcome notes how a deal ended: after a failure the next one waits.
+// recordOutcome updates the backoff after a reshare, and returns err.
 func (d *dealer) recordOutcome(err error) error {
 	if d.backoff = min(2*d.backoff+time.Second, maxReshareBackoff); err == nil {
 		d.backoff = 0
@@ -174,15 +177,15 @@ func (d *dealer) recordOutcome(err error) error {
 	return err
 }
 
-// promotionPending says whether a member is about to get a vote, as the survivors of a lost quorum are. The root key is then renewed
-// with the deal that includes that member. Renewed earlier, no node could give it the new key, and operators would have to
-// unseal it.
+// promotionPending reports whether a member is about to become a voter, as the survivors are after
+// a recovery. The root key rotation then waits for the deal that includes that member. After an
+// earlier rotation the member could not obtain the new key, and operators would have to unseal it.
 func promotionPending(members []fsm.Member, voters []string) bool {
 	return slices.ContainsFunc(members, func(m fsm.Member) bool { return replica.IsTrusted(m) && !m.NonVoter && !slices.Contains(voters, m.ID) })
 }
 
-// findMissingShares asks the holders which shares they can open, and returns those that answer and cannot open theirs of the deal
-// in force. They may not have proven it, or have lost it since, with a disk or an HSM.
+// findMissingShares returns the reachable holders that cannot read their share of the current deal.
+// They may never have stored it, or have lost it with a disk or an HSM.
 func (d *dealer) findMissingShares(ctx context.Context, cl fsm.Cluster, ids []string) []string {
 	deal, _ := d.store.Deal(cl.Deal)
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
@@ -205,7 +208,7 @@ func (d *dealer) findMissingShares(ctx context.Context, cl fsm.Cluster, ids []st
 	return lacking
 }
 
-// reshare makes one deal, from proposal to commit.
+// reshare creates one deal, from proposal to commit.
 func (d *dealer) reshare(ctx context.Context, cl fsm.Cluster, plan ResharePlan) error {
 	ids := plan.holders
 	for _, id := range ids {
@@ -256,7 +259,7 @@ func (d *dealer) reshare(ctx context.Context, cl fsm.Cluster, plan ResharePlan) 
 	}
 	if renewal != nil {
 		if err := d.commitRoot(ctx, cl, renewal, number, provers); err != nil {
-			return fmt.Errorf("renew the root key with deal %d: %w", number, err)
+			return fmt.Errorf("rotate the root key with deal %d: %w", number, err)
 		}
 	} else if _, err := d.term.Propose(ctx, &fsm.DealCommit{Number: number, Provers: provers}); err != nil {
 		return fmt.Errorf("commit deal %d: %w", number, err)
@@ -265,15 +268,17 @@ func (d *dealer) reshare(ctx context.Context, cl fsm.Cluster, plan ResharePlan) 
 	return nil
 }
 
-// ProofsNeeded is how many of n shares have to be proven before a deal commits: a quorum, and one more than the threshold
-// where there are that many. One lost node then leaves enough shares.
+// ProofsNeeded returns how many of n shares must be proven before a deal commits: at least a
+// quorum, and one more than the threshold if n allows. Losing one node then still leaves enough
+// shares.
 func ProofsNeeded(n, threshold int) int { return max(n/2+1, min(n, threshold+1)) }
 
 func wrapRoot(cluster [16]byte, root keyring.Root, generation uint32, deal shares.DealID, nodeSecret secret.Bytes) ([]byte, error) {
 	return keyring.WrapForNodes(nodeSecret, root, keyring.Context{Cluster: cluster, Generation: generation, Deal: deal})
 }
 
-// distributeShares hands every member its share and returns, in order, the members that proved that they can read theirs.
+// distributeShares sends each member its share, and returns those that proved they can read it, in
+// the order of ids.
 func (d *dealer) distributeShares(ctx context.Context, cl fsm.Cluster, number uint64, deal shares.Deal, ids []string, list []shares.Share) (provers []string, why error) {
 	ctx, cancel := context.WithTimeout(ctx, proofTimeout)
 	defer cancel()
@@ -334,7 +339,7 @@ func (d *dealer) sendShare(ctx context.Context, cl fsm.Cluster, number uint64, d
 	return shares.VerifyProof(share, nonce, number, id, reply.Proof)
 }
 
-// dealInfo binds an encrypted share to its deal and the node that gets it.
+// dealInfo returns the HPKE info that binds a new share to its deal and its recipient.
 func dealInfo(cluster [16]byte, number uint64, node string) []byte {
 	b := aad.AppendString(nil, "hizo/share/deal/v1")
 	b = aad.AppendBytes(b, cluster[:])
@@ -342,8 +347,9 @@ func dealInfo(cluster [16]byte, number uint64, node string) []byte {
 	return aad.AppendString(b, node)
 }
 
-// retireOldDeals has older shares destroyed once every member that proved its share has applied the commit. Any other member might
-// start with the older deal as the one in force.
+// retireOldDeals commits the record that destroys older shares, once every member that proved its
+// share has applied the current deal's commit. A member that has not could restart with the older
+// deal still current.
 func (d *dealer) retireOldDeals(ctx context.Context, cl fsm.Cluster) error {
 	deal, ok := d.store.Deal(cl.Deal)
 	if !ok {

@@ -15,36 +15,36 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// HeldShares lists the deals of which this node can open its share.
-func (c *Manager) HeldShares(ctx context.Context) ([]uint64, error) {
-	numbers, err := c.Shares.Deals()
+// HeldShares returns the numbers of the deals whose share this node can decrypt.
+func (km *Manager) HeldShares(ctx context.Context) ([]uint64, error) {
+	numbers, err := km.Shares.Deals()
 	if err != nil {
 		return nil, err
 	}
 	return slices.DeleteFunc(numbers, func(number uint64) bool {
-		stored, ok := c.store.Deal(number)
+		stored, ok := km.store.Deal(number)
 		if !ok {
-			return false // not known here yet, or no more
+			return false // not applied here yet, or already deleted
 		}
 		deal, err := parseDeal(stored)
-		return err == nil && !c.Shares.canOpen(ctx, number, deal)
+		return err == nil && !km.Shares.canOpen(ctx, number, deal)
 	}), nil
 }
 
-// StoreShare stores this node's share of a deal and proves that it can open it. The share has to match the deal that was
-// proposed in the log, whoever sends it.
-func (c *Manager) StoreShare(ctx context.Context, from fsm.Member, req *peerpb.StoreShareRequest) ([]byte, error) {
-	if from.ID != c.replica.Leader().ID || !replica.IsTrusted(from) {
+// StoreShare stores this node's share of a deal, and returns a proof that it can read it back. The
+// sender must be the leader, and the share must match the deal proposed in the log.
+func (km *Manager) StoreShare(ctx context.Context, from fsm.Member, req *peerpb.StoreShareRequest) ([]byte, error) {
+	if from.ID != km.replica.Leader().ID || !replica.IsTrusted(from) {
 		return nil, fmt.Errorf("%s does not lead: %w", from.ID, replica.ErrNotAllowed)
 	}
 	if len(req.Nonce) != 32 {
 		return nil, replica.ErrNotAllowed
 	}
-	if err := c.store.WaitApplied(ctx, req.Deal); err != nil {
+	if err := km.store.WaitApplied(ctx, req.Deal); err != nil {
 		return nil, err
 	}
-	cl, _ := c.store.Cluster()
-	stored, ok := c.store.Deal(req.Deal)
+	cl, _ := km.store.Cluster()
+	stored, ok := km.store.Deal(req.Deal)
 	if !ok || cl.PendingDeal != req.Deal {
 		return nil, fmt.Errorf("deal %d is not under way: %w", req.Deal, replica.ErrNotAllowed)
 	}
@@ -52,11 +52,11 @@ func (c *Manager) StoreShare(ctx context.Context, from fsm.Member, req *peerpb.S
 	if err != nil {
 		return nil, err
 	}
-	key, err := c.calls.take(req.CallKey, from.ID)
+	key, err := km.calls.take(req.CallKey, from.ID)
 	if err != nil {
 		return nil, err
 	}
-	plain, err := key.Open(req.Sealed, dealInfo(cl.ID, req.Deal, c.cfg.ID))
+	plain, err := key.Open(req.Sealed, dealInfo(cl.ID, req.Deal, km.cfg.ID))
 	if err != nil {
 		return nil, err
 	}
@@ -69,27 +69,28 @@ func (c *Manager) StoreShare(ctx context.Context, from fsm.Member, req *peerpb.S
 	if err := deal.Check(share); err != nil {
 		return nil, err
 	}
-	if i := int(share.Index) - 1; i >= len(stored.Members) || stored.Members[i] != c.cfg.ID {
+	if i := int(share.Index) - 1; i >= len(stored.Members) || stored.Members[i] != km.cfg.ID {
 		return nil, fmt.Errorf("share %d belongs to another member: %w", share.Index, replica.ErrNotAllowed)
 	}
-	// A node that proves a share must also know, when it starts sealed, to which members it may give it.
-	err = c.saveVerifiedMembers(ctx)
+	// Before it proves a share, the node must record to which members it may release it after a
+	// sealed restart.
+	err = km.saveVerifiedMembers(ctx)
 	if errors.Is(err, replica.ErrSealed) {
-		err = c.known.storeDealerList(ctx, cl, req.Deal, known)
+		err = km.known.storeDealerList(ctx, cl, req.Deal, known)
 	}
 	if err != nil {
 		return nil, err
 	}
-	back, err := c.Shares.Put(ctx, req.Deal, deal, share)
+	back, err := km.Shares.Put(ctx, req.Deal, deal, share)
 	if err != nil {
 		return nil, err
 	}
 	defer back.Wipe()
-	return shares.Prove(back, req.Nonce, req.Deal, c.cfg.ID), nil
+	return shares.Prove(back, req.Nonce, req.Deal, km.cfg.ID), nil
 }
 
-// encodeSharePayload is what the leader sends to a member: the length of the share (2 bytes), the share, and as JSON the members that it may
-// give the share to while it is sealed.
+// encodeSharePayload encodes the leader's message to a member: the length of the share (2 bytes),
+// the share, and a JSON list of the members to which a sealed node may release it.
 func encodeSharePayload(share []byte, known []knownMember) ([]byte, error) {
 	list, err := json.Marshal(known)
 	if err != nil {
@@ -110,60 +111,61 @@ func decodeSharePayload(b []byte) (share shares.Share, known []knownMember, err 
 	return share, known, share.UnmarshalBinary(b[2:size])
 }
 
-// RetireShares destroys this node's shares of deals that were aborted or retired. A share stays while its deal is in force, is
-// being dealt, was in force and is not retired, or is not known here yet.
-func (c *Manager) RetireShares() {
-	cl, ok := c.store.Cluster()
+// RetireShares destroys this node's shares of aborted and retired deals. It keeps a share whose
+// deal is current, pending, replaced but not yet retired, or not yet applied on this node.
+func (km *Manager) RetireShares() {
+	cl, ok := km.store.Cluster()
 	if !ok {
 		return
 	}
-	numbers, err := c.Shares.Deals()
+	numbers, err := km.Shares.Deals()
 	if err != nil {
-		c.log.Error("share files", "error", err)
+		km.log.Error("share files", "error", err)
 		return
 	}
-	applied := c.store.Position().Index
+	applied := km.store.Position().Index
 	for _, number := range numbers {
 		if number == cl.Deal || number == cl.PendingDeal || number > applied {
 			continue
 		}
-		if _, known := c.store.Deal(number); known && number >= cl.RetiredBelow {
+		if _, known := km.store.Deal(number); known && number >= cl.RetiredBelow {
 			continue
 		}
-		if err := c.Shares.destroy(c.replica.Ctx, number); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			c.log.Warn("an old share was not destroyed; the next change tries again", "deal", number, "error", err)
+		if err := km.Shares.destroy(km.replica.Ctx, number); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			km.log.Warn("an old share was not destroyed; the next change tries again", "deal", number, "error", err)
 			continue
 		}
-		c.log.Info("destroyed an old share", "deal", number)
+		km.log.Info("destroyed an old share", "deal", number)
 	}
-	c.sweepShares(cl)
+	km.sweepShares(cl)
 }
 
-// sweepShares destroys HSM keys without a share file. It does so once for each deal, when that deal has replaced all before it
-// and this node can open its share of it. Until then the share folder may be lost, or a disk that is not mounted.
-func (c *Manager) sweepShares(cl fsm.Cluster) {
-	if cl.Deal == 0 || cl.PendingDeal != 0 || cl.RetiredBelow != cl.Deal || c.Shares.swept == cl.Deal {
+// sweepShares destroys HSM keys that have no share file. It runs once per deal, when that deal has
+// replaced all earlier ones and this node can read its share. Before that, a missing file may only
+// mean that the disk is not mounted.
+func (km *Manager) sweepShares(cl fsm.Cluster) {
+	if cl.Deal == 0 || cl.PendingDeal != 0 || cl.RetiredBelow != cl.Deal || km.Shares.swept == cl.Deal {
 		return
 	}
-	if held, err := c.HeldShares(c.replica.Ctx); err != nil || !slices.Contains(held, cl.Deal) {
+	if held, err := km.HeldShares(km.replica.Ctx); err != nil || !slices.Contains(held, cl.Deal) {
 		return
 	}
 	var keep []shares.DealID
-	for _, stored := range c.store.Deals() {
+	for _, stored := range km.store.Deals() {
 		deal, err := parseDeal(stored)
 		if err != nil {
-			c.log.Warn("a deal of the state cannot be read; no HSM keys are destroyed", "error", err)
+			km.log.Warn("a deal of the state cannot be read; no HSM keys are destroyed", "error", err)
 			return
 		}
 		keep = append(keep, deal.ID)
 	}
-	destroyed, err := c.Shares.sweep(c.replica.Ctx, keep)
+	destroyed, err := km.Shares.sweep(km.replica.Ctx, keep)
 	if err != nil {
-		c.log.Warn("HSM keys of abandoned deals stay; the next change tries again", "error", err)
+		km.log.Warn("HSM keys of abandoned deals stay; the next change tries again", "error", err)
 		return
 	}
-	c.Shares.swept = cl.Deal
+	km.Shares.swept = cl.Deal
 	if len(destroyed) > 0 {
-		c.log.Info("destroyed HSM keys of abandoned deals", "keys", destroyed)
+		km.log.Info("destroyed HSM keys of abandoned deals", "keys", destroyed)
 	}
 }

@@ -14,53 +14,55 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// rotationCheckInterval is how often the leader looks whether keys have to be renewed.
+// rotationCheckInterval is how often the leader checks for due key rotations.
 const rotationCheckInterval = time.Second
 
 const (
-	rewrapBatchSize = fsm.MaxRewraps // data keys read for one record
-	rewrapBytes     = 128 << 10      // of one record
-	// retireAfter is how long an older generation outlives its last data key: a reveal may have been given the old wrapping
-	// just before.
+	rewrapBatchSize = fsm.MaxRewraps // data keys per record
+	rewrapBytes     = 128 << 10      // bytes per record
+	// retireAfter is how long a key generation is kept after its last data key was rewrapped. A
+	// reveal in progress may still need it.
 	retireAfter = 5 * time.Second
-	// rewrapRetryInterval is how long a vault rests whose last data keys could not be opened.
+	// rewrapRetryInterval is the wait before retrying a vault whose remaining data keys could not
+	// be unwrapped.
 	rewrapRetryInterval = time.Minute
 )
 
-// rotator renews the cluster's own keys during one term. It begins what a schedule has made due, and renews the keys of vaults.
-// Whenever a data key is wrapped by an older generation of its vault's key, for whatever reason, it moves the data key to the
-// newest. Values are never touched. The root key and the nodes' shares are renewed by dealer, certificates by the roster's
-// duty.
+// rotator rotates the cluster's own keys during one term. It starts scheduled rotations and rotates
+// vault keys. It also rewraps every data key that is wrapped by an old generation of its vault's
+// key; secret values are never re-encrypted. The dealer rotates the root key and the node shares,
+// and package membership renews certificates.
 //
-// The state says what is due. What stands here only saves work, and a new leader begins without it.
+// The replicated state records what is due. The fields here only save work, and a new leader starts
+// without them.
 type rotator struct {
 	*Manager
 	term *replica.Term
 
-	cursor map[string]string    // by vault: how far the present pass over its data keys has come
-	idle   map[string]time.Time // by vault: since when the older generations wrap nothing
-	stuck  map[string]stuckPass // by vault: the last pass that could move nothing
-	busy   bool                 // there is more to do at once
+	cursor map[string]string    // by vault: position of the current pass over its data keys
+	idle   map[string]time.Time // by vault: when the old generations became unused
+	stuck  map[string]stuckPass // by vault: the last pass that made no progress
+	busy   bool                 // run the next step without waiting
 }
 
 type stuckPass struct {
-	to uint32 // generation
+	to uint32 // target generation
 	at time.Time
 }
 
-func (c *Manager) RunRotationTask(ctx context.Context, t *replica.Term) {
-	r := rotator{Manager: c, term: t, cursor: make(map[string]string), idle: make(map[string]time.Time), stuck: make(map[string]stuckPass)}
+func (km *Manager) RunRotationTask(ctx context.Context, t *replica.Term) {
+	r := rotator{Manager: km, term: t, cursor: make(map[string]string), idle: make(map[string]time.Time), stuck: make(map[string]stuckPass)}
 	var looked time.Time
-	c.replica.Reconcile(ctx, func() error {
-		if c.Sealed() || !c.replica.Initialised() || !r.busy && time.Since(looked) < rotationCheckInterval {
+	km.replica.Reconcile(ctx, func() error {
+		if km.Sealed() || !km.replica.Initialised() || !r.busy && time.Since(looked) < rotationCheckInterval {
 			return nil
 		}
 		looked = time.Now()
 		now := t.Now()
-		var errs []error // a renewal that fails holds up no other
-		for _, k := range c.store.KeyRotations() {
+		var errs []error // a failed rotation does not block the others
+		for _, k := range km.store.KeyRotations() {
 			if err := r.step(ctx, k, now); err != nil {
-				errs = append(errs, fmt.Errorf("renew %s: %w", k.Name, err))
+				errs = append(errs, fmt.Errorf("rotate %s: %w", k.Name, err))
 			}
 		}
 		errs = append(errs, r.commitOperators(ctx), r.rewrap(ctx))
@@ -68,7 +70,8 @@ func (c *Manager) RunRotationTask(ctx context.Context, t *replica.Term) {
 	})
 }
 
-// NextKeyRotation returns when the schedule renews a key next, in Unix milliseconds, or 0 without a schedule.
+// NextKeyRotation returns the next scheduled rotation of k in Unix milliseconds, or 0 if k has no
+// schedule.
 func NextKeyRotation(k fsm.KeyRotation, after time.Time) (int64, error) {
 	if k.Every == 0 && k.Cron == "" {
 		return 0, nil
@@ -84,19 +87,20 @@ func NextKeyRotation(k fsm.KeyRotation, after time.Time) (int64, error) {
 	return next.UnixMilli(), nil
 }
 
-// CheckRotatable returns nil if the keys that subject names can be renewed now, and the reason otherwise. Apply decides the same.
-func (c *Manager) CheckRotatable(subject string) error {
-	cl, ok := c.store.Cluster()
+// CheckRotatable returns an error if the keys named by subject cannot be rotated now. Apply makes
+// the same check.
+func (km *Manager) CheckRotatable(subject string) error {
+	cl, ok := km.store.Cluster()
 	if !ok {
 		return replica.ErrNotInitialised
 	}
-	if cl.Deal == 0 && (subject == fsm.KeyNodeShares || subject == fsm.KeyRoot && len(c.store.Members()) > 1) {
+	if cl.Deal == 0 && (subject == fsm.KeyNodeShares || subject == fsm.KeyRoot && len(km.store.Members()) > 1) {
 		return replica.ErrNoNodeShares
 	}
 	return nil
 }
 
-// step begins a renewal that a schedule has made due, or takes one that has begun further.
+// step starts a scheduled rotation that is due, or advances one that is in progress.
 func (r *rotator) step(ctx context.Context, k fsm.KeyRotation, now time.Time) error {
 	if k.Next != 0 && k.Next <= now.UnixMilli() {
 		next, err := NextKeyRotation(k, now)
@@ -113,7 +117,7 @@ func (r *rotator) step(ctx context.Context, k fsm.KeyRotation, now time.Time) er
 	case k.Name == fsm.KeyCertificates:
 		for _, m := range r.store.Members() {
 			if replica.IsTrusted(m) && !issuedSince(m, k.Due) {
-				return nil // the roster's duty is at it
+				return nil // membership's reconcile task is still renewing them
 			}
 		}
 	case k.Name == fsm.KeyVaults, single:
@@ -131,13 +135,14 @@ func (r *rotator) step(ctx context.Context, k fsm.KeyRotation, now time.Time) er
 	return r.recordProgress(ctx, fsm.KeyRotationBegin{Name: k.Name, Done: true}, "finished")
 }
 
-// vaultOf is the vault that a subject or a key's purpose names, if it names one.
+// vaultOf returns the vault named by a rotation subject or a key purpose, if any.
 func vaultOf(subject string) (string, bool) {
 	vault, ok := strings.CutPrefix(subject, "vault/")
 	return vault, ok && vault != ""
 }
 
-// beginScheduled starts what came due. Where that is not possible now, the schedule goes on to its next time.
+// beginScheduled starts a rotation that is due. If that is not possible now, it skips to the next
+// scheduled time.
 func (r *rotator) beginScheduled(ctx context.Context, k fsm.KeyRotation, next int64) error {
 	body := fsm.KeyRotationBegin{Name: k.Name, Next: next}
 	if k.Name == fsm.KeyOperatorShares {
@@ -148,22 +153,22 @@ func (r *rotator) beginScheduled(ctx context.Context, k fsm.KeyRotation, next in
 				_, err := r.term.Propose(ctx, &offer, rotationAudit(k.Name, "scheduled"))
 				return err
 			}
-			r.log.Error("a scheduled renewal of the operators' shares was left out", "error", err)
+			r.log.Error("skipped a scheduled rotation of the operator shares", "error", err)
 		}
 		body.Skip = true
 		return r.recordProgress(ctx, body, "skipped")
 	}
 	if err := r.CheckRotatable(k.Name); err != nil {
-		r.log.Error("a scheduled renewal was left out", "subject", k.Name, "error", err)
+		r.log.Error("skipped a scheduled key rotation", "subject", k.Name, "error", err)
 		body.Skip = true
 		return r.recordProgress(ctx, body, "skipped")
 	}
 	return r.recordProgress(ctx, body, "scheduled")
 }
 
-// recordProgress records how far a renewal has come.
+// recordProgress commits and audits a change in the status of a rotation.
 func (r *rotator) recordProgress(ctx context.Context, body fsm.KeyRotationBegin, detail string) error {
-	r.log.Info("renewal of the cluster's keys", "subject", body.Name, "what", detail)
+	r.log.Info("key rotation", "subject", body.Name, "what", detail)
 	_, err := r.term.Propose(ctx, &body, rotationAudit(body.Name, detail))
 	return err
 }
@@ -172,7 +177,8 @@ func rotationAudit(subject, detail string) fsm.Audit {
 	return fsm.Audit{Action: "keys.rotate", Resource: subject, Decision: fsm.Allowed, Detail: detail}
 }
 
-// rotateVaultKey adds a generation to a vault's key, unless the newest one was made since the renewal became due.
+// rotateVaultKey adds a generation to a vault's key, unless one was added since the rotation became
+// due.
 func (r *rotator) rotateVaultKey(ctx context.Context, v fsm.Vault, due int64) error {
 	if newest, ok := r.store.Key(keyring.Vault(v.Name), v.Generation); ok && newest.Created >= due {
 		return nil
@@ -187,22 +193,23 @@ func (r *rotator) rotateVaultKey(ctx context.Context, v fsm.Vault, due int64) er
 	return err
 }
 
-// VaultKeyBody makes the next generation of a vault's key. The caller authorises and proposes it. Afterwards the leader moves
-// the data keys to it.
-func (c *Manager) VaultKeyBody(vault string) (fsm.KeyAdd, error) {
-	ring, err := c.Keyring()
+// VaultKeyBody generates the next generation of a vault's key. The caller authorizes and proposes
+// the record. The leader then rewraps the vault's data keys.
+func (km *Manager) VaultKeyBody(vault string) (fsm.KeyAdd, error) {
+	ring, err := km.Keyring()
 	if err != nil {
 		return fsm.KeyAdd{}, err
 	}
 	purpose := keyring.Vault(vault)
-	key, err := ring.Generate(purpose, c.store.KeyGeneration(purpose)+1)
+	key, err := ring.Generate(purpose, km.store.KeyGeneration(purpose)+1)
 	if err != nil {
 		return fsm.KeyAdd{}, err
 	}
-	return fsm.KeyAdd{Key: ToStoredKey(key, c.store.Time())}, nil
+	return fsm.KeyAdd{Key: ToStoredKey(key, km.store.Time())}, nil
 }
 
-// rewrap does one bounded step: it moves data keys of the first vault that needs it, or retires a generation.
+// rewrap does one bounded step for the first vault that needs it: it rewraps a batch of data keys,
+// or retires a generation.
 func (r *rotator) rewrap(ctx context.Context) error {
 	r.busy = false
 	older := make(map[string][]fsm.WrappedKey)
@@ -234,7 +241,8 @@ func (r *rotator) rewrap(ctx context.Context) error {
 	return nil
 }
 
-// rewrapDataKeys wraps the next data keys of a vault by the newest generation of its key.
+// rewrapDataKeys rewraps the next batch of a vault's data keys with the newest generation of its
+// key.
 func (r *rotator) rewrapDataKeys(ctx context.Context, v fsm.Vault) error {
 	ring, err := r.Keyring()
 	if err != nil {
@@ -250,7 +258,8 @@ func (r *rotator) rewrapDataKeys(ctx context.Context, v fsm.Vault) error {
 		bind := envelope.Bind{Cluster: cl.ID, Vault: v.Name, Path: stale.Path, Version: uint64(stale.Version)}
 		moved, err := envelope.Rewrap(ring, bind, envelope.Sealed(stale.Data), v.Generation)
 		if err != nil {
-			// A data key that cannot be opened keeps its generation, and that generation is not retired: nothing is lost.
+			// The data key keeps its generation, which is therefore not retired, so nothing is
+			// lost.
 			failed = fmt.Errorf("a data key of vault %s cannot be moved from generation %d: %w", v.Name, stale.Data.Generation, err)
 			continue
 		}
@@ -261,7 +270,7 @@ func (r *rotator) rewrapDataKeys(ctx context.Context, v fsm.Vault) error {
 		}
 	}
 	delete(r.stuck, v.Name)
-	r.busy = true // with the rest of this vault, or with the next one
+	r.busy = true // continue with this vault or the next
 	if len(body.Items) == 0 {
 		if last == "" {
 			r.stuck[v.Name] = stuckPass{v.Generation, time.Now()}
@@ -275,8 +284,8 @@ func (r *rotator) rewrapDataKeys(ctx context.Context, v fsm.Vault) error {
 	return failed
 }
 
-// retireGeneration drops a generation that wraps nothing any more. Other nodes that have it in memory drop it at their next start, or
-// when the root key is renewed.
+// retireGeneration deletes an unused key generation. Other nodes drop their in-memory copy at their
+// next start or root key rotation.
 func (r *rotator) retireGeneration(ctx context.Context, k fsm.WrappedKey) error {
 	_, err := r.term.Propose(ctx, &fsm.KeyRetire{Purpose: k.Purpose, Generation: k.Generation}, fsm.Audit{
 		Action: "keys.retire", Resource: k.Purpose, Decision: fsm.Allowed, Detail: fmt.Sprintf("generation=%d", k.Generation),

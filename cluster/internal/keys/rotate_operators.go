@@ -12,23 +12,25 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// New shares for the operators come into force in two steps. First they are encrypted to the operators' recipients and stored.
-// Then operators confirm that they can read their shares. When one more than the threshold have, the leader puts the new shares
-// in force and asks for a new root key, because the old shares open the present one for ever.
+// Operator shares are rotated in two steps. First the new shares are encrypted to the operators'
+// age recipients and stored. Then the operators confirm that they can read them. After threshold+1
+// confirmations, the leader activates the new shares and requests a root key rotation, because the
+// old shares can always recover the current root key.
 //
-// Until then the old shares open the cluster, whatever crashes. A set that nobody confirms can be dropped.
+// Until then the old shares stay valid, even across crashes. An unconfirmed set can be aborted.
 
-// ErrNoRecipients says that this cluster does not know its operators' recipients.
+// ErrNoRecipients means that this cluster does not know its operators' recipients.
 var ErrNoRecipients = errors.New("the cluster does not know its operators' age recipients: name them (--operator)")
 
-// OperatorsBody makes new operators' shares and the record that stores them. Without recipients, the present operators get new
-// shares. Threshold 0 keeps the present threshold. The caller authorises and proposes the record.
-func (c *Manager) OperatorsBody(recipients []string, threshold int) (body fsm.OperatorsPropose, err error) {
-	cl, ok := c.store.Cluster()
+// OperatorsBody generates new operator shares and returns the record that stores them. Empty
+// recipients keeps the current operators, and threshold 0 keeps the current threshold. The caller
+// authorizes and proposes the record.
+func (km *Manager) OperatorsBody(recipients []string, threshold int) (body fsm.OperatorsPropose, err error) {
+	cl, ok := km.store.Cluster()
 	if !ok {
 		return body, replica.ErrNotInitialised
 	}
-	ring, err := c.Keyring()
+	ring, err := km.Keyring()
 	if err != nil {
 		return body, err
 	}
@@ -84,7 +86,7 @@ func (c *Manager) OperatorsBody(recipients []string, threshold int) (body fsm.Op
 	return fsm.OperatorsPropose{Set: set}, nil
 }
 
-// commitOperators puts a set in force that enough operators have confirmed.
+// commitOperators activates the pending operator shares once enough operators have confirmed them.
 func (r *rotator) commitOperators(ctx context.Context) error {
 	next, _ := r.store.OperatorSets()
 	if next == nil || next.Confirmations() < next.RequiredConfirmations() {
@@ -120,8 +122,8 @@ func (r *rotator) commitOperators(ctx context.Context) error {
 		Detail: fmt.Sprintf("operators=%d threshold=%d confirmed=%d", len(next.Recipients), next.Threshold, next.Confirmations()),
 	})
 	if err != nil {
-		return fmt.Errorf("put the operators' new shares in force: %w", err)
+		return fmt.Errorf("activate the new operator shares: %w", err)
 	}
-	r.log.Info("the operators' new shares are in force", "operators", len(next.Recipients), "threshold", next.Threshold)
+	r.log.Info("activated the new operator shares", "operators", len(next.Recipients), "threshold", next.Threshold)
 	return nil
 }

@@ -13,11 +13,11 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// rootRotation is a new root key that is not in force yet.
+// rootRotation is a new root key that has not been committed yet.
 //
-// The shares of a deal open its root key for ever, together with an old log or backup. So the root key is replaced when a
-// member that holds a share was removed, and when the threshold grows. One record brings the new root key, the deal of its
-// shares, and new keys for vaults into force.
+// Together with an old log or backup, the shares of a deal can always recover its root key. So the
+// root key is rotated when a shareholding member is removed, and when the threshold increases. A
+// single record commits the new root key, its deal and new vault keys.
 type rootRotation struct {
 	root       keyring.Root
 	generation uint32
@@ -29,22 +29,22 @@ func newRootRotation(cl fsm.Cluster) *rootRotation {
 
 func (r *rootRotation) wipe() { r.root.Wipe() }
 
-// nextRoot is the root key that this leader is about to put in force.
+// nextRoot is the root key that this leader is about to commit.
 type nextRoot struct {
-	mu   sync.Mutex // guards root, and makes rootRenewed run once at a time
+	mu   sync.Mutex // guards root, and serializes adoptRootKey
 	root keyring.Root
 }
 
-// rootRotationDue says whether the root key has to be renewed: somebody asked for it, a former member holds a share of the deal in
-// force, or the next deal has a higher threshold than that.
-func (c *Manager) rootRotationDue(cl fsm.Cluster, members []fsm.Member, threshold int) bool {
-	if c.rotationRequested(fsm.KeyRoot) && (cl.Deal != 0 || len(members) == 1) {
+// rootRotationDue reports whether the root key must be rotated: a rotation was requested, a former
+// member holds a share of the current deal, or the next deal has a higher threshold.
+func (km *Manager) rootRotationDue(cl fsm.Cluster, members []fsm.Member, threshold int) bool {
+	if km.rotationRequested(fsm.KeyRoot) && (cl.Deal != 0 || len(members) == 1) {
 		return true
 	}
 	if cl.Deal == 0 {
 		return false
 	}
-	deal, ok := c.store.Deal(cl.Deal)
+	deal, ok := km.store.Deal(cl.Deal)
 	if !ok {
 		return false
 	}
@@ -60,37 +60,38 @@ func (c *Manager) rootRotationDue(cl fsm.Cluster, members []fsm.Member, threshol
 	return false
 }
 
-// rotationRequested says whether somebody, or a schedule, has asked for a renewal that is not done yet.
-func (c *Manager) rotationRequested(subject string) bool {
-	k, ok := c.store.KeyRotation(subject)
+// rotationRequested reports whether a manual or scheduled rotation of subject is outstanding.
+func (km *Manager) rotationRequested(subject string) bool {
+	k, ok := km.store.KeyRotation(subject)
 	return ok && k.Due != 0
 }
 
-// rotateRootWithoutShares renews the root key without a deal, where too few members are left for one. From then on only operators can
-// unseal.
+// rotateRootWithoutShares rotates the root key when too few members remain for a deal. Afterwards
+// only operators can unseal.
 func (d *dealer) rotateRootWithoutShares(ctx context.Context, cl fsm.Cluster) error {
 	r := newRootRotation(cl)
 	defer r.wipe()
 	if err := d.commitRoot(ctx, cl, r, 0, nil); err != nil {
-		return fmt.Errorf("renew the root key without new shares for nodes: %w", err)
+		return fmt.Errorf("rotate the root key without new shares for nodes: %w", err)
 	}
-	d.log.Warn("the root key was renewed and no node set is left: only operators can unseal, until there are three voters again")
+	d.log.Warn("the root key was rotated without node shares: only operators can unseal, until there are three voters again")
 	return nil
 }
 
-// commitRoot puts a new root key in force, together with a deal (number 0: without one). The record has every key of the
-// cluster wrapped anew, new generations of the keys for vaults, gossip and audit records, and the root key sealed to the
-// operators' key. If a key was added meanwhile, Apply refuses the record and the next deal tries again.
+// commitRoot commits a new root key together with deal number, or with no deal if number is 0. The
+// record contains every key rewrapped, new generations of the vault, gossip and audit keys, and the
+// root key encrypted to the operators' key. If a key was added meanwhile, Apply rejects the record
+// and the next reshare retries.
 //
-// The keys for MACs, fingerprints, passwords and the CA, and the audit key pair, keep their generation. Replacing them would
-// mean rewriting every record that they cover, and whoever wants to read them in an old log needs the old root key and a quorum
-// of the old HSMs.
+// The keys for MACs, fingerprints, passwords and the CA, and the audit key pair, keep their
+// generation. Replacing them would mean rewriting every record that they protect. To read them from
+// an old log, an attacker needs the old root key, and so a quorum of the old HSMs.
 func (d *dealer) commitRoot(ctx context.Context, cl fsm.Cluster, r *rootRotation, number uint64, provers []string) error {
 	ring, err := d.Keyring()
 	if err != nil {
 		return err
 	}
-	if err := verifyCluster(ring, cl); err != nil { // it names the operators' key, to which the new root key is sealed
+	if err := verifyCluster(ring, cl); err != nil { // it names the key to which the new root key is encrypted
 		return err
 	}
 	body := fsm.RootKeyRotate{Deal: number, Provers: provers, RootGeneration: r.generation}
@@ -126,15 +127,15 @@ func (d *dealer) commitRoot(ctx context.Context, cl fsm.Cluster, r *rootRotation
 	return nil
 }
 
-// rewrap wraps every key under a new root key, in the order that they are stored in, and adds new generations of those that are
-// renewed with it.
+// rewrap wraps every key under a new root key, and adds new generations of the keys that rotate
+// with it. The result is in storage order.
 func (d *dealer) rewrap(ring *keyring.Keyring, cl fsm.Cluster, r *rootRotation) (keys []fsm.WrappedKey, auditGeneration uint32, err error) {
 	ofVault := func(purpose string) bool { return strings.HasPrefix(purpose, keyring.Vault("")) }
 	newest := newestGenerations(d.store.Keys())
 	renewed := func(purpose string) bool {
 		return purpose == keyring.Audit || purpose == keyring.Gossip || ofVault(purpose)
 	}
-	// A key that encrypts nothing and has a successor is left out, and so dropped.
+	// Drop old generations of vault keys that no longer wrap a data key.
 	stored := slices.DeleteFunc(d.store.Keys(), func(k fsm.WrappedKey) bool {
 		return ofVault(k.Purpose) && k.Live == 0 && k.Generation < newest[k.Purpose]
 	})
@@ -189,7 +190,7 @@ func newestGenerations(list []fsm.WrappedKey) map[string]uint32 {
 	return newest
 }
 
-// set replaces the root key and wipes the one before.
+// set replaces the root key and wipes the previous one.
 func (x *nextRoot) set(root keyring.Root) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -199,32 +200,32 @@ func (x *nextRoot) set(root keyring.Root) {
 	x.root = root
 }
 
-// adoptRootKey has an unsealed node follow a new root key. The leader that made it has it. Every other node drops its keys, and
-// gets the new root key from the shares that were dealt with it.
-func (c *Manager) adoptRootKey(cl fsm.Cluster) {
-	ring := c.ring.Load()
+// adoptRootKey switches an unsealed node to a rotated root key. The leader that generated the key
+// already has it. Every other node seals itself, and then recovers the key from the new shares.
+func (km *Manager) adoptRootKey(cl fsm.Cluster) {
+	ring := km.ring.Load()
 	if ring == nil || ring.RootGeneration() == cl.RootGeneration {
 		return
 	}
-	c.next.mu.Lock()
-	defer c.next.mu.Unlock()
-	if ring = c.ring.Load(); ring == nil || ring.RootGeneration() == cl.RootGeneration {
+	km.next.mu.Lock()
+	defer km.next.mu.Unlock()
+	if ring = km.ring.Load(); ring == nil || ring.RootGeneration() == cl.RootGeneration {
 		return
 	}
-	if c.next.root.Valid() {
-		root := copyRoot(c.next.root)
-		if fresh, err := OpenKeyring(root, cl, KeyLoader(c.store)); err == nil {
-			c.Install(fresh, root, cl.RootGeneration)
-			c.log.Info("the root key was renewed", "generation", cl.RootGeneration)
+	if km.next.root.Valid() {
+		root := copyRoot(km.next.root)
+		if fresh, err := OpenKeyring(root, cl, KeyLoader(km.store)); err == nil {
+			km.Install(fresh, root, cl.RootGeneration)
+			km.log.Info("the root key was rotated", "generation", cl.RootGeneration)
 			return
 		}
 		root.Wipe()
 	}
-	c.Seal()
-	c.log.Info("the root key was renewed: this node fetches the new one", "generation", cl.RootGeneration)
+	km.Seal()
+	km.log.Info("the root key was rotated: this node fetches the new one", "generation", cl.RootGeneration)
 }
 
 func copyRoot(root keyring.Root) keyring.Root {
-	c, _ := keyring.RootFrom(root.Bytes().Clone()) // of the same length, so a root again
+	c, _ := keyring.RootFrom(root.Bytes().Clone()) // cannot fail: the length is unchanged
 	return c
 }

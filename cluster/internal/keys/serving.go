@@ -27,26 +27,29 @@ import (
 
 const servingName = "serving-keys"
 
-// ServingKeys sign the TLS handshakes of clients, so that the HSM does not have to. A node unwraps them once, at its start:
+// ServingKeys sign TLS handshakes with clients, which keeps that load off the HSM. A node unwraps
+// them once, at startup:
 //
 //	DataDir/serving-keys   JSON list of PKCS#8 keys, newest first, wrapped by the HSM (seal.WriteFile)
 //
-// The node offers its newest key to the leader, which certifies it. To renew its certificate, the node offers a new key. A key is
-// on the disk before it is offered, and the key before it stays, so a crash leaves no certificate without its key.
+// The node offers its newest key to the leader, which issues a certificate for it. To renew the
+// certificate, the node offers a new key. A key is saved before it is offered, and the previous key
+// is kept, so a crash never leaves a certificate without its key.
 type ServingKeys struct {
 	seal seal.Seal
 	path string
 
-	writing sync.Mutex // one change of the file at a time
+	writing sync.Mutex // serializes writes to the file
 
-	mu         sync.Mutex      // guards all below; never held while the HSM works
+	mu         sync.Mutex      // guards the fields below; never held during HSM calls
 	keys       []crypto.Signer // one or two, newest first
 	saved      bool
-	certSource string // PEM that shown was chosen from
+	certSource string // the PEM from which cert was chosen
 	cert       *tls.Certificate
 }
 
-// OpenServingKeys reads the keys, or makes one. It writes nothing: the node may have been started with another node's HSM.
+// OpenServingKeys loads the keys, or generates one. It writes nothing, because the node may have
+// been started with another node's HSM.
 func OpenServingKeys(ctx context.Context, cfg replica.Config) (*ServingKeys, error) {
 	s := &ServingKeys{seal: cfg.Seal, path: filepath.Join(cfg.DataDir, servingName)}
 	b, err := seal.ReadFile(ctx, s.seal, s.path, servingName)
@@ -90,7 +93,7 @@ func (s *ServingKeys) newest() (crypto.Signer, bool) {
 	return s.keys[0], s.saved
 }
 
-// Offer returns the PKIX key that the leader may certify, or nil.
+// Offer returns the PKIX public key for the leader to certify, or nil if it is not saved yet.
 func (s *ServingKeys) Offer() []byte {
 	if key, saved := s.newest(); saved {
 		return publicOf(key)
@@ -104,7 +107,7 @@ func publicOf(key crypto.Signer) []byte {
 	return der
 }
 
-// save makes sure that the newest key is on the disk. With renew, that is a new key.
+// save ensures that the newest key is on disk. If renew is set, it generates a new key first.
 func (s *ServingKeys) save(ctx context.Context, renew bool) error {
 	s.writing.Lock()
 	defer s.writing.Unlock()
@@ -142,29 +145,31 @@ func (s *ServingKeys) save(ctx context.Context, renew bool) error {
 	return nil
 }
 
-// SaveAndOffer returns the offer of the first node of a cluster, which certifies itself.
+// SaveAndOffer saves the key and returns its PKIX public key. The first node of a cluster uses it
+// to issue its own certificate.
 func (s *ServingKeys) SaveAndOffer(ctx context.Context) ([]byte, error) {
 	err := s.save(ctx, false)
 	return s.Offer(), err
 }
 
-// RunServingKeyLoop saves this node's serving key once the node is a member, and makes a new one when its certificate is due.
-func (c *Manager) RunServingKeyLoop() {
-	identity := publicOf(c.cfg.Seal.Identity())
+// RunServingKeyLoop saves this node's serving key once the node is a member, and generates a new
+// one when its certificate is due for renewal.
+func (km *Manager) RunServingKeyLoop() {
+	identity := publicOf(km.cfg.Seal.Identity())
 	var renewed time.Time
-	c.replica.Reconcile(c.replica.Ctx, func() error {
-		m, _ := c.store.Member(c.cfg.ID)
+	km.replica.Reconcile(km.replica.Ctx, func() error {
+		m, _ := km.store.Member(km.cfg.ID)
 		if !bytes.Equal(m.Key, identity) {
 			return nil
 		}
-		now := c.replica.Now()
-		if time.Since(renewed) < 24*time.Hour { // by a clock that is far ahead, each new certificate would be due at once
-			now = time.UnixMilli(c.store.Time())
+		now := km.replica.Now()
+		if time.Since(renewed) < 24*time.Hour { // if the clock is far ahead, every new certificate looks due
+			now = time.UnixMilli(km.store.Time())
 		}
-		renew := CertificateHasKey(m, c.Serving.Offer()) && c.needsCertificate(m, now)
-		err := c.Serving.save(c.replica.Ctx, renew)
+		renew := CertificateHasKey(m, km.Serving.Offer()) && km.needsCertificate(m, now)
+		err := km.Serving.save(km.replica.Ctx, renew)
 		if err != nil {
-			replica.Pause(c.replica.Ctx, time.Second)
+			replica.Pause(km.replica.Ctx, time.Second)
 		} else if renew {
 			renewed = time.Now()
 		}
@@ -172,28 +177,29 @@ func (c *Manager) RunServingKeyLoop() {
 	})
 }
 
-// CertificateHasKey says whether a member's first certificate is for this PKIX key.
+// CertificateHasKey reports whether a member's first certificate is for this PKIX key.
 func CertificateHasKey(m fsm.Member, key []byte) bool {
 	cert, err := ParseCertificate(m.ClientCert)
 	return err == nil && bytes.Equal(cert.RawSubjectPublicKeyInfo, key)
 }
 
-// ServingKey returns the SHA-256 of the PKIX key that clients pin to initialise a cluster at this node. Until then, each start of
-// the node makes another key.
-func (c *Manager) ServingKey() [32]byte {
-	key, _ := c.Serving.newest()
+// ServingKey returns the SHA-256 of the PKIX key that clients pin to initialize a cluster at this
+// node. Until the node is a member, the key changes at every start.
+func (km *Manager) ServingKey() [32]byte {
+	key, _ := km.Serving.newest()
 	return sha256.Sum256(publicOf(key))
 }
 
-// ClientCertificate returns the certificate that this node shows to clients now: the first of its certificates whose key it has.
-// Until the CA has signed one, the certificate is self-signed, and the bootstrap file pins it. It does not call the HSM.
-func (c *Manager) ClientCertificate() (*tls.Certificate, error) {
-	m, _ := c.store.Member(c.cfg.ID)
-	s := c.Serving
+// ClientCertificate returns the certificate that this node presents to clients: the first of its
+// certificates for which it has the key. Until the CA has issued one, it is self-signed, and the
+// bootstrap file pins it. ClientCertificate does not call the HSM.
+func (km *Manager) ClientCertificate() (*tls.Certificate, error) {
+	m, _ := km.store.Member(km.cfg.ID)
+	s := km.Serving
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.cert == nil || s.certSource != string(m.ClientCert) {
-		cert, err := chooseCertificate(c.cfg.ID, m.ClientCert, append(slices.Clone(s.keys), s.seal.Identity()))
+		cert, err := chooseCertificate(km.cfg.ID, m.ClientCert, append(slices.Clone(s.keys), s.seal.Identity()))
 		if err != nil {
 			return nil, err
 		}

@@ -20,7 +20,7 @@ import (
 	"github.com/hizo/hizo/crypto/shares"
 )
 
-// ShareFiles keeps this node's share of each deal that is still needed:
+// ShareFiles stores this node's share of each deal that is still needed:
 //
 //	DataDir/shares/<deal number>   format(1) deal(8) share wrapped by HSM key share-<deal in hex>
 //
@@ -31,34 +31,35 @@ type ShareFiles struct {
 	dir  string
 	seal seal.Seal
 	node string
-	mu   sync.Mutex // one change at a time
+	mu   sync.Mutex // serializes changes
 
-	probeMu sync.Mutex            // guards found
-	probes  map[uint64]shareProbe // results of opens in the last seconds
-	swept   uint64                // the deal in force at the last sweep; used by retireShares only
+	probeMu sync.Mutex            // guards probes
+	probes  map[uint64]shareProbe // cached results of canOpen
+	swept   uint64                // the current deal at the last sweep; owned by RetireShares
 }
 
-// shareProbe is when a share was last opened, and of which file.
+// shareProbe is the result of decrypting a share file, with the file's modification time.
 type shareProbe struct {
 	at       time.Time
 	modified time.Time
 	readable bool
 }
 
-const probeTTL = 20 * time.Second // opening a share is work for the HSM
+const probeTTL = 20 * time.Second // results are cached because decryption uses the HSM
 
 const shareFileFormat = 1
 
 var errShareFile = errors.New("this node's share file is damaged; the next deal replaces it")
 
-// openShareFiles touches no HSM key: an empty folder may be a disk that was not mounted.
+// openShareFiles removes temporary files. It destroys no HSM keys, because an empty directory may
+// be an unmounted disk.
 func openShareFiles(dir string, s seal.Seal, node string) (*ShareFiles, error) {
 	f := &ShareFiles{dir: dir, seal: s, node: node, probes: make(map[uint64]shareProbe)}
 	left, err := filepath.Glob(filepath.Join(dir, "*.tmp*"))
 	if err != nil {
 		return nil, err
 	}
-	for _, name := range left { // of a crash before the rename
+	for _, name := range left { // left by a crash before the rename
 		if err := os.Remove(name); err != nil {
 			return nil, fmt.Errorf("share files: %w", err)
 		}
@@ -103,8 +104,8 @@ func (f *ShareFiles) sweep(ctx context.Context, keep []shares.DealID) (destroyed
 	return destroyed, nil
 }
 
-// canOpen says whether this node's share of a deal is there and can be opened. If the HSM does not answer, the share counts as
-// there.
+// canOpen reports whether this node's share of a deal exists and can be decrypted. It returns true
+// if the HSM is unavailable.
 func (f *ShareFiles) canOpen(ctx context.Context, number uint64, deal shares.Deal) bool {
 	info, err := os.Stat(f.file(number))
 	if err != nil {
@@ -127,7 +128,7 @@ func (f *ShareFiles) canOpen(ctx context.Context, number uint64, deal shares.Dea
 	return !lost
 }
 
-// Deals lists the numbers of the deals that there is a file for, oldest first.
+// Deals returns the numbers of the deals that have a share file, oldest first.
 func (f *ShareFiles) Deals() ([]uint64, error) {
 	entries, err := os.ReadDir(f.dir)
 	if err != nil {
@@ -159,7 +160,8 @@ func (f *ShareFiles) read(number uint64) (deal shares.DealID, wrapped []byte, er
 	return deal, b[9:], nil
 }
 
-// Put stores a share, reads it back from the disk through the HSM, and returns what it has read. Proofs are made from that.
+// Put stores a share, reads it back from disk through the HSM, and returns that copy. Proofs are
+// computed from the copy.
 func (f *ShareFiles) Put(ctx context.Context, number uint64, deal shares.Deal, share shares.Share) (shares.Share, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -216,7 +218,7 @@ func (f *ShareFiles) get(ctx context.Context, number uint64, deal shares.Deal) (
 	return share, nil
 }
 
-// destroy makes a share unreadable for good.
+// destroy makes a share permanently unreadable.
 func (f *ShareFiles) destroy(ctx context.Context, number uint64) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -14,107 +14,109 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Methods of fsm.Unsealed.
+// Unseal methods, as recorded in fsm.Unsealed.
 const (
 	MethodQuorum       = "quorum"
 	MethodOperators    = "operators"
 	MethodRootTransfer = "handover" // by the node where operators entered their shares
 )
 
-// RunUnsealLoop unseals this node by shares of other nodes whenever it is sealed and that is possible.
-func (c *Manager) RunUnsealLoop() {
-	const first, slowest = 100 * time.Millisecond, 5 * time.Second
+// RunUnsealLoop implements auto-unseal: whenever this node is sealed and eligible, it requests
+// shares from other nodes.
+func (km *Manager) RunUnsealLoop() {
+	const first, maxWait = 100 * time.Millisecond, 5 * time.Second
 	pause := first
-	for c.replica.Ctx.Err() == nil {
-		changed := c.store.Changed()
-		if !c.Sealed() {
+	for km.replica.Ctx.Err() == nil {
+		changed := km.store.Changed()
+		if !km.Sealed() {
 			pause = first
 			select {
-			case <-c.dropped:
-			case <-c.replica.Ctx.Done():
+			case <-km.dropped:
+			case <-km.replica.Ctx.Done():
 				return
 			}
 			continue
 		}
-		prospect, possible := c.currentUnsealInputs()
+		inputs, possible := km.currentUnsealInputs()
 		if !possible {
 			pause = first
 			select {
 			case <-changed:
-			case <-c.replica.Ctx.Done():
+			case <-km.replica.Ctx.Done():
 				return
 			}
 			continue
 		}
-		if !c.replica.CatchUp.CaughtUp() { // it would wait in vain for the record of its unsealing, and each try leaves records
-			replica.Pause(c.replica.Ctx, first)
+		if !km.replica.CatchUp.CaughtUp() { // a lagging node would time out waiting for its unseal record, and each attempt is audited
+			replica.Pause(km.replica.Ctx, first)
 			continue
 		}
-		if now, possible := c.currentUnsealInputs(); !possible || now != prospect || !c.Sealed() {
-			continue // by the entries that have come meanwhile
+		if now, possible := km.currentUnsealInputs(); !possible || now != inputs || !km.Sealed() {
+			continue // the state changed while this node caught up
 		}
-		ctx, cancel := context.WithTimeout(c.replica.Ctx, 20*time.Second)
-		err := c.unsealByQuorum(ctx)
+		ctx, cancel := context.WithTimeout(km.replica.Ctx, 20*time.Second)
+		err := km.unsealByQuorum(ctx)
 		cancel()
 		if err == nil {
 			pause = first
 			continue
 		}
 		if errors.Is(err, replica.ErrNotAllowed) {
-			pause = 12 * slowest // every refusal is an audit record: a refused node must not fill the log
+			pause = 12 * maxWait // each denial is audited, and must not flood the log
 		}
-		c.log.Info("not unsealed yet", "error", err)
-		if c.waitToRetryUnseal(pause, prospect) {
-			pause = min(2*pause, slowest)
+		km.log.Info("not unsealed yet", "error", err)
+		if km.waitToRetryUnseal(pause, inputs) {
+			pause = min(2*pause, maxWait)
 		} else {
 			pause = first
 		}
 	}
 }
 
-// unsealInputs is what other nodes decide by when this node asks for their shares. While it stays the same, a refusal
-// would be repeated.
+// unsealInputs identifies the state on which other nodes base their decision to release a share. A
+// denied request is denied again until it changes.
 type unsealInputs struct{ member, deal uint64 }
 
-// currentUnsealInputs also says whether this node may ask for shares at all.
-func (c *Manager) currentUnsealInputs() (unsealInputs, bool) {
-	cl, ok := c.store.Cluster()
-	m, member := c.store.Member(c.cfg.ID)
+// currentUnsealInputs also reports whether this node is allowed to request shares.
+func (km *Manager) currentUnsealInputs() (unsealInputs, bool) {
+	cl, ok := km.store.Cluster()
+	m, member := km.store.Member(km.cfg.ID)
 	return unsealInputs{m.Changed, cl.Deal}, ok && member && replica.IsTrusted(m) && !cl.Sealed && cl.Deal != 0
 }
 
 // CanUnseal reports whether this node is allowed to request shares from other nodes.
-func (c *Manager) CanUnseal() bool {
-	_, possible := c.currentUnsealInputs()
+func (km *Manager) CanUnseal() bool {
+	_, possible := km.currentUnsealInputs()
 	return possible
 }
 
-// waitToRetryUnseal waits. It returns true after the whole pause, and false as soon as the prospect changes.
-func (c *Manager) waitToRetryUnseal(pause time.Duration, was unsealInputs) bool {
+// waitToRetryUnseal returns true after pause, or false as soon as the unseal inputs differ from
+// was.
+func (km *Manager) waitToRetryUnseal(pause time.Duration, was unsealInputs) bool {
 	timer := time.NewTimer(pause)
 	defer timer.Stop()
 	for {
-		changed := c.store.Changed()
-		if now, _ := c.currentUnsealInputs(); now != was {
+		changed := km.store.Changed()
+		if now, _ := km.currentUnsealInputs(); now != was {
 			return false
 		}
 		select {
 		case <-timer.C:
 			return true
 		case <-changed:
-		case <-c.replica.Ctx.Done():
+		case <-km.replica.Ctx.Done():
 			return false
 		}
 	}
 }
 
-// unsealByQuorum collects shares of the deal in force, this node's own first.
-func (c *Manager) unsealByQuorum(ctx context.Context) error {
-	cl, _ := c.store.Cluster()
+// unsealByQuorum unseals this node with shares of the current deal, starting with its own.
+func (km *Manager) unsealByQuorum(ctx context.Context) error {
+	cl, _ := km.store.Cluster()
 	if cl.Deal == 0 {
 		return replica.ErrNoNodeShares
 	}
-	stored, ok := c.store.Deal(cl.Deal)
+	stored, ok := km.store.Deal(cl.Deal)
 	if !ok {
 		return fmt.Errorf("deal %d is not in the state", cl.Deal)
 	}
@@ -124,12 +126,12 @@ func (c *Manager) unsealByQuorum(ctx context.Context) error {
 	}
 	var have []shares.Share
 	defer func() { WipeShares(have) }()
-	if own, err := c.Shares.get(ctx, stored.Number, deal); err == nil {
+	if own, err := km.Shares.get(ctx, stored.Number, deal); err == nil {
 		have = append(have, own)
 	} else {
-		c.log.Info("this node has no share of its own", "deal", stored.Number, "error", err)
+		km.log.Info("this node has no share of its own", "deal", stored.Number, "error", err)
 	}
-	asked, err := c.collectShares(ctx, stored, deal, int(deal.Threshold)-len(have))
+	asked, err := km.collectShares(ctx, stored, deal, int(deal.Threshold)-len(have))
 	have = append(have, asked...)
 	if len(have) < int(deal.Threshold) {
 		return errors.Join(&shares.TooFewError{Have: len(have), Need: int(deal.Threshold)}, err)
@@ -143,7 +145,7 @@ func (c *Manager) unsealByQuorum(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return c.unsealWith(ctx, root, cl, MethodQuorum)
+	return km.unsealWith(ctx, root, cl, MethodQuorum)
 }
 
 // parseDeal reads the public part of a deal: its threshold, and the commitments that each share is checked against.
@@ -160,20 +162,20 @@ func WipeShares(list []shares.Share) {
 	}
 }
 
-// collectShares asks the deal's members for shares and checks each. At first it asks as many members as it needs, then one
-// more for each that fails, because every share that leaves a node is an audit record.
-func (c *Manager) collectShares(ctx context.Context, stored fsm.Deal, deal shares.Deal, need int) ([]shares.Share, error) {
+// collectShares requests and verifies need shares from the deal's members. Every released share is
+// audited, so it asks only need members at first, and one more for each failure.
+func (km *Manager) collectShares(ctx context.Context, stored fsm.Deal, deal shares.Deal, need int) ([]shares.Share, error) {
 	var ask []string
 	for _, id := range stored.Members {
-		if _, member := c.store.Member(id); member && id != c.cfg.ID {
+		if _, member := km.store.Member(id); member && id != km.cfg.ID {
 			ask = append(ask, id)
 		}
 	}
-	type answer struct {
+	type response struct {
 		share shares.Share
 		err   error
 	}
-	answers := make(chan answer, len(ask))
+	results := make(chan response, len(ask))
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	started, finished := 0, 0
@@ -181,8 +183,8 @@ func (c *Manager) collectShares(ctx context.Context, stored fsm.Deal, deal share
 		id := ask[started]
 		started++
 		go func() {
-			share, err := c.RequestShare(ctx, id, stored.Number, deal)
-			answers <- answer{share, err}
+			share, err := km.RequestShare(ctx, id, stored.Number, deal)
+			results <- response{share, err}
 		}()
 	}
 	var have []shares.Share
@@ -194,7 +196,7 @@ func (c *Manager) collectShares(ctx context.Context, stored fsm.Deal, deal share
 		if finished == started {
 			break
 		}
-		a := <-answers
+		a := <-results
 		finished++
 		if a.err != nil {
 			errs = append(errs, a.err)
@@ -205,8 +207,8 @@ func (c *Manager) collectShares(ctx context.Context, stored fsm.Deal, deal share
 	return have, errors.Join(errs...)
 }
 
-// RequestShare asks one member for its share, encrypted to a key made for this call.
-func (c *Manager) RequestShare(ctx context.Context, holder string, number uint64, deal shares.Deal) (share shares.Share, err error) {
+// RequestShare requests one member's share, encrypted to a key generated for this call.
+func (km *Manager) RequestShare(ctx context.Context, holder string, number uint64, deal shares.Deal) (share shares.Share, err error) {
 	defer func() {
 		if err != nil {
 			share.Wipe()
@@ -219,11 +221,11 @@ func (c *Manager) RequestShare(ctx context.Context, holder string, number uint64
 	}
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	reply, err := c.peers.Client(holder).Share(ctx, &peerpb.ShareRequest{Deal: number, PublicKey: key.Public()})
+	reply, err := km.peers.Client(holder).Share(ctx, &peerpb.ShareRequest{Deal: number, PublicKey: key.Public()})
 	if err != nil {
 		return share, replica.FromStatusError(err)
 	}
-	plain, err := key.Open(reply.Sealed, shareInfo(deal.Cluster, number, holder, c.cfg.ID))
+	plain, err := key.Open(reply.Sealed, shareInfo(deal.Cluster, number, holder, km.cfg.ID))
 	if err != nil {
 		return share, err
 	}
@@ -234,42 +236,43 @@ func (c *Manager) RequestShare(ctx context.Context, holder string, number uint64
 	return share, deal.Check(share)
 }
 
-// unsealWith commits the record of this node's unsealing, then takes the keys into use. It owns root.
-func (c *Manager) unsealWith(ctx context.Context, root keyring.Root, cl fsm.Cluster, method string) error {
-	ring, err := OpenKeyring(root, cl, KeyLoader(c.store))
+// unsealWith commits this node's unseal record and then installs the keys. It takes ownership of
+// root.
+func (km *Manager) unsealWith(ctx context.Context, root keyring.Root, cl fsm.Cluster, method string) error {
+	ring, err := OpenKeyring(root, cl, KeyLoader(km.store))
 	if err != nil {
 		root.Wipe()
 		return err
 	}
-	index, err := c.commit(ctx, unsealedCommand(c.cfg.ID, c.cfg.ID, method, cl))
+	index, err := km.commit(ctx, unsealedCommand(km.cfg.ID, km.cfg.ID, method, cl))
 	if err != nil {
 		ring.Close()
 		root.Wipe()
 		return fmt.Errorf("record the unsealing: %w", err)
 	}
-	return c.activateKeys(ctx, ring, root, cl, index)
+	return km.activateKeys(ctx, ring, root, cl, index)
 }
 
-// activateKeys installs keys once this node's state has the record of the unsealing, unless the cluster was sealed or its root
-// key renewed in between.
-func (c *Manager) activateKeys(ctx context.Context, ring *keyring.Keyring, root keyring.Root, cl fsm.Cluster, index uint64) error {
-	if err := c.store.WaitApplied(ctx, index); err != nil {
+// activateKeys installs the keys once this node has applied its unseal record. It returns
+// replica.ErrSealed if the cluster was sealed or its root key rotated in the meantime.
+func (km *Manager) activateKeys(ctx context.Context, ring *keyring.Keyring, root keyring.Root, cl fsm.Cluster, index uint64) error {
+	if err := km.store.WaitApplied(ctx, index); err != nil {
 		ring.Close()
 		root.Wipe()
 		return err
 	}
-	c.Install(ring, root, cl.RootGeneration)
-	if now, _ := c.store.Cluster(); now.Sealed || now.RootGeneration != cl.RootGeneration {
-		c.Seal()
+	km.Install(ring, root, cl.RootGeneration)
+	if now, _ := km.store.Cluster(); now.Sealed || now.RootGeneration != cl.RootGeneration {
+		km.Seal()
 		return replica.ErrSealed
 	}
-	c.log.Info("unsealed")
-	c.SyncVerifiedMembers()
+	km.log.Info("unsealed")
+	km.SyncVerifiedMembers()
 	return nil
 }
 
-// unsealedCommand records the unsealing of a node. It names the state of the cluster that it was decided on, so that it
-// does not undo a seal that came later.
+// unsealedCommand returns the unseal record of a node. It includes the version of the cluster
+// record, so that it cannot undo a later `hizo cluster seal`.
 func unsealedCommand(by, node, method string, cl fsm.Cluster) fsm.Command {
 	return replica.NodeCommand(by, &fsm.Unsealed{Node: node, Method: method, Changed: cl.Changed}, UnsealAudit(node, method))
 }
@@ -278,18 +281,19 @@ func UnsealAudit(node, method string) fsm.Audit {
 	return fsm.Audit{Action: "unseal", Resource: "node/" + node, Decision: fsm.Allowed, Detail: "method=" + method}
 }
 
-// HandleClusterChange follows the cluster record: `hizo cluster seal` drops the keys, and a new root key replaces the old one.
-func (c *Manager) HandleClusterChange() {
-	cl, ok := c.store.Cluster()
+// HandleClusterChange reacts to a change of the cluster record: it drops the keys after `hizo
+// cluster seal`, and adopts a rotated root key.
+func (km *Manager) HandleClusterChange() {
+	cl, ok := km.store.Cluster()
 	if !ok {
 		return
 	}
 	if cl.Sealed {
-		c.operator.clear()
-		c.calls.clear()
-		if c.Seal() {
-			c.log.Warn("sealed: the cluster was sealed; operators' shares unseal it")
+		km.operator.clear()
+		km.calls.clear()
+		if km.Seal() {
+			km.log.Warn("sealed: the cluster was sealed; operators' shares unseal it")
 		}
 	}
-	c.adoptRootKey(cl)
+	km.adoptRootKey(cl)
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// operatorShareTTL is how long a share waits in memory for the others.
+// operatorShareTTL is how long entered shares stay in memory while the threshold is not reached.
 const operatorShareTTL = 15 * time.Minute
 
 // operatorShares are the shares that operators have entered at this node. They are in memory only, and never sent.
@@ -41,21 +41,21 @@ type UnsealProgress struct {
 	Done       bool // this node is unsealed
 }
 
-// Progress returns how far an unsealing by operators at this node is.
-func (c *Manager) Progress() UnsealProgress {
-	p := UnsealProgress{Done: !c.Sealed()}
-	if cl, ok := c.store.Cluster(); ok {
+// Progress returns the progress of a manual unseal at this node.
+func (km *Manager) Progress() UnsealProgress {
+	p := UnsealProgress{Done: !km.Sealed()}
+	if cl, ok := km.store.Cluster(); ok {
 		if deal, err := OperatorDeal(cl); err == nil {
 			p.Need = int(deal.Threshold)
 		}
 	}
-	c.operator.mu.Lock()
-	defer c.operator.mu.Unlock()
-	p.Have = len(c.operator.have)
+	km.operator.mu.Lock()
+	defer km.operator.mu.Unlock()
+	p.Have = len(km.operator.have)
 	return p
 }
 
-// OperatorDeal reads the public part of the deal that the operators' shares in force are of.
+// OperatorDeal decodes the public part of the current deal of operator shares.
 func OperatorDeal(cl fsm.Cluster) (deal shares.Deal, err error) {
 	if err := deal.UnmarshalBinary(cl.OperatorDeal); err != nil {
 		return deal, fmt.Errorf("decode the operators' deal: %w", err)
@@ -63,7 +63,7 @@ func OperatorDeal(cl fsm.Cluster) (deal shares.Deal, err error) {
 	return deal, nil
 }
 
-// operatorShare reads a share of the deal that is in force.
+// operatorShare parses an operator share and verifies it against the current deal.
 func operatorShare(cl fsm.Cluster, text string) (shares.Deal, shares.Share, error) {
 	deal, err := OperatorDeal(cl)
 	if err != nil {
@@ -76,16 +76,16 @@ func operatorShare(cl fsm.Cluster, text string) (shares.Deal, shares.Share, erro
 	return deal, share, deal.Check(share)
 }
 
-// ShareHolder says which operator a share belongs to.
+// ShareHolder identifies the operator to whom a share belongs.
 type ShareHolder struct {
 	Operator  uint32 // number of the share
 	Deal      []byte // id of the deal
 	Threshold int
 }
 
-// CheckShare tells whose share this is, and forgets the share. One share opens nothing.
-func (c *Manager) CheckShare(text string) (ShareHolder, error) {
-	cl, ok := c.store.Cluster()
+// CheckShare verifies an operator share and returns whose it is. It does not keep the share.
+func (km *Manager) CheckShare(text string) (ShareHolder, error) {
+	cl, ok := km.store.Cluster()
 	if !ok {
 		return ShareHolder{}, replica.ErrNotInitialised
 	}
@@ -97,17 +97,19 @@ func (c *Manager) CheckShare(text string) (ShareHolder, error) {
 	return ShareHolder{Operator: uint32(share.Index), Deal: deal.ID[:], Threshold: int(deal.Threshold)}, nil
 }
 
-// SubmitShare takes one operator's share. It needs no login: a valid share is taken from anybody, and nobody can cancel the
-// ceremony. The error for a wrong share names its number, and the other shares stay.
+// SubmitShare adds one operator share to a manual unseal. It needs no authentication: any valid
+// share is accepted, and nobody can cancel the ceremony. The error for a wrong share gives its
+// number, and the other shares are kept.
 //
-// The last share that is needed unseals this node, after the record of the unsealing is committed. Then this node gives the
-// root key to the other members. If the commit fails, the shares stay, and entering any of them again repeats it.
-func (c *Manager) SubmitShare(ctx context.Context, text string) (UnsealProgress, error) {
-	cl, ok := c.store.Cluster()
+// The share that reaches the threshold unseals this node, once the unseal record has committed. The
+// node then sends the root key to the other members. If the commit fails, the shares are kept, and
+// entering any of them again retries it.
+func (km *Manager) SubmitShare(ctx context.Context, text string) (UnsealProgress, error) {
+	cl, ok := km.store.Cluster()
 	if !ok {
 		return UnsealProgress{}, replica.ErrNotInitialised
 	}
-	if m, _ := c.store.Member(c.cfg.ID); !replica.IsTrusted(m) {
+	if m, _ := km.store.Member(km.cfg.ID); !replica.IsTrusted(m) {
 		return UnsealProgress{}, fmt.Errorf("this node is not approved, or is quarantined: enter shares at another node: %w", replica.ErrNotAllowed)
 	}
 	deal, share, err := operatorShare(cl, text)
@@ -115,12 +117,12 @@ func (c *Manager) SubmitShare(ctx context.Context, text string) (UnsealProgress,
 		return UnsealProgress{}, err
 	}
 	need := int(deal.Threshold)
-	if !c.Sealed() && !cl.Sealed {
+	if !km.Sealed() && !cl.Sealed {
 		share.Wipe()
 		return UnsealProgress{Need: need, Done: true}, nil
 	}
 
-	o := &c.operator
+	o := &km.operator
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.deal != deal.ID || time.Since(o.since) > operatorShareTTL {
@@ -141,14 +143,14 @@ func (c *Manager) SubmitShare(ctx context.Context, text string) (UnsealProgress,
 	if len(o.have) < need {
 		return UnsealProgress{Have: len(o.have), Need: need}, nil
 	}
-	if err := c.unsealByOperators(ctx, cl, deal, o.have); err != nil {
+	if err := km.unsealByOperators(ctx, cl, deal, o.have); err != nil {
 		return UnsealProgress{Have: len(o.have), Need: need}, err
 	}
 	o.drop()
 	return UnsealProgress{Have: need, Need: need, Done: true}, nil
 }
 
-func (c *Manager) unsealByOperators(ctx context.Context, cl fsm.Cluster, deal shares.Deal, list []shares.Share) error {
+func (km *Manager) unsealByOperators(ctx context.Context, cl fsm.Cluster, deal shares.Deal, list []shares.Share) error {
 	seed, err := deal.Combine(list)
 	if err != nil {
 		return err
@@ -158,10 +160,11 @@ func (c *Manager) unsealByOperators(ctx context.Context, cl fsm.Cluster, deal sh
 	if err != nil {
 		return err
 	}
-	if err := c.unsealWith(ctx, root, cl, MethodOperators); err != nil {
+	if err := km.unsealWith(ctx, root, cl, MethodOperators); err != nil {
 		return err
 	}
-	// One ceremony unseals the cluster. A member that cannot be reached now asks for shares when it is back.
-	c.replica.Background.Go(func() { c.DistributeRootKey(c.replica.Ctx) })
+	// One ceremony unseals the whole cluster. A member that is unreachable now auto-unseals when it
+	// returns.
+	km.replica.Background.Go(func() { km.DistributeRootKey(km.replica.Ctx) })
 	return nil
 }

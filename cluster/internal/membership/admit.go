@@ -23,16 +23,16 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// JoinServer answers strangers, who have proven a key and nothing else. A few refusals for each network have audit records of their
-// own. The others are counted.
+// JoinServer serves unauthenticated nodes, which have proven only that they hold a key. It audits a
+// few rejections per source network individually, and counts the rest.
 type JoinServer struct {
 	peerpb.UnimplementedJoiningServer
 	manager    *Manager
-	forward    func(ctx context.Context, cmd fsm.Command) (fsm.Result, error) // records by way of the leader
+	forward    func(ctx context.Context, cmd fsm.Command) (fsm.Result, error) // commits through the leader
 	attempts   *limit.Limiter
-	records    *limit.Limiter // refusals with a record of their own
+	records    *limit.Limiter // rejections that are audited individually
 	malformed  limit.Refusals
-	logLimiter *rate.Limiter // in the log of the process
+	logLimiter *rate.Limiter // for the process log
 }
 
 var (
@@ -42,23 +42,23 @@ var (
 	joinRecords = limit.LimiterConfig{
 		Address: limit.Rate{Every: time.Minute, Burst: 5}, Total: limit.Rate{Every: 30 * time.Second, Burst: 100},
 	}
-	joinSummaries = limit.Rate{Every: time.Minute, Burst: 10} // records of counts, while attempts go on
+	joinSummaries = limit.Rate{Every: time.Minute, Burst: 10} // limits summary records during a sustained flood
 )
 
 const (
-	joinSummaryInterval = 10 * time.Second // one record of counted attempts
-	joinAuditTimeout    = 10 * time.Second // for a record, also if the node has hung up
+	joinSummaryInterval = 10 * time.Second
+	joinAuditTimeout    = 10 * time.Second // applies even if the caller has disconnected
 )
 
 func NewJoinServer(r *Manager, forward func(context.Context, fsm.Command) (fsm.Result, error)) *JoinServer {
-	nobody := limit.NewKnownNetworks(nil) // members don't join
+	nobody := limit.NewKnownNetworks(nil) // joining nodes never come from known networks
 	return &JoinServer{
 		manager: r, forward: forward, logLimiter: limit.LogLines(),
 		attempts: limit.NewLimiter(joinAttempts, nobody), records: limit.NewLimiter(joinRecords, nobody),
 	}
 }
 
-// joinRejectedError is a refusal that the audit log shows.
+// joinRejectedError is a rejection that is audited.
 type joinRejectedError struct{ why string }
 
 func (e *joinRejectedError) Error() string { return e.why + ": " + replica.ErrJoinToken.Error() }
@@ -94,7 +94,8 @@ func (s *JoinServer) Join(ctx context.Context, req *peerpb.JoinRequest) (*peerpb
 	return nil, err
 }
 
-// auditRejections writes one record of refused attempts. Only Auditors see the networks that they came from.
+// auditRejections commits one audit record for count rejected attempts. The source networks are
+// encrypted, so only Auditors can see them.
 func (s *JoinServer) auditRejections(ctx context.Context, resource, detail string, count uint32, sources []string) error {
 	cl, ok := s.manager.store.Cluster()
 	if !ok {
@@ -127,8 +128,9 @@ func (s *JoinServer) auditRejections(ctx context.Context, resource, detail strin
 	return replica.ResultError(result)
 }
 
-// RunSummaryLoop records the attempts that have no record of their own, and the connections that a limit of the transport has closed.
-// What can't be recorded now is kept.
+// RunSummaryLoop periodically commits a summary of the rejections that were not audited
+// individually, and of the connections closed by the transport's limits. If the commit fails, the
+// counts carry over.
 func (s *JoinServer) RunSummaryLoop(ctx context.Context) {
 	tick := time.NewTicker(joinSummaryInterval)
 	defer tick.Stop()
@@ -160,9 +162,10 @@ func (s *JoinServer) RunSummaryLoop(ctx context.Context) {
 	}
 }
 
-// admit lets the node with this key in, if it has the secret of a token that names it.
-func (r *Manager) admit(ctx context.Context, key [32]byte, req *peerpb.JoinRequest) (*peerpb.JoinReply, error) {
-	cl, ok := r.store.Cluster()
+// admit adds the node with this key as a member, if it presents the secret of a token issued for
+// it.
+func (mm *Manager) admit(ctx context.Context, key [32]byte, req *peerpb.JoinRequest) (*peerpb.JoinReply, error) {
+	cl, ok := mm.store.Cluster()
 	if !ok {
 		return nil, replica.ErrNotInitialised
 	}
@@ -170,66 +173,67 @@ func (r *Manager) admit(ctx context.Context, key [32]byte, req *peerpb.JoinReque
 		len(req.PeerAddr) > 255 || len(req.ClientAddr) > 255 || len(req.SealKind) > 32 {
 		return nil, replica.ErrNotAllowed
 	}
-	if !r.replica.IsLeader() {
-		leader, ok := r.store.Member(r.replica.Leader().ID)
+	if !mm.replica.IsLeader() {
+		leader, ok := mm.store.Member(mm.replica.Leader().ID)
 		if !ok {
 			return nil, &replica.NotLeaderError{}
 		}
 		sum := sha256.Sum256(leader.Key)
 		return &peerpb.JoinReply{Leader: &peerpb.Member{Id: leader.ID, PeerAddr: leader.PeerAddr, Key: sum[:]}}, nil
 	}
-	ring, err := r.keys.Keyring()
+	ring, err := mm.keys.Keyring()
 	if err != nil {
 		return nil, err
 	}
-	refuse := func(why string) (*peerpb.JoinReply, error) { return nil, &joinRejectedError{why} }
+	reject := func(why string) (*peerpb.JoinReply, error) { return nil, &joinRejectedError{why} }
 	hash := joinHash(cl.ID, req.Secret)
-	token, ok := r.store.JoinToken(hash)
+	token, ok := mm.store.JoinToken(hash)
 	switch {
 	case !ok:
-		return refuse("unknown token")
+		return reject("unknown token")
 	case replica.VerifyMAC(ring, cl, token, token.MAC) != nil:
-		return refuse("token record changed outside the cluster")
+		return reject("token record changed outside the cluster")
 	case token.Node != req.Node:
-		return refuse("token of another node")
+		return reject("token of another node")
 	case !bytes.Equal(token.Fingerprint, key[:]):
-		return refuse("token of another key")
+		return reject("token of another key")
 	case cl.RequireHardware && req.SealKind == string(seal.Software):
-		return refuse("this cluster requires a hardware seal")
+		return reject("this cluster requires a hardware seal")
 	}
-	if level := r.store.Level(); req.Level < level {
+	if level := mm.store.Level(); req.Level < level {
 		return nil, fmt.Errorf("%w (it knows levels up to %d, the cluster is at %d)", replica.ErrTooOld, req.Level, level)
 	}
-	if m, ok := r.store.Member(req.Node); ok && bytes.Equal(m.Key, req.PublicKey) && token.Used {
-		if slices.Contains(r.replica.Voters(), req.Node) {
-			// Majorities have counted on this voter's log. Without that log it could elect a leader that lacks acknowledged
-			// records.
-			return refuse("this node was a voter and its data directory is gone: hizo cluster remove " + req.Node + " before it joins again")
+	if m, ok := mm.store.Member(req.Node); ok && bytes.Equal(m.Key, req.PublicKey) && token.Used {
+		if slices.Contains(mm.replica.Voters(), req.Node) {
+			// Past quorums relied on this voter's log. Without the log it could help elect a leader
+			// that lacks acknowledged records.
+			return reject("this node was a voter and its data directory is gone: hizo cluster remove " + req.Node + " before it joins again")
 		}
-		// The answer to the first call was lost, or the leader could not reach the node at the address that it gave.
+		// A retry: the first response was lost, or the leader could not reach the node at the
+		// address it gave.
 		announcement := &peerpb.AnnounceRequest{PeerAddr: req.PeerAddr, ClientAddr: req.ClientAddr, Level: req.Level}
-		if err := r.HandleAnnouncement(ctx, m, announcement); err != nil {
+		if err := mm.HandleAnnouncement(ctx, m, announcement); err != nil {
 			return nil, err
 		}
-		return r.joinReply(cl), nil
+		return mm.joinReply(cl), nil
 	}
-	if m, ok := r.store.Member(req.Node); ok {
-		return refuse("a member has this name, with " + describeKey(m, req.PublicKey) + " key: if its disk is gone, hizo cluster remove " + req.Node + " and make a new token")
+	if m, ok := mm.store.Member(req.Node); ok {
+		return reject("a member has this name, with " + describeKey(m, req.PublicKey) + " key: if its disk is gone, hizo cluster remove " + req.Node + " and make a new token")
 	}
-	// Apply checks these too, but it writes a record each time.
+	// Apply checks these too, but would add an audit record for every attempt.
 	if token.Used {
-		return refuse("token was used")
+		return reject("token was used")
 	}
-	if token.Expires <= r.store.Time() {
-		return refuse("token has expired")
+	if token.Expires <= mm.store.Time() {
+		return reject("token has expired")
 	}
 	member := fsm.Member{ID: req.Node, PeerAddr: req.PeerAddr, ClientAddr: req.ClientAddr, Key: req.PublicKey, SealKind: req.SealKind, NonVoter: token.NonVoter, Level: req.Level}
 	if member.MAC, err = replica.ComputeMAC(ring, cl, member); err != nil {
 		return nil, err
 	}
-	result, err := r.leader.Propose(ctx, fsm.Command{
+	result, err := mm.leader.Propose(ctx, fsm.Command{
 		Principal: "node/" + req.Node,
-		Reads:     []fsm.Read{{Object: fsm.ObjMember(req.Node), Index: r.store.Index(fsm.ObjMember(req.Node))}},
+		Reads:     []fsm.Read{{Object: fsm.ObjMember(req.Node), Index: mm.store.Index(fsm.ObjMember(req.Node))}},
 		Audits:    []fsm.Audit{{Action: "join", Resource: "node/" + req.Node, Decision: fsm.Allowed}},
 		Body:      &fsm.MemberJoin{Token: hash, Member: member},
 	})
@@ -238,8 +242,8 @@ func (r *Manager) admit(ctx context.Context, key [32]byte, req *peerpb.JoinReque
 	}
 	switch result.Code {
 	case fsm.CodeOK:
-		r.RefreshDirectory() // now, because the leader dials the new node at once
-		return r.joinReply(cl), nil
+		mm.RefreshDirectory() // immediately, because the leader dials the new node right away
+		return mm.joinReply(cl), nil
 	case fsm.CodeUsed:
 		return nil, fmt.Errorf("token was used: %w", replica.ErrJoinToken)
 	case fsm.CodeExpired:
@@ -257,21 +261,22 @@ func describeKey(m fsm.Member, key []byte) string {
 	return "another"
 }
 
-// joinReply is the answer to a node that was admitted. It names the members that will open Raft streams to it.
-func (r *Manager) joinReply(cl fsm.Cluster) *peerpb.JoinReply {
+// joinReply builds the response for an admitted node. It lists the members that may open Raft
+// streams to it.
+func (mm *Manager) joinReply(cl fsm.Cluster) *peerpb.JoinReply {
 	reply := &peerpb.JoinReply{Cluster: cl.ID[:]}
-	for _, p := range peersOf(r.store.Members(), r.mayVote) {
+	for _, p := range peersOf(mm.store.Members(), mm.mayVote) {
 		if p.Raft {
 			reply.Members = append(reply.Members, &peerpb.Member{Id: p.ID, PeerAddr: p.Addr, Key: p.Key[:]})
 		}
 	}
-	reply.Index = r.store.Position().Index // read after the members, so that a state of this index is not older than they are
+	reply.Index = mm.store.Position().Index // read after the members, so the state at this index includes them
 	return reply
 }
 
 var errNodeName = errors.New("a node's name has 1 to 64 characters of a-z, 0-9, '-', '_' and '.', a letter or digit at both ends, no two dots in a row")
 
-// isNodeName is the same rule as that of api/name.Node, which this package must not import.
+// isNodeName duplicates the rule of api/name.Node, which this package must not import.
 func isNodeName(s string) bool {
 	alnum := func(c byte) bool { return c >= 'a' && c <= 'z' || c >= '0' && c <= '9' }
 	if s == "" || len(s) > 64 || !alnum(s[0]) || !alnum(s[len(s)-1]) || strings.Contains(s, "..") {

@@ -10,65 +10,67 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// RunAnnounceLoop tells the leader this node's addresses and feature level when the state has others. It keeps connections to
-// the other members ready, so that an election does not begin with handshakes. A node that was removed drops its keys.
-func (r *Manager) RunAnnounceLoop() {
-	told := false
-	for range replica.Every(r.replica.Ctx, time.Second) {
-		m, ok := r.store.Member(r.cfg.ID)
+// RunAnnounceLoop sends this node's addresses and feature level to the leader when they differ from
+// the state. It also keeps connections to the other members open, so that elections need no
+// handshakes, and it seals this node if it has been removed.
+func (mm *Manager) RunAnnounceLoop() {
+	lastLogged := false
+	for range replica.Every(mm.replica.Ctx, time.Second) {
+		m, ok := mm.store.Member(mm.cfg.ID)
 		if !ok {
-			if r.replica.Initialised() && !r.UsesSeeds() && !r.replica.IsLeader() && !told {
-				told = true
-				r.keys.Seal()
-				r.log.Error("this node was removed from the cluster and has dropped its keys; to let it join again, empty its data directory first",
-					"data_dir", r.cfg.DataDir)
+			if mm.replica.Initialised() && !mm.UsesSeeds() && !mm.replica.IsLeader() && !lastLogged {
+				lastLogged = true
+				mm.keys.Seal()
+				mm.log.Error("this node was removed from the cluster and has dropped its keys; to let it join again, empty its data directory first",
+					"data_dir", mm.cfg.DataDir)
 			}
 			continue
 		}
-		ctx, cancel := context.WithTimeout(r.replica.Ctx, 2*time.Second)
-		if m.PeerAddr != r.cfg.AdvertisePeer || m.ClientAddr != r.cfg.AdvertiseClient || m.Level != r.store.HighestLevel() {
-			r.announce(ctx, m)
+		ctx, cancel := context.WithTimeout(mm.replica.Ctx, 2*time.Second)
+		if m.PeerAddr != mm.cfg.AdvertisePeer || m.ClientAddr != mm.cfg.AdvertiseClient || m.Level != mm.store.HighestLevel() {
+			mm.announce(ctx, m)
 		}
-		if replica.IsTrusted(m) && r.mayVote(m) { // the others let nobody else in
-			r.cfg.Transport.Warm(ctx, r.cfg.Directory.IDs())
-			r.peers.Warm(r.cfg.ID, r.cfg.Directory.IDs())
+		if replica.IsTrusted(m) && mm.mayVote(m) { // other members would reject the streams
+			mm.cfg.Transport.Warm(ctx, mm.cfg.Directory.IDs())
+			mm.peers.Warm(mm.cfg.ID, mm.cfg.Directory.IDs())
 		}
 		cancel()
 	}
 }
 
-// announcement is what this node says of itself.
-func (r *Manager) announcement() *peerpb.AnnounceRequest {
-	return &peerpb.AnnounceRequest{PeerAddr: r.cfg.AdvertisePeer, ClientAddr: r.cfg.AdvertiseClient, Level: r.store.HighestLevel()}
+// announcement returns this node's addresses and feature level.
+func (mm *Manager) announcement() *peerpb.AnnounceRequest {
+	return &peerpb.AnnounceRequest{PeerAddr: mm.cfg.AdvertisePeer, ClientAddr: mm.cfg.AdvertiseClient, Level: mm.store.HighestLevel()}
 }
 
-func (r *Manager) announce(ctx context.Context, m fsm.Member) {
+func (mm *Manager) announce(ctx context.Context, m fsm.Member) {
 	var err error
-	if leader := r.replica.Leader().ID; leader == r.cfg.ID {
-		err = r.HandleAnnouncement(ctx, m, r.announcement())
+	if leader := mm.replica.Leader().ID; leader == mm.cfg.ID {
+		err = mm.HandleAnnouncement(ctx, m, mm.announcement())
 	} else if leader != "" {
-		_, err = r.peers.Client(leader).Announce(ctx, r.announcement())
+		_, err = mm.peers.Client(leader).Announce(ctx, mm.announcement())
 	}
 	if err != nil && ctx.Err() == nil {
-		r.log.Info("this node's addresses and level were not updated", "error", err)
+		mm.log.Info("this node's addresses and level were not updated", "error", err)
 	}
 }
 
-// HandleAnnouncement records what a member says of itself, if this node leads. The member's MAC covers neither addresses nor
-// the level, because they grant nothing: the member's key does.
-func (r *Manager) HandleAnnouncement(ctx context.Context, m fsm.Member, a *peerpb.AnnounceRequest) error {
+// HandleAnnouncement commits a member's addresses and feature level if this node leads. The
+// member's MAC covers neither, because they grant no access: members are authenticated by their
+// keys.
+func (mm *Manager) HandleAnnouncement(ctx context.Context, m fsm.Member, a *peerpb.AnnounceRequest) error {
 	if len(a.PeerAddr) > 255 || len(a.ClientAddr) > 255 || a.PeerAddr == "" {
 		return fmt.Errorf("address: %w", replica.ErrNotAllowed)
 	}
-	if m.PeerAddr != a.PeerAddr && m.ID != r.cfg.ID { // a member that lies only makes itself unreachable
-		r.overrideAddr(m.ID, a.PeerAddr, "says so")
+	if m.PeerAddr != a.PeerAddr && m.ID != mm.cfg.ID { // a false address only makes that member unreachable
+		mm.overrideAddr(m.ID, a.PeerAddr, "says so")
 	}
-	if !r.replica.IsLeader() {
-		return &replica.NotLeaderError{Leader: r.replica.Leader()}
+	if !mm.replica.IsLeader() {
+		return &replica.NotLeaderError{Leader: mm.replica.Leader()}
 	}
 	if m.PeerAddr == a.PeerAddr && m.ClientAddr == a.ClientAddr && m.Level == a.Level {
 		return nil
 	}
 	m.PeerAddr, m.ClientAddr, m.Level = a.PeerAddr, a.ClientAddr, a.Level
-	return updateMember(ctx, replica.NewTerm(r.leader, 0, r.cfg.Clock), m)
+	return updateMember(ctx, replica.NewTerm(mm.leader, 0, mm.cfg.Clock), m)
 }

@@ -16,34 +16,34 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// attestTimeout bounds a proof. A chip may have to derive an RSA key for it.
+// attestTimeout bounds an attestation, during which a TPM may have to derive an RSA key.
 const attestTimeout = time.Minute
 
-// Attest has a member prove that its keys live in a TPM whose certificate one of roots has issued. The member need not be
-// approved. Errors are those of attest.Verify.
-func (r *Manager) Attest(ctx context.Context, m fsm.Member, roots *x509.CertPool) (attest.Result, error) {
+// Attest verifies that a member's keys are held by a TPM whose certificate chains to roots. The
+// member need not be approved. It returns the errors of attest.Verify.
+func (mm *Manager) Attest(ctx context.Context, m fsm.Member, roots *x509.CertPool) (attest.Result, error) {
 	ctx, cancel := context.WithTimeout(ctx, attestTimeout)
 	defer cancel()
 	public, _, err := identity.Parse(m.Key)
 	if err != nil {
 		return attest.Result{}, err
 	}
-	prover, err := r.Prover(m.ID)
+	prover, err := mm.Prover(m.ID)
 	if err != nil {
 		return attest.Result{}, err
 	}
-	return attest.Verify(ctx, prover, attest.Expected{Identity: public, Roots: roots, Now: r.cfg.Clock()})
+	return attest.Verify(ctx, prover, attest.Expected{Identity: public, Roots: roots, Now: mm.cfg.Clock()})
 }
 
 // Prover returns the TPM of a member, which may be this node.
-func (r *Manager) Prover(id string) (attest.Prover, error) {
-	if id != r.cfg.ID {
-		return peerProver{r.peers.Client(id)}, nil
+func (mm *Manager) Prover(id string) (attest.Prover, error) {
+	if id != mm.cfg.ID {
+		return peerProver{mm.peers.Client(id)}, nil
 	}
-	if p, ok := r.cfg.Seal.(attest.Prover); ok {
+	if p, ok := mm.cfg.Seal.(attest.Prover); ok {
 		return p, nil
 	}
-	return nil, fmt.Errorf("its seal is of the type %s, not tpm", r.cfg.Seal.Kind())
+	return nil, fmt.Errorf("its seal is of the type %s, not tpm", mm.cfg.Seal.Kind())
 }
 
 // peerProver is the TPM of another member.
@@ -65,7 +65,8 @@ func (p peerProver) Activate(ctx context.Context, c attest.Credential) ([]byte, 
 	return reply.GetSecret(), proverError(err)
 }
 
-// proverError quotes the other node's words: nobody trusts that node yet, and the text goes to a person's terminal.
+// proverError quotes and truncates the other node's message, because that node is not trusted yet
+// and the text is printed on a user's terminal.
 func proverError(err error) error {
 	switch status.Code(err) {
 	case codes.OK:

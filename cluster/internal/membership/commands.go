@@ -10,12 +10,13 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// The records below change members. The caller authorises and proposes them.
+// The methods in this file build records that change members. The caller authorizes and proposes
+// them.
 
-// ApproveBody approves a member, which may then hold a share. key is the PKIX key that a person has compared: it has to be
-// the member's.
-func (r *Manager) ApproveBody(id string, key []byte) (fsm.MemberApprove, error) {
-	m, err := r.verifiedMember(id)
+// ApproveBody returns the record that approves a member, which may then hold a share. key is the
+// PKIX key that the approver verified, and must be the member's.
+func (mm *Manager) ApproveBody(id string, key []byte) (fsm.MemberApprove, error) {
+	m, err := mm.verifiedMember(id)
 	if err != nil {
 		return fsm.MemberApprove{}, err
 	}
@@ -23,51 +24,53 @@ func (r *Manager) ApproveBody(id string, key []byte) (fsm.MemberApprove, error) 
 		return fsm.MemberApprove{}, fmt.Errorf("%s has another key than the one approved: %w", id, replica.ErrNotAllowed)
 	}
 	m.Approved = true
-	mac, err := r.keys.ComputeMAC(m)
+	mac, err := mm.keys.ComputeMAC(m)
 	return fsm.MemberApprove{ID: id, Key: key, MAC: mac}, err
 }
 
-// QuarantineBody cuts a member off from the cluster's keys and Raft, or lets it in again.
-func (r *Manager) QuarantineBody(id string, on bool) (fsm.Quarantine, error) {
-	m, err := r.verifiedMember(id)
+// QuarantineBody returns the record that starts or lifts a member's quarantine. A quarantined
+// member gets no keys and cannot open Raft streams.
+func (mm *Manager) QuarantineBody(id string, on bool) (fsm.Quarantine, error) {
+	m, err := mm.verifiedMember(id)
 	if on && errors.Is(err, keyring.ErrMAC) {
-		return fsm.Quarantine{ID: id, On: true, MAC: m.MAC}, nil // the old MAC: the record stays invalid
+		return fsm.Quarantine{ID: id, On: true, MAC: m.MAC}, nil // keep the invalid MAC
 	}
 	if err != nil {
 		return fsm.Quarantine{}, err
 	}
 	m.Quarantined = on
-	mac, err := r.keys.ComputeMAC(m)
+	mac, err := mm.keys.ComputeMAC(m)
 	return fsm.Quarantine{ID: id, On: on, MAC: mac}, err
 }
 
-// VoteBody lets a member vote, or takes its vote until somebody gives it back.
-func (r *Manager) VoteBody(id string, voter bool) (fsm.MemberVote, error) {
-	m, err := r.verifiedMember(id)
+// VoteBody returns the record that promotes a member to voter, or demotes it until it is promoted
+// again.
+func (mm *Manager) VoteBody(id string, voter bool) (fsm.MemberVote, error) {
+	m, err := mm.verifiedMember(id)
 	if err != nil {
 		return fsm.MemberVote{}, err
 	}
 	m.NonVoter = !voter
-	mac, err := r.keys.ComputeMAC(m)
+	mac, err := mm.keys.ComputeMAC(m)
 	return fsm.MemberVote{ID: id, Voter: voter, MAC: mac}, err
 }
 
-// MembershipBody changes the settings of the membership.
-func (r *Manager) MembershipBody(m fsm.Membership) (_ fsm.MembershipSet, err error) {
-	m.MAC, err = r.keys.ComputeMAC(m)
+// MembershipBody returns the record that changes the membership settings.
+func (mm *Manager) MembershipBody(m fsm.Membership) (_ fsm.MembershipSet, err error) {
+	m.MAC, err = mm.keys.ComputeMAC(m)
 	return fsm.MembershipSet{Membership: m}, err
 }
 
-// verifiedMember returns a member whose record is about to get a new MAC, and an error if the present one is wrong. The new
-// MAC covers every field, so it would make an edit on a disk official.
-func (r *Manager) verifiedMember(id string) (fsm.Member, error) {
-	m, ok := r.store.Member(id)
+// verifiedMember returns a member after verifying its MAC. Call it before computing a new MAC,
+// which would otherwise legitimize a record that was tampered with on disk.
+func (mm *Manager) verifiedMember(id string) (fsm.Member, error) {
+	m, ok := mm.store.Member(id)
 	if !ok {
 		return m, replica.ErrUnknownMember
 	}
-	err := r.keys.VerifyMember(m)
+	err := mm.keys.VerifyMember(m)
 	if err != nil {
-		r.log.Error("a member's record was changed outside the cluster: hizo cluster remove it, and let it join anew", "member", id, "error", err)
+		mm.log.Error("a member's record was changed outside the cluster: hizo cluster remove it, and let it join again", "member", id, "error", err)
 	}
 	return m, err
 }

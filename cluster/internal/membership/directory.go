@@ -8,7 +8,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// peersOf lists members for the directory. Only members that vote may open Raft streams.
+// peersOf converts members to Directory entries. Only trusted voters may open Raft streams.
 func peersOf(members []fsm.Member, votes func(fsm.Member) bool) []replica.Peer {
 	peers := make([]replica.Peer, len(members))
 	for i, m := range members {
@@ -17,29 +17,31 @@ func peersOf(members []fsm.Member, votes func(fsm.Member) bool) []replica.Peer {
 	return peers
 }
 
-// UsesSeeds says whether the answer to this node's join is newer than its state.
-func (r *Manager) UsesSeeds() bool {
-	seeds := r.seeds.Load()
-	return seeds != nil && r.store.Position().Index < seeds.Index
+// UsesSeeds reports whether the member list from this node's join response is newer than its state.
+func (mm *Manager) UsesSeeds() bool {
+	seeds := mm.seeds.Load()
+	return seeds != nil && mm.store.Position().Index < seeds.Index
 }
 
-// RefreshDirectory fills the directory from the state, or from the answer to this node's join while that is newer, and cuts the
-// streams of members that are gone: the directory first, the streams second. Reading the state and setting the directory are
-// one step under a lock, because a slower caller could bring a removed key back.
-func (r *Manager) RefreshDirectory() {
-	r.refreshing.Lock()
-	defer r.refreshing.Unlock()
-	peers := peersOf(r.store.Members(), r.mayVote)
-	if r.UsesSeeds() {
-		peers = r.seeds.Load().peers()
+// RefreshDirectory updates the Directory from the state, or from the join response while that is
+// newer. It then closes the streams of members that lost access; in this order, they cannot
+// reconnect. The state is read and the Directory set under one lock, because a slower caller could
+// otherwise restore a removed key.
+func (mm *Manager) RefreshDirectory() {
+	mm.refreshing.Lock()
+	defer mm.refreshing.Unlock()
+	peers := peersOf(mm.store.Members(), mm.mayVote)
+	if mm.UsesSeeds() {
+		peers = mm.seeds.Load().peers()
 	}
-	for _, id := range r.cfg.Directory.Set(peers) {
-		r.cfg.Transport.Drop(id)
-		r.peers.Drop(id)
+	for _, id := range mm.cfg.Directory.Set(peers) {
+		mm.cfg.Transport.Drop(id)
+		mm.peers.Drop(id)
 	}
 }
 
-// mayVote says whether a member is to vote, or still does because its share is needed.
-func (r *Manager) mayVote(m fsm.Member) bool {
-	return !m.NonVoter || r.replica.Raft != nil && slices.Contains(r.replica.Voters(), m.ID)
+// mayVote reports whether a member should be a voter, or is still one because its demotion waits
+// for a reshare.
+func (mm *Manager) mayVote(m fsm.Member) bool {
+	return !m.NonVoter || mm.replica.Raft != nil && slices.Contains(mm.replica.Voters(), m.ID)
 }

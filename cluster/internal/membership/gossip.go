@@ -15,7 +15,7 @@ import (
 
 const gossipInterval = 2 * time.Second
 
-// Gossiper gossips for a node. Its own goroutine owns all fields but hints.
+// Gossiper runs the gossip protocol for a node. The goroutine of Run owns all fields except hints.
 type Gossiper struct {
 	replica *replica.Replica
 	cfg     replica.Config
@@ -23,14 +23,14 @@ type Gossiper struct {
 	store   *fsm.Store
 
 	keys        *keys.Manager
-	running     replica.Gossip               // nil: there was no key yet
-	currentKeys [][]byte                     // keys of running
-	file        replica.SealedFile[[][]byte] // the keys, for when this node is sealed
+	running     replica.Gossip               // nil until a key is available
+	currentKeys [][]byte                     // the keys that running uses
+	file        replica.SealedFile[[][]byte] // a copy of the keys, for use while sealed
 
-	hints atomic.Pointer[map[string]string] // peer addresses that gossip shows, by member
+	hints atomic.Pointer[map[string]string] // peer addresses from gossip, by member
 }
 
-// hint is the address at which gossip shows a member, or "".
+// hint returns a member's address according to gossip, or "".
 func (g *Gossiper) hint(id string) string {
 	if hints := g.hints.Load(); hints != nil {
 		return (*hints)[id]
@@ -56,12 +56,12 @@ func (g *Gossiper) Run() {
 	}()
 	tick := time.NewTicker(gossipInterval)
 	defer tick.Stop()
-	told := ""
+	lastLogged := ""
 	for {
 		if err := g.step(); err == nil {
-			told = ""
-		} else if text := err.Error(); text != told { // logged once: a member may be down for long
-			told = text
+			lastLogged = ""
+		} else if text := err.Error(); text != lastLogged { // logged once: a member may be down for long
+			lastLogged = text
 			g.log.Info("gossip does not reach everybody; trying again", "error", err)
 		}
 		select {
@@ -110,8 +110,8 @@ func (g *Gossiper) step() error {
 	return g.running.Join(others)
 }
 
-// newestKeys returns the newest gossip key and the one before it, which nodes that are behind still send with. A sealed node
-// has them from its file, so that it is found too.
+// newestKeys returns the newest gossip key and the previous one, which lagging nodes still use. A
+// sealed node reads them from its file, so that it can be discovered too.
 func (g *Gossiper) newestKeys() ([][]byte, error) {
 	ring, err := g.keys.Keyring()
 	if err != nil { // sealed

@@ -9,71 +9,71 @@ import (
 	"github.com/hizo/hizo/cluster/peerpb"
 )
 
-// HealthTracker is which members answer the leader, and how far each has come. Votes and clean-up depend on it, so the leader asks
-// each member itself and takes nobody else's word, such as gossip's.
+// HealthTracker tracks which members the leader can reach, and their replication lag. Promotion and
+// clean-up depend on it, so the leader polls each member directly and does not rely on gossip.
 type HealthTracker struct {
 	Probe func(ctx context.Context, id string) (applied uint64, err error)
 
-	mu      sync.Mutex // guards all below
-	last    time.Time  // when the last round ended
+	mu      sync.Mutex // guards the fields below
+	last    time.Time  // when the last poll ended
 	members map[string]MemberHealth
 }
 
-// MemberHealth is what the leader knows of one member. Times are by the leader's monotonic clock.
+// MemberHealth is the leader's view of one member. Times come from the leader's monotonic clock.
 type MemberHealth struct {
 	Applied          uint64
-	unreachableSince time.Time // since when calls have failed; zero: it answers
-	stableSince      time.Time // since when it has answered and kept up; zero: it does not
-	rounds           int       // how many rounds in a row it has been steady
+	unreachableSince time.Time // zero while the member is reachable
+	stableSince      time.Time // zero unless the member is reachable and caught up
+	rounds           int       // consecutive polls in which it was stable
 	lag              *Lag
 }
 
 const (
 	healthInterval = 250 * time.Millisecond
 	healthTimeout  = time.Second
-	// maxPollGap is the longest time between two rounds that counts. After a longer one the leader itself was stopped or
-	// suspended, and that nobody answered says nothing about the members.
+	// maxPollGap is the longest gap between two polls that is trusted. A longer gap means that the
+	// leader itself was stopped or suspended, so failed calls say nothing about the members.
 	maxPollGap = 5 * time.Second
 )
 
-// Reset starts a term with no knowledge of anybody.
-func (c *HealthTracker) Reset() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.last, c.members = time.Time{}, make(map[string]MemberHealth)
+// Reset discards all observations at the start of a term.
+func (h *HealthTracker) Reset() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.last, h.members = time.Time{}, make(map[string]MemberHealth)
 }
 
-// Poll asks everybody once. target is the last entry that the leader has applied.
-func (c *HealthTracker) Poll(ctx context.Context, ids []string, target uint64) {
-	type answer struct {
+// Poll probes each member once. target is the leader's applied index.
+func (h *HealthTracker) Poll(ctx context.Context, ids []string, target uint64) {
+	type response struct {
 		id      string
 		applied uint64
 		err     error
 	}
 	began := time.Now()
-	heard := replica.MapConcurrently(ids, func(id string) answer {
+	results := replica.MapConcurrently(ids, func(id string) response {
 		ctx, cancel := context.WithTimeout(ctx, healthTimeout)
 		defer cancel()
-		applied, err := c.Probe(ctx, id)
-		return answer{id, applied, err}
+		applied, err := h.Probe(ctx, id)
+		return response{id, applied, err}
 	})
 	if ctx.Err() != nil {
-		return // the term is over: that nobody answered says nothing about them
+		return // the term is over, which canceled the calls
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	h.mu.Lock()
+	defer h.mu.Unlock()
 	now := time.Now()
-	away := now.Sub(c.last) > maxPollGap+healthTimeout
-	c.last = now
+	away := now.Sub(h.last) > maxPollGap+healthTimeout
+	h.last = now
 	if away {
-		c.members = make(map[string]MemberHealth)
+		h.members = make(map[string]MemberHealth)
 	}
 	if now.Sub(began) > maxPollGap {
-		return // the leader was stopped with calls under way, which have timed out since
+		return // the calls timed out because the leader itself was suspended
 	}
-	next := make(map[string]MemberHealth, len(heard))
-	for _, a := range heard {
-		s := c.members[a.id]
+	next := make(map[string]MemberHealth, len(results))
+	for _, a := range results {
+		s := h.members[a.id]
 		if s.lag == nil {
 			s.lag = new(Lag)
 		}
@@ -96,68 +96,68 @@ func (c *HealthTracker) Poll(ctx context.Context, ids []string, target uint64) {
 		}
 		next[a.id] = s
 	}
-	c.members = next
+	h.members = next
 }
 
-// Get returns what is known of a member, and whether anything is.
-func (c *HealthTracker) Get(id string) (MemberHealth, bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	s, ok := c.members[id]
+// Get returns the health of a member, and false if it has not been polled.
+func (h *HealthTracker) Get(id string) (MemberHealth, bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	s, ok := h.members[id]
 	return s, ok
 }
 
-// Reachable says whether a member answered when it was asked last.
-func (c *HealthTracker) Reachable(id string) bool {
-	s, ok := c.Get(id)
+// Reachable reports whether a member responded to the last poll.
+func (h *HealthTracker) Reachable(id string) bool {
+	s, ok := h.Get(id)
 	return ok && s.unreachableSince.IsZero()
 }
 
-// StableFor says whether a member has kept up for that long, and in two rounds at least. A member that comes and goes does not
-// become a voter.
-func (c *HealthTracker) StableFor(id string, d time.Duration, now time.Time) bool {
-	s, ok := c.Get(id)
+// StableFor reports whether a member has been caught up for d, and for at least two polls. This
+// keeps a flapping member from becoming a voter.
+func (h *HealthTracker) StableFor(id string, d time.Duration, now time.Time) bool {
+	s, ok := h.Get(id)
 	return ok && s.rounds >= 2 && now.Sub(s.stableSince) >= d
 }
 
-// UnreachableFor is how long nothing has been heard of a member.
-func (c *HealthTracker) UnreachableFor(id string, now time.Time) time.Duration {
-	if s, ok := c.Get(id); ok && !s.unreachableSince.IsZero() {
+// UnreachableFor returns how long a member has been unreachable, or 0.
+func (h *HealthTracker) UnreachableFor(id string, now time.Time) time.Duration {
+	if s, ok := h.Get(id); ok && !s.unreachableSince.IsZero() {
 		return now.Sub(s.unreachableSince)
 	}
 	return 0
 }
 
-// LagOf returns for how long a member was behind this leader when it answered last.
-func (c *HealthTracker) LagOf(id string, now time.Time) time.Duration {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if s, ok := c.members[id]; ok && s.lag != nil {
+// LagOf returns a member's replication lag, based on its last response.
+func (h *HealthTracker) LagOf(id string, now time.Time) time.Duration {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if s, ok := h.members[id]; ok && s.lag != nil {
 		return s.lag.Behind(s.Applied, now)
 	}
 	return 0
 }
 
-// RunHealthTask asks the members while this node leads.
-func (r *Manager) RunHealthTask(ctx context.Context) {
-	r.Health.Reset()
+// RunHealthTask polls the members while this node leads.
+func (mm *Manager) RunHealthTask(ctx context.Context) {
+	mm.Health.Reset()
 	for range replica.Every(ctx, healthInterval) {
 		var ids []string
-		for _, m := range r.store.Members() {
-			if m.ID != r.cfg.ID {
+		for _, m := range mm.store.Members() {
+			if m.ID != mm.cfg.ID {
 				ids = append(ids, m.ID)
 			}
 		}
-		r.Health.Poll(ctx, ids, r.store.Position().Index)
+		mm.Health.Poll(ctx, ids, mm.store.Position().Index)
 	}
 }
 
-func (r *Manager) fetchApplied(ctx context.Context, id string) (uint64, error) {
-	m, _ := r.store.Member(id)
-	status, err := r.peers.Client(id).Status(ctx, &peerpb.StatusRequest{})
+func (mm *Manager) fetchApplied(ctx context.Context, id string) (uint64, error) {
+	m, _ := mm.store.Member(id)
+	status, err := mm.peers.Client(id).Status(ctx, &peerpb.StatusRequest{})
 	if err != nil {
 		return 0, err
 	}
-	r.offeredKeys.Store(string(m.Key), status.ServingKey)
+	mm.offeredKeys.Store(string(m.Key), status.ServingKey)
 	return status.Applied, nil
 }

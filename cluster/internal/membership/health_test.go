@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// A member that answers and applies nothing must not look healthy.
+// A member that responds but applies nothing must not look healthy.
 func TestHealthTrackerReportsLag(t *testing.T) {
 	applied := map[string]uint64{"near": 9, "far": 8}
 	c := &HealthTracker{Probe: func(_ context.Context, id string) (uint64, error) { return applied[id], nil }}

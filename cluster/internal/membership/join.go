@@ -15,11 +15,12 @@ import (
 	"github.com/hizo/hizo/cluster/peerpb"
 )
 
-// seedFile is the membership as the answer to a join had it. It says which nodes to let in until the state is as new as that.
-// While the log is replayed the state is older: it does not know today's leader, and still has members that were removed.
+// seedFile is the member list from a join response. It decides which nodes may connect until the
+// state has reached Index. Before that, the state is still being replayed: it may lack the current
+// leader and include removed members.
 type seedFile struct {
 	Cluster []byte
-	Index   uint64 // Raft index that Members are as of
+	Index   uint64 // Raft index at which Members was read
 	Members []seedMember
 }
 
@@ -38,102 +39,104 @@ func (s *seedFile) peers() []replica.Peer {
 	return peers
 }
 
-func (r *Manager) loadSeeds() error {
-	seeds, exists, err := r.seed.Load(r.replica.Ctx)
+func (mm *Manager) loadSeeds() error {
+	seeds, exists, err := mm.seed.Load(mm.replica.Ctx)
 	switch {
-	case err != nil && r.replica.Initialised():
-		r.log.Warn("the answer to this node's join cannot be read: the members of the state are taken", "error", err)
+	case err != nil && mm.replica.Initialised():
+		mm.log.Warn("cannot read the stored join response; using the members in the state", "error", err)
 	case err != nil:
-		return fmt.Errorf("the answer to this node's join: %w", err)
+		return fmt.Errorf("read the stored join response: %w", err)
 	case exists:
-		r.seeds.Store(&seeds)
+		mm.seeds.Store(&seeds)
 	}
 	return nil
 }
 
-// Join makes this node a member without a vote of the cluster that made the token, and waits until the cluster's state has
-// arrived. After a failure or a crash it may be called again with the same token.
-func (r *Manager) Join(ctx context.Context, text string) error {
-	r.JoinMu.Lock()
-	defer r.JoinMu.Unlock()
-	if r.replica.Initialised() {
+// Join adds this node as a non-voter to the cluster that issued the token, and waits until the
+// cluster's state has arrived. After a failure or a crash, it can be called again with the same
+// token.
+func (mm *Manager) Join(ctx context.Context, text string) error {
+	mm.JoinMu.Lock()
+	defer mm.JoinMu.Unlock()
+	if mm.replica.Initialised() {
 		return replica.ErrAlreadyInitialised
 	}
 	token, err := ParseJoinToken(text)
 	if err != nil {
 		return err
 	}
-	// With a log, this node is a member whose state is on its way. With an empty log it asks again: the leader may not find it
-	// at the address that it gave before, or it was removed since and has another token.
-	if r.seeds.Load() == nil || r.replica.Raft.LastIndex() == 0 {
-		if err := replica.ProbeSeal(ctx, r.cfg.Seal); err != nil { // before the token is used up
+	// An admitted node with a log is already receiving the state. With an empty log, ask again: the
+	// address given earlier may be wrong, or the node was removed and has a new token.
+	if mm.seeds.Load() == nil || mm.replica.Raft.LastIndex() == 0 {
+		if err := replica.ProbeSeal(ctx, mm.cfg.Seal); err != nil { // before the token is used up
 			return err
 		}
-		if err := r.requestAdmission(ctx, token); err != nil {
+		if err := mm.requestAdmission(ctx, token); err != nil {
 			return err
 		}
 	}
-	r.RefreshDirectory()
+	mm.RefreshDirectory()
 	look := time.NewTicker(reachTimeout)
 	defer look.Stop()
 	for {
-		changed := r.store.Changed()
-		if r.replica.Initialised() {
+		changed := mm.store.Changed()
+		if mm.replica.Initialised() {
 			return nil
 		}
 		select {
 		case <-changed:
 		case <-look.C:
-			if r.replica.Raft.LastIndex() == 0 && r.replica.Leader().ID == "" { // with a log or a leader, the state is on its way, which may take long
-				return r.unreachableError()
+			if mm.replica.Raft.LastIndex() == 0 && mm.replica.Leader().ID == "" { // otherwise the state is arriving, which can take long
+				return mm.unreachableError()
 			}
 		case <-ctx.Done():
-			return fmt.Errorf("%w: %w", r.unreachableError(), ctx.Err())
-		case <-r.replica.Ctx.Done():
+			return fmt.Errorf("%w: %w", mm.unreachableError(), ctx.Err())
+		case <-mm.replica.Ctx.Done():
 			return replica.ErrShutdown
 		}
 	}
 }
 
-// requestAdmission asks to join, and stores the answer.
-func (r *Manager) requestAdmission(ctx context.Context, token JoinToken) error {
-	seeds, err := r.joinViaMembers(ctx, token)
-	if r.replica.Initialised() { // after an earlier answer
+// requestAdmission sends the join request and stores the response.
+func (mm *Manager) requestAdmission(ctx context.Context, token JoinToken) error {
+	seeds, err := mm.joinViaMembers(ctx, token)
+	if mm.replica.Initialised() { // an earlier request has succeeded
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	if err := r.seed.Store(ctx, *seeds); err != nil {
+	if err := mm.seed.Store(ctx, *seeds); err != nil {
 		return err
 	}
-	r.seeds.Store(seeds)
+	mm.seeds.Store(seeds)
 	return nil
 }
 
-// reachTimeout is how long the leader has to reach a node that was admitted.
+// reachTimeout is how long an admitted node waits for the leader to contact it.
 const reachTimeout = 20 * time.Second
 
-func (r *Manager) unreachableError() error {
-	return fmt.Errorf("this node was admitted, but the leader cannot reach it at %s: check that address (peers.advertise) and the firewalls", r.cfg.AdvertisePeer)
+func (mm *Manager) unreachableError() error {
+	return fmt.Errorf("this node was admitted, but the leader cannot reach it at %s: check that address (peers.advertise) and the firewalls", mm.cfg.AdvertisePeer)
 }
 
-// joinViaMembers asks the members that the token names, and the leader that they name, until one admits this node.
-func (r *Manager) joinViaMembers(ctx context.Context, token JoinToken) (*seedFile, error) {
-	public, err := x509.MarshalPKIXPublicKey(r.cfg.Seal.Identity().Public())
+// joinViaMembers sends the join request to the members in the token, following their redirects to
+// the leader, until it is accepted or definitely rejected.
+func (mm *Manager) joinViaMembers(ctx context.Context, token JoinToken) (*seedFile, error) {
+	public, err := x509.MarshalPKIXPublicKey(mm.cfg.Seal.Identity().Public())
 	if err != nil {
 		return nil, fmt.Errorf("this node's identity key: %w", err)
 	}
 	req := &peerpb.JoinRequest{
-		Secret: token.Secret[:], Node: r.cfg.ID, PublicKey: public, SealKind: string(r.cfg.Seal.Kind()),
-		PeerAddr: r.cfg.AdvertisePeer, ClientAddr: r.cfg.AdvertiseClient, Level: r.store.HighestLevel(),
+		Secret: token.Secret[:], Node: mm.cfg.ID, PublicKey: public, SealKind: string(mm.cfg.Seal.Kind()),
+		PeerAddr: mm.cfg.AdvertisePeer, ClientAddr: mm.cfg.AdvertiseClient, Level: mm.store.HighestLevel(),
 	}
-	told := ""
+	lastLogged := ""
 	for {
 		var errs []error
 		ask := append([]replica.Peer(nil), token.members...)
 		for i := 0; i < len(ask) && i < 2*len(token.members)+2; i++ {
-			reply, err := r.callJoin(ctx, ask[i], req)
+			reply, err := mm.callJoin(ctx, ask[i], req)
 			if errors.Is(err, replica.ErrJoinToken) || errors.Is(err, replica.ErrTooOld) {
 				return nil, err
 			}
@@ -154,25 +157,25 @@ func (r *Manager) joinViaMembers(ctx context.Context, token JoinToken) (*seedFil
 			}
 			return seeds, nil
 		}
-		if text := fmt.Sprint(errors.Join(errs...)); text != told {
-			told = text // the same error is logged once
-			r.log.Info("not joined yet", "error", text)
+		if text := fmt.Sprint(errors.Join(errs...)); text != lastLogged {
+			lastLogged = text // the same error is logged once
+			mm.log.Info("not joined yet", "error", text)
 		}
 		select {
 		case <-time.After(200 * time.Millisecond):
 		case <-ctx.Done():
 			return nil, errors.Join(ctx.Err(), errors.Join(errs...))
-		case <-r.replica.Ctx.Done():
+		case <-mm.replica.Ctx.Done():
 			return nil, replica.ErrShutdown
 		}
 	}
 }
 
-func (r *Manager) callJoin(ctx context.Context, to replica.Peer, req *peerpb.JoinRequest) (*peerpb.JoinReply, error) {
+func (mm *Manager) callJoin(ctx context.Context, to replica.Peer, req *peerpb.JoinRequest) (*peerpb.JoinReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	conn, err := grpc.NewClient("passthrough:///join", replica.DialOptions(r.cfg.Transport, func(ctx context.Context, _ string) (net.Conn, error) {
-		return r.cfg.Transport.DialJoin(ctx, to.Addr, to.Key)
+	conn, err := grpc.NewClient("passthrough:///join", replica.DialOptions(mm.cfg.Transport, func(ctx context.Context, _ string) (net.Conn, error) {
+		return mm.cfg.Transport.DialJoin(ctx, to.Addr, to.Key)
 	})...)
 	if err != nil {
 		return nil, err

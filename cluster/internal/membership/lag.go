@@ -7,11 +7,12 @@ import (
 // maxLagSamples is how many samples a Lag keeps.
 const maxLagSamples = 64
 
-// Lag measures for how long a node has been behind its leader. It returns how long ago the leader reached the first state that
-// the node has not reached. The number of missing entries would say less. If the cluster writes 20,000 records a second, a
-// healthy node always misses some. If it writes one a minute, a node that misses one entry is a minute behind.
+// Lag measures replication lag as a duration: how long ago the leader applied the first entry that
+// the node still lacks. A count of entries would say less. At 20,000 records per second a healthy
+// node always lacks some, while at one record per minute a single missing entry can mean a minute
+// of lag.
 type Lag struct {
-	waiting []lagSample // states that the node has not reached, oldest first
+	waiting []lagSample // samples that the node has not reached, oldest first
 }
 
 type lagSample struct {
@@ -25,14 +26,14 @@ func (l *Lag) Record(at time.Time, leader, applied uint64) {
 	switch {
 	case leader <= applied:
 	case len(l.waiting) == maxLagSamples:
-		// Keep the oldest samples, which say how late the node is, and replace the newest.
+		// Keep the oldest samples, which determine the lag, and overwrite the newest.
 		l.waiting[maxLagSamples-1].index = leader
 	default:
 		l.waiting = append(l.waiting, lagSample{at, leader})
 	}
 }
 
-// Behind returns how long ago the leader reached the first state that the node has not reached, or 0 if there is none.
+// Behind returns the lag of a node with the given applied index, or 0 if it is caught up.
 func (l *Lag) Behind(applied uint64, now time.Time) time.Duration {
 	l.dropReached(applied)
 	if len(l.waiting) == 0 {

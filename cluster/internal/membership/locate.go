@@ -10,74 +10,76 @@ import (
 	"github.com/hizo/hizo/cluster/internal/replica"
 )
 
-// When all nodes have restarted at other addresses, no leader can be elected that would write the new addresses into the
-// state. So a node that knows of no leader searches for the other members, and a leader for members that do not answer:
+// If all nodes restart with new addresses, they cannot elect a leader to record those addresses. So
+// a node without a leader searches for the other members, and a leader searches for unreachable
+// ones:
 //
 //   - at the addresses that gossip shows, and at the configured seeds;
 //   - at the address that a member itself announces.
 //
-// An address counts once the member's key has been proven there. It is kept in memory until the state has a newer one.
+// An address is accepted once the member has authenticated there. It is kept in memory until the
+// address in the state changes.
 const (
 	locateInterval = time.Second
 	locateTimeout  = time.Second
 )
 
-func (r *Manager) RunLocateLoop() {
-	for range replica.Every(r.replica.Ctx, locateInterval) {
-		r.locate(r.replica.Ctx)
+func (mm *Manager) RunLocateLoop() {
+	for range replica.Every(mm.replica.Ctx, locateInterval) {
+		mm.locate(mm.replica.Ctx)
 	}
 }
 
 // missingMembers lists the members to search for.
-func (r *Manager) missingMembers() (ids []string) {
-	leader := r.replica.Leader().ID
-	for _, id := range r.cfg.Directory.IDs() {
+func (mm *Manager) missingMembers() (ids []string) {
+	leader := mm.replica.Leader().ID
+	for _, id := range mm.cfg.Directory.IDs() {
 		switch {
-		case id == r.cfg.ID:
-		case leader == "", leader == r.cfg.ID && r.Health.UnreachableFor(id, time.Now()) > 0:
+		case id == mm.cfg.ID:
+		case leader == "", leader == mm.cfg.ID && mm.Health.UnreachableFor(id, time.Now()) > 0:
 			ids = append(ids, id)
 		}
 	}
 	return ids
 }
 
-func (r *Manager) locate(ctx context.Context) {
-	if !r.replica.Initialised() {
+func (mm *Manager) locate(ctx context.Context) {
+	if !mm.replica.Initialised() {
 		return
 	}
-	missing := r.missingMembers()
+	missing := mm.missingMembers()
 	if len(missing) == 0 {
 		return
 	}
-	seeds := r.seedAddrs(ctx)
+	seeds := mm.seedAddrs(ctx)
 	var wg sync.WaitGroup
 	for _, id := range missing {
 		wg.Go(func() {
-			p, ok := r.cfg.Directory.Peer(id)
-			if !ok || !r.isReachableAt(ctx, p, p.Addr) && !r.findElsewhere(ctx, p, seeds) {
+			p, ok := mm.cfg.Directory.Peer(id)
+			if !ok || !mm.isReachableAt(ctx, p, p.Addr) && !mm.findElsewhere(ctx, p, seeds) {
 				return
 			}
-			r.announceTo(ctx, id)
+			mm.announceTo(ctx, id)
 		})
 	}
 	wg.Wait()
 }
 
 // seedAddrs resolves the configured seeds. A name may stand for several addresses.
-func (r *Manager) seedAddrs(ctx context.Context) (list []string) {
-	if r.cfg.Seeds == nil {
+func (mm *Manager) seedAddrs(ctx context.Context) (list []string) {
+	if mm.cfg.Seeds == nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, locateTimeout)
 	defer cancel()
-	for _, seed := range r.cfg.Seeds() {
+	for _, seed := range mm.cfg.Seeds() {
 		host, port, err := net.SplitHostPort(seed)
 		if err != nil {
 			continue
 		}
 		hosts, err := net.DefaultResolver.LookupHost(ctx, host)
 		if err != nil {
-			r.log.Debug("a seed cannot be resolved", "seed", seed, "error", err)
+			mm.log.Debug("a seed cannot be resolved", "seed", seed, "error", err)
 			continue
 		}
 		for _, h := range hosts {
@@ -87,11 +89,11 @@ func (r *Manager) seedAddrs(ctx context.Context) (list []string) {
 	return list
 }
 
-// isReachableAt says whether the member's key answers at an address.
-func (r *Manager) isReachableAt(ctx context.Context, p replica.Peer, addr string) bool {
+// isReachableAt reports whether the node at addr authenticates with the member's key.
+func (mm *Manager) isReachableAt(ctx context.Context, p replica.Peer, addr string) bool {
 	ctx, cancel := context.WithTimeout(ctx, locateTimeout)
 	defer cancel()
-	conn, err := r.cfg.Transport.DialJoin(ctx, addr, p.Key)
+	conn, err := mm.cfg.Transport.DialJoin(ctx, addr, p.Key)
 	if err != nil {
 		return false
 	}
@@ -99,23 +101,23 @@ func (r *Manager) isReachableAt(ctx context.Context, p replica.Peer, addr string
 	return true
 }
 
-func (r *Manager) findElsewhere(ctx context.Context, p replica.Peer, seeds []string) bool {
+func (mm *Manager) findElsewhere(ctx context.Context, p replica.Peer, seeds []string) bool {
 	candidates := slices.Clone(seeds)
-	if m, ok := r.store.Member(p.ID); ok {
+	if m, ok := mm.store.Member(p.ID); ok {
 		candidates = append(candidates, m.PeerAddr)
 	}
-	if hint := r.Gossip.hint(p.ID); hint != "" {
+	if hint := mm.Gossip.hint(p.ID); hint != "" {
 		candidates = append(candidates, hint)
 	}
 	slices.Sort(candidates)
 	found := make(chan string, len(candidates))
 	var wg sync.WaitGroup
 	for _, addr := range slices.Compact(candidates) {
-		if addr == p.Addr || addr == r.cfg.AdvertisePeer {
+		if addr == p.Addr || addr == mm.cfg.AdvertisePeer {
 			continue
 		}
 		wg.Go(func() {
-			if r.isReachableAt(ctx, p, addr) {
+			if mm.isReachableAt(ctx, p, addr) {
 				found <- addr
 			}
 		})
@@ -123,36 +125,36 @@ func (r *Manager) findElsewhere(ctx context.Context, p replica.Peer, seeds []str
 	wg.Wait()
 	select {
 	case addr := <-found:
-		r.overrideAddr(p.ID, addr, "looked for")
+		mm.overrideAddr(p.ID, addr, "looked for")
 		return true
 	default:
 		return false
 	}
 }
 
-// overrideAddr notes the address of a member that is not where the state says.
-func (r *Manager) overrideAddr(id, addr, how string) {
-	if r.cfg.Directory.SetAddr(id, addr) {
-		r.log.Info("a member is at another address than the state says", "member", id, "address", addr, "how", how)
-		r.peers.Drop(id) // gRPC would go on dialling the old address
+// overrideAddr records that a member's address differs from the one in the state.
+func (mm *Manager) overrideAddr(id, addr, how string) {
+	if mm.cfg.Directory.SetAddr(id, addr) {
+		mm.log.Info("a member is at another address than the state says", "member", id, "address", addr, "how", how)
+		mm.peers.Drop(id) // gRPC would go on dialling the old address
 	}
 }
 
-// announceTo tells a member where this node is. The member may know the leader, which this node does not. The leader then gets
-// the same message, and can reach this node.
-func (r *Manager) announceTo(ctx context.Context, id string) {
-	me, ok := r.store.Member(r.cfg.ID)
-	if !ok || me.PeerAddr == r.cfg.AdvertisePeer && r.replica.Leader().ID != "" {
+// announceTo sends this node's addresses to a member. If the response names the leader, it sends
+// them there too, so that the leader can reach this node.
+func (mm *Manager) announceTo(ctx context.Context, id string) {
+	me, ok := mm.store.Member(mm.cfg.ID)
+	if !ok || me.PeerAddr == mm.cfg.AdvertisePeer && mm.replica.Leader().ID != "" {
 		return
 	}
-	req := r.announcement()
+	req := mm.announcement()
 	ctx, cancel := context.WithTimeout(ctx, 2*locateTimeout)
 	defer cancel()
-	reply, err := r.peers.Client(id).Announce(ctx, req)
-	if err == nil && reply.Leader != "" && reply.Leader != r.cfg.ID && reply.Leader != id {
-		_, err = r.peers.Client(reply.Leader).Announce(ctx, req)
+	reply, err := mm.peers.Client(id).Announce(ctx, req)
+	if err == nil && reply.Leader != "" && reply.Leader != mm.cfg.ID && reply.Leader != id {
+		_, err = mm.peers.Client(reply.Leader).Announce(ctx, req)
 	}
 	if err != nil && ctx.Err() == nil {
-		r.log.Debug("a member was not told where this node is", "member", id, "error", replica.FromStatusError(err))
+		mm.log.Debug("a member was not told where this node is", "member", id, "error", replica.FromStatusError(err))
 	}
 }

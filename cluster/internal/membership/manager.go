@@ -20,19 +20,19 @@ type Manager struct {
 	store   *fsm.Store
 	peers   *replica.PeerClients
 
-	leader     replica.Leader // this node, where it leads
+	leader     replica.Leader // the local node
 	Leadership *LeadershipTransfer
 	keys       *keys.Manager
 	Health     *HealthTracker
 	Gossip     *Gossiper
 
-	JoinMu sync.Mutex // one Init or Join at a time
+	JoinMu sync.Mutex // serializes Init and Join
 	seed   replica.SealedFile[seedFile]
 
-	offeredKeys sync.Map                 // identity key to serving key, both PKIX: from members' answers to this leader, until certify takes them
-	seeds       atomic.Pointer[seedFile] // what seed holds; nil: this node did not join, or has given it up
+	offeredKeys sync.Map                 // identity key to serving key (PKIX), from health polls; read by renewCertificate
+	seeds       atomic.Pointer[seedFile] // the content of seed; nil if this node has not joined
 
-	refreshing sync.Mutex // one refreshDirectory at a time
+	refreshing sync.Mutex // serializes RefreshDirectory
 }
 
 // NewManager returns the membership manager of a replica, and fills the configured Directory. leader
@@ -56,4 +56,4 @@ func NewManager(r *replica.Replica, km *keys.Manager, leader replica.Leader) (*M
 }
 
 // WasAdmitted reports whether a cluster has accepted this node's join request.
-func (r *Manager) WasAdmitted() bool { return r.seeds.Load() != nil }
+func (mm *Manager) WasAdmitted() bool { return mm.seeds.Load() != nil }

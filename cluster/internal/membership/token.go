@@ -16,12 +16,13 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// A join token, as text:
+// JoinToken is a decoded join token. Its text form is:
 //
 //	"hizojoin_" base64url( format(1) cluster(16) secret(32) { key(32) length(1) addr } … check(4) )
 //
-// It admits one node, named by id and key, once. The addresses and keys are those of members, so that the new node gives the
-// secret to nobody else. check is the front of a SHA-256, and finds typing errors.
+// A token admits one node, identified by ID and key, once. It lists the addresses and keys of
+// members, so that the new node sends the secret to nobody else. check is a truncated SHA-256 that
+// detects typos.
 type JoinToken struct {
 	cluster [16]byte
 	Secret  [32]byte
@@ -32,9 +33,9 @@ const (
 	joinPrefix = "hizojoin_"
 	joinFormat = 1
 
-	maxTokenMembers = 16 // the new node needs one that answers
+	maxTokenMembers = 16 // the new node needs only one to be reachable
 	maxTokenText    = 8 << 10
-	MaxJoinMessage  = 4 << 10 // from a stranger: a key, three short texts and a secret
+	MaxJoinMessage  = 4 << 10 // from an unauthenticated node: a key, three short strings and a secret
 )
 
 var errTokenText = errors.New("not a join token: it is mistyped or cut short")
@@ -96,26 +97,27 @@ func joinHash(cluster [16]byte, secret []byte) []byte {
 	return sum[:]
 }
 
-// NewJoinToken makes a token for the node with this id and key fingerprint, and the record that makes the token valid, which
-// the caller authorises and proposes. With nonVoter the node gets no vote until somebody gives it one.
-func (r *Manager) NewJoinToken(node string, fingerprint [32]byte, ttl time.Duration, nonVoter bool) (string, fsm.JoinTokenPut, error) {
+// NewJoinToken creates a token for the node with this ID and key fingerprint, and the record that
+// activates it. The caller authorizes and proposes the record. With nonVoter, the node stays a
+// non-voter until it is promoted explicitly.
+func (mm *Manager) NewJoinToken(node string, fingerprint [32]byte, ttl time.Duration, nonVoter bool) (string, fsm.JoinTokenPut, error) {
 	if !isNodeName(node) {
 		return "", fsm.JoinTokenPut{}, errNodeName
 	}
-	cl, _ := r.store.Cluster()
+	cl, _ := mm.store.Cluster()
 	t := JoinToken{cluster: cl.ID}
 	rand.Read(t.Secret[:])
-	for _, m := range r.store.Members() {
+	for _, m := range mm.store.Members() {
 		if replica.IsTrusted(m) && len(t.members) < maxTokenMembers {
 			t.members = append(t.members, replica.Peer{Addr: m.PeerAddr, Key: sha256.Sum256(m.Key)})
 		}
 	}
 	stored := fsm.JoinToken{
 		Hash: joinHash(cl.ID, t.Secret[:]), Node: node, Fingerprint: fingerprint[:],
-		Expires: r.replica.Now().Add(ttl).UnixMilli(), NonVoter: nonVoter,
+		Expires: mm.replica.Now().Add(ttl).UnixMilli(), NonVoter: nonVoter,
 	}
 	var err error
-	if stored.MAC, err = r.keys.ComputeMAC(stored); err != nil {
+	if stored.MAC, err = mm.keys.ComputeMAC(stored); err != nil {
 		return "", fsm.JoinTokenPut{}, err
 	}
 	return t.Text(), fsm.JoinTokenPut{JoinToken: stored}, nil

@@ -18,20 +18,21 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// A hand-over of leadership refuses no requests while it lasts, so it costs clients a few round trips only:
+// A leadership transfer queues requests instead of rejecting them, so it costs clients only a few
+// round trips:
 //
-//	choose    a voter that answers, is unsealed and has nearly the whole log
-//	drain     the entry in flight commits; what arrives waits in the queue
-//	transfer  raft brings the successor's log up to date and has it stand for election at once
-//	answer    what has waited gets a definite no, with the address of the new leader
+//	choose    pick a voter that is reachable, unsealed and nearly caught up
+//	drain     let the entry in flight commit, and queue new records
+//	transfer  Raft updates the successor's log and makes it start an election
+//	redirect  reject the queued records, with the address of the new leader
 //
-// A crash in the middle is the crash of a leader. After a transfer that failed, this node leads on and proposes what has
-// waited.
+// A crash during a transfer is handled like any leader crash. If the transfer fails, this node
+// stays leader and proposes the queued records.
 
-// ErrLeadershipTransfer says that leadership did not go to the node that was named. The message says why.
-var ErrLeadershipTransfer = errors.New("leadership was not handed over")
+// ErrLeadershipTransfer means that a leadership transfer failed. The wrapping error says why.
+var ErrLeadershipTransfer = errors.New("leadership transfer failed")
 
-// LeadershipTransfer hands leadership over, one at a time.
+// LeadershipTransfer transfers leadership to another voter.
 type LeadershipTransfer struct {
 	replica *replica.Replica
 	cfg     replica.Config
@@ -41,76 +42,79 @@ type LeadershipTransfer struct {
 
 	keys *keys.Manager
 
-	mu sync.Mutex // held during a hand-over
+	mu sync.Mutex // serializes transfers
 }
 
-// Bounds of a hand-over.
+// Limits of a leadership transfer.
 const (
-	statusTimeout    = 500 * time.Millisecond // for their status
-	catchUpSlack     = 64                     // entries that a successor may be behind when the drain begins
-	catchUpTimeout   = 5 * time.Second        // for a successor that was named to catch up
+	statusTimeout    = 500 * time.Millisecond // for the candidates' status
+	catchUpSlack     = 64                     // entries by which a successor may lag when the drain starts
+	catchUpTimeout   = 5 * time.Second        // for a named successor to catch up
 	drainTimeout     = time.Second            // for the entry in flight to commit, while all requests wait
 	newLeaderTimeout = 2 * time.Second        // for the new leader to be known
-	raftReadyTimeout = 3 * time.Second        // for Raft to take entries again after a transfer that failed
+	raftReadyTimeout = 3 * time.Second        // for Raft to accept entries again after a failed transfer
 )
 
-// ReasonClockSkew is the reason of a leader whose clock is wrong. It also hands over to a sealed voter: it takes no records, so no node can unseal
-// while it leads.
+// ReasonClockSkew is the transfer reason of a leader with a wrong clock. It permits a sealed
+// successor, because such a leader accepts no records, and so no node can unseal while it leads.
 const ReasonClockSkew = "clock skew"
 
-// TryTransfer hands leadership over if that is possible. Duties call it, and nothing depends on its success.
-func (h *LeadershipTransfer) TryTransfer(ctx context.Context, why, to string) {
-	if h.replica.IsLeader() && len(h.replica.Voters()) > 1 {
-		_ = h.Transfer(ctx, why, to)
+// TryTransfer is a best-effort Transfer. It does nothing unless this node leads and there is
+// another voter.
+func (lt *LeadershipTransfer) TryTransfer(ctx context.Context, why, to string) {
+	if lt.replica.IsLeader() && len(lt.replica.Voters()) > 1 {
+		_ = lt.Transfer(ctx, why, to)
 	}
 }
 
-// Transfer hands leadership to a voter, or to the best one if to is empty.
-func (h *LeadershipTransfer) Transfer(ctx context.Context, why, to string) (err error) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if !h.replica.IsLeader() {
-		return &replica.NotLeaderError{Leader: h.replica.Leader()}
+// Transfer transfers leadership to the voter to, or to the best candidate if to is empty. why is
+// logged.
+func (lt *LeadershipTransfer) Transfer(ctx context.Context, why, to string) (err error) {
+	lt.mu.Lock()
+	defer lt.mu.Unlock()
+	if !lt.replica.IsLeader() {
+		return &replica.NotLeaderError{Leader: lt.replica.Leader()}
 	}
 	begun := time.Now()
 	var chosen string
 	defer func() {
 		if err != nil {
-			h.log.Warn("leadership was not handed over", "why", why, "to", cmp.Or(chosen, to), "error", err)
+			lt.log.Warn("leadership transfer failed", "why", why, "to", cmp.Or(chosen, to), "error", err)
 		} else {
-			h.log.Info("handed leadership over", "why", why, "to", chosen, "took", time.Since(begun))
+			lt.log.Info("transferred leadership", "why", why, "to", chosen, "took", time.Since(begun))
 		}
 	}()
-	successors, err := h.successors(ctx, to, h.keys.Sealed() || why == ReasonClockSkew)
+	successors, err := lt.successors(ctx, to, lt.keys.Sealed() || why == ReasonClockSkew)
 	if err != nil {
 		return err
 	}
 	for _, chosen = range successors {
-		if err = h.drainAndTransfer(ctx, chosen); err == nil || !h.replica.IsLeader() || ctx.Err() != nil {
+		if err = lt.drainAndTransfer(ctx, chosen); err == nil || !lt.replica.IsLeader() || ctx.Err() != nil {
 			return err
 		}
 	}
 	return err
 }
 
-// successors lists the voters that could lead, best first, or the one that is named.
-func (h *LeadershipTransfer) successors(ctx context.Context, to string, evenSealed bool) ([]string, error) {
-	voters := h.replica.Voters()
+// successors returns the voter to once it is eligible, or all candidates, best first, if to is
+// empty.
+func (lt *LeadershipTransfer) successors(ctx context.Context, to string, evenSealed bool) ([]string, error) {
+	voters := lt.replica.Voters()
 	if to != "" {
-		if to == h.cfg.ID {
+		if to == lt.cfg.ID {
 			return nil, fmt.Errorf("%w: %s leads already", ErrLeadershipTransfer, to)
 		}
-		if _, ok := h.store.Member(to); !ok {
+		if _, ok := lt.store.Member(to); !ok {
 			return nil, fmt.Errorf("%s: %w", to, replica.ErrUnknownMember)
 		}
 		if !slices.Contains(voters, to) {
 			return nil, fmt.Errorf("%w: %s has no vote (hizo cluster members shows who has)", ErrLeadershipTransfer, to)
 		}
-		return []string{to}, h.waitUntilEligible(ctx, to, evenSealed)
+		return []string{to}, lt.waitUntilEligible(ctx, to, evenSealed)
 	}
-	found := h.Candidates(ctx)
+	found := lt.Candidates(ctx)
 	if len(found) == 0 {
-		return nil, fmt.Errorf("%w: no other voter with enough disk space answers", ErrLeadershipTransfer)
+		return nil, fmt.Errorf("%w: no other voter with enough disk space is reachable", ErrLeadershipTransfer)
 	}
 	ids := make([]string, 0, len(found))
 	for _, c := range found {
@@ -127,21 +131,21 @@ type Candidate struct {
 	applied   uint64
 }
 
-// Candidates asks the other voters, and returns those that answer and have room on their disks. Unsealed voters come first, and
-// among them preferred leaders that keep up, then those whose state is newest.
-func (h *LeadershipTransfer) Candidates(ctx context.Context) []Candidate {
+// Candidates returns the other voters that are reachable and have enough disk space. They are
+// sorted by: unsealed first, then caught-up preferred leaders, then highest applied index.
+func (lt *LeadershipTransfer) Candidates(ctx context.Context) []Candidate {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	ids := slices.DeleteFunc(h.replica.Voters(), func(id string) bool {
-		m, ok := h.store.Member(id)
-		return id == h.cfg.ID || !ok || !replica.IsTrusted(m) || m.NonVoter
+	ids := slices.DeleteFunc(lt.replica.Voters(), func(id string) bool {
+		m, ok := lt.store.Member(id)
+		return id == lt.cfg.ID || !ok || !replica.IsTrusted(m) || m.NonVoter
 	})
 	found := replica.MapConcurrently(ids, func(id string) Candidate {
-		status, err := h.peers.Client(id).Status(ctx, &peerpb.StatusRequest{})
+		status, err := lt.peers.Client(id).Status(ctx, &peerpb.StatusRequest{})
 		if err != nil || status.DiskLow {
 			return Candidate{}
 		}
-		return Candidate{id, status.Sealed, status.Preferred && status.Applied+catchUpSlack >= h.store.Position().Index, status.Applied}
+		return Candidate{id, status.Sealed, status.Preferred && status.Applied+catchUpSlack >= lt.store.Position().Index, status.Applied}
 	})
 	found = slices.DeleteFunc(found, func(c Candidate) bool { return c.ID == "" })
 	slices.SortFunc(found, func(a, b Candidate) int {
@@ -162,10 +166,11 @@ func (h *LeadershipTransfer) Candidates(ctx context.Context) []Candidate {
 	return found
 }
 
-// waitUntilEligible waits until a voter can lead. A sealed voter could not serve clients, and one that is far behind would take so long
-// to catch up, while all requests wait, that Raft gives the transfer up. evenSealed is for a leader that can't serve either.
-func (h *LeadershipTransfer) waitUntilEligible(ctx context.Context, id string, evenSealed bool) error {
-	if m, ok := h.store.Member(id); !ok || !replica.IsTrusted(m) {
+// waitUntilEligible waits until a voter can take over. A sealed voter could not serve clients, and
+// a lagging one would block all requests until Raft aborts the transfer. evenSealed permits a
+// sealed voter, for a leader that cannot serve clients either.
+func (lt *LeadershipTransfer) waitUntilEligible(ctx context.Context, id string, evenSealed bool) error {
+	if m, ok := lt.store.Member(id); !ok || !replica.IsTrusted(m) {
 		return fmt.Errorf("%w: %s is not approved, or quarantined", ErrLeadershipTransfer, id)
 	}
 	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
@@ -173,16 +178,16 @@ func (h *LeadershipTransfer) waitUntilEligible(ctx context.Context, id string, e
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
 	for {
-		status, err := h.peers.Client(id).Status(ctx, &peerpb.StatusRequest{})
+		status, err := lt.peers.Client(id).Status(ctx, &peerpb.StatusRequest{})
 		switch {
 		case err != nil:
-			err = fmt.Errorf("%w: %s does not answer: %v", ErrLeadershipTransfer, id, replica.FromStatusError(err))
+			err = fmt.Errorf("%w: %s is unreachable: %v", ErrLeadershipTransfer, id, replica.FromStatusError(err))
 		case status.Sealed && !evenSealed:
 			err = fmt.Errorf("%w: %s is sealed", ErrLeadershipTransfer, id)
 		case status.DiskLow:
 			err = fmt.Errorf("%w: the disk of %s is nearly full", ErrLeadershipTransfer, id)
-		case status.Applied+catchUpSlack < h.store.Position().Index:
-			err = fmt.Errorf("%w: %s is %d entries behind: try again when it has caught up", ErrLeadershipTransfer, id, h.store.Position().Index-status.Applied)
+		case status.Applied+catchUpSlack < lt.store.Position().Index:
+			err = fmt.Errorf("%w: %s is %d entries behind: try again when it has caught up", ErrLeadershipTransfer, id, lt.store.Position().Index-status.Applied)
 		default:
 			return nil
 		}
@@ -194,37 +199,39 @@ func (h *LeadershipTransfer) waitUntilEligible(ctx context.Context, id string, e
 	}
 }
 
-// drainAndTransfer drains the proposer and transfers leadership. Once Raft has been asked, the end of ctx does not stop it, because no
-// record may be proposed during a transfer. Raft gives up after two election time-outs.
-func (h *LeadershipTransfer) drainAndTransfer(ctx context.Context, to string) error {
-	defer h.replica.Proposer.Resume()
+// drainAndTransfer drains the proposer and transfers leadership. Once Raft has started the
+// transfer, canceling ctx has no effect, because nothing may be proposed until it ends. Raft gives
+// up after two election timeouts.
+func (lt *LeadershipTransfer) drainAndTransfer(ctx context.Context, to string) error {
+	defer lt.replica.Proposer.Resume()
 	draining, cancel := context.WithTimeout(ctx, drainTimeout)
 	defer cancel()
-	if err := h.replica.Proposer.Drain(draining); err != nil {
+	if err := lt.replica.Proposer.Drain(draining); err != nil {
 		return fmt.Errorf("%w: the last entry was not committed in time: %v", ErrLeadershipTransfer, err)
 	}
-	if err := replica.AwaitFuture(h.replica.Ctx, h.replica.Raft.LeadershipTransferToServer(raft.ServerID(to), raft.ServerAddress(to))); err != nil {
-		if h.replica.Ctx.Err() != nil {
+	if err := replica.AwaitFuture(lt.replica.Ctx, lt.replica.Raft.LeadershipTransferToServer(raft.ServerID(to), raft.ServerAddress(to))); err != nil {
+		if lt.replica.Ctx.Err() != nil {
 			return replica.ErrShutdown
 		}
-		h.waitForRaftReady()
+		lt.waitForRaftReady()
 		return fmt.Errorf("%w: %v", ErrLeadershipTransfer, err)
 	}
-	return h.waitForSuccessor(to)
+	return lt.waitForSuccessor(to)
 }
 
-// waitForSuccessor waits until the new leader is known, so that the requests that have waited get its address.
-func (h *LeadershipTransfer) waitForSuccessor(to string) error {
+// waitForSuccessor waits until the new leader is known, so that queued requests can be redirected
+// to it.
+func (lt *LeadershipTransfer) waitForSuccessor(to string) error {
 	limit := time.NewTimer(newLeaderTimeout)
 	defer limit.Stop()
 	for {
-		changed := h.replica.Leaders.Next()
-		switch leader := h.replica.Leader().ID; leader {
+		changed := lt.replica.Leaders.Next()
+		switch leader := lt.replica.Leader().ID; leader {
 		case to:
 			return nil
 		case "":
 		default:
-			if leader != h.cfg.ID || h.replica.IsLeader() {
+			if leader != lt.cfg.ID || lt.replica.IsLeader() {
 				return fmt.Errorf("%w: %s leads instead", ErrLeadershipTransfer, leader)
 			}
 		}
@@ -232,17 +239,17 @@ func (h *LeadershipTransfer) waitForSuccessor(to string) error {
 		case <-changed:
 		case <-limit.C:
 			return fmt.Errorf("%w: no node leads yet", ErrLeadershipTransfer)
-		case <-h.replica.Ctx.Done():
+		case <-lt.replica.Ctx.Done():
 			return replica.ErrShutdown
 		}
 	}
 }
 
-// waitForRaftReady waits until Raft takes entries again. After a transfer that failed, Raft refuses entries until its call to the
-// successor has returned (raft.go, leaderLoop).
-func (h *LeadershipTransfer) waitForRaftReady() {
-	ctx, cancel := context.WithTimeout(h.replica.Ctx, raftReadyTimeout)
+// waitForRaftReady waits until Raft accepts entries again. After a failed transfer, Raft rejects
+// them until its RPC to the successor has returned (raft.go, leaderLoop).
+func (lt *LeadershipTransfer) waitForRaftReady() {
+	ctx, cancel := context.WithTimeout(lt.replica.Ctx, raftReadyTimeout)
 	defer cancel()
-	for errors.Is(replica.AwaitFuture(ctx, h.replica.Raft.Barrier(raftReadyTimeout)), raft.ErrLeadershipTransferInProgress) && replica.Pause(ctx, 10*time.Millisecond) {
+	for errors.Is(replica.AwaitFuture(ctx, lt.replica.Raft.Barrier(raftReadyTimeout)), raft.ErrLeadershipTransferInProgress) && replica.Pause(ctx, 10*time.Millisecond) {
 	}
 }

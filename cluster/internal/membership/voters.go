@@ -18,7 +18,7 @@ import (
 // MinVotersAfterCleanUp is the number of voters that must remain after a clean-up.
 const MinVotersAfterCleanUp = 3
 
-// VoterChange is one change that brings Raft's configuration nearer to the members of the state.
+// VoterChange is one step in reconciling Raft's configuration with the members in the state.
 type VoterChange struct {
 	Step VoterStep
 	ID   string
@@ -28,30 +28,31 @@ type VoterStep int
 
 const (
 	StepNone               VoterStep = iota
-	StepRemoveServer                 // RemoveServer: the node is no member any more
+	StepRemoveServer                 // RemoveServer: the node is no longer a member
 	StepAddNonvoter                  // AddNonvoter
 	StepPromote                      // AddVoter
 	StepDemote                       // DemoteVoter
-	StepTransferLeadership           // this leader is to lose its vote, so another node has to lead first
-	StepCleanUp                      // remove a member that has been silent for too long
+	StepTransferLeadership           // this leader is being demoted or removed
+	StepCleanUp                      // remove a member that has been unreachable for too long
 )
 
-// VoterPlanner is all that a leader knows when it decides about votes: the members of the state, Raft's configuration, and which
-// members answer it. It only decides, and changes nothing. Tests use it in a simulated cluster.
+// VoterPlanner decides the next change of Raft's configuration from the members in the state, the
+// current configuration and the members' health. It has no side effects, so the simulation uses it
+// too.
 type VoterPlanner struct {
 	Self        string
 	Members     []fsm.Member
 	Servers     map[string]raft.ServerSuffrage
-	deal        fsm.Deal // in force; zero: none is
-	Settled     bool     // no deal is under way or needed
+	deal        fsm.Deal // the current deal; zero if there is none
+	Settled     bool     // no reshare is in progress or needed
 	Settings    fsm.Membership
-	defaultWait time.Duration // how long a member has to keep up before it votes, unless settings say that
+	defaultWait time.Duration // stabilization time if Settings has none
 	Health      *HealthTracker
 	Now         time.Time
 }
 
-func (e *VoterPlanner) voters() (ids []string) {
-	for id, s := range e.Servers {
+func (p *VoterPlanner) voters() (ids []string) {
+	for id, s := range p.Servers {
 		if s == raft.Voter {
 			ids = append(ids, id)
 		}
@@ -60,88 +61,89 @@ func (e *VoterPlanner) voters() (ids []string) {
 	return ids
 }
 
-// enoughReachable says whether so many of these voters answer.
-func (e *VoterPlanner) enoughReachable(voters []string, needed int) bool {
-	answer := 0
+// enoughReachable reports whether at least needed of the voters are reachable.
+func (p *VoterPlanner) enoughReachable(voters []string, needed int) bool {
+	count := 0
 	for _, id := range voters {
-		if id == e.Self || e.Health.Reachable(id) {
-			answer++
+		if id == p.Self || p.Health.Reachable(id) {
+			count++
 		}
 	}
-	return answer >= needed
+	return count >= needed
 }
 
-// NextChange is the change to make now.
-func (e *VoterPlanner) NextChange() VoterChange {
-	member := make(map[string]fsm.Member, len(e.Members))
-	for _, m := range e.Members {
+// NextChange returns the next change to make. Its Step is StepNone if there is none.
+func (p *VoterPlanner) NextChange() VoterChange {
+	member := make(map[string]fsm.Member, len(p.Members))
+	for _, m := range p.Members {
 		member[m.ID] = m
 	}
-	voters := e.voters()
-	for _, id := range sortedKeys(e.Servers) {
+	voters := p.voters()
+	for _, id := range sortedKeys(p.Servers) {
 		if _, ok := member[id]; ok {
 			continue
 		}
-		if id == e.Self { // only another leader can remove this node
+		if id == p.Self { // only another leader can remove this node
 			return VoterChange{StepTransferLeadership, id}
 		}
 		return VoterChange{StepRemoveServer, id}
 	}
-	for _, m := range e.Members {
-		if _, there := e.Servers[m.ID]; !there {
+	for _, m := range p.Members {
+		if _, there := p.Servers[m.ID]; !there {
 			return VoterChange{StepAddNonvoter, m.ID}
 		}
 	}
-	for _, m := range e.Members {
-		if e.Servers[m.ID] != raft.Voter || !m.NonVoter {
+	for _, m := range p.Members {
+		if p.Servers[m.ID] != raft.Voter || !m.NonVoter {
 			continue
 		}
-		// Deal new shares first, then take the vote. A voter without a share does no harm; shares that do not match the voters
-		// may not unseal the cluster.
-		if rest := replica.Without(voters, m.ID); slices.Contains(e.deal.Members, m.ID) || !e.Settled || len(rest) == 0 || !e.enoughReachable(rest, replica.Quorum(len(rest))) {
+		// Reshare first, then demote. A voter without a share is harmless, but shares that do not
+		// match the voters may fail to unseal the cluster.
+		if rest := replica.Without(voters, m.ID); slices.Contains(p.deal.Members, m.ID) || !p.Settled || len(rest) == 0 || !p.enoughReachable(rest, replica.Quorum(len(rest))) {
 			continue
 		}
-		if m.ID == e.Self {
+		if m.ID == p.Self {
 			return VoterChange{StepTransferLeadership, m.ID}
 		}
 		return VoterChange{StepDemote, m.ID}
 	}
-	for _, m := range e.Members {
-		if e.Servers[m.ID] == raft.Voter || !replica.IsTrusted(m) || m.NonVoter {
+	for _, m := range p.Members {
+		if p.Servers[m.ID] == raft.Voter || !replica.IsTrusted(m) || m.NonVoter {
 			continue
 		}
-		if e.Health.StableFor(m.ID, e.stabilizationTime(len(voters)), e.Now) && e.enoughReachable(append(voters, m.ID), replica.Quorum(len(voters)+1)) {
+		if p.Health.StableFor(m.ID, p.stabilizationTime(len(voters)), p.Now) && p.enoughReachable(append(voters, m.ID), replica.Quorum(len(voters)+1)) {
 			return VoterChange{StepPromote, m.ID}
 		}
 	}
-	return e.nextCleanUp(voters)
+	return p.nextCleanUp(voters)
 }
 
-// stabilizationTime is how long a member has to keep up before it gets a vote. While there are fewer than three voters the default is
-// zero, because such a cluster survives no loss anyway.
-func (e *VoterPlanner) stabilizationTime(voters int) time.Duration {
+// stabilizationTime returns how long a member must stay caught up before it is promoted. With fewer
+// than three voters the default is zero, because such a cluster tolerates no failure anyway.
+func (p *VoterPlanner) stabilizationTime(voters int) time.Duration {
 	switch {
-	case e.Settings.Changed != 0:
-		return time.Duration(e.Settings.Stabilise) * time.Millisecond
+	case p.Settings.Changed != 0:
+		return time.Duration(p.Settings.Stabilise) * time.Millisecond
 	case voters < keys.MinVoters:
 		return 0
 	}
-	return e.defaultWait
+	return p.defaultWait
 }
 
-// nextCleanUp finds a member that has been silent for longer than the settings allow. Removing it must leave at least three voters.
-// Those that answer must be a majority of the present configuration, and must hold enough proven shares to open the root key.
-func (e *VoterPlanner) nextCleanUp(voters []string) VoterChange {
-	after := time.Duration(e.Settings.CleanUpAfter) * time.Millisecond
-	if after <= 0 || !e.enoughReachable(e.deal.Provers, e.deal.Threshold) {
+// nextCleanUp finds a member that has been unreachable for longer than the settings allow. At least
+// three voters must remain. The reachable ones must be a quorum of the current configuration, and
+// hold enough proven shares to recover the root key.
+func (p *VoterPlanner) nextCleanUp(voters []string) VoterChange {
+	after := time.Duration(p.Settings.CleanUpAfter) * time.Millisecond
+	if after <= 0 || !p.enoughReachable(p.deal.Provers, p.deal.Threshold) {
 		return VoterChange{}
 	}
-	for _, m := range e.Members {
-		if m.ID == e.Self || !m.Approved || e.Health.UnreachableFor(m.ID, e.Now) < after {
+	for _, m := range p.Members {
+		if m.ID == p.Self || !m.Approved || p.Health.UnreachableFor(m.ID, p.Now) < after {
 			continue
 		}
 		rest := replica.Without(voters, m.ID)
-		if len(rest) < len(voters) && len(rest) < MinVotersAfterCleanUp || !e.enoughReachable(rest, replica.Quorum(len(voters))) {
+		if len(rest) < len(voters) && len(rest) < MinVotersAfterCleanUp || !p.enoughReachable(rest, replica.Quorum(len(voters))) {
 			continue
 		}
 		return VoterChange{StepCleanUp, m.ID}
@@ -149,57 +151,60 @@ func (e *VoterPlanner) nextCleanUp(voters []string) VoterChange {
 	return VoterChange{}
 }
 
-// QuorumError refuses a change of the voters, because too few voters that answer would be left.
+// QuorumError rejects a change of the voters because too few reachable voters would remain.
 type QuorumError struct {
-	Unreachable       []string // voters that would stay and do not answer
-	Leaving           []string // voters that answer, but are about to lose their vote
-	Reachable, Needed int      // voters that would stay: how many answer, and how many have to
-	DemoteFirst       bool     // enough answer for a demotion, which can come before the removal
+	Unreachable       []string // remaining voters that are unreachable
+	Leaving           []string // reachable voters that are about to be demoted or removed
+	Reachable, Needed int      // remaining voters that are reachable, and the number required
+	DemoteFirst       bool     // a demotion would succeed, and the removal could follow it
 }
 
 func (e *QuorumError) Error() string {
 	switch {
 	case e.Reachable+len(e.Leaving) >= e.Needed:
-		return fmt.Sprintf("other voters that answer and keep their vote: %d, and it takes %d: try again once %s has lost its own, or let it have it (hizo cluster promote)",
+		return fmt.Sprintf("remaining reachable voters: %d, needed: %d: try again once %s has been demoted, or promote it again (hizo cluster promote)",
 			e.Reachable, e.Needed, strings.Join(e.Leaving, ", "))
 	case e.DemoteFirst:
-		return fmt.Sprintf("other voters that answer: %d, and as long as it counts deciding takes %d (silent: %s): demote it first (hizo cluster demote)",
+		return fmt.Sprintf("other reachable voters: %d, needed while it is a voter: %d (unreachable: %s): demote it first (hizo cluster demote)",
 			e.Reachable, e.Needed, strings.Join(e.Unreachable, ", "))
 	case len(e.Unreachable) > 0:
-		return fmt.Sprintf("other voters that answer: %d, and it takes %d (silent: %s): bring them back first, or remove those that are gone for good",
+		return fmt.Sprintf("other reachable voters: %d, needed: %d (unreachable: %s): bring them back first, or remove those that are permanently lost",
 			e.Reachable, e.Needed, strings.Join(e.Unreachable, ", "))
 	}
-	return fmt.Sprintf("other voters: %d, and it takes %d: give another member a vote first (hizo cluster promote, hizo cluster join-token)", e.Reachable, e.Needed)
+	return fmt.Sprintf("other voters: %d, needed: %d: add another voter first (hizo cluster promote, hizo cluster join-token)", e.Reachable, e.Needed)
 }
 
-// CheckQuorumWithout returns a *QuorumError if the cluster would stop when a member stops voting. It asks which other voters answer. They
-// must be a majority of the next voters, and enough for the deal of new shares before that. A removed member is cut off at once. So for a removal, the voters that answer must also be a majority of the present voters.
+// CheckQuorumWithout returns *QuorumError if demoting or removing a member would lose quorum. It
+// probes the other voters. The reachable ones must be a majority of the remaining voters, and
+// enough for the reshare that precedes a demotion. A removed member is disconnected immediately, so
+// for a removal they must also be a majority of the current voters.
 //
-// Put VoteReads into the read set of the record. Otherwise two voters could be removed at the same moment, each because the
-// other one still answers.
-func (r *Manager) CheckQuorumWithout(ctx context.Context, id string, removed bool) error {
-	// Raft's configuration takes a moment to follow earlier decisions.
+// Add VoterReadSet to the record's read set. Otherwise two voters could be removed concurrently,
+// each relying on the other being reachable.
+func (mm *Manager) CheckQuorumWithout(ctx context.Context, id string, removed bool) error {
+	// Raft's configuration may not reflect recent demotions and removals yet.
 	leaving := func(m fsm.Member, member bool) bool { return !member || removed && m.NonVoter && m.ID != id }
-	voters := r.settledVoters(ctx, leaving)
+	voters := mm.settledVoters(ctx, leaving)
 	if !slices.Contains(voters, id) {
 		return nil
 	}
 	rest := replica.Without(voters, id)
 	asked := rest
-	if slices.ContainsFunc(rest, func(other string) bool { return leaving(r.store.Member(other)) }) {
-		asked = voters // only in this case it matters whether the member answers; removing a dead machine does not wait for it
+	if slices.ContainsFunc(rest, func(other string) bool { return leaving(mm.store.Member(other)) }) {
+		asked = voters // probe the member only when it matters, so that removing a dead node is fast
 	}
 	e := &QuorumError{Needed: max(1, replica.Quorum(len(rest)))}
-	answers := make(map[string]bool, len(asked))
-	for i, answer := range replica.MapConcurrently(asked, func(voter string) bool { return voter == r.cfg.ID || r.ping(ctx, voter) }) {
-		answers[asked[i]] = answer
+	reachable := make(map[string]bool, len(asked))
+	for i, ok := range replica.MapConcurrently(asked, func(voter string) bool { return voter == mm.cfg.ID || mm.ping(ctx, voter) }) {
+		reachable[asked[i]] = ok
 	}
 	for _, other := range rest {
 		switch {
-		case !answers[other]:
+		case !reachable[other]:
 			e.Unreachable = append(e.Unreachable, other)
-		case answers[id] && leaving(r.store.Member(other)):
-			// The demotion of the other may have been decided with the present member counted among those that stay.
+		case reachable[id] && leaving(mm.store.Member(other)):
+			// The other voter's demotion may have been checked on the assumption that this member
+			// stays.
 			e.Leaving = append(e.Leaving, other)
 		default:
 			e.Reachable++
@@ -208,7 +213,7 @@ func (r *Manager) CheckQuorumWithout(ctx context.Context, id string, removed boo
 	if removed {
 		e.DemoteFirst = e.Reachable >= e.Needed
 		e.Needed = max(e.Needed, replica.Quorum(len(voters)))
-	} else if cl, _ := r.store.Cluster(); cl.Deal != 0 && len(rest) > 1 {
+	} else if cl, _ := mm.store.Cluster(); cl.Deal != 0 && len(rest) > 1 {
 		e.Needed = max(e.Needed, keys.ProofsNeeded(len(rest), replica.Quorum(len(rest))))
 	}
 	if e.Reachable >= e.Needed {
@@ -217,42 +222,43 @@ func (r *Manager) CheckQuorumWithout(ctx context.Context, id string, removed boo
 	return e
 }
 
-// IsLastTrustedVoter says whether a member is the last voter that may serve clients: all others are quarantined, or not approved.
-func (r *Manager) IsLastTrustedVoter(id string) bool {
-	voters := r.replica.Voters()
-	return !slices.ContainsFunc(r.store.Members(), func(m fsm.Member) bool {
+// IsLastTrustedVoter reports whether no voter other than id can serve clients, because all others
+// are quarantined or unapproved.
+func (mm *Manager) IsLastTrustedVoter(id string) bool {
+	voters := mm.replica.Voters()
+	return !slices.ContainsFunc(mm.store.Members(), func(m fsm.Member) bool {
 		return m.ID != id && replica.IsTrusted(m) && !m.NonVoter && slices.Contains(voters, m.ID)
 	})
 }
 
-// VoterReadSet names the objects that LoseVote and OnlyTrusted depend on.
-func (r *Manager) VoterReadSet() (objects []string) {
-	for _, id := range r.replica.Voters() {
+// VoterReadSet returns the objects on which CheckQuorumWithout and IsLastTrustedVoter depend.
+func (mm *Manager) VoterReadSet() (objects []string) {
+	for _, id := range mm.replica.Voters() {
 		objects = append(objects, fsm.ObjMember(id))
 	}
 	return objects
 }
 
-// ping says whether a member answers within two seconds. A former member is cut off and does not.
-func (r *Manager) ping(ctx context.Context, id string) bool {
-	if _, member := r.store.Member(id); !member {
+// ping reports whether a member responds within two seconds. It returns false for a removed member.
+func (mm *Manager) ping(ctx context.Context, id string) bool {
+	if _, member := mm.store.Member(id); !member {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*healthTimeout)
 	defer cancel()
-	_, err := r.fetchApplied(ctx, id)
+	_, err := mm.fetchApplied(ctx, id)
 	return err == nil
 }
 
 // settledVoters waits up to a second until no voter is leaving, and returns the voters.
-func (r *Manager) settledVoters(ctx context.Context, leaving func(m fsm.Member, member bool) bool) []string {
+func (mm *Manager) settledVoters(ctx context.Context, leaving func(m fsm.Member, member bool) bool) []string {
 	ctx, cancel := context.WithTimeout(ctx, healthTimeout)
 	defer cancel()
-	tick := time.NewTicker(10 * time.Millisecond) // Raft does not tell of changes of its configuration
+	tick := time.NewTicker(10 * time.Millisecond) // Raft does not signal configuration changes
 	defer tick.Stop()
 	for {
-		voters := r.replica.Voters()
-		if !slices.ContainsFunc(voters, func(id string) bool { return leaving(r.store.Member(id)) }) {
+		voters := mm.replica.Voters()
+		if !slices.ContainsFunc(voters, func(id string) bool { return leaving(mm.store.Member(id)) }) {
 			return voters
 		}
 		select {
@@ -265,5 +271,6 @@ func (r *Manager) settledVoters(ctx context.Context, leaving func(m fsm.Member, 
 
 func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
 
-// Stabilise returns how long a member has to keep up before it becomes a voter, if the settings say nothing else.
-func (r *Manager) Stabilise() time.Duration { return r.cfg.Stabilise }
+// Stabilise returns how long a member must stay caught up before it is promoted, unless the
+// membership settings override it.
+func (mm *Manager) Stabilise() time.Duration { return mm.cfg.Stabilise }

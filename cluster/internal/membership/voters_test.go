@@ -15,13 +15,11 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// plannerFixture makes an electorate from a text with one letter for each member. Upper case means that the member has a vote.
-//
-//	A..: a voter          a..: a follower without a vote
-//	silent, demoted, …: by name
+// plannerFixture describes a VoterPlanner. Each string is a set of members, with one letter per
+// member.
 type plannerFixture struct {
 	voters, followers string // letters
-	unreachable       string // letters that have not answered for an hour
+	unreachable       string // unreachable for an hour
 	unstable          string // that have only just begun to keep up
 	nonVoter          string // that are not to vote
 	waiting           string // that are not approved
@@ -132,8 +130,8 @@ func TestNextVoterChange(t *testing.T) {
 	}
 }
 
-// However many members are silent, clean-up removes one only if those that answer are a majority of the present voters, and if
-// three voters stay.
+// However many members are unreachable, clean-up removes one only if the reachable ones are a
+// majority of the current voters, and if three voters remain.
 func TestCleanUpKeepsAQuorum(t *testing.T) {
 	for size := 1; size <= 7; size++ {
 		for dead := range size {
@@ -164,7 +162,7 @@ func TestCleanUpKeepsAQuorum(t *testing.T) {
 	}
 }
 
-// Clean-up counts the time for which the leader has asked without an answer, and no other time.
+// Clean-up counts only the time during which the leader has polled a member without a response.
 func TestHealthTracker(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		down, stall := false, time.Duration(0)

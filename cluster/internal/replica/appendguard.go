@@ -6,29 +6,31 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// RaftTransport is what Raft uses of its transport.
+// RaftTransport is the set of transport interfaces that Raft uses.
 type RaftTransport interface {
 	raft.Transport
 	raft.WithPreVote
 	raft.WithClose
 }
 
-// maxAppendBytes ends an append behind the entry that reaches it, so that a node behind a slow link confirms something before
-// the request times out. A larger entry goes alone, and gets more time (package transport, pooled.go).
+// maxAppendBytes limits the size of an AppendEntries request, so that a follower behind a slow link
+// makes progress before the request times out. A larger entry is sent alone, with a longer timeout
+// (transport/pooled.go).
 const maxAppendBytes = 256 << 10
 
-// AppendGuard is the transport that Raft's appends go through. It bounds their size, and it never lets a follower apply an
-// entry that was not committed.
+// AppendGuard wraps Raft's transport. It limits the size of AppendEntries requests, and prevents a
+// follower from applying an uncommitted entry.
 //
-// A follower may commit only entries that the leader's append vouches for: the previous entry, which the follower has compared,
-// and the new ones behind it. hashicorp/raft 1.7.3 and 1.8.0 (raft.go, appendEntries) commit up to the end of the follower's
-// own log instead. If that log still ends in an entry of a deposed leader, the follower applies this entry and its state
-// differs from the others for good. The guard therefore lowers LeaderCommitIndex to the last entry that the request vouches for
-// (Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm", figure 2, AppendEntries, step 5). It does so
-// where this node sends, and also where it receives, so that its own state does not depend on the sender.
+// A follower may commit only entries that the request proves to match the leader's log: the
+// previous entry and the new ones. hashicorp/raft 1.7.3 and 1.8.0 (raft.go, appendEntries) instead
+// commit up to the end of the follower's own log. If that log ends in a deposed leader's entry, the
+// follower applies it and diverges permanently. So the guard lowers LeaderCommitIndex to the last
+// index of the request (Ongaro and Ousterhout, "In Search of an Understandable Consensus
+// Algorithm", figure 2, AppendEntries, step 5). It does so both when sending and when receiving, so
+// that this node's safety does not depend on the sender.
 type AppendGuard struct {
 	RaftTransport
-	snapshot func() (index, term uint64) // this node's newest; see appendguard_snapshot.go
+	snapshot func() (index, term uint64) // the latest local snapshot; see appendguard_snapshot.go
 	received chan raft.RPC
 	closing  sync.Once
 	closed   chan struct{}
@@ -41,7 +43,8 @@ func NewAppendGuard(rpc RaftTransport, snapshot func() (index, term uint64)) *Ap
 	return g
 }
 
-// clampCommitIndex returns req with LeaderCommitIndex lowered to the last entry that req vouches for. It does not change req.
+// clampCommitIndex returns req with LeaderCommitIndex lowered to the last index that req covers. It
+// does not modify req.
 func clampCommitIndex(req *raft.AppendEntriesRequest) *raft.AppendEntriesRequest {
 	last := req.PrevLogEntry + uint64(len(req.Entries))
 	if req.LeaderCommitIndex <= last {
@@ -52,7 +55,7 @@ func clampCommitIndex(req *raft.AppendEntriesRequest) *raft.AppendEntriesRequest
 	return &lowered
 }
 
-// limitEntries returns the entries that one append carries: at least one, and no more behind maxAppendBytes.
+// limitEntries returns the longest prefix of entries within maxAppendBytes, but at least one entry.
 func limitEntries(entries []*raft.Log) []*raft.Log {
 	size := 0
 	for i, e := range entries {
@@ -63,24 +66,25 @@ func limitEntries(entries []*raft.Log) []*raft.Log {
 	return entries
 }
 
-// AppendEntries sends args with a commit index that a follower of any build may use. It removes entries that do not fit from
-// args. Raft sends them with the next request, because it counts only those left in args as sent (replication.go,
-// updateLastAppended).
+// AppendEntries sends args with a commit index that is safe even for a follower without the guard.
+// It removes the entries that exceed the size limit from args. Raft resends them with the next
+// request, because it counts only those left in args as sent (replication.go, updateLastAppended).
 func (g *AppendGuard) AppendEntries(id raft.ServerID, to raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	args.Entries = limitEntries(args.Entries)
 	args = new(*args) // Raft reuses args, and a transport in memory may still read the request after its time-out
 	return g.RaftTransport.AppendEntries(id, to, clampCommitIndex(args), resp)
 }
 
-// AppendEntriesPipeline refuses: a pipeline would bypass AppendEntries.
+// AppendEntriesPipeline always fails, because a pipeline would bypass AppendEntries.
 func (g *AppendGuard) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
 	return nil, raft.ErrPipelineReplicationNotSupported
 }
 
-// Consumer returns the requests of other nodes, with commit indexes that this node may use.
+// Consumer returns the incoming requests, with their commit indexes clamped.
 func (g *AppendGuard) Consumer() <-chan raft.RPC { return g.received }
 
-// relay ends with Close. The transport below answers a request that it holds by then with an error or a time-out.
+// relay passes incoming requests to Consumer until Close. A request dropped at that point fails or
+// times out in the underlying transport.
 func (g *AppendGuard) relay() {
 	for {
 		select {

@@ -6,14 +6,17 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A follower's snapshot may be newer than its leader's. The leader may also believe that the follower is further behind, because answers
-// were lost or appends have failed. hashicorp/raft then refuses appends whose previous entry is compacted, and installs the leader's
-// older snapshot again and again, until the leader makes a new one.
+// A follower's snapshot can be newer than its leader's, and after lost responses or failed appends
+// the leader can underestimate the follower's progress. hashicorp/raft then rejects appends whose
+// previous entry has been compacted, and reinstalls the leader's older snapshot in a loop until the
+// leader takes a new one.
 //
-// Entries in a snapshot are committed, so each later leader has the same ones (Leader Completeness: Ongaro and Ousterhout, figure 3).
-// The follower may confirm them without comparing. Raft still gets each request, and refuses a leader of an earlier term.
+// Entries in a snapshot are committed, so every later leader has them too (Leader Completeness:
+// Ongaro and Ousterhout, figure 3). The follower can therefore acknowledge them without comparing.
+// Raft still sees each request, and rejects a leader of an earlier term.
 
-// trimToSnapshot returns req without the entries that this node's snapshot has. It does not change req.
+// trimToSnapshot returns req without the entries covered by the local snapshot. It does not modify
+// req.
 func (g *AppendGuard) trimToSnapshot(req *raft.AppendEntriesRequest) *raft.AppendEntriesRequest {
 	index, term := g.snapshot()
 	if heartbeat := req.PrevLogEntry == 0 && len(req.Entries) == 0; heartbeat || req.PrevLogEntry >= index {
@@ -27,18 +30,18 @@ func (g *AppendGuard) trimToSnapshot(req *raft.AppendEntriesRequest) *raft.Appen
 	return &rest
 }
 
-// skipOlderSnapshot returns rpc, unless its snapshot is older than this node's. Then it returns an append without entries, and Raft's answer
-// to that becomes the answer to rpc.
+// skipOlderSnapshot returns rpc unless its snapshot is older than the local one. In that case it
+// returns an empty AppendEntries request, and relays Raft's response to it as the response to rpc.
 func (g *AppendGuard) skipOlderSnapshot(rpc raft.RPC, req *raft.InstallSnapshotRequest) raft.RPC {
 	index, term := g.snapshot()
 	if req.LastLogIndex >= index || req.LastLogTerm > term {
 		return rpc
 	}
-	answer := make(chan raft.RPCResponse, 1)
+	response := make(chan raft.RPCResponse, 1)
 	go func() {
-		_, _ = io.Copy(io.Discard, rpc.Reader) // after an error the stream is broken, and the answer reaches nobody
+		_, _ = io.Copy(io.Discard, rpc.Reader) // after an error the stream is broken anyway
 		select {
-		case a := <-answer:
+		case a := <-response:
 			var out raft.InstallSnapshotResponse
 			if resp, ok := a.Response.(*raft.AppendEntriesResponse); ok {
 				out.RPCHeader, out.Term, out.Success = resp.RPCHeader, resp.Term, resp.Success
@@ -47,5 +50,5 @@ func (g *AppendGuard) skipOlderSnapshot(rpc raft.RPC, req *raft.InstallSnapshotR
 		case <-g.closed:
 		}
 	}()
-	return raft.RPC{RespChan: answer, Command: &raft.AppendEntriesRequest{RPCHeader: req.RPCHeader, Term: req.Term, PrevLogEntry: index, PrevLogTerm: term}}
+	return raft.RPC{RespChan: response, Command: &raft.AppendEntriesRequest{RPCHeader: req.RPCHeader, Term: req.Term, PrevLogEntry: index, PrevLogTerm: term}}
 }

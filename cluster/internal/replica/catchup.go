@@ -16,16 +16,18 @@ import (
 	"github.com/hizo/hizo/cluster/peerpb"
 )
 
-// CatchUp keeps the log that other members still need. Raft deletes old entries after each snapshot, whoever needs them. A member
-// that takes long to install a snapshot would then be sent the next one, and so on for ever (hashicorp/raft#452).
+// CatchUp retains the log entries that lagging members still need. Raft compacts the log after each
+// snapshot regardless of them, so a member that is slow to install a snapshot would be sent one
+// snapshot after another (hashicorp/raft#452).
 //
-// Followers keep the log too, because one of them may lead before the member has caught up. Nothing is kept for a member that is
-// simply down. Nothing of this is on disk: after a restart, the node asks the members again before it deletes entries.
+// Followers retain the entries too, because one of them may become leader before the member has
+// caught up. Nothing is retained for a member that is simply down. This state is not persisted:
+// after a restart, the node polls the members before it deletes entries.
 type CatchUp struct {
 	*Replica
 
 	mu    sync.Mutex
-	needs map[string]uint64 // by member that is catching up: it needs the log from this index on, also while it does not answer
+	needs map[string]uint64 // first index needed, by lagging member; kept while the member is unreachable
 }
 
 // FetchApplied asks a member for the last index that it has applied.
@@ -34,7 +36,8 @@ func (c *CatchUp) FetchApplied(ctx context.Context, id string) (uint64, error) {
 	return status.GetApplied(), err
 }
 
-// pollMembers asks the other members how far they are. It returns the oldest index that one of them needs.
+// pollMembers fetches the other members' applied indexes, and returns the oldest index that any of
+// them needs.
 func (c *CatchUp) pollMembers() (oldest uint64) {
 	var ids []string
 	for _, m := range c.Store.Members() {
@@ -42,7 +45,7 @@ func (c *CatchUp) pollMembers() (oldest uint64) {
 			ids = append(ids, m.ID)
 		}
 	}
-	type answer struct {
+	type response struct {
 		id      string
 		applied uint64
 		err     error
@@ -50,15 +53,15 @@ func (c *CatchUp) pollMembers() (oldest uint64) {
 	ctx, cancel := context.WithTimeout(c.Ctx, time.Second)
 	defer cancel()
 	own := c.Store.Position().Index
-	answers := MapConcurrently(ids, func(id string) answer {
+	results := MapConcurrently(ids, func(id string) response {
 		applied, err := c.FetchApplied(ctx, id)
-		return answer{id, applied, err}
+		return response{id, applied, err}
 	})
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	maps.DeleteFunc(c.needs, func(id string, _ uint64) bool { return !slices.Contains(ids, id) })
 	oldest = math.MaxUint64
-	for _, a := range answers {
+	for _, a := range results {
 		switch sent := c.needs[a.id]; {
 		case a.err != nil:
 		case a.applied >= sent && a.applied+maxAppendEntries >= own:
@@ -74,7 +77,8 @@ func (c *CatchUp) pollMembers() (oldest uint64) {
 	return oldest
 }
 
-// RetainedBytes returns how much of the log the member needs that is furthest behind; 0 if none is catching up.
+// RetainedBytes returns the size of the log needed by the member that is furthest behind, or 0 if
+// none is catching up.
 func (c *CatchUp) RetainedBytes() (most int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -84,7 +88,7 @@ func (c *CatchUp) RetainedBytes() (most int64) {
 	return most
 }
 
-// run notices when members have caught up.
+// run polls lagging members until the node closes, to release the log once they have caught up.
 func (c *CatchUp) run() {
 	for range Every(c.Ctx, time.Second) {
 		if c.RetainedBytes() > 0 {
@@ -93,18 +97,18 @@ func (c *CatchUp) run() {
 	}
 }
 
-// retainedLog is the log as Raft gets it.
+// retainedLog is a log store whose compaction respects CatchUp.
 type retainedLog struct {
 	*logstore.Store
 	catchUp  *CatchUp
-	snapshot func() (index, term uint64) // the newest
+	snapshot func() (index, term uint64) // the latest snapshot
 }
 
-// DeleteRange leaves old entries that a member needs, up to Config.CatchUpBytes. A later call deletes them, because Raft always begins
-// at the first entry that there is.
+// DeleteRange keeps old entries that a member needs, up to Config.CatchUpBytes. A later call
+// deletes them, because Raft always compacts from the first stored entry.
 func (l retainedLog) DeleteRange(from, to uint64) error {
 	c := l.catchUp
-	if at, _ := l.snapshot(); to > at || c.Disk.Status().Low { // entries after the snapshot go because they conflict with the leader's
+	if at, _ := l.snapshot(); to > at || c.Disk.Status().Low { // entries after the snapshot are deleted for a conflict, not compaction
 		return l.Store.DeleteRange(from, to)
 	}
 	keep := c.pollMembers()
@@ -123,13 +127,14 @@ func (l retainedLog) DeleteRange(from, to uint64) error {
 	return l.Store.DeleteRange(from, min(to, keep-1))
 }
 
-// snapshotSender is a transport that tells catchUp which snapshots it sends.
+// snapshotSender is a transport that reports outgoing snapshots to CatchUp.
 type snapshotSender struct {
 	RaftTransport
 	catchUp *CatchUp
 }
 
-// InstallSnapshot keeps the log from the snapshot on. It begins that with the first byte, because Raft also tries members that are down.
+// InstallSnapshot retains the log after the snapshot. Retention starts when the first byte is read,
+// because Raft also tries to send snapshots to members that are down.
 func (s snapshotSender) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, args *raft.InstallSnapshotRequest,
 	resp *raft.InstallSnapshotResponse, data io.Reader,
 ) error {
@@ -150,7 +155,8 @@ func (f onRead) Read([]byte) (int, error) {
 
 // CaughtUp reports whether there is a leader, and this node is less than two seconds behind it. It may wait that long.
 func (c *CatchUp) CaughtUp() bool {
-	// The leader's position may count a few entries of Raft itself, which never reach this node's state.
+	// The leader's index may include a few Raft-internal entries, which are never applied to the
+	// state.
 	const slack = 8
 	leader := c.Leader().ID
 	if leader == "" || leader == c.Config.ID {
@@ -160,7 +166,7 @@ func (c *CatchUp) CaughtUp() bool {
 	defer cancel()
 	applied, err := c.FetchApplied(ctx, leader)
 	if err != nil {
-		return errors.Is(FromStatusError(err), ErrNotAllowed) // the leader does not answer this member yet
+		return errors.Is(FromStatusError(err), ErrNotAllowed) // the leader does not accept this member's calls yet
 	}
 	return c.Store.WaitApplied(ctx, applied-min(applied, slack)) == nil
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// Transport is the part of transport.Mux that a node uses. The other ends of Raft and Peers are members, according to the
-// Directory. The other ends of Joiners may be any node that has proven its key.
+// Transport is the part of transport.Mux that a node uses. Raft and Peers accept only members
+// listed in the Directory. Joiners accepts any node that has proven possession of its key.
 type Transport interface {
 	Raft() raft.StreamLayer
 	Peers() net.Listener
@@ -43,7 +43,8 @@ type Config struct {
 	Transport Transport
 	Gossip    StartGossip // nil: no gossip
 
-	// Seeds returns peer addresses to try for members that are not at the address in the state. nil: there are none.
+	// Seeds returns peer addresses to try when a member is not at its recorded address. It may be
+	// nil.
 	Seeds func() []string
 	// ClientNames are DNS names and IP addresses by which clients reach the cluster. While this node leads, it puts them into the
 	// certificates of all members.
@@ -54,30 +55,35 @@ type Config struct {
 	Clock       func() time.Time // default time.Now
 	Logger      *slog.Logger
 
-	// Level is the highest feature level that this node's build knows. 0: the one of package fsm. Tests of upgrades set it.
+	// Level overrides the highest feature level that this node supports, for upgrade tests. 0 means
+	// fsm.HighestLevel.
 	Level uint32
-	// Stabilise is how long a member has to keep up with the log before it becomes a voter; default 5 s. It counts until an
-	// administrator sets the time in the state (fsm.Membership). The first three voters do not wait for the default.
+	// Stabilise is how long a member must stay caught up before it is promoted to voter; default 5
+	// s. The setting in the state (fsm.Membership) overrides it. Without that setting, the first
+	// three voters are promoted without waiting.
 	Stabilise time.Duration
 
-	// PreferredLeader makes other leaders hand leadership to this node (preferred.go).
+	// PreferredLeader makes other leaders transfer leadership to this node.
 	PreferredLeader bool
-	// ReturnAfter is how long a preferred leader has to be fit before this node hands leadership to it; default 1 minute.
+	// ReturnAfter is how long a preferred leader must be healthy before this node transfers
+	// leadership to it; default 1 minute.
 	ReturnAfter time.Duration
 
 	// CheckpointEvery is how often the leader makes a checkpoint while there are new audit records; default 10 s.
 	CheckpointEvery time.Duration
 
-	// SnapshotBytes is the size of the log after a snapshot at which the next one is taken; default 64 MiB.
+	// SnapshotBytes is how much the log may grow before the next snapshot is taken; default 64 MiB.
 	SnapshotBytes int64
 
-	// CatchUpBytes is the most log that is kept for a member that is catching up; default 2 GiB.
+	// CatchUpBytes limits the log retained for a member that is catching up; default 2 GiB.
 	CatchUpBytes int64
 
-	// DiskReserve is how many bytes of disk space are kept for this node, but at most a twentieth of the file system. 0: none.
+	// DiskReserve is the disk space reserved for this node, in bytes. It is capped at a twentieth
+	// of the file system. 0 disables the reserve.
 	DiskReserve uint64
 
-	// Exit ends the process when data could be lost or differ between nodes if it went on; default: log, then os.Exit.
+	// Exit terminates the process when continuing could lose data or make replicas diverge. The
+	// default logs the error and calls os.Exit.
 	Exit func(code int, why error)
 
 	Metrics prometheus.Registerer // nil: no metrics are registered
@@ -118,15 +124,15 @@ func (cfg *Config) SetDefaults() {
 	}
 }
 
-// Halt ends the process, because data could be lost or differ between nodes if it went on.
+// Halt terminates the process through Exit.
 func (cfg *Config) Halt(err error) { cfg.Exit(1, err) }
 
-// Gossip spreads the members' addresses. An address from gossip is only a hint. It counts when the member has proven its key
-// there.
+// Gossip spreads the members' addresses. An address from gossip is only a hint until the member has
+// authenticated there.
 type Gossip interface {
-	SetKeys(keys [][]byte) error // the first one sends, all are understood
+	SetKeys(keys [][]byte) error // the first key encrypts, and all keys decrypt
 	Join(peerAddrs []string) error
-	PeerAddrs() map[string]string // of members that are alive, by id, as they say themselves
+	PeerAddrs() map[string]string // self-reported addresses of live members, by ID
 	Close() error
 }
 
@@ -135,8 +141,8 @@ type GossipConfig struct {
 	ID       string
 	PeerAddr string               // where other nodes reach the peer port
 	Label    string               // names the cluster
-	Keys     [][]byte             // 32 bytes each, the one that sends first
-	Admit    func(id string) bool // is this a member
+	Keys     [][]byte             // 32 bytes each; the first one encrypts
+	Admit    func(id string) bool // reports whether id is a member
 }
 
 // StartGossip starts gossip. The program provides it, because it knows the addresses and networks from its configuration.

@@ -7,25 +7,27 @@ import (
 	"sync/atomic"
 )
 
-// Peer is what transport knows about a member. Key is the SHA-256 of its PKIX public key. Only approved members that are not
-// quarantined may open Raft streams, because a node that does can depose leaders and write logs. Peer is an alias of an unnamed
-// type, so that packages cluster and transport need not import each other.
+// Peer is the transport's view of a member. Key is the SHA-256 of its PKIX public key. Only trusted
+// members may open Raft streams, because those let a node depose leaders and write logs. Peer is an
+// alias of an unnamed type, so that packages cluster and transport need not import each other.
 type Peer = struct {
 	ID, Addr string
 	Key      [32]byte
 	Raft     bool // may open Raft streams to this node
-	// Clients says that the node may pass connections of clients on to this node, and say whose they are.
+	// Clients allows the peer to proxy client connections to this node and to report their source.
 	Clients bool
 }
 
-// Directory says which keys belong to members. Transport asks it at every accept and dial. It is made before the node, because
-// the port opens first. It is empty until the node fills it.
+// Directory maps members to their keys and addresses. The transport consults it on every accept and
+// dial. It is created before the node, because the port opens first, and is empty until the node
+// fills it.
 type Directory struct {
 	current   atomic.Pointer[directory]
-	overrides sync.Map // id to move: members that were found at another address than the state has
+	overrides sync.Map // member ID to addrOverride
 }
 
-// addrOverride is an address that counts as long as the state has the address instead.
+// addrOverride is a member's discovered address. It applies while the address in the state equals
+// replaces.
 type addrOverride struct{ replaces, addr string }
 
 type directory struct {
@@ -49,7 +51,8 @@ func (d *Directory) Peer(id string) (Peer, bool) {
 	return p, ok
 }
 
-// SetAddr notes the address of a member that was found elsewhere, and returns whether that is news.
+// SetAddr records the address at which a member was found, and reports whether that changed
+// anything.
 func (d *Directory) SetAddr(id, addr string) bool {
 	p, ok := d.current.Load().byID[id]
 	if !ok {
@@ -72,7 +75,8 @@ func (d *Directory) ByKey(key [32]byte) (Peer, bool) {
 // IDs returns the members' ids in order.
 func (d *Directory) IDs() []string { return slices.Sorted(maps.Keys(d.current.Load().byID)) }
 
-// Set replaces the members. It returns those that are gone, have another key now, or have lost a right.
+// Set replaces the members. It returns the IDs of those that were removed, changed their key, or
+// lost a permission.
 func (d *Directory) Set(peers []Peer) (gone []string) {
 	next := &directory{byID: make(map[string]Peer, len(peers)), byKey: make(map[[32]byte]Peer, len(peers))}
 	for _, p := range peers {

@@ -13,43 +13,47 @@ import (
 	"github.com/hizo/hizo/cluster/logstore"
 )
 
-// A node must stop writing before its disk is full. If an append to the log fails, the leader's term ends with unknown
-// outcomes. If writing the state fails, the process ends, and does not start again until an operator has freed space.
+// A node must stop writing before its disk is full. A failed log append ends the leader's term with
+// unknown outcomes. A failed write to the state terminates the process, which cannot restart until
+// an operator has freed space.
 //
 // So the node keeps a reserve of disk space. Half of it is a file, the ballast, which keeps other programs from using that
 // space. avail is the free space including the ballast:
 //
-//	avail < reserve        Low: a leader hands over to a voter with enough space. If there is none, it refuses records. A
-//	                       follower goes on.
+//	avail < reserve        Low: a leader transfers leadership to a voter with enough space, or
+//	                       rejects records if there is none. A follower continues.
 //	free  < reserve / 8    The node deletes the ballast, and uses its space.
-//	avail < reserve / 4    Full: the node appends no commands to its log. Raft sends them again later. The node still votes, which
-//	                       takes a few bytes. With a reserve below 24 MiB, this limit is up to 2 MiB higher.
-//	avail > reserve * 9/8  The node works normally again, and makes the ballast again.
+//	avail < reserve / 4    Full: the node appends no commands to its log. Raft resends them later.
+//	                       The node still votes, which takes a few bytes. With a reserve below
+//	                       24 MiB, this limit is up to 2 MiB higher.
+//	avail > reserve * 9/8  The node works normally again, and recreates the ballast.
 //
-// The node measures the free space every diskEvery, and after each 1/64 of the reserve that it appends to the log. A record is
-// written up to a few times: to the log, and to the log and the tables of the state. So the node writes less than an eighth of
-// the reserve between two measurements.
+// The node measures free space every DiskCheckInterval, and whenever it has appended 1/64 of the
+// reserve to the log. A record is written a few times: to Raft's log, and to the write-ahead log
+// and tables of the state. So the node writes less than an eighth of the reserve between two
+// measurements.
 const DiskCheckInterval = 250 * time.Millisecond
 
-// Defaults of Config.DiskReserve, of a server.
+// A server's default for Config.DiskReserve, and the lowest value to which a small file system
+// reduces it.
 const (
 	DefaultReserve = 256 << 20
 	minReserve     = 16 << 20
 )
 
-// ErrDiskFull says that the leader's disk is nearly full. Nothing was proposed.
+// ErrDiskFull means that the leader's disk is nearly full. Nothing was proposed.
 var ErrDiskFull = errors.New("the leader's disk is nearly full, and no other voter has more space: free some space in the file system of its data_dir. The leader then goes on by itself")
 
 // DiskStatus is the free space in the file system of the data directory.
 type DiskStatus struct {
 	Free    uint64 // bytes that this process may still write, including its ballast
 	Total   uint64 // of the file system
-	Reserve uint64 // bytes that the node keeps free; 0: it measures nothing
+	Reserve uint64 // bytes reserved; 0 disables monitoring
 	Low     bool   // less than the reserve is free: this node does not lead
 	Full    bool   // almost nothing is free: this node appends no commands to its log
 }
 
-// Describe describes the status for operators.
+// Describe returns a message for operators.
 func (d DiskStatus) Describe() string {
 	return fmt.Sprintf("%d MiB are free in the file system of data_dir, and %d MiB are reserved: free some space there. This node then goes on by itself",
 		d.Free>>20, d.Reserve>>20)
@@ -63,18 +67,18 @@ type Disk struct {
 	log     *slog.Logger
 	statfs  func(dir string) (free, total uint64, err error)
 
-	mu          sync.Mutex // held while look runs
+	mu          sync.Mutex // serializes Measure
 	ballastSize uint64     // size of the ballast in bytes
-	failed      bool       // the last look failed
+	failed      bool       // the last measurement failed
 
-	appended atomic.Int64 // bytes appended since take called look
+	appended atomic.Int64 // bytes appended since admitAppend last measured
 
 	status          atomic.Pointer[DiskStatus]
-	RejectProposals atomic.Bool // refuse records, because no other voter could take over
+	RejectProposals atomic.Bool // the disk is low and no other voter could take over
 }
 
-// openDisk measures for the first time, and may already delete the ballast, so that the state can be opened. With reserve 0 the
-// disk is never measured.
+// openDisk takes the first measurement, which may delete the ballast so that the state can be
+// opened. With reserve 0 the disk is never measured.
 func openDisk(dir, ballast string, reserve uint64, log *slog.Logger) *Disk {
 	d := &Disk{dir: dir, ballast: ballast, reserve: reserve, log: log, statfs: diskSpace}
 	d.status.Store(&DiskStatus{})
@@ -99,7 +103,7 @@ func openDisk(dir, ballast string, reserve uint64, log *slog.Logger) *Disk {
 // Status returns the last measurement.
 func (d *Disk) Status() DiskStatus { return *d.status.Load() }
 
-// Measure measures the free space, and makes or deletes the ballast.
+// Measure updates the status, and creates or deletes the ballast as needed.
 func (d *Disk) Measure() DiskStatus {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -127,10 +131,11 @@ func (d *Disk) Measure() DiskStatus {
 	now := DiskStatus{Free: free + d.ballastSize, Total: total, Reserve: d.reserve}
 	mark := d.reserve
 	if was.Low {
-		mark += d.reserve / 8 // so that the state does not change back and forth when small files are deleted
+		mark += d.reserve / 8 // hysteresis
 	}
 	now.Low = now.Free < mark
-	// Entries in the journal take their space in the database later. A quarter of a small reserve has no room to spare for them.
+	// Journaled entries need space in the database later, and a quarter of a small reserve is too
+	// little for them.
 	full := max(d.reserve/4, min(minReserve/4+logstore.JournalBytes, d.reserve*3/8))
 	now.Full = now.Free < full || was.Full && now.Free < full+d.reserve/8
 	switch {
@@ -152,7 +157,7 @@ func (d *Disk) Measure() DiskStatus {
 	return now
 }
 
-// createBallast makes the ballast. Some file systems cannot allocate space; then there is none.
+// createBallast creates the ballast, if the file system supports preallocation.
 func (d *Disk) createBallast() {
 	f, err := os.OpenFile(d.ballast, os.O_RDWR|os.O_CREATE, 0o600)
 	if err == nil {
@@ -166,7 +171,7 @@ func (d *Disk) createBallast() {
 	d.ballastSize = d.reserve / 2
 }
 
-// admitAppend returns nil if commands of this size may be appended to the log.
+// admitAppend returns an error if the disk is too full to append size bytes of commands to the log.
 func (d *Disk) admitAppend(size int) error {
 	if d.appended.Add(int64(size)) > int64(d.reserve/64) {
 		d.appended.Store(0)
@@ -178,7 +183,7 @@ func (d *Disk) admitAppend(size int) error {
 	return nil
 }
 
-// checkSpace returns nil if there is space for this many bytes at once, for example for a snapshot.
+// checkSpace returns an error unless there is room for a single large write, such as a snapshot.
 func (d *Disk) checkSpace(size int64) error {
 	if d.reserve == 0 {
 		return nil

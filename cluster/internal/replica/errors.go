@@ -10,39 +10,39 @@ import (
 )
 
 var (
-	// ErrSealed says that this node has no keys.
+	// ErrSealed means that this node has no keys.
 	ErrSealed = errors.New("this node is sealed: enter operators' shares (hizo cluster unseal), or wait until enough other nodes run to unseal it")
-	// ErrNotInitialised says that this node belongs to no cluster yet.
+	// ErrNotInitialised means that this node belongs to no cluster yet.
 	ErrNotInitialised = errors.New("the cluster is not initialised: run hizo cluster init")
-	// ErrAlreadyInitialised refuses init, join and restore, because this node belongs to a cluster.
+	// ErrAlreadyInitialised rejects an init, join or restore on a node that belongs to a cluster.
 	ErrAlreadyInitialised = errors.New("this node already belongs to a cluster: nothing was changed")
-	// ErrOverloaded says that too many records wait to be committed. Nothing was proposed.
+	// ErrOverloaded means that too many records wait to be committed. Nothing was proposed.
 	ErrOverloaded = errors.New("too many requests are waiting to be committed: try again later")
-	// ErrTooLarge says that a record is too large for an entry of the log.
+	// ErrTooLarge means that a record is too large for an entry of the log.
 	ErrTooLarge = errors.New("the request is larger than one log record may be (1 MiB)")
-	// ErrClockSkew says that the clock of this leader is wrong. Nothing was proposed.
+	// ErrClockSkew means that the clock of this leader is wrong. Nothing was proposed.
 	ErrClockSkew = errors.New("this leader's clock differs by more than 2 s from the clocks of a majority: check time synchronisation on this node")
-	// ErrShutdown says that this node is stopping. Nothing was proposed.
+	// ErrShutdown means that this node is stopping. Nothing was proposed.
 	ErrShutdown = errors.New("this node is shutting down: ask another node")
-	// ErrCommand says that an encoded record cannot be decoded. That is a bug of this program.
+	// ErrCommand means that an encoded record cannot be decoded. That is a bug of this program.
 	ErrCommand = errors.New("the encoded command cannot be decoded; please report this as a bug")
-	// ErrNotAllowed refuses a call of another node, for example because that node is no member, is not approved or is
-	// quarantined.
-	ErrNotAllowed = errors.New("refused: this member may not do that")
-	// ErrJoinToken says that a node cannot join with a token. The message before it says why.
+	// ErrNotAllowed denies an RPC from another node, for example one that is not a member, is
+	// unapproved or is quarantined.
+	ErrNotAllowed = errors.New("permission denied: this member is not allowed to do that")
+	// ErrJoinToken means that a join token was rejected. The wrapping error says why.
 	ErrJoinToken = errors.New("the join token does not admit this node: ask for a new one (hizo cluster join-token)")
-	// ErrUnknownMember says that there is no such member.
+	// ErrUnknownMember means that there is no such member.
 	ErrUnknownMember = errors.New("no such member: see hizo cluster members")
-	// ErrNoNodeShares says that nodes cannot unseal each other yet, because no shares were dealt to them.
+	// ErrNoNodeShares means that nodes cannot unseal each other, because they hold no shares yet.
 	ErrNoNodeShares = errors.New("nodes cannot unseal each other yet, which takes three voters: operators have to unseal")
-	// ErrCheckpoint says that this node refuses to sign a checkpoint.
+	// ErrCheckpoint means that this node refuses to sign a checkpoint.
 	ErrCheckpoint = errors.New("checkpoint refused")
 )
 
 // LeaderInfo is the id of the leader, and its address for clients.
 type LeaderInfo struct{ ID, ClientAddr string }
 
-// NotLeaderError says that nothing was proposed, because this node does not lead. Leader is empty if no leader is known.
+// NotLeaderError means that nothing was proposed, because this node does not lead. Leader is empty if no leader is known.
 type NotLeaderError struct{ Leader LeaderInfo }
 
 func (e *NotLeaderError) Error() string {
@@ -52,7 +52,7 @@ func (e *NotLeaderError) Error() string {
 	return fmt.Sprintf("this node does not lead: ask %s at %s", e.Leader.ID, e.Leader.ClientAddr)
 }
 
-// UnknownOutcomeError says that a record was proposed, and may or may not be committed. A retry with the same request id takes
+// UnknownOutcomeError means that a record was proposed, and may or may not be committed. A retry with the same request id takes
 // effect only once.
 type UnknownOutcomeError struct{ Err error }
 
@@ -74,7 +74,7 @@ func proposalError(err error, leader func() LeaderInfo) error {
 	return &UnknownOutcomeError{Err: err}
 }
 
-// CodeError says that Apply refused a record of this node.
+// CodeError means that Apply rejected one of this node's own records.
 type CodeError struct {
 	Code    fsm.Code
 	Changed string
@@ -87,7 +87,7 @@ func (e *CodeError) Error() string {
 	return fmt.Sprintf("the cluster refused: code %d", e.Code)
 }
 
-// Is lets errors.Is find ErrNotAllowed and ErrSealed.
+// Is matches ErrNotAllowed and ErrSealed for the corresponding codes.
 func (e *CodeError) Is(target error) bool {
 	switch target {
 	case ErrNotAllowed:
@@ -105,5 +105,5 @@ func ResultError(result fsm.Result) error {
 	return &CodeError{Code: result.Code, Changed: result.Changed}
 }
 
-// ErrTooOld says that this node's build does not know the cluster's level.
+// ErrTooOld means that this node's build does not know the cluster's level.
 var ErrTooOld = errors.New("this hizod is older than the cluster's feature level: install the hizod that the other nodes run")

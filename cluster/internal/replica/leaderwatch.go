@@ -18,7 +18,7 @@ type LeaderWatch struct {
 func (w *LeaderWatch) start(r *raft.Raft, changes prometheus.Counter) {
 	seen := make(chan raft.Observation, 16)
 	w.changed, w.done = make(chan struct{}), make(chan struct{})
-	// Not blocking: while the channel is full, another signal follows anyway.
+	// Non-blocking: if the channel is full, a signal is already pending.
 	w.observer = raft.NewObserver(seen, false, func(o *raft.Observation) bool {
 		_, ok := o.Data.(raft.LeaderObservation)
 		return ok
@@ -49,7 +49,7 @@ func (w *LeaderWatch) stop(r *raft.Raft) {
 	close(w.done)
 }
 
-// Next returns a channel that is closed with the next signal.
+// Next returns a channel that is closed by the next Signal.
 func (w *LeaderWatch) Next() <-chan struct{} {
 	w.mu.Lock()
 	defer w.mu.Unlock()

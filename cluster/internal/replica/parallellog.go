@@ -21,22 +21,26 @@ type TwoStepLog interface {
 //
 // Raft counts the leader as having an entry as soon as StoreLogs returns. These rules keep Raft from acting on that too early:
 //
-//  1. StoreLogs returns early only on a leader, with two or more voters, for commands. So no commit happens without a follower's answer.
-//  2. Raft gets a follower's answer only when this node's disk has the entries of the request (parallelTransport).
-//  3. Only a leader reads an entry that is not on its disk yet. A deposed leader would acknowledge or apply it.
-//  4. Disk space is reserved first. If the write fails nevertheless, the process ends, because Raft can't take the entry back.
-//  5. There is no pipelining, which would bypass rule 2 (appendGuard).
+//  1. StoreLogs returns early only for commands, on a leader, with at least two voters. So nothing
+//     commits without a follower's response.
+//  2. Raft sees a follower's response only once the entries of the request are on the local disk
+//     (parallelTransport).
+//  3. Only a leader may read an entry that is not on disk yet. A deposed leader would acknowledge
+//     or apply it.
+//  4. Disk space is reserved first. If the write still fails, the process exits, because Raft
+//     cannot retract the entry.
+//  5. Pipelining is disabled, because it would bypass rule 2 (AppendGuard).
 //  6. Other changes of the log, and snapshots (parallelSnapshots), wait for the write. So the disk sees them in Raft's order.
 type ParallelLog struct {
 	TwoStepLog
 	halt  func(error)
 	raft  atomic.Pointer[raft.Raft] // nil while Raft starts
-	write atomic.Pointer[logWrite]  // is under way or has failed; nil: the disk has all entries
+	write atomic.Pointer[logWrite]  // in progress or failed; nil if all entries are on disk
 }
 
-// logWrite is an append that goes on after StoreLogs has returned.
+// logWrite is an append that continues after StoreLogs has returned.
 type logWrite struct {
-	entries []*raft.Log // without gaps
+	entries []*raft.Log // contiguous
 	done    chan struct{}
 	err     error // set before done is closed
 }
@@ -63,7 +67,8 @@ func (l *ParallelLog) isLeader() bool {
 	return r != nil && r.State() == raft.Leader
 }
 
-// mayReturnEarly is rule 1. The goroutine of Raft that appends is also the one that changes the configuration.
+// mayReturnEarly implements rule 1. The configuration cannot change concurrently, because Raft
+// changes it in the goroutine that appends.
 func (l *ParallelLog) mayReturnEarly(entries []*raft.Log) bool {
 	if len(entries) == 0 || !l.isLeader() {
 		return false
@@ -77,7 +82,7 @@ func (l *ParallelLog) mayReturnEarly(entries []*raft.Log) bool {
 	return voters >= 2 && !slices.ContainsFunc(entries, func(e *raft.Log) bool { return e.Type != raft.LogCommand })
 }
 
-// waitForWrite waits until the disk has the log up to index.
+// waitForWrite waits until the log up to index is on disk.
 func (l *ParallelLog) waitForWrite(index uint64) error {
 	w := l.write.Load()
 	if w == nil || index < w.entries[0].Index {
@@ -87,7 +92,7 @@ func (l *ParallelLog) waitForWrite(index uint64) error {
 	return w.err
 }
 
-// Flush waits until the disk has all entries that were appended before.
+// Flush waits until all appended entries are on disk.
 func (l *ParallelLog) Flush() error { return l.waitForWrite(math.MaxUint64) }
 
 func (l *ParallelLog) StoreLog(entry *raft.Log) error { return l.StoreLogs([]*raft.Log{entry}) }
@@ -146,13 +151,14 @@ func (l *ParallelLog) DeleteRange(from, to uint64) error {
 	return l.TwoStepLog.DeleteRange(from, to)
 }
 
-// parallelTransport keeps rule 2 of parallelLog.
+// parallelTransport enforces rule 2 of ParallelLog.
 type parallelTransport struct {
 	RaftTransport
 	log *ParallelLog
 }
 
-// AppendEntries does not hold up refusals and heartbeats, because they commit nothing.
+// AppendEntries waits for the local write, except for rejections and heartbeats, which commit
+// nothing.
 func (t parallelTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	if err := t.RaftTransport.AppendEntries(id, to, args, resp); err != nil || !resp.Success || len(args.Entries) == 0 {
 		return err
@@ -160,8 +166,9 @@ func (t parallelTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress
 	return t.log.waitForWrite(args.Entries[len(args.Entries)-1].Index)
 }
 
-// parallelSnapshots keeps rule 6 of parallelLog. A deposed leader may be sent a snapshot that makes its log void. An entry that
-// reached the disk after that would stay in the log (logstore/snapshot.go).
+// parallelSnapshots enforces rule 6 of ParallelLog. A deposed leader may receive a snapshot that
+// invalidates its log, and an entry written after that would wrongly remain in the log
+// (logstore/snapshot.go).
 type parallelSnapshots struct {
 	raft.SnapshotStore
 	log *ParallelLog

@@ -112,7 +112,8 @@ func (u failingConn) NewStream(context.Context, *grpc.StreamDesc, string, ...grp
 	return nil, u.err
 }
 
-// ToStatusError turns an error into a gRPC status. peerError turns the status back into an error at the calling node.
+// ToStatusError converts an error to a gRPC status. FromStatusError reverses that on the calling
+// node.
 func ToStatusError(err error) error {
 	if err == nil {
 		return nil
@@ -172,7 +173,8 @@ func FromStatusError(err error) error {
 	return fmt.Errorf("%s: %s", st.Code(), text)
 }
 
-// RemoteError has the message of the called node, and wraps the error that its code stands for.
+// RemoteError carries the called node's message, and wraps the error that corresponds to its status
+// code.
 type RemoteError struct {
 	text string
 	is   error

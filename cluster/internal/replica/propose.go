@@ -14,7 +14,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Limits of the queue. When it is full, more records are refused at once.
+// Limits of the queue. When it is full, new records are rejected with ErrOverloaded.
 const (
 	maxQueueBytes = 16 << 20
 	maxQueueCount = 16384
@@ -28,28 +28,30 @@ type applier interface {
 	ApplyLog(raft.Log, time.Duration) raft.ApplyFuture
 }
 
-// Proposer commits records in groups. While Raft commits one entry, new records queue up, and the next entry takes them all.
+// Proposer implements group commit. While Raft commits one entry, new records are queued, and the
+// next entry contains them all.
 //
 // The proposer has three states:
 //
-//	closed   this node does not lead, or its clock is wrong: records are refused
-//	holding  this node leads, but has not applied all earlier entries, or not checked its clock: records queue up
+//	closed   this node does not lead, or its clock is wrong: records are rejected
+//	holding  this node leads, but is still catching up or checking its clock: records are queued
 //	open     records are proposed
 //
-// While the node hands its leadership over, the proposer also drains: it proposes nothing, and records queue up until the
-// hand-over has succeeded or failed.
+// During a leadership transfer the proposer also drains: it proposes nothing, and queues records
+// until the transfer has succeeded or failed.
 //
-// One goroutine makes the entries. Another one for each entry waits until it is committed, and answers its records. Each record
-// is answered exactly once: with the result of Apply on this node, with an error that says that nothing was proposed, or with
-// *UnknownOutcomeError. shutdown answers all records itself, because Raft leaves some futures unanswered when it shuts down.
+// One goroutine builds the entries, and a goroutine per entry waits for its commit. Each proposal
+// completes exactly once: with the result of Apply on this node, with an error meaning that nothing
+// was proposed, or with *UnknownOutcomeError. Shutdown completes all proposals itself, because Raft
+// leaves some futures unresolved when it shuts down.
 type Proposer struct {
 	raft   applier
 	now    func() int64 // local clock, Unix milliseconds
 	leader func() LeaderInfo
-	leads  func() bool // whether Raft says that this node leads; known before followLeadership acts on it
+	leads  func() bool // Raft's view, which changes before the node calls Hold or CloseWith
 
 	wake    chan struct{} // capacity 1: there may be records to propose
-	slots   chan struct{} // capacity entriesAtOnce: entries that Raft commits now
+	slots   chan struct{} // semaphore for the entries in flight
 	stop    chan struct{}
 	wg      sync.WaitGroup
 	pool    sync.Pool
@@ -62,14 +64,14 @@ type Proposer struct {
 	bytes    int
 	inflight map[*inflightEntry]struct{}
 	last     int64  // cluster time of the newest entry proposed
-	jump     func() // called when the clock is too far ahead of last, once for each openAt
-	stopped  bool   // shut down
+	jump     func() // requests a clock check; called at most once per OpenAt
+	stopped  bool   // Shutdown was called
 
-	stepped func(now int64) bool // whether the clock was set forward since a majority confirmed it; nil: nobody confirms it
+	stepped func(now int64) bool // reports an unconfirmed forward step of the clock; may be nil
 
 	draining    bool
-	steppedDown bool          // leadership ended while draining: undrain answers the queue
-	entryDone   chan struct{} // closed when an entry is answered; nil while no drain waits
+	steppedDown bool          // leadership was lost while draining; Resume rejects the queue
+	entryDone   chan struct{} // closed when an entry completes; nil unless Drain is waiting
 }
 
 type proposerState uint8
@@ -80,8 +82,8 @@ const (
 	proposerOpen
 )
 
-// proposal is a record that waits for its answer. The caller owns it until it is queued, and again after done. In between the
-// proposer owns it. If the caller gives up before done, the proposal is not reused.
+// proposal is a record awaiting its result. The proposer owns it from enqueue until done is
+// signaled, and the caller before and after. A proposal that the caller abandons is not reused.
 type proposal struct {
 	record []byte
 	since  time.Time     // when it was queued
@@ -94,7 +96,7 @@ type proposal struct {
 type inflightEntry struct {
 	metrics *proposerMetrics
 	batch   []*proposal
-	records [][]byte // copies from batch, because a caller reuses its proposal as soon as shutdown has answered it
+	records [][]byte // copied from batch, whose proposals callers reuse after Shutdown
 	once    sync.Once
 }
 
@@ -111,7 +113,8 @@ func NewProposer(r applier, now func() int64, leader func() LeaderInfo, leads fu
 	return p
 }
 
-// ErrNotLeading stands for a *NotLeaderError. reason adds the current leader.
+// ErrNotLeading is the argument of CloseWith when leadership is lost. Callers of Propose get a
+// *NotLeaderError with the current leader instead.
 var ErrNotLeading = errors.New("not leading")
 
 func (p *Proposer) resolveError(why error) error {
@@ -121,15 +124,16 @@ func (p *Proposer) resolveError(why error) error {
 	return why
 }
 
-// Hold begins a term. Records queue up until openAt.
+// Hold starts a term. Records are queued until OpenAt.
 func (p *Proposer) Hold() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.state, p.steppedDown = proposerHolding, false
 }
 
-// OpenAt starts to propose. since is the cluster time of the state, from which the time of the next entry goes on. If the local
-// clock is more than fsm.MaxClockStep ahead of it, the proposer holds again and calls jump once.
+// OpenAt starts proposing. since is the state's cluster time, the lower bound for the next entry.
+// Whenever the local clock is more than fsm.MaxClockStep ahead of the last entry, the proposer
+// returns to holding and calls jump once.
 func (p *Proposer) OpenAt(since int64, jump func()) {
 	p.mu.Lock()
 	p.state, p.last, p.jump, p.steppedDown = proposerOpen, since, jump, false
@@ -137,22 +141,25 @@ func (p *Proposer) OpenAt(since int64, jump func()) {
 	p.signal()
 }
 
-// HoldIf makes the proposer also hold, and call the jump of openAt, when stepped is true of the local clock.
+// HoldIf adds a second condition under which the proposer holds and calls OpenAt's jump: that
+// stepped returns true for the local time.
 func (p *Proposer) HoldIf(stepped func(now int64) bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.stepped = stepped
 }
 
-// ResetTime lets the next entry have an earlier cluster time. The caller must have drained the proposer.
+// ResetTime lowers the bound for the next entry's cluster time. The caller must have drained the
+// proposer.
 func (p *Proposer) ResetTime(to int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.last = to
 }
 
-// CloseWith closes the proposer. It answers waiting and new records with why; nothing was proposed then. If leadership ends
-// during a hand-over, records wait until undrain, when the new leader is known.
+// CloseWith closes the proposer. Queued and new records fail with why, without being proposed. If
+// leadership is lost during a transfer, records instead wait for Resume, when the new leader is
+// known.
 func (p *Proposer) CloseWith(why error) {
 	p.mu.Lock()
 	p.state, p.closeErr = proposerClosed, why
@@ -167,7 +174,7 @@ func (p *Proposer) CloseWith(why error) {
 	p.reject(refused, why)
 }
 
-// Shutdown answers all records and ends the proposer. Call it after Raft's Shutdown.
+// Shutdown completes all proposals and stops the proposer. Call it after Raft's Shutdown.
 func (p *Proposer) Shutdown() {
 	p.mu.Lock()
 	if p.stopped {
@@ -227,7 +234,7 @@ func (p *Proposer) Propose(ctx context.Context, record []byte, enqueued func()) 
 		return fsm.Result{}, fmt.Errorf("nothing was proposed: %w", ctx.Err())
 	}
 	select {
-	case <-it.done: // answered meanwhile
+	case <-it.done: // completed in the meantime
 		result, err := it.result, it.err
 		p.recycle(it)
 		return result, err
@@ -264,14 +271,15 @@ func (p *Proposer) enqueue(it *proposal) error {
 	return nil
 }
 
-// queuesWhileClosed tells whether a closed proposer queues records nevertheless, because it will soon know what to do with them. That is
-// so during a hand-over, and when Raft has won an election that followLeadership has not handled yet. followLeadership hears of
-// the end of each term, so these records are always answered. mu is held.
+// queuesWhileClosed reports whether a closed proposer should still queue records: during a
+// leadership transfer, and between winning an election and Hold. The node calls CloseWith at the
+// end of every term, so these records always complete. The caller holds mu.
 func (p *Proposer) queuesWhileClosed() bool {
 	return !p.stopped && p.closeErr == ErrNotLeading && (p.steppedDown || p.leads())
 }
 
-// Drain stops proposing, and waits until Raft has committed all entries. Records queue up until the caller calls undrain.
+// Drain stops proposing and waits for the entries in flight. Records are queued until the caller
+// calls Resume.
 func (p *Proposer) Drain(ctx context.Context) error {
 	p.mu.Lock()
 	p.draining = true
@@ -293,7 +301,7 @@ func (p *Proposer) Drain(ctx context.Context) error {
 	return nil
 }
 
-// Resume ends a drain. It proposes the waiting records, or refuses them if this node does not lead any more.
+// Resume ends a drain. The queued records are proposed, or rejected if this node no longer leads.
 func (p *Proposer) Resume() {
 	p.mu.Lock()
 	p.draining = false
@@ -348,7 +356,7 @@ func (p *Proposer) run() {
 			case <-p.stop:
 				return
 			}
-			runtime.Gosched() // calls that only wait for a processor join the entry
+			runtime.Gosched() // lets runnable callers enqueue their records for this entry
 			f, at := p.nextBatch()
 			if f == nil {
 				<-p.slots
@@ -359,7 +367,8 @@ func (p *Proposer) run() {
 	}
 }
 
-// nextBatch makes an entry of waiting records: of at least one, and of up to fsm.MaxEntry bytes.
+// nextBatch takes the next entry's records from the queue: at least one, and up to fsm.MaxEntry
+// bytes. It returns nil if there is nothing to propose.
 func (p *Proposer) nextBatch() (*inflightEntry, int64) {
 	p.mu.Lock()
 	if p.state != proposerOpen || p.draining || len(p.queue) == 0 {
@@ -369,7 +378,8 @@ func (p *Proposer) nextBatch() (*inflightEntry, int64) {
 	now := p.now()
 	at := max(p.last, now)
 	if p.last != 0 && at-p.last > fsm.MaxClockStep.Milliseconds() || p.stepped != nil && p.stepped(now) {
-		// The process was stopped for long, or the clock was set. Hold until a majority confirms the clock.
+		// The process was suspended, or the clock stepped. Hold until a majority confirms the
+		// clock.
 		p.state = proposerHolding
 		jump := p.jump
 		p.mu.Unlock()
@@ -401,7 +411,7 @@ func (p *Proposer) nextBatch() (*inflightEntry, int64) {
 	return f, at
 }
 
-// send hands an entry to Raft. land frees its slot.
+// send passes an entry to Raft.
 func (p *Proposer) send(f *inflightEntry, at int64) {
 	data, err := encodeEntry(fsm.Entry{Time: at, Records: f.records})
 	if err != nil {
@@ -417,8 +427,9 @@ func (p *Proposer) send(f *inflightEntry, at int64) {
 	go p.await(f, future)
 }
 
-// await waits for an entry and answers its records. If Raft shuts down after the commit and before Apply, it never answers.
-// Then shutdown has answered the records, and this goroutine lasts as long as the process.
+// await waits for an entry and completes its proposals. If Raft shuts down between the commit and
+// Apply, the future never resolves. Shutdown then completes the proposals, and this goroutine
+// leaks.
 func (p *Proposer) await(f *inflightEntry, future raft.ApplyFuture) {
 	err := future.Error()
 	p.releaseSlot(f)
@@ -461,14 +472,14 @@ func (f *inflightEntry) finish(response any) {
 	if !ok || len(results) != len(f.batch) {
 		err, isErr := response.(error)
 		if !isErr {
-			err = fmt.Errorf("apply answered %T for %d records", response, len(f.batch))
+			err = fmt.Errorf("apply returned %T for %d records", response, len(f.batch))
 		}
 		f.fail(&UnknownOutcomeError{Err: err})
 		return
 	}
 	f.once.Do(func() {
 		f.metrics.committed.Add(float64(len(f.batch)))
-		now := time.Now() // read once for the entry, because reading the clock costs as much as counting
+		now := time.Now() // once per entry: reading the clock costs as much as an observation
 		for i, it := range f.batch {
 			f.metrics.commitDuration.Observe(now.Sub(it.since).Seconds())
 			it.result = results[i]
@@ -477,8 +488,8 @@ func (f *inflightEntry) finish(response any) {
 	})
 }
 
-// ProposeDirect commits one record without the queue, in an entry with the given cluster time. Only the records that begin a term use
-// it, while the proposer holds.
+// ProposeDirect commits one record in its own entry with cluster time at, bypassing the queue. The
+// proposer must be holding or drained.
 func (p *Proposer) ProposeDirect(ctx context.Context, record []byte, at int64) (fsm.Result, error) {
 	data, err := encodeEntry(fsm.Entry{Time: at, Records: [][]byte{record}})
 	if err != nil {
@@ -526,7 +537,7 @@ func encodeEntry(entry fsm.Entry) ([]byte, error) {
 	return data, nil
 }
 
-// Accepting tells whether the proposer proposes records now.
+// Accepting reports whether the proposer is open and not draining.
 func (p *Proposer) Accepting() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

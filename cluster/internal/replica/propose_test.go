@@ -15,7 +15,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// fakeRaft answers entries as a test says, because the real Raft cannot be made to fail at a chosen point.
+// fakeRaft completes entries as a test directs, because the real Raft cannot be made to fail at a
+// chosen point.
 type fakeRaft struct {
 	mu      sync.Mutex
 	entries []fsm.Entry
@@ -103,8 +104,9 @@ func (p *Proposer) proposeAsync(t *testing.T, ctx context.Context, action string
 	return out
 }
 
-// The answer that a caller gets for each possible outcome of an entry. "persisted" is an entry whose write failed, but that is
-// in the log nevertheless. Its outcome must never be reported as a failure.
+// The result that a caller gets for each possible outcome of an entry. "persisted" is an entry
+// whose write failed but that is in the log anyway. It must never be reported as a definite
+// failure.
 func TestProposalOutcomes(t *testing.T) {
 	for name, c := range map[string]struct {
 		err     error
@@ -225,7 +227,7 @@ func TestGiveUp(t *testing.T) {
 	}
 }
 
-// shutdown answers all records, although Raft never answers some of them.
+// Shutdown completes all proposals, although Raft never resolves some of their futures.
 func TestShutdownCompletesProposals(t *testing.T) {
 	p, r := testProposer(t)
 	p.OpenAt(1, nil)
@@ -358,8 +360,8 @@ func TestEntryTime(t *testing.T) {
 	}
 }
 
-// Raft reports that this node leads a moment before the node begins the term. Records that arrive in between wait, and are
-// answered in any case.
+// Raft reports leadership shortly before the node starts the term. Records that arrive in between
+// are queued, and always complete.
 func TestRecordsBeforeATermIsHandled(t *testing.T) {
 	r := newFakeRaft()
 	var leads atomic.Bool

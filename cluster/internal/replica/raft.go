@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Profile chooses Raft's time-outs.
+// Profile selects Raft's timeouts.
 type Profile string
 
 // With LAN, a new leader is elected within a second (in simulations: median 0.59 s, 95th percentile 0.80 s). WAN uses Raft's
@@ -75,12 +75,12 @@ func raftLogger(log *slog.Logger, name string) hclog.Logger {
 	})
 }
 
-// lineLogger writes each message at most sayAgain times a minute. While a member is down, Raft repeats its messages several
-// times a second, and they would fill the log.
+// lineLogger writes each distinct message at most maxRepeats times a minute. While a member is
+// down, Raft repeats its messages several times a second.
 type lineLogger struct {
 	log    *slog.Logger
 	began  time.Time
-	counts map[string]int // how often each message came since then; without its error, which may contain a changing port
+	counts map[string]int // occurrences since began, by message without its error, which may contain a varying port
 }
 
 const maxRepeats = 3

@@ -117,19 +117,19 @@ func (r *Replica) Close() error {
 	return errors.Join(r.Store.Close(), r.Logs.Close())
 }
 
-// Initialised tells whether this node has the state of a cluster.
+// Initialised reports whether this node has the state of a cluster.
 func (r *Replica) Initialised() bool {
 	_, ok := r.Store.Cluster()
 	return ok
 }
 
-// IsLeader says whether this node believes that it leads. Only a committed record proves it.
+// IsLeader reports whether this node believes that it leads. Only a committed record proves it.
 func (r *Replica) IsLeader() bool { return r.Raft.State() == raft.Leader }
 
-// Path is where a file of the data directory is.
+// Path returns the path of a file in the data directory.
 func (r *Replica) Path(name string) string { return filepath.Join(r.Config.DataDir, name) }
 
-// Now is cluster time as the next log entry will have it.
+// Now returns the cluster time that the next log entry would have.
 func (r *Replica) Now() time.Time { return nextTime(r.Store, r.Config.Clock) }
 
 func (r *Replica) Leader() LeaderInfo {
@@ -144,7 +144,7 @@ func (r *Replica) Leader() LeaderInfo {
 	return info
 }
 
-// Voters lists the voters of Raft's newest configuration, in order.
+// Voters returns the sorted IDs of the voters in Raft's latest configuration.
 func (r *Replica) Voters() []string {
 	var ids []string
 	for _, s := range r.Raft.GetConfiguration().Configuration().Servers {
@@ -156,17 +156,18 @@ func (r *Replica) Voters() []string {
 	return ids
 }
 
-// Reconcile calls step until ctx ends: after each notable change of the state, at most every 50 ms and at least every 300 ms.
+// Reconcile calls step until ctx is done: after each notable state change, at most every 50 ms and
+// at least every 300 ms. It logs errors other than ErrSealed.
 func (r *Replica) Reconcile(ctx context.Context, step func() error) {
 	const minPause, maxPause = 50 * time.Millisecond, 300 * time.Millisecond
-	told, failed := "", time.Time{}
+	lastLogged, failed := "", time.Time{}
 	for {
 		changed := r.Store.Notable()
 		if err := step(); err != nil && ctx.Err() == nil && !errors.Is(err, ErrSealed) {
-			// The same error is logged once a minute. Steps without an error in between do not end the minute.
-			if text := err.Error(); text != told || time.Since(failed) > time.Minute {
-				told = text
-				r.Log.Info("duty: will try again", "error", err)
+			// Log a recurring error once, until it has not occurred for a minute.
+			if text := err.Error(); text != lastLogged || time.Since(failed) > time.Minute {
+				lastLogged = text
+				r.Log.Info("background task failed; retrying", "error", err)
 			}
 			failed = time.Now()
 		}

@@ -26,7 +26,8 @@ const (
 	RecoveryFile = "recovery"
 )
 
-// memberFiles are files that only the seal of a member writes, with the names that their contents are bound to.
+// memberFiles are the sealed files that only members have, with the labels that their contents are
+// bound to.
 var memberFiles = []struct{ file, name string }{{MembersFile, MembersFile}, {HeadFile, HeadLabel}, {GossipFile, GossipFile}, {SeedsFile, SeedsFile}}
 
 // BoundToSeal reports whether a data directory belongs to a member of a cluster, and so to that member's seal. It opens nothing.
@@ -44,8 +45,9 @@ func BoundToSeal(dataDir string) bool {
 	return len(snapshots) > 0 && exists("raft.db")
 }
 
-// CheckSeal refuses another node's seal before it makes a key in it. Then it tries the seal. With another node's seal, this node
-// would overwrite its own files, and destroy the keys of the other node's shares (shareFiles.sweep).
+// CheckSeal verifies that the configured seal belongs to this node, before any key is created in
+// it, and then probes it. With another node's seal, this node would overwrite its own files and
+// destroy the HSM keys of the other node's shares.
 func (r *Replica) CheckSeal(ctx context.Context) error {
 	s := r.Config.Seal
 	public, err := x509.MarshalPKIXPublicKey(s.Identity().Public())
@@ -55,7 +57,8 @@ func (r *Replica) CheckSeal(ctx context.Context) error {
 	if m, ok := r.Store.Member(r.Config.ID); ok && bytes.Equal(m.Key, public) {
 		return ProbeSeal(ctx, s)
 	}
-	// The state may be missing, or so far behind that it shows an earlier member of this name. So the files decide.
+	// The state may be missing, or so stale that it shows an earlier member with this ID. So check
+	// whether the seal decrypts this node's files.
 	var foreign []string
 	for _, f := range memberFiles {
 		content, err := seal.ReadFile(ctx, s, r.Path(f.file), f.name)
@@ -75,8 +78,9 @@ func (r *Replica) CheckSeal(ctx context.Context) error {
 	return ProbeSeal(ctx, s)
 }
 
-// ProbeSeal wraps and unwraps under the node's own key, and makes that key unless it exists. A seal that only signs would get
-// through an init or a join, and then keep no share.
+// ProbeSeal checks that the seal can wrap and unwrap under the node's own key, which it creates if
+// necessary. A seal that can only sign would otherwise pass an init or a join, and then fail to
+// store a share.
 func ProbeSeal(ctx context.Context, s seal.Seal) (err error) {
 	defer func() {
 		if err != nil {

@@ -11,19 +11,19 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// SealedFile is a small record on the disk that only this node's seal can make and read. After a crash it holds the old
-// record or the new one. It is not safe for concurrent use.
+// SealedFile is a small JSON record on disk, encrypted and authenticated by this node's seal.
+// Writes are atomic. It is not safe for concurrent use.
 type SealedFile[T any] struct {
 	seal seal.Seal
 	Path string
-	name string // bound to the contents, so that one file does not pass for another
+	name string // bound to the contents, so that files cannot be swapped
 
-	loaded bool // now and exists are what the file holds
+	loaded bool // cached and exists are valid
 	exists bool
 	cached T
 }
 
-// NewSealedFile names a file of the data directory. It reads nothing yet.
+// NewSealedFile returns a handle for a file in the data directory. It does not read the file.
 func NewSealedFile[T any](r *Replica, file, name string) SealedFile[T] {
 	return SealedFile[T]{seal: r.Config.Seal, Path: r.Path(file), name: name}
 }
@@ -45,7 +45,7 @@ func (f *SealedFile[T]) Load(ctx context.Context) (T, bool, error) {
 	return f.cached, f.exists, nil
 }
 
-// Store replaces the record. After an error the file may hold either.
+// Store replaces the record. After an error the file holds either the old or the new one.
 func (f *SealedFile[T]) Store(ctx context.Context, record T) error {
 	b, err := json.Marshal(record)
 	if err != nil {

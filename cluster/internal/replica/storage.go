@@ -27,9 +27,9 @@ func CheckFormat(dataDir string) error {
 	return nil
 }
 
-// openStorage opens the state, the snapshots and the log, and brings the state up to date with them before Raft starts. If the
-// state already contains the newest snapshot, Raft need not restore it. That is not always so: a crash may come after a
-// snapshot was received and before it was restored.
+// openStorage opens the state, the snapshots and the log, and reconciles them before Raft starts.
+// Raft skips restoring the latest snapshot if the state already includes it. It may not, after a
+// crash between receiving a snapshot and restoring it.
 func (r *Replica) openStorage() (_ *Replica, err error) {
 	store, err := fsm.Open(fsm.Options{Dir: r.Path("state"), Logger: r.Config.Logger, Halt: r.Config.Halt, Level: r.Config.Level, Metrics: r.Config.Metrics})
 	if _, newer := errors.AsType[*fsm.LevelError](err); newer {
@@ -66,8 +66,9 @@ func closeOnError(c io.Closer, err *error) {
 	}
 }
 
-// snapshotLoop takes a snapshot when the log has grown by many bytes. Raft itself counts only entries. The loop also tells Raft
-// how many entries to keep after a snapshot. They are for a member that was away shortly. catchUp keeps more if that is needed.
+// snapshotLoop takes a snapshot when the log has grown by Config.SnapshotBytes, because Raft itself
+// counts only entries. It also sets the number of trailing entries that Raft keeps for members that
+// were briefly unavailable. CatchUp retains more if needed.
 func (r *Replica) snapshotLoop() {
 	for range Every(r.Ctx, time.Second) {
 		trailing := min(r.Logs.EntriesWithin(trailingBytes), maxTrailing)

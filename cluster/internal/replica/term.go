@@ -11,7 +11,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Leader is what a Term needs of the node that leads; *Node is one.
+// Leader is the part of the leading node that a Term uses. *cluster.Node implements it.
 type Leader interface {
 	ID() string
 	Store() *fsm.Store
@@ -19,18 +19,19 @@ type Leader interface {
 	Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, error)
 }
 
-// Term is the tool kit for work that a leader does by itself: rotations, leases, backups, the renewal of keys. Its records
-// carry the node's name, and the number of the term: Apply refuses them in any other term. The end of a context alone would not
-// stop a leader whose process was suspended for a while.
+// Term lets a leader task commit records and read secrets. Its records carry the node's ID and the
+// Raft term as a fencing token: Apply rejects them in any other term. Canceling a context alone
+// would not stop a leader whose process was suspended.
 //
-// Values leave the cluster by two functions only: Release here, and package api/gate.
+// Secret values leave the cluster only through Release and through package api/gate.
 type Term struct {
 	leader Leader
 	number uint64
 	clock  func() time.Time
 }
 
-// NewTerm makes the tools for a term. Number 0 is for the work of a request, whose records are valid in any term.
+// NewTerm returns a Term of leader. With number 0, its records are valid in any term, which suits
+// work done for a request.
 func NewTerm(leader Leader, number uint64, clock func() time.Time) *Term {
 	return &Term{leader: leader, number: number, clock: clock}
 }
@@ -54,14 +55,14 @@ func nextTime(store *fsm.Store, clock func() time.Time) time.Time {
 	return time.UnixMilli(max(store.Time(), clock().UnixMilli()))
 }
 
-// Propose commits a record. Each of audits becomes an audit record. The error is that of Node.Propose, or a *CodeError if Apply
-// refused.
+// Propose commits a record, with an audit record for each of audits. It returns the errors of
+// Node.Propose, or *CodeError if Apply rejected the record.
 func (t *Term) Propose(ctx context.Context, body fsm.Body, audits ...fsm.Audit) (fsm.Result, error) {
 	return t.ProposeOn(ctx, nil, body, audits...)
 }
 
-// ProposeOn is like Propose, for a decision that depends on objects of the state. If one of them has changed since, Apply
-// refuses the record with fsm.CodeSuperseded.
+// ProposeOn is like Propose, with a read set. If an object in reads has changed, Apply rejects the
+// record with fsm.CodeSuperseded.
 func (t *Term) ProposeOn(ctx context.Context, reads []fsm.Read, body fsm.Body, audits ...fsm.Audit) (fsm.Result, error) {
 	cmd := NodeCommand(t.ID(), body, audits...)
 	cmd.Term, cmd.Reads = t.number, reads
@@ -72,14 +73,15 @@ func (t *Term) ProposeOn(ctx context.Context, reads []fsm.Read, body fsm.Body, a
 	return result, ResultError(result)
 }
 
-// Released is a secret value that was read for the leader's own work, with an audit record.
+// Released is a secret value that a leader task has read, with an audit record.
 type Released struct {
 	Ref   fsm.Ref // with the version that was released
 	Value map[string]secret.Bytes
 }
 
-// Release gets secret values for the leader's own use, such as the credential for a server. body names them, and there is one
-// audit for each. They are decrypted only after the record has committed. The caller wipes them.
+// Release reads secret values for a leader task, such as a database credential. body names the
+// values, and audits has one element for each. The values are decrypted only after the record has
+// committed. The caller must wipe them.
 func (t *Term) Release(ctx context.Context, body fsm.Body, audits ...fsm.Audit) ([]Released, error) {
 	result, err := t.Propose(ctx, body, audits...)
 	if err != nil {
@@ -113,8 +115,8 @@ func WipeReleased(list []Released) {
 	}
 }
 
-// VerifyMAC checks the MAC of a record of the state. If the error is keyring.ErrMAC, somebody changed the record outside the
-// cluster, on a disk: it must not decide where values are sent or whose access ends.
+// VerifyMAC verifies the MAC of a stored record. keyring.ErrMAC means that the record was tampered
+// with on disk. Such a record must not decide where values are sent or whose access is revoked.
 func (t *Term) VerifyMAC(record fsm.MACed, mac []byte) error {
 	keys, err := t.Keyring()
 	if err != nil {
@@ -124,7 +126,7 @@ func (t *Term) VerifyMAC(record fsm.MACed, mac []byte) error {
 	return VerifyMAC(keys, cl, record, mac)
 }
 
-// NodeCommand is a record that a node makes by itself.
+// NodeCommand returns a command whose principal is the node itself.
 func NodeCommand(node string, body fsm.Body, audits ...fsm.Audit) fsm.Command {
 	return fsm.Command{Principal: "node/" + node, Audits: audits, Body: body}
 }

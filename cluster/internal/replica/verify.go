@@ -15,7 +15,7 @@ func VerifySignature(m fsm.Member, message, signature []byte) error {
 	return nil
 }
 
-// ComputeMAC makes the MAC of a record, with the cluster's present key for MACs.
+// ComputeMAC returns the MAC of a record under the cluster's current MAC key.
 func ComputeMAC(ring *keyring.Keyring, cl fsm.Cluster, record fsm.MACed) ([]byte, error) {
 	return ring.MAC(cl.MACGeneration, record.MACDomain(), record.MACBody())
 }
@@ -24,5 +24,6 @@ func VerifyMAC(ring *keyring.Keyring, cl fsm.Cluster, record fsm.MACed, mac []by
 	return ring.VerifyMAC(cl.MACGeneration, record.MACDomain(), record.MACBody(), mac)
 }
 
-// IsTrusted says whether a member takes part. The others only follow the log.
+// IsTrusted reports whether a member is approved and not quarantined. Other members only replicate
+// the log.
 func IsTrusted(m fsm.Member) bool { return m.Approved && !m.Quarantined }

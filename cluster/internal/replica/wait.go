@@ -27,18 +27,18 @@ func Every(ctx context.Context, interval time.Duration) iter.Seq[time.Time] {
 	}
 }
 
-// MapConcurrently calls ask for all of list at the same time, and returns the answers in the order of list.
-func MapConcurrently[T, Answer any](list []T, ask func(T) Answer) []Answer {
-	answers := make([]Answer, len(list))
+// MapConcurrently calls f concurrently for each element of list, and returns the results in order.
+func MapConcurrently[T, R any](list []T, f func(T) R) []R {
+	results := make([]R, len(list))
 	var wg sync.WaitGroup
 	for i, one := range list {
-		wg.Go(func() { answers[i] = ask(one) })
+		wg.Go(func() { results[i] = f(one) })
 	}
 	wg.Wait()
-	return answers
+	return results
 }
 
-// Pause waits. It reports false if ctx ended first.
+// Pause waits for d. It returns false if ctx is done first.
 func Pause(ctx context.Context, d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
@@ -50,7 +50,8 @@ func Pause(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// AwaitFuture waits for a future of Raft's. Raft does not answer futures after a shutdown, so the end of ctx ends the wait too.
+// AwaitFuture waits for a Raft future, or until ctx is done. Raft does not resolve futures after a
+// shutdown.
 func AwaitFuture(ctx context.Context, future raft.Future) error {
 	done := make(chan error, 1)
 	go func() { done <- future.Error() }()
