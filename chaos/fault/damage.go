@@ -140,7 +140,7 @@ func hsmGone(ctx context.Context, s *Env) (Lift, error) {
 		defer cancel()
 		if testbed.Await(wait, "the node misses its token", func(context.Context) error {
 			text := n.LogText()
-			if said := string(text[min(from, len(text)):]); !strings.Contains(said, "HSM does not") && !strings.Contains(said, "seal does not answer") {
+			if said := string(text[min(from, len(text)):]); !strings.Contains(said, "HSM does not") && !strings.Contains(said, "seal is not responding") {
 				return errors.New("its log does not say so")
 			}
 			return nil
