@@ -93,7 +93,7 @@ func (th *attacker) lead(ctx context.Context, term uint64, index func() uint64, 
 			for ctx.Err() == nil {
 				var reply raft.AppendEntriesResponse
 				_ = trans.AppendEntries(raft.ServerID(v.ID), raft.ServerAddress(v.ID), &raft.AppendEntriesRequest{
-					//nolint:staticcheck // a thief fills in what old versions read, too
+					//nolint:staticcheck // an attacker fills in what old versions read, too
 					RPCHeader: raft.RPCHeader{ProtocolVersion: 3, ID: []byte(th.id), Addr: []byte(th.id)}, Term: term, Leader: []byte(th.id),
 				}, &reply)
 				select {
@@ -305,7 +305,7 @@ func TestEditedLogGivesNoShare_Slow(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 	defer cancel()
 	if got := th.steal(ctx, []*clustertest.Node{n2}); got != 0 {
-		t.Error("the thief got a share")
+		t.Error("the attacker got a share")
 	}
 	if !n1.Status().Sealed || !n2.Status().Sealed {
 		t.Error("the nodes unsealed: this test proves nothing")

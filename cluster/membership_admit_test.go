@@ -127,9 +127,9 @@ func TestRefusalsOfThePeerPortAreCounted_Slow(t *testing.T) {
 	if got := lines.Load(); got > 30 {
 		t.Errorf("60 attempts are %d lines in the log", got)
 	}
-	stranger := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 1, 1)}}
+	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 1, 1)}}
 	for range 64 + 30 {
-		conn, err := stranger.Dial("tcp", n.Mux.Addr().String())
+		conn, err := dialer.Dial("tcp", n.Mux.Addr().String())
 		if err != nil {
 			t.Fatal(err)
 		}

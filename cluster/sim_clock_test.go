@@ -72,7 +72,7 @@ func TestSimClocksSignOwnStateOnly(t *testing.T) {
 	})
 }
 
-// newClockSim starts a cluster whose leaders run clockDuty. n1 leads.
+// newClockSim starts a cluster whose leaders run clock.Task. n1 leads.
 func newClockSim(t *testing.T, size int) *simCluster {
 	w := newSimCluster(t, 1, size)
 	w.taskOpens = true

@@ -92,7 +92,7 @@ func (l crashableLog) GetLog(index uint64, entry *raft.Log) error {
 	return err
 }
 
-// checkedState and checkedAnswers check together that a committed entry is on the disks of all nodes that Raft has counted.
+// checkedState and checkedTransport check together that a committed entry is on the disks of all nodes that Raft has counted.
 type checkedState struct {
 	*fsm.Store
 	t *testing.T
@@ -138,7 +138,7 @@ func (c checkedTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddres
 	return err
 }
 
-// TestSimLeadersDisk brings about the moments that the rules of parallelLog are for, and that random faults rarely hit. In each,
+// TestSimLeadersDisk brings about the moments that the rules of replica.ParallelLog are for, and that random faults rarely hit. In each,
 // the leader's next append takes a second.
 func TestSimLeadersDisk(t *testing.T) {
 	for name, scene := range map[string]func(diskScenario){

@@ -113,7 +113,7 @@ func (v *cleanUpSim) votersAt(n *simNode) (ids []string) {
 
 // runLeaderTask stands in for the health and reconcile tasks of membership.Manager.
 func (v *cleanUpSim) runLeaderTask(ctx context.Context, n *simNode, term uint64) {
-	census := &membership.HealthTracker{Probe: func(ctx context.Context, id string) (uint64, error) {
+	health := &membership.HealthTracker{Probe: func(ctx context.Context, id string) (uint64, error) {
 		for _, o := range v.nodes {
 			v.mu.Lock()
 			reached, store := string(o.id) == id && v.canReach(n, o), o.store
@@ -128,7 +128,7 @@ func (v *cleanUpSim) runLeaderTask(ctx context.Context, n *simNode, term uint64)
 		}
 		return 0, errors.New("silent")
 	}}
-	census.Reset()
+	health.Reset()
 	for ctx.Err() == nil {
 		var ids []string
 		members := n.store.Members()
@@ -137,9 +137,9 @@ func (v *cleanUpSim) runLeaderTask(ctx context.Context, n *simNode, term uint64)
 				ids = append(ids, m.ID)
 			}
 		}
-		census.Poll(ctx, ids, n.store.Position().Index)
+		health.Poll(ctx, ids, n.store.Position().Index)
 		settings, _ := n.store.Membership()
-		e := &membership.VoterPlanner{Self: string(n.id), Members: members, Servers: map[string]raft.ServerSuffrage{}, Settled: true, Settings: settings, Health: census, Now: time.Now()}
+		e := &membership.VoterPlanner{Self: string(n.id), Members: members, Servers: map[string]raft.ServerSuffrage{}, Settled: true, Settings: settings, Health: health, Now: time.Now()}
 		for _, s := range n.raft.GetConfiguration().Configuration().Servers {
 			e.Servers[string(s.ID)] = s.Suffrage
 		}

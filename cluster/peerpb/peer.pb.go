@@ -75,7 +75,7 @@ type StatusReply struct {
 	Deals         []uint64               `protobuf:"varint,3,rep,packed,name=deals,proto3" json:"deals,omitempty"`                     // numbers of the deals of which the node holds a share
 	DiskLow       bool                   `protobuf:"varint,4,opt,name=disk_low,json=diskLow,proto3" json:"disk_low,omitempty"`         // the node has too little disk space to lead
 	ServingKey    []byte                 `protobuf:"bytes,5,opt,name=serving_key,json=servingKey,proto3" json:"serving_key,omitempty"` // PKIX: the key for clients that the leader is to certify
-	Preferred     bool                   `protobuf:"varint,6,opt,name=preferred,proto3" json:"preferred,omitempty"`                    // the node is a preferred leader, and does not stand back
+	Preferred     bool                   `protobuf:"varint,6,opt,name=preferred,proto3" json:"preferred,omitempty"`                    // the node is a preferred leader, and no override applies
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

@@ -47,7 +47,7 @@ type PeersClient interface {
 	Clock(ctx context.Context, in *ClockRequest, opts ...grpc.CallOption) (*ClockReply, error)
 	// WantsLead asks whether the called node is a preferred leader and could lead now.
 	WantsLead(ctx context.Context, in *WantsLeadRequest, opts ...grpc.CallOption) (*WantsLeadReply, error)
-	// KeepLead tells a new leader that an operator has named it, so that it does not hand over to a preferred leader.
+	// KeepLead tells a new leader that an operator has named it, so that it keeps leadership for its term.
 	KeepLead(ctx context.Context, in *KeepLeadRequest, opts ...grpc.CallOption) (*KeepLeadReply, error)
 	// Announce tells the leader the addresses and the feature level of the caller.
 	Announce(ctx context.Context, in *AnnounceRequest, opts ...grpc.CallOption) (*AnnounceReply, error)
@@ -58,7 +58,7 @@ type PeersClient interface {
 	Share(ctx context.Context, in *ShareRequest, opts ...grpc.CallOption) (*ShareReply, error)
 	// CallKey makes an HPKE key, to which the caller encrypts its next StoreShare or TakeRoot.
 	CallKey(ctx context.Context, in *CallKeyRequest, opts ...grpc.CallOption) (*CallKeyReply, error)
-	// StoreShare gives the called node its share of a deal. The answer proves that the node has stored it.
+	// StoreShare gives the called node its share of a deal. The response proves that the node has stored it.
 	StoreShare(ctx context.Context, in *StoreShareRequest, opts ...grpc.CallOption) (*StoreShareReply, error)
 	// TakeRoot gives the called node the root key, after operators have unsealed the caller.
 	TakeRoot(ctx context.Context, in *TakeRootRequest, opts ...grpc.CallOption) (*TakeRootReply, error)
@@ -217,7 +217,7 @@ type PeersServer interface {
 	Clock(context.Context, *ClockRequest) (*ClockReply, error)
 	// WantsLead asks whether the called node is a preferred leader and could lead now.
 	WantsLead(context.Context, *WantsLeadRequest) (*WantsLeadReply, error)
-	// KeepLead tells a new leader that an operator has named it, so that it does not hand over to a preferred leader.
+	// KeepLead tells a new leader that an operator has named it, so that it keeps leadership for its term.
 	KeepLead(context.Context, *KeepLeadRequest) (*KeepLeadReply, error)
 	// Announce tells the leader the addresses and the feature level of the caller.
 	Announce(context.Context, *AnnounceRequest) (*AnnounceReply, error)
@@ -228,7 +228,7 @@ type PeersServer interface {
 	Share(context.Context, *ShareRequest) (*ShareReply, error)
 	// CallKey makes an HPKE key, to which the caller encrypts its next StoreShare or TakeRoot.
 	CallKey(context.Context, *CallKeyRequest) (*CallKeyReply, error)
-	// StoreShare gives the called node its share of a deal. The answer proves that the node has stored it.
+	// StoreShare gives the called node its share of a deal. The response proves that the node has stored it.
 	StoreShare(context.Context, *StoreShareRequest) (*StoreShareReply, error)
 	// TakeRoot gives the called node the root key, after operators have unsealed the caller.
 	TakeRoot(context.Context, *TakeRootRequest) (*TakeRootReply, error)

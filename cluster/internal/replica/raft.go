@@ -32,7 +32,7 @@ const (
 )
 
 // maxAppendEntries is how many entries a leader sends at once. A distant follower gets that many in each round trip.
-// appendGuard limits their bytes.
+// AppendGuard limits their bytes.
 const maxAppendEntries = 64
 
 func RaftConfig(cfg Config, notify chan<- bool) (*raft.Config, error) {
