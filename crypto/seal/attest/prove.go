@@ -83,7 +83,7 @@ func certify(t transport.TPM, signer, key tpm2.AuthHandle, nonce []byte) (Certif
 }
 
 // Activate implements Prover.Activate (TPM 2.0 Library, Part 3, TPM2_ActivateCredential). The
-// caller needs exclusive use of t. It returns ErrNoCertificate, ErrMaker for an unsupported
+// caller needs exclusive use of t. It returns ErrNoCertificate, ErrVendor for an unsupported
 // endorsement key, an error if c is larger than 512 bytes, and the TPM's errors.
 func Activate(t transport.TPM, c Credential) ([]byte, error) {
 	if len(c.Blob)+len(c.Seed) > 512 {

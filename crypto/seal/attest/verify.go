@@ -42,7 +42,7 @@ const maxPart = 4 << 10
 // and can't be exported. It calls p.Certify and then p.Activate, and does not trust p. Each part of
 // the Evidence is limited to 4 KiB.
 //
-// It returns ErrMaker, ErrKey, ErrStatement, ErrCredential, or the error of p.
+// It returns ErrVendor, ErrKey, ErrStatement, ErrCredential, or the error of p.
 func Verify(ctx context.Context, p Prover, want Expected) (Result, error) {
 	nonce, secret := make([]byte, 32), make([]byte, 32)
 	rand.Read(nonce)
