@@ -202,7 +202,7 @@ func TestConcurrentRecords(t *testing.T) {
 	}
 }
 
-// A leader with a wrong clock proposes nothing and hands its leadership over. The cluster goes on.
+// A leader with a wrong clock proposes nothing and transfers leadership. The cluster goes on.
 func TestClockSkew(t *testing.T) {
 	t.Parallel()
 	clocks := map[string]*clustertest.Clock{"n1": {}, "n2": {}, "n3": {}}

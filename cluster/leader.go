@@ -6,6 +6,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"github.com/hizo/hizo/cluster/internal/clock"
 	"github.com/hizo/hizo/cluster/internal/membership"
 	"github.com/hizo/hizo/cluster/internal/replica"
@@ -70,7 +72,7 @@ func (n *Node) lead(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { n.runSealHealthTask(ctx) }) // first: without a working seal the clock is never confirmed
-	if err := replica.AwaitFuture(ctx, n.replica.Raft.Barrier(0)); err != nil {
+	if err := n.waitForBarrier(ctx); err != nil {
 		n.log.Info("the term ended before it began", "term", term.Number(), "error", err)
 		return
 	}
@@ -93,6 +95,18 @@ func (n *Node) lead(ctx context.Context) {
 	wg.Go(func() { n.runPreferredLeaderTask(ctx, term) })
 	for _, task := range n.tasks {
 		n.replica.Background.Go(func() { task(ctx, n, term) })
+	}
+}
+
+// waitForBarrier waits until this leader has applied all earlier entries. Raft rejects a barrier
+// while a leadership transfer is in progress. The node may still be the leader afterwards, and would
+// then never accept records, so that error is retried.
+func (n *Node) waitForBarrier(ctx context.Context) error {
+	for {
+		err := replica.AwaitFuture(ctx, n.replica.Raft.Barrier(0))
+		if !errors.Is(err, raft.ErrLeadershipTransferInProgress) || !replica.Pause(ctx, 10*time.Millisecond) {
+			return err
+		}
 	}
 }
 
