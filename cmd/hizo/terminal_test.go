@@ -155,7 +155,7 @@ func testTerminal(t *testing.T, c *apitest.Cluster) {
 		for _, reply := range []struct {
 			typed, says string
 			code        int
-		}{{"\n", "nothing was changed", cli.ExitLocalError}, {"all\n", "ended secret-id/", 0}} {
+		}{{"\n", "nothing was changed", cli.ExitLocalError}, {"all\n", "revoked secret-id/", 0}} {
 			out, code := onTerminal(t, hizoIn(t, asEngineer, "user", "disable", "terminal-leaver"), "or names: ", reply.typed)
 			if code != reply.code || !strings.Contains(out, reply.says) {
 				t.Errorf("%q: exit code %d, output %q", reply.typed, code, out)
