@@ -35,7 +35,7 @@ func TestCheckAgreesWithTheRun(t *testing.T) {
 		{"hizo://ml/db#password", "gets", ""}, {"hizo://ml/db#pasword", "refused", "no field pasword"},
 		{"hizo://ml/none#password", "refused", "does not exist"}, {"a{hizo://ml/db#password}b{hizo://ml/gone#password}", "refused", "deleted"},
 		{"hizo://ml/hidden#password", "refused", "fence forbids it to workload/train"}, {"hizo://ml/guarded#password", "depends", "fence"},
-		{"", "depends", "bring"}, {kept, "expires", "anew"},
+		{"", "depends", "bring"}, {kept, "expires", "again"},
 	} {
 		p.mustSet("train", "V="+tt[0])
 		expect(tt[1], tt[2])
