@@ -415,7 +415,7 @@ func TestClusterTime(t *testing.T) {
 	// Readings must be of approved members, one of each. Members without a vote don't count for the
 	// majority.
 	w.ok(w.joinToken("n2"), w.join("n2", nil), w.joinToken("n3"), w.join("n3", nil), w.approve("n3"))
-	for _, nodes := range [][]string{nil, {"stranger"}, {"n1", "stranger"}, {"n2"}, {"n1", "n2"}, {"n1", "n1"}} {
+	for _, nodes := range [][]string{nil, {"unknown"}, {"n1", "unknown"}, {"n2"}, {"n1", "n2"}, {"n1", "n1"}} {
 		body := fsm.ClockJump{To: to + 1}
 		for _, n := range nodes {
 			body.Readings = append(body.Readings, fsmtest.Reading(w.s, n, to+1))

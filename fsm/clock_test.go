@@ -54,7 +54,7 @@ func TestJumpNeedsAMajorityOfVoters(t *testing.T) {
 		"one of three voters":        at(to, "n1"),
 		"one voter twice":            at(to, "n1", "n1"),
 		"a member without a vote":    at(to, "n1", "n4"),
-		"a stranger":                 at(to, "n1", "n9"),
+		"a non-member":               at(to, "n1", "n9"),
 		"a majority that is not yet": append(at(to, "n1"), at(start, "n2", "n3")...),
 		"another's signature":        forged,
 	} {

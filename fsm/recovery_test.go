@@ -34,7 +34,7 @@ func TestRecovered(t *testing.T) {
 		"nobody given up":        func(r *fsm.Recovered) { r.GivenUp = nil },
 		"no name of a node":      func(r *fsm.Recovered) { r.GivenUp = []string{"n3", "n9 by=mallory"} },
 		"itself given up":        func(r *fsm.Recovered) { r.GivenUp = []string{"n1"} },
-		"a stranger goes on":     func(r *fsm.Recovered) { r.Node = "n9" },
+		"a non-member continues": func(r *fsm.Recovered) { r.Node = "n9" },
 		"more than a few words":  func(r *fsm.Recovered) { r.Reason = string(make([]byte, 1000)) },
 		"overlong operator name": func(r *fsm.Recovered) { r.By = string(make([]byte, 1000)) },
 		"given up twice, one is": func(r *fsm.Recovered) { r.GivenUp = []string{"n3", "n1"} },

@@ -9,12 +9,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 )
 
-// Edit replaces the text Old in a file with New. Old must occur exactly once, so a change to that
-// code fails the build instead of silently disabling the edit. File is relative to the root of the
-// source tree.
+// Edit replaces the text Old in a file with New. Old must occur exactly once, so an edit cannot
+// silently lose its effect when the source changes. If Old does not occur literally, it also matches
+// the same code with other line breaks. File is relative to the root of the source.
 type Edit struct{ File, Old, New string }
 
 // Write writes the edited files to dir, and a file for `go build -overlay`. It returns the path of that file.
@@ -33,10 +34,11 @@ func Write(root, dir string, edits []Edit) (string, error) {
 			}
 			text = string(data)
 		}
-		if n := strings.Count(text, e.Old); n != 1 {
+		matches := findAll(text, e.Old)
+		if n := len(matches); n != 1 {
 			return "", fmt.Errorf("%s: the text of an edit occurs %d times instead of once; adapt the edit to the source. The text begins with %q", e.File, n, first(e.Old))
 		}
-		texts[path] = strings.Replace(text, e.Old, e.New, 1)
+		texts[path] = text[:matches[0][0]] + e.New + text[matches[0][1]:]
 	}
 	replace := map[string]string{}
 	for path, text := range texts {
@@ -72,4 +74,25 @@ func Build(ctx context.Context, root, overlay, pkg, out string) error {
 		return fmt.Errorf("build %s: %w\n%s", pkg, err, said)
 	}
 	return nil
+}
+
+var token = regexp.MustCompile(`\w+|\S`)
+
+// findAll returns the start and end offsets of code in text. If there is no literal match, it ignores
+// white space and trailing commas between tokens.
+func findAll(text, code string) [][]int {
+	if literal := regexp.MustCompile(regexp.QuoteMeta(code)).FindAllStringIndex(text, -1); literal != nil {
+		return literal
+	}
+	pattern := ""
+	for i, t := range token.FindAllString(code, -1) {
+		if i > 0 {
+			pattern += `(?:,\n)?\s*`
+		}
+		pattern += regexp.QuoteMeta(t)
+	}
+	if strings.HasSuffix(code, "\n") {
+		pattern += `\n`
+	}
+	return regexp.MustCompile(pattern).FindAllStringIndex(text, -1)
 }

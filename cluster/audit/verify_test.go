@@ -287,16 +287,16 @@ func TestFindsARewrittenHistory(t *testing.T) {
 	}
 	evil := newNode(t, "n9")
 	cases := map[string]func(l *testLog){
-		"no signature":                 func(l *testLog) { l.records(1); l.checkpoint() },
-		"one of three":                 func(l *testLog) { l.records(1); l.checkpoint(a) },
-		"one of three, twice":          func(l *testLog) { l.records(1); l.checkpoint(a, a) },
-		"a stranger":                   func(l *testLog) { l.records(1); l.checkpoint(a, evil) },
-		"a majority and a stranger":    func(l *testLog) { l.records(1); l.checkpoint(a, b, evil) },
-		"a name with another key":      func(l *testLog) { l.records(1); l.checkpoint(a, &node{id: "n2", key: evil.key, pkix: evil.pkix}) },
-		"a name with another's hint":   func(l *testLog) { l.records(1); l.checkpoint(a, &node{id: "n2", key: evil.key, pkix: b.pkix}) },
-		"members added by themselves":  func(l *testLog) { l.member("approve", evil); l.checkpoint(evil, a) },
-		"members removed by the rest":  func(l *testLog) { l.member("remove", b); l.member("remove", c); l.checkpoint(a) },
-		"a removed member still signs": func(l *testLog) { l.member("remove", b); l.checkpoint(a, c); l.records(1); l.checkpoint(a, b) },
+		"no signature":                     func(l *testLog) { l.records(1); l.checkpoint() },
+		"one of three":                     func(l *testLog) { l.records(1); l.checkpoint(a) },
+		"one of three, twice":              func(l *testLog) { l.records(1); l.checkpoint(a, a) },
+		"an unknown signer":                func(l *testLog) { l.records(1); l.checkpoint(a, evil) },
+		"a majority and an unknown signer": func(l *testLog) { l.records(1); l.checkpoint(a, b, evil) },
+		"a name with another key":          func(l *testLog) { l.records(1); l.checkpoint(a, &node{id: "n2", key: evil.key, pkix: evil.pkix}) },
+		"a name with another's hint":       func(l *testLog) { l.records(1); l.checkpoint(a, &node{id: "n2", key: evil.key, pkix: b.pkix}) },
+		"members added by themselves":      func(l *testLog) { l.member("approve", evil); l.checkpoint(evil, a) },
+		"members removed by the rest":      func(l *testLog) { l.member("remove", b); l.member("remove", c); l.checkpoint(a) },
+		"a removed member still signs":     func(l *testLog) { l.member("remove", b); l.checkpoint(a, c); l.records(1); l.checkpoint(a, b) },
 		"a refused approval": func(l *testLog) {
 			l.add(audit.Record{Action: "approve", Detail: evil.detail(), Outcome: 18})
 			l.checkpoint(a, evil)
@@ -499,7 +499,7 @@ func TestRestoreInTheLog(t *testing.T) {
 		t.Fatalf("%+v, %v", report.State, err)
 	}
 	for name, bad := range map[string]*testLog{
-		"signed by who signed before": restored(a, next), "by a stranger": restored(thief, next), "under the old origin": restored(r, audit.Origin(clusterID)),
+		"signed by who signed before": restored(a, next), "by an unknown signer": restored(thief, next), "under the old origin": restored(r, audit.Origin(clusterID)),
 	} {
 		bad.close()
 		trust := bad.trust()
