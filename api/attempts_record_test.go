@@ -76,8 +76,8 @@ func TestSpentCredentialsAreCounted(t *testing.T) {
 		"secret id": func() error {
 			return errorOf(logins.LoginWorkload(ctx, &hizov1.LoginWorkloadRequest{Workload: "train", SecretId: id.GetSecretId(), ClientKey: apitest.ClientKey()}))
 		},
-		"enrolment code": func() error {
-			return errorOf(logins.Enrol(ctx, &hizov1.EnrolRequest{Code: x.code.Reveal(), User: "erin", Password: []byte(apitest.Password), ClientKey: apitest.ClientKey()}))
+		"enrollment code": func() error {
+			return errorOf(logins.Enroll(ctx, &hizov1.EnrollRequest{Code: x.code.Reveal(), User: "erin", Password: []byte(apitest.Password), ClientKey: apitest.ClientKey()}))
 		},
 		"JWT": func() error {
 			return errorOf(logins.LoginToken(ctx, &hizov1.LoginTokenRequest{Token: jwt, ClientKey: apitest.ClientKey()}))

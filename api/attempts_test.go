@@ -190,8 +190,8 @@ func TestAllSelfServiceHasALowRate(t *testing.T) {
 		policy.Find: func(ctx context.Context, _ string) error {
 			return errorOf(hizov1.NewOverviewServiceClient(conn).Find(ctx, &hizov1.FindRequest{}))
 		},
-		policy.PasskeyEnrol: func(ctx context.Context, _ string) error {
-			return errorOf(hizov1.NewPasskeyServiceClient(conn).EnrolPasskey(ctx, &hizov1.EnrolPasskeyRequest{Code: auth.NewToken(auth.LinkCode).Reveal()}))
+		policy.PasskeyEnroll: func(ctx context.Context, _ string) error {
+			return errorOf(hizov1.NewPasskeyServiceClient(conn).EnrollPasskey(ctx, &hizov1.EnrollPasskeyRequest{Code: auth.NewToken(auth.LinkCode).Reveal()}))
 		},
 		policy.PasskeyList: func(ctx context.Context, _ string) error {
 			return errorOf(hizov1.NewPasskeyServiceClient(conn).GetPasskeys(ctx, &hizov1.GetPasskeysRequest{}))

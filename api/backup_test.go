@@ -66,7 +66,7 @@ func seedOf(t *testing.T, h backup.Header, list ...shares.Share) secret.Bytes {
 	return seed
 }
 
-// restoreInto restores into the directory of a node that waited to be initialised and was stopped.
+// restoreInto restores into the directory of a node that waited to be initialized and was stopped.
 func restoreInto(t *testing.T, n *clustertest.Node, file []byte, report audit.BackupReport, seed secret.Bytes, change func(*recovery.RestoreRequest)) (recovery.Restored, error) {
 	t.Helper()
 	req := recovery.RestoreRequest{
@@ -110,7 +110,7 @@ func TestBackupComesBack(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := restoreInto(t, n, file, report, seed, nil); !errors.Is(err, cluster.ErrAlreadyInitialised) {
+	if _, err := restoreInto(t, n, file, report, seed, nil); !errors.Is(err, cluster.ErrAlreadyInitialized) {
 		t.Errorf("a second restore into the same node: %v", err)
 	}
 	fresh.ID, fresh.Shares = old.ID, old.Shares
@@ -303,7 +303,7 @@ func TestRestoreRefuses(t *testing.T) {
 		if err := os.WriteFile(path, nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := restoreInto(t, n, file, report, seed, nil); !errors.Is(err, cluster.ErrAlreadyInitialised) {
+		if _, err := restoreInto(t, n, file, report, seed, nil); !errors.Is(err, cluster.ErrAlreadyInitialized) {
 			t.Errorf("over a left %s: %v", left, err)
 		}
 		if err := os.Remove(path); err != nil {
@@ -390,7 +390,7 @@ func TestInterruptedRestore(t *testing.T) {
 	fresh.Leader()
 }
 
-// The service authorises and records first.
+// The service authorizes and records first.
 func TestBackupNeedsARole(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}})

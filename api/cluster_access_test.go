@@ -49,7 +49,7 @@ type ceremony struct {
 }
 
 func newCeremony(t *testing.T, c *apitest.Cluster) *ceremony {
-	return &ceremony{Cluster: c, t: t, code: auth.NewToken(auth.EnrolmentCode)}
+	return &ceremony{Cluster: c, t: t, code: auth.NewToken(auth.EnrollmentCode)}
 }
 
 // approve has the operator of a share approve the code, and returns how many have, and whether the code works.
@@ -70,8 +70,8 @@ func (c *ceremony) approve(share int) (have, others uint32, works bool) {
 	return out.GetHave(), out.GetOthers(), out.GetExpiresUnix() > 0
 }
 
-func (c *ceremony) enrol(user string) (*hizov1.LoginResponse, error) {
-	return c.Client().Auth().Enrol(c.t.Context(), &hizov1.EnrolRequest{
+func (c *ceremony) enroll(user string) (*hizov1.LoginResponse, error) {
+	return c.Client().Auth().Enroll(c.t.Context(), &hizov1.EnrollRequest{
 		Code: c.code.Reveal(), User: user, Password: []byte(apitest.Password), ClientKey: apitest.ClientKey(),
 	})
 }
@@ -89,7 +89,7 @@ func TestOperatorsLetASecurityEngineerIn(t *testing.T) {
 	if have, _, works := right.approve(0); have != 1 || works {
 		t.Errorf("one operator twice: %d approvals, the code works: %t", have, works)
 	}
-	if _, err := right.enrol("mallory"); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
+	if _, err := right.enroll("mallory"); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
 		t.Errorf("one operator is enough: %v", err)
 	}
 
@@ -112,10 +112,10 @@ func TestOperatorsLetASecurityEngineerIn(t *testing.T) {
 	if have, _, works := right.approve(1); have != 2 || !works {
 		t.Errorf("a retry: %d approvals, the code works: %t", have, works)
 	}
-	if _, err := wrong.enrol("mallory"); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
+	if _, err := wrong.enroll("mallory"); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
 		t.Errorf("the other code works: %v", err)
 	}
-	login, err := right.enrol("rescuer")
+	login, err := right.enroll("rescuer")
 	if err != nil || !slices.Equal(login.GetRoles(), []string{"SecurityEngineer"}) {
 		t.Fatalf("%v, %v", login, err)
 	}
@@ -130,7 +130,7 @@ func TestOperatorsLetASecurityEngineerIn(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.Engineer = c.As(login)
-	for action, want := range map[string]int{"access.approve": 4, "access.enrol": 1} {
+	for action, want := range map[string]int{"access.approve": 4, "access.enroll": 1} {
 		found, err := c.Engineer.Audit().Search(ctx, &hizov1.SearchRequest{Action: action})
 		if err != nil || len(found.GetRecords()) != want {
 			t.Errorf("%d records of %s, want %d (%v)", len(found.GetRecords()), action, want, err)

@@ -198,17 +198,17 @@ func TestMembershipSettings(t *testing.T) {
 	}
 	for _, bad := range []*hizov1.SetMembershipRequest{
 		{CleanUpAfterMs: ms(time.Second)}, {CleanUpAfterMs: ms(-time.Hour)}, {CleanUpAfterMs: ms(20_000 * time.Hour)},
-		{StabiliseMs: ms(-time.Second)}, {StabiliseMs: ms(2 * time.Hour)},
+		{StabilizeMs: ms(-time.Second)}, {StabilizeMs: ms(2 * time.Hour)},
 	} {
 		if _, err := op.Cluster().SetMembership(ctx, bad); apitest.Reason(err) != hizov1.ReasonInvalid {
 			t.Errorf("%v: %v", bad, err)
 		}
 	}
-	if _, err := op.Cluster().SetMembership(ctx, &hizov1.SetMembershipRequest{CleanUpAfterMs: ms(time.Hour), StabiliseMs: ms(0)}); err != nil {
+	if _, err := op.Cluster().SetMembership(ctx, &hizov1.SetMembershipRequest{CleanUpAfterMs: ms(time.Hour), StabilizeMs: ms(0)}); err != nil {
 		t.Fatal(err)
 	}
-	got, err := op.Cluster().SetMembership(ctx, &hizov1.SetMembershipRequest{StabiliseMs: ms(time.Minute)})
-	if err != nil || got.GetStabiliseMs() != 60_000 || got.GetCleanUpAfterMs() != 3_600_000 || !got.GetSet() {
+	got, err := op.Cluster().SetMembership(ctx, &hizov1.SetMembershipRequest{StabilizeMs: ms(time.Minute)})
+	if err != nil || got.GetStabilizeMs() != 60_000 || got.GetCleanUpAfterMs() != 3_600_000 || !got.GetSet() {
 		t.Errorf("the one without the other: %v, %v", got, err)
 	}
 	// A name that is taken: the disk behind it may be gone, and then it has to be removed first.

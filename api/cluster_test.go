@@ -75,7 +75,7 @@ func TestInitAndUnseal(t *testing.T) {
 		return err == nil && out.GetStatus() == grpc_health_v1.HealthCheckResponse_SERVING
 	}
 	if serving(conn, "hizo.ready") || serving(conn, "") || serving(conn, "hizo.v1.SecretService") || !serving(conn, "hizo.live") {
-		t.Error("an uninitialised node's health")
+		t.Error("an uninitialized node's health")
 	}
 	if _, err := health.Check(ctx, &grpc_health_v1.HealthCheckRequest{Service: "nonsense"}); err == nil {
 		t.Error("an unknown service has a health")
@@ -122,7 +122,7 @@ func TestInitAndUnseal(t *testing.T) {
 			t.Errorf("%s: the error quotes a private key", what)
 		}
 	}
-	if st, err := cl.Status(ctx, &hizov1.StatusRequest{}); err != nil || st.GetInitialised() || st.GetNodeId() != n.ID {
+	if st, err := cl.Status(ctx, &hizov1.StatusRequest{}); err != nil || st.GetInitialized() || st.GetNodeId() != n.ID {
 		t.Errorf("status before: %v, %v", st, err)
 	}
 
@@ -130,7 +130,7 @@ func TestInitAndUnseal(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := cl.Init(ctx, good()); reasonOf(err) != hizov1.ReasonAlreadyInitialised {
+	if _, err := cl.Init(ctx, good()); reasonOf(err) != hizov1.ReasonAlreadyInitialized {
 		t.Errorf("the second init: %v", err)
 	}
 	if _, err := audit.ParseTrust(out.GetTrust()); err != nil {
@@ -168,21 +168,21 @@ func TestInitAndUnseal(t *testing.T) {
 		return cl
 	}
 	c.Await("the node's certificate", func() bool { m, _ := n.Store().Member(n.ID); return len(m.ClientCert) > 0 })
-	enrol := &hizov1.EnrolRequest{Code: out.GetEnrolmentCode(), User: "alice", Password: []byte(apitest.Password), ClientKey: apitest.ClientKey()}
-	login, err := verified(addr).Auth().Enrol(ctx, enrol)
+	enroll := &hizov1.EnrollRequest{Code: out.GetEnrollmentCode(), User: "alice", Password: []byte(apitest.Password), ClientKey: apitest.ClientKey()}
+	login, err := verified(addr).Auth().Enroll(ctx, enroll)
 	if err != nil || login.GetPrincipal() != "user/alice" || len(login.GetRoles()) != 1 {
-		t.Fatalf("enrol: %v, %v", login, err)
+		t.Fatalf("enroll: %v, %v", login, err)
 	}
 	link, err := verified(addr).Passkeys().GetLink(ctx, &hizov1.LinkRequest{Code: out.GetLinkCode()})
 	if link.GetUser() != "alice" || !link.GetPasskey() || !link.GetAccount() || link.GetLogin() {
 		t.Errorf("the first link: %v, %v", link, err)
 	}
-	enrol.User = "mallory"
-	if _, err := verified(addr).Auth().Enrol(ctx, enrol); apitest.Reason(err) != hizov1.ReasonUsed {
+	enroll.User = "mallory"
+	if _, err := verified(addr).Auth().Enroll(ctx, enroll); apitest.Reason(err) != hizov1.ReasonUsed {
 		t.Errorf("the code's second use: %v", err)
 	}
-	enrol.Code = auth.NewToken(auth.EnrolmentCode).Reveal()
-	if _, err := verified(addr).Auth().Enrol(ctx, enrol); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
+	enroll.Code = auth.NewToken(auth.EnrollmentCode).Reveal()
+	if _, err := verified(addr).Auth().Enroll(ctx, enroll); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
 		t.Errorf("a code that nobody gave: %v", err)
 	}
 
@@ -206,7 +206,7 @@ func TestInitAndUnseal(t *testing.T) {
 	if _, err := secrets.Reveal(bearer(ctx, login.GetToken()), &hizov1.RevealRequest{Vault: "ml", Path: "db"}); reasonOf(err) != hizov1.ReasonSealed {
 		t.Errorf("reveal while sealed: %v", err)
 	}
-	if _, err := cl.Init(ctx, good()); reasonOf(err) != hizov1.ReasonAlreadyInitialised {
+	if _, err := cl.Init(ctx, good()); reasonOf(err) != hizov1.ReasonAlreadyInitialized {
 		t.Errorf("init of a sealed cluster: %v", err)
 	}
 	unseal := func(text string) (*hizov1.UnsealResponse, error) {

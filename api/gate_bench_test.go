@@ -42,11 +42,11 @@ func (c *canned) Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, erro
 	return *c.result, nil
 }
 
-// BenchmarkRevealGate is a reveal without network and log: authenticate, authorise, audit record, decrypt.
+// BenchmarkRevealGate is a reveal without network and log: authenticate, authorize, audit record, decrypt.
 func BenchmarkRevealGate(b *testing.B) {
-	code := auth.NewToken(auth.EnrolmentCode)
+	code := auth.NewToken(auth.EnrollmentCode)
 	hash := code.Hash()
-	c := clustertest.New(b, clustertest.Options{Nodes: 1, Enrolment: hash[:]})
+	c := clustertest.New(b, clustertest.Options{Nodes: 1, Enrollment: hash[:]})
 	c.Init()
 	cheap := auth.Params{Memory: 64, Time: 1, Threads: 1}
 	hasher, err := auth.NewHasher(cheap, 1)
@@ -68,7 +68,7 @@ func BenchmarkRevealGate(b *testing.B) {
 	auths := authservice.New(authservice.Config{
 		Gate: env.Gate, Passwords: &account.Passwords{Hasher: hasher}, KnownNetworks: env.KnownNetworks,
 	})
-	login, err := auths.Enrol(ctx(hizov1.AuthService_Enrol_FullMethodName, ""), &hizov1.EnrolRequest{
+	login, err := auths.Enroll(ctx(hizov1.AuthService_Enroll_FullMethodName, ""), &hizov1.EnrollRequest{
 		Code: code.Reveal(), User: "alice", Password: []byte("correct horse battery"), ClientKey: make([]byte, 32),
 	})
 	if err != nil {

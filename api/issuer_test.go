@@ -485,7 +485,7 @@ func TestIssuersAndBindings(t *testing.T) {
 	}
 }
 
-// GitHub signs for everybody. What an outsider's repository can fulfil says nothing about whose job it is.
+// GitHub signs for everybody. What an outsider's repository can fulfill says nothing about whose job it is.
 func TestOutsidersSatisfyNoBinding(t *testing.T) {
 	t.Parallel()
 	c := startCI(t)

@@ -67,7 +67,7 @@ var missingObjects = []struct{ service, methods, request, want string }{
 
 // otherNamedMethods lists the RPCs that take a name and are not in missingObjects, by reason.
 var otherNamedMethods = map[string]string{
-	"logins do not disclose what exists": "Auth.Login Auth.LoginWorkload Auth.LoginToken Auth.LoginSPIFFE Auth.Enrol",
+	"logins do not disclose what exists": "Auth.Login Auth.LoginWorkload Auth.LoginToken Auth.LoginSPIFFE Auth.Enroll",
 	"the name is that of a new object": `Vault.CreateVault Identity.CreateUser Identity.CreateWorkload Policy.PutPolicy
 		Cluster.Init Cluster.CreateJoinToken Lease.PutRole Upstream.PutUpstream`,
 	"the name is a filter": `Audit.Search Audit.Who Audit.What Policy.Explain Identity.RevokeTokens Lease.ListRoles

@@ -46,8 +46,8 @@ func webReveal(path, field string, version uint32) webCall {
 	return webCallOf(hizov1.NewSecretServiceClient, hizov1.SecretServiceClient.Reveal, &hizov1.RevealRequest{Vault: "ml", Path: path, Field: field, Version: version})
 }
 
-func webEnrol(code string) webCall {
-	return webCallOf(hizov1.NewPasskeyServiceClient, hizov1.PasskeyServiceClient.EnrolPasskey, &hizov1.EnrolPasskeyRequest{Code: code})
+func webEnroll(code string) webCall {
+	return webCallOf(hizov1.NewPasskeyServiceClient, hizov1.PasskeyServiceClient.EnrollPasskey, &hizov1.EnrollPasskeyRequest{Code: code})
 }
 
 func webLogin(c *apitest.Cluster, user string) webForm {
@@ -81,10 +81,10 @@ func (f webForm) touch(key *passkeytest.Key, call webCall) webForm {
 	return f
 }
 
-func (f webForm) enrol(code string) *passkeytest.Key {
+func (f webForm) enroll(code string) *passkeytest.Key {
 	f.c.T.Helper()
 	key := passkeytest.New(f.c.T, pageOrigin)
-	endsWith(f.c.T, "enrol", webEnrol(code)(f.touch(key, webEnrol(code))), "")
+	endsWith(f.c.T, "enroll", webEnroll(code)(f.touch(key, webEnroll(code))), "")
 	return key
 }
 
@@ -119,5 +119,5 @@ func webEngineer(c *apitest.Cluster) (webForm, *passkeytest.Key) {
 	c.Put("ml", "other", "password", "other-value")
 	c.User("bob", "SecurityEngineer", "Operator", "Auditor")
 	bob := webLogin(c, "bob")
-	return bob, bob.enrol(passkeyLink(c.T, c.Engineer, "bob"))
+	return bob, bob.enroll(passkeyLink(c.T, c.Engineer, "bob"))
 }

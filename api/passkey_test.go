@@ -100,7 +100,7 @@ func TestStolenCookie(t *testing.T) {
 			"renew":     webCallOf(hizov1.NewAuthServiceClient, hizov1.AuthServiceClient.Renew, &hizov1.RenewRequest{}),
 		},
 		"shows one field":      {"all fields": webReveal("db", "", 0)},
-		"this link is used up": {"enrol": webEnrol(auth.NewToken(auth.LinkCode).Reveal())},
+		"this link is used up": {"enroll": webEnroll(auth.NewToken(auth.LinkCode).Reveal())},
 		"":                     {"names": webCallOf(secrets, S.Fields, &hizov1.FieldsRequest{Refs: refs})},
 	} {
 		for what, call := range calls {
@@ -199,7 +199,7 @@ func signedRecord(t *testing.T, c *apitest.Cluster, action string) *hizov1.Audit
 	}
 	record := newest(action)
 	s, id, err := passkey.VerifyRecord(record)
-	if err != nil || s.Reason != "Störung 7" || !strings.Contains(newest("passkey.enrol").GetDetail(), "passkey="+id) {
+	if err != nil || s.Reason != "Störung 7" || !strings.Contains(newest("passkey.enroll").GetDetail(), "passkey="+id) {
 		t.Fatalf("%v: %v", record, err)
 	}
 	return record
@@ -254,11 +254,11 @@ func TestPasskeyIsReplacedAndRevoked(t *testing.T) {
 	large.Signer, _ = rsa.GenerateKey(rand.Reader, 2048)
 	weak.Signer, _ = rsa.GenerateKey(rand.Reader, 1024)
 	for _, key := range []*passkeytest.Key{edwards, large} {
-		enrol := webEnrol(passkeyLink(t, c.Engineer, "bob"))
-		endsWith(t, "a weak key", enrol(bob.touch(weak, enrol)), "none of")
-		form := bob.touch(key, enrol)
-		endsWith(t, "a spare", enrol(form), "")
-		endsWith(t, "the form again", enrol(form), "")
+		enroll := webEnroll(passkeyLink(t, c.Engineer, "bob"))
+		endsWith(t, "a weak key", enroll(bob.touch(weak, enroll)), "none of")
+		form := bob.touch(key, enroll)
+		endsWith(t, "a spare", enroll(form), "")
+		endsWith(t, "the form again", enroll(form), "")
 		endsWith(t, "reveal by a spare", reveal(bob.touch(key, reveal)), "")
 		key.Signer = first.Signer
 		endsWith(t, "another key under the spare's id", reveal(bob.touch(key, reveal)), "is wrong")
@@ -266,7 +266,7 @@ func TestPasskeyIsReplacedAndRevoked(t *testing.T) {
 	code, err := tryLink(c.Engineer, &hizov1.CreateLinkRequest{User: "bob", Replace: true})
 	endsWith(t, "link", err, "")
 	endsWith(t, "before it is replaced", reveal(bob.touch(first, reveal)), "")
-	last := bob.enrol(code)
+	last := bob.enroll(code)
 	endsWith(t, "after it", reveal(bob.touch(first, reveal)), "revoked")
 	l, err := c.Engineer.Passkeys().GetPasskeys(t.Context(), &hizov1.GetPasskeysRequest{User: "bob"})
 	if len(l.GetPasskeys()) != 1 || l.GetPasskeys()[0].GetLinkBy() != "user/alice" {
@@ -279,24 +279,24 @@ func TestPasskeyIsReplacedAndRevoked(t *testing.T) {
 	endsWith(t, "signed before", reveal(signed), "you have none")
 }
 
-func TestPasskeyEnrolmentIsChecked(t *testing.T) {
+func TestPasskeyEnrollmentIsChecked(t *testing.T) {
 	c, _ := startWithClock(t)
 	bob, first := webEngineer(c)
-	key, enrol := passkeytest.New(t, pageOrigin), webEnrol(passkeyLink(t, c.Engineer, "bob"))
-	endsWith(t, "another origin", enrol(bob.touch(passkeytest.New(t, "https://other.test"), enrol)), "another origin")
-	endsWith(t, "a signature", enrol(bob.touch(key, webReveal("db", "password", 0))), "malformed")
-	endsWith(t, "the same passkey", enrol(bob.touch(first, enrol)), "already")
-	form := bob.touch(key, enrol)
+	key, enroll := passkeytest.New(t, pageOrigin), webEnroll(passkeyLink(t, c.Engineer, "bob"))
+	endsWith(t, "another origin", enroll(bob.touch(passkeytest.New(t, "https://other.test"), enroll)), "another origin")
+	endsWith(t, "a signature", enroll(bob.touch(key, webReveal("db", "password", 0))), "malformed")
+	endsWith(t, "the same passkey", enroll(bob.touch(first, enroll)), "already")
+	form := bob.touch(key, enroll)
 	form.token = webLogin(c, "bob").token
-	endsWith(t, "another session", enrol(form), "another request")
+	endsWith(t, "another session", enroll(form), "another request")
 	carol := c.User("carol")
-	endsWith(t, "the gRPC port", webEnrol(passkeyLink(t, c.Engineer, "carol"))(carol), "only the web UI")
+	endsWith(t, "the gRPC port", webEnroll(passkeyLink(t, c.Engineer, "carol"))(carol), "only the web UI")
 }
 
 func TestPasskeyFromADepartingUsersLinkIsRevoked(t *testing.T) {
 	c, _ := startWithClock(t)
 	bob, own := webEngineer(c)
-	planted := bob.enrol(passkeyLink(t, c.User("mallory", "SecurityEngineer"), "bob"))
+	planted := bob.enroll(passkeyLink(t, c.User("mallory", "SecurityEngineer"), "bob"))
 	must(c.Engineer.Identities().Stop(t.Context(), &hizov1.StopIdentityRequest{Principal: "user/mallory"}))
 	made := must(c.Engineer.Identities().ListGrants(t.Context(), &hizov1.ListGrantsRequest{User: "mallory"})).GetGrants()
 	if len(made) != 1 || !strings.HasPrefix(made[0].GetName(), "passkey/bob/") {
@@ -327,9 +327,9 @@ func TestOneTimeLinks(t *testing.T) {
 	code, page := passkeyLink(t, bob, "carol"), webLogin(c, "carol")
 	_, err = hizov1.NewPasskeyServiceClient(page).LoginLink(ctx, &hizov1.LinkRequest{Code: code})
 	endsWith(t, "as a login", err, "login failed")
-	endsWith(t, "by its maker", webEnrol(code)(webLogin(c, "bob")), "somebody else")
-	page.enrol(code)
-	endsWith(t, "twice", webEnrol(code)(page.fresh()), "used up")
+	endsWith(t, "by its maker", webEnroll(code)(webLogin(c, "bob")), "somebody else")
+	page.enroll(code)
+	endsWith(t, "twice", webEnroll(code)(page.fresh()), "used up")
 
 	ends := func(what, code string, end func()) {
 		show := webCallOf(hizov1.NewPasskeyServiceClient, hizov1.PasskeyServiceClient.GetLink, &hizov1.LinkRequest{Code: code})
@@ -374,9 +374,9 @@ func TestLinkByOperators(t *testing.T) {
 	endsWith(t, "first", approve(0, "alice"), "")
 	endsWith(t, "first again", approve(0, "alice"), "")
 	endsWith(t, "an approval of something else", approve(2, ""), "")
-	endsWith(t, "below the threshold", webEnrol(code.Reveal())(alice), "used up")
+	endsWith(t, "below the threshold", webEnroll(code.Reveal())(alice), "used up")
 	endsWith(t, "second", approve(1, "alice"), "")
-	alice.enrol(code.Reveal())
+	alice.enroll(code.Reveal())
 	found, err := c.Engineer.Audit().Search(t.Context(), &hizov1.SearchRequest{Action: "link.create", Resource: "user/alice"})
 	if len(found.GetRecords()) != 1 || !strings.HasSuffix(found.GetRecords()[0].GetDetail(), "by operators 1, 2") {
 		t.Error(found, err)

@@ -80,9 +80,9 @@ func TestPolicies(t *testing.T) {
 	}
 
 	for text, where := range map[string]string{
-		"permit(principal, action, resource)":                                                                  "line 1",
-		`permit(principal == Hizo::Workload::"Train", action == Hizo::Action::"inject", resource);`:            "upper-case",
-		"permit(principal, action == Hizo::Action::\"inject\", resource)\nwhen { context.colour == \"red\" };": "colour",
+		"permit(principal, action, resource)":                                                                 "line 1",
+		`permit(principal == Hizo::Workload::"Train", action == Hizo::Action::"inject", resource);`:           "upper-case",
+		"permit(principal, action == Hizo::Action::\"inject\", resource)\nwhen { context.color == \"red\" };": "color",
 	} {
 		if _, err := p.PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: "bad", Text: text}); apitest.Reason(err) != hizov1.ReasonInvalid || !strings.Contains(err.Error(), where) {
 			t.Errorf("%s: %v, want something of %q", text, err, where)

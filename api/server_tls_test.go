@@ -123,7 +123,7 @@ func TestUnauthenticatedClientsCauseNoHSMWork(t *testing.T) {
 			"as a peer":             func() { knock(t, n, "hizo-peer/1") },
 			"as a Raft peer":        func() { knock(t, n, "hizo-raft/1") },
 			"as a joiner":           func() { knock(t, n, "hizo-join/1") },
-			"an uninitialised node": func() { knock(t, fresh, "hizo-join/1") },
+			"an uninitialized node": func() { knock(t, fresh, "hizo-join/1") },
 			"status and health": func() {
 				cl, err := client.New(client.Config{Addrs: []string{c.Addr(n.ID)}, CA: c.CA})
 				if err != nil {
@@ -236,7 +236,7 @@ func TestInitSaysThatTheHSMFailed(t *testing.T) {
 	}
 	_, err = hizov1.NewClusterServiceClient(raw(t, addr)).Init(t.Context(),
 		&hizov1.InitRequest{BootstrapToken: "token", Operators: []string{operator.Recipient().String()}, Threshold: 1})
-	if err == nil || !strings.Contains(err.Error(), seal.ErrClosed.Error()) || n.Initialised() {
+	if err == nil || !strings.Contains(err.Error(), seal.ErrClosed.Error()) || n.Initialized() {
 		t.Errorf("init: %v", err)
 	}
 }

@@ -29,7 +29,7 @@ func TestForgedLinksPasskeysAndAccountsGiveNothing(t *testing.T) {
 	code, later := auth.NewToken(auth.LinkCode), time.Now().Add(time.Hour).UnixMilli()
 	link := code.Hash()
 	apply("link", &fsm.Link{Hash: link[:], User: "bob", Uses: fsm.LinkPasskey | fsm.LinkAccount, Expires: later}, fsm.CodeOK)
-	endsWith(t, "a forged link", webEnrol(code.Reveal())(bob.fresh()), forged)
+	endsWith(t, "a forged link", webEnroll(code.Reveal())(bob.fresh()), forged)
 
 	key := passkeytest.New(t, pageOrigin)
 	keys := fsm.Passkeys{User: "bob", Keys: []fsm.Passkey{{Credential: key.ID, RPID: key.RPID, Key: must(x509.MarshalPKIXPublicKey(key.Signer.Public()))}}}

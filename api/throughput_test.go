@@ -12,7 +12,7 @@ import (
 )
 
 // These benchmarks take whole calls through three nodes in one process: client, TLS, decision, audit record on a
-// quorum, encryption. cpu-µs/op is the processor time of all of them together, which neighbours on a busy machine
+// quorum, encryption. cpu-µs/op is the processor time of all of them together, which neighbors on a busy machine
 // disturb less than the clock. Their profile shows where the time of `make bench SCENARIO=throughput` goes:
 //
 //	go test ./api -run '^$' -bench Reveal -cpuprofile cpu.out

@@ -46,7 +46,7 @@ func newTestbed(t *testing.T, nodes int, prepare ...func(*node)) *testbed {
 	return newTestbedOf(t, filepath.Join(bin, "hizod"), nodes, prepare...)
 }
 
-// newTestbedOf is newTestbed for a cluster that the given hizod initialises.
+// newTestbedOf is newTestbed for a cluster that the given hizod initializes.
 func newTestbedOf(t *testing.T, hizod string, nodes int, prepare ...func(*node)) *testbed {
 	t.Helper()
 	if testing.Short() {

@@ -42,8 +42,8 @@ type (
 // Errors that the methods of Node return. They are documented where they are declared.
 var (
 	ErrSealed             = replica.ErrSealed
-	ErrNotInitialised     = replica.ErrNotInitialised
-	ErrAlreadyInitialised = replica.ErrAlreadyInitialised
+	ErrNotInitialized     = replica.ErrNotInitialized
+	ErrAlreadyInitialized = replica.ErrAlreadyInitialized
 	ErrOverloaded         = replica.ErrOverloaded
 	ErrTooLarge           = replica.ErrTooLarge
 	ErrClockSkew          = replica.ErrClockSkew

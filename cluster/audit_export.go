@@ -160,7 +160,7 @@ func TrustOf(store *fsm.Store) (audit.Trust, error) { return TrustAt(store, stor
 func TrustAt(store *fsm.Store, from uint64) (audit.Trust, error) {
 	c, ok := store.Cluster()
 	if !ok {
-		return audit.Trust{}, ErrNotInitialised
+		return audit.Trust{}, ErrNotInitialized
 	}
 	leaf, err := store.AuditLeaf(0)
 	if err != nil {

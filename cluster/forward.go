@@ -151,8 +151,8 @@ func (n *Node) ForwardRecord(ctx context.Context, cmd fsm.Command) (fsm.Result, 
 	if n.IsLeader() {
 		return n.Propose(ctx, cmd)
 	}
-	if !n.Initialised() {
-		return fsm.Result{}, ErrNotInitialised
+	if !n.Initialized() {
+		return fsm.Result{}, ErrNotInitialized
 	}
 	if n.keys.Sealed() && !isAnonymousFailure(cmd) {
 		return fsm.Result{}, ErrSealed

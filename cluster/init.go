@@ -29,9 +29,9 @@ type InitRequest struct {
 
 	// The first users enroll with a one-time code. These fields are its hash, the roles that it
 	// grants (default: SecurityEngineer), and its lifetime.
-	EnrolmentHash  []byte
-	EnrolmentRoles []string
-	EnrolmentTTL   time.Duration
+	EnrollmentHash  []byte
+	EnrollmentRoles []string
+	EnrollmentTTL   time.Duration
 
 	Development     bool
 	RequireHardware bool // reject members with a software seal
@@ -45,19 +45,19 @@ type InitResult struct {
 }
 
 // ErrInitSeal means that Init failed with a seal error before it changed anything.
-var ErrInitSeal = errors.New("the cluster was not initialised")
+var ErrInitSeal = errors.New("the cluster was not initialized")
 
 var errInitBadRequest = errors.New("init: bad request")
 
 // Init makes this node the first node of a new cluster, and leaves it unsealed. If the node already
-// belongs to a cluster, Init changes nothing and returns ErrAlreadyInitialised. After a crash
+// belongs to a cluster, Init changes nothing and returns ErrAlreadyInitialized. After a crash
 // before the first record is committed, Init can be called again; the shares of the first attempt
 // are then invalid.
 func (n *Node) Init(ctx context.Context, req InitRequest) (InitResult, error) {
 	n.membership.JoinMu.Lock()
 	defer n.membership.JoinMu.Unlock()
-	if n.Initialised() || n.membership.WasAdmitted() {
-		return InitResult{}, ErrAlreadyInitialised
+	if n.Initialized() || n.membership.WasAdmitted() {
+		return InitResult{}, ErrAlreadyInitialized
 	}
 	if req.Development && !n.cfg.Development {
 		return InitResult{}, fmt.Errorf("%w: only hizod dev makes development clusters", errInitBadRequest)
@@ -68,8 +68,8 @@ func (n *Node) Init(ctx context.Context, req InitRequest) (InitResult, error) {
 	if err := replica.ProbeSeal(ctx, n.cfg.Seal); err != nil { // the node may have waited for days since Open
 		return InitResult{}, fmt.Errorf("%w: %w", ErrInitSeal, err)
 	}
-	if len(req.EnrolmentRoles) == 0 {
-		req.EnrolmentRoles = []string{fsm.RoleSecurityEngineer}
+	if len(req.EnrollmentRoles) == 0 {
+		req.EnrollmentRoles = []string{fsm.RoleSecurityEngineer}
 	}
 	serving, err := n.keys.Serving.SaveAndOffer(ctx)
 	if err != nil {
@@ -93,8 +93,8 @@ func (n *Node) Init(ctx context.Context, req InitRequest) (InitResult, error) {
 	if err != nil {
 		return fail(err)
 	}
-	if result.Code == fsm.CodeInitialised {
-		return fail(ErrAlreadyInitialised)
+	if result.Code == fsm.CodeInitialized {
+		return fail(ErrAlreadyInitialized)
 	}
 	if err := replica.ResultError(result); err != nil {
 		return fail(fmt.Errorf("genesis: %w", err))
@@ -107,7 +107,7 @@ func (n *Node) Init(ctx context.Context, req InitRequest) (InitResult, error) {
 	n.keys.Install(ring, root, cl.RootGeneration)
 	n.membership.RefreshDirectory()
 	n.keys.SyncVerifiedMembers()
-	n.log.Info("initialised", "cluster", fmt.Sprintf("%x", cl.ID))
+	n.log.Info("initialized", "cluster", fmt.Sprintf("%x", cl.ID))
 	return InitResult{ClusterID: cl.ID, Shares: list, CA: cl.CA}, nil
 }
 
@@ -188,7 +188,7 @@ func makeGenesis(cfg Config, level uint32, serving []byte, req InitRequest) (*fs
 	if err != nil {
 		return fail(err)
 	}
-	genesis.Enrolment = fsm.Enrolment{Hash: req.EnrolmentHash, Roles: req.EnrolmentRoles, Expires: now + req.EnrolmentTTL.Milliseconds()}
+	genesis.Enrollment = fsm.Enrollment{Hash: req.EnrollmentHash, Roles: req.EnrollmentRoles, Expires: now + req.EnrollmentTTL.Milliseconds()}
 	mac := func(record fsm.MACed) (m []byte) {
 		if err == nil {
 			m, err = ring.MAC(1, record.MACDomain(), record.MACBody())
@@ -197,7 +197,7 @@ func makeGenesis(cfg Config, level uint32, serving []byte, req InitRequest) (*fs
 	}
 	genesis.Cluster.MAC = mac(genesis.Cluster)
 	genesis.Member.MAC = mac(genesis.Member)
-	genesis.Enrolment.MAC = mac(genesis.Enrolment)
+	genesis.Enrollment.MAC = mac(genesis.Enrollment)
 	if err != nil {
 		return fail(err)
 	}
@@ -214,7 +214,7 @@ func (n *Node) bootstrap(ctx context.Context) error {
 	if errors.Is(err, raft.ErrCantBootstrap) {
 		servers := n.replica.Raft.GetConfiguration().Configuration().Servers
 		if len(servers) != 1 || servers[0].ID != raft.ServerID(n.cfg.ID) {
-			return ErrAlreadyInitialised
+			return ErrAlreadyInitialized
 		}
 		err = nil
 	}

@@ -119,7 +119,7 @@ func (n *Node) runSealedLeaderTask(ctx context.Context) {
 	const pause, patience = 500 * time.Millisecond, 2 * time.Second
 	var since time.Time
 	for range replica.Every(ctx, pause) {
-		if !n.keys.Sealed() || !n.Initialised() {
+		if !n.keys.Sealed() || !n.Initialized() {
 			since = time.Time{}
 			continue
 		}

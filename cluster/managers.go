@@ -35,7 +35,7 @@ type KeyManager interface {
 type MembershipManager interface {
 	Join(ctx context.Context, token string) error
 	Attest(ctx context.Context, m fsm.Member, roots *x509.CertPool) (attest.Result, error)
-	Stabilise() time.Duration
+	Stabilize() time.Duration
 
 	// Membership changes. The caller authorizes and proposes the returned records.
 	NewJoinToken(node string, fingerprint [32]byte, ttl time.Duration, nonVoter bool) (string, fsm.JoinTokenPut, error)

@@ -48,7 +48,7 @@ func TestJoinTokens(t *testing.T) {
 			t.Errorf("%s: %v, want %q", name, err, bad.says)
 		}
 	}
-	if err := join(first, good); !errors.Is(err, cluster.ErrAlreadyInitialised) {
+	if err := join(first, good); !errors.Is(err, cluster.ErrAlreadyInitialized) {
 		t.Errorf("join of a member: %v", err)
 	}
 	if len(first.Store().Members()) != 1 {
@@ -77,7 +77,7 @@ func TestJoinTokens(t *testing.T) {
 		t.Errorf("another key with a used token: %v", err)
 	}
 	// Not approved: no vote, no share.
-	c.Await("the state to arrive", func() bool { return second.Initialised() })
+	c.Await("the state to arrive", func() bool { return second.Initialized() })
 	if s := first.Status(); len(s.Members) != 2 || s.Members[1].Voter {
 		t.Fatalf("unapproved member votes: %+v", s.Members)
 	}
@@ -154,11 +154,11 @@ func withSecret(t *testing.T, token string) string {
 func TestInitTwice(t *testing.T) {
 	c := clustertest.New(t, clustertest.Options{Nodes: 1})
 	c.Init()
-	if _, err := c.Nodes[0].Init(t.Context(), cluster.InitRequest{Operators: 1, Threshold: 1}); !errors.Is(err, cluster.ErrAlreadyInitialised) {
+	if _, err := c.Nodes[0].Init(t.Context(), cluster.InitRequest{Operators: 1, Threshold: 1}); !errors.Is(err, cluster.ErrAlreadyInitialized) {
 		t.Fatalf("init over a cluster: %v", err)
 	}
 	c.Restart(c.Nodes[0])
-	if _, err := c.Nodes[0].Init(t.Context(), cluster.InitRequest{Operators: 1, Threshold: 1}); !errors.Is(err, cluster.ErrAlreadyInitialised) {
+	if _, err := c.Nodes[0].Init(t.Context(), cluster.InitRequest{Operators: 1, Threshold: 1}); !errors.Is(err, cluster.ErrAlreadyInitialized) {
 		t.Fatalf("init over a restarted cluster: %v", err)
 	}
 }

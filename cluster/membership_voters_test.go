@@ -71,7 +71,7 @@ func TestNonVoter_Slow(t *testing.T) {
 	n.NonVoter = true
 	c.Join(n)
 	c.Approve(n.ID)
-	c.Await("the non-voter to be unsealed", func() bool { return n.Initialised() && !n.Status().Sealed })
+	c.Await("the non-voter to be unsealed", func() bool { return n.Initialized() && !n.Status().Sealed })
 	c.Restart(n)
 	c.Await("the non-voter to unseal itself again", func() bool { return !n.Status().Sealed })
 	at := c.Must(record("list"))
@@ -238,7 +238,7 @@ func TestCleanUp_Slow(t *testing.T) {
 	if len(leader.Store().Members()) != 5 {
 		t.Fatal("members were removed although clean-up is off")
 	}
-	membership(t, c, fsm.Membership{Stabilise: 1, CleanUpAfter: 100})
+	membership(t, c, fsm.Membership{Stabilize: 1, CleanUpAfter: 100})
 	c.Await("both to be removed", func() bool { return len(c.Leader().Store().Members()) == 3 })
 	c.AwaitReady()
 	why := 0
@@ -273,7 +273,7 @@ func TestForgedSettings(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 4})
 	leader := c.Leader()
-	body, err := leader.Membership().MembershipBody(fsm.Membership{Stabilise: 1})
+	body, err := leader.Membership().MembershipBody(fsm.Membership{Stabilize: 1})
 	if err != nil {
 		t.Fatal(err)
 	}

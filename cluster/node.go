@@ -158,8 +158,8 @@ func (n *Node) ID() string { return n.cfg.ID }
 // Store returns the replicated state, as far as this node has applied it.
 func (n *Node) Store() *fsm.Store { return n.store }
 
-// Initialised reports whether this node has the state of a cluster.
-func (n *Node) Initialised() bool { return n.replica.Initialised() }
+// Initialized reports whether this node has the state of a cluster.
+func (n *Node) Initialized() bool { return n.replica.Initialized() }
 
 // IsLeader reports whether this node believes that it leads. Only a committed record proves it.
 func (n *Node) IsLeader() bool { return n.replica.IsLeader() }

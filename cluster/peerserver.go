@@ -75,8 +75,8 @@ func (s *peerServer) authenticate(ctx context.Context) (fsm.Member, error) {
 	}
 	m, ok := s.n.store.Member(p.ID)
 	if !ok {
-		if !s.n.Initialised() {
-			return fsm.Member{}, ErrNotInitialised
+		if !s.n.Initialized() {
+			return fsm.Member{}, ErrNotInitialized
 		}
 		return fsm.Member{}, fmt.Errorf("%s: %w", p.ID, ErrNotAllowed)
 	}

@@ -289,7 +289,7 @@ func TestRecoverOnANodeWithoutAVote(t *testing.T) {
 	c.Join(n)
 	c.Approve(n.ID)
 	c.Await("the fourth node to be unsealed and to have it all", func() bool {
-		return n.Initialised() && !n.Status().Sealed && n.Store().Position() == c.Leader().Store().Position()
+		return n.Initialized() && !n.Status().Sealed && n.Store().Position() == c.Leader().Store().Position()
 	})
 	// The leader ends last of the voters. Otherwise a new leader would begin its term with an entry that this node may not get.
 	leader := c.Leader()

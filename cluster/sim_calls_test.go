@@ -20,7 +20,7 @@ const simPrincipal = "user/alice"
 // simSetup returns the records that make the cluster, its user and its vault.
 func simSetup(now int64) []fsm.Command {
 	b := fsmtest.Builder{Time: now}
-	return []fsm.Command{b.Genesis(), b.Enrol("alice", "enrolled"), b.Vault("v")}
+	return []fsm.Command{b.Genesis(), b.Enroll("alice", "enrolled"), b.Vault("v")}
 }
 
 func simPut(store *fsm.Store, request [16]byte, path, value string, cas int64) fsm.Command {

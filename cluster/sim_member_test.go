@@ -216,7 +216,7 @@ func (v *cleanUpSim) populate() {
 			b.Command(simPrincipal, "approve", id, &fsm.MemberApprove{ID: id, Key: fsmtest.Key(id), MAC: []byte("m")}))
 	}
 	commands = append(commands, b.Command(simPrincipal, "configure", "", &fsm.MembershipSet{
-		Membership: fsm.Membership{Stabilise: 1, CleanUpAfter: simCleanUp.Milliseconds()},
+		Membership: fsm.Membership{Stabilize: 1, CleanUpAfter: simCleanUp.Milliseconds()},
 	}))
 	for _, cmd := range commands {
 		r, err := v.call(v.t.Context(), func(*fsm.Store) fsm.Command { return cmd })

@@ -360,7 +360,7 @@ func (w *simCluster) fault() {
 	time.Sleep(time.Duration(100+w.rng.IntN(1200)) * time.Millisecond)
 }
 
-// initialize initialises the cluster, and makes its user and its vault.
+// initialize initializes the cluster, and makes its user and its vault.
 func (w *simCluster) initialize() {
 	for _, cmd := range simSetup(time.Now().UnixMilli()) {
 		r, err := w.call(w.t.Context(), func(*fsm.Store) fsm.Command { return cmd })

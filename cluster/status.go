@@ -14,7 +14,7 @@ type Status struct {
 	ID          string
 	ClusterID   [16]byte
 	ClusterName string
-	Initialised bool
+	Initialized bool
 	Sealed      bool // this node holds no keys
 	SealedFlag  bool // an operator has sealed the cluster (hizo cluster seal)
 	Development bool
@@ -56,7 +56,7 @@ func (n *Node) Status() Status {
 	if !ok {
 		return s
 	}
-	s.Initialised, s.ClusterID, s.ClusterName = true, cl.ID, cl.Name
+	s.Initialized, s.ClusterID, s.ClusterName = true, cl.ID, cl.Name
 	s.SealedFlag, s.Development, s.Deal = cl.Sealed, cl.Development, cl.Deal
 	provers := make(map[string]bool)
 	if deal, ok := n.store.Deal(cl.Deal); ok && cl.Deal != 0 {

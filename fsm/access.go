@@ -25,13 +25,13 @@ type AccessApproval struct {
 	At       int64  // cluster time
 }
 
-// AccessApprove replaces the approvals. If Enrolment is set, enough key holders have approved it.
+// AccessApprove replaces the approvals. If Enrollment is set, enough key holders have approved it.
 // The proposer has verified their shares.
 type AccessApprove struct {
-	Approvals []AccessApproval
-	MAC       []byte // of Access
-	Enrolment Enrolment
-	Operators []uint32 // who approved the enrollment
+	Approvals  []AccessApproval
+	MAC        []byte // of Access
+	Enrollment Enrollment
+	Operators  []uint32 // who approved the enrollment
 }
 
 // ObjAccess is the key of the singleton Access.
@@ -60,8 +60,8 @@ func (b *AccessApprove) apply(t *tx) outcome {
 	if have := find[Access](t, ObjAccess); have != nil {
 		next.Enrolled, next.Operators = have.Enrolled, have.Operators
 	}
-	if len(b.Enrolment.Hash) > 0 {
-		if code := t.putEnrolment(b.Enrolment); code != CodeOK {
+	if len(b.Enrollment.Hash) > 0 {
+		if code := t.putEnrollment(b.Enrollment); code != CodeOK {
 			return reject(code)
 		}
 		next.Enrolled, next.Operators = t.time, b.Operators

@@ -21,7 +21,7 @@ func TestGenesisHappensOnce(t *testing.T) {
 		t.Errorf("cluster time %d before Genesis", w.s.Time())
 	}
 	w.want(fsm.CodeOK, w.Genesis())
-	w.want(fsm.CodeInitialised, w.Genesis())
+	w.want(fsm.CodeInitialized, w.Genesis())
 	c, ok := w.s.Cluster()
 	if !ok || c.Name != "test" || c.Created != w.Now() || c.Changed != 2 {
 		t.Errorf("cluster %+v", c)
@@ -75,8 +75,8 @@ func TestSupersededByEveryObject(t *testing.T) {
 		{fsm.ObjSecretID(token), func(w *fixture) fsm.Command {
 			return w.do(&fsm.SecretIDPut{SecretID: fsm.SecretID{Hash: token, Workload: "train", Expires: w.Now() + 1000}})
 		}},
-		{fsm.ObjEnrolment(token), func(w *fixture) fsm.Command {
-			return w.do(&fsm.EnrolmentPut{Enrolment: fsm.Enrolment{Hash: token, Expires: w.Now() + 1000}})
+		{fsm.ObjEnrollment(token), func(w *fixture) fsm.Command {
+			return w.do(&fsm.EnrollmentPut{Enrollment: fsm.Enrollment{Hash: token, Expires: w.Now() + 1000}})
 		}},
 		{fsm.ObjCertificate(token), func(w *fixture) fsm.Command {
 			return w.do(&fsm.Certificate{Principal: "user/bob", Key: token, Expires: w.Now() + 1000})

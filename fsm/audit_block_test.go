@@ -43,7 +43,7 @@ func newLogFixture(t *testing.T) *logFixture {
 		fsmtest.Check(t, w.s)
 		must(0, w.s.Close())
 	})
-	w.ok(w.Genesis(), w.Enrol("alice", "t"))
+	w.ok(w.Genesis(), w.Enroll("alice", "t"))
 	return w
 }
 
@@ -367,7 +367,7 @@ func TestSearchesUseTheIndex(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := search(ctx, "v1/absent"); !errors.Is(err, context.Canceled) {
-		t.Errorf("a cancelled search: %v", err)
+		t.Errorf("a canceled search: %v", err)
 	}
 }
 

@@ -88,7 +88,7 @@ func TestRestoreEndsWhatWasGivenOut(t *testing.T) {
 	}}))
 	w.active("a")
 	w.ok(w.Lease(w.newLease("b"))) // never confirmed
-	w.ok(w.do(&fsm.EnrolmentPut{Enrolment: fsm.Enrolment{Hash: fsmtest.HashOf("code"), Expires: w.Now() + 3_600_000}}),
+	w.ok(w.do(&fsm.EnrollmentPut{Enrollment: fsm.Enrollment{Hash: fsmtest.HashOf("code"), Expires: w.Now() + 3_600_000}}),
 		w.do(&fsm.SecretIDPut{SecretID: fsm.SecretID{Hash: fsmtest.HashOf("once"), Workload: "train", Expires: w.Now() + 3_600_000}}),
 		w.do(&fsm.JoinTokenPut{JoinToken: fsm.JoinToken{
 			Hash: fsmtest.HashOf("join"), Node: "n2", Fingerprint: fsmtest.Fingerprint("n2"), Expires: w.Now() + 3_600_000,
@@ -108,8 +108,8 @@ func TestRestoreEndsWhatWasGivenOut(t *testing.T) {
 	if _, ok := s.Token(fsmtest.HashOf("t")); ok {
 		t.Error("a token lives")
 	}
-	if _, ok := s.Enrolment(fsmtest.HashOf("code")); ok {
-		t.Error("an enrolment lives")
+	if _, ok := s.Enrollment(fsmtest.HashOf("code")); ok {
+		t.Error("an enrollment lives")
 	}
 	if _, ok := s.SecretID(fsmtest.HashOf("once")); ok {
 		t.Error("a one-time secret id lives")

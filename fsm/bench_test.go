@@ -26,7 +26,7 @@ func benchStore(b testing.TB, fs vfs.FS, dir string) (*fsm.Store, *fsmtest.Build
 	})
 	build := &fsmtest.Builder{}
 	setup := []fsm.Command{
-		build.Genesis(), build.Enrol("alice", "token"), build.Vault("ml"),
+		build.Genesis(), build.Enroll("alice", "token"), build.Vault("ml"),
 		build.Command("user/alice", "policy.put", "p", &fsm.PolicyPut{Policy: fsm.Policy{Name: "p", Text: "permit"}}),
 	}
 	for i := range 64 {

@@ -238,7 +238,7 @@ func (t *tx) dropExpiredCredentials() {
 			expires = o.Token.Expires
 		case *SecretID:
 			expires = o.Expires
-		case *Enrolment:
+		case *Enrollment:
 			expires = o.Expires
 		case *JoinToken:
 			expires = o.Expires

@@ -14,7 +14,7 @@ import (
 func clockFixture(t *testing.T) *fixture {
 	t.Helper()
 	w := emptyFixture(t)
-	w.ok(w.Genesis(), w.Enrol("alice", "t"))
+	w.ok(w.Genesis(), w.Enroll("alice", "t"))
 	var c raft.Configuration
 	for _, id := range []string{"n2", "n3", "n4"} {
 		w.ok(w.joinToken(id), w.join(id, nil), w.approve(id))

@@ -18,7 +18,7 @@ func TestCloseWaitsForReaders(t *testing.T) {
 		t.Fatal(err)
 	}
 	w := &fixture{Builder: &fsmtest.Builder{}, t: t, s: s}
-	w.ok(w.Genesis(), w.Enrol("alice", "t"), w.Vault("ml"))
+	w.ok(w.Genesis(), w.Enroll("alice", "t"), w.Vault("ml"))
 	closed := make(chan error, 1)
 	seen := 0
 	for _, err := range s.AuditRecords(0, s.AuditSize()) {

@@ -10,7 +10,7 @@ type Cluster struct {
 	RequireHardware    bool
 	Sealed             bool // by "hizo cluster seal": nodes drop their keys and release no shares
 	RootGeneration     uint32
-	RootID             []byte // fingerprint of the root key, by which a node recognises it
+	RootID             []byte // fingerprint of the root key, by which a node recognizes it
 	MACGeneration      uint32
 	AuditGeneration    uint32
 	AuditPublicKey     []byte    // HPKE; a sealed node encrypts private parts of audit records to it
@@ -32,11 +32,11 @@ func (o *Cluster) changed() uint64 { return o.Changed }
 
 // Genesis starts a cluster with its first node. It is rejected if the cluster already exists.
 type Genesis struct {
-	Cluster   Cluster
-	Member    Member
-	Keys      []WrappedKey
-	Enrolment Enrolment
-	Level     uint32 // feature level of the first node's build
+	Cluster    Cluster
+	Member     Member
+	Keys       []WrappedKey
+	Enrollment Enrollment
+	Level      uint32 // feature level of the first node's build
 }
 
 // SealSoftware is the SealKind of a node whose keys are in a file.
@@ -77,7 +77,7 @@ func (s *Store) Cluster() (Cluster, bool) { return read[Cluster](s, ObjCluster) 
 
 func (b *Genesis) apply(t *tx) outcome {
 	if t.cluster() != nil {
-		return reject(CodeInitialised)
+		return reject(CodeInitialized)
 	}
 	if b.Cluster.ID == [16]byte{} || len(b.Cluster.Restored) > 0 || !isSegment(b.Member.ID) || len(b.Member.Key) == 0 || b.Member.NonVoter {
 		return reject(CodeInvalid)
@@ -96,8 +96,8 @@ func (b *Genesis) apply(t *tx) outcome {
 		}
 		t.putKey(key)
 	}
-	if len(b.Enrolment.Hash) > 0 {
-		if code := t.putEnrolment(b.Enrolment); code != CodeOK {
+	if len(b.Enrollment.Hash) > 0 {
+		if code := t.putEnrollment(b.Enrollment); code != CodeOK {
 			return reject(code)
 		}
 	}

@@ -93,7 +93,7 @@ const (
 	CodeFenced               Code = 16 // the command is of another term
 	CodeClock                Code = 17 // the entry's time is too far ahead; ClockJump must come first
 	CodeDenied               Code = 18
-	CodeInitialised          Code = 19
+	CodeInitialized          Code = 19
 	CodeLimit                Code = 20
 	CodeRotating             Code = 21 // a rotation of the secret is in progress
 	CodeLevel                Code = 22 // the cluster's feature level, or a member's build, is too low

@@ -36,8 +36,8 @@ func (s SecretID) RetryUntil() int64 {
 	return min(s.Expires, made+millis(RequestRetention))
 }
 
-// Enrolment lets a person create their own user once, with the roles that it names.
-type Enrolment struct {
+// Enrollment lets a person create their own user once, with the roles that it names.
+type Enrollment struct {
 	Hash    []byte
 	Roles   []string
 	Expires int64
@@ -46,7 +46,7 @@ type Enrolment struct {
 	Changed uint64
 }
 
-func (o *Enrolment) changed() uint64 { return o.Changed }
+func (o *Enrollment) changed() uint64 { return o.Changed }
 
 // Certificate is an issued client certificate. Its key can log in as Principal until Expires. It is
 // also the command that stores one.
@@ -66,11 +66,11 @@ func (o *Certificate) changed() uint64 { return o.Changed }
 // SecretIDPut stores a secret id of a workload.
 type SecretIDPut struct{ SecretID SecretID }
 
-// EnrolmentPut stores a one-time enrollment.
-type EnrolmentPut struct{ Enrolment Enrolment }
+// EnrollmentPut stores a one-time enrollment.
+type EnrollmentPut struct{ Enrollment Enrollment }
 
-// Enrol uses up an enrollment. It creates the user with its roles and stores a token.
-type Enrol struct {
+// Enroll uses up an enrollment. It creates the user with its roles and stores a token.
+type Enroll struct {
 	Hash  []byte
 	User  User
 	Roles []RoleBinding
@@ -118,8 +118,8 @@ func secretIDValid(f finder, t *Token) bool {
 // ObjSecretID returns the key "secretid/HEX" of a secret id.
 func ObjSecretID(hash []byte) string { return "secretid/" + hex.EncodeToString(hash) }
 
-// ObjEnrolment returns the key "enrolment/HEX" of a one-time enrolment.
-func ObjEnrolment(hash []byte) string { return "enrolment/" + hex.EncodeToString(hash) }
+// ObjEnrollment returns the key "enrolment/HEX" of a one-time enrollment.
+func ObjEnrollment(hash []byte) string { return "enrolment/" + hex.EncodeToString(hash) }
 
 // ObjCertificate returns the key of a client certificate by the SHA-256 of its PKIX public key.
 func ObjCertificate(key []byte) string { return prefixCertificate + hex.EncodeToString(key) }
@@ -134,10 +134,10 @@ func (s SecretID) MACBody() []byte {
 }
 
 // MACDomain implements MACed.
-func (Enrolment) MACDomain() string { return "hizo/mac/enrolment/1" }
+func (Enrollment) MACDomain() string { return "hizo/mac/enrolment/1" }
 
 // MACBody implements MACed. It covers the roles that the user gets.
-func (e Enrolment) MACBody() []byte {
+func (e Enrollment) MACBody() []byte {
 	return tuple(nil).bytes(e.Hash).texts(e.Roles).number(uint64(e.Expires))
 }
 
@@ -175,9 +175,9 @@ func (s *Store) SecretID(hash []byte) (SecretID, bool) {
 	return readAlive[SecretID](s, ObjSecretID(hash))
 }
 
-// Enrolment returns a one-time enrollment, including a used one.
-func (s *Store) Enrolment(hash []byte) (Enrolment, bool) {
-	return read[Enrolment](s, ObjEnrolment(hash))
+// Enrollment returns a one-time enrollment, including a used one.
+func (s *Store) Enrollment(hash []byte) (Enrollment, bool) {
+	return read[Enrollment](s, ObjEnrollment(hash))
 }
 
 // Certificate returns the client certificate of a key, unless it was revoked. The key is named by
@@ -209,18 +209,18 @@ func (b *SecretIDPut) apply(t *tx) outcome {
 	return done()
 }
 
-func (b *EnrolmentPut) apply(t *tx) outcome {
-	return reject(t.putEnrolment(b.Enrolment))
+func (b *EnrollmentPut) apply(t *tx) outcome {
+	return reject(t.putEnrollment(b.Enrollment))
 }
 
-func (t *tx) putEnrolment(e Enrolment) Code {
+func (t *tx) putEnrollment(e Enrollment) Code {
 	if !isHash(e.Hash) || e.Used || len(e.Roles) > 16 {
 		return CodeInvalid
 	}
 	if e.Expires <= t.time {
 		return CodeExpired
 	}
-	name := ObjEnrolment(e.Hash)
+	name := ObjEnrollment(e.Hash)
 	if t.lookup(name) != nil {
 		return CodeExists
 	}
@@ -231,7 +231,7 @@ func (t *tx) putEnrolment(e Enrolment) Code {
 }
 
 // apply creates the user. A retry only replaces the token, because the user already exists.
-func (b *Enrol) apply(t *tx) outcome {
+func (b *Enroll) apply(t *tx) outcome {
 	name := ObjUser(b.User.Name)
 	if b.Token.Principal != name {
 		return reject(CodeInvalid)
@@ -245,7 +245,7 @@ func (b *Enrol) apply(t *tx) outcome {
 		out.Duplicate, out.replaced = true, true
 		return out
 	}
-	have := find[Enrolment](t, ObjEnrolment(b.Hash))
+	have := find[Enrollment](t, ObjEnrollment(b.Hash))
 	switch {
 	case have == nil:
 		return reject(CodeNotFound)
@@ -269,7 +269,7 @@ func (b *Enrol) apply(t *tx) outcome {
 	}
 	used := *have
 	used.Used, used.Changed = true, t.index
-	t.put(ObjEnrolment(b.Hash), &used)
+	t.put(ObjEnrollment(b.Hash), &used)
 	return done()
 }
 

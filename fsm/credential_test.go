@@ -166,25 +166,25 @@ func TestSecretIDRules(t *testing.T) {
 	w.want(fsm.CodeDenied, put("train", w.Now()+hour))
 }
 
-func TestEnrolment(t *testing.T) {
+func TestEnrollment(t *testing.T) {
 	w := emptyFixture(t)
 	w.ok(w.Genesis())
-	wrong := w.Enrol("alice", "t")
-	wrong.Body = &fsm.Enrol{
+	wrong := w.Enroll("alice", "t")
+	wrong.Body = &fsm.Enroll{
 		Hash: fsmtest.HashOf("enrolment"), User: fsm.User{Name: "alice"}, Token: w.Token("user/alice", "t"),
 		Roles: []fsm.RoleBinding{{Role: "Operator", Principal: "user/alice"}},
 	}
 	w.want(fsm.CodeInvalid, wrong)
 	if _, ok := w.s.User("alice"); ok {
-		t.Error("a refused enrolment made a user")
+		t.Error("a refused enrollment made a user")
 	}
-	enrol := w.Enrol("alice", "t1")
-	w.want(fsm.CodeOK, enrol)
+	enroll := w.Enroll("alice", "t1")
+	w.want(fsm.CodeOK, enroll)
 	if roles := w.s.Roles("user/alice"); len(roles) != 1 || roles[0].Role != fsm.RoleSecurityEngineer {
 		t.Errorf("%+v", roles)
 	}
-	retry := w.Enrol("alice", "t2")
-	retry.Request, retry.Fingerprint = enrol.Request, enrol.Fingerprint
+	retry := w.Enroll("alice", "t2")
+	retry.Request, retry.Fingerprint = enroll.Request, enroll.Fingerprint
 	if r := w.want(fsm.CodeOK, retry); !r.Duplicate {
 		t.Errorf("%+v", r)
 	}
@@ -193,15 +193,15 @@ func TestEnrolment(t *testing.T) {
 	if first || !second {
 		t.Errorf("after the retry the first token lives: %t, the second: %t", first, second)
 	}
-	w.want(fsm.CodeUsed, w.Enrol("mallory", "m"))
+	w.want(fsm.CodeUsed, w.Enroll("mallory", "m"))
 	put := func(expires int64) fsm.Command {
-		return w.do(&fsm.EnrolmentPut{Enrolment: fsm.Enrolment{Hash: fsmtest.HashOf("e2"), Expires: expires}})
+		return w.do(&fsm.EnrollmentPut{Enrollment: fsm.Enrollment{Hash: fsmtest.HashOf("e2"), Expires: expires}})
 	}
 	w.want(fsm.CodeExpired, put(w.Now()))
 	w.ok(put(w.Now() + hour))
 	w.want(fsm.CodeExists, put(w.Now()+hour))
 	late := func() fsm.Command {
-		return w.Command("anonymous", "enrol", "", &fsm.Enrol{
+		return w.Command("anonymous", "enrol", "", &fsm.Enroll{
 			Hash: fsmtest.HashOf("e2"), User: fsm.User{Name: "late"}, Token: w.Token("user/late", "l"),
 		})
 	}
@@ -469,17 +469,17 @@ func TestAccessByOperators(t *testing.T) {
 		t.Errorf("%+v", a)
 	}
 	w.want(fsm.CodeInvalid, w.do(&fsm.AccessApprove{Approvals: make([]fsm.AccessApproval, 33)}))
-	enough := &fsm.AccessApprove{Operators: []uint32{1, 3}, Enrolment: fsm.Enrolment{
+	enough := &fsm.AccessApprove{Operators: []uint32{1, 3}, Enrollment: fsm.Enrollment{
 		Hash: code, Roles: []string{fsm.RoleSecurityEngineer}, Expires: w.Now() + hour,
 	}}
 	w.ok(w.do(enough))
 	a, _ := w.s.Access()
-	if _, ok := w.s.Enrolment(code); !ok || len(a.Approvals) != 0 || a.Enrolled != w.s.Time() || len(a.Operators) != 2 {
+	if _, ok := w.s.Enrollment(code); !ok || len(a.Approvals) != 0 || a.Enrolled != w.s.Time() || len(a.Operators) != 2 {
 		t.Errorf("%t %+v", ok, a)
 	}
 	w.want(fsm.CodeExists, w.do(enough))
 	w.ok(w.do(&fsm.AccessApprove{Approvals: approvals}))
 	if b, _ := w.s.Access(); b.Enrolled != a.Enrolled {
-		t.Error("a new approval hides the enrolment before it")
+		t.Error("a new approval hides the enrollment before it")
 	}
 }

@@ -43,7 +43,7 @@ type ShareRelease struct {
 	Deal   uint64
 	Holder string
 	Node   string
-	Nonce  []byte // random, so that the holder recognises its record
+	Nonce  []byte // random, so that the holder recognizes its record
 }
 
 const prefixDeal = "deal/"

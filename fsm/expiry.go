@@ -101,7 +101,7 @@ func (v *verifier) checkExpiryIndex() {
 			expected[name] = o.deleteAt()
 		case *SecretID:
 			expected[name] = o.Expires + millis(OneTimeRetention)
-		case *Enrolment:
+		case *Enrollment:
 			expected[name] = o.Expires + millis(OneTimeRetention)
 		case *Link:
 			expected[name] = o.Expires + millis(OneTimeRetention)

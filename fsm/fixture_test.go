@@ -21,7 +21,7 @@ type fixture struct {
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	w := emptyFixture(t)
-	w.ok(w.Genesis(), w.Enrol("alice", "t"), w.Vault("ml"), w.Put("ml", "db", 1))
+	w.ok(w.Genesis(), w.Enroll("alice", "t"), w.Vault("ml"), w.Put("ml", "db", 1))
 	return w
 }
 

@@ -94,7 +94,7 @@ func goldens() (names []string, forms map[string][]byte, back map[string]func([]
 	add("entry", EncodeEntry(entry), entry, func(b []byte) (any, error) { return DecodeEntry(b) })
 	for _, name := range []string{
 		ObjCluster, ObjUser("x"), ObjWorkload("x"), ObjRoles("user/x"), objHolder("r", "user/x"), objRevocations("user/x"),
-		ObjToken(nil), ObjSecretID(nil), ObjEnrolment(nil), ObjJoinToken(nil), ObjCertificate(nil), ObjPolicies, ObjPolicy("x"),
+		ObjToken(nil), ObjSecretID(nil), ObjEnrollment(nil), ObjJoinToken(nil), ObjCertificate(nil), ObjPolicies, ObjPolicy("x"),
 		ObjVault("x"), ObjSecret("v", "p"), "version/x", "data/x", ObjKey("mac"), "keygen/x", ObjMember("x"), "deal/x",
 		"checkpoint/x", "request/x",
 		ObjPipeline("v", "p"), ObjRunner("workload/x"), ObjPipelineUser("v", "p", "user/x"), ObjSealedValueRevocation("v", "p", nil), "event/x", keyEvents,
@@ -125,7 +125,7 @@ func goldens() (names []string, forms map[string][]byte, back map[string]func([]
 	add("snapshot/meta", snapshot.EncodeMeta(meta), meta, func(b []byte) (any, error) { return snapshot.DecodeMeta(b) })
 	for _, r := range []MACed{
 		*filled(&Cluster{}), *filled(&Member{}), *filled(&Vault{}), *filled(&User{}), *filled(&Workload{}),
-		*filled(&RoleBinding{}), *filled(&Token{}), *filled(&SecretID{}), *filled(&Enrolment{}), *filled(&Policy{}),
+		*filled(&RoleBinding{}), *filled(&Token{}), *filled(&SecretID{}), *filled(&Enrollment{}), *filled(&Policy{}),
 		*filled(&JoinToken{}), *filled(&Certificate{}),
 		*filled(&Pipeline{}), *filled(&PipelineUser{}), *filled(&SealedValueRevocation{}),
 		*filled(&Issuer{}), *filled(&ClaimBinding{}), *filled(&SSOProvider{}), *filled(&SSOAccount{}), *filled(&IDProvider{}), *filled(&IDAudiences{}),
@@ -206,7 +206,7 @@ func TestMACCoversWhatGrants(t *testing.T) {
 		"Cluster": "Created Sealed MAC Deal PendingDeal RetiredBelow Changed", "Member": "PeerAddr ClientAddr Joined ClientCert MAC Level Changed",
 		"Vault": "Generation Created MAC Changed", "User": "Created MAC Changed", "Workload": "Created MAC Changed",
 		"RoleBinding": "Created MAC Changed", "Token": "MAC Changed", "SecretID": "MAC UsedRequest UsedClient UsedToken Used Revocations Changed Logins",
-		"Enrolment": "MAC Used Changed", "Policy": "Created MAC Changed", "JoinToken": "Used MAC Changed", "Certificate": "MAC Revocations Changed",
+		"Enrollment": "MAC Used Changed", "Policy": "Created MAC Changed", "JoinToken": "Used MAC Changed", "Certificate": "MAC Revocations Changed",
 		"Pipeline": "Created MAC Changed", "PipelineUser": "MAC Changed", "SealedValueRevocation": "Created MAC Changed",
 		"Issuer": "Created MAC Epoch Changed", "ClaimBinding": "Created MAC Epoch Changed", "SSOProvider": "MAC Changed", "SSOAccount": "Created MAC Changed",
 		"IDProvider": "MAC Changed", "IDAudiences": "MAC Changed",
@@ -217,7 +217,7 @@ func TestMACCoversWhatGrants(t *testing.T) {
 	}
 	domains := map[string]bool{}
 	for _, r := range []MACed{
-		Cluster{}, Member{}, Vault{}, User{}, Workload{}, RoleBinding{}, Token{}, SecretID{}, Enrolment{}, Policy{}, JoinToken{}, Certificate{},
+		Cluster{}, Member{}, Vault{}, User{}, Workload{}, RoleBinding{}, Token{}, SecretID{}, Enrollment{}, Policy{}, JoinToken{}, Certificate{},
 		Pipeline{}, PipelineUser{}, SealedValueRevocation{},
 		LeaseRole{}, Lease{}, Upstream{},
 		Issuer{}, ClaimBinding{}, SSOProvider{}, SSOAccount{}, IDProvider{}, IDAudiences{},
@@ -245,7 +245,7 @@ func TestMACCoversWhatGrants(t *testing.T) {
 	if bytes.Equal((RoleBinding{Role: "ab", Principal: "c"}).MACBody(), (RoleBinding{Role: "a", Principal: "bc"}).MACBody()) {
 		t.Error("two role bindings share one body")
 	}
-	if bytes.Equal((Enrolment{Roles: []string{"a", "b"}}).MACBody(), (Enrolment{Roles: []string{"ab"}}).MACBody()) {
-		t.Error("two enrolments share one body")
+	if bytes.Equal((Enrollment{Roles: []string{"a", "b"}}).MACBody(), (Enrollment{Roles: []string{"ab"}}).MACBody()) {
+		t.Error("two enrollments share one body")
 	}
 }

@@ -45,7 +45,7 @@ func BenchmarkOpenWithLeases(b *testing.B) {
 				b.Fatal(err)
 			}
 			build := &fsmtest.Builder{}
-			s.Apply(build.Entry(build.Genesis(), build.Enrol("alice", "token"), build.Vault("ml")))
+			s.Apply(build.Entry(build.Genesis(), build.Enroll("alice", "token"), build.Vault("ml")))
 			if n > 0 {
 				fillLeases(b, s, build, n)
 			}

@@ -119,7 +119,7 @@ func TestLevelRaise(t *testing.T) {
 // build can go on.
 func TestOlderBuildStops(t *testing.T) {
 	var b fsmtest.Builder
-	logs := append(twoMembers(t, &b), b.Entry(announce(&b, "n1", 2)), b.Entry(raise(&b, 2)), b.Entry(b.Enrol("alice", "t")))
+	logs := append(twoMembers(t, &b), b.Entry(announce(&b, "n1", 2)), b.Entry(raise(&b, 2)), b.Entry(b.Enroll("alice", "t")))
 	disk := vfs.NewMem()
 	newer, _, err := build(t, disk, 2)
 	if err != nil {
@@ -150,12 +150,12 @@ func TestOlderBuildStops(t *testing.T) {
 		t.Fatal(err)
 	}
 	stream := snapshotOf(t, newer, snaps)
-	for _, initialised := range []bool{false, true} {
+	for _, initialized := range []bool{false, true} {
 		s, stopped, err := build(t, vfs.NewMem(), 1)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if initialised {
+		if initialized {
 			s.Apply(logs[0])
 		}
 		var failed error
@@ -163,11 +163,11 @@ func TestOlderBuildStops(t *testing.T) {
 			defer func() { _ = recover() }()
 			failed = s.Restore(io.NopCloser(stream()))
 		}()
-		if initialised { // it would be sent forever
+		if initialized { // it would be sent forever
 			failed = *stopped
 		}
 		wantLevelError(t, "a snapshot", failed)
-		if s.Level() != 1 || initialised && s.Position().Index != 1 {
+		if s.Level() != 1 || initialized && s.Position().Index != 1 {
 			t.Errorf("the snapshot left level %d at %d", s.Level(), s.Position().Index)
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	"slices"
 )
 
-// Member is a node of the cluster. Other nodes recognise it by its key.
+// Member is a node of the cluster. Other nodes recognize it by its key.
 type Member struct {
 	ID          string
 	PeerAddr    string
@@ -42,7 +42,7 @@ func (o *JoinToken) changed() uint64 { return o.Changed }
 
 // Membership holds the settings by which the leader adds voters and removes members.
 type Membership struct {
-	Stabilise    int64 // ms for which a member must be reachable and up to date before it becomes a voter
+	Stabilize    int64 // ms for which a member must be reachable and up to date before it becomes a voter
 	CleanUpAfter int64 // ms without any contact after which a member is removed; 0: never
 	MAC          []byte
 	Changed      uint64
@@ -130,7 +130,7 @@ func (Membership) MACDomain() string { return "hizo/mac/membership/1" }
 
 // MACBody implements MACed. It covers all settings, because a shorter time can remove members.
 func (m Membership) MACBody() []byte {
-	return tuple(nil).number(uint64(m.Stabilise)).number(uint64(m.CleanUpAfter))
+	return tuple(nil).number(uint64(m.Stabilize)).number(uint64(m.CleanUpAfter))
 }
 
 // Member returns a member.
@@ -319,7 +319,7 @@ func (t *tx) hasOtherVoter(id string) bool {
 
 func (b *MembershipSet) apply(t *tx) outcome {
 	m := b.Membership
-	if m.Stabilise < 0 || m.CleanUpAfter < 0 {
+	if m.Stabilize < 0 || m.CleanUpAfter < 0 {
 		return reject(CodeInvalid)
 	}
 	m.Changed = t.index

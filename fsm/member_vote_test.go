@@ -55,14 +55,14 @@ func TestMembershipSettings(t *testing.T) {
 	if _, set := w.s.Membership(); set || w.s.Index(fsm.ObjMembership) != 0 {
 		t.Error("settings before anybody made some")
 	}
-	set := func(stabilise, cleanUp int64) fsm.Command {
-		return w.do(&fsm.MembershipSet{Membership: fsm.Membership{Stabilise: stabilise, CleanUpAfter: cleanUp, MAC: []byte("m")}})
+	set := func(stabilize, cleanUp int64) fsm.Command {
+		return w.do(&fsm.MembershipSet{Membership: fsm.Membership{Stabilize: stabilize, CleanUpAfter: cleanUp, MAC: []byte("m")}})
 	}
 	w.want(fsm.CodeInvalid, set(-1, 0))
 	w.want(fsm.CodeInvalid, set(0, -1))
 	before := w.reads(fsm.ObjMembership)
 	w.want(fsm.CodeOK, set(3, 4))
-	if m, ok := w.s.Membership(); !ok || m.Stabilise != 3 || m.CleanUpAfter != 4 || m.Changed != w.Index {
+	if m, ok := w.s.Membership(); !ok || m.Stabilize != 3 || m.CleanUpAfter != 4 || m.Changed != w.Index {
 		t.Errorf("%+v, %v", m, ok)
 	}
 	late := w.do(&fsm.MemberRemove{ID: "n1"})
@@ -87,7 +87,7 @@ func TestMembershipMACs(t *testing.T) {
 	if bytes.Equal(token.MACBody(), other.MACBody()) {
 		t.Error("a token's vote is not under its MAC")
 	}
-	a, b, c := fsm.Membership{Stabilise: 1}, fsm.Membership{CleanUpAfter: 1}, fsm.Membership{}
+	a, b, c := fsm.Membership{Stabilize: 1}, fsm.Membership{CleanUpAfter: 1}, fsm.Membership{}
 	if bytes.Equal(a.MACBody(), b.MACBody()) || bytes.Equal(b.MACBody(), c.MACBody()) {
 		t.Error("settings are not under their MAC")
 	}

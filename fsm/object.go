@@ -52,7 +52,7 @@ var stored = map[string]storedKind{
 	"generation":  {object: &revocationCount{}},             // PRINCIPAL
 	"token":       {object: &storedToken{}, readable: true}, // HASH
 	"secretid":    {object: &SecretID{}, readable: true},    // HASH
-	"enrolment":   {object: &Enrolment{}, readable: true},   // HASH
+	"enrolment":   {object: &Enrollment{}, readable: true},  // HASH
 	"certificate": {object: &Certificate{}, readable: true}, // HASH of the key
 	"access":      {object: &Access{}, readable: true},
 	"origin":      {object: &Origin{}},                 // name of the object that it is about

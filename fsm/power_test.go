@@ -19,7 +19,7 @@ func TestMembershipSurvivesPowerLossWithoutTheLog(t *testing.T) {
 		t.Fatal(err)
 	}
 	w := &fixture{Builder: &fsmtest.Builder{}, t: t, s: s}
-	w.ok(w.Genesis(), w.Enrol("alice", "t"))
+	w.ok(w.Genesis(), w.Enroll("alice", "t"))
 	w.ok(w.joinToken("n2"))
 	w.ok(w.join("n2", nil))
 	w.ok(w.approve("n2"))
@@ -55,7 +55,7 @@ func TestFailedFlushHalts(t *testing.T) {
 			t.Fatal(err)
 		}
 		w := &fixture{Builder: &fsmtest.Builder{}, t: t, s: s}
-		w.ok(w.Genesis(), w.Enrol("alice", "t")) // members are flushed at once
+		w.ok(w.Genesis(), w.Enroll("alice", "t")) // members are flushed at once
 		w.ok(w.Vault("ml"))
 		fs.arm(n, false)
 		closed := make(chan error, 1)

@@ -86,7 +86,7 @@ func TestUnderRaft(t *testing.T) {
 		}
 	}
 	b := &fsmtest.Builder{}
-	leader.propose(t, b.Genesis(), b.Enrol("alice", "t"), b.Vault("ml"))
+	leader.propose(t, b.Genesis(), b.Enroll("alice", "t"), b.Vault("ml"))
 	for n := range uint32(30) {
 		leader.propose(t, b.Put("ml", "db", n+1))
 	}

@@ -19,7 +19,7 @@ type request struct {
 	Version     uint32
 	Index       uint64
 	Time        int64
-	Token       []byte // of Login and Enrol: hash of the last token; of LeaseCreate: id of the last lease
+	Token       []byte // of Login and Enroll: hash of the last token; of LeaseCreate: id of the last lease
 	ClientKey   []byte // of Login
 }
 
@@ -87,7 +87,7 @@ func (t *tx) storeResult(out *outcome) {
 	switch body := t.cmd.Body.(type) {
 	case *Login:
 		m.Token, m.ClientKey = body.Token.Hash, body.ClientKey
-	case *Enrol:
+	case *Enroll:
 		m.Token = body.Token.Hash
 	case *LeaseCreate:
 		m.Token = body.Lease.ID[:]

@@ -31,7 +31,7 @@ func TestPurgeWaitsForAllThatCompareVersions(t *testing.T) {
 	w.want(fsm.CodeConflict, purge("ml", "a"))
 }
 
-func TestPutOnceIsRecognisedForAWhile(t *testing.T) {
+func TestPutOnceIsRecognizedForAWhile(t *testing.T) {
 	w := longLoginFixture(t)
 	put := func(principal string) fsm.Command {
 		c := w.Command(principal, "put", "ml/a", &fsm.SecretPutOnce{Vault: "ml", Path: "a", Version: 1, Data: fsmtest.Sealed("ml", "a", 1)})

@@ -11,7 +11,7 @@ import (
 // is "t".
 func longLoginFixture(t *testing.T) *fixture {
 	w := emptyFixture(t)
-	w.ok(w.Genesis(), w.Enrol("alice", "a"), w.Vault("ml"), w.Put("ml", "db", 1))
+	w.ok(w.Genesis(), w.Enroll("alice", "a"), w.Vault("ml"), w.Put("ml", "db", 1))
 	w.ok(w.LeaseRole("ml", "db", "rev1", "db1"), w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "train"}}),
 		w.do(&fsm.SecretIDPut{SecretID: fsm.SecretID{Hash: fsmtest.HashOf("id"), Workload: "train", Expires: w.Now() + 3*hour}}),
 		w.bySecretID("t", "client", false))

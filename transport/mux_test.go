@@ -295,7 +295,7 @@ func TestAddressIsResolvedAtDialTime(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := a.Raft().Dial("b", 10*time.Second); err == nil {
-		t.Fatal("dialled a node that is gone")
+		t.Fatal("dialed a node that is gone")
 	}
 	moved := listenWith(t, Config{ID: "b", Signer: b.cfg.Signer, Directory: dir}, dir)
 	in = accepted(moved.Raft())
@@ -748,11 +748,11 @@ func TestCloseOfOneProtocolLeavesTheOthers(t *testing.T) {
 	}
 	ended(t, "a peer stream after the Mux's Close", p)
 	if _, err := b.DialPeer(t.Context(), "a"); err == nil {
-		t.Error("dialled from a closed Mux")
+		t.Error("dialed from a closed Mux")
 	}
 }
 
-func TestDialHonoursItsContext(t *testing.T) {
+func TestDialHonorsItsContext(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0") // accepts and never speaks
 	if err != nil {
 		t.Fatal(err)

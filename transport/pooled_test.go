@@ -70,7 +70,7 @@ func TestPooledStreamsOutliveRestarts(t *testing.T) {
 		first = <-streams
 	}
 	if len(streams) != 0 {
-		t.Error("a stream was dialled that nobody needed")
+		t.Error("a stream was dialed that nobody needed")
 	}
 	_ = b.Close()
 	ended(t, "the last stream", first)

@@ -69,13 +69,13 @@ var reasons = map[string]reason{
 		code: codes.Unavailable, next: "this node is sealed: operators unseal it with `hizo cluster unseal`",
 		codes: []fsm.Code{fsm.CodeSealed}, errs: []error{cluster.ErrSealed, keyring.ErrClosed},
 	},
-	hizov1.ReasonNotInitialised: {
-		code: codes.FailedPrecondition, next: "the cluster is not initialised: run `hizo cluster init` with this node's bootstrap file",
-		errs: []error{cluster.ErrNotInitialised},
+	hizov1.ReasonNotInitialized: {
+		code: codes.FailedPrecondition, next: "the cluster is not initialized: run `hizo cluster init` with this node's bootstrap file",
+		errs: []error{cluster.ErrNotInitialized},
 	},
-	hizov1.ReasonAlreadyInitialised: {
-		code: codes.FailedPrecondition, next: "the cluster is initialised already: log in, or join this node with a join token",
-		codes: []fsm.Code{fsm.CodeInitialised}, errs: []error{cluster.ErrAlreadyInitialised},
+	hizov1.ReasonAlreadyInitialized: {
+		code: codes.FailedPrecondition, next: "the cluster is initialized already: log in, or join this node with a join token",
+		codes: []fsm.Code{fsm.CodeInitialized}, errs: []error{cluster.ErrAlreadyInitialized},
 	},
 	hizov1.ReasonUnknownOutcome: {
 		code: codes.Unknown, next: "it is not known whether the request took effect: retry with the same request id",
@@ -182,7 +182,7 @@ var reasons = map[string]reason{
 	hizov1.ReasonBehind: {
 		code: codes.Unavailable, next: "this node is behind the others, or sees no leader: use another one",
 	},
-	hizov1.ReasonCancelled: {code: codes.Canceled, next: "the request was cancelled before it took effect"},
+	hizov1.ReasonCanceled: {code: codes.Canceled, next: "the request was canceled before it took effect"},
 	hizov1.ReasonShutdown: {
 		code: codes.Unavailable, next: "this node is shutting down: use another one",
 		errs: []error{cluster.ErrShutdown},
@@ -258,7 +258,7 @@ func From(err error) *Error {
 		return &Error{Reason: hizov1.ReasonInvalid, Message: e.Error(), Cause: err, Info: map[string]string{hizov1.InfoField: e.Field}}
 	}
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
-		return &Error{Reason: hizov1.ReasonCancelled, Cause: err}
+		return &Error{Reason: hizov1.ReasonCanceled, Cause: err}
 	}
 	// Apply rejected a command that this node proposed itself, such as for a backup. Pass on only
 	// the reasons that are safe to retry.

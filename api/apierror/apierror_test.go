@@ -72,7 +72,7 @@ func TestEveryReasonIsInTheTable(t *testing.T) {
 			t.Errorf("%s has no gRPC code", r)
 		}
 		// Two halves: what happened, and what to do.
-		if !strings.Contains(row.next, ":") && r != hizov1.ReasonCancelled {
+		if !strings.Contains(row.next, ":") && r != hizov1.ReasonCanceled {
 			t.Errorf("%s does not say what to do next: %q", r, row.next)
 		}
 		s := status.Convert((&Error{Reason: r, Info: map[string]string{"k": "v"}}).GRPCStatus().Err())
@@ -123,7 +123,7 @@ func TestSupersededInternalCommands(t *testing.T) {
 func TestEverySentinelIsInTheTable(t *testing.T) {
 	known := map[string][]error{
 		"../../cluster": {
-			cluster.ErrSealed, cluster.ErrNotInitialised, cluster.ErrAlreadyInitialised, cluster.ErrOverloaded, cluster.ErrTooLarge,
+			cluster.ErrSealed, cluster.ErrNotInitialized, cluster.ErrAlreadyInitialized, cluster.ErrOverloaded, cluster.ErrTooLarge,
 			cluster.ErrClockSkew, cluster.ErrShutdown, cluster.ErrNotAllowed, cluster.ErrJoinToken, cluster.ErrUnknownMember, cluster.ErrCSR,
 			cluster.ErrNoRecipients, cluster.ErrLeadershipTransfer, cluster.ErrRootKeyRotated, cluster.ErrBackupUnsigned,
 		},

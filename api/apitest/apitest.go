@@ -123,10 +123,10 @@ func Start(t testing.TB, opts Options) *Cluster {
 		listeners[id], c.addrs[id] = l, l.Addr().String()
 		return c.addrs[id]
 	}
-	code := auth.NewToken(auth.EnrolmentCode)
+	code := auth.NewToken(auth.EnrollmentCode)
 	hash := code.Hash()
-	c.opts.Enrolment = hash[:]
-	c.opts.EnrolmentRoles = []string{"SecurityEngineer"}
+	c.opts.Enrollment = hash[:]
+	c.opts.EnrollmentRoles = []string{"SecurityEngineer"}
 	c.Cluster = clustertest.Start(t, c.opts.Options)
 	t.Cleanup(c.shutdown) // before the nodes stop
 	for _, n := range c.Nodes {
@@ -142,7 +142,7 @@ func Start(t testing.TB, opts Options) *Cluster {
 		}
 		return true
 	})
-	c.Engineer = c.enrol("alice", code.Reveal())
+	c.Engineer = c.enroll("alice", code.Reveal())
 	for _, role := range []string{"Operator", "Auditor"} {
 		c.must(c.Engineer.Identities().GrantRole(t.Context(), &hizov1.RoleRequest{Role: role, Name: "alice"}))
 	}
@@ -308,13 +308,13 @@ func ClientKey() []byte {
 	return b
 }
 
-func (c *Cluster) enrol(user, code string) *Session {
+func (c *Cluster) enroll(user, code string) *Session {
 	c.T.Helper()
-	out, err := c.Client().Auth().Enrol(c.T.Context(), &hizov1.EnrolRequest{
+	out, err := c.Client().Auth().Enroll(c.T.Context(), &hizov1.EnrollRequest{
 		Code: code, User: user, Password: []byte(Password), ClientKey: ClientKey(),
 	})
 	if err != nil {
-		c.T.Fatalf("enrol %s: %v", user, err)
+		c.T.Fatalf("enroll %s: %v", user, err)
 	}
 	return c.As(out)
 }

@@ -18,10 +18,10 @@ type TokenKind string
 
 // The kinds of bearer secrets.
 const (
-	AccessToken   TokenKind = "hizo_"  // returned by a login
-	SecretID      TokenKind = "hizos_" // a workload's one-time secret
-	EnrolmentCode TokenKind = "hizoe_" // creates the first SecurityEngineer
-	LinkCode      TokenKind = "hizol_" // the URL fragment of a one-time link
+	AccessToken    TokenKind = "hizo_"  // returned by a login
+	SecretID       TokenKind = "hizos_" // a workload's one-time secret
+	EnrollmentCode TokenKind = "hizoe_" // creates the first SecurityEngineer
+	LinkCode       TokenKind = "hizol_" // the URL fragment of a one-time link
 )
 
 // A token's text is the prefix, 43 random base-62 characters (256 bits), and 6 characters with the

@@ -14,7 +14,7 @@ import (
 	"github.com/goccy/go-yaml"
 )
 
-var kinds = []TokenKind{AccessToken, SecretID, EnrolmentCode}
+var kinds = []TokenKind{AccessToken, SecretID, EnrollmentCode}
 
 func TestToken(t *testing.T) {
 	scanner := regexp.MustCompile(`^hizo[sel]?_[0-9A-Za-z]{49}$`)
@@ -48,7 +48,7 @@ func TestToken(t *testing.T) {
 	}
 }
 
-// TestTokenTypos: every single wrong character and every swap of neighbours
+// TestTokenTypos: every single wrong character and every swap of neighbors
 // is found without a lookup.
 func TestTokenTypos(t *testing.T) {
 	text := NewToken(AccessToken).Reveal()

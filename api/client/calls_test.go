@@ -291,7 +291,7 @@ func TestWhyTheLeaderIsOutOfReach(t *testing.T) {
 }
 
 // Canceling a call does not suspend the leader.
-func TestCancellingIsNotTheLeadersFault(t *testing.T) {
+func TestCancelingIsNotTheLeadersFault(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newAuthority(t)
 		ctx, cancel := context.WithCancel(t.Context())

@@ -141,7 +141,7 @@ func TestFinalErrorsAreNotRetried(t *testing.T) {
 			t.Errorf("%s: got %#v", reason, err)
 		}
 		if !client.IsReason(err, reason) || status.Code(err) != code {
-			t.Errorf("%s: not recognised: %v", reason, err)
+			t.Errorf("%s: not recognized: %v", reason, err)
 		}
 		oneID(t, 1, n)
 	}
@@ -270,7 +270,7 @@ func TestDenialAfterAmbiguityIsUnknown(t *testing.T) {
 	}
 }
 
-func TestCancelledMutationIsUnknown(t *testing.T) {
+func TestCanceledMutationIsUnknown(t *testing.T) {
 	ca := newAuthority(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	n := newNode(t, ca, func(ctx context.Context, _ int) error { cancel(); <-ctx.Done(); return ctx.Err() })
@@ -279,7 +279,7 @@ func TestCancelledMutationIsUnknown(t *testing.T) {
 	if _, is := errors.AsType[*client.UnknownOutcomeError](err); !is {
 		t.Errorf("got %T: %v", err, err)
 	}
-	// Cancelled before anything was sent: nothing is unknown.
+	// Canceled before anything was sent: nothing is unknown.
 	if _, err = c.Secrets().Put(ctx, &hizov1.PutRequest{}); !client.IsReason(err, client.ReasonTimeout) || !errors.Is(err, context.Canceled) {
 		t.Errorf("got %T: %v", err, err)
 	}

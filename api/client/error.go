@@ -129,9 +129,9 @@ func classifyError(e *Error) retryAction {
 		return tryOtherNode
 	case hizov1.ReasonSuperseded, hizov1.ReasonClockSkew, hizov1.ReasonDiskFull, hizov1.ReasonOverloaded, hizov1.ReasonRateLimited:
 		return retryLater
-	case hizov1.ReasonSealed, hizov1.ReasonNotInitialised:
+	case hizov1.ReasonSealed, hizov1.ReasonNotInitialized:
 		return nodeUnusable
-	case hizov1.ReasonUnknownOutcome, hizov1.ReasonCancelled:
+	case hizov1.ReasonUnknownOutcome, hizov1.ReasonCanceled:
 		return ambiguous
 	case "":
 		switch e.Code {

@@ -13,7 +13,7 @@ var tokenless = []string{
 	hizov1.AuthService_LoginCertificate_FullMethodName,
 	hizov1.AuthService_LoginToken_FullMethodName,
 	hizov1.AuthService_LoginSPIFFE_FullMethodName,
-	hizov1.AuthService_Enrol_FullMethodName,
+	hizov1.AuthService_Enroll_FullMethodName,
 	hizov1.ClusterService_Init_FullMethodName,
 	hizov1.ClusterService_Unseal_FullMethodName,
 	hizov1.ClusterService_ApproveAccess_FullMethodName,

@@ -1,6 +1,6 @@
 // Package gate is the single path that every client call takes:
 //
-//	authenticate → authorise → (encrypt) → record in the log → apply → release
+//	authenticate → authorize → (encrypt) → record in the log → apply → release
 //
 // A service describes its request in a Call. It never sees a token, authorizes, or writes to the
 // log itself, and it decrypts only what Apply has released. To derive one version from another it
@@ -40,7 +40,7 @@ const followerLag = time.Second
 // Node is what the gate needs of its node; *cluster.Node is one.
 type Node interface {
 	ID() string
-	Initialised() bool
+	Initialized() bool
 	IsLeader() bool
 	TermBegun() bool
 	VerifyLeader(ctx context.Context) error
@@ -445,7 +445,7 @@ func (g *Gate) deny(ctx context.Context, c *Call, a *Attempt, verdicts []*verdic
 func (g *Gate) fail(ctx context.Context, c *Call, a *Attempt, verdicts []*verdict, why error) error {
 	reason := apierror.From(why).Reason
 	switch reason {
-	case hizov1.ReasonSealed, hizov1.ReasonNotLeader, hizov1.ReasonNotInitialised, hizov1.ReasonShutdown:
+	case hizov1.ReasonSealed, hizov1.ReasonNotLeader, hizov1.ReasonNotInitialized, hizov1.ReasonShutdown:
 		return why // this node can't record it
 	case hizov1.ReasonRateLimited:
 		return why // was counted where it was limited

@@ -50,7 +50,7 @@ func (a *Attempt) IsEngineer(p name.Principal) (bool, error) {
 func firstUser(store *fsm.Store) string {
 	users := store.Users()
 	for _, u := range users {
-		if slices.ContainsFunc(store.Roles(fsm.ObjUser(u.Name)), func(b fsm.RoleBinding) bool { return b.By == MethodEnrolment }) &&
+		if slices.ContainsFunc(store.Roles(fsm.ObjUser(u.Name)), func(b fsm.RoleBinding) bool { return b.By == MethodEnrollment }) &&
 			!slices.ContainsFunc(users, func(other fsm.User) bool { return other.Created < u.Created }) {
 			return u.Name
 		}

@@ -28,7 +28,7 @@ const (
 	MethodPassword    = "password"
 	MethodSecretID    = "secret-id"
 	MethodCertificate = "certificate"
-	MethodEnrolment   = "enrolment"
+	MethodEnrollment  = "enrollment"
 	MethodOIDC        = "oidc"
 	MethodSPIFFE      = "spiffe"
 	MethodSSO         = "sso"    // a person, at the identity provider, in the web page
@@ -36,7 +36,7 @@ const (
 	MethodLink        = "link"
 )
 
-var loginMethods = []string{MethodPassword, MethodSecretID, MethodCertificate, MethodEnrolment, MethodOIDC, MethodSPIFFE, MethodSSO, MethodDevice, MethodLink}
+var loginMethods = []string{MethodPassword, MethodSecretID, MethodCertificate, MethodEnrollment, MethodOIDC, MethodSPIFFE, MethodSSO, MethodDevice, MethodLink}
 
 // Login is one attempt to obtain a token. It is the counterpart of Call for unauthenticated
 // callers.

@@ -25,7 +25,7 @@ func (g *Gate) leaderView() (View, error) {
 		return g.localView()
 	}
 	if c, ok := g.node.Store().Cluster(); !ok {
-		return View{}, cluster.ErrNotInitialised
+		return View{}, cluster.ErrNotInitialized
 	} else if c.Sealed {
 		return View{}, apierror.SealedByCommand()
 	}
@@ -44,7 +44,7 @@ func (g *Gate) localView() (View, error) {
 	c, ok := store.Cluster()
 	switch {
 	case !ok:
-		return View{}, cluster.ErrNotInitialised
+		return View{}, cluster.ErrNotInitialized
 	case c.Sealed:
 		return View{}, apierror.SealedByCommand()
 	}
@@ -77,7 +77,7 @@ func (v View) MAC(record fsm.MACed) ([]byte, error) {
 func (v View) VerifyMAC(record fsm.MACed, mac []byte, object string) error {
 	err := v.Keys.VerifyMAC(v.Cluster.MACGeneration, record.MACDomain(), record.MACBody(), mac)
 	if errors.Is(err, keyring.ErrMAC) {
-		v.log.Error("a stored record was changed outside the cluster and is not honoured", "object", object)
+		v.log.Error("a stored record was changed outside the cluster and is not honored", "object", object)
 	}
 	return err
 }

@@ -51,7 +51,7 @@ func webRuleOf(method string) webRule {
 		hizov1.LeaseService_RetryFailed_FullMethodName,
 		hizov1.ClusterService_TransferLeader_FullMethodName,
 		hizov1.BackupService_CreateBackup_FullMethodName,
-		hizov1.PasskeyService_EnrolPasskey_FullMethodName: // takes a one-time link instead
+		hizov1.PasskeyService_EnrollPasskey_FullMethodName: // takes a one-time link instead
 		return webCookieOnly
 	}
 	if hizov1.Repeatable(method) {

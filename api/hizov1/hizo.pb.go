@@ -342,7 +342,7 @@ func (x *LoginSPIFFERequest) GetTtlSeconds() int64 {
 	return 0
 }
 
-type EnrolRequest struct {
+type EnrollRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Code          string                 `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`
 	User          string                 `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
@@ -353,20 +353,20 @@ type EnrolRequest struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *EnrolRequest) Reset() {
-	*x = EnrolRequest{}
+func (x *EnrollRequest) Reset() {
+	*x = EnrollRequest{}
 	mi := &file_hizov1_hizo_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *EnrolRequest) String() string {
+func (x *EnrollRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*EnrolRequest) ProtoMessage() {}
+func (*EnrollRequest) ProtoMessage() {}
 
-func (x *EnrolRequest) ProtoReflect() protoreflect.Message {
+func (x *EnrollRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_hizov1_hizo_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -378,40 +378,40 @@ func (x *EnrolRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use EnrolRequest.ProtoReflect.Descriptor instead.
-func (*EnrolRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use EnrollRequest.ProtoReflect.Descriptor instead.
+func (*EnrollRequest) Descriptor() ([]byte, []int) {
 	return file_hizov1_hizo_proto_rawDescGZIP(), []int{5}
 }
 
-func (x *EnrolRequest) GetCode() string {
+func (x *EnrollRequest) GetCode() string {
 	if x != nil {
 		return x.Code
 	}
 	return ""
 }
 
-func (x *EnrolRequest) GetUser() string {
+func (x *EnrollRequest) GetUser() string {
 	if x != nil {
 		return x.User
 	}
 	return ""
 }
 
-func (x *EnrolRequest) GetPassword() []byte {
+func (x *EnrollRequest) GetPassword() []byte {
 	if x != nil {
 		return x.Password
 	}
 	return nil
 }
 
-func (x *EnrolRequest) GetClientKey() []byte {
+func (x *EnrollRequest) GetClientKey() []byte {
 	if x != nil {
 		return x.ClientKey
 	}
 	return nil
 }
 
-func (x *EnrolRequest) GetPasswordText() string {
+func (x *EnrollRequest) GetPasswordText() string {
 	if x != nil {
 		return x.PasswordText
 	}
@@ -5885,16 +5885,16 @@ func (x *InitRequest) GetLink() bool {
 }
 
 type InitResponse struct {
-	state                protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId            string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	CaPem                []byte                 `protobuf:"bytes,2,opt,name=ca_pem,json=caPem,proto3" json:"ca_pem,omitempty"`
-	OperatorShares       [][]byte               `protobuf:"bytes,3,rep,name=operator_shares,json=operatorShares,proto3" json:"operator_shares,omitempty"` // armored age files, in the order of operators
-	EnrolmentCode        string                 `protobuf:"bytes,4,opt,name=enrolment_code,json=enrolmentCode,proto3" json:"enrolment_code,omitempty"`
-	EnrolmentExpiresUnix int64                  `protobuf:"varint,5,opt,name=enrolment_expires_unix,json=enrolmentExpiresUnix,proto3" json:"enrolment_expires_unix,omitempty"`
-	Trust                string                 `protobuf:"bytes,6,opt,name=trust,proto3" json:"trust,omitempty"`                       // genesis fingerprint, for audit verify --trust
-	LinkCode             string                 `protobuf:"bytes,7,opt,name=link_code,json=linkCode,proto3" json:"link_code,omitempty"` // empty if the link could not be created
-	unknownFields        protoimpl.UnknownFields
-	sizeCache            protoimpl.SizeCache
+	state                 protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId             string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	CaPem                 []byte                 `protobuf:"bytes,2,opt,name=ca_pem,json=caPem,proto3" json:"ca_pem,omitempty"`
+	OperatorShares        [][]byte               `protobuf:"bytes,3,rep,name=operator_shares,json=operatorShares,proto3" json:"operator_shares,omitempty"` // armored age files, in the order of operators
+	EnrollmentCode        string                 `protobuf:"bytes,4,opt,name=enrollment_code,json=enrollmentCode,proto3" json:"enrollment_code,omitempty"`
+	EnrollmentExpiresUnix int64                  `protobuf:"varint,5,opt,name=enrollment_expires_unix,json=enrollmentExpiresUnix,proto3" json:"enrollment_expires_unix,omitempty"`
+	Trust                 string                 `protobuf:"bytes,6,opt,name=trust,proto3" json:"trust,omitempty"`                       // genesis fingerprint, for audit verify --trust
+	LinkCode              string                 `protobuf:"bytes,7,opt,name=link_code,json=linkCode,proto3" json:"link_code,omitempty"` // empty if the link could not be created
+	unknownFields         protoimpl.UnknownFields
+	sizeCache             protoimpl.SizeCache
 }
 
 func (x *InitResponse) Reset() {
@@ -5948,16 +5948,16 @@ func (x *InitResponse) GetOperatorShares() [][]byte {
 	return nil
 }
 
-func (x *InitResponse) GetEnrolmentCode() string {
+func (x *InitResponse) GetEnrollmentCode() string {
 	if x != nil {
-		return x.EnrolmentCode
+		return x.EnrollmentCode
 	}
 	return ""
 }
 
-func (x *InitResponse) GetEnrolmentExpiresUnix() int64 {
+func (x *InitResponse) GetEnrollmentExpiresUnix() int64 {
 	if x != nil {
-		return x.EnrolmentExpiresUnix
+		return x.EnrollmentExpiresUnix
 	}
 	return 0
 }
@@ -6017,7 +6017,7 @@ type StatusResponse struct {
 	NodeId            string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	ClusterId         string                 `protobuf:"bytes,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	ClusterName       string                 `protobuf:"bytes,3,opt,name=cluster_name,json=clusterName,proto3" json:"cluster_name,omitempty"`
-	Initialised       bool                   `protobuf:"varint,4,opt,name=initialised,proto3" json:"initialised,omitempty"`
+	Initialized       bool                   `protobuf:"varint,4,opt,name=initialized,proto3" json:"initialized,omitempty"`
 	Sealed            bool                   `protobuf:"varint,5,opt,name=sealed,proto3" json:"sealed,omitempty"`
 	SealFlag          bool                   `protobuf:"varint,6,opt,name=seal_flag,json=sealFlag,proto3" json:"seal_flag,omitempty"`
 	SealKind          string                 `protobuf:"bytes,7,opt,name=seal_kind,json=sealKind,proto3" json:"seal_kind,omitempty"`
@@ -6090,9 +6090,9 @@ func (x *StatusResponse) GetClusterName() string {
 	return ""
 }
 
-func (x *StatusResponse) GetInitialised() bool {
+func (x *StatusResponse) GetInitialized() bool {
 	if x != nil {
-		return x.Initialised
+		return x.Initialized
 	}
 	return false
 }
@@ -6930,7 +6930,7 @@ func (*GetMembershipRequest) Descriptor() ([]byte, []int) {
 
 type MembershipSettings struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	StabiliseMs    int64                  `protobuf:"varint,1,opt,name=stabilise_ms,json=stabiliseMs,proto3" json:"stabilise_ms,omitempty"`              // how long a member must be caught up before it becomes a voter
+	StabilizeMs    int64                  `protobuf:"varint,1,opt,name=stabilize_ms,json=stabilizeMs,proto3" json:"stabilize_ms,omitempty"`              // how long a member must be caught up before it becomes a voter
 	CleanUpAfterMs int64                  `protobuf:"varint,2,opt,name=clean_up_after_ms,json=cleanUpAfterMs,proto3" json:"clean_up_after_ms,omitempty"` // remove a member that is unreachable for this long; 0: never
 	Set            bool                   `protobuf:"varint,3,opt,name=set,proto3" json:"set,omitempty"`                                                 // false: the defaults
 	unknownFields  protoimpl.UnknownFields
@@ -6967,9 +6967,9 @@ func (*MembershipSettings) Descriptor() ([]byte, []int) {
 	return file_hizov1_hizo_proto_rawDescGZIP(), []int{107}
 }
 
-func (x *MembershipSettings) GetStabiliseMs() int64 {
+func (x *MembershipSettings) GetStabilizeMs() int64 {
 	if x != nil {
-		return x.StabiliseMs
+		return x.StabilizeMs
 	}
 	return 0
 }
@@ -6990,7 +6990,7 @@ func (x *MembershipSettings) GetSet() bool {
 
 type SetMembershipRequest struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	StabiliseMs    *int64                 `protobuf:"varint,1,opt,name=stabilise_ms,json=stabiliseMs,proto3,oneof" json:"stabilise_ms,omitempty"`              // absent: no change
+	StabilizeMs    *int64                 `protobuf:"varint,1,opt,name=stabilize_ms,json=stabilizeMs,proto3,oneof" json:"stabilize_ms,omitempty"`              // absent: no change
 	CleanUpAfterMs *int64                 `protobuf:"varint,2,opt,name=clean_up_after_ms,json=cleanUpAfterMs,proto3,oneof" json:"clean_up_after_ms,omitempty"` // 0: off
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -7026,9 +7026,9 @@ func (*SetMembershipRequest) Descriptor() ([]byte, []int) {
 	return file_hizov1_hizo_proto_rawDescGZIP(), []int{108}
 }
 
-func (x *SetMembershipRequest) GetStabiliseMs() int64 {
-	if x != nil && x.StabiliseMs != nil {
-		return *x.StabiliseMs
+func (x *SetMembershipRequest) GetStabilizeMs() int64 {
+	if x != nil && x.StabilizeMs != nil {
+		return *x.StabilizeMs
 	}
 	return 0
 }
@@ -8662,8 +8662,8 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x12LoginSPIFFERequest\x12\x1a\n" +
 	"\bworkload\x18\x01 \x01(\tR\bworkload\x12\x1f\n" +
 	"\vttl_seconds\x18\x02 \x01(\x03R\n" +
-	"ttlSeconds\"\x96\x01\n" +
-	"\fEnrolRequest\x12\x12\n" +
+	"ttlSeconds\"\x97\x01\n" +
+	"\rEnrollRequest\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x1a\n" +
 	"\bpassword\x18\x03 \x01(\fR\bpassword\x12\x1d\n" +
@@ -9205,14 +9205,14 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\toperators\x18\x03 \x03(\tR\toperators\x12\x1c\n" +
 	"\tthreshold\x18\x04 \x01(\rR\tthreshold\x12)\n" +
 	"\x10require_hardware\x18\x05 \x01(\bR\x0frequireHardware\x12\x12\n" +
-	"\x04link\x18\x06 \x01(\bR\x04link\"\xfd\x01\n" +
+	"\x04link\x18\x06 \x01(\bR\x04link\"\x81\x02\n" +
 	"\fInitResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x15\n" +
 	"\x06ca_pem\x18\x02 \x01(\fR\x05caPem\x12'\n" +
-	"\x0foperator_shares\x18\x03 \x03(\fR\x0eoperatorShares\x12%\n" +
-	"\x0eenrolment_code\x18\x04 \x01(\tR\renrolmentCode\x124\n" +
-	"\x16enrolment_expires_unix\x18\x05 \x01(\x03R\x14enrolmentExpiresUnix\x12\x14\n" +
+	"\x0foperator_shares\x18\x03 \x03(\fR\x0eoperatorShares\x12'\n" +
+	"\x0fenrollment_code\x18\x04 \x01(\tR\x0eenrollmentCode\x126\n" +
+	"\x17enrollment_expires_unix\x18\x05 \x01(\x03R\x15enrollmentExpiresUnix\x12\x14\n" +
 	"\x05trust\x18\x06 \x01(\tR\x05trust\x12\x1b\n" +
 	"\tlink_code\x18\a \x01(\tR\blinkCode\"\x0f\n" +
 	"\rStatusRequest\"\xa0\x05\n" +
@@ -9221,7 +9221,7 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\n" +
 	"cluster_id\x18\x02 \x01(\tR\tclusterId\x12!\n" +
 	"\fcluster_name\x18\x03 \x01(\tR\vclusterName\x12 \n" +
-	"\vinitialised\x18\x04 \x01(\bR\vinitialised\x12\x16\n" +
+	"\vinitialized\x18\x04 \x01(\bR\vinitialized\x12\x16\n" +
 	"\x06sealed\x18\x05 \x01(\bR\x06sealed\x12\x1b\n" +
 	"\tseal_flag\x18\x06 \x01(\bR\bsealFlag\x12\x1b\n" +
 	"\tseal_kind\x18\a \x01(\tR\bsealKind\x12\x12\n" +
@@ -9299,13 +9299,13 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\vnow_unix_ms\x18\x02 \x01(\x03R\tnowUnixMs\"\x16\n" +
 	"\x14GetMembershipRequest\"t\n" +
 	"\x12MembershipSettings\x12!\n" +
-	"\fstabilise_ms\x18\x01 \x01(\x03R\vstabiliseMs\x12)\n" +
+	"\fstabilize_ms\x18\x01 \x01(\x03R\vstabilizeMs\x12)\n" +
 	"\x11clean_up_after_ms\x18\x02 \x01(\x03R\x0ecleanUpAfterMs\x12\x10\n" +
 	"\x03set\x18\x03 \x01(\bR\x03set\"\x95\x01\n" +
 	"\x14SetMembershipRequest\x12&\n" +
-	"\fstabilise_ms\x18\x01 \x01(\x03H\x00R\vstabiliseMs\x88\x01\x01\x12.\n" +
+	"\fstabilize_ms\x18\x01 \x01(\x03H\x00R\vstabilizeMs\x88\x01\x01\x12.\n" +
 	"\x11clean_up_after_ms\x18\x02 \x01(\x03H\x01R\x0ecleanUpAfterMs\x88\x01\x01B\x0f\n" +
-	"\r_stabilise_msB\x14\n" +
+	"\r_stabilize_msB\x14\n" +
 	"\x12_clean_up_after_ms\"%\n" +
 	"\rUnsealRequest\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\"P\n" +
@@ -9341,15 +9341,15 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x04lift\x18\x02 \x01(\bR\x04lift\"#\n" +
 	"\rRemoveRequest\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\"\x10\n" +
-	"\x0eRemoveResponse2\xdb\x04\n" +
+	"\x0eRemoveResponse2\xdd\x04\n" +
 	"\vAuthService\x12;\n" +
 	"\x05Login\x12\x15.hizo.v1.LoginRequest\x1a\x16.hizo.v1.LoginResponse\"\x03\x90\x02\x02\x12F\n" +
 	"\rLoginWorkload\x12\x1d.hizo.v1.LoginWorkloadRequest\x1a\x16.hizo.v1.LoginResponse\x12Q\n" +
 	"\x10LoginCertificate\x12 .hizo.v1.LoginCertificateRequest\x1a\x16.hizo.v1.LoginResponse\"\x03\x90\x02\x02\x12@\n" +
 	"\n" +
 	"LoginToken\x12\x1a.hizo.v1.LoginTokenRequest\x1a\x16.hizo.v1.LoginResponse\x12G\n" +
-	"\vLoginSPIFFE\x12\x1b.hizo.v1.LoginSPIFFERequest\x1a\x16.hizo.v1.LoginResponse\"\x03\x90\x02\x02\x126\n" +
-	"\x05Enrol\x12\x15.hizo.v1.EnrolRequest\x1a\x16.hizo.v1.LoginResponse\x129\n" +
+	"\vLoginSPIFFE\x12\x1b.hizo.v1.LoginSPIFFERequest\x1a\x16.hizo.v1.LoginResponse\"\x03\x90\x02\x02\x128\n" +
+	"\x06Enroll\x12\x16.hizo.v1.EnrollRequest\x1a\x16.hizo.v1.LoginResponse\x129\n" +
 	"\x06Logout\x12\x16.hizo.v1.LogoutRequest\x1a\x17.hizo.v1.LogoutResponse\x126\n" +
 	"\x05Renew\x12\x15.hizo.v1.RenewRequest\x1a\x16.hizo.v1.LoginResponse\x12>\n" +
 	"\x06WhoAmI\x12\x16.hizo.v1.WhoAmIRequest\x1a\x17.hizo.v1.WhoAmIResponse\"\x03\x90\x02\x012\x96\x01\n" +
@@ -9447,7 +9447,7 @@ var file_hizov1_hizo_proto_goTypes = []any{
 	(*LoginCertificateRequest)(nil),        // 2: hizo.v1.LoginCertificateRequest
 	(*LoginTokenRequest)(nil),              // 3: hizo.v1.LoginTokenRequest
 	(*LoginSPIFFERequest)(nil),             // 4: hizo.v1.LoginSPIFFERequest
-	(*EnrolRequest)(nil),                   // 5: hizo.v1.EnrolRequest
+	(*EnrollRequest)(nil),                  // 5: hizo.v1.EnrollRequest
 	(*LoginResponse)(nil),                  // 6: hizo.v1.LoginResponse
 	(*LogoutRequest)(nil),                  // 7: hizo.v1.LogoutRequest
 	(*LogoutResponse)(nil),                 // 8: hizo.v1.LogoutResponse
@@ -9642,7 +9642,7 @@ var file_hizov1_hizo_proto_depIdxs = []int32{
 	2,   // 46: hizo.v1.AuthService.LoginCertificate:input_type -> hizo.v1.LoginCertificateRequest
 	3,   // 47: hizo.v1.AuthService.LoginToken:input_type -> hizo.v1.LoginTokenRequest
 	4,   // 48: hizo.v1.AuthService.LoginSPIFFE:input_type -> hizo.v1.LoginSPIFFERequest
-	5,   // 49: hizo.v1.AuthService.Enrol:input_type -> hizo.v1.EnrolRequest
+	5,   // 49: hizo.v1.AuthService.Enroll:input_type -> hizo.v1.EnrollRequest
 	7,   // 50: hizo.v1.AuthService.Logout:input_type -> hizo.v1.LogoutRequest
 	9,   // 51: hizo.v1.AuthService.Renew:input_type -> hizo.v1.RenewRequest
 	10,  // 52: hizo.v1.AuthService.WhoAmI:input_type -> hizo.v1.WhoAmIRequest
@@ -9714,7 +9714,7 @@ var file_hizov1_hizo_proto_depIdxs = []int32{
 	6,   // 118: hizo.v1.AuthService.LoginCertificate:output_type -> hizo.v1.LoginResponse
 	6,   // 119: hizo.v1.AuthService.LoginToken:output_type -> hizo.v1.LoginResponse
 	6,   // 120: hizo.v1.AuthService.LoginSPIFFE:output_type -> hizo.v1.LoginResponse
-	6,   // 121: hizo.v1.AuthService.Enrol:output_type -> hizo.v1.LoginResponse
+	6,   // 121: hizo.v1.AuthService.Enroll:output_type -> hizo.v1.LoginResponse
 	8,   // 122: hizo.v1.AuthService.Logout:output_type -> hizo.v1.LogoutResponse
 	6,   // 123: hizo.v1.AuthService.Renew:output_type -> hizo.v1.LoginResponse
 	11,  // 124: hizo.v1.AuthService.WhoAmI:output_type -> hizo.v1.WhoAmIResponse

@@ -37,7 +37,7 @@ const (
 	AuthService_LoginCertificate_FullMethodName = "/hizo.v1.AuthService/LoginCertificate"
 	AuthService_LoginToken_FullMethodName       = "/hizo.v1.AuthService/LoginToken"
 	AuthService_LoginSPIFFE_FullMethodName      = "/hizo.v1.AuthService/LoginSPIFFE"
-	AuthService_Enrol_FullMethodName            = "/hizo.v1.AuthService/Enrol"
+	AuthService_Enroll_FullMethodName           = "/hizo.v1.AuthService/Enroll"
 	AuthService_Logout_FullMethodName           = "/hizo.v1.AuthService/Logout"
 	AuthService_Renew_FullMethodName            = "/hizo.v1.AuthService/Renew"
 	AuthService_WhoAmI_FullMethodName           = "/hizo.v1.AuthService/WhoAmI"
@@ -59,8 +59,8 @@ type AuthServiceClient interface {
 	LoginToken(ctx context.Context, in *LoginTokenRequest, opts ...grpc.CallOption) (*LoginResponse, error)
 	// LoginSPIFFE authenticates a workload with the X.509-SVID of the TLS connection.
 	LoginSPIFFE(ctx context.Context, in *LoginSPIFFERequest, opts ...grpc.CallOption) (*LoginResponse, error)
-	// Enrol redeems a one-time enrolment code. It creates a user with the roles attached to the code.
-	Enrol(ctx context.Context, in *EnrolRequest, opts ...grpc.CallOption) (*LoginResponse, error)
+	// Enroll redeems a one-time enrollment code. It creates a user with the roles attached to the code.
+	Enroll(ctx context.Context, in *EnrollRequest, opts ...grpc.CallOption) (*LoginResponse, error)
 	Logout(ctx context.Context, in *LogoutRequest, opts ...grpc.CallOption) (*LogoutResponse, error)
 	Renew(ctx context.Context, in *RenewRequest, opts ...grpc.CallOption) (*LoginResponse, error)
 	WhoAmI(ctx context.Context, in *WhoAmIRequest, opts ...grpc.CallOption) (*WhoAmIResponse, error)
@@ -124,10 +124,10 @@ func (c *authServiceClient) LoginSPIFFE(ctx context.Context, in *LoginSPIFFERequ
 	return out, nil
 }
 
-func (c *authServiceClient) Enrol(ctx context.Context, in *EnrolRequest, opts ...grpc.CallOption) (*LoginResponse, error) {
+func (c *authServiceClient) Enroll(ctx context.Context, in *EnrollRequest, opts ...grpc.CallOption) (*LoginResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(LoginResponse)
-	err := c.cc.Invoke(ctx, AuthService_Enrol_FullMethodName, in, out, cOpts...)
+	err := c.cc.Invoke(ctx, AuthService_Enroll_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -180,8 +180,8 @@ type AuthServiceServer interface {
 	LoginToken(context.Context, *LoginTokenRequest) (*LoginResponse, error)
 	// LoginSPIFFE authenticates a workload with the X.509-SVID of the TLS connection.
 	LoginSPIFFE(context.Context, *LoginSPIFFERequest) (*LoginResponse, error)
-	// Enrol redeems a one-time enrolment code. It creates a user with the roles attached to the code.
-	Enrol(context.Context, *EnrolRequest) (*LoginResponse, error)
+	// Enroll redeems a one-time enrollment code. It creates a user with the roles attached to the code.
+	Enroll(context.Context, *EnrollRequest) (*LoginResponse, error)
 	Logout(context.Context, *LogoutRequest) (*LogoutResponse, error)
 	Renew(context.Context, *RenewRequest) (*LoginResponse, error)
 	WhoAmI(context.Context, *WhoAmIRequest) (*WhoAmIResponse, error)
@@ -210,8 +210,8 @@ func (UnimplementedAuthServiceServer) LoginToken(context.Context, *LoginTokenReq
 func (UnimplementedAuthServiceServer) LoginSPIFFE(context.Context, *LoginSPIFFERequest) (*LoginResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method LoginSPIFFE not implemented")
 }
-func (UnimplementedAuthServiceServer) Enrol(context.Context, *EnrolRequest) (*LoginResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method Enrol not implemented")
+func (UnimplementedAuthServiceServer) Enroll(context.Context, *EnrollRequest) (*LoginResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Enroll not implemented")
 }
 func (UnimplementedAuthServiceServer) Logout(context.Context, *LogoutRequest) (*LogoutResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Logout not implemented")
@@ -333,20 +333,20 @@ func _AuthService_LoginSPIFFE_Handler(srv interface{}, ctx context.Context, dec 
 	return interceptor(ctx, in, info, handler)
 }
 
-func _AuthService_Enrol_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(EnrolRequest)
+func _AuthService_Enroll_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(EnrollRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(AuthServiceServer).Enrol(ctx, in)
+		return srv.(AuthServiceServer).Enroll(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: AuthService_Enrol_FullMethodName,
+		FullMethod: AuthService_Enroll_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(AuthServiceServer).Enrol(ctx, req.(*EnrolRequest))
+		return srv.(AuthServiceServer).Enroll(ctx, req.(*EnrollRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -433,8 +433,8 @@ var AuthService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _AuthService_LoginSPIFFE_Handler,
 		},
 		{
-			MethodName: "Enrol",
-			Handler:    _AuthService_Enrol_Handler,
+			MethodName: "Enroll",
+			Handler:    _AuthService_Enroll_Handler,
 		},
 		{
 			MethodName: "Logout",
@@ -2622,13 +2622,13 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type ClusterServiceClient interface {
-	// Init creates a cluster on an uninitialised node. The token is in the node's bootstrap file.
+	// Init creates a cluster on an uninitialized node. The token is in the node's bootstrap file.
 	Init(ctx context.Context, in *InitRequest, opts ...grpc.CallOption) (*InitResponse, error)
 	Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusResponse, error)
 	Members(ctx context.Context, in *MembersRequest, opts ...grpc.CallOption) (*MembersResponse, error)
 	// Unseal submits one key holder's share. It requires no token.
 	Unseal(ctx context.Context, in *UnsealRequest, opts ...grpc.CallOption) (*UnsealResponse, error)
-	// ApproveAccess submits one key holder's approval of an enrolment code for a new SecurityEngineer
+	// ApproveAccess submits one key holder's approval of an enrollment code for a new SecurityEngineer
 	// (break-glass access). It requires no token.
 	ApproveAccess(ctx context.Context, in *ApproveAccessRequest, opts ...grpc.CallOption) (*ApproveAccessResponse, error)
 	Seal(ctx context.Context, in *SealRequest, opts ...grpc.CallOption) (*SealResponse, error)
@@ -2639,7 +2639,7 @@ type ClusterServiceClient interface {
 	Approve(ctx context.Context, in *ApproveRequest, opts ...grpc.CallOption) (*Member, error)
 	Quarantine(ctx context.Context, in *QuarantineRequest, opts ...grpc.CallOption) (*Member, error)
 	Remove(ctx context.Context, in *RemoveRequest, opts ...grpc.CallOption) (*RemoveResponse, error)
-	// Promote makes a member a voter once it has been caught up for the stabilisation time. The
+	// Promote makes a member a voter once it has been caught up for the stabilization time. The
 	// member then receives a key share.
 	Promote(ctx context.Context, in *PromoteRequest, opts ...grpc.CallOption) (*Member, error)
 	// Demote makes a voter a non-voter, after resharing the root key among the other voters.
@@ -2836,13 +2836,13 @@ func (c *clusterServiceClient) SetMembership(ctx context.Context, in *SetMembers
 // All implementations must embed UnimplementedClusterServiceServer
 // for forward compatibility.
 type ClusterServiceServer interface {
-	// Init creates a cluster on an uninitialised node. The token is in the node's bootstrap file.
+	// Init creates a cluster on an uninitialized node. The token is in the node's bootstrap file.
 	Init(context.Context, *InitRequest) (*InitResponse, error)
 	Status(context.Context, *StatusRequest) (*StatusResponse, error)
 	Members(context.Context, *MembersRequest) (*MembersResponse, error)
 	// Unseal submits one key holder's share. It requires no token.
 	Unseal(context.Context, *UnsealRequest) (*UnsealResponse, error)
-	// ApproveAccess submits one key holder's approval of an enrolment code for a new SecurityEngineer
+	// ApproveAccess submits one key holder's approval of an enrollment code for a new SecurityEngineer
 	// (break-glass access). It requires no token.
 	ApproveAccess(context.Context, *ApproveAccessRequest) (*ApproveAccessResponse, error)
 	Seal(context.Context, *SealRequest) (*SealResponse, error)
@@ -2853,7 +2853,7 @@ type ClusterServiceServer interface {
 	Approve(context.Context, *ApproveRequest) (*Member, error)
 	Quarantine(context.Context, *QuarantineRequest) (*Member, error)
 	Remove(context.Context, *RemoveRequest) (*RemoveResponse, error)
-	// Promote makes a member a voter once it has been caught up for the stabilisation time. The
+	// Promote makes a member a voter once it has been caught up for the stabilization time. The
 	// member then receives a key share.
 	Promote(context.Context, *PromoteRequest) (*Member, error)
 	// Demote makes a voter a non-voter, after resharing the root key among the other voters.

@@ -42,8 +42,8 @@ const ErrorDomain = "hizo"
 const (
 	ReasonNotLeader            = "NOT_LEADER" // metadata leader_id, leader_addr; both empty while there is none
 	ReasonSealed               = "SEALED"     // metadata sealed_by=command where it lasts until operators unseal
-	ReasonNotInitialised       = "NOT_INITIALISED"
-	ReasonAlreadyInitialised   = "ALREADY_INITIALISED"
+	ReasonNotInitialized       = "NOT_INITIALIZED"
+	ReasonAlreadyInitialized   = "ALREADY_INITIALIZED"
 	ReasonUnknownOutcome       = "UNKNOWN_OUTCOME" // retry with the same request id
 	ReasonSuperseded           = "SUPERSEDED"
 	ReasonUnauthenticated      = "UNAUTHENTICATED"
@@ -70,7 +70,7 @@ const (
 	ReasonClockSkew            = "CLOCK_SKEW"
 	ReasonResponseLost         = "RESPONSE_LOST" // the request took effect before, its one-time response can't be repeated
 	ReasonBehind               = "BEHIND"        // this node has not come as far as it would have to: use another one
-	ReasonCancelled            = "CANCELLED"
+	ReasonCanceled             = "CANCELED"
 	ReasonShutdown             = "SHUTDOWN"
 	ReasonBackup               = "BACKUP"              // none was made
 	ReasonTarget               = "TARGET"              // a server outside the cluster did not do what was asked

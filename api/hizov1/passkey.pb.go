@@ -280,7 +280,7 @@ func (x *Link) GetReplace() bool {
 	return false
 }
 
-type EnrolPasskeyRequest struct {
+type EnrollPasskeyRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Code          string                 `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`   // code of a link issued for the caller
 	Label         string                 `protobuf:"bytes,2,opt,name=label,proto3" json:"label,omitempty"` // display name; at most 64 bytes
@@ -288,20 +288,20 @@ type EnrolPasskeyRequest struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *EnrolPasskeyRequest) Reset() {
-	*x = EnrolPasskeyRequest{}
+func (x *EnrollPasskeyRequest) Reset() {
+	*x = EnrollPasskeyRequest{}
 	mi := &file_hizov1_passkey_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *EnrolPasskeyRequest) String() string {
+func (x *EnrollPasskeyRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*EnrolPasskeyRequest) ProtoMessage() {}
+func (*EnrollPasskeyRequest) ProtoMessage() {}
 
-func (x *EnrolPasskeyRequest) ProtoReflect() protoreflect.Message {
+func (x *EnrollPasskeyRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_hizov1_passkey_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -313,19 +313,19 @@ func (x *EnrolPasskeyRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use EnrolPasskeyRequest.ProtoReflect.Descriptor instead.
-func (*EnrolPasskeyRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use EnrollPasskeyRequest.ProtoReflect.Descriptor instead.
+func (*EnrollPasskeyRequest) Descriptor() ([]byte, []int) {
 	return file_hizov1_passkey_proto_rawDescGZIP(), []int{4}
 }
 
-func (x *EnrolPasskeyRequest) GetCode() string {
+func (x *EnrollPasskeyRequest) GetCode() string {
 	if x != nil {
 		return x.Code
 	}
 	return ""
 }
 
-func (x *EnrolPasskeyRequest) GetLabel() string {
+func (x *EnrollPasskeyRequest) GetLabel() string {
 	if x != nil {
 		return x.Label
 	}
@@ -578,8 +578,8 @@ const file_hizov1_passkey_proto_rawDesc = "" +
 	"\apasskey\x18\x03 \x01(\bR\apasskey\x12\x18\n" +
 	"\aaccount\x18\x04 \x01(\bR\aaccount\x12\x14\n" +
 	"\x05login\x18\x05 \x01(\bR\x05login\x12\x18\n" +
-	"\areplace\x18\x06 \x01(\bR\areplace\"?\n" +
-	"\x13EnrolPasskeyRequest\x12\x12\n" +
+	"\areplace\x18\x06 \x01(\bR\areplace\"@\n" +
+	"\x14EnrollPasskeyRequest\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x14\n" +
 	"\x05label\x18\x02 \x01(\tR\x05label\"(\n" +
 	"\x12GetPasskeysRequest\x12\x12\n" +
@@ -595,14 +595,14 @@ const file_hizov1_passkey_proto_rawDesc = "" +
 	"\x05label\x18\x02 \x01(\tR\x05label\x12\x13\n" +
 	"\x05rp_id\x18\x03 \x01(\tR\x04rpId\x12!\n" +
 	"\fcreated_unix\x18\x04 \x01(\x03R\vcreatedUnix\x12\x17\n" +
-	"\alink_by\x18\x05 \x01(\tR\x06linkBy2\xc3\x03\n" +
+	"\alink_by\x18\x05 \x01(\tR\x06linkBy2\xc5\x03\n" +
 	"\x0ePasskeyService\x12@\n" +
 	"\aSession\x12\x17.hizo.v1.SessionRequest\x1a\x17.hizo.v1.WhoAmIResponse\"\x03\x90\x02\x02\x127\n" +
 	"\n" +
 	"CreateLink\x12\x1a.hizo.v1.CreateLinkRequest\x1a\r.hizo.v1.Link\x123\n" +
 	"\aGetLink\x12\x14.hizo.v1.LinkRequest\x1a\r.hizo.v1.Link\"\x03\x90\x02\x01\x129\n" +
-	"\tLoginLink\x12\x14.hizo.v1.LinkRequest\x1a\x16.hizo.v1.LoginResponse\x12?\n" +
-	"\fEnrolPasskey\x12\x1c.hizo.v1.EnrolPasskeyRequest\x1a\x11.hizo.v1.Passkeys\x12B\n" +
+	"\tLoginLink\x12\x14.hizo.v1.LinkRequest\x1a\x16.hizo.v1.LoginResponse\x12A\n" +
+	"\rEnrollPasskey\x12\x1d.hizo.v1.EnrollPasskeyRequest\x1a\x11.hizo.v1.Passkeys\x12B\n" +
 	"\vGetPasskeys\x12\x1b.hizo.v1.GetPasskeysRequest\x1a\x11.hizo.v1.Passkeys\"\x03\x90\x02\x01\x12A\n" +
 	"\rRevokePasskey\x12\x1d.hizo.v1.RevokePasskeyRequest\x1a\x11.hizo.v1.PasskeysB(Z&github.com/hizo/hizo/api/hizov1;hizov1b\x06proto3"
 
@@ -624,7 +624,7 @@ var file_hizov1_passkey_proto_goTypes = []any{
 	(*CreateLinkRequest)(nil),    // 1: hizo.v1.CreateLinkRequest
 	(*LinkRequest)(nil),          // 2: hizo.v1.LinkRequest
 	(*Link)(nil),                 // 3: hizo.v1.Link
-	(*EnrolPasskeyRequest)(nil),  // 4: hizo.v1.EnrolPasskeyRequest
+	(*EnrollPasskeyRequest)(nil), // 4: hizo.v1.EnrollPasskeyRequest
 	(*GetPasskeysRequest)(nil),   // 5: hizo.v1.GetPasskeysRequest
 	(*RevokePasskeyRequest)(nil), // 6: hizo.v1.RevokePasskeyRequest
 	(*Passkeys)(nil),             // 7: hizo.v1.Passkeys
@@ -638,14 +638,14 @@ var file_hizov1_passkey_proto_depIdxs = []int32{
 	1,  // 2: hizo.v1.PasskeyService.CreateLink:input_type -> hizo.v1.CreateLinkRequest
 	2,  // 3: hizo.v1.PasskeyService.GetLink:input_type -> hizo.v1.LinkRequest
 	2,  // 4: hizo.v1.PasskeyService.LoginLink:input_type -> hizo.v1.LinkRequest
-	4,  // 5: hizo.v1.PasskeyService.EnrolPasskey:input_type -> hizo.v1.EnrolPasskeyRequest
+	4,  // 5: hizo.v1.PasskeyService.EnrollPasskey:input_type -> hizo.v1.EnrollPasskeyRequest
 	5,  // 6: hizo.v1.PasskeyService.GetPasskeys:input_type -> hizo.v1.GetPasskeysRequest
 	6,  // 7: hizo.v1.PasskeyService.RevokePasskey:input_type -> hizo.v1.RevokePasskeyRequest
 	9,  // 8: hizo.v1.PasskeyService.Session:output_type -> hizo.v1.WhoAmIResponse
 	3,  // 9: hizo.v1.PasskeyService.CreateLink:output_type -> hizo.v1.Link
 	3,  // 10: hizo.v1.PasskeyService.GetLink:output_type -> hizo.v1.Link
 	10, // 11: hizo.v1.PasskeyService.LoginLink:output_type -> hizo.v1.LoginResponse
-	7,  // 12: hizo.v1.PasskeyService.EnrolPasskey:output_type -> hizo.v1.Passkeys
+	7,  // 12: hizo.v1.PasskeyService.EnrollPasskey:output_type -> hizo.v1.Passkeys
 	7,  // 13: hizo.v1.PasskeyService.GetPasskeys:output_type -> hizo.v1.Passkeys
 	7,  // 14: hizo.v1.PasskeyService.RevokePasskey:output_type -> hizo.v1.Passkeys
 	8,  // [8:15] is the sub-list for method output_type

@@ -26,7 +26,7 @@ const (
 	PasskeyService_CreateLink_FullMethodName    = "/hizo.v1.PasskeyService/CreateLink"
 	PasskeyService_GetLink_FullMethodName       = "/hizo.v1.PasskeyService/GetLink"
 	PasskeyService_LoginLink_FullMethodName     = "/hizo.v1.PasskeyService/LoginLink"
-	PasskeyService_EnrolPasskey_FullMethodName  = "/hizo.v1.PasskeyService/EnrolPasskey"
+	PasskeyService_EnrollPasskey_FullMethodName = "/hizo.v1.PasskeyService/EnrollPasskey"
 	PasskeyService_GetPasskeys_FullMethodName   = "/hizo.v1.PasskeyService/GetPasskeys"
 	PasskeyService_RevokePasskey_FullMethodName = "/hizo.v1.PasskeyService/RevokePasskey"
 )
@@ -44,9 +44,9 @@ type PasskeyServiceClient interface {
 	GetLink(ctx context.Context, in *LinkRequest, opts ...grpc.CallOption) (*Link, error)
 	// LoginLink starts a web session with a login link. Development clusters only.
 	LoginLink(ctx context.Context, in *LinkRequest, opts ...grpc.CallOption) (*LoginResponse, error)
-	// EnrolPasskey adds a passkey to the user of a web session. Without the metadata hizo-passkey-bin
+	// EnrollPasskey adds a passkey to the user of a web session. Without the metadata hizo-passkey-bin
 	// it returns PASSKEY_NEEDED.
-	EnrolPasskey(ctx context.Context, in *EnrolPasskeyRequest, opts ...grpc.CallOption) (*Passkeys, error)
+	EnrollPasskey(ctx context.Context, in *EnrollPasskeyRequest, opts ...grpc.CallOption) (*Passkeys, error)
 	// GetPasskeys returns the passkeys of one user, at most 8.
 	GetPasskeys(ctx context.Context, in *GetPasskeysRequest, opts ...grpc.CallOption) (*Passkeys, error)
 	// RevokePasskey removes a passkey and returns the remaining ones.
@@ -101,10 +101,10 @@ func (c *passkeyServiceClient) LoginLink(ctx context.Context, in *LinkRequest, o
 	return out, nil
 }
 
-func (c *passkeyServiceClient) EnrolPasskey(ctx context.Context, in *EnrolPasskeyRequest, opts ...grpc.CallOption) (*Passkeys, error) {
+func (c *passkeyServiceClient) EnrollPasskey(ctx context.Context, in *EnrollPasskeyRequest, opts ...grpc.CallOption) (*Passkeys, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Passkeys)
-	err := c.cc.Invoke(ctx, PasskeyService_EnrolPasskey_FullMethodName, in, out, cOpts...)
+	err := c.cc.Invoke(ctx, PasskeyService_EnrollPasskey_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -144,9 +144,9 @@ type PasskeyServiceServer interface {
 	GetLink(context.Context, *LinkRequest) (*Link, error)
 	// LoginLink starts a web session with a login link. Development clusters only.
 	LoginLink(context.Context, *LinkRequest) (*LoginResponse, error)
-	// EnrolPasskey adds a passkey to the user of a web session. Without the metadata hizo-passkey-bin
+	// EnrollPasskey adds a passkey to the user of a web session. Without the metadata hizo-passkey-bin
 	// it returns PASSKEY_NEEDED.
-	EnrolPasskey(context.Context, *EnrolPasskeyRequest) (*Passkeys, error)
+	EnrollPasskey(context.Context, *EnrollPasskeyRequest) (*Passkeys, error)
 	// GetPasskeys returns the passkeys of one user, at most 8.
 	GetPasskeys(context.Context, *GetPasskeysRequest) (*Passkeys, error)
 	// RevokePasskey removes a passkey and returns the remaining ones.
@@ -173,8 +173,8 @@ func (UnimplementedPasskeyServiceServer) GetLink(context.Context, *LinkRequest) 
 func (UnimplementedPasskeyServiceServer) LoginLink(context.Context, *LinkRequest) (*LoginResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method LoginLink not implemented")
 }
-func (UnimplementedPasskeyServiceServer) EnrolPasskey(context.Context, *EnrolPasskeyRequest) (*Passkeys, error) {
-	return nil, status.Error(codes.Unimplemented, "method EnrolPasskey not implemented")
+func (UnimplementedPasskeyServiceServer) EnrollPasskey(context.Context, *EnrollPasskeyRequest) (*Passkeys, error) {
+	return nil, status.Error(codes.Unimplemented, "method EnrollPasskey not implemented")
 }
 func (UnimplementedPasskeyServiceServer) GetPasskeys(context.Context, *GetPasskeysRequest) (*Passkeys, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetPasskeys not implemented")
@@ -275,20 +275,20 @@ func _PasskeyService_LoginLink_Handler(srv interface{}, ctx context.Context, dec
 	return interceptor(ctx, in, info, handler)
 }
 
-func _PasskeyService_EnrolPasskey_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(EnrolPasskeyRequest)
+func _PasskeyService_EnrollPasskey_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(EnrollPasskeyRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(PasskeyServiceServer).EnrolPasskey(ctx, in)
+		return srv.(PasskeyServiceServer).EnrollPasskey(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: PasskeyService_EnrolPasskey_FullMethodName,
+		FullMethod: PasskeyService_EnrollPasskey_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(PasskeyServiceServer).EnrolPasskey(ctx, req.(*EnrolPasskeyRequest))
+		return srv.(PasskeyServiceServer).EnrollPasskey(ctx, req.(*EnrollPasskeyRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -353,8 +353,8 @@ var PasskeyService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _PasskeyService_LoginLink_Handler,
 		},
 		{
-			MethodName: "EnrolPasskey",
-			Handler:    _PasskeyService_EnrolPasskey_Handler,
+			MethodName: "EnrollPasskey",
+			Handler:    _PasskeyService_EnrollPasskey_Handler,
 		},
 		{
 			MethodName: "GetPasskeys",

@@ -2,7 +2,7 @@
 //
 // Each name is checked once, when it arrives, and refused unless it is written in its one canonical form. The package never
 // trims or changes a name. Other secrets managers lost their access rules to names with two spellings: "..", "//", upper case,
-// or letters that look alike. A name that this package accepts is stored, compared, authorised and audited byte for byte.
+// or letters that look alike. A name that this package accepts is stored, compared, authorized and audited byte for byte.
 //
 // Names of vaults, users, workloads, nodes and policies are lower-case ASCII. Paths may have letters of one script, in
 // Unicode's normal form C.

@@ -14,7 +14,7 @@ import (
 const (
 	Starting       = "starting"
 	Stopping       = "stopping"
-	NotInitialised = "not-initialised"
+	NotInitialized = "not-initialized"
 	Sealed         = "sealed"
 	Leaderless     = "leaderless"
 	Behind         = "behind"
@@ -32,7 +32,7 @@ type Reason struct {
 type Readiness struct {
 	Ready       bool     `json:"ready"`
 	Node        string   `json:"node"`
-	Initialised bool     `json:"initialised"`
+	Initialized bool     `json:"initialized"`
 	Sealed      bool     `json:"sealed"`
 	Leading     bool     `json:"leading"`
 	Leader      string   `json:"leader"`
@@ -44,7 +44,7 @@ type Readiness struct {
 // lagTracker.behind.
 func evaluateReadiness(st cluster.Status, late, silent time.Duration) Readiness {
 	r := Readiness{
-		Node: st.ID, Initialised: st.Initialised, Sealed: st.Sealed || st.SealedFlag, Leading: st.IsLeader,
+		Node: st.ID, Initialized: st.Initialized, Sealed: st.Sealed || st.SealedFlag, Leading: st.IsLeader,
 		Leader: st.Leader.ID, LagMS: late.Milliseconds(), Reasons: []Reason{},
 	}
 	if st.Leader.ID != "" && silent > maxLag { // a saturated link drops responses just when the node falls behind
@@ -54,15 +54,15 @@ func evaluateReadiness(st cluster.Status, late, silent time.Duration) Readiness 
 		r.Reasons = append(r.Reasons, Reason{reason, fmt.Sprintf(format, args...)})
 	}
 	switch {
-	case !st.Initialised:
-		addReason(NotInitialised, "this node belongs to no cluster yet: run hizo cluster init, or give it a join token")
+	case !st.Initialized:
+		addReason(NotInitialized, "this node belongs to no cluster yet: run hizo cluster init, or give it a join token")
 	case st.SealedFlag:
 		addReason(Sealed, "the cluster was sealed manually (hizo cluster seal): enter the key holders' shares with hizo cluster unseal")
 	case st.Sealed:
 		addReason(Sealed, "this node holds no keys: wait until enough nodes are up to unseal each other, or enter the key holders' shares with hizo cluster unseal")
 	}
 	switch {
-	case !st.Initialised:
+	case !st.Initialized:
 	case st.Leader.ID == "":
 		addReason(Leaderless, "no leader is known: a quorum of voters must be up and reachable; a removed node (hizo cluster members) must join again")
 	case late > maxLag:

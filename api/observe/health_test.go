@@ -87,7 +87,7 @@ func TestReadinessGivesReasons(t *testing.T) {
 	await(t, s, observe.Starting)
 	alive(t, s)
 	s.Attach(first, nil, nil)
-	await(t, s, observe.NotInitialised)
+	await(t, s, observe.NotInitialized)
 	alive(t, s)
 	c.Init()
 	for _, n := range c.Nodes[1:] {

@@ -56,13 +56,13 @@ func TestLagWithoutAnyResponse(t *testing.T) {
 		now = now.Add(time.Second)
 	}
 	late, silent := l.behind(1)
-	if r := evaluateReadiness(cluster.Status{Initialised: true, Leader: cluster.LeaderInfo{ID: "n2"}}, late, silent); r.Ready || r.LagMS != 40_000 {
+	if r := evaluateReadiness(cluster.Status{Initialized: true, Leader: cluster.LeaderInfo{ID: "n2"}}, late, silent); r.Ready || r.LagMS != 40_000 {
 		t.Errorf("ready %v with a lag of %d ms, want not ready and 40 s", r.Ready, r.LagMS)
 	}
 }
 
 func TestReadinessReasons(t *testing.T) {
-	fine := cluster.Status{ID: "n1", Initialised: true, Leader: cluster.LeaderInfo{ID: "n2"}}
+	fine := cluster.Status{ID: "n1", Initialized: true, Leader: cluster.LeaderInfo{ID: "n2"}}
 	with := func(change func(*cluster.Status)) cluster.Status {
 		st := fine
 		change(&st)
@@ -79,7 +79,7 @@ func TestReadinessReasons(t *testing.T) {
 		{"behind", fine, maxLag + 1, 0, []string{Behind}},
 		{"the leader was never asked", fine, 0, -1, nil},
 		{"the leader is silent", fine, 0, 2*maxLag + 1, []string{Behind}},
-		{"not initialised", cluster.Status{ID: "n1", Sealed: true}, 0, -1, []string{NotInitialised}},
+		{"not initialized", cluster.Status{ID: "n1", Sealed: true}, 0, -1, []string{NotInitialized}},
 		{"sealed", with(func(s *cluster.Status) { s.Sealed = true }), 0, 0, []string{Sealed}},
 		{"sealed manually, keys still held", with(func(s *cluster.Status) { s.SealedFlag = true }), 0, 0, []string{Sealed}},
 		{"leaderless: late is a matter of course", with(func(s *cluster.Status) { s.Leader.ID = "" }), time.Hour, time.Hour, []string{Leaderless}},

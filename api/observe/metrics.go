@@ -96,7 +96,7 @@ func oneIf(b bool) int {
 
 func (g gauges) collectReadiness(r Readiness) {
 	g.setBool("hizo_ready", "1 if /readyz returns 200.", r.Ready)
-	reasons := map[string]int{Starting: 0, Stopping: 0, NotInitialised: 0, Sealed: 0, Leaderless: 0, Behind: 0, DiskFull: 0}
+	reasons := map[string]int{Starting: 0, Stopping: 0, NotInitialized: 0, Sealed: 0, Leaderless: 0, Behind: 0, DiskFull: 0}
 	for _, reason := range r.Reasons {
 		reasons[reason.Reason] = 1
 	}
@@ -115,7 +115,7 @@ func (g gauges) collectSeal(h *sealHealth) {
 }
 
 func (g gauges) collectStatus(st cluster.Status) {
-	g.setBool("hizo_initialized", "1 once this node belongs to a cluster.", st.Initialised)
+	g.setBool("hizo_initialized", "1 once this node belongs to a cluster.", st.Initialized)
 	g.setBool("hizo_sealed", "1 while this node holds no keys.", st.Sealed)
 	g.setBool("hizo_sealed_manually", "1 if the cluster was sealed with hizo cluster seal.", st.SealedFlag)
 	g.setBool("hizo_leader", "1 while this node is the leader.", st.IsLeader)

@@ -234,7 +234,7 @@ func TestMetricsOfSecurityEngineers(t *testing.T) {
 		families, _ := scrape(t, s)
 		countState, at := value(t, families, "hizo_security_engineers"), value(t, families, "hizo_break_glass_timestamp_seconds")
 		if countState != engineers || (at > 0) != enrolled {
-			t.Errorf("%v SecurityEngineers and an enrolment at %v, want %v and %t", countState, at, engineers, enrolled)
+			t.Errorf("%v SecurityEngineers and an enrollment at %v, want %v and %t", countState, at, engineers, enrolled)
 		}
 	}
 	check(1, false)

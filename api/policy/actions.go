@@ -55,8 +55,8 @@ const (
 // Actions on one-time links and passkeys: on the User.
 const (
 	LinkCreate    Action = "link.create"
-	PasskeyEnrol  Action = "passkey.enrol" // always on the caller; takes a link too
-	PasskeyList   Action = "passkey.list"  // anybody may list and revoke their own
+	PasskeyEnroll Action = "passkey.enroll" // always on the caller; takes a link too
+	PasskeyList   Action = "passkey.list"   // anybody may list and revoke their own
 	PasskeyRevoke Action = "passkey.revoke"
 )
 
@@ -197,7 +197,7 @@ func Actions() []Action {
 		UserCreate, UserList, UserDisable, PasswordSet, RoleGrant, RoleRevoke, RoleList,
 		WorkloadCreate, WorkloadList, WorkloadSecretID, CertificateIssue,
 		TokenRevoke, TokenRenew, WhoAmI,
-		LinkCreate, PasskeyEnrol, PasskeyList, PasskeyRevoke,
+		LinkCreate, PasskeyEnroll, PasskeyList, PasskeyRevoke,
 		PolicyPut, PolicyList, PolicyGet, PolicyDelete, PolicyExplain,
 		AuditRead, AuditExport, AuditProve, AuditVerify,
 		ClusterStatus, ClusterMembers, ClusterJoinToken, ClusterAttest, ClusterApprove,

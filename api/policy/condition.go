@@ -17,7 +17,7 @@ import (
 // MaxCondition bounds the text of a condition in bytes.
 const MaxCondition = 4 << 10
 
-// Condition is a Cedar expression in a binding, which the claims of a login must fulfil. It can read context.claims and nothing
+// Condition is a Cedar expression in a binding, which the claims of a login must fulfill. It can read context.claims and nothing
 // else, because the gate evaluates it again at each use of the login, when nothing else of the login is known any more.
 //
 //	context.claims.hasTag("ref") && context.claims.getTag("ref") like "refs/tags/v*"
@@ -167,7 +167,7 @@ func textOf(n ast.IsNode) string {
 	return string(text)
 }
 
-// Holds reports whether claims fulfil the condition. If evaluating it fails, they do not.
+// Holds reports whether claims fulfill the condition. If evaluating it fails, they do not.
 func (c *Condition) Holds(claims map[string]string) bool {
 	uid := types.NewEntityUID(typeClaims, "request")
 	tags := make(types.RecordMap, len(claims))

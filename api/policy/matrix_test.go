@@ -120,7 +120,7 @@ func TestMatrix(t *testing.T) {
 				}
 				if r.Resource = Identity(w.principal); w.principal != (name.Principal{}) && set.Decide(r).Allowed != d.Allowed {
 					switch action {
-					case PasswordSet, TokenRevoke, TokenRenew, PolicyExplain, LeaseList, LeaseRevoke, Watch, Consume, PasskeyEnrol, PasskeyList, PasskeyRevoke:
+					case PasswordSet, TokenRevoke, TokenRenew, PolicyExplain, LeaseList, LeaseRevoke, Watch, Consume, PasskeyEnroll, PasskeyList, PasskeyRevoke:
 						cell = "own"
 					default:
 						// A principal is no secret and no vault: policies

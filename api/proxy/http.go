@@ -476,7 +476,7 @@ func (h *httpAPI) Check(ctx context.Context, fields map[string]secret.Bytes) ([]
 	}
 	warn(echoed || wrongEchoed, "The server repeats the key in its response to GET %s. The broker hides only whole keys in common encodings: allow no such path.", path)
 	warn(h.base.Scheme == "http", "With tls=disable, an attacker on the network can read the key.")
-	warn(h.ranges, "With ranges=yes, a job can fetch a response that holds the key in pieces, which the broker does not recognise.")
+	warn(h.ranges, "With ranges=yes, a job can fetch a response that holds the key in pieces, which the broker does not recognize.")
 	warn(key.Len() < minScrubbed, "The key is shorter than %d bytes, so the broker does not hide it in responses.", minScrubbed)
 	for _, r := range h.rules {
 		warn(strings.Trim(r.path, "/*") == "" && r.path != "/" || strings.HasSuffix(r.path, "**") && r.method != "GET" && r.method != "HEAD",

@@ -161,10 +161,10 @@ func TestPostgres(t *testing.T) {
 	})
 	t.Run("only its own key cancels a query", func(t *testing.T) {
 		b := startBroker(t, p, valid)
-		c, neighbour := connect(t, b.url), connect(t, b.url)
+		c, neighbor := connect(t, b.url), connect(t, b.url)
 		wait := longQuery(t, db, c)
 		own := &pgproto3.CancelRequest{ProcessID: c.PID(), SecretKey: c.SecretKey()}
-		talk(t, b.address, &pgproto3.CancelRequest{ProcessID: c.PID(), SecretKey: neighbour.SecretKey()})
+		talk(t, b.address, &pgproto3.CancelRequest{ProcessID: c.PID(), SecretKey: neighbor.SecretKey()})
 		talk(t, listen(t, "tcp", "127.0.0.1:0", func(conn net.Conn) { p.Serve(t.Context(), conn, Job{Pass: "another run"}) }), own)
 		talk(t, net.JoinHostPort(servertest.Host, db.Config()["port"]), own)
 		equal(t, "running queries", sleepers(t, db), 1)

@@ -139,7 +139,7 @@ func (s *Server) toStatusError(ctx context.Context, method string, err error) er
 		}
 	}
 	e := apierror.From(err)
-	if why, ok := errors.AsType[*apierror.Error](context.Cause(ctx)); ok && e.Reason == hizov1.ReasonCancelled {
+	if why, ok := errors.AsType[*apierror.Error](context.Cause(ctx)); ok && e.Reason == hizov1.ReasonCanceled {
 		e = why // this node canceled the call
 	}
 	if e.Reason == hizov1.ReasonInternal && ctx.Err() == nil {

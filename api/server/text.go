@@ -17,7 +17,7 @@ func textToBytes(req any) error {
 		return moveFields(&r.Text, &r.Set)
 	case *hizov1.LoginRequest:
 		return movePassword(&r.PasswordText, &r.Password)
-	case *hizov1.EnrolRequest:
+	case *hizov1.EnrollRequest:
 		return movePassword(&r.PasswordText, &r.Password)
 	case *hizov1.CreateUserRequest:
 		return movePassword(&r.PasswordText, &r.Password)

@@ -155,7 +155,7 @@ func (h *handler) lookup(ctx context.Context, token string) (*wire.Response, err
 	}
 	path := "auth/jwt/login"
 	switch who.GetMethod() {
-	case gate.MethodPassword, gate.MethodEnrolment:
+	case gate.MethodPassword, gate.MethodEnrollment:
 		path = "auth/userpass/login/" + strings.TrimPrefix(who.GetPrincipal(), "user/")
 	case gate.MethodSecretID:
 		path = "auth/approle/login"

@@ -62,7 +62,7 @@ func toVaultError(err error) *wire.Error {
 		}
 	case reason == hizov1.ReasonUnknownOutcome: // of a read or a login, which is safe to retry
 		e.Status, e.Message = http.StatusServiceUnavailable, "the leader has changed: try again"
-	case code == codes.Unavailable, code == codes.Canceled, code == codes.DeadlineExceeded, reason == hizov1.ReasonNotInitialised:
+	case code == codes.Unavailable, code == codes.Canceled, code == codes.DeadlineExceeded, reason == hizov1.ReasonNotInitialized:
 		e.Status = http.StatusServiceUnavailable
 	case code == codes.Internal, code == codes.Unknown:
 		e.Status = http.StatusInternalServerError

@@ -24,7 +24,7 @@ func (h *handler) status(ctx context.Context, w http.ResponseWriter, r request) 
 		return err
 	}
 	s := wire.Status{
-		Initialised: node.GetInitialised(), Sealed: node.GetSealed() || node.GetSealFlag(), Standby: node.GetRole() != "leader",
+		Initialized: node.GetInitialized(), Sealed: node.GetSealed() || node.GetSealFlag(), Standby: node.GetRole() != "leader",
 		ClusterName: node.GetClusterName(), ClusterID: node.GetClusterId(),
 		SharesNeeded: node.GetUnsealNeed(), SharesGiven: node.GetUnsealHave(),
 	}

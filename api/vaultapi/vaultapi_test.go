@@ -200,7 +200,7 @@ func TestFollowerPassesOnAcrossFailOver(t *testing.T) {
 	c.Transfer(first, other)
 	write(first, 2) // on a connection that ends at the former leader
 	c.Kill(other)
-	write(first, 2) // the next leader recognises it
+	write(first, 2) // the next leader recognizes it
 	write(first, 3)
 }
 

@@ -33,7 +33,7 @@ func TestRequestsFromElsewhereReachNoService(t *testing.T) {
 		"another host":          {responseTo("GET", "http://example.org/login"), 421},
 		"another site's form":   {responseTo("POST", "/login", from("cross-site", "navigate", "document")...), 403},
 		"an old browser's form": {responseTo("POST", "/login", "Origin", "https://example.org"), 403},
-		"a neighbour's picture": {responseTo("GET", "/login", from("same-site", "no-cors", "image")...), 403},
+		"a neighbor's picture":  {responseTo("GET", "/login", from("same-site", "no-cors", "image")...), 403},
 		"a frame":               {responseTo("GET", "/login", from("cross-site", "navigate", "iframe")...), 403},
 		"a prefetch":            {responseTo("GET", "/login", from("same-site", "navigate", "document", "Sec-Purpose", "prefetch")...), 403},
 		"a link from a chat":    {responseTo("GET", "/find?q=a", from("cross-site", "navigate", "document")...), 200},

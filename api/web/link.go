@@ -40,6 +40,6 @@ func openLink(r *request) (outcome, error) {
 }
 
 func addPasskey(r *request) (outcome, error) {
-	_, err := hizov1.NewPasskeyServiceClient(r.conn).EnrolPasskey(r.ctx, &hizov1.EnrolPasskeyRequest{Code: r.PostFormValue("code"), Label: r.get("label")})
+	_, err := hizov1.NewPasskeyServiceClient(r.conn).EnrollPasskey(r.ctx, &hizov1.EnrollPasskeyRequest{Code: r.PostFormValue("code"), Label: r.get("label")})
 	return outcome{Go: "/account"}, err
 }

@@ -51,7 +51,7 @@ func infoOf(err error) map[string]string { return errorInfo(err).GetMetadata() }
 func isTransient(err error) bool {
 	switch reasonOf(err) {
 	case hizov1.ReasonNotLeader, hizov1.ReasonUnknownOutcome, hizov1.ReasonSuperseded, hizov1.ReasonShutdown, hizov1.ReasonBehind,
-		hizov1.ReasonOverloaded, hizov1.ReasonCancelled:
+		hizov1.ReasonOverloaded, hizov1.ReasonCanceled:
 		return true
 	case hizov1.ReasonSealed:
 		return infoOf(err)[hizov1.InfoSealedBy] == "" // the nodes may be unsealing each other

@@ -63,7 +63,7 @@ func (h *handler) screen(path string, s screen) {
 func (r *request) redirectToLogin(err error) error {
 	switch reason := reasonOf(err); {
 	case r.wantsJSON():
-	case reason == hizov1.ReasonUnauthenticated, reason == hizov1.ReasonSealed, reason == hizov1.ReasonNotInitialised:
+	case reason == hizov1.ReasonUnauthenticated, reason == hizov1.ReasonSealed, reason == hizov1.ReasonNotInitialized:
 		http.Redirect(r.w, r.Request, "/login", http.StatusSeeOther)
 		return nil
 	}

@@ -86,7 +86,7 @@ func NewScanner(needles ...Needle) (*Scanner, error) {
 	return s, nil
 }
 
-// aligned returns the base64 text of value without the characters that depend on neighbouring bytes. value begins shift bytes after a
+// aligned returns the base64 text of value without the characters that depend on neighboring bytes. value begins shift bytes after a
 // multiple of three.
 func aligned(enc *base64.Encoding, value []byte, shift int) []byte {
 	text := enc.EncodeToString(append(make([]byte, shift), value...))

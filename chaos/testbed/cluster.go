@@ -195,7 +195,7 @@ func Await(ctx context.Context, what string, check func(ctx context.Context) err
 func (c *Cluster) Bootstrap(ctx context.Context) error {
 	first := c.Nodes[0]
 	var file bootstrap.File
-	if err := Await(ctx, "n1 can be initialised", func(context.Context) (err error) {
+	if err := Await(ctx, "n1 can be initialized", func(context.Context) (err error) {
 		file, err = bootstrap.Read(first.Path("data", "bootstrap"))
 		return err
 	}); err != nil {
@@ -245,7 +245,7 @@ func (c *Cluster) Bootstrap(ctx context.Context) error {
 	rand.Read(key)
 	var login *hizov1.LoginResponse
 	if err := Await(ctx, "the administrator is enrolled", func(context.Context) (err error) {
-		login, err = anonymous.Auth().Enrol(ctx, &hizov1.EnrolRequest{Code: init.GetEnrolmentCode(), User: "admin", Password: []byte(c.Password), ClientKey: key})
+		login, err = anonymous.Auth().Enroll(ctx, &hizov1.EnrollRequest{Code: init.GetEnrollmentCode(), User: "admin", Password: []byte(c.Password), ClientKey: key})
 		return err
 	}); err != nil {
 		return err
@@ -263,7 +263,7 @@ func (c *Cluster) Bootstrap(ctx context.Context) error {
 		return err
 	}
 	// A run is short, so members become voters sooner than usual.
-	if _, err := c.Admin.Cluster().SetMembership(ctx, &hizov1.SetMembershipRequest{StabiliseMs: new(int64(500))}); err != nil {
+	if _, err := c.Admin.Cluster().SetMembership(ctx, &hizov1.SetMembershipRequest{StabilizeMs: new(int64(500))}); err != nil {
 		return err
 	}
 	for _, n := range c.Nodes[1:] {

@@ -59,15 +59,15 @@ type Options struct {
 	CheckpointEvery time.Duration
 	SnapshotBytes   int64           // default: as on a server
 	CatchUpBytes    int64           // default: as on a server
-	Stabilise       time.Duration   // default: 1 ms
+	Stabilize       time.Duration   // default: 1 ms
 	Preferred       map[string]bool // the preferred leaders, by id; read at each start of a node
 	ReturnAfter     time.Duration   // default: as on a server
 	DiskReserve     uint64          // default: none
 	Development     bool
 	Logger          *slog.Logger // default: none; with HIZO_TEST_LOG=1 standard error
 	Gossip          cluster.StartGossip
-	Enrolment       []byte // hash of the code for the first enrolment
-	EnrolmentRoles  []string
+	Enrollment      []byte // hash of the code for the first enrollment
+	EnrollmentRoles []string
 	ClientAddr      func(id string) string // returns the client address of a node; default: a name that does not exist
 	ClientNames     []string               // further names in the certificates for clients; read at each start of a node
 	Loopback        string                 // address at which nodes listen; default: a new one from Loopback
@@ -139,8 +139,8 @@ func New(t testing.TB, opts Options) *Cluster {
 	if opts.Operators == 0 {
 		opts.Operators, opts.Threshold = 3, 2
 	}
-	if opts.Stabilise == 0 {
-		opts.Stabilise = time.Millisecond
+	if opts.Stabilize == 0 {
+		opts.Stabilize = time.Millisecond
 	}
 	if opts.Loopback == "" {
 		opts.Loopback = Loopback()
@@ -197,18 +197,18 @@ func (c *Cluster) Add() *Node {
 	return n
 }
 
-// Init initialises the cluster at the first node.
+// Init initializes the cluster at the first node.
 func (c *Cluster) Init() {
 	c.T.Helper()
 	ctx, cancel := c.context()
 	defer cancel()
-	hash := c.opts.Enrolment
+	hash := c.opts.Enrollment
 	if hash == nil {
 		hash = bytes.Repeat([]byte{7}, 32)
 	}
 	result, err := c.Nodes[0].Init(ctx, cluster.InitRequest{
 		Name: "test", Operators: c.opts.Operators, Threshold: c.opts.Threshold, Development: c.opts.Development,
-		EnrolmentHash: hash, EnrolmentRoles: c.opts.EnrolmentRoles, EnrolmentTTL: time.Hour,
+		EnrollmentHash: hash, EnrollmentRoles: c.opts.EnrollmentRoles, EnrollmentTTL: time.Hour,
 	})
 	if err != nil {
 		c.T.Fatalf("init: %v", err)
@@ -486,7 +486,7 @@ func (c *Cluster) TryRestart(n *Node) error {
 		ID: n.ID, DataDir: filepath.Join(n.Dir, "data"), AdvertisePeer: cmp.Or(n.Advertise, n.addr), AdvertiseClient: client,
 		Seal: n.Seal, Directory: directory, Transport: n.Mux, Gossip: c.opts.Gossip,
 		Profile: c.opts.Profile, Development: c.opts.Development, Clock: clock.Now, Logger: log,
-		Stabilise: c.opts.Stabilise, DiskReserve: c.opts.DiskReserve, CheckpointEvery: c.opts.CheckpointEvery,
+		Stabilize: c.opts.Stabilize, DiskReserve: c.opts.DiskReserve, CheckpointEvery: c.opts.CheckpointEvery,
 		CatchUpBytes: c.opts.CatchUpBytes, SnapshotBytes: c.opts.SnapshotBytes, Level: c.opts.Levels[n.ID],
 		PreferredLeader: c.opts.Preferred[n.ID], ReturnAfter: c.opts.ReturnAfter, Metrics: n.Metrics,
 		Exit: func(_ int, why error) { panic(fmt.Sprintf("%s: %v", n.ID, why)) },

@@ -144,7 +144,7 @@ func (o *Offline) readState(ctx context.Context) error {
 	r := o.replica
 	cl, ok := r.Store.Cluster()
 	if !ok {
-		return replica.ErrNotInitialised
+		return replica.ErrNotInitialized
 	}
 	if _, ok := r.Store.Member(r.Config.ID); !ok {
 		return fmt.Errorf("by its own state, %s is not a member of the cluster: %w", r.Config.ID, ErrPlan)

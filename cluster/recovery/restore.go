@@ -82,7 +82,7 @@ const maxWaiver = 200
 
 // Restore creates the first node of the restored cluster in cfg.DataDir. The nodes of the old
 // cluster are no longer members. It returns ErrInvalidBackup, ErrRolledBack or ErrRestoreTime if a
-// check fails, and cluster.ErrAlreadyInitialised if the directory belongs to a member.
+// check fails, and cluster.ErrAlreadyInitialized if the directory belongs to a member.
 func Restore(ctx context.Context, cfg replica.Config, req RestoreRequest) (Restored, error) {
 	if cfg.ID == "" || cfg.DataDir == "" || cfg.Seal == nil {
 		return Restored{}, errors.New("a restore needs an ID, a DataDir and a Seal")
@@ -430,7 +430,7 @@ func FinishRestore(dataDir string) error {
 }
 
 // CheckRestorable returns an error if a data directory belongs to a member of a cluster, or if a server uses it. It may belong to a
-// server that was never initialised.
+// server that was never initialized.
 func CheckRestorable(dataDir string) error {
 	if err := replica.CheckFormat(dataDir); err != nil {
 		return err
@@ -440,7 +440,7 @@ func CheckRestorable(dataDir string) error {
 	}
 	for _, name := range []string{replica.SeedsFile, replica.HeadFile, replica.MembersFile, replica.GossipFile, replica.RecoveryFile} {
 		if _, err := os.Lstat(filepath.Join(dataDir, name)); !errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("%s exists: %w", filepath.Join(dataDir, name), replica.ErrAlreadyInitialised)
+			return fmt.Errorf("%s exists: %w", filepath.Join(dataDir, name), replica.ErrAlreadyInitialized)
 		}
 	}
 	if _, err := os.Stat(filepath.Join(dataDir, "raft.db")); err == nil {
@@ -453,12 +453,12 @@ func CheckRestorable(dataDir string) error {
 			return err
 		}
 		if last > 0 {
-			return replica.ErrAlreadyInitialised
+			return replica.ErrAlreadyInitialized
 		}
 	}
 	for _, name := range []string{"state", "snapshots"} {
 		if used, err := hasClusterData(filepath.Join(dataDir, name), name); used || err != nil {
-			return errors.Join(err, replica.ErrAlreadyInitialised)
+			return errors.Join(err, replica.ErrAlreadyInitialized)
 		}
 	}
 	return nil

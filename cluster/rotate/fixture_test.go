@@ -69,7 +69,7 @@ func newFixture(t *testing.T) *fixture {
 		w.wrapped = append(w.wrapped, key)
 	}
 	w.must(genesis)
-	w.must(w.build.Enrol("alice", "t"))
+	w.must(w.build.Enroll("alice", "t"))
 	w.must(w.build.Vault("ml"))
 	return w
 }

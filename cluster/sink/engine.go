@@ -182,7 +182,7 @@ func (e *Engine) RunLeaderTask(ctx context.Context, _ *cluster.Node, t *cluster.
 			// right now.
 			if err := enactIfDue(ctx, t, c); errors.Is(err, keyring.ErrMAC) && !forged[c.ID] {
 				forged[c.ID] = true
-				e.log.Error("a stored record was changed outside the cluster and is not honoured", "change", c.ID)
+				e.log.Error("a stored record was changed outside the cluster and is not honored", "change", c.ID)
 			}
 		}
 		outdated, stop := store.Outdated(seen)

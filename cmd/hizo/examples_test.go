@@ -173,7 +173,7 @@ func (r *reader) revealWithPasskey(user string) {
 	login, err := hizov1.NewAuthServiceClient(web).Login(ctx, &hizov1.LoginRequest{User: user, Password: []byte(apitest.Password)})
 	r.must(err)
 	web.token = login.GetToken()
-	_, err = hizov1.NewPasskeyServiceClient(web).EnrolPasskey(ctx, &hizov1.EnrolPasskeyRequest{Code: r.createLink(user)})
+	_, err = hizov1.NewPasskeyServiceClient(web).EnrollPasskey(ctx, &hizov1.EnrollPasskeyRequest{Code: r.createLink(user)})
 	r.must(err)
 	revealed, err := hizov1.NewSecretServiceClient(web).Reveal(ctx, &hizov1.RevealRequest{Vault: "ml", Path: "db"})
 	r.must(err)

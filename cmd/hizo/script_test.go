@@ -135,7 +135,7 @@ func TestInitScripts(t *testing.T) {
 	})
 }
 
-// startNode starts one uninitialised node and writes its bootstrap file, as hizod server does.
+// startNode starts one uninitialized node and writes its bootstrap file, as hizod server does.
 func startNode(t testing.TB, env *testscript.Env, cleanup func(func())) error {
 	lis, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

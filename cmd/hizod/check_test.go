@@ -166,11 +166,11 @@ func TestSofthsmCommand(t *testing.T) {
 	}
 
 	for range 2 {
-		if err := (&softhsmCmd{Label: "other", Dir: filepath.Join(dir, "labelled")}).Run(); err != nil {
+		if err := (&softhsmCmd{Label: "other", Dir: filepath.Join(dir, "labeled")}).Run(); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if info, err := os.Stat(filepath.Join(dir, "labelled", "other.pin")); err != nil || info.Mode().Perm() != 0o600 {
+	if info, err := os.Stat(filepath.Join(dir, "labeled", "other.pin")); err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("%v, %v", info, err)
 	}
 }

@@ -72,7 +72,7 @@ func (n *notifier) follow(ctx context.Context, status func() cluster.Status) {
 func statusLine(s cluster.Status) string {
 	var does string
 	switch {
-	case !s.Initialised:
+	case !s.Initialized:
 		return "Not a member of a cluster yet; the log says what the node waits for"
 	case s.IsLeader:
 		does = "leads"

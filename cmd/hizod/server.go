@@ -117,13 +117,13 @@ func serve(ctx context.Context, cfg *config.Config, log *slog.Logger) (err error
 
 	boot := bootstrapFile{path: filepath.Join(cfg.DataDir, "bootstrap")}
 	switch {
-	case node.Initialised():
+	case node.Initialized():
 		boot.remove(log)
 	case cfg.Join == nil:
 		if err := boot.write(cfg, node.Keys().ServingKey()); err != nil {
 			return err
 		}
-		log.Info("this node waits to be initialised: hizo cluster init --bootstrap FILE", "file", boot.path, "identity_sha256", fp)
+		log.Info("this node waits to be initialized: hizo cluster init --bootstrap FILE", "file", boot.path, "identity_sha256", fp)
 	}
 	serving := api.Config{
 		Node: node, BootstrapToken: boot.token, Development: cfg.Development, Clock: cfg.Clock, Logger: log, Version: about.Build(), Rotations: rotations, Leases: leases, Sinks: sinks,
@@ -206,7 +206,7 @@ func forwardToLeader(l net.Listener, log *slog.Logger, node *cluster.Node, mux *
 
 // joinCluster waits for the file with the join token and tries to join until this node is a member.
 func joinCluster(ctx context.Context, cfg *config.Config, log *slog.Logger, node *cluster.Node, fp string) error {
-	if cfg.Join == nil || node.Initialised() {
+	if cfg.Join == nil || node.Initialized() {
 		return nil
 	}
 	told, warned := false, ""
@@ -229,7 +229,7 @@ func joinCluster(ctx context.Context, cfg *config.Config, log *slog.Logger, node
 				log.Info("joined; next, a SecurityEngineer approves this node: hizo cluster approve NODE", "node", cfg.Node, "key_sha256", fp)
 				return nil
 			}
-			if ctx.Err() != nil || errors.Is(err, cluster.ErrAlreadyInitialised) {
+			if ctx.Err() != nil || errors.Is(err, cluster.ErrAlreadyInitialized) {
 				return nil
 			}
 			if errors.Is(err, cluster.ErrJoinToken) {
@@ -272,7 +272,7 @@ func (b *bootstrapFile) removeOnceInitialized(ctx context.Context, log *slog.Log
 	if b.token == "" {
 		return
 	}
-	for !node.Initialised() {
+	for !node.Initialized() {
 		select {
 		case <-ctx.Done():
 			return

@@ -156,7 +156,7 @@ func TestWrongSharesAreNamed(t *testing.T) {
 		"number beyond count": {edit(list[1], func(b []byte) { b[27] = 4 }), shares.ErrWrongShare, 4},
 		"another threshold":   {edit(list[1], func(b []byte) { b[26] = 1 }), shares.ErrWrongShare, 2},
 		"one bit":             {edit(list[1], func(b []byte) { b[28] ^= 1 }), shares.ErrWrongShare, 2},
-		"another deal's, relabelled": {edit(others[1], func(b []byte) {
+		"another deal's, relabeled": {edit(others[1], func(b []byte) {
 			copy(b[18:26], deal.ID[:])
 		}), shares.ErrWrongShare, 2},
 		"empty": {shares.Share{Cluster: cluster, Set: shares.OperatorSet, Deal: deal.ID, Index: 1}, shares.ErrWrongShare, 1},

@@ -301,7 +301,7 @@ func TestAsKubernetesStartsIt(t *testing.T) {
 			}
 			return err
 		})
-		if _, err := w.try("podman", append(health, "--ready")...); err == nil || !strings.Contains(err.Error(), "not-initialised") {
+		if _, err := w.try("podman", append(health, "--ready")...); err == nil || !strings.Contains(err.Error(), "not-initialized") {
 			t.Errorf("ready without a cluster: %v", err)
 		}
 		if got := w.run("podman", "exec", id, "stat", "--format", "%a %U", "/run/hizo/pin", "/run/hizo/s3-credentials"); got != "600 hizo\n600 hizo" {

@@ -68,7 +68,7 @@ Format: https://www.debian.org/doc/packaging-manuals/copyright-format/1.0/
 Files: *
 Copyright: 2026 The Hizo developers
 License: Apache-2.0
- On Debian systems the text of this licence is in /usr/share/common-licenses/Apache-2.0.
+ On Debian systems the text of this license is in /usr/share/common-licenses/Apache-2.0.
 COPYRIGHT
   gzip -9nc CHANGELOG.md >"$stage/$1/usr/share/doc/$1/CHANGELOG.md.gz"
   gzip -9nc >"$stage/$1/usr/share/doc/$1/changelog.gz" <<CHANGES

@@ -36,7 +36,7 @@ def main():
         if signal.sigtimedwait({signal.SIGHUP}, 0) or not credential:
             credential = [pathlib.Path(os.environ[name]).read_text() for name in ("DB_USER_FILE", "DB_PASSWORD_FILE")]
         samples = load(*credential)
-        standard = train.standardiser(samples)
+        standard = train.standardizer(samples)
         samples = [(standard(x), label) for x, label in samples]
         weights = train.fit(samples, 3, weights)
         epoch += 1

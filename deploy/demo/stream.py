@@ -67,7 +67,7 @@ def main():
             print(f"a query failed: {error}", flush=True)
             time.sleep(0.2)
             continue
-        standard = train.standardiser(samples)
+        standard = train.standardizer(samples)
         weights = train.fit([(standard(x), label) for x, label in samples], 3)
         if sum(used.values()) == passes:
             print(f"{passes} passes done", flush=True)

@@ -61,7 +61,7 @@ def split(samples, classes):
     return train, test
 
 
-def standardiser(samples):
+def standardizer(samples):
     columns = list(zip(*(x for x, _ in samples)))
     mean = [sum(column) / len(column) for column in columns]
     deviation = [math.sqrt(sum((v - m) ** 2 for v in column) / len(column)) for column, m in zip(columns, mean)]
@@ -123,7 +123,7 @@ def load():
 def main():
     samples, classes = load()
     train, test = split(samples, classes)
-    standard = standardiser(train)
+    standard = standardizer(train)
     train = [(standard(x), label) for x, label in train]
     test = [(standard(x), label) for x, label in test]
     weights = fit(train, len(classes))

@@ -58,7 +58,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'Operators let a new SecurityEngineer in'
-          description: 'If nobody knows why: hizo audit search --action access.enrol, and hizo role list.'
+          description: 'If nobody knows why: hizo audit search --action access.enroll, and hizo role list.'
       - alert: HizoBehind
         expr: 'hizo_lag_seconds > 30'
         for: 2m

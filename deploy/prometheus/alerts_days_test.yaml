@@ -40,7 +40,7 @@ tests:
           - exp_labels: {severity: critical, job: hizo}
             exp_annotations:
               summary: Operators let a new SecurityEngineer in
-              description: "If nobody knows why: hizo audit search --action access.enrol, and hizo role list."
+              description: "If nobody knows why: hizo audit search --action access.enroll, and hizo role list."
       - {eval_time: 40h, alertname: HizoBreakGlassUsed, exp_alerts: []}
   - name: an audit sink fails
     interval: 30m

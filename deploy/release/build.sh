@@ -37,7 +37,7 @@ compiler() {
   fi
 }
 
-# build PROGRAM PLATFORM: builds the program once into its folder, with the licences of all modules in it.
+# build PROGRAM PLATFORM: builds the program once into its folder, with the licenses of all modules in it.
 build() (
   dir=$work/$1/$2 about=github.com/hizo/hizo/cmd/internal/about
   [ ! -d "$dir" ] || return 0

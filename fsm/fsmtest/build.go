@@ -94,7 +94,7 @@ func (b *Builder) Read(principal string, refs ...fsm.Ref) fsm.Command {
 	return c
 }
 
-// Genesis starts a cluster of the node n1, with an enrolment whose hash is HashOf("enrolment").
+// Genesis starts a cluster of the node n1, with an enrollment whose hash is HashOf("enrolment").
 func (b *Builder) Genesis() fsm.Command {
 	return b.Command("anonymous", "genesis", "cluster", &fsm.Genesis{
 		Cluster: fsm.Cluster{
@@ -108,16 +108,16 @@ func (b *Builder) Genesis() fsm.Command {
 			{Purpose: "mac", Generation: 1, RootGeneration: 1, Ciphertext: []byte("mac 1")},
 			{Purpose: "audit", Generation: 1, RootGeneration: 1, Ciphertext: []byte("audit 1")},
 		},
-		Enrolment: fsm.Enrolment{
+		Enrollment: fsm.Enrollment{
 			Hash: HashOf("enrolment"), Roles: []string{fsm.RoleSecurityEngineer}, Expires: b.Now() + 3_600_000,
 		},
 	})
 }
 
-// Enrol makes the user name with the enrolment of Genesis. The user is a SecurityEngineer with a
+// Enroll makes the user name with the enrollment of Genesis. The user is a SecurityEngineer with a
 // token whose hash is HashOf(token).
-func (b *Builder) Enrol(name, token string) fsm.Command {
-	return b.Command("anonymous", "enrol", "user/"+name, &fsm.Enrol{
+func (b *Builder) Enroll(name, token string) fsm.Command {
+	return b.Command("anonymous", "enrol", "user/"+name, &fsm.Enroll{
 		Hash: HashOf("enrolment"), User: fsm.User{Name: name, Password: []byte("sealed"), Generation: 1},
 		Roles: []fsm.RoleBinding{{Role: fsm.RoleSecurityEngineer, Principal: "user/" + name, By: "enrolment"}},
 		Token: b.Token("user/"+name, token),

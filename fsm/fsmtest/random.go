@@ -41,7 +41,7 @@ func (r *Random) Entry() fsm.Entry {
 		genesis := r.Genesis()
 		genesis.Body.(*fsm.Genesis).Level = uint32(r.rng.IntN(fsm.HighestLevel + 1))
 		genesis.Body.(*fsm.Genesis).Cluster.Development = true // for SinkEnactNow
-		return r.entry(genesis, r.Enrol("u0", "first"))
+		return r.entry(genesis, r.Enroll("u0", "first"))
 	}
 	if r.Time > r.store.Time()+300_000 {
 		if r.rng.IntN(3) == 0 {
@@ -273,7 +273,7 @@ func (r *Random) make() fsm.Command {
 		return r.Command(who, "renew", "", &fsm.TokenRenew{Hash: HashOf(token), Expires: r.expires()})
 	case 29:
 		name := r.name("id", 20)
-		enrolment := fsm.Enrolment{Hash: HashOf(name), Roles: []string{r.role()}, Expires: r.expires()}
+		enrollment := fsm.Enrollment{Hash: HashOf(name), Roles: []string{r.role()}, Expires: r.expires()}
 		switch r.rng.IntN(6) {
 		case 0:
 			return r.Command(who, "end", "", &fsm.CredentialRevoke{SecretID: HashOf(name)})
@@ -281,15 +281,15 @@ func (r *Random) make() fsm.Command {
 			return r.Command(who, "end", "", &fsm.CredentialRevoke{Certificate: HashOf(r.name("cert", 5))})
 		case 2:
 			return r.Command("anonymous", "access", "", &fsm.AccessApprove{
-				Approvals: []fsm.AccessApproval{{Operator: 1, Code: enrolment.Hash, At: r.Time}}, Enrolment: enrolment, Operators: []uint32{1, 2},
+				Approvals: []fsm.AccessApproval{{Operator: 1, Code: enrollment.Hash, At: r.Time}}, Enrollment: enrollment, Operators: []uint32{1, 2},
 			})
 		}
-		return r.Command(who, "enrolment", "", &fsm.EnrolmentPut{Enrolment: enrolment})
+		return r.Command(who, "enrolment", "", &fsm.EnrollmentPut{Enrollment: enrollment})
 	case 30:
 		hash := HashOf(r.name("id", 20))
-		e, _ := r.store.Enrolment(hash)
+		e, _ := r.store.Enrollment(hash)
 		user := r.name("u", 6)
-		body := fsm.Enrol{Hash: hash, User: fsm.User{Name: user}, Token: r.Token("user/"+user, r.newToken())}
+		body := fsm.Enroll{Hash: hash, User: fsm.User{Name: user}, Token: r.Token("user/"+user, r.newToken())}
 		for _, role := range e.Roles {
 			body.Roles = append(body.Roles, fsm.RoleBinding{Role: role, Principal: "user/" + user})
 		}
@@ -389,7 +389,7 @@ func (r *Random) member(who string) fsm.Command {
 		return r.Command(who, "demote", node, &fsm.MemberVote{ID: node, Voter: r.rng.IntN(2) == 0, MAC: []byte("v")})
 	case 10:
 		return r.Command(who, "configure", "", &fsm.MembershipSet{Membership: fsm.Membership{
-			Stabilise: int64(r.rng.IntN(9)), CleanUpAfter: int64(r.rng.IntN(9)) - 1,
+			Stabilize: int64(r.rng.IntN(9)), CleanUpAfter: int64(r.rng.IntN(9)) - 1,
 		}})
 	case 11:
 		if r.rng.IntN(2) == 0 {

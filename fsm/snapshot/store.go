@@ -436,7 +436,7 @@ func (k *Sink) Cancel() error {
 	if k.closed {
 		return nil
 	}
-	k.closed, k.result = true, errors.New("snapshot was cancelled")
+	k.closed, k.result = true, errors.New("snapshot was canceled")
 	if k.pipe != nil {
 		k.pipe.CloseWithError(k.result)
 		<-k.unpacked

@@ -35,7 +35,7 @@ func (c *Cluster) As(t testing.TB, roles ...string) *Page {
 			c.Hizo(t, "role", "grant", role, who.name)
 		}
 		p.Login(who.name, Password)
-		p.enrol(who.name)
+		p.enroll(who.name)
 		p.CDP("WebAuthn.getCredentials", object{"authenticatorId": p.Authenticator}, who)
 		c.people[key] = who
 	} else {
@@ -62,8 +62,8 @@ func (p *Page) Login(user, password string) {
 	p.Until(`location.pathname == "/"`)
 }
 
-// enrol makes a passkey, with a link from admin.
-func (p *Page) enrol(user string) {
+// enroll makes a passkey, with a link from admin.
+func (p *Page) enroll(user string) {
 	p.t.Helper()
 	p.Go("/link#" + p.c.linkCode(p.t, user))
 	p.Click("Add a passkey")

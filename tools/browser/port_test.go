@@ -23,7 +23,7 @@ func TestTheLinkOfHizodDevLogsInOnce(t *testing.T) {
 	}
 }
 
-// A neighbour on another port of the same host is the harder case: the browser sends the cookie with its requests.
+// A neighbor on another port of the same host is the harder case: the browser sends the cookie with its requests.
 func TestOtherSitesCanOnlyLink(t *testing.T) {
 	c := Shared(t)
 	other := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {

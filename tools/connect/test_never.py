@@ -194,7 +194,7 @@ class TestSomebodyElseUsesTheSocket:
             user_at(postgres.url(broker.role, broker["DB_PASS"]))
 
     def test_a_foreign_cancel_key(self, broker, postgres):
-        def cancelled(port, change=0):
+        def canceled(port, change=0):
             """Starts a query, and sends its key to this port."""
             postgres.admin.execute("SELECT pg_advisory_lock(1)")
             query = threads.submit(database.execute, "SELECT pg_advisory_xact_lock(1)")
@@ -210,10 +210,10 @@ class TestSomebodyElseUsesTheSocket:
         with Run(broker.job) as other, Listener(relay((HOST, own), streams)) as tap, ThreadPoolExecutor() as threads:
             url = f"postgresql://any:{broker['DB_PASS']}@{HOST}:{tap.address[1]}/train"
             with psycopg.connect(url, autocommit=True) as database:
-                assert not cancelled(other["DB_PORT"])
-                assert not cancelled(postgres.port)
-                assert not cancelled(own, change=1)
-                assert cancelled(own)
+                assert not canceled(other["DB_PORT"])
+                assert not canceled(postgres.port)
+                assert not canceled(own, change=1)
+                assert canceled(own)
 
 
 class TestTheJobLogsInAsTheBroker:

@@ -92,7 +92,7 @@ cluster() {
   for operator in anna ben; do hizo operator keygen -o $operator.key >$operator.pub; done
   hizo cluster init --bootstrap n1.data/bootstrap --operator @anna.pub --operator @ben.pub --threshold 2 --name tokens --out init
   export HIZO_CACERT=$PWD/init/ca.pem
-  head -c 24 /dev/urandom | base64 | hizo login --enroll --user alice --code-file init/enrolment --password-stdin
+  head -c 24 /dev/urandom | base64 | hizo login --enroll --user alice --code-file init/enrollment --password-stdin
   hizo role grant Operator alice
   hizo role grant Auditor alice
   for n in n2 n3; do

@@ -74,7 +74,7 @@ func ParseProof(text string) (p Proof, err error) {
 }
 
 // Verify checks that the proof's key signed its statement (section 7.2). The audit record
-// passkey.enrol shows who owns that key.
+// passkey.enroll shows who owns that key.
 func (p Proof) Verify() error {
 	_, err := p.verified()
 	return err

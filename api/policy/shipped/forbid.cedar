@@ -63,7 +63,7 @@ unless { principal in Hizo::Role::"SecurityEngineer" || resource == principal };
 
 @id("shipped/only-ones-own-passkey")
 @reason("a passkey is added by its owner only")
-forbid (principal, action == Hizo::Action::"passkey.enrol", resource)
+forbid (principal, action == Hizo::Action::"passkey.enroll", resource)
 unless { resource == principal };
 
 @id("shipped/only-ones-own-renewal")

@@ -148,7 +148,7 @@ permit (
   principal,
   action in [
     Hizo::Action::"password.set", Hizo::Action::"token.revoke", Hizo::Action::"token.renew", Hizo::Action::"policy.explain",
-    Hizo::Action::"passkey.enrol", Hizo::Action::"passkey.list", Hizo::Action::"passkey.revoke"
+    Hizo::Action::"passkey.enroll", Hizo::Action::"passkey.list", Hizo::Action::"passkey.revoke"
   ],
   resource
 )

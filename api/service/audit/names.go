@@ -285,7 +285,7 @@ func (q *auditRequest) checkField(vault, path, field string) error {
 // recordedActions returns the policy actions and the internal audit actions. The list is used only
 // for spelling suggestions; a search also finds actions that are missing here.
 func recordedActions() []string {
-	all := strings.Fields(`access.approve access.enrol approve authenticate authorise backup backup.drop clock.jump cluster.clean-up
+	all := strings.Fields(`access.approve access.enroll approve authenticate authorize backup backup.drop clock.jump cluster.clean-up
 		cluster.unseal genesis join keys.retire lease.admin lease.drop level.raise login operators.commit recover remove restore
 		root.rotate rotation.apply rotation.fail rotation.give-up rotation.grace rotation.promote rotation.retire rotation.stage
 		rotation.verify share.release unseal audit.prune sink.enact sink.open sink.skip`)

@@ -11,8 +11,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Enrol redeems a one-time code, and creates a user with the code's roles.
-func (s *Service) Enrol(ctx context.Context, req *hizov1.EnrolRequest) (*hizov1.LoginResponse, error) {
+// Enroll redeems a one-time code, and creates a user with the code's roles.
+func (s *Service) Enroll(ctx context.Context, req *hizov1.EnrollRequest) (*hizov1.LoginResponse, error) {
 	account, err := request.ParseUser(req.GetUser())
 	if err != nil {
 		return nil, err
@@ -20,9 +20,9 @@ func (s *Service) Enrol(ctx context.Context, req *hizov1.EnrolRequest) (*hizov1.
 	if _, err := clientKey(req.GetClientKey()); err != nil { // part of the fingerprint
 		return nil, err
 	}
-	code, err := auth.ParseToken(auth.EnrolmentCode, req.GetCode())
+	code, err := auth.ParseToken(auth.EnrollmentCode, req.GetCode())
 	if err != nil {
-		return nil, apierror.Invalid("code", "not an enrolment code: it is cut, mistyped, or of another kind")
+		return nil, apierror.Invalid("code", "not an enrollment code: it is cut, mistyped, or of another kind")
 	}
 	if err := auth.CheckPassword(account.Name, req.GetPassword()); err != nil {
 		return nil, err
@@ -30,17 +30,17 @@ func (s *Service) Enrol(ctx context.Context, req *hizov1.EnrolRequest) (*hizov1.
 	hash, password := code.Hash(), s.passwords.Prepare(ctx, req.GetPassword())
 	var roles []string
 	return s.gate.Login(ctx, &gate.Login{
-		Account: account, Method: gate.MethodEnrolment, TTL: request.DefaultTTL, Mutation: req,
+		Account: account, Method: gate.MethodEnrollment, TTL: request.DefaultTTL, Mutation: req,
 		Verify: func(_ context.Context, a *gate.Attempt) (bool, error) {
-			stored, ok := a.Store.Enrolment(hash[:])
+			stored, ok := a.Store.Enrollment(hash[:])
 			if !ok {
 				return false, nil
 			}
 			roles = stored.Roles
-			return true, a.VerifyMAC(stored, stored.MAC, fsm.ObjEnrolment(hash[:]))
+			return true, a.VerifyMAC(stored, stored.MAC, fsm.ObjEnrollment(hash[:]))
 		},
 		CheckUnused: func(a *gate.Attempt) fsm.Code {
-			switch stored, _ := a.Store.Enrolment(hash[:]); {
+			switch stored, _ := a.Store.Enrollment(hash[:]); {
 			case stored.Used:
 				return fsm.CodeUsed
 			case stored.Expires <= a.Store.Time():
@@ -53,9 +53,9 @@ func (s *Service) Enrol(ctx context.Context, req *hizov1.EnrolRequest) (*hizov1.
 			if err := password.Apply(a.View, &u); err != nil {
 				return nil, err
 			}
-			body := &fsm.Enrol{Hash: hash[:], User: u, Token: token}
+			body := &fsm.Enroll{Hash: hash[:], User: u, Token: token}
 			for _, role := range roles {
-				b := fsm.RoleBinding{Role: role, Principal: token.Principal, By: gate.MethodEnrolment, Created: a.Now}
+				b := fsm.RoleBinding{Role: role, Principal: token.Principal, By: gate.MethodEnrollment, Created: a.Now}
 				var err error
 				if b.MAC, err = a.MAC(b); err != nil {
 					return nil, err

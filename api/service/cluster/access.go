@@ -23,7 +23,7 @@ const approvalTTL = 24 * time.Hour
 // Audit actions of break-glass access, in which key holders admit a new SecurityEngineer.
 const (
 	actionApproveAccess = "access.approve"
-	actionEnrollAccess  = "access.enrol"
+	actionEnrollAccess  = "access.enroll"
 )
 
 // ApproveAccess records a key holder's approval of an enrollment code. The key holder authenticates
@@ -53,7 +53,7 @@ func (s *Service) ApproveAccess(ctx context.Context, req *hizov1.ApproveAccessRe
 		if req.GetLinkFor() != "" {
 			return approveLink(a, who, req, out)
 		}
-		if e, ok := a.Store.Enrolment(code); ok { // a retry, or more approvals than required
+		if e, ok := a.Store.Enrollment(code); ok { // a retry, or more approvals than required
 			out.Have, out.ExpiresUnix = out.Need, e.Expires/1000
 			return nil, nil, nil
 		}
@@ -62,11 +62,11 @@ func (s *Service) ApproveAccess(ctx context.Context, req *hizov1.ApproveAccessRe
 			return nil, nil, err
 		}
 		if len(body.Operators) > 0 {
-			e := fsm.Enrolment{Hash: code, Roles: []string{policy.SecurityEngineer}, Expires: a.Now + enrollmentTTL.Milliseconds()}
+			e := fsm.Enrollment{Hash: code, Roles: []string{policy.SecurityEngineer}, Expires: a.Now + enrollmentTTL.Milliseconds()}
 			if e.MAC, err = a.MAC(e); err != nil {
 				return nil, nil, err
 			}
-			body.Enrolment, out.ExpiresUnix = e, e.Expires/1000
+			body.Enrollment, out.ExpiresUnix = e, e.Expires/1000
 		}
 		audits := []fsm.Audit{{
 			Action: actionApproveAccess, Resource: "cluster",

@@ -291,23 +291,23 @@ func (s *Service) GetMembership(ctx context.Context, _ *hizov1.GetMembershipRequ
 
 func (s *Service) membershipToProto(m fsm.Membership, set bool) *hizov1.MembershipSettings {
 	if !set {
-		m.Stabilise = s.node.Membership().Stabilise().Milliseconds()
+		m.Stabilize = s.node.Membership().Stabilize().Milliseconds()
 	}
-	return &hizov1.MembershipSettings{StabiliseMs: m.Stabilise, CleanUpAfterMs: m.CleanUpAfter, Set: set}
+	return &hizov1.MembershipSettings{StabilizeMs: m.Stabilize, CleanUpAfterMs: m.CleanUpAfter, Set: set}
 }
 
 // SetMembership changes the settings that are present in the request.
 func (s *Service) SetMembership(ctx context.Context, req *hizov1.SetMembershipRequest) (*hizov1.MembershipSettings, error) {
-	stabilise, cleanUp := time.Duration(req.GetStabiliseMs())*time.Millisecond, time.Duration(req.GetCleanUpAfterMs())*time.Millisecond
-	if req.GetStabiliseMs() < 0 || req.GetStabiliseMs() > maxStabilize.Milliseconds() {
-		return nil, apierror.Invalid("stabilise_ms", "the stabilisation time is between 0 and %v", maxStabilize)
+	stabilize, cleanUp := time.Duration(req.GetStabilizeMs())*time.Millisecond, time.Duration(req.GetCleanUpAfterMs())*time.Millisecond
+	if req.GetStabilizeMs() < 0 || req.GetStabilizeMs() > maxStabilize.Milliseconds() {
+		return nil, apierror.Invalid("stabilize_ms", "the stabilization time is between 0 and %v", maxStabilize)
 	}
 	if req.GetCleanUpAfterMs() != 0 && (req.GetCleanUpAfterMs() < minCleanUp.Milliseconds() || req.GetCleanUpAfterMs() > maxCleanUp.Milliseconds()) {
 		return nil, apierror.Invalid("clean_up_after_ms", "members are removed after %v at the earliest and a year at the latest, or never (0)", minCleanUp)
 	}
 	t := gate.OnSystem(policy.ClusterConfigure)
-	if req.StabiliseMs != nil {
-		t.Detail = "stabilise " + stabilise.String()
+	if req.StabilizeMs != nil {
+		t.Detail = "stabilize " + stabilize.String()
 	}
 	if req.CleanUpAfterMs != nil {
 		t.Detail += " clean-up " + cleanUp.String()
@@ -318,12 +318,12 @@ func (s *Service) SetMembership(ctx context.Context, req *hizov1.SetMembershipRe
 			a.DependOn(fsm.ObjMembership)
 			next, set := a.Store.Membership()
 			if !set {
-				next.Stabilise = s.node.Membership().Stabilise().Milliseconds()
+				next.Stabilize = s.node.Membership().Stabilize().Milliseconds()
 			} else if err := a.VerifyMAC(next, next.MAC, fsm.ObjMembership); err != nil {
 				return nil, err
 			}
-			if req.StabiliseMs != nil {
-				next.Stabilise = req.GetStabiliseMs()
+			if req.StabilizeMs != nil {
+				next.Stabilize = req.GetStabilizeMs()
 			}
 			if req.CleanUpAfterMs != nil {
 				next.CleanUpAfter = req.GetCleanUpAfterMs()

@@ -70,7 +70,7 @@ func New(c Config) *Service {
 // Node is the part of *cluster.Node that the service uses.
 type Node interface {
 	ID() string
-	Initialised() bool
+	Initialized() bool
 	Leader() (cluster.LeaderInfo, bool)
 	Status() cluster.Status
 	Store() *fsm.Store
@@ -93,11 +93,11 @@ func (s *Service) Init(ctx context.Context, req *hizov1.InitRequest) (*hizov1.In
 	if err := s.gate.LimitCeremony(ctx); err != nil {
 		return nil, err
 	}
-	if s.node.Initialised() {
-		return nil, cluster.ErrAlreadyInitialised
+	if s.node.Initialized() {
+		return nil, cluster.ErrAlreadyInitialized
 	}
 	if s.bootstrapToken == "" || subtle.ConstantTimeCompare([]byte(req.GetBootstrapToken()), []byte(s.bootstrapToken)) != 1 {
-		return nil, apierror.Newf(hizov1.ReasonUnauthenticated, "this is not the token of the node's bootstrap file: read the file on the node that is to be initialised")
+		return nil, apierror.Newf(hizov1.ReasonUnauthenticated, "this is not the token of the node's bootstrap file: read the file on the node that is to be initialized")
 	}
 	recipients, err := request.ParseOperators(req.GetOperators())
 	if err != nil {
@@ -114,15 +114,15 @@ func (s *Service) Init(ctx context.Context, req *hizov1.InitRequest) (*hizov1.In
 			return nil, apierror.Invalid("name", "%s", strings.Replace(err.Error(), "vault name", "cluster name", 1))
 		}
 	}
-	code := auth.NewToken(auth.EnrolmentCode)
+	code := auth.NewToken(auth.EnrollmentCode)
 	hash := code.Hash()
 	status := s.node.Status()
 	if req.GetRequireHardware() && status.SealKind == fsm.SealSoftware {
-		return nil, apierror.Invalid("require_hardware", "this node's keys are in a file: configure its TPM or PKCS#11 token, or initialise without demanding hardware")
+		return nil, apierror.Invalid("require_hardware", "this node's keys are in a file: configure its TPM or PKCS#11 token, or initialize without demanding hardware")
 	}
 	result, err := s.node.Init(ctx, cluster.InitRequest{
 		Name: req.GetName(), Operators: len(recipients), Threshold: int(req.GetThreshold()), Recipients: req.GetOperators(),
-		EnrolmentHash: hash[:], EnrolmentRoles: []string{policy.SecurityEngineer}, EnrolmentTTL: enrollmentTTL,
+		EnrollmentHash: hash[:], EnrollmentRoles: []string{policy.SecurityEngineer}, EnrollmentTTL: enrollmentTTL,
 		Development: s.development, RequireHardware: req.GetRequireHardware(),
 	})
 	if errors.Is(err, cluster.ErrInitSeal) { // the caller has the bootstrap file, so it may see the HSM's error
@@ -137,10 +137,10 @@ func (s *Service) Init(ctx context.Context, req *hizov1.InitRequest) (*hizov1.In
 		}
 	}()
 	out := &hizov1.InitResponse{
-		ClusterId: inject.ClusterText(result.ClusterID), CaPem: result.CA, EnrolmentCode: code.Reveal(),
+		ClusterId: inject.ClusterText(result.ClusterID), CaPem: result.CA, EnrollmentCode: code.Reveal(),
 	}
-	if stored, ok := s.node.Store().Enrolment(hash[:]); ok {
-		out.EnrolmentExpiresUnix = stored.Expires / 1000
+	if stored, ok := s.node.Store().Enrollment(hash[:]); ok {
+		out.EnrollmentExpiresUnix = stored.Expires / 1000
 	}
 	for i, share := range result.Shares {
 		file, err := share.Encrypt(recipients[i])
@@ -157,7 +157,7 @@ func (s *Service) Init(ctx context.Context, req *hizov1.InitRequest) (*hizov1.In
 	if req.GetLink() {
 		out.LinkCode = s.createFirstLink(ctx)
 	}
-	s.log.Info("the cluster was initialised", "cluster", out.ClusterId, "node", status.ID, "operators", len(recipients), "threshold", req.GetThreshold())
+	s.log.Info("the cluster was initialized", "cluster", out.ClusterId, "node", status.ID, "operators", len(recipients), "threshold", req.GetThreshold())
 	return out, nil
 }
 
@@ -166,12 +166,12 @@ func (s *Service) Init(ctx context.Context, req *hizov1.InitRequest) (*hizov1.In
 func (s *Service) Status(ctx context.Context, _ *hizov1.StatusRequest) (*hizov1.StatusResponse, error) {
 	st, progress := s.node.Status(), s.node.Keys().Progress()
 	out := &hizov1.StatusResponse{
-		NodeId: st.ID, ClusterName: st.ClusterName, Initialised: st.Initialised, Sealed: st.Sealed, SealFlag: st.SealedFlag,
+		NodeId: st.ID, ClusterName: st.ClusterName, Initialized: st.Initialized, Sealed: st.Sealed, SealFlag: st.SealedFlag,
 		SealKind: string(st.SealKind), Role: "follower", LeaderId: st.Leader.ID, LeaderAddr: st.Leader.ClientAddr,
 		UnsealHave: uint32(progress.Have), UnsealNeed: uint32(progress.Need),
 		Development: st.Development, Version: s.version,
 	}
-	if st.Initialised {
+	if st.Initialized {
 		out.ClusterId = inject.ClusterText(st.ClusterID)
 	}
 	switch {
@@ -235,7 +235,7 @@ func warnings(st cluster.Status) []string {
 	if waiting > 0 {
 		out = append(out, fmt.Sprintf("%d members wait for `hizo cluster approve`", waiting))
 	}
-	if st.Initialised && st.Deal == 0 {
+	if st.Initialized && st.Deal == 0 {
 		out = append(out, "the nodes hold no shares yet: after a restart, operators have to unseal; shares are dealt once there are three voters")
 	}
 	if voters == 2 {

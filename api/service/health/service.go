@@ -22,7 +22,7 @@ import (
 
 // Node is the part of *cluster.Node that the service uses.
 type Node interface {
-	Initialised() bool
+	Initialized() bool
 	TermBegun() bool
 	Leader() (cluster.LeaderInfo, bool)
 	Keyring() (*keyring.Keyring, error)
@@ -47,7 +47,7 @@ func New(c Config) *Service {
 }
 
 func (s *Service) ready() bool {
-	if !s.node.Initialised() || s.ctx.Err() != nil {
+	if !s.node.Initialized() || s.ctx.Err() != nil {
 		return false
 	}
 	if _, err := s.node.Keyring(); err != nil {

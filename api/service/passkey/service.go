@@ -42,9 +42,9 @@ func errWebOnly() error {
 	return apierror.Newf(hizov1.ReasonInvalid, "only the web UI makes this call: open the page in a browser")
 }
 
-// EnrolPasskey adds a passkey. It requires both the user's session and a link, so a stolen cookie
+// EnrollPasskey adds a passkey. It requires both the user's session and a link, so a stolen cookie
 // is not enough.
-func (s *Service) EnrolPasskey(ctx context.Context, req *hizov1.EnrolPasskeyRequest) (*hizov1.Passkeys, error) {
+func (s *Service) EnrollPasskey(ctx context.Context, req *hizov1.EnrollPasskeyRequest) (*hizov1.Passkeys, error) {
 	hash, err := linkHash(req.GetCode())
 	if err != nil {
 		return nil, err
@@ -52,7 +52,7 @@ func (s *Service) EnrolPasskey(ctx context.Context, req *hizov1.EnrolPasskeyRequ
 	if len(req.GetLabel()) > maxPasskeyLabel {
 		return nil, apierror.Invalid("label", "the name of a passkey has at most %d bytes", maxPasskeyLabel)
 	}
-	call := &gate.Call{Mutation: req, Self: policy.PasskeyEnrol}
+	call := &gate.Call{Mutation: req, Self: policy.PasskeyEnroll}
 	call.Body = func(a *gate.Attempt) (fsm.Body, error) {
 		me := a.Caller.Principal.Name
 		link, ok, err := a.FindLink(hash, fsm.LinkPasskey)

@@ -40,7 +40,7 @@ func newHistory(t *testing.T) *history {
 }
 
 func (h *history) begin() *history {
-	h.apply(h.Entry(h.Genesis(), h.Enrol("alice", "t"), h.Vault("ml")))
+	h.apply(h.Entry(h.Genesis(), h.Enroll("alice", "t"), h.Vault("ml")))
 	return h
 }
 

@@ -14,7 +14,7 @@ const (
 
 // Status is the state of one node.
 type Status struct {
-	Initialised, Sealed, Standby bool
+	Initialized, Sealed, Standby bool
 	ClusterName, ClusterID       string
 	Leader                       string // URL of the leader's port for clients; "": unknown
 	SharesNeeded, SharesGiven    uint32
@@ -28,7 +28,7 @@ func (r Request) IsStatus() bool {
 // WriteStatus serves sys/health, sys/seal-status, sys/leader and sys/init.
 func WriteStatus(w http.ResponseWriter, r Request, s Status) {
 	if r.Verb != http.MethodGet && r.Verb != http.MethodHead {
-		WriteError(w, Errorf(http.StatusMethodNotAllowed, "unsupported operation: `hizo cluster` initialises and changes a cluster"))
+		WriteError(w, Errorf(http.StatusMethodNotAllowed, "unsupported operation: `hizo cluster` initializes and changes a cluster"))
 		return
 	}
 	switch r.Path {
@@ -39,13 +39,13 @@ func WriteStatus(w http.ResponseWriter, r Request, s Status) {
 			return
 		}
 		WriteBare(w, code, Object{
-			"initialized": s.Initialised, "sealed": s.Sealed, "standby": s.Standby, "performance_standby": false,
+			"initialized": s.Initialized, "sealed": s.Sealed, "standby": s.Standby, "performance_standby": false,
 			"replication_performance_mode": "disabled", "replication_dr_mode": "disabled", "server_time_utc": time.Now().Unix(),
 			"version": apiVersion, "cluster_name": s.ClusterName, "cluster_id": s.ClusterID,
 		})
 	case "sys/seal-status":
 		WriteBare(w, http.StatusOK, Object{
-			"type": "shamir", "initialized": s.Initialised, "sealed": s.Sealed, "t": s.SharesNeeded, "n": s.SharesNeeded,
+			"type": "shamir", "initialized": s.Initialized, "sealed": s.Sealed, "t": s.SharesNeeded, "n": s.SharesNeeded,
 			"progress": s.SharesGiven, "nonce": "", "version": apiVersion, "build_date": apiDate, "migration": false,
 			"recovery_seal": false, "storage_type": "raft", "cluster_name": s.ClusterName, "cluster_id": s.ClusterID,
 		})
@@ -55,7 +55,7 @@ func WriteStatus(w http.ResponseWriter, r Request, s Status) {
 			"performance_standby": false, "performance_standby_last_remote_wal": 0,
 		})
 	default:
-		WriteBare(w, http.StatusOK, Object{"initialized": s.Initialised})
+		WriteBare(w, http.StatusOK, Object{"initialized": s.Initialized})
 	}
 }
 
@@ -70,7 +70,7 @@ func (s Status) healthCode(r Request) (int, error) {
 	}
 	key, code := "activecode", http.StatusOK
 	switch {
-	case !s.Initialised:
+	case !s.Initialized:
 		key, code = "uninitcode", http.StatusNotImplemented
 	case s.Sealed:
 		key, code = "sealedcode", http.StatusServiceUnavailable

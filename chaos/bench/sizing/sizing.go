@@ -142,7 +142,7 @@ func (w *bench) begin() error {
 		return err
 	}
 	w.add(genesis)
-	w.add(w.Enrol("alice", "t"))
+	w.add(w.Enroll("alice", "t"))
 	purposes := []string{keyring.Audit}
 	for i := range vaults {
 		w.add(w.Vault(vault(i)))

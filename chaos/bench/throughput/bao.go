@@ -56,7 +56,7 @@ func startBao(ctx context.Context, dir string, o options) (_ *baoCluster, err er
 		}
 	}
 	b.pids = b.procs.pids()
-	return b, b.initialise(ctx, dir, addrs)
+	return b, b.initialize(ctx, dir, addrs)
 }
 
 // isOpenBao distinguishes OpenBao, whose audit devices are set in the configuration file, from
@@ -90,8 +90,8 @@ storage "raft" {
 	return b.procs.start(dir+".log", program, "server", "-config", dir+".hcl")
 }
 
-// initialise makes a cluster of three voters with a key-value store. It repeats each step until it succeeds.
-func (b *baoCluster) initialise(ctx context.Context, dir string, addrs []string) error {
+// initialize makes a cluster of three voters with a key-value store. It repeats each step until it succeeds.
+func (b *baoCluster) initialize(ctx context.Context, dir string, addrs []string) error {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Minute)
 	defer cancel()
 	post := func(path string, in, out any) func() error {

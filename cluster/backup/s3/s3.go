@@ -1,6 +1,6 @@
 // Package s3 stores backups in a bucket of an S3-compatible object store.
 //
-// The client is minio-go. It has the Apache 2.0 licence, is released several times a year, works with all S3-compatible
+// The client is minio-go. It has the Apache 2.0 license, is released several times a year, works with all S3-compatible
 // servers, and needs a third of the packages that the AWS SDK needs.
 //
 // Backups are encrypted before they reach this package. The credential needs only the permissions

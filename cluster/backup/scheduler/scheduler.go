@@ -123,7 +123,7 @@ func (s *Scheduler) Create(ctx context.Context, n *cluster.Node) (fsm.Backup, er
 func (s *Scheduler) create(ctx context.Context, n *cluster.Node) (fsm.Backup, error) {
 	cl, ok := n.Store().Cluster()
 	if !ok {
-		return fsm.Backup{}, cluster.ErrNotInitialised
+		return fsm.Backup{}, cluster.ErrNotInitialized
 	}
 	at := n.Store().Position()
 	name := fmt.Sprintf("%s%s-%d%s", prefix(cl), s.cfg.Clock().UTC().Format("20060102T150405Z"), at.Index, backup.Suffix)

@@ -80,7 +80,7 @@ type head struct {
 func (cm *Manager) Sign(ctx context.Context, cp fsm.Checkpoint) ([]byte, error) {
 	cl, ok := cm.store.Cluster()
 	if !ok {
-		return nil, replica.ErrNotInitialised
+		return nil, replica.ErrNotInitialized
 	}
 	if cp.Origin != OriginOf(cl) || cp.Size == 0 || len(cp.Root) != tlog.HashSize {
 		return nil, fmt.Errorf("%w: it belongs to another cluster", replica.ErrCheckpoint)

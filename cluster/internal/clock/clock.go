@@ -102,7 +102,7 @@ func (mon *Monitor) Read(ctx context.Context, state []byte) (fsm.ClockReading, e
 	}
 	cl, ok := mon.store.Cluster()
 	if !ok {
-		return fsm.ClockReading{}, replica.ErrNotInitialised
+		return fsm.ClockReading{}, replica.ErrNotInitialized
 	}
 	r := fsm.ClockReading{Node: mon.cfg.ID, Time: mon.cfg.Clock().UnixMilli()}
 	var err error
@@ -329,7 +329,7 @@ func (t *Task) Open(ctx context.Context) error {
 func (t *Task) jump(ctx context.Context) error {
 	n := t.monitor
 	last := n.store.Time()
-	if !n.replica.Initialised() || n.cfg.Clock().UnixMilli()-last <= fsm.MaxClockStep.Milliseconds() {
+	if !n.replica.Initialized() || n.cfg.Clock().UnixMilli()-last <= fsm.MaxClockStep.Milliseconds() {
 		return nil
 	}
 	c, err := n.collectProof(ctx)
@@ -383,7 +383,7 @@ func (t *Task) Run(ctx context.Context) {
 				return
 			}
 		}
-		if t.monitor.replica.Initialised() && t.monitor.cfg.Clock().UnixMilli()-t.monitor.store.Time() >= tickInterval.Milliseconds() {
+		if t.monitor.replica.Initialized() && t.monitor.cfg.Clock().UnixMilli()-t.monitor.store.Time() >= tickInterval.Milliseconds() {
 			if t.tick(ctx) != nil {
 				return
 			}

@@ -15,7 +15,7 @@ import (
 func (km *Manager) BackupKeys() (cl fsm.Cluster, deal shares.Deal, err error) {
 	cl, ok := km.store.Cluster()
 	if !ok {
-		return cl, deal, replica.ErrNotInitialised
+		return cl, deal, replica.ErrNotInitialized
 	}
 	ring, err := km.Keyring()
 	if err != nil {

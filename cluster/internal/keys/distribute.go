@@ -89,7 +89,7 @@ func (km *Manager) ReceiveRootKey(ctx context.Context, from fsm.Member, req *pee
 	}
 	cl, ok := km.store.Cluster()
 	if !ok {
-		return replica.ErrNotInitialised
+		return replica.ErrNotInitialized
 	}
 	if !km.Sealed() {
 		return nil

@@ -91,7 +91,7 @@ func (km *Manager) saveVerifiedMembers(ctx context.Context) error {
 	}
 	cl, ok := km.store.Cluster()
 	if !ok {
-		return replica.ErrNotInitialised
+		return replica.ErrNotInitialized
 	}
 	list, err := km.verifiedMembers(cl)
 	if err != nil {
@@ -125,7 +125,7 @@ func (km *Manager) verifiedMembers(cl fsm.Cluster) ([]knownMember, error) {
 // SyncVerifiedMembers saves the members with valid MACs, and logs a failure. The next membership
 // change and the next reshare retry it.
 func (km *Manager) SyncVerifiedMembers() {
-	if err := km.saveVerifiedMembers(km.replica.Ctx); err != nil && !errors.Is(err, replica.ErrSealed) && !errors.Is(err, replica.ErrNotInitialised) && km.replica.Ctx.Err() == nil {
+	if err := km.saveVerifiedMembers(km.replica.Ctx); err != nil && !errors.Is(err, replica.ErrSealed) && !errors.Is(err, replica.ErrNotInitialized) && km.replica.Ctx.Err() == nil {
 		km.log.Error("the verified members were not written: while sealed this node may refuse shares to new ones", "error", err)
 	}
 }

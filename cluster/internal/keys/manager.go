@@ -127,8 +127,8 @@ func (km *Manager) Keyring() (*keyring.Keyring, error) {
 	if ring := km.ring.Load(); ring != nil {
 		return ring, nil
 	}
-	if !km.replica.Initialised() {
-		return nil, replica.ErrNotInitialised
+	if !km.replica.Initialized() {
+		return nil, replica.ErrNotInitialized
 	}
 	return nil, replica.ErrSealed
 }

@@ -29,7 +29,7 @@ func (km *Manager) ReleaseShare(ctx context.Context, to fsm.Member, number uint6
 	}
 	cl, ok := km.store.Cluster()
 	if !ok {
-		return nil, replica.ErrNotInitialised
+		return nil, replica.ErrNotInitialized
 	}
 	stored, err := km.waitForDeal(ctx, number)
 	if err != nil {

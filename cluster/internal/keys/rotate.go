@@ -54,7 +54,7 @@ func (km *Manager) RunRotationTask(ctx context.Context, t *replica.Term) {
 	r := rotator{Manager: km, term: t, cursor: make(map[string]string), idle: make(map[string]time.Time), stuck: make(map[string]stuckPass)}
 	var looked time.Time
 	km.replica.Reconcile(ctx, func() error {
-		if km.Sealed() || !km.replica.Initialised() || !r.busy && time.Since(looked) < rotationCheckInterval {
+		if km.Sealed() || !km.replica.Initialized() || !r.busy && time.Since(looked) < rotationCheckInterval {
 			return nil
 		}
 		looked = time.Now()
@@ -92,7 +92,7 @@ func NextKeyRotation(k fsm.KeyRotation, after time.Time) (int64, error) {
 func (km *Manager) CheckRotatable(subject string) error {
 	cl, ok := km.store.Cluster()
 	if !ok {
-		return replica.ErrNotInitialised
+		return replica.ErrNotInitialized
 	}
 	if cl.Deal == 0 && (subject == fsm.KeyNodeShares || subject == fsm.KeyRoot && len(km.store.Members()) > 1) {
 		return replica.ErrNoNodeShares

@@ -28,7 +28,7 @@ var ErrNoRecipients = errors.New("the cluster does not know its operators' age r
 func (km *Manager) OperatorsBody(recipients []string, threshold int) (body fsm.OperatorsPropose, err error) {
 	cl, ok := km.store.Cluster()
 	if !ok {
-		return body, replica.ErrNotInitialised
+		return body, replica.ErrNotInitialized
 	}
 	ring, err := km.Keyring()
 	if err != nil {

@@ -87,7 +87,7 @@ type ShareHolder struct {
 func (km *Manager) CheckShare(text string) (ShareHolder, error) {
 	cl, ok := km.store.Cluster()
 	if !ok {
-		return ShareHolder{}, replica.ErrNotInitialised
+		return ShareHolder{}, replica.ErrNotInitialized
 	}
 	deal, share, err := operatorShare(cl, text)
 	if err != nil {
@@ -107,7 +107,7 @@ func (km *Manager) CheckShare(text string) (ShareHolder, error) {
 func (km *Manager) SubmitShare(ctx context.Context, text string) (UnsealProgress, error) {
 	cl, ok := km.store.Cluster()
 	if !ok {
-		return UnsealProgress{}, replica.ErrNotInitialised
+		return UnsealProgress{}, replica.ErrNotInitialized
 	}
 	if m, _ := km.store.Member(km.cfg.ID); !replica.IsTrusted(m) {
 		return UnsealProgress{}, fmt.Errorf("this node is not approved, or is quarantined: enter shares at another node: %w", replica.ErrNotAllowed)

@@ -99,7 +99,7 @@ func (s *JoinServer) Join(ctx context.Context, req *peerpb.JoinRequest) (*peerpb
 func (s *JoinServer) auditRejections(ctx context.Context, resource, detail string, count uint32, sources []string) error {
 	cl, ok := s.manager.store.Cluster()
 	if !ok {
-		return replica.ErrNotInitialised
+		return replica.ErrNotInitialized
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), joinAuditTimeout)
 	defer cancel()
@@ -167,7 +167,7 @@ func (s *JoinServer) RunSummaryLoop(ctx context.Context) {
 func (mm *Manager) admit(ctx context.Context, key [32]byte, req *peerpb.JoinRequest) (*peerpb.JoinReply, error) {
 	cl, ok := mm.store.Cluster()
 	if !ok {
-		return nil, replica.ErrNotInitialised
+		return nil, replica.ErrNotInitialized
 	}
 	if sha256.Sum256(req.PublicKey) != key || !isNodeName(req.Node) || len(req.Secret) != 32 ||
 		len(req.PeerAddr) > 255 || len(req.ClientAddr) > 255 || len(req.SealKind) > 32 {

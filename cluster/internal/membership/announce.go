@@ -18,7 +18,7 @@ func (mm *Manager) RunAnnounceLoop() {
 	for range replica.Every(mm.replica.Ctx, time.Second) {
 		m, ok := mm.store.Member(mm.cfg.ID)
 		if !ok {
-			if mm.replica.Initialised() && !mm.UsesSeeds() && !mm.replica.IsLeader() && !lastLogged {
+			if mm.replica.Initialized() && !mm.UsesSeeds() && !mm.replica.IsLeader() && !lastLogged {
 				lastLogged = true
 				mm.keys.Seal()
 				mm.log.Error("this node was removed from the cluster and has dropped its keys; to let it join again, empty its data directory first",

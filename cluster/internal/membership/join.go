@@ -42,7 +42,7 @@ func (s *seedFile) peers() []replica.Peer {
 func (mm *Manager) loadSeeds() error {
 	seeds, exists, err := mm.seed.Load(mm.replica.Ctx)
 	switch {
-	case err != nil && mm.replica.Initialised():
+	case err != nil && mm.replica.Initialized():
 		mm.log.Warn("cannot read the stored join response; using the members in the state", "error", err)
 	case err != nil:
 		return fmt.Errorf("read the stored join response: %w", err)
@@ -58,8 +58,8 @@ func (mm *Manager) loadSeeds() error {
 func (mm *Manager) Join(ctx context.Context, text string) error {
 	mm.JoinMu.Lock()
 	defer mm.JoinMu.Unlock()
-	if mm.replica.Initialised() {
-		return replica.ErrAlreadyInitialised
+	if mm.replica.Initialized() {
+		return replica.ErrAlreadyInitialized
 	}
 	token, err := ParseJoinToken(text)
 	if err != nil {
@@ -80,7 +80,7 @@ func (mm *Manager) Join(ctx context.Context, text string) error {
 	defer look.Stop()
 	for {
 		changed := mm.store.Changed()
-		if mm.replica.Initialised() {
+		if mm.replica.Initialized() {
 			return nil
 		}
 		select {
@@ -100,7 +100,7 @@ func (mm *Manager) Join(ctx context.Context, text string) error {
 // requestAdmission sends the join request and stores the response.
 func (mm *Manager) requestAdmission(ctx context.Context, token JoinToken) error {
 	seeds, err := mm.joinViaMembers(ctx, token)
-	if mm.replica.Initialised() { // an earlier request has succeeded
+	if mm.replica.Initialized() { // an earlier request has succeeded
 		return nil
 	}
 	if err != nil {

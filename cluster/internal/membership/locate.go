@@ -44,7 +44,7 @@ func (mm *Manager) missingMembers() (ids []string) {
 }
 
 func (mm *Manager) locate(ctx context.Context) {
-	if !mm.replica.Initialised() {
+	if !mm.replica.Initialized() {
 		return
 	}
 	missing := mm.missingMembers()
@@ -136,7 +136,7 @@ func (mm *Manager) findElsewhere(ctx context.Context, p replica.Peer, seeds []st
 func (mm *Manager) overrideAddr(id, addr, how string) {
 	if mm.cfg.Directory.SetAddr(id, addr) {
 		mm.log.Info("a member is at another address than the state says", "member", id, "address", addr, "how", how)
-		mm.peers.Drop(id) // gRPC would go on dialling the old address
+		mm.peers.Drop(id) // gRPC would go on dialing the old address
 	}
 }
 

@@ -20,7 +20,7 @@ import (
 func (mm *Manager) RunReconcileTask(ctx context.Context, t *replica.Term) {
 	mm.offeredKeys.Clear() // from an earlier term
 	mm.replica.Reconcile(ctx, func() error {
-		if !mm.replica.Initialised() {
+		if !mm.replica.Initialized() {
 			return nil
 		}
 		if err := mm.reconcileServers(ctx, t); err != nil {
@@ -80,7 +80,7 @@ const configChangeTimeout = 5 * time.Second
 func (mm *Manager) newVoterPlanner(servers []raft.Server) *VoterPlanner {
 	e := &VoterPlanner{
 		Self: mm.cfg.ID, Members: mm.store.Members(), Servers: make(map[string]raft.ServerSuffrage, len(servers)),
-		Settings: mm.settings(), defaultWait: mm.cfg.Stabilise, Health: mm.Health, Now: time.Now(),
+		Settings: mm.settings(), defaultWait: mm.cfg.Stabilize, Health: mm.Health, Now: time.Now(),
 	}
 	for _, s := range servers {
 		e.Servers[string(s.ID)] = s.Suffrage

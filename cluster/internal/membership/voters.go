@@ -123,7 +123,7 @@ func (p *VoterPlanner) NextChange() VoterChange {
 func (p *VoterPlanner) stabilizationTime(voters int) time.Duration {
 	switch {
 	case p.Settings.Changed != 0:
-		return time.Duration(p.Settings.Stabilise) * time.Millisecond
+		return time.Duration(p.Settings.Stabilize) * time.Millisecond
 	case voters < keys.MinVoters:
 		return 0
 	}
@@ -271,6 +271,6 @@ func (mm *Manager) settledVoters(ctx context.Context, leaving func(m fsm.Member,
 
 func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
 
-// Stabilise returns how long a member must stay caught up before it is promoted, unless the
+// Stabilize returns how long a member must stay caught up before it is promoted, unless the
 // membership settings override it.
-func (mm *Manager) Stabilise() time.Duration { return mm.cfg.Stabilise }
+func (mm *Manager) Stabilize() time.Duration { return mm.cfg.Stabilize }

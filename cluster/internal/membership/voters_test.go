@@ -30,11 +30,11 @@ type plannerFixture struct {
 	unsettled         bool
 	cleanUp           bool
 	self              string // default A
-	stabilise         int64  // ms, set by people; -1: not set
+	stabilize         int64  // ms, set by people; -1: not set
 }
 
 func (w plannerFixture) planner(now time.Time) *VoterPlanner {
-	e := &VoterPlanner{Self: "a", Servers: map[string]raft.ServerSuffrage{}, defaultWait: replica.DefaultStabilise, Now: now, Settled: !w.unsettled}
+	e := &VoterPlanner{Self: "a", Servers: map[string]raft.ServerSuffrage{}, defaultWait: replica.DefaultStabilize, Now: now, Settled: !w.unsettled}
 	if w.self != "" {
 		e.Self = w.self
 	}
@@ -73,8 +73,8 @@ func (w plannerFixture) planner(now time.Time) *VoterPlanner {
 	if w.cleanUp {
 		e.Settings = fsm.Membership{CleanUpAfter: time.Minute.Milliseconds(), Changed: 1}
 	}
-	if w.stabilise > 0 {
-		e.Settings = fsm.Membership{Stabilise: w.stabilise, Changed: 1}
+	if w.stabilize > 0 {
+		e.Settings = fsm.Membership{Stabilize: w.stabilize, Changed: 1}
 	}
 	return e
 }
@@ -96,8 +96,8 @@ func TestNextVoterChange(t *testing.T) {
 		"not one that is not to":          {plannerFixture{voters: "abc", followers: "d", nonVoter: "d"}, VoterChange{}},
 		"not at once":                     {plannerFixture{voters: "abc", followers: "d", unstable: "d"}, VoterChange{}},
 		"the first three do not wait":     {plannerFixture{voters: "ab", followers: "d", unstable: "d"}, VoterChange{StepPromote, "d"}},
-		"unless people say so":            {plannerFixture{voters: "ab", followers: "d", unstable: "d", stabilise: 60_000}, VoterChange{}},
-		"as long as people say":           {plannerFixture{voters: "abc", followers: "d", unstable: "d", stabilise: 500}, VoterChange{StepPromote, "d"}},
+		"unless people say so":            {plannerFixture{voters: "ab", followers: "d", unstable: "d", stabilize: 60_000}, VoterChange{}},
+		"as long as people say":           {plannerFixture{voters: "abc", followers: "d", unstable: "d", stabilize: 500}, VoterChange{StepPromote, "d"}},
 		"not a silent one":                {plannerFixture{voters: "abc", followers: "d", unreachable: "d"}, VoterChange{}},
 		"four of which three answer":      {plannerFixture{voters: "abc", followers: "d", unreachable: "b"}, VoterChange{StepPromote, "d"}},
 		"not where too few others answer": {plannerFixture{voters: "abc", followers: "d", unreachable: "bc"}, VoterChange{}},

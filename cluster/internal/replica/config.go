@@ -58,10 +58,10 @@ type Config struct {
 	// Level overrides the highest feature level that this node supports, for upgrade tests. 0 means
 	// fsm.HighestLevel.
 	Level uint32
-	// Stabilise is how long a member must stay caught up before it is promoted to voter; default 5
+	// Stabilize is how long a member must stay caught up before it is promoted to voter; default 5
 	// s. The setting in the state (fsm.Membership) overrides it. Without that setting, the first
 	// three voters are promoted without waiting.
-	Stabilise time.Duration
+	Stabilize time.Duration
 
 	// PreferredLeader makes other leaders transfer leadership to this node.
 	PreferredLeader bool
@@ -89,8 +89,8 @@ type Config struct {
 	Metrics prometheus.Registerer // nil: no metrics are registered
 }
 
-// DefaultStabilise is the default of Config.Stabilise: several times the duration of an election.
-const DefaultStabilise = 5 * time.Second
+// DefaultStabilize is the default of Config.Stabilize: several times the duration of an election.
+const DefaultStabilize = 5 * time.Second
 
 // SetDefaults sets the fields that are zero to their defaults.
 func (cfg *Config) SetDefaults() {
@@ -100,8 +100,8 @@ func (cfg *Config) SetDefaults() {
 	if cfg.Clock == nil {
 		cfg.Clock = time.Now
 	}
-	if cfg.Stabilise <= 0 {
-		cfg.Stabilise = DefaultStabilise
+	if cfg.Stabilize <= 0 {
+		cfg.Stabilize = DefaultStabilize
 	}
 	if cfg.ReturnAfter <= 0 {
 		cfg.ReturnAfter = time.Minute

@@ -12,16 +12,16 @@ import (
 var (
 	// ErrSealed means that this node has no keys.
 	ErrSealed = errors.New("this node is sealed: enter operators' shares (hizo cluster unseal), or wait until enough other nodes run to unseal it")
-	// ErrNotInitialised means that this node belongs to no cluster yet.
-	ErrNotInitialised = errors.New("the cluster is not initialised: run hizo cluster init")
-	// ErrAlreadyInitialised rejects an init, join or restore on a node that belongs to a cluster.
-	ErrAlreadyInitialised = errors.New("this node already belongs to a cluster: nothing was changed")
+	// ErrNotInitialized means that this node belongs to no cluster yet.
+	ErrNotInitialized = errors.New("the cluster is not initialized: run hizo cluster init")
+	// ErrAlreadyInitialized rejects an init, join or restore on a node that belongs to a cluster.
+	ErrAlreadyInitialized = errors.New("this node already belongs to a cluster: nothing was changed")
 	// ErrOverloaded means that too many records wait to be committed. Nothing was proposed.
 	ErrOverloaded = errors.New("too many requests are waiting to be committed: try again later")
 	// ErrTooLarge means that a record is too large for an entry of the log.
 	ErrTooLarge = errors.New("the request is larger than one log record may be (1 MiB)")
 	// ErrClockSkew means that the clock of this leader is wrong. Nothing was proposed.
-	ErrClockSkew = errors.New("this leader's clock differs by more than 2 s from the clocks of a majority: check time synchronisation on this node")
+	ErrClockSkew = errors.New("this leader's clock differs by more than 2 s from the clocks of a majority: check time synchronization on this node")
 	// ErrShutdown means that this node is stopping. Nothing was proposed.
 	ErrShutdown = errors.New("this node is shutting down: ask another node")
 	// ErrCommand means that an encoded record cannot be decoded. That is a bug of this program.

@@ -16,7 +16,7 @@ import (
 	"github.com/hizo/hizo/cluster/peerpb"
 )
 
-// PeerClients keeps one gRPC connection to each member that this node has called. A connection is dialled by the id of the
+// PeerClients keeps one gRPC connection to each member that this node has called. A connection is dialed by the id of the
 // member, so that transport can check the member's key.
 type PeerClients struct {
 	transport Transport
@@ -131,7 +131,7 @@ func ToStatusError(err error) error {
 		code = codes.FailedPrecondition
 	case errors.As(err, &unknown):
 		code = codes.Aborted
-	case errors.Is(err, ErrSealed), errors.Is(err, ErrNotInitialised), errors.Is(err, ErrShutdown), errors.Is(err, ErrClockSkew):
+	case errors.Is(err, ErrSealed), errors.Is(err, ErrNotInitialized), errors.Is(err, ErrShutdown), errors.Is(err, ErrClockSkew):
 		code = codes.Unavailable
 	case errors.Is(err, ErrOverloaded):
 		code = codes.ResourceExhausted

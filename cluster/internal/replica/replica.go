@@ -117,8 +117,8 @@ func (r *Replica) Close() error {
 	return errors.Join(r.Store.Close(), r.Logs.Close())
 }
 
-// Initialised reports whether this node has the state of a cluster.
-func (r *Replica) Initialised() bool {
+// Initialized reports whether this node has the state of a cluster.
+func (r *Replica) Initialized() bool {
 	_, ok := r.Store.Cluster()
 	return ok
 }

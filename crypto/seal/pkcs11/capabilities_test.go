@@ -68,14 +68,14 @@ func refused(t *testing.T, cfg pkcs11.Config, words ...string) error {
 
 func TestKeyKindIsProbed(t *testing.T) {
 	const aes, hmac = seal.FormatAES, seal.FormatHMAC
-	for behaviour, format := range map[string]byte{
+	for behavior, format := range map[string]byte{
 		"plain": hmac, "no-hmac": aes,
 		"no-gcm": hmac, "own-iv": hmac, "appended-iv": hmac, "short-gcm": hmac,
 		"few-attributes": hmac, "typed-hmac stored-keys-only": hmac,
 	} {
-		t.Run(behaviour, func(t *testing.T) {
+		t.Run(behavior, func(t *testing.T) {
 			token := provision(t, "hizo")[0]
-			cfg, _ := quirky(t, token, strings.Fields(behaviour)...)
+			cfg, _ := quirky(t, token, strings.Fields(behavior)...)
 			s := open(t, cfg)
 			if n := objects(t, token); n != 2 {
 				t.Errorf("Open has left %d objects, want the two halves of the identity key", n)
@@ -95,16 +95,16 @@ func TestKeyKindIsProbed(t *testing.T) {
 func TestTokenIsNamedWithWhatItLacks(t *testing.T) {
 	token := provision(t, "hizo")[0]
 	cfg, module := quirky(t, token)
-	for behaviour, says := range map[string]string{
+	for behavior, says := range map[string]string{
 		"no-gcm no-hmac": "lacks HMAC-SHA-256", "no-p256": "lacks P-256 keys", "no-ecdsa": "lacks ECDSA signatures",
 		"full": "the token is full", "device-error": "does not respond",
 	} {
-		module.Set(strings.Fields(behaviour)...)
-		if err := refused(t, cfg, says, `"hizo"`); errors.Is(err, seal.ErrDevice) != (behaviour == "device-error") {
-			t.Errorf("%s: %v", behaviour, err)
+		module.Set(strings.Fields(behavior)...)
+		if err := refused(t, cfg, says, `"hizo"`); errors.Is(err, seal.ErrDevice) != (behavior == "device-error") {
+			t.Errorf("%s: %v", behavior, err)
 		}
 		if n := objects(t, token); n != 0 {
-			t.Errorf("%s: %d objects are left", behaviour, n)
+			t.Errorf("%s: %d objects are left", behavior, n)
 		}
 	}
 	module.Set("no-hmac")

@@ -30,7 +30,7 @@ func raw(t *testing.T, token softhsm.Token) (*p11.Ctx, uint) {
 	}
 	t.Cleanup(ctx.Destroy)
 	if err := ctx.Initialize(); err != p11.Error(p11.CKR_CRYPTOKI_ALREADY_INITIALIZED) {
-		t.Fatalf("the module was not initialised by a seal: %v", err)
+		t.Fatalf("the module was not initialized by a seal: %v", err)
 	}
 	slots, err := ctx.GetSlotList(true)
 	if err != nil {

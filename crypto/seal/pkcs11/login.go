@@ -60,7 +60,7 @@ func (c *connection) login(cfg Config, pin string) error {
 func triesLeft(flags uint) string {
 	switch {
 	case flags&p11.CKF_USER_PIN_LOCKED != 0:
-		return "No tries are left: have the token's security officer unlock the PIN. Don't initialise the token, which destroys its keys"
+		return "No tries are left: have the token's security officer unlock the PIN. Don't initialize the token, which destroys its keys"
 	case flags&p11.CKF_USER_PIN_FINAL_TRY != 0:
 		return "One try is left before the token locks"
 	case flags&p11.CKF_USER_PIN_COUNT_LOW != 0:

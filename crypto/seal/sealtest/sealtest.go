@@ -55,7 +55,7 @@ func Run(t *testing.T, device func(t *testing.T) Device) {
 		{"bad handles", badHandles},
 		{"too large", tooLarge},
 		{"concurrent use", concurrent},
-		{"cancelled context", cancelled},
+		{"canceled context", canceled},
 		{"closed", closed},
 		{"files", files},
 	} {
@@ -404,7 +404,7 @@ func concurrent(t *testing.T, d Device) {
 	}
 }
 
-func cancelled(t *testing.T, d Device) {
+func canceled(t *testing.T, d Device) {
 	s := open(t, d)
 	create(t, s, "a")
 	ctx, cancel := context.WithCancel(t.Context())

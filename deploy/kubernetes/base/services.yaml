@@ -1,4 +1,4 @@
-# Gives each node a name: hizo-0.hizo-peers. Nodes that are not ready have names too, because they must be reachable to be initialised and
+# Gives each node a name: hizo-0.hizo-peers. Nodes that are not ready have names too, because they must be reachable to be initialized and
 # unsealed.
 apiVersion: v1
 kind: Service

@@ -50,7 +50,7 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             - name: HIZO_DOMAIN
               value: hizo-peers.$(HIZO_NAMESPACE).svc
-            - name: HIZO_FIRST # this node waits to be initialised; see README.md, "Replace a node whose disk is lost"
+            - name: HIZO_FIRST # this node waits to be initialized; see README.md, "Replace a node whose disk is lost"
               value: hizo-0
             - name: GOMEMLIMIT # below the memory limit, because this does not count the database's cache and the HSM's library
               value: 800MiB
@@ -67,7 +67,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          readinessProbe: # initialised, unsealed, up to date, knows a leader
+          readinessProbe: # initialized, unsealed, up to date, knows a leader
             httpGet: {path: /readyz, port: observe}
             periodSeconds: 2
             timeoutSeconds: 2

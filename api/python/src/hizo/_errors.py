@@ -56,8 +56,8 @@ _REASONS: dict[str, tuple[type[Error], str]] = {
     "INVALID": (Invalid, "correct the request"),
     "UNSUPPORTED": (Invalid, "upgrade hizod"),
     "SEALED": (Unavailable, "ask an operator for `hizo cluster unseal`"),
-    **dict.fromkeys(("NOT_LEADER", "NOT_INITIALISED", "SHUTDOWN", "BEHIND", "SUPERSEDED", "CLOCK_SKEW", "DISK_FULL"), _AGAIN),
-    **dict.fromkeys(("OVERLOADED", "RATE_LIMITED", "UNKNOWN_OUTCOME", "CANCELLED", "UNREACHABLE", "TIMEOUT"), _AGAIN),
+    **dict.fromkeys(("NOT_LEADER", "NOT_INITIALIZED", "SHUTDOWN", "BEHIND", "SUPERSEDED", "CLOCK_SKEW", "DISK_FULL"), _AGAIN),
+    **dict.fromkeys(("OVERLOADED", "RATE_LIMITED", "UNKNOWN_OUTCOME", "CANCELED", "UNREACHABLE", "TIMEOUT"), _AGAIN),
 }
 
 

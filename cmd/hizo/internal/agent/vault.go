@@ -42,7 +42,7 @@ func (v *vaultAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case err != nil:
 		wire.WriteError(w, err)
 	case req.IsStatus():
-		wire.WriteStatus(w, req, wire.Status{Initialised: true, ClusterName: "hizo-agent", ClusterID: "hizo-agent"})
+		wire.WriteStatus(w, req, wire.Status{Initialized: true, ClusterName: "hizo-agent", ClusterID: "hizo-agent"})
 	default:
 		if a, err := v.respond(r, req); v.DeniedAsMissing && client.IsReason(err, hizov1.ReasonPermissionDenied) {
 			wire.WriteError(w, wire.NotFound())

@@ -100,7 +100,7 @@ func FuzzParse(f *testing.F) {
 			t.Fatalf("written again: %v", err)
 		}
 		for i := range vars {
-			if strings.Contains(vars[i].Value, "\r\n") { // line ends of the file are normalised
+			if strings.Contains(vars[i].Value, "\r\n") { // line ends of the file are normalized
 				continue
 			}
 			if back[i].Name != vars[i].Name || back[i].Value != vars[i].Value {

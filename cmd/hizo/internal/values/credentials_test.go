@@ -24,7 +24,7 @@ func TestCredentialsAreNotInherited(t *testing.T) {
 	}
 	ofHizo := []string{
 		"HIZO_TOKEN=t", "HIZO_TOKEN_FILE=f", "HIZO_SECRET_ID=s", "HIZO_SECRET_ID_FILE=f", "X=" + auth.NewToken(auth.AccessToken).Reveal(),
-		"Y=" + auth.NewToken(auth.SecretID).Reveal(), "Z= " + auth.NewToken(auth.EnrolmentCode).Reveal(),
+		"Y=" + auth.NewToken(auth.SecretID).Reveal(), "Z= " + auth.NewToken(auth.EnrollmentCode).Reveal(),
 		"HEADER=Bearer " + auth.NewToken(auth.AccessToken).Reveal(),
 	}
 	others := []string{"PATH=/bin", "HIZO_ADDRS=n1:7300", "VAULT_ID_TOKEN=" + jwt(`{"aud":"https://vault.example"}`), "KEY=hizo:v1:abc", "VERSION=1.2.3", "DB=hizo_prod", "EMPTY="}

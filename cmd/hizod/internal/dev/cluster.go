@@ -97,7 +97,7 @@ func (c *localCluster) bringUp(ctx context.Context) error {
 func (c *localCluster) initialize(ctx context.Context) error {
 	first := c.nodes[0]
 	var file bootstrap.File
-	err := first.waitFor(ctx, "it can be initialised", func() (ok bool, err error) {
+	err := first.waitFor(ctx, "it can be initialized", func() (ok bool, err error) {
 		if file, err = bootstrap.Read(filepath.Join(first.config.data, "bootstrap")); err != nil {
 			return false, err
 		}
@@ -128,12 +128,12 @@ func (c *localCluster) initialize(ctx context.Context) error {
 		BootstrapToken: file.Token, Name: "development", Operators: recipients, Threshold: unsealThreshold,
 	})
 	if err != nil {
-		return fmt.Errorf("initialise: %w", err)
+		return fmt.Errorf("initialize: %w", err)
 	}
 	if err := c.dir.saveInitResponse(response); err != nil {
 		return err
 	}
-	c.out.step("cluster initialised on %s; the shares of %d key holders are in %s, and any %d of them unseal it",
+	c.out.step("cluster initialized on %s; the shares of %d key holders are in %s, and any %d of them unseal it",
 		first.Name, operatorCount, filepath.Join(c.dir.shown, "operators"), unsealThreshold)
 	if c.client, err = c.dir.client(); err != nil {
 		return err
@@ -141,12 +141,12 @@ func (c *localCluster) initialize(ctx context.Context) error {
 	if err := c.awaitUnsealed(ctx, first); err != nil { // it gets its certificate from the new CA only after the response
 		return err
 	}
-	return atomicfile.Write(c.dir.path("enrolment"), []byte(response.EnrolmentCode+"\n"))
+	return atomicfile.Write(c.dir.path("enrollment"), []byte(response.EnrollmentCode+"\n"))
 }
 
 // enroll creates the first SecurityEngineer and grants this user the other roles.
 func (c *localCluster) enroll(ctx context.Context) error {
-	code, err := readSecretLine(c.dir.path("enrolment"))
+	code, err := readSecretLine(c.dir.path("enrollment"))
 	if err != nil {
 		return err
 	}
@@ -156,7 +156,7 @@ func (c *localCluster) enroll(ctx context.Context) error {
 	}
 	key := make([]byte, 32)
 	rand.Read(key)
-	login, err := c.client.Auth().Enrol(ctx, &hizov1.EnrolRequest{Code: code, User: adminUser, Password: []byte(password), ClientKey: key})
+	login, err := c.client.Auth().Enroll(ctx, &hizov1.EnrollRequest{Code: code, User: adminUser, Password: []byte(password), ClientKey: key})
 	if err != nil {
 		return fmt.Errorf("create the first SecurityEngineer: %w", err)
 	}
@@ -169,7 +169,7 @@ func (c *localCluster) enroll(ctx context.Context) error {
 		}
 	}
 	c.out.step("user %s created, with the roles SecurityEngineer, Operator and Auditor", adminUser)
-	return removeFile(c.dir.path("enrolment"))
+	return removeFile(c.dir.path("enrollment"))
 }
 
 // join gives each other node a join token for its key, waits until it has joined, and approves the key.
@@ -253,7 +253,7 @@ func (c *localCluster) awaitUnsealed(ctx context.Context, n *process) error {
 	defer one.Close()
 	return n.waitFor(ctx, "it is unsealed", func() (bool, error) {
 		status, err := NodeStatus(ctx, one)
-		return status.GetInitialised() && !status.GetSealed() && status.GetLeaderId() != "", err
+		return status.GetInitialized() && !status.GetSealed() && status.GetLeaderId() != "", err
 	})
 }
 

@@ -49,7 +49,7 @@ func (d *clusterDir) operator(i int, kind string) string {
 // saveInitResponse stores the shares and the trust file, which are given out only once.
 func (d *clusterDir) saveInitResponse(response *hizov1.InitResponse) error {
 	if len(response.OperatorShares) != operatorCount {
-		return fmt.Errorf("initialise: %d shares for %d key holders", len(response.OperatorShares), operatorCount)
+		return fmt.Errorf("initialize: %d shares for %d key holders", len(response.OperatorShares), operatorCount)
 	}
 	for i, share := range response.OperatorShares {
 		if err := atomicfile.Write(d.operator(i, "share"), share); err != nil {
@@ -94,7 +94,7 @@ func (c *localCluster) resume(ctx context.Context) error {
 		}
 		err = n.waitFor(ctx, "it is unsealed", func() (bool, error) {
 			status, err := NodeStatus(ctx, one)
-			if err != nil || !status.GetInitialised() || status.GetLeaderId() == "" {
+			if err != nil || !status.GetInitialized() || status.GetLeaderId() == "" {
 				return false, err
 			}
 			if status.GetSealed() && time.Since(begin) >= autoUnsealTimeout {

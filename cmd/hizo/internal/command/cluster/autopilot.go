@@ -35,7 +35,7 @@ func (c *autopilotSetCmd) Run(s *cli.Session, cl *client.Client) error {
 	if c.Stabilize == nil && c.CleanUpAfter == nil {
 		return errors.New("nothing to change: pass --stabilize, --clean-up-after or --no-clean-up")
 	}
-	m, err := cl.Cluster().SetMembership(s.Ctx, &hizov1.SetMembershipRequest{StabiliseMs: milliseconds(c.Stabilize), CleanUpAfterMs: milliseconds(c.CleanUpAfter)})
+	m, err := cl.Cluster().SetMembership(s.Ctx, &hizov1.SetMembershipRequest{StabilizeMs: milliseconds(c.Stabilize), CleanUpAfterMs: milliseconds(c.CleanUpAfter)})
 	return s.ShowResult(m, err, membershipTable(m))
 }
 
@@ -52,9 +52,9 @@ func membershipTable(m *hizov1.MembershipSettings) cli.Table {
 	if m.GetCleanUpAfterMs() > 0 {
 		cleanUp = fmt.Sprintf("members unreachable for %v", time.Duration(m.GetCleanUpAfterMs())*time.Millisecond)
 	}
-	stabilise := (time.Duration(m.GetStabiliseMs()) * time.Millisecond).String()
+	stabilize := (time.Duration(m.GetStabilizeMs()) * time.Millisecond).String()
 	if !m.GetSet() {
-		stabilise += " (default; the first three voters do not wait)"
+		stabilize += " (default; the first three voters do not wait)"
 	}
-	return cli.Table{Rows: [][]string{{"stabilise", stabilise}, {"clean up", cleanUp}}}
+	return cli.Table{Rows: [][]string{{"stabilize", stabilize}, {"clean up", cleanUp}}}
 }

@@ -74,7 +74,7 @@ func memberState(m *hizov1.Member) string {
 	case m.GetNonVoter():
 		return "non-voter"
 	}
-	return "joining" // it is catching up, or has to stay up to date for the stabilisation time
+	return "joining" // it is catching up, or has to stay up to date for the stabilization time
 }
 
 // formatReachability describes whether the leader can reach a member, and how far it lags.
@@ -186,7 +186,7 @@ type promoteCmd struct {
 func (c *promoteCmd) Run(s *cli.Session, cl *client.Client) error {
 	m, err := cl.Cluster().Promote(s.Ctx, &hizov1.PromoteRequest{Node: c.Node})
 	if err == nil && !m.GetVoter() {
-		s.Note("%s becomes a voter after it has been up to date for the stabilisation time, which `hizo cluster autopilot show` shows", c.Node)
+		s.Note("%s becomes a voter after it has been up to date for the stabilization time, which `hizo cluster autopilot show` shows", c.Node)
 	}
 	return showMember(s, m, err)
 }

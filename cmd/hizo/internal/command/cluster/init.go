@@ -75,9 +75,9 @@ func shareFile(i int) string { return fmt.Sprintf("share-%d.age", i+1) }
 // files returns the contents of the files in --out by name. If made is nil, the contents are empty.
 func (c *initCmd) files(made *hizov1.InitResponse, operators int) map[string][]byte {
 	files := map[string][]byte{
-		"ca.pem":    made.GetCaPem(),
-		"trust":     []byte(strings.TrimSpace(made.GetTrust()) + "\n"),
-		"enrolment": []byte(made.GetEnrolmentCode() + "\n"),
+		"ca.pem":     made.GetCaPem(),
+		"trust":      []byte(strings.TrimSpace(made.GetTrust()) + "\n"),
+		"enrollment": []byte(made.GetEnrollmentCode() + "\n"),
 	}
 	if made == nil || made.GetLinkCode() != "" {
 		files["link"] = []byte(cli.LinkURL("", made.GetLinkCode()) + "\n")
@@ -120,22 +120,22 @@ func (c *initCmd) write(made *hizov1.InitResponse) error {
 	return errors.Join(errs...)
 }
 
-// initialised is the result as JSON. It has strings where the protobuf message has bytes.
-type initialised struct {
-	ClusterID        string   `json:"cluster_id"`
-	CA               string   `json:"ca_pem"`
-	Trust            string   `json:"trust"`
-	OperatorShares   []string `json:"operator_shares"`
-	EnrolmentCode    string   `json:"enrolment_code"`
-	EnrolmentExpires int64    `json:"enrolment_expires_unix,string"`
-	Link             string   `json:"link,omitempty"`
-	Directory        string   `json:"directory,omitempty"`
+// initialized is the result as JSON. It has strings where the protobuf message has bytes.
+type initialized struct {
+	ClusterID         string   `json:"cluster_id"`
+	CA                string   `json:"ca_pem"`
+	Trust             string   `json:"trust"`
+	OperatorShares    []string `json:"operator_shares"`
+	EnrollmentCode    string   `json:"enrollment_code"`
+	EnrollmentExpires int64    `json:"enrollment_expires_unix,string"`
+	Link              string   `json:"link,omitempty"`
+	Directory         string   `json:"directory,omitempty"`
 }
 
 func (c *initCmd) print(s *cli.Session, made *hizov1.InitResponse, dir string) error {
-	r := initialised{
+	r := initialized{
 		ClusterID: made.GetClusterId(), CA: string(made.GetCaPem()), Trust: made.GetTrust(),
-		EnrolmentCode: made.GetEnrolmentCode(), EnrolmentExpires: made.GetEnrolmentExpiresUnix(), Directory: dir,
+		EnrollmentCode: made.GetEnrollmentCode(), EnrollmentExpires: made.GetEnrollmentExpiresUnix(), Directory: dir,
 	}
 	if code := made.GetLinkCode(); code != "" {
 		r.Link = cli.LinkURL("", code)
@@ -148,17 +148,17 @@ func (c *initCmd) print(s *cli.Session, made *hizov1.InitResponse, dir string) e
 	}
 	var b strings.Builder
 	cli.Table{Rows: [][]string{{"cluster", r.ClusterID}, {"trust", r.Trust}}}.Write(&b)
-	enrol := "hizo login --enroll --user NAME"
+	enroll := "hizo login --enroll --user NAME"
 	if dir == "" {
 		fmt.Fprintf(&b, "\nCA of the cluster (save it as a file and set HIZO_CACERT to that file):\n%s", r.CA)
 		for i, share := range r.OperatorShares {
 			fmt.Fprintf(&b, "\nShare of key holder %d, encrypted to that key holder's key:\n%s", i+1, strings.TrimRight(share, "\n")+"\n")
 		}
-		fmt.Fprintf(&b, "\nEnrolment code of the first SecurityEngineer, valid once until %s:\n%s\n", cli.FormatTime(r.EnrolmentExpires), r.EnrolmentCode)
+		fmt.Fprintf(&b, "\nEnrollment code of the first SecurityEngineer, valid once until %s:\n%s\n", cli.FormatTime(r.EnrollmentExpires), r.EnrollmentCode)
 	} else { // the enrollment code stays in its file and is not shown on the terminal
-		fmt.Fprintf(&b, "\nIn %s: ca.pem, trust, share-1.age to %s for the key holders, and enrolment,\nthe code of the first SecurityEngineer, valid once until %s\n",
-			dir, shareFile(len(r.OperatorShares)-1), cli.FormatTime(r.EnrolmentExpires))
-		enrol += " --code-file " + filepath.Join(dir, "enrolment")
+		fmt.Fprintf(&b, "\nIn %s: ca.pem, trust, share-1.age to %s for the key holders, and enrollment,\nthe code of the first SecurityEngineer, valid once until %s\n",
+			dir, shareFile(len(r.OperatorShares)-1), cli.FormatTime(r.EnrollmentExpires))
+		enroll += " --code-file " + filepath.Join(dir, "enrollment")
 	}
 	switch {
 	case r.Link == "":
@@ -171,6 +171,6 @@ func (c *initCmd) print(s *cli.Session, made *hizov1.InitResponse, dir string) e
 	if _, err := s.Stdout.WriteString(b.String()); err != nil {
 		return err
 	}
-	s.Note("next: give each key holder their share, then run: %s", enrol)
+	s.Note("next: give each key holder their share, then run: %s", enroll)
 	return nil
 }

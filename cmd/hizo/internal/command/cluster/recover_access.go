@@ -15,7 +15,7 @@ type recoverAccessCmd struct {
 // Run generates a code locally. The cluster receives only its hash, from the key holders, so the
 // code is useless until they approve it.
 func (c *recoverAccessCmd) Run(s *cli.Session) error {
-	code := auth.NewToken(auth.EnrolmentCode)
+	code := auth.NewToken(auth.EnrollmentCode)
 	hash := code.Hash()
 	id := hex.EncodeToString(hash[:])
 	out := struct {
@@ -23,7 +23,7 @@ func (c *recoverAccessCmd) Run(s *cli.Session) error {
 		Code string `json:"code,omitempty"`
 	}{ID: id}
 	t := cli.Pair("id", id)
-	enrol := "hizo login --enroll --user NAME"
+	enroll := "hizo login --enroll --user NAME"
 	if c.Out == "" {
 		out.Code = code.Reveal()
 		t.Add("code", out.Code)
@@ -31,12 +31,12 @@ func (c *recoverAccessCmd) Run(s *cli.Session) error {
 		if err := cli.WriteNew(c.Out, []byte(code.Reveal()+"\n"), 0o600); err != nil {
 			return fmt.Errorf("save the code: %w", err)
 		}
-		enrol += " --code-file " + c.Out
+		enroll += " --code-file " + c.Out
 	}
 	if err := s.ShowValue(out, t); err != nil {
 		return err
 	}
 	s.Note("give the key holders the id, and keep the code secret. Each key holder runs: hizo operator approve-access %s", id)
-	s.Note("when enough of them have done so, run: %s", enrol)
+	s.Note("when enough of them have done so, run: %s", enroll)
 	return nil
 }

@@ -35,7 +35,7 @@ func (statusCmd) Run(s *cli.Session) error {
 	}
 	t := cli.Table{Rows: [][]string{
 		{"cluster", best.GetClusterName() + " " + best.GetClusterId()},
-		{"initialised", cli.YesNo(best.GetInitialised())},
+		{"initialized", cli.YesNo(best.GetInitialized())},
 		{"sealed", sealedText(best)},
 		{"leader", strings.TrimSpace(cli.OrDash(best.GetLeaderId()) + " " + best.GetLeaderAddr())},
 		{"cluster time", cli.FormatTimeMilli(best.GetClusterTimeUnixMs())},

@@ -141,7 +141,7 @@ func (c *Cmd) enroll(s *cli.Session, cl *client.Client) (*hizov1.LoginResponse, 
 		return nil, err
 	}
 	defer clear(password)
-	return cl.Auth().Enrol(s.Ctx, &hizov1.EnrolRequest{Code: string(code), User: c.User, Password: password, ClientKey: joblogin.NewClientKey()})
+	return cl.Auth().Enroll(s.Ctx, &hizov1.EnrollRequest{Code: string(code), User: c.User, Password: password, ClientKey: joblogin.NewClientKey()})
 }
 
 // readEnrollment returns the enrollment code and the new password. They come from --code-file, standard input or a prompt.
@@ -162,11 +162,11 @@ func (c *Cmd) readEnrollment(s *cli.Session) (code, password []byte, err error) 
 	}
 	switch {
 	case c.CodeFile != "":
-		code, err = s.ReadSecretFile(c.CodeFile, "enrolment code")
+		code, err = s.ReadSecretFile(c.CodeFile, "enrollment code")
 	case lines != nil:
 		code = next()
 	default:
-		code, err = s.Ask("Enrolment code")
+		code, err = s.Ask("Enrollment code")
 	}
 	if err != nil {
 		return nil, nil, err
@@ -177,7 +177,7 @@ func (c *Cmd) readEnrollment(s *cli.Session) (code, password []byte, err error) 
 		return nil, nil, err
 	}
 	if len(code) == 0 || len(password) == 0 || len(lines) > 0 {
-		return nil, nil, errors.New("standard input must hold the enrolment code and the new password, one line each (with --code-file the password alone)")
+		return nil, nil, errors.New("standard input must hold the enrollment code and the new password, one line each (with --code-file the password alone)")
 	}
 	return bytes.TrimSpace(code), password, nil
 }

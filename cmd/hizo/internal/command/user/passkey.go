@@ -67,7 +67,7 @@ func (c *passkeyVerifyCmd) Run(s *cli.Session, cl *client.Client) error {
 	for _, name := range slices.Sorted(maps.Keys(signed.Names)) {
 		t.Add(name, signed.Names[name])
 	}
-	s.Note("the record that gave %s this passkey: hizo audit search --action passkey.enrol --principal %[1]s", signed.Principal)
+	s.Note("the record that gave %s this passkey: hizo audit search --action passkey.enroll --principal %[1]s", signed.Principal)
 	return s.ShowValue(struct {
 		Passkey string `json:"passkey"`
 		passkey.Statement

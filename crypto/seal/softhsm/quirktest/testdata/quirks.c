@@ -1,4 +1,4 @@
-// A PKCS#11 module in front of the module BEHIND. Each file in DIR/on turns one behaviour on. Numbers are those of PKCS#11 2.40.
+// A PKCS#11 module in front of the module BEHIND. Each file in DIR/on turns one behavior on. Numbers are those of PKCS#11 2.40.
 #include <dlfcn.h>
 #include <fcntl.h>
 #include <string.h>
