@@ -135,7 +135,9 @@ func (s *Server) register(r grpc.ServiceRegistrar, env server.Environment, c *Co
 		Gate: g, Limits: limits, Passwords: passwords, CA: node.Keys(),
 	}))
 	hizov1.RegisterIDTokenServiceServer(r, idtoken.New(idtoken.Config{Gate: g, Limits: limits}))
-	hizov1.RegisterIssuerServiceServer(r, issuer.New(issuer.Config{Gate: g, Limits: limits, Federation: env.Federation}))
+	hizov1.RegisterIssuerServiceServer(r, issuer.New(issuer.Config{
+		Gate: g, Limits: limits, Federation: env.Federation,
+	}))
 	hizov1.RegisterKeyServiceServer(r, key.New(key.Config{Gate: g, Limits: limits, Keys: node.Keys()}))
 	hizov1.RegisterLeaseServiceServer(r, leaseservice.New(leaseservice.Config{
 		Gate: g, Limits: limits, Logger: log, Leader: node, Engine: c.Leases,

@@ -32,7 +32,8 @@ func TestPutAndReveal(t *testing.T) {
 	}
 	rec := found.GetRecords()[0]
 	if rec.GetSequence() != out.GetAuditSequence() || rec.GetVersion() != 1 || rec.GetPrincipal() != "user/alice" ||
-		rec.GetReason() != "test" || rec.GetClientAddress() != "127.0.0.1" || rec.GetDecision() != "allowed" || rec.GetOutcome() != "ok" {
+		rec.GetReason() != "test" || rec.GetClientAddress() != "127.0.0.1" || rec.GetDecision() != "allowed" ||
+		rec.GetOutcome() != "ok" {
 		t.Errorf("record: %+v", rec)
 	}
 }

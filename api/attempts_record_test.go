@@ -52,13 +52,17 @@ func TestDisconnectedCallsAreAudited(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.Client().Cluster().ApproveAccess(hurried(), &hizov1.ApproveAccessRequest{CodeHash: make([]byte, 32), Share: share}); err == nil {
+	if _, err := c.Client().Cluster().ApproveAccess(hurried(),
+		&hizov1.ApproveAccessRequest{CodeHash: make([]byte, 32), Share: share}); err == nil {
 		t.Fatal("an operator who hung up got a response")
 	}
-	c.Await("the approval on record", func() bool { return counted(t, c, "anonymous", "access.approve", fsm.Allowed) == 1 })
+	c.Await("the approval on record", func() bool {
+		return counted(t, c, "anonymous", "access.approve", fsm.Allowed) == 1
+	})
 }
 
-// Nobody guards a one-time credential after its use. Whoever finds one is an unauthenticated client, and writes as few records.
+// Nobody guards a one-time credential after its use. Whoever finds one is an unauthenticated
+// client, and writes as few records.
 func TestSpentCredentialsAreCounted(t *testing.T) {
 	t.Parallel()
 	c := startCI(t)
@@ -74,13 +78,18 @@ func TestSpentCredentialsAreCounted(t *testing.T) {
 	const attempts = 60
 	for kind, login := range map[string]func() error{
 		"secret id": func() error {
-			return errorOf(logins.LoginWorkload(ctx, &hizov1.LoginWorkloadRequest{Workload: "train", SecretId: id.GetSecretId(), ClientKey: apitest.ClientKey()}))
+			return errorOf(logins.LoginWorkload(ctx, &hizov1.LoginWorkloadRequest{
+				Workload: "train", SecretId: id.GetSecretId(), ClientKey: apitest.ClientKey(),
+			}))
 		},
 		"enrollment code": func() error {
-			return errorOf(logins.Enroll(ctx, &hizov1.EnrollRequest{Code: x.code.Reveal(), User: "erin", Password: []byte(apitest.Password), ClientKey: apitest.ClientKey()}))
+			return errorOf(logins.Enroll(ctx, &hizov1.EnrollRequest{
+				Code: x.code.Reveal(), User: "erin", Password: []byte(apitest.Password), ClientKey: apitest.ClientKey(),
+			}))
 		},
 		"JWT": func() error {
-			return errorOf(logins.LoginToken(ctx, &hizov1.LoginTokenRequest{Token: jwt, ClientKey: apitest.ClientKey()}))
+			return errorOf(logins.LoginToken(ctx,
+				&hizov1.LoginTokenRequest{Token: jwt, ClientKey: apitest.ClientKey()}))
 		},
 	} {
 		if err := login(); err != nil {
@@ -97,6 +106,8 @@ func TestSpentCredentialsAreCounted(t *testing.T) {
 		}
 	}
 	if !t.Failed() {
-		c.Await("the others counted", func() bool { return counted(t, c.Cluster, "anonymous", "login", fsm.Failed) >= 2*attempts })
+		c.Await("the others counted", func() bool {
+			return counted(t, c.Cluster, "anonymous", "login", fsm.Failed) >= 2*attempts
+		})
 	}
 }

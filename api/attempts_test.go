@@ -48,8 +48,12 @@ func TestWorkComesAfterTheDecision(t *testing.T) {
 		return apitest.Reason(err)
 	}
 	for i, tc := range []struct{ got, want string }{
-		{put(c.Client()), hizov1.ReasonUnauthenticated}, {put(bob.Client), hizov1.ReasonPermissionDenied}, {put(c.Engineer.Client), hizov1.ReasonInvalid},
-		{inject(c.Client()), hizov1.ReasonUnauthenticated}, {inject(bob.Client), hizov1.ReasonPermissionDenied}, {inject(train.Client), hizov1.ReasonInvalid},
+		{
+			put(c.Client()), hizov1.ReasonUnauthenticated,
+		}, {put(bob.Client), hizov1.ReasonPermissionDenied}, {put(c.Engineer.Client), hizov1.ReasonInvalid},
+		{
+			inject(c.Client()), hizov1.ReasonUnauthenticated,
+		}, {inject(bob.Client), hizov1.ReasonPermissionDenied}, {inject(train.Client), hizov1.ReasonInvalid},
 	} {
 		if tc.got != tc.want {
 			t.Errorf("call %d: %s, want %s", i, tc.got, tc.want)
@@ -69,7 +73,9 @@ func TestFailedAttemptsAreAudited(t *testing.T) {
 		detail string
 	}{
 		"put": {func() error {
-			_, err := s.Secrets().Put(ctx, &hizov1.PutRequest{Vault: "nowhere", Path: "db", Fields: map[string][]byte{"f": nil}})
+			_, err := s.Secrets().Put(ctx, &hizov1.PutRequest{
+				Vault: "nowhere", Path: "db", Fields: map[string][]byte{"f": nil},
+			})
 			return err
 		}, hizov1.ReasonNotFound},
 		"policy.put": {func() error {
@@ -77,15 +83,20 @@ func TestFailedAttemptsAreAudited(t *testing.T) {
 			return err
 		}, hizov1.ReasonInvalid},
 		"cluster.approve": {func() error {
-			_, err := s.Cluster().Approve(ctx, &hizov1.ApproveRequest{Node: c.Nodes[1].ID, KeyFingerprint: strings.Repeat("0", 64)})
+			_, err := s.Cluster().Approve(ctx, &hizov1.ApproveRequest{
+				Node: c.Nodes[1].ID, KeyFingerprint: strings.Repeat("0", 64),
+			})
 			return err
 		}, hizov1.ReasonInvalid},
 		"certificate.issue": {func() error {
-			_, err := s.Identities().IssueCertificate(ctx, &hizov1.IssueCertificateRequest{Principal: "user/bob", Csr: []byte("none")})
+			_, err := s.Identities().IssueCertificate(ctx,
+				&hizov1.IssueCertificateRequest{Principal: "user/bob", Csr: []byte("none")})
 			return err
 		}, hizov1.ReasonInvalid},
 		"password.set": {func() error {
-			_, err := s.Identities().SetPassword(ctx, &hizov1.SetPasswordRequest{Name: "alice", Password: []byte("another long password")})
+			_, err := s.Identities().SetPassword(ctx, &hizov1.SetPasswordRequest{
+				Name: "alice", Password: []byte("another long password"),
+			})
 			return err
 		}, hizov1.ReasonInvalid},
 	} {
@@ -100,7 +111,8 @@ func TestFailedAttemptsAreAudited(t *testing.T) {
 			}
 			if rec.Action == action {
 				found++
-				if rec.Decision != fsm.Failed || rec.Principal != "user/alice" || rec.Detail != "not carried out: "+tc.detail {
+				if rec.Decision != fsm.Failed || rec.Principal != "user/alice" ||
+					rec.Detail != "not carried out: "+tc.detail {
 					t.Errorf("%s: %+v", action, rec)
 				}
 			}
@@ -123,14 +135,18 @@ func TestSelfServiceHasALowRate(t *testing.T) {
 	identities := hizov1.NewAuthServiceClient(dial(t, c, c.Leader().ID))
 	refused := 0
 	for range 20 {
-		if _, err := identities.WhoAmI(bearer(ctx, bob.Token), &hizov1.WhoAmIRequest{}); reasonOf(err) == hizov1.ReasonRateLimited {
+		if _, err := identities.WhoAmI(bearer(ctx, bob.Token),
+			&hizov1.WhoAmIRequest{}); reasonOf(err) == hizov1.ReasonRateLimited {
 			refused++
 		}
 	}
 	if refused != 15 {
 		t.Errorf("%d of 20 were refused", refused)
 	}
-	if _, err := hizov1.NewPolicyServiceClient(dial(t, c, c.Leader().ID)).Explain(bearer(ctx, bob.Token), &hizov1.ExplainRequest{Principal: "user/bob", Action: "reveal", Resource: "ml/db"}); reasonOf(err) != hizov1.ReasonRateLimited {
+	if _, err := hizov1.NewPolicyServiceClient(dial(t, c, c.Leader().ID)).Explain(bearer(ctx, bob.Token),
+		&hizov1.ExplainRequest{
+			Principal: "user/bob", Action: "reveal", Resource: "ml/db",
+		}); reasonOf(err) != hizov1.ReasonRateLimited {
 		t.Errorf("another action of the same sort: %v", err)
 	}
 	for range 50 {
@@ -139,18 +155,23 @@ func TestSelfServiceHasALowRate(t *testing.T) {
 		}
 	}
 	c.Await("the counts", func() bool {
-		return counted(t, c, "user/bob", "whoami", fsm.Failed) == 15 && counted(t, c, "user/bob", "policy.explain", fsm.Failed) == 1
+		return counted(t, c, "user/bob", "whoami", fsm.Failed) == 15 &&
+			counted(t, c, "user/bob", "policy.explain", fsm.Failed) == 1
 	})
-	found, err := c.Engineer.Audit().Search(ctx, &hizov1.SearchRequest{Principal: "user/bob", Action: "policy.explain", Decision: "failed"})
+	found, err := c.Engineer.Audit().Search(ctx, &hizov1.SearchRequest{
+		Principal: "user/bob", Action: "policy.explain", Decision: "failed",
+	})
 	if err != nil || len(found.GetRecords()) != 1 {
 		t.Fatalf("%v, %v", found, err)
 	}
-	if rec := found.GetRecords()[0]; rec.GetClientAddress() != "127.0.0.1" || rec.GetClaims()["resources"] != "user/bob" {
+	if rec := found.GetRecords()[0]; rec.GetClientAddress() != "127.0.0.1" ||
+		rec.GetClaims()["resources"] != "user/bob" {
 		t.Errorf("the count says neither where from nor about what: %v", rec)
 	}
 }
 
-// Whatever everybody may do has the low rate. The policies say what that is, and each such action needs a call here.
+// Whatever everybody may do has the low rate. The policies say what that is, and each such action
+// needs a call here.
 func TestAllSelfServiceHasALowRate(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Limits: api.Limits{Self: limit.Rate{Every: time.Hour, Burst: 3}}})
@@ -164,10 +185,14 @@ func TestAllSelfServiceHasALowRate(t *testing.T) {
 		},
 		policy.PasswordSet: func(ctx context.Context, self string) error {
 			_, user, _ := strings.Cut(self, "/")
-			return errorOf(hizov1.NewIdentityServiceClient(conn).SetPassword(ctx, &hizov1.SetPasswordRequest{Name: user, Current: []byte(apitest.Password), Password: []byte(apitest.Password)}))
+			return errorOf(hizov1.NewIdentityServiceClient(conn).SetPassword(ctx, &hizov1.SetPasswordRequest{
+				Name: user, Current: []byte(apitest.Password), Password: []byte(apitest.Password),
+			}))
 		},
 		policy.PolicyExplain: func(ctx context.Context, self string) error {
-			return errorOf(hizov1.NewPolicyServiceClient(conn).Explain(ctx, &hizov1.ExplainRequest{Principal: self, Action: "reveal", Resource: "ml/db"}))
+			return errorOf(hizov1.NewPolicyServiceClient(conn).Explain(ctx, &hizov1.ExplainRequest{
+				Principal: self, Action: "reveal", Resource: "ml/db",
+			}))
 		},
 		policy.LeaseList: func(ctx context.Context, self string) error {
 			return errorOf(hizov1.NewLeaseServiceClient(conn).List(ctx, &hizov1.ListLeasesRequest{Identity: self}))
@@ -182,7 +207,8 @@ func TestAllSelfServiceHasALowRate(t *testing.T) {
 			return errorOf(hizov1.NewAuthServiceClient(conn).Logout(ctx, &hizov1.LogoutRequest{}))
 		},
 		policy.Consume: func(ctx context.Context, _ string) error {
-			return errorOf(hizov1.NewWatchServiceClient(conn).LeaveConsumer(ctx, &hizov1.LeaveConsumerRequest{Id: uuid.NewString()}))
+			return errorOf(hizov1.NewWatchServiceClient(conn).LeaveConsumer(ctx,
+				&hizov1.LeaveConsumerRequest{Id: uuid.NewString()}))
 		},
 		policy.Now: func(ctx context.Context, _ string) error {
 			return errorOf(hizov1.NewOverviewServiceClient(conn).GetOverview(ctx, &hizov1.GetOverviewRequest{}))
@@ -191,7 +217,8 @@ func TestAllSelfServiceHasALowRate(t *testing.T) {
 			return errorOf(hizov1.NewOverviewServiceClient(conn).Find(ctx, &hizov1.FindRequest{}))
 		},
 		policy.PasskeyEnroll: func(ctx context.Context, _ string) error {
-			return errorOf(hizov1.NewPasskeyServiceClient(conn).EnrollPasskey(ctx, &hizov1.EnrollPasskeyRequest{Code: auth.NewToken(auth.LinkCode).Reveal()}))
+			return errorOf(hizov1.NewPasskeyServiceClient(conn).EnrollPasskey(ctx,
+				&hizov1.EnrollPasskeyRequest{Code: auth.NewToken(auth.LinkCode).Reveal()}))
 		},
 		policy.PasskeyList: func(ctx context.Context, _ string) error {
 			return errorOf(hizov1.NewPasskeyServiceClient(conn).GetPasskeys(ctx, &hizov1.GetPasskeysRequest{}))
@@ -219,7 +246,10 @@ func TestAllSelfServiceHasALowRate(t *testing.T) {
 		}
 		for _, action := range policy.Actions() {
 			free := false
-			for _, on := range []policy.Resource{policy.System(), policy.Identity(who), policy.Vault("ml"), policy.Secret("ml", "db"), policy.Pipeline("ml", "train"), policy.LeaseRole("ml", "db")} {
+			for _, on := range []policy.Resource{
+				policy.System(), policy.Identity(who), policy.Vault("ml"), policy.Secret("ml", "db"),
+				policy.Pipeline("ml", "train"), policy.LeaseRole("ml", "db"),
+			} {
 				free = free || policy.NeedsNoPermission(policy.Request{Principal: who, Action: action, Resource: on})
 			}
 			call, known := calls[action]
@@ -227,7 +257,8 @@ func TestAllSelfServiceHasALowRate(t *testing.T) {
 			case !free:
 			case !known:
 				t.Errorf("%s may %s without any right: add a call of it", who, action)
-			case who.Kind != name.KindUser && (action == policy.PasswordSet || action == policy.PasskeyList || action == policy.PasskeyRevoke):
+			case who.Kind != name.KindUser &&
+				(action == policy.PasswordSet || action == policy.PasskeyList || action == policy.PasskeyRevoke):
 			// These calls name a user, because workloads have neither a password nor passkeys.
 			default:
 				if err := call(bearer(t.Context(), s.Token), s.Principal); reasonOf(err) != hizov1.ReasonRateLimited {
@@ -300,7 +331,8 @@ func TestListsAreReauthorized(t *testing.T) {
 			c.Put("ml", "db", "f", "x")
 			bob := c.User("bob", "SecurityEngineer")
 			revoke = func() {
-				if _, err := c.Engineer.Identities().RevokeRole(ctx, &hizov1.RoleRequest{Role: "SecurityEngineer", Name: "bob"}); err != nil {
+				if _, err := c.Engineer.Identities().RevokeRole(ctx,
+					&hizov1.RoleRequest{Role: "SecurityEngineer", Name: "bob"}); err != nil {
 					t.Error(err)
 				}
 			}
@@ -326,7 +358,9 @@ func TestOnesOwnPassword(t *testing.T) {
 	other := c.Login("bob")
 	next := []byte("a new long password")
 	set := func(ctx context.Context, s *apitest.Session, user string, current string) error {
-		_, err := s.Identities().SetPassword(ctx, &hizov1.SetPasswordRequest{Name: user, Password: next, Current: []byte(current)})
+		_, err := s.Identities().SetPassword(ctx, &hizov1.SetPasswordRequest{
+			Name: user, Password: next, Current: []byte(current),
+		})
 		return err
 	}
 	alive := func(s *apitest.Session) bool {
@@ -354,7 +388,9 @@ func TestOnesOwnPassword(t *testing.T) {
 	if !alive(bob) || alive(other) {
 		t.Errorf("the login of the change lives: %t, the other: %t", alive(bob), alive(other))
 	}
-	if _, err := c.Client().Auth().Login(ctx, &hizov1.LoginRequest{User: "bob", Password: []byte(apitest.Password)}); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
+	if _, err := c.Client().Auth().Login(ctx, &hizov1.LoginRequest{
+		User: "bob", Password: []byte(apitest.Password),
+	}); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
 		t.Errorf("the old password: %v", err)
 	}
 	// Changing another user's password needs the permission but no current password, and revokes
@@ -380,7 +416,9 @@ func TestGuessingByAToken(t *testing.T) {
 	identities := hizov1.NewIdentityServiceClient(dial(t, c, c.Leader().ID))
 	reasons := map[string]int{}
 	for range 10 {
-		_, err := identities.SetPassword(bearer(t.Context(), bob.Token), &hizov1.SetPasswordRequest{Name: "bob", Password: []byte("a new long password"), Current: []byte("a guess")})
+		_, err := identities.SetPassword(bearer(t.Context(), bob.Token), &hizov1.SetPasswordRequest{
+			Name: "bob", Password: []byte("a new long password"), Current: []byte("a guess"),
+		})
 		reasons[reasonOf(err)]++
 	}
 	if reasons[hizov1.ReasonPermissionDenied] != 3 || reasons[hizov1.ReasonRateLimited] != 7 {
@@ -404,7 +442,9 @@ func TestCredentialsDieWithTheTokens(t *testing.T) {
 		t.Fatal(err)
 	}
 	issue := func(seconds int64) tls.Certificate {
-		out, err := c.Engineer.Identities().IssueCertificate(ctx, &hizov1.IssueCertificateRequest{Principal: "user/bob", Csr: csr, TtlSeconds: seconds})
+		out, err := c.Engineer.Identities().IssueCertificate(ctx, &hizov1.IssueCertificateRequest{
+			Principal: "user/bob", Csr: csr, TtlSeconds: seconds,
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -412,7 +452,9 @@ func TestCredentialsDieWithTheTokens(t *testing.T) {
 		return tls.Certificate{Certificate: [][]byte{block.Bytes}, PrivateKey: key}
 	}
 	login := func(cert tls.Certificate) (*hizov1.LoginResponse, error) {
-		cl, err := client.New(client.Config{Addrs: c.Addrs(), CA: c.CA, Certificate: func() (*tls.Certificate, error) { return &cert, nil }})
+		cl, err := client.New(client.Config{
+			Addrs: c.Addrs(), CA: c.CA, Certificate: func() (*tls.Certificate, error) { return &cert, nil },
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -442,7 +484,9 @@ func TestCredentialsDieWithTheTokens(t *testing.T) {
 	if _, err := login(cert); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
 		t.Errorf("by the certificate: %v", err)
 	}
-	if _, err := c.Client().Auth().LoginWorkload(ctx, &hizov1.LoginWorkloadRequest{Workload: "train", SecretId: id.GetSecretId(), ClientKey: apitest.ClientKey()}); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
+	if _, err := c.Client().Auth().LoginWorkload(ctx, &hizov1.LoginWorkloadRequest{
+		Workload: "train", SecretId: id.GetSecretId(), ClientKey: apitest.ClientKey(),
+	}); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
 		t.Errorf("by the secret id: %v", err)
 	}
 	if _, err := login(issue(3600)); err != nil {
@@ -479,7 +523,8 @@ func (f *refusing) Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, er
 func TestCountsAreKeptUntilCommitted_Slow(t *testing.T) {
 	t.Parallel()
 	for what, fault := range map[string]*refusing{
-		"superseded": {code: fsm.CodeSuperseded}, "fenced": {code: fsm.CodeFenced}, "error": {err: errors.New("no majority")},
+		"superseded": {code: fsm.CodeSuperseded}, "fenced": {code: fsm.CodeFenced},
+		"error": {err: errors.New("no majority")},
 	} {
 		t.Run(what, func(t *testing.T) {
 			opts := apitest.Options{Wrap: func(_ string, n api.Node) api.Node { fault.Node = n; return fault }}
@@ -492,7 +537,8 @@ func TestCountsAreKeptUntilCommitted_Slow(t *testing.T) {
 			fault.mu.Unlock()
 			conn := hizov1.NewAuthServiceClient(dial(t, c, c.Leader().ID))
 			for range 7 {
-				_, _ = conn.WhoAmI(bearer(t.Context(), auth.NewToken(auth.AccessToken).Reveal()), &hizov1.WhoAmIRequest{})
+				_, _ = conn.WhoAmI(bearer(t.Context(), auth.NewToken(auth.AccessToken).Reveal()),
+					&hizov1.WhoAmIRequest{})
 			}
 			c.Await("a refused record", func() bool {
 				fault.mu.Lock()

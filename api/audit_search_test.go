@@ -13,10 +13,13 @@ import (
 
 func oneSigningNode(t *testing.T) *apitest.Cluster {
 	t.Helper()
-	return apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1, CheckpointEvery: 50 * time.Millisecond}})
+	return apitest.Start(t, apitest.Options{
+		Options: clustertest.Options{Nodes: 1, CheckpointEvery: 50 * time.Millisecond},
+	})
 }
 
-// Each record that is read allocates. The test is not parallel, because it counts the allocations of the process.
+// Each record that is read allocates. The test is not parallel, because it counts the allocations
+// of the process.
 func TestQueriesReadOnlyTheirRecords(t *testing.T) {
 	const records = 20_000
 	c := oneSigningNode(t)
@@ -28,13 +31,17 @@ func TestQueriesReadOnlyTheirRecords(t *testing.T) {
 	c.FillLog(t, 1, "")
 	for name, ask := range map[string]func() bool{
 		"export of what is new": func() bool {
-			return strings.Contains(string(must(export(t, c.Engineer, &hizov1.ExportRequest{From: signed.Size}))), `"fill"`)
+			return strings.Contains(string(must(export(t, c.Engineer, &hizov1.ExportRequest{From: signed.Size}))),
+				`"fill"`)
 		},
 		"search until": func() bool {
-			return len(must(c.Engineer.Audit().Search(t.Context(), &hizov1.SearchRequest{Action: "vault.create", UntilUnixMs: early})).GetRecords()) == 1
+			return len(must(c.Engineer.Audit().Search(t.Context(),
+				&hizov1.SearchRequest{Action: "vault.create", UntilUnixMs: early})).GetRecords()) == 1
 		},
 		"search since": func() bool {
-			page := must(c.Engineer.Audit().Search(t.Context(), &hizov1.SearchRequest{Action: "vault.create", SinceUnixMs: store.Time()}))
+			page := must(c.Engineer.Audit().Search(t.Context(), &hizov1.SearchRequest{
+				Action: "vault.create", SinceUnixMs: store.Time(),
+			}))
 			return len(page.GetRecords()) == 0 && page.GetNextBefore() == 0
 		},
 	} {
@@ -82,7 +89,9 @@ func TestOneSearchIsOneRecord(t *testing.T) {
 	c.FillLog(t, 5, "")
 	first := must(anna.Audit().Search(ctx, &hizov1.SearchRequest{Action: "fill", Limit: 1}))
 	next := func() *hizov1.SearchRequest {
-		return &hizov1.SearchRequest{Action: "fill", Limit: 2, Before: first.GetNextBefore(), Continuation: first.GetContinuation()}
+		return &hizov1.SearchRequest{
+			Action: "fill", Limit: 2, Before: first.GetNextBefore(), Continuation: first.GetContinuation(),
+		}
 	}
 	for name, tt := range map[string]struct {
 		by      *apitest.Session
@@ -104,7 +113,8 @@ func TestOneSearchIsOneRecord(t *testing.T) {
 			}
 		}
 		if records != tt.records || len(page.GetRecords()) != 2 {
-			t.Errorf("%s: found %d records, and left %d instead of %d", name, len(page.GetRecords()), records, tt.records)
+			t.Errorf("%s: found %d records, and left %d instead of %d", name, len(page.GetRecords()),
+				records, tt.records)
 		}
 	}
 	must(c.Engineer.Identities().RevokeRole(ctx, &hizov1.RoleRequest{Role: "Auditor", Name: "anna"}))

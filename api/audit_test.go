@@ -68,7 +68,9 @@ func TestExportVerifiesOffline(t *testing.T) {
 	ctx := t.Context()
 	c.Vault("ml")
 	c.Put("ml", "db/main", "password", "hunter2-canary")
-	if _, err := c.Engineer.Secrets().Reveal(ctx, &hizov1.RevealRequest{Vault: "ml", Path: "db/main", Reason: "on call"}); err != nil {
+	if _, err := c.Engineer.Secrets().Reveal(ctx, &hizov1.RevealRequest{
+		Vault: "ml", Path: "db/main", Reason: "on call",
+	}); err != nil {
 		t.Fatal(err)
 	}
 	checkpointed(t, c)
@@ -82,7 +84,8 @@ func TestExportVerifiesOffline(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(report.State.Signers) != 3 || report.Checkpoints == 0 || report.Unsigned != 0 {
-		t.Errorf("report: %d signers, %d checkpoints, %d unsigned", len(report.State.Signers), report.Checkpoints, report.Unsigned)
+		t.Errorf("report: %d signers, %d checkpoints, %d unsigned", len(report.State.Signers), report.Checkpoints,
+			report.Unsigned)
 	}
 	if bytes.Contains(first, []byte("hunter2-canary")) || bytes.Contains(first, []byte("on call")) {
 		t.Error("the export holds a value or a sealed part in the clear")
@@ -101,10 +104,12 @@ func TestExportVerifiesOffline(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if next, err := audit.Verify(bytes.NewReader(second), report.State); err != nil || next.State.Size <= report.State.Size {
+	if next, err := audit.Verify(bytes.NewReader(second), report.State); err != nil ||
+		next.State.Size <= report.State.Size {
 		t.Errorf("the next part: %+v, %v", next, err)
 	}
-	if _, err := export(t, c.Engineer, &hizov1.ExportRequest{To: 1 << 40}); apitest.Reason(err) != hizov1.ReasonInvalid {
+	if _, err := export(t, c.Engineer,
+		&hizov1.ExportRequest{To: 1 << 40}); apitest.Reason(err) != hizov1.ReasonInvalid {
 		t.Errorf("beyond the log: %v", err)
 	}
 
@@ -126,27 +131,31 @@ func TestExportVerifiesOffline(t *testing.T) {
 			t.Fatalf("a proof of another record passed (byte %d)", i)
 		}
 	}
-	if _, err := c.Engineer.Audit().Prove(ctx, &hizov1.ProveRequest{Sequence: 1 << 40}); apitest.Reason(err) != hizov1.ReasonNotFound {
+	if _, err := c.Engineer.Audit().Prove(ctx,
+		&hizov1.ProveRequest{Sequence: 1 << 40}); apitest.Reason(err) != hizov1.ReasonNotFound {
 		t.Errorf("a record that does not exist: %v", err)
 	}
 	latest, err := c.Engineer.Audit().LatestCheckpoint(ctx, &hizov1.CheckpointRequest{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if n, err := audit.ParseNote(latest.GetCheckpoint()); err != nil || n.Size != latest.GetSize() || n.CheckSignatures(report.State.Signers, nil) != nil {
+	if n, err := audit.ParseNote(latest.GetCheckpoint()); err != nil || n.Size != latest.GetSize() ||
+		n.CheckSignatures(report.State.Signers, nil) != nil {
 		t.Errorf("checkpoint: %v", err)
 	}
 }
 
-// A change of members, and a member that dies right after it, leave a log that still verifies from the genesis
-// fingerprint; so does an approval that was retried.
+// A change of members, and a member that dies right after it, leave a log that still verifies from
+// the genesis fingerprint; so does an approval that was retried.
 func TestExportVerifiesAfterChangesOfMembers(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{CheckpointEvery: 50 * time.Millisecond}})
 	checkpointed(t, c)
 	fourth := c.Add()
 	key := fourth.Key()
-	token, err := c.Engineer.Cluster().CreateJoinToken(t.Context(), &hizov1.JoinTokenRequest{Node: fourth.ID, KeyFingerprint: hex.EncodeToString(key[:])})
+	token, err := c.Engineer.Cluster().CreateJoinToken(t.Context(), &hizov1.JoinTokenRequest{
+		Node: fourth.ID, KeyFingerprint: hex.EncodeToString(key[:]),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -183,11 +192,13 @@ func TestExportVerifiesAfterChangesOfMembers(t *testing.T) {
 	}
 }
 
-// The verifier has a leaf format of its own, to be free of the state machine: the two must not differ.
+// The verifier has a leaf format of its own, to be free of the state machine: the two must not
+// differ.
 func TestLeafIsTheStateMachines(t *testing.T) {
 	full := fsm.AuditRecord{
-		Seq: 300, Index: 70000, Time: 1_700_000_000_123, Principal: "user/alice", Action: "reveal", Resource: "ml/db/main",
-		Version: 7, Decision: fsm.Denied, Policies: []string{"a", "shipped/b"}, Outcome: fsm.CodeDenied, Detail: "d",
+		Seq: 300, Index: 70000, Time: 1_700_000_000_123, Principal: "user/alice", Action: "reveal",
+		Resource: "ml/db/main",
+		Version:  7, Decision: fsm.Denied, Policies: []string{"a", "shipped/b"}, Outcome: fsm.CodeDenied, Detail: "d",
 		Count: 3, Generation: 2, Private: []byte{1, 2, 3},
 	}
 	for _, rec := range []fsm.AuditRecord{full, {}, {Seq: 1, Policies: []string{""}}, {Private: make([]byte, 5000)}} {
@@ -197,9 +208,11 @@ func TestLeafIsTheStateMachines(t *testing.T) {
 			t.Fatal(err)
 		}
 		same := audit.Record{
-			Seq: rec.Seq, Index: rec.Index, Time: rec.Time, Principal: rec.Principal, Action: rec.Action, Resource: rec.Resource,
-			Version: rec.Version, Decision: uint8(rec.Decision), Policies: rec.Policies, Outcome: uint8(rec.Outcome), Detail: rec.Detail,
-			Count: rec.Count, Generation: rec.Generation, Sealed: rec.Private,
+			Seq: rec.Seq, Index: rec.Index, Time: rec.Time, Principal: rec.Principal, Action: rec.Action,
+			Resource: rec.Resource,
+			Version:  rec.Version, Decision: uint8(rec.Decision), Policies: rec.Policies, Outcome: uint8(rec.Outcome),
+			Detail: rec.Detail,
+			Count:  rec.Count, Generation: rec.Generation, Sealed: rec.Private,
 		}
 		if !bytes.Equal(r.Leaf(), leaf) || !bytes.Equal(same.Leaf(), leaf) {
 			t.Errorf("leaf of %+v differs", rec)
@@ -265,18 +278,21 @@ func TestTailFollowsAndIsCut(t *testing.T) {
 		t.Fatalf("the newest record: %v, %v", rec, err)
 	}
 	c.Vault("ml")
-	if rec, err := next(); err != nil || rec.GetAction() != "vault.create" || rec.GetResource() != "ml" || rec.GetRequestId() == "" {
+	if rec, err := next(); err != nil || rec.GetAction() != "vault.create" || rec.GetResource() != "ml" ||
+		rec.GetRequestId() == "" {
 		t.Fatalf("what happened next: %v, %v", rec, err)
 	}
 	// The role goes: the stream ends, without a record of what came after.
-	if _, err := c.Engineer.Identities().RevokeRole(ctx, &hizov1.RoleRequest{Role: "Auditor", Name: "anna"}); err != nil {
+	if _, err := c.Engineer.Identities().RevokeRole(ctx,
+		&hizov1.RoleRequest{Role: "Auditor", Name: "anna"}); err != nil {
 		t.Fatal(err)
 	}
 	rec, err := next()
 	if err == nil {
 		t.Errorf("the stream went on behind the revocation: %v", rec)
 	}
-	if _, err := anna.Audit().Search(ctx, &hizov1.SearchRequest{}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+	if _, err := anna.Audit().Search(ctx,
+		&hizov1.SearchRequest{}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 		t.Errorf("search without the role: %v", err)
 	}
 }
@@ -310,7 +326,8 @@ func TestSearchFiltersAndPages(t *testing.T) {
 	}
 	all := search(&hizov1.SearchRequest{Action: "put"})
 	middle := all[2].GetTimeUnixMs()
-	if got := search(&hizov1.SearchRequest{Action: "put", SinceUnixMs: middle}); len(got) < 3 || got[len(got)-1].GetTimeUnixMs() < middle {
+	if got := search(&hizov1.SearchRequest{Action: "put", SinceUnixMs: middle}); len(got) < 3 ||
+		got[len(got)-1].GetTimeUnixMs() < middle {
 		t.Errorf("since: %d records", len(got))
 	}
 	if got := search(&hizov1.SearchRequest{Action: "put", UntilUnixMs: middle}); len(got) > 3 {
@@ -335,7 +352,8 @@ func TestSearchFiltersAndPages(t *testing.T) {
 	}
 }
 
-// Requests that policies can't tell apart have records that can be told apart: each names what it was about.
+// Requests that policies can't tell apart have records that can be told apart: each names what it
+// was about.
 func TestRecordsNameTheirOwn(t *testing.T) {
 	t.Parallel()
 	c := apitest.StartAny(t, apitest.Options{})
@@ -344,11 +362,14 @@ func TestRecordsNameTheirOwn(t *testing.T) {
 		c.User(user, "Auditor")
 	}
 	for _, policy := range []string{"one", "two"} {
-		if _, err := c.Engineer.Policies().GetPolicy(ctx, &hizov1.GetPolicyRequest{Name: policy}); apitest.Reason(err) != hizov1.ReasonNotFound {
+		if _, err := c.Engineer.Policies().GetPolicy(ctx,
+			&hizov1.GetPolicyRequest{Name: policy}); apitest.Reason(err) != hizov1.ReasonNotFound {
 			t.Fatal(err)
 		}
 	}
-	for action, want := range map[string][]string{"role.grant": {"user/carol", "user/bob"}, "policy.get": {"policy/two", "policy/one"}} {
+	for action, want := range map[string][]string{
+		"role.grant": {"user/carol", "user/bob"}, "policy.get": {"policy/two", "policy/one"},
+	} {
 		out, err := c.Engineer.Audit().Search(ctx, &hizov1.SearchRequest{Action: action, Limit: 2})
 		if err != nil {
 			t.Fatal(err)

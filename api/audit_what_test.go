@@ -27,7 +27,10 @@ func TestWhatSkipsRepeatedReads(t *testing.T) {
 	audits := make([]fsm.Audit, 100)
 	for batch := range *jobReads / len(audits) {
 		for i := range audits {
-			audits[i] = fsm.Audit{Action: "inject", Resource: fmt.Sprintf("ml/service-%d/password", (batch+i)%97), Detail: "field a", Decision: fsm.Allowed}
+			audits[i] = fsm.Audit{
+				Action: "inject", Resource: fmt.Sprintf("ml/service-%d/password", (batch+i)%97), Detail: "field a",
+				Decision: fsm.Allowed,
+			}
 		}
 		if batch == 7 {
 			audits[1].Resource, audits[2].Detail = "ml/once", "field once"
@@ -46,7 +49,8 @@ func TestWhatSkipsRepeatedReads(t *testing.T) {
 		var times [5]time.Duration
 		for i := range times {
 			began := time.Now()
-			page = must(c.Engineer.Audit().What(t.Context(), &hizov1.WhatRequest{Principal: "workload/gone", Before: before}))
+			page = must(c.Engineer.Audit().What(t.Context(),
+				&hizov1.WhatRequest{Principal: "workload/gone", Before: before}))
 			times[i] = time.Since(began)
 		}
 		slices.Sort(times[:])
@@ -63,13 +67,17 @@ func TestWhatSkipsRepeatedReads(t *testing.T) {
 func TestResponsesNameTheGap(t *testing.T) {
 	t.Parallel()
 	clock, ctx := &clustertest.Clock{}, t.Context()
-	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1, Clock: clock, Development: true, CheckpointEvery: 50 * time.Millisecond}})
+	c := apitest.Start(t, apitest.Options{
+		Options: clustertest.Options{Nodes: 1, Clock: clock, Development: true, CheckpointEvery: 50 * time.Millisecond},
+	})
 	c.Vault("ml")
 	c.Put("ml", "db", "f", "v")
 	c.User("bob")
 	gaps := func(since int64, want uint64) int64 {
 		t.Helper()
-		who := must(c.Engineer.Audit().Who(ctx, &hizov1.WhoRequest{Resource: "ml/db", Field: "f", SinceUnixMs: since})).Gap
+		who := must(c.Engineer.Audit().Who(ctx, &hizov1.WhoRequest{
+			Resource: "ml/db", Field: "f", SinceUnixMs: since,
+		})).Gap
 		what := must(c.Engineer.Audit().What(ctx, &hizov1.WhatRequest{Principal: "user/bob", SinceUnixMs: since})).Gap
 		search := must(c.Engineer.Audit().Search(ctx, &hizov1.SearchRequest{Action: "put", SinceUnixMs: since})).Gap
 		if who.GetFirstSequence() != want || what.GetFirstSequence() != want || search.GetFirstSequence() != want {
@@ -86,7 +94,8 @@ func TestResponsesNameTheGap(t *testing.T) {
 	begins := gaps(0, first)
 	gaps(begins, first) // a pruned record may have the same time
 	gaps(begins+1, 0)
-	if _, err := c.Engineer.Audit().Who(ctx, &hizov1.WhoRequest{Resource: "ml/old"}); err == nil || !strings.Contains(err.Error(), "only in the archive") {
+	if _, err := c.Engineer.Audit().Who(ctx, &hizov1.WhoRequest{Resource: "ml/old"}); err == nil ||
+		!strings.Contains(err.Error(), "only in the archive") {
 		t.Errorf("a name that the archive may know: %v", err)
 	}
 }
@@ -116,7 +125,8 @@ func TestQueriesEchoNoPastedValue(t *testing.T) {
 	} {
 		refused(audit.Search(ctx, req))
 	}
-	if log := must(audit.Search(ctx, &hizov1.SearchRequest{})).String(); strings.Contains(log, pasted) || !strings.Contains(log, `user/alice\" got`) {
+	if log := must(audit.Search(ctx, &hizov1.SearchRequest{})).String(); strings.Contains(log, pasted) ||
+		!strings.Contains(log, `user/alice\" got`) {
 		t.Errorf("the log is %s", log)
 	}
 }
@@ -125,14 +135,20 @@ func TestQueriesEchoNoPastedValue(t *testing.T) {
 func TestWhatOfAJobBeginsAtItsLogin(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
-	c := &ci{Cluster: apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1, Clock: clock}}), Issuer: issuertest.New(t), t: t}
+	c := &ci{Cluster: apitest.Start(t, apitest.Options{
+		Options: clustertest.Options{Nodes: 1, Clock: clock},
+	}), Issuer: issuertest.New(t), t: t}
 	c.audience = fmt.Sprintf("%s%x", hizov1.AudiencePrefix, c.Cluster.ID)
 	c.Workload("train", fmt.Sprintf(mayInject, "train", "key"))
 	c.issuer(&hizov1.Issuer{Name: "ci", Url: c.URL, Keys: c.JWKS()})
-	c.bind(&hizov1.Binding{Name: "jobs", Issuer: "ci", Workload: "train", Match: match("repository", "org/model"), Carry: []string{"job"}})
+	c.bind(&hizov1.Binding{
+		Name: "jobs", Issuer: "ci", Workload: "train", Match: match("repository", "org/model"), Carry: []string{"job"},
+	})
 	read := func(resource string) {
 		clock.Advance(time.Second)
-		c.Must(fsm.Command{Principal: "workload/train", Audits: []fsm.Audit{{Action: "inject", Resource: resource, Decision: fsm.Allowed, Private: []byte("?")}}})
+		c.Must(fsm.Command{Principal: "workload/train", Audits: []fsm.Audit{
+			{Action: "inject", Resource: resource, Decision: fsm.Allowed, Private: []byte("?")},
+		}})
 		clock.Advance(time.Second)
 	}
 	read("ml/before")
@@ -140,7 +156,8 @@ func TestWhatOfAJobBeginsAtItsLogin(t *testing.T) {
 		c.login(map[string]any{"job": "1", "jti": resource})
 		read(resource)
 	}
-	got := must(c.Engineer.Audit().What(t.Context(), &hizov1.WhatRequest{Principal: "workload/train", Claim: "job=1"})).Values
+	got := must(c.Engineer.Audit().What(t.Context(),
+		&hizov1.WhatRequest{Principal: "workload/train", Claim: "job=1"})).Values
 	if len(got) != 2 || got[1].Last.Resource != "ml/first" {
 		t.Errorf("the job got %v", got)
 	}

@@ -32,21 +32,27 @@ import (
 func startRotating(t *testing.T, nodes int) *apitest.Cluster {
 	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"generated": generated.New()}})
 	c := apitest.Start(t, apitest.Options{
-		Options:   clustertest.Options{Nodes: nodes, LeaderTasks: func(string) []cluster.LeaderTask { return []cluster.LeaderTask{rotations.RunLeaderTask} }},
+		Options: clustertest.Options{Nodes: nodes, LeaderTasks: func(string) []cluster.LeaderTask {
+			return []cluster.LeaderTask{rotations.RunLeaderTask}
+		}},
 		Configure: func(conf *api.Config) { conf.Rotations = rotations },
 		Leases: func(string) *lease.Engine {
 			return lease.New(lease.Config{Users: map[string]target.Users{"postgresql": postgres.NewUsers()}})
 		},
 	})
 	c.Vault("ml")
-	must(c.Engineer.Secrets().Put(t.Context(), &hizov1.PutRequest{Vault: "ml", Path: "key", Fields: map[string][]byte{"password": {'a'}, "pin": {'b'}}}))
+	must(c.Engineer.Secrets().Put(t.Context(), &hizov1.PutRequest{
+		Vault: "ml", Path: "key", Fields: map[string][]byte{"password": {'a'}, "pin": {'b'}},
+	}))
 	must(c.Engineer.Rotations().Set(t.Context(), &hizov1.SetRotationRequest{
-		Vault: "ml", Path: "key", Target: "generated", Options: map[string]string{"field": "password"}, EverySeconds: 86400, WaitForConsumers: true,
+		Vault: "ml", Path: "key", Target: "generated", Options: map[string]string{"field": "password"},
+		EverySeconds: 86400, WaitForConsumers: true,
 	}))
 	return c
 }
 
-// whoGot asks in pages of two, and returns the releases oldest first. Steps of a rotation with the same version count once.
+// whoGot asks in pages of two, and returns the releases oldest first. Steps of a rotation with the
+// same version count once.
 func whoGot(ctx context.Context, as *apitest.Session, req *hizov1.WhoRequest) (string, error) {
 	var rows []string
 	for req.Limit = 2; ; {
@@ -66,7 +72,8 @@ func whoGot(ctx context.Context, as *apitest.Session, req *hizov1.WhoRequest) (s
 func TestEveryReleaseShowsInWho_Slow(t *testing.T) {
 	t.Parallel()
 	c, ctx := startRotating(t, 1), t.Context()
-	train := c.Workload("train", `permit (principal == Hizo::Workload::"train", action in [Hizo::Action::"lease", Hizo::Action::"inject"], resource in Hizo::Vault::"ml");`)
+	train := c.Workload("train",
+		`permit (principal == Hizo::Workload::"train", action in [Hizo::Action::"lease", Hizo::Action::"inject"], resource in Hizo::Vault::"ml");`)
 	sam, anna, secrets := c.User("sam", "SecurityEngineer"), c.User("anna", "Auditor"), c.Engineer.Secrets()
 	p := &pipelines{Cluster: c, t: t, owner: c.Engineer}
 	l := &leases{Cluster: c, t: t, pg: servertest.StartPostgres(t)}
@@ -78,20 +85,26 @@ func TestEveryReleaseShowsInWho_Slow(t *testing.T) {
 	l.role()
 	p.create("job", "train")
 	must(fetch(ctx, train, inject.Request{Pipeline: true})) // no values yet
-	p.mustSet("job", "B=hizo://ml/app#b", "PIN=hizo://ml/key#pin", "PW=hizo://ml/key#password", "KEPT="+p.seal("job", "KEPT", "x"), "GIVEN")
+	p.mustSet("job", "B=hizo://ml/app#b", "PIN=hizo://ml/key#pin", "PW=hizo://ml/key#password",
+		"KEPT="+p.seal("job", "KEPT", "x"), "GIVEN")
 
 	must(secrets.Reveal(ctx, &hizov1.RevealRequest{Vault: "ml", Path: "app"}))
 	must(secrets.Reveal(ctx, &hizov1.RevealRequest{Vault: "ml", Path: "app", Field: "a", Reason: "incident"}))
 	for _, compare := range []bool{false, true} {
-		must(secrets.Fields(ctx, &hizov1.FieldsRequest{Refs: []*hizov1.FieldsRequest_Ref{{Vault: "ml", Path: "app"}}, Compare: compare}))
+		must(secrets.Fields(ctx, &hizov1.FieldsRequest{
+			Refs: []*hizov1.FieldsRequest_Ref{{Vault: "ml", Path: "app"}}, Compare: compare,
+		}))
 	}
 	must(fetch(ctx, train, inject.Request{Pipeline: true}))
 	must(fetch(ctx, train, sealed("GIVEN", p.seal("job", "GIVEN", "y"))))
-	must(inject.FetchWhole(ctx, train.Secrets(), inject.WholeRequest{Execution: "test", Secret: name.Resource{Vault: "ml", Path: "app"}}))
+	must(inject.FetchWhole(ctx, train.Secrets(), inject.WholeRequest{
+		Execution: "test", Secret: name.Resource{Vault: "ml", Path: "app"},
+	}))
 	leased := must(l.issue(ctx, train, "db"))
 	must(train.Leases().Renew(ctx, &hizov1.RenewLeaseRequest{Id: leased.Id}))
 	for as, req := range map[*apitest.Session]*hizov1.RevealRequest{
-		anna: {Vault: "ml", Path: "app"}, sam: {Vault: "ml", Path: "app", Version: 9}, c.Engineer: {Vault: "ml", Path: "apq"},
+		anna: {Vault: "ml", Path: "app"}, sam: {Vault: "ml", Path: "app", Version: 9},
+		c.Engineer: {Vault: "ml", Path: "apq"},
 	} {
 		if _, err := as.Secrets().Reveal(ctx, req); err == nil {
 			t.Fatalf("%s got %v", as.Principal, req)
@@ -107,7 +120,8 @@ func TestEveryReleaseShowsInWho_Slow(t *testing.T) {
 			t.Errorf("got %q, want seven with %q", got, want)
 		}
 	}
-	what("ml/db# valid revoke", "ml/key#password valid rotate", "ml/key#pin valid replace", "ml/app#b valid replace", "ml/job#KEPT unknown replace")
+	what("ml/db# valid revoke", "ml/key#password valid rotate", "ml/key#pin valid replace", "ml/app#b valid replace",
+		"ml/job#KEPT unknown replace")
 	key := &hizov1.RotationRequest{Vault: "ml", Path: "key"}
 	must(sam.Rotations().Run(ctx, key))
 	for state, err := range sam.FollowRotation(ctx, key) {
@@ -125,17 +139,22 @@ func TestEveryReleaseShowsInWho_Slow(t *testing.T) {
 		<-changed
 	}
 	c.Put("ml", "app", "b", "2")
-	must(sam.Pipelines().DeletePipeline(ctx, &hizov1.DeletePipelineRequest{Vault: "ml", Name: "job"})) // its names stay valid
+	// its names stay valid
+	must(sam.Pipelines().DeletePipeline(ctx, &hizov1.DeletePipelineRequest{Vault: "ml", Name: "job"}))
 	what("ml/db# ended ", "ml/key#password rotated ", "ml/key#pin unknown replace", "ml/app#b unknown replace")
 
 	const backup = "node/n1 backup 0"
 	for req, want := range map[*hizov1.WhoRequest]string{
-		{Resource: "ml/app"}:      "user/alice reveal 1, user/alice reveal 1 a, user/alice compare 1, workload/train inject 1 b, workload/train inject 1, " + backup,
+		{
+			Resource: "ml/app",
+		}: "user/alice reveal 1, user/alice reveal 1 a, user/alice compare 1, workload/train inject 1 b, workload/train inject 1, " + backup,
 		{Resource: "ml/job"}:      "workload/train open 0 KEPT, workload/train open 0 GIVEN, " + backup,
 		{Resource: "ml/db"}:       "workload/train lease 0",
 		{Resource: "ml/pg-admin"}: "(node/n1 lease.admin 1, )+" + backup + ", node/n1 lease.admin 1",
 
-		{Resource: "ml/key", Version: 1, Field: "pin"}:                "workload/train inject 1 pin, node/n1 rotation 1, " + backup,
+		{
+			Resource: "ml/key", Version: 1, Field: "pin",
+		}: "workload/train inject 1 pin, node/n1 rotation 1, " + backup,
 		{Resource: "ml/key", Version: 2}:                              "node/n1 rotation 2, " + backup,
 		{Resource: "ml/app", Version: 2}:                              "",
 		{Resource: "ml/app", UntilUnixMs: 1}:                          "",
@@ -155,14 +174,16 @@ func TestEveryReleaseShowsInWho_Slow(t *testing.T) {
 		{Resource: "ml/key", Principal: "trian"}:       `mean "workload/train"?`,
 		{Resource: "ml/key", How: []string{"backups"}}: `mean "backup"?`,
 	} {
-		if _, err := whoGot(ctx, sam, req); apitest.Reason(err) != hizov1.ReasonInvalid || !strings.Contains(err.Error(), want) {
+		if _, err := whoGot(ctx, sam, req); apitest.Reason(err) != hizov1.ReasonInvalid ||
+			!strings.Contains(err.Error(), want) {
 			t.Errorf("%v: %v, want %s", req, err, want)
 		}
 	}
 
 	reveals := &hizov1.WhoRequest{Resource: "ml/app", How: []string{"reveal"}}
 	for as, sees := range map[*apitest.Session]bool{anna: true, sam: false} {
-		if got := must(as.Audit().Who(ctx, reveals)).String(); strings.Contains(got, "incident") != sees || strings.Contains(got, "127.0.0.") != sees {
+		if got := must(as.Audit().Who(ctx, reveals)).String(); strings.Contains(got, "incident") != sees ||
+			strings.Contains(got, "127.0.0.") != sees {
 			t.Errorf("%s sees %s", as.Principal, got)
 		}
 	}
@@ -176,7 +197,8 @@ func TestEveryReleaseShowsInWho_Slow(t *testing.T) {
 	}
 }
 
-// Code that decrypts or copies values either is a way of TestEveryReleaseShowsInWho_Slow, or gives nothing out.
+// Code that decrypts or copies values either is a way of TestEveryReleaseShowsInWho_Slow, or gives
+// nothing out.
 func TestEveryDecryptionIsAccountedFor(t *testing.T) {
 	want := map[string]int{
 		"api/service/secret/service.go":      1, // reveal
@@ -204,7 +226,8 @@ func TestEveryDecryptionIsAccountedFor(t *testing.T) {
 	got, root := map[string]int{}, os.DirFS("..")
 	for _, dir := range []string{"api", "cluster", "cmd/hizod"} {
 		must(0, fs.WalkDir(root, dir, func(path string, _ fs.DirEntry, err error) error {
-			if strings.HasSuffix(path, ".go") && !strings.HasSuffix(path, "_test.go") && !strings.HasSuffix(path, ".pb.go") {
+			if strings.HasSuffix(path, ".go") && !strings.HasSuffix(path, "_test.go") &&
+				!strings.HasSuffix(path, ".pb.go") {
 				if n := len(opens.FindAll(must(fs.ReadFile(root, path)), -1)); n > 0 {
 					got[path] = n
 				}
@@ -225,7 +248,8 @@ func TestFollowLeavesOneRecordForEachLeader(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	sam, key := c.User("sam", "SecurityEngineer"), &hizov1.RotationRequest{Vault: "ml", Path: "key"}
-	job := c.Workload("train", fmt.Sprintf(mayInject, "train", "key")).Consumer(client.ConsumerConfig{ID: "job", TTL: time.Hour})
+	job := c.Workload("train",
+		fmt.Sprintf(mayInject, "train", "key")).Consumer(client.ConsumerConfig{ID: "job", TTL: time.Hour})
 	term := c.Leader().Status().Term
 	steps := []struct {
 		when string
@@ -249,7 +273,8 @@ func TestFollowLeavesOneRecordForEachLeader(t *testing.T) {
 		for _, k := range state.Consumers {
 			versions = append(versions, k.Version)
 		}
-		if len(steps) > 0 && steps[0].when == fmt.Sprintf("%s %v %d", state.Rotation.Stage, versions, len(state.History.GetAttempts())) {
+		if len(steps) > 0 &&
+			steps[0].when == fmt.Sprintf("%s %v %d", state.Rotation.Stage, versions, len(state.History.GetAttempts())) {
 			steps[0].do()
 			steps = steps[1:]
 		}

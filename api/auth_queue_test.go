@@ -15,8 +15,13 @@ import (
 // The last of these logins has its turn after the client's time limit.
 func TestLoginsWaitForTheirTurn(t *testing.T) {
 	t.Parallel()
-	c := apitest.StartAny(t, apitest.Options{Limits: api.Limits{Anonymous: limit.LimiterConfig{Address: limit.Rate{Every: 500 * time.Millisecond, Burst: 4}}}})
-	if _, err := c.Engineer.Identities().CreateWorkload(t.Context(), &hizov1.CreateWorkloadRequest{Name: "train"}); err != nil {
+	c := apitest.StartAny(t, apitest.Options{
+		Limits: api.Limits{
+			Anonymous: limit.LimiterConfig{Address: limit.Rate{Every: 500 * time.Millisecond, Burst: 4}},
+		},
+	})
+	if _, err := c.Engineer.Identities().CreateWorkload(t.Context(),
+		&hizov1.CreateWorkloadRequest{Name: "train"}); err != nil {
 		t.Fatal(err)
 	}
 	cl, err := client.New(client.Config{Addrs: c.Addrs(), CA: c.CA, Timeout: 3 * time.Second, LoginQueue: time.Minute})
@@ -32,7 +37,9 @@ func TestLoginsWaitForTheirTurn(t *testing.T) {
 			t.Fatal(err)
 		}
 		jobs.Go(func() {
-			req := &hizov1.LoginWorkloadRequest{Workload: "train", SecretId: id.GetSecretId(), ClientKey: apitest.ClientKey()}
+			req := &hizov1.LoginWorkloadRequest{
+				Workload: "train", SecretId: id.GetSecretId(), ClientKey: apitest.ClientKey(),
+			}
 			if _, err := cl.Auth().LoginWorkload(t.Context(), req); err != nil {
 				t.Error(err)
 			}

@@ -37,7 +37,9 @@ func TestLoginTellsNothing_Slow(t *testing.T) {
 	if _, err := c.Engineer.Identities().DisableUser(ctx, &hizov1.DisableRequest{Name: "gone"}); err != nil {
 		t.Fatal(err)
 	}
-	attempts := map[string]string{"bob": "a wrong password", "nobody": apitest.Password, "nopassword": apitest.Password, "gone": apitest.Password}
+	attempts := map[string]string{
+		"bob": "a wrong password", "nobody": apitest.Password, "nopassword": apitest.Password, "gone": apitest.Password,
+	}
 	var message string
 	took := make(map[string]time.Duration)
 	for user := range attempts {
@@ -81,8 +83,9 @@ func TestLoginTellsNothing_Slow(t *testing.T) {
 		}
 	}
 
-	// argon2id over 128 MiB takes far longer than everything else together: an account that skipped it would stand out. The fastest
-	// login of each counts, and there are more of them while a busy machine has slowed one account down.
+	// argon2id over 128 MiB takes far longer than everything else together: an account that skipped
+	// it would stand out. The fastest login of each counts, and there are more of them while a busy
+	// machine has slowed one account down.
 	standsOut := func() bool {
 		fastest, slowest := time.Hour, time.Duration(0)
 		for _, d := range took {
@@ -129,7 +132,8 @@ func TestSecretIDWorksOnce(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.As(first).Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{}); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
+	if _, err := c.As(first).Auth().WhoAmI(ctx,
+		&hizov1.WhoAmIRequest{}); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
 		t.Errorf("the first token after the retry: %v", err)
 	}
 	if _, err := c.As(second).Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{}); err != nil {
@@ -139,7 +143,9 @@ func TestSecretIDWorksOnce(t *testing.T) {
 	if _, err := c.Client().Auth().LoginWorkload(ctx, req); apitest.Reason(err) != hizov1.ReasonUsed {
 		t.Errorf("another login by the used secret id: %v", err)
 	}
-	stolen := &hizov1.LoginWorkloadRequest{Workload: "train", SecretId: id.GetSecretId(), ClientKey: apitest.ClientKey()}
+	stolen := &hizov1.LoginWorkloadRequest{
+		Workload: "train", SecretId: id.GetSecretId(), ClientKey: apitest.ClientKey(),
+	}
 	if _, err := c.Client().Auth().LoginWorkload(once, stolen); apitest.Reason(err) != hizov1.ReasonRequestReused {
 		t.Errorf("the same request id by another client: %v", err)
 	}
@@ -161,14 +167,17 @@ func TestCertificateLogin(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	out, err := c.Engineer.Identities().IssueCertificate(ctx, &hizov1.IssueCertificateRequest{Principal: "user/bob", Csr: csr})
+	out, err := c.Engineer.Identities().IssueCertificate(ctx,
+		&hizov1.IssueCertificateRequest{Principal: "user/bob", Csr: csr})
 	if err != nil {
 		t.Fatal(err)
 	}
 	block, _ := pem.Decode(out.GetChainPem())
 	cert := tls.Certificate{Certificate: [][]byte{block.Bytes}, PrivateKey: key}
 	with := func(cert tls.Certificate) *client.Client {
-		cl, err := client.New(client.Config{Addrs: c.Addrs(), CA: c.CA, Certificate: func() (*tls.Certificate, error) { return &cert, nil }})
+		cl, err := client.New(client.Config{
+			Addrs: c.Addrs(), CA: c.CA, Certificate: func() (*tls.Certificate, error) { return &cert, nil },
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -183,17 +192,20 @@ func TestCertificateLogin(t *testing.T) {
 	if err != nil || me.GetPrincipal() != "user/bob" || me.GetMethod() != "certificate" {
 		t.Errorf("whoami: %v, %v", me, err)
 	}
-	if _, err := c.Client().Auth().LoginCertificate(ctx, &hizov1.LoginCertificateRequest{}); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
+	if _, err := c.Client().Auth().LoginCertificate(ctx,
+		&hizov1.LoginCertificateRequest{}); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
 		t.Errorf("without a certificate: %v", err)
 	}
 	// A certificate of another CA doesn't even get a connection.
-	self, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{SerialNumber: block2serial(t, block)}, &x509.Certificate{}, key.Public(), key)
+	self, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{SerialNumber: block2serial(t, block)},
+		&x509.Certificate{}, key.Public(), key)
 	if err != nil {
 		t.Fatal(err)
 	}
-	forged := client.Config{Addrs: c.Addrs(), CA: c.CA, Patience: time.Second, Certificate: func() (*tls.Certificate, error) {
-		return &tls.Certificate{Certificate: [][]byte{self}, PrivateKey: key}, nil
-	}}
+	forged := client.Config{Addrs: c.Addrs(), CA: c.CA, Patience: time.Second,
+		Certificate: func() (*tls.Certificate, error) {
+			return &tls.Certificate{Certificate: [][]byte{self}, PrivateKey: key}, nil
+		}}
 	cl, err := client.New(forged)
 	if err != nil {
 		t.Fatal(err)
@@ -206,7 +218,8 @@ func TestCertificateLogin(t *testing.T) {
 	if _, err := c.Engineer.Identities().DisableUser(ctx, &hizov1.DisableRequest{Name: "bob"}); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := with(cert).Auth().LoginCertificate(ctx, &hizov1.LoginCertificateRequest{}); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
+	if _, err := with(cert).Auth().LoginCertificate(ctx,
+		&hizov1.LoginCertificateRequest{}); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
 		t.Errorf("a disabled user: %v", err)
 	}
 }
@@ -224,7 +237,9 @@ func TestTokensEndAndRenew(t *testing.T) {
 	t.Parallel()
 	c := apitest.StartAny(t, apitest.Options{})
 	ctx := t.Context()
-	login, err := c.Client().Auth().Login(ctx, &hizov1.LoginRequest{User: "alice", Password: []byte(apitest.Password), TtlSeconds: 60})
+	login, err := c.Client().Auth().Login(ctx, &hizov1.LoginRequest{
+		User: "alice", Password: []byte(apitest.Password), TtlSeconds: 60,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -237,19 +252,22 @@ func TestTokensEndAndRenew(t *testing.T) {
 	if err != nil || most.GetExpiresUnix() > login.GetExpiresUnix()-60+24*3600+1 {
 		t.Errorf("renewed beyond the maximum: %v, %v", most, err)
 	}
-	if _, err := s.Auth().Renew(ctx, &hizov1.RenewRequest{TtlSeconds: 25 * 3600}); apitest.Reason(err) != hizov1.ReasonInvalid {
+	if _, err := s.Auth().Renew(ctx,
+		&hizov1.RenewRequest{TtlSeconds: 25 * 3600}); apitest.Reason(err) != hizov1.ReasonInvalid {
 		t.Errorf("25 hours: %v", err)
 	}
 	if out, err := s.Auth().Logout(ctx, &hizov1.LogoutRequest{All: true}); err != nil {
 		t.Fatal(err, out)
 	}
 	for _, dead := range []*apitest.Session{s, c.Engineer} {
-		if _, err := dead.Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{}); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
+		if _, err := dead.Auth().WhoAmI(ctx,
+			&hizov1.WhoAmIRequest{}); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
 			t.Errorf("after the logout of all: %v", err)
 		}
 	}
 	again := c.Login("alice")
-	if me, err := again.Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{}); err != nil || !slices.Contains(me.GetRoles(), "SecurityEngineer") {
+	if me, err := again.Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{}); err != nil ||
+		!slices.Contains(me.GetRoles(), "SecurityEngineer") {
 		t.Errorf("the next login: %v, %v", me, err)
 	}
 }
@@ -259,7 +277,9 @@ func TestTokensExpireByClusterTime(t *testing.T) {
 	clock := &clustertest.Clock{}
 	c := apitest.StartAny(t, apitest.Options{Options: clustertest.Options{Clock: clock}})
 	ctx := t.Context()
-	login, err := c.Client().Auth().Login(ctx, &hizov1.LoginRequest{User: "alice", Password: []byte(apitest.Password), TtlSeconds: 60})
+	login, err := c.Client().Auth().Login(ctx, &hizov1.LoginRequest{
+		User: "alice", Password: []byte(apitest.Password), TtlSeconds: 60,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -285,8 +305,8 @@ func TestTokensExpireByClusterTime(t *testing.T) {
 	}
 }
 
-// One clock that is hours ahead, a follower's or the leader's, calls no login over: what a majority's clocks have not
-// confirmed is not the time.
+// One clock that is hours ahead, a follower's or the leader's, calls no login over: what a
+// majority's clocks have not confirmed is not the time.
 func TestOneWrongClockEndsNoLogin(t *testing.T) {
 	t.Parallel()
 	clocks := map[string]*clustertest.Clock{"n1": {}, "n2": {}, "n3": {}}
@@ -338,25 +358,35 @@ func TestGrantMatrix(t *testing.T) {
 		s := c.User("u-"+string(role[0]|0x20), role)
 		for _, other := range []string{"SecurityEngineer", "Operator", "Auditor", "PipelineOwner"} {
 			for _, to := range []string{"bob", s.Principal} {
-				if _, err := s.Identities().GrantRole(ctx, &hizov1.RoleRequest{Role: other, Name: to}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+				if _, err := s.Identities().GrantRole(ctx,
+					&hizov1.RoleRequest{Role: other, Name: to}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 					t.Errorf("%s grants %s to %s: %v", role, other, to, err)
 				}
 			}
-			if _, err := s.Identities().RevokeRole(ctx, &hizov1.RoleRequest{Role: "SecurityEngineer", Name: "alice"}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+			if _, err := s.Identities().RevokeRole(ctx, &hizov1.RoleRequest{
+				Role: "SecurityEngineer", Name: "alice",
+			}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 				t.Errorf("%s revokes: %v", role, err)
 			}
 		}
-		if _, err := s.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: "mine", Text: `permit(principal, action == Hizo::Action::"inject", resource);`}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+		if _, err := s.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
+			Name: "mine", Text: `permit(principal, action == Hizo::Action::"inject", resource);`,
+		}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 			t.Errorf("%s puts a policy: %v", role, err)
 		}
 	}
-	if _, err := c.Engineer.Identities().GrantRole(ctx, &hizov1.RoleRequest{Role: "SecurityEngineer", Name: "workload/train"}); apitest.Reason(err) != hizov1.ReasonInvalid {
+	if _, err := c.Engineer.Identities().GrantRole(ctx, &hizov1.RoleRequest{
+		Role: "SecurityEngineer", Name: "workload/train",
+	}); apitest.Reason(err) != hizov1.ReasonInvalid {
 		t.Errorf("a role for a workload: %v", err)
 	}
-	if _, err := c.Engineer.Identities().RevokeRole(ctx, &hizov1.RoleRequest{Role: "SecurityEngineer", Name: "alice"}); apitest.Reason(err) != hizov1.ReasonLastSecurityEngineer {
+	if _, err := c.Engineer.Identities().RevokeRole(ctx, &hizov1.RoleRequest{
+		Role: "SecurityEngineer", Name: "alice",
+	}); apitest.Reason(err) != hizov1.ReasonLastSecurityEngineer {
 		t.Errorf("the last SecurityEngineer loses the role: %v", err)
 	}
-	if _, err := c.Engineer.Identities().DisableUser(ctx, &hizov1.DisableRequest{Name: "alice"}); apitest.Reason(err) != hizov1.ReasonLastSecurityEngineer {
+	if _, err := c.Engineer.Identities().DisableUser(ctx,
+		&hizov1.DisableRequest{Name: "alice"}); apitest.Reason(err) != hizov1.ReasonLastSecurityEngineer {
 		t.Errorf("the last SecurityEngineer is disabled: %v", err)
 	}
 }
@@ -378,7 +408,9 @@ func TestRolesAreThoseOfTheDecision(t *testing.T) {
 	ctx := t.Context()
 	eve := c.User("eve", "SecurityEngineer")
 	set := func(password string) error {
-		return errorOf(eve.Identities().SetPassword(ctx, &hizov1.SetPasswordRequest{Name: "eve", Password: []byte(password), Current: []byte(apitest.Password)}))
+		return errorOf(eve.Identities().SetPassword(ctx, &hizov1.SetPasswordRequest{
+			Name: "eve", Password: []byte(password), Current: []byte(apitest.Password),
+		}))
 	}
 	if err := set(""); err != nil { // from now on only the role allows the first one
 		t.Fatal(err)
@@ -389,7 +421,8 @@ func TestRolesAreThoseOfTheDecision(t *testing.T) {
 			return
 		}
 		between.Store(nil)
-		if _, err := c.Engineer.Identities().RevokeRole(ctx, &hizov1.RoleRequest{Role: "SecurityEngineer", Name: "eve"}); err != nil {
+		if _, err := c.Engineer.Identities().RevokeRole(ctx,
+			&hizov1.RoleRequest{Role: "SecurityEngineer", Name: "eve"}); err != nil {
 			t.Error(err)
 		}
 		if err := set("the first password of all"); apitest.Reason(err) != hizov1.ReasonPermissionDenied {

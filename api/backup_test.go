@@ -36,7 +36,8 @@ func backedUp(t *testing.T, c *clustertest.Cluster) (file []byte, trust audit.Tr
 		if err == nil {
 			break
 		}
-		if notLeader := (*cluster.NotLeaderError)(nil); !errors.As(err, &notLeader) && !errors.Is(err, cluster.ErrRootKeyRotated) {
+		if notLeader := (*cluster.NotLeaderError)(nil); !errors.As(err, &notLeader) &&
+			!errors.Is(err, cluster.ErrRootKeyRotated) {
 			t.Fatal(err)
 		}
 		b.Reset()
@@ -67,7 +68,10 @@ func seedOf(t *testing.T, h backup.Header, list ...shares.Share) secret.Bytes {
 }
 
 // restoreInto restores into the directory of a node that waited to be initialized and was stopped.
-func restoreInto(t *testing.T, n *clustertest.Node, file []byte, report audit.BackupReport, seed secret.Bytes, change func(*recovery.RestoreRequest)) (recovery.Restored, error) {
+func restoreInto(
+	t *testing.T, n *clustertest.Node, file []byte, report audit.BackupReport, seed secret.Bytes,
+	change func(*recovery.RestoreRequest),
+) (recovery.Restored, error) {
 	t.Helper()
 	req := recovery.RestoreRequest{
 		Open:   func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(file)), nil },
@@ -146,7 +150,8 @@ func TestBackupComesBack(t *testing.T) {
 		t.Errorf("members: %+v", m)
 	}
 
-	// What the restored cluster says of itself is another log, which only the restore's own record vouches for.
+	// What the restored cluster says of itself is another log, which only the restore's own record
+	// vouches for.
 	next, _ := backedUp(t, fresh)
 	if _, err := verifyBackup(next, trust); err == nil || !strings.Contains(err.Error(), "restored from a backup") {
 		t.Errorf("with the old trust: %v", err)
@@ -156,8 +161,10 @@ func TestBackupComesBack(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !strings.HasPrefix(again.Header.Origin, report.Header.Origin+"/") || again.Header.Records <= report.Header.Records {
-		t.Errorf("origin %s with %d records, before %s with %d", again.Header.Origin, again.Header.Records, report.Header.Origin, report.Header.Records)
+	if !strings.HasPrefix(again.Header.Origin, report.Header.Origin+"/") ||
+		again.Header.Records <= report.Header.Records {
+		t.Errorf("origin %s with %d records, before %s with %d", again.Header.Origin, again.Header.Records,
+			report.Header.Origin, report.Header.Records)
 	}
 	if _, err := verifyBackup(file, trust); err != nil {
 		t.Errorf("the old backup with the new trust: %v", err)
@@ -276,16 +283,28 @@ func TestRestoreRefuses(t *testing.T) {
 		change func(*recovery.RestoreRequest)
 		want   error
 	}{
-		{"nothing kept outside, no waiver", file, report, func(r *recovery.RestoreRequest) { r.Waiver = "" }, recovery.ErrRolledBack},
-		{"older than the checkpoint, no waiver", first, before, func(r *recovery.RestoreRequest) { r.Waiver, r.Checkpoint = "", head }, recovery.ErrRolledBack},
+		{"nothing kept outside, no waiver", file, report, func(r *recovery.RestoreRequest) {
+			r.Waiver = ""
+		}, recovery.ErrRolledBack},
+		{"older than the checkpoint, no waiver", first, before, func(r *recovery.RestoreRequest) {
+			r.Waiver, r.Checkpoint = "", head
+		}, recovery.ErrRolledBack},
 		{"another log than the checkpoint's, in spite of the waiver", file, report, func(r *recovery.RestoreRequest) {
 			r.Checkpoint = &recovery.Head{Size: head.Size, Root: make([]byte, 32)}
 		}, recovery.ErrInvalidBackup},
 		{"another file than the one that was verified", first, report, nil, recovery.ErrInvalidBackup},
-		{"another seed", file, report, func(r *recovery.RestoreRequest) { r.Seed = secret.Random(r.Seed.Len()) }, recovery.ErrInvalidBackup},
-		{"a checkpoint of tomorrow", file, report, func(r *recovery.RestoreRequest) { r.Checkpoint = tomorrow }, recovery.ErrRestoreTime},
-		{"another time than the clock's", file, report, func(r *recovery.RestoreRequest) { r.ConfirmedTime = time.Now().Add(time.Hour) }, recovery.ErrRestoreTime},
-		{"a waiver of two lines", file, report, func(r *recovery.RestoreRequest) { r.Waiver = "a\nb" }, recovery.ErrInvalidBackup},
+		{"another seed", file, report, func(r *recovery.RestoreRequest) {
+			r.Seed = secret.Random(r.Seed.Len())
+		}, recovery.ErrInvalidBackup},
+		{"a checkpoint of tomorrow", file, report, func(r *recovery.RestoreRequest) {
+			r.Checkpoint = tomorrow
+		}, recovery.ErrRestoreTime},
+		{"another time than the clock's", file, report, func(r *recovery.RestoreRequest) {
+			r.ConfirmedTime = time.Now().Add(time.Hour)
+		}, recovery.ErrRestoreTime},
+		{"a waiver of two lines", file, report, func(r *recovery.RestoreRequest) {
+			r.Waiver = "a\nb"
+		}, recovery.ErrInvalidBackup},
 		{"its MAC is of another root key", withMAC(t, file), report, nil, recovery.ErrInvalidBackup},
 		{"a file that ends", file[:len(file)/2], report, nil, backup.ErrDamaged},
 	} {
@@ -296,8 +315,8 @@ func TestRestoreRefuses(t *testing.T) {
 			t.Fatalf("%s: it left something: %v", test.name, err)
 		}
 	}
-	// What a node of a cluster keeps beside its log: another's seeds would be asked, another's recovery recorded and its lost
-	// nodes removed.
+	// What a node of a cluster keeps beside its log: another's seeds would be asked, another's
+	// recovery recorded and its lost nodes removed.
 	for _, left := range []string{"seeds", "head", "members", "gossip", "recovery"} {
 		path := filepath.Join(n.Dir, "data", left)
 		if err := os.WriteFile(path, nil, 0o600); err != nil {
@@ -317,7 +336,9 @@ func TestRestoreRefuses(t *testing.T) {
 
 	// A backup as new as the checkpoint needs no waiver. For an older one, the loss is counted and
 	// audited.
-	if _, err := restoreInto(t, n, file, report, seed, func(r *recovery.RestoreRequest) { r.Waiver, r.Checkpoint = "", head }); err != nil {
+	if _, err := restoreInto(t, n, file, report, seed, func(r *recovery.RestoreRequest) {
+		r.Waiver, r.Checkpoint = "", head
+	}); err != nil {
 		t.Fatal(err)
 	}
 	another := clustertest.New(t, clustertest.Options{Nodes: 1})
@@ -332,7 +353,8 @@ func TestRestoreRefuses(t *testing.T) {
 		t.Errorf("%d records are lost, want %d", done.Lost, want)
 	}
 	leaf, err := audit.ParseLeaf(done.Leaf)
-	if err != nil || leaf.Action != fsm.ActionRestore || !strings.Contains(leaf.Detail, fmt.Sprintf("lost=%d time=confirmed waived=%q", done.Lost, "a test")) {
+	if err != nil || leaf.Action != fsm.ActionRestore ||
+		!strings.Contains(leaf.Detail, fmt.Sprintf("lost=%d time=confirmed waived=%q", done.Lost, "a test")) {
 		t.Errorf("the record of the restore: %+v, %v", leaf, err)
 	}
 }
@@ -379,7 +401,9 @@ func TestInterruptedRestore(t *testing.T) {
 		t.Errorf("a node starts on half a restore: %v", err)
 	}
 	fresh.Stop(n)
-	if _, err := restoreInto(t, n, file, report, seed, func(r *recovery.RestoreRequest) { r.Digest[0]++ }); !errors.Is(err, recovery.ErrInvalidBackup) {
+	if _, err := restoreInto(t, n, file, report, seed, func(r *recovery.RestoreRequest) {
+		r.Digest[0]++
+	}); !errors.Is(err, recovery.ErrInvalidBackup) {
 		t.Errorf("another file: %v", err)
 	}
 	// The one that failed left nothing of the one that was interrupted.
@@ -395,23 +419,29 @@ func TestBackupNeedsARole(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}})
 	bob := c.User("bob")
-	if _, err := bob.Backups().CreateBackup(t.Context(), &hizov1.CreateBackupRequest{}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+	if _, err := bob.Backups().CreateBackup(t.Context(),
+		&hizov1.CreateBackupRequest{}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 		t.Errorf("bob: %v", err)
 	}
-	if _, err := bob.Backups().ListBackups(t.Context(), &hizov1.ListBackupsRequest{}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+	if _, err := bob.Backups().ListBackups(t.Context(),
+		&hizov1.ListBackupsRequest{}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 		t.Errorf("bob: %v", err)
 	}
-	if _, err := c.Engineer.Backups().CreateBackup(t.Context(), &hizov1.CreateBackupRequest{}); apitest.Reason(err) != hizov1.ReasonInvalid || !strings.Contains(err.Error(), "backup.directory") {
+	if _, err := c.Engineer.Backups().CreateBackup(t.Context(),
+		&hizov1.CreateBackupRequest{}); apitest.Reason(err) != hizov1.ReasonInvalid ||
+		!strings.Contains(err.Error(), "backup.directory") {
 		t.Errorf("no place: %v", err)
 	}
-	found, err := c.Engineer.Audit().Search(t.Context(), &hizov1.SearchRequest{Action: "backup.create", Limit: 10, SinceUnixMs: time.Now().Add(-time.Hour).UnixMilli()})
+	found, err := c.Engineer.Audit().Search(t.Context(), &hizov1.SearchRequest{
+		Action: "backup.create", Limit: 10, SinceUnixMs: time.Now().Add(-time.Hour).UnixMilli(),
+	})
 	if err != nil || len(found.GetRecords()) != 2 {
 		t.Errorf("records of the tries: %v, %v", found.GetRecords(), err)
 	}
 }
 
-// A majority of those who signed before is gone. A backup of the recovered cluster verifies for whoever trusts the
-// recovery, as an export does, and for nobody else.
+// A majority of those who signed before is gone. A backup of the recovered cluster verifies for
+// whoever trusts the recovery, as an export does, and for nobody else.
 func TestBackupAfterRecovery(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 3})
@@ -472,7 +502,8 @@ func TestBackupAfterRecovery(t *testing.T) {
 	}
 }
 
-// One of two members is removed: the other alone can't show that both wanted it, but a trust file of the new cluster can.
+// One of two members is removed: the other alone can't show that both wanted it, but a trust file
+// of the new cluster can.
 func TestBackupAfterShrinkingToOne(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})

@@ -35,16 +35,18 @@ func (l *lockedBuffer) Write(p []byte) (int, error) {
 	return l.b.Write(p)
 }
 
-// Known secrets go through everything, also through what goes wrong; afterwards no file, log line or
-// error holds one of them, plain, in base64 or in hex.
+// Known secrets go through everything, also through what goes wrong; afterwards no file, log line
+// or error holds one of them, plain, in base64 or in hex.
 func TestCanary(t *testing.T) {
 	t.Parallel()
 	const value, password, reason, misplaced = "canary-value-7Qx2", "canary-password-9Lm4", "canary-reason-3Rt8", "canary-misplaced-5Zk6"
 	logs := &lockedBuffer{}
 	var wrong atomic.Pointer[New]
 	c := apitest.Start(t, apitest.Options{
-		Options: clustertest.Options{Logger: slog.New(slog.NewTextHandler(logs, &slog.HandlerOptions{Level: slog.LevelDebug}))},
-		Wrap:    func(_ string, n api.Node) api.Node { return &faulty{Node: n, fault: &wrong} },
+		Options: clustertest.Options{
+			Logger: slog.New(slog.NewTextHandler(logs, &slog.HandlerOptions{Level: slog.LevelDebug})),
+		},
+		Wrap: func(_ string, n api.Node) api.Node { return &faulty{Node: n, fault: &wrong} },
 	})
 	ctx := t.Context()
 	c.Vault("ml")
@@ -56,11 +58,15 @@ func TestCanary(t *testing.T) {
 	}
 	s := c.Engineer
 	put := func(path string) {
-		note(s.Secrets().Put(ctx, &hizov1.PutRequest{Vault: "ml", Path: path, Fields: map[string][]byte{"f": []byte(value)}}))
+		note(s.Secrets().Put(ctx, &hizov1.PutRequest{
+			Vault: "ml", Path: path, Fields: map[string][]byte{"f": []byte(value)},
+		}))
 	}
 	put("db/main")
 	put("db//" + misplaced)
-	note(s.Secrets().Put(ctx, &hizov1.PutRequest{Vault: "ml", Path: "x", Fields: map[string][]byte{misplaced + "!": []byte(value)}}))
+	note(s.Secrets().Put(ctx, &hizov1.PutRequest{
+		Vault: "ml", Path: "x", Fields: map[string][]byte{misplaced + "!": []byte(value)},
+	}))
 	note(s.Secrets().Reveal(ctx, &hizov1.RevealRequest{Vault: "ml", Path: "db/main", Reason: reason}))
 	note(s.Identities().CreateUser(ctx, &hizov1.CreateUserRequest{Name: "bob", Password: []byte(password)}))
 	note(s.Identities().CreateUser(ctx, &hizov1.CreateUserRequest{Name: "bob", Password: []byte(password)}))
@@ -88,7 +94,9 @@ func TestCanary(t *testing.T) {
 		},
 	} {
 		var reached atomic.Bool
-		fault := New(func(ctx context.Context, cmd fsm.Command, propose func(context.Context, fsm.Command) (fsm.Result, error)) (fsm.Result, error) {
+		fault := New(func(
+			ctx context.Context, cmd fsm.Command, propose func(context.Context, fsm.Command) (fsm.Result, error),
+		) (fsm.Result, error) {
 			reached.Store(true)
 			return f(ctx, cmd, propose)
 		})
@@ -96,7 +104,9 @@ func TestCanary(t *testing.T) {
 		c.Await("a call that gets as far as the panic", func() bool {
 			short, cancel := context.WithTimeout(ctx, 200_000_000)
 			defer cancel()
-			note(s.Secrets().Put(short, &hizov1.PutRequest{Vault: "ml", Path: "y", Fields: map[string][]byte{"f": []byte(value)}}))
+			note(s.Secrets().Put(short, &hizov1.PutRequest{
+				Vault: "ml", Path: "y", Fields: map[string][]byte{"f": []byte(value)},
+			}))
 			return reached.Load()
 		})
 	}
@@ -104,7 +114,8 @@ func TestCanary(t *testing.T) {
 	c.Kill(c.Leader())
 	put("db/main")
 
-	canaries := map[string]string{"value": value, "password": password, "reason": reason, "token": login.GetToken(), "share": share,
+	canaries := map[string]string{"value": value, "password": password, "reason": reason, "token": login.GetToken(),
+		"share": share,
 		// What is typed where a name belongs comes back to whoever typed it, and goes nowhere else.
 		"misplaced text": misplaced, "misplaced name": strings.ToLower(misplaced),
 	}

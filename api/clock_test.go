@@ -25,16 +25,20 @@ func TestCorrectTime(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if off := time.Until(time.UnixMilli(out.GetNowUnixMs())).Abs(); off > 5*time.Second || out.GetBeforeUnixMs() < ahead {
-		t.Errorf("cluster time went from %v to %v", time.UnixMilli(out.GetBeforeUnixMs()), time.UnixMilli(out.GetNowUnixMs()))
+	if off := time.Until(time.UnixMilli(out.GetNowUnixMs())).Abs(); off > 5*time.Second ||
+		out.GetBeforeUnixMs() < ahead {
+		t.Errorf("cluster time went from %v to %v", time.UnixMilli(out.GetBeforeUnixMs()),
+			time.UnixMilli(out.GetNowUnixMs()))
 	}
 	operator = c.Login("alice") // the second login began at the wrong time
-	if _, err := operator.Cluster().CorrectTime(t.Context(), &hizov1.CorrectTimeRequest{}); err == nil || !strings.Contains(err.Error(), "nothing to correct") {
+	if _, err := operator.Cluster().CorrectTime(t.Context(), &hizov1.CorrectTimeRequest{}); err == nil ||
+		!strings.Contains(err.Error(), "nothing to correct") {
 		t.Errorf("cluster time that is right: %v", err)
 	}
 }
 
-// Sealed values that were revoked, had expired, or whose key had ended stay closed when cluster time is set back.
+// Sealed values that were revoked, had expired, or whose key had ended stay closed when cluster
+// time is set back.
 func TestCorrectionOpensNoSealedValue(t *testing.T) {
 	t.Parallel()
 	ctx, clock := t.Context(), &clustertest.Clock{}
@@ -47,7 +51,9 @@ func TestCorrectionOpensNoSealedValue(t *testing.T) {
 		}
 	}
 	rotate := func() {
-		must(p.owner.Pipelines().RotatePipelineKey(ctx, &hizov1.RotatePipelineKeyRequest{Vault: "ml", Name: "train", KeepSeconds: 300}))
+		must(p.owner.Pipelines().RotatePipelineKey(ctx, &hizov1.RotatePipelineKeyRequest{
+			Vault: "ml", Name: "train", KeepSeconds: 300,
+		}))
 	}
 	brief := func() string { return sealUntil(t, p.key("train"), "A", "x", time.Now().Add(5*time.Minute).Unix()) }
 	c.Vault("ml")
@@ -57,7 +63,9 @@ func TestCorrectionOpensNoSealedValue(t *testing.T) {
 	ofOldKey := p.seal("train", "A", "x")
 	rotate()
 	revoked, expired, lasting := brief(), brief(), p.seal("train", "A", "x")
-	must(p.owner.Pipelines().RevokeEncryptedVariable(ctx, &hizov1.RevokeEncryptedVariableRequest{Vault: "ml", Name: "train", Encrypted: revoked}))
+	must(p.owner.Pipelines().RevokeEncryptedVariable(ctx, &hizov1.RevokeEncryptedVariableRequest{
+		Vault: "ml", Name: "train", Encrypted: revoked,
+	}))
 
 	clock.Advance(10 * time.Minute) // the logins last longer
 	c.Vault("ahead")

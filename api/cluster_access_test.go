@@ -24,7 +24,9 @@ func TestWarnsOfOneSecurityEngineer(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return slices.ContainsFunc(st.GetWarnings(), func(w string) bool { return strings.Contains(w, "only one SecurityEngineer") })
+		return slices.ContainsFunc(st.GetWarnings(), func(w string) bool {
+			return strings.Contains(w, "only one SecurityEngineer")
+		})
 	}
 	if !warns() {
 		t.Error("no warning with one")
@@ -52,7 +54,8 @@ func newCeremony(t *testing.T, c *apitest.Cluster) *ceremony {
 	return &ceremony{Cluster: c, t: t, code: auth.NewToken(auth.EnrollmentCode)}
 }
 
-// approve has the operator of a share approve the code, and returns how many have, and whether the code works.
+// approve has the operator of a share approve the code, and returns how many have, and whether the
+// code works.
 func (c *ceremony) approve(share int) (have, others uint32, works bool) {
 	c.t.Helper()
 	text, err := c.Shares[share].Text()
@@ -60,7 +63,8 @@ func (c *ceremony) approve(share int) (have, others uint32, works bool) {
 		c.t.Fatal(err)
 	}
 	hash := c.code.Hash()
-	out, err := c.Client().Cluster().ApproveAccess(c.t.Context(), &hizov1.ApproveAccessRequest{CodeHash: hash[:], Share: text})
+	out, err := c.Client().Cluster().ApproveAccess(c.t.Context(),
+		&hizov1.ApproveAccessRequest{CodeHash: hash[:], Share: text})
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -96,7 +100,8 @@ func TestOperatorsLetASecurityEngineerIn(t *testing.T) {
 	// An outsider gets nowhere. Another operator who approves another code takes nothing away.
 	hash := right.code.Hash()
 	for _, share := range []string{"", "hizoshare1nonsense", strings.Repeat("x", 10<<10)} {
-		if _, err := c.Client().Cluster().ApproveAccess(ctx, &hizov1.ApproveAccessRequest{CodeHash: hash[:], Share: share}); err == nil {
+		if _, err := c.Client().Cluster().ApproveAccess(ctx,
+			&hizov1.ApproveAccessRequest{CodeHash: hash[:], Share: share}); err == nil {
 			t.Errorf("share %.20q was taken", share)
 		}
 	}
@@ -120,12 +125,16 @@ func TestOperatorsLetASecurityEngineerIn(t *testing.T) {
 		t.Fatalf("%v, %v", login, err)
 	}
 	rescuer := c.As(login)
-	if _, err := rescuer.Identities().SetPassword(ctx, &hizov1.SetPasswordRequest{Name: "alice", Password: []byte("another long password")}); err != nil {
+	if _, err := rescuer.Identities().SetPassword(ctx, &hizov1.SetPasswordRequest{
+		Name: "alice", Password: []byte("another long password"),
+	}); err != nil {
 		t.Errorf("the new SecurityEngineer gives alice a new password: %v", err)
 	}
 
 	// It is audited, and users with a role are notified.
-	login, err = c.Client().Auth().Login(ctx, &hizov1.LoginRequest{User: "alice", Password: []byte("another long password")})
+	login, err = c.Client().Auth().Login(ctx, &hizov1.LoginRequest{
+		User: "alice", Password: []byte("another long password"),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -136,9 +145,13 @@ func TestOperatorsLetASecurityEngineerIn(t *testing.T) {
 			t.Errorf("%d records of %s, want %d (%v)", len(found.GetRecords()), action, want, err)
 		}
 	}
-	for user, told := range map[string]bool{c.Engineer.Token: true, rescuer.Token: false, c.Workload("job", "").Token: false} {
+	for user, told := range map[string]bool{
+		c.Engineer.Token: true, rescuer.Token: false, c.Workload("job", "").Token: false,
+	} {
 		notice := ""
-		cl, err := client.New(client.Config{Addrs: c.Addrs(), CA: c.CA, Token: client.Token(user), Notice: func(text string) { notice = text }})
+		cl, err := client.New(client.Config{
+			Addrs: c.Addrs(), CA: c.CA, Token: client.Token(user), Notice: func(text string) { notice = text },
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -150,7 +163,8 @@ func TestOperatorsLetASecurityEngineerIn(t *testing.T) {
 	}
 }
 
-// An approval does not wait for ever: an operator may have changed their mind, and the person may have come back.
+// An approval does not wait for ever: an operator may have changed their mind, and the person may
+// have come back.
 func TestOperatorsApprovalsEnd(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
@@ -172,7 +186,9 @@ func TestEveryCallBringsTheNotice(t *testing.T) {
 	x.approve(0)
 	x.approve(1)
 	notice := ""
-	cl, err := client.New(client.Config{Addrs: c.Addrs(), CA: c.CA, Token: client.Token(auditor.Token), Notice: func(text string) { notice = text }})
+	cl, err := client.New(client.Config{
+		Addrs: c.Addrs(), CA: c.CA, Token: client.Token(auditor.Token), Notice: func(text string) { notice = text },
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -184,8 +200,10 @@ func TestEveryCallBringsTheNotice(t *testing.T) {
 		}
 		notice = ""
 	}
-	check("a login", true, errorOf(cl.Auth().Login(ctx, &hizov1.LoginRequest{User: "audrey", Password: []byte(apitest.Password)})))
-	check("a failed login", false, errorOf(cl.Auth().Login(ctx, &hizov1.LoginRequest{User: "audrey", Password: []byte("a wrong password")})))
+	check("a login", true,
+		errorOf(cl.Auth().Login(ctx, &hizov1.LoginRequest{User: "audrey", Password: []byte(apitest.Password)})))
+	check("a failed login", false,
+		errorOf(cl.Auth().Login(ctx, &hizov1.LoginRequest{User: "audrey", Password: []byte("a wrong password")})))
 	check("a refused call", true, errorOf(cl.Identities().ListUsers(ctx, &hizov1.ListIdentitiesRequest{})))
 	stream, err := cl.Audit().Export(ctx, &hizov1.ExportRequest{})
 	if err != nil {

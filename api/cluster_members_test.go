@@ -30,7 +30,8 @@ func TestPromoteAndDemote(t *testing.T) {
 	}
 	reason := apitest.Reason
 
-	if _, err := carol.Cluster().Demote(ctx, &hizov1.DemoteRequest{Node: other.ID}); reason(err) != hizov1.ReasonPermissionDenied {
+	if _, err := carol.Cluster().Demote(ctx,
+		&hizov1.DemoteRequest{Node: other.ID}); reason(err) != hizov1.ReasonPermissionDenied {
 		t.Errorf("demoted by a SecurityEngineer: %v", err)
 	}
 	m, err := op.Cluster().Demote(ctx, &hizov1.DemoteRequest{Node: other.ID})
@@ -60,7 +61,8 @@ func TestPromoteAndDemote(t *testing.T) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
-	if _, err := op.Cluster().TransferLeader(ctx, &hizov1.TransferLeaderRequest{Node: other.ID}); reason(err) != hizov1.ReasonLeadershipTransfer {
+	if _, err := op.Cluster().TransferLeader(ctx,
+		&hizov1.TransferLeaderRequest{Node: other.ID}); reason(err) != hizov1.ReasonLeadershipTransfer {
 		t.Errorf("leadership to a follower without a vote: %v", err)
 	}
 	m, err = op.Cluster().Promote(ctx, &hizov1.PromoteRequest{Node: other.ID})
@@ -73,7 +75,8 @@ func TestPromoteAndDemote(t *testing.T) {
 	if err != nil || out.GetLeaderId() != other.ID || out.GetLeaderAddr() != c.Addr(other.ID) {
 		t.Errorf("transfer: %+v, %v", out, err)
 	}
-	if out, err = op.Cluster().TransferLeader(ctx, &hizov1.TransferLeaderRequest{Node: other.ID}); err != nil || out.GetLeaderId() != other.ID {
+	if out, err = op.Cluster().TransferLeader(ctx, &hizov1.TransferLeaderRequest{Node: other.ID}); err != nil ||
+		out.GetLeaderId() != other.ID {
 		t.Errorf("transfer to the leader: %+v, %v", out, err)
 	}
 
@@ -109,8 +112,10 @@ func TestPromoteAndDemote(t *testing.T) {
 		}
 	}
 	for _, want := range []string{
-		"cluster.demote user/carol node/" + other.ID + " denied", "cluster.demote user/bob node/" + other.ID + " allowed",
-		"cluster.promote user/bob node/" + other.ID + " allowed", "cluster.transfer-leader user/bob node/" + other.ID + " allowed",
+		"cluster.demote user/carol node/" + other.ID + " denied",
+		"cluster.demote user/bob node/" + other.ID + " allowed",
+		"cluster.promote user/bob node/" + other.ID + " allowed",
+		"cluster.transfer-leader user/bob node/" + other.ID + " allowed",
 		"cluster.demote user/bob node/" + third.ID + " failed", "cluster.remove user/bob node/" + third.ID + " failed",
 	} {
 		if seen[want] == 0 {
@@ -135,20 +140,23 @@ func TestLastNodeIsNotQuarantined(t *testing.T) {
 	}
 	for i, id := range ids {
 		m, err := op.Cluster().Quarantine(t.Context(), &hizov1.QuarantineRequest{Node: id})
-		if last := i == len(ids)-1; last && apitest.Reason(err) != hizov1.ReasonConflict || !last && (err != nil || !m.GetQuarantined()) {
+		if last := i == len(ids)-1; last && apitest.Reason(err) != hizov1.ReasonConflict ||
+			!last && (err != nil || !m.GetQuarantined()) {
 			t.Errorf("%s, number %d: %v, %v", id, i+1, m, err)
 		}
 	}
-	if _, err := op.Cluster().Remove(t.Context(), &hizov1.RemoveRequest{Node: ids[2]}); apitest.Reason(err) != hizov1.ReasonConflict {
+	if _, err := op.Cluster().Remove(t.Context(),
+		&hizov1.RemoveRequest{Node: ids[2]}); apitest.Reason(err) != hizov1.ReasonConflict {
 		t.Errorf("the last is removed: %v", err)
 	}
-	if _, err := c.Engineer.Cluster().Quarantine(t.Context(), &hizov1.QuarantineRequest{Node: ids[0], Lift: true}); err != nil {
+	if _, err := c.Engineer.Cluster().Quarantine(t.Context(),
+		&hizov1.QuarantineRequest{Node: ids[0], Lift: true}); err != nil {
 		t.Errorf("it can't be taken back: %v", err)
 	}
 }
 
-// Two Operators remove one node each of three, at the same moment: each removal counts on the other's node. One is refused, or
-// nobody could decide anything any more.
+// Two Operators remove one node each of three, at the same moment: each removal counts on the
+// other's node. One is refused, or nobody could decide anything any more.
 func TestTwoRemovalsAtOnce(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})
@@ -190,10 +198,13 @@ func TestMembershipSettings(t *testing.T) {
 		n := d.Milliseconds()
 		return &n
 	}
-	if got, err := carol.Cluster().GetMembership(ctx, &hizov1.GetMembershipRequest{}); err != nil || got.GetSet() || got.GetCleanUpAfterMs() != 0 {
+	if got, err := carol.Cluster().GetMembership(ctx, &hizov1.GetMembershipRequest{}); err != nil || got.GetSet() ||
+		got.GetCleanUpAfterMs() != 0 {
 		t.Errorf("as a cluster begins: %v, %v", got, err)
 	}
-	if _, err := carol.Cluster().SetMembership(ctx, &hizov1.SetMembershipRequest{CleanUpAfterMs: ms(time.Hour)}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+	if _, err := carol.Cluster().SetMembership(ctx, &hizov1.SetMembershipRequest{
+		CleanUpAfterMs: ms(time.Hour),
+	}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 		t.Errorf("set by a SecurityEngineer: %v", err)
 	}
 	for _, bad := range []*hizov1.SetMembershipRequest{
@@ -204,7 +215,9 @@ func TestMembershipSettings(t *testing.T) {
 			t.Errorf("%v: %v", bad, err)
 		}
 	}
-	if _, err := op.Cluster().SetMembership(ctx, &hizov1.SetMembershipRequest{CleanUpAfterMs: ms(time.Hour), StabilizeMs: ms(0)}); err != nil {
+	if _, err := op.Cluster().SetMembership(ctx, &hizov1.SetMembershipRequest{
+		CleanUpAfterMs: ms(time.Hour), StabilizeMs: ms(0),
+	}); err != nil {
 		t.Fatal(err)
 	}
 	got, err := op.Cluster().SetMembership(ctx, &hizov1.SetMembershipRequest{StabilizeMs: ms(time.Minute)})
@@ -213,7 +226,9 @@ func TestMembershipSettings(t *testing.T) {
 	}
 	// A name that is taken: the disk behind it may be gone, and then it has to be removed first.
 	key := c.Nodes[1].Key()
-	if _, err := op.Cluster().CreateJoinToken(ctx, &hizov1.JoinTokenRequest{Node: "n2", KeyFingerprint: hex.EncodeToString(key[:])}); apitest.Reason(err) != hizov1.ReasonConflict || !strings.Contains(err.Error(), "hizo cluster remove n2") {
+	if _, err := op.Cluster().CreateJoinToken(ctx, &hizov1.JoinTokenRequest{
+		Node: "n2", KeyFingerprint: hex.EncodeToString(key[:]),
+	}); apitest.Reason(err) != hizov1.ReasonConflict || !strings.Contains(err.Error(), "hizo cluster remove n2") {
 		t.Errorf("a join token for a member's name: %v", err)
 	}
 	c.Await("all members to be shown as answering", func() bool { // the leader asks them periodically

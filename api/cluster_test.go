@@ -31,7 +31,9 @@ import (
 // serve starts the API of one node without a cluster.
 func serve(t *testing.T, n *clustertest.Node, token string) (*api.Server, string) {
 	t.Helper()
-	s, err := api.New(api.Config{Node: n.Node, BootstrapToken: token, Passwords: apitest.FastPasswords, Version: "test"})
+	s, err := api.New(api.Config{
+		Node: n.Node, BootstrapToken: token, Passwords: apitest.FastPasswords, Version: "test",
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -51,7 +53,8 @@ func serve(t *testing.T, n *clustertest.Node, token string) (*api.Server, string
 // raw connects without looking at the certificate: there is no CA yet.
 func raw(t *testing.T, addr string) *grpc.ClientConn {
 	t.Helper()
-	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(credentials.NewTLS(&tls.Config{InsecureSkipVerify: true})))
+	conn, err := grpc.NewClient(addr,
+		grpc.WithTransportCredentials(credentials.NewTLS(&tls.Config{InsecureSkipVerify: true})))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -71,10 +74,12 @@ func TestInitAndUnseal(t *testing.T) {
 	cl := hizov1.NewClusterServiceClient(conn)
 	health := grpc_health_v1.NewHealthClient(conn)
 	serving := func(conn *grpc.ClientConn, service string) bool {
-		out, err := grpc_health_v1.NewHealthClient(conn).Check(ctx, &grpc_health_v1.HealthCheckRequest{Service: service})
+		out, err := grpc_health_v1.NewHealthClient(conn).Check(ctx,
+			&grpc_health_v1.HealthCheckRequest{Service: service})
 		return err == nil && out.GetStatus() == grpc_health_v1.HealthCheckResponse_SERVING
 	}
-	if serving(conn, "hizo.ready") || serving(conn, "") || serving(conn, "hizo.v1.SecretService") || !serving(conn, "hizo.live") {
+	if serving(conn, "hizo.ready") || serving(conn, "") || serving(conn, "hizo.v1.SecretService") ||
+		!serving(conn, "hizo.live") {
 		t.Error("an uninitialized node's health")
 	}
 	if _, err := health.Check(ctx, &grpc_health_v1.HealthCheckRequest{Service: "nonsense"}); err == nil {
@@ -102,16 +107,26 @@ func TestInitAndUnseal(t *testing.T) {
 		change func(*hizov1.InitRequest)
 		reason string
 	}{
-		"token":           {func(r *hizov1.InitRequest) { r.BootstrapToken += "x" }, hizov1.ReasonUnauthenticated},
-		"no token":        {func(r *hizov1.InitRequest) { r.BootstrapToken = "" }, hizov1.ReasonUnauthenticated},
-		"no operators":    {func(r *hizov1.InitRequest) { r.Operators = nil }, hizov1.ReasonInvalid},
-		"threshold 0":     {func(r *hizov1.InitRequest) { r.Threshold = 0 }, hizov1.ReasonInvalid},
-		"threshold 4":     {func(r *hizov1.InitRequest) { r.Threshold = 4 }, hizov1.ReasonInvalid},
-		"same key twice":  {func(r *hizov1.InitRequest) { r.Operators = []string{operators[0], operators[0]} }, hizov1.ReasonInvalid},
-		"not a recipient": {func(r *hizov1.InitRequest) { r.Operators = []string{"age1nonsense", operators[0]} }, hizov1.ReasonInvalid},
-		"an identity":     {func(r *hizov1.InitRequest) { r.Operators = []string{classic.String(), operators[1]} }, hizov1.ReasonInvalid},
-		"two in one":      {func(r *hizov1.InitRequest) { r.Operators = []string{operators[0] + "\n" + operators[1], operators[2]} }, hizov1.ReasonInvalid},
-		"name":            {func(r *hizov1.InitRequest) { r.Name = "PROD " }, hizov1.ReasonInvalid},
+		"token":        {func(r *hizov1.InitRequest) { r.BootstrapToken += "x" }, hizov1.ReasonUnauthenticated},
+		"no token":     {func(r *hizov1.InitRequest) { r.BootstrapToken = "" }, hizov1.ReasonUnauthenticated},
+		"no operators": {func(r *hizov1.InitRequest) { r.Operators = nil }, hizov1.ReasonInvalid},
+		"threshold 0":  {func(r *hizov1.InitRequest) { r.Threshold = 0 }, hizov1.ReasonInvalid},
+		"threshold 4":  {func(r *hizov1.InitRequest) { r.Threshold = 4 }, hizov1.ReasonInvalid},
+		"same key twice": {
+			func(r *hizov1.InitRequest) { r.Operators = []string{operators[0], operators[0]} }, hizov1.ReasonInvalid,
+		},
+		"not a recipient": {
+			func(r *hizov1.InitRequest) { r.Operators = []string{"age1nonsense", operators[0]} }, hizov1.ReasonInvalid,
+		},
+		"an identity": {
+			func(r *hizov1.InitRequest) {
+				r.Operators = []string{classic.String(), operators[1]}
+			}, hizov1.ReasonInvalid,
+		},
+		"two in one": {func(r *hizov1.InitRequest) {
+			r.Operators = []string{operators[0] + "\n" + operators[1], operators[2]}
+		}, hizov1.ReasonInvalid},
+		"name": {func(r *hizov1.InitRequest) { r.Name = "PROD " }, hizov1.ReasonInvalid},
 	}
 	for what, b := range bad {
 		req := good()
@@ -168,7 +183,10 @@ func TestInitAndUnseal(t *testing.T) {
 		return cl
 	}
 	c.Await("the node's certificate", func() bool { m, _ := n.Store().Member(n.ID); return len(m.ClientCert) > 0 })
-	enroll := &hizov1.EnrollRequest{Code: out.GetEnrollmentCode(), User: "alice", Password: []byte(apitest.Password), ClientKey: apitest.ClientKey()}
+	enroll := &hizov1.EnrollRequest{
+		Code: out.GetEnrollmentCode(), User: "alice", Password: []byte(apitest.Password),
+		ClientKey: apitest.ClientKey(),
+	}
 	login, err := verified(addr).Auth().Enroll(ctx, enroll)
 	if err != nil || login.GetPrincipal() != "user/alice" || len(login.GetRoles()) != 1 {
 		t.Fatalf("enroll: %v, %v", login, err)
@@ -203,7 +221,8 @@ func TestInitAndUnseal(t *testing.T) {
 		t.Errorf("an unauthenticated client is told too much: %v", st)
 	}
 	secrets := hizov1.NewSecretServiceClient(again)
-	if _, err := secrets.Reveal(bearer(ctx, login.GetToken()), &hizov1.RevealRequest{Vault: "ml", Path: "db"}); reasonOf(err) != hizov1.ReasonSealed {
+	if _, err := secrets.Reveal(bearer(ctx, login.GetToken()),
+		&hizov1.RevealRequest{Vault: "ml", Path: "db"}); reasonOf(err) != hizov1.ReasonSealed {
 		t.Errorf("reveal while sealed: %v", err)
 	}
 	if _, err := cl.Init(ctx, good()); reasonOf(err) != hizov1.ReasonAlreadyInitialized {
@@ -220,7 +239,10 @@ func TestInitAndUnseal(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for what, text := range map[string]string{"nonsense": "nonsense", "mistyped": strings.Replace(texts[0], "q", "p", 1) + "q", "another cluster's": foreign, "long": strings.Repeat("x", 5000)} {
+	for what, text := range map[string]string{
+		"nonsense": "nonsense", "mistyped": strings.Replace(texts[0], "q", "p", 1) + "q", "another cluster's": foreign,
+		"long": strings.Repeat("x", 5000),
+	} {
 		if _, err := unseal(text); reasonOf(err) != hizov1.ReasonWrongShare {
 			t.Errorf("%s share: %v", what, err)
 		} else if strings.Contains(err.Error(), strings.TrimSpace(text)) && what != "nonsense" {
@@ -237,7 +259,8 @@ func TestInitAndUnseal(t *testing.T) {
 		t.Fatalf("the second share: %v, %v", p, err)
 	}
 	c.Await("readiness", func() bool { return serving(again, "hizo.ready") })
-	if _, err := hizov1.NewAuthServiceClient(again).WhoAmI(bearer(ctx, login.GetToken()), &hizov1.WhoAmIRequest{}); err != nil {
+	if _, err := hizov1.NewAuthServiceClient(again).WhoAmI(bearer(ctx, login.GetToken()),
+		&hizov1.WhoAmIRequest{}); err != nil {
 		t.Errorf("the old token after the unsealing: %v", err)
 	}
 	// Rejections while sealed are audited after unsealing.
@@ -263,7 +286,8 @@ func TestFollowersSendToTheLeader(t *testing.T) {
 	caughtUp(c) // a node shows its full status only for a token that it knows
 	for _, n := range c.Nodes {
 		conn := dial(t, c, n.ID)
-		out, err := hizov1.NewSecretServiceClient(conn).Reveal(bearer(ctx, c.Engineer.Token), &hizov1.RevealRequest{Vault: "ml", Path: "db/main"})
+		out, err := hizov1.NewSecretServiceClient(conn).Reveal(bearer(ctx, c.Engineer.Token),
+			&hizov1.RevealRequest{Vault: "ml", Path: "db/main"})
 		st, err2 := hizov1.NewClusterServiceClient(conn).Status(bearer(ctx, c.Engineer.Token), &hizov1.StatusRequest{})
 		if err2 != nil || st.GetLeaderId() != leader.ID || st.GetAppliedIndex() == 0 {
 			t.Errorf("status of %s: %v, %v", n.ID, st, err2)
@@ -284,7 +308,9 @@ func TestFollowersSendToTheLeader(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := services.Send(&reflectionpb.ServerReflectionRequest{MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{}}); err != nil {
+	if err := services.Send(&reflectionpb.ServerReflectionRequest{
+		MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{},
+	}); err != nil {
 		t.Fatal(err)
 	}
 	list, err := services.Recv()
@@ -318,31 +344,44 @@ func TestMembership(t *testing.T) {
 	if err := fourth.Membership().Join(ctx, token.GetToken()); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := operator.Cluster().Approve(ctx, &hizov1.ApproveRequest{Node: fourth.ID, KeyFingerprint: ask.GetKeyFingerprint()}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+	if _, err := operator.Cluster().Approve(ctx, &hizov1.ApproveRequest{
+		Node: fourth.ID, KeyFingerprint: ask.GetKeyFingerprint(),
+	}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 		t.Errorf("an Operator approves: %v", err)
 	}
-	if _, err := cl.Approve(ctx, &hizov1.ApproveRequest{Node: fourth.ID, KeyFingerprint: strings.Repeat("0", 64)}); apitest.Reason(err) != hizov1.ReasonInvalid {
+	if _, err := cl.Approve(ctx, &hizov1.ApproveRequest{
+		Node: fourth.ID, KeyFingerprint: strings.Repeat("0", 64),
+	}); apitest.Reason(err) != hizov1.ReasonInvalid {
 		t.Errorf("another key: %v", err)
 	}
-	if _, err := cl.Approve(ctx, &hizov1.ApproveRequest{Node: "n9", KeyFingerprint: ask.GetKeyFingerprint()}); apitest.Reason(err) != hizov1.ReasonNotFound {
+	if _, err := cl.Approve(ctx, &hizov1.ApproveRequest{
+		Node: "n9", KeyFingerprint: ask.GetKeyFingerprint(),
+	}); apitest.Reason(err) != hizov1.ReasonNotFound {
 		t.Errorf("a node that never asked: %v", err)
 	}
-	if m, err := cl.Approve(ctx, &hizov1.ApproveRequest{Node: fourth.ID, KeyFingerprint: ask.GetKeyFingerprint()}); err != nil || !m.GetApproved() {
+	if m, err := cl.Approve(ctx, &hizov1.ApproveRequest{
+		Node: fourth.ID, KeyFingerprint: ask.GetKeyFingerprint(),
+	}); err != nil || !m.GetApproved() {
 		t.Fatalf("approve: %v, %v", m, err)
 	}
 	c.AwaitReady()
-	if m, err := operator.Cluster().Quarantine(ctx, &hizov1.QuarantineRequest{Node: fourth.ID}); err != nil || !m.GetQuarantined() {
+	if m, err := operator.Cluster().Quarantine(ctx, &hizov1.QuarantineRequest{Node: fourth.ID}); err != nil ||
+		!m.GetQuarantined() {
 		t.Errorf("quarantine: %v, %v", m, err)
 	}
 	for _, none := range []string{"", ask.GetKeyFingerprint()[:16], ask.GetKeyFingerprint() + "00"} {
-		if _, err := cl.Approve(ctx, &hizov1.ApproveRequest{Node: fourth.ID, KeyFingerprint: none}); apitest.Reason(err) != hizov1.ReasonInvalid {
+		if _, err := cl.Approve(ctx, &hizov1.ApproveRequest{
+			Node: fourth.ID, KeyFingerprint: none,
+		}); apitest.Reason(err) != hizov1.ReasonInvalid {
 			t.Errorf("an approval of the key %q: %v", none, err)
 		}
 	}
-	if _, err := operator.Cluster().Quarantine(ctx, &hizov1.QuarantineRequest{Node: fourth.ID, Lift: true}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+	if _, err := operator.Cluster().Quarantine(ctx,
+		&hizov1.QuarantineRequest{Node: fourth.ID, Lift: true}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 		t.Errorf("an Operator lifts a quarantine: %v", err)
 	}
-	if m, err := cl.Quarantine(ctx, &hizov1.QuarantineRequest{Node: fourth.ID, Lift: true}); err != nil || m.GetQuarantined() {
+	if m, err := cl.Quarantine(ctx, &hizov1.QuarantineRequest{Node: fourth.ID, Lift: true}); err != nil ||
+		m.GetQuarantined() {
 		t.Errorf("lift: %v, %v", m, err)
 	}
 	if _, err := operator.Cluster().Remove(ctx, &hizov1.RemoveRequest{Node: fourth.ID}); err != nil {
@@ -359,7 +398,8 @@ func TestMembership(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, n := range c.Nodes[:3] {
-		_, err := hizov1.NewSecretServiceClient(dial(t, c, n.ID)).Reveal(bearer(ctx, c.Engineer.Token), &hizov1.RevealRequest{Vault: "ml", Path: "db/main"})
+		_, err := hizov1.NewSecretServiceClient(dial(t, c, n.ID)).Reveal(bearer(ctx, c.Engineer.Token),
+			&hizov1.RevealRequest{Vault: "ml", Path: "db/main"})
 		if r := reasonOf(err); r != hizov1.ReasonSealed && r != hizov1.ReasonNotLeader {
 			t.Errorf("%s after the sealing: %v", n.ID, err)
 		}
@@ -387,7 +427,8 @@ func TestFollowersRefusalsAreRecorded(t *testing.T) {
 		c.Await(action+" on record", func() bool {
 			store := leader.Store()
 			for rec, err := range store.AuditRecords(0, store.AuditSize()) {
-				if err == nil && rec.Action == action && rec.Principal == "anonymous" && rec.Count == 1 && rec.Detail == detail+" via="+follower.ID {
+				if err == nil && rec.Action == action && rec.Principal == "anonymous" && rec.Count == 1 &&
+					rec.Detail == detail+" via="+follower.ID {
 					return true
 				}
 			}

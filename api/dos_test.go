@@ -50,7 +50,8 @@ func silent(t *testing.T, conn *grpc.ClientConn, n int) []grpc.ClientStream {
 	t.Helper()
 	var list []grpc.ClientStream
 	for range n {
-		s, err := conn.NewStream(t.Context(), &grpc.StreamDesc{ClientStreams: true}, hizov1.AuthService_Login_FullMethodName)
+		s, err := conn.NewStream(t.Context(), &grpc.StreamDesc{ClientStreams: true},
+			hizov1.AuthService_Login_FullMethodName)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -62,7 +63,8 @@ func silent(t *testing.T, conn *grpc.ClientConn, n int) []grpc.ClientStream {
 	return list
 }
 
-// Silent calls from a few addresses take no slot from anybody else: not from other unauthenticated clients, not from probes, not from operators.
+// Silent calls from a few addresses take no slot from anybody else: not from other unauthenticated
+// clients, not from probes, not from operators.
 func TestSilentCallsStopNobody(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, alone(api.Limits{UnauthenticatedCalls: 64, Ceremonies: 8, Health: 8, Streams: 1000}))
@@ -71,7 +73,9 @@ func TestSilentCallsStopNobody(t *testing.T) {
 		conn := dial(t, c, leader, fromAddr(fmt.Sprintf("127.0.1.%d", i+1)))
 		silent(t, conn, 100)
 		for range 20 { // the same for the slots of key holders and probes
-			for _, method := range []string{hizov1.ClusterService_Unseal_FullMethodName, grpc_health_v1.Health_Check_FullMethodName} {
+			for _, method := range []string{
+				hizov1.ClusterService_Unseal_FullMethodName, grpc_health_v1.Health_Check_FullMethodName,
+			} {
 				if _, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true}, method); err != nil {
 					t.Fatal(err)
 				}
@@ -79,19 +83,26 @@ func TestSilentCallsStopNobody(t *testing.T) {
 		}
 		_, _ = hizov1.NewAuthServiceClient(conn).Login(ctx, &hizov1.LoginRequest{User: "alice", Password: []byte("x")})
 	}
-	for who, addr := range map[string]string{"a client that has logged in": "127.0.0.1", "another unauthenticated client": "127.0.2.1"} {
+	for who, addr := range map[string]string{
+		"a client that has logged in": "127.0.0.1", "another unauthenticated client": "127.0.2.1",
+	} {
 		conn := dial(t, c, leader, fromAddr(addr))
-		if _, err := hizov1.NewAuthServiceClient(conn).Login(ctx, &hizov1.LoginRequest{User: "alice", Password: []byte(apitest.Password)}); err != nil {
+		if _, err := hizov1.NewAuthServiceClient(conn).Login(ctx, &hizov1.LoginRequest{
+			User: "alice", Password: []byte(apitest.Password),
+		}); err != nil {
 			t.Errorf("%s: login: %v", who, err)
 		}
 		if _, err := grpc_health_v1.NewHealthClient(conn).Check(ctx, &grpc_health_v1.HealthCheckRequest{}); err != nil {
 			t.Errorf("%s: health: %v", who, err)
 		}
-		if _, err := hizov1.NewClusterServiceClient(conn).Unseal(ctx, &hizov1.UnsealRequest{Share: "x"}); reasonOf(err) != hizov1.ReasonWrongShare {
+		if _, err := hizov1.NewClusterServiceClient(conn).Unseal(ctx,
+			&hizov1.UnsealRequest{Share: "x"}); reasonOf(err) != hizov1.ReasonWrongShare {
 			t.Errorf("%s: unseal: %v", who, err)
 		}
 	}
-	c.Await("a count of what was refused", func() bool { return counted(t, c, "anonymous", "authenticate", fsm.Failed) >= 300 })
+	c.Await("a count of what was refused", func() bool {
+		return counted(t, c, "anonymous", "authenticate", fsm.Failed) >= 300
+	})
 	found, err := c.Engineer.Audit().Search(ctx, &hizov1.SearchRequest{Principal: "anonymous", Action: "authenticate"})
 	if err != nil {
 		t.Fatal(err)
@@ -114,7 +125,8 @@ func TestSilentCallsEnd(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	tail, err := hizov1.NewAuditServiceClient(conn).Tail(bearer(ctx, c.Engineer.Token), &hizov1.TailRequest{Follow: true, Last: 1})
+	tail, err := hizov1.NewAuditServiceClient(conn).Tail(bearer(ctx, c.Engineer.Token),
+		&hizov1.TailRequest{Follow: true, Last: 1})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -122,11 +134,15 @@ func TestSilentCallsEnd(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := talk.Send(&reflectionpb.ServerReflectionRequest{MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{}}); err != nil {
+	if err := talk.Send(&reflectionpb.ServerReflectionRequest{
+		MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{},
+	}); err != nil {
 		t.Fatal(err)
 	}
 	for range 2 {
-		for what, s := range map[string]grpc.ClientStream{"of an unauthenticated client": silent(t, conn, 1)[0], "with a login": begin(t, conn, c.Engineer.Token)} {
+		for what, s := range map[string]grpc.ClientStream{
+			"of an unauthenticated client": silent(t, conn, 1)[0], "with a login": begin(t, conn, c.Engineer.Token),
+		} {
 			if err := s.RecvMsg(new(hizov1.LoginResponse)); reasonOf(err) != hizov1.ReasonOverloaded {
 				t.Errorf("a silent call %s: %v", what, err)
 			}
@@ -139,7 +155,10 @@ func TestSilentCallsEnd(t *testing.T) {
 		t.Errorf("an unauthenticated client's stream: %v", err)
 	}
 	for what, recv := range map[string]func() error{
-		"health": func() error { _, err := watch.Recv(); return err }, "tail": func() error { _, err := tail.Recv(); return err },
+		"health": func() error {
+			_, err := watch.Recv()
+			return err
+		}, "tail": func() error { _, err := tail.Recv(); return err },
 	} {
 		if err := recv(); err != nil {
 			t.Errorf("an open stream of %s: %v", what, err)
@@ -156,7 +175,8 @@ func TestSilentCallsEnd(t *testing.T) {
 // begin begins a call with a login and sends no message.
 func begin(t *testing.T, conn *grpc.ClientConn, token string) grpc.ClientStream {
 	t.Helper()
-	s, err := conn.NewStream(bearer(t.Context(), token), &grpc.StreamDesc{ClientStreams: true}, hizov1.SecretService_Put_FullMethodName)
+	s, err := conn.NewStream(bearer(t.Context(), token), &grpc.StreamDesc{ClientStreams: true},
+		hizov1.SecretService_Put_FullMethodName)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -168,7 +188,8 @@ func TestIdleConnectionsGiveWay(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, alone(api.Limits{Connections: 40}))
 	for range 100 {
-		conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 1, 1)}}).Dial("tcp", c.Addr(c.Leader().ID))
+		conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 1, 1)}}).Dial("tcp",
+			c.Addr(c.Leader().ID))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -176,15 +197,18 @@ func TestIdleConnectionsGiveWay(t *testing.T) {
 	}
 	for _, addr := range []string{"127.0.0.1", "127.0.2.1"} {
 		conn := dial(t, c, c.Leader().ID, fromAddr(addr))
-		if _, err := grpc_health_v1.NewHealthClient(conn).Check(t.Context(), &grpc_health_v1.HealthCheckRequest{}); err != nil {
+		if _, err := grpc_health_v1.NewHealthClient(conn).Check(t.Context(),
+			&grpc_health_v1.HealthCheckRequest{}); err != nil {
 			t.Errorf("%s: %v", addr, err)
 		}
 	}
-	c.Await("a count of what was refused", func() bool { return counted(t, c, "anonymous", "authenticate", fsm.Failed) >= 80 })
+	c.Await("a count of what was refused", func() bool {
+		return counted(t, c, "anonymous", "authenticate", fsm.Failed) >= 80
+	})
 }
 
-// announce begins n calls on one connection. Each announces a message of this size and sends nothing of it. No gRPC client does that,
-// so the frames are written by hand (RFC 9113, RFC 7541).
+// announce begins n calls on one connection. Each announces a message of this size and sends
+// nothing of it. No gRPC client does that, so the frames are written by hand (RFC 9113, RFC 7541).
 func announce(t *testing.T, c *apitest.Cluster, token, method string, size uint32, n int) {
 	t.Helper()
 	rawCalls(t, c, token, method, binary.BigEndian.AppendUint32([]byte{0}, size), 0, n)
@@ -196,7 +220,9 @@ func rawCalls(t *testing.T, c *apitest.Cluster, token, method string, data []byt
 	t.Helper()
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(c.CA)
-	conn, err := tls.Dial("tcp", c.Addr(c.Leader().ID), &tls.Config{RootCAs: roots, ServerName: hizov1.ServerName, NextProtos: []string{"h2"}})
+	conn, err := tls.Dial("tcp", c.Addr(c.Leader().ID), &tls.Config{
+		RootCAs: roots, ServerName: hizov1.ServerName, NextProtos: []string{"h2"},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -208,7 +234,8 @@ func rawCalls(t *testing.T, c *apitest.Cluster, token, method string, data []byt
 		{":method", "POST"}, {":scheme", "https"}, {":path", method}, {":authority", hizov1.ServerName},
 		{"content-type", "application/grpc"}, {"te", "trailers"}, {hizov1.MetaAuthorization, "Bearer " + token},
 	} {
-		headers = append(append(headers, 0, byte(len(f[0]))), f[0]...) // a literal that is not indexed; both lengths are below 127
+		// a literal that is not indexed; both lengths are below 127
+		headers = append(append(headers, 0, byte(len(f[0]))), f[0]...)
 		headers = append(append(headers, byte(len(f[1]))), f[1]...)
 	}
 	out := []byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
@@ -228,7 +255,8 @@ func rawCalls(t *testing.T, c *apitest.Cluster, token, method string, data []byt
 	return closed
 }
 
-// A client can't make a node hold more than its share of the memory for messages, and others still get theirs.
+// A client can't make a node hold more than its share of the memory for messages, and others still
+// get theirs.
 func TestHalfMessages_Slow(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, alone(api.Limits{Incoming: 16 << 20, Streams: 1000, RequestReadTimeout: time.Hour}))
@@ -237,22 +265,28 @@ func TestHalfMessages_Slow(t *testing.T) {
 	bob := c.User("bob")
 	announce(t, c, bob.Token, hizov1.SecretService_Put_FullMethodName, 1<<20, 100)
 	server := c.Server(c.Leader().ID)
-	c.Await("a count of what was refused", func() bool { return counted(t, c, "user/bob", "authenticate", fsm.Failed) >= 90 })
+	c.Await("a count of what was refused", func() bool {
+		return counted(t, c, "user/bob", "authenticate", fsm.Failed) >= 90
+	})
 	if held := server.Hooks().Incoming(); held > 4<<20 {
 		t.Errorf("one principal holds %d bytes of 16 MiB", held)
 	}
-	if _, err := c.Engineer.Secrets().Put(ctx, &hizov1.PutRequest{Vault: "ml", Path: "db", Fields: map[string][]byte{"f": make([]byte, 500<<10)}}); err != nil {
+	if _, err := c.Engineer.Secrets().Put(ctx, &hizov1.PutRequest{
+		Vault: "ml", Path: "db", Fields: map[string][]byte{"f": make([]byte, 500<<10)},
+	}); err != nil {
 		t.Errorf("a large value of somebody else: %v", err)
 	}
 	// Only methods that carry values take large messages.
 	conn := dial(t, c, c.Leader().ID)
-	err := conn.Invoke(bearer(ctx, c.Engineer.Token), hizov1.AuthService_WhoAmI_FullMethodName, make([]byte, 100<<10), new([]byte), grpc.ForceCodec(rawCodec{}))
+	err := conn.Invoke(bearer(ctx, c.Engineer.Token), hizov1.AuthService_WhoAmI_FullMethodName, make([]byte, 100<<10),
+		new([]byte), grpc.ForceCodec(rawCodec{}))
 	if status.Code(err) != codes.ResourceExhausted {
 		t.Errorf("100 KiB to a method without values: %v", err)
 	}
 }
 
-// Failed logins of unauthenticated clients are a few records and then counts. What unauthenticated clients write into the log is short.
+// Failed logins of unauthenticated clients are a few records and then counts. What unauthenticated
+// clients write into the log is short.
 func TestFailedLoginsAreCounted(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, alone(api.Limits{}))
@@ -261,7 +295,8 @@ func TestFailedLoginsAreCounted(t *testing.T) {
 	attempts := hizov1.NewAuthServiceClient(dial(t, c, c.Leader().ID, fromAddr("127.0.1.1")))
 	long := strings.Repeat("x", 600)
 	forged := base64.RawURLEncoding.EncodeToString([]byte(`{"alg":"ES256","kid":"k"}`)) + "." +
-		base64.RawURLEncoding.EncodeToString([]byte(`{"iss":"https://`+long+`","sub":"`+long+`","exp":4102444800}`)) + "." +
+		base64.RawURLEncoding.EncodeToString([]byte(`{"iss":"https://`+long+`","sub":"`+long+`","exp":4102444800}`)) +
+		"." +
 		base64.RawURLEncoding.EncodeToString(make([]byte, 64))
 	for range 300 {
 		req := &hizov1.LoginTokenRequest{Token: forged, ClientKey: apitest.ClientKey()}
@@ -287,7 +322,8 @@ func TestFailedLoginsAreCounted(t *testing.T) {
 		t.Fatal(err)
 	}
 	first := found.GetRecords()[len(found.GetRecords())-1]
-	if first.GetClientAddress() != "127.0.1.1" || first.GetClaims()["unverified.sub"] != fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(long))) {
+	if first.GetClientAddress() != "127.0.1.1" ||
+		first.GetClaims()["unverified.sub"] != fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(long))) {
 		t.Errorf("the first attempt: %v", first)
 	}
 }
@@ -308,7 +344,9 @@ func TestDisconnectedLoginsAreAudited_Slow(t *testing.T) {
 	}
 	c.Await("failed logins on record", func() bool {
 		hurried(func(ctx context.Context) error {
-			_, err := hizov1.NewAuthServiceClient(conn).Login(ctx, &hizov1.LoginRequest{User: "alice", Password: []byte("a wrong password")})
+			_, err := hizov1.NewAuthServiceClient(conn).Login(ctx, &hizov1.LoginRequest{
+				User: "alice", Password: []byte("a wrong password"),
+			})
 			return err
 		})
 		return counted(t, c, "anonymous", "login", fsm.Failed) >= 3
@@ -321,7 +359,8 @@ func TestDisconnectedLoginsAreAudited_Slow(t *testing.T) {
 			})
 			return err
 		})
-		return counted(t, c, "user/alice", "password.set", fsm.Failed)+counted(t, c, "user/alice", "password.set", fsm.Allowed) > 0
+		return counted(t, c, "user/alice", "password.set", fsm.Failed)+counted(t, c, "user/alice", "password.set",
+			fsm.Allowed) > 0
 	})
 }
 
@@ -333,18 +372,21 @@ func TestRefusalOfACallWithoutTime(t *testing.T) {
 	ctx, leader := t.Context(), c.Leader().ID
 	conn := dial(t, c, leader, fromAddr("127.0.3.1"))
 	for range 20 {
-		if _, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true}, grpc_health_v1.Health_Check_FullMethodName); err != nil {
+		if _, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true},
+			grpc_health_v1.Health_Check_FullMethodName); err != nil {
 			t.Fatal(err)
 		}
 	}
 	silent(t, conn, 1)
 	plain := &http.Client{Transport: &http.Transport{
-		ForceAttemptHTTP2: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, // the node's certificate is not what is tested
+		// the node's certificate is not what is tested
+		ForceAttemptHTTP2: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true},
 		DialContext: (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP("127.0.3.1")}}).DialContext,
 	}}
 	defer plain.CloseIdleConnections()
 	for range 3 {
-		req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+c.Addr(leader)+grpc_health_v1.Health_Check_FullMethodName, http.NoBody)
+		req, err := http.NewRequestWithContext(ctx, http.MethodPost,
+			"https://"+c.Addr(leader)+grpc_health_v1.Health_Check_FullMethodName, http.NoBody)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -365,12 +407,14 @@ func TestRunningCeremonyIsNotPushedOut(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, alone(api.Limits{Ceremonies: 8}))
 	server := c.Server(c.Leader().ID)
-	unseal, err := server.Hooks().Begin(t.Context(), net.IPv4(192, 0, 2, 1), hizov1.ClusterService_Unseal_FullMethodName, true)
+	unseal, err := server.Hooks().Begin(t.Context(), net.IPv4(192, 0, 2, 1),
+		hizov1.ClusterService_Unseal_FullMethodName, true)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for i := range byte(100) {
-		if _, err := server.Hooks().Begin(t.Context(), net.IPv4(10, 0, 0, i), hizov1.ClusterService_Unseal_FullMethodName, false); err != nil {
+		if _, err := server.Hooks().Begin(t.Context(), net.IPv4(10, 0, 0, i),
+			hizov1.ClusterService_Unseal_FullMethodName, false); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -386,7 +430,9 @@ func TestExpiredTokenMakesNoNetworkKnown(t *testing.T) {
 	c := apitest.Start(t, opts)
 	ctx, leader := t.Context(), c.Leader().ID
 	home := hizov1.NewAuthServiceClient(dial(t, c, leader))
-	login, err := home.Login(ctx, &hizov1.LoginRequest{User: "alice", Password: []byte(apitest.Password), TtlSeconds: 60})
+	login, err := home.Login(ctx, &hizov1.LoginRequest{
+		User: "alice", Password: []byte(apitest.Password), TtlSeconds: 60,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -422,7 +468,8 @@ func TestUnauthenticatedClientsWriteFewLogLines(t *testing.T) {
 			return err
 		},
 		"streams without a message": func() error {
-			s, err := conn.NewStream(t.Context(), &grpc.StreamDesc{ClientStreams: true}, hizov1.AuditService_Tail_FullMethodName)
+			s, err := conn.NewStream(t.Context(), &grpc.StreamDesc{ClientStreams: true},
+				hizov1.AuditService_Tail_FullMethodName)
 			if err != nil {
 				t.Fatal(err)
 			}

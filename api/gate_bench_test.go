@@ -42,7 +42,8 @@ func (c *canned) Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, erro
 	return *c.result, nil
 }
 
-// BenchmarkRevealGate is a reveal without network and log: authenticate, authorize, audit record, decrypt.
+// BenchmarkRevealGate is a reveal without network and log: authenticate, authorize, audit record,
+// decrypt.
 func BenchmarkRevealGate(b *testing.B) {
 	code := auth.NewToken(auth.EnrollmentCode)
 	hash := code.Hash()
@@ -63,7 +64,8 @@ func BenchmarkRevealGate(b *testing.B) {
 	from := peer.NewContext(b.Context(), &peer.Peer{Addr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 1234}})
 	ctx := func(method, token string) context.Context {
 		ctx := grpc.NewContextWithServerTransportStream(from, stream(method))
-		return metadata.NewIncomingContext(ctx, metadata.Pairs(hizov1.MetaAuthorization, "Bearer "+token, hizov1.MetaRequestID, newID(b)))
+		return metadata.NewIncomingContext(ctx,
+			metadata.Pairs(hizov1.MetaAuthorization, "Bearer "+token, hizov1.MetaRequestID, newID(b)))
 	}
 	auths := authservice.New(authservice.Config{
 		Gate: env.Gate, Passwords: &account.Passwords{Hasher: hasher}, KnownNetworks: env.KnownNetworks,
@@ -74,7 +76,8 @@ func BenchmarkRevealGate(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	if _, err := vault.New(vault.Config{Gate: env.Gate}).CreateVault(ctx(hizov1.VaultService_CreateVault_FullMethodName, login.GetToken()), &hizov1.CreateVaultRequest{Name: "ml"}); err != nil {
+	if _, err := vault.New(vault.Config{Gate: env.Gate}).CreateVault(ctx(hizov1.VaultService_CreateVault_FullMethodName,
+		login.GetToken()), &hizov1.CreateVaultRequest{Name: "ml"}); err != nil {
 		b.Fatal(err)
 	}
 	secrets := secret.New(secret.Config{Gate: env.Gate, Limits: env.Limits})
@@ -83,7 +86,8 @@ func BenchmarkRevealGate(b *testing.B) {
 	}); err != nil {
 		b.Fatal(err)
 	}
-	call, req := ctx(hizov1.SecretService_Reveal_FullMethodName, login.GetToken()), &hizov1.RevealRequest{Vault: "ml", Path: "db/main"}
+	call, req := ctx(hizov1.SecretService_Reveal_FullMethodName,
+		login.GetToken()), &hizov1.RevealRequest{Vault: "ml", Path: "db/main"}
 	b.ReportAllocs()
 	for b.Loop() {
 		if _, err := secrets.Reveal(call, req); err != nil {

@@ -59,19 +59,24 @@ func httpLimitsSizes(w web, vault string) {
 	if w.post(revealPath, aboutDB(vault)).at("fields.f") != largest {
 		w.t.Error("the largest value did not come back")
 	}
-	w.post(revealPath, aboutDB(vault, `"reason":"`+strings.Repeat("x", 64<<10)+`"`)).is(400, reasonAt, hizov1.ReasonTooLarge) // only once it is decoded
+	// only once it is decoded
+	w.post(revealPath, aboutDB(vault, `"reason":"`+strings.Repeat("x", 64<<10)+`"`)).is(400, reasonAt,
+		hizov1.ReasonTooLarge)
 	w.post(whoPath, "{}"+strings.Repeat(" ", 96<<10)).is(400, reasonAt, hizov1.ReasonTooLarge)
 	huge := strings.Repeat(" ", 10<<20)
-	w.read(w.open("POST", putPath, io.MultiReader(strings.NewReader(huge)))).is(400, reasonAt, hizov1.ReasonTooLarge) // without a length
-	_, responses := w.raw(w.head("/v1/a/data/b", len(huge), "") + huge)                                               // sends everything before it reads
+	// without a length
+	w.read(w.open("POST", putPath, io.MultiReader(strings.NewReader(huge)))).is(400, reasonAt, hizov1.ReasonTooLarge)
+	_, responses := w.raw(w.head("/v1/a/data/b", len(huge), "") + huge) // sends everything before it reads
 	if a := w.next(responses).is(413); !strings.Contains(a.at("errors.0"), "send less") {
 		w.t.Errorf("not an error of Vault's API: %s", a.text)
 	}
 }
 
 func httpRefusesSmuggling(w web) {
-	// The server may send its SETTINGS frame before it sees the wrong preface (RFC 9113, section 3.4).
-	if _, responses := w.raw(strings.Repeat("GET / HTTP/1.1\r\nHost: a\r\n\r\n", 2)+"GET", "h2", "http/1.1"); strings.Contains(w.rest(responses), "HTTP/1.") {
+	// The server may send its SETTINGS frame before it sees the wrong preface (RFC 9113, section
+	// 3.4).
+	if _, responses := w.raw(strings.Repeat("GET / HTTP/1.1\r\nHost: a\r\n\r\n", 2)+"GET", "h2",
+		"http/1.1"); strings.Contains(w.rest(responses), "HTTP/1.") {
 		w.t.Error("a client that has agreed on HTTP/2 is answered in HTTP/1.1")
 	}
 	second := w.head(whoPath, 2, "Connection: close\r\n") + "{}"
@@ -82,7 +87,8 @@ func httpRefusesSmuggling(w web) {
 		w.head(whoPath, 2, "Connection: close\r\nAuthorization: Bearer "+w.token+"\r\n") + "{}":    "401",
 	} {
 		_, responses := w.raw(request + second)
-		if got := w.rest(responses); !strings.HasPrefix(got, "HTTP/1.1 "+status) || strings.Count(got, "HTTP/1.1 ") != 1 {
+		if got := w.rest(responses); !strings.HasPrefix(got, "HTTP/1.1 "+status) ||
+			strings.Count(got, "HTTP/1.1 ") != 1 {
 			w.t.Errorf("want one response with %s: %s", status, got)
 		}
 	}
@@ -119,12 +125,16 @@ func (w web) frame(frames *bufio.Reader, kind byte) (flags byte) {
 
 func TestHTTPHasTheLimitsOfGRPC_Slow(t *testing.T) {
 	t.Parallel()
-	opts := alone(api.Limits{RequestReadTimeout: 3 * time.Second, Handshake: 3 * time.Second, Incoming: 8 << 20, UnauthenticatedCalls: 8})
+	opts := alone(api.Limits{
+		RequestReadTimeout: 3 * time.Second, Handshake: 3 * time.Second, Incoming: 8 << 20, UnauthenticatedCalls: 8,
+	})
 	opts.Configure = mountWriter
 	c := apitest.Start(t, opts)
 	c.Vault("ml")
 	server, loggedIn := c.Server(c.Leader().ID), web{t: t, c: c, token: c.Engineer.Token}
-	watches := []func(string) string{loggedIn.events("prefix=ml"), web{t: t, c: c, token: loggedIn.token, h2: true}.events("prefix=ml")}
+	watches := []func(string) string{
+		loggedIn.events("prefix=ml"), web{t: t, c: c, token: loggedIn.token, h2: true}.events("prefix=ml"),
+	}
 	_, malformed := loggedIn.deaf(1, []byte("\x00\x02te\x04gzip")...)
 	refusal := func(why string) string { return why + ": try again later" }
 
@@ -224,11 +234,14 @@ func TestHTTPHasTheLimitsOfGRPC_Slow(t *testing.T) {
 // slot and its timeout.
 func httpAwaitsNoEmptyBody(w web) {
 	headers := []byte{0x83, 0x87} // POST, https
-	for _, h := range [][2]string{{":path", hizov1.ClusterService_Status_FullMethodName}, {"content-type", "application/json"}, {"content-length", "0"}} {
+	for _, h := range [][2]string{{
+		":path", hizov1.ClusterService_Status_FullMethodName,
+	}, {"content-type", "application/json"}, {"content-length", "0"}} {
 		headers = fmt.Appendf(headers, "\x00%c%s%c%s", len(h[0]), h[0], len(h[1]), h[1])
 	}
 	const endHeaders = 4
-	out := append([]byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00"), 0, 0, byte(len(headers)), headersFrame, endHeaders, 0, 0, 0, 1)
+	out := append([]byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00"), 0, 0,
+		byte(len(headers)), headersFrame, endHeaders, 0, 0, 0, 1)
 	_, frames := w.raw(string(append(out, headers...)), "h2", "http/1.1")
 	w.frame(frames, headersFrame)
 }

@@ -8,7 +8,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// misfit says where a value differs from a schema, or returns "". It knows the keywords that the document uses.
+// misfit says where a value differs from a schema, or returns "". It knows the keywords that the
+// document uses.
 func misfit(doc, schema, value any) string {
 	if ref, ok := dig(schema, "$ref").(string); ok {
 		schema = dig(doc, strings.Split(ref, "/")[1:]...)
@@ -72,7 +73,8 @@ func httpFitsOpenAPI(w web) {
 			members = append(members, `"`+name+`":`+value)
 		}
 		caller := w
-		if !hizov1.Repeatable(path) || strings.Contains(path, "ClusterService") && path != hizov1.ClusterService_Status_FullMethodName {
+		if !hizov1.Repeatable(path) ||
+			strings.Contains(path, "ClusterService") && path != hizov1.ClusterService_Status_FullMethodName {
 			caller.token = "" // so that the cluster stays as it is
 		}
 		a := caller.post(path, "{"+strings.Join(members, ",")+"}")

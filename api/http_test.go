@@ -151,17 +151,22 @@ func (a webResponse) is(status int, values ...string) webResponse {
 	return a
 }
 
-// mountWriter mounts a handler that stores its body twice under one request id, and tells what it has seen.
+// mountWriter mounts a handler that stores its body twice under one request id, and tells what it
+// has seen.
 func mountWriter(c *api.Config) {
 	c.Vault = func(conn grpc.ClientConnInterface) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			body, _ := io.ReadAll(r.Body)
 			ctx := metadata.AppendToOutgoingContext(r.Context(), hizov1.MetaRequestID, client.NewRequestID())
-			req := &hizov1.PutRequest{Vault: r.URL.Query().Get("vault"), Path: "mounted", Fields: map[string][]byte{"f": body}}
+			req := &hizov1.PutRequest{
+				Vault: r.URL.Query().Get("vault"), Path: "mounted", Fields: map[string][]byte{"f": body},
+			}
 			_, _ = hizov1.NewSecretServiceClient(conn).Put(ctx, req)
 			out, err := hizov1.NewSecretServiceClient(conn).Put(ctx, req)
 			w.Header().Set("Content-Type", "application/json")
-			_ = json.NewEncoder(w).Encode(map[string]any{"path": r.URL.EscapedPath(), "version": out.GetVersion(), "reason": reasonOf(err)})
+			_ = json.NewEncoder(w).Encode(map[string]any{
+				"path": r.URL.EscapedPath(), "version": out.GetVersion(), "reason": reasonOf(err),
+			})
 		})
 	}
 }
@@ -172,12 +177,15 @@ func TestHTTP_Slow(t *testing.T) {
 	opts.Configure = mountWriter
 	c := apitest.Start(t, opts)
 	for name, test := range map[string]func(w web, vault string){
-		"text": httpKeepsText, "mistakes": httpNamesMistakes, "gate": httpPassesTheGate, "sizes": httpLimitsSizes, "mount": httpMounts,
+		"text": httpKeepsText, "mistakes": httpNamesMistakes, "gate": httpPassesTheGate, "sizes": httpLimitsSizes,
+		"mount":  httpMounts,
 		"events": httpEvents, "poll": httpPolls, "streams": httpStreams,
 	} {
 		for _, version := range []string{"1", "2"} {
 			c.Vault(name + version)
-			t.Run(name+version, func(t *testing.T) { test(web{t: t, c: c, token: c.Engineer.Token, h2: version == "2"}, name+version) })
+			t.Run(name+version, func(t *testing.T) {
+				test(web{t: t, c: c, token: c.Engineer.Token, h2: version == "2"}, name+version)
+			})
 		}
 	}
 	for name, test := range map[string]func(web){
@@ -194,8 +202,10 @@ func aboutDB(vault string, members ...string) string {
 }
 
 func httpKeepsText(w web, vault string) {
-	w.post(putPath, aboutDB(vault, `"text":{"a":"hunter2","b":"hunter22","c":"ü\"\n\u0000","d":""}`, `"fields":{"raw":"/w=="}`)).is(200)
-	a := w.post(revealPath, aboutDB(vault)).is(200, "text.a", "hunter2", "text.b", "hunter22", "text.c", "ü\"\n\x00", "text.d", "",
+	w.post(putPath, aboutDB(vault, `"text":{"a":"hunter2","b":"hunter22","c":"ü\"\n\u0000","d":""}`,
+		`"fields":{"raw":"/w=="}`)).is(200)
+	a := w.post(revealPath, aboutDB(vault)).is(200, "text.a", "hunter2", "text.b", "hunter22", "text.c",
+		"ü\"\n\x00", "text.d", "",
 		"text.raw", "<nil>", "fields.raw", "/w==", "fields.a", "aHVudGVyMg==", "jsonFields", "[]")
 	if _, ok := dig(a.json, "createdUnix").(string); !ok {
 		w.t.Errorf("a number of 64 bits is no string: %s", a.text)
@@ -209,8 +219,10 @@ func httpKeepsText(w web, vault string) {
 	w.post(hizov1.IdentityService_CreateUser_FullMethodName, user+`"password":"correcthorsebatterystaple42"}`).is(400)
 	w.post(hizov1.IdentityService_CreateUser_FullMethodName, user+`"passwordText":"`+apitest.Password+`"}`).is(200)
 	w.token = w.c.Login(vault).Token
-	w.post(hizov1.IdentityService_SetPassword_FullMethodName, user+`"passwordText":"another long password","currentText":"`+apitest.Password+`"}`).is(200)
-	w.post(hizov1.AuthService_Login_FullMethodName, `{"user":"`+vault+`","passwordText":"another long password"}`).is(200)
+	w.post(hizov1.IdentityService_SetPassword_FullMethodName,
+		user+`"passwordText":"another long password","currentText":"`+apitest.Password+`"}`).is(200)
+	w.post(hizov1.AuthService_Login_FullMethodName,
+		`{"user":"`+vault+`","passwordText":"another long password"}`).is(200)
 }
 
 func httpNamesMistakes(w web, vault string) {
@@ -243,10 +255,15 @@ func httpNamesMistakes(w web, vault string) {
 		}
 	}
 	body := aboutDB(vault, good)
-	for _, media := range []string{"", "application/x-www-form-urlencoded", "text/plain", "application/json; charset=latin1", "application/connect+json"} {
+	for _, media := range []string{
+		"", "application/x-www-form-urlencoded", "text/plain", "application/json; charset=latin1",
+		"application/connect+json",
+	} {
 		w.post(putPath, body, "Content-Type", media).is(415, reasonAt, hizov1.ReasonInvalid)
 	}
-	for _, path := range []string{"/", "/x/.." + putPath, "/" + putPath, putPath + "/", "/hizo.v1.SecretService%2FPut"} {
+	for _, path := range []string{
+		"/", "/x/.." + putPath, "/" + putPath, putPath + "/", "/hizo.v1.SecretService%2FPut",
+	} {
 		w.post(path, body).is(404, "code", "unimplemented")
 	}
 	w.get(putPath).is(405)
@@ -267,7 +284,8 @@ func httpPassesTheGate(w web, vault string) {
 	w.token = w.c.User(vault).Token
 	w.post(revealPath, aboutDB(vault)).is(403, reasonAt, hizov1.ReasonPermissionDenied)
 	w.token = ""
-	w.post(revealPath, aboutDB(vault), "X-Vault-Token", w.c.Engineer.Token).is(401, reasonAt, hizov1.ReasonUnauthenticated)
+	w.post(revealPath, aboutDB(vault), "X-Vault-Token", w.c.Engineer.Token).is(401, reasonAt,
+		hizov1.ReasonUnauthenticated)
 }
 
 func httpMounts(w web, vault string) {
@@ -279,13 +297,15 @@ func httpMounts(w web, vault string) {
 	w.post(path, strings.Repeat("x", 1<<20), "X-Vault-Token", token).is(200, "reason", hizov1.ReasonTooLarge)
 }
 
-// A gRPC client that also offers HTTP/1.1, as proxies do, ends up at net/http. A JSON client that does not ends up at gRPC.
+// A gRPC client that also offers HTTP/1.1, as proxies do, ends up at net/http. A JSON client that
+// does not ends up at gRPC.
 func httpTakesGRPC(w web) {
 	conn, err := grpc.NewClient(w.addr(), grpc.WithTransportCredentials(credentials.NewTLS(w.tls("h2", "http/1.1"))))
 	w.must(err)
 	defer conn.Close()
 	auth := hizov1.NewAuthServiceClient(conn)
-	if who, err := auth.WhoAmI(bearer(w.t.Context(), w.token), &hizov1.WhoAmIRequest{}); who.GetPrincipal() != "user/alice" {
+	if who, err := auth.WhoAmI(bearer(w.t.Context(), w.token),
+		&hizov1.WhoAmIRequest{}); who.GetPrincipal() != "user/alice" {
 		w.t.Errorf("%v, %v", who, err)
 	}
 	if _, err := auth.WhoAmI(w.t.Context(), &hizov1.WhoAmIRequest{}); reasonOf(err) != hizov1.ReasonUnauthenticated {
@@ -312,8 +332,11 @@ func httpExamples(w web) {
 	ca := filepath.Join(w.t.TempDir(), "ca.pem")
 	w.must(os.WriteFile(ca, w.c.CA, 0o600))
 	cmd := exec.CommandContext(w.t.Context(), "bash", "-c", script)
-	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HIZO_CACERT=" + ca, "NODE=" + w.addr(), "PASSWORD=" + apitest.Password}
-	if out, err := cmd.CombinedOutput(); err != nil || !regexp.MustCompile(`(?s)hunter2\n.*user/alice\n.*revoked`).Match(out) {
+	cmd.Env = []string{
+		"PATH=" + os.Getenv("PATH"), "HIZO_CACERT=" + ca, "NODE=" + w.addr(), "PASSWORD=" + apitest.Password,
+	}
+	if out, err := cmd.CombinedOutput(); err != nil ||
+		!regexp.MustCompile(`(?s)hunter2\n.*user/alice\n.*revoked`).Match(out) {
 		w.t.Errorf("%v:\n%s", err, out)
 	}
 }
@@ -329,11 +352,13 @@ func TestHTTPAtFollowers(t *testing.T) {
 				if a := w.post(whoPath, "{}"); splice {
 					a.is(200, "principal", "user/alice")
 				} else {
-					a.is(503, reasonAt, hizov1.ReasonNotLeader, "details.0.debug.metadata.leader_addr", c.Addr(c.Leader().ID))
+					a.is(503, reasonAt, hizov1.ReasonNotLeader, "details.0.debug.metadata.leader_addr",
+						c.Addr(c.Leader().ID))
 				}
 				w.get("/v1/sys/health").is(404) // Vault's API is off
 			}
-			_, responses := web{t: t, c: c, node: others[0].ID}.raw(strings.Repeat("GET / HTTP/1.1\r\nHost: a\r\n\r\n", 2))
+			_, responses := web{t: t, c: c, node: others[0].ID}.raw(strings.Repeat("GET / HTTP/1.1\r\nHost: a\r\n\r\n",
+				2))
 			for range 2 { // the connection stays usable
 				web{t: t}.next(responses).is(404)
 			}

@@ -9,7 +9,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// events opens server-sent events. The function returns the rest of the next line that begins with a prefix.
+// events opens server-sent events. The function returns the rest of the next line that begins with
+// a prefix.
 func (w web) events(query string, headers ...string) func(prefix string) string {
 	w.t.Helper()
 	resp := w.open("GET", "/watch/events?"+query, nil, headers...)
@@ -59,7 +60,8 @@ func httpPolls(w web, vault string) {
 
 	token := w.c.User(vault, "SecurityEngineer").Token
 	open := func() int { return w.c.Server(w.c.Leader().ID).OpenWatches("user/" + vault) }
-	request := "GET " + url + "&wait=300&cursor=" + cursor + " HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer " + token + "\r\n\r\n"
+	request := "GET " + url + "&wait=300&cursor=" + cursor + " HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer " +
+		token + "\r\n\r\n"
 	impatient, _ := w.raw(request)
 	_, responses := w.raw(request)
 	w.c.Await("two polls to wait", func() bool { return open() == 2 })
@@ -76,7 +78,8 @@ func httpPolls(w web, vault string) {
 func firstOfStream[Out, In any](w web, method string, in *In) (*Out, error) {
 	req := connect.NewRequest(in)
 	req.Header().Set("Authorization", "Bearer "+w.token)
-	stream, err := connect.NewClient[In, Out](w.client(), "https://"+w.addr()+method, connect.WithProtoJSON()).CallServerStream(w.t.Context(), req)
+	stream, err := connect.NewClient[In, Out](w.client(), "https://"+w.addr()+method,
+		connect.WithProtoJSON()).CallServerStream(w.t.Context(), req)
 	w.must(err)
 	stream.Receive()
 	return stream.Msg(), stream.Err()
@@ -84,17 +87,21 @@ func firstOfStream[Out, In any](w web, method string, in *In) (*Out, error) {
 
 func httpStreams(w web, vault string) {
 	watch := &hizov1.WatchRequest{Filters: []*hizov1.WatchRequest_Filter{{Vault: vault, Path: "db"}}}
-	if m, err := firstOfStream[hizov1.WatchResponse](w, hizov1.WatchService_Watch_FullMethodName, watch); m.GetCursor() == "" {
+	if m, err := firstOfStream[hizov1.WatchResponse](w, hizov1.WatchService_Watch_FullMethodName,
+		watch); m.GetCursor() == "" {
 		w.t.Errorf("Watch: %v", err)
 	}
-	if m, err := firstOfStream[hizov1.AuditRecord](w, hizov1.AuditService_Tail_FullMethodName, &hizov1.TailRequest{Last: 1}); m.GetSequence() == 0 {
+	if m, err := firstOfStream[hizov1.AuditRecord](w, hizov1.AuditService_Tail_FullMethodName,
+		&hizov1.TailRequest{Last: 1}); m.GetSequence() == 0 {
 		w.t.Errorf("Tail: %v", err)
 	}
-	if m, err := firstOfStream[hizov1.ExportChunk](w, hizov1.AuditService_Export_FullMethodName, &hizov1.ExportRequest{}); len(m.GetData()) == 0 {
+	if m, err := firstOfStream[hizov1.ExportChunk](w, hizov1.AuditService_Export_FullMethodName,
+		&hizov1.ExportRequest{}); len(m.GetData()) == 0 {
 		w.t.Errorf("Export: %v", err)
 	}
 	w.token = ""
-	if _, err := firstOfStream[hizov1.WatchResponse](w, hizov1.WatchService_Watch_FullMethodName, watch); connect.CodeOf(err) != connect.CodeUnauthenticated {
+	if _, err := firstOfStream[hizov1.WatchResponse](w, hizov1.WatchService_Watch_FullMethodName,
+		watch); connect.CodeOf(err) != connect.CodeUnauthenticated {
 		w.t.Errorf("without a token: %v", err)
 	}
 }

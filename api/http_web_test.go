@@ -36,7 +36,9 @@ func TestWebPort(t *testing.T) {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			ctx := client.WithRequestID(r.Context(), client.NewRequestID())
 			if r.URL.Path == "/login" {
-				login, _ := hizov1.NewAuthServiceClient(conn).Login(ctx, &hizov1.LoginRequest{User: "alice", Password: []byte(apitest.Password)})
+				login, _ := hizov1.NewAuthServiceClient(conn).Login(ctx, &hizov1.LoginRequest{
+					User: "alice", Password: []byte(apitest.Password),
+				})
 				fmt.Fprint(w, login.GetToken())
 				return
 			}

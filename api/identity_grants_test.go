@@ -37,7 +37,9 @@ func startLeaver(t *testing.T, c *apitest.Cluster) *leaver {
 	must(m.Identities().CreateSecretID(ctx, &hizov1.CreateSecretIDRequest{Workload: "job"}))
 	id, err := m.Identities().CreateSecretID(ctx, &hizov1.CreateSecretIDRequest{Workload: "job"})
 	must(id, err)
-	login, err := c.Client().Auth().LoginWorkload(ctx, &hizov1.LoginWorkloadRequest{Workload: "job", SecretId: id.GetSecretId(), ClientKey: apitest.ClientKey()})
+	login, err := c.Client().Auth().LoginWorkload(ctx, &hizov1.LoginWorkloadRequest{
+		Workload: "job", SecretId: id.GetSecretId(), ClientKey: apitest.ClientKey(),
+	})
 	must(login, err)
 	m.bySecretID = c.As(login)
 
@@ -45,7 +47,8 @@ func startLeaver(t *testing.T, c *apitest.Cluster) *leaver {
 	must(key, err)
 	csr, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
 	must(csr, err)
-	issued, err := m.Identities().IssueCertificate(ctx, &hizov1.IssueCertificateRequest{Principal: "workload/job", Csr: csr})
+	issued, err := m.Identities().IssueCertificate(ctx,
+		&hizov1.IssueCertificateRequest{Principal: "workload/job", Csr: csr})
 	must(issued, err)
 	block, _ := pem.Decode(issued.GetChainPem())
 	cl, err := client.New(client.Config{Addrs: c.Addrs(), CA: c.CA, Certificate: func() (*tls.Certificate, error) {
@@ -59,10 +62,16 @@ func startLeaver(t *testing.T, c *apitest.Cluster) *leaver {
 
 	must(m.Identities().CreateUser(ctx, &hizov1.CreateUserRequest{Name: "dave", Password: []byte(apitest.Password)}))
 	m.byPassword = c.Login("dave")
-	must(m.Cluster().CreateJoinToken(ctx, &hizov1.JoinTokenRequest{Node: "n9", KeyFingerprint: strings.Repeat("ab", 32)}))
-	must(m.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: "both", Text: `permit (principal == Hizo::User::"dave", action == Hizo::Action::"list", resource);
+	must(m.Cluster().CreateJoinToken(ctx, &hizov1.JoinTokenRequest{
+		Node: "n9", KeyFingerprint: strings.Repeat("ab", 32),
+	}))
+	must(m.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: "both",
+		Text: `permit (principal == Hizo::User::"dave", action == Hizo::Action::"list", resource);
 forbid (principal == Hizo::Workload::"job", action == Hizo::Action::"inject", resource);`}))
-	must(m.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: "strict", Text: `forbid (principal == Hizo::Workload::"job", action == Hizo::Action::"inject", resource);`}))
+	must(m.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
+		Name: "strict",
+		Text: `forbid (principal == Hizo::Workload::"job", action == Hizo::Action::"inject", resource);`,
+	}))
 	return m
 }
 
@@ -84,7 +93,8 @@ func kindsOf(grants []*hizov1.Grant) string {
 	return strings.Join(kinds, " ")
 }
 
-// Disabling a person ends that person's logins. What the person made goes on, is listed, and ends one by one with the logins by it.
+// Disabling a person ends that person's logins. What the person made goes on, is listed, and ends
+// one by one with the logins by it.
 func TestGrantsOfADepartingUser(t *testing.T) {
 	t.Parallel()
 	ci := startCI(t)
@@ -116,7 +126,8 @@ func TestGrantsOfADepartingUser(t *testing.T) {
 		}
 	}
 	if used != 4 {
-		t.Errorf("%d are shown as used, want the binding, the certificate, the password and one secret id: %v", used, grants)
+		t.Errorf("%d are shown as used, want the binding, the certificate, the password and one secret id: %v", used,
+			grants)
 	}
 	logins := map[string]*apitest.Session{
 		"binding": byBinding, "certificate": m.byCertificate, "password": m.byPassword, "secret-id": m.bySecretID,
@@ -128,12 +139,15 @@ func TestGrantsOfADepartingUser(t *testing.T) {
 	}
 	for len(grants) > 0 {
 		kind, _, _ := strings.Cut(grants[0].GetName(), "/")
-		last := !slices.ContainsFunc(grants[1:], func(g *hizov1.Grant) bool { return strings.HasPrefix(g.GetName(), kind) })
+		last := !slices.ContainsFunc(grants[1:], func(g *hizov1.Grant) bool {
+			return strings.HasPrefix(g.GetName(), kind)
+		})
 		end := &hizov1.RevokeGrantRequest{User: "mallory", Grant: grants[0].GetName()}
 		if _, err := c.Engineer.Identities().RevokeGrant(ctx, end); err != nil {
 			t.Fatalf("end %s: %v", end.GetGrant(), err)
 		}
-		if _, err := c.Engineer.Identities().RevokeGrant(ctx, end); kind != "password" && apitest.Reason(err) != hizov1.ReasonNotFound {
+		if _, err := c.Engineer.Identities().RevokeGrant(ctx, end); kind != "password" &&
+			apitest.Reason(err) != hizov1.ReasonNotFound {
 			t.Errorf("end %s again: %v", end.GetGrant(), err)
 		}
 		if grants = grants[1:]; len(grantsOf(t, c, "mallory")) != len(grants) {
@@ -157,10 +171,13 @@ func TestGrantsOfADepartingUser(t *testing.T) {
 	if err != nil || strings.Contains(p.GetText(), "permit") || !strings.Contains(p.GetText(), "forbid") {
 		t.Errorf("what the policy forbade is permitted now: %v, %v", p, err)
 	}
-	if _, err := c.Engineer.Identities().RevokeGrant(ctx, &hizov1.RevokeGrantRequest{User: "mallory", Grant: "binding/alices"}); apitest.Reason(err) != hizov1.ReasonNotFound {
+	if _, err := c.Engineer.Identities().RevokeGrant(ctx, &hizov1.RevokeGrantRequest{
+		User: "mallory", Grant: "binding/alices",
+	}); apitest.Reason(err) != hizov1.ReasonNotFound {
 		t.Errorf("ended what somebody else made: %v", err)
 	}
-	if _, err := c.Engineer.Identities().ListGrants(ctx, &hizov1.ListGrantsRequest{User: "nobody"}); apitest.Reason(err) != hizov1.ReasonNotFound {
+	if _, err := c.Engineer.Identities().ListGrants(ctx,
+		&hizov1.ListGrantsRequest{User: "nobody"}); apitest.Reason(err) != hizov1.ReasonNotFound {
 		t.Errorf("a list of nobody: %v", err)
 	}
 }
@@ -186,7 +203,9 @@ func TestOnlySecurityEngineersRevokeGrants(t *testing.T) {
 	}
 	// A text that is no name does not reach the log.
 	for _, kind := range []string{"certificate", "binding", "issuer", "policy", "password"} {
-		_, err := bob.Identities().RevokeGrant(ctx, &hizov1.RevokeGrantRequest{User: "bob", Grant: kind + "/" + strings.Repeat("ab", 200)})
+		_, err := bob.Identities().RevokeGrant(ctx, &hizov1.RevokeGrantRequest{
+			User: "bob", Grant: kind + "/" + strings.Repeat("ab", 200),
+		})
 		if apitest.Reason(err) != hizov1.ReasonInvalid {
 			t.Errorf("a %s with a long name: %s", kind, apitest.Reason(err))
 		}

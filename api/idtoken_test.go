@@ -23,7 +23,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// idSite is a cluster whose pipeline ml/train may have tokens for "cloud", with the web server of its discovery page.
+// idSite is a cluster whose pipeline ml/train may have tokens for "cloud", with the web server of
+// its discovery page.
 type idSite struct {
 	*apitest.Cluster
 	t      *testing.T
@@ -37,7 +38,9 @@ func startIDSite(t *testing.T, nodes int) *idSite {
 	s.Cluster = apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: nodes}})
 	s.web = httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		p := s.served.Load()
-		_, _ = io.WriteString(w, map[string]string{"/jwks.json": p.GetJwks(), "/.well-known/openid-configuration": p.GetDiscovery()}[r.URL.Path])
+		_, _ = io.WriteString(w, map[string]string{
+			"/jwks.json": p.GetJwks(), "/.well-known/openid-configuration": p.GetDiscovery(),
+		}[r.URL.Path])
 	}))
 	t.Cleanup(s.web.Close)
 	s.Vault("ml")
@@ -49,11 +52,15 @@ func startIDSite(t *testing.T, nodes int) *idSite {
 }
 
 func (s *idSite) pipeline(name string) {
-	must(s.Engineer.Pipelines().CreatePipeline(s.t.Context(), &hizov1.CreatePipelineRequest{Vault: "ml", Name: name, Identities: []string{name}}))
+	must(s.Engineer.Pipelines().CreatePipeline(s.t.Context(), &hizov1.CreatePipelineRequest{
+		Vault: "ml", Name: name, Identities: []string{name},
+	}))
 }
 
 func (s *idSite) allow(who *apitest.Session) error {
-	_, err := who.IDTokens().SetIDAudience(s.t.Context(), &hizov1.SetIDAudienceRequest{Vault: "ml", Pipeline: "train", Audience: "cloud"})
+	_, err := who.IDTokens().SetIDAudience(s.t.Context(), &hizov1.SetIDAudienceRequest{
+		Vault: "ml", Pipeline: "train", Audience: "cloud",
+	})
 	return err
 }
 
@@ -90,7 +97,8 @@ func (s *idSite) refuses(what string, who *apitest.Session, audience, reason str
 func (s *idSite) verify(token, audience string, later time.Duration) (*oidc.IDToken, error) {
 	ctx := oidc.ClientContext(s.t.Context(), s.web.Client())
 	now := func() time.Time { return time.Now().Add(later) }
-	return must(oidc.NewProvider(ctx, s.web.URL)).Verifier(&oidc.Config{ClientID: audience, Now: now}).Verify(ctx, token)
+	return must(oidc.NewProvider(ctx, s.web.URL)).Verifier(&oidc.Config{ClientID: audience, Now: now}).Verify(ctx,
+		token)
 }
 
 func TestIDTokensPassRealVerifiers(t *testing.T) {
@@ -103,7 +111,8 @@ func TestIDTokensPassRealVerifiers(t *testing.T) {
 
 	var claims idtoken.Claims
 	must(0, must(s.verify(token, "cloud", 9*time.Minute)).Claims(&claims))
-	if claims.Subject != "pipeline:ml/train:workload/train" || claims.Vault != "ml" || claims.Pipeline != "ml/train" || claims.Principal != "workload/train" {
+	if claims.Subject != "pipeline:ml/train:workload/train" || claims.Vault != "ml" || claims.Pipeline != "ml/train" ||
+		claims.Principal != "workload/train" {
 		t.Errorf("claims: %+v", claims)
 	}
 	if _, err := s.verify(token, "other", 0); err == nil {
@@ -119,7 +128,9 @@ func TestIDTokensPassRealVerifiers(t *testing.T) {
 
 	other := &ci{Cluster: apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}}), t: t}
 	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.web.Certificate().Raw})
-	other.issuer(&hizov1.Issuer{Name: "lab", Url: s.web.URL, Ca: ca, AllowLocal: true, Audiences: []string{"cloud"}, Once: true})
+	other.issuer(&hizov1.Issuer{
+		Name: "lab", Url: s.web.URL, Ca: ca, AllowLocal: true, Audiences: []string{"cloud"}, Once: true,
+	})
 	other.workload("guest")
 	other.bind(&hizov1.Binding{Name: "lab", Issuer: "lab", Workload: "guest", Match: match("sub", claims.Subject)})
 	for _, token := range []string{token, must(s.token(s.job, "cloud"))} {
@@ -154,8 +165,10 @@ func TestIDTokensNeedTheirGrant(t *testing.T) {
 	}
 
 	for _, publisher := range []string{"train", "other"} {
-		must(s.Engineer.IDTokens().PutIDProvider(ctx, &hizov1.PutIDProviderRequest{Url: s.web.URL, Publisher: publisher}))
-		if _, err := s.job.IDTokens().PublishIDKeys(ctx, &hizov1.PublishIDKeysRequest{}); (err == nil) != (publisher == "train") {
+		must(s.Engineer.IDTokens().PutIDProvider(ctx,
+			&hizov1.PutIDProviderRequest{Url: s.web.URL, Publisher: publisher}))
+		if _, err := s.job.IDTokens().PublishIDKeys(ctx,
+			&hizov1.PublishIDKeysRequest{}); (err == nil) != (publisher == "train") {
 			t.Errorf("train publishes, and the publisher is %s: %v", publisher, err)
 		}
 	}
@@ -165,7 +178,9 @@ func TestIDTokensNeedTheirGrant(t *testing.T) {
 	s.refuses("a new pipeline with the old name", s.job, "cloud", denied)
 	must(0, s.allow(s.Engineer))
 	must(s.token(s.job, "cloud"))
-	must(s.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: "stop", Text: `forbid (principal == Hizo::Workload::"train", action == Hizo::Action::"open", resource);`}))
+	must(s.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
+		Name: "stop", Text: `forbid (principal == Hizo::Workload::"train", action == Hizo::Action::"open", resource);`,
+	}))
 	s.refuses("a policy forbids it", s.job, "cloud", denied)
 
 	copied, _ := s.Leader().Store().IDAudiences("ml", "train")
@@ -175,7 +190,8 @@ func TestIDTokensNeedTheirGrant(t *testing.T) {
 		t.Error("audiences that were copied from another pipeline give a token")
 	}
 	p, _ := s.Leader().Store().IDProvider()
-	if _, err := x509.ParsePKCS1PrivateKey(p.Keys[0].Private); err == nil || strings.Contains(s.served.Load().Jwks, `"d"`) {
+	if _, err := x509.ParsePKCS1PrivateKey(p.Keys[0].Private); err == nil ||
+		strings.Contains(s.served.Load().Jwks, `"d"`) {
 		t.Error("the private key is readable")
 	}
 	p.Keys = append(p.Keys, fsm.IDKey{ID: "planted", Public: p.Keys[0].Public})
@@ -187,10 +203,13 @@ func TestIDTokensNeedTheirGrant(t *testing.T) {
 
 // store writes to the state without the API.
 func (s *idSite) store(body fsm.Body) {
-	s.Must(fsm.Command{Principal: "user/olga", Body: body, Audits: []fsm.Audit{{Action: "test", Decision: fsm.Allowed}}})
+	s.Must(fsm.Command{
+		Principal: "user/olga", Body: body, Audits: []fsm.Audit{{Action: "test", Decision: fsm.Allowed}},
+	})
 }
 
-// pass makes the keys older. Moving the cluster's clock by weeks would also end logins, certificates and request ids.
+// pass makes the keys older. Moving the cluster's clock by weeks would also end logins,
+// certificates and request ids.
 func (s *idSite) pass(d time.Duration) {
 	p, _ := s.Leader().Store().IDProvider()
 	for i := range p.Keys {
@@ -237,7 +256,8 @@ func TestIDTokenKeyIsPublishedADayBeforeItSigns(t *testing.T) {
 	expect(0, 0, "signing")
 }
 
-// A signing key stays under the generation of the audit key with which it was made. So that generation must never be dropped.
+// A signing key stays under the generation of the audit key with which it was made. So that
+// generation must never be dropped.
 func TestIDTokenKeySurvivesKeyRotationAndRestore(t *testing.T) {
 	t.Parallel()
 	s, ctx := startIDSite(t, 1), t.Context()
@@ -271,7 +291,9 @@ func TestIDTokenKeySurvivesKeyRotationAndRestore(t *testing.T) {
 		if err != nil {
 			return false
 		}
-		token, err := idtoken.Sign(ring, p.Keys[0], idtoken.Claims{Issuer: p.URL, Audience: "cloud", Expires: time.Now().Add(time.Hour).Unix()})
+		token, err := idtoken.Sign(ring, p.Keys[0], idtoken.Claims{
+			Issuer: p.URL, Audience: "cloud", Expires: time.Now().Add(time.Hour).Unix(),
+		})
 		if err == nil {
 			must(s.verify(string(token.Reveal()), "cloud", 0))
 		}

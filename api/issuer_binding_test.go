@@ -8,13 +8,16 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// A binding that is safe with one's own provider is open to outsiders if its issuer becomes one that signs for everybody.
+// A binding that is safe with one's own provider is open to outsiders if its issuer becomes one
+// that signs for everybody.
 func TestAnotherIssuerOpensNoBinding(t *testing.T) {
 	t.Parallel()
 	c := startCI(t)
 	ctx, issuers := t.Context(), c.Engineer.Issuers()
 	c.bind(&hizov1.Binding{Name: "branch", Issuer: "ci", Workload: "train", Match: match("ref", "refs/heads/main")})
-	github := &hizov1.PutIssuerRequest{Issuer: &hizov1.Issuer{Name: "ci", Url: "https://token.actions.githubusercontent.com", Keys: c.JWKS()}}
+	github := &hizov1.PutIssuerRequest{
+		Issuer: &hizov1.Issuer{Name: "ci", Url: "https://token.actions.githubusercontent.com", Keys: c.JWKS()},
+	}
 	if _, err := issuers.PutIssuer(ctx, github); apitest.Reason(err) != hizov1.ReasonInvalid {
 		t.Errorf("the issuer gets another URL: %v", err)
 	}
@@ -46,7 +49,8 @@ func TestPatternsNameTheOwner(t *testing.T) {
 	} {
 		_, err := c.Engineer.Issuers().PutBinding(t.Context(), &hizov1.PutBindingRequest{Binding: &hizov1.Binding{
 			Name: "b", Issuer: a.issuer, Workload: "train",
-			Condition: fmt.Sprintf("context.claims.hasTag(%[1]q) && context.claims.getTag(%[1]q) %s", a.claim, a.comparison),
+			Condition: fmt.Sprintf("context.claims.hasTag(%[1]q) && context.claims.getTag(%[1]q) %s", a.claim,
+				a.comparison),
 		}})
 		if apitest.Reason(err) != a.reason {
 			t.Errorf("%s %s: %v", a.claim, a.comparison, err)

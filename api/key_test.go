@@ -19,8 +19,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// A vault's new key takes over every data key without touching a value, although the leader dies meanwhile; then the
-// old generation is gone. Deleted versions are moved along, so that they can be restored.
+// A vault's new key takes over every data key without touching a value, although the leader dies
+// meanwhile; then the old generation is gone. Deleted versions are moved along, so that they can be
+// restored.
 func TestVaultKeyRotation(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
@@ -47,7 +48,9 @@ func TestVaultKeyRotation(t *testing.T) {
 		c.Put("ml", path, "password", fmt.Sprintf("secret-%d", i))
 		before[path] = read(path, 2)
 	}
-	if _, err := c.Engineer.Secrets().Delete(t.Context(), &hizov1.ChangeVersionsRequest{Vault: "ml", Path: "db/0", Versions: []uint32{1}}); err != nil {
+	if _, err := c.Engineer.Secrets().Delete(t.Context(), &hizov1.ChangeVersionsRequest{
+		Vault: "ml", Path: "db/0", Versions: []uint32{1},
+	}); err != nil {
 		t.Fatal(err)
 	}
 	out, err := c.Engineer.Keys().RotateVault(t.Context(), &hizov1.RotateVaultRequest{Vault: "ml"})
@@ -78,16 +81,21 @@ func TestVaultKeyRotation(t *testing.T) {
 			t.Errorf("%s: %v", path, err)
 		}
 	}
-	if _, err := c.Engineer.Secrets().Undelete(t.Context(), &hizov1.ChangeVersionsRequest{Vault: "ml", Path: "db/0", Versions: []uint32{1}}); err != nil {
+	if _, err := c.Engineer.Secrets().Undelete(t.Context(), &hizov1.ChangeVersionsRequest{
+		Vault: "ml", Path: "db/0", Versions: []uint32{1},
+	}); err != nil {
 		t.Fatal(err)
 	}
-	if got, err := c.Engineer.Secrets().Reveal(t.Context(), &hizov1.RevealRequest{Vault: "ml", Path: "db/0", Version: 1}); err != nil || string(got.GetFields()["password"]) != "old" {
+	if got, err := c.Engineer.Secrets().Reveal(t.Context(), &hizov1.RevealRequest{
+		Vault: "ml", Path: "db/0", Version: 1,
+	}); err != nil || string(got.GetFields()["password"]) != "old" {
 		t.Errorf("the version that was deleted meanwhile: %v", err)
 	}
 	if v, _ := c.Leader().Store().Vault("other"); v.Generation != 1 {
 		t.Error("another vault's key was rotated")
 	}
-	if _, err := c.Engineer.Keys().RotateVault(t.Context(), &hizov1.RotateVaultRequest{Vault: "none"}); apitest.Reason(err) != hizov1.ReasonNotFound {
+	if _, err := c.Engineer.Keys().RotateVault(t.Context(),
+		&hizov1.RotateVaultRequest{Vault: "none"}); apitest.Reason(err) != hizov1.ReasonNotFound {
 		t.Errorf("a vault that is not there: %v", err)
 	}
 	if err := c.Leader().Store().Verify(); err != nil {
@@ -103,7 +111,8 @@ func TestKeysOnDemand(t *testing.T) {
 	c.Put("ml", "db", "password", "hunter2")
 	finished := func(subject string) {
 		t.Helper()
-		if k, err := c.Engineer.Keys().Rotate(t.Context(), &hizov1.RotateRequest{Subject: subject}); err != nil || k.GetSinceUnix() == 0 && k.GetLastUnix() == 0 {
+		if k, err := c.Engineer.Keys().Rotate(t.Context(), &hizov1.RotateRequest{Subject: subject}); err != nil ||
+			k.GetSinceUnix() == 0 && k.GetLastUnix() == 0 {
 			t.Fatalf("%s: %v, %v", subject, k, err)
 		}
 		c.Await(subject, func() bool {
@@ -130,7 +139,9 @@ func TestKeysOnDemand(t *testing.T) {
 		t.Errorf("after a rotation of the root: root %d → %d", was.RootGeneration, now.RootGeneration)
 	}
 	c.AwaitReady()
-	if got, err := c.Engineer.Secrets().Reveal(t.Context(), &hizov1.RevealRequest{Vault: "ml", Path: "db"}); err != nil || string(got.GetFields()["password"]) != "hunter2" {
+	if got, err := c.Engineer.Secrets().Reveal(t.Context(), &hizov1.RevealRequest{
+		Vault: "ml", Path: "db",
+	}); err != nil || string(got.GetFields()["password"]) != "hunter2" {
 		t.Errorf("under the new root: %v", err)
 	}
 	for { // who follows the log goes on reading it
@@ -160,7 +171,8 @@ func TestKeysOnDemand(t *testing.T) {
 			t.Errorf("%s has its old certificate", m.ID)
 		}
 	}
-	if _, err := hizov1.NewAuthServiceClient(dial(t, c, c.Leader().ID)).WhoAmI(bearer(t.Context(), c.Engineer.Token), &hizov1.WhoAmIRequest{}); err != nil {
+	if _, err := hizov1.NewAuthServiceClient(dial(t, c, c.Leader().ID)).WhoAmI(bearer(t.Context(), c.Engineer.Token),
+		&hizov1.WhoAmIRequest{}); err != nil {
 		t.Errorf("with the new certificates: %v", err)
 	}
 	finished(fsm.KeyVaults)
@@ -179,10 +191,12 @@ func TestKeySchedules_Slow(t *testing.T) {
 	c.Vault("ml")
 	store := c.Leader().Store()
 	set := func(subject string, s *hizov1.KeySchedule) (*hizov1.KeyRotation, error) {
-		return c.Engineer.Keys().SetKeySchedule(t.Context(), &hizov1.SetKeyScheduleRequest{Subject: subject, Schedule: s})
+		return c.Engineer.Keys().SetKeySchedule(t.Context(),
+			&hizov1.SetKeyScheduleRequest{Subject: subject, Schedule: s})
 	}
 	for _, bad := range []*hizov1.KeySchedule{
-		{}, {EverySeconds: 1}, {EverySeconds: -60}, {Cron: "not cron"}, {EverySeconds: 60, Cron: "@daily"}, {Cron: "@daily", Zone: "Mars/Base"},
+		{}, {EverySeconds: 1}, {EverySeconds: -60}, {Cron: "not cron"}, {EverySeconds: 60, Cron: "@daily"},
+		{Cron: "@daily", Zone: "Mars/Base"},
 		{EverySeconds: 1 << 60},
 	} {
 		if k, err := set("root", bad); apitest.Reason(err) != hizov1.ReasonInvalid {
@@ -210,8 +224,12 @@ func TestKeySchedules_Slow(t *testing.T) {
 	}
 	was, _ := store.Cluster()
 	clock.Advance(121 * time.Second)
-	c.Await("the root to be rotated on schedule", func() bool { now, _ := store.Cluster(); return now.RootGeneration > was.RootGeneration })
-	// The root gives vaults that hold something a new key as well; this one holds nothing, and its schedule is gone.
+	c.Await("the root to be rotated on schedule", func() bool {
+		now, _ := store.Cluster()
+		return now.RootGeneration > was.RootGeneration
+	})
+	// The root gives vaults that hold something a new key as well; this one holds nothing, and its
+	// schedule is gone.
 	if k, _ := store.KeyRotation("vault/ml"); k.Next != 0 || k.Due != 0 {
 		t.Errorf("the removed schedule came: %+v", k)
 	}
@@ -221,7 +239,10 @@ func TestKeySchedules_Slow(t *testing.T) {
 	}
 	first, _ := store.KeyRotation("operator-shares")
 	clock.Advance(61 * time.Second)
-	c.Await("the schedule to move on", func() bool { k, _ := store.KeyRotation("operator-shares"); return k.Next > first.Next })
+	c.Await("the schedule to move on", func() bool {
+		k, _ := store.KeyRotation("operator-shares")
+		return k.Next > first.Next
+	})
 	if next, _ := store.OperatorSets(); next != nil {
 		t.Error("shares for nobody")
 	}
@@ -248,11 +269,13 @@ func decryptShare(t *testing.T, file []byte, identity age.Identity) shares.Share
 	return share
 }
 
-// New operators' shares come into force when their operators have shown that they can read them; until then, and when
-// they are dropped, the old ones open the cluster. Afterwards the old ones open nothing, and the root is renewed.
+// New operators' shares come into force when their operators have shown that they can read them;
+// until then, and when they are dropped, the old ones open the cluster. Afterwards the old ones
+// open nothing, and the root is renewed.
 func TestOperatorSharesRotation(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}}) // three operators, two of them unseal
+	// three operators, two of them unseal
+	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}})
 	n := c.Leader()
 	var identities []*age.HybridIdentity
 	var recipients []string
@@ -265,7 +288,8 @@ func TestOperatorSharesRotation(t *testing.T) {
 	}
 	keys := c.Engineer.Keys()
 	ctx := t.Context()
-	if _, err := keys.Rotate(ctx, &hizov1.RotateRequest{Subject: "operator-shares"}); apitest.Reason(err) != hizov1.ReasonInvalid {
+	if _, err := keys.Rotate(ctx,
+		&hizov1.RotateRequest{Subject: "operator-shares"}); apitest.Reason(err) != hizov1.ReasonInvalid {
 		t.Errorf("shares for operators whom nobody knows: %v", err)
 	}
 	operator := c.User("olga", "Operator")
@@ -273,7 +297,9 @@ func TestOperatorSharesRotation(t *testing.T) {
 	if _, err := operator.Keys().Rotate(ctx, ask); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 		t.Errorf("an Operator chooses the operators: %v", err)
 	}
-	if _, err := keys.Rotate(ctx, &hizov1.RotateRequest{Subject: "operator-shares", Operators: recipients, Threshold: 4}); apitest.Reason(err) != hizov1.ReasonInvalid {
+	if _, err := keys.Rotate(ctx, &hizov1.RotateRequest{
+		Subject: "operator-shares", Operators: recipients, Threshold: 4,
+	}); apitest.Reason(err) != hizov1.ReasonInvalid {
 		t.Errorf("4 of 3: %v", err)
 	}
 	unseal := func(list ...shares.Share) error {
@@ -296,7 +322,8 @@ func TestOperatorSharesRotation(t *testing.T) {
 		c.Await("the node to be unsealed", func() bool { return !n.Status().Sealed && n.Leading() })
 		return nil
 	}
-	offered, dropped := client.WithRequestID(ctx, client.NewRequestID()), client.WithRequestID(ctx, client.NewRequestID())
+	offered, dropped := client.WithRequestID(ctx, client.NewRequestID()), client.WithRequestID(ctx,
+		client.NewRequestID())
 	for range 2 { // a retry after a lost response finds what the first request created
 		if _, err := keys.Rotate(offered, ask); err != nil {
 			t.Fatal(err)
@@ -334,7 +361,8 @@ func TestOperatorSharesRotation(t *testing.T) {
 		t.Fatal(err)
 	}
 	confirm := func(i int, code []byte) (*hizov1.OperatorSharesResponse, error) {
-		return operator.Keys().ConfirmOperatorShare(ctx, &hizov1.ConfirmOperatorShareRequest{Operator: uint32(i + 1), Code: code})
+		return operator.Keys().ConfirmOperatorShare(ctx,
+			&hizov1.ConfirmOperatorShareRequest{Operator: uint32(i + 1), Code: code})
 	}
 	code := func(s shares.Share) []byte {
 		b, err := s.Confirmation()
@@ -359,7 +387,8 @@ func TestOperatorSharesRotation(t *testing.T) {
 	}
 	c.Await("the new shares and a new root", func() bool {
 		now, _ := n.Store().Cluster()
-		return !bytes.Equal(now.OperatorDeal, was.OperatorDeal) && now.RootGeneration == was.RootGeneration+1 && !n.Status().Sealed
+		return !bytes.Equal(now.OperatorDeal, was.OperatorDeal) && now.RootGeneration == was.RootGeneration+1 &&
+			!n.Status().Sealed
 	})
 	if err := unseal(c.Shares[0]); !errors.Is(err, shares.ErrOtherDeal) {
 		t.Errorf("an old share: %v", err)

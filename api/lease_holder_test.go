@@ -22,7 +22,9 @@ func TestLeaseOutlastsItsLogin_Slow(t *testing.T) {
 		end    func(job *apitest.Session, lease string)
 		reason string
 	}{
-		"logout": {func(job *apitest.Session, _ string) { l.must(job.Auth().Logout(ctx, &hizov1.LogoutRequest{})) }, hizov1.ReasonUnauthenticated},
+		"logout": {func(job *apitest.Session, _ string) {
+			l.must(job.Auth().Logout(ctx, &hizov1.LogoutRequest{}))
+		}, hizov1.ReasonUnauthenticated},
 		"grant": {func(*apitest.Session, string) {
 			l.must(l.Engineer.Policies().DeletePolicy(ctx, &hizov1.DeletePolicyRequest{Name: "workload-grant"}))
 		}, hizov1.ReasonPermissionDenied},
@@ -35,7 +37,8 @@ func TestLeaseOutlastsItsLogin_Slow(t *testing.T) {
 			l.Await("the end of the lease", func() bool { _, err := l.show(lease); return err != nil })
 		}, hizov1.ReasonNotFound},
 	} {
-		job := l.Workload(name, `permit (principal == Hizo::Workload::"`+name+`", action == Hizo::Action::"lease", resource in Hizo::Vault::"ml");`)
+		job := l.Workload(name, `permit (principal == Hizo::Workload::"`+name+
+			`", action == Hizo::Action::"lease", resource in Hizo::Vault::"ml");`)
 		held, err := l.issue(ctx, job, "db")
 		l.must(nil, err)
 		l.must(job.Auth().Renew(ctx, &hizov1.RenewRequest{TtlSeconds: 60}))

@@ -14,9 +14,12 @@ import (
 // Three jobs share a workload. The leases of each end without those of the others.
 func leasesOfOneJob(t *testing.T, l *leases) {
 	ctx := t.Context()
-	c := &ci{Cluster: l.Cluster, Issuer: issuertest.New(t), t: t, audience: fmt.Sprintf("%s%x", hizov1.AudiencePrefix, l.Cluster.ID)}
+	c := &ci{Cluster: l.Cluster, Issuer: issuertest.New(t), t: t, audience: fmt.Sprintf("%s%x", hizov1.AudiencePrefix,
+		l.Cluster.ID)}
 	c.issuer(&hizov1.Issuer{Name: "ci", Url: c.URL, Keys: c.JWKS()})
-	c.bind(&hizov1.Binding{Name: "jobs", Issuer: "ci", Workload: "train", Match: match("repository", "org/model"), Carry: []string{"job"}})
+	c.bind(&hizov1.Binding{
+		Name: "jobs", Issuer: "ci", Workload: "train", Match: match("repository", "org/model"), Carry: []string{"job"},
+	})
 	job := func(id string) *apitest.Session { return c.login(map[string]any{"job": id}) }
 	l.must(l.issue(ctx, job("1"), "db"))
 	second, err := l.issue(ctx, job("2"), "db")
@@ -44,11 +47,14 @@ func leasesOfOneJob(t *testing.T, l *leases) {
 	l.awaitUsers()
 }
 
-// A workload that a policy lets lease can't keep a lease out of its pipeline's revocation by naming another pipeline.
+// A workload that a policy lets lease can't keep a lease out of its pipeline's revocation by naming
+// another pipeline.
 func TestLeaseBelongsToThePipelineOfItsWorkload_Slow(t *testing.T) {
 	t.Parallel()
 	l, ctx := startLeases(t), t.Context()
-	l.must(l.Engineer.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{Vault: "ml", Name: "train", Identities: []string{"train"}}))
+	l.must(l.Engineer.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{
+		Vault: "ml", Name: "train", Identities: []string{"train"},
+	}))
 	got, err := l.issue(metadata.AppendToOutgoingContext(ctx, hizov1.MetaPipeline, "ml/other"), l.train, "db")
 	l.must(nil, err)
 	if got.GetPipeline() != "ml/train" {

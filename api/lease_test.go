@@ -68,7 +68,8 @@ func (g *gates) Drop(ctx context.Context, u target.User) error {
 	return g.through("drop", u, func() error { return g.Users.Drop(ctx, u) })
 }
 
-// leases is a cluster with the role ml/db at a real PostgreSQL server, and the workload train that may lease of it.
+// leases is a cluster with the role ml/db at a real PostgreSQL server, and the workload train that
+// may lease of it.
 type leases struct {
 	*apitest.Cluster
 	t     *testing.T
@@ -95,18 +96,21 @@ func startLeases(t *testing.T) *leases {
 		},
 	})
 	l.Vault("ml")
-	l.must(l.Engineer.Secrets().Put(t.Context(), &hizov1.PutRequest{Vault: "ml", Path: "pg-admin", Fields: map[string][]byte{
-		"username": []byte(l.pg.User), "password": []byte(l.pg.Password),
-	}}))
+	l.must(l.Engineer.Secrets().Put(t.Context(),
+		&hizov1.PutRequest{Vault: "ml", Path: "pg-admin", Fields: map[string][]byte{
+			"username": []byte(l.pg.User), "password": []byte(l.pg.Password),
+		}}))
 	l.role()
-	l.train = l.Workload("train", `permit (principal == Hizo::Workload::"train", action == Hizo::Action::"lease", resource in Hizo::Vault::"ml");`)
+	l.train = l.Workload("train",
+		`permit (principal == Hizo::Workload::"train", action == Hizo::Action::"lease", resource in Hizo::Vault::"ml");`)
 	return l
 }
 
 func (l *leases) role() {
 	l.t.Helper()
 	l.must(l.Engineer.Leases().PutRole(l.t.Context(), &hizov1.PutLeaseRoleRequest{
-		Vault: "ml", Name: "db", Kind: "postgresql", Config: l.pg.Config(), Admin: "ml/pg-admin", TtlSeconds: 600, MaxTtlSeconds: 1200,
+		Vault: "ml", Name: "db", Kind: "postgresql", Config: l.pg.Config(), Admin: "ml/pg-admin", TtlSeconds: 600,
+		MaxTtlSeconds: 1200,
 	}))
 }
 
@@ -129,11 +133,15 @@ func (l *leases) issue(ctx context.Context, who *apitest.Session, role string) (
 	if err != nil {
 		return nil, err
 	}
-	out, err := who.Leases().Issue(ctx, &hizov1.IssueLeaseRequest{Vault: "ml", Role: role, ExecutionKey: key.Public(), Execution: "run 1"})
+	out, err := who.Leases().Issue(ctx, &hizov1.IssueLeaseRequest{
+		Vault: "ml", Role: role, ExecutionKey: key.Public(), Execution: "run 1",
+	})
 	if err != nil {
 		return nil, err
 	}
-	to := inject.LeaseTarget{Cluster: out.GetClusterId(), Principal: who.Principal, Vault: "ml", Role: role, Lease: out.GetLease().GetId()}
+	to := inject.LeaseTarget{
+		Cluster: out.GetClusterId(), Principal: who.Principal, Vault: "ml", Role: role, Lease: out.GetLease().GetId(),
+	}
 	to.Field = "username"
 	username, err := inject.OpenLease(key, to, out.GetSealedUsername())
 	if err != nil {
@@ -186,7 +194,8 @@ func (l *leases) show(id string) (*hizov1.Lease, error) {
 	return l.Engineer.Leases().Get(l.t.Context(), &hizov1.GetLeaseRequest{Id: id})
 }
 
-// One cluster for what needs no time to pass and no node to die; the life of a lease comes last, because it ages tokens.
+// One cluster for what needs no time to pass and no node to die; the life of a lease comes last,
+// because it ages tokens.
 func TestLeases_Slow(t *testing.T) {
 	t.Parallel()
 	l := startLeases(t)
@@ -194,9 +203,13 @@ func TestLeases_Slow(t *testing.T) {
 		name string
 		test func(*testing.T, *leases)
 	}{
-		{"rights", leaseTakesARight}, {"outlive their admin", leasesOutliveTheirAdmin}, {"a user that stays", leaseUserWithObjects},
+		{"rights", leaseTakesARight}, {
+			"outlive their admin", leasesOutliveTheirAdmin,
+		}, {"a user that stays", leaseUserWithObjects},
 		{"of one job", leasesOfOneJob},
-		{"over before it is released", leaseOverBeforeItsRelease}, {"one run", leaseIsAUserForOneRun}, {"end with their identity", leasesEndWithTheirIdentity},
+		{
+			"over before it is released", leaseOverBeforeItsRelease,
+		}, {"one run", leaseIsAUserForOneRun}, {"end with their identity", leasesEndWithTheirIdentity},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			l.t = t
@@ -210,8 +223,8 @@ func TestLeases_Slow(t *testing.T) {
 	}
 }
 
-// All clocks step while a user is made, so that its lease is over before it is released. That is no end of its owner's login, and
-// asking again gives him another one.
+// All clocks step while a user is made, so that its lease is over before it is released. That is no
+// end of its owner's login, and asking again gives him another one.
 func leaseOverBeforeItsRelease(t *testing.T, l *leases) {
 	var got *issued
 	for name, step := range map[string]func(){
@@ -248,7 +261,8 @@ func leaseIsAUserForOneRun(t *testing.T, l *leases) {
 	if err := l.pg.Login(got.username, got.password); err != nil {
 		t.Fatalf("the leased user gets in: %v", err)
 	}
-	if got.State != "active" || got.Username != got.username || !strings.HasPrefix(got.username, "hizo_") || got.Principal != "workload/train" || got.AdminVersion == 0 {
+	if got.State != "active" || got.Username != got.username || !strings.HasPrefix(got.username, "hizo_") ||
+		got.Principal != "workload/train" || got.AdminVersion == 0 {
 		t.Errorf("lease %+v", got.Lease)
 	}
 	records, err := l.Engineer.Audit().Search(ctx, &hizov1.SearchRequest{Resource: "ml/db", Action: "lease"})
@@ -260,11 +274,14 @@ func leaseIsAUserForOneRun(t *testing.T, l *leases) {
 		t.Fatalf("%d records of the lease, want that of its making and that of its release", len(last))
 	}
 	for _, r := range last[:2] { // the newest come first
-		if r.GetPrincipal() != "workload/train" || !strings.Contains(r.GetDetail(), got.username) || r.GetReason() != "run 1" {
+		if r.GetPrincipal() != "workload/train" || !strings.Contains(r.GetDetail(), got.username) ||
+			r.GetReason() != "run 1" {
 			t.Errorf("record %+v", r)
 		}
 	}
-	if admin, err := l.Engineer.Audit().Search(ctx, &hizov1.SearchRequest{Resource: "ml/pg-admin", Action: "lease.admin"}); err != nil || len(admin.GetRecords()) == 0 {
+	if admin, err := l.Engineer.Audit().Search(ctx, &hizov1.SearchRequest{
+		Resource: "ml/pg-admin", Action: "lease.admin",
+	}); err != nil || len(admin.GetRecords()) == 0 {
 		t.Errorf("reading the administrator's credential left %d records (%v)", len(admin.GetRecords()), err)
 	}
 
@@ -273,7 +290,8 @@ func leaseIsAUserForOneRun(t *testing.T, l *leases) {
 	if err != nil || renewed.GetExpiresUnix() < got.ExpiresUnix+470 {
 		t.Fatalf("renewed to %d, was %d (%v)", renewed.GetExpiresUnix(), got.ExpiresUnix, err)
 	}
-	if _, err := l.Engineer.Leases().Renew(ctx, &hizov1.RenewLeaseRequest{Id: got.Id}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+	if _, err := l.Engineer.Leases().Renew(ctx,
+		&hizov1.RenewLeaseRequest{Id: got.Id}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 		t.Errorf("somebody else renews: %v", err)
 	}
 	renewed, err = l.train.Leases().Renew(ctx, &hizov1.RenewLeaseRequest{Id: got.Id, TtlSeconds: 1200})
@@ -309,21 +327,27 @@ func leaseTakesARight(t *testing.T, l *leases) {
 		t.Errorf("a lease of a role that is not there: %v", err)
 	}
 	bob := l.User("bob", "Operator", "PipelineOwner", "Auditor")
-	if _, err := bob.Leases().PutRole(ctx, &hizov1.PutLeaseRoleRequest{Vault: "ml", Name: "x", Kind: "nothing", Config: l.pg.Config(), Admin: "ml/pg-admin"}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+	if _, err := bob.Leases().PutRole(ctx, &hizov1.PutLeaseRoleRequest{
+		Vault: "ml", Name: "x", Kind: "nothing", Config: l.pg.Config(), Admin: "ml/pg-admin",
+	}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 		t.Errorf("somebody else than a SecurityEngineer makes a role: %v", err)
 	}
 	got := l.mustIssue()
 	for name, s := range map[string]*apitest.Session{"another workload": other, "an Operator": bob} {
-		if _, err := s.Leases().Get(ctx, &hizov1.GetLeaseRequest{Id: got.Id}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+		if _, err := s.Leases().Get(ctx,
+			&hizov1.GetLeaseRequest{Id: got.Id}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 			t.Errorf("%s sees it: %v", name, err)
 		}
-		if _, err := s.Leases().Revoke(ctx, &hizov1.RevokeLeasesRequest{Id: got.Id}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+		if _, err := s.Leases().Revoke(ctx,
+			&hizov1.RevokeLeasesRequest{Id: got.Id}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 			t.Errorf("%s revokes it: %v", name, err)
 		}
-		if _, err := s.Leases().List(ctx, &hizov1.ListLeasesRequest{Role: "ml/db"}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+		if _, err := s.Leases().List(ctx,
+			&hizov1.ListLeasesRequest{Role: "ml/db"}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 			t.Errorf("%s lists a role's: %v", name, err)
 		}
-		if _, err := s.Leases().Renew(ctx, &hizov1.RenewLeaseRequest{Id: got.Id}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+		if _, err := s.Leases().Renew(ctx,
+			&hizov1.RenewLeaseRequest{Id: got.Id}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 			t.Errorf("%s renews it: %v", name, err)
 		}
 	}
@@ -334,21 +358,28 @@ func leaseTakesARight(t *testing.T, l *leases) {
 
 	// A lost grant ends renewals.
 	l.must(l.Engineer.Policies().DeletePolicy(ctx, &hizov1.DeletePolicyRequest{Name: "workload-train"}))
-	if _, err := l.train.Leases().Renew(ctx, &hizov1.RenewLeaseRequest{Id: got.Id}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+	if _, err := l.train.Leases().Renew(ctx,
+		&hizov1.RenewLeaseRequest{Id: got.Id}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 		t.Errorf("renewed without a grant: %v", err)
 	}
 	// A pipeline grants what it declares, to those that run it; and a policy that forbids wins.
 	l.must(l.Engineer.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{Vault: "ml", Name: "nightly"}))
-	l.must(l.Engineer.Pipelines().SetIdentities(ctx, &hizov1.SetIdentitiesRequest{Vault: "ml", Name: "nightly", Add: []string{"train"}}))
-	l.must(l.Engineer.Pipelines().SetVariables(ctx, &hizov1.SetVariablesRequest{Vault: "ml", Name: "nightly", Set: []*hizov1.PipelineVariable{
-		{Name: "DB_PASSWORD", Reference: "hizo-lease://ml/db#password"},
-	}}))
+	l.must(l.Engineer.Pipelines().SetIdentities(ctx, &hizov1.SetIdentitiesRequest{
+		Vault: "ml", Name: "nightly", Add: []string{"train"},
+	}))
+	l.must(l.Engineer.Pipelines().SetVariables(ctx,
+		&hizov1.SetVariablesRequest{Vault: "ml", Name: "nightly", Set: []*hizov1.PipelineVariable{
+			{Name: "DB_PASSWORD", Reference: "hizo-lease://ml/db#password"},
+		}}))
 	of, err := l.issue(ctx, l.train, "db")
 	if err != nil || of.Pipeline != "ml/nightly" {
 		t.Fatalf("granted by its pipeline: %+v, %v", of, err)
 	}
 	l.must(l.train.Leases().Renew(ctx, &hizov1.RenewLeaseRequest{Id: of.Id}))
-	l.must(l.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: "not-today", Text: `forbid (principal, action == Hizo::Action::"lease", resource == Hizo::LeaseRole::"ml/db");`}))
+	l.must(l.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
+		Name: "not-today",
+		Text: `forbid (principal, action == Hizo::Action::"lease", resource == Hizo::LeaseRole::"ml/db");`,
+	}))
 	if _, err := l.issue(ctx, l.train, "db"); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 		t.Errorf("a forbid does not win: %v", err)
 	}
@@ -370,11 +401,14 @@ func leaseTakesARight(t *testing.T, l *leases) {
 		if apitest.Reason(err) != hizov1.ReasonNotFound || !strings.Contains(fmt.Sprint(err), got.Id) {
 			t.Errorf("a lease that is gone, revoked by %s: %v", who, err)
 		}
-		if _, err := s.Leases().Get(ctx, &hizov1.GetLeaseRequest{Id: got.Id}); apitest.Reason(err) != hizov1.ReasonNotFound {
+		if _, err := s.Leases().Get(ctx,
+			&hizov1.GetLeaseRequest{Id: got.Id}); apitest.Reason(err) != hizov1.ReasonNotFound {
 			t.Errorf("a lease that is gone, shown to %s: %v", who, err)
 		}
 	}
-	records, err := l.Engineer.Audit().Search(ctx, &hizov1.SearchRequest{Action: "lease.revoke", Principal: "workload/train"})
+	records, err := l.Engineer.Audit().Search(ctx, &hizov1.SearchRequest{
+		Action: "lease.revoke", Principal: "workload/train",
+	})
 	if err != nil || len(records.GetRecords()) != 3 {
 		t.Fatalf("%d records of the three, %v", len(records.GetRecords()), err)
 	}
@@ -458,8 +492,9 @@ func (l *leases) stop(n *clustertest.Node) (killed <-chan struct{}) {
 	return done
 }
 
-// A leader is lost at every step of a lease's life. The client asks again under the same request id and has one user that
-// gets in; in the end no user is left at the server and no lease in the state.
+// A leader is lost at every step of a lease's life. The client asks again under the same request id
+// and has one user that gets in; in the end no user is left at the server and no lease in the
+// state.
 func TestLeaseLosesLeaders_Slow(t *testing.T) {
 	t.Parallel()
 	l := startLeases(t)
@@ -509,15 +544,17 @@ func TestLeaseLosesLeaders_Slow(t *testing.T) {
 	}
 }
 
-// A server that is down holds up its own revocations only; they are repeated, given up, shown, tried again, forgotten.
+// A server that is down holds up its own revocations only; they are repeated, given up, shown,
+// tried again, forgotten.
 func TestLeaseServerDown_Slow(t *testing.T) {
 	t.Parallel()
 	l := startLeases(t)
 	ctx := t.Context()
 	second := servertest.StartPostgres(t)
-	l.must(l.Engineer.Secrets().Put(ctx, &hizov1.PutRequest{Vault: "ml", Path: "second-admin", Fields: map[string][]byte{
-		"username": []byte(second.User), "password": []byte(second.Password),
-	}}))
+	l.must(l.Engineer.Secrets().Put(ctx,
+		&hizov1.PutRequest{Vault: "ml", Path: "second-admin", Fields: map[string][]byte{
+			"username": []byte(second.User), "password": []byte(second.Password),
+		}}))
 	l.must(l.Engineer.Leases().PutRole(ctx, &hizov1.PutLeaseRoleRequest{
 		Vault: "ml", Name: "second", Kind: "postgresql", Config: second.Config(), Admin: "ml/second-admin",
 	}))
@@ -539,7 +576,8 @@ func TestLeaseServerDown_Slow(t *testing.T) {
 	})
 	l.Await("the first tries", func() bool {
 		s, err := l.show(down[0].Id)
-		return err == nil && s.GetState() == "revoking" && s.GetFailures() > 0 && s.GetLastError() != "" && s.GetRetryUnix() > 0
+		return err == nil && s.GetState() == "revoking" && s.GetFailures() > 0 && s.GetLastError() != "" &&
+			s.GetRetryUnix() > 0
 	})
 	if s, _ := l.show(down[0].Id); strings.Contains(s.GetLastError(), second.Password) {
 		t.Error("the error holds the administrator's password")
@@ -560,7 +598,8 @@ func TestLeaseServerDown_Slow(t *testing.T) {
 		t.Fatalf("dead letters %v, %v", dead, err)
 	}
 	other := l.Workload("other", "")
-	if _, err := other.Leases().ListFailed(ctx, &hizov1.ListFailedLeasesRequest{}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+	if _, err := other.Leases().ListFailed(ctx,
+		&hizov1.ListFailedLeasesRequest{}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 		t.Errorf("a workload sees dead letters: %v", err)
 	}
 	l.must(bob.Leases().ClearFailed(ctx, &hizov1.FailedLeasesRequest{Ids: []string{down[0].Id}}))
@@ -575,7 +614,8 @@ func TestLeaseServerDown_Slow(t *testing.T) {
 	want := []string{down[0].username} // its user stays, as was said
 	l.Await("the users at the second server to go", func() bool {
 		l.later(time.Minute)
-		return slices.Equal(second.Query(t, `SELECT rolname::text FROM pg_roles WHERE rolname LIKE 'hizo%' ORDER BY 1`), want)
+		return slices.Equal(second.Query(t, `SELECT rolname::text FROM pg_roles WHERE rolname LIKE 'hizo%' ORDER BY 1`),
+			want)
 	})
 }
 

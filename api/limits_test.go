@@ -47,7 +47,8 @@ func dial(t *testing.T, c *apitest.Cluster, id string, opts ...grpc.DialOption) 
 }
 
 func bearer(ctx context.Context, token string) context.Context {
-	return metadata.AppendToOutgoingContext(ctx, hizov1.MetaAuthorization, "Bearer "+token, hizov1.MetaRequestID, client.NewRequestID())
+	return metadata.AppendToOutgoingContext(ctx, hizov1.MetaAuthorization, "Bearer "+token, hizov1.MetaRequestID,
+		client.NewRequestID())
 }
 
 func TestSizesAndCounts_Slow(t *testing.T) {
@@ -94,8 +95,13 @@ func TestSizesAndCounts_Slow(t *testing.T) {
 		reason string
 	}{
 		{"value at the limit", put(map[string][]byte{"f": bytes.Repeat([]byte("x"), 512<<10-1)}), ""},
-		{"value above the limit", put(map[string][]byte{"f": bytes.Repeat([]byte("x"), 512<<10)}), hizov1.ReasonTooLarge},
-		{"two fields above the limit", put(map[string][]byte{"f": bytes.Repeat([]byte("x"), 256<<10), "g": bytes.Repeat([]byte("x"), 256<<10)}), hizov1.ReasonTooLarge},
+		{
+			"value above the limit", put(map[string][]byte{"f": bytes.Repeat([]byte("x"), 512<<10)}),
+			hizov1.ReasonTooLarge,
+		},
+		{"two fields above the limit", put(map[string][]byte{
+			"f": bytes.Repeat([]byte("x"), 256<<10), "g": bytes.Repeat([]byte("x"), 256<<10),
+		}), hizov1.ReasonTooLarge},
 		{"message above the limit", put(map[string][]byte{"f": bytes.Repeat([]byte("x"), 1<<20)}), "ResourceExhausted"},
 		{"no fields", put(nil), hizov1.ReasonInvalid},
 		{"512 fields", put(many(512)), ""},
@@ -109,32 +115,54 @@ func TestSizesAndCounts_Slow(t *testing.T) {
 			_, err := s.Secrets().List(ctx, &hizov1.ListSecretsRequest{Vault: "ml", Prefix: strings.Repeat("a", 513)})
 			return err
 		}(), hizov1.ReasonInvalid},
-		{"search page", func() error { _, err := s.Audit().Search(ctx, &hizov1.SearchRequest{Limit: 1001}); return err }(), hizov1.ReasonInvalid},
+		{"search page", func() error {
+			_, err := s.Audit().Search(ctx, &hizov1.SearchRequest{Limit: 1001})
+			return err
+		}(), hizov1.ReasonInvalid},
 		{"64 references", inject(refs(64), key.Public(), ""), ""},
 		{"65 references", inject(refs(65), key.Public(), ""), hizov1.ReasonInvalid},
 		{"no references", inject(nil, key.Public(), ""), hizov1.ReasonInvalid},
 		{"execution key", inject(refs(1), key.Public()[:100], ""), hizov1.ReasonInvalid},
 		{"execution text", inject(refs(1), key.Public(), strings.Repeat("x", 1025)), hizov1.ReasonInvalid},
-		{"reason", reveal(&hizov1.RevealRequest{Vault: "ml", Path: "db/main", Reason: strings.Repeat("x", 1025)}), hizov1.ReasonInvalid},
-		{"field asked for", reveal(&hizov1.RevealRequest{Vault: "ml", Path: "db/main", Field: strings.Repeat("x", 129)}), hizov1.ReasonInvalid},
-		{"a field that is not there", reveal(&hizov1.RevealRequest{Vault: "ml", Path: "db/main", Field: "other"}), hizov1.ReasonNotFound},
-		{"policy size", policy("permit(principal, action == Hizo::Action::\"inject\", resource); // " + strings.Repeat("x", 16<<10)), hizov1.ReasonInvalid},
-		{"policy depth", policy(`permit(principal, action == Hizo::Action::"inject", resource) when { ` + strings.Repeat("(", 200) + "true" + strings.Repeat(")", 200) + " };"), hizov1.ReasonInvalid},
+		{"reason", reveal(&hizov1.RevealRequest{
+			Vault: "ml", Path: "db/main", Reason: strings.Repeat("x", 1025),
+		}), hizov1.ReasonInvalid},
+		{"field asked for", reveal(&hizov1.RevealRequest{
+			Vault: "ml", Path: "db/main", Field: strings.Repeat("x", 129),
+		}), hizov1.ReasonInvalid},
+		{"a field that is not there", reveal(&hizov1.RevealRequest{
+			Vault: "ml", Path: "db/main", Field: "other",
+		}), hizov1.ReasonNotFound},
+		{
+			"policy size", policy("permit(principal, action == Hizo::Action::\"inject\", resource); // " +
+				strings.Repeat("x", 16<<10)), hizov1.ReasonInvalid,
+		},
+		{
+			"policy depth", policy(`permit(principal, action == Hizo::Action::"inject", resource) when { ` +
+				strings.Repeat("(", 200) + "true" + strings.Repeat(")", 200) + " };"), hizov1.ReasonInvalid,
+		},
 		{"version numbers", func() error {
-			_, err := s.Secrets().Delete(ctx, &hizov1.ChangeVersionsRequest{Vault: "ml", Path: "db/main", Versions: make([]uint32, 101)})
+			_, err := s.Secrets().Delete(ctx, &hizov1.ChangeVersionsRequest{
+				Vault: "ml", Path: "db/main", Versions: make([]uint32, 101),
+			})
 			return err
 		}(), hizov1.ReasonInvalid},
 		{"password", func() error {
-			_, err := s.Identities().CreateUser(ctx, &hizov1.CreateUserRequest{Name: "big", Password: bytes.Repeat([]byte("Ab1-c"), 300)})
+			_, err := s.Identities().CreateUser(ctx, &hizov1.CreateUserRequest{
+				Name: "big", Password: bytes.Repeat([]byte("Ab1-c"), 300),
+			})
 			return err
 		}(), hizov1.ReasonInvalid},
 		{"lifetime", func() error {
-			_, err := c.Client().Auth().Login(ctx, &hizov1.LoginRequest{User: "alice", Password: []byte(apitest.Password), TtlSeconds: 1 << 40})
+			_, err := c.Client().Auth().Login(ctx, &hizov1.LoginRequest{
+				User: "alice", Password: []byte(apitest.Password), TtlSeconds: 1 << 40,
+			})
 			return err
 		}(), hizov1.ReasonInvalid},
 	}
 	for _, tc := range cases {
-		if got := apitest.Reason(tc.err); got != tc.reason && !(tc.reason == "ResourceExhausted" && grpcCode(tc.err) == codes.ResourceExhausted) {
+		if got := apitest.Reason(tc.err); got != tc.reason &&
+			!(tc.reason == "ResourceExhausted" && grpcCode(tc.err) == codes.ResourceExhausted) {
 			t.Errorf("%s: %q (%v), want %q", tc.what, got, tc.err, tc.reason)
 		}
 	}
@@ -175,7 +203,8 @@ func TestHostileMessages(t *testing.T) {
 		"unfinish": {0x0a},
 	}
 	for what, m := range messages {
-		if err := conn.Invoke(ctx, hizov1.SecretService_Put_FullMethodName, m, new([]byte), grpc.ForceCodec(rawCodec{})); err == nil {
+		if err := conn.Invoke(ctx, hizov1.SecretService_Put_FullMethodName, m, new([]byte),
+			grpc.ForceCodec(rawCodec{})); err == nil {
 			t.Errorf("%s: accepted", what)
 		}
 	}
@@ -193,7 +222,8 @@ func TestRatesAndStreams(t *testing.T) {
 		Principal: limit.Rate{Every: time.Hour, Burst: 60},
 		Denials:   limit.Rate{Every: time.Hour, Burst: 3},
 		Anonymous: limit.LimiterConfig{
-			Address: limit.Rate{Every: time.Hour, Burst: 25}, Account: limit.Rate{Every: time.Hour, Burst: 8}, Total: limit.Rate{Every: time.Millisecond, Burst: 1000},
+			Address: limit.Rate{Every: time.Hour, Burst: 25}, Account: limit.Rate{Every: time.Hour, Burst: 8},
+			Total: limit.Rate{Every: time.Millisecond, Burst: 1000},
 		},
 		Tails: 2, Streams: 4, Handshake: handshake,
 	}})
@@ -244,7 +274,9 @@ func TestRatesAndStreams(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if err := stream.Send(&reflectionpb.ServerReflectionRequest{MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{}}); err != nil {
+			if err := stream.Send(&reflectionpb.ServerReflectionRequest{
+				MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{},
+			}); err != nil {
 				t.Fatal(err)
 			}
 			if _, err := stream.Recv(); err != nil {
@@ -255,11 +287,13 @@ func TestRatesAndStreams(t *testing.T) {
 		short, cancelShort := context.WithTimeout(ctx, 300*time.Millisecond)
 		defer cancelShort()
 		health := grpc_health_v1.NewHealthClient(conn)
-		if _, err := health.Check(short, &grpc_health_v1.HealthCheckRequest{}); status.Code(err) != codes.DeadlineExceeded {
+		if _, err := health.Check(short,
+			&grpc_health_v1.HealthCheckRequest{}); status.Code(err) != codes.DeadlineExceeded {
 			t.Errorf("a fifth call beside four open ones: %v", err)
 		}
 		cancel()
-		if out, err := health.Check(ctx, &grpc_health_v1.HealthCheckRequest{}); err != nil || out.GetStatus() != grpc_health_v1.HealthCheckResponse_SERVING {
+		if out, err := health.Check(ctx, &grpc_health_v1.HealthCheckRequest{}); err != nil ||
+			out.GetStatus() != grpc_health_v1.HealthCheckResponse_SERVING {
 			t.Errorf("when they are gone: %v, %v", out, err)
 		}
 	})
@@ -281,7 +315,8 @@ func TestRatesAndStreams(t *testing.T) {
 		conn := hizov1.NewAuthServiceClient(dial(t, c, leader))
 		var limited error
 		for range 100 { // an election in between refuses some as well
-			if _, limited = conn.WhoAmI(bearer(ctx, bob.Token), &hizov1.WhoAmIRequest{}); reasonOf(limited) == hizov1.ReasonRateLimited {
+			if _, limited = conn.WhoAmI(bearer(ctx, bob.Token),
+				&hizov1.WhoAmIRequest{}); reasonOf(limited) == hizov1.ReasonRateLimited {
 				break
 			}
 		}
@@ -305,7 +340,8 @@ func TestRatesAndStreams(t *testing.T) {
 				closed <- time.Since(start)
 			}()
 		}
-		if _, err := grpc_health_v1.NewHealthClient(dial(t, c, leader)).Check(ctx, &grpc_health_v1.HealthCheckRequest{}); err != nil {
+		if _, err := grpc_health_v1.NewHealthClient(dial(t, c, leader)).Check(ctx,
+			&grpc_health_v1.HealthCheckRequest{}); err != nil {
 			t.Errorf("a handshake beside them: %v", err)
 		}
 		for range cap(closed) {
@@ -353,7 +389,10 @@ func TestNonCanonicalNamesAreRejected(t *testing.T) {
 	c.Vault("ml")
 	s := c.Engineer
 	before := c.Leader().Store().AuditSize()
-	paths := []string{"", "/", "a/", "/a", "a//b", "a/../b", "..", "a/./b", "a b", "a\x00b", "a\nb", "a%2fb", "a\\b", "a*", "é", "а/b" /* Cyrillic beside Latin */, "a#b", "a@1", strings.Repeat("a/", 20) + "b", strings.Repeat("a", 600)}
+	paths := []string{
+		"", "/", "a/", "/a", "a//b", "a/../b", "..", "a/./b", "a b", "a\x00b", "a\nb", "a%2fb", "a\\b", "a*", "é",
+		"а/b" /* Cyrillic beside Latin */, "a#b", "a@1", strings.Repeat("a/", 20) + "b", strings.Repeat("a", 600),
+	}
 	for _, p := range paths {
 		if p == "é" { // decomposed
 			p = "e\u0301"
@@ -373,7 +412,9 @@ func TestNonCanonicalNamesAreRejected(t *testing.T) {
 		_, err2 := s.Secrets().List(ctx, &hizov1.ListSecretsRequest{Vault: n})
 		_, err3 := s.Identities().CreateUser(ctx, &hizov1.CreateUserRequest{Name: n})
 		_, err4 := s.Identities().CreateWorkload(ctx, &hizov1.CreateWorkloadRequest{Name: n})
-		_, err5 := s.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: n, Text: "permit(principal, action == Hizo::Action::\"inject\", resource);"})
+		_, err5 := s.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
+			Name: n, Text: "permit(principal, action == Hizo::Action::\"inject\", resource);",
+		})
 		_, err6 := c.Client().Auth().Login(ctx, &hizov1.LoginRequest{User: n, Password: []byte("x")})
 		_, err7 := s.Cluster().Quarantine(ctx, &hizov1.QuarantineRequest{Node: n})
 		_, err8 := s.Identities().GrantRole(ctx, &hizov1.RoleRequest{Role: "Auditor", Name: "user/" + n})
@@ -383,7 +424,9 @@ func TestNonCanonicalNamesAreRejected(t *testing.T) {
 			}
 		}
 	}
-	if _, err := s.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: "shipped/mine", Text: "permit(principal, action, resource);"}); apitest.Reason(err) != hizov1.ReasonInvalid {
+	if _, err := s.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
+		Name: "shipped/mine", Text: "permit(principal, action, resource);",
+	}); apitest.Reason(err) != hizov1.ReasonInvalid {
 		t.Errorf("a shipped policy's name: %v", err)
 	}
 	store := c.Leader().Store()

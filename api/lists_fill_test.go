@@ -22,7 +22,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// filler fills the lists of a cluster. It proposes commands itself where the API would need a server or much time.
+// filler fills the lists of a cluster. It proposes commands itself where the API would need a
+// server or much time.
 type filler struct {
 	*apitest.Cluster
 	t       *testing.T
@@ -89,7 +90,8 @@ func (f *filler) each(n int, do func(i int) error) {
 func (f *filler) propose(principal string, body fsm.Body) error {
 	n := f.Nodes[0]
 	r, err := n.Propose(f.t.Context(), fsm.Command{
-		Principal: principal, Term: n.Status().Term, Body: body, Audits: []fsm.Audit{{Action: "fill", Decision: fsm.Allowed}},
+		Principal: principal, Term: n.Status().Term, Body: body,
+		Audits: []fsm.Audit{{Action: "fill", Decision: fsm.Allowed}},
 	})
 	if err == nil && r.Code != fsm.CodeOK {
 		err = fmt.Errorf("%T was refused: %v", body, r.Code)
@@ -112,7 +114,10 @@ func (f *filler) workloads(n int) {
 func (f *filler) users(n int) {
 	f.apply(n, func(i int) fsm.Body { return &fsm.UserPut{User: fsm.User{Name: padded(i, name.MaxUser)}} })
 	f.apply(n, func(i int) fsm.Body {
-		return &fsm.RoleBinding{Role: []string{"Auditor", "Operator"}[i%2], Principal: "user/" + padded(i, name.MaxUser), By: "user/" + padded(0, name.MaxUser)}
+		return &fsm.RoleBinding{
+			Role: []string{"Auditor", "Operator"}[i%2], Principal: "user/" + padded(i, name.MaxUser),
+			By: "user/" + padded(0, name.MaxUser),
+		}
 	})
 }
 
@@ -129,17 +134,22 @@ func (f *filler) accounts() {
 	})
 	f.apply(n, func(i int) fsm.Body {
 		a := fsm.SSOAccount{User: padded(i, name.MaxUser), Issuer: p.URL, Subject: padded(i, 255)}
-		token := fsm.Token{Hash: hash(i), Principal: fsm.ObjUser(a.User), Expires: end, MaxExpires: end, IssuerEpoch: store.Index(fsm.ObjSSO)}
+		token := fsm.Token{
+			Hash: hash(i), Principal: fsm.ObjUser(a.User), Expires: end, MaxExpires: end,
+			IssuerEpoch: store.Index(fsm.ObjSSO),
+		}
 		return &fsm.SSOLogin{Token: token, Ticket: hash(i), TicketExpires: end, Link: hash(i), Account: a}
 	})
 }
 
-// policies makes as many and as long policies as there may be. Each statement is about the workload train.
+// policies makes as many and as long policies as there may be. Each statement is about the workload
+// train.
 func (f *filler) policies() {
 	keys, err := f.Leader().Keyring()
 	f.check(err)
 	cluster, _ := f.Leader().Store().Cluster()
-	text := strings.Repeat(`permit(principal == Hizo::Workload::"train", action, resource);`, policy.MaxStatements) + "\n//"
+	text := strings.Repeat(`permit(principal == Hizo::Workload::"train", action, resource);`, policy.MaxStatements) +
+		"\n//"
 	text += padded(0, policy.MaxText-len(text))
 	f.each(policy.MaxPolicies, func(i int) (err error) {
 		p := fsm.Policy{Name: padded(i, name.MaxPolicy), Text: text, By: "user/alice"}
@@ -154,7 +164,9 @@ func (f *filler) policies() {
 func (f *filler) federation() {
 	f.workloads(1)
 	f.apply(fsm.MaxIssuers, func(i int) fsm.Body {
-		in := fsm.Issuer{Name: padded(i, 64), Kind: fsm.IssuerOIDC, URL: "https://example.org/" + padded(i, 400), By: "user/alice"}
+		in := fsm.Issuer{
+			Name: padded(i, 64), Kind: fsm.IssuerOIDC, URL: "https://example.org/" + padded(i, 400), By: "user/alice",
+		}
 		for a := range 16 {
 			in.Audiences = append(in.Audiences, padded(a, 256))
 		}
@@ -162,7 +174,8 @@ func (f *filler) federation() {
 	})
 	f.apply(fsm.MaxClaimBindings, func(i int) fsm.Body {
 		return &fsm.ClaimBindingPut{Binding: fsm.ClaimBinding{
-			Name: padded(i, 64), Issuer: padded(0, 64), Workload: padded(0, name.MaxWorkload), MaxTTL: 1000, By: "user/alice",
+			Name: padded(i, 64), Issuer: padded(0, 64), Workload: padded(0, name.MaxWorkload), MaxTTL: 1000,
+			By:    "user/alice",
 			Match: []fsm.Claim{{Name: padded(0, 256), Value: padded(i, 1024)}},
 		}}
 	})
@@ -172,10 +185,14 @@ func (f *filler) federation() {
 func (f *filler) vaults() {
 	n := fsm.MaxKeys - len(f.Leader().Store().Keys())
 	f.each(n, func(i int) error {
-		return errOf(f.Engineer.Vaults().CreateVault(f.t.Context(), &hizov1.CreateVaultRequest{Name: padded(i, name.MaxVault)}))
+		return errOf(f.Engineer.Vaults().CreateVault(f.t.Context(),
+			&hizov1.CreateVaultRequest{Name: padded(i, name.MaxVault)}))
 	})
 	f.apply(n, func(i int) fsm.Body {
-		return &fsm.KeySchedule{Name: "vault/" + padded(i, name.MaxVault), Cron: strings.Repeat("0,", 123) + "0 0 1 1 *", Zone: "America/Argentina/Buenos_Aires", Next: f.tomorrow()}
+		return &fsm.KeySchedule{
+			Name: "vault/" + padded(i, name.MaxVault), Cron: strings.Repeat("0,", 123) + "0 0 1 1 *",
+			Zone: "America/Argentina/Buenos_Aires", Next: f.tomorrow(),
+		}
 	})
 }
 
@@ -188,7 +205,9 @@ func (f *filler) rotations(n int) {
 		options = append(options, fsm.TargetOption{Name: padded(i, 64), Value: padded(i, fsm.MaxRotationOption)})
 	}
 	f.apply(n, func(i int) fsm.Body {
-		return &fsm.RotationSet{Rotation: fsm.Rotation{Vault: "ml", Path: padded(i, name.MaxPath), Target: "command", Every: 1000, Options: options}}
+		return &fsm.RotationSet{Rotation: fsm.Rotation{
+			Vault: "ml", Path: padded(i, name.MaxPath), Target: "command", Every: 1000, Options: options,
+		}}
 	})
 }
 
@@ -197,7 +216,8 @@ func (f *filler) consumers(path string) {
 	f.workloads(fsm.MaxConsumers / fsm.MaxConsumersPerPrincipal)
 	f.each(fsm.MaxConsumers, func(i int) error {
 		return f.propose("workload/"+padded(i/fsm.MaxConsumersPerPrincipal, name.MaxWorkload), &fsm.ConsumerPut{
-			ID: padded(i, fsm.MaxConsumerID), TTL: time.Hour.Milliseconds(), Uses: []fsm.Use{{Vault: "ml", Path: path, Version: 1}},
+			ID: padded(i, fsm.MaxConsumerID), TTL: time.Hour.Milliseconds(),
+			Uses: []fsm.Use{{Vault: "ml", Path: path, Version: 1}},
 		})
 	})
 }
@@ -216,28 +236,37 @@ func (f *filler) deadLeases(roles, leases int) {
 	server := padded(0, 800)
 	f.apply(roles, func(i int) fsm.Body {
 		return &fsm.LeaseRolePut{Role: fsm.LeaseRole{
-			Vault: "ml", Name: padded(i, name.MaxLease), Revision: idOf(i), Target: "redis", Server: server, AdminVault: "ml", AdminPath: "admin",
-			Config: fsm.TargetOptions{{Name: "a", Value: padded(0, 8191)}, {Name: "b", Value: padded(0, 8191)}}, DefaultTTL: 1000, MaxTTL: 1000, Limit: fsm.MaxRoleLeases,
+			Vault: "ml", Name: padded(i, name.MaxLease), Revision: idOf(i), Target: "redis", Server: server,
+			AdminVault: "ml", AdminPath: "admin",
+			Config: fsm.TargetOptions{
+				{Name: "a", Value: padded(0, 8191)}, {Name: "b", Value: padded(0, 8191)},
+			}, DefaultTTL: 1000, MaxTTL: 1000, Limit: fsm.MaxRoleLeases,
 		}}
 	})
 	until := f.tomorrow()
 	f.apply(leases, func(i int) fsm.Body {
 		return &fsm.LeaseCreate{Lease: fsm.Lease{
-			ID: idOf(i), Vault: "ml", Role: padded(0, name.MaxLease), Revision: idOf(0), Server: server, Principal: "user/alice",
-			Username: padded(i, 63), Expires: until, MaxExpires: until,
+			ID: idOf(i), Vault: "ml", Role: padded(0, name.MaxLease), Revision: idOf(0), Server: server,
+			Principal: "user/alice",
+			Username:  padded(i, 63), Expires: until, MaxExpires: until,
 		}}
 	})
 	f.apply(leases, func(i int) fsm.Body { return &fsm.LeaseRevoke{ID: idOf(i)} })
 	for range fsm.LeasePermanentTries {
 		f.apply(leases, func(i int) fsm.Body {
 			l, _ := f.Nodes[0].Store().Lease(idOf(i))
-			return &fsm.LeaseOutcomes{Outcomes: []fsm.LeaseOutcome{{ID: l.ID, Changed: l.Changed, Error: padded(0, 256), Permanent: true}}}
+			return &fsm.LeaseOutcomes{
+				Outcomes: []fsm.LeaseOutcome{{ID: l.ID, Changed: l.Changed, Error: padded(0, 256), Permanent: true}},
+			}
 		})
 	}
 }
 
 func fillUpstreams(f *filler) {
 	f.apply(fsm.MaxUpstreams, func(i int) fsm.Body {
-		return &fsm.Upstream{Vault: "ml", Name: padded(i, name.MaxUpstream), Kind: "http", Secret: "db", Options: fsm.TargetOptions{{Name: "a", Value: padded(0, 16383)}}}
+		return &fsm.Upstream{
+			Vault: "ml", Name: padded(i, name.MaxUpstream), Kind: "http", Secret: "db",
+			Options: fsm.TargetOptions{{Name: "a", Value: padded(0, 16383)}},
+		}
 	})
 }

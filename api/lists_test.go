@@ -133,7 +133,8 @@ func TestListsReachTheirLimits_Slow(t *testing.T) {
 				got := len(items)
 				slices.Sort(items)
 				if different := len(slices.Compact(items)); err != nil || got != l.want || different != l.want {
-					t.Errorf("%s has %d %s, %d different ones, want %d: %v", l.method, got, l.field, different, l.want, err)
+					t.Errorf("%s has %d %s, %d different ones, want %d: %v", l.method, got, l.field,
+						different, l.want, err)
 				}
 			}
 		})
@@ -197,18 +198,21 @@ func (f *filler) message(d protoreflect.MessageDescriptor) proto.Message {
 	return kind.New().Interface()
 }
 
-// read returns the encoded items of a list. It follows the pages that the client leaves to its caller.
+// read returns the encoded items of a list. It follows the pages that the client leaves to its
+// caller.
 func (f *filler) read(l fullList) (items []string, err error) {
 	m := methodNamed(f.t, l.method)
 	request := f.message(m.Input())
 	f.check(protojson.Unmarshal([]byte(l.request), request))
 	caller := f.Engineer
 	if m.Name() == "ListInjectable" {
-		caller = f.Workload("train", `permit (principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");`)
+		caller = f.Workload("train",
+			`permit (principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");`)
 	}
 	for len(items) <= l.want {
 		page := f.message(m.Output())
-		if err := caller.Invoke(f.t.Context(), path.Join("/", string(m.Parent().FullName()), string(m.Name())), request, page); err != nil {
+		if err := caller.Invoke(f.t.Context(), path.Join("/", string(m.Parent().FullName()), string(m.Name())), request,
+			page); err != nil {
 			return items, err
 		}
 		list := page.ProtoReflect().Get(m.Output().Fields().ByName(protoreflect.Name(l.field))).List()
@@ -252,15 +256,20 @@ func turnPage(request, page proto.Message) bool {
 func fillPolicies(f *filler) {
 	f.check(errOf(f.Engineer.Identities().CreateWorkload(f.t.Context(), &hizov1.CreateWorkloadRequest{Name: "train"})))
 	f.policies()
-	e, err := f.Engineer.Policies().Explain(f.t.Context(), &hizov1.ExplainRequest{Principal: "workload/train", Action: "inject", Resource: "ml/db"})
-	if rest := fmt.Sprintf("and %d more", policy.MaxPolicies*policy.MaxStatements-1000); !slices.Contains(e.GetPolicies(), rest) {
+	e, err := f.Engineer.Policies().Explain(f.t.Context(), &hizov1.ExplainRequest{
+		Principal: "workload/train", Action: "inject", Resource: "ml/db",
+	})
+	if rest := fmt.Sprintf("and %d more",
+		policy.MaxPolicies*policy.MaxStatements-1000); !slices.Contains(e.GetPolicies(), rest) {
 		f.t.Errorf("an explanation has %d lines and does not say %q: %v", len(e.GetPolicies()), rest, err)
 	}
 }
 
 func fillSecrets(f *filler) {
 	put := func(path string) error {
-		return errOf(f.Engineer.Secrets().Put(f.t.Context(), &hizov1.PutRequest{Vault: "ml", Path: path, Fields: map[string][]byte{"a": {1}}}))
+		return errOf(f.Engineer.Secrets().Put(f.t.Context(), &hizov1.PutRequest{
+			Vault: "ml", Path: path, Fields: map[string][]byte{"a": {1}},
+		}))
 	}
 	f.each(2500, func(i int) error { return put(padded(i, name.MaxPath)) })
 	for range fsm.MaxVersions {
@@ -271,12 +280,15 @@ func fillSecrets(f *filler) {
 func fillPipelines(f *filler) {
 	ctx, pipelines := f.t.Context(), f.Engineer.Pipelines()
 	f.workloads(fsm.MaxPipelineIdentities)
-	create, set := &hizov1.CreatePipelineRequest{Vault: "ml", Name: "full"}, &hizov1.SetVariablesRequest{Vault: "ml", Name: "full"}
+	create, set := &hizov1.CreatePipelineRequest{Vault: "ml", Name: "full"},
+		&hizov1.SetVariablesRequest{Vault: "ml", Name: "full"}
 	for i := range fsm.MaxPipelineIdentities {
 		create.Identities = append(create.Identities, padded(i, name.MaxWorkload))
 	}
 	for i := range fsm.MaxPipelineVariables {
-		set.Set = append(set.Set, &hizov1.PipelineVariable{Name: padded(i, name.MaxVariable), Reference: "hizo://ml/" + padded(i, name.MaxPath) + "#a"})
+		set.Set = append(set.Set, &hizov1.PipelineVariable{
+			Name: padded(i, name.MaxVariable), Reference: "hizo://ml/" + padded(i, name.MaxPath) + "#a",
+		})
 	}
 	f.check(errOf(pipelines.CreatePipeline(ctx, create)))
 	for some := range slices.Chunk(set.Set, fsm.MaxPipelineVariables/2) { // all of these longest names do not fit one record
@@ -290,24 +302,31 @@ func fillPipelines(f *filler) {
 	f.apply(len(allow.Users), func(i int) fsm.Body { return &fsm.UserPut{User: fsm.User{Name: allow.Users[i]}} })
 	f.check(errOf(pipelines.SetUsers(ctx, allow)))
 	for range fsm.MaxPipelineKeys - 1 {
-		f.check(errOf(pipelines.RotatePipelineKey(ctx, &hizov1.RotatePipelineKeyRequest{Vault: "ml", Name: "full", KeepSeconds: 3600})))
+		f.check(errOf(pipelines.RotatePipelineKey(ctx, &hizov1.RotatePipelineKeyRequest{
+			Vault: "ml", Name: "full", KeepSeconds: 3600,
+		})))
 	}
 	f.each(fsm.MaxPipelines-1, func(i int) error {
-		return errOf(pipelines.CreatePipeline(ctx, &hizov1.CreatePipelineRequest{Vault: "ml", Name: padded(i, name.MaxPipeline)}))
+		return errOf(pipelines.CreatePipeline(ctx, &hizov1.CreatePipelineRequest{
+			Vault: "ml", Name: padded(i, name.MaxPipeline),
+		}))
 	})
 }
 
 func fillRotations(f *filler) {
 	f.rotations(10)
 	f.Put("ml", "db", "password", "first")
-	f.check(f.propose("user/alice", &fsm.RotationSet{Rotation: fsm.Rotation{Vault: "ml", Path: "db", Target: "generated", Every: 1000}}))
+	f.check(f.propose("user/alice", &fsm.RotationSet{
+		Rotation: fsm.Rotation{Vault: "ml", Path: "db", Target: "generated", Every: 1000},
+	}))
 	f.apply(fsm.MaxRotationRecords, func(i int) fsm.Body {
 		return &fsm.RotationFail{Vault: "ml", Path: "db", Message: padded(i, fsm.MaxRotationText), GiveUp: true}
 	})
 	f.consumers("db")
 	f.attempt("db", 2)
 	var header metadata.MD
-	_, err := f.Engineer.Rotations().Get(f.t.Context(), &hizov1.GetRotationRequest{Vault: "ml", Path: "db"}, grpc.Header(&header))
+	_, err := f.Engineer.Rotations().Get(f.t.Context(), &hizov1.GetRotationRequest{Vault: "ml", Path: "db"},
+		grpc.Header(&header))
 	if notice := strings.Join(header.Get(hizov1.MetaNotice), ""); !strings.HasPrefix(notice, "19000 more consumers") {
 		f.t.Errorf("the notice about consumers that are not shown is %q: %v", notice, err)
 	}
@@ -321,7 +340,10 @@ func fillBackups(f *filler) {
 
 func fillAudit(f *filler) {
 	f.each(1100, func(i int) error {
-		long := fsm.Audit{Action: "long", Decision: fsm.Allowed, Detail: padded(i, 1024), Policies: slices.Repeat([]string{padded(i, 64)}, 32)}
+		long := fsm.Audit{
+			Action: "long", Decision: fsm.Allowed, Detail: padded(i, 1024),
+			Policies: slices.Repeat([]string{padded(i, 64)}, 32),
+		}
 		return errOf(f.Nodes[0].Propose(f.t.Context(), fsm.Command{Principal: "user/alice", Audits: []fsm.Audit{long}}))
 	})
 }

@@ -35,7 +35,8 @@ func TestRotationsAreBounded(t *testing.T) {
 	for _, tc := range []struct{ path, reason string }{{"a", ""}, {"b", ""}, {"c", hizov1.ReasonLimit}, {"a", ""}} {
 		c.Put("ml", tc.path, "password", "first")
 		_, err := c.Engineer.Rotations().Set(t.Context(), &hizov1.SetRotationRequest{
-			Vault: "ml", Path: tc.path, Target: "generated", Options: map[string]string{"field": "password"}, EverySeconds: 3600,
+			Vault: "ml", Path: tc.path, Target: "generated", Options: map[string]string{"field": "password"},
+			EverySeconds: 3600,
 		})
 		if apitest.Reason(err) != tc.reason {
 			t.Errorf("%s: %v, want %q", tc.path, err, tc.reason)
@@ -47,7 +48,9 @@ func TestPolicyPutsLeaveNoMemoryBehind(t *testing.T) {
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}})
 	put := func(n int) {
 		for i := range n {
-			req := &hizov1.PutPolicyRequest{Name: fmt.Sprint("p", i), Text: fmt.Sprintf(mayInject, "train", fmt.Sprint("db", i))}
+			req := &hizov1.PutPolicyRequest{
+				Name: fmt.Sprint("p", i), Text: fmt.Sprintf(mayInject, "train", fmt.Sprint("db", i)),
+			}
 			if _, err := c.Engineer.Policies().PutPolicy(t.Context(), req); err != nil {
 				t.Fatal(err)
 			}

@@ -15,8 +15,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// missingObjects lists, for each request, what the NOT_FOUND error of these RPCs must name. The vault
-// ml, the secret ml/db, the pipeline ml/train and the workload train exist.
+// missingObjects lists, for each request, what the NOT_FOUND error of these RPCs must name. The
+// vault ml, the secret ml/db, the pipeline ml/train and the workload train exist.
 var missingObjects = []struct{ service, methods, request, want string }{
 	{"Secret", "Reveal Versions Delete Undelete Purge", `"vault":"ml","path":"x"`, "secret ml/x"},
 	{"Secret", "Destroy", `"vault":"ml","path":"x","versions":[1]`, "secret ml/x"},
@@ -41,21 +41,33 @@ var missingObjects = []struct{ service, methods, request, want string }{
 	{"Cluster", "Approve", `"node":"x","key_fingerprint":"` + strings.Repeat("0", 64) + `"`, "node x"},
 	{"Issuer", "GetIssuer DeleteIssuer", `"name":"x"`, "issuer x"},
 	{"Issuer", "GetBinding DeleteBinding TestBinding", `"name":"x"`, "binding x"},
-	{"Issuer", "PutBinding", `"binding":{"name":"b","issuer":"x","workload":"train","match":[{"name":"a"}]}`, "issuer x"},
+	{
+		"Issuer", "PutBinding", `"binding":{"name":"b","issuer":"x","workload":"train","match":[{"name":"a"}]}`,
+		"issuer x",
+	},
 	{"Key", "RotateVault", `"vault":"x"`, "vault x"},
 	{"Key", "Rotate SetKeySchedule", `"subject":"vault/x"`, "vault x"},
 	{"Lease", "GetRole DeleteRole", `"vault":"ml","name":"x"`, "lease role ml/x"},
 	{"Lease", "Get Revoke", `"id":"` + strings.Repeat("1", 32) + `"`, "lease 1111"},
 	{"Passkey", "GetPasskeys", `"user":"x"`, "user x"},
 	{"Passkey", "RevokePasskey", `"user":"alice","id":"x"`, "user/alice has no passkey"},
-	{"Pipeline", "GetPipeline Check DeletePipeline SetOffline GetPipelineKey RotatePipelineKey", `"vault":"ml","name":"x"`, "pipeline ml/x"},
+	{
+		"Pipeline", "GetPipeline Check DeletePipeline SetOffline GetPipelineKey RotatePipelineKey",
+		`"vault":"ml","name":"x"`, "pipeline ml/x",
+	},
 	{"Pipeline", "CreatePipeline", `"vault":"x","name":"p"`, "vault x"},
 	{"Pipeline", "SetIdentities", `"vault":"ml","name":"train","add":["x"]`, "workload x"},
 	{"Pipeline", "SetUsers", `"vault":"ml","name":"train","users":["x"]`, "user/x"},
 	{"Pipeline", "SetVariables", `"vault":"ml","name":"train","unset":["X"]`, "variable X"},
-	{"Pipeline", "RevokeEncryptedVariable", `"vault":"ml","name":"x","digest":"` + strings.Repeat("A", 43) + `="`, "pipeline ml/x"},
+	{
+		"Pipeline", "RevokeEncryptedVariable", `"vault":"ml","name":"x","digest":"` + strings.Repeat("A", 43) + `="`,
+		"pipeline ml/x",
+	},
 	{"IDToken", "SetIDAudience", `"vault":"ml","pipeline":"train","audience":"x","remove":true`, "audience x"},
-	{"Rotation", "Get Run Reset DryRun Pause Resume History Delete", `"vault":"ml","path":"db"`, "rotation of secret ml/db"},
+	{
+		"Rotation", "Get Run Reset DryRun Pause Resume History Delete", `"vault":"ml","path":"db"`,
+		"rotation of secret ml/db",
+	},
 	{"Rotation", "Set", `"vault":"x","path":"db"`, "vault x"},
 	{"Sink", "DeleteSink Resend", `"name":"x"`, "sink x"},
 	{"Sink", "ConfirmChange CancelChange", `"id":"1111111111111111"`, "change 1111"},
@@ -96,7 +108,8 @@ func TestNotFoundNamesTheObject(t *testing.T) {
 			if err := protojson.Unmarshal([]byte("{"+row.request+"}"), req); err != nil {
 				t.Fatal(m.FullName(), err)
 			}
-			err := c.Engineer.Invoke(t.Context(), "/hizo.v1."+row.service+"Service/"+method, req, dynamicpb.NewMessage(m.Output()))
+			err := c.Engineer.Invoke(t.Context(), "/hizo.v1."+row.service+"Service/"+method, req,
+				dynamicpb.NewMessage(m.Output()))
 			if apitest.Reason(err) != hizov1.ReasonNotFound || !strings.Contains(err.Error(), row.want) {
 				t.Errorf("%s: got %v, want NOT_FOUND that names %q", m.FullName(), err, row.want)
 			}
@@ -109,7 +122,9 @@ func TestNotFoundNamesTheObject(t *testing.T) {
 			service := file.Services().Get(i)
 			for j := range service.Methods().Len() {
 				m := service.Methods().Get(j)
-				takesName := slices.ContainsFunc(names, func(n protoreflect.Name) bool { return m.Input().Fields().ByName(n) != nil })
+				takesName := slices.ContainsFunc(names, func(n protoreflect.Name) bool {
+					return m.Input().Fields().ByName(n) != nil
+				})
 				short := strings.TrimSuffix(string(service.Name()), "Service") + "." + string(m.Name())
 				if takesName && !slices.Contains(covered, short) {
 					t.Errorf("%s is in neither missingObjects nor otherNamedMethods", short)

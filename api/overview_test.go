@@ -17,18 +17,25 @@ func TestOverviewIsFilteredByRole(t *testing.T) {
 	f := newFiller(t)
 	f.deadLeases(1, 21)
 	f.Put("ml", "db", "password", "hunter2")
-	f.check(f.propose("user/alice", &fsm.RotationSet{Rotation: fsm.Rotation{Vault: "ml", Path: "db", Target: "command", Every: 1000}}))
-	f.check(f.propose("node/n1", &fsm.RotationFail{Vault: "ml", Path: "db", From: fsm.RotationIdle, Message: "no route", RetryAt: f.tomorrow()}))
+	f.check(f.propose("user/alice", &fsm.RotationSet{
+		Rotation: fsm.Rotation{Vault: "ml", Path: "db", Target: "command", Every: 1000},
+	}))
+	f.check(f.propose("node/n1", &fsm.RotationFail{
+		Vault: "ml", Path: "db", From: fsm.RotationIdle, Message: "no route", RetryAt: f.tomorrow(),
+	}))
 	p := &pipelines{Cluster: f.Cluster, t: t, owner: f.Engineer}
 	p.create("train")
 	for variable, days := range map[string]int{"SOON": 6, "LATE": 20} {
-		p.mustSet("train", variable+"="+sealUntil(t, p.key("train"), variable, "x", time.Now().AddDate(0, 0, days).Unix()))
+		p.mustSet("train",
+			variable+"="+sealUntil(t, p.key("train"), variable, "x", time.Now().AddDate(0, 0, days).Unix()))
 	}
 	nobody := f.User("nobody")
 	for range 10 {
 		_, _ = nobody.Vaults().ListVaults(t.Context(), &hizov1.ListVaultsRequest{})
 	}
-	facts := []string{"could not be dropped", "fails: no route", "SOON expires", "LATE", "Refused 10 times", "no verified backup"}
+	facts := []string{
+		"could not be dropped", "fails: no route", "SOON expires", "LATE", "Refused 10 times", "no verified backup",
+	}
 	for as, want := range map[*apitest.Session]string{
 		f.Engineer:                      "could not be dropped, fails: no route, SOON expires, Refused 10 times, no verified backup",
 		f.User("olga", "PipelineOwner"): "SOON expires",
@@ -36,7 +43,9 @@ func TestOverviewIsFilteredByRole(t *testing.T) {
 	} {
 		now, err := as.Overview().GetOverview(t.Context(), &hizov1.GetOverviewRequest{})
 		f.check(err)
-		got := slices.DeleteFunc(slices.Clone(facts), func(fact string) bool { return !strings.Contains(now.String(), fact) })
+		got := slices.DeleteFunc(slices.Clone(facts), func(fact string) bool {
+			return !strings.Contains(now.String(), fact)
+		})
 		if strings.Join(got, ", ") != want || (now.Omitted == 1) != (as == f.Engineer) {
 			t.Errorf("%s sees %q and %d more, want %q", as.Principal, got, now.Omitted, want)
 		}
@@ -56,7 +65,8 @@ func TestFindListsEachAllowedNameOnce(t *testing.T) {
 		f.Put(vault, path, "password", "hunter2")
 		return nil
 	})
-	train := f.Workload("train", `permit(principal == Hizo::Workload::"train", action == Hizo::Action::"list", resource == Hizo::Vault::"ml");`)
+	train := f.Workload("train",
+		`permit(principal == Hizo::Workload::"train", action == Hizo::Action::"list", resource == Hizo::Vault::"ml");`)
 	for _, test := range []struct {
 		as   *apitest.Session
 		text string

@@ -28,14 +28,18 @@ type webForm struct {
 
 func (f webForm) Invoke(ctx context.Context, method string, args, reply any, _ ...grpc.CallOption) error {
 	ctx = metadata.AppendToOutgoingContext(ctx,
-		hizov1.MetaAuthorization, "Bearer "+f.token, hizov1.MetaRequestID, f.id, hizov1.MetaReason, f.reason, hizov1.MetaPasskey, f.passkey)
+		hizov1.MetaAuthorization, "Bearer "+f.token, hizov1.MetaRequestID, f.id, hizov1.MetaReason, f.reason,
+		hizov1.MetaPasskey, f.passkey)
 	return f.c.Server(f.c.Leader().ID).Hooks().InvokeAsPage(ctx, pageOrigin, method, args, reply)
 }
 
 // webCall is one request.
 type webCall func(grpc.ClientConnInterface) error
 
-func webCallOf[C, In, Out any](client func(grpc.ClientConnInterface) C, method func(C, context.Context, In, ...grpc.CallOption) (Out, error), in In) webCall {
+func webCallOf[C, In, Out any](
+	client func(grpc.ClientConnInterface) C, method func(C, context.Context, In, ...grpc.CallOption) (Out, error),
+	in In,
+) webCall {
 	return func(conn grpc.ClientConnInterface) error {
 		_, err := method(client(conn), context.Background(), in)
 		return err
@@ -43,17 +47,22 @@ func webCallOf[C, In, Out any](client func(grpc.ClientConnInterface) C, method f
 }
 
 func webReveal(path, field string, version uint32) webCall {
-	return webCallOf(hizov1.NewSecretServiceClient, hizov1.SecretServiceClient.Reveal, &hizov1.RevealRequest{Vault: "ml", Path: path, Field: field, Version: version})
+	return webCallOf(hizov1.NewSecretServiceClient, hizov1.SecretServiceClient.Reveal, &hizov1.RevealRequest{
+		Vault: "ml", Path: path, Field: field, Version: version,
+	})
 }
 
 func webEnroll(code string) webCall {
-	return webCallOf(hizov1.NewPasskeyServiceClient, hizov1.PasskeyServiceClient.EnrollPasskey, &hizov1.EnrollPasskeyRequest{Code: code})
+	return webCallOf(hizov1.NewPasskeyServiceClient, hizov1.PasskeyServiceClient.EnrollPasskey,
+		&hizov1.EnrollPasskeyRequest{Code: code})
 }
 
 func webLogin(c *apitest.Cluster, user string) webForm {
 	c.T.Helper()
 	f := webForm{c: c, reason: "Störung 7"}.fresh()
-	login, err := hizov1.NewAuthServiceClient(f).Login(c.T.Context(), &hizov1.LoginRequest{User: user, Password: []byte(apitest.Password), TtlSeconds: 86400})
+	login, err := hizov1.NewAuthServiceClient(f).Login(c.T.Context(), &hizov1.LoginRequest{
+		User: user, Password: []byte(apitest.Password), TtlSeconds: 86400,
+	})
 	if err != nil {
 		c.T.Fatal(err)
 	}

@@ -11,7 +11,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Somebody who edits a disk could write a link that logs in, or mark the cluster as one for development and ask for such a link.
+// Somebody who edits a disk could write a link that logs in, or mark the cluster as one for
+// development and ask for such a link.
 func TestForgedStateGivesNoLinkThatLogsIn(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1, Development: true}})
@@ -25,9 +26,11 @@ func TestForgedStateGivesNoLinkThatLogsIn(t *testing.T) {
 
 	forged := auth.NewToken(auth.LinkCode)
 	hash := forged.Hash()
-	c.Must(fsm.Command{Principal: "user/mallory", Audits: []fsm.Audit{{Action: "forge", Decision: fsm.Allowed}}, Body: &fsm.Link{
-		Hash: hash[:], User: "alice", Uses: fsm.LinkSession, Expires: time.Now().Add(time.Hour).UnixMilli(), MAC: make([]byte, 32),
-	}})
+	c.Must(fsm.Command{Principal: "user/mallory", Audits: []fsm.Audit{{Action: "forge", Decision: fsm.Allowed}},
+		Body: &fsm.Link{
+			Hash: hash[:], User: "alice", Uses: fsm.LinkSession, Expires: time.Now().Add(time.Hour).UnixMilli(),
+			MAC: make([]byte, 32),
+		}})
 	if logIn(forged.Reveal()) == nil {
 		t.Error("a forged link has logged in")
 	}

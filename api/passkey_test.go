@@ -61,7 +61,8 @@ func TestWebSessionEnds(t *testing.T) {
 func TestStolenCookie(t *testing.T) {
 	c, _ := startWithClock(t)
 	bob, _ := webEngineer(c)
-	if err := webReveal("db", "password", 0)(c.As(&hizov1.LoginResponse{Token: bob.token})); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
+	if err := webReveal("db", "password",
+		0)(c.As(&hizov1.LoginResponse{Token: bob.token})); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
 		t.Errorf("the cookie at the gRPC port: %v", err)
 	}
 	swapped := bob
@@ -69,13 +70,16 @@ func TestStolenCookie(t *testing.T) {
 	endsWith(t, "a token as a cookie", webReveal("db", "password", 0)(swapped), "Unauthenticated")
 
 	c.Workload("train", "")
-	secrets, people, nodes := hizov1.NewSecretServiceClient, hizov1.NewIdentityServiceClient, hizov1.NewClusterServiceClient
+	secrets, people, nodes := hizov1.NewSecretServiceClient, hizov1.NewIdentityServiceClient,
+		hizov1.NewClusterServiceClient
 	type (
 		S = hizov1.SecretServiceClient
 		I = hizov1.IdentityServiceClient
 		C = hizov1.ClusterServiceClient
 	)
-	value, refs := map[string][]byte{"host": []byte("x")}, []*hizov1.FieldsRequest_Ref{{Vault: "ml", Path: "db"}, {Vault: "ml", Path: "other"}}
+	value, refs := map[string][]byte{"host": []byte("x")}, []*hizov1.FieldsRequest_Ref{
+		{Vault: "ml", Path: "db"}, {Vault: "ml", Path: "other"},
+	}
 	for want, calls := range map[string]map[string]webCall{
 		"this takes a passkey": {
 			"reveal": webReveal("db", "password", 0),
@@ -87,15 +91,18 @@ func TestStolenCookie(t *testing.T) {
 			"stop":   webCallOf(people, I.DisableUser, &hizov1.DisableRequest{Name: "alice"}),
 			"seal":   webCallOf(nodes, C.Seal, &hizov1.SealRequest{}),
 			"remove": webCallOf(nodes, C.Remove, &hizov1.RemoveRequest{Node: "n1"}),
-			"policy": webPolicy(`permit(principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource);`),
+			"policy": webPolicy(
+				`permit(principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource);`),
 			"link": webCallOf(hizov1.NewPasskeyServiceClient, hizov1.PasskeyServiceClient.CreateLink,
 				&hizov1.CreateLinkRequest{User: "alice", CodeHash: make([]byte, 32), Account: true}),
 		},
 		"a web session can't": {
 			"upstream": webCallOf(hizov1.NewUpstreamServiceClient, hizov1.UpstreamServiceClient.ReleaseUpstream,
 				&hizov1.ReleaseUpstreamRequest{Vault: "ml", Name: "db", Check: true}),
-			"compare":   webCallOf(secrets, S.Fields, &hizov1.FieldsRequest{Refs: refs, Compare: true}),
-			"password":  webCallOf(people, I.SetPassword, &hizov1.SetPasswordRequest{Name: "alice", Password: []byte("a password of the thief")}),
+			"compare": webCallOf(secrets, S.Fields, &hizov1.FieldsRequest{Refs: refs, Compare: true}),
+			"password": webCallOf(people, I.SetPassword, &hizov1.SetPasswordRequest{
+				Name: "alice", Password: []byte("a password of the thief"),
+			}),
 			"secret id": webCallOf(people, I.CreateSecretID, &hizov1.CreateSecretIDRequest{Workload: "train"}),
 			"renew":     webCallOf(hizov1.NewAuthServiceClient, hizov1.AuthServiceClient.Renew, &hizov1.RenewRequest{}),
 		},
@@ -110,7 +117,8 @@ func TestStolenCookie(t *testing.T) {
 }
 
 func webPolicy(text string) webCall {
-	return webCallOf(hizov1.NewPolicyServiceClient, hizov1.PolicyServiceClient.PutPolicy, &hizov1.PutPolicyRequest{Name: "web", Text: text})
+	return webCallOf(hizov1.NewPolicyServiceClient, hizov1.PolicyServiceClient.PutPolicy,
+		&hizov1.PutPolicyRequest{Name: "web", Text: text})
 }
 
 func TestPasskeySignsOneRequest(t *testing.T) {
@@ -119,7 +127,8 @@ func TestPasskeySignsOneRequest(t *testing.T) {
 	reveal := webReveal("db", "password", 1)
 	signed := bob.touch(key, reveal)
 	for what, other := range map[string]webCall{
-		"secret": webReveal("other", "password", 1), "field": webReveal("db", "user", 1), "version": webReveal("db", "password", 0),
+		"secret": webReveal("other", "password", 1), "field": webReveal("db", "user", 1), "version": webReveal("db",
+			"password", 0),
 		"method": webCallOf(hizov1.NewClusterServiceClient, hizov1.ClusterServiceClient.Seal, &hizov1.SealRequest{}),
 	} {
 		endsWith(t, "another "+what, other(signed), "another request")
@@ -156,7 +165,9 @@ func TestPasskeySignsOneRequest(t *testing.T) {
 	var all sync.WaitGroup
 	for range 4 {
 		all.Go(func() {
-			got, err := hizov1.NewSecretServiceClient(signed).Reveal(t.Context(), &hizov1.RevealRequest{Vault: "ml", Path: "db", Field: "password", Version: 1})
+			got, err := hizov1.NewSecretServiceClient(signed).Reveal(t.Context(), &hizov1.RevealRequest{
+				Vault: "ml", Path: "db", Field: "password", Version: 1,
+			})
 			if string(got.GetFields()["password"]) == "canary-value" {
 				values.Add(1)
 			} else {
@@ -169,10 +180,16 @@ func TestPasskeySignsOneRequest(t *testing.T) {
 	}
 	record := signedRecord(t, c, "reveal")
 	for what, forge := range map[string]func(*hizov1.AuditRecord){
-		"secret": func(r *hizov1.AuditRecord) { r.Resource = "ml/other" }, "version": func(r *hizov1.AuditRecord) { r.Version = 2 },
-		"field": func(r *hizov1.AuditRecord) { r.Detail = "field user" }, "reason": func(r *hizov1.AuditRecord) { r.Reason = "x" },
-		"person":  func(r *hizov1.AuditRecord) { r.Principal = "user/alice" },
-		"session": func(r *hizov1.AuditRecord) { r.Claims["token"] = "x" }, "id": func(r *hizov1.AuditRecord) { r.RequestId = "x" },
+		"secret": func(r *hizov1.AuditRecord) {
+			r.Resource = "ml/other"
+		}, "version": func(r *hizov1.AuditRecord) { r.Version = 2 },
+		"field": func(r *hizov1.AuditRecord) {
+			r.Detail = "field user"
+		}, "reason": func(r *hizov1.AuditRecord) { r.Reason = "x" },
+		"person": func(r *hizov1.AuditRecord) { r.Principal = "user/alice" },
+		"session": func(r *hizov1.AuditRecord) {
+			r.Claims["token"] = "x"
+		}, "id": func(r *hizov1.AuditRecord) { r.RequestId = "x" },
 		"statement": func(r *hizov1.AuditRecord) {
 			r.Reason, r.Claims[passkey.Claim] = "x", strings.Replace(r.Claims[passkey.Claim], r.GetReason(), "x", 1)
 		},
@@ -187,11 +204,14 @@ func TestPasskeySignsOneRequest(t *testing.T) {
 	endsWith(t, "late", reveal(late), "has expired")
 }
 
-// signedRecord returns bob's newest allowed record of an action, after checking it as an Auditor would.
+// signedRecord returns bob's newest allowed record of an action, after checking it as an Auditor
+// would.
 func signedRecord(t *testing.T, c *apitest.Cluster, action string) *hizov1.AuditRecord {
 	t.Helper()
 	newest := func(action string) *hizov1.AuditRecord {
-		found, err := c.Engineer.Audit().Search(t.Context(), &hizov1.SearchRequest{Principal: "user/bob", Action: action, Decision: "allowed"})
+		found, err := c.Engineer.Audit().Search(t.Context(), &hizov1.SearchRequest{
+			Principal: "user/bob", Action: action, Decision: "allowed",
+		})
 		if len(found.GetRecords()) == 0 {
 			t.Fatalf("no record %s: %v", action, err)
 		}
@@ -225,7 +245,8 @@ func TestPasskeyOverFailOver(t *testing.T) {
 	if head, _ := c.Leader().Store().Secret("ml", "db"); head.Current != 2 {
 		t.Errorf("version %d", head.Current)
 	}
-	if text := signedRecord(t, c, "put").String(); strings.Contains(text, "canary") || strings.Contains(text, "Y2FuYXJ5") {
+	if text := signedRecord(t, c, "put").String(); strings.Contains(text, "canary") ||
+		strings.Contains(text, "Y2FuYXJ5") {
 		t.Errorf("the value is in the record: %s", text)
 	}
 }
@@ -249,7 +270,8 @@ func TestPasskeyIsReplacedAndRevoked(t *testing.T) {
 	c, _ := startWithClock(t)
 	bob, first := webEngineer(c)
 	reveal := webReveal("db", "password", 0)
-	edwards, large, weak := passkeytest.New(t, pageOrigin), passkeytest.New(t, pageOrigin), passkeytest.New(t, pageOrigin)
+	edwards, large, weak := passkeytest.New(t, pageOrigin), passkeytest.New(t, pageOrigin), passkeytest.New(t,
+		pageOrigin)
 	_, edwards.Signer, _ = ed25519.GenerateKey(nil)
 	large.Signer, _ = rsa.GenerateKey(rand.Reader, 2048)
 	weak.Signer, _ = rsa.GenerateKey(rand.Reader, 1024)
@@ -272,7 +294,8 @@ func TestPasskeyIsReplacedAndRevoked(t *testing.T) {
 	if len(l.GetPasskeys()) != 1 || l.GetPasskeys()[0].GetLinkBy() != "user/alice" {
 		t.Fatal(l, err)
 	}
-	revoke := webCallOf(hizov1.NewPasskeyServiceClient, hizov1.PasskeyServiceClient.RevokePasskey, &hizov1.RevokePasskeyRequest{User: "bob", Id: l.GetPasskeys()[0].GetId()})
+	revoke := webCallOf(hizov1.NewPasskeyServiceClient, hizov1.PasskeyServiceClient.RevokePasskey,
+		&hizov1.RevokePasskeyRequest{User: "bob", Id: l.GetPasskeys()[0].GetId()})
 	endsWith(t, "by an Operator", revoke(c.User("carol", "Operator")), "permission denied")
 	signed := bob.touch(last, reveal)
 	endsWith(t, "revoke", revoke(c.Engineer), "")
@@ -298,12 +321,14 @@ func TestPasskeyFromADepartingUsersLinkIsRevoked(t *testing.T) {
 	bob, own := webEngineer(c)
 	planted := bob.enroll(passkeyLink(t, c.User("mallory", "SecurityEngineer"), "bob"))
 	must(c.Engineer.Identities().Stop(t.Context(), &hizov1.StopIdentityRequest{Principal: "user/mallory"}))
-	made := must(c.Engineer.Identities().ListGrants(t.Context(), &hizov1.ListGrantsRequest{User: "mallory"})).GetGrants()
+	made := must(c.Engineer.Identities().ListGrants(t.Context(),
+		&hizov1.ListGrantsRequest{User: "mallory"})).GetGrants()
 	if len(made) != 1 || !strings.HasPrefix(made[0].GetName(), "passkey/bob/") {
 		t.Fatalf("mallory made %v", made)
 	}
 	end := func(maker string) webCall {
-		return webCallOf(hizov1.NewIdentityServiceClient, hizov1.IdentityServiceClient.RevokeGrant, &hizov1.RevokeGrantRequest{User: maker, Grant: made[0].GetName()})
+		return webCallOf(hizov1.NewIdentityServiceClient, hizov1.IdentityServiceClient.RevokeGrant,
+			&hizov1.RevokeGrantRequest{User: maker, Grant: made[0].GetName()})
 	}
 	endsWith(t, "by an Operator", end("mallory")(c.User("carol", "Operator")), "permission denied")
 	endsWith(t, "by its user", end("mallory")(bob.touch(own, end("mallory"))), "your own")
@@ -332,7 +357,8 @@ func TestOneTimeLinks(t *testing.T) {
 	endsWith(t, "twice", webEnroll(code)(page.fresh()), "used up")
 
 	ends := func(what, code string, end func()) {
-		show := webCallOf(hizov1.NewPasskeyServiceClient, hizov1.PasskeyServiceClient.GetLink, &hizov1.LinkRequest{Code: code})
+		show := webCallOf(hizov1.NewPasskeyServiceClient, hizov1.PasskeyServiceClient.GetLink,
+			&hizov1.LinkRequest{Code: code})
 		endsWith(t, "before "+what, show(page), "")
 		end()
 		endsWith(t, "after "+what, show(page), "used up")
@@ -341,9 +367,15 @@ func TestOneTimeLinks(t *testing.T) {
 		_, err := c.Engineer.Identities().DisableUser(ctx, &hizov1.DisableRequest{Name: user, Enable: enable})
 		endsWith(t, "disable", err, "")
 	}
-	ends("the user was disabled", passkeyLink(t, bob, "carol"), func() { disable("carol", false); disable("carol", true) })
+	ends("the user was disabled", passkeyLink(t, bob, "carol"), func() {
+		disable("carol", false)
+		disable("carol", true)
+	})
 	ends("the maker has left", passkeyLink(t, bob, "carol"), func() { disable("bob", false) })
-	ends("the maker is back", passkeyLink(t, c.User("dave", "SecurityEngineer"), "carol"), func() { disable("dave", false); disable("dave", true) })
+	ends("the maker is back", passkeyLink(t, c.User("dave", "SecurityEngineer"), "carol"), func() {
+		disable("dave", false)
+		disable("dave", true)
+	})
 	stop := func(user string) {
 		must(c.Engineer.Identities().Stop(ctx, &hizov1.StopIdentityRequest{Principal: "user/" + user}))
 		disable(user, true)
@@ -368,7 +400,9 @@ func TestLinkByOperators(t *testing.T) {
 		text, err := c.Shares[share].Text()
 		endsWith(t, "share", err, "")
 		hash := code.Hash()
-		_, err = c.Client().Cluster().ApproveAccess(t.Context(), &hizov1.ApproveAccessRequest{CodeHash: hash[:], Share: text, LinkFor: user})
+		_, err = c.Client().Cluster().ApproveAccess(t.Context(), &hizov1.ApproveAccessRequest{
+			CodeHash: hash[:], Share: text, LinkFor: user,
+		})
 		return err
 	}
 	endsWith(t, "first", approve(0, "alice"), "")
@@ -377,7 +411,9 @@ func TestLinkByOperators(t *testing.T) {
 	endsWith(t, "below the threshold", webEnroll(code.Reveal())(alice), "used up")
 	endsWith(t, "second", approve(1, "alice"), "")
 	alice.enroll(code.Reveal())
-	found, err := c.Engineer.Audit().Search(t.Context(), &hizov1.SearchRequest{Action: "link.create", Resource: "user/alice"})
+	found, err := c.Engineer.Audit().Search(t.Context(), &hizov1.SearchRequest{
+		Action: "link.create", Resource: "user/alice",
+	})
 	if len(found.GetRecords()) != 1 || !strings.HasSuffix(found.GetRecords()[0].GetDetail(), "by operators 1, 2") {
 		t.Error(found, err)
 	}

@@ -26,21 +26,27 @@ func TestCheckAgreesWithTheRun(t *testing.T) {
 		t.Helper()
 		_, err := fetch(ctx, p.train, inject.Request{Pipeline: true})
 		got := must(p.owner.Pipelines().Check(ctx, req))
-		if v := got.Variables[0]; v.Verdict != verdict || !strings.Contains(v.Why, why) || got.Ready != (err == nil) || strings.Contains(got.String(), "hunter2") {
+		if v := got.Variables[0]; v.Verdict != verdict || !strings.Contains(v.Why, why) || got.Ready != (err == nil) ||
+			strings.Contains(got.String(), "hunter2") {
 			t.Errorf("want %s (%s); the run: %v; the check: %v", verdict, why, err, got)
 		}
 	}
 	kept := p.seal("train", "V", "hunter2")
 	for _, tt := range [][3]string{
 		{"hizo://ml/db#password", "gets", ""}, {"hizo://ml/db#pasword", "refused", "no field pasword"},
-		{"hizo://ml/none#password", "refused", "does not exist"}, {"a{hizo://ml/db#password}b{hizo://ml/gone#password}", "refused", "deleted"},
-		{"hizo://ml/hidden#password", "refused", "fence forbids it to workload/train"}, {"hizo://ml/guarded#password", "depends", "fence"},
+		{
+			"hizo://ml/none#password", "refused", "does not exist",
+		}, {"a{hizo://ml/db#password}b{hizo://ml/gone#password}", "refused", "deleted"},
+		{
+			"hizo://ml/hidden#password", "refused", "fence forbids it to workload/train",
+		}, {"hizo://ml/guarded#password", "depends", "fence"},
 		{"", "depends", "bring"}, {kept, "expires", "again"},
 	} {
 		p.mustSet("train", "V="+tt[0])
 		expect(tt[1], tt[2])
 	}
-	must(p.owner.Pipelines().RevokeEncryptedVariable(ctx, &hizov1.RevokeEncryptedVariableRequest{Vault: "ml", Name: "train", Encrypted: kept}))
+	must(p.owner.Pipelines().RevokeEncryptedVariable(ctx,
+		&hizov1.RevokeEncryptedVariableRequest{Vault: "ml", Name: "train", Encrypted: kept}))
 	expect("refused", "revoked")
 	p.mustSet("train", "V", "*=hizo://ml/db#*")
 	expect("gets", "")
@@ -52,10 +58,13 @@ func TestCheckAgreesWithTheRun(t *testing.T) {
 		if _, err := fetch(ctx, as, sealed("NEW", kept)); err == nil {
 			t.Fatal("an undeclared variable opened")
 		}
-		must(hizov1.NewWatchServiceClient(as.Client).RegisterConsumer(ctx, &hizov1.RegisterConsumerRequest{Id: "job", Uses: []*hizov1.ConsumerUse{{Vault: "ml", Path: "db", Version: 1}}}))
+		must(hizov1.NewWatchServiceClient(as.Client).RegisterConsumer(ctx, &hizov1.RegisterConsumerRequest{
+			Id: "job", Uses: []*hizov1.ConsumerUse{{Vault: "ml", Path: "db", Version: 1}},
+		}))
 	}
 	got := must(p.owner.Pipelines().Check(ctx, req))
-	if r := got.Denials; len(r) < 4 || r[0].Missing != "NEW" || !strings.Contains(r[1].Why, "revoked") || !strings.Contains(r[2].Why, "fence") || !strings.Contains(r[3].Why, "deleted") {
+	if r := got.Denials; len(r) < 4 || r[0].Missing != "NEW" || !strings.Contains(r[1].Why, "revoked") ||
+		!strings.Contains(r[2].Why, "fence") || !strings.Contains(r[3].Why, "deleted") {
 		t.Errorf("refusals: %v", r)
 	}
 	if len(got.Consumers) != 1 || len(got.Runs) == 0 || strings.Contains(got.String(), other.Principal) {
@@ -73,14 +82,19 @@ func TestWhoCanGetAValue(t *testing.T) {
 	p, ctx := startPipelines(t), t.Context()
 	p.create("train", "train")
 	p.mustSet("train", "V=hizo://ml/db#password")
-	must(p.Engineer.Secrets().Update(ctx, &hizov1.UpdateRequest{Vault: "ml", Path: "db", Set: map[string][]byte{"user": {'u'}}}))
-	must(p.Engineer.Pipelines().SetUsers(ctx, &hizov1.SetUsersRequest{Vault: "ml", Name: "train", Users: []string{"olga"}}))
+	must(p.Engineer.Secrets().Update(ctx, &hizov1.UpdateRequest{
+		Vault: "ml", Path: "db", Set: map[string][]byte{"user": {'u'}},
+	}))
+	must(p.Engineer.Pipelines().SetUsers(ctx, &hizov1.SetUsersRequest{
+		Vault: "ml", Name: "train", Users: []string{"olga"},
+	}))
 	p.Workload("ci", "")
 	p.Workload("idle", "")
 	p.Workload("off", fmt.Sprintf(mayInject, "off", "db"))
 	must(p.Engineer.Identities().DisableWorkload(ctx, &hizov1.DisableRequest{Name: "off"}))
 	must(p.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
-		Name: "draft", Text: `permit(principal is Hizo::Workload, action == Hizo::Action::"inject", resource) when { principal.name == "ci" && context.claims.hasTag("ref") };`,
+		Name: "draft",
+		Text: `permit(principal is Hizo::Workload, action == Hizo::Action::"inject", resource) when { principal.name == "ci" && context.claims.hasTag("ref") };`,
 	}))
 	const alice, olga, ci, train = "user/alice SecurityEngineer[];", "user/olga ml/train[];", "workload/ci draft[draft];", "workload/train ml/train[];"
 	const forbid = `forbid(principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource)`
@@ -89,15 +103,23 @@ func TestWhoCanGetAValue(t *testing.T) {
 		{action: "reveal", want: alice},
 		{name: "draft", want: "loses" + ci + alice + olga + train},
 		{text: forbid + ";", want: "loses" + train + alice + olga + ci},
-		{text: forbid + ` when { context.method == "jwt" };`, want: "conditionsworkload/train ml/train[draft-2];" + alice + olga + ci},
+		{
+			text: forbid + ` when { context.method == "jwt" };`, want: "conditionsworkload/train ml/train[draft-2];" +
+				alice + olga + ci,
+		},
 		{text: fmt.Sprintf(mayInject, "idle", "db"), want: "gainsworkload/idle draft-2[];" + alice + olga + ci + train},
-		{text: fmt.Sprintf(mayInject, "train", "db"), want: "addedworkload/train draft-2[];" + alice + olga + ci + train},
+		{
+			text: fmt.Sprintf(mayInject, "train", "db"),
+			want: "addedworkload/train draft-2[];" + alice + olga + ci + train,
+		},
 		{want: alice + olga + ci + train}, // no draft was stored
 		{field: "#usr", want: hizov1.ReasonNotFound},
 		{field: "x", want: hizov1.ReasonNotFound},
 		{text: "permit(", want: hizov1.ReasonInvalid},
 	} {
-		who, err := p.Engineer.Policies().Who(ctx, &hizov1.WhoCanRequest{Resource: "ml/db" + tt.field, Action: tt.action, DraftName: tt.name, DraftText: tt.text})
+		who, err := p.Engineer.Policies().Who(ctx, &hizov1.WhoCanRequest{
+			Resource: "ml/db" + tt.field, Action: tt.action, DraftName: tt.name, DraftText: tt.text,
+		})
 		got := apitest.Reason(err)
 		for _, path := range who.GetPaths() {
 			got += fmt.Sprintf("%s%s %s%v;", path.Change, path.Principal, path.Name, path.DependsOn)
@@ -107,7 +129,8 @@ func TestWhoCanGetAValue(t *testing.T) {
 		}
 	}
 	for _, as := range []*apitest.Session{p.owner, p.audit, p.train} {
-		if _, err := as.Policies().Who(ctx, &hizov1.WhoCanRequest{Resource: "ml/none"}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+		if _, err := as.Policies().Who(ctx,
+			&hizov1.WhoCanRequest{Resource: "ml/none"}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 			t.Errorf("%s: %v", as.Principal, err)
 		}
 	}

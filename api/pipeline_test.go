@@ -18,8 +18,8 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// pipelines is a cluster with the vault ml, the secret ml/db (password, user) and the pipeline ml/train, which
-// workload/train runs.
+// pipelines is a cluster with the vault ml, the secret ml/db (password, user) and the pipeline
+// ml/train, which workload/train runs.
 type pipelines struct {
 	*apitest.Cluster
 	t     *testing.T
@@ -32,7 +32,9 @@ type pipelines struct {
 func startPipelines(t *testing.T) *pipelines {
 	t.Helper()
 	p := &pipelines{t: t}
-	c := apitest.Start(t, apitest.Options{Wrap: func(_ string, n api.Node) api.Node { return &faulty{Node: n, fault: &p.fault} }})
+	c := apitest.Start(t, apitest.Options{
+		Wrap: func(_ string, n api.Node) api.Node { return &faulty{Node: n, fault: &p.fault} },
+	})
 	p.Cluster = c
 	c.Vault("ml")
 	c.Put("ml", "db", "password", "hunter2")
@@ -42,8 +44,8 @@ func startPipelines(t *testing.T) *pipelines {
 	return p
 }
 
-// All of them share a cluster; each begins with a new pipeline ml/train. The order matters to none but the first, which
-// counts versions.
+// All of them share a cluster; each begins with a new pipeline ml/train. The order matters to none
+// but the first, which counts versions.
 func TestPipelines(t *testing.T) {
 	t.Parallel()
 	p := startPipelines(t)
@@ -72,7 +74,8 @@ func TestPipelines(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			p.t = t
 			for _, old := range p.Leader().Store().Pipelines("ml", "", 100) {
-				if _, err := p.Engineer.Pipelines().DeletePipeline(t.Context(), &hizov1.DeletePipelineRequest{Vault: "ml", Name: old.Name}); err != nil {
+				if _, err := p.Engineer.Pipelines().DeletePipeline(t.Context(),
+					&hizov1.DeletePipelineRequest{Vault: "ml", Name: old.Name}); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -84,7 +87,9 @@ func TestPipelines(t *testing.T) {
 
 func (p *pipelines) create(pipeline string, identities ...string) {
 	p.t.Helper()
-	_, err := p.Engineer.Pipelines().CreatePipeline(p.t.Context(), &hizov1.CreatePipelineRequest{Vault: "ml", Name: pipeline, Identities: identities})
+	_, err := p.Engineer.Pipelines().CreatePipeline(p.t.Context(), &hizov1.CreatePipelineRequest{
+		Vault: "ml", Name: pipeline, Identities: identities,
+	})
 	if err != nil {
 		p.t.Fatal(err)
 	}
@@ -118,7 +123,8 @@ func (p *pipelines) mustSet(pipeline string, variables ...string) {
 // key is the pipeline's public key, checked as a client would.
 func (p *pipelines) key(pipeline string) *sealedvalue.Key {
 	p.t.Helper()
-	out, err := p.owner.Pipelines().GetPipelineKey(p.t.Context(), &hizov1.GetPipelineKeyRequest{Vault: "ml", Name: pipeline})
+	out, err := p.owner.Pipelines().GetPipelineKey(p.t.Context(),
+		&hizov1.GetPipelineKeyRequest{Vault: "ml", Name: pipeline})
 	if err != nil {
 		p.t.Fatal(err)
 	}
@@ -185,7 +191,8 @@ func testPipelineGetsItsVariables(t *testing.T, p *pipelines) {
 		t.Fatal(err)
 	}
 	want := map[string]string{"DB_PASSWORD": "hunter2", "HF_TOKEN": "hf_123", "KEPT": "kept value"}
-	if fmt.Sprint(variables(got)) != fmt.Sprint(want) || got.Pipeline != "ml/train" || got.Principal != "workload/train" {
+	if fmt.Sprint(variables(got)) != fmt.Sprint(want) || got.Pipeline != "ml/train" ||
+		got.Principal != "workload/train" {
 		t.Errorf("got %v of %s for %s", variables(got), got.Pipeline, got.Principal)
 	}
 	if !slices.Equal(got.Missing, []string{"API_KEY"}) {
@@ -208,16 +215,19 @@ func testPipelineGetsItsVariables(t *testing.T, p *pipelines) {
 		t.Fatal(err)
 	}
 	want["API_KEY"] = "sk-1"
-	if fmt.Sprint(variables(got)) != fmt.Sprint(want) || len(got.Missing) != 0 || string(got.Values[0].Value.Reveal()) != "hunter2" {
+	if fmt.Sprint(variables(got)) != fmt.Sprint(want) || len(got.Missing) != 0 ||
+		string(got.Values[0].Value.Reveal()) != "hunter2" {
 		t.Errorf("got %v, missing %v", variables(got), got.Missing)
 	}
-	if got.Variables[0].Name != "API_KEY" || got.Variables[1].Version != 1 || got.Variables[1].Source != "hizo://ml/db#password" {
+	if got.Variables[0].Name != "API_KEY" || got.Variables[1].Version != 1 ||
+		got.Variables[1].Source != "hizo://ml/db#password" {
 		t.Errorf("variables %+v", got.Variables)
 	}
 
 	// A reference follows the secret.
 	p.Put("ml", "db", "password", "changed")
-	if got, err = fetch(ctx, p.train, inject.Request{Pipeline: true}); err != nil || variables(got)["DB_PASSWORD"] != "changed" {
+	if got, err = fetch(ctx, p.train, inject.Request{Pipeline: true}); err != nil ||
+		variables(got)["DB_PASSWORD"] != "changed" {
 		t.Errorf("after a new version: %v, %v", got, err)
 	}
 }
@@ -227,7 +237,8 @@ func testPipelineWithoutValues(t *testing.T, p *pipelines) {
 	if err != nil || got.Pipeline != "ml/train" || len(got.Variables) != 0 {
 		t.Errorf("got %+v, %v", got, err)
 	}
-	if r := p.newest("workload/train", 1)[0]; r.GetAction() != "open" || r.GetResource() != "ml/train" || r.GetDetail() != "no values" {
+	if r := p.newest("workload/train", 1)[0]; r.GetAction() != "open" || r.GetResource() != "ml/train" ||
+		r.GetDetail() != "no values" {
 		t.Errorf("record %v", r)
 	}
 }

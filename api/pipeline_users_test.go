@@ -19,7 +19,9 @@ import (
 )
 
 func (p *pipelines) allow(as *apitest.Session, user string, on bool) error {
-	return errorOf(as.Pipelines().SetUsers(p.t.Context(), &hizov1.SetUsersRequest{Vault: "ml", Name: "train", Users: []string{user}, Remove: !on}))
+	return errorOf(as.Pipelines().SetUsers(p.t.Context(), &hizov1.SetUsersRequest{
+		Vault: "ml", Name: "train", Users: []string{user}, Remove: !on,
+	}))
 }
 
 func (p *pipelines) as(pipeline string) context.Context {
@@ -75,12 +77,16 @@ func testPeopleRunWhatIsAllowed(t *testing.T, p *pipelines) {
 		}
 		p.fails(errorOf(p.run(who, "ml/other")), "not allowed to run")
 		p.fails(errorOf(p.run(who, "")), "only as a pipeline")
-		found, err := p.audit.Audit().Search(ctx, &hizov1.SearchRequest{Principal: who.Principal, AsPipeline: "ml/train"})
-		if r := found.GetRecords(); len(r) != 3 || r[1].GetDetail() != "as pipeline ml/train: field a for the variable A" || r[2].GetDecision() != "denied" {
+		found, err := p.audit.Audit().Search(ctx, &hizov1.SearchRequest{
+			Principal: who.Principal, AsPipeline: "ml/train",
+		})
+		if r := found.GetRecords(); len(r) != 3 ||
+			r[1].GetDetail() != "as pipeline ml/train: field a for the variable A" || r[2].GetDecision() != "denied" {
 			t.Errorf("on record: %v, %v", r, err)
 		}
 	}
-	p.fails(errorOf(dana.Secrets().Reveal(p.as("ml/train"), &hizov1.RevealRequest{Vault: "ml", Path: "people"})), "cannot reveal")
+	p.fails(errorOf(dana.Secrets().Reveal(p.as("ml/train"), &hizov1.RevealRequest{Vault: "ml", Path: "people"})),
+		"cannot reveal")
 	p.fails(errorOf(p.run(p.train, "ml/other")), "does not run")
 	p.ok(errorOf(p.run(p.train, "ml/train")))
 
@@ -88,7 +94,8 @@ func testPeopleRunWhatIsAllowed(t *testing.T, p *pipelines) {
 	forged, _ := p.Leader().Store().PipelineUser("ml", "train", dana.Principal)
 	forged.Pipeline = "other"
 	result, err := p.Leader().Propose(ctx, fsm.Command{
-		Principal: "node/n1", Body: &fsm.PipelineUsersSet{Users: []fsm.PipelineUser{forged}}, Audits: []fsm.Audit{{Action: "forged", Decision: fsm.Allowed}},
+		Principal: "node/n1", Body: &fsm.PipelineUsersSet{Users: []fsm.PipelineUser{forged}},
+		Audits: []fsm.Audit{{Action: "forged", Decision: fsm.Allowed}},
 	})
 	if err != nil || result.Code != fsm.CodeOK {
 		t.Fatal(result, err)
@@ -110,7 +117,9 @@ func testGrantsOfPeopleEnd(t *testing.T, p *pipelines) {
 
 	// Between the decision about a run and its record.
 	var once sync.Once
-	p.fault.Store(new(New(func(ctx context.Context, cmd fsm.Command, propose func(context.Context, fsm.Command) (fsm.Result, error)) (fsm.Result, error) {
+	p.fault.Store(new(New(func(
+		ctx context.Context, cmd fsm.Command, propose func(context.Context, fsm.Command) (fsm.Result, error),
+	) (fsm.Result, error) {
 		if cmd.Principal == erik.Principal && cmd.Body != nil {
 			once.Do(func() {
 				if err := p.allow(p.Engineer, "erik", false); err != nil {
@@ -151,7 +160,8 @@ func testAllFields(t *testing.T, p *pipelines) {
 	}
 	reserved := func(variable, reference string) error {
 		return errorOf(p.Engineer.Pipelines().SetVariables(t.Context(), &hizov1.SetVariablesRequest{
-			Vault: "ml", Name: "train", AllowReserved: true, Set: []*hizov1.PipelineVariable{{Name: variable, Reference: reference}},
+			Vault: "ml", Name: "train", AllowReserved: true,
+			Set: []*hizov1.PipelineVariable{{Name: variable, Reference: reference}},
 		}))
 	}
 	p.fields("app", "A")
@@ -184,7 +194,9 @@ func testAllFields(t *testing.T, p *pipelines) {
 	p.fields("app", many...)
 	p.create("many")
 	p.mustSet("many", "*=hizo://ml/app#*")
-	p.ok(errorOf(p.Engineer.Pipelines().SetUsers(t.Context(), &hizov1.SetUsersRequest{Vault: "ml", Name: "many", Users: []string{"olga"}})))
+	p.ok(errorOf(p.Engineer.Pipelines().SetUsers(t.Context(), &hizov1.SetUsersRequest{
+		Vault: "ml", Name: "many", Users: []string{"olga"},
+	})))
 	got, err := p.run(p.owner, "ml/many")
 	p.ok(err)
 	if v := variables(got); len(v) != 512 || v["V511"] != "app.V511" {
@@ -199,17 +211,23 @@ func testExplainAgreesWithTheRun(t *testing.T, p *pipelines) {
 	}
 	p.mustSet("train", "A=hizo://ml/one#a", "*=hizo://ml/all#*", "H=hizo://ml/hidden#a", "N=hizo://ml/none#a")
 	p.ok(p.allow(p.Engineer, "fay", true))
-	p.ok(errorOf(p.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: "hide", Text: `forbid(principal, action == Hizo::Action::"inject", resource == Hizo::Secret::"ml/hidden");`})))
+	p.ok(errorOf(p.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
+		Name: "hide",
+		Text: `forbid(principal, action == Hizo::Action::"inject", resource == Hizo::Secret::"ml/hidden");`,
+	})))
 	for _, who := range []*apitest.Session{p.train, fay, p.owner} {
 		for field, granted := range map[string]bool{
-			"ml/one#a": true, "ml/one#b": false, "ml/one#a@1": false, "ml/all#b": true, "ml/all#b@1": false, "ml/all#typo": false,
+			"ml/one#a": true, "ml/one#b": false, "ml/one#a@1": false, "ml/all#b": true, "ml/all#b@1": false,
+			"ml/all#typo": false,
 			"ml/hidden#a": false, "ml/none#a": false,
 		} {
 			ref, err := name.ParseReference(name.Scheme + field)
 			p.ok(err)
 			_, refusal := fetch(p.as("ml/train"), who, inject.Request{References: []name.Reference{ref}})
 			for text, asker := range map[string]*apitest.Session{field: who, ref.String(): p.Engineer} {
-				e, err := asker.Policies().Explain(ctx, &hizov1.ExplainRequest{Principal: who.Principal, Action: "inject", Resource: text, Pipeline: "ml/train"})
+				e, err := asker.Policies().Explain(ctx, &hizov1.ExplainRequest{
+					Principal: who.Principal, Action: "inject", Resource: text, Pipeline: "ml/train",
+				})
 				p.ok(err)
 				if want := granted && who != p.owner; e.GetAllowed() != want || (refusal == nil) != want {
 					t.Fatalf("%s, %s: explained %v, the run says %v", who.Principal, text, e, refusal)
@@ -224,7 +242,9 @@ func testExplainAgreesWithTheRun(t *testing.T, p *pipelines) {
 			}
 		}
 	}
-	e, err := p.train.Policies().Explain(ctx, &hizov1.ExplainRequest{Principal: p.train.Principal, Action: "inject", Resource: "ml/one"})
+	e, err := p.train.Policies().Explain(ctx, &hizov1.ExplainRequest{
+		Principal: p.train.Principal, Action: "inject", Resource: "ml/one",
+	})
 	if fmt.Sprint(e.GetOnly()) != "[hizo://ml/one#a]" {
 		t.Errorf("without a field: %v, %v", e, err)
 	}
@@ -239,7 +259,9 @@ func testManySealedValues(t *testing.T, p *pipelines) {
 			names = append(names, n+"=hizo://ml/db#password")
 			continue
 		}
-		names, r.Sealed = append(names, n), append(r.Sealed, inject.Sealed{Name: n, Text: sealUntil(t, key, n, n, time.Now().Unix()+86400)})
+		names, r.Sealed = append(names, n), append(r.Sealed, inject.Sealed{
+			Name: n, Text: sealUntil(t, key, n, n, time.Now().Unix()+86400),
+		})
 	}
 	p.mustSet("train", names...)
 	p.fails(p.set(p.Engineer, "train", "MORE"), "at most 512")

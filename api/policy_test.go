@@ -21,18 +21,23 @@ func TestPolicies(t *testing.T) {
 	bob := c.User("bob")
 	inject := func(path string) string {
 		_, err := train.Secrets().Inject(ctx, &hizov1.InjectRequest{
-			Refs: []*hizov1.InjectRequest_Ref{{Vault: "ml", Path: path, Field: "password"}}, ExecutionKey: executionKey(t),
+			Refs: []*hizov1.InjectRequest_Ref{
+				{Vault: "ml", Path: path, Field: "password"},
+			}, ExecutionKey: executionKey(t),
 		})
 		return apitest.Reason(err)
 	}
 	explain := func(s *apitest.Session, principal, action, resource string) (*hizov1.ExplainResponse, string) {
-		out, err := s.Policies().Explain(ctx, &hizov1.ExplainRequest{Principal: principal, Action: action, Resource: resource})
+		out, err := s.Policies().Explain(ctx, &hizov1.ExplainRequest{
+			Principal: principal, Action: action, Resource: resource,
+		})
 		return out, apitest.Reason(err)
 	}
 	if got := inject("db/main"); got != hizov1.ReasonPermissionDenied {
 		t.Errorf("without a policy: %q", got)
 	}
-	if out, r := explain(c.Engineer, "workload/train", "inject", "ml/db/main"); r != "" || out.GetAllowed() || len(out.GetMissing()) == 0 {
+	if out, r := explain(c.Engineer, "workload/train", "inject", "ml/db/main"); r != "" || out.GetAllowed() ||
+		len(out.GetMissing()) == 0 {
 		t.Errorf("explain: %v %s", out, r)
 	}
 	const text = `permit(principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource == Hizo::Secret::"ml/db/main");`
@@ -46,7 +51,8 @@ func TestPolicies(t *testing.T) {
 	if got := inject("db/other"); got != hizov1.ReasonPermissionDenied {
 		t.Errorf("another secret: %q", got)
 	}
-	if out, r := explain(c.Engineer, "workload/train", "inject", "ml/db/main"); r != "" || !out.GetAllowed() || !slices.Contains(out.GetPolicies(), "train") {
+	if out, r := explain(c.Engineer, "workload/train", "inject", "ml/db/main"); r != "" || !out.GetAllowed() ||
+		!slices.Contains(out.GetPolicies(), "train") {
 		t.Errorf("explain: %v %s", out, r)
 	}
 	// One may ask about oneself, not about others.
@@ -56,17 +62,23 @@ func TestPolicies(t *testing.T) {
 	if _, r := explain(bob, "user/alice", "reveal", "ml/db/main"); r != hizov1.ReasonPermissionDenied {
 		t.Errorf("bob about alice: %s", r)
 	}
-	for _, bad := range [][3]string{{"bob", "reveal", "ml/db"}, {"user/bob", "fly", ""}, {"user/bob", "reveal", "ml"}, {"user/bob", "whoami", "hunter2"}, {"user/bob", "role.grant", "King"}} {
+	for _, bad := range [][3]string{
+		{"bob", "reveal", "ml/db"}, {"user/bob", "fly", ""}, {"user/bob", "reveal", "ml"},
+		{"user/bob", "whoami", "hunter2"}, {"user/bob", "role.grant", "King"},
+	} {
 		if _, r := explain(c.Engineer, bad[0], bad[1], bad[2]); r != hizov1.ReasonInvalid {
 			t.Errorf("%v: %q", bad, r)
 		}
 	}
-	if out, r := explain(c.Engineer, "user/nobody", "whoami", ""); r != "" || out.GetAllowed() || !strings.Contains(strings.Join(out.GetMissing(), " "), "does not exist") {
+	if out, r := explain(c.Engineer, "user/nobody", "whoami", ""); r != "" || out.GetAllowed() ||
+		!strings.Contains(strings.Join(out.GetMissing(), " "), "does not exist") {
 		t.Errorf("nobody: %v %s", out, r)
 	}
 	// Two references of which one is not granted: neither is released.
 	_, err = train.Secrets().Inject(ctx, &hizov1.InjectRequest{
-		Refs: []*hizov1.InjectRequest_Ref{{Vault: "ml", Path: "db/main", Field: "password"}, {Vault: "ml", Path: "db/other", Field: "password"}}, ExecutionKey: executionKey(t),
+		Refs: []*hizov1.InjectRequest_Ref{
+			{Vault: "ml", Path: "db/main", Field: "password"}, {Vault: "ml", Path: "db/other", Field: "password"},
+		}, ExecutionKey: executionKey(t),
 	})
 	if apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 		t.Errorf("one of two: %v", err)
@@ -75,7 +87,8 @@ func TestPolicies(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if d := found.GetRecords(); d[0].GetDecision() != "denied" || d[0].GetResource() != "ml/db/other" || d[1].GetDecision() != "failed" || d[1].GetResource() != "ml/db/main" {
+	if d := found.GetRecords(); d[0].GetDecision() != "denied" || d[0].GetResource() != "ml/db/other" ||
+		d[1].GetDecision() != "failed" || d[1].GetResource() != "ml/db/main" {
 		t.Errorf("%v", d)
 	}
 
@@ -84,7 +97,9 @@ func TestPolicies(t *testing.T) {
 		`permit(principal == Hizo::Workload::"Train", action == Hizo::Action::"inject", resource);`:           "upper-case",
 		"permit(principal, action == Hizo::Action::\"inject\", resource)\nwhen { context.color == \"red\" };": "color",
 	} {
-		if _, err := p.PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: "bad", Text: text}); apitest.Reason(err) != hizov1.ReasonInvalid || !strings.Contains(err.Error(), where) {
+		if _, err := p.PutPolicy(ctx, &hizov1.PutPolicyRequest{
+			Name: "bad", Text: text,
+		}); apitest.Reason(err) != hizov1.ReasonInvalid || !strings.Contains(err.Error(), where) {
 			t.Errorf("%s: %v, want something of %q", text, err, where)
 		}
 	}
@@ -101,10 +116,14 @@ func TestPolicies(t *testing.T) {
 	if shipped < 10 || len(list.GetPolicies()) != shipped+1 {
 		t.Errorf("%d policies, %d shipped", len(list.GetPolicies()), shipped)
 	}
-	if one, err := p.GetPolicy(ctx, &hizov1.GetPolicyRequest{Name: "shipped/only-security-engineers-reveal"}); err != nil || !one.GetShipped() || one.GetText() == "" {
+	if one, err := p.GetPolicy(ctx, &hizov1.GetPolicyRequest{
+		Name: "shipped/only-security-engineers-reveal",
+	}); err != nil || !one.GetShipped() || one.GetText() == "" {
 		t.Errorf("a shipped policy: %v, %v", one, err)
 	}
-	if _, err := p.DeletePolicy(ctx, &hizov1.DeletePolicyRequest{Name: "shipped/only-security-engineers-reveal"}); apitest.Reason(err) != hizov1.ReasonInvalid {
+	if _, err := p.DeletePolicy(ctx, &hizov1.DeletePolicyRequest{
+		Name: "shipped/only-security-engineers-reveal",
+	}); apitest.Reason(err) != hizov1.ReasonInvalid {
 		t.Errorf("a shipped policy goes: %v", err)
 	}
 	if _, err := p.DeletePolicy(ctx, &hizov1.DeletePolicyRequest{Name: "train"}); err != nil {
@@ -113,7 +132,8 @@ func TestPolicies(t *testing.T) {
 	if got := inject("db/main"); got != hizov1.ReasonPermissionDenied {
 		t.Errorf("after the policy went: %q", got)
 	}
-	if _, err := p.GetPolicy(ctx, &hizov1.GetPolicyRequest{Name: "train"}); apitest.Reason(err) != hizov1.ReasonNotFound {
+	if _, err := p.GetPolicy(ctx,
+		&hizov1.GetPolicyRequest{Name: "train"}); apitest.Reason(err) != hizov1.ReasonNotFound {
 		t.Errorf("the policy afterwards: %v", err)
 	}
 }

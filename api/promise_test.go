@@ -30,7 +30,9 @@ type faulty struct {
 	fault *atomic.Pointer[New]
 }
 
-type New func(ctx context.Context, cmd fsm.Command, propose func(context.Context, fsm.Command) (fsm.Result, error)) (fsm.Result, error)
+type New func(
+	ctx context.Context, cmd fsm.Command, propose func(context.Context, fsm.Command) (fsm.Result, error),
+) (fsm.Result, error)
 
 func (f *faulty) Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, error) {
 	if p := f.fault.Load(); p != nil {
@@ -48,37 +50,50 @@ func (f *faulty) ProposeAfter(ctx context.Context, cmd fsm.Command, enqueued fun
 	return f.Node.ProposeAfter(ctx, cmd, enqueued)
 }
 
-// Promise 1: nothing leaves unrecorded. Whatever goes wrong with the record, no value and no decision
-// comes back.
+// Promise 1: nothing leaves unrecorded. Whatever goes wrong with the record, no value and no
+// decision comes back.
 func TestNothingLeavesUnrecorded(t *testing.T) {
 	t.Parallel()
 	var wrong atomic.Pointer[New]
-	c := apitest.Start(t, apitest.Options{Wrap: func(_ string, n api.Node) api.Node { return &faulty{Node: n, fault: &wrong} }})
+	c := apitest.Start(t, apitest.Options{
+		Wrap: func(_ string, n api.Node) api.Node { return &faulty{Node: n, fault: &wrong} },
+	})
 	c.Vault("ml")
 	c.Put("ml", "db/main", "password", "hunter2")
 	bob := c.User("bob")
-	train := c.Workload("train", `permit(principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");`)
+	train := c.Workload("train",
+		`permit(principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");`)
 	key, err := hybrid.NewKey()
 	if err != nil {
 		t.Fatal(err)
 	}
 
 	faults := map[string]New{
-		"failed": func(context.Context, fsm.Command, func(context.Context, fsm.Command) (fsm.Result, error)) (fsm.Result, error) {
+		"failed": func(
+			context.Context, fsm.Command, func(context.Context, fsm.Command) (fsm.Result, error),
+		) (fsm.Result, error) {
 			return fsm.Result{}, cluster.ErrOverloaded
 		},
-		"failed but persisted": func(ctx context.Context, cmd fsm.Command, propose func(context.Context, fsm.Command) (fsm.Result, error)) (fsm.Result, error) {
+		"failed but persisted": func(
+			ctx context.Context, cmd fsm.Command, propose func(context.Context, fsm.Command) (fsm.Result, error),
+		) (fsm.Result, error) {
 			_, err := propose(ctx, cmd)
 			return fsm.Result{}, &cluster.UnknownOutcomeError{Err: errors.Join(err, errors.New("leadership lost"))}
 		},
-		"hangs": func(ctx context.Context, _ fsm.Command, _ func(context.Context, fsm.Command) (fsm.Result, error)) (fsm.Result, error) {
+		"hangs": func(
+			ctx context.Context, _ fsm.Command, _ func(context.Context, fsm.Command) (fsm.Result, error),
+		) (fsm.Result, error) {
 			<-ctx.Done()
 			return fsm.Result{}, &cluster.UnknownOutcomeError{Err: ctx.Err()}
 		},
-		"refused in Apply": func(context.Context, fsm.Command, func(context.Context, fsm.Command) (fsm.Result, error)) (fsm.Result, error) {
+		"refused in Apply": func(
+			context.Context, fsm.Command, func(context.Context, fsm.Command) (fsm.Result, error),
+		) (fsm.Result, error) {
 			return fsm.Result{Code: fsm.CodeSealed}, nil
 		},
-		"no value released": func(ctx context.Context, cmd fsm.Command, propose func(context.Context, fsm.Command) (fsm.Result, error)) (fsm.Result, error) {
+		"no value released": func(
+			ctx context.Context, cmd fsm.Command, propose func(context.Context, fsm.Command) (fsm.Result, error),
+		) (fsm.Result, error) {
 			r, err := propose(ctx, cmd)
 			r.Value = nil // what Apply did not release, the service must not find elsewhere
 			return r, err
@@ -90,13 +105,16 @@ func TestNothingLeavesUnrecorded(t *testing.T) {
 			defer wrong.Store(nil)
 			ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 			defer cancel()
-			if out, err := c.Engineer.Secrets().Reveal(ctx, &hizov1.RevealRequest{Vault: "ml", Path: "db/main"}); err == nil {
+			if out, err := c.Engineer.Secrets().Reveal(ctx,
+				&hizov1.RevealRequest{Vault: "ml", Path: "db/main"}); err == nil {
 				t.Errorf("a value left: version %d", out.GetVersion())
 			}
 			ctx2, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 			defer cancel()
 			if _, err := train.Secrets().Inject(ctx2, &hizov1.InjectRequest{
-				Refs: []*hizov1.InjectRequest_Ref{{Vault: "ml", Path: "db/main", Field: "password"}}, ExecutionKey: key.Public(),
+				Refs: []*hizov1.InjectRequest_Ref{
+					{Vault: "ml", Path: "db/main", Field: "password"},
+				}, ExecutionKey: key.Public(),
 			}); err == nil {
 				t.Error("a value was injected")
 			}
@@ -113,8 +131,8 @@ func TestNothingLeavesUnrecorded(t *testing.T) {
 	}
 }
 
-// Promise 2: once a revocation has been acknowledged, no reveal that starts later succeeds; and none
-// commits behind it.
+// Promise 2: once a revocation has been acknowledged, no reveal that starts later succeeds; and
+// none commits behind it.
 func TestRevocationIsLinearizable(t *testing.T) {
 	t.Parallel()
 	c := apitest.StartAny(t, apitest.Options{})
@@ -144,7 +162,10 @@ func TestRevocationIsLinearizable(t *testing.T) {
 			return err
 		},
 	}
-	actions := map[string]string{"logout": "token.revoke", "tokens": "token.revoke", "role": "role.revoke", "disabled": "user.disable", "policy": "policy.put"}
+	actions := map[string]string{
+		"logout": "token.revoke", "tokens": "token.revoke", "role": "role.revoke", "disabled": "user.disable",
+		"policy": "policy.put",
+	}
 	for what, revoke := range cases {
 		t.Run(what, func(t *testing.T) {
 			user := "eve-" + what
@@ -193,10 +214,12 @@ func TestRevocationIsLinearizable(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				if (rec.Resource == "user/"+user || rec.Resource == "policy/stop-"+user) && rec.Action == actions[what] && rec.Outcome == fsm.CodeOK && rec.Decision == fsm.Allowed {
+				if (rec.Resource == "user/"+user || rec.Resource == "policy/stop-"+user) &&
+					rec.Action == actions[what] && rec.Outcome == fsm.CodeOK && rec.Decision == fsm.Allowed {
 					at = rec.Seq
 				}
-				if at > 0 && rec.Principal == "user/"+user && rec.Action == "reveal" && rec.Outcome == fsm.CodeOK && rec.Decision == fsm.Allowed {
+				if at > 0 && rec.Principal == "user/"+user && rec.Action == "reveal" && rec.Outcome == fsm.CodeOK &&
+					rec.Decision == fsm.Allowed {
 					t.Errorf("reveal %d committed behind the revocation %d", rec.Seq, at)
 				}
 			}
@@ -229,7 +252,9 @@ func TestRetriesTakeEffectOnce(t *testing.T) {
 	ctx := t.Context()
 	c.Vault("ml")
 	put := func(ctx context.Context, value string) (uint32, error) {
-		out, err := c.Engineer.Secrets().Put(ctx, &hizov1.PutRequest{Vault: "ml", Path: "db/main", Fields: map[string][]byte{"password": []byte(value)}})
+		out, err := c.Engineer.Secrets().Put(ctx, &hizov1.PutRequest{
+			Vault: "ml", Path: "db/main", Fields: map[string][]byte{"password": []byte(value)},
+		})
 		return out.GetVersion(), err
 	}
 	once := client.WithRequestID(ctx, client.NewRequestID())
@@ -245,7 +270,8 @@ func TestRetriesTakeEffectOnce(t *testing.T) {
 	for _, off := range []time.Duration{-48 * time.Hour, 48 * time.Hour} { // a client whose clock is wrong hears of its clock
 		id := uuid.Must(uuid.NewV7())
 		binary.BigEndian.PutUint64(id[:], uint64(time.Now().Add(off).UnixMilli())<<16|0x7000)
-		if _, err := put(client.WithRequestID(ctx, id.String()), "x"); err == nil || !strings.Contains(err.Error(), "clock") {
+		if _, err := put(client.WithRequestID(ctx, id.String()), "x"); err == nil ||
+			!strings.Contains(err.Error(), "clock") {
 			t.Errorf("a clock that is %v off: %v", off, err)
 		}
 	}
@@ -264,7 +290,9 @@ func TestRetriesTakeEffectOnce(t *testing.T) {
 	if _, err := c.Engineer.Identities().CreateUser(taken, &hizov1.CreateUserRequest{Name: "bob"}); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.Engineer.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{Vault: "ml", Name: "job", Identities: []string{"train"}}); err != nil {
+	if _, err := c.Engineer.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{
+		Vault: "ml", Name: "job", Identities: []string{"train"},
+	}); err != nil {
 		t.Fatal(err)
 	}
 	change := func(ctx context.Context, req *hizov1.SetVariablesRequest) error {
@@ -272,7 +300,9 @@ func TestRetriesTakeEffectOnce(t *testing.T) {
 		_, err := c.Engineer.Pipelines().SetVariables(ctx, req)
 		return err
 	}
-	if err := change(ctx, &hizov1.SetVariablesRequest{Set: []*hizov1.PipelineVariable{{Name: "DB", Reference: "hizo://ml/db/main#password"}}}); err != nil {
+	if err := change(ctx, &hizov1.SetVariablesRequest{
+		Set: []*hizov1.PipelineVariable{{Name: "DB", Reference: "hizo://ml/db/main#password"}},
+	}); err != nil {
 		t.Fatal(err)
 	}
 	removed := client.WithRequestID(ctx, client.NewRequestID())
@@ -292,14 +322,16 @@ func TestRetriesTakeEffectOnce(t *testing.T) {
 	if _, err := c.Engineer.Identities().CreateUser(taken, &hizov1.CreateUserRequest{Name: "bob"}); err != nil {
 		t.Errorf("a retried creation: %v", err)
 	}
-	if _, err := c.Engineer.Identities().CreateUser(ctx, &hizov1.CreateUserRequest{Name: "bob"}); apitest.Reason(err) != hizov1.ReasonExists {
+	if _, err := c.Engineer.Identities().CreateUser(ctx,
+		&hizov1.CreateUserRequest{Name: "bob"}); apitest.Reason(err) != hizov1.ReasonExists {
 		t.Errorf("a second creation: %v", err)
 	}
 	// What the first try did is why it can't be done again: that is no failure.
 	if err := change(removed, &hizov1.SetVariablesRequest{Unset: []string{"DB"}}); err != nil {
 		t.Errorf("a retried removal: %v", err)
 	}
-	if err := change(ctx, &hizov1.SetVariablesRequest{Unset: []string{"DB"}}); apitest.Reason(err) != hizov1.ReasonNotFound {
+	if err := change(ctx,
+		&hizov1.SetVariablesRequest{Unset: []string{"DB"}}); apitest.Reason(err) != hizov1.ReasonNotFound {
 		t.Errorf("a second removal: %v", err)
 	}
 	versions, err := c.Engineer.Secrets().Versions(ctx, &hizov1.VersionsRequest{Vault: "ml", Path: "db/main"})
@@ -308,7 +340,8 @@ func TestRetriesTakeEffectOnce(t *testing.T) {
 	}
 }
 
-// Promise 7: only SecurityEngineers reveal, people inject only as a pipeline, and neither can be had by a policy.
+// Promise 7: only SecurityEngineers reveal, people inject only as a pipeline, and neither can be
+// had by a policy.
 func TestWhoRevealsAndWhoInjects(t *testing.T) {
 	t.Parallel()
 	c := apitest.StartAny(t, apitest.Options{})
@@ -316,7 +349,8 @@ func TestWhoRevealsAndWhoInjects(t *testing.T) {
 	c.Vault("ml")
 	c.Put("ml", "db/main", "password", "hunter2")
 	everything := `permit(principal, action == Hizo::Action::"inject", resource);`
-	if _, err := c.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: "everything", Text: everything}); err != nil {
+	if _, err := c.Engineer.Policies().PutPolicy(ctx,
+		&hizov1.PutPolicyRequest{Name: "everything", Text: everything}); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := c.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
@@ -352,7 +386,9 @@ func TestWhoRevealsAndWhoInjects(t *testing.T) {
 				t.Errorf("reveal: %v, want PERMISSION_DENIED", err)
 			}
 			in, err := w.s.Secrets().Inject(ctx, &hizov1.InjectRequest{
-				Refs: []*hizov1.InjectRequest_Ref{{Vault: "ml", Path: "db/main", Field: "password"}}, ExecutionKey: key.Public(), Execution: "run 1",
+				Refs: []*hizov1.InjectRequest_Ref{
+					{Vault: "ml", Path: "db/main", Field: "password"},
+				}, ExecutionKey: key.Public(), Execution: "run 1",
 			})
 			if (err == nil) != w.inject {
 				t.Fatalf("inject: %v", err)
@@ -363,7 +399,10 @@ func TestWhoRevealsAndWhoInjects(t *testing.T) {
 				}
 				return
 			}
-			target := inject.Target{Cluster: in.GetClusterId(), Principal: in.GetPrincipal(), Vault: "ml", Path: "db/main", Field: "password", Version: in.GetValues()[0].GetVersion()}
+			target := inject.Target{
+				Cluster: in.GetClusterId(), Principal: in.GetPrincipal(), Vault: "ml", Path: "db/main",
+				Field: "password", Version: in.GetValues()[0].GetVersion(),
+			}
 			value, err := inject.OpenValue(key, target, in.GetValues()[0].GetSealed())
 			if err != nil || string(value.Reveal()) != "hunter2" || target.Principal != "workload/train" {
 				t.Errorf("the injected value does not open: %v", err)
@@ -382,7 +421,10 @@ func TestWhoRevealsAndWhoInjects(t *testing.T) {
 			t.Errorf("denial without grounds: %v", rec)
 		}
 	}
-	for _, want := range []string{"user/eve inject", "user/olga reveal", "user/olga inject", "user/anna reveal", "user/paul inject", "user/bob reveal", "workload/train reveal"} {
+	for _, want := range []string{
+		"user/eve inject", "user/olga reveal", "user/olga inject", "user/anna reveal", "user/paul inject",
+		"user/bob reveal", "workload/train reveal",
+	} {
 		if denials[want] != 1 {
 			t.Errorf("%s: %d records, want 1", want, denials[want])
 		}
@@ -410,10 +452,14 @@ func TestRetriesOfWhatIsDone(t *testing.T) {
 		call func(ctx context.Context) error
 	}{
 		{"a variable is removed", p.owner, func(ctx context.Context) error {
-			return errorOf(p.owner.Pipelines().SetVariables(ctx, &hizov1.SetVariablesRequest{Vault: "ml", Name: "train", Unset: []string{"A"}}))
+			return errorOf(p.owner.Pipelines().SetVariables(ctx, &hizov1.SetVariablesRequest{
+				Vault: "ml", Name: "train", Unset: []string{"A"},
+			}))
 		}},
 		{"new operators' shares", p.Engineer, func(ctx context.Context) error {
-			return errorOf(p.Engineer.Keys().Rotate(ctx, &hizov1.RotateRequest{Subject: "operator-shares", Operators: recipients, Threshold: 2}))
+			return errorOf(p.Engineer.Keys().Rotate(ctx, &hizov1.RotateRequest{
+				Subject: "operator-shares", Operators: recipients, Threshold: 2,
+			}))
 		}},
 		{"and none", p.Engineer, func(ctx context.Context) error {
 			return errorOf(p.Engineer.Keys().AbortOperatorShares(ctx, &hizov1.AbortOperatorSharesRequest{}))
@@ -425,7 +471,8 @@ func TestRetriesOfWhatIsDone(t *testing.T) {
 				t.Errorf("%s, %s: %v", c.what, try, err)
 			}
 		}
-		if r := p.newest(c.by.Principal, 1)[0]; r.GetDecision() != "allowed" || !strings.HasSuffix(r.GetDetail(), "duplicate") {
+		if r := p.newest(c.by.Principal, 1)[0]; r.GetDecision() != "allowed" ||
+			!strings.HasSuffix(r.GetDetail(), "duplicate") {
 			t.Errorf("%s: the retry is audited as %v", c.what, r)
 		}
 		if err := c.call(t.Context()); err == nil {
@@ -447,10 +494,13 @@ func TestRetryBehindARevocation(t *testing.T) {
 		t.Fatal(err)
 	}
 	var revoked sync.Once
-	between := New(func(ctx context.Context, cmd fsm.Command, propose func(context.Context, fsm.Command) (fsm.Result, error)) (fsm.Result, error) {
+	between := New(func(
+		ctx context.Context, cmd fsm.Command, propose func(context.Context, fsm.Command) (fsm.Result, error),
+	) (fsm.Result, error) {
 		if cmd.Principal == "user/eve" {
 			revoked.Do(func() {
-				if _, err := p.Engineer.Identities().RevokeRole(t.Context(), &hizov1.RoleRequest{Role: "SecurityEngineer", Name: "eve"}); err != nil {
+				if _, err := p.Engineer.Identities().RevokeRole(t.Context(),
+					&hizov1.RoleRequest{Role: "SecurityEngineer", Name: "eve"}); err != nil {
 					t.Error(err)
 				}
 			})

@@ -24,7 +24,8 @@ func TestDenialsAreAudited(t *testing.T) {
 	ctx := t.Context()
 	told := func(principal string, n uint32) (out []string) {
 		for _, r := range slices.Backward(p.newest(principal, n)) {
-			out = append(out, fmt.Sprintf("%s %s %s %v %s", r.GetAction(), r.GetResource(), r.GetDecision(), r.GetPolicies(), digests.ReplaceAllString(r.GetDetail(), "")))
+			out = append(out, fmt.Sprintf("%s %s %s %v %s", r.GetAction(), r.GetResource(), r.GetDecision(),
+				r.GetPolicies(), digests.ReplaceAllString(r.GetDetail(), "")))
 		}
 		return out
 	}
@@ -41,7 +42,8 @@ func TestDenialsAreAudited(t *testing.T) {
 		References: []name.Reference{{Resource: name.Resource{Vault: "ml", Path: "db"}, Field: "password"}},
 		Sealed:     []inject.Sealed{{Name: "A", Text: a}, {Name: "B", Text: b}},
 	})
-	if apitest.Reason(err) != hizov1.ReasonPermissionDenied || !strings.Contains(err.Error(), "permission denied: workload/train cannot run pipeline ml/train: variable B: ") {
+	if apitest.Reason(err) != hizov1.ReasonPermissionDenied ||
+		!strings.Contains(err.Error(), "permission denied: workload/train cannot run pipeline ml/train: variable B: ") {
 		t.Errorf("a value of another variable: %v", err)
 	}
 	expect("a value that does not open", told("workload/train", 3), []string{
@@ -51,7 +53,8 @@ func TestDenialsAreAudited(t *testing.T) {
 	})
 
 	// A reference among sealed variables: which variables those were stays readable.
-	if err := p.set(p.owner, "train", "A", "D=hizo://ml/db#password"); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+	if err := p.set(p.owner, "train", "A",
+		"D=hizo://ml/db#password"); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 		t.Errorf("an owner grants: %v", err)
 	}
 	expect("a grant by an owner", told("user/olga", 2), []string{
@@ -60,7 +63,9 @@ func TestDenialsAreAudited(t *testing.T) {
 	})
 
 	// What could not be carried out is told by what was asked for.
-	if _, err := p.owner.Pipelines().SetVariables(ctx, &hizov1.SetVariablesRequest{Vault: "ml", Name: "train", Unset: []string{"NONE"}}); apitest.Reason(err) != hizov1.ReasonNotFound {
+	if _, err := p.owner.Pipelines().SetVariables(ctx, &hizov1.SetVariablesRequest{
+		Vault: "ml", Name: "train", Unset: []string{"NONE"},
+	}); apitest.Reason(err) != hizov1.ReasonNotFound {
 		t.Errorf("a variable that is not there: %v", err)
 	}
 	expect("a variable that is not there", told("user/olga", 1), []string{

@@ -39,10 +39,14 @@ func TestTargetsGetOnlyWhatTheCallerMayReveal(t *testing.T) {
 	c.Vault("ml")
 	set := func(kind, path, admin string) error {
 		options := map[string]map[string]string{
-			"http-key": {"description": "jupyterhub", "url": "https://localhost"}, "redis": {"host": "db"}, "ldap": {"host": "db"}, "generated": {},
+			"http-key": {
+				"description": "jupyterhub", "url": "https://localhost",
+			}, "redis": {"host": "db"}, "ldap": {"host": "db"}, "generated": {},
 		}[kind]
 		options["admin"] = admin
-		_, err := c.Engineer.Rotations().Set(ctx, &hizov1.SetRotationRequest{Vault: "ml", Path: path, Target: kind, EverySeconds: 3600, Options: options})
+		_, err := c.Engineer.Rotations().Set(ctx, &hizov1.SetRotationRequest{
+			Vault: "ml", Path: path, Target: kind, EverySeconds: 3600, Options: options,
+		})
 		return err
 	}
 	role := func(admin string) error {
@@ -62,7 +66,8 @@ func TestTargetsGetOnlyWhatTheCallerMayReveal(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := c.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
-		Name: "hidden", Text: `forbid(principal, action == Hizo::Action::"reveal", resource == Hizo::Secret::"ml/hidden");`,
+		Name: "hidden",
+		Text: `forbid(principal, action == Hizo::Action::"reveal", resource == Hizo::Secret::"ml/hidden");`,
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -78,19 +83,23 @@ func TestTargetsGetOnlyWhatTheCallerMayReveal(t *testing.T) {
 	if n := denialRecords(t, c, "user/alice"); n < len(refused) {
 		t.Errorf("%d denials are audited", n)
 	}
-	if err := errors.Join(set("http-key", "key", "ml/admin"), reset("key"), role("ml/admin"), set("generated", "hidden", "ml/admin")); err != nil {
+	if err := errors.Join(set("http-key", "key", "ml/admin"), reset("key"), role("ml/admin"),
+		set("generated", "hidden", "ml/admin")); err != nil {
 		t.Error(err)
 	}
 }
 
-// TestRetirementWaits follows a rotation through a watch, as a job does: the old value is retired when the job has
-// acknowledged the new one, or when the deadline passes, and the record says which. A leader is killed while it waits.
+// TestRetirementWaits follows a rotation through a watch, as a job does: the old value is retired
+// when the job has acknowledged the new one, or when the deadline passes, and the record says
+// which. A leader is killed while it waits.
 func TestRetirementWaits(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
 	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"generated": generated.New()}})
 	c := apitest.Start(t, apitest.Options{
-		Options:   clustertest.Options{Clock: clock, LeaderTasks: func(string) []cluster.LeaderTask { return []cluster.LeaderTask{rotations.RunLeaderTask} }},
+		Options: clustertest.Options{Clock: clock, LeaderTasks: func(string) []cluster.LeaderTask {
+			return []cluster.LeaderTask{rotations.RunLeaderTask}
+		}},
 		Configure: func(conf *api.Config) { conf.Rotations = rotations },
 	})
 	ctx, cancel := context.WithCancel(t.Context())
@@ -200,7 +209,8 @@ func TestRetirementWaits(t *testing.T) {
 		c.Put("ml", "other", "f", "cluster time goes on")
 	}
 	await(client.ChangeRetired, 2)
-	if detail := reason(); !strings.Contains(detail, "the deadline has passed; consumers that still use an older version: 1") {
+	if detail := reason(); !strings.Contains(detail,
+		"the deadline has passed; consumers that still use an older version: 1") {
 		t.Errorf("the record says %q", detail)
 	}
 }

@@ -25,13 +25,18 @@ func testWholeSecretsHaveGrantedFieldsOnly(t *testing.T, p *pipelines) {
 		version uint32
 		fields  string // empty: denied
 	}{
-		{p.train, "whole", 0, "a"}, {p.train, "whole", 3, "a"}, {p.train, "whole", 1, "b"}, {p.train, "whole", 2, ""}, {p.train, "whole", 4, ""},
-		{p.train, "whole/below", 0, ""}, {p.train, "absent", 0, ""}, {p.owner, "whole", 0, ""}, {p.Engineer, "whole", 0, ""},
+		{p.train, "whole", 0, "a"}, {p.train, "whole", 3, "a"}, {p.train, "whole", 1, "b"}, {p.train, "whole", 2, ""},
+		{p.train, "whole", 4, ""},
+		{p.train, "whole/below", 0, ""}, {p.train, "absent", 0, ""}, {p.owner, "whole", 0, ""},
+		{p.Engineer, "whole", 0, ""},
 	} {
-		got, err := inject.FetchWhole(t.Context(), c.who.Secrets(), inject.WholeRequest{Secret: name.Resource{Vault: "ml", Path: c.path}, Version: c.version})
+		got, err := inject.FetchWhole(t.Context(), c.who.Secrets(), inject.WholeRequest{
+			Secret: name.Resource{Vault: "ml", Path: c.path}, Version: c.version,
+		})
 		fields := strings.Join(slices.Sorted(maps.Keys(got.GetFields())), " ")
 		if fields != c.fields || c.fields == "" && apitest.Reason(err) != hizov1.ReasonPermissionDenied {
-			t.Errorf("%s, %s version %d: got %q, %v; want %q", c.who.Principal, c.path, c.version, fields, err, c.fields)
+			t.Errorf("%s, %s version %d: got %q, %v; want %q", c.who.Principal, c.path, c.version, fields,
+				err, c.fields)
 		}
 		if r := p.newest(c.who.Principal, 1)[0]; c.fields != "" && r.GetDetail() != "field "+c.fields {
 			t.Errorf("on record: %v", r)

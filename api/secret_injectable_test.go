@@ -31,14 +31,20 @@ func TestInjectableSecrets(t *testing.T) {
 		}
 	}
 	const injects = `(principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource `
-	train := c.Workload("train", `permit `+injects+`in Hizo::Vault::"ml-2"); forbid `+injects+`== Hizo::Secret::"ml-2/b");
+	train := c.Workload("train", `permit `+injects+`in Hizo::Vault::"ml-2"); forbid `+injects+
+		`== Hizo::Secret::"ml-2/b");
 		permit `+injects+`== Hizo::Secret::"web/a");`)
-	must(c.Engineer.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{Vault: "ml", Name: "train", Identities: []string{"train"}}))
+	must(c.Engineer.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{
+		Vault: "ml", Name: "train", Identities: []string{"train"},
+	}))
 	grant := func(ref string) {
-		must(c.Engineer.Pipelines().SetVariables(ctx, &hizov1.SetVariablesRequest{Vault: "ml", Name: "train", Set: []*hizov1.PipelineVariable{{Name: "A", Reference: ref}}}))
+		must(c.Engineer.Pipelines().SetVariables(ctx, &hizov1.SetVariablesRequest{
+			Vault: "ml", Name: "train", Set: []*hizov1.PipelineVariable{{Name: "A", Reference: ref}},
+		}))
 	}
 	grant("hizo://ml/c#f")
-	byPath := c.Workload("eval", `permit (principal == Hizo::Workload::"eval", action == Hizo::Action::"inject", resource) when { resource.path == "b" };`)
+	byPath := c.Workload("eval",
+		`permit (principal == Hizo::Workload::"eval", action == Hizo::Action::"inject", resource) when { resource.path == "b" };`)
 	for who, want := range map[*apitest.Session]string{
 		train: "ml/c@1 ml-2/a@1 ml-2/c@1 web/a@1", byPath: "ml/b@1 ml-2/b@1 web/b@1", c.Workload("idle", ""): "",
 	} {
@@ -57,7 +63,8 @@ func TestInjectableSecrets(t *testing.T) {
 			t.Errorf("%s: %v, want %s", who.Principal, got, want)
 		}
 	}
-	if _, err := c.User("bob").Secrets().ListInjectable(ctx, &hizov1.ListInjectableRequest{}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+	if _, err := c.User("bob").Secrets().ListInjectable(ctx,
+		&hizov1.ListInjectableRequest{}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 		t.Errorf("a person without a pipeline: %v", err)
 	}
 
@@ -83,7 +90,8 @@ func TestInjectableSecrets(t *testing.T) {
 
 	for _, note := range []string{"two\nlines", strings.Repeat("x", hizov1.MaxNote+1)} {
 		uses := []*hizov1.ConsumerUse{{Vault: "ml", Path: "b", Version: 1, Note: note}}
-		if _, err := train.Watches().RegisterConsumer(ctx, &hizov1.RegisterConsumerRequest{Id: "a", Uses: uses}); apitest.Reason(err) != hizov1.ReasonInvalid {
+		if _, err := train.Watches().RegisterConsumer(ctx,
+			&hizov1.RegisterConsumerRequest{Id: "a", Uses: uses}); apitest.Reason(err) != hizov1.ReasonInvalid {
 			t.Errorf("the note %q: %v", note, err)
 		}
 	}

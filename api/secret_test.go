@@ -22,7 +22,9 @@ func TestVersionsOfASecret(t *testing.T) {
 	ctx := t.Context()
 	s := c.Engineer.Secrets()
 	put := func(value string, cas *uint32) (uint32, error) {
-		out, err := s.Put(ctx, &hizov1.PutRequest{Vault: "ml", Path: "db/main", Fields: map[string][]byte{"password": []byte(value)}, Cas: cas})
+		out, err := s.Put(ctx, &hizov1.PutRequest{
+			Vault: "ml", Path: "db/main", Fields: map[string][]byte{"password": []byte(value)}, Cas: cas,
+		})
 		return out.GetVersion(), err
 	}
 	n := func(v uint32) *uint32 { return &v }
@@ -30,13 +32,15 @@ func TestVersionsOfASecret(t *testing.T) {
 		t.Errorf("into no vault: %v", err)
 	}
 	c.Vault("ml")
-	if _, err := c.Engineer.Vaults().CreateVault(ctx, &hizov1.CreateVaultRequest{Name: "ml"}); apitest.Reason(err) != hizov1.ReasonExists {
+	if _, err := c.Engineer.Vaults().CreateVault(ctx,
+		&hizov1.CreateVaultRequest{Name: "ml"}); apitest.Reason(err) != hizov1.ReasonExists {
 		t.Errorf("the vault again: %v", err)
 	}
 	if v, err := put("one", n(0)); err != nil || v != 1 {
 		t.Fatalf("%d, %v", v, err)
 	}
-	if _, err := put("two", n(0)); apitest.Reason(err) != hizov1.ReasonConflict || !strings.Contains(err.Error(), "version is 1") {
+	if _, err := put("two", n(0)); apitest.Reason(err) != hizov1.ReasonConflict ||
+		!strings.Contains(err.Error(), "version is 1") {
 		t.Errorf("must not exist: %v", err)
 	}
 	if v, err := put("two", n(1)); err != nil || v != 2 {
@@ -46,7 +50,9 @@ func TestVersionsOfASecret(t *testing.T) {
 		t.Fatalf("%d, %v", v, err)
 	}
 	reveal := func(version uint32) string {
-		out, err := s.Reveal(ctx, &hizov1.RevealRequest{Vault: "ml", Path: "db/main", Version: version, Field: "password"})
+		out, err := s.Reveal(ctx, &hizov1.RevealRequest{
+			Vault: "ml", Path: "db/main", Version: version, Field: "password",
+		})
 		if err != nil {
 			return apitest.Reason(err)
 		}
@@ -84,14 +90,17 @@ func TestVersionsOfASecret(t *testing.T) {
 	for _, v := range out.GetItems() {
 		stages = append(stages, fmt.Sprintf("%d %s %s", v.GetVersion(), v.GetStage(), v.GetBy()))
 	}
-	if want := []string{"1 destroyed user/alice", "2 previous user/alice", "3 current user/alice"}; !slices.Equal(stages, want) {
+	if want := []string{
+		"1 destroyed user/alice", "2 previous user/alice", "3 current user/alice",
+	}; !slices.Equal(stages, want) {
 		t.Errorf("%v, want %v", stages, want)
 	}
 	for _, p := range []string{"a", "b/1", "b/2", "c"} {
 		c.Put("ml", p, "f", "x")
 	}
 	list, err := s.List(ctx, &hizov1.ListSecretsRequest{Vault: "ml", Prefix: "b/", Limit: 1})
-	if err != nil || len(list.GetItems()) != 1 || !list.GetMore() || list.GetItems()[0].GetPath() != "b/1" || list.GetItems()[0].GetUpdatedUnix() == 0 {
+	if err != nil || len(list.GetItems()) != 1 || !list.GetMore() || list.GetItems()[0].GetPath() != "b/1" ||
+		list.GetItems()[0].GetUpdatedUnix() == 0 {
 		t.Errorf("list: %v, %v", list, err)
 	}
 	list, err = s.List(ctx, &hizov1.ListSecretsRequest{Vault: "ml", Prefix: "b/", After: "b/1"})
@@ -101,7 +110,8 @@ func TestVersionsOfASecret(t *testing.T) {
 	if _, err := s.List(ctx, &hizov1.ListSecretsRequest{Vault: "other"}); apitest.Reason(err) != hizov1.ReasonNotFound {
 		t.Errorf("a vault that is not there: %v", err)
 	}
-	if v, err := c.Engineer.Vaults().ListVaults(ctx, &hizov1.ListVaultsRequest{}); err != nil || len(v.GetVaults()) != 1 {
+	if v, err := c.Engineer.Vaults().ListVaults(ctx, &hizov1.ListVaultsRequest{}); err != nil ||
+		len(v.GetVaults()) != 1 {
 		t.Errorf("vaults: %v, %v", v, err)
 	}
 }
@@ -110,7 +120,9 @@ func TestVersionsOfASecret(t *testing.T) {
 func TestConcurrentPutsToOnePath(t *testing.T) {
 	t.Parallel()
 	var superseded, done atomic.Int64
-	count := New(func(ctx context.Context, cmd fsm.Command, propose func(context.Context, fsm.Command) (fsm.Result, error)) (fsm.Result, error) {
+	count := New(func(
+		ctx context.Context, cmd fsm.Command, propose func(context.Context, fsm.Command) (fsm.Result, error),
+	) (fsm.Result, error) {
 		r, err := propose(ctx, cmd)
 		if r.Code == fsm.CodeSuperseded {
 			superseded.Add(1)
@@ -120,7 +132,9 @@ func TestConcurrentPutsToOnePath(t *testing.T) {
 		return r, err
 	})
 	var hook atomic.Pointer[New]
-	c := apitest.Start(t, apitest.Options{Wrap: func(_ string, n api.Node) api.Node { return &faulty{Node: n, fault: &hook} }})
+	c := apitest.Start(t, apitest.Options{
+		Wrap: func(_ string, n api.Node) api.Node { return &faulty{Node: n, fault: &hook} },
+	})
 	ctx := t.Context()
 	c.Vault("ml")
 	hook.Store(&count)
@@ -132,7 +146,9 @@ func TestConcurrentPutsToOnePath(t *testing.T) {
 		wg.Go(func() {
 			for i := range each {
 				value := fmt.Sprintf("%d/%d", w, i)
-				out, err := c.Engineer.Secrets().Put(ctx, &hizov1.PutRequest{Vault: "ml", Path: "hot", Fields: map[string][]byte{"f": []byte(value)}})
+				out, err := c.Engineer.Secrets().Put(ctx, &hizov1.PutRequest{
+					Vault: "ml", Path: "hot", Fields: map[string][]byte{"f": []byte(value)},
+				})
 				if err != nil {
 					t.Error(err)
 					return
@@ -148,7 +164,8 @@ func TestConcurrentPutsToOnePath(t *testing.T) {
 	}
 	wg.Wait()
 	hook.Store(nil)
-	// The leader reserves numbers in the order of the log: hardly a put encrypts for a number that is taken.
+	// The leader reserves numbers in the order of the log: hardly a put encrypts for a number that
+	// is taken.
 	if superseded.Load() > done.Load()/10 {
 		t.Errorf("%d of %d puts were superseded", superseded.Load(), done.Load())
 	}
@@ -163,8 +180,8 @@ func TestConcurrentPutsToOnePath(t *testing.T) {
 	}
 }
 
-// Records that grant something and were not made by the cluster's keys grant nothing, although they are
-// in the state: as after an offline edit of a disk.
+// Records that grant something and were not made by the cluster's keys grant nothing, although they
+// are in the state: as after an offline edit of a disk.
 func TestForgedStateGrantsNothing(t *testing.T) {
 	t.Parallel()
 	c := apitest.StartAny(t, apitest.Options{})
@@ -184,9 +201,13 @@ func TestForgedStateGrantsNothing(t *testing.T) {
 		t.Error("a forged role revealed a value")
 	}
 	train := c.Workload("train", "")
-	forge(&fsm.PolicyPut{Policy: fsm.Policy{Name: "forged", Text: `permit(principal, action == Hizo::Action::"inject", resource);`, MAC: make([]byte, 32)}})
+	forge(&fsm.PolicyPut{Policy: fsm.Policy{
+		Name: "forged", Text: `permit(principal, action == Hizo::Action::"inject", resource);`, MAC: make([]byte, 32),
+	}})
 	_, err := train.Secrets().Inject(ctx, &hizov1.InjectRequest{
-		Refs: []*hizov1.InjectRequest_Ref{{Vault: "ml", Path: "db/main", Field: "password"}}, ExecutionKey: executionKey(t),
+		Refs: []*hizov1.InjectRequest_Ref{
+			{Vault: "ml", Path: "db/main", Field: "password"},
+		}, ExecutionKey: executionKey(t),
 	})
 	if err == nil {
 		t.Error("a forged policy injected a value")

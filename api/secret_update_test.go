@@ -73,7 +73,9 @@ func TestUpdate_Slow(t *testing.T) {
 		c.Put("ml", "large", "a", half)
 		want(t, hizov1.ReasonTooLarge)(s.Update(ctx, set("large", "b", half)))
 		want(t, "")(s.Update(ctx, set("large", "a", half)))
-		want(t, hizov1.ReasonInvalid)(s.Update(ctx, &hizov1.UpdateRequest{Vault: "ml", Path: "large", Unset: []string{"a"}}))
+		want(t, hizov1.ReasonInvalid)(s.Update(ctx, &hizov1.UpdateRequest{
+			Vault: "ml", Path: "large", Unset: []string{"a"},
+		}))
 		many := set("large", "0", "")
 		for i := range 512 {
 			many.Set[fmt.Sprint(i)] = nil
@@ -95,7 +97,8 @@ func TestUpdate_Slow(t *testing.T) {
 		c.Put("ml", "own", "pin", "1234")
 		writer := c.User("writer", "SecurityEngineer").Secrets()
 		want(t, "")(c.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
-			Name: "blind", Text: `forbid (principal == Hizo::User::"writer", action == Hizo::Action::"reveal", resource == Hizo::Secret::"ml/pin");`,
+			Name: "blind",
+			Text: `forbid (principal == Hizo::User::"writer", action == Hizo::Action::"reveal", resource == Hizo::Secret::"ml/pin");`,
 		}))
 		for i, guess := range []string{"1234", "0000"} {
 			if got, err := writer.Update(ctx, set("pin", "pin", guess)); got.GetVersion() != uint32(i+2) {
@@ -103,20 +106,25 @@ func TestUpdate_Slow(t *testing.T) {
 			}
 		}
 		req := &hizov1.FieldsRequest{Refs: []*hizov1.FieldsRequest_Ref{
-			{Vault: "ml", Path: "own"}, {Vault: "ml", Path: "pin", Version: 1}, {Vault: "ml", Path: "pin", Version: 2}, {Vault: "ml", Path: "pin"},
+			{Vault: "ml", Path: "own"}, {Vault: "ml", Path: "pin", Version: 1}, {Vault: "ml", Path: "pin", Version: 2},
+			{Vault: "ml", Path: "pin"},
 		}}
-		if got, err := writer.Fields(ctx, req); err != nil || !slices.Equal(got.GetFields()[0].GetGroups(), []uint32{1, 1, 1, 1}) {
+		if got, err := writer.Fields(ctx, req); err != nil ||
+			!slices.Equal(got.GetFields()[0].GetGroups(), []uint32{1, 1, 1, 1}) {
 			t.Errorf("names: %v, %v", got, err)
 		}
 		req.Compare = true
 		want(t, hizov1.ReasonPermissionDenied)(writer.Fields(ctx, req))
-		if got, err := s.Fields(ctx, req); err != nil || !slices.Equal(got.GetFields()[0].GetGroups(), []uint32{1, 1, 1, 2}) {
+		if got, err := s.Fields(ctx, req); err != nil ||
+			!slices.Equal(got.GetFields()[0].GetGroups(), []uint32{1, 1, 1, 2}) {
 			t.Errorf("with the right to reveal: %v, %v", got, err)
 		}
 	})
 	t.Run("others may neither write nor see names", func(t *testing.T) {
 		other := c.User("other").Secrets()
 		want(t, hizov1.ReasonPermissionDenied)(other.Update(ctx, set("pin", "pin", "x")))
-		want(t, hizov1.ReasonPermissionDenied)(other.Fields(ctx, &hizov1.FieldsRequest{Refs: []*hizov1.FieldsRequest_Ref{{Vault: "ml", Path: "pin"}}}))
+		want(t, hizov1.ReasonPermissionDenied)(other.Fields(ctx, &hizov1.FieldsRequest{
+			Refs: []*hizov1.FieldsRequest_Ref{{Vault: "ml", Path: "pin"}},
+		}))
 	})
 }

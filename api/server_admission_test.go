@@ -42,7 +42,8 @@ func TestRequestsOfManyElementsAreNotDecoded(t *testing.T) {
 		headers = append(headers, fmt.Sprint("X-", i), "a")
 	}
 	w := web{t: t, c: c, token: bob.Token}
-	w.post(hizov1.AuthService_WhoAmI_FullMethodName, "{}", headers...).is(http.StatusBadRequest, reasonAt, hizov1.ReasonTooLarge)
+	w.post(hizov1.AuthService_WhoAmI_FullMethodName, "{}", headers...).is(http.StatusBadRequest, reasonAt,
+		hizov1.ReasonTooLarge)
 	w.get("/watch/poll?"+strings.Repeat("a&", 5000)).is(http.StatusBadRequest, reasonAt, hizov1.ReasonTooLarge)
 	c.Await("the memory to be released", func() bool { return c.Server(c.Leader().ID).Hooks().Incoming() == 0 })
 }
@@ -53,7 +54,8 @@ func TestStreamsOfAPrincipalAreBounded(t *testing.T) {
 	c := apitest.Start(t, alone(api.Limits{OpenStreams: 8}))
 	conn := dial(t, c, c.Leader().ID)
 	tail := func(ctx context.Context, token string) error {
-		stream, err := hizov1.NewAuditServiceClient(conn).Tail(bearer(ctx, token), &hizov1.TailRequest{Follow: true, Last: 1})
+		stream, err := hizov1.NewAuditServiceClient(conn).Tail(bearer(ctx, token),
+			&hizov1.TailRequest{Follow: true, Last: 1})
 		if err == nil {
 			_, err = stream.Recv()
 		}
@@ -69,8 +71,10 @@ func TestStreamsOfAPrincipalAreBounded(t *testing.T) {
 	if err := tail(ctx, c.Engineer.Token); reasonOf(err) != hizov1.ReasonOverloaded {
 		t.Errorf("a third stream: %v", err)
 	}
-	web{t: t, c: c, token: c.Engineer.Token}.get("/watch/poll?secret=ml/db").is(http.StatusTooManyRequests, reasonAt, hizov1.ReasonOverloaded)
-	web{t: t, c: c, token: c.Engineer.Token}.post(hizov1.RotationService_Get_FullMethodName, `{"vault":"ml","path":"db","after":"1"}`).
+	web{t: t, c: c, token: c.Engineer.Token}.get("/watch/poll?secret=ml/db").is(http.StatusTooManyRequests, reasonAt,
+		hizov1.ReasonOverloaded)
+	web{t: t, c: c, token: c.Engineer.Token}.post(hizov1.RotationService_Get_FullMethodName,
+		`{"vault":"ml","path":"db","after":"1"}`).
 		is(http.StatusTooManyRequests, reasonAt, hizov1.ReasonOverloaded)
 	if err := tail(ctx, c.User("audrey", "Auditor").Token); err != nil {
 		t.Errorf("a stream of another principal: %v", err)

@@ -26,10 +26,12 @@ func TestUnauthenticatedConnectionsTimeOut(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Second)
 	defer cancel()
 	loggedIn := dial(t, c, c.Leader().ID)
-	if _, err := hizov1.NewAuthServiceClient(loggedIn).WhoAmI(bearer(ctx, c.Engineer.Token), &hizov1.WhoAmIRequest{}); err != nil {
+	if _, err := hizov1.NewAuthServiceClient(loggedIn).WhoAmI(bearer(ctx, c.Engineer.Token),
+		&hizov1.WhoAmIRequest{}); err != nil {
 		t.Fatal(err)
 	}
-	watch, err := grpc_health_v1.NewHealthClient(dial(t, c, c.Leader().ID, fromAddr("127.0.1.1"))).Watch(ctx, &grpc_health_v1.HealthCheckRequest{})
+	watch, err := grpc_health_v1.NewHealthClient(dial(t, c, c.Leader().ID, fromAddr("127.0.1.1"))).Watch(ctx,
+		&grpc_health_v1.HealthCheckRequest{})
 	for err == nil {
 		_, err = watch.Recv()
 	}
@@ -50,14 +52,16 @@ func TestUnreadResponsesAreBounded(t *testing.T) {
 	bob, empty := c.User("bob").Token, make([]byte, 5)
 	reader := dial(t, c, c.Leader().ID)
 	for range 100 { // more than there are slots
-		if _, err := grpc_health_v1.NewHealthClient(reader).Check(ctx, &grpc_health_v1.HealthCheckRequest{}); err != nil {
+		if _, err := grpc_health_v1.NewHealthClient(reader).Check(ctx,
+			&grpc_health_v1.HealthCheckRequest{}); err != nil {
 			t.Fatal(err)
 		}
 	}
 	rawCalls(t, c, bob, hizov1.AuthService_WhoAmI_FullMethodName, empty, endStream, 10)
 	for method, message := range map[string][]byte{
-		grpc_health_v1.Health_Check_FullMethodName:                        empty,
-		reflectionpb.ServerReflection_ServerReflectionInfo_FullMethodName: {0, 0, 0, 0, 2, 7<<3 | 2, 0}, // list_services
+		grpc_health_v1.Health_Check_FullMethodName: empty,
+		// list_services
+		reflectionpb.ServerReflection_ServerReflectionInfo_FullMethodName: {0, 0, 0, 0, 2, 7<<3 | 2, 0},
 	} {
 		select {
 		case <-rawCalls(t, c, "", method, message, endStream, 100):
@@ -65,8 +69,12 @@ func TestUnreadResponsesAreBounded(t *testing.T) {
 			t.Fatalf("%s: the node keeps 100 responses in 1 MiB", method)
 		}
 	}
-	c.Await("the responses of a login to count", func() bool { return c.Server(c.Leader().ID).Hooks().Unread() >= 10*16<<10 })
-	c.Await("a count of what was refused", func() bool { return counted(t, c, "anonymous", "authenticate", fsm.Failed) >= 2 })
+	c.Await("the responses of a login to count", func() bool {
+		return c.Server(c.Leader().ID).Hooks().Unread() >= 10*16<<10
+	})
+	c.Await("a count of what was refused", func() bool {
+		return counted(t, c, "anonymous", "authenticate", fsm.Failed) >= 2
+	})
 	if state := reader.GetState(); state != connectivity.Ready {
 		t.Errorf("the connection of a client that reads is %v", state)
 	}
@@ -80,18 +88,22 @@ func TestUnreadMessagesOfEndedStreamsCount(t *testing.T) {
 		t.Fatal(err)
 	}
 	const endStream = 1
-	rawCalls(t, c, c.Engineer.Token, hizov1.AuditService_Tail_FullMethodName, append([]byte{0, 0, 0, 0, byte(len(tail))}, tail...), endStream, 10)
+	rawCalls(t, c, c.Engineer.Token, hizov1.AuditService_Tail_FullMethodName,
+		append([]byte{0, 0, 0, 0, byte(len(tail))}, tail...), endStream, 10)
 	c.Await("the messages to count", func() bool { return c.Server(c.Leader().ID).Hooks().Unread() >= 10*16<<10 })
 }
 
 func TestLargeUnauthenticatedResponsesAreCharged_Slow(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, alone(api.Limits{}))
-	talk, err := reflectionpb.NewServerReflectionClient(dial(t, c, c.Leader().ID, fromAddr("127.0.1.1"))).ServerReflectionInfo(t.Context())
+	talk, err := reflectionpb.NewServerReflectionClient(dial(t, c, c.Leader().ID,
+		fromAddr("127.0.1.1"))).ServerReflectionInfo(t.Context())
 	size := 0
 	for err == nil && size < 40<<20 {
 		_ = talk.Send(&reflectionpb.ServerReflectionRequest{ // Recv has the error
-			MessageRequest: &reflectionpb.ServerReflectionRequest_FileContainingSymbol{FileContainingSymbol: "hizo.v1.AuthService"},
+			MessageRequest: &reflectionpb.ServerReflectionRequest_FileContainingSymbol{
+				FileContainingSymbol: "hizo.v1.AuthService",
+			},
 		})
 		var response *reflectionpb.ServerReflectionResponse
 		response, err = talk.Recv()

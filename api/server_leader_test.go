@@ -28,7 +28,8 @@ func followers(c *apitest.Cluster) (leader *clustertest.Node, others []*clustert
 	return leader, others
 }
 
-// One call to one follower is enough, although it believes in the dead leader for a while: it waits for the next one.
+// One call to one follower is enough, although it believes in the dead leader for a while: it waits
+// for the next one.
 func TestFollowersHoldCallsDuringAnElection(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Limits: api.Limits{Wait: 20 * time.Second}})
@@ -45,7 +46,8 @@ func TestFollowersHoldCallsDuringAnElection(t *testing.T) {
 				return // it leads now
 			}
 			info := infoOf(err)
-			if reasonOf(err) != hizov1.ReasonNotLeader || info[hizov1.InfoLeaderAddr] == "" || info[hizov1.InfoLeaderAddr] == gone {
+			if reasonOf(err) != hizov1.ReasonNotLeader || info[hizov1.InfoLeaderAddr] == "" ||
+				info[hizov1.InfoLeaderAddr] == gone {
 				t.Errorf("%s answered %v, %v", n.ID, err, info)
 			}
 		})
@@ -60,7 +62,8 @@ func TestHeldCallsAreBounded(t *testing.T) {
 	leader, others := followers(c)
 	users := hizov1.NewAuthServiceClient(dial(t, c, others[0].ID))
 	// The client wrongly reports the leader as gone: the response still names that leader.
-	ctx := metadata.AppendToOutgoingContext(bearer(t.Context(), c.Engineer.Token), hizov1.MetaLeaderGone, c.Addr(leader.ID))
+	ctx := metadata.AppendToOutgoingContext(bearer(t.Context(), c.Engineer.Token), hizov1.MetaLeaderGone,
+		c.Addr(leader.ID))
 	var wg sync.WaitGroup
 	for range 8 {
 		wg.Go(func() {
@@ -72,7 +75,8 @@ func TestHeldCallsAreBounded(t *testing.T) {
 	wg.Wait()
 }
 
-// young is a node whose term has not begun: raft calls it the leader, and its state may lack what was committed last.
+// young is a node whose term has not begun: raft calls it the leader, and its state may lack what
+// was committed last.
 type young struct {
 	api.Node
 	is *atomic.Bool
@@ -86,25 +90,30 @@ func (y *young) TermBegun() bool { return !y.is.Load() && y.Node.TermBegun() }
 func TestTokensAreJudgedByWholeStatesOnly(t *testing.T) {
 	t.Parallel()
 	var is atomic.Bool
-	opts := apitest.Options{Wrap: func(_ string, n api.Node) api.Node { return &young{n, &is} }, Limits: api.Limits{Wait: 50 * time.Millisecond}}
+	opts := apitest.Options{Wrap: func(_ string, n api.Node) api.Node {
+		return &young{n, &is}
+	}, Limits: api.Limits{Wait: 50 * time.Millisecond}}
 	opts.Nodes, opts.Development = 1, true
 	c := apitest.Start(t, opts)
 	users := hizov1.NewAuthServiceClient(dial(t, c, c.Nodes[0].ID))
 	unknown := auth.NewToken(auth.AccessToken).Reveal()
 	is.Store(true)
-	if _, err := users.WhoAmI(bearer(t.Context(), unknown), &hizov1.WhoAmIRequest{}); reasonOf(err) != hizov1.ReasonNotLeader {
+	if _, err := users.WhoAmI(bearer(t.Context(), unknown),
+		&hizov1.WhoAmIRequest{}); reasonOf(err) != hizov1.ReasonNotLeader {
 		t.Errorf("before the term has begun: %v", err)
 	}
 	if healthy(t, c, c.Nodes[0].ID, hizov1.HealthLeader) {
 		t.Error("it is called the leader before its term has begun")
 	}
 	is.Store(false)
-	if _, err := users.WhoAmI(bearer(t.Context(), unknown), &hizov1.WhoAmIRequest{}); reasonOf(err) != hizov1.ReasonUnauthenticated {
+	if _, err := users.WhoAmI(bearer(t.Context(), unknown),
+		&hizov1.WhoAmIRequest{}); reasonOf(err) != hizov1.ReasonUnauthenticated {
 		t.Errorf("afterwards: %v", err)
 	}
 }
 
-// sleeper is a node that believes that it still leads, as one does that stood still while others elected its successor.
+// sleeper is a node that believes that it still leads, as one does that stood still while others
+// elected its successor.
 type sleeper struct {
 	api.Node
 	is *atomic.Bool
@@ -113,22 +122,29 @@ type sleeper struct {
 func (s *sleeper) IsLeader() bool  { return s.is.Load() || s.Node.IsLeader() }
 func (s *sleeper) TermBegun() bool { return s.is.Load() || s.Node.TermBegun() }
 
-// What a leader that has lost its lead without knowing does not find, its successor may have given out.
+// What a leader that has lost its lead without knowing does not find, its successor may have given
+// out.
 func TestSleepingLeaderRefusesNobody(t *testing.T) {
 	t.Parallel()
 	sleeps := map[string]*atomic.Bool{"n1": {}, "n2": {}, "n3": {}}
-	c := apitest.Start(t, apitest.Options{Wrap: func(id string, n api.Node) api.Node { return &sleeper{n, sleeps[id]} }})
+	c := apitest.Start(t, apitest.Options{
+		Wrap: func(id string, n api.Node) api.Node { return &sleeper{n, sleeps[id]} },
+	})
 	leader, others := followers(c)
 	sleeps[others[0].ID].Store(true)
 	ctx := bearer(t.Context(), auth.NewToken(auth.AccessToken).Reveal())
-	for node, want := range map[string]string{others[0].ID: hizov1.ReasonNotLeader, leader.ID: hizov1.ReasonUnauthenticated} {
-		if _, err := hizov1.NewAuthServiceClient(dial(t, c, node)).WhoAmI(ctx, &hizov1.WhoAmIRequest{}); reasonOf(err) != want {
+	for node, want := range map[string]string{
+		others[0].ID: hizov1.ReasonNotLeader, leader.ID: hizov1.ReasonUnauthenticated,
+	} {
+		if _, err := hizov1.NewAuthServiceClient(dial(t, c, node)).WhoAmI(ctx,
+			&hizov1.WhoAmIRequest{}); reasonOf(err) != want {
 			t.Errorf("an unknown token at %s, while %s leads: %v, want %s", node, leader.ID, err, want)
 		}
 	}
 	known := bearer(t.Context(), c.Engineer.Token)
 	consumers := hizov1.NewWatchServiceClient(dial(t, c, others[0].ID))
-	if _, err := consumers.AckConsumer(known, &hizov1.AckConsumerRequest{Id: "new"}); reasonOf(err) != hizov1.ReasonNotLeader {
+	if _, err := consumers.AckConsumer(known,
+		&hizov1.AckConsumerRequest{Id: "new"}); reasonOf(err) != hizov1.ReasonNotLeader {
 		t.Errorf("a consumer that it does not know: %v", err)
 	}
 }
@@ -173,8 +189,8 @@ func TestWaitingIsNoLongerThanItHelps(t *testing.T) {
 	if _, err := one.Cluster().Status(ctx, &hizov1.StatusRequest{}); err != nil {
 		t.Error(err)
 	}
-	// One that needs a leader hears that there is none before its own deadline, be that as short as it may: afterwards the
-	// outcome of a change would be called unknown that nobody has looked at.
+	// One that needs a leader hears that there is none before its own deadline, be that as short as
+	// it may: afterwards the outcome of a change would be called unknown that nobody has looked at.
 	users := hizov1.NewAuthServiceClient(dial(t, c, others[1].ID))
 	c.Await("a response in time", func() bool {
 		short, cancel := context.WithTimeout(bearer(t.Context(), c.Engineer.Token), time.Second)
@@ -185,6 +201,7 @@ func TestWaitingIsNoLongerThanItHelps(t *testing.T) {
 }
 
 func healthy(t *testing.T, c *apitest.Cluster, id, service string) bool {
-	r, err := grpc_health_v1.NewHealthClient(dial(t, c, id)).Check(t.Context(), &grpc_health_v1.HealthCheckRequest{Service: service})
+	r, err := grpc_health_v1.NewHealthClient(dial(t, c, id)).Check(t.Context(),
+		&grpc_health_v1.HealthCheckRequest{Service: service})
 	return err == nil && r.GetStatus() == grpc_health_v1.HealthCheckResponse_SERVING
 }

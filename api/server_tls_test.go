@@ -33,7 +33,8 @@ import (
 	"github.com/hizo/hizo/transport"
 )
 
-// slowTokens are software seals that do one thing at a time, and take their time for it, as small USB tokens do.
+// slowTokens are software seals that do one thing at a time, and take their time for it, as small
+// USB tokens do.
 type slowTokens struct {
 	takes time.Duration
 	calls atomic.Int64 // of all tokens: signatures, wraps, unwraps and health checks
@@ -82,7 +83,9 @@ func servedKey(t *testing.T, c *apitest.Cluster, n *clustertest.Node) [32]byte {
 	t.Helper()
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(c.CA)
-	conn, err := tls.Dial("tcp", c.Addr(n.ID), &tls.Config{RootCAs: roots, ServerName: hizov1.ServerName, NextProtos: []string{"h2"}})
+	conn, err := tls.Dial("tcp", c.Addr(n.ID), &tls.Config{
+		RootCAs: roots, ServerName: hizov1.ServerName, NextProtos: []string{"h2"},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -133,7 +136,8 @@ func TestUnauthenticatedClientsCauseNoHSMWork(t *testing.T) {
 				if _, err := cl.Cluster().Status(t.Context(), &hizov1.StatusRequest{}); err != nil {
 					t.Error(err)
 				}
-				if _, err := grpc_health_v1.NewHealthClient(cl).Check(t.Context(), &grpc_health_v1.HealthCheckRequest{}); err != nil {
+				if _, err := grpc_health_v1.NewHealthClient(cl).Check(t.Context(),
+					&grpc_health_v1.HealthCheckRequest{}); err != nil {
 					t.Error(err)
 				}
 			},
@@ -209,7 +213,9 @@ func TestServingKeyThroughItsLife(t *testing.T) {
 func TestWrongClockRotatesTheServingKeyOnce(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
-	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Clocks: map[string]*clustertest.Clock{"n3": clock}}})
+	c := apitest.Start(t, apitest.Options{
+		Options: clustertest.Options{Clocks: map[string]*clustertest.Clock{"n3": clock}},
+	})
 	keys := c.Nodes[2].Keys()
 	seen := map[[32]byte]bool{keys.ServingKey(): true}
 	clock.Advance(3 * 365 * 24 * time.Hour)
@@ -244,10 +250,14 @@ func TestInitSaysThatTheHSMFailed(t *testing.T) {
 func TestFollowerLearnsOfLogins(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Configure: func(c *api.Config) { c.Limits.Credit = 40 * time.Millisecond }})
-	guesser, user := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 8)}}, &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 9)}}
+	guesser, user := &net.Dialer{
+		LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 8)},
+	}, &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 9)}}
 	login := func(from *net.Dialer, password string) error {
 		cl, err := client.New(client.Config{Addrs: []string{c.Addr(c.Leader().ID)}, CA: c.CA,
-			Dial: func(ctx context.Context, addr string) (net.Conn, error) { return from.DialContext(ctx, "tcp", addr) }})
+			Dial: func(ctx context.Context, addr string) (net.Conn, error) {
+				return from.DialContext(ctx, "tcp", addr)
+			}})
 		if err != nil {
 			return err
 		}
@@ -255,12 +265,15 @@ func TestFollowerLearnsOfLogins(t *testing.T) {
 		_, err = cl.Auth().Login(t.Context(), &hizov1.LoginRequest{User: "alice", Password: []byte(password)})
 		return err
 	}
-	if wrong, right := login(guesser, "not the password"), login(user, apitest.Password); apitest.Reason(wrong) != hizov1.ReasonUnauthenticated || right != nil {
+	if wrong, right := login(guesser, "not the password"), login(user,
+		apitest.Password); apitest.Reason(wrong) != hizov1.ReasonUnauthenticated || right != nil {
 		t.Fatal(wrong, right)
 	}
 	unlimited := func(from *net.Dialer) bool {
 		for range 100 {
-			conn, err := tls.DialWithDialer(from, "tcp", c.Addr("n3"), &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"h2"}})
+			conn, err := tls.DialWithDialer(from, "tcp", c.Addr("n3"), &tls.Config{
+				InsecureSkipVerify: true, NextProtos: []string{"h2"},
+			})
 			if err != nil {
 				return false
 			}
@@ -299,9 +312,12 @@ func withLogin(ctx context.Context, c *apitest.Cluster, _ int) error {
 	return err
 }
 
-// newClients starts a cluster with a server's budget for unauthenticated clients, and has new clients from one address make one call each, eight at a time,
-// with at least pause between two starts. It returns the sorted times of the clients.
-func newClients(t testing.TB, tokens *slowTokens, count int, pause time.Duration, call newClient) (each []time.Duration, all time.Duration) {
+// newClients starts a cluster with a server's budget for unauthenticated clients, and has new
+// clients from one address make one call each, eight at a time, with at least pause between two
+// starts. It returns the sorted times of the clients.
+func newClients(
+	t testing.TB, tokens *slowTokens, count int, pause time.Duration, call newClient,
+) (each []time.Duration, all time.Duration) {
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{OpenSeal: tokens.open}})
 	each = make([]time.Duration, count)
 	tokens.calls.Store(0)

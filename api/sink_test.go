@@ -25,7 +25,8 @@ const (
 	sinkSecond = 20 * time.Millisecond
 )
 
-// sinkLab is a cluster with a receiver whose faults the test chooses. The tests of package sink have the real receivers.
+// sinkLab is a cluster with a receiver whose faults the test chooses. The tests of package sink
+// have the real receivers.
 type sinkLab struct {
 	*apitest.Cluster
 
@@ -76,7 +77,9 @@ func newSinkLab(t *testing.T, opts clustertest.Options) *sinkLab {
 		engines[id] = sink.New(sink.Config{Kinds: kinds, Second: sinkSecond, OpenPrivate: gate.OpenPrivate})
 		return []cluster.LeaderTask{engines[id].RunLeaderTask}
 	}
-	l.Cluster = apitest.Start(t, apitest.Options{Options: opts, Configure: func(c *api.Config) { c.Sinks = engines[c.Node.ID()] }})
+	l.Cluster = apitest.Start(t, apitest.Options{
+		Options: opts, Configure: func(c *api.Config) { c.Sinks = engines[c.Node.ID()] },
+	})
 	return l
 }
 
@@ -108,10 +111,13 @@ func (l *sinkLab) copies(seq uint64) []sink.Record {
 
 // write adds n audit records at once, and returns the number of the first.
 func (l *sinkLab) write(n int) uint64 {
-	return l.Must(fsm.Command{Principal: "user/x", Audits: slices.Repeat([]fsm.Audit{{Action: "whoami", Decision: fsm.Allowed}}, n)}).Audit
+	return l.Must(fsm.Command{
+		Principal: "user/x", Audits: slices.Repeat([]fsm.Audit{{Action: "whoami", Decision: fsm.Allowed}}, n),
+	}).Audit
 }
 
-// missing waits until the replicated cursor is at the end of the log, and lists what the receiver does not have.
+// missing waits until the replicated cursor is at the end of the log, and lists what the receiver
+// does not have.
 func (l *sinkLab) missing() (list []uint64) {
 	l.T.Helper()
 	store, size := l.Leader().Store(), uint64(0)
@@ -184,7 +190,9 @@ func TestSinkTakesTwoPeopleAndADay(t *testing.T) {
 	ok(shorter, err)
 	l.Must(fsm.Command{
 		Principal: "user/bob", Audits: []fsm.Audit{{Action: "forged", Decision: fsm.Allowed}},
-		Body: &fsm.SinkConfirm{ID: shorter.GetId(), By: "user/bob", Due: store.Time() + (fsm.SinkDelay + time.Minute).Milliseconds()},
+		Body: &fsm.SinkConfirm{
+			ID: shorter.GetId(), By: "user/bob", Due: store.Time() + (fsm.SinkDelay + time.Minute).Milliseconds(),
+		},
 	})
 	if len(store.Sinks()) > 0 {
 		t.Fatal("the sink is in effect at once")
@@ -204,12 +212,14 @@ func TestSinkTakesTwoPeopleAndADay(t *testing.T) {
 		t.Error("the sink got a private part")
 	}
 	about := " sink/lab change " + change.GetId()
-	l.recorded("user/ann sink.cancel sink/lab", "user/alice sink.put"+about, "user/bob sink.confirm"+about, "sink.enact"+about, "sink.open sink/lab")
+	l.recorded("user/ann sink.cancel sink/lab", "user/alice sink.put"+about, "user/bob sink.confirm"+about,
+		"sink.enact"+about, "sink.open sink/lab")
 }
 
 func TestSinkCatchesUpOverAFailOver(t *testing.T) {
 	l := newSinkLab(t, clustertest.Options{Development: true})
-	l.ends("")(l.Engineer.Sinks().PutSink(t.Context(), labSink("hangs", true))) // holds up neither requests nor the other sink
+	// holds up neither requests nor the other sink
+	l.ends("")(l.Engineer.Sinks().PutSink(t.Context(), labSink("hangs", true)))
 	l.ends("")(l.Engineer.Sinks().PutSink(t.Context(), labSink("lab", true)))
 	early := l.write(1)
 	l.missing()
@@ -217,7 +227,8 @@ func TestSinkCatchesUpOverAFailOver(t *testing.T) {
 	for range 20 {
 		l.write(60)
 	}
-	if st := l.failing(); st.GetError() != "down, [credential]" || st.GetWaiting() < 1200 || st.GetFailingSinceUnixMs() == 0 {
+	if st := l.failing(); st.GetError() != "down, [credential]" || st.GetWaiting() < 1200 ||
+		st.GetFailingSinceUnixMs() == 0 {
 		t.Errorf("status: %v", st)
 	}
 	l.Kill(l.Leader())
@@ -238,7 +249,9 @@ func TestSinkSkipsOnlyWhatIsRefusedAlone(t *testing.T) {
 	}
 	bad := l.write(60) + 17
 	l.fail(func(b sink.Batch) error {
-		if slices.ContainsFunc(b.Records, func(r sink.Record) bool { return r.Seq == bad || r.Action == sink.ActionSkip }) {
+		if slices.ContainsFunc(b.Records, func(r sink.Record) bool {
+			return r.Seq == bad || r.Action == sink.ActionSkip
+		}) {
 			return sink.ErrRejected
 		}
 		return nil
@@ -311,7 +324,8 @@ func TestSinkWithoutMACGetsNothing(t *testing.T) {
 	change := l.Leader().Store().SinkChanges()[0]
 	l.ends("")(l.Engineer.Sinks().CancelChange(t.Context(), &hizov1.SinkChangeRequest{Id: change.ID}))
 	l.Must(fsm.Command{
-		Principal: "user/x", Audits: []fsm.Audit{{Action: "forged", Decision: fsm.Allowed}}, Body: &fsm.SinkEnactNow{Change: change, MAC: change.MAC},
+		Principal: "user/x", Audits: []fsm.Audit{{Action: "forged", Decision: fsm.Allowed}},
+		Body: &fsm.SinkEnactNow{Change: change, MAC: change.MAC},
 	})
 	if st := l.failing(); len(l.copies(0)) > 0 {
 		t.Errorf("a sink with the MAC of its proposal got records: %v", st)

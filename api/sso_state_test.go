@@ -20,7 +20,10 @@ func TestForgedLinksPasskeysAndAccountsGiveNothing(t *testing.T) {
 	apply := func(what string, body fsm.Body, want fsm.Code) {
 		t.Helper()
 		n := w.Leader()
-		cmd := fsm.Command{Principal: "user/alice", Term: n.Status().Term, Body: body, Audits: []fsm.Audit{{Action: "forge", Decision: fsm.Allowed}}}
+		cmd := fsm.Command{
+			Principal: "user/alice", Term: n.Status().Term, Body: body,
+			Audits: []fsm.Audit{{Action: "forge", Decision: fsm.Allowed}},
+		}
 		if got := must(n.Propose(t.Context(), cmd)).Code; got != want {
 			t.Fatalf("%s: %v, want %v", what, got, want)
 		}
@@ -28,11 +31,15 @@ func TestForgedLinksPasskeysAndAccountsGiveNothing(t *testing.T) {
 	const forged = "Internal"
 	code, later := auth.NewToken(auth.LinkCode), time.Now().Add(time.Hour).UnixMilli()
 	link := code.Hash()
-	apply("link", &fsm.Link{Hash: link[:], User: "bob", Uses: fsm.LinkPasskey | fsm.LinkAccount, Expires: later}, fsm.CodeOK)
+	apply("link", &fsm.Link{
+		Hash: link[:], User: "bob", Uses: fsm.LinkPasskey | fsm.LinkAccount, Expires: later,
+	}, fsm.CodeOK)
 	endsWith(t, "a forged link", webEnroll(code.Reveal())(bob.fresh()), forged)
 
 	key := passkeytest.New(t, pageOrigin)
-	keys := fsm.Passkeys{User: "bob", Keys: []fsm.Passkey{{Credential: key.ID, RPID: key.RPID, Key: must(x509.MarshalPKIXPublicKey(key.Signer.Public()))}}}
+	keys := fsm.Passkeys{User: "bob", Keys: []fsm.Passkey{
+		{Credential: key.ID, RPID: key.RPID, Key: must(x509.MarshalPKIXPublicKey(key.Signer.Public()))},
+	}}
 	apply("a passkey without a link", &fsm.PasskeysSet{Passkeys: keys}, fsm.CodeInvalid)
 	apply("passkey", &fsm.PasskeysSet{Passkeys: keys, Link: link[:]}, fsm.CodeOK)
 	apply("a second passkey", &fsm.PasskeysSet{Passkeys: keys, Link: link[:]}, fsm.CodeUsed)
@@ -43,8 +50,12 @@ func TestForgedLinksPasskeysAndAccountsGiveNothing(t *testing.T) {
 		hash := make([]byte, 32)
 		rand.Read(hash)
 		return &fsm.SSOLogin{
-			Token:  fsm.Token{Hash: hash, Principal: "user/" + user, Expires: later, MaxExpires: later, IssuerEpoch: version},
-			Ticket: hash, TicketExpires: until, Link: link[:], Account: fsm.SSOAccount{User: user, Issuer: w.idp.URL, Subject: subject},
+			Token: fsm.Token{
+				Hash: hash, Principal: "user/" + user, Expires: later, MaxExpires: later, IssuerEpoch: version,
+			},
+			Ticket: hash, TicketExpires: until, Link: link[:], Account: fsm.SSOAccount{
+				User: user, Issuer: w.idp.URL, Subject: subject,
+			},
 		}
 	}
 	w.User("carol")

@@ -14,7 +14,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// ssoFixture logs people in by device codes. The tests in tools/browser have a real provider and a browser.
+// ssoFixture logs people in by device codes. The tests in tools/browser have a real provider and a
+// browser.
 type ssoFixture struct {
 	*apitest.Cluster
 	t     *testing.T
@@ -39,7 +40,9 @@ func (w *ssoFixture) settings() *hizov1.PutProviderRequest {
 func (w *ssoFixture) link(by *apitest.Session, user string, account bool) string {
 	code := auth.NewToken(auth.LinkCode)
 	hash := code.Hash()
-	must(hizov1.NewPasskeyServiceClient(by).CreateLink(w.t.Context(), &hizov1.CreateLinkRequest{User: user, CodeHash: hash[:], Account: account, Passkey: true}))
+	must(hizov1.NewPasskeyServiceClient(by).CreateLink(w.t.Context(), &hizov1.CreateLinkRequest{
+		User: user, CodeHash: hash[:], Account: account, Passkey: true,
+	}))
 	return code.Reveal()
 }
 
@@ -50,7 +53,9 @@ func (w *ssoFixture) begin(link string) (*hizov1.BeginDeviceResponse, error) {
 
 func (w *ssoFixture) approve(d *hizov1.BeginDeviceResponse, subject string) (*hizov1.LoginResponse, error) {
 	w.ahead.Add(int64(5 * time.Second))
-	w.idp.ReplyToken(map[string]any{"sub": subject, "preferred_username": "alice", "groups": []string{"SecurityEngineer"}})
+	w.idp.ReplyToken(map[string]any{
+		"sub": subject, "preferred_username": "alice", "groups": []string{"SecurityEngineer"},
+	})
 	response, err := w.Client().SSO().LoginDevice(w.t.Context(), &hizov1.LoginDeviceRequest{Ticket: d.GetTicket()})
 	return response.GetLogin(), err
 }
@@ -89,13 +94,16 @@ func TestSSOLogsInBoundUsersOnly(t *testing.T) {
 	link := w.link(alice, "bob", true)
 	second := must(w.begin(link))
 	login := must(w.login("b", link))
-	if login.GetPrincipal() != "user/bob" || len(login.GetRoles()) > 0 || login.GetMaxExpiresUnix() > w.idp.Now().Add(8*time.Hour).Unix() {
+	if login.GetPrincipal() != "user/bob" || len(login.GetRoles()) > 0 ||
+		login.GetMaxExpiresUnix() > w.idp.Now().Add(8*time.Hour).Unix() {
 		t.Fatalf("logged in as %s with %v until %d", login.GetPrincipal(), login.GetRoles(), login.GetMaxExpiresUnix())
 	}
 	w.refused("the link is", errorOf(w.approve(second, "thief")))
 	w.refused("bound to another user", errorOf(w.login("b", w.link(alice, "carol", true))))
 	records := must(w.User("audrey", "Auditor").Audit().Search(ctx, &hizov1.SearchRequest{Action: "login"})).String()
-	for _, want := range []string{"device: the account is bound to no enabled user", "bound_by_link", "claim.sub", w.idp.URL} {
+	for _, want := range []string{
+		"device: the account is bound to no enabled user", "bound_by_link", "claim.sub", w.idp.URL,
+	} {
 		if !strings.Contains(records, want) {
 			t.Errorf("no record says %q", want)
 		}
@@ -118,7 +126,9 @@ func TestSSOLogsInBoundUsersOnly(t *testing.T) {
 		made := must(alice.Identities().ListGrants(ctx, &hizov1.ListGrantsRequest{User: "carol"})).GetGrants()
 		must(alice.Identities().RevokeGrant(ctx, &hizov1.RevokeGrantRequest{User: "carol", Grant: made[0].GetName()}))
 	})
-	w.ends(must(w.login("b2", w.link(alice, "bob", true))), func() { must(alice.SSO().Unbind(ctx, &hizov1.UnbindRequest{User: "bob"})) })
+	w.ends(must(w.login("b2", w.link(alice, "bob", true))), func() {
+		must(alice.SSO().Unbind(ctx, &hizov1.UnbindRequest{User: "bob"}))
+	})
 	w.refused("bound to no enabled user", errorOf(w.login("b2", "")))
 	w.ends(must(w.login("b2", w.link(alice, "carol", true))), func() {
 		must(alice.Identities().DisableUser(ctx, &hizov1.DisableRequest{Name: "carol"}))
@@ -135,7 +145,8 @@ func TestSSOSettings(t *testing.T) {
 	w.refused(hizov1.ReasonPermissionDenied, errorOf(other.ListAccounts(ctx, &hizov1.ListAccountsRequest{})))
 	w.refused(hizov1.ReasonPermissionDenied, errorOf(other.Unbind(ctx, &hizov1.UnbindRequest{User: "alice"})))
 	w.refused("this port", errorOf(other.BeginBrowser(ctx, &hizov1.BeginSSORequest{})))
-	if stored, _ := w.Leader().Store().SSOProvider(); bytes.Contains(stored.ClientSecret, []byte("s3cret")) || w.idp.Fetched.Load() != fetched {
+	if stored, _ := w.Leader().Store().SSOProvider(); bytes.Contains(stored.ClientSecret, []byte("s3cret")) ||
+		w.idp.Fetched.Load() != fetched {
 		t.Error("the client secret is readable, or a refused caller has caused a fetch")
 	}
 	for text, spoil := range map[string]func(*hizov1.SSOProvider){
@@ -167,7 +178,8 @@ func TestSSOSettings(t *testing.T) {
 	byCode := w.As(must(w.login("c", w.link(w.Engineer, "carol", true))))
 	must(byCode.Secrets().Reveal(ctx, reveal))
 	must(carol.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
-		Name: "device", Text: `forbid (principal, action == Hizo::Action::"reveal", resource) when { context.method == "device" };`,
+		Name: "device",
+		Text: `forbid (principal, action == Hizo::Action::"reveal", resource) when { context.method == "device" };`,
 	}))
 	must(carol.Secrets().Reveal(ctx, reveal))
 	w.refused(hizov1.ReasonPermissionDenied, errorOf(byCode.Secrets().Reveal(ctx, reveal)))

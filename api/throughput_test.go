@@ -11,9 +11,10 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// These benchmarks take whole calls through three nodes in one process: client, TLS, decision, audit record on a
-// quorum, encryption. cpu-µs/op is the processor time of all of them together, which neighbors on a busy machine
-// disturb less than the clock. Their profile shows where the time of `make bench SCENARIO=throughput` goes:
+// These benchmarks take whole calls through three nodes in one process: client, TLS, decision,
+// audit record on a quorum, encryption. cpu-µs/op is the processor time of all of them together,
+// which neighbors on a busy machine disturb less than the clock. Their profile shows where the time
+// of `make bench SCENARIO=throughput` goes:
 //
 //	go test ./api -run '^$' -bench Reveal -cpuprofile cpu.out
 
@@ -47,7 +48,9 @@ func whole(b *testing.B, call func(context.Context, hizov1.SecretServiceClient, 
 		b.Fatal(err)
 	}
 	secrets := c.Engineer.Secrets()
-	if _, err := secrets.Put(ctx, &hizov1.PutRequest{Vault: "bench", Path: "key-0", Fields: map[string][]byte{"value": make([]byte, 256)}}); err != nil {
+	if _, err := secrets.Put(ctx, &hizov1.PutRequest{
+		Vault: "bench", Path: "key-0", Fields: map[string][]byte{"value": make([]byte, 256)},
+	}); err != nil {
 		b.Fatal(err)
 	}
 	var n atomic.Int64

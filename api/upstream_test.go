@@ -21,7 +21,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// brokered is an upstream ml/NAME with the secret ml/NAME-login, and a pipeline ml/NAME that grants it to the workload NAME.
+// brokered is an upstream ml/NAME with the secret ml/NAME-login, and a pipeline ml/NAME that grants
+// it to the workload NAME.
 type brokered struct {
 	*pipelines
 	*upstreams.Handle
@@ -31,14 +32,18 @@ type brokered struct {
 }
 
 func newBrokered(t *testing.T, c *apitest.Cluster, n string) *brokered {
-	b := &brokered{pipelines: &pipelines{Cluster: c, t: t}, name: name.Upstream{Vault: "ml", Name: n}, job: c.Workload(n, "")}
+	b := &brokered{
+		pipelines: &pipelines{Cluster: c, t: t}, name: name.Upstream{Vault: "ml", Name: n}, job: c.Workload(n, ""),
+	}
 	b.Handle = upstreams.New(b.job.Client, b.name, "run 7")
 	b.put = &hizov1.PutUpstreamRequest{
-		Vault: "ml", Name: n, Kind: "postgresql", Secret: "ml/" + n + "-login", Options: map[string]string{"host": "db.example", "database": "iris"},
+		Vault: "ml", Name: n, Kind: "postgresql", Secret: "ml/" + n + "-login",
+		Options: map[string]string{"host": "db.example", "database": "iris"},
 	}
-	must(c.Engineer.Secrets().Put(t.Context(), &hizov1.PutRequest{Vault: "ml", Path: n + "-login", Fields: map[string][]byte{
-		"username": []byte("app"), "password": []byte("hunter2"), "pin": []byte("1234"),
-	}}))
+	must(c.Engineer.Secrets().Put(t.Context(),
+		&hizov1.PutRequest{Vault: "ml", Path: n + "-login", Fields: map[string][]byte{
+			"username": []byte("app"), "password": []byte("hunter2"), "pin": []byte("1234"),
+		}}))
 	must(0, b.store())
 	b.create(n, n)
 	b.mustSet(n, "DB=hizo-connect://ml/"+n)
@@ -50,11 +55,15 @@ func (b *brokered) store() error {
 }
 
 func (b *brokered) withdraw() error {
-	return errorOf(b.Engineer.Pipelines().SetVariables(b.t.Context(), &hizov1.SetVariablesRequest{Vault: "ml", Name: b.name.Name, Unset: []string{"DB"}}))
+	return errorOf(b.Engineer.Pipelines().SetVariables(b.t.Context(), &hizov1.SetVariablesRequest{
+		Vault: "ml", Name: b.name.Name, Unset: []string{"DB"},
+	}))
 }
 
 func (b *brokered) policy(format string) error {
-	return errorOf(b.Engineer.Policies().PutPolicy(b.t.Context(), &hizov1.PutPolicyRequest{Name: "of-" + b.name.Name, Text: fmt.Sprintf(format, b.name)}))
+	return errorOf(b.Engineer.Policies().PutPolicy(b.t.Context(), &hizov1.PutPolicyRequest{
+		Name: "of-" + b.name.Name, Text: fmt.Sprintf(format, b.name),
+	}))
 }
 
 func (b *brokered) refused(reason string, err error) {
@@ -76,8 +85,9 @@ func TestUpstreams_Slow(t *testing.T) {
 	l := startLeases(t)
 	auditor := l.User("audrey", "Auditor")
 	for n, test := range map[string]func(context.Context, *brokered){
-		"release": testUpstreamRelease, "rights": testUpstreamRights, "questions": testUpstreamQuestions, "records": testUpstreamRecords,
-		"lease": testUpstreamLease, "forged": testUpstreamForged, "await": testUpstreamAwait, "put": testUpstreamPut,
+		"release": testUpstreamRelease, "rights": testUpstreamRights, "questions": testUpstreamQuestions,
+		"records": testUpstreamRecords,
+		"lease":   testUpstreamLease, "forged": testUpstreamForged, "await": testUpstreamAwait, "put": testUpstreamPut,
 		"guarded": testUpstreamGuarded, "excepted": testUpstreamExcepted,
 	} {
 		t.Run(n, func(t *testing.T) {
@@ -92,11 +102,17 @@ func testUpstreamRelease(ctx context.Context, b *brokered) {
 	v := must(fetch(ctx, b.job, inject.Request{Pipeline: true})).Variables[0]
 	b.equal([]any{v.Connect, v.Lease, v.Source, v.Value.Len()}, "[true false hizo-connect://ml/release 0]")
 	r := must(b.Fetch(ctx))
-	b.equal([]any{r.Options["host"], string(r.Fields["password"].Reveal()), r.Version, len(r.Fields)}, "[db.example hunter2 1 2]")
+	b.equal([]any{
+		r.Options["host"], string(r.Fields["password"].Reveal()), r.Version, len(r.Fields),
+	}, "[db.example hunter2 1 2]")
 
 	key := must(hybrid.NewKey())
-	raw := must(b.job.Upstreams().ReleaseUpstream(ctx, &hizov1.ReleaseUpstreamRequest{Vault: "ml", Name: "release", ExecutionKey: key.Public()}))
-	other := inject.UpstreamTarget{Cluster: raw.ClusterId, Principal: raw.Principal, Upstream: name.Upstream{Vault: "ml", Name: "other"}}
+	raw := must(b.job.Upstreams().ReleaseUpstream(ctx, &hizov1.ReleaseUpstreamRequest{
+		Vault: "ml", Name: "release", ExecutionKey: key.Public(),
+	}))
+	other := inject.UpstreamTarget{
+		Cluster: raw.ClusterId, Principal: raw.Principal, Upstream: name.Upstream{Vault: "ml", Name: "other"},
+	}
 	if _, err := inject.OpenUpstream(key, other, raw.Sealed); err == nil || strings.Contains(raw.String(), "hunter2") {
 		b.t.Error("the response is not sealed for this upstream")
 	}
@@ -113,15 +129,21 @@ func testUpstreamRights(ctx context.Context, b *brokered) {
 	must(0, consumer.Use(ctx, map[string]uint32{b.put.Secret: 1}))
 	must(b.job.Watches().AckConsumer(ctx, &hizov1.AckConsumerRequest{Id: "broker"}))
 	b.refused(denied, consumer.Use(ctx, map[string]uint32{b.put.Secret: 1, "ml/pg-admin": 1}))
-	b.refused(denied, errorOf(inject.FetchWhole(ctx, b.job.Secrets(), inject.WholeRequest{Secret: must(name.ParseResource(b.put.Secret))})))
+	b.refused(denied, errorOf(inject.FetchWhole(ctx, b.job.Secrets(), inject.WholeRequest{
+		Secret: must(name.ParseResource(b.put.Secret)),
+	})))
 	b.refused(denied, errorOf(upstreams.NewCheck(b.job.Client, b.name).Fetch(ctx)))
 
 	owner := b.User("olga", "PipelineOwner")
 	b.refused(denied, errorOf(owner.Upstreams().PutUpstream(ctx, b.put)))
 	b.refused(denied, b.set(owner, "rights", "DB=hizo-connect://ml/release"))
-	must(b.Engineer.Pipelines().SetUsers(ctx, &hizov1.SetUsersRequest{Vault: "ml", Name: "rights", Users: []string{"olga"}}))
-	must(upstreams.New(owner.Client, b.name, "").Fetch(metadata.AppendToOutgoingContext(ctx, hizov1.MetaPipeline, "ml/rights")))
-	b.equal(must(b.audit.Audit().Who(ctx, &hizov1.WhoRequest{Resource: b.put.Secret})).Releases[0].AsPipeline, "ml/rights")
+	must(b.Engineer.Pipelines().SetUsers(ctx, &hizov1.SetUsersRequest{
+		Vault: "ml", Name: "rights", Users: []string{"olga"},
+	}))
+	must(upstreams.New(owner.Client, b.name, "").Fetch(metadata.AppendToOutgoingContext(ctx, hizov1.MetaPipeline,
+		"ml/rights")))
+	b.equal(must(b.audit.Audit().Who(ctx, &hizov1.WhoRequest{Resource: b.put.Secret})).Releases[0].AsPipeline,
+		"ml/rights")
 	must(0, b.withdraw())
 	for _, as := range []*apitest.Session{b.job, owner, b.Engineer} {
 		_, err := upstreams.New(as.Client, b.name, "").Fetch(ctx)
@@ -145,23 +167,31 @@ func testUpstreamGuarded(ctx context.Context, b *brokered) {
 	stopped := func() {
 		b.refused(denied, errorOf(b.Fetch(ctx)))
 		b.refused(denied, errorOf(b.Await(ctx, upstreams.State{})))
-		why := must(b.Engineer.Policies().Explain(ctx, &hizov1.ExplainRequest{Principal: b.job.Principal, Action: "connect", Resource: "ml/guarded"}))
-		b.equal([]any{why.Allowed, strings.Contains(fmt.Sprint(why.Missing), "forbidden by policy of-guarded")}, "[false true]")
-		b.equal(must(b.Engineer.Pipelines().Check(ctx, &hizov1.CheckPipelineRequest{Vault: "ml", Name: "guarded"})).Variables[0].Verdict, "refused")
+		why := must(b.Engineer.Policies().Explain(ctx, &hizov1.ExplainRequest{
+			Principal: b.job.Principal, Action: "connect", Resource: "ml/guarded",
+		}))
+		b.equal([]any{why.Allowed, strings.Contains(fmt.Sprint(why.Missing), "forbidden by policy of-guarded")},
+			"[false true]")
+		b.equal(must(b.Engineer.Pipelines().Check(ctx,
+			&hizov1.CheckPipelineRequest{Vault: "ml", Name: "guarded"})).Variables[0].Verdict, "refused")
 	}
 	must(0, b.policy(`forbid(principal, action == Hizo::Action::"inject", resource == Hizo::Secret::"%s-login") when { context.method == "web" };`))
 	must(b.Fetch(ctx))
 	must(0, b.policy(`forbid(principal, action == Hizo::Action::"inject", resource == Hizo::Secret::"%s-login");`))
 	stopped()
-	b.equal(must(b.Engineer.Policies().Who(ctx, &hizov1.WhoCanRequest{Resource: b.put.Secret, Action: "connect"})).Paths, "[]")
+	b.equal(must(b.Engineer.Policies().Who(ctx,
+		&hizov1.WhoCanRequest{Resource: b.put.Secret, Action: "connect"})).Paths, "[]")
 	b.refused(denied, b.job.Consumer(client.ConsumerConfig{}).Use(ctx, map[string]uint32{b.put.Secret: 1}))
 
 	b.put.Secret, b.put.LeaseRole = "", "ml/db"
 	must(0, b.store())
 	must(b.Fetch(ctx))
-	must(0, b.policy(`forbid(principal == Hizo::Workload::"guarded", action, resource == Hizo::LeaseRole::"ml/db"); // of %s`))
+	must(0, b.policy(
+		`forbid(principal == Hizo::Workload::"guarded", action, resource == Hizo::LeaseRole::"ml/db"); // of %s`))
 	stopped()
-	b.refused(denied, errorOf(b.Leases().Issue(ctx, &hizov1.IssueLeaseRequest{Vault: "ml", Role: "db", ExecutionKey: must(hybrid.NewKey()).Public()})))
+	b.refused(denied, errorOf(b.Leases().Issue(ctx, &hizov1.IssueLeaseRequest{
+		Vault: "ml", Role: "db", ExecutionKey: must(hybrid.NewKey()).Public(),
+	})))
 }
 
 // A permit of everything but one secret does not give that secret through its upstream.
@@ -189,19 +219,27 @@ func testUpstreamPut(_ context.Context, b *brokered) {
 
 func testUpstreamQuestions(ctx context.Context, b *brokered) {
 	who := func(field string) (rows []string) {
-		for _, p := range must(b.Engineer.Policies().Who(ctx, &hizov1.WhoCanRequest{Resource: b.put.Secret + field, Action: "connect"})).Paths {
+		for _, p := range must(b.Engineer.Policies().Who(ctx, &hizov1.WhoCanRequest{
+			Resource: b.put.Secret + field, Action: "connect",
+		})).Paths {
 			rows = append(rows, fmt.Sprint(p.Principal, " ", p.Kind, p.References))
 		}
 		return rows
 	}
 	check := func() string {
-		c := must(b.Engineer.Pipelines().Check(ctx, &hizov1.CheckPipelineRequest{Vault: "ml", Name: "questions", WithRuns: true}))
-		return fmt.Sprint(c.Variables[0].Verdict, " runs ", len(c.Runs), " refusals ", len(c.Denials), " consumers ", len(c.Consumers))
+		c := must(b.Engineer.Pipelines().Check(ctx, &hizov1.CheckPipelineRequest{
+			Vault: "ml", Name: "questions", WithRuns: true,
+		}))
+		return fmt.Sprint(c.Variables[0].Verdict, " runs ", len(c.Runs), " refusals ", len(c.Denials), " consumers ",
+			len(c.Consumers))
 	}
 	must(0, b.policy(`permit(principal == Hizo::Workload::"train", action == Hizo::Action::"connect", resource == Hizo::Upstream::"%s");`))
-	b.equal(who("#password"), "[workload/questions pipeline[hizo-connect://ml/questions] workload/train policy[hizo-connect://ml/questions]]")
+	b.equal(who("#password"),
+		"[workload/questions pipeline[hizo-connect://ml/questions] workload/train policy[hizo-connect://ml/questions]]")
 	b.equal(who("#pin"), "[]")
-	why := must(b.Engineer.Policies().Explain(ctx, &hizov1.ExplainRequest{Principal: b.job.Principal, Action: "connect", Resource: "hizo-connect://ml/questions#pass"}))
+	why := must(b.Engineer.Policies().Explain(ctx, &hizov1.ExplainRequest{
+		Principal: b.job.Principal, Action: "connect", Resource: "hizo-connect://ml/questions#pass",
+	}))
 	b.equal(why.Policies, "[shipped/granted-to-pipeline]")
 	must(b.Fetch(ctx))
 	must(0, b.job.Consumer(client.ConsumerConfig{}).Use(ctx, map[string]uint32{b.put.Secret: 1}))
@@ -232,10 +270,12 @@ func testUpstreamRecords(ctx context.Context, b *brokered) {
 	b.LoginRefused()
 	must(0, b.Run(ended))
 	var rows []string
-	for _, r := range must(b.audit.Audit().Search(ctx, &hizov1.SearchRequest{Resource: "ml/records", Action: "connect"})).Records {
+	for _, r := range must(b.audit.Audit().Search(ctx,
+		&hizov1.SearchRequest{Resource: "ml/records", Action: "connect"})).Records {
 		rows = slices.Insert(rows, 0, r.Reason+": "+r.Detail)
 	}
-	b.equal(strings.Join(rows, "|"), "run 7: connections so far 3|run 7: opens connection 4|run 7: connections so far 4, logins that the server refused 1")
+	b.equal(strings.Join(rows, "|"),
+		"run 7: connections so far 3|run 7: opens connection 4|run 7: connections so far 4, logins that the server refused 1")
 	b.refused(hizov1.ReasonPermissionDenied, b.Connection(ctx, each))
 	b.equal(len(must(b.audit.Audit().What(ctx, &hizov1.WhatRequest{Principal: b.job.Principal})).Values), "1")
 }
@@ -310,7 +350,8 @@ func testUpstreamAwait(ctx context.Context, first *brokered) {
 	}
 }
 
-// A leader without a majority neither releases nor confirms, and does not pretend that the grant is gone.
+// A leader without a majority neither releases nor confirms, and does not pretend that the grant is
+// gone.
 func TestUpstreamsNeedAMajority(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})

@@ -17,7 +17,9 @@ import (
 // process.
 func BenchmarkWatchers(b *testing.B) {
 	const watchers = 1000
-	c := apitest.Start(b, apitest.Options{Options: clustertest.Options{Nodes: 1}, Limits: api.Limits{Streams: watchers}})
+	c := apitest.Start(b, apitest.Options{
+		Options: clustertest.Options{Nodes: 1}, Limits: api.Limits{Streams: watchers},
+	})
 	c.Vault("ml")
 	c.Put("ml", "db", "f", "1")
 	train := c.Workload("train", fmt.Sprintf(mayInject, "train", "db"))

@@ -13,11 +13,13 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// Allocations stand for processor time here, because a busy machine does not change them. They are counted for the whole process, so
-// the test is not parallel.
+// Allocations stand for processor time here, because a busy machine does not change them. They are
+// counted for the whole process, so the test is not parallel.
 func TestWatchesOfOtherSecretsCostNothing(t *testing.T) {
 	const many = 300
-	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}, Limits: api.Limits{Streams: 2 * many}})
+	c := apitest.Start(t, apitest.Options{
+		Options: clustertest.Options{Nodes: 1}, Limits: api.Limits{Streams: 2 * many},
+	})
 	c.Vault("ml")
 	open := func(n int) {
 		for i := range n {
@@ -46,7 +48,8 @@ func TestWatchesOfOtherSecretsCostNothing(t *testing.T) {
 	open(many)
 	each := (liveHeap() - heap) / many
 	got := cost()
-	t.Logf("allocations of a put: %d with 10 watches, %d with %d more; a watch and its client hold %d bytes", few, got, many, each)
+	t.Logf("allocations of a put: %d with 10 watches, %d with %d more; a watch and its client hold %d bytes", few,
+		got, many, each)
 	if got > few*11/10 {
 		t.Error("watches of other secrets make a put more expensive")
 	}
@@ -85,7 +88,9 @@ func TestIdleWatchesEnd(t *testing.T) {
 			"late", `forbid(principal == Hizo::Workload::"late", action == Hizo::Action::"watch", resource) when { context.time > datetime("` + late + `") };`,
 			hizov1.ReasonPermissionDenied, func(string) error { clock.Advance(4 * time.Minute); return nil },
 		},
-		{"sealed", "", hizov1.ReasonSealed, func(string) error { return only(c.Engineer.Cluster().Seal(ctx, &hizov1.SealRequest{})) }},
+		{"sealed", "", hizov1.ReasonSealed, func(string) error {
+			return only(c.Engineer.Cluster().Seal(ctx, &hizov1.SealRequest{}))
+		}},
 	} {
 		w := c.Workload(tc.name, fmt.Sprintf(mayInject, tc.name, "db")+tc.forbid)
 		stream, _, err := opened(t, w.Client, secretFilter("db"))

@@ -44,7 +44,9 @@ func caughtUp(c *apitest.Cluster) {
 }
 
 // opened opens a stream at one node and takes its first message.
-func opened(t *testing.T, cl *client.Client, req *hizov1.WatchRequest) (hizov1.WatchService_WatchClient, *hizov1.WatchResponse, error) {
+func opened(
+	t *testing.T, cl *client.Client, req *hizov1.WatchRequest,
+) (hizov1.WatchService_WatchClient, *hizov1.WatchResponse, error) {
 	t.Helper()
 	stream, err := cl.Watches().Watch(t.Context(), req)
 	if err != nil {
@@ -86,7 +88,8 @@ func TestWatch_Slow(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
 	c := apitest.Start(t, apitest.Options{
-		// Patient with leaders: floods of events on a busy machine are no reason for elections here.
+		// Patient with leaders: floods of events on a busy machine are no reason for elections
+		// here.
 		Options: clustertest.Options{Clock: clock, Profile: cluster.WAN},
 		Limits:  api.Limits{SlowWatch: 300 * time.Millisecond, WatchersEach: 8},
 	})
@@ -139,7 +142,8 @@ func TestWatch_Slow(t *testing.T) {
 			before := c.Leader().Store().AuditSize()
 			cl := at(t, c, train, n.ID)
 			_, first, err := opened(t, cl, secretFilter("db"))
-			if err != nil || len(first.GetPosition().GetSecrets()) != 1 || first.GetPosition().GetSecrets()[0].GetVersion() != head.Current {
+			if err != nil || len(first.GetPosition().GetSecrets()) != 1 ||
+				first.GetPosition().GetSecrets()[0].GetVersion() != head.Current {
 				t.Fatalf("%s: %v, %v", n.ID, first, err)
 			}
 			// Audited before the first message, with the serving node.
@@ -148,7 +152,9 @@ func TestWatch_Slow(t *testing.T) {
 				(n.ID != c.Leader().ID) != strings.HasSuffix(record[0], "via="+n.ID) {
 				t.Errorf("%s: on record are %q", n.ID, record)
 			}
-			for what, req := range map[string]*hizov1.WatchRequest{"another secret": secretFilter("other"), "the vault": vaultFilter("")} {
+			for what, req := range map[string]*hizov1.WatchRequest{
+				"another secret": secretFilter("other"), "the vault": vaultFilter(""),
+			} {
 				before := c.Leader().Store().AuditSize()
 				if _, _, err := opened(t, cl, req); why(err) != hizov1.ReasonPermissionDenied {
 					t.Errorf("%s at %s: %v", what, n.ID, err)
@@ -167,11 +173,14 @@ func TestWatch_Slow(t *testing.T) {
 	t.Run("a workload watches what its pipeline refers to, and its pipeline", func(t *testing.T) {
 		c.Put("ml", "granted", "f", "1")
 		job := c.Workload("job", "")
-		if _, _, err := opened(t, at(t, c, job, follower.ID), secretFilter("granted")); why(err) != hizov1.ReasonPermissionDenied {
+		if _, _, err := opened(t, at(t, c, job, follower.ID),
+			secretFilter("granted")); why(err) != hizov1.ReasonPermissionDenied {
 			t.Errorf("before the grant: %v", err)
 		}
 		pipelines := c.Engineer.Pipelines()
-		if _, err := pipelines.CreatePipeline(ctx, &hizov1.CreatePipelineRequest{Vault: "ml", Name: "nightly", Identities: []string{"job"}}); err != nil {
+		if _, err := pipelines.CreatePipeline(ctx, &hizov1.CreatePipelineRequest{
+			Vault: "ml", Name: "nightly", Identities: []string{"job"},
+		}); err != nil {
 			t.Fatal(err)
 		}
 		own, _, err := opened(t, at(t, c, job, follower.ID), &hizov1.WatchRequest{Pipeline: true})
@@ -188,7 +197,9 @@ func TestWatch_Slow(t *testing.T) {
 				t.Errorf("told %q", got)
 			}
 		}
-		set(&hizov1.SetVariablesRequest{Set: []*hizov1.PipelineVariable{{Name: "PASSWORD", Reference: "hizo://ml/granted#f"}}})
+		set(&hizov1.SetVariablesRequest{
+			Set: []*hizov1.PipelineVariable{{Name: "PASSWORD", Reference: "hizo://ml/granted#f"}},
+		})
 		secret, _, err := opened(t, at(t, c, job, follower.ID), secretFilter("granted"))
 		if err != nil {
 			t.Fatal(err)
@@ -203,7 +214,8 @@ func TestWatch_Slow(t *testing.T) {
 		if m, err := secret.Recv(); why(err) != hizov1.ReasonPermissionDenied {
 			t.Errorf("after the grant went: %v, %v", m, err)
 		}
-		if _, err := pipelines.DeletePipeline(ctx, &hizov1.DeletePipelineRequest{Vault: "ml", Name: "nightly"}); err != nil {
+		if _, err := pipelines.DeletePipeline(ctx,
+			&hizov1.DeletePipelineRequest{Vault: "ml", Name: "nightly"}); err != nil {
 			t.Fatal(err)
 		}
 		if got := take(t, own, 1); got[0] != "pipeline-changed ml/nightly@0" {
@@ -233,7 +245,8 @@ forbid(principal == Hizo::User::"olga", action == Hizo::Action::"watch", resourc
 		path := 0
 		for name, revoke := range map[string]func(workload string) error{
 			"tokens": func(w string) error {
-				_, err := c.Engineer.Identities().RevokeTokens(ctx, &hizov1.RevokeTokensRequest{Principal: "workload/" + w})
+				_, err := c.Engineer.Identities().RevokeTokens(ctx,
+					&hizov1.RevokeTokensRequest{Principal: "workload/" + w})
 				return err
 			},
 			"policy": func(w string) error {
@@ -242,7 +255,8 @@ forbid(principal == Hizo::User::"olga", action == Hizo::Action::"watch", resourc
 			},
 			"forbid": func(w string) error {
 				_, err := c.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
-					Name: "forbid-" + w, Text: fmt.Sprintf(`forbid(principal == Hizo::Workload::"%s", action == Hizo::Action::"watch", resource);`, w),
+					Name: "forbid-" + w, Text: fmt.Sprintf(
+						`forbid(principal == Hizo::Workload::"%s", action == Hizo::Action::"watch", resource);`, w),
 				})
 				return err
 			},
@@ -274,7 +288,8 @@ forbid(principal == Hizo::User::"olga", action == Hizo::Action::"watch", resourc
 				c.Put("ml", secret, "f", "3")
 				for i, stream := range streams {
 					m, err := stream.Recv()
-					if reason := why(err); reason != hizov1.ReasonUnauthenticated && reason != hizov1.ReasonPermissionDenied {
+					if reason := why(err); reason != hizov1.ReasonUnauthenticated &&
+						reason != hizov1.ReasonPermissionDenied {
 						t.Errorf("node %d: %v, %v", i, m, err)
 					}
 				}
@@ -339,7 +354,8 @@ forbid(principal == Hizo::User::"olga", action == Hizo::Action::"watch", resourc
 			many.Filters = append(many.Filters, &hizov1.WatchRequest_Filter{Vault: "ml", Path: fmt.Sprint("p", i)})
 		}
 		for what, req := range map[string]*hizov1.WatchRequest{
-			"nothing": {}, "too many": many, "path": secretFilter("a//b"), "prefix": vaultFilter(strings.Repeat("x", 600)),
+			"nothing": {}, "too many": many, "path": secretFilter("a//b"),
+			"prefix":            vaultFilter(strings.Repeat("x", 600)),
 			"vault":             {Filters: []*hizov1.WatchRequest_Filter{{Vault: "ML", Path: "db"}}},
 			"pipeline and more": {Pipeline: true, Filters: secretFilter("db").Filters},
 		} {
@@ -439,7 +455,8 @@ forbid(principal == Hizo::User::"olga", action == Hizo::Action::"watch", resourc
 			req.Cursor = first.GetCursor()
 			_, m, err := opened(t, at(t, c, c.Engineer, n.ID), req)
 			p := m.GetPosition()
-			if err != nil || !p.GetResync() || len(p.GetSecrets()) != 1 || p.GetSecrets()[0].GetVersion() != head.Current || m.GetCursor() == first.GetCursor() {
+			if err != nil || !p.GetResync() || len(p.GetSecrets()) != 1 ||
+				p.GetSecrets()[0].GetVersion() != head.Current || m.GetCursor() == first.GetCursor() {
 				t.Errorf("%s: %v, %v", n.ID, m, err)
 			}
 		}
@@ -473,15 +490,19 @@ func watchRecords(t *testing.T, c *apitest.Cluster, seq uint64) (out []string) {
 			t.Fatal(err)
 		}
 		if rec.Action == "watch" {
-			decision := map[fsm.Decision]string{fsm.Allowed: "allowed", fsm.Denied: "denied", fsm.Failed: "failed"}[rec.Decision]
-			out = append(out, strings.TrimSpace(fmt.Sprintf("%s %s %s %s", rec.Principal, rec.Resource, decision, rec.Detail)))
+			decision := map[fsm.Decision]string{
+				fsm.Allowed: "allowed", fsm.Denied: "denied", fsm.Failed: "failed",
+			}[rec.Decision]
+			out = append(out,
+				strings.TrimSpace(fmt.Sprintf("%s %s %s %s", rec.Principal, rec.Resource, decision, rec.Detail)))
 		}
 	}
 	return out
 }
 
-// manyEvents makes at least n events of ml/many, straight into the log, and returns all that the state has of them now.
-// A busy machine may change its leader meanwhile: what then happened is what the state says.
+// manyEvents makes at least n events of ml/many, straight into the log, and returns all that the
+// state has of them now. A busy machine may change its leader meanwhile: what then happened is what
+// the state says.
 func manyEvents(t *testing.T, c *apitest.Cluster, n int) (all []string) {
 	t.Helper()
 	from := c.Leader().Store().EventsEnd()
@@ -520,7 +541,9 @@ func manyEvents(t *testing.T, c *apitest.Cluster, n int) (all []string) {
 			return nil // more than are kept
 		}
 		for _, e := range events {
-			all = append(all, fmt.Sprintf("%s %s/%s@%d", map[fsm.EventKind]string{fsm.EventPut: "put", fsm.EventDeleted: "deleted"}[e.Kind], e.Vault, e.Path, e.Version))
+			all = append(all, fmt.Sprintf("%s %s/%s@%d", map[fsm.EventKind]string{
+				fsm.EventPut: "put", fsm.EventDeleted: "deleted",
+			}[e.Kind], e.Vault, e.Path, e.Version))
 		}
 		if from = next; len(events) == 0 {
 			return all
@@ -528,8 +551,9 @@ func manyEvents(t *testing.T, c *apitest.Cluster, n int) (all []string) {
 	}
 }
 
-// TestWatchSurvivesEverything_Slow follows a vault through a killed leader and restarted nodes, by the client that fails over:
-// every version of every path is told, in order, and repetitions only repeat what was just told.
+// TestWatchSurvivesEverything_Slow follows a vault through a killed leader and restarted nodes, by
+// the client that fails over: every version of every path is told, in order, and repetitions only
+// repeat what was just told.
 func TestWatchSurvivesEverything_Slow(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})
@@ -659,7 +683,8 @@ func TestConsumers(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, k := range got.GetConsumers() {
-			out = append(out, fmt.Sprintf("%s %s %d/%d %t", k.GetPrincipal(), k.GetId(), k.GetVersion(), k.GetCurrent(), k.GetStale()))
+			out = append(out, fmt.Sprintf("%s %s %d/%d %t", k.GetPrincipal(), k.GetId(), k.GetVersion(), k.GetCurrent(),
+				k.GetStale()))
 		}
 		return out
 	}
@@ -711,8 +736,10 @@ func TestConsumers(t *testing.T) {
 	}
 	for what, err := range map[string]error{
 		"id": ack(train, "run/1"), "twice": ack(train, "run-1", db(1), db(2)),
-		"ttl": only(train.Watches().RegisterConsumer(ctx, &hizov1.RegisterConsumerRequest{Id: "x", TtlSeconds: 1, Uses: []*hizov1.ConsumerUse{db(1)}})),
-		"no":  only(train.Watches().RegisterConsumer(ctx, &hizov1.RegisterConsumerRequest{Id: "x"})),
+		"ttl": only(train.Watches().RegisterConsumer(ctx, &hizov1.RegisterConsumerRequest{
+			Id: "x", TtlSeconds: 1, Uses: []*hizov1.ConsumerUse{db(1)},
+		})),
+		"no": only(train.Watches().RegisterConsumer(ctx, &hizov1.RegisterConsumerRequest{Id: "x"})),
 	} {
 		if why(err) != hizov1.ReasonInvalid {
 			t.Errorf("%s: %v", what, err)
@@ -730,7 +757,9 @@ func TestConsumers(t *testing.T) {
 			records = append(records, fmt.Sprintf("%s %s@%d %s", rec.Principal, rec.Resource, rec.Version, rec.Detail))
 		}
 	}
-	if want := []string{"workload/train ml/db@1 register run-1", "workload/train ml/db@2 use run-1"}; !slices.Equal(records, want) {
+	if want := []string{
+		"workload/train ml/db@1 register run-1", "workload/train ml/db@2 use run-1",
+	}; !slices.Equal(records, want) {
 		t.Errorf("on record are %q", records)
 	}
 
@@ -744,7 +773,8 @@ func TestConsumers(t *testing.T) {
 	is()
 }
 
-// TestHeartbeatsAreOneRecord: many consumers that live cost one record for all of them, and go stale without.
+// TestHeartbeatsAreOneRecord: many consumers that live cost one record for all of them, and go
+// stale without.
 func TestHeartbeatsAreOneRecord(t *testing.T) {
 	t.Parallel()
 	clock, began := &clustertest.Clock{}, time.Now()
@@ -756,7 +786,8 @@ func TestHeartbeatsAreOneRecord(t *testing.T) {
 	const many = 50
 	for i := range many {
 		if _, err := train.Watches().RegisterConsumer(ctx, &hizov1.RegisterConsumerRequest{
-			Id: fmt.Sprint("run-", i), TtlSeconds: 600, Uses: []*hizov1.ConsumerUse{{Vault: "ml", Path: "db", Version: 1}},
+			Id: fmt.Sprint("run-", i), TtlSeconds: 600,
+			Uses: []*hizov1.ConsumerUse{{Vault: "ml", Path: "db", Version: 1}},
 		}); err != nil {
 			t.Fatal(err)
 		}
@@ -766,7 +797,8 @@ func TestHeartbeatsAreOneRecord(t *testing.T) {
 		t.Helper()
 		before := store.AuditSize()
 		for i := range n {
-			if _, err := train.Watches().AckConsumer(ctx, &hizov1.AckConsumerRequest{Id: fmt.Sprint("run-", i)}); err != nil {
+			if _, err := train.Watches().AckConsumer(ctx,
+				&hizov1.AckConsumerRequest{Id: fmt.Sprint("run-", i)}); err != nil {
 				t.Fatal(err)
 			}
 		}

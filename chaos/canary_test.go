@@ -127,7 +127,8 @@ func TestCanary(t *testing.T) {
 
 	export := c.path("export.jsonl")
 	c.must("", "audit", "export", "-o", export)
-	trail := c.secretly(c.env, "", "audit", "tail", "-n", "200") + c.secretly(c.env, "", "--format", "json", "audit", "search", "--limit", "0")
+	trail := c.secretly(c.env, "", "audit", "tail", "-n", "200") + c.secretly(c.env, "", "--format", "json", "audit",
+		"search", "--limit", "0")
 	c.must("", "audit", "verify")
 	c.must("", "cluster", "status")
 	c.must("", "cluster", "members")
@@ -193,7 +194,10 @@ func (c *canary) forAuditors(trail string) []check.Finding {
 func (c *canary) canFail(scanner *check.Scanner, value string) {
 	c.t.Helper()
 	n := c.nodes[0]
-	planted := []string{n.path("log"), n.path("data", "raft.db"), n.path("data", "raft.journal"), c.path("export.jsonl"), n.newest("data", "snapshots", "*", "db", "*.sst"), n.path("config.yaml")}
+	planted := []string{
+		n.path("log"), n.path("data", "raft.db"), n.path("data", "raft.journal"), c.path("export.jsonl"),
+		n.newest("data", "snapshots", "*", "db", "*.sst"), n.path("config.yaml"),
+	}
 	for _, path := range planted {
 		whole := read(c.t, path)
 		middle := len(whole) / 2
@@ -220,7 +224,8 @@ func (c *canary) values(own, value string, binary []byte) {
 	c.must("", "secret", "put", "ml/db/main", "password=@"+file)
 	c.must(value, "secret", "put", "ml/db/main", "password=-", "--cas", "2")
 	reason := c.fresh("reason")
-	if got := c.secretly(c.env, "", "secret", "get", "ml/db/main", "--field", "password", "--reason", reason); got != value {
+	if got := c.secretly(c.env, "", "secret", "get", "ml/db/main", "--field", "password", "--reason",
+		reason); got != value {
 		c.t.Errorf("revealed %q", got)
 	}
 	c.secretly(c.env, "", "--format", "json", "secret", "get", "ml/db/main", "--version", "2")
@@ -247,7 +252,8 @@ func (c *canary) people(own, value string) {
 		c.t.Fatal(r.err)
 	}
 	c.needle("bob's token", strings.TrimSpace(read(c.t, token)))
-	c.refused(c.hizoWith(bob, "", "secret", "get", "ml/db/main", "--reason", c.fresh("reason of one who is refused")), 2)
+	c.refused(c.hizoWith(bob, "", "secret", "get", "ml/db/main", "--reason", c.fresh("reason of one who is refused")),
+		2)
 	c.refused(c.hizoWith(bob, value, "secret", "put", "ml/db/main", "password=-"), 2)
 	c.must(c.fresh("bob's next password")+"\n", "user", "password", "bob", "--password-stdin")
 	c.must("", "auth", "token", "revoke", "user/bob")
@@ -258,7 +264,8 @@ func (c *canary) people(own, value string) {
 func (c *canary) pipelines(own string) {
 	c.must("", "workload", "create", "train")
 	policy := filepath.Join(own, "policy")
-	write(c.t, policy, `permit (principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource == Hizo::Secret::"ml/db/main");`, 0o600)
+	write(c.t, policy,
+		`permit (principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource == Hizo::Secret::"ml/db/main");`, 0o600)
 	c.must("", "policy", "put", "train", "@"+policy)
 	id := c.needle("secret id", strings.TrimSpace(c.secretly(c.env, "", "workload", "secret-id", "train")))
 	token, idFile := filepath.Join(own, "train.token"), filepath.Join(own, "secret-id")
@@ -268,13 +275,16 @@ func (c *canary) pipelines(own string) {
 		c.t.Fatal(r.err)
 	}
 	c.needle("train's token", strings.TrimSpace(read(c.t, token)))
-	c.refused(c.hizoWith(train, "", "login", "--workload", "train", "--secret-id-file", idFile), 2, "used before") // and its token stays
+	// and its token stays
+	c.refused(c.hizoWith(train, "", "login", "--workload", "train", "--secret-id-file", idFile), 2, "used before")
 	const env = "DB=hizo://ml/db/main#password"
 	execution := c.fresh("name of an execution")
-	if r := c.hizoWith(train, "", "run", "--env", env, "--execution", execution, "--", "/bin/sh", "-c", `test ${#DB} -eq 26 && exit 7`); r.code != 7 {
+	if r := c.hizoWith(train, "", "run", "--env", env, "--execution", execution, "--", "/bin/sh", "-c",
+		`test ${#DB} -eq 26 && exit 7`); r.code != 7 {
 		c.t.Errorf("run: exit code %d: %s%s", r.code, r.out, r.err)
 	}
-	if r := c.hizoWith(train, "", "run", "--env", env, "--mask", "--", "/bin/sh", "-c", `echo "it is $DB"; echo "$DB" >&2; exit 3`); r.code != 3 || !strings.Contains(r.out, "it is ") {
+	if r := c.hizoWith(train, "", "run", "--env", env, "--mask", "--", "/bin/sh", "-c",
+		`echo "it is $DB"; echo "$DB" >&2; exit 3`); r.code != 3 || !strings.Contains(r.out, "it is ") {
 		c.t.Errorf("run --mask: exit code %d: %s%s", r.code, r.out, r.err)
 	}
 	if r := c.hizoWith(train, "", "run", "--env", env, "--", filepath.Join(own, "no-such-command")); r.code != 127 {
@@ -311,16 +321,22 @@ func (c *canary) mistakes(own, value string) {
 	// Also from a client that does no validation. Only the caller sees the response.
 	for _, call := range []func() error{
 		func() error {
-			_, err := c.Secrets().Put(c.ctx(), &hizov1.PutRequest{Vault: "ml", Path: "large", Fields: map[string][]byte{"f": bytes.Repeat([]byte(value), maxValue/len(value)+1)}})
+			_, err := c.Secrets().Put(c.ctx(), &hizov1.PutRequest{Vault: "ml", Path: "large", Fields: map[string][]byte{
+				"f": bytes.Repeat([]byte(value), maxValue/len(value)+1),
+			}})
 			return err
 		},
 		func() error {
 			cas := uint32(1)
-			_, err := c.Secrets().Put(c.ctx(), &hizov1.PutRequest{Vault: "ml", Path: "db/main", Fields: map[string][]byte{"f": []byte(value)}, Cas: &cas})
+			_, err := c.Secrets().Put(c.ctx(), &hizov1.PutRequest{
+				Vault: "ml", Path: "db/main", Fields: map[string][]byte{"f": []byte(value)}, Cas: &cas,
+			})
 			return err
 		},
 		func() error {
-			_, err := c.Secrets().Put(c.ctx(), &hizov1.PutRequest{Vault: "ml", Path: "db/../main", Fields: map[string][]byte{"f": []byte(value)}})
+			_, err := c.Secrets().Put(c.ctx(), &hizov1.PutRequest{
+				Vault: "ml", Path: "db/../main", Fields: map[string][]byte{"f": []byte(value)},
+			})
 			return err
 		},
 		func() error {
@@ -347,7 +363,10 @@ func (c *canary) mistakes(own, value string) {
 			_, err := c.Secrets().Put(c.ctx(), &hizov1.PutRequest{Vault: "ml", Path: "/" + value})
 			return err
 		}(),
-		"reveal": func() error { _, err := c.Secrets().Reveal(c.ctx(), &hizov1.RevealRequest{Vault: value}); return err }(),
+		"reveal": func() error {
+			_, err := c.Secrets().Reveal(c.ctx(), &hizov1.RevealRequest{Vault: value})
+			return err
+		}(),
 		"policy": func() error {
 			_, err := c.Policies().PutPolicy(c.ctx(), &hizov1.PutPolicyRequest{Name: value, Text: value})
 			return err

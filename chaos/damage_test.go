@@ -52,11 +52,15 @@ func TestDamage_Slow(t *testing.T) {
 		{"bit of a log entry", log, marker, []string{"raft.db", "checksum"}},
 		{"log cut in half", log, half, []string{"raft.db"}},
 		{"journal cut in half", journal, half, []string{"raft.journal", "damaged"}},
-		{"journal of another node", journal, func([]byte) []byte { return []byte(read(t, others[1].path("data", "raft.journal"))) }, []string{"raft.journal", "label"}},
+		{"journal of another node", journal, func([]byte) []byte {
+			return []byte(read(t, others[1].path("data", "raft.journal")))
+		}, []string{"raft.journal", "label"}},
 		{"log empty", log, func([]byte) []byte { return nil }, []string{"log"}},
 		{"state's newest table cut in half", table, half, []string{"state"}},
 		{"state's manifest cut in half", manifest, half, []string{"state"}},
-		{"bit of a snapshot's description", meta, middle, []string{snapshot, "damaged", "restore this node from its peers"}},
+		{"bit of a snapshot's description", meta, middle, []string{
+			snapshot, "damaged", "restore this node from its peers",
+		}},
 		{"snapshot's description cut in half", meta, half, []string{snapshot, "damaged"}},
 	} {
 		l.sub(c.name, func(l *testbed) {
@@ -115,11 +119,13 @@ func TestDamage_Slow(t *testing.T) {
 			}
 		}
 		if n.name == "n1" {
-			write(l.t, n.path("config.yaml"), read(l.t, n.path("config.yaml"))+"join: {token_file: "+n.path("join-token")+"}\n", 0o600)
+			write(l.t, n.path("config.yaml"),
+				read(l.t, n.path("config.yaml"))+"join: {token_file: "+n.path("join-token")+"}\n", 0o600)
 		} else { // its first join token is still on disk, and it has a member's key
 			n.failsToStart("was a voter", "hizo cluster remove "+n.name)
 		}
-		l.refused(l.hizo("", "cluster", "join-token", "--node", n.name, "--fingerprint", n.identity()), 2, "is a member", "hizo cluster remove "+n.name)
+		l.refused(l.hizo("", "cluster", "join-token", "--node", n.name, "--fingerprint", n.identity()), 2,
+			"is a member", "hizo cluster remove "+n.name)
 		l.must("", "cluster", "remove", "--yes", n.name)
 		n.giveToken(l.joinToken(n.name, n.identity()))
 		n.start()
@@ -139,7 +145,9 @@ func TestDamage_Slow(t *testing.T) {
 			return fmt.Errorf("%v", members)
 		})
 	})
-	l.await("three members vouch for the log", func() error { return within(l.must("", "audit", "verify"), "3 members") })
+	l.await("three members vouch for the log", func() error {
+		return within(l.must("", "audit", "verify"), "3 members")
+	})
 	// The node counts toward quorum again: with another node down, it and the third are the
 	// majority.
 	leader, _ := l.leader()
@@ -174,7 +182,9 @@ func (l *testbed) fillUntilSnapshot() {
 	l.t.Helper()
 	value := bytes.Repeat([]byte("0123456789abcdef"), maxValue/16-1)
 	for range 3 {
-		_, err := l.Secrets().Put(l.ctx(), &hizov1.PutRequest{Vault: "ml", Path: "fill", Fields: map[string][]byte{"f": value}})
+		_, err := l.Secrets().Put(l.ctx(), &hizov1.PutRequest{
+			Vault: "ml", Path: "fill", Fields: map[string][]byte{"f": value},
+		})
 		if err != nil {
 			l.t.Fatalf("%v\n%s", err, l.logs())
 		}
@@ -228,7 +238,10 @@ func TestDamagedExport_Slow(t *testing.T) {
 		t.Fatalf("the export as it is: %s", r.err)
 	}
 	whole := read(t, file)
-	damaged := map[string]string{"cut in half": whole[:len(whole)/2], "empty": "", "cut after a line": whole[:strings.LastIndex(strings.TrimSpace(whole), "\n")+1]}
+	damaged := map[string]string{
+		"cut in half": whole[:len(whole)/2], "empty": "",
+		"cut after a line": whole[:strings.LastIndex(strings.TrimSpace(whole), "\n")+1],
+	}
 	for i := range 24 {
 		at := i * (len(whole) - 1) / 24
 		b := []byte(whole)

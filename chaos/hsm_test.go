@@ -30,10 +30,18 @@ func TestHSM_Slow(t *testing.T) {
 			break_, fix func()
 			parts       []string
 		}{
-			{"wrong PIN", func() { write(l.t, pin, "wrong-wrong\n", 0o600) }, func() { write(l.t, pin, right, 0o600) }, []string{"the token refused the PIN", "correct the PIN file"}},
-			{"empty PIN", func() { write(l.t, pin, "", 0o600) }, func() { write(l.t, pin, right, 0o600) }, []string{pin}},
-			{"PIN for all to read", func() { chmod(l.t, pin, 0o644) }, func() { chmod(l.t, pin, 0o600) }, []string{pin, "mode 0600"}},
-			{"no PIN file", func() { move(l.t, pin, pin+".away") }, func() { move(l.t, pin+".away", pin) }, []string{pin, "no such file"}},
+			{"wrong PIN", func() {
+				write(l.t, pin, "wrong-wrong\n", 0o600)
+			}, func() { write(l.t, pin, right, 0o600) }, []string{"the token refused the PIN", "correct the PIN file"}},
+			{"empty PIN", func() {
+				write(l.t, pin, "", 0o600)
+			}, func() { write(l.t, pin, right, 0o600) }, []string{pin}},
+			{"PIN for all to read", func() {
+				chmod(l.t, pin, 0o644)
+			}, func() { chmod(l.t, pin, 0o600) }, []string{pin, "mode 0600"}},
+			{"no PIN file", func() {
+				move(l.t, pin, pin+".away")
+			}, func() { move(l.t, pin+".away", pin) }, []string{pin, "no such file"}},
 			{"no HSM", func() { n.loseHSM() }, func() { n.findHSM() }, []string{"the HSM does not respond"}},
 			{"no token", func() { n.loseToken() }, func() { n.findToken() }, []string{"no token with this label"}},
 		} {

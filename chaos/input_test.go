@@ -44,9 +44,11 @@ func (l *testbed) configurationTypo() {
 		change [2]string
 		parts  []string
 	}{
-		"key":             {[2]string{"\nseal:", "\nsael:"}, []string{"unknown field", "sael"}},
-		"nested key":      {[2]string{"  listen:", "  lisen:"}, []string{"unknown field", "lisen", "[5:3]"}},
-		"value":           {[2]string{"raft: {}", "raft: {profile: moon}"}, []string{"raft.profile", "moon", "lan or wan"}},
+		"key":        {[2]string{"\nseal:", "\nsael:"}, []string{"unknown field", "sael"}},
+		"nested key": {[2]string{"  listen:", "  lisen:"}, []string{"unknown field", "lisen", "[5:3]"}},
+		"value": {
+			[2]string{"raft: {}", "raft: {profile: moon}"}, []string{"raft.profile", "moon", "lan or wan"},
+		},
 		"no yaml":         {[2]string{"node: n1", "node: [n1"}, []string{"configuration", "config.yaml"}},
 		"type":            {[2]string{"node: n1", "node: {a: b}"}, []string{"configuration", "config.yaml"}},
 		"no node":         {[2]string{"node: n1", ""}, []string{"node: missing"}},
@@ -110,7 +112,9 @@ func (l *testbed) pathsNotCanonical() {
 			}
 			for method, call := range map[string]func() error{
 				"put": func() error {
-					_, err := l.Secrets().Put(l.ctx(), &hizov1.PutRequest{Vault: "ml", Path: path, Fields: map[string][]byte{"f": []byte("v")}})
+					_, err := l.Secrets().Put(l.ctx(), &hizov1.PutRequest{
+						Vault: "ml", Path: path, Fields: map[string][]byte{"f": []byte("v")},
+					})
 					return err
 				},
 				"reveal": func() error {
@@ -122,7 +126,9 @@ func (l *testbed) pathsNotCanonical() {
 					return err
 				},
 				"destroy": func() error {
-					_, err := l.Secrets().Destroy(l.ctx(), &hizov1.ChangeVersionsRequest{Vault: "ml", Path: path, Versions: []uint32{1}})
+					_, err := l.Secrets().Destroy(l.ctx(), &hizov1.ChangeVersionsRequest{
+						Vault: "ml", Path: path, Versions: []uint32{1},
+					})
 					return err
 				},
 			} {
@@ -150,7 +156,8 @@ func (l *testbed) valueTooLarge() {
 	if err := os.WriteFile(file, bytes.Repeat(big, 5), 0o600); err != nil { // more than a message may have
 		l.t.Fatal(err)
 	}
-	if r := l.hizo("", "secret", "put", "ml/big", "f=@"+file); r.code == 0 || r.code == 3 || !strings.HasPrefix(r.err, "hizo: ") {
+	if r := l.hizo("", "secret", "put", "ml/big", "f=@"+file); r.code == 0 || r.code == 3 ||
+		!strings.HasPrefix(r.err, "hizo: ") {
 		l.t.Errorf("above the message limit: exit code %d: %.300s", r.code, r.err)
 	}
 	l.refused(l.hizo("", "secret", "get", "ml/big"), 2)
@@ -165,7 +172,8 @@ func (l *testbed) valueTooLarge() {
 
 func (l *testbed) casConflict() {
 	l.must("one", "secret", "put", "ml/cas", "f=-", "--cas", "0")
-	l.refused(l.hizo("never", "secret", "put", "ml/cas", "f=-", "--cas", "0"), 2, "current version is 1", "decide again")
+	l.refused(l.hizo("never", "secret", "put", "ml/cas", "f=-", "--cas", "0"), 2, "current version is 1",
+		"decide again")
 	l.must("two", "secret", "put", "ml/cas", "f=-", "--cas", "1")
 	l.refused(l.hizo("never", "secret", "put", "ml/cas", "f=-", "--cas", "1"), 2, "current version is 2")
 	l.refused(l.hizo("never", "secret", "put", "ml/cas", "f=-", "--cas", "7"), 2, "current version is 2")
@@ -183,7 +191,8 @@ func (l *testbed) followerAsked() {
 	}
 	defer one.Close()
 	l.await("the follower responds in time", func() error {
-		ctx, cancel := context.WithTimeout(l.t.Context(), time.Second) // retry until the deadline, because there may be an election
+		// retry until the deadline, because there may be an election
+		ctx, cancel := context.WithTimeout(l.t.Context(), time.Second)
 		defer cancel()
 		_, err = one.Secrets().Put(ctx, &hizov1.PutRequest{Vault: "ml", Path: "x", Fields: map[string][]byte{"f": nil}})
 		if ctx.Err() != nil && !client.IsReason(err, hizov1.ReasonNotLeader) {

@@ -80,7 +80,9 @@ func (n *node) giveToken(text string) {
 
 func (l *testbed) joinToken(name, fingerprint string, more ...string) string {
 	l.t.Helper()
-	return strings.TrimSpace(l.must("", append([]string{"cluster", "join-token", "--node", name, "--fingerprint", fingerprint}, more...)...))
+	return strings.TrimSpace(l.must("", append([]string{
+		"cluster", "join-token", "--node", name, "--fingerprint", fingerprint,
+	}, more...)...))
 }
 
 // withSecretOf returns a join token with this cluster's members and the secret of another token.
@@ -144,7 +146,9 @@ func TestJoinTokens_Slow(t *testing.T) {
 		n4.giveToken(good[:40] + swap(good[40]) + good[41:])
 		before := len(n4.log())
 		n4.start() // it keeps running, because the file can still be corrected
-		l.await("the node says what is wrong", func() error { return within(n4.log()[before:], "mistyped or cut short") })
+		l.await("the node says what is wrong", func() error {
+			return within(n4.log()[before:], "mistyped or cut short")
+		})
 		n4.end(syscall.SIGTERM)
 	})
 	l.sub("used", func(l *testbed) {
@@ -162,7 +166,8 @@ func TestJoinTokens_Slow(t *testing.T) {
 	if err != nil || len(members.GetMembers()) != 3 {
 		t.Errorf("members after all that: %v, %v; want the first three", members, err)
 	}
-	if err := within(l.must("", "audit", "search", "--action", "join", "--decision", "failed"), "unknown token"); err != nil {
+	if err := within(l.must("", "audit", "search", "--action", "join", "--decision", "failed"),
+		"unknown token"); err != nil {
 		t.Error(err)
 	}
 	if got := l.must("", "secret", "get", "ml/kept", "--field", "f"); got != "the value" {

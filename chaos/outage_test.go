@@ -102,7 +102,8 @@ func TestKilledLeader_Slow(t *testing.T) {
 				default:
 				}
 				path, value := fmt.Sprintf("w%d/%d", w, i/perPath), fmt.Sprintf("value %d of %d", i, w)
-				ctx, cancel := context.WithTimeout(client.WithRequestID(context.Background(), client.NewRequestID()), waitTimeout)
+				ctx, cancel := context.WithTimeout(client.WithRequestID(context.Background(), client.NewRequestID()),
+					waitTimeout)
 				version, err := l.putUntilKnown(ctx, path, value, &attempts)
 				cancel()
 				if err != nil {
@@ -141,7 +142,8 @@ func TestKilledLeader_Slow(t *testing.T) {
 		t.Log(l.logs())
 		return
 	}
-	t.Logf("%d writes acknowledged, %d of them only at a later attempt of the test's own", len(acknowledged), attempts.Load()-count.Load())
+	t.Logf("%d writes acknowledged, %d of them only at a later attempt of the test's own", len(acknowledged),
+		attempts.Load()-count.Load())
 
 	heads := make(map[string]map[uint32]string)
 	for value, w := range acknowledged {
@@ -167,11 +169,14 @@ func TestKilledLeader_Slow(t *testing.T) {
 			if item.GetVersion() != uint32(i+1) {
 				t.Errorf("%s: version %d is at position %d", path, item.GetVersion(), i+1)
 			}
-			got, err := l.Secrets().Reveal(l.ctx(), &hizov1.RevealRequest{Vault: "ml", Path: path, Version: item.GetVersion(), Field: "f"})
+			got, err := l.Secrets().Reveal(l.ctx(), &hizov1.RevealRequest{
+				Vault: "ml", Path: path, Version: item.GetVersion(), Field: "f",
+			})
 			if err != nil {
 				t.Errorf("%s version %d: %v", path, item.GetVersion(), err)
 			} else if string(got.GetFields()["f"]) != values[item.GetVersion()] {
-				t.Errorf("%s version %d is %q, acknowledged was %q", path, item.GetVersion(), got.GetFields()["f"], values[item.GetVersion()])
+				t.Errorf("%s version %d is %q, acknowledged was %q", path, item.GetVersion(), got.GetFields()["f"],
+					values[item.GetVersion()])
 			}
 		}
 	}
@@ -182,14 +187,19 @@ func TestKilledLeader_Slow(t *testing.T) {
 func (l *testbed) putUntilKnown(ctx context.Context, path, value string, attempts *atomic.Int64) (uint32, error) {
 	for {
 		attempts.Add(1)
-		one, cancel := context.WithTimeout(ctx, time.Second) // shorter than an election, so that outcomes are often unknown
-		response, err := l.Secrets().Put(one, &hizov1.PutRequest{Vault: "ml", Path: path, Fields: map[string][]byte{"f": []byte(value)}})
+		// shorter than an election, so that outcomes are often unknown
+		one, cancel := context.WithTimeout(ctx, time.Second)
+		response, err := l.Secrets().Put(one, &hizov1.PutRequest{
+			Vault: "ml", Path: path, Fields: map[string][]byte{"f": []byte(value)},
+		})
 		cancel()
 		if err == nil {
 			return response.GetVersion(), nil
 		}
 		_, unknown := errors.AsType[*client.UnknownOutcomeError](err)
-		if !unknown && !client.IsReason(err, hizov1.ReasonNotLeader) && !client.IsReason(err, client.ReasonUnreachable) && !client.IsReason(err, client.ReasonTimeout) && !client.IsReason(err, hizov1.ReasonSealed) || ctx.Err() != nil {
+		if !unknown && !client.IsReason(err, hizov1.ReasonNotLeader) &&
+			!client.IsReason(err, client.ReasonUnreachable) && !client.IsReason(err, client.ReasonTimeout) &&
+			!client.IsReason(err, hizov1.ReasonSealed) || ctx.Err() != nil {
 			return 0, err
 		}
 	}

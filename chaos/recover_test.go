@@ -24,31 +24,38 @@ func TestRecover_Slow(t *testing.T) {
 	}
 	l.refused(left.hizod("recover"), 1, "is hizod still running here?")
 	left.end(syscall.SIGKILL)
-	l.refused(left.hizod(append([]string{"recover"}, give...)...), 1, "these nodes are still reachable", "Nothing was changed")
+	l.refused(left.hizod(append([]string{"recover"}, give...)...), 1, "these nodes are still reachable",
+		"Nothing was changed")
 	for _, n := range lost {
 		n.end(syscall.SIGKILL)
 	}
 	look := left.hizod("recover")
-	for _, part := range []string{"node      " + left.name, "quorum needs 2 of them", "report    hizorecover1_", "Nothing was changed"} {
+	for _, part := range []string{
+		"node      " + left.name, "quorum needs 2 of them", "report    hizorecover1_", "Nothing was changed",
+	} {
 		if err := within(look.out, part); err != nil || look.code != 0 {
 			t.Errorf("exit code %d %s: %v", look.code, look.err, err)
 		}
 	}
-	l.refused(left.hizod("recover", "--give-up", lost[0].name, "--by", "alice", "--reason", "fire"), 1, "the request does not name "+lost[1].name)
-	if r := lost[0].hizod("recover", "--report", look.out, "--give-up", lost[1].name); r.code != 1 || !strings.Contains(r.err, "--report") {
+	l.refused(left.hizod("recover", "--give-up", lost[0].name, "--by", "alice", "--reason", "fire"), 1,
+		"the request does not name "+lost[1].name)
+	if r := lost[0].hizod("recover", "--report", look.out, "--give-up", lost[1].name); r.code != 1 ||
+		!strings.Contains(r.err, "--report") {
 		t.Errorf("a report that is no file: exit code %d %s", r.code, r.err)
 	}
 	report := l.path("report")
 	if err := os.WriteFile(report, []byte(look.out), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	l.refused(lost[0].hizod("recover", "--report", report, "--give-up", lost[1].name, "--by", "alice", "--reason", "fire"), 1)
+	l.refused(lost[0].hizod("recover", "--report", report, "--give-up", lost[1].name, "--by", "alice",
+		"--reason", "fire"), 1)
 	plan := left.hizod(append([]string{"recover"}, give...)...)
 	code := regexp.MustCompile(`--confirm ([0-9a-f]{8})\n`).FindStringSubmatch(plan.out)
 	if plan.code != 0 || code == nil {
 		t.Fatalf("the plan, exit code %d: %s%s", plan.code, plan.out, plan.err)
 	}
-	l.refused(left.hizod(append([]string{"recover", "--confirm", "00000000"}, give...)...), 1, "belongs to another plan: nothing was changed")
+	l.refused(left.hizod(append([]string{"recover", "--confirm", "00000000"}, give...)...),
+		1, "belongs to another plan: nothing was changed")
 	done := left.hizod(append([]string{"recover", "--confirm", code[1]}, give...)...)
 	if done.code != 0 {
 		t.Fatalf("exit code %d: %s", done.code, done.err)
@@ -70,7 +77,9 @@ func TestRecover_Slow(t *testing.T) {
 	}
 	l.must("another", "secret", "put", "ml/kept", "f=-")
 	record := l.must("", "audit", "search", "--action", "recover")
-	for _, part := range []string{"gave_up=", lost[0].name, lost[1].name, `by="alice"`, `reason="fire in hall 2"`, "last_index="} {
+	for _, part := range []string{
+		"gave_up=", lost[0].name, lost[1].name, `by="alice"`, `reason="fire in hall 2"`, "last_index=",
+	} {
 		if err := within(record, part); err != nil {
 			t.Error(err)
 		}
@@ -82,7 +91,8 @@ func TestRecover_Slow(t *testing.T) {
 	var trusted string
 	l.await("a verification meets the recovery", func() error {
 		r := l.hizo("", "audit", "verify")
-		if hash := regexp.MustCompile(`append ([0-9a-f]{64}) to the line of the trust file`).FindStringSubmatch(r.err); hash != nil {
+		if hash := regexp.MustCompile(
+			`append ([0-9a-f]{64}) to the line of the trust file`).FindStringSubmatch(r.err); hash != nil {
 			trusted = hash[1]
 			t.Log(r.err)
 			return nil
@@ -101,7 +111,9 @@ func TestRecover_Slow(t *testing.T) {
 	stale := lost[0]
 	since := len(stale.log())
 	stale.start()
-	l.await(left.name+" refuses the node that was given up", func() error { return within(left.log(), "not a member of this cluster") })
+	l.await(left.name+" refuses the node that was given up", func() error {
+		return within(left.log(), "not a member of this cluster")
+	})
 	if st, err := stale.status(); err == nil && !st.GetSealed() {
 		t.Errorf("%s came back from the dead and is unsealed", stale.name)
 	}

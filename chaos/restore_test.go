@@ -27,7 +27,8 @@ func TestRestore_Slow(t *testing.T) {
 	}
 	l.must("too late", "secret", "put", "ml/late", "f=-")
 	l.must("", "audit", "checkpoint", "-o", l.path("checkpoint"))
-	verified := l.must("", "backup", "verify", files[0], "--trust", l.path("trust"), "--checkpoint", l.path("checkpoint"))
+	verified := l.must("", "backup", "verify", files[0], "--trust", l.path("trust"), "--checkpoint",
+		l.path("checkpoint"))
 	if err := within(verified, "signed by          a majority of the members"); err != nil {
 		t.Error(err)
 	}
@@ -35,7 +36,10 @@ func TestRestore_Slow(t *testing.T) {
 	for _, n := range l.nodes {
 		n.end(syscall.SIGKILL)
 	}
-	restore := []string{"restore", files[0], "--trust", l.path("trust"), "--checkpoint", l.path("checkpoint"), "--trust-output", l.path("trust.new")}
+	restore := []string{
+		"restore", files[0], "--trust", l.path("trust"), "--checkpoint", l.path("checkpoint"), "--trust-output",
+		l.path("trust.new"),
+	}
 	for i := range 2 {
 		write(t, l.path("given"+strconv.Itoa(i)), l.share(i+1)+"\n", 0o600)
 		restore = append(restore, "--share-file", l.path("given"+strconv.Itoa(i)))
@@ -44,7 +48,8 @@ func TestRestore_Slow(t *testing.T) {
 	l.refused(n.hizod(waived...), 1, "nothing was changed")
 	remove(t, n.path("data"))
 	l.refused(n.hizod(restore...), 1, "audit records would be lost", "nothing was changed")
-	l.refused(n.hizod(append(slices.Clone(waived), "--time", "2020-02-02T20:20Z")...), 1, "The cluster would resume at", "the clock may be wrong", "set the clock")
+	l.refused(n.hizod(append(slices.Clone(waived), "--time", "2020-02-02T20:20Z")...), 1, "The cluster would resume at",
+		"the clock may be wrong", "set the clock")
 	done := n.hizod(waived...)
 	if done.code != 0 {
 		t.Fatalf("exit code %d\n%s", done.code, done.err)

@@ -121,7 +121,8 @@ func TestWrongShares_Slow(t *testing.T) {
 	}
 	l.refused(l.hizo("", "cluster", "unseal", "--share-file", file), 2, "another cluster")
 	l.await("the rejected shares are audited", func() error {
-		return within(l.must("", "audit", "search", "--action", "cluster.unseal", "--decision", "failed"), "share refused")
+		return within(l.must("", "audit", "search", "--action", "cluster.unseal", "--decision", "failed"),
+			"share refused")
 	})
 	l.must("", "audit", "verify")
 }

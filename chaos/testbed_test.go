@@ -70,7 +70,9 @@ func newTestbedOf(t *testing.T, hizod string, nodes int, prepare ...func(*node))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if l.Client, err = client.New(client.Config{Addrs: addrs, CA: ca, Token: client.TokenFile(l.path("admin.token"))}); err != nil {
+	if l.Client, err = client.New(client.Config{
+		Addrs: addrs, CA: ca, Token: client.TokenFile(l.path("admin.token")),
+	}); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { l.Close() })

@@ -26,12 +26,22 @@ var nextLevel = []overlay.Edit{
 `},
 	{File: "crypto/seal/software/software.go", Old: "GenerateKey(elliptic.P256()", New: "GenerateKey(elliptic.P384()"},
 	{File: "crypto/seal/software/software.go", Old: " || key.Curve != elliptic.P256()", New: ""},
-	{File: "crypto/seal/software/software.go", Old: "CheckDigest(digest, opts); err != nil", New: "CheckDigest(digest, opts); err != nil && s.key.Curve == elliptic.P256()"},
+	{
+		File: "crypto/seal/software/software.go", Old: "CheckDigest(digest, opts); err != nil",
+		New: "CheckDigest(digest, opts); err != nil && s.key.Curve == elliptic.P256()",
+	},
 
 	{File: "fsm/level.go", Old: "const HighestLevel = 1", New: "const HighestLevel = 2"},
-	{File: "fsm/kinds.go", Old: "	{Number: 180,", New: "	{Number: 179, Body: &LevelTest{}, Since: 2},\n	{Number: 180,"},
-	{File: "fsm/level.go", Old: "// ObjLevel is", New: "type LevelTest struct{ N uint64 }\n\nfunc (*LevelTest) apply(*tx) outcome { return done() }\n\n// ObjLevel is"},
-	{File: "cluster/leader.go", Old: "	wg.Go(func() { n.runLevelTask(ctx, term) })\n", New: `	wg.Go(func() { n.runLevelTask(ctx, term) })
+	{
+		File: "fsm/kinds.go", Old: "	{Number: 180,",
+		New: "	{Number: 179, Body: &LevelTest{}, Since: 2},\n	{Number: 180,",
+	},
+	{
+		File: "fsm/level.go", Old: "// ObjLevel is",
+		New: "type LevelTest struct{ N uint64 }\n\nfunc (*LevelTest) apply(*tx) outcome { return done() }\n\n// ObjLevel is",
+	},
+	{File: "cluster/leader.go", Old: "	wg.Go(func() { n.runLevelTask(ctx, term) })\n",
+		New: `	wg.Go(func() { n.runLevelTask(ctx, term) })
 	wg.Go(func() {
 		for said := ""; ctx.Err() == nil; time.Sleep(20 * time.Millisecond) {
 			_, err := term.Propose(ctx, &fsm.LevelTest{N: 1}, fsm.Audit{
@@ -83,7 +93,8 @@ func TestRollingUpgrade_Slow(t *testing.T) {
 					return
 				default:
 				}
-				ctx, cancel := context.WithTimeout(client.WithRequestID(context.Background(), client.NewRequestID()), waitTimeout)
+				ctx, cancel := context.WithTimeout(client.WithRequestID(context.Background(), client.NewRequestID()),
+					waitTimeout)
 				version, err := l.putUntilKnown(ctx, fmt.Sprintf("w%d/%d", w, i/40), fmt.Sprint(i), &attempts)
 				cancel()
 				if err != nil || version != uint32(i%40+1) {
@@ -124,14 +135,16 @@ func TestRollingUpgrade_Slow(t *testing.T) {
 				if now, _ := l.leader(); now == n {
 					l.must("", "cluster", "transfer-leader")
 				}
-				return within(leader.log()+others[0].log(), "this needs feature level 2, and the cluster is at 1: upgrade hizod on "+n.name)
+				return within(leader.log()+others[0].log(),
+					"this needs feature level 2, and the cluster is at 1: upgrade hizod on "+n.name)
 			})
 			p384.start()
 			l.await("a key of the new algorithm is refused", func() error {
 				if now, _ := l.leader(); now == n {
 					l.must("", "cluster", "transfer-leader")
 				}
-				return within(p384.log(), "this needs feature level 2, and the cluster is at 1: upgrade hizod on "+n.name)
+				return within(p384.log(),
+					"this needs feature level 2, and the cluster is at 1: upgrade hizod on "+n.name)
 			})
 			p384.end(syscall.SIGTERM)
 			progress("writes go on with mixed builds")
@@ -170,7 +183,8 @@ func TestRollingUpgrade_Slow(t *testing.T) {
 	last := others[1]
 	last.end(syscall.SIGTERM)
 	last.program = ""
-	last.failsToStart("the cluster is at feature level 2, and this hizod knows levels up to 1", "Install the version of hizod that the other nodes run")
+	last.failsToStart("the cluster is at feature level 2, and this hizod knows levels up to 1",
+		"Install the version of hizod that the other nodes run")
 	last.program = next
 	last.start()
 	l.awaitUnsealed(last)
@@ -180,11 +194,14 @@ func TestRollingUpgrade_Slow(t *testing.T) {
 	_ = os.Remove(next)
 }
 
-// signsWithNewAlgorithm has a node join, get the cluster's keys and sign a checkpoint, which only the next client can verify.
+// signsWithNewAlgorithm has a node join, get the cluster's keys and sign a checkpoint, which only
+// the next client can verify.
 func (l *testbed) signsWithNewAlgorithm(n *node, nextClient string) {
 	l.t.Helper()
 	n.start()
-	l.await("the key of the new algorithm has joined", func() error { return within(l.must("", "cluster", "members"), n.name) })
+	l.await("the key of the new algorithm has joined", func() error {
+		return within(l.must("", "cluster", "members"), n.name)
+	})
 	l.must("", "cluster", "approve", n.name)
 	l.awaitUnsealed(n)
 	next := func(args ...string) result {
@@ -192,8 +209,11 @@ func (l *testbed) signsWithNewAlgorithm(n *node, nextClient string) {
 		cmd.Env = append([]string{"HOME=" + l.dir}, l.env...)
 		return l.run(cmd)
 	}
-	l.await("it has signed a checkpoint", func() error { return within(next("audit", "checkpoint").out, "— "+n.name+" ") })
-	if r := l.hizo("", "audit", "verify"); r.code == 0 || !strings.Contains(r.err, "this build does not know the algorithm") {
+	l.await("it has signed a checkpoint", func() error {
+		return within(next("audit", "checkpoint").out, "— "+n.name+" ")
+	})
+	if r := l.hizo("", "audit", "verify"); r.code == 0 ||
+		!strings.Contains(r.err, "this build does not know the algorithm") {
 		l.t.Errorf("the old client ended with code %d:\n%s%s", r.code, r.out, r.err)
 	}
 	if r := next("audit", "verify"); r.code != 0 {

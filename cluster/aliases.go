@@ -98,7 +98,8 @@ func Every(ctx context.Context, interval time.Duration) iter.Seq[time.Time] {
 // Pause waits for d. It returns false if ctx is done first.
 func Pause(ctx context.Context, d time.Duration) bool { return replica.Pause(ctx, d) }
 
-// CheckFormat returns ErrOldFormat if dataDir has a format that no release reads. It writes nothing.
+// CheckFormat returns ErrOldFormat if dataDir has a format that no release reads. It writes
+// nothing.
 func CheckFormat(dataDir string) error { return replica.CheckFormat(dataDir) }
 
 // BoundToSeal reports whether dataDir belongs to a cluster member, and so to that member's seal.

@@ -73,14 +73,17 @@ func newAttacker(t *testing.T, c *clustertest.Cluster, id, addr string, s seal.S
 		all[m.ID] = transport.Peer{ID: m.ID, Addr: m.PeerAddr, Key: sha256.Sum256(m.Key), Raft: true}
 	}
 	var err error
-	if th.mux, err = transport.Listen(transport.Config{Addr: addr, ID: id, Signer: s.Identity(), Directory: all}); err != nil {
+	if th.mux, err = transport.Listen(transport.Config{
+		Addr: addr, ID: id, Signer: s.Identity(), Directory: all,
+	}); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = th.mux.Close() })
 	return th
 }
 
-// lead claims to be the leader of a higher term, and acknowledges all records that the victims forward, until ctx ends.
+// lead claims to be the leader of a higher term, and acknowledges all records that the victims
+// forward, until ctx ends.
 func (th *attacker) lead(ctx context.Context, term uint64, index func() uint64, victims []*clustertest.Node) {
 	server := grpc.NewServer(grpc.Creds(th.mux.Credentials()))
 	peerpb.RegisterPeersServer(server, lyingLeader{index: index})
@@ -94,7 +97,9 @@ func (th *attacker) lead(ctx context.Context, term uint64, index func() uint64, 
 				var reply raft.AppendEntriesResponse
 				_ = trans.AppendEntries(raft.ServerID(v.ID), raft.ServerAddress(v.ID), &raft.AppendEntriesRequest{
 					//nolint:staticcheck // an attacker fills in what old versions read, too
-					RPCHeader: raft.RPCHeader{ProtocolVersion: 3, ID: []byte(th.id), Addr: []byte(th.id)}, Term: term, Leader: []byte(th.id),
+					RPCHeader: raft.RPCHeader{
+						ProtocolVersion: 3, ID: []byte(th.id), Addr: []byte(th.id),
+					}, Term: term, Leader: []byte(th.id),
 				}, &reply)
 				select {
 				case <-time.After(30 * time.Millisecond):
@@ -108,7 +113,9 @@ func (th *attacker) lead(ctx context.Context, term uint64, index func() uint64, 
 // ask asks a member for its share until it gets the share or ctx ends.
 func (th *attacker) ask(ctx context.Context, v *clustertest.Node) (shares.Share, bool) {
 	conn, err := grpc.NewClient("passthrough:///"+v.ID, grpc.WithTransportCredentials(th.mux.Credentials()),
-		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return th.mux.DialPeer(ctx, v.ID) }))
+		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+			return th.mux.DialPeer(ctx, v.ID)
+		}))
 	if err != nil {
 		th.t.Error(err)
 		return shares.Share{}, false
@@ -121,7 +128,8 @@ func (th *attacker) ask(ctx context.Context, v *clustertest.Node) (shares.Share,
 			break
 		}
 		call, stop := context.WithTimeout(ctx, 3*time.Second)
-		reply, err := peerpb.NewPeersClient(conn).Share(call, &peerpb.ShareRequest{Deal: th.cl.Deal, PublicKey: key.Public()})
+		reply, err := peerpb.NewPeersClient(conn).Share(call,
+			&peerpb.ShareRequest{Deal: th.cl.Deal, PublicKey: key.Public()})
 		stop()
 		if err != nil {
 			continue
@@ -220,8 +228,8 @@ func TestQuarantinedMemberGetsNothing_Slow(t *testing.T) {
 	stealAs(t, c, x, c.Nodes[:2])
 }
 
-// An approved member that pretends to be the leader gets no share, because the holder does not find the audit record in its own
-// log.
+// An approved member that pretends to be the leader gets no share, because the holder does not find
+// the audit record in its own log.
 func TestNoShareOnALeadersWord_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -286,8 +294,12 @@ func TestEditedLogGivesNoShare_Slow(t *testing.T) {
 			Audits: []fsm.Audit{{Action: action, Resource: "node/x", Decision: fsm.Allowed}}}
 	}
 	killAndAppend(t, c, n1,
-		forged("member.token", &fsm.JoinTokenPut{JoinToken: fsm.JoinToken{Hash: hash, Node: "x", Fingerprint: fingerprint[:], Expires: now + 1e7}}),
-		forged("join", &fsm.MemberJoin{Token: hash, Member: fsm.Member{ID: "x", PeerAddr: th.mux.Addr().String(), Key: public, SealKind: "pkcs11", Level: fsm.HighestLevel}}),
+		forged("member.token", &fsm.JoinTokenPut{
+			JoinToken: fsm.JoinToken{Hash: hash, Node: "x", Fingerprint: fingerprint[:], Expires: now + 1e7},
+		}),
+		forged("join", &fsm.MemberJoin{Token: hash, Member: fsm.Member{
+			ID: "x", PeerAddr: th.mux.Addr().String(), Key: public, SealKind: "pkcs11", Level: fsm.HighestLevel,
+		}}),
 		forged("approve", &fsm.MemberApprove{ID: "x", Key: public, MAC: []byte("junk")}),
 	)
 
@@ -312,7 +324,9 @@ func TestEditedLogGivesNoShare_Slow(t *testing.T) {
 	}
 	// The members that are members still unseal each other.
 	c.Restart(c.Nodes[2])
-	c.Await("the nodes to unseal", func() bool { return !n1.Status().Sealed && !n2.Status().Sealed && !c.Nodes[2].Status().Sealed })
+	c.Await("the nodes to unseal", func() bool {
+		return !n1.Status().Sealed && !n2.Status().Sealed && !c.Nodes[2].Status().Sealed
+	})
 }
 
 // A quarantined leader loses its leadership, and follows the new leader.

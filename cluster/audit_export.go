@@ -18,7 +18,8 @@ type Export struct {
 	From, To uint64 // the records [From, To)
 	// WithStart adds a proof that lets the export be verified without the preceding records.
 	WithStart bool
-	// Signed, if not nil, is called after each checkpoint. If it returns false, the export ends there.
+	// Signed, if not nil, is called after each checkpoint. If it returns false, the export ends
+	// there.
 	Signed func(fsm.Checkpoint) bool
 }
 

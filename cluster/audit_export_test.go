@@ -13,7 +13,8 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// Prove and LatestCheckpoint write a checkpoint with the signature of a node that is no member. Each record that is read allocates.
+// Prove and LatestCheckpoint write a checkpoint with the signature of a node that is no member.
+// Each record that is read allocates.
 func TestNoteReadsOnlyRecordsOfMembers(t *testing.T) {
 	store, err := fsm.Open(fsm.Options{Dir: "state", FS: vfs.NewMem()})
 	if err != nil {

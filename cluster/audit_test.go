@@ -24,9 +24,12 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// awaitCheckpoint waits until the newest checkpoint at a node is as wanted. A member that is slow to answer misses a checkpoint,
-// and the leader makes the next one only for new records. So awaitCheckpoint commits a record in that case.
-func awaitCheckpoint(c *clustertest.Cluster, n *clustertest.Node, what string, wanted func(fsm.Checkpoint) bool) (cp fsm.Checkpoint) {
+// awaitCheckpoint waits until the newest checkpoint at a node is as wanted. A member that is slow
+// to answer misses a checkpoint, and the leader makes the next one only for new records. So
+// awaitCheckpoint commits a record in that case.
+func awaitCheckpoint(
+	c *clustertest.Cluster, n *clustertest.Node, what string, wanted func(fsm.Checkpoint) bool,
+) (cp fsm.Checkpoint) {
 	c.T.Helper()
 	c.Await(what, func() bool {
 		size := c.Leader().Store().AuditSize()
@@ -42,7 +45,8 @@ func awaitCheckpoint(c *clustertest.Cluster, n *clustertest.Node, what string, w
 	return cp
 }
 
-// All nodes sign checkpoints as the audit log grows, and the signatures verify with the pinned keys.
+// All nodes sign checkpoints as the audit log grows, and the signatures verify with the pinned
+// keys.
 func TestCheckpoints(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{CheckpointEvery: 50 * time.Millisecond})
@@ -69,8 +73,8 @@ func TestCheckpoints(t *testing.T) {
 	}
 }
 
-// A node refuses to sign a checkpoint with a wrong hash, one with fewer records than it has signed, and one of another cluster.
-// If its file "head" was changed, it signs nothing.
+// A node refuses to sign a checkpoint with a wrong hash, one with fewer records than it has signed,
+// and one of another cluster. If its file "head" was changed, it signs nothing.
 func TestCheckpointsRefused(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t, clustertest.Options{Nodes: 1, CheckpointEvery: time.Hour})
@@ -90,7 +94,9 @@ func TestCheckpointsRefused(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return fsm.Checkpoint{Origin: cluster.OriginOf(fsm.Cluster{ID: c.ID}), Size: size, Root: root[:], Time: n.Store().Time()}
+		return fsm.Checkpoint{
+			Origin: cluster.OriginOf(fsm.Cluster{ID: c.ID}), Size: size, Root: root[:], Time: n.Store().Time(),
+		}
 	}
 	if _, err := n.SignCheckpoint(t.Context(), make(1)); err != nil {
 		t.Fatalf("sign: %v", err)
@@ -101,7 +107,9 @@ func TestCheckpointsRefused(t *testing.T) {
 	foreign.Origin = "hizo/00"
 	old := make(2)
 	old.Time -= time.Hour.Milliseconds()
-	for name, cp := range map[string]fsm.Checkpoint{"shorter": make(0), "another root": other, "another cluster": foreign, "old": old} {
+	for name, cp := range map[string]fsm.Checkpoint{
+		"shorter": make(0), "another root": other, "another cluster": foreign, "old": old,
+	} {
 		if _, err := n.SignCheckpoint(t.Context(), cp); !errors.Is(err, cluster.ErrCheckpoint) {
 			t.Errorf("%s: %v", name, err)
 		}
@@ -131,11 +139,14 @@ func TestCheckpointsRefused(t *testing.T) {
 	}
 }
 
-// After a change of members, a majority of the old signers must sign too. A majority of the new ones is not enough.
+// After a change of members, a majority of the old signers must sign too. A majority of the new
+// ones is not enough.
 func TestOldSignersVouchForNewOnes_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{CheckpointEvery: 50 * time.Millisecond})
-	size := awaitCheckpoint(c, c.Leader(), "a checkpoint by all three", func(cp fsm.Checkpoint) bool { return len(cp.Signatures) == 3 }).Size
+	size := awaitCheckpoint(c, c.Leader(), "a checkpoint by all three", func(cp fsm.Checkpoint) bool {
+		return len(cp.Signatures) == 3
+	}).Size
 	// Two of the three can sign no more, and go on otherwise.
 	heads := make(map[string][]byte)
 	for _, n := range c.Nodes[1:3] {
@@ -196,14 +207,16 @@ func TestOldSignersVouchForNewOnes_Slow(t *testing.T) {
 			}
 		}
 		if count*2 <= len(before) {
-			t.Errorf("the checkpoint over %d records has %d of %d signers of the one before", cp.Size, count, len(before))
+			t.Errorf("the checkpoint over %d records has %d of %d signers of the one before", cp.Size,
+				count, len(before))
 		}
 		before = store.SignersAt(cp.Size)
 	}
 }
 
-// If the file "head" of a node was deleted or replaced by an old copy, the node signs nothing, because the state shows newer
-// signatures of it. After it was removed and has joined again, it signs.
+// If the file "head" of a node was deleted or replaced by an old copy, the node signs nothing,
+// because the state shows newer signatures of it. After it was removed and has joined again, it
+// signs.
 func TestRolledBackHeadFile(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{CheckpointEvery: 50 * time.Millisecond})
@@ -212,7 +225,9 @@ func TestRolledBackHeadFile(t *testing.T) {
 	signed := func(above uint64) fsm.Checkpoint {
 		t.Helper()
 		return awaitCheckpoint(c, n, "a checkpoint that it signed", func(cp fsm.Checkpoint) bool {
-			return cp.Size > above && slices.ContainsFunc(cp.Signatures, func(s fsm.Signature) bool { return s.Node == n.ID })
+			return cp.Size > above && slices.ContainsFunc(cp.Signatures, func(s fsm.Signature) bool {
+				return s.Node == n.ID
+			})
 		})
 	}
 	first := signed(0)
@@ -229,7 +244,9 @@ func TestRolledBackHeadFile(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return fsm.Checkpoint{Origin: cluster.OriginOf(fsm.Cluster{ID: c.ID}), Size: size, Root: root[:], Time: n.Store().Time()}
+		return fsm.Checkpoint{
+			Origin: cluster.OriginOf(fsm.Cluster{ID: c.ID}), Size: size, Root: root[:], Time: n.Store().Time(),
+		}
 	}
 	for name, change := range map[string]func() error{
 		"deleted":  func() error { return os.Remove(path) },
@@ -340,10 +357,14 @@ func TestClientCertificates(t *testing.T) {
 	}
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(c.CA)
-	if _, err := leaf.Verify(x509.VerifyOptions{Roots: roots, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}); err != nil {
+	if _, err := leaf.Verify(x509.VerifyOptions{
+		Roots: roots, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+	}); err != nil {
 		t.Error(err)
 	}
-	if _, err := leaf.Verify(x509.VerifyOptions{Roots: roots, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}}); err == nil {
+	if _, err := leaf.Verify(x509.VerifyOptions{
+		Roots: roots, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+	}); err == nil {
 		t.Error("a client's certificate serves")
 	}
 	ring, err := n.Keyring()

@@ -32,7 +32,8 @@ func (n *Node) Backup(ctx context.Context, name, version string, w io.Writer) (f
 		return fsm.Backup{}, err
 	}
 	out, err := backup.NewWriter(w, backup.Header{
-		Cluster: fmt.Sprintf("%x", cl.ID), Name: cl.Name, Origin: checkpoint.OriginOf(cl), Created: e.Time, Version: version, Development: cl.Development,
+		Cluster: fmt.Sprintf("%x", cl.ID), Name: cl.Name, Origin: checkpoint.OriginOf(cl), Created: e.Time,
+		Version: version, Development: cl.Development,
 		Index: e.At.Index, Term: e.At.Term, Records: e.Records, Root: root[:], Bytes: e.Bytes,
 		Threshold: int(deal.Threshold), Operators: int(deal.Count), Deal: cl.OperatorDeal,
 	}, cl.OperatorKey)
@@ -50,7 +51,9 @@ func (n *Node) Backup(ctx context.Context, name, version string, w io.Writer) (f
 	if made.MAC, err = n.keys.BackupMAC(cl, digest[:]); err != nil {
 		return fsm.Backup{}, err
 	}
-	result, err := term.Propose(ctx, &made, fsm.Audit{Action: fsm.ActionBackup, Resource: "cluster", Decision: fsm.Allowed})
+	result, err := term.Propose(ctx, &made, fsm.Audit{
+		Action: fsm.ActionBackup, Resource: "cluster", Decision: fsm.Allowed,
+	})
 	if err != nil {
 		return fsm.Backup{}, fmt.Errorf("record the backup: %w", err)
 	}

@@ -11,7 +11,8 @@ import (
 	"github.com/hizo/hizo/cluster/clustertest"
 )
 
-// installations is a log handler that counts installed snapshots, and holds the node inside of each installation until release.
+// installations is a log handler that counts installed snapshots, and holds the node inside of each
+// installation until release.
 type installations struct {
 	count   atomic.Int32
 	held    chan struct{}
@@ -29,9 +30,11 @@ func (i *installations) Handle(_ context.Context, r slog.Record) error {
 	return nil
 }
 
-// slowReturn lets a node return whose installation lasts while the others write and take snapshots. The node is still held afterwards.
-// since is the size of the audit log at its start.
-func slowReturn(t *testing.T, bound int64) (c *clustertest.Cluster, away *clustertest.Node, seen *installations, since uint64) {
+// slowReturn lets a node return whose installation lasts while the others write and take snapshots.
+// The node is still held afterwards. since is the size of the audit log at its start.
+func slowReturn(
+	t *testing.T, bound int64,
+) (c *clustertest.Cluster, away *clustertest.Node, seen *installations, since uint64) {
 	seen = &installations{held: make(chan struct{})}
 	seen.release = sync.OnceFunc(func() { close(seen.held) })
 	c = clustertest.Start(t, clustertest.Options{Logger: slog.New(seen), CatchUpBytes: bound})
@@ -42,7 +45,8 @@ func slowReturn(t *testing.T, bound int64) (c *clustertest.Cluster, away *cluste
 	write := func() {
 		for i := range 80 {
 			cmd := record(fmt.Sprint("r", i))
-			cmd.Audits[0].Generation, cmd.Audits[0].Private = 1, make([]byte, 16<<10) // the time-out of an installation grows with its size
+			// the time-out of an installation grows with its size
+			cmd.Audits[0].Generation, cmd.Audits[0].Private = 1, make([]byte, 16<<10)
 			c.Must(cmd)
 		}
 	}
@@ -56,7 +60,10 @@ func slowReturn(t *testing.T, bound int64) (c *clustertest.Cluster, away *cluste
 	c.Kill(away)
 	behind := away.Store().Position().Index
 	write()
-	c.Await("the log to begin after what the node has", func() bool { compact(); return c.Leader().FirstLog() > behind+1 })
+	c.Await("the log to begin after what the node has", func() bool {
+		compact()
+		return c.Leader().FirstLog() > behind+1
+	})
 	write()
 	since = c.Leader().Store().AuditSize()
 	c.Restart(away)
@@ -101,7 +108,8 @@ func TestOneInstallationIsEnough_Slow(t *testing.T) {
 	})
 }
 
-// maxCompactionGap is how many entries later than the leader a follower may have deleted its log in slowReturn.
+// maxCompactionGap is how many entries later than the leader a follower may have deleted its log in
+// slowReturn.
 const maxCompactionGap = 10
 
 func TestKeptLogHasABound_Slow(t *testing.T) {

@@ -9,8 +9,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// A cluster that was off for long starts again when a majority of its voters is there. An approved member that is down and has
-// no vote yet does not matter.
+// A cluster that was off for long starts again when a majority of its voters is there. An approved
+// member that is down and has no vote yet does not matter.
 func TestClockJumpNeedsVotersOnly(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
@@ -42,8 +42,8 @@ func TestClockJumpNeedsVotersOnly(t *testing.T) {
 	}
 }
 
-// All machines were suspended for hours, and there are no requests. So the leader's own tick is the first record that finds the
-// clock too far ahead.
+// All machines were suspended for hours, and there are no requests. So the leader's own tick is the
+// first record that finds the clock too far ahead.
 func TestIdleClusterAfterASuspension_Slow(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
@@ -60,8 +60,8 @@ func TestIdleClusterAfterASuspension_Slow(t *testing.T) {
 	c.Await("cluster time to move on", func() bool { return c.Leader().Store().Time() >= due })
 }
 
-// The clocks of a minority of the voters, including the leader, are hours ahead, for example because of a bad time server.
-// Cluster time must not follow them, because all logins would expire.
+// The clocks of a minority of the voters, including the leader, are hours ahead, for example
+// because of a bad time server. Cluster time must not follow them, because all logins would expire.
 func TestMinorityDoesNotMoveTime_Slow(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -97,8 +97,8 @@ func TestMinorityDoesNotMoveTime_Slow(t *testing.T) {
 	}
 }
 
-// All clocks were ahead, and cluster time with them. After the clocks were corrected, cluster time stands still until an
-// operator corrects it too.
+// All clocks were ahead, and cluster time with them. After the clocks were corrected, cluster time
+// stands still until an operator corrects it too.
 func TestCorrectTime(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
@@ -107,7 +107,9 @@ func TestCorrectTime(t *testing.T) {
 	ahead := clock.Now().UnixMilli()
 	c.Await("cluster time to follow", func() bool { return c.Leader().Store().Time() >= ahead })
 	clock.Advance(-2 * time.Hour)
-	correct := fsm.Command{Principal: "user/test", Body: &fsm.ClockCorrect{}, Audits: []fsm.Audit{{Action: "clock.correct", Resource: "cluster", Decision: fsm.Allowed}}}
+	correct := fsm.Command{Principal: "user/test", Body: &fsm.ClockCorrect{}, Audits: []fsm.Audit{
+		{Action: "clock.correct", Resource: "cluster", Decision: fsm.Allowed},
+	}}
 	var result fsm.Result
 	c.Await("the correction", func() bool {
 		var err error
@@ -115,12 +117,15 @@ func TestCorrectTime(t *testing.T) {
 		return err == nil
 	})
 	now := clock.Now()
-	if at := c.Leader().Store().Time(); result.Code != fsm.CodeOK || at > now.Add(3*time.Second).UnixMilli() || at < now.Add(-time.Minute).UnixMilli() {
+	if at := c.Leader().Store().Time(); result.Code != fsm.CodeOK || at > now.Add(3*time.Second).UnixMilli() ||
+		at < now.Add(-time.Minute).UnixMilli() {
 		t.Errorf("cluster time is %v, the clocks show %v: %+v", time.UnixMilli(at), now, result)
 	}
 	before := c.Leader().Store().Time()
 	c.Await("the next millisecond", func() bool { return clock.Now().UnixMilli() > before })
-	c.Must(fsm.Command{Principal: "user/test", Audits: []fsm.Audit{{Action: "test", Resource: "x", Decision: fsm.Allowed}}})
+	c.Must(fsm.Command{
+		Principal: "user/test", Audits: []fsm.Audit{{Action: "test", Resource: "x", Decision: fsm.Allowed}},
+	})
 	if after := c.Leader().Store().Time(); after <= before || after > clock.Now().Add(time.Minute).UnixMilli() {
 		t.Errorf("cluster time went from %v to %v", before, after)
 	}

@@ -23,7 +23,8 @@ import (
 
 const inNamespace = "HIZO_TEST_DISK_NAMESPACE"
 
-// TestDiskFull_Slow fills real file systems, one for each node. It runs in a process of its own, which may mount them.
+// TestDiskFull_Slow fills real file systems, one for each node. It runs in a process of its own,
+// which may mount them.
 func TestDiskFull_Slow(t *testing.T) {
 	t.Parallel()
 	if os.Getenv(inNamespace) != "" {
@@ -43,7 +44,8 @@ func TestDiskFull_Slow(t *testing.T) {
 		Pdeathsig:   syscall.SIGKILL,
 	}
 	out, err := cmd.CombinedOutput()
-	if errors.Is(err, syscall.EPERM) || errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.ENOSPC) || strings.Contains(string(out), "--- SKIP") {
+	if errors.Is(err, syscall.EPERM) || errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.ENOSPC) ||
+		strings.Contains(string(out), "--- SKIP") {
 		t.Skipf("no file systems can be mounted here: %v", err)
 	}
 	if err != nil {
@@ -120,7 +122,8 @@ func testDiskFull(t *testing.T) {
 	}
 	w.progress(t, 50)
 
-	// It follows while its reserve lasts, then stops, and acknowledges nothing that it has not stored.
+	// It follows while its reserve lasts, then stops, and acknowledges nothing that it has not
+	// stored.
 	w.size.Store(128 << 10) // tens of MiB a second on this file system
 	c.Await("the full node stops", func() bool { return first.Status().Disk.Full })
 	w.progress(t, 20)

@@ -21,16 +21,18 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// TestExact runs the proposer and the state machine without Raft. One goroutine decides by a random seed what Raft, the network
-// and the scheduler otherwise decide: which node leads, which node still believes so, which entries are committed, and when a
-// node crashes or a caller gives up. So the same seed always gives the same run, and a failure can be repeated. `go test
-// ./cluster -run TestExact -v
-// -sim.seed N -sim.seeds 1` prints the run of seed N. Every tenth seed runs twice, to check that both runs are the same.
+// TestExact runs the proposer and the state machine without Raft. One goroutine decides by a random
+// seed what Raft, the network and the scheduler otherwise decide: which node leads, which node
+// still believes so, which entries are committed, and when a node crashes or a caller gives up. So
+// the same seed always gives the same run, and a failure can be repeated. `go test ./cluster -run
+// TestExact -v -sim.seed N -sim.seeds 1` prints the run of seed N. Every tenth seed runs twice, to
+// check that both runs are the same.
 func TestExact(t *testing.T) {
 	var mu sync.Mutex
 	var calls, linear, refused int
 	t.Cleanup(func() {
-		t.Logf("%d seeds from %d: %d calls, %d of them in order, %d refused after their revocation", *simSeeds, *simSeed, calls, linear, refused)
+		t.Logf("%d seeds from %d: %d calls, %d of them in order, %d refused after their revocation", *simSeeds,
+			*simSeed, calls, linear, refused)
 	})
 	for i := range *simSeeds {
 		seed := *simSeed + uint64(i)
@@ -66,8 +68,8 @@ func TestExact(t *testing.T) {
 	}
 }
 
-// exact is a cluster of three nodes and its clients. Only the goroutine of the test uses the fields. After each step it waits
-// until all other goroutines wait (synctest.Wait).
+// exact is a cluster of three nodes and its clients. Only the goroutine of the test uses the
+// fields. After each step it waits until all other goroutines wait (synctest.Wait).
 type exact struct {
 	t      *testing.T
 	rng    *rand.Rand
@@ -157,15 +159,20 @@ func (x *exact) logf(format string, args ...any) {
 func (x *exact) open(n *exactNode) {
 	log := slog.New(slog.DiscardHandler)
 	var err error
-	n.store, err = fsm.Open(fsm.Options{Dir: "state", FS: n.fs, Logger: log, Halt: func(err error) { x.t.Errorf("%s halts: %v", n.name, err) }})
+	n.store, err = fsm.Open(fsm.Options{
+		Dir: "state", FS: n.fs, Logger: log, Halt: func(err error) { x.t.Errorf("%s halts: %v", n.name, err) },
+	})
 	if err != nil {
 		x.t.Fatal(err)
 	}
 	n.held, n.leads = nil, false
-	n.proposer = replica.NewProposer(n, func() int64 { return time.Now().UnixMilli() }, func() LeaderInfo { return LeaderInfo{} }, func() bool { return n.leads }, nil)
+	n.proposer = replica.NewProposer(n, func() int64 {
+		return time.Now().UnixMilli()
+	}, func() LeaderInfo { return LeaderInfo{} }, func() bool { return n.leads }, nil)
 }
 
-// catchUp applies the committed entries up to an index. The node itself skips those that it had applied before a crash.
+// catchUp applies the committed entries up to an index. The node itself skips those that it had
+// applied before a crash.
 func (x *exact) catchUp(n *exactNode, to uint64) (response any) {
 	for i := n.store.Position().Index + 1; i <= to; i++ {
 		var entry raft.Log
@@ -206,8 +213,8 @@ func (x *exact) completeEntry(n *exactNode, err error) {
 	synctest.Wait()
 }
 
-// elect makes another node the leader. The last entry of the old leader may have reached it or not. The old leader does not
-// know yet that it was deposed.
+// elect makes another node the leader. The last entry of the old leader may have reached it or not.
+// The old leader does not know yet that it was deposed.
 func (x *exact) elect() {
 	var others []*exactNode
 	for _, n := range x.nodes {
@@ -229,8 +236,8 @@ func (x *exact) elect() {
 	x.logf("%s leads term %d from %d", n.name, x.term, x.last)
 }
 
-// resolveOrphanedEntry decides about an entry of a deposed leader: the new leader has it and commits it, or the entry is lost. The old
-// leader's proposer does not learn which.
+// resolveOrphanedEntry decides about an entry of a deposed leader: the new leader has it and
+// commits it, or the entry is lost. The old leader's proposer does not learn which.
 func (x *exact) resolveOrphanedEntry(n *exactNode) {
 	if x.rng.IntN(2) == 0 {
 		x.append(raft.LogCommand, n.held.data)
@@ -266,7 +273,9 @@ func (x *exact) crash(n *exactNode) {
 	if held != nil {
 		held.answer <- raft.ErrRaftShutdown
 	}
-	after := n.fs.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: x.rng.IntN(101), RNG: rand.New(rand.NewPCG(x.rng.Uint64(), 1))})
+	after := n.fs.CrashClone(vfs.CrashCloneCfg{
+		UnsyncedDataPercent: x.rng.IntN(101), RNG: rand.New(rand.NewPCG(x.rng.Uint64(), 1)),
+	})
 	if err := n.store.Close(); err != nil {
 		x.t.Error(err)
 	}
@@ -424,7 +433,8 @@ func (x *exact) collect() {
 			x.login = e.Token
 		}
 		x.events = append(x.events, e)
-		x.logf("%s %s %s%s cas %d: v%d %q %s %s", c.name, e.Kind, e.Key, e.Token, e.CAS, e.Version, e.Value, e.Outcome, e.Reason)
+		x.logf("%s %s %s%s cas %d: v%d %q %s %s", c.name, e.Kind, e.Key, e.Token, e.CAS, e.Version, e.Value,
+			e.Outcome, e.Reason)
 		c.call = nil
 	}
 }

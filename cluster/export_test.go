@@ -16,7 +16,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// TokenWithOtherSecret returns a join token for the same members, with a secret that the cluster does not know.
+// TokenWithOtherSecret returns a join token for the same members, with a secret that the cluster
+// does not know.
 func TokenWithOtherSecret(text string) (string, error) {
 	t, err := membership.ParseJoinToken(text)
 	if err != nil {
@@ -48,8 +49,8 @@ func (n *Node) SignCheckpoint(ctx context.Context, cp fsm.Checkpoint) ([]byte, e
 	return n.checkpoints.Sign(ctx, cp)
 }
 
-// CollectSignatures asks the members to sign a checkpoint of the whole audit log, as the leader does after a checkpoint of this
-// size.
+// CollectSignatures asks the members to sign a checkpoint of the whole audit log, as the leader
+// does after a checkpoint of this size.
 func (n *Node) CollectSignatures(ctx context.Context, size uint64) ([]fsm.Signature, error) {
 	cl, _ := n.store.Cluster()
 	cp := fsm.Checkpoint{Origin: checkpoint.OriginOf(cl), Size: n.store.AuditSize(), Time: n.store.Time()}
@@ -136,7 +137,9 @@ func (n *Node) PushRoot(ctx context.Context, to string) error {
 	if err != nil {
 		return replica.FromStatusError(err)
 	}
-	sealed, err := keyring.SealRootTo(call.PublicKey, keyring.NewRoot(), keyring.Context{Cluster: cl.ID, Generation: cl.RootGeneration}, to)
+	sealed, err := keyring.SealRootTo(call.PublicKey, keyring.NewRoot(), keyring.Context{
+		Cluster: cl.ID, Generation: cl.RootGeneration,
+	}, to)
 	if err != nil {
 		return err
 	}
@@ -149,11 +152,12 @@ func (n *Node) OwnCommand(body fsm.Body, audits ...fsm.Audit) fsm.Command {
 	return replica.NodeCommand(n.cfg.ID, body, audits...)
 }
 
-// DistributeRootKey gives the root key to the other members, as after an unsealing by operators, and waits for that.
+// DistributeRootKey gives the root key to the other members, as after an unsealing by operators,
+// and waits for that.
 func (n *Node) DistributeRootKey(ctx context.Context) { n.keys.DistributeRootKey(ctx) }
 
-// TransferRaw has Raft transfer the leadership to a node that TransferLeadership would refuse. An election can choose such a
-// node too.
+// TransferRaw has Raft transfer the leadership to a node that TransferLeadership would refuse. An
+// election can choose such a node too.
 func (n *Node) TransferRaw(to string) error {
 	return n.replica.Raft.LeadershipTransferToServer(raft.ServerID(to), raft.ServerAddress(to)).Error()
 }
@@ -172,7 +176,8 @@ func (n *Node) Joining() peerpb.JoiningServer { return n.joins }
 // DropKeys seals only this node, as a root key rotation can.
 func (n *Node) DropKeys() { n.keys.Seal() }
 
-// EndCooldown ends the pause of a preferred leader after a short term. It reports whether there was one.
+// EndCooldown ends the pause of a preferred leader after a short term. It reports whether there was
+// one.
 func (n *Node) EndCooldown() bool { return n.preference.cooldownUntil.Swap(nil) != nil }
 
 // Reaches reports whether this node can reach another member.

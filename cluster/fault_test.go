@@ -34,7 +34,8 @@ func vault(t *testing.T, n *clustertest.Node, name string, request byte) fsm.Com
 		Principal: "user/test", Request: requestID(n, request), Fingerprint: []byte("0123456789abcdef"),
 		Audits: []fsm.Audit{{Action: "vault.create", Resource: "vault/" + name, Decision: fsm.Allowed}},
 		Body: &fsm.VaultCreate{Vault: v, Key: fsm.WrappedKey{
-			Purpose: key.Purpose, Generation: key.Generation, RootGeneration: key.RootGeneration, Ciphertext: key.Ciphertext,
+			Purpose: key.Purpose, Generation: key.Generation, RootGeneration: key.RootGeneration,
+			Ciphertext: key.Ciphertext,
 		}},
 	}
 }
@@ -149,7 +150,8 @@ func TestFollowerRefuses(t *testing.T) {
 	}
 }
 
-// Many callers commit records at the same time. All nodes have each acknowledged record once, and in the same order.
+// Many callers commit records at the same time. All nodes have each acknowledged record once, and
+// in the same order.
 func TestConcurrentRecords(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})

@@ -78,7 +78,9 @@ func (n *Node) forward(ctx context.Context, encoded []byte, principal string, au
 
 // waitForAuditRecords waits until this node has applied the entry of result, and checks that the
 // entry produced all the given audits. after is the applied index from before the record was sent.
-func (n *Node) waitForAuditRecords(ctx context.Context, after uint64, result fsm.Result, principal string, audits []fsm.Audit) error {
+func (n *Node) waitForAuditRecords(
+	ctx context.Context, after uint64, result fsm.Result, principal string, audits []fsm.Audit,
+) error {
 	if result.Index <= after {
 		return errNoRecord
 	}
@@ -97,7 +99,8 @@ func (n *Node) waitForAuditRecords(ctx context.Context, after uint64, result fsm
 			continue
 		}
 		missing = slices.DeleteFunc(missing, func(a fsm.Audit) bool {
-			return r.Decision == a.Decision && r.Action == a.Action && r.Resource == a.Resource && r.Detail == a.Detail && bytes.Equal(r.Private, a.Private)
+			return r.Decision == a.Decision && r.Action == a.Action && r.Resource == a.Resource &&
+				r.Detail == a.Detail && bytes.Equal(r.Private, a.Private)
 		})
 		if len(missing) == 0 {
 			return nil
@@ -168,7 +171,9 @@ func (n *Node) ForwardRecord(ctx context.Context, cmd fsm.Command) (fsm.Result, 
 }
 
 func isAnonymousFailure(cmd fsm.Command) bool {
-	return cmd.Principal == "anonymous" && !slices.ContainsFunc(cmd.Audits, func(a fsm.Audit) bool { return a.Decision != fsm.Failed })
+	return cmd.Principal == "anonymous" && !slices.ContainsFunc(cmd.Audits, func(a fsm.Audit) bool {
+		return a.Decision != fsm.Failed
+	})
 }
 
 // markForwarded returns a copy of audits with the ID of the forwarding member appended to each
@@ -206,11 +211,14 @@ func checkForwardable(from string, size int, cmd fsm.Command) error {
 			return no("a record without a decision")
 		case a.Decision == fsm.Allowed && !slices.Contains(forwardedActions, a.Action):
 			return no("an allowed " + a.Action)
-		case a.Action == "" || !isPrintable(a.Action, 64) || !isPrintable(a.Resource, fsm.MaxName) || !isPrintable(a.Detail, 256):
+		case a.Action == "" || !isPrintable(a.Action, 64) || !isPrintable(a.Resource, fsm.MaxName) ||
+			!isPrintable(a.Detail, 256):
 			return no("unreadable text")
 		case strings.Contains(a.Detail, viaPrefix):
 			return no("a record that names its forwarder")
-		case len(a.Policies) > 32 || slices.ContainsFunc(a.Policies, func(p string) bool { return !isPrintable(p, 256) }):
+		case len(a.Policies) > 32 || slices.ContainsFunc(a.Policies, func(p string) bool {
+			return !isPrintable(p, 256)
+		}):
 			return no("unreadable policies")
 		case len(a.Private) == 0 || len(a.Private) > maxForwardText:
 			return no("an encrypted part of the wrong size")
@@ -259,7 +267,8 @@ func rebuildMemberRecord(from string, size int, cmd fsm.Command) (fsm.Command, e
 	switch b := cmd.Body.(type) {
 	case *fsm.ShareRelease:
 		if b.Holder != from {
-			return fsm.Command{}, fmt.Errorf("%s forwarded the release of a share of %s: %w", from, b.Holder, ErrNotAllowed)
+			return fsm.Command{}, fmt.Errorf("%s forwarded the release of a share of %s: %w", from, b.Holder,
+				ErrNotAllowed)
 		}
 		if len(b.Nonce) != keys.ReleaseNonceSize {
 			return fsm.Command{}, ErrNotAllowed

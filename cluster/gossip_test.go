@@ -84,6 +84,7 @@ func TestGossipKeys(t *testing.T) {
 	again.mu.Lock()
 	defer again.mu.Unlock()
 	if !c.Nodes[2].Status().Sealed || !slices.EqualFunc(again.config.Keys, first.keys(), bytes.Equal) {
-		t.Errorf("sealed %v, keys equal %v", c.Nodes[2].Status().Sealed, slices.EqualFunc(again.config.Keys, first.keys(), bytes.Equal))
+		t.Errorf("sealed %v, keys equal %v", c.Nodes[2].Status().Sealed,
+			slices.EqualFunc(again.config.Keys, first.keys(), bytes.Equal))
 	}
 }

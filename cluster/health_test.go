@@ -44,8 +44,8 @@ func (k unpluggedKey) Sign(rand io.Reader, digest []byte, opts crypto.SignerOpts
 	return k.Signer.Sign(rand, digest, opts)
 }
 
-// A node without its HSM can be elected over its open streams. It cannot sign a clock reading, so its term never begins. It
-// must hand the leadership to another node nevertheless.
+// A node without its HSM can be elected over its open streams. It cannot sign a clock reading, so
+// its term never begins. It must hand the leadership to another node nevertheless.
 func TestLeaderWithoutHSMDoesNotBlock(t *testing.T) {
 	t.Parallel()
 	var mu sync.Mutex

@@ -63,7 +63,8 @@ func (n *Node) Init(ctx context.Context, req InitRequest) (InitResult, error) {
 		return InitResult{}, fmt.Errorf("%w: only hizod dev makes development clusters", errInitBadRequest)
 	}
 	if req.RequireHardware && n.cfg.Seal.Kind() == seal.Software {
-		return InitResult{}, fmt.Errorf("%w: the cluster is to require seals in hardware, and this node has a software seal", errInitBadRequest)
+		return InitResult{}, fmt.Errorf(
+			"%w: the cluster is to require seals in hardware, and this node has a software seal", errInitBadRequest)
 	}
 	if err := replica.ProbeSeal(ctx, n.cfg.Seal); err != nil { // the node may have waited for days since Open
 		return InitResult{}, fmt.Errorf("%w: %w", ErrInitSeal, err)
@@ -112,7 +113,9 @@ func (n *Node) Init(ctx context.Context, req InitRequest) (InitResult, error) {
 }
 
 // makeGenesis generates the keys of a new cluster and its first record.
-func makeGenesis(cfg Config, level uint32, serving []byte, req InitRequest) (*fsm.Genesis, keyring.Root, []shares.Share, error) {
+func makeGenesis(
+	cfg Config, level uint32, serving []byte, req InitRequest,
+) (*fsm.Genesis, keyring.Root, []shares.Share, error) {
 	fail := func(err error) (*fsm.Genesis, keyring.Root, []shares.Share, error) {
 		return nil, keyring.Root{}, nil, err
 	}
@@ -133,7 +136,8 @@ func makeGenesis(cfg Config, level uint32, serving []byte, req InitRequest) (*fs
 	if err != nil {
 		return fail(err)
 	}
-	operatorRoot, err := keyring.SealForOperators(operators.Public(), root, keyring.Context{Cluster: id, Generation: 1, Deal: deal.ID})
+	operatorRoot, err := keyring.SealForOperators(operators.Public(), root,
+		keyring.Context{Cluster: id, Generation: 1, Deal: deal.ID})
 	if err != nil {
 		return fail(err)
 	}
@@ -146,7 +150,8 @@ func makeGenesis(cfg Config, level uint32, serving []byte, req InitRequest) (*fs
 	var wrapped []keyring.WrappedKey
 	genesis := &fsm.Genesis{Level: level}
 	for _, purpose := range []string{
-		keyring.Audit, keyring.AuditHPKE, keyring.CA, keyring.Fingerprint, keyring.Gossip, keyring.MAC, keyring.Password, keyring.Pipeline,
+		keyring.Audit, keyring.AuditHPKE, keyring.CA, keyring.Fingerprint, keyring.Gossip, keyring.MAC,
+		keyring.Password, keyring.Pipeline,
 	} {
 		w, err := maker.Generate(purpose, 1)
 		if err != nil {
@@ -184,11 +189,14 @@ func makeGenesis(cfg Config, level uint32, serving []byte, req InitRequest) (*fs
 		Key: public, SealKind: string(cfg.Seal.Kind()), Approved: true, Level: level,
 	}
 	// Clients trust only the CA from now on, so this node needs its certificate immediately.
-	genesis.Member.ClientCert, err = keys.SignNodeCertificates(ring, ca, genesis.Member, serving, cfg.ClientNames, cfg.Clock())
+	genesis.Member.ClientCert, err = keys.SignNodeCertificates(ring, ca, genesis.Member, serving,
+		cfg.ClientNames, cfg.Clock())
 	if err != nil {
 		return fail(err)
 	}
-	genesis.Enrollment = fsm.Enrollment{Hash: req.EnrollmentHash, Roles: req.EnrollmentRoles, Expires: now + req.EnrollmentTTL.Milliseconds()}
+	genesis.Enrollment = fsm.Enrollment{
+		Hash: req.EnrollmentHash, Roles: req.EnrollmentRoles, Expires: now + req.EnrollmentTTL.Milliseconds(),
+	}
 	mac := func(record fsm.MACed) (m []byte) {
 		if err == nil {
 			m, err = ring.MAC(1, record.MACDomain(), record.MACBody())

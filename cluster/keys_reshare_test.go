@@ -45,8 +45,8 @@ func TestUnfinishedDealIsAborted(t *testing.T) {
 	})
 }
 
-// When a voter is added, all members get new shares and the old ones are destroyed. A node that was down gets its share when it
-// is back.
+// When a voter is added, all members get new shares and the old ones are destroyed. A node that was
+// down gets its share when it is back.
 func TestGrow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -87,8 +87,9 @@ func TestDevelopmentNode(t *testing.T) {
 	}
 }
 
-// A member that has lost its share gets a new one with the next deal. Otherwise the next loss could leave too few shares. The
-// HSM key of the lost share is kept until then, because the folder may be a disk that is not mounted.
+// A member that has lost its share gets a new one with the next deal. Otherwise the next loss could
+// leave too few shares. The HSM key of the lost share is kept until then, because the folder may be
+// a disk that is not mounted.
 func TestLostShareIsDealtAgain_Slow(t *testing.T) {
 	t.Parallel()
 	for name, lose := range map[string]func(t *testing.T, c *clustertest.Cluster, n *clustertest.Node){

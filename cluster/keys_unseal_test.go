@@ -39,10 +39,14 @@ func TestColdRestartAYearLater(t *testing.T) {
 	if got := leader.Store().Time() - before; got < (365 * 24 * time.Hour).Milliseconds() {
 		t.Errorf("cluster time moved %v ms in a year", got)
 	}
-	if !audited(t, leader, func(r fsm.AuditRecord) bool { return r.Action == "clock.jump" && r.Outcome == fsm.CodeOK }) {
+	if !audited(t, leader, func(r fsm.AuditRecord) bool {
+		return r.Action == "clock.jump" && r.Outcome == fsm.CodeOK
+	}) {
 		t.Error("the jump of cluster time was not recorded")
 	}
-	if !audited(t, leader, func(r fsm.AuditRecord) bool { return r.Action == "share.release" && r.Outcome == fsm.CodeOK }) {
+	if !audited(t, leader, func(r fsm.AuditRecord) bool {
+		return r.Action == "share.release" && r.Outcome == fsm.CodeOK
+	}) {
 		t.Error("no release of a share was recorded")
 	}
 	c.Must(record("list"))
@@ -141,8 +145,8 @@ func forged(t *testing.T, like, from shares.Share) string {
 	return text(t, s)
 }
 
-// After `hizo cluster seal` all nodes drop their keys, and no node gives its share away. Operators unseal all nodes at one of
-// them.
+// After `hizo cluster seal` all nodes drop their keys, and no node gives its share away. Operators
+// unseal all nodes at one of them.
 func TestSealFlag(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -207,7 +211,8 @@ func TestQuarantinedNodeGetsNoShare(t *testing.T) {
 		if holder == victim {
 			continue
 		}
-		// The deal that leaves the quarantined node out may come in between: then it asks for that one.
+		// The deal that leaves the quarantined node out may come in between: then it asks for that
+		// one.
 		c.Await("a refusal by "+holder.ID, func() bool {
 			err := victim.AskForShare(t.Context(), holder.ID)
 			if err == nil {
@@ -234,7 +239,8 @@ func TestQuarantinedNodeGetsNoShare(t *testing.T) {
 	c.AwaitReady() // by itself: its rights changed
 }
 
-// A sealed leader hands its leadership to an unsealed voter. Two voters have no shares, so the restarted one stays sealed.
+// A sealed leader hands its leadership to an unsealed voter. Two voters have no shares, so the
+// restarted one stays sealed.
 func TestSealedLeaderTransfersLeadership(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t, clustertest.Options{Nodes: 2})

@@ -79,7 +79,9 @@ func (n *Node) lead(ctx context.Context) {
 	n.begun.Store(term.Number())
 	n.replica.Leaders.Signal()
 	n.recovery.Commit(ctx, term)
-	clockTask := clock.NewTask(n.clock, n.replica.Proposer, term, func(to string) { n.membership.Leadership.TryTransfer(ctx, membership.ReasonClockSkew, to) })
+	clockTask := clock.NewTask(n.clock, n.replica.Proposer, term, func(to string) {
+		n.membership.Leadership.TryTransfer(ctx, membership.ReasonClockSkew, to)
+	})
 	if err := clockTask.Open(ctx); err != nil {
 		return
 	}
@@ -99,8 +101,8 @@ func (n *Node) lead(ctx context.Context) {
 }
 
 // waitForBarrier waits until this leader has applied all earlier entries. Raft rejects a barrier
-// while a leadership transfer is in progress. The node may still be the leader afterwards, and would
-// then never accept records, so that error is retried.
+// while a leadership transfer is in progress. The node may still be the leader afterwards, and
+// would then never accept records, so that error is retried.
 func (n *Node) waitForBarrier(ctx context.Context) error {
 	for {
 		err := replica.AwaitFuture(ctx, n.replica.Raft.Barrier(0))

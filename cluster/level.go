@@ -69,7 +69,8 @@ func (n *Node) runLevelTask(ctx context.Context, t *Term) {
 			if err != nil {
 				return fmt.Errorf("raise the feature level to %d: %w", to, err)
 			}
-			n.log.Info("the cluster's feature level was raised: older builds cannot join or start any more", "from", from, "to", to, "members", each)
+			n.log.Info("the cluster's feature level was raised: older builds cannot join or start any more", "from",
+				from, "to", to, "members", each)
 		}
 		return nil
 	})

@@ -12,8 +12,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// The cluster stays at the old feature level until all members run the newer build, including those that are down. Then the
-// level rises by itself, with an audit record. From then on the older build neither starts nor joins.
+// The cluster stays at the old feature level until all members run the newer build, including those
+// that are down. Then the level rises by itself, with an audit record. From then on the older build
+// neither starts nor joins.
 func TestRollingUpgradeRaisesTheLevel(t *testing.T) {
 	t.Parallel()
 	levels := map[string]uint32{"n1": 1, "n2": 1, "n3": 1, "n4": 1}
@@ -32,7 +33,9 @@ func TestRollingUpgradeRaisesTheLevel(t *testing.T) {
 			return m.Level == 2
 		})
 	}
-	c.Must(fsm.Command{Principal: "user/alice", Audits: []fsm.Audit{{Action: "list", Resource: "vaults", Decision: fsm.Allowed}}})
+	c.Must(fsm.Command{
+		Principal: "user/alice", Audits: []fsm.Audit{{Action: "list", Resource: "vaults", Decision: fsm.Allowed}},
+	})
 	for _, n := range c.Running() {
 		if level, build := n.Store().Level(), n.Store().HighestLevel(); level != 1 || build != 2 {
 			t.Errorf("%s: level %d of build %d while n3 is of the old build", n.ID, level, build)
@@ -49,17 +52,20 @@ func TestRollingUpgradeRaisesTheLevel(t *testing.T) {
 		return true
 	})
 	if !audited(t, c.Leader(), func(r fsm.AuditRecord) bool {
-		return r.Action == "level.raise" && r.Decision == fsm.Allowed && r.Detail == "from=1 to=2" && strings.HasPrefix(r.Principal, "node/")
+		return r.Action == "level.raise" && r.Decision == fsm.Allowed && r.Detail == "from=1 to=2" &&
+			strings.HasPrefix(r.Principal, "node/")
 	}) {
 		t.Error("the raise is not on record")
 	}
 	if n := c.Leader(); n.Store().Level() != 2 || n.Store().HighestLevel() != 2 || n.Status().Members[0].Level != 2 {
-		t.Errorf("the leader has level %d, its build knows %d, and the status shows %+v", n.Store().Level(), n.Store().HighestLevel(), n.Status().Members[0])
+		t.Errorf("the leader has level %d, its build knows %d, and the status shows %+v", n.Store().Level(),
+			n.Store().HighestLevel(), n.Status().Members[0])
 	}
 
 	c.Stop(last)
 	levels[last.ID] = 1
-	if err := c.TryRestart(last); !errors.As(err, new(*fsm.LevelError)) || !strings.Contains(err.Error(), "Install the version of hizod that the other nodes run") {
+	if err := c.TryRestart(last); !errors.As(err, new(*fsm.LevelError)) ||
+		!strings.Contains(err.Error(), "Install the version of hizod that the other nodes run") {
 		t.Errorf("the old build starts on a node of level 2: %v", err)
 	}
 	levels[last.ID] = 2

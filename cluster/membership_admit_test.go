@@ -19,7 +19,8 @@ import (
 	"github.com/hizo/hizo/transport"
 )
 
-// Attempts to join from a few addresses keep no other node out. They write few records, which say where they came from.
+// Attempts to join from a few addresses keep no other node out. They write few records, which say
+// where they came from.
 func TestJoinFloodDoesNotBlockJoins_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t, clustertest.Options{Nodes: 1})
@@ -28,7 +29,9 @@ func TestJoinFloodDoesNotBlockJoins_Slow(t *testing.T) {
 	key := []byte("a key that nobody knows")
 	attempt := func(addr net.IP) error {
 		ctx := peer.NewContext(t.Context(), &peer.Peer{
-			Addr: &net.TCPAddr{IP: addr, Port: 1}, AuthInfo: transport.AuthInfo{Peer: transport.Peer{Key: sha256.Sum256(key)}},
+			Addr: &net.TCPAddr{IP: addr, Port: 1}, AuthInfo: transport.AuthInfo{
+				Peer: transport.Peer{Key: sha256.Sum256(key)},
+			},
 		})
 		ctx, cancel := context.WithCancel(ctx)
 		cancel() // a caller that disconnects is audited too
@@ -37,7 +40,8 @@ func TestJoinFloodDoesNotBlockJoins_Slow(t *testing.T) {
 	}
 	before := n.Store().AuditSize()
 	for i := range 400 {
-		if err := attempt(net.IPv4(192, 0, 2, byte(i%4))); !errors.Is(err, cluster.ErrJoinToken) && !errors.Is(err, cluster.ErrOverloaded) {
+		if err := attempt(net.IPv4(192, 0, 2, byte(i%4))); !errors.Is(err, cluster.ErrJoinToken) &&
+			!errors.Is(err, cluster.ErrOverloaded) {
 			t.Fatal(err)
 		}
 	}
@@ -60,11 +64,13 @@ func TestJoinFloodDoesNotBlockJoins_Slow(t *testing.T) {
 				continue
 			}
 			records, total = records+1, total+rec.Count
-			body, err := envelope.OpenAudit(ring, envelope.AuditBind(rec.Principal, rec.Action, rec.Resource), rec.Private)
+			body, err := envelope.OpenAudit(ring, envelope.AuditBind(rec.Principal, rec.Action, rec.Resource),
+				rec.Private)
 			if err != nil {
 				t.Fatal(err)
 			}
-			if part, err := envelope.DecodePrivatePart(body); err != nil || part.Claims["sources"] == "" || rec.Count == 1 && !part.Addr.IsValid() {
+			if part, err := envelope.DecodePrivatePart(body); err != nil || part.Claims["sources"] == "" ||
+				rec.Count == 1 && !part.Addr.IsValid() {
 				t.Errorf("the record does not say where the attempt came from: %+v, %v", part, err)
 			}
 		}
@@ -114,12 +120,16 @@ func (l *lineCount) Write(p []byte) (int, error) { l.Add(1); return len(p), nil 
 func TestRefusalsOfThePeerPortAreCounted_Slow(t *testing.T) {
 	t.Parallel()
 	var lines lineCount
-	c := clustertest.New(t, clustertest.Options{Nodes: 1, Logger: slog.New(slog.NewTextHandler(&lines, &slog.HandlerOptions{Level: slog.LevelWarn}))})
+	c := clustertest.New(t, clustertest.Options{
+		Nodes: 1, Logger: slog.New(slog.NewTextHandler(&lines, &slog.HandlerOptions{Level: slog.LevelWarn})),
+	})
 	c.Init()
 	n := c.Nodes[0]
 	lines.Store(0)
 	for i := range byte(60) {
-		ctx := peer.NewContext(t.Context(), &peer.Peer{Addr: &net.TCPAddr{IP: net.IPv4(192, 0, 2, i)}, AuthInfo: transport.AuthInfo{}})
+		ctx := peer.NewContext(t.Context(), &peer.Peer{
+			Addr: &net.TCPAddr{IP: net.IPv4(192, 0, 2, i)}, AuthInfo: transport.AuthInfo{},
+		})
 		if _, err := n.Joining().Join(ctx, &peerpb.JoinRequest{}); !errors.Is(err, cluster.ErrNotAllowed) {
 			t.Fatal(err)
 		}

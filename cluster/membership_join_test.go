@@ -88,8 +88,8 @@ func TestJoinTokens(t *testing.T) {
 	}
 }
 
-// A node was admitted with a wrong address, at which the leader cannot reach it. With the right address it can join with the
-// same token, or with a new one if it was removed meanwhile.
+// A node was admitted with a wrong address, at which the leader cannot reach it. With the right
+// address it can join with the same token, or with a new one if it was removed meanwhile.
 func TestJoinFromAWrongAddress(t *testing.T) {
 	t.Parallel()
 	for name, removed := range map[string]bool{"the same token": false, "removed, and another token": true} {
@@ -154,11 +154,13 @@ func withSecret(t *testing.T, token string) string {
 func TestInitTwice(t *testing.T) {
 	c := clustertest.New(t, clustertest.Options{Nodes: 1})
 	c.Init()
-	if _, err := c.Nodes[0].Init(t.Context(), cluster.InitRequest{Operators: 1, Threshold: 1}); !errors.Is(err, cluster.ErrAlreadyInitialized) {
+	if _, err := c.Nodes[0].Init(t.Context(), cluster.InitRequest{Operators: 1, Threshold: 1}); !errors.Is(err,
+		cluster.ErrAlreadyInitialized) {
 		t.Fatalf("init over a cluster: %v", err)
 	}
 	c.Restart(c.Nodes[0])
-	if _, err := c.Nodes[0].Init(t.Context(), cluster.InitRequest{Operators: 1, Threshold: 1}); !errors.Is(err, cluster.ErrAlreadyInitialized) {
+	if _, err := c.Nodes[0].Init(t.Context(), cluster.InitRequest{Operators: 1, Threshold: 1}); !errors.Is(err,
+		cluster.ErrAlreadyInitialized) {
 		t.Fatalf("init over a restarted cluster: %v", err)
 	}
 }
@@ -194,7 +196,8 @@ func TestRemoveRotatesTheRoot(t *testing.T) {
 			t.Errorf("key %s/%d is still wrapped by root generation %d", k.Purpose, k.Generation, k.RootGeneration)
 		}
 	}
-	// Everybody restarts: only the new root is there to be had, by quorum and by the same operators.
+	// Everybody restarts: only the new root is there to be had, by quorum and by the same
+	// operators.
 	for _, n := range c.Running() {
 		c.Kill(n)
 	}

@@ -39,8 +39,8 @@ func blocker(t *testing.T, c *clustertest.Cluster) {
 	}
 }
 
-// All nodes restart with other addresses. They find each other through the configured seeds and unseal each other. Then the
-// state has the new addresses.
+// All nodes restart with other addresses. They find each other through the configured seeds and
+// unseal each other. Then the state has the new addresses.
 func TestAllNodesMove_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Seeds: true})
@@ -51,7 +51,9 @@ func TestAllNodesMove_Slow(t *testing.T) {
 	for _, n := range c.Nodes {
 		c.Restart(n)
 	}
-	c.Await("all to find each other, unseal and say where they are", func() bool { return everybodyUnsealed(c) && everyAddress(c) })
+	c.Await("all to find each other, unseal and say where they are", func() bool {
+		return everybodyUnsealed(c) && everyAddress(c)
+	})
 	c.Must(record("list"))
 }
 
@@ -75,7 +77,8 @@ func (s *fakeGossip) SetKeys([][]byte) error { return nil }
 func (s *fakeGossip) Join([]string) error    { return nil }
 func (s *fakeGossip) Close() error           { return nil }
 
-// The nodes find each other through gossip. A wrong address there does no harm, because the member's key is not there.
+// The nodes find each other through gossip. A wrong address there does no harm, because the
+// member's key is not there.
 func TestAllNodesMoveAndGossip_Slow(t *testing.T) {
 	t.Parallel()
 	all := &fakeGossipNetwork{said: map[string]string{}}
@@ -113,8 +116,8 @@ func TestAllNodesMoveAndGossip_Slow(t *testing.T) {
 	c.Await("the third to be found", func() bool { return everybodyUnsealed(c) && everyAddress(c) })
 }
 
-// One node restarts with another address, without seeds and gossip. It finds the others at their old addresses, and asks them
-// for the leader.
+// One node restarts with another address, without seeds and gossip. It finds the others at their
+// old addresses, and asks them for the leader.
 func TestOneNodeMoves(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})

@@ -9,7 +9,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// A new node applies the log from its first entry. At first its state does not contain today's leader.
+// A new node applies the log from its first entry. At first its state does not contain today's
+// leader.
 func TestJoinLedByALaterMember(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t, clustertest.Options{Nodes: 3})
@@ -59,8 +60,8 @@ func quarantine(t *testing.T, c *clustertest.Cluster, id string, on bool) {
 		Audits: []fsm.Audit{{Action: "quarantine", Resource: "node/" + id, Decision: fsm.Allowed}}})
 }
 
-// Nodes that were never unsealed give their shares to the members that the dealer named. Here the first deal may need the
-// shares of two such nodes.
+// Nodes that were never unsealed give their shares to the members that the dealer named. Here the
+// first deal may need the shares of two such nodes.
 func TestFiveNodesUnsealEachOther_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 5})

@@ -15,11 +15,14 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// A node that has lost its disk joins again with the same name, once with its old HSM and once with a new one. It has to be
-// removed first, because its old log counted for majorities, and its old share opens the old root key.
+// A node that has lost its disk joins again with the same name, once with its old HSM and once with
+// a new one. It has to be removed first, because its old log counted for majorities, and its old
+// share opens the old root key.
 func TestReplace_Slow(t *testing.T) {
 	t.Parallel()
-	for name, keepsKey := range map[string]bool{"the disk is gone": false, "the disk is gone and the HSM is not": true} {
+	for name, keepsKey := range map[string]bool{
+		"the disk is gone": false, "the disk is gone and the HSM is not": true,
+	} {
 		t.Run(name, func(t *testing.T) {
 			c := clustertest.Start(t, clustertest.Options{CheckpointEvery: 100 * time.Millisecond})
 			n := c.Nodes[2]
@@ -48,7 +51,8 @@ func TestReplace_Slow(t *testing.T) {
 			if !keepsKey {
 				token = c.Token(n, time.Hour)
 			}
-			if err := n.Membership().Join(ctx, token); !errors.Is(err, cluster.ErrJoinToken) || !strings.Contains(err.Error(), "hizo cluster remove n3") {
+			if err := n.Membership().Join(ctx, token); !errors.Is(err, cluster.ErrJoinToken) ||
+				!strings.Contains(err.Error(), "hizo cluster remove n3") {
 				t.Fatalf("before it was removed: %v", err)
 			}
 			c.Must(fsm.Command{
@@ -68,14 +72,18 @@ func TestReplace_Slow(t *testing.T) {
 			// It votes, signs and opens like the others: it and one more are enough.
 			size := c.Leader().Store().AuditSize()
 			awaitCheckpoint(c, c.Leader(), "it to sign a checkpoint", func(cp fsm.Checkpoint) bool {
-				return cp.Size >= size && slices.ContainsFunc(cp.Signatures, func(s fsm.Signature) bool { return s.Node == n.ID })
+				return cp.Size >= size && slices.ContainsFunc(cp.Signatures, func(s fsm.Signature) bool {
+					return s.Node == n.ID
+				})
 			})
 			for _, n := range c.Nodes {
 				c.Kill(n)
 			}
 			c.Restart(c.Nodes[0])
 			c.Restart(n)
-			c.Await("two to unseal each other", func() bool { return !c.Nodes[0].Status().Sealed && !n.Status().Sealed })
+			c.Await("two to unseal each other", func() bool {
+				return !c.Nodes[0].Status().Sealed && !n.Status().Sealed
+			})
 			c.Must(record("list"))
 		})
 	}

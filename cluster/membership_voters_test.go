@@ -62,8 +62,9 @@ func memberOf(s cluster.Status, id string) cluster.MemberStatus {
 	return cluster.MemberStatus{}
 }
 
-// A node that joined without a vote follows the log, unseals and serves clients, but has no share. After its promotion it gets
-// a share and a vote. After its demotion it loses both, the share first.
+// A node that joined without a vote follows the log, unseals and serves clients, but has no share.
+// After its promotion it gets a share and a vote. After its demotion it loses both, the share
+// first.
 func TestNonVoter_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -181,10 +182,15 @@ func TestCheckQuorumWithout(t *testing.T) {
 		removed bool
 		want    *cluster.QuorumError
 	}{
-		"the dead one is removed":     {down.ID, true, nil},
-		"a live one is removed":       {up.ID, true, &cluster.QuorumError{Unreachable: []string{down.ID}, Reachable: 2, Needed: 3, DemoteFirst: true}},
-		"the dead one is demoted":     {down.ID, false, nil},
-		"a live one is demoted":       {up.ID, false, &cluster.QuorumError{Unreachable: []string{down.ID}, Reachable: 2, Needed: 3}}, // three shares to be proven
+		"the dead one is removed": {down.ID, true, nil},
+		"a live one is removed": {up.ID, true, &cluster.QuorumError{
+			Unreachable: []string{down.ID}, Reachable: 2, Needed: 3, DemoteFirst: true,
+		}},
+		"the dead one is demoted": {down.ID, false, nil},
+		// three shares to be proven
+		"a live one is demoted": {
+			up.ID, false, &cluster.QuorumError{Unreachable: []string{down.ID}, Reachable: 2, Needed: 3},
+		},
 		"somebody who has no vote is": {"n9", true, nil},
 	} {
 		err := leader.Membership().CheckQuorumWithout(t.Context(), tc.id, tc.removed)
@@ -192,15 +198,16 @@ func TestCheckQuorumWithout(t *testing.T) {
 		if tc.want == nil && err == nil {
 			continue
 		}
-		if !errors.As(err, &few) || tc.want == nil || !slices.Equal(few.Unreachable, tc.want.Unreachable) || few.Reachable != tc.want.Reachable ||
+		if !errors.As(err, &few) || tc.want == nil || !slices.Equal(few.Unreachable, tc.want.Unreachable) ||
+			few.Reachable != tc.want.Reachable ||
 			few.Needed != tc.want.Needed || few.DemoteFirst != tc.want.DemoteFirst {
 			t.Errorf("%s: %+v, want %+v", name, err, tc.want)
 		}
 	}
 }
 
-// While a member is being demoted, the cluster may depend on another one, which cannot be removed before the demotion is
-// finished.
+// While a member is being demoted, the cluster may depend on another one, which cannot be removed
+// before the demotion is finished.
 func TestCheckQuorumDuringDemotion_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 5})
@@ -210,7 +217,8 @@ func TestCheckQuorumDuringDemotion_Slow(t *testing.T) {
 	c.Kill(others[0]) // this blocks the reshare, and so the demotion
 	vote(t, c, leaving, false)
 	var few *cluster.QuorumError
-	if err := leader.Membership().CheckQuorumWithout(t.Context(), live, true); !errors.As(err, &few) || !slices.Equal(few.Leaving, []string{leaving}) || few.Reachable != 2 || few.Needed != 3 {
+	if err := leader.Membership().CheckQuorumWithout(t.Context(), live, true); !errors.As(err, &few) ||
+		!slices.Equal(few.Leaving, []string{leaving}) || few.Reachable != 2 || few.Needed != 3 {
 		t.Errorf("the removal of a live one: %+v", err)
 	}
 	if err := leader.Membership().CheckQuorumWithout(t.Context(), dead, true); err != nil {
@@ -218,7 +226,8 @@ func TestCheckQuorumDuringDemotion_Slow(t *testing.T) {
 	}
 }
 
-// Two of five nodes crash. Both are removed, one after the other, and the other three can unseal each other.
+// Two of five nodes crash. Both are removed, one after the other, and the other three can unseal
+// each other.
 func TestCleanUp_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 5})
@@ -233,7 +242,8 @@ func TestCleanUp_Slow(t *testing.T) {
 		c.Kill(n)
 	}
 	c.Await("the leader to notice", func() bool {
-		return memberOf(leader.Status(), dead[0].ID).UnreachableFor > time.Second && memberOf(leader.Status(), dead[1].ID).UnreachableFor > time.Second
+		return memberOf(leader.Status(), dead[0].ID).UnreachableFor > time.Second &&
+			memberOf(leader.Status(), dead[1].ID).UnreachableFor > time.Second
 	})
 	if len(leader.Store().Members()) != 5 {
 		t.Fatal("members were removed although clean-up is off")
@@ -261,7 +271,9 @@ func TestCleanUp_Slow(t *testing.T) {
 		}
 	}
 	c.Await("the leader to notice", func() bool {
-		return slices.ContainsFunc(c.Leader().Status().Members, func(m cluster.MemberStatus) bool { return m.UnreachableFor > time.Second })
+		return slices.ContainsFunc(c.Leader().Status().Members, func(m cluster.MemberStatus) bool {
+			return m.UnreachableFor > time.Second
+		})
 	})
 	if got := len(c.Leader().Store().Members()); got != 3 {
 		t.Errorf("%d members are left", got)
@@ -287,7 +299,9 @@ func TestForgedSettings(t *testing.T) {
 		gone = c.Nodes[1]
 	}
 	c.Kill(gone)
-	c.Await("the leader to notice", func() bool { return memberOf(c.Leader().Status(), gone.ID).UnreachableFor > time.Second })
+	c.Await("the leader to notice", func() bool {
+		return memberOf(c.Leader().Status(), gone.ID).UnreachableFor > time.Second
+	})
 	if got := len(c.Leader().Store().Members()); got != 4 {
 		t.Errorf("%d members are left", got)
 	}

@@ -16,7 +16,8 @@ func (n *Node) collectCertificateExpiry(ch chan<- prometheus.Metric) {
 	self, _ := n.store.Member(n.cfg.ID)
 	for name, chain := range map[string][]byte{"ca": cl.CA, "node": self.ClientCert} {
 		if cert, err := keys.ParseCertificate(chain); err == nil {
-			ch <- prometheus.MustNewConstMetric(certificateExpiry, prometheus.GaugeValue, float64(cert.NotAfter.Unix()), name)
+			ch <- prometheus.MustNewConstMetric(certificateExpiry, prometheus.GaugeValue, float64(cert.NotAfter.Unix()),
+				name)
 		}
 	}
 }

@@ -99,7 +99,8 @@ func Open(cfg Config, tasks ...LeaderTask) (*Node, error) {
 	return n, nil
 }
 
-// start checks the data directory, loads the node's files, and starts Raft and the background loops.
+// start checks the data directory, loads the node's files, and starts Raft and the background
+// loops.
 func (n *Node) start() (err error) {
 	r := n.replica
 	if cl, ok := n.store.Cluster(); ok && cl.Development && !n.cfg.Development {

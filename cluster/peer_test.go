@@ -26,15 +26,21 @@ func TestForwardedRecords(t *testing.T) {
 	cl, _ := leader.Store().Cluster()
 	lie := fsm.Audit{Action: "reveal", Resource: "vault/x", Decision: fsm.Allowed}
 	for name, cmd := range map[string]fsm.Command{
-		"a share of another holder": member.OwnCommand(&fsm.ShareRelease{Deal: cl.Deal, Holder: other.ID, Node: member.ID}, lie),
-		"another's unsealing":       member.OwnCommand(&fsm.Unsealed{Node: other.ID, Method: "quorum"}, lie),
-		"operators at another node": member.OwnCommand(&fsm.Unsealed{Node: other.ID, Method: "operators", Changed: cl.Changed}, lie),
+		"a share of another holder": member.OwnCommand(&fsm.ShareRelease{
+			Deal: cl.Deal, Holder: other.ID, Node: member.ID,
+		}, lie),
+		"another's unsealing": member.OwnCommand(&fsm.Unsealed{Node: other.ID, Method: "quorum"}, lie),
+		"operators at another node": member.OwnCommand(&fsm.Unsealed{
+			Node: other.ID, Method: "operators", Changed: cl.Changed,
+		}, lie),
 		"a root key sent to itself": member.OwnCommand(&fsm.Unsealed{Node: member.ID, Method: "handover"}, lie),
-		"a release without a nonce": member.OwnCommand(&fsm.ShareRelease{Deal: cl.Deal, Holder: member.ID, Node: other.ID}, lie),
-		"a made-up method":          member.OwnCommand(&fsm.Unsealed{Node: member.ID, Method: "magic"}, lie),
-		"the seal flag":             member.OwnCommand(&fsm.SealFlag{Sealed: true}, lie),
-		"a removal":                 member.OwnCommand(&fsm.MemberRemove{ID: other.ID}, lie),
-		"an audit record":           {Principal: "user/alice", Audits: []fsm.Audit{lie}},
+		"a release without a nonce": member.OwnCommand(&fsm.ShareRelease{
+			Deal: cl.Deal, Holder: member.ID, Node: other.ID,
+		}, lie),
+		"a made-up method": member.OwnCommand(&fsm.Unsealed{Node: member.ID, Method: "magic"}, lie),
+		"the seal flag":    member.OwnCommand(&fsm.SealFlag{Sealed: true}, lie),
+		"a removal":        member.OwnCommand(&fsm.MemberRemove{ID: other.ID}, lie),
+		"an audit record":  {Principal: "user/alice", Audits: []fsm.Audit{lie}},
 	} {
 		if err := member.ForwardTo(t.Context(), leader.ID, cmd); !errors.Is(err, cluster.ErrNotAllowed) {
 			t.Errorf("%s: %v", name, err)
@@ -48,13 +54,14 @@ func TestForwardedRecords(t *testing.T) {
 	if audited(t, leader, func(r fsm.AuditRecord) bool { return r.Action == "reveal" || r.Principal == "user/alice" }) {
 		t.Error("the member's own words are in the audit log")
 	}
-	if err := leader.ForwardTo(t.Context(), member.ID, leader.OwnCommand(&fsm.Unsealed{Node: leader.ID, Method: "quorum"}, lie)); err == nil {
+	if err := leader.ForwardTo(t.Context(), member.ID,
+		leader.OwnCommand(&fsm.Unsealed{Node: leader.ID, Method: "quorum"}, lie)); err == nil {
 		t.Error("a follower took a record")
 	}
 }
 
-// If the cluster is sealed while a node is being unsealed, it stays sealed. Giving the root key to other members never undoes a
-// seal.
+// If the cluster is sealed while a node is being unsealed, it stays sealed. Giving the root key to
+// other members never undoes a seal.
 func TestSealStands(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -111,14 +118,16 @@ func TestPushedShares(t *testing.T) {
 	}
 }
 
-// When operators unseal one node, all approved members get the root key. A root key that is not the cluster's unseals no node.
+// When operators unseal one node, all approved members get the root key. A root key that is not the
+// cluster's unseals no node.
 func TestRootKeyDistribution(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t, clustertest.Options{Nodes: 2})
 	c.Init()
 	first, second := c.Nodes[0], c.Nodes[1]
 	c.Join(second)
-	if err := first.PushRoot(t.Context(), second.ID); err == nil || !strings.Contains(err.Error(), "not this cluster's root key") {
+	if err := first.PushRoot(t.Context(), second.ID); err == nil ||
+		!strings.Contains(err.Error(), "not this cluster's root key") {
 		t.Errorf("a root key of another's making: %v", err)
 	}
 	if _, err := second.Keys().SubmitShare(t.Context(), text(t, c.Shares[0])); !errors.Is(err, cluster.ErrNotAllowed) {
@@ -148,13 +157,15 @@ func TestRootKeyDistribution(t *testing.T) {
 	c.Restart(second)
 	unseal()
 	c.Await("the second node to be handed the root key", func() bool { return !second.Status().Sealed })
-	if !audited(t, second, func(r fsm.AuditRecord) bool { return r.Action == "unseal" && r.Resource == "node/"+second.ID }) {
+	if !audited(t, second, func(r fsm.AuditRecord) bool {
+		return r.Action == "unseal" && r.Resource == "node/"+second.ID
+	}) {
 		t.Error("the root key transfer was not recorded")
 	}
 }
 
-// A follower forwards audit records of its clients to the leader. They name the follower, and only some kinds of them are
-// accepted.
+// A follower forwards audit records of its clients to the leader. They name the follower, and only
+// some kinds of them are accepted.
 func TestForwardRecord(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -164,7 +175,10 @@ func TestForwardRecord(t *testing.T) {
 		member = c.Nodes[1]
 	}
 	record := func(change func(*fsm.Command, *fsm.Audit)) fsm.Command {
-		a := fsm.Audit{Action: "watch", Resource: "vault/ml", Decision: fsm.Allowed, Detail: "prefix db/", Count: 3, Private: rnd(t)}
+		a := fsm.Audit{
+			Action: "watch", Resource: "vault/ml", Decision: fsm.Allowed, Detail: "prefix db/", Count: 3,
+			Private: rnd(t),
+		}
 		cmd := fsm.Command{Principal: "user/alice"}
 		if change != nil {
 			change(&cmd, &a)
@@ -179,11 +193,14 @@ func TestForwardRecord(t *testing.T) {
 		t.Fatalf("%+v, %v", result, err)
 	}
 	if !audited(t, member, func(r fsm.AuditRecord) bool {
-		return r.Index == result.Index && r.Principal == "user/alice" && r.Action == "watch" && r.Count == 3 && r.Detail == "prefix db/ via="+member.ID
+		return r.Index == result.Index && r.Principal == "user/alice" && r.Action == "watch" && r.Count == 3 &&
+			r.Detail == "prefix db/ via="+member.ID
 	}) {
 		t.Error("the record is not in the member's log, or does not say who forwarded it")
 	}
-	if _, err := leader.ForwardRecord(t.Context(), record(func(_ *fsm.Command, a *fsm.Audit) { a.Detail = "here" })); err != nil {
+	if _, err := leader.ForwardRecord(t.Context(), record(func(_ *fsm.Command, a *fsm.Audit) {
+		a.Detail = "here"
+	})); err != nil {
 		t.Fatal(err)
 	}
 	if !audited(t, leader, func(r fsm.AuditRecord) bool { return r.Action == "watch" && r.Detail == "here" }) {
@@ -197,26 +214,28 @@ func TestForwardRecord(t *testing.T) {
 	}
 	before := leader.Store().AuditSize()
 	for name, cmd := range map[string]fsm.Command{
-		"an allowed reveal":      record(func(_ *fsm.Command, a *fsm.Audit) { a.Action = "reveal" }),
-		"a genesis":              record(func(_ *fsm.Command, a *fsm.Audit) { a.Action = fsm.ActionGenesis }),
-		"a join":                 record(func(_ *fsm.Command, a *fsm.Audit) { a.Action = fsm.ActionJoin }),
-		"an approval":            record(func(_ *fsm.Command, a *fsm.Audit) { a.Action = fsm.ActionApprove }),
-		"a removal":              record(func(_ *fsm.Command, a *fsm.Audit) { a.Action = fsm.ActionRemove }),
-		"no decision":            record(func(_ *fsm.Command, a *fsm.Audit) { a.Decision = 0 }),
-		"another node's record":  record(func(cmd *fsm.Command, _ *fsm.Audit) { cmd.Principal = "node/" + leader.ID }),
-		"its own record":         record(func(cmd *fsm.Command, _ *fsm.Audit) { cmd.Principal = "node/" + member.ID }),
-		"a nameless user":        record(func(cmd *fsm.Command, _ *fsm.Audit) { cmd.Principal = "user/" }),
-		"another's mark":         record(func(_ *fsm.Command, a *fsm.Audit) { a.Detail = "via=" + leader.ID }),
-		"a line of its own":      record(func(_ *fsm.Command, a *fsm.Audit) { a.Resource = "x\ny" }),
-		"nothing sealed":         record(func(_ *fsm.Command, a *fsm.Audit) { a.Private = nil }),
-		"too much sealed":        record(func(_ *fsm.Command, a *fsm.Audit) { a.Private = make([]byte, 16<<10+1) }),
-		"too many policies":      record(func(_ *fsm.Command, a *fsm.Audit) { a.Policies = make([]string, 33) }),
-		"a request to remember":  record(func(cmd *fsm.Command, _ *fsm.Audit) { cmd.Request[0] = 1 }),
-		"a fenced record":        record(func(cmd *fsm.Command, _ *fsm.Audit) { cmd.Term = 1 }),
-		"a body":                 record(func(cmd *fsm.Command, _ *fsm.Audit) { cmd.Body = &fsm.Tick{} }),
-		"no audit":               record(func(cmd *fsm.Command, _ *fsm.Audit) { cmd.Audits = []fsm.Audit{} }),
-		"more audits than allow": record(func(cmd *fsm.Command, a *fsm.Audit) { cmd.Audits = slices.Repeat([]fsm.Audit{*a}, 65) }),
-		"another kind":           record(func(cmd *fsm.Command, _ *fsm.Audit) { cmd.Body = &fsm.PolicyDelete{} }),
+		"an allowed reveal":     record(func(_ *fsm.Command, a *fsm.Audit) { a.Action = "reveal" }),
+		"a genesis":             record(func(_ *fsm.Command, a *fsm.Audit) { a.Action = fsm.ActionGenesis }),
+		"a join":                record(func(_ *fsm.Command, a *fsm.Audit) { a.Action = fsm.ActionJoin }),
+		"an approval":           record(func(_ *fsm.Command, a *fsm.Audit) { a.Action = fsm.ActionApprove }),
+		"a removal":             record(func(_ *fsm.Command, a *fsm.Audit) { a.Action = fsm.ActionRemove }),
+		"no decision":           record(func(_ *fsm.Command, a *fsm.Audit) { a.Decision = 0 }),
+		"another node's record": record(func(cmd *fsm.Command, _ *fsm.Audit) { cmd.Principal = "node/" + leader.ID }),
+		"its own record":        record(func(cmd *fsm.Command, _ *fsm.Audit) { cmd.Principal = "node/" + member.ID }),
+		"a nameless user":       record(func(cmd *fsm.Command, _ *fsm.Audit) { cmd.Principal = "user/" }),
+		"another's mark":        record(func(_ *fsm.Command, a *fsm.Audit) { a.Detail = "via=" + leader.ID }),
+		"a line of its own":     record(func(_ *fsm.Command, a *fsm.Audit) { a.Resource = "x\ny" }),
+		"nothing sealed":        record(func(_ *fsm.Command, a *fsm.Audit) { a.Private = nil }),
+		"too much sealed":       record(func(_ *fsm.Command, a *fsm.Audit) { a.Private = make([]byte, 16<<10+1) }),
+		"too many policies":     record(func(_ *fsm.Command, a *fsm.Audit) { a.Policies = make([]string, 33) }),
+		"a request to remember": record(func(cmd *fsm.Command, _ *fsm.Audit) { cmd.Request[0] = 1 }),
+		"a fenced record":       record(func(cmd *fsm.Command, _ *fsm.Audit) { cmd.Term = 1 }),
+		"a body":                record(func(cmd *fsm.Command, _ *fsm.Audit) { cmd.Body = &fsm.Tick{} }),
+		"no audit":              record(func(cmd *fsm.Command, _ *fsm.Audit) { cmd.Audits = []fsm.Audit{} }),
+		"more audits than allow": record(func(cmd *fsm.Command, a *fsm.Audit) {
+			cmd.Audits = slices.Repeat([]fsm.Audit{*a}, 65)
+		}),
+		"another kind": record(func(cmd *fsm.Command, _ *fsm.Audit) { cmd.Body = &fsm.PolicyDelete{} }),
 	} {
 		// As a member that does not ask itself first.
 		if err := member.ForwardTo(t.Context(), leader.ID, cmd); err == nil {
@@ -263,7 +282,8 @@ func TestForwardRecordNeedsTrustedMember(t *testing.T) {
 	c.Restart(member)
 	c.Await("the unsealed node to lead", func() bool {
 		l, _ := member.Node.Leader()
-		return leader.Leading() && l.ID == leader.ID && member.Store().Position().Index >= leader.Store().Position().Index
+		return leader.Leading() && l.ID == leader.ID &&
+			member.Store().Position().Index >= leader.Store().Position().Index
 	})
 	denial := fsm.Command{Principal: "user/alice", Audits: []fsm.Audit{{
 		Action: "reveal", Resource: "ml/db", Decision: fsm.Denied, Private: rnd(t)}}}

@@ -36,13 +36,16 @@ func (n *Node) startPeerServers() {
 	}
 	peers := grpc.NewServer(options(64, replica.MaxPeerMessage)...)
 	peerpb.RegisterPeersServer(peers, &peerServer{n: n})
-	joiners := grpc.NewServer(append(options(4, membership.MaxJoinMessage), // bounds the memory that a non-member can use
+	// bounds the memory that a non-member can use
+	joiners := grpc.NewServer(append(options(4, membership.MaxJoinMessage),
 		grpc.MaxHeaderListSize(8<<10), grpc.StaticStreamWindowSize(64<<10), grpc.StaticConnWindowSize(64<<10))...)
 	n.joins = membership.NewJoinServer(n.membership, n.ForwardRecord)
 	peerpb.RegisterJoiningServer(joiners, n.joins)
 	n.replica.Background.Go(func() { n.joins.RunSummaryLoop(n.replica.Ctx) })
 	n.servers = []*grpc.Server{peers, joiners}
-	for s, l := range map[*grpc.Server]net.Listener{peers: n.cfg.Transport.Peers(), joiners: n.cfg.Transport.Joiners()} {
+	for s, l := range map[*grpc.Server]net.Listener{
+		peers: n.cfg.Transport.Peers(), joiners: n.cfg.Transport.Joiners(),
+	} {
 		n.replica.Background.Go(func() {
 			if err := s.Serve(l); err != nil && !errors.Is(err, grpc.ErrServerStopped) && n.replica.Ctx.Err() == nil {
 				n.log.Error("the peer service ended", "error", err)
@@ -160,7 +163,9 @@ func (s *peerServer) Status(ctx context.Context, req *peerpb.StatusRequest) (*pe
 	if now, ok := s.n.cfg.Directory.ByKey(p.Key); !ok || !now.Raft && !req.GetBrief() {
 		return nil, ErrNotAllowed
 	}
-	reply := &peerpb.StatusReply{Sealed: s.n.keys.Sealed(), Applied: s.n.store.Position().Index, DiskLow: s.n.replica.Disk.Status().Low}
+	reply := &peerpb.StatusReply{
+		Sealed: s.n.keys.Sealed(), Applied: s.n.store.Position().Index, DiskLow: s.n.replica.Disk.Status().Low,
+	}
 	reply.ServingKey = s.n.keys.Serving.Offer()
 	reply.Preferred = s.n.isPreferred()
 	if req.GetBrief() {
@@ -215,7 +220,9 @@ func (s *peerServer) Forward(ctx context.Context, req *peerpb.ForwardRequest) (*
 		return nil, err
 	}
 	result, err := s.n.handleForwarded(ctx, m, len(req.Command), cmd)
-	return &peerpb.ForwardReply{Code: uint32(result.Code), Index: result.Index, Time: result.Time, Changed: result.Changed}, err
+	return &peerpb.ForwardReply{
+		Code: uint32(result.Code), Index: result.Index, Time: result.Time, Changed: result.Changed,
+	}, err
 }
 
 // decodeForwarded decodes a forwarded record and charges it to the member's rate limits.
@@ -271,11 +278,15 @@ func (s *peerServer) TakeRoot(ctx context.Context, req *peerpb.TakeRootRequest) 
 	return &peerpb.TakeRootReply{}, err
 }
 
-func (s *peerServer) SignCheckpoint(ctx context.Context, req *peerpb.SignCheckpointRequest) (*peerpb.SignCheckpointReply, error) {
+func (s *peerServer) SignCheckpoint(
+	ctx context.Context, req *peerpb.SignCheckpointRequest,
+) (*peerpb.SignCheckpointReply, error) {
 	if _, err := s.authorizeHSMCall(ctx); err != nil {
 		return nil, err
 	}
-	signature, err := s.n.checkpoints.Sign(ctx, fsm.Checkpoint{Origin: req.Origin, Size: req.Size, Root: req.Root, Time: req.Time})
+	signature, err := s.n.checkpoints.Sign(ctx, fsm.Checkpoint{
+		Origin: req.Origin, Size: req.Size, Root: req.Root, Time: req.Time,
+	})
 	return &peerpb.SignCheckpointReply{Signature: signature}, err
 }
 
@@ -296,7 +307,10 @@ func (s *peerServer) Certify(ctx context.Context, req *peerpb.CertifyRequest) (*
 	key := func(k attest.CertifiedKey) *peerpb.CertifiedKey {
 		return &peerpb.CertifiedKey{Public: k.Public, Statement: k.Statement, Signature: k.Signature}
 	}
-	return &peerpb.CertifyReply{Certificate: e.Certificate, AttestationKey: e.AttestationKey, Identity: key(e.Identity), Wrapping: key(e.Wrapping)}, err
+	return &peerpb.CertifyReply{
+		Certificate: e.Certificate, AttestationKey: e.AttestationKey, Identity: key(e.Identity),
+		Wrapping: key(e.Wrapping),
+	}, err
 }
 
 func (s *peerServer) Activate(ctx context.Context, req *peerpb.ActivateRequest) (*peerpb.ActivateReply, error) {

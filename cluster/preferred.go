@@ -69,7 +69,8 @@ func (n *Node) overridePreference(to string) {
 	defer cancel()
 	_, err := n.peers.Client(to).KeepLead(ctx, &peerpb.KeepLeadRequest{})
 	if err != nil {
-		n.log.Warn("the new leader may transfer leadership to a preferred leader: repeat hizo cluster transfer-leader", "leader", to, "error", err)
+		n.log.Warn("the new leader may transfer leadership to a preferred leader: repeat hizo cluster transfer-leader",
+			"leader", to, "error", err)
 	}
 }
 

@@ -43,7 +43,9 @@ func TestLeadershipReturnsToAFitNode_Slow(t *testing.T) {
 	sick := map[string]*atomic.Bool{"n1": {}, "n2": {}, "n3": {}}
 	clock, preferred := &clustertest.Clock{}, map[string]bool{}
 	c := clustertest.Start(t, clustertest.Options{
-		Profile: cluster.WAN, Preferred: preferred, ReturnAfter: returnAfter, Clocks: map[string]*clustertest.Clock{"n3": clock},
+		Profile: cluster.WAN, Preferred: preferred, ReturnAfter: returnAfter, Clocks: map[string]*clustertest.Clock{
+			"n3": clock,
+		},
 		OpenSeal: func(t testing.TB, dir, id string) seal.Seal {
 			return unhealthySeal{new(sealFaults).open(t, dir, id), sick[id]}
 		},
@@ -72,7 +74,9 @@ func TestLeadershipReturnsToAFitNode_Slow(t *testing.T) {
 // Two voters have no shares, so the second one stays sealed.
 func TestLeadershipDoesNotReturnToASealedNode(t *testing.T) {
 	t.Parallel()
-	c := clustertest.New(t, clustertest.Options{Nodes: 2, Profile: cluster.WAN, Preferred: map[string]bool{"n2": true}, ReturnAfter: returnAfter})
+	c := clustertest.New(t, clustertest.Options{
+		Nodes: 2, Profile: cluster.WAN, Preferred: map[string]bool{"n2": true}, ReturnAfter: returnAfter,
+	})
 	c.Init()
 	c.Join(c.Nodes[1])
 	c.Approve("n2")
@@ -82,7 +86,9 @@ func TestLeadershipDoesNotReturnToASealedNode(t *testing.T) {
 
 func TestOperatorOverrulesThePreferredLeader_Slow(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Start(t, clustertest.Options{Profile: cluster.WAN, Preferred: map[string]bool{"n3": true}, ReturnAfter: returnAfter})
+	c := clustertest.Start(t, clustertest.Options{
+		Profile: cluster.WAN, Preferred: map[string]bool{"n3": true}, ReturnAfter: returnAfter,
+	})
 	home := c.Nodes[2]
 	leave := func(to string) {
 		t.Helper()

@@ -6,8 +6,8 @@ import (
 	"github.com/hizo/hizo/cluster/clustertest"
 )
 
-// Followers pass their clients on to the leader's peer port, where it learns the clients' addresses. A node that
-// is not approved passes them on to the leader's client port.
+// Followers pass their clients on to the leader's peer port, where it learns the clients'
+// addresses. A node that is not approved passes them on to the leader's client port.
 func TestProxyTarget(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})

@@ -72,9 +72,10 @@ func note(c *clustertest.Cluster, i int) {
 	}}})
 }
 
-// Three of five nodes are lost. The remaining node with the newest log goes on alone, and records that. Operators unseal it.
-// The other remaining node follows it, and gets the new root key with a deal. All records that a remaining node had are still
-// there. A node that was given up and starts again is not a member.
+// Three of five nodes are lost. The remaining node with the newest log goes on alone, and records
+// that. Operators unseal it. The other remaining node follows it, and gets the new root key with a
+// deal. All records that a remaining node had are still there. A node that was given up and starts
+// again is not a member.
 func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 5})
@@ -96,7 +97,8 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 
 	behind := offline(t, other)
 	ahead := offline(t, newest)
-	if f := ahead.State; f.Node != "n1" || len(f.Voters) != 5 || len(f.Members) != 5 || f.LastIndex <= behind.State.LastIndex {
+	if f := ahead.State; f.Node != "n1" || len(f.Voters) != 5 || len(f.Members) != 5 ||
+		f.LastIndex <= behind.State.LastIndex {
 		t.Fatalf("found %+v, and on the other %+v", f, behind.State)
 	}
 	reportOf := func(o stopped) string {
@@ -107,28 +109,49 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 		}
 		return text
 	}
-	good := recovery.Request{Reports: []string{reportOf(behind)}, GiveUp: []string{"n3", "n4", "n5"}, By: "alice", Reason: "fire in hall 2", Now: time.Now()}
+	good := recovery.Request{
+		Reports: []string{reportOf(behind)}, GiveUp: []string{"n3", "n4", "n5"}, By: "alice", Reason: "fire in hall 2",
+		Now: time.Now(),
+	}
 	ofLost := offline(t, lost[0])
 	for what, step := range map[string]struct {
 		on     stopped
 		change func(*recovery.Request)
 		want   error
 	}{
-		"another log is newer":  {behind, func(r *recovery.Request) { r.Reports = []string{reportOf(ahead)} }, recovery.ErrNotNewest},
+		"another log is newer": {
+			behind, func(r *recovery.Request) { r.Reports = []string{reportOf(ahead)} }, recovery.ErrNotNewest,
+		},
 		"a member is not named": {ahead, func(r *recovery.Request) { r.GiveUp = r.GiveUp[1:] }, recovery.ErrPlan},
 		"a majority is left": {ahead, func(r *recovery.Request) {
 			r.Reports, r.GiveUp = append(r.Reports, reportOf(ofLost)), r.GiveUp[1:]
 		}, recovery.ErrQuorumIntact},
-		"nobody is given up":       {ahead, func(r *recovery.Request) { r.GiveUp = nil }, recovery.ErrPlan},
-		"a non-member is given up": {ahead, func(r *recovery.Request) { r.GiveUp = append(r.GiveUp, "n9") }, recovery.ErrPlan},
-		"a survivor is given up":   {ahead, func(r *recovery.Request) { r.GiveUp = append(r.GiveUp, "n2") }, recovery.ErrPlan},
-		"nobody says who":          {ahead, func(r *recovery.Request) { r.By = "" }, recovery.ErrPlan},
-		"a report of this node":    {ahead, func(r *recovery.Request) { r.Reports = []string{reportOf(ahead)} }, recovery.ErrReport},
-		"a report of yesterday":    {ahead, func(r *recovery.Request) { r.Now = r.Now.Add(24 * time.Hour) }, recovery.ErrPlan},
-		"a report of tomorrow":     {ahead, func(r *recovery.Request) { r.Now = r.Now.Add(-24 * time.Hour) }, recovery.ErrPlan},
-		"a report that is changed": {ahead, func(r *recovery.Request) { r.Reports[0] = strings.ToUpper(r.Reports[0]) }, recovery.ErrReport},
-		"a report that lies":       {ahead, func(r *recovery.Request) { r.Reports[0] = lie(t, r.Reports[0]) }, recovery.ErrReport},
-		"a report cut short":       {ahead, func(r *recovery.Request) { r.Reports[0] = r.Reports[0][:40] }, recovery.ErrReport},
+		"nobody is given up": {ahead, func(r *recovery.Request) { r.GiveUp = nil }, recovery.ErrPlan},
+		"a non-member is given up": {
+			ahead, func(r *recovery.Request) { r.GiveUp = append(r.GiveUp, "n9") }, recovery.ErrPlan,
+		},
+		"a survivor is given up": {
+			ahead, func(r *recovery.Request) { r.GiveUp = append(r.GiveUp, "n2") }, recovery.ErrPlan,
+		},
+		"nobody says who": {ahead, func(r *recovery.Request) { r.By = "" }, recovery.ErrPlan},
+		"a report of this node": {
+			ahead, func(r *recovery.Request) { r.Reports = []string{reportOf(ahead)} }, recovery.ErrReport,
+		},
+		"a report of yesterday": {
+			ahead, func(r *recovery.Request) { r.Now = r.Now.Add(24 * time.Hour) }, recovery.ErrPlan,
+		},
+		"a report of tomorrow": {
+			ahead, func(r *recovery.Request) { r.Now = r.Now.Add(-24 * time.Hour) }, recovery.ErrPlan,
+		},
+		"a report that is changed": {
+			ahead, func(r *recovery.Request) { r.Reports[0] = strings.ToUpper(r.Reports[0]) }, recovery.ErrReport,
+		},
+		"a report that lies": {
+			ahead, func(r *recovery.Request) { r.Reports[0] = lie(t, r.Reports[0]) }, recovery.ErrReport,
+		},
+		"a report cut short": {
+			ahead, func(r *recovery.Request) { r.Reports[0] = r.Reports[0][:40] }, recovery.ErrReport,
+		},
 	} {
 		req := good
 		req.Reports, req.GiveUp = slices.Clone(good.Reports), slices.Clone(good.GiveUp)
@@ -141,8 +164,8 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// The process dies after it has begun: the node does not start on that, and the recovery goes on. It dies again before it
-	// could note that it is through: it goes on once more.
+	// The process dies after it has begun: the node does not start on that, and the recovery goes
+	// on. It dies again before it could note that it is through: it goes on once more.
 	end := ahead.State
 	if err := ahead.Begin(t.Context(), plan, time.Now()); err != nil {
 		t.Fatal(err)
@@ -156,7 +179,8 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 	if begun == nil || begun.Code != plan.Code || len(begun.Lost) != 3 || begun.Lost[0].PeerAddr != lost[0].Addr() {
 		t.Fatalf("the plan that was begun: %+v, it was %+v", begun, plan)
 	}
-	if err := ahead.Finish(t.Context(), ""); !errors.Is(err, recovery.ErrPlan) || ahead.State.LastIndex != end.LastIndex {
+	if err := ahead.Finish(t.Context(), ""); !errors.Is(err, recovery.ErrPlan) ||
+		ahead.State.LastIndex != end.LastIndex {
 		t.Errorf("it goes on although nobody confirmed it: %v", err)
 	}
 	for range 2 {
@@ -184,11 +208,13 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 		_, ok := newest.Store().Recovery() // while the log is replayed, there are two members once before
 		return ok && newest.IsLeader() && len(newest.Store().Members()) == 2
 	})
-	if r, ok := newest.Store().Recovery(); !ok || r.Recovered.By != "alice" || r.Recovered.LastIndex != end.LastIndex || r.Recovered.LastTerm != end.LastTerm {
+	if r, ok := newest.Store().Recovery(); !ok || r.Recovered.By != "alice" || r.Recovered.LastIndex != end.LastIndex ||
+		r.Recovered.LastTerm != end.LastTerm {
 		t.Errorf("the recovery in the state: %+v", r)
 	}
 	if !audited(t, newest, func(r fsm.AuditRecord) bool {
-		return r.Action == "recover" && r.Principal == "node/n1" && strings.HasPrefix(r.Detail, fmt.Sprintf("gave_up=n3,n4,n5 survivors=n2 last_index=%d", end.LastIndex)) &&
+		return r.Action == "recover" && r.Principal == "node/n1" &&
+			strings.HasPrefix(r.Detail, fmt.Sprintf("gave_up=n3,n4,n5 survivors=n2 last_index=%d", end.LastIndex)) &&
 			strings.HasSuffix(r.Detail, `by="alice" reason="fire in hall 2"`)
 	}) {
 		t.Error("the recovery is not on record")
@@ -217,7 +243,8 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 	c.AwaitReady()
 	cl, _ := newest.Store().Cluster()
 	if cl.RootGeneration != before.RootGeneration+1 || cl.Deal <= before.Deal {
-		t.Errorf("root generation %d, node set %d: they were %d and %d", cl.RootGeneration, cl.Deal, before.RootGeneration, before.Deal)
+		t.Errorf("root generation %d, node set %d: they were %d and %d", cl.RootGeneration, cl.Deal,
+			before.RootGeneration, before.Deal)
 	}
 	if !audited(t, other, func(r fsm.AuditRecord) bool { return r.Resource == "vaults/40" }) {
 		t.Error("the other survivor lacks what was written after the recovery")
@@ -235,7 +262,8 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 			_, err = stale.Keys().SubmitShare(ctx, text(t, share))
 		}
 		if s := stale.Status(); err == nil || !s.Sealed || s.IsLeader || s.Applied > position {
-			t.Errorf("the node that was given up: sealed %t, leads %t, applied %d (%d before), %v", s.Sealed, s.IsLeader, s.Applied, position, err)
+			t.Errorf("the node that was given up: sealed %t, leads %t, applied %d (%d before), %v", s.Sealed,
+				s.IsLeader, s.Applied, position, err)
 		}
 	}
 	t.Logf("it says: %v", err)
@@ -261,8 +289,8 @@ func recovered(t *testing.T, c *clustertest.Cluster, keep *clustertest.Node, giv
 	})
 }
 
-// The quorum was lost while a node was being removed. So the removal is in the log of the remaining node, but was never
-// applied.
+// The quorum was lost while a node was being removed. So the removal is in the log of the remaining
+// node, but was never applied.
 func TestRecoverBehindAnUnappliedRemoval(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 3})
@@ -291,14 +319,17 @@ func TestRecoverOnANodeWithoutAVote(t *testing.T) {
 	c.Await("the fourth node to be unsealed and to have it all", func() bool {
 		return n.Initialized() && !n.Status().Sealed && n.Store().Position() == c.Leader().Store().Position()
 	})
-	// The leader ends last of the voters. Otherwise a new leader would begin its term with an entry that this node may not get.
+	// The leader ends last of the voters. Otherwise a new leader would begin its term with an entry
+	// that this node may not get.
 	leader := c.Leader()
 	for _, m := range voters {
 		if m != leader {
 			c.Stop(m)
 		}
 	}
-	c.Await("the fourth node to have the leader's log", func() bool { return n.Status().LastIndex == leader.Status().LastIndex })
+	c.Await("the fourth node to have the leader's log", func() bool {
+		return n.Status().LastIndex == leader.Status().LastIndex
+	})
 	c.Kill(leader)
 	c.Stop(n)
 	var reports []string
@@ -312,7 +343,9 @@ func TestRecoverOnANodeWithoutAVote(t *testing.T) {
 		v.close()
 	}
 	o := offline(t, n)
-	if _, err := o.Plan(recovery.Request{Reports: reports, GiveUp: []string{voters[2].ID}, By: "alice", Reason: "fire", Now: time.Now()}); !errors.Is(err, recovery.ErrQuorumIntact) {
+	if _, err := o.Plan(recovery.Request{
+		Reports: reports, GiveUp: []string{voters[2].ID}, By: "alice", Reason: "fire", Now: time.Now(),
+	}); !errors.Is(err, recovery.ErrQuorumIntact) {
 		t.Errorf("two of three voters are left: %v", err)
 	}
 	o.close()

@@ -8,7 +8,8 @@ import (
 	"github.com/hizo/hizo/cluster/recovery"
 )
 
-// A clock may be up to two days ahead of the newest known time. Beyond that, the operator has to confirm it with another clock.
+// A clock may be up to two days ahead of the newest known time. Beyond that, the operator has to
+// confirm it with another clock.
 func TestCheckRestoreTime(t *testing.T) {
 	t.Parallel()
 	const day = 24 * time.Hour

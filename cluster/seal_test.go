@@ -72,7 +72,8 @@ func TestSealThatCannotWrap(t *testing.T) {
 	faults.noWrap.Store(true)
 	_, err := first.Init(t.Context(), cluster.InitRequest{})
 	stops("init", err)
-	_, err = recovery.Restore(t.Context(), cluster.Config{ID: "n9", DataDir: t.TempDir(), Seal: first.Seal}, recovery.RestoreRequest{})
+	_, err = recovery.Restore(t.Context(), cluster.Config{ID: "n9", DataDir: t.TempDir(), Seal: first.Seal},
+		recovery.RestoreRequest{})
 	stops("restore", err)
 	stops("start", c.TryRestart(second))
 	_, err = recovery.OpenOffline(t.Context(), second.ID, filepath.Join(second.Dir, "data"), first.Seal, nil)

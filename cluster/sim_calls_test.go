@@ -12,8 +12,9 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// The calls of clients in simulated time, for sim_test.go (with Raft) and exact_test.go (without): how a call becomes a record,
-// as in the gate of package api, and the checks of all answers at the end. Each login has its own principal.
+// The calls of clients in simulated time, for sim_test.go (with Raft) and exact_test.go (without):
+// how a call becomes a record, as in the gate of package api, and the checks of all answers at the
+// end. Each login has its own principal.
 
 const simPrincipal = "user/alice"
 
@@ -52,8 +53,8 @@ func simWritten(e history.Event, r fsm.Result, err error) history.Event {
 	return e
 }
 
-// simReveal makes the record for reading a secret. It depends on the login, unless that is "". Like the gate, it refuses at
-// once if the node's state does not have the login.
+// simReveal makes the record for reading a secret. It depends on the login, unless that is "". Like
+// the gate, it refuses at once if the node's state does not have the login.
 func simReveal(store *fsm.Store, path, login string) (cmd fsm.Command, refused bool) {
 	cmd = (&fsmtest.Builder{}).Read(simPrincipal, fsm.Ref{Vault: "v", Path: path})
 	if login == "" {
@@ -146,16 +147,18 @@ func simVerify(store *fsm.Store, events []history.Event) (linear, refused int, v
 // simRecorded fails the test unless the audit log has the record of a release.
 func simRecorded(store *fsm.Store, e history.Event) []string {
 	for r, err := range store.AuditRecords(e.Audit, e.Audit+1) {
-		if err == nil && r.Action == "reveal" && r.Resource == e.Key && r.Version == e.Version && r.Outcome == fsm.CodeOK {
+		if err == nil && r.Action == "reveal" && r.Resource == e.Key && r.Version == e.Version &&
+			r.Outcome == fsm.CodeOK {
 			return nil
 		}
-		return []string{fmt.Sprintf("audit: %s v%d was released by record %d, which says %s %s v%d (%v)", e.Key, e.Version, e.Audit, r.Action, r.Resource, r.Version, err)}
+		return []string{fmt.Sprintf("audit: %s v%d was released by record %d, which says %s %s v%d (%v)", e.Key,
+			e.Version, e.Audit, r.Action, r.Resource, r.Version, err)}
 	}
 	return []string{fmt.Sprintf("audit: record %d of a release is not there", e.Audit)}
 }
 
-// simInOrder fails the test if the log releases a value to a login before it begins or after it has ended. Clients could not
-// see that.
+// simInOrder fails the test if the log releases a value to a login before it begins or after it has
+// ended. Clients could not see that.
 func simInOrder(store *fsm.Store) (violations []string) {
 	in := map[string]bool{simPrincipal: true}
 	for r, err := range store.AuditRecords(0, store.AuditSize()) {
@@ -172,7 +175,8 @@ func simInOrder(store *fsm.Store) (violations []string) {
 			delete(in, r.Principal)
 		case "reveal":
 			if r.Decision == fsm.Allowed && !in[r.Principal] {
-				violations = append(violations, fmt.Sprintf("revocation: record %d releases %s to %s, which is not logged in", r.Seq, r.Resource, r.Principal))
+				violations = append(violations, fmt.Sprintf(
+					"revocation: record %d releases %s to %s, which is not logged in", r.Seq, r.Resource, r.Principal))
 			}
 		}
 	}

@@ -20,8 +20,9 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// TestSimClocks_Slow takes every minority of three and of five voters, with n1 as the leader. Each voter of the minority has a wrong clock
-// or is dead, in every combination. Cluster time must stay right, and the cluster must go on.
+// TestSimClocks_Slow takes every minority of three and of five voters, with n1 as the leader. Each
+// voter of the minority has a wrong clock or is dead, in every combination. Cluster time must stay
+// right, and the cluster must go on.
 func TestSimClocks_Slow(t *testing.T) {
 	for _, size := range []int{3, 5} {
 		for _, by := range []time.Duration{2 * time.Hour, 4 * time.Minute, -2 * time.Hour} {
@@ -78,7 +79,9 @@ func newClockSim(t *testing.T, size int) *simCluster {
 	w.taskOpens = true
 	w.task = func(ctx context.Context, n *simNode, term uint64) {
 		// The Term needs no Leader: only ticks use it, and this cluster is never idle.
-		d := clock.NewTask(w.clocks(n), n.proposer, NewTerm(nil, term, nil), func(to string) { n.transferTo(raft.ServerID(to)) })
+		d := clock.NewTask(w.clocks(n), n.proposer, NewTerm(nil, term, nil), func(to string) {
+			n.transferTo(raft.ServerID(to))
+		})
 		if d.Open(ctx) == nil {
 			d.Run(ctx)
 		}
@@ -95,15 +98,21 @@ func newClockSim(t *testing.T, size int) *simCluster {
 		id := string(n.id)
 		token, key := fsmtest.HashOf(id), fsmtest.Key(id)
 		for _, body := range []fsm.Body{
-			&fsm.JoinTokenPut{JoinToken: fsm.JoinToken{Hash: token, Node: id, Fingerprint: fsmtest.Fingerprint(id), Expires: b.Now() + 60_000}},
-			&fsm.MemberJoin{Token: token, Member: fsm.Member{ID: id, PeerAddr: id + ":1", Key: key, SealKind: "pkcs11", Level: fsm.HighestLevel}},
+			&fsm.JoinTokenPut{JoinToken: fsm.JoinToken{
+				Hash: token, Node: id, Fingerprint: fsmtest.Fingerprint(id), Expires: b.Now() + 60_000,
+			}},
+			&fsm.MemberJoin{Token: token, Member: fsm.Member{
+				ID: id, PeerAddr: id + ":1", Key: key, SealKind: "pkcs11", Level: fsm.HighestLevel,
+			}},
 			&fsm.MemberApprove{ID: id, Key: key, MAC: []byte("mac")},
 		} {
 			founding = append(founding, b.Command("node/"+id, "test", id, body))
 		}
 	}
 	for _, cmd := range founding {
-		if r, err := w.call(t.Context(), func(*fsm.Store) fsm.Command { return cmd }); err != nil || r.Code != fsm.CodeOK {
+		if r, err := w.call(t.Context(), func(*fsm.Store) fsm.Command {
+			return cmd
+		}); err != nil || r.Code != fsm.CodeOK {
 			t.Fatalf("%T: %v, code %d", cmd.Body, err, r.Code)
 		}
 	}
@@ -137,7 +146,9 @@ func (w *simCluster) makeFirstLeader() {
 func (w *simCluster) clocks(n *simNode) *clock.Monitor {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	c := clock.NewMonitor(&replica.Replica{Config: Config{ID: string(n.id), Clock: n.now}, Log: w.log, Store: n.store, Raft: n.raft})
+	c := clock.NewMonitor(&replica.Replica{
+		Config: Config{ID: string(n.id), Clock: n.now}, Log: w.log, Store: n.store, Raft: n.raft,
+	})
 	c.Sign = func(message []byte) ([]byte, error) {
 		return crypto.SignMessage(fsmtest.NodeKey(string(n.id)), nil, message, crypto.SHA256)
 	}

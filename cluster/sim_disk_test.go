@@ -20,8 +20,8 @@ import (
 
 var errPowerCut = errors.New("the disk has no power")
 
-// simLog is a log on a disk. Appends take time, so that other things happen meanwhile. An append that has not ended when the power
-// is cut is lost.
+// simLog is a log on a disk. Appends take time, so that other things happen meanwhile. An append
+// that has not ended when the power is cut is lost.
 type simLog struct {
 	*raft.InmemStore
 	snapshot  func() (index, term uint64) // the latest snapshot
@@ -44,8 +44,9 @@ func (l *simLog) open(snapshot func() (index, term uint64)) {
 	}
 }
 
-// GetLog answers for the newest snapshot if the log does not, as logstore.Store does. Otherwise a follower whose log goes on behind
-// the snapshot would be sent this snapshot for ever (raft issue 697).
+// GetLog answers for the newest snapshot if the log does not, as logstore.Store does. Otherwise a
+// follower whose log goes on behind the snapshot would be sent this snapshot for ever (raft issue
+// 697).
 func (l *simLog) GetLog(index uint64, entry *raft.Log) error {
 	if at, term := l.snapshot(); index <= at && (l.InmemStore.GetLog(at, entry) != nil || entry.Term != term) {
 		if index < at {
@@ -81,7 +82,8 @@ func (l *simLog) StoreLogs(entries []*raft.Log) error {
 	return l.InmemStore.StoreLogs(entries)
 }
 
-// crashableLog ends a goroutine that waited for an entry when the power was cut. Raft would panic, and end the other nodes too.
+// crashableLog ends a goroutine that waited for an entry when the power was cut. Raft would panic,
+// and end the other nodes too.
 type crashableLog struct{ raft.LogStore }
 
 func (l crashableLog) GetLog(index uint64, entry *raft.Log) error {
@@ -92,7 +94,8 @@ func (l crashableLog) GetLog(index uint64, entry *raft.Log) error {
 	return err
 }
 
-// checkedState and checkedTransport check together that a committed entry is on the disks of all nodes that Raft has counted.
+// checkedState and checkedTransport check together that a committed entry is on the disks of all
+// nodes that Raft has counted.
 type checkedState struct {
 	*fsm.Store
 	t *testing.T
@@ -111,7 +114,9 @@ type checkedTransport struct {
 	w *simCluster
 }
 
-func (c checkedTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (c checkedTransport) AppendEntries(
+	id raft.ServerID, to raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	err := c.RaftTransport.AppendEntries(id, to, args, resp)
 	for _, n := range c.w.nodes {
 		for _, e := range args.Entries {
@@ -123,8 +128,12 @@ func (c checkedTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress,
 	return err
 }
 
-// InstallSnapshot takes time. Otherwise a leader that sends one snapshot again and again would stop the simulated clock.
-func (c checkedTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+// InstallSnapshot takes time. Otherwise a leader that sends one snapshot again and again would stop
+// the simulated clock.
+func (c checkedTransport) InstallSnapshot(
+	id raft.ServerID, to raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse,
+	data io.Reader,
+) error {
 	time.Sleep(10 * time.Millisecond)
 	err := c.RaftTransport.InstallSnapshot(id, to, args, resp, data)
 	if err == nil && resp.Success {
@@ -138,8 +147,8 @@ func (c checkedTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddres
 	return err
 }
 
-// TestSimLeadersDisk brings about the moments that the rules of replica.ParallelLog are for, and that random faults rarely hit. In each,
-// the leader's next append takes a second.
+// TestSimLeadersDisk brings about the moments that the rules of replica.ParallelLog are for, and
+// that random faults rarely hit. In each, the leader's next append takes a second.
 func TestSimLeadersDisk(t *testing.T) {
 	for name, scene := range map[string]func(diskScenario){
 		"followers write meanwhile": diskScenario.followersWrite,
@@ -181,7 +190,9 @@ type diskScenario struct {
 // propose returns when the followers have had the time to store the entry.
 func (s diskScenario) propose() (*raft.Log, raft.ApplyFuture) {
 	r, record := s.leader.raft, fsm.EncodeCommand(simLogin(s.requestID(), "s"))
-	e := &raft.Log{Index: r.LastIndex() + 1, Term: r.CurrentTerm(), Data: fsm.EncodeEntry(fsm.Entry{Time: time.Now().UnixMilli(), Records: [][]byte{record}})}
+	e := &raft.Log{Index: r.LastIndex() + 1, Term: r.CurrentTerm(), Data: fsm.EncodeEntry(fsm.Entry{
+		Time: time.Now().UnixMilli(), Records: [][]byte{record},
+	})}
 	future := r.Apply(e.Data, 0)
 	time.Sleep(20 * time.Millisecond)
 	return e, future
@@ -214,7 +225,8 @@ func (s diskScenario) powerCut() {
 	s.verify()
 }
 
-// The others stay as members without a vote. So the leader commits alone, beginning with the entry that takes the last vote away.
+// The others stay as members without a vote. So the leader commits alone, beginning with the entry
+// that takes the last vote away.
 func (s diskScenario) oneVoter() {
 	for _, n := range s.others {
 		if err := s.leader.raft.DemoteVoter(n.id, 0, 0).Error(); err != nil ||
@@ -254,7 +266,8 @@ func (s diskScenario) snapshot() {
 
 func (s diskScenario) full() {
 	s.leader.log.full.Store(true)
-	if e, future := s.propose(); s.others[0].log.had(e) || s.leader.halted.Load() || !errors.Is(future.Error(), ErrDiskFull) {
+	if e, future := s.propose(); s.others[0].log.had(e) || s.leader.halted.Load() ||
+		!errors.Is(future.Error(), ErrDiskFull) {
 		s.t.Error("durability: the leader has taken an entry for which it has no room")
 	}
 }

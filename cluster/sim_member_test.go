@@ -33,7 +33,10 @@ func TestSimCleanUp_Slow(t *testing.T) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
-				v := &cleanUpSim{simCluster: newSimCluster(t, seed, 5), partitionedSince: map[[2]int]time.Time{}, lastPartition: map[[2]int]partition{}}
+				v := &cleanUpSim{
+					simCluster: newSimCluster(t, seed, 5), partitionedSince: map[[2]int]time.Time{},
+					lastPartition: map[[2]int]partition{},
+				}
 				v.task, v.admits = v.runLeaderTask, v.isMember
 				v.run()
 				mu.Lock()
@@ -54,7 +57,8 @@ type cleanUpSim struct {
 	removed          int
 }
 
-// isMember tells whether another node is a member in the state of a node. Transport refuses all other nodes.
+// isMember tells whether another node is a member in the state of a node. Transport refuses all
+// other nodes.
 func (v *cleanUpSim) isMember(at, of *simNode) bool {
 	if _, founded := at.store.Cluster(); !founded || !at.up {
 		return true
@@ -75,8 +79,8 @@ func (v *cleanUpSim) canReach(a, b *simNode) bool {
 	return a.up && b.up && !v.cut[[2]int{a.number, b.number}] && !v.cut[[2]int{b.number, a.number}]
 }
 
-// monitor remembers since when two nodes are cut off from each other, connects the nodes that are members in each other's state,
-// and checks that there are three voters.
+// monitor remembers since when two nodes are cut off from each other, connects the nodes that are
+// members in each other's state, and checks that there are three voters.
 func (v *cleanUpSim) monitor(ctx context.Context) {
 	for ctx.Err() == nil {
 		v.mu.Lock()
@@ -139,7 +143,10 @@ func (v *cleanUpSim) runLeaderTask(ctx context.Context, n *simNode, term uint64)
 		}
 		health.Poll(ctx, ids, n.store.Position().Index)
 		settings, _ := n.store.Membership()
-		e := &membership.VoterPlanner{Self: string(n.id), Members: members, Servers: map[string]raft.ServerSuffrage{}, Settled: true, Settings: settings, Health: health, Now: time.Now()}
+		e := &membership.VoterPlanner{
+			Self: string(n.id), Members: members, Servers: map[string]raft.ServerSuffrage{}, Settled: true,
+			Settings: settings, Health: health, Now: time.Now(),
+		}
 		for _, s := range n.raft.GetConfiguration().Configuration().Servers {
 			e.Servers[string(s.ID)] = s.Suffrage
 		}
@@ -159,7 +166,9 @@ func (v *cleanUpSim) applyChange(ctx context.Context, n *simNode, term uint64, c
 		m, _ := n.store.Member(c.ID)
 		record, err := replica.EncodeRecord(fsm.Command{
 			Principal: "node/" + string(n.id), Term: term,
-			Reads:  []fsm.Read{{Object: fsm.ObjMember(c.ID), Index: m.Changed}, {Object: fsm.ObjMembership, Index: n.store.Index(fsm.ObjMembership)}},
+			Reads: []fsm.Read{{
+				Object: fsm.ObjMember(c.ID), Index: m.Changed,
+			}, {Object: fsm.ObjMembership, Index: n.store.Index(fsm.ObjMembership)}},
 			Body:   &fsm.MemberRemove{ID: c.ID},
 			Audits: []fsm.Audit{{Action: "cluster.remove", Resource: "node/" + c.ID, Decision: fsm.Allowed}},
 		})
@@ -170,7 +179,8 @@ func (v *cleanUpSim) applyChange(ctx context.Context, n *simNode, term uint64, c
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
 		_, _ = n.proposer.Propose(ctx, record, nil)
-	case membership.StepNone, membership.StepAddNonvoter, membership.StepPromote, membership.StepDemote, membership.StepTransferLeadership:
+	case membership.StepNone, membership.StepAddNonvoter, membership.StepPromote, membership.StepDemote,
+		membership.StepTransferLeadership:
 	}
 }
 
@@ -208,10 +218,13 @@ func (v *cleanUpSim) populate() {
 		id := string(n.id)
 		commands = append(commands,
 			b.Command(simPrincipal, "join-token", id, &fsm.JoinTokenPut{JoinToken: fsm.JoinToken{
-				Hash: fsmtest.HashOf("join " + id), Node: id, Fingerprint: fsmtest.Fingerprint(id), Expires: time.Now().Add(time.Hour).UnixMilli(),
+				Hash: fsmtest.HashOf("join " + id), Node: id, Fingerprint: fsmtest.Fingerprint(id),
+				Expires: time.Now().Add(time.Hour).UnixMilli(),
 			}}),
 			b.Command("node/"+id, "join", id, &fsm.MemberJoin{
-				Token: fsmtest.HashOf("join " + id), Member: fsm.Member{ID: id, PeerAddr: id, Key: fsmtest.Key(id), SealKind: "pkcs11"},
+				Token: fsmtest.HashOf("join " + id), Member: fsm.Member{
+					ID: id, PeerAddr: id, Key: fsmtest.Key(id), SealKind: "pkcs11",
+				},
 			}),
 			b.Command(simPrincipal, "approve", id, &fsm.MemberApprove{ID: id, Key: fsmtest.Key(id), MAC: []byte("m")}))
 	}
@@ -244,7 +257,9 @@ func (v *cleanUpSim) run() {
 	var others sync.WaitGroup
 	others.Go(func() { v.monitor(ctx) })
 	for i := range 3 {
-		others.Go(func() { v.runRegisterClient(ctx, fmt.Sprintf("c%d", i), rand.New(rand.NewPCG(v.seed, 100+uint64(i)))) })
+		others.Go(func() {
+			v.runRegisterClient(ctx, fmt.Sprintf("c%d", i), rand.New(rand.NewPCG(v.seed, 100+uint64(i))))
+		})
 	}
 	for range 5 {
 		v.injectFault()
@@ -260,7 +275,8 @@ func (v *cleanUpSim) run() {
 	}
 }
 
-// injectFault cuts off one or two nodes for a while, or kills them, or cuts and restores the network of one again and again.
+// injectFault cuts off one or two nodes for a while, or kills them, or cuts and restores the
+// network of one again and again.
 func (v *cleanUpSim) injectFault() {
 	hold := time.Duration(500+v.rng.IntN(9000)) * time.Millisecond
 	first := 1 + v.rng.IntN(4)

@@ -24,9 +24,10 @@ import (
 	"github.com/hizo/hizo/fsm/snapshot"
 )
 
-// TestSim runs three nodes in one process, with Raft, the proposer and the state machine. Network and disks are in memory, and
-// time is simulated. A seed decides about faults and operations, but not about the order in which goroutines run. `make
-// chaos-fast` runs thousands of seeds, and `go test` a few.
+// TestSim runs three nodes in one process, with Raft, the proposer and the state machine. Network
+// and disks are in memory, and time is simulated. A seed decides about faults and operations, but
+// not about the order in which goroutines run. `make chaos-fast` runs thousands of seeds, and `go
+// test` a few.
 var (
 	simSeed  = flag.Uint64("sim.seed", 1, "the first seed of TestSim")
 	simSeeds = flag.Int("sim.seeds", testenv.Size(1, 6), "how many seeds TestSim runs")
@@ -36,7 +37,8 @@ func TestSim(t *testing.T) {
 	var mu sync.Mutex
 	var calls, linear, refused int
 	t.Cleanup(func() {
-		t.Logf("%d seeds from %d: %d calls, %d of them in order, %d refused after their revocation", *simSeeds, *simSeed, calls, linear, refused)
+		t.Logf("%d seeds from %d: %d calls, %d of them in order, %d refused after their revocation", *simSeeds,
+			*simSeed, calls, linear, refused)
 	})
 	for i := range *simSeeds {
 		seed := *simSeed + uint64(i)
@@ -79,8 +81,8 @@ type simCluster struct {
 	taskOpens bool // task opens the proposer
 }
 
-// simNode is a node. Of its log, the finished appends survive a crash. Of its state, the synced data survives,
-// and a part of the rest.
+// simNode is a node. Of its log, the finished appends survive a crash. Of its state, the synced
+// data survives, and a part of the rest.
 type simNode struct {
 	number int
 	id     raft.ServerID
@@ -102,9 +104,15 @@ type simNode struct {
 func (n *simNode) now() time.Time { return time.Now().Add(time.Duration(n.ahead.Load())) }
 
 func newSimCluster(t *testing.T, seed uint64, size int) *simCluster {
-	w := &simCluster{t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 1)), log: slog.New(slog.DiscardHandler), cut: map[[2]int]bool{}, begun: time.Now(), installed: map[string]int{}}
+	w := &simCluster{
+		t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 1)), log: slog.New(slog.DiscardHandler),
+		cut: map[[2]int]bool{}, begun: time.Now(), installed: map[string]int{},
+	}
 	for i := range size {
-		w.nodes = append(w.nodes, &simNode{number: i, id: raft.ServerID(fmt.Sprintf("n%d", i+1)), fs: vfs.NewCrashableMem(), log: &simLog{InmemStore: raft.NewInmemStore()}})
+		w.nodes = append(w.nodes, &simNode{
+			number: i, id: raft.ServerID(fmt.Sprintf("n%d", i+1)), fs: vfs.NewCrashableMem(),
+			log: &simLog{InmemStore: raft.NewInmemStore()},
+		})
 	}
 	return w
 }
@@ -137,13 +145,15 @@ func (w *simCluster) start(n *simNode, bootstrap bool) {
 		for _, o := range w.nodes {
 			servers = append(servers, raft.Server{ID: o.id, Address: raft.ServerAddress(o.id)})
 		}
-		if err := raft.BootstrapCluster(rc, n.log, n.log, snaps, trans, raft.Configuration{Servers: servers}); err != nil {
+		if err := raft.BootstrapCluster(rc, n.log, n.log, snaps, trans,
+			raft.Configuration{Servers: servers}); err != nil {
 			w.t.Fatal(err)
 		}
 	}
 	n.parallel = replica.NewParallelLog(n.log, func(error) { n.halted.Store(true) })
 	sender := n.parallel.WrapTransport(replica.NewAppendGuard(checkedTransport{trans, w}, snaps.Newest))
-	r, err := raft.NewRaft(rc, checkedState{store, w.t, n}, crashableLog{n.parallel}, n.log, n.parallel.WrapSnapshots(snaps), sender)
+	r, err := raft.NewRaft(rc, checkedState{store, w.t, n}, crashableLog{n.parallel}, n.log,
+		n.parallel.WrapSnapshots(snaps), sender)
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -220,8 +230,9 @@ func (w *simCluster) setCut(cut map[[2]int]bool) {
 	w.updateLinks()
 }
 
-// crash stops a node as a power cut does. It cuts the node off first, and waits until Raft has answered all callers, because
-// Raft does not do that after a shutdown. Then it deletes the data that was not synced.
+// crash stops a node as a power cut does. It cuts the node off first, and waits until Raft has
+// answered all callers, because Raft does not do that after a shutdown. Then it deletes the data
+// that was not synced.
 func (w *simCluster) crash(n *simNode) {
 	w.mu.Lock()
 	if !n.up {
@@ -265,7 +276,9 @@ func (w *simCluster) run() {
 	ctx, stop := context.WithCancel(w.t.Context())
 	var clients sync.WaitGroup
 	for i := range registerClients {
-		clients.Go(func() { w.runRegisterClient(ctx, fmt.Sprintf("c%d", i), rand.New(rand.NewPCG(w.seed, 100+uint64(i)))) })
+		clients.Go(func() {
+			w.runRegisterClient(ctx, fmt.Sprintf("c%d", i), rand.New(rand.NewPCG(w.seed, 100+uint64(i))))
+		})
 	}
 	clients.Go(func() { w.runSessionClient(ctx, rand.New(rand.NewPCG(w.seed, 200))) })
 	for range 1 + w.rng.IntN(5) {
@@ -303,7 +316,8 @@ func (w *simCluster) requireProgress(clients int, within time.Duration) {
 	}
 	for served() < clients {
 		if time.Since(w.begun) > healed+within {
-			w.t.Errorf("liveness: %d of %d clients had a call acknowledged within %v without a fault", served(), clients, within)
+			w.t.Errorf("liveness: %d of %d clients had a call acknowledged within %v without a fault", served(),
+				clients, within)
 			return
 		}
 		time.Sleep(20 * time.Millisecond)
@@ -387,14 +401,17 @@ func (w *simCluster) record(e history.Event) {
 
 var errGaveUp = errors.New("gave up; nothing was proposed")
 
-// call makes a call as a client does. It makes the command from the state of a node that may lead, and proposes it there. If
-// that fails, it repeats the same request at other nodes until the deadline.
+// call makes a call as a client does. It makes the command from the state of a node that may lead,
+// and proposes it there. If that fails, it repeats the same request at other nodes until the
+// deadline.
 func (w *simCluster) call(ctx context.Context, make func(store *fsm.Store) fsm.Command) (fsm.Result, error) {
 	return w.callWithLimit(ctx, 1<<20, make)
 }
 
 // callWithLimit is like call, but gives up after this many failures.
-func (w *simCluster) callWithLimit(ctx context.Context, most int, make func(store *fsm.Store) fsm.Command) (fsm.Result, error) {
+func (w *simCluster) callWithLimit(
+	ctx context.Context, most int, make func(store *fsm.Store) fsm.Command,
+) (fsm.Result, error) {
 	deadline := time.Now().Add(3 * time.Second)
 	unknown := false
 	for try := 0; ; try++ {
@@ -465,7 +482,9 @@ func (w *simCluster) put(ctx context.Context, e history.Event, path string, cas 
 	if len(e.Value)%2 == 0 {
 		most = 3 // a client that gives up early learns from a definite no that it may
 	}
-	r, err := w.callWithLimit(ctx, most, func(store *fsm.Store) fsm.Command { return simPut(store, request, path, e.Value, cas) })
+	r, err := w.callWithLimit(ctx, most, func(store *fsm.Store) fsm.Command {
+		return simPut(store, request, path, e.Value, cas)
+	})
 	return simWritten(e, r, err)
 }
 
@@ -484,7 +503,9 @@ func (w *simCluster) runSessionClient(ctx context.Context, rng *rand.Rand) {
 	for n := 0; ctx.Err() == nil; n++ {
 		name := fmt.Sprintf("s%d", n)
 		request := w.requestID()
-		if r, err := w.call(ctx, func(*fsm.Store) fsm.Command { return simLogin(request, name) }); err != nil || r.Code != fsm.CodeOK {
+		if r, err := w.call(ctx, func(*fsm.Store) fsm.Command {
+			return simLogin(request, name)
+		}); err != nil || r.Code != fsm.CodeOK {
 			continue
 		}
 		using, end := context.WithCancel(ctx)
@@ -494,7 +515,9 @@ func (w *simCluster) runSessionClient(ctx context.Context, rng *rand.Rand) {
 			users.Go(func() {
 				for using.Err() == nil {
 					path := fmt.Sprintf("k%d", rng.IntN(3))
-					e := history.Event{Client: name, Kind: history.UseOf, Key: "v/" + path, Token: name, Call: time.Since(w.begun)}
+					e := history.Event{
+						Client: name, Kind: history.UseOf, Key: "v/" + path, Token: name, Call: time.Since(w.begun),
+					}
 					w.record(w.reveal(using, e, path, name))
 					time.Sleep(time.Duration(40+rng.IntN(300)) * time.Millisecond)
 				}

@@ -23,7 +23,8 @@ func (n *Node) followState() {
 			cluster = c
 			n.keys.HandleClusterChange()
 		}
-		if m, v, s := membersIndex(n.store), n.replica.Voters(), n.membership.UsesSeeds(); m != members || !slices.Equal(v, voters) || s != seeded {
+		if m, v, s := membersIndex(n.store), n.replica.Voters(), n.membership.UsesSeeds(); m != members ||
+			!slices.Equal(v, voters) || s != seeded {
 			members, voters, seeded = m, v, s
 			n.membership.RefreshDirectory()
 		}

@@ -49,8 +49,9 @@ type MemberStatus struct {
 func (n *Node) Status() Status {
 	s := Status{
 		ID: n.cfg.ID, Sealed: n.keys.Sealed(), SealKind: n.cfg.Seal.Kind(),
-		Leader: n.replica.Leader(), IsLeader: n.IsLeader(), Term: n.replica.Raft.CurrentTerm(), LastIndex: n.replica.Raft.LastIndex(),
-		Disk: n.replica.Disk.Status(), Applied: n.store.Position().Index, ClockSkew: n.clock.Offset(),
+		Leader: n.replica.Leader(), IsLeader: n.IsLeader(), Term: n.replica.Raft.CurrentTerm(),
+		LastIndex: n.replica.Raft.LastIndex(),
+		Disk:      n.replica.Disk.Status(), Applied: n.store.Position().Index, ClockSkew: n.clock.Offset(),
 	}
 	cl, ok := n.store.Cluster()
 	if !ok {
@@ -76,7 +77,8 @@ func (n *Node) Status() Status {
 			one.AppliedIndex = s.Applied
 		} else if seen, ok := n.membership.Health.Get(m.ID); ok && s.IsLeader {
 			now := time.Now()
-			one.AppliedIndex, one.UnreachableFor, one.Behind = seen.Applied, n.membership.Health.UnreachableFor(m.ID, now), n.membership.Health.LagOf(m.ID, now)
+			one.AppliedIndex, one.UnreachableFor, one.Behind = seen.Applied, n.membership.Health.UnreachableFor(m.ID,
+				now), n.membership.Health.LagOf(m.ID, now)
 		}
 		s.Members = append(s.Members, one)
 	}

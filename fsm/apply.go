@@ -43,8 +43,8 @@ func (s *Store) Apply(log *raft.Log) any {
 	return results
 }
 
-// haltOnUnknownFormat stops the node if err says that another version of Hizo wrote the log entry. If
-// this node skipped the entry, its state would differ from that of nodes which know it.
+// haltOnUnknownFormat stops the node if err says that another version of Hizo wrote the log entry.
+// If this node skipped the entry, its state would differ from that of nodes which know it.
 func (s *Store) haltOnUnknownFormat(log *raft.Log, err error) {
 	if unknown, ok := errors.AsType[*UnknownFormatError](err); ok {
 		s.fatal(fmt.Errorf("raft entry %d: %w", log.Index, unknown))

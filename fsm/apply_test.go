@@ -73,7 +73,9 @@ func TestSupersededByEveryObject(t *testing.T) {
 			}})
 		}},
 		{fsm.ObjSecretID(token), func(w *fixture) fsm.Command {
-			return w.do(&fsm.SecretIDPut{SecretID: fsm.SecretID{Hash: token, Workload: "train", Expires: w.Now() + 1000}})
+			return w.do(&fsm.SecretIDPut{
+				SecretID: fsm.SecretID{Hash: token, Workload: "train", Expires: w.Now() + 1000},
+			})
 		}},
 		{fsm.ObjEnrollment(token), func(w *fixture) fsm.Command {
 			return w.do(&fsm.EnrollmentPut{Enrollment: fsm.Enrollment{Hash: token, Expires: w.Now() + 1000}})
@@ -123,14 +125,17 @@ func TestReadReleasesAllOrNothing(t *testing.T) {
 		w.do(&fsm.SecretDelete{Vault: "ml", Path: "gone"}),
 		w.do(&fsm.SecretDestroy{Vault: "ml", Path: "dead"}))
 
-	r := w.want(fsm.CodeOK, w.Read("user/alice", fsm.Ref{Vault: "ml", Path: "db"}, fsm.Ref{Vault: "ml", Path: "db", Version: 1},
+	r := w.want(fsm.CodeOK, w.Read("user/alice", fsm.Ref{Vault: "ml", Path: "db"},
+		fsm.Ref{Vault: "ml", Path: "db", Version: 1},
 		fsm.Ref{Vault: "ml", Path: "gone", Version: 1}))
 	values := r.Value.([]fsm.VersionData)
 	for i, want := range []fsm.Ref{{"ml", "db", 2}, {"ml", "db", 1}, {"ml", "gone", 1}} {
-		if values[i].Ref != want || !bytes.Equal(values[i].Data.Ciphertext, fsmtest.Sealed(want.Vault, want.Path, want.Version).Ciphertext) {
+		if values[i].Ref != want ||
+			!bytes.Equal(values[i].Data.Ciphertext, fsmtest.Sealed(want.Vault, want.Path, want.Version).Ciphertext) {
 			t.Errorf("value %d: %+v", i, values[i].Ref)
 		}
-		if leaf := w.leaf(r.Audit + uint64(i)); leaf.Version != want.Version || leaf.Resource != want.Vault+"/"+want.Path || leaf.Outcome != fsm.CodeOK {
+		if leaf := w.leaf(r.Audit + uint64(i)); leaf.Version != want.Version ||
+			leaf.Resource != want.Vault+"/"+want.Path || leaf.Outcome != fsm.CodeOK {
 			t.Errorf("leaf %d: %+v", i, leaf)
 		}
 	}
@@ -214,7 +219,8 @@ func TestPutNeedsItsNumberAndKey(t *testing.T) {
 	for _, v := range w.s.Versions("ml", "db") {
 		stages += fmt.Sprintf("%d:%d ", v.Number, v.Stage)
 	}
-	if want := fmt.Sprintf("1:%d 2:%[1]d 3:%d 4:%d ", fsm.StageOld, fsm.StagePrevious, fsm.StageCurrent); stages != want {
+	if want := fmt.Sprintf("1:%d 2:%[1]d 3:%d 4:%d ", fsm.StageOld, fsm.StagePrevious,
+		fsm.StageCurrent); stages != want {
 		t.Errorf("stages %s, want %s", stages, want)
 	}
 	w.want(fsm.CodeExists, w.Vault("ml"))
@@ -226,7 +232,8 @@ func TestOldestVersionIsForgotten(t *testing.T) {
 		w.ok(w.Put("ml", "db", n))
 	}
 	head, _ := w.s.Secret("ml", "db")
-	if versions := w.s.Versions("ml", "db"); head.Oldest != 4 || len(versions) != fsm.MaxVersions || versions[0].Number != 4 {
+	if versions := w.s.Versions("ml", "db"); head.Oldest != 4 || len(versions) != fsm.MaxVersions ||
+		versions[0].Number != 4 {
 		t.Errorf("head %+v, %d versions", head, len(versions))
 	}
 	w.want(fsm.CodeNotFound, w.Read("user/alice", fsm.Ref{Vault: "ml", Path: "db", Version: 3}))
@@ -374,7 +381,9 @@ func TestSweepIsBoundedAndFinishes(t *testing.T) {
 }
 
 func (w *fixture) jump(to int64) fsm.Command {
-	return w.Command("node/n1", "clock", "cluster", &fsm.ClockJump{To: to, Readings: []fsm.ClockReading{fsmtest.Reading(w.s, "n1", to)}})
+	return w.Command("node/n1", "clock", "cluster", &fsm.ClockJump{
+		To: to, Readings: []fsm.ClockReading{fsmtest.Reading(w.s, "n1", to)},
+	})
 }
 
 func TestClusterTime(t *testing.T) {
@@ -460,8 +469,10 @@ func TestBadRecordStandsAlone(t *testing.T) {
 	nobody := w.Put("ml", "db", 2)
 	nobody.Principal = ""
 	bad := [][]byte{
-		nil, {fsm.CommandFormat}, {fsm.CommandFormat, 0xc1}, make([]byte, fsm.MaxRecord+1), withBody(nil), withBody([]byte{fsm.BodyFormat}),
-		withBody([]byte{fsm.BodyFormat, 0x93}), fsm.EncodeCommand(many), fsm.EncodeCommand(deep), fsm.EncodeCommand(strange), fsm.EncodeCommand(nobody),
+		nil, {fsm.CommandFormat}, {fsm.CommandFormat, 0xc1}, make([]byte, fsm.MaxRecord+1), withBody(nil),
+		withBody([]byte{fsm.BodyFormat}),
+		withBody([]byte{fsm.BodyFormat, 0x93}), fsm.EncodeCommand(many), fsm.EncodeCommand(deep),
+		fsm.EncodeCommand(strange), fsm.EncodeCommand(nobody),
 	}
 	e := fsm.Entry{Time: w.Now()}
 	for i, b := range bad {

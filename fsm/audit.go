@@ -14,14 +14,15 @@ import (
 	"github.com/hizo/hizo/fsm/internal/db"
 )
 
-// AuditRecord is one leaf of the audit tree. Its LeafBytes method returns the canonical encoding that
-// the tree hashes (RFC 6962, section 2.1). Seq counts from 0, Index is the Raft index, and Time is
-// cluster time in Unix milliseconds. The other fields come from Audit and Result.
+// AuditRecord is one leaf of the audit tree. Its LeafBytes method returns the canonical encoding
+// that the tree hashes (RFC 6962, section 2.1). Seq counts from 0, Index is the Raft index, and
+// Time is cluster time in Unix milliseconds. The other fields come from Audit and Result.
 type AuditRecord = auditlog.Record
 
-// AuditQuery selects audit records by Principals, Resources and Actions. A record must match one name
-// in each non-empty list, and a name that ends in a slash matches as a prefix. Where is an optional
-// filter on the remaining public fields. Distinct allows the search to skip repeated records.
+// AuditQuery selects audit records by Principals, Resources and Actions. A record must match one
+// name in each non-empty list, and a name that ends in a slash matches as a prefix. Where is an
+// optional filter on the remaining public fields. Distinct allows the search to skip repeated
+// records.
 type AuditQuery = auditlog.Query
 
 // Actions of audit records that change who may sign checkpoints. Apply writes these records itself,
@@ -43,8 +44,8 @@ var (
 	errStopIteration = errors.New("iteration was stopped")
 )
 
-// ParseLeaf decodes a result of AuditRecord.LeafBytes. It returns an *UnknownFormatError for another
-// format byte, and ErrMalformed for any other input that is not canonical.
+// ParseLeaf decodes a result of AuditRecord.LeafBytes. It returns an *UnknownFormatError for
+// another format byte, and ErrMalformed for any other input that is not canonical.
 func ParseLeaf(data []byte) (AuditRecord, error) { return auditlog.ParseLeaf(data) }
 
 // writeAuditRecords appends the audit records of the command to the tree.
@@ -207,8 +208,8 @@ func (s *Store) AuditHashes(archived func(from, to uint64) ([][]byte, error)) tl
 }
 
 // TreeRoot returns the SHA-256 Merkle tree hash of the first size records (RFC 6962, section 2.1).
-// It returns ErrOutOfRange if size exceeds AuditSize, ErrPruned if it needs pruned hashes, or an error
-// if the store is closed or unreadable.
+// It returns ErrOutOfRange if size exceeds AuditSize, ErrPruned if it needs pruned hashes, or an
+// error if the store is closed or unreadable.
 func (s *Store) TreeRoot(size uint64) ([32]byte, error) {
 	return proof(s, size, func(r tlog.HashReader) ([32]byte, error) {
 		h, err := tlog.TreeHash(int64(size), r)
@@ -247,7 +248,9 @@ func proof[T any](s *Store, size uint64, make func(tlog.HashReader) (T, error)) 
 }
 
 // iterateRecords yields what walk visits, and then its error. For an empty span it reads nothing.
-func iterateRecords(s *Store, in AuditSpan, walk func(l *auditlog.Reader, visit func(AuditRecord) error) error) iter.Seq2[AuditRecord, error] {
+func iterateRecords(
+	s *Store, in AuditSpan, walk func(l *auditlog.Reader, visit func(AuditRecord) error) error,
+) iter.Seq2[AuditRecord, error] {
 	return func(yield func(AuditRecord, error) bool) {
 		if in.From >= in.To {
 			return
@@ -283,8 +286,8 @@ func readLog(s *Store, read func(*auditlog.Reader) error) error {
 	return read(l)
 }
 
-// openAuditLog returns a reader of the audit log in source. It bypasses the cache, because source may
-// be older than the committed state.
+// openAuditLog returns a reader of the audit log in source. It bypasses the cache, because source
+// may be older than the committed state.
 func openAuditLog(source pebble.Reader) (*auditlog.Reader, error) {
 	data, closer, err := source.Get([]byte(objAuditMarks))
 	if errors.Is(err, pebble.ErrNotFound) {

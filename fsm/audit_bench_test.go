@@ -15,7 +15,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-var indexRecords = flag.Uint64("index-records", 1<<20, "audit records of BenchmarkAuditIndex and BenchmarkAuditDistinct")
+var indexRecords = flag.Uint64("index-records", 1<<20,
+	"audit records of BenchmarkAuditIndex and BenchmarkAuditDistinct")
 
 // BenchmarkAuditIndex compares the replicated index with two that a node could build beside the
 // state, in a second database: the same filters, and keys sorted by name. One operation indexes the
@@ -38,7 +39,9 @@ func BenchmarkAuditIndex(b *testing.B) {
 	// index reports the CPU time, with that of compactions, and the bytes that fill takes for each
 	// record.
 	index := func(b *testing.B, fill func(*pebble.DB)) *pebble.DB {
-		db := must(pebble.Open(b.TempDir(), &pebble.Options{DisableWAL: true, MemTableSize: 8 << 20, L0CompactionThreshold: 12, L0StopWritesThreshold: 36}))
+		db := must(pebble.Open(b.TempDir(), &pebble.Options{
+			DisableWAL: true, MemTableSize: 8 << 20, L0CompactionThreshold: 12, L0StopWritesThreshold: 36,
+		}))
 		b.Cleanup(func() { must(0, db.Close()) })
 		began := cpuTime()
 		fill(db)
@@ -128,7 +131,9 @@ func BenchmarkAuditDistinct(b *testing.B) {
 	s, build := benchStore(b, nil, b.TempDir())
 	audits := make([]fsm.Audit, 97)
 	for i := range audits {
-		audits[i] = fsm.Audit{Action: "inject", Resource: fmt.Sprintf("ml/service-%d/password", i), Decision: fsm.Allowed}
+		audits[i] = fsm.Audit{
+			Action: "inject", Resource: fmt.Sprintf("ml/service-%d/password", i), Decision: fsm.Allowed,
+		}
 	}
 	for s.AuditSize() < *indexRecords {
 		s.Apply(build.Entry(fsm.Command{Principal: "workload/train", Audits: audits}))

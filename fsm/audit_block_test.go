@@ -37,7 +37,9 @@ func must[T any](v T, err error) T {
 }
 
 func newLogFixture(t *testing.T) *logFixture {
-	w := &logFixture{fixture: &fixture{Builder: &fsmtest.Builder{}, t: t}, disk: vfs.NewMem(), random: rand.NewChaCha8([32]byte{})}
+	w := &logFixture{
+		fixture: &fixture{Builder: &fsmtest.Builder{}, t: t}, disk: vfs.NewMem(), random: rand.NewChaCha8([32]byte{}),
+	}
 	w.s = must(fsm.Open(fsm.Options{Dir: "state", FS: w.disk}))
 	t.Cleanup(func() {
 		fsmtest.Check(t, w.s)
@@ -70,7 +72,8 @@ func (w *logFixture) fill(entries int) {
 		commands := make([]fsm.Command, 50)
 		for i := range commands {
 			a := fsm.Audit{
-				Action: []string{"reveal", "inject", "put"}[rng.IntN(3)], Resource: fmt.Sprintf("v%d/dir%d/s%d", rng.IntN(3), rng.IntN(90), rng.IntN(12)),
+				Action: []string{"reveal", "inject", "put"}[rng.IntN(3)], Resource: fmt.Sprintf("v%d/dir%d/s%d",
+					rng.IntN(3), rng.IntN(90), rng.IntN(12)),
 				Decision: fsm.Allowed, Policies: []string{"shipped"}, Private: make([]byte, 90),
 			}
 			must(w.random.Read(a.Private))
@@ -170,7 +173,9 @@ func (w *logFixture) compare() {
 			fsm.AuditQuery{Resources: []string{r.Resource[:strings.LastIndex(r.Resource, "/")+1]}})
 	}
 	among := func(names []string, have string) bool {
-		return names == nil || slices.ContainsFunc(names, func(n string) bool { return n == have || strings.HasSuffix(n, "/") && strings.HasPrefix(have, n) })
+		return names == nil || slices.ContainsFunc(names, func(n string) bool {
+			return n == have || strings.HasSuffix(n, "/") && strings.HasPrefix(have, n)
+		})
 	}
 	for _, q := range queries {
 		for _, in := range []fsm.AuditSpan{{To: size}, {From: 257, To: size - 300}} {
@@ -179,7 +184,8 @@ func (w *logFixture) compare() {
 				got = append(got, must(r, err).Seq)
 			}
 			for _, r := range slices.Backward(w.all[in.From:in.To]) {
-				if r.Seq >= first && among(q.Principals, r.Principal) && among(q.Resources, r.Resource) && among(q.Actions, r.Action) && (q.Where == nil || q.Where(r)) {
+				if r.Seq >= first && among(q.Principals, r.Principal) && among(q.Resources, r.Resource) &&
+					among(q.Actions, r.Action) && (q.Where == nil || q.Where(r)) {
 					want = append(want, r.Seq)
 				}
 			}
@@ -349,7 +355,8 @@ func TestReadersMissNothingWhileBlocksAreBuilt(t *testing.T) {
 	}
 }
 
-// A search for an absent name does not notice that a block is damaged, so it has not read the block.
+// A search for an absent name does not notice that a block is damaged, so it has not read the
+// block.
 func TestSearchesUseTheIndex(t *testing.T) {
 	w := newLogFixture(t)
 	w.fill(12)
@@ -360,7 +367,8 @@ func TestSearchesUseTheIndex(t *testing.T) {
 	}
 	flip := func(b []byte) { b[0] ^= 2 }
 	must(0, w.s.Overwrite("leafpack/", 256, flip))
-	if absent, present := search(t.Context(), "v1/absent"), search(t.Context(), "v1/"); absent != nil || present == nil {
+	if absent, present := search(t.Context(), "v1/absent"), search(t.Context(), "v1/"); absent != nil ||
+		present == nil {
 		t.Errorf("absent: %v, present: %v", absent, present)
 	}
 	must(0, w.s.Overwrite("leafpack/", 256, flip))
@@ -377,7 +385,9 @@ func TestVerifyFindsDamagedBlocks(t *testing.T) {
 	w.sign()
 	w.prune(fsm.CodeOK, 520)
 	w.fill(1)
-	for prefix, n := range map[string]uint64{"leafpack/": 512, "leafprivate/": 512, "leafindex/": 512, "leafkept/": 0, "leafhashes/": 0, "hash/": 255} {
+	for prefix, n := range map[string]uint64{
+		"leafpack/": 512, "leafprivate/": 512, "leafindex/": 512, "leafkept/": 0, "leafhashes/": 0, "hash/": 255,
+	} {
 		flip := func(b []byte) {
 			if prefix == "leafhashes/" {
 				b = b[:64]

@@ -17,8 +17,8 @@ import (
 )
 
 // A backup is an export of the whole state (Export). The log records that it was made (Backup) and
-// that it was read back (BackupVerified). A restore puts the export on one node, which then begins a
-// new cluster with it (BootstrapRestored).
+// that it was read back (BackupVerified). A restore puts the export on one node, which then begins
+// a new cluster with it (BootstrapRestored).
 
 // Actions of audit records about backups and restores. Apply writes the details of these records,
 // because offline verifiers trust them.
@@ -68,7 +68,8 @@ func (o *Backup) detail() string {
 func (s *Store) LastBackup() (Backup, bool) { return read[Backup](s, ObjBackup) }
 
 func (b *Backup) apply(t *tx) outcome {
-	if !isSegment(b.Name) || strings.ContainsAny(b.Name, " \n\t") || len(b.Digest) != sha256.Size || len(b.MAC) != sha256.Size ||
+	if !isSegment(b.Name) || strings.ContainsAny(b.Name, " \n\t") || len(b.Digest) != sha256.Size ||
+		len(b.MAC) != sha256.Size ||
 		b.Records == 0 || b.Records > t.audit.Size() || b.Index >= t.index {
 		return reject(CodeInvalid)
 	}
@@ -125,22 +126,24 @@ var droppedAtRestore = []string{
 	ObjAccess, prefixOrigin + "secretid/", prefixOrigin + "jointoken/", prefixOrigin + prefixCertificate,
 }
 
-// BootstrapRestored turns a restored state into that of a single-node cluster, and adds an audit record. It
-// acts like the first entry of a new log: the index and the term advance by one. Call it before
-// passing the store to Raft. It is not a log command, because a leader could then make itself the
-// only member.
+// BootstrapRestored turns a restored state into that of a single-node cluster, and adds an audit
+// record. It acts like the first entry of a new log: the index and the term advance by one. Call it
+// before passing the store to Raft. It is not a log command, because a leader could then make
+// itself the only member.
 //
-// It returns snapshot.ErrOtherCluster if a.Cluster is not the state's cluster, an error that names any other
-// invalid field, or Pebble's error.
+// It returns snapshot.ErrOtherCluster if a.Cluster is not the state's cluster, an error that names
+// any other invalid field, or Pebble's error.
 func (s *Store) BootstrapRestored(a BootstrapParams) error {
 	s.applying.Lock()
 	defer s.applying.Unlock()
 	last := len(a.Cluster.Restored) - 1
 	switch {
-	case last < 0 || len(a.Cluster.Restored[last].ID) != restoreIDSize || a.Cluster.Restored[last].Record != s.auditSize:
+	case last < 0 || len(a.Cluster.Restored[last].ID) != restoreIDSize ||
+		a.Cluster.Restored[last].Record != s.auditSize:
 		return errors.New("bootstrap restored state: the last of Cluster.Restored is not this restore")
 	case a.Time < s.time || a.Cluster.Restored[last].Time != a.Time:
-		return errors.New("bootstrap restored state: Time is before the backup, or differs from that in Cluster.Restored")
+		return errors.New(
+			"bootstrap restored state: Time is before the backup, or differs from that in Cluster.Restored")
 	case a.History == 0 || a.History == s.history:
 		return errors.New("bootstrap restored state: History must be a new number")
 	case !isSegment(a.Member.ID) || len(a.Member.Key) == 0 || !a.Member.Approved || a.Member.Quarantined:
@@ -154,7 +157,8 @@ func (s *Store) BootstrapRestored(a BootstrapParams) error {
 	t.resetForRestore(&a)
 	t.cmd = Command{Principal: "node/" + a.Member.ID, Audits: []Audit{{
 		Action: ActionRestore, Resource: "cluster", Decision: Allowed,
-		Detail: signerDetail(&a.Cluster, &a.Member) + " " + a.Detail, Generation: a.PrivateGeneration, Private: a.Private,
+		Detail: signerDetail(&a.Cluster, &a.Member) + " " + a.Detail, Generation: a.PrivateGeneration,
+		Private: a.Private,
 	}}}
 	t.kind = t.cmd.Kind()
 	out := done()

@@ -112,7 +112,8 @@ func TestExportReadsTablesOnce(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, err = io.Copy(io.Discard, e)
-		if err = errors.Join(err, e.Close()); fs.rotten && !errors.Is(err, snapshot.ErrDamaged) || !fs.rotten && err != nil {
+		if err = errors.Join(err, e.Close()); fs.rotten && !errors.Is(err, snapshot.ErrDamaged) ||
+			!fs.rotten && err != nil {
 			t.Errorf("a table has changed since the snapshot: %t; the export ends with %v", fs.rotten, err)
 		}
 		if read := fs.read.Load(); read == 0 || read > e.Bytes {

@@ -39,7 +39,9 @@ func bootstrapParams(s *fsm.Store) fsm.BootstrapParams {
 	at := s.Time() + 86_400_000
 	cl.Restored = append(cl.Restored, fsm.Restore{ID: []byte("8 bytes!"), Record: s.AuditSize(), Time: at})
 	return fsm.BootstrapParams{
-		Cluster: cl, Member: fsm.Member{ID: "r1", Key: fsmtest.Key("r1"), Approved: true}, History: 77, Time: at, Detail: "origin=x",
+		Cluster: cl, Member: fsm.Member{
+			ID: "r1", Key: fsmtest.Key("r1"), Approved: true,
+		}, History: 77, Time: at, Detail: "origin=x",
 	}
 }
 
@@ -84,14 +86,20 @@ func TestExportedStateBootstraps(t *testing.T) {
 func TestRestoreEndsWhatWasGivenOut(t *testing.T) {
 	w := leaseFixture(t)
 	w.ok(w.do(&fsm.RotationSet{Rotation: fsm.Rotation{
-		Vault: "ml", Path: "db", Target: "generated", Every: 86_400_000, Grace: 60_000, By: "user/alice", NextRun: w.Now() + 1000, MAC: []byte("mac"),
+		Vault: "ml", Path: "db", Target: "generated", Every: 86_400_000, Grace: 60_000, By: "user/alice",
+		NextRun: w.Now() + 1000, MAC: []byte("mac"),
 	}}))
 	w.active("a")
 	w.ok(w.Lease(w.newLease("b"))) // never confirmed
-	w.ok(w.do(&fsm.EnrollmentPut{Enrollment: fsm.Enrollment{Hash: fsmtest.HashOf("code"), Expires: w.Now() + 3_600_000}}),
-		w.do(&fsm.SecretIDPut{SecretID: fsm.SecretID{Hash: fsmtest.HashOf("once"), Workload: "train", Expires: w.Now() + 3_600_000}}),
+	w.ok(w.do(&fsm.EnrollmentPut{
+		Enrollment: fsm.Enrollment{Hash: fsmtest.HashOf("code"), Expires: w.Now() + 3_600_000},
+	}),
+		w.do(&fsm.SecretIDPut{
+			SecretID: fsm.SecretID{Hash: fsmtest.HashOf("once"), Workload: "train", Expires: w.Now() + 3_600_000},
+		}),
 		w.do(&fsm.JoinTokenPut{JoinToken: fsm.JoinToken{
-			Hash: fsmtest.HashOf("join"), Node: "n2", Fingerprint: fsmtest.Fingerprint("n2"), Expires: w.Now() + 3_600_000,
+			Hash: fsmtest.HashOf("join"), Node: "n2", Fingerprint: fsmtest.Fingerprint("n2"),
+			Expires: w.Now() + 3_600_000,
 		}}))
 	cursor := w.s.EventsEnd()
 
@@ -175,7 +183,8 @@ func TestBackupRecord(t *testing.T) {
 	}
 	good := fsm.Backup{Name: "b1", Digest: make([]byte, 32), MAC: make([]byte, 32), Bytes: 9, Records: 2, Index: 1}
 	r := w.want(fsm.CodeOK, fromLeader(good))
-	if leaf := w.leaf(r.Audit); leaf.Action != fsm.ActionBackup || leaf.Detail != "name=b1 sha256="+zeros+" mac="+zeros+" bytes=9 records=2 index=1" {
+	if leaf := w.leaf(r.Audit); leaf.Action != fsm.ActionBackup ||
+		leaf.Detail != "name=b1 sha256="+zeros+" mac="+zeros+" bytes=9 records=2 index=1" {
 		t.Errorf("leaf %+v", leaf)
 	}
 	if b, ok := w.s.LastBackup(); !ok || b.Seq != r.Audit || b.Time == 0 {

@@ -43,7 +43,8 @@ func benchStore(b testing.TB, fs vfs.FS, dir string) (*fsm.Store, *fsmtest.Build
 func reads(s *fsm.Store) []fsm.Read {
 	var out []fsm.Read
 	for _, object := range []string{
-		fsm.ObjToken(fsmtest.HashOf("token")), fsm.ObjUser("alice"), fsm.ObjRoles("user/alice"), fsm.ObjPolicies, fsm.ObjVault("ml"),
+		fsm.ObjToken(fsmtest.HashOf("token")), fsm.ObjUser("alice"), fsm.ObjRoles("user/alice"), fsm.ObjPolicies,
+		fsm.ObjVault("ml"),
 	} {
 		out = append(out, fsm.Read{Object: object, Index: s.Index(object)})
 	}
@@ -128,7 +129,10 @@ func BenchmarkEncodeCommand(b *testing.B) {
 func BenchmarkDecodeCommand(b *testing.B) {
 	build := &fsmtest.Builder{}
 	c := build.Read("user/alice", fsm.Ref{Vault: "ml", Path: "db/password"})
-	c.Reads = []fsm.Read{{Object: fsm.ObjToken(fsmtest.HashOf("token")), Index: 5}, {Object: "user/alice", Index: 4}, {Object: "roles/user/alice", Index: 3}, {Object: "policies", Index: 2}, {Object: "vault/ml", Index: 1}}
+	c.Reads = []fsm.Read{{
+		Object: fsm.ObjToken(fsmtest.HashOf("token")), Index: 5,
+	}, {Object: "user/alice", Index: 4}, {Object: "roles/user/alice", Index: 3}, {Object: "policies", Index: 2},
+		{Object: "vault/ml", Index: 1}}
 	data := fsm.EncodeCommand(c)
 	b.ReportAllocs()
 	for b.Loop() {

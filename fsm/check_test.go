@@ -18,11 +18,13 @@ func TestVerifyFindsDamage(t *testing.T) {
 		object  object // nil: the key is removed
 		problem string
 	}{
-		"hash":           {"hash/" + string(be64(1)), &marker{}, "hash/1"},
-		"leaf":           {"leaf/" + string(be64(1)), nil, "leaves"},
-		"version":        {objVersion("ml", "p", 1), nil, "lacks version"},
-		"data":           {objData("ml", "p", 1), nil, "ciphertext is there"},
-		"head":           {ObjSecret("ml", "p"), &Secret{Vault: "ml", Path: "p", Current: 1, Oldest: 1, Next: 3}, "secret"},
+		"hash":    {"hash/" + string(be64(1)), &marker{}, "hash/1"},
+		"leaf":    {"leaf/" + string(be64(1)), nil, "leaves"},
+		"version": {objVersion("ml", "p", 1), nil, "lacks version"},
+		"data":    {objData("ml", "p", 1), nil, "ciphertext is there"},
+		"head": {
+			ObjSecret("ml", "p"), &Secret{Vault: "ml", Path: "p", Current: 1, Oldest: 1, Next: 3}, "secret",
+		},
 		"key":            {objKeyGen("vault/ml", 1), nil, "is missing"},
 		"holder":         {objHolder("Auditor", "user/x"), &marker{}, "without a role binding"},
 		"expiry":         {objExpiry(5, "token/00"), &marker{}, "which is not there"},
@@ -42,8 +44,12 @@ func TestVerifyFindsDamage(t *testing.T) {
 			e := Entry{Time: 1}
 			for _, body := range []Body{
 				&Genesis{Cluster: Cluster{ID: [16]byte{1}}, Member: Member{ID: "n", Key: []byte("k")}},
-				&VaultCreate{Vault: Vault{Name: "ml", Generation: 1}, Key: WrappedKey{Purpose: "vault/ml", Generation: 1, Ciphertext: []byte("k")}},
-				&SecretPut{Vault: "ml", Path: "p", Version: 1, CAS: -1, Data: EncryptedValue{Generation: 1, WrappedKey: []byte("k"), Ciphertext: []byte("c")}},
+				&VaultCreate{Vault: Vault{Name: "ml", Generation: 1}, Key: WrappedKey{
+					Purpose: "vault/ml", Generation: 1, Ciphertext: []byte("k"),
+				}},
+				&SecretPut{Vault: "ml", Path: "p", Version: 1, CAS: -1, Data: EncryptedValue{
+					Generation: 1, WrappedKey: []byte("k"), Ciphertext: []byte("c"),
+				}},
 			} {
 				e.Records = append(e.Records, EncodeCommand(Command{
 					Principal: "user/a", Body: body, Audits: []Audit{{Action: "x", Decision: Allowed}},

@@ -172,13 +172,17 @@ func (s *Store) SignerGaps(from uint64) []uint64 {
 		if c, ok := s.checkpointUpTo(seq); ok {
 			before = max(before, c.Size)
 		}
-		if before > seq || slices.ContainsFunc(recovery.Records, func(r uint64) bool { return before <= r && r < seq }) {
+		if before > seq || slices.ContainsFunc(recovery.Records, func(r uint64) bool {
+			return before <= r && r < seq
+		}) {
 			continue
 		}
 		signed, now := s.SignersAt(before), s.SignersAt(seq+1)
 		left := 0
 		for _, node := range signed {
-			if slices.ContainsFunc(now, func(n Signer) bool { return n.ID == node.ID && bytes.Equal(n.Key, node.Key) }) {
+			if slices.ContainsFunc(now, func(n Signer) bool {
+				return n.ID == node.ID && bytes.Equal(n.Key, node.Key)
+			}) {
 				left++
 			}
 		}
@@ -242,7 +246,9 @@ func (t *tx) thinCheckpoints() {
 			if looked == thinAtOnce || max(t.time-c.Time, c.Time-t.time) < thinAfter {
 				break
 			}
-			beside := slices.ContainsFunc(changes, func(seq uint64) bool { return marks.Thinned <= seq && seq < next.Size })
+			beside := slices.ContainsFunc(changes, func(seq uint64) bool {
+				return marks.Thinned <= seq && seq < next.Size
+			})
 			if !beside && c.Time/thinPeriod == next.Time/thinPeriod && c.Size/thinRecords == next.Size/thinRecords {
 				t.del(objCheckpoint(c.Size))
 			}

@@ -63,8 +63,8 @@ func (r ClockReading) Message(cluster [16]byte, state []byte) []byte {
 	return b
 }
 
-// MajorityTime returns the latest time that a majority of the given number of voters has reached, and
-// false if there are too few readings.
+// MajorityTime returns the latest time that a majority of the given number of voters has reached,
+// and false if there are too few readings.
 func MajorityTime(readings []ClockReading, voters int) (int64, bool) {
 	majority := voters/2 + 1
 	if len(readings) < majority {
@@ -155,7 +155,8 @@ func (t *tx) verifyReadings(readings []ClockReading) (int64, bool) {
 			return 0, false
 		}
 		named[m.ID] = true
-		if !slices.Contains(known.IDs, m.ID) || identity.Verify(m.Key, r.Message(t.cluster().ID, state), r.Signature) != nil {
+		if !slices.Contains(known.IDs, m.ID) ||
+			identity.Verify(m.Key, r.Message(t.cluster().ID, state), r.Signature) != nil {
 			return 0, false
 		}
 	}
@@ -329,7 +330,9 @@ func (t *tx) markPipelines() {
 		have, next := find[pipelineMark](t, name), &pipelineMark{}
 		for _, k := range p.Keys {
 			old := have.key(k.ID)
-			next.Keys = append(next.Keys, KeyMark{ID: k.ID, Latest: max(old.Latest, t.time), Ended: old.Ended || k.Until != 0 && k.Until <= t.time})
+			next.Keys = append(next.Keys, KeyMark{
+				ID: k.ID, Latest: max(old.Latest, t.time), Ended: old.Ended || k.Until != 0 && k.Until <= t.time,
+			})
 		}
 		t.put(name, next)
 		t.accept()

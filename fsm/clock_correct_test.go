@@ -42,7 +42,9 @@ func TestMinorityDoesNotSetTimeBack(t *testing.T) {
 }
 
 func TestCorrectionRevivesNoAssertion(t *testing.T) {
-	for name, issuerAhead := range map[string]int64{"the issuer's clock was right": 0, "the issuer's clock was ahead too": hour} {
+	for name, issuerAhead := range map[string]int64{
+		"the issuer's clock was right": 0, "the issuer's clock was ahead too": hour,
+	} {
 		t.Run(name, func(t *testing.T) {
 			w := clockFixture(t)
 			issuer := fsmtest.Issuer("ci")

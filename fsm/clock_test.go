@@ -9,8 +9,8 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// clockFixture has a cluster that knows its voters: n1, n2 and n3, and the approved member n4 without
-// a vote.
+// clockFixture has a cluster that knows its voters: n1, n2 and n3, and the approved member n4
+// without a vote.
 func clockFixture(t *testing.T) *fixture {
 	t.Helper()
 	w := emptyFixture(t)
@@ -24,7 +24,9 @@ func clockFixture(t *testing.T) *fixture {
 		if id == "n4" {
 			suffrage = raft.Nonvoter
 		}
-		c.Servers = append(c.Servers, raft.Server{ID: raft.ServerID(id), Address: raft.ServerAddress(id), Suffrage: suffrage})
+		c.Servers = append(c.Servers, raft.Server{
+			ID: raft.ServerID(id), Address: raft.ServerAddress(id), Suffrage: suffrage,
+		})
 	}
 	w.Index++
 	w.s.StoreConfiguration(w.Index, c)
@@ -102,7 +104,9 @@ func TestVotersDoNotGoBack(t *testing.T) {
 	w := clockFixture(t)
 	w.s.StoreConfiguration(1, raft.Configuration{Servers: []raft.Server{{ID: "n1", Address: "n1"}}})
 	to := w.s.Time() + hour
-	w.want(fsm.CodeInvalid, w.clock(&fsm.ClockJump{To: to, Readings: []fsm.ClockReading{fsmtest.Reading(w.s, "n1", to)}}))
+	w.want(fsm.CodeInvalid, w.clock(&fsm.ClockJump{
+		To: to, Readings: []fsm.ClockReading{fsmtest.Reading(w.s, "n1", to)},
+	}))
 }
 
 // A token that has just ended is still stored, to tell those who use it late. The correction must

@@ -79,7 +79,8 @@ func (b *Genesis) apply(t *tx) outcome {
 	if t.cluster() != nil {
 		return reject(CodeInitialized)
 	}
-	if b.Cluster.ID == [16]byte{} || len(b.Cluster.Restored) > 0 || !isSegment(b.Member.ID) || len(b.Member.Key) == 0 || b.Member.NonVoter {
+	if b.Cluster.ID == [16]byte{} || len(b.Cluster.Restored) > 0 || !isSegment(b.Member.ID) || len(b.Member.Key) == 0 ||
+		b.Member.NonVoter {
 		return reject(CodeInvalid)
 	}
 	if b.Cluster.RequireHardware && b.Member.SealKind == SealSoftware {

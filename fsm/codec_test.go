@@ -20,7 +20,10 @@ func commandSamples() []storedCommand {
 			Kind: 11, Principal: long, Fingerprint: []byte("f"), Term: 200,
 			Reads: []Read{{"a", 0}, {long, 127}, {strings.Repeat("y", 40), 128}, {"b", 1 << 16}, {"c", 1 << 63}},
 			Audits: []Audit{
-				{}, {Action: "reveal", Resource: long, Decision: Denied, Policies: []string{}, Detail: "d", Count: 70000, Generation: 9},
+				{}, {
+					Action: "reveal", Resource: long, Decision: Denied, Policies: []string{}, Detail: "d", Count: 70000,
+					Generation: 9,
+				},
 				{Policies: []string{"p", long}, Private: bytes.Repeat([]byte{7}, 300)},
 			},
 			Body: bytes.Repeat([]byte{1}, 70000),
@@ -48,7 +51,9 @@ func TestWireEqualsLibrary(t *testing.T) {
 		}
 	}
 	for i, e := range []Entry{
-		{}, {Time: 1}, {Time: 1 << 40, Records: [][]byte{}}, {Time: 1 << 62, Records: [][]byte{nil, {}, {1}, make([]byte, 70000)}},
+		{}, {Time: 1}, {Time: 1 << 40, Records: [][]byte{}}, {
+			Time: 1 << 62, Records: [][]byte{nil, {}, {1}, make([]byte, 70000)},
+		},
 		{Time: -5}, {Records: make([][]byte, 70)},
 	} {
 		want := format.Encode(EntryFormat, &e)
@@ -60,7 +65,9 @@ func TestWireEqualsLibrary(t *testing.T) {
 			t.Errorf("entry %d: read another one, %v", i, err)
 		}
 	}
-	for i, b := range []ReadVersions{{}, {Refs: []Ref{}}, {Refs: []Ref{{"v", "p", 0}, {"v", strings.Repeat("p", 500), 1 << 31}}}} {
+	for i, b := range []ReadVersions{
+		{}, {Refs: []Ref{}}, {Refs: []Ref{{"v", "p", 0}, {"v", strings.Repeat("p", 500), 1 << 31}}},
+	} {
 		data := format.Encode(BodyFormat, &b)
 		if library := format.Encode(BodyFormat, &b); !bytes.Equal(EncodeBody(&b), library) {
 			t.Errorf("%d: encoded as %x, by the library as %x", i, EncodeBody(&b), library)
@@ -156,7 +163,9 @@ func FuzzDecodeBody(f *testing.F) {
 }
 
 func FuzzParseLeaf(f *testing.F) {
-	f.Add(AuditRecord{Seq: 1, Index: 300, Time: 1 << 40, Principal: "user/a", Policies: []string{"p"}, Private: []byte{1}}.LeafBytes())
+	f.Add(AuditRecord{
+		Seq: 1, Index: 300, Time: 1 << 40, Principal: "user/a", Policies: []string{"p"}, Private: []byte{1},
+	}.LeafBytes())
 	f.Add(AuditRecord{}.LeafBytes())
 	f.Fuzz(func(t *testing.T, data []byte) {
 		r, err := ParseLeaf(data)

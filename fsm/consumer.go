@@ -217,7 +217,8 @@ func (b *ConsumerPut) apply(t *tx) outcome {
 		return reject(code)
 	}
 	next := consumer{
-		ID: strings.Clone(b.ID), Principal: strings.Clone(t.cmd.Principal), TTL: b.TTL, Seen: t.time, Uses: uses, Changed: t.index,
+		ID: strings.Clone(b.ID), Principal: strings.Clone(t.cmd.Principal), TTL: b.TTL, Seen: t.time, Uses: uses,
+		Changed: t.index,
 	}
 	if have := find[consumer](t, next.name()); have != nil {
 		for i := range uses {
@@ -365,7 +366,8 @@ func (t *tx) consumersOf(vault, path string) (list []*consumer) {
 	return list
 }
 
-// laggingConsumers lists the live consumers that use an older version of a secret, as consumersOf does.
+// laggingConsumers lists the live consumers that use an older version of a secret, as consumersOf
+// does.
 func (t *tx) laggingConsumers(vault, path string, version uint32) []*consumer {
 	return slices.DeleteFunc(t.consumersOf(vault, path), func(c *consumer) bool {
 		u := c.findUse(vault, path)

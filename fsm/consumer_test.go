@@ -33,10 +33,14 @@ func newConsumers(t *testing.T) *consumers {
 	})
 	c := &consumers{t: t, s: s, time: 1_750_000_000_000}
 	c.ok("user/a", &Genesis{Cluster: Cluster{ID: [16]byte{1}}, Member: Member{ID: "n", Key: []byte("k")}})
-	c.ok("user/a", &VaultCreate{Vault: Vault{Name: "ml", Generation: 1}, Key: WrappedKey{Purpose: "vault/ml", Generation: 1, Ciphertext: []byte("k")}})
+	c.ok("user/a", &VaultCreate{Vault: Vault{Name: "ml", Generation: 1}, Key: WrappedKey{
+		Purpose: "vault/ml", Generation: 1, Ciphertext: []byte("k"),
+	}})
 	for _, path := range []string{"db", "db/x", "other"} {
 		for v := uint32(1); v <= 3; v++ {
-			c.ok("user/a", &SecretPut{Vault: "ml", Path: path, Version: v, CAS: -1, Data: EncryptedValue{Generation: 1, WrappedKey: []byte("k"), Ciphertext: []byte("c")}})
+			c.ok("user/a", &SecretPut{Vault: "ml", Path: path, Version: v, CAS: -1, Data: EncryptedValue{
+				Generation: 1, WrappedKey: []byte("k"), Ciphertext: []byte("c"),
+			}})
 		}
 	}
 	return c
@@ -109,7 +113,9 @@ func TestConsumersSayWhatTheyUse(t *testing.T) {
 	c.ok("workload/train", &ConsumerPut{ID: "run-1", TTL: minute, Uses: []Use{use("other", 3), use("db", 1)}})
 	c.ok("workload/train", &ConsumerPut{ID: "run-2", TTL: minute, Uses: []Use{use("db", 2)}})
 	c.ok("workload/eval", &ConsumerPut{ID: "run-1", TTL: minute, Uses: []Use{use("db", 0), use("db/x", 1)}})
-	if got, want := c.using("db"), []string{"workload/eval/run-1@0", "workload/train/run-1@1", "workload/train/run-2@2"}; !slices.Equal(got, want) {
+	if got, want := c.using("db"), []string{
+		"workload/eval/run-1@0", "workload/train/run-1@1", "workload/train/run-2@2",
+	}; !slices.Equal(got, want) {
 		t.Errorf("%q, want %q", got, want)
 	}
 	if got := c.using("db/x"); len(got) != 1 {
@@ -244,7 +250,9 @@ func TestConsumersAreBounded(t *testing.T) {
 		for from < to {
 			var bodies []Body
 			for ; from < to && len(bodies) < 1000; from++ {
-				bodies = append(bodies, &ConsumerPut{ID: fmt.Sprintf("c%d", from), TTL: minute, Uses: []Use{use("db", 1)}})
+				bodies = append(bodies, &ConsumerPut{
+					ID: fmt.Sprintf("c%d", from), TTL: minute, Uses: []Use{use("db", 1)},
+				})
 			}
 			if codes := c.apply(principal, bodies...); slices.Max(codes) != CodeOK {
 				t.Fatalf("%s: %v", principal, slices.Max(codes))

@@ -42,7 +42,8 @@ func TestVersionsThatNobodyReadsTakeNoMemory(t *testing.T) {
 	s, build := benchStore(t, vfs.NewMem(), "state")
 	before := s.CacheBytes()
 	for version := uint32(2); version < 3*fsm.MaxVersions; version++ {
-		if r := s.Apply(build.Entry(build.Put("ml", "db/password-0", version))).([]fsm.Result)[0]; r.Code != fsm.CodeOK {
+		if r := s.Apply(
+			build.Entry(build.Put("ml", "db/password-0", version))).([]fsm.Result)[0]; r.Code != fsm.CodeOK {
 			t.Fatalf("version %d: %+v", version, r)
 		}
 	}
@@ -56,7 +57,9 @@ func TestVersionsThatNobodyReadsTakeNoMemory(t *testing.T) {
 func TestChangeBetweenReadsOfOneEntryCounts(t *testing.T) {
 	s, build := benchStore(t, vfs.NewMem(), "state")
 	read := build.Read("user/alice", fsm.Ref{Vault: "ml", Path: "db/password-0"})
-	change := build.Command("user/alice", "policy.put", "q", &fsm.PolicyPut{Policy: fsm.Policy{Name: "q", Text: "forbid"}})
+	change := build.Command("user/alice", "policy.put", "q", &fsm.PolicyPut{
+		Policy: fsm.Policy{Name: "q", Text: "forbid"},
+	})
 	read.Reads, change.Reads = reads(s), reads(s)
 	want := []fsm.Code{fsm.CodeOK, fsm.CodeOK, fsm.CodeOK, fsm.CodeSuperseded, fsm.CodeSuperseded}
 	for i, r := range s.Apply(build.Entry(read, read, change, read, read)).([]fsm.Result) {

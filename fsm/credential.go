@@ -260,7 +260,8 @@ func (b *Enroll) apply(t *tx) outcome {
 		return out
 	}
 	for i, role := range have.Roles {
-		if b.Roles[i].Role != role || b.Roles[i].Principal != name || !isSegment(role) || !t.addRoleBinding(b.Roles[i]) {
+		if b.Roles[i].Role != role || b.Roles[i].Principal != name || !isSegment(role) ||
+			!t.addRoleBinding(b.Roles[i]) {
 			return reject(CodeInvalid)
 		}
 	}

@@ -65,7 +65,8 @@ func TestRevokingAllTokensAtOnce(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newFixture(t)
-			w.ok(w.user("bob"), w.user("carol"), w.login("user/bob", "b1"), w.login("user/bob", "b2"), w.login("user/carol", "c"))
+			w.ok(w.user("bob"), w.user("carol"), w.login("user/bob", "b1"), w.login("user/bob", "b2"),
+				w.login("user/carol", "c"))
 			w.ok(revoke(w))
 			for token, want := range map[string]bool{"b1": false, "b2": false, "c": true, "t": true} {
 				if _, ok := w.s.Token(fsmtest.HashOf(token)); ok != want {
@@ -314,10 +315,14 @@ func TestCredentialsAreRevoked(t *testing.T) {
 			w := newFixture(t)
 			key, id := fsmtest.HashOf("cert"), fsmtest.HashOf("id")
 			certificate := func() fsm.Command {
-				return w.do(&fsm.Certificate{Principal: "user/bob", Key: key, Serial: "1", Expires: w.Now() + 2*hour, Revocations: 7})
+				return w.do(&fsm.Certificate{
+					Principal: "user/bob", Key: key, Serial: "1", Expires: w.Now() + 2*hour, Revocations: 7,
+				})
 			}
 			secretID := func(h []byte) fsm.Command {
-				return w.do(&fsm.SecretIDPut{SecretID: fsm.SecretID{Hash: h, Workload: "train", Expires: w.Now() + hour, Revocations: 7}})
+				return w.do(&fsm.SecretIDPut{
+					SecretID: fsm.SecretID{Hash: h, Workload: "train", Expires: w.Now() + hour, Revocations: 7},
+				})
 			}
 			w.ok(w.user("bob"), w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "train"}}),
 				certificate(), secretID(id))
@@ -352,7 +357,8 @@ func TestCredentialsAreRevoked(t *testing.T) {
 			w.want(fsm.CodeNotFound, login("user/bob", "x", fsm.Login{Certificate: key}))
 			w.want(fsm.CodeNotFound, login("workload/train", "y", fsm.Login{SecretID: id}))
 			id = fsmtest.HashOf("id2")
-			w.ok(certificate(), secretID(id), login("user/bob", "x", fsm.Login{Certificate: key}), login("workload/train", "y", fsm.Login{SecretID: id}))
+			w.ok(certificate(), secretID(id), login("user/bob", "x", fsm.Login{Certificate: key}),
+				login("workload/train", "y", fsm.Login{SecretID: id}))
 		})
 	}
 }
@@ -371,7 +377,9 @@ func TestCertificateLoginEndsWithTheCertificate(t *testing.T) {
 	w.want(fsm.CodeDenied, login("user/alice", end))
 	w.want(fsm.CodeOK, login("user/bob", end))
 	w.ok(w.user("carol"))
-	w.want(fsm.CodeNotFound, w.Command("user/carol", "login", "", &fsm.Login{Token: w.Token("user/carol", "c"), Certificate: fsmtest.HashOf("none")}))
+	w.want(fsm.CodeNotFound, w.Command("user/carol", "login", "", &fsm.Login{
+		Token: w.Token("user/carol", "c"), Certificate: fsmtest.HashOf("none"),
+	}))
 }
 
 func TestPasswordChangeKeepsOneLogin(t *testing.T) {
@@ -379,7 +387,10 @@ func TestPasswordChangeKeepsOneLogin(t *testing.T) {
 	w.ok(w.user("bob"), w.login("user/bob", "b1"), w.login("user/bob", "b2"))
 	rest := w.reads(fsm.ObjToken(fsmtest.HashOf("b1")))
 	change := func(keep string) fsm.Command {
-		return w.do(&fsm.UserPut{User: fsm.User{Name: "bob", Password: []byte("new")}, Update: true, RevokeTokens: true, Keep: fsmtest.HashOf(keep)})
+		return w.do(&fsm.UserPut{
+			User: fsm.User{Name: "bob", Password: []byte("new")}, Update: true, RevokeTokens: true,
+			Keep: fsmtest.HashOf(keep),
+		})
 	}
 	lives := func(want map[string]bool) {
 		t.Helper()
@@ -410,8 +421,12 @@ func TestOriginOfCredentials(t *testing.T) {
 	certificate := func() fsm.Command {
 		return w.do(&fsm.Certificate{Principal: "workload/train", Key: key, Serial: "1", Expires: w.Now() + 3*hour})
 	}
-	w.ok(w.user("carol"), certificate(), w.do(&fsm.SecretIDPut{SecretID: fsm.SecretID{Hash: id, Workload: "train", Expires: w.Now() + hour}}),
-		w.do(&fsm.JoinTokenPut{JoinToken: fsm.JoinToken{Hash: join, Node: "n9", Fingerprint: fsmtest.Fingerprint("n9"), Expires: w.Now() + hour}}))
+	w.ok(w.user("carol"), certificate(), w.do(&fsm.SecretIDPut{
+		SecretID: fsm.SecretID{Hash: id, Workload: "train", Expires: w.Now() + hour},
+	}),
+		w.do(&fsm.JoinTokenPut{JoinToken: fsm.JoinToken{
+			Hash: join, Node: "n9", Fingerprint: fsmtest.Fingerprint("n9"), Expires: w.Now() + hour,
+		}}))
 	objects := []string{fsm.ObjUser("carol"), fsm.ObjCertificate(key), fsm.ObjSecretID(id), fsm.ObjJoinToken(join)}
 	for _, object := range objects {
 		if o := w.s.Origin(object); o.By != "user/alice" || o.Used != 0 {
@@ -426,7 +441,9 @@ func TestOriginOfCredentials(t *testing.T) {
 		}
 		return w.Command("workload/train", "login", "", &body)
 	}
-	w.ok(login("by-cert", fsm.Login{Certificate: key}, fsm.Claim{Name: fsm.ClaimCertificate, Value: hex.EncodeToString(key)}),
+	w.ok(login("by-cert", fsm.Login{Certificate: key}, fsm.Claim{
+		Name: fsm.ClaimCertificate, Value: hex.EncodeToString(key),
+	}),
 		login("by-id", fsm.Login{SecretID: id}), w.login("user/carol", "c"))
 	for _, object := range objects[:3] {
 		if o := w.s.Origin(object); o.By != "user/alice" || o.Used != w.s.Time() {
@@ -474,7 +491,8 @@ func TestAccessByOperators(t *testing.T) {
 	}}
 	w.ok(w.do(enough))
 	a, _ := w.s.Access()
-	if _, ok := w.s.Enrollment(code); !ok || len(a.Approvals) != 0 || a.Enrolled != w.s.Time() || len(a.Operators) != 2 {
+	if _, ok := w.s.Enrollment(code); !ok || len(a.Approvals) != 0 || a.Enrolled != w.s.Time() ||
+		len(a.Operators) != 2 {
 		t.Errorf("%t %+v", ok, a)
 	}
 	w.want(fsm.CodeExists, w.do(enough))

@@ -101,7 +101,8 @@ func (s *Store) Events(from Cursor, limit int) (events []Event, next Cursor, ok 
 	if have := find[eventMark](s, keyEvents); have != nil {
 		mark = *have
 	}
-	if s.closed || from.History != end.History || from.Before(Cursor{Index: mark.FloorIndex, Ordinal: mark.FloorOrdinal}) {
+	if s.closed || from.History != end.History ||
+		from.Before(Cursor{Index: mark.FloorIndex, Ordinal: mark.FloorOrdinal}) {
 		s.mu.RUnlock()
 		return nil, end, false
 	}

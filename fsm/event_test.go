@@ -35,7 +35,8 @@ func TestEventsTellWhatHappened(t *testing.T) {
 	}
 	// A refused record makes no event. The events of the others keep their order.
 	refused := w.Put("ml", "db", 9)
-	if codes := w.apply(w.Put("ml", "db", 2), refused, w.Put("ml", "other", 1), w.remove("db", 1, 2)); codes[1].Code != fsm.CodeSuperseded {
+	if codes := w.apply(w.Put("ml", "db", 2), refused, w.Put("ml", "other", 1),
+		w.remove("db", 1, 2)); codes[1].Code != fsm.CodeSuperseded {
 		t.Fatalf("%+v", codes)
 	}
 	w.ok(w.do(&fsm.SecretRestore{Vault: "ml", Path: "db", Versions: []uint32{2}}))
@@ -111,7 +112,8 @@ func TestEventsHaveAFloor_Slow(t *testing.T) {
 	}
 	w.ok(w.Put("ml", "db", fsm.MaxVersions+1))
 	if count(begin) != fsm.MaxEvents || count(fsm.Cursor{}) != -1 {
-		t.Errorf("the first event fell below the floor: %d from behind it, %d from the beginning", count(begin), count(fsm.Cursor{}))
+		t.Errorf("the first event fell below the floor: %d from behind it, %d from the beginning", count(begin),
+			count(fsm.Cursor{}))
 	}
 	w.ok(w.Put("ml", "db", fsm.MaxVersions+2))
 	if n := count(begin); n != -1 {

@@ -140,9 +140,12 @@ func (f *faultFile) SyncData() error {
 	return f.fs.do("sync "+f.name, f.File.SyncData)
 }
 
-// faulty runs a step on a node, and lets operation n on its disk fail. It reports whether the step got
-// that far. A node that halts counts as crashed.
-func faulty(t *testing.T, n int, persisted bool, prepare func(*replica), step func(*replica) error, check func(r *replica, stepErr error)) bool {
+// faulty runs a step on a node, and lets operation n on its disk fail. It reports whether the step
+// got that far. A node that halts counts as crashed.
+func faulty(
+	t *testing.T, n int, persisted bool, prepare func(*replica), step func(*replica) error,
+	check func(r *replica, stepErr error),
+) bool {
 	t.Helper()
 	mem := vfs.NewCrashableMem()
 	halted := make(chan error, 10)
@@ -182,7 +185,9 @@ func faulty(t *testing.T, n int, persisted bool, prepare func(*replica), step fu
 	}
 	t.Run(fmt.Sprintf("%d %s persisted=%t", n, hit, persisted), func(t *testing.T) {
 		for _, unsynced := range []int{0, 100} {
-			again := &replica{t: t, fs: mem.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: unsynced, RNG: rand.New(rand.NewPCG(uint64(n), 1))}), log: log}
+			again := &replica{t: t, fs: mem.CrashClone(vfs.CrashCloneCfg{
+				UnsyncedDataPercent: unsynced, RNG: rand.New(rand.NewPCG(uint64(n), 1)),
+			}), log: log}
 			again.open()
 			check(again, stepErr)
 			if err := again.store.Close(); err != nil {

@@ -16,8 +16,8 @@ type fixture struct {
 	s *fsm.Store
 }
 
-// newFixture has a cluster, the SecurityEngineer alice with the token "t", and the vault ml with the
-// secret db.
+// newFixture has a cluster, the SecurityEngineer alice with the token "t", and the vault ml with
+// the secret db.
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	w := emptyFixture(t)
@@ -81,7 +81,8 @@ func (w *fixture) want(code fsm.Code, c fsm.Command) fsm.Result {
 			w.t.Errorf("%d leaves for %d audits", leaves, len(c.Audits))
 		}
 		for i := range leaves {
-			if leaf := w.leaf(before + i); leaf.Outcome != r.Code && !(r.Code == fsm.CodeOK && leaf.Decision != fsm.Allowed) {
+			if leaf := w.leaf(before + i); leaf.Outcome != r.Code &&
+				!(r.Code == fsm.CodeOK && leaf.Decision != fsm.Allowed) {
 				w.t.Errorf("the leaf says %d, the result %d", leaf.Outcome, r.Code)
 			}
 		}
@@ -124,7 +125,9 @@ func (w *fixture) grant(role, principal string) fsm.Command {
 }
 
 func (w *fixture) login(principal, token string) fsm.Command {
-	return w.Command(principal, "login", principal, &fsm.Login{Token: w.Token(principal, token), ClientKey: []byte("client")})
+	return w.Command(principal, "login", principal, &fsm.Login{
+		Token: w.Token(principal, token), ClientKey: []byte("client"),
+	})
 }
 
 func (w *fixture) disable(principal string, on bool) fsm.Command {

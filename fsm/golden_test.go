@@ -65,7 +65,9 @@ func filled[T any](v *T) *T {
 
 // goldens returns all formats that are stored, each with a value and the function that decodes it,
 // if there is one.
-func goldens() (names []string, forms map[string][]byte, back map[string]func([]byte) (any, error), values map[string]any) {
+func goldens() (names []string, forms map[string][]byte, back map[string]func(
+	[]byte,
+) (any, error), values map[string]any) {
 	forms, back, values = map[string][]byte{}, map[string]func([]byte) (any, error){}, map[string]any{}
 	add := func(name string, form []byte, value any, decode func([]byte) (any, error)) {
 		names = append(names, name)
@@ -78,7 +80,9 @@ func goldens() (names []string, forms map[string][]byte, back map[string]func([]
 		}
 		n := int(kind.Number)
 		fill(reflect.ValueOf(body), "", &n)
-		add(fmt.Sprintf("body/%d", kind.Number), EncodeBody(body), body, func(b []byte) (any, error) { return kind.decodeBody(b) })
+		add(fmt.Sprintf("body/%d", kind.Number), EncodeBody(body), body, func(b []byte) (any, error) {
+			return kind.decodeBody(b)
+		})
 	}
 	var command storedCommand
 	n := 1
@@ -93,18 +97,22 @@ func goldens() (names []string, forms map[string][]byte, back map[string]func([]
 	entry := *filled(&Entry{})
 	add("entry", EncodeEntry(entry), entry, func(b []byte) (any, error) { return DecodeEntry(b) })
 	for _, name := range []string{
-		ObjCluster, ObjUser("x"), ObjWorkload("x"), ObjRoles("user/x"), objHolder("r", "user/x"), objRevocations("user/x"),
-		ObjToken(nil), ObjSecretID(nil), ObjEnrollment(nil), ObjJoinToken(nil), ObjCertificate(nil), ObjPolicies, ObjPolicy("x"),
+		ObjCluster, ObjUser("x"), ObjWorkload("x"), ObjRoles("user/x"), objHolder("r", "user/x"),
+		objRevocations("user/x"),
+		ObjToken(nil), ObjSecretID(nil), ObjEnrollment(nil), ObjJoinToken(nil), ObjCertificate(nil), ObjPolicies,
+		ObjPolicy("x"),
 		ObjVault("x"), ObjSecret("v", "p"), "version/x", "data/x", ObjKey("mac"), "keygen/x", ObjMember("x"), "deal/x",
 		"checkpoint/x", "request/x",
-		ObjPipeline("v", "p"), ObjRunner("workload/x"), ObjPipelineUser("v", "p", "user/x"), ObjSealedValueRevocation("v", "p", nil), "event/x", keyEvents,
+		ObjPipeline("v", "p"), ObjRunner("workload/x"), ObjPipelineUser("v", "p", "user/x"),
+		ObjSealedValueRevocation("v", "p", nil), "event/x", keyEvents,
 		"consumer/x", keyConsumers, objRecipients("v", "p"), objExposure("v", "p"),
 		ObjIssuer("x"), ObjClaimBinding("x"), ObjAssertion(nil), ObjSSO, ObjSSOAccount("x"), objSSOSubject("i", "s"),
 		ObjIDProvider, ObjIDAudiences("v", "p"),
 		ObjVoters, ObjClock, objIssuerMark("x"), objPipelineMark("v", "p"),
 		ObjLeaseRole("v", "r"), "leaseterms/x", "lease/x", "leasemark/x",
 		ObjRotation("v", "p"), "rotated/x", ObjRotations,
-		ObjKeyRotation("root"), ObjOperatorsNext, "signers/x", ObjLevel, ObjRecovered, "givenup/x", ObjBackup, ObjMembership,
+		ObjKeyRotation("root"), ObjOperatorsNext, "signers/x", ObjLevel, ObjRecovered, "givenup/x", ObjBackup,
+		ObjMembership,
 		objOrigin(ObjUser("x")), ObjAccess,
 	} {
 		o := newLike(kindOf(name).object)
@@ -116,19 +124,25 @@ func goldens() (names []string, forms map[string][]byte, back map[string]func([]
 	leaf := *filled(&AuditRecord{})
 	add("leaf", leaf.LeafBytes(), leaf, func(b []byte) (any, error) { return ParseLeaf(b) })
 	add("position", Position{1, 2, 3}.encode(), nil, nil)
-	m := snapshot.Manifest{Cluster: [16]byte{1}, Index: 5, Term: 2, Files: []snapshot.File{{Name: "000004.sst", Size: 3, Sum: bytes.Repeat([]byte{4}, 32)}}}
+	m := snapshot.Manifest{Cluster: [16]byte{1}, Index: 5, Term: 2, Files: []snapshot.File{
+		{Name: "000004.sst", Size: 3, Sum: bytes.Repeat([]byte{4}, 32)},
+	}}
 	add("snapshot/lead", snapshot.EncodeHeader(&m, 6, 3), m, func(b []byte) (any, error) {
 		m, _, _, err := snapshot.ReadHeader(bytes.NewReader(b))
 		return m, err
 	})
-	meta := &snapshot.Meta{ID: "2-5-1", Version: 1, Index: 5, Term: 2, Configuration: []byte("c"), ConfigurationIndex: 4, Number: 1, RestoreID: 9, Database: "db-000001", Manifest: m}
+	meta := &snapshot.Meta{
+		ID: "2-5-1", Version: 1, Index: 5, Term: 2, Configuration: []byte("c"), ConfigurationIndex: 4, Number: 1,
+		RestoreID: 9, Database: "db-000001", Manifest: m,
+	}
 	add("snapshot/meta", snapshot.EncodeMeta(meta), meta, func(b []byte) (any, error) { return snapshot.DecodeMeta(b) })
 	for _, r := range []MACed{
 		*filled(&Cluster{}), *filled(&Member{}), *filled(&Vault{}), *filled(&User{}), *filled(&Workload{}),
 		*filled(&RoleBinding{}), *filled(&Token{}), *filled(&SecretID{}), *filled(&Enrollment{}), *filled(&Policy{}),
 		*filled(&JoinToken{}), *filled(&Certificate{}),
 		*filled(&Pipeline{}), *filled(&PipelineUser{}), *filled(&SealedValueRevocation{}),
-		*filled(&Issuer{}), *filled(&ClaimBinding{}), *filled(&SSOProvider{}), *filled(&SSOAccount{}), *filled(&IDProvider{}), *filled(&IDAudiences{}),
+		*filled(&Issuer{}), *filled(&ClaimBinding{}), *filled(&SSOProvider{}), *filled(&SSOAccount{}),
+		*filled(&IDProvider{}), *filled(&IDAudiences{}),
 		*filled(&LeaseRole{}), *filled(&Lease{}),
 		*filled(&Rotation{}),
 		*filled(&OperatorSet{}), *filled(&Membership{}), *filled(&Access{}),
@@ -203,21 +217,30 @@ func TestFormatsAreGolden(t *testing.T) {
 // The MAC must cover every field, except those that Apply sets.
 func TestMACCoversWhatGrants(t *testing.T) {
 	assigned := map[string]string{
-		"Cluster": "Created Sealed MAC Deal PendingDeal RetiredBelow Changed", "Member": "PeerAddr ClientAddr Joined ClientCert MAC Level Changed",
-		"Vault": "Generation Created MAC Changed", "User": "Created MAC Changed", "Workload": "Created MAC Changed",
-		"RoleBinding": "Created MAC Changed", "Token": "MAC Changed", "SecretID": "MAC UsedRequest UsedClient UsedToken Used Revocations Changed Logins",
-		"Enrollment": "MAC Used Changed", "Policy": "Created MAC Changed", "JoinToken": "Used MAC Changed", "Certificate": "MAC Revocations Changed",
-		"Pipeline": "Created MAC Changed", "PipelineUser": "MAC Changed", "SealedValueRevocation": "Created MAC Changed",
-		"Issuer": "Created MAC Epoch Changed", "ClaimBinding": "Created MAC Epoch Changed", "SSOProvider": "MAC Changed", "SSOAccount": "Created MAC Changed",
+		"Cluster": "Created Sealed MAC Deal PendingDeal RetiredBelow Changed",
+		"Member":  "PeerAddr ClientAddr Joined ClientCert MAC Level Changed",
+		"Vault":   "Generation Created MAC Changed", "User": "Created MAC Changed", "Workload": "Created MAC Changed",
+		"RoleBinding": "Created MAC Changed", "Token": "MAC Changed",
+		"SecretID":   "MAC UsedRequest UsedClient UsedToken Used Revocations Changed Logins",
+		"Enrollment": "MAC Used Changed", "Policy": "Created MAC Changed", "JoinToken": "Used MAC Changed",
+		"Certificate": "MAC Revocations Changed",
+		"Pipeline":    "Created MAC Changed", "PipelineUser": "MAC Changed",
+		"SealedValueRevocation": "Created MAC Changed",
+		"Issuer":                "Created MAC Epoch Changed", "ClaimBinding": "Created MAC Epoch Changed",
+		"SSOProvider": "MAC Changed", "SSOAccount": "Created MAC Changed",
 		"IDProvider": "MAC Changed", "IDAudiences": "MAC Changed",
-		"LeaseRole": "MAC Created Changed", "Lease": "MAC State Created Deadline Confirmed Drops Tries NextTry LastError Changed",
-		"Upstream": "MAC Changed", "OperatorSet": "Confirmed Proposed MAC Changed", "Access": "MAC Enrolled Operators Changed",
-		"Sink": "MAC Changed", "Retention": "MAC Changed", "SinkChange": "MAC Confirmation Changed", "SinkConfirm": "MAC",
-		"Rotation": "MAC Paused Requested NextRun Number Attempt Tries RetryAt Failure FailedAt Created Changed Reset",
+		"LeaseRole": "MAC Created Changed",
+		"Lease":     "MAC State Created Deadline Confirmed Drops Tries NextTry LastError Changed",
+		"Upstream":  "MAC Changed", "OperatorSet": "Confirmed Proposed MAC Changed",
+		"Access": "MAC Enrolled Operators Changed",
+		"Sink":   "MAC Changed", "Retention": "MAC Changed", "SinkChange": "MAC Confirmation Changed",
+		"SinkConfirm": "MAC",
+		"Rotation":    "MAC Paused Requested NextRun Number Attempt Tries RetryAt Failure FailedAt Created Changed Reset",
 	}
 	domains := map[string]bool{}
 	for _, r := range []MACed{
-		Cluster{}, Member{}, Vault{}, User{}, Workload{}, RoleBinding{}, Token{}, SecretID{}, Enrollment{}, Policy{}, JoinToken{}, Certificate{},
+		Cluster{}, Member{}, Vault{}, User{}, Workload{}, RoleBinding{}, Token{}, SecretID{}, Enrollment{}, Policy{},
+		JoinToken{}, Certificate{},
 		Pipeline{}, PipelineUser{}, SealedValueRevocation{},
 		LeaseRole{}, Lease{}, Upstream{},
 		Issuer{}, ClaimBinding{}, SSOProvider{}, SSOAccount{}, IDProvider{}, IDAudiences{},
@@ -242,7 +265,8 @@ func TestMACCoversWhatGrants(t *testing.T) {
 		}
 	}
 	// Moving a byte from one field to the next changes the encoding.
-	if bytes.Equal((RoleBinding{Role: "ab", Principal: "c"}).MACBody(), (RoleBinding{Role: "a", Principal: "bc"}).MACBody()) {
+	if bytes.Equal((RoleBinding{Role: "ab", Principal: "c"}).MACBody(),
+		(RoleBinding{Role: "a", Principal: "bc"}).MACBody()) {
 		t.Error("two role bindings share one body")
 	}
 	if bytes.Equal((Enrollment{Roles: []string{"a", "b"}}).MACBody(), (Enrollment{Roles: []string{"ab"}}).MACBody()) {

@@ -238,13 +238,15 @@ func (t *tx) checkFederated(b *Login) outcome {
 	if !bindingValid(t, token) {
 		return reject(CodeNotFound)
 	}
-	if binding := find[ClaimBinding](t, ObjClaimBinding(token.Binding)); token.MaxExpires > token.Issued+binding.MaxTTL {
+	if binding := find[ClaimBinding](t,
+		ObjClaimBinding(token.Binding)); token.MaxExpires > token.Issued+binding.MaxTTL {
 		return reject(CodeInvalid)
 	}
 	if !find[Issuer](t, ObjIssuer(token.Issuer)).Once {
 		return done()
 	}
-	if !isHash(b.Assertion) || b.AssertionExpires <= t.time || b.AssertionIssued <= t.historyLostUntil() || !t.admitAssertion(b) {
+	if !isHash(b.Assertion) || b.AssertionExpires <= t.time || b.AssertionIssued <= t.historyLostUntil() ||
+		!t.admitAssertion(b) {
 		return reject(CodeExpired)
 	}
 	out := done()

@@ -8,8 +8,8 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// federated is a fixture with the issuer ci and a binding: machines with the repository org/b are the
-// workload train.
+// federated is a fixture with the issuer ci and a binding: machines with the repository org/b are
+// the workload train.
 func federated(t *testing.T, change func(*fsm.Issuer)) *fixture {
 	t.Helper()
 	w := newFixture(t)

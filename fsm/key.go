@@ -110,8 +110,8 @@ func (t *tx) putKey(key WrappedKey) {
 	t.put(ObjKey(key.Purpose), &keyHead{Purpose: key.Purpose, Current: key.Generation, Changed: t.index})
 }
 
-// updateKeyCounts changes the counts of a key generation. Its index stays, because the key itself has not
-// changed.
+// updateKeyCounts changes the counts of a key generation. Its index stays, because the key itself
+// has not changed.
 func (t *tx) updateKeyCounts(purpose string, generation uint32, change func(*WrappedKey)) {
 	name := objKeyGen(purpose, generation)
 	if have := find[WrappedKey](t, name); have != nil {
@@ -121,8 +121,8 @@ func (t *tx) updateKeyCounts(purpose string, generation uint32, change func(*Wra
 	}
 }
 
-// checkKeys checks that all data keys are counted and can be unwrapped, and that the newest generations
-// are there.
+// checkKeys checks that all data keys are counted and can be unwrapped, and that the newest
+// generations are there.
 func (v *verifier) checkKeys() {
 	live := make(map[string]uint64)
 	for name, o := range v.objects {
@@ -133,7 +133,8 @@ func (v *verifier) checkKeys() {
 	}
 	for name, o := range v.objects {
 		if key, ok := o.(*WrappedKey); ok && key.Live != live[name] {
-			v.reportf("key %q generation %d wraps %d data keys, not %d", key.Purpose, key.Generation, live[name], key.Live)
+			v.reportf("key %q generation %d wraps %d data keys, not %d", key.Purpose, key.Generation,
+				live[name], key.Live)
 		} else if ok {
 			delete(live, name)
 		}

@@ -53,10 +53,10 @@ type KeyRotationBegin struct {
 	Done bool
 }
 
-// RootKeyRotate activates a new root key. Keys must hold every key generation of the state, encrypted
-// under the new root key, otherwise the result is CodeSuperseded. It may hold the next generations
-// too, which become current. It may leave out old generations of vaults' keys that wrap nothing,
-// which are then removed.
+// RootKeyRotate activates a new root key. Keys must hold every key generation of the state,
+// encrypted under the new root key, otherwise the result is CodeSuperseded. It may hold the next
+// generations too, which become current. It may leave out old generations of vaults' keys that wrap
+// nothing, which are then removed.
 //
 // With Deal != 0, the command also commits that pending deal, which must split the new root key.
 // Otherwise no node holds a share afterward.
@@ -265,8 +265,8 @@ func (b *RootKeyRotate) apply(t *tx) outcome {
 	return done()
 }
 
-// isUnusedKey reports whether a generation of a vault's key is old and wraps nothing, so that RootKeyRotate may
-// leave it out.
+// isUnusedKey reports whether a generation of a vault's key is old and wraps nothing, so that
+// RootKeyRotate may leave it out.
 func (t *tx) isUnusedKey(name string) bool {
 	key := find[WrappedKey](t, name)
 	_, isVault := vaultOf(key.Purpose)

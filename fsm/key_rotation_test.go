@@ -21,7 +21,9 @@ func TestRewrapAndRetire(t *testing.T) {
 	put("b", 1, 1)
 	put("b", 2, 1)
 	add := func(generation uint32) fsm.Command {
-		return w.do(&fsm.KeyAdd{Key: fsm.WrappedKey{Purpose: "vault/ml", Generation: generation, RootGeneration: 1, Ciphertext: []byte("key")}})
+		return w.do(&fsm.KeyAdd{Key: fsm.WrappedKey{
+			Purpose: "vault/ml", Generation: generation, RootGeneration: 1, Ciphertext: []byte("key"),
+		}})
 	}
 	retire := func(generation uint32) fsm.Command {
 		return w.do(&fsm.KeyRetire{Purpose: "vault/ml", Generation: generation})
@@ -50,7 +52,8 @@ func TestRewrapAndRetire(t *testing.T) {
 	w.want(fsm.CodeInvalid, rewrap(2, item("a", 1, 2)))
 	ciphertext := string(data("a", 1).Ciphertext)
 	w.ok(rewrap(2, item("a", 1, 1), item("a", 1, 1), item("gone", 1, 1), item("c", 1, 1)))
-	if d := data("a", 1); d.Generation != 2 || string(d.WrappedKey) != "rewrapped" || string(d.Ciphertext) != ciphertext {
+	if d := data("a", 1); d.Generation != 2 || string(d.WrappedKey) != "rewrapped" ||
+		string(d.Ciphertext) != ciphertext {
 		t.Errorf("rewrapped: %+v", d)
 	}
 	if d := data("c", 1); string(d.WrappedKey) == "rewrapped" {
@@ -82,7 +85,8 @@ func TestKeyRotations(t *testing.T) {
 	schedule := func(b fsm.KeySchedule) fsm.Command { return w.do(&b) }
 	state := func(subject string) fsm.KeyRotation { k, _ := w.s.KeyRotation(subject); return k }
 	for _, bad := range []fsm.KeySchedule{
-		{Name: "root", Every: 1000}, {Name: "root", Next: 1}, {Name: "root", Every: -1, Next: 1}, {Name: "nothing", Every: 1000, Next: 1},
+		{Name: "root", Every: 1000}, {Name: "root", Next: 1}, {Name: "root", Every: -1, Next: 1},
+		{Name: "nothing", Every: 1000, Next: 1},
 		{Name: "vault/none", Every: 1000, Next: 1},
 	} {
 		w.want(fsm.CodeInvalid, schedule(bad))
@@ -137,7 +141,8 @@ func TestOperatorSets(t *testing.T) {
 	w.want(fsm.CodeNotFound, abort())
 	w.want(fsm.CodeNotFound, commit("deal"))
 	for _, bad := range []fsm.OperatorSet{
-		fsmtest.Operators("deal", 3, "age1a", "age1b"), fsmtest.Operators("deal", 0, "age1a"), fsmtest.Operators("deal", 1, "age1a", "age1a"),
+		fsmtest.Operators("deal", 3, "age1a", "age1b"), fsmtest.Operators("deal", 0, "age1a"), fsmtest.Operators("deal",
+			1, "age1a", "age1a"),
 		fsmtest.Operators("", 1, "age1a"), fsmtest.Operators("deal", 1), fsmtest.Operators("deal", 1, ""),
 	} {
 		w.want(fsm.CodeInvalid, propose(bad))

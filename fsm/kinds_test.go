@@ -51,7 +51,8 @@ func TestTableOfKinds(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, m := range regexp.MustCompile(`(?m)^func \((?:\w+ )?\*(\w+)\) apply\((?:t )?\*tx\)`).FindAllSubmatch(source, -1) {
+		for _, m := range regexp.MustCompile(
+			`(?m)^func \((?:\w+ )?\*(\w+)\) apply\((?:t )?\*tx\)`).FindAllSubmatch(source, -1) {
 			if name := string(m[1]); !strings.Contains(" "+listed, " "+name+" ") {
 				t.Errorf("%s: %s has rules, and no line in the table of kinds", file, name)
 			}

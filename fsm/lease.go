@@ -161,7 +161,9 @@ func (l *Lease) due() int64 {
 
 // scopes lists the scopes by which a lease can be found and revoked.
 func (l *Lease) scopes() []string {
-	scopes := []string{leaseScope(LeasesOfRole, leaseRoleOf(l.Vault, l.Role)), leaseScope(LeasesOfPrincipal, l.Principal)}
+	scopes := []string{
+		leaseScope(LeasesOfRole, leaseRoleOf(l.Vault, l.Role)), leaseScope(LeasesOfPrincipal, l.Principal),
+	}
 	if l.Pipeline != "" {
 		scopes = append(scopes, leaseScope(LeasesOfPipeline, l.Pipeline))
 		if isUser(l.Principal) {
@@ -390,8 +392,10 @@ func (s *Store) LeaseCounts() LeaseCounts {
 }
 
 func (r *LeaseRole) wellFormed() bool {
-	if !isSegment(r.Vault) || !isSegment(r.Name) || r.Revision == [16]byte{} || !isSegment(r.Target) || !isPath(r.Server) ||
-		!isSegment(r.AdminVault) || !isPath(r.AdminPath) || len(r.Config) > MaxLeaseOptions || r.Limit == 0 || r.Limit > MaxRoleLeases ||
+	if !isSegment(r.Vault) || !isSegment(r.Name) || r.Revision == [16]byte{} || !isSegment(r.Target) ||
+		!isPath(r.Server) ||
+		!isSegment(r.AdminVault) || !isPath(r.AdminPath) || len(r.Config) > MaxLeaseOptions || r.Limit == 0 ||
+		r.Limit > MaxRoleLeases ||
 		r.DefaultTTL <= 0 || r.MaxTTL < r.DefaultTTL {
 		return false
 	}
@@ -442,8 +446,10 @@ func (b *LeaseRoleDelete) apply(t *tx) outcome {
 
 func (b *LeaseCreate) apply(t *tx) outcome {
 	l := b.Lease
-	if l.ID == [16]byte{} || !isSegment(l.Vault) || !isSegment(l.Role) || !isPath(l.Username) || !isIdentity(l.Principal) ||
-		l.Principal != t.cmd.Principal || l.Pipeline != "" && !isPath(l.Pipeline) || l.Login != "" && !isPath(l.Login) || l.MaxExpires < l.Expires {
+	if l.ID == [16]byte{} || !isSegment(l.Vault) || !isSegment(l.Role) || !isPath(l.Username) ||
+		!isIdentity(l.Principal) ||
+		l.Principal != t.cmd.Principal || l.Pipeline != "" && !isPath(l.Pipeline) || l.Login != "" &&
+		!isPath(l.Login) || l.MaxExpires < l.Expires {
 		return reject(CodeInvalid)
 	}
 	if l.Expires <= t.time {

@@ -229,7 +229,8 @@ func (m *leaseMark) covers(f finder, l *Lease) bool {
 		return true
 	}
 	terms := find[leaseTerms](f, objLeaseTerms(l.Revision))
-	return terms != nil && terms.Role.AdminVault == m.Vault && terms.Role.AdminPath == m.Path && l.AdminVersion <= m.Version
+	return terms != nil && terms.Role.AdminVault == m.Vault && terms.Role.AdminPath == m.Path &&
+		l.AdminVersion <= m.Version
 }
 
 // isMarkedRevoked reports whether any mark revokes a lease.

@@ -88,14 +88,17 @@ func (w *fixture) revoke(of, name string) fsm.Command {
 }
 
 func (w *fixture) renew(id string, expires int64) fsm.Command {
-	return w.Command("workload/train", "lease", "ml/db", &fsm.LeaseRenew{ID: fsmtest.LeaseID(id), Expires: expires, MAC: []byte("new")})
+	return w.Command("workload/train", "lease", "ml/db", &fsm.LeaseRenew{
+		ID: fsmtest.LeaseID(id), Expires: expires, MAC: []byte("new"),
+	})
 }
 
 func TestLeaseLives(t *testing.T) {
 	w := leaseFixture(t)
 	l := w.newLease("a")
 	r := w.want(fsm.CodeOK, w.Lease(l))
-	if leaf := w.leaf(r.Audit); !strings.Contains(leaf.Detail, fsm.LeaseText(l.ID)) || !strings.Contains(leaf.Detail, "user hizo_a") {
+	if leaf := w.leaf(r.Audit); !strings.Contains(leaf.Detail, fsm.LeaseText(l.ID)) ||
+		!strings.Contains(leaf.Detail, "user hizo_a") {
 		t.Errorf("the leaf does not name the user: %+v", leaf)
 	}
 	w.state("a", fsm.LeaseCreating)
@@ -244,8 +247,12 @@ func TestLeasesRevokedTogether(t *testing.T) {
 		spared string
 	}{
 		{"role", func(w *fixture) fsm.Command { return w.revoke(fsm.LeasesOfRole, "ml/db") }, "other-role"},
-		{"principal", func(w *fixture) fsm.Command { return w.revoke(fsm.LeasesOfPrincipal, "workload/train") }, "other-principal"},
-		{"pipeline", func(w *fixture) fsm.Command { return w.revoke(fsm.LeasesOfPipeline, "ml/nightly") }, "no-pipeline"},
+		{"principal", func(w *fixture) fsm.Command {
+			return w.revoke(fsm.LeasesOfPrincipal, "workload/train")
+		}, "other-principal"},
+		{"pipeline", func(w *fixture) fsm.Command {
+			return w.revoke(fsm.LeasesOfPipeline, "ml/nightly")
+		}, "no-pipeline"},
 		{"admin", func(w *fixture) fsm.Command {
 			return w.do(&fsm.LeaseRevoke{Of: fsm.LeasesOfAdmin, Name: "ml/admin", Version: 1})
 		}, "newer-admin"},
@@ -272,7 +279,9 @@ func TestLeasesRevokedTogether(t *testing.T) {
 			switch c.spared {
 			case "other-role":
 				role, _ := w.s.LeaseRole("ml", "cache")
-				add(c.spared, func(l *fsm.Lease) { l.Role, l.Revision, l.Server = role.Name, role.Revision, role.Server })
+				add(c.spared, func(l *fsm.Lease) {
+					l.Role, l.Revision, l.Server = role.Name, role.Revision, role.Server
+				})
 			case "other-principal":
 				add(c.spared, func(l *fsm.Lease) { l.Principal = "workload/serve" })
 			case "no-pipeline":
@@ -327,7 +336,8 @@ func TestIrrevocableLeases(t *testing.T) {
 		} else {
 			last = pause
 		}
-		if queue, _ := w.s.LeaseQueue("db1", w.s.Time(), "", 10); len(queue) != 1 || queue[0].ID != fsmtest.LeaseID("b") {
+		if queue, _ := w.s.LeaseQueue("db1", w.s.Time(), "", 10); len(queue) != 1 ||
+			queue[0].ID != fsmtest.LeaseID("b") {
 			t.Errorf("try %d: the queue is %+v", try, queue)
 		}
 	}
@@ -366,7 +376,8 @@ func TestLeasesRevokedOneByOne(t *testing.T) {
 	w.want(fsm.CodeOK, w.do(&fsm.LeaseRevoke{ID: l.ID})) // it is what was wanted
 	w.state("a", fsm.LeaseRevoking)
 	events, _, ok := w.s.Events(from, 10)
-	if len(before) != 0 || !ok || len(events) != 1 || events[0].Kind != fsm.EventLeaseRevoked || events[0].Path != "db" {
+	if len(before) != 0 || !ok || len(events) != 1 || events[0].Kind != fsm.EventLeaseRevoked ||
+		events[0].Path != "db" {
 		t.Errorf("events %+v", events)
 	}
 }

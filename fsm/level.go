@@ -34,7 +34,8 @@ type LevelError struct{ Cluster, Build uint32 }
 // Error names the cluster's level and this build's.
 func (e *LevelError) Error() string {
 	return fmt.Sprintf("the cluster is at feature level %d, and this hizod knows levels up to %d. "+
-		"Install the version of hizod that the other nodes run, and start it again. Nothing on this node was changed", e.Cluster, e.Build)
+		"Install the version of hizod that the other nodes run, and start it again. Nothing on this node was changed",
+		e.Cluster, e.Build)
 }
 
 // level is the level as it is stored. If it is absent or 0, the cluster is at level 1.

@@ -36,10 +36,13 @@ func twoMembers(t *testing.T, b *fsmtest.Builder) []*raft.Log {
 	return []*raft.Log{
 		b.Entry(b.Genesis()),
 		b.Entry(b.Command("user/alice", "join-token", "n2", &fsm.JoinTokenPut{JoinToken: fsm.JoinToken{
-			Hash: fsmtest.HashOf("join"), Node: "n2", Fingerprint: fsmtest.Fingerprint("n2"), Expires: b.Now() + 3_600_000,
+			Hash: fsmtest.HashOf("join"), Node: "n2", Fingerprint: fsmtest.Fingerprint("n2"),
+			Expires: b.Now() + 3_600_000,
 		}})),
 		b.Entry(b.Command("node/n2", "join", "n2", &fsm.MemberJoin{
-			Token: fsmtest.HashOf("join"), Member: fsm.Member{ID: "n2", PeerAddr: "n2:1", Key: fsmtest.Key("n2"), SealKind: "pkcs11", Level: 2},
+			Token: fsmtest.HashOf("join"), Member: fsm.Member{
+				ID: "n2", PeerAddr: "n2:1", Key: fsmtest.Key("n2"), SealKind: "pkcs11", Level: 2,
+			},
 		})),
 	}
 }
@@ -96,7 +99,9 @@ func TestLevelRaise(t *testing.T) {
 	// A node that joins must know the level by then. The first node starts at its own level.
 	join := func(level uint32) fsm.Command {
 		return b.Command("node/n3", "join", "n3", &fsm.MemberJoin{
-			Token: fsmtest.HashOf("join3"), Member: fsm.Member{ID: "n3", PeerAddr: "n3:1", Key: fsmtest.Key("n3"), SealKind: "pkcs11", Level: level},
+			Token: fsmtest.HashOf("join3"), Member: fsm.Member{
+				ID: "n3", PeerAddr: "n3:1", Key: fsmtest.Key("n3"), SealKind: "pkcs11", Level: level,
+			},
 		})
 	}
 	if got := code(t, s, b.Entry(b.Command("user/alice", "join-token", "n3", &fsm.JoinTokenPut{JoinToken: fsm.JoinToken{
@@ -119,7 +124,8 @@ func TestLevelRaise(t *testing.T) {
 // build can go on.
 func TestOlderBuildStops(t *testing.T) {
 	var b fsmtest.Builder
-	logs := append(twoMembers(t, &b), b.Entry(announce(&b, "n1", 2)), b.Entry(raise(&b, 2)), b.Entry(b.Enroll("alice", "t")))
+	logs := append(twoMembers(t, &b), b.Entry(announce(&b, "n1", 2)), b.Entry(raise(&b, 2)),
+		b.Entry(b.Enroll("alice", "t")))
 	disk := vfs.NewMem()
 	newer, _, err := build(t, disk, 2)
 	if err != nil {

@@ -16,11 +16,12 @@ const (
 	MaxEvents     = 100_000   // events that are kept for watchers; one more removes the oldest
 	MaxHeartbeats = 4096      // heartbeats in one command
 
-	MaxConsumers             = 20_000                    // registered consumers
-	MaxConsumersPerPrincipal = 2000                      // of one principal
-	MaxConsumerID            = 128                       // bytes
-	MaxUses                  = MaxPipelineVariables + 64 // secrets of one consumer: those of a pipeline and of a request
-	MaxRecipients            = 100                       // named recipients of one value; further ones are counted together
+	MaxConsumers             = 20_000 // registered consumers
+	MaxConsumersPerPrincipal = 2000   // of one principal
+	MaxConsumerID            = 128    // bytes
+	// secrets of one consumer: those of a pipeline and of a request
+	MaxUses       = MaxPipelineVariables + 64
+	MaxRecipients = 100 // named recipients of one value; further ones are counted together
 
 	MaxWraps = 1 << 31 // data keys that one key generation wraps (random 96-bit nonces, NIST SP 800-38D section 8.3)
 )

@@ -20,7 +20,9 @@ func TestExhaustion(t *testing.T) {
 		t.Helper()
 		index++
 		c := Command{Principal: "user/a", Body: body, Audits: []Audit{{Action: "x", Decision: Allowed}}}
-		return s.Apply(&raft.Log{Index: index, Term: 1, Data: EncodeEntry(Entry{Time: 1, Records: [][]byte{EncodeCommand(c)}})}).([]Result)[0].Code
+		return s.Apply(&raft.Log{
+			Index: index, Term: 1, Data: EncodeEntry(Entry{Time: 1, Records: [][]byte{EncodeCommand(c)}}),
+		}).([]Result)[0].Code
 	}
 	change := func(name string, o object) {
 		index++
@@ -31,11 +33,15 @@ func TestExhaustion(t *testing.T) {
 	}
 	put := func(version uint32) Code {
 		return apply(&SecretPut{
-			Vault: "ml", Path: "p", Version: version, CAS: -1, Data: EncryptedValue{Generation: 1, WrappedKey: []byte("k"), Ciphertext: []byte("c")},
+			Vault: "ml", Path: "p", Version: version, CAS: -1, Data: EncryptedValue{
+				Generation: 1, WrappedKey: []byte("k"), Ciphertext: []byte("c"),
+			},
 		})
 	}
 	if apply(&Genesis{Cluster: Cluster{ID: [16]byte{1}}, Member: Member{ID: "n", Key: []byte("k")}}) != CodeOK ||
-		apply(&VaultCreate{Vault: Vault{Name: "ml", Generation: 1}, Key: WrappedKey{Purpose: "vault/ml", Generation: 1, Ciphertext: []byte("k")}}) != CodeOK {
+		apply(&VaultCreate{Vault: Vault{Name: "ml", Generation: 1}, Key: WrappedKey{
+			Purpose: "vault/ml", Generation: 1, Ciphertext: []byte("k"),
+		}}) != CodeOK {
 		t.Fatal("setup")
 	}
 	key, _ := s.Key("vault/ml", 1)

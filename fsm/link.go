@@ -71,7 +71,8 @@ func (s *Store) LinkValid(l Link, user string) bool {
 
 func (l Link) validFor(f finder, user string) bool {
 	name := ObjUser(user)
-	return (l.User == user || l.User == "") && enabled(f, name) == CodeOK && revocationsOf(f, name).Credentials == l.Revocations
+	return (l.User == user || l.User == "") && enabled(f, name) == CodeOK &&
+		revocationsOf(f, name).Credentials == l.Revocations
 }
 
 func (b *Link) apply(t *tx) outcome {

@@ -80,8 +80,8 @@ type Quarantine struct {
 	MAC []byte // of the updated Member
 }
 
-// MemberVote creates a member a voter or a NonVoter. The leader then changes Raft's configuration and
-// reshares the root key.
+// MemberVote creates a member a voter or a NonVoter. The leader then changes Raft's configuration
+// and reshares the root key.
 type MemberVote struct {
 	ID    string
 	Voter bool
@@ -305,8 +305,8 @@ func (b *MemberVote) apply(t *tx) outcome {
 	})
 }
 
-// hasOtherVoter reports whether another member may vote. After a recovery the surviving node votes, even
-// if it was a NonVoter before.
+// hasOtherVoter reports whether another member may vote. After a recovery the surviving node votes,
+// even if it was a NonVoter before.
 func (t *tx) hasOtherVoter(id string) bool {
 	survivor := ""
 	if r := find[Recovery](t, ObjRecovered); r != nil {

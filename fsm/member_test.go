@@ -15,14 +15,17 @@ import (
 
 func (w *fixture) joinToken(node string) fsm.Command {
 	return w.do(&fsm.JoinTokenPut{JoinToken: fsm.JoinToken{
-		Hash: fsmtest.HashOf("join " + node), Node: node, Fingerprint: fsmtest.Fingerprint(node), Expires: w.Now() + hour,
+		Hash: fsmtest.HashOf("join " + node), Node: node, Fingerprint: fsmtest.Fingerprint(node),
+		Expires: w.Now() + hour,
 	}})
 }
 
 func (w *fixture) join(node string, change func(*fsm.MemberJoin)) fsm.Command {
 	body := fsm.MemberJoin{
-		Token:  fsmtest.HashOf("join " + node),
-		Member: fsm.Member{ID: node, PeerAddr: node + ":1", Key: fsmtest.Key(node), SealKind: "pkcs11", MAC: []byte("m")},
+		Token: fsmtest.HashOf("join " + node),
+		Member: fsm.Member{
+			ID: node, PeerAddr: node + ":1", Key: fsmtest.Key(node), SealKind: "pkcs11", MAC: []byte("m"),
+		},
 	}
 	if change != nil {
 		change(&body)
@@ -63,7 +66,9 @@ func TestJoin(t *testing.T) {
 
 func TestHardwareIsDemanded(t *testing.T) {
 	w := emptyFixture(t)
-	body := fsm.Genesis{Cluster: fsm.Cluster{ID: [16]byte{9}, RequireHardware: true}, Member: fsm.Member{ID: "n1", Key: fsmtest.Key("n1"), SealKind: fsm.SealSoftware}}
+	body := fsm.Genesis{Cluster: fsm.Cluster{ID: [16]byte{9}, RequireHardware: true}, Member: fsm.Member{
+		ID: "n1", Key: fsmtest.Key("n1"), SealKind: fsm.SealSoftware,
+	}}
 	w.want(fsm.CodeDenied, w.do(&body))
 	body.Member.SealKind = "pkcs11"
 	w.want(fsm.CodeOK, w.do(&body))
@@ -85,7 +90,8 @@ func TestMemberChanges(t *testing.T) {
 	w.want(fsm.CodeNotFound, update(fsm.Member{ID: "n9"}))
 	w.want(fsm.CodeOK, w.do(&fsm.Quarantine{ID: "n2", On: true, MAC: []byte("q")}))
 	m, _ := w.s.Member("n2")
-	if m.PeerAddr != "new:1" || !m.Approved || !m.Quarantined || string(m.MAC) != "q" || string(m.Key) != string(fsmtest.Key("n2")) {
+	if m.PeerAddr != "new:1" || !m.Approved || !m.Quarantined || string(m.MAC) != "q" ||
+		string(m.Key) != string(fsmtest.Key("n2")) {
 		t.Errorf("%+v", m)
 	}
 }
@@ -94,7 +100,8 @@ func TestMemberChanges(t *testing.T) {
 func TestSignerLeaves(t *testing.T) {
 	w := emptyFixture(t)
 	detail := func(node string) string {
-		return "cluster=01020300000000000000000000000000 node=" + node + " key=" + base64.StdEncoding.EncodeToString(fsmtest.Key(node))
+		return "cluster=01020300000000000000000000000000 node=" + node + " key=" +
+			base64.StdEncoding.EncodeToString(fsmtest.Key(node))
 	}
 	lie := func(c fsm.Command) fsm.Command {
 		c.Audits[0].Action, c.Audits[0].Detail = "something", detail("liar")
@@ -292,9 +299,14 @@ func TestSealFlagStopsWhatNeedsKeys(t *testing.T) {
 func TestRootRotation(t *testing.T) {
 	w := threeNodes(t)
 	body := func(deal uint64, provers ...string) fsm.RootKeyRotate {
-		b := fsm.RootKeyRotate{Deal: deal, Provers: provers, RootGeneration: 2, RootID: []byte("id 2"), OperatorRoot: []byte("o"), MAC: []byte("m")}
+		b := fsm.RootKeyRotate{
+			Deal: deal, Provers: provers, RootGeneration: 2, RootID: []byte("id 2"), OperatorRoot: []byte("o"),
+			MAC: []byte("m"),
+		}
 		for _, k := range w.s.Keys() {
-			b.Keys = append(b.Keys, fsm.WrappedKey{Purpose: k.Purpose, Generation: k.Generation, RootGeneration: 2, Ciphertext: []byte("rewrapped")})
+			b.Keys = append(b.Keys, fsm.WrappedKey{
+				Purpose: k.Purpose, Generation: k.Generation, RootGeneration: 2, Ciphertext: []byte("rewrapped"),
+			})
 		}
 		return b
 	}
@@ -321,7 +333,9 @@ func TestRootRotation(t *testing.T) {
 	w.want(fsm.CodeSuperseded, rotate(current))
 	good := body(deal, "n1", "n2", "n3")
 	good.Keys = slices.DeleteFunc(good.Keys, func(k fsm.WrappedKey) bool { return k.Purpose == "vault/empty" })
-	good.Keys = append(good.Keys, fsm.WrappedKey{Purpose: "vault/empty", Generation: 2, RootGeneration: 2, Ciphertext: []byte("new")})
+	good.Keys = append(good.Keys, fsm.WrappedKey{
+		Purpose: "vault/empty", Generation: 2, RootGeneration: 2, Ciphertext: []byte("new"),
+	})
 	good.Keys = append(good.Keys,
 		fsm.WrappedKey{Purpose: "vault/ml", Generation: 2, RootGeneration: 2, Ciphertext: []byte("new")},
 		fsm.WrappedKey{Purpose: "mac", Generation: 2, RootGeneration: 2, Ciphertext: []byte("new")})
@@ -329,7 +343,8 @@ func TestRootRotation(t *testing.T) {
 	c, _ := w.s.Cluster()
 	v, _ := w.s.Vault("ml")
 	k, _ := w.s.Key("vault/ml", 1)
-	if c.RootGeneration != 2 || c.Deal != deal || c.PendingDeal != 0 || string(c.RootID) != "id 2" || c.MACGeneration != 2 ||
+	if c.RootGeneration != 2 || c.Deal != deal || c.PendingDeal != 0 || string(c.RootID) != "id 2" ||
+		c.MACGeneration != 2 ||
 		c.AuditGeneration != 1 || v.Generation != 2 || k.Wraps != 1 || string(k.Ciphertext) != "rewrapped" {
 		t.Errorf("%+v, %+v, %+v", c, v, k)
 	}
@@ -351,19 +366,21 @@ func TestRootRotation(t *testing.T) {
 	}
 }
 
-// RootKeyRotate has every key generation in one record. It must fit with the longest names, all provers
-// and new generations.
+// RootKeyRotate has every key generation in one record. It must fit with the longest names, all
+// provers and new generations.
 func TestKeysFitOneRotation(t *testing.T) {
 	w := emptyFixture(t)
 	var b fsm.RootKeyRotate
-	b.Deal, b.RootGeneration, b.RootID, b.OperatorRoot, b.MAC = 1<<63, 1<<31, make([]byte, 8), make([]byte, 2048), make([]byte, 32)
+	b.Deal, b.RootGeneration, b.RootID, b.OperatorRoot, b.MAC = 1<<63, 1<<31, make([]byte, 8), make([]byte,
+		2048), make([]byte, 32)
 	for range 255 {
 		b.Provers = append(b.Provers, strings.Repeat("n", 64))
 	}
 	for range fsm.MaxKeys + 900 {
 		b.Keys = append(b.Keys, fsm.WrappedKey{
-			Purpose: "vault/" + strings.Repeat("v", 64), Generation: 1 << 31, RootGeneration: 1 << 31, Ciphertext: make([]byte, 61),
-			Created: 1 << 62, Wraps: fsm.MaxWraps, Retired: true, Changed: 1 << 63,
+			Purpose: "vault/" + strings.Repeat("v", 64), Generation: 1 << 31, RootGeneration: 1 << 31,
+			Ciphertext: make([]byte, 61),
+			Created:    1 << 62, Wraps: fsm.MaxWraps, Retired: true, Changed: 1 << 63,
 		})
 	}
 	if n := len(fsm.EncodeCommand(w.do(&b))); n > fsm.MaxRecord {
@@ -395,7 +412,8 @@ func TestCheckpoints(t *testing.T) {
 	}
 	checkpoint := func(size uint64, root []byte, node, signature string) fsm.Command {
 		return w.do(&fsm.Checkpoint{
-			Origin: "hizo/x", Size: size, Root: root, Time: 5, Signatures: []fsm.Signature{{Node: node, Signature: []byte(signature)}},
+			Origin: "hizo/x", Size: size, Root: root, Time: 5,
+			Signatures: []fsm.Signature{{Node: node, Signature: []byte(signature)}},
 		})
 	}
 	size := w.s.AuditSize()
@@ -406,7 +424,8 @@ func TestCheckpoints(t *testing.T) {
 	w.want(fsm.CodeOK, checkpoint(size, root(size), "n2", "again"))
 	// A signature covers the time of the checkpoint, so one with another time is rejected.
 	w.want(fsm.CodeConflict, w.do(&fsm.Checkpoint{
-		Origin: "hizo/x", Size: size, Root: root(size), Time: 6, Signatures: []fsm.Signature{{Node: "n3", Signature: []byte("c")}},
+		Origin: "hizo/x", Size: size, Root: root(size), Time: 6,
+		Signatures: []fsm.Signature{{Node: "n3", Signature: []byte("c")}},
 	}))
 	if w.s.AuditSize() != size {
 		t.Error("checkpoints make the tree grow for ever")
@@ -440,7 +459,8 @@ func TestManyCheckpoints(t *testing.T) {
 			t.Fatal(err)
 		}
 		w.ok(w.do(&fsm.Checkpoint{
-			Origin: "hizo/x", Size: size, Root: root[:], Time: w.Now(), Signatures: []fsm.Signature{{Node: "n1", Signature: []byte("a")}},
+			Origin: "hizo/x", Size: size, Root: root[:], Time: w.Now(),
+			Signatures: []fsm.Signature{{Node: "n1", Signature: []byte("a")}},
 		}))
 		want = append(want, size)
 	}
@@ -473,7 +493,8 @@ func TestSignerGaps(t *testing.T) {
 			t.Fatal(err)
 		}
 		w.ok(w.do(&fsm.Checkpoint{
-			Origin: "hizo/x", Size: size, Root: root[:], Time: 5, Signatures: []fsm.Signature{{Node: "n1", Signature: []byte("a")}},
+			Origin: "hizo/x", Size: size, Root: root[:], Time: 5,
+			Signatures: []fsm.Signature{{Node: "n1", Signature: []byte("a")}},
 		}))
 	}
 	remove := func(node string) fsm.Command {

@@ -39,7 +39,8 @@ func TestVotes(t *testing.T) {
 func TestNonVoterJoins(t *testing.T) {
 	w := newFixture(t)
 	w.ok(w.do(&fsm.JoinTokenPut{JoinToken: fsm.JoinToken{
-		Hash: fsmtest.HashOf("join n2"), Node: "n2", Fingerprint: fsmtest.Fingerprint("n2"), Expires: w.Now() + hour, NonVoter: true,
+		Hash: fsmtest.HashOf("join n2"), Node: "n2", Fingerprint: fsmtest.Fingerprint("n2"), Expires: w.Now() + hour,
+		NonVoter: true,
 	}}), w.joinToken("n3"))
 	w.want(fsm.CodeDenied, w.join("n2", nil))
 	w.want(fsm.CodeDenied, w.join("n3", func(b *fsm.MemberJoin) { b.Member.NonVoter = true }))
@@ -56,7 +57,9 @@ func TestMembershipSettings(t *testing.T) {
 		t.Error("settings before anybody made some")
 	}
 	set := func(stabilize, cleanUp int64) fsm.Command {
-		return w.do(&fsm.MembershipSet{Membership: fsm.Membership{Stabilize: stabilize, CleanUpAfter: cleanUp, MAC: []byte("m")}})
+		return w.do(&fsm.MembershipSet{
+			Membership: fsm.Membership{Stabilize: stabilize, CleanUpAfter: cleanUp, MAC: []byte("m")},
+		})
 	}
 	w.want(fsm.CodeInvalid, set(-1, 0))
 	w.want(fsm.CodeInvalid, set(0, -1))

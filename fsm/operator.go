@@ -23,8 +23,8 @@ type OperatorSet struct {
 
 func (o *OperatorSet) changed() uint64 { return o.Changed }
 
-// RequiredConfirmations returns how many key holders must confirm before the set takes effect: one more than the
-// threshold, so that one lost share does no harm, but at most all of them.
+// RequiredConfirmations returns how many key holders must confirm before the set takes effect: one
+// more than the threshold, so that one lost share does no harm, but at most all of them.
 func (o OperatorSet) RequiredConfirmations() int { return min(len(o.Recipients), o.Threshold+1) }
 
 // Confirmations is how many operators have confirmed.

@@ -40,8 +40,8 @@ type PipelineKey struct {
 	Until      int64 // when the key stops decrypting; 0: the current key
 }
 
-// PipelinePut creates a pipeline (Create) or replaces it. The read set of a change names the pipeline
-// that it replaces.
+// PipelinePut creates a pipeline (Create) or replaces it. The read set of a change names the
+// pipeline that it replaces.
 type PipelinePut struct {
 	Pipeline Pipeline
 	Create   bool
@@ -187,7 +187,9 @@ func (p *Pipeline) Key(id []byte) (PipelineKey, bool) {
 
 // Variable returns a variable by its name.
 func (p *Pipeline) Variable(name string) (PipelineVariable, bool) {
-	i, found := slices.BinarySearchFunc(p.Variables, name, func(v PipelineVariable, n string) int { return strings.Compare(v.Name, n) })
+	i, found := slices.BinarySearchFunc(p.Variables, name, func(v PipelineVariable, n string) int {
+		return strings.Compare(v.Name, n)
+	})
 	if !found {
 		return PipelineVariable{}, false
 	}
@@ -197,7 +199,8 @@ func (p *Pipeline) Variable(name string) (PipelineVariable, bool) {
 // valid checks everything that does not depend on the state.
 func (p *Pipeline) valid() bool {
 	if !isSegment(p.Vault) || !isSegment(p.Name) || len(p.Identities) > MaxPipelineIdentities ||
-		p.Offline > MaxPipelineOffline || len(p.Variables) > MaxPipelineVariables || len(p.Keys) == 0 || len(p.Keys) > MaxPipelineKeys {
+		p.Offline > MaxPipelineOffline || len(p.Variables) > MaxPipelineVariables || len(p.Keys) == 0 ||
+		len(p.Keys) > MaxPipelineKeys {
 		return false
 	}
 	for i, id := range p.Identities {
@@ -208,7 +211,8 @@ func (p *Pipeline) valid() bool {
 	sealed := 0
 	for i := range p.Variables {
 		v := &p.Variables[i]
-		if sealed += len(v.SealedValue); !isSegment(v.Name) || v.Reference != "" && (len(v.SealedValue) > 0 || !isPath(v.Reference)) ||
+		if sealed += len(v.SealedValue); !isSegment(v.Name) ||
+			v.Reference != "" && (len(v.SealedValue) > 0 || !isPath(v.Reference)) ||
 			i > 0 && p.Variables[i-1].Name >= v.Name {
 			return false
 		}
@@ -448,13 +452,15 @@ func (v *verifier) checkPipelines() {
 				}
 			}
 		case *PipelineUser:
-			if name != o.name() || v.objects[ObjPipeline(o.Vault, o.Pipeline)] == nil || enabled(v, o.Principal) != CodeOK {
+			if name != o.name() || v.objects[ObjPipeline(o.Vault, o.Pipeline)] == nil ||
+				enabled(v, o.Principal) != CodeOK {
 				v.reportf("grant %q belongs to no pipeline, or to no enabled user", name)
 			}
 		case *runner:
 			runners--
 		case *SealedValueRevocation:
-			if name != ObjSealedValueRevocation(o.Vault, o.Pipeline, o.Digest) || v.objects[ObjPipeline(o.Vault, o.Pipeline)] == nil {
+			if name != ObjSealedValueRevocation(o.Vault, o.Pipeline, o.Digest) ||
+				v.objects[ObjPipeline(o.Vault, o.Pipeline)] == nil {
 				v.reportf("revocation %q belongs to no pipeline", name)
 			}
 		}

@@ -55,8 +55,10 @@ func TestPipelineOfAnIdentityIsUnique(t *testing.T) {
 	before := w.s.Index(fsm.ObjRunner("workload/train"))
 	stale := w.inject("train", []fsm.Ref{{Vault: "ml", Path: "db"}})
 	stale.Reads = w.reads(fsm.ObjRunner("workload/train"), fsm.ObjPipeline("ml", "train"))
-	w.ok(w.pipeline(fsmtest.Pipeline("ml", "train", "eval"), false), w.pipeline(fsmtest.Pipeline("ml", "other", "train"), true))
-	if p, ok := w.s.PipelineOf("workload/train"); !ok || p.Name != "other" || w.s.Index(fsm.ObjRunner("workload/train")) == before {
+	w.ok(w.pipeline(fsmtest.Pipeline("ml", "train", "eval"), false),
+		w.pipeline(fsmtest.Pipeline("ml", "other", "train"), true))
+	if p, ok := w.s.PipelineOf("workload/train"); !ok || p.Name != "other" ||
+		w.s.Index(fsm.ObjRunner("workload/train")) == before {
 		t.Errorf("workload/train runs %+v after it moved", p)
 	}
 	w.want(fsm.CodeSuperseded, stale)
@@ -65,7 +67,9 @@ func TestPipelineOfAnIdentityIsUnique(t *testing.T) {
 		t.Error("a deleted pipeline is still run")
 	}
 	w.want(fsm.CodeNotFound, w.do(&fsm.PipelineDelete{Vault: "ml", Name: "other"}))
-	if told := w.events(start); !slices.Equal(told, []string{"9 ml/train@0", "9 ml/train@0", "9 ml/other@0", "9 ml/other@0"}) {
+	if told := w.events(start); !slices.Equal(told, []string{
+		"9 ml/train@0", "9 ml/train@0", "9 ml/other@0", "9 ml/other@0",
+	}) {
 		t.Errorf("watchers were told of %v", told)
 	}
 }

@@ -32,7 +32,8 @@ func startNode(t *testing.T, id string) *raftNode {
 	n := &raftNode{replica: r, id: raft.ServerID(id), trans: trans, vote: r.log}
 	conf := raft.DefaultConfig()
 	conf.LocalID = n.id
-	conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = 50*time.Millisecond, 50*time.Millisecond, 50*time.Millisecond
+	conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = 50*time.Millisecond, 50*time.Millisecond,
+		50*time.Millisecond
 	conf.CommitTimeout = 5 * time.Millisecond
 	conf.TrailingLogs = 1
 	conf.Logger = hclog.NewNullLogger()
@@ -77,7 +78,9 @@ func TestUnderRaft(t *testing.T) {
 	leader, follower := startNode(t, "a"), startNode(t, "b")
 	leader.trans.Connect("b", follower.trans)
 	follower.trans.Connect("a", leader.trans)
-	if err := leader.raft.BootstrapCluster(raft.Configuration{Servers: []raft.Server{{ID: "a", Address: "a"}}}).Error(); err != nil {
+	if err := leader.raft.BootstrapCluster(raft.Configuration{
+		Servers: []raft.Server{{ID: "a", Address: "a"}},
+	}).Error(); err != nil {
 		t.Fatal(err)
 	}
 	for elected := range leader.raft.LeaderCh() {

@@ -16,7 +16,8 @@ import (
 //
 //	recipients/ VAULT / PATH     Recipients; only of secrets that have had a rotation or were released with an expiry
 
-// Delivery releases values as Injection does, and records the command's principal as their recipient.
+// Delivery releases values as Injection does, and records the command's principal as their
+// recipient.
 type Delivery struct {
 	Injection Injection
 	// Lifetime, in ms and at most MaxLifetime, declares that the values are used until Result.Time
@@ -53,8 +54,8 @@ type Recipients struct {
 
 func objRecipients(vault, path string) string { return "recipients/" + vault + "/" + path }
 
-// add records one release. It copies the list that it changes, so r may be a shallow copy of a stored
-// object.
+// add records one release. It copies the list that it changes, so r may be a shallow copy of a
+// stored object.
 func (r *Recipients) add(principal string, version uint32, at, until int64) {
 	l := &r.Current
 	if version < r.Promoted {
@@ -73,7 +74,8 @@ func (r *Recipients) add(principal string, version uint32, at, until int64) {
 	}
 	e := &l.Entries[i]
 	e.Count++
-	e.Version, e.First, e.Last, e.Until = max(e.Version, version), min(e.First, at), max(e.Last, at), max(e.Until, until)
+	e.Version, e.First, e.Last, e.Until = max(e.Version, version), min(e.First, at), max(e.Last,
+		at), max(e.Until, until)
 }
 
 // addStale records a consumer that is stale at now. It has not left, so its process may still run.
@@ -118,7 +120,8 @@ func (s *Store) PromisedUntil(r *Rotation) int64 {
 
 func (b *Delivery) apply(t *tx) outcome {
 	pinned := func(r Ref) bool { return r.Version != 0 }
-	if b.Lifetime < 0 || b.Lifetime > millis(MaxLifetime) || b.Lifetime > 0 && slices.ContainsFunc(b.Injection.Refs, pinned) {
+	if b.Lifetime < 0 || b.Lifetime > millis(MaxLifetime) ||
+		b.Lifetime > 0 && slices.ContainsFunc(b.Injection.Refs, pinned) {
 		return reject(CodeInvalid)
 	}
 	out := b.Injection.apply(t)
@@ -241,7 +244,8 @@ func (v *verifier) checkRecipients() {
 		if !ok {
 			continue
 		}
-		if head := find[Secret](v, "secret/"+strings.TrimPrefix(name, "recipients/")); head == nil || r.Promoted > head.Current {
+		if head := find[Secret](v, "secret/"+strings.TrimPrefix(name, "recipients/")); head == nil ||
+			r.Promoted > head.Current {
 			v.reportf("%q has no secret that has reached version %d", name, r.Promoted)
 		}
 		for old, l := range map[bool]RecipientList{false: r.Current, true: r.Old} {

@@ -21,7 +21,9 @@ func newListed(t *testing.T) *rotated {
 
 // schedule sets a rotation without a grace, which waits one second for consumers.
 func (w *rotated) schedule() {
-	w.ok(w.do(&fsm.RotationSet{Rotation: fsm.Rotation{Vault: "ml", Path: "db", Target: "generated", Every: 86_400_000, Wait: true, Deadline: 1000}}))
+	w.ok(w.do(&fsm.RotationSet{Rotation: fsm.Rotation{
+		Vault: "ml", Path: "db", Target: "generated", Every: 86_400_000, Wait: true, Deadline: 1000,
+	}}))
 }
 
 func (w *rotated) deliver(principal string, d fsm.Delivery, refs ...fsm.Ref) fsm.Command {
@@ -60,7 +62,8 @@ func TestRecipientsAreNamed(t *testing.T) {
 	if got := w.finish(); got != "no consumer is left to wait for; given the old value, end unknown: workload/train, workload/pinned" {
 		t.Errorf("the history says %q", got)
 	}
-	w.ok(w.stage(3), w.advance(1, 2), w.advance(2, 3), w.advance(3, 4), w.deliver("workload/late", fsm.Delivery{}, currentDB))
+	w.ok(w.stage(3), w.advance(1, 2), w.advance(2, 3), w.advance(3, 4),
+		w.deliver("workload/late", fsm.Delivery{}, currentDB))
 	if got := w.finish(); got != "all consumers have moved" {
 		t.Errorf("nobody was given version 2, and the history says %q", got)
 	}
@@ -101,9 +104,11 @@ func TestRecipientsKeepTheirEndDates(t *testing.T) {
 	for i := range 2 * fsm.MaxRecipients {
 		w.ok(w.deliver(fmt.Sprint("workload/w", i), fsm.Delivery{Lifetime: 1000}, currentDB))
 	}
-	ends := w.want(fsm.CodeOK, w.deliver("workload/train", fsm.Delivery{Lifetime: hour}, currentDB)).Time + hour + 60_000
+	ends := w.want(fsm.CodeOK, w.deliver("workload/train", fsm.Delivery{Lifetime: hour}, currentDB)).Time + hour +
+		60_000
 	w.ok(w.deliver("workload/train", fsm.Delivery{Lifetime: 1000}, currentDB)) // takes nothing back
-	if got := w.s.Recipients("ml", "db").Current.Entries; len(got) != fsm.MaxRecipients+1 || got[fsm.MaxRecipients].Count != fsm.MaxRecipients+2 {
+	if got := w.s.Recipients("ml", "db").Current.Entries; len(got) != fsm.MaxRecipients+1 ||
+		got[fsm.MaxRecipients].Count != fsm.MaxRecipients+2 {
 		t.Fatalf("the list: %+v", got)
 	}
 	w.later(5000)

@@ -17,7 +17,9 @@ func TestRecovered(t *testing.T) {
 		w.ok(w.do(&fsm.JoinTokenPut{JoinToken: fsm.JoinToken{
 			Hash: token, Node: node, Fingerprint: fsmtest.Fingerprint(node), Expires: w.Now() + 3_600_000,
 		}}), w.Command("node/"+node, "join", node, &fsm.MemberJoin{
-			Token: token, Member: fsm.Member{ID: node, PeerAddr: node + ":1", Key: fsmtest.Key(node), SealKind: "pkcs11"},
+			Token: token, Member: fsm.Member{
+				ID: node, PeerAddr: node + ":1", Key: fsmtest.Key(node), SealKind: "pkcs11",
+			},
 		}))
 	}
 	join("n2")
@@ -56,7 +58,8 @@ func TestRecovered(t *testing.T) {
 		t.Errorf("the leaf says %q: %s", leaf.Action, leaf.Detail)
 	}
 	w.want(fsm.CodeExists, do(record))
-	if r, ok := w.s.Recovery(); !ok || len(r.Records) != 1 || r.Records[0] != w.s.AuditSize()-2 || r.Recovered.LastIndex != 40 {
+	if r, ok := w.s.Recovery(); !ok || len(r.Records) != 1 || r.Records[0] != w.s.AuditSize()-2 ||
+		r.Recovered.LastIndex != 40 {
 		t.Errorf("the last recovery: %+v", r)
 	}
 	w.ok(w.do(&fsm.MemberRemove{ID: "n3"}))

@@ -236,7 +236,8 @@ func TestRandomReachesEverything_Slow(t *testing.T) {
 			results, _ := r.store.Apply(random.Log(e)).([]fsm.Result)
 			for j, result := range results {
 				outcomes[result.Code]++
-				if c, err := fsm.DecodeCommand(e.Records[j]); err == nil && result.Code == fsm.CodeOK && !result.Duplicate {
+				if c, err := fsm.DecodeCommand(e.Records[j]); err == nil && result.Code == fsm.CodeOK &&
+					!result.Duplicate {
 					kinds[c.Kind().Number]++
 				}
 			}

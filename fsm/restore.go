@@ -15,9 +15,9 @@ import (
 // Restore implements raft.FSM. It replaces the state with a snapshot, which it first unpacks and
 // verifies in a separate directory. Running reads continue on the old state.
 //
-// It returns snapshot.ErrDamaged, snapshot.ErrOtherCluster, an *UnknownFormatError, a *LevelError or an I/O error,
-// and the state is then unchanged. It halts the node (Options.Halt) if the switch to the new state
-// fails, or instead of a *LevelError if the node already has a cluster.
+// It returns snapshot.ErrDamaged, snapshot.ErrOtherCluster, an *UnknownFormatError, a *LevelError
+// or an I/O error, and the state is then unchanged. It halts the node (Options.Halt) if the switch
+// to the new state fails, or instead of a *LevelError if the node already has a cluster.
 func (s *Store) Restore(stream io.ReadCloser) error {
 	s.applying.Lock()
 	defer s.applying.Unlock()

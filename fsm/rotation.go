@@ -84,8 +84,8 @@ type Rotation struct {
 	Reset bool // the requested or running attempt does not verify the current value
 }
 
-// Stuck reports whether an attempt is in progress whose last try has failed. A SecretPut ends such an
-// attempt.
+// Stuck reports whether an attempt is in progress whose last try has failed. A SecretPut ends such
+// an attempt.
 func (r *Rotation) Stuck() bool {
 	return r.Attempt.State == RotationGivingUp || r.inProgress() && r.Tries > 0
 }
@@ -134,8 +134,8 @@ func (r Rotation) MACBody() []byte {
 		number(uint64(r.Deadline)).flag(r.RevokeIssued).text(r.By)
 }
 
-// RotationSet stores the schedule of a secret. An attempt that is in progress continues with the new
-// settings.
+// RotationSet stores the schedule of a secret. An attempt that is in progress continues with the
+// new settings.
 type RotationSet struct{ Rotation Rotation }
 
 // RotationDelete removes a schedule. During an attempt it requires Force. The new value is then
@@ -253,7 +253,8 @@ func (b *RotationSet) apply(t *tx) outcome {
 	r.Reset = false
 	if have := find[Rotation](t, ObjRotation(r.Vault, r.Path)); have != nil {
 		r.Reset = have.Reset
-		r.Number, r.Attempt, r.Paused, r.Requested, r.Created = have.Number, have.Attempt, have.Paused, have.Requested, have.Created
+		r.Number, r.Attempt, r.Paused, r.Requested, r.Created = have.Number, have.Attempt, have.Paused,
+			have.Requested, have.Created
 	}
 	t.beginRecipients(r.Vault, r.Path)
 	t.putRotation(&r)
@@ -338,7 +339,8 @@ func (t *tx) endStuckAttempt(vault, path string, version uint32) string {
 		return ""
 	}
 	r := *have
-	r.Failure = fmt.Sprintf("version %d was stored by hand, which ended rotation %d; version %d is kept", version, r.Number, r.Attempt.Version)
+	r.Failure = fmt.Sprintf("version %d was stored by hand, which ended rotation %d; version %d is kept", version,
+		r.Number, r.Attempt.Version)
 	r.FailedAt = t.time
 	t.endAttempt(&r, RotationDropped, r.Failure)
 	t.putRotation(&r)
@@ -392,7 +394,8 @@ func (b *RotationBegin) apply(t *tx) outcome {
 	t.put(name, &head)
 	r.Number++
 	r.Attempt = RotationAttempt{
-		ID: b.ID, State: RotationStaged, Version: b.Version, Old: b.Old, Started: t.time, Since: t.time, Requested: r.Requested,
+		ID: b.ID, State: RotationStaged, Version: b.Version, Old: b.Old, Started: t.time, Since: t.time,
+		Requested: r.Requested,
 	}
 	r.Requested, r.NextRun = false, b.NextRun
 	t.enterState(r)
@@ -534,7 +537,8 @@ func (t *tx) retire(r *Rotation) (detail string) {
 		principals[c.Principal] = true
 	}
 	t.revokeLeasesOfAdmin(r.Vault, r.Path, r.Attempt.Old)
-	return fmt.Sprintf("revoked: tokens of principals: %d, and the leases made with version %d", len(principals), r.Attempt.Old)
+	return fmt.Sprintf("revoked: tokens of principals: %d, and the leases made with version %d", len(principals),
+		r.Attempt.Old)
 }
 
 // endAttempt keeps a record of the attempt and ends it. A promoted version stays current. A pending
@@ -554,7 +558,8 @@ func (t *tx) endAttempt(r *Rotation, state RotationState, detail string) {
 	head.Pending, head.Rotating, head.Changed = 0, false, t.index
 	t.put(name, &head)
 	t.appendRotationRecord(r, RotationRecord{
-		Number: r.Number, ID: a.ID, Version: a.Version, Old: a.Old, Started: a.Started, Promoted: a.Promoted, Ended: t.time,
+		Number: r.Number, ID: a.ID, Version: a.Version, Old: a.Old, Started: a.Started, Promoted: a.Promoted,
+		Ended: t.time,
 		State: state, Detail: detail, Failures: a.Failures, Requested: a.Requested,
 	})
 	r.Attempt = RotationAttempt{}
@@ -587,7 +592,8 @@ func (b *RotationFail) apply(t *tx) outcome {
 	case b.From == RotationIdle:
 		r.Number++
 		t.appendRotationRecord(r, RotationRecord{
-			Number: r.Number, Started: t.time, Ended: t.time, State: RotationGivenUp, Detail: out.note, Failures: r.Tries,
+			Number: r.Number, Started: t.time, Ended: t.time, State: RotationGivenUp, Detail: out.note,
+			Failures:  r.Tries,
 			Requested: r.Requested,
 		})
 		r.Requested, r.Reset, r.NextRun, r.Tries, r.RetryAt = false, false, b.NextRun, 0, 0

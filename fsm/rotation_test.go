@@ -46,7 +46,8 @@ func (w *rotated) advance(from, to fsm.RotationState) fsm.Command {
 
 func (w *rotated) fail(from fsm.RotationState, giveUp bool) fsm.Command {
 	return w.leaderCommand(&fsm.RotationFail{
-		Vault: "ml", Path: "db", ID: attempt, From: from, Message: "the server refuses the password", RetryAt: w.Now() + 1000, GiveUp: giveUp,
+		Vault: "ml", Path: "db", ID: attempt, From: from, Message: "the server refuses the password",
+		RetryAt: w.Now() + 1000, GiveUp: giveUp,
 	})
 }
 
@@ -82,7 +83,8 @@ func TestRotationStepByStep(t *testing.T) {
 		t.Errorf("versions: %+v", v)
 	}
 	// Only the attempt can read the pending version.
-	if got := w.apply(w.Read("user/alice", fsm.Ref{Vault: "ml", Path: "db"}))[0]; got.Value.([]fsm.VersionData)[0].Ref.Version != 1 {
+	if got := w.apply(w.Read("user/alice",
+		fsm.Ref{Vault: "ml", Path: "db"}))[0]; got.Value.([]fsm.VersionData)[0].Ref.Version != 1 {
 		t.Errorf("a reader got %+v", got)
 	}
 	w.want(fsm.CodeNotFound, w.Read("user/alice", fsm.Ref{Vault: "ml", Path: "db", Version: 2}))
@@ -114,7 +116,8 @@ func TestRotationStepByStep(t *testing.T) {
 	}
 	w.want(fsm.CodeDeleted, w.Read("user/alice", fsm.Ref{Vault: "ml", Path: "db", Version: 1}))
 	history := w.s.RotationHistory("ml", "db")
-	if len(history) != 1 || history[0].State != fsm.RotationRetired || history[0].Version != 2 || history[0].Old != 1 || history[0].Promoted == 0 ||
+	if len(history) != 1 || history[0].State != fsm.RotationRetired || history[0].Version != 2 || history[0].Old != 1 ||
+		history[0].Promoted == 0 ||
 		history[0].Detail != "the grace is over" {
 		t.Errorf("history: %+v", history)
 	}
@@ -123,7 +126,8 @@ func TestRotationStepByStep(t *testing.T) {
 	for _, e := range events {
 		kinds = append(kinds, e.Kind)
 	}
-	if len(events) > 0 && (!contains(kinds, fsm.EventPromoted) || !contains(kinds, fsm.EventRetired) || !contains(kinds, fsm.EventRotation)) {
+	if len(events) > 0 && (!contains(kinds, fsm.EventPromoted) || !contains(kinds, fsm.EventRetired) ||
+		!contains(kinds, fsm.EventRotation)) {
 		t.Errorf("events: %v", kinds)
 	}
 	w.ok(w.Put("ml", "db", 3))
@@ -215,7 +219,8 @@ func TestRotationFailsAndGivesUp(t *testing.T) {
 	if v := w.s.Versions("ml", "db"); v[1].Stage != fsm.StageDestroyed || v[0].Stage != fsm.StageCurrent {
 		t.Errorf("versions: %+v", v)
 	}
-	if h := w.s.RotationHistory("ml", "db"); len(h) != 1 || h[0].State != fsm.RotationGivenUp || h[0].Failures != 2 || h[0].Detail == "" {
+	if h := w.s.RotationHistory("ml", "db"); len(h) != 1 || h[0].State != fsm.RotationGivenUp || h[0].Failures != 2 ||
+		h[0].Detail == "" {
 		t.Errorf("history: %+v", h)
 	}
 	w.ok(w.Put("ml", "db", 3)) // the number of the one that was given up is not used again
@@ -230,9 +235,12 @@ func TestRotationCannotStage(t *testing.T) {
 	if got := w.want(fsm.CodeOK, w.do(&fsm.RotationRun{Vault: "ml", Path: "db"})); got.Version != 1 {
 		t.Errorf("asked for attempt %d", got.Version)
 	}
-	c := w.leaderCommand(&fsm.RotationFail{Vault: "ml", Path: "db", Message: "there is no field", GiveUp: true, NextRun: 77})
+	c := w.leaderCommand(&fsm.RotationFail{
+		Vault: "ml", Path: "db", Message: "there is no field", GiveUp: true, NextRun: 77,
+	})
 	w.ok(c)
-	if r := w.rotation(); r.Number != 1 || r.Requested || r.NextRun != 77 || r.Failure != "there is no field" || r.Attempt != (fsm.RotationAttempt{}) {
+	if r := w.rotation(); r.Number != 1 || r.Requested || r.NextRun != 77 || r.Failure != "there is no field" ||
+		r.Attempt != (fsm.RotationAttempt{}) {
 		t.Errorf("%+v", r)
 	}
 	if h := w.s.RotationHistory("ml", "db"); len(h) != 1 || h[0].State != fsm.RotationGivenUp || !h[0].Requested {
@@ -255,7 +263,8 @@ func TestRotationRunPauseSetDelete(t *testing.T) {
 		t.Errorf("resumed: %+v", r)
 	}
 	w.ok(w.stage(2))
-	if got := w.want(fsm.CodeOK, w.do(&fsm.RotationRun{Vault: "ml", Path: "db"})); got.Version != 1 || w.rotation().Requested {
+	if got := w.want(fsm.CodeOK, w.do(&fsm.RotationRun{Vault: "ml", Path: "db"})); got.Version != 1 ||
+		w.rotation().Requested {
 		t.Errorf("run joins the attempt under way: %+v", got)
 	}
 	run := w.do(&fsm.RotationRun{Vault: "ml", Path: "db"})
@@ -317,10 +326,14 @@ func TestRotationMakesTheFirstVersion(t *testing.T) {
 	w.ok(w.do(&fsm.RotationSet{Rotation: fsm.Rotation{Vault: "ml", Path: "key", Target: "generated", Every: 1000}}))
 	r := &rotated{w}
 	steps := []fsm.Command{
-		r.leaderCommand(&fsm.RotationBegin{Vault: "ml", Path: "key", ID: attempt, Version: 1, Data: fsmtest.Sealed("ml", "key", 1)}),
+		r.leaderCommand(&fsm.RotationBegin{
+			Vault: "ml", Path: "key", ID: attempt, Version: 1, Data: fsmtest.Sealed("ml", "key", 1),
+		}),
 	}
 	for _, s := range [][2]fsm.RotationState{{1, 2}, {2, 3}, {3, 4}, {4, 5}, {5, 7}} {
-		steps = append(steps, r.leaderCommand(&fsm.RotationStep{Vault: "ml", Path: "key", ID: attempt, From: s[0], To: s[1]}))
+		steps = append(steps, r.leaderCommand(&fsm.RotationStep{
+			Vault: "ml", Path: "key", ID: attempt, From: s[0], To: s[1],
+		}))
 	}
 	w.ok(steps[0])
 	w.want(fsm.CodeNotFound, w.Read("user/alice", fsm.Ref{Vault: "ml", Path: "key"}))
@@ -333,7 +346,9 @@ func TestRotationGivenUpForEver(t *testing.T) {
 	w := newRotated(t, nil)
 	for n := uint32(2); n <= fsm.MaxVersions; n++ {
 		c := w.stage(n)
-		body := fsm.RotationBegin{Vault: "ml", Path: "db", ID: attempt, Version: n, Old: 1, Data: fsmtest.Sealed("ml", "db", n)}
+		body := fsm.RotationBegin{
+			Vault: "ml", Path: "db", ID: attempt, Version: n, Old: 1, Data: fsmtest.Sealed("ml", "db", n),
+		}
 		c.Body = &body
 		w.ok(c)
 		if err := w.s.Verify(); err != nil { // with every record that is kept, and one attempt in progress
@@ -342,7 +357,8 @@ func TestRotationGivenUpForEver(t *testing.T) {
 		w.ok(w.fail(1, true), w.advance(6, 8))
 	}
 	c := w.leaderCommand(&fsm.RotationBegin{
-		Vault: "ml", Path: "db", ID: attempt, Version: fsm.MaxVersions + 1, Old: 1, Data: fsmtest.Sealed("ml", "db", 101),
+		Vault: "ml", Path: "db", ID: attempt, Version: fsm.MaxVersions + 1, Old: 1, Data: fsmtest.Sealed("ml", "db",
+			101),
 	})
 	w.want(fsm.CodeLimit, c)
 	w.want(fsm.CodeOK, w.Read("user/alice", fsm.Ref{Vault: "ml", Path: "db"}))
@@ -361,12 +377,16 @@ func TestRotationWaitsForConsumers(t *testing.T) {
 		detail string
 	}{
 		{"moved", func(w *rotated) {
-			w.ok(w.Command("user/alice", "consumer", "run", &fsm.ConsumerAck{ID: "run", Uses: []fsm.Use{{Vault: "ml", Path: "db", Version: 2}}}))
+			w.ok(w.Command("user/alice", "consumer", "run", &fsm.ConsumerAck{
+				ID: "run", Uses: []fsm.Use{{Vault: "ml", Path: "db", Version: 2}},
+			}))
 		}, "all consumers have moved; other runs before 2025-06-15T15:06:40Z are not known"},
 		{"gone", func(w *rotated) {
 			w.ok(w.Command("user/alice", "consumer", "run", &fsm.ConsumerLeave{ID: "run"}))
 		}, "all consumers have moved; other runs before 2025-06-15T15:06:40Z are not known"},
-		{"deadline", func(w *rotated) { w.later(200_000) }, "the deadline has passed; consumers that still use an older version: 1"},
+		{"deadline", func(w *rotated) {
+			w.later(200_000)
+		}, "the deadline has passed; consumers that still use an older version: 1"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			w := newRotated(t, func(r *fsm.Rotation) { r.Wait, r.Deadline, r.RevokeIssued = true, 200_000, true })
@@ -387,7 +407,8 @@ func TestRotationWaitsForConsumers(t *testing.T) {
 			if !lived || lives != (c.name != "deadline") {
 				t.Errorf("the token of who uses the old version lived %t, lives %t", lived, lives)
 			}
-			if l := w.last(); !strings.Contains(l.Detail, map[bool]string{true: "principals: 0", false: "principals: 1"}[lives]) {
+			if l := w.last(); !strings.Contains(l.Detail,
+				map[bool]string{true: "principals: 0", false: "principals: 1"}[lives]) {
 				t.Errorf("the leaf says %q", l.Detail)
 			}
 		})
@@ -416,7 +437,8 @@ func TestWaysOutOfARotation(t *testing.T) {
 	if w.ok(w.do(reset), w.stage(4)); !w.rotation().Reset {
 		t.Error("the attempt is no reset")
 	}
-	if w.ok(w.fail(fsm.RotationStaged, true), w.advance(fsm.RotationGivingUp, fsm.RotationGivenUp)); w.rotation().Reset {
+	if w.ok(w.fail(fsm.RotationStaged, true),
+		w.advance(fsm.RotationGivingUp, fsm.RotationGivenUp)); w.rotation().Reset {
 		t.Error("the next attempt would be a reset too")
 	}
 }

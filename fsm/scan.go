@@ -23,7 +23,9 @@ func (s *Store) keys(prefix, from string) iter.Seq2[[]byte, []byte] {
 			return
 		}
 		defer d.Release()
-		it, err := db.Pebble(d).NewIter(&pebble.IterOptions{LowerBound: []byte(cmp.Or(from, prefix)), UpperBound: prefixEnd(prefix)})
+		it, err := db.Pebble(d).NewIter(&pebble.IterOptions{
+			LowerBound: []byte(cmp.Or(from, prefix)), UpperBound: prefixEnd(prefix),
+		})
 		if err != nil {
 			s.fatal(err)
 		}

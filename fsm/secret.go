@@ -527,9 +527,11 @@ func (v *verifier) checkSecrets() {
 				v.reportf("secret %q lacks version %d", name, n)
 				continue
 			case version.Destroyed != (data == nil):
-				v.reportf("secret %q version %d: destroyed is %t, ciphertext is there: %t", name, n, version.Destroyed, data != nil)
+				v.reportf("secret %q version %d: destroyed is %t, ciphertext is there: %t", name,
+					n, version.Destroyed, data != nil)
 			}
-			if stage := version.describe(head).Stage; stage == StageCurrent || stage == StageDestroyed && n == head.Current {
+			if stage := version.describe(head).Stage; stage == StageCurrent ||
+				stage == StageDestroyed && n == head.Current {
 				current++
 			}
 		}

@@ -34,7 +34,9 @@ func TestPurgeWaitsForAllThatCompareVersions(t *testing.T) {
 func TestPutOnceIsRecognizedForAWhile(t *testing.T) {
 	w := longLoginFixture(t)
 	put := func(principal string) fsm.Command {
-		c := w.Command(principal, "put", "ml/a", &fsm.SecretPutOnce{Vault: "ml", Path: "a", Version: 1, Data: fsmtest.Sealed("ml", "a", 1)})
+		c := w.Command(principal, "put", "ml/a", &fsm.SecretPutOnce{
+			Vault: "ml", Path: "a", Version: 1, Data: fsmtest.Sealed("ml", "a", 1),
+		})
 		c.Fingerprint = []byte("equal")
 		return c
 	}
@@ -49,10 +51,14 @@ func TestPutOnceIsRecognizedForAWhile(t *testing.T) {
 
 func TestRetriedLoginTakesOneUse(t *testing.T) {
 	w := longLoginFixture(t)
-	id := w.do(&fsm.SecretIDPut{SecretID: fsm.SecretID{Hash: fsmtest.HashOf("two"), Workload: "train", Expires: w.Now() + hour, Uses: 2}})
+	id := w.do(&fsm.SecretIDPut{
+		SecretID: fsm.SecretID{Hash: fsmtest.HashOf("two"), Workload: "train", Expires: w.Now() + hour, Uses: 2},
+	})
 	w.ok(id)
 	login := func(token string) *fsm.Login {
-		return &fsm.Login{Token: w.Token("workload/train", token), SecretID: fsmtest.HashOf("two"), ClientKey: []byte("k")}
+		return &fsm.Login{
+			Token: w.Token("workload/train", token), SecretID: fsmtest.HashOf("two"), ClientKey: []byte("k"),
+		}
 	}
 	for _, token := range []string{"first", "second"} {
 		c := w.do(login(token))

@@ -86,7 +86,9 @@ func (p *fsmSnapshot) stream(to raft.SnapshotSink) error {
 		return err
 	}
 	cluster, _ := s.Cluster()
-	r, _, err := snapshot.NewStream(snapshot.Source{FS: s.dir.FS, Dir: dir, Cluster: cluster.ID, Index: p.at.Index, Term: p.at.Term})
+	r, _, err := snapshot.NewStream(snapshot.Source{
+		FS: s.dir.FS, Dir: dir, Cluster: cluster.ID, Index: p.at.Index, Term: p.at.Term,
+	})
 	if err == nil {
 		_, err = io.Copy(to, r)
 		err = errors.Join(err, r.Close())

@@ -187,7 +187,8 @@ func TestDamagedSnapshotOnDisk(t *testing.T) {
 			t.Error(err)
 		}
 		damage(from, dir+"/meta", change)
-		if _, err := from.store.OpenSnapshots(snapshot.Options{Dir: "snapshots"}); !errors.Is(err, snapshot.ErrDamaged) {
+		if _, err := from.store.OpenSnapshots(snapshot.Options{Dir: "snapshots"}); !errors.Is(err,
+			snapshot.ErrDamaged) {
 			t.Errorf("%s of the description: %v", name, err)
 		}
 	}
@@ -237,7 +238,8 @@ func TestTwoSnapshotsAreKeptAndReadersPin(t *testing.T) {
 		t.Error("a removed snapshot opens")
 	}
 	list, _ := r.snaps.List()
-	if index, term := r.snaps.Newest(); index != list[0].Index || term != list[0].Term || list[0].Index <= list[1].Index {
+	if index, term := r.snaps.Newest(); index != list[0].Index || term != list[0].Term ||
+		list[0].Index <= list[1].Index {
 		t.Errorf("newest %d %d, listed %+v", index, term, list[0])
 	}
 	// No part of an unfinished snapshot stays, after Cancel or after a crash.
@@ -329,7 +331,8 @@ func TestBackupTakesItsNewIndex(t *testing.T) {
 		t.Errorf("at %+v after another start", to.store.Position())
 	}
 	next := &fsmtest.Builder{Index: 1001, Term: 7}
-	if r := to.apply(next.Entry(next.Command("user/a", "x", "", nil))).([]fsm.Result); len(r) != 1 || r[0].Code != fsm.CodeOK {
+	if r := to.apply(next.Entry(next.Command("user/a", "x", "", nil))).([]fsm.Result); len(r) != 1 ||
+		r[0].Code != fsm.CodeOK {
 		t.Errorf("%+v", r)
 	}
 }
@@ -450,7 +453,8 @@ func TestRecoverRule(t *testing.T) {
 			r := full()
 			must(r.store.Close())
 			must(change(r.fs))
-			if _, err := fsm.Open(fsm.Options{Dir: "state", FS: r.fs}); err == nil || !strings.Contains(err.Error(), "CURRENT") {
+			if _, err := fsm.Open(fsm.Options{Dir: "state", FS: r.fs}); err == nil ||
+				!strings.Contains(err.Error(), "CURRENT") {
 				t.Errorf("%v", err)
 			}
 		}

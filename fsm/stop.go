@@ -23,8 +23,8 @@ func (e *exposure) skipsGrace(r *Rotation) bool {
 	return e != nil && r.inProgress() && r.Attempt.Old <= e.Through
 }
 
-// WithoutGrace reports whether the attempt in progress replaces a value that a stopped principal may
-// have.
+// WithoutGrace reports whether the attempt in progress replaces a value that a stopped principal
+// may have.
 func (s *Store) WithoutGrace(r *Rotation) bool {
 	e, ok := read[exposure](s, objExposure(r.Vault, r.Path))
 	return ok && e.skipsGrace(r)
@@ -60,7 +60,9 @@ func (s *Store) ConsumersOf(principal string, limit int) (out []Consumer) {
 
 // PipelineUsersOf returns the permissions of one person to run pipelines.
 func (s *Store) PipelineUsersOf(principal string) []PipelineUser {
-	return slices.DeleteFunc(list[PipelineUser](s, prefixPipelineUser), func(u PipelineUser) bool { return u.Principal != principal })
+	return slices.DeleteFunc(list[PipelineUser](s, prefixPipelineUser), func(u PipelineUser) bool {
+		return u.Principal != principal
+	})
 }
 
 func (b *PrincipalStop) apply(t *tx) outcome {

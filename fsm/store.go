@@ -106,8 +106,8 @@ type Store struct {
 
 	exporting sync.Mutex // one Export at a time
 
-	// applying is held by everything that writes: Apply, Restore, StoreConfiguration, BootstrapRestored,
-	// and snapshots, which may move the position.
+	// applying is held by everything that writes: Apply, Restore, StoreConfiguration,
+	// BootstrapRestored, and snapshots, which may move the position.
 	applying sync.Mutex
 	// Only the holder of applying uses these.
 	auditWriter auditlog.Writer
@@ -266,8 +266,8 @@ func (s *Store) lookup(name string) object {
 	return o
 }
 
-// cacheObject caches an object whose encoding has size bytes, or its absence if o is nil, unless its
-// kind is uncached.
+// cacheObject caches an object whose encoding has size bytes, or its absence if o is nil, unless
+// its kind is uncached.
 func (s *Store) cacheObject(name string, o object, size int) {
 	if !kindOf(name).uncached {
 		s.cache.Put(name, o, size)

@@ -62,8 +62,8 @@ type Login struct {
 	Assertion        []byte
 	AssertionExpires int64
 	AssertionIssued  int64 // cluster time; the earliest that the assertion can have been used
-	// ReplaceToken replaces the token of a used secret id. The secret id and that token must still be
-	// valid, and the client key the same.
+	// ReplaceToken replaces the token of a used secret id. The secret id and that token must still
+	// be valid, and the client key the same.
 	ReplaceToken bool
 }
 
@@ -223,7 +223,8 @@ func (b *Login) apply(t *tx) outcome {
 		}
 		used := *have
 		if have.Uses == 0 {
-			used.Used, used.UsedRequest, used.UsedClient, used.UsedToken = true, t.cmd.Request, b.ClientKey, b.Token.Hash
+			used.Used, used.UsedRequest, used.UsedClient, used.UsedToken = true, t.cmd.Request,
+				b.ClientKey, b.Token.Hash
 		} else if t.firstAttempt == nil {
 			used.Logins++
 		}

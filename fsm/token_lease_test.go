@@ -7,19 +7,24 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// longLoginFixture has the workload train, which has logged in with a secret id for three hours. Its token
-// is "t".
+// longLoginFixture has the workload train, which has logged in with a secret id for three hours.
+// Its token is "t".
 func longLoginFixture(t *testing.T) *fixture {
 	w := emptyFixture(t)
 	w.ok(w.Genesis(), w.Enroll("alice", "a"), w.Vault("ml"), w.Put("ml", "db", 1))
 	w.ok(w.LeaseRole("ml", "db", "rev1", "db1"), w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "train"}}),
-		w.do(&fsm.SecretIDPut{SecretID: fsm.SecretID{Hash: fsmtest.HashOf("id"), Workload: "train", Expires: w.Now() + 3*hour}}),
+		w.do(&fsm.SecretIDPut{
+			SecretID: fsm.SecretID{Hash: fsmtest.HashOf("id"), Workload: "train", Expires: w.Now() + 3*hour},
+		}),
 		w.bySecretID("t", "client", false))
 	return w
 }
 
 func (w *fixture) bySecretID(token, client string, again bool) fsm.Command {
-	return w.do(&fsm.Login{Token: w.Token("workload/train", token), SecretID: fsmtest.HashOf("id"), ClientKey: []byte(client), ReplaceToken: again})
+	return w.do(&fsm.Login{
+		Token: w.Token("workload/train", token), SecretID: fsmtest.HashOf("id"), ClientKey: []byte(client),
+		ReplaceToken: again,
+	})
 }
 
 func (w *fixture) withToken(body fsm.Body) fsm.Command {
@@ -44,7 +49,8 @@ func TestExpiredTokenKeepsOnlyItsLeases(t *testing.T) {
 	later := w.active("later")
 	read := w.Read("workload/train", fsm.Ref{Vault: "ml", Path: "db"}).Body
 	for _, body := range []fsm.Body{
-		nil, read, &fsm.LeaseCreate{Lease: w.newLease("new")}, &fsm.LeaseRenew{ID: later.ID, Expires: later.Expires}, &fsm.LeaseRevoke{ID: later.ID},
+		nil, read, &fsm.LeaseCreate{Lease: w.newLease("new")}, &fsm.LeaseRenew{ID: later.ID, Expires: later.Expires},
+		&fsm.LeaseRevoke{ID: later.ID},
 		&fsm.LeaseRevoke{Of: fsm.LeasesOfRole, Name: "ml/db"}, &fsm.TokenRevoke{Principal: "workload/train"},
 		&fsm.LeaseRevoke{Of: fsm.LeasesOfLogin, Name: fsm.LoginScope(w.Token("workload/train", "other"))},
 	} {
@@ -63,7 +69,8 @@ func TestExpiredTokenKeepsOnlyItsLeases(t *testing.T) {
 
 func TestRevocationEndsLongLogins(t *testing.T) {
 	for _, revocation := range []fsm.Body{
-		&fsm.TokenRevoke{Hash: fsmtest.HashOf("t")}, &fsm.TokenRevoke{Principal: "workload/train"}, &fsm.CredentialRevoke{SecretID: fsmtest.HashOf("id")},
+		&fsm.TokenRevoke{Hash: fsmtest.HashOf("t")}, &fsm.TokenRevoke{Principal: "workload/train"},
+		&fsm.CredentialRevoke{SecretID: fsmtest.HashOf("id")},
 		&fsm.PrincipalDisable{Principal: "workload/train", Disabled: true},
 	} {
 		for _, age := range []int64{0, hour} {
@@ -85,7 +92,8 @@ func TestLoginAgainEndsWithTheSecretID(t *testing.T) {
 	for token := "t"; len(token) < 4; token += "t" {
 		w.later(hour - 1000)
 		w.want(fsm.CodeOK, w.bySecretID(token+"t", "client", true))
-		if _, ok := w.s.Token(fsmtest.HashOf(token)); ok || w.s.LeasesUntil(fsmtest.HashOf(token+"t")) != renew.Expires {
+		if _, ok := w.s.Token(fsmtest.HashOf(token)); ok ||
+			w.s.LeasesUntil(fsmtest.HashOf(token+"t")) != renew.Expires {
 			t.Error("the new token has not taken the place of the old one")
 		}
 	}

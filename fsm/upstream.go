@@ -70,7 +70,8 @@ func (u *Upstream) apply(t *tx) outcome {
 	name := ObjUpstream(u.Vault, u.Name)
 	switch {
 	case !isSegment(u.Vault), !isSegment(u.Name), !isSegment(u.Kind), len(u.Options) > MaxUpstreamOptions,
-		u.Secret == "" && u.LeaseRole == "", u.Secret != "" && !isPath(u.Secret), u.LeaseRole != "" && !isSegment(u.LeaseRole),
+		u.Secret == "" && u.LeaseRole == "", u.Secret != "" && !isPath(u.Secret), u.LeaseRole != "" &&
+			!isSegment(u.LeaseRole),
 		!slices.IsSortedFunc(u.Options, func(a, b TargetOption) int { return strings.Compare(a.Name, b.Name) }):
 		return reject(CodeInvalid)
 	case t.lookup(ObjVault(u.Vault)) == nil:

@@ -52,7 +52,9 @@ func (m *Mux) newForwardServer() *grpc.Server {
 	clients, browsers := passDesc, passDesc
 	clients.Handler = m.clients.acceptForwarded
 	browsers.StreamName, browsers.Handler = "PassBrowser", m.browsers.acceptForwarded
-	s.RegisterService(&grpc.ServiceDesc{ServiceName: "hizo.Clients", HandlerType: (*any)(nil), Streams: []grpc.StreamDesc{clients, browsers}}, m)
+	s.RegisterService(&grpc.ServiceDesc{
+		ServiceName: "hizo.Clients", HandlerType: (*any)(nil), Streams: []grpc.StreamDesc{clients, browsers},
+	}, m)
 	return s
 }
 

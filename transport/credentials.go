@@ -49,7 +49,9 @@ func (streamCredentials) handshake(conn net.Conn) (net.Conn, credentials.AuthInf
 	}, nil
 }
 
-func (c streamCredentials) ClientHandshake(_ context.Context, _ string, conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (c streamCredentials) ClientHandshake(
+	_ context.Context, _ string, conn net.Conn,
+) (net.Conn, credentials.AuthInfo, error) {
 	return c.handshake(conn)
 }
 

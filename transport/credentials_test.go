@@ -22,7 +22,9 @@ type whoami struct {
 	callers chan Peer
 }
 
-func (w *whoami) Check(ctx context.Context, _ *grpc_health_v1.HealthCheckRequest) (*grpc_health_v1.HealthCheckResponse, error) {
+func (w *whoami) Check(
+	ctx context.Context, _ *grpc_health_v1.HealthCheckRequest,
+) (*grpc_health_v1.HealthCheckResponse, error) {
 	p, ok := mux.PeerOf(ctx)
 	if !ok {
 		return nil, status.Error(codes.Unauthenticated, "no peer")
@@ -43,7 +45,8 @@ func serveRPC(t *testing.T, l net.Listener) *whoami {
 
 func client(t *testing.T, dial func(context.Context, string) (net.Conn, error)) grpc_health_v1.HealthClient {
 	t.Helper()
-	cc, err := grpc.NewClient("passthrough:///b", grpc.WithContextDialer(dial), grpc.WithTransportCredentials(mux.Credentials()))
+	cc, err := grpc.NewClient("passthrough:///b", grpc.WithContextDialer(dial),
+		grpc.WithTransportCredentials(mux.Credentials()))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -39,15 +39,17 @@ const (
 
 var (
 	errDelegation = errors.New("the node's delegated key is not signed by its identity key")
-	errDates      = errors.New("the node's certificate is not valid now; set the clocks of both machines, and check that node's HSM")
-	errTooOften   = errors.New("this member is not approved, or is quarantined, and connects too often")
+	errDates      = errors.New(
+		"the node's certificate is not valid now; set the clocks of both machines, and check that node's HSM")
+	errTooOften = errors.New("this member is not approved, or is quarantined, and connects too often")
 )
 
 // certify issues a certificate for public with the given common name, signed by the identity key.
 func (m *Mux) certify(public crypto.PublicKey, name string) (*x509.Certificate, error) {
 	now := m.cfg.Clock()
 	der, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{
-		Subject: pkix.Name{CommonName: name}, NotBefore: now.Add(-delegationValidity), NotAfter: now.Add(delegationValidity),
+		Subject: pkix.Name{CommonName: name}, NotBefore: now.Add(-delegationValidity),
+		NotAfter: now.Add(delegationValidity),
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}, m.cert.Leaf, public, m.cfg.Signer)
 	if err != nil {
@@ -58,13 +60,15 @@ func (m *Mux) certify(public crypto.PublicKey, name string) (*x509.Certificate, 
 
 // isCertified reports whether cert has this common name and is signed by the key of identity.
 func isCertified(cert, identity *x509.Certificate, name string) bool {
-	return cert.Subject.CommonName == name && identity.CheckSignature(cert.SignatureAlgorithm, cert.RawTBSCertificate, cert.Signature) == nil
+	return cert.Subject.CommonName == name &&
+		identity.CheckSignature(cert.SignatureAlgorithm, cert.RawTBSCertificate, cert.Signature) == nil
 }
 
 // rotateDelegatedKey generates a new delegated key, unless the current one's creation time is
 // within delegateEvery of the clock.
 func (m *Mux) rotateDelegatedKey() error {
-	if have := m.delegated.Load(); have != nil && m.cfg.Clock().Sub(have.Leaf.NotBefore.Add(delegationValidity)).Abs() < delegateEvery {
+	if have := m.delegated.Load(); have != nil &&
+		m.cfg.Clock().Sub(have.Leaf.NotBefore.Add(delegationValidity)).Abs() < delegateEvery {
 		return nil
 	}
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)

@@ -24,7 +24,9 @@ func (k *countedKey) Sign(rand io.Reader, digest []byte, opts crypto.SignerOpts)
 // callWith opens a stream with a certificate, and returns the key of the handshake and the first
 // byte.
 func callWith(to *Mux, cert tls.Certificate) (key [32]byte, first byte, err error) {
-	conn, err := tls.Dial("tcp", to.Addr().String(), &tls.Config{InsecureSkipVerify: true, Certificates: []tls.Certificate{cert}, NextProtos: []string{protoPeer}})
+	conn, err := tls.Dial("tcp", to.Addr().String(), &tls.Config{
+		InsecureSkipVerify: true, Certificates: []tls.Certificate{cert}, NextProtos: []string{protoPeer},
+	})
 	if err != nil {
 		return key, 0, err
 	}
@@ -54,14 +56,22 @@ func TestStolenDelegatedKeyIsNoMember(t *testing.T) {
 		first func(*Stream) ([]byte, error)
 		want  error
 	}{
-		"with the HSM":                   {stolen, protoPeer, func(s *Stream) ([]byte, error) { return b.buildAdmission(s, &stolen) }, nil},
-		"no confirmation":                {stolen, protoPeer, plain, errDelegation},
-		"no confirmation for Raft":       {stolen, protoRaft, plain, errDelegation},
-		"confirmation of another stream": {stolen, protoPeer, func(*Stream) ([]byte, error) { return b.buildAdmission(earlier, &stolen) }, errDelegation},
-		"confirmation by another key":    {stolen, protoPeer, func(s *Stream) ([]byte, error) { return thief.buildAdmission(s, &stolen) }, errDelegation},
-		"a key that was not delegated":   {forged, protoJoin, plain, errDelegation},
+		"with the HSM": {
+			stolen, protoPeer, func(s *Stream) ([]byte, error) { return b.buildAdmission(s, &stolen) }, nil,
+		},
+		"no confirmation":          {stolen, protoPeer, plain, errDelegation},
+		"no confirmation for Raft": {stolen, protoRaft, plain, errDelegation},
+		"confirmation of another stream": {stolen, protoPeer, func(*Stream) ([]byte, error) {
+			return b.buildAdmission(earlier, &stolen)
+		}, errDelegation},
+		"confirmation by another key": {stolen, protoPeer, func(s *Stream) ([]byte, error) {
+			return thief.buildAdmission(s, &stolen)
+		}, errDelegation},
+		"a key that was not delegated": {forged, protoJoin, plain, errDelegation},
 	} {
-		l, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{Certificates: []tls.Certificate{c.cert}, NextProtos: []string{c.proto}})
+		l, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{
+			Certificates: []tls.Certificate{c.cert}, NextProtos: []string{c.proto},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -76,7 +86,8 @@ func TestStolenDelegatedKeyIsNoMember(t *testing.T) {
 				_, _ = s.Write(first)
 			}
 		}()
-		if _, err := a.dial(t.Context(), Peer{Addr: l.Addr().String(), Key: b.Key()}, c.proto); !errors.Is(err, c.want) {
+		if _, err := a.dial(t.Context(), Peer{Addr: l.Addr().String(), Key: b.Key()}, c.proto); !errors.Is(err,
+			c.want) {
 			t.Errorf("%s: %v, want %v", name, err, c.want)
 		}
 		_ = l.Close()
@@ -89,7 +100,9 @@ func TestDatesCountForJoinersOnly(t *testing.T) {
 		off.Store(int64(wrong))
 		dir := &members{}
 		a, joiner := listen(t, "a", dir), listen(t, "j", &members{})
-		b := listenWith(t, Config{ID: "b", Signer: newKey(t), Directory: dir, Clock: func() time.Time { return time.Now().Add(time.Duration(off.Load())) }}, dir)
+		b := listenWith(t, Config{ID: "b", Signer: newKey(t), Directory: dir, Clock: func() time.Time {
+			return time.Now().Add(time.Duration(off.Load()))
+		}}, dir)
 		for _, proto := range []string{protoRaft, protoPeer, protoClients, protoJoin} {
 			_, there := a.dialMember(t.Context(), "b", proto)
 			_, back := b.dialMember(t.Context(), "a", proto)

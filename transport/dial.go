@@ -87,7 +87,8 @@ func (m *Mux) dial(ctx context.Context, peer Peer, proto string) (*Stream, error
 				return err
 			}
 			if key != peer.Key {
-				return fmt.Errorf("got key %s, pinned is %s: %w", shortFingerprint(key), shortFingerprint(peer.Key), ErrWrongKey)
+				return fmt.Errorf("got key %s, pinned is %s: %w", shortFingerprint(key), shortFingerprint(peer.Key),
+					ErrWrongKey)
 			}
 			if state.NegotiatedProtocol != proto {
 				return ErrProtocol

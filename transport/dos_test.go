@@ -17,7 +17,9 @@ import (
 
 // enter opens a stream on a connection with the key of a node, and waits for its admission.
 func enter(conn net.Conn, as *Mux, proto string) error {
-	tc := tls.Client(conn, &tls.Config{Certificates: []tls.Certificate{as.cert}, NextProtos: []string{proto}, InsecureSkipVerify: true})
+	tc := tls.Client(conn, &tls.Config{
+		Certificates: []tls.Certificate{as.cert}, NextProtos: []string{proto}, InsecureSkipVerify: true,
+	})
 	_, err := io.ReadFull(tc, make([]byte, 1))
 	return err
 }
@@ -42,7 +44,9 @@ func TestMembersHaveHandshakesOfTheirOwn(t *testing.T) {
 	t.Parallel()
 	dir := &members{}
 	a := listen(t, "a", dir)
-	b := listenWith(t, Config{ID: "b", Signer: newKey(t), Directory: dir, HandshakeTimeout: time.Minute, MaxHandshakes: 4}, dir)
+	b := listenWith(t, Config{
+		ID: "b", Signer: newKey(t), Directory: dir, HandshakeTimeout: time.Minute, MaxHandshakes: 4,
+	}, dir)
 	if err := enter(tcp(t, b.Addr()), a, protoPeer); err != nil {
 		t.Fatal(err)
 	}

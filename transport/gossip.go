@@ -46,8 +46,9 @@ type Gossip struct {
 
 	// mu guards alive. memberlist's callbacks take it inside of memberlist's own locks: never call
 	// memberlist while holding it.
-	mu    sync.Mutex
-	alive map[string]string // peer addresses of the other live nodes, by ID; "" if a node's metadata has an unknown format
+	mu sync.Mutex
+	// peer addresses of the other live nodes, by ID; "" if a node's metadata has an unknown format
+	alive map[string]string
 }
 
 // ErrGossipKey means that a gossip key does not have the 32 bytes of an AES-256 key.
@@ -76,7 +77,9 @@ func NewGossip(cfg GossipConfig) (*Gossip, error) {
 	if err != nil {
 		return nil, fmt.Errorf("gossip keys: %w", err)
 	}
-	g := &Gossip{cfg: cfg, log: cfg.Logger.With("component", "gossip"), ring: ring, meta: meta, alive: make(map[string]string)}
+	g := &Gossip{
+		cfg: cfg, log: cfg.Logger.With("component", "gossip"), ring: ring, meta: meta, alive: make(map[string]string),
+	}
 	mc, err := g.memberlistConfig()
 	if err != nil {
 		return nil, err

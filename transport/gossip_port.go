@@ -45,7 +45,8 @@ func listenForGossip(mc *memberlist.Config) (*gossipPort, error) {
 
 func (p *gossipPort) serve() {
 	slots := limit.NewPublicSlots(gossipConnections)
-	budget := limit.NewBudget(unauthenticatedCPUBurst, limit.NewKnownNetworks(nil)) // members connect about twice a minute
+	// members connect about twice a minute
+	budget := limit.NewBudget(unauthenticatedCPUBurst, limit.NewKnownNetworks(nil))
 	for {
 		select {
 		case conn := <-p.NetTransport.StreamCh():

@@ -172,7 +172,9 @@ func TestGossipKeepsOthersOut(t *testing.T) {
 
 func TestGossipNetworks(t *testing.T) {
 	// a allows another network only: nodes on loopback cannot get in.
-	a := gossip(t, GossipConfig{ID: "a", CIDRs: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("127.0.0.1/32")}})
+	a := gossip(t, GossipConfig{
+		ID: "a", CIDRs: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("127.0.0.1/32")},
+	})
 	b := gossip(t, GossipConfig{ID: "b", BindAddr: "127.0.0.2:0"})
 	_ = b.Join([]string{a.peerPort()})
 	if a.knows("b") || len(a.list.Members()) != 1 {
@@ -261,14 +263,19 @@ func TestGossipConflictIsReported(t *testing.T) {
 	eventually(t, "a knows b", func() bool { return a.knows("b") })
 	other := gossip(t, GossipConfig{ID: "b", PeerAddr: "second:1"})
 	_ = other.Join([]string{a.peerPort()})
-	eventually(t, "a line about the conflict", func() bool { return bytes.Contains(buf.bytes(), []byte("two nodes use one name")) })
+	eventually(t, "a line about the conflict", func() bool {
+		return bytes.Contains(buf.bytes(), []byte("two nodes use one name"))
+	})
 	if at := a.said("b"); at != "first:1" {
 		t.Errorf("the second b took over the name: it is at %s", at)
 	}
 }
 
 func TestGossipRefusesConfigurations(t *testing.T) {
-	good := GossipConfig{ID: "a", BindAddr: "127.0.0.1:0", Keys: [][]byte{gossipKey(1)}, Label: "c", CIDRs: loopback, Admit: func(string) bool { return true }}
+	good := GossipConfig{
+		ID: "a", BindAddr: "127.0.0.1:0", Keys: [][]byte{gossipKey(1)}, Label: "c", CIDRs: loopback,
+		Admit: func(string) bool { return true },
+	}
 	for name, spoil := range map[string]func(*GossipConfig){
 		"no id":       func(c *GossipConfig) { c.ID = "" },
 		"no key":      func(c *GossipConfig) { c.Keys = nil },
@@ -332,13 +339,18 @@ func FuzzDecodeMeta(f *testing.F) {
 func TestGossipLog(t *testing.T) {
 	var buf lockedBuffer
 	w := newGossipLog(slog.New(slog.NewTextHandler(&buf, nil)))
-	for _, line := range []string{"[DEBUG] memberlist: one\n", "[INFO] memberlist: two\n", "[WARN] memberlist: three\n", "[ERR] memberlist: four\n", "bare five\n"} {
+	for _, line := range []string{
+		"[DEBUG] memberlist: one\n", "[INFO] memberlist: two\n", "[WARN] memberlist: three\n",
+		"[ERR] memberlist: four\n", "bare five\n",
+	} {
 		if n, err := w.Write([]byte(line)); n != len(line) || err != nil {
 			t.Fatalf("Write = %d, %v", n, err)
 		}
 	}
 	out := string(buf.bytes())
-	for _, want := range []string{"level=INFO msg=two", "level=WARN msg=three", "level=WARN msg=four", `level=INFO msg="bare five"`} {
+	for _, want := range []string{
+		"level=INFO msg=two", "level=WARN msg=three", "level=WARN msg=four", `level=INFO msg="bare five"`,
+	} {
 		if !strings.Contains(out, want) {
 			t.Errorf("%q is missing in:\n%s", want, out)
 		}

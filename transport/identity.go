@@ -41,7 +41,8 @@ type Directory interface {
 
 var (
 	// ErrNotMember means that no member has the other node's key or id.
-	ErrNotMember = errors.New("not a member of this cluster; join it first, or ask whether it was removed (hizo cluster members)")
+	ErrNotMember = errors.New(
+		"not a member of this cluster; join it first, or ask whether it was removed (hizo cluster members)")
 	// ErrNoRaft means that the other node is a member, but is not allowed to open Raft streams.
 	ErrNoRaft = errors.New("this member has no vote, is not approved, or is quarantined: it opens no Raft streams (hizo cluster members)")
 	// ErrNoClients means that the other node is a member, but is not allowed to forward client

@@ -438,18 +438,34 @@ func TestCertificatesOfClients(t *testing.T) {
 		ok   bool
 	}{
 		{"valid", &tls.Config{Certificates: []tls.Certificate{valid}, NextProtos: []string{protoRaft}}, true},
-		{"expired a year ago", &tls.Config{Certificates: []tls.Certificate{certificate(t, key, "a", now.Add(-2*year), now.Add(-year))}, NextProtos: []string{protoRaft}}, true},
-		{"valid in a year", &tls.Config{Certificates: []tls.Certificate{certificate(t, key, "a", now.Add(year), now.Add(2*year))}, NextProtos: []string{protoPeer}}, true},
-		{"right name, wrong key", &tls.Config{Certificates: []tls.Certificate{certificate(t, newKey(t), "a", now.Add(-year), now.Add(year))}, NextProtos: []string{protoRaft}}, false},
-		{"wrong key, to join", &tls.Config{Certificates: []tls.Certificate{certificate(t, newKey(t), "a", now.Add(-year), now.Add(year))}, NextProtos: []string{protoJoin}}, true},
-		{"certificate of a member, key of another", &tls.Config{Certificates: []tls.Certificate{{Certificate: valid.Certificate, PrivateKey: newKey(t)}}, NextProtos: []string{protoRaft}}, false},
+		{"expired a year ago", &tls.Config{Certificates: []tls.Certificate{
+			certificate(t, key, "a", now.Add(-2*year), now.Add(-year)),
+		}, NextProtos: []string{protoRaft}}, true},
+		{"valid in a year", &tls.Config{Certificates: []tls.Certificate{
+			certificate(t, key, "a", now.Add(year), now.Add(2*year)),
+		}, NextProtos: []string{protoPeer}}, true},
+		{"right name, wrong key", &tls.Config{Certificates: []tls.Certificate{
+			certificate(t, newKey(t), "a", now.Add(-year), now.Add(year)),
+		}, NextProtos: []string{protoRaft}}, false},
+		{"wrong key, to join", &tls.Config{Certificates: []tls.Certificate{
+			certificate(t, newKey(t), "a", now.Add(-year), now.Add(year)),
+		}, NextProtos: []string{protoJoin}}, true},
+		{"certificate of a member, key of another", &tls.Config{Certificates: []tls.Certificate{
+			{Certificate: valid.Certificate, PrivateKey: newKey(t)},
+		}, NextProtos: []string{protoRaft}}, false},
 		{"no certificate", &tls.Config{NextProtos: []string{protoRaft}}, false},
 		{"no certificate, to join", &tls.Config{NextProtos: []string{protoJoin}}, false},
 		{"no protocol", &tls.Config{Certificates: []tls.Certificate{valid}}, false},
 		{"another protocol", &tls.Config{Certificates: []tls.Certificate{valid}, NextProtos: []string{"h2"}}, false},
-		{"TLS 1.2", &tls.Config{Certificates: []tls.Certificate{valid}, NextProtos: []string{protoRaft}, MaxVersion: tls.VersionTLS12}, false},
-		{"Ed25519", &tls.Config{Certificates: []tls.Certificate{certificate(t, edKey, "ed", now.Add(-year), now.Add(year))}, NextProtos: []string{protoRaft}}, false},
-		{"P-384", &tls.Config{Certificates: []tls.Certificate{certificate(t, p384, "p384", now.Add(-year), now.Add(year))}, NextProtos: []string{protoRaft}}, false},
+		{"TLS 1.2", &tls.Config{
+			Certificates: []tls.Certificate{valid}, NextProtos: []string{protoRaft}, MaxVersion: tls.VersionTLS12,
+		}, false},
+		{"Ed25519", &tls.Config{Certificates: []tls.Certificate{
+			certificate(t, edKey, "ed", now.Add(-year), now.Add(year)),
+		}, NextProtos: []string{protoRaft}}, false},
+		{"P-384", &tls.Config{Certificates: []tls.Certificate{
+			certificate(t, p384, "p384", now.Add(-year), now.Add(year)),
+		}, NextProtos: []string{protoRaft}}, false},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -521,7 +537,9 @@ func TestNoSessionTickets(t *testing.T) {
 	in := b.Raft()
 	cache := &countingCache{ClientSessionCache: tls.NewLRUClientSessionCache(8)}
 	cfg := &tls.Config{
-		Certificates:       []tls.Certificate{certificate(t, key, "a", time.Now().Add(-time.Hour), time.Now().Add(time.Hour))},
+		Certificates: []tls.Certificate{
+			certificate(t, key, "a", time.Now().Add(-time.Hour), time.Now().Add(time.Hour)),
+		},
 		NextProtos:         []string{protoRaft},
 		ServerName:         "b",
 		ClientSessionCache: cache,
@@ -557,7 +575,9 @@ func (c *countingCache) Put(key string, s *tls.ClientSessionState) {
 
 func TestHandshakeDeadline(t *testing.T) {
 	dir := &members{}
-	b := listenWith(t, Config{ID: "b", Signer: newKey(t), Directory: dir, HandshakeTimeout: 300 * time.Millisecond}, dir)
+	b := listenWith(t, Config{
+		ID: "b", Signer: newKey(t), Directory: dir, HandshakeTimeout: 300 * time.Millisecond,
+	}, dir)
 	conn, err := net.Dial("tcp", b.Addr().String())
 	if err != nil {
 		t.Fatal(err)
@@ -585,7 +605,9 @@ func TestHandshakeDeadline(t *testing.T) {
 func TestHostileClients(t *testing.T) {
 	dir := &members{}
 	a := listen(t, "a", dir)
-	b := listenWith(t, Config{ID: "b", Signer: newKey(t), Directory: dir, HandshakeTimeout: time.Minute, MaxHandshakes: 8}, dir)
+	b := listenWith(t, Config{
+		ID: "b", Signer: newKey(t), Directory: dir, HandshakeTimeout: time.Minute, MaxHandshakes: 8,
+	}, dir)
 	var idle []net.Conn
 	for i := range 60 {
 		conn, err := net.Dial("tcp", b.Addr().String())
@@ -663,7 +685,9 @@ func TestJoinersAreBounded(t *testing.T) {
 	outsider := listen(t, "x", &members{})
 	// full returns a Mux whose slots for joiners are all taken, and the joiners' streams.
 	full := func(id string, lifetime time.Duration) (*Mux, []net.Conn) {
-		m := listenWith(t, Config{ID: id, Signer: newKey(t), Directory: dir, MaxJoiners: 2, JoinerLifetime: lifetime}, dir)
+		m := listenWith(t, Config{
+			ID: id, Signer: newKey(t), Directory: dir, MaxJoiners: 2, JoinerLifetime: lifetime,
+		}, dir)
 		var open []net.Conn
 		for range 2 {
 			in := accepted(m.Joiners())
@@ -709,7 +733,9 @@ func TestUnservedProtocolDoesNotBlock(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	eventually(t, "the streams beyond the backlog are closed", func() bool { return count(b, protoPeer) == acceptBacklog })
+	eventually(t, "the streams beyond the backlog are closed", func() bool {
+		return count(b, protoPeer) == acceptBacklog
+	})
 	in := accepted(b.Raft())
 	out, err := a.Raft().Dial("b", 10*time.Second)
 	if err != nil {
@@ -775,8 +801,10 @@ func TestDialHonorsItsContext(t *testing.T) {
 func TestDialWaitsForAdmissionNotForEver(t *testing.T) {
 	key := newKey(t)
 	ln, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{
-		Certificates: []tls.Certificate{certificate(t, key, "b", time.Now().Add(-time.Hour), time.Now().Add(time.Hour))},
-		NextProtos:   []string{protoRaft},
+		Certificates: []tls.Certificate{
+			certificate(t, key, "b", time.Now().Add(-time.Hour), time.Now().Add(time.Hour)),
+		},
+		NextProtos: []string{protoRaft},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -889,7 +917,9 @@ func TestListenRefuses(t *testing.T) {
 func TestRefusalsAreLimitedInTheLog(t *testing.T) {
 	var buf lockedBuffer
 	dir := &members{}
-	b := listenWith(t, Config{ID: "b", Signer: newKey(t), Directory: dir, Logger: slog.New(slog.NewTextHandler(&buf, nil))}, dir)
+	b := listenWith(t, Config{
+		ID: "b", Signer: newKey(t), Directory: dir, Logger: slog.New(slog.NewTextHandler(&buf, nil)),
+	}, dir)
 	for range 100 {
 		c, err := net.Dial("tcp", b.Addr().String())
 		if err != nil {

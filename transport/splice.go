@@ -129,7 +129,8 @@ func (s *Splicer) Accept() (net.Conn, error) {
 			return conn, nil
 		}
 		if p.isOwnConn(conn) {
-			s.warn("the leader's client address leads back to this node; correct the advertised client addresses", "leader", p.port)
+			s.warn("the leader's client address leads back to this node; correct the advertised client addresses",
+				"leader", p.port)
 			return conn, nil
 		}
 		s.forward(p, conn)

@@ -136,7 +136,9 @@ func TestSpliceFollowsTheLeader(t *testing.T) {
 		t.Errorf("without a leader %q serves", got)
 	}
 	before := c0
-	for _, next := range []struct{ id, port, who string }{{"n1", "", "1"}, {"n2", "", "2"}, {"n3", older.String(), "3"}, {"", "", "0"}} {
+	for _, next := range []struct{ id, port, who string }{
+		{"n1", "", "1"}, {"n2", "", "2"}, {"n3", older.String(), "3"}, {"", "", "0"},
+	} {
 		leader.set(next.id, next.port)
 		if before != c0 {
 			ended(t, "a connection to the former leader", before)
@@ -211,7 +213,8 @@ func TestWhoMayForwardClients(t *testing.T) {
 	defer p.close()
 	good := appendClientAddr(nil, netip.MustParseAddrPort("192.0.2.7:50000"))
 	for what, first := range map[string][]byte{
-		"nothing": {}, "too short": good[:17], "too long": append(bytes.Clone(good), 0), "no port": append(bytes.Clone(good[:16]), 0, 0),
+		"nothing": {}, "too short": good[:17], "too long": append(bytes.Clone(good), 0),
+		"no port":    append(bytes.Clone(good[:16]), 0, 0),
 		"no address": make([]byte, 18), "text": []byte("192.0.2.7:50000"),
 	} {
 		call, err := p.shared.NewStream(t.Context(), &passDesc, passMethod)
@@ -397,7 +400,9 @@ func TestBrowsersReachOnlyTheLeadersWebPort(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := NewSplicer(ln, SpliceConfig{Mux: n0, Browsers: true, Leader: leader.get, Leaderless: func() bool { return true }, Changed: leader.next})
+	s := NewSplicer(ln, SpliceConfig{
+		Mux: n0, Browsers: true, Leader: leader.get, Leaderless: func() bool { return true }, Changed: leader.next,
+	})
 	defer s.Close()
 	serve(s, name("0"))
 

@@ -27,7 +27,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Error is an error as clients see it. Its message says what to do next, and never holds the value of a secret.
+// Error is an error as clients see it. Its message says what to do next, and never holds the value
+// of a secret.
 type Error struct {
 	Reason  string // one of hizov1's reasons
 	Message string // empty: the text of the table
@@ -47,7 +48,9 @@ func (e *Error) Unwrap() error { return e.Cause }
 // GRPCStatus gives gRPC the code and the details.
 func (e *Error) GRPCStatus() *status.Status {
 	s := status.New(reasons[e.Reason].code, e.Error())
-	if with, err := s.WithDetails(&errdetails.ErrorInfo{Domain: hizov1.ErrorDomain, Reason: e.Reason, Metadata: e.Info}); err == nil {
+	if with, err := s.WithDetails(&errdetails.ErrorInfo{
+		Domain: hizov1.ErrorDomain, Reason: e.Reason, Metadata: e.Info,
+	}); err == nil {
 		return with
 	}
 	return s
@@ -64,17 +67,21 @@ type reason struct {
 
 // reasons is the table. Every error that leaves a service has its code from here.
 var reasons = map[string]reason{
-	hizov1.ReasonNotLeader: {code: codes.Unavailable, next: "this node does not lead the cluster: send the request to the leader"},
+	hizov1.ReasonNotLeader: {
+		code: codes.Unavailable, next: "this node does not lead the cluster: send the request to the leader",
+	},
 	hizov1.ReasonSealed: {
 		code: codes.Unavailable, next: "this node is sealed: operators unseal it with `hizo cluster unseal`",
 		codes: []fsm.Code{fsm.CodeSealed}, errs: []error{cluster.ErrSealed, keyring.ErrClosed},
 	},
 	hizov1.ReasonNotInitialized: {
-		code: codes.FailedPrecondition, next: "the cluster is not initialized: run `hizo cluster init` with this node's bootstrap file",
+		code: codes.FailedPrecondition,
+		next: "the cluster is not initialized: run `hizo cluster init` with this node's bootstrap file",
 		errs: []error{cluster.ErrNotInitialized},
 	},
 	hizov1.ReasonAlreadyInitialized: {
-		code: codes.FailedPrecondition, next: "the cluster is initialized already: log in, or join this node with a join token",
+		code:  codes.FailedPrecondition,
+		next:  "the cluster is initialized already: log in, or join this node with a join token",
 		codes: []fsm.Code{fsm.CodeInitialized}, errs: []error{cluster.ErrAlreadyInitialized},
 	},
 	hizov1.ReasonUnknownOutcome: {
@@ -109,7 +116,8 @@ var reasons = map[string]reason{
 		codes: []fsm.Code{fsm.CodeExists},
 	},
 	hizov1.ReasonConflict: {
-		code: codes.FailedPrecondition, next: "the secret changed in between: read the current version and decide again",
+		code:  codes.FailedPrecondition,
+		next:  "the secret changed in between: read the current version and decide again",
 		codes: []fsm.Code{fsm.CodeConflict, fsm.CodeRotating},
 	},
 	hizov1.ReasonRequestReused: {
@@ -117,7 +125,8 @@ var reasons = map[string]reason{
 		codes: []fsm.Code{fsm.CodeRequestReused},
 	},
 	hizov1.ReasonRequestExpired: {
-		code: codes.Aborted, next: "the request id is older than the cluster remembers, so its outcome is unknown: check what has changed before you repeat the request with a new id; if it was made just now, correct the clock of the machine that made it",
+		code:  codes.Aborted,
+		next:  "the request id is older than the cluster remembers, so its outcome is unknown: check what has changed before you repeat the request with a new id; if it was made just now, correct the clock of the machine that made it",
 		codes: []fsm.Code{fsm.CodeRequestExpired},
 	},
 	hizov1.ReasonExpired: {
@@ -125,10 +134,12 @@ var reasons = map[string]reason{
 		codes: []fsm.Code{fsm.CodeExpired},
 	},
 	hizov1.ReasonPasskeyNeeded: {
-		code: codes.FailedPrecondition, next: "this takes a passkey, which needs the script of the page: allow scripts, or use the command line",
+		code: codes.FailedPrecondition,
+		next: "this takes a passkey, which needs the script of the page: allow scripts, or use the command line",
 	},
 	hizov1.ReasonUsed: {
-		code: codes.FailedPrecondition, next: "the one-time credential was used before: ask for a new one, and find out who used it. A job that was requeued, or an array of jobs, can't use one: let it log in by a token (docs/slurm.md)",
+		code:  codes.FailedPrecondition,
+		next:  "the one-time credential was used before: ask for a new one, and find out who used it. A job that was requeued, or an array of jobs, can't use one: let it log in by a token (docs/slurm.md)",
 		codes: []fsm.Code{fsm.CodeUsed},
 	},
 	hizov1.ReasonInvalid: {
@@ -150,34 +161,40 @@ var reasons = map[string]reason{
 		errs: []error{cluster.ErrOverloaded, auth.ErrBusy},
 	},
 	hizov1.ReasonLimit: {
-		code: codes.ResourceExhausted, next: "the cluster holds as many of these as it may: delete some first", passThrough: true,
-		codes: []fsm.Code{fsm.CodeLimit}, errs: []error{policy.ErrTooMany},
+		code: codes.ResourceExhausted, next: "the cluster holds as many of these as it may: delete some first",
+		passThrough: true,
+		codes:       []fsm.Code{fsm.CodeLimit}, errs: []error{policy.ErrTooMany},
 	},
 	hizov1.ReasonLastSecurityEngineer: {
 		code: codes.FailedPrecondition, next: "this is the last SecurityEngineer: make another one first",
 		codes: []fsm.Code{fsm.CodeLastSecurityEngineer},
 	},
 	hizov1.ReasonLevel: {
-		code: codes.FailedPrecondition, next: "this needs a feature level that not every node's hizod knows: upgrade the nodes that `hizo cluster members` shows at a lower level", passThrough: true,
+		code: codes.FailedPrecondition,
+		next: "this needs a feature level that not every node's hizod knows: upgrade the nodes that `hizo cluster members` shows at a lower level", passThrough: true,
 		codes: []fsm.Code{fsm.CodeLevel},
 	},
 	hizov1.ReasonKeyExhausted: {
-		code: codes.FailedPrecondition, next: "the vault's key has encrypted as many data keys as is safe: make a new one with `hizo vault rotate-key`",
+		code:  codes.FailedPrecondition,
+		next:  "the vault's key has encrypted as many data keys as is safe: make a new one with `hizo vault rotate-key`",
 		codes: []fsm.Code{fsm.CodeKeyExhausted},
 	},
 	hizov1.ReasonWrongShare: {
-		code: codes.InvalidArgument, next: "this is not a share of the current deal: check what was entered", passThrough: true,
+		code: codes.InvalidArgument, next: "this is not a share of the current deal: check what was entered",
+		passThrough: true,
 		errs: []error{
 			shares.ErrText, shares.ErrFormat, shares.ErrOtherCluster, shares.ErrOtherSet, shares.ErrOtherDeal,
 			shares.ErrWrongShare, shares.ErrDuplicateShare,
 		},
 	},
 	hizov1.ReasonClockSkew: {
-		code: codes.Unavailable, next: "the leader's clock disagrees with the majority's: correct its clock, or retry once another node leads",
+		code:  codes.Unavailable,
+		next:  "the leader's clock disagrees with the majority's: correct its clock, or retry once another node leads",
 		codes: []fsm.Code{fsm.CodeClock}, errs: []error{cluster.ErrClockSkew},
 	},
 	hizov1.ReasonResponseLost: {
-		code: codes.Aborted, next: "the first try of the request took effect, and its result is shown only once: repeat the request with a new request id",
+		code: codes.Aborted,
+		next: "the first try of the request took effect, and its result is shown only once: repeat the request with a new request id",
 	},
 	hizov1.ReasonBehind: {
 		code: codes.Unavailable, next: "this node is behind the others, or sees no leader: use another one",
@@ -188,18 +205,21 @@ var reasons = map[string]reason{
 		errs: []error{cluster.ErrShutdown},
 	},
 	hizov1.ReasonTarget: {
-		code: codes.FailedPrecondition, next: "a server outside the cluster did not do what was asked: see what it says, then try again",
+		code: codes.FailedPrecondition,
+		next: "a server outside the cluster did not do what was asked: see what it says, then try again",
 	},
 	hizov1.ReasonBackup: {
 		code: codes.FailedPrecondition, next: "no backup was made: see why, then try again", passThrough: true,
 		errs: []error{cluster.ErrRootKeyRotated, cluster.ErrBackupUnsigned, scheduler.ErrBusy},
 	},
 	hizov1.ReasonLeadershipTransfer: {
-		code: codes.FailedPrecondition, next: "leadership transfer failed: fix the cause, then retry", passThrough: true,
-		errs: []error{cluster.ErrLeadershipTransfer},
+		code: codes.FailedPrecondition, next: "leadership transfer failed: fix the cause, then retry",
+		passThrough: true,
+		errs:        []error{cluster.ErrLeadershipTransfer},
 	},
 	hizov1.ReasonDiskFull: {
-		code: codes.Unavailable, next: "the leader's disk is nearly full, and no other voter has room: free some space where its data_dir lies, then retry",
+		code: codes.Unavailable,
+		next: "the leader's disk is nearly full, and no other voter has room: free some space where its data_dir lies, then retry",
 		errs: []error{cluster.ErrDiskFull},
 	},
 	hizov1.ReasonInternal: {code: codes.Internal, next: "internal error: the node's log says more"},
@@ -252,10 +272,16 @@ func From(err error) *Error {
 		return &Error{Reason: hizov1.ReasonLevel, Message: e.Error(), Cause: err}
 	}
 	if e, ok := errors.AsType[*policy.TextError](err); ok {
-		return &Error{Reason: hizov1.ReasonInvalid, Message: e.Error(), Cause: err, Info: map[string]string{hizov1.InfoField: "text"}}
+		return &Error{
+			Reason: hizov1.ReasonInvalid, Message: e.Error(), Cause: err,
+			Info: map[string]string{hizov1.InfoField: "text"},
+		}
 	}
 	if e, ok := errors.AsType[*issuer.ConfigError](err); ok {
-		return &Error{Reason: hizov1.ReasonInvalid, Message: e.Error(), Cause: err, Info: map[string]string{hizov1.InfoField: e.Field}}
+		return &Error{
+			Reason: hizov1.ReasonInvalid, Message: e.Error(), Cause: err,
+			Info: map[string]string{hizov1.InfoField: e.Field},
+		}
 	}
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return &Error{Reason: hizov1.ReasonCanceled, Cause: err}
@@ -293,7 +319,10 @@ func FromResult(r fsm.Result) error {
 
 // Invalid is the error for a field of a request that is not valid.
 func Invalid(field, format string, args ...any) *Error {
-	return &Error{Reason: hizov1.ReasonInvalid, Message: fmt.Sprintf(format, args...), Info: map[string]string{hizov1.InfoField: field}}
+	return &Error{
+		Reason: hizov1.ReasonInvalid, Message: fmt.Sprintf(format, args...),
+		Info: map[string]string{hizov1.InfoField: field},
+	}
 }
 
 // RateLimited tells the client when to try again.
@@ -303,8 +332,8 @@ func RateLimited(after time.Duration) *Error {
 	}}
 }
 
-// SealedByCommand is the error of every node of a cluster that an operator has sealed. It tells clients not to try another
-// node.
+// SealedByCommand is the error of every node of a cluster that an operator has sealed. It tells
+// clients not to try another node.
 func SealedByCommand() *Error {
 	return &Error{
 		Reason:  hizov1.ReasonSealed,

@@ -77,7 +77,8 @@ func TestEveryReasonIsInTheTable(t *testing.T) {
 		}
 		s := status.Convert((&Error{Reason: r, Info: map[string]string{"k": "v"}}).GRPCStatus().Err())
 		info, ok := s.Details()[0].(*errdetails.ErrorInfo)
-		if !ok || info.GetReason() != r || info.GetDomain() != "hizo" || info.GetMetadata()["k"] != "v" || s.Code() != row.code || s.Message() == "" {
+		if !ok || info.GetReason() != r || info.GetDomain() != "hizo" || info.GetMetadata()["k"] != "v" ||
+			s.Code() != row.code || s.Message() == "" {
 			t.Errorf("%s on the wire: %v", r, s)
 		}
 	}
@@ -91,8 +92,8 @@ func TestEveryReasonIsInTheTable(t *testing.T) {
 	}
 }
 
-// internal are the sentinels that mean a fault of ours, or of the disk, and that no request should meet:
-// the client learns that, and the log the rest.
+// internal are the sentinels that mean a fault of ours, or of the disk, and that no request should
+// meet: the client learns that, and the log the rest.
 var internal = map[string][]string{
 	"../../cluster": {
 		"ErrCommand", "ErrCheckpoint", "ErrTooOld", "ErrOldFormat",
@@ -100,18 +101,22 @@ var internal = map[string][]string{
 		"ErrRootKeyRotated",
 		"ErrNoNodeShares", "ErrRootRotation", // of leader tasks and node-to-node calls
 	},
-	"../auth":              {"ErrPasswordHash"},
-	"../name":              {},
-	"../policy":            {},
-	"../../crypto/keyring": {"ErrNoKey", "ErrMAC", "ErrPurpose", "ErrAuth", "ErrRoot", "ErrContext", "ErrOpen", "ErrCluster"},
-	"../../crypto/hybrid":  {"ErrOpen"},
-	"../../crypto/shares":  {"ErrTooFew", "ErrProof"},
+	"../auth":   {"ErrPasswordHash"},
+	"../name":   {},
+	"../policy": {},
+	"../../crypto/keyring": {
+		"ErrNoKey", "ErrMAC", "ErrPurpose", "ErrAuth", "ErrRoot", "ErrContext", "ErrOpen", "ErrCluster",
+	},
+	"../../crypto/hybrid": {"ErrOpen"},
+	"../../crypto/shares": {"ErrTooFew", "ErrProof"},
 }
 
-// A backup whose leader led, lost its lead and led again is refused by the fence of its term: a thing to try again.
+// A backup whose leader led, lost its lead and led again is refused by the fence of its term: a
+// thing to try again.
 func TestSupersededInternalCommands(t *testing.T) {
 	for code, want := range map[fsm.Code]string{
-		fsm.CodeFenced: hizov1.ReasonSuperseded, fsm.CodeSuperseded: hizov1.ReasonSuperseded, fsm.CodeInvalid: hizov1.ReasonInternal,
+		fsm.CodeFenced: hizov1.ReasonSuperseded, fsm.CodeSuperseded: hizov1.ReasonSuperseded,
+		fsm.CodeInvalid: hizov1.ReasonInternal,
 	} {
 		if got := From(fmt.Errorf("record the backup: %w", &cluster.CodeError{Code: code})); got.Reason != want {
 			t.Errorf("code %d: %s, want %s", code, got.Reason, want)
@@ -119,13 +124,17 @@ func TestSupersededInternalCommands(t *testing.T) {
 	}
 }
 
-// Every exported sentinel of the packages that the services call is in the table, or named as internal.
+// Every exported sentinel of the packages that the services call is in the table, or named as
+// internal.
 func TestEverySentinelIsInTheTable(t *testing.T) {
 	known := map[string][]error{
 		"../../cluster": {
-			cluster.ErrSealed, cluster.ErrNotInitialized, cluster.ErrAlreadyInitialized, cluster.ErrOverloaded, cluster.ErrTooLarge,
-			cluster.ErrClockSkew, cluster.ErrShutdown, cluster.ErrNotAllowed, cluster.ErrJoinToken, cluster.ErrUnknownMember, cluster.ErrCSR,
-			cluster.ErrNoRecipients, cluster.ErrLeadershipTransfer, cluster.ErrRootKeyRotated, cluster.ErrBackupUnsigned,
+			cluster.ErrSealed, cluster.ErrNotInitialized, cluster.ErrAlreadyInitialized, cluster.ErrOverloaded,
+			cluster.ErrTooLarge,
+			cluster.ErrClockSkew, cluster.ErrShutdown, cluster.ErrNotAllowed, cluster.ErrJoinToken,
+			cluster.ErrUnknownMember, cluster.ErrCSR,
+			cluster.ErrNoRecipients, cluster.ErrLeadershipTransfer, cluster.ErrRootKeyRotated,
+			cluster.ErrBackupUnsigned,
 		},
 		"../auth":              {auth.ErrMalformedToken, auth.ErrWeakPassword, auth.ErrBusy},
 		"../name":              {name.ErrNotCanonical},
@@ -154,7 +163,8 @@ func TestEverySentinelIsInTheTable(t *testing.T) {
 			}
 		}
 		if covered != len(declared) {
-			t.Errorf("%s declares %v: %d of %d are in the table or named as internal", dir, declared, covered, len(declared))
+			t.Errorf("%s declares %v: %d of %d are in the table or named as internal", dir, declared, covered,
+				len(declared))
 		}
 	}
 }
@@ -193,23 +203,28 @@ func sentinels(t *testing.T, dir string) (out []string) {
 
 func TestTypedErrors(t *testing.T) {
 	e := From(&cluster.NotLeaderError{Leader: cluster.LeaderInfo{ID: "n2", ClientAddr: "n2:8443"}})
-	if e.Reason != hizov1.ReasonNotLeader || e.Info[hizov1.InfoLeaderID] != "n2" || e.Info[hizov1.InfoLeaderAddr] != "n2:8443" {
+	if e.Reason != hizov1.ReasonNotLeader || e.Info[hizov1.InfoLeaderID] != "n2" ||
+		e.Info[hizov1.InfoLeaderAddr] != "n2:8443" {
 		t.Errorf("%+v", e)
 	}
-	if e := From(&cluster.UnknownOutcomeError{Err: errors.New("x")}); e.Reason != hizov1.ReasonUnknownOutcome || reasons[e.Reason].code != codes.Unknown {
+	if e := From(&cluster.UnknownOutcomeError{Err: errors.New("x")}); e.Reason != hizov1.ReasonUnknownOutcome ||
+		reasons[e.Reason].code != codes.Unknown {
 		t.Errorf("%+v", e)
 	}
-	if e := From(&shares.WrongShareError{Index: 3}); e.Reason != hizov1.ReasonWrongShare || e.Info[hizov1.InfoIndex] != "3" {
+	if e := From(&shares.WrongShareError{Index: 3}); e.Reason != hizov1.ReasonWrongShare ||
+		e.Info[hizov1.InfoIndex] != "3" {
 		t.Errorf("%+v", e)
 	}
 	if e := From(FromResult(fsm.Result{Code: fsm.CodeConflict, Version: 7})); e.Info[hizov1.InfoCurrentVersion] != "7" {
 		t.Errorf("%+v", e)
 	}
-	if err := policy.Validate("p", "permit("); From(err).Reason != hizov1.ReasonInvalid || !strings.Contains(From(err).Error(), "line") {
+	if err := policy.Validate("p", "permit("); From(err).Reason != hizov1.ReasonInvalid ||
+		!strings.Contains(From(err).Error(), "line") {
 		t.Errorf("%+v", From(err))
 	}
 	secret := errors.New("hunter2")
-	if e := From(secret); e.Reason != hizov1.ReasonInternal || strings.Contains(e.Error(), "hunter2") || strings.Contains(e.GRPCStatus().String(), "hunter2") {
+	if e := From(secret); e.Reason != hizov1.ReasonInternal || strings.Contains(e.Error(), "hunter2") ||
+		strings.Contains(e.GRPCStatus().String(), "hunter2") {
 		t.Errorf("an unknown error's text reaches the client: %v", e)
 	}
 	if From(nil) != nil {

@@ -1,5 +1,6 @@
-// Package apitest starts a whole cluster with its API in one process: three nodes, gRPC servers over TLS
-// on loopback, and an enrolled engineer. Tests of the API, of clients and of faults use it.
+// Package apitest starts a whole cluster with its API in one process: three nodes, gRPC servers
+// over TLS on loopback, and an enrolled engineer. Tests of the API, of clients and of faults use
+// it.
 //
 //	c := apitest.Start(t, apitest.Options{})
 //	alice := c.Engineer                       // SecurityEngineer, Operator and Auditor
@@ -50,7 +51,8 @@ type Options struct {
 	// Wrap replaces the node that the API uses, to inject faults.
 	Wrap func(id string, node api.Node) api.Node
 
-	// Leases makes the lease engine of a node. It is called once for each node. nil: there are no leases.
+	// Leases makes the lease engine of a node. It is called once for each node. nil: there are no
+	// leases.
 	Leases func(id string) *lease.Engine
 	// Configure changes the configuration of a server, such as its engines.
 	Configure func(*api.Config)
@@ -97,7 +99,8 @@ func Start(t testing.TB, opts Options) *Cluster {
 		opts.Limits.Self = limit.Rate{Every: 1, Burst: 1 << 20}
 	}
 	c := &Cluster{
-		opts: opts, addrs: make(map[string]string), servers: make(map[string]*Server), engines: make(map[string]*lease.Engine),
+		opts: opts, addrs: make(map[string]string), servers: make(map[string]*Server),
+		engines: make(map[string]*lease.Engine),
 	}
 	if opts.Leases != nil {
 		tasks := opts.LeaderTasks
@@ -149,8 +152,8 @@ func Start(t testing.TB, opts Options) *Cluster {
 	return c
 }
 
-// StartAny is Start for tests to which the number of nodes does not matter. The cluster has one node,
-// which costs a fraction of three; in the integration tier it has three.
+// StartAny is Start for tests to which the number of nodes does not matter. The cluster has one
+// node, which costs a fraction of three; in the integration tier it has three.
 func StartAny(t testing.TB, opts Options) *Cluster {
 	t.Helper()
 	opts.Nodes = cmp.Or(opts.Nodes, testenv.Size(1, 3))
@@ -198,8 +201,9 @@ func (c *Cluster) serve(n *clustertest.Node, l net.Listener) {
 	}
 	metrics := prometheus.NewRegistry()
 	conf := api.Config{
-		Node: node, Limits: c.opts.Limits, Passwords: c.opts.Passwords, Clock: clock.Now, Logger: c.opts.Logger, Version: "test",
-		Leases: c.engine(n.ID), Metrics: metrics,
+		Node: node, Limits: c.opts.Limits, Passwords: c.opts.Passwords, Clock: clock.Now, Logger: c.opts.Logger,
+		Version: "test",
+		Leases:  c.engine(n.ID), Metrics: metrics,
 	}
 	if c.opts.Configure != nil {
 		c.opts.Configure(&conf)
@@ -209,7 +213,9 @@ func (c *Cluster) serve(n *clustertest.Node, l net.Listener) {
 		c.T.Fatal(err)
 	}
 	if c.opts.Splice {
-		l = transport.NewSplicer(l, transport.SpliceConfig{Mux: n.Mux, Leader: n.ProxyTarget, Changed: n.LeaderChanged, Logger: c.opts.Logger})
+		l = transport.NewSplicer(l, transport.SpliceConfig{
+			Mux: n.Mux, Leader: n.ProxyTarget, Changed: n.LeaderChanged, Logger: c.opts.Logger,
+		})
 	}
 	server := &Server{Server: s, Addr: c.addrs[n.ID], Metrics: metrics, done: make(chan struct{})}
 	go func() {
@@ -340,7 +346,8 @@ func (c *Cluster) User(user string, roles ...string) *Session {
 	return c.Login(user)
 }
 
-// Workload makes a workload with a policy (none, if it is empty) and logs in by a one-time secret id.
+// Workload makes a workload with a policy (none, if it is empty) and logs in by a one-time secret
+// id.
 func (c *Cluster) Workload(name, policy string) *Session {
 	c.T.Helper()
 	ctx := c.T.Context()

@@ -34,8 +34,9 @@ type Params struct {
 	Threads uint8
 }
 
-// DefaultParams are the second recommendation of RFC 9106, section 4, with one lane. A busy server has no idle cores for more
-// lanes. Passwords that were hashed with other parameters remain valid. They get the new parameters when they are changed.
+// DefaultParams are the second recommendation of RFC 9106, section 4, with one lane. A busy server
+// has no idle cores for more lanes. Passwords that were hashed with other parameters remain valid.
+// They get the new parameters when they are changed.
 var DefaultParams = Params{Memory: 64 << 10, Time: 3, Threads: 1}
 
 // Limits for the parameters of a stored hash. They are checked before the hash is computed.
@@ -56,8 +57,8 @@ var (
 	ErrPasswordHash = errors.New("malformed password hash")
 )
 
-// CheckPassword checks a new password. It has to be long enough, must not be the user's name or one repeated character, and
-// must not contain control characters.
+// CheckPassword checks a new password. It has to be long enough, must not be the user's name or one
+// repeated character, and must not contain control characters.
 func CheckPassword(user string, password []byte) error {
 	refuse := func(format string, args ...any) error {
 		return fmt.Errorf("%w: %s", ErrWeakPassword, fmt.Sprintf(format, args...))
@@ -120,8 +121,8 @@ const perNetwork = 2
 // waitersPerSlot is how many calls may wait for each slot. Further calls get ErrBusy.
 const waitersPerSlot = 16
 
-// NewHasher makes a Hasher that computes at most concurrency hashes for logins at the same time, and one more for password
-// changes.
+// NewHasher makes a Hasher that computes at most concurrency hashes for logins at the same time,
+// and one more for password changes.
 func NewHasher(p Params, concurrency int) (*Hasher, error) {
 	if err := p.check(); err != nil {
 		return nil, err
@@ -143,8 +144,10 @@ func NewHasher(p Params, concurrency int) (*Hasher, error) {
 }
 
 func (p Params) check() error {
-	if p.Memory < 8*uint32(p.Threads) || p.Memory > maxMemory || p.Time < 1 || p.Time > maxTime || p.Threads < 1 || p.Threads > maxThreads {
-		return fmt.Errorf("argon2id parameters out of range: memory %d KiB, time %d, threads %d", p.Memory, p.Time, p.Threads)
+	if p.Memory < 8*uint32(p.Threads) || p.Memory > maxMemory || p.Time < 1 || p.Time > maxTime || p.Threads < 1 ||
+		p.Threads > maxThreads {
+		return fmt.Errorf("argon2id parameters out of range: memory %d KiB, time %d, threads %d", p.Memory,
+			p.Time, p.Threads)
 	}
 	return nil
 }
@@ -178,9 +181,9 @@ func (h *Hasher) Hash(ctx context.Context, password []byte) (string, error) {
 	return out.String(), nil
 }
 
-// Verify reports whether the password is the one that was hashed. For a user who does not exist or has no password, pass an
-// empty hash. Verify then does the same work and returns false. After ErrBusy or an error of the context, nothing is known
-// about the password.
+// Verify reports whether the password is the one that was hashed. For a user who does not exist or
+// has no password, pass an empty hash. Verify then does the same work and returns false. After
+// ErrBusy or an error of the context, nothing is known about the password.
 func (h *Hasher) Verify(ctx context.Context, hash string, password []byte) (bool, error) {
 	return h.verify(ctx, h.logins, hash, password)
 }
@@ -205,7 +208,8 @@ func (h *Hasher) VerifyThrottled(ctx context.Context, from limit.Client, hash st
 	return h.Verify(ctx, hash, password)
 }
 
-// VerifyForChange is Verify for the current password of a user who sets a new one. It does not use the slots of logins.
+// VerifyForChange is Verify for the current password of a user who sets a new one. It does not use
+// the slots of logins.
 func (h *Hasher) VerifyForChange(ctx context.Context, hash string, password []byte) (bool, error) {
 	return h.verify(ctx, h.changes, hash, password)
 }
@@ -241,9 +245,10 @@ func (h *Hasher) derive(ctx context.Context, l hashQueue, password []byte, p phc
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
-	// Two keyboards may encode one password differently. Normal form C makes them equal (RFC 8265, section 4.2.2). Append is
-	// used instead of Bytes, because Bytes may return the slice of the caller, and the result is wiped. Normal form C is at
-	// most three times as long (UAX #15), so one buffer is enough.
+	// Two keyboards may encode one password differently. Normal form C makes them equal (RFC 8265,
+	// section 4.2.2). Append is used instead of Bytes, because Bytes may return the slice of the
+	// caller, and the result is wiped. Normal form C is at most three times as long (UAX #15), so
+	// one buffer is enough.
 	normal := norm.NFC.Append(make([]byte, 0, 3*len(password)), password...)
 	defer clear(normal)
 	return h.key(normal, p.salt, p.params, length), nil
@@ -270,7 +275,8 @@ func (p phc) String() string {
 
 func parsePHC(s string) (phc, error) {
 	parts := strings.Split(s, "$")
-	if len(s) > 512 || len(parts) != 6 || parts[0] != "" || parts[1] != "argon2id" || parts[2] != "v="+strconv.Itoa(argon2.Version) {
+	if len(s) > 512 || len(parts) != 6 || parts[0] != "" || parts[1] != "argon2id" ||
+		parts[2] != "v="+strconv.Itoa(argon2.Version) {
 		return phc{}, ErrPasswordHash
 	}
 	var p phc

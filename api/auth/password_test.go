@@ -237,15 +237,22 @@ func TestChangesTakeNothingFromLogins(t *testing.T) {
 }
 
 func TestCheckPassword(t *testing.T) {
-	for _, good := range []string{"correct horse battery", "abcdefghijkl", "\u79d8\u8535\u79d8\u8535\u9375\u8a9e\u6587", strings.Repeat("abcde", 200)} {
+	for _, good := range []string{
+		"correct horse battery", "abcdefghijkl", "\u79d8\u8535\u79d8\u8535\u9375\u8a9e\u6587", strings.Repeat("abcde",
+			200),
+	} {
 		if err := CheckPassword("alice", []byte(good)); err != nil {
 			t.Errorf("%q: %v", good, err)
 		}
 	}
 	for why, bad := range map[string]string{
-		"empty": "", "short": "elevenbytes", "too long": strings.Repeat("abcde", 205), "newline at its end": "correct horse battery\n",
-		"zero byte": "correct horse\x00battery", "bad UTF-8": "correct horse\xff", "one character": "aaaaaaaaaaaaaaaa", "four characters": "abcdabcdabcdabcd",
-		"the user name": "somebody-called-alice", "in upper case": "SOMEBODY-CALLED-ALICE", "twice": "somebody-called-alice somebody-called-alice",
+		"empty": "", "short": "elevenbytes", "too long": strings.Repeat("abcde", 205),
+		"newline at its end": "correct horse battery\n",
+		"zero byte":          "correct horse\x00battery", "bad UTF-8": "correct horse\xff",
+		"one character":   "aaaaaaaaaaaaaaaa",
+		"four characters": "abcdabcdabcdabcd",
+		"the user name":   "somebody-called-alice", "in upper case": "SOMEBODY-CALLED-ALICE",
+		"twice": "somebody-called-alice somebody-called-alice",
 	} {
 		err := CheckPassword("somebody-called-alice", []byte(bad))
 		if !errors.Is(err, ErrWeakPassword) {
@@ -257,7 +264,12 @@ func TestCheckPassword(t *testing.T) {
 }
 
 func TestHasherConfig(t *testing.T) {
-	for _, p := range []Params{{}, {Memory: 64, Time: 0, Threads: 1}, {Memory: 64, Time: 1}, {Memory: 7, Time: 1, Threads: 1}, {Memory: maxMemory + 1, Time: 1, Threads: 1}, {Memory: 64, Time: maxTime + 1, Threads: 1}, {Memory: 1024, Time: 1, Threads: maxThreads + 1}} {
+	for _, p := range []Params{
+		{}, {
+			Memory: 64, Time: 0, Threads: 1,
+		}, {Memory: 64, Time: 1}, {Memory: 7, Time: 1, Threads: 1}, {Memory: maxMemory + 1, Time: 1, Threads: 1},
+		{Memory: 64, Time: maxTime + 1, Threads: 1}, {Memory: 1024, Time: 1, Threads: maxThreads + 1},
+	} {
 		if _, err := NewHasher(p, 1); err == nil {
 			t.Errorf("%+v was accepted", p)
 		}
@@ -300,7 +312,8 @@ func TestParsePHC(t *testing.T) {
 		"long":           good + strings.Repeat("A", 1000),
 		"text before it": "x" + good,
 	} {
-		if ok, err := h.Verify(t.Context(), bad, []byte("correct horse battery")); ok || !errors.Is(err, ErrPasswordHash) {
+		if ok, err := h.Verify(t.Context(), bad, []byte("correct horse battery")); ok ||
+			!errors.Is(err, ErrPasswordHash) {
 			t.Errorf("%s: %v, %v", why, ok, err)
 		}
 	}
@@ -332,7 +345,8 @@ func BenchmarkVerify(b *testing.B) {
 	}
 }
 
-// TestPasswordGuessesDelayNobody: guesses from a few networks take at most half of the slots, and leave room in the queue for other unauthenticated clients.
+// TestPasswordGuessesDelayNobody: guesses from a few networks take at most half of the slots, and
+// leave room in the queue for other unauthenticated clients.
 func TestPasswordGuessesDelayNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newHasher(t, cheap, 2)
@@ -364,7 +378,8 @@ func TestPasswordGuessesDelayNobody(t *testing.T) {
 		}
 		other := make(chan error, 1)
 		wg.Go(func() {
-			_, err := h.VerifyThrottled(t.Context(), limit.Network(netip.MustParseAddr("198.51.100.1")), "", []byte("a login"))
+			_, err := h.VerifyThrottled(t.Context(), limit.Network(netip.MustParseAddr("198.51.100.1")), "",
+				[]byte("a login"))
 			other <- err
 		})
 		synctest.Wait()

@@ -12,8 +12,8 @@ import (
 	"strings"
 )
 
-// TokenKind is the prefix of a token. It keeps the kinds apart, and lets scanners find tokens that leaked:
-// hizo[sel]?_[0-9A-Za-z]{49}
+// TokenKind is the prefix of a token. It keeps the kinds apart, and lets scanners find tokens that
+// leaked: hizo[sel]?_[0-9A-Za-z]{49}
 type TokenKind string
 
 // The kinds of bearer secrets.
@@ -72,7 +72,8 @@ func DeriveToken(kind TokenKind, seed []byte) Token {
 			panic(fmt.Sprintf("auth: hkdf: %v", err)) // only for more than 255 hashes of output
 		}
 		for _, c := range stream {
-			// 248 is the largest multiple of 62 in a byte. Larger bytes are skipped, so that all characters are equally likely.
+			// 248 is the largest multiple of 62 in a byte. Larger bytes are skipped, so that all
+			// characters are equally likely.
 			if c < 248 && b.Len() < len(kind)+randomChars {
 				b.WriteByte(alphabet[c%62])
 			}
@@ -110,8 +111,8 @@ func checksum(body string) string {
 	return string(out[:])
 }
 
-// Hash returns what the cluster stores instead of the token. A token has 256 random bits, so a plain hash is enough. The hash
-// includes the kind.
+// Hash returns what the cluster stores instead of the token. A token has 256 random bits, so a
+// plain hash is enough. The hash includes the kind.
 func (t Token) Hash() [sha256.Size]byte { return hashText("hizo/token/v1", t.text) }
 
 // ID names the token in lists and in the audit log: the first 8 bytes of its hash, in hex.

@@ -102,7 +102,8 @@ func TestDeriveToken(t *testing.T) {
 	if _, err := ParseToken(SecretID, token.Reveal()); err != nil {
 		t.Error(err)
 	}
-	if a, b := DeriveToken(AccessToken, seed).Reveal(), token.Reveal(); a[len(AccessToken):len(AccessToken)+8] == b[len(SecretID):len(SecretID)+8] {
+	if a, b := DeriveToken(AccessToken, seed).Reveal(), token.Reveal(); a[len(AccessToken):len(AccessToken)+
+		8] == b[len(SecretID):len(SecretID)+8] {
 		t.Error("two kinds share their random part")
 	}
 	seed[31]++
@@ -133,7 +134,10 @@ func TestTokenFormat(t *testing.T) {
 // TestSecretsRedactThemselves prints each secret in every way that logs, errors and responses use.
 func TestSecretsRedactThemselves(t *testing.T) {
 	token := NewToken(AccessToken)
-	hidden := []string{token.Reveal(), token.Reveal()[10:30], base64.StdEncoding.EncodeToString([]byte(token.Reveal())), fmt.Sprintf("%x", token.Reveal())}
+	hidden := []string{
+		token.Reveal(), token.Reveal()[10:30], base64.StdEncoding.EncodeToString([]byte(token.Reveal())),
+		fmt.Sprintf("%x", token.Reveal()),
+	}
 	for _, v := range []any{token, &token, []Token{token}, map[string]any{"t": token}, struct{ Token Token }{token}} {
 		var out bytes.Buffer
 		for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%q", "%x", "%X", "%d"} {
@@ -157,7 +161,8 @@ func TestSecretsRedactThemselves(t *testing.T) {
 			}
 		}
 	}
-	if _, err := ParseToken(AccessToken, token.Reveal()+"x"); err == nil || strings.Contains(err.Error(), token.Reveal()[8:20]) {
+	if _, err := ParseToken(AccessToken, token.Reveal()+"x"); err == nil ||
+		strings.Contains(err.Error(), token.Reveal()[8:20]) {
 		t.Errorf("an error quotes the secret: %v", err)
 	}
 }

@@ -23,7 +23,8 @@ const maxSize = 4 << 10
 // ErrPermissions means that users other than the owner can read the file.
 var ErrPermissions = errors.New("readable by others than its owner; chmod 600 it, and if others may have read it, restart the node for a new one")
 
-// File is the content of the file: JSON, with mode 0600. It is of no use after the cluster was initialized.
+// File is the content of the file: JSON, with mode 0600. It is of no use after the cluster was
+// initialized.
 type File struct {
 	Node      string `json:"node"`
 	Address   string `json:"address"`    // HOST:PORT, for clients
@@ -81,7 +82,8 @@ func (f File) Write(path string) error {
 func Read(path string) (File, error) {
 	h, err := os.Open(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return File{}, fmt.Errorf("bootstrap file %s: %w; an uninitialized node writes it into its data directory when it starts", path, err)
+		return File{}, fmt.Errorf(
+			"bootstrap file %s: %w; an uninitialized node writes it into its data directory when it starts", path, err)
 	}
 	if err != nil {
 		return File{}, fmt.Errorf("bootstrap file: %w", err)

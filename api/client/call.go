@@ -58,7 +58,8 @@ func (c *Client) invoke(ctx context.Context, method string, args, reply any, opt
 			c.openSpareConns(k.current)
 			return nil
 		}
-		if wait, ok := k.loginQueueWait(fromStatus(err, k.current)); ok && !bounded && time.Since(k.started)+wait < c.cfg.LoginQueue {
+		if wait, ok := k.loginQueueWait(fromStatus(err, k.current)); ok && !bounded &&
+			time.Since(k.started)+wait < c.cfg.LoginQueue {
 			var cancel context.CancelFunc
 			ctx, cancel = context.WithTimeout(caller, wait+c.cfg.Timeout)
 			defer cancel()
@@ -145,7 +146,10 @@ type call struct {
 }
 
 func (c *Client) newCall(ctx context.Context, method string) *call {
-	k := &call{c: c, method: method, started: time.Now(), tried: map[string]bool{}, refused: map[string]*Error{}, unreachable: map[string]*ConnectError{}}
+	k := &call{
+		c: c, method: method, started: time.Now(), tried: map[string]bool{}, refused: map[string]*Error{},
+		unreachable: map[string]*ConnectError{},
+	}
 	if md, ok := metadata.FromOutgoingContext(ctx); ok {
 		if ids := md.Get(hizov1.MetaRequestID); len(ids) > 0 {
 			k.id = ids[len(ids)-1]
@@ -225,7 +229,9 @@ func (k *call) next(ctx context.Context) error {
 // a firewall. A new connection to it may then reach the leader: the load balancer may choose
 // another node, or the node may forward the connection.
 func (k *call) isOnlyReachable(addr string) bool {
-	return !k.c.pinned && !slices.ContainsFunc(k.candidates(), func(a string) bool { return a != addr && !k.c.suspended(a) })
+	return !k.c.pinned && !slices.ContainsFunc(k.candidates(), func(a string) bool {
+		return a != addr && !k.c.suspended(a)
+	})
 }
 
 // choose returns an address that was not tried since the last pause, or "". It prefers the leader
@@ -345,7 +351,8 @@ func (k *call) handleFailure(ctx context.Context, sent bool, err error) error {
 // loginQueueWait returns the delay that e requests, and whether e rate-limits a login without a
 // password. Such logins wait; see Config.LoginQueue.
 func (k *call) loginQueueWait(e *Error) (time.Duration, bool) {
-	return e.retryAfter(), e.Reason == hizov1.ReasonRateLimited && isLogin(k.method) && k.method != hizov1.AuthService_Login_FullMethodName
+	return e.retryAfter(), e.Reason == hizov1.ReasonRateLimited && isLogin(k.method) &&
+		k.method != hizov1.AuthService_Login_FullMethodName
 }
 
 func isLogin(method string) bool { return strings.HasPrefix(method, "/hizo.v1.AuthService/Login") }

@@ -66,7 +66,8 @@ func (k *call) giveUpError(cause error) error {
 	}
 	return &Error{
 		Reason: ReasonTimeout, Code: code, cause: errors.Join(cause, k.last),
-		Message: fmt.Sprintf("no response in time after %d attempts (last: %v): try again, or allow more time", k.attempts, k.last),
+		Message: fmt.Sprintf("no response in time after %d attempts (last: %v): try again, or allow more time",
+			k.attempts, k.last),
 	}
 }
 

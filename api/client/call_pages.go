@@ -19,7 +19,9 @@ func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opt
 	all, paged := reply.(listResponse)
 	if ok && paged {
 		if after := fieldOf(request, "after"); after.HasPresence() && !request.ProtoReflect().Has(after) {
-			return joinPages(request, all, func(request, page proto.Message) error { return c.invoke(ctx, method, request, page, opts...) })
+			return joinPages(request, all, func(request, page proto.Message) error {
+				return c.invoke(ctx, method, request, page, opts...)
+			})
 		}
 	}
 	return c.invoke(ctx, method, args, reply, opts...)

@@ -55,7 +55,8 @@ func TestWhatCannotBeSentIsToldAtOnce(t *testing.T) {
 	n := newNode(t, ca, ok)
 	c := newClient(t, ca, func(cfg *client.Config) { cfg.Timeout = time.Second }, n)
 	_, err := c.Secrets().Put(t.Context(), &hizov1.PutRequest{Vault: "ml", Path: "caf\xe9"})
-	if e, is := errors.AsType[*client.Error](err); !is || e.Code != codes.InvalidArgument || !strings.Contains(e.Message, "UTF-8") {
+	if e, is := errors.AsType[*client.Error](err); !is || e.Code != codes.InvalidArgument ||
+		!strings.Contains(e.Message, "UTF-8") {
 		t.Errorf("got %T: %v", err, err)
 	}
 	s, err := c.Watches().Watch(t.Context(), &hizov1.WatchRequest{Cursor: "caf\xe9"})
@@ -74,13 +75,15 @@ func TestTokensAreTrimmed(t *testing.T) {
 	with := func(source client.TokenSource) error {
 		return whoAmI(t, newClient(t, ca, func(cfg *client.Config) { cfg.Token, cfg.Timeout = source, time.Second }, n))
 	}
-	if err := with(client.Token(" hizo_abc\r\n")); err != nil || len(n.tokens) != 1 || n.tokens[0] != "Bearer hizo_abc" {
+	if err := with(client.Token(" hizo_abc\r\n")); err != nil || len(n.tokens) != 1 ||
+		n.tokens[0] != "Bearer hizo_abc" {
 		t.Errorf("%v; the node saw %q", err, n.tokens)
 	}
 	if err := with(client.Token("")); !errors.Is(err, client.ErrNoToken) {
 		t.Errorf("an empty token: %v", err)
 	}
-	if err := with(client.Token("hizo_\nabc")); err == nil || strings.Contains(err.Error(), "abc") || client.IsReason(err, client.ReasonTimeout) {
+	if err := with(client.Token("hizo_\nabc")); err == nil || strings.Contains(err.Error(), "abc") ||
+		client.IsReason(err, client.ReasonTimeout) {
 		t.Errorf("no token at all: %v", err)
 	}
 }
@@ -159,8 +162,12 @@ func TestQuietStreamFailsOver(t *testing.T) {
 				return status.Error(codes.Unavailable, "lost before the first record")
 			}
 		}
-		heir.stream = func(s hizov1.AuditService_TailServer, _ int) error { return s.Send(&hizov1.AuditRecord{Sequence: 5}) }
-		c := newClient(t, ca, func(cfg *client.Config) { cfg.Timeout, cfg.AttemptTimeout = 500*time.Millisecond, 300*time.Millisecond }, dying, heir)
+		heir.stream = func(s hizov1.AuditService_TailServer, _ int) error {
+			return s.Send(&hizov1.AuditRecord{Sequence: 5})
+		}
+		c := newClient(t, ca, func(cfg *client.Config) {
+			cfg.Timeout, cfg.AttemptTimeout = 500*time.Millisecond, 300*time.Millisecond
+		}, dying, heir)
 		s, err := c.Audit().Tail(t.Context(), &hizov1.TailRequest{})
 		if err != nil {
 			t.Fatal(err)
@@ -347,9 +354,15 @@ func TestManyWatchesLeaveRoom(t *testing.T) {
 func TestCloseEndsEverything(t *testing.T) {
 	ca := newAuthority(t)
 	begun := make(chan struct{}, 2)
-	hanging := newNode(t, ca, func(ctx context.Context, _ int) error { begun <- struct{}{}; <-ctx.Done(); return ctx.Err() })
+	hanging := newNode(t, ca, func(ctx context.Context, _ int) error {
+		begun <- struct{}{}
+		<-ctx.Done()
+		return ctx.Err()
+	})
 	hanging.watch = func(int) error { return nil }
-	c, err := client.New(client.Config{Addrs: []string{hanging.addr}, CA: ca.pem, SuspectAfter: time.Millisecond, ReturnEvery: time.Millisecond})
+	c, err := client.New(client.Config{
+		Addrs: []string{hanging.addr}, CA: ca.pem, SuspectAfter: time.Millisecond, ReturnEvery: time.Millisecond,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

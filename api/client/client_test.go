@@ -21,7 +21,9 @@ import (
 
 func newClient(t *testing.T, ca *authority, change func(*client.Config), nodes ...*node) *client.Client {
 	t.Helper()
-	cfg := client.Config{CA: ca.pem, Timeout: 10 * time.Second, BackoffBase: time.Millisecond, BackoffMax: 5 * time.Millisecond}
+	cfg := client.Config{
+		CA: ca.pem, Timeout: 10 * time.Second, BackoffBase: time.Millisecond, BackoffMax: 5 * time.Millisecond,
+	}
 	w := newNetwork()
 	for _, n := range nodes {
 		cfg.Addrs = append(cfg.Addrs, n.addr)
@@ -89,16 +91,17 @@ func TestFollowsAndRemembersTheLeader(t *testing.T) {
 func TestRetriesUnderOneRequestID(t *testing.T) {
 	unavailable := status.Error(codes.Unavailable, "connection lost")
 	for name, first := range map[string]error{
-		"unavailable":      unavailable,
-		"unknown outcome":  refusal(codes.Unknown, hizov1.ReasonUnknownOutcome, nil),
-		"superseded":       refusal(codes.Unavailable, hizov1.ReasonSuperseded, nil),
-		"clock skew":       refusal(codes.Unavailable, hizov1.ReasonClockSkew, nil),
-		"overloaded":       refusal(codes.ResourceExhausted, hizov1.ReasonOverloaded, nil),
-		"shutting down":    refusal(codes.Unavailable, hizov1.ReasonShutdown, nil),
-		"no leader known":  notLeader(""),
-		"nonsense hint":    notLeader("nowhere"),
-		"hint to itself":   nil, // filled in below
-		"rate, short wait": refusal(codes.ResourceExhausted, hizov1.ReasonRateLimited, map[string]string{hizov1.InfoRetryAfter: "2"}),
+		"unavailable":     unavailable,
+		"unknown outcome": refusal(codes.Unknown, hizov1.ReasonUnknownOutcome, nil),
+		"superseded":      refusal(codes.Unavailable, hizov1.ReasonSuperseded, nil),
+		"clock skew":      refusal(codes.Unavailable, hizov1.ReasonClockSkew, nil),
+		"overloaded":      refusal(codes.ResourceExhausted, hizov1.ReasonOverloaded, nil),
+		"shutting down":   refusal(codes.Unavailable, hizov1.ReasonShutdown, nil),
+		"no leader known": notLeader(""),
+		"nonsense hint":   notLeader("nowhere"),
+		"hint to itself":  nil, // filled in below
+		"rate, short wait": refusal(codes.ResourceExhausted, hizov1.ReasonRateLimited,
+			map[string]string{hizov1.InfoRetryAfter: "2"}),
 	} {
 		t.Run(name, func(t *testing.T) {
 			ca := newAuthority(t)
@@ -137,7 +140,8 @@ func TestFinalErrorsAreNotRetried(t *testing.T) {
 		c := newClient(t, ca, nil, n)
 		_, err := c.Secrets().Put(t.Context(), &hizov1.PutRequest{})
 		e, is := errors.AsType[*client.Error](err)
-		if !is || e.Reason != reason || e.Code != code || e.Message != "because" || e.Metadata[hizov1.InfoCurrentVersion] != "3" || e.Node != n.addr {
+		if !is || e.Reason != reason || e.Code != code || e.Message != "because" ||
+			e.Metadata[hizov1.InfoCurrentVersion] != "3" || e.Node != n.addr {
 			t.Errorf("%s: got %#v", reason, err)
 		}
 		if !client.IsReason(err, reason) || status.Code(err) != code {
@@ -150,7 +154,8 @@ func TestFinalErrorsAreNotRetried(t *testing.T) {
 func TestLongRateLimitIsToldAtOnce(t *testing.T) {
 	ca := newAuthority(t)
 	n := newNode(t, ca, func(context.Context, int) error {
-		return refusal(codes.ResourceExhausted, hizov1.ReasonRateLimited, map[string]string{hizov1.InfoRetryAfter: "60000"})
+		return refusal(codes.ResourceExhausted, hizov1.ReasonRateLimited,
+			map[string]string{hizov1.InfoRetryAfter: "60000"})
 	})
 	c := newClient(t, ca, nil, n)
 	_, err := c.Auth().WhoAmI(t.Context(), &hizov1.WhoAmIRequest{})
@@ -235,7 +240,8 @@ func TestUnknownOutcomeIsTyped(t *testing.T) {
 		// In the same situation, a read is only a timeout.
 		ctx, cancel = context.WithTimeout(t.Context(), 120*time.Millisecond)
 		defer cancel()
-		if _, err := c.Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{}); !client.IsReason(err, client.ReasonTimeout) || !errors.Is(err, context.DeadlineExceeded) {
+		if _, err := c.Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{}); !client.IsReason(err, client.ReasonTimeout) ||
+			!errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("read: got %T: %v", err, err)
 		}
 	})
@@ -253,7 +259,8 @@ func TestDenialAfterAmbiguityIsUnknown(t *testing.T) {
 	})
 	c := newClient(t, ca, nil, n)
 	_, err := c.Auth().Logout(t.Context(), &hizov1.LogoutRequest{})
-	if _, is := errors.AsType[*client.UnknownOutcomeError](err); !is || !client.IsReason(err, hizov1.ReasonUnauthenticated) {
+	if _, is := errors.AsType[*client.UnknownOutcomeError](err); !is ||
+		!client.IsReason(err, hizov1.ReasonUnauthenticated) {
 		t.Errorf("got %T: %v", err, err)
 	}
 	oneID(t, 2, n)
@@ -280,7 +287,8 @@ func TestCanceledMutationIsUnknown(t *testing.T) {
 		t.Errorf("got %T: %v", err, err)
 	}
 	// Canceled before anything was sent: nothing is unknown.
-	if _, err = c.Secrets().Put(ctx, &hizov1.PutRequest{}); !client.IsReason(err, client.ReasonTimeout) || !errors.Is(err, context.Canceled) {
+	if _, err = c.Secrets().Put(ctx, &hizov1.PutRequest{}); !client.IsReason(err, client.ReasonTimeout) ||
+		!errors.Is(err, context.Canceled) {
 		t.Errorf("got %T: %v", err, err)
 	}
 	oneID(t, 1, n)
@@ -318,7 +326,8 @@ func TestUnreachable(t *testing.T) {
 func TestSealedEverywhereIsToldAtOnce(t *testing.T) {
 	ca := newAuthority(t)
 	sealed := func(context.Context, int) error {
-		return refusal(codes.Unavailable, hizov1.ReasonSealed, map[string]string{hizov1.InfoSealedBy: hizov1.SealedByCommand})
+		return refusal(codes.Unavailable, hizov1.ReasonSealed,
+			map[string]string{hizov1.InfoSealedBy: hizov1.SealedByCommand})
 	}
 	a, b := newNode(t, ca, sealed), newNode(t, ca, sealed)
 	c := newClient(t, ca, nil, a, b)
@@ -363,7 +372,9 @@ func TestNodesThatUnsealEachOtherAreWaitedFor(t *testing.T) {
 func TestSealedLeaderIsTold(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newAuthority(t)
-		leader := newVirtualNode(t, ca, func(context.Context, int) error { return refusal(codes.Unavailable, hizov1.ReasonSealed, nil) })
+		leader := newVirtualNode(t, ca, func(context.Context, int) error {
+			return refusal(codes.Unavailable, hizov1.ReasonSealed, nil)
+		})
 		follower := newVirtualNode(t, ca, func(context.Context, int) error { return notLeader(leader.addr) })
 		c := newClient(t, ca, func(cfg *client.Config) { cfg.BackoffBase = 10000 * time.Hour }, leader, follower)
 		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond) // it may hand leadership on until then
@@ -399,7 +410,8 @@ func TestServersAreVerified(t *testing.T) {
 		"another pin":  newClient(t, ca, func(cfg *client.Config) { cfg.CA, cfg.PinnedKey = nil, &[32]byte{1} }, good),
 	} {
 		_, err := c.Auth().WhoAmI(t.Context(), &hizov1.WhoAmIRequest{})
-		if e, is := errors.AsType[*client.Error](err); !is || e.Reason != client.ReasonUnreachable || e.Metadata != nil {
+		if e, is := errors.AsType[*client.Error](err); !is || e.Reason != client.ReasonUnreachable ||
+			e.Metadata != nil {
 			t.Errorf("%s: got %v", name, err)
 		}
 	}

@@ -38,7 +38,8 @@ func TestFailOverOfARealCluster(t *testing.T) {
 		done.Go(func() {
 			for i := range each {
 				put, err := cl.Secrets().Put(t.Context(), &hizov1.PutRequest{
-					Vault: "ml", Path: fmt.Sprintf("writer/%d", w), Fields: map[string][]byte{"f": fmt.Appendf(nil, "%d", i)},
+					Vault: "ml", Path: fmt.Sprintf("writer/%d", w),
+					Fields: map[string][]byte{"f": fmt.Appendf(nil, "%d", i)},
 				})
 				// A writer has its path to itself: a version beyond its own count is a put that
 				// took effect twice.
@@ -54,7 +55,9 @@ func TestFailOverOfARealCluster(t *testing.T) {
 	c.Kill(c.Leader())
 	done.Wait()
 	for w := range writers {
-		got, err := cl.Secrets().Reveal(t.Context(), &hizov1.RevealRequest{Vault: "ml", Path: fmt.Sprintf("writer/%d", w)})
+		got, err := cl.Secrets().Reveal(t.Context(), &hizov1.RevealRequest{
+			Vault: "ml", Path: fmt.Sprintf("writer/%d", w),
+		})
 		if err != nil || string(got.GetFields()["f"]) != fmt.Sprint(each-1) || got.GetVersion() != each {
 			t.Errorf("writer %d: version %d, %v", w, got.GetVersion(), err)
 		}
@@ -67,12 +70,16 @@ func TestFailOverOfARealCluster(t *testing.T) {
 			t.Errorf("version %d, %v", put.GetVersion(), err)
 		}
 	}
-	if _, err := cl.Secrets().Put(ctx, &hizov1.PutRequest{Vault: "ml", Path: "twice", Fields: request.Fields}); !client.IsReason(err, hizov1.ReasonRequestReused) {
+	if _, err := cl.Secrets().Put(ctx, &hizov1.PutRequest{
+		Vault: "ml", Path: "twice", Fields: request.Fields,
+	}); !client.IsReason(err, hizov1.ReasonRequestReused) {
 		t.Errorf("one id for two requests: %v", err)
 	}
 	// Without a majority a write ends as unknown or as "no leader", and not as done.
 	c.Kill(c.Running()[0])
-	short, err := client.New(client.Config{Addrs: c.Addrs(), CA: c.CA, Token: client.Token(c.Engineer.Token), Timeout: 3e9})
+	short, err := client.New(client.Config{
+		Addrs: c.Addrs(), CA: c.CA, Token: client.Token(c.Engineer.Token), Timeout: 3e9,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -93,14 +100,17 @@ func TestSlowLoginAtNodesThatPassClientsOn_Slow(t *testing.T) {
 	c := apitest.Start(t, apitest.Options{Splice: true, Passwords: auth.Params{Memory: 64 << 10, Time: 10, Threads: 1}})
 	var repeated bytes.Buffer
 	cl, err := client.New(client.Config{
-		Addrs: c.Addrs(), CA: c.CA, SuspectAfter: 100 * time.Millisecond, AttemptTimeout: time.Minute, Timeout: time.Minute,
-		Logger: slog.New(slog.NewTextHandler(&repeated, &slog.HandlerOptions{Level: slog.LevelDebug})),
+		Addrs: c.Addrs(), CA: c.CA, SuspectAfter: 100 * time.Millisecond, AttemptTimeout: time.Minute,
+		Timeout: time.Minute,
+		Logger:  slog.New(slog.NewTextHandler(&repeated, &slog.HandlerOptions{Level: slog.LevelDebug})),
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer cl.Close()
-	if _, err := cl.Auth().Login(t.Context(), &hizov1.LoginRequest{User: "alice", Password: []byte(apitest.Password)}); err != nil {
+	if _, err := cl.Auth().Login(t.Context(), &hizov1.LoginRequest{
+		User: "alice", Password: []byte(apitest.Password),
+	}); err != nil {
 		t.Error(err)
 	}
 	if repeated.Len() > 0 {
@@ -134,7 +144,9 @@ func TestPlannedChangesFailNoCall(t *testing.T) {
 					return
 				default:
 				}
-				put, err := cl.Secrets().Put(t.Context(), &hizov1.PutRequest{Vault: "ml", Path: path, Fields: map[string][]byte{"f": []byte("x")}})
+				put, err := cl.Secrets().Put(t.Context(), &hizov1.PutRequest{
+					Vault: "ml", Path: path, Fields: map[string][]byte{"f": []byte("x")},
+				})
 				if err != nil || put.GetVersion() != n {
 					t.Errorf("client %d, put %d: version %d, %v", i, n, put.GetVersion(), err)
 					return

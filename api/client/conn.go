@@ -95,7 +95,9 @@ func (c *Client) conn(addr string, stream bool) (*conn, error) {
 			return d, err
 		}),
 		grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff:           backoff.Config{BaseDelay: c.cfg.BackoffBase, Multiplier: 1.6, Jitter: 0.2, MaxDelay: c.cfg.BackoffMax},
+			Backoff: backoff.Config{
+				BaseDelay: c.cfg.BackoffBase, Multiplier: 1.6, Jitter: 0.2, MaxDelay: c.cfg.BackoffMax,
+			},
 			MinConnectTimeout: patience,
 		}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: keepalivePeriod, Timeout: patience}),
@@ -206,7 +208,9 @@ func (c *Client) release(n *conn) {
 // held.
 func (c *Client) closeStaleConns() {
 	for key, n := range c.conns {
-		if n.users > 0 || n.addr == c.leader || slices.ContainsFunc(c.names, func(m *name) bool { return slices.Contains(m.addrsOf(), n.addr) }) {
+		if n.users > 0 || n.addr == c.leader || slices.ContainsFunc(c.names, func(m *name) bool {
+			return slices.Contains(m.addrsOf(), n.addr)
+		}) {
 			continue
 		}
 		delete(c.conns, key)
@@ -255,7 +259,9 @@ type handshake struct {
 	conn *conn
 }
 
-func (h handshake) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (h handshake) ClientHandshake(
+	ctx context.Context, authority string, raw net.Conn,
+) (net.Conn, credentials.AuthInfo, error) {
 	c, info, err := h.TransportCredentials.ClientHandshake(ctx, authority, raw)
 	if err != nil {
 		h.conn.recordFailure(err)

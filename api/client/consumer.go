@@ -134,7 +134,8 @@ func (k *Consumer) Run(ctx context.Context) error {
 		last, cancel := context.WithTimeout(context.WithoutCancel(ctx), k.c.cfg.AttemptTimeout)
 		defer cancel()
 		if err := k.Leave(last); err != nil {
-			k.c.cfg.Logger.Warn("the consumer could not be unregistered; it goes stale by itself", "consumer", k.id, "error", err)
+			k.c.cfg.Logger.Warn("the consumer could not be unregistered; it goes stale by itself", "consumer",
+				k.id, "error", err)
 		}
 	}()
 	for {
@@ -148,7 +149,8 @@ func (k *Consumer) Run(ctx context.Context) error {
 			return context.Cause(ctx)
 		}
 		if err := k.sendHeartbeat(ctx); err != nil && ctx.Err() == nil {
-			k.c.cfg.Logger.LogAttrs(ctx, slog.LevelWarn, "a heartbeat failed, the next one follows", slog.String("consumer", k.id), slog.Any("error", err))
+			k.c.cfg.Logger.LogAttrs(ctx, slog.LevelWarn, "a heartbeat failed, the next one follows",
+				slog.String("consumer", k.id), slog.Any("error", err))
 		}
 	}
 }

@@ -115,7 +115,8 @@ func tlsConfig(cfg Config) (*tls.Config, error) {
 	case len(cfg.CA) > 0:
 		conf.RootCAs = x509.NewCertPool()
 		if !conf.RootCAs.AppendCertsFromPEM(cfg.CA) {
-			return nil, errors.New("the CA file holds no certificate in PEM: use the file that `hizo cluster init` wrote")
+			return nil, errors.New(
+				"the CA file holds no certificate in PEM: use the file that `hizo cluster init` wrote")
 		}
 	default:
 		return nil, errors.New("a CA or a pinned key is required: without them, the client can't verify servers")

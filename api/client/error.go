@@ -118,7 +118,10 @@ func unsendable(request any, err error) error {
 	if _, err = proto.Marshal(m); err == nil {
 		return nil
 	}
-	return &Error{Reason: hizov1.ReasonInvalid, Code: codes.InvalidArgument, Message: fmt.Sprintf("the request can't be sent: %v", err), cause: err}
+	return &Error{
+		Reason: hizov1.ReasonInvalid, Code: codes.InvalidArgument, Message: fmt.Sprintf("the request can't be sent: %v",
+			err), cause: err,
+	}
 }
 
 // classifyError returns the retryAction for the error's reason. An error without a reason comes
@@ -127,7 +130,8 @@ func classifyError(e *Error) retryAction {
 	switch e.Reason {
 	case hizov1.ReasonNotLeader, hizov1.ReasonShutdown, hizov1.ReasonBehind:
 		return tryOtherNode
-	case hizov1.ReasonSuperseded, hizov1.ReasonClockSkew, hizov1.ReasonDiskFull, hizov1.ReasonOverloaded, hizov1.ReasonRateLimited:
+	case hizov1.ReasonSuperseded, hizov1.ReasonClockSkew, hizov1.ReasonDiskFull, hizov1.ReasonOverloaded,
+		hizov1.ReasonRateLimited:
 		return retryLater
 	case hizov1.ReasonSealed, hizov1.ReasonNotInitialized:
 		return nodeUnusable
@@ -147,7 +151,8 @@ func classifyError(e *Error) retryAction {
 // has changed: a successful logout, for example, makes its own token invalid.
 func precedesDeduplication(reason string) bool {
 	switch reason {
-	case hizov1.ReasonUnauthenticated, hizov1.ReasonPermissionDenied, hizov1.ReasonRequestExpired, hizov1.ReasonInternal, "":
+	case hizov1.ReasonUnauthenticated, hizov1.ReasonPermissionDenied, hizov1.ReasonRequestExpired,
+		hizov1.ReasonInternal, "":
 		return true
 	}
 	return false

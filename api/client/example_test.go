@@ -63,7 +63,9 @@ func ExampleUnknownOutcomeError() {
 func ExampleClient_Watch() {
 	var c *client.Client // of client.New
 	cursor := ""         // from where the last run stopped
-	for change, err := range c.Watch(context.Background(), client.WatchConfig{Secrets: []string{"ml/db/main"}, Cursor: cursor}) {
+	for change, err := range c.Watch(context.Background(), client.WatchConfig{
+		Secrets: []string{"ml/db/main"}, Cursor: cursor,
+	}) {
 		if err != nil {
 			log.Fatal(err) // the permission was revoked
 		}

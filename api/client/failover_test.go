@@ -266,7 +266,9 @@ func TestLongRunningCallIsNotCutOff(t *testing.T) {
 			return nil
 		}
 	})
-	c := newClient(t, ca, func(cfg *client.Config) { cfg.Timeout, cfg.AttemptTimeout = time.Minute, 20*time.Millisecond }, leader)
+	c := newClient(t, ca, func(cfg *client.Config) {
+		cfg.Timeout, cfg.AttemptTimeout = time.Minute, 20*time.Millisecond
+	}, leader)
 	if _, err := c.Cluster().Demote(t.Context(), &hizov1.DemoteRequest{}); err != nil {
 		t.Fatal(err)
 	}
@@ -297,7 +299,8 @@ func TestNobodyLeadsUntilTheEnd(t *testing.T) {
 			return notLeader("")
 		})
 		c := newClient(t, ca, func(cfg *client.Config) { cfg.Timeout = 300 * time.Millisecond }, follower)
-		if err := whoAmI(t, c); !client.IsReason(err, hizov1.ReasonNotLeader) || !strings.Contains(err.Error(), "no leader that can be reached") {
+		if err := whoAmI(t, c); !client.IsReason(err, hizov1.ReasonNotLeader) ||
+			!strings.Contains(err.Error(), "no leader that can be reached") {
 			t.Errorf("%v", err)
 		}
 	})
@@ -400,7 +403,9 @@ func TestWatchReturnsToItsPreferredNode(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 		defer cancel()
 		var went []int
-		for change, err := range c.Watch(ctx, client.WatchConfig{Prefixes: []string{"ml/"}, Retry: func(error) { retried++ }}) {
+		for change, err := range c.Watch(ctx, client.WatchConfig{
+			Prefixes: []string{"ml/"}, Retry: func(error) { retried++ },
+		}) {
 			if err != nil {
 				t.Fatal(err)
 			}

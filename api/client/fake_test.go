@@ -104,7 +104,9 @@ func newNode(t *testing.T, ca *authority, respond func(ctx context.Context, atte
 	return newNodeNamed(t, ca, hizov1.ServerName, respond)
 }
 
-func newNodeNamed(t *testing.T, ca *authority, name string, respond func(ctx context.Context, attempt int) error) *node {
+func newNodeNamed(
+	t *testing.T, ca *authority, name string, respond func(ctx context.Context, attempt int) error,
+) *node {
 	t.Helper()
 	n := &node{respond: respond}
 	n.serve(t, ca, name, "127.0.0.1:0")
@@ -130,8 +132,11 @@ func (n *node) serveOn(t *testing.T, ca *authority, name string, lis net.Listene
 	}
 	n.addr, n.pin = lis.Addr().String(), sha256.Sum256(leaf.RawSubjectPublicKeyInfo)
 	server := grpc.NewServer( // bounded as the real one
-		grpc.MaxConcurrentStreams(128), grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second}),
-		grpc.Creds(credentials.NewTLS(&tls.Config{MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{cert}})),
+		grpc.MaxConcurrentStreams(128),
+		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second}),
+		grpc.Creds(credentials.NewTLS(&tls.Config{
+			MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{cert},
+		})),
 	)
 	n.server = server
 	hizov1.RegisterSecretServiceServer(server, n)
@@ -217,7 +222,9 @@ type healthOf struct {
 	node *node
 }
 
-func (h *healthOf) Check(_ context.Context, req *grpc_health_v1.HealthCheckRequest) (*grpc_health_v1.HealthCheckResponse, error) {
+func (h *healthOf) Check(
+	_ context.Context, req *grpc_health_v1.HealthCheckRequest,
+) (*grpc_health_v1.HealthCheckResponse, error) {
 	h.node.mu.Lock()
 	health := h.node.health
 	h.node.mu.Unlock()
@@ -232,7 +239,9 @@ func (n *node) Watch(_ *hizov1.WatchRequest, s grpc.ServerStreamingServer[hizov1
 	if err := n.watch(n.seen(s.Context())); err != nil {
 		return err
 	}
-	if err := s.Send(&hizov1.WatchResponse{Cursor: n.addr, Events: []*hizov1.WatchResponse_Event{{Kind: "put", Vault: n.addr}}}); err != nil {
+	if err := s.Send(&hizov1.WatchResponse{
+		Cursor: n.addr, Events: []*hizov1.WatchResponse_Event{{Kind: "put", Vault: n.addr}},
+	}); err != nil {
 		return err
 	}
 	<-s.Context().Done()
@@ -241,7 +250,9 @@ func (n *node) Watch(_ *hizov1.WatchRequest, s grpc.ServerStreamingServer[hizov1
 
 // refusal is an error as the real server's table makes it.
 func refusal(code codes.Code, reason string, info map[string]string) error {
-	s, err := status.New(code, "because").WithDetails(&errdetails.ErrorInfo{Domain: hizov1.ErrorDomain, Reason: reason, Metadata: info})
+	s, err := status.New(code, "because").WithDetails(&errdetails.ErrorInfo{
+		Domain: hizov1.ErrorDomain, Reason: reason, Metadata: info,
+	})
 	if err != nil {
 		panic(err)
 	}

@@ -42,8 +42,12 @@ func (f *far) Addr() net.Addr  { return f }
 func (f *far) Network() string { return "far" }
 func (f *far) String() string  { return f.name }
 
-func newFar(t *testing.T, ca *authority, name string, trip time.Duration, respond func(context.Context, int) error) *far {
-	f := &far{node: &node{respond: respond}, name: name, trip: trip, conns: make(chan net.Conn), done: make(chan struct{})}
+func newFar(
+	t *testing.T, ca *authority, name string, trip time.Duration, respond func(context.Context, int) error,
+) *far {
+	f := &far{
+		node: &node{respond: respond}, name: name, trip: trip, conns: make(chan net.Conn), done: make(chan struct{}),
+	}
 	t.Cleanup(f.links.Wait)
 	f.serveOn(t, ca, hizov1.ServerName, f)
 	return f
@@ -114,10 +118,16 @@ func TestFarLeaderIsWaitedFor(t *testing.T) {
 		leader time.Duration
 		others []time.Duration
 	}{
-		"as far as the others":      {80 * time.Millisecond, []time.Duration{80 * time.Millisecond, 80 * time.Millisecond}},
-		"others are farther":        {80 * time.Millisecond, []time.Duration{150 * time.Millisecond, 150 * time.Millisecond}},
-		"another one is near":       {80 * time.Millisecond, []time.Duration{time.Millisecond, 150 * time.Millisecond}},
-		"very far":                  {250 * time.Millisecond, []time.Duration{250 * time.Millisecond, 250 * time.Millisecond}},
+		"as far as the others": {
+			80 * time.Millisecond, []time.Duration{80 * time.Millisecond, 80 * time.Millisecond},
+		},
+		"others are farther": {
+			80 * time.Millisecond, []time.Duration{150 * time.Millisecond, 150 * time.Millisecond},
+		},
+		"another one is near": {80 * time.Millisecond, []time.Duration{time.Millisecond, 150 * time.Millisecond}},
+		"very far": {
+			250 * time.Millisecond, []time.Duration{250 * time.Millisecond, 250 * time.Millisecond},
+		},
 		"very far, others are near": {250 * time.Millisecond, []time.Duration{time.Millisecond, time.Millisecond}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -127,7 +137,9 @@ func TestFarLeaderIsWaitedFor(t *testing.T) {
 				addrs := []string{"leader:1"}
 				for i, trip := range tc.others {
 					name := string(rune('a'+i)) + ":1"
-					nodes[name], addrs = newFar(t, ca, name, trip, func(context.Context, int) error { return notLeader("leader:1") }), append(addrs, name)
+					nodes[name], addrs = newFar(t, ca, name, trip, func(context.Context, int) error {
+						return notLeader("leader:1")
+					}), append(addrs, name)
 				}
 				c := newClient(t, ca, func(cfg *client.Config) {
 					cfg.Addrs = addrs

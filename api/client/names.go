@@ -55,8 +55,8 @@ func (c *Client) findName(text string) *name {
 	return nil
 }
 
-// learnAddress adds the address of a leader that a response named. It returns false if the client must not
-// use it.
+// learnAddress adds the address of a leader that a response named. It returns false if the client
+// must not use it.
 func (c *Client) learnAddress(text string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -66,7 +66,9 @@ func (c *Client) learnAddress(text string) bool {
 	if c.pinned || parseName(text) == nil {
 		return false
 	}
-	if learned := slices.IndexFunc(c.names, func(n *name) bool { return n.learned }); learned >= 0 && len(c.names)-learned >= maxLearned {
+	if learned := slices.IndexFunc(c.names, func(n *name) bool {
+		return n.learned
+	}); learned >= 0 && len(c.names)-learned >= maxLearned {
 		c.names = slices.Delete(c.names, learned, learned+1) // drop the oldest one, because addresses of nodes change
 		c.closeStaleConns()
 	}
@@ -161,7 +163,8 @@ func (c *Client) lookup(n *name) {
 	rand.Shuffle(len(addrs), func(i, j int) { addrs[i], addrs[j] = addrs[j], addrs[i] })
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if err == nil && len(addrs) > 0 && (len(n.addrs) != len(addrs) || slices.ContainsFunc(addrs, func(a string) bool { return !slices.Contains(n.addrs, a) })) {
+	if err == nil && len(addrs) > 0 && (len(n.addrs) != len(addrs) ||
+		slices.ContainsFunc(addrs, func(a string) bool { return !slices.Contains(n.addrs, a) })) {
 		n.addrs = addrs
 	}
 	n.looking, n.looked = false, true

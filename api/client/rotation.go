@@ -19,7 +19,9 @@ const followIdleTimeout = 8 * time.Second
 //
 // Unless the caller stops early, the last pair has an error of Client.NewStream: for example, ctx
 // is done, or the reason is hizov1.ReasonNotFound or hizov1.ReasonPermissionDenied.
-func (c *Client) FollowRotation(ctx context.Context, req *hizov1.RotationRequest) iter.Seq2[*hizov1.FollowRotationResponse, error] {
+func (c *Client) FollowRotation(
+	ctx context.Context, req *hizov1.RotationRequest,
+) iter.Seq2[*hizov1.FollowRotationResponse, error] {
 	return func(yield func(*hizov1.FollowRotationResponse, error) bool) {
 		for c.followOnce(ctx, req, yield) {
 		}
@@ -27,7 +29,9 @@ func (c *Client) FollowRotation(ctx context.Context, req *hizov1.RotationRequest
 }
 
 // followOnce reads one stream, and reports whether another one is needed.
-func (c *Client) followOnce(ctx context.Context, req *hizov1.RotationRequest, yield func(*hizov1.FollowRotationResponse, error) bool) bool {
+func (c *Client) followOnce(
+	ctx context.Context, req *hizov1.RotationRequest, yield func(*hizov1.FollowRotationResponse, error) bool,
+) bool {
 	attempt, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream, err := c.Rotations().Follow(attempt, req)

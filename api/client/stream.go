@@ -20,7 +20,9 @@ import (
 // The request is sent by the first RecvMsg, which retries at other nodes and returns the errors of
 // Invoke. Config.Timeout bounds the search for a node, not the stream. If the stream breaks after
 // its first response, RecvMsg returns an *Error, and it is up to the caller to resume.
-func (c *Client) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+func (c *Client) NewStream(
+	ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption,
+) (grpc.ClientStream, error) {
 	if desc.ClientStreams {
 		return nil, status.Error(codes.Unimplemented, "streams of requests are not part of this API")
 	}

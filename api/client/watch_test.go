@@ -17,13 +17,17 @@ func TestCursorsOfChanges(t *testing.T) {
 		return &hizov1.WatchResponse_Event{Kind: "put", Vault: "ml", Path: "db", Version: version}
 	}
 	position := func(over bool) *hizov1.WatchResponse_Position {
-		return &hizov1.WatchResponse_Position{Resync: over, Secrets: []*hizov1.WatchResponse_Position_Secret{{Vault: "ml", Path: "db", Version: 4}}}
+		return &hizov1.WatchResponse_Position{
+			Resync: over, Secrets: []*hizov1.WatchResponse_Position_Secret{{Vault: "ml", Path: "db", Version: 4}},
+		}
 	}
 	for what, c := range map[string]struct {
 		message *hizov1.WatchResponse
 		want    []string
 	}{
-		"events":    {&hizov1.WatchResponse{Cursor: "c2", Events: []*hizov1.WatchResponse_Event{event(1), event(2), event(3)}}, []string{"put 1 c1", "put 2 c1", "put 3 c2"}},
+		"events": {&hizov1.WatchResponse{
+			Cursor: "c2", Events: []*hizov1.WatchResponse_Event{event(1), event(2), event(3)},
+		}, []string{"put 1 c1", "put 2 c1", "put 3 c2"}},
 		"start":     {&hizov1.WatchResponse{Cursor: "c2", Position: position(false)}, []string{"start 0 c2"}},
 		"reset":     {&hizov1.WatchResponse{Cursor: "c2", Position: position(true)}, []string{"start-over 0 c2"}},
 		"heartbeat": {&hizov1.WatchResponse{Cursor: "c2"}, []string{"heartbeat 0 c2"}},
@@ -46,7 +50,8 @@ func TestWatchGivesUp(t *testing.T) {
 	w := &watcher{}
 	for reason, longRunning := range map[string]bool{
 		hizov1.ReasonPermissionDenied: true, hizov1.ReasonUnauthenticated: true, hizov1.ReasonInvalid: true,
-		hizov1.ReasonBehind: false, hizov1.ReasonNotLeader: false, hizov1.ReasonShutdown: false, hizov1.ReasonSealed: false,
+		hizov1.ReasonBehind: false, hizov1.ReasonNotLeader: false, hizov1.ReasonShutdown: false,
+		hizov1.ReasonSealed:     false,
 		hizov1.ReasonOverloaded: false, hizov1.ReasonRateLimited: false, hizov1.ReasonUnknownOutcome: false,
 		ReasonUnreachable: false, ReasonTimeout: false,
 	} {

@@ -70,15 +70,17 @@ func (c *cache[K, V]) clear() {
 
 // size is an upper estimate of the bytes that a caller holds as an entry of a cache.
 func (c *Caller) size() int {
-	n := 1024 + cap(c.private) + readsSize(c.reads) + textsSize(c.Roles...) + textsSize(c.Name, c.Method, c.Issuer, c.Binding)
+	n := 1024 + cap(c.private) + readsSize(c.reads) + textsSize(c.Roles...) + textsSize(c.Name, c.Method,
+		c.Issuer, c.Binding)
 	for name, value := range c.Claims {
 		n += 16 + textsSize(name, value)
 	}
 	return n
 }
 
-// size is an upper estimate of the bytes that a verdict holds as an entry of a cache. The key has the resource's name twice more. The
-// policies are not counted: all verdicts of the cache share one set.
+// size is an upper estimate of the bytes that a verdict holds as an entry of a cache. The key has
+// the resource's name twice more. The policies are not counted: all verdicts of the cache share one
+// set.
 func (v *verdict) size() int {
 	return 640 + cap(v.bind) + readsSize(v.reads) + 3*textsSize(v.audit.Resource) + textsSize(v.audit.Detail) +
 		textsSize(v.decision.Policies...) + textsSize(v.decision.Errors...)

@@ -29,7 +29,8 @@ func text(i, n int) string {
 	return strings.Repeat("x", n-len(s)) + s
 }
 
-// Each table gets more entries than it holds, and the heap is measured on the way. The bounds are those of docs/limits.md.
+// Each table gets more entries than it holds, and the heap is measured on the way. The bounds are
+// those of docs/limits.md.
 func TestTablesAreBoundedInBytes_Slow(t *testing.T) {
 	hourly := limit.Rate{Every: time.Hour, Burst: 1}
 	limits := Limits{Principal: hourly, Self: hourly, Denials: hourly}
@@ -43,7 +44,10 @@ func TestTablesAreBoundedInBytes_Slow(t *testing.T) {
 	callers := func(claims int) func(int) {
 		cs := newCallers()
 		return func(i int) {
-			c := &Caller{Name: principal(i), reads: reads(i), Claims: make(map[string]string), budget: newCallers().budget("", limits)}
+			c := &Caller{
+				Name: principal(i), reads: reads(i), Claims: make(map[string]string), budget: newCallers().budget("",
+					limits),
+			}
 			for n := range claims {
 				c.Claims[text(n, 15)] = text(i, 241)
 			}
@@ -53,9 +57,12 @@ func TestTablesAreBoundedInBytes_Slow(t *testing.T) {
 	verdicts := func(path, detail int) func(int) {
 		p := newPolicies()
 		return func(i int) {
-			k := verdictKey{resource: policy.Secret("ml", text(i, path)), name: "ml/" + text(i, path), detail: text(i, detail)}
+			k := verdictKey{
+				resource: policy.Secret("ml", text(i, path)), name: "ml/" + text(i, path), detail: text(i, detail),
+			}
 			p.cacheVerdict(k, &verdict{
-				reads: reads(i), audit: fsm.Audit{Resource: k.name, Detail: k.detail}, bind: envelope.AuditBind(principal(i), "reveal", k.name),
+				reads: reads(i), audit: fsm.Audit{Resource: k.name, Detail: k.detail},
+				bind: envelope.AuditBind(principal(i), "reveal", k.name),
 			})
 		}
 	}

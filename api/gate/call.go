@@ -45,18 +45,19 @@ type Call struct {
 	// Prepare sets the subjects of an attempt, if they depend on the state. It runs in each
 	// attempt.
 	Prepare func(a *Attempt) error
-	// Mutation is the request of a call that changes something. Such a call needs a request id, and its retries take effect
-	// once. nil: the call only reads.
+	// Mutation is the request of a call that changes something. Such a call needs a request id, and
+	// its retries take effect once. nil: the call only reads.
 	Mutation proto.Message
 	Reason   string // why the caller wants it; in the private part of the audit records
 	Detail   string // further text of all audit records of the call
-	// Object is the kind and name that a NOT_FOUND or EXISTS error shows, such as "vault ml". If it is
-	// empty, the gate derives them from the subjects.
+	// Object is the kind and name that a NOT_FOUND or EXISTS error shows, such as "vault ml". If it
+	// is empty, the gate derives them from the subjects.
 	Object string
 	// AllowFollower lets a follower serve the call too. Such a call releases no value. Its audit
 	// record goes through the leader.
 	AllowFollower bool
-	// AuditDenialsOnly calls leave a record only if they are denied. They release no value and change nothing.
+	// AuditDenialsOnly calls leave a record only if they are denied. They release no value and
+	// change nothing.
 	AuditDenialsOnly bool
 	// NoReplay makes a retry run again instead of replaying a stored result, because the response
 	// may contain a password.
@@ -111,7 +112,8 @@ type Ordering struct {
 // Apply rejects the command and the gate retries. Call it before reading the object.
 func (a *Attempt) DependOn(object string) { a.dependOnIndex(object, a.Store.Index(object)) }
 
-// dependOnIndex is DependOn for an object that was read already. index is what the object had at that time.
+// dependOnIndex is DependOn for an object that was read already. index is what the object had at
+// that time.
 func (a *Attempt) dependOnIndex(object string, index uint64) {
 	a.extraReads = append(a.extraReads, fsm.Read{Object: object, Index: index})
 }
@@ -139,7 +141,8 @@ func (a *Attempt) IsRetry() bool {
 	return known
 }
 
-// LimitLoginAttempt counts an attempt to log in to an account, or to give its password. It returns an error if there were too many.
+// LimitLoginAttempt counts an attempt to log in to an account, or to give its password. It returns
+// an error if there were too many.
 func (a *Attempt) LimitLoginAttempt(account name.Principal) error {
 	a.sentPassword = true
 	if wait, ok := a.gate.throttle.allowLogin(a.origin.addr, account); !ok {
@@ -187,7 +190,8 @@ type Result struct {
 	subjects []Subject
 }
 
-// Released returns the ciphertexts that Apply has released. A service decrypts only these, and never those of the state.
+// Released returns the ciphertexts that Apply has released. A service decrypts only these, and
+// never those of the state.
 func (res *Result) Released(n int) ([]fsm.VersionData, error) {
 	data, ok := res.Value.([]fsm.VersionData)
 	if !ok || len(data) != n {
@@ -204,12 +208,15 @@ func (res *Result) Decrypt(d fsm.VersionData) (map[string]secret.Bytes, error) {
 
 // DecryptTyped is Decrypt, and also names the fields whose values are JSON.
 func (res *Result) DecryptTyped(d fsm.VersionData) (value map[string]secret.Bytes, asJSON []string, err error) {
-	value, err = envelope.OpenValue(res.Keys, res.binding(d.Ref.Vault, d.Ref.Path, d.Ref.Version), envelope.Sealed(d.Data))
+	value, err = envelope.OpenValue(res.Keys, res.binding(d.Ref.Vault, d.Ref.Path, d.Ref.Version),
+		envelope.Sealed(d.Data))
 	return value, envelope.TakeJSONMarks(value), err
 }
 
 // Encrypt encrypts a value for one version of a secret.
-func (v View) Encrypt(vault fsm.Vault, path string, version uint32, value map[string]secret.Bytes) (fsm.EncryptedValue, error) {
+func (v View) Encrypt(
+	vault fsm.Vault, path string, version uint32, value map[string]secret.Bytes,
+) (fsm.EncryptedValue, error) {
 	sealed, err := envelope.SealValue(v.Keys, v.binding(vault.Name, path, version), vault.Generation, value)
 	return fsm.EncryptedValue(sealed), err
 }

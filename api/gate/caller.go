@@ -37,7 +37,8 @@ type origin struct {
 
 type httpKey struct{}
 
-// WithHTTP marks the context of a connection. The records of its calls have the claim protocol=http.
+// WithHTTP marks the context of a connection. The records of its calls have the claim
+// protocol=http.
 func WithHTTP(ctx context.Context) context.Context { return context.WithValue(ctx, httpKey{}, true) }
 
 // withProtocol adds the claim protocol=http.
@@ -56,8 +57,8 @@ func originOf(ctx context.Context) origin {
 	return readOrigin(ctx, metadata.ValueFromIncomingContext(ctx, hizov1.MetaAuthorization))
 }
 
-// readOrigin takes the token out of the authorization headers. Two tokens count as none, because it is not clear which of
-// them was meant.
+// readOrigin takes the token out of the authorization headers. Two tokens count as none, because it
+// is not clear which of them was meant.
 func readOrigin(ctx context.Context, headers []string) origin {
 	o := origin{addr: ClientAddr(ctx), http: ctx.Value(httpKey{}) != nil, web: WebOrigin(ctx)}
 	if len(headers) != 1 {
@@ -80,16 +81,18 @@ func (g *Gate) ReadToken(ctx context.Context, headers []string) (_ context.Conte
 	o := readOrigin(ctx, headers)
 	if o.hasToken {
 		store := g.node.Store()
-		if t, ok := store.Token(o.token[:]); ok && o.acceptsMethod(t.Method) && !expired(store, g.now(store), t.Expires) {
+		if t, ok := store.Token(o.token[:]); ok && o.acceptsMethod(t.Method) &&
+			!expired(store, g.now(store), t.Expires) {
 			o.known, principal = true, t.Principal
 		}
 	}
 	return context.WithValue(ctx, originKey{}, o), principal
 }
 
-// TokenOwner returns the principal of the call's token by the state of this node, or "" if the token
-// is unknown, revoked or expired, or its principal is disabled. A token that holds leases counts until
-// they expire. It is for admission control only: it verifies no MAC and makes no record.
+// TokenOwner returns the principal of the call's token by the state of this node, or "" if the
+// token is unknown, revoked or expired, or its principal is disabled. A token that holds leases
+// counts until they expire. It is for admission control only: it verifies no MAC and makes no
+// record.
 func (g *Gate) TokenOwner(ctx context.Context) string {
 	o, store := originOf(ctx), g.node.Store()
 	t, ok := store.Token(o.token[:])
@@ -138,19 +141,22 @@ func ClientAddr(ctx context.Context) netip.Addr {
 func requestID(ctx context.Context, now int64) ([16]byte, error) {
 	values := metadata.ValueFromIncomingContext(ctx, hizov1.MetaRequestID)
 	if len(values) != 1 || len(values[0]) != 36 {
-		return [16]byte{}, apierror.Invalid(hizov1.MetaRequestID, "a change needs one UUIDv7 in the metadata key %s, the same over all its retries", hizov1.MetaRequestID)
+		return [16]byte{}, apierror.Invalid(hizov1.MetaRequestID,
+			"a change needs one UUIDv7 in the metadata key %s, the same over all its retries", hizov1.MetaRequestID)
 	}
 	id, err := uuid.Parse(values[0])
 	if err != nil || id.Version() != 7 || id.Variant() != uuid.RFC4122 {
 		return [16]byte{}, apierror.Invalid(hizov1.MetaRequestID, "the request id is not a UUIDv7: make a new one")
 	}
 	if made := time.Unix(id.Time().UnixTime()); made.After(time.UnixMilli(now).Add(fsm.RequestRetention)) {
-		return [16]byte{}, apierror.Invalid(hizov1.MetaRequestID, "the request id says that it was made at %s, which is in the future: correct the clock of the machine that sends it", made.UTC().Format(time.RFC3339))
+		return [16]byte{}, apierror.Invalid(hizov1.MetaRequestID,
+			"the request id says that it was made at %s, which is in the future: correct the clock of the machine that sends it", made.UTC().Format(time.RFC3339))
 	}
 	return id, nil
 }
 
-// Caller is an authenticated principal. It never changes, except its budget: if its roles change, for example, there is a new Caller.
+// Caller is an authenticated principal. It never changes, except its budget: if its roles change,
+// for example, there is a new Caller.
 type Caller struct {
 	Principal  name.Principal
 	Name       string // "user/alice"
@@ -193,7 +199,8 @@ type callers struct {
 	budgets   map[string]*budget
 }
 
-// maxLimiters bounds each table of rates by principal. Names are short, so this is a bound in bytes too.
+// maxLimiters bounds each table of rates by principal. Names are short, so this is a bound in bytes
+// too.
 const maxLimiters = 16 << 10
 
 func newCallers() *callers {
@@ -276,8 +283,8 @@ func (g *Gate) rejectUnauthenticated(ctx context.Context, o origin) error {
 	return apierror.New(hizov1.ReasonUnauthenticated)
 }
 
-// identify reads the token, its principal and the roles. It reads each index before the object: if the object changes in
-// between, the command carries the older index, and Apply refuses it.
+// identify reads the token, its principal and the roles. It reads each index before the object: if
+// the object changes in between, the command carries the older index, and Apply refuses it.
 func (g *Gate) identify(ctx context.Context, a *Attempt) (*Caller, error) {
 	hash := a.origin.token
 	object := fsm.ObjToken(hash[:])

@@ -35,12 +35,15 @@ func (g *Gate) Ceremony(ctx context.Context, body func(attempt *Attempt) (fsm.Bo
 		for i := range audits {
 			a := &audits[i]
 			bind := envelope.AuditBind(anonymousText, a.Action, a.Resource)
-			if a.Private, err = attempt.sealPrivate(bind, from.addr, "", [16]byte{}, envelope.EncodeClaims(nil)); err != nil {
+			if a.Private, err = attempt.sealPrivate(bind, from.addr, "", [16]byte{},
+				envelope.EncodeClaims(nil)); err != nil {
 				return err
 			}
 			a.Decision, a.Generation = fsm.Allowed, attempt.Cluster.AuditGeneration
 		}
-		result, err := g.node.Propose(ctx, fsm.Command{Principal: anonymousText, Reads: attempt.readSet(), Audits: audits, Body: command})
+		result, err := g.node.Propose(ctx, fsm.Command{
+			Principal: anonymousText, Reads: attempt.readSet(), Audits: audits, Body: command,
+		})
 		if err != nil {
 			return err
 		}

@@ -16,7 +16,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// verdict is the decision about one subject, with everything that it depends on. It never changes, and many calls share it.
+// verdict is the decision about one subject, with everything that it depends on. It never changes,
+// and many calls share it.
 type verdict struct {
 	decision          policy.Decision
 	granted           bool        // as in the subject
@@ -60,7 +61,8 @@ func newPolicies() *policies {
 	return &policies{verdicts: cache[verdictKey, *verdict]{limit: verdictsBytes}}
 }
 
-// cacheVerdict keeps a verdict, unless the policies have changed meanwhile. Such a verdict would keep its whole set in memory.
+// cacheVerdict keeps a verdict, unless the policies have changed meanwhile. Such a verdict would
+// keep its whole set in memory.
 func (p *policies) cacheVerdict(k verdictKey, v *verdict) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -126,14 +128,18 @@ func (g *Gate) Allows(a *Attempt, t Subject) bool {
 	return err == nil && v.decision.Allowed
 }
 
-// AllowsSomeSecret reports whether the policies allow an action on some path of a vault. Like Allows, it grants nothing.
+// AllowsSomeSecret reports whether the policies allow an action on some path of a vault. Like
+// Allows, it grants nothing.
 func (g *Gate) AllowsSomeSecret(a *Attempt, action policy.Action, vault string) bool {
 	set, _, err := g.policies.get(a.View)
 	return err == nil && set.AllowsSomeSecret(a.policyRequest(&Subject{Action: action}), vault)
 }
 
 func (g *Gate) decide(a *Attempt, t *Subject) (*verdict, error) {
-	key := verdictKey{token: a.Caller.TokenHash, action: t.Action, resource: t.Resource, name: t.Name, detail: t.Detail, granted: t.Granted}
+	key := verdictKey{
+		token: a.Caller.TokenHash, action: t.Action, resource: t.Resource, name: t.Name, detail: t.Detail,
+		granted: t.Granted,
+	}
 	// A cached verdict is valid only for the caller's current roles. authenticate has validated the
 	// caller's read set, so only the policies remain to be checked.
 	if v := g.policies.verdicts.get(key); v != nil {
@@ -153,15 +159,17 @@ func (g *Gate) decide(a *Attempt, t *Subject) (*verdict, error) {
 		if second.Allowed { // otherwise the first explains better what is missing
 			decision = second
 		}
-		decision.Cacheable, decision.ReadsTime = before.Cacheable && second.Cacheable, before.ReadsTime || second.ReadsTime
+		decision.Cacheable, decision.ReadsTime = before.Cacheable && second.Cacheable, before.ReadsTime ||
+			second.ReadsTime
 	}
 	v := &verdict{
 		decision:          decision,
 		needsNoPermission: decision.Allowed && policy.NeedsNoPermission(a.policyRequest(t)),
 		granted:           t.Granted,
 		set:               set,
-		reads:             append(append(make([]fsm.Read, 0, len(a.Caller.reads)+1), a.Caller.reads...), fsm.Read{Object: fsm.ObjPolicies, Index: index}),
-		bind:              envelope.AuditBind(a.Caller.Name, string(t.Action), t.Name),
+		reads: append(append(make([]fsm.Read, 0, len(a.Caller.reads)+1), a.Caller.reads...),
+			fsm.Read{Object: fsm.ObjPolicies, Index: index}),
+		bind: envelope.AuditBind(a.Caller.Name, string(t.Action), t.Name),
 	}
 	v.audit = fsm.Audit{
 		Action: string(t.Action), Resource: t.Name, Detail: t.Detail,
@@ -197,7 +205,8 @@ func firstDenied(verdicts []*verdict) *verdict {
 func (v *verdict) denied(a *Attempt) error {
 	t, missing := a.Subjects[max(0, v.subject-1)], v.missing
 	for i := range a.Subjects {
-		if v.set != nil && a.Subjects[i].Granted == v.granted && a.Subjects[i].Name == v.audit.Resource && string(a.Subjects[i].Action) == v.audit.Action && a.Subjects[i].Detail == v.audit.Detail {
+		if v.set != nil && a.Subjects[i].Granted == v.granted && a.Subjects[i].Name == v.audit.Resource &&
+			string(a.Subjects[i].Action) == v.audit.Action && a.Subjects[i].Detail == v.audit.Detail {
 			t = a.Subjects[i]
 		}
 	}
@@ -214,12 +223,14 @@ func (v *verdict) denied(a *Attempt) error {
 		on = strings.TrimPrefix(t.Ref.String(), name.Scheme)
 	}
 	e := &apierror.Error{
-		Reason:  hizov1.ReasonPermissionDenied,
-		Message: fmt.Sprintf("permission denied: %s cannot %s: %s", a.Caller.Name, describeAction(t.Action, on), missing),
-		Info:    map[string]string{hizov1.InfoMissing: missing},
+		Reason: hizov1.ReasonPermissionDenied,
+		Message: fmt.Sprintf("permission denied: %s cannot %s: %s", a.Caller.Name, describeAction(t.Action, on),
+			missing),
+		Info: map[string]string{hizov1.InfoMissing: missing},
 	}
 	if missing == "" {
-		e.Message = fmt.Sprintf("permission denied: %s cannot %s: `hizo policy explain` says why", a.Caller.Name, describeAction(t.Action, on))
+		e.Message = fmt.Sprintf("permission denied: %s cannot %s: `hizo policy explain` says why", a.Caller.Name,
+			describeAction(t.Action, on))
 		e.Info = nil
 	}
 	return e

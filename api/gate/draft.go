@@ -22,13 +22,14 @@ type Draft struct {
 	asJSON []string
 }
 
-// OpenDraft opens a version, and makes the decision depend on its secret. The error has the reason NOT_FOUND, DELETED or DESTROYED
-// if the version can't be read. Call Wipe in the end.
+// OpenDraft opens a version, and makes the decision depend on its secret. The error has the reason
+// NOT_FOUND, DELETED or DESTROYED if the version can't be read. Call Wipe in the end.
 func (a *Attempt) OpenDraft(ref fsm.Ref) (*Draft, error) {
 	a.DependOn(fsm.ObjSecret(ref.Vault, ref.Path))
 	head, ok := a.Store.Secret(ref.Vault, ref.Path)
 	if !ok {
-		return nil, apierror.NotFound("there is no secret %s/%s: check the name, or create it with `hizo secret put`", ref.Vault, ref.Path)
+		return nil, apierror.NotFound("there is no secret %s/%s: check the name, or create it with `hizo secret put`",
+			ref.Vault, ref.Path)
 	}
 	ref.Version = cmp.Or(ref.Version, head.Current)
 	versions := a.Store.Versions(ref.Vault, ref.Path)

@@ -41,8 +41,8 @@ func describeAction(action policy.Action, object string) string {
 	return phrase + " " + object
 }
 
-// nameObject adds the kind and name of the object to a NOT_FOUND or EXISTS error that has no message.
-// This discloses nothing, because the caller was authorized for all subjects.
+// nameObject adds the kind and name of the object to a NOT_FOUND or EXISTS error that has no
+// message. This discloses nothing, because the caller was authorized for all subjects.
 func nameObject(err error, c *Call, subjects []Subject, store *fsm.Store) error {
 	if !apierror.LacksObject(err) {
 		return err

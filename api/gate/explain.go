@@ -15,8 +15,8 @@ type Explanation struct {
 	Only []string // of an injection without a field: the references that are allowed, unless all are
 }
 
-// Explain says how the gate would decide about a principal now, and which policies would decide. pipeline is the one that the
-// principal would name, or empty.
+// Explain says how the gate would decide about a principal now, and which policies would decide.
+// pipeline is the one that the principal would name, or empty.
 func (a *Attempt) Explain(p name.Principal, pipeline string, t Subject) (Explanation, error) {
 	set, _, err := a.gate.policies.get(a.View)
 	if err != nil {
@@ -43,7 +43,8 @@ func (a *Attempt) Explain(p name.Principal, pipeline string, t Subject) (Explana
 		}
 	}
 	e.Missing = reasons(e.Explanation, &t)
-	if question.Granted = false; e.Allowed && t.Action == policy.Inject && t.Ref == nil && !set.Decide(question).Allowed {
+	if question.Granted = false; e.Allowed && t.Action == policy.Inject && t.Ref == nil &&
+		!set.Decide(question).Allowed {
 		e.Only = slices.Compact(slices.Sorted(slices.Values(run.refs[name.Scheme+t.Name])))
 	}
 	enabled, err := a.Enabled(p)

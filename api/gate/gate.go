@@ -97,7 +97,8 @@ func New(c Config) *Gate {
 	return &Gate{
 		node: c.Node, limits: c.Limits, clock: c.Clock, log: c.Logger, callers: newCallers(), policies: newPolicies(),
 		fieldNames: &cache[fieldName, fieldName]{limit: fieldNamesBytes},
-		federation: c.Federation, throttle: newAuditThrottle(c.Limits, c.KnownNetworks), metrics: newMetrics(c.Metrics), tracer: c.Tracer, onAuthenticated: c.OnAuthenticated,
+		federation: c.Federation, throttle: newAuditThrottle(c.Limits, c.KnownNetworks), metrics: newMetrics(c.Metrics),
+		tracer: c.Tracer, onAuthenticated: c.OnAuthenticated,
 		knownNetworks: c.KnownNetworks,
 	}
 }
@@ -227,7 +228,8 @@ func (a *Attempt) Allows(t Subject) (bool, error) {
 	return v.decision.Allowed, nil
 }
 
-// RecordInternal records work that this node does by itself, such as clearing up after a call. It is not for the calls of clients.
+// RecordInternal records work that this node does by itself, such as clearing up after a call. It
+// is not for the calls of clients.
 func (g *Gate) RecordInternal(ctx context.Context, audit fsm.Audit, body fsm.Body) error {
 	_, err := g.node.Propose(ctx, fsm.Command{Principal: "node/" + g.node.ID(), Audits: []fsm.Audit{audit}, Body: body})
 	return err
@@ -257,7 +259,8 @@ func (g *Gate) prepare(ctx context.Context, c *Call, a *Attempt) (err error) {
 		a.Subjects = []Subject{OnIdentity(c.Self, a.Caller.Principal)}
 	}
 	if c.Prepare != nil {
-		a.named = strings.Join(metadata.ValueFromIncomingContext(ctx, hizov1.MetaPipeline), ",") // several values join to an invalid name
+		// several values join to an invalid name
+		a.named = strings.Join(metadata.ValueFromIncomingContext(ctx, hizov1.MetaPipeline), ",")
 		if err := c.Prepare(a); err != nil {
 			return err
 		}
@@ -299,7 +302,9 @@ func (g *Gate) runAttempt(ctx context.Context, c *Call, a *Attempt) (*Result, er
 	if c.AuditDenialsOnly {
 		return a.newResult(fsm.Result{}), nil
 	}
-	if !a.counted && !a.Entitled && !slices.ContainsFunc(verdicts, func(v *verdict) bool { return !v.needsNoPermission }) {
+	if !a.counted && !a.Entitled && !slices.ContainsFunc(verdicts, func(v *verdict) bool {
+		return !v.needsNoPermission
+	}) {
 		a.counted = true
 		if err := g.limit(a, a.Caller.budget.self); err != nil {
 			return nil, err
@@ -349,7 +354,10 @@ func (g *Gate) runAttempt(ctx context.Context, c *Call, a *Attempt) (*Result, er
 }
 
 func (a *Attempt) newResult(result fsm.Result) *Result {
-	return &Result{View: a.View, Result: result, Caller: a.Caller, gate: a.gate, origin: a.origin, Now: a.Now, reads: a.readSet(), subjects: a.Subjects}
+	return &Result{
+		View: a.View, Result: result, Caller: a.Caller, gate: a.gate, origin: a.origin, Now: a.Now, reads: a.readSet(),
+		subjects: a.Subjects,
+	}
 }
 
 // isReplay reports whether a call is a retry for which Apply will replay the stored result. It may
@@ -411,11 +419,13 @@ func (g *Gate) countAbandoned(ctx context.Context, a *Attempt, err error) {
 		return
 	}
 	g.throttle.count(countKey{
-		principal: a.Caller.Name, action: string(a.Subjects[0].Action), decision: fsm.Failed, detail: "not carried out: the client hung up",
+		principal: a.Caller.Name, action: string(a.Subjects[0].Action), decision: fsm.Failed,
+		detail: "not carried out: the client hung up",
 	}, a.origin.addr, subjectNames(a.Subjects)...)
 }
 
-// reject ends a call that the policies allow: with a denial for an error of Deny, and otherwise with a failure.
+// reject ends a call that the policies allow: with a denial for an error of Deny, and otherwise
+// with a failure.
 func (g *Gate) reject(ctx context.Context, c *Call, a *Attempt, verdicts []*verdict, err error) error {
 	if d, ok := errors.AsType[*denial](err); ok {
 		return g.deny(ctx, c, a, verdicts, &verdict{missing: d.why, subject: d.subject})
@@ -463,8 +473,8 @@ func (g *Gate) fail(ctx context.Context, c *Call, a *Attempt, verdicts []*verdic
 		return err
 	}
 	for i := range audits {
-		// The record names the reason, which is one of a fixed set. The message of an invalid request may quote what was typed, and
-		// so may the detail.
+		// The record names the reason, which is one of a fixed set. The message of an invalid
+		// request may quote what was typed, and so may the detail.
 		if reason == hizov1.ReasonInvalid {
 			audits[i].Detail = a.withPipeline("")
 		}

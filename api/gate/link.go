@@ -35,7 +35,8 @@ func (a *Attempt) FindLink(hash []byte, use fsm.LinkUse) (fsm.Link, bool, error)
 	return l, a.Store.LinkValid(l, l.User), nil
 }
 
-// IsEngineer reports whether a principal is an enabled SecurityEngineer, and makes the decision depend on that.
+// IsEngineer reports whether a principal is an enabled SecurityEngineer, and makes the decision
+// depend on that.
 func (a *Attempt) IsEngineer(p name.Principal) (bool, error) {
 	a.DependOn(ObjPrincipal(p))
 	a.DependOn(fsm.ObjRoles(p.String()))
@@ -50,7 +51,9 @@ func (a *Attempt) IsEngineer(p name.Principal) (bool, error) {
 func firstUser(store *fsm.Store) string {
 	users := store.Users()
 	for _, u := range users {
-		if slices.ContainsFunc(store.Roles(fsm.ObjUser(u.Name)), func(b fsm.RoleBinding) bool { return b.By == MethodEnrollment }) &&
+		if slices.ContainsFunc(store.Roles(fsm.ObjUser(u.Name)), func(b fsm.RoleBinding) bool {
+			return b.By == MethodEnrollment
+		}) &&
 			!slices.ContainsFunc(users, func(other fsm.User) bool { return other.Created < u.Created }) {
 			return u.Name
 		}
@@ -72,5 +75,6 @@ func (g *Gate) GetLink(ctx context.Context, hash []byte) (fsm.Link, error) {
 	if err := g.rejectUnauthenticated(ctx, a.origin); apierror.From(err).Reason != hizov1.ReasonUnauthenticated {
 		return fsm.Link{}, err
 	}
-	return fsm.Link{}, apierror.NotFound("this link is used up, has expired, or is not known: ask a SecurityEngineer for a new one")
+	return fsm.Link{}, apierror.NotFound(
+		"this link is used up, has expired, or is not known: ask a SecurityEngineer for a new one")
 }

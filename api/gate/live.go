@@ -28,8 +28,9 @@ type liveKey struct{}
 
 var errNotLive = errors.New("a live screen may only read, and only with the token that opened it")
 
-// WithLiveView returns the context for the calls of a live screen. screen is a fixed name for the record. address says what the screen is
-// about. It may hold typed text, so it goes into the record's private part.
+// WithLiveView returns the context for the calls of a live screen. screen is a fixed name for the
+// record. address says what the screen is about. It may hold typed text, so it goes into the
+// record's private part.
 func WithLiveView(ctx context.Context, screen, address string) (context.Context, *LiveView) {
 	l := &LiveView{screen: screen, address: address}
 	return context.WithValue(ctx, liveKey{}, l), l
@@ -81,7 +82,8 @@ func (g *Gate) runLiveAttempt(ctx context.Context, c *Call, a *Attempt) (*Result
 	return a.newResult(fsm.Result{}), nil
 }
 
-// Changed returns a channel that is closed at the next change of the state. It is nil before the first call.
+// Changed returns a channel that is closed at the next change of the state. It is nil before the
+// first call.
 func (l *LiveView) Changed() <-chan struct{} {
 	if res := l.opened.Load(); res != nil {
 		return res.Store.Changed()

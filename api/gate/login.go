@@ -36,7 +36,10 @@ const (
 	MethodLink        = "link"
 )
 
-var loginMethods = []string{MethodPassword, MethodSecretID, MethodCertificate, MethodEnrollment, MethodOIDC, MethodSPIFFE, MethodSSO, MethodDevice, MethodLink}
+var loginMethods = []string{
+	MethodPassword, MethodSecretID, MethodCertificate, MethodEnrollment, MethodOIDC, MethodSPIFFE, MethodSSO,
+	MethodDevice, MethodLink,
+}
 
 // Login is one attempt to obtain a token. It is the counterpart of Call for unauthenticated
 // callers.
@@ -49,15 +52,17 @@ type Login struct {
 	Certificate []byte
 	SecretID    []byte // hash of a multi-use secret id; revoking it revokes the token
 	NotAfter    int64  // latest expiry of the token, including renewals, in Unix milliseconds; 0: no limit
-	// CredentialExpiry tells the client up to when it can log in again in the same way, in Unix milliseconds; 0: unknown.
+	// CredentialExpiry tells the client up to when it can log in again in the same way, in Unix
+	// milliseconds; 0: unknown.
 	CredentialExpiry int64
-	// Mutation is the request of a login that takes effect once, by its request id, because it uses something up. nil: the login
-	// may be repeated.
+	// Mutation is the request of a login that takes effect once, by its request id, because it uses
+	// something up. nil: the login may be repeated.
 	Mutation proto.Message
-	// Verify reports whether the caller has proven to be the owner of the account. It calls DependOn for everything that it reads.
+	// Verify reports whether the caller has proven to be the owner of the account. It calls
+	// DependOn for everything that it reads.
 	Verify func(ctx context.Context, a *Attempt) (bool, error)
-	// CheckUnused is for credentials that work once. After a proof, it returns the code with which Apply would refuse a new login, or
-	// fsm.CodeOK. It may be nil.
+	// CheckUnused is for credentials that work once. After a proof, it returns the code with which
+	// Apply would refuse a new login, or fsm.CodeOK. It may be nil.
 	CheckUnused func(a *Attempt) fsm.Code
 	// Body makes the command that stores the token. nil: an fsm.Login.
 	Body func(a *Attempt, token fsm.Token) (fsm.Body, error)
@@ -71,12 +76,14 @@ type Login struct {
 
 // errLogin is the error for every failed login. It does not disclose whether the account exists.
 func errLogin() error {
-	return apierror.Newf(hizov1.ReasonUnauthenticated, "login failed: check name and password, or ask a SecurityEngineer whether the account is enabled")
+	return apierror.Newf(hizov1.ReasonUnauthenticated,
+		"login failed: check name and password, or ask a SecurityEngineer whether the account is enabled")
 }
 
 // errFederated is the one response to every workload identity that is not accepted.
 func errFederated() error {
-	return apierror.Newf(hizov1.ReasonUnauthenticated, "login failed: no binding accepts this workload identity; the audit log says why, and `hizo auth binding test` tries a token without logging in")
+	return apierror.Newf(hizov1.ReasonUnauthenticated,
+		"login failed: no binding accepts this workload identity; the audit log says why, and `hizo auth binding test` tries a token without logging in")
 }
 
 // Login checks who the caller is, records the login, and only then returns a token. A failed
@@ -127,8 +134,9 @@ func (g *Gate) BeginLogin(ctx context.Context) (*Attempt, error) {
 	return g.newAttempt(&Call{}, originOf(ctx))
 }
 
-// limitLogin counts an attempt. Only passwords can be guessed, so only for them the account has a limit. All other proofs
-// have 256 random bits, and a limit would lock out a fleet of machines that share a workload.
+// limitLogin counts an attempt. Only passwords can be guessed, so only for them the account has a
+// limit. All other proofs have 256 random bits, and a limit would lock out a fleet of machines that
+// share a workload.
 func (g *Gate) limitLogin(a *Attempt, l *Login) error {
 	guessed := l.Account
 	if l.Method != MethodPassword {
@@ -141,17 +149,21 @@ func (g *Gate) limitLogin(a *Attempt, l *Login) error {
 	return err
 }
 
-// countUndecided counts an attempt that ended before it was accepted or refused. The client has hung up, for example.
+// countUndecided counts an attempt that ended before it was accepted or refused. The client has
+// hung up, for example.
 func (g *Gate) countUndecided(a *Attempt, l *Login, err error) {
 	why := apierror.From(err).Reason
 	if why == hizov1.ReasonInvalid || errors.Is(err, keyring.ErrMAC) {
 		g.countForged(a, err)
 		return // a malformed request is not a login attempt
 	}
-	g.throttle.count(countKey{principal: anonymousText, action: actionLogin, decision: fsm.Failed, detail: "not decided: " + why}, a.origin.addr, l.Account.String())
+	g.throttle.count(countKey{
+		principal: anonymousText, action: actionLogin, decision: fsm.Failed, detail: "not decided: " + why,
+	}, a.origin.addr, l.Account.String())
 }
 
-// rejectLogin records a failed attempt, and then returns its error. After a few attempts from one network it counts them instead.
+// rejectLogin records a failed attempt, and then returns its error. After a few attempts from one
+// network it counts them instead.
 func (g *Gate) rejectLogin(ctx context.Context, l *Login, a *Attempt) error {
 	g.metrics.countLogin(l.Method, "failure")
 	refusal := errLogin()
@@ -159,7 +171,9 @@ func (g *Gate) rejectLogin(ctx context.Context, l *Login, a *Attempt) error {
 		refusal = cmp.Or(l.DenialError, errFederated())
 	}
 	if !g.throttle.failures.Allow(a.origin.addr, "").OK {
-		g.throttle.count(countKey{principal: anonymousText, action: actionLogin, decision: fsm.Failed, detail: l.detail()}, a.origin.addr, l.Account.String())
+		g.throttle.count(countKey{
+			principal: anonymousText, action: actionLogin, decision: fsm.Failed, detail: l.detail(),
+		}, a.origin.addr, l.Account.String())
 		if err := g.confirmLead(ctx); err != nil { // no commit will confirm leadership for this response
 			return err
 		}
@@ -209,7 +223,9 @@ func (g *Gate) limitSpent(l *Login, a *Attempt) error {
 	if g.throttle.failures.Allow(a.origin.addr, "").OK {
 		return nil
 	}
-	g.throttle.count(countKey{principal: anonymousText, action: actionLogin, decision: fsm.Failed, detail: l.Method + ": used or expired"}, a.origin.addr, l.Account.String())
+	g.throttle.count(countKey{
+		principal: anonymousText, action: actionLogin, decision: fsm.Failed, detail: l.Method + ": used or expired",
+	}, a.origin.addr, l.Account.String())
 	return loginResult(fsm.Result{Code: code})
 }
 
@@ -291,8 +307,11 @@ func (a *Attempt) auditLogin(l *Login, principal, resource string, private map[s
 	if a.origin.http {
 		private = withProtocol(private)
 	}
-	sealed, err := a.sealPrivate(envelope.AuditBind(principal, actionLogin, resource), a.origin.addr, "", a.RequestID, envelope.EncodeClaims(private))
-	return fsm.Audit{Action: actionLogin, Resource: resource, Generation: a.Cluster.AuditGeneration, Private: sealed}, err
+	sealed, err := a.sealPrivate(envelope.AuditBind(principal, actionLogin, resource), a.origin.addr, "", a.RequestID,
+		envelope.EncodeClaims(private))
+	return fsm.Audit{
+		Action: actionLogin, Resource: resource, Generation: a.Cluster.AuditGeneration, Private: sealed,
+	}, err
 }
 
 func loginResult(result fsm.Result) error {

@@ -26,7 +26,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			Name: "hizo_logins_total", Help: "Logins by method and outcome: success or failure.",
 		}, []string{"method", "outcome"}),
 		denials: f.NewCounterVec(prometheus.CounterOpts{
-			Name: "hizo_denials_total", Help: "Denied requests by action. For details, run hizo audit search --decision denied.",
+			Name: "hizo_denials_total",
+			Help: "Denied requests by action. For details, run hizo audit search --decision denied.",
 		}, []string{"action"}),
 		rateLimited: f.NewCounter(prometheus.CounterOpts{
 			Name: "hizo_rate_limited_total", Help: "Requests rejected by the rate limit of their principal or address.",

@@ -39,7 +39,8 @@ const (
 // namingFields are the request fields that a signed statement shows in plaintext. They never hold a
 // value.
 var namingFields = []protoreflect.Name{
-	"vault", "path", "version", "field", "name", "node", "user", "principal", "role", "id", "key_fingerprint", "enable", "lift",
+	"vault", "path", "version", "field", "name", "node", "user", "principal", "role", "id", "key_fingerprint",
+	"enable", "lift",
 }
 
 // signable is a request as it arrived, before its service wiped the values in it. It lasts over all
@@ -52,7 +53,8 @@ type signable struct {
 
 type signableKey struct{}
 
-// WithRequest notes what a passkey has to sign, if the call needs one. Call it before the service gets the request.
+// WithRequest notes what a passkey has to sign, if the call needs one. Call it before the service
+// gets the request.
 func WithRequest(ctx context.Context, method string, request any) context.Context {
 	m, ok := request.(proto.Message)
 	if !ok || WebOrigin(ctx) == "" || webRuleOf(method) != webSigned {
@@ -65,7 +67,8 @@ func WithRequest(ctx context.Context, method string, request any) context.Contex
 	defer clear(body)
 	s := &signable{digest: sha256.Sum256(body), subjectNames: map[string]string{}}
 	for field, value := range m.ProtoReflect().Range {
-		if slices.Contains(namingFields, field.Name()) && !field.IsList() && field.Message() == nil && field.Kind() != protoreflect.BytesKind {
+		if slices.Contains(namingFields, field.Name()) && !field.IsList() && field.Message() == nil &&
+			field.Kind() != protoreflect.BytesKind {
 			s.subjectNames[string(field.Name())] = value.String()
 		}
 	}
@@ -91,7 +94,8 @@ func (a *Attempt) needsSignature(ctx context.Context) bool {
 	return webRuleOf(method) == webSigned
 }
 
-// checkWebSession applies the rules for web sessions to a call that the policies allow. It sets a.signed.
+// checkWebSession applies the rules for web sessions to a call that the policies allow. It sets
+// a.signed.
 func (a *Attempt) checkWebSession(ctx context.Context, c *Call) error {
 	if a.origin.web == "" {
 		return nil
@@ -100,7 +104,8 @@ func (a *Attempt) checkWebSession(ctx context.Context, c *Call) error {
 	rule, reveal := webRuleOf(method), method == hizov1.SecretService_Reveal_FullMethodName
 	request, _ := ctx.Value(signableKey{}).(*signable)
 	switch {
-	case rule == webNever, rule == webSigned && request == nil, !reveal && slices.ContainsFunc(a.Subjects, releasesValue):
+	case rule == webNever, rule == webSigned && request == nil, !reveal &&
+		slices.ContainsFunc(a.Subjects, releasesValue):
 		return Deny("a web session can't do this: use the command line")
 	case rule == webCookieOnly:
 		return nil
@@ -109,19 +114,23 @@ func (a *Attempt) checkWebSession(ctx context.Context, c *Call) error {
 	}
 	reason := cmp.Or(c.Reason, incomingHeader(ctx, hizov1.MetaReason))
 	if strings.TrimSpace(reason) == "" || len(reason) > maxReason || !utf8.ValidString(reason) {
-		return apierror.Invalid("reason", "give a reason of at most %d bytes: your passkey signs it, and the audit log keeps it", maxReason)
+		return apierror.Invalid("reason",
+			"give a reason of at most %d bytes: your passkey signs it, and the audit log keeps it", maxReason)
 	}
 	id, err := requestID(ctx, a.Now)
 	if err != nil {
 		return err
 	}
-	keyed, err := a.Keys.Fingerprint(a.Generation(keyring.Fingerprint), "hizo/signed-request/v1", slices.Concat(a.Caller.TokenHash[:], id[:], request.digest[:]))
+	keyed, err := a.Keys.Fingerprint(a.Generation(keyring.Fingerprint), "hizo/signed-request/v1",
+		slices.Concat(a.Caller.TokenHash[:], id[:], request.digest[:]))
 	if err != nil {
 		return err
 	}
 	s := passkey.Statement{
-		Cluster: hex.EncodeToString(a.Cluster.ID[:]), Origin: a.origin.web, Principal: a.Caller.Name, Session: auth.TokenID(a.Caller.TokenHash),
-		Method: method, RequestID: uuid.UUID(id).String(), Names: request.subjectNames, Request: keyed, Reason: reason, Time: a.Now,
+		Cluster: hex.EncodeToString(a.Cluster.ID[:]), Origin: a.origin.web, Principal: a.Caller.Name,
+		Session: auth.TokenID(a.Caller.TokenHash),
+		Method:  method, RequestID: uuid.UUID(id).String(), Names: request.subjectNames, Request: keyed,
+		Reason: reason, Time: a.Now,
 	}
 	proof, err := a.verifySignature(&s, PasskeyCredential(ctx))
 	if err != nil {
@@ -134,7 +143,8 @@ func (a *Attempt) checkWebSession(ctx context.Context, c *Call) error {
 	return nil
 }
 
-// verifySignature checks that a passkey of the caller has signed a statement, and sets the statement's time to the signed one.
+// verifySignature checks that a passkey of the caller has signed a statement, and sets the
+// statement's time to the signed one.
 func (a *Attempt) verifySignature(s *passkey.Statement, text string) (proof string, err error) {
 	user := a.Caller.Principal.Name
 	a.DependOn(fsm.ObjPasskeys(user))
@@ -190,7 +200,8 @@ func (g *Gate) consumeSignature(ctx context.Context, c *Call, a *Attempt, cmd *f
 	return nil
 }
 
-// PasskeyNeeded asks the browser for a WebAuthn ceremony with these options. The gate does not record it.
+// PasskeyNeeded asks the browser for a WebAuthn ceremony with these options. The gate does not
+// record it.
 func PasskeyNeeded(options string) error {
 	return &apierror.Error{Reason: hizov1.ReasonPasskeyNeeded, Info: map[string]string{hizov1.InfoPasskey: options}}
 }

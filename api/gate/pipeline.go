@@ -10,7 +10,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Run says which pipeline a principal runs, and what that grants. Runs and explanations both decide by it.
+// Run says which pipeline a principal runs, and what that grants. Runs and explanations both decide
+// by it.
 type Run struct {
 	Pipeline fsm.Pipeline
 	Name     string // VAULT/NAME; empty: the principal runs no pipeline, or not the one that it has named
@@ -20,8 +21,9 @@ type Run struct {
 	refs  map[string][]string // the pipeline's references, by their text before the '#'
 }
 
-// CallerRun finds the pipeline that the caller runs. That of a workload follows from its identity. A person names one, and needs a
-// grant for it. The decision then depends on the pipeline and the grant.
+// CallerRun finds the pipeline that the caller runs. That of a workload follows from its identity.
+// A person names one, and needs a grant for it. The decision then depends on the pipeline and the
+// grant.
 func (a *Attempt) CallerRun() (*Run, error) {
 	run, err := a.runOf(a.Caller.Principal, a.named)
 	a.run = run
@@ -67,7 +69,9 @@ func (a *Attempt) pipelineOfUser(who string, n name.PipelineName) (fsm.Pipeline,
 	}
 	// The MAC must fit the names that were asked for, because somebody may have copied another
 	// grant to this storage key.
-	if err := a.VerifyMAC(fsm.PipelineUser{Vault: n.Vault, Pipeline: n.Name, Principal: who}, stored.MAC, object); err != nil {
+	if err := a.VerifyMAC(fsm.PipelineUser{
+		Vault: n.Vault, Pipeline: n.Name, Principal: who,
+	}, stored.MAC, object); err != nil {
 		return fsm.Pipeline{}, false, err
 	}
 	return a.FindPipeline(n)
@@ -83,12 +87,14 @@ func (a *Attempt) pipelineOfWorkload(who string) (fsm.Pipeline, bool, error) {
 		return fsm.Pipeline{}, false, err
 	}
 	if !slices.Contains(p.Identities, who) {
-		return fsm.Pipeline{}, false, fmt.Errorf("the state is damaged: its index names %s/%s as the pipeline of %s, and the pipeline does not name %s; restore this node from another one", p.Vault, p.Name, who, who)
+		return fsm.Pipeline{}, false,
+			fmt.Errorf("the state is damaged: its index names %s/%s as the pipeline of %s, and the pipeline does not name %s; restore this node from another one", p.Vault, p.Name, who, who)
 	}
 	return p, true, nil
 }
 
-// FindPipeline returns a pipeline by its name, and false if there is none. The decision then depends on the pipeline.
+// FindPipeline returns a pipeline by its name, and false if there is none. The decision then
+// depends on the pipeline.
 func (a *Attempt) FindPipeline(n name.PipelineName) (fsm.Pipeline, bool, error) {
 	p, ok := a.Store.Pipeline(n.Vault, n.Name)
 	if !ok {
@@ -159,7 +165,8 @@ func (run *Run) grants(t *Subject) bool {
 func (run *Run) hint(t *Subject) string {
 	person := run.who.Kind == name.KindUser
 	switch {
-	case !slices.Contains([]policy.Action{policy.Inject, policy.Open, policy.Lease, policy.Connect, policy.Consume}, t.Action) && (t.Action != policy.Watch || run.named == ""):
+	case !slices.Contains([]policy.Action{policy.Inject, policy.Open, policy.Lease, policy.Connect, policy.Consume},
+		t.Action) && (t.Action != policy.Watch || run.named == ""):
 		return ""
 	case run.Name != "" && t.Ref != nil:
 		variable := "NAME="
@@ -168,7 +175,8 @@ func (run *Run) hint(t *Subject) string {
 		}
 		return fmt.Sprintf("the pipeline %s does not have this reference: check its spelling, or ask a SecurityEngineer for `hizo pipeline env set %[1]s '%s%s'`", run.Name, variable, t.Ref)
 	case run.Name != "":
-		return fmt.Sprintf("the pipeline %s has no reference to it: ask a SecurityEngineer for `hizo pipeline env set`", run.Name)
+		return fmt.Sprintf("the pipeline %s has no reference to it: ask a SecurityEngineer for `hizo pipeline env set`",
+			run.Name)
 	case person && run.named == "":
 		return fmt.Sprintf("a user receives values only as a pipeline: pass --pipeline VAULT/NAME, which a SecurityEngineer allows with `hizo pipeline allow VAULT/NAME %s`", run.who)
 	case person:
@@ -176,12 +184,14 @@ func (run *Run) hint(t *Subject) string {
 	case run.named != "":
 		return fmt.Sprintf("this workload does not run a pipeline %s: ask a SecurityEngineer for `hizo pipeline identity add %[1]s %s`", run.named, run.who.Name)
 	case t.Action == policy.Open:
-		return fmt.Sprintf("%s runs no pipeline: ask a SecurityEngineer for `hizo pipeline identity add VAULT/NAME %s`", run.who, run.who.Name)
+		return fmt.Sprintf("%s runs no pipeline: ask a SecurityEngineer for `hizo pipeline identity add VAULT/NAME %s`",
+			run.who, run.who.Name)
 	}
 	return ""
 }
 
-// asPipeline begins the detail of every audit record that a person causes as a pipeline, allowed or not. The log stores it.
+// asPipeline begins the detail of every audit record that a person causes as a pipeline, allowed or
+// not. The log stores it.
 const asPipeline = "as pipeline "
 
 // withPipeline adds the pipeline that a person has named to the detail of an audit record.

@@ -18,9 +18,12 @@ import (
 )
 
 // sealPrivate encrypts the private part of one record.
-func (v View) sealPrivate(bind []byte, addr netip.Addr, reason string, request [16]byte, claims []byte) ([]byte, error) {
+func (v View) sealPrivate(
+	bind []byte, addr netip.Addr, reason string, request [16]byte, claims []byte,
+) ([]byte, error) {
 	var buf [256]byte
-	return envelope.SealAudit(v.Keys, v.Cluster.AuditGeneration, bind, envelope.AppendPrivatePart(buf[:0], addr, reason, request, claims))
+	return envelope.SealAudit(v.Keys, v.Cluster.AuditGeneration, bind,
+		envelope.AppendPrivatePart(buf[:0], addr, reason, request, claims))
 }
 
 // OpenPrivate decrypts the private part of a record. A record without one gives the zero value.
@@ -84,8 +87,8 @@ func (g *Gate) buildAudits(c *Call, a *Attempt, verdicts []*verdict) ([]fsm.Audi
 	return audits, nil
 }
 
-// buildDenials makes the records of a denied call, one for each subject, because the caller has attempted each of them. A subject that
-// would have been allowed alone is recorded as failed.
+// buildDenials makes the records of a denied call, one for each subject, because the caller has
+// attempted each of them. A subject that would have been allowed alone is recorded as failed.
 func (g *Gate) buildDenials(c *Call, a *Attempt, verdicts []*verdict, why *verdict) ([]fsm.Audit, error) {
 	audits, err := g.buildAudits(c, a, verdicts)
 	if err != nil {
@@ -106,7 +109,8 @@ func (g *Gate) buildDenials(c *Call, a *Attempt, verdicts []*verdict, why *verdi
 	return audits, nil
 }
 
-// DeniedTogether ends the detail of a subject that would have been allowed alone. The log stores it.
+// DeniedTogether ends the detail of a subject that would have been allowed alone. The log stores
+// it.
 const DeniedTogether = "refused together with another reference"
 
 // appendReason adds to a detail why the call did not succeed.

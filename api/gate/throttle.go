@@ -190,7 +190,9 @@ func (g *Gate) LimitCeremony(ctx context.Context) error {
 
 // CountRejectedShare counts a rejected key share for the audit log.
 func (g *Gate) CountRejectedShare(ctx context.Context) {
-	g.throttle.count(countKey{principal: anonymousText, action: actionUnseal, decision: fsm.Failed, detail: "share refused"}, ClientAddr(ctx))
+	g.throttle.count(countKey{
+		principal: anonymousText, action: actionUnseal, decision: fsm.Failed, detail: "share refused",
+	}, ClientAddr(ctx))
 }
 
 // Reasons for CountRejected.
@@ -206,7 +208,9 @@ const (
 // CountRejected counts a rejected connection or call for the audit log. principal is the owner of
 // its token, or "".
 func (g *Gate) CountRejected(addr netip.Addr, principal, why string) {
-	g.throttle.count(countKey{principal: cmp.Or(principal, anonymousText), action: actionAuth, decision: fsm.Failed, detail: why}, addr)
+	g.throttle.count(countKey{
+		principal: cmp.Or(principal, anonymousText), action: actionAuth, decision: fsm.Failed, detail: why,
+	}, addr)
 }
 
 func subjectNames(subjects []Subject) []string {
@@ -224,8 +228,8 @@ func (th *auditThrottle) countRateLimited(a *Attempt, decision fsm.Decision) {
 	}, a.origin.addr, subjectNames(a.Subjects)...)
 }
 
-// countForged counts a call that can't be decided, because somebody has changed a stored record outside the cluster. It ignores
-// other errors.
+// countForged counts a call that can't be decided, because somebody has changed a stored record
+// outside the cluster. It ignores other errors.
 func (g *Gate) countForged(a *Attempt, err error) {
 	if !errors.Is(err, keyring.ErrMAC) {
 		return
@@ -293,7 +297,8 @@ type pendingCount struct {
 	tally
 }
 
-// Run records refused calls until ctx ends, and once more after that. It also learns of logins at other nodes.
+// Run records refused calls until ctx ends, and once more after that. It also learns of logins at
+// other nodes.
 func (g *Gate) Run(ctx context.Context) {
 	tick := time.NewTicker(flushInterval)
 	defer tick.Stop()
@@ -349,8 +354,8 @@ func (g *Gate) flushCounts(ctx context.Context, last bool) {
 	}
 }
 
-// recordCounts records the counts of one principal. After an unknown outcome they may be recorded twice, but they are never
-// lost.
+// recordCounts records the counts of one principal. After an unknown outcome they may be recorded
+// twice, but they are never lost.
 func (g *Gate) recordCounts(ctx context.Context, v View, counts []pendingCount) error {
 	audits := make([]fsm.Audit, 0, len(counts))
 	for _, c := range counts {
@@ -382,8 +387,8 @@ func (g *Gate) recordCounts(ctx context.Context, v View, counts []pendingCount) 
 	return apierror.FromResult(result)
 }
 
-// knownAccount returns the name of an account for the readable part of a record, and a "?" where there is no such account:
-// people sometimes type their password instead of their name.
+// knownAccount returns the name of an account for the readable part of a record, and a "?" where
+// there is no such account: people sometimes type their password instead of their name.
 func knownAccount(store *fsm.Store, account string) string {
 	p, err := name.ParsePrincipal(account)
 	if err != nil {

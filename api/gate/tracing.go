@@ -13,8 +13,8 @@ import (
 // Tracer traces calls on this node; package observe implements it. It receives method names and
 // outcomes, but never principals or resources.
 type Tracer interface {
-	// Begin begins a span below that of ctx. If ctx has none, the span is below parent, a W3C traceparent of the client. end is
-	// called once.
+	// Begin begins a span below that of ctx. If ctx has none, the span is below parent, a W3C
+	// traceparent of the client. end is called once.
 	Begin(ctx context.Context, name, parent string) (within context.Context, end func(code codes.Code))
 }
 
@@ -35,7 +35,8 @@ func (g *Gate) Trace(ctx context.Context, method string) (context.Context, func(
 	return g.tracer.Begin(context.WithValue(ctx, tracedKey{}, true), method[1:], parent)
 }
 
-// tracedKey marks the context of a call that has a span. Streams have none, because they last for as long as a client listens.
+// tracedKey marks the context of a call that has a span. Streams have none, because they last for
+// as long as a client listens.
 type tracedKey struct{}
 
 // traced puts a span around a proposal: the wait in the queue, the commit, and Apply.

@@ -61,7 +61,8 @@ func (g *Gate) Unsealed() bool {
 	return err == nil
 }
 
-// now is cluster time as the next entry will have it, in Unix milliseconds. It is never before the time of the state.
+// now is cluster time as the next entry will have it, in Unix milliseconds. It is never before the
+// time of the state.
 func (g *Gate) now(store *fsm.Store) int64 { return max(store.Time(), g.clock().UnixMilli()) }
 
 // ClusterTime is cluster time in Unix milliseconds.
@@ -72,8 +73,8 @@ func (v View) MAC(record fsm.MACed) ([]byte, error) {
 	return v.Keys.MAC(v.Cluster.MACGeneration, record.MACDomain(), record.MACBody())
 }
 
-// VerifyMAC checks the MAC of a record that grants something. A record with a wrong MAC was changed outside the cluster. That
-// is an incident, so the log names the object.
+// VerifyMAC checks the MAC of a record that grants something. A record with a wrong MAC was changed
+// outside the cluster. That is an incident, so the log names the object.
 func (v View) VerifyMAC(record fsm.MACed, mac []byte, object string) error {
 	err := v.Keys.VerifyMAC(v.Cluster.MACGeneration, record.MACDomain(), record.MACBody(), mac)
 	if errors.Is(err, keyring.ErrMAC) {

@@ -8,7 +8,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// MethodWeb is the method of every web session. The record of its login says how the person logged in.
+// MethodWeb is the method of every web session. The record of its login says how the person logged
+// in.
 const MethodWeb = "web"
 
 // A web session ends SessionIdle after it was last extended, and SessionMax after its login.
@@ -44,6 +45,7 @@ func (a *Attempt) asSession(account name.Principal, token *fsm.Token) error {
 	case account.Kind != name.KindUser:
 		return errLogin()
 	}
-	token.Method, token.Expires, token.MaxExpires = MethodWeb, a.Now+SessionIdle.Milliseconds(), a.Now+SessionMax.Milliseconds()
+	token.Method, token.Expires, token.MaxExpires = MethodWeb, a.Now+SessionIdle.Milliseconds(), a.Now+
+		SessionMax.Milliseconds()
 	return nil
 }

@@ -14,7 +14,8 @@ const (
 	webSigned                    // a reason, and a passkey's signature of the request
 )
 
-// webRuleOf returns the rule of a method. A method that changes something needs a signature unless it is named here.
+// webRuleOf returns the rule of a method. A method that changes something needs a signature unless
+// it is named here.
 func webRuleOf(method string) webRule {
 	switch method {
 	case hizov1.SecretService_Reveal_FullMethodName,
@@ -60,9 +61,11 @@ func webRuleOf(method string) webRule {
 	return webSigned
 }
 
-// releasesValue reports whether a subject gives the caller a value, or tells something about one. A web session has such a subject in
-// SecretService/Reveal only, whatever the rule of another method says.
+// releasesValue reports whether a subject gives the caller a value, or tells something about one. A
+// web session has such a subject in SecretService/Reveal only, whatever the rule of another method
+// says.
 func releasesValue(t Subject) bool {
-	return t.Action == policy.Reveal || t.Action == policy.Inject || t.Action == policy.Open || t.Action == policy.Lease ||
+	return t.Action == policy.Reveal || t.Action == policy.Inject || t.Action == policy.Open ||
+		t.Action == policy.Lease ||
 		t.Action == policy.Connect || t.Action == policy.UpstreamCheck
 }

@@ -1,27 +1,30 @@
-// Package hizov1 is what clients and the cluster agree on: the generated messages and services, and the names of metadata and
-// errors.
+// Package hizov1 is what clients and the cluster agree on: the generated messages and services, and
+// the names of metadata and errors.
 package hizov1
 
 // Metadata keys of every call.
 const (
 	MetaAuthorization = "authorization"   // "Bearer hizo_…"
 	MetaRequestID     = "hizo-request-id" // UUIDv7, the same over all retries of one mutation
-	// MetaLeaderGone is the address (leader_addr) of a leader that the client could not reach. If the node believes that this
-	// leader still leads, it waits a moment for the next one, and does not send the client back.
+	// MetaLeaderGone is the address (leader_addr) of a leader that the client could not reach. If
+	// the node believes that this leader still leads, it waits a moment for the next one, and does
+	// not send the client back.
 	MetaLeaderGone = "hizo-leader-gone"
-	// MetaPipeline is the pipeline (VAULT/NAME) that the caller runs. A person must name it. A workload may name its own.
+	// MetaPipeline is the pipeline (VAULT/NAME) that the caller runs. A person must name it. A
+	// workload may name its own.
 	MetaPipeline = "hizo-pipeline"
 	// MetaNotice is a response header with a notice that the client should show once.
 	MetaNotice = "hizo-notice"
-	// MetaReason is the reason of a call that a passkey signs, unless the request has a field for it.
+	// MetaReason is the reason of a call that a passkey signs, unless the request has a field for
+	// it.
 	MetaReason = "hizo-reason-bin"
 	// MetaPasskey is the browser's response to ReasonPasskeyNeeded: the JSON of a
 	// PublicKeyCredential.
 	MetaPasskey = "hizo-passkey-bin"
 )
 
-// ServerName is in the certificate of every node. So a client can verify a connection that a follower has passed on to another
-// node.
+// ServerName is in the certificate of every node. So a client can verify a connection that a
+// follower has passed on to another node.
 const ServerName = "cluster.hizo.internal"
 
 // Services of the health service beside those of the API.
@@ -31,8 +34,8 @@ const (
 	HealthLeader = "hizo.leader" // ready, and leads
 )
 
-// AudiencePrefix, followed by the cluster's id in hex, is the audience of tokens for workload logins, unless their issuer is
-// configured with another one.
+// AudiencePrefix, followed by the cluster's id in hex, is the audience of tokens for workload
+// logins, unless their issuer is configured with another one.
 const AudiencePrefix = "hizo:"
 
 // ErrorDomain is the domain in the google.rpc.ErrorInfo of every error.
@@ -68,15 +71,16 @@ const (
 	ReasonUsed                 = "USED"
 	ReasonWrongShare           = "WRONG_SHARE" // metadata index
 	ReasonClockSkew            = "CLOCK_SKEW"
-	ReasonResponseLost         = "RESPONSE_LOST" // the request took effect before, its one-time response can't be repeated
-	ReasonBehind               = "BEHIND"        // this node has not come as far as it would have to: use another one
-	ReasonCanceled             = "CANCELED"
-	ReasonShutdown             = "SHUTDOWN"
-	ReasonBackup               = "BACKUP"              // none was made
-	ReasonTarget               = "TARGET"              // a server outside the cluster did not do what was asked
-	ReasonLeadershipTransfer   = "LEADERSHIP_TRANSFER" // leadership did not go where it was asked to go
-	ReasonDiskFull             = "DISK_FULL"           // the leader's, and no other voter has room
-	ReasonInternal             = "INTERNAL"
+	// the request took effect before, its one-time response can't be repeated
+	ReasonResponseLost       = "RESPONSE_LOST"
+	ReasonBehind             = "BEHIND" // this node has not come as far as it would have to: use another one
+	ReasonCanceled           = "CANCELED"
+	ReasonShutdown           = "SHUTDOWN"
+	ReasonBackup             = "BACKUP"              // none was made
+	ReasonTarget             = "TARGET"              // a server outside the cluster did not do what was asked
+	ReasonLeadershipTransfer = "LEADERSHIP_TRANSFER" // leadership did not go where it was asked to go
+	ReasonDiskFull           = "DISK_FULL"           // the leader's, and no other voter has room
+	ReasonInternal           = "INTERNAL"
 )
 
 // Metadata keys of google.rpc.ErrorInfo.

@@ -22,7 +22,8 @@ func TestReadsAreDeclared(t *testing.T) {
 				}
 				found++
 				if !Repeatable("/" + string(service.FullName()) + "/" + name) {
-					t.Errorf("%s/%s changes nothing: declare its idempotency_level in the .proto file", service.Name(), name)
+					t.Errorf("%s/%s changes nothing: declare its idempotency_level in the .proto file",
+						service.Name(), name)
 				}
 			}
 		}
@@ -31,7 +32,9 @@ func TestReadsAreDeclared(t *testing.T) {
 	if found < 25 {
 		t.Errorf("only %d methods found", found)
 	}
-	for _, method := range []string{SecretService_Put_FullMethodName, ClusterService_Init_FullMethodName, "/grpc.health.v1.Health/Check"} {
+	for _, method := range []string{
+		SecretService_Put_FullMethodName, ClusterService_Init_FullMethodName, "/grpc.health.v1.Health/Check",
+	} {
 		if Repeatable(method) {
 			t.Errorf("%s is repeatable", method)
 		}

@@ -6,5 +6,6 @@ const MaxStopRotations = 100
 // RevokedByRotation reports whether the value may still be valid, and rotating its secret would
 // revoke it.
 func (v *ReceivedValue) RevokedByRotation() bool {
-	return v.GetRemedy() == "rotate" || v.GetRemedy() == "wait" && v.GetLast().GetId() == "" // a lease has an id, also through an upstream
+	// a lease has an id, also through an upstream
+	return v.GetRemedy() == "rotate" || v.GetRemedy() == "wait" && v.GetLast().GetId() == ""
 }

@@ -88,8 +88,8 @@ func (v *Values) Wipe() {
 	}
 }
 
-// Fetch gets the values of one execution and decrypts them. The cluster encrypts them to a key that exists only during this
-// call.
+// Fetch gets the values of one execution and decrypts them. The cluster encrypts them to a key that
+// exists only during this call.
 func Fetch(ctx context.Context, cluster Injector, r Request) (*Values, error) {
 	key, err := hybrid.NewKey()
 	if err != nil {
@@ -97,7 +97,9 @@ func Fetch(ctx context.Context, cluster Injector, r Request) (*Values, error) {
 	}
 	request := &hizov1.InjectRequest{ExecutionKey: key.Public(), Execution: r.Execution, Pipeline: r.Pipeline}
 	for _, ref := range r.References {
-		request.Refs = append(request.Refs, &hizov1.InjectRequest_Ref{Vault: ref.Vault, Path: ref.Path, Field: ref.Field, Version: uint32(ref.Version)})
+		request.Refs = append(request.Refs, &hizov1.InjectRequest_Ref{
+			Vault: ref.Vault, Path: ref.Path, Field: ref.Field, Version: uint32(ref.Version),
+		})
 	}
 	for _, s := range r.Sealed {
 		request.Sealed = append(request.Sealed, &hizov1.InjectRequest_Sealed{Name: s.Name, Text: s.Text})
@@ -125,7 +127,10 @@ func Fetch(ctx context.Context, cluster Injector, r Request) (*Values, error) {
 
 // decryptResponse checks that the response matches the request, and decrypts it.
 func decryptResponse(key *hybrid.Key, r Request, resp *hizov1.InjectResponse) (*Values, error) {
-	out := &Values{Principal: resp.GetPrincipal(), Pipeline: resp.GetPipeline(), Missing: resp.GetMissing(), Warnings: resp.GetWarnings()}
+	out := &Values{
+		Principal: resp.GetPrincipal(), Pipeline: resp.GetPipeline(), Missing: resp.GetMissing(),
+		Warnings: resp.GetWarnings(),
+	}
 	out.Offline = time.Duration(resp.GetOfflineSeconds()) * time.Second
 	// The values of composed variables follow those that the request names.
 	refs, composed := slices.Clone(r.References), map[int]composedAt{}
@@ -175,7 +180,8 @@ func decryptResponse(key *hybrid.Key, r Request, resp *hizov1.InjectResponse) (*
 		if len(v.GetSealed()) == 0 {
 			c := composed[i]
 			variable.Connect = name.IsConnectReference(v.GetSource())
-			variable.Lease, variable.Composition, variable.Parts = c.text == nil && !variable.Connect, c.text, out.Values[c.from:c.to]
+			variable.Lease, variable.Composition, variable.Parts = c.text == nil &&
+				!variable.Connect, c.text, out.Values[c.from:c.to]
 			out.Variables = append(out.Variables, variable)
 			continue
 		}

@@ -23,14 +23,18 @@ type liar struct {
 	asked  *hizov1.InjectRequest
 }
 
-func (l *liar) Inject(_ context.Context, req *hizov1.InjectRequest, _ ...grpc.CallOption) (*hizov1.InjectResponse, error) {
+func (l *liar) Inject(
+	_ context.Context, req *hizov1.InjectRequest, _ ...grpc.CallOption,
+) (*hizov1.InjectResponse, error) {
 	l.asked = req
 	out := &hizov1.InjectResponse{
-		ClusterId: strings.Repeat("ab", 16), Principal: "workload/train", Pipeline: "ml/train", OfflineSeconds: 60, Missing: []string{"GONE"},
+		ClusterId: strings.Repeat("ab", 16), Principal: "workload/train", Pipeline: "ml/train", OfflineSeconds: 60,
+		Missing: []string{"GONE"},
 	}
 	for _, r := range req.GetRefs() {
 		sealed, err := inject.SealValue(req.GetExecutionKey(), inject.Target{
-			Cluster: out.ClusterId, Principal: out.Principal, Vault: r.GetVault(), Path: r.GetPath(), Field: r.GetField(), Version: 3,
+			Cluster: out.ClusterId, Principal: out.Principal, Vault: r.GetVault(), Path: r.GetPath(),
+			Field: r.GetField(), Version: 3,
 		}, secret.New([]byte("value of "+r.GetField())))
 		if err != nil {
 			l.t.Error(err)
@@ -41,7 +45,8 @@ func (l *liar) Inject(_ context.Context, req *hizov1.InjectRequest, _ ...grpc.Ca
 		v := &hizov1.InjectResponse_Variable{Name: n, Source: source, Version: version}
 		var err error
 		v.Sealed, err = inject.SealVariable(req.GetExecutionKey(), inject.VariableTarget{
-			Cluster: out.ClusterId, Principal: out.Principal, Pipeline: out.Pipeline, Variable: n, Source: source, Version: version,
+			Cluster: out.ClusterId, Principal: out.Principal, Pipeline: out.Pipeline, Variable: n, Source: source,
+			Version: version,
 		}, secret.New([]byte("value of "+n)))
 		if err != nil {
 			l.t.Error(err)
@@ -52,7 +57,9 @@ func (l *liar) Inject(_ context.Context, req *hizov1.InjectRequest, _ ...grpc.Ca
 		variable(s.GetName(), "seal:00", 0)
 	}
 	variable("PIPELINE", "hizo://ml/db#f", 2)
-	out.Variables = append(out.Variables, &hizov1.InjectResponse_Variable{Name: "USER", Source: "hizo-lease://ml/db#username"})
+	out.Variables = append(out.Variables, &hizov1.InjectResponse_Variable{
+		Name: "USER", Source: "hizo-lease://ml/db#username",
+	})
 	if l.change != nil {
 		l.change(out)
 	}
@@ -70,7 +77,8 @@ func TestFetchValidatesTheResponse(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if honest.asked.GetSealed()[1].GetName() != "B" || !honest.asked.GetPipeline() || honest.asked.GetRefs()[0].GetVersion() != 3 {
+	if honest.asked.GetSealed()[1].GetName() != "B" || !honest.asked.GetPipeline() ||
+		honest.asked.GetRefs()[0].GetVersion() != 3 {
 		t.Errorf("asked for %v", honest.asked)
 	}
 	var names []string
@@ -80,8 +88,10 @@ func TestFetchValidatesTheResponse(t *testing.T) {
 		}
 		names = append(names, v.Name)
 	}
-	if strings.Join(names, " ") != "A B PIPELINE USER" || string(got.Values[0].Value.Reveal()) != "value of password" || got.Values[0].Version != 3 ||
-		got.Offline != time.Minute || strings.Join(got.Missing, " ") != "GONE" || got.Pipeline != "ml/train" || got.Principal != "workload/train" {
+	if strings.Join(names, " ") != "A B PIPELINE USER" || string(got.Values[0].Value.Reveal()) != "value of password" ||
+		got.Values[0].Version != 3 ||
+		got.Offline != time.Minute || strings.Join(got.Missing, " ") != "GONE" || got.Pipeline != "ml/train" ||
+		got.Principal != "workload/train" {
 		t.Errorf("got %+v", got)
 	}
 	kept := got.Variables[0].Value
@@ -94,13 +104,23 @@ func TestFetchValidatesTheResponse(t *testing.T) {
 		change func(*hizov1.InjectResponse)
 		opens  bool // it is noticed because it does not open
 	}{
-		"two variables swapped":        {func(r *hizov1.InjectResponse) { r.Variables[0], r.Variables[1] = r.Variables[1], r.Variables[0] }, false},
-		"one under another's name":     {func(r *hizov1.InjectResponse) { r.Variables[0].Sealed = r.Variables[1].Sealed }, true},
-		"the same variable twice":      {func(r *hizov1.InjectResponse) { r.Variables = append(r.Variables, r.Variables[2]) }, false},
-		"another source":               {func(r *hizov1.InjectResponse) { r.Variables[2].Source = "hizo://ml/other#f" }, true},
-		"another version of it":        {func(r *hizov1.InjectResponse) { r.Variables[2].Version++ }, true},
-		"another pipeline":             {func(r *hizov1.InjectResponse) { r.Pipeline = "ml/other" }, true},
-		"another cluster":              {func(r *hizov1.InjectResponse) { r.ClusterId = strings.Repeat("ac", 16) }, true},
+		"two variables swapped": {
+			func(r *hizov1.InjectResponse) { r.Variables[0], r.Variables[1] = r.Variables[1], r.Variables[0] }, false,
+		},
+		"one under another's name": {
+			func(r *hizov1.InjectResponse) { r.Variables[0].Sealed = r.Variables[1].Sealed }, true,
+		},
+		"the same variable twice": {
+			func(r *hizov1.InjectResponse) { r.Variables = append(r.Variables, r.Variables[2]) }, false,
+		},
+		"another source": {
+			func(r *hizov1.InjectResponse) { r.Variables[2].Source = "hizo://ml/other#f" }, true,
+		},
+		"another version of it": {func(r *hizov1.InjectResponse) { r.Variables[2].Version++ }, true},
+		"another pipeline":      {func(r *hizov1.InjectResponse) { r.Pipeline = "ml/other" }, true},
+		"another cluster": {
+			func(r *hizov1.InjectResponse) { r.ClusterId = strings.Repeat("ac", 16) }, true,
+		},
 		"another version than pinned":  {func(r *hizov1.InjectResponse) { r.Values[0].Version = 2 }, false},
 		"fewer values":                 {func(r *hizov1.InjectResponse) { r.Values = nil }, false},
 		"fewer variables":              {func(r *hizov1.InjectResponse) { r.Variables = r.Variables[:1] }, false},

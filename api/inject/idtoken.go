@@ -18,13 +18,18 @@ func SealIDToken(executionKey []byte, audience string, token secret.Bytes) ([]by
 	return hybrid.Seal(executionKey, idTokenInfo(audience), token.Reveal())
 }
 
-// FetchIDToken gets a new ID token of the caller's pipeline, and its lifetime. execution names the run in the audit log.
-func FetchIDToken(ctx context.Context, from hizov1.IDTokenServiceClient, audience, execution string) (secret.Bytes, time.Duration, error) {
+// FetchIDToken gets a new ID token of the caller's pipeline, and its lifetime. execution names the
+// run in the audit log.
+func FetchIDToken(
+	ctx context.Context, from hizov1.IDTokenServiceClient, audience, execution string,
+) (secret.Bytes, time.Duration, error) {
 	key, err := hybrid.NewKey()
 	if err != nil {
 		return secret.Bytes{}, 0, err
 	}
-	out, err := from.IssueIDToken(ctx, &hizov1.IssueIDTokenRequest{Audience: audience, ExecutionKey: key.Public(), Execution: execution})
+	out, err := from.IssueIDToken(ctx, &hizov1.IssueIDTokenRequest{
+		Audience: audience, ExecutionKey: key.Public(), Execution: execution,
+	})
 	if err != nil {
 		return secret.Bytes{}, 0, err
 	}

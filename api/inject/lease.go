@@ -44,7 +44,8 @@ func SealLease(executionKey []byte, t LeaseTarget, value secret.Bytes) ([]byte, 
 func OpenLease(key *hybrid.Key, t LeaseTarget, sealed []byte) (secret.Bytes, error) {
 	value, err := key.Open(sealed, t.Info())
 	if err != nil {
-		return secret.Bytes{}, fmt.Errorf("open the %s of lease %s of %s/%s: %w", t.Field, t.Lease, t.Vault, t.Role, err)
+		return secret.Bytes{}, fmt.Errorf("open the %s of lease %s of %s/%s: %w", t.Field, t.Lease,
+			t.Vault, t.Role, err)
 	}
 	return value, nil
 }

@@ -34,9 +34,13 @@ func FetchWhole(ctx context.Context, cluster Injector, r WholeRequest) (*hizov1.
 	}
 	w := resp.GetWhole()
 	if w == nil || version != 0 && w.GetVersion() != version {
-		return nil, fmt.Errorf("the cluster returned version %d for %s: this must not happen, do not trust the server", w.GetVersion(), secret)
+		return nil, fmt.Errorf("the cluster returned version %d for %s: this must not happen, do not trust the server",
+			w.GetVersion(), secret)
 	}
-	out := &hizov1.RevealResponse{Version: w.GetVersion(), CreatedUnix: w.GetCreatedUnix(), JsonFields: w.GetJsonFields(), Fields: map[string][]byte{}}
+	out := &hizov1.RevealResponse{
+		Version: w.GetVersion(), CreatedUnix: w.GetCreatedUnix(), JsonFields: w.GetJsonFields(),
+		Fields: map[string][]byte{},
+	}
 	out.Metadata = w.GetMetadata()
 	for field, sealed := range w.GetSealed() {
 		value, err := OpenValue(key, Target{

@@ -39,7 +39,8 @@ func HasReference(s string) bool {
 	return strings.Contains(s, Scheme) || strings.Contains(s, LeaseScheme) || strings.Contains(s, ConnectScheme)
 }
 
-// IsComposition reports whether a text has a reference and is more than that. The text may still be invalid.
+// IsComposition reports whether a text has a reference and is more than that. The text may still be
+// invalid.
 func IsComposition(s string) bool { return HasReference(s) && !beginsAsReference(s) }
 
 func beginsAsReference(s string) bool {
@@ -59,8 +60,9 @@ func References(s string) (list []string) {
 
 var braced = regexp.MustCompile(`\{(hizo(?:-lease)?://[^{}|]*)(\|[^{}]*)?\}`)
 
-// ParseComposition reads a composition. A reference outside of braces is an error, because a program would take it for the value. Errors
-// match ErrNotCanonical. They repeat references but no other text, which may be a secret.
+// ParseComposition reads a composition. A reference outside of braces is an error, because a
+// program would take it for the value. Errors match ErrNotCanonical. They repeat references but no
+// other text, which may be a secret.
 func ParseComposition(s string) (Composition, error) {
 	if strings.Contains(s, ConnectScheme) {
 		return Composition{}, errComposedConnect
@@ -79,10 +81,16 @@ func ParseComposition(s string) (Composition, error) {
 		if m[4] < 0 {
 			p.quoting = quotingAt(outline(s[:p.from]), outline(s[p.to:]))
 		} else if p.quoting = Quotings[s[m[4]+1:m[5]]]; p.quoting == nil {
-			return Composition{}, &Error{What: "reference", Input: p.String(), Reason: "is followed by an unknown quoting: use url, json, libpq, pgpass, shell or raw"}
+			return Composition{}, &Error{
+				What: "reference", Input: p.String(),
+				Reason: "is followed by an unknown quoting: use url, json, libpq, pgpass, shell or raw",
+			}
 		}
 		if c.Parts = append(c.Parts, p); len(c.Parts) > maxParts {
-			return Composition{}, &Error{What: "reference", Input: p.String(), Reason: fmt.Sprintf("is one too many: a text may have %d", maxParts)}
+			return Composition{}, &Error{
+				What: "reference", Input: p.String(), Reason: fmt.Sprintf("is one too many: a text may have %d",
+					maxParts),
+			}
 		}
 	}
 	return c, nil
@@ -90,7 +98,10 @@ func ParseComposition(s string) (Composition, error) {
 
 const maxParts = 64
 
-var errUnresolved = &Error{What: "reference", Input: Scheme + "...", Reason: "would stay unresolved: inside of a text, write it as {hizo://VAULT/PATH#FIELD}, without a $"}
+var errUnresolved = &Error{
+	What: "reference", Input: Scheme + "...",
+	Reason: "would stay unresolved: inside of a text, write it as {hizo://VAULT/PATH#FIELD}, without a $",
+}
 
 func parsePart(text string) (Part, error) {
 	if IsLeaseReference(text) {

@@ -44,8 +44,12 @@ func TestValuesAreQuotedForTheirPlace(t *testing.T) {
 }
 
 func TestUnresolvedReferencesAreRefused(t *testing.T) {
-	for _, text := range []string{"hizo://ml/db#f", "<", "$<>", "<|base32>", "{hizo://ml/db}", "<> hizo-lease://ml/r#username", "<@4294967296>", strings.Repeat("<>", 65)} {
-		if _, err := fill("hunter2 "+text, "v"); !errors.Is(err, name.ErrNotCanonical) || strings.Contains(err.Error(), "hunter2") {
+	for _, text := range []string{
+		"hizo://ml/db#f", "<", "$<>", "<|base32>", "{hizo://ml/db}", "<> hizo-lease://ml/r#username", "<@4294967296>",
+		strings.Repeat("<>", 65),
+	} {
+		if _, err := fill("hunter2 "+text, "v"); !errors.Is(err, name.ErrNotCanonical) ||
+			strings.Contains(err.Error(), "hunter2") {
 			t.Errorf("%s: %v", text, err)
 		}
 	}
@@ -69,7 +73,8 @@ func FuzzComposition(f *testing.F) {
 		}
 		text, err = fill(`["<>", <>]`, value)
 		var list []string
-		if (err == nil) != utf8.ValidString(value) || err == nil && (json.Unmarshal([]byte(text), &list) != nil || !slices.Equal(list, []string{value, value})) {
+		if (err == nil) != utf8.ValidString(value) ||
+			err == nil && (json.Unmarshal([]byte(text), &list) != nil || !slices.Equal(list, []string{value, value})) {
 			t.Errorf("%q became %s: %v", value, text, err)
 		}
 	})

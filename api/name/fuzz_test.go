@@ -11,7 +11,9 @@ import (
 
 // FuzzPath states what canonical means without repeating how it is checked.
 func FuzzPath(f *testing.F) {
-	for _, s := range []string{"a/b", "a//b", "../a", "m\u00fc", "mu\u0308", "\u79d8\u8535", "p\u0430ss", "a\u200b", ".env", "a\x00"} {
+	for _, s := range []string{
+		"a/b", "a//b", "../a", "m\u00fc", "mu\u0308", "\u79d8\u8535", "p\u0430ss", "a\u200b", ".env", "a\x00",
+	} {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, s string) {
@@ -49,7 +51,8 @@ func assertPath(t *testing.T, s string) {
 		}
 	}
 	for _, r := range s {
-		if unicode.IsSpace(r) || unicode.IsControl(r) || !unicode.IsPrint(r) || unicode.In(r, unicode.Cf, unicode.Co, unicode.Cs, unicode.Z) || strings.ContainsRune("#@%\\*?\"'`${}<>|;&~!()[]^", r) {
+		if unicode.IsSpace(r) || unicode.IsControl(r) || !unicode.IsPrint(r) || unicode.In(r, unicode.Cf, unicode.Co,
+			unicode.Cs, unicode.Z) || strings.ContainsRune("#@%\\*?\"'`${}<>|;&~!()[]^", r) {
 			t.Fatalf("accepted %U", r)
 		}
 	}
@@ -65,7 +68,8 @@ func FuzzLabel(f *testing.F) {
 			if err != nil {
 				continue
 			}
-			if got != s || len(s) > 64 || strings.ToLower(s) != s || strings.Contains(s, "..") || strings.ContainsAny(s, "/ \t\n#%*") {
+			if got != s || len(s) > 64 || strings.ToLower(s) != s || strings.Contains(s, "..") ||
+				strings.ContainsAny(s, "/ \t\n#%*") {
 				t.Fatalf("accepted %+q as %+q", s, got)
 			}
 			if p, err := ParsePrincipal("user/" + s); err != nil || p.String() != "user/"+s {
@@ -76,7 +80,9 @@ func FuzzLabel(f *testing.F) {
 }
 
 func FuzzReference(f *testing.F) {
-	for _, s := range []string{"hizo://ml/db#password", "hizo://ml/a/b#f@3", "hizo://ml/db#f@03", "hizo://ml/../b#f", "hizo://a/b#c@1@2"} {
+	for _, s := range []string{
+		"hizo://ml/db#password", "hizo://ml/a/b#f@3", "hizo://ml/db#f@03", "hizo://ml/../b#f", "hizo://a/b#c@1@2",
+	} {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, s string) {
@@ -101,7 +107,10 @@ func FuzzReference(f *testing.F) {
 }
 
 func FuzzLeaseReference(f *testing.F) {
-	for _, s := range []string{"hizo-lease://ml/db#username", "hizo-lease://ml/db#password", "hizo-lease://ml/a/b#password", "hizo-lease://ml/db", "hizo-lease://ml/db#x", "hizo://ml/db#password"} {
+	for _, s := range []string{
+		"hizo-lease://ml/db#username", "hizo-lease://ml/db#password", "hizo-lease://ml/a/b#password",
+		"hizo-lease://ml/db", "hizo-lease://ml/db#x", "hizo://ml/db#password",
+	} {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, s string) {

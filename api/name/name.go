@@ -1,11 +1,12 @@
 // Package name validates the names of all objects, and parses references.
 //
-// Each name is checked once, when it arrives, and refused unless it is written in its one canonical form. The package never
-// trims or changes a name. Other secrets managers lost their access rules to names with two spellings: "..", "//", upper case,
-// or letters that look alike. A name that this package accepts is stored, compared, authorized and audited byte for byte.
+// Each name is checked once, when it arrives, and refused unless it is written in its one canonical
+// form. The package never trims or changes a name. Other secrets managers lost their access rules
+// to names with two spellings: "..", "//", upper case, or letters that look alike. A name that this
+// package accepts is stored, compared, authorized and audited byte for byte.
 //
-// Names of vaults, users, workloads, nodes and policies are lower-case ASCII. Paths may have letters of one script, in
-// Unicode's normal form C.
+// Names of vaults, users, workloads, nodes and policies are lower-case ASCII. Paths may have
+// letters of one script, in Unicode's normal form C.
 package name
 
 import (
@@ -44,7 +45,8 @@ func (e *Error) Error() string {
 
 func (e *Error) Unwrap() error { return ErrNotCanonical }
 
-// quote escapes control characters and limits the length, because the input may be from an attacker.
+// quote escapes control characters and limits the length, because the input may be from an
+// attacker.
 func quote(s string) string {
 	const most = 80
 	if len(s) <= most {
@@ -76,8 +78,8 @@ func Policy(s string) (string, error) { return label("policy name", s, MaxPolicy
 // Lease checks the name of a lease role, without its vault.
 func Lease(s string) (string, error) { return label("lease role", s, MaxLease, "") }
 
-// label is the rule for all short ASCII names: a–z and 0–9 at both ends, and in between also single '-', '_', '.' and the
-// characters of extra.
+// label is the rule for all short ASCII names: a–z and 0–9 at both ends, and in between also single
+// '-', '_', '.' and the characters of extra.
 func label(what, s string, most int, extra string) (string, error) {
 	refuse := func(format string, args ...any) (string, error) {
 		return "", &Error{What: what, Input: s, Reason: fmt.Sprintf(format, args...)}
@@ -107,8 +109,9 @@ func label(what, s string, most int, extra string) (string, error) {
 	return s, nil
 }
 
-// Field checks the name of one field of a secret. It has ASCII letters of either case, digits, '-', '_' and '.'. It must not
-// begin with '-', which a command line would read as a flag, and must not be dots only.
+// Field checks the name of one field of a secret. It has ASCII letters of either case, digits, '-',
+// '_' and '.'. It must not begin with '-', which a command line would read as a flag, and must not
+// be dots only.
 func Field(s string) (string, error) {
 	refuse := func(format string, args ...any) (string, error) {
 		return "", &Error{What: "field", Input: s, Reason: fmt.Sprintf(format, args...)}

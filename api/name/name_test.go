@@ -162,12 +162,16 @@ func TestPath(t *testing.T) {
 }
 
 func TestField(t *testing.T) {
-	for _, s := range []string{"password", "CA.crt", ".dockerconfigjson", "a-b", "_x", "0", strings.Repeat("f", MaxField)} {
+	for _, s := range []string{
+		"password", "CA.crt", ".dockerconfigjson", "a-b", "_x", "0", strings.Repeat("f", MaxField),
+	} {
 		if got, err := Field(s); err != nil || got != s {
 			t.Errorf("%q: %q, %v; want it accepted unchanged", s, got, err)
 		}
 	}
-	for _, s := range []string{"", ".", "..", "-a", "a b", "a=b", "a@1", "a#b", "a/b", "a\n", "é", "a\x00", strings.Repeat("f", MaxField+1)} {
+	for _, s := range []string{
+		"", ".", "..", "-a", "a b", "a=b", "a@1", "a#b", "a/b", "a\n", "é", "a\x00", strings.Repeat("f", MaxField+1),
+	} {
 		if got, err := Field(s); !errors.Is(err, ErrNotCanonical) || got != "" {
 			t.Errorf("%q: %q, %v; want a refusal", s, got, err)
 		}
@@ -209,7 +213,9 @@ func TestParseReference(t *testing.T) {
 			t.Errorf("%s: %+v, %v, written %s; want %+v", s, got, err, got, want)
 		}
 	}
-	longest := Reference{Resource{strings.Repeat("v", MaxVault), strings.Repeat("p", MaxPath)}, strings.Repeat("f", MaxField), 1<<64 - 1}
+	longest := Reference{
+		Resource{strings.Repeat("v", MaxVault), strings.Repeat("p", MaxPath)}, strings.Repeat("f", MaxField), 1<<64 - 1,
+	}
 	if got, err := ParseReference(longest.String()); err != nil || got != longest {
 		t.Errorf("the longest reference: %v", err)
 	}
@@ -238,7 +244,10 @@ func TestParsePrincipal(t *testing.T) {
 			t.Errorf("%s: %v, %v", s, got, err)
 		}
 	}
-	for _, s := range []string{"", "alice", "user/", "/alice", "user/Alice", "User/alice", "user//alice", "user/a/b", "role/x", "workload/a@b", "users/alice", "user/alice "} {
+	for _, s := range []string{
+		"", "alice", "user/", "/alice", "user/Alice", "User/alice", "user//alice", "user/a/b", "role/x", "workload/a@b",
+		"users/alice", "user/alice ",
+	} {
 		if got, err := ParsePrincipal(s); !errors.Is(err, ErrNotCanonical) || !got.IsZero() {
 			t.Errorf("%q: %v, %v; want a refusal", s, got, err)
 		}

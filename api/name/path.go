@@ -9,12 +9,14 @@ import (
 	"golang.org/x/text/unicode/norm"
 )
 
-// pathPunctuation is the ASCII punctuation that a path may have. These are missing on purpose: '#' and '@' end a path in a
-// reference, '%' begins an escape in URLs, '\\' is another separator, '*' and '?' are patterns, quotes, '$' and braces belong
-// to templates, and '~' and white space to shells.
+// pathPunctuation is the ASCII punctuation that a path may have. These are missing on purpose: '#'
+// and '@' end a path in a reference, '%' begins an escape in URLs, '\\' is another separator, '*'
+// and '?' are patterns, quotes, '$' and braces belong to templates, and '~' and white space to
+// shells.
 const pathPunctuation = "-_.+=:,"
 
-// Path checks the path of a secret in its vault. Its segments are divided by single slashes, without a slash at either end.
+// Path checks the path of a secret in its vault. Its segments are divided by single slashes,
+// without a slash at either end.
 func Path(s string) (string, error) {
 	refuse := func(format string, args ...any) (string, error) {
 		return "", &Error{What: "path", Input: s, Reason: fmt.Sprintf(format, args...)}
@@ -53,9 +55,11 @@ func Path(s string) (string, error) {
 	if !norm.NFC.IsNormalString(s) {
 		return refuse("is not in Unicode normal form C: send %s", quote(norm.NFC.String(s)))
 	}
-	// Compatibility forms, such as full-width letters and ligatures, are valid in normal form C but look like other letters.
+	// Compatibility forms, such as full-width letters and ligatures, are valid in normal form C but
+	// look like other letters.
 	if !norm.NFKC.IsNormalString(s) {
-		return refuse("has letters that only look like others (compatibility forms): send %s", quote(norm.NFKC.String(s)))
+		return refuse("has letters that only look like others (compatibility forms): send %s",
+			quote(norm.NFKC.String(s)))
 	}
 	if a, b, mixed := mixedScripts(s); mixed {
 		return refuse("mixes %s and %s letters, which can look alike", a, b)
@@ -63,7 +67,8 @@ func Path(s string) (string, error) {
 	return s, nil
 }
 
-// pathRune says what is wrong with a character of a path. It returns nothing if the character is allowed.
+// pathRune says what is wrong with a character of a path. It returns nothing if the character is
+// allowed.
 func pathRune(r rune, first bool) string {
 	if r < utf8.RuneSelf {
 		switch {
@@ -80,8 +85,8 @@ func pathRune(r rune, first bool) string {
 		return fmt.Sprintf("has a character that is not allowed (%q)", r)
 	}
 	switch {
-	// These are invisible, although Unicode calls some of them letters or marks: Hangul fillers, variation selectors, the
-	// grapheme joiner (UTS #39, section 3.1).
+	// These are invisible, although Unicode calls some of them letters or marks: Hangul fillers,
+	// variation selectors, the grapheme joiner (UTS #39, section 3.1).
 	case unicode.In(r, unicode.Other_Default_Ignorable_Code_Point, unicode.Variation_Selector):
 		return fmt.Sprintf("has an invisible character (%U)", r)
 	case unicode.IsLetter(r), unicode.Is(unicode.Nd, r):
@@ -95,8 +100,8 @@ func pathRune(r rune, first bool) string {
 	return fmt.Sprintf("has a character that is neither letter nor digit (%U)", r)
 }
 
-// lookalikes are scripts with letters that look alike. A path may use only one of them. Two paths in different scripts can
-// still look the same, and listings then show both.
+// lookalikes are scripts with letters that look alike. A path may use only one of them. Two paths
+// in different scripts can still look the same, and listings then show both.
 var lookalikes = []struct {
 	name  string
 	table *unicode.RangeTable

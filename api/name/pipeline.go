@@ -34,8 +34,8 @@ func ParsePipeline(s string) (PipelineName, error) {
 	return PipelineName{Vault: vault, Name: pipeline}, nil
 }
 
-// Variable checks the name of an environment variable: letters (case counts), digits and '_', not beginning with a
-// digit.
+// Variable checks the name of an environment variable: letters (case counts), digits and '_', not
+// beginning with a digit.
 func Variable(s string) (string, error) {
 	refuse := func(format string, args ...any) (string, error) {
 		return "", &Error{What: "variable", Input: s, Reason: fmt.Sprintf(format, args...)}
@@ -56,8 +56,9 @@ func Variable(s string) (string, error) {
 	return s, nil
 }
 
-// ReservedVariable reports whether a variable must be allowed by its name. Such variables decide which program runs and which
-// files it reads, or belong to Hizo. Somebody who could set them would control the job.
+// ReservedVariable reports whether a variable must be allowed by its name. Such variables decide
+// which program runs and which files it reads, or belong to Hizo. Somebody who could set them would
+// control the job.
 func ReservedVariable(s string) bool {
 	switch s {
 	case "PATH", "HOME", "SHELL", "IFS", "ENV", "BASH_ENV", "PROMPT_COMMAND", "GCONV_PATH",

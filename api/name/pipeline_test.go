@@ -7,10 +7,14 @@ import (
 )
 
 func TestPipelineNames(t *testing.T) {
-	if p, err := ParsePipeline("ml/train"); err != nil || p != (PipelineName{"ml", "train"}) || p.String() != "ml/train" {
+	if p, err := ParsePipeline("ml/train"); err != nil || p != (PipelineName{"ml", "train"}) ||
+		p.String() != "ml/train" {
 		t.Errorf("ml/train is %v, %v", p, err)
 	}
-	for _, bad := range []string{"", "ml", "ml/", "/train", "ml/a/b", "ML/train", "ml/Train", "ml/..", "ml/ train", "ml/" + strings.Repeat("a", MaxPipeline+1)} {
+	for _, bad := range []string{
+		"", "ml", "ml/", "/train", "ml/a/b", "ML/train", "ml/Train", "ml/..", "ml/ train",
+		"ml/" + strings.Repeat("a", MaxPipeline+1),
+	} {
 		if p, err := ParsePipeline(bad); !errors.Is(err, ErrNotCanonical) {
 			t.Errorf("%q is %v, %v", bad, p, err)
 		}
@@ -29,7 +33,8 @@ func TestVariables(t *testing.T) {
 		}
 	}
 	for n, want := range map[string]bool{
-		"PATH": true, "HOME": true, "LD_PRELOAD": true, "LC_ALL": true, "DYLD_X": true, "PYTHONPATH": true, "HIZO_TOKEN": true,
+		"PATH": true, "HOME": true, "LD_PRELOAD": true, "LC_ALL": true, "DYLD_X": true, "PYTHONPATH": true,
+		"HIZO_TOKEN":    true,
 		"_JAVA_OPTIONS": true, "GIT_SSH": true, "GIT_COMMIT": false, "PYTHONUNBUFFERED": false,
 		"PGPASSWORD": false, "LDAP_PASSWORD": false, "MY_PATH": false, "path": false,
 	} {

@@ -8,7 +8,8 @@ import (
 	"unicode/utf8"
 )
 
-// Quoting appends a value to out, so that a reader of some format gets exactly this value back. Its errors hold no part of the value.
+// Quoting appends a value to out, so that a reader of some format gets exactly this value back. Its
+// errors hold no part of the value.
 type Quoting func(out, value []byte) ([]byte, error)
 
 // Quotings has the quotings that people can name.
@@ -67,7 +68,8 @@ func within(quote byte, inner Quoting) Quoting {
 
 const hexDigits = "0123456789ABCDEF"
 
-// percent encodes all bytes but the unreserved ones and those in keep (RFC 3986, sections 2.1 and 2.3).
+// percent encodes all bytes but the unreserved ones and those in keep (RFC 3986, sections 2.1 and
+// 2.3).
 func percent(keep string) Quoting {
 	return func(out, value []byte) ([]byte, error) {
 		for _, b := range value {
@@ -96,7 +98,8 @@ func jsonString(out, value []byte) ([]byte, error) {
 	return out, nil
 }
 
-// libpqString writes the inside of a quoted value (PostgreSQL manual, "Keyword/Value Connection Strings").
+// libpqString writes the inside of a quoted value (PostgreSQL manual, "Keyword/Value Connection
+// Strings").
 func libpqString(out, value []byte) ([]byte, error) {
 	return backslashed(out, value, `'\`), nil
 }

@@ -37,7 +37,8 @@ func ParseResource(s string) (Resource, error) {
 	return Resource{Vault: vault, Path: path}, nil
 }
 
-// Reference names one field of a secret: hizo://VAULT/PATH#FIELD, or with @VERSION at the end for one version.
+// Reference names one field of a secret: hizo://VAULT/PATH#FIELD, or with @VERSION at the end for
+// one version.
 type Reference struct {
 	Resource
 	Field   string
@@ -52,15 +53,18 @@ func (r Reference) String() string {
 	return s
 }
 
-// IsReference reports whether a text begins like a reference. Environment files mix references and plain values. The text may
-// still be invalid.
+// IsReference reports whether a text begins like a reference. Environment files mix references and
+// plain values. The text may still be invalid.
 func IsReference(s string) bool { return strings.HasPrefix(s, Scheme) }
 
 // ParseReference reads hizo://VAULT/PATH#FIELD[@VERSION].
 func ParseReference(s string) (Reference, error) {
 	ref, err := ParseGrant(s)
 	if ref.Field == AllFields {
-		return Reference{}, &Error{What: "reference", Input: s, Reason: "stands for many variables, so only a pipeline takes it, without a name: `hizo pipeline env set VAULT/NAME 'hizo://VAULT/PATH#*'`"}
+		return Reference{}, &Error{
+			What: "reference", Input: s,
+			Reason: "stands for many variables, so only a pipeline takes it, without a name: `hizo pipeline env set VAULT/NAME 'hizo://VAULT/PATH#*'`",
+		}
 	}
 	return ref, err
 }
@@ -135,8 +139,8 @@ func ParseLeaseRole(s string) (LeaseRole, error) {
 	return LeaseRole{Vault: vault, Role: role}, nil
 }
 
-// LeaseReference names the user name or the password of a lease: hizo-lease://VAULT/ROLE#username or #password. All references
-// of one run to the same role share one lease.
+// LeaseReference names the user name or the password of a lease: hizo-lease://VAULT/ROLE#username
+// or #password. All references of one run to the same role share one lease.
 type LeaseReference struct {
 	LeaseRole
 	Field string
@@ -150,7 +154,8 @@ const (
 
 func (r LeaseReference) String() string { return LeaseScheme + r.LeaseRole.String() + "#" + r.Field }
 
-// IsLeaseReference reports whether a text begins like a reference to a lease. The text may still be invalid.
+// IsLeaseReference reports whether a text begins like a reference to a lease. The text may still be
+// invalid.
 func IsLeaseReference(s string) bool { return strings.HasPrefix(s, LeaseScheme) }
 
 // ParseLeaseReference reads hizo-lease://VAULT/ROLE#username or #password.

@@ -31,7 +31,8 @@ func ParseUpstream(s string) (Upstream, error) {
 	return Upstream{Vault: vault, Name: upstream}, nil
 }
 
-// The fields of a reference to an upstream. All of them describe the broker's listener, and none the server or its credential.
+// The fields of a reference to an upstream. All of them describe the broker's listener, and none
+// the server or its credential.
 const (
 	ConnectURL    = "url"
 	ConnectHost   = "host"
@@ -40,7 +41,8 @@ const (
 	ConnectPass   = "pass"
 )
 
-// ConnectReference tells a job how to reach the broker of an upstream: hizo-connect://VAULT/NAME[#FIELD].
+// ConnectReference tells a job how to reach the broker of an upstream:
+// hizo-connect://VAULT/NAME[#FIELD].
 type ConnectReference struct {
 	Upstream
 	Field string // never empty
@@ -51,7 +53,8 @@ func (r ConnectReference) String() string {
 	return strings.TrimSuffix(ConnectScheme+r.Upstream.String()+"#"+r.Field, "#"+ConnectURL)
 }
 
-// IsConnectReference reports whether a text begins like a reference to an upstream. The text may still be invalid.
+// IsConnectReference reports whether a text begins like a reference to an upstream. The text may
+// still be invalid.
 func IsConnectReference(s string) bool { return strings.HasPrefix(s, ConnectScheme) }
 
 // ParseConnectReference reads hizo-connect://VAULT/NAME[#FIELD]. The default field is ConnectURL.
@@ -62,7 +65,10 @@ func ParseConnectReference(s string) (ConnectReference, error) {
 		field = ConnectURL
 	}
 	if !ok || !slices.Contains([]string{ConnectURL, ConnectHost, ConnectPort, ConnectSocket, ConnectPass}, field) {
-		return ConnectReference{}, &Error{What: "reference", Input: s, Reason: "must be hizo-connect://VAULT/NAME, alone or with #url, #host, #port, #socket or #pass"}
+		return ConnectReference{}, &Error{
+			What: "reference", Input: s,
+			Reason: "must be hizo-connect://VAULT/NAME, alone or with #url, #host, #port, #socket or #pass",
+		}
 	}
 	upstream, err := ParseUpstream(where)
 	if err != nil {
@@ -71,4 +77,6 @@ func ParseConnectReference(s string) (ConnectReference, error) {
 	return ConnectReference{Upstream: upstream, Field: field}, nil
 }
 
-var errComposedConnect = &Error{What: "reference", Input: ConnectScheme + "...", Reason: "can't be part of a text: give it a variable of its own"}
+var errComposedConnect = &Error{
+	What: "reference", Input: ConnectScheme + "...", Reason: "can't be part of a text: give it a variable of its own",
+}

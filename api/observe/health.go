@@ -57,18 +57,24 @@ func evaluateReadiness(st cluster.Status, late, silent time.Duration) Readiness 
 	case !st.Initialized:
 		addReason(NotInitialized, "this node belongs to no cluster yet: run hizo cluster init, or give it a join token")
 	case st.SealedFlag:
-		addReason(Sealed, "the cluster was sealed manually (hizo cluster seal): enter the key holders' shares with hizo cluster unseal")
+		addReason(Sealed,
+			"the cluster was sealed manually (hizo cluster seal): enter the key holders' shares with hizo cluster unseal")
 	case st.Sealed:
-		addReason(Sealed, "this node holds no keys: wait until enough nodes are up to unseal each other, or enter the key holders' shares with hizo cluster unseal")
+		addReason(Sealed,
+			"this node holds no keys: wait until enough nodes are up to unseal each other, or enter the key holders' shares with hizo cluster unseal")
 	}
 	switch {
 	case !st.Initialized:
 	case st.Leader.ID == "":
-		addReason(Leaderless, "no leader is known: a quorum of voters must be up and reachable; a removed node (hizo cluster members) must join again")
+		addReason(Leaderless,
+			"no leader is known: a quorum of voters must be up and reachable; a removed node (hizo cluster members) must join again")
 	case late > maxLag:
-		addReason(Behind, "the state of this node is %s behind its leader's: it catches up by itself while it can reach the leader and its disk keeps up", late.Round(100*time.Millisecond))
+		addReason(Behind,
+			"the state of this node is %s behind its leader's: it catches up by itself while it can reach the leader and its disk keeps up", late.Round(100*time.Millisecond))
 	case silent > 2*maxLag:
-		addReason(Behind, "the leader %s has not reported its applied index for %s: this node may be partitioned from it", st.Leader.ID, silent.Round(time.Second))
+		addReason(Behind,
+			"the leader %s has not reported its applied index for %s: this node may be partitioned from it",
+			st.Leader.ID, silent.Round(time.Second))
 	}
 	if d := st.Disk; d.Low {
 		addReason(DiskFull, "%s", d.Describe())
@@ -111,8 +117,8 @@ type Health struct {
 	Text  string `json:"text,omitempty"`
 }
 
-// healthz reports whether the process works. It ignores what a restart would not repair, such as a sealed node, a lost quorum
-// or a full disk.
+// healthz reports whether the process works. It ignores what a restart would not repair, such as a
+// sealed node, a lost quorum or a full disk.
 func (s *Server) healthz(w http.ResponseWriter, req *http.Request) {
 	h := Health{Alive: true, Node: s.cfg.Node}
 	if node := s.node.Load(); node != nil && !s.stopping.Load() {

@@ -16,7 +16,8 @@ func TestLag(t *testing.T) {
 	expect := func(applied uint64, late, silent time.Duration) {
 		t.Helper()
 		if l1, s1 := l.behind(applied); l1 != late || s1 != silent {
-			t.Errorf("applied %d at %s: late %s, silent %s; want %s and %s", applied, now.Sub(start), l1, s1, late, silent)
+			t.Errorf("applied %d at %s: late %s, silent %s; want %s and %s", applied, now.Sub(start),
+				l1, s1, late, silent)
 		}
 	}
 	expect(0, 0, -1)
@@ -45,7 +46,8 @@ type unanswered struct{ error }
 func (u unanswered) LeaderPosition(context.Context) (uint64, error) { return 0, u.error }
 func (unanswered) Applied() uint64                                  { return 1 }
 
-// A node that joins over a full link never learns how far the leader is. It must not say that it keeps up.
+// A node that joins over a full link never learns how far the leader is. It must not say that it
+// keeps up.
 func TestLagWithoutAnyResponse(t *testing.T) {
 	now := time.Unix(1000, 0)
 	l := newLagTracker(func() time.Time { return now })
@@ -56,7 +58,8 @@ func TestLagWithoutAnyResponse(t *testing.T) {
 		now = now.Add(time.Second)
 	}
 	late, silent := l.behind(1)
-	if r := evaluateReadiness(cluster.Status{Initialized: true, Leader: cluster.LeaderInfo{ID: "n2"}}, late, silent); r.Ready || r.LagMS != 40_000 {
+	if r := evaluateReadiness(cluster.Status{Initialized: true, Leader: cluster.LeaderInfo{ID: "n2"}}, late,
+		silent); r.Ready || r.LagMS != 40_000 {
 		t.Errorf("ready %v with a lag of %d ms, want not ready and 40 s", r.Ready, r.LagMS)
 	}
 }
@@ -81,10 +84,16 @@ func TestReadinessReasons(t *testing.T) {
 		{"the leader is silent", fine, 0, 2*maxLag + 1, []string{Behind}},
 		{"not initialized", cluster.Status{ID: "n1", Sealed: true}, 0, -1, []string{NotInitialized}},
 		{"sealed", with(func(s *cluster.Status) { s.Sealed = true }), 0, 0, []string{Sealed}},
-		{"sealed manually, keys still held", with(func(s *cluster.Status) { s.SealedFlag = true }), 0, 0, []string{Sealed}},
-		{"leaderless: late is a matter of course", with(func(s *cluster.Status) { s.Leader.ID = "" }), time.Hour, time.Hour, []string{Leaderless}},
+		{"sealed manually, keys still held", with(func(s *cluster.Status) {
+			s.SealedFlag = true
+		}), 0, 0, []string{Sealed}},
+		{"leaderless: late is a matter of course", with(func(s *cluster.Status) {
+			s.Leader.ID = ""
+		}), time.Hour, time.Hour, []string{Leaderless}},
 		{"full disk", with(func(s *cluster.Status) { s.Disk.Low = true }), 0, 0, []string{DiskFull}},
-		{"several", with(func(s *cluster.Status) { s.Sealed, s.Disk.Low = true, true }), time.Minute, 0, []string{Sealed, Behind, DiskFull}},
+		{"several", with(func(s *cluster.Status) {
+			s.Sealed, s.Disk.Low = true, true
+		}), time.Minute, 0, []string{Sealed, Behind, DiskFull}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			r := evaluateReadiness(tt.st, tt.late, tt.silent)

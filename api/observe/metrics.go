@@ -18,14 +18,16 @@ import (
 // handler serves /metrics, with the metrics of the node, the Go runtime and the process.
 func (s *Server) handler() http.Handler {
 	own := prometheus.NewRegistry()
-	own.MustRegister(collector{s}, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	own.MustRegister(collector{s}, collectors.NewGoCollector(),
+		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	return promhttp.HandlerFor(prometheus.Gatherers{own, prometheus.GathererFunc(s.gatherNode)}, promhttp.HandlerOpts{
-		MaxRequestsInFlight: 4, Timeout: 10 * time.Second, ErrorHandling: promhttp.ContinueOnError, ErrorLog: scrapeLog{s},
+		MaxRequestsInFlight: 4, Timeout: 10 * time.Second, ErrorHandling: promhttp.ContinueOnError,
+		ErrorLog: scrapeLog{s},
 	})
 }
 
-// gatherNode gathers the metrics that were passed to Attach. It returns none while the node opens or
-// closes, so that a scrape cannot block on it.
+// gatherNode gathers the metrics that were passed to Attach. It returns none while the node opens
+// or closes, so that a scrape cannot block on it.
 func (s *Server) gatherNode() ([]*dto.MetricFamily, error) {
 	node := s.node.Load()
 	if node == nil || node.metrics == nil || s.stopping.Load() {
@@ -55,7 +57,8 @@ func (collector) Describe(chan<- *prometheus.Desc) {}
 func (c collector) Collect(ch chan<- prometheus.Metric) {
 	s, g := c.server, gauges(ch)
 	r := s.Readiness()
-	g.setByLabel("hizo_build_info", "Always 1. The label is the version of hizod.", "version", map[string]int{s.cfg.Version: 1})
+	g.setByLabel("hizo_build_info", "Always 1. The label is the version of hizod.", "version",
+		map[string]int{s.cfg.Version: 1})
 	g.collectReadiness(r)
 	g.collectSeal(&s.sealHealth)
 	node := s.node.Load()
@@ -96,7 +99,9 @@ func oneIf(b bool) int {
 
 func (g gauges) collectReadiness(r Readiness) {
 	g.setBool("hizo_ready", "1 if /readyz returns 200.", r.Ready)
-	reasons := map[string]int{Starting: 0, Stopping: 0, NotInitialized: 0, Sealed: 0, Leaderless: 0, Behind: 0, DiskFull: 0}
+	reasons := map[string]int{
+		Starting: 0, Stopping: 0, NotInitialized: 0, Sealed: 0, Leaderless: 0, Behind: 0, DiskFull: 0,
+	}
 	for _, reason := range r.Reasons {
 		reasons[reason.Reason] = 1
 	}
@@ -109,8 +114,10 @@ func (g gauges) collectSeal(h *sealHealth) {
 	if !h.checked {
 		return
 	}
-	g.setBool("hizo_seal_healthy", "1 if the seal (HSM or key file) passed its last health check, or was only busy.", h.ok)
-	g.setBool("hizo_seal_busy", "1 if the last health check of the seal timed out while the seal served other calls.", h.busy)
+	g.setBool("hizo_seal_healthy", "1 if the seal (HSM or key file) passed its last health check, or was only busy.",
+		h.ok)
+	g.setBool("hizo_seal_busy", "1 if the last health check of the seal timed out while the seal served other calls.",
+		h.busy)
 	g.set("hizo_seal_check_duration_seconds", "Duration of the last health check of the seal.", h.took.Seconds())
 }
 
@@ -125,8 +132,11 @@ func (g gauges) collectStatus(st cluster.Status) {
 	g.set("hizo_raft_term", "Current Raft term.", float64(st.Term))
 	g.set("hizo_raft_last_index", "Last index in this node's log.", float64(st.LastIndex))
 	g.set("hizo_applied_index", "Last log index applied to this node's state.", float64(st.Applied))
-	g.set("hizo_clock_skew_seconds", "Median offset of the voters' clocks from this node's clock, as last measured by the leader.", st.ClockSkew.Seconds())
-	g.set("hizo_share_threshold", "Nodes required to unseal another node; 0 if nodes hold no key shares.", float64(st.Threshold))
+	g.set("hizo_clock_skew_seconds",
+		"Median offset of the voters' clocks from this node's clock, as last measured by the leader.",
+		st.ClockSkew.Seconds())
+	g.set("hizo_share_threshold", "Nodes required to unseal another node; 0 if nodes hold no key shares.",
+		float64(st.Threshold))
 
 	states := map[string]int{"voter": 0, "nonvoter": 0, "unapproved": 0, "quarantined": 0, "without_share": 0}
 	for _, m := range st.Members {
@@ -136,39 +146,55 @@ func (g gauges) collectStatus(st cluster.Status) {
 		states["quarantined"] += oneIf(m.Quarantined)
 		states["without_share"] += oneIf(m.Voter && !m.HasShare)
 	}
-	g.setByLabel("hizo_members", "Members by state: voter, nonvoter, unapproved, quarantined, without_share. A member can be in several states.", "state", states)
+	g.setByLabel("hizo_members",
+		"Members by state: voter, nonvoter, unapproved, quarantined, without_share. A member can be in several states.",
+		"state", states)
 
-	g.set("hizo_disk_free_bytes", "Space available to this process on the file system of data_dir.", float64(st.Disk.Free))
+	g.set("hizo_disk_free_bytes", "Space available to this process on the file system of data_dir.",
+		float64(st.Disk.Free))
 	g.set("hizo_disk_total_bytes", "Size of the file system of data_dir.", float64(st.Disk.Total))
-	g.set("hizo_disk_reserve_bytes", "Free space below which this node rejects writes; 0 if there is no reserve.", float64(st.Disk.Reserve))
+	g.set("hizo_disk_reserve_bytes", "Free space below which this node rejects writes; 0 if there is no reserve.",
+		float64(st.Disk.Reserve))
 	g.setBool("hizo_disk_low", "1 while free space is below the reserve.", st.Disk.Low)
 }
 
 func (g gauges) collectState(store *fsm.Store, counts stateCounts) {
 	g.set("hizo_cluster_time_seconds", "Cluster time in Unix seconds.", float64(store.Time())/1000)
-	g.set("hizo_security_engineers", "Enabled users with the role SecurityEngineer. Keep at least two, because only they can manage users.", float64(store.SecurityEngineers()))
+	g.set("hizo_security_engineers",
+		"Enabled users with the role SecurityEngineer. Keep at least two, because only they can manage users.",
+		float64(store.SecurityEngineers()))
 	access, _ := store.Access()
-	g.set("hizo_break_glass_timestamp_seconds", "When key holders last enrolled a SecurityEngineer with their shares, in Unix seconds of cluster time; 0 if never.", float64(access.Enrolled)/1000)
+	g.set("hizo_break_glass_timestamp_seconds",
+		"When key holders last enrolled a SecurityEngineer with their shares, in Unix seconds of cluster time; 0 if never.", float64(access.Enrolled)/1000)
 	backup, _ := store.LastBackup()
-	g.set("hizo_backup_timestamp_seconds", "Creation time of the latest verified backup, in Unix seconds of cluster time; 0 if there is none.", float64(backup.Verified)/1000)
+	g.set("hizo_backup_timestamp_seconds",
+		"Creation time of the latest verified backup, in Unix seconds of cluster time; 0 if there is none.",
+		float64(backup.Verified)/1000)
 	g.set("hizo_backup_bytes", "Size of the latest verified backup.", float64(backup.VerifiedBytes))
 
-	g.setByLabel("hizo_rotations", "Secret rotations by state: waiting, due, running, failing, overdue, paused. A rotation can be in several states.", "state", counts.rotations)
-	g.set("hizo_rotation_overdue_seconds", "How long the most overdue rotation has been due or failing.", counts.overdue.Seconds())
-	g.set("hizo_key_rotations_due", "Rotations of the cluster's own keys that have started but not finished.", float64(counts.keys))
-	g.setByLabel("hizo_leases", "Leases by state: active, revoking, failed (revocation failed; see hizo lease failed list).", "state", map[string]int{
-		"active": counts.leases.Held, "revoking": counts.leases.Revoking, "failed": counts.leases.Irrevocable,
-	})
+	g.setByLabel("hizo_rotations",
+		"Secret rotations by state: waiting, due, running, failing, overdue, paused. A rotation can be in several states.", "state", counts.rotations)
+	g.set("hizo_rotation_overdue_seconds", "How long the most overdue rotation has been due or failing.",
+		counts.overdue.Seconds())
+	g.set("hizo_key_rotations_due", "Rotations of the cluster's own keys that have started but not finished.",
+		float64(counts.keys))
+	g.setByLabel("hizo_leases",
+		"Leases by state: active, revoking, failed (revocation failed; see hizo lease failed list).", "state",
+		map[string]int{
+			"active": counts.leases.Held, "revoking": counts.leases.Revoking, "failed": counts.leases.Irrevocable,
+		})
 }
 
 func (g gauges) collectAudit(store *fsm.Store, now time.Time) {
 	checkpoint, ok := store.LatestCheckpoint() // read before the size, so that it does not exceed the size
 	size := store.AuditSize()
 	g.set("hizo_audit_records", "Records in the audit log.", float64(size))
-	g.set("hizo_audit_unsigned_records", "Audit records that no signed checkpoint covers yet.", float64(size-min(size, checkpoint.Size)))
+	g.set("hizo_audit_unsigned_records", "Audit records that no signed checkpoint covers yet.",
+		float64(size-min(size, checkpoint.Size)))
 	g.set("hizo_checkpoint_records", "Audit records that the latest checkpoint covers.", float64(checkpoint.Size))
 	if ok {
-		g.set("hizo_checkpoint_age_seconds", "Age of the latest checkpoint by this node's clock. It grows while there are no new audit records.",
+		g.set("hizo_checkpoint_age_seconds",
+			"Age of the latest checkpoint by this node's clock. It grows while there are no new audit records.",
 			max(0, now.Sub(time.UnixMilli(checkpoint.Time)).Seconds()))
 	}
 
@@ -178,7 +204,10 @@ func (g gauges) collectAudit(store *fsm.Store, now time.Time) {
 		cursor := store.SinkCursor(s.Name)
 		lag, skipped = max(lag, sink.Lag(store, cursor.Next)), skipped+cursor.Skipped
 	}
-	g.set("hizo_audit_sink_lag_seconds", "Age of the oldest audit record not yet delivered to every sink. Archives batch records for up to an hour.", lag.Seconds())
+	g.set("hizo_audit_sink_lag_seconds",
+		"Age of the oldest audit record not yet delivered to every sink. Archives batch records for up to an hour.",
+		lag.Seconds())
 	g.set("hizo_audit_sink_skipped_records", "Audit records that the current sinks have skipped.", float64(skipped))
-	g.set("hizo_audit_sink_changes", "Pending changes to audit sinks or to audit retention.", float64(len(store.SinkChanges())))
+	g.set("hizo_audit_sink_changes", "Pending changes to audit sinks or to audit retention.",
+		float64(len(store.SinkChanges())))
 }

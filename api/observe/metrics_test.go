@@ -92,7 +92,9 @@ func TestMetricsOfACluster(t *testing.T) {
 	if _, err := zoe.Secrets().Reveal(ctx, &hizov1.RevealRequest{Vault: vault, Path: path}); err == nil {
 		t.Fatal("a user without roles revealed a value")
 	}
-	if _, err := c.Client().Auth().Login(ctx, &hizov1.LoginRequest{User: "zebrazoe", Password: []byte("wrong " + canary)}); err == nil {
+	if _, err := c.Client().Auth().Login(ctx, &hizov1.LoginRequest{
+		User: "zebrazoe", Password: []byte("wrong " + canary),
+	}); err == nil {
 		t.Fatal("a wrong password logged in")
 	}
 	leader := c.Leader()
@@ -108,7 +110,9 @@ func TestMetricsOfACluster(t *testing.T) {
 		label []string
 	}{
 		{1, "hizo_leader", nil}, {1, "hizo_ready", nil}, {1, "hizo_initialized", nil}, {1, "hizo_leader_known", nil},
-		{1, "hizo_seal_healthy", nil}, {3, "hizo_members", []string{"state", "voter"}}, {2, "hizo_share_threshold", nil},
+		{1, "hizo_seal_healthy", nil}, {
+			3, "hizo_members", []string{"state", "voter"},
+		}, {2, "hizo_share_threshold", nil},
 		{5, "hizo_proposals_total", []string{"outcome", "committed"}}, {5, "hizo_commit_duration_seconds", nil},
 		{5, "hizo_entry_records", nil}, {5, "hizo_log_append_duration_seconds", nil}, {1, "hizo_log_bytes", nil},
 		{5, "hizo_audit_records", nil}, {5, "hizo_applied_index", nil},
@@ -125,12 +129,16 @@ func TestMetricsOfACluster(t *testing.T) {
 			t.Errorf("%s%v = %v, want at least %v", tt.name, tt.label, got, tt.least)
 		}
 	}
-	for _, name := range []string{"hizo_sealed", "hizo_lag_seconds", "hizo_forged_records_total", "hizo_disk_low", "hizo_leader_contact_age_seconds", "hizo_audit_sinks_failing"} {
+	for _, name := range []string{
+		"hizo_sealed", "hizo_lag_seconds", "hizo_forged_records_total", "hizo_disk_low",
+		"hizo_leader_contact_age_seconds", "hizo_audit_sinks_failing",
+	} {
 		if got := value(t, families, name); got != 0 {
 			t.Errorf("%s = %v, want 0", name, got)
 		}
 	}
-	// A leader counts what its clients ask; nobody else does, so that a sum over nodes is the cluster's.
+	// A leader counts what its clients ask; nobody else does, so that a sum over nodes is the
+	// cluster's.
 	for id, s := range watch {
 		if id == leader.ID {
 			continue
@@ -186,7 +194,8 @@ func checkDocs(t *testing.T, served map[string]*dto.MetricFamily) {
 			continue
 		}
 		f := served[name]
-		fmt.Fprintf(&table, "| `%s` | %s | %s | %s |\n", name, strings.ToLower(f.GetType().String()), strings.Join(labelNames(f), ", "), f.GetHelp())
+		fmt.Fprintf(&table, "| `%s` | %s | %s | %s |\n", name, strings.ToLower(f.GetType().String()),
+			strings.Join(labelNames(f), ", "), f.GetHelp())
 	}
 	text, err := os.ReadFile(docs)
 	if err != nil {
@@ -202,7 +211,8 @@ func checkDocs(t *testing.T, served map[string]*dto.MetricFamily) {
 		return
 	}
 	if !*update {
-		t.Fatalf("%s differs from the served metrics; run: go test ./api/observe -run TestMetricsOfACluster -update", docs)
+		t.Fatalf("%s differs from the served metrics; run: go test ./api/observe -run TestMetricsOfACluster -update",
+			docs)
 	}
 	if err := os.WriteFile(docs, []byte(head+begin+table.String()+end+tail), 0o644); err != nil {
 		t.Fatal(err)
@@ -232,9 +242,11 @@ func TestMetricsOfSecurityEngineers(t *testing.T) {
 	check := func(engineers float64, enrolled bool) {
 		t.Helper()
 		families, _ := scrape(t, s)
-		countState, at := value(t, families, "hizo_security_engineers"), value(t, families, "hizo_break_glass_timestamp_seconds")
+		countState, at := value(t, families, "hizo_security_engineers"), value(t, families,
+			"hizo_break_glass_timestamp_seconds")
 		if countState != engineers || (at > 0) != enrolled {
-			t.Errorf("%v SecurityEngineers and an enrollment at %v, want %v and %t", countState, at, engineers, enrolled)
+			t.Errorf("%v SecurityEngineers and an enrollment at %v, want %v and %t", countState,
+				at, engineers, enrolled)
 		}
 	}
 	check(1, false)
@@ -244,7 +256,8 @@ func TestMetricsOfSecurityEngineers(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := c.Client().Cluster().ApproveAccess(t.Context(), &hizov1.ApproveAccessRequest{CodeHash: make([]byte, 32), Share: share}); err != nil {
+		if _, err := c.Client().Cluster().ApproveAccess(t.Context(),
+			&hizov1.ApproveAccessRequest{CodeHash: make([]byte, 32), Share: share}); err != nil {
 			t.Fatal(err)
 		}
 		check(2, i == 1)

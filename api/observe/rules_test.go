@@ -46,7 +46,8 @@ func expressions(t *testing.T) map[string]string {
 			if out[r.Alert] != "" || r.Expr == "" {
 				t.Errorf("alert %q is there twice, or empty", r.Alert)
 			}
-			if !slices.Contains([]string{"critical", "warning", "info"}, r.Labels["severity"]) || r.Annotations["summary"] == "" || r.Annotations["description"] == "" {
+			if !slices.Contains([]string{"critical", "warning", "info"}, r.Labels["severity"]) ||
+				r.Annotations["summary"] == "" || r.Annotations["description"] == "" {
 				t.Errorf("alert %q does not say how bad it is, what, and what to do", r.Alert)
 			}
 			out[r.Alert] = r.Expr
@@ -88,7 +89,8 @@ var (
 	grouped = regexp.MustCompile(`\bby \(([^)]*)\)`)
 )
 
-// Every name, label and value that alert rules and dashboard select by has to be one that is served.
+// Every name, label and value that alert rules and dashboard select by has to be one that is
+// served.
 func rulesHold(t *testing.T, served map[string]*dto.MetricFamily) {
 	t.Helper()
 	isHistogram := func(name string) bool { return served[name].GetType() == dto.MetricType_HISTOGRAM }
@@ -118,7 +120,9 @@ func rulesHold(t *testing.T, served map[string]*dto.MetricFamily) {
 					t.Errorf("%s: %s has no label %s", where, name, label)
 				case by[2] != "=":
 				case !slices.ContainsFunc(served[name].Metric, func(s *dto.Metric) bool {
-					return slices.ContainsFunc(s.Label, func(l *dto.LabelPair) bool { return l.GetName() == label && l.GetValue() == value })
+					return slices.ContainsFunc(s.Label, func(l *dto.LabelPair) bool {
+						return l.GetName() == label && l.GetValue() == value
+					})
 				}):
 					t.Errorf("%s: %s never has %s=%q", where, name, label, value)
 				}
@@ -139,7 +143,9 @@ func TestRulesByPromtool(t *testing.T) {
 	testenv.Integration(t, "promtool")
 	tool := testenv.Programs(t, "promtool")
 	dir := filepath.Dir(alerts)
-	for _, args := range [][]string{{"check", "rules", "alerts.yaml"}, {"test", "rules", "alerts_test.yaml", "alerts_days_test.yaml"}, {"check", "config", "prometheus.yaml"}} {
+	for _, args := range [][]string{{"check", "rules", "alerts.yaml"}, {
+		"test", "rules", "alerts_test.yaml", "alerts_days_test.yaml",
+	}, {"check", "config", "prometheus.yaml"}} {
 		cmd := exec.CommandContext(t.Context(), tool, args...)
 		cmd.Dir = dir
 		if out, err := cmd.CombinedOutput(); err != nil {

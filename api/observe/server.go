@@ -1,11 +1,11 @@
-// Package observe serves a node's monitoring endpoints: /healthz and /readyz for probes, and /metrics
-// for Prometheus. It also exports traces to an OpenTelemetry collector.
+// Package observe serves a node's monitoring endpoints: /healthz and /readyz for probes, and
+// /metrics for Prometheus. It also exports traces to an OpenTelemetry collector.
 //
 // Each package declares its metrics in its own metrics.go, and registers them with the registry in
 // its Config. This package adds the gauges that are derived from a node's status and state.
 //
-// The listener serves plain HTTP without authentication. Responses therefore contain no names except
-// those of nodes: no vault, path, principal or client address.
+// The listener serves plain HTTP without authentication. Responses therefore contain no names
+// except those of nodes: no vault, path, principal or client address.
 package observe
 
 import (
@@ -103,7 +103,8 @@ func Listen(cfg Config) (*Server, error) {
 	s.http = &http.Server{
 		Handler: throttle(budget, limit.CostCall, mux), DisableGeneralOptionsHandler: true,
 		ReadHeaderTimeout: 5 * time.Second, ReadTimeout: 5 * time.Second, WriteTimeout: 30 * time.Second,
-		IdleTimeout: 2 * time.Minute, MaxHeaderBytes: 16 << 10, ErrorLog: slog.NewLogLogger(s.log.Handler(), slog.LevelDebug),
+		IdleTimeout: 2 * time.Minute, MaxHeaderBytes: 16 << 10, ErrorLog: slog.NewLogLogger(s.log.Handler(),
+			slog.LevelDebug),
 	}
 	s.serving.Go(func() {
 		if err := s.http.Serve(l); !errors.Is(err, http.ErrServerClosed) {

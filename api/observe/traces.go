@@ -59,7 +59,9 @@ const (
 func NewTraces(ctx context.Context, cfg TracesConfig) (*Traces, error) {
 	options := []otlptracegrpc.Option{
 		otlptracegrpc.WithEndpoint(cfg.Endpoint), otlptracegrpc.WithTimeout(spansWithin),
-		otlptracegrpc.WithRetry(otlptracegrpc.RetryConfig{Enabled: true, InitialInterval: time.Second, MaxInterval: 5 * time.Second, MaxElapsedTime: spansWithin}),
+		otlptracegrpc.WithRetry(otlptracegrpc.RetryConfig{
+			Enabled: true, InitialInterval: time.Second, MaxInterval: 5 * time.Second, MaxElapsedTime: spansWithin,
+		}),
 	}
 	if cfg.Plaintext {
 		options = append(options, otlptracegrpc.WithInsecure())
@@ -93,7 +95,9 @@ func NewTraces(ctx context.Context, cfg TracesConfig) (*Traces, error) {
 		sdk.WithResource(resource.NewSchemaless(
 			attribute.String("service.name", "hizo"), attribute.String("service.version", cfg.Version),
 			attribute.String("service.instance.id", cfg.Node))),
-		sdk.WithRawSpanLimits(sdk.SpanLimits{AttributeValueLengthLimit: 128, AttributeCountLimit: 8, EventCountLimit: 0, LinkCountLimit: 0}),
+		sdk.WithRawSpanLimits(sdk.SpanLimits{
+			AttributeValueLengthLimit: 128, AttributeCountLimit: 8, EventCountLimit: 0, LinkCountLimit: 0,
+		}),
 	)
 	return &Traces{provider: provider, tracer: provider.Tracer("github.com/hizo/hizo")}, nil
 }
@@ -112,7 +116,8 @@ func (t *Traces) Begin(ctx context.Context, name, parent string) (context.Contex
 		if span.IsRecording() {
 			span.SetAttributes(attribute.String("rpc.system", "grpc"), attribute.Int("rpc.grpc.status_code", int(code)))
 			switch code {
-			case codes.Unknown, codes.DeadlineExceeded, codes.Unimplemented, codes.Internal, codes.Unavailable, codes.DataLoss:
+			case codes.Unknown, codes.DeadlineExceeded, codes.Unimplemented, codes.Internal, codes.Unavailable,
+				codes.DataLoss:
 				span.SetStatus(otelcodes.Error, code.String()) // the codes that OpenTelemetry treats as server errors
 			}
 		}

@@ -29,7 +29,9 @@ type otlp struct {
 	raw   bytes.Buffer
 }
 
-func (o *otlp) Export(_ context.Context, req *collector.ExportTraceServiceRequest) (*collector.ExportTraceServiceResponse, error) {
+func (o *otlp) Export(
+	_ context.Context, req *collector.ExportTraceServiceRequest,
+) (*collector.ExportTraceServiceResponse, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	b, err := proto.Marshal(req)
@@ -47,7 +49,9 @@ func (o *otlp) Export(_ context.Context, req *collector.ExportTraceServiceReques
 
 func traces(t *testing.T, endpoint string, sample float64) *observe.Traces {
 	t.Helper()
-	tr, err := observe.NewTraces(t.Context(), observe.TracesConfig{Endpoint: endpoint, Plaintext: true, Sample: sample, Node: "n1"})
+	tr, err := observe.NewTraces(t.Context(), observe.TracesConfig{
+		Endpoint: endpoint, Plaintext: true, Sample: sample, Node: "n1",
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -73,7 +77,9 @@ func TestTracesReachACollector(t *testing.T) {
 	if _, err := c.Engineer.Vaults().CreateVault(ctx, &hizov1.CreateVaultRequest{Name: "zebravault"}); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.Engineer.Secrets().Put(t.Context(), &hizov1.PutRequest{Vault: "zebravault", Path: "zebra/path", Fields: map[string][]byte{"f": []byte(canary)}}); err != nil {
+	if _, err := c.Engineer.Secrets().Put(t.Context(), &hizov1.PutRequest{
+		Vault: "zebravault", Path: "zebra/path", Fields: map[string][]byte{"f": []byte(canary)},
+	}); err != nil {
 		t.Fatal(err)
 	}
 	if err := tr.Close(t.Context()); err != nil {
@@ -98,7 +104,8 @@ func TestTracesReachACollector(t *testing.T) {
 			commit = s
 		}
 	}
-	if commit == nil || commit.StartTimeUnixNano < root.StartTimeUnixNano || commit.EndTimeUnixNano > root.EndTimeUnixNano {
+	if commit == nil || commit.StartTimeUnixNano < root.StartTimeUnixNano ||
+		commit.EndTimeUnixNano > root.EndTimeUnixNano {
 		t.Errorf("the commit is not a part of the call: %v", commit)
 	}
 	for _, text := range []string{"zebra", canary, "user/", "alice"} {

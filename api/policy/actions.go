@@ -2,7 +2,8 @@ package policy
 
 import "slices"
 
-// Action is what a principal wants to do. Its text is the identifier of the Cedar action: Hizo::Action::"reveal".
+// Action is what a principal wants to do. Its text is the identifier of the Cedar action:
+// Hizo::Action::"reveal".
 type Action string
 
 // Actions on secrets. Custom policies apply only to these. All other actions are governed by the
@@ -20,8 +21,9 @@ const (
 	Open     Action = "open"     // on a Pipeline: one of its sealed values or ID tokens, encrypted to an execution key
 )
 
-// Actions on watches and consumers. Custom policies decide about them too. If no policy mentions Watch or Consume, Inject decides:
-// a workload that gets a value may learn that there is a new one, and may report which one it uses.
+// Actions on watches and consumers. Custom policies decide about them too. If no policy mentions
+// Watch or Consume, Inject decides: a workload that gets a value may learn that there is a new one,
+// and may report which one it uses.
 const (
 	Watch        Action = "watch"         // on a Secret, on a Vault, or on the caller: its pipeline
 	Consume      Action = "consume"       // on a Secret, or on the caller: removing its consumer
@@ -84,7 +86,8 @@ const (
 	AuditVerify Action = "audit.verify" // checkpoints and consistency proofs
 )
 
-// Actions on the cluster: on the System or a Node. There is none for unsealing, because a valid share is enough.
+// Actions on the cluster: on the System or a Node. There is none for unsealing, because a valid
+// share is enough.
 const (
 	ClusterStatus     Action = "cluster.status"
 	ClusterMembers    Action = "cluster.members"
@@ -132,7 +135,8 @@ const (
 // leaseActions returns the actions on leases that only shipped policies decide about.
 func leaseActions() []Action {
 	return []Action{
-		LeaseRolePut, LeaseRoleList, LeaseRoleDelete, LeaseList, LeaseRevoke, LeaseDeadList, LeaseDeadRetry, LeaseDeadClear,
+		LeaseRolePut, LeaseRoleList, LeaseRoleDelete, LeaseList, LeaseRevoke, LeaseDeadList, LeaseDeadRetry,
+		LeaseDeadClear,
 	}
 }
 
@@ -166,7 +170,8 @@ func keyActions() []Action {
 	return []Action{VaultRotateKey, KeysRotate, KeysSchedule, KeysList, KeysConfirm, KeysOperators}
 }
 
-// Actions on backups: on the System. There is none for verifying and restoring, because the operators' shares open a backup.
+// Actions on backups: on the System. There is none for verifying and restoring, because the
+// operators' shares open a backup.
 const (
 	BackupCreate Action = "backup.create"
 	BackupList   Action = "backup.list"
@@ -192,24 +197,25 @@ const (
 
 // Actions returns every action, in the order of this file.
 func Actions() []Action {
-	return slices.Concat(secretActions(), leaseActions(), keyActions(), rotationActions(), federationActions(), []Action{
-		Now, Find, VaultCreate, VaultList,
-		UserCreate, UserList, UserDisable, PasswordSet, RoleGrant, RoleRevoke, RoleList,
-		WorkloadCreate, WorkloadList, WorkloadSecretID, CertificateIssue,
-		TokenRevoke, TokenRenew, WhoAmI,
-		LinkCreate, PasskeyEnroll, PasskeyList, PasskeyRevoke,
-		PolicyPut, PolicyList, PolicyGet, PolicyDelete, PolicyExplain,
-		AuditRead, AuditExport, AuditProve, AuditVerify,
-		ClusterStatus, ClusterMembers, ClusterJoinToken, ClusterAttest, ClusterApprove,
-		ClusterRemove, ClusterQuarantine, ClusterLift, ClusterSeal,
-		ClusterPromote, ClusterDemote, ClusterTransfer, ClusterTime, ClusterConfigure,
-		UpstreamPut, UpstreamCheck, UpstreamList, UpstreamDelete,
-		BackupCreate, BackupList, IDTokenPublish,
-		SinkTry, SinkPut, SinkDelete, RetentionSet, SinkConfirm, SinkCancel, SinkList, SinkResend,
-		PipelineCreate, PipelineList, PipelineShow, PipelineGrant, PipelineSet, PipelineDelete,
-		PipelineKey, PipelineRotateKey, PipelineRevokeSeal, PipelineReseal,
-		AuditReleases,
-	})
+	return slices.Concat(secretActions(), leaseActions(), keyActions(), rotationActions(), federationActions(),
+		[]Action{
+			Now, Find, VaultCreate, VaultList,
+			UserCreate, UserList, UserDisable, PasswordSet, RoleGrant, RoleRevoke, RoleList,
+			WorkloadCreate, WorkloadList, WorkloadSecretID, CertificateIssue,
+			TokenRevoke, TokenRenew, WhoAmI,
+			LinkCreate, PasskeyEnroll, PasskeyList, PasskeyRevoke,
+			PolicyPut, PolicyList, PolicyGet, PolicyDelete, PolicyExplain,
+			AuditRead, AuditExport, AuditProve, AuditVerify,
+			ClusterStatus, ClusterMembers, ClusterJoinToken, ClusterAttest, ClusterApprove,
+			ClusterRemove, ClusterQuarantine, ClusterLift, ClusterSeal,
+			ClusterPromote, ClusterDemote, ClusterTransfer, ClusterTime, ClusterConfigure,
+			UpstreamPut, UpstreamCheck, UpstreamList, UpstreamDelete,
+			BackupCreate, BackupList, IDTokenPublish,
+			SinkTry, SinkPut, SinkDelete, RetentionSet, SinkConfirm, SinkCancel, SinkList, SinkResend,
+			PipelineCreate, PipelineList, PipelineShow, PipelineGrant, PipelineSet, PipelineDelete,
+			PipelineKey, PipelineRotateKey, PipelineRevokeSeal, PipelineReseal,
+			AuditReleases,
+		})
 }
 
 // IsAction reports whether an action exists.
@@ -223,7 +229,8 @@ func secretActions() []Action {
 	}
 }
 
-// grantableActions are the actions that a custom policy can permit to principals to whom the shipped policies do not permit them.
+// grantableActions are the actions that a custom policy can permit to principals to whom the
+// shipped policies do not permit them.
 func grantableActions() []Action {
 	return []Action{Inject, List, Versions, Lease, Watch, Consume, ConsumerList, Connect}
 }

@@ -1,9 +1,10 @@
 // Package policy implements access control with Cedar policies. Shipped policies are part of the
 // program, and SecurityEngineers add custom ones.
 //
-// The two kinds are not equal. Custom policies decide about actions on secrets only. The shipped policies alone decide who manages
-// vaults, identities, the audit log and the cluster. They also forbid some actions on secrets, which no custom policy can permit:
-// only SecurityEngineers reveal, and a person has values injected only as a pipeline.
+// The two kinds are not equal. Custom policies decide about actions on secrets only. The shipped
+// policies alone decide who manages vaults, identities, the audit log and the cluster. They also
+// forbid some actions on secrets, which no custom policy can permit: only SecurityEngineers reveal,
+// and a person has values injected only as a pipeline.
 //
 // A Set is immutable and safe for concurrent use. Decide uses no clock and no state, so it is
 // deterministic.
@@ -33,7 +34,8 @@ const (
 	maxNesting    = 64       // brackets, unary operators and ifs within one another
 )
 
-// ShippedPrefix begins the ids of the shipped policies. The name of a custom policy can't contain the slash.
+// ShippedPrefix begins the ids of the shipped policies. The name of a custom policy can't contain
+// the slash.
 const ShippedPrefix = "shipped/"
 
 var (
@@ -97,7 +99,8 @@ var shippedRules = sync.OnceValue(func() []*rule {
 	return rules
 })
 
-// Shipped returns the shipped policies for people to read. Each has one statement, and its id as the name.
+// Shipped returns the shipped policies for people to read. Each has one statement, and its id as
+// the name.
 func Shipped() []Source {
 	var out []Source
 	for _, r := range shippedRules() {
@@ -106,9 +109,9 @@ func Shipped() []Source {
 	return out
 }
 
-// Compile makes a set of the shipped policies and the given ones. It does not check the rules of Validate, because they may
-// have changed since a policy was put. A text that does not parse is an error. The caller must then deny everything that
-// depends on policies.
+// Compile makes a set of the shipped policies and the given ones. It does not check the rules of
+// Validate, because they may have changed since a policy was put. A text that does not parse is an
+// error. The caller must then deny everything that depends on policies.
 func Compile(sources []Source) (*Set, error) {
 	if len(sources) > MaxPolicies {
 		return nil, ErrTooMany
@@ -136,7 +139,8 @@ func Compile(sources []Source) (*Set, error) {
 	return set, nil
 }
 
-// Permits reports whether a policy permits anything, and returns the text of what it forbids, empty if it forbids nothing.
+// Permits reports whether a policy permits anything, and returns the text of what it forbids, empty
+// if it forbids nothing.
 func Permits(source Source) (permits bool, forbids string, err error) {
 	list, err := parse(source.Name, source.Text)
 	for _, p := range list {
@@ -191,7 +195,8 @@ func (r *rule) note(expression ast.IsNode) {
 	})
 }
 
-// noteField notes that the rule reads a field of a value. It reports whether the value has to be inspected too.
+// noteField notes that the rule reads a field of a value. It reports whether the value has to be
+// inspected too.
 func (r *rule) noteField(of ast.IsNode, field string) bool {
 	if v, ok := of.(ast.NodeTypeVariable); !ok || v.Name != "context" {
 		r.readsFields = true

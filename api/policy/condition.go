@@ -17,8 +17,9 @@ import (
 // MaxCondition bounds the text of a condition in bytes.
 const MaxCondition = 4 << 10
 
-// Condition is a Cedar expression in a binding, which the claims of a login must fulfill. It can read context.claims and nothing
-// else, because the gate evaluates it again at each use of the login, when nothing else of the login is known any more.
+// Condition is a Cedar expression in a binding, which the claims of a login must fulfill. It can
+// read context.claims and nothing else, because the gate evaluates it again at each use of the
+// login, when nothing else of the login is known any more.
 //
 //	context.claims.hasTag("ref") && context.claims.getTag("ref") like "refs/tags/v*"
 type Condition struct {
@@ -63,7 +64,9 @@ func ParseCondition(text string) (*Condition, error) {
 		return nil, ownLines(err)
 	}
 	if problem != "" {
-		return nil, ownLines(textError(conditionName, locator{text: conditionHead + text, from: len(conditionHead), to: len(conditionHead) + len(text)}.problem(problem)))
+		return nil, ownLines(textError(conditionName, locator{
+			text: conditionHead + text, from: len(conditionHead), to: len(conditionHead) + len(text),
+		}.problem(problem)))
 	}
 	return c, nil
 }
@@ -148,7 +151,9 @@ func demands(n ast.IsNode, says func(claim, text string) bool) bool {
 		return name != "" && says(name, strings.Trim(string(n.Value.MarshalCedar()), `"`))
 	case ast.NodeTypeContains:
 		set, ok := n.Left.(ast.NodeTypeSet)
-		return ok && len(set.Elements) > 0 && !slices.ContainsFunc(set.Elements, func(e ast.IsNode) bool { return !equal(n.Right, e) })
+		return ok && len(set.Elements) > 0 && !slices.ContainsFunc(set.Elements, func(e ast.IsNode) bool {
+			return !equal(n.Right, e)
+		})
 	}
 	return false
 }
@@ -174,7 +179,9 @@ func (c *Condition) Holds(claims map[string]string) bool {
 	for k, v := range claims {
 		tags[types.String(k)] = types.String(v)
 	}
-	decision, _ := cedar.Authorize(one{c.policy}, types.EntityMap{uid: {UID: uid, Tags: types.NewRecord(tags)}}, cedar.Request{
+	decision, _ := cedar.Authorize(one{c.policy}, types.EntityMap{
+		uid: {UID: uid, Tags: types.NewRecord(tags)},
+	}, cedar.Request{
 		Principal: types.NewEntityUID(typeWorkload, "login"), Action: types.NewEntityUID(typeAction, "login"),
 		Resource: types.NewEntityUID(typeSystem, "hizo"), Context: types.NewRecord(types.RecordMap{"claims": uid}),
 	})

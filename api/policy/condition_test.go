@@ -26,7 +26,8 @@ func TestConditions(t *testing.T) {
 			t.Errorf("%s holds: %t", text, got)
 		}
 	}
-	c, err := ParseCondition("context.claims.hasTag(\"a\") &&\ncontext.claims.getTag(\"a\") == \"x\" || context.claims.hasTag(\"b\")")
+	c, err := ParseCondition(
+		"context.claims.hasTag(\"a\") &&\ncontext.claims.getTag(\"a\") == \"x\" || context.claims.hasTag(\"b\")")
 	if err != nil || strings.Join(c.Claims(), ",") != "a,b" {
 		t.Errorf("asks for %v, %v", c.Claims(), err)
 	}

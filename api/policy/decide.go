@@ -61,7 +61,8 @@ func NeedsNoPermission(r Request) bool {
 	return bare().Decide(r).Allowed
 }
 
-// ruleList gives Cedar the rules in a fixed order, so decisions list their policies in the same order everywhere.
+// ruleList gives Cedar the rules in a fixed order, so decisions list their policies in the same
+// order everywhere.
 type ruleList []*rule
 
 func (rules ruleList) All() iter.Seq2[cedar.PolicyID, *cedar.Policy] {
@@ -99,8 +100,9 @@ func newEvaluation(r Request) *evaluation {
 	return w
 }
 
-// mayMatch returns false if the scope of a rule certainly does not match. That only saves time, because Cedar checks the scope
-// again. Entities have at most one level of parents, so comparing with them is enough.
+// mayMatch returns false if the scope of a rule certainly does not match. That only saves time,
+// because Cedar checks the scope again. Entities have at most one level of parents, so comparing
+// with them is enough.
 func (w *evaluation) mayMatch(r *rule) bool {
 	if !w.mayMatchPrincipal(r) {
 		return false
@@ -125,7 +127,8 @@ func (w *evaluation) mayMatchPrincipal(r *rule) bool {
 			return false
 		}
 	case ast.ScopeTypeIn:
-		if scope.Entity != w.principal && !(scope.Entity.Type == typeRole && slices.Contains(w.roles, string(scope.Entity.ID))) {
+		if scope.Entity != w.principal &&
+			!(scope.Entity.Type == typeRole && slices.Contains(w.roles, string(scope.Entity.ID))) {
 			return false
 		}
 	case ast.ScopeTypeIs:
@@ -141,14 +144,17 @@ func (w *evaluation) authorize(rules ruleList, facts, fields bool) Decision {
 		return Decision{}
 	}
 	w.fields, w.actor, w.object = fields, nil, nil
-	request := cedar.Request{Principal: w.principal, Action: actionUID(w.request.Action), Resource: w.request.Resource.uid}
+	request := cedar.Request{
+		Principal: w.principal, Action: actionUID(w.request.Action), Resource: w.request.Resource.uid,
+	}
 	if facts {
 		request.Context = w.facts()
 	}
 	decision, diagnostic := cedar.Authorize(rules, w, request)
 
 	d := Decision{Allowed: decision == cedar.Allow}
-	// cedar-go skips a policy that fails. That is right for a permit. If a forbid fails, the request must be denied.
+	// cedar-go skips a policy that fails. That is right for a permit. If a forbid fails, the
+	// request must be denied.
 	var failed []string
 	for _, e := range diagnostic.Errors {
 		d.Errors = append(d.Errors, string(e.PolicyID)+": "+e.Message)
@@ -168,7 +174,8 @@ func (w *evaluation) authorize(rules ruleList, facts, fields bool) Decision {
 	return d
 }
 
-// Get implements the entity store of Cedar. Cedar asks for the same two entities for each policy, so they are built once.
+// Get implements the entity store of Cedar. Cedar asks for the same two entities for each policy,
+// so they are built once.
 func (w *evaluation) Get(uid types.EntityUID) (types.Entity, bool) {
 	switch {
 	case uid == w.principal:
@@ -239,7 +246,8 @@ func (w *evaluation) facts() types.Record {
 	return types.NewRecord(facts)
 }
 
-// roleSets has the parents of a user for each combination of roles. The index is a bit mask in the order of Roles.
+// roleSets has the parents of a user for each combination of roles. The index is a bit mask in the
+// order of Roles.
 var roleSets = sync.OnceValue(func() []types.EntityUIDSet {
 	sets := make([]types.EntityUIDSet, 1<<len(Roles()))
 	for mask := range sets {

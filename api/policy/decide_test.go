@@ -20,8 +20,12 @@ func inject(path string) Request {
 
 func TestDecideNamesWhoDecided(t *testing.T) {
 	set := compile(t,
-		Source{"b-permit", `permit(principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");`},
-		Source{"a-permit", `permit(principal == Hizo::Workload::"other", action, resource); permit(principal is Hizo::Workload, action, resource);`},
+		Source{
+			"b-permit", `permit(principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");`,
+		},
+		Source{
+			"a-permit", `permit(principal == Hizo::Workload::"other", action, resource); permit(principal is Hizo::Workload, action, resource);`,
+		},
 		Source{"c-forbid", `forbid(principal, action, resource == Hizo::Secret::"ml/locked");`},
 	)
 	for _, c := range []struct {
@@ -34,14 +38,17 @@ func TestDecideNamesWhoDecided(t *testing.T) {
 		{Request{Principal: alice, Action: Inject, Resource: Secret("ml", "db")}, false, "shipped/only-runs-inject"},
 		{Request{Principal: train, Action: Inject, Resource: Secret("other", "db")}, true, "a-permit#2"},
 		{Request{Principal: alice, Action: WhoAmI, Resource: System()}, true, "shipped/everybody"},
-		{Request{Principal: alice, Action: Reveal, Resource: Secret("ml", "db"), Roles: []string{SecurityEngineer}}, true, "shipped/security-engineer-secrets"},
+		{Request{
+			Principal: alice, Action: Reveal, Resource: Secret("ml", "db"), Roles: []string{SecurityEngineer},
+		}, true, "shipped/security-engineer-secrets"},
 		{Request{Principal: alice, Action: "no-such-action", Resource: System(), Roles: Roles()}, false, ""},
 		{Request{Principal: name.Principal{Kind: "robot", Name: "x"}, Action: WhoAmI, Resource: System()}, false, ""},
 		{Request{Action: WhoAmI, Resource: System()}, false, ""},
 	} {
 		d := set.Decide(c.request)
 		if d.Allowed != c.allowed || strings.Join(d.Policies, " ") != c.policies || len(d.Errors) != 0 {
-			t.Errorf("%s %s on %s: %+v; want %v by %q", c.request.Principal, c.request.Action, c.request.Resource, d, c.allowed, c.policies)
+			t.Errorf("%s %s on %s: %+v; want %v by %q", c.request.Principal, c.request.Action, c.request.Resource, d,
+				c.allowed, c.policies)
 		}
 	}
 }
@@ -65,9 +72,13 @@ func TestFailingPolicies(t *testing.T) {
 		{"a failing permit beside a good one", []Source{{"p", "permit" + fails}, {"q", permit}}, true, "q", 1},
 		{"a failing forbid denies", []Source{{"f", "forbid" + fails}, {"q", permit}}, false, "f", 1},
 		{"a forbid of wrong types denies", []Source{{"f", badType}, {"q", permit}}, false, "f", 1},
-		{"a failing forbid beside one that matches", []Source{{"f", "forbid" + fails}, {"g", `forbid(principal, action, resource);`}, {"q", permit}}, false, "g f", 1},
+		{"a failing forbid beside one that matches", []Source{
+			{"f", "forbid" + fails}, {"g", `forbid(principal, action, resource);`}, {"q", permit},
+		}, false, "g f", 1},
 		{"a failing forbid alone", []Source{{"f", "forbid" + fails}}, false, "f", 1},
-		{"a forbid for others does not fail", []Source{{"f", `forbid(principal == Hizo::Workload::"other", action, resource) when { context.missing };`}, {"q", permit}}, true, "q", 0},
+		{"a forbid for others does not fail", []Source{{
+			"f", `forbid(principal == Hizo::Workload::"other", action, resource) when { context.missing };`,
+		}, {"q", permit}}, true, "q", 0},
 	} {
 		d := compile(t, c.sources...).Decide(inject("db"))
 		if d.Allowed != c.allowed || strings.Join(d.Policies, " ") != c.decided || len(d.Errors) != c.errors {
@@ -86,20 +97,40 @@ func TestFacts(t *testing.T) {
 		yes, no   Request
 		cacheable bool
 	}{
-		{`context.time < datetime("2024-01-01")`, base, with(func(r *Request) { r.Time = time.Unix(1_800_000_000, 0) }), false},
-		{`context has addr && context.addr.isInRange(ip("10.0.0.0/8"))`, base, with(func(r *Request) { r.Addr = netip.MustParseAddr("192.0.2.1") }), false},
-		{`context has addr && context.addr.isInRange(ip("10.0.0.0/8"))`, with(func(r *Request) { r.Addr = netip.MustParseAddr("::ffff:10.0.0.1") }), with(func(r *Request) { r.Addr = netip.Addr{} }), false},
-		{`context has addr && context.addr.isIpv6()`, with(func(r *Request) { r.Addr = netip.MustParseAddr("fe80::1%eth0") }), base, false},
-		{`{"c": context}.c.time < datetime("2024-01-01")`, base, with(func(r *Request) { r.Time = time.Unix(1_800_000_000, 0) }), false},
+		{`context.time < datetime("2024-01-01")`, base, with(func(r *Request) {
+			r.Time = time.Unix(1_800_000_000, 0)
+		}), false},
+		{`context has addr && context.addr.isInRange(ip("10.0.0.0/8"))`, base, with(func(r *Request) {
+			r.Addr = netip.MustParseAddr("192.0.2.1")
+		}), false},
+		{`context has addr && context.addr.isInRange(ip("10.0.0.0/8"))`, with(func(r *Request) {
+			r.Addr = netip.MustParseAddr("::ffff:10.0.0.1")
+		}), with(func(r *Request) { r.Addr = netip.Addr{} }), false},
+		{`context has addr && context.addr.isIpv6()`, with(func(r *Request) {
+			r.Addr = netip.MustParseAddr("fe80::1%eth0")
+		}), base, false},
+		{`{"c": context}.c.time < datetime("2024-01-01")`, base, with(func(r *Request) {
+			r.Time = time.Unix(1_800_000_000, 0)
+		}), false},
 		{`context.method == "secret-id"`, base, with(func(r *Request) { r.Method = "password" }), false},
-		{`context.claims.hasTag("repository") && context.claims.getTag("repository") == "acme/train"`, base, with(func(r *Request) { r.Claims = nil }), false},
-		{`resource.path like "train/*" && resource.vault == "ml"`, base, with(func(r *Request) { r.Resource = Secret("ml", "other/db") }), true},
+		{
+			`context.claims.hasTag("repository") && context.claims.getTag("repository") == "acme/train"`, base,
+			with(func(r *Request) { r.Claims = nil }), false,
+		},
+		{`resource.path like "train/*" && resource.vault == "ml"`, base, with(func(r *Request) {
+			r.Resource = Secret("ml", "other/db")
+		}), true},
 		{`principal.name like "tr*"`, base, with(func(r *Request) { r.Principal.Name = "x" }), true},
 		{`resource in Hizo::Vault::"ml"`, base, with(func(r *Request) { r.Resource = Secret("mm", "train/db") }), true},
-		{`[principal, Hizo::Workload::"x"].contains(Hizo::Workload::"train") && {"a": [resource.path]}.a.contains("train/db")`, base, with(func(r *Request) { r.Resource = Secret("ml", "db") }), true},
-		{`if context.method == "x" then false else resource.path == "train/db"`, base, with(func(r *Request) { r.Method = "x" }), false},
+		{
+			`[principal, Hizo::Workload::"x"].contains(Hizo::Workload::"train") && {"a": [resource.path]}.a.contains("train/db")`, base, with(func(r *Request) { r.Resource = Secret("ml", "db") }), true,
+		},
+		{`if context.method == "x" then false else resource.path == "train/db"`, base, with(func(r *Request) {
+			r.Method = "x"
+		}), false},
 	} {
-		text := `permit(principal is Hizo::Workload, action == Hizo::Action::"inject", resource) when { ` + c.when + ` };`
+		text := `permit(principal is Hizo::Workload, action == Hizo::Action::"inject", resource) when { ` +
+			c.when + ` };`
 		if err := Validate("p", text); err != nil {
 			t.Errorf("%s: %v", c.when, err)
 		}
@@ -201,11 +232,19 @@ func randomSources(r *rand.Rand) []Source {
 		for range 1 + r.IntN(3) {
 			fmt.Fprintf(&text, "%s(%s, %s, %s)%s;\n",
 				pick(r, "permit", "permit", "permit", "forbid"),
-				pick(r, "principal", `principal == Hizo::Workload::"train"`, `principal == Hizo::User::"alice"`, `principal in Hizo::Role::"SecurityEngineer"`,
-					`principal in Hizo::Role::"PipelineOwner"`, `principal is Hizo::Workload`, `principal is Hizo::User in Hizo::Role::"PipelineOwner"`, `principal in Hizo::Workload::"train"`),
-				pick(r, "action", `action == Hizo::Action::"inject"`, `action in [Hizo::Action::"inject", Hizo::Action::"list"]`, `action in Hizo::Action::"reveal"`, `action in []`),
-				pick(r, "resource", `resource == Hizo::Secret::"ml/db"`, `resource in Hizo::Vault::"ml"`, `resource == Hizo::Vault::"ml"`, `resource is Hizo::Secret`, `resource is Hizo::Secret in Hizo::Vault::"ml"`, `resource in Hizo::Secret::"ml/db"`),
-				pick(r, "", "", ` when { resource.path == "db" }`, ` unless { principal.name like "a*" }`, ` when { context.method == "password" }`, ` when { context.missing }`, ` when { context.addr.isLoopback() }`, ` when { principal has name && resource has vault }`),
+				pick(r, "principal", `principal == Hizo::Workload::"train"`, `principal == Hizo::User::"alice"`,
+					`principal in Hizo::Role::"SecurityEngineer"`,
+					`principal in Hizo::Role::"PipelineOwner"`, `principal is Hizo::Workload`,
+					`principal is Hizo::User in Hizo::Role::"PipelineOwner"`, `principal in Hizo::Workload::"train"`),
+				pick(r, "action", `action == Hizo::Action::"inject"`,
+					`action in [Hizo::Action::"inject", Hizo::Action::"list"]`, `action in Hizo::Action::"reveal"`,
+					`action in []`),
+				pick(r, "resource", `resource == Hizo::Secret::"ml/db"`, `resource in Hizo::Vault::"ml"`,
+					`resource == Hizo::Vault::"ml"`, `resource is Hizo::Secret`,
+					`resource is Hizo::Secret in Hizo::Vault::"ml"`, `resource in Hizo::Secret::"ml/db"`),
+				pick(r, "", "", ` when { resource.path == "db" }`, ` unless { principal.name like "a*" }`,
+					` when { context.method == "password" }`, ` when { context.missing }`,
+					` when { context.addr.isLoopback() }`, ` when { principal has name && resource has vault }`),
 			)
 		}
 		sources = append(sources, Source{fmt.Sprintf("p%d", i), text.String()})
@@ -216,12 +255,14 @@ func randomSources(r *rand.Rand) []Source {
 func randomRequest(r *rand.Rand) Request {
 	return Request{
 		Principal: pick(r, alice, bob, train, train, n1),
-		Roles:     pick(r, nil, []string{SecurityEngineer}, []string{PipelineOwner}, []string{Operator, PipelineOwner}, Roles()),
-		Action:    pick(r, Inject, Inject, List, Reveal, Versions, Put, PolicyPut),
-		Resource:  pick(r, Secret("ml", "db"), Secret("ml", "other"), Secret("hr", "db"), Vault("ml"), Vault("hr"), System()),
-		Time:      time.Unix(1_700_000_000, 0),
-		Addr:      pick(r, netip.Addr{}, netip.MustParseAddr("127.0.0.1"), netip.MustParseAddr("10.0.0.1")),
-		Method:    pick(r, "password", "secret-id"),
+		Roles: pick(r, nil, []string{SecurityEngineer}, []string{PipelineOwner}, []string{Operator, PipelineOwner},
+			Roles()),
+		Action: pick(r, Inject, Inject, List, Reveal, Versions, Put, PolicyPut),
+		Resource: pick(r, Secret("ml", "db"), Secret("ml", "other"), Secret("hr", "db"), Vault("ml"),
+			Vault("hr"), System()),
+		Time:   time.Unix(1_700_000_000, 0),
+		Addr:   pick(r, netip.Addr{}, netip.MustParseAddr("127.0.0.1"), netip.MustParseAddr("10.0.0.1")),
+		Method: pick(r, "password", "secret-id"),
 	}
 }
 
@@ -265,8 +306,13 @@ func BenchmarkDecide(b *testing.B) {
 				}
 			})
 		}
-		run("reveal", plain, Request{Principal: alice, Roles: []string{SecurityEngineer}, Action: Reveal, Resource: Secret("v3", "w3/db")})
-		w := Request{Principal: name.Principal{Kind: name.KindWorkload, Name: "w3"}, Action: Inject, Resource: Secret("v3", "w3/db"), Method: "secret-id", Time: time.Unix(1_700_000_000, 0), Addr: netip.MustParseAddr("10.0.0.1")}
+		run("reveal", plain, Request{
+			Principal: alice, Roles: []string{SecurityEngineer}, Action: Reveal, Resource: Secret("v3", "w3/db"),
+		})
+		w := Request{
+			Principal: name.Principal{Kind: name.KindWorkload, Name: "w3"}, Action: Inject, Resource: Secret("v3",
+				"w3/db"), Method: "secret-id", Time: time.Unix(1_700_000_000, 0), Addr: netip.MustParseAddr("10.0.0.1"),
+		}
 		run("inject", plain, w)
 		run("inject-conditions", conditional, w)
 	}

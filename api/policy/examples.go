@@ -63,7 +63,8 @@ func (r *rule) examples(vault string) []string {
 			case ast.NodeValue:
 				add(n.Value)
 			case ast.NodeTypeLike:
-				paths = append(paths, strings.ReplaceAll(strings.Trim(string(n.Value.MarshalCedar()), `"`), "*", anyName))
+				paths = append(paths, strings.ReplaceAll(strings.Trim(string(n.Value.MarshalCedar()), `"`),
+					"*", anyName))
 			}
 			return true
 		})

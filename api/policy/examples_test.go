@@ -21,7 +21,9 @@ func TestPathsOfOtherVaultsHideNoPermission(t *testing.T) {
 		t.Fatal(err)
 	}
 	for vault, want := range map[string]bool{"a": true, "b": true, "c": false} {
-		if got := set.AllowsSomeSecret(Request{Principal: name.Principal{Kind: name.KindWorkload, Name: "w"}, Action: Versions}, vault); got != want {
+		if got := set.AllowsSomeSecret(Request{
+			Principal: name.Principal{Kind: name.KindWorkload, Name: "w"}, Action: Versions,
+		}, vault); got != want {
 			t.Errorf("a right in %s: %t", vault, got)
 		}
 	}

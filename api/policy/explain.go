@@ -126,8 +126,9 @@ func (s *Set) missing(r Request, e Explanation) []string {
 	return out
 }
 
-// hint says what would permit a request that no shipped policy forbids. For most actions, the shipped policies forbid everybody
-// except those to whom they permit it. The others are the actions that can be granted. TestMatrix checks all of them.
+// hint says what would permit a request that no shipped policy forbids. For most actions, the
+// shipped policies forbid everybody except those to whom they permit it. The others are the actions
+// that can be granted. TestMatrix checks all of them.
 func hint(r Request) string {
 	switch r.Principal.Kind {
 	case name.KindWorkload:
@@ -140,7 +141,8 @@ func hint(r Request) string {
 }
 
 func example(principal string, r Request, relation string) string {
-	return fmt.Sprintf("permit(%s %s, action == %s, resource in %s);", relation, principal, actionUID(r.Action), vaultOf(r.Resource))
+	return fmt.Sprintf("permit(%s %s, action == %s, resource in %s);", relation, principal, actionUID(r.Action),
+		vaultOf(r.Resource))
 }
 
 func vaultOf(r Resource) Resource {

@@ -11,7 +11,10 @@ func TestExplain(t *testing.T) {
 	set := compile(t,
 		Source{"pipeline", owners},
 		Source{"freeze", `forbid(principal, action == Hizo::Action::"inject", resource == Hizo::Secret::"ml/frozen");`},
-		Source{"by-repository", `permit(principal == Hizo::Workload::"eval", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml") when { context.claims.hasTag("repository") && context.claims.getTag("repository") == "acme/eval" };`},
+		Source{
+			"by-repository",
+			`permit(principal == Hizo::Workload::"eval", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml") when { context.claims.hasTag("repository") && context.claims.getTag("repository") == "acme/eval" };`,
+		},
 		Source{"broken", `forbid(principal, action, resource == Hizo::Secret::"ml/broken") when { context.missing };`},
 	)
 	eval := train

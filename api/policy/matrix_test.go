@@ -37,7 +37,8 @@ func resourceOf(a Action) Resource {
 		RotationSet, RotationUse, RotationShow, RotationRun, RotationPause, RotationDelete,
 		Watch, Consume:
 		return Secret("ml", "db/password")
-	case Open, PipelineCreate, PipelineShow, PipelineGrant, PipelineSet, PipelineDelete, PipelineKey, PipelineRotateKey, PipelineRevokeSeal, PipelineReseal:
+	case Open, PipelineCreate, PipelineShow, PipelineGrant, PipelineSet, PipelineDelete, PipelineKey, PipelineRotateKey,
+		PipelineRevokeSeal, PipelineReseal:
 		return Pipeline("ml", "train")
 	case Lease, LeaseRolePut, LeaseRoleDelete:
 		return LeaseRole("ml", "db")
@@ -106,7 +107,10 @@ func TestMatrix(t *testing.T) {
 		for _, action := range Actions() {
 			fmt.Fprintf(&b, "%-20s", action)
 			for _, w := range who {
-				r := Request{Principal: w.principal, Roles: w.roles, Action: action, Resource: resourceOf(action), Time: time.Unix(1_700_000_000, 0), Granted: table.granted}
+				r := Request{
+					Principal: w.principal, Roles: w.roles, Action: action, Resource: resourceOf(action),
+					Time: time.Unix(1_700_000_000, 0), Granted: table.granted,
+				}
 				d := set.Decide(r)
 				cell := "-"
 				if d.Allowed {
@@ -118,14 +122,17 @@ func TestMatrix(t *testing.T) {
 				if e := set.Explain(r); e.Allowed != d.Allowed || !e.Allowed && len(e.Missing) == 0 {
 					t.Errorf("%s by %s: decided %v, explained as %+v", action, w.column, d.Allowed, e)
 				}
-				if r.Resource = Identity(w.principal); w.principal != (name.Principal{}) && set.Decide(r).Allowed != d.Allowed {
+				if r.Resource = Identity(w.principal); w.principal != (name.Principal{}) &&
+					set.Decide(r).Allowed != d.Allowed {
 					switch action {
-					case PasswordSet, TokenRevoke, TokenRenew, PolicyExplain, LeaseList, LeaseRevoke, Watch, Consume, PasskeyEnroll, PasskeyList, PasskeyRevoke:
+					case PasswordSet, TokenRevoke, TokenRenew, PolicyExplain, LeaseList, LeaseRevoke, Watch, Consume,
+						PasskeyEnroll, PasskeyList, PasskeyRevoke:
 						cell = "own"
 					default:
 						// A principal is no secret and no vault: policies
 						// about those need not match it.
-						if action != List && action != Inject && action != Versions && action != Open && action != Lease && action != Connect && action != ConsumerList {
+						if action != List && action != Inject && action != Versions && action != Open &&
+							action != Lease && action != Connect && action != ConsumerList {
 							t.Errorf("%s by %s differs on oneself", action, w.column)
 						}
 					}
@@ -171,7 +178,10 @@ func golden(t *testing.T, file, got string) {
 func TestCustomPoliciesNeverWiden(t *testing.T) {
 	bare := compile(t)
 	put := compile(t, Source{"widest", widest}, Source{"more", `permit(principal, action, resource) when { true };`})
-	grantable := map[Action]bool{Inject: true, List: true, Versions: true, Lease: true, Connect: true, Watch: true, Consume: true, ConsumerList: true}
+	grantable := map[Action]bool{
+		Inject: true, List: true, Versions: true, Lease: true, Connect: true, Watch: true, Consume: true,
+		ConsumerList: true,
+	}
 	for _, principal := range []name.Principal{alice, train, n1} {
 		for mask := range 1 << len(Roles()) {
 			var roles []string
@@ -193,7 +203,8 @@ func TestCustomPoliciesNeverWiden(t *testing.T) {
 				if action == Reveal && after && !isEngineer {
 					t.Errorf("%s with %v reveals", principal, roles)
 				}
-				if (action == Inject || action == Open || action == Lease) && after && principal.Kind != name.KindWorkload {
+				if (action == Inject || action == Open || action == Lease) && after &&
+					principal.Kind != name.KindWorkload {
 					t.Errorf("%s with %v injects", principal, roles)
 				}
 			}
@@ -211,8 +222,10 @@ func TestShippedForbidsStandAlone(t *testing.T) {
 			for _, role := range append(Roles(), "") {
 				r := Request{Principal: principal, Roles: []string{role}, Action: action, Resource: resourceOf(action)}
 				d := set.Decide(r)
-				canBeGranted := (action == Inject || action == Lease || action == Connect || action == Consume) && principal == train ||
-					(action == List || action == Versions || action == Watch || action == ConsumerList) && (principal == train || principal == alice && role == PipelineOwner)
+				canBeGranted := (action == Inject || action == Lease || action == Connect || action == Consume) &&
+					principal == train ||
+					(action == List || action == Versions || action == Watch || action == ConsumerList) &&
+						(principal == train || principal == alice && role == PipelineOwner)
 				if !d.Allowed && len(d.Policies) == 0 && !canBeGranted {
 					t.Errorf("%s by %s with %q is not permitted, and not forbidden either", action, principal, role)
 				}
@@ -227,7 +240,9 @@ func TestShippedForbidsStandAlone(t *testing.T) {
 // TestCustomForbidsLockNobodyOut: whoever put a bad policy can delete it.
 func TestCustomForbidsLockNobodyOut(t *testing.T) {
 	bare := compile(t)
-	locked := compile(t, Source{"lock", `forbid(principal, action, resource);`}, Source{"broken", `forbid(principal, action, resource) when { context.nothing };`})
+	locked := compile(t, Source{
+		"lock", `forbid(principal, action, resource);`,
+	}, Source{"broken", `forbid(principal, action, resource) when { context.nothing };`})
 	for _, action := range Actions() {
 		for _, role := range Roles() {
 			r := Request{Principal: alice, Roles: []string{role}, Action: action, Resource: resourceOf(action)}

@@ -49,7 +49,8 @@ func (s *Set) Reach(r Request) (out Reach) {
 	}
 	for _, q := range r.direct() {
 		other := s.Reach(q)
-		out.Forbids, out.MaybeForbids = append(out.Forbids, other.Forbids...), append(out.MaybeForbids, other.MaybeForbids...)
+		out.Forbids, out.MaybeForbids = append(out.Forbids, other.Forbids...), append(out.MaybeForbids,
+			other.MaybeForbids...)
 	}
 	return out
 }
@@ -65,7 +66,8 @@ func (r *rule) assuming(match bool) *rule {
 	return &rule{id: r.id, forbid: r.forbid, policy: cedar.NewPolicyFromAST((*cedarast.Policy)(&tree))}
 }
 
-// assume replaces the operands of &&, || and ! that read the open context, so that the expression has the value want if it can.
+// assume replaces the operands of &&, || and ! that read the open context, so that the expression
+// has the value want if it can.
 func assume(node ast.IsNode, want bool) ast.IsNode {
 	switch n := node.(type) {
 	case ast.NodeTypeAnd:

@@ -8,7 +8,10 @@ import (
 )
 
 func TestReachAgreesWithEveryLogin(t *testing.T) {
-	tests := []string{`principal.name == "train"`, `principal.name == "other"`, `context.granted`, `context.method == "jwt"`, `context.claims.hasTag("ref")`}
+	tests := []string{
+		`principal.name == "train"`, `principal.name == "other"`, `context.granted`, `context.method == "jwt"`,
+		`context.claims.hasTag("ref")`,
+	}
 	var conditions []string
 	for _, a := range tests {
 		for _, b := range tests {
@@ -21,12 +24,15 @@ func TestReachAgreesWithEveryLogin(t *testing.T) {
 	}
 	for _, condition := range conditions {
 		for effect, granted := range map[string]bool{"permit": false, "forbid": true} {
-			set, err := policy.Compile([]policy.Source{{Name: "p", Text: effect + "(principal, action, resource) " + condition + ";"}})
+			set, err := policy.Compile([]policy.Source{
+				{Name: "p", Text: effect + "(principal, action, resource) " + condition + ";"},
+			})
 			if err != nil {
 				t.Fatal(err)
 			}
 			r := policy.Request{
-				Principal: name.Principal{Kind: name.KindWorkload, Name: "train"}, Action: policy.Inject, Resource: policy.Secret("ml", "db"), Granted: granted,
+				Principal: name.Principal{Kind: name.KindWorkload, Name: "train"}, Action: policy.Inject,
+				Resource: policy.Secret("ml", "db"), Granted: granted,
 			}
 			reach, allowed := set.Reach(r), 0
 			for _, r.Method = range []string{"jwt", "secret-id"} {

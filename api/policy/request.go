@@ -24,7 +24,8 @@ const (
 	typeAction   types.EntityType = "Hizo::Action"
 )
 
-// Resource is what an action is about. Make one by the functions below, from names that package name has accepted.
+// Resource is what an action is about. Make one by the functions below, from names that package
+// name has accepted.
 type Resource struct {
 	uid   types.EntityUID
 	vault string // of a secret, a pipeline or a lease role
@@ -48,7 +49,9 @@ func Secret(vault, path string) Resource {
 
 // Pipeline is a pipeline. Its parent is its vault. It need not exist yet.
 func Pipeline(vault, pipeline string) Resource {
-	return Resource{uid: types.NewEntityUID(typePipeline, types.String(vault+"/"+pipeline)), vault: vault, path: pipeline}
+	return Resource{
+		uid: types.NewEntityUID(typePipeline, types.String(vault+"/"+pipeline)), vault: vault, path: pipeline,
+	}
 }
 
 // LeaseRole is a lease role. Its parent is its vault.
@@ -68,7 +71,8 @@ func Identity(p name.Principal) Resource { return Resource{uid: principalUID(p)}
 // returns "" for the system, identities and roles.
 func (r Resource) Kind() string {
 	return map[types.EntityType]string{
-		typeVault: "vault", typeSecret: "secret", typePipeline: "pipeline", typeLease: "lease role", typeUpstream: "upstream",
+		typeVault: "vault", typeSecret: "secret", typePipeline: "pipeline", typeLease: "lease role",
+		typeUpstream: "upstream",
 	}[r.uid.Type]
 }
 
@@ -97,13 +101,16 @@ type Request struct {
 // Decision is the result of evaluating a Request.
 type Decision struct {
 	Allowed bool
-	// Policies are the ids of the policies that have decided, in a fixed order: those that forbid, if there are any, or else
-	// those that permit. It is empty if no policy matches, and then the request is denied.
+	// Policies are the ids of the policies that have decided, in a fixed order: those that forbid,
+	// if there are any, or else those that permit. It is empty if no policy matches, and then the
+	// request is denied.
 	Policies []string
-	// Errors of policies that failed. A forbid that fails denies the request. A permit that fails does not match.
+	// Errors of policies that failed. A forbid that fails denies the request. A permit that fails
+	// does not match.
 	Errors []string
-	// Cacheable is true if the decision depends only on principal, roles, action, resource, Granted and the policies. Then no
-	// policy has read the time, the address, the method of login, the claims or Confirmed.
+	// Cacheable is true if the decision depends only on principal, roles, action, resource, Granted
+	// and the policies. Then no policy has read the time, the address, the method of login, the
+	// claims or Confirmed.
 	Cacheable bool
 	// ReadsTime is true if the same request may get another decision at another time.
 	ReadsTime bool

@@ -14,8 +14,9 @@ type Scopes struct {
 	Secrets []name.Resource
 }
 
-// Scopes returns where policies other than the shipped ones can permit the action of a request to its principal. It ignores conditions
-// and forbid statements, so each secret still needs a decision.
+// Scopes returns where policies other than the shipped ones can permit the action of a request to
+// its principal. It ignores conditions and forbid statements, so each secret still needs a
+// decision.
 func (s *Set) Scopes(r Request) (out Scopes) {
 	w := newEvaluation(r)
 	for _, rule := range s.byAction[r.Action] {
@@ -33,7 +34,8 @@ func (s *Set) Scopes(r Request) (out Scopes) {
 	return out
 }
 
-// resourceScope returns the entity to which the rule's scope limits the resource. It reports false if the scope names none.
+// resourceScope returns the entity to which the rule's scope limits the resource. It reports false
+// if the scope names none.
 func (r *rule) resourceScope() (types.EntityUID, bool) {
 	switch scope := r.tree.Resource.(type) {
 	case ast.ScopeTypeEq:

@@ -8,7 +8,8 @@ import (
 
 // Actions on upstreams: on the Upstream. Custom policies decide about the first one too.
 const (
-	Connect        Action = "connect" // a broker gets the address and the credential; it neither needs nor implies Inject or Lease
+	// a broker gets the address and the credential; it neither needs nor implies Inject or Lease
+	Connect        Action = "connect"
 	UpstreamPut    Action = "upstream.put"
 	UpstreamCheck  Action = "upstream.check" // as Connect, for a SecurityEngineer
 	UpstreamList   Action = "upstream.list"  // on the System, or on the Upstream that is shown
@@ -19,10 +20,13 @@ const typeUpstream types.EntityType = "Hizo::Upstream"
 
 // Upstream is an upstream. Its parent is its vault. It need not exist yet.
 func Upstream(vault, upstream string) Resource {
-	return Resource{uid: types.NewEntityUID(typeUpstream, types.String(vault+"/"+upstream)), vault: vault, path: upstream}
+	return Resource{
+		uid: types.NewEntityUID(typeUpstream, types.String(vault+"/"+upstream)), vault: vault, path: upstream,
+	}
 }
 
-// Releasing returns the upstream r with its secret and its lease role, which are in the same vault. Either may be empty.
+// Releasing returns the upstream r with its secret and its lease role, which are in the same vault.
+// Either may be empty.
 func (r Resource) Releasing(secret, leaseRole string) Resource {
 	r.secret, r.leaseRole = secret, leaseRole
 	return r

@@ -60,8 +60,8 @@ var schemaValidator = sync.OnceValue(func() *validate.Validator {
 	return validate.New(resolved)
 })
 
-// Validate checks whether a policy may be put. It must parse, fit the schema, and be about actions that custom policies decide
-// about. The error is a *TextError, or that of name.Policy.
+// Validate checks whether a policy may be put. It must parse, fit the schema, and be about actions
+// that custom policies decide about. The error is a *TextError, or that of name.Policy.
 func Validate(policy, text string) error {
 	if _, err := name.Policy(policy); err != nil {
 		return err
@@ -102,8 +102,11 @@ func validateStatement(at locator, p *cedar.Policy) []Problem {
 		for message := range strings.SplitSeq(err.Error(), "\n") {
 			problems = append(problems, at.problem(addSuggestion(message)))
 		}
-		// The validator also says that no action applies to an unknown name. The name is the mistake.
-		if slices.ContainsFunc(problems, func(p Problem) bool { return strings.HasPrefix(p.Message, "unrecognized ") }) {
+		// The validator also says that no action applies to an unknown name. The name is the
+		// mistake.
+		if slices.ContainsFunc(problems, func(p Problem) bool {
+			return strings.HasPrefix(p.Message, "unrecognized ")
+		}) {
 			problems = slices.DeleteFunc(problems, func(p Problem) bool { return p.Message == addSuggestion(noAction) })
 		}
 	}
@@ -129,14 +132,16 @@ func validateStatement(at locator, p *cedar.Policy) []Problem {
 		case !slices.Contains(secretActions(), action):
 			problems = append(problems, at.problem(fmt.Sprintf("`%s` is decided by the shipped policies alone", uid)))
 		case p.Effect() == cedar.Permit && !slices.Contains(grantableActions(), action):
-			problems = append(problems, at.problem(fmt.Sprintf("`%s` cannot be permitted by a policy: it comes with the role %s", uid, SecurityEngineer)))
+			problems = append(problems, at.problem(
+				fmt.Sprintf("`%s` cannot be permitted by a policy: it comes with the role %s", uid, SecurityEngineer)))
 		}
 	}
 	forRuns := func(uid types.EntityUID) bool {
 		return slices.Contains([]Action{Inject, Lease, Consume}, Action(uid.ID))
 	}
 	if p.Effect() == cedar.Permit && onlyUsers(tree.Principal) && slices.ContainsFunc(named, forRuns) {
-		problems = append(problems, at.problem("no policy permits a person to inject, lease or consume: use hizo pipeline allow"))
+		problems = append(problems,
+			at.problem("no policy permits a person to inject, lease or consume: use hizo pipeline allow"))
 	}
 	return problems
 }
@@ -203,7 +208,8 @@ func entities(tree *ast.Policy) func(yield func(types.EntityUID) bool) {
 	}
 }
 
-// checkEntity refuses names that can never exist. Otherwise a policy with a typing mistake would be accepted and never match.
+// checkEntity refuses names that can never exist. Otherwise a policy with a typing mistake would be
+// accepted and never match.
 func checkEntity(uid types.EntityUID) string {
 	var err error
 	id := string(uid.ID)
@@ -240,30 +246,37 @@ func parse(policy, text string) (cedar.PolicyList, error) {
 	whole := locator{text: text, to: len(text)}
 	switch {
 	case len(text) > MaxText:
-		return nil, textError(policy, Problem{Line: 1, Column: 1, Message: fmt.Sprintf("has %d bytes, at most %d are allowed: split it", len(text), MaxText)})
+		return nil, textError(policy, Problem{
+			Line: 1, Column: 1, Message: fmt.Sprintf("has %d bytes, at most %d are allowed: split it",
+				len(text), MaxText),
+		})
 	case !utf8.ValidString(text):
 		return nil, textError(policy, Problem{Line: 1, Column: 1, Message: "is not valid UTF-8"})
 	}
 	// Terminals interpret these characters, and cedar-go gives no position for them.
-	if i := strings.IndexFunc(text, func(r rune) bool { return unicode.IsControl(r) && !strings.ContainsRune("\n\r\t", r) }); i >= 0 {
+	if i := strings.IndexFunc(text, func(r rune) bool {
+		return unicode.IsControl(r) && !strings.ContainsRune("\n\r\t", r)
+	}); i >= 0 {
 		return nil, textError(policy, whole.problemAt(i, "has a control character"))
 	}
 	if offset, ok := tooDeep(text); ok {
-		return nil, textError(policy, whole.problemAt(offset, fmt.Sprintf("nests brackets, unary operators or ifs more than %d deep", maxNesting)))
+		return nil, textError(policy, whole.problemAt(offset,
+			fmt.Sprintf("nests brackets, unary operators or ifs more than %d deep", maxNesting)))
 	}
 	list, err := cedar.NewPolicyListFromBytes(policy, []byte(text))
 	if err != nil {
 		return nil, textError(policy, whole.syntax(err))
 	}
 	if len(list) > MaxStatements {
-		return nil, textError(policy, whole.problemAt(list[MaxStatements].Position().Offset, fmt.Sprintf("has %d statements, at most %d are allowed: split it", len(list), MaxStatements)))
+		return nil, textError(policy, whole.problemAt(list[MaxStatements].Position().Offset,
+			fmt.Sprintf("has %d statements, at most %d are allowed: split it", len(list), MaxStatements)))
 	}
 	return list, nil
 }
 
-// tooDeep finds the token at which a text is nested too deeply for the recursive parser. It counts brackets, unary operators in
-// a row, and the ifs of an expression ("if a then b else if …"). It may count too many if operators follow an if, but never too
-// few.
+// tooDeep finds the token at which a text is nested too deeply for the recursive parser. It counts
+// brackets, unary operators in a row, and the ifs of an expression ("if a then b else if …"). It
+// may count too many if operators follow an if, but never too few.
 func tooDeep(text string) (int, bool) {
 	var (
 		outer []level // the open brackets, innermost last
@@ -356,8 +369,8 @@ func (p locator) syntax(err error) Problem {
 	return problem
 }
 
-// problem finds the position of a message. The validator gives none, so problem looks for what the message quotes, and
-// otherwise points at the statement.
+// problem finds the position of a message. The validator gives none, so problem looks for what the
+// message quotes, and otherwise points at the statement.
 func (p locator) problem(message string) Problem {
 	for _, match := range quoted.FindAllStringSubmatch(message, -1) {
 		if i := strings.Index(p.text[p.from:p.to], match[1]); i >= 0 {

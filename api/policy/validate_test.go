@@ -35,7 +35,9 @@ func TestShippedPoliciesFitTheSchema(t *testing.T) {
 	// What Shipped shows is what decides.
 	for i, s := range Shipped() {
 		list, err := parse("p", s.Text)
-		if err != nil || len(list) != 1 || string(list[0].MarshalCedar()) != string(shippedRules()[i].policy.MarshalCedar()) || s.Name != shippedRules()[i].id {
+		if err != nil || len(list) != 1 ||
+			string(list[0].MarshalCedar()) != string(shippedRules()[i].policy.MarshalCedar()) ||
+			s.Name != shippedRules()[i].id {
 			t.Errorf("%s: %v\n%s", s.Name, err, s.Text)
 		}
 	}
@@ -60,7 +62,8 @@ func TestValidate(t *testing.T) {
 		"// a comment with ((((\n" + widest,
 		`forbid(principal, action in [Hizo::Action::"put", Hizo::Action::"destroy"], resource) when { resource.path like "((((*" };`,
 		// Much of what nests, side by side.
-		`forbid(principal, action == Hizo::Action::"put", resource) when { ` + strings.Repeat("!(1 != -1) && (if true then !true else false) && ", 100) + `"!!!" == "---" };`,
+		`forbid(principal, action == Hizo::Action::"put", resource) when { ` +
+			strings.Repeat("!(1 != -1) && (if true then !true else false) && ", 100) + `"!!!" == "---" };`,
 		strings.Repeat(`forbid(principal, action == Hizo::Action::"put", resource) when { if true then !false else -1 == 1 };`, 20) +
 			`forbid(principal, action == Hizo::Action::"put", resource) when { ` + strings.Repeat("!", 62) + `true };`,
 		strings.Repeat(widest+"\n", MaxStatements),
@@ -83,9 +86,18 @@ func TestValidate(t *testing.T) {
 		{injects + ` when { "open };`, 1, 70, "not terminated"},
 		{"permit(principal,\n  action == Hizo::Action::\"injekt\",\n  resource);", 2, 13, "unrecognized action"},
 		{`permit(principal == User::"x", action, resource);`, 1, 21, "write Hizo::User"},
-		{`permit(principal == Hizo::User::"x", action == Hizo::Action::"inject", resource);`, 1, 1, "use hizo pipeline allow"},
-		{`permit(principal in Hizo::Role::"Engineer", action == Hizo::Action::"list", resource);`, 1, 21, "no such role"},
-		{`permit(principal == Hizo::Workload::"Train", action == Hizo::Action::"inject", resource);`, 1, 21, "upper-case"},
+		{
+			`permit(principal == Hizo::User::"x", action == Hizo::Action::"inject", resource);`, 1, 1,
+			"use hizo pipeline allow",
+		},
+		{
+			`permit(principal in Hizo::Role::"Engineer", action == Hizo::Action::"list", resource);`, 1, 21,
+			"no such role",
+		},
+		{
+			`permit(principal == Hizo::Workload::"Train", action == Hizo::Action::"inject", resource);`, 1,
+			21, "upper-case",
+		},
 		{`permit(principal, action == Hizo::Action::"inject", resource == Hizo::Secret::"ml/../x");`, 1, 65, ".."},
 		{`permit(principal, action == Hizo::Action::"inject", resource in Hizo::Vault::"ml/");`, 1, 65, "vault name"},
 		{injects + ` when { resource in Hizo::Vault::"ML" };`, 1, 82, "vault name"},
@@ -99,10 +111,16 @@ func TestValidate(t *testing.T) {
 		{`permit(principal, action in [], resource);`, 1, 1, "empty set"},
 		{`permit(principal == ?principal, action, resource);`, 1, 22, "expected ident"},
 		{`permit(principal, action == Hizo::Action::"reveal", resource);`, 1, 29, "cannot be permitted"},
-		{`permit(principal, action in [Hizo::Action::"list", Hizo::Action::"destroy"], resource);`, 1, 52, "cannot be permitted"},
+		{
+			`permit(principal, action in [Hizo::Action::"list", Hizo::Action::"destroy"], resource);`, 1, 52,
+			"cannot be permitted",
+		},
 		{`permit(principal, action == Hizo::Action::"role.grant", resource);`, 1, 29, "shipped policies alone"},
 		{`forbid(principal, action == Hizo::Action::"policy.delete", resource);`, 1, 29, "shipped policies alone"},
-		{widest + "\n" + widest + "\n  " + `forbid(principal, action == Hizo::Action::"audit.read", resource);`, 3, 31, "shipped policies alone"},
+		{
+			widest + "\n" + widest + "\n  " + `forbid(principal, action == Hizo::Action::"audit.read", resource);`, 3,
+			31, "shipped policies alone",
+		},
 		{"permit(principal, action, resource) when { \xff };", 1, 1, "UTF-8"},
 		{widest + "\n// \x1b[2J", 2, 4, "control character"},
 		{widest + "\x00", 1, 37, "control character"},
@@ -167,7 +185,8 @@ func TestHostileTexts(t *testing.T) {
 			set.Decide(inject(strings.Repeat("a", 500)))
 			set.Explain(inject(strings.Repeat("a", 500)))
 		}
-		if n := strings.TrimRight(why, "s"); (n == "not" || n == "minuse" || n == "if") && !strings.Contains(fmt.Sprint(valid), "nests") {
+		if n := strings.TrimRight(why, "s"); (n == "not" || n == "minuse" || n == "if") &&
+			!strings.Contains(fmt.Sprint(valid), "nests") {
 			t.Errorf("%s reached the parser: %.100v", why, valid)
 		}
 		// Generous: the point is that nothing is exponential.
@@ -205,7 +224,10 @@ func FuzzValidate(f *testing.F) {
 		// Whatever is put, only SecurityEngineers reveal and manage, and
 		// users inject only as a pipeline.
 		for _, r := range []Request{
-			{Principal: alice, Roles: []string{Operator, Auditor, PipelineOwner}, Action: Reveal, Resource: Secret("ml", "db")},
+			{
+				Principal: alice, Roles: []string{Operator, Auditor, PipelineOwner}, Action: Reveal,
+				Resource: Secret("ml", "db"),
+			},
 			{Principal: train, Action: Reveal, Resource: Secret("ml", "db")},
 			{Principal: alice, Roles: Roles(), Action: Inject, Resource: Secret("ml", "db")},
 			{Principal: train, Action: RoleGrant, Resource: Role(SecurityEngineer)},

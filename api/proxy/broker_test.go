@@ -121,11 +121,12 @@ func listen(t testing.TB, network, address string, serve func(net.Conn)) string 
 	return l.Addr().String()
 }
 
-// broker is a listener and a Source. At the end of every test it searches all bytes that reached the job, and all errors, for the
-// canary, and checks that each credential was released once.
+// broker is a listener and a Source. At the end of every test it searches all bytes that reached
+// the job, and all errors, for the canary, and checks that each credential was released once.
 type broker struct {
-	address, url            string
-	values                  []map[string]secret.Bytes // the first is current and the last is fresh; none: the grant is withdrawn
+	address, url string
+	// the first is current and the last is fresh; none: the grant is withdrawn
+	values                  []map[string]secret.Bytes
 	drain, end              chan struct{}
 	stop                    func()
 	acquired, held, refused atomic.Int32

@@ -13,8 +13,8 @@ import (
 	"testing"
 )
 
-// subject is what a protocol brings to the conformance suite: a running server with TLS that knows the user "job" with the
-// canary, and a standard client.
+// subject is what a protocol brings to the conformance suite: a running server with TLS that knows
+// the user "job" with the canary, and a standard client.
 type subject struct {
 	options map[string]string
 	at      func(address string) []string                               // the options that name another server
@@ -64,7 +64,9 @@ func conform(t *testing.T, kind string, s subject) {
 			says(t, use(p.URL(Endpoint{Address: b.address, Pass: wrong})), "pass is wrong")
 		}
 		says(t, s.outside(t.Context(), b.url), "allow")
-		for _, junk := range []string{"\x16\x03\x01\x02\x00\r\n\r\n", "\x00\x00\x00\x00\r\n\r\n", "\xff\xff\xff\xff\r\n\r\n"} {
+		for _, junk := range []string{
+			"\x16\x03\x01\x02\x00\r\n\r\n", "\x00\x00\x00\x00\r\n\r\n", "\xff\xff\xff\xff\r\n\r\n",
+		} {
 			_, err := io.ReadAll(dial(t, b.address, junk))
 			equal(t, "junk keeps its connection", errors.Is(err, os.ErrDeadlineExceeded), false)
 		}
@@ -96,7 +98,9 @@ func conform(t *testing.T, kind string, s subject) {
 		})
 		says(t, use(startBroker(t, build(t, kind, s.options, s.at(address)...), valid).url), "TLS")
 	})
-	for name, end := range map[string]func(*broker){"End": func(b *broker) { close(b.end) }, "the context": func(b *broker) { b.stop() }} {
+	for name, end := range map[string]func(*broker){
+		"End": func(b *broker) { close(b.end) }, "the context": func(b *broker) { b.stop() },
+	} {
 		t.Run(name+" ends work with an error", func(t *testing.T) {
 			b := startBroker(t, p, valid)
 			wait := s.hang(t, b.url)

@@ -21,13 +21,16 @@ func TestOtherSpellingsPassNoRule(t *testing.T) {
 	options := startAPI(t, false, func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, "served ", r.Header) })
 	b := startBroker(t, build(t, "http", options), login("job", canary))
 	for _, rest := range []string{
-		"?a=1;_method=x", "?_method=x" + strings.Repeat("&", 10_001), "?%5FMETHOD=x", "?+.method=x", "?_method[]=x", "?$httpMethod=x", "?x-http-method-override=x",
+		"?a=1;_method=x", "?_method=x" + strings.Repeat("&", 10_001), "?%5FMETHOD=x", "?+.method=x", "?_method[]=x",
+		"?$httpMethod=x", "?x-http-method-override=x",
 		"/%FF", "/%EF%BC%8E%EF%BC%8E", "/a%EF%BC%8Fb",
 	} {
 		equal(t, fmt.Sprintf("%.30s", rest), raw(t, b, "GET /models"+rest, bearer)[:12], "HTTP/1.1 403")
 	}
 	says(t, raw(t, b, "GET /models/%C3%A4?method=a&payment_method=b&q=_method", bearer), "served")
-	for _, name := range []string{"Script_Name", "X-Script-Name", "Path_Info", "Proxy", "X.Forwarded.Host", "X-Envoy-Original-Path"} {
+	for _, name := range []string{
+		"Script_Name", "X-Script-Name", "Path_Info", "Proxy", "X.Forwarded.Host", "X-Envoy-Original-Path",
+	} {
 		got := raw(t, b, "GET /models", bearer, name+": evil")
 		says(t, got, "served")
 		equal(t, name+" reaches the server", strings.Contains(got, "evil"), false)
@@ -63,7 +66,8 @@ func TestEarlyResponseLeavesTheUploadWhole(t *testing.T) {
 		io.Copy(w, r.Body)
 	})
 	b := startBroker(t, build(t, "http", options), login("job", canary))
-	conn := dial(t, b.address, "POST /"+pass+"/echo HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n")
+	conn := dial(t, b.address,
+		"POST /"+pass+"/echo HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n")
 	response, err := http.ReadResponse(bufio.NewReader(conn), nil)
 	must(t, err)
 	io.WriteString(conn, "1\r\nb\r\n0\r\n\r\n")
@@ -101,7 +105,8 @@ func TestEndlessLoginIsCut(t *testing.T) {
 func TestCapitalsChangeNoLogin(t *testing.T) {
 	p := build(t, "postgresql", map[string]string{"host": "db", "database": "iris"}).(*postgres)
 	authenticate := func(pairs ...string) (map[string]string, error) {
-		return p.authenticate(nil, Job{Label: "run"}, pgproto3.ProtocolVersion30, []byte(wire(t, startup(pairs...))[8:]))
+		return p.authenticate(nil, Job{Label: "run"}, pgproto3.ProtocolVersion30,
+			[]byte(wire(t, startup(pairs...))[8:]))
 	}
 	got, err := authenticate("USER", "other", "Application_Name", "mine", "DateStyle", "ISO")
 	must(t, err)
@@ -112,7 +117,8 @@ func TestCapitalsChangeNoLogin(t *testing.T) {
 	says(t, err, "does not allow replication")
 }
 
-// A job can make a busy session look idle and fill the way to its server. That must not hold the credential beyond its end.
+// A job can make a busy session look idle and fill the way to its server. That must not hold the
+// credential beyond its end.
 func TestSessionEndsThoughTheServerDoesNotRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		job, _ := net.Pipe()
@@ -124,7 +130,8 @@ func TestSessionEndsThoughTheServerDoesNotRead(t *testing.T) {
 		close(drain)
 		go func() {
 			defer close(ended)
-			(&pgSession{status: 'I', server: &pgconn.HijackedConn{Conn: server}}).relayTraffic(ctx, job, drain, time.Second)
+			(&pgSession{status: 'I', server: &pgconn.HijackedConn{Conn: server}}).relayTraffic(ctx, job,
+				drain, time.Second)
 		}()
 		select {
 		case <-ended:
@@ -139,7 +146,8 @@ func TestOnlyRowsKeepALargeBuffer(t *testing.T) {
 	defer job.Close()
 	go io.Copy(io.Discard, far)
 	for last, want := range map[pgproto3.Message]bool{
-		&pgproto3.DataRow{}: true, &pgproto3.CopyData{}: true, &pgproto3.NotificationResponse{}: false, &pgproto3.PortalSuspended{}: false, &pgproto3.ReadyForQuery{}: false,
+		&pgproto3.DataRow{}: true, &pgproto3.CopyData{}: true, &pgproto3.NotificationResponse{}: false,
+		&pgproto3.PortalSuspended{}: false, &pgproto3.ReadyForQuery{}: false,
 	} {
 		more, err := new(pgSession).toJob(job, []byte(wire(t, last)))
 		must(t, err)

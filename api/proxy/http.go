@@ -37,16 +37,21 @@ var (
 	// TRACE is excluded because it would echo the key, and CONNECT because it names another host.
 	httpMethods = []string{"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"}
 	// RFC 9110, section 7.6.1.
-	hopHeaders = []string{"Connection", "Proxy-Connection", "Keep-Alive", "Te", "Trailer", "Transfer-Encoding", "Upgrade", "Expect", "Alt-Svc"}
+	hopHeaders = []string{
+		"Connection", "Proxy-Connection", "Keep-Alive", "Te", "Trailer", "Transfer-Encoding", "Upgrade",
+		"Expect", "Alt-Svc",
+	}
 	// credentialHeaders are stripped in both directions.
 	credentialHeaders = []string{
-		"Authorization", "Proxy-Authorization", "Cookie", "Set-Cookie", "X-Api-Key", "Api-Key", "Apikey", "X-Goog-Api-Key",
+		"Authorization", "Proxy-Authorization", "Cookie", "Set-Cookie", "X-Api-Key", "Api-Key", "Apikey",
+		"X-Goog-Api-Key",
 		"Private-Token", "Job-Token", "X-Auth-Token", "X-Vault-Token", "X-Amz-Security-Token",
 	}
 	// overrideHeaders are the prefixes of headers that make some servers use another host, path,
 	// method or character set.
 	overrideHeaders = []string{
-		"Forwarded", "X-Forwarded-", "X-Original-", "X-Rewrite-", "X-Http-", "X-Method-", "X-Host", "X-Real-Ip", "Accept-Charset", "Request-Range",
+		"Forwarded", "X-Forwarded-", "X-Original-", "X-Rewrite-", "X-Http-", "X-Method-", "X-Host", "X-Real-Ip",
+		"Accept-Charset", "Request-Range",
 		"Proxy", "Script-Name", "X-Script-Name", "Path-Info", "X-Envoy-",
 	}
 
@@ -66,7 +71,8 @@ type httpAPI struct {
 	transport    *http.Transport
 }
 
-// httpRule allows a method for a path. * is any method or one segment, and a final ** is the rest of the path.
+// httpRule allows a method for a path. * is any method or one segment, and a final ** is the rest
+// of the path.
 type httpRule struct{ method, path string }
 
 func newHTTP(o *options) Protocol {
@@ -74,16 +80,21 @@ func newHTTP(o *options) Protocol {
 	if err != nil {
 		base = &url.URL{}
 	}
-	o.require(base.Hostname() != "" && base.User == nil && !strings.ContainsAny(base.String(), "?#"), "url", "must be like https://HOST/PATH, without a user or a query")
+	o.require(base.Hostname() != "" && base.User == nil && !strings.ContainsAny(base.String(), "?#"), "url",
+		"must be like https://HOST/PATH, without a user or a query")
 	config := o.tls(base.Hostname())
-	o.require(base.Scheme == "https" && config != nil || base.Scheme == "http" && config == nil, "url", "must begin with https://, or with http:// if tls=disable")
+	o.require(base.Scheme == "https" && config != nil || base.Scheme == "http" && config == nil, "url",
+		"must begin with https://, or with http:// if tls=disable")
 	h := &httpAPI{
-		base: base, auth: o.text("auth", "bearer"), header: "Authorization", user: o.text("user", ""), prefix: o.text("pass_prefix", ""),
+		base: base, auth: o.text("auth", "bearer"), header: "Authorization", user: o.text("user",
+			""), prefix: o.text("pass_prefix", ""),
 		keyFields: []string{"token", "api_key", "key", "password", "value"},
 		checkPath: o.text("check", ""), ranges: o.choice("ranges", "no", "yes") == "yes",
 		transport: &http.Transport{ // no Proxy: the host's environment does not decide where the key goes
-			DialContext: (&net.Dialer{Timeout: loginTimeout}).DialContext, TLSClientConfig: config, TLSHandshakeTimeout: loginTimeout,
-			ForceAttemptHTTP2: true, DisableCompression: true, MaxIdleConnsPerHost: 64, IdleConnTimeout: time.Minute, MaxResponseHeaderBytes: 256 << 10,
+			DialContext: (&net.Dialer{Timeout: loginTimeout}).DialContext, TLSClientConfig: config,
+			TLSHandshakeTimeout: loginTimeout,
+			ForceAttemptHTTP2:   true, DisableCompression: true, MaxIdleConnsPerHost: 64, IdleConnTimeout: time.Minute,
+			MaxResponseHeaderBytes: 256 << 10,
 		},
 	}
 	if name, ok := strings.CutPrefix(h.auth, "header:"); ok && httpguts.ValidHeaderFieldName(name) {
@@ -99,8 +110,11 @@ func newHTTP(o *options) Protocol {
 	const example = `"POST /chat/completions, GET /models/**"`
 	for _, text := range o.list("allow", example) {
 		method, path, _ := strings.Cut(text, " ")
-		partial := slices.ContainsFunc(strings.Split(strings.TrimSuffix(path, "/**"), "/"), func(s string) bool { return s != "*" && strings.ContainsAny(s, "* ") })
-		o.require((method == "*" || slices.Contains(httpMethods, method)) && isUnambiguousPath(path) && !partial, "allow", "must list methods with paths, such as "+example)
+		partial := slices.ContainsFunc(strings.Split(strings.TrimSuffix(path, "/**"), "/"), func(s string) bool {
+			return s != "*" && strings.ContainsAny(s, "* ")
+		})
+		o.require((method == "*" || slices.Contains(httpMethods, method)) && isUnambiguousPath(path) && !partial,
+			"allow", "must list methods with paths, such as "+example)
 		h.rules = append(h.rules, httpRule{method, path})
 	}
 	return h
@@ -126,8 +140,11 @@ func isUnambiguousPath(path string) bool {
 	}
 	slashes := strings.Count(path, "/")
 	path = norm.NFKC.String(path) // a server may fold wide dots and slashes into ASCII
-	return strings.Count(path, "/") == slashes && !strings.Contains(path, "//") && !strings.ContainsAny(path, `\;%?#`) && !strings.ContainsFunc(path, unicode.IsControl) &&
-		!slices.ContainsFunc(strings.Split(path, "/"), func(s string) bool { return s != "" && strings.Trim(s, ". ") == "" })
+	return strings.Count(path, "/") == slashes && !strings.Contains(path, "//") &&
+		!strings.ContainsAny(path, `\;%?#`) && !strings.ContainsFunc(path, unicode.IsControl) &&
+		!slices.ContainsFunc(strings.Split(path, "/"), func(s string) bool {
+			return s != "" && strings.Trim(s, ". ") == ""
+		})
 }
 
 // overridesMethod reports whether a query may make a server use another HTTP method. It avoids
@@ -230,7 +247,8 @@ func (h *httpAPI) authenticate(r *http.Request, job Job) (root, path string, ok 
 		return job.acceptsPass(value[strings.LastIndexByte(value, ' ')+1:])
 	}
 	user, password, _ := r.BasicAuth()
-	return "", path, job.acceptsPass(user) || job.acceptsPass(password) || inHeader(h.header) || slices.ContainsFunc(credentialHeaders, inHeader)
+	return "", path, job.acceptsPass(user) || job.acceptsPass(password) || inHeader(h.header) ||
+		slices.ContainsFunc(credentialHeaders, inHeader)
 }
 
 // serve proxies one request, or returns the HTTP status and the error to report.
@@ -244,16 +262,20 @@ func (h *httpAPI) serve(w http.ResponseWriter, r *http.Request, conn net.Conn, j
 	case strings.EqualFold(r.Header.Get("Upgrade"), "websocket"):
 		return http.StatusNotImplemented, errors.New("the broker does not carry WebSockets")
 	case overridesMethod(r.URL.RawQuery):
-		return http.StatusForbidden, errors.New("the query is malformed, or has a parameter such as _method that overrides the method")
+		return http.StatusForbidden, errors.New(
+			"the query is malformed, or has a parameter such as _method that overrides the method")
 	case !h.allows(r.Method, cmp.Or(path, "/")):
-		return http.StatusForbidden, fmt.Errorf("the upstream does not allow %.10s %.200q: see its option allow with `hizo upstream show`", r.Method, path)
+		return http.StatusForbidden, fmt.Errorf(
+			"the upstream does not allow %.10s %.200q: see its option allow with `hizo upstream show`", r.Method, path)
 	}
 	target, err := url.Parse(h.base.String() + path)
 	if err != nil {
 		return http.StatusBadRequest, errors.New("the path is malformed")
 	}
 	target.RawQuery = r.URL.RawQuery
-	out := &http.Request{Method: r.Method, URL: target, Header: h.requestHeader(r.Header, job), ContentLength: r.ContentLength}
+	out := &http.Request{
+		Method: r.Method, URL: target, Header: h.requestHeader(r.Header, job), ContentLength: r.ContentLength,
+	}
 	streamed := r.ContentLength < 0 || r.ContentLength > maxReplay
 	if streamed {
 		// The response may begin, or end, while the transport is still reading the request body.
@@ -316,7 +338,8 @@ func (h *httpAPI) stripHeaders(header http.Header) {
 			}
 			return '-' // CGI and WSGI map all other characters to the same one
 		}, name))
-		return name == h.header || plain == h.header || slices.Contains(hopHeaders, plain) || slices.Contains(credentialHeaders, plain) ||
+		return name == h.header || plain == h.header || slices.Contains(hopHeaders, plain) ||
+			slices.Contains(credentialHeaders, plain) ||
 			!h.ranges && (plain == "Range" || plain == "Accept-Ranges") ||
 			slices.ContainsFunc(overrideHeaders, func(prefix string) bool { return strings.HasPrefix(plain, prefix) })
 	})
@@ -342,12 +365,14 @@ func (h *httpAPI) key(fields map[string]secret.Bytes) (secret.Bytes, error) {
 			return secret.New(key), nil
 		}
 	}
-	return secret.Bytes{}, fmt.Errorf("the secret has no field %s: name the field with the option field", strings.Join(h.keyFields, " or "))
+	return secret.Bytes{}, fmt.Errorf("the secret has no field %s: name the field with the option field",
+		strings.Join(h.keyFields, " or "))
 }
 
 // basic returns the credentials of RFC 7617.
 func (h *httpAPI) basic(user, key secret.Bytes) []byte {
-	return base64.StdEncoding.AppendEncode(nil, fmt.Appendf(nil, "%.1024s:%s", cmp.Or(h.user, string(user.Reveal()), "hizo"), key.Reveal()))
+	return base64.StdEncoding.AppendEncode(nil,
+		fmt.Appendf(nil, "%.1024s:%s", cmp.Or(h.user, string(user.Reveal()), "hizo"), key.Reveal()))
 }
 
 // scrubber returns a scrubber for the key, and for its Basic auth encoding if that is used, because
@@ -360,7 +385,9 @@ func (h *httpAPI) scrubber(user, key secret.Bytes) scrubber {
 }
 
 // send sends a copy of the request with the key. It follows no redirect.
-func (h *httpAPI) send(ctx context.Context, r *http.Request, user, key secret.Bytes, scrub scrubber) (*http.Response, error) {
+func (h *httpAPI) send(
+	ctx context.Context, r *http.Request, user, key secret.Bytes, scrub scrubber,
+) (*http.Response, error) {
 	r = r.Clone(ctx)
 	if r.GetBody != nil {
 		r.Body, _ = r.GetBody() // from memory
@@ -388,7 +415,9 @@ func (h *httpAPI) send(ctx context.Context, r *http.Request, user, key secret.By
 
 // writeResponse forwards the server's response, with the key masked. It returns an error only if it
 // has written nothing.
-func (h *httpAPI) writeResponse(w http.ResponseWriter, resp *http.Response, scrub scrubber, host, root string) (err error) {
+func (h *httpAPI) writeResponse(
+	w http.ResponseWriter, resp *http.Response, scrub scrubber, host, root string,
+) (err error) {
 	body, header := io.Reader(resp.Body), resp.Header
 	encoding := strings.Join(header["Content-Encoding"], ",")
 	if encoding == "gzip" {
@@ -474,16 +503,22 @@ func (h *httpAPI) Check(ctx context.Context, fields map[string]secret.Bytes) ([]
 			found = append(found, warning(format, a...))
 		}
 	}
-	warn(echoed || wrongEchoed, "The server repeats the key in its response to GET %s. The broker hides only whole keys in common encodings: allow no such path.", path)
+	warn(echoed || wrongEchoed,
+		"The server repeats the key in its response to GET %s. The broker hides only whole keys in common encodings: allow no such path.", path)
 	warn(h.base.Scheme == "http", "With tls=disable, an attacker on the network can read the key.")
-	warn(h.ranges, "With ranges=yes, a job can fetch a response that holds the key in pieces, which the broker does not recognize.")
-	warn(key.Len() < minScrubbed, "The key is shorter than %d bytes, so the broker does not hide it in responses.", minScrubbed)
+	warn(h.ranges,
+		"With ranges=yes, a job can fetch a response that holds the key in pieces, which the broker does not recognize.")
+	warn(key.Len() < minScrubbed, "The key is shorter than %d bytes, so the broker does not hide it in responses.",
+		minScrubbed)
 	for _, r := range h.rules {
-		warn(strings.Trim(r.path, "/*") == "" && r.path != "/" || strings.HasSuffix(r.path, "**") && r.method != "GET" && r.method != "HEAD",
+		warn(strings.Trim(r.path, "/*") == "" && r.path != "/" ||
+			strings.HasSuffix(r.path, "**") && r.method != "GET" && r.method != "HEAD",
 			"%s %s also allows paths that create or show credentials, if the server has any there. List the paths that jobs need.", r.method, r.path)
-		warn(credentialPath.MatchString(r.path), "By its name, %s %s may give a job a credential of its own, or replace this one.", r.method, r.path)
+		warn(credentialPath.MatchString(r.path),
+			"By its name, %s %s may give a job a credential of its own, or replace this one.", r.method, r.path)
 	}
-	return append(found, fact("A job can read, change and spend all that the allowed requests can. The broker does not inspect their queries or bodies.")), nil
+	return append(found,
+		fact("A job can read, change and spend all that the allowed requests can. The broker does not inspect their queries or bodies.")), nil
 }
 
 // probe sends a GET, and reports whether the headers or the first MiB of the response contain the

@@ -30,7 +30,8 @@ import (
 // startAPI starts an HTTPS server that demands the canary, and returns the options of its upstream.
 func startAPI(t *testing.T, http2 bool, handle http.HandlerFunc) map[string]string {
 	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if user, password, _ := r.BasicAuth(); user+":"+password != "job:"+canary && r.Header.Get("Authorization") != "Bearer "+canary && r.Header.Get("X-Own") != canary {
+		if user, password, _ := r.BasicAuth(); user+":"+password != "job:"+canary &&
+			r.Header.Get("Authorization") != "Bearer "+canary && r.Header.Get("X-Own") != canary {
 			w.WriteHeader(http.StatusUnauthorized)
 			return
 		}
@@ -39,7 +40,10 @@ func startAPI(t *testing.T, http2 bool, handle http.HandlerFunc) map[string]stri
 	s.EnableHTTP2, s.Config.ErrorLog = http2, log.New(io.Discard, "", 0)
 	s.StartTLS()
 	t.Cleanup(s.Close)
-	return map[string]string{"url": s.URL + "/v1", "allow": "GET /models/**, POST /echo", "ca": string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.Certificate().Raw}))}
+	return map[string]string{
+		"url": s.URL + "/v1", "allow": "GET /models/**, POST /echo",
+		"ca": string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.Certificate().Raw})),
+	}
 }
 
 func fetch(ctx context.Context, method, url, body string) (string, error) {
@@ -61,7 +65,8 @@ func fetch(ctx context.Context, method, url, body string) (string, error) {
 
 // raw sends a request verbatim, with a false Host, and returns all bytes of the response.
 func raw(t *testing.T, b *broker, line string, headers ...string) string {
-	got, err := io.ReadAll(dial(t, b.address, line+" HTTP/1.1\r\n"+strings.Join(append(headers, "Host: evil.test", "Connection: close", "\r\n"), "\r\n")))
+	got, err := io.ReadAll(dial(t, b.address,
+		line+" HTTP/1.1\r\n"+strings.Join(append(headers, "Host: evil.test", "Connection: close", "\r\n"), "\r\n")))
 	must(t, err)
 	return string(got)
 }
@@ -99,7 +104,9 @@ func httpSubject(t *testing.T) subject {
 }
 
 func TestHTTPDestination(t *testing.T) {
-	other := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, "other ", r.Header) }))
+	other := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprint(w, "other ", r.Header)
+	}))
 	defer other.Close()
 	options := startAPI(t, false, func(w http.ResponseWriter, r *http.Request) {
 		if seen := fmt.Sprint(r.Host, r.URL, r.Header); strings.Contains(seen, "evil") || strings.Contains(seen, pass) {
@@ -111,11 +118,15 @@ func TestHTTPDestination(t *testing.T) {
 		w.Header().Set("Link", "<https://"+r.Host+"/v1/models?page=2>")
 		fmt.Fprint(w, "served ", r.RequestURI)
 	})
-	b := startBroker(t, build(t, "http", options, "allow", "* /models/**, GET /runs/*/log", "auth", "header:x-own"), login("job", canary))
+	b := startBroker(t, build(t, "http", options, "allow", "* /models/**, GET /runs/*/log", "auth", "header:x-own"),
+		login("job", canary))
 	for _, line := range []string{
-		"GET " + other.URL + "/models", "CONNECT evil.test:443", "OPTIONS *", "TRACE /models", "GET //evil.test/models", "GET /modelsx", "GET /runs/1", "GET /runs/1/log/x",
-		"POST /runs/1/log", "GET /runs/1%2F2/log", "GET /models/../keys", "GET /models/%2e%2e/keys", "GET /models/..%2Fkeys", "GET /models/%252e%252e/keys",
-		"GET /models/..;/keys", "GET /models/..%5Ckeys", "GET /models/%00", "GET /models?_method=DELETE", "GET /" + pass + "@evil.test/models",
+		"GET " + other.URL + "/models", "CONNECT evil.test:443", "OPTIONS *", "TRACE /models", "GET //evil.test/models",
+		"GET /modelsx", "GET /runs/1", "GET /runs/1/log/x",
+		"POST /runs/1/log", "GET /runs/1%2F2/log", "GET /models/../keys", "GET /models/%2e%2e/keys",
+		"GET /models/..%2Fkeys", "GET /models/%252e%252e/keys",
+		"GET /models/..;/keys", "GET /models/..%5Ckeys", "GET /models/%00", "GET /models?_method=DELETE",
+		"GET /" + pass + "@evil.test/models",
 	} {
 		if got := raw(t, b, line, bearer); !strings.HasPrefix(got, "HTTP/1.1 40") {
 			t.Errorf("%s: %s", line, got)
@@ -124,16 +135,23 @@ func TestHTTPDestination(t *testing.T) {
 	says(t, raw(t, b, "GET /models", bearer, "Upgrade: websocket"), "501")
 	equal(t, "credentials", b.acquired.Load(), 0)
 
-	for _, shown := range []string{bearer, "X-Api-Key: " + pass, "X-Own: " + pass, "Authorization: Basic " + base64.StdEncoding.EncodeToString([]byte("git:"+pass))} {
+	for _, shown := range []string{
+		bearer, "X-Api-Key: " + pass, "X-Own: " + pass,
+		"Authorization: Basic " + base64.StdEncoding.EncodeToString([]byte("git:"+pass)),
+	} {
 		says(t, raw(t, b, "GET /runs/1/log?a=%2F", shown), "/v1/runs/1/log?a=%2F")
 	}
-	got := raw(t, b, "GET /"+pass+"/models/refs%2Fpr", "Authorization: evil", "X-Own: evil", "X_Api_Key: evil", "Cookie: evil", "Connection: X-Own",
+	got := raw(t, b, "GET /"+pass+"/models/refs%2Fpr", "Authorization: evil", "X-Own: evil", "X_Api_Key: evil",
+		"Cookie: evil", "Connection: X-Own",
 		"X-Forwarded-Host: evil", "X-HTTP-Method-Override: evil", "X-Original-URL: /evil", "Referer: "+b.url)
 	says(t, got, "/v1/models/refs%2Fpr")
 	says(t, got, "/"+pass+"/models?page=2>")
 
 	says(t, raw(t, b, "GET /models?to="+other.URL, bearer), "Location: "+other.URL)
-	for to, want := range map[string]string{other.URL: "other", "/v1/models/a": "served /v1/models/a", options["url"] + "/models/b": "served /v1/models/b", "/v1/keys": "does not allow"} {
+	for to, want := range map[string]string{
+		other.URL: "other", "/v1/models/a": "served /v1/models/a", options["url"] + "/models/b": "served /v1/models/b",
+		"/v1/keys": "does not allow",
+	} {
 		got, _ := fetch(t.Context(), "GET", b.url+"/models?to="+to, "")
 		says(t, got, want)
 		noCanary(t, []byte(got))
@@ -159,7 +177,8 @@ func TestHTTPEchoes(t *testing.T) {
 			fmt.Fprintf(conn, "HTTP/1.1 200 OK\r\n%s\r\n\r\n", key)
 			conn.Close()
 		case "encoded":
-			fmt.Fprintf(w, "%x %s %s %s", key, url.QueryEscape(key), base64.StdEncoding.EncodeToString([]byte(key)), strings.ReplaceAll(key, "/", `\/`))
+			fmt.Fprintf(w, "%x %s %s %s", key, url.QueryEscape(key), base64.StdEncoding.EncodeToString([]byte(key)),
+				strings.ReplaceAll(key, "/", `\/`))
 		default:
 			http.ServeContent(w, r, "", time.Time{}, strings.NewReader(key))
 		}
@@ -168,7 +187,8 @@ func TestHTTPEchoes(t *testing.T) {
 		p := build(t, "http", options, "auth", auth)
 		b := startBroker(t, p, login("job", canary))
 		for _, way := range []string{"body", "headers", "gzip", "malformed"} {
-			says(t, raw(t, b, "GET /models/"+way, bearer, "Range: bytes=0-20", "Accept-Encoding: gzip", "TE: trailers"), "*************")
+			says(t, raw(t, b, "GET /models/"+way, bearer, "Range: bytes=0-20", "Accept-Encoding: gzip", "TE: trailers"),
+				"*************")
 		}
 		got, err := fetch(t.Context(), "GET", b.url+"/models/encoded", "")
 		must(t, err)
@@ -183,7 +203,8 @@ func TestHTTPEchoes(t *testing.T) {
 func TestScrubbingTellsNothingAboutAGuess(t *testing.T) {
 	passed := func(text string) (out string) {
 		from := io.MultiReader(iotest.OneByteReader(strings.NewReader(text)), iotest.ErrReader(io.ErrUnexpectedEOF))
-		equal(t, "error", newScrubber([]byte(canary)).copy(func(b []byte) error { out += string(b); return nil }, from), io.ErrUnexpectedEOF)
+		equal(t, "error", newScrubber([]byte(canary)).copy(func(b []byte) error { out += string(b); return nil }, from),
+			io.ErrUnexpectedEOF)
 		return out
 	}
 	lead := strings.Repeat(".", 200)
@@ -194,7 +215,8 @@ func TestScrubbingTellsNothingAboutAGuess(t *testing.T) {
 func TestStreamedBodyIsNotSentTwice(t *testing.T) {
 	options := startAPI(t, true, func(http.ResponseWriter, *http.Request) { t.Error("the request was repeated") })
 	b := startBroker(t, build(t, "http", options), login("job", "stale"), login("job", canary))
-	got, _ := io.ReadAll(dial(t, b.address, "POST /"+pass+"/echo HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n"))
+	got, _ := io.ReadAll(dial(t, b.address,
+		"POST /"+pass+"/echo HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n"))
 	says(t, string(got), "503 Service")
 }
 
@@ -205,10 +227,16 @@ func TestHTTPCheck(t *testing.T) {
 		}
 	})
 	equal(t, "warnings", warnings(t, build(t, "http", options), login("job", canary+"\n")), "")
-	for want, change := range map[string][]string{"not proven": {"check", "/none"}, "in pieces": {"ranges", "yes"}, "also allows": {"allow", "GET /**"}, "By its name": {"allow", "POST /app/*/access_tokens"}} {
+	for want, change := range map[string][]string{
+		"not proven": {"check", "/none"}, "in pieces": {"ranges", "yes"}, "also allows": {"allow", "GET /**"},
+		"By its name": {"allow", "POST /app/*/access_tokens"},
+	} {
 		says(t, warnings(t, build(t, "http", options, change...), login("job", canary)), want)
 	}
-	for _, change := range [][]string{{"url", "http://a"}, {"url", "https://u:p@a"}, {"url", "https://a?k"}, {"allow", ""}, {"allow", "TRACE /a"}, {"allow", "GET /**/a"}, {"allow", "GET /a*"}, {"auth", "header:"}} {
+	for _, change := range [][]string{
+		{"url", "http://a"}, {"url", "https://u:p@a"}, {"url", "https://a?k"}, {"allow", ""}, {"allow", "TRACE /a"},
+		{"allow", "GET /**/a"}, {"allow", "GET /a*"}, {"auth", "header:"},
+	} {
 		_, err := New("http", with(options, change...))
 		says(t, err, "option "+change[0])
 	}
@@ -223,17 +251,22 @@ func TestGit(t *testing.T) {
 		out, err := cmd.CombinedOutput()
 		return string(out), err
 	}
-	backend := &cgi.Handler{Path: program, Args: []string{"http-backend"}, Root: "/v1", Env: []string{"GIT_PROJECT_ROOT=" + dir, "GIT_HTTP_EXPORT_ALL=1", "REMOTE_USER=job"}}
+	backend := &cgi.Handler{Path: program, Args: []string{"http-backend"}, Root: "/v1", Env: []string{
+		"GIT_PROJECT_ROOT=" + dir, "GIT_HTTP_EXPORT_ALL=1", "REMOTE_USER=job",
+	}}
 	options := with(startAPI(t, true, backend.ServeHTTP), "auth", "basic")
 	const read = "GET /*/info/refs, POST /*/git-upload-pack"
 	reader := startBroker(t, build(t, "http", options, "allow", read), login("job", canary))
-	writer := startBroker(t, build(t, "http", options, "allow", read+", POST /*/git-receive-pack"), login("job", canary))
+	writer := startBroker(t, build(t, "http", options, "allow", read+", POST /*/git-receive-pack"),
+		login("job", canary))
 	data := make([]byte, 1500<<10) // above 1 MiB git sends chunks
 	rand.Read(data)
 	must(t, os.WriteFile(filepath.Join(dir, "data"), data, 0o600))
 	for _, line := range []string{
-		"init --bare -b main r.git", "init -b main", "add data", "commit -m first", "push " + writer.url + "/r.git main",
-		"-c url." + reader.url + "/.insteadOf=https://git.test/ clone https://git.test/r.git copy", "ls-remote http://git:" + pass + "@" + reader.address + "/r.git",
+		"init --bare -b main r.git", "init -b main", "add data", "commit -m first",
+		"push " + writer.url + "/r.git main",
+		"-c url." + reader.url + "/.insteadOf=https://git.test/ clone https://git.test/r.git copy",
+		"ls-remote http://git:" + pass + "@" + reader.address + "/r.git",
 	} {
 		if out, err := git(strings.Fields(line)...); err != nil {
 			t.Fatalf("git %s: %s", line, out)
@@ -252,7 +285,8 @@ func FuzzHTTPPath(f *testing.F) {
 	h := build(f, "http", map[string]string{"url": "https://api.test/v1", "allow": "GET /models/**"}).(*httpAPI)
 	f.Fuzz(func(t *testing.T, escaped string) {
 		u, err := url.Parse(h.base.String() + escaped)
-		if err == nil && h.allows("GET", cmp.Or(escaped, "/")) && (u.Host != "api.test" || !strings.HasPrefix(path.Clean(u.Path)+"/", "/v1/models/")) {
+		if err == nil && h.allows("GET", cmp.Or(escaped, "/")) &&
+			(u.Host != "api.test" || !strings.HasPrefix(path.Clean(u.Path)+"/", "/v1/models/")) {
 			t.Errorf("allowed: %s", u)
 		}
 	})

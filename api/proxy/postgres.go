@@ -53,7 +53,8 @@ type pgCancelKey struct {
 
 func newPostgres(o *options) Protocol {
 	p := &postgres{host: o.text("host", ""), user: o.text("user", ""), idleAfter: 2 * time.Second}
-	o.require(p.host != "" && !strings.ContainsAny(p.host, `/\,@: `) || net.ParseIP(p.host) != nil, "host", "must be one host name or IP address")
+	o.require(p.host != "" && !strings.ContainsAny(p.host, `/\,@: `) || net.ParseIP(p.host) != nil, "host",
+		"must be one host name or IP address")
 	port, err := strconv.ParseUint(o.text("port", "5432"), 10, 16)
 	o.require(err == nil && port > 0, "port", "must be a number from 1 to 65535")
 	p.port, p.tls = uint16(port), o.tls(p.host)
@@ -75,7 +76,8 @@ func (p *postgres) URL(e Endpoint) string {
 	if e.Dir == "" {
 		u.Host, u.RawQuery = e.Address, "sslmode=disable"
 	} else { // libpq does not read + as a space, and without a port PGPORT would choose the socket
-		u.RawQuery = "host=" + strings.NewReplacer("%2F", "/", "+", "%20").Replace(url.QueryEscape(e.Dir)) + "&port=5432"
+		u.RawQuery = "host=" + strings.NewReplacer("%2F", "/", "+", "%20").Replace(url.QueryEscape(e.Dir)) +
+			"&port=5432"
 	}
 	return u.String()
 }
@@ -149,10 +151,13 @@ func (e pgError) Error() string { return e.text }
 // Is matches errRefused for a failed login, including at PgBouncer, which has no specific SQLSTATE
 // for it.
 func (e pgError) Is(target error) bool {
-	return target == errRefused && (e.code == "28P01" || e.code == "08P01" && strings.Contains(e.text, "authentication failed"))
+	return target == errRefused &&
+		(e.code == "28P01" || e.code == "08P01" && strings.Contains(e.text, "authentication failed"))
 }
 
-var errPgPacket = pgError{"08P01", "this is no login of PostgreSQL's protocol 3 without TLS: use sslmode=disable, the broker encrypts the way to the server"}
+var errPgPacket = pgError{
+	"08P01", "this is no login of PostgreSQL's protocol 3 without TLS: use sslmode=disable, the broker encrypts the way to the server",
+}
 
 func pgSend(w io.Writer, messages ...pgproto3.Message) (err error) {
 	var b []byte
@@ -168,7 +173,9 @@ func pgSend(w io.Writer, messages ...pgproto3.Message) (err error) {
 // pgFatal sends the job a FATAL error before its connection is closed, on a best-effort basis.
 func pgFatal(conn net.Conn, code, text string) {
 	_ = conn.SetWriteDeadline(time.Now().Add(time.Second))
-	_ = pgSend(conn, &pgproto3.ErrorResponse{Severity: "FATAL", SeverityUnlocalized: "FATAL", Code: code, Message: "hizo: " + text})
+	_ = pgSend(conn, &pgproto3.ErrorResponse{
+		Severity: "FATAL", SeverityUnlocalized: "FATAL", Code: code, Message: "hizo: " + text,
+	})
 }
 
 // pgPacket reads one length-prefixed packet, and nothing more: a pipelined query stays in the
@@ -191,7 +198,8 @@ func pgStart(conn io.ReadWriter) (code uint32, body []byte, err error) {
 	for range 3 {
 		b, err := pgPacket(conn, 4)
 		if err == io.EOF && code == pgSSLRequest {
-			return 0, nil, errors.New("the client hung up after it asked for TLS: use sslmode=disable and no channel_binding=require, the broker encrypts the way to the server")
+			return 0, nil,
+				errors.New("the client hung up after it asked for TLS: use sslmode=disable and no channel_binding=require, the broker encrypts the way to the server")
 		} else if err != nil {
 			return 0, nil, err
 		}
@@ -229,7 +237,9 @@ func (p *postgres) authenticate(conn io.ReadWriter, job Job, version uint32, bod
 	}
 	if version != pgproto3.ProtocolVersion30 || extensions != nil {
 		// Servers send the whole version here, and libpq insists on that.
-		if err := pgSend(conn, &pgproto3.NegotiateProtocolVersion{NewestMinorProtocol: pgproto3.ProtocolVersion30, UnrecognizedOptions: extensions}); err != nil {
+		if err := pgSend(conn, &pgproto3.NegotiateProtocolVersion{
+			NewestMinorProtocol: pgproto3.ProtocolVersion30, UnrecognizedOptions: extensions,
+		}); err != nil {
 			return nil, err
 		}
 	}
@@ -273,7 +283,8 @@ func pgAskPass(conn io.ReadWriter, job Job) error {
 	return err
 }
 
-// pgDefaults spells out every setting that the driver would take from PG* variables, a service file or .pgpass.
+// pgDefaults spells out every setting that the driver would take from PG* variables, a service file
+// or .pgpass.
 func pgDefaults() (*pgconn.Config, error) {
 	return pgconn.ParseConfig("host=localhost port=5432 user=none password=none dbname=none passfile='' connect_timeout=0 " +
 		"sslmode=disable sslrootcert='' sslcert='' sslkey='' sslcertmode=allow sslnegotiation=postgres channel_binding=prefer " +
@@ -322,7 +333,9 @@ func pgConnect(ctx context.Context, c *pgconn.Config) (*pgconn.PgConn, error) {
 	return nil, pgError{"08001", scrub.text(err.Error())}
 }
 
-func (p *postgres) open(ctx context.Context, fields map[string]secret.Bytes, params map[string]string) (*pgSession, error) {
+func (p *postgres) open(
+	ctx context.Context, fields map[string]secret.Bytes, params map[string]string,
+) (*pgSession, error) {
 	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
 	defer cancel()
 	c, err := p.config(fields, params)
@@ -443,7 +456,8 @@ func (s *pgSession) toJob(conn net.Conn, b []byte) (more bool, err error) {
 func (s *pgSession) retire() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.retired = !s.active && !s.writing && !s.unsynced && s.awaited == 0 && s.status == 'I' && s.up.have+s.down.have == 0
+	s.retired = !s.active && !s.writing && !s.unsynced && s.awaited == 0 && s.status == 'I' &&
+		s.up.have+s.down.have == 0
 	s.active = false
 	return s.retired
 }
@@ -490,8 +504,8 @@ func (s *pgSession) relayTraffic(ctx context.Context, conn net.Conn, drain <-cha
 	}
 }
 
-// cancel asks the server to cancel the running query, over a connection that is protected like the session. The protocol
-// reports neither success nor failure.
+// cancel asks the server to cancel the running query, over a connection that is protected like the
+// session. The protocol reports neither success nor failure.
 func (s *pgSession) cancel(timeout time.Duration) {
 	conn, err := net.DialTimeout("tcp", s.server.Conn.RemoteAddr().String(), timeout)
 	if err != nil {
@@ -533,7 +547,9 @@ func (p *postgres) Check(ctx context.Context, fields map[string]secret.Bytes) ([
 	if err != nil {
 		return nil, err
 	}
-	found := []Finding{fact("The login works. A job has all privileges of the user in: %s.", strings.Join(p.databases, ", "))}
+	found := []Finding{
+		fact("The login works. A job has all privileges of the user in: %s.", strings.Join(p.databases, ", ")),
+	}
 	for _, c.Database = range p.databases {
 		conn, err := pgConnect(ctx, c)
 		if err != nil {
@@ -548,13 +564,15 @@ func (p *postgres) Check(ctx context.Context, fields map[string]secret.Bytes) ([
 			continue
 		}
 		for _, row := range results[1].Rows {
-			if f := warning("A job can %s. Use a user without this privilege.", bytes.Join(row, nil)); !slices.Contains(found, f) {
+			if f := warning("A job can %s. Use a user without this privilege.",
+				bytes.Join(row, nil)); !slices.Contains(found, f) {
 				found = append(found, f)
 			}
 		}
 	}
 	if p.tls == nil {
-		found = append(found, warning("With tls=disable, an attacker on the network can take over a session and test guesses of the password."))
+		found = append(found, warning(
+			"With tls=disable, an attacker on the network can take over a session and test guesses of the password."))
 	}
 	return append(found, p.checkBypass(ctx, c),
 		fact("A job can lock the broker out by changing the password, and can see and end other sessions of the same user. A lease role gives each run its own user.")), nil

@@ -88,7 +88,9 @@ func wire(t testing.TB, messages ...pgproto3.Message) string {
 }
 
 func startup(pairs ...string) *pgproto3.StartupMessage {
-	return &pgproto3.StartupMessage{ProtocolVersion: pgproto3.ProtocolVersion30, Parameters: with(map[string]string{"user": "postgres"}, pairs...)}
+	return &pgproto3.StartupMessage{
+		ProtocolVersion: pgproto3.ProtocolVersion30, Parameters: with(map[string]string{"user": "postgres"}, pairs...),
+	}
 }
 
 func TestPostgres(t *testing.T) {
@@ -99,16 +101,22 @@ func TestPostgres(t *testing.T) {
 		got, _ := io.ReadAll(dial(t, address, wire(t, messages...))) // a refusal may end in a reset
 		return string(got)
 	}
-	showPass, who := &pgproto3.PasswordMessage{Password: pass}, &pgproto3.Query{String: "SELECT 'I am ' || session_user || ' in ' || current_database()"}
+	showPass, who := &pgproto3.PasswordMessage{Password: pass}, &pgproto3.Query{
+		String: "SELECT 'I am ' || session_user || ' in ' || current_database()",
+	}
 
 	t.Run("psql over a Unix socket", func(t *testing.T) {
 		b := startBroker(t, p, valid)
 		dir, err := os.MkdirTemp("", "a b")
 		must(t, err)
 		defer os.RemoveAll(dir)
-		listen(t, "unix", filepath.Join(dir, p.Local().Socket), func(conn net.Conn) { p.Serve(t.Context(), tapped{conn, b}, Job{Label: "hizo run-8", Source: b}) })
-		cmd := exec.Command("psql", "-XAt", p.URL(Endpoint{Dir: dir}), "-c", "CREATE TEMP TABLE n (i int)", "-c", "COPY n FROM STDIN", "-c", "SELECT user, sum(i) FROM n")
-		cmd.Env, cmd.Stdin = append(os.Environ(), "PGPORT=1", "PGUSER=postgres", "PGSSLMODE=require"), strings.NewReader(strings.Repeat("2\n", 100_000))
+		listen(t, "unix", filepath.Join(dir, p.Local().Socket), func(conn net.Conn) {
+			p.Serve(t.Context(), tapped{conn, b}, Job{Label: "hizo run-8", Source: b})
+		})
+		cmd := exec.Command("psql", "-XAt", p.URL(Endpoint{Dir: dir}), "-c", "CREATE TEMP TABLE n (i int)", "-c",
+			"COPY n FROM STDIN", "-c", "SELECT user, sum(i) FROM n")
+		cmd.Env, cmd.Stdin = append(os.Environ(), "PGPORT=1", "PGUSER=postgres",
+			"PGSSLMODE=require"), strings.NewReader(strings.Repeat("2\n", 100_000))
 		out, err := cmd.CombinedOutput()
 		says(t, string(out), "job|200000")
 		must(t, err)
@@ -116,7 +124,8 @@ func TestPostgres(t *testing.T) {
 	})
 	t.Run("a query sent ahead waits for the second login", func(t *testing.T) {
 		b := startBroker(t, p, login("job", "stale"), valid)
-		says(t, talk(t, b.address, &pgproto3.GSSEncRequest{}, &pgproto3.SSLRequest{}, startup(), showPass, who, &pgproto3.Terminate{}), "I am job in postgres")
+		says(t, talk(t, b.address, &pgproto3.GSSEncRequest{}, &pgproto3.SSLRequest{}, startup(), showPass, who,
+			&pgproto3.Terminate{}), "I am job in postgres")
 	})
 	t.Run("hostile logins", func(t *testing.T) {
 		b := startBroker(t, p, valid)
@@ -140,11 +149,16 @@ func TestPostgres(t *testing.T) {
 		says(t, talk(t, startBroker(t, p).address, s, showPass), "\x00\x03\x00\x00\x00\x00\x00\x01_pq_.new\x00")
 	})
 	t.Run("the environment decides nothing", func(t *testing.T) {
-		for name, value := range map[string]string{"PGHOST": "a.test,b.test", "PGPORT": "1", "PGUSER": "postgres", "PGSSLMODE": "disable", "PGSSLROOTCERT": "/none", "PGOPTIONS": "-c none=1", "PGTARGETSESSIONATTRS": "standby", "PGSSLNEGOTIATION": "direct"} {
+		for name, value := range map[string]string{
+			"PGHOST": "a.test,b.test", "PGPORT": "1", "PGUSER": "postgres", "PGSSLMODE": "disable",
+			"PGSSLROOTCERT": "/none", "PGOPTIONS": "-c none=1", "PGTARGETSESSIONATTRS": "standby",
+			"PGSSLNEGOTIATION": "direct",
+		} {
 			t.Setenv(name, value)
 		}
 		query := &pgproto3.Query{String: "SELECT user || ' ' || ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()"}
-		says(t, talk(t, startBroker(t, p, valid).address, startup(), showPass, query, &pgproto3.Terminate{}), "job true")
+		says(t, talk(t, startBroker(t, p, valid).address, startup(), showPass, query, &pgproto3.Terminate{}),
+			"job true")
 	})
 	t.Run("without TLS only SCRAM", func(t *testing.T) {
 		plain := with(db.Config(), "tls", "disable", "ca", "")
@@ -157,7 +171,8 @@ func TestPostgres(t *testing.T) {
 			got, _ := io.ReadAll(conn)
 			noCanary(t, got)
 		})
-		says(t, talk(t, startBroker(t, build(t, "postgresql", plain, hostAndPort(address)...), valid).address, startup(), showPass), "08001")
+		says(t, talk(t, startBroker(t, build(t, "postgresql", plain, hostAndPort(address)...), valid).address,
+			startup(), showPass), "08001")
 	})
 	t.Run("only its own key cancels a query", func(t *testing.T) {
 		b := startBroker(t, p, valid)
@@ -165,7 +180,9 @@ func TestPostgres(t *testing.T) {
 		wait := longQuery(t, db, c)
 		own := &pgproto3.CancelRequest{ProcessID: c.PID(), SecretKey: c.SecretKey()}
 		talk(t, b.address, &pgproto3.CancelRequest{ProcessID: c.PID(), SecretKey: neighbor.SecretKey()})
-		talk(t, listen(t, "tcp", "127.0.0.1:0", func(conn net.Conn) { p.Serve(t.Context(), conn, Job{Pass: "another run"}) }), own)
+		talk(t, listen(t, "tcp", "127.0.0.1:0", func(conn net.Conn) {
+			p.Serve(t.Context(), conn, Job{Pass: "another run"})
+		}), own)
 		talk(t, net.JoinHostPort(servertest.Host, db.Config()["port"]), own)
 		equal(t, "running queries", sleepers(t, db), 1)
 		talk(t, b.address, own)
@@ -180,8 +197,10 @@ func TestPostgres(t *testing.T) {
 		must(t, transaction.Exec(ctx, "BEGIN").Close())
 		wait := longQuery(t, db, busy)
 		close(b.drain)
-		says(t, talk(t, b.address, startup(), showPass, &pgproto3.Query{String: "CREATE TEMP TABLE n (i int)"}, &pgproto3.Parse{Query: "COPY n FROM STDIN"},
-			&pgproto3.Bind{}, &pgproto3.Execute{}, &pgproto3.Sync{}, &pgproto3.CopyData{Data: []byte("1\n")}, &pgproto3.CopyDone{}, &pgproto3.Sync{}), "57P01")
+		says(t, talk(t, b.address, startup(), showPass, &pgproto3.Query{String: "CREATE TEMP TABLE n (i int)"},
+			&pgproto3.Parse{Query: "COPY n FROM STDIN"},
+			&pgproto3.Bind{}, &pgproto3.Execute{}, &pgproto3.Sync{}, &pgproto3.CopyData{Data: []byte("1\n")},
+			&pgproto3.CopyDone{}, &pgproto3.Sync{}), "57P01")
 		says(t, idle.WaitForNotification(ctx), "57P01")
 		must(t, transaction.Exec(ctx, "COMMIT").Close())
 		says(t, transaction.WaitForNotification(ctx), "57P01")
@@ -199,12 +218,17 @@ func TestPostgres(t *testing.T) {
 	t.Run("check names dangerous privileges", func(t *testing.T) {
 		equal(t, "warnings for a plain user", strings.Count(warnings(t, p, valid), "\n"), 1)
 		db.Exec(t, "CREATE USER mighty NOINHERIT CREATEROLE REPLICATION PASSWORD 'x' IN ROLE postgres, pg_read_server_files, pg_monitor", "CREATE EXTENSION dblink",
-			"CREATE VIEW public.pg_roles AS SELECT * FROM pg_roles WHERE false", "GRANT SELECT ON public.pg_roles TO mighty", "ALTER USER mighty SET search_path = public, pg_catalog")
+			"CREATE VIEW public.pg_roles AS SELECT * FROM pg_roles WHERE false",
+			"GRANT SELECT ON public.pg_roles TO mighty", "ALTER USER mighty SET search_path = public, pg_catalog")
 		got := warnings(t, p, login("mighty", "x"))
-		for _, want := range []string{"superuser", "CREATEROLE", "REPLICATION", "SET ROLE", "pg_read_server_files", "pg_authid", "pg_read_all_stats", "dblink"} {
+		for _, want := range []string{
+			"superuser", "CREATEROLE", "REPLICATION", "SET ROLE", "pg_read_server_files", "pg_authid",
+			"pg_read_all_stats", "dblink",
+		} {
 			says(t, got, want)
 		}
-		replica := connect(t, startBroker(t, build(t, "postgresql", db.Config(), "replication", "yes"), login("mighty", "x")).url+"&replication=database")
+		replica := connect(t, startBroker(t, build(t, "postgresql", db.Config(), "replication", "yes"),
+			login("mighty", "x")).url+"&replication=database")
 		must(t, replica.Exec(t.Context(), "IDENTIFY_SYSTEM").Close())
 	})
 }
@@ -218,20 +242,27 @@ func TestSelfSetPassword(t *testing.T) {
 		must(t, err)
 		return secret.New(b)
 	}
-	// The server trusts what stands in its own certificate file, so its certificate can serve as the broker's.
+	// The server trusts what stands in its own certificate file, so its certificate can serve as
+	// the broker's.
 	cert, key := file("server.crt"), file("server.key")
 	must(t, os.WriteFile(filepath.Join(dir, "server.crt"), slices.Concat(cert.Reveal(), []byte(db.CA)), 0o600))
-	db.HostRules(t, "hostssl all guarded,halfway all scram-sha-256 clientcert=verify-ca", "host all guarded all reject", "host all believed all trust")
+	db.HostRules(t, "hostssl all guarded,halfway all scram-sha-256 clientcert=verify-ca", "host all guarded all reject",
+		"host all believed all trust")
 	p := build(t, "postgresql", db.Config())
-	for user, want := range map[string]string{"plain": "postgres with TLS", "halfway": "postgres without TLS", "believed": "asks for no password", "guarded": ""} {
+	for user, want := range map[string]string{
+		"plain": "postgres with TLS", "halfway": "postgres without TLS", "believed": "asks for no password",
+		"guarded": "",
+	} {
 		t.Run(user, func(t *testing.T) {
 			db.Exec(t, "CREATE USER "+user+" PASSWORD '"+canary+"'")
 			fields := login(user, canary)
 			fields["client_cert"], fields["client_key"] = cert, key
 			got := warnings(t, p, fields)
 			says(t, got, want)
-			must(t, connect(t, startBroker(t, p, fields).url).Exec(t.Context(), "ALTER ROLE current_user PASSWORD 'known'").Close())
-			_, plainErr := ask(t.Context(), strings.Replace(db.URL(user, "known", "postgres"), "require", "disable", 1), "SELECT 1")
+			must(t, connect(t, startBroker(t, p, fields).url).Exec(t.Context(),
+				"ALTER ROLE current_user PASSWORD 'known'").Close())
+			_, plainErr := ask(t.Context(), strings.Replace(db.URL(user, "known", "postgres"), "require", "disable", 1),
+				"SELECT 1")
 			works := plainErr == nil || db.Login(user, "known") == nil
 			equal(t, "the attack works", works, want != "")
 			equal(t, "check warns", got != "", works)
@@ -240,7 +271,8 @@ func TestSelfSetPassword(t *testing.T) {
 }
 
 func FuzzPostgresLogin(f *testing.F) {
-	f.Add([]byte(wire(f, &pgproto3.SSLRequest{}, startup("database", "iris", "replication", "off"), &pgproto3.PasswordMessage{Password: pass})))
+	f.Add([]byte(wire(f, &pgproto3.SSLRequest{}, startup("database", "iris", "replication", "off"),
+		&pgproto3.PasswordMessage{Password: pass})))
 	f.Add([]byte(wire(f, &pgproto3.Query{String: "SELECT 1"}, &pgproto3.Sync{})))
 	p := build(f, "postgresql", map[string]string{"host": "db", "database": "iris"}).(*postgres)
 	f.Fuzz(func(t *testing.T, data []byte) {
@@ -261,7 +293,8 @@ func FuzzPostgresLogin(f *testing.F) {
 			return
 		}
 		params, err := p.authenticate(conn, Job{Pass: pass}, code, body)
-		if err == nil && (!bytes.Contains(data, []byte(pass)) || params["database"] != "iris" || params["user"]+params["replication"] != "") {
+		if err == nil && (!bytes.Contains(data, []byte(pass)) || params["database"] != "iris" ||
+			params["user"]+params["replication"] != "") {
 			t.Errorf("admitted: %q", params)
 		}
 	})

@@ -31,10 +31,12 @@ type Protocol interface {
 	Local() Local
 	// URL returns the URL by which standard clients reach a listener.
 	URL(Endpoint) string
-	// Serve serves one connection of a job until either side or ctx ends it. When it returns, conn is closed and all credentials
-	// are released. The error says why the job was not served, and holds no credential.
+	// Serve serves one connection of a job until either side or ctx ends it. When it returns, conn
+	// is closed and all credentials are released. The error says why the job was not served, and
+	// holds no credential.
 	Serve(ctx context.Context, conn net.Conn, job Job) error
-	// Check logs in and reports what a job could do to learn or replace the credential. It changes nothing at the server.
+	// Check logs in and reports what a job could do to learn or replace the credential. It changes
+	// nothing at the server.
 	Check(ctx context.Context, fields map[string]secret.Bytes) ([]Finding, error)
 }
 
@@ -90,7 +92,8 @@ type Finding struct {
 func warning(format string, a ...any) Finding { return Finding{true, fmt.Sprintf(format, a...)} }
 func fact(format string, a ...any) Finding    { return Finding{false, fmt.Sprintf(format, a...)} }
 
-// loginTimeout bounds each half of a login: the job's at the broker, and the broker's at the server.
+// loginTimeout bounds each half of a login: the job's at the broker, and the broker's at the
+// server.
 const loginTimeout = 30 * time.Second
 
 var (
@@ -103,8 +106,8 @@ var kinds = map[string]func(*options) Protocol{"postgresql": newPostgres, "http"
 // Kinds returns the names of all protocols, sorted.
 func Kinds() []string { return slices.Sorted(maps.Keys(kinds)) }
 
-// New checks the options of an upstream and returns its Protocol. It does no I/O. The error names an option that is missing, wrong
-// or unknown, without its value.
+// New checks the options of an upstream and returns its Protocol. It does no I/O. The error names
+// an option that is missing, wrong or unknown, without its value.
 func New(kind string, given map[string]string) (Protocol, error) {
 	build, ok := kinds[kind]
 	if !ok {

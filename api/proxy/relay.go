@@ -10,7 +10,8 @@ import (
 	"time"
 )
 
-// smallBuffer is the size in bytes of the buffer that each direction of a session owns. A bulkBuffer is borrowed during large transfers.
+// smallBuffer is the size in bytes of the buffer that each direction of a session owns. A
+// bulkBuffer is borrowed during large transfers.
 const smallBuffer = 4 << 10
 
 type bulkBuffer [128 << 10]byte

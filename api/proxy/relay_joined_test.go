@@ -40,8 +40,10 @@ func TestJoinedWritesKeepNothingBack(t *testing.T) {
 		rand.Read(data)
 		above := &inRecords{below: &joinedWrites{Conn: conn}}
 		for round := 1; round <= 2; round++ {
-			if _, err := above.below.writeThrough(above, data); err != nil || !bytes.Equal(conn.got, above.sent) || conn.writes > 3*round {
-				t.Errorf("size %d: %d of %d bytes arrived in %d writes: %v", size, len(conn.got), len(above.sent), conn.writes, err)
+			if _, err := above.below.writeThrough(above, data); err != nil || !bytes.Equal(conn.got, above.sent) ||
+				conn.writes > 3*round {
+				t.Errorf("size %d: %d of %d bytes arrived in %d writes: %v", size, len(conn.got), len(above.sent),
+					conn.writes, err)
 			}
 		}
 	}

@@ -19,10 +19,13 @@ type scrubber [][]byte
 func newScrubber(values ...[]byte) scrubber {
 	var s, all scrubber
 	for _, value := range values {
-		all = append(append(all, spelling.Of(value)...), bytes.Clone(value), bytes.ReplaceAll(value, []byte("/"), []byte(`\/`)))
+		all = append(append(all, spelling.Of(value)...), bytes.Clone(value),
+			bytes.ReplaceAll(value, []byte("/"), []byte(`\/`)))
 	}
 	for _, form := range all {
-		if len(form) < minScrubbed || slices.ContainsFunc(s, func(have []byte) bool { return bytes.Equal(have, form) }) {
+		if len(form) < minScrubbed || slices.ContainsFunc(s, func(have []byte) bool {
+			return bytes.Equal(have, form)
+		}) {
 			clear(form)
 			continue
 		}

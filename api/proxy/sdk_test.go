@@ -44,8 +44,10 @@ func TestSDKs(t *testing.T) {
 	cmd.ExtraFiles = []*os.File{socket}
 	cmd.Env = []string{
 		"HOME=" + dir, "PATH=" + os.Getenv("PATH"), "HF_TOKEN=" + pass, "DO_NOT_TRACK=true",
-		"HF_ENDPOINT=" + startBroker(t, build(t, "http", hub, "allow", "GET /acme/*/resolve/**, GET /api/resolve-cache/models/acme/**"), login("job", canary)).url,
-		"MLFLOW_TRACKING_URI=" + startBroker(t, build(t, "http", tracking, "auth", "basic", "allow", "* /api/2.0/mlflow/runs/*, * /api/2.0/mlflow/experiments/*, * /api/2.0/mlflow-artifacts/**, GET /api/3.0/mlflow/server-info"), login("job", canary)).url,
+		"HF_ENDPOINT=" + startBroker(t, build(t, "http", hub, "allow",
+			"GET /acme/*/resolve/**, GET /api/resolve-cache/models/acme/**"), login("job", canary)).url,
+		"MLFLOW_TRACKING_URI=" + startBroker(t, build(t, "http", tracking, "auth", "basic", "allow",
+			"* /api/2.0/mlflow/runs/*, * /api/2.0/mlflow/experiments/*, * /api/2.0/mlflow-artifacts/**, GET /api/3.0/mlflow/server-info"), login("job", canary)).url,
 	}
 	out, err := cmd.CombinedOutput()
 	says(t, string(out), "config: three layers")

@@ -17,8 +17,9 @@ import (
 	"github.com/hizo/hizo/crypto/hybrid"
 )
 
-// Key is the public key of a pipeline, as `hizo pipeline key` prints it: a PEM block with headers, signed by the cluster's CA.
-// Because of the signature, the file may come from anywhere, such as a repository.
+// Key is the public key of a pipeline, as `hizo pipeline key` prints it: a PEM block with headers,
+// signed by the cluster's CA. Because of the signature, the file may come from anywhere, such as a
+// repository.
 type Key struct {
 	Cluster   [16]byte
 	Vault     string
@@ -91,7 +92,8 @@ func ParseKey(file []byte) (*Key, error) {
 		return nil, ErrKeyFile
 	}
 	if v := block.Headers["Version"]; v != "1" {
-		return nil, fmt.Errorf("%w (it says version %s, this program knows 1)", ErrKeyFile, strconv.QuoteToASCII(v[:min(len(v), 16)]))
+		return nil, fmt.Errorf("%w (it says version %s, this program knows 1)", ErrKeyFile,
+			strconv.QuoteToASCII(v[:min(len(v), 16)]))
 	}
 	k := &Key{Public: block.Bytes}
 	cluster, err := hex.DecodeString(block.Headers["Cluster"])
@@ -110,7 +112,8 @@ func ParseKey(file []byte) (*Key, error) {
 	if k.Signature, err = hex.DecodeString(block.Headers["Signature"]); err != nil {
 		return nil, ErrKeyFile
 	}
-	if hybrid.CheckPublic(k.Public) != nil || !bytes.Equal(k.File(), append(bytes.TrimSpace(bytes.ReplaceAll(file, []byte("\r\n"), []byte("\n"))), '\n')) {
+	if hybrid.CheckPublic(k.Public) != nil ||
+		!bytes.Equal(k.File(), append(bytes.TrimSpace(bytes.ReplaceAll(file, []byte("\r\n"), []byte("\n"))), '\n')) {
 		return nil, ErrKeyFile
 	}
 	return k, nil
@@ -130,7 +133,8 @@ func (k *Key) Verify(ca []byte) error {
 			continue
 		}
 		some = true
-		if public, ok := cert.PublicKey.(*ecdsa.PublicKey); ok && cert.IsCA && ecdsa.VerifyASN1(public, sum[:], k.Signature) {
+		if public, ok := cert.PublicKey.(*ecdsa.PublicKey); ok && cert.IsCA &&
+			ecdsa.VerifyASN1(public, sum[:], k.Signature) {
 			return nil
 		}
 	}

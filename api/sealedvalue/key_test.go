@@ -52,7 +52,10 @@ func (a *authority) sign(t testing.TB, k *sealedvalue.Key) {
 }
 
 func keyFile(t testing.TB, ca *authority) *sealedvalue.Key {
-	k := &sealedvalue.Key{Cluster: target.Cluster, Vault: "ml", Pipeline: "train", Created: time.Unix(1_800_000_000, 0).UTC(), Public: keyOf(t, 1).Public()}
+	k := &sealedvalue.Key{
+		Cluster: target.Cluster, Vault: "ml", Pipeline: "train", Created: time.Unix(1_800_000_000, 0).UTC(),
+		Public: keyOf(t, 1).Public(),
+	}
 	ca.sign(t, k)
 	return k
 }
@@ -102,7 +105,9 @@ func TestKeyFilesAreWhatTheySay(t *testing.T) {
 		"vault":    {"Pipeline: ml/train", "Pipeline: hr/train"},
 		"cluster":  {"Cluster: ab", "Cluster: ac"},
 		"created":  {"Created: 2027", "Created: 2028"},
-		"public":   {text[strings.LastIndex(text, "\n\n")+2:][:40], "AAAA" + text[strings.LastIndex(text, "\n\n")+6:][:36]},
+		"public": {
+			text[strings.LastIndex(text, "\n\n")+2:][:40], "AAAA" + text[strings.LastIndex(text, "\n\n")+6:][:36],
+		},
 	} {
 		if !strings.Contains(text, c.old) {
 			t.Fatalf("%s: no %q in\n%s", what, c.old, text)

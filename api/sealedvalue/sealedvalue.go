@@ -60,11 +60,13 @@ var (
 	// ErrFormat means that a text is not an encrypted variable, or is truncated.
 	ErrFormat = errors.New("not an encrypted variable (hizo:v1:…): it is truncated, modified, or of another version; copy or encrypt it again")
 	// ErrOpen means that a ciphertext was created for another Target or key, or was modified.
-	ErrOpen = errors.New("cannot decrypt the variable: it was encrypted for another variable, pipeline or cluster, or was modified")
+	ErrOpen = errors.New(
+		"cannot decrypt the variable: it was encrypted for another variable, pipeline or cluster, or was modified")
 	// ErrTooLarge means that a value has more than MaxValue bytes.
 	ErrTooLarge = fmt.Errorf("the value has more than %d bytes: store it with `hizo secret put` and give the pipeline a reference", MaxValue)
 	// ErrExpiry means that an expiry is in the past or too far in the future.
-	ErrExpiry = fmt.Errorf("an encrypted variable must expire in the future, and within %d days", int(MaxLifetime/(24*time.Hour)))
+	ErrExpiry = fmt.Errorf("an encrypted variable must expire in the future, and within %d days",
+		int(MaxLifetime/(24*time.Hour)))
 )
 
 // Target identifies the variable to which a ciphertext is bound.

@@ -20,7 +20,9 @@ import (
 
 var update = flag.Bool("update", false, "write the golden files")
 
-var target = sealedvalue.Target{Cluster: [16]byte(bytes.Repeat([]byte{0xab}, 16)), Vault: "ml", Pipeline: "train", Variable: "DB_PASSWORD"}
+var target = sealedvalue.Target{
+	Cluster: [16]byte(bytes.Repeat([]byte{0xab}, 16)), Vault: "ml", Pipeline: "train", Variable: "DB_PASSWORD",
+}
 
 // keyOf is the key of a seed of equal bytes.
 func keyOf(t testing.TB, seed byte) *hybrid.Key {
@@ -39,7 +41,8 @@ func make1(t testing.TB, k *hybrid.Key, p sealedvalue.Target, value string) *sea
 		t.Fatal(err)
 	}
 	back, err := sealedvalue.Parse(s.Text())
-	if err != nil || back.Text() != s.Text() || back.KeyID != s.KeyID || back.ID != s.ID || back.Expires != s.Expires || back.Digest() != s.Digest() {
+	if err != nil || back.Text() != s.Text() || back.KeyID != s.KeyID || back.ID != s.ID || back.Expires != s.Expires ||
+		back.Digest() != s.Digest() {
 		t.Fatalf("%+v is read as %+v, %v", s, back, err)
 	}
 	return back
@@ -139,7 +142,11 @@ func next(c byte) byte {
 func TestLengthsAreHidden(t *testing.T) {
 	k := keyOf(t, 1)
 	lengths := map[int]string{}
-	for _, c := range []struct{ from, to int }{{0, 252}, {253, 508}, {509, 1020}, {1021, 2044}, {2045, 4092}, {4093, 8188}, {sealedvalue.MaxValue - 3, sealedvalue.MaxValue}} {
+	for _, c := range []struct{ from, to int }{
+		{0, 252}, {253, 508}, {509, 1020}, {1021, 2044}, {2045, 4092}, {4093, 8188}, {
+			sealedvalue.MaxValue - 3, sealedvalue.MaxValue,
+		},
+	} {
 		a, b := make1(t, k, target, strings.Repeat("x", c.from)), make1(t, k, target, strings.Repeat("x", c.to))
 		if len(a.Text()) != len(b.Text()) {
 			t.Errorf("values of %d and %d bytes differ in length", c.from, c.to)
@@ -158,14 +165,17 @@ func TestLengthsAreHidden(t *testing.T) {
 		}
 	}
 	longest := target
-	longest.Vault, longest.Pipeline, longest.Variable = strings.Repeat("v", name.MaxVault), strings.Repeat("p", name.MaxPipeline), strings.Repeat("V", name.MaxVariable)
+	longest.Vault, longest.Pipeline, longest.Variable = strings.Repeat("v", name.MaxVault), strings.Repeat("p",
+		name.MaxPipeline), strings.Repeat("V", name.MaxVariable)
 	if n := len(make1(t, k, longest, strings.Repeat("x", sealedvalue.MaxValue)).Text()); n != sealedvalue.MaxText {
 		t.Errorf("the longest text has %d bytes, the bound is %d", n, sealedvalue.MaxText)
 	}
-	if _, err := sealedvalue.New(k.Public(), target, 1, secret.New(make([]byte, sealedvalue.MaxValue+1))); !errors.Is(err, sealedvalue.ErrTooLarge) {
+	if _, err := sealedvalue.New(k.Public(), target,
+		1, secret.New(make([]byte, sealedvalue.MaxValue+1))); !errors.Is(err, sealedvalue.ErrTooLarge) {
 		t.Errorf("too large a value: %v", err)
 	}
-	if _, err := sealedvalue.New([]byte("no key"), target, 1, secret.New([]byte("x"))); !errors.Is(err, hybrid.ErrPublicKey) {
+	if _, err := sealedvalue.New([]byte("no key"), target, 1, secret.New([]byte("x"))); !errors.Is(err,
+		hybrid.ErrPublicKey) {
 		t.Errorf("no key: %v", err)
 	}
 	bad := target
@@ -177,7 +187,10 @@ func TestLengthsAreHidden(t *testing.T) {
 
 func TestCheckExpiry(t *testing.T) {
 	now := time.Unix(1_800_000_000, 0)
-	for seconds, ok := range map[int64]bool{-1: false, 0: false, 1: true, int64(sealedvalue.MaxLifetime / time.Second): true, int64(sealedvalue.MaxLifetime/time.Second) + 1: false} {
+	for seconds, ok := range map[int64]bool{
+		-1: false, 0: false, 1: true, int64(sealedvalue.MaxLifetime / time.Second): true,
+		int64(sealedvalue.MaxLifetime/time.Second) + 1: false,
+	} {
 		if err := sealedvalue.CheckExpiry(now, now.Unix()+seconds); (err == nil) != ok {
 			t.Errorf("in %d s: %v", seconds, err)
 		}
@@ -206,7 +219,8 @@ func TestVectors(t *testing.T) {
 	if *update {
 		s := make1(t, k, target, "hunter2")
 		out := fmt.Sprintf("seed %x\nkey-id %x\nseal-id %x\nexpires %d\ncluster %x\nplace %s/%s %s\nvalue %q\ntext %s\n",
-			bytes.Repeat([]byte{1}, 32), s.KeyID, s.ID, s.Expires, target.Cluster, target.Vault, target.Pipeline, target.Variable, "hunter2", s.Text())
+			bytes.Repeat([]byte{1}, 32), s.KeyID, s.ID, s.Expires, target.Cluster, target.Vault, target.Pipeline,
+			target.Variable, "hunter2", s.Text())
 		if err := os.MkdirAll("testdata", 0o755); err != nil {
 			t.Fatal(err)
 		}
@@ -219,7 +233,8 @@ func TestVectors(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if hex.EncodeToString(s.KeyID[:]) != vector["key-id"] || hex.EncodeToString(s.ID[:]) != vector["seal-id"] || fmt.Sprint(s.Expires) != vector["expires"] {
+	if hex.EncodeToString(s.KeyID[:]) != vector["key-id"] || hex.EncodeToString(s.ID[:]) != vector["seal-id"] ||
+		fmt.Sprint(s.Expires) != vector["expires"] {
 		t.Errorf("the head is read as %+v", s)
 	}
 	value, err := s.Open(k, target)

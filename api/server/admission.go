@@ -20,8 +20,8 @@ import (
 // time that clients can use on a node, both before and after the gate authenticates their calls.
 
 // unauthenticatedLimits holds the slots and CPU budgets of clients without a valid token. Each kind
-// of call has its own slots, so that a flood of logins cannot block unsealing. Half of the slots are
-// reserved for networks from which a client has recently authenticated.
+// of call has its own slots, so that a flood of logins cannot block unsealing. Half of the slots
+// are reserved for networks from which a client has recently authenticated.
 type unauthenticatedLimits struct {
 	connections *limit.Slots
 	calls       *limit.Slots // all calls except those below
@@ -126,13 +126,15 @@ func (s *Server) admit(
 	stop := func(why string) func() { return func() { reject(why) } }
 	a := &admission{
 		client: limit.Network(addr), bytes: s.unauthenticatedIncoming, unread: s.unauthenticatedUnread,
-		cancel: cancel, stop: stop, health: slots == s.unauthenticated.health, ceremony: slots == s.unauthenticated.ceremonies,
+		cancel: cancel, stop: stop, health: slots == s.unauthenticated.health,
+		ceremony: slots == s.unauthenticated.ceremonies,
 	}
 	if m := s.rpcs[method]; m != nil && m.stream != nil || isLongPoll(method) {
 		a.streams = s.streams
 	}
 	var ok bool
-	// Reflection streams never look at the token, so only the timeout of unauthenticated calls ends them.
+	// Reflection streams never look at the token, so only the timeout of unauthenticated calls ends
+	// them.
 	if principal != "" && !a.health && !strings.HasPrefix(method, "/grpc.reflection.") {
 		a.authenticated, a.client, a.bytes, a.unread = true, limit.Principal(principal), s.incoming, s.unread
 		a.slot, ok = s.incoming.Take(a.client, callSize, stop(gate.TooManyCalls))
@@ -148,7 +150,8 @@ func (s *Server) admit(
 
 // isLongPoll reports whether a unary method may wait for a change, and so counts as a stream.
 func isLongPoll(method string) bool {
-	return method == hizov1.UpstreamService_AwaitUpstream_FullMethodName || method == hizov1.RotationService_Get_FullMethodName
+	return method == hizov1.UpstreamService_AwaitUpstream_FullMethodName ||
+		method == hizov1.RotationService_Get_FullMethodName
 }
 
 func (a *admission) releaseSlot() {
@@ -179,8 +182,8 @@ func (a *admission) hold(ctx context.Context, pool *limit.Pool, client limit.Cli
 	return nil
 }
 
-// finish releases what the call holds, when its handler has returned. The end of the context would be
-// too early: a canceled handler may still be working.
+// finish releases what the call holds, when its handler has returned. The end of the context would
+// be too early: a canceled handler may still be working.
 func (a *admission) finish() {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -12,12 +12,13 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// This file bounds the memory that decoding a request allocates. The size of a request is not enough
-// for that: an empty list element takes two bytes on the wire, and about a hundred when decoded.
+// This file bounds the memory that decoding a request allocates. The size of a request is not
+// enough for that: an empty list element takes two bytes on the wire, and about a hundred when
+// decoded.
 
 const (
-	// maxElements bounds the list elements, map entries and nested messages of one request together.
-	// The largest valid requests have about 1,500.
+	// maxElements bounds the list elements, map entries and nested messages of one request
+	// together. The largest valid requests have about 1,500.
 	maxElements = 4096
 	// elementSize is the memory reserved for each of them, in bytes.
 	elementSize = 512
@@ -33,7 +34,8 @@ const (
 // memory for the others.
 func admitElements(ctx context.Context, n int) error {
 	if n > maxElements {
-		return apierror.Newf(hizov1.ReasonTooLarge, "the request has more than %d list elements and map entries: split it", maxElements)
+		return apierror.Newf(hizov1.ReasonTooLarge,
+			"the request has more than %d list elements and map entries: split it", maxElements)
 	}
 	return reserveDecoded(ctx, n*elementSize)
 }
@@ -45,7 +47,8 @@ func admitHeaders(r *http.Request) error {
 		lines += len(values)
 	}
 	if lines > maxHeaderLines {
-		return apierror.Newf(hizov1.ReasonTooLarge, "the request has more than %d header lines: send fewer", maxHeaderLines)
+		return apierror.Newf(hizov1.ReasonTooLarge, "the request has more than %d header lines: send fewer",
+			maxHeaderLines)
 	}
 	return admitElements(r.Context(), strings.Count(r.URL.RawQuery, "&"))
 }
@@ -58,8 +61,9 @@ func reserveDecoded(ctx context.Context, size int) error {
 	return nil
 }
 
-// countProtoElements adds the elements of an encoded message to n, without allocating. It stops above
-// maxElements, which also bounds its recursion, and at malformed input, where the decoder stops too.
+// countProtoElements adds the elements of an encoded message to n, without allocating. It stops
+// above maxElements, which also bounds its recursion, and at malformed input, where the decoder
+// stops too.
 func countProtoElements(n int, wire []byte, message protoreflect.MessageDescriptor) int {
 	for len(wire) > 0 && n <= maxElements {
 		number, kind, tagSize := protowire.ConsumeTag(wire)

@@ -16,7 +16,8 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// repeat returns a request in which the last field of path has n elements that are as short as possible.
+// repeat returns a request in which the last field of path has n elements that are as short as
+// possible.
 func repeat(path []protoreflect.FieldDescriptor, n int, json bool) []byte {
 	field := path[0]
 	switch {
@@ -33,7 +34,9 @@ func repeat(path []protoreflect.FieldDescriptor, n int, json bool) []byte {
 		}
 		return []byte(`{"` + field.JSONName() + `":{` + strings.Join(entries, ",") + `}}`)
 	case json:
-		element := map[protoreflect.Kind]string{protoreflect.MessageKind: "{}", protoreflect.StringKind: `""`}[field.Kind()]
+		element := map[protoreflect.Kind]string{
+			protoreflect.MessageKind: "{}", protoreflect.StringKind: `""`,
+		}[field.Kind()]
 		element = cmp.Or(element, "0")
 		return []byte(`{"` + field.JSONName() + `":[` + strings.Repeat(element+",", n-1) + element + `]}`)
 	}
@@ -71,8 +74,9 @@ func listPaths(message protoreflect.MessageDescriptor) (paths [][]protoreflect.F
 	return paths
 }
 
-// Decoding allocates no more than a small multiple of the request, plus what it has reserved: for every
-// list and map of every method, in both encodings. A request above maxElements is not decoded at all.
+// Decoding allocates no more than a small multiple of the request, plus what it has reserved: for
+// every list and map of every method, in both encodings. A request above maxElements is not decoded
+// at all.
 func TestDecodingAllocatesWhatItReserves(t *testing.T) {
 	tried := 0
 	try := func(input protoreflect.MessageDescriptor, path []protoreflect.FieldDescriptor, n int, json bool) {
@@ -80,9 +84,12 @@ func TestDecodingAllocatesWhatItReserves(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		a := &admission{client: limit.Principal("a"), bytes: limit.NewPool(1<<30, 1<<30), stop: func(string) func() { return nil }}
+		a := &admission{
+			client: limit.Principal("a"), bytes: limit.NewPool(1<<30, 1<<30), stop: func(string) func() { return nil },
+		}
 		ctx := context.WithValue(t.Context(), admissionKey{}, a)
-		_ = (&encoded{data: repeat(path, 1, json), json: json}).decode(ctx, kind.New().Interface()) // initializes the type
+		// initializes the type
+		_ = (&encoded{data: repeat(path, 1, json), json: json}).decode(ctx, kind.New().Interface())
 		request := &encoded{data: repeat(path, n, json), json: json}
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
@@ -90,7 +97,8 @@ func TestDecodingAllocatesWhatItReserves(t *testing.T) {
 		runtime.ReadMemStats(&after)
 		allocated, limit := int(after.TotalAlloc-before.TotalAlloc), 4*len(request.data)+callSize+a.bytes.Used()
 		if allocated > limit || (err != nil) != (n > maxElements) {
-			t.Errorf("%d of %s, JSON %t: allocated %d bytes of %d: %v", n, path[len(path)-1].FullName(), json, allocated, limit, err)
+			t.Errorf("%d of %s, JSON %t: allocated %d bytes of %d: %v", n, path[len(path)-1].FullName(), json,
+				allocated, limit, err)
 		}
 		if a.finish(); a.bytes.Used() != 0 {
 			t.Errorf("%d bytes are still reserved", a.bytes.Used())

@@ -178,9 +178,11 @@ type rejectedBody struct{ err error }
 
 func (b rejectedBody) Read([]byte) (int, error) { return 0, b.err }
 
-// metadataHeaders are the headers that services read. No other header has an effect: X-Forwarded-For, for example, has none.
+// metadataHeaders are the headers that services read. No other header has an effect:
+// X-Forwarded-For, for example, has none.
 var metadataHeaders = [...]struct{ header, key string }{
-	{"Authorization", hizov1.MetaAuthorization}, {"Hizo-Request-Id", hizov1.MetaRequestID}, {"Hizo-Pipeline", hizov1.MetaPipeline},
+	{"Authorization", hizov1.MetaAuthorization}, {"Hizo-Request-Id", hizov1.MetaRequestID},
+	{"Hizo-Pipeline", hizov1.MetaPipeline},
 	{"Hizo-Leader-Gone", hizov1.MetaLeaderGone}, {"Traceparent", "traceparent"},
 }
 
@@ -198,7 +200,8 @@ func metadataOf(h http.Header, vault bool) metadata.MD {
 }
 
 func tooLarge(most int) error {
-	return apierror.Newf(hizov1.ReasonTooLarge, "the request has more than the %d bytes that this call accepts: send less", most)
+	return apierror.Newf(hizov1.ReasonTooLarge,
+		"the request has more than the %d bytes that this call accepts: send less", most)
 }
 
 // readBody reads the body, up to most bytes, unless admission control cancels the call. Even with
@@ -229,7 +232,8 @@ func (x *exchange) readBody(r *http.Request, most int) (body []byte, err error) 
 		body, err = appendAtMost(body, r.Body, most+1)
 	}
 	if err != nil {
-		err = apierror.Newf(hizov1.ReasonInvalid, "the body is incomplete, or its chunks are malformed: send the request again")
+		err = apierror.Newf(hizov1.ReasonInvalid,
+			"the body is incomplete, or its chunks are malformed: send the request again")
 	} else if len(body) > most {
 		err = tooLarge(most)
 	}
@@ -334,7 +338,9 @@ func (x *exchange) admitted() *admission {
 		return x.call
 	}
 	addr := limit.AddrOf(x.conn.RemoteAddr()) // the rejection is already counted, but its response takes memory too
-	return &admission{client: limit.Network(addr), unread: x.s.unauthenticatedUnread, stop: func(string) func() { return func() {} }}
+	return &admission{
+		client: limit.Network(addr), unread: x.s.unauthenticatedUnread, stop: func(string) func() { return func() {} },
+	}
 }
 
 // FlushError is Flush for http.ResponseController.
@@ -354,7 +360,8 @@ func (x *exchange) reject(status int, err error) {
 func (x *exchange) requireMethod(r *http.Request, verb string) bool {
 	if r.Method != verb {
 		x.Header().Set("Allow", verb)
-		x.reject(http.StatusMethodNotAllowed, apierror.Newf(hizov1.ReasonInvalid, "this path does not take this HTTP method: use %s", verb))
+		x.reject(http.StatusMethodNotAllowed,
+			apierror.Newf(hizov1.ReasonInvalid, "this path does not take this HTTP method: use %s", verb))
 	}
 	return r.Method == verb
 }

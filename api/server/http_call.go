@@ -15,8 +15,8 @@ import (
 	"github.com/hizo/hizo/api/internal/request"
 )
 
-// This file calls the method of a service for an HTTP request that was admitted. It uses the handlers that were generated for
-// gRPC, with the same interceptors.
+// This file calls the method of a service for an HTTP request that was admitted. It uses the
+// handlers that were generated for gRPC, with the same interceptors.
 
 // rpc is one method of a service. It has one of the two handlers.
 type rpc struct {
@@ -27,7 +27,8 @@ type rpc struct {
 	stream  grpc.StreamHandler
 }
 
-// registerHTTP makes the methods of a service available over HTTP. It leaves out gRPC's reflection, whose clients send streams.
+// registerHTTP makes the methods of a service available over HTTP. It leaves out gRPC's reflection,
+// whose clients send streams.
 func (s *Server) registerHTTP(desc *grpc.ServiceDesc, service any) {
 	add := func(name string, m *rpc) {
 		m.name, m.service = "/"+desc.ServiceName+"/"+name, service
@@ -109,7 +110,8 @@ func (c *httpCall) runUnary(ctx context.Context) (proto.Message, error) {
 	return c.checkResponse(out)
 }
 
-// runStream calls send for each message, and never after it has returned. It returns a status error.
+// runStream calls send for each message, and never after it has returned. It returns a status
+// error.
 func (c *httpCall) runStream(ctx context.Context, send func(proto.Message) error) error {
 	if c.begun != nil {
 		ctx = request.WithWatchStarted(ctx, c.begun)
@@ -121,7 +123,8 @@ func (c *httpCall) runStream(ctx context.Context, send func(proto.Message) error
 		defer stream.sending.Unlock()
 		cancel()
 	}()
-	return c.s.interceptStream(c.service, stream, &grpc.StreamServerInfo{FullMethod: c.name, IsServerStream: true}, c.stream)
+	return c.s.interceptStream(c.service, stream, &grpc.StreamServerInfo{FullMethod: c.name, IsServerStream: true},
+		c.stream)
 }
 
 // httpStream is the grpc.ServerStream of an httpCall.

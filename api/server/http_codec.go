@@ -63,7 +63,8 @@ type encoded struct {
 	json bool
 }
 
-// decode fills a message and wipes the request. Unknown and repeated names in JSON are errors. No error quotes a value.
+// decode fills a message and wipes the request. Unknown and repeated names in JSON are errors. No
+// error quotes a value.
 func (e *encoded) decode(ctx context.Context, into proto.Message) error {
 	defer clear(e.data)
 	if !e.json {
@@ -71,7 +72,8 @@ func (e *encoded) decode(ctx context.Context, into proto.Message) error {
 			return err
 		}
 		if proto.Unmarshal(e.data, into) != nil {
-			return apierror.Newf(hizov1.ReasonInvalid, "the message is not what this method takes: compare it with the .proto files")
+			return apierror.Newf(hizov1.ReasonInvalid,
+				"the message is not what this method takes: compare it with the .proto files")
 		}
 		return nil
 	}
@@ -82,7 +84,8 @@ func (e *encoded) decode(ctx context.Context, into proto.Message) error {
 		return describeJSONError(err)
 	}
 	switch into.(type) {
-	case *hizov1.PutRequest, *hizov1.UpdateRequest, interface{ GetPasswordText() string }, interface{ GetCredentialText() string }:
+	case *hizov1.PutRequest, *hizov1.UpdateRequest, interface{ GetPasswordText() string },
+		interface{ GetCredentialText() string }:
 		return checkStrictBase64(e.data)
 	}
 	return nil
@@ -104,7 +107,8 @@ func describeJSONError(err error) error {
 	if name != "" {
 		position = " " + name + position
 	}
-	text := "the body is not a JSON object of the form that this method takes" + position + ": compare it with /openapi.json"
+	text := "the body is not a JSON object of the form that this method takes" + position +
+		": compare it with /openapi.json"
 	switch {
 	case kind == "unknown field":
 		text = "unknown field" + position + ": /openapi.json lists the fields"

@@ -11,9 +11,12 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 )
 
-// Each field of bytes in a request is either made by programs, or refuses text and has a second field that takes it.
+// Each field of bytes in a request is either made by programs, or refuses text and has a second
+// field that takes it.
 func TestNoRequestTakesTextForBytes(t *testing.T) {
-	madeByPrograms := []string{"continuation", "clientKey", "codeHash", "code", "rootsPem", "executionKey", "csr", "digest"}
+	madeByPrograms := []string{
+		"continuation", "clientKey", "codeHash", "code", "rootsPem", "executionKey", "csr", "digest",
+	}
 	checked := 0
 	protoregistry.GlobalTypes.RangeMessages(func(kind protoreflect.MessageType) bool {
 		request := kind.Descriptor()
@@ -41,7 +44,8 @@ func TestNoRequestTakesTextForBytes(t *testing.T) {
 			if got, err := decode(field.JSONName()); err == nil {
 				t.Errorf("%s takes text for bytes: %s", field.FullName(), got)
 			}
-			if got, err := decode(textName); err != nil || !strings.Contains(got, "aHVudGVyMg==") || strings.Contains(got, "hunter2") {
+			if got, err := decode(textName); err != nil || !strings.Contains(got, "aHVudGVyMg==") ||
+				strings.Contains(got, "hunter2") {
 				t.Errorf("%s does not get the text of %s: %s, %v", field.FullName(), textName, got, err)
 			}
 		}

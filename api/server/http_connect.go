@@ -41,7 +41,8 @@ func (s *Server) connectRoute(m *rpc) route {
 		}
 		if !hasContentType(r, types) {
 			x.Header().Set("Accept-Post", strings.Join(types, ", "))
-			err := apierror.Newf(hizov1.ReasonInvalid, "this method does not take this content type: send the header `Content-Type: %s`", types[0])
+			err := apierror.Newf(hizov1.ReasonInvalid,
+				"this method does not take this content type: send the header `Content-Type: %s`", types[0])
 			x.reject(http.StatusUnsupportedMediaType, s.finishCall(r.Context(), m.name, time.Now(), err))
 			return
 		}
@@ -58,8 +59,9 @@ func (s *Server) connectRoute(m *rpc) route {
 	}}
 }
 
-// hasContentType reports whether the request has one of the types. It removes the type's parameters, because connect-go has a
-// codec of its own for "json; charset=utf-8", which drops unknown fields.
+// hasContentType reports whether the request has one of the types. It removes the type's
+// parameters, because connect-go has a codec of its own for "json; charset=utf-8", which drops
+// unknown fields.
 func hasContentType(r *http.Request, types []string) bool {
 	given := r.Header.Get("Content-Type")
 	if slices.Contains(types, given) {
@@ -67,7 +69,8 @@ func hasContentType(r *http.Request, types []string) bool {
 	}
 	bare, params, err := mime.ParseMediaType(given)
 	r.Header.Set("Content-Type", bare)
-	return err == nil && slices.Contains(types, bare) && (params["charset"] == "" || strings.EqualFold(params["charset"], "utf-8"))
+	return err == nil && slices.Contains(types, bare) &&
+		(params["charset"] == "" || strings.EqualFold(params["charset"], "utf-8"))
 }
 
 func (s *Server) connectHandler(m *rpc) http.Handler {
@@ -76,27 +79,29 @@ func (s *Server) connectHandler(m *rpc) http.Handler {
 		connect.WithCompression("gzip", nil, nil), // compression would bypass size limits, and lengths would leak values
 	)
 	if m.stream != nil {
-		return connect.NewServerStreamHandler(m.name, func(ctx context.Context, req *connect.Request[encoded], out *connect.ServerStream[proto.Message]) error {
-			disableProxyBuffering(out.ResponseHeader())
-			call := &httpCall{rpc: m, s: s, decode: req.Msg.decode, header: out.ResponseHeader().Add}
-			return connectError(ctx, call.runStream(ctx, func(m proto.Message) error { return out.Send(&m) }))
-		}, options)
+		return connect.NewServerStreamHandler(m.name,
+			func(ctx context.Context, req *connect.Request[encoded], out *connect.ServerStream[proto.Message]) error {
+				disableProxyBuffering(out.ResponseHeader())
+				call := &httpCall{rpc: m, s: s, decode: req.Msg.decode, header: out.ResponseHeader().Add}
+				return connectError(ctx, call.runStream(ctx, func(m proto.Message) error { return out.Send(&m) }))
+			}, options)
 	}
-	return connect.NewUnaryHandler(m.name, func(ctx context.Context, req *connect.Request[encoded]) (*connect.Response[proto.Message], error) {
-		call := &httpCall{rpc: m, s: s, decode: req.Msg.decode, header: func(key, value string) {
-			if info, ok := connect.CallInfoForHandlerContext(ctx); ok {
-				info.ResponseHeader().Add(key, value)
+	return connect.NewUnaryHandler(m.name,
+		func(ctx context.Context, req *connect.Request[encoded]) (*connect.Response[proto.Message], error) {
+			call := &httpCall{rpc: m, s: s, decode: req.Msg.decode, header: func(key, value string) {
+				if info, ok := connect.CallInfoForHandlerContext(ctx); ok {
+					info.ResponseHeader().Add(key, value)
+				}
+			}}
+			out, err := call.runUnary(ctx)
+			if err != nil {
+				if m.changes && req.Peer().Protocol == connect.ProtocolConnect {
+					err = abortIfOutcomeUnknown(err)
+				}
+				return nil, connectError(ctx, err)
 			}
-		}}
-		out, err := call.runUnary(ctx)
-		if err != nil {
-			if m.changes && req.Peer().Protocol == connect.ProtocolConnect {
-				err = abortIfOutcomeUnknown(err)
-			}
-			return nil, connectError(ctx, err)
-		}
-		return connect.NewResponse(&out), nil
-	}, options)
+			return connect.NewResponse(&out), nil
+		}, options)
 }
 
 // abortIfOutcomeUnknown changes the error of a mutation that may have taken effect to the code
@@ -114,7 +119,8 @@ func abortIfOutcomeUnknown(err error) error {
 // the stream ends.
 func disableProxyBuffering(h http.Header) { h.Set("X-Accel-Buffering", "no") }
 
-// connectError gives a status error the same code, message and details in the Connect protocol. nil stays nil.
+// connectError gives a status error the same code, message and details in the Connect protocol. nil
+// stays nil.
 func connectError(ctx context.Context, err error) error {
 	if err == nil {
 		return nil

@@ -63,7 +63,9 @@ func (l localConn) Invoke(ctx context.Context, method string, args, reply any, o
 		return err
 	}
 	var header metadata.MD
-	call := &httpCall{rpc: m, s: l.s, decode: decoderFor(args), header: func(key, value string) { header = metadata.Join(header, metadata.Pairs(key, value)) }}
+	call := &httpCall{rpc: m, s: l.s, decode: decoderFor(args), header: func(key, value string) {
+		header = metadata.Join(header, metadata.Pairs(key, value))
+	}}
 	out, err := call.runUnary(ctx)
 	for _, opt := range opts {
 		if h, ok := opt.(grpc.HeaderCallOption); ok {
@@ -77,8 +79,11 @@ func (l localConn) Invoke(ctx context.Context, method string, args, reply any, o
 	return err
 }
 
-// NewStream implements grpc.ClientConnInterface for server streams. The stream ends with ctx, and has no headers.
-func (l localConn) NewStream(ctx context.Context, _ *grpc.StreamDesc, method string, _ ...grpc.CallOption) (grpc.ClientStream, error) {
+// NewStream implements grpc.ClientConnInterface for server streams. The stream ends with ctx, and
+// has no headers.
+func (l localConn) NewStream(
+	ctx context.Context, _ *grpc.StreamDesc, method string, _ ...grpc.CallOption,
+) (grpc.ClientStream, error) {
 	m := l.s.rpcs[method]
 	if m == nil || m.stream == nil {
 		return nil, errNoMethod
@@ -87,7 +92,9 @@ func (l localConn) NewStream(ctx context.Context, _ *grpc.StreamDesc, method str
 	if err != nil {
 		return nil, err
 	}
-	return &localStream{ctx: ctx, call: httpCall{rpc: m, s: l.s, header: func(string, string) {}}, messages: make(chan proto.Message)}, nil
+	return &localStream{
+		ctx: ctx, call: httpCall{rpc: m, s: l.s, header: func(string, string) {}}, messages: make(chan proto.Message),
+	}, nil
 }
 
 // localStream is the caller's end of a server stream.

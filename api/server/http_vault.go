@@ -44,7 +44,8 @@ func writeVaultError(w http.ResponseWriter, err error) {
 		code = http.StatusTooManyRequests
 		w.Header().Set("Retry-After", "1")
 	case st.Code() == codes.Internal:
-		code = http.StatusConflict // the handler has panicked, perhaps after a write, which clients would repeat after a 5xx
+		// the handler has panicked, perhaps after a write, which clients would repeat after a 5xx
+		code = http.StatusConflict
 	}
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(code)

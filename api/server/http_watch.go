@@ -21,7 +21,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// This file serves WatchService/Watch in two forms that curl can read: server-sent events and a long poll.
+// This file serves WatchService/Watch in two forms that curl can read: server-sent events and a
+// long poll.
 
 // How many seconds a long poll waits for an event.
 const (
@@ -38,7 +39,8 @@ type watchQuery struct {
 
 func (q *watchQuery) decode(_ context.Context, into proto.Message) error {
 	req := into.(*hizov1.WatchRequest)
-	wrong := apierror.Newf(hizov1.ReasonInvalid, "the query is not valid: use secret=VAULT/PATH, prefix=VAULT/BEGINNING or pipeline=true, one cursor, and for a long poll wait=SECONDS from 1 to %d", maxPollWait)
+	wrong := apierror.Newf(hizov1.ReasonInvalid,
+		"the query is not valid: use secret=VAULT/PATH, prefix=VAULT/BEGINNING or pipeline=true, one cursor, and for a long poll wait=SECONDS from 1 to %d", maxPollWait)
 	query, err := url.ParseQuery(q.r.URL.RawQuery)
 	if err != nil {
 		return wrong
@@ -50,7 +52,9 @@ func (q *watchQuery) decode(_ context.Context, into proto.Message) error {
 				return wrong
 			case key == "secret" || key == "prefix":
 				vault, path, _ := strings.Cut(value, "/")
-				req.Filters = append(req.Filters, &hizov1.WatchRequest_Filter{Vault: vault, Path: path, Prefix: key == "prefix"})
+				req.Filters = append(req.Filters, &hizov1.WatchRequest_Filter{
+					Vault: vault, Path: path, Prefix: key == "prefix",
+				})
 			case len(values) > 1:
 				return wrong
 			case key == "pipeline" && value == "true":
@@ -64,16 +68,21 @@ func (q *watchQuery) decode(_ context.Context, into proto.Message) error {
 			}
 		}
 	}
-	q.cursor = cmp.Or(q.r.Header.Get("Last-Event-ID"), query.Get("cursor")) // a client that reconnects keeps its first URL
+	// a client that reconnects keeps its first URL
+	q.cursor = cmp.Or(q.r.Header.Get("Last-Event-ID"), query.Get("cursor"))
 	req.Cursor = q.cursor
 	return nil
 }
 
 func (s *Server) watchCall(x *exchange, q *watchQuery, begun func()) *httpCall {
-	return &httpCall{rpc: s.rpcs[hizov1.WatchService_Watch_FullMethodName], s: s, decode: q.decode, header: x.Header().Add, begun: begun}
+	return &httpCall{
+		rpc: s.rpcs[hizov1.WatchService_Watch_FullMethodName], s: s, decode: q.decode,
+		header: x.Header().Add, begun: begun,
+	}
 }
 
-// serveEvents sends each message of a watch as a server-sent event (HTML Standard, section 9.2). Its id is the cursor.
+// serveEvents sends each message of a watch as a server-sent event (HTML Standard, section 9.2).
+// Its id is the cursor.
 func (s *Server) serveEvents(x *exchange, r *http.Request) {
 	if !x.requireMethod(r, http.MethodGet) {
 		return

@@ -61,12 +61,14 @@ func (s *Server) newWebPort(c *WebConfig) *webPort {
 	}
 	w.ConnContext = func(_ context.Context, accepted net.Conn) context.Context {
 		conn, _ := unwrapConn(accepted)
-		return peer.NewContext(context.WithValue(gate.WithWebOrigin(conn.open, c.Origin), connKey{}, conn), &peer.Peer{Addr: conn.RemoteAddr()})
+		return peer.NewContext(context.WithValue(gate.WithWebOrigin(conn.open, c.Origin), connKey{}, conn),
+			&peer.Peer{Addr: conn.RemoteAddr()})
 	}
 	return w
 }
 
-// ServeWeb serves browsers on listener until Shutdown. It needs Config.Web, and may be called for several listeners.
+// ServeWeb serves browsers on listener until Shutdown. It needs Config.Web, and may be called for
+// several listeners.
 func (s *Server) ServeWeb(listener net.Listener) error {
 	defer context.AfterFunc(s.ctx, func() { _ = listener.Close() })()
 	bounded := s.limitListener(listener)
@@ -173,7 +175,9 @@ func (c webConn) Invoke(ctx context.Context, method string, args, reply any, opt
 }
 
 // NewStream implements grpc.ClientConnInterface.
-func (c webConn) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+func (c webConn) NewStream(
+	ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption,
+) (grpc.ClientStream, error) {
 	ctx, _ = c.s.gate.ReadToken(ctx, nil)
 	return localConn(c).NewStream(ctx, desc, method, opts...)
 }

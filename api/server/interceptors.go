@@ -49,7 +49,9 @@ func (s *Server) grpcOptions(handshake credentials.TransportCredentials) []grpc.
 		grpc.StaticStreamWindowSize(streamWindow),
 		grpc.StaticConnWindowSize(connWindow),
 		grpc.MaxHeaderListSize(maxHeaders),
-		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
+		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{
+			MinTime: 5 * time.Second, PermitWithoutStream: true,
+		}),
 		grpc.KeepaliveParams(keepalive.ServerParameters{
 			MaxConnectionIdle: idleTimeout, Time: pingAfter, Timeout: pingTimeout,
 		}),
@@ -60,7 +62,9 @@ func (s *Server) grpcOptions(handshake credentials.TransportCredentials) []grpc.
 
 // interceptUnary wraps every unary handler: it traces and counts the call, and converts errors and
 // panics to status errors.
-func (s *Server) interceptUnary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (out any, err error) {
+func (s *Server) interceptUnary(
+	ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler,
+) (out any, err error) {
 	begin := time.Now()
 	ctx, end := s.gate.Trace(ctx, info.FullMethod)
 	defer func() {
@@ -80,7 +84,9 @@ func (s *Server) interceptUnary(ctx context.Context, req any, info *grpc.UnarySe
 	return outgoingOf(ctx, out), nil
 }
 
-func (s *Server) interceptStream(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) (err error) {
+func (s *Server) interceptStream(
+	srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler,
+) (err error) {
 	begin := time.Now()
 	defer func() {
 		if p := recover(); p != nil {
@@ -101,7 +107,8 @@ func (s *Server) interceptStream(srv any, stream grpc.ServerStream, info *grpc.S
 	return handler(srv, stream)
 }
 
-// reportPanic logs where a handler panicked. It does not log the value of the panic, which may quote a request.
+// reportPanic logs where a handler panicked. It does not log the value of the panic, which may
+// quote a request.
 func (s *Server) reportPanic(method string, p any) error {
 	kind := "panic"
 	if e, ok := p.(error); ok {
@@ -122,7 +129,8 @@ func (s *Server) finishCall(ctx context.Context, method string, begin time.Time,
 	err = s.toStatusError(ctx, method, err)
 	s.metrics.observeRequest(method, status.Code(err), begin)
 	if s.log.Enabled(ctx, slog.LevelDebug) {
-		s.log.Debug("request", "method", method, "code", status.Code(err), "client", gate.ClientAddr(ctx), "took", time.Since(begin))
+		s.log.Debug("request", "method", method, "code", status.Code(err), "client", gate.ClientAddr(ctx), "took",
+			time.Since(begin))
 	}
 	return err
 }

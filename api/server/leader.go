@@ -11,21 +11,23 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// While there is no leader, calls wait for one. An election takes less than a second, and clients would otherwise ask every node
-// again and again. A call that waits has changed nothing yet.
+// While there is no leader, calls wait for one. An election takes less than a second, and clients
+// would otherwise ask every node again and again. A call that waits has changed nothing yet.
 
 // servedWithoutLeader reports whether any node serves a method by itself.
 func servedWithoutLeader(method string) bool {
 	switch method {
-	case hizov1.ClusterService_Init_FullMethodName, hizov1.ClusterService_Status_FullMethodName, hizov1.ClusterService_Unseal_FullMethodName,
+	case hizov1.ClusterService_Init_FullMethodName, hizov1.ClusterService_Status_FullMethodName,
+		hizov1.ClusterService_Unseal_FullMethodName,
 		hizov1.WatchService_Watch_FullMethodName:
 		return true
 	}
 	return !strings.HasPrefix(method, "/hizo.")
 }
 
-// waitForLeaderIfNeeded waits for a leader before the handler of a call begins. It can't wait later, because a handler may wipe its request
-// and can't run twice. If there is no leader after the wait, the handler finds out and says so. A sealed node does not wait.
+// waitForLeaderIfNeeded waits for a leader before the handler of a call begins. It can't wait
+// later, because a handler may wipe its request and can't run twice. If there is no leader after
+// the wait, the handler finds out and says so. A sealed node does not wait.
 func (s *Server) waitForLeaderIfNeeded(ctx context.Context, method string) {
 	if servedWithoutLeader(method) || s.node.TermBegun() {
 		return

@@ -77,7 +77,8 @@ func (s *Server) read(ctx context.Context, m any) error {
 	method, _ := grpc.Method(ctx)
 	size, most := int(binary.BigEndian.Uint32(header[1:])), s.limits.MaxRequestSize(method)
 	if size > most {
-		return status.Errorf(codes.ResourceExhausted, "the message has %d bytes, and this method accepts %d", size, most)
+		return status.Errorf(codes.ResourceExhausted, "the message has %d bytes, and this method accepts %d", size,
+			most)
 	}
 	if size > callSize {
 		if err := s.authenticateLarge(ctx, a, method); err != nil {
@@ -108,8 +109,8 @@ func (s *Server) read(ctx context.Context, m any) error {
 }
 
 // authenticateLarge runs before a request above callSize is decoded. All methods that accept large
-// requests need a login, so it returns the gate's error unless the call has one. An unknown token is
-// not enough to reject: this node may be a follower, or may have learned of the login just now.
+// requests need a login, so it returns the gate's error unless the call has one. An unknown token
+// is not enough to reject: this node may be a follower, or may have learned of the login just now.
 func (s *Server) authenticateLarge(ctx context.Context, a *admission, method string) error {
 	if a.authenticated || !request.IsLarge(method) {
 		return nil
@@ -135,7 +136,9 @@ func (r registrar) RegisterService(desc *grpc.ServiceDesc, impl any) {
 	d.Methods = slices.Clone(desc.Methods)
 	for i := range d.Methods {
 		handle := d.Methods[i].Handler
-		d.Methods[i].Handler = func(srv any, ctx context.Context, _ func(any) error, with grpc.UnaryServerInterceptor) (any, error) {
+		d.Methods[i].Handler = func(
+			srv any, ctx context.Context, _ func(any) error, with grpc.UnaryServerInterceptor,
+		) (any, error) {
 			if a, ok := admissionOf(ctx); ok {
 				defer a.finish()
 			}

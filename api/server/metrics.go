@@ -44,7 +44,9 @@ func newMetrics(reg prometheus.Registerer, services map[string]grpc.ServiceInfo,
 		for _, method := range info.Methods {
 			series := &methodMetrics{label: service + "/" + method.Name}
 			if !method.IsServerStream && !method.IsClientStream {
-				series.duration = sync.OnceValue(func() prometheus.Observer { return durations.WithLabelValues(series.label) })
+				series.duration = sync.OnceValue(func() prometheus.Observer {
+					return durations.WithLabelValues(series.label)
+				})
 			}
 			m.methods["/"+series.label] = series
 		}

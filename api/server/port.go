@@ -38,7 +38,10 @@ func newSharedPort(config *tls.Config) *sharedPort {
 		}
 		return nil, nil
 	}
-	return &sharedPort{TransportCredentials: credentials.NewTLS(config), config: config, conns: make(chan net.Conn), closed: make(chan struct{})}
+	return &sharedPort{
+		TransportCredentials: credentials.NewTLS(config), config: config, conns: make(chan net.Conn),
+		closed: make(chan struct{}),
+	}
 }
 
 // plainHTTP matches the first five bytes of a request without TLS.
@@ -46,11 +49,13 @@ var plainHTTP = regexp.MustCompile(`^(GET /|PUT /|POST |HEAD |LIST |PATCH|DELET)
 
 const useTLS = "HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain\r\n\r\nThis port speaks TLS: use https:// instead of http://.\n"
 
-// ServerHandshake implements credentials.TransportCredentials. gRPC closes the connection after an error.
+// ServerHandshake implements credentials.TransportCredentials. gRPC closes the connection after an
+// error.
 func (p *sharedPort) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	conn := tls.Server(raw, p.config)
 	if err := conn.Handshake(); err != nil {
-		if plain, ok := errors.AsType[tls.RecordHeaderError](err); ok && plain.Conn != nil && plainHTTP.Match(plain.RecordHeader[:]) {
+		if plain, ok := errors.AsType[tls.RecordHeaderError](err); ok && plain.Conn != nil &&
+			plainHTTP.Match(plain.RecordHeader[:]) {
 			_, _ = io.WriteString(raw, useTLS) // within the deadline of the handshake
 		}
 		return nil, nil, err
@@ -71,7 +76,9 @@ func (p *sharedPort) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 }
 
 func tlsInfo(conn *tls.Conn) credentials.TLSInfo {
-	return credentials.TLSInfo{State: conn.ConnectionState(), CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity}}
+	return credentials.TLSInfo{State: conn.ConnectionState(), CommonAuthInfo: credentials.CommonAuthInfo{
+		SecurityLevel: credentials.PrivacyAndIntegrity,
+	}}
 }
 
 // SetDeadline does nothing on a connection that net/http serves. gRPC clears the deadline after
@@ -115,7 +122,8 @@ func unwrapConn(conn net.Conn) (_ *clientConn, secure *tls.Conn) {
 	return conn.(*clientConn), secure
 }
 
-// httpServer is an http.Server that can wait for its handlers, because the node closes its state after the API.
+// httpServer is an http.Server that can wait for its handlers, because the node closes its state
+// after the API.
 type httpServer struct {
 	http.Server
 	running sync.RWMutex // each handler holds it for reading
@@ -126,8 +134,9 @@ type httpServer struct {
 func newHTTPServer(l *request.Limits, handle http.HandlerFunc) *httpServer {
 	h := &httpServer{Server: http.Server{
 		ReadHeaderTimeout: l.Handshake, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeaders,
-		DisableGeneralOptionsHandler: true,                       // it would respond without admission
-		ErrorLog:                     log.New(io.Discard, "", 0), // an attacker could fill the log, and the lines quote requests
+		DisableGeneralOptionsHandler: true, // it would respond without admission
+		// an attacker could fill the log, and the lines quote requests
+		ErrorLog: log.New(io.Discard, "", 0),
 		// This timeout is only for net/http's own responses to malformed requests, which no
 		// exchange accounts for. In HTTP/2, each of them holds a goroutine while the client's
 		// flow-control window is closed. The handler clears the deadline, because it would cut off
@@ -142,7 +151,9 @@ func newHTTPServer(l *request.Limits, handle http.HandlerFunc) *httpServer {
 			c, conn := unwrapConn(accepted)
 			// Without a LocalAddr, outgoingOf leaves responses as they are. An exchange counts them
 			// instead.
-			return peer.NewContext(context.WithValue(gate.WithHTTP(c.open), connKey{}, c), &peer.Peer{Addr: c.RemoteAddr(), AuthInfo: tlsInfo(conn)})
+			return peer.NewContext(context.WithValue(gate.WithHTTP(c.open), connKey{}, c), &peer.Peer{
+				Addr: c.RemoteAddr(), AuthInfo: tlsInfo(conn),
+			})
 		},
 	}}
 	h.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

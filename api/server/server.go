@@ -120,17 +120,23 @@ func New(c Config) *Server {
 	log := c.Logger.With("component", "api")
 	s := &Server{
 		node: c.Node, limits: c.Limits, log: log, federation: federation.New(log),
-		waits:         make(request.Semaphore, c.Limits.Waits),
-		knownNetworks: limit.NewKnownNetworks(nil),
-		incoming:      limit.NewPool(c.Limits.Incoming, c.Limits.Incoming/4), unauthenticatedIncoming: limit.NewPool(c.Limits.Incoming/8, c.Limits.Incoming/32),
-		unread: limit.NewPool(c.Limits.Incoming, c.Limits.Incoming), unauthenticatedUnread: limit.NewPool(c.Limits.Incoming/8, c.Limits.Incoming/8),
-		streams:     limit.NewPool(c.Limits.OpenStreams, c.Limits.OpenStreams/4),
-		webRequests: limit.NewPool(c.Limits.WebRequests, c.Limits.WebRequests/2),
+		waits:                   make(request.Semaphore, c.Limits.Waits),
+		knownNetworks:           limit.NewKnownNetworks(nil),
+		incoming:                limit.NewPool(c.Limits.Incoming, c.Limits.Incoming/4),
+		unauthenticatedIncoming: limit.NewPool(c.Limits.Incoming/8, c.Limits.Incoming/32),
+		unread:                  limit.NewPool(c.Limits.Incoming, c.Limits.Incoming),
+		unauthenticatedUnread:   limit.NewPool(c.Limits.Incoming/8, c.Limits.Incoming/8),
+		streams:                 limit.NewPool(c.Limits.OpenStreams, c.Limits.OpenStreams/4),
+		webRequests:             limit.NewPool(c.Limits.WebRequests, c.Limits.WebRequests/2),
 	}
 	s.unauthenticated = newUnauthenticatedLimits(&s.limits, s.knownNetworks)
 	s.gate = gate.New(gate.Config{
-		Node: c.Node, Federation: s.federation, Clock: c.Clock, Logger: log, Tracer: c.Tracer, Metrics: c.Metrics, KnownNetworks: s.knownNetworks, OnAuthenticated: s.tokenAccepted,
-		Limits: gate.Limits{Principal: c.Limits.Principal, Self: c.Limits.Self, Denials: c.Limits.Denials, Anonymous: c.Limits.Anonymous},
+		Node: c.Node, Federation: s.federation, Clock: c.Clock, Logger: log, Tracer: c.Tracer, Metrics: c.Metrics,
+		KnownNetworks: s.knownNetworks, OnAuthenticated: s.tokenAccepted,
+		Limits: gate.Limits{
+			Principal: c.Limits.Principal, Self: c.Limits.Self, Denials: c.Limits.Denials,
+			Anonymous: c.Limits.Anonymous,
+		},
 	})
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	port := newSharedPort(s.tlsConfig())
@@ -160,7 +166,8 @@ func New(c Config) *Server {
 	return s
 }
 
-// Serve serves clients on listener until Shutdown. It may be called for several listeners. Their clients share the limits.
+// Serve serves clients on listener until Shutdown. It may be called for several listeners. Their
+// clients share the limits.
 func (s *Server) Serve(listener net.Listener) error {
 	if err := s.grpc.Serve(s.limitListener(listener)); !errors.Is(err, grpc.ErrServerStopped) {
 		return err
@@ -170,7 +177,9 @@ func (s *Server) Serve(listener net.Listener) error {
 
 // limitListener applies the limits for connections.
 func (s *Server) limitListener(listener net.Listener) clientListener {
-	listener = s.unauthenticated.cpu.Listener(listener, func(addr netip.Addr) { s.gate.CountRejected(addr, "", gate.CPUBudgetExceeded) })
+	listener = s.unauthenticated.cpu.Listener(listener, func(addr netip.Addr) {
+		s.gate.CountRejected(addr, "", gate.CPUBudgetExceeded)
+	})
 	bounded := s.unauthenticated.connections.Listener(listener, func(addr netip.Addr) {
 		s.gate.CountRejected(addr, "", gate.TooManyConnections)
 	})

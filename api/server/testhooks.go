@@ -26,7 +26,8 @@ func (h TestHooks) Incoming() int { return h.s.incoming.Used() }
 // Begin admits an unauthenticated call from an address. If whole is set, its request has arrived
 // too.
 func (h TestHooks) Begin(ctx context.Context, from net.IP, method string, whole bool) (context.Context, error) {
-	ctx, err := h.s.admitGRPC(peer.NewContext(ctx, &peer.Peer{Addr: &net.TCPAddr{IP: from}}), &tap.Info{FullMethodName: method})
+	ctx, err := h.s.admitGRPC(peer.NewContext(ctx, &peer.Peer{Addr: &net.TCPAddr{IP: from}}),
+		&tap.Info{FullMethodName: method})
 	if err == nil && whole {
 		err = h.s.requestArrived(ctx, ctx.Value(admissionKey{}).(*admission))
 	}
@@ -53,7 +54,9 @@ func (h TestHooks) Methods() (names []string) {
 
 // InvokeAsPage calls any unary method as the web UI would, including those for which it has no
 // form.
-func (h TestHooks) InvokeAsPage(ctx context.Context, origin, method string, args, reply any, opts ...grpc.CallOption) error {
+func (h TestHooks) InvokeAsPage(
+	ctx context.Context, origin, method string, args, reply any, opts ...grpc.CallOption,
+) error {
 	ctx = context.WithValue(gate.WithWebOrigin(ctx, origin), admissionKey{}, &admission{authenticated: true})
 	return localConn(h).Invoke(ctx, method, args, reply, opts...)
 }

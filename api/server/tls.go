@@ -16,9 +16,11 @@ func (s *Server) tlsConfig() *tls.Config {
 		MinVersion:             tls.VersionTLS13,
 		SessionTicketsDisabled: true,
 		NextProtos:             []string{"h2", "http/1.1"},
-		GetCertificate:         func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return s.node.Keys().ClientCertificate() },
-		ClientAuth:             tls.RequestClientCert,
-		VerifyConnection:       s.verifyClient,
+		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
+			return s.node.Keys().ClientCertificate()
+		},
+		ClientAuth:       tls.RequestClientCert,
+		VerifyConnection: s.verifyClient,
 	}
 }
 

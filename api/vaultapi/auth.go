@@ -58,7 +58,8 @@ func (h *handler) login(ctx context.Context, r request) (*wire.Response, error) 
 }
 
 func noLogin() error {
-	return wire.Errorf(http.StatusNotFound, "no such login: use auth/jwt, auth/kubernetes, auth/approle, auth/cert or auth/userpass, or add the name to vault_api.jwt_mounts")
+	return wire.Errorf(http.StatusNotFound,
+		"no such login: use auth/jwt, auth/kubernetes, auth/approle, auth/cert or auth/userpass, or add the name to vault_api.jwt_mounts")
 }
 
 func (h *handler) byPassword(ctx context.Context, user string, body object) (*hizov1.LoginResponse, error) {
@@ -108,7 +109,9 @@ func clientKey() []byte {
 }
 
 func authOf(token string, out *hizov1.LoginResponse) *wire.Response {
-	return wire.Token{Text: token, Principal: out.GetPrincipal(), Roles: out.GetRoles(), Expires: out.GetExpiresUnix()}.Auth(time.Now())
+	return wire.Token{
+		Text: token, Principal: out.GetPrincipal(), Roles: out.GetRoles(), Expires: out.GetExpiresUnix(),
+	}.Auth(time.Now())
 }
 
 // token serves the paths below auth/token/.
@@ -116,7 +119,8 @@ func (h *handler) token(ctx context.Context, r request) (*wire.Response, error) 
 	action, self := strings.CutSuffix(strings.TrimPrefix(r.Path, "auth/token/"), "-self")
 	switch {
 	case action == "create":
-		return nil, wire.Errorf(http.StatusMethodNotAllowed, "unsupported operation: Hizo has no child tokens; in Terraform, set skip_child_token = true")
+		return nil, wire.Errorf(http.StatusMethodNotAllowed,
+			"unsupported operation: Hizo has no child tokens; in Terraform, set skip_child_token = true")
 	case action != "lookup" && action != "renew" && action != "revoke":
 		return nil, unsupported(r)
 	case action == "lookup" && r.Verb == http.MethodGet:
@@ -175,7 +179,9 @@ func (h *handler) renew(ctx context.Context, token string, body object) (*wire.R
 	if err != nil {
 		return nil, err
 	}
-	out, err := mutate(ctx, h.auth.Renew, &hizov1.RenewRequest{TtlSeconds: min(seconds, int64(gate.MaxTokenTTL/time.Second))})
+	out, err := mutate(ctx, h.auth.Renew, &hizov1.RenewRequest{
+		TtlSeconds: min(seconds, int64(gate.MaxTokenTTL/time.Second)),
+	})
 	if err != nil {
 		return nil, err
 	}

@@ -27,14 +27,20 @@ func TestPasswordLoginAndItsToken(t *testing.T) {
 	c, alice := start(t, apitest.Options{Limits: api.Limits{Self: limit.Rate{Every: time.Minute, Burst: 20}}})
 	nobody := alice.as("")
 	nobody.want(`PUT auth/userpass/login/alice {"password":"wrong"}`, 400, "login failed")
-	login := nobody.want(`POST auth/userpass/login/alice {"password":"`+apitest.Password+`"}`, 200, `"data":null`, `"SecurityEngineer"`).Auth
-	if login.Accessor == "" || strings.Contains(login.Token, login.Accessor) || !recorded(t, c, "login", "allowed", "") {
+	login := nobody.want(`POST auth/userpass/login/alice {"password":"`+apitest.Password+`"}`, 200, `"data":null`,
+		`"SecurityEngineer"`).Auth
+	if login.Accessor == "" || strings.Contains(login.Token, login.Accessor) ||
+		!recorded(t, c, "login", "allowed", "") {
 		t.Errorf("the login has the accessor %q, or is not audited", login.Accessor)
 	}
 	session := alice.as(login.Token)
-	session.want(lookup, 200, `"id":"`+login.Token, `"accessor":"`+login.Accessor, `"type":"service"`, `"creation_ttl":3600`, `"ttl":3`, `"expire_time":"2`)
-	for body, want := range map[string]int{"": 3600, "null": 3600, `{"increment":600}`: 600, `{"increment":"2h"}`: 7200, `{"increment":"32d"}`: 86400} {
-		if got := session.want("PUT auth/token/renew-self "+body, 200, login.Token).Auth.Seconds; got > want || got < want-60 {
+	session.want(lookup, 200, `"id":"`+login.Token, `"accessor":"`+login.Accessor, `"type":"service"`,
+		`"creation_ttl":3600`, `"ttl":3`, `"expire_time":"2`)
+	for body, want := range map[string]int{
+		"": 3600, "null": 3600, `{"increment":600}`: 600, `{"increment":"2h"}`: 7200, `{"increment":"32d"}`: 86400,
+	} {
+		if got := session.want("PUT auth/token/renew-self "+body, 200, login.Token).Auth.Seconds; got > want ||
+			got < want-60 {
 			t.Errorf("renewal with %q lasts %d s, want %d", body, got, want)
 		}
 	}
@@ -59,7 +65,8 @@ func TestWorkloadLogins(t *testing.T) {
 
 	var tokens []string
 	for _, uses := range []uint32{1, 3} {
-		id := must(identities.CreateSecretID(ctx, &hizov1.CreateSecretIDRequest{Workload: "train", Uses: uses})).GetSecretId()
+		id := must(identities.CreateSecretID(ctx,
+			&hizov1.CreateSecretIDRequest{Workload: "train", Uses: uses})).GetSecretId()
 		nobody.want(`PUT auth/approle/login {"role_id":"other","secret_id":"`+id+`"}`, 400, "invalid role or secret ID")
 		login := `PUT auth/approle/login {"role_id":"train","secret_id":"` + id + `"}`
 		for range uses {
@@ -81,7 +88,9 @@ func TestWorkloadLogins(t *testing.T) {
 	}
 
 	ci, audience := issuertest.New(t), fmt.Sprintf("%s%x", hizov1.AudiencePrefix, c.ID)
-	must(c.Engineer.Issuers().PutIssuer(ctx, &hizov1.PutIssuerRequest{Issuer: &hizov1.Issuer{Name: "ci", Url: ci.URL, Keys: ci.JWKS()}}))
+	must(c.Engineer.Issuers().PutIssuer(ctx, &hizov1.PutIssuerRequest{
+		Issuer: &hizov1.Issuer{Name: "ci", Url: ci.URL, Keys: ci.JWKS()},
+	}))
 	must(c.Engineer.Issuers().PutBinding(ctx, &hizov1.PutBindingRequest{Binding: &hizov1.Binding{
 		Name: "main", Issuer: "ci", Workload: "train",
 		Match: []*hizov1.Claim{{Name: "repository", Value: "org/model"}, {Name: "ref", Value: "refs/heads/main"}},

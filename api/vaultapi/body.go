@@ -58,7 +58,8 @@ func checkLossless(text []byte) error {
 			open = open[:len(open)-1]
 		case '"':
 			if last = leadingString(text[i:]); last == nil {
-				return wire.Invalid("a string has half of a surrogate pair, which is not text: store such a value as base64")
+				return wire.Invalid(
+					"a string has half of a surrogate pair, which is not text: store such a value as base64")
 			}
 			i += len(last) - 1
 		case ':':
@@ -75,7 +76,8 @@ func checkLossless(text []byte) error {
 	return nil
 }
 
-// leadingString returns the valid JSON string with which text begins, or nil if the string has a lone surrogate.
+// leadingString returns the valid JSON string with which text begins, or nil if the string has a
+// lone surrogate.
 func leadingString(text []byte) []byte {
 	escaped := func(at int) rune {
 		if text[at] != '\\' || text[at+1] != 'u' {

@@ -7,9 +7,13 @@ import (
 	"unicode/utf8"
 )
 
-// No body that is accepted has a string that changes on its way into a field, and each of them can be a patch.
+// No body that is accepted has a string that changes on its way into a field, and each of them can
+// be a patch.
 func FuzzBody(f *testing.F) {
-	for _, seed := range []string{`{"a":"\ud83d\ude00"}`, `{"a":"\ud83d"}`, `{"a":"\ud83d\n"}`, `{"a":"\\","b":[{"c":null}],"d":{"e":{}}}`, "{\"a\":\"\xff\"}"} {
+	for _, seed := range []string{
+		`{"a":"\ud83d\ude00"}`, `{"a":"\ud83d"}`, `{"a":"\ud83d\n"}`, `{"a":"\\","b":[{"c":null}],"d":{"e":{}}}`,
+		"{\"a\":\"\xff\"}",
+	} {
 		f.Add([]byte(seed))
 	}
 	f.Fuzz(func(t *testing.T, text []byte) {

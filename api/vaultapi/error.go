@@ -62,7 +62,8 @@ func toVaultError(err error) *wire.Error {
 		}
 	case reason == hizov1.ReasonUnknownOutcome: // of a read or a login, which is safe to retry
 		e.Status, e.Message = http.StatusServiceUnavailable, "the leader has changed: try again"
-	case code == codes.Unavailable, code == codes.Canceled, code == codes.DeadlineExceeded, reason == hizov1.ReasonNotInitialized:
+	case code == codes.Unavailable, code == codes.Canceled, code == codes.DeadlineExceeded,
+		reason == hizov1.ReasonNotInitialized:
 		e.Status = http.StatusServiceUnavailable
 	case code == codes.Internal, code == codes.Unknown:
 		e.Status = http.StatusInternalServerError
@@ -80,7 +81,9 @@ const (
 // mutate calls a mutating RPC with a new request ID. If the outcome is unknown, it retries with the
 // same ID. If no retry succeeds, it returns a 409, because a failed retry says nothing about the
 // first attempt.
-func mutate[In, Out any](ctx context.Context, call func(context.Context, In, ...grpc.CallOption) (Out, error), in In) (Out, error) {
+func mutate[In, Out any](
+	ctx context.Context, call func(context.Context, In, ...grpc.CallOption) (Out, error), in In,
+) (Out, error) {
 	ctx = metadata.AppendToOutgoingContext(ctx, hizov1.MetaRequestID, uuid.Must(uuid.NewV7()).String())
 	out, err := call(ctx, in)
 	if err == nil || !isOutcomeUnknown(err) {
@@ -92,7 +95,8 @@ func mutate[In, Out any](ctx context.Context, call func(context.Context, In, ...
 			return out, err
 		}
 	}
-	return out, wire.Errorf(http.StatusConflict, "outcome unknown: the request may or may not have taken effect; read the present state before you repeat it")
+	return out, wire.Errorf(http.StatusConflict,
+		"outcome unknown: the request may or may not have taken effect; read the present state before you repeat it")
 }
 
 // isOutcomeUnknown reports whether a call may have taken effect despite its error.

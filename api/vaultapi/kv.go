@@ -82,10 +82,14 @@ func (h *handler) read(ctx context.Context, r request, vault, path string) (*wir
 		return nil, err
 	}
 	for range maxRetries {
-		out, err := h.secrets.Reveal(ctx, &hizov1.RevealRequest{Vault: vault, Path: path, Version: number, WithMetadata: true})
+		out, err := h.secrets.Reveal(ctx, &hizov1.RevealRequest{
+			Vault: vault, Path: path, Version: number, WithMetadata: true,
+		})
 		switch reason := reasonOf(err); {
 		case err == nil:
-			version := wire.Version{Number: out.GetVersion(), Created: out.GetCreatedUnix(), Custom: out.GetMetadata().GetCustom()}
+			version := wire.Version{
+				Number: out.GetVersion(), Created: out.GetCreatedUnix(), Custom: out.GetMetadata().GetCustom(),
+			}
 			return wire.Secret(version, out.GetFields(), out.GetJsonFields())
 		case reason == hizov1.ReasonPermissionDenied:
 			return nil, wire.Denied(messageOf(err) + "; " + jobHint)
@@ -131,10 +135,13 @@ func (h *handler) list(ctx context.Context, vault, folder string) (*wire.Respons
 			after = last + string(utf8.MaxRune) // skip the rest of that folder
 		}
 	}
-	return nil, wire.Invalid("the folder has more than %d names, or %d bytes of paths: `hizo secret list` shows them", maxKeys, maxKeyBytes)
+	return nil, wire.Invalid("the folder has more than %d names, or %d bytes of paths: `hizo secret list` shows them",
+		maxKeys, maxKeyBytes)
 }
 
-type versionsCall = func(context.Context, *hizov1.ChangeVersionsRequest, ...grpc.CallOption) (*hizov1.ChangeVersionsResponse, error)
+type versionsCall = func(
+	context.Context, *hizov1.ChangeVersionsRequest, ...grpc.CallOption,
+) (*hizov1.ChangeVersionsResponse, error)
 
 func (h *handler) changeVersions(ctx context.Context, r request, vault, path string, call versionsCall) error {
 	body, err := r.body()

@@ -37,7 +37,9 @@ func (h *handler) putMetadata(ctx context.Context, r request, vault, path string
 		return err
 	}
 	patch := r.Verb == http.MethodPatch
-	req := &hizov1.PutMetadataRequest{Vault: vault, Path: path, Custom: map[string]string{}, Replace: custom != nil, MustExist: patch}
+	req := &hizov1.PutMetadataRequest{
+		Vault: vault, Path: path, Custom: map[string]string{}, Replace: custom != nil, MustExist: patch,
+	}
 	if patch {
 		if err := r.checkMergePatch(); err != nil {
 			return err
@@ -78,7 +80,8 @@ func checkSettings(body object) (note string, err error) {
 	case !isNull(body["cas_required"]) && unquote(body["cas_required"]) != "false":
 		return "", wire.Invalid("cas_required must be false: Hizo checks cas only where a write has it")
 	case most > fsm.MaxVersions:
-		return "", wire.Invalid("max_versions is at most %d: Hizo keeps so many versions of each secret", fsm.MaxVersions)
+		return "", wire.Invalid("max_versions is at most %d: Hizo keeps so many versions of each secret",
+			fsm.MaxVersions)
 	case most == 0:
 		return "the settings stay as they are", nil
 	}

@@ -14,7 +14,8 @@ func testMetadata(_ *testing.T, _ *apitest.Cluster, alice caller) {
 	alice = alice.with("Content-Type", "application/merge-patch+json")
 	alice.want(patch+`{}}`, 404)
 	alice.want(put+`{"old":"1"}}`, 204)
-	alice.want("GET ml/metadata/noted", 200, `"created_time":"2`, `"current_version":0`, `"custom_metadata":{"old":"1"}`, `"versions":{}`)
+	alice.want("GET ml/metadata/noted", 200, `"created_time":"2`, `"current_version":0`,
+		`"custom_metadata":{"old":"1"}`, `"versions":{}`)
 	alice.want("GET ml/data/noted", 404, none)
 	alice.want(`PUT ml/data/noted {"data":{"k":"v"},"options":{"cas":0}}`, 200, `"version":1`)
 	alice.want(put+`{"a":"1","b":"2"}}`, 204)
@@ -24,7 +25,10 @@ func testMetadata(_ *testing.T, _ *apitest.Cluster, alice caller) {
 	for n := range 62 { // too many only together with the present two
 		many += fmt.Sprintf(`,"k%d":""`, n)
 	}
-	for _, bad := range []string{many + "}", `{"a":1}`, `{"":"1"}`, `{"a":"\u001b"}`, `{"a":"` + strings.Repeat("x", 513) + `"}`, `{},"cas_required":true`} {
+	for _, bad := range []string{
+		many + "}", `{"a":1}`, `{"":"1"}`, `{"a":"\u001b"}`, `{"a":"` + strings.Repeat("x", 513) + `"}`,
+		`{},"cas_required":true`,
+	} {
 		alice.want(patch+bad+"}", 400)
 	}
 	const custom = `"custom_metadata":{"b":"2","c":"3"}`

@@ -17,8 +17,10 @@ func TestKV(t *testing.T) {
 	t.Parallel()
 	c, alice := start(t, apitest.Options{Limits: api.Limits{ListPage: 2}})
 	for name, test := range map[string]func(*testing.T, *apitest.Cluster, caller){
-		"values": testValues, "cas": testCAS, "patch": testPatch, "versions": testVersions, "purge": testPurge, "list": testList,
-		"mounts": testMounts, "permissions": testPermissions, "bad input": testBadInput, "metadata": testMetadata, "capabilities": testCapabilities,
+		"values": testValues, "cas": testCAS, "patch": testPatch, "versions": testVersions, "purge": testPurge,
+		"list":   testList,
+		"mounts": testMounts, "permissions": testPermissions, "bad input": testBadInput, "metadata": testMetadata,
+		"capabilities": testCapabilities,
 	} {
 		t.Run(name, func(t *testing.T) {
 			alice.t = t
@@ -31,13 +33,16 @@ func TestKV(t *testing.T) {
 func testValues(t *testing.T, c *apitest.Cluster, alice caller) {
 	const data = `{"big":12345678901234567890.10,"empty":"","list":[1,"a"],"no":false,"null":null,"object":{"a":{"b":"<"}},"quoted":"5","text":"é😀\n\"\\ud800\u0000:"}`
 	alice.want(`PUT ml/data/types {"unknown":1,"data":`+data+`}`, 200, `"data":{"version":1,"created_time":"2`)
-	alice.want("GET ml/data/types", 200, `"data":{"data":`+data+`,"metadata":{"version":1`, `Z","deletion_time":"","destroyed":false`,
+	alice.want("GET ml/data/types", 200, `"data":{"data":`+data+`,"metadata":{"version":1`,
+		`Z","deletion_time":"","destroyed":false`,
 		`"lease_id":"","renewable":false,"lease_duration":0`, `"wrap_info":null,"warnings":null,"auth":null`)
-	fields := must(c.Engineer.Secrets().Reveal(t.Context(), &hizov1.RevealRequest{Vault: "ml", Path: "types"})).GetFields()
+	fields := must(c.Engineer.Secrets().Reveal(t.Context(),
+		&hizov1.RevealRequest{Vault: "ml", Path: "types"})).GetFields()
 	if string(fields["quoted"]) != "5" || string(fields["no"]) != "false" {
 		t.Errorf("gRPC reads %q", fields)
 	}
-	alice.with("Content-Type", "application/x-www-form-urlencoded").want(`POST ml/data/x%2Fy {"data":{"k":"\ud83d\ude00"}}`, 200)
+	alice.with("Content-Type", "application/x-www-form-urlencoded").want(
+		`POST ml/data/x%2Fy {"data":{"k":"\ud83d\ude00"}}`, 200)
 	alice.as("").with("Authorization", "Bearer "+alice.token).want("GET ml/data/x/y?version=0", 200, `{"k":"😀"}`)
 	alice.as("").with("Authorization", "bearer "+alice.token).want("GET ml/data/x/y", 200)
 	alice.want(`PUT ml/data/empty {"data":{},"options":null}`, 200)
@@ -67,7 +72,8 @@ func testPatch(_ *testing.T, _ *apitest.Cluster, alice caller) {
 	alice = alice.with("Content-Type", "application/merge-patch+json")
 	alice.want(`PATCH ml/data/patch {"data":{"a":"1"}}`, 404, none)
 	alice.want(`PUT ml/data/patch {"data":{"a":1,"b":"2","o":{"x":1,"y":2},"s":"{\"x\":1}"}}`, 200)
-	alice.want(`PATCH ml/data/patch {"data":{"b":null,"absent":null,"o":{"y":null,"z":{"n":null}},"s":{"y":1}}}`, 200, `"version":2`)
+	alice.want(`PATCH ml/data/patch {"data":{"b":null,"absent":null,"o":{"y":null,"z":{"n":null}},"s":{"y":1}}}`, 200,
+		`"version":2`)
 	alice.want("GET ml/data/patch", 200, `{"a":1,"o":{"x":1,"z":{}},"s":{"y":1}}`)
 	alice.want(`PATCH ml/data/patch {"data":{"a":2},"options":{"cas":1}}`, 400, "check-and-set")
 	for range 2 {
@@ -89,7 +95,8 @@ func testVersions(_ *testing.T, c *apitest.Cluster, alice caller) {
 	alice.want("GET ml/data/v", 200, "two")
 	alice.want("GET ml/data/v?version=1", 404, `"destroyed":true`)
 	alice.want(`PUT ml/destroy/v {"versions":[2]}`, 204)
-	alice.want("GET ml/metadata/v", 200, `"current_version":2`, `"delete_version_after":"0s"`, `"versions":{"1":{"created_time":"2`)
+	alice.want("GET ml/metadata/v", 200, `"current_version":2`, `"delete_version_after":"0s"`,
+		`"versions":{"1":{"created_time":"2`)
 	alice.want("DELETE ml/data/absent", 204)
 	alice.want("DELETE mistyped/data/v", 404)
 }
@@ -117,7 +124,9 @@ func testList(_ *testing.T, c *apitest.Cluster, alice caller) {
 	for _, path := range []string{"a", "a-b", "a/1", "a/2", "a/3", "a/4/x", "a/é", "a0", "b/c"} {
 		c.Put("tree", path, "k", "v")
 	}
-	for _, line := range []string{"LIST tree/metadata", "LIST tree/metadata/", "GET tree/metadata?list=true", "GET tree/metadata/?list=1"} {
+	for _, line := range []string{
+		"LIST tree/metadata", "LIST tree/metadata/", "GET tree/metadata?list=true", "GET tree/metadata/?list=1",
+	} {
 		alice.want(line, 200, `{"keys":["a","a-b","a/","a0","b/"]}`)
 	}
 	alice.want("LIST tree/metadata/a/", 200, `{"keys":["1","2","3","4/","é"]}`)
@@ -126,7 +135,9 @@ func testList(_ *testing.T, c *apitest.Cluster, alice caller) {
 
 // recorded reports whether the newest record of an action was made over HTTP, and has this reason.
 func recorded(t *testing.T, c *apitest.Cluster, action, decision, reason string) bool {
-	found := must(c.Engineer.Audit().Search(t.Context(), &hizov1.SearchRequest{Action: action, Decision: decision, Limit: 1}))
+	found := must(c.Engineer.Audit().Search(t.Context(), &hizov1.SearchRequest{
+		Action: action, Decision: decision, Limit: 1,
+	}))
 	return slices.ContainsFunc(found.GetRecords(), func(r *hizov1.AuditRecord) bool {
 		return r.GetClaims()["protocol"] == "http" && strings.Contains(r.GetReason(), reason)
 	})
@@ -150,14 +161,19 @@ func testMounts(t *testing.T, c *apitest.Cluster, alice caller) {
 
 func testPermissions(t *testing.T, c *apitest.Cluster, alice caller) {
 	c.Put("ml", "db", "password", "hunter2")
-	job := alice.as(c.Workload("job", `permit(principal == Hizo::Workload::"job", action in [Hizo::Action::"inject", Hizo::Action::"versions"], resource);`).Token)
+	job := alice.as(c.Workload("job",
+		`permit(principal == Hizo::Workload::"job", action in [Hizo::Action::"inject", Hizo::Action::"versions"], resource);`).Token)
 	job.want("GET ml/data/db", 403, `["permission denied",`, "hizo agent", "hizo run")
 	job.want("GET ml/metadata/db", 200)
 	job.want("GET sys/internal/ui/mounts/ml/db", 200)
-	for _, who := range []caller{job, alice.as(c.User("bob", "Operator", "Auditor").Token), alice.as(""), alice.as("root")} {
+	for _, who := range []caller{
+		job, alice.as(c.User("bob", "Operator", "Auditor").Token), alice.as(""), alice.as("root"),
+	} {
 		for _, line := range []string{
-			"GET ml/data/db", "GET ml/data/absent", `PUT ml/data/db {"data":{}}`, `PATCH ml/data/db {"data":{"password":{}}}`, "DELETE ml/data/db",
-			"DELETE ml/metadata/db", `PUT ml/destroy/db {"versions":[1]}`, "LIST ml/metadata", "PUT ml/config", "GET sys/mounts",
+			"GET ml/data/db", "GET ml/data/absent", `PUT ml/data/db {"data":{}}`,
+			`PATCH ml/data/db {"data":{"password":{}}}`, "DELETE ml/data/db",
+			"DELETE ml/metadata/db", `PUT ml/destroy/db {"versions":[1]}`, "LIST ml/metadata", "PUT ml/config",
+			"GET sys/mounts",
 			"PUT ml/metadata/db {}",
 		} {
 			who.with("Content-Type", "application/merge-patch+json").want(line, 403, "permission denied")
@@ -182,21 +198,34 @@ func testBadInput(t *testing.T, c *apitest.Cluster, alice caller) {
 	const put = "PUT wrong/data/a "
 	for status, lines := range map[int][]string{
 		400: {
-			put, put + "null", put + "hunter2", put + `["hunter2"]`, put + `{"data":"hunter2"}`, put + `{"DATA":{"k":"hunter2"}}`,
-			put + `{"data":{"k":"hunter2"}} {}`, put + `{"data":{"k":"hunter2","\u006b":""}}`, put + `{"data":{},"data":{}}`,
-			put + `{"data":{"k":[{"hunter2":1,"hunter2":2}]}}`, put + `{"data":{"k":"hunter2\ud800"}}`, put + `{"data":{"k":"\udc00\ud800"}}`,
-			put + "{\"data\":{\"k\":\"hunter2\xff\"}}", put + `{"data":{"a b":"hunter2"}}`, put + `{"data":{},"options":"hunter2"}`,
+			put, put + "null", put + "hunter2", put + `["hunter2"]`, put + `{"data":"hunter2"}`,
+			put + `{"DATA":{"k":"hunter2"}}`,
+			put + `{"data":{"k":"hunter2"}} {}`, put + `{"data":{"k":"hunter2","\u006b":""}}`,
+			put + `{"data":{},"data":{}}`,
+			put + `{"data":{"k":[{"hunter2":1,"hunter2":2}]}}`, put + `{"data":{"k":"hunter2\ud800"}}`,
+			put + `{"data":{"k":"\udc00\ud800"}}`,
+			put + "{\"data\":{\"k\":\"hunter2\xff\"}}", put + `{"data":{"a b":"hunter2"}}`,
+			put + `{"data":{},"options":"hunter2"}`,
 			put + `{"data":{},"options":{"cas":"hunter2"}}`, put + `{"data":{},"options":{"cas":4294967296}}`,
 			put + `{"data":{"k":` + strings.Repeat("[", 100) + strings.Repeat("]", 100) + `}}`,
-			`PUT wrong/data/x/../a {"data":{}}`, `PUT wrong/data/%2e%2e/a {"data":{}}`, `PUT wrong/data/a%252Fb {"data":{}}`,
-			`PUT wrong/data//a {"data":{}}`, `PUT wrong/data/a/ {"data":{}}`, `PUT wrong/data/a%00 {"data":{}}`, `PUT WRONG/data/a {"data":{}}`,
+			`PUT wrong/data/x/../a {"data":{}}`, `PUT wrong/data/%2e%2e/a {"data":{}}`,
+			`PUT wrong/data/a%252Fb {"data":{}}`,
+			`PUT wrong/data//a {"data":{}}`, `PUT wrong/data/a/ {"data":{}}`, `PUT wrong/data/a%00 {"data":{}}`,
+			`PUT WRONG/data/a {"data":{}}`,
 			"GET wrong/data/a?version=-1", "GET wrong/data/a?version=1&version=2", "LIST wrong/metadata//",
 			`PUT wrong/delete/a {"versions":[]}`, `PUT wrong/destroy/a {"versions":["hunter2"]}`,
-			`PUT auth/userpass/login/alice {"password":["hunter2"]}`, `PUT auth/userpass/login/%ff {"password":"hunter2"}`,
+			`PUT auth/userpass/login/alice {"password":["hunter2"]}`,
+			`PUT auth/userpass/login/%ff {"password":"hunter2"}`,
 			`PUT auth/jwt/login {"jwt":"hunter2"}`, `PUT auth/token/renew-self {"increment":"hunter2"}`,
 		},
-		404: {"GET wrong/a", "GET sys/raw/a", "PUT auth/aws/login {}", "PUT auth/ci/gitlab/login {}", "PUT auth/userpass/x/login/alice {}"},
-		405: {"TRACE wrong/data/a", "GET wrong/destroy/a", "PUT sys/mounts/x {}", "PUT sys/policies/acl/x {}", "PUT auth/token/create {}"},
+		404: {
+			"GET wrong/a", "GET sys/raw/a", "PUT auth/aws/login {}", "PUT auth/ci/gitlab/login {}",
+			"PUT auth/userpass/x/login/alice {}",
+		},
+		405: {
+			"TRACE wrong/data/a", "GET wrong/destroy/a", "PUT sys/mounts/x {}", "PUT sys/policies/acl/x {}",
+			"PUT auth/token/create {}",
+		},
 		413: {put + `{"data":{"k":"` + strings.Repeat("x", 513<<10) + `"}}`, put + strings.Repeat(" ", 10<<20)},
 	} {
 		for _, line := range lines {

@@ -77,7 +77,8 @@ func (h *handler) put(ctx context.Context, r request, vault, path string) (*wire
 
 func (r request) checkMergePatch() error {
 	if kind, _, _ := mime.ParseMediaType(r.http.Header.Get("Content-Type")); kind != "application/merge-patch+json" {
-		return wire.Errorf(http.StatusUnsupportedMediaType, "PATCH needs the header Content-Type: application/merge-patch+json")
+		return wire.Errorf(http.StatusUnsupportedMediaType,
+			"PATCH needs the header Content-Type: application/merge-patch+json")
 	}
 	return nil
 }
@@ -104,7 +105,8 @@ func (h *handler) patch(ctx context.Context, r request, vault, path string) (*wi
 			return writeResponse(out, bare404(err))
 		}
 	}
-	return nil, wire.Errorf(http.StatusTooManyRequests, "the secret kept changing, and the patch was not applied: try again")
+	return nil, wire.Errorf(http.StatusTooManyRequests,
+		"the secret kept changing, and the patch was not applied: try again")
 }
 
 // updateFor converts a patch to an UpdateRequest. Only object values must be merged with the old

@@ -24,7 +24,10 @@ func TestMerge(t *testing.T) {
 		{`{"b":`, `{"a":1}`, `{"a":1}`},
 		{" {\"a\" :\n{\"b\" : 1} , \"c\": 2 }", "{ \"a\"\t: { \"d\": 3 }, \"c\" : null }", `{"a":{"b":1,"d":3}}`},
 		// values keep their text, and untouched objects keep their order
-		{`{"n":1.50,"o":{"z":1,"a":"\u00e9"}}`, `{"p":[{"z":null,"a":"<"}]}`, `{"n":1.50,"o":{"z":1,"a":"\u00e9"},"p":[{"z":null,"a":"<"}]}`},
+		{
+			`{"n":1.50,"o":{"z":1,"a":"\u00e9"}}`, `{"p":[{"z":null,"a":"<"}]}`,
+			`{"n":1.50,"o":{"z":1,"a":"\u00e9"},"p":[{"z":null,"a":"<"}]}`,
+		},
 	} {
 		if got := strings.TrimSpace(string(merge([]byte(c.target), []byte(c.patch)))); got != c.want {
 			t.Errorf("merge(%s, %s) = %s, want %s", c.target, c.patch, got, c.want)

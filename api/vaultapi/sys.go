@@ -19,12 +19,14 @@ import (
 // status serves the status of this node. It drops the token that clients also send here, so that an
 // expired one does not fail the request.
 func (h *handler) status(ctx context.Context, w http.ResponseWriter, r request) error {
-	node, err := h.cluster.Status(metadata.AppendToOutgoingContext(ctx, hizov1.MetaAuthorization, ""), &hizov1.StatusRequest{})
+	node, err := h.cluster.Status(metadata.AppendToOutgoingContext(ctx, hizov1.MetaAuthorization, ""),
+		&hizov1.StatusRequest{})
 	if err != nil {
 		return err
 	}
 	s := wire.Status{
-		Initialized: node.GetInitialized(), Sealed: node.GetSealed() || node.GetSealFlag(), Standby: node.GetRole() != "leader",
+		Initialized: node.GetInitialized(), Sealed: node.GetSealed() || node.GetSealFlag(),
+		Standby:     node.GetRole() != "leader",
 		ClusterName: node.GetClusterName(), ClusterID: node.GetClusterId(),
 		SharesNeeded: node.GetUnsealNeed(), SharesGiven: node.GetUnsealHave(),
 	}
@@ -82,7 +84,8 @@ func (h *handler) mounts(ctx context.Context, w http.ResponseWriter) error {
 func writeWithLegacyFields(w http.ResponseWriter, data wire.Object) {
 	resp := maps.Clone(data)
 	maps.Copy(resp, wire.Object{
-		"request_id": uuid.NewString(), "lease_id": "", "renewable": false, "lease_duration": 0, "data": data, "wrap_info": nil, "warnings": nil, "auth": nil,
+		"request_id": uuid.NewString(), "lease_id": "", "renewable": false, "lease_duration": 0, "data": data,
+		"wrap_info": nil, "warnings": nil, "auth": nil,
 	})
 	wire.WriteBare(w, http.StatusOK, resp)
 }

@@ -15,8 +15,11 @@ import (
 
 // capabilitiesOf maps Hizo's actions to Vault's capabilities, for each kind of path.
 var capabilitiesOf = map[string]map[policy.Action][]string{
-	"data":     {policy.Reveal: {"read"}, policy.Put: {"create", "patch", "update"}, policy.Delete: {"delete"}},
-	"metadata": {policy.Versions: {"read"}, policy.Put: {"create", "patch", "update"}, policy.Destroy: {"delete"}, policy.List: {"list"}},
+	"data": {policy.Reveal: {"read"}, policy.Put: {"create", "patch", "update"}, policy.Delete: {"delete"}},
+	"metadata": {
+		policy.Versions: {"read"}, policy.Put: {"create", "patch", "update"}, policy.Destroy: {"delete"},
+		policy.List: {"list"},
+	},
 	"delete":   {policy.Delete: {"update"}},
 	"undelete": {policy.Undelete: {"update"}},
 	"destroy":  {policy.Destroy: {"update"}},
@@ -25,7 +28,9 @@ var capabilitiesOf = map[string]map[policy.Action][]string{
 
 // permissions returns the caller's permissions by resource, omitting resources on which it has
 // none.
-func (h *handler) permissions(ctx context.Context, resources []string) (map[string]*hizov1.GetPermissionsResponse_Item, error) {
+func (h *handler) permissions(
+	ctx context.Context, resources []string,
+) (map[string]*hizov1.GetPermissionsResponse_Item, error) {
 	resources = slices.Compact(slices.Sorted(slices.Values(resources)))
 	out, err := h.policies.GetPermissions(ctx, &hizov1.GetPermissionsRequest{Resources: resources})
 	permissions := map[string]*hizov1.GetPermissionsResponse_Item{}
@@ -37,7 +42,8 @@ func (h *handler) permissions(ctx context.Context, resources []string) (map[stri
 	return permissions, err
 }
 
-// resourcesOf returns the vault and the secret that a path of KV names, and nothing for any other path.
+// resourcesOf returns the vault and the secret that a path of KV names, and nothing for any other
+// path.
 func resourcesOf(apiPath string) (kind string, resources []string) {
 	vault, kind, path, err := wire.Request{Verb: wire.MethodList, Path: strings.Trim(apiPath, "/")}.KV()
 	switch {

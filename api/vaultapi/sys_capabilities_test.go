@@ -14,8 +14,10 @@ func testCapabilities(_ *testing.T, c *apitest.Cluster, alice caller) {
 	alice.want(ask+`{}`, 400)
 	alice.as("").want(ask+`{"path":"sys/raw"}`, 403)
 
-	reader := alice.as(c.Workload("reader", `permit(principal == Hizo::Workload::"reader", action == Hizo::Action::"versions", resource in Hizo::Vault::"ml");`).Token)
-	reader.want(ask+`{"paths":["ml/data/a","ml/metadata/a"]}`, 200, `"data":{"ml/data/a":["deny"],"ml/metadata/a":["read"]}`)
+	reader := alice.as(c.Workload("reader",
+		`permit(principal == Hizo::Workload::"reader", action == Hizo::Action::"versions", resource in Hizo::Vault::"ml");`).Token)
+	reader.want(ask+`{"paths":["ml/data/a","ml/metadata/a"]}`, 200,
+		`"data":{"ml/data/a":["deny"],"ml/metadata/a":["read"]}`)
 	for _, path := range []string{"ml", "ml/new", "ml/data/new"} {
 		reader.want("GET sys/internal/ui/mounts/"+path, 200, `"path":"ml/"`)
 	}
@@ -30,7 +32,8 @@ func testCapabilities(_ *testing.T, c *apitest.Cluster, alice caller) {
 		`resource) when { resource in [Hizo::Secret::"ml/db/main"] }`,
 	} {
 		who := fmt.Sprint("narrow", i)
-		narrow := alice.as(c.Workload(who, `permit(principal == Hizo::Workload::"`+who+`", action == Hizo::Action::"versions", `+covered+";").Token)
+		narrow := alice.as(c.Workload(who,
+			`permit(principal == Hizo::Workload::"`+who+`", action == Hizo::Action::"versions", `+covered+";").Token)
 		narrow.want("GET sys/internal/ui/mounts/ml", 200, `"path":"ml/"`)
 		narrow.want("GET sys/internal/ui/mounts/theirs", 403)
 		narrow.want(ask+`{"path":"ml/metadata/other"}`, 200, `"capabilities":["deny"]`)

@@ -38,7 +38,8 @@ func (o Options) New(conn grpc.ClientConnInterface) http.Handler {
 	return &handler{
 		jwtMounts: append([]string{"jwt", "kubernetes"}, o.JWTMounts...), redirect: o.Redirect,
 		auth: hizov1.NewAuthServiceClient(conn), secrets: hizov1.NewSecretServiceClient(conn),
-		vaults: hizov1.NewVaultServiceClient(conn), cluster: hizov1.NewClusterServiceClient(conn), policies: hizov1.NewPolicyServiceClient(conn),
+		vaults: hizov1.NewVaultServiceClient(conn), cluster: hizov1.NewClusterServiceClient(conn),
+		policies: hizov1.NewPolicyServiceClient(conn),
 	}
 }
 
@@ -70,7 +71,8 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if vaultErr.Status == http.StatusServiceUnavailable || vaultErr.Status == http.StatusConflict {
 		w.Header().Set("Connection", "close") // only new connections are forwarded to the next leader
 	}
-	if leader := infoOf(err).GetMetadata()[hizov1.InfoLeaderAddr]; leader != "" && h.redirect != nil && h.redirect(localAddr(r.Context())) {
+	if leader := infoOf(err).GetMetadata()[hizov1.InfoLeaderAddr]; leader != "" && h.redirect != nil &&
+		h.redirect(localAddr(r.Context())) {
 		w.Header().Set("Location", "https://"+leader+r.URL.RequestURI())
 		vaultErr.Status = http.StatusTemporaryRedirect
 	}
@@ -111,5 +113,6 @@ func unsupported(r request) error {
 	if r.Verb == http.MethodGet || r.Verb == wire.MethodList {
 		return wire.NoRoute()
 	}
-	return wire.Errorf(http.StatusMethodNotAllowed, "unsupported operation: the command hizo manages vaults, identities, policies and the cluster")
+	return wire.Errorf(http.StatusMethodNotAllowed,
+		"unsupported operation: the command hizo manages vaults, identities, policies and the cluster")
 }

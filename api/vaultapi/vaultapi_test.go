@@ -32,12 +32,15 @@ type caller struct {
 	header      [2]string
 }
 
-// start makes a cluster with the vault ml, and a SecurityEngineer who calls its leader. The default is one node.
+// start makes a cluster with the vault ml, and a SecurityEngineer who calls its leader. The default
+// is one node.
 func start(t *testing.T, o apitest.Options) (*apitest.Cluster, caller) {
 	o.Nodes, o.Loopback = cmp.Or(o.Nodes, 1), clustertest.Loopback()
 	o.ClientNames = []string{o.Loopback}
 	o.Configure = func(c *api.Config) {
-		c.Vault = vaultapi.Options{JWTMounts: []string{"gitlab"}, Redirect: func(net.Addr) bool { return !o.Splice }}.New
+		c.Vault = vaultapi.Options{
+			JWTMounts: []string{"gitlab"}, Redirect: func(net.Addr) bool { return !o.Splice },
+		}.New
 	}
 	c := apitest.Start(t, o)
 	c.Vault("ml")
@@ -158,8 +161,12 @@ func TestWriteThatMayHaveTakenEffectIsNo5xx(t *testing.T) {
 
 	asJSON := func(id string) (status int, text, usedID string) { // the same rule holds for the Connect protocol
 		body := strings.NewReader(`{"vault":"ml","path":"a","text":{"k":"3"}}`)
-		req := must(http.NewRequestWithContext(t.Context(), "POST", "https://"+alice.addr+hizov1.SecretService_Put_FullMethodName, body))
-		req.Header = http.Header{"Content-Type": {"application/json"}, "Authorization": {"Bearer " + alice.token}, "Hizo-Request-Id": strings.Fields(id)}
+		req := must(http.NewRequestWithContext(t.Context(), "POST",
+			"https://"+alice.addr+hizov1.SecretService_Put_FullMethodName, body))
+		req.Header = http.Header{
+			"Content-Type": {"application/json"}, "Authorization": {"Bearer " + alice.token},
+			"Hizo-Request-Id": strings.Fields(id),
+		}
 		res := must(alice.client.Do(req))
 		defer res.Body.Close()
 		return res.StatusCode, string(must(io.ReadAll(res.Body))), res.Header.Get(hizov1.MetaRequestID)
@@ -194,7 +201,8 @@ func TestFollowerPassesOnAcrossFailOver(t *testing.T) {
 	write(first, 1)
 	c.Await("each node to tell its own role", func() bool {
 		standby := alice.at(c.Addr(follower(c).ID))
-		return alice.at(c.Addr(c.Leader().ID)).try("GET sys/health").status == 200 && standby.try("GET sys/health").status == 429 &&
+		return alice.at(c.Addr(c.Leader().ID)).try("GET sys/health").status == 200 &&
+			standby.try("GET sys/health").status == 429 &&
 			strings.Contains(standby.try("GET sys/leader").text, `"is_self":false`)
 	})
 	c.Transfer(first, other)
@@ -206,7 +214,8 @@ func TestFollowerPassesOnAcrossFailOver(t *testing.T) {
 
 func TestEachNodeDescribesItself(t *testing.T) {
 	t.Parallel()
-	c, alice := start(t, apitest.Options{Options: clustertest.Options{Nodes: 3, Profile: "wan"}}) // the leader stays, also on a busy machine
+	// the leader stays, also on a busy machine
+	c, alice := start(t, apitest.Options{Options: clustertest.Options{Nodes: 3, Profile: "wan"}})
 	ended := alice.as(c.Login("alice").Token)
 	ended.want("PUT auth/token/revoke-self", 204)
 	ended.want("GET sys/health", 200, `"initialized":true`, `"sealed":false`, `"standby":false`)

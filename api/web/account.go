@@ -32,11 +32,16 @@ func loadAccount(r *request) (page, error) {
 	}
 	return page{
 		Title: "Account of " + view.User, Question: "Which passkeys can sign for this user?", Data: view,
-		Commands: []string{command("hizo user passkey list --user", view.User), command("hizo user passkey revoke ID --user", view.User)},
+		Commands: []string{
+			command("hizo user passkey list --user", view.User), command("hizo user passkey revoke ID --user",
+				view.User),
+		},
 	}, nil
 }
 
 func revokePasskey(r *request) (outcome, error) {
-	_, err := hizov1.NewPasskeyServiceClient(r.conn).RevokePasskey(r.ctx, &hizov1.RevokePasskeyRequest{User: r.get("user"), Id: r.get("passkey-id")})
+	_, err := hizov1.NewPasskeyServiceClient(r.conn).RevokePasskey(r.ctx, &hizov1.RevokePasskeyRequest{
+		User: r.get("user"), Id: r.get("passkey-id"),
+	})
 	return outcome{Message: "The passkey is revoked."}, err
 }

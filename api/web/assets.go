@@ -13,7 +13,9 @@ import (
 
 // assetTypes maps extensions to content types. Package mime is avoided, because its results depend
 // on the machine.
-var assetTypes = map[string]string{".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8", ".svg": "image/svg+xml"}
+var assetTypes = map[string]string{
+	".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8", ".svg": "image/svg+xml",
+}
 
 // assetRoutes serves the files in assets/. Only these are compressed or cached, because the size of
 // a compressed page would leak its content.

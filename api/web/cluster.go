@@ -93,7 +93,8 @@ func loadCluster(r *request) (page, error) {
 		return page{}, err
 	}
 	v := &clusterView{
-		Name: clusterName(status), Warnings: status.Warnings, Operator: r.hasRole("Operator"), Engineer: r.hasRole("SecurityEngineer"),
+		Name: clusterName(status), Warnings: status.Warnings, Operator: r.hasRole("Operator"),
+		Engineer:  r.hasRole("SecurityEngineer"),
 		Tolerance: faultToleranceOf(members.Members), Verified: members.GetVerifiedBackupUnix(),
 	}
 	for _, m := range members.Members {
@@ -103,7 +104,8 @@ func loadCluster(r *request) (page, error) {
 		v.loadBackupsAndKeys(r)
 	}
 	return page{Title: "Cluster", Question: "Does it survive the next failure?", Data: v, Commands: []string{
-		"hizo cluster status", "hizo cluster members", "hizo cluster transfer-leader", "hizo backup create", "hizo backup list", "hizo cluster schedule list",
+		"hizo cluster status", "hizo cluster members", "hizo cluster transfer-leader", "hizo backup create",
+		"hizo backup list", "hizo cluster schedule list",
 	}}, nil
 }
 
@@ -119,7 +121,8 @@ func (v *clusterView) loadBackupsAndKeys(r *request) {
 	for _, b := range backups.GetBackups()[:min(len(backups.GetBackups()), shownBackups)] {
 		v.Backups = append(v.Backups, backupRow{b})
 	}
-	keys, err := hizov1.NewKeyServiceClient(r.conn).ListKeyRotations(r.ctx, &hizov1.ListKeyRotationsRequest{After: new("")})
+	keys, err := hizov1.NewKeyServiceClient(r.conn).ListKeyRotations(r.ctx,
+		&hizov1.ListKeyRotationsRequest{After: new("")})
 	v.KeysErr = err
 	for _, k := range keys.GetRotations() {
 		v.Keys = append(v.Keys, keyRow{k})
@@ -155,7 +158,9 @@ func createJoinToken(r *request) (outcome, error) {
 }
 
 func approveNode(r *request) (outcome, error) {
-	_, err := hizov1.NewClusterServiceClient(r.conn).Approve(r.ctx, &hizov1.ApproveRequest{Node: r.get("node"), KeyFingerprint: r.get("fingerprint")})
+	_, err := hizov1.NewClusterServiceClient(r.conn).Approve(r.ctx, &hizov1.ApproveRequest{
+		Node: r.get("node"), KeyFingerprint: r.get("fingerprint"),
+	})
 	return outcome{Message: r.get("node") + " is approved."}, err
 }
 

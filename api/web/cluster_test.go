@@ -8,7 +8,9 @@ import (
 
 func TestFaultTolerance(t *testing.T) {
 	// v: a voter; s: an unreachable one; q: one in quarantine; n: a member without a vote.
-	for nodes, spare := range map[string]int{"v": 0, "vv": 0, "vvn": 0, "vvv": 1, "vvs": 0, "vvq": 0, "vss": -1, "vvvv": 1, "vvvvv": 2, "vvvvs": 1} {
+	for nodes, spare := range map[string]int{
+		"v": 0, "vv": 0, "vvn": 0, "vvv": 1, "vvs": 0, "vvq": 0, "vss": -1, "vvvv": 1, "vvvvv": 2, "vvvvs": 1,
+	} {
 		var members []*hizov1.Member
 		for _, kind := range nodes {
 			m := &hizov1.Member{Voter: kind != 'n', Quarantined: kind == 'q'}

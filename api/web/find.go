@@ -19,9 +19,15 @@ type findView struct {
 
 func loadFind(r *request) (page, error) {
 	text, kind := r.get("q"), r.get("kind")
-	found, err := hizov1.NewOverviewServiceClient(r.conn).Find(r.ctx, &hizov1.FindRequest{Text: text, Kind: kind, After: r.get("after")})
-	view := findView{FindResponse: found, Text: text, Kind: kind, Screens: findScreens, Engineer: r.hasRole("SecurityEngineer")}
-	for _, k := range [][2]string{{"", "All"}, {"pipeline", "Pipelines"}, {"secret", "Secrets"}, {"identity", "Identities"}} {
+	found, err := hizov1.NewOverviewServiceClient(r.conn).Find(r.ctx, &hizov1.FindRequest{
+		Text: text, Kind: kind, After: r.get("after"),
+	})
+	view := findView{
+		FindResponse: found, Text: text, Kind: kind, Screens: findScreens, Engineer: r.hasRole("SecurityEngineer"),
+	}
+	for _, k := range [][2]string{
+		{"", "All"}, {"pipeline", "Pipelines"}, {"secret", "Secrets"}, {"identity", "Identities"},
+	} {
 		view.Kinds = append(view.Kinds, menuItem{k[1], link("/find", "q", text, "kind", k[0]), k[0] == kind})
 	}
 	var args []string
@@ -34,5 +40,7 @@ func loadFind(r *request) (page, error) {
 	if text != "" {
 		args = append(args, text)
 	}
-	return page{Title: "Find", Question: "Where is it?", Commands: []string{command("hizo search", args...)}, Data: view}, err
+	return page{
+		Title: "Find", Question: "Where is it?", Commands: []string{command("hizo search", args...)}, Data: view,
+	}, err
 }

@@ -105,7 +105,8 @@ type outcomeView struct {
 func (r *request) showOutcome(out outcome) (err error) {
 	switch {
 	case out.Ceremony != nil:
-		return invalid("This needs your passkey, and passkeys need JavaScript. Allow it for this page, or use the command line.")
+		return invalid(
+			"This needs your passkey, and passkeys need JavaScript. Allow it for this page, or use the command line.")
 	case out.Go != "":
 		http.Redirect(r.w, r.Request, out.Go, http.StatusSeeOther)
 		return nil

@@ -35,14 +35,17 @@ func TestRequestsFromElsewhereReachNoService(t *testing.T) {
 		"an old browser's form": {responseTo("POST", "/login", "Origin", "https://example.org"), 403},
 		"a neighbor's picture":  {responseTo("GET", "/login", from("same-site", "no-cors", "image")...), 403},
 		"a frame":               {responseTo("GET", "/login", from("cross-site", "navigate", "iframe")...), 403},
-		"a prefetch":            {responseTo("GET", "/login", from("same-site", "navigate", "document", "Sec-Purpose", "prefetch")...), 403},
-		"a link from a chat":    {responseTo("GET", "/find?q=a", from("cross-site", "navigate", "document")...), 200},
-		"an action by GET":      {responseTo("GET", "/logout"), 404},
-		"a file upload":         {responseTo("POST", "/login", "Content-Type", "multipart/form-data; boundary=x"), 400},
-		"no session":            {responseTo("GET", "/"), 303},
+		"a prefetch": {
+			responseTo("GET", "/login", from("same-site", "navigate", "document", "Sec-Purpose", "prefetch")...), 403,
+		},
+		"a link from a chat": {responseTo("GET", "/find?q=a", from("cross-site", "navigate", "document")...), 200},
+		"an action by GET":   {responseTo("GET", "/logout"), 404},
+		"a file upload":      {responseTo("POST", "/login", "Content-Type", "multipart/form-data; boundary=x"), 400},
+		"no session":         {responseTo("GET", "/"), 303},
 	} {
 		h := test.got.Header()
-		if test.got.Code != test.want || h.Get("Content-Security-Policy") != contentPolicy || h.Get("Content-Type") == "" ||
+		if test.got.Code != test.want || h.Get("Content-Security-Policy") != contentPolicy ||
+			h.Get("Content-Type") == "" ||
 			h.Get("X-Content-Type-Options") != "nosniff" || h.Get("Cache-Control") != "no-store" {
 			t.Errorf("%s: status %d, want %d; headers %v", name, test.got.Code, test.want, h)
 		}
@@ -81,8 +84,14 @@ func TestSourcesKeepTheRules(t *testing.T) {
 		{"templates/*", `<(meta|script|link)[^>]*\{\{|<script[^>]*>[^<]`, "data in meta or script"},
 		{"templates/*", `<style|\s(style|on[a-z]+)="`, "an inline style or script"},
 		{"templates/*", `(href|src|action)="(\w+:|//)`, "an address elsewhere"},
-		{"assets/*.js", `innerHTML|outerHTML|insertAdjacentHTML|DOMParser|setHTML|document\.write|\beval\(`, "parsing of HTML or code"},
-		{"assets/*.js", `localStorage|sessionStorage|indexedDB|document\.cookie|serviceWorker|caches\.|console\.`, "storage"},
+		{
+			"assets/*.js", `innerHTML|outerHTML|insertAdjacentHTML|DOMParser|setHTML|document\.write|\beval\(`,
+			"parsing of HTML or code",
+		},
+		{
+			"assets/*.js", `localStorage|sessionStorage|indexedDB|document\.cookie|serviceWorker|caches\.|console\.`,
+			"storage",
+		},
 		{"assets/*.css", `url\(|@import`, "a further download"},
 	} {
 		for name, text := range sources(t, rule[0]) {
@@ -95,7 +104,8 @@ func TestSourcesKeepTheRules(t *testing.T) {
 
 // An element that the script does not know would vanish at the first update.
 func TestTheScriptKnowsEveryElement(t *testing.T) {
-	known := strings.Fields(regexp.MustCompile("TAGS = new Set\\(`([^`]*)").FindStringSubmatch(sources(t, "assets/*")["assets/hizo.js"])[1])
+	known := strings.Fields(regexp.MustCompile("TAGS = new Set\\(`([^`]*)").FindStringSubmatch(sources(t,
+		"assets/*")["assets/hizo.js"])[1])
 	for name, text := range sources(t, "templates/*") {
 		if _, parts, whole := strings.Cut(text, "</html>"); whole {
 			text = parts

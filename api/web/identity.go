@@ -55,15 +55,19 @@ func (s exposedSecret) Begun() bool {
 }
 
 func loadIdentity(r *request) (page, error) {
-	shown, err := hizov1.NewIdentityServiceClient(r.conn).Get(r.ctx, &hizov1.GetIdentityRequest{Principal: r.get("name")})
+	shown, err := hizov1.NewIdentityServiceClient(r.conn).Get(r.ctx,
+		&hizov1.GetIdentityRequest{Principal: r.get("name")})
 	if err != nil {
 		return page{}, err
 	}
-	v := &identityView{GetIdentityResponse: shown, Name: shown.GetIdentity().GetPrincipal(), AllTime: r.get("since") == "all"}
+	v := &identityView{
+		GetIdentityResponse: shown, Name: shown.GetIdentity().GetPrincipal(), AllTime: r.get("since") == "all",
+	}
 	if user, ok := strings.CutPrefix(v.Name, "user/"); ok {
 		v.User, v.Self = user, v.Name == r.me.GetPrincipal()
 	}
-	v.Leases, v.LeasesErr = hizov1.NewLeaseServiceClient(r.conn).List(r.ctx, &hizov1.ListLeasesRequest{Identity: v.Name, Limit: identityLeases})
+	v.Leases, v.LeasesErr = hizov1.NewLeaseServiceClient(r.conn).List(r.ctx,
+		&hizov1.ListLeasesRequest{Identity: v.Name, Limit: identityLeases})
 	question, since := &hizov1.WhatRequest{Principal: v.Name}, ""
 	if !v.AllTime {
 		question.SinceUnixMs, since = time.Now().Add(-identityPeriod).UnixMilli(), " --since 30d"
@@ -97,14 +101,17 @@ func (v *identityView) loadReceivedValues(r *request, question *hizov1.WhatReque
 	slices.Sort(v.Replace)
 	rotate, v.Replace = slices.Compact(rotate), slices.Compact(v.Replace)
 	slices.Sort(v.Rotated)
-	v.Rotated = slices.DeleteFunc(slices.Compact(v.Rotated), func(name string) bool { return slices.Contains(rotate, name) })
+	v.Rotated = slices.DeleteFunc(slices.Compact(v.Rotated), func(name string) bool {
+		return slices.Contains(rotate, name)
+	})
 	v.GivenErr = err
 	v.Partial = err != nil || what.GetNextBefore() != 0 || what.GetGap() != nil || len(rotate) > hizov1.MaxStopRotations
 	for i, name := range rotate[:min(len(rotate), hizov1.MaxStopRotations)] {
 		s := exposedSecret{Name: name}
 		if vault, path, _ := strings.Cut(name, "/"); v.Identity.GetDisabled() && i < identityRotations {
 			// On error, the row still shows the value as valid.
-			s.Rotation, _ = hizov1.NewRotationServiceClient(r.conn).Get(r.ctx, &hizov1.GetRotationRequest{Vault: vault, Path: path})
+			s.Rotation, _ = hizov1.NewRotationServiceClient(r.conn).Get(r.ctx,
+				&hizov1.GetRotationRequest{Vault: vault, Path: path})
 		}
 		v.Rotate = append(v.Rotate, s)
 	}
@@ -117,7 +124,10 @@ func stopIdentity(r *request) (outcome, error) {
 	req := &hizov1.StopIdentityRequest{Principal: r.get("name"), Reason: r.get("reason")}
 	req.Rotate = r.PostForm["rotate"]
 	_, err := hizov1.NewIdentityServiceClient(r.conn).Stop(r.ctx, req)
-	return outcome{Message: req.Principal + " is disabled. The steps show what has ended. If it got more values meanwhile, tick them and stop it again."}, err
+	return outcome{
+		Message: req.Principal +
+			" is disabled. The steps show what has ended. If it got more values meanwhile, tick them and stop it again.",
+	}, err
 }
 
 // identityCommand returns the command line that applies verb to user/NAME or workload/NAME.

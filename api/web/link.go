@@ -6,7 +6,9 @@ import "github.com/hizo/hizo/api/hizov1"
 // submits it in a form.
 func (h *handler) linkRoutes() {
 	h.screen("/link", screen{template: "link", public: true, load: func(*request) (page, error) {
-		return page{Title: "One-time link", Question: "What is this link good for?", Commands: []string{"hizo user link NAME"}}, nil
+		return page{
+			Title: "One-time link", Question: "What is this link good for?", Commands: []string{"hizo user link NAME"},
+		}, nil
 	}})
 	h.action("/link", action{do: openLink, public: true})
 	h.action("/link/passkey", action{do: addPasskey})
@@ -40,6 +42,8 @@ func openLink(r *request) (outcome, error) {
 }
 
 func addPasskey(r *request) (outcome, error) {
-	_, err := hizov1.NewPasskeyServiceClient(r.conn).EnrollPasskey(r.ctx, &hizov1.EnrollPasskeyRequest{Code: r.PostFormValue("code"), Label: r.get("label")})
+	_, err := hizov1.NewPasskeyServiceClient(r.conn).EnrollPasskey(r.ctx, &hizov1.EnrollPasskeyRequest{
+		Code: r.PostFormValue("code"), Label: r.get("label"),
+	})
 	return outcome{Go: "/account"}, err
 }

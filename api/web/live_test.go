@@ -23,7 +23,8 @@ import (
 // loadVaults is a screen that also asks what is refused, and tries to change something.
 func loadVaults(r *request) (page, error) {
 	_, refused := hizov1.NewAuditServiceClient(r.conn).Search(r.ctx, &hizov1.SearchRequest{})
-	_, _ = hizov1.NewAuthServiceClient(r.conn).Logout(client.WithRequestID(r.ctx, client.NewRequestID()), &hizov1.LogoutRequest{})
+	_, _ = hizov1.NewAuthServiceClient(r.conn).Logout(client.WithRequestID(r.ctx, client.NewRequestID()),
+		&hizov1.LogoutRequest{})
 	list, err := hizov1.NewVaultServiceClient(r.conn).ListVaults(r.ctx, &hizov1.ListVaultsRequest{})
 	return page{Data: "audit " + reasonOf(refused) + list.String()}, err
 }
@@ -49,25 +50,30 @@ func startSite(t *testing.T, clock *clustertest.Clock, configure ...func(*api.Co
 		t.Fatal(err)
 	}
 	s := &site{
-		origin:  strings.Replace(l.Addr().String(), "127.0.0.1", "http://localhost", 1),
-		browser: http.Client{Timeout: time.Minute, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }},
+		origin: strings.Replace(l.Addr().String(), "127.0.0.1", "http://localhost", 1),
+		browser: http.Client{Timeout: time.Minute, CheckRedirect: func(*http.Request, []*http.Request) error {
+			return http.ErrUseLastResponse
+		}},
 	}
-	s.Cluster = apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1, Clock: clock}, Configure: func(c *api.Config) {
-		c.Web = &api.WebConfig{Origin: s.origin, Handler: func(conn grpc.ClientConnInterface) http.Handler {
-			s.h = New(conn, Options{Name: "localhost"}).(*handler)
-			return s.h
-		}}
-		for _, f := range configure {
-			f(c)
-		}
-	}})
+	s.Cluster = apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1, Clock: clock},
+		Configure: func(c *api.Config) {
+			c.Web = &api.WebConfig{Origin: s.origin, Handler: func(conn grpc.ClientConnInterface) http.Handler {
+				s.h = New(conn, Options{Name: "localhost"}).(*handler)
+				return s.h
+			}}
+			for _, f := range configure {
+				f(c)
+			}
+		}})
 	_, err = s.h.templates.New("vaults").Parse(`<p id="vaults" data-live>{{.}}</p>`)
 	s.check(err)
 	s.h.screen("/vaults", screen{template: "vaults", load: loadVaults, live: true})
 	server := s.Server(s.Leader().ID)
 	go func() { _ = server.ServeWeb(l) }()
 	s.User("bob", "SecurityEngineer")
-	login, err := s.browser.PostForm(s.origin+"/login", url.Values{"user": {"bob"}, "password": {apitest.Password}, requestField: {client.NewRequestID()}})
+	login, err := s.browser.PostForm(s.origin+"/login", url.Values{
+		"user": {"bob"}, "password": {apitest.Password}, requestField: {client.NewRequestID()},
+	})
 	s.check(err)
 	login.Body.Close()
 	s.session = login.Cookies()[0]
@@ -127,7 +133,8 @@ func TestALinkOfAnotherSiteDoesNotExtendTheSession(t *testing.T) {
 	clock.Advance(10 * time.Minute)
 	for _, from := range []string{"same-site", "cross-site"} {
 		for path := range s.h.screens {
-			got := s.ask("GET", path, "Sec-Fetch-Site", from, "Sec-Fetch-Mode", "navigate", "Sec-Fetch-Dest", "document")
+			got := s.ask("GET", path, "Sec-Fetch-Site", from, "Sec-Fetch-Mode", "navigate",
+				"Sec-Fetch-Dest", "document")
 			if got.StatusCode != http.StatusOK || got.Header.Get("Refresh") != "" {
 				t.Errorf("%s, %s: %s, %v", path, from, got.Status, got.Header)
 			}
@@ -143,7 +150,9 @@ func TestALinkOfAnotherSiteDoesNotExtendTheSession(t *testing.T) {
 }
 
 func TestALiveScreenLeavesOneRecordAndEnds(t *testing.T) {
-	for end, reason := range map[string]string{"idle": "UNAUTHENTICATED", "disabled": "UNAUTHENTICATED", "role": "PERMISSION_DENIED"} {
+	for end, reason := range map[string]string{
+		"idle": "UNAUTHENTICATED", "disabled": "UNAUTHENTICATED", "role": "PERMISSION_DENIED",
+	} {
 		t.Run(end, func(t *testing.T) {
 			t.Parallel()
 			clock := &clustertest.Clock{}
@@ -161,7 +170,8 @@ func TestALiveScreenLeavesOneRecordAndEnds(t *testing.T) {
 			case "disabled":
 				_, err = c.Engineer.Identities().DisableUser(t.Context(), &hizov1.DisableRequest{Name: "bob"})
 			case "role":
-				_, err = c.Engineer.Identities().RevokeRole(t.Context(), &hizov1.RoleRequest{Role: "SecurityEngineer", Name: "bob"})
+				_, err = c.Engineer.Identities().RevokeRole(t.Context(),
+					&hizov1.RoleRequest{Role: "SecurityEngineer", Name: "bob"})
 			}
 			if err != nil {
 				t.Fatal(err)
@@ -178,15 +188,17 @@ func TestALiveScreenLeavesOneRecordAndEnds(t *testing.T) {
 			if end == "role" {
 				want++ // the denial that ends the screen
 			}
-			if len(records) != want || !strings.Contains(records[0], "live screen vaults") || !strings.HasPrefix(records[1], "audit") {
+			if len(records) != want || !strings.Contains(records[0], "live screen vaults") ||
+				!strings.HasPrefix(records[1], "audit") {
 				t.Errorf("the screen has left the records %q", records)
 			}
 		})
 	}
 }
 
-// The login page is public, so its handler never looks at the session. Admission control still counts
-// its streams for the user whose cookie they carry, and ends them when that user is disabled.
+// The login page is public, so its handler never looks at the session. Admission control still
+// counts its streams for the user whose cookie they carry, and ends them when that user is
+// disabled.
 func TestStreamsOfTheLoginPageAreBoundedAndEnd(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, nil, func(c *api.Config) { c.Limits.WebRequests, c.Limits.TokenCheck = 6, 10*time.Millisecond })

@@ -88,7 +88,9 @@ func loadLog(r *request) (page, error) {
 			same = command(same+" --"+key, value)
 		}
 	}
-	req := &hizov1.SearchRequest{Principal: r.get("principal"), Resource: r.get("resource"), Action: r.get("action"), Limit: logPage}
+	req := &hizov1.SearchRequest{
+		Principal: r.get("principal"), Resource: r.get("resource"), Action: r.get("action"), Limit: logPage,
+	}
 	switch show := r.get("show"); show {
 	case "denied", "failed":
 		req.Decision, same = show, same+" --decision "+show
@@ -164,7 +166,8 @@ func proveRecord(r *request) (recordView, error) {
 // returned.
 func unprovenRecord(r *request, proveErr error) (recordView, error) {
 	sequence, _ := sequenceOf(r, "sequence") // proveRecord has checked it
-	found, err := hizov1.NewAuditServiceClient(r.conn).Search(r.ctx, &hizov1.SearchRequest{Before: sequence + 1, Limit: 1})
+	found, err := hizov1.NewAuditServiceClient(r.conn).Search(r.ctx,
+		&hizov1.SearchRequest{Before: sequence + 1, Limit: 1})
 	if len(found.GetRecords()) == 0 {
 		return recordView{}, cmp.Or(err, proveErr)
 	}

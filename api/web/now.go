@@ -48,7 +48,8 @@ func loadNow(r *request) (page, error) {
 		view.Topics = append(view.Topics, nowTopics[kind])
 	}
 	if !r.live && slices.Contains(now.Checked, "pipeline") {
-		view.Pipelines, view.PipelineErr = hizov1.NewPipelineServiceClient(r.conn).ListPipelines(r.ctx, &hizov1.ListPipelinesRequest{Limit: nowPipelines})
+		view.Pipelines, view.PipelineErr = hizov1.NewPipelineServiceClient(r.conn).ListPipelines(r.ctx,
+			&hizov1.ListPipelinesRequest{Limit: nowPipelines})
 	}
 	return page{Title: "Now", Question: "What needs attention?", Commands: []string{"hizo status"}, Data: view}, nil
 }

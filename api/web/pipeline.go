@@ -43,7 +43,9 @@ func loadPipeline(r *request) (page, error) {
 		return page{}, err
 	}
 	v := newPipelineView(r, p)
-	v.CheckPipelineResponse, err = hizov1.NewPipelineServiceClient(r.conn).Check(r.ctx, &hizov1.CheckPipelineRequest{Vault: p.Vault, Name: p.Name, WithRuns: !r.live})
+	v.CheckPipelineResponse, err = hizov1.NewPipelineServiceClient(r.conn).Check(r.ctx, &hizov1.CheckPipelineRequest{
+		Vault: p.Vault, Name: p.Name, WithRuns: !r.live,
+	})
 	if err != nil {
 		return page{}, err
 	}
@@ -51,9 +53,11 @@ func loadPipeline(r *request) (page, error) {
 	// second reference.
 	ask := r.get("ask")
 	if ref, err := name.ParseGrant(ask); err == nil {
-		v.Asked.Reference, v.Asked.Variable = ask, strings.ToUpper(strings.NewReplacer("-", "_", ".", "_").Replace(ref.Field))
+		v.Asked.Reference, v.Asked.Variable = ask, strings.ToUpper(
+			strings.NewReplacer("-", "_", ".", "_").Replace(ref.Field))
 	} else if ref, err := name.ParseConnectReference(ask); err == nil {
-		v.Asked.Reference, v.Asked.Variable = ask, strings.ToUpper(strings.NewReplacer("-", "_", ".", "_").Replace(ref.Name+"_"+ref.Field))
+		v.Asked.Reference, v.Asked.Variable = ask, strings.ToUpper(
+			strings.NewReplacer("-", "_", ".", "_").Replace(ref.Name+"_"+ref.Field))
 	} else if _, err := name.Variable(ask); err == nil {
 		v.Asked.Variable = ask
 	} else if who, err := name.ParsePrincipal(ask); err == nil && who.Kind == name.KindUser {
@@ -61,7 +65,9 @@ func loadPipeline(r *request) (page, error) {
 	}
 	return page{
 		Title: "Pipeline " + v.Name, Question: "What will my next run get, and if something is refused, why?", Data: v,
-		Commands: []string{command("hizo pipeline check", v.Name), command("hizo pipeline env set", v.Name, "NAME=sealed")},
+		Commands: []string{
+			command("hizo pipeline check", v.Name), command("hizo pipeline env set", v.Name, "NAME=sealed"),
+		},
 	}, nil
 }
 
@@ -72,7 +78,9 @@ func (v *pipelineView) Ask(missing string) string {
 
 // Depends reports whether access to some variable can only be decided at run time.
 func (v *pipelineView) Depends() bool {
-	return slices.ContainsFunc(v.Variables, func(v *hizov1.CheckPipelineResponse_Variable) bool { return v.Verdict == "depends" })
+	return slices.ContainsFunc(v.Variables, func(v *hizov1.CheckPipelineResponse_Variable) bool {
+		return v.Verdict == "depends"
+	})
 }
 
 // SecretOf returns the VAULT/PATH of a secret reference, or "" for any other source.
@@ -86,7 +94,8 @@ func (*pipelineView) SecretOf(source string) string {
 
 // Seal returns the shell command that encrypts a value for a variable.
 func (v *pipelineView) Seal(variable string) string {
-	return command("hizo pipeline key", v.Name, "-o", "pipeline.pub") + " && " + command("hizo pipeline encrypt", "--pipeline", v.Name, "--name", variable, "--key", "pipeline.pub")
+	return command("hizo pipeline key", v.Name, "-o", "pipeline.pub") + " && " + command("hizo pipeline encrypt",
+		"--pipeline", v.Name, "--name", variable, "--key", "pipeline.pub")
 }
 
 // pipelineDeclare declares an encrypted variable. Adding a name counts as a grant, so a
@@ -106,8 +115,11 @@ func pipelineDeclare(r *request, p name.PipelineName) (outcome, error) {
 
 // pipelineLacks reports whether a pipeline is known to have no variable of this name.
 func pipelineLacks(r *request, p name.PipelineName, variable string) bool {
-	have, err := hizov1.NewPipelineServiceClient(r.conn).GetPipeline(r.ctx, &hizov1.GetPipelineRequest{Vault: p.Vault, Name: p.Name})
-	return err == nil && !slices.ContainsFunc(have.Variables, func(v *hizov1.PipelineVariable) bool { return v.Name == variable })
+	have, err := hizov1.NewPipelineServiceClient(r.conn).GetPipeline(r.ctx,
+		&hizov1.GetPipelineRequest{Vault: p.Vault, Name: p.Name})
+	return err == nil && !slices.ContainsFunc(have.Variables, func(v *hizov1.PipelineVariable) bool {
+		return v.Name == variable
+	})
 }
 
 func pipelineGrant(r *request, p name.PipelineName) (outcome, error) {
@@ -115,11 +127,15 @@ func pipelineGrant(r *request, p name.PipelineName) (outcome, error) {
 }
 
 func pipelineSet(r *request, p name.PipelineName, v *hizov1.PipelineVariable) (outcome, error) {
-	_, err := hizov1.NewPipelineServiceClient(r.conn).SetVariables(r.ctx, &hizov1.SetVariablesRequest{Vault: p.Vault, Name: p.Name, Set: []*hizov1.PipelineVariable{v}})
+	_, err := hizov1.NewPipelineServiceClient(r.conn).SetVariables(r.ctx, &hizov1.SetVariablesRequest{
+		Vault: p.Vault, Name: p.Name, Set: []*hizov1.PipelineVariable{v},
+	})
 	return outcomeOf(err, "The pipeline %s now has the variable %s.", p, v.Name)
 }
 
 func pipelineAllow(r *request, p name.PipelineName) (outcome, error) {
-	_, err := hizov1.NewPipelineServiceClient(r.conn).SetUsers(r.ctx, &hizov1.SetUsersRequest{Vault: p.Vault, Name: p.Name, Users: []string{r.get("user")}})
+	_, err := hizov1.NewPipelineServiceClient(r.conn).SetUsers(r.ctx, &hizov1.SetUsersRequest{
+		Vault: p.Vault, Name: p.Name, Users: []string{r.get("user")},
+	})
 	return outcomeOf(err, "%s may now run the pipeline.", r.get("user"))
 }

@@ -50,7 +50,8 @@ func infoOf(err error) map[string]string { return errorInfo(err).GetMetadata() }
 // isTransient reports whether a retry of the request may succeed, possibly at another node.
 func isTransient(err error) bool {
 	switch reasonOf(err) {
-	case hizov1.ReasonNotLeader, hizov1.ReasonUnknownOutcome, hizov1.ReasonSuperseded, hizov1.ReasonShutdown, hizov1.ReasonBehind,
+	case hizov1.ReasonNotLeader, hizov1.ReasonUnknownOutcome, hizov1.ReasonSuperseded, hizov1.ReasonShutdown,
+		hizov1.ReasonBehind,
 		hizov1.ReasonOverloaded, hizov1.ReasonCanceled:
 		return true
 	case hizov1.ReasonSealed:
@@ -96,7 +97,9 @@ func (r *request) fail(err error) {
 
 func replyTo(err error) reply {
 	if r := reasonOf(err); r == hizov1.ReasonUnauthenticated {
-		return reply{Problem: "Your session has ended. Log in again in another tab: what you have typed here stays.", Reason: r}
+		return reply{
+			Problem: "Your session has ended. Log in again in another tab: what you have typed here stays.", Reason: r,
+		}
 	}
 	return reply{Problem: errorMessage(err), Reason: reasonOf(err), Again: isTransient(err)}
 }

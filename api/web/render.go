@@ -61,7 +61,9 @@ func (r *request) menu() (items []menuItem) {
 	}
 	add := func(text, address, screen string, roles ...string) {
 		if len(roles) == 0 || r.hasRole(roles...) {
-			items = append(items, menuItem{text, address, r.URL.Path == screen || screen != "/" && strings.HasPrefix(here, screen)})
+			items = append(items, menuItem{
+				text, address, r.URL.Path == screen || screen != "/" && strings.HasPrefix(here, screen),
+			})
 		}
 	}
 	add("Now", "/", "/")
@@ -80,7 +82,9 @@ func (r *request) writePage(code int, name string, p page) error {
 		return err
 	}
 	s := r.h.screens[r.URL.Path]
-	view := layoutView{Page: p, Body: body, Me: r.me, Menu: r.menu(), Live: s.live && s.template == name, Now: time.Now().UnixMilli()}
+	view := layoutView{
+		Page: p, Body: body, Me: r.me, Menu: r.menu(), Live: s.live && s.template == name, Now: time.Now().UnixMilli(),
+	}
 	if name == "find" {
 		view.Query = r.get("q")
 	}

@@ -21,7 +21,9 @@ func TestCommandsHaveNoControlCharacters(t *testing.T) {
 
 func TestTargetsCannotShowCommandsOnNow(t *testing.T) {
 	line := nowLineOf(&hizov1.GetOverviewResponse_Item{Kind: "rotation", Text: "The rotation fails: run `this`"})
-	got, err := (&handler{templates: parseTemplates()}).render("now", nowView{GetOverviewResponse: &hizov1.GetOverviewResponse{}, Lines: []nowLine{line}})
+	got, err := (&handler{templates: parseTemplates()}).render("now", nowView{
+		GetOverviewResponse: &hizov1.GetOverviewResponse{}, Lines: []nowLine{line},
+	})
 	if err != nil || !strings.Contains(string(got), line.Text) {
 		t.Errorf("%s: %v", got, err)
 	}

@@ -34,7 +34,9 @@ func (h *handler) screen(path string, s screen) {
 	}
 	h.handleRaw(pattern, func(_ http.ResponseWriter, r *request) error {
 		if isCrossOrigin(r.Request) && !s.public { // a view is audited under the user's name, so ask for a click first
-			return r.writePage(http.StatusOK, "linked", page{Title: "Open this screen?", Data: path + queryOf(r.URL.Query())})
+			return r.writePage(http.StatusOK, "linked", page{
+				Title: "Open this screen?", Data: path + queryOf(r.URL.Query()),
+			})
 		}
 		r.unattended = r.live || s.public && !r.wantsJSON()
 		if r.live {

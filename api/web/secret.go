@@ -66,23 +66,35 @@ func loadSecret(r *request) (page, error) {
 	} else if v.Engineer {
 		v.loadRotation(r, of)
 	}
-	slices.SortFunc(v.Versions.GetItems(), func(a, b *hizov1.VersionsResponse_Item) int { return int(b.Version) - int(a.Version) })
+	slices.SortFunc(v.Versions.GetItems(), func(a, b *hizov1.VersionsResponse_Item) int {
+		return int(b.Version) - int(a.Version)
+	})
 	v.Consumers, v.ConsumersErr = secretConsumers(r, of)
 	if v.Engineer && !r.live {
-		v.Fields, v.FieldsErr = secrets.Fields(r.ctx, &hizov1.FieldsRequest{Refs: []*hizov1.FieldsRequest_Ref{{Vault: of.Vault, Path: of.Path}}})
-		v.Access, v.AccessErr = hizov1.NewPolicyServiceClient(r.conn).Who(r.ctx, &hizov1.WhoCanRequest{Resource: v.Name})
-		v.Given, v.GivenErr = hizov1.NewAuditServiceClient(r.conn).Who(r.ctx, &hizov1.WhoRequest{Resource: v.Name, Limit: secretReleases})
+		v.Fields, v.FieldsErr = secrets.Fields(r.ctx, &hizov1.FieldsRequest{
+			Refs: []*hizov1.FieldsRequest_Ref{{Vault: of.Vault, Path: of.Path}},
+		})
+		v.Access, v.AccessErr = hizov1.NewPolicyServiceClient(r.conn).Who(r.ctx,
+			&hizov1.WhoCanRequest{Resource: v.Name})
+		v.Given, v.GivenErr = hizov1.NewAuditServiceClient(r.conn).Who(r.ctx,
+			&hizov1.WhoRequest{Resource: v.Name, Limit: secretReleases})
 	}
 	commands := []string{command("hizo secret versions", v.Name), command("hizo secret consumers", v.Name)}
 	if v.Engineer {
-		commands = append(commands, command("hizo secret get", v.Name, "--field", "FIELD", "--reason", "REASON"), command("hizo secret set", v.Name, "FIELD"),
-			command("hizo rotation run", v.Name, "--wait"), command("hizo policy who", v.Name), command("hizo audit who", v.Name))
+		commands = append(commands, command("hizo secret get", v.Name, "--field", "FIELD", "--reason", "REASON"),
+			command("hizo secret set", v.Name, "FIELD"),
+			command("hizo rotation run", v.Name, "--wait"), command("hizo policy who", v.Name),
+			command("hizo audit who", v.Name))
 	}
-	return page{Title: "Secret " + v.Name, Question: "Who can get this value and why, who has it, and is it changing?", Commands: commands, Data: v}, nil
+	return page{
+		Title: "Secret " + v.Name, Question: "Who can get this value and why, who has it, and is it changing?",
+		Commands: commands, Data: v,
+	}, nil
 }
 
 func secretConsumers(r *request, of name.Resource) (*hizov1.ListConsumersResponse, error) {
-	return hizov1.NewWatchServiceClient(r.conn).ListConsumers(r.ctx, &hizov1.ListConsumersRequest{Vault: of.Vault, Path: of.Path})
+	return hizov1.NewWatchServiceClient(r.conn).ListConsumers(r.ctx,
+		&hizov1.ListConsumersRequest{Vault: of.Vault, Path: of.Path})
 }
 
 func (v *secretView) loadRotation(r *request, of name.Resource) {
@@ -108,8 +120,12 @@ type secretStep struct {
 // Steps returns the progress of the running attempt, or else of the last one if it finished.
 func (v *secretView) Steps() []secretStep {
 	steps := []secretStep{
-		{stage: "requested", Text: "Make a value"}, {stage: "staged", Text: "Set it at the server"}, {stage: "applied", Text: "Log in with it"},
-		{stage: "verified", Text: "Hand it out"}, {stage: "promoted", Text: "Let consumers move"}, {stage: "retiring", Text: "End the old value"},
+		{stage: "requested", Text: "Make a value"}, {
+			stage: "staged", Text: "Set it at the server",
+		}, {stage: "applied", Text: "Log in with it"},
+		{stage: "verified", Text: "Hand it out"}, {
+			stage: "promoted", Text: "Let consumers move",
+		}, {stage: "retiring", Text: "End the old value"},
 	}
 	at := slices.IndexFunc(steps, func(s secretStep) bool { return s.stage == v.Rotation.GetStage() })
 	for i := range steps {
@@ -140,7 +156,9 @@ func (v *secretView) Waiting() bool {
 func (v *secretView) RotationCommands() map[string]string {
 	set := command("hizo rotation set", v.Name, "--every", "720h", "--wait-for-consumers", "--target")
 	commands := map[string]string{"No server: a random value": set + " generated --field FIELD"}
-	for server, target := range map[string]string{"PostgreSQL": "postgresql", "MariaDB": "mariadb", "Redis": "redis", "LDAP": "ldap", "RabbitMQ": "rabbitmq"} {
+	for server, target := range map[string]string{
+		"PostgreSQL": "postgresql", "MariaDB": "mariadb", "Redis": "redis", "LDAP": "ldap", "RabbitMQ": "rabbitmq",
+	} {
 		commands[server] = set + " " + target + " --option host=HOST --option admin=VAULT/PATH"
 	}
 	return commands

@@ -41,12 +41,14 @@ func secretReveal(r *request, of name.Resource) (outcome, error) {
 	}
 	value := got.Fields[field]
 	defer clear(value)
-	out := outcome{Message: fmt.Sprintf("The field %s of version %d. Audit record %d has your reason.", field, got.Version, got.AuditSequence)}
+	out := outcome{Message: fmt.Sprintf("The field %s of version %d. Audit record %d has your reason.", field,
+		got.Version, got.AuditSequence)}
 	switch {
 	case len(value) == 0:
 		out.Message += " The value is empty."
 	case !utf8.Valid(value) || slices.Contains(value, 0):
-		out.Message, out.Value = out.Message+" The value is not text, so this is its base64.", base64.StdEncoding.EncodeToString(value)
+		out.Message, out.Value = out.Message+" The value is not text, so this is its base64.",
+			base64.StdEncoding.EncodeToString(value)
 	default:
 		out.Value = string(value)
 	}
@@ -74,17 +76,20 @@ func outcomeOf(err error, format string, args ...any) (outcome, error) {
 }
 
 func secretRotate(r *request, of name.Resource) (outcome, error) {
-	run, err := hizov1.NewRotationServiceClient(r.conn).Run(r.ctx, &hizov1.RotationRequest{Vault: of.Vault, Path: of.Path})
+	run, err := hizov1.NewRotationServiceClient(r.conn).Run(r.ctx,
+		&hizov1.RotationRequest{Vault: of.Vault, Path: of.Path})
 	return outcomeOf(err, "This is rotation %d. No other begins until it ends.", run.GetAttempt())
 }
 
 func secretPause(r *request, of name.Resource) (outcome, error) {
-	_, err := hizov1.NewRotationServiceClient(r.conn).Pause(r.ctx, &hizov1.RotationRequest{Vault: of.Vault, Path: of.Path})
+	_, err := hizov1.NewRotationServiceClient(r.conn).Pause(r.ctx,
+		&hizov1.RotationRequest{Vault: of.Vault, Path: of.Path})
 	return outcomeOf(err, "Paused. A rotation that has begun goes on.")
 }
 
 func secretResume(r *request, of name.Resource) (outcome, error) {
-	_, err := hizov1.NewRotationServiceClient(r.conn).Resume(r.ctx, &hizov1.RotationRequest{Vault: of.Vault, Path: of.Path})
+	_, err := hizov1.NewRotationServiceClient(r.conn).Resume(r.ctx,
+		&hizov1.RotationRequest{Vault: of.Vault, Path: of.Path})
 	return outcomeOf(err, "The schedule runs again.")
 }
 
@@ -93,14 +98,17 @@ func secretGrant(r *request, of name.Resource) (outcome, error) {
 	if err != nil {
 		return outcome{}, err
 	}
-	return pipelineSet(r, p, &hizov1.PipelineVariable{Name: r.get("variable"), Reference: name.Reference{Resource: of, Field: r.get("field")}.String()})
+	return pipelineSet(r, p, &hizov1.PipelineVariable{
+		Name: r.get("variable"), Reference: name.Reference{Resource: of, Field: r.get("field")}.String(),
+	})
 }
 
 // secretRevokeAccess removes one source of access: a role, a policy or a pipeline's variables.
 func secretRevokeAccess(r *request, _ name.Resource) (_ outcome, err error) {
 	switch by := r.get("by"); r.get("kind") {
 	case "role":
-		_, err = hizov1.NewIdentityServiceClient(r.conn).RevokeRole(r.ctx, &hizov1.RoleRequest{Role: by, Name: r.get("principal")})
+		_, err = hizov1.NewIdentityServiceClient(r.conn).RevokeRole(r.ctx,
+			&hizov1.RoleRequest{Role: by, Name: r.get("principal")})
 	case "policy":
 		_, err = hizov1.NewPolicyServiceClient(r.conn).DeletePolicy(r.ctx, &hizov1.DeletePolicyRequest{Name: by})
 	case "pipeline":
@@ -123,7 +131,9 @@ type secretDraft struct {
 }
 
 func secretDryRunPolicy(r *request, of name.Resource) (outcome, error) {
-	d, policies := secretDraft{Name: of.String(), Policy: r.get("policy"), Text: textArea(r, "text")}, hizov1.NewPolicyServiceClient(r.conn)
+	d, policies := secretDraft{
+		Name: of.String(), Policy: r.get("policy"), Text: textArea(r, "text"),
+	}, hizov1.NewPolicyServiceClient(r.conn)
 	who, err := policies.Who(r.ctx, &hizov1.WhoCanRequest{Resource: d.Name, DraftName: d.Policy, DraftText: d.Text})
 	if err != nil {
 		return outcome{}, err
@@ -138,7 +148,9 @@ func secretDryRunPolicy(r *request, of name.Resource) (outcome, error) {
 }
 
 func secretPutPolicy(r *request, _ name.Resource) (outcome, error) {
-	p, err := hizov1.NewPolicyServiceClient(r.conn).PutPolicy(r.ctx, &hizov1.PutPolicyRequest{Name: r.get("policy"), Text: textArea(r, "text")})
+	p, err := hizov1.NewPolicyServiceClient(r.conn).PutPolicy(r.ctx, &hizov1.PutPolicyRequest{
+		Name: r.get("policy"), Text: textArea(r, "text"),
+	})
 	return outcomeOf(err, "The policy %s is in force.", p.GetName())
 }
 
@@ -157,11 +169,14 @@ func secretPreview(r *request, of name.Resource) (outcome, error) {
 	if err != nil {
 		return outcome{}, err
 	}
-	versions, err := hizov1.NewSecretServiceClient(r.conn).Versions(r.ctx, &hizov1.VersionsRequest{Vault: of.Vault, Path: of.Path})
+	versions, err := hizov1.NewSecretServiceClient(r.conn).Versions(r.ctx,
+		&hizov1.VersionsRequest{Vault: of.Vault, Path: of.Path})
 	if err != nil {
 		return outcome{}, err
 	}
-	if !slices.ContainsFunc(versions.Items, func(v *hizov1.VersionsResponse_Item) bool { return v.Version == version }) {
+	if !slices.ContainsFunc(versions.Items, func(v *hizov1.VersionsResponse_Item) bool {
+		return v.Version == version
+	}) {
 		return outcome{}, invalid("There is no such version. Take a number from the table.")
 	}
 	who, err := hizov1.NewPolicyServiceClient(r.conn).Who(r.ctx, &hizov1.WhoCanRequest{Resource: of.String()})
@@ -172,8 +187,13 @@ func secretPreview(r *request, of name.Resource) (outcome, error) {
 	if err != nil {
 		return outcome{}, err
 	}
-	impact := versionImpact{Name: of.String(), Change: r.get("change"), Version: version, Current: version == versions.Current, More: who.Omitted > 0 || users.Next != ""}
-	impact.Consumers = slices.DeleteFunc(users.Consumers, func(c *hizov1.ListConsumersResponse_Consumer) bool { return c.Version != version })
+	impact := versionImpact{
+		Name: of.String(), Change: r.get("change"), Version: version, Current: version == versions.Current,
+		More: who.Omitted > 0 || users.Next != "",
+	}
+	impact.Consumers = slices.DeleteFunc(users.Consumers, func(c *hizov1.ListConsumersResponse_Consumer) bool {
+		return c.Version != version
+	})
 	impact.Paths = slices.DeleteFunc(who.Paths, func(p *hizov1.AccessPath) bool {
 		return p.Kind == "role" || len(p.References) > 0 && !slices.ContainsFunc(p.References, func(text string) bool {
 			ref, _ := name.ParseGrant(text)
@@ -188,7 +208,9 @@ func secretChangeVersion(r *request, of name.Resource) (outcome, error) {
 	if err != nil {
 		return outcome{}, err
 	}
-	secrets, req := hizov1.NewSecretServiceClient(r.conn), &hizov1.ChangeVersionsRequest{Vault: of.Vault, Path: of.Path, Versions: []uint32{version}}
+	secrets, req := hizov1.NewSecretServiceClient(r.conn), &hizov1.ChangeVersionsRequest{
+		Vault: of.Vault, Path: of.Path, Versions: []uint32{version},
+	}
 	switch r.get("change") {
 	case "Delete":
 		_, err = secrets.Delete(r.ctx, req)

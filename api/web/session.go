@@ -52,11 +52,15 @@ func (r *request) authenticate() (err error) {
 }
 
 func (r *request) setSession(token string) {
-	http.SetCookie(r.w, &http.Cookie{Name: sessionCookie, Value: token, Path: "/", Secure: true, HttpOnly: true, SameSite: http.SameSiteStrictMode})
+	http.SetCookie(r.w, &http.Cookie{
+		Name: sessionCookie, Value: token, Path: "/", Secure: true, HttpOnly: true, SameSite: http.SameSiteStrictMode,
+	})
 }
 
 func (r *request) clearSession() {
-	http.SetCookie(r.w, &http.Cookie{Name: sessionCookie, MaxAge: -1, Path: "/", Secure: true, HttpOnly: true, SameSite: http.SameSiteStrictMode})
+	http.SetCookie(r.w, &http.Cookie{
+		Name: sessionCookie, MaxAge: -1, Path: "/", Secure: true, HttpOnly: true, SameSite: http.SameSiteStrictMode,
+	})
 }
 
 // ceremonyOf returns the WebAuthn ceremony that err asks for, or nil.
@@ -72,8 +76,11 @@ func ceremonyOf(err error) *ceremony {
 }
 
 func logIn(r *request) (outcome, error) {
-	login, err := hizov1.NewAuthServiceClient(r.conn).Login(r.ctx, &hizov1.LoginRequest{User: r.get("user"), Password: []byte(r.PostFormValue("password"))})
-	if reason := reasonOf(err); isTransient(err) || reason == hizov1.ReasonRateLimited || reason == hizov1.ReasonSealed || reason == hizov1.ReasonLevel {
+	login, err := hizov1.NewAuthServiceClient(r.conn).Login(r.ctx, &hizov1.LoginRequest{
+		User: r.get("user"), Password: []byte(r.PostFormValue("password")),
+	})
+	if reason := reasonOf(err); isTransient(err) || reason == hizov1.ReasonRateLimited ||
+		reason == hizov1.ReasonSealed || reason == hizov1.ReasonLevel {
 		return outcome{}, err
 	}
 	if err != nil {
@@ -86,7 +93,8 @@ func logIn(r *request) (outcome, error) {
 // logOut also succeeds if the session is already gone, for example after an earlier attempt whose
 // response was lost.
 func logOut(r *request) (outcome, error) {
-	if _, err := hizov1.NewAuthServiceClient(r.conn).Logout(r.ctx, &hizov1.LogoutRequest{}); err != nil && reasonOf(err) != hizov1.ReasonUnauthenticated {
+	if _, err := hizov1.NewAuthServiceClient(r.conn).Logout(r.ctx, &hizov1.LogoutRequest{}); err != nil &&
+		reasonOf(err) != hizov1.ReasonUnauthenticated {
 		return outcome{}, err
 	}
 	r.clearSession()

@@ -43,7 +43,9 @@ func setLoginCookie(w http.ResponseWriter, name, value string) {
 	if value == "" {
 		age = -1
 	}
-	http.SetCookie(w, &http.Cookie{Name: name, Value: value, MaxAge: age, Path: "/", Secure: true, HttpOnly: true, SameSite: http.SameSiteLaxMode})
+	http.SetCookie(w, &http.Cookie{
+		Name: name, Value: value, MaxAge: age, Path: "/", Secure: true, HttpOnly: true, SameSite: http.SameSiteLaxMode,
+	})
 }
 
 func bindSSO(r *request) (outcome, error) {
@@ -91,7 +93,9 @@ func finishSSO(w http.ResponseWriter, r *request) error {
 		return invalid("This login was not begun in this browser, or it has ended. Log in again.")
 	}
 	setLoginCookie(w, c.Name, "")
-	login, err := hizov1.NewSSOServiceClient(r.conn).LoginBrowser(r.ctx, &hizov1.LoginBrowserRequest{Ticket: c.Value, State: state, Code: r.get("code")})
+	login, err := hizov1.NewSSOServiceClient(r.conn).LoginBrowser(r.ctx, &hizov1.LoginBrowserRequest{
+		Ticket: c.Value, State: state, Code: r.get("code"),
+	})
 	if isTransient(err) { // the code may have been redeemed
 		w.Header().Set("Connection", "close")
 		return invalid("The cluster could not finish this login. Log in again.")

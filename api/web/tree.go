@@ -25,7 +25,8 @@ func (h *handler) renderTree(name string, data any) (*html.Node, error) {
 	return root, err
 }
 
-// treeOf returns an element as [tag, {attribute: value}, children...]. A child is such a list, or a text.
+// treeOf returns an element as [tag, {attribute: value}, children...]. A child is such a list, or a
+// text.
 func treeOf(n *html.Node) []any {
 	attributes := make(map[string]string, len(n.Attr))
 	for _, a := range n.Attr {

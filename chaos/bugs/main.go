@@ -1,6 +1,7 @@
-// Command bugs tests the chaos runs themselves (`make e2e SUITE=planted-bugs`). It builds Hizo with one bug at a time and checks that a run or a test
-// finds the bug. The bugs are in table.go, and explained in ../BUGS.md. Each is an edit of the source that only this build sees
-// (go build -overlay).
+// Command bugs tests the chaos runs themselves (`make e2e SUITE=planted-bugs`). It builds Hizo with
+// one bug at a time and checks that a run or a test finds the bug. The bugs are in table.go, and
+// explained in ../BUGS.md. Each is an edit of the source that only this build sees (go build
+// -overlay).
 package main
 
 import (
@@ -25,8 +26,8 @@ type bug struct {
 	name    string
 	promise string // the promise that it breaks
 	edits   []edit
-	// Either test or faults is set. test has the arguments of a `go test` that must fail. faults are the faults of a chaos run that must
-	// report a violation.
+	// Either test or faults is set. test has the arguments of a `go test` that must fail. faults
+	// are the faults of a chaos run that must report a violation.
 	test    []string
 	faults  string
 	nodes   int
@@ -89,7 +90,8 @@ type missedError struct{ why string }
 
 func (e *missedError) Error() string { return "not caught: " + e.why }
 
-// overlay writes the edited files, and the file for `go build -overlay`. It returns the path of that file.
+// overlay writes the edited files, and the file for `go build -overlay`. It returns the path of
+// that file.
 func (b bug) overlay(o options, dir string) (string, error) {
 	var edits []overlay.Edit
 	for _, e := range b.edits {
@@ -117,15 +119,18 @@ func (b bug) hunt(ctx context.Context, o options) (string, error) {
 	if len(b.test) > 0 {
 		return b.huntByTest(ctx, o, overlay, says)
 	}
-	if out, err := goTool(ctx, o, "build", "-trimpath", "-ldflags", "-s -w", "-overlay", overlay, "-o", dir, "./cmd/hizod", "./chaos/run"); err != nil {
+	if out, err := goTool(ctx, o, "build", "-trimpath", "-ldflags", "-s -w", "-overlay", overlay, "-o", dir,
+		"./cmd/hizod", "./chaos/run"); err != nil {
 		return "", fmt.Errorf("the broken build does not build: %w\n%s", err, out)
 	}
 	if o.checkOnly {
 		return "builds", nil
 	}
 	for seed := 1; seed <= max(b.seeds, 1); seed++ {
-		cmd := exec.CommandContext(ctx, filepath.Join(dir, "run"), "-require", "-hizod", filepath.Join(dir, "hizod"), "-dir", dir,
-			"-seed", fmt.Sprint(seed), "-faults", b.faults, "-nodes", fmt.Sprint(max(b.nodes, 3)), "-duration", fmt.Sprintf("%ds", max(b.seconds, 10)))
+		cmd := exec.CommandContext(ctx, filepath.Join(dir, "run"), "-require", "-hizod", filepath.Join(dir, "hizod"),
+			"-dir", dir,
+			"-seed", fmt.Sprint(seed), "-faults", b.faults, "-nodes", fmt.Sprint(max(b.nodes, 3)), "-duration",
+			fmt.Sprintf("%ds", max(b.seconds, 10)))
 		out, err := cmd.CombinedOutput()
 		if _, exited := errors.AsType[*exec.ExitError](err); err != nil && !exited {
 			return "", err
@@ -140,7 +145,9 @@ func (b bug) hunt(ctx context.Context, o options) (string, error) {
 			return "", fmt.Errorf("the chaos run failed: %s", out)
 		}
 	}
-	return "", &missedError{fmt.Sprintf("none of %d runs reported a violation that matches %q", max(b.seeds, 1), b.says)}
+	return "", &missedError{
+		fmt.Sprintf("none of %d runs reported a violation that matches %q", max(b.seeds, 1), b.says),
+	}
 }
 
 func (b bug) huntByTest(ctx context.Context, o options, overlay string, says *regexp.Regexp) (string, error) {

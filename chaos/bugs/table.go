@@ -1,7 +1,8 @@
 package main
 
-// table is the broken builds. An edit names its place by the text there, so a change of the product that moves it is
-// noticed here (-check, in `make test`) and not by a bug that breaks nothing any more.
+// table is the broken builds. An edit names its place by the text there, so a change of the product
+// that moves it is noticed here (-check, in `make test`) and not by a bug that breaks nothing any
+// more.
 var table = []bug{
 	{
 		name: "read-before-commit", promise: "2: reads are linearizable, the record names the version that was released",
@@ -206,7 +207,8 @@ func (s *Stream) Write(b []byte) (int, error) { return s.NetConn().Write(b) }
 		test:  []string{"./fsm", "-run", "Fence|Term"}, says: `(?i)fence|term`,
 	},
 	{
-		// The pause lies between the two moments at which raft (replication.go) reads the end of the leader's log and its commit index.
+		// The pause lies between the two moments at which raft (replication.go) reads the end of
+		// the leader's log and its commit index.
 		name: "uncommitted-tail-applied", promise: "replicas are equal",
 		edits: []edit{
 			{"cluster/internal/replica/appendguard.go", "	if req.LeaderCommitIndex <= last {\n", "	if true || req.LeaderCommitIndex <= last {\n"},

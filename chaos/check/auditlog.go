@@ -28,7 +28,9 @@ func done(r audit.Record) bool {
 // AuditLog checks an export of the audit log. It must verify against the trust file and be
 // consistent with the checkpoints seen during the run. Each released value must have its own record
 // with the right secret, version and caller.
-func AuditLog(export []byte, trust string, notes []string, events []history.Event) (records uint64, violations []string) {
+func AuditLog(
+	export []byte, trust string, notes []string, events []history.Event,
+) (records uint64, violations []string) {
 	from, err := audit.ParseTrust(trust)
 	if err != nil {
 		return 0, []string{fmt.Sprintf("audit: %v", err)}
@@ -49,7 +51,8 @@ func AuditLog(export []byte, trust string, notes []string, events []history.Even
 	return report.Records, append(violations, checkSessions(leaves)...)
 }
 
-// checkReleases checks that each call that returned a value has its own record with the right value and caller.
+// checkReleases checks that each call that returned a value has its own record with the right value
+// and caller.
 func checkReleases(leaves [][]byte, events []history.Event) (violations []string) {
 	owner := map[uint64]int{} // call by the sequence number of its audit record
 	for _, e := range events {
@@ -58,17 +61,22 @@ func checkReleases(leaves [][]byte, events []history.Event) (violations []string
 			continue
 		}
 		if other, taken := owner[e.Audit]; taken {
-			violations = append(violations, fmt.Sprintf("audit: calls %d and %d both released by record %d", other, e.ID, e.Audit))
+			violations = append(violations, fmt.Sprintf("audit: calls %d and %d both released by record %d", other,
+				e.ID, e.Audit))
 		}
 		owner[e.Audit] = e.ID
 		if e.Audit >= uint64(len(leaves)) {
-			violations = append(violations, fmt.Sprintf("audit: call %d released %s by record %d, and there are %d", e.ID, e.Key, e.Audit, len(leaves)))
+			violations = append(violations, fmt.Sprintf("audit: call %d released %s by record %d, and there are %d",
+				e.ID, e.Key, e.Audit, len(leaves)))
 			continue
 		}
 		r, err := audit.ParseLeaf(leaves[e.Audit])
-		if err != nil || r.Principal != e.Principal || r.Action != action || r.Resource != e.Key || r.Version != e.Version || !done(r) {
-			violations = append(violations, fmt.Sprintf("audit: call %d released version %d of %s to %s, but record %d says %s %s %s version %d %s %s (%v)",
-				e.ID, e.Version, e.Key, e.Principal, e.Audit, r.Principal, r.Action, r.Resource, r.Version, audit.DecisionText(r.Decision), audit.OutcomeText(r.Outcome), err))
+		if err != nil || r.Principal != e.Principal || r.Action != action || r.Resource != e.Key ||
+			r.Version != e.Version || !done(r) {
+			violations = append(violations,
+				fmt.Sprintf("audit: call %d released version %d of %s to %s, but record %d says %s %s %s version %d %s %s (%v)",
+					e.ID, e.Version, e.Key, e.Principal, e.Audit, r.Principal, r.Action, r.Resource, r.Version,
+					audit.DecisionText(r.Decision), audit.OutcomeText(r.Outcome), err))
 		}
 	}
 	return violations
@@ -93,7 +101,8 @@ func checkSessions(leaves [][]byte) (violations []string) {
 			in = false
 		case "reveal":
 			if !in {
-				violations = append(violations, fmt.Sprintf("revocation: record %d releases %s to %s after its logout", seq, r.Resource, Session))
+				violations = append(violations, fmt.Sprintf("revocation: record %d releases %s to %s after its logout",
+					seq, r.Resource, Session))
 			}
 		}
 	}
@@ -151,7 +160,8 @@ func checkCheckpoints(tree tlog.HashReader, size int, notes []string) (violation
 		case err != nil:
 			violations = append(violations, fmt.Sprintf("audit: a checkpoint that was shown can't be read: %v", err))
 		case note.Checkpoint.Size > uint64(size):
-			violations = append(violations, fmt.Sprintf("audit: a checkpoint of %d records was shown, now there are %d", note.Checkpoint.Size, size))
+			violations = append(violations, fmt.Sprintf("audit: a checkpoint of %d records was shown, now there are %d",
+				note.Checkpoint.Size, size))
 		case note.Checkpoint.Size > 0:
 			seen = append(seen, note.Checkpoint)
 		}
@@ -159,7 +169,8 @@ func checkCheckpoints(tree tlog.HashReader, size int, notes []string) (violation
 	slices.SortFunc(seen, func(a, b audit.Checkpoint) int { return cmp.Compare(a.Size, b.Size) })
 	for i, c := range seen {
 		if root, err := tlog.TreeHash(int64(c.Size), tree); err != nil || root != c.Root {
-			violations = append(violations, fmt.Sprintf("audit: the tree of %d records is not the one that a checkpoint showed (%v)", c.Size, err))
+			violations = append(violations,
+				fmt.Sprintf("audit: the tree of %d records is not the one that a checkpoint showed (%v)", c.Size, err))
 		}
 		if i == 0 {
 			continue
@@ -170,7 +181,9 @@ func checkCheckpoints(tree tlog.HashReader, size int, notes []string) (violation
 			err = tlog.CheckTree(proof, int64(c.Size), c.Root, int64(before.Size), before.Root)
 		}
 		if err != nil {
-			violations = append(violations, fmt.Sprintf("audit: the checkpoint of %d records is not consistent with the one of %d: %v", c.Size, before.Size, err))
+			violations = append(violations,
+				fmt.Sprintf("audit: the checkpoint of %d records is not consistent with the one of %d: %v", c.Size,
+					before.Size, err))
 		}
 	}
 	return violations

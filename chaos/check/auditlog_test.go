@@ -25,21 +25,27 @@ func leaves(records ...fsm.AuditRecord) (out [][]byte) {
 func TestReleased(t *testing.T) {
 	log := leaves(
 		fsm.AuditRecord{Principal: "user/a", Action: "reveal", Resource: "v/k", Version: 3},
-		fsm.AuditRecord{Principal: "user/a", Action: "reveal", Resource: "v/k", Version: 3, Outcome: fsm.CodeSuperseded},
+		fsm.AuditRecord{
+			Principal: "user/a", Action: "reveal", Resource: "v/k", Version: 3, Outcome: fsm.CodeSuperseded,
+		},
 	)
 	given := func(record uint64, who string, version uint32) history.Event {
-		return history.Event{Kind: history.Reveal, Key: "v/k", Principal: who, Version: version, Audit: record, Outcome: history.OK}
+		return history.Event{
+			Kind: history.Reveal, Key: "v/k", Principal: who, Version: version, Audit: record, Outcome: history.OK,
+		}
 	}
 	for name, tc := range map[string]struct {
 		events []history.Event
 		broken string
 	}{
-		"recorded":           {events: []history.Event{given(0, "user/a", 3)}},
-		"another version":    {broken: "released version 2", events: []history.Event{given(0, "user/a", 2)}},
-		"another caller":     {broken: "to user/b", events: []history.Event{given(0, "user/b", 3)}},
-		"one record for two": {broken: "both released", events: []history.Event{given(0, "user/a", 3), given(0, "user/a", 3)}},
-		"not allowed there":  {broken: "superseded", events: []history.Event{given(1, "user/a", 3)}},
-		"beyond the log":     {broken: "there are 2", events: []history.Event{given(2, "user/a", 3)}},
+		"recorded":        {events: []history.Event{given(0, "user/a", 3)}},
+		"another version": {broken: "released version 2", events: []history.Event{given(0, "user/a", 2)}},
+		"another caller":  {broken: "to user/b", events: []history.Event{given(0, "user/b", 3)}},
+		"one record for two": {
+			broken: "both released", events: []history.Event{given(0, "user/a", 3), given(0, "user/a", 3)},
+		},
+		"not allowed there": {broken: "superseded", events: []history.Event{given(1, "user/a", 3)}},
+		"beyond the log":    {broken: "there are 2", events: []history.Event{given(2, "user/a", 3)}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got := strings.Join(checkReleases(log, tc.events), "\n")

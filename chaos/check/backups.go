@@ -38,7 +38,9 @@ func Backups(dir, trust string, events []history.Event) (verified int, violation
 	}
 	for _, e := range events {
 		if e.Kind == history.Backup && e.Outcome == history.OK && digests[e.Key] != e.Value {
-			violations = append(violations, fmt.Sprintf("backup: call %d was told of %s with digest %s, and that file has %q", e.ID, e.Key, e.Value, digests[e.Key]))
+			violations = append(violations,
+				fmt.Sprintf("backup: call %d was told of %s with digest %s, and that file has %q", e.ID, e.Key, e.Value,
+					digests[e.Key]))
 		}
 	}
 	return verified, violations

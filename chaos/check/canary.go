@@ -1,5 +1,5 @@
-// Package check has the checkers for tests and chaos runs. After a run, each checker looks at the history, files or logs and returns all
-// violations of one promise.
+// Package check has the checkers for tests and chaos runs. After a run, each checker looks at the
+// history, files or logs and returns all violations of one promise.
 package check
 
 import (
@@ -63,7 +63,8 @@ func NewScanner(needles ...Needle) (*Scanner, error) {
 	s := &Scanner{}
 	for _, n := range needles {
 		if len(n.Value) < MinNeedle {
-			return nil, fmt.Errorf("canary %s: %d bytes are too few to search for; take at least %d", n.Name, len(n.Value), MinNeedle)
+			return nil, fmt.Errorf("canary %s: %d bytes are too few to search for; take at least %d", n.Name,
+				len(n.Value), MinNeedle)
 		}
 		s.patterns = append(s.patterns,
 			pattern{n.Name, "plain", n.Value, false},
@@ -86,8 +87,8 @@ func NewScanner(needles ...Needle) (*Scanner, error) {
 	return s, nil
 }
 
-// aligned returns the base64 text of value without the characters that depend on neighboring bytes. value begins shift bytes after a
-// multiple of three.
+// aligned returns the base64 text of value without the characters that depend on neighboring bytes.
+// value begins shift bytes after a multiple of three.
 func aligned(enc *base64.Encoding, value []byte, shift int) []byte {
 	text := enc.EncodeToString(append(make([]byte, shift), value...))
 	first := (shift*8 + 5) / 6           // characters with bits of the bytes before value
@@ -103,7 +104,9 @@ func (s *Scanner) Bytes(where string, data []byte) []Finding {
 			continue
 		}
 		for _, p := range s.patterns {
-			if p.at(data[i:]) && !slices.ContainsFunc(found, func(f Finding) bool { return f.Needle == p.needle && f.Encoding == p.encoding }) {
+			if p.at(data[i:]) && !slices.ContainsFunc(found, func(f Finding) bool {
+				return f.Needle == p.needle && f.Encoding == p.encoding
+			}) {
 				found = append(found, Finding{p.needle, p.encoding, where, i})
 			}
 		}
@@ -111,8 +114,8 @@ func (s *Scanner) Bytes(where string, data []byte) []Finding {
 	return found
 }
 
-// Tree searches all regular files below root, and their names. skip returns true for files that may have secrets, such as the operators'
-// shares of a development cluster. rel is the path below root.
+// Tree searches all regular files below root, and their names. skip returns true for files that may
+// have secrets, such as the operators' shares of a development cluster. rel is the path below root.
 func (s *Scanner) Tree(root string, skip func(rel string) bool) (found []Finding, files int, err error) {
 	err = filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
 		if err != nil {
@@ -128,7 +131,8 @@ func (s *Scanner) Tree(root string, skip func(rel string) bool) (found []Finding
 			}
 			return nil
 		}
-		found = append(found, s.Bytes("name of "+rel, []byte(strings.ReplaceAll(rel, string(filepath.Separator), "/")))...)
+		found = append(found,
+			s.Bytes("name of "+rel, []byte(strings.ReplaceAll(rel, string(filepath.Separator), "/")))...)
 		if !d.Type().IsRegular() {
 			return nil
 		}

@@ -12,7 +12,8 @@ import (
 // forbiddenReasons lists the error reasons that clients must never get, under any fault, because
 // all their calls are permitted.
 var forbiddenReasons = []string{
-	hizov1.ReasonUnauthenticated, hizov1.ReasonPermissionDenied, hizov1.ReasonInvalid, hizov1.ReasonRequestReused, hizov1.ReasonRequestExpired,
+	hizov1.ReasonUnauthenticated, hizov1.ReasonPermissionDenied, hizov1.ReasonInvalid, hizov1.ReasonRequestReused,
+	hizov1.ReasonRequestExpired,
 	hizov1.ReasonDeleted, hizov1.ReasonDestroyed, hizov1.ReasonInternal,
 }
 
@@ -31,7 +32,8 @@ func Denials(events []history.Event) (violations []string) {
 		if at, ends := ending[e.Token]; ends && e.Return >= at && e.Reason == hizov1.ReasonUnauthenticated {
 			continue
 		}
-		violations = append(violations, fmt.Sprintf("refused: call %d (%s of %s as %s) failed with %s", e.ID, e.Kind, e.Key, e.Principal, e.Reason))
+		violations = append(violations, fmt.Sprintf("refused: call %d (%s of %s as %s) failed with %s", e.ID, e.Kind,
+			e.Key, e.Principal, e.Reason))
 	}
 	return violations
 }

@@ -31,9 +31,11 @@ func Durability(events []history.Event) (reread int, violations []string) {
 		want, acknowledged := written[secretVersion{e.Key, e.Version}]
 		switch {
 		case e.Outcome != history.OK:
-			violations = append(violations, fmt.Sprintf("lost: version %d of %s can't be read at the end: %s", e.Version, e.Key, e.Reason))
+			violations = append(violations, fmt.Sprintf("lost: version %d of %s can't be read at the end: %s",
+				e.Version, e.Key, e.Reason))
 		case acknowledged && e.Value != want, !acknowledged && !perhaps[e.Key+" "+e.Value]:
-			violations = append(violations, fmt.Sprintf("lost: version %d of %s holds another value than was written (call %d)", e.Version, e.Key, e.ID))
+			violations = append(violations, fmt.Sprintf(
+				"lost: version %d of %s holds another value than was written (call %d)", e.Version, e.Key, e.ID))
 		}
 	}
 	return reread, violations

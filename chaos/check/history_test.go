@@ -44,22 +44,52 @@ func TestLinearizable(t *testing.T) {
 		events []history.Event
 		broken bool
 	}{
-		"in order":                         {events: []history.Event{at(put(1, "a"), 0, 1), at(reveal(1, "a"), 2, 3)}},
-		"before the first write":           {events: []history.Event{at(reveal(0, ""), 0, 1), at(put(1, "a"), 2, 3)}},
-		"stale read":                       {broken: true, events: []history.Event{at(put(1, "a"), 0, 1), at(put(2, "b"), 2, 3), at(reveal(1, "a"), 4, 5)}},
-		"stale read while the write runs":  {events: []history.Event{at(put(1, "a"), 0, 1), at(put(2, "b"), 2, 9), at(reveal(1, "a"), 4, 5)}},
-		"lost after its acknowledgement":   {broken: true, events: []history.Event{at(put(1, "a"), 0, 1), at(reveal(0, ""), 2, 3)}},
-		"applied twice":                    {broken: true, events: []history.Event{at(put(1, "a"), 0, 1), at(reveal(2, "a"), 2, 3)}},
-		"a version that nobody wrote":      {broken: true, events: []history.Event{at(put(1, "a"), 0, 1), at(put(3, "b"), 2, 3)}},
-		"another value":                    {broken: true, events: []history.Event{at(put(1, "a"), 0, 1), at(reveal(1, "b"), 2, 3)}},
-		"unknown, had no effect":           {events: []history.Event{at(unknown(put(0, "a")), 0, 1), at(reveal(0, ""), 2, 3)}},
-		"unknown, took effect":             {events: []history.Event{at(unknown(put(0, "a")), 0, 1), at(reveal(1, "a"), 2, 3)}},
-		"unknown, took effect later":       {events: []history.Event{at(unknown(put(0, "a")), 0, 1), at(reveal(0, ""), 2, 3), at(reveal(1, "a"), 4, 5)}},
-		"unknown, took effect and did not": {broken: true, events: []history.Event{at(unknown(put(0, "a")), 0, 1), at(reveal(1, "a"), 2, 3), at(reveal(0, ""), 4, 5)}},
-		"compare-and-set":                  {events: []history.Event{at(put(1, "a"), 0, 1), at(cas(1, 2, "b"), 2, 3), at(conflict(cas(1, 0, "c")), 4, 5)}},
-		"compare-and-set passed wrongly":   {broken: true, events: []history.Event{at(put(1, "a"), 0, 1), at(put(2, "b"), 2, 3), at(cas(1, 3, "c"), 4, 5)}},
-		"conflict without a reason":        {broken: true, events: []history.Event{at(put(1, "a"), 0, 1), at(conflict(cas(1, 0, "c")), 4, 5)}},
-		"two won one compare-and-set":      {broken: true, events: []history.Event{at(cas(0, 1, "a"), 0, 5), at(cas(0, 1, "b"), 0, 5)}},
+		"in order":               {events: []history.Event{at(put(1, "a"), 0, 1), at(reveal(1, "a"), 2, 3)}},
+		"before the first write": {events: []history.Event{at(reveal(0, ""), 0, 1), at(put(1, "a"), 2, 3)}},
+		"stale read": {broken: true, events: []history.Event{
+			at(put(1, "a"), 0, 1), at(put(2, "b"), 2, 3), at(reveal(1, "a"), 4, 5),
+		}},
+		"stale read while the write runs": {
+			events: []history.Event{at(put(1, "a"), 0, 1), at(put(2, "b"), 2, 9), at(reveal(1, "a"), 4, 5)},
+		},
+		"lost after its acknowledgement": {
+			broken: true, events: []history.Event{at(put(1, "a"), 0, 1), at(reveal(0, ""), 2, 3)},
+		},
+		"applied twice": {
+			broken: true, events: []history.Event{at(put(1, "a"), 0, 1), at(reveal(2, "a"), 2, 3)},
+		},
+		"a version that nobody wrote": {
+			broken: true, events: []history.Event{at(put(1, "a"), 0, 1), at(put(3, "b"), 2, 3)},
+		},
+		"another value": {
+			broken: true, events: []history.Event{at(put(1, "a"), 0, 1), at(reveal(1, "b"), 2, 3)},
+		},
+		"unknown, had no effect": {
+			events: []history.Event{at(unknown(put(0, "a")), 0, 1), at(reveal(0, ""), 2, 3)},
+		},
+		"unknown, took effect": {
+			events: []history.Event{at(unknown(put(0, "a")), 0, 1), at(reveal(1, "a"), 2, 3)},
+		},
+		"unknown, took effect later": {
+			events: []history.Event{at(unknown(put(0, "a")), 0, 1), at(reveal(0, ""), 2, 3), at(reveal(1, "a"), 4, 5)},
+		},
+		"unknown, took effect and did not": {broken: true, events: []history.Event{
+			at(unknown(put(0, "a")), 0, 1), at(reveal(1, "a"), 2, 3), at(reveal(0, ""), 4, 5),
+		}},
+		"compare-and-set": {
+			events: []history.Event{
+				at(put(1, "a"), 0, 1), at(cas(1, 2, "b"), 2, 3), at(conflict(cas(1, 0, "c")), 4, 5),
+			},
+		},
+		"compare-and-set passed wrongly": {broken: true, events: []history.Event{
+			at(put(1, "a"), 0, 1), at(put(2, "b"), 2, 3), at(cas(1, 3, "c"), 4, 5),
+		}},
+		"conflict without a reason": {
+			broken: true, events: []history.Event{at(put(1, "a"), 0, 1), at(conflict(cas(1, 0, "c")), 4, 5)},
+		},
+		"two won one compare-and-set": {
+			broken: true, events: []history.Event{at(cas(0, 1, "a"), 0, 5), at(cas(0, 1, "b"), 0, 5)},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			checked, violations := Linearizable(tc.events, time.Minute)
@@ -94,10 +124,14 @@ func TestRevocation(t *testing.T) {
 		"before":              {events: []history.Event{use(history.OK, "", 0, 5), revoke}},
 		"while it is revoked": {events: []history.Event{use(history.OK, "", 15, 30), revoke}},
 		"after":               {broken: true, events: []history.Event{revoke, use(history.OK, "", 21, 22)}},
-		"refused after":       {decided: 1, events: []history.Event{revoke, use(history.No, "UNAUTHENTICATED", 21, 22)}},
-		"no response after":   {events: []history.Event{revoke, use(history.No, "UNREACHABLE", 21, 22)}},
+		"refused after": {
+			decided: 1, events: []history.Event{revoke, use(history.No, "UNAUTHENTICATED", 21, 22)},
+		},
+		"no response after": {events: []history.Event{revoke, use(history.No, "UNREACHABLE", 21, 22)}},
 		"unknown revocation": {events: []history.Event{
-			at(history.Event{Kind: history.Revoke, Token: "t", Outcome: history.Unknown}, 10, 20), use(history.OK, "", 21, 22),
+			at(history.Event{
+				Kind: history.Revoke, Token: "t", Outcome: history.Unknown,
+			}, 10, 20), use(history.OK, "", 21, 22),
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -129,11 +163,15 @@ func TestDurability(t *testing.T) {
 		events []history.Event
 		broken bool
 	}{
-		"there":                         {events: []history.Event{at(put(1, "a"), 0, 1), reread(1, "a")}},
-		"another value":                 {broken: true, events: []history.Event{at(put(1, "a"), 0, 1), at(put(2, "b"), 2, 3), reread(1, "b")}},
-		"gone":                          {broken: true, events: []history.Event{at(put(1, "a"), 0, 1), gone}},
-		"of an unknown outcome":         {events: []history.Event{at(unknown(put(0, "a")), 0, 1), reread(1, "a")}},
-		"of a write that was refused":   {broken: true, events: []history.Event{at(conflict(cas(1, 0, "c")), 0, 1), reread(1, "c")}},
+		"there": {events: []history.Event{at(put(1, "a"), 0, 1), reread(1, "a")}},
+		"another value": {
+			broken: true, events: []history.Event{at(put(1, "a"), 0, 1), at(put(2, "b"), 2, 3), reread(1, "b")},
+		},
+		"gone":                  {broken: true, events: []history.Event{at(put(1, "a"), 0, 1), gone}},
+		"of an unknown outcome": {events: []history.Event{at(unknown(put(0, "a")), 0, 1), reread(1, "a")}},
+		"of a write that was refused": {
+			broken: true, events: []history.Event{at(conflict(cas(1, 0, "c")), 0, 1), reread(1, "c")},
+		},
 		"a value that nobody has given": {broken: true, events: []history.Event{reread(1, "x")}},
 	} {
 		t.Run(name, func(t *testing.T) {

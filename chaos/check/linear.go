@@ -17,8 +17,8 @@ type register struct {
 	value   string
 }
 
-// model describes a register with compare-and-set and unknown outcomes. It does not allow a write that is applied twice, a write that is
-// lost after its acknowledgement, or a stale read.
+// model describes a register with compare-and-set and unknown outcomes. It does not allow a write
+// that is applied twice, a write that is lost after its acknowledgement, or a stale read.
 var model = porcupine.Model{
 	Init: func() any { return register{} },
 	Step: func(state, input, output any) (bool, any) {
@@ -78,7 +78,9 @@ func Linearizable(events []history.Event, limit time.Duration) (checked int, vio
 		if e.Outcome == history.Unknown {
 			end = math.MaxInt64 // it may take effect at any later time
 		}
-		byKey[e.Key] = append(byKey[e.Key], porcupine.Operation{Input: nil, Output: e, Call: int64(e.Call), Return: end})
+		byKey[e.Key] = append(byKey[e.Key], porcupine.Operation{
+			Input: nil, Output: e, Call: int64(e.Call), Return: end,
+		})
 		checked++
 	}
 	keys := make([]string, 0, len(byKey))
@@ -90,9 +92,11 @@ func Linearizable(events []history.Event, limit time.Duration) (checked int, vio
 	for _, key := range keys {
 		switch porcupine.CheckOperationsTimeout(model, byKey[key], max(time.Until(deadline), time.Millisecond)) {
 		case porcupine.Illegal:
-			violations = append(violations, fmt.Sprintf("linearizability: the history of %s has no order (%d calls)", key, len(byKey[key])))
+			violations = append(violations, fmt.Sprintf("linearizability: the history of %s has no order (%d calls)",
+				key, len(byKey[key])))
 		case porcupine.Unknown:
-			violations = append(violations, fmt.Sprintf("linearizability: %s could not be decided within %v (%d calls)", key, limit, len(byKey[key])))
+			violations = append(violations, fmt.Sprintf("linearizability: %s could not be decided within %v (%d calls)",
+				key, limit, len(byKey[key])))
 		}
 	}
 	return checked, violations

@@ -22,7 +22,8 @@ func Revocation(events []history.Event) (decided int, violations []string) {
 			continue
 		}
 		if e.Outcome == history.OK {
-			violations = append(violations, fmt.Sprintf("revocation: call %d with login %s began %v after its revocation was acknowledged, and succeeded", e.ID, e.Token, e.Call-end))
+			violations = append(violations,
+				fmt.Sprintf("revocation: call %d with login %s began %v after its revocation was acknowledged, and succeeded", e.ID, e.Token, e.Call-end))
 		} else if e.Reason == "UNAUTHENTICATED" {
 			decided++
 		}
@@ -39,7 +40,9 @@ func Requests(events []history.Event) (violations []string) {
 		}
 		at := secretVersion{e.Key, e.Version}
 		if other, taken := owner[at]; taken {
-			violations = append(violations, fmt.Sprintf("once: version %d of %s was acknowledged to request %s and to request %s", e.Version, e.Key, other.Request, e.Request))
+			violations = append(violations,
+				fmt.Sprintf("once: version %d of %s was acknowledged to request %s and to request %s", e.Version, e.Key,
+					other.Request, e.Request))
 		}
 		owner[at] = e
 	}

@@ -15,8 +15,9 @@ var steps = map[string][2]string{
 	"rotation.give-up": {"begun", ""}, // a rotation is never abandoned after the promotion
 }
 
-// Rotations checks all rotations in an export of the audit log. Rotations of one secret must not overlap, and each must end exactly
-// once. finished is the number of rotations that ended with a new value.
+// Rotations checks all rotations in an export of the audit log. Rotations of one secret must not
+// overlap, and each must end exactly once. finished is the number of rotations that ended with a
+// new value.
 func Rotations(export []byte) (finished int, violations []string) {
 	leaves, err := exportedLeaves(export)
 	if err != nil {
@@ -34,7 +35,8 @@ func checkRotations(leaves [][]byte) (finished int, violations []string) {
 			continue
 		}
 		if at[r.Resource] != step[0] {
-			violations = append(violations, fmt.Sprintf("rotation: record %d says %s of %s, and its attempt was %q", seq, r.Action, r.Resource, at[r.Resource]))
+			violations = append(violations, fmt.Sprintf("rotation: record %d says %s of %s, and its attempt was %q",
+				seq, r.Action, r.Resource, at[r.Resource]))
 		}
 		at[r.Resource] = step[1]
 		if r.Action == "rotation.retire" {

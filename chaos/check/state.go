@@ -118,7 +118,8 @@ func States(data map[string]string, scratch string) (compared int, violations []
 		hashes[hash] += r.node + " "
 	}
 	if compared <= len(data)/2 { // an applied entry is in the logs of a majority
-		violations = append(violations, fmt.Sprintf("state: only %d of %d nodes have what was applied up to index %d", compared, len(data), newest.Index))
+		violations = append(violations, fmt.Sprintf("state: only %d of %d nodes have what was applied up to index %d",
+			compared, len(data), newest.Index))
 	}
 	if len(hashes) > 1 {
 		violations = append(violations, fmt.Sprintf("state: the nodes differ at index %d: %v", newest.Index, hashes))

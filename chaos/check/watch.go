@@ -17,13 +17,14 @@ type secretVersion struct {
 	version uint32
 }
 
-// currentVersions returns the versions of a vault's secrets that became current by a put or a rotation, in the order of the log. It skips the
-// records of retries, which changed nothing.
+// currentVersions returns the versions of a vault's secrets that became current by a put or a
+// rotation, in the order of the log. It skips the records of retries, which changed nothing.
 func currentVersions(leaves [][]byte, vault string) (list []secretVersion) {
 	seen := map[secretVersion]bool{}
 	for _, leaf := range leaves {
 		r, err := audit.ParseLeaf(leaf)
-		if err == nil && (r.Action == "put" || r.Action == "rotation.promote") && strings.HasPrefix(r.Resource, vault+"/") &&
+		if err == nil && (r.Action == "put" || r.Action == "rotation.promote") &&
+			strings.HasPrefix(r.Resource, vault+"/") &&
 			r.Version != 0 && done(r) {
 			if p := (secretVersion{r.Resource, r.Version}); !seen[p] {
 				seen[p] = true
@@ -72,7 +73,8 @@ func Watches(export []byte, vault string, events []history.Event) (told, resets 
 	return told, resets, violations
 }
 
-// covers reports whether a watch covers a secret. about lists secrets, and prefixes that end with a star.
+// covers reports whether a watch covers a secret. about lists secrets, and prefixes that end with a
+// star.
 func covers(about []string, key string) bool {
 	return slices.ContainsFunc(about, func(one string) bool {
 		prefix, ok := strings.CutSuffix(one, "*")
@@ -82,7 +84,9 @@ func covers(about []string, key string) bool {
 
 // checkWatch compares the events of one watch with the log. put maps each version to the start time
 // of the call that wrote it.
-func checkWatch(all []secretVersion, put map[secretVersion]time.Duration, events []history.Event) (told, resets int, violation string) {
+func checkWatch(
+	all []secretVersion, put map[secretVersion]time.Duration, events []history.Event,
+) (told, resets int, violation string) {
 	slices.SortStableFunc(events, func(a, b history.Event) int { return a.ID - b.ID })
 	if events[0].Kind != history.WatchStart {
 		return 0, 0, "did not begin"
@@ -116,9 +120,11 @@ func checkWatch(all []secretVersion, put map[secretVersion]time.Duration, events
 				return told, resets, fmt.Sprintf("told version %d of %s, which the log does not have", e.Version, e.Key)
 			case i == last+1, !begun && i <= last, back && i <= newest:
 			case i <= newest:
-				return told, resets, fmt.Sprintf("told version %d of %s after what came later (event %d)", e.Version, e.Key, e.ID)
+				return told, resets, fmt.Sprintf("told version %d of %s after what came later (event %d)",
+					e.Version, e.Key, e.ID)
 			default:
-				return told, resets, fmt.Sprintf("left out version %d of %s before event %d", order[last+1].version, order[last+1].key, e.ID)
+				return told, resets, fmt.Sprintf("left out version %d of %s before event %d", order[last+1].version,
+					order[last+1].key, e.ID)
 			}
 			back, begun = false, true
 			last, newest = i, max(newest, i)

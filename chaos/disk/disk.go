@@ -5,10 +5,10 @@
 // A simulated power loss keeps only the guarantees of a journaling file system (fsync(2), and ext4
 // with data=ordered):
 //
-//   - Each page of a file that was written after the last fsync has either its old or its new content. A file that grew has its old
-//     size, or its new size with lost pages empty.
-//   - Files that were created, renamed or removed after the last fsync of their directory: the changes up to some moment are kept, and
-//     all later ones are lost.
+//   - Each page of a file that was written after the last fsync has either its old or its new
+//     content. A file that grew has its old size, or its new size with lost pages empty.
+//   - Files that were created, renamed or removed after the last fsync of their directory: the
+//     changes up to some moment are kept, and all later ones are lost.
 package disk
 
 import (
@@ -70,11 +70,13 @@ func CheckSupport(scratch string) error {
 	return d.Close()
 }
 
-// Mount mounts the disk at the directory at. Its files are stored in the directory backing. Both directories must exist.
+// Mount mounts the disk at the directory at. Its files are stored in the directory backing. Both
+// directories must exist.
 func Mount(backing, at string) (*Disk, error) {
 	d := &Disk{
 		backing: backing, trash: backing + ".trash", at: at, files: map[uint64]*unsynced{},
-		rng: rand.New(rand.NewPCG(rand.Uint64(), 0xd15c)), // not from the seed of the run, because the order of writes differs between runs
+		// not from the seed of the run, because the order of writes differs between runs
+		rng: rand.New(rand.NewPCG(rand.Uint64(), 0xd15c)),
 	}
 	if err := os.MkdirAll(d.trash, 0o700); err != nil {
 		return nil, err
@@ -89,7 +91,10 @@ func (d *Disk) mount() error {
 	second := time.Second
 	_, err := fs.Mount(d.at, top, &fs.Options{
 		EntryTimeout: &second, AttrTimeout: &second,
-		MountOptions: fuse.MountOptions{DisableSplice: true, FsName: "chaos", Name: "chaos", DirectMountStrict: true, DisableXAttrs: true, MaxWrite: 1 << 20},
+		MountOptions: fuse.MountOptions{
+			DisableSplice: true, FsName: "chaos", Name: "chaos", DirectMountStrict: true, DisableXAttrs: true,
+			MaxWrite: 1 << 20,
+		},
 	})
 	if err != nil {
 		return fmt.Errorf("mount a disk at %s: %w", d.at, err)
@@ -97,13 +102,14 @@ func (d *Disk) mount() error {
 	return nil
 }
 
-// Remount must be called after the backing directory was changed directly, because the kernel has cached the old files. No program
-// may use the disk meanwhile.
+// Remount must be called after the backing directory was changed directly, because the kernel has
+// cached the old files. No program may use the disk meanwhile.
 func (d *Disk) Remount() error {
 	return errors.Join(d.Unmount(), d.mount())
 }
 
-// Unmount unmounts the disk. It does not wait for processes with open files. The backing directory stays as it is.
+// Unmount unmounts the disk. It does not wait for processes with open files. The backing directory
+// stays as it is.
 func (d *Disk) Unmount() error {
 	if err := unix.Unmount(d.at, unix.MNT_DETACH); err != nil {
 		return fmt.Errorf("unmount %s: %w", d.at, err)

@@ -86,7 +86,9 @@ func (n *node) handle(f *os.File) *file {
 	return &file{d: n.d, f: f, inner: fs.NewLoopbackFileFromOS(f), mayFail: !strings.HasSuffix(f.Name(), ".db")}
 }
 
-func (n *node) Create(ctx context.Context, name string, flags, mode uint32, out *fuse.EntryOut) (*fs.Inode, fs.FileHandle, uint32, syscall.Errno) {
+func (n *node) Create(
+	ctx context.Context, name string, flags, mode uint32, out *fuse.EntryOut,
+) (*fs.Inode, fs.FileHandle, uint32, syscall.Errno) {
 	if errno := n.d.grow(ctx); errno != 0 {
 		return nil, nil, 0, errno
 	}
@@ -163,7 +165,9 @@ func (n *node) Unlink(ctx context.Context, name string) syscall.Errno {
 	return 0
 }
 
-func (n *node) Rename(ctx context.Context, name string, parent fs.InodeEmbedder, newName string, flags uint32) syscall.Errno {
+func (n *node) Rename(
+	ctx context.Context, name string, parent fs.InodeEmbedder, newName string, flags uint32,
+) syscall.Errno {
 	if errno := n.d.change(ctx); errno != 0 {
 		return errno
 	}
@@ -201,7 +205,9 @@ func (n *node) Rename(ctx context.Context, name string, parent fs.InodeEmbedder,
 	return 0
 }
 
-func (n *node) Link(ctx context.Context, target fs.InodeEmbedder, name string, out *fuse.EntryOut) (*fs.Inode, syscall.Errno) {
+func (n *node) Link(
+	ctx context.Context, target fs.InodeEmbedder, name string, out *fuse.EntryOut,
+) (*fs.Inode, syscall.Errno) {
 	if errno := n.d.grow(ctx); errno != 0 {
 		return nil, errno
 	}

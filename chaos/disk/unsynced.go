@@ -15,8 +15,9 @@ const page = 4096
 // unsynced holds the previous content of the pages of a file that were written after its last
 // fsync, by page number. The last page can be shorter.
 //
-// If an fsync fails, its pages are lost at the next power loss, even if a later fsync succeeds: Linux marks them as written (Rebello et
-// al., "Can Applications Recover from fsync Failures?", ATC 2020). Only pages that are written again are safe.
+// If an fsync fails, its pages are lost at the next power loss, even if a later fsync succeeds:
+// Linux marks them as written (Rebello et al., "Can Applications Recover from fsync Failures?", ATC
+// 2020). Only pages that are written again are safe.
 type unsynced struct {
 	file   *os.File
 	size   int64
@@ -92,7 +93,8 @@ func (d *Disk) failed(f *os.File) error {
 	return nil
 }
 
-// revert restores the old content of the pages for which lost returns true. It returns their number.
+// revert restores the old content of the pages for which lost returns true. It returns their
+// number.
 func (u *unsynced) revert(lost func() bool) (pages int, err error) {
 	st, err := u.file.Stat()
 	if err != nil {
@@ -136,8 +138,8 @@ func (d *Disk) changed(undo func() error, settle func(), dirs ...string) {
 	d.names = append(d.names, change{dirs, undo, settle})
 }
 
-// syncedDir is called after an fsync of a directory. The changes in this directory are synced, and so are all changes before them. The
-// caller holds mu.
+// syncedDir is called after an fsync of a directory. The changes in this directory are synced, and
+// so are all changes before them. The caller holds mu.
 func (d *Disk) syncedDir(dir string) {
 	last := -1
 	for i, c := range d.names {

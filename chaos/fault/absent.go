@@ -27,7 +27,8 @@ func absentNode(ctx context.Context, s *Env) (Lift, error) {
 		return st.GetTerm()
 	}
 	snapshots := func() {
-		for want := leader.Control.Hits(published) + 2; leader.Control.Hits(published) < want && sleep(ctx, 100*time.Millisecond); {
+		for want := leader.Control.Hits(published) + 2; leader.Control.Hits(published) < want &&
+			sleep(ctx, 100*time.Millisecond); {
 			_ = s.C.GrowLog(ctx, 128<<10)
 		}
 	}

@@ -19,7 +19,8 @@ func clockFaults() []Fault {
 		{Name: "clock-minority", Needs: Probes, Set: wrongMinority},
 		{Name: "clock-all", Needs: Probes, Set: func(_ context.Context, s *Env) (Lift, error) {
 			// Clock jumps above MaxClockStep are audited. Use jumps on both sides of that limit.
-			return stepClock(s, []time.Duration{3 * time.Second, 4 * time.Minute, 6 * time.Minute}[s.Rand.IntN(3)], s.C.Nodes...)
+			return stepClock(s, []time.Duration{3 * time.Second, 4 * time.Minute, 6 * time.Minute}[s.Rand.IntN(3)],
+				s.C.Nodes...)
 		}},
 	}
 }
@@ -70,7 +71,10 @@ func timeAhead(ctx context.Context, c *testbed.Cluster, nodes []*testbed.Node) (
 // and above MaxClockStep, and some longer than a token's lifetime.
 func (s *Env) clockOffsets() []time.Duration {
 	small, middle := s.between(3*time.Second, 20*time.Second), s.between(time.Minute, 4*time.Minute)
-	return []time.Duration{small, -small, middle, -middle, s.between(10*time.Minute, 100*time.Hour), -s.between(10*time.Minute, 10000*time.Hour)}
+	return []time.Duration{
+		small, -small, middle, -middle, s.between(10*time.Minute, 100*time.Hour), -s.between(10*time.Minute,
+			10000*time.Hour),
+	}
 }
 
 func stepClock(s *Env, by time.Duration, nodes ...*testbed.Node) (Lift, error) {

@@ -18,7 +18,9 @@ import (
 func damageFaults() []Fault {
 	list := []Fault{{Name: "hsm-gone", Needs: Tokens, Set: hsmGone}}
 	for _, part := range []string{"log", "journal", "state", "snapshot"} {
-		list = append(list, Fault{Name: "flipped-" + part, Set: func(ctx context.Context, s *Env) (Lift, error) { return flipBits(ctx, s, part) }})
+		list = append(list, Fault{Name: "flipped-" + part, Set: func(ctx context.Context, s *Env) (Lift, error) {
+			return flipBits(ctx, s, part)
+		}})
 	}
 	return list
 }
@@ -118,7 +120,8 @@ func (s *Env) flip(file string) (bits int, err error) {
 	if err != nil {
 		return 0, err
 	}
-	// Write a new file instead of changing this one, because state and snapshots share files by hard links.
+	// Write a new file instead of changing this one, because state and snapshots share files by
+	// hard links.
 	tmp := file + ".flipped"
 	return bits, errors.Join(os.WriteFile(tmp, data, st.Mode()), os.Rename(tmp, file))
 }
@@ -140,7 +143,8 @@ func hsmGone(ctx context.Context, s *Env) (Lift, error) {
 		defer cancel()
 		if testbed.Await(wait, "the node misses its token", func(context.Context) error {
 			text := n.LogText()
-			if said := string(text[min(from, len(text)):]); !strings.Contains(said, "HSM does not") && !strings.Contains(said, "seal is not responding") {
+			if said := string(text[min(from, len(text)):]); !strings.Contains(said, "HSM does not") &&
+				!strings.Contains(said, "seal is not responding") {
 				return errors.New("its log does not say so")
 			}
 			return nil

@@ -23,8 +23,12 @@ func diskFaults() []Fault {
 		{Name: "disk-full", Needs: Disks, Set: func(ctx context.Context, s *Env) (Lift, error) {
 			return badDisk(s, s.victim(ctx), disk.Faults{Full: true})
 		}},
-		{Name: "power-loss", Needs: Disks, Set: func(_ context.Context, s *Env) (Lift, error) { return powerLoss(s, s.any()) }},
-		{Name: "power-loss-all", Needs: Disks, Set: func(_ context.Context, s *Env) (Lift, error) { return powerLoss(s, s.C.Nodes...) }},
+		{Name: "power-loss", Needs: Disks, Set: func(_ context.Context, s *Env) (Lift, error) {
+			return powerLoss(s, s.any())
+		}},
+		{Name: "power-loss-all", Needs: Disks, Set: func(_ context.Context, s *Env) (Lift, error) {
+			return powerLoss(s, s.C.Nodes...)
+		}},
 	}
 }
 
@@ -77,7 +81,8 @@ func (s *Env) endAllowedExit(n *testbed.Node, from, ended int) error {
 // enough.
 func (s *Env) checkExitMessage(n *testbed.Node, from int) {
 	said := n.LogText()
-	if said = said[min(from, len(said)):]; !bytes.Contains(said, []byte("level=ERROR")) && !bytes.Contains(said, []byte("hizod: ")) {
+	if said = said[min(from, len(said)):]; !bytes.Contains(said, []byte("level=ERROR")) &&
+		!bytes.Contains(said, []byte("hizod: ")) {
 		s.reportViolation("%s ended without saying why", n.Name)
 	}
 }
@@ -85,7 +90,8 @@ func (s *Env) checkExitMessage(n *testbed.Node, from int) {
 func countsOf(d *disk.Disk) map[string]int64 {
 	c := &d.Counts
 	return map[string]int64{
-		"calls that stalled": c.Stalled.Load(), "writes that failed": c.FailedWrites.Load(), "syncs that failed": c.FailedSyncs.Load(),
+		"calls that stalled": c.Stalled.Load(), "writes that failed": c.FailedWrites.Load(),
+		"syncs that failed": c.FailedSyncs.Load(),
 		"reads that failed": c.FailedReads.Load(), "writes that found no space": c.Full.Load(),
 	}
 }
@@ -104,8 +110,8 @@ func diskStall(ctx context.Context, s *Env) (Lift, error) {
 	}, err
 }
 
-// powerLoss kills nodes and undoes a random part of their unsynced writes. The nodes must start again with everything that they have
-// acknowledged.
+// powerLoss kills nodes and undoes a random part of their unsynced writes. The nodes must start
+// again with everything that they have acknowledged.
 func powerLoss(s *Env, nodes ...*testbed.Node) (Lift, error) {
 	var errs []error
 	for _, n := range nodes {

@@ -19,7 +19,10 @@ func dosFaults() []Fault {
 
 func dosFault(name string, port int, attacks ...flood.Attack) Fault {
 	return Fault{Name: name, Set: func(ctx context.Context, s *Env) (Lift, error) {
-		c := &flood.Attacker{Origin: flood.FourAddresses, Number: byte(s.Rand.IntN(200)), Attacks: attacks, Nodes: s.shuffled(), Port: port}
+		c := &flood.Attacker{
+			Origin: flood.FourAddresses, Number: byte(s.Rand.IntN(200)), Attacks: attacks, Nodes: s.shuffled(),
+			Port: port,
+		}
 		if s.Rand.IntN(2) == 0 {
 			c.Origin = flood.OneNetwork
 		}

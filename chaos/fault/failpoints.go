@@ -20,10 +20,13 @@ import (
 // subsystem has its own fault, so that rarely reached points are tested as often as the others.
 func failpoints() []Fault {
 	var list []Fault
-	for _, part := range []string{"log", "apply", "propose", "snapshot", "restore", "share", "deal", "root", "rotation"} {
-		list = append(list, Fault{Name: "failpoint-" + part, Needs: Probes, Patient: true, Set: func(ctx context.Context, s *Env) (Lift, error) {
-			return failpoint(ctx, s, part)
-		}})
+	for _, part := range []string{
+		"log", "apply", "propose", "snapshot", "restore", "share", "deal", "root", "rotation",
+	} {
+		list = append(list, Fault{Name: "failpoint-" + part, Needs: Probes, Patient: true,
+			Set: func(ctx context.Context, s *Env) (Lift, error) {
+				return failpoint(ctx, s, part)
+			}})
 	}
 	return list
 }
@@ -52,7 +55,8 @@ func failpoint(ctx context.Context, s *Env, part string) (Lift, error) {
 	watch := background(ctx, func(ctx context.Context) error {
 		for sleep(ctx, 20*time.Millisecond) {
 			for _, n := range s.C.Nodes {
-				if !n.Running() && n.Control.Fired() > before[n] && sleep(ctx, s.between(100*time.Millisecond, time.Second)) {
+				if !n.Running() && n.Control.Fired() > before[n] &&
+					sleep(ctx, s.between(100*time.Millisecond, time.Second)) {
 					if err := n.Start(); err != nil {
 						return err
 					}
@@ -83,7 +87,8 @@ func failpoint(ctx context.Context, s *Env, part string) (Lift, error) {
 			s.CountEffect(fired, "killed at "+point)
 			// Wait until the exit has been counted as a self-kill. The wait is bounded, because the
 			// exit is not counted if another fault stopped the process at the same time.
-			for limit := time.Now().Add(2 * time.Second); fired > n.SelfKills()-killed[n] && time.Now().Before(limit) && sleep(ctx, 10*time.Millisecond); {
+			for limit := time.Now().Add(2 * time.Second); fired > n.SelfKills()-killed[n] && time.Now().Before(limit) &&
+				sleep(ctx, 10*time.Millisecond); {
 			}
 			if times := n.SelfKills() - killed[n]; times > fired {
 				s.reportViolation("%s died of SIGKILL %d times, and was killed %d times", n.Name, times, fired)
@@ -126,7 +131,8 @@ func (s *Env) provoke(ctx context.Context, part string) error {
 		}
 		sleep(ctx, 5*time.Second)
 	case "restore":
-		// A node gets a snapshot if it was away for so long that the leader has deleted the log entries that it needs.
+		// A node gets a snapshot if it was away for so long that the leader has deleted the log
+		// entries that it needs.
 		for ctx.Err() == nil {
 			if err := s.C.Net.Set(s.name, s.isolationRules(s.follower(ctx))...); err != nil {
 				return err
@@ -167,7 +173,9 @@ func (s *Env) fill(ctx context.Context, size int) {
 	value := slices.Repeat([]byte("0123456789abcdef"), 4096-16)
 	for size > 0 && ctx.Err() == nil {
 		call, cancel := context.WithTimeout(ctx, 3*time.Second)
-		_, err := s.C.Admin.Secrets().Put(call, &hizov1.PutRequest{Vault: workload.Vault, Path: "fill", Fields: map[string][]byte{"f": value}})
+		_, err := s.C.Admin.Secrets().Put(call, &hizov1.PutRequest{
+			Vault: workload.Vault, Path: "fill", Fields: map[string][]byte{"f": value},
+		})
 		cancel()
 		if err == nil {
 			size -= len(value)

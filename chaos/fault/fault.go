@@ -1,5 +1,6 @@
-// Package fault has the faults of a chaos run. A fault begins when it is set and ends when it is lifted. The seed decides which faults are
-// set, and when. Each fault counts its effects, for example dropped packets, because a fault without an effect tests nothing.
+// Package fault has the faults of a chaos run. A fault begins when it is set and ends when it is
+// lifted. The seed decides which faults are set, and when. Each fault counts its effects, for
+// example dropped packets, because a fault without an effect tests nothing.
 package fault
 
 import (
@@ -89,7 +90,8 @@ func (s *Env) Log(format string, args ...any) {
 
 // All returns all faults.
 func All() []Fault {
-	return slices.Concat(networkFaults(), processFaults(), failpoints(), memberFaults(), diskFaults(), damageFaults(), clockFaults(), dosFaults())
+	return slices.Concat(networkFaults(), processFaults(), failpoints(), memberFaults(), diskFaults(), damageFaults(),
+		clockFaults(), dosFaults())
 }
 
 // Supported returns the faults that are possible in a testbed with these features.
@@ -201,8 +203,8 @@ const (
 	replaceTimeout = 25 * time.Second
 )
 
-// Run sets one or two faults at a time, each for some seconds. When ctx ends, it lifts all faults. After each fault it tries to replace nodes
-// whose disk was destroyed.
+// Run sets one or two faults at a time, each for some seconds. When ctx ends, it lifts all faults.
+// After each fault it tries to replace nodes whose disk was destroyed.
 func (p *Plan) Run(ctx context.Context, c *testbed.Cluster) error {
 	for ctx.Err() == nil {
 		var set []string
@@ -215,7 +217,10 @@ func (p *Plan) Run(ctx context.Context, c *testbed.Cluster) error {
 				continue
 			}
 			p.Log("fault %s", f.Name)
-			s := &Env{C: c, Rand: rand.New(rand.NewPCG(p.rng.Uint64(), 1)), plan: p, name: f.Name, alone: len(chosen) == 1} // with its own random numbers, because faults run concurrently
+			// with its own random numbers, because faults run concurrently
+			s := &Env{
+				C: c, Rand: rand.New(rand.NewPCG(p.rng.Uint64(), 1)), plan: p, name: f.Name, alone: len(chosen) == 1,
+			}
 			lift, err := f.Set(ctx, s)
 			switch {
 			case lift == nil:
@@ -225,7 +230,8 @@ func (p *Plan) Run(ctx context.Context, c *testbed.Cluster) error {
 				lifts = append(lifts, lift)
 			}
 			if err != nil {
-				return errors.Join(fmt.Errorf("fault %s: %w", f.Name, err), p.lift(ctx, lifts), p.liftTogether(ctx, patient))
+				return errors.Join(fmt.Errorf("fault %s: %w", f.Name, err), p.lift(ctx, lifts),
+					p.liftTogether(ctx, patient))
 			}
 			set = append(set, f.Name)
 		}

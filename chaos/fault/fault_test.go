@@ -30,10 +30,13 @@ func TestPlanCountsEffects(t *testing.T) {
 			t.Fatal(err)
 		}
 		works, idle := p.Set["works"], p.Set["idle"]
-		if works == 0 || p.Took["works"] != works || lifted["works"] != works || p.Effects()["works: effects"] != 3*works {
-			t.Errorf("works: set %d, took %d, lifted %d, effects %v", works, p.Took["works"], lifted["works"], p.Effects())
+		if works == 0 || p.Took["works"] != works || lifted["works"] != works ||
+			p.Effects()["works: effects"] != 3*works {
+			t.Errorf("works: set %d, took %d, lifted %d, effects %v", works, p.Took["works"],
+				lifted["works"], p.Effects())
 		}
-		if idle == 0 || p.Took["idle"] != 0 || lifted["idle"] != idle || p.Effects()["idle: what comes beside it"] != idle {
+		if idle == 0 || p.Took["idle"] != 0 || lifted["idle"] != idle ||
+			p.Effects()["idle: what comes beside it"] != idle {
 			t.Errorf("idle: set %d, took %d, lifted %d, effects %v", idle, p.Took["idle"], lifted["idle"], p.Effects())
 		}
 	})

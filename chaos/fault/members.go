@@ -58,8 +58,8 @@ func wipedNode(ctx context.Context, s *Env) (Lift, error) {
 	}, nil
 }
 
-// removeInPartition removes a node while that node, the leader or any node is cut off. The removed node's disk is emptied, and the node joins
-// again later.
+// removeInPartition removes a node while that node, the leader or any node is cut off. The removed
+// node's disk is emptied, and the node joins again later.
 func removeInPartition(ctx context.Context, s *Env) (Lift, error) {
 	n := s.follower(ctx)
 	if !s.C.MarkDestroyed(n, "removed") {

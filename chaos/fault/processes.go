@@ -12,10 +12,18 @@ import (
 // processFaults returns the faults that kill or pause processes.
 func processFaults() []Fault {
 	return []Fault{
-		{Name: "kill-leader", Set: func(ctx context.Context, s *Env) (Lift, error) { return s.stopNodes(syscall.SIGKILL, s.leader(ctx)) }},
-		{Name: "kill-one", Set: func(_ context.Context, s *Env) (Lift, error) { return s.stopNodes(syscall.SIGKILL, s.any()) }},
-		{Name: "kill-all", Set: func(_ context.Context, s *Env) (Lift, error) { return s.stopNodes(syscall.SIGKILL, s.C.Nodes...) }},
-		{Name: "stop-one", Set: func(_ context.Context, s *Env) (Lift, error) { return s.stopNodes(syscall.SIGTERM, s.any()) }},
+		{Name: "kill-leader", Set: func(ctx context.Context, s *Env) (Lift, error) {
+			return s.stopNodes(syscall.SIGKILL, s.leader(ctx))
+		}},
+		{Name: "kill-one", Set: func(_ context.Context, s *Env) (Lift, error) {
+			return s.stopNodes(syscall.SIGKILL, s.any())
+		}},
+		{Name: "kill-all", Set: func(_ context.Context, s *Env) (Lift, error) {
+			return s.stopNodes(syscall.SIGKILL, s.C.Nodes...)
+		}},
+		{Name: "stop-one", Set: func(_ context.Context, s *Env) (Lift, error) {
+			return s.stopNodes(syscall.SIGTERM, s.any())
+		}},
 		{Name: "pause-leader", Set: pauseLeader},
 		{Name: "absent-node", Needs: Probes, Alone: true, Set: absentNode},
 		{Name: "restart-storm", Set: restartStorm},
@@ -48,11 +56,13 @@ func (s *Env) stopNodes(sig syscall.Signal, nodes ...*testbed.Node) (Lift, error
 	}, errors.Join(errs...)
 }
 
-// pauseLeader pauses the leader for longer than an election takes. When it continues, it still believes that it leads.
+// pauseLeader pauses the leader for longer than an election takes. When it continues, it still
+// believes that it leads.
 func pauseLeader(ctx context.Context, s *Env) (Lift, error) {
 	n := s.leader(ctx)
 	return func(ctx context.Context) error {
-		for end := time.Now().Add(4 * time.Second); n.Paused() && time.Now().Before(end) && sleep(ctx, 50*time.Millisecond); {
+		for end := time.Now().Add(4 * time.Second); n.Paused() && time.Now().Before(end) &&
+			sleep(ctx, 50*time.Millisecond); {
 			if next := s.C.Leader(ctx); next != nil && next != n {
 				s.CountEffect(1, "leaders replaced while they stood still")
 				break

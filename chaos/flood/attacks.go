@@ -61,9 +61,13 @@ func falseLogins() []byte {
 	c := newCalls()
 	for i := range 4 {
 		for _, user := range []string{"admin", fmt.Sprint(long[:60], i)} {
-			c.call(hizov1.AuthService_Login_FullMethodName, &hizov1.LoginRequest{User: user, Password: []byte("a wrong password")})
+			c.call(hizov1.AuthService_Login_FullMethodName, &hizov1.LoginRequest{
+				User: user, Password: []byte("a wrong password"),
+			})
 		}
-		c.call(hizov1.AuthService_LoginToken_FullMethodName, &hizov1.LoginTokenRequest{Token: unsigned, ClientKey: make([]byte, 32)})
+		c.call(hizov1.AuthService_LoginToken_FullMethodName, &hizov1.LoginTokenRequest{
+			Token: unsigned, ClientKey: make([]byte, 32),
+		})
 		c.call(hizov1.ClusterService_Unseal_FullMethodName, &hizov1.UnsealRequest{Share: "a wrong share"})
 		c.call(hizov1.AuthService_WhoAmI_FullMethodName, &hizov1.WhoAmIRequest{})
 	}
@@ -100,7 +104,8 @@ func (c *calls) begin(method string) {
 		{":method", "POST"}, {":scheme", "https"}, {":path", method}, {":authority", hizov1.ServerName},
 		{"content-type", "application/grpc"}, {hizov1.MetaRequestID, uuid.Must(uuid.NewV7()).String()},
 	} {
-		headers = append(append(headers, 0, byte(len(f[0]))), f[0]...) // a literal that is not indexed; both lengths are below 127
+		// a literal that is not indexed; both lengths are below 127
+		headers = append(append(headers, 0, byte(len(f[0]))), f[0]...)
 		headers = append(append(headers, byte(len(f[1]))), f[1]...)
 	}
 	c.stream += 2

@@ -100,7 +100,9 @@ func (c *Attacker) connect(ctx context.Context, from netip.Addr, to netip.AddrPo
 }
 
 // anyServer accepts any certificate, because an attacker does not have the cluster's CA.
-var anyServer = &tls.Config{InsecureSkipVerify: true, ServerName: hizov1.ServerName, NextProtos: []string{"h2", "hizo-join/1"}}
+var anyServer = &tls.Config{
+	InsecureSkipVerify: true, ServerName: hizov1.ServerName, NextProtos: []string{"h2", "hizo-join/1"},
+}
 
 // clientHello returns the first message of a TLS handshake. It is computed once, to keep the
 // attacker's own CPU use low.

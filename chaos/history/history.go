@@ -91,7 +91,10 @@ func NewRecorder(path string) (*Recorder, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Recorder{start: time.Now(), file: f, out: bufio.NewWriter(f), open: map[int]Event{}, succeeded: map[string]time.Duration{}}, nil
+	return &Recorder{
+		start: time.Now(), file: f, out: bufio.NewWriter(f), open: map[int]Event{},
+		succeeded: map[string]time.Duration{},
+	}, nil
 }
 
 // Now returns the time since the start of the run.

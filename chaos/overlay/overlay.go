@@ -1,5 +1,6 @@
-// Package overlay builds Hizo's programs with small changes of their source (`go build -overlay`). There are builds with probes,
-// and builds that are broken on purpose. The source itself does not change.
+// Package overlay builds Hizo's programs with small changes of their source (`go build -overlay`).
+// There are builds with probes, and builds that are broken on purpose. The source itself does not
+// change.
 package overlay
 
 import (
@@ -14,11 +15,12 @@ import (
 )
 
 // Edit replaces the text Old in a file with New. Old must occur exactly once, so an edit cannot
-// silently lose its effect when the source changes. If Old does not occur literally, it also matches
-// the same code with other line breaks. File is relative to the root of the source.
+// silently lose its effect when the source changes. If Old does not occur literally, it also
+// matches the same code with other line breaks. File is relative to the root of the source.
 type Edit struct{ File, Old, New string }
 
-// Write writes the edited files to dir, and a file for `go build -overlay`. It returns the path of that file.
+// Write writes the edited files to dir, and a file for `go build -overlay`. It returns the path of
+// that file.
 func Write(root, dir string, edits []Edit) (string, error) {
 	texts := map[string]string{}
 	for _, e := range edits {
@@ -42,7 +44,8 @@ func Write(root, dir string, edits []Edit) (string, error) {
 	}
 	replace := map[string]string{}
 	for path, text := range texts {
-		// The name must not end in .go. dir may be in the source tree, and `go build ./...` would find a package there.
+		// The name must not end in .go. dir may be in the source tree, and `go build ./...` would
+		// find a package there.
 		edited := filepath.Join(dir, strings.ReplaceAll(strings.TrimPrefix(path, "/"), "/", "_")+".edited")
 		if err := os.WriteFile(edited, []byte(text), 0o600); err != nil {
 			return "", err
@@ -78,8 +81,8 @@ func Build(ctx context.Context, root, overlay, pkg, out string) error {
 
 var token = regexp.MustCompile(`\w+|\S`)
 
-// findAll returns the start and end offsets of code in text. If there is no literal match, it ignores
-// white space and trailing commas between tokens.
+// findAll returns the start and end offsets of code in text. If there is no literal match, it
+// ignores white space and trailing commas between tokens.
 func findAll(text, code string) [][]int {
 	if literal := regexp.MustCompile(regexp.QuoteMeta(code)).FindAllStringIndex(text, -1); literal != nil {
 		return literal

@@ -10,7 +10,8 @@ var Points = []string{
 	// Proposing an entry, and responding to the waiting callers.
 	"propose/before-raft", "propose/committed",
 	// Taking a snapshot.
-	"snapshot/before-checkpoint", "snapshot/checkpointed", "snapshot/before-rename", "snapshot/renamed", "snapshot/published",
+	"snapshot/before-checkpoint", "snapshot/checkpointed", "snapshot/before-rename", "snapshot/renamed",
+	"snapshot/published",
 	// Installing a snapshot from another node.
 	"restore/before-current", "restore/current-moved", "restore/adopted",
 	// Storing a share, and deleting an old one.

@@ -15,7 +15,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Env is the environment variable with the path of the control page. Without it, the probes do nothing.
+// Env is the environment variable with the path of the control page. Without it, the probes do
+// nothing.
 const Env = "HIZO_CHAOS_CONTROL"
 
 // Control is the control page of one node. The chaos run and the process both read and write it.

@@ -45,8 +45,10 @@ func TestKillAtAPoint(t *testing.T) {
 		t.Errorf("unarmed: status %v, %d kills, %d hits", status, c.Fired(), c.Hits("log/stored"))
 	}
 	c.Arm("apply/after-batch", 1)
-	if status := visit(t, page); status.Signal() != syscall.SIGKILL || c.Fired() != 1 || c.Hits("apply/after-batch") != 5 {
-		t.Errorf("armed for the second time: status %v, %d kills, %d hits in all", status, c.Fired(), c.Hits("apply/after-batch"))
+	if status := visit(t, page); status.Signal() != syscall.SIGKILL || c.Fired() != 1 ||
+		c.Hits("apply/after-batch") != 5 {
+		t.Errorf("armed for the second time: status %v, %d kills, %d hits in all", status, c.Fired(),
+			c.Hits("apply/after-batch"))
 	}
 	if status := visit(t, page); status.ExitStatus() != 7 || c.Fired() != 1 {
 		t.Errorf("a point kills once: status %v, %d kills", status, c.Fired())

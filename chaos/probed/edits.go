@@ -10,8 +10,9 @@ func imports(file string) overlay.Edit {
 	return overlay.Edit{File: file, Old: "import (\n", New: "import (\n\t\"github.com/hizo/hizo/chaos/probe\"\n"}
 }
 
-// edits are the changes for a build with probes: the points of package probe, a clock that can be set, a shorter minimum time until silent
-// members are removed, and a shorter log. With the shorter log, a node that was away for some seconds gets a snapshot.
+// edits are the changes for a build with probes: the points of package probe, a clock that can be
+// set, a shorter minimum time until silent members are removed, and a shorter log. With the shorter
+// log, a node that was away for some seconds gets a snapshot.
 var edits = []overlay.Edit{
 	imports("cluster/logstore/store.go"),
 	{

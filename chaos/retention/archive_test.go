@@ -39,11 +39,14 @@ func archived(t *testing.T, nodes int) (*fixture, uint64) {
 func TestNothingIsDroppedThatTheArchiveCannotShow(t *testing.T) {
 	t.Parallel()
 	for reason, damage := range map[string]func(first, second string) error{
-		"no such file":  func(first, _ string) error { return os.Remove(first) },
-		"other records": func(first, second string) error { return errors.Join(os.Remove(first), os.Link(second, first)) },
+		"no such file": func(first, _ string) error { return os.Remove(first) },
+		"other records": func(first, second string) error {
+			return errors.Join(os.Remove(first), os.Link(second, first))
+		},
 		"failed verification": func(first, _ string) error {
 			text, err := os.ReadFile(first)
-			return errors.Join(err, os.Remove(first), os.WriteFile(first, bytes.Replace(text, []byte("first"), []byte("frist"), 1), 0o600))
+			return errors.Join(err, os.Remove(first),
+				os.WriteFile(first, bytes.Replace(text, []byte("first"), []byte("frist"), 1), 0o600))
 		},
 	} {
 		t.Run(reason, func(t *testing.T) {
@@ -96,7 +99,9 @@ func TestMembersOverTheGap_Slow(t *testing.T) {
 	w.held("node " + away.ID + " does not share")
 	check(t, sink.MarkDirectory(w.dir, away.ID))
 	w.pruned(size)
-	w.Await("the node to be missed", func() bool { return strings.Contains(w.failure(), "node "+away.ID+" has signed no checkpoint") })
+	w.Await("the node to be missed", func() bool {
+		return strings.Contains(w.failure(), "node "+away.ID+" has signed no checkpoint")
+	})
 	w.Restart(away)
 	w.AwaitReady()
 	w.Await("three signatures", func() bool { // the node may miss the first checkpoint after its start
@@ -115,7 +120,8 @@ func TestMembersOverTheGap_Slow(t *testing.T) {
 		return len(cp.Signatures) == 4
 	})
 	all = w.store().AuditFirst()
-	if r, err := w.verify(w.trust().InitialState()); err != nil || r.First != all || len(r.State.Signers) != 4 || joiner.Store().AuditFirst() != all {
+	if r, err := w.verify(w.trust().InitialState()); err != nil || r.First != all || len(r.State.Signers) != 4 ||
+		joiner.Store().AuditFirst() != all {
 		t.Errorf("verified from record %d on, with %d signers: %v", r.First, len(r.State.Signers), err)
 	}
 
@@ -156,7 +162,8 @@ func TestForgedStartIsFound(t *testing.T) {
 	body, from := text[:bytes.LastIndex(text, []byte(`{"type":"end"`))], w.trust().InitialState()
 	verify := func(body []byte) error {
 		end := fmt.Sprintf(`{"type":"end","leaves":%d,"checkpoints":%d,"sha256":"%x"}`+"\n",
-			bytes.Count(body, []byte(`"type":"leaf"`)), bytes.Count(body, []byte(`"type":"checkpoint"`)), sha256.Sum256(body))
+			bytes.Count(body, []byte(`"type":"leaf"`)), bytes.Count(body, []byte(`"type":"checkpoint"`)),
+			sha256.Sum256(body))
 		_, err := audit.Verify(strings.NewReader(string(body)+end), from)
 		return err
 	}
@@ -195,7 +202,8 @@ func TestFileCatchesUpAndRotates(t *testing.T) {
 	w.FillLog(t, 2500, strings.Repeat("x", 1000))
 	w.held("no such file")
 	name, size := filepath.Join(dir, "hizo-audit-s.jsonl"), w.store().AuditSize()
-	check(t, errors.Join(os.Mkdir(dir+"~", 0o700), os.WriteFile(dir+"~/hizo-audit-s.jsonl", []byte(`{"torn`), 0o600), os.Rename(dir+"~", dir)))
+	check(t, errors.Join(os.Mkdir(dir+"~", 0o700), os.WriteFile(dir+"~/hizo-audit-s.jsonl", []byte(`{"torn`), 0o600),
+		os.Rename(dir+"~", dir)))
 	w.shipped(size)
 	files, _ := filepath.Glob(name + "*")
 	next := uint64(0)
@@ -223,7 +231,9 @@ func TestFileStaysInItsDirectory(t *testing.T) {
 	check(t, errors.Join(os.Mkdir(allowed, 0o700), os.Mkdir(victim, 0o700), os.Symlink("../logs2", allowed+"/link"),
 		os.Symlink(victim+"/file", allowed+"/hizo-audit-s.jsonl")))
 	send := func(dir, name string) error {
-		s, err := sink.NewFile(sink.Settings{Directories: []string{allowed}, Sink: fsm.Sink{Name: name, Options: options("directory", dir)}})
+		s, err := sink.NewFile(sink.Settings{
+			Directories: []string{allowed}, Sink: fsm.Sink{Name: name, Options: options("directory", dir)},
+		})
 		if err != nil {
 			return err
 		}

@@ -14,7 +14,8 @@ import (
 // putArchive configures and activates a file archive.
 func (w *fixture) putArchive(name, dir string, lock time.Duration) error {
 	_, err := w.alice.Sinks().PutSink(w.request(), &hizov1.PutSinkRequest{Now: true, Sink: &hizov1.Sink{
-		Name: name, Kind: "file", Archive: true, Options: map[string]string{"directory": dir}, LockForSeconds: int64(lock / time.Second),
+		Name: name, Kind: "file", Archive: true, Options: map[string]string{"directory": dir},
+		LockForSeconds: int64(lock / time.Second),
 	}})
 	return err
 }
@@ -24,7 +25,9 @@ func TestEveryArchiveHasToShowTheRecords(t *testing.T) {
 	w, size := archived(t, 1)
 	check(t, w.putArchive("sound", w.dir, 365*day))
 	caughtUp := func(size uint64) {
-		w.Await("both archives", func() bool { return min(w.store().SinkCursor("s").Next, w.store().SinkCursor("sound").Next) >= size })
+		w.Await("both archives", func() bool {
+			return min(w.store().SinkCursor("s").Next, w.store().SinkCursor("sound").Next) >= size
+		})
 	}
 	caughtUp(size)
 	lost := w.objects(0)[0]
@@ -39,7 +42,8 @@ func TestEveryArchiveHasToShowTheRecords(t *testing.T) {
 
 func TestLockOutlastsTheRetention(t *testing.T) {
 	w, _ := archived(t, 1)
-	_, err := w.alice.Sinks().SetRetention(w.request(), &hizov1.SetRetentionRequest{KeepSeconds: 365 * 86400, Now: true})
+	_, err := w.alice.Sinks().SetRetention(w.request(),
+		&hizov1.SetRetentionRequest{KeepSeconds: 365 * 86400, Now: true})
 	wantError(t, err, "--lock-for")
 	w.keep(30 * day)
 	wantError(t, w.putArchive("short", w.dir, 7*day), "--lock-for")
@@ -55,7 +59,9 @@ func TestRecordsOfAWrongClockAreDropped(t *testing.T) {
 	misdated := w.store().AuditSize()
 	w.FillLog(t, 0, "")
 	w.clock.Advance(-300 * day)
-	w.Must(fsm.Command{Principal: "user/alice", Body: &fsm.ClockCorrect{}, Audits: []fsm.Audit{{Action: "clock.correct", Decision: fsm.Allowed}}})
+	w.Must(fsm.Command{Principal: "user/alice", Body: &fsm.ClockCorrect{}, Audits: []fsm.Audit{
+		{Action: "clock.correct", Decision: fsm.Allowed},
+	}})
 	w.later(6 * day)
 	w.keep(7 * day)
 	w.shipped(w.later(2 * time.Hour))
@@ -77,7 +83,9 @@ func TestUnrecordedObjectIsStoredOnce(t *testing.T) {
 		next = w.Nodes[1]
 	}
 	sender, err := sink.NewFile(sink.Settings{
-		Sink: fsm.Sink{Name: "s", Archive: true, LockFor: 1, Options: options("directory", w.dir)}, Directories: []string{w.dir}, Term: old.Term(),
+		Sink: fsm.Sink{
+			Name: "s", Archive: true, LockFor: 1, Options: options("directory", w.dir),
+		}, Directories: []string{w.dir}, Term: old.Term(),
 	})
 	check(t, err)
 	w.Transfer(old, next)

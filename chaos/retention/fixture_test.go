@@ -39,7 +39,9 @@ func start(t *testing.T, nodes int) *fixture {
 	w := &fixture{t: t, clock: new(clustertest.Clock), dir: t.TempDir()}
 	var engines sync.Map
 	engine := func(id string) *sink.Engine {
-		e, _ := engines.LoadOrStore(id, sink.New(sink.Config{Kinds: sink.Kinds(), Directories: []string{w.dir}, Second: 20 * time.Millisecond}))
+		e, _ := engines.LoadOrStore(id, sink.New(sink.Config{
+			Kinds: sink.Kinds(), Directories: []string{w.dir}, Second: 20 * time.Millisecond,
+		}))
 		return e.(*sink.Engine)
 	}
 	w.failure = func() string { return engine(w.Leader().ID).Statuses()["s"].Error }
@@ -66,7 +68,8 @@ func options(pairs ...string) fsm.TargetOptions {
 // request returns a context with a request id of the cluster's time.
 func (w *fixture) request() context.Context {
 	ms := w.clock.Now().UnixMilli()
-	return client.WithRequestID(w.t.Context(), fmt.Sprintf("%08x-%04x%s", ms>>16, ms&0xffff, client.NewRequestID()[13:]))
+	return client.WithRequestID(w.t.Context(),
+		fmt.Sprintf("%08x-%04x%s", ms>>16, ms&0xffff, client.NewRequestID()[13:]))
 }
 
 // put configures and activates the sink "s".
@@ -76,13 +79,17 @@ func (w *fixture) put(kind string, archive bool, credential string, pairs ...str
 	if archive {
 		s.LockForSeconds = int64(365 * day / time.Second)
 	}
-	_, err := w.alice.Sinks().PutSink(w.request(), &hizov1.PutSinkRequest{Sink: s, Credential: []byte(credential), Now: true})
+	_, err := w.alice.Sinks().PutSink(w.request(), &hizov1.PutSinkRequest{
+		Sink: s, Credential: []byte(credential), Now: true,
+	})
 	check(w.t, err)
 }
 
 func (w *fixture) keep(d time.Duration) {
 	w.t.Helper()
-	_, err := w.alice.Sinks().SetRetention(w.request(), &hizov1.SetRetentionRequest{KeepSeconds: int64(d / time.Second), Now: true})
+	_, err := w.alice.Sinks().SetRetention(w.request(), &hizov1.SetRetentionRequest{
+		KeepSeconds: int64(d / time.Second), Now: true,
+	})
 	check(w.t, err)
 }
 
@@ -111,7 +118,9 @@ func (w *fixture) login() {
 		w.t.Cleanup(func() { c.Close() })
 		return c
 	}
-	out, err := connect(nil).Auth().Login(w.t.Context(), &hizov1.LoginRequest{User: "alice", Password: []byte(apitest.Password)})
+	out, err := connect(nil).Auth().Login(w.t.Context(), &hizov1.LoginRequest{
+		User: "alice", Password: []byte(apitest.Password),
+	})
 	check(w.t, err)
 	w.alice = connect(client.Token(out.GetToken()))
 }
@@ -173,7 +182,9 @@ func (w *fixture) pruned(size uint64) {
 func (w *fixture) held(reason string) {
 	w.t.Helper()
 	defer func() { w.t.Log("the sink says:", w.failure()) }()
-	w.Await("the sink to say "+reason, func() bool { return strings.Contains(w.failure(), reason) || w.store().AuditFirst() > 0 })
+	w.Await("the sink to say "+reason, func() bool {
+		return strings.Contains(w.failure(), reason) || w.store().AuditFirst() > 0
+	})
 	if first := w.store().AuditFirst(); first > 0 {
 		w.t.Fatalf("%d records were dropped in spite of %q", first, reason)
 	}

@@ -25,8 +25,8 @@ import (
 
 var records = flag.Int("records", 12_000, "size of the audit log in TestLongLog_Slow")
 
-// The log of 90 days is searched, archived, pruned to 30 days, verified, restored from a backup and searched again. `make bench SCENARIO=audit`
-// runs this with 10 million records.
+// The log of 90 days is searched, archived, pruned to 30 days, verified, restored from a backup and
+// searched again. `make bench SCENARIO=audit` runs this with 10 million records.
 func TestLongLog_Slow(t *testing.T) {
 	t.Parallel()
 	w := start(t, 1)
@@ -57,7 +57,8 @@ func TestLongLog_Slow(t *testing.T) {
 			times = append(times, time.Since(at))
 		}
 		slices.Sort(times)
-		if took("%s: the first 100 rows in %v (median of 9)", q.name, times[4].Round(10*time.Microsecond)); times[4] > time.Second {
+		if took("%s: the first 100 rows in %v (median of 9)", q.name,
+			times[4].Round(10*time.Microsecond)); times[4] > time.Second {
 			t.Errorf("%s takes over a second", q.name)
 		}
 	}
@@ -116,8 +117,8 @@ func TestLongLog_Slow(t *testing.T) {
 	took("verified and searched the restored log")
 }
 
-// fill writes n records over 90 days through Raft. The records are copies of a real
-// reveal, by other users and of other secrets. Their private parts are random bytes of the real length.
+// fill writes n records over 90 days through Raft. The records are copies of a real reveal, by
+// other users and of other secrets. Their private parts are random bytes of the real length.
 func (w *fixture) fill(n int) {
 	const batch, writers = 50, 32
 	w.Vault("ml")
@@ -138,7 +139,8 @@ func (w *fixture) fill(n int) {
 			private := make([]byte, len(model.Private))
 			rand.Read(private)
 			cmd.Audits = append(cmd.Audits, fsm.Audit{
-				Action: model.Action, Resource: name, Decision: model.Decision, Policies: model.Policies, Detail: model.Detail,
+				Action: model.Action, Resource: name, Decision: model.Decision, Policies: model.Policies,
+				Detail:     model.Detail,
 				Generation: model.Generation, Private: private,
 			})
 		}
@@ -157,7 +159,8 @@ func (w *fixture) fill(n int) {
 		var all sync.WaitGroup
 		for writer := range writers {
 			all.Go(func() {
-				for i := period*n/batch/periods + writer; i < (period+1)*n/batch/periods && !w.t.Failed(); i += writers {
+				for i := period*n/batch/periods + writer; i < (period+1)*n/batch/periods &&
+					!w.t.Failed(); i += writers {
 					secrets := []string{"ml/busy"}
 					for j := 1; j < batch; j++ {
 						secrets = append(secrets, fmt.Sprint("ml/db/", (i*batch+j)*7919%10_007))
@@ -196,13 +199,15 @@ func (w *fixture) what(principal string) int {
 		for _, v := range page.GetValues() {
 			values[v.GetKey()] = true
 		}
-		if req.Before, req.Continuation = page.GetNextBefore(), page.GetContinuation(); len(values) >= 100 || req.Before == 0 {
+		if req.Before, req.Continuation = page.GetNextBefore(), page.GetContinuation(); len(values) >= 100 ||
+			req.Before == 0 {
 			return min(len(values), 100)
 		}
 	}
 }
 
-// backUpAndRestore deletes the data of the only node, and brings it back from a backup. It returns the size of the backup.
+// backUpAndRestore deletes the data of the only node, and brings it back from a backup. It returns
+// the size of the backup.
 func (w *fixture) backUpAndRestore() int64 {
 	t, n := w.t, w.Leader()
 	file, err := os.Create(filepath.Join(t.TempDir(), "backup"))
@@ -224,7 +229,8 @@ func (w *fixture) backUpAndRestore() int64 {
 	seal, err := software.Open(filepath.Join(n.Dir, "seal"))
 	check(t, err)
 	_, err = recovery.Restore(t.Context(), cluster.Config{
-		ID: n.ID, DataDir: data, AdvertisePeer: n.Addr(), AdvertiseClient: w.Addr(n.ID), Seal: seal, Clock: w.clock.Now, Development: true,
+		ID: n.ID, DataDir: data, AdvertisePeer: n.Addr(), AdvertiseClient: w.Addr(n.ID), Seal: seal, Clock: w.clock.Now,
+		Development: true,
 	}, recovery.RestoreRequest{
 		Open:   func() (io.ReadCloser, error) { return os.Open(file.Name()) },
 		Digest: report.Digest, Seed: seed, Shares: []int{1, 2},

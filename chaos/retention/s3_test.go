@@ -38,7 +38,8 @@ func startS3(t *testing.T) store {
 	s.transport = &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true}
 	var err error
 	s.admin, err = minio.New(fmt.Sprint(servertest.Host, ":", s.Gateways[0].Port), &minio.Options{
-		Secure: true, Region: "us-east-1", Transport: s.transport, Creds: credentials.NewStaticV4(s.Root.ID, s.Root.Secret, ""),
+		Secure: true, Region: "us-east-1", Transport: s.transport, Creds: credentials.NewStaticV4(s.Root.ID,
+			s.Root.Secret, ""),
 	})
 	check(t, err)
 	check(t, s.admin.MakeBucket(t.Context(), "locked", minio.MakeBucketOptions{ObjectLocking: true}))
@@ -49,10 +50,12 @@ func startS3(t *testing.T) store {
 // credential creates a user with the permissions listed in docs/audit-retention.md.
 func (s store) credential(t *testing.T, user string, deletes bool) string {
 	s.IAM(t, "CreateUser", "UserName", user)
-	s.Policy(t, user, "archive", `"Effect": "Allow", "Resource": "*", "Action": ["s3:PutObject", "s3:PutObjectRetention", "s3:GetObjectVersion",
+	s.Policy(t, user, "archive",
+		`"Effect": "Allow", "Resource": "*", "Action": ["s3:PutObject", "s3:PutObjectRetention", "s3:GetObjectVersion",
 		"s3:GetObjectRetention", "s3:GetBucketObjectLockConfiguration", "s3:GetBucketVersioning"]`)
 	if deletes {
-		s.Policy(t, user, "trial", `"Effect": "Allow", "Resource": "arn:aws:s3:::locked/trial/*", "Action": "s3:DeleteObjectVersion"`)
+		s.Policy(t, user, "trial",
+			`"Effect": "Allow", "Resource": "arn:aws:s3:::locked/trial/*", "Action": "s3:DeleteObjectVersion"`)
 	}
 	key := s.Key(t, user)
 	return "[default]\naws_access_key_id = " + key.ID + "\naws_secret_access_key = " + key.Secret
@@ -71,10 +74,13 @@ func TestS3ArchiveCatchesUp(t *testing.T) {
 
 	// An administrator of the store can hide an object, but not delete it.
 	first := w.objects(0)[0]
-	if err := s.admin.RemoveObject(t.Context(), "locked", first.Name, minio.RemoveObjectOptions{VersionID: first.Version, GovernanceBypass: true}); err == nil {
+	if err := s.admin.RemoveObject(t.Context(), "locked", first.Name, minio.RemoveObjectOptions{
+		VersionID: first.Version, GovernanceBypass: true,
+	}); err == nil {
 		t.Fatal("the object was not locked")
 	}
-	_, err := s.admin.PutObject(t.Context(), "locked", first.Name, strings.NewReader("other"), 5, minio.PutObjectOptions{})
+	_, err := s.admin.PutObject(t.Context(), "locked", first.Name, strings.NewReader("other"), 5,
+		minio.PutObjectOptions{})
 	check(t, err)
 
 	s.Gateways[0].Stop(t)
@@ -85,7 +91,8 @@ func TestS3ArchiveCatchesUp(t *testing.T) {
 	s.Gateways[0].Start(t)
 	w.pruned(size)
 	for _, o := range w.objects(0) {
-		check(t, s.admin.FGetObject(t.Context(), "locked", o.Name, filepath.Join(w.dir, o.Name), minio.GetObjectOptions{VersionID: o.Version}))
+		check(t, s.admin.FGetObject(t.Context(), "locked", o.Name, filepath.Join(w.dir, o.Name),
+			minio.GetObjectOptions{VersionID: o.Version}))
 	}
 	r, err := w.verifyArchive(w.trust().InitialState())
 	if err != nil || r.Records < size {
@@ -119,7 +126,8 @@ func TestS3Trial(t *testing.T) {
 	ca := string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: front.Certificate().Raw}))
 	try := func(bucket, credential string, lock time.Duration) error {
 		sender, err := sink.NewS3(sink.Settings{
-			Sink:       fsm.Sink{Archive: true, LockFor: lock.Milliseconds(), Options: options("url", front.URL, "bucket", bucket, "ca", ca)},
+			Sink: fsm.Sink{Archive: true, LockFor: lock.Milliseconds(), Options: options("url", front.URL,
+				"bucket", bucket, "ca", ca)},
 			Credential: secret.New([]byte(credential)), Dial: new(net.Dialer).DialContext,
 		})
 		if err != nil {

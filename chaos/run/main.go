@@ -38,7 +38,8 @@ type options struct {
 func main() {
 	var o options
 	flag.StringVar(&o.hizod, "hizod", "bin/hizod", "path of hizod")
-	flag.StringVar(&o.probed, "probed", "", "path of hizod with probes (built by chaos/probed); two of three seeds use it; empty: skip the faults that need probes")
+	flag.StringVar(&o.probed, "probed", "",
+		"path of hizod with probes (built by chaos/probed); two of three seeds use it; empty: skip the faults that need probes")
 	flag.StringVar(&o.dir, "dir", "build/chaos", "working directory; each run deletes its old directory in it first")
 	flag.Uint64Var(&o.seed, "seed", uint64(time.Now().Unix()), "the first seed")
 	flag.IntVar(&o.seeds, "seeds", 1, "number of seeds")
@@ -46,7 +47,8 @@ func main() {
 	flag.DurationVar(&o.duration, "duration", 20*time.Second, "length of the phase with faults")
 	flag.IntVar(&o.nodes, "nodes", 0, "number of nodes; 0: the seed decides, three or five")
 	flag.StringVar(&o.hsm, "hsm", "auto", "auto, softhsm or software")
-	flag.StringVar(&o.disks, "disks", "auto", "fuse: simulated disks that can fail (FUSE); plain: normal disks; auto: the seed decides, if the machine has FUSE")
+	flag.StringVar(&o.disks, "disks", "auto",
+		"fuse: simulated disks that can fail (FUSE); plain: normal disks; auto: the seed decides, if the machine has FUSE")
 	flag.StringVar(&o.results, "results", "", "append a line for each seed to this file")
 	sum := flag.String("sum", "", "run nothing, but add up the results in this file from -results")
 	flag.StringVar(&o.faults, "faults", "", "only these faults, separated by commas")

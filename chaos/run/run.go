@@ -64,7 +64,8 @@ func (r *result) line() string {
 		faults = append(faults, fmt.Sprintf("%s %d/%d", name, r.Took[name], r.Faults[name]))
 	}
 	return fmt.Sprintf("seed %d (%s): %s; %d calls (%d in order), %d refusals after revocation, %d versions read again, %d rotations, %d leases, %d backups, %d events told (%d starts over), %d audit records, %d checkpoints, %d replicas equal, whole after %.1f s; faults that took effect: %s",
-		r.Seed, r.Topology, verdict, calls, r.Linear, r.Revoked, r.Reread, r.Rotated, r.Leased, r.Backups, r.Told, r.Resets, r.Records, r.Notes, r.States, r.Recovered, strings.Join(faults, " "))
+		r.Seed, r.Topology, verdict, calls, r.Linear, r.Revoked, r.Reread, r.Rotated, r.Leased, r.Backups, r.Told,
+		r.Resets, r.Records, r.Notes, r.States, r.Recovered, strings.Join(faults, " "))
 }
 
 func (r *result) json() string {
@@ -126,7 +127,8 @@ func runSeed(ctx context.Context, o options, seed uint64) (_ *result, err error)
 	}
 	defer journal.Close()
 	plan.Log = func(format string, args ...any) {
-		fmt.Fprintf(journal, "%s %8.3f  "+format+"\n", append([]any{time.Now().UTC().Format("15:04:05.000"), rec.Now().Seconds()}, args...)...)
+		fmt.Fprintf(journal, "%s %8.3f  "+format+"\n",
+			append([]any{time.Now().UTC().Format("15:04:05.000"), rec.Now().Seconds()}, args...)...)
 	}
 
 	watches, err := w.StartWatches(ctx)
@@ -159,10 +161,12 @@ func runSeed(ctx context.Context, o options, seed uint64) (_ *result, err error)
 	whole, cancel := context.WithTimeout(ctx, 60*time.Second)
 	defer cancel()
 	if err := fault.Repair(whole, c); err != nil {
-		r.Violations = append(r.Violations, fmt.Sprintf("liveness: the nodes could not be repaired after the faults: %v", err))
+		r.Violations = append(r.Violations,
+			fmt.Sprintf("liveness: the nodes could not be repaired after the faults: %v", err))
 	}
 	if err := c.AwaitHealthy(whole); err != nil {
-		r.Violations = append(r.Violations, fmt.Sprintf("liveness: a minute after the last fault, some nodes don't work: %v", err))
+		r.Violations = append(r.Violations,
+			fmt.Sprintf("liveness: a minute after the last fault, some nodes don't work: %v", err))
 	}
 	r.Recovered = time.Since(begun).Seconds()
 	plan.Log("whole")
@@ -191,9 +195,13 @@ func runSeed(ctx context.Context, o options, seed uint64) (_ *result, err error)
 	return r, nil
 }
 
-// progress waits until a call of every kind has succeeded. The calls come from the clients that also ran during the faults.
+// progress waits until a call of every kind has succeeded. The calls come from the clients that
+// also ran during the faults.
 func progress(ctx context.Context, rec *history.Recorder, redis bool) error {
-	kinds := []string{history.Put, history.CAS, history.Reveal, history.Inject, history.Login, history.UseOf, history.Revoke, history.Backup}
+	kinds := []string{
+		history.Put, history.CAS, history.Reveal, history.Inject, history.Login, history.UseOf, history.Revoke,
+		history.Backup,
+	}
 	if redis {
 		kinds = append(kinds, history.Rotate, history.RotatedLogin, history.Lease, history.LeaseLogin, history.LeaseEnd)
 	}
@@ -209,17 +217,23 @@ func progress(ctx context.Context, rec *history.Recorder, redis bool) error {
 	})
 }
 
-// chosen returns the faults with these names that are possible in this testbed. Without names it returns all.
+// chosen returns the faults with these names that are possible in this testbed. Without names it
+// returns all.
 func chosen(names string, has fault.Need) []fault.Fault {
 	all := fault.Supported(fault.All(), has)
 	if names == "" {
 		return all
 	}
-	return slices.DeleteFunc(all, func(f fault.Fault) bool { return !slices.Contains(strings.Split(names, ","), f.Name) })
+	return slices.DeleteFunc(all, func(f fault.Fault) bool {
+		return !slices.Contains(strings.Split(names, ","), f.Name)
+	})
 }
 
 // runCheckers runs all checkers.
-func (r *result) runCheckers(ctx context.Context, c *testbed.Cluster, w *workload.Workload, events []history.Event, dir string, capture *testbed.Capture, log func(string, ...any)) {
+func (r *result) runCheckers(
+	ctx context.Context, c *testbed.Cluster, w *workload.Workload, events []history.Event, dir string,
+	capture *testbed.Capture, log func(string, ...any),
+) {
 	bad := func(violations ...string) { r.Violations = append(r.Violations, violations...) }
 	for _, e := range events {
 		r.Calls[e.Kind+"/"+string(e.Outcome)]++
@@ -290,11 +304,12 @@ func (r *result) runCheckers(ctx context.Context, c *testbed.Cluster, w *workloa
 	bad(findLeaks(w.Canaries(), c, filepath.Join(dir, "wire"))...)
 }
 
-// crashed matches the text that Go prints when a program crashes. A node must never crash, not even with a broken disk.
+// crashed matches the text that Go prints when a program crashes. A node must never crash, not even
+// with a broken disk.
 var crashed = regexp.MustCompile(`(?m)^(panic: .*|fatal error: .*|goroutine \d+ \[.*)$`)
 
-// exportAudit exports the audit log up to at least the record last. An export ends at the newest checkpoint, so exportAudit first makes a
-// backup, for which the members sign a new checkpoint.
+// exportAudit exports the audit log up to at least the record last. An export ends at the newest
+// checkpoint, so exportAudit first makes a backup, for which the members sign a new checkpoint.
 func exportAudit(ctx context.Context, c *testbed.Cluster, last uint64) ([]byte, error) {
 	var out bytes.Buffer
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
@@ -354,7 +369,8 @@ func findLeaks(values []string, c *testbed.Cluster, wire string) []string {
 		}
 	}
 	for _, f := range found { // show the surrounding bytes, to identify the kind of packet
-		out = append(out, fmt.Sprintf("canary: around byte %d of the wire: %q", f.Offset, frames[max(0, f.Offset-160):min(len(frames), f.Offset+96)]))
+		out = append(out, fmt.Sprintf("canary: around byte %d of the wire: %q", f.Offset,
+			frames[max(0, f.Offset-160):min(len(frames), f.Offset+96)]))
 	}
 	dirs := []string{c.Backups()}
 	for _, n := range c.Nodes {

@@ -59,11 +59,15 @@ func (t *total) add(r *result) {
 		}
 	}
 	t.seconds += r.Seconds
-	t.linear, t.revoked, t.rotated, t.leased, t.told = t.linear+r.Linear, t.revoked+r.Revoked, t.rotated+r.Rotated, t.leased+r.Leased, t.told+r.Told
+	t.linear, t.revoked, t.rotated, t.leased, t.told = t.linear+r.Linear, t.revoked+r.Revoked, t.rotated+
+		r.Rotated, t.leased+r.Leased, t.told+r.Told
 	t.backups, t.reread = t.backups+r.Backups, t.reread+r.Reread
-	t.records, t.notes, t.replicas, t.captured = t.records+int(r.Records), t.notes+r.Notes, t.replicas+r.States, t.captured+r.Captured
+	t.records, t.notes, t.replicas, t.captured = t.records+int(r.Records), t.notes+r.Notes, t.replicas+
+		r.States, t.captured+r.Captured
 	t.recovered = append(t.recovered, r.Recovered)
-	for count, is := range map[*int]bool{&t.five: r.Topology.Nodes == 5, &t.probed: r.Topology.Probed, &t.disks: r.Topology.Disks} {
+	for count, is := range map[*int]bool{
+		&t.five: r.Topology.Nodes == 5, &t.probed: r.Topology.Probed, &t.disks: r.Topology.Disks,
+	} {
 		if is {
 			*count++
 		}
@@ -75,16 +79,20 @@ func (t *total) add(r *result) {
 	}
 }
 
-// print prints the effects of all faults. It marks faults that never had an effect, because they tested nothing.
+// print prints the effects of all faults. It marks faults that never had an effect, because they
+// tested nothing.
 func (t *total) print(w io.Writer) {
 	if t.seeds < 2 {
 		return
 	}
 	slices.Sort(t.recovered)
-	fmt.Fprintf(w, "%d seeds (%d of five nodes, %d with probes, %d on disks that obey), %.0f s with faults, %d with violations.\n",
+	fmt.Fprintf(w,
+		"%d seeds (%d of five nodes, %d with probes, %d on disks that obey), %.0f s with faults, %d with violations.\n",
 		t.seeds, t.five, t.probed, t.disks, t.seconds, t.violated)
-	fmt.Fprintf(w, "%d calls (%d unknown, %d in order), %d refusals after revocation, %d versions read again, %d rotations, %d leases, %d backups, %d events told, %d audit records, %d checkpoints, %d replicas equal, %.1f GB captured.\n",
-		t.calls, t.unknown, t.linear, t.revoked, t.reread, t.rotated, t.leased, t.backups, t.told, t.records, t.notes, t.replicas, float64(t.captured)/1e9)
+	fmt.Fprintf(w,
+		"%d calls (%d unknown, %d in order), %d refusals after revocation, %d versions read again, %d rotations, %d leases, %d backups, %d events told, %d audit records, %d checkpoints, %d replicas equal, %.1f GB captured.\n",
+		t.calls, t.unknown, t.linear, t.revoked, t.reread, t.rotated, t.leased, t.backups, t.told, t.records, t.notes,
+		t.replicas, float64(t.captured)/1e9)
 	fmt.Fprintf(w, "Whole again after %.1f s (median), %.1f s at most. Faults set, and how often they took effect:\n",
 		t.recovered[len(t.recovered)/2], t.recovered[len(t.recovered)-1])
 	for _, name := range slices.Sorted(maps.Keys(t.set)) {

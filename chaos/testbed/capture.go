@@ -11,7 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Capture writes every frame that crosses the bridge to a file, with its headers. The run searches the file for secrets.
+// Capture writes every frame that crosses the bridge to a file, with its headers. The run searches
+// the file for secrets.
 type Capture struct {
 	fd   int
 	out  *os.File
@@ -25,8 +26,9 @@ func NewCapture(path string) (*Capture, error) {
 	if err != nil {
 		return nil, fmt.Errorf("capture: %w", err)
 	}
-	// Listen on all links, because frames between two ports of the bridge appear at these ports only. Without root, the buffer
-	// can't be larger than the machine's limit; Close reports lost frames.
+	// Listen on all links, because frames between two ports of the bridge appear at these ports
+	// only. Without root, the buffer can't be larger than the machine's limit; Close reports lost
+	// frames.
 	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, 64<<20)
 	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, 64<<20)
 	if err := errors.Join(
@@ -55,7 +57,8 @@ func isRedisFrame(frame []byte) bool {
 		return false
 	}
 	ports := frame[ethernet+int(frame[ethernet]&15)*4:]
-	return len(ports) >= 4 && (binary.BigEndian.Uint16(ports) == redisPort || binary.BigEndian.Uint16(ports[2:]) == redisPort)
+	return len(ports) >= 4 &&
+		(binary.BigEndian.Uint16(ports) == redisPort || binary.BigEndian.Uint16(ports[2:]) == redisPort)
 }
 
 // maxCapture is the maximum size of the file. A run of ten minutes needs less.
@@ -91,7 +94,8 @@ func (c *Capture) read() error {
 	}
 }
 
-// Close ends the capture and returns the size of the file. It returns an error if more than one in a hundred frames was lost.
+// Close ends the capture and returns the size of the file. It returns an error if more than one in
+// a hundred frames was lost.
 func (c *Capture) Close() (int64, error) {
 	close(c.stop)
 	var err error

@@ -34,8 +34,8 @@ type Config struct {
 	Nodes int
 	HSM   string // softhsm or software; with Loopback also auto
 	// Loopback makes Launch run the nodes on 127.0.0.1, with the settings of `hizod dev`, and
-	// ignore the fields below. Such a cluster needs no privileges, can run next to others, and works
-	// with the hizod of other commits. It has no Net, Trust, Password or Shares.
+	// ignore the fields below. Such a cluster needs no privileges, can run next to others, and
+	// works with the hizod of other commits. It has no Net, Trust, Password or Shares.
 	Loopback bool
 	// Probed means that the program was built with probes (package probed).
 	Probed bool
@@ -63,7 +63,8 @@ type Cluster struct {
 	Nodes []*Node
 	CA    []byte
 	Trust string // content of the trust file
-	// Admin has the roles SecurityEngineer, Operator and Auditor. Its token stays valid for the whole run.
+	// Admin has the roles SecurityEngineer, Operator and Auditor. Its token stays valid for the
+	// whole run.
 	Admin *client.Client
 	token string
 
@@ -103,7 +104,10 @@ func New(cfg Config) (*Cluster, error) {
 		return nil, err
 	}
 	for i := 1; i <= cfg.Nodes; i++ {
-		n := &Node{Number: i, Name: fmt.Sprintf("n%d", i), hizod: cfg.Hizod, Dir: filepath.Join(cfg.Dir, fmt.Sprintf("n%d", i))}
+		n := &Node{
+			Number: i, Name: fmt.Sprintf("n%d", i), hizod: cfg.Hizod, Dir: filepath.Join(cfg.Dir,
+				fmt.Sprintf("n%d", i)),
+		}
 		if err := os.MkdirAll(n.Dir, 0o700); err != nil {
 			return nil, err
 		}
@@ -123,7 +127,8 @@ func New(cfg Config) (*Cluster, error) {
 			}
 		}
 		values := map[string]any{
-			"Name": n.Name, "Dir": n.Dir, "Addr": Addr(i), "Peer": PeerPort, "Client": ClientPort, "Gossip": GossipPort, "Join": i > 1, "Backups": c.Backups(),
+			"Name": n.Name, "Dir": n.Dir, "Addr": Addr(i), "Peer": PeerPort, "Client": ClientPort, "Gossip": GossipPort,
+			"Join": i > 1, "Backups": c.Backups(),
 			"Label": "", "Module": "", "PIN": "", "Splice": cfg.Splice, "Snapshot": cmp.Or(cfg.SnapshotMiB, 1),
 			"WAN": cfg.WAN, "Preferred": cfg.Preferred == i, "Metrics": cfg.Metrics,
 		}
@@ -219,7 +224,9 @@ func (c *Cluster) Bootstrap(ctx context.Context) error {
 		return err
 	}
 	defer pinned.Close()
-	init, err := pinned.Cluster().Init(ctx, &hizov1.InitRequest{BootstrapToken: file.Token, Name: "chaos", Operators: operators, Threshold: Threshold})
+	init, err := pinned.Cluster().Init(ctx, &hizov1.InitRequest{
+		BootstrapToken: file.Token, Name: "chaos", Operators: operators, Threshold: Threshold,
+	})
 	if err != nil {
 		return fmt.Errorf("init: %w", err)
 	}
@@ -245,7 +252,9 @@ func (c *Cluster) Bootstrap(ctx context.Context) error {
 	rand.Read(key)
 	var login *hizov1.LoginResponse
 	if err := Await(ctx, "the administrator is enrolled", func(context.Context) (err error) {
-		login, err = anonymous.Auth().Enroll(ctx, &hizov1.EnrollRequest{Code: init.GetEnrollmentCode(), User: "admin", Password: []byte(c.Password), ClientKey: key})
+		login, err = anonymous.Auth().Enroll(ctx, &hizov1.EnrollRequest{
+			Code: init.GetEnrollmentCode(), User: "admin", Password: []byte(c.Password), ClientKey: key,
+		})
 		return err
 	}); err != nil {
 		return err
@@ -263,7 +272,8 @@ func (c *Cluster) Bootstrap(ctx context.Context) error {
 		return err
 	}
 	// A run is short, so members become voters sooner than usual.
-	if _, err := c.Admin.Cluster().SetMembership(ctx, &hizov1.SetMembershipRequest{StabilizeMs: new(int64(500))}); err != nil {
+	if _, err := c.Admin.Cluster().SetMembership(ctx,
+		&hizov1.SetMembershipRequest{StabilizeMs: new(int64(500))}); err != nil {
 		return err
 	}
 	for _, n := range c.Nodes[1:] {
@@ -274,7 +284,8 @@ func (c *Cluster) Bootstrap(ctx context.Context) error {
 	return c.AwaitHealthy(ctx)
 }
 
-// AwaitHealthy waits until every node is an unsealed voter with a share, and all have the same leader.
+// AwaitHealthy waits until every node is an unsealed voter with a share, and all have the same
+// leader.
 func (c *Cluster) AwaitHealthy(ctx context.Context) error {
 	return Await(ctx, "the cluster is healthy", func(ctx context.Context) error {
 		leader := ""
@@ -336,7 +347,9 @@ func (c *Cluster) Leader(ctx context.Context) *Node {
 
 // GrowLog grows the Raft log by writing a value of size bytes to a dedicated vault.
 func (c *Cluster) GrowLog(ctx context.Context, size int) error {
-	_, err := c.Admin.Secrets().Put(ctx, &hizov1.PutRequest{Vault: "ballast", Path: "zeros", Fields: map[string][]byte{"f": make([]byte, size)}})
+	_, err := c.Admin.Secrets().Put(ctx, &hizov1.PutRequest{
+		Vault: "ballast", Path: "zeros", Fields: map[string][]byte{"f": make([]byte, size)},
+	})
 	return err
 }
 

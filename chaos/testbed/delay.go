@@ -14,8 +14,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Delay makes the connection between a node and the bridge slow. It takes the node's veth pair out of the bridge and forwards
-// the frames itself after a delay (packet(7)). This needs no kernel module, and existing connections stay open.
+// Delay makes the connection between a node and the bridge slow. It takes the node's veth pair out
+// of the bridge and forwards the frames itself after a delay (packet(7)). This needs no kernel
+// module, and existing connections stay open.
 //
 //	eth0 ─ vethN ─ Delay ─ wN ─ xN ─ br0
 type Delay struct {
@@ -60,7 +61,9 @@ func newDelay(node int, spanOf func(frame []byte) span) (_ *Delay, err error) {
 		{"link", "add", wire, "type", "veth", "peer", "name", end},
 		{"link", "set", wire, "arp", "off", "up"},
 		{"link", "set", end, "master", "br0", "up"},
-		{"link", "set", veth, "arp", "off", "nomaster"}, // with ARP on, it would reply for the bridge's address, and frames for clients would bypass the delay
+		// with ARP on, it would reply for the bridge's address, and frames for clients would bypass
+		// the delay
+		{"link", "set", veth, "arp", "off", "nomaster"},
 	} {
 		if err := run("ip", args...); err != nil {
 			return d, err

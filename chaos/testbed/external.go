@@ -45,5 +45,7 @@ func DialFrom(from netip.Addr) func(ctx context.Context, to string) (net.Conn, e
 // yet.
 func (c *Cluster) NewExternalClient() (*client.Client, error) {
 	n := c.externalClients.Add(1)
-	return client.New(client.Config{Addrs: c.Addrs(), CA: c.CA, Dial: DialFrom(ExternalAddr(byte(200+n/250), byte(1+n%250)))})
+	return client.New(client.Config{
+		Addrs: c.Addrs(), CA: c.CA, Dial: DialFrom(ExternalAddr(byte(200+n/250), byte(1+n%250))),
+	})
 }

@@ -65,7 +65,9 @@ func reexec() error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	if err := cmd.Start(); err != nil {
-		return &MissingError{fmt.Sprintf("permission to create network namespaces (root, or unprivileged user namespaces): %v", err)}
+		return &MissingError{
+			fmt.Sprintf("permission to create network namespaces (root, or unprivileged user namespaces): %v", err),
+		}
 	}
 	signals := make(chan os.Signal, 4)
 	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM)

@@ -19,8 +19,8 @@ import (
 const launchTimeout = 5 * time.Minute
 
 // Launch starts a new cluster in the subdirectory "cluster" of cfg.Dir, which it deletes first. It
-// returns when all nodes are unsealed voters and Admin is logged in. Unless cfg.Loopback is set, the
-// caller must have called Isolate.
+// returns when all nodes are unsealed voters and Admin is logged in. Unless cfg.Loopback is set,
+// the caller must have called Isolate.
 func Launch(ctx context.Context, cfg Config) (c *Cluster, err error) {
 	ctx, cancel := context.WithTimeout(ctx, launchTimeout)
 	defer cancel()
@@ -33,7 +33,8 @@ func Launch(ctx context.Context, cfg Config) (c *Cluster, err error) {
 	}
 	// The nodes run a copy of hizod, so that they restart with the same binary after a rebuild.
 	cfg.Hizod = filepath.Join(cfg.Dir, "hizod")
-	if err := errors.Join(os.RemoveAll(cfg.Dir), os.MkdirAll(cfg.Dir, 0o700), os.WriteFile(cfg.Hizod, program, 0o700)); err != nil {
+	if err := errors.Join(os.RemoveAll(cfg.Dir), os.MkdirAll(cfg.Dir, 0o700),
+		os.WriteFile(cfg.Hizod, program, 0o700)); err != nil {
 		return nil, err
 	}
 	if cfg.Loopback {
@@ -54,7 +55,8 @@ func Launch(ctx context.Context, cfg Config) (c *Cluster, err error) {
 // startOnLoopback has `hizod dev` create the cluster and exit, and then starts the nodes itself.
 func (c *Cluster) startOnLoopback(ctx context.Context) error {
 	dir := filepath.Join(c.Dir, "dev")
-	dev := exec.CommandContext(ctx, c.Hizod, "dev", "--nodes", strconv.Itoa(c.Config.Nodes), "--dir", dir, "--hsm", c.HSM,
+	dev := exec.CommandContext(ctx, c.Hizod, "dev", "--nodes", strconv.Itoa(c.Config.Nodes), "--dir", dir,
+		"--hsm", c.HSM,
 		"--exec", `echo "$HIZO_ADDRS"`)
 	var stderr bytes.Buffer
 	dev.Stderr = &stderr
@@ -72,7 +74,10 @@ func (c *Cluster) startOnLoopback(ctx context.Context) error {
 	}
 	c.token = strings.TrimSpace(string(token))
 	for i, addr := range strings.Split(strings.TrimSpace(string(addrs)), ",") {
-		n := &Node{Number: i + 1, Name: fmt.Sprint("n", i+1), Dir: filepath.Join(dir, "nodes", strconv.Itoa(i+1)), hizod: c.Hizod, loopbackAddr: addr}
+		n := &Node{
+			Number: i + 1, Name: fmt.Sprint("n", i+1), Dir: filepath.Join(dir, "nodes", strconv.Itoa(i+1)),
+			hizod: c.Hizod, loopbackAddr: addr,
+		}
 		n.env = []string{softhsm.ConfEnv + "=" + n.Path("hsm", "softhsm2.conf")}
 		c.Nodes = append(c.Nodes, n)
 		if err := n.Start(); err != nil {
@@ -85,8 +90,8 @@ func (c *Cluster) startOnLoopback(ctx context.Context) error {
 	return c.AwaitHealthy(ctx)
 }
 
-// Restart kills all nodes, starts them again, and waits until the cluster is healthy. It returns the
-// time from their start until then.
+// Restart kills all nodes, starts them again, and waits until the cluster is healthy. It returns
+// the time from their start until then.
 func (c *Cluster) Restart(ctx context.Context) (took time.Duration, err error) {
 	for _, n := range c.Nodes {
 		err = errors.Join(err, n.Stop(syscall.SIGKILL))

@@ -48,7 +48,8 @@ func (c *Cluster) Destroyed() []*Node {
 	return list
 }
 
-// ReplaceDestroyed replaces every node with a destroyed disk. The new node starts without data and joins under the same name.
+// ReplaceDestroyed replaces every node with a destroyed disk. The new node starts without data and
+// joins under the same name.
 func (c *Cluster) ReplaceDestroyed(ctx context.Context) error {
 	for _, n := range c.Destroyed() {
 		if err := c.Replace(ctx, n, false); err != nil {
@@ -59,8 +60,9 @@ func (c *Cluster) ReplaceDestroyed(ctx context.Context) error {
 	return nil
 }
 
-// Replace replaces a node with a destroyed disk as documented: the node is removed and joins again under its old name. With newKey
-// it has a new identity key. Replace can be called again after it failed.
+// Replace replaces a node with a destroyed disk as documented: the node is removed and joins again
+// under its old name. With newKey it has a new identity key. Replace can be called again after it
+// failed.
 func (c *Cluster) Replace(ctx context.Context, n *Node, newKey bool) error {
 	if err := n.Stop(syscall.SIGKILL); err != nil {
 		return err
@@ -138,7 +140,8 @@ func (c *Cluster) Remove(ctx context.Context, n *Node) error {
 // disables this.
 func (c *Cluster) SetMemberCleanup(ctx context.Context, after time.Duration) error {
 	return Await(ctx, "clean-up is set", func(ctx context.Context) error {
-		_, err := c.Admin.Cluster().SetMembership(ctx, &hizov1.SetMembershipRequest{CleanUpAfterMs: new(after.Milliseconds())})
+		_, err := c.Admin.Cluster().SetMembership(ctx,
+			&hizov1.SetMembershipRequest{CleanUpAfterMs: new(after.Milliseconds())})
 		return err
 	})
 }
@@ -176,8 +179,8 @@ func (c *Cluster) Member(ctx context.Context, n *Node) (*hizov1.Member, error) {
 	return nil, nil
 }
 
-// Wipe deletes the data directory of a stopped node, and configures the node to join. With newKey it also creates a new HSM token.
-// The old join token stays in its file, as on a real machine.
+// Wipe deletes the data directory of a stopped node, and configures the node to join. With newKey
+// it also creates a new HSM token. The old join token stays in its file, as on a real machine.
 func (c *Cluster) Wipe(n *Node, newKey bool) error {
 	entries, err := os.ReadDir(n.Data())
 	if err != nil {
@@ -203,7 +206,8 @@ func (c *Cluster) Wipe(n *Node, newKey bool) error {
 	if err != nil || bytes.Contains(config, []byte("join:")) {
 		return err
 	}
-	return os.WriteFile(n.Path("config.yaml"), append(config, "join: {token_file: \""+n.Path("join-token")+"\"}\n"...), 0o600)
+	return os.WriteFile(n.Path("config.yaml"), append(config, "join: {token_file: \""+n.Path("join-token")+"\"}\n"...),
+		0o600)
 }
 
 // admit gives a waiting node its join token and approves it.
@@ -216,7 +220,8 @@ func (c *Cluster) admit(ctx context.Context, n *Node) error {
 		}
 		key := strings.TrimSpace(string(identity))
 		if !given {
-			token, err := c.Admin.Cluster().CreateJoinToken(ctx, &hizov1.JoinTokenRequest{Node: n.Name, KeyFingerprint: key})
+			token, err := c.Admin.Cluster().CreateJoinToken(ctx,
+				&hizov1.JoinTokenRequest{Node: n.Name, KeyFingerprint: key})
 			if err != nil {
 				return err
 			}

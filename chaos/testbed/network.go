@@ -9,8 +9,8 @@ import (
 	"sync"
 )
 
-// Network connects the nodes' network namespaces by a bridge. Its rules say which packets are dropped. Each change replaces all
-// rules, so nothing remains of a fault that has ended.
+// Network connects the nodes' network namespaces by a bridge. Its rules say which packets are
+// dropped. Each change replaces all rules, so nothing remains of a fault that has ended.
 type Network struct {
 	nodes int
 
@@ -35,7 +35,8 @@ func namespace(i int) string { return fmt.Sprintf("n%d", i) }
 // NewNetwork creates the bridge and the network namespaces.
 func NewNetwork(nodes int) (*Network, error) {
 	steps := [][]string{
-		{"link", "add", "br0", "address", "02:00:00:00:00:fe", "type", "bridge"}, // a fixed MAC address; by default it is that of a port, which a Delay may detach
+		// a fixed MAC address; by default it is that of a port, which a Delay may detach
+		{"link", "add", "br0", "address", "02:00:00:00:00:fe", "type", "bridge"},
 		{"addr", "add", "10.77.0.254/24", "dev", "br0"},
 		{"addr", "add", Addr6(254) + "/64", "dev", "br0", "nodad"},
 		{"link", "set", "br0", "up"},
@@ -101,9 +102,11 @@ func counterName(fault string) string { return "of_" + strings.ReplaceAll(fault,
 
 var counterPattern = regexp.MustCompile(`counter (of_\w+) \{\s*packets (\d+) `)
 
-// collectCounters adds up the counters of a node's rules. It is called before the rules are replaced.
+// collectCounters adds up the counters of a node's rules. It is called before the rules are
+// replaced.
 func (n *Network) collectCounters(node int) {
-	out, err := exec.Command("ip", "netns", "exec", namespace(node), "nft", "list", "counters", "table", "inet", "chaos").Output()
+	out, err := exec.Command("ip", "netns", "exec", namespace(node), "nft", "list", "counters", "table", "inet",
+		"chaos").Output()
 	if err != nil {
 		return // no table yet
 	}
@@ -181,7 +184,8 @@ func Between(a, b []int) []Rule {
 func RemoveNetwork(nodes int) {
 	for i := 1; i <= nodes; i++ {
 		_ = run("ip", "netns", "del", namespace(i))
-		_ = run("ip", "link", "del", fmt.Sprintf("veth%d", i)) // the kernel would delete it with the namespace, but asynchronously
+		// the kernel would delete it with the namespace, but asynchronously
+		_ = run("ip", "link", "del", fmt.Sprintf("veth%d", i))
 	}
 	_ = run("ip", "link", "del", "br0")
 }

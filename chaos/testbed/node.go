@@ -58,7 +58,8 @@ func (n *Node) MetricsURL() string {
 	return "http://" + net.JoinHostPort(Addr(n.Number), metricsPort) + "/metrics"
 }
 
-// Data returns the path at which the data directory can be read and changed while the process is stopped.
+// Data returns the path at which the data directory can be read and changed while the process is
+// stopped.
 func (n *Node) Data() string {
 	if n.Disk != nil {
 		return n.Path("disk")
@@ -66,7 +67,8 @@ func (n *Node) Data() string {
 	return n.Path("data")
 }
 
-// InvalidateCache must be called after files in Data were changed, so that the process sees the changes.
+// InvalidateCache must be called after files in Data were changed, so that the process sees the
+// changes.
 func (n *Node) InvalidateCache() error {
 	if n.Disk == nil {
 		return nil

@@ -15,8 +15,8 @@ import (
 	"github.com/gomodule/redigo/redis"
 )
 
-// Redis is a server outside of the cluster. The cluster rotates its passwords. It runs in the clients' network namespace, so every
-// node reaches it over the bridge, and no fault cuts it off.
+// Redis is a server outside of the cluster. The cluster rotates its passwords. It runs in the
+// clients' network namespace, so every node reaches it over the bridge, and no fault cuts it off.
 type Redis struct {
 	Password string // of the user admin
 	cmd      *exec.Cmd
@@ -46,10 +46,12 @@ func StartRedis(ctx context.Context, dir string) (*Redis, error) {
 	r := &Redis{Password: rand.Text()}
 	hash := sha256.Sum256([]byte(r.Password))
 	acl := filepath.Join(dir, "users.acl")
-	if err := os.WriteFile(acl, []byte("user default off\nuser admin on #"+hex.EncodeToString(hash[:])+" ~* &* +@all\n"), 0o600); err != nil {
+	if err := os.WriteFile(acl,
+		[]byte("user default off\nuser admin on #"+hex.EncodeToString(hash[:])+" ~* &* +@all\n"), 0o600); err != nil {
 		return nil, err
 	}
-	r.cmd = exec.Command(program, "--bind", RedisHost, "--port", RedisPort, "--dir", dir, "--aclfile", acl, "--save", "", "--daemonize", "no",
+	r.cmd = exec.Command(program, "--bind", RedisHost, "--port", RedisPort, "--dir", dir, "--aclfile", acl, "--save",
+		"", "--daemonize", "no",
 		"--logfile", filepath.Join(dir, "log"))
 	r.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := r.cmd.Start(); err != nil {
@@ -59,8 +61,10 @@ func StartRedis(ctx context.Context, dir string) (*Redis, error) {
 }
 
 func connect(ctx context.Context, user, password string) (redis.Conn, error) {
-	return redis.DialContext(ctx, "tcp", RedisHost+":"+RedisPort, redis.DialUsername(user), redis.DialPassword(password),
-		redis.DialConnectTimeout(redisTimeout), redis.DialReadTimeout(redisTimeout), redis.DialWriteTimeout(redisTimeout))
+	return redis.DialContext(ctx, "tcp", RedisHost+":"+RedisPort, redis.DialUsername(user),
+		redis.DialPassword(password),
+		redis.DialConnectTimeout(redisTimeout), redis.DialReadTimeout(redisTimeout),
+		redis.DialWriteTimeout(redisTimeout))
 }
 
 // Do runs a command as the administrator.

@@ -9,7 +9,8 @@ import (
 	"github.com/hizo/hizo/chaos/history"
 )
 
-// backups makes one backup after the other. In the history, Key is the name of the backup and Value its digest.
+// backups makes one backup after the other. In the history, Key is the name of the backup and Value
+// its digest.
 func (w *Workload) backups(ctx context.Context) {
 	c, err := w.Connect(w.Admin)
 	if err != nil {

@@ -31,16 +31,22 @@ func (w *Workload) setupLeases(ctx context.Context, c *client.Client) error {
 	_, err := c.Leases().PutRole(ctx, &hizov1.PutLeaseRoleRequest{
 		Vault: Vault, Name: leaseRole, Kind: "redis", Admin: Vault + "/" + rotator,
 		TtlSeconds: int64(leaseTTL / time.Second), MaxTtlSeconds: 3 * int64(leaseTTL/time.Second),
-		Config: map[string]string{"host": testbed.RedisHost, "port": testbed.RedisPort, "tls": "disable", "rules": "+ping"},
+		Config: map[string]string{
+			"host": testbed.RedisHost, "port": testbed.RedisPort, "tls": "disable", "rules": "+ping",
+		},
 	})
 	if err != nil {
 		return err
 	}
-	_, err = c.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: "lease", Text: `permit (principal == Hizo::Workload::"job", action == Hizo::Action::"lease", resource in Hizo::Vault::"` + Vault + `");`})
+	_, err = c.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
+		Name: "lease",
+		Text: `permit (principal == Hizo::Workload::"job", action == Hizo::Action::"lease", resource in Hizo::Vault::"` + Vault + `");`,
+	})
 	return err
 }
 
-// leases issues leases and logs in with their users. Then it revokes a lease, renews and revokes it, or lets it expire.
+// leases issues leases and logs in with their users. Then it revokes a lease, renews and revokes
+// it, or lets it expire.
 func (w *Workload) leases(ctx context.Context, rng *rand.Rand) {
 	if w.Redis == nil {
 		return
@@ -78,7 +84,9 @@ type issuing struct {
 	audit uint64
 }
 
-func (i *issuing) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest, opts ...grpc.CallOption) (*hizov1.IssueLeaseResponse, error) {
+func (i *issuing) Issue(
+	ctx context.Context, req *hizov1.IssueLeaseRequest, opts ...grpc.CallOption,
+) (*hizov1.IssueLeaseResponse, error) {
 	r, err := i.LeaseServiceClient.Issue(ctx, req, opts...)
 	i.audit = r.GetAuditSequence()
 	return r, err
@@ -87,7 +95,9 @@ func (i *issuing) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest, opts
 func (w *Workload) lease(ctx context.Context, c *client.Client, id string, end int) {
 	service := &issuing{LeaseServiceClient: c.Leases()}
 	timed := func(kind string, f func(ctx context.Context) error) history.Event {
-		e := w.Record.Begin(history.Event{Client: "lease", Principal: asJob, Kind: kind, Key: Vault + "/" + leaseRole, Token: id})
+		e := w.Record.Begin(history.Event{
+			Client: "lease", Principal: asJob, Kind: kind, Key: Vault + "/" + leaseRole, Token: id,
+		})
 		call, cancel := context.WithTimeout(ctx, callTimeout)
 		defer cancel()
 		e = outcome(e, f(call))
@@ -148,7 +158,8 @@ func (w *Workload) CheckLeases(ctx context.Context, events []history.Event) (iss
 		case e.Kind == history.Lease && e.Outcome == history.OK:
 			issued++
 		case e.Kind == history.LeaseLogin && e.Reason == "REFUSED":
-			violations = append(violations, fmt.Sprintf("lease: the user of %s, handed out by a call that had succeeded, does not log in", e.Token))
+			violations = append(violations,
+				fmt.Sprintf("lease: the user of %s, handed out by a call that had succeeded, does not log in", e.Token))
 		}
 	}
 	c, err := w.Connect(w.Admin)
@@ -173,11 +184,17 @@ func (w *Workload) CheckLeases(ctx context.Context, events []history.Event) (iss
 		if err != nil {
 			return err
 		}
-		users = slices.DeleteFunc(users, func(u string) bool { return slices.Contains([]string{"default", "admin", rotatedUser}, u) })
-		// If the creation of a user was never confirmed, the cluster keeps the lease for some minutes and drops the user twice.
-		left := slices.DeleteFunc(list.GetLeases(), func(l *hizov1.Lease) bool { return l.GetState() == "revoking" && l.GetLastError() == "" })
+		users = slices.DeleteFunc(users, func(u string) bool {
+			return slices.Contains([]string{"default", "admin", rotatedUser}, u)
+		})
+		// If the creation of a user was never confirmed, the cluster keeps the lease for some
+		// minutes and drops the user twice.
+		left := slices.DeleteFunc(list.GetLeases(), func(l *hizov1.Lease) bool {
+			return l.GetState() == "revoking" && l.GetLastError() == ""
+		})
 		if len(left) > 0 || len(users) > 0 {
-			return fmt.Errorf("%d leases (%s) and these users in Redis: %s", len(left), leaseStates(list.GetLeases()), strings.Join(users, " "))
+			return fmt.Errorf("%d leases (%s) and these users in Redis: %s", len(left), leaseStates(list.GetLeases()),
+				strings.Join(users, " "))
 		}
 		return nil
 	})

@@ -21,12 +21,15 @@ func (w *Workload) setupPipeline(ctx context.Context, c *client.Client) error {
 	if _, err := c.Identities().CreateWorkload(ctx, &hizov1.CreateWorkloadRequest{Name: runner}); err != nil {
 		return err
 	}
-	if _, err := c.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{Vault: Vault, Name: pipeline, Identities: []string{runner}}); err != nil {
+	if _, err := c.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{
+		Vault: Vault, Name: pipeline, Identities: []string{runner},
+	}); err != nil {
 		return err
 	}
-	_, err := c.Pipelines().SetVariables(ctx, &hizov1.SetVariablesRequest{Vault: Vault, Name: pipeline, Set: []*hizov1.PipelineVariable{
-		{Name: variable, Reference: "hizo://" + Vault + "/k0#v"},
-	}})
+	_, err := c.Pipelines().SetVariables(ctx,
+		&hizov1.SetVariablesRequest{Vault: Vault, Name: pipeline, Set: []*hizov1.PipelineVariable{
+			{Name: variable, Reference: "hizo://" + Vault + "/k0#v"},
+		}})
 	return err
 }
 
@@ -55,12 +58,13 @@ func (w *Workload) runPipelines(ctx context.Context) {
 
 func (w *Workload) run(ctx context.Context, c *client.Client) history.Event {
 	e := history.Event{Client: "run", Principal: "workload/" + runner, Kind: history.Inject, Key: Vault + "/k0"}
-	return w.inject(ctx, c, e, &hizov1.InjectRequest{Pipeline: true}, func(key *hybrid.Key, r *hizov1.InjectResponse) (secret.Bytes, uint32, uint64, error) {
-		v := r.GetVariables()[0]
-		value, err := inject.OpenVariable(key, inject.VariableTarget{
-			Cluster: r.GetClusterId(), Principal: r.GetPrincipal(), Pipeline: r.GetPipeline(),
-			Variable: v.GetName(), Source: v.GetSource(), Version: v.GetVersion(),
-		}, v.GetSealed())
-		return value, v.GetVersion(), v.GetAuditSequence(), err
-	})
+	return w.inject(ctx, c, e, &hizov1.InjectRequest{Pipeline: true},
+		func(key *hybrid.Key, r *hizov1.InjectResponse) (secret.Bytes, uint32, uint64, error) {
+			v := r.GetVariables()[0]
+			value, err := inject.OpenVariable(key, inject.VariableTarget{
+				Cluster: r.GetClusterId(), Principal: r.GetPrincipal(), Pipeline: r.GetPipeline(),
+				Variable: v.GetName(), Source: v.GetSource(), Version: v.GetVersion(),
+			}, v.GetSealed())
+			return value, v.GetVersion(), v.GetAuditSequence(), err
+		})
 }

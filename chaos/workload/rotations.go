@@ -42,7 +42,9 @@ func (w *Workload) setupRotation(ctx context.Context, c *client.Client) error {
 	}
 	_, err := c.Rotations().Set(ctx, &hizov1.SetRotationRequest{
 		Vault: Vault, Path: rotated, Target: "redis", EverySeconds: 24 * 3600,
-		Options: map[string]string{"host": testbed.RedisHost, "port": testbed.RedisPort, "tls": "disable", "admin": Vault + "/" + rotator},
+		Options: map[string]string{
+			"host": testbed.RedisHost, "port": testbed.RedisPort, "tls": "disable", "admin": Vault + "/" + rotator,
+		},
 	})
 	return err
 }
@@ -63,9 +65,12 @@ func (w *Workload) rotations(ctx context.Context) {
 		try, done := context.WithTimeout(ctx, callTimeout)
 		_, _ = c.Rotations().DryRun(try, &hizov1.RotationRequest{Vault: Vault, Path: rotated})
 		done()
-		e := w.Record.Begin(history.Event{Client: "rotator", Kind: history.Rotate, Key: Vault + "/" + rotated, Request: client.NewRequestID()})
+		e := w.Record.Begin(history.Event{
+			Client: "rotator", Kind: history.Rotate, Key: Vault + "/" + rotated, Request: client.NewRequestID(),
+		})
 		call, cancel := context.WithTimeout(ctx, callTimeout)
-		r, err := c.Rotations().Run(client.WithRequestID(call, e.Request), &hizov1.RotationRequest{Vault: Vault, Path: rotated})
+		r, err := c.Rotations().Run(client.WithRequestID(call, e.Request),
+			&hizov1.RotationRequest{Vault: Vault, Path: rotated})
 		cancel()
 		e = outcome(e, err)
 		e.Version = r.GetAttempt()
@@ -95,10 +100,13 @@ func (w *Workload) logins(ctx context.Context) {
 		return e, string(r.GetFields()["password"])
 	}
 	for ctx.Err() == nil {
-		e, password := current(w.Record.Begin(history.Event{Client: "login", Principal: asAdmin, Kind: history.RotatedLogin, Key: Vault + "/" + rotated}))
+		e, password := current(w.Record.Begin(history.Event{
+			Client: "login", Principal: asAdmin, Kind: history.RotatedLogin, Key: Vault + "/" + rotated,
+		}))
 		if e.Outcome == history.OK {
 			w.canary(password)
-			if err := w.Redis.Login(ctx, rotatedUser, password); err != nil && strings.HasPrefix(err.Error(), "WRONGPASS") {
+			if err := w.Redis.Login(ctx, rotatedUser, password); err != nil &&
+				strings.HasPrefix(err.Error(), "WRONGPASS") {
 				// The value may have been rotated between the reveal and the login. If it is still
 				// current, it was not.
 				if again, _ := current(e); again.Outcome == history.OK && again.Version == e.Version {

@@ -14,10 +14,12 @@ import (
 	"github.com/hizo/hizo/chaos/history"
 )
 
-// marker is the path of the last put of a run. When a watch has reported it, it has reported everything.
+// marker is the path of the last put of a run. When a watch has reported it, it has reported
+// everything.
 const marker = "marker"
 
-// watchers returns the configurations of all watches. They are open from the start of the run until they have reported the marker.
+// watchers returns the configurations of all watches. They are open from the start of the run until
+// they have reported the marker.
 func (w *Workload) watchers() map[string]client.WatchConfig {
 	one := client.WatchConfig{Secrets: []string{Vault + "/" + marker}}
 	for i := range min(2, w.Keys) {
@@ -30,8 +32,9 @@ func (w *Workload) watchers() map[string]client.WatchConfig {
 	}
 }
 
-// StartWatches opens all watches and returns when they have begun. The returned function puts the marker and waits until all watches have
-// reported it. It returns a violation for each watch that did not.
+// StartWatches opens all watches and returns when they have begun. The returned function puts the
+// marker and waits until all watches have reported it. It returns a violation for each watch that
+// did not.
 func (w *Workload) StartWatches(ctx context.Context) (finish func(context.Context) []string, err error) {
 	ctx, stop := context.WithCancel(ctx)
 	var all sync.WaitGroup
@@ -66,16 +69,23 @@ func (w *Workload) StartWatches(ctx context.Context) (finish func(context.Contex
 			return []string{err.Error()}
 		}
 		defer c.Close()
-		// Reveal the marker as well. The audit log is exported up to the last release, so the export then includes the put.
-		put := w.Record.Begin(history.Event{Client: "watch", Principal: asAdmin, Kind: history.Put, Key: Vault + "/" + marker, Value: marker})
-		response, err := c.Secrets().Put(ctx, &hizov1.PutRequest{Vault: Vault, Path: marker, Fields: map[string][]byte{"v": []byte(marker)}})
+		// Reveal the marker as well. The audit log is exported up to the last release, so the
+		// export then includes the put.
+		put := w.Record.Begin(history.Event{
+			Client: "watch", Principal: asAdmin, Kind: history.Put, Key: Vault + "/" + marker, Value: marker,
+		})
+		response, err := c.Secrets().Put(ctx, &hizov1.PutRequest{
+			Vault: Vault, Path: marker, Fields: map[string][]byte{"v": []byte(marker)},
+		})
 		put = outcome(put, err)
 		put.Version = response.GetVersion()
 		w.Record.End(put)
 		if err != nil {
 			return []string{fmt.Sprintf("liveness: the last put: %v", err)}
 		}
-		w.reveal(ctx, c, history.Event{Client: "watch", Principal: asAdmin, Kind: history.Reveal, Key: Vault + "/" + marker}, marker)
+		w.reveal(ctx, c, history.Event{
+			Client: "watch", Principal: asAdmin, Kind: history.Reveal, Key: Vault + "/" + marker,
+		}, marker)
 		for name, done := range ended {
 			select {
 			case <-done:
@@ -98,7 +108,9 @@ func about(cfg client.WatchConfig) string {
 
 // follow records the events of one watch. The watch may repeat events after it resumes from its
 // cursor.
-func (w *Workload) follow(ctx context.Context, c *client.Client, name string, cfg client.WatchConfig, begun, done chan struct{}) {
+func (w *Workload) follow(
+	ctx context.Context, c *client.Client, name string, cfg client.WatchConfig, begun, done chan struct{},
+) {
 	note := func(e history.Event) {
 		e.Client, e.Outcome = name, history.OK
 		w.Record.End(w.Record.Begin(e))

@@ -1,5 +1,5 @@
-// Package workload has the clients of a chaos run. Each client repeats one kind of call and records every call with its result. Package check
-// judges the results later.
+// Package workload has the clients of a chaos run. Each client repeats one kind of call and records
+// every call with its result. Package check judges the results later.
 package workload
 
 import (
@@ -23,8 +23,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Vault is the vault of the workload's secrets. Its name is long enough to be searched for. Disks may have it, because audit records contain
-// names, but it must not appear in the network traffic.
+// Vault is the vault of the workload's secrets. Its name is long enough to be searched for. Disks
+// may have it, because audit records contain names, but it must not appear in the network traffic.
 const Vault = "vault-of-the-chaos-run"
 
 // The principals of a run.
@@ -68,7 +68,8 @@ func (w *Workload) Setup(ctx context.Context) error {
 	if _, err := c.Vaults().CreateVault(ctx, &hizov1.CreateVaultRequest{Name: Vault}); err != nil {
 		return err
 	}
-	if _, err := c.Identities().CreateUser(ctx, &hizov1.CreateUserRequest{Name: "sec", Password: []byte(password)}); err != nil {
+	if _, err := c.Identities().CreateUser(ctx,
+		&hizov1.CreateUserRequest{Name: "sec", Password: []byte(password)}); err != nil {
 		return err
 	}
 	if _, err := c.Identities().GrantRole(ctx, &hizov1.RoleRequest{Role: "SecurityEngineer", Name: "sec"}); err != nil {
@@ -86,11 +87,15 @@ func (w *Workload) Setup(ctx context.Context) error {
 	if err := w.setupPipeline(ctx, c); err != nil {
 		return err
 	}
-	_, err = c.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: "job", Text: `permit (principal == Hizo::Workload::"job", action == Hizo::Action::"inject", resource in Hizo::Vault::"` + Vault + `");`})
+	_, err = c.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
+		Name: "job",
+		Text: `permit (principal == Hizo::Workload::"job", action == Hizo::Action::"inject", resource in Hizo::Vault::"` + Vault + `");`,
+	})
 	return err
 }
 
-// password belongs to the user whose logins are revoked. The cluster is deleted after the run, so the password may be public.
+// password belongs to the user whose logins are revoked. The cluster is deleted after the run, so
+// the password may be public.
 const password = "correct horse battery staple, thirty-two"
 
 // Canaries returns strings that must not appear on disks or in the network traffic. The first is
@@ -203,7 +208,9 @@ func (w *Workload) runRegisterOps(ctx context.Context, name string, rng *rand.Ra
 		case n < 50:
 			e = w.reveal(ctx, c, history.Event{Client: name, Principal: asAdmin, Kind: history.Reveal, Key: key}, path)
 		default:
-			e = history.Event{Client: name, Kind: history.Put, Key: key, Value: w.value(), Request: client.NewRequestID()}
+			e = history.Event{
+				Client: name, Kind: history.Put, Key: key, Value: w.value(), Request: client.NewRequestID(),
+			}
 			req := &hizov1.PutRequest{Vault: Vault, Path: path, Fields: map[string][]byte{"v": []byte(e.Value)}}
 			if n >= 80 {
 				e.Kind, e.CAS = history.CAS, seen[key]
@@ -246,9 +253,13 @@ func (w *Workload) Reread(ctx context.Context) error {
 	for i := range w.Keys {
 		keys.Go(func() {
 			path := fmt.Sprintf("k%d", i)
-			e := w.reveal(ctx, c, history.Event{Client: "reread", Principal: asAdmin, Kind: history.Reveal, Key: Vault + "/" + path}, path)
+			e := w.reveal(ctx, c, history.Event{
+				Client: "reread", Principal: asAdmin, Kind: history.Reveal, Key: Vault + "/" + path,
+			}, path)
 			for version := e.Version; version > 0 && version+fsm.MaxVersions > e.Version+1; version-- {
-				one := w.Record.Begin(history.Event{Client: "reread", Principal: asAdmin, Kind: history.Reread, Key: e.Key, Version: version})
+				one := w.Record.Begin(history.Event{
+					Client: "reread", Principal: asAdmin, Kind: history.Reread, Key: e.Key, Version: version,
+				})
 				call, cancel := context.WithTimeout(ctx, callTimeout)
 				r, err := c.Secrets().Reveal(call, &hizov1.RevealRequest{Vault: Vault, Path: path, Version: version})
 				cancel()
@@ -280,7 +291,9 @@ func (w *Workload) injects(ctx context.Context, name string, rng *rand.Rand) {
 				break
 			}
 			path, key := w.key(rng)
-			e := w.injectSecret(ctx, c, history.Event{Client: name, Principal: asJob, Kind: history.Inject, Key: key}, path)
+			e := w.injectSecret(ctx, c, history.Event{
+				Client: name, Principal: asJob, Kind: history.Inject, Key: key,
+			}, path)
 			pause(ctx, e)
 		}
 		_ = c.Close()
@@ -303,7 +316,9 @@ func (w *Workload) login(ctx context.Context, admin *client.Client, name, worklo
 	key := make([]byte, 32)
 	_, _ = crand.Read(key)
 	e := w.Record.Begin(history.Event{Client: name, Kind: history.Login})
-	login, err := anonymous.Auth().LoginWorkload(ctx, &hizov1.LoginWorkloadRequest{Workload: workload, SecretId: id.GetSecretId(), ClientKey: key})
+	login, err := anonymous.Auth().LoginWorkload(ctx, &hizov1.LoginWorkloadRequest{
+		Workload: workload, SecretId: id.GetSecretId(), ClientKey: key,
+	})
 	w.Record.End(outcome(e, err))
 	if err != nil {
 		return nil, err
@@ -311,7 +326,8 @@ func (w *Workload) login(ctx context.Context, admin *client.Client, name, worklo
 	return w.Connect(login.GetToken())
 }
 
-// inject makes one call and opens the injected value. value returns the value, its version and the number of its audit record.
+// inject makes one call and opens the injected value. value returns the value, its version and the
+// number of its audit record.
 func (w *Workload) inject(ctx context.Context, c *client.Client, e history.Event, request *hizov1.InjectRequest,
 	value func(*hybrid.Key, *hizov1.InjectResponse) (secret.Bytes, uint32, uint64, error)) history.Event {
 	key, err := hybrid.NewKey()
@@ -336,13 +352,15 @@ func (w *Workload) inject(ctx context.Context, c *client.Client, e history.Event
 
 func (w *Workload) injectSecret(ctx context.Context, c *client.Client, e history.Event, path string) history.Event {
 	request := &hizov1.InjectRequest{Refs: []*hizov1.InjectRequest_Ref{{Vault: Vault, Path: path, Field: "v"}}}
-	return w.inject(ctx, c, e, request, func(key *hybrid.Key, r *hizov1.InjectResponse) (secret.Bytes, uint32, uint64, error) {
-		v := r.GetValues()[0]
-		value, err := inject.OpenValue(key, inject.Target{
-			Cluster: r.GetClusterId(), Principal: r.GetPrincipal(), Vault: Vault, Path: path, Field: "v", Version: v.GetVersion(),
-		}, v.GetSealed())
-		return value, v.GetVersion(), v.GetAuditSequence(), err
-	})
+	return w.inject(ctx, c, e, request,
+		func(key *hybrid.Key, r *hizov1.InjectResponse) (secret.Bytes, uint32, uint64, error) {
+			v := r.GetValues()[0]
+			value, err := inject.OpenValue(key, inject.Target{
+				Cluster: r.GetClusterId(), Principal: r.GetPrincipal(), Vault: Vault, Path: path, Field: "v",
+				Version: v.GetVersion(),
+			}, v.GetSealed())
+			return value, v.GetVersion(), v.GetAuditSequence(), err
+		})
 }
 
 // revocations logs a user in, shares the token between two clients, and revokes it while they keep
@@ -388,7 +406,9 @@ func (w *Workload) useAndRevoke(ctx context.Context, id, token string, use time.
 			rng := rand.New(rand.NewPCG(seed, uint64(i)))
 			for ctx.Err() == nil {
 				path, key := w.key(rng)
-				pause(ctx, w.reveal(ctx, c, history.Event{Client: fmt.Sprintf("sec%d", i), Principal: check.Session, Kind: history.UseOf, Key: key, Token: id}, path))
+				pause(ctx, w.reveal(ctx, c, history.Event{
+					Client: fmt.Sprintf("sec%d", i), Principal: check.Session, Kind: history.UseOf, Key: key, Token: id,
+				}, path))
 			}
 		})
 	}

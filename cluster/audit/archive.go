@@ -53,7 +53,8 @@ func VerifyArchive(ctx context.Context, dir fs.FS, from State) (Report, error) {
 		}
 	}
 	if !found {
-		return Report{}, errors.New("the directory contains no archive objects: pass the directory that is named after the cluster's ID")
+		return Report{}, errors.New(
+			"the directory contains no archive objects: pass the directory that is named after the cluster's ID")
 	}
 	return all, nil
 }
@@ -69,7 +70,9 @@ func verifyObject(dir fs.FS, name string, state State) (Report, error) {
 	case last+1 < state.Size:
 		state = state.trust().InitialState()
 	case first > state.Size && state.Size > 0:
-		return Report{}, &VerifyError{Line: 1, From: state.Size, Seq: first - 1, Reason: "no object before this one holds these records"}
+		return Report{}, &VerifyError{
+			Line: 1, From: state.Size, Seq: first - 1, Reason: "no object before this one holds these records",
+		}
 	}
 	f, err := dir.Open(name)
 	if err != nil {
@@ -78,7 +81,9 @@ func verifyObject(dir fs.FS, name string, state State) (Report, error) {
 	defer f.Close()
 	r, err := Verify(f, state)
 	if err == nil && (r.First != first || r.State.Size != last+1 || r.Unsigned > 0) {
-		err = &VerifyError{Line: 1, From: first, Seq: last, Reason: "the object does not hold the signed records that its name says"}
+		err = &VerifyError{
+			Line: 1, From: first, Seq: last, Reason: "the object does not hold the signed records that its name says",
+		}
 	}
 	return r, err
 }

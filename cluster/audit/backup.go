@@ -34,7 +34,8 @@ func VerifyBackup(r io.Reader, trust Trust) (BackupReport, error) {
 	}
 	h := file.Header()
 	if h.Cluster != trust.Cluster {
-		return BackupReport{}, fmt.Errorf("the backup is of cluster %s, but the trust file is for %s", h.Cluster, trust.Cluster)
+		return BackupReport{}, fmt.Errorf("the backup is of cluster %s, but the trust file is for %s", h.Cluster,
+			trust.Cluster)
 	}
 	if err := file.Skip(); err != nil {
 		return BackupReport{}, err
@@ -81,7 +82,8 @@ func (b *BackupReport) check(p backup.Proof, trust Trust) error {
 	if err != nil {
 		return err
 	}
-	if err := tlog.CheckTree(tlog.TreeProof(proof), int64(state.Size), root, int64(b.Header.Records), tlog.Hash(b.Header.Root)); err != nil {
+	if err := tlog.CheckTree(tlog.TreeProof(proof), int64(state.Size), root, int64(b.Header.Records),
+		tlog.Hash(b.Header.Root)); err != nil {
 		return fmt.Errorf("its audit log is not the beginning of the log that the members signed: %w", err)
 	}
 	return nil
@@ -109,7 +111,8 @@ func followChain(chain []backup.Link, trust Trust) (State, tlog.Hash, error) {
 			if err != nil {
 				return fail(i, "%w", err)
 			}
-			if err := tlog.CheckTree(tlog.TreeProof(proof), int64(link.Size), now, int64(state.Size), root); err != nil {
+			if err := tlog.CheckTree(tlog.TreeProof(proof), int64(link.Size), now, int64(state.Size),
+				root); err != nil {
 				return fail(i, "it does not extend the one before: %w", err)
 			}
 		} else if len(link.Extends) > 0 || len(link.Members) == 0 {
@@ -202,7 +205,8 @@ func (s *State) applyMembership(r Record, hash tlog.Hash, live Signers) error {
 	case actionRestore:
 		if !slices.Contains(s.Restores, hash) {
 			return fmt.Errorf("it says that the cluster was restored from a backup, which no earlier record can prove: "+
-				"if that is true, use the trust file that hizod restore printed, which ends in %s", hex.EncodeToString(hash[:]))
+				"if that is true, use the trust file that hizod restore printed, which ends in %s",
+				hex.EncodeToString(hash[:]))
 		}
 		clear(live)
 		s.Restore = restore
@@ -240,7 +244,8 @@ func (s *State) checkQuorum(n Note, live Signers) error {
 func (s *State) applyRecovery(r Record, hash tlog.Hash, live Signers) error {
 	if !slices.Contains(s.Restores, hash) {
 		return fmt.Errorf("it says that most nodes were lost permanently and that the cluster continued without them (%s), which the other nodes can't "+
-			"prove: if that is true (docs/recovery.md), append %s to the line of the trust file, after a space", r.Detail, hex.EncodeToString(hash[:]))
+			"prove: if that is true (docs/recovery.md), append %s to the line of the trust file, after a space",
+			r.Detail, hex.EncodeToString(hash[:]))
 	}
 	first, _, _ := strings.Cut(r.Detail, " ")
 	names, ok := strings.CutPrefix(first, "gave_up=")
@@ -257,7 +262,8 @@ func (s *State) applyRecovery(r Record, hash tlog.Hash, live Signers) error {
 	return nil
 }
 
-// parseSigner reads "cluster=HEX node=ID key=BASE64". The record of a restore also has the origin of the new log.
+// parseSigner reads "cluster=HEX node=ID key=BASE64". The record of a restore also has the origin
+// of the new log.
 func parseSigner(action, detail string) (cluster, node string, key []byte, restore string, err error) {
 	if action != actionRestore {
 		cluster, node, key, err = parseMember(detail)

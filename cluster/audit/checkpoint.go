@@ -14,8 +14,8 @@ import (
 	"github.com/hizo/hizo/crypto/identity"
 )
 
-// Checkpoint is a statement of the tree's size and root hash. Its text is a C2SP tlog-checkpoint with one
-// extension line:
+// Checkpoint is a statement of the tree's size and root hash. Its text is a C2SP tlog-checkpoint
+// with one extension line:
 //
 //	hizo/<cluster id>
 //	<size>
@@ -30,21 +30,23 @@ type Checkpoint struct {
 
 // Text returns the text that nodes sign.
 func (c Checkpoint) Text() []byte {
-	return fmt.Appendf(nil, "%s\n%d\n%s\ntime %d\n", c.Origin, c.Size, base64.StdEncoding.EncodeToString(c.Root[:]), c.Time)
+	return fmt.Appendf(nil, "%s\n%d\n%s\ntime %d\n", c.Origin, c.Size, base64.StdEncoding.EncodeToString(c.Root[:]),
+		c.Time)
 }
 
 // Origin is the origin line of a cluster's checkpoints.
 func Origin(cluster string) string { return "hizo/" + cluster }
 
-// Signature is the signature of one node over the text. The node's key decides the algorithm (package identity).
+// Signature is the signature of one node over the text. The node's key decides the algorithm
+// (package identity).
 type Signature struct {
 	Node      string
 	Key       [4]byte // first bytes of the SHA-256 of the node's PKIX public key
 	Signature []byte
 }
 
-// Note is a signed checkpoint in the format of C2SP signed-note: the text, an empty line, and one line
-// "— NODE BASE64(key hash ‖ signature)" for each signature.
+// Note is a signed checkpoint in the format of C2SP signed-note: the text, an empty line, and one
+// line "— NODE BASE64(key hash ‖ signature)" for each signature.
 type Note struct {
 	Checkpoint
 	Signatures []Signature

@@ -68,7 +68,9 @@ func NewWriter(w io.Writer, cluster string, genesis tlog.Hash, from uint64) (*Wr
 }
 
 func headerOf(cluster string, genesis tlog.Hash, from uint64) Header {
-	return Header{Type: typeHeader, Format: Format, Cluster: cluster, Genesis: hex.EncodeToString(genesis[:]), From: from}
+	return Header{
+		Type: typeHeader, Format: Format, Cluster: cluster, Genesis: hex.EncodeToString(genesis[:]), From: from,
+	}
 }
 
 // Leaf adds the next leaf.
@@ -92,7 +94,9 @@ func (e *Writer) Checkpoint(note string) error {
 func (e *Writer) Close() error { return e.line(e.end()) }
 
 func (e *Writer) end() endLine {
-	return endLine{Type: typeEnd, Leaves: e.leaves, Checkpoints: e.checkpoints, SHA256: hex.EncodeToString(e.sum.Sum(nil))}
+	return endLine{
+		Type: typeEnd, Leaves: e.leaves, Checkpoints: e.checkpoints, SHA256: hex.EncodeToString(e.sum.Sum(nil)),
+	}
 }
 
 func (e *Writer) line(v any) error {
@@ -159,7 +163,8 @@ func appendString(b []byte, s string) []byte {
 	return append(append(append(b, '"'), s...), '"')
 }
 
-// LeafOfLine returns the leaf in a line of an export, and false if the line has none. It verifies nothing.
+// LeafOfLine returns the leaf in a line of an export, and false if the line has none. It verifies
+// nothing.
 func LeafOfLine(line []byte) ([]byte, bool) {
 	_, text, found := bytes.Cut(line, []byte(`,"leaf":"`))
 	if !found || !bytes.HasPrefix(line, []byte(leafLineStart)) {
@@ -198,7 +203,8 @@ const maxRestores = 64
 // ParseTrust reads a trust file, which has one line. It ignores white space around it.
 func ParseTrust(text string) (Trust, error) {
 	fields := strings.Fields(text)
-	bad := fmt.Errorf("not a trust file: it holds one line %q, as `hizo cluster init` prints it", trustWord+" CLUSTER FINGERPRINT")
+	bad := fmt.Errorf("not a trust file: it holds one line %q, as `hizo cluster init` prints it",
+		trustWord+" CLUSTER FINGERPRINT")
 	if len(fields) < 3 || len(fields) > 3+maxRestores || fields[0] != trustWord || strings.ToLower(text) != text {
 		return Trust{}, bad
 	}

@@ -1,8 +1,8 @@
 // Package audit verifies the audit log offline. It defines the canonical form of records (leaves),
 // signed checkpoints and the export format.
 //
-// It imports neither the state machine nor the network, so that the command line program stays small. A test compares its
-// leaves with those of the state machine.
+// It imports neither the state machine nor the network, so that the command line program stays
+// small. A test compares its leaves with those of the state machine.
 package audit
 
 import (
@@ -36,7 +36,8 @@ type Record struct {
 // ErrLeaf means that bytes are not a valid leaf.
 var ErrLeaf = errors.New("not an audit leaf of a known format")
 
-// leafFormat is the first byte of every leaf. The state machine writes the same layout (fsm.AuditRecord.LeafBytes):
+// leafFormat is the first byte of every leaf. The state machine writes the same layout
+// (fsm.AuditRecord.LeafBytes):
 //
 //	format ‖ sealed ‖ seq ‖ index ‖ time ‖ principal ‖ action ‖ resource ‖ version ‖ decision ‖
 //	policies ‖ outcome ‖ detail ‖ count ‖ generation

@@ -17,7 +17,8 @@ import (
 type Start struct {
 	// Edge has the roots of the complete subtrees of those records, largest first.
 	Edge []tlog.Hash `json:"edge,omitempty"`
-	// Chain leads from a trusted record to the first checkpoint that covers all of them, as in the proof of a backup.
+	// Chain leads from a trusted record to the first checkpoint that covers all of them, as in the
+	// proof of a backup.
 	Chain []backup.Link `json:"chain"`
 }
 
@@ -61,7 +62,10 @@ func (v *verifier) checkKnownRoot() error {
 		return nil
 	}
 	if v.tree.root() != v.root {
-		return &VerifyError{Line: v.line, From: v.first, Seq: max(v.first+1, v.known) - 1, Reason: "these records do not belong to the log that the members signed"}
+		return &VerifyError{
+			Line: v.line, From: v.first, Seq: max(v.first+1, v.known) - 1,
+			Reason: "these records do not belong to the log that the members signed",
+		}
 	}
 	v.state.Edge = slices.Clone(v.tree.edge)
 	return nil

@@ -2,8 +2,8 @@ package audit
 
 import "golang.org/x/mod/sumdb/tlog"
 
-// tree is a Merkle tree (RFC 6962, section 2.1) to which leaf hashes are appended. It keeps only the roots of its complete
-// subtrees: one for each set bit of size, the largest first.
+// tree is a Merkle tree (RFC 6962, section 2.1) to which leaf hashes are appended. It keeps only
+// the roots of its complete subtrees: one for each set bit of size, the largest first.
 type tree struct {
 	size uint64
 	edge []tlog.Hash

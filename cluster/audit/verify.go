@@ -33,7 +33,8 @@ func (f *VerifyError) Error() string {
 	return fmt.Sprintf("the audit export failed verification: line %d (%s): %s", f.Line, where, f.Reason)
 }
 
-// State is the result of a verification, from which the next one can continue. It is stored as JSON.
+// State is the result of a verification, from which the next one can continue. It is stored as
+// JSON.
 type State struct {
 	Cluster string      `json:"cluster"`
 	Genesis tlog.Hash   `json:"genesis"`
@@ -134,7 +135,8 @@ func (v *verifier) readLine() ([]byte, error) {
 			v.buf = line
 			return line, nil
 		case errors.Is(err, io.EOF):
-			return nil, v.errorf("the export ends here, without its end line: it was cut, or `hizo audit export` failed: export again")
+			return nil, v.errorf(
+				"the export ends here, without its end line: it was cut, or `hizo audit export` failed: export again")
 		case !errors.Is(err, bufio.ErrBufferFull):
 			return nil, err
 		}
@@ -316,7 +318,9 @@ func (v *verifier) verifyCheckpoint(line []byte) error {
 		return v.errorf("%v", err)
 	}
 	bad := func(format string, args ...any) error {
-		return &VerifyError{Line: v.line, From: v.state.Size, Seq: max(v.tree.size, 1) - 1, Reason: fmt.Sprintf(format, args...)}
+		return &VerifyError{
+			Line: v.line, From: v.state.Size, Seq: max(v.tree.size, 1) - 1, Reason: fmt.Sprintf(format, args...),
+		}
 	}
 	known := v.known > 0 && v.tree.size <= v.known
 	switch {
@@ -353,7 +357,8 @@ func (v *verifier) verifyEnd(line []byte) (Report, error) {
 		return Report{}, v.errorf("there is something after the end line")
 	}
 	if v.tree.size < v.known {
-		return Report{}, v.errorf("the export ends before the checkpoint over %d records, which has to prove it", v.known)
+		return Report{}, v.errorf("the export ends before the checkpoint over %d records, which has to prove it",
+			v.known)
 	}
 	return Report{
 		First: v.first, FirstTime: v.firstTime,

@@ -108,8 +108,9 @@ func (l *testLog) add(r audit.Record) {
 func (l *testLog) records(n int) {
 	for i := range n {
 		l.add(audit.Record{
-			Principal: "user/alice", Action: "reveal", Resource: "ml/db/main", Version: uint32(i + 1), Policies: []string{"shipped/security-engineer-secrets"},
-			Count: 1, Generation: 1, Sealed: bytes.Repeat([]byte{byte(i), 7}, 20),
+			Principal: "user/alice", Action: "reveal", Resource: "ml/db/main", Version: uint32(i + 1),
+			Policies: []string{"shipped/security-engineer-secrets"},
+			Count:    1, Generation: 1, Sealed: bytes.Repeat([]byte{byte(i), 7}, 20),
 		})
 	}
 }
@@ -230,7 +231,8 @@ func TestFindsOneChangedByte(t *testing.T) {
 			}
 			// Removing a newline joins two lines, and adding one splits a line.
 			if fault.Line != line {
-				t.Fatalf("byte %d (%q) of line %d: the fault is said to be at line %d: %v", i, export[i], line, fault.Line, err)
+				t.Fatalf("byte %d (%q) of line %d: the fault is said to be at line %d: %v", i, export[i], line,
+					fault.Line, err)
 			}
 		}
 		if export[i] == '\n' {
@@ -262,7 +264,8 @@ func TestFindsWhatIsMissingOrAdded(t *testing.T) {
 		check(fmt.Sprintf("line %d removed", i+1), join(lines[:i], lines[i+1:]))
 		check(fmt.Sprintf("line %d twice", i+1), join(lines[:i+1], lines[i:]))
 		if i+1 < len(lines) {
-			check(fmt.Sprintf("lines %d and %d swapped", i+1, i+2), join(lines[:i], lines[i+1:i+2], lines[i:i+1], lines[i+2:]))
+			check(fmt.Sprintf("lines %d and %d swapped", i+1, i+2),
+				join(lines[:i], lines[i+1:i+2], lines[i:i+1], lines[i+2:]))
 		}
 		check(fmt.Sprintf("cut before line %d", i+1), join(lines[:i]))
 	}
@@ -292,20 +295,42 @@ func TestFindsARewrittenHistory(t *testing.T) {
 		"one of three, twice":              func(l *testLog) { l.records(1); l.checkpoint(a, a) },
 		"an unknown signer":                func(l *testLog) { l.records(1); l.checkpoint(a, evil) },
 		"a majority and an unknown signer": func(l *testLog) { l.records(1); l.checkpoint(a, b, evil) },
-		"a name with another key":          func(l *testLog) { l.records(1); l.checkpoint(a, &node{id: "n2", key: evil.key, pkix: evil.pkix}) },
-		"a name with another's hint":       func(l *testLog) { l.records(1); l.checkpoint(a, &node{id: "n2", key: evil.key, pkix: b.pkix}) },
-		"members added by themselves":      func(l *testLog) { l.member("approve", evil); l.checkpoint(evil, a) },
-		"members removed by the rest":      func(l *testLog) { l.member("remove", b); l.member("remove", c); l.checkpoint(a) },
-		"a removed member still signs":     func(l *testLog) { l.member("remove", b); l.checkpoint(a, c); l.records(1); l.checkpoint(a, b) },
+		"a name with another key": func(l *testLog) {
+			l.records(1)
+			l.checkpoint(a, &node{id: "n2", key: evil.key, pkix: evil.pkix})
+		},
+		"a name with another's hint": func(l *testLog) {
+			l.records(1)
+			l.checkpoint(a, &node{id: "n2", key: evil.key, pkix: b.pkix})
+		},
+		"members added by themselves": func(l *testLog) { l.member("approve", evil); l.checkpoint(evil, a) },
+		"members removed by the rest": func(l *testLog) {
+			l.member("remove", b)
+			l.member("remove", c)
+			l.checkpoint(a)
+		},
+		"a removed member still signs": func(l *testLog) {
+			l.member("remove", b)
+			l.checkpoint(a, c)
+			l.records(1)
+			l.checkpoint(a, b)
+		},
 		"a refused approval": func(l *testLog) {
 			l.add(audit.Record{Action: "approve", Detail: evil.detail(), Outcome: 18})
 			l.checkpoint(a, evil)
 		},
-		"a second genesis":               func(l *testLog) { l.member("genesis", evil); l.checkpoint(a, b) },
-		"an approval without a member":   func(l *testLog) { l.add(audit.Record{Action: "approve"}); l.checkpoint(a, b) },
-		"a checkpoint of another log":    func(l *testLog) { l.forged(a, b, func(c *audit.Checkpoint) { c.Origin = "hizo/other" }) },
-		"a checkpoint of another size":   func(l *testLog) { l.forged(a, b, func(c *audit.Checkpoint) { c.Size++ }) },
-		"a checkpoint of another root":   func(l *testLog) { l.forged(a, b, func(c *audit.Checkpoint) { c.Root[5] ^= 1 }) },
+		"a second genesis": func(l *testLog) { l.member("genesis", evil); l.checkpoint(a, b) },
+		"an approval without a member": func(l *testLog) {
+			l.add(audit.Record{Action: "approve"})
+			l.checkpoint(a, b)
+		},
+		"a checkpoint of another log": func(l *testLog) {
+			l.forged(a, b, func(c *audit.Checkpoint) { c.Origin = "hizo/other" })
+		},
+		"a checkpoint of another size": func(l *testLog) { l.forged(a, b, func(c *audit.Checkpoint) { c.Size++ }) },
+		"a checkpoint of another root": func(l *testLog) {
+			l.forged(a, b, func(c *audit.Checkpoint) { c.Root[5] ^= 1 })
+		},
 		"text changed behind signatures": func(l *testLog) { l.altered(a, b, func(c *audit.Checkpoint) { c.Time++ }) },
 	}
 	for what, forge := range cases {
@@ -397,7 +422,8 @@ func TestTrustText(t *testing.T) {
 		t.Errorf("got %v, %v", got, err)
 	}
 	for _, bad := range []string{"", "hizo-trust-v1", "hizo-trust-v2 " + clusterID + " " + strings.Repeat("0", 64),
-		"hizo-trust-v1 00 " + strings.Repeat("0", 64), "hizo-trust-v1 " + clusterID + " 00", strings.ToUpper(trust.String()), trust.String() + " x"} {
+		"hizo-trust-v1 00 " + strings.Repeat("0", 64), "hizo-trust-v1 " + clusterID + " 00",
+		strings.ToUpper(trust.String()), trust.String() + " x"} {
 		if _, err := audit.ParseTrust(bad); err == nil {
 			t.Errorf("%q passed", bad)
 		}
@@ -407,9 +433,14 @@ func TestTrustText(t *testing.T) {
 // The format is a contract with exports that lie in archives.
 func TestExportGolden(t *testing.T) {
 	l := &testLog{t: t}
-	l.add(audit.Record{Principal: "node/n1", Action: "genesis", Resource: "cluster", Detail: "cluster=" + clusterID + " node=n1 key=AAAA"})
+	l.add(audit.Record{
+		Principal: "node/n1", Action: "genesis", Resource: "cluster",
+		Detail: "cluster=" + clusterID + " node=n1 key=AAAA",
+	})
 	l.records(1)
-	n := audit.Note{Checkpoint: l.state(), Signatures: []audit.Signature{{Node: "n1", Key: [4]byte{1, 2, 3, 4}, Signature: []byte("signature")}}}
+	n := audit.Note{Checkpoint: l.state(), Signatures: []audit.Signature{
+		{Node: "n1", Key: [4]byte{1, 2, 3, 4}, Signature: []byte("signature")},
+	}}
 	if err := l.w.Checkpoint(n.Format()); err != nil {
 		t.Fatal(err)
 	}
@@ -433,7 +464,10 @@ func TestExportGolden(t *testing.T) {
 }
 
 func FuzzParseLeaf(f *testing.F) {
-	r := audit.Record{Seq: 3, Principal: "user/alice", Action: "reveal", Resource: "ml/db", Policies: []string{"a", "b"}, Sealed: []byte{1}, Decision: 1, Outcome: 1}
+	r := audit.Record{
+		Seq: 3, Principal: "user/alice", Action: "reveal", Resource: "ml/db", Policies: []string{"a", "b"},
+		Sealed: []byte{1}, Decision: 1, Outcome: 1,
+	}
 	f.Add(r.Leaf())
 	f.Add([]byte{1})
 	f.Fuzz(func(t *testing.T, leaf []byte) {
@@ -445,7 +479,10 @@ func FuzzParseLeaf(f *testing.F) {
 }
 
 func FuzzParseNote(f *testing.F) {
-	n := audit.Note{Checkpoint: audit.Checkpoint{Origin: "hizo/x", Size: 3}, Signatures: []audit.Signature{{Node: "n1", Signature: []byte("x")}}}
+	n := audit.Note{
+		Checkpoint: audit.Checkpoint{Origin: "hizo/x", Size: 3},
+		Signatures: []audit.Signature{{Node: "n1", Signature: []byte("x")}},
+	}
 	f.Add(n.Format())
 	f.Fuzz(func(t *testing.T, text string) {
 		if n, err := audit.ParseNote(text); err == nil && n.Format() != text {
@@ -472,7 +509,8 @@ func TestRestoreInTheLog(t *testing.T) {
 		l.checkpoint(a)
 		l.add(audit.Record{
 			Principal: "node/r1", Action: "restore", Resource: "cluster",
-			Detail: r.detail() + " origin=" + audit.Origin(clusterID) + "/" + id + " after=" + audit.Origin(clusterID) + " records=3",
+			Detail: r.detail() + " origin=" + audit.Origin(clusterID) + "/" + id + " after=" + audit.Origin(clusterID) +
+				" records=3",
 		})
 		l.records(1)
 		n := audit.Note{Checkpoint: l.state()}
@@ -495,11 +533,13 @@ func TestRestoreInTheLog(t *testing.T) {
 		t.Errorf("%+v, %v", again, err)
 	}
 	report, err := audit.Verify(bytes.NewReader(l.out.Bytes()), trust.InitialState())
-	if err != nil || report.State.Origin() != next || len(report.State.Signers) != 1 || report.State.Signers["r1"] == nil {
+	if err != nil || report.State.Origin() != next || len(report.State.Signers) != 1 ||
+		report.State.Signers["r1"] == nil {
 		t.Fatalf("%+v, %v", report.State, err)
 	}
 	for name, bad := range map[string]*testLog{
-		"signed by who signed before": restored(a, next), "by an unknown signer": restored(thief, next), "under the old origin": restored(r, audit.Origin(clusterID)),
+		"signed by who signed before": restored(a, next), "by an unknown signer": restored(thief, next),
+		"under the old origin": restored(r, audit.Origin(clusterID)),
 	} {
 		bad.close()
 		trust := bad.trust()
@@ -534,7 +574,8 @@ func TestRecoveryInTheLog(t *testing.T) {
 	trust := l.trust()
 	_, err := audit.Verify(bytes.NewReader(export), trust.InitialState())
 	hash := audit.LeafHash(l.leaves[5])
-	if err == nil || !strings.Contains(err.Error(), "most nodes were lost permanently") || !strings.Contains(err.Error(), hex.EncodeToString(hash[:])) {
+	if err == nil || !strings.Contains(err.Error(), "most nodes were lost permanently") ||
+		!strings.Contains(err.Error(), hex.EncodeToString(hash[:])) {
 		t.Errorf("without trust in it: %v", err)
 	}
 	// As the message says.

@@ -47,7 +47,8 @@ type Dir struct{ path string }
 
 var _ Destination = Dir{}
 
-// OpenDir checks that the directory exists. It does not create the directory: if it is missing, its disk may not be mounted.
+// OpenDir checks that the directory exists. It does not create the directory: if it is missing, its
+// disk may not be mounted.
 func OpenDir(path string) (Dir, error) {
 	if !filepath.IsAbs(path) {
 		return Dir{}, fmt.Errorf("backup directory %q: write an absolute path", path)
@@ -86,7 +87,9 @@ func (d Dir) Create(ctx context.Context, name string) (File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("backup: %w", err)
 	}
-	return &dirFile{Writer: durable.NewWriter(&uncached{file: f}, syncStep), file: f, to: filepath.Join(d.path, name)}, nil
+	return &dirFile{
+		Writer: durable.NewWriter(&uncached{file: f}, syncStep), file: f, to: filepath.Join(d.path, name),
+	}, nil
 }
 
 func (d Dir) removeStale(ctx context.Context) {
@@ -95,7 +98,8 @@ func (d Dir) removeStale(ctx context.Context) {
 		return // Create reports the error
 	}
 	for _, e := range list {
-		if info, err := e.Info(); err == nil && strings.HasSuffix(e.Name(), Suffix+tempSuffix) && time.Since(info.ModTime()) > staleAge {
+		if info, err := e.Info(); err == nil && strings.HasSuffix(e.Name(), Suffix+tempSuffix) &&
+			time.Since(info.ModTime()) > staleAge {
 			_ = d.Remove(ctx, e.Name())
 		}
 	}

@@ -60,7 +60,8 @@ var (
 		"Restore it with the older build and run `hizo secret export`, " +
 		"then create a new cluster and run `hizo secret import`")
 	// ErrFormat means that a newer release wrote the file.
-	ErrFormat = errors.New("the backup has a format that this release does not know: use the release that created it, or a newer one")
+	ErrFormat = errors.New(
+		"the backup has a format that this release does not know: use the release that created it, or a newer one")
 )
 
 func damaged(format string, args ...any) error {
@@ -396,7 +397,8 @@ func (e *Reader) Proof() (p Proof, digest [32]byte, err error) {
 		return p, digest, e.readError(err, "it ends in its last line")
 	}
 	if !bytes.Equal(got, want) {
-		return p, digest, damaged("its checksum is wrong: the file was changed, for example on its way or by a broken disk")
+		return p, digest, damaged(
+			"its checksum is wrong: the file was changed, for example on its way or by a broken disk")
 	}
 	if _, err := e.in.ReadByte(); !errors.Is(err, io.EOF) {
 		return p, digest, damaged("there are bytes after its end")
@@ -407,7 +409,8 @@ func (e *Reader) Proof() (p Proof, digest [32]byte, err error) {
 	return p, e.digest, nil
 }
 
-// Body decrypts the state with the operators' key. If reading fails before EOF, no part of the state may be used.
+// Body decrypts the state with the operators' key. If reading fails before EOF, no part of the
+// state may be used.
 func (e *Reader) Body(operators *hybrid.Key) (io.Reader, error) {
 	info, err := keyInfo(e.header)
 	if err != nil {

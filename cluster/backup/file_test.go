@@ -28,8 +28,10 @@ func operators(t testing.TB) *hybrid.Key {
 }
 
 var header = backup.Header{
-	Cluster: "000102030405060708090a0b0c0d0e0f", Name: "test", Origin: "hizo/000102030405060708090a0b0c0d0e0f", Created: 1_700_000_000_000,
-	Version: "v1", Index: 9, Term: 2, Records: 4, Root: bytes.Repeat([]byte{1}, 32), Bytes: 200_000, Threshold: 2, Operators: 3, Deal: []byte("deal"),
+	Cluster: "000102030405060708090a0b0c0d0e0f", Name: "test", Origin: "hizo/000102030405060708090a0b0c0d0e0f",
+	Created: 1_700_000_000_000,
+	Version: "v1", Index: 9, Term: 2, Records: 4, Root: bytes.Repeat([]byte{1}, 32), Bytes: 200_000, Threshold: 2,
+	Operators: 3, Deal: []byte("deal"),
 }
 
 var proof = backup.Proof{
@@ -110,7 +112,8 @@ func TestFileHoldsTheState(t *testing.T) {
 	}
 }
 
-// Files of the first release must stay readable. If this test has to change, the format has changed.
+// Files of the first release must stay readable. If this test has to change, the format has
+// changed.
 func TestFormatIsGolden(t *testing.T) {
 	path := filepath.Join("testdata", "v2"+backup.Suffix)
 	body := state(70_000)
@@ -150,7 +153,8 @@ func TestChunksKnowTheirPosition(t *testing.T) {
 	const chunk = 4 + 64<<10 + 29
 	at := func(i int) []byte { return file[start+i*chunk : start+(i+1)*chunk] }
 	for name, chunks := range map[string][]int{
-		"swapped": {1, 0, 2, 3}, "repeated": {0, 0, 2, 3}, "the first dropped": {1, 2, 3}, "the last dropped": {0, 1, 2}, "the last twice": {0, 1, 2, 3, 3},
+		"swapped": {1, 0, 2, 3}, "repeated": {0, 0, 2, 3}, "the first dropped": {1, 2, 3},
+		"the last dropped": {0, 1, 2}, "the last twice": {0, 1, 2, 3, 3},
 	} {
 		b := bytes.Clone(file[:start])
 		for _, i := range chunks {

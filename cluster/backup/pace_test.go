@@ -14,7 +14,9 @@ func TestPace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		pace := backup.Pace(ctx)
-		for step, want := range map[time.Duration]time.Duration{100 * time.Microsecond: 30 * time.Millisecond, time.Second: 102 * time.Second} {
+		for step, want := range map[time.Duration]time.Duration{
+			100 * time.Microsecond: 30 * time.Millisecond, time.Second: 102 * time.Second,
+		} {
 			began := time.Now()
 			for range 100 {
 				time.Sleep(step) // work, in virtual time

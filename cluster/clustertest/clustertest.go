@@ -1,5 +1,5 @@
-// Package clustertest starts whole clusters in the process of a test. They use real connections, Raft, and files below
-// t.TempDir. Their seals are software seals, unless the test provides others.
+// Package clustertest starts whole clusters in the process of a test. They use real connections,
+// Raft, and files below t.TempDir. Their seals are software seals, unless the test provides others.
 //
 //	c := clustertest.Start(t, clustertest.Options{})    // three voters, unsealed, shares dealt
 //	leader := c.Leader()
@@ -43,7 +43,8 @@ import (
 // slow.
 const Patience = 60 * time.Second
 
-// Options of a cluster. The zero value gives three nodes with software seals, and three operators, of whom two unseal it.
+// Options of a cluster. The zero value gives three nodes with software seals, and three operators,
+// of whom two unseal it.
 type Options struct {
 	Nodes     int
 	Operators int // default 3
@@ -71,7 +72,8 @@ type Options struct {
 	ClientAddr      func(id string) string // returns the client address of a node; default: a name that does not exist
 	ClientNames     []string               // further names in the certificates for clients; read at each start of a node
 	Loopback        string                 // address at which nodes listen; default: a new one from Loopback
-	// Levels holds the highest feature level that the build of a node knows. It is read at each start of the node.
+	// Levels holds the highest feature level that the build of a node knows. It is read at each
+	// start of the node.
 	Levels map[string]uint32
 	// LeaderTasks returns additional leader tasks for a node. It is called each time the node
 	// starts.
@@ -87,9 +89,9 @@ func (c *Clock) Now() time.Time { return time.Now().Add(time.Duration(c.ahead.Lo
 // Advance sets the clock forward, or back if d is negative.
 func (c *Clock) Advance(d time.Duration) { c.ahead.Add(int64(d)) }
 
-// Loopback returns a loopback address for the nodes of one cluster. If all clusters used 127.0.0.1, another process could take
-// the port of a stopped node, and the node could not be restarted. If the system has only the address 127.0.0.1, Loopback
-// returns that.
+// Loopback returns a loopback address for the nodes of one cluster. If all clusters used 127.0.0.1,
+// another process could take the port of a stopped node, and the node could not be restarted. If
+// the system has only the address 127.0.0.1, Loopback returns that.
 func Loopback() string {
 	own := fmt.Sprintf("127.%d.%d.%d", 1+rand.IntN(254), rand.IntN(256), 1+rand.IntN(254))
 	l, err := net.Listen("tcp", own+":0")
@@ -171,7 +173,8 @@ func New(t testing.TB, opts Options) *Cluster {
 	return c
 }
 
-// Start starts a cluster, and waits until it is ready: every node is a voter, is unsealed and has a share.
+// Start starts a cluster, and waits until it is ready: every node is a voter, is unsealed and has a
+// share.
 func Start(t testing.TB, opts Options) *Cluster {
 	t.Helper()
 	c := New(t, opts)
@@ -261,8 +264,9 @@ func (c *Cluster) Approve(id string) {
 	})
 }
 
-// Must commits a command at the leader, and fails the test unless its result is CodeOK. If the leader changes meanwhile, Must
-// proposes the command again. CodeExists then means that the first try succeeded.
+// Must commits a command at the leader, and fails the test unless its result is CodeOK. If the
+// leader changes meanwhile, Must proposes the command again. CodeExists then means that the first
+// try succeeded.
 func (c *Cluster) Must(cmd fsm.Command) fsm.Result {
 	c.T.Helper()
 	ctx, cancel := c.context()
@@ -323,7 +327,8 @@ func (c *Cluster) Running() (list []*Node) {
 	return list
 }
 
-// AwaitReady waits until all running nodes are voters, are unsealed, and have proven that they hold their shares.
+// AwaitReady waits until all running nodes are voters, are unsealed, and have proven that they hold
+// their shares.
 func (c *Cluster) AwaitReady() {
 	c.T.Helper()
 	running := c.Running()
@@ -392,7 +397,8 @@ func (c *Cluster) Kill(n *Node) {
 	var err error
 	for range 50 {
 		before := listing(state)
-		if err = errors.Join(os.RemoveAll(aside), os.CopyFS(aside, os.DirFS(state))); err == nil && before == listing(state) {
+		if err = errors.Join(os.RemoveAll(aside), os.CopyFS(aside, os.DirFS(state))); err == nil &&
+			before == listing(state) {
 			break
 		}
 	}
@@ -483,8 +489,9 @@ func (c *Cluster) TryRestart(n *Node) error {
 	n.Metrics = prometheus.NewRegistry()
 	n.Node, err = cluster.Open(cluster.Config{
 		Seeds: seeds, ClientNames: slices.Clone(c.opts.ClientNames),
-		ID: n.ID, DataDir: filepath.Join(n.Dir, "data"), AdvertisePeer: cmp.Or(n.Advertise, n.addr), AdvertiseClient: client,
-		Seal: n.Seal, Directory: directory, Transport: n.Mux, Gossip: c.opts.Gossip,
+		ID: n.ID, DataDir: filepath.Join(n.Dir, "data"), AdvertisePeer: cmp.Or(n.Advertise, n.addr),
+		AdvertiseClient: client,
+		Seal:            n.Seal, Directory: directory, Transport: n.Mux, Gossip: c.opts.Gossip,
 		Profile: c.opts.Profile, Development: c.opts.Development, Clock: clock.Now, Logger: log,
 		Stabilize: c.opts.Stabilize, DiskReserve: c.opts.DiskReserve, CheckpointEvery: c.opts.CheckpointEvery,
 		CatchUpBytes: c.opts.CatchUpBytes, SnapshotBytes: c.opts.SnapshotBytes, Level: c.opts.Levels[n.ID],

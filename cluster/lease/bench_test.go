@@ -14,8 +14,9 @@ import (
 // callers is how many callers make requests. Each waits for its response before the next request.
 const callers = 16
 
-// BenchmarkLeasesExpire opens 100,000 leases, restarts a node, and lets all leases expire at the same moment, while callers
-// read secrets. `make bench SCENARIO=leases` runs it once. HIZO_BENCH_LEASES changes the number.
+// BenchmarkLeasesExpire opens 100,000 leases, restarts a node, and lets all leases expire at the
+// same moment, while callers read secrets. `make bench SCENARIO=leases` runs it once.
+// HIZO_BENCH_LEASES changes the number.
 func BenchmarkLeasesExpire(b *testing.B) {
 	n := 100_000
 	if text := os.Getenv("HIZO_BENCH_LEASES"); text != "" {
@@ -69,10 +70,12 @@ func expire(b *testing.B, n int) {
 
 	b.ReportMetric(0, "ns/op")
 	b.Logf("%d leases, opened in %s (%.0f leases/s)", n, made.Round(time.Millisecond), float64(n)/made.Seconds())
-	b.Logf("start of a node: %s without leases, %s with %d", before.Round(time.Millisecond), after.Round(time.Millisecond), n)
+	b.Logf("start of a node: %s without leases, %s with %d", before.Round(time.Millisecond),
+		after.Round(time.Millisecond), n)
 	b.Logf("other requests, %d callers: before            %s", callers, quiet)
 	b.Logf("other requests, %d callers: while all expire  %s", callers, busy)
-	b.Logf("all users dropped %s after they expired together (%.0f/s)", all.Round(time.Millisecond), float64(n)/all.Seconds())
+	b.Logf("all users dropped %s after they expired together (%.0f/s)", all.Round(time.Millisecond),
+		float64(n)/all.Seconds())
 }
 
 // restart restarts a follower, and returns how long it takes to start and to catch up.
@@ -100,7 +103,8 @@ type latencies []time.Duration
 func (l latencies) String() string {
 	slices.Sort(l)
 	at := func(share float64) time.Duration { return l[int(share*float64(len(l)-1))].Round(10 * time.Microsecond) }
-	return "p50 " + at(0.5).String() + ", p99 " + at(0.99).String() + ", longest " + at(1).String() + " of " + strconv.Itoa(len(l))
+	return "p50 " + at(0.5).String() + ", p99 " + at(0.99).String() + ", longest " + at(1).String() + " of " +
+		strconv.Itoa(len(l))
 }
 
 // measureReads lets callers read a secret as long as more returns true.

@@ -48,9 +48,13 @@ type fixture struct {
 func start(t testing.TB, nodes int) *fixture {
 	t.Helper()
 	w := &fixture{t: t, clock: &clustertest.Clock{}, server: &server{}}
-	engine := lease.New(lease.Config{Users: map[string]target.Users{"stub": w.server}, MinInterval: 10 * time.Millisecond, DropTimeout: time.Second})
+	engine := lease.New(lease.Config{
+		Users: map[string]target.Users{"stub": w.server}, MinInterval: 10 * time.Millisecond, DropTimeout: time.Second,
+	})
 	w.Cluster = clustertest.Start(t, clustertest.Options{
-		Nodes: nodes, Clock: w.clock, SnapshotBytes: 4 << 20, LeaderTasks: func(string) []cluster.LeaderTask { return []cluster.LeaderTask{engine.RunLeaderTask} },
+		Nodes: nodes, Clock: w.clock, SnapshotBytes: 4 << 20, LeaderTasks: func(string) []cluster.LeaderTask {
+			return []cluster.LeaderTask{engine.RunLeaderTask}
+		},
 	})
 	w.secret()
 	w.role("db", "stub one")
@@ -85,7 +89,8 @@ func (w *fixture) secret() {
 	vault := fsm.Vault{Name: "ml", Generation: 1}
 	vault.MAC = w.mac(vault)
 	w.ok(w.command("user/test", &fsm.VaultCreate{Vault: vault, Key: fsm.WrappedKey{
-		Purpose: key.Purpose, Generation: key.Generation, RootGeneration: key.RootGeneration, Ciphertext: key.Ciphertext,
+		Purpose: key.Purpose, Generation: key.Generation, RootGeneration: key.RootGeneration,
+		Ciphertext: key.Ciphertext,
 	}}))
 	w.put("admin")
 }
@@ -93,12 +98,16 @@ func (w *fixture) secret() {
 func (w *fixture) put(path string) {
 	w.t.Helper()
 	keys := w.keys()
-	sealed, err := envelope.SealValue(keys, envelope.Bind{Cluster: keys.Cluster(), Vault: "ml", Path: path, Version: 1}, 1,
+	sealed, err := envelope.SealValue(keys, envelope.Bind{
+		Cluster: keys.Cluster(), Vault: "ml", Path: path, Version: 1,
+	}, 1,
 		map[string]secret.Bytes{"username": secret.New([]byte("boss")), "password": secret.New([]byte("pw"))})
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	w.ok(w.command("user/test", &fsm.SecretPut{Vault: "ml", Path: path, Version: 1, CAS: -1, Data: fsm.EncryptedValue(sealed)}))
+	w.ok(w.command("user/test", &fsm.SecretPut{
+		Vault: "ml", Path: path, Version: 1, CAS: -1, Data: fsm.EncryptedValue(sealed),
+	}))
 }
 
 func (w *fixture) keys() *keyring.Keyring {

@@ -86,7 +86,8 @@ func New(cfg Config) *Engine {
 func (e *Engine) usersOfKind(kind string) (target.Users, error) {
 	users, ok := e.cfg.Users[kind]
 	if !ok {
-		return nil, fmt.Errorf("%w: %q; supported kinds: %s", ErrKind, kind, strings.Join(slices.Sorted(maps.Keys(e.cfg.Users)), ", "))
+		return nil, fmt.Errorf("%w: %q; supported kinds: %s", ErrKind, kind,
+			strings.Join(slices.Sorted(maps.Keys(e.cfg.Users)), ", "))
 	}
 	return users, nil
 }
@@ -126,7 +127,8 @@ func NewUser(id [16]byte) (username string, password secret.Bytes) {
 // to drop the user. The name has 31 characters, which every server accepts.
 func Username(id [16]byte) string { return "hizo_" + encoding.EncodeToString(id[:]) }
 
-// encoding uses letters and digits only. They have no special meaning to a server, in a shell or in a URL.
+// encoding uses letters and digits only. They have no special meaning to a server, in a shell or in
+// a URL.
 var encoding = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
 
 // Admin holds the administrator's credentials for a role's server.
@@ -152,7 +154,8 @@ func admin(ctx context.Context, t *cluster.Term, role fsm.LeaseRole, why string)
 	values, err := t.Release(ctx, &fsm.ReadVersions{Refs: []fsm.Ref{{Vault: role.AdminVault, Path: role.AdminPath}}},
 		fsm.Audit{Action: ActionAdmin, Resource: where, Decision: fsm.Allowed, Detail: why})
 	if _, refused := errors.AsType[*cluster.CodeError](err); refused {
-		return Admin{}, fmt.Errorf("%w: %s: store its fields username and password with `hizo secret put`", ErrAdmin, where)
+		return Admin{}, fmt.Errorf("%w: %s: store its fields username and password with `hizo secret put`",
+			ErrAdmin, where)
 	}
 	if err != nil {
 		return Admin{}, err
@@ -166,12 +169,15 @@ const expiryMargin = time.Minute
 
 func userOf(role fsm.LeaseRole, l fsm.Lease, admin Admin) target.User {
 	return target.User{
-		Name: l.Username, Expires: time.UnixMilli(l.Expires).Add(expiryMargin), Config: role.Config.Map(), Admin: admin.Value,
+		Name: l.Username, Expires: time.UnixMilli(l.Expires).Add(expiryMargin), Config: role.Config.Map(),
+		Admin: admin.Value,
 	}
 }
 
 // Create creates the user of a lease. The user may exist even if Create returns an error.
-func (e *Engine) Create(ctx context.Context, role fsm.LeaseRole, l fsm.Lease, password secret.Bytes, admin Admin) error {
+func (e *Engine) Create(
+	ctx context.Context, role fsm.LeaseRole, l fsm.Lease, password secret.Bytes, admin Admin,
+) error {
 	user := userOf(role, l, admin)
 	user.Password = password
 	return e.call(ctx, role, func(ctx context.Context, users target.Users) error { return users.Create(ctx, user) })

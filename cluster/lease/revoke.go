@@ -31,7 +31,9 @@ func (e *Engine) RunLeaderTask(ctx context.Context, _ *cluster.Node, t *cluster.
 
 // waitForWork waits at least Config.MinInterval, and then until the cluster time until (if known),
 // a signal on changed or ended, or one minute. It returns false if ctx is done.
-func (e *Engine) waitForWork(ctx context.Context, t *cluster.Term, changed, ended <-chan struct{}, until int64, known bool) bool {
+func (e *Engine) waitForWork(
+	ctx context.Context, t *cluster.Term, changed, ended <-chan struct{}, until int64, known bool,
+) bool {
 	if !cluster.Pause(ctx, e.cfg.MinInterval) {
 		return false
 	}
@@ -154,7 +156,9 @@ func (e *Engine) drainQueue(ctx context.Context, t *cluster.Term, server string)
 }
 
 // processBatch drops the users of a batch and commits the outcomes. It reports whether to continue.
-func (e *Engine) processBatch(ctx context.Context, t *cluster.Term, server string, leases []fsm.Lease, down map[[16]byte]outage) bool {
+func (e *Engine) processBatch(
+	ctx context.Context, t *cluster.Term, server string, leases []fsm.Lease, down map[[16]byte]outage,
+) bool {
 	results := e.dropBatch(ctx, t, leases, down)
 	if ctx.Err() != nil {
 		return false // the next leader repeats the batch
@@ -171,14 +175,16 @@ func (e *Engine) processBatch(ctx context.Context, t *cluster.Term, server strin
 				Detail: fmt.Sprintf("lease %s user %s of %s", fsm.LeaseText(l.ID), l.Username, l.Principal),
 			})
 		} else {
-			o.Error, o.Permanent = e.SafeMessage(err), errors.Is(err, target.ErrPermanent) || errors.Is(err, errTampered)
+			o.Error, o.Permanent = e.SafeMessage(err), errors.Is(err, target.ErrPermanent) ||
+				errors.Is(err, errTampered)
 			failed, why = failed+1, o.Error
 		}
 		body.Outcomes = append(body.Outcomes, o)
 	}
 	if failed > 0 {
 		audits = append(audits, fsm.Audit{
-			Action: ActionDrop, Resource: server, Decision: fsm.Allowed, Count: failed, Detail: "users that could not be dropped: " + why,
+			Action: ActionDrop, Resource: server, Decision: fsm.Allowed, Count: failed,
+			Detail: "users that could not be dropped: " + why,
 		})
 		e.log.Warn("users of leases could not be dropped", "server", server, "users", failed, "why", why)
 	}
@@ -265,7 +271,8 @@ func (e *Engine) loadGroup(ctx context.Context, t *cluster.Term, l fsm.Lease) *g
 		return g
 	}
 	if g.err = verifyMAC(t, g.role, g.role.MAC); errors.Is(g.err, errTampered) {
-		e.log.Error("a lease role was changed outside the cluster: its users are not dropped", "role", l.Vault+"/"+l.Role)
+		e.log.Error("a lease role was changed outside the cluster: its users are not dropped", "role",
+			l.Vault+"/"+l.Role)
 	}
 	if g.err != nil {
 		return g
@@ -293,7 +300,8 @@ func (g *group) drop(ctx context.Context, e *Engine, t *cluster.Term, l fsm.Leas
 	}
 	if err := verifyMAC(t, l, l.MAC); err != nil {
 		if errors.Is(err, errTampered) {
-			e.log.Error("a lease was changed outside the cluster: its user is not dropped", "lease", fsm.LeaseText(l.ID))
+			e.log.Error("a lease was changed outside the cluster: its user is not dropped", "lease",
+				fsm.LeaseText(l.ID))
 		}
 		return err
 	}

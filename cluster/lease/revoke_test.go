@@ -140,7 +140,8 @@ func TestUsernames(t *testing.T) {
 	id := [16]byte{1, 2, 3}
 	name, password := lease.NewUser(id)
 	again, other := lease.NewUser(id)
-	if name != again || name != lease.Username(id) || len(name) > 32 || strings.ToLower(name) != name || !strings.HasPrefix(name, "hizo_") {
+	if name != again || name != lease.Username(id) || len(name) > 32 || strings.ToLower(name) != name ||
+		!strings.HasPrefix(name, "hizo_") {
 		t.Errorf("names %q and %q", name, again)
 	}
 	if password.Len() < 40 || password.Equal(other) {

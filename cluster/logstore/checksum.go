@@ -89,8 +89,8 @@ func seal(entries []*raft.Log) []*raft.Log {
 	return sealed
 }
 
-// readVerified reads an entry with get, checks it, and removes its checksum. It returns raft.ErrLogNotFound unwrapped, because raft
-// compares it with ==.
+// readVerified reads an entry with get, checks it, and removes its checksum. It returns
+// raft.ErrLogNotFound unwrapped, because raft compares it with ==.
 func readVerified(path string, index uint64, entry *raft.Log, get func(uint64, *raft.Log) error) error {
 	var e raft.Log
 	if err := get(index, &e); err != nil {

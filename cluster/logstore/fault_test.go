@@ -226,11 +226,14 @@ func TestWriteDeadline(t *testing.T) {
 	}
 }
 
-// A process was suspended during a write for longer than the time limit. It goes on afterwards, because the disk was not slow.
+// A process was suspended during a write for longer than the time limit. It goes on afterwards,
+// because the disk was not slow.
 func TestStoppedWhileWriting(t *testing.T) {
 	const deadline = 2 * time.Second
 	if os.Getenv("HIZO_TEST_STOPPED") != "" { // the process that is stopped
-		s, f := openFaulty(t, path(t), Config{Exit: func(err error) { fmt.Println(err); os.Exit(3) }, WriteDeadline: deadline})
+		s, f := openFaulty(t, path(t), Config{
+			Exit: func(err error) { fmt.Println(err); os.Exit(3) }, WriteDeadline: deadline,
+		})
 		f.stall = make(chan struct{})
 		go func() {
 			fmt.Println("writes")
@@ -326,7 +329,8 @@ func TestDamagedFile(t *testing.T) {
 				break
 			}
 			from += i + 9
-			// Stale pages hold old copies: only flips that are in use count, so flip every copy found so far at once.
+			// Stale pages hold old copies: only flips that are in use count, so flip every copy
+			// found so far at once.
 			b[from-9] ^= 1
 		}
 		if found == 0 {

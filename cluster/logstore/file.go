@@ -193,14 +193,16 @@ func openError(path string, err error) error {
 	case errors.Is(err, bolterrors.ErrTimeout):
 		pid, name := lockHolder(path)
 		return &LockedError{Path: path, PID: pid, Name: name}
-	case errors.Is(err, bolterrors.ErrInvalid), errors.Is(err, bolterrors.ErrChecksum), errors.Is(err, bolterrors.ErrVersionMismatch):
+	case errors.Is(err, bolterrors.ErrInvalid), errors.Is(err, bolterrors.ErrChecksum), errors.Is(err,
+		bolterrors.ErrVersionMismatch):
 		return &CorruptError{Path: path, Err: err}
 	default:
 		return fmt.Errorf("open raft log %s: %w", path, err)
 	}
 }
 
-// lockHolder finds the process that has locked path with flock(2). It reads /proc/locks (proc(5)), which has lines such as
+// lockHolder finds the process that has locked path with flock(2). It reads /proc/locks (proc(5)),
+// which has lines such as
 //
 //	1: FLOCK  ADVISORY  WRITE 708 00:13:16513 0 EOF
 func lockHolder(path string) (pid int, name string) {

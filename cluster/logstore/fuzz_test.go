@@ -11,7 +11,9 @@ import (
 
 // Whatever the file contains, GetLog returns an entry as it was stored, or an error.
 func FuzzEntry(f *testing.F) {
-	for _, e := range seal([]*raft.Log{entry(7, 1, "data"), {Index: 7, Term: 1 << 60, Type: raft.LogConfiguration, Extensions: []byte("ext")}}) {
+	for _, e := range seal([]*raft.Log{
+		entry(7, 1, "data"), {Index: 7, Term: 1 << 60, Type: raft.LogConfiguration, Extensions: []byte("ext")},
+	}) {
 		var b bytes.Buffer
 		if err := codec.NewEncoder(&b, &codec.MsgpackHandle{}).Encode(e); err != nil {
 			f.Fatal(err)

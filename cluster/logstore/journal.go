@@ -180,7 +180,8 @@ func (j *journal) startMove() {
 		_ = j.guard("move the journal into", func() error {
 			err := j.move(entries, head)
 			if err != nil {
-				j.log.Error("entries stay in the journal, because the database can't be written; check the disk", "file", j.path, "error", err)
+				j.log.Error("entries stay in the journal, because the database can't be written; check the disk",
+					"file", j.path, "error", err)
 			}
 			done <- err
 			return nil
@@ -244,7 +245,9 @@ func (j *journal) LastIndex() (uint64, error) {
 
 func (j *journal) GetLog(index uint64, entry *raft.Log) error {
 	j.mu.Lock()
-	i, found := slices.BinarySearchFunc(j.unmoved, index, func(e *raft.Log, index uint64) int { return cmp.Compare(e.Index, index) })
+	i, found := slices.BinarySearchFunc(j.unmoved, index, func(e *raft.Log, index uint64) int {
+		return cmp.Compare(e.Index, index)
+	})
 	if found {
 		*entry = *j.unmoved[i]
 	}

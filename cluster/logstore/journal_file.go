@@ -16,13 +16,15 @@ import (
 	"github.com/hizo/hizo/crypto/durable"
 )
 
-// syncedFile is a file whose writes are durable when they return. Offsets and lengths are whole blocks.
+// syncedFile is a file whose writes are durable when they return. Offsets and lengths are whole
+// blocks.
 type syncedFile interface {
 	io.WriterAt
 	io.Closer
 }
 
-// JournalPath returns the path of the journal that belongs to the database at path: raft.journal for raft.db.
+// JournalPath returns the path of the journal that belongs to the database at path: raft.journal
+// for raft.db.
 func JournalPath(path string) string { return strings.TrimSuffix(path, ".db") + ".journal" }
 
 // readJournal verifies and reads the journal of the database at path. stored is the encoded anchor

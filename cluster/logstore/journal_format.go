@@ -104,7 +104,9 @@ func decodeEntries(b []byte) (entries []*raft.Log, err error) {
 		if len(b) < entryHead {
 			return nil, errShort
 		}
-		e := &raft.Log{Index: binary.BigEndian.Uint64(b), Term: binary.BigEndian.Uint64(b[8:]), Type: raft.LogType(b[16])}
+		e := &raft.Log{
+			Index: binary.BigEndian.Uint64(b), Term: binary.BigEndian.Uint64(b[8:]), Type: raft.LogType(b[16]),
+		}
 		if at := int64(binary.BigEndian.Uint64(b[17:])); at != 0 {
 			e.AppendedAt = time.Unix(0, at).UTC()
 		}
@@ -133,7 +135,8 @@ func findRecords(file []byte, a anchor) (found []record) {
 	for at := block; at+recordHead <= len(file); at += block {
 		head, rest := file[at:at+recordHead], file[at+recordHead:]
 		r := record{number: binary.BigEndian.Uint64(head[16:])}
-		if journalID(head) != a.id || r.number < a.next || crc32.Checksum(head[:32], castagnoli) != binary.BigEndian.Uint32(head[32:]) {
+		if journalID(head) != a.id || r.number < a.next ||
+			crc32.Checksum(head[:32], castagnoli) != binary.BigEndian.Uint32(head[32:]) {
 			continue
 		}
 		n := uint64(binary.BigEndian.Uint32(head[24:]))

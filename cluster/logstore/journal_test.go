@@ -86,7 +86,9 @@ func TestJournalIsCreatedAfterAFailedStart(t *testing.T) {
 	for _, persisted := range []bool{false, true} {
 		p, f := path(t), &faulty{}
 		f.set(persisted, "set")
-		if _, err := Open(p, Config{wrap: func(b backend) backend { f.backend = b; return f }}); !errors.Is(err, errDisk) {
+		if _, err := Open(p, Config{
+			wrap: func(b backend) backend { f.backend = b; return f },
+		}); !errors.Is(err, errDisk) {
 			t.Fatalf("got %v", err)
 		}
 		s, f := openFaulty(t, p, Config{})
@@ -160,7 +162,9 @@ func TestFailedJournalWriteLeavesNothingBehind(t *testing.T) {
 }
 
 func TestJournalEndsTheProcess(t *testing.T) {
-	for says, deadline := range map[string]time.Duration{"cannot be undone": time.Minute, "append to": time.Second, "move the journal": time.Second} {
+	for says, deadline := range map[string]time.Duration{
+		"cannot be undone": time.Minute, "append to": time.Second, "move the journal": time.Second,
+	} {
 		t.Run(says, func(t *testing.T) {
 			t.Parallel()
 			exited := make(chan error, 4)
@@ -249,7 +253,8 @@ func TestUnalignedWrite(t *testing.T) {
 	assertLog(t, crashed(t, s), 1, 2, "1:1 2:1")
 }
 
-// goldenAnchor belongs to testdata/v1.journal. The file has the records 8, 6 and 7 in this order, and 6 was moved.
+// goldenAnchor belongs to testdata/v1.journal. The file has the records 8, 6 and 7 in this order,
+// and 6 was moved.
 const goldenAnchor = "0123456789abcdef\x00\x00\x00\x00\x00\x00\x40\x00\x00\x00\x00\x00\x00\x00\x00\x07\x5a\x01\x3e\xab\x02"
 
 func TestGoldenJournal(t *testing.T) {
@@ -260,7 +265,10 @@ func TestGoldenJournal(t *testing.T) {
 	got, next, err := replay(file, a)
 	must(t, err)
 	want := []*raft.Log{
-		{Index: 21, Term: 2, Type: raft.LogConfiguration, Data: []byte("a"), Extensions: []byte("x"), AppendedAt: time.Unix(1700000000, 5).UTC()},
+		{
+			Index: 21, Term: 2, Type: raft.LogConfiguration, Data: []byte("a"), Extensions: []byte("x"),
+			AppendedAt: time.Unix(1700000000, 5).UTC(),
+		},
 		{Index: 22, Term: 2, Data: []byte("bb"), Extensions: []byte("y")},
 		{Index: 23, Term: 3, Data: []byte("ccc"), Extensions: []byte("z")},
 	}
@@ -273,8 +281,8 @@ func TestGoldenJournal(t *testing.T) {
 	}
 }
 
-// Whatever overwrites a part of a journal, replay returns its first entries or an error. Any bytes that pass for entries are the
-// encoding of these entries.
+// Whatever overwrites a part of a journal, replay returns its first entries or an error. Any bytes
+// that pass for entries are the encoding of these entries.
 func FuzzJournal(f *testing.F) {
 	whole, err := os.ReadFile("testdata/v1.journal")
 	a, errAnchor := decodeAnchor([]byte(goldenAnchor))
@@ -306,7 +314,8 @@ func TestPrepare(t *testing.T) {
 	s := open(t, path(t), Config{Room: func(int) error { return room }, journalSize: smallJournal})
 	expect := func(size int, want bool) {
 		t.Helper()
-		if got, err := s.Prepare([]*raft.Log{entry(9, 1, strings.Repeat("x", size))}); got != want || !errors.Is(err, room) {
+		if got, err := s.Prepare([]*raft.Log{entry(9, 1, strings.Repeat("x", size))}); got != want ||
+			!errors.Is(err, room) {
 			t.Errorf("%d bytes: %v, %v", size, got, err)
 		}
 	}

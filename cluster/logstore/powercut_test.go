@@ -16,7 +16,8 @@ import (
 
 var cutSeeds = flag.Int("cut.seeds", 2, "how many seeds TestPowerCutAtEveryWrite runs")
 
-// cutter collects what a power cut would leave on the disk: after each transaction of bbolt, and during each write to the journal.
+// cutter collects what a power cut would leave on the disk: after each transaction of bbolt, and
+// during each write to the journal.
 type cutter struct {
 	backend
 	path   string
@@ -56,7 +57,8 @@ type cutFile struct {
 	c *cutter
 }
 
-// WriteAt lets any of the sectors arrive, with and without the first one. A sector may also be left with noise.
+// WriteAt lets any of the sectors arrive, with and without the first one. A sector may also be left
+// with noise.
 func (f cutFile) WriteAt(b []byte, at int64) (int, error) {
 	const sector = 512
 	f.c.mu.Lock()
@@ -96,8 +98,9 @@ func readAll(t *testing.T, s *Store) (log []*raft.Log) {
 	return log
 }
 
-// After a power cut during a call, the log is as before the call or as after it. After the call it is as after it. Now and then the
-// test goes on with the files of a cut, so starts are cut too, and torn records are overwritten.
+// After a power cut during a call, the log is as before the call or as after it. After the call it
+// is as after it. Now and then the test goes on with the files of a cut, so starts are cut too, and
+// torn records are overwritten.
 func TestPowerCutAtEveryWrite(t *testing.T) {
 	for seed := range uint64(*cutSeeds) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -105,7 +108,9 @@ func TestPowerCutAtEveryWrite(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 0))
 			start := func(from image) (*Store, *cutter) {
 				c := &cutter{path: from.restore(t), rng: rng}
-				s := open(t, c.path, Config{wrap: func(b backend) backend { c.backend = b; return c }, journalSize: smallJournal})
+				s := open(t, c.path, Config{
+					wrap: func(b backend) backend { c.backend = b; return c }, journalSize: smallJournal,
+				})
 				s.journal.file = cutFile{s.journal.file, c}
 				return s, c
 			}
@@ -138,7 +143,8 @@ func TestPowerCutAtEveryWrite(t *testing.T) {
 	}
 }
 
-// changeLog makes one random change to a store that holds log, and returns what it should hold then.
+// changeLog makes one random change to a store that holds log, and returns what it should hold
+// then.
 func changeLog(t *testing.T, s *Store, log []*raft.Log, term uint64, rng *rand.Rand) []*raft.Log {
 	n, next := len(log), uint64(1)
 	if n > 0 {

@@ -23,10 +23,11 @@ import (
 	"github.com/hizo/hizo/transport"
 )
 
-// These tests run the real hashicorp/raft with this log, TLS streams of package transport, and Raft's own file snapshots.
+// These tests run the real hashicorp/raft with this log, TLS streams of package transport, and
+// Raft's own file snapshots.
 
-// directory is the membership as one node sees it. To cut two nodes off from each other, the tests remove one from the
-// directory of the other, and drop its streams.
+// directory is the membership as one node sees it. To cut two nodes off from each other, the tests
+// remove one from the directory of the other, and drop its streams.
 type directory struct {
 	mu    sync.Mutex
 	peers map[string]transport.Peer
@@ -123,7 +124,9 @@ func (s *snapshots) look() error {
 	return err
 }
 
-func (s *snapshots) Create(v raft.SnapshotVersion, index, term uint64, c raft.Configuration, ci uint64, t raft.Transport) (raft.SnapshotSink, error) {
+func (s *snapshots) Create(
+	v raft.SnapshotVersion, index, term uint64, c raft.Configuration, ci uint64, t raft.Transport,
+) (raft.SnapshotSink, error) {
 	sink, err := s.SnapshotStore.Create(v, index, term, c, ci, t)
 	return &publishing{SnapshotSink: sink, s: s}, err
 }
@@ -172,9 +175,14 @@ func (n *node) listen(cluster ...*node) {
 	n.mux, err = transport.Listen(transport.Config{Addr: "127.0.0.1:0", ID: n.id, Signer: n.key, Directory: n.peers})
 	check(n.t, err)
 	for _, other := range append(cluster, n) {
-		other.peers.put(transport.Peer{ID: n.id, Addr: n.mux.Addr().String(), Key: transport.Fingerprint(n.key.Public()), Raft: true})
+		other.peers.put(transport.Peer{
+			ID: n.id, Addr: n.mux.Addr().String(), Key: transport.Fingerprint(n.key.Public()), Raft: true,
+		})
 		if other.mux != nil {
-			n.peers.put(transport.Peer{ID: other.id, Addr: other.mux.Addr().String(), Key: transport.Fingerprint(other.key.Public()), Raft: true})
+			n.peers.put(transport.Peer{
+				ID: other.id, Addr: other.mux.Addr().String(), Key: transport.Fingerprint(other.key.Public()),
+				Raft: true,
+			})
 		}
 	}
 }
@@ -193,7 +201,8 @@ func (n *node) start(bootstrap ...*node) {
 	n.state = &list{}
 	conf := raft.DefaultConfig()
 	conf.LocalID = raft.ServerID(n.id)
-	conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = 300*time.Millisecond, 300*time.Millisecond, 300*time.Millisecond
+	conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = 300*time.Millisecond, 300*time.Millisecond,
+		300*time.Millisecond
 	conf.CommitTimeout = 10 * time.Millisecond
 	conf.MaxAppendEntries = 8
 	conf.SnapshotThreshold, conf.SnapshotInterval = 1<<40, time.Hour
@@ -303,8 +312,12 @@ func cut(a, b *node) {
 }
 
 func heal(a, b *node) {
-	a.peers.put(transport.Peer{ID: b.id, Addr: b.mux.Addr().String(), Key: transport.Fingerprint(b.key.Public()), Raft: true})
-	b.peers.put(transport.Peer{ID: a.id, Addr: a.mux.Addr().String(), Key: transport.Fingerprint(a.key.Public()), Raft: true})
+	a.peers.put(transport.Peer{
+		ID: b.id, Addr: b.mux.Addr().String(), Key: transport.Fingerprint(b.key.Public()), Raft: true,
+	})
+	b.peers.put(transport.Peer{
+		ID: a.id, Addr: a.mux.Addr().String(), Key: transport.Fingerprint(a.key.Public()), Raft: true,
+	})
 }
 
 func TestOneNodeRestarts(t *testing.T) {
@@ -312,7 +325,10 @@ func TestOneNodeRestarts(t *testing.T) {
 	n.listen()
 	n.start(n)
 	apply(t, leader(t, n), "first", 300)
-	check(t, n.raft.ReloadConfig(raft.ReloadableConfig{TrailingLogs: 10, SnapshotInterval: time.Hour, SnapshotThreshold: 1 << 40, HeartbeatTimeout: 300 * time.Millisecond, ElectionTimeout: 300 * time.Millisecond}))
+	check(t, n.raft.ReloadConfig(raft.ReloadableConfig{
+		TrailingLogs: 10, SnapshotInterval: time.Hour, SnapshotThreshold: 1 << 40,
+		HeartbeatTimeout: 300 * time.Millisecond, ElectionTimeout: 300 * time.Millisecond,
+	}))
 	before := n.store.Bytes()
 	check(t, n.raft.Snapshot().Error())
 	if n.store.Bytes() >= before {
@@ -366,15 +382,18 @@ func TestRemovedNodeIsCutOff(t *testing.T) {
 		n.peers.remove(gone.id)
 		n.mux.Drop(gone.id)
 	}
-	// The removed node still believes in its membership and tries to vote; its streams do not come up again.
+	// The removed node still believes in its membership and tries to vote; its streams do not come
+	// up again.
 	for _, n := range []*node{l, stays} {
-		if c, err := gone.mux.Raft().Dial(raft.ServerAddress(n.id), 10*time.Second); !errors.Is(err, transport.ErrRefused) {
+		if c, err := gone.mux.Raft().Dial(raft.ServerAddress(n.id), 10*time.Second); !errors.Is(err,
+			transport.ErrRefused) {
 			if c != nil {
 				_ = c.Close()
 			}
 			t.Errorf("the removed node dials %s: %v, want ErrRefused", n.id, err)
 		}
-		if _, err := n.mux.Raft().Dial(raft.ServerAddress(gone.id), 10*time.Second); !errors.Is(err, transport.ErrNotMember) {
+		if _, err := n.mux.Raft().Dial(raft.ServerAddress(gone.id), 10*time.Second); !errors.Is(err,
+			transport.ErrNotMember) {
 			t.Errorf("%s dials the removed node: %v, want ErrNotMember", n.id, err)
 		}
 	}
@@ -415,14 +434,18 @@ func TestSnapshotOverADivergentTail(t *testing.T) {
 	}
 	apply(t, next, "kept", 10)
 	for _, n := range rest {
-		check(t, n.raft.ReloadConfig(raft.ReloadableConfig{TrailingLogs: 1, SnapshotInterval: time.Hour, SnapshotThreshold: 1 << 40, HeartbeatTimeout: 300 * time.Millisecond, ElectionTimeout: 300 * time.Millisecond}))
+		check(t, n.raft.ReloadConfig(raft.ReloadableConfig{
+			TrailingLogs: 1, SnapshotInterval: time.Hour, SnapshotThreshold: 1 << 40,
+			HeartbeatTimeout: 300 * time.Millisecond, ElectionTimeout: 300 * time.Millisecond,
+		}))
 		check(t, n.raft.Snapshot().Error())
 	}
 	if first, err := next.store.FirstIndex(); err != nil || first < 25 {
 		t.Fatalf("the leader could still send its log from %d (%v)", first, err)
 	}
 	if tail := old.raft.LastIndex(); tail <= next.raft.LastIndex() {
-		t.Fatalf("the divergent tail ends at %d, the leader's log at %d: it must be longer", tail, next.raft.LastIndex())
+		t.Fatalf("the divergent tail ends at %d, the leader's log at %d: it must be longer", tail,
+			next.raft.LastIndex())
 	}
 	for _, n := range rest {
 		heal(old, n)
@@ -448,7 +471,8 @@ func TestRestoreReachesTheFollowers(t *testing.T) {
 	converge(t, 30, nodes...)
 	var buf bytes.Buffer
 	check(t, gob.NewEncoder(&buf).Encode([]string{"restored 1", "restored 2"}))
-	check(t, l.raft.Restore(&raft.SnapshotMeta{Version: 1, Index: 5, Term: 1, Size: int64(buf.Len())}, &buf, 20*time.Second))
+	check(t, l.raft.Restore(&raft.SnapshotMeta{Version: 1, Index: 5, Term: 1, Size: int64(buf.Len())}, &buf,
+		20*time.Second))
 	converge(t, 2, nodes...)
 	apply(t, leader(t, nodes...), "new", 20)
 	converge(t, 22, nodes...)

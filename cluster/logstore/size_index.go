@@ -95,8 +95,9 @@ func (s *Store) BytesAfter(index uint64) int64 {
 	return s.sizeIndex.end() - s.sizeIndex.before(s.sizeIndex.at(index+1))
 }
 
-// EntriesWithin returns how many of the newest entries fit into limit bytes, and at least 1. If raft's TrailingLogs has this
-// value before a snapshot, about limit bytes of the log remain after it.
+// EntriesWithin returns how many of the newest entries fit into limit bytes, and at least 1. If
+// raft's TrailingLogs has this value before a snapshot, about limit bytes of the log remain after
+// it.
 func (s *Store) EntriesWithin(limit int64) uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -35,16 +35,17 @@ import (
 // Config configures a Store. Every field has a default, but a node with snapshots must set
 // Snapshot.
 type Config struct {
-	// Snapshot returns the position of the newest published snapshot, or zeros if there is none. Nearly every method calls it,
-	// so it has to be fast. It must not call the Store.
+	// Snapshot returns the position of the newest published snapshot, or zeros if there is none.
+	// Nearly every method calls it, so it has to be fast. It must not call the Store.
 	Snapshot func() (index, term uint64)
 
 	WriteDeadline time.Duration // how long a write may take (guard); default 5 s
 	LockTimeout   time.Duration // how long to wait for a file that another process uses; default 1 s
 	Exit          func(error)   // exits the process, possibly asynchronously; default os.Exit(1)
 	Logger        *slog.Logger
-	Room          func(bytes int) error // returns an error if the disk lacks space for commands of this size; nil disables the check
-	Metrics       prometheus.Registerer // nil: no metrics are registered
+	// returns an error if the disk lacks space for commands of this size; nil disables the check
+	Room    func(bytes int) error
+	Metrics prometheus.Registerer // nil: no metrics are registered
 
 	wrap        func(backend) backend // lets tests inject write failures
 	journalSize int                   // bytes of a new journal; tests make it small
@@ -92,8 +93,8 @@ var (
 	_ raft.StableStore = (*Store)(nil)
 )
 
-// Open opens the store at path, or creates it. It reads the whole file once. If the file is damaged, Open returns an error and
-// does not change the file.
+// Open opens the store at path, or creates it. It reads the whole file once. If the file is
+// damaged, Open returns an error and does not change the file.
 func Open(path string, cfg Config) (*Store, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
@@ -307,7 +308,8 @@ func (s *Store) deleteChunks(min, max uint64) error {
 	}
 }
 
-// deleteTail returns an error only if the tail is still there, because raft then keeps the old last index.
+// deleteTail returns an error only if the tail is still there, because raft then keeps the old last
+// index.
 func (s *Store) deleteTail(min, max uint64) error {
 	return s.guard("cut the tail of", func() error {
 		if err := s.cache.DeleteRange(min, max); err != nil {

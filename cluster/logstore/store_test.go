@@ -84,7 +84,10 @@ func TestAppendReadReopen(t *testing.T) {
 	if first, err := s.FirstIndex(); first != 0 || err != nil {
 		t.Fatalf("FirstIndex of an empty log = %d, %v", first, err)
 	}
-	want := &raft.Log{Index: 1, Term: 2, Type: raft.LogConfiguration, Data: []byte("data"), Extensions: []byte("ext"), AppendedAt: time.Unix(1700000000, 0).UTC()}
+	want := &raft.Log{
+		Index: 1, Term: 2, Type: raft.LogConfiguration, Data: []byte("data"), Extensions: []byte("ext"),
+		AppendedAt: time.Unix(1700000000, 0).UTC(),
+	}
 	must(t, s.StoreLog(want))
 	must(t, s.StoreLogs(entries(2, 5, 3)))
 	if string(want.Extensions) != "ext" {
@@ -163,8 +166,8 @@ func assertVote(t *testing.T, s *Store, term uint64, candidate string) {
 	}
 }
 
-// Raft writes a vote in two steps. A crash in between leaves the old term and the old candidate, and never the new term with
-// the old candidate.
+// Raft writes a vote in two steps. A crash in between leaves the old term and the old candidate,
+// and never the new term with the old candidate.
 func TestVoteSurvivesCrashBetweenItsParts(t *testing.T) {
 	p := path(t)
 	s := open(t, p, Config{})
@@ -189,9 +192,18 @@ func TestSnapshotTermIsReturnedAtItsIndex(t *testing.T) {
 		after       string // 1..8 after the next append, of entry 9 in the snapshot's term
 	}{
 		{"log agrees", entries(1, 8, 3), 5, 3, "1:3 2:3 3:3 4:3 5:3 6:3 7:3 8:3", "1:3 2:3 3:3 4:3 5:3 6:3 7:3 8:3"},
-		{"divergent tail over the snapshot", entries(1, 8, 2), 5, 3, "1:- 2:- 3:- 4:- 5:3 6:2 7:2 8:2", "1:- 2:- 3:- 4:- 5:3 6:2 7:2 8:2"},
-		{"log ends before the snapshot", entries(1, 3, 2), 5, 3, "1:- 2:- 3:- 4:- 5:3 6:- 7:- 8:-", "1:- 2:- 3:- 4:- 5:3 6:- 7:- 8:-"},
-		{"restore beyond the end", entries(1, 4, 3), 5, 3, "1:- 2:- 3:- 4:- 5:3 6:- 7:- 8:-", "1:- 2:- 3:- 4:- 5:3 6:- 7:- 8:-"},
+		{
+			"divergent tail over the snapshot", entries(1, 8, 2), 5, 3, "1:- 2:- 3:- 4:- 5:3 6:2 7:2 8:2",
+			"1:- 2:- 3:- 4:- 5:3 6:2 7:2 8:2",
+		},
+		{
+			"log ends before the snapshot", entries(1, 3, 2), 5, 3, "1:- 2:- 3:- 4:- 5:3 6:- 7:- 8:-",
+			"1:- 2:- 3:- 4:- 5:3 6:- 7:- 8:-",
+		},
+		{
+			"restore beyond the end", entries(1, 4, 3), 5, 3, "1:- 2:- 3:- 4:- 5:3 6:- 7:- 8:-",
+			"1:- 2:- 3:- 4:- 5:3 6:- 7:- 8:-",
+		},
 		{"empty log", nil, 5, 3, "1:- 2:- 3:- 4:- 5:3 6:- 7:- 8:-", "1:- 2:- 3:- 4:- 5:3 6:- 7:- 8:-"},
 		{"index 1 has no stand-in", nil, 1, 3, "1:- 2:- 3:- 4:- 5:- 6:- 7:- 8:-", "1:- 2:- 3:- 4:- 5:- 6:- 7:- 8:-"},
 	}
@@ -217,7 +229,8 @@ func TestSnapshotTermIsReturnedAtItsIndex(t *testing.T) {
 			}
 			must(t, s.Close())
 			s = open(t, p, Config{})
-			if got, void := held(t, s, 1, tt.index-1), strings.Contains(tt.after, "4:-"); void && strings.Contains(got, ":2") {
+			if got, void := held(t, s, 1, tt.index-1), strings.Contains(tt.after, "4:-"); void &&
+				strings.Contains(got, ":2") {
 				t.Errorf("void entries are still in the file: %s", got)
 			}
 		})
@@ -239,8 +252,8 @@ func TestOpenDropsWhatTheSnapshotMadeVoid(t *testing.T) {
 	}
 }
 
-// A leader reads entry S-1 before it sends entry S. If it cannot read S-1, it must not get an empty entry for S. Otherwise it
-// would send that to its followers instead of the snapshot.
+// A leader reads entry S-1 before it sends entry S. If it cannot read S-1, it must not get an empty
+// entry for S. Otherwise it would send that to its followers instead of the snapshot.
 func TestPlaceholderIsNeverReachableFromItsPredecessor(t *testing.T) {
 	var newest snap
 	s := open(t, path(t), Config{Snapshot: newest.newest})

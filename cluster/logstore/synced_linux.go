@@ -16,7 +16,8 @@ func openSynced(path string) (syncedFile, error) {
 	if err != nil {
 		return nil, err
 	}
-	_, _ = unix.FcntlInt(f.Fd(), unix.F_SETFL, unix.O_DIRECT) // best effort: not every file system supports it, and O_DSYNC alone is just as safe
+	// best effort: not every file system supports it, and O_DSYNC alone is just as safe
+	_, _ = unix.FcntlInt(f.Fd(), unix.F_SETFL, unix.O_DIRECT)
 	return directFile{f}, nil
 }
 

@@ -55,7 +55,9 @@ func (p *Pending) Commit(ctx context.Context, t *replica.Term) {
 	}
 	const first, maxWait = 200 * time.Millisecond, 30 * time.Second
 	for wait := first; ; wait = min(2*wait, maxWait) { // back off, because each rejection adds an audit record
-		err := step(&record, fsm.CodeExists, fsm.Audit{Action: fsm.ActionRecover, Resource: "cluster", Decision: fsm.Allowed})
+		err := step(&record, fsm.CodeExists, fsm.Audit{
+			Action: fsm.ActionRecover, Resource: "cluster", Decision: fsm.Allowed,
+		})
 		for _, id := range record.GivenUp {
 			if err == nil {
 				err = step(&fsm.MemberRemove{ID: id}, fsm.CodeNotFound,
@@ -67,7 +69,8 @@ func (p *Pending) Commit(ctx context.Context, t *replica.Term) {
 		}
 		if err == nil {
 			p.replica.Log.Warn("the recovery from a lost quorum is in the audit log; operators have to unseal the cluster",
-				"last_index", record.LastIndex, "last_term", record.LastTerm, "gave_up", record.GivenUp, "survivors", record.Survivors, "by", record.By)
+				"last_index", record.LastIndex, "last_term", record.LastTerm, "gave_up", record.GivenUp, "survivors",
+				record.Survivors, "by", record.By)
 			return
 		}
 		p.replica.Log.Error("the recovery is not in the audit log yet", "error", err)

@@ -35,11 +35,12 @@ import (
 //
 //  1. Report: on each survivor, the command prints the last index and term of the log, signed with
 //     the node's identity key.
-//  2. Plan: on the survivor with the newest log, the command gets the reports of all other survivors and the names of the lost
-//     nodes. The newest log has the highest last term, and then the highest last index. By Raft's rules (sections 5.4.1 and 5.4.3
-//     of its paper) it contains all committed entries that any survivor has.
-//  3. Rewrite: raft.RecoverCluster applies the whole log, writes a snapshot in which this node is the only voter, and deletes the
-//     log.
+//  2. Plan: on the survivor with the newest log, the command gets the reports of all other
+//     survivors and the names of the lost nodes. The newest log has the highest last term, and then
+//     the highest last index. By Raft's rules (sections 5.4.1 and 5.4.3 of its paper) it contains
+//     all committed entries that any survivor has.
+//  3. Rewrite: raft.RecoverCluster applies the whole log, writes a snapshot in which this node is
+//     the only voter, and deletes the log.
 //  4. Record: when the node starts, its first record states who recovered the cluster, when and
 //     why, and names the lost nodes (Pending.Commit). The next records remove those nodes.
 //     Operators then unseal the node, the other survivors become voters again, and the root key is
@@ -54,10 +55,12 @@ var (
 	// ErrUnfinished means that a recovery of this node did not finish.
 	ErrUnfinished = errors.New("a recovery of this node was begun and not finished: run hizod recover --config FILE, which says how to finish it")
 	// ErrQuorumIntact rejects a recovery because the quorum is not lost.
-	ErrQuorumIntact = errors.New("the remaining nodes are a majority: start them, and remove the lost ones with hizo cluster remove")
+	ErrQuorumIntact = errors.New(
+		"the remaining nodes are a majority: start them, and remove the lost ones with hizo cluster remove")
 	// ErrNotNewest means that the recovery has to be done on another survivor.
 	ErrNotNewest = errors.New("another remaining node has a newer log than this node: recover there")
-	// ErrRecoveredHere means that a recovery has made this node the only voter, and the node has not run since.
+	// ErrRecoveredHere means that a recovery has made this node the only voter, and the node has
+	// not run since.
 	ErrRecoveredHere = errors.New("a recovery has made this node the only voter: start it. Do not recover on another node as well, or there are two clusters. " +
 		"If another node is to go on instead, delete the data of this node, and give it up there")
 	// ErrReport means that a text is not the report of another member.
@@ -175,8 +178,8 @@ func (o *Offline) readState(ctx context.Context) error {
 	return nil
 }
 
-// lastEntry finds the last entry of the log, and returns the newest configuration in it. Raft uses that one even if it is not
-// committed.
+// lastEntry finds the last entry of the log, and returns the newest configuration in it. Raft uses
+// that one even if it is not committed.
 func (o *Offline) lastEntry(f *NodeState) (configuration raft.Configuration, err error) {
 	from := uint64(1)
 	list, err := o.replica.Snapshots.List()
@@ -227,7 +230,10 @@ func (o *Offline) Report(now time.Time) (string, error) {
 	if o.State.Done {
 		return "", ErrRecoveredHere
 	}
-	r := report{Node: o.State.Node, Cluster: o.State.Cluster[:], LastIndex: o.State.LastIndex, LastTerm: o.State.LastTerm, At: now.UnixMilli()}
+	r := report{
+		Node: o.State.Node, Cluster: o.State.Cluster[:], LastIndex: o.State.LastIndex, LastTerm: o.State.LastTerm,
+		At: now.UnixMilli(),
+	}
 	var err error
 	if r.Signature, err = identity.Sign(o.replica.Config.Seal.Identity(), r.message()); err != nil {
 		return "", fmt.Errorf("sign the report: %w", err)
@@ -304,13 +310,15 @@ func (o *Offline) Plan(req Request) (*Plan, error) {
 		}
 		m, known := members[r.Node]
 		switch {
-		case !known || !bytes.Equal(r.Cluster, f.Cluster[:]) || r.Node == f.Node || replica.VerifySignature(m, r.message(), r.Signature) != nil:
+		case !known || !bytes.Equal(r.Cluster, f.Cluster[:]) || r.Node == f.Node ||
+			replica.VerifySignature(m, r.message(), r.Signature) != nil:
 			return nil, fmt.Errorf("report of %q: %w", r.Node, ErrReport)
 		case settled[r.Node]:
 			return no("there are two reports of %s", r.Node)
 		case req.Now.Sub(time.UnixMilli(r.At)).Abs() > maxReportAge:
 			return no("the report of %s was made at %s, and this node's clock says %s: the log of that node may have grown since. Run hizod recover "+
-				"--config FILE there again", r.Node, time.UnixMilli(r.At).UTC().Format(time.RFC3339), req.Now.UTC().Format(time.RFC3339))
+				"--config FILE there again", r.Node, time.UnixMilli(r.At).UTC().Format(time.RFC3339),
+				req.Now.UTC().Format(time.RFC3339))
 		case r.LastTerm > f.LastTerm || r.LastTerm == f.LastTerm && r.LastIndex > f.LastIndex:
 			return nil, fmt.Errorf("%w (%s: entry %d of term %d; here: entry %d of term %d)", ErrNotNewest, r.Node,
 				r.LastIndex, r.LastTerm, f.LastIndex, f.LastTerm)
@@ -367,7 +375,8 @@ func (o *Offline) Plan(req Request) (*Plan, error) {
 }
 
 func planCode(cluster [16]byte, r fsm.Recovered) string {
-	sum := sha256.Sum256(aad.Tuple("hizo/recover/plan/v1", cluster[:], []byte(r.Node), []byte(strings.Join(r.GivenUp, ",")),
+	sum := sha256.Sum256(aad.Tuple("hizo/recover/plan/v1", cluster[:], []byte(r.Node),
+		[]byte(strings.Join(r.GivenUp, ",")),
 		binary.BigEndian.AppendUint64(nil, r.LastIndex), binary.BigEndian.AppendUint64(nil, r.LastTerm)))
 	return hex.EncodeToString(sum[:4])
 }
@@ -410,7 +419,8 @@ func (o *Offline) Begin(ctx context.Context, p *Plan, now time.Time) error {
 	return nil
 }
 
-// Finish finishes a recovery that was begun. It needs the code again, because a node that was given up may be back meanwhile.
+// Finish finishes a recovery that was begun. It needs the code again, because a node that was given
+// up may be back meanwhile.
 func (o *Offline) Finish(ctx context.Context, code string) error {
 	p := o.Unfinished()
 	if p == nil {

@@ -42,7 +42,8 @@ const restoreDir = "restore"
 var (
 	// ErrInvalidBackup means that a backup cannot be restored here, or that its content is wrong.
 	ErrInvalidBackup = errors.New("the backup was not restored, and nothing was changed")
-	// ErrRolledBack means that audit records would be lost, and the operator has not agreed to that.
+	// ErrRolledBack means that audit records would be lost, and the operator has not agreed to
+	// that.
 	ErrRolledBack = errors.New("the backup was not restored, and nothing was changed: audit records would be lost")
 	// ErrInterrupted means that a restore did not finish, and has to be repeated.
 	ErrInterrupted = errors.New("a restore into this data directory was interrupted: run hizod restore again")
@@ -88,8 +89,12 @@ func Restore(ctx context.Context, cfg replica.Config, req RestoreRequest) (Resto
 		return Restored{}, errors.New("a restore needs an ID, a DataDir and a Seal")
 	}
 	cfg.SetDefaults()
-	if len(req.Waiver) > maxWaiver || strings.ContainsFunc(req.Waiver, func(r rune) bool { return r < ' ' || r > '~' || r == '"' }) {
-		return Restored{}, fmt.Errorf("%w: the reason of the waiver must be one line of at most %d ASCII characters without quotes", ErrInvalidBackup, maxWaiver)
+	if len(req.Waiver) > maxWaiver || strings.ContainsFunc(req.Waiver, func(r rune) bool {
+		return r < ' ' || r > '~' || r == '"'
+	}) {
+		return Restored{},
+			fmt.Errorf("%w: the reason of the waiver must be one line of at most %d ASCII characters without quotes",
+				ErrInvalidBackup, maxWaiver)
 	}
 	if err := CheckRestorable(cfg.DataDir); err != nil {
 		return Restored{}, err
@@ -157,7 +162,8 @@ func (r *restorer) run(ctx context.Context) (err error) {
 	if err := r.checkHead(); err != nil {
 		return err
 	}
-	if r.time, err = CheckRestoreTime(r.cfg.Clock(), r.store.Time(), r.req.Checkpoint, r.req.ConfirmedTime); err != nil {
+	if r.time, err = CheckRestoreTime(r.cfg.Clock(), r.store.Time(), r.req.Checkpoint,
+		r.req.ConfirmedTime); err != nil {
 		return err
 	}
 	if err := r.resetMembership(ctx, cl, ring); err != nil {
@@ -199,7 +205,8 @@ func (r *restorer) loadBackup(ctx context.Context) (p backup.Proof, err error) {
 	return p, err
 }
 
-// checkState compares the state with the header, which the members have signed, and with the configuration of this node.
+// checkState compares the state with the header, which the members have signed, and with the
+// configuration of this node.
 func (r *restorer) checkState() (fsm.Cluster, error) {
 	cl, ok := r.store.Cluster()
 	no := func(format string, args ...any) (fsm.Cluster, error) {
@@ -234,7 +241,9 @@ func (r *restorer) openRoot(cl fsm.Cluster, p backup.Proof) (keyring.Root, error
 	if err != nil {
 		return keyring.Root{}, err
 	}
-	root, err := keyring.OpenForOperators(r.req.Seed, cl.OperatorRoot, keyring.Context{Cluster: cl.ID, Generation: cl.RootGeneration, Deal: deal.ID})
+	root, err := keyring.OpenForOperators(r.req.Seed, cl.OperatorRoot, keyring.Context{
+		Cluster: cl.ID, Generation: cl.RootGeneration, Deal: deal.ID,
+	})
 	if err != nil {
 		return keyring.Root{}, fmt.Errorf("%w: %w", ErrInvalidBackup, err)
 	}
@@ -266,8 +275,8 @@ func (r *restorer) checkHead() (err error) {
 	return err
 }
 
-// CheckRollback returns how many records of a checkpoint are missing in a backup. Without a waiver it returns an error if there
-// are any, or if there is no checkpoint.
+// CheckRollback returns how many records of a checkpoint are missing in a backup. Without a waiver
+// it returns an error if there are any, or if there is no checkpoint.
 func CheckRollback(records uint64, head *Head, waiver string) (lost uint64, err error) {
 	switch {
 	case head == nil && waiver == "":
@@ -277,7 +286,8 @@ func CheckRollback(records uint64, head *Head, waiver string) (lost uint64, err 
 		return 0, nil
 	case waiver == "":
 		return 0, fmt.Errorf("%w: the backup has %d records, and the checkpoint kept outside has %d, so %d would be lost. Look for a newer backup, "+
-			"or give them up (--waive REASON). Keep exports of the old log, which can still be verified", ErrRolledBack, records, head.Size, head.Size-records)
+			"or give them up (--waive REASON). Keep exports of the old log, which can still be verified", ErrRolledBack,
+			records, head.Size, head.Size-records)
 	}
 	return head.Size - records, nil
 }
@@ -288,7 +298,9 @@ func (r *restorer) resetMembership(ctx context.Context, cl fsm.Cluster, ring *ke
 	rand.Read(id)
 	old, size := checkpoint.OriginOf(cl), r.store.AuditSize()
 	next := cl
-	next.Restored = append(slices.Clone(cl.Restored), fsm.Restore{ID: id, Record: size, Time: r.time.Begins.UnixMilli()})
+	next.Restored = append(slices.Clone(cl.Restored), fsm.Restore{
+		ID: id, Record: size, Time: r.time.Begins.UnixMilli(),
+	})
 	public, err := x509.MarshalPKIXPublicKey(r.cfg.Seal.Identity().Public())
 	if err != nil {
 		return fmt.Errorf("this node's identity key: %w", err)
@@ -316,7 +328,8 @@ func (r *restorer) resetMembership(ctx context.Context, cl fsm.Cluster, ring *ke
 	}
 	a := fsm.BootstrapParams{
 		Cluster: next, Member: m, History: max(binary.BigEndian.Uint64(id), 1), Time: r.time.Begins.UnixMilli(),
-		Detail: fmt.Sprintf("origin=%s after=%s records=%d root=%x backup=%x %s", checkpoint.OriginOf(next), old, size, r.header.Root, r.req.Digest, r.auditDetail()),
+		Detail: fmt.Sprintf("origin=%s after=%s records=%d root=%x backup=%x %s", checkpoint.OriginOf(next), old, size,
+			r.header.Root, r.req.Digest, r.auditDetail()),
 	}
 	if err := r.store.BootstrapRestored(a); err != nil {
 		return err
@@ -333,7 +346,8 @@ func (r *restorer) resetMembership(ctx context.Context, cl fsm.Cluster, ring *ke
 	return err
 }
 
-// auditDetail describes the restore in its audit record: the operators, the checkpoint and the waiver.
+// auditDetail describes the restore in its audit record: the operators, the checkpoint and the
+// waiver.
 func (r *restorer) auditDetail() string {
 	var who []string
 	for _, i := range r.req.Shares {
@@ -375,7 +389,9 @@ func (r *restorer) writeRaftFiles() error {
 	if err := point.Persist(sink); err != nil {
 		return errors.Join(err, sink.Cancel())
 	}
-	logs, err := logstore.Open(filepath.Join(r.dir, "raft.db"), logstore.Config{Snapshot: snaps.Newest, Exit: r.cfg.Halt, Logger: r.cfg.Logger})
+	logs, err := logstore.Open(filepath.Join(r.dir, "raft.db"), logstore.Config{
+		Snapshot: snaps.Newest, Exit: r.cfg.Halt, Logger: r.cfg.Logger,
+	})
 	if err != nil {
 		return err
 	}
@@ -429,8 +445,8 @@ func FinishRestore(dataDir string) error {
 	return os.RemoveAll(dir)
 }
 
-// CheckRestorable returns an error if a data directory belongs to a member of a cluster, or if a server uses it. It may belong to a
-// server that was never initialized.
+// CheckRestorable returns an error if a data directory belongs to a member of a cluster, or if a
+// server uses it. It may belong to a server that was never initialized.
 func CheckRestorable(dataDir string) error {
 	if err := replica.CheckFormat(dataDir); err != nil {
 		return err
@@ -438,13 +454,17 @@ func CheckRestorable(dataDir string) error {
 	if errors.Is(FinishRestore(dataDir), ErrInterrupted) {
 		return nil // the other files come from the interrupted restore
 	}
-	for _, name := range []string{replica.SeedsFile, replica.HeadFile, replica.MembersFile, replica.GossipFile, replica.RecoveryFile} {
+	for _, name := range []string{
+		replica.SeedsFile, replica.HeadFile, replica.MembersFile, replica.GossipFile, replica.RecoveryFile,
+	} {
 		if _, err := os.Lstat(filepath.Join(dataDir, name)); !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("%s exists: %w", filepath.Join(dataDir, name), replica.ErrAlreadyInitialized)
 		}
 	}
 	if _, err := os.Stat(filepath.Join(dataDir, "raft.db")); err == nil {
-		logs, err := logstore.Open(filepath.Join(dataDir, "raft.db"), logstore.Config{Snapshot: func() (uint64, uint64) { return 0, 0 }, Exit: func(error) {}})
+		logs, err := logstore.Open(filepath.Join(dataDir, "raft.db"), logstore.Config{
+			Snapshot: func() (uint64, uint64) { return 0, 0 }, Exit: func(error) {},
+		})
 		if err != nil {
 			return fmt.Errorf("check whether this node is in use (stop hizod server first): %w", err)
 		}

@@ -16,7 +16,8 @@ const (
 	maxClockAhead = 48 * time.Hour
 	// maxClockBehind is how far the clock may be behind it, because clocks differ.
 	maxClockBehind = time.Minute
-	// confirmedTimeTolerance is how far the time that the operator read from another clock may differ.
+	// confirmedTimeTolerance is how far the time that the operator read from another clock may
+	// differ.
 	confirmedTimeTolerance = 10 * time.Minute
 )
 
@@ -36,7 +37,9 @@ type RestoreTime struct {
 // another clock, or zero; if it agrees with clock, the clock is accepted. The error wraps
 // ErrRestoreTime.
 func CheckRestoreTime(clock time.Time, backup int64, head *Head, confirmed time.Time) (RestoreTime, error) {
-	t := RestoreTime{Backup: time.UnixMilli(backup), Clock: clock, Age: clock.Sub(time.UnixMilli(backup)), Begins: clock}
+	t := RestoreTime{
+		Backup: time.UnixMilli(backup), Clock: clock, Age: clock.Sub(time.UnixMilli(backup)), Begins: clock,
+	}
 	if t.Age < 0 {
 		t.Begins = t.Backup
 	}
@@ -48,7 +51,8 @@ func CheckRestoreTime(clock time.Time, backup int64, head *Head, confirmed time.
 	ahead := clock.Sub(known)
 	switch {
 	case !confirmed.IsZero() && clock.Sub(confirmed).Abs() > confirmedTimeTolerance:
-		return t, fmt.Errorf("%w. This machine's clock says %s, and --time says %s: set the clock", ErrRestoreTime, show(clock), show(confirmed))
+		return t, fmt.Errorf("%w. This machine's clock says %s, and --time says %s: set the clock", ErrRestoreTime,
+			show(clock), show(confirmed))
 	case !confirmed.IsZero():
 		return t, nil
 	case ahead < -maxClockBehind:

@@ -35,7 +35,8 @@ func (t *runner) otherAdmins(ctx context.Context, kind string, a target.Attempt)
 	}
 	for _, vault := range t.Store().VaultsAfter("") {
 		for _, role := range t.Store().LeaseRolesAfter(vault.Name, "") {
-			add(role.AdminVault+"/"+role.AdminPath, "the lease role "+role.Vault+"/"+role.Name, role.Target, role.Config.Map())
+			add(role.AdminVault+"/"+role.AdminPath, "the lease role "+role.Vault+"/"+role.Name, role.Target,
+				role.Config.Map())
 		}
 	}
 	return admins

@@ -42,7 +42,8 @@ func (e *Engine) DryRun(ctx context.Context, n cluster.Leader, r fsm.Rotation) (
 		return found, err
 	}
 	if r.Attempt.State != fsm.RotationIdle {
-		add(target.Warning, fmt.Sprintf("rotation %d is in progress, so the server may differ from what the next one will find", r.Number))
+		add(target.Warning, fmt.Sprintf(
+			"rotation %d is in progress, so the server may differ from what the next one will find", r.Number))
 	}
 	if e.holdsOneValue(&r) && found.Gap == 0 {
 		add(target.Unchecked, "the gap: the account holds one value only, so logins fail briefly in each rotation")
@@ -86,14 +87,16 @@ func (t *runner) dryRun(ctx context.Context, r *fsm.Rotation) (none target.Repor
 		return none, err
 	}
 	found := target.Report{Findings: []target.Finding{{
-		Result: target.Unchecked, Text: "addresses, privileges and the current value: the target " + r.Target + " has no dry run",
+		Result: target.Unchecked, Text: "addresses, privileges and the current value: the target " + r.Target +
+			" has no dry run",
 	}}}
-	err = t.callWithTimeout(ctx, r.Target, "dry-run "+r.Vault+"/"+r.Path, dryRunTimeout, wipe, func(ctx context.Context) error {
-		if to, ok := t.cfg.Targets[r.Target].(target.DryRunner); ok {
-			found = to.DryRun(ctx, a)
-		}
-		return nil
-	})
+	err = t.callWithTimeout(ctx, r.Target, "dry-run "+r.Vault+"/"+r.Path, dryRunTimeout, wipe,
+		func(ctx context.Context) error {
+			if to, ok := t.cfg.Targets[r.Target].(target.DryRunner); ok {
+				found = to.DryRun(ctx, a)
+			}
+			return nil
+		})
 	if err != nil {
 		return none, failureOf(err)
 	}

@@ -55,7 +55,8 @@ func TestSharedAdministratorIsNotRotated(t *testing.T) {
 			w.must(w.do(&fsm.RotationReset{Vault: "ml", Path: "db"}))
 			w.await("the end", func() bool { return len(w.history("db")) == 1 })
 			w.ended(c.want)
-			if why := w.history("db")[0].Detail; c.want == fsm.RotationGivenUp && (len(s.recordedCalls()) > 0 || !strings.Contains(why, "rotate ml/admin instead")) {
+			if why := w.history("db")[0].Detail; c.want == fsm.RotationGivenUp &&
+				(len(s.recordedCalls()) > 0 || !strings.Contains(why, "rotate ml/admin instead")) {
 				t.Errorf("calls %v, reason %q", s.recordedCalls(), why)
 			}
 			w.must(w.do(&fsm.RotationRun{Vault: "ml", Path: "admin"}))
@@ -82,7 +83,8 @@ func TestDryRun(t *testing.T) {
 			t.Helper()
 			before := len(w.actions(rotate.ActionUse))
 			found, err := e.DryRun(t.Context(), leader{fixture: w}, w.rotation("db"))
-			if used := len(w.actions(rotate.ActionUse)) - before; err != nil || !strings.Contains(fmt.Sprint(found), want) || used != uses {
+			if used := len(w.actions(rotate.ActionUse)) - before; err != nil ||
+				!strings.Contains(fmt.Sprint(found), want) || used != uses {
 				t.Errorf("%v, %v, %d values on record; want %q and %d", found, err, used, want, uses)
 			}
 		}
@@ -117,7 +119,9 @@ func TestDefaultsAreForNewRotations(t *testing.T) {
 		if c.stored != "" {
 			w.set("db", "postgresql", withOptions(server+c.stored))
 		}
-		got, err := e.Complete(t.Context(), leader{fixture: w}, fsm.Rotation{Vault: "ml", Path: "db", Target: "postgresql", Options: optionsOf(server + c.given)})
+		got, err := e.Complete(t.Context(), leader{fixture: w}, fsm.Rotation{
+			Vault: "ml", Path: "db", Target: "postgresql", Options: optionsOf(server + c.given),
+		})
 		if err != nil || !maps.Equal(got, optionsOf(server+c.want).Map()) {
 			t.Errorf("%+v: %v, %v", c, got, err)
 		}

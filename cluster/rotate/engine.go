@@ -61,7 +61,9 @@ func New(cfg Config) *Engine {
 func (e *Engine) Check(kind string, options map[string]string) error {
 	t, ok := e.cfg.Targets[kind]
 	if !ok {
-		return &target.Error{Kind: kind, Step: "check", Message: "this node knows no such kind of target", Err: target.ErrPermanent}
+		return &target.Error{
+			Kind: kind, Step: "check", Message: "this node knows no such kind of target", Err: target.ErrPermanent,
+		}
 	}
 	return t.Check(options)
 }
@@ -326,7 +328,9 @@ func (c *calls) end(key string) {
 // callWithTimeout runs one call to a target, and returns shortly after limit even if the call
 // ignores its context. done is called when the call has really returned. Calls with the same key
 // never overlap.
-func (t *runner) callWithTimeout(ctx context.Context, kind, key string, limit time.Duration, done func(), f func(ctx context.Context) error) error {
+func (t *runner) callWithTimeout(
+	ctx context.Context, kind, key string, limit time.Duration, done func(), f func(ctx context.Context) error,
+) error {
 	if !t.calls.begin(key) {
 		done()
 		return &target.Error{Kind: kind, Step: "call", Message: "an earlier call at the target has not returned yet"}

@@ -25,7 +25,9 @@ func engine(targets map[string]target.Target) *rotate.Engine {
 }
 
 // stages are the actions that the audit log has of one complete rotation.
-var stages = []string{"rotation.stage", "rotation.apply", "rotation.verify", "rotation.promote", "rotation.grace", "rotation.retire"}
+var stages = []string{
+	"rotation.stage", "rotation.apply", "rotation.verify", "rotation.promote", "rotation.grace", "rotation.retire",
+}
 
 // finished checks that there was exactly one rotation, and that its new value logs in.
 func (w *fixture) finished(s *account) {
@@ -34,7 +36,9 @@ func (w *fixture) finished(s *account) {
 	if len(history) != 1 || history[0].State != fsm.RotationRetired {
 		w.t.Fatalf("history: %+v", history)
 	}
-	actions := slices.DeleteFunc(w.actions("rotation."), func(a string) bool { return a == rotate.ActionUse || a == rotate.ActionFail })
+	actions := slices.DeleteFunc(w.actions("rotation."), func(a string) bool {
+		return a == rotate.ActionUse || a == rotate.ActionFail
+	})
 	if !slices.Equal(actions, stages) {
 		w.t.Errorf("on record: %v", actions)
 	}
@@ -69,19 +73,26 @@ func TestOneRotation(t *testing.T) {
 			t.Errorf("the grace took %v", d)
 		}
 		w.finished(s)
-		if r := w.rotation("db"); r.NextRun-promoted.UnixMilli() > time.Hour.Milliseconds() || r.NextRun <= promoted.UnixMilli() {
+		if r := w.rotation("db"); r.NextRun-promoted.UnixMilli() > time.Hour.Milliseconds() ||
+			r.NextRun <= promoted.UnixMilli() {
 			t.Errorf("next run: %v", time.UnixMilli(r.NextRun))
 		}
 	})
 }
 
 func TestRetiresSoonAfterTheLastConsumer(t *testing.T) {
-	for moves, limit := range map[time.Duration]time.Duration{10 * time.Millisecond: 50 * time.Millisecond, time.Minute: time.Second} {
+	for moves, limit := range map[time.Duration]time.Duration{
+		10 * time.Millisecond: 50 * time.Millisecond, time.Minute: time.Second,
+	} {
 		synctest.Test(t, func(t *testing.T) {
 			w := newFixture(t)
 			w.put("db", "password", "first")
-			w.set("db", "account", func(r *fsm.Rotation) { r.Wait, r.Deadline, r.NextRun = true, 600_000, time.Now().UnixMilli() })
-			w.must(w.do(&fsm.ConsumerPut{ID: "job", TTL: 120_000, Uses: []fsm.Use{{Vault: "ml", Path: "db", Version: 1}}}))
+			w.set("db", "account", func(r *fsm.Rotation) {
+				r.Wait, r.Deadline, r.NextRun = true, 600_000, time.Now().UnixMilli()
+			})
+			w.must(w.do(&fsm.ConsumerPut{
+				ID: "job", TTL: 120_000, Uses: []fsm.Use{{Vault: "ml", Path: "db", Version: 1}},
+			}))
 			defer w.elect(engine(map[string]target.Target{"account": newAccount("first")}))()
 			sleepUntil(time.Now().Add(moves))
 			if state := w.rotation("db").Attempt.State; state != fsm.RotationPromoted {
@@ -96,8 +107,8 @@ func TestRetiresSoonAfterTheLastConsumer(t *testing.T) {
 	}
 }
 
-// The leader crashes or is cut off between any two steps of a rotation. The next leader finishes the same rotation. It repeats
-// no step that was recorded, and leaves none out.
+// The leader crashes or is cut off between any two steps of a rotation. The next leader finishes
+// the same rotation. It repeats no step that was recorded, and leaves none out.
 func TestEveryGap(t *testing.T) {
 	for _, at := range points {
 		t.Run(at, func(t *testing.T) {
@@ -126,11 +137,12 @@ func TestEveryGap(t *testing.T) {
 	}
 }
 
-// A leader is suspended between two steps, and another leader finishes the rotation. Then the first one goes on. Its records
-// are refused, because its term is over, and its calls change nothing.
+// A leader is suspended between two steps, and another leader finishes the rotation. Then the first
+// one goes on. Its records are refused, because its term is over, and its calls change nothing.
 func TestPausedLeaderResumes(t *testing.T) {
 	for _, at := range []string{
-		"before stage", "called stage", "before apply", "called apply", "before verify", "before promote", "before grace",
+		"before stage", "called stage", "before apply", "called apply", "before verify", "before promote",
+		"before grace",
 		"before retire", "called retire",
 	} {
 		t.Run(at, func(t *testing.T) {
@@ -221,7 +233,8 @@ func TestBackoff(t *testing.T) {
 			return len(at) >= 10
 		})
 		r := w.rotation("db")
-		if r.Tries < 9 || r.Failure == "" || strings.Contains(r.Failure, "password-1") || r.RetryAt <= time.Now().UnixMilli() || r.FailedAt == 0 {
+		if r.Tries < 9 || r.Failure == "" || strings.Contains(r.Failure, "password-1") ||
+			r.RetryAt <= time.Now().UnixMilli() || r.FailedAt == 0 {
 			t.Errorf("status: %+v", r)
 		}
 		w.await("the end", func() bool { return len(w.history("db")) == 1 })
@@ -240,9 +253,12 @@ func TestBackoff(t *testing.T) {
 	})
 }
 
-// A rotation is given up only if its new value does not log in, and only after the target has been fenced.
+// A rotation is given up only if its new value does not log in, and only after the target has been
+// fenced.
 func TestGivingUp(t *testing.T) {
-	permanent := &target.Error{Kind: "account", Step: "apply", Message: "the password is too plain", Err: target.ErrPermanent}
+	permanent := &target.Error{
+		Kind: "account", Step: "apply", Message: "the password is too plain", Err: target.ErrPermanent,
+	}
 	for _, c := range []struct {
 		name  string
 		fails func(s *account) func(context.Context, string, target.Attempt) (error, bool)
@@ -257,23 +273,24 @@ func TestGivingUp(t *testing.T) {
 				return nil, false
 			}
 		}, fsm.RotationGivenUp, fsm.StageDestroyed},
-		{"refused, though it took effect and replaced the old one", func(s *account) func(context.Context, string, target.Attempt) (error, bool) {
-			return func(_ context.Context, call string, a target.Attempt) (error, bool) {
-				switch call {
-				case "apply":
-					s.mu.Lock()
-					delete(s.passwords, password(a.Old))
-					s.mu.Unlock()
-					return permanent, true
-				case "fence": // it can't take it back
-					s.mu.Lock()
-					s.passwords[password(a.New)] = true
-					s.mu.Unlock()
-					return &target.Error{Message: "done"}, false
+		{"refused, though it took effect and replaced the old one",
+			func(s *account) func(context.Context, string, target.Attempt) (error, bool) {
+				return func(_ context.Context, call string, a target.Attempt) (error, bool) {
+					switch call {
+					case "apply":
+						s.mu.Lock()
+						delete(s.passwords, password(a.Old))
+						s.mu.Unlock()
+						return permanent, true
+					case "fence": // it can't take it back
+						s.mu.Lock()
+						s.passwords[password(a.New)] = true
+						s.mu.Unlock()
+						return &target.Error{Message: "done"}, false
+					}
+					return nil, false
 				}
-				return nil, false
-			}
-		}, 0, fsm.StagePending},
+			}, 0, fsm.StagePending},
 		{"verified wrong again and again", func(*account) func(context.Context, string, target.Attempt) (error, bool) {
 			return func(_ context.Context, call string, a target.Attempt) (error, bool) {
 				if call == "verify" && password(a.New) != "first" {
@@ -335,14 +352,16 @@ func TestGivingUpFindsItValid(t *testing.T) {
 				return errRefused, true
 			}
 			if call == "verify" && s.count("verify") <= 3 {
-				return &target.Error{Kind: "account", Step: "verify", Message: "the server is away"}, false // which decides nothing
+				// which decides nothing
+				return &target.Error{Kind: "account", Step: "verify", Message: "the server is away"}, false
 			}
 			return nil, false
 		}
 		stop := w.elect(engine(map[string]target.Target{"account": noFence{s}}))
 		w.await("the end", func() bool { return len(w.history("db")) == 1 })
 		stop()
-		if h := w.history("db"); h[0].State != fsm.RotationRetired || w.value("db", "password") != "password-1" || !s.logsIn("password-1") {
+		if h := w.history("db"); h[0].State != fsm.RotationRetired || w.value("db", "password") != "password-1" ||
+			!s.logsIn("password-1") {
 			t.Errorf("history: %+v", h)
 		}
 	})
@@ -353,7 +372,8 @@ type noFence struct{ *account }
 
 func (noFence) Fence(context.Context, target.Attempt) error { return nil }
 
-// A server that hangs holds up only its own rotations, even if its calls do not end with their context.
+// A server that hangs holds up only its own rotations, even if its calls do not end with their
+// context.
 func TestHangingTargets(t *testing.T) {
 	for _, heeds := range []bool{true, false} {
 		t.Run(fmt.Sprintf("heeds its context: %t", heeds), func(t *testing.T) {
@@ -428,8 +448,8 @@ func TestHangingTargets(t *testing.T) {
 	}
 }
 
-// However many servers hang, repeated steps use at most half of the workers. The other half is for rotations that have not
-// failed.
+// However many servers hang, repeated steps use at most half of the workers. The other half is for
+// rotations that have not failed.
 func TestRetriesUseHalfOfTheWorkers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const many = 80
@@ -466,7 +486,8 @@ func TestRetriesUseHalfOfTheWorkers(t *testing.T) {
 	})
 }
 
-// A new value may be refused at first, because replicas of the server are behind. It is not given up for that.
+// A new value may be refused at first, because replicas of the server are behind. It is not given
+// up for that.
 func TestVerifiedLate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, s := newFixture(t), newAccount("first")

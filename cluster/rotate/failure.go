@@ -50,7 +50,8 @@ func (f *failure) Error() string { return f.message }
 // target.Error is safe to keep.
 func failureOf(err error) *failure {
 	f := &failure{
-		permanent: errors.Is(err, target.ErrPermanent), refused: errors.Is(err, target.ErrRefused), unchanged: errors.Is(err, target.ErrUnchanged),
+		permanent: errors.Is(err, target.ErrPermanent), refused: errors.Is(err, target.ErrRefused),
+		unchanged: errors.Is(err, target.ErrUnchanged),
 	}
 	known, ok := errors.AsType[*target.Error](err)
 	switch {
@@ -195,7 +196,8 @@ func (t *runner) shouldSkipRetry(ctx context.Context, e *entry) bool {
 	r := &e.r
 	to, ok := t.cfg.Targets[r.Target].(target.Prober)
 	asked := r.RetryAt == 0 // by `hizo rotation run`
-	if !ok || asked || r.Attempt.State != fsm.RotationGivingUp || !t.holdsOneValue(r) || r.Tries < triesBeforeProbing || t.VerifyMAC(r, r.MAC) != nil {
+	if !ok || asked || r.Attempt.State != fsm.RotationGivingUp || !t.holdsOneValue(r) || r.Tries < triesBeforeProbing ||
+		t.VerifyMAC(r, r.MAC) != nil {
 		e.reachable = 0
 		return false
 	}
@@ -215,7 +217,8 @@ func (t *runner) giveUp(ctx context.Context, r *fsm.Rotation) error {
 	if err := t.call(ctx, r, "fence", target.Target.Fence); err != nil {
 		// A permanently failing Fence can be skipped if the attempt has had no effect at the
 		// server. The new value is kept just in case.
-		if permanent(err) && (r.Attempt.Old == 0 || t.verifyOldValue(ctx, r) == nil) && permanent(t.verifyNewValue(ctx, r)) {
+		if permanent(err) && (r.Attempt.Old == 0 || t.verifyOldValue(ctx, r) == nil) &&
+			permanent(t.verifyNewValue(ctx, r)) {
 			return t.advance(ctx, r, fsm.RotationDropped)
 		}
 		return err

@@ -16,7 +16,9 @@ import (
 var (
 	errAway     = &target.Error{Message: "the server is away"}
 	errDenied   = &target.Error{Message: "permission denied", Err: target.ErrPermanent}
-	errNotBegun = &target.Error{Message: "permission denied", Err: errors.Join(target.ErrPermanent, target.ErrUnchanged)}
+	errNotBegun = &target.Error{
+		Message: "permission denied", Err: errors.Join(target.ErrPermanent, target.ErrUnchanged),
+	}
 )
 
 // onePassword is an account whose old password ends when the new one is set.
@@ -123,7 +125,9 @@ func TestOldValueIsBackWhenTheServerIs(t *testing.T) {
 }
 
 func TestGivingUpEndsWithoutPermissionToFence(t *testing.T) {
-	for response, want := range map[error]fsm.RotationState{errNotBegun: fsm.RotationGivenUp, errDenied: fsm.RotationDropped} {
+	for response, want := range map[error]fsm.RotationState{
+		errNotBegun: fsm.RotationGivenUp, errDenied: fsm.RotationDropped,
+	} {
 		synctest.Test(t, func(t *testing.T) {
 			s := newAccount("first")
 			s.fails = func(_ context.Context, call string, _ target.Attempt) (error, bool) {
@@ -195,7 +199,8 @@ func TestPutEndsAnAttemptThatIsStuck(t *testing.T) {
 		calls := len(s.recordedCalls())
 		repaired.Store(true)
 		pass(time.Hour)
-		if v := w.store.Versions("ml", "db"); v[1].Stage != fsm.StageOld || w.value("db", "password") != "by hand" || len(s.recordedCalls()) != calls {
+		if v := w.store.Versions("ml", "db"); v[1].Stage != fsm.StageOld || w.value("db", "password") != "by hand" ||
+			len(s.recordedCalls()) != calls {
 			t.Errorf("versions %+v, later calls %v", v, s.recordedCalls()[calls:])
 		}
 	})

@@ -23,7 +23,8 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// fixture is a real state machine with real keys, and without Raft. One leader after the other uses it. Time is simulated.
+// fixture is a real state machine with real keys, and without Raft. One leader after the other uses
+// it. Time is simulated.
 type fixture struct {
 	t     *testing.T
 	store *fsm.Store
@@ -58,7 +59,9 @@ func newFixture(t *testing.T) *fixture {
 	genesis := w.build.Genesis()
 	genesis.Body.(*fsm.Genesis).Level = fsm.HighestLevel
 	id := genesis.Body.(*fsm.Genesis).Cluster.ID
-	if w.keys, err = keyring.Open(keyring.NewRoot(), 1, id, func(p string, g uint32) (keyring.WrappedKey, error) { return keyring.Static(w.wrapped...)(p, g) }); err != nil {
+	if w.keys, err = keyring.Open(keyring.NewRoot(), 1, id, func(p string, g uint32) (keyring.WrappedKey, error) {
+		return keyring.Static(w.wrapped...)(p, g)
+	}); err != nil {
 		t.Fatal(err)
 	}
 	for _, purpose := range []string{keyring.MAC, keyring.Vault("ml")} {
@@ -81,7 +84,9 @@ func (w *fixture) apply(cmd fsm.Command) fsm.Result {
 	if w.build.Time > w.store.Time()+240_000 && w.build.Index > 0 { // cluster time moves by ticks, as under a real leader
 		for at := w.store.Time(); at < w.build.Time; {
 			at = min(at+240_000, w.build.Time)
-			e := fsm.Entry{Time: at, Records: [][]byte{fsm.EncodeCommand(fsm.Command{Principal: "node/n1", Body: &fsm.Tick{}})}}
+			e := fsm.Entry{
+				Time: at, Records: [][]byte{fsm.EncodeCommand(fsm.Command{Principal: "node/n1", Body: &fsm.Tick{}})},
+			}
 			w.store.Apply(w.build.Log(e))
 		}
 	}
@@ -172,7 +177,9 @@ func (w *fixture) putFields(path string, value target.Value) {
 	head, _ := w.store.Secret("ml", path)
 	version := max(head.Next, 1)
 	cl, _ := w.store.Cluster()
-	sealed, err := envelope.SealValue(w.keys, envelope.Bind{Cluster: cl.ID, Vault: "ml", Path: path, Version: uint64(version)}, 1, value)
+	sealed, err := envelope.SealValue(w.keys, envelope.Bind{
+		Cluster: cl.ID, Vault: "ml", Path: path, Version: uint64(version),
+	}, 1, value)
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -191,7 +198,9 @@ func (w *fixture) value(path, field string) string {
 		return ""
 	}
 	cl, _ := w.store.Cluster()
-	v, err := envelope.OpenValue(w.keys, envelope.Bind{Cluster: cl.ID, Vault: "ml", Path: path, Version: uint64(head.Current)}, envelope.Sealed(data.Data))
+	v, err := envelope.OpenValue(w.keys, envelope.Bind{
+		Cluster: cl.ID, Vault: "ml", Path: path, Version: uint64(head.Current),
+	}, envelope.Sealed(data.Data))
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -266,12 +275,14 @@ func (w *fixture) actions(prefix string) (list []string) {
 	return list
 }
 
-// account is a server with one account, which can have several passwords, as at Redis. Tests can make it fail.
+// account is a server with one account, which can have several passwords, as at Redis. Tests can
+// make it fail.
 type account struct {
 	mu        sync.Mutex
 	passwords map[string]bool
 	calls     []string
-	// fails is asked before each call does anything; after says whether the call takes effect nevertheless.
+	// fails is asked before each call does anything; after says whether the call takes effect
+	// nevertheless.
 	fails  func(ctx context.Context, call string, a target.Attempt) (err error, after bool)
 	values int
 }
@@ -349,7 +360,10 @@ func (s *account) Apply(ctx context.Context, a target.Attempt) error {
 	return s.do(ctx, "apply", a, func() error { s.passwords[password(a.New)] = true; return nil })
 }
 
-var errRefused = &target.Error{Kind: "account", Step: "verify", Message: "the server refuses the password", Err: errors.Join(target.ErrPermanent, target.ErrRefused)}
+var errRefused = &target.Error{
+	Kind: "account", Step: "verify", Message: "the server refuses the password", Err: errors.Join(target.ErrPermanent,
+		target.ErrRefused),
+}
 
 func (s *account) Verify(ctx context.Context, a target.Attempt) error {
 	return s.do(ctx, "verify", a, func() error {

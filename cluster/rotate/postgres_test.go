@@ -54,19 +54,25 @@ func pgOptions(pg *servertest.Postgres, more map[string]string) (list fsm.Target
 	return list
 }
 
-// The leader crashes between any two steps of a rotation at a real PostgreSQL server, with one role and with two. The next
-// leader finishes the rotation. Afterwards the current value logs in, and the old one does not.
+// The leader crashes between any two steps of a rotation at a real PostgreSQL server, with one role
+// and with two. The next leader finishes the rotation. Afterwards the current value logs in, and
+// the old one does not.
 func TestEveryGapAtPostgreSQL_Slow(t *testing.T) {
 	pg := servertest.StartPostgres(t)
 	for _, mode := range []string{"single", "alternating"} {
 		t.Run(mode, func(t *testing.T) {
 			w := newFixture(t)
 			w.real = true
-			w.putFields("admin", target.Value{"username": secret.Copy([]byte(pg.User)), "password": secret.Copy([]byte(pg.Password))})
+			w.putFields("admin", target.Value{
+				"username": secret.Copy([]byte(pg.User)), "password": secret.Copy([]byte(pg.Password)),
+			})
 			for i, at := range points {
 				path, role := fmt.Sprintf("db-%d", i), fmt.Sprintf("app_%s_%d", mode[:1], i)
-				pg.Exec(t, "CREATE ROLE "+role+" LOGIN PASSWORD 'first'", "CREATE ROLE "+role+"b LOGIN PASSWORD 'other'")
-				w.putFields(path, target.Value{"username": secret.Copy([]byte(role)), "password": secret.Copy([]byte("first"))})
+				pg.Exec(t, "CREATE ROLE "+role+" LOGIN PASSWORD 'first'",
+					"CREATE ROLE "+role+"b LOGIN PASSWORD 'other'")
+				w.putFields(path, target.Value{
+					"username": secret.Copy([]byte(role)), "password": secret.Copy([]byte("first")),
+				})
 				more := map[string]string{"mode": mode}
 				if mode == "alternating" {
 					more["roles"] = role + "," + role + "b"
@@ -162,7 +168,9 @@ func TestLeaderKilledInEveryGap_Slow(t *testing.T) {
 			h := n.Store().RotationHistory("ml", path)
 			return len(h) == 1 && h[0].State == fsm.RotationRetired
 		}
-		c.Await("the rotation to finish without "+victim.ID, func() bool { return finished(others[0]) && finished(others[1]) })
+		c.Await("the rotation to finish without "+victim.ID, func() bool {
+			return finished(others[0]) && finished(others[1])
+		})
 		c.Restart(victim)
 		c.Await("all to know it", func() bool { return finished(victim) && w.leads() })
 		head, _ := c.Leader().Store().Secret("ml", path)

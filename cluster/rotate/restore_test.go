@@ -22,25 +22,26 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// The backup was made during a rotation, when PostgreSQL had the new value and the log did not say so yet. Afterwards the old
-// cluster rotated again. The restored cluster finishes its rotation with its own value. It begins no other rotation until a
-// user asks for it.
+// The backup was made during a rotation, when PostgreSQL had the new value and the log did not say
+// so yet. Afterwards the old cluster rotated again. The restored cluster finishes its rotation with
+// its own value. It begins no other rotation until a user asks for it.
 func TestRestoredInTheMiddle_Slow(t *testing.T) {
 	pg := servertest.StartPostgres(t)
 	var stopped atomic.Bool
 	reached := make(chan struct{})
-	old := clustertest.Start(t, clustertest.Options{Nodes: 1, Operators: 3, Threshold: 2, LeaderTasks: func(string) []cluster.LeaderTask {
-		e := rotate.New(rotate.Config{Targets: postgresTargets})
-		e.SetHook(func(point string) {
-			if point == "called apply" && stopped.CompareAndSwap(false, true) {
-				close(reached)
-			}
-			if stopped.Load() {
-				runtime.Goexit()
-			}
-		})
-		return []cluster.LeaderTask{e.RunLeaderTask}
-	}})
+	old := clustertest.Start(t,
+		clustertest.Options{Nodes: 1, Operators: 3, Threshold: 2, LeaderTasks: func(string) []cluster.LeaderTask {
+			e := rotate.New(rotate.Config{Targets: postgresTargets})
+			e.SetHook(func(point string) {
+				if point == "called apply" && stopped.CompareAndSwap(false, true) {
+					close(reached)
+				}
+				if stopped.Load() {
+					runtime.Goexit()
+				}
+			})
+			return []cluster.LeaderTask{e.RunLeaderTask}
+		}})
 	w := inCluster(t, old)
 	w.must(w.sealed("admin", 1, target.Value{
 		"username": secret.Copy([]byte(pg.User)), "password": secret.Copy([]byte(pg.Password)),
@@ -59,7 +60,8 @@ func TestRestoredInTheMiddle_Slow(t *testing.T) {
 			}
 		}
 	}
-	if r, _ := old.Leader().Store().Rotation("ml", "middle"); r.Attempt.State != fsm.RotationStaged || pg.Login("middle", "first") == nil {
+	if r, _ := old.Leader().Store().Rotation("ml", "middle"); r.Attempt.State != fsm.RotationStaged ||
+		pg.Login("middle", "first") == nil {
 		t.Fatalf("this is not the middle of a rotation: %+v", r)
 	}
 	var file bytes.Buffer

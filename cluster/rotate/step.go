@@ -26,14 +26,16 @@ const (
 )
 
 var actionTo = map[fsm.RotationState]string{
-	fsm.RotationApplied: "rotation.apply", fsm.RotationVerified: "rotation.verify", fsm.RotationPromoted: "rotation.promote",
+	fsm.RotationApplied: "rotation.apply", fsm.RotationVerified: "rotation.verify",
+	fsm.RotationPromoted: "rotation.promote",
 	fsm.RotationRetiring: "rotation.grace", fsm.RotationRetired: "rotation.retire",
 	fsm.RotationGivenUp: ActionGiveUp, fsm.RotationDropped: ActionGiveUp,
 }
 
 // stepAfter maps each state to the user-visible name of the step that follows it.
 var stepAfter = map[fsm.RotationState]string{
-	fsm.RotationIdle: "stage", fsm.RotationStaged: "apply", fsm.RotationApplied: "verify", fsm.RotationVerified: "promote",
+	fsm.RotationIdle: "stage", fsm.RotationStaged: "apply", fsm.RotationApplied: "verify",
+	fsm.RotationVerified: "promote",
 	fsm.RotationPromoted: "grace", fsm.RotationRetiring: "retire", fsm.RotationGivingUp: "give-up",
 }
 
@@ -121,7 +123,10 @@ func (t *runner) callAndAdvance(ctx context.Context, r *fsm.Rotation, to fsm.Rot
 func (t *runner) call(ctx context.Context, r *fsm.Rotation, step string, f operation) error {
 	kind, ok := t.cfg.Targets[r.Target]
 	if !ok {
-		return &failure{message: fmt.Sprintf("the node %s knows no target of the kind %s: check its version and configuration", t.ID(), r.Target)}
+		return &failure{
+			message: fmt.Sprintf("the node %s knows no target of the kind %s: check its version and configuration",
+				t.ID(), r.Target),
+		}
 	}
 	a, wipe, err := t.releaseValues(ctx, r, step)
 	if err != nil {
@@ -168,7 +173,8 @@ func (t *runner) stage(ctx context.Context, r *fsm.Rotation) error {
 		return errFull()
 	}
 	body := fsm.RotationBegin{
-		Vault: r.Vault, Path: r.Path, ID: t.attemptID(), Version: max(head.Next, 1), Old: head.Current, NextRun: nextRun,
+		Vault: r.Vault, Path: r.Path, ID: t.attemptID(), Version: max(head.Next, 1), Old: head.Current,
+		NextRun: nextRun,
 	}
 	staged := *r
 	staged.Attempt = fsm.RotationAttempt{ID: body.ID, Old: head.Current}

@@ -36,7 +36,8 @@ type group[S groupServer] struct {
 func newGroup[S groupServer](t *testing.T, kind target.Target, servers []S) *group[S] {
 	id := rand.Text()[:8]
 	g := &group[S]{t: t, servers: servers, down: map[S]bool{}, user: "train_" + id, rotator: "rotator_" + id}
-	g.target, g.options, g.admin, g.first = kind, servers[0].Config(), loginOf(g.rotator, "first"), loginOf(g.user, "first")
+	g.target, g.options, g.admin, g.first = kind, servers[0].Config(), loginOf(g.rotator, "first"), loginOf(g.user,
+		"first")
 	g.login = func(v target.Value) (errs []error) {
 		for _, s := range g.servers {
 			if !g.down[s] {
@@ -84,7 +85,8 @@ func (g *group[S]) finds(result target.Result, text string) {
 	findings, found := dryRunner.DryRun(g.t.Context(), g.attempt()).Findings, false
 	for _, f := range findings {
 		found = found || f.Result == result && strings.Contains(f.Text, text)
-		if f.Result == target.Failed && result != target.Failed || f.Result == target.Warning && result == target.Passed {
+		if f.Result == target.Failed && result != target.Failed ||
+			f.Result == target.Warning && result == target.Passed {
 			g.t.Errorf("the dry run finds %v", f)
 		}
 	}
@@ -105,7 +107,8 @@ func (g *group[S]) refused(reason string) {
 func (g *group[S]) stageFails(reason string) {
 	g.t.Helper()
 	g.finds(target.Failed, reason)
-	if _, err := g.target.Stage(g.t.Context(), g.attempt()); !strings.Contains(fmt.Sprint(err), reason) || errors.Is(err, target.ErrRefused) {
+	if _, err := g.target.Stage(g.t.Context(), g.attempt()); !strings.Contains(fmt.Sprint(err), reason) ||
+		errors.Is(err, target.ErrRefused) {
 		g.t.Errorf("stage: %v, want %q", err, reason)
 	}
 }
@@ -116,7 +119,8 @@ func (g *group[S]) resets() {
 	g.first = loginOf(g.user, "wrong")
 	g.finds(target.Failed, "--reset")
 	a := g.attempt()
-	if _, err := g.target.Stage(g.t.Context(), a); !errors.Is(err, target.ErrRefused) || !errors.Is(err, target.ErrPermanent) {
+	if _, err := g.target.Stage(g.t.Context(), a); !errors.Is(err, target.ErrRefused) ||
+		!errors.Is(err, target.ErrPermanent) {
 		g.t.Errorf("stage with a wrong value: %v", err)
 	}
 	a.Reset = true
@@ -151,7 +155,10 @@ func (g *group[S]) must(errs ...error) {
 // lease creates a user whose password is "first".
 func (g *group[S]) lease(users target.Users) target.User {
 	g.t.Helper()
-	u := target.User{Name: "hizo_" + rand.Text(), Password: g.first["password"], Expires: time.Now().Add(time.Hour), Config: g.options, Admin: g.admin}
+	u := target.User{
+		Name: "hizo_" + rand.Text(), Password: g.first["password"], Expires: time.Now().Add(time.Hour),
+		Config: g.options, Admin: g.admin,
+	}
 	g.must(users.Create(g.t.Context(), u))
 	return u
 }

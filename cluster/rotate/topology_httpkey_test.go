@@ -22,7 +22,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// These servers are slow to start, so the conformance suite for targets runs here too, at the servers of the topologies.
+// These servers are slow to start, so the conformance suite for targets runs here too, at the
+// servers of the topologies.
 
 var httpKey = httpkey.New(target.Guard{Allow: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}})
 
@@ -34,7 +35,8 @@ type apiService struct {
 	keys    func(testing.TB, topology) int // counts the keys of the account; nil unless the service makes them
 }
 
-// conforms runs the conformance suite for targets. A cut connection stands for a server that is down: stoppedAtEveryStep really stops it.
+// conforms runs the conformance suite for targets. A cut connection stands for a server that is
+// down: stoppedAtEveryStep really stops it.
 func (s apiService) conforms(t *testing.T) {
 	through := func(config map[string]string, port int) map[string]string {
 		if config["url"] == "" {
@@ -47,17 +49,22 @@ func (s apiService) conforms(t *testing.T) {
 	targettest.Target(t, func(t *testing.T) targettest.Subject {
 		l, proxy := s.account(t), servertest.StartProxy(t, s.server.Port)
 		return targettest.Subject{
-			Kind: s.kind, Target: l.target, Config: through(l.options, proxy.Port), Through: through, Admin: l.admin, First: l.first,
+			Kind: s.kind, Target: l.target, Config: through(l.options, proxy.Port), Through: through, Admin: l.admin,
+			First: l.first,
 			Login: func(v target.Value) error { return errors.Join(l.login(v)...) },
 			Server: targettest.Server{
-				Port: s.server.Port, Log: s.server.Log, Stop: func(testing.TB) { proxy.Cut(0) }, Start: func(testing.TB) { proxy.Thaw() },
+				Port: s.server.Port, Log: s.server.Log, Stop: func(testing.TB) {
+					proxy.Cut(0)
+				}, Start: func(testing.TB) { proxy.Thaw() },
 			},
-			Overlap: true, External: true, Sessionless: true, ServerGenerates: s.keys != nil, Count: func(t testing.TB) int { return s.keys(t, l) },
+			Overlap: true, External: true, Sessionless: true, ServerGenerates: s.keys != nil,
+			Count: func(t testing.TB) int { return s.keys(t, l) },
 		}
 	})
 }
 
-// leaderKilled ends the leader between any two steps. A job logs in right then, and the next leader finishes.
+// leaderKilled ends the leader between any two steps. A job logs in right then, and the next leader
+// finishes.
 func (s apiService) leaderKilled(t *testing.T) {
 	l, w := s.account(t), newFixture(t)
 	w.real = true
@@ -83,7 +90,8 @@ func (s apiService) leaderKilled(t *testing.T) {
 		stop := w.elect(engine(targets))
 		w.await("the end of the rotation", func() bool { return newest(w.history("db")).Number > before })
 		stop()
-		if err := logsIn(w.current("db")); err != nil || logsIn(old) == nil || newest(w.history("db")).State != fsm.RotationRetired {
+		if err := logsIn(w.current("db")); err != nil || logsIn(old) == nil ||
+			newest(w.history("db")).State != fsm.RotationRetired {
 			t.Fatalf("killed %s: new value: %v; old value: %v; %+v", at, err, logsIn(old), newest(w.history("db")))
 		}
 		if s.keys != nil && s.keys(t, l) != 1 {
@@ -92,7 +100,8 @@ func (s apiService) leaderKilled(t *testing.T) {
 	}
 }
 
-// stoppedAtEveryStep stops the server before each step that calls it, and starts it after the step has failed.
+// stoppedAtEveryStep stops the server before each step that calls it, and starts it after the step
+// has failed.
 func (s apiService) stoppedAtEveryStep(t *testing.T) {
 	long(t)
 	for _, at := range []string{"before stage", "before apply", "before verify", "before retire"} {
@@ -105,7 +114,10 @@ func (s apiService) stoppedAtEveryStep(t *testing.T) {
 				}
 				return login(v)
 			}
-			l.at, l.trouble, l.repair = at, func() { down = true; s.server.Stop(t) }, func() { down = false; s.server.Start(t) }
+			l.at, l.trouble, l.repair = at, func() {
+				down = true
+				s.server.Stop(t)
+			}, func() { down = false; s.server.Start(t) }
 			l.run(t)
 		})
 	}
@@ -126,7 +138,8 @@ func (s apiService) common(t *testing.T) {
 		l := s.account(t)
 		a := apiAttempt(l)
 		a.Old["password"] = secret.Copy([]byte("something-else"))
-		if _, err := l.target.Stage(t.Context(), a); !errors.Is(err, target.ErrRefused) || !errors.Is(err, target.ErrPermanent) {
+		if _, err := l.target.Stage(t.Context(), a); !errors.Is(err, target.ErrRefused) ||
+			!errors.Is(err, target.ErrPermanent) {
 			t.Fatalf("stage: %v", err)
 		}
 		a.Reset = true
@@ -137,7 +150,10 @@ func (s apiService) common(t *testing.T) {
 }
 
 func apiAttempt(l topology) target.Attempt {
-	return target.Attempt{ID: uuid.Must(uuid.NewV7()), Vault: "ml", Path: "db", Config: l.options, Admin: l.admin, Old: maps.Clone(l.first)}
+	return target.Attempt{
+		ID: uuid.Must(uuid.NewV7()), Vault: "ml", Path: "db", Config: l.options, Admin: l.admin,
+		Old: maps.Clone(l.first),
+	}
 }
 
 // apiRotate makes all calls of an attempt, without the engine.
@@ -145,7 +161,8 @@ func apiRotate(t *testing.T, l topology, a target.Attempt) target.Attempt {
 	t.Helper()
 	var err error
 	a.New, err = l.target.Stage(t.Context(), a)
-	if err := errors.Join(err, l.target.Apply(t.Context(), a), l.target.Verify(t.Context(), a), l.target.Retire(t.Context(), a)); err != nil {
+	if err := errors.Join(err, l.target.Apply(t.Context(), a), l.target.Verify(t.Context(), a),
+		l.target.Retire(t.Context(), a)); err != nil {
 		t.Fatal(err)
 	}
 	return a
@@ -182,7 +199,10 @@ func etcdService(members []*servertest.Etcd) apiService {
 		etcd.Do(t, "POST", "/v3/auth/user/add", map[string]any{"name": name + "_b", "password": rand.Text()})
 		return topology{
 			target: httpKey, admin: loginOf(etcd.User, etcd.Password), first: loginOf(name, "first-password"),
-			options: map[string]string{"description": "etcd", "url": servertest.URL(etcd.Port), "ca": etcd.CA, "accounts": name + "," + name + "_b"},
+			options: map[string]string{
+				"description": "etcd", "url": servertest.URL(etcd.Port), "ca": etcd.CA,
+				"accounts": name + "," + name + "_b",
+			},
 			login: func(v target.Value) (results []error) {
 				for _, m := range members {
 					results = append(results, m.Login(apiUser(v), password(v)))
@@ -253,7 +273,9 @@ func TestTopologyJupyterHub(t *testing.T) {
 		otherPath, otherCluster := apiAttempt(l), apiAttempt(l)
 		otherPath.Path, otherPath.Old = "other", token(t, apiUser(l.first))
 		otherCluster.Cluster[0], otherCluster.Old = 1, token(t, apiUser(l.first))
-		others := []target.Value{token(t, apiUser(l.first)), apiRotate(t, l, otherPath).New, apiRotate(t, l, otherCluster).New}
+		others := []target.Value{
+			token(t, apiUser(l.first)), apiRotate(t, l, otherPath).New, apiRotate(t, l, otherCluster).New,
+		}
 		apiRotate(t, l, apiAttempt(l))
 		for i, v := range others {
 			if err := hub.Login(password(v)); err != nil {

@@ -8,7 +8,8 @@ import (
 	"github.com/hizo/hizo/cluster/target/servertest"
 )
 
-// directory is a primary and a replica with one account, which two failed logins in a row would lock.
+// directory is a primary and a replica with one account, which two failed logins in a row would
+// lock.
 type directory struct {
 	topology
 	primary, replica, stopped *servertest.LDAP
@@ -20,9 +21,11 @@ func newDirectory(t *testing.T) *directory {
 	d.replica = d.primary.Replica(t)
 	d.replica.Await(t, dn)
 	d.topology = topology{
-		target: ldap.New(), options: d.primary.Config(), admin: loginOf(servertest.LDAPRotator, servertest.LDAPPassword), first: loginOf(dn, "first"),
+		target: ldap.New(), options: d.primary.Config(), admin: loginOf(servertest.LDAPRotator,
+			servertest.LDAPPassword), first: loginOf(dn, "first"),
 		login: func(v target.Value) (results []error) {
-			// The replica comes first. Otherwise it could copy the primary's count of a failed login, and add its own.
+			// The replica comes first. Otherwise it could copy the primary's count of a failed
+			// login, and add its own.
 			for _, s := range []*servertest.LDAP{d.replica, d.primary} {
 				if s != d.stopped {
 					results = append(results, s.Login(string(v["username"].Reveal()), password(v)))

@@ -24,7 +24,8 @@ type myGroup struct {
 func newMyGroup(t *testing.T, servers []*servertest.MariaDB, galera bool) myGroup {
 	g := myGroup{newGroup(t, mariadb.New(), servers), servers[0], servers[1], galera}
 	g.exec("CREATE USER $user IDENTIFIED BY 'first', $user_b IDENTIFIED BY 'other', $rotator IDENTIFIED BY 'first'",
-		"GRANT CREATE USER, CONNECTION ADMIN, SLAVE MONITOR ON *.* TO $rotator", "GRANT SELECT ON mysql.global_priv TO $rotator")
+		"GRANT CREATE USER, CONNECTION ADMIN, SLAVE MONITOR ON *.* TO $rotator",
+		"GRANT SELECT ON mysql.global_priv TO $rotator")
 	return g
 }
 
@@ -58,11 +59,13 @@ func (g myGroup) failOver() (rejoin func()) {
 	}
 }
 
-// byHash stands for jobs on hosts that this test does not have: it compares the password with the stored hashes.
+// byHash stands for jobs on hosts that this test does not have: it compares the password with the
+// stored hashes.
 func (g myGroup) byHash(v target.Value) (errs []error) {
 	for _, s := range g.servers {
 		var err error
-		if s.Query(g.t, "SELECT User FROM mysql.global_priv WHERE User = ? AND INSTR(Priv, PASSWORD(?))", g.user, password(v)) == nil {
+		if s.Query(g.t, "SELECT User FROM mysql.global_priv WHERE User = ? AND INSTR(Priv, PASSWORD(?))", g.user,
+			password(v)) == nil {
 			err = errors.New("the account does not have this password")
 		}
 		errs = append(errs, err)
@@ -74,12 +77,14 @@ func (g myGroup) byHash(v target.Value) (errs []error) {
 func myReplica(t *testing.T) (try func(name string, test func(*testing.T, myGroup))) {
 	var all []*servertest.MariaDB
 	for id := range 2 {
-		all = append(all, servertest.StartMariaDB(t, "--log-bin=binlog", "--log-slave-updates", fmt.Sprint("--server-id=", id+1)))
+		all = append(all, servertest.StartMariaDB(t, "--log-bin=binlog", "--log-slave-updates",
+			fmt.Sprint("--server-id=", id+1)))
 	}
 	return func(name string, test func(*testing.T, myGroup)) {
 		t.Run(name, func(t *testing.T) {
 			for _, s := range all {
-				s.Exec(t, "STOP SLAVE", "SET GLOBAL replicate_do_db = '', GLOBAL read_only = 0, GLOBAL max_password_errors = DEFAULT")
+				s.Exec(t, "STOP SLAVE",
+					"SET GLOBAL replicate_do_db = '', GLOBAL read_only = 0, GLOBAL max_password_errors = DEFAULT")
 				s.Follow(t, all[0])
 			}
 			test(t, newMyGroup(t, all, false))
@@ -127,10 +132,13 @@ func TestTopologyMariaDB(t *testing.T) {
 		}
 		g.run(t)
 	})
-	for reason, statement := range map[string]string{"host part": "RENAME USER $user TO $user@'10.%'", "client certificate": "ALTER USER $user REQUIRE X509"} {
+	for reason, statement := range map[string]string{
+		"host part": "RENAME USER $user TO $user@'10.%'", "client certificate": "ALTER USER $user REQUIRE X509",
+	} {
 		try("the node is shut out: "+reason, func(t *testing.T, g myGroup) {
 			g.exec(statement)
-			g.options["user_host"], g.login = g.a.Query(t, "SELECT Host FROM mysql.global_priv WHERE User = ?", g.user)[0], g.byHash
+			g.options["user_host"], g.login = g.a.Query(t, "SELECT Host FROM mysql.global_priv WHERE User = ?",
+				g.user)[0], g.byHash
 			g.stageFails(reason)
 			g.refused(reason)
 			g.name("verify_at", g.b)
@@ -180,7 +188,8 @@ func TestTopologyMariaDB(t *testing.T) {
 		g.finds(target.Unchecked, "SELECT on mysql.*")
 		g.exec("GRANT SELECT ON mysql.* TO $rotator", "GRANT SELECT ON iris.* TO $user, $user_b")
 		g.finds(target.Passed, "the same privileges")
-		g.exec("GRANT INSERT ON iris.* TO $user", "CREATE ROLE reader", "GRANT reader TO $user", "ALTER USER $user_b WITH MAX_STATEMENT_TIME 60")
+		g.exec("GRANT INSERT ON iris.* TO $user", "CREATE ROLE reader", "GRANT reader TO $user",
+			"ALTER USER $user_b WITH MAX_STATEMENT_TIME 60")
 		g.finds(target.Warning, "differ in max_statement_time, roles, privileges on databases:")
 		g.run(t)
 	})
@@ -222,7 +231,9 @@ func TestTopologyMariaDBTrouble(t *testing.T) {
 		try("a replica lags "+at, func(t *testing.T, g myGroup) {
 			g.name("verify_at", g.b)
 			g.b.Exec(t, "SET GLOBAL max_password_errors = 2") // waiting for it must not block the account
-			g.at, g.trouble, g.repair = at, func() { g.b.Exec(t, "STOP SLAVE SQL_THREAD") }, func() { g.b.Exec(t, "START SLAVE") }
+			g.at, g.trouble, g.repair = at, func() {
+				g.b.Exec(t, "STOP SLAVE SQL_THREAD")
+			}, func() { g.b.Exec(t, "START SLAVE") }
 			g.run(t)
 		})
 	}

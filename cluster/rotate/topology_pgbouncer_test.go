@@ -24,11 +24,12 @@ func recommended(t *testing.T, language string, n int) string {
 	return regexp.MustCompile("(?s)```"+language+"\n(.*?)```").FindAllStringSubmatch(string(text), -1)[n][1]
 }
 
-// poolerWithFile starts a PgBouncer whose auth_file has a copy of the role's verifier. It keeps no connection to the server, so each query
-// shows whether PgBouncer can still log in there.
+// poolerWithFile starts a PgBouncer whose auth_file has a copy of the role's verifier. It keeps no
+// connection to the server, so each query shows whether PgBouncer can still log in there.
 func (l *pgTopology) poolerWithFile(t *testing.T, pg *servertest.Postgres) *servertest.PgBouncer {
 	verifier := pg.Query(t, "SELECT rolpassword FROM pg_authid WHERE rolname = $1", l.role)[0]
-	b := pg.StartPgBouncer(t, recommended(t, "ini", 1)+"server_lifetime = 0", fmt.Sprintf("%q %q\n\"rotator\" \"rotator\"\n", l.role, verifier))
+	b := pg.StartPgBouncer(t, recommended(t, "ini", 1)+"server_lifetime = 0",
+		fmt.Sprintf("%q %q\n\"rotator\" \"rotator\"\n", l.role, verifier))
 	l.name("verify_at", b.Port)
 	return b
 }
@@ -37,7 +38,8 @@ func (l *pgTopology) poolerWithFile(t *testing.T, pg *servertest.Postgres) *serv
 func (l *pgTopology) companion(t *testing.T, b *servertest.PgBouncer) (down *atomic.Bool) {
 	l.admin["pgbouncer_key"], down = secret.Copy([]byte("the key of the companion")), new(atomic.Bool)
 	c := &postgres.Companion{
-		AuthFile: b.AuthFile, PIDFile: b.PIDFile, Roles: []string{l.role, l.next}, Key: l.admin["pgbouncer_key"], Report: func(string, error) {},
+		AuthFile: b.AuthFile, PIDFile: b.PIDFile, Roles: []string{l.role, l.next}, Key: l.admin["pgbouncer_key"],
+		Report: func(string, error) {},
 	}
 	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if down.Load() {
@@ -61,7 +63,9 @@ func TestTopologyPgBouncer(t *testing.T) {
 	pg := startPrimary(t)
 	pg.Exec(t, "CREATE ROLE pgbouncer LOGIN PASSWORD 'pooler'", recommended(t, "sql", 0))
 	asking := pg.StartPgBouncer(t, recommended(t, "ini", 0), `"pgbouncer" "pooler"`+"\n")
-	inBothModes(t, pg, "auth_query", func(_ *testing.T, _ *servertest.Postgres, l *pgTopology) { l.name("verify_at", asking.Port) })
+	inBothModes(t, pg, "auth_query", func(_ *testing.T, _ *servertest.Postgres, l *pgTopology) {
+		l.name("verify_at", asking.Port)
+	})
 	t.Run("an open connection goes on until its role is retired", func(t *testing.T) {
 		l := newPgTopology(t, pg, "alternating")
 		l.name("verify_at", asking.Port)
@@ -71,7 +75,8 @@ func TestTopologyPgBouncer(t *testing.T) {
 		}
 		l.at, l.trouble = "before retire", func() {
 			defer open.Close(t.Context())
-			pg.Query(t, "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity WHERE usename = $1", l.role) // PgBouncer has to log in again
+			// PgBouncer has to log in again
+			pg.Query(t, "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity WHERE usename = $1", l.role)
 			if err := open.Exec(t.Context(), "SELECT 1").Close(); err != nil {
 				t.Error(err)
 			}
@@ -79,7 +84,8 @@ func TestTopologyPgBouncer(t *testing.T) {
 		l.run(t)
 	})
 	inBothModes(t, pg, "the pooler as host", func(t *testing.T, pg *servertest.Postgres, l *pgTopology) {
-		l.options["port"], l.refusal = fmt.Sprint(l.poolerWithFile(t, pg).Port), "is a connection pooler: set option host"
+		l.options["port"], l.refusal = fmt.Sprint(l.poolerWithFile(t,
+			pg).Port), "is a connection pooler: set option host"
 		delete(l.options, "verify_at")
 	})
 	inBothModes(t, pg, "auth_file without a companion", func(t *testing.T, pg *servertest.Postgres, l *pgTopology) {

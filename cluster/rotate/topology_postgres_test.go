@@ -40,7 +40,10 @@ func newPgTopology(t *testing.T, pg *servertest.Postgres, mode string) *pgTopolo
 	role := fmt.Sprint("train", pgRoles.Add(1))
 	pg.Exec(t, "SET ROLE rotator", "CREATE ROLE "+role+" LOGIN PASSWORD 'first'", "CREATE ROLE "+role+"b LOGIN")
 	l := &pgTopology{role: role, next: role, ports: []int{pg.Port}}
-	l.topology = topology{target: postgres.New(), options: pg.Config(), admin: loginOf("rotator", "rotator"), first: loginOf(role, "first")}
+	l.topology = topology{
+		target: postgres.New(), options: pg.Config(), admin: loginOf("rotator", "rotator"),
+		first: loginOf(role, "first"),
+	}
 	if l.options["mode"] = mode; mode == "alternating" {
 		l.next, l.options["roles"] = role+"b", role+","+role+"b"
 	}
@@ -62,7 +65,8 @@ func newPgTopology(t *testing.T, pg *servertest.Postgres, mode string) *pgTopolo
 
 // pgJob connects without TLS. Nodes connect with TLS, so pg_hba.conf can tell the two apart.
 func pgJob(ctx context.Context, port int, v target.Value) (*pgconn.PgConn, error) {
-	return pgconn.Connect(ctx, fmt.Sprintf("host=%s port=%d dbname=postgres sslmode=disable user=%s password=%s", servertest.Host, port, v["username"].Reveal(), password(v)))
+	return pgconn.Connect(ctx, fmt.Sprintf("host=%s port=%d dbname=postgres sslmode=disable user=%s password=%s",
+		servertest.Host, port, v["username"].Reveal(), password(v)))
 }
 
 // name lists servers in an option, and has jobs log in there.
@@ -80,12 +84,18 @@ func (l *pgTopology) name(option string, ports ...int) {
 func (l *pgTopology) stops(t *testing.T, at string, port int, stop, start func(testing.TB)) {
 	all := l.ports
 	l.at = at
-	l.trouble = func() { stop(t); l.ports = slices.DeleteFunc(slices.Clone(all), func(p int) bool { return p == port }) }
+	l.trouble = func() {
+		stop(t)
+		l.ports = slices.DeleteFunc(slices.Clone(all), func(p int) bool { return p == port })
+	}
 	l.repair = func() { start(t); l.ports = all }
 }
 
-// inBothModes runs a topology with one role and with two. A nil server stands for a new one in each mode.
-func inBothModes(t *testing.T, shared *servertest.Postgres, name string, build func(*testing.T, *servertest.Postgres, *pgTopology)) {
+// inBothModes runs a topology with one role and with two. A nil server stands for a new one in each
+// mode.
+func inBothModes(
+	t *testing.T, shared *servertest.Postgres, name string, build func(*testing.T, *servertest.Postgres, *pgTopology),
+) {
 	for _, mode := range []string{"alternating", "single"} {
 		t.Run(name+", "+mode, func(t *testing.T) {
 			pg := shared
@@ -111,8 +121,10 @@ func TestTopologyPostgreSQL(t *testing.T) {
 func TestTopologyPostgreSQLSettings(t *testing.T) {
 	long(t)
 	pg := startPrimary(t)
-	pg.Exec(t, "CREATE ROLE shut_out", "CREATE ROLE certified", "CREATE DATABASE closed OWNER rotator", "REVOKE ALL ON DATABASE closed FROM PUBLIC")
-	pg.HostRules(t, "hostssl all rotator all scram-sha-256", "hostssl all +shut_out all reject", "hostssl all +certified all scram-sha-256 clientcert=verify-ca")
+	pg.Exec(t, "CREATE ROLE shut_out", "CREATE ROLE certified", "CREATE DATABASE closed OWNER rotator",
+		"REVOKE ALL ON DATABASE closed FROM PUBLIC")
+	pg.HostRules(t, "hostssl all rotator all scram-sha-256", "hostssl all +shut_out all reject",
+		"hostssl all +certified all scram-sha-256 clientcert=verify-ca")
 	for _, c := range []struct{ name, statement, refusal string }{
 		{"host rules shut the node out", "GRANT shut_out TO %s", "pg_hba.conf of"},
 		{"a client certificate is needed", "GRANT certified TO %s", "client certificate"},
@@ -123,7 +135,9 @@ func TestTopologyPostgreSQLSettings(t *testing.T) {
 			l.refusal = c.refusal
 		})
 		inBothModes(t, pg, c.name+" after the checks", func(t *testing.T, pg *servertest.Postgres, l *pgTopology) {
-			l.at, l.trouble, l.refusal = "before apply", func() { pg.Exec(t, fmt.Sprintf(c.statement, l.next)) }, c.refusal
+			l.at, l.trouble, l.refusal = "before apply", func() {
+				pg.Exec(t, fmt.Sprintf(c.statement, l.next))
+			}, c.refusal
 			l.unproven = l.next == l.role && strings.HasPrefix(c.statement, "GRANT")
 		})
 	}
@@ -140,13 +154,15 @@ func TestTopologyPostgreSQLSettings(t *testing.T) {
 			return login(v)
 		}
 	})
-	inBothModes(t, pg, "no permission on the administrator's database", func(_ *testing.T, _ *servertest.Postgres, l *pgTopology) {
-		l.options["database"] = "closed"
-	})
-	inBothModes(t, pg, "the administrator in a second secret", func(t *testing.T, pg *servertest.Postgres, l *pgTopology) {
-		pg.Exec(t, "ALTER ROLE "+l.role+" SUPERUSER")
-		l.admin, l.refusal = l.first, "the administrator's own account"
-	})
+	inBothModes(t, pg, "no permission on the administrator's database",
+		func(_ *testing.T, _ *servertest.Postgres, l *pgTopology) {
+			l.options["database"] = "closed"
+		})
+	inBothModes(t, pg, "the administrator in a second secret",
+		func(t *testing.T, pg *servertest.Postgres, l *pgTopology) {
+			pg.Exec(t, "ALTER ROLE "+l.role+" SUPERUSER")
+			l.admin, l.refusal = l.first, "the administrator's own account"
+		})
 	for _, at := range callPoints {
 		inBothModes(t, pg, "the server stops "+at, func(t *testing.T, pg *servertest.Postgres, l *pgTopology) {
 			l.stops(t, at, pg.Port, pg.Stop, pg.Start)

@@ -20,7 +20,8 @@ func rabbitAccounts(t *testing.T, mq *servertest.RabbitMQ) topology {
 	options := mq.Config()
 	options["mode"], options["accounts"] = "alternating", name+","+name+"_b"
 	return topology{
-		target: rabbitmq.New(), options: options, admin: loginOf(mq.User, mq.Password), first: loginOf(name, "first-password"),
+		target: rabbitmq.New(), options: options, admin: loginOf(mq.User, mq.Password), first: loginOf(name,
+			"first-password"),
 		login: func(v target.Value) []error { return []error{mq.Login(apiUser(v), password(v))} },
 	}
 }
@@ -34,14 +35,18 @@ func rabbitPaths(l topology) (a, b string) {
 func TestTopologyRabbitMQ(t *testing.T) {
 	t.Parallel()
 	mq := servertest.StartRabbitMQ(t)
-	s := apiService{kind: "rabbitmq", server: &mq.API, account: func(t *testing.T) topology { return rabbitAccounts(t, mq) }}
+	s := apiService{
+		kind: "rabbitmq", server: &mq.API, account: func(t *testing.T) topology { return rabbitAccounts(t, mq) },
+	}
 	s.common(t)
 	t.Run("differences are shown and kept", func(t *testing.T) {
 		l := s.account(t)
 		_, b := rabbitPaths(l)
 		mq.AddUser(t, apiUser(l.first)+"_b", rand.Text(), "monitoring,celery")
 		mq.Do(t, "PUT", "/api/permissions/%2F/"+b, map[string]any{"configure": "", "write": "", "read": "^iris"})
-		mq.Do(t, "PUT", "/api/topic-permissions/%2F/"+b, map[string]any{"exchange": "amq.topic", "write": "", "read": "^iris"})
+		mq.Do(t, "PUT", "/api/topic-permissions/%2F/"+b, map[string]any{
+			"exchange": "amq.topic", "write": "", "read": "^iris",
+		})
 		mq.Do(t, "PUT", "/api/user-limits/"+b+"/max-channels", map[string]any{"value": 5})
 		found := apiFindings(t, l, target.Warning)
 		for _, part := range []string{"tags", "permissions", "topic permissions", "limits"} {
@@ -51,7 +56,8 @@ func TestTopologyRabbitMQ(t *testing.T) {
 		}
 		works := mq.Hold(t, apiUser(l.first), password(l.first))
 		l.run(t)
-		tags, read := mq.Do(t, "GET", "/api/users/"+b, nil)["tags"], mq.Do(t, "GET", "/api/permissions/%2F/"+b, nil)["read"]
+		tags, read := mq.Do(t, "GET", "/api/users/"+b, nil)["tags"], mq.Do(t, "GET", "/api/permissions/%2F/"+b,
+			nil)["read"]
 		if err := works(); fmt.Sprint(tags) != "[monitoring celery]" || read != "^iris" || err != nil {
 			t.Errorf("after two rotations: tags %v, may read %v, open connection: %v", tags, read, err)
 		}
@@ -99,8 +105,11 @@ func TestTopologyRabbitMQ(t *testing.T) {
 			mq.Do(t, "PUT", "/api/user-limits/"+name+"/max-connections", map[string]any{"value": 0})
 		}
 		l.login = func(v target.Value) []error {
-			if err := mq.Login(apiUser(v), password(v)); err == nil || !strings.Contains(err.Error(), "connection limit") {
-				return []error{fmt.Errorf("the login does not end at the limit, which is checked after the password: %w", err)}
+			if err := mq.Login(apiUser(v), password(v)); err == nil ||
+				!strings.Contains(err.Error(), "connection limit") {
+				return []error{
+					fmt.Errorf("the login does not end at the limit, which is checked after the password: %w", err),
+				}
 			}
 			return []error{nil}
 		}
@@ -111,7 +120,10 @@ func TestTopologyRabbitMQ(t *testing.T) {
 		described := apiService{kind: "http-key", server: &mq.API, account: func(t *testing.T) topology {
 			l := s.account(t)
 			l.target = httpKey
-			l.options = map[string]string{"description": "rabbitmq", "url": servertest.URL(mq.Port), "ca": mq.CA, "accounts": l.options["accounts"]}
+			l.options = map[string]string{
+				"description": "rabbitmq", "url": servertest.URL(mq.Port), "ca": mq.CA,
+				"accounts": l.options["accounts"],
+			}
 			return l
 		}}
 		described.common(t)

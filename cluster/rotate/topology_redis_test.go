@@ -32,7 +32,8 @@ func atRedis(t *testing.T, name string, servers []*servertest.Redis, test func(*
 				}
 			}
 			s.Do(t, "ACL", "SETUSER", g.user, "on", ">first", "~iris:*", "+@read")
-			s.Do(t, "ACL", "SETUSER", g.rotator, "on", ">first", "+acl|getuser", "+acl|setuser", "+acl|deluser", "+acl|save",
+			s.Do(t, "ACL", "SETUSER", g.rotator, "on", ">first", "+acl|getuser", "+acl|setuser",
+				"+acl|deluser", "+acl|save",
 				"+client|list", "+client|kill", "+client|setname", "+info", "+cluster|nodes", "+acl|dryrun")
 			s.Do(t, "ACL", "SAVE")
 		}
@@ -106,7 +107,9 @@ func TestTopologyRedis(t *testing.T) {
 		g.refused("needs +info")
 	})
 	try("no permission to save", func(t *testing.T, g *redisGroup) {
-		g.at, g.trouble, g.refusal = "before apply", func() { a.Do(t, "ACL", "SETUSER", g.rotator, "-acl|save") }, "needs +acl|save"
+		g.at, g.trouble, g.refusal = "before apply", func() {
+			a.Do(t, "ACL", "SETUSER", g.rotator, "-acl|save")
+		}, "needs +acl|save"
 		g.run(t)
 		g.finds(target.Failed, g.refusal)
 	})
@@ -175,7 +178,8 @@ func TestTopologyRedis(t *testing.T) {
 // A replica chooses the address under which it is found.
 func TestTopologyRedisFoundAddresses(t *testing.T) {
 	const other = "127.0.0.2"
-	a, b := servertest.StartRedis(t), servertest.StartRedis(t, "--bind", servertest.Host, other, "--replica-announce-ip", other)
+	a, b := servertest.StartRedis(t), servertest.StartRedis(t, "--bind", servertest.Host, other,
+		"--replica-announce-ip", other)
 	b.Follow(t, a)
 	for _, test := range []struct{ options, reason string }{
 		{"tls=require", "gets no password"},
@@ -195,7 +199,8 @@ func TestTopologyRedisFoundAddresses(t *testing.T) {
 			}
 			b.Do(t, "CONFIG", "RESETSTAT")
 			g.stageFails(test.reason)
-			if calls := fmt.Sprintf("%s", b.Do(t, "INFO", "commandstats")); !strings.Contains(calls, "cmdstat_auth:calls=1,") {
+			if calls := fmt.Sprintf("%s", b.Do(t, "INFO", "commandstats")); !strings.Contains(calls,
+				"cmdstat_auth:calls=1,") {
 				t.Errorf("somebody other than this test has sent a password: %s", calls)
 			}
 		})
@@ -244,7 +249,8 @@ func TestTopologyRedisTrouble(t *testing.T) {
 		u.Config["host"] = fmt.Sprintf("%s:%d,%[1]s", servertest.Host, hanging.Port)
 		ctx, cancel := context.WithTimeout(t.Context(), 6*time.Second)
 		defer cancel()
-		if err := redis.NewUsers().Drop(ctx, u); !errors.Is(err, target.ErrPartial) || slices.Contains(g.login(loginOf(u.Name, "first")), nil) {
+		if err := redis.NewUsers().Drop(ctx, u); !errors.Is(err, target.ErrPartial) ||
+			slices.Contains(g.login(loginOf(u.Name, "first")), nil) {
 			t.Errorf("the user is not dropped at the other servers: %v", err)
 		}
 	})
@@ -267,7 +273,9 @@ func TestTopologyRedisSentinel(t *testing.T) {
 		atRedis(t, "fail-over "+at, redisReplicas(t), func(t *testing.T, g *redisGroup) {
 			old := g.servers[0]
 			s := servertest.StartSentinel(t, "iris", old, g.servers[1:]...)
-			g.options = map[string]string{"ca": s.CA, "master": "iris", "sentinels": fmt.Sprintf("%s:1,%[1]s:%d", servertest.Host, s.Port)}
+			g.options = map[string]string{
+				"ca": s.CA, "master": "iris", "sentinels": fmt.Sprintf("%s:1,%[1]s:%d", servertest.Host, s.Port),
+			}
 			s.Do(t, "ACL", "SETUSER", "finder", "on", ">first", "+sentinel|master", "+sentinel|replicas")
 			login := loginOf("finder", "first")
 			g.admin["sentinel_username"], g.admin["sentinel_password"] = login["username"], login["password"]

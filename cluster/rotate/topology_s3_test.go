@@ -14,7 +14,9 @@ import (
 func TestTopologyS3(t *testing.T) {
 	s := servertest.StartS3(t, 2)
 	valueOf := func(k servertest.AccessKey) target.Value {
-		return target.Value{"access_key_id": secret.Copy([]byte(k.ID)), "secret_access_key": secret.Copy([]byte(k.Secret))}
+		return target.Value{
+			"access_key_id": secret.Copy([]byte(k.ID)), "secret_access_key": secret.Copy([]byte(k.Secret)),
+		}
 	}
 	var serving []*servertest.Gateway
 	users := 0
@@ -29,7 +31,9 @@ func TestTopologyS3(t *testing.T) {
 				target:  s3.New(target.Guard{Allow: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}}),
 				options: s.Config(), first: valueOf(s.User(t, user)),
 				login: func(v target.Value) (results []error) {
-					key := servertest.AccessKey{ID: string(v["access_key_id"].Reveal()), Secret: string(v["secret_access_key"].Reveal())}
+					key := servertest.AccessKey{
+						ID: string(v["access_key_id"].Reveal()), Secret: string(v["secret_access_key"].Reveal()),
+					}
 					for _, g := range serving {
 						results = append(results, g.Login(key))
 					}
@@ -43,10 +47,13 @@ func TestTopologyS3(t *testing.T) {
 		})
 	}
 	try("two gateways", nil)
-	try("with an administrator", func(_ *testing.T, l *topology, user string) { l.admin, l.options["username"] = valueOf(s.Root), user })
+	try("with an administrator", func(_ *testing.T, l *topology, user string) {
+		l.admin, l.options["username"] = valueOf(s.Root), user
+	})
 	try("at the limit of two keys", func(t *testing.T, l *topology, user string) { l.refusal = s.Key(t, user).ID })
 	try("a policy shuts the node out", func(t *testing.T, l *topology, user string) {
-		s.Policy(t, user, "network", `"Effect": "Deny", "Action": "iam:*", "Resource": "*", "Condition": {"NotIpAddress": {"aws:SourceIp": "192.0.2.0/24"}}`)
+		s.Policy(t, user, "network",
+			`"Effect": "Deny", "Action": "iam:*", "Resource": "*", "Condition": {"NotIpAddress": {"aws:SourceIp": "192.0.2.0/24"}}`)
 		l.refusal = "aws:SourceIp"
 	})
 	try("a gateway with other users", func(t *testing.T, l *topology, _ string) {

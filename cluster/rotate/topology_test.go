@@ -19,7 +19,8 @@ import (
 // server with the value that the cluster returns at that moment. Each kind of target has a file
 // topology_KIND_test.go.
 
-var allTopologies = flag.Bool("topologies", false, "run all topologies, not only the shortest of each kind (make e2e SUITE=topologies)")
+var allTopologies = flag.Bool("topologies", false,
+	"run all topologies, not only the shortest of each kind (make e2e SUITE=topologies)")
 
 // long skips a test unless all topologies are asked for.
 func long(t *testing.T) {
@@ -44,9 +45,11 @@ type topology struct {
 	at              string
 	trouble, repair func()
 
-	// refusal is empty if the rotation has to finish. Otherwise it has to end without a new value, with this text in its reason.
+	// refusal is empty if the rotation has to finish. Otherwise it has to end without a new value,
+	// with this text in its reason.
 	refusal string
-	// unproven says that the node can't log in with the old value either after the refusal. The attempt then keeps its new value.
+	// unproven says that the node can't log in with the old value either after the refusal. The
+	// attempt then keeps its new value.
 	unproven bool
 }
 
@@ -74,9 +77,13 @@ func (l topology) run(t *testing.T) {
 		}
 	}
 
-	// The worker waits at each point while this goroutine looks, because only this goroutine may end the test.
+	// The worker waits at each point while this goroutine looks, because only this goroutine may
+	// end the test.
 	arrived, resume, over := make(chan string), make(chan struct{}), make(chan struct{})
-	e := rotate.New(rotate.Config{Targets: map[string]target.Target{"tested": l.target}, BackoffMin: 50 * time.Millisecond, BackoffMax: time.Second})
+	e := rotate.New(rotate.Config{
+		Targets: map[string]target.Target{"tested": l.target}, BackoffMin: 50 * time.Millisecond,
+		BackoffMax: time.Second,
+	})
 	e.SetHook(func(point string) {
 		select {
 		case arrived <- point:
@@ -135,7 +142,8 @@ func (l topology) run(t *testing.T) {
 				want = fsm.RotationDropped
 			}
 			if end.State != want || !strings.Contains(end.Detail, l.refusal) {
-				t.Errorf("the attempt ended in state %d with %q, want a refusal with %q", end.State, end.Detail, l.refusal)
+				t.Errorf("the attempt ended in state %d with %q, want a refusal with %q", end.State,
+					end.Detail, l.refusal)
 			}
 			break
 		}

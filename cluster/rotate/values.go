@@ -17,9 +17,13 @@ const stepDryRun = "dry-run"
 
 // releaseValues decrypts the values that a step needs, with one audit record for each. wipe clears
 // them.
-func (t *runner) releaseValues(ctx context.Context, r *fsm.Rotation, step string) (a target.Attempt, wipe func(), err error) {
+func (t *runner) releaseValues(
+	ctx context.Context, r *fsm.Rotation, step string,
+) (a target.Attempt, wipe func(), err error) {
 	cl, _ := t.Store().Cluster()
-	a = target.Attempt{ID: r.Attempt.ID, Cluster: cl.ID, Vault: r.Vault, Path: r.Path, Config: r.Options.Map(), Reset: r.Reset}
+	a = target.Attempt{
+		ID: r.Attempt.ID, Cluster: cl.ID, Vault: r.Vault, Path: r.Path, Config: r.Options.Map(), Reset: r.Reset,
+	}
 	body := fsm.RotationUse{Vault: r.Vault, Path: r.Path}
 	var into []*target.Value
 	want := func(v *target.Value, ref fsm.Ref) { body.Refs, into = append(body.Refs, ref), append(into, v) }
@@ -103,8 +107,9 @@ func copyStagedValue(kind string, made target.Value) (target.Value, error) {
 	if len(value) == 0 || size > maxValue {
 		envelope.WipeValue(value)
 		return nil, &target.Error{
-			Kind: kind, Step: "stage", Message: fmt.Sprintf("the new value has %d fields and %d bytes; at least one field and at most %d bytes are possible", len(value), size, maxValue),
-			Err: target.ErrPermanent,
+			Kind: kind, Step: "stage",
+			Message: fmt.Sprintf("the new value has %d fields and %d bytes; at least one field and at most %d bytes are possible", len(value), size, maxValue),
+			Err:     target.ErrPermanent,
 		}
 	}
 	return value, nil
@@ -112,19 +117,27 @@ func copyStagedValue(kind string, made target.Value) (target.Value, error) {
 
 // record commits one record of a rotation.
 func (t *runner) record(ctx context.Context, r *fsm.Rotation, action, detail string, body fsm.Body) error {
-	_, err := t.Propose(ctx, body, fsm.Audit{Action: action, Resource: r.Vault + "/" + r.Path, Decision: fsm.Allowed, Detail: detail})
+	_, err := t.Propose(ctx, body, fsm.Audit{
+		Action: action, Resource: r.Vault + "/" + r.Path, Decision: fsm.Allowed, Detail: detail,
+	})
 	code, ok := errors.AsType[*cluster.CodeError](err)
 	switch {
 	case ok && code.Code == fsm.CodeLimit:
 		return errFull()
 	case ok && code.Code == fsm.CodeKeyExhausted:
-		return &failure{permanent: true, message: "the vault's key has wrapped as many data keys as is safe: rotate the vault's key"}
+		return &failure{
+			permanent: true,
+			message:   "the vault's key has wrapped as many data keys as is safe: rotate the vault's key",
+		}
 	}
 	return err
 }
 
 func errFull() error {
-	return &failure{permanent: true, message: "the secret has as many versions as are kept, all but one of attempts that were given up: fix the target, then put a version by hand"}
+	return &failure{
+		permanent: true,
+		message:   "the secret has as many versions as are kept, all but one of attempts that were given up: fix the target, then put a version by hand",
+	}
 }
 
 // isSuperseded reports whether the state changed after the step was chosen. The caller then reads

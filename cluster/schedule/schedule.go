@@ -1,5 +1,6 @@
-// Package schedule computes when a rotation is due next: after an interval, or by a cron expression in a time zone. A schedule
-// may be limited to windows, such as the night. A Schedule has no clock: the caller passes the time.
+// Package schedule computes when a rotation is due next: after an interval, or by a cron expression
+// in a time zone. A schedule may be limited to windows, such as the night. A Schedule has no clock:
+// the caller passes the time.
 //
 // Daylight saving time: a cron expression with fixed hours runs exactly once on the day of a
 // transition. If the transition skips the time, it runs right after the transition. If the time
@@ -77,7 +78,8 @@ func Parse(spec Spec) (*Schedule, error) {
 	return s, nil
 }
 
-// parser reads the format of crontab(5). If an expression restricts both date and weekday, a day matches if one of them does.
+// parser reads the format of crontab(5). If an expression restricts both date and weekday, a day
+// matches if one of them does.
 const parser = cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.Descriptor | cron.Extended | cron.DowOrDom
 
 // starBit is set in a field that was written as *.
@@ -113,8 +115,8 @@ func (s *Schedule) parseCron(text string) error {
 	return nil
 }
 
-// Next returns when the schedule is due next after a time. If that lies outside of the windows, Next returns when the next
-// window opens. ok is false if the schedule is not due within years.
+// Next returns when the schedule is due next after a time. If that lies outside of the windows,
+// Next returns when the next window opens. ok is false if the schedule is not due within years.
 func (s *Schedule) Next(after time.Time) (next time.Time, ok bool) {
 	if next, ok = s.nextIgnoringWindows(after); !ok || s.InWindow(next) {
 		return next, ok
@@ -154,7 +156,8 @@ func wallClock(t time.Time) time.Time {
 // fromWallClock returns the instant at which a time zone's clock shows wall. If that happens twice,
 // it returns the first. If a transition skips wall, it returns the time of the transition.
 func fromWallClock(wall time.Time, zone *time.Location) time.Time {
-	t := time.Date(wall.Year(), wall.Month(), wall.Day(), wall.Hour(), wall.Minute(), wall.Second(), wall.Nanosecond(), zone)
+	t := time.Date(wall.Year(), wall.Month(), wall.Day(), wall.Hour(), wall.Minute(), wall.Second(),
+		wall.Nanosecond(), zone)
 	start, end := t.ZoneBounds()
 	if wallClock(t).Equal(wall) {
 		if !start.IsZero() {

@@ -7,8 +7,9 @@ import (
 	"time"
 )
 
-// Each line has a schedule, a time, and the next runs after it. These clocks jump: Berlin at 2025-03-30 02:00 (to 03:00) and at
-// 2025-10-26 03:00 (to 02:00), Lord Howe Island by half an hour at 2025-10-05 02:00, and Sao Paulo at midnight of 2018-11-04.
+// Each line has a schedule, a time, and the next runs after it. These clocks jump: Berlin at
+// 2025-03-30 02:00 (to 03:00) and at 2025-10-26 03:00 (to 02:00), Lord Howe Island by half an hour
+// at 2025-10-05 02:00, and Sao Paulo at midnight of 2018-11-04.
 func TestNext(t *testing.T) {
 	for _, c := range []struct {
 		name string
@@ -16,18 +17,25 @@ func TestNext(t *testing.T) {
 		from string
 		want []string
 	}{
-		{"interval", Spec{Every: 24 * time.Hour}, "2025-03-29T12:00:00Z", []string{"2025-03-30T12:00:00Z", "2025-03-31T12:00:00Z"}},
-		{"nightly in UTC", Spec{Cron: "0 3 * * *"}, "2025-01-01T03:00:00Z", []string{"2025-01-02T03:00:00Z", "2025-01-03T03:00:00Z"}},
+		{"interval", Spec{Every: 24 * time.Hour}, "2025-03-29T12:00:00Z", []string{
+			"2025-03-30T12:00:00Z", "2025-03-31T12:00:00Z",
+		}},
+		{"nightly in UTC", Spec{Cron: "0 3 * * *"}, "2025-01-01T03:00:00Z", []string{
+			"2025-01-02T03:00:00Z", "2025-01-03T03:00:00Z",
+		}},
 		{
-			"nightly in Berlin keeps to the wall clock", Spec{Cron: "0 3 * * *", Zone: "Europe/Berlin"}, "2025-03-28T12:00:00Z",
+			"nightly in Berlin keeps to the wall clock", Spec{Cron: "0 3 * * *", Zone: "Europe/Berlin"},
+			"2025-03-28T12:00:00Z",
 			[]string{"2025-03-29T02:00:00Z", "2025-03-30T01:00:00Z", "2025-03-31T01:00:00Z"},
 		},
 		{
-			"a time that is skipped runs after the jump", Spec{Cron: "30 2 * * *", Zone: "Europe/Berlin"}, "2025-03-29T12:00:00Z",
+			"a time that is skipped runs after the jump", Spec{Cron: "30 2 * * *", Zone: "Europe/Berlin"},
+			"2025-03-29T12:00:00Z",
 			[]string{"2025-03-30T01:00:00Z", "2025-03-31T00:30:00Z"},
 		},
 		{
-			"a time that comes twice runs once", Spec{Cron: "30 2 * * *", Zone: "Europe/Berlin"}, "2025-10-25T12:00:00Z",
+			"a time that comes twice runs once", Spec{Cron: "30 2 * * *", Zone: "Europe/Berlin"},
+			"2025-10-25T12:00:00Z",
 			[]string{"2025-10-26T00:30:00Z", "2025-10-27T01:30:00Z"},
 		},
 		{
@@ -39,7 +47,8 @@ func TestNext(t *testing.T) {
 			[]string{"2025-03-30T01:00:00Z", "2025-03-31T00:10:00Z"},
 		},
 		{
-			"every quarter of an hour goes by elapsed time", Spec{Cron: "*/15 * * * *", Zone: "Europe/Berlin"}, "2025-10-26T00:45:00Z",
+			"every quarter of an hour goes by elapsed time", Spec{Cron: "*/15 * * * *", Zone: "Europe/Berlin"},
+			"2025-10-26T00:45:00Z",
 			[]string{"2025-10-26T01:00:00Z", "2025-10-26T01:15:00Z"},
 		},
 		{
@@ -54,11 +63,15 @@ func TestNext(t *testing.T) {
 			"date or weekday, as in crontab(5)", Spec{Cron: "0 0 13 * FRI"}, "2025-06-01T00:00:00Z",
 			[]string{"2025-06-06T00:00:00Z", "2025-06-13T00:00:00Z", "2025-06-20T00:00:00Z"},
 		},
-		{"the last day of the month", Spec{Cron: "0 0 L * *"}, "2024-02-01T00:00:00Z", []string{"2024-02-29T00:00:00Z", "2024-03-31T00:00:00Z"}},
+		{"the last day of the month", Spec{Cron: "0 0 L * *"}, "2024-02-01T00:00:00Z", []string{
+			"2024-02-29T00:00:00Z", "2024-03-31T00:00:00Z",
+		}},
 		{"leap day", Spec{Cron: "0 0 29 2 *"}, "2025-01-01T00:00:00Z", []string{"2028-02-29T00:00:00Z"}},
 		{"@daily", Spec{Cron: "@daily", Zone: "Asia/Tokyo"}, "2025-01-01T00:00:00Z", []string{"2025-01-01T15:00:00Z"}},
 		{
-			"put off until the window opens", Spec{Every: 10 * time.Hour, Window: "02:00-05:00"}, "2025-01-01T00:00:00Z",
+			"put off until the window opens", Spec{
+				Every: 10 * time.Hour, Window: "02:00-05:00",
+			}, "2025-01-01T00:00:00Z",
 			[]string{"2025-01-02T02:00:00Z", "2025-01-03T02:00:00Z"},
 		},
 		{
@@ -74,19 +87,27 @@ func TestNext(t *testing.T) {
 			[]string{"2025-01-05T00:30:00Z", "2025-01-05T01:30:00Z", "2025-01-11T22:00:00Z"},
 		},
 		{
-			"several windows, over the end of the week", Spec{Every: time.Hour, Window: "Fri-Mon 01:00-02:00; Wed 05:00-24:00"}, "2025-01-06T01:00:00Z",
+			"several windows, over the end of the week", Spec{
+				Every: time.Hour, Window: "Fri-Mon 01:00-02:00; Wed 05:00-24:00",
+			}, "2025-01-06T01:00:00Z",
 			[]string{"2025-01-08T05:00:00Z", "2025-01-08T06:00:00Z"},
 		},
 		{
-			"a window in a zone", Spec{Every: time.Hour, Zone: "Europe/Berlin", Window: "02:00-05:00"}, "2025-07-01T12:00:00Z",
+			"a window in a zone", Spec{
+				Every: time.Hour, Zone: "Europe/Berlin", Window: "02:00-05:00",
+			}, "2025-07-01T12:00:00Z",
 			[]string{"2025-07-02T00:00:00Z"},
 		},
 		{
-			"a window that a jump swallows", Spec{Cron: "0 1 * * *", Zone: "Europe/Berlin", Window: "02:00-03:00"}, "2025-03-29T12:00:00Z",
+			"a window that a jump swallows", Spec{
+				Cron: "0 1 * * *", Zone: "Europe/Berlin", Window: "02:00-03:00",
+			}, "2025-03-29T12:00:00Z",
 			[]string{"2025-03-31T00:00:00Z"},
 		},
 		{
-			"a window that a jump lengthens", Spec{Cron: "30 * * * *", Zone: "Europe/Berlin", Window: "02:00-03:00"}, "2025-10-25T12:00:00Z",
+			"a window that a jump lengthens", Spec{
+				Cron: "30 * * * *", Zone: "Europe/Berlin", Window: "02:00-03:00",
+			}, "2025-10-25T12:00:00Z",
 			[]string{"2025-10-26T00:00:00Z", "2025-10-26T00:30:00Z", "2025-10-26T01:30:00Z"},
 		},
 	} {

@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// window is open on some weekdays, from start to end. Both are minutes since midnight of the day on which the window opens.
+// window is open on some weekdays, from start to end. Both are minutes since midnight of the day on
+// which the window opens.
 type window struct {
 	days       [7]bool // Sunday first
 	start, end int

@@ -117,7 +117,9 @@ func (a *archiver) pruneOldest(ctx context.Context) (dropped bool, failed error)
 		if !a.allWereReadBack(o.To) {
 			return false, nil
 		}
-		reads := []fsm.Read{{Object: fsm.ObjRetention, Index: retention.Changed}, {Object: fsm.ObjSink(a.sink.Name), Index: a.sink.Changed}}
+		reads := []fsm.Read{{
+			Object: fsm.ObjRetention, Index: retention.Changed,
+		}, {Object: fsm.ObjSink(a.sink.Name), Index: a.sink.Changed}}
 		_, err := a.term.ProposeOn(ctx, reads, &fsm.AuditPrune{Sink: a.sink.Name, From: o.From, To: o.To}, fsm.Audit{
 			Action: ActionPrune, Resource: fsm.ObjSink(a.sink.Name), Decision: fsm.Allowed,
 			Detail: fmt.Sprintf("first=%d last=%d object=%s version=%.200q", first, o.To-1, o.Name, o.Version),
@@ -131,7 +133,9 @@ func (a *archiver) pruneOldest(ctx context.Context) (dropped bool, failed error)
 // below. A damaged archive can be repaired only while the nodes still have the records. If the
 // objects of two archives end at different records, the one that ends first prunes.
 func (a *archiver) allWereReadBack(below uint64) bool {
-	return !slices.ContainsFunc(a.term.Store().Sinks(), func(s fsm.Sink) bool { return s.Archive && !a.wasReadBack(s, below) })
+	return !slices.ContainsFunc(a.term.Store().Sinks(), func(s fsm.Sink) bool {
+		return s.Archive && !a.wasReadBack(s, below)
+	})
 }
 
 func (a *archiver) wasReadBack(s fsm.Sink, below uint64) bool {
@@ -160,7 +164,8 @@ func checkAllSigned(store *fsm.Store, size uint64) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("node %s has signed no checkpoint since record %d: start the node, or remove it from the cluster", missing[0].ID, size-1)
+	return fmt.Errorf("node %s has signed no checkpoint since record %d: start the node, or remove it from the cluster",
+		missing[0].ID, size-1)
 }
 
 // readBack verifies an object as an auditor would, and compares it with this node's log.

@@ -65,7 +65,9 @@ func (a *archiver) prove(ctx context.Context, seq, size uint64) ([]byte, tlog.Re
 	if err != nil {
 		return nil, nil, err
 	}
-	path, err := tlog.ProveRecord(int64(size), int64(seq), store.AuditHashes(func(_, _ uint64) ([][]byte, error) { return leaves, nil }))
+	path, err := tlog.ProveRecord(int64(size), int64(seq), store.AuditHashes(func(_, _ uint64) ([][]byte, error) {
+		return leaves, nil
+	}))
 	if err != nil {
 		return nil, nil, err
 	}

@@ -14,13 +14,15 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Each receiver is stopped while records flow. The cluster works on and loses its leader, and then the receivers come back.
+// Each receiver is stopped while records flow. The cluster works on and loses its leader, and then
+// the receivers come back.
 func TestReceiversCatchUp(t *testing.T) {
 	engines := map[string]*sink.Engine{}
-	c := clustertest.Start(t, clustertest.Options{Development: true, CheckpointEvery: 200 * time.Millisecond, LeaderTasks: func(id string) []cluster.LeaderTask {
-		engines[id] = sink.New(sink.Config{Kinds: sink.Kinds(), Second: 40 * time.Millisecond})
-		return []cluster.LeaderTask{engines[id].RunLeaderTask}
-	}})
+	c := clustertest.Start(t, clustertest.Options{Development: true, CheckpointEvery: 200 * time.Millisecond,
+		LeaderTasks: func(id string) []cluster.LeaderTask {
+			engines[id] = sink.New(sink.Config{Kinds: sink.Kinds(), Second: 40 * time.Millisecond})
+			return []cluster.LeaderTask{engines[id].RunLeaderTask}
+		}})
 	var receivers []liveReceiver
 	for _, kind := range networkKinds {
 		if *collectorBin != "" || kind != "splunk" && kind != "loki" && kind != "otlp" {
@@ -33,7 +35,9 @@ func TestReceiversCatchUp(t *testing.T) {
 		for range records / 20 {
 			cmd := fsm.Command{Principal: "user/alice"}
 			for i := range 20 {
-				cmd.Audits = append(cmd.Audits, fsm.Audit{Action: "reveal", Resource: fmt.Sprint("ml/", i), Decision: fsm.Denied})
+				cmd.Audits = append(cmd.Audits, fsm.Audit{
+					Action: "reveal", Resource: fmt.Sprint("ml/", i), Decision: fsm.Denied,
+				})
 			}
 			c.Must(cmd)
 		}
@@ -59,13 +63,15 @@ func TestReceiversCatchUp(t *testing.T) {
 		c.Await(r.kind+" has stored the last record", func() bool { // a receiver takes lines before it writes them
 			return slices.ContainsFunc(r.Lines(t), func(line string) bool {
 				var record struct{ Seq uint64 }
-				return json.Unmarshal([]byte(line[max(0, strings.Index(line, "{")):]), &record) == nil && record.Seq >= size-1
+				return json.Unmarshal([]byte(line[max(0, strings.Index(line, "{")):]), &record) == nil &&
+					record.Seq >= size-1
 			})
 		})
 		stored, duplicates := map[uint64]string{}, 0
 		for _, line := range r.Lines(t) {
 			var record struct{ Seq *uint64 }
-			if err := json.Unmarshal([]byte(line[max(0, strings.Index(line, "{")):]), &record); err != nil || record.Seq == nil {
+			if err := json.Unmarshal([]byte(line[max(0, strings.Index(line, "{")):]), &record); err != nil ||
+				record.Seq == nil {
 				continue // a heartbeat, or a line that the stop has torn
 			}
 			if before, ok := stored[*record.Seq]; ok {
@@ -103,7 +109,9 @@ func (r liveReceiver) putSink(t *testing.T, c *clustertest.Cluster) {
 		t.Fatal(err)
 	}
 	c.Must(fsm.Command{
-		Principal: "user/alice", Body: &fsm.SinkEnactNow{Change: fsm.SinkChange{ID: r.kind, By: "user/alice", Sink: s}, MAC: mac},
+		Principal: "user/alice", Body: &fsm.SinkEnactNow{
+			Change: fsm.SinkChange{ID: r.kind, By: "user/alice", Sink: s}, MAC: mac,
+		},
 		Audits: []fsm.Audit{{Action: sink.ActionEnact, Resource: fsm.ObjSink(s.Name), Decision: fsm.Allowed}},
 	})
 }

@@ -107,7 +107,9 @@ func OpenCredential(ctx context.Context, t *cluster.Term, s fsm.Sink) (none secr
 	if err := t.VerifyMAC(s, s.MAC); err != nil || len(s.Credential) == 0 {
 		return none, err
 	}
-	if _, err := t.Propose(ctx, nil, fsm.Audit{Action: ActionOpen, Resource: fsm.ObjSink(s.Name), Decision: fsm.Allowed}); err != nil {
+	if _, err := t.Propose(ctx, nil, fsm.Audit{
+		Action: ActionOpen, Resource: fsm.ObjSink(s.Name), Decision: fsm.Allowed,
+	}); err != nil {
 		return none, err
 	}
 	keys, err := t.Keyring()

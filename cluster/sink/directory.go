@@ -27,12 +27,14 @@ type directory struct {
 // allowedDirectory finds the innermost configured directory that contains path.
 func allowedDirectory(allowed []string, path string) (d directory, err error) {
 	for _, dir := range allowed {
-		if below, err := filepath.Rel(dir, path); err == nil && filepath.IsAbs(dir) && filepath.IsLocal(below) && len(dir) > len(d.allowed) {
+		if below, err := filepath.Rel(dir, path); err == nil && filepath.IsAbs(dir) && filepath.IsLocal(below) &&
+			len(dir) > len(d.allowed) {
 			d = directory{dir, below}
 		}
 	}
 	if d.allowed == "" {
-		return d, fmt.Errorf("directory %q: write an absolute path within audit.sink_directories of the nodes' configuration", path)
+		return d, fmt.Errorf(
+			"directory %q: write an absolute path within audit.sink_directories of the nodes' configuration", path)
 	}
 	return d, nil
 }
@@ -157,7 +159,8 @@ func (m directoryStore) selfTest(ctx context.Context) error {
 // checkDurable checks that all members share the directory.
 func (m directoryStore) checkDurable(context.Context, fsm.ArchiveObject) error {
 	for _, member := range m.term.Store().Members() {
-		if _, err := os.Lstat(nodeMark(m.allowed, member.ID)); err != nil && member.Approved && member.ID != m.term.ID() {
+		if _, err := os.Lstat(nodeMark(m.allowed, member.ID)); err != nil && member.Approved &&
+			member.ID != m.term.ID() {
 			return fmt.Errorf("node %s does not share %s: mount it there, name it in audit.sink_directories, and restart that node", member.ID, m.allowed)
 		}
 	}

@@ -21,7 +21,8 @@ func NewElastic(s Settings) (Sender, error) {
 // key then needs no permission to overwrite.
 func encodeBulk(_ Batch, lines []Line) (body []byte, _ error) {
 	for _, l := range lines {
-		body = fmt.Appendf(body, `{"create":{"_id":%q}}`+"\n"+`{"@timestamp":%q,%s`+"\n", l.ID, l.Time.Format(lineTime), l.Text[1:])
+		body = fmt.Appendf(body, `{"create":{"_id":%q}}`+"\n"+`{"@timestamp":%q,%s`+"\n", l.ID, l.Time.Format(lineTime),
+			l.Text[1:])
 	}
 	return body, nil
 }

@@ -31,8 +31,9 @@ const (
 
 const (
 	testTimeout = 25 * time.Second
-	stopGrace   = 5 * time.Second // how long to wait for workers when a term ends; a write to a file server cannot be canceled
-	maxError    = 500             // maximum length in bytes of an error shown to users
+	// how long to wait for workers when a term ends; a write to a file server cannot be canceled
+	stopGrace = 5 * time.Second
+	maxError  = 500 // maximum length in bytes of an error shown to users
 )
 
 // Config configures an Engine.
@@ -112,7 +113,9 @@ func (e *Engine) Check(s fsm.Sink, credential secret.Bytes) error {
 }
 
 // SendTest sends one test record to a sink's receiver. The sink does not have to be in effect.
-func (e *Engine) SendTest(ctx context.Context, cl fsm.Cluster, s fsm.Sink, credential secret.Bytes, record fsm.AuditRecord) error {
+func (e *Engine) SendTest(
+	ctx context.Context, cl fsm.Cluster, s fsm.Sink, credential secret.Bytes, record fsm.AuditRecord,
+) error {
 	sender, err := e.sender(s, credential, nil)
 	if err != nil {
 		return redactError(err, credential)
@@ -131,10 +134,12 @@ func emptyBatch(cl fsm.Cluster) Batch {
 func (e *Engine) sender(s fsm.Sink, credential secret.Bytes, t *cluster.Term) (Sender, error) {
 	kind, ok := e.cfg.Kinds[s.Kind]
 	if !ok {
-		return nil, fmt.Errorf("there is no kind of sink %q: use one of %s", s.Kind, strings.Join(slices.Sorted(maps.Keys(e.cfg.Kinds)), ", "))
+		return nil, fmt.Errorf("there is no kind of sink %q: use one of %s", s.Kind,
+			strings.Join(slices.Sorted(maps.Keys(e.cfg.Kinds)), ", "))
 	}
 	sender, err := kind(Settings{
-		Sink: s, Credential: credential, Dial: e.cfg.Dial, Directories: e.cfg.Directories, ArchiveAllowed: e.cfg.ArchiveAllowed, Term: t, readBacks: &e.readBacks,
+		Sink: s, Credential: credential, Dial: e.cfg.Dial, Directories: e.cfg.Directories,
+		ArchiveAllowed: e.cfg.ArchiveAllowed, Term: t, readBacks: &e.readBacks,
 	})
 	if err != nil {
 		return nil, err
@@ -163,7 +168,8 @@ func redactError(err error, credential secret.Bytes) error {
 	return errors.New(strings.ToValidUTF8(text[:min(len(text), maxError)], ""))
 }
 
-// RunLeaderTask puts changes in effect when they are due, and keeps one worker running for each sink while the node is unsealed.
+// RunLeaderTask puts changes in effect when they are due, and keeps one worker running for each
+// sink while the node is unsealed.
 func (e *Engine) RunLeaderTask(ctx context.Context, _ *cluster.Node, t *cluster.Term) {
 	store, running, forged := t.Store(), make(map[string]*worker), make(map[string]bool)
 	for ctx.Err() == nil {
@@ -203,7 +209,8 @@ func (e *Engine) RunLeaderTask(ctx context.Context, _ *cluster.Node, t *cluster.
 	}
 }
 
-// reconcile stops and starts workers until there is one for each of sinks. It waits for none of them.
+// reconcile stops and starts workers until there is one for each of sinks. It waits for none of
+// them.
 func (e *Engine) reconcile(ctx context.Context, t *cluster.Term, running map[string]*worker, sinks []fsm.Sink) {
 	for name, w := range running {
 		if !slices.ContainsFunc(sinks, func(s fsm.Sink) bool { return s.Name == name && s.Changed == w.sink.Changed }) {

@@ -42,7 +42,9 @@ func NewFile(s Settings) (Sender, error) {
 	if err1 != nil || err2 != nil || mib == 0 || keep == 0 {
 		return nil, errors.New("max-mib is a number from 1 to 65535, and keep from 1 to 255")
 	}
-	return &rotatedFile{dir: dir, name: "hizo-audit-" + s.Sink.Name + ".jsonl", limit: int64(mib) << 20, keep: int(keep)}, nil
+	return &rotatedFile{
+		dir: dir, name: "hizo-audit-" + s.Sink.Name + ".jsonl", limit: int64(mib) << 20, keep: int(keep),
+	}, nil
 }
 
 // onlyOptions returns the sink's options, or an error if one is not known.
@@ -56,8 +58,8 @@ func onlyOptions(s Settings, known ...string) (map[string]string, error) {
 	return options, nil
 }
 
-// rotatedFile appends JSON lines to a file, and renames it when it is full, as logrotate does. It opens the file for each batch, so
-// others may move or delete it.
+// rotatedFile appends JSON lines to a file, and renames it when it is full, as logrotate does. It
+// opens the file for each batch, so others may move or delete it.
 type rotatedFile struct {
 	dir   directory
 	name  string

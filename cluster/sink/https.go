@@ -136,7 +136,8 @@ func statusError(status int) error {
 	switch {
 	case status/100 == 2:
 		return nil
-	case status == http.StatusBadRequest, status == http.StatusRequestEntityTooLarge, status == http.StatusUnprocessableEntity:
+	case status == http.StatusBadRequest, status == http.StatusRequestEntityTooLarge,
+		status == http.StatusUnprocessableEntity:
 		return fmt.Errorf("%w with status %d", ErrRejected, status)
 	case status == http.StatusUnauthorized, status == http.StatusForbidden:
 		return fmt.Errorf("status %d; check the credential and its permissions", status)

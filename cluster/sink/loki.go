@@ -53,7 +53,8 @@ func (h *lokiSender) encode(b Batch, lines []Line) ([]byte, error) {
 	for i, l := range lines {
 		values[i] = [2]string{strconv.FormatInt(l.Time.UnixNano(), 10), string(l.Text)}
 	}
-	return fmt.Appendf(nil, `{"streams":[{"stream":{"app":%q,"cluster":%q},"values":%s}]}`, h.app, b.Cluster, oneLine(values)), nil
+	return fmt.Appendf(nil, `{"streams":[{"stream":{"app":%q,"cluster":%q},"values":%s}]}`, h.app, b.Cluster,
+		oneLine(values)), nil
 }
 
 func checkLoki(_ context.Context, a httpsResponse, _ []Line) error {
@@ -61,7 +62,8 @@ func checkLoki(_ context.Context, a httpsResponse, _ []Line) error {
 	case a.status == http.StatusBadRequest && bytes.Contains(a.body, []byte("too far behind")): // Loki has no codes for errors
 		return errLokiBehind
 	case a.status/100 == 2 && a.status != http.StatusNoContent: // 260 says that Loki drops the lines of this tenant
-		return fmt.Errorf("status %d, but Loki returns 204 when it stores lines; check option url and the tenant's limits", a.status)
+		return fmt.Errorf(
+			"status %d, but Loki returns 204 when it stores lines; check option url and the tenant's limits", a.status)
 	}
 	return statusError(a.status)
 }

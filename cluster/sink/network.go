@@ -38,7 +38,8 @@ func newEndpoint(s Settings, scheme string, more ...string) (*endpoint, error) {
 	known := append([]string{"url", "ca", "cert"}, more...)
 	for _, name := range slices.Sorted(maps.Keys(e.options)) {
 		if !slices.Contains(known, name) {
-			return nil, fmt.Errorf("a sink of kind %s has no option %q; it has %s", s.Sink.Kind, name, strings.Join(known, ", "))
+			return nil, fmt.Errorf("a sink of kind %s has no option %q; it has %s", s.Sink.Kind, name,
+				strings.Join(known, ", "))
 		}
 	}
 	var err error
@@ -62,7 +63,8 @@ func newEndpoint(s Settings, scheme string, more ...string) (*endpoint, error) {
 	if cert, ok := e.options["cert"]; ok {
 		pair, err := tls.X509KeyPair([]byte(cert), token)
 		if err != nil {
-			return nil, errors.New("option cert must be a PEM certificate, and the credential file must begin with its key")
+			return nil, errors.New(
+				"option cert must be a PEM certificate, and the credential file must begin with its key")
 		}
 		e.tls.Certificates = []tls.Certificate{pair}
 		for block, rest := pem.Decode(token); block != nil; block, rest = pem.Decode(rest) {

@@ -31,7 +31,8 @@ var networkKinds = []string{"syslog", "relp", "https", "splunk", "elastic", "lok
 type logServer interface {
 	Start(testing.TB)
 	Stop(testing.TB)
-	Lines(testing.TB) []string // each ends in the JSON of a line; before that is the time as the server has understood it
+	// each ends in the JSON of a line; before that is the time as the server has understood it
+	Lines(testing.TB) []string
 }
 
 // liveReceiver is a server, and the settings of a sink for it.
@@ -68,7 +69,8 @@ func startLiveReceiver(t *testing.T, kind string) liveReceiver {
 		scheme, server = "tls", servertest.StartRsyslog(t, func(dir string, port int) string {
 			at := fmt.Sprintf(`address=%q port="%d"`, servertest.Host, port)
 			return strings.NewReplacer("/etc/rsyslog.d", dir, "/var/log/hizo", dir, "hizo.example.com", servertest.Name,
-				`port="2514"`, at, `port="6514"`, at).Replace(parts[0] + "\n" + parts[map[string]int{"relp": 1, "syslog": 2}[kind]] + "\n")
+				`port="2514"`, at, `port="6514"`,
+				at).Replace(parts[0] + "\n" + parts[map[string]int{"relp": 1, "syslog": 2}[kind]] + "\n")
 		})
 	default:
 		if *collectorBin == "" {
@@ -113,12 +115,14 @@ func verdict(err error) string {
 
 func expectSend(t *testing.T, s sink.Sender, b sink.Batch, want ...string) {
 	t.Helper()
-	if err := s.Send(t.Context(), b); !slices.Contains(want, verdict(err)) || strings.Contains(fmt.Sprint(err), "s3cret") {
+	if err := s.Send(t.Context(), b); !slices.Contains(want, verdict(err)) ||
+		strings.Contains(fmt.Sprint(err), "s3cret") {
 		t.Fatalf("got %s (%v), want %s and no secret", verdict(err), err, want)
 	}
 }
 
-// TestConformance holds for each kind of sink that uses the network. A new kind needs a case in startLiveReceiver.
+// TestConformance holds for each kind of sink that uses the network. A new kind needs a case in
+// startLiveReceiver.
 func TestConformance(t *testing.T) {
 	for _, kind := range networkKinds {
 		t.Run(kind, func(t *testing.T) {
@@ -130,9 +134,11 @@ func TestConformance(t *testing.T) {
 			distrustful, anonymous := maps.Clone(r.options), maps.Clone(r.options)
 			delete(distrustful, "ca")
 			delete(anonymous, "cert")
-			expectSend(t, openSender(t, networkSettings(kind, r.credential, distrustful)), sampleBatch(1), "again", "lost")
+			expectSend(t, openSender(t, networkSettings(kind, r.credential, distrustful)), sampleBatch(1),
+				"again", "lost")
 			expectSend(t, openSender(t, networkSettings(kind, "", anonymous)), sampleBatch(1), "again", "lost")
-			// After a failed handshake, rsyslog's RELP input may drop the next connection. The engine would retry.
+			// After a failed handshake, rsyslog's RELP input may drop the next connection. The
+			// engine would retry.
 			r.Stop(t)
 			r.Start(t)
 
@@ -181,8 +187,8 @@ func sortedJSON(t *testing.T, text string) string {
 	return fmt.Sprint(fields)
 }
 
-// formatServer takes JSON lines. With bulk it demands what the reference of Elasticsearch's bulk API demands for a data stream.
-// It is not Elasticsearch.
+// formatServer takes JSON lines. With bulk it demands what the reference of Elasticsearch's bulk
+// API demands for a data stream. It is not Elasticsearch.
 type formatServer struct {
 	bulk    bool
 	address string
@@ -198,7 +204,9 @@ func (s *formatServer) Start(t testing.TB) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.address, s.server = listener.Addr().String(), &httptest.Server{Listener: listener, Config: &http.Server{Handler: s}}
+	s.address, s.server = listener.Addr().String(), &httptest.Server{
+		Listener: listener, Config: &http.Server{Handler: s},
+	}
 	s.server.StartTLS()
 	t.Cleanup(s.server.Close)
 }
@@ -219,7 +227,8 @@ func (s *formatServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case r.Header.Get("Authorization") != map[bool]string{true: "ApiKey s3cret", false: "Bearer s3cret"}[s.bulk]:
 		w.WriteHeader(http.StatusUnauthorized)
-	case r.Header.Get("Content-Type") != "application/x-ndjson", !bytes.HasSuffix(body, []byte("\n")), len(body) > 1<<20,
+	case r.Header.Get("Content-Type") != "application/x-ndjson", !bytes.HasSuffix(body, []byte("\n")),
+		len(body) > 1<<20,
 		s.bulk && (len(lines)%2 != 0 || !strings.HasSuffix(r.URL.Path, "/_bulk")):
 		w.WriteHeader(http.StatusBadRequest)
 	case s.bulk:

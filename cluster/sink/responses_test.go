@@ -27,7 +27,9 @@ func authorityOf(s *httptest.Server) string {
 
 // withFakeReceiver runs test with a sender whose connections are handled by serve. options
 // alternates names and values.
-func withFakeReceiver(t *testing.T, kind string, serve func(*testing.T, net.Conn), test func(*testing.T, sink.Sender), options ...string) {
+func withFakeReceiver(
+	t *testing.T, kind string, serve func(*testing.T, net.Conn), test func(*testing.T, sink.Sender), options ...string,
+) {
 	donor := httptest.NewTLSServer(nil) // gives its certificate
 	donor.Close()
 	all, token := map[string]string{"url": "https://example.com", "ca": authorityOf(donor)}, "s3cret"
@@ -44,7 +46,9 @@ func withFakeReceiver(t *testing.T, kind string, serve func(*testing.T, net.Conn
 				near, far := net.Pipe()
 				go func() {
 					defer far.Close()
-					serve(t, tls.Server(far, &tls.Config{Certificates: donor.TLS.Certificates, SessionTicketsDisabled: true}))
+					serve(t, tls.Server(far, &tls.Config{
+						Certificates: donor.TLS.Certificates, SessionTicketsDisabled: true,
+					}))
 				}()
 				return near, nil
 			}
@@ -77,12 +81,18 @@ func TestResponsesOverHTTPS(t *testing.T) {
 		status     int
 		body, want string
 	}{
-		{"https", 202, "", "accepted"}, {"https", 400, page, "rejected"}, {"https", 413, page, "rejected"}, {"https", 302, page, "again"},
-		{"https", 401, page, "again"}, {"https", 404, page, "again"}, {"https", 429, page, "again"}, {"https", 500, page, "again"},
-		{"splunk", 200, `{"code":0}`, "accepted"}, {"splunk", 400, `{"text":"s3cret","code":6}`, "rejected"}, {"splunk", 200, page, "again"},
-		{"elastic", 200, bulk(201, 409), "accepted"}, {"elastic", 200, bulk(400, 201), "rejected"}, {"elastic", 200, bulk(400, 429), "again"},
+		{"https", 202, "", "accepted"}, {"https", 400, page, "rejected"}, {"https", 413, page, "rejected"},
+		{"https", 302, page, "again"},
+		{"https", 401, page, "again"}, {"https", 404, page, "again"}, {"https", 429, page, "again"},
+		{"https", 500, page, "again"},
+		{"splunk", 200, `{"code":0}`, "accepted"}, {
+			"splunk", 400, `{"text":"s3cret","code":6}`, "rejected",
+		}, {"splunk", 200, page, "again"},
+		{"elastic", 200, bulk(201, 409), "accepted"}, {"elastic", 200, bulk(400, 201), "rejected"},
+		{"elastic", 200, bulk(400, 429), "again"},
 		{"elastic", 200, bulk(201, 403), "again"}, {"elastic", 200, `{}`, "again"},
-		{"loki", 204, "", "accepted"}, {"loki", 400, page, "rejected"}, {"loki", 260, "", "again"}, {"loki", 200, page, "again"},
+		{"loki", 204, "", "accepted"}, {"loki", 400, page, "rejected"}, {"loki", 260, "", "again"},
+		{"loki", 200, page, "again"},
 		{"otlp", 200, "", "accepted"}, {"otlp", 200, page, "again"}, {"otlp", 503, "", "again"},
 		{"otlp", 200, "\x0a\x02\x08\x01", "rejected"}, // partial_success { rejected_log_records: 1 }
 	} {
@@ -178,7 +188,8 @@ func TestSplunkWaitsForTheAcknowledgement(t *testing.T) {
 		var taken time.Time
 		withFakeReceiver(t, "splunk", respondWith(func(r *http.Request, body string) (int, string) {
 			switch {
-			case r.Header.Get("Authorization") != "Splunk s3cret" || len(r.Header.Get("X-Splunk-Request-Channel")) != 36:
+			case r.Header.Get("Authorization") != "Splunk s3cret" ||
+				len(r.Header.Get("X-Splunk-Request-Channel")) != 36:
 			case r.URL.Path == "/services/collector/event" && strings.Contains(body, `"index":"audit"`):
 				taken = time.Now()
 				return 200, `{"code":0,"ackId":0}`
@@ -193,10 +204,12 @@ func TestSplunkWaitsForTheAcknowledgement(t *testing.T) {
 func TestLokiGetsLateRecordsAndHeartbeatsInOtherStreams(t *testing.T) {
 	var apps []string
 	withFakeReceiver(t, "loki", respondWith(func(r *http.Request, body string) (int, string) {
-		if user, password, _ := r.BasicAuth(); user != "u" || password != "s3cret" || r.Header.Get("X-Scope-OrgID") != "team" {
+		if user, password, _ := r.BasicAuth(); user != "u" || password != "s3cret" ||
+			r.Header.Get("X-Scope-OrgID") != "team" {
 			return 401, ""
 		}
-		app, _, _ := strings.Cut(strings.TrimPrefix(body, `{"streams":[{"stream":{"app":"`), `","cluster":"`+sampleCluster+`"},`)
+		app, _, _ := strings.Cut(strings.TrimPrefix(body, `{"streams":[{"stream":{"app":"`),
+			`","cluster":"`+sampleCluster+`"},`)
 		if apps = append(apps, app); app == "hizo" {
 			return 400, "entry too far behind"
 		}

@@ -53,7 +53,9 @@ func NewS3(s Settings) (Sender, error) {
 	if err != nil || u.Host == "" || strings.TrimSuffix(options["url"], "/") != "https://"+u.Host {
 		return nil, errors.New("option url: write https://HOST or https://HOST:PORT")
 	}
-	b := &bucket{name: options["bucket"], prefix: options["prefix"], lockFor: time.Duration(s.Sink.LockFor) * time.Millisecond}
+	b := &bucket{
+		name: options["bucket"], prefix: options["prefix"], lockFor: time.Duration(s.Sink.LockFor) * time.Millisecond,
+	}
 	if err := s3utils.CheckValidBucketName(b.name); err != nil {
 		return nil, fmt.Errorf("option bucket: %w", err)
 	}
@@ -62,7 +64,8 @@ func NewS3(s Settings) (Sender, error) {
 	}
 	// A single SecurityEngineer can create the Auditor who proposes a sink. So the node's
 	// configuration must also allow any bucket that may hold the only copy of a record.
-	if bucketURL := "https://" + u.Host + "/" + b.name; s.Sink.Archive && s.ArchiveAllowed != nil && !s.ArchiveAllowed(bucketURL) {
+	if bucketURL := "https://" + u.Host + "/" + b.name; s.Sink.Archive && s.ArchiveAllowed != nil &&
+		!s.ArchiveAllowed(bucketURL) {
 		return nil, fmt.Errorf("this bucket is not allowed as an archive: add %s to audit.archive_buckets in the configuration of all nodes", bucketURL)
 	}
 	b.transport = &http.Transport{
@@ -76,7 +79,8 @@ func NewS3(s Settings) (Sender, error) {
 		}
 	}
 	config := &minio.Options{
-		Secure: true, Region: cmp.Or(options["region"], "us-east-1"), BucketLookup: minio.BucketLookupPath, Transport: b.transport, MaxRetries: 1,
+		Secure: true, Region: cmp.Or(options["region"], "us-east-1"), BucketLookup: minio.BucketLookupPath,
+		Transport: b.transport, MaxRetries: 1,
 	}
 	if byHost, err := strconv.ParseBool(cmp.Or(options["host-style"], "false")); err != nil {
 		return nil, errors.New("option host-style: write true or false")
@@ -117,7 +121,9 @@ func (b *bucket) put(ctx context.Context, name string, write func(io.Writer) err
 
 // putLocked calls write twice, because the request needs the length and the checksums before the
 // content. S3 requires an MD5 checksum for locked objects.
-func (b *bucket) putLocked(ctx context.Context, name string, lockFor time.Duration, write func(io.Writer) error) (string, error) {
+func (b *bucket) putLocked(
+	ctx context.Context, name string, lockFor time.Duration, write func(io.Writer) error,
+) (string, error) {
 	var size byteCount
 	weak, strong := md5.New(), sha256.New()
 	if err := write(io.MultiWriter(&size, weak, strong)); err != nil {
@@ -162,7 +168,8 @@ func (b *bucket) lockedUntil(ctx context.Context, o fsm.ArchiveObject) (time.Tim
 	case lock.Mode != minio.Compliance:
 		err = errors.New("the store shows no lock in mode COMPLIANCE on the object")
 	case lock.RetainUntilDate.Before(time.Now()):
-		err = fmt.Errorf("its lock expired at %s: --lock-for has to be longer than the retention", lock.RetainUntilDate.Format(time.RFC3339))
+		err = fmt.Errorf("its lock expired at %s: --lock-for has to be longer than the retention",
+			lock.RetainUntilDate.Format(time.RFC3339))
 	}
 	return lock.RetainUntilDate, err
 }
@@ -178,7 +185,8 @@ type objectLock struct {
 // versitygw's response, and versitygw's HeadObject shows no lock once the key has a newer version
 // (findings/s3-lock-of-older-version.sh).
 func (b *bucket) retention(ctx context.Context, o fsm.ArchiveObject) (lock objectLock, err error) {
-	signed, err := b.client.Presign(ctx, http.MethodGet, b.name, b.prefix+o.Name, selfTestLock, url.Values{"retention": {""}, "versionId": {o.Version}})
+	signed, err := b.client.Presign(ctx, http.MethodGet, b.name, b.prefix+o.Name, selfTestLock,
+		url.Values{"retention": {""}, "versionId": {o.Version}})
 	if err != nil {
 		return lock, err
 	}
@@ -214,7 +222,8 @@ func (b *bucket) selfTest(ctx context.Context) error {
 		return err
 	}
 	if err := remove(o); err != nil {
-		return fmt.Errorf("%w: allow s3:DeleteObjectVersion below %strial/, and give the bucket no default retention", b.describeError("delete an object without a lock", err), b.prefix)
+		return fmt.Errorf("%w: allow s3:DeleteObjectVersion below %strial/, and give the bucket no default retention",
+			b.describeError("delete an object without a lock", err), b.prefix)
 	}
 	if o, err = b.putTestObject(ctx, selfTestLock); err != nil {
 		return err
@@ -226,8 +235,11 @@ func (b *bucket) selfTest(ctx context.Context) error {
 	if err := b.expectDenied("delete a locked object", remove(o)); err != nil {
 		return err
 	}
-	shorter := minio.PutObjectRetentionOptions{Mode: new(minio.Compliance), RetainUntilDate: new(until.Add(-time.Minute)), VersionID: o.Version}
-	if err := b.expectDenied("shorten a lock", b.client.PutObjectRetention(ctx, b.name, b.prefix+o.Name, shorter)); err != nil {
+	shorter := minio.PutObjectRetentionOptions{
+		Mode: new(minio.Compliance), RetainUntilDate: new(until.Add(-time.Minute)), VersionID: o.Version,
+	}
+	if err := b.expectDenied("shorten a lock",
+		b.client.PutObjectRetention(ctx, b.name, b.prefix+o.Name, shorter)); err != nil {
 		return err
 	}
 	if still, err := b.lockedUntil(ctx, o); err != nil || !still.Equal(until) {

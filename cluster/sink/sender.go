@@ -30,7 +30,8 @@ type Settings struct {
 	// Dial must be used for all connections. It blocks addresses that the node's configuration does
 	// not allow.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
-	// Directories are the absolute paths below which the node's configuration lets sinks write files.
+	// Directories are the absolute paths below which the node's configuration lets sinks write
+	// files.
 	Directories []string
 	// Term gives a Shipper access to the state and the log. It is nil while a proposal is validated
 	// or tested.
@@ -64,12 +65,13 @@ type Shipper interface {
 
 // Batch has either records or a checkpoint.
 type Batch struct {
-	Cluster    string          // the cluster's id, in hex
-	Origin     string          // the name of the log, as in checkpoints; a restore changes it
-	Records    []Record        // oldest first
-	Checkpoint *fsm.Checkpoint // the heartbeat: the newest checkpoint, whose size shows whether records are missing at the end
-	Time       int64           // time of the heartbeat, Unix milliseconds; an idle cluster's checkpoint is older
-	Test       bool            // from `hizo audit sink test`: Records has only the record of that call
+	Cluster string   // the cluster's id, in hex
+	Origin  string   // the name of the log, as in checkpoints; a restore changes it
+	Records []Record // oldest first
+	// the heartbeat: the newest checkpoint, whose size shows whether records are missing at the end
+	Checkpoint *fsm.Checkpoint
+	Time       int64 // time of the heartbeat, Unix milliseconds; an idle cluster's checkpoint is older
+	Test       bool  // from `hizo audit sink test`: Records has only the record of that call
 }
 
 // Record is an audit record for a receiver.

@@ -46,7 +46,8 @@ func (h *splunkSender) encode(b Batch, lines []Line) (body []byte, _ error) {
 		fields += `,"index":` + string(oneLine(index))
 	}
 	for _, l := range lines {
-		body = fmt.Appendf(body, `{"time":%d.%03d,%s,"event":%s}`+"\n", l.Time.Unix(), l.Time.Nanosecond()/1e6, fields, l.Text)
+		body = fmt.Appendf(body, `{"time":%d.%03d,%s,"event":%s}`+"\n", l.Time.Unix(), l.Time.Nanosecond()/1e6,
+			fields, l.Text)
 	}
 	return body, nil
 }

@@ -62,7 +62,8 @@ func (s *syslogSender) write(conn *tls.Conn, b Batch) error {
 	if s.failing || time.Since(s.admitted) > syslogAdmitFor {
 		select {
 		case err := <-ended:
-			return cmp.Or(err, errors.New("the receiver closes the connection at once; check that it permits the sink's certificate"))
+			return cmp.Or(err,
+				errors.New("the receiver closes the connection at once; check that it permits the sink's certificate"))
 		case <-time.After(syslogAdmitWait):
 			s.admitted = time.Now()
 		}
@@ -102,7 +103,8 @@ func newStreamEndpoint(s Settings, port string) (*endpoint, error) {
 	case e.url.RequestURI() != "/":
 		return nil, errors.New("option url must be tls://HOST:PORT, without a path")
 	case e.token.Len() > 0:
-		return nil, fmt.Errorf("%s has no tokens; to log in, give option cert, and its key as the credential", s.Sink.Kind)
+		return nil, fmt.Errorf("%s has no tokens; to log in, give option cert, and its key as the credential",
+			s.Sink.Kind)
 	}
 	e.url.Host = net.JoinHostPort(e.url.Hostname(), cmp.Or(e.url.Port(), port))
 	return e, nil

@@ -22,8 +22,8 @@ const maxLineBytes = 7800
 // lineTime has milliseconds, as records do. RFC 5424 allows six digits at most.
 const lineTime = "2006-01-02T15:04:05.000Z"
 
-// Line is the text form of a record or a heartbeat (docs/audit-receivers.md). A record gives the same bytes on every node and at
-// every attempt, so that receivers can drop duplicates.
+// Line is the text form of a record or a heartbeat (docs/audit-receivers.md). A record gives the
+// same bytes on every node and at every attempt, so that receivers can drop duplicates.
 type Line struct {
 	Text []byte    // one JSON object of at most 7,800 bytes, without any line break
 	Time time.Time // UTC
@@ -52,9 +52,10 @@ type recordLine struct {
 	Address   string   `json:"client_address,omitempty"`
 	Reason    string   `json:"reason,omitempty"`
 	Request   string   `json:"request_id,omitempty"`
-	Claims    []string `json:"claims,omitempty"` // NAME=VALUE; in an object, clients would choose the fields of an index
-	Hash      string   `json:"hash"`
-	Cut       []string `json:"cut,omitempty"` // names of the fields that were shortened
+	// NAME=VALUE; in an object, clients would choose the fields of an index
+	Claims []string `json:"claims,omitempty"`
+	Hash   string   `json:"hash"`
+	Cut    []string `json:"cut,omitempty"` // names of the fields that were shortened
 }
 
 // Lines returns a line for each record, or one for the heartbeat.
@@ -65,7 +66,8 @@ func (b Batch) Lines() []Line {
 	}
 	if c := b.Checkpoint; c != nil {
 		at := time.UnixMilli(b.Time).UTC()
-		lines = append(lines, Line{Time: at, ID: fmt.Sprintf("%s-checkpoint-%d", b.Cluster, b.Time), Text: oneLine(struct {
+		lines = append(lines, Line{Time: at, ID: fmt.Sprintf("%s-checkpoint-%d", b.Cluster,
+			b.Time), Text: oneLine(struct {
 			lineHead
 			Origin string `json:"origin"`
 			Size   uint64 `json:"size"`
@@ -84,8 +86,9 @@ func (r Record) line(cluster string) Line {
 	l := recordLine{
 		lineHead: lineHead{"record", cluster, at.Format(lineTime)},
 		Seq:      r.Seq, Principal: r.Principal, Action: r.Action, Resource: r.Resource, Version: r.Version,
-		Decision: audit.DecisionText(uint8(r.Decision)), Policies: r.Policies, Outcome: audit.OutcomeText(uint8(r.Outcome)),
-		Detail: r.Detail, Count: max(1, r.Count), Reason: r.Part.Reason, Hash: hex.EncodeToString(hash[:]),
+		Decision: audit.DecisionText(uint8(r.Decision)), Policies: r.Policies,
+		Outcome: audit.OutcomeText(uint8(r.Outcome)),
+		Detail:  r.Detail, Count: max(1, r.Count), Reason: r.Part.Reason, Hash: hex.EncodeToString(hash[:]),
 	}
 	if r.Part.Addr.IsValid() {
 		l.Address = r.Part.Addr.WithZone("").String()

@@ -24,7 +24,8 @@ func sampleBatch(n int) sink.Batch {
 	b := sink.Batch{Cluster: sampleCluster}
 	for i := range n {
 		b.Records = append(b.Records, sink.Record{AuditRecord: fsm.AuditRecord{
-			Seq: uint64(41 + i), Time: sampleTime, Principal: "user/alice", Action: "reveal", Resource: "ml/db", Version: 3,
+			Seq: uint64(41 + i), Time: sampleTime, Principal: "user/alice", Action: "reveal",
+			Resource: "ml/db", Version: 3,
 			Decision: fsm.Allowed, Outcome: fsm.CodeOK,
 		}})
 	}
@@ -33,7 +34,8 @@ func sampleBatch(n int) sink.Batch {
 
 func sampleHeartbeat() sink.Batch {
 	return sink.Batch{Cluster: sampleCluster, Time: sampleTime + 60_000, Checkpoint: &fsm.Checkpoint{
-		Origin: "hizo/" + sampleCluster, Size: 42, Root: []byte("any root hash that has 32 bytes."), Time: sampleTime + 1000,
+		Origin: "hizo/" + sampleCluster, Size: 42, Root: []byte("any root hash that has 32 bytes."),
+		Time: sampleTime + 1000,
 	}}
 }
 
@@ -65,10 +67,12 @@ func TestLongLinesAreCutAndMarked(t *testing.T) {
 			Address                   string `json:"client_address"`
 			Claims, Cut               []string
 		}
-		if err := json.Unmarshal(line.Text, &got); err != nil || len(line.Text) > 7800 || bytes.ContainsAny(line.Text, "\n\r\x00\u0085\u2028") {
+		if err := json.Unmarshal(line.Text, &got); err != nil || len(line.Text) > 7800 ||
+			bytes.ContainsAny(line.Text, "\n\r\x00\u0085\u2028") {
 			t.Fatalf("%v in %d bytes: %.400q", err, len(line.Text), line.Text)
 		}
-		if got.Principal != "user/alice" || got.Address != "192.0.2.1" || !strings.HasPrefix(got.Detail, "a\nb\r\x00\u0085") ||
+		if got.Principal != "user/alice" || got.Address != "192.0.2.1" ||
+			!strings.HasPrefix(got.Detail, "a\nb\r\x00\u0085") ||
 			strings.Trim(got.Reason, "\né") != "" || fmt.Sprint(got.Claims, got.Cut) != "[a=1 b=2 c=3] [reason]" {
 			t.Fatalf("%.60q", got)
 		}

@@ -205,7 +205,8 @@ func (w *worker) readBatch(from, to uint64) (records []Record, err error) {
 		if err != nil {
 			return nil, err
 		}
-		if size += len(r.Principal) + len(r.Resource) + len(r.Detail) + len(r.Private); size > batchSize && len(records) > 0 {
+		if size += len(r.Principal) + len(r.Resource) + len(r.Detail) + len(r.Private); size > batchSize &&
+			len(records) > 0 {
 			break
 		}
 		record := Record{AuditRecord: r}
@@ -242,7 +243,8 @@ func (w *worker) deliver(ctx context.Context, records []Record, next *uint64) er
 			}
 		default:
 			if len(w.skipped) == 0 {
-				w.engine.log.Warn("a sink skips a rejected record", "sink", w.sink.Name, "sequence", *next, "error", redactError(err, w.credential))
+				w.engine.log.Warn("a sink skips a rejected record", "sink", w.sink.Name, "sequence", *next, "error",
+					redactError(err, w.credential))
 			}
 			if records[0].Action == ActionSkip {
 				w.cursor.Skipped++ // auditing this skip would produce another rejected record, endlessly
@@ -305,7 +307,8 @@ func (w *worker) saveCursor(ctx context.Context) error {
 			ranges = append(ranges, fmt.Sprintf("%d-%d", gap.From, gap.To-1))
 		}
 		if _, err := w.term.Propose(ctx, nil, fsm.Audit{
-			Action: ActionSkip, Resource: fsm.ObjSink(w.sink.Name), Decision: fsm.Allowed, Detail: "records " + strings.Join(ranges, " "),
+			Action: ActionSkip, Resource: fsm.ObjSink(w.sink.Name), Decision: fsm.Allowed,
+			Detail: "records " + strings.Join(ranges, " "),
 		}); err != nil {
 			return fmt.Errorf("record what was skipped: %w", err)
 		}
@@ -329,7 +332,8 @@ func (w *worker) publishStatus(err error) {
 		now.Error, now.FailingSince = redactError(err, w.credential).Error(), before.FailingSince
 		if before.Error == "" {
 			now.FailingSince = w.term.Now().UnixMilli()
-			w.engine.log.Error("an audit sink fails, and is tried again: hizo audit sink status", "sink", w.sink.Name, "error", now.Error)
+			w.engine.log.Error("an audit sink fails, and is tried again: hizo audit sink status", "sink", w.sink.Name,
+				"error", now.Error)
 		}
 	case before.Error != "":
 		w.engine.log.Info("an audit sink works again", "sink", w.sink.Name)

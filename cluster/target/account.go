@@ -15,7 +15,8 @@ type Endpoint struct{ host, port string }
 
 // defaultPorts maps a kind of target or a URL scheme to its default port.
 var defaultPorts = map[string]string{
-	"postgresql": "5432", "mariadb": "3306", "redis": "6379", "http": "80", "https": "443", "ldap": "389", "ldaps": "636",
+	"postgresql": "5432", "mariadb": "3306", "redis": "6379", "http": "80", "https": "443", "ldap": "389",
+	"ldaps": "636",
 }
 
 // Endpoints lists the servers in the options. It does not include servers that a target discovers
@@ -50,7 +51,8 @@ type Hosts map[string][]string
 func (h Hosts) Overlap(ctx context.Context, some, others []Endpoint) bool {
 	for _, a := range some {
 		for _, b := range others {
-			if a.port == b.port && (strings.EqualFold(a.host, b.host) || intersect(h.addresses(ctx, a.host), h.addresses(ctx, b.host))) {
+			if a.port == b.port &&
+				(strings.EqualFold(a.host, b.host) || intersect(h.addresses(ctx, a.host), h.addresses(ctx, b.host))) {
 				return true
 			}
 		}

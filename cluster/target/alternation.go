@@ -104,7 +104,8 @@ func (t Alternation) revoke(ctx context.Context, v Value) error {
 func (t Alternation) VerifyRevoked(ctx context.Context, v Value) error {
 	valid, err := t.IsValid(ctx, v)
 	if valid {
-		return t.Transient(nil, "the server still accepts the value that should have been revoked: if that persists, revoke it by hand")
+		return t.Transient(nil,
+			"the server still accepts the value that should have been revoked: if that persists, revoke it by hand")
 	}
 	return err
 }

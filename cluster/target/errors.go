@@ -40,7 +40,8 @@ func (s Step) NetworkError(ctx context.Context, a Address, err error) error {
 	case ctx.Err() != nil:
 		return s.Transient(ctx.Err(), "%s does not respond in time", a)
 	case errors.As(err, &unknown), errors.As(err, &host), errors.As(err, &invalid), errors.As(err, &cert):
-		return s.Transient(nil, "the certificate of %s is not accepted: set option ca to the certificate of its authority, and option server_name to the name in it", a)
+		return s.Transient(nil,
+			"the certificate of %s is not accepted: set option ca to the certificate of its authority, and option server_name to the name in it", a)
 	case errors.As(err, &op) && op.Op == "dial":
 		return s.Transient(nil, "%v", op)
 	case errors.Is(err, os.ErrDeadlineExceeded):

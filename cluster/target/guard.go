@@ -134,7 +134,8 @@ func (s Step) HTTPError(ctx context.Context, u *url.URL, err error) error {
 	}
 	if errors.Is(err, errBlocked) {
 		// Not permanent: the attempt resumes once the url or the node's configuration is changed.
-		return s.Transient(nil, "%s has an address that this node does not send requests to; rotation.webhook_allow in the node's configuration can allow it", u.Host)
+		return s.Transient(nil,
+			"%s has an address that this node does not send requests to; rotation.webhook_allow in the node's configuration can allow it", u.Host)
 	}
 	return s.NetworkError(ctx, Address{Host: u.Hostname(), Port: port}, err)
 }

@@ -71,7 +71,8 @@ func (c *PasswordCall) NextAccount() (string, error) {
 	for _, field := range v {
 		field.Wipe()
 	}
-	admin, own := AdminLogin(c.Attempt.Admin).Username, c.Attempt.Config[OptionAdmin] == c.Attempt.Vault+"/"+c.Attempt.Path
+	admin, own := AdminLogin(c.Attempt.Admin).Username, c.Attempt.Config[OptionAdmin] == c.Attempt.Vault+"/"+
+		c.Attempt.Path
 	if !own && (admin == name || admin == c.Old.Username || slices.Contains(c.Accounts, admin)) {
 		return "", c.Permanent("%s is the administrator's account, and the secret in option admin would keep its old password: rotate that secret instead", admin)
 	}

@@ -91,7 +91,8 @@ func (o *Options) Err() error {
 	if len(unknown) > 0 {
 		slices.Sort(unknown)
 		slices.Sort(o.known)
-		o.Fail("unknown option %s; known options: %s", strings.Join(unknown, ", "), strings.Join(slices.Compact(o.known), ", "))
+		o.Fail("unknown option %s; known options: %s", strings.Join(unknown, ", "),
+			strings.Join(slices.Compact(o.known), ", "))
 	}
 	if len(o.errs) == 0 {
 		return nil
@@ -120,7 +121,9 @@ func (o *Options) Address(port int) Address {
 
 // OptionalAddress is like Address, but option host may be missing.
 func (o *Options) OptionalAddress(port int) Address {
-	a := Address{Host: o.Text("host", ""), Port: o.Number("port", port, 1, 65535), ServerName: o.Text("server_name", "")}
+	a := Address{
+		Host: o.Text("host", ""), Port: o.Number("port", port, 1, 65535), ServerName: o.Text("server_name", ""),
+	}
 	ca, name := o.Text("ca", ""), cmp.Or(a.ServerName, a.Host)
 	switch o.Choice("tls", "verify-full", "require", "disable") {
 	case "verify-full":

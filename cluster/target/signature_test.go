@@ -12,11 +12,13 @@ func TestSignature(t *testing.T) {
 	r := httptest.NewRequest("POST", "http://example.com/foo?param=Value&Pet=dog", nil)
 	r.Header = http.Header{"Date": {"Tue, 20 Apr 2021 02:07:55 GMT"}, "Content-Type": {"application/json"}}
 	r.URL.Host = "example.com"
-	key, err := base64.StdEncoding.DecodeString("uzvJfB4u3N0Jy4T7NZ75MDVcr8zSTInedJtkgcu46YW4XByzNJjxBdtjUkdJPBtbmHhIDi6pcl8jsasjlTMtDQ==")
+	key, err := base64.StdEncoding.DecodeString(
+		"uzvJfB4u3N0Jy4T7NZ75MDVcr8zSTInedJtkgcu46YW4XByzNJjxBdtjUkdJPBtbmHhIDi6pcl8jsasjlTMtDQ==")
 	if err != nil {
 		t.Fatal(err)
 	}
-	signature, input := sign(r, []string{"date", "@authority", "content-type"}, `;created=1618884473;keyid="test-shared-secret"`, key)
+	signature, input := sign(r, []string{"date", "@authority", "content-type"},
+		`;created=1618884473;keyid="test-shared-secret"`, key)
 	if want := `("date" "@authority" "content-type");created=1618884473;keyid="test-shared-secret"`; input != want {
 		t.Errorf("input %s", input)
 	}

@@ -28,7 +28,8 @@ func (o *Options) Template(name string) string {
 		case "{{password}}":
 			o.Fail("option %s: there is no {{password}}: the password is set as a hash, before these statements", name)
 		default:
-			o.Fail("option %s: %s is no placeholder; there are {{name}} and {{expires}}, which must not be quoted", name, p)
+			o.Fail("option %s: %s is no placeholder; there are {{name}} and {{expires}}, which must not be quoted",
+				name, p)
 		}
 	}
 	for _, quote := range []string{`'`, `"`, "`"} {

@@ -21,7 +21,9 @@ import (
 func TestSinkScript(t *testing.T) {
 	engine := sink.New(sink.Config{Kinds: sink.Kinds()})
 	c := apitest.Start(t, apitest.Options{
-		Options:   clustertest.Options{Nodes: 1, Development: true, LeaderTasks: func(string) []cluster.LeaderTask { return []cluster.LeaderTask{engine.RunLeaderTask} }},
+		Options: clustertest.Options{Nodes: 1, Development: true, LeaderTasks: func(string) []cluster.LeaderTask {
+			return []cluster.LeaderTask{engine.RunLeaderTask}
+		}},
 		Configure: func(conf *api.Config) { conf.Sinks = engine },
 	})
 	receiver := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

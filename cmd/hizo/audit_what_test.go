@@ -12,7 +12,9 @@ import (
 
 func TestRotatingOverAGapLeavesWork(t *testing.T) {
 	clock := &clustertest.Clock{}
-	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1, Clock: clock, Development: true, CheckpointEvery: 50 * time.Millisecond}})
+	c := apitest.Start(t, apitest.Options{
+		Options: clustertest.Options{Nodes: 1, Clock: clock, Development: true, CheckpointEvery: 50 * time.Millisecond},
+	})
 	c.User("bob")
 	c.PruneLog(t, clock)
 	testscript.Run(t, testscript.Params{Files: []string{"testdata/gap.txt"}, Setup: func(env *testscript.Env) error {

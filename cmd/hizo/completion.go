@@ -18,7 +18,8 @@ type completionCmd struct {
 	Shell string `arg:"" enum:"bash,zsh,fish,powershell" help:"bash, zsh, fish or powershell."`
 }
 
-// completionScripts ask this program for candidates, so they know the current commands, vaults and paths.
+// completionScripts ask this program for candidates, so they know the current commands, vaults and
+// paths.
 var completionScripts = map[string]string{
 	"bash": `# hizo completion for bash:  source <(hizo completion bash)
 _hizo() {

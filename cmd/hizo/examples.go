@@ -23,7 +23,9 @@ var examples = []struct {
 		"hizo cluster join-token --node n2 --fingerprint $(cat identity-of-n2) --out ~/join-token",
 	}},
 	{"cluster recover-access", []string{"hizo cluster recover-access --out ~/recovery-code"}},
-	{"operator approve-access", []string{"hizo operator approve-access $RECOVERY_ID --identity ~/anna.key --share-file ~/init/share-1.age"}},
+	{"operator approve-access", []string{
+		"hizo operator approve-access $RECOVERY_ID --identity ~/anna.key --share-file ~/init/share-1.age",
+	}},
 	{"operator shares", []string{"hizo operator shares --out ~/shares"}},
 	{"operator confirm", []string{"hizo operator confirm --identity ~/anna.key"}},
 	{"cluster seal", []string{"hizo cluster seal"}},
@@ -37,7 +39,9 @@ var examples = []struct {
 	{"user list", []string{"hizo user list"}},
 	{"user show", []string{"hizo user show carol"}},
 	{"user link", []string{"hizo user link carol --web https://hizo.example.com"}},
-	{"auth sso put", []string{"hizo auth sso put --url $SSO_URL --client-id hizo --ca sso-ca.pem --allow-local --device-code"}},
+	{"auth sso put", []string{
+		"hizo auth sso put --url $SSO_URL --client-id hizo --ca sso-ca.pem --allow-local --device-code",
+	}},
 	{"auth sso show", []string{"hizo auth sso show"}},
 	{"auth sso list", []string{"hizo auth sso list"}},
 	{"auth sso unbind", []string{"hizo auth sso unbind carol"}},

@@ -170,16 +170,20 @@ func (r *reader) bindAccount(provider *issuertest.Provider, user string) {
 func (r *reader) revealWithPasskey(user string) {
 	ctx, session := r.t.Context(), r.cluster.User(user, "SecurityEngineer")
 	web := &browser{cluster: r.cluster, key: passkeytest.New(r.t, "https://hizo.test")}
-	login, err := hizov1.NewAuthServiceClient(web).Login(ctx, &hizov1.LoginRequest{User: user, Password: []byte(apitest.Password)})
+	login, err := hizov1.NewAuthServiceClient(web).Login(ctx, &hizov1.LoginRequest{
+		User: user, Password: []byte(apitest.Password),
+	})
 	r.must(err)
 	web.token = login.GetToken()
-	_, err = hizov1.NewPasskeyServiceClient(web).EnrollPasskey(ctx, &hizov1.EnrollPasskeyRequest{Code: r.createLink(user)})
+	_, err = hizov1.NewPasskeyServiceClient(web).EnrollPasskey(ctx,
+		&hizov1.EnrollPasskeyRequest{Code: r.createLink(user)})
 	r.must(err)
 	revealed, err := hizov1.NewSecretServiceClient(web).Reveal(ctx, &hizov1.RevealRequest{Vault: "ml", Path: "db"})
 	r.must(err)
 	keys, err := session.Passkeys().GetPasskeys(ctx, &hizov1.GetPasskeysRequest{})
 	r.must(err)
-	r.env = append(r.env, "PASSKEY_ID="+keys.GetPasskeys()[0].GetId(), fmt.Sprint("SEQUENCE=", revealed.GetAuditSequence()))
+	r.env = append(r.env, "PASSKEY_ID="+keys.GetPasskeys()[0].GetId(),
+		fmt.Sprint("SEQUENCE=", revealed.GetAuditSequence()))
 }
 
 // browser is a connection that makes calls as the web UI does, and signs their passkey challenges.

@@ -31,8 +31,8 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// reader runs the examples of one page as a SecurityEngineer with a new cluster, an empty home directory and an
-// empty working directory.
+// reader runs the examples of one page as a SecurityEngineer with a new cluster, an empty home
+// directory and an empty working directory.
 type reader struct {
 	t       *testing.T
 	dir     string
@@ -70,7 +70,9 @@ func newReader(t *testing.T, page string, adjust func(*apitest.Options)) *reader
 	}
 	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"postgresql": postgres.New()}})
 	opts := apitest.Options{
-		Options: clustertest.Options{Nodes: nodes, LeaderTasks: func(string) []cluster.LeaderTask { return []cluster.LeaderTask{rotations.RunLeaderTask} }},
+		Options: clustertest.Options{Nodes: nodes, LeaderTasks: func(string) []cluster.LeaderTask {
+			return []cluster.LeaderTask{rotations.RunLeaderTask}
+		}},
 		Configure: func(conf *api.Config) {
 			conf.Rotations = rotations
 			keepBackups(t, backups, conf)
@@ -95,7 +97,8 @@ func newReader(t *testing.T, page string, adjust func(*apitest.Options)) *reader
 	release := httptest.NewServer(http.FileServer(http.Dir(folder)))
 	t.Cleanup(release.Close)
 	r.env = slices.Concat(given.Vars, newFederation(t, c).environ(t, given.WorkDir), []string{
-		"PATH=" + filepath.Dir(hizo) + ":/usr/bin:/bin:/usr/sbin:" + os.Getenv("PATH"), "HOME=" + t.TempDir(), "XDG_CONFIG_HOME=",
+		"PATH=" + filepath.Dir(hizo) + ":/usr/bin:/bin:/usr/sbin:" + os.Getenv("PATH"), "HOME=" + t.TempDir(),
+		"XDG_CONFIG_HOME=",
 		"GIVEN=" + given.WorkDir, "BACKUPS=" + backups, "REPOSITORY=" + root, "HIZO_RELEASE=" + release.URL,
 	})
 	return r
@@ -112,10 +115,12 @@ func (r *reader) must(err error) {
 func (r *reader) givePostgres() {
 	pg := servertest.StartPostgres(r.t)
 	r.must(os.WriteFile(filepath.Join(r.dir, "db-ca.pem"), []byte(pg.CA), 0o644))
-	r.env = append(r.env, "PGHOST="+servertest.Host, fmt.Sprint("PGPORT=", pg.Port), "PGUSER="+pg.User, "PGPASSWORD="+pg.Password, "PAGER=cat")
+	r.env = append(r.env, "PGHOST="+servertest.Host, fmt.Sprint("PGPORT=", pg.Port), "PGUSER="+pg.User,
+		"PGPASSWORD="+pg.Password, "PAGER=cat")
 }
 
-// prepare runs a command that readers do not see. It may call the functions of testdata/examples.sh.
+// prepare runs a command that readers do not see. It may call the functions of
+// testdata/examples.sh.
 func (r *reader) prepare(command string) {
 	if printed, err := r.shell(`. "$REPOSITORY/cmd/hizo/testdata/examples.sh"; `+command, false); err != nil {
 		r.t.Errorf("preparing with %s: %v\n%s", command, err, printed)
@@ -134,7 +139,8 @@ func (r *reader) skips(command string) bool {
 	return false
 }
 
-// example runs a command of the page and returns what it printed. With a refusal, the command has to fail with that text.
+// example runs a command of the page and returns what it printed. With a refusal, the command has
+// to fail with that text.
 func (r *reader) example(kind, command, refusal string) string {
 	if r.skips(command) {
 		return ""
@@ -158,7 +164,8 @@ var replies = map[*regexp.Regexp]string{
 	regexp.MustCompile(`(?i)(password|value)[^\n:?]*: $`): apitest.Password,
 }
 
-// shell runs a command until its first error. Its variables last until the next command, as in one shell.
+// shell runs a command until its first error. Its variables last until the next command, as in one
+// shell.
 func (r *reader) shell(command string, terminal bool) (string, error) {
 	ctx, cancel := context.WithTimeout(r.t.Context(), time.Minute)
 	defer cancel()
@@ -189,9 +196,11 @@ func (r *reader) shell(command string, terminal bool) (string, error) {
 }
 
 // credential finds the tokens of Hizo, JWTs, private keys, and the values that examples store.
-var credential = regexp.MustCompile(`hizo[a-z]*_[\w-]{40}|eyJ[\w-]+\.eyJ|PRIVATE KEY|AGE-SECRET-KEY|s3cret|` + regexp.QuoteMeta(apitest.Password))
+var credential = regexp.MustCompile(`hizo[a-z]*_[\w-]{40}|eyJ[\w-]+\.eyJ|PRIVATE KEY|AGE-SECRET-KEY|s3cret|` +
+	regexp.QuoteMeta(apitest.Password))
 
-// newCredentials returns the files in the working directory that have got a credential since the last call.
+// newCredentials returns the files in the working directory that have got a credential since the
+// last call.
 func (r *reader) newCredentials() (files []string) {
 	dir := os.DirFS(r.dir)
 	r.must(fs.WalkDir(dir, ".", func(path string, d fs.DirEntry, err error) error {

@@ -151,7 +151,8 @@ func (r *reader) block(kind string, lines []string) []string {
 	return transcript
 }
 
-// varying is what differs from one run to the next. All are of one length, so that columns stay where they are.
+// varying is what differs from one run to the next. All are of one length, so that columns stay
+// where they are.
 var varying = []struct {
 	pattern *regexp.Regexp
 	shown   string
@@ -161,7 +162,10 @@ var varying = []struct {
 	{regexp.MustCompile(`\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ`), "2026-11-23T17:00:00Z"},
 	{regexp.MustCompile(`hizo:[0-9a-f]{32}`), "hizo:6f1c9e0d3b5a4c7f8e2d1a0b9c8d7e6f"},
 	{regexp.MustCompile(`\b[0-9a-f]{32}\b`), "6f1c9e0d3b5a4c7f8e2d1a0b9c8d7e6f"},
-	{regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}`), "019ab0f4-6c1e-7d3a-9b52-1f0e2d3c4b5a"},
+	{
+		regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}`),
+		"019ab0f4-6c1e-7d3a-9b52-1f0e2d3c4b5a",
+	},
 	{regexp.MustCompile(`"token": "[^"]+"|token: \S+`), `token: 4f1d…`},
 	{regexp.MustCompile(`client_address: \S+`), "client_address: 192.0.2.10"},
 	{regexp.MustCompile(`leaf_hash: \S+`), "leaf_hash: …"},

@@ -11,7 +11,8 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// `hizo secret put` is in internal/command/secret, in put.go or secret.go, so that one guess finds it.
+// `hizo secret put` is in internal/command/secret, in put.go or secret.go, so that one guess finds
+// it.
 func TestCommandsAreInTheFileOfTheirName(t *testing.T) {
 	files, err := filepath.Glob("internal/command/*/*.go")
 	if err != nil {

@@ -22,23 +22,27 @@ func testLongJobs(t *testing.T, c *apitest.Cluster) {
 	ctx, pg, dir := t.Context(), servertest.StartPostgres(t), t.TempDir()
 	c.Vault("long")
 	c.Put("long", "key", "f", "first")
-	workload := c.Workload("long", `permit (principal == Hizo::Workload::"long", action in [Hizo::Action::"lease", Hizo::Action::"inject"], resource in Hizo::Vault::"long");`)
+	workload := c.Workload("long",
+		`permit (principal == Hizo::Workload::"long", action in [Hizo::Action::"lease", Hizo::Action::"inject"], resource in Hizo::Vault::"long");`)
 	setup := newWrapped(t, c, c.Engineer.Token).start(t, "bare", fmt.Sprintf(`set -e; exec >&2; cd %s
 		hizo secret put long/admin username=%s password=@%s
 		hizo lease role put long/db --kind postgresql --admin long/admin --option host=127.0.0.1 --option port=%d --option ca=@%s --ttl 6s --max-ttl 72h
 		hizo auth cert issue workload/long --cert cert --key key --ttl 48h
-		hizo auth cert issue workload/long --cert cert2 --key key2 --ttl 96h`, dir, pg.User, privateFile(t, pg.Password), pg.Port, privateFile(t, pg.CA)))
+		hizo auth cert issue workload/long --cert cert2 --key key2 --ttl 96h`, dir, pg.User, privateFile(t,
+		pg.Password), pg.Port, privateFile(t, pg.CA)))
 	if setup.end() != "exit status 0" {
 		t.Fatal(&setup.notes)
 	}
 	cert, key := filepath.Join(dir, "cert"), filepath.Join(dir, "key")
 	w := newWrapped(t, c, workload.Token)
-	w.env = append(w.env, "PGHOST=127.0.0.1", fmt.Sprint("PGPORT=", pg.Port), "PGUSER="+pg.User, "PGPASSWORD="+pg.Password)
+	w.env = append(w.env, "PGHOST=127.0.0.1", fmt.Sprint("PGPORT=", pg.Port), "PGUSER="+pg.User,
+		"PGPASSWORD="+pg.Password)
 	const leased = "--env PGUSER=hizo-lease://long/db#username --env PGPASSWORD=hizo-lease://long/db#password"
 	says := func(t *testing.T, j *shellJob, what string, want time.Duration) {
 		t.Helper()
 		var until time.Time
-		if found := regexp.MustCompile(what + ` is renewed until (\S+Z)`).FindStringSubmatch(j.notes.String()); found != nil {
+		if found := regexp.MustCompile(what +
+			` is renewed until (\S+Z)`).FindStringSubmatch(j.notes.String()); found != nil {
 			until, _ = time.Parse(time.RFC3339, found[1])
 		}
 		if time.Until(until).Round(time.Hour) != want {
@@ -46,7 +50,9 @@ func testLongJobs(t *testing.T, c *apitest.Cluster) {
 		}
 	}
 	connect := func(t *testing.T, login *joblogin.Job) *client.Client {
-		s := &cli.Session{Ctx: ctx, Flags: &cli.Globals{Addrs: c.Addrs(), CACert: privateFile(t, string(c.CA))}, Stderr: os.Stderr}
+		s := &cli.Session{
+			Ctx: ctx, Flags: &cli.Globals{Addrs: c.Addrs(), CACert: privateFile(t, string(c.CA))}, Stderr: os.Stderr,
+		}
 		t.Cleanup(s.Close)
 		cl, err := login.Connect(s)
 		if err != nil {
@@ -75,7 +81,8 @@ func testLongJobs(t *testing.T, c *apitest.Cluster) {
 		if got, want := job.end(), bare.end(); got != want || want != "done\nexit status 0" {
 			t.Errorf("%q, alone %q: %s", got, want, &job.notes)
 		}
-		if _, err := workload.Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{}); !client.IsReason(err, hizov1.ReasonUnauthenticated) {
+		if _, err := workload.Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{}); !client.IsReason(err,
+			hizov1.ReasonUnauthenticated) {
 			t.Errorf("the login has not expired: %v", err)
 		}
 		says(t, job, "the lease of long/db", 72*time.Hour)
@@ -96,13 +103,15 @@ func testLongJobs(t *testing.T, c *apitest.Cluster) {
 			t.Errorf("while certificate and key don't match, the token should be renewed: %v", err)
 		}
 		err := os.Rename(key+"2", key)
-		if state := refresh(t, login, false); err != nil || !state.Replaced || time.Until(state.CredentialEnd) < 95*time.Hour {
+		if state := refresh(t, login, false); err != nil || !state.Replaced ||
+			time.Until(state.CredentialEnd) < 95*time.Hour {
 			t.Errorf("the new certificate is not used: %v", err)
 		}
 	})
 	t.Run("secret id", func(t *testing.T) {
 		t.Parallel()
-		id, err := c.Engineer.Identities().CreateSecretID(ctx, &hizov1.CreateSecretIDRequest{Workload: "long", TtlSeconds: 7 * 24 * 3600})
+		id, err := c.Engineer.Identities().CreateSecretID(ctx,
+			&hizov1.CreateSecretIDRequest{Workload: "long", TtlSeconds: 7 * 24 * 3600})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -125,7 +134,9 @@ func testLongJobs(t *testing.T, c *apitest.Cluster) {
 		if err := source.Close(ctx); err != nil {
 			t.Errorf("the new token can't end the lease: %v", err)
 		}
-		_, err = c.Client().Auth().LoginWorkload(ctx, &hizov1.LoginWorkloadRequest{Workload: "long", SecretId: id.GetSecretId(), ClientKey: joblogin.NewClientKey(), ReplaceToken: true})
+		_, err = c.Client().Auth().LoginWorkload(ctx, &hizov1.LoginWorkloadRequest{
+			Workload: "long", SecretId: id.GetSecretId(), ClientKey: joblogin.NewClientKey(), ReplaceToken: true,
+		})
 		if !client.IsReason(err, hizov1.ReasonUnauthenticated) {
 			t.Errorf("a thief of the used secret id: %v", err)
 		}

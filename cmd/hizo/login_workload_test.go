@@ -15,7 +15,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/command/auth"
 )
 
-// federation is what scripts and the guide log in by: an issuer that signs as GitHub, GitLab and Kubernetes do.
+// federation is what scripts and the guide log in by: an issuer that signs as GitHub, GitLab and
+// Kubernetes do.
 type federation struct {
 	ci       *issuertest.Issuer
 	domain   *issuertest.TrustDomain
@@ -51,9 +52,14 @@ func (f *federation) environ(t *testing.T, dir string) []string {
 	t.Helper()
 	for name, content := range map[string]string{
 		"issuer-ca.pem": string(f.ci.CA), "jwks.json": string(f.ci.JWKS()), "bundle.json": string(f.domain.Bundle()),
-		"api-token":   f.ci.Kubernetes(f.audience, nil),
-		"pod-token":   f.ci.Kubernetes(f.audience, map[string]any{"iss": "https://kubernetes.default.svc.cluster.local"}),
-		"other-token": f.ci.Kubernetes(f.audience, map[string]any{"iss": "https://kubernetes.default.svc.cluster.local", "sub": "system:serviceaccount:web:frontend", "kubernetes.io": map[string]any{"namespace": "web", "serviceaccount": map[string]any{"name": "frontend"}}}),
+		"api-token": f.ci.Kubernetes(f.audience, nil),
+		"pod-token": f.ci.Kubernetes(f.audience, map[string]any{
+			"iss": "https://kubernetes.default.svc.cluster.local",
+		}),
+		"other-token": f.ci.Kubernetes(f.audience, map[string]any{
+			"iss": "https://kubernetes.default.svc.cluster.local", "sub": "system:serviceaccount:web:frontend",
+			"kubernetes.io": map[string]any{"namespace": "web", "serviceaccount": map[string]any{"name": "frontend"}},
+		}),
 	} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600); err != nil {
 			t.Fatal(err)
@@ -61,7 +67,8 @@ func (f *federation) environ(t *testing.T, dir string) []string {
 	}
 	return []string{
 		"SSL_CERT_FILE=" + filepath.Join(dir, "issuer-ca.pem"), // of the server that stands for GitHub's
-		"ACTIONS_ID_TOKEN_REQUEST_URL=" + f.ci.URL + "/job/identity?api-version=2.0", "ACTIONS_ID_TOKEN_REQUEST_TOKEN=of-the-job",
+		"ACTIONS_ID_TOKEN_REQUEST_URL=" + f.ci.URL + "/job/identity?api-version=2.0",
+		"ACTIONS_ID_TOKEN_REQUEST_TOKEN=of-the-job",
 		"HIZO_KUBERNETES_TOKEN_FILE=" + filepath.Join(dir, "pod-token"),
 		"ISSUER=" + f.ci.URL,
 		"HIZO_ID_TOKEN=" + f.ci.GitLab(f.audience, map[string]any{"iss": auth.GitLabIssuer}),

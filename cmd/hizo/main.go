@@ -1,5 +1,5 @@
-// Hizo is the client of a Hizo cluster: it manages secrets and identities, runs commands with injected
-// secrets, and verifies the audit log.
+// Hizo is the client of a Hizo cluster: it manages secrets and identities, runs commands with
+// injected secrets, and verifies the audit log.
 //
 // Each command group has a package in internal/command: `hizo secret put` is in secret/put.go.
 //
@@ -115,7 +115,8 @@ func execute(args []string) int {
 		defer stop()
 	}
 	defer s.Close()
-	// A command whose Run takes a *client.Client gets one. Without a usable configuration it does not run.
+	// A command whose Run takes a *client.Client gets one. Without a usable configuration it does
+	// not run.
 	if err := command.BindToProvider(s.Connect); err != nil {
 		return s.Fail(err)
 	}
@@ -125,8 +126,8 @@ func execute(args []string) int {
 	return 0
 }
 
-// parse parses a command line into c. Building the whole grammar takes longer than most commands do,
-// so parse first tries the grammar of the one command that args names.
+// parse parses a command line into c. Building the whole grammar takes longer than most commands
+// do, so parse first tries the grammar of the one command that args names.
 func parse(c *grammar, args []string) (*kong.Context, error) {
 	if command := namedCommand(args); command != nil {
 		root := &struct {
@@ -150,15 +151,17 @@ func parse(c *grammar, args []string) (*kong.Context, error) {
 	return parsed, nil
 }
 
-// namedCommand returns the grammar of the first argument that is the name of a top-level command. It
-// returns nil if there is none, or if the whole grammar is needed: for help, man page and completion.
+// namedCommand returns the grammar of the first argument that is the name of a top-level command.
+// It returns nil if there is none, or if the whole grammar is needed: for help, man page and
+// completion.
 func namedCommand(args []string) kong.Option {
 	if slices.Contains(args, "--help") || slices.Contains(args, "-h") {
 		return nil
 	}
 	for _, arg := range args {
 		for field := range reflect.TypeFor[grammar]().Fields() {
-			if _, ok := field.Tag.Lookup("cmd"); !ok || arg != cmp.Or(field.Tag.Get("name"), strings.ToLower(field.Name)) {
+			if _, ok := field.Tag.Lookup("cmd"); !ok ||
+				arg != cmp.Or(field.Tag.Get("name"), strings.ToLower(field.Name)) {
 				continue
 			}
 			if field.Name == "Man" || field.Name == "Complete" {

@@ -37,15 +37,25 @@ func golden(t *testing.T, name, got string) {
 // Programs read these: names, order and shape are a contract.
 func TestFormats(t *testing.T) {
 	members := []*hizov1.Member{
-		{Id: "n1", Level: 1, PeerAddr: "10.0.0.1:7301", ClientAddr: "10.0.0.1:7300", KeyFingerprint: strings.Repeat("ab", 32), SealKind: "pkcs11", Approved: true, Voter: true, Leader: true, HoldsShare: true},
-		{Id: "node-two", Level: 1, PeerAddr: "10.0.0.2:7301", KeyFingerprint: strings.Repeat("cd", 32), SealKind: "software", Quarantined: true},
+		{
+			Id: "n1", Level: 1, PeerAddr: "10.0.0.1:7301", ClientAddr: "10.0.0.1:7300",
+			KeyFingerprint: strings.Repeat("ab", 32), SealKind: "pkcs11", Approved: true, Voter: true, Leader: true,
+			HoldsShare: true,
+		},
+		{
+			Id: "node-two", Level: 1, PeerAddr: "10.0.0.2:7301", KeyFingerprint: strings.Repeat("cd", 32),
+			SealKind: "software", Quarantined: true,
+		},
 	}
 	record := &hizov1.AuditRecord{
-		Sequence: 41, TimeUnixMs: 1764000000123, Principal: "user/alice", Action: "reveal", Resource: "ml/db", Version: 3,
+		Sequence: 41, TimeUnixMs: 1764000000123, Principal: "user/alice", Action: "reveal",
+		Resource: "ml/db", Version: 3,
 		Decision: "allowed", Outcome: "ok", Policies: []string{"shipped/x"}, ClientAddress: "10.0.0.9:1234",
 		Reason: "looks\x1b[31mred\u202e", Count: 2, Claims: map[string]string{"b": "2", "a": "1"},
 	}
-	identity := &hizov1.Identity{Principal: "user/алиса", CreatedUnix: 1764000000, Roles: []string{"Auditor", "Operator"}}
+	identity := &hizov1.Identity{
+		Principal: "user/алиса", CreatedUnix: 1764000000, Roles: []string{"Auditor", "Operator"},
+	}
 	for name, c := range map[string]struct {
 		message proto.Message
 		table   cli.Table
@@ -56,7 +66,9 @@ func TestFormats(t *testing.T) {
 		"empty":    {&hizov1.ListVaultsResponse{}, vault.Table()},
 	} {
 		for _, format := range []string{"table", "json", "yaml"} {
-			golden(t, name+"."+format, render(t, format, func(s *cli.Session) error { return s.Show(c.message, c.table) }))
+			golden(t, name+"."+format, render(t, format, func(s *cli.Session) error {
+				return s.Show(c.message, c.table)
+			}))
 		}
 	}
 }

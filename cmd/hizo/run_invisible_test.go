@@ -24,7 +24,8 @@ type wrapped struct{ env []string }
 // newWrapped returns the environment of a job that has this token.
 func newWrapped(t *testing.T, c *apitest.Cluster, token string) wrapped {
 	return wrapped{[]string{
-		"HIZO_ADDRS=" + strings.Join(c.Addrs(), ","), "HIZO_CACERT=" + privateFile(t, string(c.CA)), "HIZO_TOKEN_FILE=" + privateFile(t, token),
+		"HIZO_ADDRS=" + strings.Join(c.Addrs(), ","), "HIZO_CACERT=" + privateFile(t, string(c.CA)),
+		"HIZO_TOKEN_FILE=" + privateFile(t, token),
 	}}
 }
 
@@ -48,12 +49,18 @@ type shellJob struct {
 // start runs a script. way is "bare", "agent", or flags of hizo run.
 func (w wrapped) start(t *testing.T, way, script string) *shellJob {
 	t.Helper()
-	j := &shellJob{Cmd: hizoIn(t, w.env, slices.Concat([]string{"run"}, strings.Fields(way), []string{"--", "bash", "-c", script})...)}
+	j := &shellJob{
+		Cmd: hizoIn(t, w.env,
+			slices.Concat([]string{"run"}, strings.Fields(way), []string{"--", "bash", "-c", script})...),
+	}
 	switch way {
 	case "bare":
 		j.Path, j.Args = "/bin/bash", []string{"bash", "-c", script}
 	case "agent":
-		j.Args = []string{"hizo", "agent", "--config", privateFile(t, fmt.Sprintf("variables: {K: %q}\ncommand: {argv: [bash, -c, %q]}", sshKey, script))}
+		j.Args = []string{
+			"hizo", "agent", "--config", privateFile(t,
+				fmt.Sprintf("variables: {K: %q}\ncommand: {argv: [bash, -c, %q]}", sshKey, script)),
+		}
 	}
 	j.SysProcAttr, j.Stderr = &syscall.SysProcAttr{Setpgid: true}, &j.notes
 	j.in, _ = j.StdinPipe()
@@ -107,13 +114,16 @@ func testInvisible(t *testing.T, c *apitest.Cluster) {
 	}
 	testenv.Programs(t, "ssh-keygen", "perl", "setsid")
 	keyFile := filepath.Join(t.TempDir(), "key")
-	key, err := exec.Command("sh", "-c", `ssh-keygen -q -t ed25519 -N "" -f $0 && chmod 400 $0 && cat $0`, keyFile).Output()
+	key, err := exec.Command("sh", "-c", `ssh-keygen -q -t ed25519 -N "" -f $0 && chmod 400 $0 && cat $0`,
+		keyFile).Output()
 	if err != nil {
 		t.Fatalf("ssh-keygen (package openssh-client): %v", err)
 	}
 	c.Vault("invisible")
 	c.Put("invisible", "ssh", "key", string(key))
-	w := newWrapped(t, c, c.Workload("invisible", `permit (principal == Hizo::Workload::"invisible", action == Hizo::Action::"inject", resource in Hizo::Vault::"invisible");`).Token)
+	w := newWrapped(t,
+		c, c.Workload("invisible",
+			`permit (principal == Hizo::Workload::"invisible", action == Hizo::Action::"inject", resource in Hizo::Vault::"invisible");`).Token)
 	w.env = append(w.env, "K="+keyFile)
 
 	const file, fd = "--secret-file K=" + sshKey, "--secret-fd K=" + sshKey
@@ -163,7 +173,8 @@ func testInvisible(t *testing.T, c *apitest.Cluster) {
 		return first + " " + j.line() + " " + j.end()
 	})
 	compare("ended by a signal", runs, `kill $$`, "signal: terminated", (*shellJob).end)
-	compare("ssh key", []string{file, fd}, `ssh-keygen -y -f $K && stat -Lc %a $K`, "\n400\nexit status 0", (*shellJob).end)
+	compare("ssh key", []string{file, fd}, `ssh-keygen -y -f $K && stat -Lc %a $K`, "\n400\nexit status 0",
+		(*shellJob).end)
 
 	t.Run("mode", func(t *testing.T) {
 		if got := w.start(t, "--secret-mode 0640 "+fd, `stat -Lc %a $K`).end(); got != "640\nexit status 0" {
@@ -198,15 +209,21 @@ func testInvisible(t *testing.T, c *apitest.Cluster) {
 		if err := exec.Command("unshare", "-rm", "true").Run(); err != nil {
 			t.Skipf("needs a mount namespace: %v", err)
 		}
-		config := privateFile(t, `{files: [{path: d/f, template: '{{secret "`+sshKey+`"}} hizo://a/b#c'}], command: {argv: [echo, "hizo://a/b#c"]}}`)
+		config := privateFile(t, `{files: [{path: d/f, template: '{{secret "`+sshKey+
+			`"}} hizo://a/b#c'}], command: {argv: [echo, "hizo://a/b#c"]}}`)
 		mounted := func(what, command string) string {
-			return w.start(t, "bare", fmt.Sprintf(`cd %s; mkdir -p d; touch d/f d/new; unshare -rm sh -c 'mount --bind %s %[2]s && %s' 2>&1`, filepath.Dir(config), what, command)).end()
+			return w.start(t, "bare",
+				fmt.Sprintf(`cd %s; mkdir -p d; touch d/f d/new; unshare -rm sh -c 'mount --bind %s %[2]s && %s' 2>&1`,
+					filepath.Dir(config), what, command)).end()
 		}
 		for _, step := range [][]string{
 			{"d/f", "mv d/new d/f", "exit status 1"},
 			{"d/f", "hizo agent --config file", "exit status 1", "mount its directory"},
 			{"d", "mv d/new d/f", "exit status 0"},
-			{"d", "hizo agent --config file", "exit status 0", "the file contains an unresolved reference", "argument 1 has a reference"},
+			{
+				"d", "hizo agent --config file", "exit status 0", "the file contains an unresolved reference",
+				"argument 1 has a reference",
+			},
 		} {
 			got := mounted(step[0], step[1])
 			for _, want := range step[2:] {

@@ -25,7 +25,8 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// s3Job knows nothing of Hizo. For each line of input its one client makes a request, and it prints the key that signed it.
+// s3Job knows nothing of Hizo. For each line of input its one client makes a request, and it prints
+// the key that signed it.
 const s3Job = `
 import boto3, re, sys
 s3, signed = boto3.client("s3", endpoint_url=sys.argv[1]), []
@@ -35,7 +36,8 @@ for _ in sys.stdin:
     print(re.search("Credential=([^/]+)", signed[-1])[1], flush=True)
 `
 
-// startS3Job starts boto3 with the AWS configuration in dir. libfaketime sets its clock ahead, as far as each request says.
+// startS3Job starts boto3 with the AWS configuration in dir. libfaketime sets its clock ahead, as
+// far as each request says.
 func startS3Job(t *testing.T, dir, endpoint string) (request func(ahead time.Duration) (key string)) {
 	faketime, _ := filepath.Glob("/usr/lib/*/faketime/libfaketime.so.1")
 	if _, err := os.Stat("/usr/lib/python3/dist-packages/boto3"); err != nil || len(faketime) == 0 {
@@ -46,8 +48,10 @@ func startS3Job(t *testing.T, dir, endpoint string) (request func(ahead time.Dur
 	job := exec.CommandContext(ctx, "/usr/bin/python3", "-c", s3Job, endpoint)
 	job.Dir, job.Stderr = dir, t.Output()
 	job.Env = []string{
-		"PATH=" + os.Getenv("PATH"), "HOME=" + dir, "AWS_CONFIG_FILE=config", "AWS_EC2_METADATA_DISABLED=true", quickRace,
-		"LD_PRELOAD=" + faketime[0], "FAKETIME_TIMESTAMP_FILE=clock", "FAKETIME_NO_CACHE=1", "FAKETIME_DONT_FAKE_MONOTONIC=1", "NO_FAKE_STAT=1",
+		"PATH=" + os.Getenv("PATH"), "HOME=" + dir, "AWS_CONFIG_FILE=config", "AWS_EC2_METADATA_DISABLED=true",
+		quickRace,
+		"LD_PRELOAD=" + faketime[0], "FAKETIME_TIMESTAMP_FILE=clock", "FAKETIME_NO_CACHE=1",
+		"FAKETIME_DONT_FAKE_MONOTONIC=1", "NO_FAKE_STAT=1",
 	}
 	in, err := job.StdinPipe()
 	if err != nil {
@@ -65,7 +69,8 @@ func startS3Job(t *testing.T, dir, endpoint string) (request func(ahead time.Dur
 	return func(ahead time.Duration) string {
 		t.Helper()
 		if ahead != 0 {
-			if err := os.WriteFile(filepath.Join(dir, "clock"), fmt.Appendf(nil, "+%.0f\n", ahead.Seconds()), 0o600); err != nil {
+			if err := os.WriteFile(filepath.Join(dir, "clock"), fmt.Appendf(nil, "+%.0f\n", ahead.Seconds()),
+				0o600); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -76,7 +81,8 @@ func startS3Job(t *testing.T, dir, endpoint string) (request func(ahead time.Dur
 	}
 }
 
-// boto3 changes its key by itself during a rotation without a grace period. The old key works until its expiry, across a change of leader.
+// boto3 changes its key by itself during a rotation without a grace period. The old key works until
+// its expiry, across a change of leader.
 func TestS3ClientChangesOver(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a cluster and an S3 server")
@@ -93,7 +99,9 @@ func TestS3ClientChangesOver(t *testing.T) {
 	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"s3": s3target.New(loopback)}})
 	nodes := &clustertest.Clock{}
 	c := apitest.Start(t, apitest.Options{
-		Options:   clustertest.Options{Clock: nodes, LeaderTasks: func(string) []cluster.LeaderTask { return []cluster.LeaderTask{rotations.RunLeaderTask} }},
+		Options: clustertest.Options{Clock: nodes, LeaderTasks: func(string) []cluster.LeaderTask {
+			return []cluster.LeaderTask{rotations.RunLeaderTask}
+		}},
 		Configure: func(conf *api.Config) { conf.Rotations = rotations },
 	})
 	ctx, dir := t.Context(), t.TempDir()
@@ -102,9 +110,11 @@ func TestS3ClientChangesOver(t *testing.T) {
 		"access_key_id": []byte(old.ID), "secret_access_key": []byte(old.Secret),
 	}}))
 	must(c.Engineer.Rotations().Set(ctx, &hizov1.SetRotationRequest{
-		Vault: "ml", Path: "s3", Target: "s3", Options: s3.Config(), EverySeconds: 86400, WaitForConsumers: true, DeadlineSeconds: 1,
+		Vault: "ml", Path: "s3", Target: "s3", Options: s3.Config(), EverySeconds: 86400, WaitForConsumers: true,
+		DeadlineSeconds: 1,
 	}))
-	train := c.Workload("train", `permit (principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");`)
+	train := c.Workload("train",
+		`permit (principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");`)
 	for file, content := range map[string]string{
 		"token": train.Token, "hizo.pem": string(c.CA), "s3.pem": s3.CA, "clock": "+0\n",
 		"config": "[default]\nregion = us-east-1\nca_bundle = s3.pem\n" +

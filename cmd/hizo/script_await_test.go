@@ -44,7 +44,8 @@ func awaiting(c *apitest.Cluster) map[string]func(*testscript.TestScript, bool, 
 			}
 			vault, path, _ := strings.Cut(args[0], "/")
 			await(ts, args[0]+" consumed at "+args[1], func() (bool, string) {
-				out, err := c.Engineer.Watches().ListConsumers(c.T.Context(), &hizov1.ListConsumersRequest{Vault: vault, Path: path})
+				out, err := c.Engineer.Watches().ListConsumers(c.T.Context(),
+					&hizov1.ListConsumersRequest{Vault: vault, Path: path})
 				ts.Check(err)
 				got := "none"
 				for i, consumer := range out.GetConsumers() {

@@ -39,8 +39,8 @@ func TestMain(m *testing.M) {
 	testscript.Main(withRealClient{m}, map[string]func(){"hizo": main})
 }
 
-// withRealClient replaces the hizo that testscript has put first in PATH, a copy of this test binary,
-// with the program that users run. That also starts in less than half the time.
+// withRealClient replaces the hizo that testscript has put first in PATH, a copy of this test
+// binary, with the program that users run. That also starts in less than half the time.
 type withRealClient struct{ m *testing.M }
 
 func (w withRealClient) Run() int {
@@ -70,17 +70,21 @@ func TestLocalScripts(t *testing.T) {
 	})
 }
 
-// Scripts against three real nodes. They share the cluster and use vaults and users of their own, named after
-// the script in $NAME. Each begins with the tokens of an engineer and of a workload that may have everything in
-// the vault $NAME injected.
+// Scripts against three real nodes. They share the cluster and use vaults and users of their own,
+// named after the script in $NAME. Each begins with the tokens of an engineer and of a workload
+// that may have everything in the vault $NAME injected.
 func TestClusterScripts(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a cluster")
 	}
 	backups := t.TempDir()
-	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"generated": generated.New(), "postgresql": postgres.New()}})
+	rotations := rotate.New(rotate.Config{
+		Targets: map[string]target.Target{"generated": generated.New(), "postgresql": postgres.New()},
+	})
 	c := apitest.Start(t, apitest.Options{
-		Options: clustertest.Options{LeaderTasks: func(string) []cluster.LeaderTask { return []cluster.LeaderTask{rotations.RunLeaderTask} }},
+		Options: clustertest.Options{
+			LeaderTasks: func(string) []cluster.LeaderTask { return []cluster.LeaderTask{rotations.RunLeaderTask} },
+		},
 		Configure: func(conf *api.Config) {
 			conf.Rotations = rotations
 			keepBackups(t, backups, conf)
@@ -144,8 +148,12 @@ func startNode(t testing.TB, env *testscript.Env, cleanup func(func())) error {
 	addr := lis.Addr().String()
 	c := clustertest.New(t, clustertest.Options{Nodes: 1, ClientAddr: func(string) string { return addr }})
 	key := c.Nodes[0].Keys().ServingKey()
-	boot := bootstrap.File{Node: c.Nodes[0].ID, Address: addr, KeySHA256: hex.EncodeToString(key[:]), Token: bootstrap.NewToken()}
-	server, err := api.New(api.Config{Node: c.Nodes[0].Node, BootstrapToken: boot.Token, Passwords: apitest.FastPasswords, Version: "test"})
+	boot := bootstrap.File{
+		Node: c.Nodes[0].ID, Address: addr, KeySHA256: hex.EncodeToString(key[:]), Token: bootstrap.NewToken(),
+	}
+	server, err := api.New(api.Config{
+		Node: c.Nodes[0].Node, BootstrapToken: boot.Token, Passwords: apitest.FastPasswords, Version: "test",
+	})
 	if err != nil {
 		return err
 	}
@@ -190,7 +198,8 @@ func connectScript(c *apitest.Cluster, env *testscript.Env) error {
 	if err != nil {
 		return err
 	}
-	policy := `permit (principal == Hizo::Workload::"` + train + `", action == Hizo::Action::"inject", resource in Hizo::Vault::"` + name + `");
+	policy := `permit (principal == Hizo::Workload::"` + train +
+		`", action == Hizo::Action::"inject", resource in Hizo::Vault::"` + name + `");
 `
 	leader := c.Leader()
 	genesis, err := leader.Store().AuditLeaf(0)
@@ -209,8 +218,8 @@ func connectScript(c *apitest.Cluster, env *testscript.Env) error {
 	return nil
 }
 
-// leaseScript gives a script a PostgreSQL server: its port in $PGPORT, its CA in ca-pg.pem, its administrator's name and
-// password in files.
+// leaseScript gives a script a PostgreSQL server: its port in $PGPORT, its CA in ca-pg.pem, its
+// administrator's name and password in files.
 func leaseScript(c *apitest.Cluster, pg *servertest.Postgres, env *testscript.Env) error {
 	if err := connectScript(c, env); err != nil {
 		return err
@@ -218,13 +227,17 @@ func leaseScript(c *apitest.Cluster, pg *servertest.Postgres, env *testscript.En
 	env.Setenv("PGPORT", strconv.Itoa(pg.Port))
 	name := env.Getenv("NAME")
 	if name == "allowed" {
-		if err := os.WriteFile(filepath.Join(env.WorkDir, "auditor"), []byte(c.User("colleague", "Auditor").Token), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(env.WorkDir, "auditor"), []byte(c.User("colleague", "Auditor").Token),
+			0o600); err != nil {
 			return err
 		}
 	}
-	policy := `permit (principal == Hizo::Workload::"train-` + name + `", action == Hizo::Action::"lease", resource == Hizo::LeaseRole::"` + name + `/db");
+	policy := `permit (principal == Hizo::Workload::"train-` + name +
+		`", action == Hizo::Action::"lease", resource == Hizo::LeaseRole::"` + name + `/db");
 `
-	for file, content := range map[string]string{"lease.cedar": policy, "ca-pg.pem": pg.CA, "pg-user": pg.User, "pg-password": pg.Password} {
+	for file, content := range map[string]string{
+		"lease.cedar": policy, "ca-pg.pem": pg.CA, "pg-user": pg.User, "pg-password": pg.Password,
+	} {
 		if err := os.WriteFile(filepath.Join(env.WorkDir, file), []byte(content), 0o600); err != nil {
 			return err
 		}

@@ -12,8 +12,8 @@ import (
 	"github.com/hizo/hizo/api/name"
 )
 
-// suggestCommand replaces the parser's error about an unknown command, because the parser looks for similar names on one level only.
-// It returns other errors as they are.
+// suggestCommand replaces the parser's error about an unknown command, because the parser looks for
+// similar names on one level only. It returns other errors as they are.
 func suggestCommand(err error) error {
 	p, ok := errors.AsType[*kong.ParseError](err)
 	rest, unexpected := strings.CutPrefix(err.Error(), "unexpected argument ") // the parser has no type for this

@@ -37,8 +37,8 @@ func hizoIn(t *testing.T, env []string, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// onTerminal runs a command with a terminal, types input when the screen shows prompt, and returns what appeared
-// and the exit code.
+// onTerminal runs a command with a terminal, types input when the screen shows prompt, and returns
+// what appeared and the exit code.
 func onTerminal(t *testing.T, cmd *exec.Cmd, prompt, input string) (string, int) {
 	t.Helper()
 	screen, err := pty.StartWithSize(cmd, &pty.Winsize{Rows: 33, Cols: 77})
@@ -75,7 +75,8 @@ func onTerminal(t *testing.T, cmd *exec.Cmd, prompt, input string) (string, int)
 func testTerminal(t *testing.T, c *apitest.Cluster) {
 	c.Vault("terminal")
 	c.Put("terminal", "db/main", "password", "hunter2-hunter2")
-	train := c.Workload("terminal", `permit (principal == Hizo::Workload::"terminal", action == Hizo::Action::"inject", resource in Hizo::Vault::"terminal");`)
+	train := c.Workload("terminal",
+		`permit (principal == Hizo::Workload::"terminal", action == Hizo::Action::"inject", resource in Hizo::Vault::"terminal");`)
 	dir := t.TempDir()
 	write := func(name, content string) string {
 		path := filepath.Join(dir, name)
@@ -110,7 +111,8 @@ func testTerminal(t *testing.T, c *apitest.Cluster) {
 		}
 	})
 	t.Run("prompts do not echo", func(t *testing.T) {
-		out, code := onTerminal(t, hizoIn(t, asEngineer, "secret", "put", "terminal/typed", "password"), "Value of password: ", "typed-secret\n")
+		out, code := onTerminal(t, hizoIn(t, asEngineer, "secret", "put", "terminal/typed", "password"),
+			"Value of password: ", "typed-secret\n")
 		if code != 0 || !strings.Contains(out, "stored") || strings.Contains(out, "typed-secret") {
 			t.Errorf("exit code %d, output %q", code, out)
 		}
@@ -122,7 +124,8 @@ func testTerminal(t *testing.T, c *apitest.Cluster) {
 			{"put terminal/drop new=", "Drop old from terminal/drop?", "yes\n", "new"},
 			{"edit terminal/drop --prompt", "to remove: ", "-new third=\n", "third"},
 		} {
-			out, _ := onTerminal(t, hizoIn(t, asEngineer, strings.Fields("secret "+step.command)...), step.prompt, step.input)
+			out, _ := onTerminal(t, hizoIn(t, asEngineer, strings.Fields("secret "+step.command)...),
+				step.prompt, step.input)
 			got, err := c.Engineer.Secrets().Reveal(t.Context(), &hizov1.RevealRequest{Vault: "terminal", Path: "drop"})
 			if _, ok := got.GetFields()[step.left]; !ok || len(got.GetFields()) != 1 {
 				t.Errorf("%v: %v, %v, output %q", step, got, err, out)
@@ -136,27 +139,32 @@ func testTerminal(t *testing.T, c *apitest.Cluster) {
 		}
 	})
 	t.Run("a bare value ends the line on a terminal", func(t *testing.T) {
-		out, code := onTerminal(t, hizoIn(t, asEngineer, "secret", "get", "terminal/db/main", "--field", "password"), "", "")
+		out, code := onTerminal(t, hizoIn(t, asEngineer, "secret", "get", "terminal/db/main", "--field", "password"),
+			"", "")
 		if code != 0 || out != "hunter2-hunter2\r\n" {
 			t.Errorf("exit code %d, output %q", code, out)
 		}
 	})
 	t.Run("destroying asks", func(t *testing.T) {
-		out, code := onTerminal(t, hizoIn(t, asEngineer, "secret", "destroy", "terminal/db/main", "--version", "1"), "Type yes", "no\n")
-		if code != cli.ExitLocalError || !strings.Contains(out, "Type yes") || !strings.Contains(out, "nothing was changed") {
+		out, code := onTerminal(t, hizoIn(t, asEngineer, "secret", "destroy", "terminal/db/main", "--version", "1"),
+			"Type yes", "no\n")
+		if code != cli.ExitLocalError || !strings.Contains(out, "Type yes") ||
+			!strings.Contains(out, "nothing was changed") {
 			t.Errorf("exit code %d, output %q", code, out)
 		}
 	})
 	t.Run("disabling asks about what the person made", func(t *testing.T) {
 		leaver := c.User("terminal-leaver", "SecurityEngineer")
-		if _, err := leaver.Identities().CreateSecretID(t.Context(), &hizov1.CreateSecretIDRequest{Workload: "terminal"}); err != nil {
+		if _, err := leaver.Identities().CreateSecretID(t.Context(),
+			&hizov1.CreateSecretIDRequest{Workload: "terminal"}); err != nil {
 			t.Fatal(err)
 		}
 		for _, reply := range []struct {
 			typed, says string
 			code        int
 		}{{"\n", "nothing was changed", cli.ExitLocalError}, {"all\n", "revoked secret-id/", 0}} {
-			out, code := onTerminal(t, hizoIn(t, asEngineer, "user", "disable", "terminal-leaver"), "or names: ", reply.typed)
+			out, code := onTerminal(t, hizoIn(t, asEngineer, "user", "disable", "terminal-leaver"),
+				"or names: ", reply.typed)
 			if code != reply.code || !strings.Contains(out, reply.says) {
 				t.Errorf("%q: exit code %d, output %q", reply.typed, code, out)
 			}
@@ -167,7 +175,9 @@ func testTerminal(t *testing.T, c *apitest.Cluster) {
 
 // testForwarding sends signals to hizo itself, which is no member of its child's group.
 func testForwarding(t *testing.T, env, masked []string) {
-	for _, sig := range []syscall.Signal{syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGQUIT} {
+	for _, sig := range []syscall.Signal{
+		syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGQUIT,
+	} {
 		script := `trap 'echo caught; exit 40' TERM INT HUP USR1 USR2 QUIT; echo ready; while :; do sleep 0.05; done`
 		cmd := hizoIn(t, env, append(masked, "sh", "-c", script)...)
 		out, err := cmd.StdoutPipe()

@@ -21,7 +21,8 @@ func TestEveryLengthOfTimeTakesDays(t *testing.T) {
 			switch f.Target.Interface().(type) {
 			case cli.Duration, *cli.Duration, time.Duration, *time.Duration:
 				flags++
-				if err := f.Parse(kong.Scan("365d"), f.Target); err != nil || reflect.Indirect(f.Target).Int() != int64(365*24*time.Hour) {
+				if err := f.Parse(kong.Scan("365d"), f.Target); err != nil ||
+					reflect.Indirect(f.Target).Int() != int64(365*24*time.Hour) {
 					t.Errorf("--%s 365d: %v, %v", f.Name, f.Target, err)
 				}
 			}

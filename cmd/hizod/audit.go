@@ -14,14 +14,17 @@ import (
 )
 
 // newSinks returns the engine that sends the audit log to its sinks while this node is the leader.
-func newSinks(c config.Audit, development bool, members *cluster.Directory, log *slog.Logger, metrics prometheus.Registerer) (*sink.Engine, error) {
+func newSinks(
+	c config.Audit, development bool, members *cluster.Directory, log *slog.Logger, metrics prometheus.Registerer,
+) (*sink.Engine, error) {
 	allow, err := c.Networks()
 	if err != nil {
 		return nil, err
 	}
 	dialer := target.GuardedDialer(allow, func() []string { return memberHosts(members) }, "audit.sink_allow")
 	return sink.New(sink.Config{
-		Kinds: sink.Kinds(), Dial: dialer.DialContext, Directories: c.SinkDirectories, OpenPrivate: gate.OpenPrivate, Logger: log, Metrics: metrics,
+		Kinds: sink.Kinds(), Dial: dialer.DialContext, Directories: c.SinkDirectories, OpenPrivate: gate.OpenPrivate,
+		Logger: log, Metrics: metrics,
 		ArchiveAllowed: func(bucket string) bool { return development || slices.Contains(c.ArchiveBuckets, bucket) },
 	}), nil
 }

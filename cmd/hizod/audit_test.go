@@ -10,9 +10,11 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Otherwise one SecurityEngineer with a second user could have all records moved to a store of their own.
+// Otherwise one SecurityEngineer with a second user could have all records moved to a store of
+// their own.
 func TestArchiveNeedsTheNodesConsent(t *testing.T) {
-	engine, err := newSinks(config.Audit{ArchiveBuckets: []string{"https://s3.example.org/audit"}}, false, cluster.NewDirectory(), nil, nil)
+	engine, err := newSinks(config.Audit{ArchiveBuckets: []string{"https://s3.example.org/audit"}}, false,
+		cluster.NewDirectory(), nil, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -28,20 +30,26 @@ func TestArchiveNeedsTheNodesConsent(t *testing.T) {
 	} {
 		options := fsm.NewTargetOptions(map[string]string{"url": c.url, "bucket": c.bucket, "prefix": c.prefix})
 		key := secret.New([]byte("aws_access_key_id=a\naws_secret_access_key=b"))
-		if err := engine.Check(fsm.Sink{Name: "s", Kind: "s3", Archive: c.archive, LockFor: 1, Options: options}, key); (err == nil) != c.good {
+		if err := engine.Check(fsm.Sink{Name: "s", Kind: "s3", Archive: c.archive, LockFor: 1, Options: options},
+			key); (err == nil) != c.good {
 			t.Errorf("%+v: %v", c, err)
 		}
 	}
 }
 
 func TestSinksReachOnlyWhatTheNodeAllows(t *testing.T) {
-	local := fsm.Sink{Name: "s", Kind: "relp", Options: fsm.NewTargetOptions(map[string]string{"url": "tls://127.0.0.1:1"})}
-	for network, want := range map[string]string{"10.0.0.0/8": "audit.sink_allow", "127.0.0.0/8": "connection refused"} {
+	local := fsm.Sink{
+		Name: "s", Kind: "relp", Options: fsm.NewTargetOptions(map[string]string{"url": "tls://127.0.0.1:1"}),
+	}
+	for network, want := range map[string]string{
+		"10.0.0.0/8": "audit.sink_allow", "127.0.0.0/8": "connection refused",
+	} {
 		engine, err := newSinks(config.Audit{SinkAllow: []string{network}}, false, cluster.NewDirectory(), nil, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := engine.SendTest(t.Context(), fsm.Cluster{}, local, secret.Bytes{}, fsm.AuditRecord{}); err == nil || !strings.Contains(err.Error(), want) {
+		if err := engine.SendTest(t.Context(), fsm.Cluster{}, local, secret.Bytes{}, fsm.AuditRecord{}); err == nil ||
+			!strings.Contains(err.Error(), want) {
 			t.Errorf("with %s allowed: %v, want %q", network, err, want)
 		}
 	}

@@ -35,7 +35,8 @@ func newBackups(c config.Backup, log *slog.Logger, metrics prometheus.Registerer
 		return nil, err
 	}
 	return scheduler.New(scheduler.Config{
-		Destination: destination, Schedule: c.Schedule(), Keep: c.Keep, KeepFor: c.KeepFor, Version: about.Build(), Logger: log, Metrics: metrics,
+		Destination: destination, Schedule: c.Schedule(), Keep: c.Keep, KeepFor: c.KeepFor, Version: about.Build(),
+		Logger: log, Metrics: metrics,
 		Check: func(r io.Reader, store *fsm.Store) error {
 			trust, err := cluster.TrustOf(store)
 			if err != nil {

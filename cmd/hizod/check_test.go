@@ -18,7 +18,8 @@ import (
 	"github.com/hizo/hizo/crypto/seal/softhsm"
 )
 
-// What the shipped templates become, for each node, is what hizod accepts, and as safe as it has to be.
+// What the shipped templates become, for each node, is what hizod accepts, and as safe as it has to
+// be.
 func TestDeployedConfigurations(t *testing.T) {
 	entrypoint, err := filepath.Abs("../../deploy/compose/entrypoint")
 	if err != nil {
@@ -28,11 +29,16 @@ func TestDeployedConfigurations(t *testing.T) {
 		{"compose/hizod.yaml.in", "n1", "", "", "n1:7301"},
 		{"compose/hizod.yaml.in", "n2", "", "", "n2:7301"},
 		{"kubernetes/base/hizod.yaml.in", "n1", "hizo-peers.hizo.svc", "", "n1.hizo-peers.hizo.svc:7301"},
-		{"kubernetes/base/hizod.yaml.in", "hizo-2", "hizo-peers.hizo.svc", "/opt/hsm/lib/libvendor-pkcs11.so", "hizo-2.hizo-peers.hizo.svc:7301"},
+		{
+			"kubernetes/base/hizod.yaml.in", "hizo-2", "hizo-peers.hizo.svc", "/opt/hsm/lib/libvendor-pkcs11.so",
+			"hizo-2.hizo-peers.hizo.svc:7301",
+		},
 	} {
-		cfg := renderConfig(t, entrypoint, "../../deploy/"+d.template, d.node, "HIZO_DOMAIN="+d.domain, "HIZO_PKCS11_MODULE="+d.module)
+		cfg := renderConfig(t, entrypoint, "../../deploy/"+d.template, d.node, "HIZO_DOMAIN="+d.domain,
+			"HIZO_PKCS11_MODULE="+d.module)
 		p := cfg.Seal.PKCS11
-		if cfg.Node != d.node || cfg.Peers.Advertise != d.peers || !strings.HasSuffix(p.TokenLabel, d.node) || d.module != "" && p.Module != d.module {
+		if cfg.Node != d.node || cfg.Peers.Advertise != d.peers || !strings.HasSuffix(p.TokenLabel, d.node) ||
+			d.module != "" && p.Module != d.module {
 			t.Errorf("%v: %+v", d, cfg)
 		}
 		if joins := cfg.Join != nil; joins != (d.node != "n1") {
@@ -43,11 +49,14 @@ func TestDeployedConfigurations(t *testing.T) {
 		}
 	}
 	for _, bad := range []string{
-		"HIZO_NODE=n 1", "HIZO_NODE=n1;reboot", "HIZO_NODE=n1/../..", "HIZO_NODE=n&1", "HIZO_DOMAIN=a/b", "HIZO_DOMAIN=a:b",
+		"HIZO_NODE=n 1", "HIZO_NODE=n1;reboot", "HIZO_NODE=n1/../..", "HIZO_NODE=n&1", "HIZO_DOMAIN=a/b",
+		"HIZO_DOMAIN=a:b",
 		"HIZO_PKCS11_MODULE=/x|y", "HIZO_PKCS11_MODULE=x: y", "HIZO_TEMPLATE=/nowhere",
 	} {
 		cmd := exec.Command(entrypoint, "render")
-		cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HIZO_NODE=n1", "HIZO_TEMPLATE=../../deploy/compose/hizod.yaml.in", bad}
+		cmd.Env = []string{
+			"PATH=" + os.Getenv("PATH"), "HIZO_NODE=n1", "HIZO_TEMPLATE=../../deploy/compose/hizod.yaml.in", bad,
+		}
 		if out, err := cmd.CombinedOutput(); err == nil || strings.Contains(string(out), "data_dir") {
 			t.Errorf("%s was rendered: %s", bad, out)
 		}
@@ -104,7 +113,8 @@ func TestHealthCommand(t *testing.T) {
 		if text, err := probeHealth(t.Context(), listen, false); err != nil || text != "alive" {
 			t.Errorf("%s: %q, %v", listen, text, err)
 		}
-		if _, err := probeHealth(t.Context(), listen, true); err == nil || !strings.Contains(err.Error(), "not ready: starting: ") {
+		if _, err := probeHealth(t.Context(), listen, true); err == nil ||
+			!strings.Contains(err.Error(), "not ready: starting: ") {
 			t.Errorf("%s: a node that starts is ready: %v", listen, err)
 		}
 	}
@@ -127,7 +137,8 @@ func TestHealthCommand(t *testing.T) {
 		http.Error(w, "no JSON", http.StatusServiceUnavailable)
 	}))
 	defer broken.Close()
-	if _, err := probeHealth(t.Context(), strings.TrimPrefix(broken.URL, "http://"), true); err == nil || !strings.Contains(err.Error(), "503") {
+	if _, err := probeHealth(t.Context(), strings.TrimPrefix(broken.URL, "http://"), true); err == nil ||
+		!strings.Contains(err.Error(), "503") {
 		t.Errorf("a response without reasons: %v", err)
 	}
 }
@@ -147,7 +158,8 @@ func TestSofthsmCommand(t *testing.T) {
 	}
 	write(pin, "a PIN with a newline behind it\n")
 	write(file, strings.Replace(text, module, "/opt/vendor/libhsm.so", 1))
-	if err := (&softhsmCmd{Config: file, Dir: filepath.Join(dir, "token")}).Run(); err == nil || !strings.Contains(err.Error(), "vendor") {
+	if err := (&softhsmCmd{Config: file, Dir: filepath.Join(dir, "token")}).Run(); err == nil ||
+		!strings.Contains(err.Error(), "vendor") {
 		t.Errorf("a vendor's module: %v", err)
 	}
 	write(file, text)
@@ -183,7 +195,8 @@ func TestUsage(t *testing.T) {
 	}
 	cmd := exec.Command(hizod, "dev", "extra")
 	out, _ := cmd.CombinedOutput()
-	if code := cmd.ProcessState.ExitCode(); code != 1 || string(out) != "hizod: unexpected argument extra: see `hizod dev --help`\n" {
+	if code := cmd.ProcessState.ExitCode(); code != 1 ||
+		string(out) != "hizod: unexpected argument extra: see `hizod dev --help`\n" {
 		t.Errorf("exit code %d, output %q", code, out)
 	}
 }

@@ -39,13 +39,16 @@ func checkToken(ctx context.Context, cfg *config.Config, measure time.Duration, 
 	case failed != nil:
 		return fmt.Errorf("%s failed the check: %w; the test keys are removed", name, failed)
 	}
-	fmt.Fprintf(out, "%s can keep this node's keys: it signs %s and unwraps %s times a second (%s and %s with %d calls at a time), with P-256 and %s\n",
-		name, perSecond(r.Signs.Alone), perSecond(r.Unwraps.Alone), perSecond(r.Signs.Concurrent), perSecond(r.Unwraps.Concurrent), seal.CheckCallers, r.Wrapping)
+	fmt.Fprintf(out,
+		"%s can keep this node's keys: it signs %s and unwraps %s times a second (%s and %s with %d calls at a time), with P-256 and %s\n",
+		name, perSecond(r.Signs.Alone), perSecond(r.Unwraps.Alone), perSecond(r.Signs.Concurrent),
+		perSecond(r.Unwraps.Concurrent), seal.CheckCallers, r.Wrapping)
 	fmt.Fprint(out, proof)
 	return nil
 }
 
-// checkAttestation returns a line that says whether a TPM can certify its keys. A node works without that.
+// checkAttestation returns a line that says whether a TPM can certify its keys. A node works
+// without that.
 func checkAttestation(ctx context.Context, p attest.Prover) string {
 	if _, err := p.Certify(ctx, []byte("hizod check")); err != nil {
 		return fmt.Sprintf("the node can't prove to others that its keys live in this TPM: %v\n", err)

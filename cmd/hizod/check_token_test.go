@@ -93,7 +93,9 @@ func (n *checkedNode) contents() (all []string) {
 	n.must(err)
 	defer conn.Close()
 	for _, kind := range []tpm2.TPMHT{tpm2.TPMHTPersistent, tpm2.TPMHTNVIndex, tpm2.TPMHTTransient} {
-		r, err := tpm2.GetCapability{Capability: tpm2.TPMCapHandles, Property: uint32(kind) << 24, PropertyCount: 64}.Execute(transport.FromReadWriter(conn))
+		r, err := tpm2.GetCapability{
+			Capability: tpm2.TPMCapHandles, Property: uint32(kind) << 24, PropertyCount: 64,
+		}.Execute(transport.FromReadWriter(conn))
 		n.must(err)
 		handles, err := r.CapabilityData.Data.Handles()
 		n.must(err)
@@ -110,7 +112,9 @@ func (n *checkedNode) stillHolds(before []string) {
 }
 
 func TestCheckTokenLeavesAllAsItWas(t *testing.T) {
-	for kind, name := range map[string]string{"pkcs11": `token n1 \(SoftHSM`, "tpm": "TPM ", "certified tpm": "TPM ", "software": "not hardware"} {
+	for kind, name := range map[string]string{
+		"pkcs11": `token n1 \(SoftHSM`, "tpm": "TPM ", "certified tpm": "TPM ", "software": "not hardware",
+	} {
 		t.Run(kind, func(t *testing.T) {
 			n := newCheckedNode(t, kind)
 			s, err := n.open()
@@ -122,7 +126,8 @@ func TestCheckTokenLeavesAllAsItWas(t *testing.T) {
 
 			var out strings.Builder
 			n.must(checkToken(t.Context(), n.cfg, 0, &out))
-			if !regexp.MustCompile(name + `.* can keep this node's keys: it signs [\d.]+ and unwraps [\d.]+ times a second`).MatchString(out.String()) {
+			if !regexp.MustCompile(
+				name + `.* can keep this node's keys: it signs [\d.]+ and unwraps [\d.]+ times a second`).MatchString(out.String()) {
 				t.Errorf("output: %s", &out)
 			}
 			if strings.Contains(out.String(), "the TPM holds no certificate") != (kind == "tpm") ||
@@ -133,7 +138,8 @@ func TestCheckTokenLeavesAllAsItWas(t *testing.T) {
 
 			ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 			defer cancel()
-			if err := checkToken(ctx, n.cfg, time.Hour, io.Discard); err == nil || !strings.Contains(err.Error(), "interrupted") {
+			if err := checkToken(ctx, n.cfg, time.Hour, io.Discard); err == nil ||
+				!strings.Contains(err.Error(), "interrupted") {
 				t.Errorf("a check that was cut off: %v", err)
 			}
 			n.stillHolds(before)
@@ -180,11 +186,14 @@ func TestCheckTokenTriesAPINOnce(t *testing.T) {
 	n.must(err)
 	check := func() error { return checkToken(t.Context(), n.cfg, 0, io.Discard) }
 	node := func() error { _, err := n.open(); return err }
-	for pin, order := range map[string][]func() error{"check first": {check, check, node}, "node first": {node, check}} {
+	for pin, order := range map[string][]func() error{
+		"check first": {check, check, node}, "node first": {node, check},
+	} {
 		n.must(os.WriteFile(n.cfg.Seal.PKCS11.PINFile, []byte(pin), 0o600))
 		for i, try := range order {
 			err := try()
-			if !errors.Is(err, seal.ErrPIN) || strings.Contains(err.Error(), "CKR_PIN_INCORRECT") != (i == 0) || strings.Contains(err.Error(), "may be left") {
+			if !errors.Is(err, seal.ErrPIN) || strings.Contains(err.Error(), "CKR_PIN_INCORRECT") != (i == 0) ||
+				strings.Contains(err.Error(), "may be left") {
 				t.Errorf("%s, try %d: %v", pin, i+1, err)
 			}
 		}

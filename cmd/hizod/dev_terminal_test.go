@@ -12,7 +12,8 @@ import (
 	"github.com/creack/pty"
 )
 
-// A command that asks questions gets the terminal, Ctrl-C reaches it, and the terminal is ours again afterwards.
+// A command that asks questions gets the terminal, Ctrl-C reaches it, and the terminal is ours
+// again afterwards.
 func TestDevAtATerminal_Slow(t *testing.T) {
 	t.Parallel()
 	needs(t, "software")
@@ -30,12 +31,18 @@ func TestDevAtATerminal_Slow(t *testing.T) {
 		want  string // what it shows afterwards
 		code  int
 	}{
-		{"the command reads", []string{"--exec", `echo your name?; read x; echo "hello $x"`}, "your name?", "dana\n", "hello dana", 0},
-		{"Ctrl-C ends the command", []string{"--exec", "echo asleep; exec sleep 1000"}, "asleep", "\x03", "all nodes have stopped", 130},
+		{"the command reads", []string{
+			"--exec", `echo your name?; read x; echo "hello $x"`,
+		}, "your name?", "dana\n", "hello dana", 0},
+		{
+			"Ctrl-C ends the command", []string{"--exec", "echo asleep; exec sleep 1000"}, "asleep", "\x03",
+			"all nodes have stopped", 130,
+		},
 		{"Ctrl-C ends the cluster", nil, "Ctrl-C stops the cluster", "\x03", "all nodes have stopped", 0},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			// The shell around it reads from the terminal as well afterwards, which it can only in the foreground.
+			// The shell around it reads from the terminal as well afterwards, which it can only in
+			// the foreground.
 			around := `trap : INT; "$@"; echo "code $?"; read x; echo "and $x"`
 			cmd := exec.Command("/bin/sh", append([]string{"-c", around, "sh"}, append(dev, tt.args...)...)...)
 			screen, err := pty.Start(cmd)

@@ -58,7 +58,8 @@ func startDev(t *testing.T, dir string, args ...string) *devRun {
 	r := &devRun{t: t, dir: dir, out: new(bytes.Buffer), done: make(chan error, 1)}
 	r.cmd = exec.Command(exe, append([]string{"dev", "--dir", dir}, args...)...)
 	r.cmd.Stderr = r.out
-	// Left over nodes would hold the pipe of standard error open; say so instead of waiting for them.
+	// Left over nodes would hold the pipe of standard error open; say so instead of waiting for
+	// them.
 	r.cmd.WaitDelay = 5 * time.Second
 	r.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	if err := r.cmd.Start(); err != nil {
@@ -158,7 +159,8 @@ func slicesOf(m map[int]int) (values []int) {
 	return values
 }
 
-// nothingLeft fails if a process that was started for this directory runs, or what only lives with them is there.
+// nothingLeft fails if a process that was started for this directory runs, or what only lives with
+// them is there.
 func (r *devRun) nothingLeft() {
 	r.t.Helper()
 	processes, err := filepath.Glob("/proc/[0-9]*/cmdline")
@@ -167,7 +169,8 @@ func (r *devRun) nothingLeft() {
 	}
 	for _, p := range processes {
 		line, err := os.ReadFile(p)
-		if err == nil && bytes.Contains(line, []byte(r.dir)) && !strings.HasPrefix(p, fmt.Sprintf("/proc/%d/", os.Getpid())) {
+		if err == nil && bytes.Contains(line, []byte(r.dir)) &&
+			!strings.HasPrefix(p, fmt.Sprintf("/proc/%d/", os.Getpid())) {
 			r.t.Errorf("left running: %s", bytes.ReplaceAll(line, []byte{0}, []byte{' '}))
 		}
 	}
@@ -184,7 +187,9 @@ func put(t *testing.T, c *client.Client, value string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
-	if _, err := c.Secrets().Put(ctx, &hizov1.PutRequest{Vault: "ml", Path: "a", Fields: map[string][]byte{"f": []byte(value)}}); err != nil {
+	if _, err := c.Secrets().Put(ctx, &hizov1.PutRequest{
+		Vault: "ml", Path: "a", Fields: map[string][]byte{"f": []byte(value)},
+	}); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -225,7 +230,8 @@ func TestDevRunsACluster_Slow(t *testing.T) {
 			// With a command: its environment, its exit code, and nothing left.
 			seen := filepath.Join(t.TempDir(), "seen")
 			r := startDev(t, dir, "--nodes", "3", "--hsm", hsm, "--exec",
-				`. "$(dirname "$HIZO_CACERT")/env" && env | grep ^HIZO_ | sort >`+seen+` && kill -0 $(cat "$(dirname "$HIZO_CACERT")"/nodes/?/pid) && exit 7`)
+				`. "$(dirname "$HIZO_CACERT")/env" && env | grep ^HIZO_ | sort >`+seen+
+					` && kill -0 $(cat "$(dirname "$HIZO_CACERT")"/nodes/?/pid) && exit 7`)
 			if code := r.wait(); code != 7 {
 				t.Fatalf("exit code %d, want the command's 7", code)
 			}
@@ -234,7 +240,10 @@ func TestDevRunsACluster_Slow(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			for _, want := range []string{"HIZO_ADDRS=127.0.0.1:", "HIZO_CACERT=" + dir + "/ca.pem", "HIZO_TOKEN_FILE=" + dir + "/admin.token", "HIZO_TRUST=" + dir + "/trust"} {
+			for _, want := range []string{
+				"HIZO_ADDRS=127.0.0.1:", "HIZO_CACERT=" + dir + "/ca.pem", "HIZO_TOKEN_FILE=" + dir + "/admin.token",
+				"HIZO_TRUST=" + dir + "/trust",
+			} {
 				if !strings.Contains(string(env), want) {
 					t.Errorf("%q is missing in the command's environment:\n%s", want, env)
 				}
@@ -245,7 +254,8 @@ func TestDevRunsACluster_Slow(t *testing.T) {
 				}
 			}
 
-			// Again without one: the same cluster, with a new login. It survives the death of its leader.
+			// Again without one: the same cluster, with a new login. It survives the death of its
+			// leader.
 			if err := os.Remove(filepath.Join(dir, "admin.token")); err != nil {
 				t.Fatal(err)
 			}
@@ -256,7 +266,8 @@ func TestDevRunsACluster_Slow(t *testing.T) {
 				t.Fatal(err)
 			}
 			slices.Sort(who.Roles)
-			if !slices.Equal(who.Roles, []string{"Auditor", "Operator", "SecurityEngineer"}) || who.Principal != "user/admin" {
+			if !slices.Equal(who.Roles, []string{"Auditor", "Operator", "SecurityEngineer"}) ||
+				who.Principal != "user/admin" {
 				t.Errorf("the token is of %s with %v", who.Principal, who.Roles)
 			}
 			members, err := c.Cluster().Members(t.Context(), &hizov1.MembersRequest{})
@@ -310,13 +321,14 @@ func TestDevRunsACluster_Slow(t *testing.T) {
 			if code := r.wait(); code != 0 {
 				t.Errorf("Ctrl-C: exit code %d, want 0", code)
 			}
-			if want := fmt.Sprintf("%s (process %d) was terminated by SIGKILL; 2 of 3 nodes run", status.LeaderId, pids[leader]); !strings.Contains(r.out.String(), want) {
+			if want := fmt.Sprintf("%s (process %d) was terminated by SIGKILL; 2 of 3 nodes run", status.LeaderId,
+				pids[leader]); !strings.Contains(r.out.String(), want) {
 				t.Errorf("the dead node was not reported as %q", want)
 			}
 			r.nothingLeft()
 
-			// The killed node comes back with the others, and with the data, and they unseal each other. When hizod dev itself is killed,
-			// its nodes go with it.
+			// The killed node comes back with the others, and with the data, and they unseal each
+			// other. When hizod dev itself is killed, its nodes go with it.
 			r = startDev(t, dir)
 			if got := reveal(t, r.ready()); got != "two" {
 				t.Errorf("after a restart: %q, want %q", got, "two")

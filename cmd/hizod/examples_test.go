@@ -13,7 +13,8 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// parseExample parses an example from the help, after replacing the arguments that are keys of with.
+// parseExample parses an example from the help, after replacing the arguments that are keys of
+// with.
 func parseExample(t *testing.T, example string, with map[string]string) *cli {
 	t.Helper()
 	var args []string
@@ -39,7 +40,8 @@ func TestEveryCommandWithArgumentsHasAnExample(t *testing.T) {
 func TestTPMApproveExample(t *testing.T) {
 	testenv.Programs(t, "openssl")
 	key := filepath.Join(t.TempDir(), "approver.key")
-	generate := exec.Command("openssl", "genpkey", "-algorithm", "EC", "-pkeyopt", "ec_paramgen_curve:P-256", "-out", key)
+	generate := exec.Command("openssl", "genpkey", "-algorithm", "EC", "-pkeyopt", "ec_paramgen_curve:P-256", "-out",
+		key)
 	if out, err := generate.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}

@@ -43,7 +43,8 @@ const maxHealthResponse = 64 << 10
 // probeHealth returns "alive" or "ready", or an error with the reasons why not.
 func probeHealth(ctx context.Context, listen string, ready bool) (string, error) {
 	if listen == "" {
-		return "", errors.New("observe.listen is not configured, so there is nothing to ask: set observe: {listen: 127.0.0.1:7903}")
+		return "", errors.New(
+			"observe.listen is not configured, so there is nothing to ask: set observe: {listen: 127.0.0.1:7903}")
 	}
 	host, port, err := net.SplitHostPort(listen)
 	if err != nil {

@@ -1,8 +1,8 @@
-// Command hizod is the server of a Hizo cluster. `hizod server` runs one node. `hizod dev` runs a whole cluster on this
-// machine for trying things out.
+// Command hizod is the server of a Hizo cluster. `hizod server` runs one node. `hizod dev` runs a
+// whole cluster on this machine for trying things out.
 //
-// Each command is in the file of its name, except for dev, which is in internal/dev. wire.go selects
-// the implementations that a node uses, and internal/config reads the configuration file.
+// Each command is in the file of its name, except for dev, which is in internal/dev. wire.go
+// selects the implementations that a node uses, and internal/config reads the configuration file.
 package main
 
 import (

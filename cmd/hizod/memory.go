@@ -31,7 +31,10 @@ func limitMemory() {
 
 // paceCollector sets when the next collection begins, and runs again after it.
 func paceCollector(struct{}) {
-	live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/scan/stack:bytes"}, {Name: "/gc/scan/globals:bytes"}, {Name: "/gc/scan/heap:bytes"}}
+	live := []metrics.Sample{
+		{Name: "/gc/heap/live:bytes"}, {Name: "/gc/scan/stack:bytes"}, {Name: "/gc/scan/globals:bytes"},
+		{Name: "/gc/scan/heap:bytes"},
+	}
 	metrics.Read(live)
 	roots := live[1].Value.Uint64() + live[2].Value.Uint64()
 	debug.SetGCPercent(gcPercent(roots+live[0].Value.Uint64(), roots+live[3].Value.Uint64()))
@@ -46,7 +49,8 @@ func gcPercent(live, scanned uint64) int {
 	return int(max(1, 100*garbage/max(live, 4<<20))) // Go counts a smaller heap as 4 MiB
 }
 
-// availableMemory returns the bytes of the machine's memory, or the lowest limit of this process's control groups (cgroups(7)).
+// availableMemory returns the bytes of the machine's memory, or the lowest limit of this process's
+// control groups (cgroups(7)).
 func availableMemory(root fs.FS) int64 {
 	least := int64(math.MaxInt64)
 	lower := func(text string, unit int64) {

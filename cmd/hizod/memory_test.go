@@ -25,10 +25,16 @@ func TestAvailableMemory(t *testing.T) {
 		cgroup, file, limit string
 		want                int64
 	}{
-		"no limit":             {"0::/system.slice/hizod.service", "system.slice/hizod.service/memory.max", "max", 8000 << 10},
-		"service":              {"0::/system.slice/hizod.service", "system.slice/hizod.service/memory.high", "5000", 5000},
-		"slice":                {"0::/system.slice/hizod.service", "system.slice/memory.max", "4000", 4000},
-		"another service":      {"0::/system.slice/hizod.service", "system.slice/other.service/memory.max", "4000", 8000 << 10},
+		"no limit": {
+			"0::/system.slice/hizod.service", "system.slice/hizod.service/memory.max", "max", 8000 << 10,
+		},
+		"service": {
+			"0::/system.slice/hizod.service", "system.slice/hizod.service/memory.high", "5000", 5000,
+		},
+		"slice": {"0::/system.slice/hizod.service", "system.slice/memory.max", "4000", 4000},
+		"another service": {
+			"0::/system.slice/hizod.service", "system.slice/other.service/memory.max", "4000", 8000 << 10,
+		},
 		"container":            {"0::/", "memory.max", "3000", 3000},
 		"container, version 1": {"5:cpu:/docker/a\n4:memory:/docker/a", "memory/memory.limit_in_bytes", "2000", 2000},
 	} {

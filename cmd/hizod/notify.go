@@ -14,7 +14,8 @@ import (
 // statusInterval is how often the text for `systemctl status` is updated.
 const statusInterval = time.Second
 
-// notifier reports the state of this process to the service manager (sd_notify(3)). Without one it does nothing.
+// notifier reports the state of this process to the service manager (sd_notify(3)). Without one it
+// does nothing.
 type notifier struct {
 	conn net.Conn // nil: there is no service manager
 	log  *slog.Logger

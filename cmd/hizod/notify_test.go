@@ -43,10 +43,13 @@ func TestNotify(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	go n.follow(ctx, func() cluster.Status { return *status.Load() })
-	if got, want := told(), "READY=1\nSTATUS=Not a member of a cluster yet; the log says what the node waits for"; got != want {
+	if got, want := told(),
+		"READY=1\nSTATUS=Not a member of a cluster yet; the log says what the node waits for"; got != want {
 		t.Errorf("told %q, want %q", got, want)
 	}
-	status.Store(&cluster.Status{ID: "n1", ClusterName: "prod", Initialized: true, IsLeader: true, Members: make([]cluster.MemberStatus, 5)})
+	status.Store(&cluster.Status{
+		ID: "n1", ClusterName: "prod", Initialized: true, IsLeader: true, Members: make([]cluster.MemberStatus, 5),
+	})
 	if got, want := told(), "STATUS=n1 of cluster prod: leads; 5 members"; got != want {
 		t.Errorf("told %q, want %q", got, want)
 	}
@@ -57,7 +60,9 @@ func TestNotify(t *testing.T) {
 }
 
 func TestDescribe(t *testing.T) {
-	follower := cluster.Status{ID: "n2", ClusterName: "prod", Initialized: true, Members: make([]cluster.MemberStatus, 3)}
+	follower := cluster.Status{
+		ID: "n2", ClusterName: "prod", Initialized: true, Members: make([]cluster.MemberStatus, 3),
+	}
 	follower.Leader.ID = "n1"
 	sealed := follower
 	sealed.Sealed = true

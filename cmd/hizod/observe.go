@@ -15,8 +15,8 @@ import (
 	"github.com/hizo/hizo/cmd/internal/about"
 )
 
-// observability holds the server for probes and metrics, and the trace exporter. Each is nil if it is
-// not configured.
+// observability holds the server for probes and metrics, and the trace exporter. Each is nil if it
+// is not configured.
 type observability struct {
 	*observe.Server
 	traces *observe.Traces
@@ -33,7 +33,8 @@ func startObserving(cfg *config.Config, log *slog.Logger) (o observability, err 
 			sample = *t.Sample
 		}
 		o.traces, err = observe.NewTraces(context.Background(), observe.TracesConfig{
-			Endpoint: t.Endpoint, Plaintext: t.Plaintext, CAFile: t.CAFile, Sample: sample, Node: cfg.Node, Version: about.Build(), Logger: log,
+			Endpoint: t.Endpoint, Plaintext: t.Plaintext, CAFile: t.CAFile, Sample: sample, Node: cfg.Node,
+			Version: about.Build(), Logger: log,
 		})
 		if err != nil {
 			return o, err
@@ -42,7 +43,9 @@ func startObserving(cfg *config.Config, log *slog.Logger) (o observability, err 
 	if cfg.Observe.Listen == "" {
 		return o, nil
 	}
-	s, err := observe.Listen(observe.Config{Listen: cfg.Observe.Listen, Node: cfg.Node, Version: about.Build(), Logger: log})
+	s, err := observe.Listen(observe.Config{
+		Listen: cfg.Observe.Listen, Node: cfg.Node, Version: about.Build(), Logger: log,
+	})
 	if err != nil {
 		return o, errors.Join(err, o.Close())
 	}

@@ -30,7 +30,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizod/internal/sharefile"
 )
 
-// TestOldData reads what an earlier hizod stored: state, snapshot, log, backup, an encrypted variable and the audit log.
+// TestOldData reads what an earlier hizod stored: state, snapshot, log, backup, an encrypted
+// variable and the audit log.
 //
 // testdata/olddata holds one archive for each tagged release. To add one, build hizo and hizod of
 // that tag and run testdata/olddata/make.sh, which says how. Never replace the archive of a tag.
@@ -71,7 +72,8 @@ func TestPrereleaseDataIsRefused(t *testing.T) {
 		"restore of the backup":      restore.restore(t.Context(), c.nodeConfig(t, c.path("restored")), log),
 		"restore into the directory": recovery.CheckRestorable(c.config.DataDir),
 	} {
-		if text := fmt.Sprint(err); !strings.Contains(text, "`hizo secret export`") || !strings.Contains(text, "`hizo secret import`") {
+		if text := fmt.Sprint(err); !strings.Contains(text, "`hizo secret export`") ||
+			!strings.Contains(text, "`hizo secret import`") {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -107,15 +109,16 @@ type oldCluster struct {
 func unpack(t *testing.T, archive string) *oldCluster {
 	t.Helper()
 	c := &oldCluster{root: t.TempDir()}
-	if out, err := exec.Command("tar", "--extract", "--no-same-owner", "--file", archive, "--directory", c.root).CombinedOutput(); err != nil {
+	if out, err := exec.Command("tar", "--extract", "--no-same-owner", "--file", archive, "--directory",
+		c.root).CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	c.config = c.nodeConfig(t, c.path("nodes", "1", "data"))
 	return c
 }
 
-// nodeConfig configures a node whose clock shows one hour after the cluster was stopped. By the real time, the encrypted variable
-// would expire after a year.
+// nodeConfig configures a node whose clock shows one hour after the cluster was stopped. By the
+// real time, the encrypted variable would expire after a year.
 func (c *oldCluster) nodeConfig(t *testing.T, data string) *config.Config {
 	t.Helper()
 	ports, err := dev.FreePorts(2)
@@ -163,8 +166,8 @@ func (c *oldCluster) text(t *testing.T, name string) string {
 	return strings.TrimSpace(string(b))
 }
 
-// change returns a context for one call that changes something. Its request id has the time of the node's clock, because
-// nodes refuse an id from the future.
+// change returns a context for one call that changes something. Its request id has the time of the
+// node's clock, because nodes refuse an id from the future.
 func (c *oldCluster) change(t *testing.T) context.Context {
 	id := uuid.Must(uuid.NewV7())
 	ms := c.config.Clock().UnixMilli()
@@ -209,7 +212,10 @@ func (c *oldCluster) start(t *testing.T, config *config.Config) *client.Client {
 // client verifies the node by the node's clock: by the real time, its certificate may have expired.
 func (c *oldCluster) client(t *testing.T, config *config.Config, token string) *client.Client {
 	t.Helper()
-	cl, err := client.New(client.Config{Addrs: []string{config.Clients.Listen}, CA: []byte(c.text(t, "ca.pem")), Clock: config.Clock, Token: client.Token(token)})
+	cl, err := client.New(client.Config{
+		Addrs: []string{config.Clients.Listen}, CA: []byte(c.text(t, "ca.pem")), Clock: config.Clock,
+		Token: client.Token(token),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -224,7 +230,9 @@ func (c *oldCluster) login(t *testing.T, config *config.Config, cl *client.Clien
 		s, err := dev.NodeStatus(t.Context(), cl)
 		return err == nil && !s.GetSealed()
 	})
-	login, err := cl.Auth().Login(c.change(t), &hizov1.LoginRequest{User: "admin", Password: []byte(c.text(t, "admin.password"))})
+	login, err := cl.Auth().Login(c.change(t), &hizov1.LoginRequest{
+		User: "admin", Password: []byte(c.text(t, "admin.password")),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -247,13 +255,16 @@ func (c *oldCluster) read(t *testing.T) {
 	c.verifyAudit(t, cl)
 }
 
-// inject logs the workload in. Its policy lets it have the pipeline's variables: a secret's value and an encrypted variable.
+// inject logs the workload in. Its policy lets it have the pipeline's variables: a secret's value
+// and an encrypted variable.
 func (c *oldCluster) inject(t *testing.T, cl *client.Client) {
 	id, err := cl.Identities().CreateSecretID(c.change(t), &hizov1.CreateSecretIDRequest{Workload: "train"})
 	if err != nil {
 		t.Fatal(err)
 	}
-	login, err := cl.Auth().LoginWorkload(c.change(t), &hizov1.LoginWorkloadRequest{Workload: "train", SecretId: id.GetSecretId(), ClientKey: make([]byte, 32)})
+	login, err := cl.Auth().LoginWorkload(c.change(t), &hizov1.LoginWorkloadRequest{
+		Workload: "train", SecretId: id.GetSecretId(), ClientKey: make([]byte, 32),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -299,14 +310,17 @@ func (c *oldCluster) verifyAudit(t *testing.T, cl *client.Client) {
 	}
 }
 
-// restore verifies the backup, makes a new cluster of it and unseals that with the shares of the old operators.
+// restore verifies the backup, makes a new cluster of it and unseals that with the shares of the
+// old operators.
 func (c *oldCluster) restore(t *testing.T) {
 	backups, err := filepath.Glob(c.path("backups", "*"))
 	if err != nil || len(backups) != 1 {
 		t.Fatalf("backups: %q, %v", backups, err)
 	}
 	config := c.nodeConfig(t, t.TempDir())
-	r := parseExample(t, restoreExample, map[string]string{"hizo.hizobackup": backups[0], "trust": c.path("trust")}).Restore
+	r := parseExample(t, restoreExample, map[string]string{
+		"hizo.hizobackup": backups[0], "trust": c.path("trust"),
+	}).Restore
 	r.TrustOutput = c.path("new-trust")
 	r.ShareFile = []string{c.operator(0, "share"), c.operator(2, "share")}
 	r.Identity = []string{c.operator(0, "key"), c.operator(2, "key")}
@@ -330,7 +344,9 @@ func (c *oldCluster) restore(t *testing.T) {
 
 func (c *oldCluster) password(t *testing.T, cl *client.Client, version uint32) string {
 	t.Helper()
-	got, err := cl.Secrets().Reveal(c.change(t), &hizov1.RevealRequest{Vault: "ml", Path: "db", Field: "password", Version: version, Reason: "test"})
+	got, err := cl.Secrets().Reveal(c.change(t), &hizov1.RevealRequest{
+		Vault: "ml", Path: "db", Field: "password", Version: version, Reason: "test",
+	})
 	if err != nil {
 		t.Fatalf("version %d: %v", version, err)
 	}

@@ -17,7 +17,8 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// pgbouncerCmd runs a postgres.Companion. It needs no node and no login. It may be killed at any time.
+// pgbouncerCmd runs a postgres.Companion. It needs no node and no login. It may be killed at any
+// time.
 type pgbouncerCmd struct {
 	Listen   string   `default:":6433" placeholder:"ADDRESS" help:"Where the nodes reach this companion: option auth_file_at of the rotation (default :6433)."`
 	AuthFile string   `required:"" placeholder:"FILE" help:"PgBouncer's auth_file. Its directory must be writable."`
@@ -51,7 +52,8 @@ func (c *pgbouncerCmd) serve(listener net.Listener) error {
 		return err
 	}
 	if key = bytes.TrimSpace(key); len(key) < postgres.CompanionKeySize {
-		return fmt.Errorf("the key in %s has fewer than %d bytes: generate one with `openssl rand -hex 32`", c.KeyFile, postgres.CompanionKeySize)
+		return fmt.Errorf("the key in %s has fewer than %d bytes: generate one with `openssl rand -hex 32`", c.KeyFile,
+			postgres.CompanionKeySize)
 	}
 	authFile, err := filepath.EvalSymlinks(c.AuthFile) // otherwise the link itself would be replaced
 	if err != nil {
@@ -60,7 +62,8 @@ func (c *pgbouncerCmd) serve(listener net.Listener) error {
 	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
 	server := http.Server{
 		ReadTimeout: 10 * time.Second, WriteTimeout: 10 * time.Second, MaxHeaderBytes: 8 << 10,
-		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug), // unauthenticated clients cause these lines; a node reports its own failed handshake
+		// unauthenticated clients cause these lines; a node reports its own failed handshake
+		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 		Handler: &postgres.Companion{
 			AuthFile: authFile, PIDFile: c.PidFile, Roles: c.Roles, Key: secret.Copy(key),
 			Report: func(role string, err error) {

@@ -21,7 +21,8 @@ func TestCompanionSharesItsConnections(t *testing.T) {
 	go func() { _ = (&pgbouncerCmd{AuthFile: file, KeyFile: file, NoTLS: true}).serve(listener) }()
 	responded := func(from string, tries int) (n int) {
 		for range tries {
-			conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}).Dial("tcp", listener.Addr().String())
+			conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}).Dial("tcp",
+				listener.Addr().String())
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -32,7 +33,8 @@ func TestCompanionSharesItsConnections(t *testing.T) {
 		}
 		return n
 	}
-	if greedy, other := responded("127.0.1.1", 100), responded("127.0.2.1", 1); greedy != companionConnections || other != 1 {
+	if greedy, other := responded("127.0.1.1", 100), responded("127.0.2.1", 1); greedy != companionConnections ||
+		other != 1 {
 		t.Errorf("one address holds %d connections, and another gets %d", greedy, other)
 	}
 }

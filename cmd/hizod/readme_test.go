@@ -17,7 +17,8 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// readmePath checks the README's size, and returns the commands of its quick start after `make build`.
+// readmePath checks the README's size, and returns the commands of its quick start after `make
+// build`.
 func readmePath(t *testing.T) (commands []string) {
 	text, err := os.ReadFile("../../README.md")
 	if err != nil {
@@ -66,7 +67,8 @@ func TestFirstWeek(t *testing.T) {
 	}
 	ci := issuertest.New(t)
 	for name, content := range map[string]string{
-		".env": env, "jwks.json": string(ci.JWKS()), "id-token": ci.GitLab("hizo-ci", map[string]any{"iss": "https://gitlab.com"}),
+		".env": env, "jwks.json": string(ci.JWKS()), "id-token": ci.GitLab("hizo-ci",
+			map[string]any{"iss": "https://gitlab.com"}),
 		"train.py": "import os\nprint(','.join(v for k, v in sorted(os.environ.items()) if k.startswith('APP_')))\n",
 	} {
 		if err := os.WriteFile(filepath.Join(project, name), []byte(content), 0o600); err != nil {
@@ -81,7 +83,10 @@ func TestFirstWeek(t *testing.T) {
 	}
 
 	began := time.Now()
-	dev := &devRun{t: t, dir: filepath.Join(dir, "hizo-dev"), cmd: shell("exec " + commands[0]), out: new(bytes.Buffer), done: make(chan error, 1)}
+	dev := &devRun{
+		t: t, dir: filepath.Join(dir, "hizo-dev"), cmd: shell("exec " + commands[0]), out: new(bytes.Buffer),
+		done: make(chan error, 1),
+	}
 	dev.cmd.Stderr = dev.out
 	if err := dev.cmd.Start(); err != nil {
 		t.Fatal(err)
@@ -108,11 +113,15 @@ func TestFirstWeek(t *testing.T) {
 		{"change one value", "printf one | hizo secret set ml/app APP_A=-" + run, "\none" + values + "\n$"},
 		{"add one", "printf new | hizo secret set ml/app APP_M=-" + run, "\none" + values + ",new\n$"},
 		{"list names", "hizo secret fields ml/app", `^FIELD\n(APP_[A-M]\n){13}$`},
-		{"compare environments", "! hizo secret diff ml/app ml/app-prod --check", `\nAPP_A +differs .*\n(APP_. +same .*\n){11}APP_M +missing +value A +-\n$`},
+		{
+			"compare environments", "! hizo secret diff ml/app ml/app-prod --check",
+			`\nAPP_A +differs .*\n(APP_. +same .*\n){11}APP_M +missing +value A +-\n$`,
+		},
 		{"let a colleague run", `echo a-long-password-of-hers | hizo user create carol --password-stdin
 			hizo pipeline allow ml/app user/carol
 			HIZO_TOKEN_FILE=carol.token
-			echo a-long-password-of-hers | hizo login --user carol --password-stdin` + run + "\n! hizo secret export ml/app 2>&1",
+			echo a-long-password-of-hers | hizo login --user carol --password-stdin` + run +
+			"\n! hizo secret export ml/app 2>&1",
 			"\none" + values + ",new\nhizo: permission denied: user/carol cannot reveal"},
 		{"use in CI", `hizo workload create ci
 			hizo pipeline identity add ml/app-prod ci

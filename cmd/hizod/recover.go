@@ -73,14 +73,16 @@ func (c *recoverCmd) recover(ctx context.Context, cfg *config.Config, log *slog.
 	if c.Confirm != plan.Code {
 		printPlan(out, o.State, plan)
 		if c.Confirm != "" {
-			return fmt.Errorf("--confirm %s belongs to another plan: nothing was changed; use the code of the plan above", c.Confirm)
+			return fmt.Errorf(
+				"--confirm %s belongs to another plan: nothing was changed; use the code of the plan above", c.Confirm)
 		}
 		return nil
 	}
 	if err := o.Apply(ctx, plan, time.Now()); err != nil {
 		return err
 	}
-	fmt.Fprintf(out, "%s is the only voter of %s now, with its log up to entry %d.\n", o.State.Node, o.State.ClusterName, o.State.LastIndex)
+	fmt.Fprintf(out, "%s is the only voter of %s now, with its log up to entry %d.\n", o.State.Node,
+		o.State.ClusterName, o.State.LastIndex)
 	return c.printNextSteps(out, c.GiveUp)
 }
 
@@ -91,7 +93,9 @@ type finisher interface {
 
 // finish completes an interrupted recovery, which may have started days ago. The nodes that were
 // declared lost must still be unreachable.
-func (c *recoverCmd) finish(ctx context.Context, o finisher, plan *recovery.Plan, begun fsm.Recovered, out io.Writer) error {
+func (c *recoverCmd) finish(
+	ctx context.Context, o finisher, plan *recovery.Plan, begun fsm.Recovered, out io.Writer,
+) error {
 	if err := checkUnreachable(ctx, plan); err != nil {
 		return fmt.Errorf("a recovery was begun here and is not finished: %w. If those nodes are a cluster again without this node, "+
 			"wipe this node and let it join as a new one", err)
@@ -99,16 +103,20 @@ func (c *recoverCmd) finish(ctx context.Context, o finisher, plan *recovery.Plan
 	switch c.Confirm {
 	case plan.Code:
 	case "":
-		fmt.Fprintf(out, "A recovery of this node was begun %s by %s (%s) and is not finished; until it is, hizod does not start.\n",
+		fmt.Fprintf(out,
+			"A recovery of this node was begun %s by %s (%s) and is not finished; until it is, hizod does not start.\n",
 			time.UnixMilli(begun.At).UTC().Format(time.RFC3339), begun.By, begun.Reason)
 		for _, m := range plan.Lost {
 			fmt.Fprintf(out, "  given up     %-10s %s\n", m.ID, m.PeerAddr)
 		}
-		fmt.Fprintln(out, "If one of them has come back since, stop it permanently. If they are a cluster again without this node, wipe this one instead and let it")
-		fmt.Fprintf(out, "join as a new one. To finish the recovery: hizod recover --config FILE --confirm %s\n", plan.Code)
+		fmt.Fprintln(out,
+			"If one of them has come back since, stop it permanently. If they are a cluster again without this node, wipe this one instead and let it")
+		fmt.Fprintf(out, "join as a new one. To finish the recovery: hizod recover --config FILE --confirm %s\n",
+			plan.Code)
 		return nil
 	default:
-		return fmt.Errorf("--confirm %s belongs to another plan than the one that was begun: nothing was changed", c.Confirm)
+		return fmt.Errorf("--confirm %s belongs to another plan than the one that was begun: nothing was changed",
+			c.Confirm)
 	}
 	if err := o.Finish(ctx, c.Confirm); err != nil {
 		return err
@@ -131,7 +139,8 @@ func (c *recoverCmd) printState(o *recovery.Offline, out io.Writer) error {
 		fmt.Fprintf(out, "member    %-10s %s\n", m.ID, m.PeerAddr)
 	}
 	fmt.Fprintf(out, "report    %s\n\n", report)
-	fmt.Fprintln(out, "Nothing was changed. Do this on every node that is left, and recover on the one whose log ends at the highest term,")
+	fmt.Fprintln(out,
+		"Nothing was changed. Do this on every node that is left, and recover on the one whose log ends at the highest term,")
 	fmt.Fprintln(out, "then the highest entry, with the reports of the others:")
 	fmt.Fprintln(out, "  hizod recover --config FILE --report REPORT... --give-up NODE... --by NAME --reason TEXT")
 	return nil
@@ -171,9 +180,9 @@ func readReport(path string) (string, error) {
 	return "", fmt.Errorf("%s holds no report: save the output of `hizod recover` on the other node in it", path)
 }
 
-// checkUnreachable returns an error if a node that is declared lost accepts connections. It could form a quorum
-// with others, which would result in two clusters with the same name. A new, empty node at the old
-// address also accepts connections, and must be stopped too.
+// checkUnreachable returns an error if a node that is declared lost accepts connections. It could
+// form a quorum with others, which would result in two clusters with the same name. A new, empty
+// node at the old address also accepts connections, and must be stopped too.
 func checkUnreachable(ctx context.Context, plan *recovery.Plan) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -205,9 +214,11 @@ func checkUnreachable(ctx context.Context, plan *recovery.Plan) error {
 
 // printPlan prints the plan and the data loss that it implies.
 func printPlan(out io.Writer, f recovery.NodeState, plan *recovery.Plan) {
-	fmt.Fprintf(out, "This node, %s, continues alone with its log up to entry %d of term %d.\n", f.Node, f.LastIndex, f.LastTerm)
+	fmt.Fprintf(out, "This node, %s, continues alone with its log up to entry %d of term %d.\n", f.Node,
+		f.LastIndex, f.LastTerm)
 	for _, s := range plan.Survivors {
-		fmt.Fprintf(out, "  comes back   %-10s its log ends at entry %d of term %d (report of %s)\n", s.ID, s.LastIndex, s.LastTerm, s.At.UTC().Format(time.RFC3339))
+		fmt.Fprintf(out, "  comes back   %-10s its log ends at entry %d of term %d (report of %s)\n", s.ID, s.LastIndex,
+			s.LastTerm, s.At.UTC().Format(time.RFC3339))
 	}
 	for _, m := range plan.Lost {
 		fmt.Fprintf(out, "  given up     %-10s %s\n", m.ID, m.PeerAddr)

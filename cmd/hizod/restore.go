@@ -80,7 +80,8 @@ func (c *restoreCmd) restore(ctx context.Context, cfg *config.Config, log *slog.
 		return err
 	}
 	h := report.Header
-	fmt.Fprintf(os.Stderr, "The backup is verified: cluster %s %s, made %s, %d audit records.\n", h.Cluster, h.Name, audit.TimeText(report.Time), h.Records)
+	fmt.Fprintf(os.Stderr, "The backup is verified: cluster %s %s, made %s, %d audit records.\n", h.Cluster, h.Name,
+		audit.TimeText(report.Time), h.Records)
 	if err := os.MkdirAll(cfg.DataDir, 0o700); err != nil {
 		return fmt.Errorf("data_dir: %w", err)
 	}
@@ -106,7 +107,10 @@ func (c *restoreCmd) restore(ctx context.Context, cfg *config.Config, log *slog.
 	done, err := recovery.Restore(ctx, cluster.Config{
 		ID: cfg.Node, DataDir: cfg.DataDir, AdvertisePeer: cfg.Peers.Advertise, AdvertiseClient: cfg.Clients.Advertise,
 		Seal: s, Development: cfg.Development, Clock: cfg.Clock, Logger: log,
-	}, recovery.RestoreRequest{Open: open, Digest: report.Digest, Seed: seed, Shares: who, Checkpoint: outside, Waiver: c.Waive, ConfirmedTime: stated})
+	}, recovery.RestoreRequest{
+		Open: open, Digest: report.Digest, Seed: seed, Shares: who, Checkpoint: outside, Waiver: c.Waive,
+		ConfirmedTime: stated,
+	})
 	if err != nil {
 		return err
 	}
@@ -121,8 +125,8 @@ func (c *restoreCmd) trust() (audit.Trust, error) {
 	return audit.ParseTrust(string(text))
 }
 
-// readCheckpoint reads the external checkpoint that the backup's audit log is compared with. It returns
-// nil if none is given.
+// readCheckpoint reads the external checkpoint that the backup's audit log is compared with. It
+// returns nil if none is given.
 func (c *restoreCmd) readCheckpoint(trust audit.Trust) (*recovery.Head, error) {
 	if c.Checkpoint == "" {
 		return nil, nil
@@ -151,11 +155,12 @@ func (c *restoreCmd) statedTime() (time.Time, error) {
 			return t, nil
 		}
 	}
-	return time.Time{}, errors.New("--time: write a time with its zone, such as 2026-11-24T03:00Z or 2026-11-24T04:00+01:00")
+	return time.Time{}, errors.New(
+		"--time: write a time with its zone, such as 2026-11-24T03:00Z or 2026-11-24T04:00+01:00")
 }
 
-// checkTime shows the time at which the cluster will continue. It returns an error if that time looks wrong and --time does not
-// confirm it.
+// checkTime shows the time at which the cluster will continue. It returns an error if that time
+// looks wrong and --time does not confirm it.
 func checkTime(now time.Time, h backup.Header, outside *recovery.Head, stated time.Time) error {
 	t, err := recovery.CheckRestoreTime(now, h.Created, outside, stated)
 	age := recovery.FormatDuration(t.Age) + " old"
@@ -181,7 +186,8 @@ func (c *restoreCmd) findBackup(ctx context.Context, cfg *config.Config) (func()
 		return nil, err
 	}
 	if destination == nil {
-		return nil, fmt.Errorf("backup: the file %s does not exist, and the configuration names no backup destination", c.Backup)
+		return nil, fmt.Errorf("backup: the file %s does not exist, and the configuration names no backup destination",
+			c.Backup)
 	}
 	return func() (io.ReadCloser, error) { return destination.Open(ctx, c.Backup) }, nil
 }
@@ -296,7 +302,9 @@ func (c *restoreCmd) printResult(cfg *config.Config, trust audit.Trust, done rec
 		}
 	}
 	if done.Lost > 0 {
-		fmt.Fprintf(os.Stderr, "%d audit records that the checkpoint covers are not in this backup; the audit log says so in record %d.\n", done.Lost, done.Record)
+		fmt.Fprintf(os.Stderr,
+			"%d audit records that the checkpoint covers are not in this backup; the audit log says so in record %d.\n",
+			done.Lost, done.Record)
 	}
 	fmt.Fprintf(os.Stderr, `Restored into %s. The cluster begins again with this node alone:
   1. start it: hizod server --config %s

@@ -15,8 +15,8 @@ import (
 	"github.com/hizo/hizo/cluster/target/servertest"
 )
 
-// The process that leads is killed while PostgreSQL is changing the password: another one finishes that rotation, which
-// is the only one, and its value logs in.
+// The process that leads is killed while PostgreSQL is changing the password: another one finishes
+// that rotation, which is the only one, and its value logs in.
 func TestLeaderProcessKilledDuringRotation(t *testing.T) {
 	t.Parallel()
 	needs(t, "software")
@@ -56,7 +56,8 @@ func TestLeaderProcessKilledDuringRotation(t *testing.T) {
 	of := &hizov1.RotationRequest{Vault: "ml", Path: "db"}
 	must(c.Rotations().Run(ctx, of))
 	await(t, "the change to wait in PostgreSQL", func() bool {
-		return pg.Query(t, "SELECT count(*)::text FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND query LIKE 'ALTER%'")[0] != "0"
+		return pg.Query(t,
+			"SELECT count(*)::text FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND query LIKE 'ALTER%'")[0] != "0"
 	})
 	status, err := c.Cluster().Status(ctx, &hizov1.StatusRequest{})
 	if err != nil {

@@ -51,7 +51,8 @@ func openNodeSeal(cfg *config.Config, log *slog.Logger) (seal.Seal, error) {
 	return s, err
 }
 
-// writeIdentity writes the identity file. Call it only after package cluster has accepted the seal for this data_dir.
+// writeIdentity writes the identity file. Call it only after package cluster has accepted the seal
+// for this data_dir.
 func writeIdentity(dataDir string, s seal.Seal) error {
 	fp, err := seal.Fingerprint(s.Identity())
 	if err != nil {

@@ -18,7 +18,8 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// tokenNode is the only node of a stopped development cluster, with package quirktest in front of its token.
+// tokenNode is the only node of a stopped development cluster, with package quirktest in front of
+// its token.
 type tokenNode struct {
 	t            *testing.T
 	module       *quirktest.Module
@@ -104,7 +105,8 @@ func TestTokenFaults_Slow(t *testing.T) {
 	n.must(err)
 	n.conf = other.Conf
 	n.fails("connect the node's own HSM", "server", "identity", "recover")
-	if made, _ := filepath.Glob(filepath.Join(filepath.Dir(other.Conf), "tokens/*/*-*.object")); len(made) > 0 || n.read(identity) != fp {
+	if made, _ := filepath.Glob(filepath.Join(filepath.Dir(other.Conf), "tokens/*/*-*.object")); len(made) > 0 ||
+		n.read(identity) != fp {
 		t.Errorf("keys %v were made, or the identity file was overwritten", made)
 	}
 	n.conf = own
@@ -149,7 +151,8 @@ func TestTokenThatOnlySignsGetsNothing(t *testing.T) {
 	for _, join := range []string{"", "join: {token_file: /run/hizo/join-token}\n"} {
 		data := t.TempDir()
 		n.config = join + strings.NewReplacer("/var/lib/hizo", data, "/usr/lib/softhsm/libsofthsm2.so", n.module.Path,
-			"/run/hizo/pin", token.PINFile, "7300", fmt.Sprint(ports[0]), "7301", fmt.Sprint(ports[1])).Replace(goodConfig)
+			"/run/hizo/pin", token.PINFile, "7300", fmt.Sprint(ports[0]), "7301",
+			fmt.Sprint(ports[1])).Replace(goodConfig)
 		n.fails("it lacks HMAC-SHA-256", "server", "identity")
 		if files, err := os.ReadDir(data); err != nil || len(files) > 0 {
 			t.Errorf("data_dir has %v, %v", files, err)
@@ -157,10 +160,12 @@ func TestTokenThatOnlySignsGetsNothing(t *testing.T) {
 	}
 }
 
-// New keys would look like success, take room in the TPM, and stand in the place of the state file that has to come back.
+// New keys would look like success, take room in the TPM, and stand in the place of the state file
+// that has to come back.
 func TestMemberWithoutItsTPMFileGetsNoNewKeys(t *testing.T) {
 	data := t.TempDir()
-	n := &tokenNode{t: t, config: fmt.Sprintf(`{node: n1, data_dir: %q, peers: {listen: "127.0.0.1:7301"}, clients: {listen: "127.0.0.1:7300"},
+	n := &tokenNode{t: t,
+		config: fmt.Sprintf(`{node: n1, data_dir: %q, peers: {listen: "127.0.0.1:7301"}, clients: {listen: "127.0.0.1:7300"},
   seal: {type: tpm, tpm: {device: /nonexistent}}}`, data)}
 	n.must(os.MkdirAll(filepath.Join(data, "snapshots", "1"), 0o700))
 	n.must(os.WriteFile(filepath.Join(data, "raft.db"), nil, 0o600))

@@ -27,7 +27,8 @@ import (
 	"github.com/hizo/hizo/transport"
 )
 
-// closeTimeout is the time limit for each step when the node stops: transferring leadership, and finishing calls.
+// closeTimeout is the time limit for each step when the node stops: transferring leadership, and
+// finishing calls.
 const closeTimeout = 5 * time.Second
 
 type serverCmd struct {
@@ -46,8 +47,9 @@ func (c *serverCmd) Run() error {
 	return serve(ctx, cfg, cfg.Log.NewLogger(os.Stderr))
 }
 
-// serve runs one node. Its parts start in this order, because each needs the ones before it, and stop in the reverse order:
-// the port for probes, the seal, the peers' port, the node, the clients' port.
+// serve runs one node. Its parts start in this order, because each needs the ones before it, and
+// stop in the reverse order: the port for probes, the seal, the peers' port, the node, the clients'
+// port.
 func serve(ctx context.Context, cfg *config.Config, log *slog.Logger) (err error) {
 	if err := hardenProcess(cfg.MemoryLock); err != nil {
 		return err
@@ -123,10 +125,12 @@ func serve(ctx context.Context, cfg *config.Config, log *slog.Logger) (err error
 		if err := boot.write(cfg, node.Keys().ServingKey()); err != nil {
 			return err
 		}
-		log.Info("this node waits to be initialized: hizo cluster init --bootstrap FILE", "file", boot.path, "identity_sha256", fp)
+		log.Info("this node waits to be initialized: hizo cluster init --bootstrap FILE", "file", boot.path,
+			"identity_sha256", fp)
 	}
 	serving := api.Config{
-		Node: node, BootstrapToken: boot.token, Development: cfg.Development, Clock: cfg.Clock, Logger: log, Version: about.Build(), Rotations: rotations, Leases: leases, Sinks: sinks,
+		Node: node, BootstrapToken: boot.token, Development: cfg.Development, Clock: cfg.Clock, Logger: log,
+		Version: about.Build(), Rotations: rotations, Leases: leases, Sinks: sinks,
 		Metrics: metrics,
 	}
 	if backups != nil {
@@ -176,7 +180,8 @@ func serve(ctx context.Context, cfg *config.Config, log *slog.Logger) (err error
 	closing, stop := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer stop()
 	if node.IsLeader() {
-		// Transfer leadership while the clients' port is still open, so that new calls learn which node is the new leader.
+		// Transfer leadership while the clients' port is still open, so that new calls learn which
+		// node is the new leader.
 		_ = node.TransferLeadership(closing, "") // logs a failure itself, and the node stops anyway
 	}
 	srv.Shutdown(closing)
@@ -187,7 +192,8 @@ func serve(ctx context.Context, cfg *config.Config, log *slog.Logger) (err error
 	return context.Cause(running)
 }
 
-// listenClients opens the clients' port. With clients.splice, a follower passes its connections on to the leader.
+// listenClients opens the clients' port. With clients.splice, a follower passes its connections on
+// to the leader.
 func listenClients(cfg *config.Config, log *slog.Logger, node *cluster.Node, mux *transport.Mux) (net.Listener, error) {
 	l, err := net.Listen("tcp", cfg.Clients.Listen)
 	if err != nil {
@@ -201,7 +207,9 @@ func listenClients(cfg *config.Config, log *slog.Logger, node *cluster.Node, mux
 
 // forwardToLeader passes the connections of a listener on to the leader while this node follows.
 func forwardToLeader(l net.Listener, log *slog.Logger, node *cluster.Node, mux *transport.Mux) net.Listener {
-	return transport.NewSplicer(l, transport.SpliceConfig{Mux: mux, Leader: node.ProxyTarget, Changed: node.LeaderChanged, Logger: log})
+	return transport.NewSplicer(l, transport.SpliceConfig{
+		Mux: mux, Leader: node.ProxyTarget, Changed: node.LeaderChanged, Logger: log,
+	})
 }
 
 // joinCluster waits for the file with the join token and tries to join until this node is a member.
@@ -226,7 +234,8 @@ func joinCluster(ctx context.Context, cfg *config.Config, log *slog.Logger, node
 			tried := sha256.Sum256(token.Reveal())
 			token.Wipe()
 			if err == nil {
-				log.Info("joined; next, a SecurityEngineer approves this node: hizo cluster approve NODE", "node", cfg.Node, "key_sha256", fp)
+				log.Info("joined; next, a SecurityEngineer approves this node: hizo cluster approve NODE", "node",
+					cfg.Node, "key_sha256", fp)
 				return nil
 			}
 			if ctx.Err() != nil || errors.Is(err, cluster.ErrAlreadyInitialized) {
@@ -238,7 +247,8 @@ func joinCluster(ctx context.Context, cfg *config.Config, log *slog.Logger, node
 			// Log each error once for each token, because this repeats five times a second.
 			if now := string(tried[:]) + err.Error(); now != warned {
 				warned = now
-				log.Warn("joining failed; trying again, also when the file changes", "token_file", cfg.Join.TokenFile, "error", err)
+				log.Warn("joining failed; trying again, also when the file changes", "token_file",
+					cfg.Join.TokenFile, "error", err)
 			}
 		}
 		select {
@@ -257,7 +267,10 @@ type bootstrapFile struct {
 }
 
 func (b *bootstrapFile) write(cfg *config.Config, key [32]byte) error {
-	f := bootstrap.File{Node: cfg.Node, Address: cfg.Clients.Advertise, KeySHA256: hex.EncodeToString(key[:]), Token: bootstrap.NewToken()}
+	f := bootstrap.File{
+		Node: cfg.Node, Address: cfg.Clients.Advertise, KeySHA256: hex.EncodeToString(key[:]),
+		Token: bootstrap.NewToken(),
+	}
 	b.token = f.Token
 	return f.Write(b.path)
 }

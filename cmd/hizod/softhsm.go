@@ -45,7 +45,8 @@ func (c *softhsmCmd) provision() (softhsm.Token, error) {
 	case cfg.Seal.Type != "pkcs11" || p.TokenLabel == "":
 		return softhsm.Token{}, errors.New("the configuration names no token: set seal.pkcs11.token_label")
 	case filepath.Base(p.Module) != "libsofthsm2.so":
-		return softhsm.Token{}, fmt.Errorf("seal.pkcs11.module: %s is not SoftHSM2: create the token with the tools of that module's vendor", p.Module)
+		return softhsm.Token{},
+			fmt.Errorf("seal.pkcs11.module: %s is not SoftHSM2: create the token with the tools of that module's vendor", p.Module)
 	}
 	file, err := seal.ReadSecretFile(p.PINFile)
 	if err != nil {

@@ -30,7 +30,8 @@ func (c *tpmCmd) load() (node string, _ tpm.Config, _ error) {
 		return "", tpm.Config{}, err
 	}
 	if cfg.Seal.Type != "tpm" {
-		return "", tpm.Config{}, fmt.Errorf("%s has seal.type %s: set it to tpm, on a node that has not joined a cluster yet", c.Config, cfg.Seal.Type)
+		return "", tpm.Config{}, fmt.Errorf(
+			"%s has seal.type %s: set it to tpm, on a node that has not joined a cluster yet", c.Config, cfg.Seal.Type)
 	}
 	if err := cfg.CheckTPMOfMember(); err != nil {
 		return "", tpm.Config{}, err
@@ -82,7 +83,8 @@ func (*tpmBootStateCmd) Run(parent *tpmCmd) error {
 	}
 	for _, pcr := range cfg.Boot.PCRs {
 		if state[pcr] == [32]byte{} {
-			fmt.Fprintf(os.Stderr, "hizod: warning: nothing was measured into PCR %d, so it says nothing about what has booted\n", pcr)
+			fmt.Fprintf(os.Stderr,
+				"hizod: warning: nothing was measured into PCR %d, so it says nothing about what has booted\n", pcr)
 		}
 	}
 	fmt.Println(state)
@@ -112,7 +114,8 @@ func (c *tpmApproveCmd) Run() error {
 	defer text.Wipe()
 	key, ok := config.KeyFromPEM(text.Reveal(), x509.ParsePKCS8PrivateKey).(*ecdsa.PrivateKey)
 	if !ok {
-		return fmt.Errorf("--key: %s is not an unencrypted private P-256 key in PEM; docs/tpm.md shows how to generate one", c.Key)
+		return fmt.Errorf(
+			"--key: %s is not an unencrypted private P-256 key in PEM; docs/tpm.md shows how to generate one", c.Key)
 	}
 	line, err := tpm.Approve(key, state)
 	if err != nil {
@@ -142,6 +145,7 @@ func (c *tpmRemoveCmd) Run(parent *tpmCmd) error {
 	if err := tpm.Remove(cfg); err != nil {
 		return err
 	}
-	fmt.Printf("This TPM has no keys of node %s any more. Delete the node's data directory before it joins again.\n", node)
+	fmt.Printf("This TPM has no keys of node %s any more. Delete the node's data directory before it joins again.\n",
+		node)
 	return nil
 }

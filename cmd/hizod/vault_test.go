@@ -14,7 +14,8 @@ import (
 	"github.com/hizo/hizo/transport"
 )
 
-// askAsVault has curl call each node of a development cluster with vault.env. It follows no redirect, and verifies the address.
+// askAsVault has curl call each node of a development cluster with vault.env. It follows no
+// redirect, and verifies the address.
 func askAsVault(t *testing.T, dir string) {
 	t.Helper()
 	testenv.Programs(t, "curl")
@@ -25,7 +26,8 @@ func askAsVault(t *testing.T, dir string) {
 	}
 	const script = `. "$1/vault.env" && curl -sS --noproxy '*' --cacert "$VAULT_CACERT" -H "X-Vault-Token: $VAULT_TOKEN" "${2:-$VAULT_ADDR}/v1/sys/mounts"`
 	for _, url := range []string{"", "https://" + plan.Nodes[1].Vault, "https://" + plan.Nodes[2].Vault} {
-		if out, err := exec.Command("sh", "-c", script, "sh", dir, url).CombinedOutput(); err != nil || !strings.Contains(string(out), `"ml/"`) {
+		if out, err := exec.Command("sh", "-c", script, "sh", dir, url).CombinedOutput(); err != nil ||
+			!strings.Contains(string(out), `"ml/"`) {
 			t.Errorf("Vault's API at %q: %v: %s", url, err, out)
 		}
 	}
@@ -60,7 +62,10 @@ func TestVaultAPIConfig(t *testing.T) {
 func TestDevelopmentRedirectsOnlyAtTheClientsPort(t *testing.T) {
 	cfg := &config.Config{Development: true, VaultAPI: &config.VaultAPI{Listen: "127.0.0.1:3"}}
 	cfg.Clients.Listen = "127.0.0.1:2"
-	for at, want := range map[net.Addr]bool{&net.TCPAddr{Port: 2}: true, &net.TCPAddr{Port: 3}: false, &net.UnixAddr{Name: transport.ForwardedNetwork}: false} {
+	for at, want := range map[net.Addr]bool{
+		&net.TCPAddr{Port: 2}: true, &net.TCPAddr{Port: 3}: false,
+		&net.UnixAddr{Name: transport.ForwardedNetwork}: false,
+	} {
 		if got := vaultOptions(cfg).Redirect(at); got != want {
 			t.Errorf("redirects at %s: %t", at, got)
 		}

@@ -30,7 +30,8 @@ func newWeb(ctx context.Context, cfg *config.Config, s seal.Seal, log *slog.Logg
 	if cfg.Web.Certificate != "" {
 		key, err := webKey(ctx, s, cfg.DataDir)
 		if errors.Is(err, seal.ErrAuth) { // no restart would help, and the cluster needs this node's vote
-			log.Error("the web UI has no key; delete the file, and get a new certificate with `hizod web-request`", "error", err)
+			log.Error("the web UI has no key; delete the file, and get a new certificate with `hizod web-request`",
+				"error", err)
 			conf.Certificate = func() (*tls.Certificate, error) { return nil, err }
 			return conf, nil
 		}
@@ -44,7 +45,9 @@ func newWeb(ctx context.Context, cfg *config.Config, s seal.Seal, log *slog.Logg
 }
 
 // serveWeb serves browsers in the background, and calls ended when a listener ends.
-func serveWeb(cfg *config.Web, log *slog.Logger, node *cluster.Node, mux *transport.Mux, srv *api.Server, ended func(error)) error {
+func serveWeb(
+	cfg *config.Web, log *slog.Logger, node *cluster.Node, mux *transport.Mux, srv *api.Server, ended func(error),
+) error {
 	if cfg == nil {
 		return mux.Browsers().Close()
 	}
@@ -60,7 +63,9 @@ func serveWeb(cfg *config.Web, log *slog.Logger, node *cluster.Node, mux *transp
 		return id, ""
 	}
 	leaderless := func() bool { _, known := node.Leader(); return !known }
-	l = transport.NewSplicer(l, transport.SpliceConfig{Mux: mux, Browsers: true, Leader: leader, Leaderless: leaderless, Changed: node.LeaderChanged, Logger: log})
+	l = transport.NewSplicer(l, transport.SpliceConfig{
+		Mux: mux, Browsers: true, Leader: leader, Leaderless: leaderless, Changed: node.LeaderChanged, Logger: log,
+	})
 	go func() { ended(srv.ServeWeb(l)) }()
 	go func() { ended(srv.ServeWeb(mux.Browsers())) }()
 	return nil

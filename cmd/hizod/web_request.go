@@ -56,7 +56,9 @@ func (c *webRequestCmd) print(out io.Writer) error {
 	if err != nil {
 		return err
 	}
-	der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{Subject: pkix.Name{CommonName: cfg.Web.Host()}, DNSNames: []string{cfg.Web.Host()}}, key)
+	der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{
+		Subject: pkix.Name{CommonName: cfg.Web.Host()}, DNSNames: []string{cfg.Web.Host()},
+	}, key)
 	if err != nil {
 		return err
 	}
@@ -109,7 +111,8 @@ func (w *webCertificate) get() (*tls.Certificate, error) {
 		w.problem = ""
 	} else if w.problem != err.Error() {
 		w.problem = err.Error()
-		w.log.Warn("web.certificate can't be used; `hizod web-request` prints the request for your CA", "file", w.Certificate, "error", err)
+		w.log.Warn("web.certificate can't be used; `hizod web-request` prints the request for your CA", "file",
+			w.Certificate, "error", err)
 	}
 	if w.good == nil {
 		return nil, err
@@ -141,7 +144,8 @@ func (w *webCertificate) read() error {
 		return err
 	}
 	if now := time.Now(); w.good != nil && (now.Before(cert.Leaf.NotBefore) || now.After(cert.Leaf.NotAfter)) {
-		return fmt.Errorf("the certificate is valid only from %s to %s", cert.Leaf.NotBefore.Format(time.RFC3339), cert.Leaf.NotAfter.Format(time.RFC3339))
+		return fmt.Errorf("the certificate is valid only from %s to %s", cert.Leaf.NotBefore.Format(time.RFC3339),
+			cert.Leaf.NotAfter.Format(time.RFC3339))
 	}
 	w.text, w.good = text, cert
 	w.log.Info("the web UI has a certificate", "name", w.Name, "expires", cert.Leaf.NotAfter)

@@ -49,7 +49,8 @@ func TestWebConfig(t *testing.T) {
 	}
 }
 
-// OpenSSL is the company's CA here. The node is not initialized, so it serves the login page itself.
+// OpenSSL is the company's CA here. The node is not initialized, so it serves the login page
+// itself.
 func TestWebWithTheCompanysCertificate(t *testing.T) {
 	testenv.Programs(t, "openssl")
 	dir := t.TempDir()
@@ -70,7 +71,9 @@ func TestWebWithTheCompanysCertificate(t *testing.T) {
 	ports, err := dev.FreePorts(3)
 	must(err)
 	path := filepath.Join(dir, "config.yaml")
-	must(os.WriteFile(path, fmt.Appendf(nil, `{node: n1, data_dir: %[1]s/data, seal: {type: software}, disk: {reserve_mib: 0}, peers: {listen: '127.0.0.1:%[2]d'},
+	must(os.WriteFile(path,
+		fmt.Appendf(nil,
+			`{node: n1, data_dir: %[1]s/data, seal: {type: software}, disk: {reserve_mib: 0}, peers: {listen: '127.0.0.1:%[2]d'},
 clients: {listen: '127.0.0.1:%[3]d'}, web: {listen: '127.0.0.1:%[4]d', name: hizo.example, certificate: %[1]s/web.pem}}`, dir, ports[0], ports[1], ports[2]), 0o600))
 	var request bytes.Buffer
 	must((&webRequestCmd{Config: path}).print(&request))
@@ -89,10 +92,11 @@ clients: {listen: '127.0.0.1:%[3]d'}, web: {listen: '127.0.0.1:%[4]d', name: hiz
 	defer func() { stop(); must(<-ended) }()
 	browser := &http.Client{Transport: &http.Transport{
 		DisableKeepAlives: true, ForceAttemptHTTP2: true,
-		TLSClientConfig: &tls.Config{RootCAs: roots, GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			t.Error("the port asks for a client certificate")
-			return &tls.Certificate{}, nil
-		}},
+		TLSClientConfig: &tls.Config{RootCAs: roots,
+			GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+				t.Error("the port asks for a client certificate")
+				return &tls.Certificate{}, nil
+			}},
 		DialContext: func(context.Context, string, string) (net.Conn, error) {
 			for end := time.Now().Add(time.Minute); ; time.Sleep(20 * time.Millisecond) {
 				if conn, err := net.Dial("tcp", cfg.Web.Listen); err == nil || time.Now().After(end) {
@@ -113,7 +117,8 @@ clients: {listen: '127.0.0.1:%[3]d'}, web: {listen: '127.0.0.1:%[4]d', name: hiz
 		got, err := browser.Get("https://hizo.example/login")
 		must(err)
 		got.Body.Close()
-		if serial := got.TLS.PeerCertificates[0].SerialNumber.Int64(); got.StatusCode != http.StatusOK || got.ProtoMajor != 2 || serial != step.serial {
+		if serial := got.TLS.PeerCertificates[0].SerialNumber.Int64(); got.StatusCode != http.StatusOK ||
+			got.ProtoMajor != 2 || serial != step.serial {
 			t.Errorf("after %s: %s %s with certificate %d", step.script, got.Proto, got.Status, serial)
 		}
 	}
@@ -133,7 +138,8 @@ func TestWebWithUnusableFiles(t *testing.T) {
 		}
 	}
 	log := slog.New(slog.DiscardHandler)
-	cfg, err := config.Parse(fmt.Appendf(nil, `{node: n1, data_dir: %[1]s, seal: {type: software}, peers: {listen: 'a:1'}, clients: {listen: 'a:2'},
+	cfg, err := config.Parse(fmt.Appendf(nil,
+		`{node: n1, data_dir: %[1]s, seal: {type: software}, peers: {listen: 'a:1'}, clients: {listen: 'a:2'},
 web: {listen: ':3', name: hizo.example, certificate: %[1]s/web.pem}}`, t.TempDir()))
 	must(err)
 	s, err := openNodeSeal(cfg, log)

@@ -70,7 +70,8 @@ func openScratchSeal(cfg config.Seal) (s seal.Seal, remove func() error, err err
 	case "pkcs11":
 		p := cfg.PKCS11
 		scratch, err := pkcs11.NewScratch(pkcs11.Config{
-			Module: p.Module, TokenLabel: p.TokenLabel, TokenSerial: p.TokenSerial, PINFile: p.PINFile, RefusalFile: cfg.RefusalFile,
+			Module: p.Module, TokenLabel: p.TokenLabel, TokenSerial: p.TokenSerial, PINFile: p.PINFile,
+			RefusalFile: cfg.RefusalFile,
 		})
 		if err != nil {
 			return nil, nil, err
@@ -169,20 +170,25 @@ func leaseUsers() map[string]target.Users {
 	}
 }
 
-// newLeases returns the engine that creates users for leases, and drops them while this node is the leader.
+// newLeases returns the engine that creates users for leases, and drops them while this node is the
+// leader.
 func newLeases(log *slog.Logger) *lease.Engine {
 	return lease.New(lease.Config{Users: leaseUsers(), Logger: log})
 }
 
 // openNode starts the node.
-func openNode(cfg *config.Config, log *slog.Logger, metrics prometheus.Registerer, s seal.Seal, dir *cluster.Directory, mux *transport.Mux, tasks ...cluster.LeaderTask) (*cluster.Node, error) {
+func openNode(
+	cfg *config.Config, log *slog.Logger, metrics prometheus.Registerer, s seal.Seal, dir *cluster.Directory,
+	mux *transport.Mux, tasks ...cluster.LeaderTask,
+) (*cluster.Node, error) {
 	conf := cluster.Config{
 		ID: cfg.Node, DataDir: cfg.DataDir,
 		AdvertisePeer: cfg.Peers.Advertise, AdvertiseClient: cfg.Clients.Advertise, ClientNames: cfg.Clients.Names,
 		Seal: s, Directory: dir, Transport: mux,
 		PreferredLeader: cfg.Raft.PreferredLeader,
-		Profile:         cluster.Profile(cfg.Raft.Profile), SnapshotBytes: int64(cfg.Raft.SnapshotMiB) << 20, CatchUpBytes: int64(cfg.Raft.CatchUpMiB) << 20,
-		Development: cfg.Development, Clock: cfg.Clock, Logger: log, Metrics: metrics,
+		Profile:         cluster.Profile(cfg.Raft.Profile), SnapshotBytes: int64(cfg.Raft.SnapshotMiB) << 20,
+		CatchUpBytes: int64(cfg.Raft.CatchUpMiB) << 20,
+		Development:  cfg.Development, Clock: cfg.Clock, Logger: log, Metrics: metrics,
 		DiskReserve: uint64(*cfg.Disk.ReserveMiB) << 20, Seeds: func() []string { return cfg.Peers.Seeds },
 	}
 	if cfg.Gossip.Listen != "" {

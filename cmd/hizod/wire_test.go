@@ -22,7 +22,9 @@ seal:
 `
 
 func TestWebhookAllow(t *testing.T) {
-	for text, wrong := range map[string]bool{"10.7.0.0/16": false, "fd00::/8": false, "10.7.0.1": true, "everywhere": true} {
+	for text, wrong := range map[string]bool{
+		"10.7.0.0/16": false, "fd00::/8": false, "10.7.0.1": true, "everywhere": true,
+	} {
 		cfg, err := config.Parse([]byte(goodConfig + "rotation:\n  webhook_allow: [\"" + text + "\"]\n"))
 		if err != nil {
 			t.Fatal(err)

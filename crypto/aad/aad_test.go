@@ -12,7 +12,8 @@ import (
 
 func TestTuple(t *testing.T) {
 	got := aad.Tuple("ab", []byte("c"), nil, []byte{0xff})
-	if want := "00000002" + "6162" + "00000001" + "63" + "00000000" + "00000001" + "ff"; hex.EncodeToString(got) != want {
+	if want := "00000002" + "6162" + "00000001" + "63" + "00000000" + "00000001" +
+		"ff"; hex.EncodeToString(got) != want {
 		t.Errorf("got %x, want %s", got, want)
 	}
 	b := aad.AppendString(nil, "ab")

@@ -31,7 +31,8 @@ const (
 )
 
 // ErrAuditBody means that an encrypted private part is truncated or has an unknown scheme.
-var ErrAuditBody = errors.New("not the private part of an audit record in a known form: was it written by a newer release?")
+var ErrAuditBody = errors.New(
+	"not the private part of an audit record in a known form: was it written by a newer release?")
 
 func auditAAD(cluster [16]byte, scheme byte, generation uint32, bind []byte) []byte {
 	b := aad.AppendString(make([]byte, 0, 96+len(bind)), "hizo/audit/body/v1")
@@ -55,7 +56,8 @@ func salted(body []byte) []byte {
 // keyring.ErrClosed.
 func SealAudit(kr *keyring.Keyring, generation uint32, bind, body []byte) ([]byte, error) {
 	plain := salted(body)
-	sealed, err := kr.SealSalted(keyring.Audit, generation, plain, auditAAD(kr.Cluster(), auditSalted, generation, bind))
+	sealed, err := kr.SealSalted(keyring.Audit, generation, plain,
+		auditAAD(kr.Cluster(), auditSalted, generation, bind))
 	if err != nil {
 		return nil, fmt.Errorf("encrypt the private part of an audit record: %w", err)
 	}

@@ -12,7 +12,8 @@ import (
 
 // SealAuditScheme1 makes what older logs hold.
 func SealAuditScheme1(kr *keyring.Keyring, generation uint32, bind, body []byte) ([]byte, error) {
-	sealed, err := kr.Seal(keyring.Audit, generation, salted(body), auditAAD(kr.Cluster(), auditKeyring, generation, bind))
+	sealed, err := kr.Seal(keyring.Audit, generation, salted(body),
+		auditAAD(kr.Cluster(), auditKeyring, generation, bind))
 	return auditBody(auditKeyring, generation, sealed), err
 }
 
@@ -22,9 +23,11 @@ func TestValueEncoding(t *testing.T) {
 		t.Errorf("%x, want %s", b, want)
 	}
 	for name, s := range map[string]string{
-		"empty": "", "count beyond": "0201610000", "field cut": "01016103aabb", "name cut": "010561", "trailing": "0000",
+		"empty": "", "count beyond": "0201610000", "field cut": "01016103aabb", "name cut": "010561",
+		"trailing":         "0000",
 		"names not sorted": "02016200016100", "name twice": "02016100016100", "long form of a number": "8100016100",
-		"huge count": "ffffffffffffffffff01", "huge field": "010161ffffffffffffffffff01", "number without end": "ffffffffffffffffffffff",
+		"huge count": "ffffffffffffffffff01", "huge field": "010161ffffffffffffffffff01",
+		"number without end": "ffffffffffffffffffffff",
 	} {
 		in, err := hex.DecodeString(s)
 		if err != nil {
@@ -40,7 +43,9 @@ func TestValueEncoding(t *testing.T) {
 // another path does not carry the value there.
 func TestValueIsBoundWithoutItsDataKey(t *testing.T) {
 	var w keyring.WrappedKey
-	kr, err := keyring.Open(keyring.NewRoot(), 1, [16]byte{1}, func(string, uint32) (keyring.WrappedKey, error) { return w, nil })
+	kr, err := keyring.Open(keyring.NewRoot(), 1, [16]byte{1}, func(string, uint32) (keyring.WrappedKey, error) {
+		return w, nil
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -63,7 +63,8 @@ func TestSealOpenValue(t *testing.T) {
 	kr, _, _ := ring(t)
 	for name, v := range map[string]map[string]secret.Bytes{
 		"one field": value("password", "hunter2"), "several": value("b", "2", "a", "1", "c", ""), "empty": value(),
-		"empty name": value("", "x"), "binary": value("key\x00\xff", "\x00\xff"), "long": value("k", strings.Repeat("x", 1<<20)),
+		"empty name": value("", "x"), "binary": value("key\x00\xff", "\x00\xff"), "long": value("k",
+			strings.Repeat("x", 1<<20)),
 	} {
 		t.Run(name, func(t *testing.T) {
 			s, err := envelope.SealValue(kr, bind, 1, v)
@@ -75,7 +76,8 @@ func TestSealOpenValue(t *testing.T) {
 				t.Fatalf("%v", err)
 			}
 			for field, b := range v {
-				if b.Len() > 3 && (bytes.Contains(s.Ciphertext, b.Reveal()) || bytes.Contains(s.WrappedKey, b.Reveal())) {
+				if b.Len() > 3 &&
+					(bytes.Contains(s.Ciphertext, b.Reveal()) || bytes.Contains(s.WrappedKey, b.Reveal())) {
 					t.Errorf("field %q shows", field)
 				}
 			}
@@ -138,8 +140,10 @@ func TestValuesAreBound(t *testing.T) {
 		"key destroyed":      {bind, edit(func(s *envelope.Sealed) { s.WrappedKey = nil }), envelope.ErrAuth},
 		"changed key":        {bind, edit(func(s *envelope.Sealed) { s.WrappedKey[20] ^= 1 }), envelope.ErrAuth},
 		"changed value":      {bind, edit(func(s *envelope.Sealed) { s.Ciphertext[20] ^= 1 }), envelope.ErrAuth},
-		"cut value":          {bind, edit(func(s *envelope.Sealed) { s.Ciphertext = s.Ciphertext[:20] }), envelope.ErrAuth},
-		"no value":           {bind, edit(func(s *envelope.Sealed) { s.Ciphertext = nil }), envelope.ErrAuth},
+		"cut value": {
+			bind, edit(func(s *envelope.Sealed) { s.Ciphertext = s.Ciphertext[:20] }), envelope.ErrAuth,
+		},
+		"no value": {bind, edit(func(s *envelope.Sealed) { s.Ciphertext = nil }), envelope.ErrAuth},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, err := envelope.OpenValue(kr, c.bind, c.sealed)
@@ -164,7 +168,8 @@ func TestRewrap(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if moved.Generation != 2 || !bytes.Equal(moved.Ciphertext, s.Ciphertext) || bytes.Equal(moved.WrappedKey, s.WrappedKey) || !bytes.Equal(old, s.WrappedKey) {
+	if moved.Generation != 2 || !bytes.Equal(moved.Ciphertext, s.Ciphertext) ||
+		bytes.Equal(moved.WrappedKey, s.WrappedKey) || !bytes.Equal(old, s.WrappedKey) {
 		t.Error("rewrapping changes the wrapped key and nothing else, and not in place")
 	}
 	if got, err := envelope.OpenValue(kr, bind, moved); err != nil || !equal(got, v) {
@@ -223,7 +228,8 @@ func TestAudit(t *testing.T) {
 				b := slices.Clone(s)
 				b[i] ^= 1
 				_, err := envelope.OpenAudit(kr, []byte("record"), b)
-				if !errors.Is(err, envelope.ErrAuth) && !errors.Is(err, keyring.ErrNoKey) && !errors.Is(err, envelope.ErrAuditBody) {
+				if !errors.Is(err, envelope.ErrAuth) && !errors.Is(err, keyring.ErrNoKey) &&
+					!errors.Is(err, envelope.ErrAuditBody) {
 					t.Errorf("byte %d changed: %v", i, err)
 				}
 			}
@@ -282,11 +288,14 @@ func TestGolden(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, s := range map[string]envelope.Sealed{"sealed": v.Sealed, "rewrapped": v.Moved} {
-		if got, err := envelope.OpenValue(kr, bind, s); err != nil || !equal(got, value("user", "reader", "password", "hunter2")) {
+		if got, err := envelope.OpenValue(kr, bind, s); err != nil ||
+			!equal(got, value("user", "reader", "password", "hunter2")) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	for name, s := range map[string][]byte{"audit": v.AuditSalted, "audit of scheme 1": v.Audit, "audit of a sealed node": v.AuditHPKE} {
+	for name, s := range map[string][]byte{
+		"audit": v.AuditSalted, "audit of scheme 1": v.Audit, "audit of a sealed node": v.AuditHPKE,
+	} {
 		if got, err := envelope.OpenAudit(kr, []byte("record"), s); err != nil || string(got) != "body" {
 			t.Errorf("%s: %v", name, err)
 		}
@@ -302,7 +311,9 @@ func FuzzOpenValue(f *testing.F) {
 	f.Add(s.Format, s.Generation, s.WrappedKey, []byte("x"))
 	f.Add(uint8(0), uint32(0), []byte{}, []byte{})
 	f.Fuzz(func(t *testing.T, format uint8, gen uint32, key, ciphertext []byte) {
-		if _, err := envelope.OpenValue(kr, bind, envelope.Sealed{Format: format, Generation: gen, WrappedKey: key, Ciphertext: ciphertext}); err == nil {
+		if _, err := envelope.OpenValue(kr, bind, envelope.Sealed{
+			Format: format, Generation: gen, WrappedKey: key, Ciphertext: ciphertext,
+		}); err == nil {
 			t.Fatal("opened what was never sealed")
 		}
 	})

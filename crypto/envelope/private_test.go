@@ -8,7 +8,10 @@ import (
 
 func TestPrivatePart(t *testing.T) {
 	for _, want := range []PrivatePart{
-		{Addr: netip.MustParseAddr("192.0.2.1"), Reason: "on call", Request: [16]byte{1}, Claims: map[string]string{"a": "1", "b": ""}},
+		{
+			Addr: netip.MustParseAddr("192.0.2.1"), Reason: "on call", Request: [16]byte{1},
+			Claims: map[string]string{"a": "1", "b": ""},
+		},
 		{Claims: map[string]string{"sources": "192.0.2.1/32 192.0.2.2/32"}}, // a count of many clients
 	} {
 		b := AppendPrivatePart(nil, want.Addr, want.Reason, want.Request, EncodeClaims(want.Claims))

@@ -34,7 +34,8 @@ const dataKeySize = 32
 var (
 	// ErrFormat means that Sealed.Format is unknown, usually because a newer release encrypted the
 	// value.
-	ErrFormat = errors.New("the encrypted value has an unknown format: a newer release has probably written it; upgrade this node")
+	ErrFormat = errors.New(
+		"the encrypted value has an unknown format: a newer release has probably written it; upgrade this node")
 	// ErrEncoding means that a decrypted value is not a map of fields.
 	ErrEncoding = errors.New("the decrypted value is malformed")
 	// ErrAuth means that a ciphertext was modified, or belongs to another Bind or key.
@@ -93,7 +94,8 @@ func SealValue(kr *keyring.Keyring, bind Bind, generation uint32, value map[stri
 
 	var buf [256]byte
 	s := Sealed{Format: Format, Generation: generation}
-	s.WrappedKey, err = kr.Seal(keyring.Vault(bind.Vault), generation, key[:], bind.dataKey(buf[:0], Format, generation))
+	s.WrappedKey, err = kr.Seal(keyring.Vault(bind.Vault), generation, key[:],
+		bind.dataKey(buf[:0], Format, generation))
 	if err != nil {
 		return Sealed{}, fmt.Errorf("wrap data key: %w", err)
 	}
@@ -148,7 +150,8 @@ func openDataKey(kr *keyring.Keyring, bind Bind, s Sealed) ([]byte, error) {
 		return nil, ErrFormat
 	}
 	var buf [256]byte
-	key, err := kr.Open(keyring.Vault(bind.Vault), s.Generation, s.WrappedKey, bind.dataKey(buf[:0], s.Format, s.Generation))
+	key, err := kr.Open(keyring.Vault(bind.Vault), s.Generation, s.WrappedKey,
+		bind.dataKey(buf[:0], s.Format, s.Generation))
 	if err != nil {
 		return nil, fmt.Errorf("open data key: %w", err)
 	}

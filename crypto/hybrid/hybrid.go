@@ -31,7 +31,8 @@ const (
 
 var (
 	// ErrOpen means that a message was modified, or was encrypted with another key or info.
-	ErrOpen = errors.New("the encrypted message does not open: it was made for another key or purpose, or changed on its way")
+	ErrOpen = errors.New(
+		"the encrypted message does not open: it was made for another key or purpose, or changed on its way")
 	// ErrPublicKey means that bytes are not an encoded MLKEM768-X25519 public key.
 	ErrPublicKey = errors.New("not an MLKEM768-X25519 public key")
 )

@@ -33,7 +33,10 @@ type Algorithm struct {
 // depend on it.
 func algorithms() []Algorithm {
 	return []Algorithm{
-		{Level: 1, Hash: crypto.SHA256, TLS: tls.ECDSAWithP256AndSHA256, X509: x509.ECDSAWithSHA256, fits: onCurve(elliptic.P256())},
+		{
+			Level: 1, Hash: crypto.SHA256, TLS: tls.ECDSAWithP256AndSHA256, X509: x509.ECDSAWithSHA256,
+			fits: onCurve(elliptic.P256()),
+		},
 	}
 }
 

@@ -31,7 +31,8 @@ func TestOnlyKeysOfTheTableSign(t *testing.T) {
 		if err := identity.Verify(pkix, message, stored); !errors.Is(err, want) {
 			t.Errorf("%s: verify: %v, want %v", name, err, want)
 		}
-		if identity.Verify(pkix, []byte("another"), stored) == nil || identity.Verify(pkix[1:], message, stored) == nil {
+		if identity.Verify(pkix, []byte("another"), stored) == nil ||
+			identity.Verify(pkix[1:], message, stored) == nil {
 			t.Errorf("%s: the signature verifies for another message, or with an unreadable key", name)
 		}
 		signature, err := identity.Sign(key, message)

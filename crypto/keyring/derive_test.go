@@ -6,7 +6,9 @@ import "testing"
 func TestDeriveFromForgotten(t *testing.T) {
 	cluster := [16]byte{1}
 	var keys []WrappedKey
-	kr, err := Open(NewRoot(), 1, cluster, func(p string, gen uint32) (WrappedKey, error) { return Static(keys...)(p, gen) })
+	kr, err := Open(NewRoot(), 1, cluster, func(p string, gen uint32) (WrappedKey, error) {
+		return Static(keys...)(p, gen)
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -287,7 +287,8 @@ func (kr *Keyring) get(purpose string, generation uint32) (*key, error) {
 		return nil, fmt.Errorf("key %s/%d: %w", purpose, generation, err)
 	}
 	if w.Purpose != purpose || w.Generation != generation {
-		return nil, fmt.Errorf("key %s/%d: the state holds %s/%d there: %w", purpose, generation, w.Purpose, w.Generation, ErrAuth)
+		return nil, fmt.Errorf("key %s/%d: the state holds %s/%d there: %w", purpose, generation, w.Purpose,
+			w.Generation, ErrAuth)
 	}
 	secret.Do(func() {
 		var raw secret.Bytes

@@ -33,7 +33,8 @@ func (s *store) load(purpose string, generation uint32) (keyring.WrappedKey, err
 }
 
 var purposes = []string{
-	keyring.Audit, keyring.AuditHPKE, keyring.MAC, keyring.Password, keyring.Fingerprint, keyring.CA, keyring.Gossip, keyring.Pipeline, keyring.Vault("models"),
+	keyring.Audit, keyring.AuditHPKE, keyring.MAC, keyring.Password, keyring.Fingerprint, keyring.CA, keyring.Gossip,
+	keyring.Pipeline, keyring.Vault("models"),
 }
 
 // filled makes a keyring with two generations of every purpose.
@@ -125,7 +126,9 @@ func TestNoSuchKey(t *testing.T) {
 	_, err = kr.Derive(keyring.Gossip, 3, "x", 32)
 	want(t, "Derive", err, keyring.ErrNoKey)
 	broken := errors.New("the store is on fire")
-	kr, err = keyring.Open(keyring.NewRoot(), 1, cluster, func(string, uint32) (keyring.WrappedKey, error) { return keyring.WrappedKey{}, broken })
+	kr, err = keyring.Open(keyring.NewRoot(), 1, cluster, func(string, uint32) (keyring.WrappedKey, error) {
+		return keyring.WrappedKey{}, broken
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -155,8 +158,12 @@ func TestWrappedKeysAreBound(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	try := func(root keyring.Root, rootGen uint32, cluster [16]byte, w keyring.WrappedKey, purpose string, gen uint32) error {
-		kr, err := keyring.Open(root, rootGen, cluster, func(string, uint32) (keyring.WrappedKey, error) { return w, nil })
+	try := func(
+		root keyring.Root, rootGen uint32, cluster [16]byte, w keyring.WrappedKey, purpose string, gen uint32,
+	) error {
+		kr, err := keyring.Open(root, rootGen, cluster, func(string, uint32) (keyring.WrappedKey, error) {
+			return w, nil
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -181,14 +188,19 @@ func TestWrappedKeysAreBound(t *testing.T) {
 		"another cluster": try(root, 1, [16]byte{9}, w, w.Purpose, w.Generation),
 		"found under another vault": try(root, 1, cluster, w,
 			keyring.Vault("b"), w.Generation),
-		"relabeled to another vault": try(root, 1, cluster, edit(func(w *keyring.WrappedKey) { w.Purpose = keyring.Vault("b") }),
+		"relabeled to another vault": try(root, 1, cluster, edit(func(w *keyring.WrappedKey) {
+			w.Purpose = keyring.Vault("b")
+		}),
 			keyring.Vault("b"), w.Generation),
 		"found under another generation": try(root, 1, cluster, w, w.Purpose, 6),
 		"relabeled to another generation": try(root, 1, cluster, edit(func(w *keyring.WrappedKey) { w.Generation = 6 }),
 			w.Purpose, 6),
-		"a changed bit": try(root, 1, cluster, edit(func(w *keyring.WrappedKey) { w.Ciphertext[20] ^= 1 }), w.Purpose, w.Generation),
-		"cut short":     try(root, 1, cluster, edit(func(w *keyring.WrappedKey) { w.Ciphertext = w.Ciphertext[:28] }), w.Purpose, w.Generation),
-		"empty":         try(root, 1, cluster, edit(func(w *keyring.WrappedKey) { w.Ciphertext = nil }), w.Purpose, w.Generation),
+		"a changed bit": try(root, 1, cluster, edit(func(w *keyring.WrappedKey) { w.Ciphertext[20] ^= 1 }), w.Purpose,
+			w.Generation),
+		"cut short": try(root, 1, cluster, edit(func(w *keyring.WrappedKey) { w.Ciphertext = w.Ciphertext[:28] }),
+			w.Purpose, w.Generation),
+		"empty": try(root, 1, cluster, edit(func(w *keyring.WrappedKey) { w.Ciphertext = nil }), w.Purpose,
+			w.Generation),
 	} {
 		want(t, name, err, keyring.ErrAuth)
 	}
@@ -376,7 +388,8 @@ func TestRewrapAll(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if plain, err := after.Open(keyring.Vault("models"), 2, sealed, []byte("here")); err != nil || string(plain) != "plain" {
+	if plain, err := after.Open(keyring.Vault("models"), 2, sealed, []byte("here")); err != nil ||
+		string(plain) != "plain" {
 		t.Errorf("under the new root: %q, %v", plain, err)
 	}
 	before, err := keyring.Open(oldRoot, 1, cluster, keyring.Static(moved...))
@@ -485,7 +498,9 @@ func TestRootWrappings(t *testing.T) {
 			}
 			refuse("the wrong secret", o.wrong, o.wrapped, ctx)
 			refuse("another cluster", o.open, o.wrapped, keyring.Context{Generation: 3, Deal: ctx.Deal})
-			refuse("another generation", o.open, o.wrapped, keyring.Context{Cluster: cluster, Generation: 4, Deal: ctx.Deal})
+			refuse("another generation", o.open, o.wrapped, keyring.Context{
+				Cluster: cluster, Generation: 4, Deal: ctx.Deal,
+			})
 			refuse("another deal", o.open, o.wrapped, keyring.Context{Cluster: cluster, Generation: 3})
 			changed := slices.Clone(o.wrapped)
 			changed[len(changed)-1] ^= 1
@@ -498,9 +513,11 @@ func TestRootWrappings(t *testing.T) {
 		t.Error("one wrapping passes for another")
 	}
 	for name, f := range map[string]func() ([]byte, error){
-		"nodes":     func() ([]byte, error) { return keyring.WrapForNodes(nodes, keyring.Root{}, ctx) },
-		"operators": func() ([]byte, error) { return keyring.SealForOperators(operatorKey.Public(), keyring.Root{}, ctx) },
-		"transfer":  func() ([]byte, error) { return keyring.SealRootTo(call.Public(), keyring.Root{}, ctx, "n") },
+		"nodes": func() ([]byte, error) { return keyring.WrapForNodes(nodes, keyring.Root{}, ctx) },
+		"operators": func() ([]byte, error) {
+			return keyring.SealForOperators(operatorKey.Public(), keyring.Root{}, ctx)
+		},
+		"transfer": func() ([]byte, error) { return keyring.SealRootTo(call.Public(), keyring.Root{}, ctx, "n") },
 	} {
 		_, err := f()
 		want(t, "wrap nothing for "+name, err, keyring.ErrRoot)
@@ -565,7 +582,8 @@ func TestGolden(t *testing.T) {
 	if r, err := keyring.OpenForNodes(secret.New(v.NodeSecret), v.ForNodes, ctx); err != nil || !equal(r, root) {
 		t.Errorf("nodes: %v", err)
 	}
-	if r, err := keyring.OpenForOperators(secret.New(v.OperatorSecret), v.ForOperators, ctx); err != nil || !equal(r, root) {
+	if r, err := keyring.OpenForOperators(secret.New(v.OperatorSecret), v.ForOperators, ctx); err != nil ||
+		!equal(r, root) {
 		t.Errorf("operators: %v", err)
 	}
 	kr, err := keyring.Open(root, 1, cluster, keyring.Static(v.Keys...))
@@ -613,7 +631,8 @@ func FuzzWrappedKey(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := kr.Seal(purpose, gen, nil, nil); !errors.Is(err, keyring.ErrAuth) && !errors.Is(err, keyring.ErrPurpose) {
+		if _, err := kr.Seal(purpose, gen, nil, nil); !errors.Is(err, keyring.ErrAuth) &&
+			!errors.Is(err, keyring.ErrPurpose) {
 			t.Fatalf("%v", err)
 		}
 	})

@@ -76,7 +76,9 @@ func TestCheckMeasures(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, ratio := range []float64{r.Signs.Alone / 5, r.Signs.Concurrent / 5, r.Unwraps.Alone / 50, r.Unwraps.Concurrent / 50} {
+		for _, ratio := range []float64{
+			r.Signs.Alone / 5, r.Signs.Concurrent / 5, r.Unwraps.Alone / 50, r.Unwraps.Concurrent / 50,
+		} {
 			if ratio < 0.999 || ratio > 1.001 {
 				t.Fatalf("%+v, want 5 signatures and 50 unwraps a second", r)
 			}
@@ -93,7 +95,8 @@ func TestCheckFindsFaults(t *testing.T) {
 		"keeps keys":          "a destroyed key was accepted",
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			if _, err := seal.Check(t.Context(), newChip(t, fault), 0); err == nil || !strings.Contains(err.Error(), want) {
+			if _, err := seal.Check(t.Context(), newChip(t, fault), 0); err == nil ||
+				!strings.Contains(err.Error(), want) {
 				t.Errorf("a token that %s: got %v, want %q", fault, err, want)
 			}
 		})

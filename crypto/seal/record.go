@@ -84,7 +84,9 @@ func recordCipher(mac MAC, h Handle, context, nonce []byte) (cipher.AEAD, error)
 	}
 	defer clear(key)
 	if len(key) != sha256.Size {
-		return nil, &UnsupportedError{Lacks: "HMAC-SHA-256", Err: fmt.Errorf("it returned %d bytes instead of %d", len(key), sha256.Size)}
+		return nil, &UnsupportedError{
+			Lacks: "HMAC-SHA-256", Err: fmt.Errorf("it returned %d bytes instead of %d", len(key), sha256.Size),
+		}
 	}
 	block, err := aes.NewCipher(key)
 	if err != nil {

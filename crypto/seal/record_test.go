@@ -82,7 +82,8 @@ func TestEachRecordHasItsOwnKey(t *testing.T) {
 }
 
 func TestRecordErrors(t *testing.T) {
-	if _, err := seal.WrapHMAC(macWith(nil), seal.Local, make([]byte, seal.MaxPlaintext+1), nil); !errors.Is(err, seal.ErrTooLarge) {
+	if _, err := seal.WrapHMAC(macWith(nil), seal.Local, make([]byte, seal.MaxPlaintext+1), nil); !errors.Is(err,
+		seal.ErrTooLarge) {
 		t.Errorf("too long: %v", err)
 	}
 	short := func([]byte) ([]byte, error) { return make([]byte, 16), nil } // AES would accept this key
@@ -90,7 +91,8 @@ func TestRecordErrors(t *testing.T) {
 		t.Errorf("a short HMAC: %v", err)
 	}
 	away := func([]byte) ([]byte, error) { return nil, seal.ErrDevice }
-	if _, err := seal.UnwrapHMAC(away, seal.Local, bytes.Repeat([]byte{seal.FormatHMAC}, 64), nil); err != seal.ErrDevice {
+	if _, err := seal.UnwrapHMAC(away, seal.Local, bytes.Repeat([]byte{seal.FormatHMAC}, 64),
+		nil); err != seal.ErrDevice {
 		t.Errorf("a missing device passes for a bad record: %v", err)
 	}
 }

@@ -67,12 +67,14 @@ var (
 	// ErrDevice means that the HSM is unreachable or has failed. The next call reconnects.
 	ErrDevice = errors.New("the HSM does not respond; check that it is connected and that its service is running")
 	// ErrBusy means that the HSM works, but is too overloaded to serve this call in time.
-	ErrBusy = errors.New("the HSM is busy; try again, and compare its load with the speed that `hizod check --token` measures")
+	ErrBusy = errors.New(
+		"the HSM is busy; try again, and compare its load with the speed that `hizod check --token` measures")
 	// ErrPIN means that the token rejected the PIN. The seal does not retry, because tokens lock
 	// after a few attempts.
 	ErrPIN = errors.New("the token refused the PIN; correct the PIN file and restart the node")
 	// ErrNoToken means that no token has the configured label or serial number.
-	ErrNoToken = errors.New("no token with this label or serial number; check the configuration, and that the token is initialized")
+	ErrNoToken = errors.New(
+		"no token with this label or serial number; check the configuration, and that the token is initialized")
 	// ErrExtractable means that the HSM would allow a key to be exported.
 	ErrExtractable = errors.New("the token has marked this key as extractable or not sensitive, so Hizo does not use it; initialize a new token for this node")
 	// ErrAmbiguous means that a token has two keys with one name, or that two tokens match the
@@ -154,7 +156,8 @@ type UnsupportedError struct {
 
 // Error names the missing capability and the HSM's own error.
 func (e *UnsupportedError) Error() string {
-	return fmt.Sprintf("the HSM can't keep a node's keys: it lacks %s (%v); docs/tokens.md lists tokens that can", e.Lacks, e.Err)
+	return fmt.Sprintf("the HSM can't keep a node's keys: it lacks %s (%v); docs/tokens.md lists tokens that can",
+		e.Lacks, e.Err)
 }
 
 // Unwrap returns e.Err.

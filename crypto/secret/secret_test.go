@@ -35,19 +35,24 @@ func TestNothingShows(t *testing.T) {
 			t.Errorf("%s prints %q", verb, got)
 		}
 	}
-	if b, err := json.Marshal([]any{s, map[string]any{"k": &s}}); err != nil || string(b) != `["[redacted]",{"k":"[redacted]"}]` {
+	if b, err := json.Marshal([]any{s, map[string]any{"k": &s}}); err != nil ||
+		string(b) != `["[redacted]",{"k":"[redacted]"}]` {
 		t.Errorf("JSON: %s, %v", b, err)
 	}
 	if v := slog.AnyValue(s).Resolve(); v.String() != secret.Redacted {
 		t.Errorf("slog: %v", v)
 	}
-	for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%q", "%x", "%X", "%d", "%b", "%o", "%c", "%U", "%t", "%p", "%e", "%z"} {
+	for _, verb := range []string{
+		"%v", "%+v", "%#v", "%s", "%q", "%x", "%X", "%d", "%b", "%o", "%c", "%U", "%t", "%p", "%e", "%z",
+	} {
 		for _, v := range []any{s, &s, h, &h, []any{s, h}, map[string]any{"a": h}} {
 			fmt.Fprintf(&out, verb+"\n", v)
 		}
 	}
 	fmt.Fprintln(&out, s, h, errors.Join(fmt.Errorf("%v", h)))
-	for _, logger := range []*slog.Logger{slog.New(slog.NewTextHandler(&out, nil)), slog.New(slog.NewJSONHandler(&out, nil))} {
+	for _, logger := range []*slog.Logger{
+		slog.New(slog.NewTextHandler(&out, nil)), slog.New(slog.NewJSONHandler(&out, nil)),
+	} {
 		logger.Info("x", "s", s, "h", h, "p", &s, slog.Group("g", "s", s))
 	}
 	for _, v := range []any{s, h, map[string]any{"s": s}, []secret.Bytes{s}} {
@@ -99,7 +104,8 @@ func TestBytes(t *testing.T) {
 	}
 	var zero secret.Bytes
 	zero.Wipe()
-	if zero.Len() != 0 || len(zero.Reveal()) != 0 || !zero.Equal(secret.New(nil)) || fmt.Sprint(zero) != secret.Redacted {
+	if zero.Len() != 0 || len(zero.Reveal()) != 0 || !zero.Equal(secret.New(nil)) ||
+		fmt.Sprint(zero) != secret.Redacted {
 		t.Error("zero value")
 	}
 	b := []byte(canary)

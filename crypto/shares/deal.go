@@ -33,9 +33,11 @@ var (
 	// ErrTooFew matches every TooFewError.
 	ErrTooFew = errors.New("not enough shares")
 	// ErrProof means that a node did not prove possession of its share.
-	ErrProof = errors.New("the proof does not match the share: the node can't read its share, or the proof belongs to another deal")
+	ErrProof = errors.New(
+		"the proof does not match the share: the node can't read its share, or the proof belongs to another deal")
 	// ErrThreshold means that the threshold or the number of shares is out of range.
-	ErrThreshold = fmt.Errorf("the threshold must be at least 1 and at most the number of shares, and those at most %d", MaxCount)
+	ErrThreshold = fmt.Errorf("the threshold must be at least 1 and at most the number of shares, and those at most %d",
+		MaxCount)
 )
 
 // WrongShareError means that a share does not match the deal's commitment for its index.
@@ -144,7 +146,8 @@ func (d Deal) secret(scalar group.Scalar) (secret.Bytes, error) {
 		return secret.Bytes{}, fmt.Errorf("encode scalar: %w", err)
 	}
 	defer clear(ikm)
-	key, err := hkdf.Key(sha256.New, ikm, aad.Tuple("hizo/deal/v1", d.Cluster[:], []byte{byte(d.Set)}, d.ID[:]), "hizo/deal/secret/v1", 32)
+	key, err := hkdf.Key(sha256.New, ikm, aad.Tuple("hizo/deal/v1", d.Cluster[:], []byte{byte(d.Set)}, d.ID[:]),
+		"hizo/deal/secret/v1", 32)
 	if err != nil {
 		return secret.Bytes{}, fmt.Errorf("derive the dealt secret: %w", err)
 	}
@@ -287,7 +290,8 @@ func (d *Deal) UnmarshalBinary(b []byte) error {
 }
 
 func (d Deal) valid() error {
-	if !d.Set.valid() || d.Threshold == 0 || d.Threshold > d.Count || d.Count > MaxCount || len(d.Commitments) != int(d.Count) {
+	if !d.Set.valid() || d.Threshold == 0 || d.Threshold > d.Count || d.Count > MaxCount ||
+		len(d.Commitments) != int(d.Count) {
 		return ErrFormat
 	}
 	for i, c := range d.Commitments {

@@ -67,7 +67,8 @@ func TestEverySubset(t *testing.T) {
 		for threshold := 1; threshold <= n; threshold++ {
 			s, deal, list := split(t, shares.NodeSet, threshold, n)
 			if s.Len() != 32 || len(list) != n || len(deal.Commitments) != n {
-				t.Fatalf("%d of %d: %d bytes, %d shares, %d commitments", threshold, n, s.Len(), len(list), len(deal.Commitments))
+				t.Fatalf("%d of %d: %d bytes, %d shares, %d commitments", threshold, n, s.Len(), len(list),
+					len(deal.Commitments))
 			}
 			for k := range n + 1 {
 				subsets(list, k, func(chosen []shares.Share) {
@@ -115,14 +116,16 @@ func TestDealsDiffer(t *testing.T) {
 
 func TestSplitRefuses(t *testing.T) {
 	for _, c := range []struct{ threshold, n int }{{0, 3}, {-1, 3}, {4, 3}, {1, 0}, {2, shares.MaxCount + 1}} {
-		if _, _, _, err := shares.Split(cluster, shares.NodeSet, c.threshold, c.n); !errors.Is(err, shares.ErrThreshold) {
+		if _, _, _, err := shares.Split(cluster, shares.NodeSet, c.threshold, c.n); !errors.Is(err,
+			shares.ErrThreshold) {
 			t.Errorf("%d of %d: %v", c.threshold, c.n, err)
 		}
 	}
 	if _, _, _, err := shares.Split(cluster, 3, 2, 3); err == nil {
 		t.Error("set 3 is taken")
 	}
-	if _, _, list, err := shares.Split(cluster, shares.NodeSet, 1, shares.MaxCount); err != nil || len(list) != shares.MaxCount {
+	if _, _, list, err := shares.Split(cluster, shares.NodeSet, 1, shares.MaxCount); err != nil ||
+		len(list) != shares.MaxCount {
 		t.Errorf("the largest deal: %v", err)
 	}
 }
@@ -147,11 +150,13 @@ func TestWrongSharesAreNamed(t *testing.T) {
 		want  error
 		index uint8 // of a *WrongShareError
 	}{
-		"as dealt":            {list[1], nil, 0},
-		"another cluster":     {edit(list[1], func(b []byte) { b[1]++ }), shares.ErrOtherCluster, 0},
-		"a node's":            {edit(list[1], func(b []byte) { b[17] = byte(shares.NodeSet) }), shares.ErrOtherSet, 0},
-		"another deal":        {others[1], shares.ErrOtherDeal, 0},
-		"value of another":    {edit(list[1], func(b []byte) { copy(b[28:], binary(t, list[2])[28:]) }), shares.ErrWrongShare, 2},
+		"as dealt":        {list[1], nil, 0},
+		"another cluster": {edit(list[1], func(b []byte) { b[1]++ }), shares.ErrOtherCluster, 0},
+		"a node's":        {edit(list[1], func(b []byte) { b[17] = byte(shares.NodeSet) }), shares.ErrOtherSet, 0},
+		"another deal":    {others[1], shares.ErrOtherDeal, 0},
+		"value of another": {
+			edit(list[1], func(b []byte) { copy(b[28:], binary(t, list[2])[28:]) }), shares.ErrWrongShare, 2,
+		},
 		"renumbered":          {edit(list[1], func(b []byte) { b[27] = 3 }), shares.ErrWrongShare, 3},
 		"number beyond count": {edit(list[1], func(b []byte) { b[27] = 4 }), shares.ErrWrongShare, 4},
 		"another threshold":   {edit(list[1], func(b []byte) { b[26] = 1 }), shares.ErrWrongShare, 2},
@@ -159,10 +164,14 @@ func TestWrongSharesAreNamed(t *testing.T) {
 		"another deal's, relabeled": {edit(others[1], func(b []byte) {
 			copy(b[18:26], deal.ID[:])
 		}), shares.ErrWrongShare, 2},
-		"empty": {shares.Share{Cluster: cluster, Set: shares.OperatorSet, Deal: deal.ID, Index: 1}, shares.ErrWrongShare, 1},
+		"empty": {
+			shares.Share{Cluster: cluster, Set: shares.OperatorSet, Deal: deal.ID, Index: 1}, shares.ErrWrongShare, 1,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			for what, err := range map[string]error{"check": deal.Check(c.share), "combine": second(deal.Combine([]shares.Share{list[0], c.share}))} {
+			for what, err := range map[string]error{
+				"check": deal.Check(c.share), "combine": second(deal.Combine([]shares.Share{list[0], c.share})),
+			} {
 				if what == "combine" && c.share.Index == list[0].Index {
 					continue
 				}
@@ -176,7 +185,8 @@ func TestWrongSharesAreNamed(t *testing.T) {
 		})
 	}
 	err := second(deal.Combine([]shares.Share{list[0], list[2], list[0]}))
-	if dup, ok := errors.AsType[*shares.DuplicateShareError](err); !ok || dup.Index != 1 || !errors.Is(err, shares.ErrDuplicateShare) {
+	if dup, ok := errors.AsType[*shares.DuplicateShareError](err); !ok || dup.Index != 1 ||
+		!errors.Is(err, shares.ErrDuplicateShare) {
 		t.Errorf("the same share twice: %v", err)
 	}
 }
@@ -279,7 +289,10 @@ func TestSharesRedact(t *testing.T) {
 		t.Fatal(err)
 	}
 	out.Write(b)
-	for _, form := range []string{hex.EncodeToString(value[:8]), strings.Trim(fmt.Sprint(value[:8]), "[]"), string(value), text(t, list[0])[50:60]} {
+	for _, form := range []string{
+		hex.EncodeToString(value[:8]), strings.Trim(fmt.Sprint(value[:8]), "[]"), string(value), text(t,
+			list[0])[50:60],
+	} {
 		if strings.Contains(out.String(), form) {
 			t.Errorf("a share's value shows in %s", out.String())
 		}
@@ -361,8 +374,10 @@ func TestDealDecoderRefuses(t *testing.T) {
 		return b
 	}
 	for name, b := range map[string][]byte{
-		"empty": nil, "cut": good[:len(good)-1], "longer": append(slices.Clone(good), 0), "format": edit(0, 2), "set": edit(17, 0),
-		"threshold 0": edit(26, 0), "threshold above count": edit(26, 4), "count": edit(27, 2), "no shares": edit(27, 0)[:28],
+		"empty": nil, "cut": good[:len(good)-1], "longer": append(slices.Clone(good), 0), "format": edit(0, 2),
+		"set":         edit(17, 0),
+		"threshold 0": edit(26, 0), "threshold above count": edit(26, 4), "count": edit(27, 2), "no shares": edit(27,
+			0)[:28],
 	} {
 		var d shares.Deal
 		if err := d.UnmarshalBinary(b); !errors.Is(err, shares.ErrFormat) {

@@ -25,9 +25,9 @@ func Build(dir, program string) (string, error) {
 	return path, nil
 }
 
-// WriteProgram writes an executable file that the test can run at once. With os.WriteFile, a process
-// that a parallel test starts can inherit the open file for a moment, and running the file then fails
-// with ETXTBSY (https://go.dev/issue/22315).
+// WriteProgram writes an executable file that the test can run at once. With os.WriteFile, a
+// process that a parallel test starts can inherit the open file for a moment, and running the file
+// then fails with ETXTBSY (https://go.dev/issue/22315).
 func WriteProgram(t testing.TB, path string, content []byte) {
 	t.Helper()
 	syscall.ForkLock.RLock()

@@ -1,4 +1,5 @@
-// Package compose holds no product code: it tests the image and the compose file with real containers.
+// Package compose holds no product code: it tests the image and the compose file with real
+// containers.
 package compose
 
 import (
@@ -49,8 +50,10 @@ func newFixture(t *testing.T) *fixture {
 	storage := write("storage.conf", fmt.Sprintf("[storage]\ndriver = \"overlay\"\ngraphroot = %q\nrunroot = %q\n",
 		filepath.Join(build, "storage"), filepath.Join(build, "run")))
 	// Use limits that work on a machine which is not allowed to raise its own.
-	containers := write("containers.conf", fmt.Sprintf("[containers]\ndefault_ulimits = [\"nofile=1024:1024\", \"nproc=1024:1024\"]\n"+
-		"[engine]\nruntime = \"runc\"\nevents_logger = \"file\"\n[network]\nnetwork_config_dir = %q\n", filepath.Join(build, "networks")))
+	containers := write("containers.conf",
+		fmt.Sprintf("[containers]\ndefault_ulimits = [\"nofile=1024:1024\", \"nproc=1024:1024\"]\n"+
+			"[engine]\nruntime = \"runc\"\nevents_logger = \"file\"\n[network]\nnetwork_config_dir = %q\n",
+			filepath.Join(build, "networks")))
 	w.env = append(os.Environ(), "CONTAINERS_STORAGE_CONF="+storage, "CONTAINERS_CONF="+containers,
 		"ARCHIVE="+archive(t), "COMPOSE=podman-compose", "ENGINE=podman", "HIZO_CLUSTER_DIR="+w.dir)
 	for _, node := range []string{"N1", "N2", "N3"} {
@@ -117,7 +120,8 @@ func (w *fixture) hizo(args string) string {
 
 func (w *fixture) compose(args ...string) string {
 	w.t.Helper()
-	return w.run("bash", "-c", fmt.Sprintf(". %s/env; podman-compose -f compose.yaml %s", w.dir, strings.Join(args, " ")))
+	return w.run("bash", "-c", fmt.Sprintf(". %s/env; podman-compose -f compose.yaml %s", w.dir,
+		strings.Join(args, " ")))
 }
 
 // container returns the ID of a node's container, even if it is stopped.
@@ -152,7 +156,8 @@ func (w *fixture) await(what string, ok func() error) {
 func (w *fixture) ready(node string) {
 	w.t.Helper()
 	w.await(node+" is ready", func() error {
-		_, err := w.try("podman", "exec", w.container(node), "entrypoint", "hizod", "health", "--ready", "--config", "/run/hizo/hizod.yaml")
+		_, err := w.try("podman", "exec", w.container(node), "entrypoint", "hizod", "health", "--ready", "--config",
+			"/run/hizo/hizod.yaml")
 		return err
 	})
 }
@@ -270,7 +275,9 @@ func TestAsKubernetesStartsIt(t *testing.T) {
 	for name, mode := range mounts {
 		w.run("install", "-d", "-m", fmt.Sprintf("%o", mode), "-g", "10001", filepath.Join(temp, name))
 	}
-	for name, text := range map[string]string{"pin": "a PIN of the orchestrator\n", "files/s3-credentials": "other credentials\n"} {
+	for name, text := range map[string]string{
+		"pin": "a PIN of the orchestrator\n", "files/s3-credentials": "other credentials\n",
+	} {
 		path := filepath.Join(temp, name)
 		if err := os.WriteFile(path, []byte(text), 0o440); err != nil {
 			t.Fatal(err)
@@ -283,10 +290,13 @@ func TestAsKubernetesStartsIt(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	id := w.run("podman", "run", "-d", "--user", "10001:10001", "--cap-drop", "ALL", "--security-opt", "no-new-privileges",
+	id := w.run("podman", "run", "-d", "--user", "10001:10001", "--cap-drop", "ALL", "--security-opt",
+		"no-new-privileges",
 		"--read-only", "--read-only-tmpfs=false", "-v", temp+"/run:/run/hizo",
-		"-e", "HIZO_NODE=hizo-0", "-e", "HIZO_FIRST=hizo-0", "-e", "HIZO_SOFTHSM=yes", "-e", "HIZO_DOMAIN=hizo-peers.hizo.svc",
-		"-v", temp+"/pin:/run/secrets/pin:ro", "-v", temp+"/files:/run/secrets/node:ro", "-v", kubernetes+":/etc/hizo:ro",
+		"-e", "HIZO_NODE=hizo-0", "-e", "HIZO_FIRST=hizo-0", "-e", "HIZO_SOFTHSM=yes", "-e",
+		"HIZO_DOMAIN=hizo-peers.hizo.svc",
+		"-v", temp+"/pin:/run/secrets/pin:ro", "-v", temp+"/files:/run/secrets/node:ro", "-v",
+		kubernetes+":/etc/hizo:ro",
 		"-v", temp+"/data:/var/lib/hizo", "-v", temp+"/token:/var/lib/hizo-token", "localhost/hizo:local")
 	health := []string{"exec", id, "hizod", "health", "--config", "/run/hizo/hizod.yaml"}
 	for i, start := range []string{"first", "second"} {
@@ -301,10 +311,12 @@ func TestAsKubernetesStartsIt(t *testing.T) {
 			}
 			return err
 		})
-		if _, err := w.try("podman", append(health, "--ready")...); err == nil || !strings.Contains(err.Error(), "not-initialized") {
+		if _, err := w.try("podman", append(health, "--ready")...); err == nil ||
+			!strings.Contains(err.Error(), "not-initialized") {
 			t.Errorf("ready without a cluster: %v", err)
 		}
-		if got := w.run("podman", "exec", id, "stat", "--format", "%a %U", "/run/hizo/pin", "/run/hizo/s3-credentials"); got != "600 hizo\n600 hizo" {
+		if got := w.run("podman", "exec", id, "stat", "--format", "%a %U", "/run/hizo/pin",
+			"/run/hizo/s3-credentials"); got != "600 hizo\n600 hizo" {
 			t.Errorf("secrets are copied as %q", got)
 		}
 	}
@@ -317,13 +329,15 @@ func (w *fixture) confined() {
 		id := w.container(node)
 		w.run("podman", "healthcheck", "run", id)
 		status := w.run("podman", "exec", id, "cat", "/proc/1/status")
-		for _, want := range []string{"Name:\thizod", "Uid:\t10001\t10001\t10001\t10001", "CapPrm:\t0000000000000000", "CapEff:\t0000000000000000",
+		for _, want := range []string{"Name:\thizod", "Uid:\t10001\t10001\t10001\t10001", "CapPrm:\t0000000000000000",
+			"CapEff:\t0000000000000000",
 			"CapAmb:\t0000000000000000", "NoNewPrivs:\t1", "Seccomp:\t2"} {
 			if !strings.Contains(status, want+"\n") {
 				w.t.Errorf("%s: /proc/1/status lacks %q:\n%s", node, want, status)
 			}
 		}
-		if out, err := w.try("podman", "exec", id, "touch", "/usr/local/bin/x"); err == nil || !strings.Contains(err.Error(), "Read-only file system") {
+		if out, err := w.try("podman", "exec", id, "touch", "/usr/local/bin/x"); err == nil ||
+			!strings.Contains(err.Error(), "Read-only file system") {
 			w.t.Errorf("%s: its root file system can be written: %s, %v", node, out, err)
 		}
 		if fs := w.run("podman", "exec", id, "stat", "--file-system", "--format", "%T", "/run/hizo"); fs != "tmpfs" {
@@ -362,7 +376,8 @@ func (w *fixture) confined() {
 	}
 	// Only the clients' ports are published, and on loopback alone.
 	for _, node := range []string{"n1", "n2", "n3"} {
-		if ports := w.run("podman", "port", w.container(node)); strings.Contains(ports, "\n") || !strings.HasPrefix(ports, "7300/tcp -> 127.0.0.1:") {
+		if ports := w.run("podman", "port", w.container(node)); strings.Contains(ports, "\n") ||
+			!strings.HasPrefix(ports, "7300/tcp -> 127.0.0.1:") {
 			w.t.Errorf("%s publishes %q", node, ports)
 		}
 	}
@@ -371,7 +386,8 @@ func (w *fixture) confined() {
 func (w *fixture) volumes(container string) []string {
 	w.t.Helper()
 	var mounts []struct{ Type, Source string }
-	if err := json.Unmarshal([]byte(w.run("podman", "inspect", "--format", "{{json .Mounts}}", container)), &mounts); err != nil {
+	if err := json.Unmarshal([]byte(w.run("podman", "inspect", "--format", "{{json .Mounts}}", container)),
+		&mounts); err != nil {
 		w.t.Fatal(err)
 	}
 	var dirs []string

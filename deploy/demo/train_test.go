@@ -1,4 +1,5 @@
-// Package demo holds no product code: it tests the demo's data source and training job without a cluster.
+// Package demo holds no product code: it tests the demo's data source and training job without a
+// cluster.
 package demo
 
 import (
@@ -14,7 +15,8 @@ import (
 
 const password = "kept-hidden, treasured"
 
-// startSource runs the real data server and returns the URL of its data. The password goes in through a pipe.
+// startSource runs the real data server and returns the URL of its data. The password goes in
+// through a pipe.
 func startSource(t *testing.T, python string) string {
 	t.Helper()
 	read, write, err := os.Pipe()

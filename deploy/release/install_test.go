@@ -34,13 +34,15 @@ func read(t *testing.T, path string) string {
 	return string(b)
 }
 
-// newRelease serves a small release, and returns its folder and address. Each file holds the name of its archive.
-// `make e2e SUITE=dist` installs a real one.
+// newRelease serves a small release, and returns its folder and address. Each file holds the name
+// of its archive. `make e2e SUITE=dist` installs a real one.
 func newRelease(t *testing.T) (dir, url string) {
 	dir = filepath.Join(t.TempDir(), "a release")
 	must(t, os.Mkdir(dir, 0o755))
 	var sums strings.Builder
-	for _, name := range []string{"hizo_1.2.3_darwin_arm64", "hizo_1.2.3_linux_amd64", "hizo_1.2.3_linux_arm64", "hizod_1.2.3_linux_amd64"} {
+	for _, name := range []string{
+		"hizo_1.2.3_darwin_arm64", "hizo_1.2.3_linux_amd64", "hizo_1.2.3_linux_arm64", "hizod_1.2.3_linux_amd64",
+	} {
 		program, _, _ := strings.Cut(name, "_")
 		stage, archive := t.TempDir(), filepath.Join(dir, name+".tar.gz")
 		files := []string{program, "man/" + program + ".1"}
@@ -121,7 +123,8 @@ func TestInstall(t *testing.T) {
 
 func TestInstallRefuses(t *testing.T) {
 	dir, url := newRelease(t)
-	write(t, filepath.Join(dir, "hizod_1.2.3_linux_amd64.tar.gz"), read(t, filepath.Join(dir, "hizo_1.2.3_linux_arm64.tar.gz")))
+	write(t, filepath.Join(dir, "hizod_1.2.3_linux_amd64.tar.gz"),
+		read(t, filepath.Join(dir, "hizo_1.2.3_linux_arm64.tar.gz")))
 	for want, c := range map[string]struct {
 		machine
 		args string

@@ -12,7 +12,8 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// block returns the text of the first here-document of the README that is written to the named file.
+// block returns the text of the first here-document of the README that is written to the named
+// file.
 func block(t *testing.T, readme, file string) string {
 	t.Helper()
 	_, rest, ok := strings.Cut(readme, "cat > "+file+" <<'END'\n")
@@ -32,7 +33,8 @@ func TestSecurity(t *testing.T) {
 		t.Fatal(err)
 	}
 	readme := string(text)
-	promised := regexp.MustCompile(`says \*\*([0-9.]+)\*\*, and with the drop-in .network\.conf. of step 3 \*\*([0-9.]+)\*\*`).FindStringSubmatch(readme)
+	promised := regexp.MustCompile(
+		`says \*\*([0-9.]+)\*\*, and with the drop-in .network\.conf. of step 3 \*\*([0-9.]+)\*\*`).FindStringSubmatch(readme)
 	if promised == nil {
 		t.Fatal("README.md does not say the two scores")
 	}
@@ -53,7 +55,8 @@ func TestSecurity(t *testing.T) {
 	write("hizod.service", string(unit))
 	score := func() string {
 		t.Helper()
-		cmd := exec.Command("systemd-analyze", "--no-pager", "security", "--offline=true", filepath.Join(dir, "hizod.service"))
+		cmd := exec.Command("systemd-analyze", "--no-pager", "security", "--offline=true",
+			filepath.Join(dir, "hizod.service"))
 		cmd.Env = append(os.Environ(), "LC_ALL=C")
 		out, err := cmd.CombinedOutput()
 		found := regexp.MustCompile(`Overall exposure level for hizod\.service: ([0-9.]+)`).FindSubmatch(out)

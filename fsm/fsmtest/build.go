@@ -71,7 +71,9 @@ func (b *Builder) Command(principal, action, resource string, body fsm.Body) fsm
 	c := fsm.Command{Principal: principal, Body: body}
 	kind := c.Kind()
 	if !kind.Unaudited {
-		c.Audits = []fsm.Audit{{Action: action, Resource: resource, Decision: fsm.Allowed, Policies: []string{"shipped"}}}
+		c.Audits = []fsm.Audit{
+			{Action: action, Resource: resource, Decision: fsm.Allowed, Policies: []string{"shipped"}},
+		}
 	}
 	if !kind.NoDedup {
 		c.Request = b.RequestID()
@@ -150,7 +152,9 @@ func (b *Builder) Put(vault, path string, version uint32) fsm.Command {
 // Sealed returns a fake ciphertext under key generation 1.
 func Sealed(vault, path string, version uint32) fsm.EncryptedValue {
 	sum := HashOf(vault + "/" + path + string(rune(version)))
-	return fsm.EncryptedValue{Format: 1, Generation: 1, WrappedKey: sum, Ciphertext: append([]byte("ciphertext "), sum...)}
+	return fsm.EncryptedValue{
+		Format: 1, Generation: 1, WrappedKey: sum, Ciphertext: append([]byte("ciphertext "), sum...),
+	}
 }
 
 // HashOf is the hash of a credential.

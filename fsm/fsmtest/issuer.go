@@ -48,7 +48,8 @@ func (r *Random) federation(who string) fsm.Command {
 		if r.rng.IntN(10) == 0 {
 			i.URL = "https://issuer0.example" // another's
 		}
-		return r.Command(who, "issuer.put", "issuer/"+issuer, &fsm.IssuerPut{Issuer: i, RevokeTokens: r.rng.IntN(3) == 0})
+		return r.Command(who, "issuer.put", "issuer/"+issuer,
+			&fsm.IssuerPut{Issuer: i, RevokeTokens: r.rng.IntN(3) == 0})
 	case 3:
 		return r.Command(who, "issuer.delete", "issuer/"+issuer, &fsm.IssuerDelete{Name: issuer})
 	case 4, 5, 6:

@@ -8,7 +8,9 @@ import (
 
 // Operators returns a set of operators' shares. Operator i confirms it with OperatorCode(i).
 func Operators(deal string, threshold int, recipients ...string) fsm.OperatorSet {
-	s := fsm.OperatorSet{Deal: []byte(deal), Key: []byte("key"), Recipients: recipients, Threshold: threshold, MAC: []byte("mac")}
+	s := fsm.OperatorSet{
+		Deal: []byte(deal), Key: []byte("key"), Recipients: recipients, Threshold: threshold, MAC: []byte("mac"),
+	}
 	for i := range recipients {
 		code := sha256.Sum256(OperatorCode(i + 1))
 		s.Files, s.Proofs = append(s.Files, []byte("file")), append(s.Proofs, code[:])
@@ -81,7 +83,9 @@ func (r *Random) keys(who, vault string) fsm.Command {
 			if r.rng.IntN(8) == 0 {
 				from++ // moved meanwhile
 			}
-			body.Items = append(body.Items, fsm.RewrappedKey{Path: stale.Path, Version: stale.Version, From: from, WrappedKey: []byte("rewrapped")})
+			body.Items = append(body.Items, fsm.RewrappedKey{
+				Path: stale.Path, Version: stale.Version, From: from, WrappedKey: []byte("rewrapped"),
+			})
 		}
 		cmd := r.Command(who, "", "", &body)
 		cmd.Audits = nil

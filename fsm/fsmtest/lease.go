@@ -13,7 +13,9 @@ func LeaseID(name string) [16]byte { return [16]byte(HashOf(name)) }
 func (b *Builder) LeaseRole(vault, name, revision, target string) fsm.Command {
 	return b.Command("user/alice", "lease.role.put", vault+"/"+name, &fsm.LeaseRolePut{Role: fsm.LeaseRole{
 		Vault: vault, Name: name, Revision: LeaseID(revision), Target: "postgresql", Server: target, Limit: 1000,
-		Config: fsm.TargetOptions{{Name: "host", Value: target}, {Name: "port", Value: "5432"}}, AdminVault: vault, AdminPath: "admin",
+		Config: fsm.TargetOptions{
+			{Name: "host", Value: target}, {Name: "port", Value: "5432"},
+		}, AdminVault: vault, AdminPath: "admin",
 		DefaultTTL: 3_600_000, MaxTTL: 4 * 3_600_000, By: "user/alice", MAC: []byte("mac"),
 	}})
 }
@@ -99,11 +101,17 @@ func (r *Random) lease(who, vault string) fsm.Command {
 		return r.Activate(one(fsm.LeaseCreating, fsm.LeaseCreating, fsm.LeaseRevoking))
 	case 8:
 		l := one(fsm.LeaseActive, fsm.LeaseActive, fsm.LeaseRevoking)
-		return r.Command(l.Principal, "lease.renew", "", &fsm.LeaseRenew{ID: l.ID, Expires: r.expires(), MAC: []byte("m")})
+		return r.Command(l.Principal, "lease.renew", "", &fsm.LeaseRenew{
+			ID: l.ID, Expires: r.expires(), MAC: []byte("m"),
+		})
 	case 9:
 		body := []fsm.LeaseRevoke{
-			{ID: one(fsm.LeaseActive, fsm.LeaseCreating, fsm.LeaseIrrevocable).ID}, {Of: fsm.LeasesOfRole, Name: vault + "/" + role},
-			{Of: fsm.LeasesOfPrincipal, Name: "workload/" + r.name("w", 3)}, {Of: fsm.LeasesOfPipeline, Name: vault + "/" + r.name("p", 2)},
+			{
+				ID: one(fsm.LeaseActive, fsm.LeaseCreating, fsm.LeaseIrrevocable).ID,
+			}, {Of: fsm.LeasesOfRole, Name: vault + "/" + role},
+			{
+				Of: fsm.LeasesOfPrincipal, Name: "workload/" + r.name("w", 3),
+			}, {Of: fsm.LeasesOfPipeline, Name: vault + "/" + r.name("p", 2)},
 			{Of: fsm.LeasesOfAdmin, Name: vault + "/admin", Version: uint32(r.rng.IntN(3))}, {Of: "nothing", Name: "x"},
 		}[r.rng.IntN(6)]
 		return r.Command(who, "lease.revoke", "", &body)
@@ -112,7 +120,9 @@ func (r *Random) lease(who, vault string) fsm.Command {
 	case 11, 12:
 		var list []fsm.LeaseOutcome
 		for _, l := range pick(fsm.LeaseRevoking, fsm.LeaseActive) {
-			o := fsm.LeaseOutcome{ID: l.ID, Changed: l.Changed, Dropped: r.rng.IntN(3) == 0, Error: "no", Permanent: r.rng.IntN(2) == 0}
+			o := fsm.LeaseOutcome{
+				ID: l.ID, Changed: l.Changed, Dropped: r.rng.IntN(3) == 0, Error: "no", Permanent: r.rng.IntN(2) == 0,
+			}
 			if r.rng.IntN(8) == 0 {
 				o.Changed--
 			}
@@ -124,7 +134,8 @@ func (r *Random) lease(who, vault string) fsm.Command {
 		for _, l := range pick(fsm.LeaseIrrevocable) {
 			ids = append(ids, l.ID)
 		}
-		return r.Command(who, "lease.dead", "", []fsm.Body{&fsm.LeaseRetry{IDs: ids}, &fsm.LeaseForget{IDs: ids}}[r.rng.IntN(2)])
+		return r.Command(who, "lease.dead", "",
+			[]fsm.Body{&fsm.LeaseRetry{IDs: ids}, &fsm.LeaseForget{IDs: ids}}[r.rng.IntN(2)])
 	}
 	return r.Sweep(uint32(r.rng.IntN(200)))
 }

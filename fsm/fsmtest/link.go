@@ -13,7 +13,10 @@ func (r *Random) link(who string) fsm.Command {
 		return fsm.Command{Principal: who, Request: r.RequestID(), Body: &fsm.PasskeyUse{}}
 	}
 	user, hash := users[0].Name, HashOf(fmt.Sprint("link", r.Time/3_600_000))
-	link := fsm.Link{Hash: hash, User: user, Uses: fsm.LinkPasskey | fsm.LinkAccount | fsm.LinkSession, By: who, Expires: r.expires()}
+	link := fsm.Link{
+		Hash: hash, User: user, Uses: fsm.LinkPasskey | fsm.LinkAccount | fsm.LinkSession, By: who,
+		Expires: r.expires(),
+	}
 	bodies := []fsm.Body{&link, &fsm.LinkApprove{Link: link}}
 	if _, ok := r.store.Link(hash); ok && r.rng.IntN(6) > 0 {
 		bodies = []fsm.Body{

@@ -28,11 +28,15 @@ func (r *Random) pipeline(who string) fsm.Command {
 	switch r.rng.IntN(14) {
 	case 12, 13:
 		user := fsm.PipelineUser{Vault: vault, Pipeline: name, Principal: who, MAC: []byte("mac")}
-		return r.Command(who, "pipeline.grant", where, &fsm.PipelineUsersSet{Users: []fsm.PipelineUser{user}, Remove: r.rng.IntN(3) == 0})
+		return r.Command(who, "pipeline.grant", where, &fsm.PipelineUsersSet{
+			Users: []fsm.PipelineUser{user}, Remove: r.rng.IntN(3) == 0,
+		})
 	case 0:
 		return r.Command(who, "pipeline.delete", where, &fsm.PipelineDelete{Vault: vault, Name: name})
 	case 1, 2, 3:
-		body := fsm.SealedValueRevocation{Vault: vault, Pipeline: name, Digest: HashOf(r.name("seal", 9)), By: who, MAC: []byte("mac")}
+		body := fsm.SealedValueRevocation{
+			Vault: vault, Pipeline: name, Digest: HashOf(r.name("seal", 9)), By: who, MAC: []byte("mac"),
+		}
 		if r.rng.IntN(3) > 0 {
 			body.Expires = r.expires()
 		}

@@ -7,8 +7,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Random creates random commands. Most of them fit the state of a store, and some are stale, repeated
-// or malformed. For the same states, one seed gives the same commands.
+// Random creates random commands. Most of them fit the state of a store, and some are stale,
+// repeated or malformed. For the same states, one seed gives the same commands.
 type Random struct {
 	Builder
 	rng    *rand.Rand
@@ -36,7 +36,9 @@ func (r *Random) Entry() fsm.Entry {
 		r.Time += 6 * 60_000 // refused
 	}
 	if c, ok := r.store.Cluster(); ok && c.Sealed && r.rng.IntN(10) == 0 {
-		return r.entry(r.Command("node/n1", "unseal", "cluster", &fsm.Unsealed{Node: "n1", Method: "operators", Changed: c.Changed}))
+		return r.entry(r.Command("node/n1", "unseal", "cluster", &fsm.Unsealed{
+			Node: "n1", Method: "operators", Changed: c.Changed,
+		}))
 	} else if !ok {
 		genesis := r.Genesis()
 		genesis.Body.(*fsm.Genesis).Level = uint32(r.rng.IntN(fsm.HighestLevel + 1))
@@ -130,7 +132,9 @@ func (r *Random) one() fsm.Command {
 	c := r.make()
 	switch r.rng.IntN(20) {
 	case 0: // stale
-		c.Reads = append(c.Reads, fsm.Read{Object: fsm.ObjUser(r.name("u", 4)), Index: uint64(r.rng.IntN(int(r.Index) + 1))})
+		c.Reads = append(c.Reads, fsm.Read{
+			Object: fsm.ObjUser(r.name("u", 4)), Index: uint64(r.rng.IntN(int(r.Index) + 1)),
+		})
 	case 1, 2, 3:
 		object := []string{
 			fsm.ObjToken(HashOf(r.token())), fsm.ObjRoles(r.principal()), fsm.ObjPolicies, fsm.ObjCluster,
@@ -204,11 +208,13 @@ func (r *Random) make() fsm.Command {
 		}
 		if r.Index%8 == 1 {
 			return r.Command(who, "put", vault+"/"+path, &fsm.MetadataPut{
-				Vault: vault, Path: path, Replace: r.Index%3 == 0, Set: []fsm.MetadataPair{{Key: r.name("k", 4), Value: who}}, Unset: []string{"k1"},
+				Vault: vault, Path: path, Replace: r.Index%3 == 0,
+				Set: []fsm.MetadataPair{{Key: r.name("k", 4), Value: who}}, Unset: []string{"k1"},
 			})
 		}
 		b := fsm.SecretDelete{Vault: vault, Path: path, Versions: r.versions(vault, path)}
-		return r.Command(who, "versions", vault+"/"+path, []fsm.Body{&b, (*fsm.SecretRestore)(&b), (*fsm.SecretDestroy)(&b)}[r.rng.IntN(3)])
+		return r.Command(who, "versions", vault+"/"+path,
+			[]fsm.Body{&b, (*fsm.SecretRestore)(&b), (*fsm.SecretDestroy)(&b)}[r.rng.IntN(3)])
 	case 9, 10, 11, 12, 13, 14:
 		refs := make([]fsm.Ref, 1+r.rng.IntN(3))
 		for i := range refs {
@@ -281,7 +287,9 @@ func (r *Random) make() fsm.Command {
 			return r.Command(who, "end", "", &fsm.CredentialRevoke{Certificate: HashOf(r.name("cert", 5))})
 		case 2:
 			return r.Command("anonymous", "access", "", &fsm.AccessApprove{
-				Approvals: []fsm.AccessApproval{{Operator: 1, Code: enrollment.Hash, At: r.Time}}, Enrollment: enrollment, Operators: []uint32{1, 2},
+				Approvals: []fsm.AccessApproval{
+					{Operator: 1, Code: enrollment.Hash, At: r.Time},
+				}, Enrollment: enrollment, Operators: []uint32{1, 2},
 			})
 		}
 		return r.Command(who, "enrolment", "", &fsm.EnrollmentPut{Enrollment: enrollment})
@@ -315,7 +323,8 @@ func (r *Random) make() fsm.Command {
 		}
 		c, _ := r.store.Cluster()
 		return r.Command(who, "unseal", "cluster", &fsm.Unsealed{
-			Node: r.name("n", 5), Method: []string{"quorum", "operators", "handover", "magic"}[r.rng.IntN(4)], Changed: c.Changed,
+			Node: r.name("n", 5), Method: []string{"quorum", "operators", "handover", "magic"}[r.rng.IntN(4)],
+			Changed: c.Changed,
 		})
 	case 38:
 		size := r.store.AuditSize()
@@ -397,7 +406,9 @@ func (r *Random) member(who string) fsm.Command {
 				ID: [16]byte{byte(1 + r.rng.IntN(9))}, Node: "n1", By: "alice", Reason: "fire", GivenUp: []string{node},
 			})
 		}
-		return r.Command("node/n1", "level", "cluster", &fsm.LevelRaise{Level: uint32(r.rng.IntN(fsm.HighestLevel + 2))})
+		return r.Command("node/n1", "level", "cluster", &fsm.LevelRaise{
+			Level: uint32(r.rng.IntN(fsm.HighestLevel + 2)),
+		})
 	case 0, 1:
 		return r.Command(who, "join-token", node, &fsm.JoinTokenPut{JoinToken: fsm.JoinToken{
 			Hash: HashOf(token), Node: node, Fingerprint: Fingerprint(node), Expires: r.expires(),
@@ -415,7 +426,10 @@ func (r *Random) member(who string) fsm.Command {
 		return r.Command(who, "remove", node, &fsm.MemberRemove{ID: node})
 	}
 	return r.Command(who, "update", node, &fsm.MemberUpdate{
-		Member: fsm.Member{ID: node, PeerAddr: node + ":" + r.name("", 9), ClientCert: []byte("cert"), Level: uint32(r.rng.IntN(fsm.HighestLevel + 1))},
+		Member: fsm.Member{
+			ID: node, PeerAddr: node + ":" + r.name("", 9), ClientCert: []byte("cert"),
+			Level: uint32(r.rng.IntN(fsm.HighestLevel + 1)),
+		},
 	})
 }
 

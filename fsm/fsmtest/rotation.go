@@ -9,18 +9,24 @@ func (r *Random) rotation(who string) fsm.Command {
 	if len(all) == 0 || r.rng.IntN(12) == 0 {
 		vault, path := r.name("v", 2), r.name("p", 2)
 		return r.Command(who, "rotation.set", vault+"/"+path, &fsm.RotationSet{Rotation: fsm.Rotation{
-			Vault: vault, Path: path, Target: "generated", Options: fsm.TargetOptions{{Name: "field", Value: "password"}},
-			Every: 60_000, Grace: int64(r.rng.IntN(20_000)), Wait: r.rng.IntN(2) == 0, Deadline: 30_000, RevokeIssued: r.rng.IntN(2) == 0,
-			By: who, NextRun: r.Time, MAC: []byte("mac"),
+			Vault: vault, Path: path, Target: "generated",
+			Options: fsm.TargetOptions{{Name: "field", Value: "password"}},
+			Every:   60_000, Grace: int64(r.rng.IntN(20_000)), Wait: r.rng.IntN(2) == 0, Deadline: 30_000,
+			RevokeIssued: r.rng.IntN(2) == 0,
+			By:           who, NextRun: r.Time, MAC: []byte("mac"),
 		}})
 	}
 	have := all[r.rng.IntN(len(all))]
 	on := have.Vault + "/" + have.Path
 	switch r.rng.IntN(30) {
 	case 0:
-		return r.Command(who, "rotation.delete", on, &fsm.RotationDelete{Vault: have.Vault, Path: have.Path, Force: r.rng.IntN(2) == 0})
+		return r.Command(who, "rotation.delete", on, &fsm.RotationDelete{
+			Vault: have.Vault, Path: have.Path, Force: r.rng.IntN(2) == 0,
+		})
 	case 1:
-		return r.Command(who, "rotation.pause", on, &fsm.RotationPause{Vault: have.Vault, Path: have.Path, Paused: r.rng.IntN(2) == 0, NextRun: r.Time})
+		return r.Command(who, "rotation.pause", on, &fsm.RotationPause{
+			Vault: have.Vault, Path: have.Path, Paused: r.rng.IntN(2) == 0, NextRun: r.Time,
+		})
 	case 4, 5:
 		return r.Command(who, "rotation.run", on, &fsm.RotationReset{Vault: have.Vault, Path: have.Path})
 	case 2, 3:
@@ -41,12 +47,15 @@ func (r *Random) rotation(who string) fsm.Command {
 	switch r.rng.IntN(8) {
 	case 0:
 		return fromLeader(&fsm.RotationFail{
-			Vault: have.Vault, Path: have.Path, ID: a.ID, From: a.State, Message: "no route to the server", RetryAt: r.Time + 1000,
-			GiveUp: r.rng.IntN(2) == 0, NextRun: r.Time + 60_000,
+			Vault: have.Vault, Path: have.Path, ID: a.ID, From: a.State, Message: "no route to the server",
+			RetryAt: r.Time + 1000,
+			GiveUp:  r.rng.IntN(2) == 0, NextRun: r.Time + 60_000,
 		})
 	case 1:
 		c := fromLeader(&fsm.RotationUse{
-			Vault: have.Vault, Path: have.Path, ID: a.ID, Refs: []fsm.Ref{{Vault: have.Vault, Path: have.Path, Version: a.Version}},
+			Vault: have.Vault, Path: have.Path, ID: a.ID, Refs: []fsm.Ref{
+				{Vault: have.Vault, Path: have.Path, Version: a.Version},
+			},
 		})
 		return c
 	}
@@ -54,14 +63,16 @@ func (r *Random) rotation(who string) fsm.Command {
 		head, _ := r.store.Secret(have.Vault, have.Path)
 		v, _ := r.store.Vault(have.Vault)
 		body := fsm.RotationBegin{
-			Vault: have.Vault, Path: have.Path, ID: RequestID(r.Time, r.rng.Uint64()), Version: max(head.Next, 1), Old: head.Current,
+			Vault: have.Vault, Path: have.Path, ID: RequestID(r.Time, r.rng.Uint64()), Version: max(head.Next, 1),
+			Old:     head.Current,
 			NextRun: r.Time + 60_000, Data: Sealed(have.Vault, have.Path, head.Next),
 		}
 		body.Data.Generation = v.Generation
 		return fromLeader(&body)
 	}
 	to := map[fsm.RotationState][]fsm.RotationState{
-		fsm.RotationStaged: {fsm.RotationApplied}, fsm.RotationApplied: {fsm.RotationVerified}, fsm.RotationVerified: {fsm.RotationPromoted},
+		fsm.RotationStaged: {fsm.RotationApplied}, fsm.RotationApplied: {fsm.RotationVerified},
+		fsm.RotationVerified: {fsm.RotationPromoted},
 		fsm.RotationPromoted: {fsm.RotationRetiring}, fsm.RotationRetiring: {fsm.RotationRetired},
 		fsm.RotationGivingUp: {fsm.RotationGivenUp, fsm.RotationVerified, fsm.RotationDropped},
 	}[a.State]

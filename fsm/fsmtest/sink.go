@@ -20,14 +20,18 @@ func (r *Random) sink(who string) fsm.Command {
 			return r.Command(who, "sink", name, &fsm.SinkCancel{ID: c.ID})
 		}
 		if !c.Confirmed() && r.rng.IntN(4) > 0 {
-			return r.Command(who, "sink", name, &fsm.SinkConfirm{ID: c.ID, By: who, Due: r.Time + fsm.SinkDelay.Milliseconds()})
+			return r.Command(who, "sink", name, &fsm.SinkConfirm{
+				ID: c.ID, By: who, Due: r.Time + fsm.SinkDelay.Milliseconds(),
+			})
 		}
 	}
 	if len(r.store.SinkChanges()) == 0 && r.rng.IntN(2) == 0 {
 		return r.Command(who, "sink", name, &fsm.SinkPropose{Change: change})
 	}
 	if r.rng.IntN(8) == 0 {
-		return fsm.Command{Principal: "node/n1", Body: &fsm.SinkAdvance{Name: name, Old: r.store.SinkCursor(name), New: fsm.SinkCursor{Next: r.store.AuditSize()}}}
+		return fsm.Command{Principal: "node/n1", Body: &fsm.SinkAdvance{
+			Name: name, Old: r.store.SinkCursor(name), New: fsm.SinkCursor{Next: r.store.AuditSize()},
+		}}
 	}
 	bodies := []fsm.Body{
 		&fsm.SinkPropose{Change: change},
@@ -41,12 +45,14 @@ func (r *Random) sink(who string) fsm.Command {
 	return r.Command(who, "sink", name, bodies[r.rng.IntN(len(bodies))])
 }
 
-// prune creates the next step towards dropping the records below size. Chance alone would rarely take
-// all four steps.
+// prune creates the next step towards dropping the records below size. Chance alone would rarely
+// take all four steps.
 func (r *Random) prune(who string, size uint64) fsm.Command {
 	archive := fsm.Sink{Name: "archive", Kind: "file", Archive: true}
 	if _, ok := r.store.Sink(archive.Name); !ok {
-		return r.Command(who, "sink", archive.Name, &fsm.SinkEnactNow{Change: fsm.SinkChange{ID: "archive", By: who, Sink: archive}})
+		return r.Command(who, "sink", archive.Name, &fsm.SinkEnactNow{
+			Change: fsm.SinkChange{ID: "archive", By: who, Sink: archive},
+		})
 	}
 	if r.rng.IntN(4) == 0 {
 		return r.Command(who, "retention", "", &fsm.SinkEnactNow{Change: fsm.SinkChange{ID: "keep", By: who, Keep: 1}})
@@ -54,5 +60,7 @@ func (r *Random) prune(who string, size uint64) fsm.Command {
 	for o := range r.store.ArchiveObjects(archive.ID, r.store.AuditFirst()) {
 		return r.Command(who, "prune", archive.Name, &fsm.AuditPrune{Sink: archive.Name, From: o.From, To: o.To})
 	}
-	return fsm.Command{Principal: "node/n1", Body: &fsm.ArchiveObject{From: r.store.AuditFirst(), To: size, Name: "object"}}
+	return fsm.Command{
+		Principal: "node/n1", Body: &fsm.ArchiveObject{From: r.store.AuditFirst(), To: size, Name: "object"},
+	}
 }

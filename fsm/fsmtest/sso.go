@@ -10,7 +10,9 @@ import (
 // The ticket also names the token.
 func (b *Builder) SSOLogin(store *fsm.Store, user, subject, ticket string, link []byte) *fsm.SSOLogin {
 	p, _ := store.SSOProvider()
-	body := &fsm.SSOLogin{Token: b.Token(fsm.ObjUser(user), ticket), Ticket: HashOf(ticket), TicketExpires: b.Now() + 600_000, Link: link}
+	body := &fsm.SSOLogin{
+		Token: b.Token(fsm.ObjUser(user), ticket), Ticket: HashOf(ticket), TicketExpires: b.Now() + 600_000, Link: link,
+	}
 	if body.Account, _ = store.SSOAccountOf(p.URL, subject); link != nil {
 		body.Account = fsm.SSOAccount{User: user, Issuer: p.URL, Subject: subject, ID: store.Position().Index}
 	}

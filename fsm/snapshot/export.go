@@ -22,8 +22,8 @@ type Source struct {
 }
 
 // NewStream returns the stream of a checkpoint that is not in a Store, and its size in bytes. It
-// returns the errors of the file system and of src.Pace. Reading fails with ErrDamaged if a file does
-// not match its checksum.
+// returns the errors of the file system and of src.Pace. Reading fails with ErrDamaged if a file
+// does not match its checksum.
 func NewStream(src Source) (stream io.ReadCloser, size int64, err error) {
 	fs := &checkedFS{FS: src.FS, pace: src.Pace, files: map[string]File{}}
 	files, err := checksumFiles(fs, src.Dir, src.Known)

@@ -2,8 +2,8 @@
 // are sent to other nodes and written to backups.
 //
 // A snapshot is a Pebble checkpoint with a manifest of SHA-256 checksums. It is written under a
-// temporary name, synced and then renamed, so a crash leaves either a complete snapshot or none. The
-// package treats the files as opaque and has no access to the live database.
+// temporary name, synced and then renamed, so a crash leaves either a complete snapshot or none.
+// The package treats the files as opaque and has no access to the live database.
 package snapshot
 
 import (
@@ -35,8 +35,8 @@ type Options struct {
 	Keep   int // number of snapshots to retain; 0 means 2
 	// Room returns an error if the disk lacks space for size more bytes. It may be nil.
 	Room func(size int64) error
-	// Cluster returns the ID of this node's cluster, or false if it has none yet. Snapshots of other
-	// clusters are rejected.
+	// Cluster returns the ID of this node's cluster, or false if it has none yet. Snapshots of
+	// other clusters are rejected.
 	Cluster func() ([16]byte, bool)
 }
 
@@ -88,7 +88,8 @@ const (
 // between the state and the log.
 func Open(opts Options) (*Store, error) {
 	s := &Store{
-		cluster: opts.Cluster, fs: opts.FS, dir: opts.Dir, log: opts.Logger, keep: opts.Keep, room: opts.Room, pins: map[string]int{},
+		cluster: opts.Cluster, fs: opts.FS, dir: opts.Dir, log: opts.Logger, keep: opts.Keep, room: opts.Room,
+		pins: map[string]int{},
 	}
 	if s.keep <= 0 {
 		s.keep = 2
@@ -187,7 +188,8 @@ func (s *Store) reap() {
 			err = s.fs.RemoveAll(path + tmpSuffix)
 		}
 		if err != nil {
-			s.log.Error("can't remove an old snapshot; the next snapshot tries again", "snapshot", snap.ID, "error", err)
+			s.log.Error("can't remove an old snapshot; the next snapshot tries again", "snapshot",
+				snap.ID, "error", err)
 			kept = append(kept, snap)
 		}
 	}
@@ -352,7 +354,8 @@ func (k *Sink) Position() (index, term uint64) { return k.snap.Index, k.snap.Ter
 func (k *Sink) CheckpointDir() string { return k.snaps.fs.PathJoin(k.tmp, filesDir) }
 
 // CommitCheckpoint publishes the checkpoint in CheckpointDir and closes the sink. restoreID and
-// database identify the state that it was taken from; see Meta. It returns the file system's errors.
+// database identify the state that it was taken from; see Meta. It returns the file system's
+// errors.
 func (k *Sink) CommitCheckpoint(cluster [16]byte, restoreID uint64, database string) error {
 	files, err := checksumFiles(k.snaps.fs, k.CheckpointDir(), k.snaps.Checksums(database))
 	if err != nil {
@@ -447,7 +450,8 @@ func (k *Sink) Cancel() error {
 func (k *Sink) remove() error {
 	err := k.snaps.fs.RemoveAll(k.tmp)
 	if err != nil {
-		k.snaps.log.Error("can't remove an unfinished snapshot; the next start tries again", "snapshot", k.snap.ID, "error", err)
+		k.snaps.log.Error("can't remove an unfinished snapshot; the next start tries again", "snapshot",
+			k.snap.ID, "error", err)
 	}
 	return err
 }

@@ -176,7 +176,8 @@ func linkTable(r io.Reader, fs vfs.FS, path, name string) bool {
 		r = w.WrappedReadCloser()
 	}
 	stored, ok := r.(*streamReader)
-	return ok && stored.fs == fs && strings.HasSuffix(name, ".sst") && fs.Link(fs.PathJoin(stored.dir, name), path) == nil
+	return ok && stored.fs == fs && strings.HasSuffix(name, ".sst") &&
+		fs.Link(fs.PathJoin(stored.dir, name), path) == nil
 }
 
 func unpackFile(r io.Reader, fs vfs.FS, path string, f File) error {
@@ -208,8 +209,8 @@ func copyChecked(out io.Writer, r io.Reader, f File) error {
 	return err
 }
 
-// Checksums returns the SHA-256 of a file with the given name and size in bytes, or nil if it is not
-// known.
+// Checksums returns the SHA-256 of a file with the given name and size in bytes, or nil if it is
+// not known.
 type Checksums func(name string, size int64) []byte
 
 // checksumFiles lists the files of dir with their checksums. It reads only the files that known,

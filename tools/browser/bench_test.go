@@ -18,7 +18,8 @@ import (
 
 var browsers = flag.Int("browsers", 100, "connections that the open pages of the benchmark share")
 
-// BenchmarkPage measures the three figures of docs/web.md at the leader of three processes. Run it once: -benchtime 1x.
+// BenchmarkPage measures the three figures of docs/web.md at the leader of three processes. Run it
+// once: -benchtime 1x.
 func BenchmarkPage(b *testing.B) {
 	const secrets, writers, pages, people = 20_000, 50, 500, 20
 	c := Start(b)
@@ -62,7 +63,9 @@ func BenchmarkPage(b *testing.B) {
 	for first := range writers {
 		writing.Go(func() {
 			for i := first; i < secrets && !b.Failed(); i += writers {
-				if err := c.Call(leader, "SecretService/Put", object{"vault": "ml", "path": fmt.Sprint("s", i), "text": object{"password": "x"}}, nil); err != nil {
+				if err := c.Call(leader, "SecretService/Put", object{
+					"vault": "ml", "path": fmt.Sprint("s", i), "text": object{"password": "x"},
+				}, nil); err != nil {
 					b.Error(err)
 				}
 			}
@@ -100,19 +103,23 @@ func BenchmarkPage(b *testing.B) {
 		if i%(pages / *browsers) == 0 {
 			browser = connect()
 		}
-		streams = append(streams, bufio.NewReader(get(paths[i/people%len(paths)], sessions[i%people], "Accept", "text/event-stream")))
+		streams = append(streams,
+			bufio.NewReader(get(paths[i/people%len(paths)], sessions[i%people], "Accept", "text/event-stream")))
 		event(streams[i])
 	}
 	most := before
-	c.Hizo(b, "cluster", "quarantine", map[string]string{"n1": "n2", "n2": "n3", "n3": "n1"}[leader]) // news for Now and Cluster
-	for _, stream := range slices.Repeat(streams, 2) {                                                // changes or heartbeats
+	// news for Now and Cluster
+	c.Hizo(b, "cluster", "quarantine", map[string]string{"n1": "n2", "n2": "n3", "n3": "n1"}[leader])
+	for _, stream := range slices.Repeat(streams, 2) { // changes or heartbeats
 		event(stream)
 		most = max(most, residentMB(b, c.nodes[leader].pid))
 	}
-	report(most-before, 50, fmt.Sprintf("MB of resident memory for %d open pages in %d browsers, on top of %.0f", pages, *browsers, before))
+	report(most-before, 50, fmt.Sprintf("MB of resident memory for %d open pages in %d browsers, on top of %.0f", pages,
+		*browsers, before))
 }
 
-// benchSession logs a new user in by a link. Hashing a password would leave free memory behind, which would hide that of the pages.
+// benchSession logs a new user in by a link. Hashing a password would leave free memory behind,
+// which would hide that of the pages.
 func benchSession(b *testing.B, c *Cluster, user string) *http.Cookie {
 	c.Hizo(b, "user", "create", user, "--no-password")
 	for _, role := range allRoles {
@@ -120,7 +127,9 @@ func benchSession(b *testing.B, c *Cluster, user string) *http.Cookie {
 	}
 	now := time.Now().UnixMilli()
 	id := fmt.Sprintf("%08x-%04x-7000-8000-000000000000", now>>16, now&0xffff) // a UUIDv7
-	got, err := http.PostForm(c.URL+"/link", map[string][]string{"request-id": {id}, "code": {c.linkCode(b, user, "--login")}})
+	got, err := http.PostForm(c.URL+"/link", map[string][]string{
+		"request-id": {id}, "code": {c.linkCode(b, user, "--login")},
+	})
 	must(b, err)
 	defer got.Body.Close()
 	if len(got.Cookies()) != 1 {

@@ -24,7 +24,9 @@ func canaryIn(p *Page, when, canary string, want ...string) {
 		source: await (await fetch(location.href)).text(),
 		stores: [...await indexedDB.databases(), ...await caches.keys(), ...await navigator.serviceWorker.getRegistrations()].length,
 	}))()`, &locations)
-	for location, method := range map[string]string{"history": "Page.getNavigationHistory", "cookies": "Network.getCookies"} {
+	for location, method := range map[string]string{
+		"history": "Page.getNavigationHistory", "cookies": "Network.getCookies",
+	} {
 		var content json.RawMessage
 		p.CDP(method, nil, &content)
 		locations[location] = content
@@ -54,7 +56,8 @@ func TestCanaryIsOnlyInThePageBetweenRevealAndHide(t *testing.T) {
 	p.Wait("Stored as version 3")
 	p.AtMostClicks(4)
 	j.gets("PGPASSWORD", value)
-	if got := j.Hizo(t, "secret", "get", j.secret, "--field", "username", "--reason", "test"); !strings.Contains(got, "trainer") {
+	if got := j.Hizo(t, "secret", "get", j.secret, "--field", "username", "--reason", "test"); !strings.Contains(got,
+		"trainer") {
 		t.Errorf("the other field is now %q", got)
 	}
 	canaryIn(p, "after it was stored", canary)
@@ -87,7 +90,9 @@ func TestCanaryIsOnlyInThePageBetweenRevealAndHide(t *testing.T) {
 	p.CDP("Emulation.setFocusEmulationEnabled", object{"enabled": false}, nil)
 	var window object
 	p.CDP("Browser.getWindowForTarget", nil, &window)
-	p.CDP("Browser.setWindowBounds", object{"windowId": window["windowId"], "bounds": object{"windowState": "minimized"}}, nil)
+	p.CDP("Browser.setWindowBounds", object{
+		"windowId": window["windowId"], "bounds": object{"windowState": "minimized"},
+	}, nil)
 	p.Until("document.hidden")
 	canaryIn(p, "in a hidden tab", canary)
 
@@ -106,12 +111,17 @@ func TestCanaryLeavesPageAndClipboardAfter30Seconds(t *testing.T) {
 		TargetInfo struct{ BrowserContextID string }
 	}
 	p.CDP("Target.getTargetInfo", nil, &tab)
-	p.CDP("Browser.grantPermissions", object{"browserContextId": tab.TargetInfo.BrowserContextID, "permissions": []string{"clipboardReadWrite", "clipboardSanitizedWrite"}}, nil)
+	p.CDP("Browser.grantPermissions", object{
+		"browserContextId": tab.TargetInfo.BrowserContextID, "permissions": []string{
+			"clipboardReadWrite", "clipboardSanitizedWrite",
+		},
+	}, nil)
 	revealCanary(p, canary)
 	p.Click("css=#reveal [data-copy]")
 	p.Wait("Copied")
 	copied := time.Now()
-	for tick := time.Tick(250 * time.Millisecond); p.read("navigator.clipboard.readText()") == canary && time.Since(copied) < time.Minute; {
+	for tick := time.Tick(250 * time.Millisecond); p.read("navigator.clipboard.readText()") == canary &&
+		time.Since(copied) < time.Minute; {
 		<-tick
 	}
 	if kept := time.Since(copied); kept < 25*time.Second || kept > 35*time.Second {
@@ -126,7 +136,8 @@ func TestAReplayedRevealShowsNoValue(t *testing.T) {
 	p.Go("/secret?name=" + j.secret)
 	p.Eval(`{ const send = fetch; fetch = (...a) => (window.again = () => send(...a))() }`, nil)
 	revealCanary(p, "first-password")
-	if got := p.read(`again().then(r => r.text())`); strings.Contains(got, "first-password") || !strings.Contains(got, "was used before") {
+	if got := p.read(`again().then(r => r.text())`); strings.Contains(got, "first-password") ||
+		!strings.Contains(got, "was used before") {
 		t.Errorf("the same request again: %s", got)
 	}
 }

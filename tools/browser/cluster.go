@@ -1,7 +1,7 @@
 // Package browser tests the web UI in Chromium, against real clusters of three processes.
 //
-// It imports nothing of Hizo. It builds the two programs, starts `hizod dev`, and prepares everything by the command line. HIZO_BIN
-// may name a directory that has the programs already.
+// It imports nothing of Hizo. It builds the two programs, starts `hizod dev`, and prepares
+// everything by the command line. HIZO_BIN may name a directory that has the programs already.
 package browser
 
 import (
@@ -88,7 +88,8 @@ var programs = sync.OnceValues(func() (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if out, err := exec.Command("go", "-C", "../..", "build", "-buildvcs=false", "-ldflags=-s -w", "-o", dir+"/", "./cmd/hizo", "./cmd/hizod").CombinedOutput(); err != nil {
+	if out, err := exec.Command("go", "-C", "../..", "build", "-buildvcs=false", "-ldflags=-s -w", "-o", dir+"/",
+		"./cmd/hizo", "./cmd/hizod").CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build: %w\n%s", err, out)
 	}
 	return dir, nil
@@ -125,7 +126,8 @@ var shared = sync.OnceValues(func() (*Cluster, error) {
 	return c, c.start()
 })
 
-// Shared returns the cluster that all tests share. Each test uses names of its own, and none runs in parallel.
+// Shared returns the cluster that all tests share. Each test uses names of its own, and none runs
+// in parallel.
 func Shared(t testing.TB) *Cluster {
 	t.Helper()
 	c, err := shared()
@@ -185,7 +187,9 @@ func (c *Cluster) start() (err error) {
 	}
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM([]byte(c.file("ca.pem")))
-	c.api = &http.Client{Timeout: waitTimeout, Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, ForceAttemptHTTP2: true}}
+	c.api = &http.Client{Timeout: waitTimeout, Transport: &http.Transport{
+		TLSClientConfig: &tls.Config{RootCAs: roots}, ForceAttemptHTTP2: true,
+	}}
 	return nil
 }
 
@@ -217,7 +221,8 @@ func (c *Cluster) stop() {
 	}
 }
 
-// Command prepares a command of hizo for the user admin, who has all roles. The process is killed when the test ends.
+// Command prepares a command of hizo for the user admin, who has all roles. The process is killed
+// when the test ends.
 func (c *Cluster) Command(t testing.TB, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(t.Context(), filepath.Join(c.bin, "hizo"), args...)
 	cmd.Env, cmd.SysProcAttr = append(cmd.Env, c.env...), &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
@@ -256,7 +261,8 @@ func (c *Cluster) Call(node, method string, request, response any) error {
 	if err != nil {
 		return err
 	}
-	r, err := http.NewRequest(http.MethodPost, "https://"+c.nodes[node].Clients+"/hizo.v1."+method, bytes.NewReader(body))
+	r, err := http.NewRequest(http.MethodPost, "https://"+c.nodes[node].Clients+"/hizo.v1."+method,
+		bytes.NewReader(body))
 	if err != nil {
 		return err
 	}

@@ -36,7 +36,8 @@ func TestARowArrivesAndNothingMoves(t *testing.T) {
 	if after := p.read(positions); after != before {
 		t.Errorf("the layout was %s, and is %s", before, after)
 	}
-	if title := p.read(`document.querySelector("#waiting time").title`); !strings.Contains(title, " um ") || !strings.Contains(title, "+9") {
+	if title := p.read(`document.querySelector("#waiting time").title`); !strings.Contains(title, " um ") ||
+		!strings.Contains(title, "+9") {
 		t.Errorf("the time is not German and in Tokyo: %s", title)
 	}
 }
@@ -67,7 +68,8 @@ func TestAFormAndAStreamSurviveTheLeader(t *testing.T) {
 	c.KillLeader(t)
 	p.Eval(`lose()`, nil)
 	p.Until(`!!document.querySelector("#set .result .good")`)
-	c.HizoIn(t, "three", "secret", "put", "survivor/db", "password=-", "--cas", "2") // fails if the form took effect twice
+	// fails if the form took effect twice
+	c.HizoIn(t, "three", "secret", "put", "survivor/db", "password=-", "--cas", "2")
 	p.Until(`!!document.querySelector('#versions [data-key="3"]')`)
 	if got := p.read(`document.querySelector("#reveal [name=reason]").value + document.querySelector("#set [name=value]").value`); got != "half a thought" {
 		t.Errorf("want the other form's text and no value, got %q", got)

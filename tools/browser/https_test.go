@@ -15,8 +15,8 @@ import (
 	"time"
 )
 
-// turnOnHTTPS gives one node after the other a certificate, as docs/web.md says. The result trusts them.
-// The balancer of `hizod dev` ends with its last node, so the page gets the address of n1.
+// turnOnHTTPS gives one node after the other a certificate, as docs/web.md says. The result trusts
+// them. The balancer of `hizod dev` ends with its last node, so the page gets the address of n1.
 func turnOnHTTPS(t testing.TB, c *Cluster) *tls.Config {
 	company, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	must(t, err)
@@ -26,7 +26,8 @@ func turnOnHTTPS(t testing.TB, c *Cluster) *tls.Config {
 		home := c.home(name)
 		config, err := os.ReadFile(home + "/config.yaml")
 		must(t, err)
-		config = regexp.MustCompile(`(?m)^( +)name: localhost:\d+(\s+certificate:.*)?`).ReplaceAll(config, []byte("${1}name: "+address+"\n${1}certificate: "+home+"/web.pem"))
+		config = regexp.MustCompile(`(?m)^( +)name: localhost:\d+(\s+certificate:.*)?`).ReplaceAll(config,
+			[]byte("${1}name: "+address+"\n${1}certificate: "+home+"/web.pem"))
 		must(t, os.WriteFile(home+"/config.yaml", config, 0o600))
 		var text []byte
 		must(t, retry(waitTimeout, func() error { // until the killed node has let go of its seal
@@ -36,7 +37,10 @@ func turnOnHTTPS(t testing.TB, c *Cluster) *tls.Config {
 		block, _ := pem.Decode(text)
 		request, err := x509.ParseCertificateRequest(block.Bytes)
 		must(t, err)
-		cert := &x509.Certificate{Subject: request.Subject, DNSNames: request.DNSNames, NotBefore: time.Now(), NotAfter: time.Now().Add(time.Hour)}
+		cert := &x509.Certificate{
+			Subject: request.Subject, DNSNames: request.DNSNames, NotBefore: time.Now(),
+			NotAfter: time.Now().Add(time.Hour),
+		}
 		der, err := x509.CreateCertificate(rand.Reader, cert, cert, request.PublicKey, company)
 		must(t, err)
 		text = pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})

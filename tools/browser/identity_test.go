@@ -11,18 +11,21 @@ func TestStopAnIdentity(t *testing.T) {
 	for _, name := range []string{"crawl/db", "crawl/queue", "crawl/hub"} {
 		c.HizoIn(t, "canary-of-the-crawler", "secret", "put", name, "password=-")
 		if name != "crawl/hub" {
-			c.Hizo(t, "rotation", "set", name, "--every", "2w", "--target", "generated", "--field", "password", "--grace", "24h")
+			c.Hizo(t, "rotation", "set", name, "--every", "2w", "--target", "generated", "--field", "password",
+				"--grace", "24h")
 		}
 	}
 	c.Hizo(t, "workload", "create", "crawler")
 	c.Hizo(t, "pipeline", "create", "crawl/nightly", "--identity", "crawler")
-	c.Hizo(t, "pipeline", "env", "set", "crawl/nightly", "A=hizo://crawl/db#password", "B=hizo://crawl/queue#password", "C=hizo://crawl/hub#password")
+	c.Hizo(t, "pipeline", "env", "set", "crawl/nightly", "A=hizo://crawl/db#password", "B=hizo://crawl/queue#password",
+		"C=hizo://crawl/hub#password")
 
 	p := c.As(t, "SecurityEngineer")
 	p.Click("Identities")
 	p.Click("workload/crawler")
 	p.Wait("Never logged in")
-	c.HizoIn(t, c.Hizo(t, "workload", "secret-id", "crawler"), "--token-file", token, "login", "--workload", "crawler", "--secret-id-stdin")
+	c.HizoIn(t, c.Hizo(t, "workload", "secret-id", "crawler"), "--token-file", token, "login", "--workload", "crawler",
+		"--secret-id-stdin")
 	c.Hizo(t, "--token-file", token, "run", "--", "true")
 	p.Wait("by secret-id")
 	p.Wait("crawl/hub (password)") // which no rotation ends
@@ -46,7 +49,8 @@ func TestStopAnIdentity(t *testing.T) {
 	p.Screenshot("identity-stopped")
 
 	stop("Stop it again")
-	if runs := c.Hizo(t, "audit", "search", "--resource", "crawl/", "--action", "rotation.run"); strings.Count(runs, "without grace") != 1 {
+	if runs := c.Hizo(t, "audit", "search", "--resource", "crawl/", "--action",
+		"rotation.run"); strings.Count(runs, "without grace") != 1 {
 		t.Errorf("crawl/db should be rotated once, and crawl/queue never:\n%s", runs)
 	}
 

@@ -64,7 +64,8 @@ func TestLogShowsAndProves(t *testing.T) {
 	}
 	proof := saved("Save the proof")
 	p.Click("Log")
-	if note, _ := os.ReadFile(saved("Keep the checkpoint")); !strings.HasPrefix(string(note), "hizo/") || !strings.Contains(string(note), "\n— n") {
+	if note, _ := os.ReadFile(saved("Keep the checkpoint")); !strings.HasPrefix(string(note), "hizo/") ||
+		!strings.Contains(string(note), "\n— n") {
 		t.Errorf("the checkpoint: %q", note)
 	}
 	c.Hizo(t, "audit", "verify", saved("Export the log"), "--trust", c.Dir+"/trust")
@@ -108,7 +109,8 @@ func TestCheckerRefusesTamperedProofs(t *testing.T) {
 		tamper(&e)
 		text, err := json.Marshal(e)
 		must(t, err)
-		p.Eval(`for (const input of document.querySelectorAll("input")) input.dataset.json = `+jsString(string(text))+`; document.querySelector("button").click()`, nil)
+		p.Eval(`for (const input of document.querySelectorAll("input")) input.dataset.json = `+jsString(string(text))+
+			`; document.querySelector("button").click()`, nil)
 		if got := p.read(`document.querySelector(".verdict").innerText`); !strings.Contains(got, want) {
 			t.Errorf("%s: %q, want %q", what, got, want)
 		}
@@ -127,7 +129,9 @@ func TestCheckerRefusesTamperedProofs(t *testing.T) {
 	check("hash", "not in the log", func(e *evidence) { e.Path[1][0] ^= 1 })
 	check("shorter path", "wrong length", func(e *evidence) { e.Path = e.Path[1:] })
 	check("longer path", "wrong length", func(e *evidence) { e.Path = append(e.Path[:1:1], e.Path...) })
-	check("checkpoint", "is wrong", func(e *evidence) { e.Checkpoint = strings.Replace(e.Checkpoint, "time ", "time 1", 1) })
+	check("checkpoint", "is wrong", func(e *evidence) {
+		e.Checkpoint = strings.Replace(e.Checkpoint, "time ", "time 1", 1)
+	})
 	check("cluster", "another log", func(e *evidence) { e.Cluster += "0" })
 	check("restore", "another log", func(e *evidence) { e.Restore = "1" })
 	check("no members", "not of a member", func(e *evidence) { clear(e.Signers) })
@@ -156,7 +160,13 @@ func TestCheckerRefusesTamperedProofs(t *testing.T) {
 		e.Checkpoint = text + "\n\n— n1 " + base64.StdEncoding.EncodeToString(append(hint[:4], der...)) + "\n"
 	}
 	check("another key", "of n1 is wrong", sign)
-	check("half of the members", "Only 1 of 2", func(e *evidence) { e.Signers = map[string][]byte{"n1": public, "n2": public}; sign(e) })
-	check("a short number", "Proven: 1 of 1", func(e *evidence) { e.Signers = map[string][]byte{"n1": public}; sign(e) })
+	check("half of the members", "Only 1 of 2", func(e *evidence) {
+		e.Signers = map[string][]byte{"n1": public, "n2": public}
+		sign(e)
+	})
+	check("a short number", "Proven: 1 of 1", func(e *evidence) {
+		e.Signers = map[string][]byte{"n1": public}
+		sign(e)
+	})
 	p.Axe()
 }

@@ -30,7 +30,8 @@ func spareNode(t *testing.T, c *Cluster) (fingerprint, tokenFile string) {
 	return strings.TrimSpace(string(out)), home + ".token"
 }
 
-// Each task begins on the first screen. The steps build on each other, and the last one seals the cluster.
+// Each task begins on the first screen. The steps build on each other, and the last one seals the
+// cluster.
 func TestOperatorTasks(t *testing.T) {
 	c := Start(t)
 	p := c.As(t, "Operator")
@@ -69,7 +70,8 @@ func TestOperatorTasks(t *testing.T) {
 		p.Type("Fingerprint", fingerprint)
 		p.Type("Reason", "a spare")
 		p.Click("Make a join token")
-		must(t, os.WriteFile(tokenFile+".new", []byte(p.read(`document.querySelector("#join .value").innerText`)), 0o600))
+		must(t, os.WriteFile(tokenFile+".new", []byte(p.read(`document.querySelector("#join .value").innerText`)),
+			0o600))
 		must(t, os.Rename(tokenFile+".new", tokenFile))
 		p.Click("Hide")
 		awaitMember(p, "n4", "not approved")
@@ -121,7 +123,8 @@ func TestClusterWithoutMajority(t *testing.T) {
 // awaitMember waits until the row of a node matches a regular expression.
 func awaitMember(p *Page, node, pattern string) {
 	p.t.Helper()
-	p.Until(fmt.Sprintf(`/%s/.test(document.querySelector("#members tr[data-key=%s]")?.innerText ?? "gone")`, pattern, node))
+	p.Until(fmt.Sprintf(`/%s/.test(document.querySelector("#members tr[data-key=%s]")?.innerText ?? "gone")`,
+		pattern, node))
 }
 
 // changeMembers takes n4 through every change, up to its removal.

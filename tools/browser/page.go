@@ -22,15 +22,19 @@ import (
 // chromium returns the context of the one browser.
 var chromium = sync.OnceValues(func() (context.Context, error) {
 	ctx, end := chromedp.NewExecAllocator(context.Background(), append(chromedp.DefaultExecAllocatorOptions[:],
-		chromedp.NoSandbox, chromedp.DisableGPU, chromedp.StartTimeout(4*waitTimeout), chromedp.UserDataDir(work+"/chromium"),
+		chromedp.NoSandbox, chromedp.DisableGPU, chromedp.StartTimeout(4*waitTimeout),
+		chromedp.UserDataDir(work+"/chromium"),
 		chromedp.Flag("no-proxy-server", true), chromedp.Flag("lang", "en-GB"),
-		// Each window would otherwise draw its own address bar in further processes, which costs more than the page.
-		chromedp.Flag("disable-features", "Translate,WebUIOmniboxPopup,WebUIOmniboxAimPopup,WebUIOmniboxFullPopup,InitialWebUI,WebUIReloadButton,"+
-			"PreloadTopChromeWebUI,SpareRendererForSitePerProcess"),
+		// Each window would otherwise draw its own address bar in further processes, which costs
+		// more than the page.
+		chromedp.Flag("disable-features",
+			"Translate,WebUIOmniboxPopup,WebUIOmniboxAimPopup,WebUIOmniboxFullPopup,InitialWebUI,WebUIReloadButton,"+
+				"PreloadTopChromeWebUI,SpareRendererForSitePerProcess"),
 		chromedp.Flag("process-per-site", true),
 		chromedp.ModifyCmdFunc(func(cmd *exec.Cmd) {
 			cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-			// As root, Chromium raises its own priority. On a busy machine, leaders then miss their heartbeats.
+			// As root, Chromium raises its own priority. On a busy machine, leaders then miss their
+			// heartbeats.
 			if drop := exec.Command("setpriv", "--bounding-set", "-sys_nice", "true"); drop.Run() == nil {
 				cmd.Path, cmd.Args = drop.Path, append(drop.Args[:3], cmd.Args...)
 			}
@@ -113,14 +117,15 @@ func (c *Cluster) open(parent context.Context, t testing.TB, opts ...chromedp.Co
 	p.CDP("WebAuthn.enable", nil, nil)
 	var made struct{ AuthenticatorID string }
 	p.CDP("WebAuthn.addVirtualAuthenticator", object{"options": object{
-		"protocol": "ctap2", "transport": "internal", "hasResidentKey": true, "hasUserVerification": true, "isUserVerified": true,
+		"protocol": "ctap2", "transport": "internal", "hasResidentKey": true, "hasUserVerification": true,
+		"isUserVerified": true,
 	}}, &made)
 	p.Authenticator = made.AuthenticatorID
 	return p
 }
 
-// Allow accepts the console errors that contain one of these texts. Chromium reports each status from 400 up ("status of 403") and
-// each broken connection ("net::ERR_") there.
+// Allow accepts the console errors that contain one of these texts. Chromium reports each status
+// from 400 up ("status of 403") and each broken connection ("net::ERR_") there.
 func (p *Page) Allow(texts ...string) { p.allowed = append(p.allowed, texts...) }
 
 func (p *Page) call(method string, params, out any) error {
@@ -144,7 +149,8 @@ func (p *Page) eval(js string, out any) error {
 		Result           struct{ Value json.RawMessage }
 		ExceptionDetails *struct{ Exception struct{ Description string } }
 	}
-	if err := p.call("Runtime.evaluate", object{"expression": js, "awaitPromise": true, "returnByValue": out != nil}, &got); err != nil {
+	if err := p.call("Runtime.evaluate", object{"expression": js, "awaitPromise": true, "returnByValue": out != nil},
+		&got); err != nil {
 		return err
 	}
 	if got.ExceptionDetails != nil {
@@ -156,7 +162,8 @@ func (p *Page) eval(js string, out any) error {
 	return json.Unmarshal(got.Result.Value, &out)
 }
 
-// Eval evaluates JavaScript, waits if that gives a promise, and stores the value in out, which may be nil.
+// Eval evaluates JavaScript, waits if that gives a promise, and stores the value in out, which may
+// be nil.
 func (p *Page) Eval(js string, out any) {
 	p.t.Helper()
 	must(p.t, p.eval(js, out))
@@ -261,7 +268,8 @@ func locate(kinds, name string) string {
 	return fmt.Sprintf("(%s)(%q, %s)", locateJS, kinds, jsString(name))
 }
 
-// Click clicks with the mouse on a link, button, summary or label, by its text or by "css=SELECTOR". It waits for the element.
+// Click clicks with the mouse on a link, button, summary or label, by its text or by
+// "css=SELECTOR". It waits for the element.
 func (p *Page) Click(name string) {
 	p.t.Helper()
 	var at struct{ X, Y float64 }
@@ -275,7 +283,9 @@ func (p *Page) Click(name string) {
 		}`, &at)
 	})
 	for _, kind := range []string{"mousePressed", "mouseReleased"} {
-		p.CDP("Input.dispatchMouseEvent", object{"type": kind, "x": at.X, "y": at.Y, "button": "left", "clickCount": 1}, nil)
+		p.CDP("Input.dispatchMouseEvent", object{
+			"type": kind, "x": at.X, "y": at.Y, "button": "left", "clickCount": 1,
+		}, nil)
 	}
 	p.clicks++
 	p.waitForLoad()
@@ -290,7 +300,8 @@ func (p *Page) AtMostClicks(most int) {
 	p.clicks = 0
 }
 
-// Type replaces the text of a field, or picks the option of a list. It finds the field by its label, its name or "css=SELECTOR".
+// Type replaces the text of a field, or picks the option of a list. It finds the field by its
+// label, its name or "css=SELECTOR".
 func (p *Page) Type(name, text string) {
 	p.t.Helper()
 	var list bool

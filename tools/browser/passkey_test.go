@@ -50,7 +50,8 @@ func TestLifeOfAPasskey(t *testing.T) {
 		t.Fatal(records)
 	}
 	id := regexp.MustCompile(`[0-9a-f]{32}`).FindString(c.Hizo(t, "user", "passkey", "list", "--user", "pia"))
-	if out := c.Hizo(t, "user", "passkey", "verify", record[1]); id == "" || !strings.Contains(out, id) || !strings.Contains(out, "Störung 7") {
+	if out := c.Hizo(t, "user", "passkey", "verify", record[1]); id == "" || !strings.Contains(out, id) ||
+		!strings.Contains(out, "Störung 7") {
 		t.Errorf("passkey %q:\n%s", id, out)
 	}
 	token := cookieAtOtherAPIs(t, c, p)
@@ -64,7 +65,8 @@ func TestLifeOfAPasskey(t *testing.T) {
 	p.Until(`location.pathname == "/login"`)
 	for _, stolen := range []string{token, c.file("admin.token")} {
 		p.Eval(`document.cookie = "__Host-hizo=`+stolen+`; Secure; Path=/"`, nil)
-		if p.Go("/account"); p.read("location.pathname") != "/login" || !strings.Contains(p.read("document.cookie"), stolen) {
+		if p.Go("/account"); p.read("location.pathname") != "/login" ||
+			!strings.Contains(p.read("document.cookie"), stolen) {
 			t.Errorf("with an ended session, or a token of the command line: %s", p.URL())
 		}
 	}
@@ -87,7 +89,8 @@ func cookieAtOtherAPIs(t *testing.T, c *Cluster, p *Page) string {
 		}
 	}
 	p.CDP("Network.getCookies", nil, &jar)
-	if len(jar.Cookies) != 1 || !jar.Cookies[0].HTTPOnly || !jar.Cookies[0].Secure || jar.Cookies[0].SameSite != "Strict" {
+	if len(jar.Cookies) != 1 || !jar.Cookies[0].HTTPOnly || !jar.Cookies[0].Secure ||
+		jar.Cookies[0].SameSite != "Strict" {
 		t.Fatalf("cookies: %+v", jar)
 	}
 	var plan struct {

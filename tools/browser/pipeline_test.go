@@ -33,7 +33,8 @@ func TestPipelineOwnerFindsOutAndAsks(t *testing.T) {
 	grant("#declare")
 	key := t.TempDir() + "/pipeline.pub"
 	j.Hizo(t, "pipeline", "key", j.pipeline, "-o", key)
-	sealed := j.HizoIn(t, "tracking-key", "pipeline", "encrypt", "--pipeline", j.pipeline, "--name", "WANDB_API_KEY", "--key", key, "--expires", "6d")
+	sealed := j.HizoIn(t, "tracking-key", "pipeline", "encrypt", "--pipeline", j.pipeline, "--name", "WANDB_API_KEY",
+		"--key", key, "--expires", "6d")
 	sendForm(p, "#declare", "sealed", strings.TrimSpace(sealed))
 	p.Wait("it ends in 6 days")
 	p.AtMostClicks(4)
@@ -42,7 +43,8 @@ func TestPipelineOwnerFindsOutAndAsks(t *testing.T) {
 	j.Hizo(t, "pipeline", "env", "set", j.pipeline, "PGHOST=hizo://ranking/db#host")
 	p.Wait("The next run will be refused")
 	p.Wait("version 2 has no field host")
-	if out, err := j.Try("", "pipeline", "check", j.pipeline); err == nil || !strings.Contains(out, "version 2 has no field host") {
+	if out, err := j.Try("", "pipeline", "check", j.pipeline); err == nil ||
+		!strings.Contains(out, "version 2 has no field host") {
 		t.Errorf("the command line: %s, %v", out, err)
 	}
 	if html := p.HTML(); strings.Contains(html, "first-password") || strings.Contains(html, "tracking-key") {

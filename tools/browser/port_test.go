@@ -23,26 +23,32 @@ func TestTheLinkOfHizodDevLogsInOnce(t *testing.T) {
 	}
 }
 
-// A neighbor on another port of the same host is the harder case: the browser sends the cookie with its requests.
+// A neighbor on another port of the same host is the harder case: the browser sends the cookie with
+// its requests.
 func TestOtherSitesCanOnlyLink(t *testing.T) {
 	c := Shared(t)
 	other := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		fmt.Fprintf(w, `<!doctype html><iframe src="%[1]s/cluster"></iframe><img src="%[1]s/cluster"><a href="%[1]s/cluster">Look</a>
+		fmt.Fprintf(w,
+			`<!doctype html><iframe src="%[1]s/cluster"></iframe><img src="%[1]s/cluster"><a href="%[1]s/cluster">Look</a>
 			<form method="post" action="%[1]s/logout"><button>Send</button></form>`, c.URL)
 	}))
 	defer other.Close()
 	p := c.As(t, "Operator")
-	p.Allow("status of 403", "status of 421", "frame-ancestors", "net::ERR_BLOCKED", "/favicon.ico") // a refusal in plain text names no icon
+	// a refusal in plain text names no icon
+	p.Allow("status of 403", "status of 421", "frame-ancestors", "net::ERR_BLOCKED", "/favicon.ico")
 	records := func() string { return c.Hizo(t, "audit", "search", "--principal", "user/"+p.User, "--limit", "1") }
 	for _, site := range []string{other.URL, strings.Replace(other.URL, "127.0.0.1", "localhost", 1)} {
 		p.Until(`document.documentElement.dataset.live == "open"`) // the stream has made its record
 		before := records()
 		p.Go(site)
 		p.Until(`frames.length == 1`)
-		p.Eval(`fetch("`+c.URL+`/cluster/backup", {method: "POST", mode: "no-cors", credentials: "include"}).catch(() => {})`, nil)
+		p.Eval(`fetch("`+c.URL+
+			`/cluster/backup", {method: "POST", mode: "no-cors", credentials: "include"}).catch(() => {})`, nil)
 		p.Click("Send")
 		p.Wait("Other sites may only link")
-		for path, text := range map[string]string{"/log/export": "You are not logged in", "/cluster": "Another site has sent you here"} {
+		for path, text := range map[string]string{
+			"/log/export": "You are not logged in", "/cluster": "Another site has sent you here",
+		} {
 			p.Go(site)
 			p.Eval(`setTimeout(() => location = "`+c.URL+path+`")`, nil)
 			p.Wait(text)
@@ -84,7 +90,8 @@ func TestSealedNodesServeTheirOwnLoginPage(t *testing.T) {
 				return err
 			}
 			defer got.Body.Close()
-			if page, _ := io.ReadAll(got.Body); !strings.Contains(string(page), "Sealed") || !strings.Contains(string(page), "This node</dt><dd>"+name) {
+			if page, _ := io.ReadAll(got.Body); !strings.Contains(string(page), "Sealed") ||
+				!strings.Contains(string(page), "This node</dt><dd>"+name) {
 				return fmt.Errorf("the login page of %s: %s", name, page)
 			}
 			return nil

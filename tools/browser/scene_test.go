@@ -31,8 +31,8 @@ type sceneScreen struct {
 	name, path, roles string
 }
 
-// stage makes a secret with a rotation and a pipeline. A job logs in by an identity provider, is refused once, and runs until the
-// test ends.
+// stage makes a secret with a rotation and a pipeline. A job logs in by an identity provider, is
+// refused once, and runs until the test ends.
 func (s scene) stage(t *testing.T, c *Cluster) []sceneScreen {
 	secret, pipeline := s.vault+"/"+s.secret, s.vault+"/"+s.workload
 	c.Hizo(t, "vault", "create", s.vault)
@@ -40,7 +40,8 @@ func (s scene) stage(t *testing.T, c *Cluster) []sceneScreen {
 	c.Hizo(t, "workload", "create", s.workload)
 	c.Hizo(t, "pipeline", "create", pipeline, "--identity", s.workload)
 	c.Hizo(t, "pipeline", "env", "set", pipeline, "PGPASSWORD=hizo://"+secret+"#password")
-	c.Hizo(t, "rotation", "set", secret, "--every", "30d", "--target", "generated", "--field", "password", "--wait-for-consumers")
+	c.Hizo(t, "rotation", "set", secret, "--every", "30d", "--target", "generated", "--field", "password",
+		"--wait-for-consumers")
 
 	run := []string{"run", "--workload-token", s.trust(t, c), "--execution", s.run}
 	if _, err := c.Try("", append(run, "-e", "KEY=hizo://"+s.vault+"/billing#key", "--", "true")...); err == nil {
@@ -59,7 +60,8 @@ func (s scene) stage(t *testing.T, c *Cluster) []sceneScreen {
 	c.Hizo(t, "secret", "get", secret, "--field", "password", "--reason", s.reason)
 	c.Hizo(t, "rotation", "run", secret, "--wait")
 	record := func(action string) string {
-		return "/log/record?sequence=" + regexp.MustCompile(`"sequence":\s*"(\d+)"`).FindStringSubmatch(c.Hizo(t, "audit", "search", "--action", action, "--limit", "1", "--format", "json"))[1]
+		return "/log/record?sequence=" + regexp.MustCompile(`"sequence":\s*"(\d+)"`).FindStringSubmatch(c.Hizo(t,
+			"audit", "search", "--action", action, "--limit", "1", "--format", "json"))[1]
 	}
 	return []sceneScreen{
 		{"login", "/login", ""},
@@ -77,17 +79,24 @@ func (s scene) stage(t *testing.T, c *Cluster) []sceneScreen {
 	}
 }
 
-// trust makes the cluster trust a new identity provider, and returns the file with a token of the workload.
+// trust makes the cluster trust a new identity provider, and returns the file with a token of the
+// workload.
 func (s scene) trust(t *testing.T, c *Cluster) string {
 	public, private, err := ed25519.GenerateKey(nil)
 	must(t, err)
 	encode, issuer := base64.RawURLEncoding.EncodeToString, "https://"+s.vault+".example"
 	keys, token := filepath.Join(t.TempDir(), "keys"), filepath.Join(t.TempDir(), "token")
-	must(t, os.WriteFile(keys, fmt.Appendf(nil, `{"keys": [{"kty": "OKP", "crv": "Ed25519", "kid": "1", "x": %q}]}`, encode(public)), 0o600))
-	c.Hizo(t, "auth", "issuer", "put", s.vault, "--url", issuer, "--keys", keys, "--algorithm", "EdDSA", "--audience", "hizo")
-	c.Hizo(t, "auth", "binding", "put", s.vault, "--issuer", s.vault, "--workload", s.workload, "--match", "repository=org/model", "--carry", "ref")
+	must(t, os.WriteFile(keys, fmt.Appendf(nil, `{"keys": [{"kty": "OKP", "crv": "Ed25519", "kid": "1", "x": %q}]}`,
+		encode(public)), 0o600))
+	c.Hizo(t, "auth", "issuer", "put", s.vault, "--url", issuer, "--keys", keys, "--algorithm", "EdDSA",
+		"--audience", "hizo")
+	c.Hizo(t, "auth", "binding", "put", s.vault, "--issuer", s.vault, "--workload", s.workload, "--match",
+		"repository=org/model", "--carry", "ref")
 	now := time.Now().Unix()
-	claims, err := json.Marshal(object{"iss": issuer, "aud": "hizo", "sub": s.claim, "ref": s.claim, "repository": "org/model", "iat": now, "exp": now + 3600})
+	claims, err := json.Marshal(object{
+		"iss": issuer, "aud": "hizo", "sub": s.claim, "ref": s.claim, "repository": "org/model", "iat": now,
+		"exp": now + 3600,
+	})
 	must(t, err)
 	signed := encode([]byte(`{"alg":"EdDSA","kid":"1"}`)) + "." + encode(claims)
 	must(t, os.WriteFile(token, []byte(signed+"."+encode(ed25519.Sign(private, []byte(signed)))), 0o600))
@@ -109,7 +118,9 @@ func TestPictures(t *testing.T) {
 	}
 	c := Start(t)
 	p := c.As(t, allRoles...)
-	screens := scene{"ml", "feature-db", "train", "The nightly run can't log in", "refs/heads/main", "nightly-4711"}.stage(t, c)
+	screens := scene{
+		"ml", "feature-db", "train", "The nightly run can't log in", "refs/heads/main", "nightly-4711",
+	}.stage(t, c)
 	c.Hizo(t, "pipeline", "env", "set", "ml/train", "WANDB_API_KEY=sealed", "PGUSER=hizo://ml/feature-db#username")
 	for _, s := range screens[:8] {
 		p := p

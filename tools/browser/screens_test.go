@@ -8,7 +8,8 @@ import (
 	"testing"
 )
 
-// hostileMarkup would leave an attribute or an element if it were not escaped. Names can't hold it; the worst name looks like a link.
+// hostileMarkup would leave an attribute or an element if it were not escaped. Names can't hold it;
+// the worst name looks like a link.
 const (
 	hostileMarkup = `"'></textarea></title><b data-planted>{{.}}&lt;</b><img src=x onerror=planted()>`
 	hostilePath   = "javascript:planted=1,aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa"
@@ -16,7 +17,10 @@ const (
 
 func TestEveryScreen(t *testing.T) {
 	c := Shared(t)
-	screens := scene{"sweep", hostilePath, "sweep" + strings.Repeat("w", 59), "reason" + hostileMarkup, "claim" + hostileMarkup, "run" + hostileMarkup}.stage(t, c)
+	screens := scene{
+		"sweep", hostilePath, "sweep" + strings.Repeat("w", 59), "reason" + hostileMarkup, "claim" + hostileMarkup,
+		"run" + hostileMarkup,
+	}.stage(t, c)
 
 	t.Run("hostile text, axe and widths", func(t *testing.T) {
 		p := c.As(t, allRoles...)
@@ -72,8 +76,10 @@ func TestEveryScreen(t *testing.T) {
 		p := c.As(t, allRoles...)
 		p.Allow("status of 40")
 		for _, path := range []string{
-			"/", "/login?error=", "/find?q=", "/find?kind=", "/secret?name=sweep/", "/pipeline?name=", screens[3].path + "&ask=",
-			"/identity?name=user/", "/log?principal=", "/log?resource=", "/log?action=", "/log/record?sequence=", "/account?user=", "/link#",
+			"/", "/login?error=", "/find?q=", "/find?kind=", "/secret?name=sweep/", "/pipeline?name=",
+			screens[3].path + "&ask=",
+			"/identity?name=user/", "/log?principal=", "/log?resource=", "/log?action=", "/log/record?sequence=",
+			"/account?user=", "/link#",
 		} {
 			p.Go(path + url.QueryEscape(hostileMarkup))
 			p.Until(`document.querySelector("h1") && !document.querySelector("[aria-busy]")`)
@@ -138,11 +144,13 @@ func TestEveryScreen(t *testing.T) {
 
 const sweepOpen = `document.querySelectorAll("details").forEach(d => d.open = true);`
 
-// sweepPage opens all parts of the page. It checks that no text has become markup or a link, and that no value is there.
+// sweepPage opens all parts of the page. It checks that no text has become markup or a link, and
+// that no value is there.
 func sweepPage(p *Page) {
 	p.t.Helper()
 	var planted []string
-	p.Eval(sweepOpen+`[...document.querySelectorAll("[data-planted], [onerror]"), ...[...document.links].filter(a => a.origin != location.origin)].map(e => e.outerHTML)`, &planted)
+	p.Eval(sweepOpen+
+		`[...document.querySelectorAll("[data-planted], [onerror]"), ...[...document.links].filter(a => a.origin != location.origin)].map(e => e.outerHTML)`, &planted)
 	if len(planted) > 0 {
 		p.t.Errorf("%s has %q", p.URL(), planted)
 	}
@@ -163,7 +171,8 @@ func sweepKeys(p *Page) {
 		p.CDP("Input.dispatchKeyEvent", object{"type": "rawKeyDown", "key": "Tab", "windowsVirtualKeyCode": 9}, nil)
 	}
 	var left []string
-	if p.Eval("[...unreached].filter(e => e.isConnected).map(e => e.outerHTML.slice(0, 100))", &left); count == 0 || len(left) > 0 {
+	if p.Eval("[...unreached].filter(e => e.isConnected).map(e => e.outerHTML.slice(0, 100))", &left); count == 0 ||
+		len(left) > 0 {
 		p.t.Errorf("%s: of %d controls, these never show the focus: %q", p.URL(), count, left)
 	}
 }

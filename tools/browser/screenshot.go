@@ -15,9 +15,13 @@ var pictures = flag.Bool("pictures", false, "write the screenshots of docs/web")
 // SetViewport sets the width of the tab in pixels, and the color scheme "light" or "dark".
 func (p *Page) SetViewport(width int, scheme string) {
 	p.t.Helper()
-	p.CDP("Emulation.setDeviceMetricsOverride", object{"width": width, "height": 720, "deviceScaleFactor": 1, "mobile": false}, nil)
+	p.CDP("Emulation.setDeviceMetricsOverride", object{
+		"width": width, "height": 720, "deviceScaleFactor": 1, "mobile": false,
+	}, nil)
 	p.CDP("Emulation.setScrollbarsHidden", object{"hidden": true}, nil)
-	p.CDP("Emulation.setEmulatedMedia", object{"features": []object{{"name": "prefers-color-scheme", "value": scheme}}}, nil)
+	p.CDP("Emulation.setEmulatedMedia", object{
+		"features": []object{{"name": "prefers-color-scheme", "value": scheme}},
+	}, nil)
 }
 
 // Screenshot takes screenshots at two widths in both color schemes. With -pictures it writes them
@@ -46,7 +50,8 @@ func (p *Page) Screenshot(name string) {
 					"format": format, "quality": 50, "captureBeyondViewport": true,
 					"clip": object{"x": 0, "y": 0, "width": width, "height": min(height, 2400), "scale": 1},
 				}, &shot)
-				must(p.t, os.WriteFile(fmt.Sprintf("%s/%s-%d-%s.%s", dir, name, width, scheme, format), shot.Data, 0o644))
+				must(p.t, os.WriteFile(fmt.Sprintf("%s/%s-%d-%s.%s", dir, name, width, scheme, format),
+					shot.Data, 0o644))
 			}
 		}
 	}
@@ -58,7 +63,8 @@ const (
 	axeSHA256  = "29348999450cdf2849a8e70b7912fc2da85a849da39c0d0d5394f51d4a9ed95c"
 )
 
-// axeSource downloads the package once. Nothing of it is installed, and nothing runs outside of the browser.
+// axeSource downloads the package once. Nothing of it is installed, and nothing runs outside of the
+// browser.
 var axeSource = sync.OnceValues(func() (string, error) {
 	const dir = "../../build/tools"
 	archive := filepath.Join(dir, "axe-core-"+axeVersion+".tgz")
@@ -66,7 +72,8 @@ var axeSource = sync.OnceValues(func() (string, error) {
 		if err := os.MkdirAll(dir, 0o755); err != nil {
 			return "", err
 		}
-		if out, err := exec.Command("npm", "pack", "--ignore-scripts", "--prefer-offline", "--pack-destination", dir, "axe-core@"+axeVersion).CombinedOutput(); err != nil {
+		if out, err := exec.Command("npm", "pack", "--ignore-scripts", "--prefer-offline", "--pack-destination", dir,
+			"axe-core@"+axeVersion).CombinedOutput(); err != nil {
 			return "", fmt.Errorf("download axe-core: %w\n%s", err, out)
 		}
 	}

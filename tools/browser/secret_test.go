@@ -8,7 +8,8 @@ import (
 	"testing"
 )
 
-// project is a vault with the secret db (password, username) and the pipeline train, whose workload has the vault's name.
+// project is a vault with the secret db (password, username) and the pipeline train, whose workload
+// has the vault's name.
 type project struct {
 	*Cluster
 	t                              *testing.T
@@ -17,7 +18,10 @@ type project struct {
 
 func newProject(t *testing.T, vault string) *project {
 	c, dir := Shared(t), t.TempDir()
-	j := &project{Cluster: c, t: t, vault: vault, secret: vault + "/db", pipeline: vault + "/train", token: filepath.Join(dir, "token")}
+	j := &project{
+		Cluster: c, t: t, vault: vault, secret: vault + "/db", pipeline: vault + "/train", token: filepath.Join(dir,
+			"token"),
+	}
 	c.Hizo(t, "vault", "create", vault)
 	c.HizoIn(t, "first-password", "secret", "put", j.secret, "password=-")
 	c.HizoIn(t, "trainer", "secret", "set", j.secret, "username=-")
@@ -31,7 +35,8 @@ func newProject(t *testing.T, vault string) *project {
 
 // run runs the pipeline as its workload, and returns the value of a variable or the refusal.
 func (j *project) run(variable string, flags ...string) string {
-	out, err := j.Try("", append(append([]string{"--token-file", j.token, "run"}, flags...), "--", "printenv", variable)...)
+	out, err := j.Try("", append(append([]string{"--token-file", j.token, "run"}, flags...), "--",
+		"printenv", variable)...)
 	if err != nil {
 		return err.Error()
 	}
@@ -47,7 +52,8 @@ func (j *project) gets(variable, want string, flags ...string) {
 
 // consumer starts a job that follows its values. The result sends it a signal.
 func (j *project) consumer() func(syscall.Signal) {
-	cmd := j.Command(j.t, "--token-file", j.token, "run", "--watch", "--on-change", "restart", "--splay", "0s", "--", "cat")
+	cmd := j.Command(j.t, "--token-file", j.token, "run", "--watch", "--on-change", "restart", "--splay",
+		"0s", "--", "cat")
 	_, err := cmd.StdinPipe()
 	must(j.t, err)
 	signal := func(s syscall.Signal) { _ = cmd.Process.Signal(s) }
@@ -89,7 +95,8 @@ func TestRotationIsSeenLive(t *testing.T) {
 	slow := j.consumer()
 	findFromNow(p, j.secret)
 	p.Wait("This secret is not rotated")
-	j.Hizo(t, "rotation", "set", j.secret, "--every", "720h", "--target", "generated", "--field", "password", "--grace", "0s", "--wait-for-consumers")
+	j.Hizo(t, "rotation", "set", j.secret, "--every", "720h", "--target", "generated", "--field", "password", "--grace",
+		"0s", "--wait-for-consumers")
 	p.Wait("2 of 2 consumers")
 	slow(syscall.SIGSTOP)
 	p.Click("Rotate now")
@@ -118,7 +125,8 @@ func TestRotationIsSeenLive(t *testing.T) {
 func TestFailedRotationIsSeenLive(t *testing.T) {
 	Full(t)
 	j := newProject(t, "broken")
-	_, _ = j.Try("", "rotation", "set", j.secret, "--every", "720h", "--target", "postgresql", // stores it, although the dry run fails
+	// stores it, although the dry run fails
+	_, _ = j.Try("", "rotation", "set", j.secret, "--every", "720h", "--target", "postgresql",
 		"--option", "host=127.0.0.1", "--option", "port=1", "--option", "tls=disable", "--option", "database=train")
 	defer j.Hizo(t, "rotation", "delete", j.secret, "--force", "--yes")
 	p := j.As(t, "SecurityEngineer")
@@ -145,7 +153,8 @@ func TestAccessIsShownTriedAndEnded(t *testing.T) {
 	p.Click("Try a draft policy")
 	sendForm(p, "#draft", "policy", "swap", "text", "permit(")
 	waitIn(p, "#draft .bad", "swap")
-	sendForm(p, "#draft", "text", `permit(principal == Hizo::Workload::"notebook", action == Hizo::Action::"inject", resource in Hizo::Vault::"vision");
+	sendForm(p, "#draft", "text",
+		`permit(principal == Hizo::Workload::"notebook", action == Hizo::Action::"inject", resource in Hizo::Vault::"vision");
 forbid(principal == Hizo::Workload::"vision", action == Hizo::Action::"inject", resource);`)
 	p.Wait("gains access\tworkload/notebook")
 	p.Wait("loses access\tworkload/vision")

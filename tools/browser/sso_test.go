@@ -25,12 +25,14 @@ import (
 	"github.com/zitadel/oidc/v3/pkg/op"
 )
 
-// provider is the example server of zitadel/oidc. Its address 127.0.0.1 is another site than the page's localhost.
+// provider is the example server of zitadel/oidc. Its address 127.0.0.1 is another site than the
+// page's localhost.
 type provider struct {
 	*storage.Storage
-	url       string
-	remembers atomic.Pointer[string] // this person is logged in by redirects alone, which the example can't do by itself
-	withholds atomic.Bool            // the address of the callback is shown instead of followed
+	url string
+	// this person is logged in by redirects alone, which the example can't do by itself
+	remembers atomic.Pointer[string]
+	withholds atomic.Bool // the address of the callback is shown instead of followed
 	redeemed  atomic.Int64
 }
 
@@ -58,7 +60,9 @@ func startProvider(t *testing.T, c *Cluster) *provider {
 	const clientSecret = "s3cret+/%"
 	server := httptest.NewUnstartedServer(nil)
 	idp := &provider{url: "https://" + server.Listener.Addr().String() + "/"}
-	idp.Storage = storage.NewStorageWithClients(everybody{}, map[string]*storage.Client{"hizo": storage.WebClient("hizo", clientSecret, c.URL+"/sso/callback")})
+	idp.Storage = storage.NewStorageWithClients(everybody{}, map[string]*storage.Client{
+		"hizo": storage.WebClient("hizo", clientSecret, c.URL+"/sso/callback"),
+	})
 	example := exampleop.SetupServer(idp.url, idp, slog.New(slog.DiscardHandler), false)
 	server.Config.ErrorLog = log.New(io.Discard, "", 0)
 	server.Config.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -80,8 +84,10 @@ func startProvider(t *testing.T, c *Cluster) *provider {
 	server.StartTLS()
 	t.Cleanup(server.Close)
 	ca := filepath.Join(t.TempDir(), "ca.pem")
-	must(t, os.WriteFile(ca, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}), 0o600))
-	out := c.HizoIn(t, clientSecret, "auth", "sso", "put", "--url", idp.url, "--client-id", "hizo", "--client-secret-file", "-", "--device-code", "--ca", ca, "--allow-local")
+	must(t, os.WriteFile(ca, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}),
+		0o600))
+	out := c.HizoIn(t, clientSecret, "auth", "sso", "put", "--url", idp.url, "--client-id", "hizo",
+		"--client-secret-file", "-", "--device-code", "--ca", ca, "--allow-local")
 	t.Cleanup(func() { c.Hizo(t, "auth", "sso", "delete") })
 	if !strings.Contains(out, c.URL+"/sso/callback") || out != c.Hizo(t, "auth", "sso", "show") {
 		t.Fatalf("sso put says:\n%s", out)
@@ -128,7 +134,8 @@ func beginDeviceLogin(t *testing.T, c *Cluster, user string) (address, code stri
 		err := login.Wait()
 		whoami := c.Command(t, "whoami")
 		whoami.Env = login.Env
-		if out, _ := whoami.CombinedOutput(); err != nil || !strings.Contains(string(out), "user/"+user) || !strings.Contains(string(out), "device") {
+		if out, _ := whoami.CombinedOutput(); err != nil || !strings.Contains(string(out), "user/"+user) ||
+			!strings.Contains(string(out), "device") {
 			t.Fatalf("%v: %s%s", err, rest, out)
 		}
 	}
@@ -235,12 +242,16 @@ func TestSingleSignOnCookies(t *testing.T) {
 		must(t, response.Body.Close())
 		return response.Cookies()
 	}
-	set := start(http.Header{"Cookie": {"__Host-sso-a=1; __Host-sso-b=1; __Host-sso-c=1; __Host-sso-d=1; __Host-sso-e=1"}})
+	set := start(http.Header{
+		"Cookie": {"__Host-sso-a=1; __Host-sso-b=1; __Host-sso-c=1; __Host-sso-d=1; __Host-sso-e=1"},
+	})
 	if len(set) != 2 || set[0].Name != "__Host-sso-a" || set[0].MaxAge >= 0 ||
 		set[1].MaxAge != 600 || set[1].SameSite != http.SameSiteLaxMode || !set[1].HttpOnly || !set[1].Secure {
 		t.Errorf("cookies: %v", set)
 	}
-	if set := start(http.Header{"Sec-Fetch-Site": {"cross-site"}, "Sec-Fetch-Mode": {"navigate"}, "Sec-Fetch-Dest": {"document"}}); len(set) > 0 {
+	if set := start(http.Header{
+		"Sec-Fetch-Site": {"cross-site"}, "Sec-Fetch-Mode": {"navigate"}, "Sec-Fetch-Dest": {"document"},
+	}); len(set) > 0 {
 		t.Errorf("another site has begun a login: %v", set)
 	}
 }

@@ -63,7 +63,8 @@ func main() {
 	r, err := factory.CreateLogs(context.Background(), receiver.Settings{
 		ID: component.NewID(factory.Type()),
 		TelemetrySettings: component.TelemetrySettings{
-			Logger: zap.NewExample(), TracerProvider: notraces.NewTracerProvider(), MeterProvider: nometrics.NewMeterProvider(),
+			Logger: zap.NewExample(), TracerProvider: notraces.NewTracerProvider(),
+			MeterProvider: nometrics.NewMeterProvider(),
 		},
 	}, config, next)
 	check(err)

@@ -1,10 +1,11 @@
-// Command importrule checks the layout of this repository: the direction of imports, and the size of
-// packages. The rules are in rule.go.
+// Command importrule checks the layout of this repository: the direction of imports, and the size
+// of packages. The rules are in rule.go.
 //
 //	importrule ROOT
 //
-// It reads all Go files below ROOT, with any build tags, except in nested modules, testdata and hidden
-// directories. It prints each violation, and exits with 1 if there is one or if ROOT has no Go file.
+// It reads all Go files below ROOT, with any build tags, except in nested modules, testdata and
+// hidden directories. It prints each violation, and exits with 1 if there is one or if ROOT has no
+// Go file.
 package main
 
 import (
@@ -112,7 +113,8 @@ func checkFile(root, path string, sizes map[string]size, imports map[string][]st
 		}
 		if why := violation(dir, test, target); why != "" {
 			line := set.Position(spec.Pos()).Line
-			violations = append(violations, fmt.Sprintf("%s:%d: import %q: %s", filepath.ToSlash(relative), line, target, why))
+			violations = append(violations, fmt.Sprintf("%s:%d: import %q: %s", filepath.ToSlash(relative),
+				line, target, why))
 		}
 	}
 	return violations, nil

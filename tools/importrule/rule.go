@@ -10,7 +10,9 @@ import (
 const module = "github.com/hizo/hizo"
 
 // ranks orders the top-level directories. A package may import its own directory and lower ranks.
-var ranks = map[string]int{"cmd": 5, "chaos": 5, "deploy": 5, "api": 4, "cluster": 3, "fsm": 2, "transport": 2, "crypto": 1}
+var ranks = map[string]int{
+	"cmd": 5, "chaos": 5, "deploy": 5, "api": 4, "cluster": 3, "fsm": 2, "transport": 2, "crypto": 1,
+}
 
 const direction = "cmd, chaos → api → cluster → fsm, transport → crypto"
 
@@ -48,7 +50,8 @@ func linkViolations(imports map[string][]string) (violations []string) {
 			}
 		}
 		if slices.ContainsFunc(imports[linked[i]], func(p string) bool { return within(p, serverOnly) }) {
-			violations = append(violations, fmt.Sprintf("%s: %s links this package, so it must not import %s", linked[i], client, serverOnly))
+			violations = append(violations, fmt.Sprintf("%s: %s links this package, so it must not import %s",
+				linked[i], client, serverOnly))
 		}
 	}
 	return violations
@@ -114,8 +117,8 @@ const (
 	maxFiles = 25
 )
 
-// oversized lists the packages that may exceed the limits. fsm is one package so that only Apply can
-// write, and api/gate is one unit of review. This list may only shrink.
+// oversized lists the packages that may exceed the limits. fsm is one package so that only Apply
+// can write, and api/gate is one unit of review. This list may only shrink.
 var oversized = []string{"fsm", "api/gate"}
 
 // size is the amount of hand-written source in a package.
@@ -124,7 +127,8 @@ type size struct{ lines, files int }
 // sizeViolation returns what is wrong with the size of the package in dir, or "".
 func sizeViolation(dir string, s size) string {
 	if (s.lines > maxLines || s.files > maxFiles) && !slices.Contains(oversized, dir) {
-		return fmt.Sprintf("%d lines in %d files; split it to stay within %d and %d", s.lines, s.files, maxLines, maxFiles)
+		return fmt.Sprintf("%d lines in %d files; split it to stay within %d and %d", s.lines, s.files,
+			maxLines, maxFiles)
 	}
 	return ""
 }

@@ -48,7 +48,10 @@ func TestViolation(t *testing.T) {
 		{"cluster uses transport", "cluster", false, m + "transport/limit", true},
 		{"services are independent", "api/service/lease", false, m + "api/service/secret", false},
 		{"api builds the services", "api", false, m + "api/service/secret", true},
-		{"commands are independent", "cmd/hizo/internal/command/run", false, m + "cmd/hizo/internal/command/auth", false},
+		{
+			"commands are independent", "cmd/hizo/internal/command/run", false, m + "cmd/hizo/internal/command/auth",
+			false,
+		},
 		{"nothing imports a command", "api", false, m + "cmd/hizo", false},
 		{"outside the layout", "util", false, m + "fsm", false},
 		{"into the unknown", "api", false, m + "util", false},
@@ -107,7 +110,8 @@ func TestCheckReadsEveryFile(t *testing.T) {
 	if files != 3 {
 		t.Errorf("read %d files, want 3", files)
 	}
-	if len(violations) != 2 || !strings.HasPrefix(violations[0], "fsm/bad.go:3: ") || !strings.HasPrefix(violations[1], "fsm/tagged.go:4: ") {
+	if len(violations) != 2 || !strings.HasPrefix(violations[0], "fsm/bad.go:3: ") ||
+		!strings.HasPrefix(violations[1], "fsm/tagged.go:4: ") {
 		t.Errorf("violations = %q", violations)
 	}
 }
@@ -130,7 +134,8 @@ func TestPackageSize(t *testing.T) {
 		files[fmt.Sprintf("crypto/many/f%d.go", i)] = "package x\n"
 	}
 	got, _, err := check(tree(t, files))
-	if err != nil || len(got) != 2 || !strings.HasPrefix(got[0], "crypto/long: ") || !strings.HasPrefix(got[1], "crypto/many: ") {
+	if err != nil || len(got) != 2 || !strings.HasPrefix(got[0], "crypto/long: ") ||
+		!strings.HasPrefix(got[1], "crypto/many: ") {
 		t.Errorf("violations = %q, %v", got, err)
 	}
 }

@@ -28,8 +28,10 @@ func (o *Objects) CheckCluster() []string {
 	if len(pod.Spec.Containers) != 1 {
 		return []string{"want one container beside those that start first"}
 	}
-	bad := slices.Concat(o.sameNamespace(), CheckRestricted("node", pod.Spec), o.CheckReferences("node", pod.Spec, set.Spec.VolumeClaimTemplates),
-		o.checkSelectors(pod.Labels), o.checkServices(), o.checkDisruption(), probes(pod.Spec.Containers[0]), o.checkNetwork(pod))
+	bad := slices.Concat(o.sameNamespace(), CheckRestricted("node", pod.Spec),
+		o.CheckReferences("node", pod.Spec, set.Spec.VolumeClaimTemplates),
+		o.checkSelectors(pod.Labels), o.checkServices(), o.checkDisruption(), probes(pod.Spec.Containers[0]),
+		o.checkNetwork(pod))
 	say := func(format string, args ...any) { bad = append(bad, fmt.Sprintf(format, args...)) }
 	if o.Namespaces[0].Labels["pod-security.kubernetes.io/enforce"] != "restricted" {
 		say("the namespace does not demand restricted pods")
@@ -40,10 +42,12 @@ func (o *Objects) CheckCluster() []string {
 	if set.Spec.PodManagementPolicy != "Parallel" {
 		say("a cold cluster would wait for its first node for ever: podManagementPolicy is not Parallel")
 	}
-	if s := pod.Spec.Containers[0].SecurityContext; s == nil || s.ReadOnlyRootFilesystem == nil || !*s.ReadOnlyRootFilesystem {
+	if s := pod.Spec.Containers[0].SecurityContext; s == nil || s.ReadOnlyRootFilesystem == nil ||
+		!*s.ReadOnlyRootFilesystem {
 		say("the root file system of a node can be written")
 	}
-	if p := set.Spec.PersistentVolumeClaimRetentionPolicy; p == nil || p.WhenDeleted != "Retain" || p.WhenScaled != "Retain" {
+	if p := set.Spec.PersistentVolumeClaimRetentionPolicy; p == nil || p.WhenDeleted != "Retain" ||
+		p.WhenScaled != "Retain" {
 		say("a node's volumes go with its set")
 	}
 	if links := pod.Spec.EnableServiceLinks; links == nil || *links {
@@ -126,7 +130,8 @@ func (o *Objects) checkServices() []string {
 		}
 		for _, p := range s.Spec.Ports {
 			if !hasPort(node, p.TargetPort) {
-				say("service %s: port %s leads to %s, which a node does not have", s.Name, p.Name, p.TargetPort.String())
+				say("service %s: port %s leads to %s, which a node does not have", s.Name, p.Name,
+					p.TargetPort.String())
 			}
 		}
 		if s.Name == o.Sets[0].Spec.ServiceName {
@@ -148,7 +153,8 @@ func (o *Objects) checkServices() []string {
 	return bad
 }
 
-// checkDisruption checks that a majority of the nodes remains when as many pods are drained as the budget allows.
+// checkDisruption checks that a majority of the nodes remains when as many pods are drained as the
+// budget allows.
 func (o *Objects) checkDisruption() []string {
 	replicas := 1
 	if r := o.Sets[0].Spec.Replicas; r != nil {
@@ -175,7 +181,8 @@ func (o *Objects) checkDisruption() []string {
 		left, err = intstr.GetScaledValueFromIntOrPercent(spec.MinAvailable, replicas, true)
 	}
 	if err != nil || left < majority {
-		return []string{fmt.Sprintf("drained at once, %d of %d nodes are left, and a majority is %d (%v)", left, replicas, majority, err)}
+		return []string{fmt.Sprintf("drained at once, %d of %d nodes are left, and a majority is %d (%v)", left,
+			replicas, majority, err)}
 	}
 	return nil
 }
@@ -190,7 +197,8 @@ func probes(c corev1.Container) []string {
 		"liveness":  {c.LivenessProbe, "/healthz"}, // with /readyz, Kubernetes would keep restarting sealed nodes
 		"readiness": {c.ReadinessProbe, "/readyz"},
 	} {
-		if want.probe == nil || want.probe.HTTPGet == nil || want.probe.HTTPGet.Path != want.path || want.probe.HTTPGet.Port.String() != "observe" {
+		if want.probe == nil || want.probe.HTTPGet == nil || want.probe.HTTPGet.Path != want.path ||
+			want.probe.HTTPGet.Port.String() != "observe" {
 			bad = append(bad, fmt.Sprintf("the %s probe does not ask %s on the port observe", what, want.path))
 		}
 	}
@@ -198,7 +206,8 @@ func probes(c corev1.Container) []string {
 	return bad
 }
 
-// checkNetwork checks the network policies: nodes and clients have different ports, and only known ports are open.
+// checkNetwork checks the network policies: nodes and clients have different ports, and only known
+// ports are open.
 func (o *Objects) checkNetwork(pod corev1.PodTemplateSpec) []string {
 	var bad []string
 	say := func(format string, args ...any) { bad = append(bad, fmt.Sprintf(format, args...)) }
@@ -217,7 +226,9 @@ func (o *Objects) checkNetwork(pod corev1.PodTemplateSpec) []string {
 					continue
 				}
 				open[port.Port.IntVal] = true
-				if !slices.ContainsFunc(pod.Spec.Containers[0].Ports, func(c corev1.ContainerPort) bool { return c.ContainerPort == port.Port.IntVal }) {
+				if !slices.ContainsFunc(pod.Spec.Containers[0].Ports, func(c corev1.ContainerPort) bool {
+					return c.ContainerPort == port.Port.IntVal
+				}) {
 					say("policy %s opens port %d, which a node does not have", p.Name, port.Port.IntVal)
 				}
 				for _, from := range rule.From {
@@ -261,7 +272,8 @@ func checkPeer(from netv1.NetworkPolicyPeer, port int32, node map[string]string)
 		return "admits addresses instead of pods"
 	case port == peersPort && !own:
 		return "admits others than nodes to the peers' port"
-	case port == clientsPort && !own && (from.PodSelector == nil || len(from.PodSelector.MatchLabels)+len(from.PodSelector.MatchExpressions) == 0):
+	case port == clientsPort && !own &&
+		(from.PodSelector == nil || len(from.PodSelector.MatchLabels)+len(from.PodSelector.MatchExpressions) == 0):
 		return "admits every pod to the clients' port"
 	case port == observePort && (from.NamespaceSelector == nil || len(from.NamespaceSelector.MatchLabels) == 0):
 		return "admits every namespace to the metrics"

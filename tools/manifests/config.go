@@ -65,7 +65,8 @@ func Environment(c corev1.Container, pod, namespace string) ([]string, error) {
 // NodeConfig returns the configuration that the image's entrypoint creates for one pod, in YAML.
 func (o *Objects) NodeConfig(entrypoint, dir string, ordinal int) ([]byte, error) {
 	set := o.Sets[0]
-	env, err := Environment(set.Spec.Template.Spec.Containers[0], fmt.Sprintf("%s-%d", set.Name, ordinal), set.Namespace)
+	env, err := Environment(set.Spec.Template.Spec.Containers[0], fmt.Sprintf("%s-%d", set.Name, ordinal),
+		set.Namespace)
 	if err != nil {
 		return nil, err
 	}

@@ -23,7 +23,8 @@ func (o *Objects) CheckJob(cluster *Objects) []string {
 	if len(o.Jobs) != 1 || len(o.CronJobs) != 1 || len(cluster.Sets) != 1 {
 		return []string{"want one Job, one CronJob and one cluster"}
 	}
-	return append(o.jobPod(o.Jobs[0].Spec.Template, cluster), o.jobPod(o.CronJobs[0].Spec.JobTemplate.Spec.Template, cluster)...)
+	return append(o.jobPod(o.Jobs[0].Spec.Template, cluster),
+		o.jobPod(o.CronJobs[0].Spec.JobTemplate.Spec.Template, cluster)...)
 }
 
 func (o *Objects) jobPod(pod corev1.PodTemplateSpec, cluster *Objects) []string {
@@ -74,7 +75,8 @@ func (o *Objects) jobPod(pod corev1.PodTemplateSpec, cluster *Objects) []string 
 			for _, v := range pod.Spec.Volumes {
 				if v.Name == ca.Name && v.ConfigMap != nil {
 					for _, cm := range o.ConfigMaps {
-						if _, has := cm.Data[strings.TrimPrefix(value, ca.MountPath+"/")]; cm.Name == v.ConfigMap.Name && !has {
+						if _, has := cm.Data[strings.TrimPrefix(value,
+							ca.MountPath+"/")]; cm.Name == v.ConfigMap.Name && !has {
 							say("%s is not in the configuration map", value)
 						}
 					}
@@ -106,13 +108,17 @@ func (o *Objects) isClientService(addr string) bool {
 	return false
 }
 
-// admitted reports whether a network policy lets pods with these labels reach the clients' port, from any namespace.
+// admitted reports whether a network policy lets pods with these labels reach the clients' port,
+// from any namespace.
 func (o *Objects) admitted(pod map[string]string) bool {
 	for _, p := range o.Policies {
 		for _, rule := range p.Spec.Ingress {
-			at := slices.ContainsFunc(rule.Ports, func(p netv1.NetworkPolicyPort) bool { return p.Port != nil && p.Port.IntVal == clientsPort })
+			at := slices.ContainsFunc(rule.Ports, func(p netv1.NetworkPolicyPort) bool {
+				return p.Port != nil && p.Port.IntVal == clientsPort
+			})
 			for _, from := range rule.From {
-				if from.NamespaceSelector == nil || len(from.NamespaceSelector.MatchLabels) > 0 || from.PodSelector == nil {
+				if from.NamespaceSelector == nil || len(from.NamespaceSelector.MatchLabels) > 0 ||
+					from.PodSelector == nil {
 					continue
 				}
 				s, err := metav1.LabelSelectorAsSelector(from.PodSelector)

@@ -27,11 +27,15 @@ func (o *Objects) CheckReferences(name string, pod corev1.PodSpec, claims []core
 			say("volume %s is there twice", v.Name)
 		}
 		volumes[v.Name] = true
-		if v.ConfigMap != nil && !slices.ContainsFunc(o.ConfigMaps, func(m corev1.ConfigMap) bool { return m.Name == v.ConfigMap.Name }) {
+		if v.ConfigMap != nil && !slices.ContainsFunc(o.ConfigMaps, func(m corev1.ConfigMap) bool {
+			return m.Name == v.ConfigMap.Name
+		}) {
 			say("volume %s is of the configuration map %s, which is not there", v.Name, v.ConfigMap.Name)
 		}
 	}
-	if !slices.ContainsFunc(o.Accounts, func(a corev1.ServiceAccount) bool { return a.Name == pod.ServiceAccountName }) {
+	if !slices.ContainsFunc(o.Accounts, func(a corev1.ServiceAccount) bool {
+		return a.Name == pod.ServiceAccountName
+	}) {
 		say("service account %q is not there", pod.ServiceAccountName)
 	}
 	used := map[string]bool{}
@@ -67,9 +71,12 @@ func (o *Objects) CheckReferences(name string, pod corev1.PodSpec, claims []core
 				}
 			}
 		}
-		for what, p := range map[string]*corev1.Probe{"startup": c.StartupProbe, "liveness": c.LivenessProbe, "readiness": c.ReadinessProbe} {
+		for what, p := range map[string]*corev1.Probe{
+			"startup": c.StartupProbe, "liveness": c.LivenessProbe, "readiness": c.ReadinessProbe,
+		} {
 			if p != nil && p.HTTPGet != nil && !hasPort(c, p.HTTPGet.Port) {
-				say("container %s: the %s probe asks port %s, which is not there", c.Name, what, p.HTTPGet.Port.String())
+				say("container %s: the %s probe asks port %s, which is not there", c.Name, what,
+					p.HTTPGet.Port.String())
 			}
 		}
 	}
@@ -84,7 +91,8 @@ func (o *Objects) CheckReferences(name string, pod corev1.PodSpec, claims []core
 
 func hasPort(c corev1.Container, p intstr.IntOrString) bool {
 	return slices.ContainsFunc(c.Ports, func(have corev1.ContainerPort) bool {
-		return p.Type == intstr.String && have.Name == p.StrVal || p.Type == intstr.Int && have.ContainerPort == p.IntVal
+		return p.Type == intstr.String && have.Name == p.StrVal ||
+			p.Type == intstr.Int && have.ContainerPort == p.IntVal
 	})
 }
 

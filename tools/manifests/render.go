@@ -1,6 +1,7 @@
-// Package manifests checks the files in deploy/kubernetes without a cluster. It renders them like `kubectl kustomize` and decodes every object
-// strictly into its Kubernetes type. Then it checks that the objects fit together. It is a separate module, because nothing else needs
-// Kubernetes' packages.
+// Package manifests checks the files in deploy/kubernetes without a cluster. It renders them like
+// `kubectl kustomize` and decodes every object strictly into its Kubernetes type. Then it checks
+// that the objects fit together. It is a separate module, because nothing else needs Kubernetes'
+// packages.
 package manifests
 
 import (
@@ -52,8 +53,8 @@ func Load(dir string) (filesys.FileSystem, error) {
 	return mem, err
 }
 
-// Render renders an overlay and decodes its objects. It returns an error for unknown and duplicate fields, and for kinds that this package does
-// not check.
+// Render renders an overlay and decodes its objects. It returns an error for unknown and duplicate
+// fields, and for kinds that this package does not check.
 func Render(files filesys.FileSystem, overlay string) (*Objects, error) {
 	made, err := krusty.MakeKustomizer(krusty.MakeDefaultOptions()).Run(files, "/"+overlay)
 	if err != nil {

@@ -31,7 +31,8 @@ func CheckRestricted(name string, pod corev1.PodSpec) []string {
 	}
 	for _, v := range pod.Volumes {
 		s := v.VolumeSource
-		if s.ConfigMap == nil && s.Secret == nil && s.EmptyDir == nil && s.Projected == nil && s.PersistentVolumeClaim == nil && s.CSI == nil {
+		if s.ConfigMap == nil && s.Secret == nil && s.EmptyDir == nil && s.Projected == nil &&
+			s.PersistentVolumeClaim == nil && s.CSI == nil {
 			say("volume %s is of a kind that is not allowed", v.Name)
 		}
 	}
@@ -46,7 +47,8 @@ func CheckRestricted(name string, pod corev1.PodSpec) []string {
 		if s.Capabilities == nil || !slices.Contains(s.Capabilities.Drop, "ALL") || len(s.Capabilities.Add) > 0 {
 			say("container %s has capabilities", c.Name)
 		}
-		if s.RunAsUser != nil && *s.RunAsUser == 0 || s.RunAsNonRoot != nil && !*s.RunAsNonRoot || s.SeccompProfile != nil || s.ProcMount != nil {
+		if s.RunAsUser != nil && *s.RunAsUser == 0 || s.RunAsNonRoot != nil && !*s.RunAsNonRoot ||
+			s.SeccompProfile != nil || s.ProcMount != nil {
 			say("container %s loosens what the pod says", c.Name)
 		}
 		for _, p := range c.Ports {

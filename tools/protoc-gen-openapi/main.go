@@ -39,7 +39,8 @@ func main() {
 			}
 			for _, s := range f.Services {
 				for _, m := range s.Methods {
-					doc["paths"].(object)[fmt.Sprintf("/%s/%s", s.Desc.FullName(), m.Desc.Name())] = object{"post": g.operation(m)}
+					doc["paths"].(object)[fmt.Sprintf("/%s/%s", s.Desc.FullName(),
+						m.Desc.Name())] = object{"post": g.operation(m)}
 				}
 			}
 		}
@@ -62,13 +63,16 @@ func withDescription(o object, c protogen.CommentSet) object {
 func (g generator) operation(m *protogen.Method) object {
 	media, answer := "application/json", "The answer."
 	if m.Desc.IsStreamingServer() {
-		media, answer = "application/connect+json", "A stream of the Connect protocol. Five bytes stand before each message, also before the request."
+		media, answer = "application/connect+json",
+			"A stream of the Connect protocol. Five bytes stand before each message, also before the request."
 	}
 	content := func(m *protogen.Message) object { return object{media: object{"schema": g.message(m)}} }
 	op := object{
 		"operationId": m.Parent.GoName + "_" + m.GoName, "summary": m.GoName, "tags": []string{m.Parent.GoName},
 		"requestBody": object{"required": true, "content": content(m.Input)},
-		"responses":   object{"200": object{"description": answer, "content": content(m.Output)}, "default": ref("responses/Error")},
+		"responses": object{
+			"200": object{"description": answer, "content": content(m.Output)}, "default": ref("responses/Error"),
+		},
 	}
 	if options, _ := m.Desc.Options().(*descriptorpb.MethodOptions); options.GetIdempotencyLevel() == descriptorpb.MethodOptions_IDEMPOTENCY_UNKNOWN {
 		op["parameters"] = []object{ref("parameters/requestId")}
@@ -81,7 +85,9 @@ func (g generator) message(m *protogen.Message) object {
 	name := string(m.Desc.FullName())
 	if g.schemas[name] == nil {
 		properties := object{}
-		g.schemas[name] = withDescription(object{"type": "object", "properties": properties, "additionalProperties": false}, m.Comments)
+		g.schemas[name] = withDescription(object{
+			"type": "object", "properties": properties, "additionalProperties": false,
+		}, m.Comments)
 		for _, f := range m.Fields {
 			properties[f.Desc.JSONName()] = withDescription(g.field(f), f.Comments)
 		}

@@ -59,7 +59,8 @@ func draw(all []sentence, seed uint64, n int) []sentence {
 	return drawn
 }
 
-// collect returns the sentences of all Go files and Markdown pages below root. It skips tests, generated code and test data.
+// collect returns the sentences of all Go files and Markdown pages below root. It skips tests,
+// generated code and test data.
 func collect(root string) (all []sentence, err error) {
 	err = filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
 		name := entry.Name()
@@ -81,7 +82,8 @@ func collect(root string) (all []sentence, err error) {
 			return err
 		}
 		switch {
-		case strings.HasSuffix(name, ".go") && !strings.HasSuffix(name, "_test.go") && !strings.HasSuffix(name, ".pb.go"):
+		case strings.HasSuffix(name, ".go") && !strings.HasSuffix(name, "_test.go") &&
+			!strings.HasSuffix(name, ".pb.go"):
 			found, err := inGo(relative, source)
 			all = append(all, found...)
 			return err
@@ -161,7 +163,8 @@ func prose(text string) string {
 	return strings.Join(kept, " ")
 }
 
-// inMarkdown returns the sentences of paragraphs and list items. It skips tables, code, headings and HTML comments.
+// inMarkdown returns the sentences of paragraphs and list items. It skips tables, code, headings
+// and HTML comments.
 func inMarkdown(file, text string) (found []sentence) {
 	about, code := "page", false
 	var paragraph []string

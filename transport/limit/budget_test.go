@@ -16,10 +16,18 @@ func TestBudgetOfManyNetworks(t *testing.T) {
 		want     time.Duration // in 400 s: credits, and the share
 		innocent string
 	}{
-		"one address":    {func(int) netip.Addr { return netip.MustParseAddr("192.0.2.1") }, 6 * time.Second, "192.0.2.9"},
-		"four addresses": {func(i int) netip.Addr { return netip.AddrFrom4([4]byte{192, 0, 2, byte(i % 4)}) }, 9 * time.Second, "192.0.2.9"},
-		"one /64":        {func(i int) netip.Addr { return netip.AddrFrom16([16]byte{0xfd, 15: byte(i)}) }, 6 * time.Second, "fd00:0:0:1::1"},
-		"one /48":        {func(i int) netip.Addr { return netip.AddrFrom16([16]byte{0xfd, 6: byte(i), 7: byte(i >> 8)}) }, 12 * time.Second, "fd00:0:1::1"},
+		"one address": {
+			func(int) netip.Addr { return netip.MustParseAddr("192.0.2.1") }, 6 * time.Second, "192.0.2.9",
+		},
+		"four addresses": {func(i int) netip.Addr {
+			return netip.AddrFrom4([4]byte{192, 0, 2, byte(i % 4)})
+		}, 9 * time.Second, "192.0.2.9"},
+		"one /64": {func(i int) netip.Addr {
+			return netip.AddrFrom16([16]byte{0xfd, 15: byte(i)})
+		}, 6 * time.Second, "fd00:0:0:1::1"},
+		"one /48": {func(i int) netip.Addr {
+			return netip.AddrFrom16([16]byte{0xfd, 6: byte(i), 7: byte(i >> 8)})
+		}, 12 * time.Second, "fd00:0:1::1"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			known := NewKnownNetworks(nil)
@@ -56,7 +64,8 @@ func TestBudgetRemembersFewNetworks(t *testing.T) {
 	}
 }
 
-// An unauthenticated client that sends without end loses the connection, and gets few new ones. By these, a client at the same address can show its login.
+// An unauthenticated client that sends without end loses the connection, and gets few new ones. By
+// these, a client at the same address can show its login.
 func TestBytesAreCharged(t *testing.T) {
 	tcp, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -115,7 +124,9 @@ func TestBytesAreCharged(t *testing.T) {
 // Many addresses, each within its rate, can't exhaust the attempts of a client that makes few.
 func TestTotalKeepsRoomForQuietClients(t *testing.T) {
 	now := time.Now()
-	l := NewLimiter(LimiterConfig{Address: Rate{Every: 100 * time.Millisecond, Burst: 60}, Now: func() time.Time { return now }}, NewKnownNetworks(nil))
+	l := NewLimiter(LimiterConfig{
+		Address: Rate{Every: 100 * time.Millisecond, Burst: 60}, Now: func() time.Time { return now },
+	}, NewKnownNetworks(nil))
 	for step := range 1200 {
 		now = now.Add(100 * time.Millisecond)
 		for i := range 100 {
@@ -127,14 +138,17 @@ func TestTotalKeepsRoomForQuietClients(t *testing.T) {
 	}
 }
 
-// Guesses from one /48 lock nobody else out of the account, and guesses from everywhere don't lock out a known network.
+// Guesses from one /48 lock nobody else out of the account, and guesses from everywhere don't lock
+// out a known network.
 func TestGuessesDoNotLockOutTheOwner(t *testing.T) {
 	now, known := time.Now(), NewKnownNetworks(nil)
 	office := netip.MustParseAddr("198.51.100.1")
 	known.Add(office)
 	for owner, guesser := range map[netip.Addr]func(i int) netip.Addr{
-		netip.MustParseAddr("203.0.113.1"): func(i int) netip.Addr { return netip.AddrFrom16([16]byte{0xfd, 6: byte(i), 7: byte(i >> 8)}) },
-		office:                             func(i int) netip.Addr { return netip.AddrFrom4([4]byte{192, 0, 2, byte(i)}) },
+		netip.MustParseAddr("203.0.113.1"): func(i int) netip.Addr {
+			return netip.AddrFrom16([16]byte{0xfd, 6: byte(i), 7: byte(i >> 8)})
+		},
+		office: func(i int) netip.Addr { return netip.AddrFrom4([4]byte{192, 0, 2, byte(i)}) },
 	} {
 		l := NewLimiter(LimiterConfig{Now: func() time.Time { return now }}, known)
 		for i := range 10_000 {

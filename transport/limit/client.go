@@ -12,8 +12,9 @@ import (
 	"time"
 )
 
-// Client identifies a client for a limit: by its principal, or by the networks of its address, widest first. Each IPv4 address
-// is a client. An IPv6 client may own a /64, a /56 or a /48 network, so all three count.
+// Client identifies a client for a limit: by its principal, or by the networks of its address,
+// widest first. Each IPv4 address is a client. An IPv6 client may own a /64, a /56 or a /48
+// network, so all three count.
 type Client []Key
 
 // Key identifies a principal, or one of the nested networks of a Client.

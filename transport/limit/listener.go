@@ -30,8 +30,8 @@ func AddrOf(a net.Addr) netip.Addr {
 	return netip.Addr{}
 }
 
-// Listener charges unknown networks for their connections and for the bytes that they send. It closes
-// a connection that is over budget, and calls refused with its address.
+// Listener charges unknown networks for their connections and for the bytes that they send. It
+// closes a connection that is over budget, and calls refused with its address.
 func (b *Budget) Listener(l net.Listener, refused func(netip.Addr)) net.Listener {
 	return &chargingListener{Listener: l, budget: b, refused: refused}
 }
@@ -110,8 +110,8 @@ func (c *chargedConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Hold acquires a slot for a connection until it is closed. If there is none, or if the slot is evicted
-// later, Hold closes the connection and calls refused with its address.
+// Hold acquires a slot for a connection until it is closed. If there is none, or if the slot is
+// evicted later, Hold closes the connection and calls refused with its address.
 func (p *Slots) Hold(conn net.Conn, refused func(netip.Addr)) (net.Conn, bool) {
 	addr := AddrOf(conn.RemoteAddr())
 	slot, ok := p.Take(addr, func() {

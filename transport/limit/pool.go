@@ -49,8 +49,8 @@ type Slot struct {
 // caller chooses the unit, such as bytes or connections.
 func NewPool(size, each int) *Pool { return &Pool{size: size, each: each} }
 
-// Take acquires a slot of the given size, or returns false. end is called if the slot is later evicted
-// for another client; it must not block.
+// Take acquires a slot of the given size, or returns false. end is called if the slot is later
+// evicted for another client; it must not block.
 func (p *Pool) Take(who Client, size int, end func()) (*Slot, bool) {
 	var ended []*Slot
 	defer func() {

@@ -148,7 +148,8 @@ func BenchmarkTake(b *testing.B) {
 	}
 }
 
-// A client gets no more than its share of a pool that has room. The networks of one owner divide that share.
+// A client gets no more than its share of a pool that has room. The networks of one owner divide
+// that share.
 func TestOneClientHasALimit(t *testing.T) {
 	p := NewPool(100, 10)
 	first := takes(p, Network(addr("2001:db8:1:100::1")), 50)

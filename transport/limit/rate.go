@@ -33,7 +33,9 @@ func (r Rate) half() Rate { return Rate{Every: 2 * r.Every, Burst: (r.Burst + 1)
 type LimiterConfig struct {
 	Address Rate // attempts per IPv4 address or IPv6 /64; an unknown /56 or /48 is limited to twice that
 	Pair    Rate // attempts on one account from one address
-	Account Rate // attempts per account, with separate buckets for known and unknown networks; higher than Pair, so that one address can't exhaust it
+	// attempts per account, with separate buckets for known and unknown networks; higher than Pair,
+	// so that one address can't exhaust it
+	Account Rate
 	Total   Rate // attempts in total, half of them reserved for known networks
 	Entries int  // size of each table of buckets
 	Now     func() time.Time
@@ -220,7 +222,10 @@ func (l *Limiter) Drain() []Flood {
 	for _, t := range []struct {
 		by LimitedBy
 		*table
-	}{{ByAddress, &l.address}, {ByAddress, &l.wide}, {ByTotal, &l.underPressure}, {ByPair, &l.pairs}, {ByAccount, &l.accounts}} {
+	}{
+		{ByAddress, &l.address}, {ByAddress, &l.wide}, {ByTotal, &l.underPressure}, {ByPair, &l.pairs},
+		{ByAccount, &l.accounts},
+	} {
 		collect(t.by, &t.overflow)
 		for _, e := range t.entries {
 			collect(t.by, e)

@@ -119,8 +119,9 @@ func TestOneClientsAddresses(t *testing.T) {
 	}
 }
 
-// TestOneNetworkCannotExhaustLogins: neither the owner of a /56, nor one of a /48, nor four addresses use up what all share, and a client that
-// has logged in lately does not notice more of them.
+// TestOneNetworkCannotExhaustLogins: neither the owner of a /56, nor one of a /48, nor four
+// addresses use up what all share, and a client that has logged in lately does not notice more of
+// them.
 func TestOneNetworkCannotExhaustLogins(t *testing.T) {
 	l, k := newLimiter(LimiterConfig{Address: Rate{Every: 100 * time.Millisecond, Burst: 60}})
 	l.known.Add(home)
@@ -131,7 +132,9 @@ func TestOneNetworkCannotExhaustLogins(t *testing.T) {
 		return list
 	}
 	for what, from := range map[string][]netip.Addr{
-		"a /56": v6(256, 1), "a /48": v6(4096, 1), "four addresses": {addr("10.0.0.1"), addr("10.0.0.2"), addr("10.0.0.3"), addr("10.0.0.4")},
+		"a /56": v6(256, 1), "a /48": v6(4096, 1), "four addresses": {
+			addr("10.0.0.1"), addr("10.0.0.2"), addr("10.0.0.3"), addr("10.0.0.4"),
+		},
 	} {
 		k.now = k.now.Add(time.Hour)
 		passed := 0
@@ -239,7 +242,8 @@ func TestIdleEntryIsEvictedFirst(t *testing.T) {
 	attempts(l, 2, home, user("bob"))
 	k.now = k.now.Add(11 * time.Second)
 	attempts(l, 1, home, user("carol"))
-	if l.accounts.byKey[key{name: "user/carol"}] == nil || l.accounts.byKey[key{name: "user/bob"}] == nil || l.accounts.byKey[key{name: "user/alice"}] != nil {
+	if l.accounts.byKey[key{name: "user/carol"}] == nil || l.accounts.byKey[key{name: "user/bob"}] == nil ||
+		l.accounts.byKey[key{name: "user/alice"}] != nil {
 		t.Errorf("remembered: %v", l.accounts.byKey)
 	}
 }
@@ -251,7 +255,8 @@ func TestEvictedFloodsAreCounted(t *testing.T) {
 	k.now = k.now.Add(time.Minute)
 	attempts(l, 3, home, user("bob"))
 	floods := l.Drain()
-	if len(floods) != 2 || floods[0].Key != "" || floods[0].Count != 5 || floods[1].Key != "user/bob" || floods[1].Count != 1 {
+	if len(floods) != 2 || floods[0].Key != "" || floods[0].Count != 5 || floods[1].Key != "user/bob" ||
+		floods[1].Count != 1 {
 		t.Errorf("%+v", floods)
 	}
 }
@@ -318,7 +323,8 @@ func TestFloodNamesItsSources(t *testing.T) {
 	l.Allow(netip.MustParseAddr("2001:db8::5"), user("alice"))
 	floods := l.Drain()
 	want := "[10.0.0.13/32 10.0.0.14/32 10.0.0.16/32 10.0.0.17/32 10.0.0.18/32 10.0.0.19/32 10.0.0.15/32 2001:db8::/64]"
-	if len(floods) != 1 || floods[0].Key != "user/alice" || floods[0].Count != 21 || fmt.Sprint(floods[0].Sources) != want {
+	if len(floods) != 1 || floods[0].Key != "user/alice" || floods[0].Count != 21 ||
+		fmt.Sprint(floods[0].Sources) != want {
 		t.Errorf("%+v", floods)
 	}
 }

@@ -126,7 +126,9 @@ func (f *Federation) compile(i fsm.Issuer) (*issuer.Issuer, error) {
 
 // NewProvider returns a client for the single sign-on provider. Closing f also cancels its fetches.
 func (f *Federation) NewProvider(p fsm.SSOProvider, clientSecret secret.Bytes) (*issuer.Provider, error) {
-	return issuer.NewProvider(issuer.ProviderConfig{URL: p.URL, ClientID: p.ClientID, ClientSecret: clientSecret, CA: p.CA, Local: p.Local}, f.fetcher)
+	return issuer.NewProvider(issuer.ProviderConfig{
+		URL: p.URL, ClientID: p.ClientID, ClientSecret: clientSecret, CA: p.CA, Local: p.Local,
+	}, f.fetcher)
 }
 
 // Trust is a snapshot of the issuers and bindings, by name.
@@ -137,7 +139,8 @@ type Trust struct {
 
 // Load returns the issuers and the bindings of the state.
 func (f *Federation) Load(s State) (*Trust, error) {
-	issuers, bindings := s.Store.Index(fsm.ObjIssuers), s.Store.Index(fsm.ObjClaimBindings) // must be read before the records
+	// must be read before the records
+	issuers, bindings := s.Store.Index(fsm.ObjIssuers), s.Store.Index(fsm.ObjClaimBindings)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if !f.issuers.known || f.issuers.index != issuers {

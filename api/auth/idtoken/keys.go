@@ -29,7 +29,8 @@ const (
 	Period = 30 * 24 * time.Hour // the next key is due when a key has signed for this long
 )
 
-// Keys are the keys of the provider, oldest first. There is at least one. All times are Unix milliseconds.
+// Keys are the keys of the provider, oldest first. There is at least one. All times are Unix
+// milliseconds.
 type Keys []fsm.IDKey
 
 // NewKey generates an RSA key, because RS256 is the only algorithm that OpenID Connect requires
@@ -44,7 +45,10 @@ func NewKey(ring *keyring.Keyring, generation uint32) (fsm.IDKey, error) {
 	if err != nil {
 		return fsm.IDKey{}, err
 	}
-	k := fsm.IDKey{ID: base64.RawURLEncoding.EncodeToString(id), Public: x509.MarshalPKCS1PublicKey(&pair.PublicKey), Generation: generation}
+	k := fsm.IDKey{
+		ID: base64.RawURLEncoding.EncodeToString(id), Public: x509.MarshalPKCS1PublicKey(&pair.PublicKey),
+		Generation: generation,
+	}
 	der := x509.MarshalPKCS1PrivateKey(pair)
 	defer clear(der)
 	k.Private, err = ring.Seal(keyring.Audit, generation, der, keyAAD(k))

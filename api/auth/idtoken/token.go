@@ -62,7 +62,9 @@ func Documents(p fsm.IDProvider) (discovery, jwks []byte, err error) {
 		if err != nil {
 			return nil, nil, err
 		}
-		set.Keys = append(set.Keys, jose.JSONWebKey{Key: public, KeyID: k.ID, Algorithm: string(jose.RS256), Use: "sig"})
+		set.Keys = append(set.Keys, jose.JSONWebKey{
+			Key: public, KeyID: k.ID, Algorithm: string(jose.RS256), Use: "sig",
+		})
 	}
 	if jwks, err = json.MarshalIndent(set, "", "  "); err != nil {
 		return nil, nil, err
@@ -73,7 +75,9 @@ func Documents(p fsm.IDProvider) (discovery, jwks []byte, err error) {
 		"response_types_supported":              []string{"id_token"},
 		"subject_types_supported":               []string{"public"},
 		"id_token_signing_alg_values_supported": []string{string(jose.RS256)},
-		"claims_supported":                      []string{"iss", "sub", "aud", "iat", "exp", "jti", "vault", "pipeline", "principal"},
+		"claims_supported": []string{
+			"iss", "sub", "aud", "iat", "exp", "jti", "vault", "pipeline", "principal",
+		},
 	}, "", "  ")
 	return discovery, jwks, err
 }

@@ -165,7 +165,8 @@ func isLocalAddr(addr netip.Addr) bool {
 // range.
 var metadataIPv6 = netip.MustParseAddr("fd00:ec2::254")
 
-// find returns keys from memory if it can. Otherwise it starts a fetch, and all callers that wait share it.
+// find returns keys from memory if it can. Otherwise it starts a fetch, and all callers that wait
+// share it.
 func (r *remote) find(ctx context.Context, kid string) ([]jose.JSONWebKey, error) {
 	for {
 		keys, flight, err := r.lookup(kid)
@@ -281,7 +282,8 @@ func (r *remote) load(ctx context.Context) (keySet, error) {
 	from := r.conf.KeysURL
 	if from == "" {
 		// OpenID Connect Discovery 1.0, section 4.
-		data, err := r.get(ctx, strings.TrimSuffix(r.conf.URL, "/")+"/.well-known/openid-configuration", "application/json")
+		data, err := r.get(ctx, strings.TrimSuffix(r.conf.URL, "/")+"/.well-known/openid-configuration",
+			"application/json")
 		if err != nil {
 			return nil, err
 		}
@@ -312,7 +314,9 @@ func (r *remote) get(ctx context.Context, from, accept string) ([]byte, error) {
 	if err != nil {
 		return nil, errResponse
 	}
-	req := (&http.Request{Method: http.MethodGet, URL: u, Host: u.Host, Header: http.Header{"Accept": {accept}}}).WithContext(ctx)
+	req := (&http.Request{
+		Method: http.MethodGet, URL: u, Host: u.Host, Header: http.Header{"Accept": {accept}},
+	}).WithContext(ctx)
 	resp, err := r.client.Do(req)
 	if err != nil {
 		return nil, err

@@ -92,7 +92,8 @@ func TestKeysAreFetchedAndRotate(t *testing.T) {
 	p.want(t, "another new key", "believed", 3)
 }
 
-// TestUnknownKeysDoNotFlood: a storm of tokens with kids that nobody has costs the issuer one fetch in a while.
+// TestUnknownKeysDoNotFlood: a storm of tokens with kids that nobody has costs the issuer one fetch
+// in a while.
 func TestUnknownKeysDoNotFlood(t *testing.T) {
 	ci := issuertest.New(t)
 	p := fetching(t, ci, nil)
@@ -100,7 +101,8 @@ func TestUnknownKeysDoNotFlood(t *testing.T) {
 	p.clock.add(time.Minute)
 	storm := make([]string, 40)
 	for n := range storm {
-		storm[n] = signRSA1(t, fmt.Sprint("kid-", n), []byte(fmt.Sprintf(`{"iss":%q,"sub":"x","aud":%q,"exp":%d}`, ci.URL, audience, time.Now().Add(time.Minute).Unix())))
+		storm[n] = signRSA1(t, fmt.Sprint("kid-", n), []byte(fmt.Sprintf(`{"iss":%q,"sub":"x","aud":%q,"exp":%d}`,
+			ci.URL, audience, time.Now().Add(time.Minute).Unix())))
 	}
 	var wg sync.WaitGroup
 	for _, text := range storm {
@@ -121,7 +123,8 @@ func signRSA1(t *testing.T, kid string, payload []byte) string {
 	return ci.SignBytes(payload)
 }
 
-// TestUnreachableIssuer: those who wait for it are few, and what was fetched goes on counting for a while.
+// TestUnreachableIssuer: those who wait for it are few, and what was fetched goes on counting for a
+// while.
 func TestUnreachableIssuer(t *testing.T) {
 	ci := issuertest.New(t)
 	p := fetching(t, ci, nil)
@@ -137,8 +140,8 @@ func TestUnreachableIssuer(t *testing.T) {
 	p.want(t, "back", "believed", 2)
 }
 
-// TestWaitingIsBounded: while an issuer hangs, so many logins of it wait and no more, and each no longer than its
-// caller.
+// TestWaitingIsBounded: while an issuer hangs, so many logins of it wait and no more, and each no
+// longer than its caller.
 func TestWaitingIsBounded(t *testing.T) {
 	ci := issuertest.New(t)
 	release := make(chan struct{})
@@ -183,7 +186,9 @@ func TestWaitingIsBounded(t *testing.T) {
 
 // TestFetchRefuses lists the responses and addresses from which keys are not accepted.
 func TestFetchRefuses(t *testing.T) {
-	elsewhere := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { t.Error("the redirect was followed") }))
+	elsewhere := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		t.Error("the redirect was followed")
+	}))
 	defer elsewhere.Close()
 	canary := "do-not-repeat-me"
 	for name, c := range map[string]struct {
@@ -258,13 +263,15 @@ func TestClosedFetcher(t *testing.T) {
 	ci := issuertest.New(t)
 	f := issuer.NewFetcher(time.Now, slog.New(slog.DiscardHandler))
 	i, err := issuer.New(issuer.Config{
-		Kind: issuer.OIDC, URL: ci.URL, Audiences: []string{audience}, Algorithms: []string{"RS256"}, CA: ci.CA, Local: true, MaxAge: time.Hour,
+		Kind: issuer.OIDC, URL: ci.URL, Audiences: []string{audience}, Algorithms: []string{"RS256"}, CA: ci.CA,
+		Local: true, MaxAge: time.Hour,
 	}, f)
 	if err != nil {
 		t.Fatal(err)
 	}
 	f.Close()
-	if _, err := verify(t, i, ci.GitHub(audience, nil), time.Now()); why(err) != string(issuer.NoKeys) || ci.Fetched.Load() != 0 {
+	if _, err := verify(t, i, ci.GitHub(audience, nil), time.Now()); why(err) != string(issuer.NoKeys) ||
+		ci.Fetched.Load() != 0 {
 		t.Errorf("%v, %d fetches", err, ci.Fetched.Load())
 	}
 }

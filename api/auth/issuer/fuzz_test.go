@@ -16,7 +16,8 @@ import (
 func FuzzParse(f *testing.F) {
 	ci := issuertest.New(f)
 	i, err := issuer.New(issuer.Config{
-		Kind: issuer.OIDC, URL: ci.URL, Audiences: []string{audience}, Algorithms: issuer.Algorithms(), Keys: ci.JWKS(), MaxAge: time.Hour,
+		Kind: issuer.OIDC, URL: ci.URL, Audiences: []string{audience}, Algorithms: issuer.Algorithms(), Keys: ci.JWKS(),
+		MaxAge: time.Hour,
 	}, nil)
 	if err != nil {
 		f.Fatal(err)
@@ -46,7 +47,8 @@ func FuzzParse(f *testing.F) {
 func FuzzClaims(f *testing.F) {
 	header := base64.RawURLEncoding.EncodeToString([]byte(`{"alg":"RS256"}`))
 	for _, s := range []string{
-		`{"a":"b","n":1.50,"t":true,"z":null,"l":["x",[1,null,false]],"o":{"p":{"q":"r"}}}`, `{"a":1,"a":2}`, `{"exp":1e3}`,
+		`{"a":"b","n":1.50,"t":true,"z":null,"l":["x",[1,null,false]],"o":{"p":{"q":"r"}}}`, `{"a":1,"a":2}`,
+		`{"exp":1e3}`,
 		`{"a.b":1,"a":{"b":2}}`, `{"aud":["x"]}`, `{"a":[{}]}`, `{"":1}`, `{"a":"\ud800"}`,
 	} {
 		f.Add([]byte(s))

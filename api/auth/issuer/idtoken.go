@@ -14,7 +14,8 @@ const (
 	maxSubject    = 255 // bytes (OpenID Connect Core 1.0, section 2)
 )
 
-// verify returns the subject of an ID token (OpenID Connect Core 1.0, section 3.1.3.7). A device code has no nonce.
+// verify returns the subject of an ID token (OpenID Connect Core 1.0, section 3.1.3.7). A device
+// code has no nonce.
 func (p *Provider) verify(ctx context.Context, text, nonce string, now time.Time) (string, error) {
 	t, err := parse(text, maxIDToken, parseIDClaims)
 	if err != nil {

@@ -45,8 +45,8 @@ const (
 	MaxAge       = 366 * 24 * time.Hour
 )
 
-// DefaultMaxAge is how old an assertion may be, unless its issuer is configured otherwise. A kubelet renews a token
-// shortly after its 24th hour at the latest, so a day would be too short.
+// DefaultMaxAge is how old an assertion may be, unless its issuer is configured otherwise. A
+// kubelet renews a token shortly after its 24th hour at the latest, so a day would be too short.
 const DefaultMaxAge = 25 * time.Hour
 
 // Algorithms returns the signature algorithms that can be allowed (RFC 7518, section 3.1, and RFC
@@ -194,9 +194,11 @@ func printable(s string) bool {
 type Assertion struct {
 	Claims  Claims
 	Expires time.Time
-	// Issued is a time, in cluster time, before which the assertion did not exist. It is zero for a certificate.
+	// Issued is a time, in cluster time, before which the assertion did not exist. It is zero for a
+	// certificate.
 	Issued time.Time
-	// ID is different for each assertion of an issuer. The cluster remembers the ID of an assertion that works only once.
+	// ID is different for each assertion of an issuer. The cluster remembers the ID of an assertion
+	// that works only once.
 	ID [sha256.Size]byte
 }
 

@@ -70,7 +70,10 @@ func TestTokensOfKnownSystems(t *testing.T) {
 			"repository": "org/model", "ref": "refs/heads/main", "aud": audience, "head_ref": "",
 			"job_workflow_ref": "org/model/.github/workflows/train.yml@refs/heads/main", "ref_protected": "true",
 		},
-		"gitlab": {"project_path": "org/model", "runner_id": "1", "groups_direct": `["org/ml","org/platform"]`, "user_identities": "[]"},
+		"gitlab": {
+			"project_path": "org/model", "runner_id": "1", "groups_direct": `["org/ml","org/platform"]`,
+			"user_identities": "[]",
+		},
 	} {
 		a, err := verify(t, i, ci.Sign(ci.Claims(system, audience, nil)), time.Now())
 		if err != nil {
@@ -105,74 +108,142 @@ func TestRefusals(t *testing.T) {
 	good := ci.Sign(claims(nil))
 	part := strings.Split(good, ".")
 	public := pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: must(x509.MarshalPKIXPublicKey(ci.PublicKey()))})
-	hs256 := issuertest.SignWith(t, jose.SigningKey{Algorithm: jose.HS256, Key: jose.JSONWebKey{Key: public, KeyID: "rsa-1"}}, payload(claims(nil)))
+	hs256 := issuertest.SignWith(t, jose.SigningKey{
+		Algorithm: jose.HS256, Key: jose.JSONWebKey{Key: public, KeyID: "rsa-1"},
+	}, payload(claims(nil)))
 	ec := must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
-	embedded := must(jose.NewSigner(jose.SigningKey{Algorithm: jose.ES256, Key: ec}, &jose.SignerOptions{EmbedJWK: true}))
+	embedded := must(jose.NewSigner(jose.SigningKey{Algorithm: jose.ES256, Key: ec},
+		&jose.SignerOptions{EmbedJWK: true}))
 	self := must(must(embedded.Sign(payload(claims(nil)))).CompactSerialize())
 
 	for name, c := range map[string]struct {
 		token string
 		want  issuer.Why
 	}{
-		"good":                          {good, ""},
-		"wrong audience":                {ci.Sign(claims(map[string]any{"aud": "sts.example.com"})), issuer.OtherAudience},
-		"another cluster's audience":    {ci.Sign(claims(map[string]any{"aud": "hizo:fedcba9876543210"})), issuer.OtherAudience},
-		"for others as well":            {ci.Sign(claims(map[string]any{"aud": []string{audience, "sts.example.com"}})), issuer.OtherAudience},
-		"for nobody":                    {ci.Sign(claims(map[string]any{"aud": nil})), issuer.OtherAudience},
-		"an empty list of audiences":    {ci.Sign(claims(map[string]any{"aud": []string{}})), issuer.OtherAudience},
-		"audience of a wrong type":      {ci.Sign(claims(map[string]any{"aud": 7})), issuer.Malformed},
-		"audiences of a wrong type":     {ci.Sign(claims(map[string]any{"aud": []any{audience, 7}})), issuer.Malformed},
-		"expired":                       {ci.Sign(claims(map[string]any{"exp": now.Add(-issuer.Leeway).Unix()})), issuer.Expired},
-		"expired within the leeway":     {ci.Sign(claims(map[string]any{"exp": now.Add(-issuer.Leeway / 2).Unix()})), ""},
-		"never expires":                 {ci.Sign(claims(map[string]any{"exp": nil})), issuer.Malformed},
-		"expiry as text":                {ci.Sign(claims(map[string]any{"exp": "2999999999"})), issuer.Malformed},
-		"expiry beyond time":            {ci.Sign(claims(map[string]any{"exp": 1e300})), issuer.Malformed},
-		"not valid yet":                 {ci.Sign(claims(map[string]any{"nbf": now.Add(2 * issuer.Leeway).Unix()})), issuer.NotYet},
-		"issued in the future":          {ci.Sign(claims(map[string]any{"iat": now.Add(2 * issuer.Leeway).Unix()})), issuer.NotYet},
-		"too old":                       {ci.Sign(claims(map[string]any{"iat": now.Add(-26 * time.Hour).Unix()})), issuer.TooOld},
-		"of unknown age, for too long":  {ci.Sign(claims(map[string]any{"iat": nil, "exp": now.Add(26 * time.Hour).Unix()})), issuer.TooOld},
-		"of unknown age":                {ci.Sign(claims(map[string]any{"iat": nil})), ""},
-		"without subject":               {ci.Sign(claims(map[string]any{"sub": ""})), issuer.NoSubject},
-		"another issuer":                {ci.Sign(claims(map[string]any{"iss": other.URL})), issuer.OtherIssuer},
-		"issuer with a slash more":      {ci.Sign(claims(map[string]any{"iss": ci.URL + "/"})), issuer.OtherIssuer},
-		"issuer as a list":              {ci.Sign(claims(map[string]any{"iss": []string{ci.URL}})), issuer.Malformed},
-		"a SPIFFE ID as its subject":    {ci.Sign(claims(map[string]any{"sub": "spiffe://example.org/train"})), ""},
-		"another key, known kid":        {other.Sign(claims(nil)), issuer.UnknownKey}, // the kid's algorithm is another
-		"another RSA key, known kid":    {signRSA(t, "rsa-1", payload(claims(nil))), issuer.Signature},
-		"unknown kid":                   {signRSA(t, "rsa-2", payload(claims(nil))), issuer.UnknownKey},
-		"no kid, one key":               {signRSA(t, "", payload(claims(nil))), issuer.Signature},
-		"changed payload":               {part[0] + "." + base64.RawURLEncoding.EncodeToString(payload(claims(map[string]any{"ref": "x"}))) + "." + part[2], issuer.Signature},
-		"signature of another":          {part[0] + "." + part[1] + "." + strings.Split(ci.Sign(claims(nil)), ".")[2], issuer.Signature},
-		"no signature":                  {part[0] + "." + part[1] + ".", issuer.Signature},
-		"alg none":                      {header(`{"alg":"none","kid":"rsa-1"}`) + "." + part[1] + ".", issuer.Algorithm},
-		"alg None":                      {header(`{"alg":"None","kid":"rsa-1"}`) + "." + part[1] + ".", issuer.Algorithm},
-		"HMAC with the public key":      {hs256, issuer.Algorithm},
-		"a key in the header":           {self, issuer.UnknownKey},
-		"an algorithm that is not ours": {header(`{"alg":"RS512","kid":"rsa-1"}`) + "." + part[1] + "." + part[2], issuer.Algorithm},
-		"ES256 with an RSA key":         {header(`{"alg":"ES256","kid":"rsa-1"}`) + "." + part[1] + "." + part[2], issuer.UnknownKey},
-		"critical header":               {header(`{"alg":"RS256","kid":"rsa-1","crit":["b64"],"b64":false}`) + "." + part[1] + "." + part[2], issuer.Malformed},
-		"two algs":                      {header(`{"alg":"RS256","alg":"ES256","kid":"rsa-1"}`) + "." + part[1] + "." + part[2], issuer.Malformed},
-		"another kind of token":         {header(`{"alg":"RS256","kid":"rsa-1","typ":"logout+jwt"}`) + "." + part[1] + "." + part[2], issuer.Malformed},
-		"claims that come twice":        {ci.SignBytes([]byte(strings.Replace(string(payload(claims(nil))), `"repository":`, `"repository":"org/evil","repository":`, 1))), issuer.Malformed},
-		"nested claims that come twice": {ci.SignBytes([]byte(strings.Replace(string(payload(ci.Claims("kubernetes", audience, nil))), `"namespace":`, `"namespace":"kube-system","namespace":`, 1))), issuer.Malformed},
-		"an object that comes twice":    {ci.SignBytes([]byte(strings.Replace(string(payload(ci.Claims("kubernetes", audience, nil))), `"kubernetes.io":`, `"kubernetes.io":{"x":"y"},"kubernetes.io":`, 1))), issuer.Malformed},
-		"nothing, then a claim":         {ci.SignBytes([]byte(strings.Replace(string(payload(claims(nil))), `"repository":`, `"repository":null,"repository":`, 1))), issuer.Malformed},
-		"two claims of one name":        {ci.Sign(claims(map[string]any{"a.b": "x", "a": map[string]any{"b": "y"}})), issuer.Malformed},
-		"deep claims":                   {ci.SignBytes([]byte(`{"a":` + strings.Repeat(`{"a":`, 20) + "1" + strings.Repeat("}", 21))), issuer.Malformed},
-		"deep lists":                    {ci.SignBytes([]byte(`{"a":` + strings.Repeat("[", 20) + strings.Repeat("]", 20) + "}")), issuer.Malformed},
-		"many claims":                   {ci.Sign(claims(many(300))), issuer.Malformed},
-		"not an object":                 {ci.SignBytes([]byte(`["a"]`)), issuer.Malformed},
-		"two objects":                   {ci.SignBytes([]byte(`{} {}`)), issuer.Malformed},
-		"not UTF-8":                     {ci.SignBytes([]byte("{\"sub\":\"\xff\"}")), issuer.Malformed},
-		"oversize":                      {ci.Sign(claims(map[string]any{"x": strings.Repeat("x", issuer.MaxToken)})), issuer.Oversize},
-		"empty":                         {"", issuer.Malformed},
-		"two parts":                     {part[0] + "." + part[1], issuer.Malformed},
-		"four parts":                    {good + ".x", issuer.Malformed},
-		"as JSON":                       {`{"payload":"` + part[1] + `","protected":"` + part[0] + `","signature":"` + part[2] + `"}`, issuer.Malformed},
-		"with a line break":             {good + "\n", issuer.Malformed},
-		"with a line break inside":      {part[0] + "." + part[1][:9] + "\r\n" + part[1][9:] + "." + part[2], issuer.Malformed},
-		"with spare bits":               {spare(t, ci, claims), issuer.Malformed},
-		"with padding":                  {part[0] + "=." + part[1] + "." + part[2], issuer.Malformed},
+		"good": {good, ""},
+		"wrong audience": {
+			ci.Sign(claims(map[string]any{"aud": "sts.example.com"})), issuer.OtherAudience,
+		},
+		"another cluster's audience": {
+			ci.Sign(claims(map[string]any{"aud": "hizo:fedcba9876543210"})), issuer.OtherAudience,
+		},
+		"for others as well": {
+			ci.Sign(claims(map[string]any{"aud": []string{audience, "sts.example.com"}})), issuer.OtherAudience,
+		},
+		"for nobody":                 {ci.Sign(claims(map[string]any{"aud": nil})), issuer.OtherAudience},
+		"an empty list of audiences": {ci.Sign(claims(map[string]any{"aud": []string{}})), issuer.OtherAudience},
+		"audience of a wrong type":   {ci.Sign(claims(map[string]any{"aud": 7})), issuer.Malformed},
+		"audiences of a wrong type":  {ci.Sign(claims(map[string]any{"aud": []any{audience, 7}})), issuer.Malformed},
+		"expired": {
+			ci.Sign(claims(map[string]any{"exp": now.Add(-issuer.Leeway).Unix()})), issuer.Expired,
+		},
+		"expired within the leeway": {
+			ci.Sign(claims(map[string]any{"exp": now.Add(-issuer.Leeway / 2).Unix()})), "",
+		},
+		"never expires":      {ci.Sign(claims(map[string]any{"exp": nil})), issuer.Malformed},
+		"expiry as text":     {ci.Sign(claims(map[string]any{"exp": "2999999999"})), issuer.Malformed},
+		"expiry beyond time": {ci.Sign(claims(map[string]any{"exp": 1e300})), issuer.Malformed},
+		"not valid yet": {
+			ci.Sign(claims(map[string]any{"nbf": now.Add(2 * issuer.Leeway).Unix()})), issuer.NotYet,
+		},
+		"issued in the future": {
+			ci.Sign(claims(map[string]any{"iat": now.Add(2 * issuer.Leeway).Unix()})), issuer.NotYet,
+		},
+		"too old": {
+			ci.Sign(claims(map[string]any{"iat": now.Add(-26 * time.Hour).Unix()})), issuer.TooOld,
+		},
+		"of unknown age, for too long": {
+			ci.Sign(claims(map[string]any{"iat": nil, "exp": now.Add(26 * time.Hour).Unix()})), issuer.TooOld,
+		},
+		"of unknown age":             {ci.Sign(claims(map[string]any{"iat": nil})), ""},
+		"without subject":            {ci.Sign(claims(map[string]any{"sub": ""})), issuer.NoSubject},
+		"another issuer":             {ci.Sign(claims(map[string]any{"iss": other.URL})), issuer.OtherIssuer},
+		"issuer with a slash more":   {ci.Sign(claims(map[string]any{"iss": ci.URL + "/"})), issuer.OtherIssuer},
+		"issuer as a list":           {ci.Sign(claims(map[string]any{"iss": []string{ci.URL}})), issuer.Malformed},
+		"a SPIFFE ID as its subject": {ci.Sign(claims(map[string]any{"sub": "spiffe://example.org/train"})), ""},
+		"another key, known kid":     {other.Sign(claims(nil)), issuer.UnknownKey}, // the kid's algorithm is another
+		"another RSA key, known kid": {signRSA(t, "rsa-1", payload(claims(nil))), issuer.Signature},
+		"unknown kid":                {signRSA(t, "rsa-2", payload(claims(nil))), issuer.UnknownKey},
+		"no kid, one key":            {signRSA(t, "", payload(claims(nil))), issuer.Signature},
+		"changed payload": {
+			part[0] + "." + base64.RawURLEncoding.EncodeToString(payload(claims(map[string]any{"ref": "x"}))) + "." +
+				part[2], issuer.Signature,
+		},
+		"signature of another": {
+			part[0] + "." + part[1] + "." + strings.Split(ci.Sign(claims(nil)), ".")[2], issuer.Signature,
+		},
+		"no signature": {part[0] + "." + part[1] + ".", issuer.Signature},
+		"alg none": {
+			header(`{"alg":"none","kid":"rsa-1"}`) + "." + part[1] + ".", issuer.Algorithm,
+		},
+		"alg None": {
+			header(`{"alg":"None","kid":"rsa-1"}`) + "." + part[1] + ".", issuer.Algorithm,
+		},
+		"HMAC with the public key": {hs256, issuer.Algorithm},
+		"a key in the header":      {self, issuer.UnknownKey},
+		"an algorithm that is not ours": {
+			header(`{"alg":"RS512","kid":"rsa-1"}`) + "." + part[1] + "." + part[2], issuer.Algorithm,
+		},
+		"ES256 with an RSA key": {
+			header(`{"alg":"ES256","kid":"rsa-1"}`) + "." + part[1] + "." + part[2], issuer.UnknownKey,
+		},
+		"critical header": {
+			header(`{"alg":"RS256","kid":"rsa-1","crit":["b64"],"b64":false}`) + "." + part[1] + "." + part[2],
+			issuer.Malformed,
+		},
+		"two algs": {
+			header(`{"alg":"RS256","alg":"ES256","kid":"rsa-1"}`) + "." + part[1] + "." + part[2], issuer.Malformed,
+		},
+		"another kind of token": {
+			header(`{"alg":"RS256","kid":"rsa-1","typ":"logout+jwt"}`) + "." + part[1] + "." + part[2],
+			issuer.Malformed,
+		},
+		"claims that come twice": {
+			ci.SignBytes([]byte(strings.Replace(string(payload(claims(nil))), `"repository":`,
+				`"repository":"org/evil","repository":`, 1))), issuer.Malformed,
+		},
+		"nested claims that come twice": {
+			ci.SignBytes([]byte(strings.Replace(string(payload(ci.Claims("kubernetes", audience, nil))), `"namespace":`,
+				`"namespace":"kube-system","namespace":`, 1))), issuer.Malformed,
+		},
+		"an object that comes twice": {
+			ci.SignBytes([]byte(strings.Replace(string(payload(ci.Claims("kubernetes", audience, nil))),
+				`"kubernetes.io":`, `"kubernetes.io":{"x":"y"},"kubernetes.io":`, 1))), issuer.Malformed,
+		},
+		"nothing, then a claim": {
+			ci.SignBytes([]byte(strings.Replace(string(payload(claims(nil))), `"repository":`,
+				`"repository":null,"repository":`, 1))), issuer.Malformed,
+		},
+		"two claims of one name": {
+			ci.Sign(claims(map[string]any{"a.b": "x", "a": map[string]any{"b": "y"}})), issuer.Malformed,
+		},
+		"deep claims": {
+			ci.SignBytes([]byte(`{"a":` + strings.Repeat(`{"a":`, 20) + "1" + strings.Repeat("}", 21))),
+			issuer.Malformed,
+		},
+		"deep lists": {
+			ci.SignBytes([]byte(`{"a":` + strings.Repeat("[", 20) + strings.Repeat("]", 20) + "}")), issuer.Malformed,
+		},
+		"many claims":   {ci.Sign(claims(many(300))), issuer.Malformed},
+		"not an object": {ci.SignBytes([]byte(`["a"]`)), issuer.Malformed},
+		"two objects":   {ci.SignBytes([]byte(`{} {}`)), issuer.Malformed},
+		"not UTF-8":     {ci.SignBytes([]byte("{\"sub\":\"\xff\"}")), issuer.Malformed},
+		"oversize": {
+			ci.Sign(claims(map[string]any{"x": strings.Repeat("x", issuer.MaxToken)})), issuer.Oversize,
+		},
+		"empty":      {"", issuer.Malformed},
+		"two parts":  {part[0] + "." + part[1], issuer.Malformed},
+		"four parts": {good + ".x", issuer.Malformed},
+		"as JSON": {
+			`{"payload":"` + part[1] + `","protected":"` + part[0] + `","signature":"` + part[2] + `"}`,
+			issuer.Malformed,
+		},
+		"with a line break": {good + "\n", issuer.Malformed},
+		"with a line break inside": {
+			part[0] + "." + part[1][:9] + "\r\n" + part[1][9:] + "." + part[2], issuer.Malformed,
+		},
+		"with spare bits": {spare(t, ci, claims), issuer.Malformed},
+		"with padding":    {part[0] + "=." + part[1] + "." + part[2], issuer.Malformed},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got := why(func() error { _, err := verify(t, static(t, ci, nil), c.token, now); return err }())
@@ -201,7 +272,9 @@ func must[T any](v T, err error) T {
 func signRSA(t *testing.T, kid string, payload []byte) string {
 	t.Helper()
 	key := must(rsa.GenerateKey(rand.Reader, 2048))
-	return issuertest.SignWith(t, jose.SigningKey{Algorithm: jose.RS256, Key: jose.JSONWebKey{Key: key, KeyID: kid}}, payload)
+	return issuertest.SignWith(t, jose.SigningKey{
+		Algorithm: jose.RS256, Key: jose.JSONWebKey{Key: key, KeyID: kid},
+	}, payload)
 }
 
 func TestAssertionID(t *testing.T) {
@@ -236,7 +309,8 @@ func TestAssertionID(t *testing.T) {
 	}
 }
 
-// When a token can have been used for the first time, whatever the issuer's clock says and leaves out.
+// When a token can have been used for the first time, whatever the issuer's clock says and leaves
+// out.
 func TestAssertionIssued(t *testing.T) {
 	ci := issuertest.New(t)
 	i := static(t, ci, func(c *issuer.Config) { c.MaxAge = time.Hour })
@@ -245,8 +319,12 @@ func TestAssertionIssued(t *testing.T) {
 		changes map[string]any
 		want    time.Time
 	}{
-		"by iat":              {map[string]any{"iat": now.Add(-time.Minute).Unix()}, now.Add(-time.Minute - issuer.Leeway)},
-		"of unknown age":      {map[string]any{"iat": nil, "exp": now.Add(10 * time.Minute).Unix()}, now.Add(-50*time.Minute - issuer.Leeway)},
+		"by iat": {
+			map[string]any{"iat": now.Add(-time.Minute).Unix()}, now.Add(-time.Minute - issuer.Leeway),
+		},
+		"of unknown age": {map[string]any{
+			"iat": nil, "exp": now.Add(10 * time.Minute).Unix(),
+		}, now.Add(-50*time.Minute - issuer.Leeway)},
 		"of unknown age, new": {map[string]any{"iat": nil, "exp": now.Add(time.Hour).Unix()}, now.Add(-issuer.Leeway)},
 	} {
 		a, err := verify(t, i, ci.Sign(ci.Claims("github", audience, test.changes)), now)
@@ -272,12 +350,20 @@ func TestConfig(t *testing.T) {
 		"password":       {"url", func(c *issuer.Config) { c.URL = "https://a:b@issuer.example" }},
 		"query":          {"url", func(c *issuer.Config) { c.URL = "https://issuer.example?x" }},
 		"control":        {"url", func(c *issuer.Config) { c.URL = "https://issuer.example/\n" }},
-		"keys over http": {"keys_url", func(c *issuer.Config) { c.Keys, c.KeysURL = nil, "http://issuer.example/keys" }},
-		"two sources":    {"keys", func(c *issuer.Config) { c.KeysURL = "https://issuer.example/keys" }},
-		"no JSON":        {"keys", func(c *issuer.Config) { c.Keys = []byte("keys") }},
-		"no keys":        {"keys", func(c *issuer.Config) { c.Keys = []byte(`{"keys":[]}`) }},
-		"symmetric key":  {"keys", func(c *issuer.Config) { c.Keys = []byte(`{"keys":[{"kty":"oct","k":"AAAA","kid":"x"}]}`) }},
-		"weak key":       {"keys", func(c *issuer.Config) { c.Keys = []byte(`{"keys":[{"kty":"RSA","n":"3Q","e":"AQAB","kid":"x"}]}`) }},
+		"keys over http": {
+			"keys_url", func(c *issuer.Config) { c.Keys, c.KeysURL = nil, "http://issuer.example/keys" },
+		},
+		"two sources": {"keys", func(c *issuer.Config) { c.KeysURL = "https://issuer.example/keys" }},
+		"no JSON":     {"keys", func(c *issuer.Config) { c.Keys = []byte("keys") }},
+		"no keys":     {"keys", func(c *issuer.Config) { c.Keys = []byte(`{"keys":[]}`) }},
+		"symmetric key": {
+			"keys", func(c *issuer.Config) { c.Keys = []byte(`{"keys":[{"kty":"oct","k":"AAAA","kid":"x"}]}`) },
+		},
+		"weak key": {
+			"keys", func(c *issuer.Config) {
+				c.Keys = []byte(`{"keys":[{"kty":"RSA","n":"3Q","e":"AQAB","kid":"x"}]}`)
+			},
+		},
 		"private key": {"keys", func(c *issuer.Config) {
 			c.Keys = must(json.Marshal(jose.JSONWebKeySet{Keys: []jose.JSONWebKey{ci.Key()}}))
 		}},
@@ -285,13 +371,18 @@ func TestConfig(t *testing.T) {
 		"empty CA":        {"ca", func(c *issuer.Config) { c.Keys, c.CA = nil, []byte("x") }},
 		"no trust domain": {"url", func(c *issuer.Config) { c.Kind, c.URL = issuer.SPIFFE, "https://example.org" }},
 		"a SPIFFE ID":     {"url", func(c *issuer.Config) { c.Kind, c.URL = issuer.SPIFFE, "spiffe://example.org/x" }},
-		"no trust bundle": {"keys", func(c *issuer.Config) { c.Kind, c.URL, c.Keys = issuer.SPIFFE, "spiffe://example.org", nil }},
-		"an odd bundle":   {"keys", func(c *issuer.Config) { c.Kind, c.URL, c.Keys = issuer.SPIFFE, "spiffe://example.org", []byte("{}") }},
+		"no trust bundle": {
+			"keys", func(c *issuer.Config) { c.Kind, c.URL, c.Keys = issuer.SPIFFE, "spiffe://example.org", nil },
+		},
+		"an odd bundle": {"keys", func(c *issuer.Config) {
+			c.Kind, c.URL, c.Keys = issuer.SPIFFE, "spiffe://example.org", []byte("{}")
+		}},
 		"an empty bundle": {"keys", func(c *issuer.Config) {
 			c.Kind, c.URL, c.Keys = issuer.SPIFFE, "spiffe://example.org", []byte(`{"keys":[]}`)
 		}},
 		"a PEM of nothing": {"keys", func(c *issuer.Config) {
-			c.Kind, c.URL, c.Keys = issuer.SPIFFE, "spiffe://example.org", []byte("-----BEGIN X-----\n-----END X-----\n")
+			c.Kind, c.URL, c.Keys = issuer.SPIFFE, "spiffe://example.org",
+				[]byte("-----BEGIN X-----\n-----END X-----\n")
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -328,17 +419,26 @@ func TestSVIDs(t *testing.T) {
 		"other keys":         {[]*x509.Certificate{other.SVID("/train", time.Hour, nil).Leaf}, issuer.Chain},
 		"other trust domain": {[]*x509.Certificate{foreign.SVID("/train", time.Hour, nil).Leaf}, issuer.Chain},
 		"expired":            {[]*x509.Certificate{d.SVID("/train", -time.Second, nil).Leaf}, issuer.Chain},
-		"no ID":              {[]*x509.Certificate{d.SVID("/train", time.Hour, func(c *x509.Certificate) { c.URIs = nil }).Leaf}, issuer.Chain},
-		"two IDs":            {[]*x509.Certificate{d.SVID("/train", time.Hour, func(c *x509.Certificate) { c.URIs = append(c.URIs, c.URIs[0]) }).Leaf}, issuer.Chain},
-		"an authority":       {[]*x509.Certificate{d.SVID("/train", time.Hour, func(c *x509.Certificate) { c.IsCA, c.KeyUsage = true, x509.KeyUsageCertSign }).Leaf}, issuer.Chain},
-		"no certificate":     {nil, issuer.Malformed},
-		"too many":           {make([]*x509.Certificate, 9), issuer.Malformed},
+		"no ID": {[]*x509.Certificate{
+			d.SVID("/train", time.Hour, func(c *x509.Certificate) { c.URIs = nil }).Leaf,
+		}, issuer.Chain},
+		"two IDs": {[]*x509.Certificate{
+			d.SVID("/train", time.Hour, func(c *x509.Certificate) { c.URIs = append(c.URIs, c.URIs[0]) }).Leaf,
+		}, issuer.Chain},
+		"an authority": {
+			[]*x509.Certificate{d.SVID("/train", time.Hour, func(c *x509.Certificate) {
+				c.IsCA, c.KeyUsage = true, x509.KeyUsageCertSign
+			}).Leaf}, issuer.Chain,
+		},
+		"no certificate": {nil, issuer.Malformed},
+		"too many":       {make([]*x509.Certificate, 9), issuer.Malformed},
 	} {
 		a, err := i.VerifySVID(c.chain, now)
 		if got := why(err); got != string(c.want) && !(c.want == "" && err == nil) {
 			t.Errorf("%s: %s, want %q", name, got, c.want)
 		}
-		if err == nil && (a.Claims["sub"] != "spiffe://example.org/ns/ml/sa/train" || a.Claims["spiffe.path"] != "/ns/ml/sa/train" || a.Claims["spiffe.trust_domain"] != "example.org") {
+		if err == nil && (a.Claims["sub"] != "spiffe://example.org/ns/ml/sa/train" ||
+			a.Claims["spiffe.path"] != "/ns/ml/sa/train" || a.Claims["spiffe.trust_domain"] != "example.org") {
 			t.Errorf("claims %v", a.Claims)
 		}
 	}
@@ -361,7 +461,8 @@ func TestSVIDs(t *testing.T) {
 		}
 	}
 	ci := issuertest.New(t)
-	if _, err := static(t, ci, nil).VerifySVID([]*x509.Certificate{d.SVID("/x", time.Hour, nil).Leaf}, now); why(err) != string(issuer.OtherIssuer) {
+	if _, err := static(t, ci, nil).VerifySVID([]*x509.Certificate{d.SVID("/x", time.Hour, nil).Leaf},
+		now); why(err) != string(issuer.OtherIssuer) {
 		t.Errorf("an OIDC issuer takes a certificate: %v", err)
 	}
 }

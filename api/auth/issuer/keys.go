@@ -47,7 +47,9 @@ func parseKeySet(data []byte) (keySet, error) {
 		}
 	}
 	if len(set) == 0 {
-		return nil, configError("keys", "hold no public key that verifies signatures (RSA of %d to %d bits, P-256, P-384, P-521, Ed25519)", minRSABits, maxRSABits)
+		return nil, configError("keys",
+			"hold no public key that verifies signatures (RSA of %d to %d bits, P-256, P-384, P-521, Ed25519)",
+			minRSABits, maxRSABits)
 	}
 	return set, nil
 }

@@ -59,7 +59,8 @@ func NewProvider(c ProviderConfig, fetcher *Fetcher) (*Provider, error) {
 		return nil, configError("client_id", "is printable text of 1 to %d bytes", MaxAudience)
 	}
 	verifier, err := New(Config{
-		Kind: OIDC, URL: c.URL, Audiences: []string{c.ClientID}, Algorithms: Algorithms(), CA: c.CA, Local: c.Local, MaxAge: maxIDTokenAge,
+		Kind: OIDC, URL: c.URL, Audiences: []string{c.ClientID}, Algorithms: Algorithms(), CA: c.CA, Local: c.Local,
+		MaxAge: maxIDTokenAge,
 	}, fetcher)
 	if err != nil {
 		return nil, err
@@ -67,12 +68,14 @@ func NewProvider(c ProviderConfig, fetcher *Fetcher) (*Provider, error) {
 	return &Provider{conf: c, verifier: verifier, remote: verifier.keys.(*remote)}, nil
 }
 
-// CheckDiscovery fetches the provider's discovery document and keys. A *ConfigError says what is missing.
+// CheckDiscovery fetches the provider's discovery document and keys. A *ConfigError says what is
+// missing.
 func (p *Provider) CheckDiscovery(ctx context.Context, deviceCode bool) error {
 	e, err := p.endpoints(ctx)
 	switch why := p.verifier.FetchFailure(); {
 	case why != "":
-		return configError("url", "the provider's discovery document and keys can't be read: %s. The URL must equal the provider's issuer, a final slash included", why)
+		return configError("url",
+			"the provider's discovery document and keys can't be read: %s. The URL must equal the provider's issuer, a final slash included", why)
 	case err != nil:
 		return configError("url", "the provider names no https addresses for the logins of people")
 	case deviceCode && checkURL("", e.Device) != nil:
@@ -121,7 +124,10 @@ func (p *Provider) AuthorizationURL(ctx context.Context, f CodeFlow) (string, er
 
 // Redeem exchanges an authorization code, and returns the user's subject. now is cluster time.
 func (p *Provider) Redeem(ctx context.Context, f CodeFlow, code string, now time.Time) (string, error) {
-	form := url.Values{"grant_type": {"authorization_code"}, "code": {code}, "redirect_uri": {f.RedirectURL}, "code_verifier": {f.Verifier}}
+	form := url.Values{
+		"grant_type": {"authorization_code"}, "code": {code}, "redirect_uri": {f.RedirectURL},
+		"code_verifier": {f.Verifier},
+	}
 	return p.subject(ctx, form, f.Nonce, now)
 }
 
@@ -158,7 +164,9 @@ func (p *Provider) BeginDevice(ctx context.Context) (*DeviceCode, error) {
 // PollDevice polls once for the user's approval, and returns the subject (RFC 8628, section 3.4).
 // After Pending, SlowDown or Unavailable, poll again later.
 func (p *Provider) PollDevice(ctx context.Context, code string, now time.Time) (string, error) {
-	return p.subject(ctx, url.Values{"grant_type": {"urn:ietf:params:oauth:grant-type:device_code"}, "device_code": {code}}, "", now)
+	return p.subject(ctx, url.Values{
+		"grant_type": {"urn:ietf:params:oauth:grant-type:device_code"}, "device_code": {code},
+	}, "", now)
 }
 
 func (p *Provider) subject(ctx context.Context, grant url.Values, nonce string, now time.Time) (string, error) {
@@ -175,12 +183,14 @@ func (p *Provider) subject(ctx context.Context, grant url.Values, nonce string, 
 	return p.verify(ctx, response.IDToken, nonce, now)
 }
 
-// post sends a form with the client's credentials (RFC 6749, section 2.3.1). It follows no redirect, which would send the form again.
+// post sends a form with the client's credentials (RFC 6749, section 2.3.1). It follows no
+// redirect, which would send the form again.
 func (p *Provider) post(ctx context.Context, e endpoints, to string, form url.Values, out any) error {
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
 	password := string(p.conf.ClientSecret.Reveal())
-	inForm := slices.Contains(e.AuthMethods, "client_secret_post") && !slices.Contains(e.AuthMethods, "client_secret_basic")
+	inForm := slices.Contains(e.AuthMethods, "client_secret_post") &&
+		!slices.Contains(e.AuthMethods, "client_secret_basic")
 	form.Set("client_id", p.conf.ClientID)
 	if password != "" && inForm {
 		form.Set("client_secret", password)

@@ -22,15 +22,16 @@ const (
 // maxChain bounds the length of a client's certificate chain.
 const maxChain = 8
 
-// trustBundle reads the bundle of a trust domain: the SPIFFE format (SPIFFE Trust Domain and Bundle, section 4) or, for
-// X.509-SVIDs alone, certificates in PEM.
+// trustBundle reads the bundle of a trust domain: the SPIFFE format (SPIFFE Trust Domain and
+// Bundle, section 4) or, for X.509-SVIDs alone, certificates in PEM.
 func (i *Issuer) trustBundle() error {
 	domain, err := spiffeid.TrustDomainFromString(i.conf.URL)
 	if err != nil || domain.IDString() != i.conf.URL {
 		return configError("url", "is a trust domain: spiffe://example.org")
 	}
 	if len(i.conf.Keys) == 0 || i.conf.KeysURL != "" {
-		return configError("keys", "the trust bundle of a SPIFFE trust domain comes from a file: spire-server bundle show -format spiffe")
+		return configError("keys",
+			"the trust bundle of a SPIFFE trust domain comes from a file: spire-server bundle show -format spiffe")
 	}
 	i.domain = domain
 	if bytes.HasPrefix(bytes.TrimSpace(i.conf.Keys), []byte("-----BEGIN")) {
@@ -64,8 +65,8 @@ func trustDomainOf(subject string) (string, bool) {
 	return id.TrustDomain().IDString(), true
 }
 
-// TrustDomain returns the trust domain of a certificate that claims to be an X.509-SVID, in the form of an issuer's URL.
-// Nothing is verified.
+// TrustDomain returns the trust domain of a certificate that claims to be an X.509-SVID, in the
+// form of an issuer's URL. Nothing is verified.
 func TrustDomain(cert *x509.Certificate) (string, bool) {
 	id, err := x509svid.IDFromCert(cert)
 	if err != nil {
@@ -74,7 +75,8 @@ func TrustDomain(cert *x509.Certificate) (string, bool) {
 	return id.TrustDomain().IDString(), true
 }
 
-// VerifySVID verifies an X.509-SVID (SPIFFE X509-SVID, section 5). The TLS handshake has proven its key. now is cluster time.
+// VerifySVID verifies an X.509-SVID (SPIFFE X509-SVID, section 5). The TLS handshake has proven its
+// key. now is cluster time.
 func (i *Issuer) VerifySVID(chain []*x509.Certificate, now time.Time) (*Assertion, error) {
 	if i.bundle == nil {
 		return nil, refuse(OtherIssuer)

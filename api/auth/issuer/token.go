@@ -24,7 +24,8 @@ const MaxToken = 16 << 10
 // tokenAlphabet is base64url (RFC 4648, section 5) and the dot.
 const tokenAlphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_."
 
-// maxCandidates limits how many keys are tried for one token, if an issuer uses one key id for several keys.
+// maxCandidates limits how many keys are tried for one token, if an issuer uses one key id for
+// several keys.
 const maxCandidates = 4
 
 // Token is a parsed JWT that has not been verified.
@@ -158,7 +159,10 @@ func (i *Issuer) Verify(ctx context.Context, t *Token, now time.Time) (*Assertio
 	if i.conf.Kind == SPIFFE {
 		withSPIFFE(claims)
 	}
-	return &Assertion{Claims: claims, Expires: t.registeredClaims.expires.Add(Leeway), Issued: i.earliestIssueTime(&t.registeredClaims), ID: i.id(t)}, nil
+	return &Assertion{
+		Claims: claims, Expires: t.registeredClaims.expires.Add(Leeway),
+		Issued: i.earliestIssueTime(&t.registeredClaims), ID: i.id(t),
+	}, nil
 }
 
 func (i *Issuer) verifySignature(ctx context.Context, t *Token) error {

@@ -129,7 +129,8 @@ func verifier(pkix []byte) (func(message, signature []byte) bool, error) {
 	return nil, errKey
 }
 
-// RPID returns the relying party's id for an origin such as https://hizo.example.com:8443. It is the host name.
+// RPID returns the relying party's id for an origin such as https://hizo.example.com:8443. It is
+// the host name.
 func RPID(origin string) string {
 	u, err := url.Parse(origin)
 	if err != nil {
@@ -138,7 +139,8 @@ func RPID(origin string) string {
 	return u.Hostname()
 }
 
-// ID names a passkey in lists and records: the first 16 bytes of the SHA-256 of its PKIX key, in hex.
+// ID names a passkey in lists and records: the first 16 bytes of the SHA-256 of its PKIX key, in
+// hex.
 func ID(pkix []byte) string {
 	h := sha256.Sum256(pkix)
 	return hex.EncodeToString(h[:16])
@@ -146,10 +148,12 @@ func ID(pkix []byte) string {
 
 type object = map[string]any
 
-// RequestOptions returns the PublicKeyCredentialRequestOptionsJSON that asks one of these credentials for a signature.
+// RequestOptions returns the PublicKeyCredentialRequestOptionsJSON that asks one of these
+// credentials for a signature.
 func RequestOptions(origin string, challenge []byte, credentials [][]byte) string {
 	return encode(object{
-		"challenge": Bytes(challenge), "rpId": RPID(origin), "userVerification": "required", "allowCredentials": descriptors(credentials),
+		"challenge": Bytes(challenge), "rpId": RPID(origin), "userVerification": "required",
+		"allowCredentials": descriptors(credentials),
 	})
 }
 

@@ -113,12 +113,15 @@ func VerifyRecord(r *hizov1.AuditRecord) (Statement, string, error) {
 	if err != nil {
 		return Statement{}, "", err
 	}
-	matches := s.Principal == r.GetPrincipal() && s.Session == r.GetClaims()["token"] && s.RequestID == r.GetRequestId() && s.Reason == r.GetReason()
+	matches := s.Principal == r.GetPrincipal() && s.Session == r.GetClaims()["token"] &&
+		s.RequestID == r.GetRequestId() && s.Reason == r.GetReason()
 	if reveal := s.Method == hizov1.SecretService_Reveal_FullMethodName; reveal || r.GetAction() == "reveal" {
 		field, hasField := strings.CutPrefix(r.GetDetail(), "field ") // records name only fields that exist
 		version, named := s.Names["version"]
-		matches = matches && reveal && r.GetAction() == "reveal" && r.GetResource() == s.Names["vault"]+"/"+s.Names["path"] &&
-			(!hasField || field == s.Names["field"]) && (!named || r.GetVersion() == 0 || version == strconv.FormatUint(uint64(r.GetVersion()), 10))
+		matches = matches && reveal && r.GetAction() == "reveal" &&
+			r.GetResource() == s.Names["vault"]+"/"+s.Names["path"] &&
+			(!hasField || field == s.Names["field"]) &&
+			(!named || r.GetVersion() == 0 || version == strconv.FormatUint(uint64(r.GetVersion()), 10))
 	}
 	if !matches {
 		return Statement{}, "", errRequest

@@ -125,9 +125,13 @@ func (l *Logins) acquirePoll(c *Cluster, t *ticket) (*pollState, int64) {
 
 // BeginBrowser returns the provider's authorization URL, the OAuth state parameter, and the
 // encrypted ticket.
-func (c *Cluster) BeginBrowser(ctx context.Context, redirectURL string, link []byte) (address, state, sealed string, err error) {
+func (c *Cluster) BeginBrowser(
+	ctx context.Context, redirectURL string, link []byte,
+) (address, state, sealed string, err error) {
 	t := c.newTicket(link)
-	t.Flow = issuer.CodeFlow{RedirectURL: redirectURL, State: rand.Text(), Nonce: rand.Text(), Verifier: rand.Text() + rand.Text()}
+	t.Flow = issuer.CodeFlow{
+		RedirectURL: redirectURL, State: rand.Text(), Nonce: rand.Text(), Verifier: rand.Text() + rand.Text(),
+	}
 	if address, err = c.Provider.AuthorizationURL(ctx, t.Flow); err != nil {
 		return "", "", "", err
 	}

@@ -34,16 +34,18 @@ type fixture struct {
 
 func newFixture(t *testing.T) *fixture {
 	w := &fixture{T: t, idp: issuertest.NewProvider(t), known: limit.NewKnownNetworks(nil)}
-	w.Cluster = &Cluster{Now: time.Now().UnixMilli(), From: netip.MustParseAddr("192.0.2.1"), Key: func(id string) ([]byte, error) {
-		key := sha256.Sum256([]byte(id))
-		return key[:], nil
-	}}
+	w.Cluster = &Cluster{Now: time.Now().UnixMilli(), From: netip.MustParseAddr("192.0.2.1"),
+		Key: func(id string) ([]byte, error) {
+			key := sha256.Sum256([]byte(id))
+			return key[:], nil
+		}}
 	w.idp.Now = func() time.Time { return time.UnixMilli(w.Now) }
 	fetcher := issuer.NewFetcher(w.idp.Now, slog.New(slog.DiscardHandler))
 	t.Cleanup(fetcher.Close)
 	var err error
 	w.Provider, err = issuer.NewProvider(issuer.ProviderConfig{
-		URL: w.idp.URL, ClientID: issuertest.ClientID, ClientSecret: secret.New([]byte("a+b")), CA: w.idp.CA, Local: true,
+		URL: w.idp.URL, ClientID: issuertest.ClientID, ClientSecret: secret.New([]byte("a+b")),
+		CA: w.idp.CA, Local: true,
 	}, fetcher)
 	w.want(err, "")
 	w.Logins = New(w.known, w.idp.Now)
@@ -98,7 +100,8 @@ func TestOnlyOpenIDIsAskedForWithPKCE(t *testing.T) {
 	verifier := w.idp.Posts()[0].PostForm.Get("code_verifier")
 	sum := sha256.Sum256([]byte(verifier))
 	if q.Get("scope") != "openid" || q.Has("prompt") || len(verifier) < 43 || strings.Contains(q.Encode(), verifier) ||
-		q.Get("code_challenge_method") != "S256" || q.Get("code_challenge") != base64.RawURLEncoding.EncodeToString(sum[:]) {
+		q.Get("code_challenge_method") != "S256" ||
+		q.Get("code_challenge") != base64.RawURLEncoding.EncodeToString(sum[:]) {
 		t.Errorf("query %v, verifier %q", q, verifier)
 	}
 }
@@ -111,7 +114,8 @@ func TestEndpointsNeedHTTPS(t *testing.T) {
 				w.idp.Serve(out, r)
 				return
 			}
-			fmt.Fprintf(out, `{"issuer": "%[1]s", "jwks_uri": "%[1]s/keys", "authorization_endpoint": "%[2]s://a.test", "token_endpoint": "%[3]s://a.test"}`,
+			fmt.Fprintf(out,
+				`{"issuer": "%[1]s", "jwks_uri": "%[1]s/keys", "authorization_endpoint": "%[2]s://a.test", "token_endpoint": "%[3]s://a.test"}`,
 				w.idp.URL, schemes[0], schemes[1])
 		})
 		_, _, _, err := w.BeginBrowser(t.Context(), "https://hizo.test/sso/callback", nil)
@@ -127,7 +131,9 @@ func TestIDTokens(t *testing.T) {
 	}{
 		{claims{"aud": []string{"hizo"}}, ""},
 		{claims{"aud": []string{"wiki", "hizo"}, "azp": "hizo"}, ""},
-		{claims{"groups": slices.Repeat([]string{strings.Repeat("g", 60)}, 300), "identities": []claims{{"sub": 1}}}, ""},
+		{claims{
+			"groups": slices.Repeat([]string{strings.Repeat("g", 60)}, 300), "identities": []claims{{"sub": 1}},
+		}, ""},
 		{claims{"iat": w.Now/1000 - 290}, ""},
 		{claims{"aud": []string{"wiki", "hizo"}}, issuer.OtherAudience},
 		{claims{"azp": "wiki"}, issuer.OtherAudience},
@@ -233,7 +239,8 @@ func TestDeviceCodePace(t *testing.T) {
 func TestDeviceCodeEnds(t *testing.T) {
 	w := newFixture(t)
 	for response, why := range map[string]issuer.Why{
-		"expired_token": issuer.Expired, "access_denied": issuer.Denied, "invalid_grant": issuer.Denied, "invalid_client": issuer.WrongClient,
+		"expired_token": issuer.Expired, "access_denied": issuer.Denied, "invalid_grant": issuer.Denied,
+		"invalid_client": issuer.WrongClient,
 	} {
 		sealed := w.device(1 << 30)
 		w.idp.Reply(400, fmt.Sprintf(`{"error": %q}`, response))
@@ -248,7 +255,10 @@ func TestDeviceCodeEnds(t *testing.T) {
 
 func TestProviderCannotWriteToTheTerminal(t *testing.T) {
 	w := newFixture(t)
-	for _, fields := range []string{`"user_code": "\u001b[2J", "verification_uri": "https://a"`, `"user_code": "A", "verification_uri": "javascript:1"`} {
+	for _, fields := range []string{
+		`"user_code": "\u001b[2J", "verification_uri": "https://a"`,
+		`"user_code": "A", "verification_uri": "javascript:1"`,
+	} {
 		w.idp.Reply(200, `{"device_code": "d", "expires_in": 60, `+fields+`}`)
 		_, err := w.BeginDevice(t.Context(), w.Cluster, nil)
 		w.want(err, issuer.Malformed)
@@ -281,7 +291,8 @@ func TestUnauthenticatedRequestsAreBounded(t *testing.T) {
 	for i := range 3 * maxTrackedTickets {
 		w.Now += 1000
 		w.acquirePoll(w.Cluster, &ticket{ID: fmt.Sprint(i)})
-		if _, wait := w.acquirePoll(w.Cluster, &ticket{ID: fmt.Sprint(max(0, i-valid))}); wait != never || len(w.polls)+len(w.older) > 2*maxTrackedTickets {
+		if _, wait := w.acquirePoll(w.Cluster, &ticket{ID: fmt.Sprint(max(0, i-valid))}); wait != never ||
+			len(w.polls)+len(w.older) > 2*maxTrackedTickets {
 			t.Fatalf("after %d tickets: wait %d, %d remembered", i, wait, len(w.polls)+len(w.older))
 		}
 	}

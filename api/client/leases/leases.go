@@ -40,7 +40,9 @@ type held struct {
 // If a lease fails, Issue spends up to 10 seconds revoking the earlier ones. The error names the
 // role, and wraps the error of service (see client.Client.Invoke) or hybrid.ErrOpen, and any error
 // of Close.
-func Issue(ctx context.Context, service hizov1.LeaseServiceClient, execution string, refs []name.LeaseReference) (*Set, error) {
+func Issue(
+	ctx context.Context, service hizov1.LeaseServiceClient, execution string, refs []name.LeaseReference,
+) (*Set, error) {
 	s := &Set{service: service, held: make(map[name.LeaseRole]*held), now: time.Now}
 	for _, ref := range refs {
 		if _, ok := s.held[ref.LeaseRole]; ok {
@@ -71,7 +73,8 @@ func (s *Set) issue(ctx context.Context, execution string, role name.LeaseRole) 
 	}
 	h := &held{lease: out.GetLease()}
 	to := inject.LeaseTarget{
-		Cluster: out.GetClusterId(), Principal: h.lease.GetPrincipal(), Vault: role.Vault, Role: role.Role, Lease: h.lease.GetId(),
+		Cluster: out.GetClusterId(), Principal: h.lease.GetPrincipal(), Vault: role.Vault, Role: role.Role,
+		Lease: h.lease.GetId(),
 	}
 	to.Field = name.LeaseUsername
 	if h.username, err = inject.OpenLease(key, to, out.GetSealedUsername()); err != nil {

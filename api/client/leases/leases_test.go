@@ -30,7 +30,9 @@ type service struct {
 	end             time.Duration // after the start: the grant is lost
 }
 
-func (s *service) Issue(_ context.Context, req *hizov1.IssueLeaseRequest, _ ...grpc.CallOption) (*hizov1.IssueLeaseResponse, error) {
+func (s *service) Issue(
+	_ context.Context, req *hizov1.IssueLeaseRequest, _ ...grpc.CallOption,
+) (*hizov1.IssueLeaseResponse, error) {
 	if req.GetRole() == s.refuse {
 		return nil, &client.Error{Reason: hizov1.ReasonPermissionDenied, Message: "no"}
 	}
@@ -40,14 +42,18 @@ func (s *service) Issue(_ context.Context, req *hizov1.IssueLeaseRequest, _ ...g
 		Id: "id of " + req.GetRole(), Vault: req.GetVault(), Role: req.GetRole(), Principal: "workload/train",
 		ExpiresUnix: now.Add(time.Hour).Unix(), MaxExpiresUnix: now.Add(3 * time.Hour).Unix(),
 	}}
-	to := inject.LeaseTarget{Cluster: "c", Principal: "workload/train", Vault: req.GetVault(), Role: req.GetRole(), Lease: out.Lease.Id}
+	to := inject.LeaseTarget{
+		Cluster: "c", Principal: "workload/train", Vault: req.GetVault(), Role: req.GetRole(), Lease: out.Lease.Id,
+	}
 	var err error
 	to.Field = "username"
-	if out.SealedUsername, err = inject.SealLease(req.GetExecutionKey(), to, secret.New([]byte("user of "+req.GetRole()))); err != nil {
+	if out.SealedUsername, err = inject.SealLease(req.GetExecutionKey(), to,
+		secret.New([]byte("user of "+req.GetRole()))); err != nil {
 		return nil, err
 	}
 	to.Field = "password"
-	out.SealedPassword, err = inject.SealLease(req.GetExecutionKey(), to, secret.New([]byte("password of "+req.GetRole())))
+	out.SealedPassword, err = inject.SealLease(req.GetExecutionKey(), to,
+		secret.New([]byte("password of "+req.GetRole())))
 	return out, err
 }
 
@@ -68,7 +74,9 @@ func (s *service) Renew(_ context.Context, req *hizov1.RenewLeaseRequest, _ ...g
 	return &hizov1.Lease{Id: req.GetId(), ExpiresUnix: expires.Unix(), MaxExpiresUnix: longest.Unix()}, nil
 }
 
-func (s *service) Revoke(_ context.Context, req *hizov1.RevokeLeasesRequest, _ ...grpc.CallOption) (*hizov1.RevokeLeasesResponse, error) {
+func (s *service) Revoke(
+	_ context.Context, req *hizov1.RevokeLeasesRequest, _ ...grpc.CallOption,
+) (*hizov1.RevokeLeasesResponse, error) {
 	s.revoked = append(s.revoked, req.GetId())
 	return &hizov1.RevokeLeasesResponse{}, nil
 }
@@ -133,9 +141,15 @@ func TestKeep(t *testing.T) {
 		renewals int
 	}{
 		{"to the longest", service{}, func(err error) bool { return errors.Is(err, ErrMaxLifetime) }, 3 * time.Hour, 3},
-		{"through an outage", service{down: 55 * time.Minute}, func(err error) bool { return errors.Is(err, ErrMaxLifetime) }, 3 * time.Hour, 3},
-		{"not without a cluster", service{down: 99 * time.Hour}, func(err error) bool { return client.IsReason(err, client.ReasonUnreachable) }, time.Hour, 0},
-		{"not without a grant", service{end: time.Hour}, func(err error) bool { return client.IsReason(err, hizov1.ReasonPermissionDenied) }, 80 * time.Minute, 1},
+		{"through an outage", service{down: 55 * time.Minute}, func(err error) bool {
+			return errors.Is(err, ErrMaxLifetime)
+		}, 3 * time.Hour, 3},
+		{"not without a cluster", service{down: 99 * time.Hour}, func(err error) bool {
+			return client.IsReason(err, client.ReasonUnreachable)
+		}, time.Hour, 0},
+		{"not without a grant", service{end: time.Hour}, func(err error) bool {
+			return client.IsReason(err, hizov1.ReasonPermissionDenied)
+		}, 80 * time.Minute, 1},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -102,8 +102,10 @@ func (h *Handle) Fetch(ctx context.Context) (*Release, error) {
 	}
 	u := opened.GetUpstream()
 	r := &Release{
-		Kind: u.GetKind(), Options: u.GetOptions(), Fields: map[string]secret.Bytes{}, Secret: u.GetSecret(), Version: opened.GetVersion(),
-		LeaseRole: u.GetLeaseRole(), Revision: u.GetRevision(), RecordEach: u.GetRecordEach(), Disconnects: opened.GetDisconnects(),
+		Kind: u.GetKind(), Options: u.GetOptions(), Fields: map[string]secret.Bytes{}, Secret: u.GetSecret(),
+		Version:   opened.GetVersion(),
+		LeaseRole: u.GetLeaseRole(), Revision: u.GetRevision(), RecordEach: u.GetRecordEach(),
+		Disconnects: opened.GetDisconnects(),
 	}
 	for field, value := range opened.GetFields() {
 		r.Fields[field] = secret.New(value)
@@ -116,7 +118,9 @@ func (h *Handle) Fetch(ctx context.Context) (*Release, error) {
 // one for which Withdrawn is false says nothing about the grant.
 func (h *Handle) Await(ctx context.Context, have State) (State, error) {
 	now, err := h.cluster.Upstreams().AwaitUpstream(ctx, &hizov1.AwaitUpstreamRequest{
-		Vault: h.name.Vault, Name: h.name.Name, Have: &hizov1.UpstreamState{Revision: have.Revision, Version: have.Version},
+		Vault: h.name.Vault, Name: h.name.Name, Have: &hizov1.UpstreamState{
+			Revision: have.Revision, Version: have.Version,
+		},
 	})
 	return State{now.GetRevision(), now.GetVersion()}, err
 }
@@ -125,7 +129,8 @@ func (h *Handle) Await(ctx context.Context, have State) (State, error) {
 // credential is gone.
 func Withdrawn(err error) bool {
 	return slices.ContainsFunc([]string{
-		hizov1.ReasonPermissionDenied, hizov1.ReasonUnauthenticated, hizov1.ReasonNotFound, hizov1.ReasonDeleted, hizov1.ReasonDestroyed,
+		hizov1.ReasonPermissionDenied, hizov1.ReasonUnauthenticated, hizov1.ReasonNotFound, hizov1.ReasonDeleted,
+		hizov1.ReasonDestroyed,
 	}, func(reason string) bool { return client.IsReason(err, reason) })
 }
 
@@ -168,7 +173,8 @@ func (h *Handle) report(ctx context.Context) error {
 		return nil
 	}
 	err := h.record(ctx, h.connections.Load(), false)
-	if err == nil || client.IsReason(err, hizov1.ReasonPermissionDenied) || client.IsReason(err, hizov1.ReasonNotFound) {
+	if err == nil || client.IsReason(err, hizov1.ReasonPermissionDenied) ||
+		client.IsReason(err, hizov1.ReasonNotFound) {
 		return nil // the audit record of a denial has the counts too
 	}
 	h.unrecorded.Store(true)
@@ -177,7 +183,8 @@ func (h *Handle) report(ctx context.Context) error {
 
 func (h *Handle) record(ctx context.Context, connections uint64, opening bool) error {
 	_, err := h.cluster.Upstreams().RecordConnections(ctx, &hizov1.RecordConnectionsRequest{
-		Vault: h.name.Vault, Name: h.name.Name, Execution: h.execution, Connections: connections, RejectedLogins: h.refused.Load(), Opening: opening,
+		Vault: h.name.Vault, Name: h.name.Name, Execution: h.execution, Connections: connections,
+		RejectedLogins: h.refused.Load(), Opening: opening,
 	})
 	return err
 }
@@ -191,13 +198,17 @@ type leasesOf struct {
 	h *Handle
 }
 
-func (l leasesOf) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest, opts ...grpc.CallOption) (*hizov1.IssueLeaseResponse, error) {
+func (l leasesOf) Issue(
+	ctx context.Context, req *hizov1.IssueLeaseRequest, opts ...grpc.CallOption,
+) (*hizov1.IssueLeaseResponse, error) {
 	req = proto.CloneOf(req)
 	req.Upstream, req.Check = l.h.name.Name, l.h.check
 	return l.LeaseServiceClient.Issue(ctx, req, opts...)
 }
 
-func (l leasesOf) Renew(ctx context.Context, req *hizov1.RenewLeaseRequest, opts ...grpc.CallOption) (*hizov1.Lease, error) {
+func (l leasesOf) Renew(
+	ctx context.Context, req *hizov1.RenewLeaseRequest, opts ...grpc.CallOption,
+) (*hizov1.Lease, error) {
 	req = proto.CloneOf(req)
 	req.Upstream = l.h.name.Name
 	return l.LeaseServiceClient.Renew(ctx, req, opts...)

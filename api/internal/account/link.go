@@ -22,12 +22,14 @@ func SignLink(a *gate.Attempt, l fsm.Link) (_ *fsm.Link, err error) {
 func LinkToProto(l fsm.Link) *hizov1.Link {
 	return &hizov1.Link{
 		User: l.User, ExpiresUnix: l.Expires / 1000, Replace: l.Replace,
-		Passkey: l.Remaining()&fsm.LinkPasskey != 0, Account: l.Remaining()&fsm.LinkAccount != 0, Login: l.Remaining()&fsm.LinkSession != 0,
+		Passkey: l.Remaining()&fsm.LinkPasskey != 0, Account: l.Remaining()&fsm.LinkAccount != 0,
+		Login: l.Remaining()&fsm.LinkSession != 0,
 	}
 }
 
 // LinkDetail returns the audit detail for a new link.
 func LinkDetail(l fsm.Link) string {
 	o := LinkToProto(l)
-	return fmt.Sprintf("link=%x passkey=%t replace=%t account=%t login=%t", l.Hash[:8], o.GetPasskey(), o.GetReplace(), o.GetAccount(), o.GetLogin())
+	return fmt.Sprintf("link=%x passkey=%t replace=%t account=%t login=%t", l.Hash[:8], o.GetPasskey(), o.GetReplace(),
+		o.GetAccount(), o.GetLogin())
 }

@@ -18,7 +18,9 @@ func SetPasskeys(a *gate.Attempt, user string, keys []fsm.Passkey, link []byte) 
 
 // RemovePasskey returns the command that removes the matching passkey, and adds its id to the
 // call's audit detail. If no passkey matches, it returns the error none.
-func RemovePasskey(a *gate.Attempt, call *gate.Call, owner string, none error, match func(fsm.Passkey) bool) (fsm.Body, error) {
+func RemovePasskey(
+	a *gate.Attempt, call *gate.Call, owner string, none error, match func(fsm.Passkey) bool,
+) (fsm.Body, error) {
 	a.DependOn(fsm.ObjPasskeys(owner))
 	keys, err := a.Passkeys(owner)
 	if err != nil {

@@ -60,7 +60,8 @@ func (n *NewPassword) Apply(v gate.View, u *fsm.User) error {
 	u.Password, u.Generation = nil, 0
 	if hash != "" {
 		u.Generation = v.Generation(keyring.Password)
-		if u.Password, err = v.Keys.Seal(keyring.Password, u.Generation, []byte(hash), passwordAAD(v, u.Name)); err != nil {
+		if u.Password, err = v.Keys.Seal(keyring.Password, u.Generation, []byte(hash),
+			passwordAAD(v, u.Name)); err != nil {
 			return err
 		}
 	}

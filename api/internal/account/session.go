@@ -27,8 +27,9 @@ func CallerToProto(res *gate.Result) *hizov1.WhoAmIResponse {
 	c := res.Caller
 	token, _ := res.Store.Token(c.TokenHash[:])
 	return &hizov1.WhoAmIResponse{
-		Principal: c.Name, Roles: c.Roles, Method: c.Method, ExpiresUnix: c.Expires / 1000, MaxExpiresUnix: c.MaxExpires / 1000,
-		ClusterId: fmt.Sprintf("%x", res.Cluster.ID), Issuer: c.Issuer, Binding: c.Binding, Claims: c.Claims,
+		Principal: c.Name, Roles: c.Roles, Method: c.Method, ExpiresUnix: c.Expires / 1000,
+		MaxExpiresUnix: c.MaxExpires / 1000,
+		ClusterId:      fmt.Sprintf("%x", res.Cluster.ID), Issuer: c.Issuer, Binding: c.Binding, Claims: c.Claims,
 		IssuedUnix: token.Issued / 1000,
 	}
 }

@@ -30,8 +30,9 @@ const (
 // ReleaseKinds maps each action that releases a value to its kind of release.
 // TestEveryDecryptionIsAccountedFor fails if new code decrypts values.
 var ReleaseKinds = map[string]string{
-	string(policy.Reveal): HowReveal, string(policy.Inject): HowInject, string(policy.Open): HowOpen, string(policy.Lease): HowLease,
-	lease.ActionAdmin: HowAdmin, string(policy.RotationUse): HowRotation, fsm.ActionBackup: HowBackup,
+	string(policy.Reveal): HowReveal, string(policy.Inject): HowInject, string(policy.Open): HowOpen,
+	string(policy.Lease): HowLease,
+	lease.ActionAdmin:    HowAdmin, string(policy.RotationUse): HowRotation, fsm.ActionBackup: HowBackup,
 	string(policy.Connect): HowConnect, string(policy.UpstreamCheck): HowCheck,
 }
 
@@ -113,8 +114,9 @@ func ReleasedPart(detail string) (field, id string) {
 // of a user who configured a rotation's admin secret, because only the leader receives that value.
 func ParseRelease(rec fsm.AuditRecord) *hizov1.Release {
 	r := &hizov1.Release{
-		Sequence: rec.Seq, TimeUnixMs: rec.Time, Principal: rec.Principal, How: ReleaseKinds[rec.Action], Resource: rec.Resource,
-		Version: rec.Version, AsPipeline: gate.PipelineFromDetail(rec.Detail), Detail: rec.Detail,
+		Sequence: rec.Seq, TimeUnixMs: rec.Time, Principal: rec.Principal, How: ReleaseKinds[rec.Action],
+		Resource: rec.Resource,
+		Version:  rec.Version, AsPipeline: gate.PipelineFromDetail(rec.Detail), Detail: rec.Detail,
 	}
 	if r.How == HowRotation && !strings.HasPrefix(rec.Principal, "node/") {
 		return nil

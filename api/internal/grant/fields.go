@@ -54,7 +54,9 @@ func NewFieldExpander(run *gate.Run) *FieldExpander {
 // Expand returns one reference for each field that becomes a variable. A variable that the pipeline
 // declares takes precedence over a field. A field with a reserved or invalid name is skipped with a
 // warning, so that writing such a field can neither hijack nor break a run.
-func (e *FieldExpander) Expand(all Reference, value map[string]secret.Bytes, out *hizov1.InjectResponse) (refs []Reference, err error) {
+func (e *FieldExpander) Expand(
+	all Reference, value map[string]secret.Bytes, out *hizov1.InjectResponse,
+) (refs []Reference, err error) {
 	for _, field := range slices.Sorted(maps.Keys(value)) {
 		ref := Reference{Reference: all.Reference, Variable: field}
 		ref.Field = field
@@ -71,7 +73,8 @@ func (e *FieldExpander) Expand(all Reference, value map[string]secret.Bytes, out
 			return nil, apierror.Conflict("both %s and %s have the field %s: a SecurityEngineer chooses one with `hizo pipeline env set %s '%s=%s'`", other, ref.Resource, field, e.run.Name, field, ref.Reference)
 		}
 		if e.expanded[field] = ref.Resource; len(e.expanded) > fsm.MaxPipelineVariables {
-			return nil, apierror.Newf(hizov1.ReasonLimit, "the references with #* of the pipeline %s give more than %d variables: ask a SecurityEngineer to remove some", e.run.Name, fsm.MaxPipelineVariables)
+			return nil, apierror.Newf(hizov1.ReasonLimit,
+				"the references with #* of the pipeline %s give more than %d variables: ask a SecurityEngineer to remove some", e.run.Name, fsm.MaxPipelineVariables)
 		}
 		refs = append(refs, ref)
 	}

@@ -30,7 +30,8 @@ func LoadAudiences(attempt *gate.Attempt, vault, pipeline string) (fsm.IDAudienc
 func LoadIDProvider(v gate.View) (fsm.IDProvider, error) {
 	p, ok := v.Store.IDProvider()
 	if !ok {
-		return p, apierror.NotFound("ID tokens are off: a SecurityEngineer sets them up with `hizo auth id-token setup`")
+		return p, apierror.NotFound(
+			"ID tokens are off: a SecurityEngineer sets them up with `hizo auth id-token setup`")
 	}
 	return p, v.VerifyMAC(p, p.MAC, fsm.ObjIDProvider)
 }
@@ -45,7 +46,8 @@ func SigningKey(a *gate.Attempt) (string, fsm.IDKey, error) {
 	}
 	i := idtoken.Keys(p.Keys).Signing(a.Now)
 	if i < 0 {
-		return "", fsm.IDKey{}, apierror.NotFound("no key for ID tokens is published yet: ask a SecurityEngineer for `hizo auth id-token publish DIR`")
+		return "", fsm.IDKey{}, apierror.NotFound(
+			"no key for ID tokens is published yet: ask a SecurityEngineer for `hizo auth id-token publish DIR`")
 	}
 	return p.URL, p.Keys[i], nil
 }

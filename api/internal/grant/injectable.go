@@ -34,7 +34,9 @@ func (in *Injectable) Prepare(a *gate.Attempt) (err error) {
 		if err != nil {
 			return err
 		}
-		in.scopes = set.Scopes(policy.Request{Principal: a.Caller.Principal, Roles: a.Caller.Roles, Action: policy.Inject})
+		in.scopes = set.Scopes(policy.Request{
+			Principal: a.Caller.Principal, Roles: a.Caller.Roles, Action: policy.Inject,
+		})
 	} else { // a user can inject only as a pipeline
 		a.Subjects[0].Granted = in.run.Name != ""
 	}

@@ -20,7 +20,8 @@ func CheckRevealable(a *gate.Attempt, kind string, secrets ...gate.Subject) erro
 		if allowed, err := a.Allows(s); err != nil {
 			return err
 		} else if !allowed {
-			return gate.Deny("this uses %s for a server or an account of your choice, so you need permission to reveal it", s.Name)
+			return gate.Deny(
+				"this uses %s for a server or an account of your choice, so you need permission to reveal it", s.Name)
 		}
 	}
 	return nil

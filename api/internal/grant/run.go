@@ -60,7 +60,10 @@ func OnOwnPipeline(a *gate.Attempt, run *gate.Run, detail string) gate.Subject {
 		run.MarkGranted(&t)
 		return t
 	}
-	return gate.Subject{Action: policy.Open, Resource: policy.Pipeline(run.Pipeline.Vault, run.Pipeline.Name), Name: run.Name, Detail: detail, Granted: true}
+	return gate.Subject{
+		Action: policy.Open, Resource: policy.Pipeline(run.Pipeline.Vault, run.Pipeline.Name), Name: run.Name,
+		Detail: detail, Granted: true,
+	}
 }
 
 // SecretReferences returns a pipeline's references to secrets, without those to leases.

@@ -17,7 +17,9 @@ func TestOnlyRotatedSecretsHaveRecipients(t *testing.T) {
 	}
 	defer store.Close()
 	plain := func(path string) bool {
-		_, ok := ReleaseBody(store, fsm.Delivery{Injection: fsm.Injection{Refs: []fsm.Ref{{Vault: "ml", Path: path}}}}).(*fsm.ReadVersions)
+		_, ok := ReleaseBody(store, fsm.Delivery{
+			Injection: fsm.Injection{Refs: []fsm.Ref{{Vault: "ml", Path: path}}},
+		}).(*fsm.ReadVersions)
 		return ok
 	}
 	var b fsmtest.Builder

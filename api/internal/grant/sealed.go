@@ -55,14 +55,17 @@ func OpenSealed(a *gate.Attempt, p *fsm.Pipeline, variable, text string) (*Opene
 		return refuse("the value was encrypted to the key %x, which expired at %s: encrypt it again (`hizo pipeline key %s/%s`)", k.ID, request.FormatTime(k.Until), p.Vault, p.Name)
 	}
 	if now >= sealed.Expires*1000 {
-		return refuse("the encrypted variable has expired at %s: encrypt it again", request.FormatTime(sealed.Expires*1000))
+		return refuse("the encrypted variable has expired at %s: encrypt it again",
+			request.FormatTime(sealed.Expires*1000))
 	}
 	if mark.Latest >= sealed.Expires*1000 {
 		return refuse("the encrypted variable counts as expired, because cluster time had reached %s before it was set back: "+
-			"encrypt it again with a later expiry, or to a new key (`hizo pipeline key %s/%s --rotate`)", request.FormatTime(mark.Latest), p.Vault, p.Name)
+			"encrypt it again with a later expiry, or to a new key (`hizo pipeline key %s/%s --rotate`)",
+			request.FormatTime(mark.Latest), p.Vault, p.Name)
 	}
 	if sealed.Expires*1000 > a.Now+(sealedvalue.MaxLifetime+24*time.Hour).Milliseconds() { // allow one day of clock skew
-		return refuse("the encrypted variable expires in more than %d days: encrypt it again with an earlier expiry", int(sealedvalue.MaxLifetime/(24*time.Hour)))
+		return refuse("the encrypted variable expires in more than %d days: encrypt it again with an earlier expiry",
+			int(sealedvalue.MaxLifetime/(24*time.Hour)))
 	}
 	if revoked {
 		return refuse("the encrypted variable was revoked: encrypt a new one")
@@ -88,7 +91,8 @@ func PipelineKey(v gate.View, p *fsm.Pipeline, k *fsm.PipelineKey) (*hybrid.Key,
 		return nil, err
 	}
 	if id := sealedvalue.KeyID(key.Public()); string(id[:]) != string(k.ID) {
-		return nil, fmt.Errorf("the key %x of the pipeline %s/%s was changed outside the cluster", k.ID, p.Vault, p.Name)
+		return nil, fmt.Errorf("the key %x of the pipeline %s/%s was changed outside the cluster", k.ID,
+			p.Vault, p.Name)
 	}
 	return key, nil
 }

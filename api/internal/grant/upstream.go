@@ -45,10 +45,12 @@ func CheckUpstreamCredentials(a *gate.Attempt, u fsm.Upstream) error {
 	a.DependOn(fsm.ObjLeaseRole(u.Vault, u.LeaseRole))
 	role, ok := a.Store.LeaseRole(u.Vault, u.LeaseRole)
 	if !ok {
-		return apierror.NotFound("there is no lease role %s/%s: make it with `hizo lease role put`", u.Vault, u.LeaseRole)
+		return apierror.NotFound("there is no lease role %s/%s: make it with `hizo lease role put`",
+			u.Vault, u.LeaseRole)
 	}
 	if role.Target != u.Kind {
-		return apierror.Invalid("lease_role", "the lease role %s/%s makes users of %s: take an upstream of that kind", u.Vault, u.LeaseRole, role.Target)
+		return apierror.Invalid("lease_role", "the lease role %s/%s makes users of %s: take an upstream of that kind",
+			u.Vault, u.LeaseRole, role.Target)
 	}
 	return CheckAdminSecret(a, role.Target, role.AdminVault+"/"+role.AdminPath)
 }
@@ -170,7 +172,8 @@ func (u *UpstreamUse) State(a *gate.Attempt) (*hizov1.UpstreamState, error) {
 	a.DependOn(fsm.ObjLeaseRole(u.Name.Vault, u.Stored.LeaseRole))
 	version, ok := a.Store.UpstreamVersion(u.Stored)
 	if !ok {
-		return nil, apierror.NotFound("the secret or the lease role of the upstream %s is deleted: ask a SecurityEngineer", u.Name)
+		return nil, apierror.NotFound(
+			"the secret or the lease role of the upstream %s is deleted: ask a SecurityEngineer", u.Name)
 	}
 	return &hizov1.UpstreamState{Revision: u.Stored.Changed, Version: version}, nil
 }

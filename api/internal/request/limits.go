@@ -45,11 +45,15 @@ type Limits struct {
 	Ceremonies           int // concurrent unauthenticated calls that initialize or unseal; a separate pool
 	Health               int // concurrent health checks; a separate pool
 
-	RequestReadTimeout               time.Duration // time allowed for receiving a request message
-	UnauthenticatedCallTimeout       time.Duration // time allowed for an unauthenticated call after its message has arrived
+	RequestReadTimeout time.Duration // time allowed for receiving a request message
+	// time allowed for an unauthenticated call after its message has arrived
+	UnauthenticatedCallTimeout       time.Duration
 	UnauthenticatedConnectionTimeout time.Duration // lifetime of a connection from a network without a recent login
-	Credit                           time.Duration // CPU time burst of an unknown network; password hashing has a separate budget of this size
-	Incoming                         int           // bytes being received from authenticated clients; unread responses have a separate limit of this size
+	// CPU time burst of an unknown network; password hashing has a separate budget of this size
+	Credit time.Duration
+	// bytes being received from authenticated clients; unread responses have a separate limit of
+	// this size
+	Incoming int
 
 	Principal limit.Rate          // request rate per principal
 	Self      limit.Rate          // request rate per principal for actions that need no permission (policy.NeedsNoPermission)
@@ -133,19 +137,28 @@ func (l Limits) WithDefaults() Limits {
 		Message: cmp.Or(l.Message, d.Message), Small: cmp.Or(l.Small, d.Small), Value: cmp.Or(l.Value, d.Value),
 		Fields: cmp.Or(l.Fields, d.Fields), Text: cmp.Or(l.Text, d.Text),
 		ListPage: cmp.Or(l.ListPage, d.ListPage), Refs: cmp.Or(l.Refs, d.Refs),
-		Versions: cmp.Or(l.Versions, d.Versions), Policy: cmp.Or(l.Policy, d.Policy), Rotations: cmp.Or(l.Rotations, d.Rotations),
+		Versions: cmp.Or(l.Versions, d.Versions), Policy: cmp.Or(l.Policy, d.Policy), Rotations: cmp.Or(l.Rotations,
+			d.Rotations),
 		Streams:   cmp.Or(l.Streams, d.Streams),
 		Handshake: cmp.Or(l.Handshake, d.Handshake), Tails: cmp.Or(l.Tails, d.Tails),
 		Waits: cmp.Or(l.Waits, d.Waits), Wait: cmp.Or(l.Wait, d.Wait),
 		OpenStreams: cmp.Or(l.OpenStreams, d.OpenStreams), WebRequests: cmp.Or(l.WebRequests, d.WebRequests),
 		TokenCheck: cmp.Or(l.TokenCheck, d.TokenCheck),
 		Watchers:   cmp.Or(l.Watchers, d.Watchers), WatchersEach: cmp.Or(l.WatchersEach, d.WatchersEach),
-		SlowWatch: cmp.Or(l.SlowWatch, d.SlowWatch), LeaderlessWatch: cmp.Or(l.LeaderlessWatch, d.LeaderlessWatch), Heartbeat: cmp.Or(l.Heartbeat, d.Heartbeat),
-		Connections: cmp.Or(l.Connections, d.Connections), UnauthenticatedCalls: cmp.Or(l.UnauthenticatedCalls, d.UnauthenticatedCalls),
-		Ceremonies: cmp.Or(l.Ceremonies, d.Ceremonies), Health: cmp.Or(l.Health, d.Health), UnauthenticatedConnectionTimeout: cmp.Or(l.UnauthenticatedConnectionTimeout, d.UnauthenticatedConnectionTimeout),
-		RequestReadTimeout: cmp.Or(l.RequestReadTimeout, d.RequestReadTimeout), UnauthenticatedCallTimeout: cmp.Or(l.UnauthenticatedCallTimeout, d.UnauthenticatedCallTimeout), Incoming: cmp.Or(l.Incoming, d.Incoming),
-		Principal: cmp.Or(l.Principal, d.Principal), Self: cmp.Or(l.Self, d.Self), Denials: cmp.Or(l.Denials, d.Denials),
-		Anonymous: anonymous(l.Anonymous, d.Anonymous), Hashing: cmp.Or(l.Hashing, d.Hashing), Credit: cmp.Or(l.Credit, d.Credit),
+		SlowWatch: cmp.Or(l.SlowWatch, d.SlowWatch), LeaderlessWatch: cmp.Or(l.LeaderlessWatch, d.LeaderlessWatch),
+		Heartbeat:   cmp.Or(l.Heartbeat, d.Heartbeat),
+		Connections: cmp.Or(l.Connections, d.Connections), UnauthenticatedCalls: cmp.Or(l.UnauthenticatedCalls,
+			d.UnauthenticatedCalls),
+		Ceremonies: cmp.Or(l.Ceremonies, d.Ceremonies), Health: cmp.Or(l.Health, d.Health),
+		UnauthenticatedConnectionTimeout: cmp.Or(l.UnauthenticatedConnectionTimeout,
+			d.UnauthenticatedConnectionTimeout),
+		RequestReadTimeout: cmp.Or(l.RequestReadTimeout,
+			d.RequestReadTimeout), UnauthenticatedCallTimeout: cmp.Or(
+			l.UnauthenticatedCallTimeout, d.UnauthenticatedCallTimeout), Incoming: cmp.Or(l.Incoming, d.Incoming),
+		Principal: cmp.Or(l.Principal, d.Principal), Self: cmp.Or(l.Self, d.Self), Denials: cmp.Or(l.Denials,
+			d.Denials),
+		Anonymous: anonymous(l.Anonymous, d.Anonymous), Hashing: cmp.Or(l.Hashing, d.Hashing), Credit: cmp.Or(l.Credit,
+			d.Credit),
 	}
 }
 

@@ -43,5 +43,6 @@ func ParseUpstream(vault, upstream string) (name.Upstream, error) {
 
 // UpstreamNotFound returns the error for an upstream that does not exist.
 func UpstreamNotFound(n name.Upstream) error {
-	return apierror.NotFound("there is no upstream %s: check the spelling, or ask a SecurityEngineer for `hizo upstream put`", n)
+	return apierror.NotFound(
+		"there is no upstream %s: check the spelling, or ask a SecurityEngineer for `hizo upstream put`", n)
 }

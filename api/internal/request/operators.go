@@ -11,7 +11,8 @@ import (
 // would hold two shares.
 func ParseOperators(texts []string) ([]age.Recipient, error) {
 	if len(texts) == 0 || len(texts) > MaxOperators {
-		return nil, apierror.Invalid("operators", "name 1 to %d operators by their age recipients (`hizo operator keygen`)", MaxOperators)
+		return nil, apierror.Invalid("operators",
+			"name 1 to %d operators by their age recipients (`hizo operator keygen`)", MaxOperators)
 	}
 	seen := make(map[string]bool)
 	out := make([]age.Recipient, 0, len(texts))
@@ -21,7 +22,8 @@ func ParseOperators(texts []string) ([]age.Recipient, error) {
 			return nil, apierror.Invalid("operators", "operator %d: %s", i+1, err)
 		}
 		if seen[text] {
-			return nil, apierror.Invalid("operators", "operator %d has the same key as another: each share needs a holder of its own", i+1)
+			return nil, apierror.Invalid("operators",
+				"operator %d has the same key as another: each share needs a holder of its own", i+1)
 		}
 		seen[text] = true
 		out = append(out, to)

@@ -39,7 +39,9 @@ func OnSecret(action policy.Action, vault, path string) (gate.Subject, error) {
 
 // OnSSOAccount returns the subjects for unbinding a user's single sign-on account.
 func OnSSOAccount(p name.Principal) []gate.Subject {
-	return []gate.Subject{{Action: policy.BindingDelete, Resource: policy.System(), Name: p.String(), Detail: "account for single sign-on"}}
+	return []gate.Subject{{
+		Action: policy.BindingDelete, Resource: policy.System(), Name: p.String(), Detail: "account for single sign-on",
+	}}
 }
 
 // OnUpstream returns the subject of an action on an upstream.

@@ -12,12 +12,12 @@ import (
 	"github.com/hizo/hizo/api/name"
 )
 
-// MinLen is the least length in bytes of lines and encodings of a value that are worth hiding. Otherwise the line "}" of a
-// key file would hide every brace.
+// MinLen is the least length in bytes of lines and encodings of a value that are worth hiding.
+// Otherwise the line "}" of a key file would hide every brace.
 const MinLen = 4
 
-// Of returns other forms of a value: its lines, and its base64, URL, hexadecimal, JSON and Go encodings. Forms may repeat or be
-// shorter than MinLen. The caller clears them.
+// Of returns other forms of a value: its lines, and its base64, URL, hexadecimal, JSON and Go
+// encodings. Forms may repeat or be shorter than MinLen. The caller clears them.
 func Of(v []byte) [][]byte {
 	out := [][]byte{
 		bytes.ReplaceAll(v, []byte("\n"), []byte("\r\n")),
@@ -60,8 +60,9 @@ func Of(v []byte) [][]byte {
 	return out
 }
 
-// base64Forms returns v in base64, in both alphabets, with and without padding. It also returns the characters that v has
-// inside the base64 of a longer text, such as "user:password", for each of the three positions where it can start.
+// base64Forms returns v in base64, in both alphabets, with and without padding. It also returns the
+// characters that v has inside the base64 of a longer text, such as "user:password", for each of
+// the three positions where it can start.
 func base64Forms(v []byte) [][]byte {
 	var out [][]byte
 	for _, e := range []*base64.Encoding{base64.StdEncoding, base64.URLEncoding} {
@@ -70,7 +71,8 @@ func base64Forms(v []byte) [][]byte {
 			padded := append(make([]byte, shift), v...)
 			text := e.WithPadding(base64.NoPadding).AppendEncode(nil, padded)
 			clear(padded)
-			// A character has 6 bits: leave out the first and last one if they have bits of the text around v.
+			// A character has 6 bits: leave out the first and last one if they have bits of the
+			// text around v.
 			first, last := (shift*8+5)/6, (shift+len(v))*8/6
 			if first < last {
 				out = append(out, bytes.Clone(text[first:last]))

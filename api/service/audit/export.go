@@ -54,12 +54,14 @@ func (s *Service) Export(req *hizov1.ExportRequest, stream grpc.ServerStreamingS
 	if to == 0 {
 		newest, ok := res.Store.LatestCheckpoint()
 		if !ok {
-			return apierror.NotFound("there is no signed checkpoint yet: try again in a few seconds, or name an end with --to")
+			return apierror.NotFound(
+				"there is no signed checkpoint yet: try again in a few seconds, or name an end with --to")
 		}
 		to = newest.Size
 	}
 	if from > to && req.GetTo() == 0 {
-		return apierror.Invalid("from", "the newest checkpoint covers %d records, and record %d is asked for: if a checkpoint over more was seen, this log was rolled back, as by a restore from a backup", to, from)
+		return apierror.Invalid("from",
+			"the newest checkpoint covers %d records, and record %d is asked for: if a checkpoint over more was seen, this log was rolled back, as by a restore from a backup", to, from)
 	}
 	if size := res.Store.AuditSize(); to > size || from > to {
 		return apierror.Invalid("to", "the log has %d records: --from and --to can't be higher", size)
@@ -67,7 +69,8 @@ func (s *Service) Export(req *hizov1.ExportRequest, stream grpc.ServerStreamingS
 	part := cluster.Export{From: from, To: to}
 	if first := res.Store.AuditFirst(); from < first {
 		if from > 0 || to < first {
-			return prunedError(res.Store, from, "`hizo audit verify DIRECTORY` verifies the archive, and brings a --state up to date")
+			return prunedError(res.Store, from,
+				"`hizo audit verify DIRECTORY` verifies the archive, and brings a --state up to date")
 		}
 		part.From, part.WithStart = first, true
 	}
@@ -91,5 +94,6 @@ func prunedError(store *fsm.Store, seq uint64, next string) error {
 			since = " (" + audit.TimeText(rec.Time) + ")"
 		}
 	}
-	return apierror.NotFound("record %d is only in the archive, the nodes have the records from %d%s on: %s", seq, first, since, next)
+	return apierror.NotFound("record %d is only in the archive, the nodes have the records from %d%s on: %s", seq,
+		first, since, next)
 }

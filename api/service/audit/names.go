@@ -67,7 +67,8 @@ func (q *auditRequest) checkInLog(filter, word string, query fsm.AuditQuery, kno
 	rejection := unknownName(filter, word, known())
 	gap, err := q.prunedGap()
 	if gap != nil {
-		rejection.Message += fmt.Sprintf(" (Records before %s are only in the archive.)", request.FormatTime(gap.FirstUnixMs))
+		rejection.Message += fmt.Sprintf(" (Records before %s are only in the archive.)",
+			request.FormatTime(gap.FirstUnixMs))
 	}
 	return cmp.Or(err, error(rejection))
 }
@@ -75,7 +76,8 @@ func (q *auditRequest) checkInLog(filter, word string, query fsm.AuditQuery, kno
 func (q *auditRequest) checkSearch(req *hizov1.SearchRequest, actions []string) error {
 	for _, action := range actions {
 		if !slices.Contains(recordedActions(), action) {
-			if err := q.checkInLog("action", action, fsm.AuditQuery{Actions: []string{action}}, recordedActions); err != nil {
+			if err := q.checkInLog("action", action, fsm.AuditQuery{Actions: []string{action}},
+				recordedActions); err != nil {
 				return err
 			}
 		}
@@ -104,22 +106,23 @@ func (q *auditRequest) checkPrincipal(principal string) error {
 	if principal == "" || q.isPrincipal(principal) {
 		return nil
 	}
-	return q.checkInLog("principal", principal, fsm.AuditQuery{Principals: []string{principal}}, func() (near []string) {
-		all := q.principals()
-		if strings.Contains(principal, "/") {
-			return all
-		}
-		byName := map[string][]string{} // compare without the kind prefix, which the caller omitted
-		for _, p := range all {
-			who := p[strings.IndexByte(p, '/')+1:]
-			byName[who] = append(byName[who], p)
-		}
-		names, _ := name.Nearest(principal, slices.Collect(maps.Keys(byName)))
-		for _, who := range names {
-			near = append(near, byName[who]...)
-		}
-		return near
-	})
+	return q.checkInLog("principal", principal, fsm.AuditQuery{Principals: []string{principal}},
+		func() (near []string) {
+			all := q.principals()
+			if strings.Contains(principal, "/") {
+				return all
+			}
+			byName := map[string][]string{} // compare without the kind prefix, which the caller omitted
+			for _, p := range all {
+				who := p[strings.IndexByte(p, '/')+1:]
+				byName[who] = append(byName[who], p)
+			}
+			names, _ := name.Nearest(principal, slices.Collect(maps.Keys(byName)))
+			for _, who := range names {
+				near = append(near, byName[who]...)
+			}
+			return near
+		})
 }
 
 func (q *auditRequest) principals() []string {
@@ -185,7 +188,8 @@ func (q *auditRequest) checkResource(resource string) error {
 	vault, path, _ := strings.Cut(resource, "/")
 	_, isVault := q.Store.Vault(vault)
 	isFolder := isVault && (path == "" || strings.HasSuffix(path, "/") && len(q.Store.Secrets(vault, path, "", 1)) > 0)
-	if resource == "" || resource == "cluster" || isFolder || q.Store.Index(fsm.ObjUpstream(vault, path)) != 0 || q.hasValues(resource) || q.isPrincipal(resource) {
+	if resource == "" || resource == "cluster" || isFolder || q.Store.Index(fsm.ObjUpstream(vault, path)) != 0 ||
+		q.hasValues(resource) || q.isPrincipal(resource) {
 		return nil
 	}
 	return q.checkInLog("resource", resource, fsm.AuditQuery{Resources: []string{resource}}, func() []string {
@@ -201,10 +205,14 @@ func (q *auditRequest) checkPipeline(pipeline string) error {
 	if _, ok := q.Store.Pipeline(vault, path); ok || pipeline == "" {
 		return nil
 	}
-	for _, err := range auditquery.FindRecords(q.ctx, q.Store, fsm.AuditQuery{Resources: []string{pipeline}, Actions: []string{string(policy.PipelineDelete)}, Where: auditquery.Succeeded}, 0, 0, 0) {
+	for _, err := range auditquery.FindRecords(q.ctx, q.Store, fsm.AuditQuery{
+		Resources: []string{pipeline}, Actions: []string{string(policy.PipelineDelete)}, Where: auditquery.Succeeded,
+	}, 0, 0, 0) {
 		return err
 	}
-	tried := fsm.AuditQuery{Where: func(rec fsm.AuditRecord) bool { return gate.PipelineFromDetail(rec.Detail) == pipeline }}
+	tried := fsm.AuditQuery{
+		Where: func(rec fsm.AuditRecord) bool { return gate.PipelineFromDetail(rec.Detail) == pipeline },
+	}
 	return q.checkInLog("pipeline", pipeline, tried, func() (all []string) {
 		for _, p := range q.Store.Pipelines("", "", maxCandidates) {
 			all = append(all, p.Vault+"/"+p.Name)
@@ -217,24 +225,32 @@ func (q *auditRequest) checkWho(req *hizov1.WhoRequest) error {
 	if !q.hasValues(req.Resource) {
 		vault, upstream, _ := strings.Cut(req.Resource, "/")
 		if u, ok := q.Store.Upstream(vault, upstream); ok {
-			return apierror.Invalid("resource", "%s is an upstream: ask about its credential, %s/%s", req.Resource, vault, cmp.Or(u.LeaseRole, u.Secret))
+			return apierror.Invalid("resource", "%s is an upstream: ask about its credential, %s/%s", req.Resource,
+				vault, cmp.Or(u.LeaseRole, u.Secret))
 		}
 		// A failed request with the same typo does not make the name valid.
-		existed := fsm.AuditQuery{Resources: []string{req.Resource}, Where: auditquery.Succeeded, Actions: append(auditquery.ReleaseActions(),
-			string(policy.Put), string(policy.Destroy), string(policy.PipelineDelete), string(policy.LeaseRoleDelete))}
-		if err := q.checkInLog("resource", req.Resource, existed, func() []string { return q.resourcesNear(req.Resource) }); err != nil {
+		existed := fsm.AuditQuery{Resources: []string{req.Resource}, Where: auditquery.Succeeded,
+			Actions: append(auditquery.ReleaseActions(),
+				string(policy.Put), string(policy.Destroy), string(policy.PipelineDelete),
+				string(policy.LeaseRoleDelete))}
+		if err := q.checkInLog("resource", req.Resource, existed, func() []string {
+			return q.resourcesNear(req.Resource)
+		}); err != nil {
 			return err
 		}
 	}
 	vault, path, _ := strings.Cut(req.Resource, "/")
 	switch head, ok := q.Store.Secret(vault, path); {
 	case req.Version != 0 && !ok:
-		return apierror.Invalid("version", "%s is no secret, and only secrets have versions: ask without a version", req.Resource)
+		return apierror.Invalid("version", "%s is no secret, and only secrets have versions: ask without a version",
+			req.Resource)
 	case req.Version != 0 && req.Version >= head.Next:
-		return apierror.Invalid("version", "%s has no version %d: its newest is %d", req.Resource, req.Version, head.Next-1)
+		return apierror.Invalid("version", "%s has no version %d: its newest is %d", req.Resource,
+			req.Version, head.Next-1)
 	}
 	for _, how := range req.How {
-		if ways := append(slices.Collect(maps.Values(auditquery.ReleaseKinds)), auditquery.HowCompare); !slices.Contains(ways, how) {
+		if ways := append(slices.Collect(maps.Values(auditquery.ReleaseKinds)),
+			auditquery.HowCompare); !slices.Contains(ways, how) {
 			return unknownName("way", how, ways)
 		}
 	}
@@ -275,10 +291,11 @@ func (q *auditRequest) checkField(vault, path, field string) error {
 	if known[field] {
 		return nil
 	}
-	named := fsm.AuditQuery{Resources: []string{vault + "/" + path}, Actions: auditquery.ReleaseActions(), Where: func(rec fsm.AuditRecord) bool {
-		have, _ := auditquery.ReleasedPart(rec.Detail)
-		return have == field && auditquery.IsRelease(rec)
-	}}
+	named := fsm.AuditQuery{Resources: []string{vault + "/" + path}, Actions: auditquery.ReleaseActions(),
+		Where: func(rec fsm.AuditRecord) bool {
+			have, _ := auditquery.ReleasedPart(rec.Detail)
+			return have == field && auditquery.IsRelease(rec)
+		}}
 	return q.checkInLog("field", field, named, func() []string { return slices.Collect(maps.Keys(known)) })
 }
 

@@ -44,18 +44,22 @@ const clientClockAhead = 5 * time.Minute
 
 // beginRequest authorizes and audits a query. filters are the request's string filters, whose
 // length it checks.
-func (s *Service) beginRequest(ctx context.Context, action policy.Action, detail string, req pagedRequest, continuation []byte, filters ...string) (*auditRequest, error) {
+func (s *Service) beginRequest(
+	ctx context.Context, action policy.Action, detail string, req pagedRequest, continuation []byte, filters ...string,
+) (*auditRequest, error) {
 	if slices.ContainsFunc(filters, func(text string) bool { return len(text) > name.MaxVault+1+name.MaxPath }) {
 		return nil, apierror.Invalid("filter", "no record has so long a text")
 	}
 	if until := req.GetUntilUnixMs(); until != 0 && req.GetSinceUnixMs() >= until {
-		return nil, apierror.Invalid("until_unix_ms", "no time lies between since and until: until must be later, and a day stands for its beginning")
+		return nil, apierror.Invalid("until_unix_ms",
+			"no time lies between since and until: until must be later, and a day stands for its beginning")
 	}
 	call := gate.Call{Subjects: []gate.Subject{gate.OnSystem(action)}, Detail: detail}
 	res, err := s.gate.Continue(ctx, call, req, continuation)
 	if since := req.GetSinceUnixMs(); err == nil && since > res.Now+clientClockAhead.Milliseconds() {
 		if spans, failed := res.Store.AuditSpans(since, 0); failed == nil && len(spans) == 0 { // a wrong clock may have dated records in the future
-			err = apierror.Invalid("since_unix_ms", "%s is in the future: the cluster's time is %s", request.FormatTime(since), request.FormatTime(res.Now))
+			err = apierror.Invalid("since_unix_ms", "%s is in the future: the cluster's time is %s",
+				request.FormatTime(since), request.FormatTime(res.Now))
 		}
 	}
 	return &auditRequest{Result: res, ctx: ctx, gate: s.gate, call: call, req: req}, err
@@ -68,12 +72,15 @@ func (q *auditRequest) recheck() (*gate.Attempt, error) {
 // records yields the matching records in the request's time range, newest first, starting at the
 // current page.
 func (q *auditRequest) records(query fsm.AuditQuery) iter.Seq2[fsm.AuditRecord, error] {
-	return auditquery.FindRecords(q.ctx, q.Store, query, q.req.GetSinceUnixMs(), q.req.GetUntilUnixMs(), q.req.GetBefore())
+	return auditquery.FindRecords(q.ctx, q.Store, query, q.req.GetSinceUnixMs(), q.req.GetUntilUnixMs(),
+		q.req.GetBefore())
 }
 
 // fillResultPage converts records to rows until the page is full or SearchBudget is exhausted. row
 // returns nil to skip a record. The next page starts below next; 0 means there is none.
-func fillResultPage[R proto.Message](l *request.Limits, asked uint32, records iter.Seq2[fsm.AuditRecord, error], row func(fsm.AuditRecord) (R, error)) (rows []R, next uint64, err error) {
+func fillResultPage[R proto.Message](
+	l *request.Limits, asked uint32, records iter.Seq2[fsm.AuditRecord, error], row func(fsm.AuditRecord) (R, error),
+) (rows []R, next uint64, err error) {
 	limit, err := l.PageSize(asked)
 	if err != nil {
 		return nil, 0, err
@@ -134,7 +141,8 @@ func (q *auditRequest) prunedGap() (*hizov1.AuditGap, error) {
 func (s *Service) Search(ctx context.Context, asked *hizov1.SearchRequest) (*hizov1.SearchResponse, error) {
 	req := proto.CloneOf(asked)
 	req.Limit, req.Continuation = 0, nil
-	q, err := s.beginRequest(ctx, policy.AuditRead, "search", req, asked.GetContinuation(), req.Principal, req.Resource, req.Action, req.Decision, req.Claim, req.AsPipeline)
+	q, err := s.beginRequest(ctx, policy.AuditRead, "search", req, asked.GetContinuation(), req.Principal, req.Resource,
+		req.Action, req.Decision, req.Claim, req.AsPipeline)
 	if err != nil {
 		return nil, err
 	}
@@ -152,12 +160,13 @@ func (s *Service) Search(ctx context.Context, asked *hizov1.SearchRequest) (*hiz
 		}
 	}
 	out, size := &hizov1.SearchResponse{}, q.Store.AuditSize()
-	out.Records, out.NextBefore, err = fillResultPage(s.limits, asked.GetLimit(), q.records(query), func(rec fsm.AuditRecord) (*hizov1.AuditRecord, error) {
-		if req.ReleasesAndDenials && !isReleaseOrDenial(rec) || !hasClaim(q.Result, rec, req.Claim) {
-			return nil, nil
-		}
-		return s.recordToProto(q.Result, rec), nil
-	})
+	out.Records, out.NextBefore, err = fillResultPage(s.limits, asked.GetLimit(), q.records(query),
+		func(rec fsm.AuditRecord) (*hizov1.AuditRecord, error) {
+			if req.ReleasesAndDenials && !isReleaseOrDenial(rec) || !hasClaim(q.Result, rec, req.Claim) {
+				return nil, nil
+			}
+			return s.recordToProto(q.Result, rec), nil
+		})
 	if err != nil {
 		return nil, err
 	}

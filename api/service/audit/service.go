@@ -151,12 +151,15 @@ func (s *Service) Tail(req *hizov1.TailRequest, stream grpc.ServerStreamingServe
 func (s *Service) Prove(ctx context.Context, req *hizov1.ProveRequest) (*hizov1.ProveResponse, error) {
 	t := gate.OnSystem(policy.AuditProve)
 	t.Detail = fmt.Sprintf("record %d", req.GetSequence())
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(res *gate.Result) (*hizov1.ProveResponse, error) {
-		return s.prove(ctx, res, req)
-	})
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}},
+		func(res *gate.Result) (*hizov1.ProveResponse, error) {
+			return s.prove(ctx, res, req)
+		})
 }
 
-func (s *Service) prove(ctx context.Context, res *gate.Result, req *hizov1.ProveRequest) (*hizov1.ProveResponse, error) {
+func (s *Service) prove(
+	ctx context.Context, res *gate.Result, req *hizov1.ProveRequest,
+) (*hizov1.ProveResponse, error) {
 	newest, ok := res.Store.LatestCheckpoint()
 	if !ok || newest.Size <= req.GetSequence() {
 		return nil, apierror.NotFound("no checkpoint covers record %d yet (%d records are signed): try again in a few seconds", req.GetSequence(), newest.Size)
@@ -180,8 +183,11 @@ func (s *Service) prove(ctx context.Context, res *gate.Result, req *hizov1.Prove
 	return out, nil
 }
 
-// proveInclusion returns a leaf and its inclusion proof. A pruned leaf comes from the archive, which costs as much as an export.
-func (s *Service) proveInclusion(ctx context.Context, store *fsm.Store, seq, size uint64) (leaf []byte, path tlog.RecordProof, err error) {
+// proveInclusion returns a leaf and its inclusion proof. A pruned leaf comes from the archive,
+// which costs as much as an export.
+func (s *Service) proveInclusion(
+	ctx context.Context, store *fsm.Store, seq, size uint64,
+) (leaf []byte, path tlog.RecordProof, err error) {
 	if leaf, err = store.AuditLeaf(seq); err == nil {
 		path, err = store.ProveRecord(seq, size)
 	}
@@ -193,14 +199,19 @@ func (s *Service) proveInclusion(ctx context.Context, store *fsm.Store, seq, siz
 	}
 	defer s.open.Release()
 	if leaf, path, err = s.sinks.ProveArchived(ctx, seq, size); err != nil {
-		return nil, nil, prunedError(store, seq, err.Error()+"; `hizo audit verify OBJECT` proves the records of an object offline")
+		return nil, nil, prunedError(store, seq,
+			err.Error()+"; `hizo audit verify OBJECT` proves the records of an object offline")
 	}
 	return leaf, path, nil
 }
 
 // LatestCheckpoint returns the newest signed checkpoint of the log.
-func (s *Service) LatestCheckpoint(ctx context.Context, _ *hizov1.CheckpointRequest) (*hizov1.CheckpointResponse, error) {
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.AuditVerify)}}, func(res *gate.Result) (*hizov1.CheckpointResponse, error) {
+func (s *Service) LatestCheckpoint(
+	ctx context.Context, _ *hizov1.CheckpointRequest,
+) (*hizov1.CheckpointResponse, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{
+		Subjects: []gate.Subject{gate.OnSystem(policy.AuditVerify)},
+	}, func(res *gate.Result) (*hizov1.CheckpointResponse, error) {
 		newest, ok := res.Store.LatestCheckpoint()
 		if !ok {
 			return nil, apierror.NotFound("there is no signed checkpoint yet: try again in a few seconds")

@@ -51,11 +51,14 @@ func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.
 	}
 	query := fsm.AuditQuery{
 		Principals: []string{req.Principal}, Where: auditquery.IsRelease, Distinct: tokens == nil,
-		Actions: auditquery.ReleaseActions(auditquery.HowReveal, auditquery.HowInject, auditquery.HowOpen, auditquery.HowLease, auditquery.HowConnect, auditquery.HowCheck, auditquery.HowAdmin, auditquery.HowRotation),
+		Actions: auditquery.ReleaseActions(auditquery.HowReveal, auditquery.HowInject, auditquery.HowOpen,
+			auditquery.HowLease, auditquery.HowConnect, auditquery.HowCheck, auditquery.HowAdmin,
+			auditquery.HowRotation),
 	}
 	since, until := q.loginTimeRange(tokens)
 	seen, out := map[string]bool{}, &hizov1.WhatResponse{}
-	out.Values, out.NextBefore, err = fillResultPage(s.limits, asked.GetLimit(), auditquery.FindRecords(q.ctx, q.Store, query, since, until, req.Before), func(rec fsm.AuditRecord) (*hizov1.ReceivedValue, error) {
+	out.Values, out.NextBefore, err = fillResultPage(s.limits, asked.GetLimit(), auditquery.FindRecords(q.ctx, q.Store,
+		query, since, until, req.Before), func(rec fsm.AuditRecord) (*hizov1.ReceivedValue, error) {
 		r := auditquery.ParseRelease(rec)
 		if r == nil || r.How == auditquery.HowCompare {
 			return nil, nil
@@ -75,7 +78,8 @@ func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.
 		case isLease(r):
 			v.State, v.Remedy, v.Why = leaseValidity(q.Store, r)
 		case r.How == auditquery.HowOpen:
-			v.State, v.Remedy, v.Why = "unknown", "replace", "an encrypted variable works until it is changed where it is checked"
+			v.State, v.Remedy, v.Why = "unknown", "replace",
+				"an encrypted variable works until it is changed where it is checked"
 			if strings.HasPrefix(r.Field, auditquery.DetailIDToken) {
 				v.State, v.Remedy, v.Why = idTokenValidity(r, q.Now)
 			}
@@ -105,7 +109,8 @@ func (q *auditRequest) loginTimeRange(tokens map[string]int64) (since, until int
 		return since, until
 	}
 	times := slices.Collect(maps.Values(tokens))
-	end := slices.Max(times) + (longestLogin + time.Hour).Milliseconds() // the extra hour covers requests that outlive their token
+	// the extra hour covers requests that outlive their token
+	end := slices.Max(times) + (longestLogin + time.Hour).Milliseconds()
 	return max(since, slices.Min(times)), min(cmp.Or(until, end), end)
 }
 
@@ -116,8 +121,11 @@ func (q *auditRequest) tokensWithClaim(req *hizov1.WhatRequest) (map[string]int6
 		return nil, nil
 	}
 	tokens, others := map[string]int64{}, map[string]bool{}
-	logins := fsm.AuditQuery{Principals: []string{req.Principal}, Actions: []string{"login"}, Where: auditquery.Succeeded}
-	for rec, err := range auditquery.FindRecords(q.ctx, q.Store, logins, max(0, req.SinceUnixMs-longestLogin.Milliseconds()), req.UntilUnixMs, 0) {
+	logins := fsm.AuditQuery{
+		Principals: []string{req.Principal}, Actions: []string{"login"}, Where: auditquery.Succeeded,
+	}
+	for rec, err := range auditquery.FindRecords(q.ctx, q.Store, logins,
+		max(0, req.SinceUnixMs-longestLogin.Milliseconds()), req.UntilUnixMs, 0) {
 		if err != nil {
 			return nil, err
 		}
@@ -151,7 +159,10 @@ func (q *auditRequest) markRetired(values []*hizov1.ReceivedValue) error {
 	if len(open) == 0 {
 		return nil
 	}
-	query := fsm.AuditQuery{Resources: slices.Collect(maps.Keys(retired)), Actions: []string{"rotation.retire"}, Where: auditquery.Succeeded}
+	query := fsm.AuditQuery{
+		Resources: slices.Collect(maps.Keys(retired)), Actions: []string{"rotation.retire"},
+		Where: auditquery.Succeeded,
+	}
 	for rec, err := range auditquery.FindRecords(q.ctx, q.Store, query, q.req.GetSinceUnixMs(), 0, 0) {
 		if err != nil {
 			return err
@@ -185,14 +196,16 @@ func versionValidity(store *fsm.Store, r *hizov1.Release, retired []uint32) (sta
 	case slices.Contains(retired, r.Version):
 		return "rotated", "", "fields that the rotation does not change are as before"
 	case slices.ContainsFunc(retired, func(v uint32) bool { return v > r.Version }):
-		return "unknown", "replace", "replaced by hand, and rotated later: that has ended it only if the account stayed the same"
+		return "unknown", "replace",
+			"replaced by hand, and rotated later: that has ended it only if the account stayed the same"
 	}
 	return "unknown", remedy, "replaced or deleted by hand: its server or a newer version may still have the value"
 }
 
 // isLease reports whether a release is that of a lease, directly or through an upstream.
 func isLease(r *hizov1.Release) bool {
-	return r.How == auditquery.HowLease || (r.How == auditquery.HowConnect || r.How == auditquery.HowCheck) && r.Id != ""
+	return r.How == auditquery.HowLease ||
+		(r.How == auditquery.HowConnect || r.How == auditquery.HowCheck) && r.Id != ""
 }
 
 func leaseValidity(store *fsm.Store, r *hizov1.Release) (state, remedy, why string) {

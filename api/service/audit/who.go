@@ -17,7 +17,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Who lists the releases of a secret, of a lease role's credentials, or of a pipeline's sealed values.
+// Who lists the releases of a secret, of a lease role's credentials, or of a pipeline's sealed
+// values.
 func (s *Service) Who(ctx context.Context, asked *hizov1.WhoRequest) (*hizov1.WhoResponse, error) {
 	req := proto.CloneOf(asked)
 	req.Limit, req.Continuation = 0, nil
@@ -29,7 +30,8 @@ func (s *Service) Who(ctx context.Context, asked *hizov1.WhoRequest) (*hizov1.Wh
 	if req.Field != "" { // the response may contain field names
 		detail += ", one field" // not its name, which may be a pasted value
 	}
-	q, err := s.beginRequest(ctx, policy.AuditReleases, detail, req, asked.GetContinuation(), req.Field, req.Principal, strings.Join(req.How, ","))
+	q, err := s.beginRequest(ctx, policy.AuditReleases, detail, req, asked.GetContinuation(), req.Field, req.Principal,
+		strings.Join(req.How, ","))
 	if err == nil && req.Before == 0 {
 		err = q.checkWho(req)
 	}
@@ -48,21 +50,25 @@ func (s *Service) Who(ctx context.Context, asked *hizov1.WhoRequest) (*hizov1.Wh
 		},
 	}
 	stored, out := storedSince(q.Store, of, req.Version), &hizov1.WhoResponse{}
-	out.Releases, out.NextBefore, err = fillResultPage(s.limits, asked.GetLimit(), q.records(query), func(rec fsm.AuditRecord) (*hizov1.Release, error) {
-		r := auditquery.ParseRelease(rec)
-		switch {
-		case r == nil, len(req.How) > 0 && !slices.Contains(req.How, r.How),
-			r.How == auditquery.HowBackup && rec.Time < stored, r.How != auditquery.HowBackup && req.Version != 0 && r.Version == 0:
-			return nil, nil
-		}
-		whole := s.recordToProto(q.Result, rec)
-		r.Resource, r.ClientAddress, r.Reason = req.Resource, whole.ClientAddress, whole.Reason
-		return r, nil
-	})
+	out.Releases, out.NextBefore, err = fillResultPage(s.limits, asked.GetLimit(), q.records(query),
+		func(rec fsm.AuditRecord) (*hizov1.Release, error) {
+			r := auditquery.ParseRelease(rec)
+			switch {
+			case r == nil, len(req.How) > 0 && !slices.Contains(req.How, r.How),
+				r.How == auditquery.HowBackup && rec.Time < stored, r.How != auditquery.HowBackup && req.Version != 0 &&
+					r.Version == 0:
+				return nil, nil
+			}
+			whole := s.recordToProto(q.Result, rec)
+			r.Resource, r.ClientAddress, r.Reason = req.Resource, whole.ClientAddress, whole.Reason
+			return r, nil
+		})
 	if err != nil {
 		return nil, err
 	}
-	if _, err := s.gate.Recheck(ctx, q.Result, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.AuditRead)}}); err != nil {
+	if _, err := s.gate.Recheck(ctx, q.Result, &gate.Call{
+		Subjects: []gate.Subject{gate.OnSystem(policy.AuditRead)},
+	}); err != nil {
 		for _, r := range out.Releases {
 			r.ClientAddress, r.Reason = "", ""
 		}

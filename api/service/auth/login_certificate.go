@@ -16,12 +16,15 @@ import (
 
 // LoginCertificate authenticates the owner of the key in the connection's client certificate. The
 // owner and the expiry come from the state, not from the certificate.
-func (s *Service) LoginCertificate(ctx context.Context, req *hizov1.LoginCertificateRequest) (*hizov1.LoginResponse, error) {
+func (s *Service) LoginCertificate(
+	ctx context.Context, req *hizov1.LoginCertificateRequest,
+) (*hizov1.LoginResponse, error) {
 	ttl, err := request.ParseTTL(req.GetTtlSeconds(), gate.MaxTokenTTL)
 	if err != nil {
 		return nil, err
 	}
-	errNone := apierror.Newf(hizov1.ReasonUnauthenticated, "the connection has no client certificate: connect with one, or log in another way")
+	errNone := apierror.Newf(hizov1.ReasonUnauthenticated,
+		"the connection has no client certificate: connect with one, or log in another way")
 	chain, ok := clientChain(ctx)
 	if !ok {
 		return nil, errNone

@@ -32,7 +32,8 @@ func (s *Service) LoginToken(ctx context.Context, req *hizov1.LoginTokenRequest)
 		return nil, apierror.Invalid("token", "a token has at most %d bytes", issuer.MaxToken)
 	}
 	if e.Token, err = issuer.Parse(req.GetToken()); err != nil {
-		return nil, apierror.Invalid("token", "not a signed JWT: it is cut, of another kind, or has claims that are ambiguous")
+		return nil, apierror.Invalid("token",
+			"not a signed JWT: it is cut, of another kind, or has claims that are ambiguous")
 	}
 	l, err := s.federatedLogin(gate.MethodOIDC, e, req.GetWorkload(), req.GetTtlSeconds())
 	if err != nil {
@@ -60,9 +61,11 @@ func (s *Service) LoginToken(ctx context.Context, req *hizov1.LoginTokenRequest)
 func (s *Service) LoginSPIFFE(ctx context.Context, req *hizov1.LoginSPIFFERequest) (*hizov1.LoginResponse, error) {
 	chain, ok := clientChain(ctx)
 	if !ok {
-		return nil, apierror.Newf(hizov1.ReasonUnauthenticated, "the connection has no client certificate: connect with an X.509-SVID, or log in another way")
+		return nil, apierror.Newf(hizov1.ReasonUnauthenticated,
+			"the connection has no client certificate: connect with an X.509-SVID, or log in another way")
 	}
-	l, err := s.federatedLogin(gate.MethodSPIFFE, &federation.Evidence{Chain: chain}, req.GetWorkload(), req.GetTtlSeconds())
+	l, err := s.federatedLogin(gate.MethodSPIFFE, &federation.Evidence{Chain: chain}, req.GetWorkload(),
+		req.GetTtlSeconds())
 	if err != nil {
 		return nil, err
 	}
@@ -70,7 +73,9 @@ func (s *Service) LoginSPIFFE(ctx context.Context, req *hizov1.LoginSPIFFEReques
 }
 
 // federatedLogin returns a login whose account is determined by an identity provider's claims.
-func (s *Service) federatedLogin(method string, e *federation.Evidence, asked string, seconds int64) (*gate.Login, error) {
+func (s *Service) federatedLogin(
+	method string, e *federation.Evidence, asked string, seconds int64,
+) (*gate.Login, error) {
 	if asked != "" {
 		if _, err := name.Workload(asked); err != nil {
 			return nil, err
@@ -141,7 +146,8 @@ func auditClaims(e *federation.Evidence, p *federation.Proof) map[string]string 
 		}
 	case p != nil && p.Assertion != nil:
 		out["issuer"] = p.Issuer.Name
-		out["claim.iss"], out["claim.sub"] = request.Truncate(p.Assertion.Claims["iss"], request.MaxClaimBytes), request.Truncate(p.Assertion.Claims["sub"], request.MaxClaimBytes)
+		out["claim.iss"], out["claim.sub"] = request.Truncate(p.Assertion.Claims["iss"],
+			request.MaxClaimBytes), request.Truncate(p.Assertion.Claims["sub"], request.MaxClaimBytes)
 	case e.Token != nil:
 		_, iss := e.Token.From()
 		out["unverified.iss"], out["unverified.sub"] = unverifiedText(iss), unverifiedText(e.Token.Subject())

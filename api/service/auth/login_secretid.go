@@ -67,7 +67,9 @@ func (s *Service) LoginWorkload(ctx context.Context, req *hizov1.LoginWorkloadRe
 			return fsm.CodeOK
 		},
 		Body: func(_ *gate.Attempt, token fsm.Token) (fsm.Body, error) {
-			return &fsm.Login{Token: token, SecretID: hash[:], ClientKey: client, ReplaceToken: req.GetReplaceToken()}, nil
+			return &fsm.Login{
+				Token: token, SecretID: hash[:], ClientKey: client, ReplaceToken: req.GetReplaceToken(),
+			}, nil
 		},
 	}
 	if req.GetReplaceToken() {

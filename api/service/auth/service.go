@@ -50,7 +50,8 @@ const clientKeySize = 32
 // clientKey returns the hash of a client key.
 func clientKey(key []byte) ([]byte, error) {
 	if len(key) != clientKeySize {
-		return nil, apierror.Invalid("client_key", "send %d random bytes, the same over all retries of one login", clientKeySize)
+		return nil, apierror.Invalid("client_key", "send %d random bytes, the same over all retries of one login",
+			clientKeySize)
 	}
 	sum := sha256.Sum256(key)
 	return sum[:], nil

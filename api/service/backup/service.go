@@ -44,7 +44,8 @@ func New(c Config) *Service {
 	return &Service{gate: c.Gate, limits: c.Limits, backups: c.Scheduler}
 }
 
-var errNoDestination = apierror.Newf(hizov1.ReasonInvalid, "this node has no backup destination: set backup.directory or backup.s3 in the configuration of every node")
+var errNoDestination = apierror.Newf(hizov1.ReasonInvalid,
+	"this node has no backup destination: set backup.directory or backup.s3 in the configuration of every node")
 
 // CreateBackup creates a backup. One audit record shows who requested it, and a second one that it
 // completed.
@@ -57,12 +58,15 @@ func (s *Service) CreateBackup(ctx context.Context, _ *hizov1.CreateBackupReques
 		return nil, destinationError(err)
 	}
 	return &hizov1.Backup{
-		Name: made.Name, CreatedUnixMs: made.Time, AuditRecords: made.Records, Index: made.Index, Sha256: made.Digest, Destination: s.backups.Destination(),
+		Name: made.Name, CreatedUnixMs: made.Time, AuditRecords: made.Records, Index: made.Index, Sha256: made.Digest,
+		Destination: s.backups.Destination(),
 	}, nil
 }
 
 // ListBackups lists the backups. The data comes from the file headers, and is not verified.
-func (s *Service) ListBackups(ctx context.Context, req *hizov1.ListBackupsRequest) (*hizov1.ListBackupsResponse, error) {
+func (s *Service) ListBackups(
+	ctx context.Context, req *hizov1.ListBackupsRequest,
+) (*hizov1.ListBackupsResponse, error) {
 	if err := s.authorize(ctx, policy.BackupList); err != nil {
 		return nil, err
 	}
@@ -73,16 +77,19 @@ func (s *Service) ListBackups(ctx context.Context, req *hizov1.ListBackupsReques
 	newestFirst := request.SortedAfter(list, req.GetAfter(), func(k scheduler.Stored) string {
 		return fmt.Sprintf("%019d %s", math.MaxInt64-max(k.Header.Created, 0), k.Name)
 	})
-	items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), newestFirst, func(k scheduler.Stored) *hizov1.Backup {
-		b := &hizov1.Backup{
-			Name: k.Name, Size: k.Size, CreatedUnixMs: k.Header.Created, AuditRecords: k.Header.Records, Index: k.Header.Index,
-			Cluster: k.Header.Cluster, OperatorsNeeded: uint32(k.Header.Threshold), Operators: uint32(k.Header.Operators),
-		}
-		if k.Err != nil {
-			b.Problem = k.Err.Error()
-		}
-		return b
-	})
+	items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), newestFirst,
+		func(k scheduler.Stored) *hizov1.Backup {
+			b := &hizov1.Backup{
+				Name: k.Name, Size: k.Size, CreatedUnixMs: k.Header.Created, AuditRecords: k.Header.Records,
+				Index:   k.Header.Index,
+				Cluster: k.Header.Cluster, OperatorsNeeded: uint32(k.Header.Threshold),
+				Operators: uint32(k.Header.Operators),
+			}
+			if k.Err != nil {
+				b.Problem = k.Err.Error()
+			}
+			return b
+		})
 	return &hizov1.ListBackupsResponse{Backups: items, Destination: s.backups.Destination(), Next: next}, nil
 }
 

@@ -33,7 +33,9 @@ const (
 //
 // An approval replaces only the same key holder's earlier one, so nobody can cancel the approvals
 // of others.
-func (s *Service) ApproveAccess(ctx context.Context, req *hizov1.ApproveAccessRequest) (*hizov1.ApproveAccessResponse, error) {
+func (s *Service) ApproveAccess(
+	ctx context.Context, req *hizov1.ApproveAccessRequest,
+) (*hizov1.ApproveAccessResponse, error) {
 	if err := s.gate.LimitCeremony(ctx); err != nil {
 		return nil, err
 	}
@@ -62,7 +64,9 @@ func (s *Service) ApproveAccess(ctx context.Context, req *hizov1.ApproveAccessRe
 			return nil, nil, err
 		}
 		if len(body.Operators) > 0 {
-			e := fsm.Enrollment{Hash: code, Roles: []string{policy.SecurityEngineer}, Expires: a.Now + enrollmentTTL.Milliseconds()}
+			e := fsm.Enrollment{
+				Hash: code, Roles: []string{policy.SecurityEngineer}, Expires: a.Now + enrollmentTTL.Milliseconds(),
+			}
 			if e.MAC, err = a.MAC(e); err != nil {
 				return nil, nil, err
 			}
@@ -70,12 +74,14 @@ func (s *Service) ApproveAccess(ctx context.Context, req *hizov1.ApproveAccessRe
 		}
 		audits := []fsm.Audit{{
 			Action: actionApproveAccess, Resource: "cluster",
-			Detail: fmt.Sprintf("operator=%d code=%s approvals=%d needed=%d", who.Operator, hex.EncodeToString(code[:8]), out.GetHave(), out.GetNeed()),
+			Detail: fmt.Sprintf("operator=%d code=%s approvals=%d needed=%d", who.Operator,
+				hex.EncodeToString(code[:8]), out.GetHave(), out.GetNeed()),
 		}}
 		if out.GetExpiresUnix() > 0 {
 			audits = append(audits, fsm.Audit{
 				Action: actionEnrollAccess, Resource: "cluster",
-				Detail: fmt.Sprintf("%s let a %s in with code %s", gate.FormatOperators(body.Operators), policy.SecurityEngineer, hex.EncodeToString(code[:8])),
+				Detail: fmt.Sprintf("%s let a %s in with code %s", gate.FormatOperators(body.Operators),
+					policy.SecurityEngineer, hex.EncodeToString(code[:8])),
 			})
 		}
 		return body, audits, nil
@@ -103,7 +109,9 @@ func (s *Service) verifyShare(ctx context.Context, text string) (cluster.ShareHo
 
 // addApproval adds an approval to the unexpired ones. If that reaches the threshold, the command
 // lists the approving key holders.
-func addApproval(attempt *gate.Attempt, who cluster.ShareHolder, code []byte, out *hizov1.ApproveAccessResponse) (*fsm.AccessApprove, error) {
+func addApproval(
+	attempt *gate.Attempt, who cluster.ShareHolder, code []byte, out *hizov1.ApproveAccessResponse,
+) (*fsm.AccessApprove, error) {
 	old, ok := attempt.Store.Access()
 	if ok {
 		if err := attempt.VerifyMAC(old, old.MAC, fsm.ObjAccess); err != nil {
@@ -112,11 +120,14 @@ func addApproval(attempt *gate.Attempt, who cluster.ShareHolder, code []byte, ou
 	}
 	body := &fsm.AccessApprove{}
 	for _, a := range old.Approvals {
-		if a.Operator != who.Operator && string(a.Deal) == string(who.Deal) && a.At > attempt.Now-approvalTTL.Milliseconds() {
+		if a.Operator != who.Operator && string(a.Deal) == string(who.Deal) &&
+			a.At > attempt.Now-approvalTTL.Milliseconds() {
 			body.Approvals = append(body.Approvals, a)
 		}
 	}
-	body.Approvals = append(body.Approvals, fsm.AccessApproval{Operator: who.Operator, Deal: who.Deal, Code: code, At: attempt.Now})
+	body.Approvals = append(body.Approvals, fsm.AccessApproval{
+		Operator: who.Operator, Deal: who.Deal, Code: code, At: attempt.Now,
+	})
 	same := func(a fsm.AccessApproval) bool { return string(a.Code) == string(code) }
 	for _, a := range body.Approvals {
 		if same(a) {

@@ -29,7 +29,8 @@ func (s *Service) Attest(ctx context.Context, req *hizov1.AttestRequest) (*hizov
 	}
 	call.Body = func(a *gate.Attempt) (_ fsm.Body, err error) {
 		if out, err = s.verifyAttestation(ctx, a, req); err == nil {
-			call.Detail = fmt.Sprintf("key=%s tpm=%s issuer=%s", out.KeyFingerprint, out.EndorsementKey, out.IssuerFingerprint)
+			call.Detail = fmt.Sprintf("key=%s tpm=%s issuer=%s", out.KeyFingerprint, out.EndorsementKey,
+				out.IssuerFingerprint)
 		}
 		return nil, err
 	}
@@ -39,23 +40,30 @@ func (s *Service) Attest(ctx context.Context, req *hizov1.AttestRequest) (*hizov
 	return out, nil
 }
 
-func (s *Service) verifyAttestation(ctx context.Context, a *gate.Attempt, req *hizov1.AttestRequest) (*hizov1.AttestResponse, error) {
+func (s *Service) verifyAttestation(
+	ctx context.Context, a *gate.Attempt, req *hizov1.AttestRequest,
+) (*hizov1.AttestResponse, error) {
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(req.GetRootsPem()) {
-		return nil, apierror.Invalid("roots_pem", "send the certificates of the TPM makers that you trust, in PEM: `openssl x509 -inform der -in FILE` converts one")
+		return nil, apierror.Invalid("roots_pem",
+			"send the certificates of the TPM makers that you trust, in PEM: `openssl x509 -inform der -in FILE` converts one")
 	}
 	m, ok := a.Store.Member(req.GetNode())
 	if !ok {
-		return nil, apierror.NotFound("node %s has not asked to join: start it with its join token first", req.GetNode())
+		return nil, apierror.NotFound("node %s has not asked to join: start it with its join token first",
+			req.GetNode())
 	}
 	result, err := s.node.Membership().Attest(ctx, m, roots)
 	if err != nil {
-		return nil, apierror.Conflict("%s has not proven that its keys live in a TPM: %v. docs/attestation.md says what to do", m.ID, err)
+		return nil, apierror.Conflict(
+			"%s has not proven that its keys live in a TPM: %v. docs/attestation.md says what to do", m.ID, err)
 	}
 	issuer := sha256.Sum256(result.Issuer.Raw)
 	return &hizov1.AttestResponse{
-		KeyFingerprint: keyFingerprint(m.Key), Manufacturer: result.Manufacturer, Model: result.Model, Version: result.Version,
+		KeyFingerprint: keyFingerprint(m.Key), Manufacturer: result.Manufacturer, Model: result.Model,
+		Version:        result.Version,
 		EndorsementKey: hex.EncodeToString(result.EndorsementKey[:]),
-		Issuer:         result.Issuer.Subject.String(), IssuerFingerprint: hex.EncodeToString(issuer[:]), Verifier: s.node.ID(),
+		Issuer:         result.Issuer.Subject.String(), IssuerFingerprint: hex.EncodeToString(issuer[:]),
+		Verifier: s.node.ID(),
 	}, nil
 }

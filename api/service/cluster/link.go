@@ -23,8 +23,15 @@ func (s *Service) createFirstLink(ctx context.Context) string {
 	code := auth.NewToken(auth.LinkCode)
 	hash := code.Hash()
 	err := s.gate.Ceremony(ctx, func(a *gate.Attempt) (fsm.Body, []fsm.Audit, error) {
-		link, err := account.SignLink(a, fsm.Link{Hash: hash[:], Uses: fsm.LinkPasskey | fsm.LinkAccount, By: "cluster init"})
-		return link, []fsm.Audit{{Action: string(policy.LinkCreate), Resource: "cluster", Detail: account.LinkDetail(*link) + " for the first user, by cluster init"}}, err
+		link, err := account.SignLink(a, fsm.Link{
+			Hash: hash[:], Uses: fsm.LinkPasskey | fsm.LinkAccount, By: "cluster init",
+		})
+		return link, []fsm.Audit{
+			{
+				Action: string(policy.LinkCreate), Resource: "cluster",
+				Detail: account.LinkDetail(*link) + " for the first user, by cluster init",
+			},
+		}, err
 	})
 	if err != nil {
 		s.log.Warn("the first one-time link could not be made", "error", err)
@@ -35,7 +42,9 @@ func (s *Service) createFirstLink(ctx context.Context) string {
 
 // approveLink records a key holder's approval of a link for the only SecurityEngineer. The approval
 // is bound to the user's name.
-func approveLink(a *gate.Attempt, who cluster.ShareHolder, req *hizov1.ApproveAccessRequest, out *hizov1.ApproveAccessResponse) (fsm.Body, []fsm.Audit, error) {
+func approveLink(
+	a *gate.Attempt, who cluster.ShareHolder, req *hizov1.ApproveAccessRequest, out *hizov1.ApproveAccessResponse,
+) (fsm.Body, []fsm.Audit, error) {
 	p, err := request.ParseUser(req.GetLinkFor())
 	if err != nil {
 		return nil, nil, err
@@ -46,9 +55,12 @@ func approveLink(a *gate.Attempt, who cluster.ShareHolder, req *hizov1.ApproveAc
 		return nil, nil, nil
 	}
 	for _, u := range a.Store.Users() {
-		engineer := slices.ContainsFunc(a.Store.Roles(fsm.ObjUser(u.Name)), func(b fsm.RoleBinding) bool { return b.Role == policy.SecurityEngineer })
+		engineer := slices.ContainsFunc(a.Store.Roles(fsm.ObjUser(u.Name)), func(b fsm.RoleBinding) bool {
+			return b.Role == policy.SecurityEngineer
+		})
 		if engineer && !u.Disabled && u.Name != p.Name {
-			return nil, nil, apierror.Conflict("the SecurityEngineer %s can make this link: `hizo user link %s`. If nobody can log in, see `hizo cluster recover-access`", u.Name, p.Name)
+			return nil, nil,
+				apierror.Conflict("the SecurityEngineer %s can make this link: `hizo user link %s`. If nobody can log in, see `hizo cluster recover-access`", u.Name, p.Name)
 		}
 	}
 	approved := sha256.Sum256(slices.Concat([]byte("hizo/link-approval/v1"), hash, []byte(p.Name)))
@@ -58,13 +70,18 @@ func approveLink(a *gate.Attempt, who cluster.ShareHolder, req *hizov1.ApproveAc
 	}
 	audits := []fsm.Audit{{
 		Action: actionApproveAccess, Resource: p.String(),
-		Detail: fmt.Sprintf("operator=%d link=%x approvals=%d needed=%d", who.Operator, hash[:8], out.GetHave(), out.GetNeed()),
+		Detail: fmt.Sprintf("operator=%d link=%x approvals=%d needed=%d", who.Operator, hash[:8], out.GetHave(),
+			out.GetNeed()),
 	}}
 	if len(body.Operators) == 0 {
 		return body, audits, nil
 	}
-	link, err := account.SignLink(a, fsm.Link{Hash: hash, User: p.Name, Uses: fsm.LinkPasskey | fsm.LinkAccount, By: gate.FormatOperators(body.Operators)})
+	link, err := account.SignLink(a, fsm.Link{
+		Hash: hash, User: p.Name, Uses: fsm.LinkPasskey | fsm.LinkAccount, By: gate.FormatOperators(body.Operators),
+	})
 	out.ExpiresUnix = link.Expires / 1000
-	audits = append(audits, fsm.Audit{Action: string(policy.LinkCreate), Resource: p.String(), Detail: account.LinkDetail(*link) + " by " + link.By})
+	audits = append(audits, fsm.Audit{
+		Action: string(policy.LinkCreate), Resource: p.String(), Detail: account.LinkDetail(*link) + " by " + link.By,
+	})
 	return &fsm.LinkApprove{Approvals: body.Approvals, MAC: body.MAC, Link: *link}, audits, err
 }

@@ -29,7 +29,9 @@ const (
 
 // Members lists the members.
 func (s *Service) Members(ctx context.Context, _ *hizov1.MembersRequest) (*hizov1.MembersResponse, error) {
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.ClusterMembers)}}, func(*gate.Result) (*hizov1.MembersResponse, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{
+		Subjects: []gate.Subject{gate.OnSystem(policy.ClusterMembers)},
+	}, func(*gate.Result) (*hizov1.MembersResponse, error) {
 		out := &hizov1.MembersResponse{}
 		if b, _ := s.node.Store().LastBackup(); b.Verified != 0 {
 			out.VerifiedBackupUnix = new(b.Verified / 1000)
@@ -72,14 +74,17 @@ func onNode(action policy.Action, id string) gate.Subject {
 }
 
 // CreateJoinToken creates a token with which the node that has the given key can request to join.
-func (s *Service) CreateJoinToken(ctx context.Context, req *hizov1.JoinTokenRequest) (*hizov1.JoinTokenResponse, error) {
+func (s *Service) CreateJoinToken(
+	ctx context.Context, req *hizov1.JoinTokenRequest,
+) (*hizov1.JoinTokenResponse, error) {
 	if _, err := name.Node(req.GetNode()); err != nil {
 		return nil, err
 	}
 	var fingerprint [32]byte
 	raw, err := hex.DecodeString(req.GetKeyFingerprint())
 	if err != nil || len(raw) != len(fingerprint) {
-		return nil, apierror.Invalid("key_fingerprint", "send the 64 hex digits of the joining node's key: its data directory holds them in the file identity")
+		return nil, apierror.Invalid("key_fingerprint",
+			"send the 64 hex digits of the joining node's key: its data directory holds them in the file identity")
 	}
 	copy(fingerprint[:], raw)
 	ttl, err := request.ParseTTL(req.GetTtlSeconds(), 7*24*time.Hour)
@@ -121,7 +126,8 @@ func (s *Service) Approve(ctx context.Context, req *hizov1.ApproveRequest) (*hiz
 	}
 	want := strings.ToLower(req.GetKeyFingerprint())
 	if raw, err := hex.DecodeString(want); err != nil || len(raw) != sha256.Size {
-		return nil, apierror.Invalid("key_fingerprint", "name the key that is approved by its 64 hex digits: `hizo cluster members` shows it, the node's data directory holds it in the file identity")
+		return nil, apierror.Invalid("key_fingerprint",
+			"name the key that is approved by its 64 hex digits: `hizo cluster members` shows it, the node's data directory holds it in the file identity")
 	}
 	_, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req,
@@ -130,10 +136,13 @@ func (s *Service) Approve(ctx context.Context, req *hizov1.ApproveRequest) (*hiz
 			a.DependOn(fsm.ObjMember(req.GetNode()))
 			m, ok := a.Store.Member(req.GetNode())
 			if !ok {
-				return nil, apierror.NotFound("node %s has not asked to join: start it with its join token first", req.GetNode())
+				return nil, apierror.NotFound("node %s has not asked to join: start it with its join token first",
+					req.GetNode())
 			}
 			if want != keyFingerprint(m.Key) {
-				return nil, apierror.Invalid("key_fingerprint", "the key of %s is %s, not the one given: find out which node this is before approving it", m.ID, keyFingerprint(m.Key))
+				return nil, apierror.Invalid("key_fingerprint",
+					"the key of %s is %s, not the one given: find out which node this is before approving it", m.ID,
+					keyFingerprint(m.Key))
 			}
 			body, err := s.node.Membership().ApproveBody(m.ID, m.Key)
 			return &body, err
@@ -162,7 +171,8 @@ func (s *Service) Quarantine(ctx context.Context, req *hizov1.QuarantineRequest)
 			for _, voter := range s.node.Membership().VoterReadSet() {
 				a.DependOn(voter)
 			}
-			if _, there := a.Store.Member(req.GetNode()); there && !req.GetLift() && s.node.Membership().IsLastTrustedVoter(req.GetNode()) {
+			if _, there := a.Store.Member(req.GetNode()); there && !req.GetLift() &&
+				s.node.Membership().IsLastTrustedVoter(req.GetNode()) {
 				return nil, apierror.Conflict("%s is the only voter that is not quarantined: without it, no client could be served, and nobody could lift the quarantine. "+
 					"`hizo cluster seal` closes the whole cluster at once, until operators unseal it", req.GetNode())
 			}
@@ -277,8 +287,12 @@ func (s *Service) awaitVote(ctx context.Context, id string, voter bool) {
 }
 
 // GetMembership returns the membership settings.
-func (s *Service) GetMembership(ctx context.Context, _ *hizov1.GetMembershipRequest) (*hizov1.MembershipSettings, error) {
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.ClusterMembers)}}, func(res *gate.Result) (*hizov1.MembershipSettings, error) {
+func (s *Service) GetMembership(
+	ctx context.Context, _ *hizov1.GetMembershipRequest,
+) (*hizov1.MembershipSettings, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{
+		Subjects: []gate.Subject{gate.OnSystem(policy.ClusterMembers)},
+	}, func(res *gate.Result) (*hizov1.MembershipSettings, error) {
 		settings, set := res.Store.Membership()
 		if set {
 			if err := res.VerifyMAC(settings, settings.MAC, fsm.ObjMembership); err != nil {
@@ -297,13 +311,18 @@ func (s *Service) membershipToProto(m fsm.Membership, set bool) *hizov1.Membersh
 }
 
 // SetMembership changes the settings that are present in the request.
-func (s *Service) SetMembership(ctx context.Context, req *hizov1.SetMembershipRequest) (*hizov1.MembershipSettings, error) {
-	stabilize, cleanUp := time.Duration(req.GetStabilizeMs())*time.Millisecond, time.Duration(req.GetCleanUpAfterMs())*time.Millisecond
+func (s *Service) SetMembership(
+	ctx context.Context, req *hizov1.SetMembershipRequest,
+) (*hizov1.MembershipSettings, error) {
+	stabilize, cleanUp := time.Duration(req.GetStabilizeMs())*time.Millisecond,
+		time.Duration(req.GetCleanUpAfterMs())*time.Millisecond
 	if req.GetStabilizeMs() < 0 || req.GetStabilizeMs() > maxStabilize.Milliseconds() {
 		return nil, apierror.Invalid("stabilize_ms", "the stabilization time is between 0 and %v", maxStabilize)
 	}
-	if req.GetCleanUpAfterMs() != 0 && (req.GetCleanUpAfterMs() < minCleanUp.Milliseconds() || req.GetCleanUpAfterMs() > maxCleanUp.Milliseconds()) {
-		return nil, apierror.Invalid("clean_up_after_ms", "members are removed after %v at the earliest and a year at the latest, or never (0)", minCleanUp)
+	if req.GetCleanUpAfterMs() != 0 &&
+		(req.GetCleanUpAfterMs() < minCleanUp.Milliseconds() || req.GetCleanUpAfterMs() > maxCleanUp.Milliseconds()) {
+		return nil, apierror.Invalid("clean_up_after_ms",
+			"members are removed after %v at the earliest and a year at the latest, or never (0)", minCleanUp)
 	}
 	t := gate.OnSystem(policy.ClusterConfigure)
 	if req.StabilizeMs != nil {

@@ -96,15 +96,18 @@ func (s *Service) Init(ctx context.Context, req *hizov1.InitRequest) (*hizov1.In
 	if s.node.Initialized() {
 		return nil, cluster.ErrAlreadyInitialized
 	}
-	if s.bootstrapToken == "" || subtle.ConstantTimeCompare([]byte(req.GetBootstrapToken()), []byte(s.bootstrapToken)) != 1 {
-		return nil, apierror.Newf(hizov1.ReasonUnauthenticated, "this is not the token of the node's bootstrap file: read the file on the node that is to be initialized")
+	if s.bootstrapToken == "" ||
+		subtle.ConstantTimeCompare([]byte(req.GetBootstrapToken()), []byte(s.bootstrapToken)) != 1 {
+		return nil, apierror.Newf(hizov1.ReasonUnauthenticated,
+			"this is not the token of the node's bootstrap file: read the file on the node that is to be initialized")
 	}
 	recipients, err := request.ParseOperators(req.GetOperators())
 	if err != nil {
 		return nil, err
 	}
 	if t := req.GetThreshold(); t == 0 || int(t) > len(recipients) {
-		return nil, apierror.Invalid("threshold", "the threshold is between 1 and the number of operators, %d", len(recipients))
+		return nil, apierror.Invalid("threshold", "the threshold is between 1 and the number of operators, %d",
+			len(recipients))
 	}
 	if err := s.limits.CheckText("name", req.GetName()); err != nil {
 		return nil, err
@@ -118,10 +121,12 @@ func (s *Service) Init(ctx context.Context, req *hizov1.InitRequest) (*hizov1.In
 	hash := code.Hash()
 	status := s.node.Status()
 	if req.GetRequireHardware() && status.SealKind == fsm.SealSoftware {
-		return nil, apierror.Invalid("require_hardware", "this node's keys are in a file: configure its TPM or PKCS#11 token, or initialize without demanding hardware")
+		return nil, apierror.Invalid("require_hardware",
+			"this node's keys are in a file: configure its TPM or PKCS#11 token, or initialize without demanding hardware")
 	}
 	result, err := s.node.Init(ctx, cluster.InitRequest{
-		Name: req.GetName(), Operators: len(recipients), Threshold: int(req.GetThreshold()), Recipients: req.GetOperators(),
+		Name: req.GetName(), Operators: len(recipients), Threshold: int(req.GetThreshold()),
+		Recipients:     req.GetOperators(),
 		EnrollmentHash: hash[:], EnrollmentRoles: []string{policy.SecurityEngineer}, EnrollmentTTL: enrollmentTTL,
 		Development: s.development, RequireHardware: req.GetRequireHardware(),
 	})
@@ -157,7 +162,8 @@ func (s *Service) Init(ctx context.Context, req *hizov1.InitRequest) (*hizov1.In
 	if req.GetLink() {
 		out.LinkCode = s.createFirstLink(ctx)
 	}
-	s.log.Info("the cluster was initialized", "cluster", out.ClusterId, "node", status.ID, "operators", len(recipients), "threshold", req.GetThreshold())
+	s.log.Info("the cluster was initialized", "cluster", out.ClusterId, "node", status.ID, "operators", len(recipients),
+		"threshold", req.GetThreshold())
 	return out, nil
 }
 
@@ -166,7 +172,8 @@ func (s *Service) Init(ctx context.Context, req *hizov1.InitRequest) (*hizov1.In
 func (s *Service) Status(ctx context.Context, _ *hizov1.StatusRequest) (*hizov1.StatusResponse, error) {
 	st, progress := s.node.Status(), s.node.Keys().Progress()
 	out := &hizov1.StatusResponse{
-		NodeId: st.ID, ClusterName: st.ClusterName, Initialized: st.Initialized, Sealed: st.Sealed, SealFlag: st.SealedFlag,
+		NodeId: st.ID, ClusterName: st.ClusterName, Initialized: st.Initialized, Sealed: st.Sealed,
+		SealFlag: st.SealedFlag,
 		SealKind: string(st.SealKind), Role: "follower", LeaderId: st.Leader.ID, LeaderAddr: st.Leader.ClientAddr,
 		UnsealHave: uint32(progress.Have), UnsealNeed: uint32(progress.Need),
 		Development: st.Development, Version: s.version,
@@ -191,7 +198,9 @@ func (s *Service) Status(ctx context.Context, _ *hizov1.StatusRequest) (*hizov1.
 	// The leader authorizes and audits the call. A follower describes only itself, so it may check
 	// the token against its local state.
 	if st.IsLeader && !st.Sealed {
-		if _, err := s.gate.Do(ctx, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.ClusterStatus)}}); err != nil {
+		if _, err := s.gate.Do(ctx, &gate.Call{
+			Subjects: []gate.Subject{gate.OnSystem(policy.ClusterStatus)},
+		}); err != nil {
 			return nil, err
 		}
 	} else if !s.gate.IsTokenValid(ctx) {
@@ -201,10 +210,12 @@ func (s *Service) Status(ctx context.Context, _ *hizov1.StatusRequest) (*hizov1.
 	out.ClusterTimeUnixMs, out.Level = s.node.Store().Time(), s.node.Store().Level()
 	out.Warnings = warnings(st)
 	if len(s.node.Store().SinkChanges()) > 0 {
-		out.Warnings = append(out.Warnings, "somebody has proposed to change an audit sink or the retention: see `hizo audit sink list`")
+		out.Warnings = append(out.Warnings,
+			"somebody has proposed to change an audit sink or the retention: see `hizo audit sink list`")
 	}
 	if !st.Development && s.node.Store().SecurityEngineers() == 1 {
-		out.Warnings = append(out.Warnings, "only one SecurityEngineer is enabled: if that person leaves or forgets the password, operators have to let another one in; give somebody else that role too")
+		out.Warnings = append(out.Warnings,
+			"only one SecurityEngineer is enabled: if that person leaves or forgets the password, operators have to let another one in; give somebody else that role too")
 	}
 	return out, nil
 }
@@ -230,13 +241,15 @@ func warnings(st cluster.Status) []string {
 		}
 	}
 	if software > 0 {
-		out = append(out, fmt.Sprintf("%d of %d members keep their keys in files, not in hardware", software, len(st.Members)))
+		out = append(out, fmt.Sprintf("%d of %d members keep their keys in files, not in hardware", software,
+			len(st.Members)))
 	}
 	if waiting > 0 {
 		out = append(out, fmt.Sprintf("%d members wait for `hizo cluster approve`", waiting))
 	}
 	if st.Initialized && st.Deal == 0 {
-		out = append(out, "the nodes hold no shares yet: after a restart, operators have to unseal; shares are dealt once there are three voters")
+		out = append(out,
+			"the nodes hold no shares yet: after a restart, operators have to unseal; shares are dealt once there are three voters")
 	}
 	if voters == 2 {
 		out = append(out, "two voters: if one is lost, so is the quorum; add a third")
@@ -268,7 +281,8 @@ func (s *Service) submitShare(ctx context.Context, text string) (cluster.UnsealP
 	return s.node.Keys().SubmitShare(ctx, text)
 }
 
-// Seal seals the cluster. All nodes drop their keys, and release no shares to each other until operators unseal.
+// Seal seals the cluster. All nodes drop their keys, and release no shares to each other until
+// operators unseal.
 func (s *Service) Seal(ctx context.Context, req *hizov1.SealRequest) (*hizov1.SealResponse, error) {
 	_, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req, Subjects: []gate.Subject{gate.OnSystem(policy.ClusterSeal)},
@@ -283,7 +297,9 @@ func (s *Service) Seal(ctx context.Context, req *hizov1.SealRequest) (*hizov1.Se
 // TransferLeader transfers leadership to another voter. The audit record shows the request, not its
 // outcome. A request is valid only in the term in which it first arrived, so retries take effect
 // once.
-func (s *Service) TransferLeader(ctx context.Context, req *hizov1.TransferLeaderRequest) (*hizov1.TransferLeaderResponse, error) {
+func (s *Service) TransferLeader(
+	ctx context.Context, req *hizov1.TransferLeaderRequest,
+) (*hizov1.TransferLeaderResponse, error) {
 	to := req.GetNode()
 	t := gate.Subject{Action: policy.ClusterTransfer, Resource: policy.System()}
 	if to != "" {
@@ -307,7 +323,8 @@ func (s *Service) TransferLeader(ctx context.Context, req *hizov1.TransferLeader
 		if to == "" && !strings.HasPrefix(first, self) {
 			return s.currentLeader(), nil
 		}
-		return nil, apierror.Newf(hizov1.ReasonRequestReused, "there was an election since this request was first sent, and %s leads now: ask again if another node shall lead", s.node.ID())
+		return nil, apierror.Newf(hizov1.ReasonRequestReused,
+			"there was an election since this request was first sent, and %s leads now: ask again if another node shall lead", s.node.ID())
 	}
 	if err := s.node.TransferLeadership(ctx, to); err != nil {
 		return nil, apierror.WithObject(err, "node "+to)
@@ -317,7 +334,9 @@ func (s *Service) TransferLeader(ctx context.Context, req *hizov1.TransferLeader
 
 // CorrectTime resets cluster time to the voters' clocks. Tokens that have expired in the meantime
 // stay expired.
-func (s *Service) CorrectTime(ctx context.Context, req *hizov1.CorrectTimeRequest) (*hizov1.CorrectTimeResponse, error) {
+func (s *Service) CorrectTime(
+	ctx context.Context, req *hizov1.CorrectTimeRequest,
+) (*hizov1.CorrectTimeResponse, error) {
 	if err := s.limits.CheckText("reason", req.GetReason()); err != nil {
 		return nil, err
 	}

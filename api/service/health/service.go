@@ -79,7 +79,9 @@ func (s *Service) check(service string) (grpc_health_v1.HealthCheckResponse_Serv
 }
 
 // Check implements the health service.
-func (s *Service) Check(_ context.Context, req *grpc_health_v1.HealthCheckRequest) (*grpc_health_v1.HealthCheckResponse, error) {
+func (s *Service) Check(
+	_ context.Context, req *grpc_health_v1.HealthCheckRequest,
+) (*grpc_health_v1.HealthCheckResponse, error) {
 	st, known := s.check(req.GetService())
 	if !known {
 		return nil, status.Error(codes.NotFound, "unknown service")
@@ -89,7 +91,9 @@ func (s *Service) Check(_ context.Context, req *grpc_health_v1.HealthCheckReques
 
 // Watch implements the health service. It polls four times a second, because sealing and leadership
 // loss have no notification.
-func (s *Service) Watch(req *grpc_health_v1.HealthCheckRequest, stream grpc.ServerStreamingServer[grpc_health_v1.HealthCheckResponse]) error {
+func (s *Service) Watch(
+	req *grpc_health_v1.HealthCheckRequest, stream grpc.ServerStreamingServer[grpc_health_v1.HealthCheckResponse],
+) error {
 	if _, known := s.check(req.GetService()); !known {
 		return status.Error(codes.NotFound, "unknown service")
 	}

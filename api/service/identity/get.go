@@ -52,15 +52,20 @@ func (s *Service) Get(ctx context.Context, req *hizov1.GetIdentityRequest) (*hiz
 		}
 		consumers := res.Store.ConsumersOf(p.String(), maxListItems+1)
 		out.More = max(len(consumers), len(out.Credentials), len(out.Policies), len(out.Pipelines)) > maxListItems
-		out.Credentials, out.Policies, out.Pipelines = truncateList(out.Credentials), truncateList(out.Policies), truncateList(out.Pipelines)
+		out.Credentials, out.Policies, out.Pipelines = truncateList(out.Credentials), truncateList(out.Policies),
+			truncateList(out.Pipelines)
 		for _, c := range truncateList(consumers) {
-			if may, _ := a.Allows(gate.Subject{Action: policy.ConsumerList, Resource: policy.Vault(c.Vault), Name: c.Vault}); may {
+			if may, _ := a.Allows(gate.Subject{
+				Action: policy.ConsumerList, Resource: policy.Vault(c.Vault), Name: c.Vault,
+			}); may {
 				out.Consumers = append(out.Consumers, &hizov1.GetIdentityResponse_Consumer{
 					Id: c.ID, Secret: c.Vault + "/" + c.Path, Version: c.Version, SeenUnix: c.Seen / 1000,
 				})
 			}
 		}
-		logins := fsm.AuditQuery{Principals: []string{p.String()}, Actions: []string{"login"}, Where: auditquery.Succeeded}
+		logins := fsm.AuditQuery{
+			Principals: []string{p.String()}, Actions: []string{"login"}, Where: auditquery.Succeeded,
+		}
 		for rec, err := range auditquery.FindRecords(ctx, res.Store, logins, 0, 0, 0) {
 			out.LastLoginUnix = rec.Time / 1000
 			return out, err
@@ -74,7 +79,9 @@ func truncateList[T any](list []T) []T { return list[:min(len(list), maxListItem
 // credentialsOf lists a principal's valid certificates, secret ids and tokens.
 func credentialsOf(res *gate.Result, p name.Principal) (out []*hizov1.GetIdentityResponse_Credential) {
 	add := func(kind, detail string, expires int64) {
-		out = append(out, &hizov1.GetIdentityResponse_Credential{Kind: kind, Detail: detail, ExpiresUnix: expires / 1000})
+		out = append(out, &hizov1.GetIdentityResponse_Credential{
+			Kind: kind, Detail: detail, ExpiresUnix: expires / 1000,
+		})
 	}
 	for _, c := range res.Store.Certificates() {
 		if c.Principal == p.String() && c.Expires > res.Now {
@@ -82,7 +89,8 @@ func credentialsOf(res *gate.Result, p name.Principal) (out []*hizov1.GetIdentit
 		}
 	}
 	for _, id := range res.Store.SecretIDs() {
-		if left := max(id.Uses, 1) - id.Logins; fsm.ObjWorkload(id.Workload) == p.String() && id.Expires > res.Now && !id.Used && left > 0 {
+		if left := max(id.Uses, 1) - id.Logins; fsm.ObjWorkload(id.Workload) == p.String() && id.Expires > res.Now &&
+			!id.Used && left > 0 {
 			add(grantSecretID, "logins left: "+strconv.Itoa(int(left)), id.Expires)
 		}
 	}

@@ -80,7 +80,8 @@ func (l *grants) addCredentials() {
 		object, until, allows := fsm.ObjSecretID(id.Hash), id.Expires, "workload/"+id.Workload+" logs in once"
 		if id.Used {
 			token, _ := l.store.Token(id.UsedToken)
-			until, allows = max(token.Expires, l.store.LeasesUntil(id.UsedToken), id.RetryUntil()), "workload/"+id.Workload+" has logged in"
+			until, allows = max(token.Expires, l.store.LeasesUntil(id.UsedToken),
+				id.RetryUntil()), "workload/"+id.Workload+" has logged in"
 		}
 		if id.Uses != 0 {
 			allows = fmt.Sprintf("workload/%s logs in: %d of %d times so far", id.Workload, id.Logins, id.Uses)
@@ -90,21 +91,24 @@ func (l *grants) addCredentials() {
 		}
 		if until > l.now {
 			l.add(l.store.Origin(object).By, &hizov1.Grant{
-				Name: grantName(grantSecretID, id.Hash), Allows: allows, ExpiresUnix: until / 1000, UsedUnix: l.lastUsed(object),
+				Name: grantName(grantSecretID, id.Hash), Allows: allows, ExpiresUnix: until / 1000,
+				UsedUnix: l.lastUsed(object),
 			})
 		}
 	}
 	for _, c := range l.store.Certificates() {
 		if object := fsm.ObjCertificate(c.Key); c.Expires > l.now && c.Principal != l.person { // the user's own certificates are revoked with the user
 			l.add(l.store.Origin(object).By, &hizov1.Grant{
-				Name: grantName(grantCertificate, c.Key), Allows: c.Principal + " logs in", ExpiresUnix: c.Expires / 1000, UsedUnix: l.lastUsed(object),
+				Name: grantName(grantCertificate, c.Key), Allows: c.Principal + " logs in",
+				ExpiresUnix: c.Expires / 1000, UsedUnix: l.lastUsed(object),
 			})
 		}
 	}
 	for _, j := range l.store.JoinTokens() {
 		if !j.Used && j.Expires > l.now {
 			l.add(l.store.Origin(fsm.ObjJoinToken(j.Hash)).By, &hizov1.Grant{
-				Name: grantName(grantJoinToken, j.Hash), Allows: "node/" + j.Node + " asks to join", ExpiresUnix: j.Expires / 1000,
+				Name: grantName(grantJoinToken, j.Hash), Allows: "node/" + j.Node + " asks to join",
+				ExpiresUnix: j.Expires / 1000,
 			})
 		}
 	}
@@ -117,7 +121,8 @@ func (l *grants) addPasswords() {
 		object := fsm.ObjUser(u.Name)
 		if object != l.person && len(u.Password) > 0 {
 			l.add(l.store.Origin(object).By, &hizov1.Grant{
-				Name: grantPassword + "/" + u.Name, Allows: object + " logs in with a password that somebody else set", UsedUnix: l.lastUsed(object),
+				Name: grantPassword + "/" + u.Name, Allows: object + " logs in with a password that somebody else set",
+				UsedUnix: l.lastUsed(object),
 			})
 		}
 	}
@@ -129,7 +134,8 @@ func (l *grants) addAccounts() {
 	for user, a := range l.store.SSOAccountsAfter("") {
 		if object := fsm.ObjUser(user); object != l.person {
 			l.add(a.By, &hizov1.Grant{
-				Name: grantAccount + "/" + user, Allows: fmt.Sprintf("the account %q logs in as %s", a.Subject, object), UsedUnix: l.lastUsed(fsm.ObjSSOAccount(user)),
+				Name: grantAccount + "/" + user, Allows: fmt.Sprintf("the account %q logs in as %s", a.Subject, object),
+				UsedUnix: l.lastUsed(fsm.ObjSSOAccount(user)),
 			})
 		}
 	}
@@ -143,7 +149,8 @@ func (l *grants) addPasskeys() {
 		for _, k := range have.Keys {
 			if object := fsm.ObjUser(u.Name); object != l.person {
 				l.add(k.LinkBy, &hizov1.Grant{
-					Name: grantPasskey + "/" + u.Name + "/" + passkey.ID(k.Key), Allows: "signs the reveals and changes of " + object + " in the web UI",
+					Name:   grantPasskey + "/" + u.Name + "/" + passkey.ID(k.Key),
+					Allows: "signs the reveals and changes of " + object + " in the web UI",
 				})
 			}
 		}
@@ -157,17 +164,23 @@ func (l *grants) addRules() error {
 		at := l.lastUsed(fsm.ObjClaimBinding(b.Name))
 		used[b.Issuer] = max(used[b.Issuer], at)
 		l.add(b.By, &hizov1.Grant{
-			Name: grantBinding + "/" + b.Name, Allows: "machines of issuer/" + b.Issuer + " log in as workload/" + b.Workload, UsedUnix: at,
+			Name: grantBinding + "/" + b.Name, Allows: "machines of issuer/" + b.Issuer + " log in as workload/" +
+				b.Workload, UsedUnix: at,
 		})
 	}
 	for _, i := range l.store.Issuers() {
-		l.add(i.By, &hizov1.Grant{Name: grantIssuer + "/" + i.Name, Allows: "its signatures say which machine is which", UsedUnix: used[i.Name]})
+		l.add(i.By, &hizov1.Grant{
+			Name: grantIssuer + "/" + i.Name, Allows: "its signatures say which machine is which",
+			UsedUnix: used[i.Name],
+		})
 	}
 	wanted := make(map[string]*hizov1.Grant)
 	for _, p := range l.store.Policies() {
 		permits, _, err := policy.Permits(policy.Source{Name: p.Name, Text: p.Text})
 		if p.By == l.person && (permits || err != nil) {
-			wanted[p.Name] = &hizov1.Grant{Name: grantPolicy + "/" + p.Name, Allows: "permits what `hizo policy show " + p.Name + "` shows"}
+			wanted[p.Name] = &hizov1.Grant{
+				Name: grantPolicy + "/" + p.Name, Allows: "permits what `hizo policy show " + p.Name + "` shows",
+			}
 			l.add(p.By, wanted[p.Name])
 		}
 	}
@@ -204,7 +217,9 @@ func credentialRevocation(kind string, hash []byte) (string, *fsm.CredentialRevo
 }
 
 // RevokeGrant revokes one of a user's grants, and the tokens that were issued through it.
-func (s *Service) RevokeGrant(ctx context.Context, req *hizov1.RevokeGrantRequest) (*hizov1.RevokeGrantResponse, error) {
+func (s *Service) RevokeGrant(
+	ctx context.Context, req *hizov1.RevokeGrantRequest,
+) (*hizov1.RevokeGrantResponse, error) {
 	maker, err := request.ParseUser(req.GetUser())
 	if err != nil {
 		return nil, err
@@ -250,7 +265,8 @@ func (s *Service) RevokeGrant(ctx context.Context, req *hizov1.RevokeGrantReques
 		call.Subjects = []gate.Subject{gate.OnIdentity(policy.PasswordSet, p)}
 		call.Body = func(attempt *gate.Attempt) (fsm.Body, error) {
 			if attempt.Caller.Principal == p {
-				return nil, apierror.Conflict("%s is your own: change it with `hizo user password %s`", req.GetGrant(), p.Name)
+				return nil, apierror.Conflict("%s is your own: change it with `hizo user password %s`",
+					req.GetGrant(), p.Name)
 			}
 			body, err := s.passwordBody(ctx, attempt, p, s.passwords.Prepare(ctx, nil), nil)
 			if by := attempt.Store.Origin(p.String()).By; by != "" && by != maker.String() {
@@ -266,9 +282,14 @@ func (s *Service) RevokeGrant(ctx context.Context, req *hizov1.RevokeGrantReques
 		call.Subjects = request.OnSSOAccount(p)
 		call.Body = func(attempt *gate.Attempt) (fsm.Body, error) {
 			if attempt.Caller.Principal == p {
-				return nil, apierror.Conflict("%s is your own: if it is the wrong one, end it with `hizo auth sso unbind %s`", req.GetGrant(), p.Name)
+				return nil, apierror.Conflict(
+					"%s is your own: if it is the wrong one, end it with `hizo auth sso unbind %s`",
+					req.GetGrant(), p.Name)
 			}
-			return rule(attempt, fsm.ObjSSOAccount(p.Name), func() string { a, _ := attempt.Store.SSOAccount(p.Name); return a.By }, &fsm.SSOUnbind{User: p.Name})
+			return rule(attempt, fsm.ObjSSOAccount(p.Name), func() string {
+				a, _ := attempt.Store.SSOAccount(p.Name)
+				return a.By
+			}, &fsm.SSOUnbind{User: p.Name})
 		}
 	case grantPasskey:
 		owner, key, _ := strings.Cut(id, "/")
@@ -279,9 +300,12 @@ func (s *Service) RevokeGrant(ctx context.Context, req *hizov1.RevokeGrantReques
 		call.Subjects = []gate.Subject{gate.OnIdentity(policy.PasskeyRevoke, p)}
 		call.Body = func(attempt *gate.Attempt) (fsm.Body, error) {
 			if attempt.Caller.Principal == p {
-				return nil, apierror.Conflict("this passkey is your own: if you did not add it, end it with `hizo user passkey revoke ID`")
+				return nil, apierror.Conflict(
+					"this passkey is your own: if you did not add it, end it with `hizo user passkey revoke ID`")
 			}
-			return account.RemovePasskey(attempt, call, p.Name, none, func(k fsm.Passkey) bool { return passkey.ID(k.Key) == key && k.LinkBy == maker.String() })
+			return account.RemovePasskey(attempt, call, p.Name, none, func(k fsm.Passkey) bool {
+				return passkey.ID(k.Key) == key && k.LinkBy == maker.String()
+			})
 		}
 	case grantBinding:
 		if _, err := name.Binding(id); err != nil {
@@ -289,7 +313,10 @@ func (s *Service) RevokeGrant(ctx context.Context, req *hizov1.RevokeGrantReques
 		}
 		call.Subjects = []gate.Subject{request.OnBinding(policy.BindingDelete, id)}
 		call.Body = func(attempt *gate.Attempt) (fsm.Body, error) {
-			return rule(attempt, fsm.ObjClaimBinding(id), func() string { b, _ := attempt.Store.ClaimBinding(id); return b.By }, &fsm.ClaimBindingDelete{Name: id})
+			return rule(attempt, fsm.ObjClaimBinding(id), func() string {
+				b, _ := attempt.Store.ClaimBinding(id)
+				return b.By
+			}, &fsm.ClaimBindingDelete{Name: id})
 		}
 	case grantIssuer:
 		if _, err := name.Issuer(id); err != nil {
@@ -297,7 +324,10 @@ func (s *Service) RevokeGrant(ctx context.Context, req *hizov1.RevokeGrantReques
 		}
 		call.Subjects = []gate.Subject{request.OnIssuer(policy.IssuerDelete, id)}
 		call.Body = func(attempt *gate.Attempt) (fsm.Body, error) {
-			return rule(attempt, fsm.ObjIssuer(id), func() string { i, _ := attempt.Store.Issuer(id); return i.By }, &fsm.IssuerDelete{Name: id})
+			return rule(attempt, fsm.ObjIssuer(id), func() string {
+				i, _ := attempt.Store.Issuer(id)
+				return i.By
+			}, &fsm.IssuerDelete{Name: id})
 		}
 	case grantPolicy:
 		if _, err := name.Policy(id); err != nil {
@@ -306,7 +336,10 @@ func (s *Service) RevokeGrant(ctx context.Context, req *hizov1.RevokeGrantReques
 		call.Subjects = []gate.Subject{request.OnPolicy(policy.PolicyDelete, id)}
 		call.Body = func(attempt *gate.Attempt) (fsm.Body, error) {
 			var p fsm.Policy
-			body, err := rule(attempt, fsm.ObjPolicy(id), func() string { p, _ = attempt.Store.Policy(id); return p.By }, &fsm.PolicyDelete{Name: id})
+			body, err := rule(attempt, fsm.ObjPolicy(id), func() string {
+				p, _ = attempt.Store.Policy(id)
+				return p.By
+			}, &fsm.PolicyDelete{Name: id})
 			if err != nil {
 				return nil, err
 			}

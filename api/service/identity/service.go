@@ -100,21 +100,31 @@ func identityToProto(store *fsm.Store, p name.Principal) *hizov1.Identity {
 }
 
 // ListUsers lists the users.
-func (s *Service) ListUsers(ctx context.Context, req *hizov1.ListIdentitiesRequest) (*hizov1.ListIdentitiesResponse, error) {
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.UserList)}}, func(res *gate.Result) (*hizov1.ListIdentitiesResponse, error) {
-		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), res.Store.UsersAfter(req.GetAfter()), func(u fsm.User) *hizov1.Identity {
-			return identityToProto(res.Store, name.Principal{Kind: name.KindUser, Name: u.Name})
-		})
+func (s *Service) ListUsers(
+	ctx context.Context, req *hizov1.ListIdentitiesRequest,
+) (*hizov1.ListIdentitiesResponse, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{
+		Subjects: []gate.Subject{gate.OnSystem(policy.UserList)},
+	}, func(res *gate.Result) (*hizov1.ListIdentitiesResponse, error) {
+		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), res.Store.UsersAfter(req.GetAfter()),
+			func(u fsm.User) *hizov1.Identity {
+				return identityToProto(res.Store, name.Principal{Kind: name.KindUser, Name: u.Name})
+			})
 		return &hizov1.ListIdentitiesResponse{Identities: items, Next: next}, nil
 	})
 }
 
 // ListWorkloads lists the workloads.
-func (s *Service) ListWorkloads(ctx context.Context, req *hizov1.ListIdentitiesRequest) (*hizov1.ListIdentitiesResponse, error) {
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.WorkloadList)}}, func(res *gate.Result) (*hizov1.ListIdentitiesResponse, error) {
-		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), res.Store.WorkloadsAfter(req.GetAfter()), func(w fsm.Workload) *hizov1.Identity {
-			return identityToProto(res.Store, name.Principal{Kind: name.KindWorkload, Name: w.Name})
-		})
+func (s *Service) ListWorkloads(
+	ctx context.Context, req *hizov1.ListIdentitiesRequest,
+) (*hizov1.ListIdentitiesResponse, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{
+		Subjects: []gate.Subject{gate.OnSystem(policy.WorkloadList)},
+	}, func(res *gate.Result) (*hizov1.ListIdentitiesResponse, error) {
+		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), res.Store.WorkloadsAfter(req.GetAfter()),
+			func(w fsm.Workload) *hizov1.Identity {
+				return identityToProto(res.Store, name.Principal{Kind: name.KindWorkload, Name: w.Name})
+			})
 		return &hizov1.ListIdentitiesResponse{Identities: items, Next: next}, nil
 	})
 }
@@ -216,7 +226,9 @@ func (s *Service) SetPassword(ctx context.Context, req *hizov1.SetPasswordReques
 
 // passwordBody returns the command that changes a password. For the caller's own password it
 // verifies the current one.
-func (s *Service) passwordBody(ctx context.Context, a *gate.Attempt, p name.Principal, password *account.NewPassword, current *currentPassword) (fsm.Body, error) {
+func (s *Service) passwordBody(
+	ctx context.Context, a *gate.Attempt, p name.Principal, password *account.NewPassword, current *currentPassword,
+) (fsm.Body, error) {
 	a.DependOn(fsm.ObjUser(p.Name))
 	body := &fsm.UserPut{Update: true, RevokeTokens: true}
 	u, ok := a.Store.User(p.Name)
@@ -304,18 +316,24 @@ func (s *Service) RevokeRole(ctx context.Context, req *hizov1.RoleRequest) (*hiz
 	})
 }
 
-func (s *Service) changeRole(ctx context.Context, action policy.Action, req *hizov1.RoleRequest, body func(*gate.Attempt, string) (fsm.Body, error)) (*hizov1.RoleResponse, error) {
+func (s *Service) changeRole(
+	ctx context.Context, action policy.Action, req *hizov1.RoleRequest,
+	body func(*gate.Attempt, string) (fsm.Body, error),
+) (*hizov1.RoleResponse, error) {
 	p, err := parsePrincipal(req.GetName())
 	if err != nil {
 		return nil, err
 	}
 	if !policy.IsRole(req.GetRole()) {
-		return nil, apierror.Invalid("role", "there is no such role; the roles are %s", strings.Join(policy.Roles(), ", "))
+		return nil, apierror.Invalid("role", "there is no such role; the roles are %s",
+			strings.Join(policy.Roles(), ", "))
 	}
 	if !policy.CanHold(p.Kind) {
 		return nil, apierror.Invalid("name", "only users hold roles: grant a workload its references by a policy")
 	}
-	t := gate.Subject{Action: action, Resource: policy.Role(req.GetRole()), Name: p.String(), Detail: "role " + req.GetRole()}
+	t := gate.Subject{
+		Action: action, Resource: policy.Role(req.GetRole()), Name: p.String(), Detail: "role " + req.GetRole(),
+	}
 	call := &gate.Call{
 		Mutation: req, Subjects: []gate.Subject{t},
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
@@ -341,11 +359,18 @@ func (s *Service) changeRole(ctx context.Context, action policy.Action, req *hiz
 
 // ListRoles lists who holds which role.
 func (s *Service) ListRoles(ctx context.Context, req *hizov1.ListRolesRequest) (*hizov1.ListRolesResponse, error) {
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.RoleList)}}, func(res *gate.Result) (*hizov1.ListRolesResponse, error) {
-		bindings := request.SortedAfter(res.Store.Bindings(), req.GetAfter(), func(b fsm.RoleBinding) string { return b.Role + " " + b.Principal })
-		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), bindings, func(b fsm.RoleBinding) *hizov1.ListRolesResponse_Binding {
-			return &hizov1.ListRolesResponse_Binding{Role: b.Role, Principal: b.Principal, By: b.By, CreatedUnix: b.Created / 1000}
+	return gate.Read(ctx, s.gate, &gate.Call{
+		Subjects: []gate.Subject{gate.OnSystem(policy.RoleList)},
+	}, func(res *gate.Result) (*hizov1.ListRolesResponse, error) {
+		bindings := request.SortedAfter(res.Store.Bindings(), req.GetAfter(), func(b fsm.RoleBinding) string {
+			return b.Role + " " + b.Principal
 		})
+		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), bindings,
+			func(b fsm.RoleBinding) *hizov1.ListRolesResponse_Binding {
+				return &hizov1.ListRolesResponse_Binding{
+					Role: b.Role, Principal: b.Principal, By: b.By, CreatedUnix: b.Created / 1000,
+				}
+			})
 		return &hizov1.ListRolesResponse{Bindings: items, Next: next}, nil
 	})
 }
@@ -376,7 +401,9 @@ func (s *Service) CreateWorkload(ctx context.Context, req *hizov1.CreateWorkload
 // CreateSecretID creates a secret id, which is single-use by default. Only its hash is stored. It
 // is derived from the request id and the keyring's MAC key, so a retry returns the same one, even
 // from another leader.
-func (s *Service) CreateSecretID(ctx context.Context, req *hizov1.CreateSecretIDRequest) (*hizov1.CreateSecretIDResponse, error) {
+func (s *Service) CreateSecretID(
+	ctx context.Context, req *hizov1.CreateSecretIDRequest,
+) (*hizov1.CreateSecretIDResponse, error) {
 	p, err := request.ParseWorkload(req.GetWorkload())
 	if err != nil {
 		return nil, err
@@ -431,13 +458,16 @@ const maxCertificateTTL = 365 * 24 * time.Hour
 
 // IssueCertificate signs a client certificate. The key can be used to log in once the command has
 // committed.
-func (s *Service) IssueCertificate(ctx context.Context, req *hizov1.IssueCertificateRequest) (*hizov1.IssueCertificateResponse, error) {
+func (s *Service) IssueCertificate(
+	ctx context.Context, req *hizov1.IssueCertificateRequest,
+) (*hizov1.IssueCertificateResponse, error) {
 	p, err := name.ParsePrincipal(req.GetPrincipal())
 	if err != nil {
 		return nil, err
 	}
 	if p.Kind == name.KindNode {
-		return nil, apierror.Invalid("principal", "nodes get their certificates by themselves: name a user or a workload")
+		return nil, apierror.Invalid("principal",
+			"nodes get their certificates by themselves: name a user or a workload")
 	}
 	seconds := req.GetTtlSeconds()
 	if seconds == 0 {
@@ -448,7 +478,8 @@ func (s *Service) IssueCertificate(ctx context.Context, req *hizov1.IssueCertifi
 		return nil, err
 	}
 	if len(req.GetCsr()) > 8<<10 {
-		return nil, apierror.Invalid("csr", "the certificate request has more than 8 KiB: send a PKCS#10 request in DER")
+		return nil, apierror.Invalid("csr",
+			"the certificate request has more than 8 KiB: send a PKCS#10 request in DER")
 	}
 	var chain []byte
 	call := &gate.Call{
@@ -472,7 +503,9 @@ func (s *Service) IssueCertificate(ctx context.Context, req *hizov1.IssueCertifi
 
 // RevokeTokens revokes all tokens, client certificates and secret ids of a principal. A user can
 // still log in with a password, and a workload through its identity provider.
-func (s *Service) RevokeTokens(ctx context.Context, req *hizov1.RevokeTokensRequest) (*hizov1.RevokeTokensResponse, error) {
+func (s *Service) RevokeTokens(
+	ctx context.Context, req *hizov1.RevokeTokensRequest,
+) (*hizov1.RevokeTokensResponse, error) {
 	p, err := parsePrincipal(req.GetPrincipal())
 	if err != nil {
 		return nil, err

@@ -23,7 +23,8 @@ func (s *Service) Stop(ctx context.Context, req *hizov1.StopIdentityRequest) (*h
 		return nil, err
 	}
 	if len(req.GetRotate()) > hizov1.MaxStopRotations {
-		return nil, apierror.Invalid("rotate", "name at most %d secrets, and the others in a further request", hizov1.MaxStopRotations)
+		return nil, apierror.Invalid("rotate", "name at most %d secrets, and the others in a further request",
+			hizov1.MaxStopRotations)
 	}
 	subjects := []gate.Subject{gate.OnIdentity(policy.UserDisable, p)}
 	subjects[0].Detail = "disable"

@@ -29,14 +29,18 @@ func loadProvider(res *gate.Result) (*hizov1.IDProvider, error) {
 	discovery, jwks, err := idtoken.Documents(p)
 	out := &hizov1.IDProvider{Url: p.URL, Publisher: p.Publisher, Discovery: string(discovery), Jwks: string(jwks)}
 	for i, k := range p.Keys {
-		out.Keys = append(out.Keys, &hizov1.IDProvider_Key{Id: k.ID, State: idtoken.Keys(p.Keys).State(i, res.Now), SignsFromUnix: k.SignsFrom / 1000})
+		out.Keys = append(out.Keys, &hizov1.IDProvider_Key{
+			Id: k.ID, State: idtoken.Keys(p.Keys).State(i, res.Now), SignsFromUnix: k.SignsFrom / 1000,
+		})
 	}
 	return out, err
 }
 
 // updateProvider replaces the provider with an edited copy. If there is none and create is true,
 // edit receives an empty one.
-func (s *Service) updateProvider(ctx context.Context, c *gate.Call, create bool, edit func(*gate.Attempt, *fsm.IDProvider) error) (*hizov1.IDProvider, error) {
+func (s *Service) updateProvider(
+	ctx context.Context, c *gate.Call, create bool, edit func(*gate.Attempt, *fsm.IDProvider) error,
+) (*hizov1.IDProvider, error) {
 	c.Body = func(a *gate.Attempt) (fsm.Body, error) {
 		a.DependOn(fsm.ObjIDProvider)
 		p, err := grant.LoadIDProvider(a.View)
@@ -68,8 +72,10 @@ func addIDKey(a *gate.Attempt, p *fsm.IDProvider) error {
 func (s *Service) PutIDProvider(ctx context.Context, req *hizov1.PutIDProviderRequest) (*hizov1.IDProvider, error) {
 	iss := req.GetUrl()
 	u, err := url.Parse(iss)
-	if err != nil || len(iss) > issuer.MaxURL || u.Hostname() == "" || iss != "https://"+u.Host+strings.TrimRight(u.EscapedPath(), "/") {
-		return nil, apierror.Invalid("url", "write the URL as https://HOST or https://HOST/PATH, without a slash at the end")
+	if err != nil || len(iss) > issuer.MaxURL || u.Hostname() == "" ||
+		iss != "https://"+u.Host+strings.TrimRight(u.EscapedPath(), "/") {
+		return nil, apierror.Invalid("url",
+			"write the URL as https://HOST or https://HOST/PATH, without a slash at the end")
 	}
 	detail, publisher := iss, ""
 	if req.GetPublisher() != "" {
@@ -80,7 +86,9 @@ func (s *Service) PutIDProvider(ctx context.Context, req *hizov1.PutIDProviderRe
 		publisher = w.String()
 		detail += ", published by " + publisher
 	}
-	return s.updateProvider(ctx, &gate.Call{Mutation: req, Subjects: onIDProvider(policy.IssuerPut, detail)}, true, func(a *gate.Attempt, p *fsm.IDProvider) error {
+	return s.updateProvider(ctx, &gate.Call{
+		Mutation: req, Subjects: onIDProvider(policy.IssuerPut, detail),
+	}, true, func(a *gate.Attempt, p *fsm.IDProvider) error {
 		switch p.Publisher = publisher; p.URL {
 		case iss:
 			return nil
@@ -88,7 +96,9 @@ func (s *Service) PutIDProvider(ctx context.Context, req *hizov1.PutIDProviderRe
 			p.URL = iss
 			return addIDKey(a, p)
 		}
-		return apierror.Newf(hizov1.ReasonExists, "verifiers know this cluster as %s: to begin again with another URL, run `hizo auth id-token delete`", p.URL)
+		return apierror.Newf(hizov1.ReasonExists,
+			"verifiers know this cluster as %s: to begin again with another URL, run `hizo auth id-token delete`",
+			p.URL)
 	})
 }
 
@@ -98,7 +108,9 @@ func (s *Service) GetIDProvider(ctx context.Context, _ *hizov1.GetIDProviderRequ
 }
 
 // DeleteIDProvider disables ID tokens.
-func (s *Service) DeleteIDProvider(ctx context.Context, req *hizov1.DeleteIDProviderRequest) (*hizov1.DeleteIDProviderResponse, error) {
+func (s *Service) DeleteIDProvider(
+	ctx context.Context, req *hizov1.DeleteIDProviderRequest,
+) (*hizov1.DeleteIDProviderResponse, error) {
 	_, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req, Subjects: onIDProvider(policy.IssuerDelete, ""), Object: "ID token provider",
 		Body: func(*gate.Attempt) (fsm.Body, error) { return &fsm.IDProviderDelete{}, nil },
@@ -112,7 +124,9 @@ func (s *Service) RotateIDKey(ctx context.Context, req *hizov1.RotateIDKeyReques
 	if req.GetNow() {
 		detail += ", and all others are dropped"
 	}
-	return s.updateProvider(ctx, &gate.Call{Mutation: req, Subjects: onIDProvider(policy.IssuerPut, detail)}, false, func(a *gate.Attempt, p *fsm.IDProvider) error {
+	return s.updateProvider(ctx, &gate.Call{
+		Mutation: req, Subjects: onIDProvider(policy.IssuerPut, detail),
+	}, false, func(a *gate.Attempt, p *fsm.IDProvider) error {
 		if p.Keys = p.Keys[:idtoken.Keys(p.Keys).Signing(a.Now)+1]; req.GetNow() {
 			p.Keys = nil
 		}

@@ -44,21 +44,27 @@ func New(c Config) *Service {
 
 // checkAudience rejects the characters that act as separators in an audit detail.
 func checkAudience(audience string) error {
-	if audience == "" || len(audience) > issuer.MaxAudience || strings.ContainsFunc(audience, func(r rune) bool { return r <= ' ' || r > '~' || r == ';' }) {
-		return apierror.Invalid("audience", "an audience has 1 to %d ASCII characters, without spaces and ';'", issuer.MaxAudience)
+	if audience == "" || len(audience) > issuer.MaxAudience || strings.ContainsFunc(audience, func(r rune) bool {
+		return r <= ' ' || r > '~' || r == ';'
+	}) {
+		return apierror.Invalid("audience", "an audience has 1 to %d ASCII characters, without spaces and ';'",
+			issuer.MaxAudience)
 	}
 	return nil
 }
 
 // SetIDAudience adds an audience to a pipeline, or removes it.
-func (s *Service) SetIDAudience(ctx context.Context, req *hizov1.SetIDAudienceRequest) (*hizov1.SetIDAudienceResponse, error) {
+func (s *Service) SetIDAudience(
+	ctx context.Context, req *hizov1.SetIDAudienceRequest,
+) (*hizov1.SetIDAudienceResponse, error) {
 	p, err := request.ParsePipeline(req.GetVault(), req.GetPipeline())
 	if err = cmp.Or(err, checkAudience(req.GetAudience())); err != nil {
 		return nil, err
 	}
 	audience, ttl := req.GetAudience(), cmp.Or(req.GetTtlSeconds(), grant.DefaultIDTokenTTL)
 	if ttl < grant.MinIDTokenTTL || ttl > grant.MaxIDTokenTTL {
-		return nil, apierror.Invalid("ttl_seconds", "an ID token lasts %d to %d seconds", grant.MinIDTokenTTL, grant.MaxIDTokenTTL)
+		return nil, apierror.Invalid("ttl_seconds", "an ID token lasts %d to %d seconds", grant.MinIDTokenTTL,
+			grant.MaxIDTokenTTL)
 	}
 	detail := fmt.Sprintf("gets ID tokens of %d s for %s", ttl, audience)
 	if req.GetRemove() {
@@ -75,11 +81,14 @@ func (s *Service) SetIDAudience(ctx context.Context, req *hizov1.SetIDAudienceRe
 				return nil, err
 			}
 			before := len(a.Audiences)
-			a.Audiences = slices.DeleteFunc(a.Audiences, func(have fsm.IDAudience) bool { return have.Name == audience })
+			a.Audiences = slices.DeleteFunc(a.Audiences, func(have fsm.IDAudience) bool {
+				return have.Name == audience
+			})
 			if !req.GetRemove() {
 				a.Audiences = append(a.Audiences, fsm.IDAudience{Name: audience, Seconds: uint32(ttl)})
 			} else if len(a.Audiences) == before {
-				return nil, apierror.NotFound("the pipeline %s has no audience %s: see `hizo pipeline show %[1]s`", p, audience)
+				return nil, apierror.NotFound("the pipeline %s has no audience %s: see `hizo pipeline show %[1]s`", p,
+					audience)
 			}
 			a.MAC, err = attempt.MAC(a)
 			return &a, err
@@ -90,7 +99,9 @@ func (s *Service) SetIDAudience(ctx context.Context, req *hizov1.SetIDAudienceRe
 
 // IssueIDToken signs a token after its audit record has committed. Like a sealed value, a token
 // belongs to the pipeline itself, so the action is "open".
-func (s *Service) IssueIDToken(ctx context.Context, req *hizov1.IssueIDTokenRequest) (*hizov1.IssueIDTokenResponse, error) {
+func (s *Service) IssueIDToken(
+	ctx context.Context, req *hizov1.IssueIDTokenRequest,
+) (*hizov1.IssueIDTokenResponse, error) {
 	audience := req.GetAudience()
 	if err := cmp.Or(checkAudience(audience), s.limits.CheckText("execution", req.GetExecution())); err != nil {
 		return nil, err

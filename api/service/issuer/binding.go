@@ -62,7 +62,8 @@ func (s *Service) PutBinding(ctx context.Context, req *hizov1.PutBindingRequest)
 		Condition: in.GetCondition(), Carry: in.GetCarry(), MaxTTL: ttl.Milliseconds(),
 	}
 	if len(match) == 0 && record.Condition == "" {
-		return nil, apierror.Invalid("match", "this binding would accept every token of the issuer: give --match or --condition")
+		return nil, apierror.Invalid("match",
+			"this binding would accept every token of the issuer: give --match or --condition")
 	}
 	condition := sync.OnceValues(func() (*policy.Condition, error) {
 		if record.Condition == "" {
@@ -117,7 +118,8 @@ func parseMatches(in []*hizov1.Claim) ([]fsm.Claim, error) {
 	slices.SortFunc(out, func(a, b fsm.Claim) int { return strings.Compare(a.Name, b.Name) })
 	for i := range len(out) - 1 {
 		if out[i].Name == out[i+1].Name {
-			return nil, apierror.Invalid("match", "a claim is compared twice: no token has both values, so make two bindings")
+			return nil, apierror.Invalid("match",
+				"a claim is compared twice: no token has both values, so make two bindings")
 		}
 	}
 	return out, nil
@@ -149,8 +151,10 @@ func isClaimText(s string) bool {
 // claim only a complete address qualifies, because many domains are public.
 var multiTenantIssuers = map[string]map[string]*regexp.Regexp{
 	"https://token.actions.githubusercontent.com": {
-		"repository": wholeOwner, "repository_id": wholeOwner, "repository_owner": wholeOwner, "repository_owner_id": wholeOwner, "workflow_ref": wholeOwner,
-		"sub": regexp.MustCompile(`^([^*]*:)?(repo|repository|repository_id|repository_owner|repository_owner_id):[^:/*]+[:/\n]`),
+		"repository": wholeOwner, "repository_id": wholeOwner, "repository_owner": wholeOwner,
+		"repository_owner_id": wholeOwner, "workflow_ref": wholeOwner,
+		"sub": regexp.MustCompile(
+			`^([^*]*:)?(repo|repository|repository_id|repository_owner|repository_owner_id):[^:/*]+[:/\n]`),
 	},
 	"https://gitlab.com": {
 		"project_path": wholeOwner, "project_id": wholeOwner, "namespace_path": wholeOwner, "namespace_id": wholeOwner,
@@ -158,7 +162,8 @@ var multiTenantIssuers = map[string]map[string]*regexp.Regexp{
 	},
 	"https://accounts.google.com": {"sub": wholeOwner, "hd": wholeOwner, "email": regexp.MustCompile(`\n$`)},
 	"https://agent.buildkite.com": {
-		"organization_slug": wholeOwner, "organization_id": wholeOwner, "sub": regexp.MustCompile(`^organization:[^:*]+[:\n]`),
+		"organization_slug": wholeOwner, "organization_id": wholeOwner,
+		"sub": regexp.MustCompile(`^organization:[^:*]+[:\n]`),
 	},
 }
 
@@ -173,10 +178,12 @@ func checkTenant(url string, match []fsm.Claim, c *policy.Condition) error {
 		return nil
 	}
 	says := func(claim, text string) bool { return own[claim] != nil && own[claim].MatchString(text) }
-	if slices.ContainsFunc(match, func(m fsm.Claim) bool { return says(m.Name, m.Value+"\n") }) || c != nil && c.Demands(says) {
+	if slices.ContainsFunc(match, func(m fsm.Claim) bool { return says(m.Name, m.Value+"\n") }) ||
+		c != nil && c.Demands(says) {
 		return nil
 	}
-	return apierror.Invalid("match", "this issuer signs for everybody who has an account there, and outsiders can satisfy this binding: compare one of %s with your own", strings.Join(slices.Sorted(maps.Keys(own)), ", "))
+	return apierror.Invalid("match",
+		"this issuer signs for everybody who has an account there, and outsiders can satisfy this binding: compare one of %s with your own", strings.Join(slices.Sorted(maps.Keys(own)), ", "))
 }
 
 // checkStoredTenant is checkTenant for a stored binding.
@@ -186,7 +193,8 @@ func checkStoredTenant(url string, b fsm.ClaimBinding) error {
 	}
 	var c *policy.Condition
 	if b.Condition != "" {
-		c, _ = policy.ParseCondition(b.Condition) // an invalid condition matches nothing, and does not count as a restriction here
+		// an invalid condition matches nothing, and does not count as a restriction here
+		c, _ = policy.ParseCondition(b.Condition)
 	}
 	return checkTenant(url, b.Match, c)
 }
@@ -201,7 +209,8 @@ func checkBindings(a *gate.Attempt, next *fsm.Issuer) error {
 	a.DependOn(fsm.ObjClaimBindings)
 	for _, b := range a.Store.ClaimBindings() {
 		if b.Issuer == next.Name && checkStoredTenant(next.URL, b) != nil {
-			return apierror.Invalid("url", "this issuer signs for everybody who has an account there, and outsiders could satisfy the binding %s: change or delete the binding first", b.Name)
+			return apierror.Invalid("url",
+				"this issuer signs for everybody who has an account there, and outsiders could satisfy the binding %s: change or delete the binding first", b.Name)
 		}
 	}
 	return nil
@@ -209,7 +218,8 @@ func checkBindings(a *gate.Attempt, next *fsm.Issuer) error {
 
 func bindingToProto(b fsm.ClaimBinding) *hizov1.Binding {
 	return &hizov1.Binding{
-		Name: b.Name, Issuer: b.Issuer, Workload: b.Workload, Match: claimsToProto(b.Match), Condition: b.Condition, Carry: b.Carry,
+		Name: b.Name, Issuer: b.Issuer, Workload: b.Workload, Match: claimsToProto(b.Match), Condition: b.Condition,
+		Carry:         b.Carry,
 		MaxTtlSeconds: b.MaxTTL / 1000, By: b.By, CreatedUnix: b.Created / 1000,
 	}
 }
@@ -223,13 +233,18 @@ func claimsToProto(in []fsm.Claim) []*hizov1.Claim {
 }
 
 // ListBindings lists the bindings by name.
-func (s *Service) ListBindings(ctx context.Context, req *hizov1.ListBindingsRequest) (*hizov1.ListBindingsResponse, error) {
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.BindingList)}}, func(res *gate.Result) (*hizov1.ListBindingsResponse, error) {
-		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), res.Store.ClaimBindingsAfter(req.GetAfter()), func(b fsm.ClaimBinding) *hizov1.Binding {
-			one := bindingToProto(b)
-			one.Condition = request.Truncate(one.Condition, 80) // GetBinding returns the full text
-			return one
-		})
+func (s *Service) ListBindings(
+	ctx context.Context, req *hizov1.ListBindingsRequest,
+) (*hizov1.ListBindingsResponse, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{
+		Subjects: []gate.Subject{gate.OnSystem(policy.BindingList)},
+	}, func(res *gate.Result) (*hizov1.ListBindingsResponse, error) {
+		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage),
+			res.Store.ClaimBindingsAfter(req.GetAfter()), func(b fsm.ClaimBinding) *hizov1.Binding {
+				one := bindingToProto(b)
+				one.Condition = request.Truncate(one.Condition, 80) // GetBinding returns the full text
+				return one
+			})
 		return &hizov1.ListBindingsResponse{Bindings: items, Next: next}, nil
 	})
 }
@@ -239,7 +254,9 @@ func (s *Service) GetBinding(ctx context.Context, req *hizov1.GetBindingRequest)
 	if _, err := name.Binding(req.GetName()); err != nil {
 		return nil, err
 	}
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{request.OnBinding(policy.BindingGet, req.GetName())}}, func(res *gate.Result) (*hizov1.Binding, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{
+		Subjects: []gate.Subject{request.OnBinding(policy.BindingGet, req.GetName())},
+	}, func(res *gate.Result) (*hizov1.Binding, error) {
 		b, ok := res.Store.ClaimBinding(req.GetName())
 		if !ok {
 			return nil, apierror.New(hizov1.ReasonNotFound)
@@ -249,7 +266,9 @@ func (s *Service) GetBinding(ctx context.Context, req *hizov1.GetBindingRequest)
 }
 
 // DeleteBinding deletes a binding and revokes the tokens that were issued through it.
-func (s *Service) DeleteBinding(ctx context.Context, req *hizov1.DeleteBindingRequest) (*hizov1.DeleteBindingResponse, error) {
+func (s *Service) DeleteBinding(
+	ctx context.Context, req *hizov1.DeleteBindingRequest,
+) (*hizov1.DeleteBindingResponse, error) {
 	if _, err := name.Binding(req.GetName()); err != nil {
 		return nil, err
 	}

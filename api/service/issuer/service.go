@@ -52,14 +52,17 @@ func (s *Service) PutIssuer(ctx context.Context, req *hizov1.PutIssuerRequest) (
 		return nil, err
 	}
 	if in.GetOnce() && in.GetKind() == issuer.SPIFFE {
-		return nil, apierror.Invalid("once", "a trust domain can't have once, because a workload shows the same SVID at every connection")
+		return nil, apierror.Invalid("once",
+			"a trust domain can't have once, because a workload shows the same SVID at every connection")
 	}
 	if most := int64(issuer.MaxAge / time.Second); in.GetMaxAgeSeconds() < 0 || in.GetMaxAgeSeconds() > most {
 		return nil, apierror.Invalid("max_age_seconds", "an age is between 1 and %d seconds", most)
 	}
 	record := fsm.Issuer{
-		Name: in.GetName(), Kind: in.GetKind(), URL: in.GetUrl(), Audiences: in.GetAudiences(), Algorithms: in.GetAlgorithms(),
-		Keys: in.GetKeys(), KeysURL: in.GetKeysUrl(), CA: in.GetCa(), Local: in.GetAllowLocal(), Once: in.GetOnce(),
+		Name: in.GetName(), Kind: in.GetKind(), URL: in.GetUrl(), Audiences: in.GetAudiences(),
+		Algorithms: in.GetAlgorithms(),
+		Keys:       in.GetKeys(), KeysURL: in.GetKeysUrl(), CA: in.GetCa(), Local: in.GetAllowLocal(),
+		Once:   in.GetOnce(),
 		MaxAge: in.GetMaxAgeSeconds() * 1000,
 	}
 	if record.Kind == "" {
@@ -73,7 +76,8 @@ func (s *Service) PutIssuer(ctx context.Context, req *hizov1.PutIssuerRequest) (
 	}
 	t := request.OnIssuer(policy.IssuerPut, record.Name)
 	t.Detail = issuerDetail(&record)
-	valid := sync.OnceValue(func() error { return s.federation.Check(record) }) // parse keys only for authorized callers
+	// parse keys only for authorized callers
+	valid := sync.OnceValue(func() error { return s.federation.Check(record) })
 	var stored fsm.Issuer
 	res, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req, Subjects: []gate.Subject{t},
@@ -124,13 +128,18 @@ func issuerToProto(i fsm.Issuer) *hizov1.Issuer {
 }
 
 // ListIssuers lists the issuers by name.
-func (s *Service) ListIssuers(ctx context.Context, req *hizov1.ListIssuersRequest) (*hizov1.ListIssuersResponse, error) {
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.IssuerList)}}, func(res *gate.Result) (*hizov1.ListIssuersResponse, error) {
-		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), res.Store.IssuersAfter(req.GetAfter()), func(i fsm.Issuer) *hizov1.Issuer {
-			one := issuerToProto(i)
-			one.Keys, one.Ca = nil, nil // GetIssuer returns them
-			return one
-		})
+func (s *Service) ListIssuers(
+	ctx context.Context, req *hizov1.ListIssuersRequest,
+) (*hizov1.ListIssuersResponse, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{
+		Subjects: []gate.Subject{gate.OnSystem(policy.IssuerList)},
+	}, func(res *gate.Result) (*hizov1.ListIssuersResponse, error) {
+		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), res.Store.IssuersAfter(req.GetAfter()),
+			func(i fsm.Issuer) *hizov1.Issuer {
+				one := issuerToProto(i)
+				one.Keys, one.Ca = nil, nil // GetIssuer returns them
+				return one
+			})
 		return &hizov1.ListIssuersResponse{Issuers: items, Next: next}, nil
 	})
 }
@@ -140,7 +149,9 @@ func (s *Service) GetIssuer(ctx context.Context, req *hizov1.GetIssuerRequest) (
 	if _, err := name.Issuer(req.GetName()); err != nil {
 		return nil, err
 	}
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{request.OnIssuer(policy.IssuerGet, req.GetName())}}, func(res *gate.Result) (*hizov1.Issuer, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{
+		Subjects: []gate.Subject{request.OnIssuer(policy.IssuerGet, req.GetName())},
+	}, func(res *gate.Result) (*hizov1.Issuer, error) {
 		i, ok := res.Store.Issuer(req.GetName())
 		if !ok {
 			return nil, apierror.New(hizov1.ReasonNotFound)
@@ -152,7 +163,9 @@ func (s *Service) GetIssuer(ctx context.Context, req *hizov1.GetIssuerRequest) (
 }
 
 // DeleteIssuer deletes an issuer and revokes the tokens that were issued through it.
-func (s *Service) DeleteIssuer(ctx context.Context, req *hizov1.DeleteIssuerRequest) (*hizov1.DeleteIssuerResponse, error) {
+func (s *Service) DeleteIssuer(
+	ctx context.Context, req *hizov1.DeleteIssuerRequest,
+) (*hizov1.DeleteIssuerResponse, error) {
 	if _, err := name.Issuer(req.GetName()); err != nil {
 		return nil, err
 	}

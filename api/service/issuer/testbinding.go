@@ -22,14 +22,18 @@ import (
 
 // TestBinding explains why a token does or does not match a binding, without logging in or
 // consuming the token. To test an X.509-SVID, send its certificate chain in PEM.
-func (s *Service) TestBinding(ctx context.Context, req *hizov1.TestBindingRequest) (*hizov1.TestBindingResponse, error) {
+func (s *Service) TestBinding(
+	ctx context.Context, req *hizov1.TestBindingRequest,
+) (*hizov1.TestBindingResponse, error) {
 	if _, err := name.Binding(req.GetName()); err != nil {
 		return nil, err
 	}
 	if len(req.GetToken()) > issuer.MaxToken {
 		return nil, apierror.Invalid("token", "a token has at most %d bytes", issuer.MaxToken)
 	}
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{request.OnBinding(policy.BindingTest, req.GetName())}}, func(res *gate.Result) (*hizov1.TestBindingResponse, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{
+		Subjects: []gate.Subject{request.OnBinding(policy.BindingTest, req.GetName())},
+	}, func(res *gate.Result) (*hizov1.TestBindingResponse, error) {
 		return s.testBinding(ctx, res, req)
 	})
 }
@@ -38,11 +42,15 @@ func (s *Service) TestBinding(ctx context.Context, req *hizov1.TestBindingReques
 type bindingTest struct{ *hizov1.TestBindingResponse }
 
 func (t *bindingTest) check(ok bool, what, detail string) {
-	t.Checks = append(t.Checks, &hizov1.TestBindingResponse_Check{What: what, Ok: ok, Detail: request.Truncate(detail, maxClaimValue)})
+	t.Checks = append(t.Checks, &hizov1.TestBindingResponse_Check{
+		What: what, Ok: ok, Detail: request.Truncate(detail, maxClaimValue),
+	})
 	t.Matches = t.Matches && ok
 }
 
-func (s *Service) testBinding(ctx context.Context, res *gate.Result, req *hizov1.TestBindingRequest) (*hizov1.TestBindingResponse, error) {
+func (s *Service) testBinding(
+	ctx context.Context, res *gate.Result, req *hizov1.TestBindingRequest,
+) (*hizov1.TestBindingResponse, error) {
 	trust, err := s.federation.Load(federation.State{Store: res.Store, Verify: res.VerifyMAC})
 	if err != nil {
 		return nil, err
@@ -72,7 +80,8 @@ func (s *Service) testBinding(ctx context.Context, res *gate.Result, req *hizov1
 	} else if err != nil {
 		return nil, err
 	} else {
-		t.check(true, "issuer "+own.Name, "signature, audience and times are good until "+assertion.Expires.UTC().Format(time.RFC3339))
+		t.check(true, "issuer "+own.Name,
+			"signature, audience and times are good until "+assertion.Expires.UTC().Format(time.RFC3339))
 		claims = assertion.Claims
 	}
 	for _, m := range b.Match {
@@ -81,7 +90,8 @@ func (s *Service) testBinding(ctx context.Context, res *gate.Result, req *hizov1
 		case !ok:
 			t.check(false, m.Name, fmt.Sprintf("is absent, must be %q", m.Value))
 		case have != m.Value:
-			t.check(false, m.Name, fmt.Sprintf("is %q, must be %q", request.Truncate(have, request.MaxClaimBytes), m.Value))
+			t.check(false, m.Name,
+				fmt.Sprintf("is %q, must be %q", request.Truncate(have, request.MaxClaimBytes), m.Value))
 		default:
 			t.check(true, m.Name, fmt.Sprintf("is %q", have))
 		}
@@ -90,7 +100,8 @@ func (s *Service) testBinding(ctx context.Context, res *gate.Result, req *hizov1
 		t.check(b.Compiled.Holds(claims), "condition", request.Truncate(b.Condition, request.MaxClaimBytes))
 	}
 	w, ok := res.Store.Workload(b.Workload)
-	t.check(ok && !w.Disabled, "workload/"+b.Workload, map[bool]string{true: "is enabled", false: "is disabled or gone"}[ok && !w.Disabled])
+	t.check(ok && !w.Disabled, "workload/"+b.Workload,
+		map[bool]string{true: "is enabled", false: "is disabled or gone"}[ok && !w.Disabled])
 	for _, n := range slices.Sorted(maps.Keys(claims)) {
 		t.Claims = append(t.Claims, &hizov1.Claim{Name: n, Value: request.Truncate(claims[n], maxClaimValue)})
 	}
@@ -141,7 +152,8 @@ func describeEvidence(e *federation.Evidence, claims issuer.Claims, err error) s
 	case e.Token == nil:
 		return "a certificate of " + claims["sub"]
 	}
-	return fmt.Sprintf("a JWT of %s about %s", request.Truncate(claims["iss"], request.MaxClaimBytes), request.Truncate(claims["sub"], request.MaxClaimBytes))
+	return fmt.Sprintf("a JWT of %s about %s", request.Truncate(claims["iss"], request.MaxClaimBytes),
+		request.Truncate(claims["sub"], request.MaxClaimBytes))
 }
 
 // mismatchDetail describes what was expected and what the token has instead.
@@ -151,9 +163,11 @@ func mismatchDetail(why issuer.Why, t *federation.Issuer, claims issuer.Claims, 
 	case issuer.OtherIssuer:
 		return fmt.Sprintf("%s: the binding's is %s", why, t.URL)
 	case issuer.OtherAudience:
-		return fmt.Sprintf("%s: aud is %s, taken is %s and nothing beside it", why, request.Truncate(claims["aud"], request.MaxClaimBytes), strings.Join(t.Audiences, ", "))
+		return fmt.Sprintf("%s: aud is %s, taken is %s and nothing beside it", why,
+			request.Truncate(claims["aud"], request.MaxClaimBytes), strings.Join(t.Audiences, ", "))
 	case issuer.Expired, issuer.NotYet, issuer.TooOld:
-		return fmt.Sprintf("%s: iat %s, nbf %s, exp %s; cluster time is %s", why, formatTimeClaim(claims["iat"]), formatTimeClaim(claims["nbf"]), formatTimeClaim(claims["exp"]), at)
+		return fmt.Sprintf("%s: iat %s, nbf %s, exp %s; cluster time is %s", why, formatTimeClaim(claims["iat"]),
+			formatTimeClaim(claims["nbf"]), formatTimeClaim(claims["exp"]), at)
 	case issuer.Algorithm:
 		return fmt.Sprintf("%s: allowed are %s", why, strings.Join(t.Algorithms, ", "))
 	}

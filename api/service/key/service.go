@@ -55,7 +55,9 @@ func onKeys(action policy.Action, subject string) gate.Subject {
 }
 
 // RotateVault adds a key generation to a vault.
-func (s *Service) RotateVault(ctx context.Context, req *hizov1.RotateVaultRequest) (*hizov1.RotateVaultResponse, error) {
+func (s *Service) RotateVault(
+	ctx context.Context, req *hizov1.RotateVaultRequest,
+) (*hizov1.RotateVaultResponse, error) {
 	vault := req.GetVault()
 	if _, err := name.Vault(vault); err != nil {
 		return nil, err
@@ -108,7 +110,8 @@ func (s *Service) Rotate(ctx context.Context, req *hizov1.RotateRequest) (*hizov
 		t.Action = policy.KeysOperators
 	}
 	if len(what) > maxSubject {
-		return nil, apierror.Invalid("subject", "rotate root, node-shares, operator-shares, certificates, vaults, or vault/NAME")
+		return nil, apierror.Invalid("subject",
+			"rotate root, node-shares, operator-shares, certificates, vaults, or vault/NAME")
 	}
 	c.Body = func(a *gate.Attempt) (fsm.Body, error) {
 		if err := checkSubject(a.Store, what); err != nil {
@@ -151,7 +154,8 @@ func (s *Service) proposeOperators(a *gate.Attempt, req *hizov1.RotateRequest) (
 		operators = len(a.Cluster.OperatorRecipients)
 	}
 	if t := int(req.GetThreshold()); t > operators && operators > 0 {
-		return nil, apierror.Invalid("threshold", "the threshold is between 1 and the number of operators, %d", operators)
+		return nil, apierror.Invalid("threshold", "the threshold is between 1 and the number of operators, %d",
+			operators)
 	}
 	body, err := s.keys.OperatorsBody(req.GetOperators(), int(req.GetThreshold()))
 	if errors.Is(err, cluster.ErrNoRecipients) {
@@ -167,7 +171,8 @@ func (s *Service) proposeOperators(a *gate.Attempt, req *hizov1.RotateRequest) (
 func (s *Service) SetKeySchedule(ctx context.Context, req *hizov1.SetKeyScheduleRequest) (*hizov1.KeyRotation, error) {
 	what := req.GetSubject()
 	if len(what) > maxSubject {
-		return nil, apierror.Invalid("subject", "a subject is root, node-shares, operator-shares, certificates, vaults, or vault/NAME")
+		return nil, apierror.Invalid("subject",
+			"a subject is root, node-shares, operator-shares, certificates, vaults, or vault/NAME")
 	}
 	in := req.GetSchedule()
 	res, err := s.gate.Do(ctx, &gate.Call{
@@ -176,15 +181,20 @@ func (s *Service) SetKeySchedule(ctx context.Context, req *hizov1.SetKeySchedule
 			if err := checkSubject(a.Store, what); err != nil {
 				return nil, err
 			}
-			k := fsm.KeyRotation{Every: in.GetEverySeconds() * 1000, Cron: in.GetCron(), Zone: in.GetZone(), Window: in.GetWindow()}
-			if in != nil && (in.GetEverySeconds() < 0 || in.GetEverySeconds() > int64(schedule.MaxEvery/time.Second) || k.Every == 0 && k.Cron == "") {
+			k := fsm.KeyRotation{
+				Every: in.GetEverySeconds() * 1000, Cron: in.GetCron(), Zone: in.GetZone(), Window: in.GetWindow(),
+			}
+			if in != nil && (in.GetEverySeconds() < 0 || in.GetEverySeconds() > int64(schedule.MaxEvery/time.Second) ||
+				k.Every == 0 && k.Cron == "") {
 				return nil, apierror.Invalid("schedule", "give an interval or a cron expression")
 			}
 			next, err := cluster.NextKeyRotation(k, time.UnixMilli(a.Now))
 			if errors.Is(err, schedule.ErrSpec) {
 				return nil, apierror.Invalid("schedule", "%s", err)
 			}
-			return &fsm.KeySchedule{Name: what, Every: k.Every, Cron: k.Cron, Zone: k.Zone, Window: k.Window, Next: next}, nil
+			return &fsm.KeySchedule{
+				Name: what, Every: k.Every, Cron: k.Cron, Zone: k.Zone, Window: k.Window, Next: next,
+			}, nil
 		},
 	})
 	if err != nil {
@@ -195,7 +205,9 @@ func (s *Service) SetKeySchedule(ctx context.Context, req *hizov1.SetKeySchedule
 }
 
 func rotationToProto(k fsm.KeyRotation) *hizov1.KeyRotation {
-	out := &hizov1.KeyRotation{Subject: k.Name, NextUnix: k.Next / 1000, SinceUnix: k.Due / 1000, LastUnix: k.Last / 1000}
+	out := &hizov1.KeyRotation{
+		Subject: k.Name, NextUnix: k.Next / 1000, SinceUnix: k.Due / 1000, LastUnix: k.Last / 1000,
+	}
 	if k.Next != 0 {
 		out.Schedule = &hizov1.KeySchedule{EverySeconds: k.Every / 1000, Cron: k.Cron, Zone: k.Zone, Window: k.Window}
 	}
@@ -204,8 +216,12 @@ func rotationToProto(k fsm.KeyRotation) *hizov1.KeyRotation {
 
 // ListKeyRotations lists scheduled, running and finished key rotations, and how many data keys of
 // each vault are still wrapped by an old key.
-func (s *Service) ListKeyRotations(ctx context.Context, req *hizov1.ListKeyRotationsRequest) (*hizov1.ListKeyRotationsResponse, error) {
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{onKeys(policy.KeysList, "")}}, func(res *gate.Result) (*hizov1.ListKeyRotationsResponse, error) {
+func (s *Service) ListKeyRotations(
+	ctx context.Context, req *hizov1.ListKeyRotationsRequest,
+) (*hizov1.ListKeyRotationsResponse, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{
+		Subjects: []gate.Subject{onKeys(policy.KeysList, "")},
+	}, func(res *gate.Result) (*hizov1.ListKeyRotationsResponse, error) {
 		var all []proto.Message // the response has two lists, which share its pages
 		for _, k := range res.Store.KeyRotations() {
 			all = append(all, rotationToProto(k))
@@ -252,15 +268,20 @@ func (s *Service) ListKeyRotations(ctx context.Context, req *hizov1.ListKeyRotat
 
 // OperatorShares returns the key holders' share files. Each is encrypted to its holder's age
 // identity.
-func (s *Service) OperatorShares(ctx context.Context, _ *hizov1.OperatorSharesRequest) (*hizov1.OperatorSharesResponse, error) {
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{onKeys(policy.KeysConfirm, fsm.KeyOperatorShares)}}, func(res *gate.Result) (*hizov1.OperatorSharesResponse, error) {
+func (s *Service) OperatorShares(
+	ctx context.Context, _ *hizov1.OperatorSharesRequest,
+) (*hizov1.OperatorSharesResponse, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{
+		Subjects: []gate.Subject{onKeys(policy.KeysConfirm, fsm.KeyOperatorShares)},
+	}, func(res *gate.Result) (*hizov1.OperatorSharesResponse, error) {
 		next, current := res.Store.OperatorSets()
 		set := next
 		if set == nil {
 			set = current
 		}
 		if set == nil {
-			return nil, apierror.NotFound("the operators' shares have not been rotated: those of `hizo cluster init` are in force")
+			return nil, apierror.NotFound(
+				"the operators' shares have not been rotated: those of `hizo cluster init` are in force")
 		}
 		if err := res.VerifyMAC(*set, set.MAC, fsm.ObjOperatorsNext); err != nil {
 			return nil, err
@@ -271,7 +292,8 @@ func (s *Service) OperatorShares(ctx context.Context, _ *hizov1.OperatorSharesRe
 
 func operatorsToProto(set *fsm.OperatorSet, inForce bool) *hizov1.OperatorSharesResponse {
 	out := &hizov1.OperatorSharesResponse{
-		InForce: inForce, Threshold: uint32(set.Threshold), Confirmed: uint32(set.Confirmations()), Needed: uint32(set.RequiredConfirmations()),
+		InForce: inForce, Threshold: uint32(set.Threshold), Confirmed: uint32(set.Confirmations()),
+		Needed:       uint32(set.RequiredConfirmations()),
 		ProposedUnix: set.Proposed / 1000,
 	}
 	for i, r := range set.Recipients {
@@ -284,7 +306,9 @@ func operatorsToProto(set *fsm.OperatorSet, inForce bool) *hizov1.OperatorShares
 
 // ConfirmOperatorShare records that a key holder has received a new share. The leader activates the
 // new shares once enough key holders have confirmed.
-func (s *Service) ConfirmOperatorShare(ctx context.Context, req *hizov1.ConfirmOperatorShareRequest) (*hizov1.OperatorSharesResponse, error) {
+func (s *Service) ConfirmOperatorShare(
+	ctx context.Context, req *hizov1.ConfirmOperatorShareRequest,
+) (*hizov1.OperatorSharesResponse, error) {
 	if len(req.GetCode()) != 32 || req.GetOperator() == 0 || req.GetOperator() > request.MaxOperators {
 		return nil, apierror.Invalid("code", "send what `hizo operator confirm` makes of the new share")
 	}
@@ -314,7 +338,9 @@ func (s *Service) ConfirmOperatorShare(ctx context.Context, req *hizov1.ConfirmO
 }
 
 // AbortOperatorShares discards the pending shares.
-func (s *Service) AbortOperatorShares(ctx context.Context, req *hizov1.AbortOperatorSharesRequest) (*hizov1.AbortOperatorSharesResponse, error) {
+func (s *Service) AbortOperatorShares(
+	ctx context.Context, req *hizov1.AbortOperatorSharesRequest,
+) (*hizov1.AbortOperatorSharesResponse, error) {
 	_, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req,
 		Subjects: []gate.Subject{onKeys(policy.KeysRotate, fsm.KeyOperatorShares)},

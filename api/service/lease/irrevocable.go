@@ -11,22 +11,35 @@ import (
 )
 
 // ListFailed lists the irrevocable leases, whose database users could not be dropped.
-func (s *Service) ListFailed(ctx context.Context, req *hizov1.ListFailedLeasesRequest) (*hizov1.ListLeasesResponse, error) {
-	return s.list(ctx, gate.OnSystem(policy.LeaseDeadList), req.GetAfter(), req.GetLimit(), (*fsm.Store).IrrevocableLeases)
+func (s *Service) ListFailed(
+	ctx context.Context, req *hizov1.ListFailedLeasesRequest,
+) (*hizov1.ListLeasesResponse, error) {
+	return s.list(ctx, gate.OnSystem(policy.LeaseDeadList), req.GetAfter(), req.GetLimit(),
+		(*fsm.Store).IrrevocableLeases)
 }
 
 // RetryFailed retries the revocation of irrevocable leases.
-func (s *Service) RetryFailed(ctx context.Context, req *hizov1.FailedLeasesRequest) (*hizov1.FailedLeasesResponse, error) {
-	return s.changeIrrevocable(ctx, policy.LeaseDeadRetry, req, func(ids [][16]byte) fsm.Body { return &fsm.LeaseRetry{IDs: ids} })
+func (s *Service) RetryFailed(
+	ctx context.Context, req *hizov1.FailedLeasesRequest,
+) (*hizov1.FailedLeasesResponse, error) {
+	return s.changeIrrevocable(ctx, policy.LeaseDeadRetry, req, func(ids [][16]byte) fsm.Body {
+		return &fsm.LeaseRetry{IDs: ids}
+	})
 }
 
 // ClearFailed deletes irrevocable leases without dropping their database users.
-func (s *Service) ClearFailed(ctx context.Context, req *hizov1.FailedLeasesRequest) (*hizov1.FailedLeasesResponse, error) {
-	return s.changeIrrevocable(ctx, policy.LeaseDeadClear, req, func(ids [][16]byte) fsm.Body { return &fsm.LeaseForget{IDs: ids} })
+func (s *Service) ClearFailed(
+	ctx context.Context, req *hizov1.FailedLeasesRequest,
+) (*hizov1.FailedLeasesResponse, error) {
+	return s.changeIrrevocable(ctx, policy.LeaseDeadClear, req, func(ids [][16]byte) fsm.Body {
+		return &fsm.LeaseForget{IDs: ids}
+	})
 }
 
 // changeIrrevocable commits the command that body builds for the selected irrevocable leases.
-func (s *Service) changeIrrevocable(ctx context.Context, action policy.Action, req *hizov1.FailedLeasesRequest, body func(ids [][16]byte) fsm.Body) (*hizov1.FailedLeasesResponse, error) {
+func (s *Service) changeIrrevocable(
+	ctx context.Context, action policy.Action, req *hizov1.FailedLeasesRequest, body func(ids [][16]byte) fsm.Body,
+) (*hizov1.FailedLeasesResponse, error) {
 	if req.GetAll() == (len(req.GetIds()) > 0) {
 		return nil, apierror.Invalid("ids", "name failed leases by their ids, or all")
 	}

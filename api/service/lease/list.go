@@ -29,7 +29,8 @@ func selectLeases(action policy.Action, role, pipeline, identity, claim string) 
 		}
 	}
 	if given > 1 {
-		return leaseSelection{}, apierror.Invalid("role", "name a role, a pipeline, an identity or a claim: one of them")
+		return leaseSelection{}, apierror.Invalid("role",
+			"name a role, a pipeline, an identity or a claim: one of them")
 	}
 	sel := leaseSelection{subject: gate.OnSystem(action)}
 	switch {
@@ -42,13 +43,15 @@ func selectLeases(action policy.Action, role, pipeline, identity, claim string) 
 		if _, err := name.ParseResource(pipeline); err != nil {
 			return sel, err
 		}
-		sel.of, sel.name, sel.subject.Name, sel.subject.Detail = fsm.LeasesOfPipeline, pipeline, pipeline, "leases of the pipeline"
+		sel.of, sel.name, sel.subject.Name, sel.subject.Detail = fsm.LeasesOfPipeline, pipeline, pipeline,
+			"leases of the pipeline"
 	case claim != "":
 		key, value, ok := strings.Cut(claim, "=")
 		if !ok || key == "" {
 			return sel, apierror.Invalid("claim", "a claim is NAME=VALUE, such as slurm.job=42")
 		}
-		sel.of, sel.name, sel.subject.Detail = fsm.LeasesOfClaim, fsm.ClaimScope(fsm.Claim{Name: key, Value: value}), "leases of a claim"
+		sel.of, sel.name, sel.subject.Detail = fsm.LeasesOfClaim, fsm.ClaimScope(fsm.Claim{Name: key, Value: value}),
+			"leases of a claim"
 	case identity != "":
 		p, err := name.ParsePrincipal(identity)
 		if err != nil {
@@ -65,12 +68,16 @@ func (s *Service) List(ctx context.Context, req *hizov1.ListLeasesRequest) (*hiz
 	if err != nil {
 		return nil, err
 	}
-	return s.list(ctx, sel.subject, req.GetAfter(), req.GetLimit(), func(store *fsm.Store, after string, limit int) ([]fsm.Lease, string) {
-		return store.Leases(sel.of, sel.name, after, limit)
-	})
+	return s.list(ctx, sel.subject, req.GetAfter(), req.GetLimit(),
+		func(store *fsm.Store, after string, limit int) ([]fsm.Lease, string) {
+			return store.Leases(sel.of, sel.name, after, limit)
+		})
 }
 
-func (s *Service) list(ctx context.Context, t gate.Subject, after string, limit uint32, read func(*fsm.Store, string, int) ([]fsm.Lease, string)) (*hizov1.ListLeasesResponse, error) {
+func (s *Service) list(
+	ctx context.Context, t gate.Subject, after string, limit uint32,
+	read func(*fsm.Store, string, int) ([]fsm.Lease, string),
+) (*hizov1.ListLeasesResponse, error) {
 	n, err := s.limits.PageSize(limit)
 	if err != nil {
 		return nil, err
@@ -78,11 +85,14 @@ func (s *Service) list(ctx context.Context, t gate.Subject, after string, limit 
 	if len(after) > 1024 {
 		return nil, apierror.Invalid("after", "this is not the field \"next\" of an earlier page")
 	}
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(res *gate.Result) (*hizov1.ListLeasesResponse, error) {
-		leases := request.IterateIndex(after, func(after string, limit int) ([]fsm.Lease, string) { return read(res.Store, after, limit) })
-		items, next := request.FillPage(s.limits.NewPage(n), leases, leaseToProto)
-		return &hizov1.ListLeasesResponse{Leases: items, Next: next}, nil
-	})
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}},
+		func(res *gate.Result) (*hizov1.ListLeasesResponse, error) {
+			leases := request.IterateIndex(after, func(after string, limit int) ([]fsm.Lease, string) {
+				return read(res.Store, after, limit)
+			})
+			items, next := request.FillPage(s.limits.NewPage(n), leases, leaseToProto)
+			return &hizov1.ListLeasesResponse{Leases: items, Next: next}, nil
+		})
 }
 
 // onLease sets the attempt's subject to an action on the owner of a lease. If the lease does not

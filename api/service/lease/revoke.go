@@ -32,11 +32,13 @@ func (s *Service) Revoke(ctx context.Context, req *hizov1.RevokeLeasesRequest) (
 		c.Prepare = func(a *gate.Attempt) error { return onLease(a, policy.LeaseRevoke, body.ID) }
 	case many && !one && !own:
 		body.Of, body.Name, c.Subjects = sel.of, sel.name, []gate.Subject{sel.subject}
-		c.Reason = request.Truncate(req.GetClaim(), request.MaxClaimBytes) // claims belong in the private part of the audit record
+		// claims belong in the private part of the audit record
+		c.Reason = request.Truncate(req.GetClaim(), request.MaxClaimBytes)
 	case own && !one && !many:
 		c.Self, c.Detail, c.Body = policy.LeaseRevoke, "leases of the login", revokeOwnLeases
 	default:
-		return nil, apierror.Invalid("id", "say which leases: one by its id, or those of a role, a pipeline, an identity, a claim or your login")
+		return nil, apierror.Invalid("id",
+			"say which leases: one by its id, or those of a role, a pipeline, an identity, a claim or your login")
 	}
 	if _, err := s.gate.Do(ctx, c); err != nil {
 		if e, ok := errors.AsType[*apierror.Error](err); ok && e.Reason == hizov1.ReasonNotFound && req.GetId() != "" {

@@ -88,7 +88,8 @@ func parseLeaseRole(req *hizov1.PutLeaseRoleRequest, admin name.Resource) (fsm.L
 		limit = defaultLeaseLimit
 	}
 	role := fsm.LeaseRole{
-		Vault: req.GetVault(), Name: req.GetName(), Target: req.GetKind(), Config: fsm.NewTargetOptions(req.GetConfig()),
+		Vault: req.GetVault(), Name: req.GetName(), Target: req.GetKind(),
+		Config:     fsm.NewTargetOptions(req.GetConfig()),
 		AdminVault: admin.Vault, AdminPath: admin.Path, DefaultTTL: ttl * 1000, MaxTTL: longest * 1000, Limit: limit,
 	}
 	size := 0
@@ -99,11 +100,13 @@ func parseLeaseRole(req *hizov1.PutLeaseRoleRequest, admin name.Resource) (fsm.L
 	case ttl < 1 || ttl > int64(maxLeaseTTL/time.Second):
 		return role, apierror.Invalid("ttl_seconds", "a lease lasts from 1 second to %s", maxLeaseTTL)
 	case longest < ttl || longest > int64(maxLeaseTTL/time.Second):
-		return role, apierror.Invalid("max_ttl_seconds", "the maximum is at least the time of one lease, and at most %s", maxLeaseTTL)
+		return role, apierror.Invalid("max_ttl_seconds",
+			"the maximum is at least the time of one lease, and at most %s", maxLeaseTTL)
 	case limit > fsm.MaxRoleLeases:
 		return role, apierror.Invalid("limit", "a role has at most %d leases at a time", fsm.MaxRoleLeases)
 	case len(role.Config) > fsm.MaxLeaseOptions || size > maxLeaseConfig:
-		return role, apierror.Invalid("config", "a role has at most %d options of %d bytes together", fsm.MaxLeaseOptions, maxLeaseConfig)
+		return role, apierror.Invalid("config", "a role has at most %d options of %d bytes together",
+			fsm.MaxLeaseOptions, maxLeaseConfig)
 	}
 	role.Server = lease.Server(role.Target, req.GetConfig())
 	return role, nil
@@ -127,17 +130,21 @@ func leaseRoleToProto(store *fsm.Store, r fsm.LeaseRole) *hizov1.LeaseRole {
 }
 
 // ListRoles lists the roles of a vault.
-func (s *Service) ListRoles(ctx context.Context, req *hizov1.ListLeaseRolesRequest) (*hizov1.ListLeaseRolesResponse, error) {
+func (s *Service) ListRoles(
+	ctx context.Context, req *hizov1.ListLeaseRolesRequest,
+) (*hizov1.ListLeaseRolesResponse, error) {
 	if _, err := name.Vault(req.GetVault()); err != nil {
 		return nil, err
 	}
 	t := gate.OnSystem(policy.LeaseRoleList)
 	t.Name = req.GetVault()
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(res *gate.Result) (*hizov1.ListLeaseRolesResponse, error) {
-		roles := res.Store.LeaseRolesAfter(req.GetVault(), req.GetAfter())
-		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), roles, func(r fsm.LeaseRole) *hizov1.LeaseRole { return leaseRoleToProto(res.Store, r) })
-		return &hizov1.ListLeaseRolesResponse{Roles: items, Next: next}, nil
-	})
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}},
+		func(res *gate.Result) (*hizov1.ListLeaseRolesResponse, error) {
+			roles := res.Store.LeaseRolesAfter(req.GetVault(), req.GetAfter())
+			items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), roles,
+				func(r fsm.LeaseRole) *hizov1.LeaseRole { return leaseRoleToProto(res.Store, r) })
+			return &hizov1.ListLeaseRolesResponse{Roles: items, Next: next}, nil
+		})
 }
 
 // GetRole returns one role.
@@ -146,13 +153,16 @@ func (s *Service) GetRole(ctx context.Context, req *hizov1.LeaseRoleRequest) (*h
 	if err != nil {
 		return nil, err
 	}
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(res *gate.Result) (*hizov1.LeaseRole, error) {
-		return loadRole(res.Store, req.GetVault(), req.GetName())
-	})
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}},
+		func(res *gate.Result) (*hizov1.LeaseRole, error) {
+			return loadRole(res.Store, req.GetVault(), req.GetName())
+		})
 }
 
 // DeleteRole removes a role and revokes its leases.
-func (s *Service) DeleteRole(ctx context.Context, req *hizov1.LeaseRoleRequest) (*hizov1.DeleteLeaseRoleResponse, error) {
+func (s *Service) DeleteRole(
+	ctx context.Context, req *hizov1.LeaseRoleRequest,
+) (*hizov1.DeleteLeaseRoleResponse, error) {
 	t, err := onLeaseRole(policy.LeaseRoleDelete, req.GetVault(), req.GetName())
 	if err != nil {
 		return nil, err

@@ -118,9 +118,11 @@ func (s *Service) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest) (*hi
 	m := &pendingLease{}
 	defer func() { m.wipe() }()
 	if _, err := s.gate.Do(ctx, &gate.Call{
-		NoReplay: true, Prepare: leaseReq.prepare, Mutation: req, Reason: req.GetExecution(), Detail: auditquery.DetailCreatingUser,
+		NoReplay: true, Prepare: leaseReq.prepare, Mutation: req, Reason: req.GetExecution(),
+		Detail: auditquery.DetailCreatingUser,
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
-			if err := cmp.Or(leaseReq.upstream.CheckLeaseRole(a, req.GetRole()), hybrid.CheckPublic(req.GetExecutionKey())); err != nil {
+			if err := cmp.Or(leaseReq.upstream.CheckLeaseRole(a, req.GetRole()),
+				hybrid.CheckPublic(req.GetExecutionKey())); err != nil {
 				return nil, err
 			}
 			m.wipe()
@@ -154,7 +156,8 @@ func (s *Service) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest) (*hi
 // cluster time, while its user was being created. The client retries, which checks its permission
 // again.
 func retryIfRevoked(err error) error {
-	if e, ok := errors.AsType[*apierror.Error](err); ok && (e.Reason == hizov1.ReasonConflict || e.Reason == hizov1.ReasonNotFound) {
+	if e, ok := errors.AsType[*apierror.Error](err); ok &&
+		(e.Reason == hizov1.ReasonConflict || e.Reason == hizov1.ReasonNotFound) {
 		return apierror.New(hizov1.ReasonSuperseded)
 	}
 	return err
@@ -189,12 +192,15 @@ func (w *leaseRequest) prepare(a *gate.Attempt) (err error) {
 
 // newLease generates a lease and its password, and fetches the admin credential for creating the
 // user.
-func (w *leaseRequest) newLease(ctx context.Context, a *gate.Attempt, req *hizov1.IssueLeaseRequest) (*pendingLease, error) {
+func (w *leaseRequest) newLease(
+	ctx context.Context, a *gate.Attempt, req *hizov1.IssueLeaseRequest,
+) (*pendingLease, error) {
 	m := &pendingLease{}
 	a.DependOn(fsm.ObjLeaseRole(req.GetVault(), req.GetRole()))
 	var ok bool
 	if m.role, ok = a.Store.LeaseRole(req.GetVault(), req.GetRole()); !ok {
-		return m, apierror.NotFound("there is no lease role %s/%s: make it with `hizo lease role put`", req.GetVault(), req.GetRole())
+		return m, apierror.NotFound("there is no lease role %s/%s: make it with `hizo lease role put`", req.GetVault(),
+			req.GetRole())
 	}
 	if err := a.VerifyMAC(m.role, m.role.MAC, fsm.ObjLeaseRole(m.role.Vault, m.role.Name)); err != nil {
 		return m, err
@@ -204,17 +210,20 @@ func (w *leaseRequest) newLease(ctx context.Context, a *gate.Attempt, req *hizov
 		ttl = req.GetTtlSeconds() * 1000
 	}
 	if ttl > m.role.MaxTTL {
-		return m, apierror.Invalid("ttl_seconds", "leases of %s/%s last at most %s", m.role.Vault, m.role.Name, millis(m.role.MaxTTL))
+		return m, apierror.Invalid("ttl_seconds", "leases of %s/%s last at most %s", m.role.Vault, m.role.Name,
+			millis(m.role.MaxTTL))
 	}
 	var err error
-	if m.admin, err = w.admin(ctx, m.role, "to make a user of "+m.role.Vault+"/"+m.role.Name+" for "+a.Caller.Name); err != nil {
+	if m.admin, err = w.admin(ctx, m.role,
+		"to make a user of "+m.role.Vault+"/"+m.role.Name+" for "+a.Caller.Name); err != nil {
 		if errors.Is(err, lease.ErrAdmin) {
 			return m, apierror.Newf(hizov1.ReasonTarget, "%s", err.Error())
 		}
 		return m, err
 	}
 	l := fsm.Lease{
-		Vault: m.role.Vault, Role: m.role.Name, Revision: m.role.Revision, Server: m.role.Server, Principal: a.Caller.Name, Pipeline: w.pipeline,
+		Vault: m.role.Vault, Role: m.role.Name, Revision: m.role.Revision, Server: m.role.Server,
+		Principal: a.Caller.Name, Pipeline: w.pipeline,
 		Issued: a.Now, Expires: a.Now + ttl, MaxExpires: a.Now + m.role.MaxTTL, AdminVersion: m.admin.Version,
 	}
 	token, ok := a.Store.Token(a.Caller.TokenHash[:])
@@ -231,7 +240,9 @@ func (w *leaseRequest) newLease(ctx context.Context, a *gate.Attempt, req *hizov
 
 // release encrypts the credential for the client. The credential is not stored, so a client that
 // loses the response must request a new lease.
-func (s *Service) release(res *gate.Result, req *hizov1.IssueLeaseRequest, m *pendingLease) (*hizov1.IssueLeaseResponse, error) {
+func (s *Service) release(
+	res *gate.Result, req *hizov1.IssueLeaseRequest, m *pendingLease,
+) (*hizov1.IssueLeaseResponse, error) {
 	l, ok := res.Store.Lease(m.lease.ID)
 	if !ok {
 		l = m.lease
@@ -249,7 +260,8 @@ func (s *Service) release(res *gate.Result, req *hizov1.IssueLeaseRequest, m *pe
 	} {
 		var err error
 		*half.to, err = inject.SealLease(req.GetExecutionKey(), inject.LeaseTarget{
-			Cluster: out.ClusterId, Principal: l.Principal, Vault: l.Vault, Role: l.Role, Lease: out.Lease.Id, Field: field,
+			Cluster: out.ClusterId, Principal: l.Principal, Vault: l.Vault, Role: l.Role,
+			Lease: out.Lease.Id, Field: field,
 		}, half.value)
 		if err != nil {
 			return nil, err
@@ -284,7 +296,8 @@ func (s *Service) abandon(ctx context.Context, m *pendingLease, why error) error
 	}, &fsm.LeaseRevoke{ID: m.lease.ID})
 	if err != nil {
 		dropped := s.engine.Drop(ctx, m.role, m.lease, m.admin)
-		s.log.Info("a lease that was not released ends at its deadline", "lease", fsm.LeaseText(m.lease.ID), "error", err, "dropped", dropped == nil)
+		s.log.Info("a lease that was not released ends at its deadline", "lease", fsm.LeaseText(m.lease.ID), "error",
+			err, "dropped", dropped == nil)
 	}
 	return why
 }
@@ -294,7 +307,8 @@ func (s *Service) targetError(l fsm.Lease, what string, err error) error {
 	if errors.Is(err, context.Canceled) {
 		return err
 	}
-	s.log.Warn("a lease target failed", "server", l.Server, "lease", fsm.LeaseText(l.ID), "what", what, "error", s.engine.SafeMessage(err))
+	s.log.Warn("a lease target failed", "server", l.Server, "lease", fsm.LeaseText(l.ID), "what", what, "error",
+		s.engine.SafeMessage(err))
 	return &apierror.Error{
 		Reason: hizov1.ReasonTarget, Cause: err,
 		Message: fmt.Sprintf("%s/%s: the %s at its server: %s", l.Vault, l.Role, what, s.engine.SafeMessage(err)),
@@ -363,7 +377,8 @@ func (s *Service) Renew(ctx context.Context, req *hizov1.RenewLeaseRequest) (*hi
 				return nil, apierror.Newf(hizov1.ReasonExpired, "the lease has expired: get another one")
 			}
 			if a.Now >= have.MaxExpires {
-				return nil, apierror.Newf(hizov1.ReasonExpired, "the lease has reached the longest that its role allows: get another one")
+				return nil, apierror.Newf(hizov1.ReasonExpired,
+					"the lease has reached the longest that its role allows: get another one")
 			}
 			a.DependOn(fsm.ObjLease(id))
 			have.Expires = min(a.Now+ttl, have.MaxExpires)
@@ -426,7 +441,8 @@ func checkTTL(seconds int64) error {
 func millis(ms int64) time.Duration { return time.Duration(ms) * time.Millisecond }
 
 var leaseStates = map[fsm.LeaseState]string{
-	fsm.LeaseCreating: "creating", fsm.LeaseActive: "active", fsm.LeaseRevoking: "revoking", fsm.LeaseIrrevocable: "dead",
+	fsm.LeaseCreating: "creating", fsm.LeaseActive: "active", fsm.LeaseRevoking: "revoking",
+	fsm.LeaseIrrevocable: "dead",
 }
 
 func leaseToProto(l fsm.Lease) *hizov1.Lease {

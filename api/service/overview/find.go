@@ -31,7 +31,9 @@ func (s *Service) Find(ctx context.Context, req *hizov1.FindRequest) (*hizov1.Fi
 	words := strings.Fields(strings.ToLower(req.GetText()))
 	// Users paste secrets into search fields, so the text goes into the private part of the audit
 	// record.
-	call := &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.Find)}, Detail: req.GetKind(), Reason: req.GetText()}
+	call := &gate.Call{
+		Subjects: []gate.Subject{gate.OnSystem(policy.Find)}, Detail: req.GetKind(), Reason: req.GetText(),
+	}
 	return readVisible(ctx, s.gate, call, func(v *callerView) *hizov1.FindResponse {
 		out := &hizov1.FindResponse{}
 		var lists []nameList
@@ -86,10 +88,11 @@ func (s *callerView) nameLists(kind string) (lists []nameList, closed []string) 
 	for _, v := range s.Store.Vaults() {
 		switch {
 		case s.mayDo(gate.Subject{Action: policy.List, Resource: policy.Vault(v.Name), Name: v.Name}):
-			lists = append(lists, nameList{"secret", v.Name + "/", cursorsOf(func(after string) iter.Seq2[string, fsm.Secret] {
-				read := func(after string) []fsm.Secret { return s.Store.Secrets(v.Name, "", after, scanBatch) }
-				return inBatches(after, read, func(sec fsm.Secret) string { return sec.Path })
-			})})
+			lists = append(lists,
+				nameList{"secret", v.Name + "/", cursorsOf(func(after string) iter.Seq2[string, fsm.Secret] {
+					read := func(after string) []fsm.Secret { return s.Store.Secrets(v.Name, "", after, scanBatch) }
+					return inBatches(after, read, func(sec fsm.Secret) string { return sec.Path })
+				})})
 		case len(closed) < findPage && s.may(policy.VaultList):
 			closed = append(closed, v.Name)
 		}

@@ -33,7 +33,9 @@ type overviewItem = hizov1.GetOverviewResponse_Item
 // GetOverview lists the items that need attention. Its cost does not depend on the number of
 // secrets.
 func (s *Service) GetOverview(ctx context.Context, _ *hizov1.GetOverviewRequest) (*hizov1.GetOverviewResponse, error) {
-	return readVisible(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.Now)}}, func(v *callerView) *hizov1.GetOverviewResponse {
+	return readVisible(ctx, s.gate, &gate.Call{
+		Subjects: []gate.Subject{gate.OnSystem(policy.Now)},
+	}, func(v *callerView) *hizov1.GetOverviewResponse {
 		out, status := &hizov1.GetOverviewResponse{TimeUnix: v.Now / 1000}, s.node.Status()
 		part := func(kind string, right policy.Action, collect func() []*overviewItem) {
 			if !v.may(right) {
@@ -87,7 +89,8 @@ func (s *callerView) waitingNodes(status cluster.Status) (items []*overviewItem)
 		case !m.Approved:
 			item.Text = "The node has joined, and waits for a SecurityEngineer to approve it."
 		case m.UnreachableFor > 0:
-			item.Text, item.Failing, item.SinceUnix = "The leader cannot reach the node.", true, (s.Now-m.UnreachableFor.Milliseconds())/1000
+			item.Text, item.Failing, item.SinceUnix = "The leader cannot reach the node.", true,
+				(s.Now-m.UnreachableFor.Milliseconds())/1000
 		default:
 			continue
 		}
@@ -104,7 +107,8 @@ func (s *callerView) waitingRotations() (items []*overviewItem) {
 			item.Text, item.Failing, item.SinceUnix = "The rotation fails: "+r.Failure, true, r.FailedAt/1000
 		} else if r.Attempt.State == fsm.RotationPromoted && r.Wait && graceEnds <= s.Now {
 			if n := len(s.Store.Lagging(r.Vault, r.Path, r.Attempt.Version)); n > 0 {
-				item.Text, item.SinceUnix = fmt.Sprintf("The rotation is held up. Consumers that still use the old value: %d.", n), graceEnds/1000
+				item.Text, item.SinceUnix = fmt.Sprintf(
+					"The rotation is held up. Consumers that still use the old value: %d.", n), graceEnds/1000
 			}
 		}
 		if item.Text != "" {
@@ -119,7 +123,8 @@ func (s *callerView) waitingLeases() (items []*overviewItem) {
 	for _, l := range dead {
 		items = append(items, &overviewItem{
 			Name: l.Principal, Failing: true, Command: "hizo lease failed list",
-			Text: fmt.Sprintf("The user %s of %s/%s could not be dropped: %s", l.Username, l.Vault, l.Role, l.LastError),
+			Text: fmt.Sprintf("The user %s of %s/%s could not be dropped: %s", l.Username, l.Vault,
+				l.Role, l.LastError),
 		})
 	}
 	return items
@@ -129,7 +134,9 @@ func (s *callerView) waitingPipelines() (items []*overviewItem) {
 	for name, p := range s.pipelinesAfter("") {
 		for _, v := range p.Variables {
 			item := s.waitingVariable(v)
-			if item != nil && s.mayDo(gate.Subject{Action: policy.PipelineShow, Resource: policy.Pipeline(p.Vault, p.Name), Name: name}) {
+			if item != nil && s.mayDo(gate.Subject{
+				Action: policy.PipelineShow, Resource: policy.Pipeline(p.Vault, p.Name), Name: name,
+			}) {
 				item.Name, item.Command = name, "hizo pipeline show "+name
 				items = append(items, item)
 			}
@@ -145,9 +152,15 @@ func (s *callerView) waitingVariable(v fsm.PipelineVariable) *overviewItem {
 	}
 	switch warned := sealed.Expires - int64(sealWarning.Seconds()); {
 	case s.Now/1000 >= sealed.Expires:
-		return &overviewItem{Text: "The encrypted variable " + v.Name + " has expired. Encrypt it again.", Failing: true, SinceUnix: sealed.Expires}
+		return &overviewItem{
+			Text: "The encrypted variable " + v.Name + " has expired. Encrypt it again.", Failing: true,
+			SinceUnix: sealed.Expires,
+		}
 	case s.Now/1000 >= warned:
-		return &overviewItem{Text: "The encrypted variable " + v.Name + " expires at " + request.FormatTime(sealed.Expires*1000) + ". Encrypt it again."}
+		return &overviewItem{
+			Text: "The encrypted variable " + v.Name + " expires at " + request.FormatTime(sealed.Expires*1000) +
+				". Encrypt it again.",
+		}
 	}
 	return nil
 }
@@ -160,7 +173,8 @@ func (s *callerView) waitingShares() []*overviewItem {
 	}
 	confirmed := slices.DeleteFunc(slices.Clone(set.Confirmed), func(at int64) bool { return at == 0 })
 	return []*overviewItem{{
-		Text:      fmt.Sprintf("%d of %d operators have confirmed their new share.", len(confirmed), len(set.Recipients)),
+		Text: fmt.Sprintf("%d of %d operators have confirmed their new share.", len(confirmed),
+			len(set.Recipients)),
 		SinceUnix: set.Proposed / 1000, Command: "hizo operator shares",
 	}}
 }
@@ -171,16 +185,23 @@ func (s *callerView) waitingBackup(status cluster.Status) []*overviewItem {
 	case last.Verified == 0:
 		return []*overviewItem{{Text: "The cluster has no verified backup.", Command: "hizo backup create"}}
 	case s.Now-last.Verified > oldBackup.Milliseconds():
-		return []*overviewItem{{Text: "The newest verified backup is more than two days old.", SinceUnix: last.Verified / 1000, Command: "hizo backup create"}}
+		return []*overviewItem{
+			{
+				Text: "The newest verified backup is more than two days old.", SinceUnix: last.Verified / 1000,
+				Command: "hizo backup create",
+			},
+		}
 	}
 	return nil
 }
 
 func (s *callerView) waitingSinks() (items []*overviewItem) {
 	for _, c := range s.Store.SinkChanges() {
-		text := c.By + " has proposed to change an audit sink or the retention. A second person has to confirm or cancel that."
+		text := c.By +
+			" has proposed to change an audit sink or the retention. A second person has to confirm or cancel that."
 		if c.Confirmation.By != "" {
-			text = "A change of an audit sink or the retention takes effect at " + request.FormatTime(c.Confirmation.Due) + ", unless somebody cancels it."
+			text = "A change of an audit sink or the retention takes effect at " +
+				request.FormatTime(c.Confirmation.Due) + ", unless somebody cancels it."
 		}
 		items = append(items, &overviewItem{Name: c.ID, Text: text, Command: "hizo audit sink list"})
 	}
@@ -192,7 +213,9 @@ func (s *callerView) denialBursts(ctx context.Context) (items []*overviewItem, e
 	end := s.Store.AuditSize()
 	newest := fsm.AuditSpan{From: max(s.Store.AuditFirst(), end-min(end, burstRecords)), To: end}
 	counts, first := map[string]uint32{}, map[string]int64{}
-	for rec, err := range s.Store.AuditFind(ctx, newest, fsm.AuditQuery{Where: func(r fsm.AuditRecord) bool { return r.Decision == fsm.Denied }}) {
+	for rec, err := range s.Store.AuditFind(ctx, newest, fsm.AuditQuery{
+		Where: func(r fsm.AuditRecord) bool { return r.Decision == fsm.Denied },
+	}) {
 		if err != nil {
 			return nil, err
 		}
@@ -204,8 +227,9 @@ func (s *callerView) denialBursts(ctx context.Context) (items []*overviewItem, e
 	for _, who := range slices.Sorted(maps.Keys(counts)) {
 		if counts[who] >= burstSize {
 			items = append(items, &overviewItem{
-				Name: who, Text: fmt.Sprintf("Refused %d times within ten minutes.", counts[who]), SinceUnix: first[who] / 1000,
-				Command: "hizo audit search --decision denied",
+				Name: who, Text: fmt.Sprintf("Refused %d times within ten minutes.", counts[who]),
+				SinceUnix: first[who] / 1000,
+				Command:   "hizo audit search --decision denied",
 			})
 		}
 	}

@@ -32,7 +32,9 @@ func (s *Service) CreateLink(ctx context.Context, req *hizov1.CreateLinkRequest)
 		return nil, err
 	}
 	link := fsm.Link{Hash: req.GetCodeHash(), User: p.Name, Replace: req.GetReplace()}
-	for use, wanted := range map[fsm.LinkUse]bool{fsm.LinkPasskey: req.GetPasskey(), fsm.LinkAccount: req.GetAccount(), fsm.LinkSession: req.GetLogin()} {
+	for use, wanted := range map[fsm.LinkUse]bool{
+		fsm.LinkPasskey: req.GetPasskey(), fsm.LinkAccount: req.GetAccount(), fsm.LinkSession: req.GetLogin(),
+	} {
 		if wanted {
 			link.Uses |= use
 		}
@@ -41,10 +43,12 @@ func (s *Service) CreateLink(ctx context.Context, req *hizov1.CreateLinkRequest)
 	case len(link.Hash) != sha256.Size:
 		return nil, apierror.Invalid("code_hash", "the hash of a link's code has 32 bytes")
 	case link.Uses == 0 || link.Replace && !req.GetPasskey():
-		return nil, apierror.Invalid("passkey", "a link is for a passkey, an account, or both, and only a passkey replaces others")
+		return nil, apierror.Invalid("passkey",
+			"a link is for a passkey, an account, or both, and only a passkey replaces others")
 	}
 	res, err := s.gate.Do(ctx, &gate.Call{
-		Mutation: req, Subjects: []gate.Subject{gate.OnIdentity(policy.LinkCreate, p)}, Detail: account.LinkDetail(link),
+		Mutation: req, Subjects: []gate.Subject{gate.OnIdentity(policy.LinkCreate,
+			p)}, Detail: account.LinkDetail(link),
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
 			switch {
 			case a.Cluster.Development:

@@ -62,7 +62,8 @@ func (s *Service) EnrollPasskey(ctx context.Context, req *hizov1.EnrollPasskeyRe
 		case a.Caller.Method != gate.MethodWeb:
 			return nil, errWebOnly()
 		case !ok || link.User != me:
-			return nil, gate.Deny("this link is used up, has expired, or is for somebody else: ask a SecurityEngineer for a new one")
+			return nil, gate.Deny(
+				"this link is used up, has expired, or is for somebody else: ask a SecurityEngineer for a new one")
 		}
 		a.DependOn(fsm.ObjPasskeys(me))
 		var keys []fsm.Passkey
@@ -90,12 +91,14 @@ func (s *Service) EnrollPasskey(ctx context.Context, req *hizov1.EnrollPasskeyRe
 // the new credential. stay are the passkeys that the user keeps.
 func newPasskey(ctx context.Context, a *gate.Attempt, link fsm.Link, stay []fsm.Passkey) (none fsm.Passkey, err error) {
 	if len(stay) >= fsm.MaxPasskeys {
-		return none, apierror.Newf(hizov1.ReasonLimit, "a user has at most %d passkeys: revoke one first", fsm.MaxPasskeys)
+		return none, apierror.Newf(hizov1.ReasonLimit, "a user has at most %d passkeys: revoke one first",
+			fsm.MaxPasskeys)
 	}
 	origin, text := gate.WebOrigin(ctx), gate.PasskeyCredential(ctx)
 	challenge := sha256.Sum256(slices.Concat([]byte("hizo/passkey-enrol/v1"), link.Hash, a.Caller.TokenHash[:]))
 	if text == "" {
-		return none, gate.PasskeyNeeded(passkey.CreationOptions(origin, link.User, challenge[:], gate.CredentialIDs(stay)))
+		return none, gate.PasskeyNeeded(passkey.CreationOptions(origin, link.User, challenge[:],
+			gate.CredentialIDs(stay)))
 	}
 	credential, err := passkey.ParseCredential(text)
 	if err == nil {
@@ -107,7 +110,10 @@ func newPasskey(ctx context.Context, a *gate.Attempt, link fsm.Link, stay []fsm.
 	if slices.ContainsFunc(stay, func(k fsm.Passkey) bool { return bytes.Equal(k.Credential, credential.ID) }) {
 		return none, apierror.Newf(hizov1.ReasonExists, "you have this passkey already: use another one")
 	}
-	return fsm.Passkey{Credential: credential.ID, Key: credential.Response.PublicKey, RPID: passkey.RPID(origin), LinkBy: link.By, Created: a.Now}, nil
+	return fsm.Passkey{
+		Credential: credential.ID, Key: credential.Response.PublicKey, RPID: passkey.RPID(origin), LinkBy: link.By,
+		Created: a.Now,
+	}, nil
 }
 
 // onOwner returns a call whose subject is the user owner, or the caller if owner is empty.
@@ -121,7 +127,8 @@ func onOwner(action policy.Action, owner string) *gate.Call {
 
 // GetPasskeys returns a user's passkeys. Only a SecurityEngineer can see those of others.
 func (s *Service) GetPasskeys(ctx context.Context, req *hizov1.GetPasskeysRequest) (*hizov1.Passkeys, error) {
-	return gate.Read(ctx, s.gate, onOwner(policy.PasskeyList, req.GetUser()), func(res *gate.Result) (*hizov1.Passkeys, error) {
+	return gate.Read(ctx, s.gate, onOwner(policy.PasskeyList,
+		req.GetUser()), func(res *gate.Result) (*hizov1.Passkeys, error) {
 		return loadPasskeys(res, req.GetUser())
 	})
 }
@@ -133,7 +140,9 @@ func (s *Service) RevokePasskey(ctx context.Context, req *hizov1.RevokePasskeyRe
 	call.Body = func(a *gate.Attempt) (fsm.Body, error) {
 		owner := cmp.Or(req.GetUser(), a.Caller.Principal.Name)
 		none := apierror.NotFound("user/%s has no passkey with this id: `hizo user passkey list` shows the ids", owner)
-		return account.RemovePasskey(a, call, owner, none, func(k fsm.Passkey) bool { return passkey.ID(k.Key) == req.GetId() })
+		return account.RemovePasskey(a, call, owner, none, func(k fsm.Passkey) bool {
+			return passkey.ID(k.Key) == req.GetId()
+		})
 	}
 	res, err := s.gate.Do(ctx, call)
 	if err != nil {

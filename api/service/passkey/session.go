@@ -26,7 +26,8 @@ func (s *Service) Session(ctx context.Context, req *hizov1.SessionRequest) (*hiz
 		// If the session has expired by this node's clock but not yet by cluster time, let Apply
 		// decide.
 		call.AuditDenialsOnly, call.Body, expires = a.Now < a.Caller.Expires, nil, a.Caller.Expires
-		if next := a.Now + gate.SessionIdle.Milliseconds(); req.GetActive() && expires < a.Caller.MaxExpires && next >= expires+sessionStep.Milliseconds() {
+		if next := a.Now + gate.SessionIdle.Milliseconds(); req.GetActive() && expires < a.Caller.MaxExpires &&
+			next >= expires+sessionStep.Milliseconds() {
 			call.AuditDenialsOnly, expires = false, min(next, a.Caller.MaxExpires)
 			call.Body = func(a *gate.Attempt) (fsm.Body, error) { return account.RenewToken(a, expires) }
 		}

@@ -61,7 +61,8 @@ func (s *Service) Check(ctx context.Context, req *hizov1.CheckPipelineRequest) (
 		out.Ready = len(out.Runners) > 0 && !slices.ContainsFunc(out.Variables, refused)
 		var variables, consumers uint32
 		out.Variables, variables = request.MostUrgent(s.limits, out.Variables, refused)
-		out.Consumers, consumers = request.MostUrgent(s.limits, c.consumers(), func(u *hizov1.CheckPipelineResponse_Consumer) bool { return u.Version < u.Current })
+		out.Consumers, consumers = request.MostUrgent(s.limits, c.consumers(),
+			func(u *hizov1.CheckPipelineResponse_Consumer) bool { return u.Version < u.Current })
 		out.Omitted, out.Warnings = variables+consumers, s.limits.TruncateLines(out.Warnings)
 		if req.GetWithRuns() {
 			err = c.addRuns(ctx)
@@ -90,7 +91,8 @@ func newPipelineCheck(a *gate.Attempt, n name.PipelineName) (*pipelineCheck, err
 	}
 	run := &gate.Run{Pipeline: p, Name: n.String()}
 	c := &pipelineCheck{
-		Attempt: a, runners: grant.Runners(a.Store, &p), decided: map[policy.Resource]*checkedVariable{}, out: &hizov1.CheckPipelineResponse{},
+		Attempt: a, runners: grant.Runners(a.Store, &p), decided: map[policy.Resource]*checkedVariable{},
+		out: &hizov1.CheckPipelineResponse{},
 		run: run, expander: grant.NewFieldExpander(run),
 	}
 	for _, runner := range c.runners {
@@ -104,7 +106,8 @@ func newPipelineCheck(a *gate.Attempt, n name.PipelineName) (*pipelineCheck, err
 		}
 	}
 	if len(c.runners) == 0 {
-		c.out.Warnings = append(c.out.Warnings, fmt.Sprintf("nobody runs this pipeline: ask a SecurityEngineer for `hizo pipeline identity add %s WORKLOAD`", n))
+		c.out.Warnings = append(c.out.Warnings, fmt.Sprintf(
+			"nobody runs this pipeline: ask a SecurityEngineer for `hizo pipeline identity add %s WORKLOAD`", n))
 	}
 	c.policies, err = a.Policies()
 	return c, err
@@ -136,9 +139,17 @@ func (c *pipelineCheck) decide(action policy.Action, on policy.Resource) *checke
 	list := func(names []string) string { return request.Truncate(strings.Join(names, ", "), 200) }
 	switch {
 	case len(refused) > 0:
-		return &checkedVariable{Verdict: verdictRefused, Why: fmt.Sprintf("the policy %s forbids it to %s: a SecurityEngineer can change that", list(request.PolicyNames(forbids)), list(refused))}
+		return &checkedVariable{
+			Verdict: verdictRefused,
+			Why: fmt.Sprintf("the policy %s forbids it to %s: a SecurityEngineer can change that",
+				list(request.PolicyNames(forbids)), list(refused)),
+		}
 	case len(maybe) > 0:
-		return &checkedVariable{Verdict: verdictDepends, Why: fmt.Sprintf("the policy %s decides by the time, the address or the login of the run", list(request.PolicyNames(maybe)))}
+		return &checkedVariable{
+			Verdict: verdictDepends,
+			Why: fmt.Sprintf("the policy %s decides by the time, the address or the login of the run",
+				list(request.PolicyNames(maybe))),
+		}
 	}
 	return nil
 }
@@ -187,9 +198,13 @@ func (c *pipelineCheck) checkLease(variable, text string) error {
 	if err != nil {
 		return err
 	}
-	out := &checkedVariable{Name: variable, Kind: "lease", Source: text, Verdict: verdictGets, Why: "a new user for each run, if its server is reachable"}
+	out := &checkedVariable{
+		Name: variable, Kind: "lease", Source: text, Verdict: verdictGets,
+		Why: "a new user for each run, if its server is reachable",
+	}
 	if _, ok := c.Store.LeaseRole(ref.Vault, ref.Role); !ok {
-		out.Verdict, out.Why = verdictRefused, fmt.Sprintf("there is no lease role %s: ask a SecurityEngineer for `hizo lease role put`", ref.LeaseRole)
+		out.Verdict, out.Why = verdictRefused, fmt.Sprintf(
+			"there is no lease role %s: ask a SecurityEngineer for `hizo lease role put`", ref.LeaseRole)
 	}
 	c.add(out, policy.Lease, policy.LeaseRole(ref.Vault, ref.Role))
 	return nil
@@ -204,15 +219,21 @@ func (c *pipelineCheck) checkConnect(variable, text string) error {
 	if u.Stored, u.Found, err = grant.FindUpstream(c.Attempt, u.Name); err != nil {
 		return err
 	}
-	out := &checkedVariable{Name: variable, Kind: "connect", Source: text, Verdict: verdictGets, Why: "the broker gets the credential, and the job a way to the broker"}
+	out := &checkedVariable{
+		Name: variable, Kind: "connect", Source: text, Verdict: verdictGets,
+		Why: "the broker gets the credential, and the job a way to the broker",
+	}
 	state, err := u.State(c.Attempt)
 	if out.Version = state.GetVersion(); err != nil {
 		out.Verdict, out.Why = verdictRefused, apierror.From(err).Message
-	} else if rotation, ok := c.Store.Rotation(ref.Vault, u.Stored.Secret); ok && rotation.Attempt.State != fsm.RotationIdle {
+	} else if rotation, ok := c.Store.Rotation(ref.Vault, u.Stored.Secret); ok &&
+		rotation.Attempt.State != fsm.RotationIdle {
 		out.Verdict, out.UntilUnix = verdictRotating, grant.RetiresUnix(c.Store, &rotation)
 	}
 	if u.Stored.Secret != "" {
-		c.brokered = append(c.brokered, name.Reference{Resource: name.Resource{Vault: ref.Vault, Path: u.Stored.Secret}})
+		c.brokered = append(c.brokered, name.Reference{
+			Resource: name.Resource{Vault: ref.Vault, Path: u.Stored.Secret},
+		})
 	}
 	c.add(out, policy.Connect, grant.UpstreamResource(u.Stored))
 	return nil
@@ -232,7 +253,8 @@ func (c *pipelineCheck) checkSecret(variable, text string) error {
 	}
 	ref, on := grant.Reference{Reference: parsed, Variable: variable}, policy.Secret(parsed.Vault, parsed.Path)
 	refuse := func(why string) error {
-		c.add(&checkedVariable{Name: variable, Kind: "secret", Source: text, Verdict: verdictRefused, Why: why}, policy.Inject, on)
+		c.add(&checkedVariable{Name: variable, Kind: "secret", Source: text, Verdict: verdictRefused, Why: why},
+			policy.Inject, on)
 		return nil
 	}
 	stored, err := c.OpenDraft(ref.StoredRef())
@@ -261,7 +283,10 @@ func (c *pipelineCheck) checkSecret(variable, text string) error {
 	}
 	rotation, rotates := c.Store.Rotation(ref.Vault, ref.Path)
 	for _, ref := range refs {
-		out := &checkedVariable{Name: ref.Variable, Kind: "secret", Source: ref.String(), Version: stored.From.Version, Verdict: verdictGets}
+		out := &checkedVariable{
+			Name: ref.Variable, Kind: "secret", Source: ref.String(), Version: stored.From.Version,
+			Verdict: verdictGets,
+		}
 		if rotates && ref.Version != 0 {
 			out.Why = "the reference names a version, and the secret is rotated: its server may refuse this value"
 		} else if rotates && rotation.Attempt.State != fsm.RotationIdle {
@@ -284,7 +309,8 @@ func (c *pipelineCheck) consumers() (list []*hizov1.CheckPipelineResponse_Consum
 		for _, u := range c.Store.Consumers(ref.Vault, ref.Path) {
 			if slices.Contains(c.runners, u.Principal) {
 				list = append(list, &hizov1.CheckPipelineResponse_Consumer{
-					Principal: u.Principal, Id: u.ID, Secret: ref.Resource.String(), Version: u.Version, Current: head.Current,
+					Principal: u.Principal, Id: u.ID, Secret: ref.Resource.String(), Version: u.Version,
+					Current:  head.Current,
 					SeenUnix: u.Seen / 1000, Stale: u.Expires <= c.Now,
 				})
 			}

@@ -29,12 +29,14 @@ type checkedRun = hizov1.CheckPipelineResponse_Run
 // addRuns reads recent runs and denials from the public parts of the audit records. It covers the
 // pipeline's workloads, and the calls that its users or the caller made as this pipeline.
 func (c *pipelineCheck) addRuns(ctx context.Context) (err error) {
-	c.out.Runs, err = c.newestRuns(ctx, fsm.AuditQuery{Where: auditquery.IsRelease}, func(rec fsm.AuditRecord, _ *checkedRun) string { return fmt.Sprint(rec.Index) })
+	c.out.Runs, err = c.newestRuns(ctx, fsm.AuditQuery{Where: auditquery.IsRelease},
+		func(rec fsm.AuditRecord, _ *checkedRun) string { return fmt.Sprint(rec.Index) })
 	if err != nil {
 		return err
 	}
 	refused := fsm.AuditQuery{Distinct: true, Where: func(rec fsm.AuditRecord) bool {
-		return !auditquery.Succeeded(rec) && rec.Outcome != fsm.CodeSuperseded && !strings.HasSuffix(rec.Detail, gate.DeniedTogether)
+		return !auditquery.Succeeded(rec) && rec.Outcome != fsm.CodeSuperseded &&
+			!strings.HasSuffix(rec.Detail, gate.DeniedTogether)
 	}}
 	c.out.Denials, err = c.newestRuns(ctx, refused, func(rec fsm.AuditRecord, run *checkedRun) string {
 		c.explain(rec, run)
@@ -45,10 +47,14 @@ func (c *pipelineCheck) addRuns(ctx context.Context) (err error) {
 
 // newestRuns converts audit records to runs. describe may fill in the run, and returns a key; runs
 // are deduplicated by principal and key.
-func (c *pipelineCheck) newestRuns(ctx context.Context, query fsm.AuditQuery, describe func(fsm.AuditRecord, *checkedRun) string) (runs []*checkedRun, _ error) {
-	query.Principals, query.Actions = append(slices.Clone(c.runners), c.Caller.Name), auditquery.ReleaseActions(auditquery.HowInject, auditquery.HowOpen, auditquery.HowLease, auditquery.HowConnect)
+func (c *pipelineCheck) newestRuns(
+	ctx context.Context, query fsm.AuditQuery, describe func(fsm.AuditRecord, *checkedRun) string,
+) (runs []*checkedRun, _ error) {
+	query.Principals, query.Actions = append(slices.Clone(c.runners), c.Caller.Name), auditquery.ReleaseActions(
+		auditquery.HowInject, auditquery.HowOpen, auditquery.HowLease, auditquery.HowConnect)
 	seen, budget := map[[2]string]bool{}, auditquery.SearchBudget
-	for rec, err := range auditquery.FindRecords(ctx, c.Store, query, max(c.run.Pipeline.Created, c.Now-checkedSpan.Milliseconds()), 0, 0) {
+	for rec, err := range auditquery.FindRecords(ctx, c.Store, query,
+		max(c.run.Pipeline.Created, c.Now-checkedSpan.Milliseconds()), 0, 0) {
 		if err != nil {
 			return nil, err
 		}
@@ -90,16 +96,20 @@ func (c *pipelineCheck) explain(rec fsm.AuditRecord, run *checkedRun) {
 	case what == auditquery.DetailNoValues:
 		run.Asked = c.run.Name
 	}
-	forbids := slices.DeleteFunc(request.PolicyNames(rec.Policies), func(n string) bool { return strings.HasPrefix(n, policy.ShippedPrefix) })
+	forbids := slices.DeleteFunc(request.PolicyNames(rec.Policies), func(n string) bool {
+		return strings.HasPrefix(n, policy.ShippedPrefix)
+	})
 	switch {
 	case because != "":
 		run.Why = strings.TrimPrefix(because, "variable "+part+": ")
 	case rec.Outcome != fsm.CodeOK && rec.Decision != fsm.Denied:
-		run.Why = "the policies allowed it, but a value of this run could not be read: " + audit.OutcomeText(uint8(rec.Outcome))
+		run.Why = "the policies allowed it, but a value of this run could not be read: " +
+			audit.OutcomeText(uint8(rec.Outcome))
 	case rec.Decision != fsm.Denied:
 		run.Why = what
 	case len(forbids) > 0:
-		run.Why = "the policy " + request.Truncate(strings.Join(forbids, ", "), 200) + " forbade it: a SecurityEngineer can change that"
+		run.Why = "the policy " + request.Truncate(strings.Join(forbids, ", "), 200) +
+			" forbade it: a SecurityEngineer can change that"
 	case !slices.Contains(c.runners, rec.Principal):
 		run.Why, run.Missing = "this person is not allowed to run the pipeline: ask a SecurityEngineer", rec.Principal
 	case !has:

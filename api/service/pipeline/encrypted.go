@@ -78,7 +78,8 @@ func (s *Service) newReencryption(req *hizov1.ReencryptRequest) (*reencryption, 
 // callers who may see all pipelines.
 func (re *reencryption) prepare(a *gate.Attempt) error {
 	where := re.named
-	if where == (name.PipelineName{}) && (slices.Contains(a.Caller.Roles, policy.PipelineOwner) || slices.Contains(a.Caller.Roles, policy.SecurityEngineer)) {
+	if where == (name.PipelineName{}) && (slices.Contains(a.Caller.Roles, policy.PipelineOwner) ||
+		slices.Contains(a.Caller.Roles, policy.SecurityEngineer)) {
 		for _, p := range a.Store.Pipelines("", "", math.MaxInt) {
 			if _, ok := p.Key(re.sealed[0].KeyID[:]); ok {
 				where = name.PipelineName{Vault: p.Vault, Name: p.Name}
@@ -96,7 +97,8 @@ func (re *reencryption) prepare(a *gate.Attempt) error {
 	a.Subjects = nil
 	for _, item := range re.items {
 		digest := sha256.Sum256([]byte(item.GetEncrypted()))
-		t := request.OnPipeline(policy.PipelineReseal, where, "variable "+item.GetVariable()+" "+auditquery.SealedValueID(digest[:]))
+		t := request.OnPipeline(policy.PipelineReseal, where,
+			"variable "+item.GetVariable()+" "+auditquery.SealedValueID(digest[:]))
 		if !re.exists {
 			t.Resource, t.Name = policy.System(), ""
 			if re.named != (name.PipelineName{}) {
@@ -114,7 +116,8 @@ func (re *reencryption) body(a *gate.Attempt) (fsm.Body, error) {
 	case !re.exists && re.named != (name.PipelineName{}):
 		return nil, request.PipelineNotFound(re.named)
 	case !re.exists:
-		return nil, apierror.NotFound("no pipeline of this cluster has the key %x: encrypt the value again", re.sealed[0].KeyID)
+		return nil, apierror.NotFound("no pipeline of this cluster has the key %x: encrypt the value again",
+			re.sealed[0].KeyID)
 	}
 	current := &p.Keys[len(p.Keys)-1]
 	pair, err := grant.PipelineKey(a.View, p, current)
@@ -133,7 +136,8 @@ func (re *reencryption) body(a *gate.Attempt) (fsm.Body, error) {
 			KeyId: hex.EncodeToString(current.ID), ExpiresUnix: re.sealed[i].Expires,
 		}
 		if o.Old {
-			again, err := sealedvalue.New(pair.Public(), grant.SealContext(a.View, p, item.GetVariable()), re.sealed[i].Expires, o.Value)
+			again, err := sealedvalue.New(pair.Public(), grant.SealContext(a.View, p, item.GetVariable()),
+				re.sealed[i].Expires, o.Value)
 			if err != nil {
 				o.Value.Wipe()
 				return nil, err
@@ -148,7 +152,9 @@ func (re *reencryption) body(a *gate.Attempt) (fsm.Body, error) {
 }
 
 // RevokeEncryptedVariable revokes one sealed value, so that it can no longer be decrypted.
-func (s *Service) RevokeEncryptedVariable(ctx context.Context, req *hizov1.RevokeEncryptedVariableRequest) (*hizov1.RevokeEncryptedVariableResponse, error) {
+func (s *Service) RevokeEncryptedVariable(
+	ctx context.Context, req *hizov1.RevokeEncryptedVariableRequest,
+) (*hizov1.RevokeEncryptedVariableResponse, error) {
 	p, err := request.ParsePipeline(req.GetVault(), req.GetName())
 	if err != nil {
 		return nil, err
@@ -165,7 +171,8 @@ func (s *Service) RevokeEncryptedVariable(ctx context.Context, req *hizov1.Revok
 		sum := sealed.Digest()
 		digest, expires = sum[:], sealed.Expires
 	case len(digest) != sha256.Size:
-		return nil, apierror.Invalid("digest", "a digest is the SHA-256 of the encrypted variable's text: 64 hex digits")
+		return nil, apierror.Invalid("digest",
+			"a digest is the SHA-256 of the encrypted variable's text: 64 hex digits")
 	}
 	_, err = s.gate.Do(ctx, &gate.Call{
 		Mutation: req,
@@ -173,12 +180,16 @@ func (s *Service) RevokeEncryptedVariable(ctx context.Context, req *hizov1.Revok
 		Object:   "revocation of " + auditquery.SealedValueID(digest) + " in pipeline " + p.String(),
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
 			if expires != 0 && expires*1000 <= a.Now {
-				return nil, apierror.Newf(hizov1.ReasonExpired, "the encrypted variable has expired at %s and opens no more: there is nothing to revoke", request.FormatTime(expires*1000))
+				return nil, apierror.Newf(hizov1.ReasonExpired,
+					"the encrypted variable has expired at %s and opens no more: there is nothing to revoke",
+					request.FormatTime(expires*1000))
 			}
 			if _, ok := a.Store.Pipeline(p.Vault, p.Name); !ok {
 				return nil, request.PipelineNotFound(p)
 			}
-			body := fsm.SealedValueRevocation{Vault: p.Vault, Pipeline: p.Name, Digest: digest, By: a.Caller.Name, Expires: expires * 1000}
+			body := fsm.SealedValueRevocation{
+				Vault: p.Vault, Pipeline: p.Name, Digest: digest, By: a.Caller.Name, Expires: expires * 1000,
+			}
 			var err error
 			body.MAC, err = a.MAC(body)
 			return &body, err

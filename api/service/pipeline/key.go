@@ -33,12 +33,16 @@ func newPipelineKey(a *gate.Attempt, p name.PipelineName) (fsm.PipelineKey, erro
 }
 
 // GetPipelineKey returns the public key file that clients encrypt variables to.
-func (s *Service) GetPipelineKey(ctx context.Context, req *hizov1.GetPipelineKeyRequest) (*hizov1.PipelineKeyResponse, error) {
+func (s *Service) GetPipelineKey(
+	ctx context.Context, req *hizov1.GetPipelineKeyRequest,
+) (*hizov1.PipelineKeyResponse, error) {
 	p, err := request.ParsePipeline(req.GetVault(), req.GetName())
 	if err != nil {
 		return nil, err
 	}
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{request.OnPipeline(policy.PipelineKey, p, "")}}, func(res *gate.Result) (*hizov1.PipelineKeyResponse, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{
+		Subjects: []gate.Subject{request.OnPipeline(policy.PipelineKey, p, "")},
+	}, func(res *gate.Result) (*hizov1.PipelineKeyResponse, error) {
 		return s.keyFile(res, p)
 	})
 }
@@ -58,7 +62,8 @@ func (s *Service) keyFile(res *gate.Result, n name.PipelineName) (*hizov1.Pipeli
 		return nil, err
 	}
 	k := sealedvalue.Key{
-		Cluster: res.Cluster.ID, Vault: p.Vault, Pipeline: p.Name, Created: time.UnixMilli(current.Created).UTC().Truncate(time.Second), Public: pair.Public(),
+		Cluster: res.Cluster.ID, Vault: p.Vault, Pipeline: p.Name,
+		Created: time.UnixMilli(current.Created).UTC().Truncate(time.Second), Public: pair.Public(),
 	}
 	if k.Signature, err = s.ca.SignByCA(k.Statement()); err != nil {
 		return nil, err
@@ -73,19 +78,24 @@ func (s *Service) keyFile(res *gate.Result, n name.PipelineName) (*hizov1.Pipeli
 
 // RotatePipelineKey generates a new key. Older keys expire after keep_seconds, unless they expire
 // earlier anyway. Values stored in the pipeline are re-encrypted to the new key immediately.
-func (s *Service) RotatePipelineKey(ctx context.Context, req *hizov1.RotatePipelineKeyRequest) (*hizov1.PipelineKeyResponse, error) {
+func (s *Service) RotatePipelineKey(
+	ctx context.Context, req *hizov1.RotatePipelineKeyRequest,
+) (*hizov1.PipelineKeyResponse, error) {
 	p, err := request.ParsePipeline(req.GetVault(), req.GetName())
 	if err != nil {
 		return nil, err
 	}
 	if keep := req.GetKeepSeconds(); keep < 0 || keep > int64(sealedvalue.MaxLifetime/time.Second) {
-		return nil, apierror.Invalid("keep_seconds", "older keys are kept for 0 to %d days", int(sealedvalue.MaxLifetime/(24*time.Hour)))
+		return nil, apierror.Invalid("keep_seconds", "older keys are kept for 0 to %d days",
+			int(sealedvalue.MaxLifetime/(24*time.Hour)))
 	}
 	keep := time.Duration(req.GetKeepSeconds()) * time.Second
 	res, err := s.updatePipeline(ctx, pipelineChange{
 		request: req, name: p,
 		subjects: func(*fsm.Pipeline) ([]gate.Subject, error) {
-			return []gate.Subject{request.OnPipeline(policy.PipelineRotateKey, p, fmt.Sprintf("older keys open for %v more", keep))}, nil
+			return []gate.Subject{
+				request.OnPipeline(policy.PipelineRotateKey, p, fmt.Sprintf("older keys open for %v more", keep)),
+			}, nil
 		},
 		edit: func(a *gate.Attempt, next *fsm.Pipeline) error {
 			key, err := newPipelineKey(a, p)
@@ -107,7 +117,9 @@ func (s *Service) RotatePipelineKey(ctx context.Context, req *hizov1.RotatePipel
 				next.Keys = next.Keys[1:]
 			}
 			if len(next.Keys) >= fsm.MaxPipelineKeys {
-				return apierror.Newf(hizov1.ReasonLimit, "%d older keys of the pipeline still open: rotate with a shorter --keep, or wait", fsm.MaxPipelineKeys-1)
+				return apierror.Newf(hizov1.ReasonLimit,
+					"%d older keys of the pipeline still open: rotate with a shorter --keep, or wait",
+					fsm.MaxPipelineKeys-1)
 			}
 			next.Keys = append(next.Keys, key)
 			return nil

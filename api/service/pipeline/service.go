@@ -59,7 +59,9 @@ func (s *Service) CreatePipeline(ctx context.Context, req *hizov1.CreatePipeline
 	if err != nil {
 		return nil, err
 	}
-	subjects := append([]gate.Subject{request.OnPipeline(policy.PipelineCreate, p, "")}, identitySubjects(p, add, nil)...)
+	subjects := append([]gate.Subject{
+		request.OnPipeline(policy.PipelineCreate, p, ""),
+	}, identitySubjects(p, add, nil)...)
 	res, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req, Subjects: subjects,
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
@@ -90,7 +92,9 @@ func checkRunnable(a *gate.Attempt, p name.PipelineName, add []string) error {
 	for _, id := range add {
 		a.DependOn(fsm.ObjRunner(id))
 		if other, ok := a.Store.PipelineOf(id); ok && (other.Vault != p.Vault || other.Name != p.Name) {
-			return apierror.Newf(hizov1.ReasonExists, "%s runs the pipeline %s/%s already, and a workload runs only one pipeline: make another workload", id, other.Vault, other.Name)
+			return apierror.Newf(hizov1.ReasonExists,
+				"%s runs the pipeline %s/%s already, and a workload runs only one pipeline: make another workload", id,
+				other.Vault, other.Name)
 		}
 		w := strings.TrimPrefix(id, "workload/")
 		if _, ok := a.Store.Workload(w); !ok {
@@ -108,7 +112,8 @@ func parseIdentities(given []string) ([]string, error) {
 	var out []string
 	for _, n := range given {
 		if strings.HasPrefix(n, "user/") {
-			return nil, apierror.Invalid("identities", "this takes workloads: for people, use `hizo pipeline allow` and `hizo pipeline disallow`")
+			return nil, apierror.Invalid("identities",
+				"this takes workloads: for people, use `hizo pipeline allow` and `hizo pipeline disallow`")
 		}
 		n = strings.TrimPrefix(n, "workload/")
 		p, err := request.ParseWorkload(n)
@@ -159,7 +164,8 @@ func (s *Service) updatePipeline(ctx context.Context, c pipelineChange) (*gate.R
 				return nil, request.PipelineNotFound(c.name)
 			}
 			next := have
-			next.Identities, next.Variables, next.Keys = slices.Clone(have.Identities), slices.Clone(have.Variables), slices.Clone(have.Keys)
+			next.Identities, next.Variables, next.Keys = slices.Clone(have.Identities), slices.Clone(have.Variables),
+				slices.Clone(have.Keys)
 			if err := c.edit(a, &next); err != nil {
 				return nil, err
 			}
@@ -196,7 +202,9 @@ func (s *Service) SetIdentities(ctx context.Context, req *hizov1.SetIdentitiesRe
 			}
 			next.Identities = append(next.Identities, add...)
 			slices.Sort(next.Identities)
-			next.Identities = slices.DeleteFunc(slices.Compact(next.Identities), func(id string) bool { return slices.Contains(remove, id) })
+			next.Identities = slices.DeleteFunc(slices.Compact(next.Identities), func(id string) bool {
+				return slices.Contains(remove, id)
+			})
 			if len(next.Identities) > fsm.MaxPipelineIdentities {
 				return apierror.Invalid("add", "at most %d identities run one pipeline", fsm.MaxPipelineIdentities)
 			}
@@ -222,7 +230,10 @@ func (s *Service) SetOffline(ctx context.Context, req *hizov1.SetOfflineRequest)
 	res, err := s.updatePipeline(ctx, pipelineChange{
 		request: req, name: p,
 		subjects: func(*fsm.Pipeline) ([]gate.Subject, error) {
-			return []gate.Subject{request.OnPipeline(policy.PipelineGrant, p, fmt.Sprintf("values may be kept for %d s", req.GetSeconds()))}, nil
+			return []gate.Subject{
+				request.OnPipeline(policy.PipelineGrant,
+					p, fmt.Sprintf("values may be kept for %d s", req.GetSeconds())),
+			}, nil
 		},
 		edit: func(_ *gate.Attempt, next *fsm.Pipeline) error {
 			next.Offline = req.GetSeconds()
@@ -237,7 +248,9 @@ func (s *Service) SetOffline(ctx context.Context, req *hizov1.SetOfflineRequest)
 
 // DeletePipeline deletes a pipeline with its grants and keys. Values that were encrypted to these
 // keys can never be decrypted again.
-func (s *Service) DeletePipeline(ctx context.Context, req *hizov1.DeletePipelineRequest) (*hizov1.DeletePipelineResponse, error) {
+func (s *Service) DeletePipeline(
+	ctx context.Context, req *hizov1.DeletePipelineRequest,
+) (*hizov1.DeletePipelineResponse, error) {
 	p, err := request.ParsePipeline(req.GetVault(), req.GetName())
 	if err != nil {
 		return nil, err
@@ -261,7 +274,9 @@ func (s *Service) GetPipeline(ctx context.Context, req *hizov1.GetPipelineReques
 	if err != nil {
 		return nil, err
 	}
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{request.OnPipeline(policy.PipelineShow, p, "")}}, func(res *gate.Result) (*hizov1.Pipeline, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{
+		Subjects: []gate.Subject{request.OnPipeline(policy.PipelineShow, p, "")},
+	}, func(res *gate.Result) (*hizov1.Pipeline, error) {
 		out, err := loadPipeline(res, p)
 		if err == nil {
 			out.RevokedVariables = uint32(len(res.Store.SealedValueRevocations(p.Vault, p.Name)))
@@ -271,7 +286,9 @@ func (s *Service) GetPipeline(ctx context.Context, req *hizov1.GetPipelineReques
 }
 
 // ListPipelines lists pipelines.
-func (s *Service) ListPipelines(ctx context.Context, req *hizov1.ListPipelinesRequest) (*hizov1.ListPipelinesResponse, error) {
+func (s *Service) ListPipelines(
+	ctx context.Context, req *hizov1.ListPipelinesRequest,
+) (*hizov1.ListPipelinesResponse, error) {
 	vault := req.GetVault()
 	if vault != "" {
 		if _, err := name.Vault(vault); err != nil {
@@ -286,16 +303,21 @@ func (s *Service) ListPipelines(ctx context.Context, req *hizov1.ListPipelinesRe
 		return nil, apierror.Invalid("after", "no pipeline has so long a name")
 	}
 	t := gate.Subject{Action: policy.PipelineList, Resource: policy.System(), Name: vault}
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(res *gate.Result) (*hizov1.ListPipelinesResponse, error) {
-		found := res.Store.Pipelines(vault, req.GetAfter(), limit+1)
-		list := request.SortedAfter(found, req.GetAfter(), func(p fsm.Pipeline) string { return p.Vault + "/" + p.Name })
-		items, next := request.FillPage(s.limits.NewPage(limit), list, func(p fsm.Pipeline) *hizov1.ListPipelinesResponse_Item {
-			return &hizov1.ListPipelinesResponse_Item{
-				Vault: p.Vault, Name: p.Name, Identities: uint32(len(p.Identities)), Variables: uint32(len(p.Variables)), CreatedUnix: p.Created / 1000,
-			}
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}},
+		func(res *gate.Result) (*hizov1.ListPipelinesResponse, error) {
+			found := res.Store.Pipelines(vault, req.GetAfter(), limit+1)
+			list := request.SortedAfter(found, req.GetAfter(), func(p fsm.Pipeline) string {
+				return p.Vault + "/" + p.Name
+			})
+			items, next := request.FillPage(s.limits.NewPage(limit), list,
+				func(p fsm.Pipeline) *hizov1.ListPipelinesResponse_Item {
+					return &hizov1.ListPipelinesResponse_Item{
+						Vault: p.Vault, Name: p.Name, Identities: uint32(len(p.Identities)),
+						Variables: uint32(len(p.Variables)), CreatedUnix: p.Created / 1000,
+					}
+				})
+			return &hizov1.ListPipelinesResponse{Items: items, More: next != ""}, nil
 		})
-		return &hizov1.ListPipelinesResponse{Items: items, More: next != ""}, nil
-	})
 }
 
 // loadPipeline returns the current state of a pipeline.
@@ -304,7 +326,10 @@ func loadPipeline(res *gate.Result, n name.PipelineName) (*hizov1.Pipeline, erro
 	if !ok {
 		return nil, request.PipelineNotFound(n)
 	}
-	out := &hizov1.Pipeline{Vault: p.Vault, Name: p.Name, Identities: p.Identities, CreatedUnix: p.Created / 1000, OfflineSeconds: p.Offline}
+	out := &hizov1.Pipeline{
+		Vault: p.Vault, Name: p.Name, Identities: p.Identities, CreatedUnix: p.Created / 1000,
+		OfflineSeconds: p.Offline,
+	}
 	for _, u := range res.Store.PipelineUsers(n.Vault, n.Name) {
 		out.Users = append(out.Users, u.Principal)
 	}

@@ -36,33 +36,36 @@ func (s *Service) SetUsers(ctx context.Context, req *hizov1.SetUsersRequest) (*h
 		if req.GetRemove() {
 			detail = "may no longer be run by "
 		}
-		users, subjects = append(users, u), append(subjects, request.OnPipeline(policy.PipelineGrant, p, detail+u.String()))
+		users, subjects = append(users, u), append(subjects,
+			request.OnPipeline(policy.PipelineGrant, p, detail+u.String()))
 	}
-	res, err := s.gate.Do(ctx, &gate.Call{Mutation: req, Subjects: subjects, Body: func(a *gate.Attempt) (fsm.Body, error) {
-		_, exists, err := a.FindPipeline(p)
-		if err != nil {
-			return nil, err
-		}
-		if !exists {
-			return nil, request.PipelineNotFound(p)
-		}
-		body := &fsm.PipelineUsersSet{Remove: req.GetRemove()}
-		for _, u := range users {
-			// Reject a mistyped name on removal too, or it would look as if the grant had been
-			// revoked.
-			if have, ok := a.Store.User(u.Name); !ok || have.Disabled && !body.Remove {
-				return nil, apierror.NotFound("%s does not exist, has not enrolled or is disabled: see `hizo user list`", u)
+	res, err := s.gate.Do(ctx,
+		&gate.Call{Mutation: req, Subjects: subjects, Body: func(a *gate.Attempt) (fsm.Body, error) {
+			_, exists, err := a.FindPipeline(p)
+			if err != nil {
+				return nil, err
 			}
-			grant := fsm.PipelineUser{Vault: p.Vault, Pipeline: p.Name, Principal: u.String()}
-			if !body.Remove {
-				if grant.MAC, err = a.MAC(grant); err != nil {
-					return nil, err
+			if !exists {
+				return nil, request.PipelineNotFound(p)
+			}
+			body := &fsm.PipelineUsersSet{Remove: req.GetRemove()}
+			for _, u := range users {
+				// Reject a mistyped name on removal too, or it would look as if the grant had been
+				// revoked.
+				if have, ok := a.Store.User(u.Name); !ok || have.Disabled && !body.Remove {
+					return nil, apierror.NotFound(
+						"%s does not exist, has not enrolled or is disabled: see `hizo user list`", u)
 				}
+				grant := fsm.PipelineUser{Vault: p.Vault, Pipeline: p.Name, Principal: u.String()}
+				if !body.Remove {
+					if grant.MAC, err = a.MAC(grant); err != nil {
+						return nil, err
+					}
+				}
+				body.Users = append(body.Users, grant)
 			}
-			body.Users = append(body.Users, grant)
-		}
-		return body, nil
-	}})
+			return body, nil
+		}})
 	if err != nil {
 		return nil, err
 	}

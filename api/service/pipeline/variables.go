@@ -75,13 +75,15 @@ func checkVariables(req *hizov1.SetVariablesRequest) error {
 			return err
 		}
 		if name.ReservedVariable(n) && !reserved {
-			return apierror.Invalid(n, "a pipeline can't set %s, which decides what a program runs: use another name, or set it to a reference with --allow-reserved", n)
+			return apierror.Invalid(n,
+				"a pipeline can't set %s, which decides what a program runs: use another name, or set it to a reference with --allow-reserved", n)
 		}
 		return check(n)
 	}
 	for _, v := range req.GetSet() {
 		n := v.GetName()
-		if all, _ := name.ParseGrant(v.GetReference()); all.Field == name.AllFields && all.Version <= math.MaxUint32 && (n == name.AllFields || n == "") && v.GetEncrypted() == "" {
+		if all, _ := name.ParseGrant(v.GetReference()); all.Field == name.AllFields && all.Version <= math.MaxUint32 &&
+			(n == name.AllFields || n == "") && v.GetEncrypted() == "" {
 			if err := check(v.GetReference()); err != nil {
 				return err
 			}
@@ -114,7 +116,8 @@ func checkReference(variable, text string) error {
 	}
 	if name.IsComposition(text) {
 		if len(text) > fsm.MaxName || strings.ContainsFunc(text, unicode.IsControl) {
-			return apierror.Invalid(variable, "the text of %s must be one line of at most %d bytes", variable, fsm.MaxName)
+			return apierror.Invalid(variable, "the text of %s must be one line of at most %d bytes",
+				variable, fsm.MaxName)
 		}
 		_, err := name.ParseComposition(text)
 		return err
@@ -179,7 +182,8 @@ func variableSubjects(p name.PipelineName, have *fsm.Pipeline, req *hizov1.SetVa
 func (s *Service) setVariables(attempt *gate.Attempt, next *fsm.Pipeline, req *hizov1.SetVariablesRequest) error {
 	for _, n := range req.GetUnset() {
 		if _, ok := next.Variable(n); !ok {
-			return apierror.NotFound("the pipeline has no variable %s: `hizo pipeline show` lists them", grant.DisplayName(n))
+			return apierror.NotFound("the pipeline has no variable %s: `hizo pipeline show` lists them",
+				grant.DisplayName(n))
 		}
 	}
 	for i, v := range req.GetSet() { // i is also the index of the subject
@@ -198,18 +202,23 @@ func (s *Service) setVariables(attempt *gate.Attempt, next *fsm.Pipeline, req *h
 	})
 	sealed := 0
 	for _, v := range req.GetSet() {
-		next.Variables = append(next.Variables, fsm.PipelineVariable{Name: v.GetName(), Reference: v.GetReference(), SealedValue: []byte(v.GetEncrypted())})
+		next.Variables = append(next.Variables, fsm.PipelineVariable{
+			Name: v.GetName(), Reference: v.GetReference(), SealedValue: []byte(v.GetEncrypted()),
+		})
 	}
 	for _, v := range next.Variables {
 		sealed += len(v.SealedValue)
 	}
 	switch {
 	case len(next.Variables) > fsm.MaxPipelineVariables:
-		return apierror.Invalid("set", "a pipeline has at most %d variables: split the job into several pipelines", fsm.MaxPipelineVariables)
+		return apierror.Invalid("set", "a pipeline has at most %d variables: split the job into several pipelines",
+			fsm.MaxPipelineVariables)
 	case len(grant.References(next)) > fsm.MaxPipelineVariables:
-		return apierror.Invalid("set", "the variables of a pipeline have at most %d references in all", fsm.MaxPipelineVariables)
+		return apierror.Invalid("set", "the variables of a pipeline have at most %d references in all",
+			fsm.MaxPipelineVariables)
 	case sealed > fsm.MaxPipelineSealed:
-		return apierror.Invalid("set", "a pipeline keeps at most %d bytes of encrypted variables: leave them in the job's configuration (NAME=sealed), or use references", fsm.MaxPipelineSealed)
+		return apierror.Invalid("set",
+			"a pipeline keeps at most %d bytes of encrypted variables: leave them in the job's configuration (NAME=sealed), or use references", fsm.MaxPipelineSealed)
 	}
 	slices.SortFunc(next.Variables, func(a, b fsm.PipelineVariable) int { return strings.Compare(a.Name, b.Name) })
 	return nil

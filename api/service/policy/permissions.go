@@ -21,35 +21,39 @@ const maxResources = 16
 
 // GetPermissions returns the caller's permissions on vaults and secrets, without revealing whether
 // they exist.
-func (s *Service) GetPermissions(ctx context.Context, req *hizov1.GetPermissionsRequest) (*hizov1.GetPermissionsResponse, error) {
+func (s *Service) GetPermissions(
+	ctx context.Context, req *hizov1.GetPermissionsRequest,
+) (*hizov1.GetPermissionsResponse, error) {
 	if len(req.GetResources()) > maxResources {
 		return nil, apierror.Invalid("resources", "ask about at most %d at a time", maxResources)
 	}
 	out := &hizov1.GetPermissionsResponse{}
-	_, err := s.gate.Do(ctx, &gate.Call{Self: policy.PolicyExplain, Detail: "own rights", Body: func(a *gate.Attempt) (fsm.Body, error) {
-		run, err := a.CallerRun()
-		if err != nil {
-			return nil, err
-		}
-		out.Items = nil
-		for _, resource := range req.GetResources() {
-			subjects, err := subjectsOn(run, resource)
+	_, err := s.gate.Do(ctx,
+		&gate.Call{Self: policy.PolicyExplain, Detail: "own rights", Body: func(a *gate.Attempt) (fsm.Body, error) {
+			run, err := a.CallerRun()
 			if err != nil {
 				return nil, err
 			}
-			item := &hizov1.GetPermissionsResponse_Item{}
-			for _, t := range subjects {
-				if run.MarkGranted(&t); s.gate.Allows(a, t) {
-					item.Actions = append(item.Actions, string(t.Action))
+			out.Items = nil
+			for _, resource := range req.GetResources() {
+				subjects, err := subjectsOn(run, resource)
+				if err != nil {
+					return nil, err
 				}
+				item := &hizov1.GetPermissionsResponse_Item{}
+				for _, t := range subjects {
+					if run.MarkGranted(&t); s.gate.Allows(a, t) {
+						item.Actions = append(item.Actions, string(t.Action))
+					}
+				}
+				if len(item.Actions) == 0 && !strings.Contains(resource, "/") { // a custom policy can permit no other action on a secret
+					item.SomeSecret = s.gate.AllowsSomeSecret(a, policy.Versions, resource) ||
+						s.gate.AllowsSomeSecret(a, policy.Inject, resource)
+				}
+				out.Items = append(out.Items, item)
 			}
-			if len(item.Actions) == 0 && !strings.Contains(resource, "/") { // a custom policy can permit no other action on a secret
-				item.SomeSecret = s.gate.AllowsSomeSecret(a, policy.Versions, resource) || s.gate.AllowsSomeSecret(a, policy.Inject, resource)
-			}
-			out.Items = append(out.Items, item)
-		}
-		return nil, nil
-	}})
+			return nil, nil
+		}})
 	if err != nil {
 		return nil, err
 	}
@@ -59,7 +63,9 @@ func (s *Service) GetPermissions(ctx context.Context, req *hizov1.GetPermissions
 // subjectsOn returns the subjects to check for VAULT or VAULT/PATH. To check inject on a vault, it
 // uses the run's first reference into that vault.
 func subjectsOn(run *gate.Run, resource string) (subjects []gate.Subject, _ error) {
-	actions := []policy.Action{policy.Inject, policy.Reveal, policy.Versions, policy.Put, policy.Delete, policy.Undelete, policy.Destroy}
+	actions := []policy.Action{
+		policy.Inject, policy.Reveal, policy.Versions, policy.Put, policy.Delete, policy.Undelete, policy.Destroy,
+	}
 	vault, path, isSecret := strings.Cut(resource, "/")
 	if !isSecret {
 		if _, err := name.Vault(vault); err != nil {

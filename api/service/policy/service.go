@@ -43,8 +43,9 @@ func New(c Config) *Service {
 // checkPolicyName validates the name of a custom policy.
 func checkPolicyName(n string) error {
 	if strings.HasPrefix(n, policy.ShippedPrefix) {
-		return &apierror.Error{Reason: hizov1.ReasonInvalid, Message: "shipped policies are part of the server and can't be changed: put a policy of another name",
-			Info: map[string]string{hizov1.InfoField: "name"}}
+		return &apierror.Error{Reason: hizov1.ReasonInvalid,
+			Message: "shipped policies are part of the server and can't be changed: put a policy of another name",
+			Info:    map[string]string{hizov1.InfoField: "name"}}
 	}
 	_, err := name.Policy(n)
 	return err
@@ -69,7 +70,8 @@ func (s *Service) PutPolicy(ctx context.Context, req *hizov1.PutPolicyRequest) (
 			}
 			// The policies are in every read set, so a concurrent change to another one causes a
 			// retry.
-			sources := append(policiesExcept(a.Store, req.GetName()), policy.Source{Name: req.GetName(), Text: req.GetText()})
+			sources := append(policiesExcept(a.Store, req.GetName()),
+				policy.Source{Name: req.GetName(), Text: req.GetText()})
 			if _, err := policy.Compile(sources); err != nil {
 				return nil, err
 			}
@@ -82,14 +84,18 @@ func (s *Service) PutPolicy(ctx context.Context, req *hizov1.PutPolicyRequest) (
 	if err != nil {
 		return nil, err
 	}
-	return &hizov1.Policy{Name: req.GetName(), Text: req.GetText(), By: res.Caller.Name, CreatedUnix: res.Time / 1000}, nil
+	return &hizov1.Policy{
+		Name: req.GetName(), Text: req.GetText(), By: res.Caller.Name, CreatedUnix: res.Time / 1000,
+	}, nil
 }
 
 // policiesAfter lists all policies. The cursors of shipped ones start with a space, so they sort
 // first.
 func policiesAfter(store *fsm.Store, after string) iter.Seq2[string, *hizov1.Policy] {
 	return func(yield func(string, *hizov1.Policy) bool) {
-		for cursor, p := range request.SortedAfter(policy.Shipped(), after, func(p policy.Source) string { return " " + p.Name }) {
+		for cursor, p := range request.SortedAfter(policy.Shipped(), after, func(p policy.Source) string {
+			return " " + p.Name
+		}) {
 			if !yield(cursor, &hizov1.Policy{Name: p.Name, Text: p.Text, Shipped: true}) {
 				return
 			}
@@ -103,9 +109,14 @@ func policiesAfter(store *fsm.Store, after string) iter.Seq2[string, *hizov1.Pol
 }
 
 // ListPolicies lists the shipped policies, then the others by name.
-func (s *Service) ListPolicies(ctx context.Context, req *hizov1.ListPoliciesRequest) (*hizov1.ListPoliciesResponse, error) {
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.PolicyList)}}, func(res *gate.Result) (*hizov1.ListPoliciesResponse, error) {
-		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), policiesAfter(res.Store, req.GetAfter()), request.AsIs)
+func (s *Service) ListPolicies(
+	ctx context.Context, req *hizov1.ListPoliciesRequest,
+) (*hizov1.ListPoliciesResponse, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{
+		Subjects: []gate.Subject{gate.OnSystem(policy.PolicyList)},
+	}, func(res *gate.Result) (*hizov1.ListPoliciesResponse, error) {
+		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), policiesAfter(res.Store, req.GetAfter()),
+			request.AsIs)
 		return &hizov1.ListPoliciesResponse{Policies: items, Next: next}, nil
 	})
 }
@@ -123,7 +134,9 @@ func (s *Service) GetPolicy(ctx context.Context, req *hizov1.GetPolicyRequest) (
 			return nil, err
 		}
 	}
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{request.OnPolicy(policy.PolicyGet, n)}}, func(res *gate.Result) (*hizov1.Policy, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{
+		Subjects: []gate.Subject{request.OnPolicy(policy.PolicyGet, n)},
+	}, func(res *gate.Result) (*hizov1.Policy, error) {
 		if shipped >= 0 {
 			return &hizov1.Policy{Name: n, Text: policy.Shipped()[shipped].Text, Shipped: true}, nil
 		}
@@ -136,7 +149,9 @@ func (s *Service) GetPolicy(ctx context.Context, req *hizov1.GetPolicyRequest) (
 }
 
 // DeletePolicy removes a policy.
-func (s *Service) DeletePolicy(ctx context.Context, req *hizov1.DeletePolicyRequest) (*hizov1.DeletePolicyResponse, error) {
+func (s *Service) DeletePolicy(
+	ctx context.Context, req *hizov1.DeletePolicyRequest,
+) (*hizov1.DeletePolicyResponse, error) {
 	if err := checkPolicyName(req.GetName()); err != nil {
 		return nil, err
 	}
@@ -165,20 +180,21 @@ func (s *Service) Explain(ctx context.Context, req *hizov1.ExplainRequest) (*hiz
 	t.Detail = req.GetAction() + " " + req.GetResource()
 	var e gate.Explanation
 	var looks bool // the value is read, under this audit record, to check that the field exists
-	res, err := s.gate.Do(ctx, &gate.Call{Subjects: []gate.Subject{t}, Body: func(a *gate.Attempt) (_ fsm.Body, err error) {
-		if n, err := name.ParseUpstream(asked.Name); err == nil && asked.Action == policy.Connect {
-			u, _, err := grant.FindUpstream(a, n)
-			if err != nil {
+	res, err := s.gate.Do(ctx,
+		&gate.Call{Subjects: []gate.Subject{t}, Body: func(a *gate.Attempt) (_ fsm.Body, err error) {
+			if n, err := name.ParseUpstream(asked.Name); err == nil && asked.Action == policy.Connect {
+				u, _, err := grant.FindUpstream(a, n)
+				if err != nil {
+					return nil, err
+				}
+				asked.Resource = grant.UpstreamResource(u)
+			}
+			e, err = a.Explain(p, req.GetPipeline(), asked)
+			if looks = err == nil && e.Allowed && asked.Ref != nil; !looks {
 				return nil, err
 			}
-			asked.Resource = grant.UpstreamResource(u)
-		}
-		e, err = a.Explain(p, req.GetPipeline(), asked)
-		if looks = err == nil && e.Allowed && asked.Ref != nil; !looks {
-			return nil, err
-		}
-		return &fsm.ReadVersions{Refs: []fsm.Ref{grant.Reference{Reference: *asked.Ref}.StoredRef()}}, nil
-	}})
+			return &fsm.ReadVersions{Refs: []fsm.Ref{grant.Reference{Reference: *asked.Ref}.StoredRef()}}, nil
+		}})
 	if looks && err == nil {
 		err = checkFieldExists(res, *asked.Ref)
 	}
@@ -188,11 +204,14 @@ func (s *Service) Explain(ctx context.Context, req *hizov1.ExplainRequest) (*hiz
 			return nil, err
 		}
 		e.Allowed = false
-		e.Missing = []string{fmt.Sprintf("the policies allow it, but %s does not exist or is deleted: check its spelling, or ask a SecurityEngineer to store it", asked.Ref)}
+		e.Missing = []string{
+			fmt.Sprintf("the policies allow it, but %s does not exist or is deleted: check its spelling, or ask a SecurityEngineer to store it", asked.Ref),
+		}
 	}
 	return &hizov1.ExplainResponse{
-		Allowed: e.Allowed, Policies: s.limits.TruncateLines(e.Policies), Errors: s.limits.TruncateLines(e.Errors), Missing: s.limits.TruncateLines(e.Missing),
-		Only: s.limits.TruncateLines(e.Only),
+		Allowed: e.Allowed, Policies: s.limits.TruncateLines(e.Policies), Errors: s.limits.TruncateLines(e.Errors),
+		Missing: s.limits.TruncateLines(e.Missing),
+		Only:    s.limits.TruncateLines(e.Only),
 	}, nil
 }
 
@@ -276,7 +295,8 @@ func parseResource(action policy.Action, text string) (policy.Resource, error) {
 	case policy.Reveal, policy.Inject, policy.Put, policy.Versions, policy.Delete, policy.Undelete, policy.Destroy:
 		r, err := name.ParseResource(text)
 		return policy.Secret(r.Vault, r.Path), err
-	case policy.Open, policy.PipelineCreate, policy.PipelineShow, policy.PipelineGrant, policy.PipelineSet, policy.PipelineDelete,
+	case policy.Open, policy.PipelineCreate, policy.PipelineShow, policy.PipelineGrant, policy.PipelineSet,
+		policy.PipelineDelete,
 		policy.PipelineKey, policy.PipelineRotateKey, policy.PipelineRevokeSeal, policy.PipelineReseal:
 		p, err := name.ParsePipeline(text)
 		return policy.Pipeline(p.Vault, p.Name), err
@@ -288,13 +308,16 @@ func parseResource(action policy.Action, text string) (policy.Resource, error) {
 		return policy.Upstream(u.Vault, u.Name), err
 	case policy.RoleGrant, policy.RoleRevoke:
 		if !policy.IsRole(text) {
-			return policy.Resource{}, apierror.Invalid("resource", "there is no such role; the roles are %s", strings.Join(policy.Roles(), ", "))
+			return policy.Resource{}, apierror.Invalid("resource", "there is no such role; the roles are %s",
+				strings.Join(policy.Roles(), ", "))
 		}
 		return policy.Role(text), nil
 	}
 	p, err := name.ParsePrincipal(text)
 	if err != nil {
-		return policy.Resource{}, apierror.Invalid("resource", "%s is about a user, a workload or a node (user/NAME), or about the cluster: then leave the resource out", action)
+		return policy.Resource{}, apierror.Invalid("resource",
+			"%s is about a user, a workload or a node (user/NAME), or about the cluster: then leave the resource out",
+			action)
 	}
 	return policy.Identity(p), nil
 }

@@ -31,13 +31,18 @@ func (s *Service) Who(ctx context.Context, req *hizov1.WhoCanRequest) (*hizov1.W
 	if err != nil {
 		return nil, err
 	}
-	if !slices.Contains([]policy.Action{"", policy.Reveal, policy.Inject, policy.Connect}, policy.Action(req.GetAction())) {
-		return nil, apierror.Invalid("action", "the actions that give a value are reveal, inject and connect: name one of them, or none")
+	if !slices.Contains([]policy.Action{
+		"", policy.Reveal, policy.Inject, policy.Connect,
+	}, policy.Action(req.GetAction())) {
+		return nil, apierror.Invalid("action",
+			"the actions that give a value are reveal, inject and connect: name one of them, or none")
 	}
 	if len(req.GetDraftText()) > s.limits.Policy {
 		return nil, apierror.Invalid("draft_text", "a policy has at most %d bytes: split it", s.limits.Policy)
 	}
-	call := &gate.Call{Subjects: []gate.Subject{{Action: policy.PolicyExplain, Resource: policy.System(), Name: resource, Detail: "who can get it"}}}
+	call := &gate.Call{Subjects: []gate.Subject{
+		{Action: policy.PolicyExplain, Resource: policy.System(), Name: resource, Detail: "who can get it"},
+	}}
 	return gate.Read(ctx, s.gate, call, func(res *gate.Result) (*hizov1.WhoCanResponse, error) {
 		a, err := s.gate.Recheck(ctx, res, call)
 		if err != nil {
@@ -72,7 +77,9 @@ func (s *Service) Who(ctx context.Context, req *hizov1.WhoCanRequest) (*hizov1.W
 			paths = append(paths, own...)
 		}
 		out := &hizov1.WhoCanResponse{}
-		out.Paths, out.Omitted = request.MostUrgent(s.limits, paths, func(p *hizov1.AccessPath) bool { return p.Change != "" })
+		out.Paths, out.Omitted = request.MostUrgent(s.limits, paths, func(p *hizov1.AccessPath) bool {
+			return p.Change != ""
+		})
 		return out, nil
 	})
 }
@@ -100,7 +107,8 @@ func checkSpelling(a *gate.Attempt, of name.Resource, field string) error {
 	return nil
 }
 
-// compileDraft returns the policies as they would be with the draft, and its name. The set is nil if the request has no draft.
+// compileDraft returns the policies as they would be with the draft, and its name. The set is nil
+// if the request has no draft.
 func compileDraft(store *fsm.Store, req *hizov1.WhoCanRequest) (*policy.Set, string, error) {
 	n, text := req.GetDraftName(), req.GetDraftText()
 	if n == "" && text == "" {
@@ -158,7 +166,8 @@ type accessRoute struct {
 }
 
 func routesTo(store *fsm.Store, of name.Resource, field string) []accessRoute {
-	routes := []accessRoute{{policy.Inject, policy.Secret(of.Vault, of.Path), nil, pipelinePaths(store, func(text string) bool {
+	routes := []accessRoute{{policy.Inject, policy.Secret(of.Vault,
+		of.Path), nil, pipelinePaths(store, func(text string) bool {
 		ref, err := name.ParseGrant(text)
 		return err == nil && ref.Resource == of && (field == "" || ref.Field == field || ref.Field == name.AllFields)
 	})}}
@@ -168,12 +177,15 @@ func routesTo(store *fsm.Store, of name.Resource, field string) []accessRoute {
 			ref, err := name.ParseConnectReference(text)
 			return err == nil && ref.Upstream == u
 		})
-		routes = append(routes, accessRoute{policy.Connect, grant.UpstreamResource(stored), []string{name.ConnectScheme + u.String()}, grants})
+		routes = append(routes, accessRoute{
+			policy.Connect, grant.UpstreamResource(stored), []string{name.ConnectScheme + u.String()}, grants,
+		})
 	}
 	return routes
 }
 
-// pipelinePaths returns the matching references that pipelines grant, by principal. The runners of a pipeline share one path.
+// pipelinePaths returns the matching references that pipelines grant, by principal. The runners of
+// a pipeline share one path.
 func pipelinePaths(store *fsm.Store, matches func(reference string) bool) map[string][]*hizov1.AccessPath {
 	paths := map[string][]*hizov1.AccessPath{}
 	for _, p := range store.Pipelines("", "", math.MaxInt) {
@@ -188,7 +200,8 @@ func pipelinePaths(store *fsm.Store, matches func(reference string) bool) map[st
 			if name.IsAllFields(v.Reference) {
 				variable, word = v.Reference, "'"+v.Reference+"'"
 			}
-			path.Variables, path.References, path.RevokeCommand = append(path.Variables, variable), append(path.References, refs...), path.RevokeCommand+" "+word
+			path.Variables, path.References, path.RevokeCommand = append(path.Variables,
+				variable), append(path.References, refs...), path.RevokeCommand+" "+word
 		}
 		if path.References = slices.Compact(slices.Sorted(slices.Values(path.References))); len(path.References) > 0 {
 			for _, runner := range grant.Runners(store, &p) {
@@ -213,7 +226,10 @@ func pathsOf(set *policy.Set, q policy.Request, routes []accessRoute) (paths []*
 		paths = append(paths, p)
 	}
 	if r, ok := reach(policy.Reveal, false); ok { // no policy can permit this without the role
-		add(&hizov1.AccessPath{Kind: "role", Name: policy.SecurityEngineer, RevokeCommand: "hizo role revoke " + policy.SecurityEngineer + " " + q.Principal.Name}, r.MaybeForbids)
+		add(&hizov1.AccessPath{
+			Kind: "role", Name: policy.SecurityEngineer, RevokeCommand: "hizo role revoke " + policy.SecurityEngineer +
+				" " + q.Principal.Name,
+		}, r.MaybeForbids)
 	}
 	for _, route := range routes {
 		q.Resource = route.resource
@@ -228,7 +244,9 @@ func pathsOf(set *policy.Set, q policy.Request, routes []accessRoute) (paths []*
 				if !slices.Contains(request.PolicyNames(r.Permits), n) {
 					dependsOn = append(slices.Clone(dependsOn), n)
 				}
-				add(&hizov1.AccessPath{Kind: "policy", Name: n, References: route.references, RevokeCommand: "hizo policy delete " + n}, dependsOn)
+				add(&hizov1.AccessPath{
+					Kind: "policy", Name: n, References: route.references, RevokeCommand: "hizo policy delete " + n,
+				}, dependsOn)
 			}
 		}
 	}

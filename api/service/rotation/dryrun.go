@@ -19,19 +19,20 @@ func (s *Service) DryRun(ctx context.Context, req *hizov1.RotationRequest) (*hiz
 		return nil, err
 	}
 	t.Detail = "dry run: nothing is changed"
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(res *gate.Result) (*hizov1.DryRunRotationResponse, error) {
-		r, ok := res.Store.Rotation(req.GetVault(), req.GetPath())
-		switch {
-		case !ok:
-			return nil, apierror.New(hizov1.ReasonNotFound)
-		case s.engine == nil:
-			return nil, errNoTargets()
-		}
-		found, err := s.engine.DryRun(ctx, s.node, r)
-		out := &hizov1.DryRunRotationResponse{GapMillis: (found.Gap + time.Millisecond - 1).Milliseconds()}
-		for _, f := range found.Findings {
-			out.Findings = append(out.Findings, &hizov1.RotationFinding{Result: string(f.Result), Text: f.Text})
-		}
-		return out, err
-	})
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}},
+		func(res *gate.Result) (*hizov1.DryRunRotationResponse, error) {
+			r, ok := res.Store.Rotation(req.GetVault(), req.GetPath())
+			switch {
+			case !ok:
+				return nil, apierror.New(hizov1.ReasonNotFound)
+			case s.engine == nil:
+				return nil, errNoTargets()
+			}
+			found, err := s.engine.DryRun(ctx, s.node, r)
+			out := &hizov1.DryRunRotationResponse{GapMillis: (found.Gap + time.Millisecond - 1).Milliseconds()}
+			for _, f := range found.Findings {
+				out.Findings = append(out.Findings, &hizov1.RotationFinding{Result: string(f.Result), Text: f.Text})
+			}
+			return out, err
+		})
 }

@@ -21,7 +21,9 @@ const (
 
 // Follow streams the state of one rotation. It rechecks the caller's permissions after reading each
 // state and before sending it.
-func (s *Service) Follow(req *hizov1.RotationRequest, stream grpc.ServerStreamingServer[hizov1.FollowRotationResponse]) error {
+func (s *Service) Follow(
+	req *hizov1.RotationRequest, stream grpc.ServerStreamingServer[hizov1.FollowRotationResponse],
+) error {
 	t, err := request.OnSecret(policy.RotationShow, req.GetVault(), req.GetPath())
 	if err != nil {
 		return err
@@ -42,17 +44,21 @@ func (s *Service) Follow(req *hizov1.RotationRequest, stream grpc.ServerStreamin
 		if now.Rotation, err = s.loadRotation(ctx, res, req.Vault, req.Path); err != nil {
 			return err
 		}
-		now.History = rotationHistory(res.Store, req) // read after the state, so that it includes every attempt that the state shows as finished
+		// read after the state, so that it includes every attempt that the state shows as finished
+		now.History = rotationHistory(res.Store, req)
 		consumers, next := res.Store.VaultConsumers(req.Vault, req.Path+"\x00", "", s.limits.ListPage)
 		a, err := s.gate.Recheck(ctx, res, call)
 		if err != nil {
 			return err
 		}
-		if may, _ := a.Allows(gate.Subject{Action: policy.ConsumerList, Resource: policy.Vault(req.Vault), Name: req.Vault}); may {
+		if may, _ := a.Allows(gate.Subject{
+			Action: policy.ConsumerList, Resource: policy.Vault(req.Vault), Name: req.Vault,
+		}); may {
 			now.MoreConsumers = next != ""
 			for _, c := range consumers {
 				now.Consumers = append(now.Consumers, &hizov1.FollowRotationResponse_Consumer{
-					Principal: c.Principal, Id: c.ID, Version: c.Version, SeenUnix: c.Seen / 1000, Stale: c.Expires <= a.Now,
+					Principal: c.Principal, Id: c.ID, Version: c.Version, SeenUnix: c.Seen / 1000,
+					Stale: c.Expires <= a.Now,
 				})
 			}
 		}
@@ -62,7 +68,9 @@ func (s *Service) Follow(req *hizov1.RotationRequest, stream grpc.ServerStreamin
 			}
 			last, sent = now, time.Now()
 		}
-		changed, stop := res.Store.Outdated(fsm.Read{Object: fsm.ObjRotation(req.Vault, req.Path), Index: now.Rotation.Revision})
+		changed, stop := res.Store.Outdated(fsm.Read{
+			Object: fsm.ObjRotation(req.Vault, req.Path), Index: now.Rotation.Revision,
+		})
 		select {
 		case <-changed:
 		case <-time.After(followPollInterval):

@@ -106,7 +106,8 @@ func (s *Service) Set(ctx context.Context, req *hizov1.SetRotationRequest) (*hiz
 		Subjects: subjects, Mutation: req,
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
 			if _, ok := a.Store.Vault(req.GetVault()); !ok {
-				return nil, apierror.NotFound("there is no vault %s: create it with `hizo vault create`", req.GetVault())
+				return nil, apierror.NotFound("there is no vault %s: create it with `hizo vault create`",
+					req.GetVault())
 			}
 			if err := grant.CheckRevealable(a, req.GetTarget(), subjects...); err != nil {
 				return nil, err
@@ -148,10 +149,12 @@ func checkActiveAttempt(a *gate.Attempt, next *fsm.Rotation) error {
 	if have, ok := a.Store.Rotation(next.Vault, next.Path); !ok || meaning(&have) == meaning(next) {
 		return nil
 	}
-	a.DependOn(fsm.ObjRotation(next.Vault, next.Path)) // only in this case; otherwise every rotation step would make the gate retry
+	// only in this case; otherwise every rotation step would make the gate retry
+	a.DependOn(fsm.ObjRotation(next.Vault, next.Path))
 	if have, _ := a.Store.Rotation(next.Vault, next.Path); have.Attempt.State != fsm.RotationIdle {
-		return apierror.Invalid("options", "rotation %d is under way, so the target, the mode and the fields can't change until it has ended: "+
-			"see `hizo rotation status %s/%s`", have.Number, have.Vault, have.Path)
+		return apierror.Invalid("options",
+			"rotation %d is under way, so the target, the mode and the fields can't change until it has ended: "+
+				"see `hizo rotation status %s/%s`", have.Number, have.Vault, have.Path)
 	}
 	return nil
 }
@@ -176,7 +179,8 @@ func (s *Service) checkTotalSize(store *fsm.Store, r *fsm.Rotation) error {
 		size += rotationSize(&have)
 	}
 	if size > s.limits.Rotations {
-		return apierror.Newf(hizov1.ReasonLimit, "all rotations together may have %d bytes: delete one that is not needed any more", s.limits.Rotations)
+		return apierror.Newf(hizov1.ReasonLimit,
+			"all rotations together may have %d bytes: delete one that is not needed any more", s.limits.Rotations)
 	}
 	return nil
 }
@@ -206,13 +210,15 @@ func (s *Service) parseRotation(ctx context.Context, req *hizov1.SetRotationRequ
 	case deadline < 0 || deadline > most:
 		return fail(apierror.Invalid("deadline", "a deadline is at most %v", maxGrace))
 	case deadline != 0 && !req.GetWaitForConsumers():
-		return fail(apierror.Invalid("deadline", "a deadline needs --wait-for-consumers: without it, the old value ends with the grace"))
+		return fail(apierror.Invalid("deadline",
+			"a deadline needs --wait-for-consumers: without it, the old value ends with the grace"))
 	}
 	if req.GetWaitForConsumers() {
 		deadline = max(cmp.Or(deadline, int64(defaultDeadline/time.Second)), grace)
 	}
 	plan, err := schedule.Parse(schedule.Spec{
-		Every: time.Duration(req.GetEverySeconds()) * time.Second, Cron: req.GetCron(), Zone: req.GetZone(), Window: req.GetWindow(),
+		Every: time.Duration(req.GetEverySeconds()) * time.Second, Cron: req.GetCron(), Zone: req.GetZone(),
+		Window: req.GetWindow(),
 	})
 	if err != nil {
 		return fail(apierror.Invalid("schedule", "%v", err))
@@ -221,18 +227,22 @@ func (s *Service) parseRotation(ctx context.Context, req *hizov1.SetRotationRequ
 		return fail(apierror.Invalid("options", "at most %d options", fsm.MaxRotationOptions))
 	}
 	r := fsm.Rotation{
-		Vault: req.GetVault(), Path: req.GetPath(), Target: req.GetTarget(), Every: req.GetEverySeconds() * 1000, Cron: req.GetCron(),
-		Zone: req.GetZone(), Window: req.GetWindow(), Grace: grace * 1000, Wait: req.GetWaitForConsumers(), Deadline: deadline * 1000,
+		Vault: req.GetVault(), Path: req.GetPath(), Target: req.GetTarget(), Every: req.GetEverySeconds() * 1000,
+		Cron: req.GetCron(),
+		Zone: req.GetZone(), Window: req.GetWindow(), Grace: grace * 1000, Wait: req.GetWaitForConsumers(),
+		Deadline:     deadline * 1000,
 		RevokeIssued: req.GetRevokeIssued(),
 	}
 	for _, option := range slices.Sorted(maps.Keys(req.GetOptions())) {
 		value := req.GetOptions()[option]
 		switch option {
 		case "password", "secret", "token", "private_key":
-			return fail(apierror.Invalid("options", "options are stored in the clear, so they must not contain secrets: put %s into a secret and give admin=VAULT/PATH", option))
+			return fail(apierror.Invalid("options",
+				"options are stored in the clear, so they must not contain secrets: put %s into a secret and give admin=VAULT/PATH", option))
 		}
 		if _, err := name.Field(option); err != nil || len(value) > fsm.MaxRotationOption {
-			return fail(apierror.Invalid("options", "%q is no option, or its value has more than %d bytes", option, fsm.MaxRotationOption))
+			return fail(apierror.Invalid("options", "%q is no option, or its value has more than %d bytes", option,
+				fsm.MaxRotationOption))
 		}
 		r.Options = append(r.Options, fsm.TargetOption{Name: option, Value: value})
 	}
@@ -260,7 +270,8 @@ func errNoTargets() error {
 func (s *Service) loadRotation(ctx context.Context, res *gate.Result, vault, path string) (*hizov1.Rotation, error) {
 	r, ok := res.Store.Rotation(vault, path)
 	if !ok {
-		return nil, apierror.WithObject(apierror.New(hizov1.ReasonNotFound), "rotation of secret "+vault+"/"+path) // never set, or deleted concurrently
+		// never set, or deleted concurrently
+		return nil, apierror.WithObject(apierror.New(hizov1.ReasonNotFound), "rotation of secret "+vault+"/"+path)
 	}
 	out := s.describe(res.Store, &r)
 	if head, _ := res.Store.Secret(vault, path); r.Attempt.State == fsm.RotationIdle { // consumers still on a version from before the last rotation
@@ -272,7 +283,8 @@ func (s *Service) loadRotation(ctx context.Context, res *gate.Result, vault, pat
 }
 
 var stateText = map[fsm.RotationState]string{
-	fsm.RotationIdle: "idle", fsm.RotationStaged: "staged", fsm.RotationApplied: "applied", fsm.RotationVerified: "verified",
+	fsm.RotationIdle: "idle", fsm.RotationStaged: "staged", fsm.RotationApplied: "applied",
+	fsm.RotationVerified: "verified",
 	fsm.RotationPromoted: "promoted", fsm.RotationRetiring: "retiring", fsm.RotationGivingUp: "giving up",
 	fsm.RotationRetired: "finished", fsm.RotationGivenUp: "given up", fsm.RotationDropped: "dropped",
 }
@@ -284,7 +296,8 @@ func noteOmitted(ctx context.Context, shown ...*hizov1.Rotation) {
 		omitted += r.GetLaggingOmitted()
 	}
 	if omitted > 0 {
-		text := fmt.Sprintf("%d more consumers lag behind than are shown: `hizo secret consumers --old` lists all", omitted)
+		text := fmt.Sprintf("%d more consumers lag behind than are shown: `hizo secret consumers --old` lists all",
+			omitted)
 		_ = grpc.SetHeader(ctx, metadata.Pairs(hizov1.MetaNotice, text)) // fails only if there is no client
 	}
 }
@@ -292,10 +305,13 @@ func noteOmitted(ctx context.Context, shown ...*hizov1.Rotation) {
 func (s *Service) describe(store *fsm.Store, r *fsm.Rotation) *hizov1.Rotation {
 	a := &r.Attempt
 	out := &hizov1.Rotation{
-		Vault: r.Vault, Path: r.Path, Target: r.Target, Options: r.Options.Map(), EverySeconds: r.Every / 1000, Cron: r.Cron,
-		Zone: r.Zone, Window: r.Window, GraceSeconds: r.Grace / 1000, WaitForConsumers: r.Wait, DeadlineSeconds: r.Deadline / 1000,
-		RevokeIssued: r.RevokeIssued, By: r.By, CreatedUnix: r.Created / 1000, Paused: r.Paused, NextRunUnix: r.NextRun / 1000,
-		Revision: r.Changed, Attempts: r.Number, Stage: stateText[a.State], Version: a.Version, OldVersion: a.Old,
+		Vault: r.Vault, Path: r.Path, Target: r.Target, Options: r.Options.Map(), EverySeconds: r.Every / 1000,
+		Cron: r.Cron,
+		Zone: r.Zone, Window: r.Window, GraceSeconds: r.Grace / 1000, WaitForConsumers: r.Wait,
+		DeadlineSeconds: r.Deadline / 1000,
+		RevokeIssued:    r.RevokeIssued, By: r.By, CreatedUnix: r.Created / 1000, Paused: r.Paused,
+		NextRunUnix: r.NextRun / 1000,
+		Revision:    r.Changed, Attempts: r.Number, Stage: stateText[a.State], Version: a.Version, OldVersion: a.Old,
 		StartedUnix: a.Started / 1000, PromotedUnix: a.Promoted / 1000, Failures: r.Tries, RetryUnix: r.RetryAt / 1000,
 		Failure: r.Failure, FailedUnix: r.FailedAt / 1000, ServerMayHave: serverMayHave(store, r),
 	}
@@ -350,12 +366,14 @@ func (s *Service) List(ctx context.Context, req *hizov1.ListRotationsRequest) (*
 		}
 		t = gate.Subject{Action: policy.RotationList, Resource: policy.Vault(vault), Name: vault}
 	}
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(res *gate.Result) (*hizov1.ListRotationsResponse, error) {
-		rotations := res.Store.RotationsAfter(req.GetVault(), req.GetAfter())
-		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), rotations, func(r fsm.Rotation) *hizov1.Rotation { return s.describe(res.Store, &r) })
-		noteOmitted(ctx, items...)
-		return &hizov1.ListRotationsResponse{Rotations: items, Next: next}, nil
-	})
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}},
+		func(res *gate.Result) (*hizov1.ListRotationsResponse, error) {
+			rotations := res.Store.RotationsAfter(req.GetVault(), req.GetAfter())
+			items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), rotations,
+				func(r fsm.Rotation) *hizov1.Rotation { return s.describe(res.Store, &r) })
+			noteOmitted(ctx, items...)
+			return &hizov1.ListRotationsResponse{Rotations: items, Next: next}, nil
+		})
 }
 
 // Get returns one rotation. If the request has a revision, it first waits for a change.
@@ -364,10 +382,11 @@ func (s *Service) Get(ctx context.Context, req *hizov1.GetRotationRequest) (*hiz
 	if err != nil {
 		return nil, err
 	}
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(res *gate.Result) (*hizov1.Rotation, error) {
-		s.awaitRotation(ctx, res.Store, req)
-		return s.loadRotation(ctx, res, req.GetVault(), req.GetPath())
-	})
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}},
+		func(res *gate.Result) (*hizov1.Rotation, error) {
+			s.awaitRotation(ctx, res.Store, req)
+			return s.loadRotation(ctx, res, req.GetVault(), req.GetPath())
+		})
 }
 
 // awaitRotation waits up to maxPollWait for the revision to differ from the client's.
@@ -402,7 +421,9 @@ func (s *Service) Reset(ctx context.Context, req *hizov1.RotationRequest) (*hizo
 	})
 }
 
-func (s *Service) run(ctx context.Context, req *hizov1.RotationRequest, detail string, body func(*gate.Attempt) (fsm.Body, error)) (*hizov1.RunRotationResponse, error) {
+func (s *Service) run(
+	ctx context.Context, req *hizov1.RotationRequest, detail string, body func(*gate.Attempt) (fsm.Body, error),
+) (*hizov1.RunRotationResponse, error) {
 	t, err := request.OnSecret(policy.RotationRun, req.GetVault(), req.GetPath())
 	if err != nil {
 		return nil, err
@@ -462,27 +483,32 @@ func (s *Service) History(ctx context.Context, req *hizov1.RotationRequest) (*hi
 	if err != nil {
 		return nil, err
 	}
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(res *gate.Result) (*hizov1.RotationHistoryResponse, error) {
-		if _, ok := res.Store.Rotation(req.GetVault(), req.GetPath()); !ok {
-			return nil, apierror.New(hizov1.ReasonNotFound)
-		}
-		return rotationHistory(res.Store, req), nil
-	})
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}},
+		func(res *gate.Result) (*hizov1.RotationHistoryResponse, error) {
+			if _, ok := res.Store.Rotation(req.GetVault(), req.GetPath()); !ok {
+				return nil, apierror.New(hizov1.ReasonNotFound)
+			}
+			return rotationHistory(res.Store, req), nil
+		})
 }
 
 func rotationHistory(store *fsm.Store, req *hizov1.RotationRequest) *hizov1.RotationHistoryResponse {
 	out := &hizov1.RotationHistoryResponse{}
 	for _, h := range slices.Backward(store.RotationHistory(req.GetVault(), req.GetPath())) {
 		out.Attempts = append(out.Attempts, &hizov1.Attempt{
-			Number: h.Number, Version: h.Version, OldVersion: h.Old, StartedUnix: h.Started / 1000, PromotedUnix: h.Promoted / 1000,
-			EndedUnix: h.Ended / 1000, Outcome: stateText[h.State], Detail: h.Detail, Failures: h.Failures, Requested: h.Requested,
+			Number: h.Number, Version: h.Version, OldVersion: h.Old, StartedUnix: h.Started / 1000,
+			PromotedUnix: h.Promoted / 1000,
+			EndedUnix:    h.Ended / 1000, Outcome: stateText[h.State], Detail: h.Detail, Failures: h.Failures,
+			Requested: h.Requested,
 		})
 	}
 	return out
 }
 
 // Delete removes a rotation; the secret stays.
-func (s *Service) Delete(ctx context.Context, req *hizov1.DeleteRotationRequest) (*hizov1.DeleteRotationResponse, error) {
+func (s *Service) Delete(
+	ctx context.Context, req *hizov1.DeleteRotationRequest,
+) (*hizov1.DeleteRotationResponse, error) {
 	t, err := request.OnSecret(policy.RotationDelete, req.GetVault(), req.GetPath())
 	if err != nil {
 		return nil, err

@@ -17,7 +17,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// maxCompared bounds the versions of one call of Fields, so that the names of all their fields fit into one message.
+// maxCompared bounds the versions of one call of Fields, so that the names of all their fields fit
+// into one message.
 const maxCompared = 8
 
 // Fields returns the field names of versions. Comparing values requires the reveal permission,
@@ -68,7 +69,9 @@ func (s *Service) Fields(ctx context.Context, req *hizov1.FieldsRequest) (*hizov
 	}
 	slices.Sort(names)
 	for _, field := range slices.Compact(names) {
-		out.Fields = append(out.Fields, &hizov1.FieldsResponse_Field{Name: field, Groups: groupsOf(field, values, req.GetCompare())})
+		out.Fields = append(out.Fields, &hizov1.FieldsResponse_Field{
+			Name: field, Groups: groupsOf(field, values, req.GetCompare()),
+		})
 	}
 	return out, nil
 }

@@ -76,14 +76,16 @@ func (s *Service) newInjection(req *hizov1.InjectRequest) (*injection, error) {
 	case len(req.GetRefs()) > s.limits.Refs:
 		return nil, apierror.Invalid("refs", "at most %d references at a time: split the request", s.limits.Refs)
 	case len(req.GetSealed()) > fsm.MaxPipelineVariables:
-		return nil, apierror.Invalid("sealed", "at most %d encrypted variables at a time: split the request", fsm.MaxPipelineVariables)
+		return nil, apierror.Invalid("sealed", "at most %d encrypted variables at a time: split the request",
+			fsm.MaxPipelineVariables)
 	}
 	if err := s.limits.CheckText("execution", req.GetExecution()); err != nil {
 		return nil, err
 	}
 	for _, ref := range req.GetRefs() {
 		r := grant.Reference{Reference: name.Reference{
-			Resource: name.Resource{Vault: ref.GetVault(), Path: ref.GetPath()}, Field: ref.GetField(), Version: uint64(ref.GetVersion()),
+			Resource: name.Resource{Vault: ref.GetVault(), Path: ref.GetPath()}, Field: ref.GetField(),
+			Version: uint64(ref.GetVersion()),
 		}}
 		if _, err := name.Vault(r.Vault); err != nil {
 			return nil, err
@@ -129,7 +131,10 @@ func (in *injection) prepare(a *gate.Attempt) error {
 	}
 	a.Subjects = nil
 	for _, ref := range in.refs {
-		t := gate.Subject{Action: policy.Inject, Resource: policy.Secret(ref.Vault, ref.Path), Name: ref.Resource.String(), Detail: "field " + ref.Field}
+		t := gate.Subject{
+			Action: policy.Inject, Resource: policy.Secret(ref.Vault, ref.Path), Name: ref.Resource.String(),
+			Detail: "field " + ref.Field,
+		}
 		if ref.Field == name.AllFields {
 			t.Detail = "all fields"
 		} else if ref.Variable != "" {
@@ -158,7 +163,8 @@ func (in *injection) addDeclared() error {
 				return err
 			}
 			if ref.Version > math.MaxUint32 {
-				return apierror.WithObject(apierror.New(hizov1.ReasonNotFound), fmt.Sprintf("version %d of secret %s", ref.Version, ref.Resource))
+				return apierror.WithObject(apierror.New(hizov1.ReasonNotFound),
+					fmt.Sprintf("version %d of secret %s", ref.Version, ref.Resource))
 			}
 			in.refs = append(in.refs, grant.Reference{Reference: ref, Variable: v.Name})
 		case name.IsComposition(v.Reference):
@@ -219,7 +225,8 @@ func (in *injection) body(a *gate.Attempt) (fsm.Body, error) {
 	reads := make([]fsm.Ref, len(in.refs))
 	for i, ref := range in.refs {
 		if in.lifetime() > 0 && ref.Version != 0 {
-			return nil, apierror.Invalid("lifetime_seconds", "only the current version can have an end date, and %s names a version", ref.Reference)
+			return nil, apierror.Invalid("lifetime_seconds",
+				"only the current version can have an end date, and %s names a version", ref.Reference)
 		}
 		reads[i] = ref.StoredRef()
 	}
@@ -238,7 +245,9 @@ func (in *injection) body(a *gate.Attempt) (fsm.Body, error) {
 		in.values = append(in.values, o)
 		body.SealedValues = append(body.SealedValues, o.Digest)
 	}
-	return grant.ReleaseBody(a.Store, fsm.Delivery{Injection: body, Lifetime: in.lifetime().Milliseconds(), Consumer: in.req.GetConsumer()}), nil
+	return grant.ReleaseBody(a.Store, fsm.Delivery{
+		Injection: body, Lifetime: in.lifetime().Milliseconds(), Consumer: in.req.GetConsumer(),
+	}), nil
 }
 
 // lifetime is how long the caller will use the values; 0: unknown.
@@ -255,7 +264,9 @@ func (in *injection) wipe() {
 
 // buildResponse encrypts what Apply has released to the key of the execution.
 func (in *injection) buildResponse(res *gate.Result) (*hizov1.InjectResponse, error) {
-	out := &hizov1.InjectResponse{ClusterId: inject.ClusterText(res.Cluster.ID), Principal: res.Caller.Name, Missing: in.missing}
+	out := &hizov1.InjectResponse{
+		ClusterId: inject.ClusterText(res.Cluster.ID), Principal: res.Caller.Name, Missing: in.missing,
+	}
 	if in.lifetime() > 0 {
 		out.UntilUnix = time.UnixMilli(res.Time).Add(in.lifetime()).Unix()
 	}
@@ -272,7 +283,8 @@ func (in *injection) buildResponse(res *gate.Result) (*hizov1.InjectResponse, er
 	out.Values = given
 	for i, o := range in.values {
 		v := &hizov1.InjectResponse_Variable{
-			Name: in.seals[i].variable, Source: auditquery.SealedValueID(o.Digest), AuditSequence: res.Audit + uint64(len(in.refs)+i),
+			Name: in.seals[i].variable, Source: auditquery.SealedValueID(o.Digest),
+			AuditSequence: res.Audit + uint64(len(in.refs)+i),
 		}
 		if err := in.sealVariable(out, v, o.Value); err != nil {
 			return nil, err
@@ -297,7 +309,9 @@ func (in *injection) buildResponse(res *gate.Result) (*hizov1.InjectResponse, er
 }
 
 // releasedRefs encrypts the values of references: those of the request, and those of the pipeline.
-func (in *injection) releasedRefs(res *gate.Result, out *hizov1.InjectResponse) (given []*hizov1.InjectResponse_Value, declared []*hizov1.InjectResponse_Variable, err error) {
+func (in *injection) releasedRefs(
+	res *gate.Result, out *hizov1.InjectResponse,
+) (given []*hizov1.InjectResponse_Value, declared []*hizov1.InjectResponse_Variable, err error) {
 	if len(in.refs) == 0 {
 		return nil, nil, nil
 	}
@@ -327,7 +341,9 @@ func (in *injection) releasedRefs(res *gate.Result, out *hizov1.InjectResponse) 
 				return nil, nil, err
 			}
 			for _, f := range fields {
-				v := &hizov1.InjectResponse_Variable{Name: f.Variable, Source: f.String(), Version: d.Ref.Version, AuditSequence: sequence}
+				v := &hizov1.InjectResponse_Variable{
+					Name: f.Variable, Source: f.String(), Version: d.Ref.Version, AuditSequence: sequence,
+				}
 				if err := in.sealVariable(out, v, value[f.Field]); err != nil {
 					return nil, nil, err
 				}
@@ -340,7 +356,9 @@ func (in *injection) releasedRefs(res *gate.Result, out *hizov1.InjectResponse) 
 			return nil, nil, request.FieldNotFound(ref.Resource.String(), ref.Field)
 		}
 		if ref.Variable != "" && !ref.Part {
-			v := &hizov1.InjectResponse_Variable{Name: ref.Variable, Source: ref.String(), Version: d.Ref.Version, AuditSequence: sequence}
+			v := &hizov1.InjectResponse_Variable{
+				Name: ref.Variable, Source: ref.String(), Version: d.Ref.Version, AuditSequence: sequence,
+			}
 			if err := in.sealVariable(out, v, b); err != nil {
 				return nil, nil, err
 			}
@@ -357,12 +375,16 @@ func (in *injection) releasedRefs(res *gate.Result, out *hizov1.InjectResponse) 
 		if err != nil {
 			return nil, nil, err
 		}
-		given = append(given, &hizov1.InjectResponse_Value{Version: d.Ref.Version, Sealed: sealed, AuditSequence: sequence})
+		given = append(given, &hizov1.InjectResponse_Value{
+			Version: d.Ref.Version, Sealed: sealed, AuditSequence: sequence,
+		})
 	}
 	return given, declared, nil
 }
 
-func (in *injection) sealVariable(out *hizov1.InjectResponse, v *hizov1.InjectResponse_Variable, value secret.Bytes) (err error) {
+func (in *injection) sealVariable(
+	out *hizov1.InjectResponse, v *hizov1.InjectResponse_Variable, value secret.Bytes,
+) (err error) {
 	if err := in.countBytes(value); err != nil {
 		return err
 	}
@@ -376,7 +398,9 @@ func (in *injection) sealVariable(out *hizov1.InjectResponse, v *hizov1.InjectRe
 // countBytes fails an oversized response early, before it uses much memory.
 func (in *injection) countBytes(value secret.Bytes) error {
 	if in.size += len(value.Reveal()); in.size > in.limits.MaxResponseSize() {
-		return apierror.Newf(hizov1.ReasonTooLarge, "the values of one run have at most %d bytes: store large data elsewhere and its key here", in.limits.MaxResponseSize())
+		return apierror.Newf(hizov1.ReasonTooLarge,
+			"the values of one run have at most %d bytes: store large data elsewhere and its key here",
+			in.limits.MaxResponseSize())
 	}
 	return nil
 }
@@ -400,7 +424,9 @@ func (in *injection) checkSize(store *fsm.Store, reads []fsm.Ref) error {
 		}
 	}
 	if size > most {
-		return apierror.Newf(hizov1.ReasonTooLarge, "the secrets of one run have at most %d bytes with all their fields: move large fields to other secrets", most)
+		return apierror.Newf(hizov1.ReasonTooLarge,
+			"the secrets of one run have at most %d bytes with all their fields: move large fields to other secrets",
+			most)
 	}
 	return nil
 }

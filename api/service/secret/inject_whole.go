@@ -54,7 +54,9 @@ func (s *Service) injectWhole(ctx context.Context, req *hizov1.InjectRequest) (*
 			for i, ref := range refs {
 				reads[i] = grant.Reference{Reference: ref}.StoredRef()
 			}
-			return grant.ReleaseBody(a.Store, fsm.Delivery{Injection: fsm.Injection{Refs: reads}, Consumer: req.GetConsumer()}), nil
+			return grant.ReleaseBody(a.Store, fsm.Delivery{
+				Injection: fsm.Injection{Refs: reads}, Consumer: req.GetConsumer(),
+			}), nil
 		},
 	})
 	if err != nil {
@@ -65,7 +67,9 @@ func (s *Service) injectWhole(ctx context.Context, req *hizov1.InjectRequest) (*
 
 // grantedFields sets the attempt's subjects: all fields if the caller may inject them, otherwise
 // those that its pipeline references.
-func (s *Service) grantedFields(a *gate.Attempt, t gate.Subject, w *hizov1.InjectRequest_Whole) ([]name.Reference, error) {
+func (s *Service) grantedFields(
+	a *gate.Attempt, t gate.Subject, w *hizov1.InjectRequest_Whole,
+) ([]name.Reference, error) {
 	run, err := a.CallerRun()
 	if err != nil {
 		return nil, err
@@ -78,7 +82,10 @@ func (s *Service) grantedFields(a *gate.Attempt, t gate.Subject, w *hizov1.Injec
 		run.MarkGranted(&t)
 		return t
 	}
-	all := name.Reference{Resource: name.Resource{Vault: w.GetVault(), Path: w.GetPath()}, Field: name.AllFields, Version: uint64(w.GetVersion())}
+	all := name.Reference{
+		Resource: name.Resource{Vault: w.GetVault(), Path: w.GetPath()}, Field: name.AllFields,
+		Version: uint64(w.GetVersion()),
+	}
 	var refs []name.Reference
 	if !s.gate.Allows(a, subject(all)) {
 		head, _ := a.Store.Secret(all.Vault, all.Path)
@@ -118,15 +125,22 @@ func sealWhole(res *gate.Result, req *hizov1.InjectRequest, refs []name.Referenc
 		return nil, err
 	}
 	defer envelope.WipeValue(value)
-	whole := &hizov1.InjectResponse_Whole{Version: d.Ref.Version, CreatedUnix: d.Created / 1000, Sealed: map[string][]byte{}}
+	whole := &hizov1.InjectResponse_Whole{
+		Version: d.Ref.Version, CreatedUnix: d.Created / 1000, Sealed: map[string][]byte{},
+	}
 	whole.Metadata = loadMetadata(res.Store, d.Ref.Vault, d.Ref.Path)
-	out := &hizov1.InjectResponse{ClusterId: inject.ClusterText(res.Cluster.ID), Principal: res.Caller.Name, Whole: whole}
+	out := &hizov1.InjectResponse{
+		ClusterId: inject.ClusterText(res.Cluster.ID), Principal: res.Caller.Name, Whole: whole,
+	}
 	for _, field := range slices.Sorted(maps.Keys(value)) {
-		if !slices.ContainsFunc(refs, func(r name.Reference) bool { return r.Field == field || r.Field == name.AllFields }) {
+		if !slices.ContainsFunc(refs, func(r name.Reference) bool {
+			return r.Field == field || r.Field == name.AllFields
+		}) {
 			continue
 		}
 		whole.Sealed[field], err = inject.SealValue(req.GetExecutionKey(), inject.Target{
-			Cluster: out.ClusterId, Principal: out.Principal, Vault: d.Ref.Vault, Path: d.Ref.Path, Field: field, Version: d.Ref.Version,
+			Cluster: out.ClusterId, Principal: out.Principal, Vault: d.Ref.Vault, Path: d.Ref.Path, Field: field,
+			Version: d.Ref.Version,
 		}, value[field])
 		if err != nil {
 			return nil, err
@@ -140,7 +154,9 @@ func sealWhole(res *gate.Result, req *hizov1.InjectRequest, refs []name.Referenc
 
 // grantedVersions returns a secret's versions and metadata. A watch would reveal the same versions,
 // so it requires the watch permission.
-func (s *Service) grantedVersions(ctx context.Context, t gate.Subject, w *hizov1.InjectRequest_Whole) (*hizov1.InjectResponse, error) {
+func (s *Service) grantedVersions(
+	ctx context.Context, t gate.Subject, w *hizov1.InjectRequest_Whole,
+) (*hizov1.InjectResponse, error) {
 	t.Action, t.Fallback, t.Detail = policy.Watch, policy.Inject, "list of versions"
 	call := &gate.Call{Prepare: func(a *gate.Attempt) error { return a.SetSubjects([]gate.Subject{t}) }}
 	return gate.Read(ctx, s.gate, call, func(res *gate.Result) (*hizov1.InjectResponse, error) {

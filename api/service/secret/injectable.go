@@ -15,7 +15,9 @@ import (
 
 // ListInjectable lists the secrets that the caller may inject. The response, including its cursor,
 // reveals nothing about other secrets.
-func (s *Service) ListInjectable(ctx context.Context, req *hizov1.ListInjectableRequest) (*hizov1.ListInjectableResponse, error) {
+func (s *Service) ListInjectable(
+	ctx context.Context, req *hizov1.ListInjectableRequest,
+) (*hizov1.ListInjectableResponse, error) {
 	limit, err := s.limits.PageSize(req.GetLimit())
 	if err != nil {
 		return nil, err

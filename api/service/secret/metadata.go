@@ -16,7 +16,9 @@ import (
 )
 
 // PutMetadata changes the custom metadata of a path.
-func (s *Service) PutMetadata(ctx context.Context, req *hizov1.PutMetadataRequest) (*hizov1.PutMetadataResponse, error) {
+func (s *Service) PutMetadata(
+	ctx context.Context, req *hizov1.PutMetadataRequest,
+) (*hizov1.PutMetadataResponse, error) {
 	t, err := request.OnSecret(policy.Put, req.GetVault(), req.GetPath())
 	if err != nil {
 		return nil, err
@@ -24,15 +26,19 @@ func (s *Service) PutMetadata(ctx context.Context, req *hizov1.PutMetadataReques
 	if err := s.limits.CheckText("reason", req.GetReason()); err != nil {
 		return nil, err
 	}
-	unfit := apierror.Invalid("custom", "custom metadata has at most %d keys of 1 to %d bytes, values of at most %d bytes, and no control characters",
+	unfit := apierror.Invalid("custom",
+		"custom metadata has at most %d keys of 1 to %d bytes, values of at most %d bytes, and no control characters",
 		fsm.MaxMetadataKeys, fsm.MaxMetadataKey, fsm.MaxMetadataValue)
 	if max(len(req.GetCustom()), len(req.GetUnset())) > fsm.MaxMetadataKeys {
 		return nil, unfit
 	}
-	put := &fsm.MetadataPut{Vault: req.GetVault(), Path: req.GetPath(), Replace: req.GetReplace(), Unset: req.GetUnset()}
+	put := &fsm.MetadataPut{
+		Vault: req.GetVault(), Path: req.GetPath(), Replace: req.GetReplace(), Unset: req.GetUnset(),
+	}
 	for _, key := range slices.Sorted(maps.Keys(req.GetCustom())) {
 		value := req.GetCustom()[key]
-		if key == "" || len(key) > fsm.MaxMetadataKey || len(value) > fsm.MaxMetadataValue || strings.ContainsFunc(key+value, unicode.IsControl) {
+		if key == "" || len(key) > fsm.MaxMetadataKey || len(value) > fsm.MaxMetadataValue ||
+			strings.ContainsFunc(key+value, unicode.IsControl) {
 			return nil, unfit
 		}
 		put.Set = append(put.Set, fsm.MetadataPair{Key: key, Value: value})
@@ -43,7 +49,8 @@ func (s *Service) PutMetadata(ctx context.Context, req *hizov1.PutMetadataReques
 			if _, err := a.FindVault(put.Vault); err != nil {
 				return nil, err
 			}
-			if _, exists := a.Store.Secret(put.Vault, put.Path); !exists && req.GetMustExist() && loadMetadata(a.Store, put.Vault, put.Path) == nil {
+			if _, exists := a.Store.Secret(put.Vault, put.Path); !exists && req.GetMustExist() &&
+				loadMetadata(a.Store, put.Vault, put.Path) == nil {
 				return nil, apierror.New(hizov1.ReasonNotFound)
 			}
 			return put, nil
@@ -64,7 +71,9 @@ func loadMetadata(store *fsm.Store, vault, path string) *hizov1.SecretMetadata {
 	if !ok {
 		return nil
 	}
-	out := &hizov1.SecretMetadata{Custom: map[string]string{}, CreatedUnix: stored.Created / 1000, UpdatedUnix: stored.Updated / 1000}
+	out := &hizov1.SecretMetadata{
+		Custom: map[string]string{}, CreatedUnix: stored.Created / 1000, UpdatedUnix: stored.Updated / 1000,
+	}
 	for _, p := range stored.Custom {
 		out.Custom[p.Key] = p.Value
 	}

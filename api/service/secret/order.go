@@ -40,7 +40,9 @@ func newReservations() *reservations { return &reservations{queues: make(map[str
 // reserve waits to join the queue of a path. next returns the next version number according to the
 // state. A put requests exclusive use of the queue on its last attempt, or if it reads the previous
 // version.
-func (rs *reservations) reserve(ctx context.Context, path string, exclusive bool, next func() uint32) (*reservation, error) {
+func (rs *reservations) reserve(
+	ctx context.Context, path string, exclusive bool, next func() uint32,
+) (*reservation, error) {
 	for {
 		rs.mu.Lock()
 		l := rs.queues[path]

@@ -60,14 +60,15 @@ func (s *Service) Put(ctx context.Context, req *hizov1.PutRequest) (*hizov1.PutR
 	if err := markJSON(value, req.GetJsonFields()); err != nil {
 		return nil, err
 	}
-	return s.storeVersion(ctx, t, req, req.Cas, req.GetRejectDroppedFields(), func(a *gate.Attempt, vault fsm.Vault, version uint32) (fsm.EncryptedValue, error) {
-		if req.GetRejectDroppedFields() {
-			if err := checkDroppedFields(a, req); err != nil {
-				return fsm.EncryptedValue{}, err
+	return s.storeVersion(ctx, t, req, req.Cas, req.GetRejectDroppedFields(),
+		func(a *gate.Attempt, vault fsm.Vault, version uint32) (fsm.EncryptedValue, error) {
+			if req.GetRejectDroppedFields() {
+				if err := checkDroppedFields(a, req); err != nil {
+					return fsm.EncryptedValue{}, err
+				}
 			}
-		}
-		return a.Encrypt(vault, req.GetPath(), version, value)
-	})
+			return a.Encrypt(vault, req.GetPath(), version, value)
+		})
 }
 
 // writeRequest is a request that stores a version.
@@ -120,7 +121,9 @@ func (s *Service) storeVersion(ctx context.Context, t gate.Subject, req writeReq
 				return nil, err
 			}
 			a.Ordering = &reserved.ordering
-			put := &fsm.SecretPut{Vault: vault.Name, Path: req.GetPath(), Version: reserved.version, CAS: cas, Data: data}
+			put := &fsm.SecretPut{
+				Vault: vault.Name, Path: req.GetPath(), Version: reserved.version, CAS: cas, Data: data,
+			}
 			if cas >= 0 && req.GetRetryKey() != "" {
 				return (*fsm.SecretPutOnce)(put), nil
 			}
@@ -157,7 +160,9 @@ func (s *Service) parseValue(fields map[string][]byte) (map[string]secret.Bytes,
 		value[field] = secret.New(b)
 	}
 	if size > s.limits.Value {
-		return nil, apierror.Newf(hizov1.ReasonTooLarge, "the value has %d bytes, at most %d are allowed: store large data elsewhere and its key here", size, s.limits.Value)
+		return nil, apierror.Newf(hizov1.ReasonTooLarge,
+			"the value has %d bytes, at most %d are allowed: store large data elsewhere and its key here", size,
+			s.limits.Value)
 	}
 	return value, nil
 }
@@ -237,20 +242,23 @@ func (s *Service) List(ctx context.Context, req *hizov1.ListSecretsRequest) (*hi
 		return nil, apierror.Invalid("prefix", "a prefix has at most %d bytes", name.MaxPath)
 	}
 	return gate.Read(ctx, s.gate, &gate.Call{
-		Subjects: []gate.Subject{{Action: policy.List, Resource: policy.Vault(vault), Name: vault}}, Reason: req.GetReason(),
+		Subjects: []gate.Subject{
+			{Action: policy.List, Resource: policy.Vault(vault), Name: vault},
+		}, Reason: req.GetReason(),
 	}, func(res *gate.Result) (*hizov1.ListSecretsResponse, error) {
 		if _, ok := res.Store.Vault(vault); !ok {
 			return nil, apierror.New(hizov1.ReasonNotFound)
 		}
 		found := res.Store.Secrets(vault, req.GetPrefix(), req.GetAfter(), limit+1)
 		list := request.SortedAfter(found, req.GetAfter(), func(sec fsm.Secret) string { return sec.Path })
-		items, next := request.FillPage(s.limits.NewPage(limit), list, func(sec fsm.Secret) *hizov1.ListSecretsResponse_Item {
-			item := &hizov1.ListSecretsResponse_Item{Path: sec.Path, Current: sec.Current}
-			if versions := res.Store.Versions(vault, sec.Path); len(versions) > 0 {
-				item.UpdatedUnix = versions[len(versions)-1].Created / 1000
-			}
-			return item
-		})
+		items, next := request.FillPage(s.limits.NewPage(limit), list,
+			func(sec fsm.Secret) *hizov1.ListSecretsResponse_Item {
+				item := &hizov1.ListSecretsResponse_Item{Path: sec.Path, Current: sec.Current}
+				if versions := res.Store.Versions(vault, sec.Path); len(versions) > 0 {
+					item.UpdatedUnix = versions[len(versions)-1].Created / 1000
+				}
+				return item
+			})
 		return &hizov1.ListSecretsResponse{Items: items, More: next != ""}, nil
 	})
 }
@@ -261,9 +269,10 @@ func (s *Service) Versions(ctx context.Context, req *hizov1.VersionsRequest) (*h
 	if err != nil {
 		return nil, err
 	}
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(res *gate.Result) (*hizov1.VersionsResponse, error) {
-		return versionsOf(res.Store, req.GetVault(), req.GetPath(), req.GetWithMetadata())
-	})
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}},
+		func(res *gate.Result) (*hizov1.VersionsResponse, error) {
+			return versionsOf(res.Store, req.GetVault(), req.GetPath(), req.GetWithMetadata())
+		})
 }
 
 func versionsOf(store *fsm.Store, vault, path string, withMetadata bool) (*hizov1.VersionsResponse, error) {
@@ -294,24 +303,36 @@ var stageText = map[fsm.Stage]string{
 }
 
 // Delete hides versions until they are undeleted.
-func (s *Service) Delete(ctx context.Context, req *hizov1.ChangeVersionsRequest) (*hizov1.ChangeVersionsResponse, error) {
+func (s *Service) Delete(
+	ctx context.Context, req *hizov1.ChangeVersionsRequest,
+) (*hizov1.ChangeVersionsResponse, error) {
 	return s.changeVersions(ctx, policy.Delete, req, func(b fsm.SecretDelete) fsm.Body { return &b })
 }
 
 // Undelete restores deleted versions.
-func (s *Service) Undelete(ctx context.Context, req *hizov1.ChangeVersionsRequest) (*hizov1.ChangeVersionsResponse, error) {
-	return s.changeVersions(ctx, policy.Undelete, req, func(b fsm.SecretDelete) fsm.Body { return (*fsm.SecretRestore)(&b) })
+func (s *Service) Undelete(
+	ctx context.Context, req *hizov1.ChangeVersionsRequest,
+) (*hizov1.ChangeVersionsResponse, error) {
+	return s.changeVersions(ctx, policy.Undelete, req, func(b fsm.SecretDelete) fsm.Body {
+		return (*fsm.SecretRestore)(&b)
+	})
 }
 
 // Destroy permanently removes versions and their data keys.
-func (s *Service) Destroy(ctx context.Context, req *hizov1.ChangeVersionsRequest) (*hizov1.ChangeVersionsResponse, error) {
+func (s *Service) Destroy(
+	ctx context.Context, req *hizov1.ChangeVersionsRequest,
+) (*hizov1.ChangeVersionsResponse, error) {
 	if len(req.GetVersions()) == 0 {
 		return nil, apierror.Invalid("versions", "say which versions to destroy: it can't be taken back")
 	}
-	return s.changeVersions(ctx, policy.Destroy, req, func(b fsm.SecretDelete) fsm.Body { return (*fsm.SecretDestroy)(&b) })
+	return s.changeVersions(ctx, policy.Destroy, req, func(b fsm.SecretDelete) fsm.Body {
+		return (*fsm.SecretDestroy)(&b)
+	})
 }
 
-func (s *Service) changeVersions(ctx context.Context, action policy.Action, req *hizov1.ChangeVersionsRequest, body func(fsm.SecretDelete) fsm.Body) (*hizov1.ChangeVersionsResponse, error) {
+func (s *Service) changeVersions(
+	ctx context.Context, action policy.Action, req *hizov1.ChangeVersionsRequest, body func(fsm.SecretDelete) fsm.Body,
+) (*hizov1.ChangeVersionsResponse, error) {
 	t, err := request.OnSecret(action, req.GetVault(), req.GetPath())
 	if err != nil {
 		return nil, err

@@ -47,37 +47,43 @@ func (s *Service) Update(ctx context.Context, req *hizov1.UpdateRequest) (*hizov
 	if from := req.GetFromVersion(); from != 0 {
 		t.Detail = fmt.Sprintf("from version %d; %s", from, t.Detail)
 	}
-	return s.storeVersion(ctx, t, req, req.Cas, true, func(a *gate.Attempt, vault fsm.Vault, version uint32) (none fsm.EncryptedValue, err error) {
-		if req.GetFromVersion() != 0 {
-			rotation := fsm.ObjRotation(vault.Name, req.GetPath())
-			if a.DependOn(rotation); a.Store.Index(rotation) != 0 {
-				return none, apierror.Conflict("%s has a rotation, so its server may refuse an earlier value: change single fields with `hizo secret set`, or run `hizo rotation delete` first", t.Name)
+	return s.storeVersion(ctx, t, req, req.Cas, true,
+		func(a *gate.Attempt, vault fsm.Vault, version uint32) (none fsm.EncryptedValue, err error) {
+			if req.GetFromVersion() != 0 {
+				rotation := fsm.ObjRotation(vault.Name, req.GetPath())
+				if a.DependOn(rotation); a.Store.Index(rotation) != 0 {
+					return none,
+						apierror.Conflict("%s has a rotation, so its server may refuse an earlier value: change single fields with `hizo secret set`, or run `hizo rotation delete` first", t.Name)
+				}
 			}
-		}
-		draft, err := a.OpenDraft(fsm.Ref{Vault: vault.Name, Path: req.GetPath(), Version: req.GetFromVersion()})
-		if err != nil {
-			return none, err
-		}
-		defer draft.Wipe()
-		for _, field := range req.GetUnset() {
-			if !draft.Unset(field) && !req.GetLenient() {
-				return none, request.FieldNotFound(t.Name, field)
+			draft, err := a.OpenDraft(fsm.Ref{Vault: vault.Name, Path: req.GetPath(), Version: req.GetFromVersion()})
+			if err != nil {
+				return none, err
 			}
-		}
-		for field, value := range req.GetSet() {
-			_, isJSON := set[envelope.JSONMark(field)]
-			draft.Set(field, value, isJSON)
-		}
-		switch n := len(draft.Fields()); {
-		case n == 0 && !req.GetLenient():
-			return none, apierror.Invalid("unset", "a secret needs at least one field: `hizo secret delete` removes the whole version")
-		case n > s.limits.Fields:
-			return none, apierror.Invalid("set", "a secret has at most %d fields: use several secrets", s.limits.Fields)
-		case draft.Size() > s.limits.Value:
-			return none, apierror.Newf(hizov1.ReasonTooLarge, "with its other fields the secret would have more than %d bytes: use several secrets", s.limits.Value)
-		}
-		return draft.Encrypt(vault, version)
-	})
+			defer draft.Wipe()
+			for _, field := range req.GetUnset() {
+				if !draft.Unset(field) && !req.GetLenient() {
+					return none, request.FieldNotFound(t.Name, field)
+				}
+			}
+			for field, value := range req.GetSet() {
+				_, isJSON := set[envelope.JSONMark(field)]
+				draft.Set(field, value, isJSON)
+			}
+			switch n := len(draft.Fields()); {
+			case n == 0 && !req.GetLenient():
+				return none, apierror.Invalid("unset",
+					"a secret needs at least one field: `hizo secret delete` removes the whole version")
+			case n > s.limits.Fields:
+				return none, apierror.Invalid("set", "a secret has at most %d fields: use several secrets",
+					s.limits.Fields)
+			case draft.Size() > s.limits.Value:
+				return none, apierror.Newf(hizov1.ReasonTooLarge,
+					"with its other fields the secret would have more than %d bytes: use several secrets",
+					s.limits.Value)
+			}
+			return draft.Encrypt(vault, version)
+		})
 }
 
 // markJSON marks fields of a value as JSON.
@@ -112,6 +118,8 @@ func checkDroppedFields(a *gate.Attempt, req *hizov1.PutRequest) error {
 	}
 	names := request.Truncate(strings.Join(dropped, ", "), 1000)
 	e := apierror.Conflict("this would drop %s from %s/%s: `hizo secret set` keeps the other fields, and `hizo secret put --replace` drops them", names, req.GetVault(), req.GetPath())
-	e.Info = map[string]string{hizov1.InfoDroppedFields: names, hizov1.InfoCurrentVersion: fmt.Sprint(current.From.Version)}
+	e.Info = map[string]string{
+		hizov1.InfoDroppedFields: names, hizov1.InfoCurrentVersion: fmt.Sprint(current.From.Version),
+	}
 	return e
 }

@@ -107,7 +107,9 @@ type changeRequest interface {
 }
 
 // propose authorizes and commits a proposed change. fill populates the change.
-func (s *Service) propose(ctx context.Context, t gate.Subject, req changeRequest, fill func(*gate.Attempt, *fsm.SinkChange) error) (*hizov1.SinkChange, error) {
+func (s *Service) propose(
+	ctx context.Context, t gate.Subject, req changeRequest, fill func(*gate.Attempt, *fsm.SinkChange) error,
+) (*hizov1.SinkChange, error) {
 	var out *hizov1.SinkChange
 	call := &gate.Call{Subjects: []gate.Subject{t}, Mutation: req}
 	call.Body = func(a *gate.Attempt) (fsm.Body, error) {
@@ -136,12 +138,14 @@ func (s *Service) propose(ctx context.Context, t gate.Subject, req changeRequest
 // changeID derives an id that is stable across retries. It is a keyed hash, so an attacker cannot
 // construct a different change with the same id.
 func changeID(a *gate.Attempt, req proto.Message) (string, error) {
-	body, err := proto.MarshalOptions{Deterministic: true}.MarshalAppend(slices.Concat(a.RequestID[:], []byte(a.Caller.Name+"\x00")), req)
+	body, err := proto.MarshalOptions{Deterministic: true}.MarshalAppend(slices.Concat(a.RequestID[:],
+		[]byte(a.Caller.Name+"\x00")), req)
 	defer clear(body) // may hold a credential
 	if err != nil {
 		return "", err
 	}
-	sum, err := a.Keys.Fingerprint(a.Generation(keyring.Fingerprint), "hizo/sinkchange/v1/"+string(proto.MessageName(req)), body)
+	sum, err := a.Keys.Fingerprint(a.Generation(keyring.Fingerprint),
+		"hizo/sinkchange/v1/"+string(proto.MessageName(req)), body)
 	if err != nil {
 		return "", err
 	}
@@ -189,11 +193,15 @@ func (s *Service) ConfirmChange(ctx context.Context, req *hizov1.SinkChangeReque
 		}
 		switch {
 		case c.By == a.Caller.Name:
-			return nil, gate.Deny("you proposed this change: another person with the role SecurityEngineer has to confirm it")
+			return nil, gate.Deny(
+				"you proposed this change: another person with the role SecurityEngineer has to confirm it")
 		case c.Confirmed():
-			return nil, apierror.Conflict("%s has confirmed this change already: see `hizo audit sink list`", c.Confirmation.By)
+			return nil, apierror.Conflict("%s has confirmed this change already: see `hizo audit sink list`",
+				c.Confirmation.By)
 		}
-		c.Confirmation = fsm.SinkConfirm{ID: c.ID, By: a.Caller.Name, Due: a.Now + (fsm.SinkDelay + confirmMargin).Milliseconds()}
+		c.Confirmation = fsm.SinkConfirm{
+			ID: c.ID, By: a.Caller.Name, Due: a.Now + (fsm.SinkDelay + confirmMargin).Milliseconds(),
+		}
 		c.Confirmation.MAC, err = a.MAC(c.Confirmation)
 		return new(c.Confirmation), err
 	})
@@ -204,7 +212,9 @@ func (s *Service) ConfirmChange(ctx context.Context, req *hizov1.SinkChangeReque
 }
 
 // CancelChange discards a pending change. It needs no second user, because it changes nothing.
-func (s *Service) CancelChange(ctx context.Context, req *hizov1.SinkChangeRequest) (*hizov1.CancelSinkChangeResponse, error) {
+func (s *Service) CancelChange(
+	ctx context.Context, req *hizov1.SinkChangeRequest,
+) (*hizov1.CancelSinkChangeResponse, error) {
 	_, err := s.decide(ctx, policy.SinkCancel, req, func(_ *gate.Attempt, c *fsm.SinkChange) (fsm.Body, error) {
 		return &fsm.SinkCancel{ID: c.ID}, nil
 	})
@@ -213,9 +223,13 @@ func (s *Service) CancelChange(ctx context.Context, req *hizov1.SinkChangeReques
 
 // decide authorizes and commits the confirmation or cancellation of a change. The audit record
 // describes the change.
-func (s *Service) decide(ctx context.Context, action policy.Action, req *hizov1.SinkChangeRequest, body func(*gate.Attempt, *fsm.SinkChange) (fsm.Body, error)) (c fsm.SinkChange, err error) {
+func (s *Service) decide(
+	ctx context.Context, action policy.Action, req *hizov1.SinkChangeRequest,
+	body func(*gate.Attempt, *fsm.SinkChange) (fsm.Body, error),
+) (c fsm.SinkChange, err error) {
 	if id, err := hex.DecodeString(req.GetId()); err != nil || len(id) != 8 {
-		return c, apierror.Invalid("id", "name the change by its 16 hexadecimal digits, which `hizo audit sink list` shows")
+		return c, apierror.Invalid("id",
+			"name the change by its 16 hexadecimal digits, which `hizo audit sink list` shows")
 	}
 	found := false
 	call := &gate.Call{Mutation: req}
@@ -239,7 +253,8 @@ func (s *Service) decide(ctx context.Context, action policy.Action, req *hizov1.
 
 func sinkChangeToProto(c fsm.SinkChange) *hizov1.SinkChange {
 	out := &hizov1.SinkChange{
-		Id: c.ID, Delete: c.Delete, KeepSeconds: c.Keep / 1000, ProposedBy: c.By, ConfirmedBy: c.Confirmation.By, DueUnixMs: c.Confirmation.Due,
+		Id: c.ID, Delete: c.Delete, KeepSeconds: c.Keep / 1000, ProposedBy: c.By, ConfirmedBy: c.Confirmation.By,
+		DueUnixMs: c.Confirmation.Due,
 	}
 	if !c.OfRetention() {
 		out.Sink = sinkToProto(c.Sink)

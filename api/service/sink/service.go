@@ -56,7 +56,8 @@ func noSink(sinkName string) error {
 // this node's configuration.
 func (s *Service) validateSink(in *hizov1.Sink, credential secret.Bytes) (fsm.Sink, error) {
 	out := fsm.Sink{
-		Name: in.GetName(), Kind: in.GetKind(), Options: fsm.NewTargetOptions(in.GetOptions()), Private: in.GetPrivate(),
+		Name: in.GetName(), Kind: in.GetKind(), Options: fsm.NewTargetOptions(in.GetOptions()),
+		Private: in.GetPrivate(),
 		Archive: in.GetArchive(), LockFor: in.GetLockForSeconds() * 1000, From: in.GetFrom(),
 	}
 	size := 0
@@ -65,7 +66,8 @@ func (s *Service) validateSink(in *hizov1.Sink, credential secret.Bytes) (fsm.Si
 	}
 	switch {
 	case len(out.Options) > maxSinkOptions || size > maxSinkBytes:
-		return out, apierror.Invalid("options", "a sink has at most %d options of %d bytes together", maxSinkOptions, maxSinkBytes)
+		return out, apierror.Invalid("options", "a sink has at most %d options of %d bytes together",
+			maxSinkOptions, maxSinkBytes)
 	case len(credential.Reveal()) > maxSinkBytes:
 		return out, apierror.Invalid("credential", "a credential has at most %d bytes", maxSinkBytes)
 	case in.GetLockForSeconds() < 0 || in.GetLockForSeconds() > maxKeepSeconds:
@@ -131,7 +133,8 @@ func (s *Service) Resend(ctx context.Context, req *hizov1.ResendRequest) (*hizov
 			last = req.GetTo()
 		}
 		if req.GetFrom() < first || req.GetFrom() > last || last > newest {
-			return nil, apierror.Invalid("from", "the nodes have the records %d to %d for this sink: name a range of these", first, newest)
+			return nil, apierror.Invalid("from",
+				"the nodes have the records %d to %d for this sink: name a range of these", first, newest)
 		}
 		call.Detail = fmt.Sprintf("records %d-%d", req.GetFrom(), last)
 		return &fsm.SinkResend{Name: req.GetName(), From: req.GetFrom(), To: last + 1}, nil
@@ -144,9 +147,13 @@ func (s *Service) Resend(ctx context.Context, req *hizov1.ResendRequest) (*hizov
 
 // GetSinks returns all sinks, the retention and the pending changes.
 func (s *Service) GetSinks(ctx context.Context, _ *hizov1.GetSinksRequest) (*hizov1.GetSinksResponse, error) {
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.SinkList)}}, func(res *gate.Result) (*hizov1.GetSinksResponse, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{
+		Subjects: []gate.Subject{gate.OnSystem(policy.SinkList)},
+	}, func(res *gate.Result) (*hizov1.GetSinksResponse, error) {
 		retention, _ := res.Store.Retention()
-		out := &hizov1.GetSinksResponse{KeepSeconds: retention.Keep / 1000, FirstRecord: res.Store.AuditFirst(), Records: res.Store.AuditSize()}
+		out := &hizov1.GetSinksResponse{
+			KeepSeconds: retention.Keep / 1000, FirstRecord: res.Store.AuditFirst(), Records: res.Store.AuditSize(),
+		}
 		running := s.engine.Statuses()
 		for _, have := range res.Store.Sinks() {
 			stored := res.Store.SinkCursor(have.Name)
@@ -156,8 +163,9 @@ func (s *Service) GetSinks(ctx context.Context, _ *hizov1.GetSinksRequest) (*hiz
 			}
 			out.Sinks = append(out.Sinks, &hizov1.SinkStatus{
 				Sink: sinkToProto(have), Next: st.Cursor.Next, Waiting: res.Audit - min(res.Audit, st.Cursor.Next),
-				LagSeconds: int64(sink.Lag(res.Store, st.Cursor.Next) / time.Second), Resending: stored.ResendTo - stored.ResendFrom,
-				Skipped: st.Cursor.Skipped, Error: st.Error, FailingSinceUnixMs: st.FailingSince,
+				LagSeconds: int64(sink.Lag(res.Store, st.Cursor.Next) / time.Second),
+				Resending:  stored.ResendTo - stored.ResendFrom,
+				Skipped:    st.Cursor.Skipped, Error: st.Error, FailingSinceUnixMs: st.FailingSince,
 			})
 		}
 		for _, c := range res.Store.SinkChanges() {

@@ -57,7 +57,9 @@ type ssoCall struct {
 }
 
 // GetSSOStatus reports whether single sign-on is configured, for the login page.
-func (s *Service) GetSSOStatus(ctx context.Context, _ *hizov1.GetSSOStatusRequest) (*hizov1.GetSSOStatusResponse, error) {
+func (s *Service) GetSSOStatus(
+	ctx context.Context, _ *hizov1.GetSSOStatusRequest,
+) (*hizov1.GetSSOStatusResponse, error) {
 	a, err := s.gate.BeginLogin(ctx)
 	if err != nil {
 		return nil, err
@@ -76,12 +78,14 @@ func (s *Service) beginCall(ctx context.Context, method string) (*ssoCall, error
 	case !ok:
 		return nil, errNoProvider()
 	case (gate.WebOrigin(ctx) != "") != (method == gate.MethodSSO):
-		return nil, apierror.Newf(hizov1.ReasonPermissionDenied, "this kind of login does not work on this port: use the web UI, or `hizo login --sso`")
+		return nil, apierror.Newf(hizov1.ReasonPermissionDenied,
+			"this kind of login does not work on this port: use the web UI, or `hizo login --sso`")
 	case method == gate.MethodDevice && !p.DeviceCode:
 		return nil, apierror.NotFound("single sign-on is off for the command line: a SecurityEngineer allows it with `hizo auth sso put --device-code`")
 	}
 	provider, err := s.loadProvider(a.View, p)
-	return &ssoCall{gate: s.gate, attempt: a, method: method, issuer: p.URL, engineers: method == gate.MethodSSO || p.DeviceEngineers, Cluster: sso.Cluster{
+	return &ssoCall{gate: s.gate, attempt: a, method: method, issuer: p.URL, engineers: method == gate.MethodSSO ||
+		p.DeviceEngineers, Cluster: sso.Cluster{
 		Provider: provider, Version: p.Changed, Now: a.Now, From: gate.ClientAddr(ctx),
 		Key: func(id string) ([]byte, error) {
 			return a.Keys.MAC(a.Cluster.MACGeneration, "hizo/sso/ticket/v1", []byte(id))
@@ -166,12 +170,16 @@ func (s *Service) BeginDevice(ctx context.Context, req *hizov1.BeginSSORequest) 
 	if err != nil {
 		return nil, c.fail(ctx, err)
 	}
-	return &hizov1.BeginDeviceResponse{Url: d.URL, UserCode: d.UserCode, Ticket: d.Ticket, ExpiresUnix: d.Expires / 1000}, nil
+	return &hizov1.BeginDeviceResponse{
+		Url: d.URL, UserCode: d.UserCode, Ticket: d.Ticket, ExpiresUnix: d.Expires / 1000,
+	}, nil
 }
 
 // LoginDevice returns a token once the user has approved the login. Polls before that are not
 // audited.
-func (s *Service) LoginDevice(ctx context.Context, req *hizov1.LoginDeviceRequest) (*hizov1.LoginDeviceResponse, error) {
+func (s *Service) LoginDevice(
+	ctx context.Context, req *hizov1.LoginDeviceRequest,
+) (*hizov1.LoginDeviceResponse, error) {
 	ttl, err := request.ParseTTL(req.GetTtlSeconds(), maxSSOLogin)
 	if err != nil {
 		return nil, err
@@ -195,8 +203,9 @@ func (s *Service) LoginDevice(ctx context.Context, req *hizov1.LoginDeviceReques
 func (c *ssoCall) fail(ctx context.Context, err error) error {
 	if why, ok := issuer.Reason(err); ok {
 		_, err = c.gate.Login(ctx, &gate.Login{
-			Account: name.Principal{Kind: name.KindUser}, Method: c.method, DenialReason: string(why), DenialError: errSSO(why),
-			Verify: func(context.Context, *gate.Attempt) (bool, error) { return false, nil },
+			Account: name.Principal{Kind: name.KindUser}, Method: c.method, DenialReason: string(why),
+			DenialError: errSSO(why),
+			Verify:      func(context.Context, *gate.Attempt) (bool, error) { return false, nil },
 		})
 	}
 	return err
@@ -215,14 +224,17 @@ func (c *ssoCall) logIn(ctx context.Context, p *sso.Person, ttl time.Duration) (
 	l.Verify = func(_ context.Context, a *gate.Attempt) (_ bool, err error) {
 		var why issuer.Why
 		account, why, err = c.resolveAccount(a, p)
-		l.Account, l.DenialReason, l.DenialError = name.Principal{Kind: name.KindUser, Name: account.User}, string(why), errSSO(why)
+		l.Account, l.DenialReason, l.DenialError = name.Principal{Kind: name.KindUser, Name: account.User},
+			string(why), errSSO(why)
 		return why == "" && err == nil, err
 	}
 	l.Body = func(a *gate.Attempt, token fsm.Token) (_ fsm.Body, err error) {
 		token.IssuerEpoch, token.BindingEpoch = c.Version, account.ID
 		token.MAC, err = a.MAC(token)
 		// Leave time to commit an approval that arrives in the ticket's last second.
-		body := &fsm.SSOLogin{Token: token, Ticket: p.Ticket, TicketExpires: p.Expires + time.Minute.Milliseconds(), Link: p.Link}
+		body := &fsm.SSOLogin{
+			Token: token, Ticket: p.Ticket, TicketExpires: p.Expires + time.Minute.Milliseconds(), Link: p.Link,
+		}
 		if p.Link != nil {
 			body.Account = account
 		}
@@ -247,7 +259,9 @@ func (c *ssoCall) resolveAccount(attempt *gate.Attempt, p *sso.Person) (a fsm.SS
 		if bound && a.User != link.User {
 			return a, whyTaken, nil
 		}
-		a = fsm.SSOAccount{User: link.User, Issuer: c.issuer, Subject: p.Subject, ID: binary.BigEndian.Uint64(p.Ticket), By: link.By}
+		a = fsm.SSOAccount{
+			User: link.User, Issuer: c.issuer, Subject: p.Subject, ID: binary.BigEndian.Uint64(p.Ticket), By: link.By,
+		}
 		if a.MAC, err = attempt.MAC(a); err != nil {
 			return a, "", err
 		}

@@ -81,7 +81,8 @@ func (s *Service) PutProvider(ctx context.Context, req *hizov1.PutProviderReques
 	in := req.GetProvider()
 	p := fsm.SSOProvider{
 		URL: in.GetUrl(), ClientID: in.GetClientId(), CA: in.GetCa(), Local: in.GetAllowLocal(),
-		DeviceCode: in.GetDeviceCode() || in.GetDeviceCodeForEngineers(), DeviceEngineers: in.GetDeviceCodeForEngineers(),
+		DeviceCode:      in.GetDeviceCode() || in.GetDeviceCodeForEngineers(),
+		DeviceEngineers: in.GetDeviceCodeForEngineers(),
 	}
 	try := sync.OnceValue(func() error { // contact the provider only for authorized callers
 		provider, err := s.federation.NewProvider(p, secret.Bytes{})
@@ -91,7 +92,8 @@ func (s *Service) PutProvider(ctx context.Context, req *hizov1.PutProviderReques
 		return provider.CheckDiscovery(ctx, p.DeviceCode)
 	})
 	detail := fmt.Sprintf("%s, client %s, device code %t, for SecurityEngineers %t",
-		request.Truncate(p.URL, issuer.MaxURL), request.Truncate(p.ClientID, issuer.MaxAudience), p.DeviceCode, p.DeviceEngineers)
+		request.Truncate(p.URL, issuer.MaxURL), request.Truncate(p.ClientID, issuer.MaxAudience), p.DeviceCode,
+		p.DeviceEngineers)
 	if len(p.CA) > 0 {
 		detail += fmt.Sprintf(", CA sha256:%x", sha256.Sum256(p.CA))
 	}
@@ -102,7 +104,8 @@ func (s *Service) PutProvider(ctx context.Context, req *hizov1.PutProviderReques
 			if err := try(); err != nil {
 				return nil, err
 			}
-			if p.ClientSecret, err = envelope.SealAudit(a.Keys, a.Cluster.AuditGeneration, clientSecretBind(p), []byte(req.GetClientSecret())); err != nil {
+			if p.ClientSecret, err = envelope.SealAudit(a.Keys, a.Cluster.AuditGeneration, clientSecretBind(p),
+				[]byte(req.GetClientSecret())); err != nil {
 				return nil, err
 			}
 			p.MAC, err = a.MAC(p)
@@ -117,24 +120,28 @@ func (s *Service) PutProvider(ctx context.Context, req *hizov1.PutProviderReques
 
 func (s *Service) providerToProto(p fsm.SSOProvider) *hizov1.SSOProvider {
 	return &hizov1.SSOProvider{
-		Url: p.URL, ClientId: p.ClientID, Ca: p.CA, AllowLocal: p.Local, DeviceCode: p.DeviceCode, DeviceCodeForEngineers: p.DeviceEngineers,
-		By: p.By, RedirectUrl: s.redirectURL,
+		Url: p.URL, ClientId: p.ClientID, Ca: p.CA, AllowLocal: p.Local, DeviceCode: p.DeviceCode,
+		DeviceCodeForEngineers: p.DeviceEngineers,
+		By:                     p.By, RedirectUrl: s.redirectURL,
 	}
 }
 
 // GetProvider returns the provider without its client secret.
 func (s *Service) GetProvider(ctx context.Context, _ *hizov1.GetProviderRequest) (*hizov1.SSOProvider, error) {
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: onSSO(policy.IssuerGet)}, func(res *gate.Result) (*hizov1.SSOProvider, error) {
-		p, ok := res.Store.SSOProvider()
-		if !ok {
-			return nil, errNoProvider()
-		}
-		return s.providerToProto(p), nil
-	})
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: onSSO(policy.IssuerGet)},
+		func(res *gate.Result) (*hizov1.SSOProvider, error) {
+			p, ok := res.Store.SSOProvider()
+			if !ok {
+				return nil, errNoProvider()
+			}
+			return s.providerToProto(p), nil
+		})
 }
 
 // DeleteProvider disables single sign-on.
-func (s *Service) DeleteProvider(ctx context.Context, req *hizov1.DeleteProviderRequest) (*hizov1.DeleteProviderResponse, error) {
+func (s *Service) DeleteProvider(
+	ctx context.Context, req *hizov1.DeleteProviderRequest,
+) (*hizov1.DeleteProviderResponse, error) {
 	_, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req, Subjects: onSSO(policy.IssuerDelete), Object: "single sign-on provider",
 		Body: func(*gate.Attempt) (fsm.Body, error) { return &fsm.SSODelete{}, nil },
@@ -143,13 +150,20 @@ func (s *Service) DeleteProvider(ctx context.Context, req *hizov1.DeleteProvider
 }
 
 // ListAccounts lists the accounts by the names of their users.
-func (s *Service) ListAccounts(ctx context.Context, req *hizov1.ListAccountsRequest) (*hizov1.ListAccountsResponse, error) {
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: onSSO(policy.BindingList)}, func(res *gate.Result) (*hizov1.ListAccountsResponse, error) {
-		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), res.Store.SSOAccountsAfter(req.GetAfter()), func(a fsm.SSOAccount) *hizov1.SSOAccount {
-			return &hizov1.SSOAccount{User: a.User, Issuer: a.Issuer, Subject: a.Subject, CreatedUnix: a.Created / 1000}
+func (s *Service) ListAccounts(
+	ctx context.Context, req *hizov1.ListAccountsRequest,
+) (*hizov1.ListAccountsResponse, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: onSSO(policy.BindingList)},
+		func(res *gate.Result) (*hizov1.ListAccountsResponse, error) {
+			items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage),
+				res.Store.SSOAccountsAfter(req.GetAfter()),
+				func(a fsm.SSOAccount) *hizov1.SSOAccount {
+					return &hizov1.SSOAccount{
+						User: a.User, Issuer: a.Issuer, Subject: a.Subject, CreatedUnix: a.Created / 1000,
+					}
+				})
+			return &hizov1.ListAccountsResponse{Accounts: items, Next: next}, nil
 		})
-		return &hizov1.ListAccountsResponse{Accounts: items, Next: next}, nil
-	})
 }
 
 // Unbind disconnects a user from their provider account.

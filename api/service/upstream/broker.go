@@ -21,7 +21,9 @@ import (
 
 // ReleaseUpstream returns an upstream's address and credential to a broker, after the audit record
 // has committed.
-func (s *Service) ReleaseUpstream(ctx context.Context, req *hizov1.ReleaseUpstreamRequest) (*hizov1.ReleaseUpstreamResponse, error) {
+func (s *Service) ReleaseUpstream(
+	ctx context.Context, req *hizov1.ReleaseUpstreamRequest,
+) (*hizov1.ReleaseUpstreamResponse, error) {
 	u, err := grant.UseUpstream(req.GetVault(), req.GetName(), req.GetCheck())
 	if err := cmp.Or(err, s.limits.CheckText("execution", req.GetExecution())); err != nil {
 		return nil, err
@@ -36,7 +38,8 @@ func (s *Service) ReleaseUpstream(ctx context.Context, req *hizov1.ReleaseUpstre
 			return err
 		},
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
-			if err := cmp.Or(u.CheckUsable(a), hybrid.CheckPublic(req.GetExecutionKey())); err != nil || u.Stored.Secret == "" {
+			if err := cmp.Or(u.CheckUsable(a), hybrid.CheckPublic(req.GetExecutionKey())); err != nil ||
+				u.Stored.Secret == "" {
 				return nil, err
 			}
 			return &fsm.ReadVersions{Refs: []fsm.Ref{{Vault: u.Name.Vault, Path: u.Stored.Secret}}}, nil
@@ -64,7 +67,9 @@ func (s *Service) ReleaseUpstream(ctx context.Context, req *hizov1.ReleaseUpstre
 		rotation, _ := res.Store.Rotation(u.Name.Vault, u.Stored.Secret)
 		release.Version, release.Disconnects = data[0].Ref.Version, rotation.Options.Map()["disconnect"] == "yes"
 	}
-	out := &hizov1.ReleaseUpstreamResponse{ClusterId: inject.ClusterText(res.Cluster.ID), Principal: res.Caller.Name, AuditSequence: res.Audit}
+	out := &hizov1.ReleaseUpstreamResponse{
+		ClusterId: inject.ClusterText(res.Cluster.ID), Principal: res.Caller.Name, AuditSequence: res.Audit,
+	}
 	to := inject.UpstreamTarget{Cluster: out.ClusterId, Principal: out.Principal, Upstream: u.Name}
 	if out.Sealed, err = inject.SealUpstream(req.GetExecutionKey(), to, release); err != nil {
 		return nil, err
@@ -73,8 +78,9 @@ func (s *Service) ReleaseUpstream(ctx context.Context, req *hizov1.ReleaseUpstre
 }
 
 const (
-	awaitLongest      = 2 * time.Second        // well below the client's per-attempt timeout
-	awaitPollInterval = 500 * time.Millisecond // interval for checking what changes without a log entry: the time and the leader
+	awaitLongest = 2 * time.Second // well below the client's per-attempt timeout
+	// interval for checking what changes without a log entry: the time and the leader
+	awaitPollInterval = 500 * time.Millisecond
 )
 
 // AwaitUpstream is a long poll that tells a broker about a change, or confirms its permission. A
@@ -120,7 +126,9 @@ func (s *Service) AwaitUpstream(ctx context.Context, req *hizov1.AwaitUpstreamRe
 
 // RecordConnections audits a broker's connection counts. If its grant was revoked, the final counts
 // appear in the audit record of the denial.
-func (s *Service) RecordConnections(ctx context.Context, req *hizov1.RecordConnectionsRequest) (*hizov1.RecordConnectionsResponse, error) {
+func (s *Service) RecordConnections(
+	ctx context.Context, req *hizov1.RecordConnectionsRequest,
+) (*hizov1.RecordConnectionsResponse, error) {
 	u, err := grant.UseUpstream(req.GetVault(), req.GetName(), false)
 	if err := cmp.Or(err, s.limits.CheckText("execution", req.GetExecution())); err != nil {
 		return nil, err

@@ -73,7 +73,8 @@ func (s *Service) PutUpstream(ctx context.Context, req *hizov1.PutUpstreamReques
 		}
 		o := req.GetOptions() // audited only after validation, because they could contain a pasted secret
 		server := cmp.Or(o["url"], strings.TrimSuffix(o["host"]+":"+o["port"], ":"))
-		call.Detail = fmt.Sprintf("%s %s with %s", u.Kind, request.Truncate(server, 300), strings.TrimSpace(req.GetSecret()+" "+req.GetLeaseRole()))
+		call.Detail = fmt.Sprintf("%s %s with %s", u.Kind, request.Truncate(server, 300),
+			strings.TrimSpace(req.GetSecret()+" "+req.GetLeaseRole()))
 		next := u
 		next.By = a.Caller.Name
 		next.MAC, err = a.MAC(next)
@@ -89,7 +90,8 @@ func (s *Service) PutUpstream(ctx context.Context, req *hizov1.PutUpstreamReques
 // parseUpstream validates a request and converts it to an upstream.
 func parseUpstream(req *hizov1.PutUpstreamRequest) (fsm.Upstream, error) {
 	u := fsm.Upstream{
-		Vault: req.GetVault(), Name: req.GetName(), Kind: req.GetKind(), Options: fsm.NewTargetOptions(req.GetOptions()), RecordEach: req.GetRecordEach(),
+		Vault: req.GetVault(), Name: req.GetName(), Kind: req.GetKind(),
+		Options: fsm.NewTargetOptions(req.GetOptions()), RecordEach: req.GetRecordEach(),
 	}
 	var secret name.Resource
 	var role name.LeaseRole
@@ -110,9 +112,11 @@ func parseUpstream(req *hizov1.PutUpstreamRequest) (fsm.Upstream, error) {
 	case u.Secret == "" && u.LeaseRole == "":
 		return u, apierror.Invalid("secret", "an upstream needs a credential: name a secret or a lease role")
 	case cmp.Or(secret.Vault, u.Vault) != u.Vault || cmp.Or(role.Vault, u.Vault) != u.Vault: // so policies about a vault cover its values
-		return u, apierror.Invalid("secret", "an upstream is in the same vault as its secret and its lease role: put it there")
+		return u, apierror.Invalid("secret",
+			"an upstream is in the same vault as its secret and its lease role: put it there")
 	case len(u.Options) > fsm.MaxUpstreamOptions || size > maxUpstreamOptions:
-		return u, apierror.Invalid("options", "an upstream has at most %d options of %d bytes together", fsm.MaxUpstreamOptions, maxUpstreamOptions)
+		return u, apierror.Invalid("options", "an upstream has at most %d options of %d bytes together",
+			fsm.MaxUpstreamOptions, maxUpstreamOptions)
 	}
 	return u, nil
 }
@@ -132,7 +136,9 @@ func checkUpstream(a *gate.Attempt, u fsm.Upstream) error {
 	defer current.Wipe()
 	used := grant.UsedFields(u)
 	if !slices.ContainsFunc(current.Fields(), func(field string) bool { return slices.Contains(used, field) }) {
-		return apierror.Invalid("secret", "%s/%s has none of the fields that this upstream logs in with: store one of %s", u.Vault, u.Secret, strings.Join(used, ", "))
+		return apierror.Invalid("secret",
+			"%s/%s has none of the fields that this upstream logs in with: store one of %s", u.Vault, u.Secret,
+			strings.Join(used, ", "))
 	}
 	return nil
 }
@@ -146,7 +152,10 @@ func loadUpstream(store *fsm.Store, n name.Upstream) (*hizov1.Upstream, error) {
 }
 
 func upstreamToProto(u fsm.Upstream) *hizov1.Upstream {
-	out := &hizov1.Upstream{Vault: u.Vault, Name: u.Name, Kind: u.Kind, Options: u.Options.Map(), RecordEach: u.RecordEach, By: u.By, Revision: u.Changed}
+	out := &hizov1.Upstream{
+		Vault: u.Vault, Name: u.Name, Kind: u.Kind, Options: u.Options.Map(), RecordEach: u.RecordEach, By: u.By,
+		Revision: u.Changed,
+	}
 	if u.Secret != "" {
 		out.Secret = u.Vault + "/" + u.Secret
 	}
@@ -157,19 +166,23 @@ func upstreamToProto(u fsm.Upstream) *hizov1.Upstream {
 }
 
 // ListUpstreams lists the upstreams of a vault.
-func (s *Service) ListUpstreams(ctx context.Context, req *hizov1.ListUpstreamsRequest) (*hizov1.ListUpstreamsResponse, error) {
+func (s *Service) ListUpstreams(
+	ctx context.Context, req *hizov1.ListUpstreamsRequest,
+) (*hizov1.ListUpstreamsResponse, error) {
 	if _, err := name.Vault(req.GetVault()); err != nil {
 		return nil, err
 	}
 	t := gate.OnSystem(policy.UpstreamList)
 	t.Name = req.GetVault()
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(res *gate.Result) (*hizov1.ListUpstreamsResponse, error) {
-		if _, ok := res.Store.Vault(req.GetVault()); !ok {
-			return nil, apierror.WithObject(apierror.New(hizov1.ReasonNotFound), "vault "+req.GetVault())
-		}
-		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), res.Store.UpstreamsAfter(req.GetVault(), req.GetAfter()), upstreamToProto)
-		return &hizov1.ListUpstreamsResponse{Upstreams: items, Next: next}, nil
-	})
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}},
+		func(res *gate.Result) (*hizov1.ListUpstreamsResponse, error) {
+			if _, ok := res.Store.Vault(req.GetVault()); !ok {
+				return nil, apierror.WithObject(apierror.New(hizov1.ReasonNotFound), "vault "+req.GetVault())
+			}
+			items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage),
+				res.Store.UpstreamsAfter(req.GetVault(), req.GetAfter()), upstreamToProto)
+			return &hizov1.ListUpstreamsResponse{Upstreams: items, Next: next}, nil
+		})
 }
 
 // GetUpstream returns one upstream.
@@ -179,11 +192,15 @@ func (s *Service) GetUpstream(ctx context.Context, req *hizov1.UpstreamRequest) 
 		return nil, err
 	}
 	call := &gate.Call{Subjects: []gate.Subject{request.OnUpstream(policy.UpstreamList, n)}}
-	return gate.Read(ctx, s.gate, call, func(res *gate.Result) (*hizov1.Upstream, error) { return loadUpstream(res.Store, n) })
+	return gate.Read(ctx, s.gate, call, func(res *gate.Result) (*hizov1.Upstream, error) {
+		return loadUpstream(res.Store, n)
+	})
 }
 
 // DeleteUpstream removes an upstream. Its brokers learn that from AwaitUpstream.
-func (s *Service) DeleteUpstream(ctx context.Context, req *hizov1.UpstreamRequest) (*hizov1.DeleteUpstreamResponse, error) {
+func (s *Service) DeleteUpstream(
+	ctx context.Context, req *hizov1.UpstreamRequest,
+) (*hizov1.DeleteUpstreamResponse, error) {
 	n, err := request.ParseUpstream(req.GetVault(), req.GetName())
 	if err != nil {
 		return nil, err

@@ -61,16 +61,20 @@ func (s *Service) CreateVault(ctx context.Context, req *hizov1.CreateVaultReques
 
 func wrappedKeyToProto(k keyring.WrappedKey, now int64) fsm.WrappedKey {
 	return fsm.WrappedKey{
-		Purpose: k.Purpose, Generation: k.Generation, RootGeneration: k.RootGeneration, Ciphertext: k.Ciphertext, Created: now,
+		Purpose: k.Purpose, Generation: k.Generation, RootGeneration: k.RootGeneration, Ciphertext: k.Ciphertext,
+		Created: now,
 	}
 }
 
 // ListVaults lists the vaults.
 func (s *Service) ListVaults(ctx context.Context, req *hizov1.ListVaultsRequest) (*hizov1.ListVaultsResponse, error) {
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.VaultList)}}, func(res *gate.Result) (*hizov1.ListVaultsResponse, error) {
-		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), res.Store.VaultsAfter(req.GetAfter()), func(v fsm.Vault) *hizov1.Vault {
-			return &hizov1.Vault{Name: v.Name, KeyGeneration: v.Generation, CreatedUnix: v.Created / 1000}
-		})
+	return gate.Read(ctx, s.gate, &gate.Call{
+		Subjects: []gate.Subject{gate.OnSystem(policy.VaultList)},
+	}, func(res *gate.Result) (*hizov1.ListVaultsResponse, error) {
+		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), res.Store.VaultsAfter(req.GetAfter()),
+			func(v fsm.Vault) *hizov1.Vault {
+				return &hizov1.Vault{Name: v.Name, KeyGeneration: v.Generation, CreatedUnix: v.Created / 1000}
+			})
 		return &hizov1.ListVaultsResponse{Vaults: items, Next: next}, nil
 	})
 }

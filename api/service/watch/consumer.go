@@ -20,7 +20,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// A consumer belongs to the principal of its token. Nobody can register, acknowledge or remove the consumer of another principal.
+// A consumer belongs to the principal of its token. Nobody can register, acknowledge or remove the
+// consumer of another principal.
 
 const (
 	consumerTTL = 5 * time.Minute // default, if the request has none
@@ -43,7 +44,8 @@ func checkConsumerID(id string) error {
 // parseUses validates the versions that a consumer reports, and returns a subject for each.
 func (s *Service) parseUses(list []*hizov1.ConsumerUse) ([]fsm.Use, []gate.Subject, error) {
 	if len(list) > fsm.MaxUses {
-		return nil, nil, apierror.Invalid("uses", "a consumer has at most %d secrets: register another one", fsm.MaxUses)
+		return nil, nil, apierror.Invalid("uses", "a consumer has at most %d secrets: register another one",
+			fsm.MaxUses)
 	}
 	uses, subjects := make([]fsm.Use, len(list)), make([]gate.Subject, len(list))
 	seen := make(map[string]bool, len(list))
@@ -66,7 +68,9 @@ func (s *Service) parseUses(list []*hizov1.ConsumerUse) ([]fsm.Use, []gate.Subje
 }
 
 // RegisterConsumer registers a consumer of the caller, or replaces what it uses.
-func (s *Service) RegisterConsumer(ctx context.Context, req *hizov1.RegisterConsumerRequest) (*hizov1.RegisterConsumerResponse, error) {
+func (s *Service) RegisterConsumer(
+	ctx context.Context, req *hizov1.RegisterConsumerRequest,
+) (*hizov1.RegisterConsumerResponse, error) {
 	if err := checkConsumerID(req.GetId()); err != nil {
 		return nil, err
 	}
@@ -74,8 +78,10 @@ func (s *Service) RegisterConsumer(ctx context.Context, req *hizov1.RegisterCons
 	if req.GetTtlSeconds() == 0 {
 		ttl = consumerTTL
 	}
-	if req.GetTtlSeconds() < 0 || req.GetTtlSeconds() > int64(fsm.MaxConsumerTTL/time.Second) || ttl < fsm.MinConsumerTTL {
-		return nil, apierror.Invalid("ttl_seconds", "the time to live of a consumer is from %v to %v", fsm.MinConsumerTTL, fsm.MaxConsumerTTL)
+	if req.GetTtlSeconds() < 0 || req.GetTtlSeconds() > int64(fsm.MaxConsumerTTL/time.Second) ||
+		ttl < fsm.MinConsumerTTL {
+		return nil, apierror.Invalid("ttl_seconds", "the time to live of a consumer is from %v to %v",
+			fsm.MinConsumerTTL, fsm.MaxConsumerTTL)
 	}
 	uses, subjects, err := s.parseUses(req.GetUses())
 	if err != nil {
@@ -85,7 +91,9 @@ func (s *Service) RegisterConsumer(ctx context.Context, req *hizov1.RegisterCons
 		return nil, apierror.Invalid("uses", "a consumer uses at least one secret")
 	}
 	res, err := s.gate.Do(ctx, &gate.Call{
-		Prepare: func(a *gate.Attempt) error { return grant.SetConsumerSubjects(a, subjects) }, Detail: "register " + req.GetId(),
+		Prepare: func(a *gate.Attempt) error {
+			return grant.SetConsumerSubjects(a, subjects)
+		}, Detail: "register " + req.GetId(),
 		Body: func(*gate.Attempt) (fsm.Body, error) {
 			return &fsm.ConsumerPut{ID: req.GetId(), TTL: ttl.Milliseconds(), Uses: uses}, nil
 		},
@@ -101,8 +109,11 @@ func (s *Service) RegisterConsumer(ctx context.Context, req *hizov1.RegisterCons
 	return &hizov1.RegisterConsumerResponse{ExpiresUnixMs: res.Time + ttl.Milliseconds(), Outdated: outdated}, nil
 }
 
-// AckConsumer records the versions that a consumer uses now. Without any versions it is a heartbeat.
-func (s *Service) AckConsumer(ctx context.Context, req *hizov1.AckConsumerRequest) (*hizov1.AckConsumerResponse, error) {
+// AckConsumer records the versions that a consumer uses now. Without any versions it is a
+// heartbeat.
+func (s *Service) AckConsumer(
+	ctx context.Context, req *hizov1.AckConsumerRequest,
+) (*hizov1.AckConsumerResponse, error) {
 	if err := checkConsumerID(req.GetId()); err != nil {
 		return nil, err
 	}
@@ -114,7 +125,9 @@ func (s *Service) AckConsumer(ctx context.Context, req *hizov1.AckConsumerReques
 		return s.handleHeartbeat(ctx, req.GetId(), req.GetUses())
 	}
 	res, err := s.gate.Do(ctx, &gate.Call{
-		Prepare: func(a *gate.Attempt) error { return grant.SetConsumerSubjects(a, subjects) }, Detail: "use " + req.GetId(),
+		Prepare: func(a *gate.Attempt) error {
+			return grant.SetConsumerSubjects(a, subjects)
+		}, Detail: "use " + req.GetId(),
 		Object: "consumer " + req.GetId() + ", or a secret version that it reports,",
 		Body:   func(*gate.Attempt) (fsm.Body, error) { return &fsm.ConsumerAck{ID: req.GetId(), Uses: uses}, nil },
 	})
@@ -132,7 +145,9 @@ func (s *Service) AckConsumer(ctx context.Context, req *hizov1.AckConsumerReques
 // handleHeartbeat queues a heartbeat. It requires the same permissions as any acknowledgment, but
 // heartbeats are committed in batches with one audit record. A leader change loses the queued ones.
 // That is harmless, because a consumer sends several heartbeats per TTL.
-func (s *Service) handleHeartbeat(ctx context.Context, id string, noted []*hizov1.ConsumerUse) (*hizov1.AckConsumerResponse, error) {
+func (s *Service) handleHeartbeat(
+	ctx context.Context, id string, noted []*hizov1.ConsumerUse,
+) (*hizov1.AckConsumerResponse, error) {
 	var have []fsm.Consumer
 	res, err := s.gate.Do(ctx, &gate.Call{
 		AuditDenialsOnly: true, Detail: "beat " + id,
@@ -231,7 +246,9 @@ func (s *Service) FlushHeartbeats(ctx context.Context) {
 }
 
 // LeaveConsumer unregisters one of the caller's consumers.
-func (s *Service) LeaveConsumer(ctx context.Context, req *hizov1.LeaveConsumerRequest) (*hizov1.LeaveConsumerResponse, error) {
+func (s *Service) LeaveConsumer(
+	ctx context.Context, req *hizov1.LeaveConsumerRequest,
+) (*hizov1.LeaveConsumerResponse, error) {
 	if err := checkConsumerID(req.GetId()); err != nil {
 		return nil, err
 	}
@@ -243,7 +260,9 @@ func (s *Service) LeaveConsumer(ctx context.Context, req *hizov1.LeaveConsumerRe
 			if a.Caller.Principal.Kind != name.KindUser {
 				return nil
 			}
-			a.Subjects[0].Granted = a.Entitled // even if the user has lost the pipeline, or rotations would keep waiting for this consumer
+			// even if the user has lost the pipeline, or rotations would keep waiting for this
+			// consumer
+			a.Subjects[0].Granted = a.Entitled
 			_, err := a.CallerRun()
 			return err
 		},
@@ -256,7 +275,9 @@ func (s *Service) LeaveConsumer(ctx context.Context, req *hizov1.LeaveConsumerRe
 }
 
 // ListConsumers lists the consumers and the versions that they use.
-func (s *Service) ListConsumers(ctx context.Context, req *hizov1.ListConsumersRequest) (*hizov1.ListConsumersResponse, error) {
+func (s *Service) ListConsumers(
+	ctx context.Context, req *hizov1.ListConsumersRequest,
+) (*hizov1.ListConsumersResponse, error) {
 	vault, path := req.GetVault(), req.GetPath()
 	if _, err := name.Vault(vault); err != nil {
 		return nil, err
@@ -285,13 +306,18 @@ func (s *Service) ListConsumers(ctx context.Context, req *hizov1.ListConsumersRe
 		list := request.IterateIndex(string(after), func(after string, limit int) ([]fsm.Consumer, string) {
 			return res.Store.VaultConsumers(vault, path, after, limit)
 		})
-		items, next := request.FillPage(s.limits.NewPage(limit), list, func(c fsm.Consumer) *hizov1.ListConsumersResponse_Consumer {
-			head, _ := res.Store.Secret(vault, c.Path)
-			return &hizov1.ListConsumersResponse_Consumer{
-				Principal: c.Principal, Id: c.ID, Vault: vault, Path: c.Path, Version: c.Version, Current: head.Current,
-				Stale: c.Expires <= now, SinceUnixMs: c.Since, SeenUnixMs: c.Seen, ExpiresUnixMs: c.Expires, Note: s.notes.get(c),
-			}
-		})
-		return &hizov1.ListConsumersResponse{Consumers: items, Next: base64.RawURLEncoding.EncodeToString([]byte(next))}, nil
+		items, next := request.FillPage(s.limits.NewPage(limit), list,
+			func(c fsm.Consumer) *hizov1.ListConsumersResponse_Consumer {
+				head, _ := res.Store.Secret(vault, c.Path)
+				return &hizov1.ListConsumersResponse_Consumer{
+					Principal: c.Principal, Id: c.ID, Vault: vault, Path: c.Path, Version: c.Version,
+					Current: head.Current,
+					Stale:   c.Expires <= now, SinceUnixMs: c.Since, SeenUnixMs: c.Seen, ExpiresUnixMs: c.Expires,
+					Note: s.notes.get(c),
+				}
+			})
+		return &hizov1.ListConsumersResponse{
+			Consumers: items, Next: base64.RawURLEncoding.EncodeToString([]byte(next)),
+		}, nil
 	})
 }

@@ -38,7 +38,8 @@ func cursorSum(cluster [16]byte, b []byte) uint32 {
 
 func parseCursor(cluster [16]byte, text string) (fsm.Cursor, error) {
 	no := func() (fsm.Cursor, error) {
-		return fsm.Cursor{}, apierror.Invalid("cursor", "the cursor is not from this cluster: leave it out to begin now")
+		return fsm.Cursor{}, apierror.Invalid("cursor",
+			"the cursor is not from this cluster: leave it out to begin now")
 	}
 	if len(text) != base64.RawURLEncoding.EncodedLen(cursorSize) {
 		return no()
@@ -49,6 +50,7 @@ func parseCursor(cluster [16]byte, text string) (fsm.Cursor, error) {
 		return no()
 	}
 	return fsm.Cursor{
-		History: binary.BigEndian.Uint64(b[1:]), Index: binary.BigEndian.Uint64(b[9:]), Ordinal: binary.BigEndian.Uint32(b[17:]),
+		History: binary.BigEndian.Uint64(b[1:]), Index: binary.BigEndian.Uint64(b[9:]),
+		Ordinal: binary.BigEndian.Uint32(b[17:]),
 	}, nil
 }

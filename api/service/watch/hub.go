@@ -31,7 +31,10 @@ const (
 
 func newHub(store *fsm.Store) *hub {
 	at := store.EventsEnd()
-	return &hub{store: store, from: at, to: at, all: make(map[*subscriber]struct{}), byTopic: make(map[topic]map[*subscriber]struct{})}
+	return &hub{
+		store: store, from: at, to: at, all: make(map[*subscriber]struct{}),
+		byTopic: make(map[topic]map[*subscriber]struct{}),
+	}
 }
 
 // follow reads events until ctx is done.

@@ -29,7 +29,9 @@ func newHistory(t *testing.T) *history {
 	t.Helper()
 	h := &history{Builder: &fsmtest.Builder{}, t: t, fs: vfs.NewMem(), next: 1}
 	var err error
-	if h.store, err = fsm.Open(fsm.Options{Dir: "state", FS: h.fs, Halt: func(err error) { t.Error(err) }}); err != nil {
+	if h.store, err = fsm.Open(fsm.Options{
+		Dir: "state", FS: h.fs, Halt: func(err error) { t.Error(err) },
+	}); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = h.store.Close() })
@@ -149,7 +151,8 @@ func step(h *hub) {
 	}
 }
 
-// Whoever keeps up reads memory, whoever does not reads the store; both see the same, also across the ring's end.
+// Whoever keeps up reads memory, whoever does not reads the store; both see the same, also across
+// the ring's end.
 func TestHubTellsTheSameFromMemoryAndStore_Slow(t *testing.T) {
 	n := newHistory(t).begin()
 	h := newHub(n.store)
@@ -176,8 +179,8 @@ func TestHubTellsTheSameFromMemoryAndStore_Slow(t *testing.T) {
 	}
 }
 
-// A follower that got a snapshot goes on under the same cursors, with what it missed; after the restore of a backup
-// everybody starts over, once.
+// A follower that got a snapshot goes on under the same cursors, with what it missed; after the
+// restore of a backup everybody starts over, once.
 func TestHubAfterRestores(t *testing.T) {
 	leader, follower := newHistory(t).begin(), newHistory(t)
 	first := leader.put(10)
@@ -187,7 +190,8 @@ func TestHubAfterRestores(t *testing.T) {
 	r := &reader{h: h, at: fsm.Cursor{}}
 	r.want(t, 0, first...)
 
-	// It is away while the log is compacted: the next it gets is a snapshot, and the events are in it.
+	// It is away while the log is compacted: the next it gets is a snapshot, and the events are in
+	// it.
 	missed := leader.put(300)
 	at = leader.store.Position()
 	follower.restore(leader, at.Index, at.Term)
@@ -211,7 +215,8 @@ func TestHubAfterRestores(t *testing.T) {
 	ahead.want(t, 1)
 	w := &watch{watchFilter: &watchFilter{}, result: &gate.Result{View: gate.View{Store: follower.store}}}
 	begun := time.Now()
-	if err := w.begin(t.Context(), EncodeCursor([16]byte{}, lost)); err != nil || w.at != lost || time.Since(begun) >= watchCheckInterval {
+	if err := w.begin(t.Context(), EncodeCursor([16]byte{}, lost)); err != nil || w.at != lost ||
+		time.Since(begun) >= watchCheckInterval {
 		t.Errorf("a watch from there: %v, at %+v, after %v", err, w.at, time.Since(begun))
 	}
 }
@@ -223,14 +228,17 @@ func asleep(h *hub, a alarm, topics ...topic) *subscriber {
 	return s
 }
 
-// An event wakes the watches that it is about, before the event. The others go on behind it without reading it.
+// An event wakes the watches that it is about, before the event. The others go on behind it without
+// reading it.
 func TestHubWakesByTopic(t *testing.T) {
 	n := newHistory(t).begin()
 	h := newHub(n.store)
 	for about, wakes := range map[topic]bool{
-		{topicPath, "ml", "db"}: true, {topicPrefix, "ml", ""}: true, {topicPrefix, "ml", "d"}: true, {topicPrefix, "ml", "db"}: true,
-		{topicPath, "ml", "d"}: false, {topicPath, "hr", "db"}: false, {topicPrefix, "ml", "db/"}: false, {topicPrefix, "hr", ""}: false,
-		{kind: topicPipelines}: false,
+		{topicPath, "ml", "db"}: true, {topicPrefix, "ml", ""}: true, {topicPrefix, "ml", "d"}: true,
+		{topicPrefix, "ml", "db"}: true,
+		{topicPath, "ml", "d"}:    false, {topicPath, "hr", "db"}: false, {topicPrefix, "ml", "db/"}: false,
+		{topicPrefix, "hr", ""}: false,
+		{kind: topicPipelines}:  false,
 	} {
 		s := asleep(h, alarm{}, about)
 		n.apply(n.Entry(n.Command("user/alice", "list", "ml", nil)))
@@ -279,7 +287,8 @@ func TestHubAlarms(t *testing.T) {
 	}
 }
 
-// Entries about other objects wake nobody. A restore may have changed anything, so it wakes everybody.
+// Entries about other objects wake nobody. A restore may have changed anything, so it wakes
+// everybody.
 func TestRestoreWakesEverybody(t *testing.T) {
 	n := newHistory(t).begin()
 	h := newHub(n.store)

@@ -73,5 +73,7 @@ func (n *notes) get(c fsm.Consumer) string {
 func (n *notes) prune(store *fsm.Store) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	maps.DeleteFunc(n.of, func(c fsm.ConsumerName, _ []note) bool { return store.Index(fsm.ObjConsumer(c.Principal, c.ID)) == 0 })
+	maps.DeleteFunc(n.of, func(c fsm.ConsumerName, _ []note) bool {
+		return store.Index(fsm.ObjConsumer(c.Principal, c.ID)) == 0
+	})
 }

@@ -233,7 +233,8 @@ func (s *Service) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreamingSer
 			_, err := a.CallerRun()
 			own = a.PipelineName()
 			a.Entitled = own != ""
-			a.Subjects[0].Granted = a.Entitled && a.Caller.Principal.Kind == name.KindUser // a workload needs no grant for this
+			// a workload needs no grant for this
+			a.Subjects[0].Granted = a.Entitled && a.Caller.Principal.Kind == name.KindUser
 			return err
 		}
 	}
@@ -244,8 +245,11 @@ func (s *Service) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreamingSer
 	if err != nil {
 		return err
 	}
-	k := &watch{watchFilter: w, s: s, call: open, result: res, own: own, out: newSender(ctx, stream, s.limits.SlowWatch)}
-	k.alarm.beatTime = time.Now().Add(watchBeat) // the first heartbeat needs no events: it tells the client that its cursor was accepted
+	k := &watch{
+		watchFilter: w, s: s, call: open, result: res, own: own, out: newSender(ctx, stream, s.limits.SlowWatch),
+	}
+	// the first heartbeat needs no events: it tells the client that its cursor was accepted
+	k.alarm.beatTime = time.Now().Add(watchBeat)
 	if err := k.begin(ctx, req.GetCursor()); err != nil {
 		return err
 	}
@@ -326,7 +330,9 @@ func (k *watch) run(ctx context.Context) error {
 func (k *watch) sleep(ctx context.Context, sub *subscriber, count uint64) error {
 	var outdated <-chan struct{}
 	if time.Since(k.wokenAt) < watchCheckInterval {
-		k.alarm.recheck = 0 // wake at the next periodic check, or 500 policy changes in a row would wake every watch 500 times
+		// wake at the next periodic check, or 500 policy changes in a row would wake every watch
+		// 500 times
+		k.alarm.recheck = 0
 	} else {
 		var stop func()
 		outdated, stop = k.result.Store.Outdated(k.readSet...)
@@ -360,7 +366,9 @@ func (k *watch) sendPosition(ctx context.Context, resync bool) error {
 		vault, path, _ := strings.Cut(t.Name, "/")
 		if k.exact[t.Name] {
 			head, _ := k.result.Store.Secret(vault, path)
-			p.Secrets = append(p.Secrets, &hizov1.WatchResponse_Position_Secret{Vault: vault, Path: path, Version: head.Current})
+			p.Secrets = append(p.Secrets, &hizov1.WatchResponse_Position_Secret{
+				Vault: vault, Path: path, Version: head.Current,
+			})
 		}
 	}
 	if _, err := k.filterEvents(ctx, nil); err != nil { // check permissions after reading, as for events
@@ -434,8 +442,8 @@ var eventText = map[fsm.EventKind]string{
 	fsm.EventLeaseRevoked: "lease-revoked", fsm.EventPipelineChanged: "pipeline-changed",
 }
 
-// sender sends on a stream from a goroutine of its own, so that the handler can close the stream of a client that does not read. It
-// holds one message.
+// sender sends on a stream from a goroutine of its own, so that the handler can close the stream of
+// a client that does not read. It holds one message.
 type sender struct {
 	ctx   context.Context
 	next  chan *hizov1.WatchResponse
@@ -443,7 +451,9 @@ type sender struct {
 	limit time.Duration
 }
 
-func newSender(ctx context.Context, stream grpc.ServerStreamingServer[hizov1.WatchResponse], limit time.Duration) *sender {
+func newSender(
+	ctx context.Context, stream grpc.ServerStreamingServer[hizov1.WatchResponse], limit time.Duration,
+) *sender {
 	s := &sender{ctx: ctx, next: make(chan *hizov1.WatchResponse), sent: make(chan error, 1), limit: limit}
 	go func() { // exits when the handler returns, which cancels ctx
 		for {
@@ -472,7 +482,8 @@ func (s *sender) send(m *hizov1.WatchResponse) error {
 	case err := <-s.sent:
 		return err
 	case <-slow.C:
-		return apierror.Newf(hizov1.ReasonOverloaded, "the watch was read too slowly and is closed: go on from the last cursor")
+		return apierror.Newf(hizov1.ReasonOverloaded,
+			"the watch was read too slowly and is closed: go on from the last cursor")
 	case <-s.ctx.Done():
 		return s.ctx.Err()
 	}
@@ -514,8 +525,10 @@ func (s *streams) count() int {
 func (s *streams) enter(principal string, size int) (leave func(), err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.open >= s.all || s.by[principal] >= s.each || s.size+size > maxWatchBytes || s.sizeBy[principal]+size > maxWatchBytes/4 {
-		return func() {}, apierror.Newf(hizov1.ReasonOverloaded, "too many watches are open on this node: close one, watch more secrets on one stream, or use another node")
+	if s.open >= s.all || s.by[principal] >= s.each || s.size+size > maxWatchBytes ||
+		s.sizeBy[principal]+size > maxWatchBytes/4 {
+		return func() {}, apierror.Newf(hizov1.ReasonOverloaded,
+			"too many watches are open on this node: close one, watch more secrets on one stream, or use another node")
 	}
 	s.open++
 	s.size += size

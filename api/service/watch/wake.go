@@ -6,7 +6,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// topic is something that a watch waits for. It may cover more events than the watch sends, but never fewer.
+// topic is something that a watch waits for. It may cover more events than the watch sends, but
+// never fewer.
 type topic struct {
 	kind        topicKind
 	vault, path string

@@ -57,13 +57,15 @@ func Secret(v Version, fields map[string][]byte, jsonFields []string) (*Response
 	return &Response{Data: secretJSON{data, v.json()}}, nil
 }
 
-// versionsIn returns the versions up to the current one, oldest first. Later ones belong to a rotation that is not done.
+// versionsIn returns the versions up to the current one, oldest first. Later ones belong to a
+// rotation that is not done.
 func versionsIn(secret *hizov1.VersionsResponse) (list []Version) {
 	for _, v := range secret.GetItems() {
 		if v.GetVersion() <= secret.GetCurrent() {
 			list = append(list, Version{
-				Number: v.GetVersion(), Created: v.GetCreatedUnix(), Deleted: v.GetDeletedUnix(), Destroyed: v.GetStage() == "destroyed",
-				Custom: secret.GetMetadata().GetCustom(),
+				Number: v.GetVersion(), Created: v.GetCreatedUnix(), Deleted: v.GetDeletedUnix(),
+				Destroyed: v.GetStage() == "destroyed",
+				Custom:    secret.GetMetadata().GetCustom(),
 			})
 		}
 	}
@@ -115,7 +117,8 @@ func Metadata(secret *hizov1.VersionsResponse) (*Response, error) {
 	return &Response{Data: data}, nil
 }
 
-// Keys lists what is directly in a folder ("" is the whole vault), from the full paths of secrets. An empty folder is NotFound.
+// Keys lists what is directly in a folder ("" is the whole vault), from the full paths of secrets.
+// An empty folder is NotFound.
 func Keys(folder string, paths []string) (*Response, error) {
 	if folder != "" {
 		folder += "/"
@@ -136,8 +139,9 @@ func Keys(folder string, paths []string) (*Response, error) {
 // Mount describes a vault as a KV version 2 mount, for Response.Data.
 func Mount(vault string) Object {
 	return Object{
-		"path": vault + "/", "type": "kv", "options": Object{"version": "2"}, "accessor": "kv_" + vault, "description": "",
-		"config": Object{"default_lease_ttl": 0, "max_lease_ttl": 0, "force_no_cache": false},
-		"local":  false, "seal_wrap": false, "external_entropy_access": false,
+		"path": vault + "/", "type": "kv", "options": Object{"version": "2"}, "accessor": "kv_" + vault,
+		"description": "",
+		"config":      Object{"default_lease_ttl": 0, "max_lease_ttl": 0, "force_no_cache": false},
+		"local":       false, "seal_wrap": false, "external_entropy_access": false,
 	}
 }

@@ -61,7 +61,8 @@ func Parse(r *http.Request) (Request, error) {
 	}
 	for segment := range strings.SplitSeq(path, "/") {
 		if segment == "" || segment == "." || segment == ".." {
-			return Request{}, Invalid(`the path must not contain "//", "." or "..", and only a list may end with a slash`)
+			return Request{}, Invalid(
+				`the path must not contain "//", "." or "..", and only a list may end with a slash`)
 		}
 	}
 	return Request{Verb: verb, Path: path, Query: query}, checkHeaders(r.Header)
@@ -83,8 +84,8 @@ func checkHeaders(header http.Header) error {
 	return nil
 }
 
-// KV splits a path such as ml/data/db/main. kind is data, metadata, delete, undelete, destroy or config. path is empty only for
-// config, and for a list of the whole vault.
+// KV splits a path such as ml/data/db/main. kind is data, metadata, delete, undelete, destroy or
+// config. path is empty only for config, and for a list of the whole vault.
 func (r Request) KV() (vault, kind, path string, err error) {
 	vault, rest, _ := strings.Cut(r.Path, "/")
 	kind, path, _ = strings.Cut(rest, "/")

@@ -1,7 +1,8 @@
 // Package wire parses the requests of Vault's HTTP API and writes its responses. The server and the
 // agent share it.
 //
-// Stock clients decode strictly, so the JSON type of every field matters. docs/vault.md lists the calls.
+// Stock clients decode strictly, so the JSON type of every field matters. docs/vault.md lists the
+// calls.
 package wire
 
 import (
@@ -95,7 +96,8 @@ func NotFound() *Error { return &Error{Status: http.StatusNotFound} }
 
 // NoRoute is the 404 for a path that is not part of the API.
 func NoRoute() *Error {
-	return Errorf(http.StatusNotFound, "unsupported path: secrets are at /v1/VAULT/data/PATH (KV version 2); docs/vault.md lists all paths")
+	return Errorf(http.StatusNotFound,
+		"unsupported path: secrets are at /v1/VAULT/data/PATH (KV version 2); docs/vault.md lists all paths")
 }
 
 // WrongVerb is the 405 for a known path.

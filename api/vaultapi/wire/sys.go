@@ -28,7 +28,8 @@ func (r Request) IsStatus() bool {
 // WriteStatus serves sys/health, sys/seal-status, sys/leader and sys/init.
 func WriteStatus(w http.ResponseWriter, r Request, s Status) {
 	if r.Verb != http.MethodGet && r.Verb != http.MethodHead {
-		WriteError(w, Errorf(http.StatusMethodNotAllowed, "unsupported operation: `hizo cluster` initializes and changes a cluster"))
+		WriteError(w, Errorf(http.StatusMethodNotAllowed,
+			"unsupported operation: `hizo cluster` initializes and changes a cluster"))
 		return
 	}
 	switch r.Path {
@@ -40,12 +41,14 @@ func WriteStatus(w http.ResponseWriter, r Request, s Status) {
 		}
 		WriteBare(w, code, Object{
 			"initialized": s.Initialized, "sealed": s.Sealed, "standby": s.Standby, "performance_standby": false,
-			"replication_performance_mode": "disabled", "replication_dr_mode": "disabled", "server_time_utc": time.Now().Unix(),
-			"version": apiVersion, "cluster_name": s.ClusterName, "cluster_id": s.ClusterID,
+			"replication_performance_mode": "disabled", "replication_dr_mode": "disabled",
+			"server_time_utc": time.Now().Unix(),
+			"version":         apiVersion, "cluster_name": s.ClusterName, "cluster_id": s.ClusterID,
 		})
 	case "sys/seal-status":
 		WriteBare(w, http.StatusOK, Object{
-			"type": "shamir", "initialized": s.Initialized, "sealed": s.Sealed, "t": s.SharesNeeded, "n": s.SharesNeeded,
+			"type": "shamir", "initialized": s.Initialized, "sealed": s.Sealed, "t": s.SharesNeeded,
+			"n":        s.SharesNeeded,
 			"progress": s.SharesGiven, "nonce": "", "version": apiVersion, "build_date": apiDate, "migration": false,
 			"recovery_seal": false, "storage_type": "raft", "cluster_name": s.ClusterName, "cluster_id": s.ClusterID,
 		})

@@ -29,7 +29,8 @@ func (t Token) Auth(now time.Time) *Response {
 // Lookup returns the response to auth/token/lookup-self.
 func (t Token) Lookup(now time.Time) *Response {
 	return &Response{Data: Object{
-		"id": t.Text, "accessor": t.accessor(), "type": "service", "ttl": t.ttl(now), "creation_ttl": t.Expires - t.Issued,
+		"id": t.Text, "accessor": t.accessor(), "type": "service", "ttl": t.ttl(now),
+		"creation_ttl":  t.Expires - t.Issued,
 		"creation_time": t.Issued, "issue_time": Time(t.Issued), "expire_time": Time(t.Expires),
 		"explicit_max_ttl": max(0, t.MaxExpires-t.Issued), "renewable": true, "policies": t.policies(), "num_uses": 0,
 		"display_name": t.Principal, "path": t.Path, "meta": t.metadata(), "orphan": true, "entity_id": t.Principal,

@@ -37,7 +37,8 @@ func Run(ctx context.Context, args []string) error {
 	flags.BoolVar(&o.Splice, "splice", false, "followers forward client connections to the leader")
 	flags.IntVar(&o.rounds, "rounds", 31, "rounds for each row of the table; 0: no table")
 	flags.BoolVar(&o.each, "each", true, "also measure each attack separately")
-	flags.DurationVar(&o.growth, "growth", 10*time.Minute, "how long to measure the growth of the audit log; 0: skip it")
+	flags.DurationVar(&o.growth, "growth", 10*time.Minute,
+		"how long to measure the growth of the audit log; 0: skip it")
 	role := flags.String("role", "", "internal: the role of a child process")
 	_ = flags.Parse(args)
 	if *role != "" {
@@ -86,7 +87,9 @@ func createSecret(ctx context.Context, c *testbed.Cluster) error {
 	if _, err := c.Admin.Vaults().CreateVault(ctx, &hizov1.CreateVaultRequest{Name: "ml"}); err != nil {
 		return err
 	}
-	_, err := c.Admin.Secrets().Put(ctx, &hizov1.PutRequest{Vault: "ml", Path: "db", Fields: map[string][]byte{"password": make([]byte, 32)}})
+	_, err := c.Admin.Secrets().Put(ctx, &hizov1.PutRequest{
+		Vault: "ml", Path: "db", Fields: map[string][]byte{"password": make([]byte, 32)},
+	})
 	return err
 }
 

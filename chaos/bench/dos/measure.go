@@ -73,11 +73,15 @@ func measureAttack(ctx context.Context, c *testbed.Cluster, r role, rounds int) 
 		kib, err := n.Proc("status", "VmHWM")
 		memory, failures = max(memory, kib<<10), append(failures, err)
 	}
-	median, slower := harness.Quantile(kept, 0.5), float64(harness.Quantile(times[1], 0.99))/float64(harness.Quantile(times[0], 0.99))
-	fmt.Printf("| %s | %s | %.0f | %.0f %% | %.0f %% | %.1f× | %.0f %%, %.0f %% | %.1f s | %.1f s | %d MiB |\n", r.Origin, r.Attack,
-		harness.Quantile(usual, 0.5), 100*median, 100*slices.Min(kept), slower, 100*shares[0], 100*shares[1], login.Seconds(), unsealing.Seconds(), memory>>20)
+	median, slower := harness.Quantile(kept,
+		0.5), float64(harness.Quantile(times[1], 0.99))/float64(harness.Quantile(times[0], 0.99))
+	fmt.Printf("| %s | %s | %.0f | %.0f %% | %.0f %% | %.1f× | %.0f %%, %.0f %% | %.1f s | %.1f s | %d MiB |\n",
+		r.Origin, r.Attack,
+		harness.Quantile(usual, 0.5), 100*median, 100*slices.Min(kept), slower, 100*shares[0], 100*shares[1],
+		login.Seconds(), unsealing.Seconds(), memory>>20)
 	if median < minThroughput || slower >= maxSlowdown || memory > maxMemory {
-		failures = append(failures, fmt.Errorf("the limits are %.0f %%, %d× and %d MiB", 100*minThroughput, maxSlowdown, maxMemory>>20))
+		failures = append(failures, fmt.Errorf("the limits are %.0f %%, %d× and %d MiB", 100*minThroughput, maxSlowdown,
+			maxMemory>>20))
 	}
 	return errors.Join(failures...)
 }
@@ -107,7 +111,8 @@ func logIn(ctx context.Context, c *testbed.Cluster) error {
 		return err
 	}
 	defer newcomer.Close()
-	if _, err := newcomer.Auth().Login(ctx, &hizov1.LoginRequest{User: "admin", Password: []byte(c.Password)}); err != nil {
+	if _, err := newcomer.Auth().Login(ctx,
+		&hizov1.LoginRequest{User: "admin", Password: []byte(c.Password)}); err != nil {
 		return fmt.Errorf("login from another network: %w", err)
 	}
 	return nil
@@ -177,7 +182,8 @@ func growth(ctx context.Context, c *testbed.Cluster, d time.Duration) error {
 		return err
 	}
 	daily := float64(size) * 24 / d.Hours()
-	fmt.Printf("\nIn %v the audit log grew by %d records, or %d bytes in an export. That is %.1f MB a day.\n", d, to-from, size, daily/1e6)
+	fmt.Printf("\nIn %v the audit log grew by %d records, or %d bytes in an export. That is %.1f MB a day.\n", d,
+		to-from, size, daily/1e6)
 	if daily >= maxGrowth {
 		return fmt.Errorf("the limit is %.0f MB a day", maxGrowth/1e6)
 	}

@@ -29,7 +29,9 @@ const (
 )
 
 func (r role) attacker() *flood.Attacker {
-	attacks := slices.DeleteFunc(flood.Attacks(), func(a flood.Attack) bool { return r.Attack != allAttacks && a.Name != r.Attack })
+	attacks := slices.DeleteFunc(flood.Attacks(), func(a flood.Attack) bool {
+		return r.Attack != allAttacks && a.Name != r.Attack
+	})
 	return &flood.Attacker{Origin: r.Origin, Attacks: attacks, Nodes: []int{1, 2, 3}, Port: r.Port}
 }
 

@@ -48,8 +48,14 @@ type kind struct {
 
 var kinds = []kind{
 	{"kill", "killed (SIGKILL)", syscall.SIGKILL, time.Second, 100 * time.Millisecond},
-	{"transfer", "transfers leadership (`hizo cluster transfer-leader`)", 0, 100 * time.Millisecond, 10 * time.Millisecond},
-	{"term", "shuts down (SIGTERM): transfers leadership first", syscall.SIGTERM, 100 * time.Millisecond, 10 * time.Millisecond},
+	{
+		"transfer", "transfers leadership (`hizo cluster transfer-leader`)", 0, 100 * time.Millisecond,
+		10 * time.Millisecond,
+	},
+	{
+		"term", "shuts down (SIGTERM): transfers leadership first", syscall.SIGTERM, 100 * time.Millisecond,
+		10 * time.Millisecond,
+	},
 }
 
 func measure(ctx context.Context, o options, out io.Writer) (err error) {
@@ -71,7 +77,8 @@ func measure(ctx context.Context, o options, out io.Writer) (err error) {
 	defer stop()
 
 	var b, histograms strings.Builder
-	fmt.Fprintf(&b, "Measured by `make bench SCENARIO=failover` on %s: %d CPUs, %s, three `hizod server` processes on loopback at default settings,\n%d clients that write all the time.\n\n", time.Now().UTC().Format(time.DateOnly), runtime.NumCPU(), runtime.Version(), o.writers)
+	fmt.Fprintf(&b,
+		"Measured by `make bench SCENARIO=failover` on %s: %d CPUs, %s, three `hizod server` processes on loopback at default settings,\n%d clients that write all the time.\n\n", time.Now().UTC().Format(time.DateOnly), runtime.NumCPU(), runtime.Version(), o.writers)
 	b.WriteString("| the leader | trials | aim | within the aim | gap p50 | p90 | p95 | longest | stall p50 | longest |\n|---|---:|---:|---:|---:|---:|---:|---:|---:|---:|\n")
 	for _, k := range kinds {
 		if o.only != "" && !slices.Contains(strings.Split(o.only, ","), k.id) {
@@ -84,7 +91,8 @@ func measure(ctx context.Context, o options, out io.Writer) (err error) {
 			if err != nil {
 				return fmt.Errorf("%s, trial %d: %w", k.id, i+1, err)
 			}
-			fmt.Fprintf(out, "%s %2d: gap %v, longest stall %v\n", k.id, i+1, gap.Round(time.Millisecond), stall.Round(time.Millisecond))
+			fmt.Fprintf(out, "%s %2d: gap %v, longest stall %v\n", k.id, i+1, gap.Round(time.Millisecond),
+				stall.Round(time.Millisecond))
 			gaps, stalls = append(gaps, gap), append(stalls, stall)
 			if gap <= k.aim {
 				within++
@@ -92,7 +100,8 @@ func measure(ctx context.Context, o options, out io.Writer) (err error) {
 		}
 		slices.Sort(gaps)
 		fmt.Fprintf(&b, "| %s | %d | %v | **%d** | %s | %s | %s | %s | %s | %s |\n", k.name, len(gaps), k.aim, within,
-			ms(harness.Quantile(gaps, 0.50)), ms(harness.Quantile(gaps, 0.90)), ms(harness.Quantile(gaps, 0.95)), ms(gaps[len(gaps)-1]), ms(harness.Quantile(stalls, 0.50)), ms(slices.Max(stalls)))
+			ms(harness.Quantile(gaps, 0.50)), ms(harness.Quantile(gaps, 0.90)), ms(harness.Quantile(gaps, 0.95)),
+			ms(gaps[len(gaps)-1]), ms(harness.Quantile(stalls, 0.50)), ms(slices.Max(stalls)))
 		histograms.WriteString(histogram(k, gaps))
 	}
 	stop()
@@ -118,7 +127,8 @@ func histogram(k kind, gaps []time.Duration) string {
 		for ; i < len(gaps) && gaps[i] < from+k.bucket; i++ {
 			n++
 		}
-		fmt.Fprintf(&b, "%s\n", strings.TrimRight(fmt.Sprintf("%5d to %4d ms %3d %s", from.Milliseconds(), (from+k.bucket).Milliseconds(), n, strings.Repeat("#", n)), " "))
+		fmt.Fprintf(&b, "%s\n", strings.TrimRight(fmt.Sprintf("%5d to %4d ms %3d %s", from.Milliseconds(),
+			(from+k.bucket).Milliseconds(), n, strings.Repeat("#", n)), " "))
 	}
 	return b.String()
 }
@@ -149,7 +159,9 @@ const settleTime = 1500 * time.Millisecond
 
 // runTrial sends sig to the leader, or transfers leadership if sig is 0, and measures the effect on
 // the writers. Afterwards it restarts a stopped node.
-func runTrial(ctx context.Context, c *testbed.Cluster, w *writers, sig syscall.Signal) (gap, stall time.Duration, err error) {
+func runTrial(
+	ctx context.Context, c *testbed.Cluster, w *writers, sig syscall.Signal,
+) (gap, stall time.Duration, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
 	if err := c.AwaitHealthy(ctx); err != nil {

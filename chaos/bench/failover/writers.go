@@ -58,7 +58,9 @@ func (t *trial) acked(writer int, begun, ended time.Time) {
 }
 
 func newWriters(c *testbed.Cluster, n int) *writers {
-	return &writers{c: c, acked: make([]uint32, n), acks: make([]int, n), unknown: make([]int, n), failed: make([]error, n)}
+	return &writers{
+		c: c, acked: make([]uint32, n), acks: make([]int, n), unknown: make([]int, n), failed: make([]error, n),
+	}
 }
 
 func newTrial(from time.Time, writers int) *trial {
@@ -99,7 +101,9 @@ func (w *writers) run(ctx context.Context, i int) {
 	path := fmt.Sprintf("w%d", i)
 	for ctx.Err() == nil {
 		begun := time.Now()
-		r, err := c.Secrets().Put(context.WithoutCancel(ctx), &hizov1.PutRequest{Vault: "failover", Path: path, Fields: map[string][]byte{"v": []byte("value")}})
+		r, err := c.Secrets().Put(context.WithoutCancel(ctx), &hizov1.PutRequest{
+			Vault: "failover", Path: path, Fields: map[string][]byte{"v": []byte("value")},
+		})
 		ended := time.Now()
 		w.mu.Lock()
 		var unknown *client.UnknownOutcomeError
@@ -122,7 +126,9 @@ func (w *writers) run(ctx context.Context, i int) {
 func (w *writers) verify(ctx context.Context) (string, error) {
 	acks, unknown := 0, 0
 	for i := range w.acked {
-		r, err := w.c.Admin.Secrets().Versions(ctx, &hizov1.VersionsRequest{Vault: "failover", Path: fmt.Sprintf("w%d", i)})
+		r, err := w.c.Admin.Secrets().Versions(ctx, &hizov1.VersionsRequest{
+			Vault: "failover", Path: fmt.Sprintf("w%d", i),
+		})
 		if err != nil {
 			return "", err
 		}

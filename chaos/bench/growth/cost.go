@@ -17,12 +17,16 @@ type call func(ctx context.Context, i int) error
 func path(i int) string { return fmt.Sprintf("models/%05d", i%secrets) }
 
 func (b *bench) put(ctx context.Context, i int) error {
-	_, err := b.Admin.Secrets().Put(ctx, &hizov1.PutRequest{Vault: "ml", Path: path(i), Fields: map[string][]byte{"password": make([]byte, 32)}})
+	_, err := b.Admin.Secrets().Put(ctx, &hizov1.PutRequest{
+		Vault: "ml", Path: path(i), Fields: map[string][]byte{"password": make([]byte, 32)},
+	})
 	return err
 }
 
 func (b *bench) reveal(ctx context.Context, i int) error {
-	_, err := b.Admin.Secrets().Reveal(ctx, &hizov1.RevealRequest{Vault: "ml", Path: path(i * 37), Reason: "a look at the training job of last night, ticket 4711, for the team"})
+	_, err := b.Admin.Secrets().Reveal(ctx, &hizov1.RevealRequest{
+		Vault: "ml", Path: path(i * 37), Reason: "a look at the training job of last night, ticket 4711, for the team",
+	})
 	return err
 }
 
@@ -81,6 +85,9 @@ func (b *bench) cost(ctx context.Context, name string, n, concurrency int, do ca
 		}
 	}
 	b.add(figure{name: name + ": CPU time", unit: "µs", value: harness.Quantile(c.micros, 0.5), compared: true})
-	b.add(figure{name: name + ": bytes read", unit: "KiB", value: harness.Quantile(c.kib, 0.5), compared: true, least: 4}) // the size of an SSTable block
+	// the size of an SSTable block
+	b.add(figure{
+		name: name + ": bytes read", unit: "KiB", value: harness.Quantile(c.kib, 0.5), compared: true, least: 4,
+	})
 	return nil
 }

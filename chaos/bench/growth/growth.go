@@ -26,10 +26,12 @@ type options struct {
 func Run(ctx context.Context, args []string) error {
 	o := options{Config: testbed.Config{Nodes: 3, HSM: "softhsm", SnapshotMiB: 64}}
 	flags := harness.NewFlags("growth", &o.Config)
-	flags.StringVar(&o.before, "before", "", "path of another hizod to compare with instead of the small cluster; it gets the large audit log")
+	flags.StringVar(&o.before, "before", "",
+		"path of another hizod to compare with instead of the small cluster; it gets the large audit log")
 	flags.IntVar(&o.small, "small", 100_000, "audit records of the small cluster")
 	flags.IntVar(&o.large, "large", 10_000_000, "audit records of the large cluster")
-	flags.StringVar(&o.only, "only", "", "only these steps, separated by commas: start, calls, watches, audit, backup, return, leak, policies")
+	flags.StringVar(&o.only, "only",
+		"", "only these steps, separated by commas: start, calls, watches, audit, backup, return, leak, policies")
 	_ = flags.Parse(args)
 	if err := testbed.Isolate(); err != nil {
 		return err

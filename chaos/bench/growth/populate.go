@@ -30,7 +30,8 @@ func (b *bench) populate(ctx context.Context) error {
 	if _, err := b.Admin.Vaults().CreateVault(ctx, &hizov1.CreateVaultRequest{Name: "ml"}); err != nil {
 		return err
 	}
-	if err := errors.Join(harness.Repeat(ctx, secrets, 128, b.put), harness.Repeat(ctx, 512, 64, b.reveal)); err != nil {
+	if err := errors.Join(harness.Repeat(ctx, secrets, 128, b.put),
+		harness.Repeat(ctx, 512, 64, b.reveal)); err != nil {
 		return err
 	}
 	leader, err := b.AwaitLeader(ctx)
@@ -39,7 +40,9 @@ func (b *bench) populate(ctx context.Context) error {
 	}
 	var voters raft.Configuration
 	for _, n := range b.Nodes {
-		voters.Servers = append(voters.Servers, raft.Server{ID: raft.ServerID(n.Name), Address: raft.ServerAddress(n.Name)})
+		voters.Servers = append(voters.Servers, raft.Server{
+			ID: raft.ServerID(n.Name), Address: raft.ServerAddress(n.Name),
+		})
 		if n != leader { // the leader stops last, so no node has signed more than the leader has applied
 			err = errors.Join(err, n.Stop(syscall.SIGKILL))
 		}
@@ -74,9 +77,11 @@ func (b *bench) fill(ctx context.Context, n *testbed.Node, voters raft.Configura
 			return err
 		}
 		if r.Action == "reveal" {
-			entry.Records = append(entry.Records, fsm.EncodeCommand(fsm.Command{Principal: r.Principal, Audits: []fsm.Audit{{
-				Action: r.Action, Resource: r.Resource, Decision: r.Decision, Policies: r.Policies, Generation: r.Generation, Private: r.Private,
-			}}}))
+			entry.Records = append(entry.Records,
+				fsm.EncodeCommand(fsm.Command{Principal: r.Principal, Audits: []fsm.Audit{{
+					Action: r.Action, Resource: r.Resource, Decision: r.Decision, Policies: r.Policies,
+					Generation: r.Generation, Private: r.Private,
+				}}}))
 		}
 	}
 	if len(entry.Records) == 0 {
@@ -85,7 +90,9 @@ func (b *bench) fill(ctx context.Context, n *testbed.Node, voters raft.Configura
 	at := store.Position()
 	for int(store.AuditSize()) < b.records && ctx.Err() == nil {
 		at.Index, entry.Time = at.Index+1, time.Now().UnixMilli()
-		results := store.Apply(&raft.Log{Index: at.Index, Term: at.Term, Type: raft.LogCommand, Data: fsm.EncodeEntry(entry)})
+		results := store.Apply(&raft.Log{
+			Index: at.Index, Term: at.Term, Type: raft.LogCommand, Data: fsm.EncodeEntry(entry),
+		})
 		if code := results.([]fsm.Result)[0].Code; code != fsm.CodeOK {
 			return fmt.Errorf("entry %d: %v", at.Index, code)
 		}

@@ -55,7 +55,9 @@ func (b *bench) watches(ctx context.Context) error {
 		}
 		ratios = append(ratios, many.relative[i]/few.relative[i])
 	}
-	b.add(figure{name: "put with 2,000 watches: CPU time", unit: "µs", value: harness.Quantile(many.micros, 0.5), compared: true})
+	b.add(figure{
+		name: "put with 2,000 watches: CPU time", unit: "µs", value: harness.Quantile(many.micros, 0.5), compared: true,
+	})
 	b.add(figure{name: "the same, against 10 watches", unit: "×", value: harness.Quantile(ratios, 0.5), most: 1.1})
 	b.add(figure{name: "puts a second with 2,000 watches", value: harness.Quantile(many.perSecond, 0.5)})
 	return nil
@@ -70,7 +72,9 @@ func (b *bench) watched(ctx context.Context, c *costs, tokens []string, n int) e
 	}
 	var clients [20]*client.Client
 	for i := range clients {
-		clients[i], err = client.New(client.Config{Addrs: []string{leader.ClientAddr()}, CA: b.CA, Token: client.Token(tokens[i%len(tokens)])})
+		clients[i], err = client.New(client.Config{
+			Addrs: []string{leader.ClientAddr()}, CA: b.CA, Token: client.Token(tokens[i%len(tokens)]),
+		})
 		if err != nil {
 			return err
 		}
@@ -78,7 +82,9 @@ func (b *bench) watched(ctx context.Context, c *costs, tokens []string, n int) e
 	}
 	err = harness.Repeat(ctx, n, 100, func(ctx context.Context, i int) error {
 		filter := &hizov1.WatchRequest_Filter{Vault: "ml", Path: path(secrets - 1 - i)}
-		stream, err := clients[i%len(clients)].Watches().Watch(ctx, &hizov1.WatchRequest{Filters: []*hizov1.WatchRequest_Filter{filter}})
+		stream, err := clients[i%len(clients)].Watches().Watch(ctx, &hizov1.WatchRequest{
+			Filters: []*hizov1.WatchRequest_Filter{filter},
+		})
 		if err == nil {
 			_, err = stream.Recv()
 		}
@@ -119,7 +125,8 @@ func (b *bench) audit(ctx context.Context) error {
 		_, err := b.ExportSize(ctx, verified)
 		return err
 	}
-	return errors.Join(b.cost(ctx, "verify 1,000 new records", 1, 1, verify), b.cost(ctx, "prove", 50, 1, prove), b.cost(ctx, "search with --until", 2, 1, search))
+	return errors.Join(b.cost(ctx, "verify 1,000 new records", 1, 1, verify), b.cost(ctx, "prove", 50, 1, prove),
+		b.cost(ctx, "search with --until", 2, 1, search))
 }
 
 // awaitCheckpoint waits for the next audit checkpoint, and returns its size.
@@ -152,10 +159,15 @@ func (b *bench) backup(ctx context.Context) error {
 	took := time.Since(begun)
 	without, err := callDuring(ctx, pause, b.reveal, func() error { time.Sleep(took); return nil })
 	b.add(figure{name: "a backup takes", unit: "s", value: took.Seconds() / float64(made)})
-	b.add(figure{name: "reads during a backup: p99.9", unit: "ms", value: harness.Quantile(during, 0.999), compared: true})
+	b.add(figure{
+		name: "reads during a backup: p99.9", unit: "ms", value: harness.Quantile(during, 0.999), compared: true,
+	})
 	b.add(figure{name: "reads without a backup: p99.9", unit: "ms", value: harness.Quantile(without, 0.999)})
 	b.add(figure{name: "slowest read during a backup", unit: "ms", value: slices.Max(during)})
-	b.add(figure{name: "the same, against the slowest without one", unit: "×", value: slices.Max(during) / slices.Max(without), most: 2})
+	b.add(figure{
+		name: "the same, against the slowest without one", unit: "×", value: slices.Max(during) / slices.Max(without),
+		most: 2,
+	})
 	return err
 }
 
@@ -181,7 +193,9 @@ func (b *bench) catchUp(ctx context.Context) error {
 	if err := errors.Join(err, err1, away.Start()); err != nil {
 		return err
 	}
-	if _, err := callDuring(ctx, 500*time.Millisecond, ballast, func() error { return b.AwaitHealthy(ctx) }); err != nil {
+	if _, err := callDuring(ctx, 500*time.Millisecond, ballast, func() error {
+		return b.AwaitHealthy(ctx)
+	}); err != nil {
 		return err
 	}
 	if installations() == installed {
@@ -193,7 +207,9 @@ func (b *bench) catchUp(ctx context.Context) error {
 	b.add(figure{name: "return of a node: bytes sent to it", unit: "MB", value: float64(receivedAfter-received) / 1e6})
 	b.add(figure{name: "return of a node: bytes that it wrote", unit: "MB", value: float64(written) / 1e6})
 	b.add(figure{name: "return of a node: until unsealed", unit: "s", value: time.Since(begun).Seconds()})
-	b.add(figure{name: "return of a node: snapshots of the leader meanwhile", value: float64(snapshots() - taken), least: 1})
+	b.add(figure{
+		name: "return of a node: snapshots of the leader meanwhile", value: float64(snapshots() - taken), least: 1,
+	})
 	return errors.Join(err1, err2)
 }
 
@@ -218,7 +234,9 @@ func (b *bench) leak(ctx context.Context) error {
 	}
 	few, err1 := b.putPolicies(ctx, 10, 50)
 	many, err2 := b.putPolicies(ctx, 9990, 50)
-	b.add(figure{name: "memory that 10,000 policy puts take more than 10", unit: "MB", value: many - few, least: 1, most: 20})
+	b.add(figure{
+		name: "memory that 10,000 policy puts take more than 10", unit: "MB", value: many - few, least: 1, most: 20,
+	})
 	return errors.Join(err1, err2)
 }
 
@@ -227,7 +245,8 @@ func (b *bench) leak(ctx context.Context) error {
 func (b *bench) putPolicies(ctx context.Context, n, names int) (float64, error) {
 	if err := harness.Repeat(ctx, n, 1, func(ctx context.Context, i int) error {
 		text := fmt.Sprintf(`permit (principal == Hizo::Workload::"w%d", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");`, i)
-		_, err := b.Admin.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: fmt.Sprint("p", i%names), Text: text})
+		_, err := b.Admin.Policies().PutPolicy(ctx,
+			&hizov1.PutPolicyRequest{Name: fmt.Sprint("p", i%names), Text: text})
 		return err
 	}); err != nil {
 		return 0, err

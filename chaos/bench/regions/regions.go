@@ -1,6 +1,6 @@
 // Package regions measures the latency of a cluster whose nodes and clients are in distant regions.
-// It fails if a single client's latency exceeds 1.5 times the round trips that the protocol needs, or
-// if leadership does not return to the preferred leader. docs/regions.md has the results.
+// It fails if a single client's latency exceeds 1.5 times the round trips that the protocol needs,
+// or if leadership does not return to the preferred leader. docs/regions.md has the results.
 package regions
 
 import (
@@ -33,10 +33,13 @@ func (r region) String() string { return string(rune('A' + r)) }
 
 // rtt returns the round-trip time between two regions.
 func rtt(a, b region) time.Duration {
-	return time.Millisecond * [4][4]time.Duration{{0, 30, 80, 250}, {30, 0, 150, 250}, {80, 150, 0, 250}, {250, 250, 250, 0}}[a][b]
+	return time.Millisecond * [4][4]time.Duration{
+		{0, 30, 80, 250}, {30, 0, 150, 250}, {80, 150, 0, 250}, {250, 250, 250, 0},
+	}[a][b]
 }
 
-// clientAddr returns the address from which the Go clients of a region connect. Its last byte is that of the region's node.
+// clientAddr returns the address from which the Go clients of a region connect. Its last byte is
+// that of the region's node.
 func (r region) clientAddr() netip.Addr { return testbed.ExternalAddr(1, byte(r+1)) }
 
 // regionOf returns the region of a node or a client. The testbed's own address is in D.
@@ -58,7 +61,8 @@ func Run(ctx context.Context, args []string) error {
 	flags.StringVar(&b.hizo, "hizo", "bin/hizo", "path of hizo")
 	flags.IntVar(&b.samples, "samples", 5, "minimum number of samples for each single-client result")
 	flags.DurationVar(&b.load, "load", 2*time.Second, "duration of the measurements with 16 and 64 clients")
-	failBack := flags.Bool("return", true, "make A's node the preferred leader, kill it at the end, and wait until it leads again")
+	failBack := flags.Bool("return", true,
+		"make A's node the preferred leader, kill it at the end, and wait until it leads again")
 	_ = flags.Parse(args)
 	if *failBack {
 		cfg.Preferred = 1
@@ -115,11 +119,15 @@ func (b *bench) populate(ctx context.Context) error {
 		return err
 	}
 	_, vault := b.Admin.Vaults().CreateVault(ctx, &hizov1.CreateVaultRequest{Name: "ml"})
-	_, put := b.Admin.Secrets().Put(ctx, &hizov1.PutRequest{Vault: "ml", Path: "db", Fields: map[string][]byte{"password": []byte("a-value")}})
-	_, policy := b.Admin.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
-		Name: "jobs", Text: `permit (principal is Hizo::Workload, action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");`,
+	_, put := b.Admin.Secrets().Put(ctx, &hizov1.PutRequest{
+		Vault: "ml", Path: "db", Fields: map[string][]byte{"password": []byte("a-value")},
 	})
-	return errors.Join(vault, put, policy, os.WriteFile(b.path("ca"), b.CA, 0o600), os.WriteFile(b.path("token"), []byte(b.Token()), 0o600))
+	_, policy := b.Admin.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
+		Name: "jobs",
+		Text: `permit (principal is Hizo::Workload, action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");`,
+	})
+	return errors.Join(vault, put, policy, os.WriteFile(b.path("ca"), b.CA, 0o600),
+		os.WriteFile(b.path("token"), []byte(b.Token()), 0o600))
 }
 
 // failOver kills the leader and restarts it. A client in region A calls Reveal until that node
@@ -154,6 +162,7 @@ func (b *bench) failOver(ctx context.Context) error {
 		}
 	}
 	fmt.Printf("\nA's node was killed: the next reveal took %d ms. It led again %.0f s after its start. Until then reveals from A took %d ms, the slowest %d ms.\n",
-		pause.Milliseconds(), time.Since(started).Seconds(), harness.Quantile(away, 0.5).Milliseconds(), slices.Max(away).Milliseconds())
+		pause.Milliseconds(), time.Since(started).Seconds(), harness.Quantile(away, 0.5).Milliseconds(),
+		slices.Max(away).Milliseconds())
 	return nil
 }

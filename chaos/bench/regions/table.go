@@ -70,8 +70,9 @@ func (b *bench) row(ctx context.Context, r region) (cells []string, missed []err
 		return nil, nil, err
 	}
 	for _, c := range []struct {
-		name               string
-		connections, calls time.Duration // each call is one round trip to the leader, and one from there to the nearest voter
+		name string
+		// each call is one round trip to the leader, and one from there to the nearest voter
+		connections, calls time.Duration
 		start              time.Duration
 		one                sample
 	}{
@@ -79,7 +80,8 @@ func (b *bench) row(ctx context.Context, r region) (cells []string, missed []err
 		{"new connection", 1, 1, 0, b.newConnection(ctx, r, b.Addrs())},
 		{"hizo secret get", 1, 1, start, b.command(ctx, r, "token", "secret", "get", "ml/db", "--field", "password")},
 		{"hizo login", 1, 1, start, b.job(ctx, r, "login", "--workload")},
-		{"hizo run", 1, 2, start, b.job(ctx, r, "run", "--login-workload", "--env", "PW=hizo://ml/db#password", "--", "true")},
+		{"hizo run", 1, 2, start, b.job(ctx, r, "run", "--login-workload", "--env", "PW=hizo://ml/db#password",
+			"--", "true")},
 	} {
 		took, err := b.median(c.one)
 		if err != nil {
@@ -89,12 +91,15 @@ func (b *bench) row(ctx context.Context, r region) (cells []string, missed []err
 		trips := c.connections*connecting + c.calls
 		needs := trips*rtt(r, regionA) + c.calls*rtt(regionA, regionB)
 		ratio := float64(took) / float64(needs)
-		cells = append(cells, fmt.Sprintf("**%d** (%d+%d = %d, %.2f×)", took.Milliseconds(), trips, c.calls, needs.Milliseconds(), ratio))
+		cells = append(cells, fmt.Sprintf("**%d** (%d+%d = %d, %.2f×)", took.Milliseconds(), trips, c.calls,
+			needs.Milliseconds(), ratio))
 		if ratio < 0.8 && c.start == 0 {
-			return nil, nil, fmt.Errorf("%s took %v, less than its round trips: the count or the network is wrong", c.name, took)
+			return nil, nil, fmt.Errorf("%s took %v, less than its round trips: the count or the network is wrong",
+				c.name, took)
 		}
 		if ratio > limit {
-			missed = append(missed, fmt.Errorf("%s from %v: %.2f times its round trips, and the limit is %v", c.name, r, ratio, limit))
+			missed = append(missed, fmt.Errorf("%s from %v: %.2f times its round trips, and the limit is %v", c.name,
+				r, ratio, limit))
 		}
 	}
 	var rate float64
@@ -108,11 +113,14 @@ func (b *bench) row(ctx context.Context, r region) (cells []string, missed []err
 	backwards := b.Addrs()
 	slices.Reverse(backwards)
 	detour, err := b.median(b.newConnection(ctx, r, backwards))
-	return append(cells, fmt.Sprintf("%.0f", rate), fmt.Sprint(detour.Milliseconds()), fmt.Sprint(start.Milliseconds())), missed, err
+	return append(cells, fmt.Sprintf("%.0f", rate), fmt.Sprint(detour.Milliseconds()),
+		fmt.Sprint(start.Milliseconds())), missed, err
 }
 
 func (b *bench) client(r region, addrs []string) (*client.Client, error) {
-	return client.New(client.Config{Addrs: addrs, CA: b.CA, Token: client.Token(b.Token()), Dial: testbed.DialFrom(r.clientAddr())})
+	return client.New(client.Config{
+		Addrs: addrs, CA: b.CA, Token: client.Token(b.Token()), Dial: testbed.DialFrom(r.clientAddr()),
+	})
 }
 
 func reveal(ctx context.Context, cl *client.Client) (time.Duration, error) {
@@ -140,7 +148,8 @@ func (b *bench) command(ctx context.Context, r region, tokenFile string, args ..
 	}
 	return func() (time.Duration, error) {
 		cmd := exec.CommandContext(ctx, args[0], args[1:]...)
-		cmd.Env = append(os.Environ(), "HIZO_ADDRS="+strings.Join(b.Addrs(), ","), "HIZO_CACERT="+b.path("ca"), "HIZO_TOKEN_FILE="+b.path(tokenFile))
+		cmd.Env = append(os.Environ(), "HIZO_ADDRS="+strings.Join(b.Addrs(), ","), "HIZO_CACERT="+b.path("ca"),
+			"HIZO_TOKEN_FILE="+b.path(tokenFile))
 		begun := time.Now()
 		if out, err := cmd.CombinedOutput(); err != nil {
 			return 0, fmt.Errorf("%w: %s", err, out)
@@ -165,7 +174,9 @@ func (b *bench) job(ctx context.Context, r region, command, workloadFlag string,
 		if err := os.WriteFile(b.path("secret-id"), []byte(id.GetSecretId()), 0o600); err != nil {
 			return 0, err
 		}
-		return b.command(ctx, r, name, append([]string{command, workloadFlag, name, "--secret-id-file", b.path("secret-id")}, args...)...)()
+		return b.command(ctx, r, name, append([]string{
+			command, workloadFlag, name, "--secret-id-file", b.path("secret-id"),
+		}, args...)...)()
 	}
 }
 

@@ -41,7 +41,8 @@ func (w *bench) printRecordSize() error {
 	read, err := w.read(0)
 	checkpoint := &fsm.Checkpoint{Origin: strings.Repeat("o", 40), Size: 1 << 30, Root: make([]byte, 32), Time: w.Now()}
 	checkpoint.Signatures = slices.Repeat([]fsm.Signature{{Node: "node1", Signature: make([]byte, 71)}}, 3)
-	fmt.Fprintf(w.out, "\nA private part has %d bytes, a read in Raft's log %d, and a checkpoint with three P-256 signatures %d.\n",
+	fmt.Fprintf(w.out,
+		"\nA private part has %d bytes, a read in Raft's log %d, and a checkpoint with three P-256 signatures %d.\n",
 		len(read.Audits[0].Private), len(fsm.EncodeCommand(read)), len(fsm.EncodeBody(checkpoint)))
 	return err
 }
@@ -55,11 +56,17 @@ func (w *bench) printSearchTimes() error {
 		fsm.AuditQuery
 	}{
 		{"a workload", fsm.AuditQuery{Principals: []string{"workload/train-7"}}},
-		{"a secret that is seldom read", fsm.AuditQuery{Resources: []string{vault(7) + "/" + path(7)}, Actions: []string{"reveal", "inject"}}},
+		{"a secret that is seldom read", fsm.AuditQuery{
+			Resources: []string{vault(7) + "/" + path(7)}, Actions: []string{"reveal", "inject"},
+		}},
 		{"a user with only the oldest records", fsm.AuditQuery{Principals: []string{"user/alice"}}},
 		{"a name that is absent", fsm.AuditQuery{Resources: []string{"team-7/absent"}}},
-		{"two frequent names that never meet", fsm.AuditQuery{Principals: []string{"workload/train-7"}, Resources: []string{"team-8/"}}},
-		{"denials, without a name", fsm.AuditQuery{Where: func(r fsm.AuditRecord) bool { return r.Decision != fsm.Allowed }}},
+		{"two frequent names that never meet", fsm.AuditQuery{
+			Principals: []string{"workload/train-7"}, Resources: []string{"team-8/"},
+		}},
+		{"denials, without a name", fsm.AuditQuery{
+			Where: func(r fsm.AuditRecord) bool { return r.Decision != fsm.Allowed },
+		}},
 	} {
 		var took [5]time.Duration
 		var rows int
@@ -87,14 +94,16 @@ func (w *bench) printSearchTimes() error {
 
 // compare runs this scenario with the binary of another commit, and prints both results.
 func (w *bench) compare(grown int64, cpu time.Duration) error {
-	cmd := exec.Command(w.before, "sizing", "-dir", w.dir+"/before", "-secrets", strconv.Itoa(w.secrets), "-records", strconv.Itoa(w.records))
+	cmd := exec.Command(w.before, "sizing", "-dir", w.dir+"/before", "-secrets", strconv.Itoa(w.secrets), "-records",
+		strconv.Itoa(w.records))
 	cmd.Stderr = os.Stderr
 	table, err := cmd.Output()
 	if err != nil {
 		return fmt.Errorf("%s: %w", w.before, err)
 	}
 	fmt.Fprintf(w.out, "\nBefore: %s", table)
-	rows := regexp.MustCompile(`audit records \| (\d+) MiB`).FindAllStringSubmatch(strings.ReplaceAll(string(table), ",", ""), -1)
+	rows := regexp.MustCompile(`audit records \| (\d+) MiB`).FindAllStringSubmatch(strings.ReplaceAll(string(table),
+		",", ""), -1)
 	if len(rows) != 2 {
 		return fmt.Errorf("%s printed an unknown table", w.before)
 	}
@@ -105,6 +114,7 @@ func (w *bench) compare(grown int64, cpu time.Duration) error {
 	used := (cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()).Seconds()
 	fmt.Fprint(w.out, "\n| | before | now | ratio |\n|---|---:|---:|---:|\n")
 	fmt.Fprintf(w.out, "| a million reads on disk | %.0f MB | %.0f MB | %.2f |\n", before, now, now/before)
-	fmt.Fprintf(w.out, "| CPU time for the first table | %.1f s | %.1f s | %.2f |\n", used, cpu.Seconds(), cpu.Seconds()/used)
+	fmt.Fprintf(w.out, "| CPU time for the first table | %.1f s | %.1f s | %.2f |\n", used, cpu.Seconds(),
+		cpu.Seconds()/used)
 	return nil
 }

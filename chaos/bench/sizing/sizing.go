@@ -93,8 +93,10 @@ func measure(ctx context.Context, o options) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, w.store.Close()) }()
-	fmt.Fprintf(w.out, "%d CPUs, %s, %s\n\n", runtime.NumCPU(), runtime.Version(), time.Now().UTC().Format("2006-01-02"))
-	fmt.Fprintln(w.out, "| state | on disk | memory, running | memory, after a restart | restart | snapshot | a record applies in | a secret is found in (p50, p99) |")
+	fmt.Fprintf(w.out, "%d CPUs, %s, %s\n\n", runtime.NumCPU(), runtime.Version(),
+		time.Now().UTC().Format("2006-01-02"))
+	fmt.Fprintln(w.out,
+		"| state | on disk | memory, running | memory, after a restart | restart | snapshot | a record applies in | a secret is found in (p50, p99) |")
 	fmt.Fprintln(w.out, "|---|---:|---:|---:|---:|---:|---:|---:|")
 	if err := w.row("empty"); err != nil {
 		return err
@@ -113,7 +115,8 @@ func measure(ctx context.Context, o options) (err error) {
 		return err
 	}
 	cpu, err := testbed.CPUTime(os.Getpid())
-	if err := errors.Join(err, w.printRecordSize(), w.printSearchTimes()); err != nil || o.before == "" || o.records <= o.secrets {
+	if err := errors.Join(err, w.printRecordSize(), w.printSearchTimes()); err != nil || o.before == "" ||
+		o.records <= o.secrets {
 		return err
 	}
 	return w.compare(w.disk-small, cpu)
@@ -168,7 +171,9 @@ func (w *bench) put(i int) (fsm.Command, error) {
 	v, p := vault(i), path(i)
 	var password [24]byte
 	rand.Read(password[:])
-	sealed, err := envelope.SealValue(w.ring, envelope.Bind{Cluster: w.cluster, Vault: v, Path: p, Version: 1}, 1, map[string]secret.Bytes{
+	sealed, err := envelope.SealValue(w.ring, envelope.Bind{
+		Cluster: w.cluster, Vault: v, Path: p, Version: 1,
+	}, 1, map[string]secret.Bytes{
 		"username": secret.Copy([]byte("training-" + strconv.Itoa(i))), "password": secret.Copy(password[:]),
 		"host": secret.Copy([]byte("db-7.internal.example.org")),
 	})
@@ -191,7 +196,8 @@ func (w *bench) read(int) (fsm.Command, error) {
 	return c, err
 }
 
-// sealed encrypts the private part of an audit record: 64 bytes for address, reason, request id and claims.
+// sealed encrypts the private part of an audit record: 64 bytes for address, reason, request id and
+// claims.
 func (w *bench) sealed() ([]byte, error) {
 	return envelope.SealAudit(w.ring, 1, []byte("bind"), make([]byte, 64))
 }

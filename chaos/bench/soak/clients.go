@@ -27,7 +27,9 @@ func path(i int) string { return fmt.Sprintf("models/%04d", i%secrets) }
 func newLoad(ctx context.Context, c *testbed.Cluster, redis *testbed.Redis) (l *load, err error) {
 	l = &load{cluster: c}
 	l.token.Store(c.Token())
-	if l.admin, err = l.connect(func(context.Context) (string, error) { return l.token.Load().(string), nil }); err != nil {
+	if l.admin, err = l.connect(func(context.Context) (string, error) {
+		return l.token.Load().(string), nil
+	}); err != nil {
 		return nil, err
 	}
 	if l.anonymous, err = l.connect(nil); err != nil {
@@ -41,15 +43,22 @@ func newLoad(ctx context.Context, c *testbed.Cluster, redis *testbed.Redis) (l *
 	first := rand.Text()
 	step(redis.Do(ctx, "ACL", "SETUSER", rotated, "on", ">"+first, "+ping"))
 	for user, password := range map[string]string{"admin": redis.Password, rotated: first} {
-		step(l.admin.Secrets().Put(ctx, &hizov1.PutRequest{Vault: vault, Path: user, Fields: map[string][]byte{"username": []byte(user), "password": []byte(password)}}))
+		step(l.admin.Secrets().Put(ctx, &hizov1.PutRequest{
+			Vault: vault, Path: user, Fields: map[string][]byte{"username": []byte(user), "password": []byte(password)},
+		}))
 	}
-	step(l.admin.Rotations().Set(ctx, &hizov1.SetRotationRequest{Vault: vault, Path: rotated, Target: "redis", EverySeconds: 24 * 3600,
-		Options: map[string]string{"host": testbed.RedisHost, "port": testbed.RedisPort, "tls": "disable", "admin": vault + "/admin"}}))
+	step(l.admin.Rotations().Set(ctx, &hizov1.SetRotationRequest{Vault: vault, Path: rotated, Target: "redis",
+		EverySeconds: 24 * 3600,
+		Options: map[string]string{
+			"host": testbed.RedisHost, "port": testbed.RedisPort, "tls": "disable", "admin": vault + "/admin",
+		}}))
 	return l, errors.Join(err, harness.Repeat(ctx, secrets, 16, l.put))
 }
 
 func (l *load) put(ctx context.Context, i int) error {
-	_, err := l.admin.Secrets().Put(ctx, &hizov1.PutRequest{Vault: vault, Path: path(i), Fields: map[string][]byte{"v": make([]byte, 256)}})
+	_, err := l.admin.Secrets().Put(ctx, &hizov1.PutRequest{
+		Vault: vault, Path: path(i), Fields: map[string][]byte{"v": make([]byte, 256)},
+	})
 	return err
 }
 
@@ -71,7 +80,8 @@ func (l *load) request(ctx context.Context, i int) (err error) {
 	return err
 }
 
-// job logs a workload in, and gets a value over a new connection. Half of the jobs log out. The other tokens expire.
+// job logs a workload in, and gets a value over a new connection. Half of the jobs log out. The
+// other tokens expire.
 func (l *load) job(ctx context.Context, i int) error {
 	id, err := l.admin.Identities().CreateSecretID(ctx, &hizov1.CreateSecretIDRequest{Workload: "job"})
 	if err != nil {
@@ -79,7 +89,9 @@ func (l *load) job(ctx context.Context, i int) error {
 	}
 	clientKey := make([]byte, 32)
 	rand.Read(clientKey)
-	login, err := l.anonymous.Auth().LoginWorkload(ctx, &hizov1.LoginWorkloadRequest{Workload: "job", SecretId: id.GetSecretId(), ClientKey: clientKey, TtlSeconds: 300})
+	login, err := l.anonymous.Auth().LoginWorkload(ctx, &hizov1.LoginWorkloadRequest{
+		Workload: "job", SecretId: id.GetSecretId(), ClientKey: clientKey, TtlSeconds: 300,
+	})
 	if err != nil {
 		return err
 	}
@@ -116,7 +128,8 @@ func (l *load) watch(ctx context.Context, _ int) error {
 	return errors.New("the watch ended early")
 }
 
-// export reads the audit records since the last export. That fills the database's cache, which is outside of Go's heap.
+// export reads the audit records since the last export. That fills the database's cache, which is
+// outside of Go's heap.
 func (l *load) export(ctx context.Context, _ int) error {
 	stream, err := l.admin.Audit().Export(ctx, &hizov1.ExportRequest{From: l.exported.Swap(l.record.Load())})
 	for err == nil {
@@ -136,7 +149,9 @@ func (l *load) passwordLogin(ctx context.Context, i int) error {
 		n = 2
 	}
 	return harness.Repeat(ctx, n, n, func(ctx context.Context, _ int) error {
-		login, err := l.anonymous.Auth().Login(ctx, &hizov1.LoginRequest{User: "admin", Password: []byte(l.cluster.Password), TtlSeconds: 600})
+		login, err := l.anonymous.Auth().Login(ctx, &hizov1.LoginRequest{
+			User: "admin", Password: []byte(l.cluster.Password), TtlSeconds: 600,
+		})
 		if err == nil {
 			l.token.Store(login.GetToken())
 		}

@@ -63,7 +63,8 @@ func (a *activity) repeat(ctx context.Context) {
 		running <- struct{}{}
 		wg.Go(func() {
 			defer func() { <-running }()
-			// The call does not inherit the deadline of the run, so the end of the run is not counted as a failure.
+			// The call does not inherit the deadline of the run, so the end of the run is not
+			// counted as a failure.
 			call, cancel := context.WithTimeout(context.WithoutCancel(ctx), callTimeout)
 			defer cancel()
 			defer context.AfterFunc(ctx, cancel)()
@@ -93,7 +94,10 @@ func (l *load) report(length time.Duration) (err error) {
 }
 
 func (l *load) connect(token client.TokenSource) (*client.Client, error) {
-	return client.New(client.Config{Addrs: l.cluster.Addrs(), CA: l.cluster.CA, Token: token, Patience: callTimeout, AttemptTimeout: callTimeout / 2})
+	return client.New(client.Config{
+		Addrs: l.cluster.Addrs(), CA: l.cluster.CA, Token: token, Patience: callTimeout,
+		AttemptTimeout: callTimeout / 2,
+	})
 }
 
 func (l *load) Close() error { return errors.Join(l.admin.Close(), l.anonymous.Close()) }

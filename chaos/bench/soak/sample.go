@@ -41,7 +41,8 @@ func (s sample) String() string {
 	if s.unresponsive {
 		return memory + "  no response"
 	}
-	return memory + fmt.Sprintf(" %6.0f %10.0f %12.0f %11.0f %8.0f %7.1f %7.1f %7.1f %5.1f", s.runtime, s.mapped, s.descriptors, s.goroutines, s.disk, s.fast, s.usual, s.slow, s.busy)
+	return memory + fmt.Sprintf(" %6.0f %10.0f %12.0f %11.0f %8.0f %7.1f %7.1f %7.1f %5.1f", s.runtime, s.mapped,
+		s.descriptors, s.goroutines, s.disk, s.fast, s.usual, s.slow, s.busy)
 }
 
 // readings collects the measurements of one period. It is safe for concurrent use.
@@ -96,7 +97,10 @@ func observe(ctx context.Context, n *testbed.Node, l *load, period time.Duration
 		}
 		wait(ctx, tick)
 		anonymous, took := memory.take(), status.take()
-		s := sample{requests: float64(l.completed.Load()), anonymous: harness.Quantile(anonymous, 0.5), peak: harness.Quantile(anonymous, 1), disk: diskUsed(n.Data())}
+		s := sample{
+			requests: float64(l.completed.Load()), anonymous: harness.Quantile(anonymous, 0.5),
+			peak: harness.Quantile(anonymous, 1), disk: diskUsed(n.Data()),
+		}
 		leads, err := s.read(n)
 		name := n.Name
 		if leads {
@@ -112,7 +116,9 @@ func observe(ctx context.Context, n *testbed.Node, l *load, period time.Duration
 
 // read fills in the gauges from the node's metrics and from /proc.
 func (s *sample) read(n *testbed.Node) (leads bool, err error) {
-	response, err := (&http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{DisableKeepAlives: true, DisableCompression: true}}).Get(n.MetricsURL())
+	response, err := (&http.Client{
+		Timeout: 10 * time.Second, Transport: &http.Transport{DisableKeepAlives: true, DisableCompression: true},
+	}).Get(n.MetricsURL())
 	if err != nil {
 		return false, err
 	}
@@ -135,7 +141,8 @@ func (s *sample) read(n *testbed.Node) (leads bool, err error) {
 	return leads, err
 }
 
-// diskUsed returns the MB that a directory takes. Snapshots are hard links to the files of the state, and each file counts once.
+// diskUsed returns the MB that a directory takes. Snapshots are hard links to the files of the
+// state, and each file counts once.
 func diskUsed(dir string) (mb float64) {
 	seen := map[uint64]bool{}
 	_ = filepath.WalkDir(dir, func(path string, _ fs.DirEntry, _ error) error { // the node deletes files meanwhile

@@ -102,7 +102,8 @@ func soak(ctx context.Context, o options, l *load) error {
 		}
 	}
 	if thirds(samples[0]) == nil {
-		fmt.Printf("\nTrends were NOT checked: that needs %d samples after the first %d requests.\n", minSamples, warmRequests)
+		fmt.Printf("\nTrends were NOT checked: that needs %d samples after the first %d requests.\n",
+			minSamples, warmRequests)
 	}
 	return errors.Join(failures...)
 }

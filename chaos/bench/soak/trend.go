@@ -47,7 +47,8 @@ var quantities = []quantity{
 func judge(samples []sample) (findings []string) {
 	usual, peak := maxMemory(samples)
 	if usual >= maxSteadyMB {
-		findings = append(findings, fmt.Sprintf("anonymous memory stayed at %.0f MB, and the limit is %d", usual, maxSteadyMB))
+		findings = append(findings, fmt.Sprintf("anonymous memory stayed at %.0f MB, and the limit is %d",
+			usual, maxSteadyMB))
 	}
 	if peak >= maxPeakMB {
 		findings = append(findings, fmt.Sprintf("peak of %.0f MB, and the limit is %d", peak, maxPeakMB))
@@ -106,7 +107,8 @@ func thirds(samples []sample) [][]sample {
 	return [][]sample{warm[:n/3], warm[n/3 : 2*n/3], warm[2*n/3:]}
 }
 
-// levels returns the lower quartile of each part. A leak raises the low values, and a burst does not.
+// levels returns the lower quartile of each part. A leak raises the low values, and a burst does
+// not.
 func levels(parts [][]sample, of func(sample) float64) (out []float64) {
 	for _, part := range parts {
 		var values []float64

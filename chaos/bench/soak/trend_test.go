@@ -17,10 +17,12 @@ func TestJudge(t *testing.T) {
 		change func(s *sample, minute float64)
 		want   string // the start of the only finding
 	}{
-		"healthy":                  {func(*sample, float64) {}, ""},
-		"caches fill":              {func(s *sample, m float64) { s.anonymous += 2 * min(m, 30) }, ""},
-		"becomes the leader":       {func(s *sample, m float64) { s.goroutines += 80 * during(m, 40, 60) }, ""},
-		"busier machine":           {func(s *sample, m float64) { s.usual, s.slow, s.fast = m, 50*m, s.fast+m*float64(int(m)%2) }, ""},
+		"healthy":            {func(*sample, float64) {}, ""},
+		"caches fill":        {func(s *sample, m float64) { s.anonymous += 2 * min(m, 30) }, ""},
+		"becomes the leader": {func(s *sample, m float64) { s.goroutines += 80 * during(m, 40, 60) }, ""},
+		"busier machine": {
+			func(s *sample, m float64) { s.usual, s.slow, s.fast = m, 50*m, s.fast+m*float64(int(m)%2) }, "",
+		},
 		"overloaded machine":       {func(s *sample, m float64) { s.fast, s.busy = m/2, m/6 }, ""},
 		"slower on a busy machine": {func(s *sample, m float64) { s.fast, s.busy = m/2, 5 }, "trend in latency"},
 		"restarts":                 {func(s *sample, m float64) { s.unresponsive = int(m)%10 == 0 }, ""},
@@ -39,8 +41,9 @@ func TestJudge(t *testing.T) {
 		about := func(v float64) float64 { return v * (1 + random.Float64()/10) }
 		var hour []sample
 		for m := 0.0; m < 60; m++ {
-			s := sample{requests: 4800 * m, anonymous: about(70), peak: about(180), mapped: about(60), descriptors: about(40) + m/4,
-				goroutines: about(60), disk: about(100) + 2*m, fast: about(2)}
+			s := sample{requests: 4800 * m, anonymous: about(70), peak: about(180), mapped: about(60),
+				descriptors: about(40) + m/4,
+				goroutines:  about(60), disk: about(100) + 2*m, fast: about(2)}
 			c.change(&s, m)
 			hour = append(hour, s)
 		}

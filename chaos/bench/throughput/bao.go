@@ -46,7 +46,9 @@ func startBao(ctx context.Context, dir string, o options) (_ *baoCluster, err er
 		}
 	}()
 	for range connections {
-		b.clients = append(b.clients, &http.Client{Transport: &http.Transport{TLSClientConfig: pki.client(), ForceAttemptHTTP2: true}})
+		b.clients = append(b.clients, &http.Client{
+			Transport: &http.Transport{TLSClientConfig: pki.client(), ForceAttemptHTTP2: true},
+		})
 	}
 	addrs := []string{freePort(), freePort(), freePort()}
 	b.leader = addrs[0]
@@ -78,11 +80,13 @@ storage "raft" {
   path = %q
 `, addr, peers, pki.cert, pki.key, dir)
 	if addr != b.leader {
-		config += fmt.Sprintf("retry_join {\n leader_api_addr = \"https://%s\"\n leader_ca_cert_file = %q\n}\n", b.leader, pki.ca)
+		config += fmt.Sprintf("retry_join {\n leader_api_addr = \"https://%s\"\n leader_ca_cert_file = %q\n}\n",
+			b.leader, pki.ca)
 	}
 	config += "}\n"
 	if b.isOpenBao() {
-		config += fmt.Sprintf("audit \"file\" \"file\" {\n options {\n file_path = %q\n }\n}\n", filepath.Join(filepath.Dir(dir), "audit.log"))
+		config += fmt.Sprintf("audit \"file\" \"file\" {\n options {\n file_path = %q\n }\n}\n",
+			filepath.Join(filepath.Dir(dir), "audit.log"))
 	}
 	if err := errors.Join(os.Mkdir(dir, 0o700), os.WriteFile(dir+".hcl", []byte(config), 0o600)); err != nil {
 		return err
@@ -90,7 +94,8 @@ storage "raft" {
 	return b.procs.start(dir+".log", program, "server", "-config", dir+".hcl")
 }
 
-// initialize makes a cluster of three voters with a key-value store. It repeats each step until it succeeds.
+// initialize makes a cluster of three voters with a key-value store. It repeats each step until it
+// succeeds.
 func (b *baoCluster) initialize(ctx context.Context, dir string, addrs []string) error {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Minute)
 	defer cancel()
@@ -103,17 +108,22 @@ func (b *baoCluster) initialize(ctx context.Context, dir string, addrs []string)
 	}{Token: &b.token}
 	steps := []func() error{post("sys/init", object{"secret_shares": 1, "secret_threshold": 1}, &initResult)}
 	for _, addr := range addrs {
-		steps = append(steps, func() error { return b.call(ctx, 0, addr, "sys/unseal", object{"key": initResult.Keys[0]}, nil) })
+		steps = append(steps, func() error {
+			return b.call(ctx, 0, addr, "sys/unseal", object{"key": initResult.Keys[0]}, nil)
+		})
 	}
 	steps = append(steps, func() error {
 		var state struct{ Data struct{ Voters []string } }
-		if err := b.call(ctx, 0, b.leader, "sys/storage/raft/autopilot/state", nil, &state); err != nil || len(state.Data.Voters) == len(addrs) {
+		if err := b.call(ctx, 0, b.leader, "sys/storage/raft/autopilot/state", nil, &state); err != nil ||
+			len(state.Data.Voters) == len(addrs) {
 			return err
 		}
 		return fmt.Errorf("only %d nodes vote", len(state.Data.Voters))
 	}, post("sys/mounts/bench", object{"type": "kv-v2"}, nil))
 	if !b.isOpenBao() {
-		steps = append(steps, post("sys/audit/file", object{"type": "file", "options": object{"file_path": filepath.Join(dir, "audit.log")}}, nil))
+		steps = append(steps, post("sys/audit/file", object{
+			"type": "file", "options": object{"file_path": filepath.Join(dir, "audit.log")},
+		}, nil))
 	}
 	for i := range b.keys {
 		steps = append(steps, func() error { return b.write(ctx, i, 0) })
@@ -161,7 +171,8 @@ func (b *baoCluster) call(ctx context.Context, client int, addr, path string, in
 }
 
 func (b *baoCluster) write(ctx context.Context, client, i int) error {
-	return b.call(ctx, client, b.leader, "bench/data/"+keyName(client, i, b.keys), object{"data": object{"value": b.value}}, nil)
+	return b.call(ctx, client, b.leader, "bench/data/"+keyName(client, i, b.keys),
+		object{"data": object{"value": b.value}}, nil)
 }
 
 func (b *baoCluster) get(ctx context.Context, client, i int) error {

@@ -62,7 +62,8 @@ func startEtcd(ctx context.Context, dir string, o options) (_ *etcdCluster, err 
 			"--listen-peer-urls", "https://"+peers[i], "--initial-advertise-peer-urls", "https://"+peers[i],
 			"--initial-cluster", strings.Join(initial, ","), "--initial-cluster-state", "new",
 			"--cert-file", pki.cert, "--key-file", pki.key, "--trusted-ca-file", pki.ca, "--client-cert-auth",
-			"--peer-cert-file", pki.cert, "--peer-key-file", pki.key, "--peer-trusted-ca-file", pki.ca, "--peer-client-cert-auth",
+			"--peer-cert-file", pki.cert, "--peer-key-file", pki.key, "--peer-trusted-ca-file", pki.ca,
+			"--peer-client-cert-auth",
 			"--quota-backend-bytes", "8589934592", "--logger", "zap")
 		if err != nil {
 			return nil, err
@@ -73,7 +74,8 @@ func startEtcd(ctx context.Context, dir string, o options) (_ *etcdCluster, err 
 	if err != nil {
 		return nil, err
 	}
-	e.system = system{name: etcdName, version: version, put: e.put, read: e.read, pids: leaderFirst(e.procs.pids(), slices.Index(clients, leader))}
+	e.system = system{name: etcdName, version: version, put: e.put, read: e.read, pids: leaderFirst(e.procs.pids(),
+		slices.Index(clients, leader))}
 	for range connections {
 		conn, err := grpc.NewClient("passthrough:///"+leader, grpc.WithTransportCredentials(creds))
 		if err != nil {
@@ -89,7 +91,8 @@ func startEtcd(ctx context.Context, dir string, o options) (_ *etcdCluster, err 
 	return e, nil
 }
 
-// etcdLeader waits for an elected leader and returns its address for clients. The clients of both systems talk to the leader directly.
+// etcdLeader waits for an elected leader and returns its address for clients. The clients of both
+// systems talk to the leader directly.
 func etcdLeader(ctx context.Context, addrs []string, creds credentials.TransportCredentials) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
@@ -141,8 +144,8 @@ func (e *etcdCluster) Close() {
 	e.procs.kill()
 }
 
-// Field numbers in etcd's rpc.proto. The benchmark needs only three calls, so it encodes them itself
-// and keeps etcd's module out of go.mod.
+// Field numbers in etcd's rpc.proto. The benchmark needs only three calls, so it encodes them
+// itself and keeps etcd's module out of go.mod.
 const (
 	statusHeader   = 1 // StatusResponse.header
 	statusLeader   = 4 // StatusResponse.leader

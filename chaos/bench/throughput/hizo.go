@@ -59,7 +59,9 @@ func startHizo(ctx context.Context, name, program, dir string, o options) (_ *hi
 	if name != hizoBefore {
 		h.http = h.httpOperations(leader.ClientAddr(), c.CA)
 	}
-	creds := credentials.NewTLS(&tls.Config{RootCAs: pool(c.CA), ServerName: hizov1.ServerName, MinVersion: tls.VersionTLS13})
+	creds := credentials.NewTLS(&tls.Config{
+		RootCAs: pool(c.CA), ServerName: hizov1.ServerName, MinVersion: tls.VersionTLS13,
+	})
 	for range connections {
 		conn, err := grpc.NewClient("passthrough:///"+leader.ClientAddr(), grpc.WithTransportCredentials(creds))
 		if err != nil {
@@ -68,7 +70,8 @@ func startHizo(ctx context.Context, name, program, dir string, o options) (_ *hi
 		h.conns = append(h.conns, conn)
 		h.secrets = append(h.secrets, hizov1.NewSecretServiceClient(conn))
 	}
-	if _, err := hizov1.NewVaultServiceClient(h.conns[0]).CreateVault(h.mutation(ctx), &hizov1.CreateVaultRequest{Name: "bench"}); err != nil {
+	if _, err := hizov1.NewVaultServiceClient(h.conns[0]).CreateVault(h.mutation(ctx),
+		&hizov1.CreateVaultRequest{Name: "bench"}); err != nil {
 		return nil, err
 	}
 	for i := range o.keys {
@@ -79,7 +82,8 @@ func startHizo(ctx context.Context, name, program, dir string, o options) (_ *hi
 	return h, nil
 }
 
-// commitOf returns the commit that a program was built from. If the program does not know it, commitOf returns the name of its file.
+// commitOf returns the commit that a program was built from. If the program does not know it,
+// commitOf returns the name of its file.
 func commitOf(program string) string {
 	if info, err := buildinfo.ReadFile(program); err == nil {
 		for _, s := range info.Settings {

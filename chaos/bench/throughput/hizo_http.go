@@ -23,16 +23,20 @@ func (h *hizoCluster) httpOperations(leader string, ca []byte) map[string]operat
 	for _, version := range []string{"1", "2"} {
 		var transports []*http.Transport
 		for range connections {
-			t := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: pool(ca), ServerName: hizov1.ServerName}, MaxIdleConnsPerHost: 1024}
+			t := &http.Transport{TLSClientConfig: &tls.Config{
+				RootCAs: pool(ca), ServerName: hizov1.ServerName,
+			}, MaxIdleConnsPerHost: 1024}
 			t.ForceAttemptHTTP2 = version == "2"
 			transports = append(transports, t)
 		}
 		ops["json"+version] = func(ctx context.Context, client, i int) error {
 			body := `{"vault":"bench","path":"` + keyName(client, i, h.keys) + `","field":"value"}`
-			return h.fetch(ctx, transports[client%connections], http.MethodPost, leader+hizov1.SecretService_Reveal_FullMethodName, body)
+			return h.fetch(ctx, transports[client%connections], http.MethodPost,
+				leader+hizov1.SecretService_Reveal_FullMethodName, body)
 		}
 		ops["kv"+version] = func(ctx context.Context, client, i int) error {
-			return h.fetch(ctx, transports[client%connections], http.MethodGet, leader+"/v1/bench/data/"+keyName(client, i, h.keys), "")
+			return h.fetch(ctx, transports[client%connections], http.MethodGet,
+				leader+"/v1/bench/data/"+keyName(client, i, h.keys), "")
 		}
 	}
 	return ops

@@ -9,19 +9,34 @@ import (
 	"time"
 )
 
-// The margins of httpAims are a few percent, which is less than the speed of a machine varies within
-// seconds. These rounds therefore interleave the operations in many short time slices.
+// The margins of httpAims are a few percent, which is less than the speed of a machine varies
+// within seconds. These rounds therefore interleave the operations in many short time slices.
 const (
 	costClients = 64
 	costSlices  = 12
 )
 
 var httpAims = []aim{
-	{text: "servers' CPU time for a reveal by gRPC", base: cell{hizoBefore, "read", costClients}, of: serversTime, most: 1.05},
-	{text: "servers' CPU time for a JSON reveal over HTTP/1.1, to gRPC", op: "json1", base: cell{hizoNow, "read", costClients}, of: serversTime, most: 2},
-	{text: "servers' CPU time for a JSON reveal over HTTP/2, to gRPC", op: "json2", base: cell{hizoNow, "read", costClients}, of: serversTime, most: 2},
-	{text: "KV reads a second over HTTP/1.1, to reveals by gRPC", op: "kv1", base: cell{hizoNow, "read", costClients}, of: rate, least: 0.5},
-	{text: "KV reads a second over HTTP/2, to reveals by gRPC", op: "kv2", base: cell{hizoNow, "read", costClients}, of: rate, least: 0.5},
+	{
+		text: "servers' CPU time for a reveal by gRPC", base: cell{hizoBefore, "read", costClients},
+		of: serversTime, most: 1.05,
+	},
+	{
+		text: "servers' CPU time for a JSON reveal over HTTP/1.1, to gRPC", op: "json1",
+		base: cell{hizoNow, "read", costClients}, of: serversTime, most: 2,
+	},
+	{
+		text: "servers' CPU time for a JSON reveal over HTTP/2, to gRPC", op: "json2",
+		base: cell{hizoNow, "read", costClients}, of: serversTime, most: 2,
+	},
+	{
+		text: "KV reads a second over HTTP/1.1, to reveals by gRPC", op: "kv1",
+		base: cell{hizoNow, "read", costClients}, of: rate, least: 0.5,
+	},
+	{
+		text: "KV reads a second over HTTP/2, to reveals by gRPC", op: "kv2", base: cell{hizoNow, "read", costClients},
+		of: rate, least: 0.5,
+	},
 }
 
 // costRound measures each cell of httpAims once. It shuffles the cells for each time slice, to
@@ -70,7 +85,8 @@ func aggregate(samples []measurement) (all measurement) {
 
 func (r *report) costMarkdown() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "\n## Aims for HTTP\n\nMedians of %d rounds of their own. In each round, every operation runs %d times for %s, in random order. `make bench SCENARIO=http` measures only these.\n",
+	fmt.Fprintf(&b,
+		"\n## Aims for HTTP\n\nMedians of %d rounds of their own. In each round, every operation runs %d times for %s, in random order. `make bench SCENARIO=http` measures only these.\n",
 		r.o.rounds, costSlices, r.o.slice)
 	r.writeAims(&b, httpAims)
 	return b.String()

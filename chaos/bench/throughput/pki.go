@@ -15,7 +15,8 @@ import (
 	"time"
 )
 
-// pki is a temporary certificate authority with one certificate, which all nodes and clients of the etcd cluster use.
+// pki is a temporary certificate authority with one certificate, which all nodes and clients of the
+// etcd cluster use.
 type pki struct {
 	ca, cert, key string // files
 	caPEM         []byte

@@ -86,10 +86,14 @@ func (r *report) ratios(system, op string, base cell, of figure) []float64 {
 func (r *report) markdown() string {
 	var b strings.Builder
 	b.WriteString("# Speed, side by side\n\nThis page compares Hizo with systems that people would use instead. `make bench SCENARIO=throughput` measures them and writes this page. [performance.md](performance.md) explains the figures.\n\n")
-	fmt.Fprintf(&b, "- **When and where**: %s; %d CPUs, %s.\n", time.Now().UTC().Format(time.DateOnly), runtime.NumCPU(), runtime.Version())
-	fmt.Fprintf(&b, "- **Set-up**: three nodes of each system, and the clients, on one machine. All use Raft and TLS. There are %d keys with values of %d bytes, and %d connections to the leader. Each client sends its next request when it has the response to the previous one.\n",
+	fmt.Fprintf(&b, "- **When and where**: %s; %d CPUs, %s.\n", time.Now().UTC().Format(time.DateOnly),
+		runtime.NumCPU(), runtime.Version())
+	fmt.Fprintf(&b,
+		"- **Set-up**: three nodes of each system, and the clients, on one machine. All use Raft and TLS. There are %d keys with values of %d bytes, and %d connections to the leader. Each client sends its next request when it has the response to the previous one.\n",
 		r.o.keys, r.o.valueSize, connections)
-	fmt.Fprintf(&b, "- **Figures**: medians of %d rounds of %s each. The systems take turns. Ratios are taken in each round.\n", r.o.rounds, r.o.duration)
+	fmt.Fprintf(&b,
+		"- **Figures**: medians of %d rounds of %s each. The systems take turns. Ratios are taken in each round.\n",
+		r.o.rounds, r.o.duration)
 	b.WriteString("- **What a read is**: Hizo first commits an audit record on the disks of a majority. etcd asks the other nodes once and writes nothing. OpenBao and Vault write an audit log to a file of the leader.\n")
 	b.WriteString("- **Hizo over HTTP**: `json` is a reveal as JSON, and `kv` a read by Vault's API. The digit is the version of HTTP. With HTTP/1.1 each client has its own connection. OpenBao and Vault are read over HTTP/2.\n")
 	b.WriteString("\n## Aims\n")
@@ -116,7 +120,8 @@ func (r *report) writeAims(b *strings.Builder, aims []aim) {
 			verdict = "**missed**"
 		}
 		fmt.Fprintf(b, "| %s | %d | %s | %s | **%.2f×** | %.2f to %.2f | %g× | %s |\n",
-			aim.text, aim.base.clients, r.system(aim.base.system).version, before, harness.Quantile(xs, 0.5), slices.Min(xs), slices.Max(xs), aim.least+aim.most, verdict)
+			aim.text, aim.base.clients, r.system(aim.base.system).version, before, harness.Quantile(xs, 0.5),
+			slices.Min(xs), slices.Max(xs), aim.least+aim.most, verdict)
 	}
 }
 
@@ -131,7 +136,8 @@ func (r *report) writeCells(b *strings.Builder) {
 				}
 				m := func(of figure) float64 { return harness.Quantile(r.figures(cell{s.name, op, n}, of), 0.5) }
 				fmt.Fprintf(b, "| %d | %s | %s | %.0f | %.2f | %.2f | %.0f | %.0f | %.0f | %.0f |\n",
-					n, op, s.version, m(rate), m(p50), m(p99), m(leaderTime), m(followerTime), m(clientTime), m(nodeMemory))
+					n, op, s.version, m(rate), m(p50), m(p99), m(leaderTime), m(followerTime), m(clientTime),
+					m(nodeMemory))
 			}
 		}
 	}

@@ -18,7 +18,9 @@ func TestReportTakesMediansAndRatiosOfTheSameRound(t *testing.T) {
 		},
 	}
 	text := r.markdown()
-	for _, want := range []string{"**3.00×** | 2.00 to 4.00 | 1.3× | met", "**2.00×** | 2.00 to 2.00 | 1× | **missed**", "| put | etcd 3 | 200 |"} {
+	for _, want := range []string{
+		"**3.00×** | 2.00 to 4.00 | 1.3× | met", "**2.00×** | 2.00 to 2.00 | 1× | **missed**", "| put | etcd 3 | 200 |",
+	} {
 		if !strings.Contains(text, want) {
 			t.Errorf("%q is missing in:\n%s", want, text)
 		}
@@ -47,13 +49,16 @@ func TestReportComparesHTTPWithGRPC(t *testing.T) {
 			{hizoNow, "json1", 64}: {{leader: 85, follower: 10}},
 		},
 	}
-	if text := r.costMarkdown(); !strings.Contains(text, "**2.10×** | 2.10 to 2.10 | 2× | **missed**") || strings.Contains(text, "| KV") {
+	if text := r.costMarkdown(); !strings.Contains(text, "**2.10×** | 2.10 to 2.10 | 2× | **missed**") ||
+		strings.Contains(text, "| KV") {
 		t.Error(text)
 	}
 }
 
 func TestSamplesAreWeightedByRequests(t *testing.T) {
-	got := aggregate([]measurement{{rate: 10, requests: 10, leader: 100, follower: 8}, {rate: 30, requests: 30, leader: 20, follower: 4}})
+	got := aggregate([]measurement{
+		{rate: 10, requests: 10, leader: 100, follower: 8}, {rate: 30, requests: 30, leader: 20, follower: 4},
+	})
 	if want := (measurement{rate: 20, requests: 40, leader: 40, follower: 5}); got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}

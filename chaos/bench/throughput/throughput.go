@@ -1,6 +1,6 @@
 // Package throughput compares the speed of Hizo with etcd, OpenBao or Vault, and other builds of
-// Hizo. Each system runs three nodes with TLS on this machine. Hizo runs with its HSM seal, audit log
-// and authorization. The load is closed-loop: each client has one request in flight.
+// Hizo. Each system runs three nodes with TLS on this machine. Hizo runs with its HSM seal, audit
+// log and authorization. The load is closed-loop: each client has one request in flight.
 //
 // Rounds alternate between the systems, so that other load on the machine affects all of them. The
 // report shows medians over the rounds.
@@ -41,7 +41,8 @@ func newFlags(scenario string, o *options) *flag.FlagSet {
 	o.Config = testbed.Config{Nodes: 3, Loopback: true}
 	flags := harness.NewFlags(scenario, &o.Config)
 	flags.IntVar(&o.rounds, "rounds", 5, "number of rounds")
-	flags.DurationVar(&o.slice, "slice", 400*time.Millisecond, "duration of each measurement in the rounds that compare CPU time")
+	flags.DurationVar(&o.slice, "slice", 400*time.Millisecond,
+		"duration of each measurement in the rounds that compare CPU time")
 	flags.IntVar(&o.keys, "keys", 1000, "number of keys (secrets)")
 	flags.IntVar(&o.valueSize, "value", 256, "size of a value in bytes")
 	flags.StringVar(&o.HSM, "hsm", "auto", "seal of the Hizo nodes: auto, softhsm or software")
@@ -73,8 +74,8 @@ func Run(ctx context.Context, args []string) error {
 	return run(ctx, o, os.Stdout)
 }
 
-// RunHTTP runs the scenario "http" with these command-line arguments. It compares the cost of a gRPC
-// reveal with that of reads over HTTP, and with that of a gRPC reveal in an older build.
+// RunHTTP runs the scenario "http" with these command-line arguments. It compares the cost of a
+// gRPC reveal with that of reads over HTTP, and with that of a gRPC reveal in an older build.
 func RunHTTP(ctx context.Context, args []string) error {
 	o := options{httpCost: true}
 	_ = newFlags("http", &o).Parse(args)
@@ -167,7 +168,8 @@ func (r *report) round(ctx context.Context, out io.Writer) error {
 				}
 				c := cell{s.name, name, n}
 				r.cells[c] = append(r.cells[c], m)
-				fmt.Fprintf(out, "  %-17s %-5s %4d clients  %6.0f /s  p50 %6.2f ms  p99 %6.2f ms  servers %6.1f µs  clients %5.1f µs\n",
+				fmt.Fprintf(out,
+					"  %-17s %-5s %4d clients  %6.0f /s  p50 %6.2f ms  p99 %6.2f ms  servers %6.1f µs  clients %5.1f µs\n",
 					s.name, name, n, m.rate, p50(m), p99(m), serversTime(m), clientTime(m))
 			}
 		}

@@ -1,7 +1,7 @@
 // Package s3 stores backups in a bucket of an S3-compatible object store.
 //
-// The client is minio-go. It has the Apache 2.0 license, is released several times a year, works with all S3-compatible
-// servers, and needs a third of the packages that the AWS SDK needs.
+// The client is minio-go. It has the Apache 2.0 license, is released several times a year, works
+// with all S3-compatible servers, and needs a third of the packages that the AWS SDK needs.
 //
 // Backups are encrypted before they reach this package. The credential needs only the permissions
 // to put, get, list and delete objects below the prefix.
@@ -32,16 +32,18 @@ type Config struct {
 	Region   string
 	Bucket   string
 	Prefix   string // prepended to all object names, for example "hizo/"
-	// Credentials names a file of mode 0600 in the format of AWS's shared credentials file: a section [default] with
-	// aws_access_key_id, aws_secret_access_key and, if there is one, aws_session_token. The file is read for each backup, so a
-	// new credential takes effect without a restart.
+	// Credentials names a file of mode 0600 in the format of AWS's shared credentials file: a
+	// section [default] with aws_access_key_id, aws_secret_access_key and, if there is one,
+	// aws_session_token. The file is read for each backup, so a new credential takes effect without
+	// a restart.
 	Credentials string
 	CA          string // PEM file of the server's CA; empty: the system's CAs
 	// HostStyle puts the name of the bucket into the host name instead of the path.
 	HostStyle bool
 }
 
-// partSize is the memory that an upload needs. S3 allows 10,000 parts, so a backup may have 160 GiB.
+// partSize is the memory that an upload needs. S3 allows 10,000 parts, so a backup may have 160
+// GiB.
 const partSize = 16 << 20
 
 // Bucket is a backup.Destination that stores backups in one bucket.
@@ -57,7 +59,8 @@ var _ backup.Destination = (*Bucket)(nil)
 // Open checks the configuration. It does not connect to the store.
 func Open(cfg Config) (*Bucket, error) {
 	u, err := url.Parse(cfg.Endpoint)
-	if err != nil || u.Host == "" || u.Scheme != "https" && u.Scheme != "http" || strings.Trim(u.Path, "/") != "" || u.User != nil || u.RawQuery != "" {
+	if err != nil || u.Host == "" || u.Scheme != "https" && u.Scheme != "http" || strings.Trim(u.Path, "/") != "" ||
+		u.User != nil || u.RawQuery != "" {
 		return nil, fmt.Errorf("s3 endpoint %q: write https://HOST or https://HOST:PORT", cfg.Endpoint)
 	}
 	if cfg.Bucket == "" || cfg.Credentials == "" {
@@ -246,5 +249,6 @@ func (b *Bucket) Remove(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	return b.describeError("delete "+name, c.RemoveObject(ctx, b.cfg.Bucket, b.cfg.Prefix+name, minio.RemoveObjectOptions{}))
+	return b.describeError("delete "+name,
+		c.RemoveObject(ctx, b.cfg.Bucket, b.cfg.Prefix+name, minio.RemoveObjectOptions{}))
 }

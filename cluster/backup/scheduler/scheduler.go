@@ -113,7 +113,8 @@ func (s *Scheduler) Create(ctx context.Context, n *cluster.Node) (fsm.Backup, er
 		return made, err
 	}
 	s.metrics.created.Inc()
-	s.log.Info("backup created", "name", made.Name, "bytes", made.Bytes, "took", time.Since(start).Round(time.Millisecond))
+	s.log.Info("backup created", "name", made.Name, "bytes", made.Bytes, "took",
+		time.Since(start).Round(time.Millisecond))
 	if err := s.prune(ctx, n, made.Name); err != nil {
 		s.log.Error("old backups could not be removed: the next backup tries again", "error", err)
 	}
@@ -126,7 +127,8 @@ func (s *Scheduler) create(ctx context.Context, n *cluster.Node) (fsm.Backup, er
 		return fsm.Backup{}, cluster.ErrNotInitialized
 	}
 	at := n.Store().Position()
-	name := fmt.Sprintf("%s%s-%d%s", prefix(cl), s.cfg.Clock().UTC().Format("20060102T150405Z"), at.Index, backup.Suffix)
+	name := fmt.Sprintf("%s%s-%d%s", prefix(cl), s.cfg.Clock().UTC().Format("20060102T150405Z"), at.Index,
+		backup.Suffix)
 	file, err := s.cfg.Destination.Create(ctx, name)
 	if err != nil {
 		return fsm.Backup{}, &DestinationError{err}
@@ -143,11 +145,14 @@ func (s *Scheduler) create(ctx context.Context, n *cluster.Node) (fsm.Backup, er
 	if err := s.verify(ctx, n, name); err != nil {
 		// A file that does not verify must not count among the backups to keep.
 		err = errors.Join(err, s.cfg.Destination.Remove(context.WithoutCancel(ctx), name))
-		return fsm.Backup{}, &DestinationError{fmt.Errorf("the backup %s was written, but it could not be read back and verified: %w", name, err)}
+		return fsm.Backup{}, &DestinationError{
+			fmt.Errorf("the backup %s was written, but it could not be read back and verified: %w", name, err),
+		}
 	}
 	// The schedule and the metrics are based on this record.
 	if _, err := n.Term().Propose(ctx, &fsm.BackupVerified{Seq: made.Seq}); err != nil {
-		return fsm.Backup{}, fmt.Errorf("the backup %s was written and verified, but its record could not be committed: %w", name, err)
+		return fsm.Backup{}, fmt.Errorf(
+			"the backup %s was written and verified, but its record could not be committed: %w", name, err)
 	}
 	return made, nil
 }
@@ -244,7 +249,9 @@ func (s *Scheduler) prune(ctx context.Context, n *cluster.Node, made string) err
 		if i < s.cfg.Keep || s.cfg.KeepFor > 0 && e.Header.Created > oldest || e.Name == made {
 			continue
 		}
-		_, err := n.Term().Propose(ctx, nil, fsm.Audit{Action: "backup.drop", Resource: "cluster", Decision: fsm.Allowed, Detail: "name=" + e.Name})
+		_, err := n.Term().Propose(ctx, nil, fsm.Audit{
+			Action: "backup.drop", Resource: "cluster", Decision: fsm.Allowed, Detail: "name=" + e.Name,
+		})
 		if err == nil {
 			err = s.cfg.Destination.Remove(ctx, e.Name)
 		}

@@ -55,13 +55,18 @@ func open(t *testing.T, change func(*scheduler.Config)) (*fixture, backup.Dir) {
 	return &fixture{k, t, metrics}, dir
 }
 
-// The schedule counts from the newest backup in the state. Old backups are deleted, with an audit record.
+// The schedule counts from the newest backup in the state. Old backups are deleted, with an audit
+// record.
 func TestScheduleAndRetention(t *testing.T) {
 	clock := &clustertest.Clock{}
 	k, dir := open(t, func(c *scheduler.Config) {
 		c.Schedule, c.Keep, c.Clock = schedule.Spec{Every: time.Hour}, 2, clock.Now
 	})
-	c := clustertest.Start(t, clustertest.Options{Nodes: 1, Clock: clock, LeaderTasks: func(string) []cluster.LeaderTask { return []cluster.LeaderTask{k.RunLeaderTask} }})
+	c := clustertest.Start(t, clustertest.Options{
+		Nodes: 1, Clock: clock, LeaderTasks: func(string) []cluster.LeaderTask {
+			return []cluster.LeaderTask{k.RunLeaderTask}
+		},
+	})
 	store := c.Nodes[0].Store()
 	for i := range uint64(3) {
 		c.Await("a scheduled backup", func() bool { return k.created() == i+1 })
@@ -93,8 +98,9 @@ func dropped(t *testing.T, store *fsm.Store) bool {
 	return false
 }
 
-// For a drill, the cluster was restored on another machine with the same bucket in its configuration. It does not delete the
-// backups of the real cluster, and the real cluster does not count those of the drill.
+// For a drill, the cluster was restored on another machine with the same bucket in its
+// configuration. It does not delete the backups of the real cluster, and the real cluster does not
+// count those of the drill.
 func TestBackupsOfBeforeARestoreStay(t *testing.T) {
 	t.Parallel()
 	k, dir := open(t, func(c *scheduler.Config) { c.Keep = 1 })
@@ -105,7 +111,9 @@ func TestBackupsOfBeforeARestoreStay(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err = backup.NewWriter(f, backup.Header{Cluster: fmt.Sprintf("%x", cl.ID), Origin: cluster.OriginOf(cl) + "/00"}, cl.OperatorKey); err == nil {
+	if _, err = backup.NewWriter(f, backup.Header{
+		Cluster: fmt.Sprintf("%x", cl.ID), Origin: cluster.OriginOf(cl) + "/00",
+	}, cl.OperatorKey); err == nil {
 		err = f.Commit()
 	}
 	if err != nil {
@@ -117,7 +125,9 @@ func TestBackupsOfBeforeARestoreStay(t *testing.T) {
 		}
 	}
 	list, err := dir.List(t.Context())
-	if err != nil || len(list) != 2 || !slices.ContainsFunc(list, func(e backup.Entry) bool { return e.Name == other }) {
+	if err != nil || len(list) != 2 || !slices.ContainsFunc(list, func(e backup.Entry) bool {
+		return e.Name == other
+	}) {
 		t.Errorf("kept: %v, %v", list, err)
 	}
 }
@@ -178,17 +188,20 @@ func TestBrokenDestination(t *testing.T) {
 	k, _ := open(t, func(c *scheduler.Config) {
 		c.Check = func(io.Reader, *fsm.Store) error { return full }
 	})
-	if _, err := k.Create(t.Context(), c.Nodes[0].Node); !errors.Is(err, full) || !strings.Contains(err.Error(), "could not be read back and verified") {
+	if _, err := k.Create(t.Context(), c.Nodes[0].Node); !errors.Is(err, full) ||
+		!strings.Contains(err.Error(), "could not be read back and verified") {
 		t.Errorf("a file that reads back otherwise: %v", err)
 	}
 }
 
-// The record of a backup is committed before its file is complete. If the file then fails, the backup is repeated nevertheless.
+// The record of a backup is committed before its file is complete. If the file then fails, the
+// backup is repeated nevertheless.
 func TestFailedBackupIsTriedAgain(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
 	b := broken{commit: errors.New("bucket gone")}
-	// The scheduler counts a failure, and then reads the clock to begin its pause. The clock must not move in between.
+	// The scheduler counts a failure, and then reads the clock to begin its pause. The clock must
+	// not move in between.
 	var k *fixture
 	var pausing atomic.Bool
 	now := func() time.Time {
@@ -199,7 +212,11 @@ func TestFailedBackupIsTriedAgain(t *testing.T) {
 		b.Dir = c.Destination.(backup.Dir)
 		c.Destination, c.Schedule, c.Clock = b, schedule.Spec{Every: 24 * time.Hour}, now
 	})
-	c := clustertest.Start(t, clustertest.Options{Nodes: 1, Clock: clock, LeaderTasks: func(string) []cluster.LeaderTask { return []cluster.LeaderTask{k.RunLeaderTask} }})
+	c := clustertest.Start(t, clustertest.Options{
+		Nodes: 1, Clock: clock, LeaderTasks: func(string) []cluster.LeaderTask {
+			return []cluster.LeaderTask{k.RunLeaderTask}
+		},
+	})
 	c.Await("a failure", pausing.Load)
 	if b, ok := c.Nodes[0].Store().LastBackup(); !ok || b.Verified != 0 {
 		t.Errorf("this test is about one that is on record and not kept: %+v", b)
@@ -208,7 +225,8 @@ func TestFailedBackupIsTriedAgain(t *testing.T) {
 	c.Await("another try", func() bool { return k.failed() == 2 })
 }
 
-// A backup that cannot be read back and verified is deleted. Otherwise it would count as one of the backups to keep.
+// A backup that cannot be read back and verified is deleted. Otherwise it would count as one of the
+// backups to keep.
 func TestUnreadableBackupIsRemoved(t *testing.T) {
 	t.Parallel()
 	cut := errors.New("it was cut")
@@ -228,7 +246,8 @@ func TestUnreadableBackupIsRemoved(t *testing.T) {
 	if _, err := k.Create(t.Context(), c.Leader().Node); !errors.Is(err, cut) {
 		t.Errorf("it counts as made: %v", err)
 	}
-	if b, _ := c.Leader().Store().LastBackup(); b.Verified != good.Time || b.VerifiedBytes != good.Bytes || b.Seq == good.Seq {
+	if b, _ := c.Leader().Store().LastBackup(); b.Verified != good.Time || b.VerifiedBytes != good.Bytes ||
+		b.Seq == good.Seq {
 		t.Errorf("%+v is the newest that is kept, want that of %+v", b, good)
 	}
 	if list, err := dir.List(t.Context()); err != nil || len(list) != 0 {

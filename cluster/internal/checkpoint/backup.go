@@ -49,7 +49,8 @@ func (cm *Manager) ProveBackup(ctx context.Context, made fsm.Backup) (backup.Pro
 func (cm *Manager) waitForCheckpoint(ctx context.Context, seq uint64) (fsm.Checkpoint, error) {
 	ctx, cancel := context.WithTimeout(ctx, backupTimeout)
 	defer cancel()
-	for want := cm.requestedSize.Load(); want <= seq && !cm.requestedSize.CompareAndSwap(want, seq+1); want = cm.requestedSize.Load() {
+	for want := cm.requestedSize.Load(); want <= seq &&
+		!cm.requestedSize.CompareAndSwap(want, seq+1); want = cm.requestedSize.Load() {
 	}
 	for {
 		changed := cm.store.Changed()
@@ -133,7 +134,8 @@ func signaturesOf(store *fsm.Store, cp fsm.Checkpoint, before uint64) []backup.S
 	var out []backup.Signature
 	for _, s := range cp.Signatures {
 		for _, signer := range who {
-			if signer.ID == s.Node && replica.VerifySignature(fsm.Member{ID: s.Node, Key: signer.Key}, text, s.Signature) == nil {
+			if signer.ID == s.Node &&
+				replica.VerifySignature(fsm.Member{ID: s.Node, Key: signer.Key}, text, s.Signature) == nil {
 				out = append(out, backup.Signature{Node: s.Node, Key: keyHint(signer.Key), Signature: s.Signature})
 				break
 			}

@@ -1,6 +1,7 @@
-// Package checkpoint makes the audit log tamper-evident. The leader collects the members' signatures
-// over the root of the log's Merkle tree, and each member signs only checkpoints that extend the last
-// one it signed. The package also builds the proofs that link a backup to a checkpoint.
+// Package checkpoint makes the audit log tamper-evident. The leader collects the members'
+// signatures over the root of the log's Merkle tree, and each member signs only checkpoints that
+// extend the last one it signed. The package also builds the proofs that link a backup to a
+// checkpoint.
 package checkpoint
 
 import (
@@ -96,7 +97,8 @@ func (cm *Manager) Sign(ctx context.Context, cp fsm.Checkpoint) ([]byte, error) 
 		return nil, err
 	}
 	if !bytes.Equal(root[:], cp.Root) {
-		return nil, fmt.Errorf("%w: this node's audit log has another hash at record %d", replica.ErrCheckpoint, cp.Size)
+		return nil, fmt.Errorf("%w: this node's audit log has another hash at record %d", replica.ErrCheckpoint,
+			cp.Size)
 	}
 	cm.mu.Lock()
 	defer cm.mu.Unlock()
@@ -153,7 +155,8 @@ func (cm *Manager) checkHeadRollback(cl fsm.Cluster, last head) error {
 // checkConsistency returns an error unless a checkpoint extends the last one that this node signed.
 func (cm *Manager) checkConsistency(last head, cp fsm.Checkpoint) error {
 	if last.Origin != cp.Origin {
-		return fmt.Errorf("%w: this node has signed checkpoints of another log before, %q", replica.ErrCheckpoint, last.Origin)
+		return fmt.Errorf("%w: this node has signed checkpoints of another log before, %q",
+			replica.ErrCheckpoint, last.Origin)
 	}
 	if cp.Size < last.Size {
 		return fmt.Errorf("%w: it has %d records, this node has signed %d", replica.ErrCheckpoint, cp.Size, last.Size)
@@ -167,13 +170,16 @@ func (cm *Manager) checkConsistency(last head, cp fsm.Checkpoint) error {
 	proof, err := cm.store.ProveTree(last.Size, cp.Size)
 	if errors.Is(err, fsm.ErrPruned) {
 		return fmt.Errorf("%w: this node last signed %d records, and they were pruned since, so it can't check that the log continues them; "+
-			"remove this node from the cluster and join it with an empty data directory", replica.ErrCheckpoint, last.Size)
+			"remove this node from the cluster and join it with an empty data directory", replica.ErrCheckpoint,
+			last.Size)
 	}
 	if err != nil {
 		return err
 	}
-	if err := tlog.CheckTree(proof, int64(cp.Size), tlog.Hash(cp.Root), int64(last.Size), tlog.Hash(last.Root)); err != nil {
-		return fmt.Errorf("%w: it does not continue the last checkpoint that this node signed: %w", replica.ErrCheckpoint, err)
+	if err := tlog.CheckTree(proof, int64(cp.Size), tlog.Hash(cp.Root), int64(last.Size),
+		tlog.Hash(last.Root)); err != nil {
+		return fmt.Errorf("%w: it does not continue the last checkpoint that this node signed: %w",
+			replica.ErrCheckpoint, err)
 	}
 	return nil
 }
@@ -214,7 +220,8 @@ func (cm *Manager) RunLeaderTask(ctx context.Context, t *replica.Term) {
 		}
 		signers := cm.store.SignersAt(size)
 		asked := cm.requestedSize.Load()
-		due := !ok || latest.Size < asked && size >= asked || time.Since(last) >= cm.cfg.CheckpointEvery || !sameSigners(latest, signers) && time.Since(last) >= time.Second
+		due := !ok || latest.Size < asked && size >= asked || time.Since(last) >= cm.cfg.CheckpointEvery ||
+			!sameSigners(latest, signers) && time.Since(last) >= time.Second
 		if !due {
 			return nil
 		}
@@ -253,7 +260,9 @@ func sameSigner(a fsm.Signer) func(fsm.Signer) bool {
 // and the current ones (now). A majority of each must sign. If most of before have been removed, a
 // majority of now is enough: offline verification cannot cross that gap, but the log keeps being
 // signed.
-func (cm *Manager) CollectSignatures(ctx context.Context, cp fsm.Checkpoint, before, now []fsm.Signer) ([]fsm.Signature, error) {
+func (cm *Manager) CollectSignatures(
+	ctx context.Context, cp fsm.Checkpoint, before, now []fsm.Signer,
+) ([]fsm.Signature, error) {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
 	text := cp.NoteText()
@@ -296,7 +305,8 @@ func (cm *Manager) CollectSignatures(ctx context.Context, cp fsm.Checkpoint, bef
 		}
 	}
 	if ofNow*2 <= len(now) {
-		return nil, fmt.Errorf("checkpoint of %d records: only %d of %d members signed: %w", cp.Size, ofNow, len(now), errors.Join(errs...))
+		return nil, fmt.Errorf("checkpoint of %d records: only %d of %d members signed: %w", cp.Size, ofNow, len(now),
+			errors.Join(errs...))
 	}
 	if ofBefore*2 <= len(before) {
 		if left*2 > len(before) {

@@ -97,7 +97,8 @@ func (mon *Monitor) Read(ctx context.Context, state []byte) (fsm.ClockReading, e
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return fsm.ClockReading{}, fmt.Errorf("this node is at another cluster time than the leader asks for: %w", ctx.Err())
+			return fsm.ClockReading{}, fmt.Errorf("this node is at another cluster time than the leader asks for: %w",
+				ctx.Err())
 		}
 	}
 	cl, ok := mon.store.Cluster()
@@ -383,7 +384,8 @@ func (t *Task) Run(ctx context.Context) {
 				return
 			}
 		}
-		if t.monitor.replica.Initialized() && t.monitor.cfg.Clock().UnixMilli()-t.monitor.store.Time() >= tickInterval.Milliseconds() {
+		if t.monitor.replica.Initialized() &&
+			t.monitor.cfg.Clock().UnixMilli()-t.monitor.store.Time() >= tickInterval.Milliseconds() {
 			if t.tick(ctx) != nil {
 				return
 			}

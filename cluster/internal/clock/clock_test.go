@@ -7,8 +7,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// The leader's clock is confirmed only when a majority of all voters shows the same time. In no order of the answers can a
-// minority of wrong clocks confirm it.
+// The leader's clock is confirmed only when a majority of all voters shows the same time. In no
+// order of the answers can a minority of wrong clocks confirm it.
 func TestMajorityOfClocks(t *testing.T) {
 	const hour = 3_600_000
 	for _, c := range []struct {
@@ -37,7 +37,8 @@ func TestMajorityOfClocks(t *testing.T) {
 			got.offsets[id] = o
 		}
 		if got.Confirmed() != c.fine || got.confirmedVoter() != c.right {
-			t.Errorf("%d voters, offsets %v: confirmed %t, right is %q", c.voters, c.offsets, got.Confirmed(), got.confirmedVoter())
+			t.Errorf("%d voters, offsets %v: confirmed %t, right is %q", c.voters, c.offsets, got.Confirmed(),
+				got.confirmedVoter())
 		}
 	}
 }

@@ -47,4 +47,5 @@ func (km *Manager) BackupMAC(cl fsm.Cluster, digest []byte) (mac []byte, err err
 }
 
 // ErrRootKeyRotated means that a backup failed because the root key was rotated while it ran.
-var ErrRootKeyRotated = errors.New("the root key or the operators' shares were rotated during the backup: repeat the backup")
+var ErrRootKeyRotated = errors.New(
+	"the root key or the operators' shares were rotated during the backup: repeat the backup")

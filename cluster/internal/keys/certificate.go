@@ -79,7 +79,8 @@ func NewCA(ring *keyring.Keyring, generation uint32, cluster [16]byte, name stri
 		SerialNumber: number,
 		Subject:      pkix.Name{CommonName: name + " CA", SerialNumber: fmt.Sprintf("%x", cluster)},
 		NotBefore:    now.Add(-backdate), NotAfter: now.Add(caValidity),
-		KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign, BasicConstraintsValid: true, IsCA: true, MaxPathLenZero: true,
+		KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign, BasicConstraintsValid: true, IsCA: true,
+		MaxPathLenZero: true,
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
@@ -153,7 +154,9 @@ var ErrCSR = errors.New("not a usable certificate request")
 // IssueClientCertificate issues a certificate for a PKCS#10 request in PEM or DER. It uses only the
 // request's public key, and returns ErrCSR if the request is invalid. The certificate is not
 // accepted until the caller has authorized and committed the returned record.
-func (km *Manager) IssueClientCertificate(principal string, request []byte, ttl time.Duration) ([]byte, fsm.Certificate, error) {
+func (km *Manager) IssueClientCertificate(
+	principal string, request []byte, ttl time.Duration,
+) ([]byte, fsm.Certificate, error) {
 	der := request
 	if block, _ := pem.Decode(request); block != nil {
 		der = block.Bytes
@@ -182,7 +185,9 @@ func (km *Manager) IssueClientCertificate(principal string, request []byte, ttl 
 		return nil, fsm.Certificate{}, err
 	}
 	key := sha256.Sum256(public)
-	body := fsm.Certificate{Principal: principal, Key: key[:], Serial: template.SerialNumber.Text(16), Expires: now.Add(ttl).UnixMilli()}
+	body := fsm.Certificate{
+		Principal: principal, Key: key[:], Serial: template.SerialNumber.Text(16), Expires: now.Add(ttl).UnixMilli(),
+	}
 	if body.MAC, err = km.ComputeMAC(body); err != nil {
 		return nil, fsm.Certificate{}, err
 	}
@@ -201,7 +206,9 @@ func (km *Manager) IssueNodeCertificates(m fsm.Member, serving []byte) ([]byte, 
 
 // SignNodeCertificates returns two PEM certificates: for a member's serving key (PKIX), and for its
 // identity key. The second lets operators unseal a node that has lost its serving key file.
-func SignNodeCertificates(ring *keyring.Keyring, ca []byte, m fsm.Member, serving []byte, names []string, now time.Time) (list []byte, _ error) {
+func SignNodeCertificates(
+	ring *keyring.Keyring, ca []byte, m fsm.Member, serving []byte, names []string, now time.Time,
+) (list []byte, _ error) {
 	for _, key := range [][]byte{serving, m.Key} {
 		public, err := x509.ParsePKIXPublicKey(key)
 		if err != nil {
@@ -245,7 +252,8 @@ func IsClientName(s string) bool {
 func CertificateHasNames(m fsm.Member, names []string) bool {
 	cert, err := ParseCertificate(m.ClientCert)
 	want := nodeTemplate(m, names, time.Time{})
-	return err == nil && slices.Equal(cert.DNSNames, want.DNSNames) && slices.EqualFunc(cert.IPAddresses, want.IPAddresses, net.IP.Equal)
+	return err == nil && slices.Equal(cert.DNSNames, want.DNSNames) &&
+		slices.EqualFunc(cert.IPAddresses, want.IPAddresses, net.IP.Equal)
 }
 
 // nodeNames returns the names in every certificate of a node: the cluster's name and the node's ID,

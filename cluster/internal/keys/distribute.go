@@ -57,7 +57,8 @@ func (km *Manager) sendRootKey(ctx context.Context, m fsm.Member, cl fsm.Cluster
 	if err != nil {
 		return err
 	}
-	// The member may have been quarantined or removed, or the cluster sealed, since the checks above.
+	// The member may have been quarantined or removed, or the cluster sealed, since the checks
+	// above.
 	if now, ok := km.store.Member(m.ID); !ok || !replica.IsTrusted(now) || !bytes.Equal(now.Key, m.Key) {
 		return fmt.Errorf("%s is not an approved member any more: %w", m.ID, replica.ErrNotAllowed)
 	} else if err := km.VerifyMember(now); err != nil {
@@ -68,13 +69,16 @@ func (km *Manager) sendRootKey(ctx context.Context, m fsm.Member, cl fsm.Cluster
 	}
 	var sealed []byte
 	err = km.withRoot(func(root keyring.Root, generation uint32) error {
-		sealed, err = keyring.SealRootTo(call.PublicKey, root, keyring.Context{Cluster: cl.ID, Generation: generation}, m.ID)
+		sealed, err = keyring.SealRootTo(call.PublicKey, root, keyring.Context{Cluster: cl.ID, Generation: generation},
+			m.ID)
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	if _, err := peer.TakeRoot(ctx, &peerpb.TakeRootRequest{CallKey: call.Id, Sealed: sealed, Index: index}); err != nil {
+	if _, err := peer.TakeRoot(ctx, &peerpb.TakeRootRequest{
+		CallKey: call.Id, Sealed: sealed, Index: index,
+	}); err != nil {
 		return replica.FromStatusError(err)
 	}
 	km.log.Info("sent the root key", "to", m.ID)
@@ -98,7 +102,9 @@ func (km *Manager) ReceiveRootKey(ctx context.Context, from fsm.Member, req *pee
 	if err != nil {
 		return err
 	}
-	root, err := keyring.OpenRoot(key, req.Sealed, keyring.Context{Cluster: cl.ID, Generation: cl.RootGeneration}, km.cfg.ID)
+	root, err := keyring.OpenRoot(key, req.Sealed, keyring.Context{
+		Cluster: cl.ID, Generation: cl.RootGeneration,
+	}, km.cfg.ID)
 	if err != nil {
 		return err
 	}

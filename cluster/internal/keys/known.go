@@ -40,7 +40,8 @@ func (k knownMember) equal(o knownMember) bool {
 	return k.ID == o.ID && bytes.Equal(k.Key, o.Key) && k.Approved == o.Approved && k.Quarantined == o.Quarantined
 }
 
-var errUnverifiedMember = fmt.Errorf("this node is sealed, and did not verify that member while it was unsealed: %w", replica.ErrNotAllowed)
+var errUnverifiedMember = fmt.Errorf("this node is sealed, and did not verify that member while it was unsealed: %w",
+	replica.ErrNotAllowed)
 
 // checkAllowed returns an error unless a sealed node may release its share of a deal to m.
 func (k *knownMembers) checkAllowed(ctx context.Context, cluster [16]byte, deal uint64, m fsm.Member) error {
@@ -97,7 +98,8 @@ func (km *Manager) saveVerifiedMembers(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if exists && len(file.Deals) == 0 && bytes.Equal(file.Cluster, cl.ID[:]) && slices.EqualFunc(file.Members, list, knownMember.equal) {
+	if exists && len(file.Deals) == 0 && bytes.Equal(file.Cluster, cl.ID[:]) &&
+		slices.EqualFunc(file.Members, list, knownMember.equal) {
 		return nil
 	}
 	return k.file.Store(ctx, knownFile{Cluster: cl.ID[:], Members: list})
@@ -125,7 +127,9 @@ func (km *Manager) verifiedMembers(cl fsm.Cluster) ([]knownMember, error) {
 // SyncVerifiedMembers saves the members with valid MACs, and logs a failure. The next membership
 // change and the next reshare retry it.
 func (km *Manager) SyncVerifiedMembers() {
-	if err := km.saveVerifiedMembers(km.replica.Ctx); err != nil && !errors.Is(err, replica.ErrSealed) && !errors.Is(err, replica.ErrNotInitialized) && km.replica.Ctx.Err() == nil {
-		km.log.Error("the verified members were not written: while sealed this node may refuse shares to new ones", "error", err)
+	if err := km.saveVerifiedMembers(km.replica.Ctx); err != nil && !errors.Is(err, replica.ErrSealed) &&
+		!errors.Is(err, replica.ErrNotInitialized) && km.replica.Ctx.Err() == nil {
+		km.log.Error("the verified members were not written: while sealed this node may refuse shares to new ones",
+			"error", err)
 	}
 }

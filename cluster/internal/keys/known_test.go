@@ -28,14 +28,17 @@ func TestKnownMembers(t *testing.T) {
 	check := func(what string, want bool, deal uint64, m fsm.Member) {
 		t.Helper()
 		for _, k := range []*knownMembers{k, open()} { // in memory, and after a restart
-			if err := k.checkAllowed(ctx, cl.ID, deal, m); (err == nil) != want || err != nil && !errors.Is(err, replica.ErrNotAllowed) {
+			if err := k.checkAllowed(ctx, cl.ID, deal, m); (err == nil) != want ||
+				err != nil && !errors.Is(err, replica.ErrNotAllowed) {
 				t.Errorf("%s: %v", what, err)
 			}
 		}
 	}
 	check("without a file", false, 7, n1)
 
-	list := []knownMember{{ID: "n1", Key: n1.Key, Approved: true}, {ID: "n2", Key: []byte("2")}, {ID: "n3", Key: []byte("3"), Approved: true, Quarantined: true}}
+	list := []knownMember{{ID: "n1", Key: n1.Key, Approved: true}, {ID: "n2", Key: []byte("2")}, {
+		ID: "n3", Key: []byte("3"), Approved: true, Quarantined: true,
+	}}
 	if err := k.storeDealerList(ctx, cl, 7, list); err != nil {
 		t.Fatal(err)
 	}

@@ -1,6 +1,6 @@
-// Package keys obtains, holds and rotates the cluster's keys. It unseals the node with Shamir shares
-// from other nodes or from operators, reshares the root key among the voters, and runs the cluster's
-// certificate authority. Unencrypted keys exist only in memory.
+// Package keys obtains, holds and rotates the cluster's keys. It unseals the node with Shamir
+// shares from other nodes or from operators, reshares the root key among the voters, and runs the
+// cluster's certificate authority. Unencrypted keys exist only in memory.
 package keys
 
 import (
@@ -145,11 +145,16 @@ func KeyLoader(store *fsm.Store) keyring.Loader {
 }
 
 func fromStoredKey(k fsm.WrappedKey) keyring.WrappedKey {
-	return keyring.WrappedKey{Purpose: k.Purpose, Generation: k.Generation, RootGeneration: k.RootGeneration, Ciphertext: k.Ciphertext}
+	return keyring.WrappedKey{
+		Purpose: k.Purpose, Generation: k.Generation, RootGeneration: k.RootGeneration, Ciphertext: k.Ciphertext,
+	}
 }
 
 func ToStoredKey(k keyring.WrappedKey, created int64) fsm.WrappedKey {
-	return fsm.WrappedKey{Purpose: k.Purpose, Generation: k.Generation, RootGeneration: k.RootGeneration, Ciphertext: k.Ciphertext, Created: created}
+	return fsm.WrappedKey{
+		Purpose: k.Purpose, Generation: k.Generation, RootGeneration: k.RootGeneration, Ciphertext: k.Ciphertext,
+		Created: created,
+	}
 }
 
 // errWrongRoot means that a key is not the cluster's root key.

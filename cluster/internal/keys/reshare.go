@@ -87,8 +87,9 @@ func (km *Manager) PlanReshare(cl fsm.Cluster, members []fsm.Member) (p ReshareP
 		p.holders = nil
 	}
 	deal, ok := km.store.Deal(cl.Deal)
-	p.Reshare = p.threshold > 0 && (cl.Deal == 0 || !ok || deal.Threshold != p.threshold || deal.RootGeneration != cl.RootGeneration ||
-		!slices.Equal(sorted(deal.Members), p.holders))
+	p.Reshare = p.threshold > 0 &&
+		(cl.Deal == 0 || !ok || deal.Threshold != p.threshold || deal.RootGeneration != cl.RootGeneration ||
+			!slices.Equal(sorted(deal.Members), p.holders))
 	p.RotateRoot = km.rootRotationDue(cl, members, p.threshold)
 	return p
 }
@@ -181,7 +182,9 @@ func (d *dealer) recordOutcome(err error) error {
 // a recovery. The root key rotation then waits for the deal that includes that member. After an
 // earlier rotation the member could not obtain the new key, and operators would have to unseal it.
 func promotionPending(members []fsm.Member, voters []string) bool {
-	return slices.ContainsFunc(members, func(m fsm.Member) bool { return replica.IsTrusted(m) && !m.NonVoter && !slices.Contains(voters, m.ID) })
+	return slices.ContainsFunc(members, func(m fsm.Member) bool {
+		return replica.IsTrusted(m) && !m.NonVoter && !slices.Contains(voters, m.ID)
+	})
 }
 
 // findMissingShares returns the reachable holders that cannot read their share of the current deal.
@@ -255,7 +258,8 @@ func (d *dealer) reshare(ctx context.Context, cl fsm.Cluster, plan ResharePlan) 
 	provers, why := d.distributeShares(ctx, cl, number, deal, ids, list)
 	if need := ProofsNeeded(len(ids), plan.threshold); len(provers) < need {
 		_, abort := d.term.Propose(ctx, &fsm.DealAbort{Number: number})
-		return fmt.Errorf("deal %d: %d of %d shares proven, %d needed: %w", number, len(provers), len(ids), need, errors.Join(why, abort))
+		return fmt.Errorf("deal %d: %d of %d shares proven, %d needed: %w", number, len(provers), len(ids), need,
+			errors.Join(why, abort))
 	}
 	if renewal != nil {
 		if err := d.commitRoot(ctx, cl, renewal, number, provers); err != nil {
@@ -273,13 +277,17 @@ func (d *dealer) reshare(ctx context.Context, cl fsm.Cluster, plan ResharePlan) 
 // shares.
 func ProofsNeeded(n, threshold int) int { return max(n/2+1, min(n, threshold+1)) }
 
-func wrapRoot(cluster [16]byte, root keyring.Root, generation uint32, deal shares.DealID, nodeSecret secret.Bytes) ([]byte, error) {
+func wrapRoot(
+	cluster [16]byte, root keyring.Root, generation uint32, deal shares.DealID, nodeSecret secret.Bytes,
+) ([]byte, error) {
 	return keyring.WrapForNodes(nodeSecret, root, keyring.Context{Cluster: cluster, Generation: generation, Deal: deal})
 }
 
 // distributeShares sends each member its share, and returns those that proved they can read it, in
 // the order of ids.
-func (d *dealer) distributeShares(ctx context.Context, cl fsm.Cluster, number uint64, deal shares.Deal, ids []string, list []shares.Share) (provers []string, why error) {
+func (d *dealer) distributeShares(
+	ctx context.Context, cl fsm.Cluster, number uint64, deal shares.Deal, ids []string, list []shares.Share,
+) (provers []string, why error) {
 	ctx, cancel := context.WithTimeout(ctx, proofTimeout)
 	defer cancel()
 	errs := replica.MapConcurrently(ids, func(id string) error {
@@ -295,7 +303,9 @@ func (d *dealer) distributeShares(ctx context.Context, cl fsm.Cluster, number ui
 	return provers, why
 }
 
-func (d *dealer) sendShare(ctx context.Context, cl fsm.Cluster, number uint64, deal shares.Deal, id string, share shares.Share) error {
+func (d *dealer) sendShare(
+	ctx context.Context, cl fsm.Cluster, number uint64, deal shares.Deal, id string, share shares.Share,
+) error {
 	nonce := make([]byte, 32)
 	rand.Read(nonce)
 	if id == d.cfg.ID {
@@ -332,7 +342,9 @@ func (d *dealer) sendShare(ctx context.Context, cl fsm.Cluster, number uint64, d
 	if err != nil {
 		return err
 	}
-	reply, err := peer.StoreShare(ctx, &peerpb.StoreShareRequest{Deal: number, CallKey: call.Id, Sealed: sealed, Nonce: nonce})
+	reply, err := peer.StoreShare(ctx, &peerpb.StoreShareRequest{
+		Deal: number, CallKey: call.Id, Sealed: sealed, Nonce: nonce,
+	})
 	if err != nil {
 		return replica.FromStatusError(err)
 	}

@@ -51,7 +51,10 @@ type stuckPass struct {
 }
 
 func (km *Manager) RunRotationTask(ctx context.Context, t *replica.Term) {
-	r := rotator{Manager: km, term: t, cursor: make(map[string]string), idle: make(map[string]time.Time), stuck: make(map[string]stuckPass)}
+	r := rotator{
+		Manager: km, term: t, cursor: make(map[string]string), idle: make(map[string]time.Time),
+		stuck: make(map[string]stuckPass),
+	}
 	var looked time.Time
 	km.replica.Reconcile(ctx, func() error {
 		if km.Sealed() || !km.replica.Initialized() || !r.busy && time.Since(looked) < rotationCheckInterval {
@@ -76,7 +79,9 @@ func NextKeyRotation(k fsm.KeyRotation, after time.Time) (int64, error) {
 	if k.Every == 0 && k.Cron == "" {
 		return 0, nil
 	}
-	s, err := schedule.Parse(schedule.Spec{Every: time.Duration(k.Every) * time.Millisecond, Cron: k.Cron, Zone: k.Zone, Window: k.Window})
+	s, err := schedule.Parse(schedule.Spec{
+		Every: time.Duration(k.Every) * time.Millisecond, Cron: k.Cron, Zone: k.Zone, Window: k.Window,
+	})
 	if err != nil {
 		return 0, err
 	}
@@ -188,7 +193,8 @@ func (r *rotator) rotateVaultKey(ctx context.Context, v fsm.Vault, due int64) er
 		return err
 	}
 	_, err = r.term.Propose(ctx, &body, fsm.Audit{
-		Action: "vault.rotate-key", Resource: v.Name, Decision: fsm.Allowed, Detail: fmt.Sprintf("generation=%d", body.Key.Generation),
+		Action: "vault.rotate-key", Resource: v.Name, Decision: fsm.Allowed, Detail: fmt.Sprintf("generation=%d",
+			body.Key.Generation),
 	})
 	return err
 }
@@ -260,10 +266,13 @@ func (r *rotator) rewrapDataKeys(ctx context.Context, v fsm.Vault) error {
 		if err != nil {
 			// The data key keeps its generation, which is therefore not retired, so nothing is
 			// lost.
-			failed = fmt.Errorf("a data key of vault %s cannot be moved from generation %d: %w", v.Name, stale.Data.Generation, err)
+			failed = fmt.Errorf("a data key of vault %s cannot be moved from generation %d: %w", v.Name,
+				stale.Data.Generation, err)
 			continue
 		}
-		body.Items = append(body.Items, fsm.RewrappedKey{Path: stale.Path, Version: stale.Version, From: stale.Data.Generation, WrappedKey: moved.WrappedKey})
+		body.Items = append(body.Items, fsm.RewrappedKey{
+			Path: stale.Path, Version: stale.Version, From: stale.Data.Generation, WrappedKey: moved.WrappedKey,
+		})
 		if size += len(stale.Path) + len(moved.WrappedKey) + 16; size > rewrapBytes {
 			r.cursor[v.Name] = "" // the next pass takes the rest
 			break
@@ -288,7 +297,8 @@ func (r *rotator) rewrapDataKeys(ctx context.Context, v fsm.Vault) error {
 // next start or root key rotation.
 func (r *rotator) retireGeneration(ctx context.Context, k fsm.WrappedKey) error {
 	_, err := r.term.Propose(ctx, &fsm.KeyRetire{Purpose: k.Purpose, Generation: k.Generation}, fsm.Audit{
-		Action: "keys.retire", Resource: k.Purpose, Decision: fsm.Allowed, Detail: fmt.Sprintf("generation=%d", k.Generation),
+		Action: "keys.retire", Resource: k.Purpose, Decision: fsm.Allowed, Detail: fmt.Sprintf("generation=%d",
+			k.Generation),
 	})
 	if err != nil {
 		return fmt.Errorf("retire generation %d of %s: %w", k.Generation, k.Purpose, err)

@@ -107,19 +107,23 @@ func (r *rotator) commitOperators(ctx context.Context) error {
 	}
 	body := fsm.OperatorsCommit{Deal: next.Deal}
 	err = r.withRoot(func(root keyring.Root, generation uint32) error {
-		body.OperatorRoot, err = keyring.SealForOperators(next.Key, root, keyring.Context{Cluster: cl.ID, Generation: generation, Deal: deal.ID})
+		body.OperatorRoot, err = keyring.SealForOperators(next.Key, root, keyring.Context{
+			Cluster: cl.ID, Generation: generation, Deal: deal.ID,
+		})
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	cl.OperatorDeal, cl.OperatorKey, cl.OperatorRoot, cl.OperatorRecipients = next.Deal, next.Key, body.OperatorRoot, next.Recipients
+	cl.OperatorDeal, cl.OperatorKey, cl.OperatorRoot, cl.OperatorRecipients = next.Deal, next.Key, body.OperatorRoot,
+		next.Recipients
 	if body.MAC, err = replica.ComputeMAC(ring, cl, cl); err != nil {
 		return err
 	}
 	_, err = r.term.ProposeOn(ctx, []fsm.Read{{Object: fsm.ObjCluster, Index: index}}, &body, fsm.Audit{
 		Action: "operators.commit", Resource: "cluster", Decision: fsm.Allowed,
-		Detail: fmt.Sprintf("operators=%d threshold=%d confirmed=%d", len(next.Recipients), next.Threshold, next.Confirmations()),
+		Detail: fmt.Sprintf("operators=%d threshold=%d confirmed=%d", len(next.Recipients), next.Threshold,
+			next.Confirmations()),
 	})
 	if err != nil {
 		return fmt.Errorf("activate the new operator shares: %w", err)

@@ -86,7 +86,9 @@ func (d *dealer) rotateRootWithoutShares(ctx context.Context, cl fsm.Cluster) er
 // The keys for MACs, fingerprints, passwords and the CA, and the audit key pair, keep their
 // generation. Replacing them would mean rewriting every record that they protect. To read them from
 // an old log, an attacker needs the old root key, and so a quorum of the old HSMs.
-func (d *dealer) commitRoot(ctx context.Context, cl fsm.Cluster, r *rootRotation, number uint64, provers []string) error {
+func (d *dealer) commitRoot(
+	ctx context.Context, cl fsm.Cluster, r *rootRotation, number uint64, provers []string,
+) error {
 	ring, err := d.Keyring()
 	if err != nil {
 		return err
@@ -105,7 +107,9 @@ func (d *dealer) commitRoot(ctx context.Context, cl fsm.Cluster, r *rootRotation
 	}
 	id := r.root.ID()
 	body.RootID = id[:]
-	if body.OperatorRoot, err = keyring.SealForOperators(cl.OperatorKey, r.root, keyring.Context{Cluster: cl.ID, Generation: r.generation, Deal: deal.ID}); err != nil {
+	if body.OperatorRoot, err = keyring.SealForOperators(cl.OperatorKey, r.root, keyring.Context{
+		Cluster: cl.ID, Generation: r.generation, Deal: deal.ID,
+	}); err != nil {
 		return err
 	}
 	next.RootGeneration, next.RootID, next.OperatorRoot = body.RootGeneration, body.RootID, body.OperatorRoot
@@ -117,7 +121,8 @@ func (d *dealer) commitRoot(ctx context.Context, cl fsm.Cluster, r *rootRotation
 	defer d.next.set(keyring.Root{})
 	reads := []fsm.Read{{Object: fsm.ObjCluster, Index: d.store.Index(fsm.ObjCluster)}}
 	_, err = d.term.ProposeOn(ctx, reads, &body, fsm.Audit{
-		Action: "root.rotate", Resource: "cluster", Decision: fsm.Allowed, Detail: fmt.Sprintf("generation=%d epoch=%d", r.generation, number),
+		Action: "root.rotate", Resource: "cluster", Decision: fsm.Allowed, Detail: fmt.Sprintf("generation=%d epoch=%d",
+			r.generation, number),
 	})
 	if err != nil {
 		return err
@@ -129,7 +134,9 @@ func (d *dealer) commitRoot(ctx context.Context, cl fsm.Cluster, r *rootRotation
 
 // rewrap wraps every key under a new root key, and adds new generations of the keys that rotate
 // with it. The result is in storage order.
-func (d *dealer) rewrap(ring *keyring.Keyring, cl fsm.Cluster, r *rootRotation) (keys []fsm.WrappedKey, auditGeneration uint32, err error) {
+func (d *dealer) rewrap(
+	ring *keyring.Keyring, cl fsm.Cluster, r *rootRotation,
+) (keys []fsm.WrappedKey, auditGeneration uint32, err error) {
 	ofVault := func(purpose string) bool { return strings.HasPrefix(purpose, keyring.Vault("")) }
 	newest := newestGenerations(d.store.Keys())
 	renewed := func(purpose string) bool {

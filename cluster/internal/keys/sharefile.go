@@ -24,9 +24,10 @@ import (
 //
 //	DataDir/shares/<deal number>   format(1) deal(8) share wrapped by HSM key share-<deal in hex>
 //
-// A file is written under a temporary name, synced and renamed, and the folder is synced. Then the file is read back and
-// unwrapped. A crash leaves a whole file or none, and perhaps an HSM key without a file, which sweep destroys. To destroy a
-// share, its HSM key goes first: without the key the file opens nothing.
+// A file is written under a temporary name, synced and renamed, and the folder is synced. Then the
+// file is read back and unwrapped. A crash leaves a whole file or none, and perhaps an HSM key
+// without a file, which sweep destroys. To destroy a share, its HSM key goes first: without the key
+// the file opens nothing.
 type ShareFiles struct {
 	dir  string
 	seal seal.Seal
@@ -67,7 +68,8 @@ func openShareFiles(dir string, s seal.Seal, node string) (*ShareFiles, error) {
 	return f, nil
 }
 
-// sweep destroys HSM keys of deals that have no file and are not in keep. Aborted deals and lost files leave such keys.
+// sweep destroys HSM keys of deals that have no file and are not in keep. Aborted deals and lost
+// files leave such keys.
 func (f *ShareFiles) sweep(ctx context.Context, keep []shares.DealID) (destroyed []seal.Handle, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -119,12 +121,15 @@ func (f *ShareFiles) canOpen(ctx context.Context, number uint64, deal shares.Dea
 	}
 	share, err := f.get(ctx, number, deal)
 	share.Wipe()
-	lost := errors.Is(err, fs.ErrNotExist) || errors.Is(err, errShareFile) || errors.Is(err, seal.ErrNoKey) || errors.Is(err, seal.ErrAuth)
+	lost := errors.Is(err, fs.ErrNotExist) || errors.Is(err, errShareFile) || errors.Is(err, seal.ErrNoKey) ||
+		errors.Is(err, seal.ErrAuth)
 	if err != nil && !lost {
 		return true
 	}
 	f.probes[number] = shareProbe{at: time.Now(), modified: info.ModTime(), readable: !lost}
-	maps.DeleteFunc(f.probes, func(other uint64, s shareProbe) bool { return other != number && time.Since(s.at) > probeTTL })
+	maps.DeleteFunc(f.probes, func(other uint64, s shareProbe) bool {
+		return other != number && time.Since(s.at) > probeTTL
+	})
 	return !lost
 }
 
@@ -162,7 +167,9 @@ func (f *ShareFiles) read(number uint64) (deal shares.DealID, wrapped []byte, er
 
 // Put stores a share, reads it back from disk through the HSM, and returns that copy. Proofs are
 // computed from the copy.
-func (f *ShareFiles) Put(ctx context.Context, number uint64, deal shares.Deal, share shares.Share) (shares.Share, error) {
+func (f *ShareFiles) Put(
+	ctx context.Context, number uint64, deal shares.Deal, share shares.Share,
+) (shares.Share, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	plain, err := share.MarshalBinary()
@@ -192,15 +199,17 @@ func (f *ShareFiles) Put(ctx context.Context, number uint64, deal shares.Deal, s
 	return back, nil
 }
 
-// get returns this node's share of a deal, checked against the deal's commitments. The error is fs.ErrNotExist if this node has
-// none.
+// get returns this node's share of a deal, checked against the deal's commitments. The error is
+// fs.ErrNotExist if this node has none.
 func (f *ShareFiles) get(ctx context.Context, number uint64, deal shares.Deal) (shares.Share, error) {
 	id, wrapped, err := f.read(number)
 	if err != nil {
 		return shares.Share{}, err
 	}
 	if id != deal.ID {
-		return shares.Share{}, fmt.Errorf("the share file of deal %d belongs to another set of shares (%s instead of %s): %w", number, hex.EncodeToString(id[:]), deal.ID, errShareFile)
+		return shares.Share{},
+			fmt.Errorf("the share file of deal %d belongs to another set of shares (%s instead of %s): %w", number,
+				hex.EncodeToString(id[:]), deal.ID, errShareFile)
 	}
 	plain, err := f.seal.Unwrap(ctx, seal.ShareHandle(id), wrapped, shares.StorageAAD(deal.Cluster, id, f.node))
 	if err != nil {

@@ -117,8 +117,8 @@ func TestShareFile(t *testing.T) {
 	})
 }
 
-// A crash can leave a temporary file, an HSM key without a file, or a file without its key. The next start deletes the
-// temporary file, and the next sweep the key. Complete shares stay.
+// A crash can leave a temporary file, an HSM key without a file, or a file without its key. The
+// next start deletes the temporary file, and the next sweep the key. Complete shares stay.
 func TestShareFileCrashes(t *testing.T) {
 	s, dir := testSeal(t), t.TempDir()
 	files, err := openShareFiles(dir, s, "n1")

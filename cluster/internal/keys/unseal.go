@@ -141,14 +141,17 @@ func (km *Manager) unsealByQuorum(ctx context.Context) error {
 		return err
 	}
 	defer secret.Wipe()
-	root, err := keyring.OpenForNodes(secret, stored.Root, keyring.Context{Cluster: cl.ID, Generation: stored.RootGeneration, Deal: deal.ID})
+	root, err := keyring.OpenForNodes(secret, stored.Root, keyring.Context{
+		Cluster: cl.ID, Generation: stored.RootGeneration, Deal: deal.ID,
+	})
 	if err != nil {
 		return err
 	}
 	return km.unsealWith(ctx, root, cl, MethodQuorum)
 }
 
-// parseDeal reads the public part of a deal: its threshold, and the commitments that each share is checked against.
+// parseDeal reads the public part of a deal: its threshold, and the commitments that each share is
+// checked against.
 func parseDeal(stored fsm.Deal) (deal shares.Deal, err error) {
 	if err := deal.UnmarshalBinary(stored.Body); err != nil {
 		return deal, fmt.Errorf("deal %d: %w", stored.Number, err)
@@ -164,7 +167,9 @@ func WipeShares(list []shares.Share) {
 
 // collectShares requests and verifies need shares from the deal's members. Every released share is
 // audited, so it asks only need members at first, and one more for each failure.
-func (km *Manager) collectShares(ctx context.Context, stored fsm.Deal, deal shares.Deal, need int) ([]shares.Share, error) {
+func (km *Manager) collectShares(
+	ctx context.Context, stored fsm.Deal, deal shares.Deal, need int,
+) ([]shares.Share, error) {
 	var ask []string
 	for _, id := range stored.Members {
 		if _, member := km.store.Member(id); member && id != km.cfg.ID {
@@ -208,7 +213,9 @@ func (km *Manager) collectShares(ctx context.Context, stored fsm.Deal, deal shar
 }
 
 // RequestShare requests one member's share, encrypted to a key generated for this call.
-func (km *Manager) RequestShare(ctx context.Context, holder string, number uint64, deal shares.Deal) (share shares.Share, err error) {
+func (km *Manager) RequestShare(
+	ctx context.Context, holder string, number uint64, deal shares.Deal,
+) (share shares.Share, err error) {
 	defer func() {
 		if err != nil {
 			share.Wipe()
@@ -255,7 +262,9 @@ func (km *Manager) unsealWith(ctx context.Context, root keyring.Root, cl fsm.Clu
 
 // activateKeys installs the keys once this node has applied its unseal record. It returns
 // replica.ErrSealed if the cluster was sealed or its root key rotated in the meantime.
-func (km *Manager) activateKeys(ctx context.Context, ring *keyring.Keyring, root keyring.Root, cl fsm.Cluster, index uint64) error {
+func (km *Manager) activateKeys(
+	ctx context.Context, ring *keyring.Keyring, root keyring.Root, cl fsm.Cluster, index uint64,
+) error {
 	if err := km.store.WaitApplied(ctx, index); err != nil {
 		ring.Close()
 		root.Wipe()
@@ -274,7 +283,9 @@ func (km *Manager) activateKeys(ctx context.Context, ring *keyring.Keyring, root
 // unsealedCommand returns the unseal record of a node. It includes the version of the cluster
 // record, so that it cannot undo a later `hizo cluster seal`.
 func unsealedCommand(by, node, method string, cl fsm.Cluster) fsm.Command {
-	return replica.NodeCommand(by, &fsm.Unsealed{Node: node, Method: method, Changed: cl.Changed}, UnsealAudit(node, method))
+	return replica.NodeCommand(by, &fsm.Unsealed{
+		Node: node, Method: method, Changed: cl.Changed,
+	}, UnsealAudit(node, method))
 }
 
 func UnsealAudit(node, method string) fsm.Audit {

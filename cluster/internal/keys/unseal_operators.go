@@ -16,7 +16,8 @@ import (
 // operatorShareTTL is how long entered shares stay in memory while the threshold is not reached.
 const operatorShareTTL = 15 * time.Minute
 
-// operatorShares are the shares that operators have entered at this node. They are in memory only, and never sent.
+// operatorShares are the shares that operators have entered at this node. They are in memory only,
+// and never sent.
 type operatorShares struct {
 	mu    sync.Mutex // guards all below; held while the last share unseals the node
 	deal  shares.DealID
@@ -110,7 +111,8 @@ func (km *Manager) SubmitShare(ctx context.Context, text string) (UnsealProgress
 		return UnsealProgress{}, replica.ErrNotInitialized
 	}
 	if m, _ := km.store.Member(km.cfg.ID); !replica.IsTrusted(m) {
-		return UnsealProgress{}, fmt.Errorf("this node is not approved, or is quarantined: enter shares at another node: %w", replica.ErrNotAllowed)
+		return UnsealProgress{}, fmt.Errorf(
+			"this node is not approved, or is quarantined: enter shares at another node: %w", replica.ErrNotAllowed)
 	}
 	deal, share, err := operatorShare(cl, text)
 	if err != nil {
@@ -156,7 +158,9 @@ func (km *Manager) unsealByOperators(ctx context.Context, cl fsm.Cluster, deal s
 		return err
 	}
 	defer seed.Wipe()
-	root, err := keyring.OpenForOperators(seed, cl.OperatorRoot, keyring.Context{Cluster: cl.ID, Generation: cl.RootGeneration, Deal: deal.ID})
+	root, err := keyring.OpenForOperators(seed, cl.OperatorRoot, keyring.Context{
+		Cluster: cl.ID, Generation: cl.RootGeneration, Deal: deal.ID,
+	})
 	if err != nil {
 		return err
 	}

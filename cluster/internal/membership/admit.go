@@ -81,7 +81,8 @@ func (s *JoinServer) Join(ctx context.Context, req *peerpb.JoinRequest) (*peerpb
 		return reply, nil
 	}
 	if refused, ok := errors.AsType[*joinRejectedError](err); ok && s.records.Allow(from, "").OK {
-		if lost := s.auditRejections(ctx, "node/"+req.Node, refused.why+" key="+shortHex(caller.Key[:]), 1, []string{limit.Network(from).String()}); lost != nil {
+		if lost := s.auditRejections(ctx, "node/"+req.Node, refused.why+" key="+shortHex(caller.Key[:]), 1,
+			[]string{limit.Network(from).String()}); lost != nil {
 			return nil, lost
 		}
 	}
@@ -89,14 +90,17 @@ func (s *JoinServer) Join(ctx context.Context, req *peerpb.JoinRequest) (*peerpb
 		s.malformed.Add(from)
 	}
 	if s.logLimiter.Allow() {
-		s.manager.log.Warn("refused a join", "node", req.Node[:min(len(req.Node), 64)], "key", shortHex(caller.Key[:]), "from", from, "error", err)
+		s.manager.log.Warn("refused a join", "node", req.Node[:min(len(req.Node), 64)], "key", shortHex(caller.Key[:]),
+			"from", from, "error", err)
 	}
 	return nil, err
 }
 
 // auditRejections commits one audit record for count rejected attempts. The source networks are
 // encrypted, so only Auditors can see them.
-func (s *JoinServer) auditRejections(ctx context.Context, resource, detail string, count uint32, sources []string) error {
+func (s *JoinServer) auditRejections(
+	ctx context.Context, resource, detail string, count uint32, sources []string,
+) error {
 	cl, ok := s.manager.store.Cluster()
 	if !ok {
 		return replica.ErrNotInitialized
@@ -110,7 +114,8 @@ func (s *JoinServer) auditRejections(ctx context.Context, resource, detail strin
 	const principal, action = "anonymous", "join"
 	audit := fsm.Audit{Action: action, Resource: resource, Decision: fsm.Failed, Detail: detail, Count: count}
 	bind := envelope.AuditBind(principal, action, resource)
-	body := envelope.AppendPrivatePart(nil, from, "", [16]byte{}, envelope.EncodeClaims(map[string]string{"sources": strings.Join(sources, " ")}))
+	body := envelope.AppendPrivatePart(nil, from, "", [16]byte{},
+		envelope.EncodeClaims(map[string]string{"sources": strings.Join(sources, " ")}))
 	ring, err := s.manager.keys.Keyring()
 	if err == nil {
 		audit.Generation = cl.AuditGeneration
@@ -143,7 +148,9 @@ func (s *JoinServer) RunSummaryLoop(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		for _, flood := range slices.Concat(s.attempts.Drain(), s.records.Drain(), []limit.Flood{s.malformed.Drain(), s.manager.cfg.Transport.Limited()}) {
+		for _, flood := range slices.Concat(s.attempts.Drain(), s.records.Drain(), []limit.Flood{
+			s.malformed.Drain(), s.manager.cfg.Transport.Limited(),
+		}) {
 			count += flood.Count
 			for _, from := range flood.Sources {
 				if !slices.Contains(sources, from) && len(sources) < 8 {
@@ -201,13 +208,15 @@ func (mm *Manager) admit(ctx context.Context, key [32]byte, req *peerpb.JoinRequ
 		return reject("this cluster requires a hardware seal")
 	}
 	if level := mm.store.Level(); req.Level < level {
-		return nil, fmt.Errorf("%w (it knows levels up to %d, the cluster is at %d)", replica.ErrTooOld, req.Level, level)
+		return nil, fmt.Errorf("%w (it knows levels up to %d, the cluster is at %d)", replica.ErrTooOld,
+			req.Level, level)
 	}
 	if m, ok := mm.store.Member(req.Node); ok && bytes.Equal(m.Key, req.PublicKey) && token.Used {
 		if slices.Contains(mm.replica.Voters(), req.Node) {
 			// Past quorums relied on this voter's log. Without the log it could help elect a leader
 			// that lacks acknowledged records.
-			return reject("this node was a voter and its data directory is gone: hizo cluster remove " + req.Node + " before it joins again")
+			return reject("this node was a voter and its data directory is gone: hizo cluster remove " + req.Node +
+				" before it joins again")
 		}
 		// A retry: the first response was lost, or the leader could not reach the node at the
 		// address it gave.
@@ -218,7 +227,8 @@ func (mm *Manager) admit(ctx context.Context, key [32]byte, req *peerpb.JoinRequ
 		return mm.joinReply(cl), nil
 	}
 	if m, ok := mm.store.Member(req.Node); ok {
-		return reject("a member has this name, with " + describeKey(m, req.PublicKey) + " key: if its disk is gone, hizo cluster remove " + req.Node + " and make a new token")
+		return reject("a member has this name, with " + describeKey(m, req.PublicKey) +
+			" key: if its disk is gone, hizo cluster remove " + req.Node + " and make a new token")
 	}
 	// Apply checks these too, but would add an audit record for every attempt.
 	if token.Used {
@@ -227,7 +237,10 @@ func (mm *Manager) admit(ctx context.Context, key [32]byte, req *peerpb.JoinRequ
 	if token.Expires <= mm.store.Time() {
 		return reject("token has expired")
 	}
-	member := fsm.Member{ID: req.Node, PeerAddr: req.PeerAddr, ClientAddr: req.ClientAddr, Key: req.PublicKey, SealKind: req.SealKind, NonVoter: token.NonVoter, Level: req.Level}
+	member := fsm.Member{
+		ID: req.Node, PeerAddr: req.PeerAddr, ClientAddr: req.ClientAddr, Key: req.PublicKey, SealKind: req.SealKind,
+		NonVoter: token.NonVoter, Level: req.Level,
+	}
 	if member.MAC, err = replica.ComputeMAC(ring, cl, member); err != nil {
 		return nil, err
 	}

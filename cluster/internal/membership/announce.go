@@ -27,7 +27,8 @@ func (mm *Manager) RunAnnounceLoop() {
 			continue
 		}
 		ctx, cancel := context.WithTimeout(mm.replica.Ctx, 2*time.Second)
-		if m.PeerAddr != mm.cfg.AdvertisePeer || m.ClientAddr != mm.cfg.AdvertiseClient || m.Level != mm.store.HighestLevel() {
+		if m.PeerAddr != mm.cfg.AdvertisePeer || m.ClientAddr != mm.cfg.AdvertiseClient ||
+			m.Level != mm.store.HighestLevel() {
 			mm.announce(ctx, m)
 		}
 		if replica.IsTrusted(m) && mm.mayVote(m) { // other members would reject the streams
@@ -40,7 +41,9 @@ func (mm *Manager) RunAnnounceLoop() {
 
 // announcement returns this node's addresses and feature level.
 func (mm *Manager) announcement() *peerpb.AnnounceRequest {
-	return &peerpb.AnnounceRequest{PeerAddr: mm.cfg.AdvertisePeer, ClientAddr: mm.cfg.AdvertiseClient, Level: mm.store.HighestLevel()}
+	return &peerpb.AnnounceRequest{
+		PeerAddr: mm.cfg.AdvertisePeer, ClientAddr: mm.cfg.AdvertiseClient, Level: mm.store.HighestLevel(),
+	}
 }
 
 func (mm *Manager) announce(ctx context.Context, m fsm.Member) {

@@ -21,7 +21,8 @@ func (mm *Manager) ApproveBody(id string, key []byte) (fsm.MemberApprove, error)
 		return fsm.MemberApprove{}, err
 	}
 	if !bytes.Equal(m.Key, key) {
-		return fsm.MemberApprove{}, fmt.Errorf("%s has another key than the one approved: %w", id, replica.ErrNotAllowed)
+		return fsm.MemberApprove{}, fmt.Errorf("%s has another key than the one approved: %w", id,
+			replica.ErrNotAllowed)
 	}
 	m.Approved = true
 	mac, err := mm.keys.ComputeMAC(m)
@@ -70,7 +71,8 @@ func (mm *Manager) verifiedMember(id string) (fsm.Member, error) {
 	}
 	err := mm.keys.VerifyMember(m)
 	if err != nil {
-		mm.log.Error("a member's record was changed outside the cluster: hizo cluster remove it, and let it join again", "member", id, "error", err)
+		mm.log.Error("a member's record was changed outside the cluster: hizo cluster remove it, and let it join again",
+			"member", id, "error", err)
 	}
 	return m, err
 }

@@ -12,7 +12,8 @@ import (
 func peersOf(members []fsm.Member, votes func(fsm.Member) bool) []replica.Peer {
 	peers := make([]replica.Peer, len(members))
 	for i, m := range members {
-		peers[i] = replica.Peer{ID: m.ID, Addr: m.PeerAddr, Key: sha256.Sum256(m.Key), Raft: replica.IsTrusted(m) && votes(m), Clients: replica.IsTrusted(m)}
+		peers[i] = replica.Peer{ID: m.ID, Addr: m.PeerAddr, Key: sha256.Sum256(m.Key), Raft: replica.IsTrusted(m) &&
+			votes(m), Clients: replica.IsTrusted(m)}
 	}
 	return peers
 }

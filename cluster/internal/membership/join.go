@@ -174,9 +174,10 @@ func (mm *Manager) joinViaMembers(ctx context.Context, token JoinToken) (*seedFi
 func (mm *Manager) callJoin(ctx context.Context, to replica.Peer, req *peerpb.JoinRequest) (*peerpb.JoinReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	conn, err := grpc.NewClient("passthrough:///join", replica.DialOptions(mm.cfg.Transport, func(ctx context.Context, _ string) (net.Conn, error) {
-		return mm.cfg.Transport.DialJoin(ctx, to.Addr, to.Key)
-	})...)
+	conn, err := grpc.NewClient("passthrough:///join",
+		replica.DialOptions(mm.cfg.Transport, func(ctx context.Context, _ string) (net.Conn, error) {
+			return mm.cfg.Transport.DialJoin(ctx, to.Addr, to.Key)
+		})...)
 	if err != nil {
 		return nil, err
 	}

@@ -20,7 +20,8 @@ type lagSample struct {
 	index uint64 // Raft index that the leader had applied
 }
 
-// Record adds a sample: the index that the leader had applied at a time, and the index that the node has applied now.
+// Record adds a sample: the index that the leader had applied at a time, and the index that the
+// node has applied now.
 func (l *Lag) Record(at time.Time, leader, applied uint64) {
 	l.dropReached(applied)
 	switch {

@@ -35,8 +35,8 @@ type Manager struct {
 	refreshing sync.Mutex // serializes RefreshDirectory
 }
 
-// NewManager returns the membership manager of a replica, and fills the configured Directory. leader
-// is the local node, through which the manager proposes records.
+// NewManager returns the membership manager of a replica, and fills the configured Directory.
+// leader is the local node, through which the manager proposes records.
 func NewManager(r *replica.Replica, km *keys.Manager, leader replica.Leader) (*Manager, error) {
 	m := &Manager{
 		replica: r, cfg: r.Config, log: r.Log, store: r.Store, peers: r.Peers, keys: km, leader: leader,

@@ -52,7 +52,8 @@ func (mm *Manager) renewCertificate(ctx context.Context, t *replica.Term, m fsm.
 	} else if offer, ok := mm.offeredKeys.LoadAndDelete(string(m.Key)); ok {
 		serving = offer.([]byte)
 	}
-	due := len(serving) > 0 && len(serving) <= maxOfferedKey && (!keys.CertificateHasKey(m, serving) || !keys.CertificateHasNames(m, mm.cfg.ClientNames))
+	due := len(serving) > 0 && len(serving) <= maxOfferedKey &&
+		(!keys.CertificateHasKey(m, serving) || !keys.CertificateHasNames(m, mm.cfg.ClientNames))
 	if !replica.IsTrusted(m) || !due {
 		return nil // a certificate authenticates its holder as the whole cluster
 	}
@@ -159,7 +160,8 @@ func (mm *Manager) cleanUp(ctx context.Context, t *replica.Term, id string, e *V
 	}
 	_, err := t.ProposeOn(ctx, reads, nil, fsm.Audit{
 		Action: "cluster.clean-up", Resource: "node/" + id, Decision: fsm.Allowed,
-		Detail: fmt.Sprintf("unreachable for %v, limit %v", unreachable, time.Duration(e.Settings.CleanUpAfter)*time.Millisecond),
+		Detail: fmt.Sprintf("unreachable for %v, limit %v", unreachable,
+			time.Duration(e.Settings.CleanUpAfter)*time.Millisecond),
 	})
 	if err == nil {
 		_, err = t.ProposeOn(ctx, reads, &fsm.MemberRemove{ID: id},

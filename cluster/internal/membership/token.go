@@ -100,7 +100,9 @@ func joinHash(cluster [16]byte, secret []byte) []byte {
 // NewJoinToken creates a token for the node with this ID and key fingerprint, and the record that
 // activates it. The caller authorizes and proposes the record. With nonVoter, the node stays a
 // non-voter until it is promoted explicitly.
-func (mm *Manager) NewJoinToken(node string, fingerprint [32]byte, ttl time.Duration, nonVoter bool) (string, fsm.JoinTokenPut, error) {
+func (mm *Manager) NewJoinToken(
+	node string, fingerprint [32]byte, ttl time.Duration, nonVoter bool,
+) (string, fsm.JoinTokenPut, error) {
 	if !isNodeName(node) {
 		return "", fsm.JoinTokenPut{}, errNodeName
 	}

@@ -145,7 +145,10 @@ func (lt *LeadershipTransfer) Candidates(ctx context.Context) []Candidate {
 		if err != nil || status.DiskLow {
 			return Candidate{}
 		}
-		return Candidate{id, status.Sealed, status.Preferred && status.Applied+catchUpSlack >= lt.store.Position().Index, status.Applied}
+		return Candidate{
+			id, status.Sealed, status.Preferred && status.Applied+catchUpSlack >= lt.store.Position().Index,
+			status.Applied,
+		}
 	})
 	found = slices.DeleteFunc(found, func(c Candidate) bool { return c.ID == "" })
 	slices.SortFunc(found, func(a, b Candidate) int {
@@ -187,7 +190,8 @@ func (lt *LeadershipTransfer) waitUntilEligible(ctx context.Context, id string, 
 		case status.DiskLow:
 			err = fmt.Errorf("%w: the disk of %s is nearly full", ErrLeadershipTransfer, id)
 		case status.Applied+catchUpSlack < lt.store.Position().Index:
-			err = fmt.Errorf("%w: %s is %d entries behind: try again when it has caught up", ErrLeadershipTransfer, id, lt.store.Position().Index-status.Applied)
+			err = fmt.Errorf("%w: %s is %d entries behind: try again when it has caught up", ErrLeadershipTransfer, id,
+				lt.store.Position().Index-status.Applied)
 		default:
 			return nil
 		}
@@ -209,7 +213,8 @@ func (lt *LeadershipTransfer) drainAndTransfer(ctx context.Context, to string) e
 	if err := lt.replica.Proposer.Drain(draining); err != nil {
 		return fmt.Errorf("%w: the last entry was not committed in time: %v", ErrLeadershipTransfer, err)
 	}
-	if err := replica.AwaitFuture(lt.replica.Ctx, lt.replica.Raft.LeadershipTransferToServer(raft.ServerID(to), raft.ServerAddress(to))); err != nil {
+	if err := replica.AwaitFuture(lt.replica.Ctx, lt.replica.Raft.LeadershipTransferToServer(raft.ServerID(to),
+		raft.ServerAddress(to))); err != nil {
 		if lt.replica.Ctx.Err() != nil {
 			return replica.ErrShutdown
 		}
@@ -250,6 +255,7 @@ func (lt *LeadershipTransfer) waitForSuccessor(to string) error {
 func (lt *LeadershipTransfer) waitForRaftReady() {
 	ctx, cancel := context.WithTimeout(lt.replica.Ctx, raftReadyTimeout)
 	defer cancel()
-	for errors.Is(replica.AwaitFuture(ctx, lt.replica.Raft.Barrier(raftReadyTimeout)), raft.ErrLeadershipTransferInProgress) && replica.Pause(ctx, 10*time.Millisecond) {
+	for errors.Is(replica.AwaitFuture(ctx, lt.replica.Raft.Barrier(raftReadyTimeout)),
+		raft.ErrLeadershipTransferInProgress) && replica.Pause(ctx, 10*time.Millisecond) {
 	}
 }

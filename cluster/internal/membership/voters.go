@@ -99,7 +99,8 @@ func (p *VoterPlanner) NextChange() VoterChange {
 		}
 		// Reshare first, then demote. A voter without a share is harmless, but shares that do not
 		// match the voters may fail to unseal the cluster.
-		if rest := replica.Without(voters, m.ID); slices.Contains(p.deal.Members, m.ID) || !p.Settled || len(rest) == 0 || !p.enoughReachable(rest, replica.Quorum(len(rest))) {
+		if rest := replica.Without(voters, m.ID); slices.Contains(p.deal.Members, m.ID) || !p.Settled ||
+			len(rest) == 0 || !p.enoughReachable(rest, replica.Quorum(len(rest))) {
 			continue
 		}
 		if m.ID == p.Self {
@@ -111,7 +112,8 @@ func (p *VoterPlanner) NextChange() VoterChange {
 		if p.Servers[m.ID] == raft.Voter || !replica.IsTrusted(m) || m.NonVoter {
 			continue
 		}
-		if p.Health.StableFor(m.ID, p.stabilizationTime(len(voters)), p.Now) && p.enoughReachable(append(voters, m.ID), replica.Quorum(len(voters)+1)) {
+		if p.Health.StableFor(m.ID, p.stabilizationTime(len(voters)), p.Now) &&
+			p.enoughReachable(append(voters, m.ID), replica.Quorum(len(voters)+1)) {
 			return VoterChange{StepPromote, m.ID}
 		}
 	}
@@ -143,7 +145,8 @@ func (p *VoterPlanner) nextCleanUp(voters []string) VoterChange {
 			continue
 		}
 		rest := replica.Without(voters, m.ID)
-		if len(rest) < len(voters) && len(rest) < MinVotersAfterCleanUp || !p.enoughReachable(rest, replica.Quorum(len(voters))) {
+		if len(rest) < len(voters) && len(rest) < MinVotersAfterCleanUp ||
+			!p.enoughReachable(rest, replica.Quorum(len(voters))) {
 			continue
 		}
 		return VoterChange{StepCleanUp, m.ID}
@@ -195,7 +198,9 @@ func (mm *Manager) CheckQuorumWithout(ctx context.Context, id string, removed bo
 	}
 	e := &QuorumError{Needed: max(1, replica.Quorum(len(rest)))}
 	reachable := make(map[string]bool, len(asked))
-	for i, ok := range replica.MapConcurrently(asked, func(voter string) bool { return voter == mm.cfg.ID || mm.ping(ctx, voter) }) {
+	for i, ok := range replica.MapConcurrently(asked, func(voter string) bool {
+		return voter == mm.cfg.ID || mm.ping(ctx, voter)
+	}) {
 		reachable[asked[i]] = ok
 	}
 	for _, other := range rest {

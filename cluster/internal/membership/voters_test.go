@@ -34,7 +34,10 @@ type plannerFixture struct {
 }
 
 func (w plannerFixture) planner(now time.Time) *VoterPlanner {
-	e := &VoterPlanner{Self: "a", Servers: map[string]raft.ServerSuffrage{}, defaultWait: replica.DefaultStabilize, Now: now, Settled: !w.unsettled}
+	e := &VoterPlanner{
+		Self: "a", Servers: map[string]raft.ServerSuffrage{}, defaultWait: replica.DefaultStabilize, Now: now,
+		Settled: !w.unsettled,
+	}
 	if w.self != "" {
 		e.Self = w.self
 	}
@@ -86,41 +89,97 @@ func TestNextVoterChange(t *testing.T) {
 	}{
 		"nothing to do":           {plannerFixture{voters: "abc", holders: "abc"}, VoterChange{}},
 		"a removed server leaves": {plannerFixture{voters: "abc", gone: "d"}, VoterChange{StepRemoveServer, "d"}},
-		"before anything else":    {plannerFixture{voters: "abc", gone: "d", joined: "e"}, VoterChange{StepRemoveServer, "d"}},
-		"not by itself":           {plannerFixture{voters: "bc", gone: "a"}, VoterChange{StepTransferLeadership, "a"}},
-		"a joined node follows":   {plannerFixture{voters: "abc", joined: "d", waiting: "d"}, VoterChange{StepAddNonvoter, "d"}},
+		"before anything else": {
+			plannerFixture{voters: "abc", gone: "d", joined: "e"}, VoterChange{StepRemoveServer, "d"},
+		},
+		"not by itself": {plannerFixture{voters: "bc", gone: "a"}, VoterChange{StepTransferLeadership, "a"}},
+		"a joined node follows": {
+			plannerFixture{voters: "abc", joined: "d", waiting: "d"}, VoterChange{StepAddNonvoter, "d"},
+		},
 
-		"a steady node votes":             {plannerFixture{voters: "abc", followers: "d"}, VoterChange{StepPromote, "d"}},
-		"not before its approval":         {plannerFixture{voters: "abc", followers: "d", waiting: "d"}, VoterChange{}},
-		"not in quarantine":               {plannerFixture{voters: "abc", followers: "d", quarantined: "d"}, VoterChange{}},
-		"not one that is not to":          {plannerFixture{voters: "abc", followers: "d", nonVoter: "d"}, VoterChange{}},
-		"not at once":                     {plannerFixture{voters: "abc", followers: "d", unstable: "d"}, VoterChange{}},
-		"the first three do not wait":     {plannerFixture{voters: "ab", followers: "d", unstable: "d"}, VoterChange{StepPromote, "d"}},
-		"unless people say so":            {plannerFixture{voters: "ab", followers: "d", unstable: "d", stabilize: 60_000}, VoterChange{}},
-		"as long as people say":           {plannerFixture{voters: "abc", followers: "d", unstable: "d", stabilize: 500}, VoterChange{StepPromote, "d"}},
-		"not a silent one":                {plannerFixture{voters: "abc", followers: "d", unreachable: "d"}, VoterChange{}},
-		"four of which three answer":      {plannerFixture{voters: "abc", followers: "d", unreachable: "b"}, VoterChange{StepPromote, "d"}},
-		"not where too few others answer": {plannerFixture{voters: "abc", followers: "d", unreachable: "bc"}, VoterChange{}},
+		"a steady node votes": {
+			plannerFixture{voters: "abc", followers: "d"}, VoterChange{StepPromote, "d"},
+		},
+		"not before its approval": {plannerFixture{voters: "abc", followers: "d", waiting: "d"}, VoterChange{}},
+		"not in quarantine": {
+			plannerFixture{voters: "abc", followers: "d", quarantined: "d"}, VoterChange{},
+		},
+		"not one that is not to": {
+			plannerFixture{voters: "abc", followers: "d", nonVoter: "d"}, VoterChange{},
+		},
+		"not at once": {
+			plannerFixture{voters: "abc", followers: "d", unstable: "d"}, VoterChange{},
+		},
+		"the first three do not wait": {
+			plannerFixture{voters: "ab", followers: "d", unstable: "d"}, VoterChange{StepPromote, "d"},
+		},
+		"unless people say so": {
+			plannerFixture{voters: "ab", followers: "d", unstable: "d", stabilize: 60_000}, VoterChange{},
+		},
+		"as long as people say": {
+			plannerFixture{voters: "abc", followers: "d", unstable: "d", stabilize: 500}, VoterChange{StepPromote, "d"},
+		},
+		"not a silent one": {
+			plannerFixture{voters: "abc", followers: "d", unreachable: "d"}, VoterChange{},
+		},
+		"four of which three answer": {
+			plannerFixture{voters: "abc", followers: "d", unreachable: "b"}, VoterChange{StepPromote, "d"},
+		},
+		"not where too few others answer": {
+			plannerFixture{voters: "abc", followers: "d", unreachable: "bc"}, VoterChange{},
+		},
 
-		"demoted once the shares are the others'": {plannerFixture{voters: "abcd", nonVoter: "d", holders: "abc"}, VoterChange{StepDemote, "d"}},
-		"not while it holds one":                  {plannerFixture{voters: "abcd", nonVoter: "d", holders: "abcd"}, VoterChange{}},
-		"not while shares are dealt":              {plannerFixture{voters: "abcd", nonVoter: "d", holders: "abc", unsettled: true}, VoterChange{}},
-		"not where too few are left":              {plannerFixture{voters: "abcd", nonVoter: "d", holders: "abc", unreachable: "bc"}, VoterChange{}},
-		"a silent one as well":                    {plannerFixture{voters: "abcd", nonVoter: "d", holders: "abc", unreachable: "d"}, VoterChange{StepDemote, "d"}},
-		"the leader not by itself":                {plannerFixture{voters: "abcd", nonVoter: "a", holders: "bcd"}, VoterChange{StepTransferLeadership, "a"}},
-		"never the last one":                      {plannerFixture{voters: "a", nonVoter: "a"}, VoterChange{}},
+		"demoted once the shares are the others'": {
+			plannerFixture{voters: "abcd", nonVoter: "d", holders: "abc"}, VoterChange{StepDemote, "d"},
+		},
+		"not while it holds one": {
+			plannerFixture{voters: "abcd", nonVoter: "d", holders: "abcd"}, VoterChange{},
+		},
+		"not while shares are dealt": {
+			plannerFixture{voters: "abcd", nonVoter: "d", holders: "abc", unsettled: true}, VoterChange{},
+		},
+		"not where too few are left": {
+			plannerFixture{voters: "abcd", nonVoter: "d", holders: "abc", unreachable: "bc"}, VoterChange{},
+		},
+		"a silent one as well": {plannerFixture{
+			voters: "abcd", nonVoter: "d", holders: "abc", unreachable: "d",
+		}, VoterChange{StepDemote, "d"}},
+		"the leader not by itself": {
+			plannerFixture{voters: "abcd", nonVoter: "a", holders: "bcd"}, VoterChange{StepTransferLeadership, "a"},
+		},
+		"never the last one": {plannerFixture{voters: "a", nonVoter: "a"}, VoterChange{}},
 
-		"clean-up is off":                     {plannerFixture{voters: "abcd", unreachable: "d"}, VoterChange{}},
-		"clean-up leaves three":               {plannerFixture{voters: "abcd", unreachable: "d", holders: "abcd", cleanUp: true}, VoterChange{StepCleanUp, "d"}},
-		"not two":                             {plannerFixture{voters: "abc", unreachable: "c", holders: "abc", cleanUp: true}, VoterChange{}},
-		"two of five, one after the other":    {plannerFixture{voters: "abcde", unreachable: "de", holders: "abcde", cleanUp: true}, VoterChange{StepCleanUp, "d"}},
-		"and then the other":                  {plannerFixture{voters: "abce", unreachable: "e", holders: "abcde", cleanUp: true}, VoterChange{StepCleanUp, "e"}},
-		"not three of five":                   {plannerFixture{voters: "abcde", unreachable: "cde", cleanUp: true}, VoterChange{}},
-		"not half":                            {plannerFixture{voters: "abcd", unreachable: "cd", cleanUp: true}, VoterChange{}},
-		"not where shares would be missing":   {plannerFixture{voters: "abcd", unreachable: "d", holders: "dxy", cleanUp: true}, VoterChange{}},
-		"a follower too":                      {plannerFixture{voters: "abc", followers: "d", nonVoter: "d", unreachable: "d", holders: "abc", cleanUp: true}, VoterChange{StepCleanUp, "d"}},
-		"not one that waits for its approval": {plannerFixture{voters: "abc", followers: "d", waiting: "d", unreachable: "d", holders: "abc", cleanUp: true}, VoterChange{}},
-		"not oneself":                         {plannerFixture{voters: "abcd", unreachable: "a", holders: "abcd", cleanUp: true}, VoterChange{}},
+		"clean-up is off": {plannerFixture{voters: "abcd", unreachable: "d"}, VoterChange{}},
+		"clean-up leaves three": {plannerFixture{
+			voters: "abcd", unreachable: "d", holders: "abcd", cleanUp: true,
+		}, VoterChange{StepCleanUp, "d"}},
+		"not two": {
+			plannerFixture{voters: "abc", unreachable: "c", holders: "abc", cleanUp: true}, VoterChange{},
+		},
+		"two of five, one after the other": {plannerFixture{
+			voters: "abcde", unreachable: "de", holders: "abcde", cleanUp: true,
+		}, VoterChange{StepCleanUp, "d"}},
+		"and then the other": {plannerFixture{
+			voters: "abce", unreachable: "e", holders: "abcde", cleanUp: true,
+		}, VoterChange{StepCleanUp, "e"}},
+		"not three of five": {
+			plannerFixture{voters: "abcde", unreachable: "cde", cleanUp: true}, VoterChange{},
+		},
+		"not half": {
+			plannerFixture{voters: "abcd", unreachable: "cd", cleanUp: true}, VoterChange{},
+		},
+		"not where shares would be missing": {
+			plannerFixture{voters: "abcd", unreachable: "d", holders: "dxy", cleanUp: true}, VoterChange{},
+		},
+		"a follower too": {plannerFixture{
+			voters: "abc", followers: "d", nonVoter: "d", unreachable: "d", holders: "abc", cleanUp: true,
+		}, VoterChange{StepCleanUp, "d"}},
+		"not one that waits for its approval": {plannerFixture{
+			voters: "abc", followers: "d", waiting: "d", unreachable: "d", holders: "abc", cleanUp: true,
+		}, VoterChange{}},
+		"not oneself": {
+			plannerFixture{voters: "abcd", unreachable: "a", holders: "abcd", cleanUp: true}, VoterChange{},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got := tc.town.planner(time.Now()).NextChange(); got != tc.want {
@@ -156,7 +215,8 @@ func TestCleanUpKeepsAQuorum(t *testing.T) {
 				want = max(size-dead, min(size, 3))
 			}
 			if len(e.Servers) != want {
-				t.Errorf("%d voters, %d silent: %d are left (%v), want %d", size, dead, len(e.Servers), slices.Sorted(maps.Keys(e.Servers)), want)
+				t.Errorf("%d voters, %d silent: %d are left (%v), want %d", size, dead, len(e.Servers),
+					slices.Sorted(maps.Keys(e.Servers)), want)
 			}
 		}
 	}

@@ -38,7 +38,9 @@ type AppendGuard struct {
 }
 
 func NewAppendGuard(rpc RaftTransport, snapshot func() (index, term uint64)) *AppendGuard {
-	g := &AppendGuard{RaftTransport: rpc, snapshot: snapshot, received: make(chan raft.RPC), closed: make(chan struct{})}
+	g := &AppendGuard{
+		RaftTransport: rpc, snapshot: snapshot, received: make(chan raft.RPC), closed: make(chan struct{}),
+	}
 	g.relayed.Go(g.relay)
 	return g
 }
@@ -69,7 +71,9 @@ func limitEntries(entries []*raft.Log) []*raft.Log {
 // AppendEntries sends args with a commit index that is safe even for a follower without the guard.
 // It removes the entries that exceed the size limit from args. Raft resends them with the next
 // request, because it counts only those left in args as sent (replication.go, updateLastAppended).
-func (g *AppendGuard) AppendEntries(id raft.ServerID, to raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (g *AppendGuard) AppendEntries(
+	id raft.ServerID, to raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	args.Entries = limitEntries(args.Entries)
 	args = new(*args) // Raft reuses args, and a transport in memory may still read the request after its time-out
 	return g.RaftTransport.AppendEntries(id, to, clampCommitIndex(args), resp)

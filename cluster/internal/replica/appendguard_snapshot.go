@@ -50,5 +50,7 @@ func (g *AppendGuard) skipOlderSnapshot(rpc raft.RPC, req *raft.InstallSnapshotR
 		case <-g.closed:
 		}
 	}()
-	return raft.RPC{RespChan: response, Command: &raft.AppendEntriesRequest{RPCHeader: req.RPCHeader, Term: req.Term, PrevLogEntry: index, PrevLogTerm: term}}
+	return raft.RPC{RespChan: response, Command: &raft.AppendEntriesRequest{
+		RPCHeader: req.RPCHeader, Term: req.Term, PrevLogEntry: index, PrevLogTerm: term,
+	}}
 }

@@ -35,8 +35,9 @@ func (a *applied) list() string {
 	return strings.Join(a.commands, " ")
 }
 
-// The log of a follower ends in an entry of a deposed leader. The new leader sends it an append without entries, and with a
-// higher commit index. The follower must not apply the old entry. It must apply the new leader's entry when that arrives.
+// The log of a follower ends in an entry of a deposed leader. The new leader sends it an append
+// without entries, and with a higher commit index. The follower must not apply the old entry. It
+// must apply the new leader's entry when that arrives.
 func TestUncommittedTailIsNotApplied(t *testing.T) {
 	const deposed, leads = 1, 2 // terms
 	log := raft.NewInmemStore()
@@ -46,12 +47,16 @@ func TestUncommittedTailIsNotApplied(t *testing.T) {
 	config.HeartbeatTimeout, config.ElectionTimeout, config.LeaderLeaseTimeout = time.Hour, time.Hour, time.Hour
 	snaps := raft.NewInmemSnapshotStore()
 	address, trans := raft.NewInmemTransport("follower")
-	servers := []raft.Server{{ID: "follower", Address: address}, {ID: "leader", Address: "leader"}, {ID: "other", Address: "other"}}
+	servers := []raft.Server{
+		{ID: "follower", Address: address}, {ID: "leader", Address: "leader"}, {ID: "other", Address: "other"},
+	}
 	if err := raft.BootstrapCluster(config, log, log, snaps, trans, raft.Configuration{Servers: servers}); err != nil {
 		t.Fatal(err)
 	}
 	for i, command := range []string{"committed", "stale"} {
-		if err := log.StoreLog(&raft.Log{Index: uint64(i + 2), Term: deposed, Type: raft.LogCommand, Data: []byte(command)}); err != nil {
+		if err := log.StoreLog(&raft.Log{
+			Index: uint64(i + 2), Term: deposed, Type: raft.LogCommand, Data: []byte(command),
+		}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -70,8 +75,10 @@ func TestUncommittedTailIsNotApplied(t *testing.T) {
 	send := func(entries ...*raft.Log) {
 		t.Helper()
 		req := &raft.AppendEntriesRequest{
-			RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("leader"), Addr: []byte("leader")},
-			Term:      leads, PrevLogEntry: 2, PrevLogTerm: deposed, Entries: entries, LeaderCommitIndex: 3,
+			RPCHeader: raft.RPCHeader{
+				ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("leader"), Addr: []byte("leader"),
+			},
+			Term: leads, PrevLogEntry: 2, PrevLogTerm: deposed, Entries: entries, LeaderCommitIndex: 3,
 		}
 		var resp raft.AppendEntriesResponse
 		if err := leader.AppendEntries("follower", address, req, &resp); err != nil || !resp.Success {
@@ -137,7 +144,9 @@ type sizes struct {
 	bytes []int
 }
 
-func (s *sizes) AppendEntries(id raft.ServerID, to raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (s *sizes) AppendEntries(
+	id raft.ServerID, to raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	size := 0
 	for _, e := range args.Entries {
 		size += len(e.Data)
@@ -148,13 +157,16 @@ func (s *sizes) AppendEntries(id raft.ServerID, to raft.ServerAddress, args *raf
 	return s.RaftTransport.AppendEntries(id, to, args, resp)
 }
 
-// A node that has missed large entries gets each of them once and in order, in appends that are small enough for a slow link.
+// A node that has missed large entries gets each of them once and in order, in appends that are
+// small enough for a slow link.
 func TestAppendsAreBoundedByBytes(t *testing.T) {
 	const large = 100 << 10
 	start := func(id string) (*raft.Raft, *applied, raft.LoopbackTransport, *sizes) {
 		config := raft.DefaultConfig()
-		config.LocalID, config.Logger, config.MaxAppendEntries = raft.ServerID(id), hclog.NewNullLogger(), maxAppendEntries
-		config.HeartbeatTimeout, config.ElectionTimeout, config.LeaderLeaseTimeout = 50*time.Millisecond, 50*time.Millisecond, 50*time.Millisecond
+		config.LocalID, config.Logger, config.MaxAppendEntries = raft.ServerID(id), hclog.NewNullLogger(),
+			maxAppendEntries
+		config.HeartbeatTimeout, config.ElectionTimeout, config.LeaderLeaseTimeout = 50*time.Millisecond,
+			50*time.Millisecond, 50*time.Millisecond
 		address, trans := raft.NewInmemTransportWithTimeout(raft.ServerAddress(id), 10*time.Second)
 		log, snaps := raft.NewInmemStore(), raft.NewInmemSnapshotStore()
 		if id == "leader" {
@@ -237,12 +249,16 @@ func TestFollowerWithANewerSnapshot(t *testing.T) {
 	config.LocalID, config.Logger = "follower", hclog.NewNullLogger()
 	config.HeartbeatTimeout, config.ElectionTimeout = time.Hour, time.Hour
 	address, trans := raft.NewInmemTransport("follower")
-	members := raft.Configuration{Servers: []raft.Server{{ID: "follower", Address: address}, {ID: "leader", Address: "leader"}}}
+	members := raft.Configuration{
+		Servers: []raft.Server{{ID: "follower", Address: address}, {ID: "leader", Address: "leader"}},
+	}
 	log, snaps := raft.NewInmemStore(), raft.NewInmemSnapshotStore()
 	_, err := snaps.Create(1, 10, 1, members, 1, trans)
 	check(err)
 	state := &applied{more: make(chan struct{}, 9)}
-	follower, err := raft.NewRaft(config, state, log, log, snaps, NewAppendGuard(trans, func() (uint64, uint64) { return 10, 1 }))
+	follower, err := raft.NewRaft(config, state, log, log, snaps, NewAppendGuard(trans, func() (uint64, uint64) {
+		return 10, 1
+	}))
 	check(err)
 	t.Cleanup(func() { check(follower.Shutdown().Error()) })
 	_, leader := raft.NewInmemTransportWithTimeout("leader", time.Minute)
@@ -252,14 +268,20 @@ func TestFollowerWithANewerSnapshot(t *testing.T) {
 		for _, term := range []uint64{2, 1} { // the leader, and a deposed one
 			var installed raft.InstallSnapshotResponse
 			check(leader.InstallSnapshot("follower", address, &raft.InstallSnapshotRequest{
-				RPCHeader: header, SnapshotVersion: 1, Term: term, LastLogIndex: 5, LastLogTerm: 1, Configuration: raft.EncodeConfiguration(members),
+				RPCHeader: header, SnapshotVersion: 1, Term: term, LastLogIndex: 5, LastLogTerm: 1,
+				Configuration: raft.EncodeConfiguration(members),
 			}, &installed, strings.NewReader("")))
 			if installed.Success != (term == 2) || follower.AppliedIndex() < 10 {
-				t.Fatalf("an older snapshot in term %d: %+v, and the follower is at %d", term, installed, follower.AppliedIndex())
+				t.Fatalf("an older snapshot in term %d: %+v, and the follower is at %d", term, installed,
+					follower.AppliedIndex())
 			}
-			req := &raft.AppendEntriesRequest{RPCHeader: header, Term: term, PrevLogEntry: 5, PrevLogTerm: 1, LeaderCommitIndex: 11}
+			req := &raft.AppendEntriesRequest{
+				RPCHeader: header, Term: term, PrevLogEntry: 5, PrevLogTerm: 1, LeaderCommitIndex: 11,
+			}
 			for i := uint64(6); i <= last; i++ {
-				req.Entries = append(req.Entries, &raft.Log{Index: i, Term: 1, Data: []byte(strings.Repeat("x", int(i)))})
+				req.Entries = append(req.Entries, &raft.Log{
+					Index: i, Term: 1, Data: []byte(strings.Repeat("x", int(i))),
+				})
 			}
 			var appended raft.AppendEntriesResponse
 			if check(leader.AppendEntries("follower", address, req, &appended)); appended.Success != (term == 2) {

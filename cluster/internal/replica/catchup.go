@@ -153,7 +153,8 @@ func (f onRead) Read([]byte) (int, error) {
 	return 0, io.EOF
 }
 
-// CaughtUp reports whether there is a leader, and this node is less than two seconds behind it. It may wait that long.
+// CaughtUp reports whether there is a leader, and this node is less than two seconds behind it. It
+// may wait that long.
 func (c *CatchUp) CaughtUp() bool {
 	// The leader's index may include a few Raft-internal entries, which are never applied to the
 	// state.

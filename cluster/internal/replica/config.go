@@ -46,8 +46,8 @@ type Config struct {
 	// Seeds returns peer addresses to try when a member is not at its recorded address. It may be
 	// nil.
 	Seeds func() []string
-	// ClientNames are DNS names and IP addresses by which clients reach the cluster. While this node leads, it puts them into the
-	// certificates of all members.
+	// ClientNames are DNS names and IP addresses by which clients reach the cluster. While this
+	// node leads, it puts them into the certificates of all members.
 	ClientNames []string
 
 	Profile     Profile
@@ -69,7 +69,8 @@ type Config struct {
 	// leadership to it; default 1 minute.
 	ReturnAfter time.Duration
 
-	// CheckpointEvery is how often the leader makes a checkpoint while there are new audit records; default 10 s.
+	// CheckpointEvery is how often the leader makes a checkpoint while there are new audit records;
+	// default 10 s.
 	CheckpointEvery time.Duration
 
 	// SnapshotBytes is how much the log may grow before the next snapshot is taken; default 64 MiB.
@@ -145,5 +146,6 @@ type GossipConfig struct {
 	Admit    func(id string) bool // reports whether id is a member
 }
 
-// StartGossip starts gossip. The program provides it, because it knows the addresses and networks from its configuration.
+// StartGossip starts gossip. The program provides it, because it knows the addresses and networks
+// from its configuration.
 type StartGossip func(GossipConfig) (Gossip, error)

@@ -85,7 +85,8 @@ func (d *Directory) Set(peers []Peer) (gone []string) {
 	}
 	if old := d.current.Swap(next); old != nil {
 		for id, p := range old.byID {
-			if again, ok := next.byID[id]; !ok || again.Key != p.Key || p.Raft && !again.Raft || p.Clients && !again.Clients {
+			if again, ok := next.byID[id]; !ok || again.Key != p.Key || p.Raft && !again.Raft ||
+				p.Clients && !again.Clients {
 				gone = append(gone, id)
 			}
 		}

@@ -17,8 +17,8 @@ import (
 // unknown outcomes. A failed write to the state terminates the process, which cannot restart until
 // an operator has freed space.
 //
-// So the node keeps a reserve of disk space. Half of it is a file, the ballast, which keeps other programs from using that
-// space. avail is the free space including the ballast:
+// So the node keeps a reserve of disk space. Half of it is a file, the ballast, which keeps other
+// programs from using that space. avail is the free space including the ballast:
 //
 //	avail < reserve        Low: a leader transfers leadership to a voter with enough space, or
 //	                       rejects records if there is none. A follower continues.
@@ -94,7 +94,8 @@ func openDisk(dir, ballast string, reserve uint64, log *slog.Logger) *Disk {
 	if _, total, err := d.statfs(dir); err == nil && total/20 < d.reserve {
 		// On a small file system the configured reserve would leave too little space for data.
 		d.reserve = min(d.reserve, max(total/20, minReserve))
-		log.Info("less disk space is reserved than configured, because the file system is small", "reserve_mib", d.reserve>>20)
+		log.Info("less disk space is reserved than configured, because the file system is small", "reserve_mib",
+			d.reserve>>20)
 	}
 	d.Measure()
 	return d
@@ -142,13 +143,15 @@ func (d *Disk) Measure() DiskStatus {
 	case !now.Low && d.ballastSize == 0:
 		d.createBallast()
 	case now.Low && !was.Low:
-		d.log.Error("the disk is nearly full: this node does not lead until there is more space", "free_mib", now.Free>>20, "reserve_mib", d.reserve>>20, "dir", d.dir)
+		d.log.Error("the disk is nearly full: this node does not lead until there is more space", "free_mib",
+			now.Free>>20, "reserve_mib", d.reserve>>20, "dir", d.dir)
 	}
 	if was.Low && !now.Low {
 		d.log.Info("the disk has enough free space again", "free_mib", now.Free>>20)
 	}
 	if now.Full && !was.Full {
-		d.log.Error("the disk is almost full: this node accepts no entries of the log until there is more space", "free_mib", now.Free>>20)
+		d.log.Error("the disk is almost full: this node accepts no entries of the log until there is more space",
+			"free_mib", now.Free>>20)
 	}
 	if !now.Low {
 		d.RejectProposals.Store(false)

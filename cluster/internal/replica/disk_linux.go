@@ -9,7 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// diskSpace returns how many bytes a process without privileges may still write below dir, and the size of the file system.
+// diskSpace returns how many bytes a process without privileges may still write below dir, and the
+// size of the file system.
 func diskSpace(dir string) (free, total uint64, err error) {
 	var s unix.Statfs_t
 	if err := unix.Statfs(dir, &s); err != nil {
@@ -18,7 +19,8 @@ func diskSpace(dir string) (free, total uint64, err error) {
 	return s.Bavail * uint64(s.Frsize), s.Blocks * uint64(s.Frsize), nil
 }
 
-// allocate reserves disk space for a file without writing to it. It fails if the file system is full or cannot do that.
+// allocate reserves disk space for a file without writing to it. It fails if the file system is
+// full or cannot do that.
 func allocate(f *os.File, size uint64) error {
 	if err := f.Truncate(int64(size)); err != nil { // the file may exist and be larger
 		return err

@@ -20,7 +20,10 @@ func TestDiskMarks(t *testing.T) {
 	const reserve = 64 << 20
 	s := &fakeDisk{free: 10 << 30, total: 100 << 30}
 	dir := t.TempDir()
-	d := &Disk{dir: dir, ballast: filepath.Join(dir, "reserve"), reserve: reserve, statfs: s.statfs, log: slog.New(slog.DiscardHandler)}
+	d := &Disk{
+		dir: dir, ballast: filepath.Join(dir, "reserve"), reserve: reserve, statfs: s.statfs,
+		log: slog.New(slog.DiscardHandler),
+	}
 	d.status.Store(&DiskStatus{})
 	held := func() bool { _, err := os.Stat(d.ballast); return err == nil }
 	if now := d.Measure(); now.Low || now.Full || !held() || d.ballastSize != reserve/2 {

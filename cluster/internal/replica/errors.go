@@ -34,7 +34,8 @@ var (
 	// ErrUnknownMember means that there is no such member.
 	ErrUnknownMember = errors.New("no such member: see hizo cluster members")
 	// ErrNoNodeShares means that nodes cannot unseal each other, because they hold no shares yet.
-	ErrNoNodeShares = errors.New("nodes cannot unseal each other yet, which takes three voters: operators have to unseal")
+	ErrNoNodeShares = errors.New(
+		"nodes cannot unseal each other yet, which takes three voters: operators have to unseal")
 	// ErrCheckpoint means that this node refuses to sign a checkpoint.
 	ErrCheckpoint = errors.New("checkpoint refused")
 )
@@ -42,7 +43,8 @@ var (
 // LeaderInfo is the id of the leader, and its address for clients.
 type LeaderInfo struct{ ID, ClientAddr string }
 
-// NotLeaderError means that nothing was proposed, because this node does not lead. Leader is empty if no leader is known.
+// NotLeaderError means that nothing was proposed, because this node does not lead. Leader is empty
+// if no leader is known.
 type NotLeaderError struct{ Leader LeaderInfo }
 
 func (e *NotLeaderError) Error() string {
@@ -52,8 +54,8 @@ func (e *NotLeaderError) Error() string {
 	return fmt.Sprintf("this node does not lead: ask %s at %s", e.Leader.ID, e.Leader.ClientAddr)
 }
 
-// UnknownOutcomeError means that a record was proposed, and may or may not be committed. A retry with the same request id takes
-// effect only once.
+// UnknownOutcomeError means that a record was proposed, and may or may not be committed. A retry
+// with the same request id takes effect only once.
 type UnknownOutcomeError struct{ Err error }
 
 func (e *UnknownOutcomeError) Error() string {
@@ -62,8 +64,9 @@ func (e *UnknownOutcomeError) Error() string {
 
 func (e *UnknownOutcomeError) Unwrap() error { return e.Err }
 
-// proposalError translates the error of Raft's ApplyLog. Only three errors mean that Raft did not append the entry. With all
-// others the outcome is unknown. That includes ErrAbortedByRestore, which Raft returns before the snapshot exists.
+// proposalError translates the error of Raft's ApplyLog. Only three errors mean that Raft did not
+// append the entry. With all others the outcome is unknown. That includes ErrAbortedByRestore,
+// which Raft returns before the snapshot exists.
 func proposalError(err error, leader func() LeaderInfo) error {
 	switch {
 	case errors.Is(err, raft.ErrNotLeader),
@@ -106,4 +109,5 @@ func ResultError(result fsm.Result) error {
 }
 
 // ErrTooOld means that this node's build does not know the cluster's level.
-var ErrTooOld = errors.New("this hizod is older than the cluster's feature level: install the hizod that the other nodes run")
+var ErrTooOld = errors.New(
+	"this hizod is older than the cluster's feature level: install the hizod that the other nodes run")

@@ -20,7 +20,8 @@ func newEventMetrics(reg prometheus.Registerer) *eventMetrics {
 	f := promauto.With(reg)
 	return &eventMetrics{
 		leaderChanges: f.NewCounter(prometheus.CounterOpts{
-			Name: "hizo_leader_changes_total", Help: "Leader changes seen by this node, including the loss of a leader.",
+			Name: "hizo_leader_changes_total",
+			Help: "Leader changes seen by this node, including the loss of a leader.",
 		}),
 		snapshotFailures: f.NewCounter(prometheus.CounterOpts{
 			Name: "hizo_snapshot_failures_total", Help: "Failed attempts to take a snapshot.",
@@ -39,23 +40,26 @@ func (r *Replica) registerGauges(reg prometheus.Registerer) {
 	gauge("hizo_raft_commit_index", "Highest log index that this node knows to be committed.", func() float64 {
 		return float64(r.Raft.CommitIndex())
 	})
-	gauge("hizo_leader_contact_age_seconds", "Time since the last contact with the leader; 0 on the leader.", func() float64 {
-		last := r.Raft.LastContact()
-		if r.IsLeader() || last.IsZero() {
-			return 0
-		}
-		return max(0, time.Since(last).Seconds())
-	})
-	gauge("hizo_log_bytes_after_snapshot", "Size of the log after the latest snapshot. A restart replays at most this much.", func() float64 {
-		index, _ := r.Snapshots.Newest()
-		return float64(r.Logs.BytesAfter(index))
-	})
+	gauge("hizo_leader_contact_age_seconds", "Time since the last contact with the leader; 0 on the leader.",
+		func() float64 {
+			last := r.Raft.LastContact()
+			if r.IsLeader() || last.IsZero() {
+				return 0
+			}
+			return max(0, time.Since(last).Seconds())
+		})
+	gauge("hizo_log_bytes_after_snapshot",
+		"Size of the log after the latest snapshot. A restart replays at most this much.", func() float64 {
+			index, _ := r.Snapshots.Newest()
+			return float64(r.Logs.BytesAfter(index))
+		})
 	gauge("hizo_log_catch_up_bytes", "Size of the log retained for members that are catching up.", func() float64 {
 		return float64(r.CatchUp.RetainedBytes())
 	})
-	gauge("hizo_log_catch_up_limit_bytes", "Limit of the log retained for members that are catching up (raft.catch_up_mib).", func() float64 {
-		return float64(r.Config.CatchUpBytes)
-	})
+	gauge("hizo_log_catch_up_limit_bytes",
+		"Limit of the log retained for members that are catching up (raft.catch_up_mib).", func() float64 {
+			return float64(r.Config.CatchUpBytes)
+		})
 	gauge("hizo_snapshots", "Snapshots stored on this node.", func() float64 {
 		list, _ := r.Snapshots.List()
 		return float64(len(list))
@@ -82,12 +86,16 @@ type proposerMetrics struct {
 
 func newProposerMetrics(reg prometheus.Registerer, p *Proposer) *proposerMetrics {
 	f := promauto.With(reg)
-	f.NewGaugeFunc(prometheus.GaugeOpts{Name: "hizo_queue_records", Help: "Records waiting to be proposed."}, func() float64 {
+	f.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "hizo_queue_records", Help: "Records waiting to be proposed.",
+	}, func() float64 {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		return float64(len(p.queue))
 	})
-	f.NewGaugeFunc(prometheus.GaugeOpts{Name: "hizo_queue_bytes", Help: "Size of the records waiting to be proposed."}, func() float64 {
+	f.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "hizo_queue_bytes", Help: "Size of the records waiting to be proposed.",
+	}, func() float64 {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		return float64(p.bytes)

@@ -16,10 +16,11 @@ type TwoStepLog interface {
 	StorePrepared(entries []*raft.Log) error
 }
 
-// ParallelLog lets a leader write an entry to its disk while the followers write it to theirs (Ongaro, "Consensus: Bridging Theory
-// and Practice", section 10.2.1).
+// ParallelLog lets a leader write an entry to its disk while the followers write it to theirs
+// (Ongaro, "Consensus: Bridging Theory and Practice", section 10.2.1).
 //
-// Raft counts the leader as having an entry as soon as StoreLogs returns. These rules keep Raft from acting on that too early:
+// Raft counts the leader as having an entry as soon as StoreLogs returns. These rules keep Raft
+// from acting on that too early:
 //
 //  1. StoreLogs returns early only for commands, on a leader, with at least two voters. So nothing
 //     commits without a follower's response.
@@ -30,7 +31,8 @@ type TwoStepLog interface {
 //  4. Disk space is reserved first. If the write still fails, the process exits, because Raft
 //     cannot retract the entry.
 //  5. Pipelining is disabled, because it would bypass rule 2 (AppendGuard).
-//  6. Other changes of the log, and snapshots (parallelSnapshots), wait for the write. So the disk sees them in Raft's order.
+//  6. Other changes of the log, and snapshots (parallelSnapshots), wait for the write. So the disk
+//     sees them in Raft's order.
 type ParallelLog struct {
 	TwoStepLog
 	halt  func(error)
@@ -45,8 +47,8 @@ type logWrite struct {
 	err     error // set before done is closed
 }
 
-// NewParallelLog wraps log. It calls halt if a write fails after StoreLogs has returned. Raft must be
-// given the results of WrapTransport and WrapSnapshots together with this log.
+// NewParallelLog wraps log. It calls halt if a write fails after StoreLogs has returned. Raft must
+// be given the results of WrapTransport and WrapSnapshots together with this log.
 func NewParallelLog(log TwoStepLog, halt func(error)) *ParallelLog {
 	return &ParallelLog{TwoStepLog: log, halt: halt}
 }
@@ -159,7 +161,9 @@ type parallelTransport struct {
 
 // AppendEntries waits for the local write, except for rejections and heartbeats, which commit
 // nothing.
-func (t parallelTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (t parallelTransport) AppendEntries(
+	id raft.ServerID, to raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	if err := t.RaftTransport.AppendEntries(id, to, args, resp); err != nil || !resp.Success || len(args.Entries) == 0 {
 		return err
 	}
@@ -174,7 +178,9 @@ type parallelSnapshots struct {
 	log *ParallelLog
 }
 
-func (s parallelSnapshots) Create(version raft.SnapshotVersion, index, term uint64, c raft.Configuration, changed uint64, trans raft.Transport) (raft.SnapshotSink, error) {
+func (s parallelSnapshots) Create(
+	version raft.SnapshotVersion, index, term uint64, c raft.Configuration, changed uint64, trans raft.Transport,
+) (raft.SnapshotSink, error) {
 	if err := s.log.Flush(); err != nil {
 		return nil, err
 	}

@@ -16,8 +16,8 @@ import (
 	"github.com/hizo/hizo/cluster/peerpb"
 )
 
-// PeerClients keeps one gRPC connection to each member that this node has called. A connection is dialed by the id of the
-// member, so that transport can check the member's key.
+// PeerClients keeps one gRPC connection to each member that this node has called. A connection is
+// dialed by the id of the member, so that transport can check the member's key.
 type PeerClients struct {
 	transport Transport
 	mu        sync.Mutex
@@ -43,9 +43,10 @@ func (p *PeerClients) conn(id string) (*grpc.ClientConn, error) {
 	if conn := p.conns[id]; conn != nil {
 		return conn, nil
 	}
-	conn, err := grpc.NewClient("passthrough:///"+id, DialOptions(p.transport, func(ctx context.Context, _ string) (net.Conn, error) {
-		return p.transport.DialPeer(ctx, id)
-	})...)
+	conn, err := grpc.NewClient("passthrough:///"+id,
+		DialOptions(p.transport, func(ctx context.Context, _ string) (net.Conn, error) {
+			return p.transport.DialPeer(ctx, id)
+		})...)
 	if err != nil {
 		return nil, err
 	}
@@ -53,8 +54,8 @@ func (p *PeerClients) conn(id string) (*grpc.ClientConn, error) {
 	return conn, nil
 }
 
-// Warm connects to members in advance. Followers rarely call each other, but a new leader has to call all of them at once.
-// Handshakes, each with signatures of two HSMs, would delay it.
+// Warm connects to members in advance. Followers rarely call each other, but a new leader has to
+// call all of them at once. Handshakes, each with signatures of two HSMs, would delay it.
 func (p *PeerClients) Warm(self string, ids []string) {
 	for _, id := range ids {
 		if id == self {
@@ -108,7 +109,9 @@ func (u failingConn) Invoke(context.Context, string, any, any, ...grpc.CallOptio
 	return u.err
 }
 
-func (u failingConn) NewStream(context.Context, *grpc.StreamDesc, string, ...grpc.CallOption) (grpc.ClientStream, error) {
+func (u failingConn) NewStream(
+	context.Context, *grpc.StreamDesc, string, ...grpc.CallOption,
+) (grpc.ClientStream, error) {
 	return nil, u.err
 }
 
@@ -131,7 +134,8 @@ func ToStatusError(err error) error {
 		code = codes.FailedPrecondition
 	case errors.As(err, &unknown):
 		code = codes.Aborted
-	case errors.Is(err, ErrSealed), errors.Is(err, ErrNotInitialized), errors.Is(err, ErrShutdown), errors.Is(err, ErrClockSkew):
+	case errors.Is(err, ErrSealed), errors.Is(err, ErrNotInitialized), errors.Is(err, ErrShutdown), errors.Is(err,
+		ErrClockSkew):
 		code = codes.Unavailable
 	case errors.Is(err, ErrOverloaded):
 		code = codes.ResourceExhausted

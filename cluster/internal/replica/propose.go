@@ -18,8 +18,9 @@ import (
 const (
 	maxQueueBytes = 16 << 20
 	maxQueueCount = 16384
-	// maxInflightEntries is how many entries Raft commits at the same time. With two, an idle machine commits more records. A busy
-	// machine is faster with one, because the entries are larger then (docs/bench.md).
+	// maxInflightEntries is how many entries Raft commits at the same time. With two, an idle
+	// machine commits more records. A busy machine is faster with one, because the entries are
+	// larger then (docs/bench.md).
 	maxInflightEntries = 1
 )
 
@@ -100,7 +101,9 @@ type inflightEntry struct {
 	once    sync.Once
 }
 
-func NewProposer(r applier, now func() int64, leader func() LeaderInfo, leads func() bool, reg prometheus.Registerer) *Proposer {
+func NewProposer(
+	r applier, now func() int64, leader func() LeaderInfo, leads func() bool, reg prometheus.Registerer,
+) *Proposer {
 	p := &Proposer{
 		raft: r, now: now, leader: leader, leads: leads,
 		wake: make(chan struct{}, 1), slots: make(chan struct{}, maxInflightEntries), stop: make(chan struct{}),
@@ -204,8 +207,8 @@ func (p *Proposer) signal() {
 	}
 }
 
-// Propose commits one encoded record, and returns its result. It calls enqueued, if it is not nil, as soon as the record is in
-// the queue. Records commit in the order of the queue.
+// Propose commits one encoded record, and returns its result. It calls enqueued, if it is not nil,
+// as soon as the record is in the queue. Records commit in the order of the queue.
 func (p *Proposer) Propose(ctx context.Context, record []byte, enqueued func()) (fsm.Result, error) {
 	if len(record) > fsm.MaxRecord {
 		return fsm.Result{}, ErrTooLarge
@@ -421,8 +424,8 @@ func (p *Proposer) send(f *inflightEntry, at int64) {
 	}
 	p.metrics.entryRecords.Observe(float64(len(f.records)))
 	p.metrics.entryBytes.Observe(float64(len(data)))
-	// ApplyLog needs no timeout: Raft takes the entry, or returns ErrRaftShutdown. It is called here and not in the goroutine,
-	// because entries must reach Raft in order.
+	// ApplyLog needs no timeout: Raft takes the entry, or returns ErrRaftShutdown. It is called
+	// here and not in the goroutine, because entries must reach Raft in order.
 	future := p.raft.ApplyLog(raft.Log{Data: data}, 0)
 	go p.await(f, future)
 }
@@ -515,7 +518,8 @@ func (p *Proposer) ProposeDirect(ctx context.Context, record []byte, at int64) (
 	}
 }
 
-// EncodeRecord encodes a command. It also decodes the result, so that no record gets into the log that nodes cannot decode.
+// EncodeRecord encodes a command. It also decodes the result, so that no record gets into the log
+// that nodes cannot decode.
 func EncodeRecord(cmd fsm.Command) ([]byte, error) {
 	record := fsm.EncodeCommand(cmd)
 	if len(record) > fsm.MaxRecord {

@@ -68,7 +68,9 @@ func nobodyLeads() bool { return false }
 
 func testProposer(t *testing.T) (*Proposer, *fakeRaft) {
 	r := newFakeRaft()
-	p := NewProposer(r, func() int64 { return 1000 }, func() LeaderInfo { return LeaderInfo{ID: "n9"} }, nobodyLeads, nil)
+	p := NewProposer(r, func() int64 {
+		return 1000
+	}, func() LeaderInfo { return LeaderInfo{ID: "n9"} }, nobodyLeads, nil)
 	t.Cleanup(p.Shutdown)
 	return p, r
 }
@@ -135,7 +137,8 @@ func TestProposalOutcomes(t *testing.T) {
 			for want, got := range map[string]answer{"a": <-first, "b": <-second} {
 				var unknown *UnknownOutcomeError
 				var not *NotLeaderError
-				if errors.As(got.err, &unknown) != c.unknown || errors.As(got.err, &not) != c.definit || (got.err == nil) != (c.err == nil) {
+				if errors.As(got.err, &unknown) != c.unknown || errors.As(got.err, &not) != c.definit ||
+					(got.err == nil) != (c.err == nil) {
 					t.Errorf("%s: %v", want, got.err)
 				}
 				if c.err == nil && got.result.Changed != want {
@@ -179,8 +182,8 @@ func TestGroupCommit(t *testing.T) {
 	}
 }
 
-// Before its term has begun, a leader queues records and does not propose them. If the term ends first, the callers learn that
-// nothing was proposed.
+// Before its term has begun, a leader queues records and does not propose them. If the term ends
+// first, the callers learn that nothing was proposed.
 func TestHolding(t *testing.T) {
 	p, r := testProposer(t)
 	p.Hold()
@@ -202,7 +205,8 @@ func TestHolding(t *testing.T) {
 	}
 }
 
-// If a caller gives up while its record still waits, nothing was proposed. Otherwise the outcome is unknown.
+// If a caller gives up while its record still waits, nothing was proposed. Otherwise the outcome is
+// unknown.
 func TestGiveUp(t *testing.T) {
 	p, r := testProposer(t)
 	p.Hold()
@@ -296,7 +300,8 @@ func TestProposerLimits(t *testing.T) {
 	wg.Wait()
 }
 
-// The time that a leader with a wrong clock proposed in an earlier term does not affect its next term.
+// The time that a leader with a wrong clock proposed in an earlier term does not affect its next
+// term.
 func TestEntryTimeOfAnEarlierTerm(t *testing.T) {
 	r := newFakeRaft()
 	now := int64(1_000_000)
@@ -324,7 +329,11 @@ func TestEntryTime(t *testing.T) {
 	r := newFakeRaft()
 	now := int64(1000)
 	var mu sync.Mutex
-	p := NewProposer(r, func() int64 { mu.Lock(); defer mu.Unlock(); return now }, func() LeaderInfo { return LeaderInfo{} }, nobodyLeads, nil)
+	p := NewProposer(r, func() int64 {
+		mu.Lock()
+		defer mu.Unlock()
+		return now
+	}, func() LeaderInfo { return LeaderInfo{} }, nobodyLeads, nil)
 	defer p.Shutdown()
 	jumped := make(chan struct{}, 1)
 	p.OpenAt(900, func() { jumped <- struct{}{} })
@@ -365,7 +374,9 @@ func TestEntryTime(t *testing.T) {
 func TestRecordsBeforeATermIsHandled(t *testing.T) {
 	r := newFakeRaft()
 	var leads atomic.Bool
-	p := NewProposer(r, func() int64 { return 1000 }, func() LeaderInfo { return LeaderInfo{ID: "n9"} }, leads.Load, nil)
+	p := NewProposer(r, func() int64 {
+		return 1000
+	}, func() LeaderInfo { return LeaderInfo{ID: "n9"} }, leads.Load, nil)
 	t.Cleanup(p.Shutdown)
 	leads.Store(true)
 	waits := p.proposeAsync(t, t.Context(), "early")

@@ -15,15 +15,15 @@ import (
 // Profile selects Raft's timeouts.
 type Profile string
 
-// With LAN, a new leader is elected within a second (in simulations: median 0.59 s, 95th percentile 0.80 s). WAN uses Raft's
-// default time-outs, for links with a delay of about 100 ms.
+// With LAN, a new leader is elected within a second (in simulations: median 0.59 s, 95th percentile
+// 0.80 s). WAN uses Raft's default time-outs, for links with a delay of about 100 ms.
 const (
 	LAN Profile = "lan"
 	WAN Profile = "wan"
 )
 
-// Limits of the log, in bytes. A limit on the number of entries is not enough: an entry may have 256 KiB, so 10,000 entries
-// could be gigabytes.
+// Limits of the log, in bytes. A limit on the number of entries is not enough: an entry may have
+// 256 KiB, so 10,000 entries could be gigabytes.
 const (
 	snapshotBytes = 64 << 20
 	trailingBytes = 32 << 20
@@ -31,8 +31,8 @@ const (
 	catchUpBytes  = 2 << 30
 )
 
-// maxAppendEntries is how many entries a leader sends at once. A distant follower gets that many in each round trip.
-// AppendGuard limits their bytes.
+// maxAppendEntries is how many entries a leader sends at once. A distant follower gets that many in
+// each round trip. AppendGuard limits their bytes.
 const maxAppendEntries = 64
 
 func RaftConfig(cfg Config, notify chan<- bool) (*raft.Config, error) {
@@ -40,8 +40,9 @@ func RaftConfig(cfg Config, notify chan<- bool) (*raft.Config, error) {
 	rc.LocalID = raft.ServerID(cfg.ID)
 	switch cfg.Profile {
 	case LAN, "":
-		// A follower's election timer lasts between one and two heartbeat time-outs. An election also has to wait for the timer
-		// of another follower. With three nodes, 95 % of elections end within 2.7 heartbeat time-outs.
+		// A follower's election timer lasts between one and two heartbeat time-outs. An election
+		// also has to wait for the timer of another follower. With three nodes, 95 % of elections
+		// end within 2.7 heartbeat time-outs.
 		rc.HeartbeatTimeout = 300 * time.Millisecond
 		rc.ElectionTimeout = 300 * time.Millisecond
 		rc.LeaderLeaseTimeout = 300 * time.Millisecond
@@ -59,8 +60,9 @@ func RaftConfig(cfg Config, notify chan<- bool) (*raft.Config, error) {
 	return rc, nil
 }
 
-// NewRaftTransport sends Raft's RPCs over the streams of package transport. MaxRPCsInFlight 1 turns pipelining off. With
-// pipelining, replication can stall after a follower has refused an append (hashicorp/raft#612).
+// NewRaftTransport sends Raft's RPCs over the streams of package transport. MaxRPCsInFlight 1 turns
+// pipelining off. With pipelining, replication can stall after a follower has refused an append
+// (hashicorp/raft#612).
 func NewRaftTransport(stream raft.StreamLayer, snapshot func() (index, term uint64), log *slog.Logger) *AppendGuard {
 	return NewAppendGuard(raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream: stream, MaxPool: 3, MaxRPCsInFlight: 1, Timeout: 2 * time.Second,
@@ -68,7 +70,8 @@ func NewRaftTransport(stream raft.StreamLayer, snapshot func() (index, term uint
 	}), snapshot)
 }
 
-// raftLogger writes Raft's log lines to slog. Raft may print entries, but these contain only ciphertext.
+// raftLogger writes Raft's log lines to slog. Raft may print entries, but these contain only
+// ciphertext.
 func raftLogger(log *slog.Logger, name string) hclog.Logger {
 	return hclog.New(&hclog.LoggerOptions{
 		Name: name, Level: hclog.Info, DisableTime: true, Output: &lineLogger{log: log.With("component", name)},
@@ -90,7 +93,8 @@ func (l *lineLogger) Write(line []byte) (int, error) {
 	level := slog.LevelInfo
 	text := bytes.TrimSpace(line)
 	for prefix, as := range map[string]slog.Level{
-		"[ERROR]": slog.LevelError, "[WARN]": slog.LevelWarn, "[DEBUG]": slog.LevelDebug, "[TRACE]": slog.LevelDebug, "[INFO]": slog.LevelInfo,
+		"[ERROR]": slog.LevelError, "[WARN]": slog.LevelWarn, "[DEBUG]": slog.LevelDebug, "[TRACE]": slog.LevelDebug,
+		"[INFO]": slog.LevelInfo,
 	} {
 		if rest, ok := bytes.CutPrefix(text, []byte(prefix)); ok {
 			level, text = as, bytes.TrimSpace(rest)

@@ -28,9 +28,12 @@ const (
 
 // memberFiles are the sealed files that only members have, with the labels that their contents are
 // bound to.
-var memberFiles = []struct{ file, name string }{{MembersFile, MembersFile}, {HeadFile, HeadLabel}, {GossipFile, GossipFile}, {SeedsFile, SeedsFile}}
+var memberFiles = []struct{ file, name string }{
+	{MembersFile, MembersFile}, {HeadFile, HeadLabel}, {GossipFile, GossipFile}, {SeedsFile, SeedsFile},
+}
 
-// BoundToSeal reports whether a data directory belongs to a member of a cluster, and so to that member's seal. It opens nothing.
+// BoundToSeal reports whether a data directory belongs to a member of a cluster, and so to that
+// member's seal. It opens nothing.
 func BoundToSeal(dataDir string) bool {
 	exists := func(name string) bool {
 		_, err := os.Lstat(filepath.Join(dataDir, name))
@@ -41,7 +44,8 @@ func BoundToSeal(dataDir string) bool {
 			return true
 		}
 	}
-	snapshots, _ := os.ReadDir(filepath.Join(dataDir, "snapshots")) // a restored node has none of the files before it has run
+	// a restored node has none of the files before it has run
+	snapshots, _ := os.ReadDir(filepath.Join(dataDir, "snapshots"))
 	return len(snapshots) > 0 && exists("raft.db")
 }
 
@@ -73,7 +77,8 @@ func (r *Replica) CheckSeal(ctx context.Context) error {
 		}
 	}
 	if len(foreign) > 0 {
-		return fmt.Errorf("the files %q in %s were not made by this HSM: %w", foreign, r.Config.DataDir, seal.ErrIdentity)
+		return fmt.Errorf("the files %q in %s were not made by this HSM: %w", foreign, r.Config.DataDir,
+			seal.ErrIdentity)
 	}
 	return ProbeSeal(ctx, s)
 }
@@ -97,7 +102,9 @@ func ProbeSeal(ctx context.Context, s seal.Seal) (err error) {
 	}
 	back, err := s.Unwrap(ctx, seal.Local, record, purpose)
 	if errors.Is(err, seal.ErrAuth) || err == nil && !bytes.Equal(back, text) {
-		return &seal.UnsupportedError{Lacks: "a way to unwrap", Err: errors.New("it does not give back what it has just wrapped")}
+		return &seal.UnsupportedError{
+			Lacks: "a way to unwrap", Err: errors.New("it does not give back what it has just wrapped"),
+		}
 	}
 	return err
 }

@@ -18,8 +18,8 @@ var ErrOldFormat = errors.New("an older build wrote this data directory, and thi
 	"Nothing was changed. Start the older build and run `hizo secret export`, " +
 	"then create a new cluster and run `hizo secret import`")
 
-// CheckFormat returns ErrOldFormat if dataDir has a format that no release reads. It writes nothing.
-// Call it before anything else opens files in dataDir.
+// CheckFormat returns ErrOldFormat if dataDir has a format that no release reads. It writes
+// nothing. Call it before anything else opens files in dataDir.
 func CheckFormat(dataDir string) error {
 	if logstore.HasOldFormat(filepath.Join(dataDir, "raft.db")) {
 		return fmt.Errorf("%s: %w", dataDir, ErrOldFormat)
@@ -31,7 +31,10 @@ func CheckFormat(dataDir string) error {
 // Raft skips restoring the latest snapshot if the state already includes it. It may not, after a
 // crash between receiving a snapshot and restoring it.
 func (r *Replica) openStorage() (_ *Replica, err error) {
-	store, err := fsm.Open(fsm.Options{Dir: r.Path("state"), Logger: r.Config.Logger, Halt: r.Config.Halt, Level: r.Config.Level, Metrics: r.Config.Metrics})
+	store, err := fsm.Open(fsm.Options{
+		Dir: r.Path("state"), Logger: r.Config.Logger, Halt: r.Config.Halt, Level: r.Config.Level,
+		Metrics: r.Config.Metrics,
+	})
 	if _, newer := errors.AsType[*fsm.LevelError](err); newer {
 		return nil, err
 	}
@@ -40,13 +43,16 @@ func (r *Replica) openStorage() (_ *Replica, err error) {
 	}
 	r.Store = store
 	defer closeOnError(store, &err)
-	snaps, err := store.OpenSnapshots(snapshot.Options{Dir: r.Path("snapshots"), Logger: r.Config.Logger, Room: r.Disk.checkSpace})
+	snaps, err := store.OpenSnapshots(snapshot.Options{
+		Dir: r.Path("snapshots"), Logger: r.Config.Logger, Room: r.Disk.checkSpace,
+	})
 	if err != nil {
 		return nil, fmt.Errorf("open the snapshots: %w", err)
 	}
 	r.Snapshots = snaps
 	logs, err := logstore.Open(r.Path("raft.db"), logstore.Config{
-		Snapshot: snaps.Newest, Exit: r.Config.Halt, Logger: r.Config.Logger, Metrics: r.Config.Metrics, Room: r.Disk.admitAppend,
+		Snapshot: snaps.Newest, Exit: r.Config.Halt, Logger: r.Config.Logger, Metrics: r.Config.Metrics,
+		Room: r.Disk.admitAppend,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("open the log: %w", err)

@@ -63,7 +63,9 @@ func (t *Term) Propose(ctx context.Context, body fsm.Body, audits ...fsm.Audit) 
 
 // ProposeOn is like Propose, with a read set. If an object in reads has changed, Apply rejects the
 // record with fsm.CodeSuperseded.
-func (t *Term) ProposeOn(ctx context.Context, reads []fsm.Read, body fsm.Body, audits ...fsm.Audit) (fsm.Result, error) {
+func (t *Term) ProposeOn(
+	ctx context.Context, reads []fsm.Read, body fsm.Body, audits ...fsm.Audit,
+) (fsm.Result, error) {
 	cmd := NodeCommand(t.ID(), body, audits...)
 	cmd.Term, cmd.Reads = t.number, reads
 	result, err := t.leader.Propose(ctx, cmd)
@@ -97,7 +99,9 @@ func (t *Term) Release(ctx context.Context, body fsm.Body, audits ...fsm.Audit) 
 	}
 	out := make([]Released, 0, len(data))
 	for _, d := range data {
-		bind := envelope.Bind{Cluster: keys.Cluster(), Vault: d.Ref.Vault, Path: d.Ref.Path, Version: uint64(d.Ref.Version)}
+		bind := envelope.Bind{
+			Cluster: keys.Cluster(), Vault: d.Ref.Vault, Path: d.Ref.Path, Version: uint64(d.Ref.Version),
+		}
 		value, err := envelope.OpenValue(keys, bind, envelope.Sealed(d.Data))
 		if err != nil {
 			WipeReleased(out)

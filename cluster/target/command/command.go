@@ -199,8 +199,9 @@ func (c *rotator) run(ctx context.Context, name string, a target.Attempt) error 
 		return s.Transient(nil, "%v", err)
 	}
 	in := input{
-		Version: 1, Stage: name, Attempt: uuid.UUID(a.ID).String(), Vault: a.Vault, Path: a.Path, Params: map[string]string{},
-		Admin: target.RevealFields(a.Admin), Old: target.RevealFields(a.Old), New: target.RevealFields(a.New),
+		Version: 1, Stage: name, Attempt: uuid.UUID(a.ID).String(), Vault: a.Vault, Path: a.Path,
+		Params: map[string]string{},
+		Admin:  target.RevealFields(a.Admin), Old: target.RevealFields(a.Old), New: target.RevealFields(a.New),
 	}
 	for option, value := range a.Config {
 		if param, ok := strings.CutPrefix(option, paramPrefix); ok {

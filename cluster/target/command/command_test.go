@@ -85,7 +85,8 @@ func TestCommandInput(t *testing.T) {
 	if _, _, errno := syscall.Syscall(syscall.SYS_FCNTL, open.Fd(), syscall.F_SETFD, 0); errno != 0 {
 		t.Fatal(errno)
 	}
-	p := newProgram(t, `cat >stdin; env >env; for a in "$@"; do echo "$a"; done >args; ls -l /proc/$$/fd >fds; id -u >uid; id -G >groups
+	p := newProgram(t,
+		`cat >stdin; env >env; for a in "$@"; do echo "$a"; done >args; ls -l /proc/$$/fd >fds; id -u >uid; id -G >groups
 tr '\0' ' ' </proc/$$/cmdline >cmdline; cut -d' ' -f5 /proc/$$/stat >pgid; echo $$ >pid; echo canary-new; echo canary-new >&2`, nil)
 	a := commandAttempt()
 	if err := p.Check(commandOptions); err != nil {
@@ -107,7 +108,8 @@ tr '\0' ' ' </proc/$$/cmdline >cmdline; cut -d' ' -f5 /proc/$$/stat >pgid; echo 
 		return ""
 	}
 	if in["stage"] != "apply" || in["vault"] != "ml" || in["path"] != "api" || field("admin") != "canary-admin" ||
-		field("old") != "canary-old" || field("new") != "canary-new\n" || in["params"].(map[string]any)["region"] != "eu" ||
+		field("old") != "canary-old" || field("new") != "canary-new\n" ||
+		in["params"].(map[string]any)["region"] != "eu" ||
 		in["attempt"] != "01000000-0000-0000-0000-000000000000" {
 		t.Errorf("standard input: %v", in)
 	}
@@ -130,7 +132,8 @@ tr '\0' ' ' </proc/$$/cmdline >cmdline; cut -d' ' -f5 /proc/$$/stat >pgid; echo 
 		if err != nil {
 			t.Fatal(err)
 		}
-		if uid, groups := strings.TrimSpace(p.read(t, "uid")), strings.TrimSpace(p.read(t, "groups")); uid != nobody.Uid || groups != nobody.Gid {
+		if uid, groups := strings.TrimSpace(p.read(t, "uid")), strings.TrimSpace(p.read(t,
+			"groups")); uid != nobody.Uid || groups != nobody.Gid {
 			t.Errorf("it runs as %s in the groups %s", uid, groups)
 		}
 	}
@@ -154,7 +157,8 @@ func TestCommandExitCodes(t *testing.T) {
 			if err != nil {
 				t.Errorf("%s: %v", c.script, err)
 			}
-		case err == nil || !strings.Contains(err.Error(), c.says) || errors.Is(err, target.ErrPermanent) != c.permanent || strings.Contains(err.Error(), "canary"):
+		case err == nil || !strings.Contains(err.Error(), c.says) ||
+			errors.Is(err, target.ErrPermanent) != c.permanent || strings.Contains(err.Error(), "canary"):
 			t.Errorf("%s: %v", c.script, err)
 		}
 	}
@@ -176,7 +180,8 @@ func TestCommandTimeout(t *testing.T) {
 		}
 		pid, _ := os.ReadFile(filepath.Join(p.dir, "child"))
 		child = strings.TrimSpace(string(pid))
-		if err == nil || errors.Is(err, target.ErrPermanent) || child != "" && !strings.Contains(err.Error(), "killed") {
+		if err == nil || errors.Is(err, target.ErrPermanent) ||
+			child != "" && !strings.Contains(err.Error(), "killed") {
 			t.Fatalf("got %v", err)
 		}
 	}
@@ -195,7 +200,9 @@ func TestCommandTimeout(t *testing.T) {
 
 func TestCommandStages(t *testing.T) {
 	p := newProgram(t, `exit 1`, nil)
-	v, err := p.Stage(t.Context(), target.Attempt{Config: commandOptions, Old: target.Value{"url": secret.Copy([]byte("u"))}})
+	v, err := p.Stage(t.Context(), target.Attempt{
+		Config: commandOptions, Old: target.Value{"url": secret.Copy([]byte("u"))},
+	})
 	if err != nil || v["key"].Len() != 32 || v["url"].Len() != 1 {
 		t.Errorf("%v, %v", v, err)
 	}
@@ -224,7 +231,9 @@ func TestCommandRefuses(t *testing.T) {
 	}
 	for name, c := range map[string]command.Program{
 		"relative": {Path: "program", User: "nobody"}, "no user": {Path: path}, "root": {Path: path, User: "root"},
-		"a user that is not there": {Path: path, User: "hizo-nobody"}, "same user": {Path: path, User: "nobody", SameUser: os.Geteuid() == 0},
+		"a user that is not there": {Path: path, User: "hizo-nobody"}, "same user": {
+			Path: path, User: "nobody", SameUser: os.Geteuid() == 0,
+		},
 		"long": {Path: path, User: "nobody", Timeout: time.Hour}, "a name/": {Path: path, User: "nobody"},
 	} {
 		if os.Geteuid() != 0 && name == "a name/" {

@@ -32,8 +32,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// rotateRedis is such a program, as an administrator would write it. It reads the object that docs/targets.md describes, and
-// changes a Redis user.
+// rotateRedis is such a program, as an administrator would write it. It reads the object that
+// docs/targets.md describes, and changes a Redis user.
 func rotateRedis(r io.Reader) int {
 	var in struct {
 		Stage   string

@@ -21,7 +21,9 @@ func TestGenerated(t *testing.T) {
 		targettest.Target(t, func(*testing.T) targettest.Subject {
 			return targettest.Subject{
 				Kind: "generated", Target: generated.New(), Config: config,
-				First: target.Value{"value": secret.Copy([]byte("first-value")), "password": secret.Copy([]byte("first-password"))},
+				First: target.Value{
+					"value": secret.Copy([]byte("first-value")), "password": secret.Copy([]byte("first-password")),
+				},
 				Login: func(target.Value) error { return nil }, // there is no server to log in to
 			}
 		})
@@ -56,7 +58,8 @@ func TestGeneratedText(t *testing.T) {
 	} {
 		v := stageGenerated(t, map[string]string{"field": "password", "length": c.length, "alphabet": c.alphabet}, old)
 		text := string(v["password"].Reveal())
-		if strings.Trim(text, c.characters) != "" || len(text) < 22 || string(v["user"].Reveal()) != "app" || len(v) != 2 {
+		if strings.Trim(text, c.characters) != "" || len(text) < 22 || string(v["user"].Reveal()) != "app" ||
+			len(v) != 2 {
 			t.Errorf("%s: %d characters, fields %d", c.alphabet, len(text), len(v))
 		}
 		seen := map[rune]int{}
@@ -66,7 +69,9 @@ func TestGeneratedText(t *testing.T) {
 		if c.length == "4096" && len(seen) != len(c.characters) {
 			t.Errorf("%s: only %d characters occur in %d", c.alphabet, len(seen), len(text))
 		}
-		again := stageGenerated(t, map[string]string{"field": "password", "length": c.length, "alphabet": c.alphabet}, old)
+		again := stageGenerated(t, map[string]string{
+			"field": "password", "length": c.length, "alphabet": c.alphabet,
+		}, old)
 		if again["password"].Equal(v["password"]) {
 			t.Error("the same value twice")
 		}
@@ -146,7 +151,8 @@ func pemPair(private, public []byte) error {
 func TestGeneratedRefuses(t *testing.T) {
 	for _, config := range []map[string]string{
 		{"field": ""}, {"field": "a b"}, {"length": "x"}, {"length": "10"}, {"length": "-5"}, {"length": "4097"},
-		{"length": "19", "alphabet": "digits"}, {"alphabet": "klingon"}, {"key": "dsa"}, {"key": "age", "length": "64"}, {"pasword": "x"},
+		{"length": "19", "alphabet": "digits"}, {"alphabet": "klingon"}, {"key": "dsa"}, {"key": "age", "length": "64"},
+		{"pasword": "x"},
 	} {
 		if err := generated.New().Check(config); err == nil {
 			t.Errorf("%v was taken", config)

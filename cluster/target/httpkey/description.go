@@ -64,14 +64,17 @@ func parseDescription(text string) (*description, error) {
 			for _, f := range files {
 				names = append(names, strings.TrimSuffix(f.Name(), ".yaml"))
 			}
-			return nil, fmt.Errorf("name one of %s, or give a file of your own: description=@FILE", strings.Join(names, ", "))
+			return nil, fmt.Errorf("name one of %s, or give a file of your own: description=@FILE",
+				strings.Join(names, ", "))
 		}
 		text = string(file)
 	}
 	begun := false
 	for _, t := range lexer.Tokenize(text) {
-		if t.Type == token.AnchorType || t.Type == token.AliasType || t.Type == token.TagType || t.Type == token.DocumentHeaderType && begun {
-			return nil, fmt.Errorf("line %d: a description is one document without anchors, aliases and tags", t.Position.Line)
+		if t.Type == token.AnchorType || t.Type == token.AliasType || t.Type == token.TagType ||
+			t.Type == token.DocumentHeaderType && begun {
+			return nil, fmt.Errorf("line %d: a description is one document without anchors, aliases and tags",
+				t.Position.Line)
 		}
 		begun = begun || t.Type != token.CommentType
 	}
@@ -117,8 +120,10 @@ func (d *description) validate() error {
 	case id != "" && (!d.serviceGenerates() || id == d.Make.Take["new.password"]):
 		return errors.New("make takes new.id only beside new.password, and from another field: ids appear in URLs")
 	case d.Left == nil && (!d.Make.uses("{new.username}") || !d.End.uses("{old.username}")):
-		return errors.New("without left, two accounts take turns: make must send {new.username}, and end {old.username}")
-	case d.Left != nil && (id == "" || !d.Make.uses("{name}") || !d.End.uses("{old.id}") || d.End.uses("{old.password}")):
+		return errors.New(
+			"without left, two accounts take turns: make must send {new.username}, and end {old.username}")
+	case d.Left != nil &&
+		(id == "" || !d.Make.uses("{name}") || !d.End.uses("{old.id}") || d.End.uses("{old.password}")):
 		return errors.New("with left, make must send {name} and take new.password and new.id, and end must name the key by {old.id} alone")
 	}
 	return nil
@@ -129,7 +134,8 @@ func (r *keyRequest) validate(part string, scopes []string) error {
 		return errors.New("do has the form METHOD /path; only {….username} and {….id} are allowed in it, because URLs are logged")
 	}
 	for _, match := range r.placeholders() {
-		if bare := match[1] == "name" || match[1] == "random"; !slices.Contains(scopes, match[1]) || bare != (match[2] == "") {
+		if bare := match[1] == "name" || match[1] == "random"; !slices.Contains(scopes, match[1]) ||
+			bare != (match[2] == "") {
 			return fmt.Errorf("there is no %s here; placeholders begin with %s", match[0], strings.Join(scopes, ", "))
 		}
 	}
@@ -145,9 +151,11 @@ func (r *keyRequest) validate(part string, scopes []string) error {
 	}
 	pointers := slices.Collect(maps.Values(r.Take))
 	for name := range r.Take {
-		known := part == "login" && strings.HasPrefix(name, "login.") || part == "make" && (name == "new.password" || name == "new.id")
+		known := part == "login" && strings.HasPrefix(name, "login.") ||
+			part == "make" && (name == "new.password" || name == "new.id")
 		if !known {
-			return fmt.Errorf("%s can't be taken here: login takes login.NAME, and make takes new.password and new.id", name)
+			return fmt.Errorf("%s can't be taken here: login takes login.NAME, and make takes new.password and new.id",
+				name)
 		}
 	}
 	switch {
@@ -164,7 +172,9 @@ func (r *keyRequest) validate(part string, scopes []string) error {
 
 func validateHeader(name, text string) error {
 	switch name := http.CanonicalHeaderKey(name); {
-	case !headerName.MatchString(name), slices.Contains([]string{"Host", "Connection", "Upgrade", "Content-Length", "Transfer-Encoding"}, name):
+	case !headerName.MatchString(name), slices.Contains([]string{
+		"Host", "Connection", "Upgrade", "Content-Length", "Transfer-Encoding",
+	}, name):
 		return fmt.Errorf("the header %q can't be set", name)
 	case (name == "Authorization" || name == "Basic") && !keyPlaceholder.MatchString(text):
 		return errors.New("a description is stored in the clear: put the credential into the secret of option admin, and write {admin.FIELD}")

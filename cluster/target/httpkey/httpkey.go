@@ -45,9 +45,12 @@ func readOptions(config map[string]string) (*call, error) {
 	if c.service, err = parseDescription(o.Text("description", "")); err != nil {
 		return c, fmt.Errorf("option description: %w", err)
 	}
-	c.tls = &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: o.RootCAs(o.Text("ca", "")), ServerName: o.Text("server_name", "")}
+	c.tls = &tls.Config{
+		MinVersion: tls.VersionTLS12, RootCAs: o.RootCAs(o.Text("ca", "")), ServerName: o.Text("server_name", ""),
+	}
 	text := o.Text("url", c.service.URL)
-	if c.url, err = url.Parse(text); err != nil || c.url.Scheme != "https" || c.url.Hostname() == "" || strings.ContainsAny(text, "@?#{") {
+	if c.url, err = url.Parse(text); err != nil || c.url.Scheme != "https" || c.url.Hostname() == "" ||
+		strings.ContainsAny(text, "@?#{") {
 		o.Fail("option url has the form https://HOST[:PORT][/PATH]")
 	}
 	if c.Accounts = o.List("accounts"); c.Accounts == nil {
@@ -121,8 +124,9 @@ func (c *call) prepare(ctx context.Context) (next target.Value, keys []listedKey
 		return nil, nil, err
 	}
 	if c.Attempt.Old != nil && !c.Attempt.Reset && !slices.ContainsFunc(keys, c.isOld) {
-		return nil, nil, c.Permanent("the current key could not be revoked later: store its id, as %s lists it, in the field %s of the secret",
-			c.service.Left.Do, c.idField)
+		return nil, nil,
+			c.Permanent("the current key could not be revoked later: store its id, as %s lists it, in the field %s of the secret",
+				c.service.Left.Do, c.idField)
 	}
 	return next, keys, nil
 }
@@ -209,7 +213,8 @@ func (h rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report)
 			}
 		}
 		if lost := c.orphanedKeys(keys); len(lost) > 0 {
-			r.Add(target.Warning, "the next rotation revokes %d more keys of this secret, which earlier attempts created", len(lost))
+			r.Add(target.Warning,
+				"the next rotation revokes %d more keys of this secret, which earlier attempts created", len(lost))
 		}
 		r.Add(target.Unchecked, "the permission to create and revoke keys: only a change would show it")
 		if c.Accounts != nil {
@@ -217,7 +222,8 @@ func (h rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report)
 		}
 		valid, err := c.IsValid(ctx, next)
 		if valid {
-			return c.Permanent("%s accepts a random key, so it proves nothing: choose a request that needs a login", c.service.Proof.Do)
+			return c.Permanent("%s accepts a random key, so it proves nothing: choose a request that needs a login",
+				c.service.Proof.Do)
 		}
 		return err
 	})

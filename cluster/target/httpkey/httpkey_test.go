@@ -15,7 +15,8 @@ import (
 	"github.com/hizo/hizo/cluster/target/targettest"
 )
 
-// These tests are about what a description must not be able to do. cluster/rotate/topology_httpkey_test.go has the real services.
+// These tests are about what a description must not be able to do.
+// cluster/rotate/topology_httpkey_test.go has the real services.
 
 const ownDescription = `
 url: https://service.example
@@ -29,9 +30,12 @@ end: {do: "DELETE /users/{old.username}/key"}
 func TestDescriptionsAreChecked(t *testing.T) {
 	to := httpkey.New(target.Guard{})
 	for description, accounts := range map[string]string{
-		"gitea": "", "jupyterhub": "", "weaviate": "a,b", "rabbitmq": "a,b", "etcd": "a,b", "# mine\n---" + ownDescription: "",
+		"gitea": "", "jupyterhub": "", "weaviate": "a,b", "rabbitmq": "a,b", "etcd": "a,b",
+		"# mine\n---" + ownDescription: "",
 	} {
-		if err := to.Check(map[string]string{"description": description, "url": "https://service.example", "accounts": accounts}); err != nil {
+		if err := to.Check(map[string]string{
+			"description": description, "url": "https://service.example", "accounts": accounts,
+		}); err != nil {
 			t.Errorf("%s: %v", description, err)
 		}
 	}
@@ -131,7 +135,8 @@ func TestResponsesAreNeitherShownNorFollowed(t *testing.T) {
 
 func TestDescriptionsReachNoGuardedAddress(t *testing.T) {
 	a, requests := respondWith(t, 200, "")
-	a.Config = targettest.With(a.Config, "url", strings.Replace(a.Config["url"], "127.0.0.1", "localhost", 1), "server_name", "example.com")
+	a.Config = targettest.With(a.Config, "url", strings.Replace(a.Config["url"], "127.0.0.1", "localhost", 1),
+		"server_name", "example.com")
 	err := httpkey.New(target.Guard{}).Apply(t.Context(), a)
 	if err == nil || !strings.Contains(err.Error(), "webhook_allow") || len(requests) > 0 {
 		t.Fatalf("%v, %d requests", err, len(requests))

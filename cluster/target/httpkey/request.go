@@ -23,7 +23,9 @@ func (c *call) fieldFor(scope, name string) string {
 	if scope == "admin" || scope == "login" {
 		return name
 	}
-	return cmp.Or(map[string]string{"username": c.Fields.UsernameField, "password": c.Fields.PasswordField, "id": c.idField}[name], name)
+	return cmp.Or(map[string]string{
+		"username": c.Fields.UsernameField, "password": c.Fields.PasswordField, "id": c.idField,
+	}[name], name)
 }
 
 // templateFiller substitutes values into one request, and remembers the first error.
@@ -37,7 +39,8 @@ func (f *templateFiller) fail(text string) {
 	f.err = cmp.Or(f.err, f.call.Permanent("%s: %s", f.request.Do, text))
 }
 
-// fill replaces the placeholders in one pass, so a value that looks like a placeholder stays as it is.
+// fill replaces the placeholders in one pass, so a value that looks like a placeholder stays as it
+// is.
 func (f *templateFiller) fill(template string, escape func(string) string) string {
 	return keyPlaceholder.ReplaceAllStringFunc(template, func(text string) string {
 		match := keyPlaceholder.FindStringSubmatch(text)
@@ -117,7 +120,8 @@ func (c *call) do(ctx context.Context, r *keyRequest, common map[string]string) 
 	}
 	switch ok := response.Matches(r.OK...) || len(r.OK) == 0 && response.Status/100 == 2; {
 	case !ok && r == c.service.Login && response.Status == http.StatusBadRequest: // as 401: the administrator's password may be rotating too
-		return nil, c.Transient(nil, "%s: %s responded with status 400: check the administrator's secret", r.Do, c.url.Host)
+		return nil, c.Transient(nil, "%s: %s responded with status 400: check the administrator's secret",
+			r.Do, c.url.Host)
 	case !ok:
 		return nil, c.api.StatusError(r.Do, response.Status)
 	}
@@ -140,9 +144,11 @@ func (c *call) VerifyLogin(ctx context.Context, v target.Value) error {
 	case err != nil:
 		return err
 	case ok == wrong:
-		return c.Transient(nil, "%s: the response of %s, with status %d, does not say whether the key is valid", proof.Do, c.url.Host, response.Status)
+		return c.Transient(nil, "%s: the response of %s, with status %d, does not say whether the key is valid",
+			proof.Do, c.url.Host, response.Status)
 	case wrong:
-		return c.Transient(target.ErrRefused, "%s: %s rejects the key, with status %d", proof.Do, c.url.Host, response.Status)
+		return c.Transient(target.ErrRefused, "%s: %s rejects the key, with status %d", proof.Do, c.url.Host,
+			response.Status)
 	}
 	return nil
 }

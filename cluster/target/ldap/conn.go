@@ -41,7 +41,8 @@ func (c limitedConn) Read(p []byte) (int, error) { return c.limited.Read(p) }
 // connect logs in by a simple bind (RFC 4513, section 5.1.3).
 func (c *call) connect(ctx context.Context, at target.Address, as target.Login) (*session, error) {
 	if !as.IsSet() { // a bind without a password is anonymous, and always succeeds
-		return nil, c.Permanent("a login is missing: the secret and the administrator's secret need a DN as username, and a password")
+		return nil, c.Permanent(
+			"a login is missing: the secret and the administrator's secret need a DN as username, and a password")
 	}
 	raw, err := (&net.Dialer{Timeout: 3 * time.Second}).DialContext(ctx, "tcp", at.String())
 	switch {
@@ -89,9 +90,11 @@ func (s *session) describeError(ctx context.Context, dn string, err error) error
 	}
 	switch code := e.ResultCode; code {
 	case ldap.LDAPResultInvalidCredentials:
-		return s.Transient(target.ErrRefused, "%s rejects the login of %s (LDAP result 49): the password is wrong, or the account is locked, or access rules shut this node out", s.at, dn)
+		return s.Transient(target.ErrRefused,
+			"%s rejects the login of %s (LDAP result 49): the password is wrong, or the account is locked, or access rules shut this node out", s.at, dn)
 	case ldap.LDAPResultReferral, ldap.LDAPResultUnwillingToPerform:
-		return s.Transient(errReplica, "%s is a replica or read-only (LDAP result %d): option host has to list the primary", s.at, code)
+		return s.Transient(errReplica,
+			"%s is a replica or read-only (LDAP result %d): option host has to list the primary", s.at, code)
 	case ldap.LDAPResultAssertionFailed:
 		return s.Transient(errChanged, "%s was changed concurrently", dn)
 	case ldap.LDAPResultInsufficientAccessRights:
@@ -129,7 +132,8 @@ func (c *call) open(ctx context.Context, at target.Address) (*session, error) {
 
 func (s *session) read(ctx context.Context) error {
 	found, err := s.conn.Search(&ldap.SearchRequest{
-		BaseDN: s.dn, Scope: ldap.ScopeBaseObject, Filter: "(objectClass=*)", Attributes: []string{"userPassword", "entryCSN"},
+		BaseDN: s.dn, Scope: ldap.ScopeBaseObject, Filter: "(objectClass=*)",
+		Attributes: []string{"userPassword", "entryCSN"},
 	})
 	switch {
 	case err != nil:
@@ -137,7 +141,8 @@ func (s *session) read(ctx context.Context) error {
 	case len(found.Entries) != 1:
 		return s.Permanent("%s does not show %s: its administrator has to grant read access (olcAccess)", s.at, s.dn)
 	}
-	s.values, s.csn = found.Entries[0].GetEqualFoldAttributeValues("userPassword"), found.Entries[0].GetEqualFoldAttributeValue("entryCSN")
+	s.values, s.csn = found.Entries[0].GetEqualFoldAttributeValues("userPassword"),
+		found.Entries[0].GetEqualFoldAttributeValue("entryCSN")
 	return nil
 }
 
@@ -220,7 +225,8 @@ func (s *session) hasPassword(l target.Login) bool {
 func (s *session) verifyLogin(ctx context.Context, l target.Login) error {
 	same, unknown := matchPassword(s.values, l.Password)
 	if len(s.values) > 0 && len(same)+len(unknown) == 0 {
-		return s.Transient(target.ErrRefused, "the value of the secret is not a password of %s at %s: store the right one with `hizo secret put`, or use `hizo rotation run --reset`", s.dn, s.at)
+		return s.Transient(target.ErrRefused,
+			"the value of the secret is not a password of %s at %s: store the right one with `hizo secret put`, or use `hizo rotation run --reset`", s.dn, s.at)
 	}
 	job, err := s.connect(ctx, s.at, l)
 	if err == nil {

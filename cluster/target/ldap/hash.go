@@ -15,8 +15,8 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// hashSchemes are the forms of userPassword that we can compare with a password: {SCHEME}base64(hash(password, salt), salt). The notation is
-// that of RFC 2307, section 5.3.
+// hashSchemes are the forms of userPassword that we can compare with a password:
+// {SCHEME}base64(hash(password, salt), salt). The notation is that of RFC 2307, section 5.3.
 var hashSchemes = map[string]func() hash.Hash{
 	"MD5": md5.New, "SMD5": md5.New, "SHA": sha1.New, "SSHA": sha1.New, "SHA256": sha256.New, "SSHA256": sha256.New,
 	"SHA384": sha512.New384, "SSHA384": sha512.New384, "SHA512": sha512.New, "SSHA512": sha512.New,

@@ -37,7 +37,10 @@ type call struct {
 
 func readOptions(config map[string]string) (*call, error) {
 	o := target.ReadOptions(config)
-	c := &call{PasswordCall: o.PasswordCall(), startTLS: o.Choice("starttls", "no", "yes") == "yes", scheme: o.Choice("hash", "SSHA", "SSHA512")}
+	c := &call{
+		PasswordCall: o.PasswordCall(), startTLS: o.Choice("starttls", "no", "yes") == "yes", scheme: o.Choice("hash",
+			"SSHA", "SSHA512"),
+	}
 	port := 636
 	if c.startTLS || config["tls"] == "disable" {
 		port = 389
@@ -227,12 +230,14 @@ func (rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
 			s.close()
 		}
 		if i < len(c.hosts) && errors.Is(err, errDown) {
-			r.Add(target.Warning, "%s can't be reached, and a rotation does not wait for it unless option verify_at lists it", at)
+			r.Add(target.Warning,
+				"%s can't be reached, and a rotation does not wait for it unless option verify_at lists it", at)
 			continue
 		}
 		r.Check(err, "%s is reachable, and does not reject the current value", at)
 	}
-	r.Add(target.Unchecked, "write access to userPassword, the password policy, and whether the servers know the hash %s", c.scheme)
+	r.Add(target.Unchecked,
+		"write access to userPassword, the password policy, and whether the servers know the hash %s", c.scheme)
 	r.Add(target.Unchecked, "replicas that are in neither host nor verify_at, because a primary does not list them")
 	return r
 }

@@ -23,12 +23,15 @@ const (
 func TestLDAP(t *testing.T) {
 	t.Parallel()
 	db := servertest.StartLDAP(t, false)
-	for name, admin := range map[string]target.Value{"administrator": targettest.Login(servertest.LDAPRotator, servertest.LDAPPassword), "itself": nil} {
+	for name, admin := range map[string]target.Value{
+		"administrator": targettest.Login(servertest.LDAPRotator, servertest.LDAPPassword), "itself": nil,
+	} {
 		t.Run(name, func(t *testing.T) {
 			targettest.Target(t, func(t *testing.T) targettest.Subject {
 				dn := db.Account(t, fmt.Sprintf("train, (*) %d", targettest.NextID()), "", firstSSHA)
 				s := targettest.Subject{
-					Kind: "ldap", Target: ldap.New(), Config: db.Config(), Admin: admin, First: targettest.Login(dn, "first-password"),
+					Kind: "ldap", Target: ldap.New(), Config: db.Config(), Admin: admin, First: targettest.Login(dn,
+						"first-password"),
 					Login:   func(v target.Value) error { return db.Login(dn, string(v["password"].Reveal())) },
 					Overlap: true, External: true, Stride: 2,
 				}
@@ -45,7 +48,10 @@ func TestLDAPEntries(t *testing.T) {
 	t.Parallel()
 	db, to := servertest.StartLDAP(t, true), ldap.New()
 	attempt := func(dn string) target.Attempt {
-		a := target.Attempt{Config: db.Config(), Admin: targettest.Login(servertest.LDAPRotator, servertest.LDAPPassword), Old: targettest.Login(dn, "first-password")}
+		a := target.Attempt{
+			Config: db.Config(), Admin: targettest.Login(servertest.LDAPRotator, servertest.LDAPPassword),
+			Old: targettest.Login(dn, "first-password"),
+		}
 		a.Config["hash"] = "SSHA512"
 		return a
 	}
@@ -92,7 +98,8 @@ func TestLDAPEntries(t *testing.T) {
 		a.Config["verify_at"] = replica.HostPort()
 		_ = targettest.DryRunAndStage(t, to, &a, "")
 		for range 3 {
-			if err := errors.Join(to.Apply(t.Context(), a), to.Verify(t.Context(), a)); err == nil || errors.Is(err, target.ErrPermanent) {
+			if err := errors.Join(to.Apply(t.Context(), a), to.Verify(t.Context(), a)); err == nil ||
+				errors.Is(err, target.ErrPermanent) {
 				t.Errorf("want to wait for the replica: %v", err)
 			}
 		}

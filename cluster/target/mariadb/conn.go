@@ -49,7 +49,9 @@ type session struct {
 
 // openSession logs in. multiStatements allows several statements per query. Authentication methods
 // that would send the password itself are disabled, so only challenge responses are sent.
-func openSession(ctx context.Context, s target.Step, a target.Address, l target.Login, name string, multiStatements bool) (*session, error) {
+func openSession(
+	ctx context.Context, s target.Step, a target.Address, l target.Login, name string, multiStatements bool,
+) (*session, error) {
 	c := mysql.NewConfig()
 	c.Net, c.Addr, c.TLS = "tcp", a.String(), a.TLS
 	c.User, c.Passwd = l.Username, string(l.Password.Reveal())
@@ -75,7 +77,8 @@ func openSession(ctx context.Context, s target.Step, a target.Address, l target.
 		_ = db.Close() // there is no connection to lose
 		var mark error
 		_, responded := errors.AsType[*mysql.MySQLError](err)
-		if _, certificate := errors.AsType[*tls.CertificateVerificationError](err); responded || certificate || errors.Is(err, mysql.ErrNoTLS) {
+		if _, certificate := errors.AsType[*tls.CertificateVerificationError](err); responded || certificate ||
+			errors.Is(err, mysql.ErrNoTLS) {
 			mark = errRejected
 		}
 		return nil, target.Annotate(describeError(ctx, s, a, err, l.Username), mark, "")
@@ -117,7 +120,8 @@ func (m *session) column(ctx context.Context, query string, args ...any) (all []
 
 var versionPattern = regexp.MustCompile(`^(?:5\.5\.5-)?(\d+)\.(\d+)\.`)
 
-// checkVersion returns an error unless the server is a MariaDB whose accounts can have several passwords.
+// checkVersion returns an error unless the server is a MariaDB whose accounts can have several
+// passwords.
 func (m *session) checkVersion(ctx context.Context) error {
 	var version string
 	if err := m.QueryRowContext(ctx, "SELECT VERSION()").Scan(&version); err != nil {
@@ -130,7 +134,8 @@ func (m *session) checkVersion(ctx context.Context) error {
 	major, _ := strconv.Atoi(parts[1]) // digits
 	minor, _ := strconv.Atoi(parts[2])
 	if major < 10 || major == 10 && minor < 4 {
-		return m.Permanent("%s is MariaDB %d.%d: 10.4 is the first that holds two passwords for one account", m.addr, major, minor)
+		return m.Permanent("%s is MariaDB %d.%d: 10.4 is the first that holds two passwords for one account",
+			m.addr, major, minor)
 	}
 	return nil
 }
@@ -154,7 +159,8 @@ func (m *session) lock(ctx context.Context, a accountName) error {
 			return describeError(ctx, m.Step, m.addr, err, a.String())
 		}
 		if holder.Valid {
-			if _, err := m.ExecContext(ctx, "KILL "+strconv.FormatInt(holder.Int64, 10)); err != nil && !hasErrorNumber(err, 1094) {
+			if _, err := m.ExecContext(ctx, "KILL "+strconv.FormatInt(holder.Int64, 10)); err != nil &&
+				!hasErrorNumber(err, 1094) {
 				return describeError(ctx, m.Step, m.addr, err, a.String())
 			}
 		}
@@ -215,9 +221,11 @@ func (m *session) rules(ctx context.Context, a accountName) ([]authRule, error) 
 
 // priv reads the JSON that the server stores for an account.
 func (m *session) priv(ctx context.Context, a accountName) (text []byte, err error) {
-	err = m.QueryRowContext(ctx, "SELECT Priv FROM mysql.global_priv WHERE User = ? AND Host = ?", a.user, a.host).Scan(&text)
+	err = m.QueryRowContext(ctx, "SELECT Priv FROM mysql.global_priv WHERE User = ? AND Host = ?", a.user,
+		a.host).Scan(&text)
 	if errors.Is(err, sql.ErrNoRows) {
-		return nil, m.Transient(errors.Join(target.ErrPermanent, errNoAccount), "there is no account %s at %s: set option user_host if its hosts are others", a, m.addr)
+		return nil, m.Transient(errors.Join(target.ErrPermanent, errNoAccount),
+			"there is no account %s at %s: set option user_host if its hosts are others", a, m.addr)
 	}
 	return text, describeError(ctx, m.Step, m.addr, err, a.String())
 }
@@ -263,19 +271,23 @@ func hasErrorNumber(err error, number uint16) bool {
 	return ok && e.Number == number
 }
 
-// describeError describes an error without repeating the server's text. account is the account that the call was about.
+// describeError describes an error without repeating the server's text. account is the account that
+// the call was about.
 func describeError(ctx context.Context, s target.Step, a target.Address, err error, account string) error {
 	if err == nil {
 		return nil
 	}
 	e, ok := errors.AsType[*mysql.MySQLError](err)
 	if !ok {
-		if errors.Is(err, mysql.ErrNativePassword) || errors.Is(err, mysql.ErrCleartextPassword) || errors.Is(err, mysql.ErrOldPassword) || errors.Is(err, mysql.ErrUnknownPlugin) {
-			return s.Permanent("%s wants %s to log in by a method that shows the password, or that is unknown", a, account)
+		if errors.Is(err, mysql.ErrNativePassword) || errors.Is(err, mysql.ErrCleartextPassword) ||
+			errors.Is(err, mysql.ErrOldPassword) || errors.Is(err, mysql.ErrUnknownPlugin) {
+			return s.Permanent("%s wants %s to log in by a method that shows the password, or that is unknown",
+				a, account)
 		}
 		if errors.Is(err, mysql.ErrMalformPkt) && ctx.Err() == nil {
 			// The driver reports this when the server asks a third time.
-			return s.Transient(target.ErrRefused, "%s rejects the login of %s, or the account has more than two passwords", a, account)
+			return s.Transient(target.ErrRefused,
+				"%s rejects the login of %s, or the account has more than two passwords", a, account)
 		}
 		return s.NetworkError(ctx, a, err)
 	}
@@ -285,19 +297,25 @@ func describeError(ctx context.Context, s target.Step, a target.Address, err err
 	case 4151:
 		return s.Permanent("%s is locked at %s (error %d): ALTER USER with ACCOUNT UNLOCK opens it", account, a, n)
 	case 4150:
-		return s.Transient(errBlocked, "%s blocks %s (error %d, max_password_errors): stop the job that repeats a wrong password, then run FLUSH PRIVILEGES", a, account, n)
+		return s.Transient(errBlocked,
+			"%s blocks %s (error %d, max_password_errors): stop the job that repeats a wrong password, then run FLUSH PRIVILEGES", a, account, n)
 	case 1820, 1862:
-		return s.Transient(errAuthenticated, "the password of %s has expired at %s (error %d, PASSWORD EXPIRE)", account, a, n)
+		return s.Transient(errAuthenticated, "the password of %s has expired at %s (error %d, PASSWORD EXPIRE)",
+			account, a, n)
 	case 1203, 1226:
-		return s.Transient(errAuthenticated, "%s has reached a limit at %s (error %d): check max_user_connections and the account's limits", account, a, n)
+		return s.Transient(errAuthenticated,
+			"%s has reached a limit at %s (error %d): check max_user_connections and the account's limits",
+			account, a, n)
 	case 1129:
-		return s.Transient(nil, "%s blocks the address of this node (error %d, max_connect_errors): FLUSH HOSTS lifts that", a, n)
+		return s.Transient(nil,
+			"%s blocks the address of this node (error %d, max_connect_errors): FLUSH HOSTS lifts that", a, n)
 	case 1130:
 		return s.Permanent("%s has no account whose host part matches the address of this node (error %d)", a, n)
 	case 3159:
 		return s.Permanent("%s has require_secure_transport (error %d): check option tls", a, n)
 	case 1047:
-		return s.Transient(nil, "%s is not ready (error %d): a Galera node is joining, or is cut off from the others", a, n)
+		return s.Transient(nil, "%s is not ready (error %d): a Galera node is joining, or is cut off from the others",
+			a, n)
 	case 1524:
 		return s.Permanent("%s has not loaded the plugin for %s (error %d): check option plugin", a, account, n)
 	case 1044, 1142, 1143, 1227, 1370:
@@ -305,7 +323,8 @@ func describeError(ctx context.Context, s target.Step, a target.Address, err err
 	case 1396:
 		return s.Permanent("there is no account %s at %s, or it cannot be changed (error %d)", account, a, n)
 	case 1290, 1836:
-		return s.Transient(nil, "%s rejects the change (error %d): check its read_only and strict_password_validation", a, n)
+		return s.Transient(nil, "%s rejects the change (error %d): check its read_only and strict_password_validation",
+			a, n)
 	case 1040:
 		return s.Transient(nil, "%s has no connection left (error %d): check its max_connections", a, n)
 	case 1205, 1969, 3024:
@@ -315,9 +334,11 @@ func describeError(ctx context.Context, s target.Step, a target.Address, err err
 	case 1095:
 		return s.Permanent("permission denied: the administrator cannot kill the sessions of %s (error %d): it needs CONNECTION ADMIN on *.*", account, n)
 	case 1049, 1146, 1147, 1141, 1959:
-		return s.Permanent("what a statement names is not there (error %d): check the options creation and revocation", n)
+		return s.Permanent("what a statement names is not there (error %d): check the options creation and revocation",
+			n)
 	case 1064:
-		return s.Permanent("%s does not understand a statement (error %d): check the options creation and revocation", a, n)
+		return s.Permanent("%s does not understand a statement (error %d): check the options creation and revocation",
+			a, n)
 	default:
 		return s.Transient(nil, "%s responded with error %d", a, n)
 	}

@@ -44,12 +44,16 @@ func (rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
 		named[s.addr.String()] = true
 	}
 	if n := int(max(1, p.number("WSREP_CLUSTER_SIZE")) + p.number("SLAVES_CONNECTED")); n > len(named) {
-		r.Add(target.Warning, "there are %d servers, and the options name %d: the rotation waits only for those in host and verify_at", n, len(named))
+		r.Add(target.Warning,
+			"there are %d servers, and the options name %d: the rotation waits only for those in host and verify_at",
+			n, len(named))
 	}
 	const replicationSlave = 1 << 19 // in the global privileges
 	var access uint64
 	if json.Unmarshal(priv["access"], &access) == nil && access&replicationSlave != 0 {
-		r.Add(target.Warning, "%s has REPLICATION SLAVE: a replica that logs in with it (MASTER_PASSWORD) would keep the old password", account)
+		r.Add(target.Warning,
+			"%s has REPLICATION SLAVE: a replica that logs in with it (MASTER_PASSWORD) would keep the old password",
+			account)
 	}
 	if c.Accounts != nil {
 		c.compareAccounts(ctx, &r, p)
@@ -77,7 +81,8 @@ func (c *call) checkServer(ctx context.Context, r *target.Report, g *group, s *s
 		}
 	}
 	if n := s.number("MAX_PASSWORD_ERRORS"); c.Accounts == nil && n < math.MaxUint32 {
-		r.Add(target.Warning, "%s has max_password_errors=%.0f: a job that repeats the old password blocks the account for all jobs; use mode=alternating", s.addr, n)
+		r.Add(target.Warning,
+			"%s has max_password_errors=%.0f: a job that repeats the old password blocks the account for all jobs; use mode=alternating", s.addr, n)
 	}
 	if s == g.primary || s.identity() == g.primary.identity() {
 		return
@@ -85,17 +90,20 @@ func (c *call) checkServer(ctx context.Context, r *target.Report, g *group, s *s
 	if s.number("SLAVES_RUNNING") == 0 {
 		r.Add(target.Failed, "%s does not replicate, so it would not get the new password", s.addr)
 	}
-	filters, err := s.column(ctx, "SELECT 1 FROM DUAL WHERE CONCAT_WS('', @@replicate_do_db, @@replicate_do_table, @@replicate_wild_do_table, "+
-		"@@replicate_ignore_db, @@replicate_ignore_table, @@replicate_wild_ignore_table) <> ''")
+	filters, err := s.column(ctx,
+		"SELECT 1 FROM DUAL WHERE CONCAT_WS('', @@replicate_do_db, @@replicate_do_table, @@replicate_wild_do_table, "+
+			"@@replicate_ignore_db, @@replicate_ignore_table, @@replicate_wild_ignore_table) <> ''")
 	if err != nil {
 		r.Add(target.Unchecked, "the replication filters of %s", s.addr)
 	} else if len(filters) > 0 {
-		r.Add(target.Warning, "%s has replication filters, such as replicate_do_db: if they leave out ALTER USER, the rotation is given up", s.addr)
+		r.Add(target.Warning,
+			"%s has replication filters, such as replicate_do_db: if they leave out ALTER USER, the rotation is given up", s.addr)
 	}
 }
 
 // alterUserGrant matches a line of SHOW GRANTS that allows ALTER USER.
-var alterUserGrant = regexp.MustCompile("^GRANT .*(ALL PRIVILEGES|CREATE USER|UPDATE).* ON (\\*|[`\"]?mysql[`\"]?)\\.\\* TO ")
+var alterUserGrant = regexp.MustCompile(
+	"^GRANT .*(ALL PRIVILEGES|CREATE USER|UPDATE).* ON (\\*|[`\"]?mysql[`\"]?)\\.\\* TO ")
 
 func checkPrivileges(ctx context.Context, r *target.Report, s *server) {
 	switch grants, err := s.column(ctx, "SHOW GRANTS"); {
@@ -140,14 +148,16 @@ func (c *call) compareAccounts(ctx context.Context, r *target.Report, s *server)
 	}
 	for _, t := range []struct{ what, table, columns string }{
 		{"roles", "roles_mapping", "Role, Admin_option"},
-		{"privileges on databases", "db", "Db, Select_priv, Insert_priv, Update_priv, Delete_priv, Create_priv, Drop_priv, Grant_priv, " +
-			"References_priv, Index_priv, Alter_priv, Create_tmp_table_priv, Lock_tables_priv, Create_view_priv, Show_view_priv, " +
-			"Create_routine_priv, Alter_routine_priv, Execute_priv, Event_priv, Trigger_priv, Delete_history_priv"},
+		{"privileges on databases", "db",
+			"Db, Select_priv, Insert_priv, Update_priv, Delete_priv, Create_priv, Drop_priv, Grant_priv, " +
+				"References_priv, Index_priv, Alter_priv, Create_tmp_table_priv, Lock_tables_priv, Create_view_priv, Show_view_priv, " +
+				"Create_routine_priv, Alter_routine_priv, Execute_priv, Event_priv, Trigger_priv, Delete_history_priv"},
 		{"privileges on tables", "tables_priv", "Db, Table_name, Table_priv"},
 		{"privileges on columns", "columns_priv", "Db, Table_name, Column_name, Column_priv"},
 		{"privileges on routines", "procs_priv", "Db, Routine_name, Routine_type, Proc_priv"},
 	} {
-		alone, err := s.column(ctx, "SELECT 1 FROM mysql."+t.table+" WHERE User IN (?, ?) AND Host = ? GROUP BY "+t.columns+" HAVING COUNT(*) = 1",
+		alone, err := s.column(ctx, "SELECT 1 FROM mysql."+t.table+" WHERE User IN (?, ?) AND Host = ? GROUP BY "+
+			t.columns+" HAVING COUNT(*) = 1",
 			c.Accounts[0], c.Accounts[1], c.userHost)
 		if err != nil {
 			hidden = append(hidden, t.what)
@@ -157,10 +167,12 @@ func (c *call) compareAccounts(ctx context.Context, r *target.Report, s *server)
 	}
 	both := strings.Join(c.Accounts, " and ")
 	if differ != nil {
-		r.Add(target.Warning, "%s differ in %s: compare SHOW GRANTS and SHOW CREATE USER", both, strings.Join(differ, ", "))
+		r.Add(target.Warning, "%s differ in %s: compare SHOW GRANTS and SHOW CREATE USER", both,
+			strings.Join(differ, ", "))
 	}
 	if hidden != nil {
-		r.Add(target.Unchecked, "whether %s have the same %s: the administrator needs SELECT on mysql.* for that", both, strings.Join(hidden, ", "))
+		r.Add(target.Unchecked, "whether %s have the same %s: the administrator needs SELECT on mysql.* for that", both,
+			strings.Join(hidden, ", "))
 	}
 	if differ == nil && hidden == nil {
 		r.Add(target.Passed, "%s have the same privileges, roles and settings", both)

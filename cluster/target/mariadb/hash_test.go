@@ -19,10 +19,16 @@ func TestHashes(t *testing.T) {
 
 func TestRules(t *testing.T) {
 	for text, want := range map[string][]authRule{
-		`{"plugin":"mysql_native_password","authentication_string":"*A","access":0}`:                           {{"mysql_native_password", "*A"}},
-		`{"plugin":"p","authentication_string":"a","auth_or":[{}]}`:                                            {{"p", "a"}},
-		`{"plugin":"p","authentication_string":"a","auth_or":[{},{"plugin":"q","authentication_string":"b"}]}`: {{"p", "a"}, {"q", "b"}},
-		`{"plugin":"p","authentication_string":"a","auth_or":[{"plugin":"unix_socket"},{}]}`:                   {{"unix_socket", ""}, {"p", "a"}},
+		`{"plugin":"mysql_native_password","authentication_string":"*A","access":0}`: {
+			{"mysql_native_password", "*A"},
+		},
+		`{"plugin":"p","authentication_string":"a","auth_or":[{}]}`: {{"p", "a"}},
+		`{"plugin":"p","authentication_string":"a","auth_or":[{},{"plugin":"q","authentication_string":"b"}]}`: {
+			{"p", "a"}, {"q", "b"},
+		},
+		`{"plugin":"p","authentication_string":"a","auth_or":[{"plugin":"unix_socket"},{}]}`: {
+			{"unix_socket", ""}, {"p", "a"},
+		},
 	} {
 		if got, err := parseRules([]byte(text)); err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("%s: %q %v", text, got, err)
@@ -31,7 +37,8 @@ func TestRules(t *testing.T) {
 }
 
 func FuzzRules(f *testing.F) {
-	f.Add([]byte(`{"plugin":"p","authentication_string":"a","auth_or":[{},{"plugin":"q","authentication_string":"b"}]}`))
+	f.Add([]byte(
+		`{"plugin":"p","authentication_string":"a","auth_or":[{},{"plugin":"q","authentication_string":"b"}]}`))
 	f.Fuzz(func(t *testing.T, text []byte) {
 		if rules, err := parseRules(text); err == nil && len(rules) == 0 {
 			t.Fatal("an account without any way in")

@@ -46,7 +46,8 @@ type call struct {
 func readOptions(config map[string]string) (*call, error) {
 	o := target.ReadOptions(config)
 	c := &call{
-		PasswordCall: o.PasswordCall(), serverOptions: readServerOptions(o), userHost: o.Text("user_host", "%"), plugin: o.Choice("plugin", pluginNative, pluginEd25519),
+		PasswordCall: o.PasswordCall(), serverOptions: readServerOptions(o), userHost: o.Text("user_host", "%"),
+		plugin: o.Choice("plugin", pluginNative, pluginEd25519),
 		verify: o.Choice("verify", "yes", "no") == "yes",
 	}
 	c.ReadMode(o, "dual", "accounts")
@@ -80,7 +81,8 @@ func (rotator) Stage(ctx context.Context, a target.Attempt) (v target.Value, err
 		}
 		if c.MustVerifyOld() {
 			// A blocked account has the right hash, and the rotation lifts the block.
-			if err := ignoreAfterAuth(c.verifyLogin(ctx, g, g.primary, c.Old)); err != nil && !errors.Is(err, errBlocked) {
+			if err := ignoreAfterAuth(c.verifyLogin(ctx, g, g.primary, c.Old)); err != nil &&
+				!errors.Is(err, errBlocked) {
 				return err
 			}
 		}
@@ -98,7 +100,9 @@ func (c *call) verifyLogin(ctx context.Context, g *group, s *server, l target.Lo
 		if err := c.checkStoredPassword(ctx, s.session, l); err != nil {
 			return err
 		}
-	} else if err := g.waitForRules(ctx, s, c.account(l), func(rules []authRule) bool { return admits(rules, l) }); err != nil {
+	} else if err := g.waitForRules(ctx, s, c.account(l), func(rules []authRule) bool {
+		return admits(rules, l)
+	}); err != nil {
 		return err
 	}
 	if !c.verify {
@@ -109,10 +113,12 @@ func (c *call) verifyLogin(ctx context.Context, g *group, s *server, l target.Lo
 		return err
 	}
 	why := "the host part of the account, or another account with this name,"
-	if priv, _ := s.readSettings(ctx, c.account(l)); strings.Trim(string(priv["ssl_type"]), "0") != "" && (s.addr.TLS == nil || string(priv["ssl_type"]) != "1") {
+	if priv, _ := s.readSettings(ctx, c.account(l)); strings.Trim(string(priv["ssl_type"]), "0") != "" &&
+		(s.addr.TLS == nil || string(priv["ssl_type"]) != "1") {
 		why = "its demand for TLS or a client certificate (REQUIRE)"
 	}
-	return c.Permanent("%s has this password at %s, but %s keeps this node out: let the nodes in, or set verify=no", c.account(l), s.addr, why)
+	return c.Permanent("%s has this password at %s, but %s keeps this node out: let the nodes in, or set verify=no",
+		c.account(l), s.addr, why)
 }
 
 // checkStoredPassword returns nil if the stored rules of the account accept a login.
@@ -183,7 +189,9 @@ func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 			return err
 		}
 		return g.forEachOther(func(s *server) error {
-			return g.waitForRules(ctx, s, c.account(c.Old), func(rules []authRule) bool { return !admits(rules, c.Old) })
+			return g.waitForRules(ctx, s, c.account(c.Old), func(rules []authRule) bool {
+				return !admits(rules, c.Old)
+			})
 		})
 	})
 }
@@ -202,7 +210,9 @@ func (c *call) retire(ctx context.Context, s *session) error {
 		return c.WrongPassword(c.New, s.addr)
 	}
 	if c.Old.Username != c.New.Username {
-		err = c.removeRules(ctx, s, c.account(c.New), rules, func(r authRule) bool { return r.isPassword() && !r.accepts(c.New) })
+		err = c.removeRules(ctx, s, c.account(c.New), rules, func(r authRule) bool {
+			return r.isPassword() && !r.accepts(c.New)
+		})
 		if err != nil || c.Old.Username == "" {
 			return err
 		}
@@ -228,7 +238,8 @@ func (rotator) Fence(ctx context.Context, a target.Attempt) error {
 	}
 	// Whatever made Apply fail, such as a missing privilege, fails here too. That is harmless as
 	// long as the new password is not valid.
-	if errors.Is(err, errNoAccount) || target.IsPermanent(err) && c.verify && target.IsRefused(c.login(ctx, at, c.New)) {
+	if errors.Is(err, errNoAccount) ||
+		target.IsPermanent(err) && c.verify && target.IsRefused(c.login(ctx, at, c.New)) {
 		return nil
 	}
 	return err
@@ -277,7 +288,9 @@ func (c *call) lock(ctx context.Context, s *session) error {
 func (c *call) account(l target.Login) accountName { return accountName{l.Username, c.userHost} }
 
 // removeRules removes the rules for which a condition holds. It changes nothing if there are none.
-func (c *call) removeRules(ctx context.Context, s *session, a accountName, rules []authRule, which func(authRule) bool) error {
+func (c *call) removeRules(
+	ctx context.Context, s *session, a accountName, rules []authRule, which func(authRule) bool,
+) error {
 	if !slices.ContainsFunc(rules, which) {
 		return nil
 	}

@@ -53,7 +53,8 @@ func TestMariaDB(t *testing.T) {
 			a, b := fmt.Sprintf("train_%d", targettest.NextID()), fmt.Sprintf("train_%d", targettest.NextID())
 			account(t, a, "VIA ed25519 USING PASSWORD('first-password')")
 			account(t, b, "VIA ed25519 USING PASSWORD('second-password')")
-			s := subject(targettest.With(db.Config(), "mode", "alternating", "accounts", a+","+b, "plugin", "ed25519"), a)
+			s := subject(targettest.With(db.Config(), "mode", "alternating", "accounts", a+","+b, "plugin", "ed25519"),
+				a)
 			s.Stride = 8
 			return s
 		})

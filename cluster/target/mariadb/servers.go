@@ -28,17 +28,21 @@ type serverOptions struct {
 
 func readServerOptions(o *target.Options) serverOptions {
 	like := o.Address(3306)
-	return serverOptions{o.Addresses("host", like), o.Addresses("verify_at", like), o.Choice("replica", "no", "yes") == "yes"}
+	return serverOptions{
+		o.Addresses("host", like), o.Addresses("verify_at", like), o.Choice("replica", "no", "yes") == "yes",
+	}
 }
 
 // server is one of the configured servers.
 type server struct {
-	*session           // the administrator's session; only addr is valid if err is set
-	err          error // why there is no session
-	required     bool  // it is in option verify_at
-	state        map[string]string
-	replica      bool
-	maybeReplica bool // it has replicated since it started, and the administrator lacks the privilege to see whether it still does
+	*session       // the administrator's session; only addr is valid if err is set
+	err      error // why there is no session
+	required bool  // it is in option verify_at
+	state    map[string]string
+	replica  bool
+	// it has replicated since it started, and the administrator lacks the privilege to see whether
+	// it still does
+	maybeReplica bool
 }
 
 // number returns a variable that readState has read.
@@ -55,7 +59,8 @@ func (s *server) readState(ctx context.Context) error {
 	if err := s.checkVersion(ctx); err != nil {
 		return err
 	}
-	lines, err := s.column(ctx, `SELECT CONCAT(VARIABLE_NAME, '=', VARIABLE_VALUE) FROM information_schema.GLOBAL_STATUS WHERE VARIABLE_NAME IN
+	lines, err := s.column(ctx,
+		`SELECT CONCAT(VARIABLE_NAME, '=', VARIABLE_VALUE) FROM information_schema.GLOBAL_STATUS WHERE VARIABLE_NAME IN
 		('SLAVES_RUNNING', 'SLAVES_CONNECTED', 'SLAVE_HEARTBEAT_PERIOD', 'WSREP_CLUSTER_SIZE', 'WSREP_CLUSTER_STATE_UUID')
 		UNION ALL SELECT CONCAT(VARIABLE_NAME, '=', VARIABLE_VALUE) FROM information_schema.GLOBAL_VARIABLES WHERE VARIABLE_NAME IN
 		('READ_ONLY', 'WSREP_ON', 'HOSTNAME', 'PORT', 'SERVER_ID', 'MAX_PASSWORD_ERRORS')`)
@@ -104,7 +109,9 @@ func (g *group) close() {
 
 // connect logs in at all servers, and finds the primary. name and multiStatements are passed to
 // openSession.
-func (m serverOptions) connect(ctx context.Context, s target.Step, admin target.Login, name string, multiStatements bool) *group {
+func (m serverOptions) connect(
+	ctx context.Context, s target.Step, admin target.Login, name string, multiStatements bool,
+) *group {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // the sessions outlast the context of their login
 	all := slices.Concat(m.hosts, m.verifyAt)
@@ -141,11 +148,14 @@ func (m serverOptions) checkWritable(s *server) error {
 	case s.err != nil:
 		return s.err
 	case s.replica && !m.replica:
-		return s.Transient(mark, "%s is a replica: name the primary in option host too (host=a,b,c); in a chain or a ring, set replica=yes", s.addr)
+		return s.Transient(mark,
+			"%s is a replica: name the primary in option host too (host=a,b,c); in a chain or a ring, set replica=yes",
+			s.addr)
 	case s.state["READ_ONLY"] != "OFF":
 		return s.Transient(nil, "%s is read-only (read_only): name the primary in option host too (host=a,b,c)", s.addr)
 	case s.maybeReplica && !m.replica && len(m.hosts) == 1:
-		return s.Transient(nil, "%s may be a replica whose replication is stopped: the administrator needs SLAVE MONITOR on *.* to see that", s.addr)
+		return s.Transient(nil,
+			"%s may be a replica whose replication is stopped: the administrator needs SLAVE MONITOR on *.* to see that", s.addr)
 	}
 	return nil
 }
@@ -159,7 +169,9 @@ func (m serverOptions) choosePrimary(s target.Step, hosts []*server) (primary *s
 		case primary == nil:
 			primary = host
 		case !m.replica && host.identity() != primary.identity():
-			return nil, s.Transient(nil, "both %s and %s look like a primary: let one of them replicate, or set read_only there", primary.addr, host.addr)
+			return nil, s.Transient(nil,
+				"both %s and %s look like a primary: let one of them replicate, or set read_only there",
+				primary.addr, host.addr)
 		}
 	}
 	if primary == nil {
@@ -205,7 +217,8 @@ func (g *group) waitForRules(ctx context.Context, s *server, a accountName, want
 		case caughtUp:
 			return s.Permanent("%s has caught up with the primary, but %s differs there: check its replication filters, such as replicate_do_db", s.addr, a)
 		case last:
-			return s.Transient(nil, "%s does not have the change of %s yet: its replication lags or is stopped", s.addr, a)
+			return s.Transient(nil, "%s does not have the change of %s yet: its replication lags or is stopped", s.addr,
+				a)
 		}
 		if err := target.Pause(ctx); err != nil {
 			return s.NetworkError(ctx, s.addr, err)
@@ -217,6 +230,7 @@ func (g *group) waitForRules(ctx context.Context, s *server, a accountName, want
 func (g *group) caughtUp(ctx context.Context, s *server) bool {
 	var position string
 	var behind int
-	return s.replica && g.primary != nil && g.primary.QueryRowContext(ctx, "SELECT @@gtid_binlog_pos").Scan(&position) == nil &&
+	return s.replica && g.primary != nil &&
+		g.primary.QueryRowContext(ctx, "SELECT @@gtid_binlog_pos").Scan(&position) == nil &&
 		s.QueryRowContext(ctx, "SELECT MASTER_GTID_WAIT(?, 0)", position).Scan(&behind) == nil && behind == 0
 }

@@ -38,7 +38,8 @@ type userCall struct {
 func readUserOptions(config map[string]string) (*userCall, error) {
 	o := target.ReadOptions(config)
 	c := &userCall{
-		serverOptions: readServerOptions(o), account: accountName{host: o.Text("user_host", "%")}, plugin: o.Choice("plugin", pluginNative, pluginEd25519),
+		serverOptions: readServerOptions(o), account: accountName{host: o.Text("user_host", "%")},
+		plugin:   o.Choice("plugin", pluginNative, pluginEd25519),
 		creation: o.Template("creation"), revocation: o.Template("revocation"),
 	}
 	return c, o.Err()
@@ -81,7 +82,8 @@ func (users) Create(ctx context.Context, u target.User) error {
 	for _, statement := range []string{
 		"CREATE USER IF NOT EXISTS " + account + " IDENTIFIED VIA mysql_native_password USING 'invalid'",
 		c.fill(c.creation),
-		"ALTER USER " + account + " IDENTIFIED VIA " + passwordRule(c.plugin, u.Password).clause() + " " + expiryClause(time.Now(), u.Expires) + " ACCOUNT UNLOCK",
+		"ALTER USER " + account + " IDENTIFIED VIA " + passwordRule(c.plugin, u.Password).clause() + " " +
+			expiryClause(time.Now(), u.Expires) + " ACCOUNT UNLOCK",
 	} {
 		if statement == "" {
 			continue
@@ -123,7 +125,8 @@ func (users) Renew(ctx context.Context, u target.User) error {
 	if err := json.Unmarshal(text, &priv); err != nil {
 		return c.Permanent("mysql.global_priv of %s has an unknown format", c.account)
 	}
-	return s.exec(ctx, c.account.String(), "ALTER USER "+c.account.quoted()+" "+expiryClause(time.Unix(priv.Changed, 0), u.Expires))
+	return s.exec(ctx, c.account.String(),
+		"ALTER USER "+c.account.quoted()+" "+expiryClause(time.Unix(priv.Changed, 0), u.Expires))
 }
 
 // Drop drops the user at every configured server that is not a replica, because the user may exist

@@ -13,13 +13,15 @@ import (
 func TestMariaDBUsers(t *testing.T) {
 	t.Parallel()
 	db := servertest.StartMariaDB(t)
-	db.Exec(t, `SET SESSION sql_log_off = 1`, `CREATE DATABASE iris`, `CREATE TABLE iris.measurements AS SELECT 42 AS sepal`,
+	db.Exec(t, `SET SESSION sql_log_off = 1`, `CREATE DATABASE iris`,
+		`CREATE TABLE iris.measurements AS SELECT 42 AS sepal`,
 		`CREATE USER maker IDENTIFIED BY 'maker-password'`, `GRANT CREATE USER, CONNECTION ADMIN ON *.* TO maker`,
 		`GRANT SELECT ON mysql.global_priv TO maker`, `GRANT SELECT ON iris.* TO maker WITH GRANT OPTION`)
 	targettest.Users(t, func(t *testing.T) targettest.UsersSubject {
 		return targettest.UsersSubject{
 			Kind: "mariadb", Users: mariadb.NewUsers(), Admin: targettest.Login("maker", "maker-password"),
-			Config: targettest.With(db.Config(), "creation", `GRANT SELECT ON iris.* TO {{name}}; ALTER USER {{name}} WITH MAX_USER_CONNECTIONS 5`),
+			Config: targettest.With(db.Config(), "creation",
+				`GRANT SELECT ON iris.* TO {{name}}; ALTER USER {{name}} WITH MAX_USER_CONNECTIONS 5`),
 			Server: targettest.Server{Port: db.Port, Stop: db.Stop, Start: db.Start, Log: db.Log},
 			Login:  db.Login,
 			Use: func(name, password string) error {

@@ -50,7 +50,8 @@ var (
 func openSession(ctx context.Context, s target.Step, server server, l target.Login, name string) (*session, error) {
 	c, err := pgconn.ParseConfig("host=localhost user=none dbname=none sslmode=disable")
 	if err != nil {
-		return nil, s.Transient(nil, "the environment of this node changes how PostgreSQL is reached; unset the variables PG*")
+		return nil, s.Transient(nil,
+			"the environment of this node changes how PostgreSQL is reached; unset the variables PG*")
 	}
 	c.Host, c.Port, c.Database, c.TLSConfig = server.Host, uint16(server.Port), server.database, server.TLS
 	c.User, c.Password = l.Username, string(l.Password.Reveal())
@@ -105,9 +106,11 @@ func loginError(ctx context.Context, s target.Step, at server, err error, role s
 		_, certificate := errors.AsType[*tls.CertificateVerificationError](err)
 		switch text := err.Error(); { // the driver has no types for these two
 		case errors.Is(err, errNotScram), strings.Contains(text, "require_auth check failed"):
-			return s.Transient(setting, "%s does not ask %s for a SCRAM password: use the method scram-sha-256 in pg_hba.conf; `hizo rotation run --reset` replaces a password that is stored as MD5", at, role)
+			return s.Transient(setting,
+				"%s does not ask %s for a SCRAM password: use the method scram-sha-256 in pg_hba.conf; `hizo rotation run --reset` replaces a password that is stored as MD5", at, role)
 		case errors.Is(err, errNoTLS), strings.Contains(text, "server refused TLS connection"):
-			return s.Transient(setting, "%s offers no TLS: set ssl (PostgreSQL) or client_tls_sslmode (PgBouncer) there, or option tls", at)
+			return s.Transient(setting,
+				"%s offers no TLS: set ssl (PostgreSQL) or client_tls_sslmode (PgBouncer) there, or option tls", at)
 		case certificate, ctx.Err() != nil:
 			return s.NetworkError(ctx, at.Address, err)
 		case errors.Is(err, context.DeadlineExceeded):
@@ -117,19 +120,26 @@ func loginError(ctx context.Context, s target.Step, at server, err error, role s
 	}
 	switch code := e.Code; {
 	case code == "28P01":
-		return s.Transient(target.ErrRefused, "%s rejects the login of %s: the password is wrong (SQLSTATE %s)", at, role, code)
+		return s.Transient(target.ErrRefused, "%s rejects the login of %s: the password is wrong (SQLSTATE %s)",
+			at, role, code)
 	case code == "28000" && proven:
 		return s.Transient(setting, "the role %s has NOLOGIN at %s (SQLSTATE %s): give it LOGIN", role, at, code)
 	case code == "28000" && strings.Contains(e.Message, "pg_hba.conf"): // the file name is the same in every locale
-		return s.Transient(setting, "pg_hba.conf of %s does not let %s into database %s from this node (SQLSTATE %s): add a line for the nodes of the cluster", at, role, at.database, code)
+		return s.Transient(setting,
+			"pg_hba.conf of %s does not let %s into database %s from this node (SQLSTATE %s): add a line for the nodes of the cluster", at, role, at.database, code)
 	case code == "28000":
-		return s.Transient(setting, "%s asks %s for a client certificate or another proof that a node does not have (SQLSTATE %s): add a line for the nodes to pg_hba.conf, with scram-sha-256 and without clientcert", at, role, code)
+		return s.Transient(setting,
+			"%s asks %s for a client certificate or another proof that a node does not have (SQLSTATE %s): add a line for the nodes to pg_hba.conf, with scram-sha-256 and without clientcert", at, role, code)
 	case code == "08P01":
-		return s.Transient(errors.Join(setting, errPooler), "%s is a connection pooler, and does not let %s into database %s (SQLSTATE %s): check its [databases], and its auth_query or auth_file (option auth_file_at); a pooler belongs in option verify_at, not in host", at, role, at.database, code)
+		return s.Transient(errors.Join(setting, errPooler),
+			"%s is a connection pooler, and does not let %s into database %s (SQLSTATE %s): check its [databases], and its auth_query or auth_file (option auth_file_at); a pooler belongs in option verify_at, not in host", at, role, at.database, code)
 	case code == "53300" && proven:
-		return s.Transient(errAuthenticated, "%s has no connection left for %s (SQLSTATE %s): see CONNECTION LIMIT of the role and of database %s, and max_connections", at, role, code, at.database)
+		return s.Transient(errAuthenticated,
+			"%s has no connection left for %s (SQLSTATE %s): see CONNECTION LIMIT of the role and of database %s, and max_connections", at, role, code, at.database)
 	case code == "42501" && proven:
-		return s.Transient(errors.Join(target.ErrPermanent, errAuthenticated), "%s lacks the CONNECT privilege on database %s at %s (SQLSTATE %s): grant it, or set option database", role, at.database, at, code)
+		return s.Transient(errors.Join(target.ErrPermanent, errAuthenticated),
+			"%s lacks the CONNECT privilege on database %s at %s (SQLSTATE %s): grant it, or set option database", role,
+			at.database, at, code)
 	case code == "57P01", code == "57P02", code == "57P03":
 		return s.Transient(errDown, "%s is starting or stopping (SQLSTATE %s)", at, code)
 	case proven:
@@ -185,7 +195,8 @@ func (p *session) withRoleLock(ctx context.Context, role string, f func() error)
 	return describeError(ctx, p.Step, p.server.Address, err, role)
 }
 
-// row returns the first row of a query as text, or nil if there is none. Its errors are those of describeError.
+// row returns the first row of a query as text, or nil if there is none. Its errors are those of
+// describeError.
 func (p *session) row(ctx context.Context, query string, args ...string) ([]string, error) {
 	var params [][]byte
 	for _, a := range args {
@@ -208,7 +219,9 @@ const maxColumns = 8
 // gone.
 func (p *session) terminate(ctx context.Context, which string, arg string) error {
 	for {
-		left, _, err := p.value(ctx, `SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND `+which, arg)
+		left, _, err := p.value(ctx,
+			`SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND `+which,
+			arg)
 		if err != nil {
 			return describeError(ctx, p.Step, p.server.Address, err, arg)
 		}
@@ -223,7 +236,8 @@ func (p *session) terminate(ctx context.Context, which string, arg string) error
 
 const requiredPrivileges = "it needs CREATEROLE and, since PostgreSQL 16, ADMIN OPTION on the role; a role with SUPERUSER or REPLICATION may need a superuser"
 
-// describeError describes an error without repeating the server's text. role is the role that the call was about.
+// describeError describes an error without repeating the server's text. role is the role that the
+// call was about.
 func describeError(ctx context.Context, s target.Step, a target.Address, err error, role string) error {
 	if err == nil {
 		return nil
@@ -237,7 +251,8 @@ func describeError(ctx context.Context, s target.Step, a target.Address, err err
 	}
 	switch code := refused.Code; code {
 	case "42501":
-		return s.Permanent("permission denied: the administrator cannot change %s (SQLSTATE %s): %s", role, code, requiredPrivileges)
+		return s.Permanent("permission denied: the administrator cannot change %s (SQLSTATE %s): %s", role, code,
+			requiredPrivileges)
 	case "42704":
 		return s.Permanent("there is no role %s at %s (SQLSTATE %s)", role, a, code)
 	case "3D000":
@@ -245,7 +260,8 @@ func describeError(ctx context.Context, s target.Step, a target.Address, err err
 	case "25006":
 		return s.Transient(nil, "%s is read-only (SQLSTATE %s): add the primary to option host", a, code)
 	case "2BP01":
-		return s.Transient(nil, "objects still depend on %s (SQLSTATE %s): name their databases in option databases, or write option revocation", role, code)
+		return s.Transient(nil,
+			"objects still depend on %s (SQLSTATE %s): name their databases in option databases, or write option revocation", role, code)
 	case "55P03", "57014":
 		return s.Transient(nil, "%s takes too long (SQLSTATE %s): another session holds a lock", a, code)
 	case "53300":

@@ -31,7 +31,8 @@ func (c *call) beginPreflight(ctx context.Context) (*preflight, error) {
 		return nil, err
 	}
 	v := &preflight{call: c, next: c.LoginOf(staged).Username}
-	if admin := target.AdminLogin(c.Attempt.Admin).Username; slices.Contains(append(v.roles(), c.Accounts...), admin) && c.Attempt.Config[target.OptionAdmin] != c.Attempt.Vault+"/"+c.Attempt.Path {
+	if admin := target.AdminLogin(c.Attempt.Admin).Username; slices.Contains(append(v.roles(), c.Accounts...), admin) &&
+		c.Attempt.Config[target.OptionAdmin] != c.Attempt.Vault+"/"+c.Attempt.Path {
 		return nil, c.Permanent("%s is the administrator's own account, and %s would keep the old password: rotate that secret instead", admin, c.Attempt.Config[target.OptionAdmin])
 	}
 	if v.found = c.find(ctx, c.hosts, true, "hizo check"); len(v.found.primaries) == 0 {
@@ -70,20 +71,29 @@ type preflightCheck struct {
 func (v *preflight) checks() []preflightCheck {
 	checks := []preflightCheck{
 		{v.checkOnePrimary, fmt.Sprintf("%s is the primary, and no pooler", v.s.server)},
-		{v.checkPrivileges, fmt.Sprintf("%s may change the password of %s", v.s.user, strings.Join(v.roles(), " and "))},
+		{
+			v.checkPrivileges, fmt.Sprintf("%s may change the password of %s", v.s.user,
+				strings.Join(v.roles(), " and ")),
+		},
 		{v.checkHostRules, fmt.Sprintf("pg_hba.conf lets %s in from this node", v.next)},
 	}
 	if v.Old.IsSet() && !v.Attempt.Reset {
-		checks = append(checks, preflightCheck{v.checkCurrentValue, "the current value logs in at every reachable server"})
+		checks = append(checks, preflightCheck{
+			v.checkCurrentValue, "the current value logs in at every reachable server",
+		})
 	}
 	if len(v.roles()) == 2 {
-		checks = append(checks, preflightCheck{v.checkDatabases, fmt.Sprintf("%s may connect to every database that %s may", v.next, v.Old.Username)})
+		checks = append(checks, preflightCheck{
+			v.checkDatabases, fmt.Sprintf("%s may connect to every database that %s may", v.next, v.Old.Username),
+		})
 	}
 	if v.Accounts == nil && len(v.servers()) > 1 {
 		checks = append(checks, preflightCheck{v.checkStandbys, "no standby was seen to be behind"})
 	}
 	if v.companions != nil {
-		checks = append(checks, preflightCheck{func(ctx context.Context) error { return v.checkCompanions(ctx, v.roles()) }, "PgBouncer's companions may update auth_file"})
+		checks = append(checks, preflightCheck{func(ctx context.Context) error {
+			return v.checkCompanions(ctx, v.roles())
+		}, "PgBouncer's companions may update auth_file"})
 	}
 	return checks
 }
@@ -99,7 +109,9 @@ func (p *session) rejectPooler() error {
 
 func (v *preflight) checkOnePrimary(context.Context) error {
 	if all := v.found.primaries; len(all) > 1 {
-		return v.Transient(nil, "%s and %s both take writes: make one a standby of the other, or remove it from option host", all[0].server, all[1].server)
+		return v.Transient(nil,
+			"%s and %s both take writes: make one a standby of the other, or remove it from option host", all[0].server,
+			all[1].server)
 	}
 	return nil
 }
@@ -108,12 +120,14 @@ func (v *preflight) checkOnePrimary(context.Context) error {
 // a server show up only in Apply.
 func (v *preflight) checkPrivileges(ctx context.Context) error {
 	for _, role := range v.roles() {
-		row, err := v.s.row(ctx, `SELECT me.rolsuper OR NOT r.rolsuper AND CASE WHEN current_setting('server_version_num')::int < 160000
+		row, err := v.s.row(ctx,
+			`SELECT me.rolsuper OR NOT r.rolsuper AND CASE WHEN current_setting('server_version_num')::int < 160000
 				THEN NOT r.rolreplication AND (me.oid = r.oid OR me.rolcreaterole)
 				ELSE me.oid = r.oid OR me.rolcreaterole AND pg_has_role(me.oid, r.oid, 'MEMBER WITH ADMIN OPTION') END,
 			r.rolcanlogin, r.rolvaliduntil < now(), r.rolconnlimit,
 			EXISTS (SELECT FROM pg_shdescription WHERE classoid = 'pg_authid'::regclass AND description ~ ('hizo: attempt=.* by=' || r.oid || '/(?!' || $2 || ')'))
-			FROM pg_roles r, pg_roles me WHERE r.rolname = $1 AND me.rolname = current_user`, role, v.secretTag(v.Attempt.Vault+"/"+v.Attempt.Path))
+			FROM pg_roles r, pg_roles me WHERE r.rolname = $1 AND me.rolname = current_user`, role,
+			v.secretTag(v.Attempt.Vault+"/"+v.Attempt.Path))
 		switch {
 		case err != nil:
 			return err
@@ -165,16 +179,19 @@ func (v *preflight) checkCurrentValue(ctx context.Context) error {
 }
 
 func (v *preflight) staleValueError(condition string) error {
-	return target.PermanentIfRefused(v.Transient(target.ErrRefused, "the current value of the secret is not the password of %s (SQLSTATE 28P01): store the right one with `hizo secret put`; or, %sset a new one with `hizo rotation run --reset`", v.Old.Username, condition))
+	return target.PermanentIfRefused(v.Transient(target.ErrRefused,
+		"the current value of the secret is not the password of %s (SQLSTATE 28P01): store the right one with `hizo secret put`; or, %sset a new one with `hizo rotation run --reset`", v.Old.Username, condition))
 }
 
 // checkDatabases checks the CONNECT privileges, because Verify accepts a correct password even if
 // the role is not allowed to connect.
 func (v *preflight) checkDatabases(ctx context.Context) error {
-	row, err := v.s.row(ctx, `SELECT datname FROM pg_database, pg_roles a, pg_roles b WHERE a.rolname = $1 AND b.rolname = $2 AND datallowconn AND NOT datistemplate
+	row, err := v.s.row(ctx,
+		`SELECT datname FROM pg_database, pg_roles a, pg_roles b WHERE a.rolname = $1 AND b.rolname = $2 AND datallowconn AND NOT datistemplate
 		AND has_database_privilege(a.oid, datname, 'CONNECT') AND NOT has_database_privilege(b.oid, datname, 'CONNECT')`, v.Old.Username, v.next)
 	if row != nil {
-		return v.Permanent("%s lacks the CONNECT privilege on database %.63q, which %s has: grant it", v.next, row[0], v.Old.Username)
+		return v.Permanent("%s lacks the CONNECT privilege on database %.63q, which %s has: grant it", v.next, row[0],
+			v.Old.Username)
 	}
 	return err
 }
@@ -195,9 +212,11 @@ func (v *preflight) checkStandbys(ctx context.Context) error {
 			return v.Permanent("%s is a connection pooler, whose auth_file would not work again after a failed attempt: set option admin to another role", s.server)
 		}
 		err := retryWhileBehind(ctx, func() error {
-			behind, err := s.row(ctx, `SELECT 1 WHERE pg_is_in_recovery() AND pg_last_wal_replay_lsn() < $1::pg_lsn`, written[0])
+			behind, err := s.row(ctx, `SELECT 1 WHERE pg_is_in_recovery() AND pg_last_wal_replay_lsn() < $1::pg_lsn`,
+				written[0])
 			if behind != nil {
-				return v.Transient(errBehind, "the replay at the standby %s is behind, and logins would fail until it has caught up; mode=alternating does not have to wait", s.server)
+				return v.Transient(errBehind,
+					"the replay at the standby %s is behind, and logins would fail until it has caught up; mode=alternating does not have to wait", s.server)
 			}
 			return err
 		})
@@ -225,7 +244,8 @@ func (rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
 		r.Check(check.run(ctx), "%s", check.passed)
 	}
 	for _, at := range v.down {
-		r.Add(target.Warning, "%s does not respond: the rotation continues without it, unless option verify_at names it too", at)
+		r.Add(target.Warning,
+			"%s does not respond: the rotation continues without it, unless option verify_at names it too", at)
 	}
 	v.addWarnings(ctx, &r)
 	if v.Accounts != nil {
@@ -240,9 +260,11 @@ func (rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
 		r.Gap = v.replay + v.proof
 	}
 	if v.verifyAt != nil && v.companions == nil {
-		r.Add(target.Unchecked, "whether a pooler in option verify_at learns of a new password: it needs auth_query, or option auth_file_at")
+		r.Add(target.Unchecked,
+			"whether a pooler in option verify_at learns of a new password: it needs auth_query, or option auth_file_at")
 	}
-	r.Add(target.Unchecked, "pg_hba.conf for the other nodes and for the jobs' machines, and poolers that option verify_at does not name")
+	r.Add(target.Unchecked,
+		"pg_hba.conf for the other nodes and for the jobs' machines, and poolers that option verify_at does not name")
 	return r
 }
 
@@ -260,9 +282,11 @@ func (v *preflight) addWarnings(ctx context.Context, r *target.Report) {
 		return
 	}
 	for i, text := range []string{
-		"the sessions of " + role + " use up its CONNECTION LIMIT: a job can't open a new connection before it closes an old one",
+		"the sessions of " + role +
+			" use up its CONNECTION LIMIT: a job can't open a new connection before it closes an old one",
 		"the role " + role + " has VALID UNTIL, which a rotation does not move",
-		"servers may log in as " + role + " for replication, and would fail at their next connection: update the password in primary_conninfo, subscriptions and user mappings, for example by a passfile that `hizo agent` writes",
+		"servers may log in as " + role +
+			" for replication, and would fail at their next connection: update the password in primary_conninfo, subscriptions and user mappings, for example by a passfile that `hizo agent` writes",
 		role + " may change other roles: if another secret holds its password as an administrator's, that secret stops working",
 		"the primary feeds more standbys or subscribers than the options name: list those that jobs use in option verify_at, or they may refuse a new password for a while",
 	} {
@@ -273,7 +297,8 @@ func (v *preflight) addWarnings(ctx context.Context, r *target.Report) {
 	if row[0] != "t" {
 		r.Add(target.Passed, "%s is not at a CONNECTION LIMIT", role)
 	}
-	r.Add(target.Unchecked, "whether other servers store this password: subscriptions, and user mappings of foreign servers")
+	r.Add(target.Unchecked,
+		"whether other servers store this password: subscriptions, and user mappings of foreign servers")
 }
 
 func (v *preflight) namedStandbys(ctx context.Context) int {
@@ -326,5 +351,6 @@ func (v *preflight) compareRoles(ctx context.Context, r *target.Report) {
 	if !slices.Contains(row, "t") {
 		r.Add(target.Passed, "%s do not differ in ownership, settings, memberships or attributes", both)
 	}
-	r.Add(target.Unchecked, "whether grants that name both roles give both the same, and whether jobs take the user's name from the secret too")
+	r.Add(target.Unchecked,
+		"whether grants that name both roles give both the same, and whether jobs take the user's name from the secret too")
 }

@@ -24,7 +24,8 @@ func pgAttempt(t *testing.T, db *servertest.Postgres, mode, statements string) (
 	db.Exec(t, named(`CREATE ROLE $r LOGIN CREATEROLE PASSWORD 'admin'; SET ROLE $r; CREATE ROLE $a LOGIN PASSWORD 'first'; CREATE ROLE $b LOGIN;
 		RESET ROLE; CREATE ROLE $g;`+statements))
 	a := target.Attempt{
-		ID: uuid.Must(uuid.NewV7()), Vault: "ml", Path: "db", Config: targettest.With(db.Config(), "admin", "ml/admin", "mode", mode),
+		ID: uuid.Must(uuid.NewV7()), Vault: "ml", Path: "db", Config: targettest.With(db.Config(), "admin", "ml/admin",
+			"mode", mode),
 		Admin: targettest.Login(named("$r"), "admin"), Old: targettest.Login(named("$a"), "first"),
 	}
 	if mode == "alternating" {
@@ -47,10 +48,12 @@ func pgApply(t *testing.T, a *target.Attempt) {
 func TestPostgresChecks_Slow(t *testing.T) {
 	t.Parallel()
 	db, pg := servertest.StartPostgres(t), postgres.New()
-	db.Exec(t, "CREATE ROLE shut_out", "CREATE ROLE certified", "CREATE ROLE trusted", "CREATE DATABASE closed", "REVOKE ALL ON DATABASE closed FROM PUBLIC")
+	db.Exec(t, "CREATE ROLE shut_out", "CREATE ROLE certified", "CREATE ROLE trusted", "CREATE DATABASE closed",
+		"REVOKE ALL ON DATABASE closed FROM PUBLIC")
 	// Since PostgreSQL 16 an administrator is a member of its roles, and so of their groups.
 	db.Exec(t, "CREATE ROLE let_in")
-	db.HostRules(t, "host all +let_in all scram-sha-256", "host all +shut_out all reject", "hostssl all +certified all scram-sha-256 clientcert=verify-ca", "host all +trusted all trust")
+	db.HostRules(t, "host all +let_in all scram-sha-256", "host all +shut_out all reject",
+		"hostssl all +certified all scram-sha-256 clientcert=verify-ca", "host all +trusted all trust")
 	const roles = `SELECT concat(a, shobj_description(oid, 'pg_authid')) FROM pg_authid a ORDER BY oid`
 	for _, c := range []struct {
 		mode, statements string
@@ -68,7 +71,10 @@ func TestPostgresChecks_Slow(t *testing.T) {
 		{"single", "ALTER ROLE $r NOLOGIN", target.Failed, "$r has NOLOGIN"},
 		{"single", "ALTER ROLE $r NOCREATEROLE", target.Failed, "needs CREATEROLE"},
 		{"single", "ALTER ROLE $r CONNECTION LIMIT 0", target.Failed, "no connection left for $r"},
-		{"single", "ALTER ROLE $r SET default_transaction_read_only = on", target.Failed, "default_transaction_read_only"},
+		{
+			"single", "ALTER ROLE $r SET default_transaction_read_only = on", target.Failed,
+			"default_transaction_read_only",
+		},
 		{"single", "ALTER ROLE $a CONNECTION LIMIT 0", target.Warning, "CONNECTION LIMIT"},
 		{"single", "ALTER ROLE $a REPLICATION; ALTER ROLE $r SUPERUSER", target.Warning, "primary_conninfo"},
 		{"alternating", "DROP ROLE $b", target.Failed, "there is no role $b"},
@@ -81,14 +87,21 @@ func TestPostgresChecks_Slow(t *testing.T) {
 		{"alternating", "GRANT $g TO $b", target.Warning, "differ in memberships"},
 		{"alternating", "ALTER ROLE $a BYPASSRLS", target.Warning, "differ in attributes"},
 		{"alternating", "GRANT $g TO $a, $b; CREATE SCHEMA AUTHORIZATION $g", target.Warning, "SET role = GROUP"},
-		{"alternating", "GRANT $g TO $a, $b; CREATE SCHEMA AUTHORIZATION $g; ALTER ROLE $a SET role = $g; ALTER ROLE $b SET role = $g", target.Passed, "do not differ"},
-		{"alternating", "CREATE SCHEMA AUTHORIZATION $a; GRANT $a TO $b; ALTER ROLE $b SET role = $a", target.Passed, "do not differ"},
+		{
+			"alternating",
+			"GRANT $g TO $a, $b; CREATE SCHEMA AUTHORIZATION $g; ALTER ROLE $a SET role = $g; ALTER ROLE $b SET role = $g", target.Passed, "do not differ",
+		},
+		{
+			"alternating", "CREATE SCHEMA AUTHORIZATION $a; GRANT $a TO $b; ALTER ROLE $b SET role = $a", target.Passed,
+			"do not differ",
+		},
 	} {
 		t.Run(c.text, func(t *testing.T) {
 			a, named := pgAttempt(t, db, c.mode, c.statements)
 			before := db.Query(t, roles)
 			_, err := pg.Stage(t.Context(), a)
-			if (err != nil) != (c.result == target.Failed) || err != nil && !strings.Contains(err.Error(), named(c.text)) {
+			if (err != nil) != (c.result == target.Failed) ||
+				err != nil && !strings.Contains(err.Error(), named(c.text)) {
 				t.Errorf("stage: %v", err)
 			}
 			if errors.Is(err, target.ErrRefused) != strings.Contains(c.statements, "PASSWORD") {
@@ -99,11 +112,15 @@ func TestPostgresChecks_Slow(t *testing.T) {
 				t.Fatal("the target has no dry run")
 			}
 			r := dryRunner.DryRun(t.Context(), a)
-			if !slices.ContainsFunc(r.Findings, func(f target.Finding) bool { return f.Result == c.result && strings.Contains(f.Text, named(c.text)) }) {
+			if !slices.ContainsFunc(r.Findings, func(f target.Finding) bool {
+				return f.Result == c.result && strings.Contains(f.Text, named(c.text))
+			}) {
 				t.Errorf("the dry run: %+v", r)
 			}
 			if c.result == target.Passed && ((r.Gap > 0) != (c.mode == "single") ||
-				slices.ContainsFunc(r.Findings, func(f target.Finding) bool { return f.Result == target.Failed || f.Result == target.Warning })) {
+				slices.ContainsFunc(r.Findings, func(f target.Finding) bool {
+					return f.Result == target.Failed || f.Result == target.Warning
+				})) {
 				t.Errorf("the dry run of sound roles: %+v", r)
 			}
 			if !slices.Equal(before, db.Query(t, roles)) {
@@ -114,7 +131,8 @@ func TestPostgresChecks_Slow(t *testing.T) {
 	t.Run("roles are compared before the secret has a value", func(t *testing.T) {
 		a, _ := pgAttempt(t, db, "alternating", "GRANT $g TO $b")
 		a.Old = nil
-		if r := fmt.Sprint(pg.(target.DryRunner).DryRun(t.Context(), a)); !strings.Contains(r, "differ in memberships") {
+		if r := fmt.Sprint(pg.(target.DryRunner).DryRun(t.Context(), a)); !strings.Contains(r,
+			"differ in memberships") {
 			t.Error(r)
 		}
 	})
@@ -138,7 +156,9 @@ func TestPostgresChecks_Slow(t *testing.T) {
 		if err := pg.Apply(t.Context(), a); err == nil || !slices.Equal(before, db.Query(t, stored)) {
 			t.Errorf("the verifier is not the old one after a late apply, which said: %v", err)
 		}
-		if text := db.Query(t, named(`SELECT shobj_description('$a'::regrole, 'pg_authid')`))[0]; !strings.HasPrefix(text, "Dana's \\ job\nhizo: ") || strings.Count(text, "\n") != 1 {
+		if text := db.Query(t,
+			named(`SELECT shobj_description('$a'::regrole, 'pg_authid')`))[0]; !strings.HasPrefix(text,
+			"Dana's \\ job\nhizo: ") || strings.Count(text, "\n") != 1 {
 			t.Errorf("the comment is %q", text)
 		}
 	})
@@ -153,7 +173,8 @@ func TestPostgresChecks_Slow(t *testing.T) {
 	t.Run("an attempt without the right needs no way back", func(t *testing.T) {
 		a, named := pgAttempt(t, db, "single", "ALTER ROLE $a SUPERUSER")
 		a.New = targettest.Login(named("$a"), "second")
-		if applied, fenced := pg.Apply(t.Context(), a), pg.Fence(t.Context(), a); !errors.Is(applied, target.ErrUnchanged) || fenced != nil {
+		if applied, fenced := pg.Apply(t.Context(), a), pg.Fence(t.Context(),
+			a); !errors.Is(applied, target.ErrUnchanged) || fenced != nil {
 			t.Errorf("%v; %v", applied, fenced)
 		}
 	})
@@ -173,9 +194,12 @@ func TestPostgresChecks_Slow(t *testing.T) {
 
 func TestPostgresTakesTurnsByDefault(t *testing.T) {
 	for _, c := range []struct{ admin, mode, roles, want string }{
-		{"ml/admin", "", "a,b", "alternating"}, {"ml/admin", "single", "", "single"}, {"", "", "", ""}, {"ml/admin", "", "", "refused"},
+		{"ml/admin", "", "a,b", "alternating"}, {"ml/admin", "single", "", "single"}, {"", "", "", ""},
+		{"ml/admin", "", "", "refused"},
 	} {
-		got, err := postgres.New().(target.Completer).Complete(map[string]string{"admin": c.admin, "mode": c.mode, "roles": c.roles}, nil)
+		got, err := postgres.New().(target.Completer).Complete(map[string]string{
+			"admin": c.admin, "mode": c.mode, "roles": c.roles,
+		}, nil)
 		if (err != nil) != (c.want == "refused") || err == nil && got["mode"] != c.want {
 			t.Errorf("%+v: %v, %v", c, got, err)
 		}
@@ -189,7 +213,10 @@ func TestPostgresHostList_Slow(t *testing.T) {
 	standby := db.StartStandby(t)
 	list := fmt.Sprintf("%s:%d,%[1]s", servertest.Host, standby.Port)
 	create := func(name string) target.User {
-		u := target.User{Name: name, Password: a.Old["password"], Expires: inAnHour(), Config: targettest.With(db.Config(), "host", list), Admin: a.Admin}
+		u := target.User{
+			Name: name, Password: a.Old["password"], Expires: inAnHour(), Config: targettest.With(db.Config(), "host",
+				list), Admin: a.Admin,
+		}
 		if err := errors.Join(users.Create(t.Context(), u), users.Renew(t.Context(), u)); err != nil {
 			t.Fatal(err)
 		}
@@ -202,7 +229,8 @@ func TestPostgresHostList_Slow(t *testing.T) {
 		}
 	}
 	reader := create("reader")
-	if r := fmt.Sprint(postgres.New().(target.DryRunner).DryRun(t.Context(), a)); !strings.Contains(r, "more standbys") {
+	if r := fmt.Sprint(postgres.New().(target.DryRunner).DryRun(t.Context(), a)); !strings.Contains(r,
+		"more standbys") {
 		t.Errorf("no warning of a standby that is not named: %s", r)
 	}
 	standby.CatchUp(t, db)
@@ -228,7 +256,8 @@ func TestPostgresHostList_Slow(t *testing.T) {
 	db.Exec(t, "CREATE TABLE later ()")
 	a.Config["host"] = list
 	refuses("the replay at the standby")
-	if err := users.Drop(t.Context(), lagging); !errors.Is(err, target.ErrPartial) || db.Login("lagging", "first") == nil {
+	if err := users.Drop(t.Context(), lagging); !errors.Is(err, target.ErrPartial) ||
+		db.Login("lagging", "first") == nil {
 		t.Errorf("a standby that lags would keep other leases from ending at the primary: %v", err)
 	}
 	respondWith(2)

@@ -29,16 +29,20 @@ func readServers(o *target.Options, name string, like target.Address) []server {
 	return servers
 }
 
-// discovery holds sessions at the servers of a list. Several addresses of one server get one session.
+// discovery holds sessions at the servers of a list. Several addresses of one server get one
+// session.
 type discovery struct {
 	target.Step
 	primaries, standbys []*session
 	errs                []error // errors of the servers without a session
 }
 
-// discover connects to servers in their order, and asks each whether it takes writes, as libpq does for target_session_attrs=read-write.
-// It stops at the first primary unless all is set.
-func discover(ctx context.Context, s target.Step, servers []server, all bool, connect func(context.Context, server) (*session, error)) discovery {
+// discover connects to servers in their order, and asks each whether it takes writes, as libpq does
+// for target_session_attrs=read-write. It stops at the first primary unless all is set.
+func discover(
+	ctx context.Context, s target.Step, servers []server, all bool,
+	connect func(context.Context, server) (*session, error),
+) discovery {
 	found := discovery{Step: s}
 	var seen []string
 	for _, at := range servers {
@@ -72,10 +76,13 @@ type identity struct {
 }
 
 func (p *session) identify(ctx context.Context) error {
-	row, err := p.row(ctx, `SELECT pg_backend_pid(), pg_is_in_recovery(), current_setting('transaction_read_only'), extract(epoch FROM pg_postmaster_start_time())`)
+	row, err := p.row(ctx,
+		`SELECT pg_backend_pid(), pg_is_in_recovery(), current_setting('transaction_read_only'), extract(epoch FROM pg_postmaster_start_time())`)
 	if row != nil {
 		// A pooler announces a fake process ID at login.
-		p.identity = identity{row[0] != strconv.FormatUint(uint64(p.conn.PID()), 10), row[1] == "t", row[2] == "on", row[3]}
+		p.identity = identity{
+			row[0] != strconv.FormatUint(uint64(p.conn.PID()), 10), row[1] == "t", row[2] == "on", row[3],
+		}
 	}
 	return err
 }
@@ -104,7 +111,9 @@ func (f discovery) failure() error {
 	}
 	for _, p := range f.standbys {
 		if !p.recovering {
-			return f.Transient(nil, "%s is read-only for %s: turn default_transaction_read_only off, or add the primary to option host", p.server, p.user)
+			return f.Transient(nil,
+				"%s is read-only for %s: turn default_transaction_read_only off, or add the primary to option host",
+				p.server, p.user)
 		}
 	}
 	return f.Transient(nil, "%s is a read-only standby: add the primary to option host", f.standbys[0].server)
@@ -163,7 +172,8 @@ func (c *call) servers() []server { return slices.Concat(c.hosts, c.verifyAt) }
 // change when it returns as a standby.
 func (c *call) canSkip(i int, err error) bool { return i < len(c.hosts) && errors.Is(err, errDown) }
 
-// forEachServer calls f for all servers at the same time, and returns the results in the order of servers.
+// forEachServer calls f for all servers at the same time, and returns the results in the order of
+// servers.
 func (c *call) forEachServer(f func(server) error) []error {
 	servers := c.servers()
 	errs := make([]error, len(servers))
@@ -189,7 +199,8 @@ func (c *call) verifyLogin(ctx context.Context, at server, l target.Login) error
 	defer s.close()
 	ctx, cancel := context.WithTimeout(ctx, at.loginTimeout)
 	defer cancel()
-	return describeError(ctx, c.Step, at.Address, s.exec(ctx, `SELECT 1`), l.Username) // a pooler logs in at the server only for a query
+	// a pooler logs in at the server only for a query
+	return describeError(ctx, c.Step, at.Address, s.exec(ctx, `SELECT 1`), l.Username)
 }
 
 // verifyEverywhere checks a password at all servers. It returns ErrRefused only if the primary
@@ -202,7 +213,8 @@ func (c *call) verifyEverywhere(ctx context.Context, l target.Login) error {
 		s, err := c.primary(ctx, "hizo verify")
 		switch admin := target.AdminLogin(c.Attempt.Admin); {
 		case target.IsRefused(err) && admin.IsSet() && admin.Username != l.Username: // this refusal says nothing about l
-			return 0, c.Transient(nil, "the primary can't be found, because the password of the administrator %s is refused", admin.Username)
+			return 0, c.Transient(nil,
+				"the primary can't be found, because the password of the administrator %s is refused", admin.Username)
 		case err != nil:
 			return 0, target.PermanentIfRefused(err)
 		}
@@ -222,7 +234,8 @@ func (c *call) verifyEverywhere(ctx context.Context, l target.Login) error {
 			switch {
 			case err == nil, c.canSkip(i, err) && slices.Contains(errs[:len(c.hosts)], nil):
 			case target.IsRefused(err):
-				return c.Transient(errBehind, "%s does not accept the password of %s yet, and the primary does: its replay is behind, or it follows no primary", c.servers()[i], l.Username)
+				return c.Transient(errBehind,
+					"%s does not accept the password of %s yet, and the primary does: its replay is behind, or it follows no primary", c.servers()[i], l.Username)
 			case errors.Is(err, errPooler):
 				return markError(err, errBehind)
 			default:
@@ -240,7 +253,8 @@ func (c *call) awaitRefusal(ctx context.Context, l target.Login) error {
 	}
 	return retryWhileBehind(ctx, func() error {
 		if i := slices.Index(c.forEachServer(func(at server) error { return c.verifyLogin(ctx, at, l) }), nil); i >= 0 {
-			return c.Transient(errBehind, "%s still accepts the old password of %s: it is behind the primary", c.servers()[i], l.Username)
+			return c.Transient(errBehind, "%s still accepts the old password of %s: it is behind the primary",
+				c.servers()[i], l.Username)
 		}
 		return nil
 	})

@@ -60,7 +60,8 @@ type roleState struct {
 }
 
 func (p *session) readRole(ctx context.Context, name string) (r roleState, err error) {
-	row, err := p.row(ctx, `SELECT pg_catalog.shobj_description(oid, 'pg_authid'), rolvaliduntil < now(), (SELECT oid FROM pg_roles WHERE rolname = session_user)
+	row, err := p.row(ctx,
+		`SELECT pg_catalog.shobj_description(oid, 'pg_authid'), rolvaliduntil < now(), (SELECT oid FROM pg_roles WHERE rolname = session_user)
 		FROM pg_roles WHERE rolname = $1`, name)
 	if err != nil {
 		return r, err
@@ -111,7 +112,9 @@ func (s setting) salt(attempt [16]byte) []byte {
 
 // change sets a role's password and note in one transaction, and returns the resulting note. If the
 // server reports a missing privilege, the error wraps ErrUnchanged.
-func (c *call) change(ctx context.Context, s *session, role string, decide func(roleState) (setting, error)) (note roleNote, err error) {
+func (c *call) change(
+	ctx context.Context, s *session, role string, decide func(roleState) (setting, error),
+) (note roleNote, err error) {
 	if role == "" {
 		return note, c.Permanent("the secret has no field %s", c.Fields.UsernameField)
 	}
@@ -138,10 +141,13 @@ func (c *call) change(ctx context.Context, s *session, role string, decide func(
 			statements = `ALTER ROLE ` + quoteName(role) + ` ` + passwordClause(v) + `;`
 		}
 		if s.user != role {
-			line := fmt.Sprintf("hizo: attempt=%x mark=%c back=%x by=%s/%s", note.id, note.mark, note.restoreSalt, found.adminOID, c.secretTag(c.Attempt.Config[target.OptionAdmin]))
-			statements += `COMMENT ON ROLE ` + quoteName(role) + ` IS ` + quoteText(strings.TrimPrefix(found.comment+"\n"+line, "\n"))
+			line := fmt.Sprintf("hizo: attempt=%x mark=%c back=%x by=%s/%s", note.id, note.mark, note.restoreSalt,
+				found.adminOID, c.secretTag(c.Attempt.Config[target.OptionAdmin]))
+			statements += `COMMENT ON ROLE ` + quoteName(role) + ` IS ` +
+				quoteText(strings.TrimPrefix(found.comment+"\n"+line, "\n"))
 		}
-		if err = s.exec(ctx, statements); sqlState(err) == "42501" && (found.compareAttempt(c.Attempt.ID) != 0 || found.mark != markApplied) {
+		if err = s.exec(ctx, statements); sqlState(err) == "42501" &&
+			(found.compareAttempt(c.Attempt.ID) != 0 || found.mark != markApplied) {
 			return target.MarkUnchanged(describeError(ctx, c.Step, s.server.Address, err, role))
 		}
 		return err

@@ -84,13 +84,16 @@ func (c *call) sendToCompanion(ctx context.Context, at target.Address, request c
 		return err
 	}
 	r.Header.Set("Content-Type", "application/json")
-	target.SignRequest(r, body, key, "hizo", time.Now()) // sign only the path: a companion does not know its external address
+	// sign only the path: a companion does not know its external address
+	target.SignRequest(r, body, key, "hizo", time.Now())
 	r.URL.Scheme, r.URL.Host = "https", at.String()
 	if at.TLS == nil {
 		r.URL.Scheme = "http"
 	}
 	// A bare transport uses no proxy and follows no redirection.
-	response, err := (&http.Transport{TLSClientConfig: at.TLS, DisableKeepAlives: true, MaxResponseHeaderBytes: 16 << 10}).RoundTrip(r)
+	response, err := (&http.Transport{
+		TLSClientConfig: at.TLS, DisableKeepAlives: true, MaxResponseHeaderBytes: 16 << 10,
+	}).RoundTrip(r)
 	if err != nil {
 		return c.NetworkError(ctx, at, err)
 	}
@@ -101,13 +104,16 @@ func (c *call) sendToCompanion(ctx context.Context, at target.Address, request c
 	case http.StatusUnauthorized:
 		return c.Permanent("the companion at %s does not accept the signature: compare its --key-file with the field %s of the administrator's secret, and its clock with this node's", at, companionKeyField)
 	case http.StatusForbidden:
-		return c.Permanent("the companion at %s is not allowed to change %s: add the role to its --roles", at, request.Role)
+		return c.Permanent("the companion at %s is not allowed to change %s: add the role to its --roles",
+			at, request.Role)
 	}
-	return c.Transient(nil, "the companion at %s responded with status %d: see its log, and whether PgBouncer runs", at, response.StatusCode)
+	return c.Transient(nil, "the companion at %s responded with status %d: see its log, and whether PgBouncer runs",
+		at, response.StatusCode)
 }
 
-// Companion is the http.Handler of `hizod pgbouncer`. It runs as PgBouncer's user. A request names no file, and can only set the SCRAM
-// verifier of one of Roles. A crash leaves the old file or the new one.
+// Companion is the http.Handler of `hizod pgbouncer`. It runs as PgBouncer's user. A request names
+// no file, and can only set the SCRAM verifier of one of Roles. A crash leaves the old file or the
+// new one.
 //
 // PgBouncer ignores anything after the second field of a line. The companion records the change
 // there, and ignores requests for earlier changes:
@@ -133,7 +139,8 @@ func (c *Companion) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case err != nil || !c.verifySignature(r, body):
 		w.WriteHeader(http.StatusUnauthorized)
-	case json.Unmarshal(body, &request) != nil, request.Verifier != "" && (!scramText.MatchString(request.Verifier) || !changeText.MatchString(request.Change)):
+	case json.Unmarshal(body, &request) != nil, request.Verifier != "" &&
+		(!scramText.MatchString(request.Verifier) || !changeText.MatchString(request.Change)):
 		w.WriteHeader(http.StatusBadRequest)
 	case !slices.Contains(c.Roles, request.Role):
 		w.WriteHeader(http.StatusForbidden)
@@ -156,7 +163,8 @@ func (c *Companion) verifySignature(r *http.Request, body []byte) bool {
 	seconds, _ := strconv.ParseInt(m[1], 10, 64) // the pattern has checked it
 	again, created := r.Clone(r.Context()), time.Unix(seconds, 0)
 	target.SignRequest(again, body, c.Key.Reveal(), "hizo", created)
-	return hmac.Equal([]byte(again.Header.Get("Signature")), []byte(r.Header.Get("Signature"))) && time.Since(created).Abs() < 5*time.Minute
+	return hmac.Equal([]byte(again.Header.Get("Signature")), []byte(r.Header.Get("Signature"))) &&
+		time.Since(created).Abs() < 5*time.Minute
 }
 
 func (c *Companion) update(request companionRequest) error {

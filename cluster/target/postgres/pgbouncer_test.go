@@ -25,9 +25,11 @@ func TestCompanionChangesOnlyWhatItMay(t *testing.T) {
 	defer signal.Stop(reloads)
 	dir := t.TempDir()
 	c := &Companion{
-		AuthFile: filepath.Join(dir, "users"), PIDFile: filepath.Join(dir, "pid"), Roles: []string{"train"}, Key: secret.Copy([]byte(key)), Report: func(string, error) {},
+		AuthFile: filepath.Join(dir, "users"), PIDFile: filepath.Join(dir, "pid"), Roles: []string{"train"},
+		Key: secret.Copy([]byte(key)), Report: func(string, error) {},
 	}
-	if err := errors.Join(os.WriteFile(c.AuthFile, []byte("\"train\" \"old\"\n"+others), 0o600), os.Chmod(c.AuthFile, 0o640),
+	if err := errors.Join(os.WriteFile(c.AuthFile, []byte("\"train\" \"old\"\n"+others), 0o600),
+		os.Chmod(c.AuthFile, 0o640),
 		os.WriteFile(c.PIDFile, fmt.Append(nil, os.Getpid()), 0o600)); err != nil {
 		t.Fatal(err)
 	}
@@ -43,10 +45,19 @@ func TestCompanionChangesOnlyWhatItMay(t *testing.T) {
 		{"an earlier attempt", key, 0, companionRequest{"train", bad, change(1, markUndone)}, http.StatusNoContent},
 		{"a late apply", key, 0, companionRequest{"train", bad, change(2, markApplied)}, http.StatusNoContent},
 		{"another key", key + "!", 0, companionRequest{"train", bad, change(3, markApplied)}, http.StatusUnauthorized},
-		{"an old signature", key, time.Hour, companionRequest{"train", bad, change(3, markApplied)}, http.StatusUnauthorized},
+		{
+			"an old signature", key, time.Hour, companionRequest{"train", bad, change(3, markApplied)},
+			http.StatusUnauthorized,
+		},
 		{"another role", key, 0, companionRequest{"train_b", bad, change(3, markApplied)}, http.StatusForbidden},
-		{"two lines in the verifier", key, 0, companionRequest{"train", bad + "\n", change(3, markApplied)}, http.StatusBadRequest},
-		{"two lines in the change", key, 0, companionRequest{"train", bad, change(3, markApplied) + "\n"}, http.StatusBadRequest},
+		{
+			"two lines in the verifier", key, 0, companionRequest{"train", bad + "\n", change(3, markApplied)},
+			http.StatusBadRequest,
+		},
+		{
+			"two lines in the change", key, 0, companionRequest{"train", bad, change(3, markApplied) + "\n"},
+			http.StatusBadRequest,
+		},
 	} {
 		body, err := json.Marshal(x.request)
 		if err != nil {
@@ -56,7 +67,8 @@ func TestCompanionChangesOnlyWhatItMay(t *testing.T) {
 		target.SignRequest(r, body, []byte(x.key), "hizo", time.Now().Add(-x.age))
 		c.ServeHTTP(w, r)
 		text, err := os.ReadFile(c.AuthFile)
-		if want := others + "\n\"train\" \"" + good + "\" hizo=" + change(2, markUndone) + "\n"; err != nil || w.Code != x.status || string(text) != want {
+		if want := others + "\n\"train\" \"" + good + "\" hizo=" + change(2, markUndone) + "\n"; err != nil ||
+			w.Code != x.status || string(text) != want {
 			t.Errorf("%s: status %d, %v, and the file is\n%s", x.name, w.Code, err, text)
 		}
 	}

@@ -44,7 +44,8 @@ func readOptions(config map[string]string) (*call, error) {
 	o := target.ReadOptions(config)
 	like := o.Address(defaultPort)
 	c := &call{
-		PasswordCall: o.PasswordCall(), hosts: readServers(o, "host", like), verifyAt: readServers(o, "verify_at", like),
+		PasswordCall: o.PasswordCall(), hosts: readServers(o, "host", like), verifyAt: readServers(o,
+			"verify_at", like),
 		disconnect: o.Choice("disconnect", "no", "yes") == "yes",
 	}
 	like.Port = companionPort

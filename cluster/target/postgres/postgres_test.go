@@ -24,7 +24,8 @@ func TestPostgres_Slow(t *testing.T) {
 	admin := targettest.Login("rotator", "rotator-password")
 	subject := func(config map[string]string, username string, admin target.Value) targettest.Subject {
 		return targettest.Subject{
-			Kind: "postgresql", Target: postgres.New(), Config: config, Admin: admin, First: targettest.Login(username, "first-password"),
+			Kind: "postgresql", Target: postgres.New(), Config: config, Admin: admin, First: targettest.Login(username,
+				"first-password"),
 			Login: func(v target.Value) error {
 				return db.Login(string(v["username"].Reveal()), string(v["password"].Reveal()))
 			},

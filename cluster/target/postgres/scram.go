@@ -32,7 +32,8 @@ import (
 //
 //	salt = first 12 bytes of the attempt's id (UUIDv7: 6 of time, 42 random bits) ‖ mark ‖ first 3 of SHA-256(label ‖ those 13)
 
-// scramIterations is PostgreSQL's own default. It is enough because generated passwords have 190 bits.
+// scramIterations is PostgreSQL's own default. It is enough because generated passwords have 190
+// bits.
 const scramIterations = 4096
 
 // mark is the state in which an attempt left a password.
@@ -147,7 +148,8 @@ func saltOf(ctx context.Context, conn net.Conn, config *tls.Config, role, databa
 		return nil, pgconn.ErrorResponseToPgError(refusal)
 	} else if _, ok := m.(*pgproto3.AuthenticationMD5Password); ok {
 		return nil, nil
-	} else if sasl, ok := m.(*pgproto3.AuthenticationSASL); !ok || !strings.Contains(strings.Join(sasl.AuthMechanisms, " "), "SCRAM-SHA-256") {
+	} else if sasl, ok := m.(*pgproto3.AuthenticationSASL); !ok ||
+		!strings.Contains(strings.Join(sasl.AuthMechanisms, " "), "SCRAM-SHA-256") {
 		return nil, errNotScram
 	}
 	front.Send(&pgproto3.SASLInitialResponse{AuthMechanism: "SCRAM-SHA-256", Data: []byte("n,,n=,r=" + nonce)})

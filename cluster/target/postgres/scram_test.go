@@ -14,7 +14,8 @@ func TestVerifier(t *testing.T) {
 		t.Fatal(err)
 	}
 	got, err := verifier(secret.Copy([]byte("pencil")), salt)
-	if err != nil || got != "SCRAM-SHA-256$4096:W22ZaJ0SNY7soEsUEjb6gQ==$WG5d8oPm3OtcPnkdi4Uo7BkeZkBFzpcXkuLmtbsT4qY=:wfPLwcE6nTWhTAmQ7tl2KeoiWGPlZqQxSrmfPwDl2dU=" {
+	if err != nil ||
+		got != "SCRAM-SHA-256$4096:W22ZaJ0SNY7soEsUEjb6gQ==$WG5d8oPm3OtcPnkdi4Uo7BkeZkBFzpcXkuLmtbsT4qY=:wfPLwcE6nTWhTAmQ7tl2KeoiWGPlZqQxSrmfPwDl2dU=" {
 		t.Error(got, err)
 	}
 }

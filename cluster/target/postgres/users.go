@@ -38,7 +38,8 @@ type userCall struct {
 func readUserOptions(config map[string]string) (*userCall, error) {
 	o := target.ReadOptions(config)
 	c := &userCall{
-		hosts: readServers(o, "host", o.Address(defaultPort)), databases: o.List("databases"), owner: o.Text("owner", ""),
+		hosts: readServers(o, "host", o.Address(defaultPort)), databases: o.List("databases"), owner: o.Text("owner",
+			""),
 		creation: o.Template("creation"), revocation: o.Template("revocation"),
 	}
 	if c.owner != "" && c.revocation != "" {
@@ -95,7 +96,8 @@ func (users) Create(ctx context.Context, u target.User) error {
 		if exists {
 			verb = `ALTER ROLE `
 		}
-		if err := s.exec(ctx, verb+quoteName(u.Name)+` LOGIN `+passwordClause(v)+` VALID UNTIL `+validUntil(u)); err != nil || open || c.creation == "" {
+		if err := s.exec(ctx, verb+quoteName(u.Name)+` LOGIN `+passwordClause(v)+` VALID UNTIL `+
+			validUntil(u)); err != nil || open || c.creation == "" {
 			return err // a role that can log in already has its privileges
 		}
 		return c.describeStatementError(s.exec(ctx, c.fill(c.creation)), "creation")
@@ -191,7 +193,8 @@ func (c *userCall) disableRoleAtStandby(ctx context.Context, s *session) error {
 	err := retryWhileBehind(ctx, func() error {
 		_, open, err := s.role(ctx, c.User.Name)
 		if open {
-			return c.Transient(errBehind, "the standby %s still lets %s in: its replay is behind", s.server, c.User.Name)
+			return c.Transient(errBehind, "the standby %s still lets %s in: its replay is behind",
+				s.server, c.User.Name)
 		}
 		return describeError(ctx, c.Step, s.server.Address, err, c.User.Name)
 	})

@@ -17,7 +17,8 @@ func TestPostgresUsers(t *testing.T) {
 	t.Parallel()
 	db := servertest.StartPostgres(t)
 	db.Exec(t, append(quietly, `CREATE ROLE maker LOGIN CREATEROLE PASSWORD 'maker-password'`,
-		`CREATE SCHEMA iris`, `CREATE TABLE iris.measurements AS SELECT 42 AS sepal`, `GRANT ALL ON SCHEMA iris TO maker WITH GRANT OPTION`,
+		`CREATE SCHEMA iris`, `CREATE TABLE iris.measurements AS SELECT 42 AS sepal`,
+		`GRANT ALL ON SCHEMA iris TO maker WITH GRANT OPTION`,
 		`GRANT SELECT ON iris.measurements TO maker WITH GRANT OPTION`)...)
 	ask := func(name, password, query string) error {
 		ctx, cancel := context.WithTimeout(context.Background(), servertest.Timeout)
@@ -32,7 +33,8 @@ func TestPostgresUsers(t *testing.T) {
 	maker := func(t *testing.T) targettest.UsersSubject {
 		return targettest.UsersSubject{
 			Kind: "postgresql", Users: postgres.NewUsers(), Admin: targettest.Login("maker", "maker-password"),
-			Config: targettest.With(db.Config(), "creation", `GRANT USAGE, CREATE ON SCHEMA iris TO {{name}}; GRANT SELECT ON iris.measurements TO {{name}}`),
+			Config: targettest.With(db.Config(), "creation",
+				`GRANT USAGE, CREATE ON SCHEMA iris TO {{name}}; GRANT SELECT ON iris.measurements TO {{name}}`),
 			Server: targettest.Server{Port: db.Port, Stop: db.Stop, Start: db.Start, Log: db.Log},
 			Login:  db.Login,
 			Use: func(name, password string) error {
@@ -56,24 +58,32 @@ func TestPostgresUsers(t *testing.T) {
 
 	t.Run("what a user owns stays", func(t *testing.T) {
 		m := maker(t)
-		u := target.User{Name: "hizo_owner", Password: targettest.Login("", "a-password-of-its-own")["password"], Expires: inAnHour(), Config: m.Config, Admin: m.Admin}
+		u := target.User{
+			Name: "hizo_owner", Password: targettest.Login("", "a-password-of-its-own")["password"],
+			Expires: inAnHour(), Config: m.Config, Admin: m.Admin,
+		}
 		if err := m.Users.Create(t.Context(), u); err != nil {
 			t.Fatal(err)
 		}
-		if err := ask(u.Name, "a-password-of-its-own", `CREATE TABLE iris.results AS SELECT 'kept' AS what`); err != nil {
+		if err := ask(u.Name, "a-password-of-its-own",
+			`CREATE TABLE iris.results AS SELECT 'kept' AS what`); err != nil {
 			t.Fatal(err)
 		}
 		if err := m.Users.Drop(t.Context(), u); err != nil {
 			t.Fatal(err)
 		}
-		if got := db.Query(t, `SELECT what || ' by ' || tableowner FROM iris.results, pg_tables WHERE tablename = 'results'`); len(got) != 1 || got[0] != "kept by maker" {
+		if got := db.Query(t,
+			`SELECT what || ' by ' || tableowner FROM iris.results, pg_tables WHERE tablename = 'results'`); len(got) != 1 || got[0] != "kept by maker" {
 			t.Fatalf("%q", got)
 		}
 	})
 	t.Run("objects in another database", func(t *testing.T) {
 		db.Exec(t, `CREATE DATABASE elsewhere`, `GRANT CONNECT, CREATE ON DATABASE elsewhere TO PUBLIC`)
 		m := maker(t)
-		u := target.User{Name: "hizo_wanderer", Password: targettest.Login("", "a-password-of-its-own")["password"], Expires: inAnHour(), Config: m.Config, Admin: m.Admin}
+		u := target.User{
+			Name: "hizo_wanderer", Password: targettest.Login("", "a-password-of-its-own")["password"],
+			Expires: inAnHour(), Config: m.Config, Admin: m.Admin,
+		}
 		if err := m.Users.Create(t.Context(), u); err != nil {
 			t.Fatal(err)
 		}
@@ -100,9 +110,12 @@ func TestPostgresUsers(t *testing.T) {
 	})
 	t.Run("a creation that fails leaves nothing", func(t *testing.T) {
 		m := maker(t)
-		u := target.User{Name: "hizo_half", Password: targettest.Login("", "a-password-of-its-own")["password"], Expires: inAnHour(), Admin: m.Admin,
-			Config: targettest.With(db.Config(), "creation", `GRANT USAGE ON SCHEMA iris TO {{name}}; GRANT SELECT ON iris.nothing TO {{name}}`)}
-		if err := m.Users.Create(t.Context(), u); err == nil || !strings.Contains(err.Error(), "option creation (SQLSTATE 42P01)") {
+		u := target.User{Name: "hizo_half", Password: targettest.Login("", "a-password-of-its-own")["password"],
+			Expires: inAnHour(), Admin: m.Admin,
+			Config: targettest.With(db.Config(), "creation",
+				`GRANT USAGE ON SCHEMA iris TO {{name}}; GRANT SELECT ON iris.nothing TO {{name}}`)}
+		if err := m.Users.Create(t.Context(), u); err == nil ||
+			!strings.Contains(err.Error(), "option creation (SQLSTATE 42P01)") {
 			t.Fatalf("%v", err)
 		}
 		if m.Known(t, u.Name) {

@@ -44,7 +44,9 @@ func readOptions(config map[string]string) (*call, error) {
 	}
 	like := o.Address(port)
 	c := &call{hosts: o.Addresses("host", like), verifyAt: o.Addresses("verify_at", like)}
-	c.Alternation = target.Alternation{PasswordCall: &target.PasswordCall{Fields: o.Fields(), Length: o.PasswordLength(), Accounts: o.TwoAccounts(o.List("accounts"))}, Server: c}
+	c.Alternation = target.Alternation{PasswordCall: &target.PasswordCall{
+		Fields: o.Fields(), Length: o.PasswordLength(), Accounts: o.TwoAccounts(o.List("accounts")),
+	}, Server: c}
 	o.Choice("mode", "alternating")
 	return c, o.Err()
 }
@@ -77,7 +79,8 @@ func (m rotator) withAdmin(ctx context.Context, name string, a target.Attempt, f
 	return m.call(name, a, func(c *call) (err error) {
 		admin := target.AdminLogin(a.Admin)
 		if !admin.IsSet() {
-			return c.Permanent("set option admin to a secret with the fields username and password, of a user with the tag administrator")
+			return c.Permanent(
+				"set option admin to a secret with the fields username and password, of a user with the tag administrator")
 		}
 		for _, c.node = range c.nodes {
 			if _, err = c.adminRequest(ctx, http.MethodGet, "/api/users/NAME", admin.Username, nil); err == nil {
@@ -186,7 +189,8 @@ func (m rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report)
 				r.Check(c.VerifyLogin(ctx, a.Old), "%s accepts the current password", c.node.Base.Host)
 			}
 		}
-		r.Add(target.Unchecked, "logins over AMQP, and loopback_users for the other account: passwords are verified at the management API")
+		r.Add(target.Unchecked,
+			"logins over AMQP, and loopback_users for the other account: passwords are verified at the management API")
 		return nil
 	})
 	r.Check(err, "both accounts exist, and the administrator may change them")
@@ -211,7 +215,8 @@ func (c *call) compare(ctx context.Context, r *target.Report) error {
 		if slices.Equal(both[0], both[1]) {
 			r.Add(target.Passed, "%s and %s have the same %s", c.Accounts[0], c.Accounts[1], part.name)
 		} else {
-			r.Add(target.Warning, "%s and %s differ in their %s: compare them with `rabbitmqctl %s`", c.Accounts[0], c.Accounts[1], part.name, part.command)
+			r.Add(target.Warning, "%s and %s differ in their %s: compare them with `rabbitmqctl %s`", c.Accounts[0],
+				c.Accounts[1], part.name, part.command)
 		}
 	}
 	return nil
@@ -236,14 +241,17 @@ func (c *call) settings(ctx context.Context, path, username, list, part string) 
 
 // adminRequest sends a request as the administrator. The user's name replaces NAME in the path.
 func (c *call) adminRequest(ctx context.Context, method, path, username string, body any) (any, error) {
-	response, err := c.send(ctx, target.AdminLogin(c.Attempt.Admin), method, strings.Replace(path, "NAME", url.PathEscape(username), 1), body)
+	response, err := c.send(ctx, target.AdminLogin(c.Attempt.Admin), method,
+		strings.Replace(path, "NAME", url.PathEscape(username), 1), body)
 	switch {
 	case err != nil:
 		return nil, err
 	case response.Matches(responseNoTag, "401 /reason=Not administrator user"):
-		return nil, c.Permanent("the administrator needs the tag administrator: add it with `rabbitmqctl set_user_tags`")
+		return nil, c.Permanent(
+			"the administrator needs the tag administrator: add it with `rabbitmqctl set_user_tags`")
 	case response.Status == http.StatusNotFound:
-		return nil, c.Permanent("%s knows no user %s: create it with `rabbitmqctl add_user`", c.node.Base.Host, username)
+		return nil, c.Permanent("%s knows no user %s: create it with `rabbitmqctl add_user`",
+			c.node.Base.Host, username)
 	case response.Status/100 != 2:
 		return nil, c.node.StatusError(method+" "+path, response.Status)
 	}
@@ -254,7 +262,9 @@ func (c *call) send(ctx context.Context, as target.Login, method, path string, b
 	headers := map[string]string{"Authorization": jsonapi.BasicAuth(as.Username, string(as.Password.Reveal()))}
 	response, err := c.node.Send(ctx, method, path, headers, body)
 	if response.Matches(responseLoopback) {
-		return response, c.Permanent("%s lets %s in from its own host only: remove the user from loopback_users in rabbitmq.conf", c.node.Base.Host, as.Username)
+		return response,
+			c.Permanent("%s lets %s in from its own host only: remove the user from loopback_users in rabbitmq.conf",
+				c.node.Base.Host, as.Username)
 	}
 	return response, err
 }
@@ -279,11 +289,12 @@ func (c *call) VerifyLogin(ctx context.Context, v target.Value) error {
 	case response.Matches("401 /reason=Login failed", "401 /reason=Not_Authorized"): // the text depends on the version
 		return c.Transient(target.ErrRefused, "%s rejects the password of %s", c.node.Base.Host, user.Username)
 	}
-	return c.Transient(nil, "the response of %s, with status %d, does not say whether the password is valid", c.node.Base.Host, response.Status)
+	return c.Transient(nil, "the response of %s, with status %d, does not say whether the password is valid",
+		c.node.Base.Host, response.Status)
 }
 
-// Grant sends the password as RabbitMQ stores it: four bytes of salt, then the SHA-256 of salt and password
-// (https://www.rabbitmq.com/docs/passwords).
+// Grant sends the password as RabbitMQ stores it: four bytes of salt, then the SHA-256 of salt and
+// password (https://www.rabbitmq.com/docs/passwords).
 func (c *call) Grant(ctx context.Context, v target.Value) error {
 	salt := make([]byte, 4)
 	rand.Read(salt)
@@ -298,7 +309,8 @@ func (c *call) Revoke(ctx context.Context, v target.Value) error {
 	return c.setHash(ctx, c.LoginOf(v).Username, "")
 }
 
-// setHash reads the user first, because a PUT overwrites the tags, and creates a missing user without permissions.
+// setHash reads the user first, because a PUT overwrites the tags, and creates a missing user
+// without permissions.
 func (c *call) setHash(ctx context.Context, username, hash string) error {
 	user, err := c.adminRequest(ctx, http.MethodGet, "/api/users/NAME", username, nil)
 	if err != nil {

@@ -32,7 +32,8 @@ type connection struct {
 // ioTimeout bounds each response of the server, and each write to it.
 const ioTimeout = 10 * time.Second
 
-// dialAndLogin connects and logs in. When ctx ends, the connection closes and a waiting command fails.
+// dialAndLogin connects and logs in. When ctx ends, the connection closes and a waiting command
+// fails.
 func dialAndLogin(ctx context.Context, s target.Step, a target.Address, l target.Login) (*connection, error) {
 	r, err := dial(ctx, s, a)
 	if err != nil {
@@ -72,9 +73,12 @@ func loginError(ctx context.Context, s target.Step, a target.Address, err error,
 	switch {
 	case ctx.Err() != nil:
 	case op != nil && op.Op == "remote error":
-		return s.Transient(nil, "%s ends the TLS handshake: a node has no client certificate, so the server needs tls-auth-clients optional or no", a)
+		return s.Transient(nil,
+			"%s ends the TLS handshake: a node has no client certificate, so the server needs tls-auth-clients optional or no", a)
 	case errors.Is(err, io.EOF), errors.Is(err, syscall.ECONNRESET), errors.Is(err, syscall.EPIPE):
-		return s.Transient(nil, "%s closes the connection before the login: check its maxclients and tls-auth-clients, and at option tls", a)
+		return s.Transient(nil,
+			"%s closes the connection before the login: check its maxclients and tls-auth-clients, and at option tls",
+			a)
 	}
 	return describeError(ctx, s, a, err, user)
 }
@@ -91,7 +95,8 @@ func (r *connection) do(ctx context.Context, about, command string, args ...any)
 		if command != "INFO" { // all others have subcommands
 			command += fmt.Sprint("|", args[0])
 		}
-		return nil, r.Permanent("permission denied: the administrator cannot access %s at %s (NOPERM): it needs +%s", about, r.addr, strings.ToLower(command))
+		return nil, r.Permanent("permission denied: the administrator cannot access %s at %s (NOPERM): it needs +%s",
+			about, r.addr, strings.ToLower(command))
 	}
 	return response, describeError(ctx, r.Step, r.addr, err, about)
 }
@@ -131,8 +136,11 @@ func (r *connection) user(ctx context.Context, name string) (*aclUser, error) {
 	}
 	f := replyFields(response)
 	if hashes, ok := f["passwords"]; ok {
-		rights := slices.Sorted(strings.FieldsSeq(f["commands"] + " " + f["keys"] + " " + f["channels"])) // each server has its own order
-		return &aclUser{slices.Sorted(strings.FieldsSeq(hashes)), strings.Fields(f["flags"]), strings.Join(rights, " ")}, nil
+		// each server has its own order
+		rights := slices.Sorted(strings.FieldsSeq(f["commands"] + " " + f["keys"] + " " + f["channels"]))
+		return &aclUser{
+			slices.Sorted(strings.FieldsSeq(hashes)), strings.Fields(f["flags"]), strings.Join(rights, " "),
+		}, nil
 	}
 	return nil, r.Permanent("%s describes its accounts in an unknown format: it needs Redis 6 or later", r.addr)
 }
@@ -141,7 +149,8 @@ func (u *aclUser) admits(l target.Login) bool {
 	return l.IsSet() && slices.Contains(u.passwords, hashPassword(l.Password))
 }
 
-// hashPassword returns the form in which Redis stores a password. Redis accepts this form in place of the password.
+// hashPassword returns the form in which Redis stores a password. Redis accepts this form in place
+// of the password.
 func hashPassword(password secret.Bytes) string {
 	sum := sha256.Sum256(password.Reveal())
 	return hex.EncodeToString(sum[:])
@@ -234,7 +243,8 @@ func describeError(ctx context.Context, s target.Step, a target.Address, err err
 		return s.Permanent("%s has no aclfile, so a restart would bring the old password back: give it one, or set option save to config or none", a)
 	case strings.Contains(text, "without a config file"):
 		return s.Permanent("%s runs without a configuration file: set option save to aclfile or none", a)
-	case strings.Contains(text, "unknown command"), strings.Contains(text, "unknown subcommand"), strings.Contains(text, "Unknown subcommand"):
+	case strings.Contains(text, "unknown command"), strings.Contains(text, "unknown subcommand"), strings.Contains(text,
+		"Unknown subcommand"):
 		return s.Permanent("%s does not know a command: it needs Redis 6 or later", a)
 	case strings.HasPrefix(text, "ERR Error in ACL SETUSER modifier"):
 		return s.Permanent("%s does not accept the rules for %s", a, about)

@@ -32,7 +32,8 @@ func (rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
 		if first == nil {
 			first = s
 		} else if !s.account.sameAs(first.account) {
-			r.Add(target.Warning, "%s has other passwords or permissions at %s than at %s: compare ACL GETUSER", name, s.addr, first.addr)
+			r.Add(target.Warning, "%s has other passwords or permissions at %s than at %s: compare ACL GETUSER", name,
+				s.addr, first.addr)
 		}
 		switch {
 		case !c.MustVerifyOld():
@@ -66,7 +67,8 @@ func (c *call) checkPermissions(ctx context.Context, r *target.Report, s *node) 
 	for _, command := range commands {
 		response, err := redis.String(s.do(ctx, admin, "ACL", append([]any{"DRYRUN", admin}, command...)...))
 		if err != nil {
-			r.Add(target.Unchecked, "whether the administrator may change users at %s: that takes Redis 7 and +acl|dryrun", s.addr)
+			r.Add(target.Unchecked,
+				"whether the administrator may change users at %s: that takes Redis 7 and +acl|dryrun", s.addr)
 			return
 		}
 		if response != "OK" {
@@ -86,7 +88,8 @@ func (c *call) checkPersistence(ctx context.Context, r *target.Report, s *node) 
 	case err == nil && file == "" && c.save == saveACLFile:
 		r.Add(target.Failed, "%s has no aclfile: give it one, or set option save to config or none", s.addr)
 	case file != "" && c.save == saveConfig:
-		r.Add(target.Warning, "%s has an aclfile, which save=config does not write: a restart loses the new password", s.addr)
+		r.Add(target.Warning, "%s has an aclfile, which save=config does not write: a restart loses the new password",
+			s.addr)
 	default:
 		r.Add(target.Unchecked, "whether %s can write its users to disk (save=%s)", s.addr, c.save)
 	}
@@ -100,8 +103,10 @@ func checkClients(ctx context.Context, r *target.Report, s *node, name string) {
 		r.Check(err, "the administrator may list connections")
 	}
 	for line := range strings.Lines(list) {
-		if slices.Contains(strings.Fields(line), "user="+name) && (strings.Contains(line, " flags=S") || strings.Contains(line, " name=sentinel-")) {
-			r.Add(target.Warning, "a replica (masterauth) or a sentinel (auth-pass) logs in at %s as %s, and would keep the old password: give it a user of its own", s.addr, name)
+		if slices.Contains(strings.Fields(line), "user="+name) &&
+			(strings.Contains(line, " flags=S") || strings.Contains(line, " name=sentinel-")) {
+			r.Add(target.Warning,
+				"a replica (masterauth) or a sentinel (auth-pass) logs in at %s as %s, and would keep the old password: give it a user of its own", s.addr, name)
 			return
 		}
 	}

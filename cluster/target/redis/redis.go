@@ -197,9 +197,11 @@ func (c *call) verifyLogin(ctx context.Context, g *group, l target.Login) error 
 func (c *call) verifyLoginAt(ctx context.Context, s *node, l target.Login) error {
 	switch {
 	case slices.Contains(s.account.flags, "off"):
-		return c.Permanent("the user %s is switched off at %s: ACL SETUSER with the rule on switches it on", l.Username, s.addr)
+		return c.Permanent("the user %s is switched off at %s: ACL SETUSER with the rule on switches it on",
+			l.Username, s.addr)
 	case slices.Contains(s.account.flags, "nopass"):
-		return c.Permanent("the user %s needs no password at %s (nopass): give it the current value with ACL SETUSER", l.Username, s.addr)
+		return c.Permanent("the user %s needs no password at %s (nopass): give it the current value with ACL SETUSER",
+			l.Username, s.addr)
 	}
 	err := c.login(ctx, s, l)
 	if target.IsRefused(err) {

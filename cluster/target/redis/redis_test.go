@@ -38,7 +38,9 @@ func TestOptions(t *testing.T) {
 		"":            "",
 		"save=always": "option save",
 	})
-	for _, rules := range []string{"", "on +@all", "+@all >password", "nopass", "#0123", "~x:{{password}}", "~x:{{expires}}"} {
+	for _, rules := range []string{
+		"", "on +@all", "+@all >password", "nopass", "#0123", "~x:{{password}}", "~x:{{expires}}",
+	} {
 		if redis.NewUsers().Check(map[string]string{"host": "h", "rules": rules}) == nil {
 			t.Errorf("rules %q are accepted", rules)
 		}

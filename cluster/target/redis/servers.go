@@ -46,7 +46,8 @@ type serverOptions struct {
 
 func readServerOptions(o *target.Options) serverOptions {
 	r := serverOptions{
-		like: o.OptionalAddress(6379), master: o.Text("master", ""), find: o.Choice("servers", "all", "named") == "all", save: readSaveMode(o),
+		like: o.OptionalAddress(6379), master: o.Text("master", ""), find: o.Choice("servers", "all", "named") == "all",
+		save: readSaveMode(o),
 	}
 	r.named = append(o.Addresses("host", r.like), o.Addresses("verify_at", r.like)...)
 	r.ignored = o.Addresses("ignore", r.like)
@@ -117,7 +118,9 @@ func (r serverOptions) connect(ctx context.Context, s target.Step, admin target.
 	for _, a := range r.named {
 		seen[a.String()] = true
 	}
-	discovered, err := r.askSentinels(ctx, s, target.Fields{UsernameField: "sentinel_username", PasswordField: "sentinel_password"}.LoginOf(admin))
+	discovered, err := r.askSentinels(ctx, s, target.Fields{
+		UsernameField: "sentinel_username", PasswordField: "sentinel_password",
+	}.LoginOf(admin))
 	if err != nil {
 		g.errs = append(g.errs, err)
 	}
@@ -138,7 +141,8 @@ func (r serverOptions) connect(ctx context.Context, s target.Step, admin target.
 				g.servers, seen[server.remote] = append(g.servers, server), true
 				discovered = slices.Concat(discovered, server.neighbors, server.stored)
 			} else if found || len(all) > 1 {
-				err = target.Annotate(err, nil, fmt.Sprintf("; if no job uses %s any more, add it to option ignore", all[i]))
+				err = target.Annotate(err, nil,
+					fmt.Sprintf("; if no job uses %s any more, add it to option ignore", all[i]))
 			}
 			if err != nil {
 				g.errs = append(g.errs, err)
@@ -154,7 +158,8 @@ func (r serverOptions) connect(ctx context.Context, s target.Step, admin target.
 				continue
 			}
 			if !ok || !hostPattern.MatchString(a.Host) || len(g.found) == maxServers {
-				g.errs = append(g.errs, s.Permanent("the servers name an address that is not valid, or more than %d: list them in option host, and set servers=named", maxServers))
+				g.errs = append(g.errs,
+					s.Permanent("the servers name an address that is not valid, or more than %d: list them in option host, and set servers=named", maxServers))
 				return g
 			}
 			if g.found = append(g.found, a.String()); !seen[a.String()] {
@@ -206,12 +211,15 @@ func (r serverOptions) resolveTrusted(ctx context.Context, s target.Step, a targ
 	if r.networks == nil && a.TLS != nil && !a.TLS.InsecureSkipVerify && (a.TLS.RootCAs != nil || a.ServerName != "") {
 		return a, nil
 	}
-	return a, s.Permanent("the server %s was found, but gets no password until option host or option networks names it", a)
+	return a, s.Permanent("the server %s was found, but gets no password until option host or option networks names it",
+		a)
 }
 
 // visit logs in at a server, and queries its role and its neighbors. If only a query fails, it
 // returns both the server and the error.
-func (r serverOptions) visit(ctx context.Context, s target.Step, a target.Address, found bool, admin target.Login) (_ *node, err error) {
+func (r serverOptions) visit(
+	ctx context.Context, s target.Step, a target.Address, found bool, admin target.Login,
+) (_ *node, err error) {
 	if found {
 		if a, err = r.resolveTrusted(ctx, s, a); err != nil {
 			return nil, err
@@ -247,7 +255,8 @@ func (s *node) findNodes(ctx context.Context) error {
 	text, err := redis.String(s.do(ctx, "the list of nodes", "CLUSTER", "NODES"))
 	for line := range strings.Lines(text) {
 		f := strings.Fields(line)
-		if len(f) < 3 || strings.Contains(f[2], "myself") || strings.Contains(f[2], "handshake") || strings.Contains(f[2], "noaddr") {
+		if len(f) < 3 || strings.Contains(f[2], "myself") || strings.Contains(f[2], "handshake") ||
+			strings.Contains(f[2], "noaddr") {
 			continue
 		}
 		where, rest, _ := strings.Cut(f[1], "@")
@@ -259,8 +268,10 @@ func (s *node) findNodes(ctx context.Context) error {
 	return err
 }
 
-// replicationLink matches the primary and the replicas in INFO. A client that only fetches a backup has the port 0.
-var replicationLink = regexp.MustCompile(`(?m)^(?:master_host:|slave\d+:ip=)([^,\r]*)(?:\r\nmaster_port:|,port=)([1-9]\d*)`)
+// replicationLink matches the primary and the replicas in INFO. A client that only fetches a backup
+// has the port 0.
+var replicationLink = regexp.MustCompile(
+	`(?m)^(?:master_host:|slave\d+:ip=)([^,\r]*)(?:\r\nmaster_port:|,port=)([1-9]\d*)`)
 
 // findReplicas reads INFO, which unlike ROLE also lists replicas that are still syncing. A
 // standalone server needs no permission for INFO.
@@ -288,7 +299,9 @@ func (r serverOptions) askSentinels(ctx context.Context, s target.Step, l target
 		}
 		defer session.close()
 		if l.Password.Len() > 0 {
-			if err := session.auth(ctx, target.Login{Username: cmp.Or(l.Username, "default"), Password: l.Password}); err != nil {
+			if err := session.auth(ctx, target.Login{
+				Username: cmp.Or(l.Username, "default"), Password: l.Password,
+			}); err != nil {
 				return err
 			}
 		}
@@ -308,7 +321,8 @@ func (r serverOptions) askSentinels(ctx context.Context, s target.Step, l target
 	}
 	err := cmp.Or(errs...)
 	if errors.Is(err, target.ErrRefused) {
-		err = target.Annotate(err, nil, ": the login for sentinels is in the fields sentinel_username and sentinel_password of the administrator's secret")
+		err = target.Annotate(err, nil,
+			": the login for sentinels is in the fields sentinel_username and sentinel_password of the administrator's secret")
 	}
 	return nil, err
 }

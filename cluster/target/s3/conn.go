@@ -66,7 +66,8 @@ func sanitizeWord(text string) string {
 // error.
 func (c *call) send(ctx context.Context, to *url.URL, key target.Login, form url.Values) (a awsResponse, err error) {
 	if !key.IsSet() {
-		return a, c.Permanent("a key is missing: the secret and the administrator's secret need the fields %s and %s", keyFields.UsernameField, keyFields.PasswordField)
+		return a, c.Permanent("a key is missing: the secret and the administrator's secret need the fields %s and %s",
+			keyFields.UsernameField, keyFields.PasswordField)
 	}
 	method, service, region, action, body := http.MethodGet, "s3", c.region, "ListBuckets", form.Encode()
 	if form != nil {
@@ -81,7 +82,8 @@ func (c *call) send(ctx context.Context, to *url.URL, key target.Login, form url
 	}
 	r.Header.Set("User-Agent", "hizo")
 	r.Header.Set("X-Amz-Content-Sha256", fmt.Sprintf("%x", sha256.Sum256([]byte(body))))
-	response, err := c.transport.RoundTrip(signer.SignV4WithServiceType(*r, key.Username, string(key.Password.Reveal()), "", region, service))
+	response, err := c.transport.RoundTrip(signer.SignV4WithServiceType(*r, key.Username, string(key.Password.Reveal()),
+		"", region, service))
 	if err != nil {
 		return a, c.HTTPError(ctx, to, err)
 	}
@@ -99,7 +101,8 @@ func (c *call) send(ctx context.Context, to *url.URL, key target.Login, form url
 		return a, c.HTTPError(ctx, to, err)
 	}
 	if err := xml.Unmarshal(text, &a); err != nil {
-		return a, c.Transient(nil, "%s responded to %s with status %d, and not in the format of AWS: check the address", to.Host, action, a.status)
+		return a, c.Transient(nil, "%s responded to %s with status %d, and not in the format of AWS: check the address",
+			to.Host, action, a.status)
 	}
 	a.Code += a.IAMCode
 	return a, c.describeError(to, key, action, a)
@@ -118,7 +121,8 @@ func (c *call) describeError(to *url.URL, key target.Login, action string, a aws
 	case a.status == http.StatusOK:
 		return nil
 	case time.Since(a.date).Abs() > 15*time.Minute: // IAM reports clock skew as SignatureDoesNotMatch
-		return c.Transient(nil, "the clocks of %s and of this node differ by more than 15 minutes, so signatures are refused", to.Host)
+		return c.Transient(nil,
+			"the clocks of %s and of this node differ by more than 15 minutes, so signatures are refused", to.Host)
 	case a.Code == "InvalidAccessKeyId", a.Code == "InvalidClientTokenId", a.Code == "SignatureDoesNotMatch":
 		return c.Transient(target.ErrRefused, "%s rejects %s (%s)", to.Host, who, a.Code)
 	case a.Code == "AccessDenied":
@@ -185,7 +189,9 @@ func (c *call) verifyKey(ctx context.Context, key target.Login) error {
 // checkRejectsUnknownKey returns nil if an endpoint rejects a nonexistent key. Otherwise the
 // endpoint cannot be used to verify keys.
 func (c *call) checkRejectsUnknownKey(ctx context.Context, endpoint *url.URL) error {
-	err := c.verifyKeyAt(ctx, endpoint, target.Login{Username: "AKIA0HIZO0NO0KEY0000", Password: target.NewPassword(40)})
+	err := c.verifyKeyAt(ctx, endpoint, target.Login{
+		Username: "AKIA0HIZO0NO0KEY0000", Password: target.NewPassword(40),
+	})
 	switch {
 	case err == nil:
 		return c.Permanent("%s does not reject a key that does not exist, so no key can be verified there: check option endpoint", endpoint.Host)

@@ -63,7 +63,8 @@ func (t rotator) read(config map[string]string) (*call, error) {
 		return u
 	}
 	c := &call{
-		iam: origin("iam", o.Text("iam", "")), region: o.Text("region", "us-east-1"), iamRegion: o.Text("iam_region", "us-east-1"),
+		iam: origin("iam", o.Text("iam", "")), region: o.Text("region", "us-east-1"), iamRegion: o.Text("iam_region",
+			"us-east-1"),
 		user: o.Text("username", ""), deleteLost: o.Choice("lost_key", "keep", "delete") == "delete",
 		transport: t.guard.Transport(o.RootCAs(o.Text("ca", "")), o.Text("server_name", "")),
 	}
@@ -83,7 +84,8 @@ func (t rotator) Check(config map[string]string) error {
 
 func (t rotator) begin(a target.Attempt, name string) (*call, error) {
 	c, err := t.read(a.Config)
-	c.Step, c.a, c.old, c.new, c.caller = target.Step{Kind: "s3", Name: name}, a, keyFields.LoginOf(a.Old), keyFields.LoginOf(a.New), keyFields.LoginOf(a.Admin)
+	c.Step, c.a, c.old, c.new, c.caller = target.Step{Kind: "s3", Name: name}, a, keyFields.LoginOf(a.Old),
+		keyFields.LoginOf(a.New), keyFields.LoginOf(a.Admin)
 	if err != nil {
 		return nil, c.Permanent("%v", err)
 	}
@@ -100,8 +102,9 @@ func (c *call) checkEndpoint(ctx context.Context, endpoint *url.URL) error {
 	}
 	err := c.verifyKeyAt(ctx, endpoint, c.old)
 	if target.IsRefused(err) {
-		return target.PermanentIfRefused(c.Transient(target.ErrRefused, "%s rejects the current key: store a valid one with `hizo secret put`, or set option admin and use "+
-			"`hizo rotation run --reset`", endpoint.Host))
+		return target.PermanentIfRefused(c.Transient(target.ErrRefused,
+			"%s rejects the current key: store a valid one with `hizo secret put`, or set option admin and use "+
+				"`hizo rotation run --reset`", endpoint.Host))
 	}
 	return err
 }
@@ -114,9 +117,11 @@ func (c *call) plan(ctx context.Context) (obsolete []string, now time.Time, err 
 	case err != nil:
 		return nil, now, err
 	case !c.self && list.key(c.caller.Username).ID != "":
-		return nil, now, c.Permanent("the user %s is the administrator's own account: rotate the administrator's secret itself, without option admin", c.user)
+		return nil, now,
+			c.Permanent("the user %s is the administrator's own account: rotate the administrator's secret itself, without option admin", c.user)
 	case c.a.Old != nil && !c.a.Reset && list.key(c.old.Username).ID == "":
-		return nil, now, c.Permanent("the current key does not belong to this user at %s: check the options username and iam", c.iam.Host)
+		return nil, now, c.Permanent(
+			"the current key does not belong to this user at %s: check the options username and iam", c.iam.Host)
 	}
 	tag, err := c.readTag(ctx)
 	if ignoreUnsupportedTags(err) != nil {
@@ -129,7 +134,8 @@ func (c *call) plan(ctx context.Context) (obsolete []string, now time.Time, err 
 	for _, k := range list.Keys {
 		switch {
 		case k.ID == c.old.Username:
-		case k.ID == string(c.a.Old[previousKeyField].Reveal()) && k.Status == "Inactive", tag.createdKey(k), c.deleteLost && tag.probablyCreatedKey(k):
+		case k.ID == string(c.a.Old[previousKeyField].Reveal()) && k.Status == "Inactive", tag.createdKey(k),
+			c.deleteLost && tag.probablyCreatedKey(k):
 			obsolete = append(obsolete, k.ID)
 		default:
 			other = k
@@ -139,10 +145,12 @@ func (c *call) plan(ctx context.Context) (obsolete []string, now time.Time, err 
 	case len(list.Keys)-len(obsolete) < 2:
 		return obsolete, list.date, nil
 	case tag.probablyCreatedKey(other):
-		return nil, now, c.Permanent("the user has two keys already. %s was created just when a response to CreateAccessKey was lost, so it is probably unused: "+
-			"delete it, or set option lost_key=delete", sanitizeWord(other.ID))
+		return nil, now,
+			c.Permanent("the user has two keys already. %s was created just when a response to CreateAccessKey was lost, so it is probably unused: "+
+				"delete it, or set option lost_key=delete", sanitizeWord(other.ID))
 	}
-	return nil, now, c.Permanent("the user has two keys already, and %s may be in use elsewhere: Hizo leaves it alone, its owner has to delete it", sanitizeWord(other.ID))
+	return nil, now,
+		c.Permanent("the user has two keys already, and %s may be in use elsewhere: Hizo leaves it alone, its owner has to delete it", sanitizeWord(other.ID))
 }
 
 func (t rotator) Stage(ctx context.Context, a target.Attempt) (target.Value, error) {
@@ -233,7 +241,8 @@ func (t rotator) Verify(ctx context.Context, a target.Attempt) error {
 	if err != nil && !errors.Is(target.PermanentIfRefused(err), target.ErrPermanent) {
 		return err
 	}
-	if k := list.key(c.new.Username); k.Status == "Active" && k.ID != c.old.Username && list.date.Sub(k.Created) < propagationDelay {
+	if k := list.key(c.new.Username); k.Status == "Active" && k.ID != c.old.Username &&
+		list.date.Sub(k.Created) < propagationDelay {
 		return refusal
 	}
 	return target.PermanentIfRefused(refusal)
@@ -255,7 +264,8 @@ func (t rotator) Retire(ctx context.Context, a target.Attempt) error {
 		return err
 	}
 	if list.key(c.old.Username).ID != "" {
-		if _, err := c.callIAM(ctx, "UpdateAccessKey", "AccessKeyId", c.old.Username, "Status", "Inactive"); err != nil {
+		if _, err := c.callIAM(ctx, "UpdateAccessKey", "AccessKeyId", c.old.Username, "Status",
+			"Inactive"); err != nil {
 			return err
 		}
 	}
@@ -293,12 +303,15 @@ func (t rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report)
 	for _, endpoint := range c.endpoints {
 		r.Check(c.checkEndpoint(ctx, endpoint), "%s checks keys, and does not reject the current one", endpoint.Host)
 	}
-	if _, _, err := c.plan(ctx); !r.Check(err, "%s lists the user's keys, and there is room for a new one", c.iam.Host) {
+	if _, _, err := c.plan(ctx); !r.Check(err, "%s lists the user's keys, and there is room for a new one",
+		c.iam.Host) {
 		return r
 	}
 	if _, err := c.readTag(ctx); err != nil {
-		r.Add(target.Warning, "the user's tags can't be read (iam:ListUserTags): if the leader fails just after it has created a key, an operator has to delete that key")
+		r.Add(target.Warning,
+			"the user's tags can't be read (iam:ListUserTags): if the leader fails just after it has created a key, an operator has to delete that key")
 	}
-	r.Add(target.Unchecked, "the permissions iam:CreateAccessKey, iam:UpdateAccessKey, iam:DeleteAccessKey and iam:TagUser")
+	r.Add(target.Unchecked,
+		"the permissions iam:CreateAccessKey, iam:UpdateAccessKey, iam:DeleteAccessKey and iam:TagUser")
 	return r
 }

@@ -28,7 +28,9 @@ func s3Value(k servertest.AccessKey) target.Value {
 }
 
 func s3Key(v target.Value) servertest.AccessKey {
-	return servertest.AccessKey{ID: string(v["access_key_id"].Reveal()), Secret: string(v["secret_access_key"].Reveal())}
+	return servertest.AccessKey{
+		ID: string(v["access_key_id"].Reveal()), Secret: string(v["secret_access_key"].Reveal()),
+	}
 }
 
 func throughIAM(config map[string]string, port int) map[string]string {
@@ -70,7 +72,9 @@ func TestS3Keys(t *testing.T) {
 	try := func(name string, f func(t *testing.T, user string, a target.Attempt)) {
 		t.Run(name, func(t *testing.T) {
 			user := fmt.Sprint("train", targettest.NextID())
-			f(t, user, target.Attempt{ID: [16]byte{5}, Vault: "ml", Path: "s3", Config: s.Config(), Old: s3Value(s.User(t, user))})
+			f(t, user, target.Attempt{
+				ID: [16]byte{5}, Vault: "ml", Path: "s3", Config: s.Config(), Old: s3Value(s.User(t, user)),
+			})
 		})
 	}
 	stage := func(t *testing.T, a *target.Attempt) {
@@ -105,25 +109,26 @@ func TestS3Keys(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	try("only a later attempt of the same secret deletes a key whose record was lost", func(t *testing.T, user string, a target.Attempt) {
-		stage(t, &a)
-		lost, late, second := s3Key(a.New), a, a
-		late.ID[0], second.Path = 4, "second"
-		if _, err := to.Stage(t.Context(), late); err == nil {
-			t.Fatal("a late call has replaced the key of a later attempt")
-		}
-		refuses(t, user, second, lost.ID)
-		a.ID[0]++
-		stage(t, &a)
-		if slices.Contains(s.Keys(t, user), lost.ID) {
-			t.Error("the lost key is still there")
-		}
-		if err := to.Apply(t.Context(), a); err != nil {
-			t.Fatal(err)
-		}
-		a.ID[0]++
-		refuses(t, user, a, s3Key(a.New).ID) // as after a restore: jobs may have this key
-	})
+	try("only a later attempt of the same secret deletes a key whose record was lost",
+		func(t *testing.T, user string, a target.Attempt) {
+			stage(t, &a)
+			lost, late, second := s3Key(a.New), a, a
+			late.ID[0], second.Path = 4, "second"
+			if _, err := to.Stage(t.Context(), late); err == nil {
+				t.Fatal("a late call has replaced the key of a later attempt")
+			}
+			refuses(t, user, second, lost.ID)
+			a.ID[0]++
+			stage(t, &a)
+			if slices.Contains(s.Keys(t, user), lost.ID) {
+				t.Error("the lost key is still there")
+			}
+			if err := to.Apply(t.Context(), a); err != nil {
+				t.Fatal(err)
+			}
+			a.ID[0]++
+			refuses(t, user, a, s3Key(a.New).ID) // as after a restore: jobs may have this key
+		})
 	try("the response to CreateAccessKey is lost", func(t *testing.T, user string, a target.Attempt) {
 		proxy, through := servertest.StartProxy(t, s.Port), a
 		through.Config = throughIAM(a.Config, proxy.Port)
@@ -152,7 +157,8 @@ func TestS3Keys(t *testing.T) {
 		}
 	})
 	try("without permissions for tags and buckets", func(t *testing.T, user string, a target.Attempt) {
-		s.Policy(t, user, "s3", `"Effect": "Deny", "Action": ["s3:*", "iam:TagUser", "iam:ListUserTags"], "Resource": "*"`)
+		s.Policy(t, user, "s3",
+			`"Effect": "Deny", "Action": ["s3:*", "iam:TagUser", "iam:ListUserTags"], "Resource": "*"`)
 		stage(t, &a)
 		targettest.Finish(t, to, a)
 	})
@@ -177,7 +183,9 @@ func TestS3Keys(t *testing.T) {
 		targettest.Finish(t, to, a)
 	})
 	try("an endpoint that lets everybody in", func(t *testing.T, user string, a target.Attempt) {
-		web := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "welcome") }))
+		web := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			io.WriteString(w, "welcome")
+		}))
 		defer web.Close()
 		a.Config = map[string]string{"iam": web.URL, "endpoint": web.URL}
 		refuses(t, user, a, "tls=disable")

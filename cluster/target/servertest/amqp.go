@@ -22,10 +22,12 @@ func (s *RabbitMQ) Login(user, password string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(amqpCall(c, amqpMethod(0, 10, 50, "\x00\xc8\x00\x00\x00\x00\x00")), c.Close()) // connection.close
+	// connection.close
+	return errors.Join(amqpCall(c, amqpMethod(0, 10, 50, "\x00\xc8\x00\x00\x00\x00\x00")), c.Close())
 }
 
-// Hold opens a connection that stays open, and returns a function that tells whether it still works.
+// Hold opens a connection that stays open, and returns a function that tells whether it still
+// works.
 func (s *RabbitMQ) Hold(t testing.TB, user, password string) func() error {
 	t.Helper()
 	c, err := s.dial(user, password)
@@ -43,9 +45,12 @@ func (s *RabbitMQ) dial(user, password string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	properties := amqpLong(amqpShort("capabilities") + "F" + amqpLong(amqpShort("authentication_failure_close")+"t\x01"))
-	startOK := amqpMethod(0, 10, 11, properties+amqpShort("PLAIN")+amqpLong("\x00"+user+"\x00"+password)+amqpShort("en_US"))
-	tuneOK := amqpMethod(0, 10, 31, "\x00\xff"+"\x00\x02\x00\x00"+"\x00\x00") // 255 channels, frames of 128 KiB, no heartbeat
+	properties := amqpLong(
+		amqpShort("capabilities") + "F" + amqpLong(amqpShort("authentication_failure_close")+"t\x01"))
+	startOK := amqpMethod(0, 10, 11,
+		properties+amqpShort("PLAIN")+amqpLong("\x00"+user+"\x00"+password)+amqpShort("en_US"))
+	// 255 channels, frames of 128 KiB, no heartbeat
+	tuneOK := amqpMethod(0, 10, 31, "\x00\xff"+"\x00\x02\x00\x00"+"\x00\x00")
 	open := amqpMethod(0, 10, 40, amqpShort("/")+"\x00\x00")
 	for _, request := range []string{"AMQP\x00\x00\x09\x01", startOK, tuneOK + open} {
 		if err := amqpCall(c, request); err != nil {

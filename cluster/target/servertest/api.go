@@ -53,7 +53,9 @@ func (s *API) request(authorization, method, path string, body map[string]any) (
 	}
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM([]byte(s.CA))
-	client := http.Client{Timeout: Timeout, Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true}}
+	client := http.Client{Timeout: Timeout, Transport: &http.Transport{
+		TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true,
+	}}
 	response, err := client.Do(request)
 	if err != nil {
 		return nil, err

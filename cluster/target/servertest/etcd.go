@@ -37,7 +37,8 @@ func StartEtcd(t testing.TB, members int) []*Etcd {
 				"--listen-peer-urls", address, "--initial-advertise-peer-urls", address,
 				"--listen-client-urls", URL(s.Port), "--advertise-client-urls", URL(s.Port),
 				"--cert-file", in(dir, "server.crt"), "--key-file", in(dir, "server.key"),
-				"--bcrypt-cost", "4", "--heartbeat-interval", "30", "--election-timeout", fmt.Sprint(300 * members), "--unsafe-no-fsync",
+				"--bcrypt-cost", "4", "--heartbeat-interval", "30", "--election-timeout", fmt.Sprint(300 * members),
+				"--unsafe-no-fsync",
 			}
 		}, func() error {
 			if len(all) < members {

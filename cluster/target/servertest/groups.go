@@ -31,7 +31,8 @@ func (s *Redis) Await(t testing.TB, text, command string, args ...any) {
 	}
 }
 
-// Follow makes the server a replica, also after a restart. If primary is the server itself, it becomes a primary.
+// Follow makes the server a replica, also after a restart. If primary is the server itself, it
+// becomes a primary.
 func (s *Redis) Follow(t testing.TB, primary *Redis) {
 	t.Helper()
 	if s == primary {
@@ -43,7 +44,8 @@ func (s *Redis) Follow(t testing.TB, primary *Redis) {
 	s.Do(t, "CONFIG", "REWRITE")
 }
 
-// StartSentinel starts a sentinel that watches a primary under a name, and waits until it knows the replicas.
+// StartSentinel starts a sentinel that watches a primary under a name, and waits until it knows the
+// replicas.
 func StartSentinel(t testing.TB, name string, primary *Redis, replicas ...*Redis) *Redis {
 	t.Helper()
 	s := StartRedis(t, "--sentinel")
@@ -57,7 +59,8 @@ func StartSentinel(t testing.TB, name string, primary *Redis, replicas ...*Redis
 	return s
 }
 
-// StartRedisCluster starts a Redis Cluster of three primaries. The fourth server is a replica of the first.
+// StartRedisCluster starts a Redis Cluster of three primaries. The fourth server is a replica of
+// the first.
 func StartRedisCluster(t testing.TB) []*Redis {
 	t.Helper()
 	testenv.Integration(t, "redis-server")
@@ -81,8 +84,9 @@ func StartRedisCluster(t testing.TB) []*Redis {
 	return all
 }
 
-// Follow makes the server a replica. If primary is the server itself, it becomes a primary. All servers need --log-bin,
-// --log-slave-updates and a --server-id of their own. The replica gets what the primary logs from now on.
+// Follow makes the server a replica. If primary is the server itself, it becomes a primary. All
+// servers need --log-bin, --log-slave-updates and a --server-id of their own. The replica gets what
+// the primary logs from now on.
 func (s *MariaDB) Follow(t testing.TB, primary *MariaDB) {
 	t.Helper()
 	s.Exec(t, "STOP SLAVE", "RESET SLAVE ALL")
@@ -100,8 +104,10 @@ func (s *MariaDB) Position(t testing.TB) string {
 // FollowFrom makes the server a replica that gets the changes after a position, and waits for them.
 func (s *MariaDB) FollowFrom(t testing.TB, primary *MariaDB, position string) {
 	t.Helper()
-	s.Exec(t, "SET GLOBAL gtid_slave_pos = '"+position+"'", fmt.Sprintf("CHANGE MASTER TO MASTER_HOST = '%s', MASTER_PORT = %d, MASTER_USER = '%s', "+
-		"MASTER_PASSWORD = '%s', MASTER_USE_GTID = slave_pos, MASTER_CONNECT_RETRY = 1", Host, primary.Port, s.User, s.Password), "START SLAVE")
+	s.Exec(t, "SET GLOBAL gtid_slave_pos = '"+position+"'",
+		fmt.Sprintf("CHANGE MASTER TO MASTER_HOST = '%s', MASTER_PORT = %d, MASTER_USER = '%s', "+
+			"MASTER_PASSWORD = '%s', MASTER_USE_GTID = slave_pos, MASTER_CONNECT_RETRY = 1", Host, primary.Port, s.User,
+			s.Password), "START SLAVE")
 	s.CatchUp(t, primary)
 }
 
@@ -125,9 +131,12 @@ func StartGalera(t testing.TB) []*MariaDB {
 	join := ""
 	for range 2 {
 		at := Host + ":" + freePortText(t)
-		s := StartMariaDB(t, "--wsrep-on", "--wsrep-provider="+provider, "--binlog-format=ROW", "--innodb-autoinc-lock-mode=2",
-			"--wsrep-cluster-address=gcomm://"+join, "--wsrep-node-address="+at, "--wsrep-sst-receive-address="+Host+":"+freePortText(t),
-			"--wsrep-provider-options=gcache.size=4M;gmcast.listen_addr=tcp://"+at+";ist.recv_addr="+Host+":"+freePortText(t))
+		s := StartMariaDB(t, "--wsrep-on", "--wsrep-provider="+provider, "--binlog-format=ROW",
+			"--innodb-autoinc-lock-mode=2",
+			"--wsrep-cluster-address=gcomm://"+join, "--wsrep-node-address="+at,
+			"--wsrep-sst-receive-address="+Host+":"+freePortText(t),
+			"--wsrep-provider-options=gcache.size=4M;gmcast.listen_addr=tcp://"+at+";ist.recv_addr="+Host+":"+
+				freePortText(t))
 		all, join = append(all, s), at
 	}
 	return all

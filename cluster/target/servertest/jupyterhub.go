@@ -32,7 +32,8 @@ func StartJupyterHub(t testing.TB) *JupyterHub {
 	s, own := &JupyterHub{Token: rand.Text()}, rand.Text()
 	s.authorization = func() string { return "token " + own }
 	s.launch(t, tpl, "jupyterhub", func(dir string) []string {
-		must(t, tpl.write(in(dir, "jupyterhub_config.py"), fmt.Appendf(nil, hubConfig, URL(s.Port), sidePort(t), sidePort(t), s.Token, own)))
+		must(t, tpl.write(in(dir, "jupyterhub_config.py"),
+			fmt.Appendf(nil, hubConfig, URL(s.Port), sidePort(t), sidePort(t), s.Token, own)))
 		return []string{"env", "-C", dir, "PATH=/usr/bin:/bin", "NODE_PATH=/usr/share/nodejs", tpl.bin}
 	}, func() error { return s.Login(own) })
 	return s

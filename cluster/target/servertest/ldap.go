@@ -17,8 +17,9 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// LDAP is OpenLDAP's slapd with the suffix o=test. It logs each operation. Its password policy locks an account at the second failed login in a
-// row, if the account was made with LDAPLockout. Accounts may change their own passwords, and LDAPRotator may change all, except:
+// LDAP is OpenLDAP's slapd with the suffix o=test. It logs each operation. Its password policy
+// locks an account at the second failed login in a row, if the account was made with LDAPLockout.
+// Accounts may change their own passwords, and LDAPRotator may change all, except:
 //
 //	cn=remote…   logs in only from the address LDAPRemote
 //	cn=fixed…    has a password that only root may change
@@ -49,7 +50,8 @@ rootdn ` + ldapRoot + `
 rootpw ` + LDAPPassword + `
 directory DIR
 dbnosync
-access to dn.regex=^cn=remote attrs=userPassword by dn.exact=` + LDAPRotator + ` write by anonymous peername.ip=` + LDAPRemote + ` auth
+access to dn.regex=^cn=remote attrs=userPassword by dn.exact=` + LDAPRotator + ` write by anonymous peername.ip=` +
+	LDAPRemote + ` auth
 access to dn.regex=^cn=fixed attrs=userPassword by users read by anonymous auth
 access to attrs=userPassword by dn.exact=` + LDAPRotator + ` write by self write by anonymous auth
 access to * by users read
@@ -77,7 +79,8 @@ func StartLDAP(t testing.TB, startTLS bool) *LDAP {
 	s := launchLDAP(t, startTLS, nil)
 	s.add(t, "o=test", map[string][]string{"objectClass": {"organization"}})
 	s.add(t, LDAPLockout, map[string][]string{
-		"objectClass": {"device", "pwdPolicy"}, "pwdAttribute": {"userPassword"}, "pwdLockout": {"TRUE"}, "pwdMaxFailure": {"2"},
+		"objectClass": {"device", "pwdPolicy"}, "pwdAttribute": {"userPassword"}, "pwdLockout": {"TRUE"},
+		"pwdMaxFailure": {"2"},
 	})
 	s.Account(t, "rotator", "", LDAPPassword)
 	return s
@@ -111,7 +114,8 @@ func ldapRole(t testing.TB, dir string, primary *LDAP) {
 	t.Helper()
 	var text []byte
 	if primary != nil {
-		text = fmt.Appendf(nil, "syncrepl rid=1 provider=%s type=refreshAndPersist retry=\"1 +\" searchbase=o=test bindmethod=simple binddn=%s credentials=%s tls_cacert=%s\n",
+		text = fmt.Appendf(nil,
+			"syncrepl rid=1 provider=%s type=refreshAndPersist retry=\"1 +\" searchbase=o=test bindmethod=simple binddn=%s credentials=%s tls_cacert=%s\n",
 			primary.url(), ldapRoot, LDAPPassword, in(dir, "ca.crt"))
 	}
 	must(t, os.WriteFile(in(dir, "role.conf"), text, 0o600))
@@ -181,7 +185,9 @@ func (s *LDAP) add(t testing.TB, dn string, attributes map[string][]string) {
 func (s *LDAP) Values(t testing.TB, dn, attribute string) (values []string) {
 	t.Helper()
 	must(t, s.do(Host, ldapRoot, LDAPPassword, func(c *ldap.Conn) error {
-		found, err := c.Search(&ldap.SearchRequest{BaseDN: dn, Filter: "(objectClass=*)", Attributes: []string{attribute}})
+		found, err := c.Search(&ldap.SearchRequest{
+			BaseDN: dn, Filter: "(objectClass=*)", Attributes: []string{attribute},
+		})
 		if err == nil {
 			values = found.Entries[0].GetAttributeValues(attribute)
 		} else if ldap.IsErrorWithCode(err, ldap.LDAPResultNoSuchObject) {
@@ -195,7 +201,8 @@ func (s *LDAP) Values(t testing.TB, dn, attribute string) (values []string) {
 // Await waits until a replica has a password of an account.
 func (s *LDAP) Await(t testing.TB, dn string) {
 	t.Helper()
-	for deadline := time.Now().Add(Timeout); len(s.Values(t, dn, "userPassword")) == 0; time.Sleep(20 * time.Millisecond) {
+	for deadline := time.Now().Add(Timeout); len(s.Values(t, dn,
+		"userPassword")) == 0; time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatalf("%s does not reach the replica\n%s", dn, s.process.tail())
 		}
@@ -217,7 +224,8 @@ func (s *LDAP) do(from, dn, password string, f func(*ldap.Conn) error) error {
 	pool := x509.NewCertPool()
 	pool.AppendCertsFromPEM([]byte(s.CA))
 	dialer := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}, Timeout: Timeout}
-	c, err := ldap.DialURL(s.url(), ldap.DialWithDialer(dialer), ldap.DialWithTLSConfig(&tls.Config{RootCAs: pool, ServerName: Name}))
+	c, err := ldap.DialURL(s.url(), ldap.DialWithDialer(dialer),
+		ldap.DialWithTLSConfig(&tls.Config{RootCAs: pool, ServerName: Name}))
 	if err != nil {
 		return err
 	}

@@ -18,7 +18,8 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// MariaDB is a MariaDB server. It accepts connections with and without TLS, and logs every statement.
+// MariaDB is a MariaDB server. It accepts connections with and without TLS, and logs every
+// statement.
 type MariaDB struct {
 	server
 	User, Password string // an administrator's credentials
@@ -39,7 +40,8 @@ var mariadbTemplate = sync.OnceValues(func() (*template, error) {
 	}
 	return newTemplate("mariadb", a, func(t *template) error {
 		t.bin, t.password = daemon, rand.Text()
-		// The server runs this at each start, so it must work repeatedly. It deletes the users without a password.
+		// The server runs this at each start, so it must work repeatedly. It deletes the users
+		// without a password.
 		first := "SET SESSION sql_log_bin = 0, wsrep_on = 0;\n" +
 			"CREATE OR REPLACE USER 'admin'@'%' IDENTIFIED BY '" + t.password + "';\n" +
 			"GRANT ALL ON *.* TO 'admin'@'%' WITH GRANT OPTION;\n" +
@@ -48,7 +50,8 @@ var mariadbTemplate = sync.OnceValues(func() (*template, error) {
 			return err
 		}
 		return a.run(install, "--no-defaults", "--datadir="+in(t.dir, "data"), "--tmpdir="+t.dir,
-			"--auth-root-authentication-method=normal", "--skip-test-db", "--skip-name-resolve", "--innodb-log-file-size=4M")
+			"--auth-root-authentication-method=normal", "--skip-test-db", "--skip-name-resolve",
+			"--innodb-log-file-size=4M")
 	})
 })
 
@@ -72,7 +75,8 @@ func StartMariaDB(t testing.TB, args ...string) *MariaDB {
 		}, args...)
 	}, func(port int) error {
 		return s.with(port, func(ctx context.Context, db *sql.DB) error {
-			_, err := db.ExecContext(ctx, "SELECT 1 FROM mysql.global_priv") // a Galera node accepts clients before it serves tables
+			// a Galera node accepts clients before it serves tables
+			_, err := db.ExecContext(ctx, "SELECT 1 FROM mysql.global_priv")
 			return err
 		})
 	})

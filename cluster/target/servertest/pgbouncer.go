@@ -9,7 +9,8 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// PgBouncer is a connection pooler. It accepts connections with and without TLS, with the certificate of its PostgreSQL server.
+// PgBouncer is a connection pooler. It accepts connections with and without TLS, with the
+// certificate of its PostgreSQL server.
 type PgBouncer struct {
 	server
 	AuthFile, PIDFile, CertFile, KeyFile string
@@ -24,7 +25,9 @@ func (s *Postgres) StartPgBouncer(t testing.TB, settings, users string) *PgBounc
 	must(t, err)
 	a, err := accountFor("postgres")
 	must(t, err)
-	tpl, err := newTemplate("pgbouncer", a, func(t *template) error { return a.write(in(t.dir, "users"), []byte(users)) })
+	tpl, err := newTemplate("pgbouncer", a, func(t *template) error {
+		return a.write(in(t.dir, "users"), []byte(users))
+	})
 	must(t, err)
 	defer func() { must(t, tpl.supervisor.close()) }()
 	b := &PgBouncer{CertFile: in(s.process.dir, "server.crt"), KeyFile: in(s.process.dir, "server.key")}

@@ -14,8 +14,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// Postgres is a PostgreSQL server. It accepts connections with and without TLS, and only SCRAM-SHA-256 passwords. It logs every
-// statement and every connection.
+// Postgres is a PostgreSQL server. It accepts connections with and without TLS, and only
+// SCRAM-SHA-256 passwords. It logs every statement and every connection.
 type Postgres struct {
 	server
 	User, Password string // of the superuser
@@ -35,8 +35,10 @@ var postgresTemplate = sync.OnceValues(func() (*template, error) {
 		if err := a.write(in(t.dir, "password"), []byte(t.password)); err != nil {
 			return err
 		}
-		if err := a.run(initdb, "--pgdata", in(t.dir, "data"), "--no-sync", "--no-instructions", "--username", "postgres",
-			"--auth", "scram-sha-256", "--pwfile", in(t.dir, "password"), "--encoding", "UTF8", "--locale", "C"); err != nil {
+		if err := a.run(initdb, "--pgdata", in(t.dir, "data"), "--no-sync", "--no-instructions",
+			"--username", "postgres",
+			"--auth", "scram-sha-256", "--pwfile", in(t.dir, "password"), "--encoding", "UTF8", "--locale",
+			"C"); err != nil {
 			return err
 		}
 		return os.Remove(in(t.dir, "password"))
@@ -49,7 +51,8 @@ func StartPostgres(t testing.TB) *Postgres {
 	return startPostgres(t, nil)
 }
 
-// StartStandby starts a streaming standby of the server. Both begin with the same data, so the standby replays all that has happened since.
+// StartStandby starts a streaming standby of the server. Both begin with the same data, so the
+// standby replays all that has happened since.
 func (s *Postgres) StartStandby(t testing.TB) *Postgres {
 	t.Helper()
 	standby := startPostgres(t, s)
@@ -60,7 +63,8 @@ func (s *Postgres) StartStandby(t testing.TB) *Postgres {
 // CatchUp waits until a standby has replayed what its primary has written.
 func (s *Postgres) CatchUp(t testing.TB, primary *Postgres) {
 	t.Helper()
-	s.Exec(t, `DO $$ BEGIN WHILE pg_last_wal_replay_lsn() < '`+primary.Query(t, `SELECT pg_current_wal_flush_lsn()`)[0]+`' LOOP PERFORM pg_sleep(0.01); END LOOP; END $$`)
+	s.Exec(t, `DO $$ BEGIN WHILE pg_last_wal_replay_lsn() < '`+primary.Query(t, `SELECT pg_current_wal_flush_lsn()`)[0]+
+		`' LOOP PERFORM pg_sleep(0.01); END LOOP; END $$`)
 }
 
 // HostRules prepends lines to pg_hba.conf, and restarts the server.
@@ -91,7 +95,8 @@ func startPostgres(t testing.TB, primary *Postgres) *Postgres {
 			"-c", "fsync=off", "-c", "full_page_writes=off", "-c", "ssl_ca_file=" + in(dir, "server.crt"),
 			"-c", "primary_conninfo=" + follows, "-c", "wal_keep_size=64MB", "-c", "wal_retrieve_retry_interval=200ms",
 			"-c", "shared_buffers=16MB", "-c", "autovacuum=off",
-			"-c", "ssl=on", "-c", "ssl_cert_file=" + in(dir, "server.crt"), "-c", "ssl_key_file=" + in(dir, "server.key"),
+			"-c", "ssl=on", "-c", "ssl_cert_file=" + in(dir, "server.crt"), "-c",
+			"ssl_key_file=" + in(dir, "server.key"),
 			"-c", "log_statement=all", "-c", "log_connections=on", "-c", "log_min_duration_statement=0",
 			"-c", "log_parameter_max_length=-1", "-c", "log_parameter_max_length_on_error=-1",
 			"-c", "log_line_prefix=%t [%p] %u@%d %a ",
@@ -107,7 +112,9 @@ func startPostgres(t testing.TB, primary *Postgres) *Postgres {
 
 // Config returns the options with which a target connects to the server, over TLS.
 func (s *Postgres) Config() map[string]string {
-	return map[string]string{"host": Host, "port": strconv.Itoa(s.Port), "database": "postgres", "tls": "verify-full", "ca": s.CA}
+	return map[string]string{
+		"host": Host, "port": strconv.Itoa(s.Port), "database": "postgres", "tls": "verify-full", "ca": s.CA,
+	}
 }
 
 // URL returns a connection string for a user. It asks for TLS, without a check of the certificate.

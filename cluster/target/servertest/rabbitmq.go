@@ -10,7 +10,8 @@ import (
 	"testing"
 )
 
-// RabbitMQ is a node of a RabbitMQ cluster. Port is that of its management API. A start takes several seconds.
+// RabbitMQ is a node of a RabbitMQ cluster. Port is that of its management API. A start takes
+// several seconds.
 type RabbitMQ struct {
 	API
 	User, Password string // an administrator's credentials
@@ -38,7 +39,8 @@ log.console.level = debug
 log.file = false
 `
 
-// StartRabbitMQ starts a cluster of one node for one test. A user with the name "local" may log in from loopback only.
+// StartRabbitMQ starts a cluster of one node for one test. A user with the name "local" may log in
+// from loopback only.
 func StartRabbitMQ(t testing.TB) *RabbitMQ {
 	t.Helper()
 	tpl := apiTemplate(t, "rabbitmq-server", "rabbitmq-server", "/usr/lib/rabbitmq/bin")
@@ -64,12 +66,16 @@ func (s *RabbitMQ) Join(t testing.TB, name string) *RabbitMQ {
 	t.Helper()
 	tpl := s.template
 	node := &RabbitMQ{User: s.User, Password: s.Password, mapper: s.mapper, template: tpl}
-	node.authorization = func() string { return "Basic " + base64.StdEncoding.EncodeToString([]byte(s.User+":"+s.Password)) }
+	node.authorization = func() string {
+		return "Basic " + base64.StdEncoding.EncodeToString([]byte(s.User+":"+s.Password))
+	}
 	node.launch(t, tpl, "rabbitmq", func(dir string) []string {
 		node.amqpPort = sidePort(t)
-		must(t, tpl.write(in(dir, "rabbitmq.conf"), fmt.Appendf(nil, rabbitConfig, node.amqpPort, node.Port, dir, s.User, s.Password)))
+		must(t, tpl.write(in(dir, "rabbitmq.conf"),
+			fmt.Appendf(nil, rabbitConfig, node.amqpPort, node.Port, dir, s.User, s.Password)))
 		return []string{
-			"env", "-C", dir, "HOME=" + dir, "LC_ALL=C.UTF-8", "ERL_EPMD_PORT=" + strconv.Itoa(s.mapper), "RABBITMQ_NODENAME=" + name + "@localhost",
+			"env", "-C", dir, "HOME=" + dir, "LC_ALL=C.UTF-8", "ERL_EPMD_PORT=" + strconv.Itoa(s.mapper),
+			"RABBITMQ_NODENAME=" + name + "@localhost",
 			"RABBITMQ_DIST_PORT=" + strconv.Itoa(sidePort(t)), "RABBITMQ_CONF_ENV_FILE=" + in(dir, "none"),
 			"RABBITMQ_CONFIG_FILE=" + in(dir, "rabbitmq.conf"), "RABBITMQ_ENABLED_PLUGINS_FILE=" + in(dir, "plugins"),
 			"RABBITMQ_MNESIA_BASE=" + in(dir, "data"), "RABBITMQ_LOG_BASE=" + dir, "RABBITMQ_SCHEDULER_BIND_TYPE=u",
@@ -95,5 +101,7 @@ func (s *RabbitMQ) Config() map[string]string {
 func (s *RabbitMQ) AddUser(t testing.TB, name, password, tags string) {
 	t.Helper()
 	s.Do(t, "PUT", "/api/users/"+url.PathEscape(name), map[string]any{"password": password, "tags": tags})
-	s.Do(t, "PUT", "/api/permissions/%2F/"+url.PathEscape(name), map[string]any{"configure": ".*", "write": ".*", "read": ".*"})
+	s.Do(t, "PUT", "/api/permissions/%2F/"+url.PathEscape(name), map[string]any{
+		"configure": ".*", "write": ".*", "read": ".*",
+	})
 }

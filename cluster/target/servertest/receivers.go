@@ -9,7 +9,8 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// Receiver is a server that takes log messages over TLS, from clients with a certificate, and appends them to a file.
+// Receiver is a server that takes log messages over TLS, from clients with a certificate, and
+// appends them to a file.
 type Receiver struct {
 	API
 	Cert, Key string // PEM, for a client
@@ -31,8 +32,8 @@ func StartRsyslog(t testing.TB, config func(dir string, port int) string) *Recei
 	})
 }
 
-// StartCollector starts a receiver of the OpenTelemetry collector: otlp, splunk, loki, or for https its webhook receiver. bin is the
-// build of tools/collector.
+// StartCollector starts a receiver of the OpenTelemetry collector: otlp, splunk, loki, or for https
+// its webhook receiver. bin is the build of tools/collector.
 func StartCollector(t testing.TB, bin, kind string) *Receiver {
 	t.Helper()
 	tpl, err := newTemplate("collector", account{os.Getuid(), os.Getgid()}, func(*template) error { return nil })
@@ -58,7 +59,9 @@ func startReceiver(t testing.TB, tpl *template, command func(dir string, port in
 	must(t, tpl.write(in(tpl.dir, "ca.crt"), []byte(tpl.ca)))
 	must(t, tpl.write(in(tpl.dir, "audit.log"), nil))
 	s := new(Receiver)
-	s.launch(t, tpl, "receiver", func(dir string) []string { return command(dir, s.Port) }, func() error { return listening(s.Port) })
+	s.launch(t, tpl, "receiver", func(dir string) []string {
+		return command(dir, s.Port)
+	}, func() error { return listening(s.Port) })
 	s.Cert, s.Key = s.file(t, "server.crt"), s.file(t, "server.key")
 	return s
 }

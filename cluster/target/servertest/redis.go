@@ -17,7 +17,8 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// Redis is a Redis server. It accepts only TLS connections, keeps its users in an ACL file, and logs at the level debug.
+// Redis is a Redis server. It accepts only TLS connections, keeps its users in an ACL file, and
+// logs at the level debug.
 type Redis struct {
 	server
 	User, Password string // an administrator's credentials
@@ -36,12 +37,14 @@ var redisTemplate = sync.OnceValues(func() (*template, error) {
 		t.bin, t.password = daemon, rand.Text()
 		hash := sha256.Sum256([]byte(t.password))
 		acl := "user default off\nuser admin on #" + hex.EncodeToString(hash[:]) + " ~* &* +@all\n"
-		return errors.Join(a.write(in(t.dir, "users.acl"), []byte(acl)), a.write(in(t.dir, "redis.conf"), nil), a.write(in(t.dir, "ca.crt"), []byte(t.ca)))
+		return errors.Join(a.write(in(t.dir, "users.acl"), []byte(acl)), a.write(in(t.dir, "redis.conf"), nil),
+			a.write(in(t.dir, "ca.crt"), []byte(t.ca)))
 	})
 })
 
-// StartRedis starts a server for one test. args are further arguments of redis-server, such as --sentinel. The server has a configuration
-// file, so CONFIG REWRITE makes its role survive a restart.
+// StartRedis starts a server for one test. args are further arguments of redis-server, such as
+// --sentinel. The server has a configuration file, so CONFIG REWRITE makes its role survive a
+// restart.
 func StartRedis(t testing.TB, args ...string) *Redis {
 	t.Helper()
 	testenv.Integration(t, "redis-server")
@@ -51,11 +54,14 @@ func StartRedis(t testing.TB, args ...string) *Redis {
 	s.CA = tpl.ca
 	inner, err := tpl.launch("redis", "TERM", func(dir string, port int) []string {
 		return append([]string{
-			tpl.bin, in(dir, "redis.conf"), "--port", "0", "--tls-port", strconv.Itoa(port), "--bind", Host, "--dir", dir, "--aclfile", in(dir, "users.acl"),
-			"--tls-cert-file", in(dir, "server.crt"), "--tls-key-file", in(dir, "server.key"), "--tls-auth-clients", "no",
+			tpl.bin, in(dir, "redis.conf"), "--port", "0", "--tls-port", strconv.Itoa(port), "--bind", Host, "--dir",
+			dir, "--aclfile", in(dir, "users.acl"),
+			"--tls-cert-file", in(dir, "server.crt"), "--tls-key-file", in(dir, "server.key"), "--tls-auth-clients",
+			"no",
 			"--save", "", "--loglevel", "debug", "--daemonize", "no",
 			"--tls-ca-cert-file", in(dir, "ca.crt"), "--tls-replication", "yes", "--tls-cluster", "yes",
-			"--masteruser", s.User, "--masterauth", s.Password, "--repl-diskless-sync-delay", "0", "--shutdown-timeout", "0",
+			"--masteruser", s.User, "--masterauth", s.Password, "--repl-diskless-sync-delay", "0",
+			"--shutdown-timeout", "0",
 		}, args...)
 	}, func(port int) error {
 		return s.do(context.Background(), port, s.User, s.Password, func(redis.Conn) error { return nil })
@@ -98,7 +104,8 @@ func (s *Redis) Try(user, password, command string, args ...any) error {
 	})
 }
 
-// Hold opens a connection that stays open, and returns a function that tells whether it still works.
+// Hold opens a connection that stays open, and returns a function that tells whether it still
+// works.
 func (s *Redis) Hold(t testing.TB, user, password string) func() error {
 	t.Helper()
 	c, err := s.dial(t.Context(), s.Port, user, password)

@@ -21,8 +21,8 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// S3 is versitygw: an IAM server, and gateways that ask it about keys. Like AWS, it allows two keys for each user. All speak HTTPS. Port,
-// Stop, Start and Log are those of the IAM server.
+// S3 is versitygw: an IAM server, and gateways that ask it about keys. Like AWS, it allows two keys
+// for each user. All speak HTTPS. Port, Stop, Start and Log are those of the IAM server.
 type S3 struct {
 	server
 	Gateways []*Gateway
@@ -55,7 +55,8 @@ var s3Template = sync.OnceValues(func() (*template, error) {
 	})
 })
 
-// StartS3 starts an IAM server and gateways for one test. The gateways share users and keys, but no buckets.
+// StartS3 starts an IAM server and gateways for one test. The gateways share users and keys, but no
+// buckets.
 func StartS3(t testing.TB, gateways int) *S3 {
 	t.Helper()
 	testenv.Integration(t, "versitygw")
@@ -81,7 +82,8 @@ func StartS3(t testing.TB, gateways int) *S3 {
 	s.closeAfter(t)
 	for range gateways {
 		g, err := tpl.launch("s3", "KILL", func(dir string, port int) []string {
-			return command(dir, port, "--iam-standalone-endpoint", in(iam.process.dir, "socket"), "posix", "--sidecar", in(dir, "meta"),
+			return command(dir, port, "--iam-standalone-endpoint", in(iam.process.dir, "socket"), "posix", "--sidecar",
+				in(dir, "meta"),
 				"--versioning-dir", in(dir, "versions"), in(dir, "data"))
 		}, func(port int) error {
 			_, err := s.Root.send(tpl.ca, port, "")
@@ -129,14 +131,17 @@ func (s *S3) User(t testing.TB, name string) AccessKey {
 func (s *S3) AllowRotation(t testing.TB, user, pattern string) {
 	t.Helper()
 	allow := `"Effect": "Allow", "Resource": "arn:aws:iam::*:user/` + pattern + `", `
-	s.Policy(t, user, "keys", allow+`"Action": ["iam:ListAccessKeys", "iam:CreateAccessKey", "iam:UpdateAccessKey", "iam:DeleteAccessKey", "iam:ListUserTags"]`)
-	s.Policy(t, user, "tag", allow+`"Action": "iam:TagUser", "Condition": {"ForAllValues:StringEquals": {"aws:TagKeys": "hizo-rotation"}}`)
+	s.Policy(t, user, "keys",
+		allow+`"Action": ["iam:ListAccessKeys", "iam:CreateAccessKey", "iam:UpdateAccessKey", "iam:DeleteAccessKey", "iam:ListUserTags"]`)
+	s.Policy(t, user, "tag",
+		allow+`"Action": "iam:TagUser", "Condition": {"ForAllValues:StringEquals": {"aws:TagKeys": "hizo-rotation"}}`)
 }
 
 // Policy sets a policy of a user. statement is its one statement, without the braces.
 func (s *S3) Policy(t testing.TB, user, name, statement string) {
 	t.Helper()
-	s.IAM(t, "PutUserPolicy", "UserName", user, "PolicyName", name, "PolicyDocument", `{"Version": "2012-10-17", "Statement": [{`+statement+`}]}`)
+	s.IAM(t, "PutUserPolicy", "UserName", user, "PolicyName", name, "PolicyDocument",
+		`{"Version": "2012-10-17", "Statement": [{`+statement+`}]}`)
 }
 
 // Key creates another key for a user.
@@ -183,7 +188,9 @@ func (k AccessKey) send(ca string, port int, action string, params ...string) ([
 	r.Header.Set("X-Amz-Content-Sha256", fmt.Sprintf("%x", sha256.Sum256([]byte(body))))
 	pool := x509.NewCertPool()
 	pool.AppendCertsFromPEM([]byte(ca))
-	client := http.Client{Timeout: Timeout, Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: pool}}}
+	client := http.Client{Timeout: Timeout, Transport: &http.Transport{
+		DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: pool},
+	}}
 	response, err := client.Do(signer.SignV4WithServiceType(*r, k.ID, k.Secret, "", "us-east-1", service))
 	if err != nil {
 		return nil, err

@@ -8,8 +8,8 @@
 //	db.Stop(t); db.Start(t)                              // the same data on the same port again
 //	strings.Contains(db.Log(t), password)                // the log contains every statement
 //
-// Tests with any server but PostgreSQL are in the integration tier. If a server is not installed, its tests are skipped and name
-// the missing package (see package testenv).
+// Tests with any server but PostgreSQL are in the integration tier. If a server is not installed,
+// its tests are skipped and name the missing package (see package testenv).
 //
 // A server stops even if the test panics or is killed. It is the child of a shell that reads
 // commands from a pipe, whose other end only the test process holds. When the pipe closes, the
@@ -64,8 +64,8 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// program finds a program, in the directories that match the patterns or in PATH. If there are several, it takes the newest
-// version.
+// program finds a program, in the directories that match the patterns or in PATH. If there are
+// several, it takes the newest version.
 func program(pkg, name string, patterns ...string) (string, error) {
 	for _, p := range patterns {
 		if found, err := filepath.Glob(filepath.Join(p, name)); err == nil && len(found) > 0 {
@@ -79,8 +79,8 @@ func program(pkg, name string, patterns ...string) (string, error) {
 	return "", missing{pkg}
 }
 
-// account is the user that a server runs as. That is the user who runs the test. If that is root, which PostgreSQL and MariaDB
-// refuse, it is the user that the package of the server created.
+// account is the user that a server runs as. That is the user who runs the test. If that is root,
+// which PostgreSQL and MariaDB refuse, it is the user that the package of the server created.
 type account struct{ uid, gid int }
 
 func accountFor(name string) (account, error) {
@@ -152,7 +152,8 @@ func (a account) run(path string, args ...string) error {
 	return nil
 }
 
-// freePort returns a free port. Another process may take it before the server does; then the caller tries another port.
+// freePort returns a free port. Another process may take it before the server does; then the caller
+// tries another port.
 func freePort() (int, error) {
 	l, err := net.Listen("tcp4", Host+":0")
 	if err != nil {

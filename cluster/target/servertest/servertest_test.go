@@ -31,9 +31,13 @@ func TestServers(t *testing.T) {
 		log   string        // what that leaves in the server's log
 	}{
 		{"postgresql", func(t testing.TB) running { return servertest.StartPostgres(t) },
-			func(r running) { r.(*servertest.Postgres).Exec(t, `CREATE ROLE train LOGIN PASSWORD 'p'`) }, `PASSWORD 'p'`},
+			func(r running) {
+				r.(*servertest.Postgres).Exec(t, `CREATE ROLE train LOGIN PASSWORD 'p'`)
+			}, `PASSWORD 'p'`},
 		{"mariadb", func(t testing.TB) running { return servertest.StartMariaDB(t) },
-			func(r running) { r.(*servertest.MariaDB).Exec(t, `CREATE USER train IDENTIFIED BY 'p'`) }, `CREATE USER train`},
+			func(r running) {
+				r.(*servertest.MariaDB).Exec(t, `CREATE USER train IDENTIFIED BY 'p'`)
+			}, `CREATE USER train`},
 		{"redis", func(t testing.TB) running { return servertest.StartRedis(t) },
 			func(r running) {
 				r.(*servertest.Redis).Do(t, "ACL", "SETUSER", "train", "on", ">p", "+@all")

@@ -50,8 +50,11 @@ func (t *template) copy(name string) (string, error) {
 	return dir, nil
 }
 
-// launch starts a server with a copy of the template. If another process takes the port first, launch tries another port.
-func (t *template) launch(name, signal string, command func(dir string, port int) []string, ready func(port int) error) (*server, error) {
+// launch starts a server with a copy of the template. If another process takes the port first,
+// launch tries another port.
+func (t *template) launch(
+	name, signal string, command func(dir string, port int) []string, ready func(port int) error,
+) (*server, error) {
 	var last error
 	for range attempts {
 		port, err := freePort()

@@ -13,7 +13,8 @@ import (
 	"time"
 )
 
-// certificate writes server.crt and server.key into dir, for Host and Name. It returns the CA certificate as PEM.
+// certificate writes server.crt and server.key into dir, for Host and Name. It returns the CA
+// certificate as PEM.
 func (a account) certificate(dir string) (string, error) {
 	now := time.Now()
 	caKey, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -37,7 +38,9 @@ func (a account) certificate(dir string) (string, error) {
 		SerialNumber: big.NewInt(2), Subject: pkix.Name{CommonName: Name},
 		NotBefore: now.Add(-time.Hour), NotAfter: now.Add(24 * time.Hour),
 		DNSNames: []string{Name}, IPAddresses: []net.IP{net.ParseIP(Host)},
-		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
+		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{
+			x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth,
+		},
 	}
 	leafDER, err := x509.CreateCertificate(rand.Reader, leaf, ca, &key.PublicKey, caKey)
 	if err != nil {

@@ -56,7 +56,9 @@ func DryRunAndStage(t *testing.T, to target.Target, a *target.Attempt, refusal s
 	t.Helper()
 	a.New = nil
 	found := to.(target.DryRunner).DryRun(t.Context(), *a).Findings
-	if slices.ContainsFunc(found, func(f target.Finding) bool { return f.Result == target.Failed && strings.Contains(f.Text, refusal) }) != (refusal != "") {
+	if slices.ContainsFunc(found, func(f target.Finding) bool {
+		return f.Result == target.Failed && strings.Contains(f.Text, refusal)
+	}) != (refusal != "") {
 		t.Errorf("the dry run found %v, want the refusal %q", found, refusal)
 	}
 	a.New, err = to.Stage(t.Context(), *a)

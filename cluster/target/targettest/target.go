@@ -24,11 +24,14 @@ type Subject struct {
 	Server Server
 
 	Overlap bool // the old value stays valid until it is retired
-	// Through changes a configuration so that it leads to another port. nil: the option port does that.
+	// Through changes a configuration so that it leads to another port. nil: the option port does
+	// that.
 	Through func(config map[string]string, port int) map[string]string
 
-	External bool // the target changes a server: Login fails with values that are not valid, and Fence undoes an attempt
-	Stride   int  // cut and freeze at each Stride-th response (integration tier); 0, or HIZO_TEST_ALL=1: at each
+	// the target changes a server: Login fails with values that are not valid, and Fence undoes an
+	// attempt
+	External bool
+	Stride   int // cut and freeze at each Stride-th response (integration tier); 0, or HIZO_TEST_ALL=1: at each
 
 	// Sessionless is set if the server has no sessions that Fence could terminate. A request in
 	// flight may then take effect after Fence.
@@ -41,7 +44,8 @@ type Subject struct {
 	Count func(testing.TB) int
 }
 
-// Target tests a rotation target. start returns a new account for each test, on the same server or on another one.
+// Target tests a rotation target. start returns a new account for each test, on the same server or
+// on another one.
 func Target(t *testing.T, start func(*testing.T) Subject) {
 	like := start(t) // tells which tests apply to this kind of server
 	proxied, admin := like.Server.reached(), like.Admin != nil
@@ -180,7 +184,8 @@ func rotates(t *testing.T, x *rotationTest) {
 		t.Fatal(err)
 	}
 	old := x.First
-	if x.try(t, verify, target.Attempt{ID: id(), Vault: "ml", Path: "db/train", Config: x.Config, Admin: x.Admin}, callTimeout) == nil {
+	if x.try(t, verify, target.Attempt{ID: id(), Vault: "ml", Path: "db/train", Config: x.Config, Admin: x.Admin},
+		callTimeout) == nil {
 		t.Fatal("no value at all is verified")
 	}
 	for range 3 {
@@ -308,7 +313,9 @@ type losing struct {
 }
 
 var (
-	applying = losing{apply, nil, func(t *testing.T, x *rotationTest, a target.Attempt) { x.valid(t, "the new value", a.New) }}
+	applying = losing{
+		apply, nil, func(t *testing.T, x *rotationTest, a target.Attempt) { x.valid(t, "the new value", a.New) },
+	}
 	retiring = losing{retire, []step{apply, verify}, func(t *testing.T, x *rotationTest, a target.Attempt) {
 		x.valid(t, "the new value", a.New)
 		x.refused(t, "the old value", a.Old)
@@ -357,7 +364,9 @@ func lostInStage(t *testing.T, x *rotationTest) {
 	old := x.First
 	forEachResponse(t, x.Server, x.Stride, func(proxy *servertest.Proxy, n int) bool {
 		cut := proxy.Cut(n)
-		through := target.Attempt{ID: id(), Vault: "ml", Path: "db/train", Config: x.through(x.Config, proxy), Admin: x.Admin, Old: old}
+		through := target.Attempt{
+			ID: id(), Vault: "ml", Path: "db/train", Config: x.through(x.Config, proxy), Admin: x.Admin, Old: old,
+		}
 		err := x.try(t, stage, through, callTimeout)
 		met := isClosed(cut)
 		proxy.Thaw()
@@ -414,7 +423,9 @@ func givingUp(t *testing.T, x *rotationTest, freeze freezer) target.Value {
 
 // freezing freezes a caller of Apply at each response in turn, and runs meanwhile, which returns
 // the value that is valid then.
-func freezing(t *testing.T, x *rotationTest, freeze freezer, meanwhile func(*testing.T, target.Attempt, func()) target.Value) target.Value {
+func freezing(
+	t *testing.T, x *rotationTest, freeze freezer, meanwhile func(*testing.T, target.Attempt, func()) target.Value,
+) target.Value {
 	old := x.First
 	forEachResponse(t, x.Server, x.Stride, func(proxy *servertest.Proxy, n int) bool {
 		a := x.attempt(t, old)

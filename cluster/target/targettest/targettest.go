@@ -84,7 +84,8 @@ func (w *leakDetector) check(t testing.TB, log func(testing.TB) string) {
 		for _, v := range w.values {
 			b := v.Reveal()
 			for name, form := range map[string]string{
-				"": string(b), " in base64": base64.RawStdEncoding.EncodeToString(b), " in hexadecimal": hex.EncodeToString(b),
+				"": string(b), " in base64": base64.RawStdEncoding.EncodeToString(b),
+				" in hexadecimal": hex.EncodeToString(b),
 			} {
 				if strings.Contains(strings.ToLower(text), strings.ToLower(form)) {
 					t.Errorf("%s: it contains a value%s", point, name)
@@ -152,7 +153,8 @@ func forEachResponse(t *testing.T, server Server, stride int, round func(p *serv
 	t.Fatalf("the call did not succeed within %d responses", maxResponses)
 }
 
-// checkTargetError fails the test unless the error is a *target.Error, which can be stored and shown.
+// checkTargetError fails the test unless the error is a *target.Error, which can be stored and
+// shown.
 func checkTargetError(t testing.TB, err error, kind string) {
 	t.Helper()
 	e, ok := errors.AsType[*target.Error](err)

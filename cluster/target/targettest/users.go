@@ -25,7 +25,8 @@ type UsersSubject struct {
 	Login func(name, password string) error // logs in to the server
 	Use   func(name, password string) error // does what the configuration allows the users
 	Known func(testing.TB, string) bool     // tells whether the server knows the user
-	// Hold opens a session that stays open, and returns a function that tells whether it still works.
+	// Hold opens a session that stays open, and returns a function that tells whether it still
+	// works.
 	Hold func(t testing.TB, name, password string) func() error
 
 	ServerExpires bool // the server itself rejects expired users
@@ -202,7 +203,9 @@ func renews(t *testing.T, m *usersTest) {
 }
 
 func refuses(t *testing.T, m *usersTest) {
-	for _, name := range []string{"", `x"y`, "x y", "x`y", "x'; DROP ROLE postgres; --", "über", string(make([]byte, 64))} {
+	for _, name := range []string{
+		"", `x"y`, "x y", "x`y", "x'; DROP ROLE postgres; --", "über", string(make([]byte, 64)),
+	} {
 		u := m.user()
 		u.Name = name
 		for _, a := range []act{create, renew, drop} {
@@ -215,7 +218,9 @@ func refuses(t *testing.T, m *usersTest) {
 		if m.Config[option] == "" {
 			continue
 		}
-		for _, text := range []string{"{{password}}", "{{}}", "{{ name }}", "{{name", "name}}", "'{{name}}'", `"{{name}}"`} {
+		for _, text := range []string{
+			"{{password}}", "{{}}", "{{ name }}", "{{name", "name}}", "'{{name}}'", `"{{name}}"`,
+		} {
 			config := map[string]string{}
 			for k, v := range m.Config {
 				config[k] = v
@@ -303,7 +308,9 @@ func (m *usersTest) overtake(t *testing.T, freeze freezer) {
 func wrongUsersAdmin(t *testing.T, m *usersTest) {
 	u := m.user()
 	wrong := u
-	wrong.Admin = target.Value{"username": u.Admin["username"], "password": secret.Copy([]byte("wrong-administrator-password"))}
+	wrong.Admin = target.Value{
+		"username": u.Admin["username"], "password": secret.Copy([]byte("wrong-administrator-password")),
+	}
 	m.addSecret(wrong.Admin)
 	for _, a := range []act{create, drop} {
 		if err := m.try(t, a, wrong); err == nil || errors.Is(err, target.ErrPermanent) {

@@ -47,7 +47,8 @@ var allActions = []string{"apply", "verify", "retire", "fence"}
 func readOptions(config map[string]string) (options, error) {
 	o := target.ReadOptions(config)
 	c := options{
-		fields: o.Fields(), length: o.PasswordLength(), actions: o.List("actions"), sendOld: o.Choice("send_old", "no", "yes") == "yes",
+		fields: o.Fields(), length: o.PasswordLength(), actions: o.List("actions"),
+		sendOld: o.Choice("send_old", "no", "yes") == "yes",
 		timeout: time.Duration(o.Number("timeout_seconds", 15, 1, 120)) * time.Second,
 		roots:   o.RootCAs(o.Text("ca", "")), hostname: o.Text("server_name", ""),
 	}
@@ -95,7 +96,8 @@ func (w rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report)
 	case err != nil:
 		r.Add(target.Failed, "%v", err)
 	case !slices.Contains(c.actions, "verify"):
-		r.Add(target.Warning, "option actions has no verify: a rotation finishes without proof that the new value is valid")
+		r.Add(target.Warning,
+			"option actions has no verify: a rotation finishes without proof that the new value is valid")
 		r.Add(target.Unchecked, "whether %s is reachable: only verify asks without a change", c.url.Host)
 	default:
 		r = target.DryRunByVerify(ctx, w, a, c.fields.PasswordField, c.url.Host)
@@ -191,11 +193,14 @@ func (w rotator) post(ctx context.Context, a target.Attempt, action string) erro
 	case code >= 200 && code < 300:
 		return nil
 	case code == http.StatusUnauthorized, code == http.StatusForbidden:
-		return s.Transient(nil, "%s does not accept the signature (status %d): check that both sides have the same key", c.url.Host, code)
-	case code >= 500, code == http.StatusRequestTimeout, code == http.StatusTooEarly, code == http.StatusTooManyRequests:
+		return s.Transient(nil, "%s does not accept the signature (status %d): check that both sides have the same key",
+			c.url.Host, code)
+	case code >= 500, code == http.StatusRequestTimeout, code == http.StatusTooEarly,
+		code == http.StatusTooManyRequests:
 		return s.Transient(nil, "%s responded with status %d", c.url.Host, code)
 	case code >= 300 && code < 400:
-		return s.Permanent("%s responded with status %d: redirects are not followed, set option url to where it points", c.url.Host, code)
+		return s.Permanent("%s responded with status %d: redirects are not followed, set option url to where it points",
+			c.url.Host, code)
 	default:
 		return s.Permanent("%s responded with status %d", c.url.Host, code)
 	}

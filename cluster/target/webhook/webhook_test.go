@@ -81,7 +81,8 @@ func verified(r *http.Request, body []byte) error {
 		return errors.New("created")
 	}
 	base := strings.Join([]string{
-		`"@method": ` + r.Method, `"@target-uri": https://` + r.Host + r.URL.Path, `"content-digest": ` + r.Header.Get("Content-Digest"),
+		`"@method": ` + r.Method, `"@target-uri": https://` + r.Host + r.URL.Path,
+		`"content-digest": ` + r.Header.Get("Content-Digest"),
 		`"content-type": ` + r.Header.Get("Content-Type"), `"hizo-attempt": ` + r.Header.Get("Hizo-Attempt"),
 		`"hizo-action": ` + r.Header.Get("Hizo-Action"), `"@signature-params": ` + parts[1],
 	}, "\n")
@@ -102,7 +103,8 @@ func (r *receiver) serve(w http.ResponseWriter, request *http.Request) {
 		Attempt, Action string
 		New, Old        map[string][]byte
 	}
-	if json.Unmarshal(body, &m) != nil || m.Attempt != request.Header.Get("Hizo-Attempt") || m.Action != request.Header.Get("Hizo-Action") {
+	if json.Unmarshal(body, &m) != nil || m.Attempt != request.Header.Get("Hizo-Attempt") ||
+		m.Action != request.Header.Get("Hizo-Action") {
 		w.WriteHeader(http.StatusBadRequest)
 		return
 	}
@@ -144,7 +146,9 @@ func (r *receiver) serve(w http.ResponseWriter, request *http.Request) {
 }
 
 func (r *receiver) config(port int) map[string]string {
-	return map[string]string{"url": fmt.Sprintf("https://127.0.0.1:%d/rotate", port), "ca": targettest.Certificate(r.Server)}
+	return map[string]string{
+		"url": fmt.Sprintf("https://127.0.0.1:%d/rotate", port), "ca": targettest.Certificate(r.Server),
+	}
 }
 
 func hookAdmin() target.Value { return target.Value{"key": secret.Copy([]byte(hookKey))} }
@@ -182,15 +186,20 @@ func TestWebhook(t *testing.T) {
 func hookAttempt(config map[string]string) target.Attempt {
 	return target.Attempt{
 		ID: [16]byte{15: 7}, Vault: "ml", Path: "db", Config: config, Admin: hookAdmin(),
-		Old: target.Value{"password": secret.Copy([]byte("old-password-0123"))}, New: target.Value{"password": secret.Copy([]byte("new-password-4567"))},
+		Old: target.Value{
+			"password": secret.Copy([]byte("old-password-0123")),
+		}, New: target.Value{"password": secret.Copy([]byte("new-password-4567"))},
 	}
 }
 
 func TestWebhookResponses(t *testing.T) {
-	other := httptest.NewTLSServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("a redirection was followed") }))
+	other := httptest.NewTLSServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+		t.Error("a redirection was followed")
+	}))
 	defer other.Close()
 	for status, want := range map[int]string{
-		200: "done", 204: "done", 301: "permanent", 307: "permanent", 400: "permanent", 404: "permanent", 409: "permanent",
+		200: "done", 204: "done", 301: "permanent", 307: "permanent", 400: "permanent", 404: "permanent",
+		409: "permanent",
 		401: "again", 403: "again", 408: "again", 425: "again", 429: "again", 500: "again", 503: "again",
 	} {
 		var ids []string
@@ -212,7 +221,8 @@ func TestWebhookResponses(t *testing.T) {
 			if got != want {
 				t.Errorf("status %d: %v", status, err)
 			}
-			if err != nil && (strings.Contains(err.Error(), "password") || !strings.Contains(err.Error(), strconv.Itoa(status))) {
+			if err != nil &&
+				(strings.Contains(err.Error(), "password") || !strings.Contains(err.Error(), strconv.Itoa(status))) {
 				t.Errorf("status %d: %v", status, err)
 			}
 		}
@@ -234,7 +244,8 @@ func TestWebhookBounds(t *testing.T) {
 			}
 		}))
 		defer server.Close()
-		if err := webhook.New(targettest.Loopback).Apply(t.Context(), hookAttempt(map[string]string{"url": server.URL, "ca": targettest.Certificate(server)})); err != nil {
+		if err := webhook.New(targettest.Loopback).Apply(t.Context(),
+			hookAttempt(map[string]string{"url": server.URL, "ca": targettest.Certificate(server)})); err != nil {
 			t.Fatal(err)
 		}
 	})
@@ -244,7 +255,9 @@ func TestWebhookBounds(t *testing.T) {
 			<-r.Context().Done()
 		}))
 		defer server.Close()
-		err := webhook.New(targettest.Loopback).Apply(t.Context(), hookAttempt(map[string]string{"url": server.URL, "ca": targettest.Certificate(server), "timeout_seconds": "1"}))
+		err := webhook.New(targettest.Loopback).Apply(t.Context(), hookAttempt(map[string]string{
+			"url": server.URL, "ca": targettest.Certificate(server), "timeout_seconds": "1",
+		}))
 		if err == nil || errors.Is(err, target.ErrPermanent) {
 			t.Fatalf("%v", err)
 		}
@@ -254,7 +267,8 @@ func TestWebhookBounds(t *testing.T) {
 			w.Header().Set("X", strings.Repeat("x", 64<<10))
 		}))
 		defer server.Close()
-		err := webhook.New(targettest.Loopback).Apply(t.Context(), hookAttempt(map[string]string{"url": server.URL, "ca": targettest.Certificate(server)}))
+		err := webhook.New(targettest.Loopback).Apply(t.Context(),
+			hookAttempt(map[string]string{"url": server.URL, "ca": targettest.Certificate(server)}))
 		if err == nil || errors.Is(err, target.ErrPermanent) {
 			t.Fatalf("%v", err)
 		}
@@ -264,19 +278,29 @@ func TestWebhookBounds(t *testing.T) {
 		server.Config.ErrorLog = quiet
 		server.StartTLS()
 		defer server.Close()
-		if err := webhook.New(targettest.Loopback).Apply(t.Context(), hookAttempt(map[string]string{"url": server.URL})); err == nil || !strings.Contains(err.Error(), "certificate") {
+		if err := webhook.New(targettest.Loopback).Apply(t.Context(),
+			hookAttempt(map[string]string{"url": server.URL})); err == nil ||
+			!strings.Contains(err.Error(), "certificate") {
 			t.Fatalf("%v", err)
 		}
 	})
 }
 
-// TestWebhookBlocksInternalAddresses checks that webhooks cannot reach addresses that only the node can reach, such as its own.
+// TestWebhookBlocksInternalAddresses checks that webhooks cannot reach addresses that only the node
+// can reach, such as its own.
 func TestWebhookBlocksInternalAddresses(t *testing.T) {
-	server := httptest.NewTLSServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("a request came through") }))
+	server := httptest.NewTLSServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+		t.Error("a request came through")
+	}))
 	defer server.Close()
 	port := server.Listener.Addr().(*net.TCPAddr).Port
-	for _, host := range []string{"127.0.0.1", "localhost", "[::1]", "[::ffff:127.0.0.1]", "0.0.0.0", "169.254.169.254", "[fe80::1]", "[fd00:ec2::254]", "127.1.2.3"} {
-		a := hookAttempt(map[string]string{"url": fmt.Sprintf("https://%s:%d/", host, port), "ca": targettest.Certificate(server)})
+	for _, host := range []string{
+		"127.0.0.1", "localhost", "[::1]", "[::ffff:127.0.0.1]", "0.0.0.0", "169.254.169.254", "[fe80::1]",
+		"[fd00:ec2::254]", "127.1.2.3",
+	} {
+		a := hookAttempt(map[string]string{
+			"url": fmt.Sprintf("https://%s:%d/", host, port), "ca": targettest.Certificate(server),
+		})
 		err := webhook.New(target.Guard{}).Apply(t.Context(), a)
 		// A host without IPv6 does not get as far as the guard.
 		if err == nil || !strings.Contains(err.Error(), "does not send requests to") && !strings.HasPrefix(host, "[") {
@@ -295,8 +319,11 @@ func TestWebhookBlocksInternalAddresses(t *testing.T) {
 		if err != nil || !p.Addr().Is4() {
 			continue
 		}
-		a := hookAttempt(map[string]string{"url": fmt.Sprintf("https://%s:%d/", p.Addr(), port), "ca": targettest.Certificate(server)})
-		if err := webhook.New(target.Guard{}).Apply(t.Context(), a); err == nil || !strings.Contains(err.Error(), "does not send requests to") {
+		a := hookAttempt(map[string]string{
+			"url": fmt.Sprintf("https://%s:%d/", p.Addr(), port), "ca": targettest.Certificate(server),
+		})
+		if err := webhook.New(target.Guard{}).Apply(t.Context(), a); err == nil ||
+			!strings.Contains(err.Error(), "does not send requests to") {
 			t.Errorf("%s: %v", p.Addr(), err)
 		}
 	}
@@ -304,9 +331,14 @@ func TestWebhookBlocksInternalAddresses(t *testing.T) {
 
 func TestWebhookCheck(t *testing.T) {
 	for _, config := range []map[string]string{
-		{}, {"url": "http://example.com/"}, {"url": "https://user:password@example.com/"}, {"url": "https:///x"}, {"url": "https://example.com/#x"},
-		{"url": "ftp://example.com/"}, {"url": "https://example.com/", "actions": "verify"}, {"url": "https://example.com/", "actions": "apply,restart"},
-		{"url": "https://example.com/", "ca": "no certificate"}, {"url": "https://example.com/", "method": "GET"}, {"url": "https://exa mple.com:x/"},
+		{}, {"url": "http://example.com/"}, {"url": "https://user:password@example.com/"}, {"url": "https:///x"},
+		{"url": "https://example.com/#x"},
+		{"url": "ftp://example.com/"}, {
+			"url": "https://example.com/", "actions": "verify",
+		}, {"url": "https://example.com/", "actions": "apply,restart"},
+		{
+			"url": "https://example.com/", "ca": "no certificate",
+		}, {"url": "https://example.com/", "method": "GET"}, {"url": "https://exa mple.com:x/"},
 	} {
 		if err := webhook.New(targettest.Loopback).Check(config); err == nil {
 			t.Errorf("%v is accepted", config)
@@ -314,7 +346,9 @@ func TestWebhookCheck(t *testing.T) {
 			t.Errorf("%v", err)
 		}
 	}
-	if err := webhook.New(targettest.Loopback).Check(map[string]string{"url": "https://example.com/rotate", "admin": "ml/hook", "actions": "apply,verify"}); err != nil {
+	if err := webhook.New(targettest.Loopback).Check(map[string]string{
+		"url": "https://example.com/rotate", "admin": "ml/hook", "actions": "apply,verify",
+	}); err != nil {
 		t.Error(err)
 	}
 	a := hookAttempt(map[string]string{"url": "https://127.0.0.1:1/"})
@@ -396,12 +430,14 @@ func TestWebhookVerifiesTheCurrentValue(t *testing.T) {
 	for _, valid := range []bool{true, false} {
 		r := startReceiver(t, map[bool]string{true: "old-password-0123", false: "another"}[valid])
 		targettest.VerifiesCurrent(t, webhook.New(targettest.Loopback), hookAttempt(r.config(r.port)), valid)
-		// A service that caches its responses must not confuse that check with the one of the new value.
+		// A service that caches its responses must not confuse that check with the one of the new
+		// value.
 		if err := webhook.New(targettest.Loopback).Verify(t.Context(), hookAttempt(r.config(r.port))); err == nil {
 			t.Error("a value that was never applied is valid")
 		}
 		r.mu.Lock()
-		if len(r.requests) != 3 || r.requests[0].Header.Get("Idempotency-Key") == r.requests[2].Header.Get("Idempotency-Key") {
+		if len(r.requests) != 3 ||
+			r.requests[0].Header.Get("Idempotency-Key") == r.requests[2].Header.Get("Idempotency-Key") {
 			t.Errorf("requests:\n%s", &r.log)
 		}
 		r.mu.Unlock()

@@ -11,7 +11,8 @@ import (
 
 func login() *exec.Cmd {
 	cmd := hizo("login --user admin --password-stdin")
-	cmd.Stdin = strings.NewReader(strings.TrimSpace(string(must(os.ReadFile(filepath.Join(cluster, "admin.password"))))) + "\r\n")
+	cmd.Stdin = strings.NewReader(
+		strings.TrimSpace(string(must(os.ReadFile(filepath.Join(cluster, "admin.password"))))) + "\r\n")
 	return cmd
 }
 
@@ -32,7 +33,8 @@ func TestModesAreNotChecked(t *testing.T) {
 	}
 	inNewFolder(t)
 	check(os.WriteFile("bootstrap", []byte("?"), 0o600))
-	expect(t, hizo("cluster init --bootstrap bootstrap --operator x --threshold 1 --out init"), 1, "not of the form that a node writes")
+	expect(t, hizo("cluster init --bootstrap bootstrap --operator x --threshold 1 --out init"), 1,
+		"not of the form that a node writes")
 }
 
 func TestLoginWhileTheTokenIsOpen(t *testing.T) {

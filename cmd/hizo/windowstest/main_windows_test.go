@@ -1,5 +1,6 @@
-// Package windowstest tests hizo.exe from outside. It needs hizo.exe in the PATH, and in DEV_CLUSTER the directory of a new cluster
-// of `hizod dev`. `make e2e SUITE=windows` runs it under Wine.
+// Package windowstest tests hizo.exe from outside. It needs hizo.exe in the PATH, and in
+// DEV_CLUSTER the directory of a new cluster of `hizod dev`. `make e2e SUITE=windows` runs it under
+// Wine.
 package windowstest
 
 import (

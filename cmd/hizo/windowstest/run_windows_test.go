@@ -82,7 +82,9 @@ func TestCaseOfNames(t *testing.T) {
 	for _, name := range []string{"Path", "PATHEXT", "ComSpec", "SystemRoot", "PSModulePath"} {
 		expect(t, run("--env "+name+reference, self, "job", "args"), 1, name+" controls which code runs")
 	}
-	for name, want := range map[string]string{"Db_Password": "DB_PASSWORD and Db_Password are the same", "Path": "Path controls which code runs"} {
+	for name, want := range map[string]string{
+		"Db_Password": "DB_PASSWORD and Db_Password are the same", "Path": "Path controls which code runs",
+	} {
 		expect(t, hizo("pipeline env set ml/train "+name+reference), 0, "")
 		expect(t, run("", self, "job", "args"), 1, want)
 		expect(t, hizo("pipeline env unset ml/train "+name), 0, "")

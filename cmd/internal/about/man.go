@@ -18,7 +18,8 @@ func (c *ManCmd) Run(ctx *kong.Context) error {
 	var b strings.Builder
 	root := ctx.Model.Node
 	fmt.Fprintf(&b, ".TH %s 1 %s \"Hizo %s\"\n.nh\n.ad l\n", strings.ToUpper(root.Name), c.Date, Version())
-	fmt.Fprintf(&b, ".SH NAME\n%s \\- %s\n.SH SYNOPSIS\n%s\n.SH OPTIONS\n", root.Name, roff(root.Help), roff(root.Name+root.Summary()))
+	fmt.Fprintf(&b, ".SH NAME\n%s \\- %s\n.SH SYNOPSIS\n%s\n.SH OPTIONS\n", root.Name, roff(root.Help),
+		roff(root.Name+root.Summary()))
 	options(&b, root)
 	b.WriteString(".SH COMMANDS\n")
 	for _, n := range root.Leaves(true) {
@@ -46,5 +47,6 @@ func options(b *strings.Builder, n *kong.Node) {
 // roff escapes text, so that no line is interpreted as a roff request and commands can be copied
 // from the page.
 func roff(text string) string {
-	return `\&` + strings.NewReplacer(`\`, `\e`, "-", `\-`, "'", `\(aq`, "`", `\(ga`, `"`, `\(dq`, "~", `\(ti`, "^", `\(ha`, "…", "...", "\n", "\n\\&").Replace(text)
+	return `\&` + strings.NewReplacer(`\`, `\e`, "-", `\-`, "'", `\(aq`, "`", `\(ga`, `"`, `\(dq`, "~", `\(ti`, "^",
+		`\(ha`, "…", "...", "\n", "\n\\&").Replace(text)
 }

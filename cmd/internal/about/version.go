@@ -10,7 +10,8 @@ import (
 // differs between clones of one commit.
 var release, commit string
 
-// Version returns the name of the release, or else the version that Go derived from the repository, or else "devel".
+// Version returns the name of the release, or else the version that Go derived from the repository,
+// or else "devel".
 func Version() string {
 	if release != "" {
 		return release
@@ -21,7 +22,8 @@ func Version() string {
 	return "devel"
 }
 
-// Commit returns the first 12 digits of the commit that the program was built from, or "" if that is not known.
+// Commit returns the first 12 digits of the commit that the program was built from, or "" if that
+// is not known.
 func Commit() string {
 	id := commit
 	if info, ok := debug.ReadBuildInfo(); ok && id == "" {

@@ -10,8 +10,9 @@ import (
 	"golang.org/x/sys/windows"
 )
 
-// Create opens a new file for reading and writing. It fails if the path exists. Windows has no modes: if mode gives nothing to
-// group and others, only this user and the system get access. Otherwise the file inherits the access list of its directory.
+// Create opens a new file for reading and writing. It fails if the path exists. Windows has no
+// modes: if mode gives nothing to group and others, only this user and the system get access.
+// Otherwise the file inherits the access list of its directory.
 func Create(path string, mode os.FileMode) (*os.File, error) {
 	if mode&0o077 != 0 {
 		return os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL, mode)
@@ -20,7 +21,8 @@ func Create(path string, mode os.FileMode) (*os.File, error) {
 	if err != nil {
 		return nil, &os.PathError{Op: "open", Path: path, Err: err}
 	}
-	h, err := windows.CreateFile(name, windows.GENERIC_READ|windows.GENERIC_WRITE, windows.FILE_SHARE_READ|windows.FILE_SHARE_WRITE,
+	h, err := windows.CreateFile(name, windows.GENERIC_READ|windows.GENERIC_WRITE,
+		windows.FILE_SHARE_READ|windows.FILE_SHARE_WRITE,
 		attributes, windows.CREATE_NEW, windows.FILE_ATTRIBUTE_NORMAL|windows.FILE_FLAG_OPEN_REPARSE_POINT, 0)
 	if err != nil {
 		return nil, &os.PathError{Op: "open", Path: path, Err: err}
@@ -49,12 +51,15 @@ func private(path, flags string) (*uint16, *windows.SecurityAttributes, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	descriptor, err := windows.SecurityDescriptorFromString(fmt.Sprintf("D:P(A;%[1]s;FA;;;%[2]s)(A;%[1]s;FA;;;SY)", flags, user.User.Sid))
+	descriptor, err := windows.SecurityDescriptorFromString(fmt.Sprintf("D:P(A;%[1]s;FA;;;%[2]s)(A;%[1]s;FA;;;SY)",
+		flags, user.User.Sid))
 	if err != nil {
 		return nil, nil, err
 	}
 	name, err := windows.UTF16PtrFromString(path)
-	return name, &windows.SecurityAttributes{Length: uint32(unsafe.Sizeof(windows.SecurityAttributes{})), SecurityDescriptor: descriptor}, err
+	return name, &windows.SecurityAttributes{
+		Length: uint32(unsafe.Sizeof(windows.SecurityAttributes{})), SecurityDescriptor: descriptor,
+	}, err
 }
 
 // CopyAccess gives f the access list of another file. If that fails, f keeps its own.
@@ -71,10 +76,12 @@ func CopyAccess(f *os.File, from string) {
 	if control, _, err := descriptor.Control(); err == nil && control&windows.SE_DACL_PROTECTED == 0 {
 		inheritance = windows.UNPROTECTED_DACL_SECURITY_INFORMATION
 	}
-	_ = windows.SetNamedSecurityInfo(f.Name(), windows.SE_FILE_OBJECT, windows.DACL_SECURITY_INFORMATION|inheritance, nil, nil, list, nil)
+	_ = windows.SetNamedSecurityInfo(f.Name(), windows.SE_FILE_OBJECT, windows.DACL_SECURITY_INFORMATION|inheritance,
+		nil, nil, list, nil)
 }
 
-// renameFor is how long rename tries. Windows does not replace a file that another program, such as a virus scanner, has open.
+// renameFor is how long rename tries. Windows does not replace a file that another program, such as
+// a virus scanner, has open.
 const renameFor = 2 * time.Second
 
 func rename(from, to string) error {

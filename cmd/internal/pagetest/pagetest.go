@@ -1,4 +1,5 @@
-// Package pagetest is a test kit that checks the commands in the documentation against a program's grammar.
+// Package pagetest is a test kit that checks the commands in the documentation against a program's
+// grammar.
 package pagetest
 
 import (
@@ -14,8 +15,8 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// CheckAll fails the test for each subcommand or flag that a Markdown page below root shows and the program does not have.
-// It leaves out the changelog, which also describes earlier releases.
+// CheckAll fails the test for each subcommand or flag that a Markdown page below root shows and the
+// program does not have. It leaves out the changelog, which also describes earlier releases.
 func CheckAll(t *testing.T, root string, program *kong.Node) {
 	t.Helper()
 	total := 0
@@ -49,8 +50,8 @@ var (
 	plain  = regexp.MustCompile(`^[a-z][a-z0-9-]*$`)
 )
 
-// Check returns how often the code in a Markdown text calls the program, and the mistakes in these calls.
-// Arguments may be missing or be placeholders.
+// Check returns how often the code in a Markdown text calls the program, and the mistakes in these
+// calls. Arguments may be missing or be placeholders.
 func Check(text string, program *kong.Node) (calls int, mistakes []string) {
 	call := regexp.MustCompile("(?:^\\s*(?:- )?|[$|;&=] |\\$\\(|`| -- |\\b(?:run:|do|until|exec|sudo|root@\\S+) )(?:bin/)?" + program.Name + " ")
 	fenced := false
@@ -94,7 +95,9 @@ func checkWords(n *kong.Node, words []string) error {
 		case !plain.MatchString(word):
 			return nil // a placeholder for a command
 		default:
-			at := slices.IndexFunc(n.Children, func(c *kong.Node) bool { return c.Name == word || slices.Contains(c.Aliases, word) })
+			at := slices.IndexFunc(n.Children, func(c *kong.Node) bool {
+				return c.Name == word || slices.Contains(c.Aliases, word)
+			})
 			if at < 0 {
 				return fmt.Errorf("%s has no command %s", n.FullPath(), word)
 			}

@@ -42,13 +42,14 @@ func Parse(text string) (time.Duration, error) {
 
 // Flags returns an option that parses all time.Duration flags with Parse.
 func Flags() kong.Option {
-	return kong.TypeMapper(reflect.TypeFor[time.Duration](), kong.MapperFunc(func(ctx *kong.DecodeContext, target reflect.Value) error {
-		var text string
-		if err := ctx.Scan.PopValueInto("duration", &text); err != nil {
+	return kong.TypeMapper(reflect.TypeFor[time.Duration](),
+		kong.MapperFunc(func(ctx *kong.DecodeContext, target reflect.Value) error {
+			var text string
+			if err := ctx.Scan.PopValueInto("duration", &text); err != nil {
+				return err
+			}
+			d, err := Parse(text)
+			target.SetInt(int64(d))
 			return err
-		}
-		d, err := Parse(text)
-		target.SetInt(int64(d))
-		return err
-	}))
+		}))
 }

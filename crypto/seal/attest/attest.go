@@ -58,7 +58,8 @@ type Credential struct {
 
 var (
 	// ErrNoCertificate means that the TPM has no endorsement key certificate.
-	ErrNoCertificate = errors.New("the TPM holds no certificate for an RSA-2048 or P-256 endorsement key; many virtual TPMs have none")
+	ErrNoCertificate = errors.New(
+		"the TPM holds no certificate for an RSA-2048 or P-256 endorsement key; many virtual TPMs have none")
 	// ErrVendor means that the certificate is not a supported endorsement key certificate from a
 	// trusted vendor.
 	ErrVendor = errors.New("the TPM is not certified by a trusted vendor")

@@ -37,15 +37,20 @@ func TestProof(t *testing.T) {
 
 	key, _, err := derive(m.tpm, tpm2.ECCEKTemplate)
 	template := &x509.Certificate{NotBefore: cert.NotBefore, NotAfter: cert.NotAfter, ExtraExtensions: cert.Extensions}
-	der := must(x509.CreateCertificate(rand.Reader, template, vendor.Certificate, m.publicKey(must(key, err)), vendor.Key))
+	der := must(x509.CreateCertificate(rand.Reader, template, vendor.Certificate, m.publicKey(must(key, err)),
+		vendor.Key))
 	flush(m.tpm, key.Handle)
 	m.writeIndex(certificateP256, slices.Concat(der, bytes.Repeat([]byte{0xff}, 100)))
 	proves("a P-256 key, with padding behind its certificate", must(x509.ParseCertificate(der)))
 
-	must(tpm2.HierarchyChangeAuth{AuthHandle: tpm2.TPMRHOwner, NewAuth: tpm2.TPM2BAuth{Buffer: []byte("owner")}}.Execute(m.tpm))
+	must(tpm2.HierarchyChangeAuth{
+		AuthHandle: tpm2.TPMRHOwner, NewAuth: tpm2.TPM2BAuth{Buffer: []byte("owner")},
+	}.Execute(m.tpm))
 	proves("an owner with a password", must(x509.ParseCertificate(der)))
 
-	must(tpm2.HierarchyChangeAuth{AuthHandle: tpm2.TPMRHEndorsement, NewAuth: tpm2.TPM2BAuth{Buffer: []byte("other")}}.Execute(m.tpm))
+	must(tpm2.HierarchyChangeAuth{
+		AuthHandle: tpm2.TPMRHEndorsement, NewAuth: tpm2.TPM2BAuth{Buffer: []byte("other")},
+	}.Execute(m.tpm))
 	if _, err := m.verify(t); err == nil || !strings.Contains(err.Error(), "endorsement hierarchy has a password") {
 		t.Errorf("an endorsement hierarchy with a password: %v", err)
 	}
@@ -71,16 +76,21 @@ func TestForgeries(t *testing.T) {
 		{"expired vendor", ErrVendor, func(m *machine) { m.want.Now = m.want.Now.AddDate(2, 0, 0) }},
 		{"the vendor's certificate for a web server", ErrVendor, func(m *machine) {
 			cert := must(readCertificate(m.tpm))
-			template := &x509.Certificate{NotBefore: cert.NotBefore, NotAfter: cert.NotAfter, DNSNames: []string{"example.com"}}
+			template := &x509.Certificate{
+				NotBefore: cert.NotBefore, NotAfter: cert.NotAfter, DNSNames: []string{"example.com"},
+			}
 			m.edit = func(e *Evidence, _ []byte) {
-				e.Certificate = must(x509.CreateCertificate(rand.Reader, template, vendor.Certificate, cert.PublicKey, vendor.Key))
+				e.Certificate = must(x509.CreateCertificate(rand.Reader, template, vendor.Certificate,
+					cert.PublicKey, vendor.Key))
 			}
 		}},
 		{"another TPM's certificate, with that TPM's help", ErrCredential, func(m *machine) {
 			m.edit = func(e *Evidence, _ []byte) { e.Certificate = must(readCertificate(other.tpm)).Raw }
 			m.activate = func(c Credential) ([]byte, error) { return Activate(other.tpm, c) }
 		}},
-		{"another node's whole proof", ErrKey, func(m *machine) { m.tpm, m.identity, m.wrapping = other.tpm, other.identity, other.wrapping }},
+		{"another node's whole proof", ErrKey, func(m *machine) {
+			m.tpm, m.identity, m.wrapping = other.tpm, other.identity, other.wrapping
+		}},
 		{"wrapping key in another TPM", ErrStatement, func(m *machine) {
 			m.edit = func(e *Evidence, nonce []byte) { e.Wrapping = must(other.Certify(t.Context(), nonce)).Wrapping }
 		}},
@@ -98,7 +108,9 @@ func TestForgeries(t *testing.T) {
 		}},
 		{"software key, with the statement about a real one", ErrStatement, func(m *machine) {
 			key, area := softwareKey(signingTemplate())
-			m.want.Identity, m.edit = key.Public(), func(e *Evidence, _ []byte) { e.Identity.Public = tpm2.Marshal(area) }
+			m.want.Identity, m.edit = key.Public(), func(e *Evidence, _ []byte) {
+				e.Identity.Public = tpm2.Marshal(area)
+			}
 		}},
 		{"software key, with a changed statement", ErrStatement, func(m *machine) { m.claim(func(*Evidence) {}) }},
 		{"software key, with a software attestation key", ErrCredential, func(m *machine) { m.claim(signInSoftware) }},
@@ -112,9 +124,13 @@ func TestForgeries(t *testing.T) {
 			})
 		}},
 		{"imported identity key", ErrKey, func(m *machine) { m.setIdentity(m.imported()) }},
-		{"exportable identity key", ErrKey, func(m *machine) { m.setIdentity(m.create(movable(signingTemplate()), nil)) }},
+		{"exportable identity key", ErrKey, func(m *machine) {
+			m.setIdentity(m.create(movable(signingTemplate()), nil))
+		}},
 		{"exportable wrapping key", ErrKey, func(m *machine) { m.wrapping = m.create(movable(hmacTemplate()), nil) }},
-		{"wrapping key of known bytes", ErrKey, func(m *machine) { m.wrapping = m.create(hmacTemplate(), []byte("known")) }},
+		{"wrapping key of known bytes", ErrKey, func(m *machine) {
+			m.wrapping = m.create(hmacTemplate(), []byte("known"))
+		}},
 		{"no wrapping key", ErrKey, func(m *machine) { m.wrapping = m.identity }},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -153,7 +169,8 @@ func FuzzEvidence(f *testing.F) {
 		same := func(a, b CertifiedKey) bool {
 			return bytes.Equal(a.Public, b.Public) && (signAgain || bytes.Equal(a.Statement, b.Statement))
 		}
-		if err == nil && (result.EndorsementKey != endorsement || !same(e.Identity, authentic.Identity) || !same(e.Wrapping, authentic.Wrapping)) {
+		if err == nil && (result.EndorsementKey != endorsement || !same(e.Identity, authentic.Identity) ||
+			!same(e.Wrapping, authentic.Wrapping)) {
 			t.Errorf("changed evidence passes: %x", e)
 		}
 	})

@@ -77,9 +77,11 @@ func signingTemplate() tpm2.TPMTPublic {
 func hmacTemplate() tpm2.TPMTPublic {
 	return tpm2.TPMTPublic{
 		Type: tpm2.TPMAlgKeyedHash, NameAlg: tpm2.TPMAlgSHA256, ObjectAttributes: signingTemplate().ObjectAttributes,
-		Parameters: tpm2.NewTPMUPublicParms(tpm2.TPMAlgKeyedHash, &tpm2.TPMSKeyedHashParms{Scheme: tpm2.TPMTKeyedHashScheme{
-			Scheme: tpm2.TPMAlgHMAC, Details: tpm2.NewTPMUSchemeKeyedHash(tpm2.TPMAlgHMAC, &tpm2.TPMSSchemeHMAC{HashAlg: tpm2.TPMAlgSHA256}),
-		}}),
+		Parameters: tpm2.NewTPMUPublicParms(tpm2.TPMAlgKeyedHash,
+			&tpm2.TPMSKeyedHashParms{Scheme: tpm2.TPMTKeyedHashScheme{
+				Scheme: tpm2.TPMAlgHMAC, Details: tpm2.NewTPMUSchemeKeyedHash(tpm2.TPMAlgHMAC,
+					&tpm2.TPMSSchemeHMAC{HashAlg: tpm2.TPMAlgSHA256}),
+			}}),
 	}
 }
 
@@ -91,9 +93,12 @@ func movable(template tpm2.TPMTPublic) tpm2.TPMTPublic {
 // create makes a persistent key, of the given bytes if there are any.
 func (m *machine) create(template tpm2.TPMTPublic, data []byte) tpm2.AuthHandle {
 	template.ObjectAttributes.SensitiveDataOrigin = data == nil
-	r := must(tpm2.CreatePrimary{PrimaryHandle: tpm2.TPMRHOwner, InPublic: tpm2.New2B(template), InSensitive: tpm2.TPM2BSensitiveCreate{
-		Sensitive: &tpm2.TPMSSensitiveCreate{Data: tpm2.NewTPMUSensitiveCreate(&tpm2.TPM2BSensitiveData{Buffer: data})},
-	}}.Execute(m.tpm))
+	r := must(tpm2.CreatePrimary{PrimaryHandle: tpm2.TPMRHOwner, InPublic: tpm2.New2B(template),
+		InSensitive: tpm2.TPM2BSensitiveCreate{
+			Sensitive: &tpm2.TPMSSensitiveCreate{
+				Data: tpm2.NewTPMUSensitiveCreate(&tpm2.TPM2BSensitiveData{Buffer: data}),
+			},
+		}}.Execute(m.tpm))
 	return m.persist(tpm2.NamedHandle{Handle: r.ObjectHandle, Name: r.Name})
 }
 
@@ -109,15 +114,20 @@ func (m *machine) imported() tpm2.AuthHandle {
 	key, area := softwareKey(movable(signingTemplate()))
 	parent := m.create(tpm2.ECCSRKTemplate, nil)
 	private := tpm2.Marshal(tpm2.New2B(tpm2.TPMTSensitive{
-		SensitiveType: tpm2.TPMAlgECC, Sensitive: tpm2.NewTPMUSensitiveComposite(tpm2.TPMAlgECC, &tpm2.TPM2BECCParameter{Buffer: must(key.Bytes())}),
+		SensitiveType: tpm2.TPMAlgECC, Sensitive: tpm2.NewTPMUSensitiveComposite(tpm2.TPMAlgECC,
+			&tpm2.TPM2BECCParameter{Buffer: must(key.Bytes())}),
 	}))
-	blob := must(tpm2.Import{ParentHandle: parent, ObjectPublic: tpm2.New2B(area), Duplicate: tpm2.TPM2BPrivate{Buffer: private}}.Execute(m.tpm))
+	blob := must(tpm2.Import{
+		ParentHandle: parent, ObjectPublic: tpm2.New2B(area), Duplicate: tpm2.TPM2BPrivate{Buffer: private},
+	}.Execute(m.tpm))
 	r := must(tpm2.Load{ParentHandle: parent, InPublic: tpm2.New2B(area), InPrivate: blob.OutPrivate}.Execute(m.tpm))
 	return m.persist(tpm2.NamedHandle{Handle: r.ObjectHandle, Name: r.Name})
 }
 
 func (m *machine) handles(kind tpm2.TPMHT) []tpm2.TPMHandle {
-	r := must(tpm2.GetCapability{Capability: tpm2.TPMCapHandles, Property: uint32(kind) << 24, PropertyCount: 64}.Execute(m.tpm))
+	r := must(tpm2.GetCapability{
+		Capability: tpm2.TPMCapHandles, Property: uint32(kind) << 24, PropertyCount: 64,
+	}.Execute(m.tpm))
 	return must(r.CapabilityData.Data.Handles()).Handle
 }
 
@@ -159,9 +169,11 @@ func signInSoftware(e *Evidence) {
 	for _, k := range []*CertifiedKey{&e.Identity, &e.Wrapping} {
 		digest := sha256.Sum256(k.Statement)
 		r, s, err := ecdsa.Sign(rand.Reader, key, digest[:])
-		k.Signature = tpm2.Marshal(tpm2.TPMTSignature{SigAlg: tpm2.TPMAlgECDSA, Signature: tpm2.NewTPMUSignature(tpm2.TPMAlgECDSA, &tpm2.TPMSSignatureECC{
-			Hash: tpm2.TPMAlgSHA256, SignatureR: tpm2.TPM2BECCParameter{Buffer: must(r, err).Bytes()}, SignatureS: tpm2.TPM2BECCParameter{Buffer: s.Bytes()},
-		})})
+		k.Signature = tpm2.Marshal(tpm2.TPMTSignature{SigAlg: tpm2.TPMAlgECDSA,
+			Signature: tpm2.NewTPMUSignature(tpm2.TPMAlgECDSA, &tpm2.TPMSSignatureECC{
+				Hash: tpm2.TPMAlgSHA256, SignatureR: tpm2.TPM2BECCParameter{Buffer: must(r, err).Bytes()},
+				SignatureS: tpm2.TPM2BECCParameter{Buffer: s.Bytes()},
+			})})
 	}
 }
 
@@ -172,8 +184,13 @@ func (m *machine) signInTPM(template tpm2.TPMTPublic, e *Evidence, keys ...*Cert
 	e.AttestationKey = must(public, err)
 	defer flush(m.tpm, signer.Handle)
 	for _, k := range keys {
-		hash := must(tpm2.Hash{Data: tpm2.TPM2BMaxBuffer{Buffer: k.Statement}, HashAlg: tpm2.TPMAlgSHA256, Hierarchy: tpm2.TPMRHEndorsement}.Execute(m.tpm))
-		k.Signature = tpm2.Marshal(must(tpm2.Sign{KeyHandle: signer, Digest: hash.OutHash, Validation: hash.Validation}.Execute(m.tpm)).Signature)
+		hash := must(tpm2.Hash{
+			Data: tpm2.TPM2BMaxBuffer{Buffer: k.Statement}, HashAlg: tpm2.TPMAlgSHA256,
+			Hierarchy: tpm2.TPMRHEndorsement,
+		}.Execute(m.tpm))
+		k.Signature = tpm2.Marshal(must(tpm2.Sign{
+			KeyHandle: signer, Digest: hash.OutHash, Validation: hash.Validation,
+		}.Execute(m.tpm)).Signature)
 	}
 	m.activate = func(c Credential) ([]byte, error) { return activate(m.tpm, template, c) }
 }
@@ -181,10 +198,15 @@ func (m *machine) signInTPM(template tpm2.TPMTPublic, e *Evidence, keys ...*Cert
 // writeIndex stores data the way vendors store certificates.
 func (m *machine) writeIndex(index tpm2.TPMHandle, data []byte) {
 	must(tpm2.NVDefineSpace{AuthHandle: tpm2.TPMRHOwner, PublicInfo: tpm2.New2B(tpm2.TPMSNVPublic{
-		NVIndex: index, NameAlg: tpm2.TPMAlgSHA256, DataSize: uint16(len(data)), Attributes: tpm2.TPMANV{OwnerWrite: true, AuthRead: true, NoDA: true},
+		NVIndex: index, NameAlg: tpm2.TPMAlgSHA256, DataSize: uint16(len(data)), Attributes: tpm2.TPMANV{
+			OwnerWrite: true, AuthRead: true, NoDA: true,
+		},
 	})}.Execute(m.tpm))
 	name := must(tpm2.NVReadPublic{NVIndex: index}.Execute(m.tpm)).NVName
-	must(tpm2.NVWrite{AuthHandle: tpm2.TPMRHOwner, NVIndex: tpm2.NamedHandle{Handle: index, Name: name}, Data: tpm2.TPM2BMaxNVBuffer{Buffer: data}}.Execute(m.tpm))
+	must(tpm2.NVWrite{
+		AuthHandle: tpm2.TPMRHOwner, NVIndex: tpm2.NamedHandle{Handle: index, Name: name},
+		Data: tpm2.TPM2BMaxNVBuffer{Buffer: data},
+	}.Execute(m.tpm))
 }
 
 // verify runs a proof, which must leave nothing loaded in the TPM.

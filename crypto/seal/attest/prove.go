@@ -29,7 +29,8 @@ func attestationTemplate() tpm2.TPMTPublic {
 	return tpm2.TPMTPublic{
 		Type: tpm2.TPMAlgECC, NameAlg: tpm2.TPMAlgSHA256,
 		ObjectAttributes: tpm2.TPMAObject{
-			FixedTPM: true, FixedParent: true, SensitiveDataOrigin: true, UserWithAuth: true, NoDA: true, Restricted: true, SignEncrypt: true,
+			FixedTPM: true, FixedParent: true, SensitiveDataOrigin: true, UserWithAuth: true, NoDA: true,
+			Restricted: true, SignEncrypt: true,
 		},
 		Parameters: tpm2.NewTPMUPublicParms(tpm2.TPMAlgECC, &tpm2.TPMSECCParms{
 			CurveID: tpm2.TPMECCNistP256,
@@ -74,12 +75,15 @@ func certify(t transport.TPM, signer, key tpm2.AuthHandle, nonce []byte) (Certif
 		return CertifiedKey{}, err
 	}
 	r, err := tpm2.Certify{
-		ObjectHandle: key, SignHandle: signer, QualifyingData: tpm2.TPM2BData{Buffer: nonce}, InScheme: tpm2.TPMTSigScheme{Scheme: tpm2.TPMAlgNull},
+		ObjectHandle: key, SignHandle: signer, QualifyingData: tpm2.TPM2BData{Buffer: nonce},
+		InScheme: tpm2.TPMTSigScheme{Scheme: tpm2.TPMAlgNull},
 	}.Execute(t)
 	if err != nil {
 		return CertifiedKey{}, err
 	}
-	return CertifiedKey{Public: public.OutPublic.Bytes(), Statement: r.CertifyInfo.Bytes(), Signature: tpm2.Marshal(r.Signature)}, nil
+	return CertifiedKey{
+		Public: public.OutPublic.Bytes(), Statement: r.CertifyInfo.Bytes(), Signature: tpm2.Marshal(r.Signature),
+	}, nil
 }
 
 // Activate implements Prover.Activate (TPM 2.0 Library, Part 3, TPM2_ActivateCredential). The
@@ -110,7 +114,9 @@ func activate(t transport.TPM, template tpm2.TPMTPublic, c Credential) ([]byte, 
 		return nil, err
 	}
 	defer flush(t, session.Handle())
-	_, err = tpm2.PolicySecret{AuthHandle: tpm2.TPMRHEndorsement, PolicySession: session.Handle(), NonceTPM: session.NonceTPM()}.Execute(t)
+	_, err = tpm2.PolicySecret{
+		AuthHandle: tpm2.TPMRHEndorsement, PolicySession: session.Handle(), NonceTPM: session.NonceTPM(),
+	}.Execute(t)
 	if err != nil {
 		return nil, err
 	}
@@ -193,7 +199,9 @@ func readIndex(t transport.TPM, index tpm2.TPMHandle) ([]byte, error) {
 	named := tpm2.NamedHandle{Handle: index, Name: about.NVName}
 	var b []byte
 	for at, size := 0, int(public.DataSize); at < size; at += chunk {
-		r, err := tpm2.NVRead{AuthHandle: named, NVIndex: named, Offset: uint16(at), Size: uint16(min(chunk, size-at))}.Execute(t)
+		r, err := tpm2.NVRead{
+			AuthHandle: named, NVIndex: named, Offset: uint16(at), Size: uint16(min(chunk, size-at)),
+		}.Execute(t)
 		if err != nil {
 			return nil, err
 		}

@@ -140,7 +140,8 @@ func (k CertifiedKey) signedBy(signer *ecdsa.PublicKey) bool {
 	s, err := signature.Signature.ECDSA()
 	digest := sha256.Sum256(k.Statement)
 	return err == nil && s.Hash == tpm2.TPMAlgSHA256 &&
-		ecdsa.Verify(signer, digest[:], new(big.Int).SetBytes(s.SignatureR.Buffer), new(big.Int).SetBytes(s.SignatureS.Buffer))
+		ecdsa.Verify(signer, digest[:], new(big.Int).SetBytes(s.SignatureR.Buffer),
+			new(big.Int).SetBytes(s.SignatureS.Buffer))
 }
 
 // parseBoundKey parses the public area of a signing or HMAC key, and checks that the TPM generated
@@ -213,7 +214,9 @@ func checkCertificate(der []byte, want Expected) (Result, crypto.PublicKey, erro
 	// handled it.
 	cert.UnhandledCriticalExtensions = slices.DeleteFunc(cert.UnhandledCriticalExtensions,
 		func(id asn1.ObjectIdentifier) bool { return id.String() == oidAltName })
-	chains, err := cert.Verify(x509.VerifyOptions{Roots: want.Roots, CurrentTime: want.Now, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})
+	chains, err := cert.Verify(x509.VerifyOptions{
+		Roots: want.Roots, CurrentTime: want.Now, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
+	})
 	if err != nil {
 		return Result{}, nil, fmt.Errorf("its certificate names the issuer %.200q: %w", cert.Issuer.String(), err)
 	}

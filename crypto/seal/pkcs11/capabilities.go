@@ -19,12 +19,15 @@ type template struct {
 
 var aesTemplate = &template{
 	need: needGCM, mechanism: p11.CKM_AES_KEY_GEN, keyType: p11.CKK_AES, length: 32,
-	allowed: []uint{p11.CKA_ENCRYPT, p11.CKA_DECRYPT}, forbidden: []uint{p11.CKA_SIGN, p11.CKA_VERIFY, p11.CKA_WRAP, p11.CKA_UNWRAP, p11.CKA_DERIVE},
+	allowed: []uint{p11.CKA_ENCRYPT, p11.CKA_DECRYPT}, forbidden: []uint{
+		p11.CKA_SIGN, p11.CKA_VERIFY, p11.CKA_WRAP, p11.CKA_UNWRAP, p11.CKA_DERIVE,
+	},
 }
 
 // hmacTemplates are tried in this order.
 var hmacTemplates = []*template{
-	hmacTemplate(p11.CKK_GENERIC_SECRET, 32, p11.CKA_DERIVE, p11.CKA_ENCRYPT, p11.CKA_DECRYPT, p11.CKA_WRAP, p11.CKA_UNWRAP),
+	hmacTemplate(p11.CKK_GENERIC_SECRET, 32, p11.CKA_DERIVE, p11.CKA_ENCRYPT, p11.CKA_DECRYPT, p11.CKA_WRAP,
+		p11.CKA_UNWRAP),
 	// Some tokens reject cipher attributes on other kinds of keys, even if they are false.
 	hmacTemplate(p11.CKK_GENERIC_SECRET, 32, p11.CKA_DERIVE),
 	// YubiHSM 2 requires a key type that names the hash, and rejects a length.
@@ -131,7 +134,8 @@ func (s session) probeKey(t *template) (p11.ObjectHandle, error) {
 // feature with many different codes, even CKR_GENERAL_ERROR. If the token still responds, the
 // feature is therefore taken to be missing.
 func (c *connection) classifyProbeError(need string, err error) error {
-	if known := classify(need, tokenError(err)); errors.Is(known, ErrFull) || errors.Is(known, seal.ErrBusy) || isSessionLost(err) {
+	if known := classify(need, tokenError(err)); errors.Is(known, ErrFull) || errors.Is(known, seal.ErrBusy) ||
+		isSessionLost(err) {
 		return known
 	}
 	if err := c.withSession(session.ping); err != nil {

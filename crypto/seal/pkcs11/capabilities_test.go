@@ -112,7 +112,8 @@ func TestTokenIsNamedWithWhatItLacks(t *testing.T) {
 	wraps(t, s, seal.Local, seal.FormatAES)
 	module.Set("no-gcm")
 	logins := module.Logins()
-	if _, err := s.Wrap(t.Context(), seal.Local, nil, nil); !errors.As(err, new(*seal.UnsupportedError)) || module.Logins() != logins {
+	if _, err := s.Wrap(t.Context(), seal.Local, nil, nil); !errors.As(err, new(*seal.UnsupportedError)) ||
+		module.Logins() != logins {
 		t.Errorf("a mechanism that was turned off: %v, after %d more logins", err, module.Logins()-logins)
 	}
 }
@@ -140,7 +141,8 @@ func TestRecordOfAnotherToken(t *testing.T) {
 			one, two := open(t, first), open(t, second)
 			wraps(t, two, "key", format)
 			_, err := two.Unwrap(t.Context(), "key", wraps(t, one, "key", format), []byte("node"))
-			if !errors.Is(err, seal.ErrAuth) || errors.Is(err, seal.ErrDevice) || !strings.Contains(err.Error(), "belong to the same node") {
+			if !errors.Is(err, seal.ErrAuth) || errors.Is(err, seal.ErrDevice) ||
+				!strings.Contains(err.Error(), "belong to the same node") {
 				t.Error(err)
 			}
 			wraps(t, two, "key", format)

@@ -70,7 +70,8 @@ func connectOnce(cfg Config) (_ *connection, err error) {
 	}
 	signing := 1 + cfg.signSessions() // crypto11 keeps one extra session open to stay logged in
 	c.ctx, err = crypto11.Configure(&crypto11.Config{
-		Path: cfg.Module, SlotNumber: new(int(c.slot)), LoginNotSupported: true, MaxSessions: signing, PoolWaitTimeout: cfg.Timeout,
+		Path: cfg.Module, SlotNumber: new(int(c.slot)), LoginNotSupported: true, MaxSessions: signing,
+		PoolWaitTimeout: cfg.Timeout,
 	})
 	if _, fromToken := errors.AsType[p11.Error](err); err != nil && !fromToken { // crypto11 has not found the slot
 		err = fmt.Errorf("%w: %w", errMoved, err)
@@ -148,8 +149,9 @@ func findToken(module *p11.Ctx, cfg Config) (slot uint, token p11.TokenInfo, err
 	case 1:
 		return slot, token, nil
 	}
-	return 0, token, fmt.Errorf("%s: %w, with the serial numbers %q; no PIN was tried. Select the token by a token_label or token_serial that no other token has",
-		cfg.token(), seal.ErrAmbiguous, serials)
+	return 0, token,
+		fmt.Errorf("%s: %w, with the serial numbers %q; no PIN was tried. Select the token by a token_label or token_serial that no other token has",
+			cfg.token(), seal.ErrAmbiguous, serials)
 }
 
 func unpad(field string) string { return strings.TrimRight(field, " \x00") }

@@ -70,8 +70,10 @@ func find(t *testing.T, ctx *p11.Ctx, s p11.SessionHandle, label string) []p11.O
 func plant(t *testing.T, ctx *p11.Ctx, s p11.SessionHandle, label string, extractable, sensitive bool) {
 	t.Helper()
 	_, err := ctx.GenerateKey(s, []*p11.Mechanism{p11.NewMechanism(p11.CKM_AES_KEY_GEN, nil)}, []*p11.Attribute{
-		p11.NewAttribute(p11.CKA_LABEL, label), p11.NewAttribute(p11.CKA_ID, label), p11.NewAttribute(p11.CKA_TOKEN, true),
-		p11.NewAttribute(p11.CKA_VALUE_LEN, 32), p11.NewAttribute(p11.CKA_ENCRYPT, true), p11.NewAttribute(p11.CKA_DECRYPT, true),
+		p11.NewAttribute(p11.CKA_LABEL, label), p11.NewAttribute(p11.CKA_ID, label), p11.NewAttribute(p11.CKA_TOKEN,
+			true),
+		p11.NewAttribute(p11.CKA_VALUE_LEN, 32), p11.NewAttribute(p11.CKA_ENCRYPT, true),
+		p11.NewAttribute(p11.CKA_DECRYPT, true),
 		p11.NewAttribute(p11.CKA_EXTRACTABLE, extractable), p11.NewAttribute(p11.CKA_SENSITIVE, sensitive),
 	})
 	if err != nil {
@@ -152,14 +154,18 @@ func TestOpenRefuses(t *testing.T) {
 		"PIN file a directory": {func(c *pkcs11.Config) { c.PINFile = t.TempDir() }, seal.ErrPermissions},
 		"no such label":        {func(c *pkcs11.Config) { c.TokenLabel = "none" }, seal.ErrNoToken},
 		"part of a label":      {func(c *pkcs11.Config) { c.TokenLabel = "on" }, seal.ErrNoToken},
-		"no such serial":       {func(c *pkcs11.Config) { c.TokenLabel, c.TokenSerial = "", "0123456789abcdef" }, seal.ErrNoToken},
-		"serial of another":    {func(c *pkcs11.Config) { c.TokenSerial = tokens[1].Serial }, seal.ErrNoToken},
-		"label twice":          {func(c *pkcs11.Config) { c.TokenLabel, c.PINFile = "twin", tokens[2].PINFile }, seal.ErrAmbiguous},
-		"no such module":       {func(c *pkcs11.Config) { c.Module = "/none.so" }, pkcs11.ErrConfig},
-		"no module":            {func(c *pkcs11.Config) { c.Module = "" }, pkcs11.ErrConfig},
-		"no token":             {func(c *pkcs11.Config) { c.TokenLabel = "" }, pkcs11.ErrConfig},
-		"no PIN":               {func(c *pkcs11.Config) { c.PINFile = "" }, pkcs11.ErrConfig},
-		"one session":          {func(c *pkcs11.Config) { c.MaxSessions = 1 }, pkcs11.ErrConfig},
+		"no such serial": {
+			func(c *pkcs11.Config) { c.TokenLabel, c.TokenSerial = "", "0123456789abcdef" }, seal.ErrNoToken,
+		},
+		"serial of another": {func(c *pkcs11.Config) { c.TokenSerial = tokens[1].Serial }, seal.ErrNoToken},
+		"label twice": {
+			func(c *pkcs11.Config) { c.TokenLabel, c.PINFile = "twin", tokens[2].PINFile }, seal.ErrAmbiguous,
+		},
+		"no such module": {func(c *pkcs11.Config) { c.Module = "/none.so" }, pkcs11.ErrConfig},
+		"no module":      {func(c *pkcs11.Config) { c.Module = "" }, pkcs11.ErrConfig},
+		"no token":       {func(c *pkcs11.Config) { c.TokenLabel = "" }, pkcs11.ErrConfig},
+		"no PIN":         {func(c *pkcs11.Config) { c.PINFile = "" }, pkcs11.ErrConfig},
+		"one session":    {func(c *pkcs11.Config) { c.MaxSessions = 1 }, pkcs11.ErrConfig},
 	} {
 		t.Run(name, func(t *testing.T) {
 			cfg := good
@@ -209,7 +215,8 @@ func provisionTwin(t *testing.T, token softhsm.Token) string {
 		t.Fatal(err)
 	}
 	for _, slot := range slots {
-		if info, err := ctx.GetTokenInfo(slot); err == nil && strings.TrimSpace(info.Label) == token.Label && info.SerialNumber != token.Serial {
+		if info, err := ctx.GetTokenInfo(slot); err == nil && strings.TrimSpace(info.Label) == token.Label &&
+			info.SerialNumber != token.Serial {
 			return info.SerialNumber
 		}
 	}
@@ -256,12 +263,14 @@ func TestKeysCannotLeave(t *testing.T) {
 				continue
 			}
 			secretPart := uint(p11.CKA_VALUE)
-			if _, err := ctx.GetAttributeValue(s, o, []*p11.Attribute{p11.NewAttribute(secretPart, nil)}); err != p11.Error(p11.CKR_ATTRIBUTE_SENSITIVE) {
+			if _, err := ctx.GetAttributeValue(s, o,
+				[]*p11.Attribute{p11.NewAttribute(secretPart, nil)}); err != p11.Error(p11.CKR_ATTRIBUTE_SENSITIVE) {
 				t.Errorf("%s: reading its value: %v", label, err)
 			}
 			got, err := ctx.GetAttributeValue(s, o, []*p11.Attribute{
 				p11.NewAttribute(p11.CKA_EXTRACTABLE, nil), p11.NewAttribute(p11.CKA_NEVER_EXTRACTABLE, nil),
-				p11.NewAttribute(p11.CKA_SENSITIVE, nil), p11.NewAttribute(p11.CKA_ALWAYS_SENSITIVE, nil), p11.NewAttribute(p11.CKA_PRIVATE, nil),
+				p11.NewAttribute(p11.CKA_SENSITIVE, nil), p11.NewAttribute(p11.CKA_ALWAYS_SENSITIVE, nil),
+				p11.NewAttribute(p11.CKA_PRIVATE, nil),
 			})
 			if err != nil {
 				t.Fatal(err)
@@ -313,11 +322,14 @@ func TestRefusesIdentityThatCouldLeave(t *testing.T) {
 	_, _, err := ctx.GenerateKeyPair(s, []*p11.Mechanism{p11.NewMechanism(p11.CKM_EC_KEY_PAIR_GEN, nil)},
 		[]*p11.Attribute{
 			p11.NewAttribute(p11.CKA_EC_PARAMS, curve), p11.NewAttribute(p11.CKA_TOKEN, true),
-			p11.NewAttribute(p11.CKA_ID, "id"), p11.NewAttribute(p11.CKA_LABEL, "hizo/identity"), p11.NewAttribute(p11.CKA_VERIFY, true),
+			p11.NewAttribute(p11.CKA_ID, "id"), p11.NewAttribute(p11.CKA_LABEL, "hizo/identity"),
+			p11.NewAttribute(p11.CKA_VERIFY, true),
 		},
 		[]*p11.Attribute{
-			p11.NewAttribute(p11.CKA_TOKEN, true), p11.NewAttribute(p11.CKA_ID, "id"), p11.NewAttribute(p11.CKA_LABEL, "hizo/identity"),
-			p11.NewAttribute(p11.CKA_SIGN, true), p11.NewAttribute(p11.CKA_EXTRACTABLE, true), p11.NewAttribute(p11.CKA_SENSITIVE, true),
+			p11.NewAttribute(p11.CKA_TOKEN, true), p11.NewAttribute(p11.CKA_ID, "id"), p11.NewAttribute(p11.CKA_LABEL,
+				"hizo/identity"),
+			p11.NewAttribute(p11.CKA_SIGN, true), p11.NewAttribute(p11.CKA_EXTRACTABLE, true),
+			p11.NewAttribute(p11.CKA_SENSITIVE, true),
 		})
 	if err != nil {
 		t.Fatal(err)

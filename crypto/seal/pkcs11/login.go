@@ -26,10 +26,12 @@ func (c *connection) login(cfg Config, pin string) error {
 	if c.token.Flags&p11.CKF_USER_PIN_LOCKED != 0 {
 		return refused("No login was tried. %s", triesLeft(c.token.Flags))
 	}
-	mark := refusal{marker: cfg.RefusalFile, pinFile: cfg.PINFile, attempt: aad.Tuple("hizo/seal/refused-pin/v1", []byte(c.token.Label), []byte(c.token.SerialNumber), []byte(pin))}
+	mark := refusal{marker: cfg.RefusalFile, pinFile: cfg.PINFile, attempt: aad.Tuple("hizo/seal/refused-pin/v1",
+		[]byte(c.token.Label), []byte(c.token.SerialNumber), []byte(pin))}
 	defer clear(mark.attempt)
 	if why := mark.blockReason(); why != "" {
-		return refused("No login was tried this time, because %s. %s. To try the PIN as it is, delete %s", why, triesLeft(c.token.Flags), mark.marker)
+		return refused("No login was tried this time, because %s. %s. To try the PIN as it is, delete %s", why,
+			triesLeft(c.token.Flags), mark.marker)
 	}
 	// The token has rejected a PIN before. Make sure that a rejection can be recorded, or restarts
 	// would use up all attempts.
@@ -46,12 +48,14 @@ func (c *connection) login(cfg Config, pin string) error {
 			return nil
 		case hasCode(err, p11.CKR_USER_ALREADY_LOGGED_IN):
 			return nil
-		case !hasCode(err, p11.CKR_PIN_INCORRECT, p11.CKR_PIN_INVALID, p11.CKR_PIN_LEN_RANGE, p11.CKR_PIN_EXPIRED, p11.CKR_PIN_LOCKED, p11.CKR_USER_PIN_NOT_INITIALIZED):
+		case !hasCode(err, p11.CKR_PIN_INCORRECT, p11.CKR_PIN_INVALID, p11.CKR_PIN_LEN_RANGE, p11.CKR_PIN_EXPIRED,
+			p11.CKR_PIN_LOCKED, p11.CKR_USER_PIN_NOT_INITIALIZED):
 			return classify("a login with a user's PIN", err)
 		}
 		recorded := mark.record()
 		now, _ := s.module.GetTokenInfo(s.slot) // on failure the flags are 0, and triesLeft reports an unknown count
-		return errors.Join(refused("If %s is right, check that this is the node's own token. %s (%v)", cfg.PINFile, triesLeft(now.Flags), err), recorded)
+		return errors.Join(refused("If %s is right, check that this is the node's own token. %s (%v)", cfg.PINFile,
+			triesLeft(now.Flags), err), recorded)
 	})
 }
 

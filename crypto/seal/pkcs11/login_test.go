@@ -52,7 +52,12 @@ func TestRefusedPINIsTriedOnce(t *testing.T) {
 			for _, step := range []struct {
 				pin, says string
 				logins    int
-			}{{"wrong", "has counted a wrong PIN", 1}, {"wrong", "has not changed", 1}, {"wrong\n", cfg.RefusalFile, 1}, {"also wrong", "CKR_PIN_INCORRECT", 2}, {"also wrong", "has not changed", 2}} {
+			}{
+				{
+					"wrong", "has counted a wrong PIN", 1,
+				}, {"wrong", "has not changed", 1}, {"wrong\n", cfg.RefusalFile, 1},
+				{"also wrong", "CKR_PIN_INCORRECT", 2}, {"also wrong", "has not changed", 2},
+			} {
 				give(step.pin)
 				want(t, step.pin, refused(t, cfg, step.says), seal.ErrPIN)
 				if n := module.Logins(); n != step.logins {
@@ -78,7 +83,8 @@ func TestRefusalAfterReboot(t *testing.T) {
 	t.Setenv("RUNTIME_DIRECTORY", t.TempDir())
 	refused(t, wrong)
 	t.Setenv("RUNTIME_DIRECTORY", t.TempDir())
-	if a, b := refused(t, wrong), refused(t, cfg, "delete "+cfg.RefusalFile); a.Error() != b.Error() || module.Logins() != 1 {
+	if a, b := refused(t, wrong), refused(t, cfg, "delete "+cfg.RefusalFile); a.Error() != b.Error() ||
+		module.Logins() != 1 {
 		t.Errorf("%d logins\n%v\n%v", module.Logins(), a, b)
 	}
 	must(t, os.Remove(cfg.RefusalFile))

@@ -157,7 +157,8 @@ func openWithPIN(cfg Config, pin string) (_ *Seal, err error) {
 		cfg: cfg, pin: pin, calls: callRunner{timeout: cfg.Timeout}, refused: make(chan error, 1),
 		signatures: make(semaphore, cfg.signSessions()), keyOps: make(semaphore, cfg.MaxSessions-cfg.signSessions()),
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), 3*cfg.Timeout) // one Timeout each for the login, the probes and the identity key
+	// one Timeout each for the login, the probes and the identity key
+	ctx, cancel := context.WithTimeout(context.Background(), 3*cfg.Timeout)
 	defer cancel()
 	err = s.calls.run(ctx, s.keyOps, func() error {
 		conn, err := connect(cfg)
@@ -197,7 +198,8 @@ func (s *Seal) prepare(c *connection) (err error) {
 	if s.can, err = c.probeCapabilities(); err != nil {
 		// A token that can't create more keys, for example a full one, still serves the node whose
 		// keys it has.
-		if errors.Is(err, seal.ErrDevice) || c.withSession(func(s session) error { _, err := s.key(seal.Local); return err }) != nil {
+		if errors.Is(err, seal.ErrDevice) ||
+			c.withSession(func(s session) error { _, err := s.key(seal.Local); return err }) != nil {
 			return fmt.Errorf("%s: %w", s.cfg.token(), err)
 		}
 	}

@@ -61,10 +61,12 @@ func (s *Scratch) Clear() error {
 	}
 	err := s.withLogin(func(s session) error {
 		identity := s.prefix + identityLabel
-		return errors.Join(s.deleteOwn(p11.CKO_SECRET_KEY, ""), s.deleteOwn(p11.CKO_PRIVATE_KEY, identity), s.deleteOwn(p11.CKO_PUBLIC_KEY, identity))
+		return errors.Join(s.deleteOwn(p11.CKO_SECRET_KEY, ""), s.deleteOwn(p11.CKO_PRIVATE_KEY, identity),
+			s.deleteOwn(p11.CKO_PUBLIC_KEY, identity))
 	})
 	if err != nil {
-		return fmt.Errorf("test keys may be left in the %s; delete those whose labels begin with %q: %w", s.cfg.token(), s.cfg.KeyPrefix, err)
+		return fmt.Errorf("test keys may be left in the %s; delete those whose labels begin with %q: %w", s.cfg.token(),
+			s.cfg.KeyPrefix, err)
 	}
 	s.used = false
 	return nil

@@ -60,7 +60,8 @@ func (s session) decrypt(k key, record, aad []byte) ([]byte, error) {
 	if k.format == seal.FormatHMAC {
 		return seal.UnwrapHMAC(s.mac(k), k.name, record, aad)
 	}
-	if len(record) < seal.OverheadAES || len(record) > seal.MaxPlaintext+seal.OverheadAES || record[0] != seal.FormatAES {
+	if len(record) < seal.OverheadAES || len(record) > seal.MaxPlaintext+seal.OverheadAES ||
+		record[0] != seal.FormatAES {
 		return nil, seal.ErrAuth
 	}
 	params := p11.NewGCMParams(record[1:1+seal.NonceSize], aad, 8*seal.TagSize)

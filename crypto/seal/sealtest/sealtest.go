@@ -165,7 +165,9 @@ func identityTLS(t *testing.T, d Device) {
 		MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{cert}, ClientAuth: tls.RequireAndVerifyClientCert,
 		ClientCAs: roots, SessionTicketsDisabled: true,
 	})
-	cli := tls.Client(client, &tls.Config{MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{cert}, RootCAs: roots, ServerName: "node"})
+	cli := tls.Client(client, &tls.Config{
+		MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{cert}, RootCAs: roots, ServerName: "node",
+	})
 	done := make(chan error, 1)
 	go func() { done <- srv.HandshakeContext(t.Context()) }()
 	if err := cli.HandshakeContext(t.Context()); err != nil {
@@ -186,7 +188,9 @@ func wrapUnwrap(t *testing.T, d Device) {
 			if err != nil {
 				t.Fatalf("wrap %d bytes: %v", n, err)
 			}
-			if overhead, ok := map[byte]int{seal.FormatAES: seal.OverheadAES, seal.FormatHMAC: seal.OverheadHMAC}[b[0]]; !ok || len(b) != n+overhead {
+			if overhead, ok := map[byte]int{
+				seal.FormatAES: seal.OverheadAES, seal.FormatHMAC: seal.OverheadHMAC,
+			}[b[0]]; !ok || len(b) != n+overhead {
 				t.Fatalf("wrap %d bytes: %d bytes of format %d", n, len(b), b[0])
 			}
 			got, err := s.Unwrap(t.Context(), "a", b, aad)
@@ -333,7 +337,9 @@ func survive(t *testing.T, d Device) {
 
 func badHandles(t *testing.T, d Device) {
 	s := open(t, d)
-	for _, h := range []seal.Handle{"", "A", "a/b", "a b", "ä", "a\x00", "..", seal.Handle(bytes.Repeat([]byte{'a'}, 65))} {
+	for _, h := range []seal.Handle{
+		"", "A", "a/b", "a b", "ä", "a\x00", "..", seal.Handle(bytes.Repeat([]byte{'a'}, 65)),
+	} {
 		want(t, fmt.Sprintf("create %q", h), s.CreateKey(t.Context(), h), seal.ErrHandle)
 		want(t, fmt.Sprintf("destroy %q", h), s.DestroyKey(t.Context(), h), seal.ErrHandle)
 		_, err := s.Wrap(t.Context(), h, nil, nil)

@@ -21,7 +21,8 @@ var (
 	label   = flag.String("label", "", "label of the token")
 	pinFile = flag.String("pin-file", "", "file with the token's PIN")
 	device  = flag.String("tpm", "", "TPM to test instead of a PKCS#11 token")
-	dir     = flag.String("dir", ".", "directory that remembers a refused PIN, and keys in a TPM, from one run to the next")
+	dir     = flag.String("dir", ".",
+		"directory that remembers a refused PIN, and keys in a TPM, from one run to the next")
 )
 
 // token is a real token, which may hold the keys of other applications.
@@ -45,11 +46,15 @@ func chosenToken(t *testing.T) token {
 	if *module == "" {
 		t.Skip("needs a PKCS#11 module or a TPM: run make e2e SUITE=token")
 	}
-	scratch, err := pkcs11.NewScratch(pkcs11.Config{Module: *module, TokenLabel: *label, PINFile: *pinFile, RefusalFile: filepath.Join(*dir, "pin-refused")})
+	scratch, err := pkcs11.NewScratch(pkcs11.Config{
+		Module: *module, TokenLabel: *label, PINFile: *pinFile, RefusalFile: filepath.Join(*dir, "pin-refused"),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	return token{"`" + filepath.Base(*module) + "`", func() (seal.Seal, error) { return scratch.Open() }, scratch.Clear, scratch.Describe}
+	return token{"`" + filepath.Base(*module) + "`", func() (seal.Seal, error) {
+		return scratch.Open()
+	}, scratch.Clear, scratch.Describe}
 }
 
 // device removes the keys when the test t ends.
@@ -81,7 +86,8 @@ func TestToken(t *testing.T) {
 		if ctx.Err() != nil {
 			t.Fatal("interrupted")
 		}
-		fmt.Printf("| %s | %s %s | %s | %s | %s |\n", tok.module, d.Product, d.Version, result, signs, time.Now().Format(time.DateOnly))
+		fmt.Printf("| %s | %s %s | %s | %s | %s |\n", tok.module, d.Product, d.Version, result, signs,
+			time.Now().Format(time.DateOnly))
 	}
 
 	if err := tok.clear(); err != nil { // what a killed run has left in a TPM

@@ -26,7 +26,8 @@ var (
 	// ErrNotInstalled means that SoftHSM2 is not installed.
 	ErrNotInstalled = errors.New("SoftHSM2 is not installed (Debian: apt-get install softhsm2)")
 	// ErrBusy means that this process already uses SoftHSM2 with another configuration.
-	ErrBusy = errors.New("this process already uses SoftHSM2 with another configuration; provision tokens before opening seals")
+	ErrBusy = errors.New(
+		"this process already uses SoftHSM2 with another configuration; provision tokens before opening seals")
 	// ErrPIN means that a PIN is too short or too long for SoftHSM2.
 	ErrPIN = errors.New("a PIN has 4 to 255 characters")
 	// ErrLabel means that a token's label is not valid.
@@ -147,7 +148,8 @@ func provision(dir, label string, given *string) (_ Token, err error) {
 			}
 		}
 		if !old.pinSet {
-			return Token{}, errors.New("the token has no PIN, because an earlier run was interrupted; delete the directory and run this again")
+			return Token{}, errors.New(
+				"the token has no PIN, because an earlier run was interrupted; delete the directory and run this again")
 		}
 		t.Serial = old.serial
 		return t, nil

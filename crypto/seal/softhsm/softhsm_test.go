@@ -33,7 +33,8 @@ func TestProvision(t *testing.T) {
 	if os.Getenv(softhsm.ConfEnv) != "before" {
 		t.Errorf("%s is %q now", softhsm.ConfEnv, os.Getenv(softhsm.ConfEnv))
 	}
-	if a.Serial == "" || a.Serial == b.Serial || a.Label != "node-1" || a.Conf != b.Conf || a.Env() != "SOFTHSM2_CONF="+a.Conf {
+	if a.Serial == "" || a.Serial == b.Serial || a.Label != "node-1" || a.Conf != b.Conf ||
+		a.Env() != "SOFTHSM2_CONF="+a.Conf {
 		t.Errorf("%+v\n%+v", a, b)
 	}
 	pins := map[string]bool{}

@@ -34,7 +34,8 @@ import (
 const fileFormat = 1
 
 // ErrFile means that a file is not a key file, or that a newer release wrote it.
-var ErrFile = errors.New("not a key file in a known format: restore the file from a backup, or use the release that wrote it")
+var ErrFile = errors.New(
+	"not a key file in a known format: restore the file from a backup, or use the release that wrote it")
 
 type file struct {
 	Format   int                    `json:"format"`

@@ -73,8 +73,10 @@ func TestOpenRefuses(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, content := range map[string]string{
-		"empty": "", "cut short": string(good[:len(good)/2]), "no JSON": "keys", "newer": strings.Replace(string(good), `"format":1`, `"format":2`, 1),
-		"no identity": `{"format":1,"keys":{}}`, "short key": strings.Replace(string(good), `"keys":{"a":"`, `"keys":{"b":"AAAA","a":"`, 1),
+		"empty": "", "cut short": string(good[:len(good)/2]), "no JSON": "keys", "newer": strings.Replace(string(good),
+			`"format":1`, `"format":2`, 1),
+		"no identity": `{"format":1,"keys":{}}`, "short key": strings.Replace(string(good), `"keys":{"a":"`,
+			`"keys":{"b":"AAAA","a":"`, 1),
 		"bad handle": strings.Replace(string(good), `"a":`, `"../a":`, 1),
 		"RSA":        `{"format":1,"identity":"MAA=","keys":{}}`,
 	} {

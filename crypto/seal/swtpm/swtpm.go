@@ -74,7 +74,8 @@ func Start(dir string) (*TPM, error) {
 // error if swtpm can't be started, or does not accept connections.
 func (t *TPM) PowerOn() error {
 	// The paths are relative, because swtpm's options can't hold a comma.
-	cmd := exec.Command("swtpm", "socket", "--tpm2", "--tpmstate", "dir=.,mode=0600", "--flags", "not-need-init,startup-clear",
+	cmd := exec.Command("swtpm", "socket", "--tpm2", "--tpmstate", "dir=.,mode=0600", "--flags",
+		"not-need-init,startup-clear",
 		"--server", "type=unixio,mode=0600,path="+filepath.Join(t.temp, "socket"))
 	var output bytes.Buffer
 	cmd.Dir, cmd.Stderr = t.dir, &output

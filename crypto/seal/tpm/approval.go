@@ -49,7 +49,8 @@ func ParseBootState(text string) (BootState, error) {
 		number, digits, _ := strings.Cut(part, "=")
 		pcr, badNumber := strconv.ParseUint(number, 10, 8)
 		value, badValue := hex.DecodeString(digits)
-		if _, twice := state[uint(pcr)]; badNumber != nil || badValue != nil || pcr > MaxPCR || len(value) != 32 || twice {
+		if _, twice := state[uint(pcr)]; badNumber != nil || badValue != nil || pcr > MaxPCR || len(value) != 32 ||
+			twice {
 			return nil, fmt.Errorf("%q: a boot state names each PCR (0 to %d) once, with 64 hex digits; `hizod tpm boot-state` prints one", part, MaxPCR)
 		}
 		state[uint(pcr)] = [32]byte(value)
@@ -58,7 +59,9 @@ func ParseBootState(text string) (BootState, error) {
 }
 
 func selectPCRs(pcrs ...uint) tpm2.TPMLPCRSelection {
-	return tpm2.TPMLPCRSelection{PCRSelections: []tpm2.TPMSPCRSelection{{Hash: tpm2.TPMAlgSHA256, PCRSelect: tpm2.PCClientCompatible.PCRs(pcrs...)}}}
+	return tpm2.TPMLPCRSelection{PCRSelections: []tpm2.TPMSPCRSelection{
+		{Hash: tpm2.TPMAlgSHA256, PCRSelect: tpm2.PCClientCompatible.PCRs(pcrs...)},
+	}}
 }
 
 // policy returns the command that succeeds only in this state (TPM 2.0 Library, part 3, 23.7).
@@ -124,7 +127,8 @@ func (b *Boot) findApproval(state BootState, digest []byte) ([]byte, error) {
 			continue
 		}
 		sig, err := hex.DecodeString(digits)
-		if err == nil && len(sig) == 64 && ecdsa.Verify(b.Approver, digest, new(big.Int).SetBytes(sig[:32]), new(big.Int).SetBytes(sig[32:])) {
+		if err == nil && len(sig) == 64 && ecdsa.Verify(b.Approver, digest, new(big.Int).SetBytes(sig[:32]),
+			new(big.Int).SetBytes(sig[32:])) {
 			return sig, nil
 		}
 		wrong = true

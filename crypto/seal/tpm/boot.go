@@ -60,7 +60,9 @@ func (c *conn) bind(parent storage) (*bound, error) {
 	if err != nil {
 		return nil, err
 	}
-	policy, err := policyDigest(tpm2.PolicyAuthorize{KeySign: *name, PolicyRef: tpm2.TPM2BDigest{Buffer: []byte(policyRef)}})
+	policy, err := policyDigest(tpm2.PolicyAuthorize{
+		KeySign: *name, PolicyRef: tpm2.TPM2BDigest{Buffer: []byte(policyRef)},
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -85,7 +87,8 @@ func (c *conn) readPassword() (password []byte, err error) {
 			return password, err
 		}
 	}
-	return nil, fmt.Errorf("the PCRs keep changing; start the node again when the machine has finished booting (%w)", err)
+	return nil, fmt.Errorf("the PCRs keep changing; start the node again when the machine has finished booting (%w)",
+		err)
 }
 
 func (c *conn) unseal() ([]byte, error) {
@@ -121,7 +124,9 @@ func (c *conn) unseal() ([]byte, error) {
 	if _, err := authorize.Execute(c); err != nil {
 		return nil, err
 	}
-	r, err := tpm2.Unseal{ItemHandle: tpm2.AuthHandle{Handle: sealed.Handle, Name: sealed.named().Name, Auth: policy}}.Execute(c)
+	r, err := tpm2.Unseal{
+		ItemHandle: tpm2.AuthHandle{Handle: sealed.Handle, Name: sealed.named().Name, Auth: policy},
+	}.Execute(c)
 	if err != nil {
 		return nil, err
 	}
@@ -154,15 +159,18 @@ func (c *conn) verifyApproval(state BootState) (*tpm2.PolicyAuthorize, error) {
 	defer c.flush(key.ObjectHandle)
 	r, err := tpm2.VerifySignature{
 		KeyHandle: key.ObjectHandle, Digest: tpm2.TPM2BDigest{Buffer: digest},
-		Signature: tpm2.TPMTSignature{SigAlg: tpm2.TPMAlgECDSA, Signature: tpm2.NewTPMUSignature(tpm2.TPMAlgECDSA, &tpm2.TPMSSignatureECC{
-			Hash: tpm2.TPMAlgSHA256, SignatureR: tpm2.TPM2BECCParameter{Buffer: signature[:32]}, SignatureS: tpm2.TPM2BECCParameter{Buffer: signature[32:]},
-		})},
+		Signature: tpm2.TPMTSignature{SigAlg: tpm2.TPMAlgECDSA,
+			Signature: tpm2.NewTPMUSignature(tpm2.TPMAlgECDSA, &tpm2.TPMSSignatureECC{
+				Hash: tpm2.TPMAlgSHA256, SignatureR: tpm2.TPM2BECCParameter{Buffer: signature[:32]},
+				SignatureS: tpm2.TPM2BECCParameter{Buffer: signature[32:]},
+			})},
 	}.Execute(c)
 	if err != nil {
 		return nil, err
 	}
 	return &tpm2.PolicyAuthorize{
-		ApprovedPolicy: tpm2.TPM2BDigest{Buffer: policy}, PolicyRef: tpm2.TPM2BDigest{Buffer: []byte(policyRef)}, KeySign: *name, CheckTicket: r.Validation,
+		ApprovedPolicy: tpm2.TPM2BDigest{Buffer: policy}, PolicyRef: tpm2.TPM2BDigest{Buffer: []byte(policyRef)},
+		KeySign: *name, CheckTicket: r.Validation,
 	}, nil
 }
 
@@ -186,7 +194,8 @@ func (c *conn) bootState() (BootState, error) {
 		}
 		values := r.PCRValues.Digests
 		if len(values) != 1 || len(values[0].Buffer) != 32 {
-			return nil, fmt.Errorf("the TPM has no SHA-256 value for PCR %d; switch the SHA-256 bank on in the firmware", pcr)
+			return nil, fmt.Errorf(
+				"the TPM has no SHA-256 value for PCR %d; switch the SHA-256 bank on in the firmware", pcr)
 		}
 		state[pcr] = [32]byte(values[0].Buffer)
 	}

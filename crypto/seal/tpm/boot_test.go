@@ -46,7 +46,8 @@ func TestPCRsChanged(t *testing.T) {
 	key, before := bindTo(t, &cfg)
 	s := open(t, cfg)
 	intact := remember(t, s)
-	if file, err := os.ReadFile(cfg.File); err != nil || bytes.Contains(file, base64.StdEncoding.AppendEncode(nil, s.password)) {
+	if file, err := os.ReadFile(cfg.File); err != nil ||
+		bytes.Contains(file, base64.StdEncoding.AppendEncode(nil, s.password)) {
 		t.Fatalf("the state file has the password (%v)", err)
 	}
 	execute(t, cfg, tpm2.PCRExtend{
@@ -60,14 +61,17 @@ func TestPCRsChanged(t *testing.T) {
 	otherApprover := newApprover(t)
 	now := approveNow(t, cfg, otherApprover)
 	err := tryOpen(cfg)
-	if _, ok := errors.AsType[*BootError](err); !ok || !strings.Contains(err.Error(), "hizod tpm approve --key KEY "+now.String()) {
+	if _, ok := errors.AsType[*BootError](err); !ok ||
+		!strings.Contains(err.Error(), "hizod tpm approve --key KEY "+now.String()) {
 		t.Fatalf("got %v, want the command that approves", err)
 	}
 	says(t, tryOpen(Config{Device: cfg.Device, File: cfg.File}), ErrBinding, "undo that change")
 
 	// The TPM itself refuses: another approver, although the state file names it, and a program
 	// that claims the old values.
-	theirs := Config{Device: cfg.Device, File: cfg.File + ".edited", Boot: &Boot{&otherApprover.PublicKey, cfg.Boot.PCRs, cfg.Boot.Approvals}}
+	theirs := Config{Device: cfg.Device, File: cfg.File + ".edited", Boot: &Boot{
+		&otherApprover.PublicKey, cfg.Boot.PCRs, cfg.Boot.Approvals,
+	}}
 	file, err := readState(cfg.File)
 	must(t, err)
 	_, name, err := theirs.Boot.approver()
@@ -107,7 +111,9 @@ func TestPCRsKeepChanging(t *testing.T) {
 
 func TestMalformedBootStates(t *testing.T) {
 	value := "=" + strings.Repeat("ab", 32)
-	for _, text := range []string{"", "7", "7=ab", "24" + value, "-1" + value, "7" + value + ",", "7" + value + ",7" + value} {
+	for _, text := range []string{
+		"", "7", "7=ab", "24" + value, "-1" + value, "7" + value + ",", "7" + value + ",7" + value,
+	} {
 		if state, err := ParseBootState(text); err == nil {
 			t.Errorf("%q is read as %s", text, state)
 		}
@@ -136,14 +142,17 @@ func TestNoSecretOnTheBus(t *testing.T) {
 	recordKey, err := s.mac(t.Context(), "kept")([]byte("message"))
 	must(t, err)
 	index := object{s.state.Index, execute(t, cfg, tpm2.NVReadPublic{NVIndex: s.state.Index}).NVName.Buffer}
-	tableKey := execute(t, cfg, tpm2.NVRead{AuthHandle: (&conn{Seal: s}).authorize(index), NVIndex: index.named(), Size: tableKeySize}).Data.Buffer
+	tableKey := execute(t, cfg, tpm2.NVRead{
+		AuthHandle: (&conn{Seal: s}).authorize(index), NVIndex: index.named(), Size: tableKeySize,
+	}).Data.Buffer
 	mu.Lock()
 	defer mu.Unlock()
 	if !bytes.Contains(heard, s.state.Identity.Name) {
 		t.Error("the tap did not hear what is public")
 	}
 	for name, secret := range map[string][]byte{
-		"password": s.password, "owner's password": []byte(ownersPassword), "salt": s.salts["kept"], "record key": recordKey, "table key": tableKey,
+		"password": s.password, "owner's password": []byte(ownersPassword), "salt": s.salts["kept"],
+		"record key": recordKey, "table key": tableKey,
 	} {
 		if bytes.Contains(heard, secret) {
 			t.Errorf("the %s crossed the bus in the clear", name)

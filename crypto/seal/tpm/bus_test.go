@@ -60,7 +60,9 @@ func tapped(t *testing.T, cfg Config) (Config, func(tap)) {
 	current.Store(tap(plain))
 	go func(cfg Config) {
 		for c, err := l.Accept(); err == nil; c, err = l.Accept() {
-			relay(c, cfg, func(command []byte, send func() []byte) []byte { return current.Load().(tap)(command, send) })
+			relay(c, cfg, func(command []byte, send func() []byte) []byte {
+				return current.Load().(tap)(command, send)
+			})
 			c.Close()
 		}
 	}(cfg)
@@ -104,7 +106,9 @@ func execute[R any](t *testing.T, cfg Config, command tpm2.Command[R, *R]) (r *R
 func holds(t *testing.T, cfg Config, n int) {
 	t.Helper()
 	var all []tpm2.TPMHandle
-	for _, kind := range []tpm2.TPMHT{tpm2.TPMHTPersistent, tpm2.TPMHTNVIndex, tpm2.TPMHTTransient, tpm2.TPMHTHMACSession} {
+	for _, kind := range []tpm2.TPMHT{
+		tpm2.TPMHTPersistent, tpm2.TPMHTNVIndex, tpm2.TPMHTTransient, tpm2.TPMHTHMACSession,
+	} {
 		outside(t, cfg, func(c *conn) error {
 			handles, err := c.handles(kind)
 			all = append(all, handles...)

@@ -115,7 +115,9 @@ func (c *conn) sweep() {
 
 // handles lists up to 64 handles of one kind.
 func (c *conn) handles(kind tpm2.TPMHT) ([]tpm2.TPMHandle, error) {
-	r, err := tpm2.GetCapability{Capability: tpm2.TPMCapHandles, Property: uint32(kind) << 24, PropertyCount: 64}.Execute(c)
+	r, err := tpm2.GetCapability{
+		Capability: tpm2.TPMCapHandles, Property: uint32(kind) << 24, PropertyCount: 64,
+	}.Execute(c)
 	if err != nil {
 		return nil, err
 	}
@@ -159,7 +161,9 @@ func (c *conn) identityKey() (*ecdsa.PublicKey, error) {
 }
 
 func (c *conn) describe() (seal.Description, error) {
-	r, err := tpm2.GetCapability{Capability: tpm2.TPMCapTPMProperties, Property: uint32(tpm2.TPMPTManufacturer), PropertyCount: 7}.Execute(c)
+	r, err := tpm2.GetCapability{
+		Capability: tpm2.TPMCapTPMProperties, Property: uint32(tpm2.TPMPTManufacturer), PropertyCount: 7,
+	}.Execute(c)
 	if err != nil {
 		return seal.Description{}, err
 	}

@@ -142,7 +142,8 @@ func TestAnotherNodesTPM(t *testing.T) {
 	// Even at the same handles, the other node's keys are neither used nor removed.
 	file, err := readState(cfg.File)
 	must(t, err)
-	file.Identity.Handle, file.Wrapping.Handle, file.Index = other.state.Identity.Handle, other.state.Wrapping.Handle, other.state.Index
+	file.Identity.Handle, file.Wrapping.Handle, file.Index = other.state.Identity.Handle, other.state.Wrapping.Handle,
+		other.state.Index
 	moved := Config{Device: theirs.Device, File: cfg.File + ".moved"}
 	must(t, file.write(moved.File))
 	says(t, tryOpen(moved), ErrOtherTPM, "start the node on its own TPM")
@@ -196,7 +197,9 @@ func TestCrashAtEachStepOfSetUp(t *testing.T) {
 			must(t, Remove(direct))
 		}
 		holds(t, direct, 0)
-		execute(t, direct, tpm2.Clear{AuthHandle: tpm2.AuthHandle{Handle: tpm2.TPMRHLockout, Auth: tpm2.PasswordAuth(nil)}})
+		execute(t, direct, tpm2.Clear{
+			AuthHandle: tpm2.AuthHandle{Handle: tpm2.TPMRHLockout, Auth: tpm2.PasswordAuth(nil)},
+		})
 	}
 }
 

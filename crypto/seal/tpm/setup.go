@@ -23,17 +23,19 @@ const (
 )
 
 func keyTemplate(kind tpm2.TPMAlgID, parameters tpm2.TPMUPublicParms) tpm2.TPMTPublic {
-	return tpm2.TPMTPublic{Type: kind, NameAlg: tpm2.TPMAlgSHA256, Parameters: parameters, ObjectAttributes: tpm2.TPMAObject{
-		FixedTPM: true, FixedParent: true, SensitiveDataOrigin: true, UserWithAuth: true, SignEncrypt: true,
-		NoDA: true, // otherwise each power loss counts as a wrong password, and a few of them lock the node out
-	}}
+	return tpm2.TPMTPublic{Type: kind, NameAlg: tpm2.TPMAlgSHA256, Parameters: parameters,
+		ObjectAttributes: tpm2.TPMAObject{
+			FixedTPM: true, FixedParent: true, SensitiveDataOrigin: true, UserWithAuth: true, SignEncrypt: true,
+			NoDA: true, // otherwise each power loss counts as a wrong password, and a few of them lock the node out
+		}}
 }
 
 func identityTemplate() tpm2.TPMTPublic {
 	return keyTemplate(tpm2.TPMAlgECC, tpm2.NewTPMUPublicParms(tpm2.TPMAlgECC, &tpm2.TPMSECCParms{
 		CurveID: tpm2.TPMECCNistP256,
 		Scheme: tpm2.TPMTECCScheme{
-			Scheme: tpm2.TPMAlgECDSA, Details: tpm2.NewTPMUAsymScheme(tpm2.TPMAlgECDSA, &tpm2.TPMSSigSchemeECDSA{HashAlg: tpm2.TPMAlgSHA256}),
+			Scheme: tpm2.TPMAlgECDSA, Details: tpm2.NewTPMUAsymScheme(tpm2.TPMAlgECDSA,
+				&tpm2.TPMSSigSchemeECDSA{HashAlg: tpm2.TPMAlgSHA256}),
 		},
 	}))
 }
@@ -41,7 +43,8 @@ func identityTemplate() tpm2.TPMTPublic {
 func wrappingTemplate() tpm2.TPMTPublic {
 	return keyTemplate(tpm2.TPMAlgKeyedHash, tpm2.NewTPMUPublicParms(tpm2.TPMAlgKeyedHash, &tpm2.TPMSKeyedHashParms{
 		Scheme: tpm2.TPMTKeyedHashScheme{
-			Scheme: tpm2.TPMAlgHMAC, Details: tpm2.NewTPMUSchemeKeyedHash(tpm2.TPMAlgHMAC, &tpm2.TPMSSchemeHMAC{HashAlg: tpm2.TPMAlgSHA256}),
+			Scheme: tpm2.TPMAlgHMAC, Details: tpm2.NewTPMUSchemeKeyedHash(tpm2.TPMAlgHMAC,
+				&tpm2.TPMSSchemeHMAC{HashAlg: tpm2.TPMAlgSHA256}),
 		},
 	}))
 }
@@ -119,7 +122,8 @@ func (c *conn) provision() error {
 	_, err = tpm2.NVDefineSpace{
 		AuthHandle: owner(password, parent.salt, encryptIn), Auth: tpm2.TPM2BAuth{Buffer: c.password},
 		PublicInfo: tpm2.New2B(tpm2.TPMSNVPublic{
-			NVIndex: c.state.Index, NameAlg: tpm2.TPMAlgSHA256, DataSize: tableKeySize, AuthPolicy: tpm2.TPM2BDigest{Buffer: c.state.indexMarker()},
+			NVIndex: c.state.Index, NameAlg: tpm2.TPMAlgSHA256, DataSize: tableKeySize,
+			AuthPolicy: tpm2.TPM2BDigest{Buffer: c.state.indexMarker()},
 			Attributes: tpm2.TPMANV{AuthRead: true, AuthWrite: true, NoDA: true, NT: tpm2.TPMNTOrdinary},
 		}),
 	}.Execute(c)
@@ -235,7 +239,8 @@ func (c *conn) create(parent storage, template tpm2.TPMTPublic, password, data [
 	r, err := tpm2.Create{
 		ParentHandle: parent.use(parent.salt, encryptBoth), InPublic: tpm2.New2B(template),
 		InSensitive: tpm2.TPM2BSensitiveCreate{Sensitive: &tpm2.TPMSSensitiveCreate{
-			UserAuth: tpm2.TPM2BAuth{Buffer: password}, Data: tpm2.NewTPMUSensitiveCreate(&tpm2.TPM2BSensitiveData{Buffer: data}),
+			UserAuth: tpm2.TPM2BAuth{Buffer: password},
+			Data:     tpm2.NewTPMUSensitiveCreate(&tpm2.TPM2BSensitiveData{Buffer: data}),
 		}},
 	}.Execute(c)
 	if isAny(err, tpm2.TPMRCBadAuth, tpm2.TPMRCAuthFail, tpm2.TPMRCAuthUnavailable) {
@@ -257,7 +262,8 @@ func (c *conn) create(parent storage, template tpm2.TPMTPublic, password, data [
 // loadBlob loads an object. The caller flushes it.
 func (c *conn) loadBlob(parent storage, b blob) (object, error) {
 	r, err := tpm2.Load{
-		ParentHandle: parent.use(), InPublic: tpm2.BytesAs2B[tpm2.TPMTPublic](b.Public), InPrivate: tpm2.TPM2BPrivate{Buffer: b.Private},
+		ParentHandle: parent.use(), InPublic: tpm2.BytesAs2B[tpm2.TPMTPublic](b.Public),
+		InPrivate: tpm2.TPM2BPrivate{Buffer: b.Private},
 	}.Execute(c)
 	if err != nil {
 		return object{}, fmt.Errorf("load a key: %w", err)

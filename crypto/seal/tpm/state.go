@@ -82,7 +82,8 @@ func (c *conn) findIndex() (object, error) {
 	} else if err != nil {
 		return object{}, err
 	}
-	if public, err := r.NVPublic.Contents(); err != nil || !bytes.Equal(public.AuthPolicy.Buffer, c.state.indexMarker()) {
+	if public, err := r.NVPublic.Contents(); err != nil ||
+		!bytes.Equal(public.AuthPolicy.Buffer, c.state.indexMarker()) {
 		return object{}, ErrOtherTPM
 	}
 	return object{c.state.Index, r.NVName.Buffer}, nil
@@ -104,7 +105,9 @@ func (c *conn) load() error {
 			return err
 		}
 	}
-	r, err := tpm2.NVRead{AuthHandle: c.authorize(index, encryptOut), NVIndex: index.named(), Size: tableKeySize}.Execute(c)
+	r, err := tpm2.NVRead{
+		AuthHandle: c.authorize(index, encryptOut), NVIndex: index.named(), Size: tableKeySize,
+	}.Execute(c)
 	if isAny(err, tpm2.TPMRCBadAuth) {
 		return ErrFile
 	} else if err != nil {
@@ -159,7 +162,9 @@ func (c *conn) writeTable(salts map[seal.Handle][]byte) error {
 	if err := next.write(c.nextFile()); err != nil {
 		return err
 	}
-	_, err = tpm2.NVWrite{AuthHandle: c.authorize(index, encryptIn), NVIndex: index.named(), Data: tpm2.TPM2BMaxNVBuffer{Buffer: key}}.Execute(c)
+	_, err = tpm2.NVWrite{
+		AuthHandle: c.authorize(index, encryptIn), NVIndex: index.named(), Data: tpm2.TPM2BMaxNVBuffer{Buffer: key},
+	}.Execute(c)
 	if err != nil {
 		return fmt.Errorf("write the NV index: %w", err)
 	}

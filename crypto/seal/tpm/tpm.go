@@ -166,10 +166,14 @@ func lock(cfg Config) (*Seal, error) {
 		return nil, err
 	}
 	var info syscall.Stat_t // a link count of 0 means that Remove has deleted the file meanwhile
-	if syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) != nil || syscall.Fstat(int(f.Fd()), &info) != nil || info.Nlink == 0 {
+	if syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) != nil || syscall.Fstat(int(f.Fd()), &info) != nil ||
+		info.Nlink == 0 {
 		return nil, errors.Join(fmt.Errorf("%s: %w; stop the node first", cfg.File, seal.ErrInUse), f.Close())
 	}
-	return &Seal{cfg: cfg.withDefaults(), lock: f, turn: make(semaphore, 1), signing: make(semaphore, 1), wrapping: make(semaphore, 1), proving: make(semaphore, 1)}, nil
+	return &Seal{
+		cfg: cfg.withDefaults(), lock: f, turn: make(semaphore, 1), signing: make(semaphore, 1),
+		wrapping: make(semaphore, 1), proving: make(semaphore, 1),
+	}, nil
 }
 
 // Close implements seal.Seal. It waits for the TPM's current operation. It returns the error of
@@ -219,7 +223,8 @@ func (s *Seal) Unwrap(ctx context.Context, h seal.Handle, ciphertext, aad []byte
 	} else if !slices.Contains(keys, h) {
 		return nil, fmt.Errorf("%s: %w", h, seal.ErrNoKey)
 	}
-	return nil, fmt.Errorf("%w; if it comes from another node's TPM, put this node's own data back, or %s", err, rejoinAdvice)
+	return nil, fmt.Errorf("%w; if it comes from another node's TPM, put this node's own data back, or %s",
+		err, rejoinAdvice)
 }
 
 // mac is TPM2_HMAC(wrapping key, salt of the handle || message).
@@ -237,7 +242,8 @@ func (s *Seal) mac(ctx context.Context, h seal.Handle) seal.MAC {
 
 func (c *conn) hmac(message []byte) ([]byte, error) {
 	r, err := tpm2.Hmac{
-		Handle: c.authorize(c.state.Wrapping, encryptBoth), Buffer: tpm2.TPM2BMaxBuffer{Buffer: message}, HashAlg: tpm2.TPMAlgSHA256,
+		Handle: c.authorize(c.state.Wrapping, encryptBoth), Buffer: tpm2.TPM2BMaxBuffer{Buffer: message},
+		HashAlg: tpm2.TPMAlgSHA256,
 	}.Execute(c)
 	if err != nil {
 		return nil, asUnsupported("TPM2_HMAC", err)
@@ -286,7 +292,9 @@ func (s *Seal) change(ctx context.Context, h seal.Handle, edit func(map[seal.Han
 
 // Keys implements seal.Seal. It returns the errors listed at Seal.
 func (s *Seal) Keys(ctx context.Context) ([]seal.Handle, error) {
-	return call(ctx, s, s.wrapping, func(c *conn) ([]seal.Handle, error) { return slices.Sorted(maps.Keys(c.salts)), nil })
+	return call(ctx, s, s.wrapping, func(c *conn) ([]seal.Handle, error) {
+		return slices.Sorted(maps.Keys(c.salts)), nil
+	})
 }
 
 // Healthy implements seal.Seal. It waits behind at most one signature, one wrap and one attestation
@@ -321,6 +329,8 @@ func (s signer) Sign(_ io.Reader, digest []byte, opts crypto.SignerOpts) ([]byte
 		if err != nil {
 			return nil, err
 		}
-		return asn1.Marshal(struct{ R, S *big.Int }{new(big.Int).SetBytes(sig.SignatureR.Buffer), new(big.Int).SetBytes(sig.SignatureS.Buffer)})
+		return asn1.Marshal(struct{ R, S *big.Int }{
+			new(big.Int).SetBytes(sig.SignatureR.Buffer), new(big.Int).SetBytes(sig.SignatureS.Buffer),
+		})
 	})
 }

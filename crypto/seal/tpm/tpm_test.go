@@ -71,7 +71,9 @@ func TestScratchBesideANode(t *testing.T) {
 const ownersPassword = "the owner's password"
 
 func setOwnerPassword(t *testing.T, cfg *Config) {
-	execute(t, *cfg, tpm2.HierarchyChangeAuth{AuthHandle: tpm2.TPMRHOwner, NewAuth: tpm2.TPM2BAuth{Buffer: []byte(ownersPassword)}})
+	execute(t, *cfg, tpm2.HierarchyChangeAuth{
+		AuthHandle: tpm2.TPMRHOwner, NewAuth: tpm2.TPM2BAuth{Buffer: []byte(ownersPassword)},
+	})
 	cfg.OwnerPasswordFile = cfg.File + ".owner"
 	must(t, os.WriteFile(cfg.OwnerPasswordFile, []byte(ownersPassword+"\n"), 0o600))
 }
@@ -105,7 +107,9 @@ func TestFormatV1(t *testing.T) {
 	must(t, err)
 	approver, err := ecdsa.ParseUncompressedPublicKey(elliptic.P256(), point)
 	must(t, err)
-	for name, boot := range map[string]*Boot{"plain": nil, "bound": {approver, []uint{4, 9}, dir + "/bound.json.approvals"}} {
+	for name, boot := range map[string]*Boot{
+		"plain": nil, "bound": {approver, []uint{4, 9}, dir + "/bound.json.approvals"},
+	} {
 		path := filepath.Join(dir, name)
 		must(t, os.Chmod(path+".json", 0o600))
 		s := open(t, Config{Device: chip.Socket, File: path + ".json", Boot: boot})

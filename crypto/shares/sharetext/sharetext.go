@@ -24,7 +24,8 @@ const (
 )
 
 // ErrText means that a text is not a share: it was mistyped or cut short, or it is something else.
-var ErrText = errors.New("not a share: the text does not match its checksum; compare it with the original, character by character")
+var ErrText = errors.New(
+	"not a share: the text does not match its checksum; compare it with the original, character by character")
 
 // Encode returns the bech32m text (BIP 350) of a share, which must have Size bytes. The text has
 // 112 characters and is secret. Its checksum detects up to three mistyped characters, and more with

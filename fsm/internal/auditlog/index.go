@@ -107,7 +107,8 @@ func (q *Query) names() [columnRest][]string {
 
 func matchesName[T string | []byte](names []string, text T) bool {
 	for _, name := range names {
-		if (len(text) == len(name) || len(text) > len(name) && strings.HasSuffix(name, "/")) && string(text[:len(name)]) == name {
+		if (len(text) == len(name) || len(text) > len(name) && strings.HasSuffix(name, "/")) &&
+			string(text[:len(name)]) == name {
 			return true
 		}
 	}
@@ -115,13 +116,14 @@ func matchesName[T string | []byte](names []string, text T) bool {
 }
 
 func (q *Query) matches(r Record) bool {
-	named := matchesName(q.Principals, r.Principal) && matchesName(q.Actions, r.Action) && matchesName(q.Resources, r.Resource)
+	named := matchesName(q.Principals, r.Principal) && matchesName(q.Actions, r.Action) &&
+		matchesName(q.Resources, r.Resource)
 	r.Seq, r.Index, r.Time, r.Principal, r.Action, r.Resource, r.Private = 0, 0, 0, "", "", "", nil // as in a block
 	return named && (q.Where == nil || q.Where(r))
 }
 
-// matchingRows appends the records that match in the public part of a block, oldest first. It decodes only
-// the columns that q asks about.
+// matchingRows appends the records that match in the public part of a block, oldest first. It
+// decodes only the columns that q asks about.
 func (q *Query) matchingRows(rows []int, public []byte) ([]int, error) {
 	if err := format.Check("audit block", public, blockFormat); err != nil {
 		return nil, err
@@ -159,7 +161,9 @@ func (q *Query) matchingRows(rows []int, public []byte) ([]int, error) {
 // publicParts returns a function that reads the public part of a block. Each result is valid until
 // the next call. Reading blocks in descending order is much cheaper this way than with get.
 func (l *Reader) publicParts() (read func(first uint64) ([]byte, error), _ io.Closer, _ error) {
-	it, err := l.db.NewIter(&pebble.IterOptions{LowerBound: db.NumberedKey(prefixBlock, 0), UpperBound: db.NumberedKey(prefixBlock, l.InBlocks)})
+	it, err := l.db.NewIter(&pebble.IterOptions{
+		LowerBound: db.NumberedKey(prefixBlock, 0), UpperBound: db.NumberedKey(prefixBlock, l.InBlocks),
+	})
 	at := func(first uint64) bool {
 		return it.Valid() && binary.BigEndian.Uint64(it.Key()[len(prefixBlock):]) == first
 	}
@@ -176,9 +180,11 @@ func (l *Reader) publicParts() (read func(first uint64) ([]byte, error), _ io.Cl
 	}, it, err
 }
 
-// searchBlock lists the records of a block that match, oldest first. If there are any, it returns the
-// whole block too. known may be nil.
-func (l *Reader) searchBlock(first uint64, read func(uint64) ([]byte, error), q *Query, known *seenRecords, buffer []int) (p *block, rows []int, _ error) {
+// searchBlock lists the records of a block that match, oldest first. If there are any, it returns
+// the whole block too. known may be nil.
+func (l *Reader) searchBlock(
+	first uint64, read func(uint64) ([]byte, error), q *Query, known *seenRecords, buffer []int,
+) (p *block, rows []int, _ error) {
 	public, err := read(first)
 	if err == nil {
 		rows, err = q.matchingRows(buffer, public)
@@ -280,9 +286,9 @@ func (q *Query) filterMatcher() func(first uint64, filter []byte) bool {
 	}
 }
 
-// Find visits the records in [from, to) that match q, newest first, back to Marks.First. It reads only
-// the blocks that the index selects, and the records that are not in a block yet. It returns the
-// first error of visit, of ctx or of Pebble, and format.ErrMalformed for damaged data.
+// Find visits the records in [from, to) that match q, newest first, back to Marks.First. It reads
+// only the blocks that the index selects, and the records that are not in a block yet. It returns
+// the first error of visit, of ctx or of Pebble, and format.ErrMalformed for damaged data.
 func (l *Reader) Find(ctx context.Context, from, to uint64, q Query, visit func(Record) error) error {
 	from = max(from, l.First)
 	err := l.each(prefixLeaf, max(from, l.InBlocks), to, true, func(_ uint64, leaf []byte) error {

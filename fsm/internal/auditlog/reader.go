@@ -97,7 +97,9 @@ func (l *Reader) each(prefix string, from, to uint64, backward bool, visit visit
 	if from >= to {
 		return nil
 	}
-	it, err := l.db.NewIter(&pebble.IterOptions{LowerBound: db.NumberedKey(prefix, from), UpperBound: db.NumberedKey(prefix, to)})
+	it, err := l.db.NewIter(&pebble.IterOptions{
+		LowerBound: db.NumberedKey(prefix, from), UpperBound: db.NumberedKey(prefix, to),
+	})
 	if err != nil {
 		return err
 	}

@@ -2,8 +2,8 @@
 // 6962), and an index for searches.
 //
 // A new record has its own key. Each complete subtree of BlockSize records is then replaced by a
-// block, which stores repeated values once and has a Bloom filter as its index. Pruning deletes whole
-// blocks.
+// block, which stores repeated values once and has a Bloom filter as its index. Pruning deletes
+// whole blocks.
 //
 // The package never commits anything. A Tx adds its changes to the batch of the Raft entry that
 // package fsm is applying. The stored bytes are replicated state, so they must be deterministic.

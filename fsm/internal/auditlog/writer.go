@@ -61,8 +61,9 @@ func (t *Tx) Append(r *Record) error {
 	return t.set(prefixLeaf, r.Seq, leaf)
 }
 
-// WriteHashes must be called once, after the last Append. For the last leaf of each block, it stores
-// the leaf's hash and the root of each subtree that ends with it. It returns the batch's error.
+// WriteHashes must be called once, after the last Append. For the last leaf of each block, it
+// stores the leaf's hash and the root of each subtree that ends with it. It returns the batch's
+// error.
 func (t *Tx) WriteHashes() error {
 	for n, rest := t.w.size, t.hashes; n < t.size; n++ {
 		size := (1 + bits.TrailingZeros64(n+1)) * tlog.HashSize
@@ -93,9 +94,9 @@ func (t *Tx) deleteRange(prefix string, from, to uint64) error {
 	return batchOf(t).DeleteRange(db.NumberedKey(prefix, from), db.NumberedKey(prefix, to), nil)
 }
 
-// BuildBlock replaces the BlockSize leaves that start at first with their block. committed reads the
-// log as of before t, and must contain them all. It returns an error if any is missing or malformed,
-// and the errors of Pebble.
+// BuildBlock replaces the BlockSize leaves that start at first with their block. committed reads
+// the log as of before t, and must contain them all. It returns an error if any is missing or
+// malformed, and the errors of Pebble.
 func BuildBlock(t *Tx, committed *Reader, first uint64) error {
 	k := &t.w.builder
 	leaves := k.recentLeaves(first, t.size)
@@ -130,8 +131,8 @@ func BuildBlock(t *Tx, committed *Reader, first uint64) error {
 		t.set(prefixPrivate, first, k.buffer),
 		t.deleteRange(prefixLeaf, first, first+BlockSize),
 		// This key makes all new tables of leaves overlap, so that Pebble merges them. If each
-		// overlapped only its predecessor, they would pile up as sublevels of level 0, and every read
-		// of the state would have to check each sublevel.
+		// overlapped only its predecessor, they would pile up as sublevels of level 0, and every
+		// read of the state would have to check each sublevel.
 		batchOf(t).Delete(db.NumberedKey(prefixLeaf, 0), nil),
 	)
 }
@@ -143,7 +144,8 @@ func (l *Reader) blockLeaves(first uint64) (leaves [][]byte, err error) {
 		return nil
 	})
 	if err == nil && len(leaves) != BlockSize {
-		err = fmt.Errorf("%d of the audit records %d to %d are missing", BlockSize-len(leaves), first, first+BlockSize-1)
+		err = fmt.Errorf("%d of the audit records %d to %d are missing", BlockSize-len(leaves), first,
+			first+BlockSize-1)
 	}
 	return leaves, err
 }
@@ -152,8 +154,8 @@ func (l *Reader) blockLeaves(first uint64) (leaves [][]byte, err error) {
 var blockPrefixes = []string{prefixIndex, prefixBlock, prefixPrivate}
 
 // DropBlocks deletes the blocks of the records [from, to), which must be multiples of BlockSize. So
-// that proofs remain possible, it retains the leaf hashes of every block that contains a kept record
-// or one of the positions in provable. It returns the errors of committed and of the batch.
+// that proofs remain possible, it retains the leaf hashes of every block that contains a kept
+// record or one of the positions in provable. It returns the errors of committed and of the batch.
 func DropBlocks(t *Tx, committed *Reader, from, to uint64, provable []uint64) error {
 	var needed []uint64
 	for _, seq := range provable {

@@ -84,7 +84,8 @@ func (d *Dir) Current(isEmpty func(*DB) (bool, error)) (string, error) {
 	}
 	name := strings.TrimSuffix(string(data), "\n")
 	if !strings.HasPrefix(name, databasePrefix) || d.FS.PathBase(name) != name {
-		return "", fmt.Errorf("%s in %s is damaged; restore the data directory of this node from its peers", currentFile, d.Path)
+		return "", fmt.Errorf("%s in %s is damaged; restore the data directory of this node from its peers",
+			currentFile, d.Path)
 	}
 	return name, nil
 }

@@ -22,7 +22,8 @@ type UnknownError struct {
 
 // Error names the unknown format.
 func (e *UnknownError) Error() string {
-	return fmt.Sprintf("unknown %s %d: written by another version of Hizo; install that version on this node", e.What, e.Got)
+	return fmt.Sprintf("unknown %s %d: written by another version of Hizo; install that version on this node",
+		e.What, e.Got)
 }
 
 // ErrMalformed means that data is not a valid encoding.

@@ -67,7 +67,8 @@ func person(c *client, path string) {
 
 	for n := 2; ; time.Sleep(20 * time.Millisecond) {
 		put, err := kv.Put(ctx, path, object{"n": strconv.Itoa(n)}, withCAS(n-1))
-		if e, responded := errors.AsType[*refusal](err); err != nil && (!responded || e.StatusCode == 503 || e.StatusCode == 409) {
+		if e, responded := errors.AsType[*refusal](err); err != nil &&
+			(!responded || e.StatusCode == 503 || e.StatusCode == 409) {
 			log.Print("repeating: ", err)
 			continue
 		}

@@ -1,5 +1,6 @@
-// Package issuertest is a test kit for workload identity: an issuer that signs tokens as Kubernetes, GitHub Actions and
-// GitLab do and publishes its keys over TLS, and a SPIFFE trust domain with its Workload API.
+// Package issuertest is a test kit for workload identity: an issuer that signs tokens as
+// Kubernetes, GitHub Actions and GitLab do and publishes its keys over TLS, and a SPIFFE trust
+// domain with its Workload API.
 //
 //	ci := issuertest.New(t)
 //	token := ci.GitHub(audience, map[string]any{"ref": "refs/heads/main"})
@@ -86,7 +87,8 @@ func (i *Issuer) Serve(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprintf(w, `{"issuer": %q, "jwks_uri": %q}`, i.URL, i.URL+"/keys")
 	case "/keys":
 		// A Kubernetes API server has no other media type.
-		if accept := r.Header.Get("Accept"); accept != "" && !strings.Contains(accept, "application/jwk-set+json") && !strings.Contains(accept, "*/*") {
+		if accept := r.Header.Get("Accept"); accept != "" && !strings.Contains(accept, "application/jwk-set+json") &&
+			!strings.Contains(accept, "*/*") {
 			w.WriteHeader(http.StatusNotAcceptable)
 			return
 		}

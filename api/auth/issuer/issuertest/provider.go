@@ -64,7 +64,8 @@ func (p *Provider) ReplyToken(changes map[string]any) {
 
 // ReplyDeviceCode sets the response to a device code that lasts some seconds and names no interval.
 func (p *Provider) ReplyDeviceCode(seconds int) {
-	p.Reply(http.StatusOK, fmt.Sprintf(`{"device_code": "the-device-code", "user_code": "BCDF-GHJK", "verification_uri": %q, "expires_in": %d}`, p.URL, seconds))
+	p.Reply(http.StatusOK,
+		fmt.Sprintf(`{"device_code": "the-device-code", "user_code": "BCDF-GHJK", "verification_uri": %q, "expires_in": %d}`, p.URL, seconds))
 }
 
 // Posts returns the POST requests since its last call.

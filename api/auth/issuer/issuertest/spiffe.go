@@ -36,7 +36,8 @@ func NewTrustDomain(t testing.TB, name string) *TrustDomain {
 	d := &TrustDomain{Name: name, Now: time.Now, t: t, next: 1}
 	d.key, d.jwt = p256(t), p256(t)
 	template := &x509.Certificate{
-		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: name}, URIs: []*url.URL{{Scheme: "spiffe", Host: name}},
+		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: name},
+		URIs:      []*url.URL{{Scheme: "spiffe", Host: name}},
 		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(24 * 365 * time.Hour),
 		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
 	}
@@ -94,7 +95,9 @@ func (d *TrustDomain) SVID(path string, ttl time.Duration, change func(*x509.Cer
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(d.next), URIs: []*url.URL{{Scheme: "spiffe", Host: d.Name, Path: path}},
 		NotBefore: now.Add(-time.Minute), NotAfter: now.Add(ttl), KeyUsage: x509.KeyUsageDigitalSignature,
-		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth}, BasicConstraintsValid: true,
+		ExtKeyUsage: []x509.ExtKeyUsage{
+			x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth,
+		}, BasicConstraintsValid: true,
 	}
 	if change != nil {
 		change(template)
@@ -112,5 +115,7 @@ func (d *TrustDomain) JWT(path, audience string, ttl time.Duration) string {
 	if err != nil {
 		d.t.Fatal(err)
 	}
-	return SignWith(d.t, jose.SigningKey{Algorithm: jose.ES256, Key: jose.JSONWebKey{Key: d.jwt, KeyID: "jwt-1"}}, payload)
+	return SignWith(d.t, jose.SigningKey{
+		Algorithm: jose.ES256, Key: jose.JSONWebKey{Key: d.jwt, KeyID: "jwt-1"},
+	}, payload)
 }

@@ -48,7 +48,9 @@ func checkHeader(ctx context.Context) error {
 }
 
 // FetchX509SVID implements the Workload API.
-func (w *workloadAPI) FetchX509SVID(_ *workload.X509SVIDRequest, stream grpc.ServerStreamingServer[workload.X509SVIDResponse]) error {
+func (w *workloadAPI) FetchX509SVID(
+	_ *workload.X509SVIDRequest, stream grpc.ServerStreamingServer[workload.X509SVIDResponse],
+) error {
 	if err := checkHeader(stream.Context()); err != nil {
 		return err
 	}
@@ -67,7 +69,9 @@ func (w *workloadAPI) FetchX509SVID(_ *workload.X509SVIDRequest, stream grpc.Ser
 }
 
 // FetchJWTSVID implements the Workload API.
-func (w *workloadAPI) FetchJWTSVID(ctx context.Context, req *workload.JWTSVIDRequest) (*workload.JWTSVIDResponse, error) {
+func (w *workloadAPI) FetchJWTSVID(
+	ctx context.Context, req *workload.JWTSVIDRequest,
+) (*workload.JWTSVIDResponse, error) {
 	if err := checkHeader(ctx); err != nil {
 		return nil, err
 	}

@@ -52,7 +52,9 @@ func (k *Key) Respond(options string) string {
 	}
 	rpIDHash := sha256.Sum256([]byte(k.RPID))
 	r := passkey.Response{
-		ClientData:        k.must(json.Marshal(map[string]any{"type": kind, "challenge": o.Challenge, "origin": k.Origin, "crossOrigin": k.Framed})),
+		ClientData: k.must(json.Marshal(map[string]any{
+			"type": kind, "challenge": o.Challenge, "origin": k.Origin, "crossOrigin": k.Framed,
+		})),
 		AuthenticatorData: append(rpIDHash[:], k.Flags, 0, 0, 0, 0),
 		PublicKey:         k.must(x509.MarshalPKIXPublicKey(k.Signer.Public())),
 	}

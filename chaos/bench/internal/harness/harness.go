@@ -18,7 +18,8 @@ import (
 func NewFlags(scenario string, cfg *testbed.Config) *flag.FlagSet {
 	flags := flag.NewFlagSet("bench "+scenario, flag.ExitOnError)
 	flags.StringVar(&cfg.Hizod, "hizod", "bin/hizod", "path of hizod")
-	flags.StringVar(&cfg.Dir, "dir", "build/"+scenario, "working directory; the clusters of earlier runs in it are deleted")
+	flags.StringVar(&cfg.Dir, "dir", "build/"+scenario,
+		"working directory; the clusters of earlier runs in it are deleted")
 	return flags
 }
 

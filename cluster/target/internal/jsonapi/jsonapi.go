@@ -57,7 +57,8 @@ func (h Client) Send(ctx context.Context, method, path string, headers map[strin
 			return Response{}, h.Permanent("the request does not encode as JSON")
 		}
 	}
-	request, err := http.NewRequestWithContext(ctx, method, strings.TrimSuffix(h.Base.String(), "/")+path, bytes.NewReader(data))
+	request, err := http.NewRequestWithContext(ctx, method, strings.TrimSuffix(h.Base.String(), "/")+path,
+		bytes.NewReader(data))
 	if err != nil {
 		return Response{}, h.Permanent("the request to %s has no valid URL", h.Base.Host)
 	}
@@ -90,8 +91,10 @@ func (h Client) Send(ctx context.Context, method, path string, headers map[strin
 func (h Client) StatusError(call string, status int) error {
 	switch {
 	case status == http.StatusUnauthorized, status == http.StatusForbidden:
-		return h.Transient(nil, "%s: %s responded with status %d: check the administrator's secret and permissions", call, h.Base.Host, status)
-	case status >= 500, status == http.StatusRequestTimeout, status == http.StatusTooEarly, status == http.StatusTooManyRequests:
+		return h.Transient(nil, "%s: %s responded with status %d: check the administrator's secret and permissions",
+			call, h.Base.Host, status)
+	case status >= 500, status == http.StatusRequestTimeout, status == http.StatusTooEarly,
+		status == http.StatusTooManyRequests:
 		return h.Transient(nil, "%s: %s responded with status %d", call, h.Base.Host, status)
 	case status/100 == 3:
 		return h.Permanent("%s: %s responded with status %d: redirects are not followed", call, h.Base.Host, status)

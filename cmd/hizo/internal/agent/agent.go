@@ -211,13 +211,15 @@ func (a *Agent) closeServers() {
 func (a *Agent) setenv(entries ...string) {
 	for _, entry := range entries {
 		key, _, _ := strings.Cut(entry, "=")
-		others := slices.DeleteFunc(slices.Clone(a.environ), func(e string) bool { return strings.HasPrefix(e, key+"=") })
+		others := slices.DeleteFunc(slices.Clone(a.environ), func(e string) bool {
+			return strings.HasPrefix(e, key+"=")
+		})
 		a.environ = append(others, entry)
 	}
 }
 
-// fetchInitial returns the initial values. They come from the cluster or, while it is unreachable, from
-// the cache. Cached values are valid until the returned time.
+// fetchInitial returns the initial values. They come from the cluster or, while it is unreachable,
+// from the cache. Cached values are valid until the returned time.
 func (a *Agent) fetchInitial(ctx context.Context) (*values.Set, time.Time, error) {
 	for pause := time.Second; ; pause = min(2*pause, time.Minute) {
 		set, err := a.source.Fetch(ctx)
@@ -231,7 +233,8 @@ func (a *Agent) fetchInitial(ctx context.Context) (*values.Set, time.Time, error
 		if a.cache != nil {
 			set, until, cerr := a.cache.load()
 			if cerr == nil {
-				a.log.Warn("the cluster is unreachable: starting with cached values", slog.Any("error", err), slog.Time("until", until))
+				a.log.Warn("the cluster is unreachable: starting with cached values", slog.Any("error", err),
+					slog.Time("until", until))
 				return set, until, nil
 			}
 			a.log.Warn("the cluster is unreachable", slog.Any("error", err), slog.Any("cache", cerr))
@@ -271,7 +274,8 @@ func (a *Agent) update(ctx context.Context, set *values.Set, until time.Time) er
 			a.log.Info("written", slog.String("file", f.Path))
 		}
 		if changed && f.unresolved {
-			a.log.Warn("the file contains an unresolved reference: in a template, pass it to the function secret", slog.String("file", f.Path))
+			a.log.Warn("the file contains an unresolved reference: in a template, pass it to the function secret",
+				slog.String("file", f.Path))
 		}
 		a.recordUse("file "+f.Path, f.inUse.Versions())
 	}
@@ -296,7 +300,9 @@ func (e *fileError) Unwrap() error { return e.err }
 // socketValues returns the values that the socket gives to at least one user.
 func (a *Agent) socketValues(set *values.Set) *values.Set {
 	return set.Only(func(variable string) bool {
-		return slices.ContainsFunc(a.cfg.Socket.Allow, func(allow AllowConfig) bool { return selects(allow.Variables, variable) })
+		return slices.ContainsFunc(a.cfg.Socket.Allow, func(allow AllowConfig) bool {
+			return selects(allow.Variables, variable)
+		})
 	})
 }
 
@@ -350,8 +356,9 @@ func (a *Agent) runCommand(ctx context.Context, first *values.Set) result {
 		Job:        &job{path: path, argv: cfg.Argv, needs: cfg.Variables, environ: a.environ},
 		Supervisor: supervisor, First: first, Updates: a.updates,
 		InUse:    func(versions map[string]uint32) { values.Replace(a.used, versions) },
-		OnChange: cfg.reaction, Splay: cfg.Splay.or(10 * time.Second), Stop: cfg.stop, Grace: cfg.KillAfter.or(30 * time.Second),
-		Note: a.note, Output: os.Stderr,
+		OnChange: cfg.reaction, Splay: cfg.Splay.or(10 * time.Second), Stop: cfg.stop,
+		Grace: cfg.KillAfter.or(30 * time.Second),
+		Note:  a.note, Output: os.Stderr,
 	})
 	return result{status.ExitCode(), err}
 }

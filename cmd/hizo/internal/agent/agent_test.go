@@ -163,7 +163,9 @@ type running struct {
 func run(t *testing.T, cfg *Config, src values.Source) *running {
 	t.Helper()
 	a, err := New(Options{
-		Config: cfg, Source: src, IsUnavailable: func(err error) bool { return errors.Is(err, errAway) }, CA: []byte("ca"),
+		Config: cfg, Source: src, IsUnavailable: func(err error) bool {
+			return errors.Is(err, errAway)
+		}, CA: []byte("ca"),
 		Log: slog.New(slog.NewTextHandler(t.Output(), nil)),
 	})
 	if err != nil {
@@ -194,7 +196,8 @@ func run(t *testing.T, cfg *Config, src values.Source) *running {
 	return r
 }
 
-// overtaken is a source whose values are replaced before the agent has registered. No watch reports that.
+// overtaken is a source whose values are replaced before the agent has registered. No watch reports
+// that.
 type overtaken struct{ *source }
 
 func (s overtaken) Outdated() bool {
@@ -318,7 +321,9 @@ command:
 
 // Who has the oldest version holds it.
 func TestOldestCounts(t *testing.T) {
-	a := &Agent{inUse: map[string]map[string]uint32{"a": {"ml/db": 3}, "b": {"ml/db": 2, "ml/x": 9}, "c": {"ml/db": 4}, "d": {"ml/db": 5}}}
+	a := &Agent{inUse: map[string]map[string]uint32{
+		"a": {"ml/db": 3}, "b": {"ml/db": 2, "ml/x": 9}, "c": {"ml/db": 4}, "d": {"ml/db": 5},
+	}}
 	if got := fmt.Sprint(a.oldestVersions()); got != "map[ml/db:2 ml/x:9]" {
 		t.Errorf("got %s", got)
 	}
@@ -340,7 +345,8 @@ func cacheDirs(t *testing.T) string {
 	return dir
 }
 
-// While the cluster is away an agent starts with what it was allowed to keep, and goes on from there.
+// While the cluster is away an agent starts with what it was allowed to keep, and goes on from
+// there.
 func TestStartsWhileTheClusterIsUnreachable(t *testing.T) {
 	dir := cacheDirs(t)
 	r := run(t, configure(t, dir, cached), newSource(offline(set(4, "hunter2", "a")), nil))
@@ -352,7 +358,8 @@ func TestStartsWhileTheClusterIsUnreachable(t *testing.T) {
 		if err != nil || st.Mode() != 0o600 {
 			t.Errorf("%s: %v, %v", file, st, err)
 		}
-		if b, err := os.ReadFile(filepath.Join(dir, file)); err != nil || strings.Contains(string(b), "hunter2") || strings.Contains(string(b), "ml/db") {
+		if b, err := os.ReadFile(filepath.Join(dir, file)); err != nil || strings.Contains(string(b), "hunter2") ||
+			strings.Contains(string(b), "ml/db") {
 			t.Errorf("%s is readable: %q, %v", file, b, err)
 		}
 	}
@@ -429,13 +436,15 @@ func TestSocket(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "s")
 	otherUser := os.Getuid() + 1
-	cfg := configure(t, dir, fmt.Sprintf("%s\nsocket:\n  path: s\n  allow:\n    - {user: %q, variables: [PW]}\n    - {user: %q, variables: [OTHER]}\n",
-		variables, strconv.Itoa(os.Getuid()), strconv.Itoa(otherUser)))
+	cfg := configure(t, dir,
+		fmt.Sprintf("%s\nsocket:\n  path: s\n  allow:\n    - {user: %q, variables: [PW]}\n    - {user: %q, variables: [OTHER]}\n",
+			variables, strconv.Itoa(os.Getuid()), strconv.Itoa(otherUser)))
 	src := newSource(set(1, "one", "a"), nil)
 	r := run(t, cfg, src)
 	awaitValues(t, path)
 	code, a := ask(t, path, "/v1/values/PW")
-	if code != 200 || a.Value == nil || *a.Value != "one" || a.Encoding != "utf-8" || a.Version != 1 || a.Secret != "ml/db" || a.Generation != 1 {
+	if code != 200 || a.Value == nil || *a.Value != "one" || a.Encoding != "utf-8" || a.Version != 1 ||
+		a.Secret != "ml/db" || a.Generation != 1 {
 		t.Errorf("%d, %+v", code, a)
 	}
 	for _, other := range []string{"OTHER", "MISSING", "hizo:%2F%2Fml%2Fdb%23user"} {
@@ -443,7 +452,8 @@ func TestSocket(t *testing.T) {
 			t.Errorf("%s: %d, %+v", other, code, a)
 		}
 	}
-	if code, a := ask(t, path, "/v1/values"); code != 200 || len(a.Values) != 1 || a.Values[0].Name != "PW" || a.Values[0].Value != nil {
+	if code, a := ask(t, path, "/v1/values"); code != 200 || len(a.Values) != 1 || a.Values[0].Name != "PW" ||
+		a.Values[0].Value != nil {
 		t.Errorf("%d, %+v", code, a)
 	}
 	waited := make(chan valueResponse)
@@ -472,7 +482,8 @@ func TestSocket(t *testing.T) {
 func TestSocketMode(t *testing.T) {
 	dir := t.TempDir()
 	for user, mode := range map[int]os.FileMode{os.Getuid(): 0o600, os.Getuid() + 1: 0o666} {
-		cfg := configure(t, dir, fmt.Sprintf("%s\nsocket: {path: s%d, allow: [{user: %q, variables: [PW]}]}\n", variables, user, strconv.Itoa(user)))
+		cfg := configure(t, dir, fmt.Sprintf("%s\nsocket: {path: s%d, allow: [{user: %q, variables: [PW]}]}\n",
+			variables, user, strconv.Itoa(user)))
 		s, err := listen(*cfg.Socket, nil, slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)
@@ -502,7 +513,8 @@ func TestSocketMode(t *testing.T) {
 
 // Who asks and does not read holds up nobody else, and not the agent.
 func TestSocketSlowReader(t *testing.T) {
-	cfg := configure(t, t.TempDir(), fmt.Sprintf("%s\nsocket: {path: s, allow: [{user: %q, variables: [PW]}]}\n", variables, strconv.Itoa(os.Getuid())))
+	cfg := configure(t, t.TempDir(), fmt.Sprintf("%s\nsocket: {path: s, allow: [{user: %q, variables: [PW]}]}\n",
+		variables, strconv.Itoa(os.Getuid())))
 	s, err := listen(*cfg.Socket, nil, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
@@ -535,9 +547,11 @@ func TestSocketSlowReader(t *testing.T) {
 	}
 }
 
-// One user can't shut the others out: beyond that user's part connections are closed, and as many are left.
+// One user can't shut the others out: beyond that user's part connections are closed, and as many
+// are left.
 func TestSocketOneUserOfMany(t *testing.T) {
-	cfg := configure(t, t.TempDir(), fmt.Sprintf("%s\nsocket: {path: s, allow: [{user: %q, variables: [PW]}]}\n", variables, strconv.Itoa(os.Getuid())))
+	cfg := configure(t, t.TempDir(), fmt.Sprintf("%s\nsocket: {path: s, allow: [{user: %q, variables: [PW]}]}\n",
+		variables, strconv.Itoa(os.Getuid())))
 	s, err := listen(*cfg.Socket, nil, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
@@ -579,19 +593,24 @@ func TestSocketOneUserOfMany(t *testing.T) {
 func TestStarGivesAllVariables(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "s")
-	cfg := configure(t, dir, fmt.Sprintf("%s\nsocket: {path: s, allow: [{user: '%d', variables: ['*']}]}\n", variables, os.Getuid()))
+	cfg := configure(t, dir, fmt.Sprintf("%s\nsocket: {path: s, allow: [{user: '%d', variables: ['*']}]}\n",
+		variables, os.Getuid()))
 	run(t, cfg, newSource(set(1, "one", "a"), nil))
 	awaitValues(t, path)
-	for variable, want := range map[string]int{"PW": 200, "OTHER": 200, "MISSING": 404, "hizo:%2F%2Fml%2Fdb%23user": 404} {
+	for variable, want := range map[string]int{
+		"PW": 200, "OTHER": 200, "MISSING": 404, "hizo:%2F%2Fml%2Fdb%23user": 404,
+	} {
 		if code, _ := ask(t, path, "/v1/values/"+variable); code != want {
 			t.Errorf("%s: code %d, want %d", variable, code, want)
 		}
 	}
 	all := &CommandConfig{Variables: []string{"*"}}
-	if cmd, err := (&job{needs: all.Variables}).Command(all.usedValues(set(1, "one", "a"))); err != nil || len(cmd.Env) != 2 {
+	if cmd, err := (&job{needs: all.Variables}).Command(all.usedValues(set(1, "one", "a"))); err != nil ||
+		len(cmd.Env) != 2 {
 		t.Errorf("the command gets %v, %v", cmd.Env, err)
 	}
-	if _, err := ParseConfig([]byte("pipeline: true\ncommand: {argv: [env], variables: ['DB_*']}"), dir); err == nil || !strings.Contains(err.Error(), "pattern") {
+	if _, err := ParseConfig([]byte("pipeline: true\ncommand: {argv: [env], variables: ['DB_*']}"), dir); err == nil ||
+		!strings.Contains(err.Error(), "pattern") {
 		t.Errorf("a pattern: %v", err)
 	}
 }

@@ -56,7 +56,8 @@ func (c *AWSConfig) check() (err error) {
 	return err
 }
 
-// awsCredentials is the response that SDKs expect (AWS SDKs and Tools Reference Guide, "Container credential provider").
+// awsCredentials is the response that SDKs expect (AWS SDKs and Tools Reference Guide, "Container
+// credential provider").
 type awsCredentials struct {
 	AccessKeyID     string `json:"AccessKeyId"`
 	SecretAccessKey string `json:"SecretAccessKey"`
@@ -68,12 +69,16 @@ type awsCredentials struct {
 
 // accessKey returns a key with an expiry. The cluster records the expiry, so no rotation
 // invalidates the key earlier.
-func (s *secrets) accessKey(ctx context.Context, secret name.Resource, lifetime time.Duration) (*entry[awsCredentials], error) {
+func (s *secrets) accessKey(
+	ctx context.Context, secret name.Resource, lifetime time.Duration,
+) (*entry[awsCredentials], error) {
 	<-s.tried
 	return s.keys.get(ctx, secret, func() (awsCredentials, time.Duration, error) {
 		got, err := inject.Fetch(s.baseCtx, s.cluster.Secrets(), inject.Request{
 			Execution: s.execution, Lifetime: lifetime,
-			References: []name.Reference{{Resource: secret, Field: "access_key_id"}, {Resource: secret, Field: "secret_access_key"}},
+			References: []name.Reference{
+				{Resource: secret, Field: "access_key_id"}, {Resource: secret, Field: "secret_access_key"},
+			},
 		})
 		if err != nil {
 			return awsCredentials{}, s.cacheTTL(err), err
@@ -114,7 +119,10 @@ func (c *AWSConfig) listen(s *secrets, log *slog.Logger) (server *http.Server, e
 		}
 		return maxOnDemand
 	}), log)
-	return server, []string{"AWS_CONTAINER_CREDENTIALS_FULL_URI=http://" + l.Addr().String() + "/", "AWS_CONTAINER_AUTHORIZATION_TOKEN=" + token}, nil
+	return server, []string{
+		"AWS_CONTAINER_CREDENTIALS_FULL_URI=http://" + l.Addr().String() + "/",
+		"AWS_CONTAINER_AUTHORIZATION_TOKEN=" + token,
+	}, nil
 }
 
 // token loads or creates the authorization token. It persists across restarts of the agent, because

@@ -117,7 +117,8 @@ func cacheKey(path string) ([]byte, error) {
 		return nil, err
 	}
 	if st.Mode().Perm()&0o077 != 0 {
-		return nil, fmt.Errorf("others can read %s (mode %04o): remove the file, and the agent generates a new key", path, st.Mode().Perm())
+		return nil, fmt.Errorf("others can read %s (mode %04o): remove the file, and the agent generates a new key",
+			path, st.Mode().Perm())
 	}
 	text, err := os.ReadFile(path)
 	if err != nil {
@@ -132,7 +133,8 @@ func cacheKey(path string) ([]byte, error) {
 
 func (c *cache) aad() []byte { return aad.Tuple(cacheDomain, c.scope) }
 
-// store replaces the cached values. If the pipeline does not allow keeping values, it deletes them instead.
+// store replaces the cached values. If the pipeline does not allow keeping values, it deletes them
+// instead.
 func (c *cache) store(set *values.Set) error {
 	most := set.Offline
 	if age := time.Duration(c.MaxAge); age > 0 {

@@ -19,14 +19,17 @@ var update = flag.Bool("update", false, "rewrite golden files")
 
 func testCache(t *testing.T, dir string, job values.Job) *cache {
 	t.Helper()
-	c, err := openCache(CacheConfig{File: filepath.Join(dir, "cache"), KeyFile: filepath.Join(dir, "key")}, job, []byte("ca"))
+	c, err := openCache(CacheConfig{File: filepath.Join(dir, "cache"), KeyFile: filepath.Join(dir, "key")},
+		job, []byte("ca"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	return c
 }
 
-var testJob = values.Job{Wants: []values.Want{{Name: "PW", Ref: &name.Reference{Resource: name.Resource{Vault: "ml", Path: "db"}, Field: "f"}}}}
+var testJob = values.Job{Wants: []values.Want{
+	{Name: "PW", Ref: &name.Reference{Resource: name.Resource{Vault: "ml", Path: "db"}, Field: "f"}},
+}}
 
 func TestCacheBounds(t *testing.T) {
 	dir := t.TempDir()
@@ -39,7 +42,8 @@ func TestCacheBounds(t *testing.T) {
 		t.Fatal(err)
 	}
 	got, until, err := c.load()
-	if err != nil || !until.Equal(now.Add(time.Hour)) || len(got.Values) != 2 || string(got.Values[0].Bytes.Reveal()) != "hunter2" || got.Values[0].Version != 7 {
+	if err != nil || !until.Equal(now.Add(time.Hour)) || len(got.Values) != 2 ||
+		string(got.Values[0].Bytes.Reveal()) != "hunter2" || got.Values[0].Version != 7 {
 		t.Fatalf("%+v, %v, %v", got, until, err)
 	}
 	other := testJob
@@ -87,8 +91,9 @@ func TestCacheOfAnotherKey(t *testing.T) {
 // What an older agent has cached is read by every later one.
 func TestCacheGolden(t *testing.T) {
 	c := &cache{
-		CacheConfig: CacheConfig{File: filepath.Join(t.TempDir(), "cache")}, key: bytes.Repeat([]byte{7}, keySize), scope: []byte("scope"),
-		now: func() time.Time { return time.Unix(1_800_000_000, 0) },
+		CacheConfig: CacheConfig{File: filepath.Join(t.TempDir(), "cache")}, key: bytes.Repeat([]byte{7}, keySize),
+		scope: []byte("scope"),
+		now:   func() time.Time { return time.Unix(1_800_000_000, 0) },
 	}
 	golden := filepath.Join("testdata", "cache1.golden")
 	if *update {
@@ -115,7 +120,8 @@ func TestCacheGolden(t *testing.T) {
 		t.Fatal(err)
 	}
 	got, until, err := c.decode(b)
-	if err != nil || until.Unix() != 1_800_003_600 || len(got.Values) != 3 || string(got.Values[0].Bytes.Reveal()) != "hunter2" || got.Values[0].Secret != "ml/db" {
+	if err != nil || until.Unix() != 1_800_003_600 || len(got.Values) != 3 ||
+		string(got.Values[0].Bytes.Reveal()) != "hunter2" || got.Values[0].Secret != "ml/db" {
 		t.Errorf("%+v, %v, %v", got, until, err)
 	}
 }

@@ -9,9 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// chmodNoFollow sets the mode of a newly created socket or directory without following symbolic links.
-// A job that can write to the parent directory could have replaced it with a link to the agent's
-// credential.
+// chmodNoFollow sets the mode of a newly created socket or directory without following symbolic
+// links. A job that can write to the parent directory could have replaced it with a link to the
+// agent's credential.
 func chmodNoFollow(path string, mode os.FileMode) error {
 	f, err := os.OpenFile(path, unix.O_PATH|unix.O_NOFOLLOW, 0)
 	if err != nil {

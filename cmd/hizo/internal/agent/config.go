@@ -132,7 +132,8 @@ func ParseConfig(data []byte, dir string) (*Config, error) {
 		return nil, errors.New(yaml.FormatError(err, false, false))
 	}
 	if len(c.Files)+len(c.Connect) == 0 && c.Command == nil && c.Socket == nil && c.VaultAPI == nil && c.AWS == nil {
-		return nil, errors.New("the configuration has nothing to do: add files, a command, a socket, connect, vault_api or aws")
+		return nil, errors.New(
+			"the configuration has nothing to do: add files, a command, a socket, connect, vault_api or aws")
 	}
 	for key, text := range c.Variables {
 		if _, err := values.ParseWant(key, text); err != nil {
@@ -186,7 +187,9 @@ func ParseConfig(data []byte, dir string) (*Config, error) {
 		if err := l.check(abs); err != nil {
 			return nil, fmt.Errorf("connect: %s: %w", l.Upstream, err)
 		}
-		if l.EnvFile != "" && slices.ContainsFunc(c.Connect[:i], func(other ConnectConfig) bool { return other.EnvFile == l.EnvFile }) {
+		if l.EnvFile != "" && slices.ContainsFunc(c.Connect[:i], func(other ConnectConfig) bool {
+			return other.EnvFile == l.EnvFile
+		}) {
 			return nil, fmt.Errorf("connect: %s is configured twice", l.EnvFile)
 		}
 	}
@@ -290,7 +293,8 @@ func (s *SocketConfig) check() error {
 				example += "a"
 			}
 			if _, err := name.ParseResource(example); pattern != "*" && (err != nil || strings.Contains(pattern, "*")) {
-				return fmt.Errorf(`secrets: %s: write a secret as ml/db, all below a folder as ml/, or all as "*"`, pattern)
+				return fmt.Errorf(`secrets: %s: write a secret as ml/db, all below a folder as ml/, or all as "*"`,
+					pattern)
 			}
 		}
 		a.uid = uint32(uid)
@@ -353,10 +357,12 @@ func (c *Config) checkNames() error {
 		return nil
 	}
 	unknown := func(where, variable string) error {
-		if _, ok := c.Variables[variable]; ok || variable == everyVariable && (where == "command" || where == "socket") {
+		if _, ok := c.Variables[variable]; ok ||
+			variable == everyVariable && (where == "command" || where == "socket") {
 			return nil
 		}
-		return fmt.Errorf("%s uses the variable %s, which is not defined: add it to variables, or set pipeline", where, variable)
+		return fmt.Errorf("%s uses the variable %s, which is not defined: add it to variables, or set pipeline",
+			where, variable)
 	}
 	for _, f := range c.Files {
 		for _, v := range f.template.Variables {

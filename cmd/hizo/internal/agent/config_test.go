@@ -77,14 +77,17 @@ command: {argv: [run]}
 		t.Errorf("path %s", cfg.Files[0].Path)
 	}
 	// The command gets variables, not the references of templates.
-	part := cfg.Command.usedValues(&values.Set{Values: []values.Value{{Name: "A"}, {Name: "hizo://ml/c#f"}, {Name: "PIPE"}}})
+	part := cfg.Command.usedValues(&values.Set{
+		Values: []values.Value{{Name: "A"}, {Name: "hizo://ml/c#f"}, {Name: "PIPE"}},
+	})
 	if len(part.Values) != 2 || part.Values[1].Name != "PIPE" {
 		t.Errorf("%+v", part)
 	}
 }
 
 func TestTemplateFunctions(t *testing.T) {
-	tpl, err := ParseTemplate("x", `{{variable "PW" | json}} {{variable "PW" | base64}} {{variable "PW" | shell}} {{variable "PW" | urlquery}}`)
+	tpl, err := ParseTemplate("x",
+		`{{variable "PW" | json}} {{variable "PW" | base64}} {{variable "PW" | shell}} {{variable "PW" | urlquery}}`)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -60,7 +60,8 @@ func (c *ConnectConfig) check(abs func(*string)) (err error) {
 // run as the agent's user.
 func (c *Config) Untrusted() (uids []uint32, err error) {
 	if c.Command != nil {
-		return nil, errors.New("the command runs as the agent's user: start it as another user, and list that one under connect")
+		return nil, errors.New(
+			"the command runs as the agent's user: start it as another user, and list that one under connect")
 	}
 	var all []localUsers
 	for _, l := range c.Connect {
@@ -80,14 +81,15 @@ func (c *Config) Untrusted() (uids []uint32, err error) {
 	for _, users := range all {
 		uids = append(uids, users.uids...)
 	}
-	if len(uids) == 0 || slices.Contains(uids, uint32(os.Getuid())) || slices.ContainsFunc(all, func(u localUsers) bool { return u.everybody }) {
+	if len(uids) == 0 || slices.Contains(uids, uint32(os.Getuid())) ||
+		slices.ContainsFunc(all, func(u localUsers) bool { return u.everybody }) {
 		err = errors.New("jobs may run as the agent's user: name other users at each listener")
 	}
 	return uids, err
 }
 
-// listeningSource is a source that opens the configured listeners on its first Fetch. The listeners thus
-// wait for an unreachable cluster without delaying a start from the cache.
+// listeningSource is a source that opens the configured listeners on its first Fetch. The listeners
+// thus wait for an unreachable cluster without delaying a start from the cache.
 type listeningSource struct {
 	values.Source
 	broker  *broker.Broker
@@ -98,7 +100,9 @@ type listeningSource struct {
 func (s *listeningSource) Fetch(ctx context.Context) (*values.Set, error) {
 	for len(s.pending) > 0 {
 		c := s.pending[0]
-		at, err := s.broker.Listen(ctx, c.upstream, broker.Listener{Open: c.open, Admit: c.admit, Pass: c.earlierPass()})
+		at, err := s.broker.Listen(ctx, c.upstream, broker.Listener{
+			Open: c.open, Admit: c.admit, Pass: c.earlierPass(),
+		})
 		if err != nil {
 			return nil, err
 		}
@@ -179,7 +183,8 @@ func (c *ConnectConfig) publish(at broker.Endpoint) error {
 	}
 	return atomicfile.Replace(c.EnvFile, func(f *os.File) error {
 		for _, field := range sortedKeys(at) {
-			if _, err := fmt.Fprintf(f, "%s='%s'\n", strings.ToUpper(field), strings.ReplaceAll(at[field], "'", `'\''`)); err != nil {
+			if _, err := fmt.Fprintf(f, "%s='%s'\n", strings.ToUpper(field),
+				strings.ReplaceAll(at[field], "'", `'\''`)); err != nil {
 				return err
 			}
 		}

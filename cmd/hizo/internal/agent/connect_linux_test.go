@@ -34,7 +34,8 @@ func TestConnectConfigIsChecked(t *testing.T) {
 // Jobs may be able to write to the directory of a socket or an env_file.
 func TestPlantedFilesAreNotTrusted(t *testing.T) {
 	file, link := filepath.Join(t.TempDir(), "file"), filepath.Join(t.TempDir(), "link")
-	if err := errors.Join(os.WriteFile(file, []byte("PASS='known'\n"), 0o600), os.Chmod(file, 0o644), os.Symlink(file, link)); err != nil {
+	if err := errors.Join(os.WriteFile(file, []byte("PASS='known'\n"), 0o600), os.Chmod(file, 0o644),
+		os.Symlink(file, link)); err != nil {
 		t.Fatal(err)
 	}
 	pass := func(path string) string { return (&ConnectConfig{EnvFile: path}).earlierPass() }

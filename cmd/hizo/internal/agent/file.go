@@ -84,7 +84,8 @@ func (f *file) isUpToDate(content []byte) bool {
 	if err != nil || st.Mode() != f.mode || st.Size() != int64(len(content)) { // Mode includes the file type, so only a regular file matches
 		return false
 	}
-	if sys, ok := st.Sys().(*syscall.Stat_t); ok && (f.uid >= 0 && int(sys.Uid) != f.uid || f.gid >= 0 && int(sys.Gid) != f.gid) {
+	if sys, ok := st.Sys().(*syscall.Stat_t); ok &&
+		(f.uid >= 0 && int(sys.Uid) != f.uid || f.gid >= 0 && int(sys.Gid) != f.gid) {
 		return false
 	}
 	old, err := os.ReadFile(f.Path)

@@ -21,7 +21,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// site is one test's part of a real cluster: a vault with the secret db, and a workload that may have all of the vault.
+// site is one test's part of a real cluster: a vault with the secret db, and a workload that may
+// have all of the vault.
 type site struct {
 	*apitest.Cluster
 	t         *testing.T
@@ -47,7 +48,8 @@ func (s *site) must(_ any, err error) {
 func (s *site) put(path, password string) { s.Put(s.vault, path, "password", password) }
 
 func (s *site) permit(scope string) {
-	text := fmt.Sprintf(`permit (principal == Hizo::Workload::%q, action == Hizo::Action::"inject", resource %s);`, s.vault, scope)
+	text := fmt.Sprintf(`permit (principal == Hizo::Workload::%q, action == Hizo::Action::"inject", resource %s);`,
+		s.vault, scope)
 	s.must(s.Engineer.Policies().PutPolicy(s.t.Context(), &hizov1.PutPolicyRequest{Name: s.vault, Text: text}))
 }
 
@@ -68,7 +70,8 @@ func (s *site) costs(want string, f func()) {
 }
 
 func (s *site) consumers() []*hizov1.ListConsumersResponse_Consumer {
-	list, err := s.Engineer.Watches().ListConsumers(s.t.Context(), &hizov1.ListConsumersRequest{Vault: s.vault, Path: "db", Limit: 1000})
+	list, err := s.Engineer.Watches().ListConsumers(s.t.Context(),
+		&hizov1.ListConsumersRequest{Vault: s.vault, Path: "db", Limit: 1000})
 	if err != nil || list.GetNext() != "" {
 		s.t.Fatalf("consumers: next page %q, %v", list.GetNext(), err)
 	}
@@ -104,7 +107,9 @@ func (s *site) host(cluster *client.Client, config string) *host {
 	job.Consumer, job.ConsumerID = true, ConsumerID()
 	source := values.NewCluster(job, cluster, s.t.Logf)
 	a, err := New(Options{
-		Config: h.cfg, Source: source, Cluster: cluster, ID: job.ConsumerID, IsUnavailable: func(error) bool { return false }, Log: slog.New(slog.DiscardHandler),
+		Config: h.cfg, Source: source, Cluster: cluster, ID: job.ConsumerID, IsUnavailable: func(error) bool {
+			return false
+		}, Log: slog.New(slog.DiscardHandler),
 	})
 	s.must(nil, err)
 	ended := make(chan struct{})
@@ -116,7 +121,10 @@ func (s *site) host(cluster *client.Client, config string) *host {
 		_ = source.Close(context.Background())
 	}()
 	s.t.Cleanup(func() { <-ended })
-	await(s.t, "the socket", func() bool { c, err := net.Dial("unix", h.cfg.Socket.Path); return err == nil && c.Close() == nil })
+	await(s.t, "the socket", func() bool {
+		c, err := net.Dial("unix", h.cfg.Socket.Path)
+		return err == nil && c.Close() == nil
+	})
 	h.call("GET /v1/secrets", "")
 	return h
 }
@@ -178,5 +186,6 @@ func (w *worker) hears(secret string, version uint32) {
 }
 
 func (w *worker) uses(version uint32, note string) {
-	w.expect("PUT /v1/processes/"+w.id+"/uses/"+w.db, fmt.Sprintf(`{"version": %d, "note": %q}`, version, note), "200 OK")
+	w.expect("PUT /v1/processes/"+w.id+"/uses/"+w.db, fmt.Sprintf(`{"version": %d, "note": %q}`, version, note),
+		"200 OK")
 }

@@ -49,7 +49,8 @@ func (j *job) Command(set *values.Set) (child.Command, error) {
 	}
 	for _, v := range set.Values {
 		if bytes.IndexByte(v.Bytes.Reveal(), 0) >= 0 {
-			return cmd, fmt.Errorf("the value of %s has a NUL byte, which no variable can hold: write it into a file instead", v.Name)
+			return cmd, fmt.Errorf(
+				"the value of %s has a NUL byte, which no variable can hold: write it into a file instead", v.Name)
 		}
 		if err := values.Resolved(v.Name, v.Bytes.Reveal()); err != nil {
 			return cmd, err

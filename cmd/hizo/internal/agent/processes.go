@@ -15,8 +15,9 @@ import (
 )
 
 const (
-	maxFollowed  = 64              // with a pipeline's 512 variables, this adds up to a consumer's limit of secrets
-	linger       = 5 * time.Minute // how long an unused secret stays followed, so that short-lived workers cause no audit records
+	maxFollowed = 64 // with a pipeline's 512 variables, this adds up to a consumer's limit of secrets
+	// how long an unused secret stays followed, so that short-lived workers cause no audit records
+	linger       = 5 * time.Minute
 	registerWait = 5 * time.Second // how long the first hold of a secret waits for the cluster's acknowledgment
 	noteAfter    = 2 * time.Second // how long an old version is in use before its holders are reported
 	noteEvery    = 10 * time.Second
@@ -86,7 +87,8 @@ func wake(c chan struct{}) {
 	}
 }
 
-// register registers a process. The process inherits the holds of an earlier stream with the same ID.
+// register registers a process. The process inherits the holds of an earlier stream with the same
+// ID.
 func (ps *processes) register(id processID, p *process) (leave func()) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
@@ -123,7 +125,9 @@ func (ps *processes) current(p *process) map[string]uint32 {
 
 // use records that a process holds a secret, and returns the current value. If h has no version,
 // the process keeps its existing hold, or starts to hold the returned version.
-func (ps *processes) use(ctx context.Context, id processID, secret name.Resource, h hold) (*hizov1.RevealResponse, error) {
+func (ps *processes) use(
+	ctx context.Context, id processID, secret name.Resource, h hold,
+) (*hizov1.RevealResponse, error) {
 	for {
 		e, err := ps.secrets.get(ctx, name.Reference{Resource: secret}, true)
 		if err != nil {
@@ -227,8 +231,8 @@ func (ps *processes) reportVersions(ctx context.Context, report func(map[string]
 	}
 }
 
-// closeDeadStreams closes the streams of dead processes. Such a stream stays open if a child has inherited
-// it.
+// closeDeadStreams closes the streams of dead processes. Such a stream stays open if a child has
+// inherited it.
 func (ps *processes) closeDeadStreams() {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
@@ -256,7 +260,8 @@ func (ps *processes) oldest() map[string]uint32 {
 		case now.Sub(f.held) > linger:
 			f.stop()
 			delete(ps.followed, secret)
-		case client.IsReason(f.refusal, hizov1.ReasonPermissionDenied), client.IsReason(f.refusal, hizov1.ReasonNotFound):
+		case client.IsReason(f.refusal, hizov1.ReasonPermissionDenied), client.IsReason(f.refusal,
+			hizov1.ReasonNotFound):
 			// Omit this secret, or the cluster would reject the whole report.
 		default:
 			versions[secret.String()] = version

@@ -49,14 +49,19 @@ func (ps *processes) notes() (uses []*hizov1.ConsumerUse) {
 			continue
 		}
 		if note := ps.describeHolders(secret, version); note != "" {
-			uses = append(uses, &hizov1.ConsumerUse{Vault: secret.Vault, Path: secret.Path, Version: version, Note: note})
+			uses = append(uses, &hizov1.ConsumerUse{
+				Vault: secret.Vault, Path: secret.Path, Version: version, Note: note,
+			})
 		}
 	}
-	slices.SortFunc(uses, func(a, b *hizov1.ConsumerUse) int { return strings.Compare(a.Vault+"/"+a.Path, b.Vault+"/"+b.Path) })
+	slices.SortFunc(uses, func(a, b *hizov1.ConsumerUse) int {
+		return strings.Compare(a.Vault+"/"+a.Path, b.Vault+"/"+b.Path)
+	})
 	return uses
 }
 
-// describeHolders names one of the processes that hold a version, and counts the others. ps.mu is held.
+// describeHolders names one of the processes that hold a version, and counts the others. ps.mu is
+// held.
 func (ps *processes) describeHolders(secret name.Resource, version uint32) string {
 	var all []string
 	for _, p := range ps.all {

@@ -68,7 +68,8 @@ func (s *secrets) watch(log *slog.Logger) {
 			case client.ChangeStart, client.ChangeReset:
 				pause = time.Second
 				startOver(true)
-			case client.ChangePut, client.ChangePromoted, client.ChangeRetired, client.ChangeDeleted, client.ChangeUndeleted, client.ChangeDestroyed:
+			case client.ChangePut, client.ChangePromoted, client.ChangeRetired, client.ChangeDeleted,
+				client.ChangeUndeleted, client.ChangeDestroyed:
 				s.changed(change)
 			}
 			if err != nil && s.baseCtx.Err() == nil {
@@ -134,7 +135,8 @@ func (s *secrets) get(ctx context.Context, ref name.Reference, followed bool) (*
 // secret are limited to one per second across all processes.
 func (s *secrets) refresh(ctx context.Context, ref name.Reference, followed bool) {
 	asked := time.Now()
-	if e, _ := s.get(ctx, ref, followed); e != nil && e.began.Before(asked) && values.Sleep(ctx, keepAtLeast-time.Since(e.began)) {
+	if e, _ := s.get(ctx, ref, followed); e != nil && e.began.Before(asked) &&
+		values.Sleep(ctx, keepAtLeast-time.Since(e.began)) {
 		e.drop()
 	}
 }

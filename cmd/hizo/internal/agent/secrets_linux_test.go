@@ -33,7 +33,8 @@ func TestOnDemand(t *testing.T) {
 		name string
 		test func(*site)
 	}{
-		{"changes", testChanges}, {"access", testAccess}, {"revoked", testRevoked}, {"many", testManyProcesses}, {"fleet", testFleet},
+		{"changes", testChanges}, {"access", testAccess}, {"revoked", testRevoked}, {"many", testManyProcesses},
+		{"fleet", testFleet},
 		{"dead", testDead}, {"aws", testAWS}, {"stuck", testStuck},
 	} {
 		t.Run(tt.name, func(t *testing.T) { tt.test(newSite(t, c, tt.name)) })
@@ -93,7 +94,9 @@ func testRevoked(s *site) {
 	w.soon("GET /v1/secrets/revoked/other", "PERMISSION_DENIED")
 	w.hears("revoked/other", 0)
 	w.soon("GET /v1/secrets", `[{"secret":"revoked/db","version":1}]`)
-	await(s.t, "a consumer whose heartbeats are allowed", func() bool { return len(s.Leader().Store().Consumers(s.vault, "other")) == 0 })
+	await(s.t, "a consumer whose heartbeats are allowed", func() bool {
+		return len(s.Leader().Store().Consumers(s.vault, "other")) == 0
+	})
 	s.put("db", "two")
 	w.hears(s.db, 2)
 	w.uses(2, "")
@@ -105,7 +108,8 @@ func (h *host) fork(n int, mode string) (end func()) {
 	testenv.Programs(h.t, "perl")
 	cmd := exec.Command("perl", "testdata/clients.pl", h.cfg.Socket.Path, h.db, strconv.Itoa(n), mode)
 	cmd.Stderr = os.Stderr
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // Linux shares CPU time by session, so the clients do not starve the cluster
+	// Linux shares CPU time by session, so the clients do not starve the cluster
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	in, err := cmd.StdinPipe()
 	h.must(nil, err)
 	out, err := cmd.StdoutPipe()
@@ -183,9 +187,11 @@ func testDead(s *site) {
 	s.shows(3, "")
 }
 
-// A connection that never drains is named, also by the next leader. A variable of the same secret makes no second consumer.
+// A connection that never drains is named, also by the next leader. A variable of the same secret
+// makes no second consumer.
 func testStuck(s *site) {
-	h := s.host(s.workload.Client, allowing("'*'")+"variables: {PW: 'hizo://stuck/db#password'}\nfiles: [{path: f, template: '{{variable \"PW\"}}'}]")
+	h := s.host(s.workload.Client, allowing("'*'")+
+		"variables: {PW: 'hizo://stuck/db#password'}\nfiles: [{path: f, template: '{{variable \"PW\"}}'}]")
 	train, loader := h.worker("train.py"), h.worker("worker")
 	train.uses(1, "opened at\ntrain.py:12")
 	s.put("db", "two")
@@ -209,7 +215,8 @@ func testAWS(s *site) {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		s.must(nil, err)
 		l.Close()
-		h := s.host(s.workload.Client, allowing("'*'")+fmt.Sprintf("aws: {listen: '%s', secret: aws/s3, token_file: t, users: ['%d']}", l.Addr(), user))
+		h := s.host(s.workload.Client, allowing("'*'")+
+			fmt.Sprintf("aws: {listen: '%s', secret: aws/s3, token_file: t, users: ['%d']}", l.Addr(), user))
 		if st, err := os.Stat(h.cfg.AWS.TokenFile); err != nil || st.Mode() != 0o600 {
 			s.t.Errorf("the token file: %v, %v", st, err)
 		}
@@ -238,7 +245,8 @@ func testAWS(s *site) {
 		for range 64 {
 			key := get(addr, token)
 			end, _ := time.Parse(time.RFC3339, key["Expiration"])
-			if _, ok := key["Token"]; !ok || key["SecretAccessKey"] != "of A" || time.Until(end).Round(5*time.Minute) != 30*time.Minute {
+			if _, ok := key["Token"]; !ok || key["SecretAccessKey"] != "of A" ||
+				time.Until(end).Round(5*time.Minute) != 30*time.Minute {
 				s.t.Fatalf("got %v", key)
 			}
 		}

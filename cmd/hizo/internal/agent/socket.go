@@ -31,8 +31,9 @@ import (
 //	GET /v1/values/NAME                     {"generation": 3, "name": "PW", "value": "…", "encoding": "utf-8", "secret": …}
 //	GET /v1/values/NAME?after=3&wait=60s    the same, when the generation is newer or the time is over
 //
-// Encoding is "base64" for bytes that are not UTF-8. Errors are {"error": "…", "reason": "…"}. The kernel names the user of the process at
-// the other end (SO_PEERCRED). Values that the configuration does not allow this user are reported as not found.
+// Encoding is "base64" for bytes that are not UTF-8. Errors are {"error": "…", "reason": "…"}. The
+// kernel names the user of the process at the other end (SO_PEERCRED). Values that the
+// configuration does not allow this user are reported as not found.
 
 // Limits of the socket.
 const (
@@ -70,7 +71,9 @@ func peerOf(r *http.Request) *peerConn {
 
 // listen starts serving on the socket.
 func listen(cfg SocketConfig, ps *processes, log *slog.Logger) (*socket, error) {
-	l, err := openSocket(cfg.Path, slices.ContainsFunc(cfg.Allow, func(a AllowConfig) bool { return int(a.uid) != os.Getuid() }))
+	l, err := openSocket(cfg.Path, slices.ContainsFunc(cfg.Allow, func(a AllowConfig) bool {
+		return int(a.uid) != os.Getuid()
+	}))
 	if err != nil {
 		return nil, err
 	}
@@ -86,7 +89,9 @@ func listen(cfg SocketConfig, ps *processes, log *slog.Logger) (*socket, error) 
 
 // user returns the user at the other end of a connection, or nobody for all who are not allowed.
 func (s *SocketConfig) user(conn net.Conn) uint32 {
-	if uid, err := sockpeer.UID(conn); err == nil && slices.ContainsFunc(s.Allow, func(a AllowConfig) bool { return a.uid == uid }) {
+	if uid, err := sockpeer.UID(conn); err == nil && slices.ContainsFunc(s.Allow, func(a AllowConfig) bool {
+		return a.uid == uid
+	}) {
 		return uid
 	}
 	return nobody
@@ -137,7 +142,8 @@ func newServer(handler http.Handler, log *slog.Logger) *http.Server {
 			}
 			handler.ServeHTTP(w, r)
 		}),
-		ReadHeaderTimeout: headerTimeout, WriteTimeout: maxWait + writeTimeout, IdleTimeout: time.Minute, MaxHeaderBytes: maxHeader,
+		ReadHeaderTimeout: headerTimeout, WriteTimeout: maxWait +
+			writeTimeout, IdleTimeout: time.Minute, MaxHeaderBytes: maxHeader,
 		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelWarn),
 		ConnContext: func(ctx context.Context, conn net.Conn) context.Context {
 			if c, ok := conn.(*peerConn); ok && c.uid != nobody {
@@ -216,7 +222,9 @@ func (s *socket) list(w http.ResponseWriter, r *http.Request) {
 	if s.set != nil {
 		for _, v := range s.set.Values {
 			if selects(names, v.Name) {
-				a.Values = append(a.Values, valueResponse{Generation: s.generation, Name: v.Name, Secret: v.Secret, Version: v.Version})
+				a.Values = append(a.Values, valueResponse{
+					Generation: s.generation, Name: v.Name, Secret: v.Secret, Version: v.Version,
+				})
 			}
 		}
 	}
@@ -243,7 +251,8 @@ func (s *socket) get(w http.ResponseWriter, r *http.Request) {
 	set, generation, until := s.set, s.generation, s.until
 	s.mu.Unlock()
 	if set == nil || !until.IsZero() && time.Now().After(until) {
-		refuse(w, client.ReasonUnreachable, "the cluster has been unreachable for too long, and the values have expired: try again later")
+		refuse(w, client.ReasonUnreachable,
+			"the cluster has been unreachable for too long, and the values have expired: try again later")
 		return
 	}
 	v, ok := set.Get(variable)
@@ -252,7 +261,10 @@ func (s *socket) get(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	e := encode(v.Bytes.Reveal())
-	reply(w, http.StatusOK, valueResponse{Generation: generation, Name: v.Name, Secret: v.Secret, Version: v.Version, Value: &e.Value, Encoding: e.Encoding})
+	reply(w, http.StatusOK, valueResponse{
+		Generation: generation, Name: v.Name, Secret: v.Secret, Version: v.Version, Value: &e.Value,
+		Encoding: e.Encoding,
+	})
 }
 
 // encoded is the JSON representation of a value.
@@ -335,7 +347,8 @@ func (b *limitListener) release(uid uint32) {
 	b.mu.Unlock()
 }
 
-// nobody stands for all users who are unknown or not allowed. No user has this id, because setuid(2) reads it as "no change".
+// nobody stands for all users who are unknown or not allowed. No user has this id, because
+// setuid(2) reads it as "no change".
 const nobody = math.MaxUint32
 
 // peerConn is a connection that releases its slot in the listener when it is closed.

@@ -34,7 +34,8 @@ func (s *socket) routeSecrets(mux *http.ServeMux) {
 	} {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 			if peer := peerOf(r); peer == nil || len(s.secretsOf(peer.uid)) == 0 {
-				fail(w, denied("the agent gives this user no secrets: add the user with secrets to socket.allow of the agent"))
+				fail(w, denied(
+					"the agent gives this user no secrets: add the user with secrets to socket.allow of the agent"))
 			} else if err := call(w, r, peer); err != nil {
 				fail(w, err)
 			}
@@ -65,7 +66,8 @@ func (s *socket) secret(r *http.Request, peer *peerConn) (name.Resource, error) 
 		return secret, invalid("%v", err)
 	}
 	if !matches(s.secretsOf(peer.uid), secret.String()) {
-		return secret, denied("the agent does not give %s to this user: add it to secrets in socket.allow of the agent", secret)
+		return secret, denied("the agent does not give %s to this user: add it to secrets in socket.allow of the agent",
+			secret)
 	}
 	return secret, nil
 }
@@ -97,7 +99,8 @@ func (s *socket) getSecret(w http.ResponseWriter, r *http.Request, peer *peerCon
 	}
 	query, ref := r.URL.Query(), name.Reference{Resource: secret}
 	id := processID{peer.uid, query.Get("process")}
-	if ref.Version, err = strconv.ParseUint(cmp.Or(query.Get("version"), "0"), 10, 32); err != nil || ref.Version != 0 && id.id != "" {
+	if ref.Version, err = strconv.ParseUint(cmp.Or(query.Get("version"), "0"), 10, 32); err != nil ||
+		ref.Version != 0 && id.id != "" {
 		return invalid("version must be a number, and a process follows only the current version")
 	}
 	if query.Get("fresh") == "1" {
@@ -134,7 +137,8 @@ func (s *socket) stream(w http.ResponseWriter, r *http.Request, peer *peerConn) 
 	}
 	ctx, end := context.WithCancel(r.Context())
 	defer end()
-	p := &process{pid: sockpeer.PID(peer.Conn), name: printable(cmp.Or(r.URL.Query().Get("name"), "process"), maxProcessName), end: end}
+	p := &process{pid: sockpeer.PID(peer.Conn), name: printable(cmp.Or(r.URL.Query().Get("name"), "process"),
+		maxProcessName), end: end}
 	leave := s.processes.register(processID{peer.uid, r.PathValue("id")}, p)
 	defer leave()
 	w.Header().Set("Content-Type", "application/x-ndjson")
@@ -164,7 +168,8 @@ func (s *socket) use(w http.ResponseWriter, r *http.Request, peer *peerConn) err
 	}
 	var h hold
 	if json.NewDecoder(http.MaxBytesReader(w, r.Body, maxBody)).Decode(&h) != nil || h.Version == 0 {
-		return invalid(`name the oldest version in use, in at most %d bytes: {"version": 7, "note": "1 connection"}`, maxBody)
+		return invalid(`name the oldest version in use, in at most %d bytes: {"version": 7, "note": "1 connection"}`,
+			maxBody)
 	}
 	h.Note = printable(h.Note, hizov1.MaxNote)
 	if _, err := s.processes.use(r.Context(), processID{peer.uid, r.PathValue("id")}, secret, h); err != nil {

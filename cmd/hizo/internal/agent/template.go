@@ -24,7 +24,8 @@ import (
 //	url, libpq                         quote a value for a part of a URL, or for a PostgreSQL connection string
 //	pgpass HOST PORT DB USER PASSWORD  a line of a .pgpass file; with one argument, one field
 //
-// The text after secret and variable must be a constant, so that the agent knows all values before it fetches them.
+// The text after secret and variable must be a constant, so that the agent knows all values before
+// it fetches them.
 type Template struct {
 	References []string
 	Variables  []string
@@ -182,7 +183,8 @@ func (t *Template) Render(set *values.Set) ([]byte, error) {
 		if missing != "" {
 			return nil, fmt.Errorf("the template uses %s, for which there is no value", missing)
 		}
-		return nil, errors.New("the template can't be rendered with these values") // the original error could contain a value
+		// the original error could contain a value
+		return nil, errors.New("the template can't be rendered with these values")
 	}
 	return out.Bytes(), nil
 }

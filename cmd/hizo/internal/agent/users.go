@@ -57,7 +57,8 @@ func (u localUsers) user(conn net.Conn) uint32 {
 
 func checkLoopback(listen string) error {
 	if addr, err := netip.ParseAddrPort(listen); err != nil || !addr.Addr().IsLoopback() {
-		return errors.New("listen must be a loopback address such as 127.0.0.1:8100, because the responses are not encrypted")
+		return errors.New(
+			"listen must be a loopback address such as 127.0.0.1:8100, because the responses are not encrypted")
 	}
 	return nil
 }

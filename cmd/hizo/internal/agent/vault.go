@@ -63,7 +63,8 @@ func dropBody(r *http.Request) error {
 	n, err := io.CopyN(io.Discard, r.Body, maxDropped)
 	switch {
 	case n > maxBody:
-		return wire.Errorf(http.StatusRequestEntityTooLarge, "the request has more than %d bytes, and hizo agent only reads: send changes to the cluster", maxBody)
+		return wire.Errorf(http.StatusRequestEntityTooLarge,
+			"the request has more than %d bytes, and hizo agent only reads: send changes to the cluster", maxBody)
 	case err != io.EOF:
 		return wire.Invalid("the body is incomplete, or its chunks are malformed: send the request again")
 	}
@@ -72,7 +73,10 @@ func dropBody(r *http.Request) error {
 
 func (v *vaultAPI) respond(r *http.Request, req wire.Request) (*wire.Response, error) {
 	now, post := time.Now(), req.Verb == http.MethodPost
-	token := wire.Token{Text: localToken, Principal: "workload/agent", Path: "auth/token/create", Issued: now.Unix(), Expires: now.Add(time.Hour).Unix()}
+	token := wire.Token{
+		Text: localToken, Principal: "workload/agent", Path: "auth/token/create", Issued: now.Unix(),
+		Expires: now.Add(time.Hour).Unix(),
+	}
 	segments := strings.Split(req.Path, "/")
 	// A vault can be named auth, and a write to it must not be mistaken for a login.
 	vault, kind, path, notKV := req.KV()
@@ -123,7 +127,9 @@ func (v *vaultAPI) read(ctx context.Context, req wire.Request, secret name.Resou
 	if err != nil {
 		return nil, err
 	}
-	got, err := inject.FetchWhole(ctx, v.secrets, inject.WholeRequest{Execution: v.execution, Secret: secret, Version: number})
+	got, err := inject.FetchWhole(ctx, v.secrets, inject.WholeRequest{
+		Execution: v.execution, Secret: secret, Version: number,
+	})
 	if client.IsReason(err, hizov1.ReasonDeleted) || client.IsReason(err, hizov1.ReasonDestroyed) {
 		known, _ := v.describe(ctx, secret.Vault, secret.Path) // without it, the response is a plain 404
 		if gone := wire.Gone(known.GetVersions(), number); gone != nil {
@@ -133,7 +139,9 @@ func (v *vaultAPI) read(ctx context.Context, req wire.Request, secret name.Resou
 	if err != nil {
 		return nil, err
 	}
-	version := wire.Version{Number: got.GetVersion(), Created: got.GetCreatedUnix(), Custom: got.GetMetadata().GetCustom()}
+	version := wire.Version{
+		Number: got.GetVersion(), Created: got.GetCreatedUnix(), Custom: got.GetMetadata().GetCustom(),
+	}
 	a, err := wire.Secret(version, got.GetFields(), got.GetJsonFields())
 	if err == nil {
 		a.LeaseDuration = int64(v.Refresh.or(time.Minute) / time.Second)
@@ -142,7 +150,9 @@ func (v *vaultAPI) read(ctx context.Context, req wire.Request, secret name.Resou
 }
 
 func (v *vaultAPI) describe(ctx context.Context, vault, path string) (*hizov1.InjectResponse_Whole, error) {
-	got, err := v.secrets.Inject(ctx, &hizov1.InjectRequest{Whole: &hizov1.InjectRequest_Whole{Vault: vault, Path: path, Describe: true}})
+	got, err := v.secrets.Inject(ctx, &hizov1.InjectRequest{
+		Whole: &hizov1.InjectRequest_Whole{Vault: vault, Path: path, Describe: true},
+	})
 	return got.GetWhole(), err
 }
 

@@ -80,7 +80,8 @@ func (c *VaultConfig) admit(r *http.Request) error {
 	if _, unix := r.Context().Value(http.LocalAddrContextKey).(*net.UnixAddr); unix {
 		return nil
 	}
-	// A web page can point its own name at 127.0.0.1 (DNS rebinding), and then set any header but Host.
+	// A web page can point its own name at 127.0.0.1 (DNS rebinding), and then set any header but
+	// Host.
 	host := (&url.URL{Host: r.Host}).Hostname()
 	if addr, _ := netip.ParseAddr(host); !addr.IsLoopback() && !strings.EqualFold(host, "localhost") {
 		return wire.Denied("name the agent by its loopback address or as localhost")
@@ -91,7 +92,8 @@ func (c *VaultConfig) admit(r *http.Request) error {
 		}
 	}
 	if (c.RequireHeader == nil || *c.RequireHeader) && r.Header.Get("X-Vault-Request") != "true" {
-		return wire.Denied("send the header X-Vault-Request: true, or set vault_api.require_request_header of the agent to false")
+		return wire.Denied(
+			"send the header X-Vault-Request: true, or set vault_api.require_request_header of the agent to false")
 	}
 	return nil
 }

@@ -30,7 +30,8 @@ type Config struct {
 	// it is idle. 0 means one minute if the server would disconnect them anyway, and otherwise
 	// never.
 	Drain time.Duration
-	// Dir returns a private directory for sockets. It is called at most once, and the caller removes the directory.
+	// Dir returns a private directory for sockets. It is called at most once, and the caller
+	// removes the directory.
 	Dir  func() (string, error)
 	Note func(format string, args ...any)
 
@@ -38,8 +39,9 @@ type Config struct {
 }
 
 const (
-	refuseAfter  = time.Minute      // reject new sessions after this long without confirmation
-	closeAfter   = 10 * time.Minute // close open sessions after this long without confirmation, or after an upstream changes
+	refuseAfter = time.Minute // reject new sessions after this long without confirmation
+	// close open sessions after this long without confirmation, or after an upstream changes
+	closeAfter   = 10 * time.Minute
 	defaultDrain = time.Minute
 	maxOfUser    = 4096 // connections at one listener
 
@@ -76,7 +78,10 @@ type Broker struct {
 // New creates a broker without upstreams. It starts nothing yet.
 func New(cfg Config) *Broker {
 	cfg.maxOfUser, cfg.Dir = cmp.Or(cfg.maxOfUser, maxOfUser), sync.OnceValues(cfg.Dir)
-	b := &Broker{cfg: cfg, id: strings.ToLower(rand.Text()[:12]), changed: make(chan struct{}, 1), upstreams: map[name.Upstream]*upstream{}}
+	b := &Broker{
+		cfg: cfg, id: strings.ToLower(rand.Text()[:12]), changed: make(chan struct{}, 1),
+		upstreams: map[name.Upstream]*upstream{},
+	}
 	b.resolved = map[name.ConnectReference]string{}
 	b.baseCtx, b.end = context.WithCancel(context.Background())
 	b.records, b.endRecords = context.WithCancel(context.Background())

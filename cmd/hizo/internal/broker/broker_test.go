@@ -34,8 +34,10 @@ func TestBroker(t *testing.T) {
 	var all sync.WaitGroup // most of their time is waiting, so they all run at once
 	var staging sync.Mutex
 	for n, test := range map[string]func(*stage){
-		"versions": testVersions, "drain": testDrain, "fresh": testFresh, "refused": testRefused, "withdrawn": testWithdrawn,
-		"tokens": testTokens, "records": testRecords, "leased": testLeased, "moved": testMoved, "narrowed": testNarrowed, "ports": testPorts,
+		"versions": testVersions, "drain": testDrain, "fresh": testFresh, "refused": testRefused,
+		"withdrawn": testWithdrawn,
+		"tokens":    testTokens, "records": testRecords, "leased": testLeased, "moved": testMoved,
+		"narrowed": testNarrowed, "ports": testPorts,
 	} {
 		all.Go(func() {
 			t.Run(n, func(t *testing.T) {
@@ -130,7 +132,9 @@ func testTokens(s *stage) {
 	s.awaitState(func(u *upstream) bool { return u.latest.Version == 1 })
 	id := must(s.c.Engineer.Identities().CreateSecretID(s.Context(), &hizov1.CreateSecretIDRequest{Workload: s.name}))
 	auth := s.cfg.Cluster.Auth()
-	next := must(auth.LoginWorkload(s.Context(), &hizov1.LoginWorkloadRequest{Workload: s.name, SecretId: id.SecretId, ClientKey: apitest.ClientKey()}))
+	next := must(auth.LoginWorkload(s.Context(), &hizov1.LoginWorkloadRequest{
+		Workload: s.name, SecretId: id.SecretId, ClientKey: apitest.ClientKey(),
+	}))
 	old, replaced := s.token.Swap(next.Token).(string), time.Now()
 	must(auth.Logout(client.WithToken(s.Context(), old), &hizov1.LogoutRequest{}))
 	s.awaitState(func(u *upstream) bool { return u.confirmed.After(replaced) })
@@ -151,11 +155,13 @@ func testRecords(s *stage) {
 }
 
 func testLeased(s *stage) {
-	must(s.c.Engineer.Secrets().Put(s.Context(), &hizov1.PutRequest{Vault: "ml", Path: "admin", Fields: map[string][]byte{
-		"username": []byte(s.pg.User), "password": []byte(s.pg.Password),
-	}}))
+	must(s.c.Engineer.Secrets().Put(s.Context(),
+		&hizov1.PutRequest{Vault: "ml", Path: "admin", Fields: map[string][]byte{
+			"username": []byte(s.pg.User), "password": []byte(s.pg.Password),
+		}}))
 	must(s.c.Engineer.Leases().PutRole(s.Context(), &hizov1.PutLeaseRoleRequest{
-		Vault: "ml", Name: "db", Kind: "postgresql", Config: s.pg.Config(), Admin: "ml/admin", TtlSeconds: 600, MaxTtlSeconds: 1200,
+		Vault: "ml", Name: "db", Kind: "postgresql", Config: s.pg.Config(), Admin: "ml/admin", TtlSeconds: 600,
+		MaxTtlSeconds: 1200,
 	}))
 	s.put.Secret, s.put.LeaseRole = "", "ml/db"
 	s.putUpstream()
@@ -167,7 +173,8 @@ func testLeased(s *stage) {
 	s.equal(second != first, true)
 	awaitGone := func(users ...string) {
 		s.c.Await(fmt.Sprint("the end of the users ", users), func() bool {
-			return len(s.pg.Query(s, "select rolname from pg_roles where rolname = any(string_to_array($1, ','))", strings.Join(users, ","))) == 0
+			return len(s.pg.Query(s, "select rolname from pg_roles where rolname = any(string_to_array($1, ','))",
+				strings.Join(users, ","))) == 0
 		})
 	}
 	must(s.c.Engineer.Policies().DeletePolicy(s.Context(), &hizov1.DeletePolicyRequest{Name: s.name}))
@@ -179,13 +186,18 @@ func testLeased(s *stage) {
 	awaitGone(third)
 }
 
-// A client that keeps its connection follows to the new server, and the old server never sees the new value.
+// A client that keeps its connection follows to the new server, and the old server never sees the
+// new value.
 func testMoved(s *stage) {
 	var seen [2]atomic.Value
 	move := func(i int) {
-		server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { seen[i].Store(r.Header.Get("Authorization")) }))
+		server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			seen[i].Store(r.Header.Get("Authorization"))
+		}))
 		s.Cleanup(server.Close)
-		s.put.Kind, s.put.Options = "http", map[string]string{"url": server.URL, "tls": "disable", "allow": "GET /**", "pass_prefix": "sk-"}
+		s.put.Kind, s.put.Options = "http", map[string]string{
+			"url": server.URL, "tls": "disable", "allow": "GET /**", "pass_prefix": "sk-",
+		}
 		s.putUpstream()
 	}
 	get := func() {
@@ -225,7 +237,8 @@ func testNarrowed(s *stage) {
 func testPorts(s *stage) {
 	s.cfg.maxOfUser = 1
 	connect := func(port, pass string) (*pgconn.PgConn, error) {
-		return pgconn.Connect(s.Context(), fmt.Sprintf("host=%s port=%s password=%s dbname=postgres sslmode=disable", s.field("host"), port, pass))
+		return pgconn.Connect(s.Context(), fmt.Sprintf("host=%s port=%s password=%s dbname=postgres sslmode=disable",
+			s.field("host"), port, pass))
 	}
 	port, pass := s.field("port"), s.field("pass")
 	open := must(connect(port, pass))
@@ -236,7 +249,9 @@ func testPorts(s *stage) {
 		_, err := connect(port, "password-1")
 		return strings.Contains(fmt.Sprint(err), "SQLSTATE 28")
 	})
-	closed := must(s.Listen(s.Context(), s.upstream(), Listener{Open: freePort, Admit: func(net.Conn) (uint32, bool) { return 7, false }}))
+	closed := must(s.Listen(s.Context(), s.upstream(), Listener{
+		Open: freePort, Admit: func(net.Conn) (uint32, bool) { return 7, false },
+	}))
 	s.equal(closed["pass"] != pass, true)
 	_, err = connect(closed["port"], closed["pass"])
 	s.equal(err != nil, true)

@@ -10,11 +10,11 @@ import (
 )
 
 const (
-	// confirmationTimeout limits how long a session waits for the cluster's confirmation. It covers an
-	// election and two confirmations.
+	// confirmationTimeout limits how long a session waits for the cluster's confirmation. It covers
+	// an election and two confirmations.
 	confirmationTimeout = 8 * time.Second
-	// leaseReplaceInterval is the minimum interval between two replacements of a rejected lease, because a
-	// job can make the server reject every lease.
+	// leaseReplaceInterval is the minimum interval between two replacements of a rejected lease,
+	// because a job can make the server reject every lease.
 	leaseReplaceInterval  = time.Minute
 	failureReportInterval = 10 * time.Second
 )
@@ -43,8 +43,8 @@ func (u *upstream) serve(conn net.Conn, pass string) {
 	}
 }
 
-// reportFailure reports a connection failure. It is rate-limited, because a job can cause any number of
-// failures.
+// reportFailure reports a connection failure. It is rate-limited, because a job can cause any
+// number of failures.
 func (u *upstream) reportFailure(err error) {
 	u.b.mu.Lock()
 	due := time.Since(u.lastFailureReport) >= failureReportInterval && u.b.baseCtx.Err() == nil
@@ -85,9 +85,11 @@ func (c *connection) begin(ctx context.Context, refused *proxy.Credential) (*pro
 	from := u.current
 	switch {
 	case u.revoked || u.tokenRejected:
-		return nil, nil, fmt.Errorf("the permission to connect to %s was revoked, or the broker's login is no longer valid: ask a SecurityEngineer", u.name)
+		return nil, nil,
+			fmt.Errorf("the permission to connect to %s was revoked, or the broker's login is no longer valid: ask a SecurityEngineer", u.name)
 	case from == nil || u.sinceConfirmation() >= refuseAfter:
-		return nil, nil, fmt.Errorf("the cluster has not confirmed the permission to connect to %s for too long: try again later", u.name)
+		return nil, nil, fmt.Errorf(
+			"the cluster has not confirmed the permission to connect to %s for too long: try again later", u.name)
 	case from.route != c.route:
 		return nil, nil, fmt.Errorf("the upstream %s has changed: connect again", u.name)
 	}

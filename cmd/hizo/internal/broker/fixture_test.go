@@ -25,7 +25,8 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-// stage is a broker with a workload, an upstream, a secret and a database user, which all have the same name.
+// stage is a broker with a workload, an upstream, a secret and a database user, which all have the
+// same name.
 type stage struct {
 	*testing.T
 	*Broker
@@ -39,7 +40,9 @@ type stage struct {
 
 func newStage(t *testing.T, c *apitest.Cluster, pg *servertest.Postgres, n string) *stage {
 	s := &stage{T: t, c: c, pg: pg, name: n}
-	s.put = &hizov1.PutUpstreamRequest{Vault: "ml", Name: n, Kind: "postgresql", Secret: "ml/" + n, Options: pg.Config()}
+	s.put = &hizov1.PutUpstreamRequest{
+		Vault: "ml", Name: n, Kind: "postgresql", Secret: "ml/" + n, Options: pg.Config(),
+	}
 	pg.Exec(t, "CREATE USER "+n+" PASSWORD 'password-1'")
 	s.store("password-1")
 	s.putUpstream()
@@ -51,7 +54,9 @@ func newStage(t *testing.T, c *apitest.Cluster, pg *servertest.Postgres, n strin
 		return s.token.Load().(string), nil
 	}}))
 	dir := t.TempDir()
-	s.Broker = New(Config{Cluster: cl, Execution: "test", Note: t.Logf, Dir: func() (string, error) { return dir, nil }})
+	s.Broker = New(Config{
+		Cluster: cl, Execution: "test", Note: t.Logf, Dir: func() (string, error) { return dir, nil },
+	})
 	t.Cleanup(func() {
 		if err := s.Close(context.Background()); err != nil {
 			t.Error(err)
@@ -69,9 +74,10 @@ func (s *stage) grant() {
 }
 
 func (s *stage) store(password string) {
-	must(s.c.Engineer.Secrets().Put(s.Context(), &hizov1.PutRequest{Vault: "ml", Path: s.name, Fields: map[string][]byte{
-		"username": []byte(s.name), "password": []byte(password),
-	}}))
+	must(s.c.Engineer.Secrets().Put(s.Context(),
+		&hizov1.PutRequest{Vault: "ml", Path: s.name, Fields: map[string][]byte{
+			"username": []byte(s.name), "password": []byte(password),
+		}}))
 }
 
 func (s *stage) alter(password string) { s.pg.Exec(s, "ALTER USER "+s.name+" PASSWORD '"+password+"'") }
@@ -130,7 +136,9 @@ func (s *stage) awaitUse(want string) {
 // records returns the details of this run's records, oldest first.
 func (s *stage) records() string {
 	var rows []string
-	for _, r := range must(s.c.Engineer.Audit().Search(s.Context(), &hizov1.SearchRequest{Principal: "workload/" + s.name, Action: "connect"})).Records {
+	for _, r := range must(s.c.Engineer.Audit().Search(s.Context(), &hizov1.SearchRequest{
+		Principal: "workload/" + s.name, Action: "connect",
+	})).Records {
 		if r.Reason == "test "+s.id {
 			rows = slices.Insert(rows, 0, r.Detail)
 		}

@@ -48,8 +48,8 @@ func (b *Broker) Listen(ctx context.Context, n name.Upstream, l Listener) (Endpo
 	return u.listen(l)
 }
 
-// Resolve returns the text for a reference, which stays the same until Close. If no listener has that field, it opens one for the
-// user of this process.
+// Resolve returns the text for a reference, which stays the same until Close. If no listener has
+// that field, it opens one for the user of this process.
 func (b *Broker) Resolve(ctx context.Context, ref name.ConnectReference) (string, error) {
 	b.opening.Lock()
 	defer b.opening.Unlock()
@@ -60,7 +60,8 @@ func (b *Broker) Resolve(ctx context.Context, ref name.ConnectReference) (string
 	text := cmp.Or(b.resolved[ref], u.unix[ref.Field], u.tcp[ref.Field])
 	if text == "" {
 		var at Endpoint
-		if ref.Field == name.ConnectSocket || ref.Field == name.ConnectURL && runtime.GOOS == "linux" && u.protocol().Local().Socket != "" {
+		if ref.Field == name.ConnectSocket ||
+			ref.Field == name.ConnectURL && runtime.GOOS == "linux" && u.protocol().Local().Socket != "" {
 			at, err = u.listen(Listener{Open: b.privateSocket, Admit: ownUser(runtime.GOOS == "linux")})
 		}
 		if at == nil && ref.Field != name.ConnectSocket { // a URL works without a directory too

@@ -54,7 +54,8 @@ func newUpstream(b *Broker, n name.Upstream) *upstream {
 	handle := upstreams.New(b.cfg.Cluster, n, b.execution())
 	return &upstream{
 		b: b, name: n, handle: handle, leases: b.newLeases(handle),
-		due: make(chan struct{}, 1), stateChanged: make(chan struct{}), credentials: map[*credential]bool{}, connections: map[*connection]bool{},
+		due: make(chan struct{}, 1), stateChanged: make(chan struct{}), credentials: map[*credential]bool{},
+		connections: map[*connection]bool{},
 	}
 }
 
@@ -97,8 +98,8 @@ func (u *upstream) handleGrant(state upstreams.State, asked time.Time) {
 	u.notifyWaiters()
 }
 
-// handleDenial handles a denial and reports whether it is final. A pending call is also denied when a new
-// login replaces its token.
+// handleDenial handles a denial and reports whether it is final. A pending call is also denied when
+// a new login replaces its token.
 func (u *upstream) handleDenial(why error) bool {
 	u.b.mu.Lock()
 	known := u.revoked
@@ -115,8 +116,8 @@ func (u *upstream) handleDenial(why error) bool {
 	return final
 }
 
-// revokeLeases revokes the leases after the grant is revoked. A job may have changed their passwords,
-// and could otherwise bypass the broker until they expire.
+// revokeLeases revokes the leases after the grant is revoked. A job may have changed their
+// passwords, and could otherwise bypass the broker until they expire.
 func (u *upstream) revokeLeases(ctx context.Context) {
 	u.b.mu.Lock()
 	old := u.leases
@@ -127,7 +128,8 @@ func (u *upstream) revokeLeases(ctx context.Context) {
 	if old == u.leases {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), confirmationTimeout) // the job often exits when its connections close
+	// the job often exits when its connections close
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), confirmationTimeout)
 	defer cancel()
 	if err := old.Close(ctx); err != nil {
 		u.b.cfg.Note("hizo: the leases for %s may stay until they expire: %v", u.name, err)
@@ -199,8 +201,8 @@ func (u *upstream) confirm(asked time.Time) {
 	})
 }
 
-// sinceConfirmation returns the time since the last confirmation. It also checks the wall clock, because the
-// monotonic clock stops while the machine is suspended.
+// sinceConfirmation returns the time since the last confirmation. It also checks the wall clock,
+// because the monotonic clock stops while the machine is suspended.
 func (u *upstream) sinceConfirmation() time.Duration {
 	return max(time.Since(u.confirmed), time.Since(u.confirmed.Round(0)))
 }

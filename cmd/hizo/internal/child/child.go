@@ -1,12 +1,13 @@
 //go:build unix
 
-// Package child runs commands as child processes, as a shell does. Each child has a process group of its own and gets the
-// terminal and the signals of this process. Its output can be masked.
+// Package child runs commands as child processes, as a shell does. Each child has a process group
+// of its own and gets the terminal and the signals of this process. Its output can be masked.
 //
-//   - Without a terminal, or without masking, the child has the standard streams of this process. If this process is in
-//     the foreground of its terminal, the child takes its place there.
-//   - If masked output goes to a terminal, the child gets a terminal of its own (a PTY) in a session of its own. Window
-//     sizes, keys and ^C are passed on. ^Z stops the child and this process, as a shell expects.
+//   - Without a terminal, or without masking, the child has the standard streams of this process.
+//     If this process is in the foreground of its terminal, the child takes its place there.
+//   - If masked output goes to a terminal, the child gets a terminal of its own (a PTY) in a
+//     session of its own. Window sizes, keys and ^C are passed on. ^Z stops the child and this
+//     process, as a shell expects.
 //   - A Supervisor starts children one after another, so that a command can be restarted.
 //
 // A child has exited when its first process has exited. Other processes in its group are terminated
@@ -117,7 +118,8 @@ func (c *Child) Status() Status {
 // Signal sends a signal to the child's process group, if it still exists.
 func (c *Child) Signal(sig syscall.Signal) { _ = unix.Kill(-c.pid, sig) }
 
-// watch collects the exit status of the child and of orphans in its group, and notices when the child is stopped.
+// watch collects the exit status of the child and of orphans in its group, and notices when the
+// child is stopped.
 func (c *Child) watch() {
 	defer close(c.reaped)
 	for leader := true; ; {
@@ -153,7 +155,8 @@ func (c *Child) watch() {
 	}
 }
 
-// groupPoll is how often Stop checks whether the group is empty. Members that are not our children can't be waited for.
+// groupPoll is how often Stop checks whether the group is empty. Members that are not our children
+// can't be waited for.
 const groupPoll = 20 * time.Millisecond
 
 // Stop terminates the child and its whole process group. It sends sig, and SIGKILL to every process
@@ -192,8 +195,8 @@ func (c *Child) awaitGroup(most time.Duration) {
 	}
 }
 
-// groupEmpty reports whether the process group is empty. The kernel does not reuse a group ID while the
-// group has members.
+// groupEmpty reports whether the process group is empty. The kernel does not reuse a group ID while
+// the group has members.
 func (c *Child) groupEmpty() bool {
 	select {
 	case <-c.reaped:

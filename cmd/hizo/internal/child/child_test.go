@@ -24,7 +24,8 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// This binary is the parent of the tests' children as well: TEST_PARENT names the value to mask, "-" for none.
+// This binary is the parent of the tests' children as well: TEST_PARENT names the value to mask,
+// "-" for none.
 func TestMain(m *testing.M) {
 	if value, ok := os.LookupEnv("TEST_PARENT"); ok {
 		os.Exit(parent(value, os.Args[1:]))
@@ -81,7 +82,8 @@ func onShell(t *testing.T, value, script string) *screen {
 	file := filepath.Join(t.TempDir(), "run")
 	text := "#!/bin/sh\nTEST_PARENT=" + value + " exec '" + os.Args[0] + "' sh -c \"$SCRIPT\"\n"
 	testenv.WriteProgram(t, file, []byte(text))
-	return show(t, exec.Command("bash", "--norc", "--noprofile", "--noediting", "-i"), "RUN="+file, "SCRIPT="+script, "PS1=")
+	return show(t, exec.Command("bash", "--norc", "--noprofile", "--noediting", "-i"), "RUN="+file,
+		"SCRIPT="+script, "PS1=")
 }
 
 func show(t *testing.T, cmd *exec.Cmd, env ...string) *screen {
@@ -208,7 +210,8 @@ func (s *screen) number(label string) int {
 func TestTerminalStaysATerminal(t *testing.T) {
 	for _, value := range []string{"hunter2", "-"} {
 		t.Run(value, func(t *testing.T) {
-			s := onScreen(t, value, `test -t 0 && test -t 1 && test -t 2 && echo tty; stty size; trap 'stty size; exit 9' WINCH; echo pw hunter2; echo err hunter2 >&2
+			s := onScreen(t, value,
+				`test -t 0 && test -t 1 && test -t 2 && echo tty; stty size; trap 'stty size; exit 9' WINCH; echo pw hunter2; echo err hunter2 >&2
 				read x; echo "got $x"; echo ready; while :; do sleep 0.02; done`)
 			s.shows("err ")
 			s.types("typed\r")
@@ -236,16 +239,17 @@ func TestTerminalStaysATerminal(t *testing.T) {
 	}
 }
 
-// sleeper makes a shell wait without forking again and again: dash forks with vfork(2), and can't be stopped while
-// what it forks is stopped before its exec.
+// sleeper makes a shell wait without forking again and again: dash forks with vfork(2), and can't
+// be stopped while what it forks is stopped before its exec.
 const sleeper = `sleep 1000 >/dev/null &`
 
-// ^Z stops the child and the parent, as the shell that waits expects, and gives the terminal back as it was; fg lets
-// both go on, and so does bg, as far as they do not read.
+// ^Z stops the child and the parent, as the shell that waits expects, and gives the terminal back
+// as it was; fg lets both go on, and so does bg, as far as they do not read.
 func TestSuspendAndContinue(t *testing.T) {
 	for _, value := range []string{"hunter2", "-"} {
 		t.Run(value, func(t *testing.T) {
-			s := onShell(t, value, `echo "parent: $PPID"; echo "child: $$"; `+sleeper+` trap 'kill $!; echo bye; exit 3' INT; echo ready; wait`)
+			s := onShell(t, value, `echo "parent: $PPID"; echo "child: $$"; `+sleeper+
+				` trap 'kill $!; echo bye; exit 3' INT; echo ready; wait`)
 			s.types("$RUN\r")
 			parent, pid := s.number("parent: "), s.number("child: ")
 			s.shows("ready\r\n")
@@ -295,10 +299,11 @@ func TestSuspendKeyOfARawProgram(t *testing.T) {
 	}
 }
 
-// In the background of its terminal a masked child runs, keys are the shell's, and nothing stops the parent: it still
-// passes signals on.
+// In the background of its terminal a masked child runs, keys are the shell's, and nothing stops
+// the parent: it still passes signals on.
 func TestBackground(t *testing.T) {
-	s := onShell(t, "hunter2", `echo "parent: $PPID"; `+sleeper+` trap 'kill $!; echo bye; exit 4' USR1; echo in the back hunter2; wait`)
+	s := onShell(t, "hunter2",
+		`echo "parent: $PPID"; `+sleeper+` trap 'kill $!; echo bye; exit 4' USR1; echo in the back hunter2; wait`)
 	s.types("$RUN &\r")
 	parent := s.number("parent: ")
 	s.shows("in the back ****")
@@ -319,10 +324,13 @@ func TestBackground(t *testing.T) {
 func TestForwardsSignals(t *testing.T) {
 	for _, value := range []string{"hunter2", "-"} {
 		for _, sig := range []syscall.Signal{
-			unix.SIGTERM, unix.SIGINT, unix.SIGHUP, unix.SIGQUIT, unix.SIGUSR1, unix.SIGUSR2, unix.SIGALRM, unix.SIGABRT, unix.SIGWINCH, 40,
+			unix.SIGTERM, unix.SIGINT, unix.SIGHUP, unix.SIGQUIT, unix.SIGUSR1, unix.SIGUSR2, unix.SIGALRM,
+			unix.SIGABRT, unix.SIGWINCH, 40,
 		} {
 			// Both the child and its own child get it.
-			script := `trap 'echo caught; exit 40' ` + strconv.Itoa(int(sig)) + `; (trap 'echo inner; exit' ` + strconv.Itoa(int(sig)) + `; echo up; while :; do sleep 0.02; done) & echo up; while :; do sleep 0.02; done`
+			script := `trap 'echo caught; exit 40' ` + strconv.Itoa(int(sig)) + `; (trap 'echo inner; exit' ` +
+				strconv.Itoa(int(sig)) +
+				`; echo up; while :; do sleep 0.02; done) & echo up; while :; do sleep 0.02; done`
 			cmd := exec.Command(os.Args[0], "bash", "-c", script)
 			cmd.Env = append(os.Environ(), "TEST_PARENT="+value, "GORACE=atexit_sleep_ms=0")
 			out, err := cmd.StdoutPipe()
@@ -343,7 +351,8 @@ func TestForwardsSignals(t *testing.T) {
 			}
 			rest, _ := io.ReadAll(r)
 			err = cmd.Wait()
-			if e, ok := err.(*exec.ExitError); !ok || e.ExitCode() != 40 || !strings.Contains(string(rest), "caught") || !strings.Contains(string(rest), "inner") {
+			if e, ok := err.(*exec.ExitError); !ok || e.ExitCode() != 40 || !strings.Contains(string(rest), "caught") ||
+				!strings.Contains(string(rest), "inner") {
 				t.Errorf("%s %v: %v, %q", value, sig, err, rest)
 			}
 		}
@@ -376,7 +385,8 @@ func line(t *testing.T, r *bufio.Reader, want string) {
 // Stop lets the whole group end by itself, and kills what does not.
 func TestStop(t *testing.T) {
 	t.Run("a member that outlives the leader finishes its work", func(t *testing.T) {
-		_, c, r := start(t, `(trap 'sleep 0.2; echo saved; exit' TERM; echo up; while :; do sleep 0.02; done) & while :; do sleep 0.02; done`)
+		_, c, r := start(t,
+			`(trap 'sleep 0.2; echo saved; exit' TERM; echo up; while :; do sleep 0.02; done) & while :; do sleep 0.02; done`)
 		line(t, r, "up")
 		if st := c.Stop(unix.SIGTERM, time.Minute); st.Signal != unix.SIGTERM || st.ExitCode() != 143 {
 			t.Errorf("status %v", st)
@@ -386,7 +396,8 @@ func TestStop(t *testing.T) {
 		}
 	})
 	t.Run("what ignores the signal is killed", func(t *testing.T) {
-		_, c, r := start(t, `trap '' TERM; (echo up; while :; do sleep 0.02; done) & echo up; while :; do sleep 0.02; done`)
+		_, c, r := start(t,
+			`trap '' TERM; (echo up; while :; do sleep 0.02; done) & echo up; while :; do sleep 0.02; done`)
 		line(t, r, "up")
 		line(t, r, "up")
 		if st := c.Stop(unix.SIGTERM, 50*time.Millisecond); st.Signal != unix.SIGKILL || st.ExitCode() != 137 {

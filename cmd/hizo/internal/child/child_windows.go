@@ -1,8 +1,12 @@
-// Package child runs a command on Windows, where no program can replace a process. This process stays as the parent.
+// Package child runs a command on Windows, where no program can replace a process. This process
+// stays as the parent.
 //
-//   - Ctrl-C reaches every process of the console. The command decides what follows, and this process waits for it.
-//   - If this process is killed, a job object ends the command and everything that the command has started.
-//   - If the command ends by itself, processes that it left go on, as they would without this parent.
+//   - Ctrl-C reaches every process of the console. The command decides what follows, and this
+//     process waits for it.
+//   - If this process is killed, a job object ends the command and everything that the command has
+//     started.
+//   - If the command ends by itself, processes that it left go on, as they would without this
+//     parent.
 package child
 
 import (
@@ -48,7 +52,8 @@ func (c Command) Replace() error {
 	return err
 }
 
-// isBatch reports whether cmd.exe runs the file. Windows ignores dots and blanks at the end of a name.
+// isBatch reports whether cmd.exe runs the file. Windows ignores dots and blanks at the end of a
+// name.
 func (c Command) isBatch() bool {
 	extension := strings.ToLower(filepath.Ext(strings.TrimRight(c.Path, ". ")))
 	return extension == ".bat" || extension == ".cmd"
@@ -78,7 +83,8 @@ func (c Command) prepare() (*exec.Cmd, error) {
 	if c.Masks != nil || len(c.Files) > 0 {
 		return nil, errors.New("masked output and open files are not available on Windows")
 	}
-	cmd := &exec.Cmd{Path: c.Path, Args: c.Argv, Env: append([]string{}, c.Env...)} // nil would mean our own environment
+	// nil would mean our own environment
+	cmd := &exec.Cmd{Path: c.Path, Args: c.Argv, Env: append([]string{}, c.Env...)}
 	if !c.isBatch() {
 		return cmd, nil
 	}
@@ -86,7 +92,8 @@ func (c Command) prepare() (*exec.Cmd, error) {
 	if err != nil {
 		return nil, err
 	}
-	// /s removes exactly the outer quotes, so that both the path and the arguments may have blanks. /d skips AutoRun commands.
+	// /s removes exactly the outer quotes, so that both the path and the arguments may have blanks.
+	// /d skips AutoRun commands.
 	words := []string{`"` + filepath.FromSlash(c.Path) + `"`}
 	for _, arg := range c.Argv[1:] {
 		words = append(words, syscall.EscapeArg(arg))
@@ -121,7 +128,8 @@ type Supervisor struct {
 // NewSupervisor returns a Supervisor. From now on Ctrl-C and Ctrl-Break don't end this process.
 func NewSupervisor(s Streams) *Supervisor {
 	k := &Supervisor{streams: s, signals: make(chan os.Signal, 1)}
-	// After signal.Ignore, Ctrl-C would still end this process. SIGTERM means that the console window is closing.
+	// After signal.Ignore, Ctrl-C would still end this process. SIGTERM means that the console
+	// window is closing.
 	signal.Notify(k.signals, os.Interrupt, syscall.SIGTERM)
 	return k
 }
@@ -159,8 +167,9 @@ func (k *Supervisor) Start(command Command) (*Child, error) {
 	return c, nil
 }
 
-// joinJob puts this process into a new job object, so that children are members from their first instruction on. The handle stays
-// open. Windows closes it when this process ends, and then kills the members.
+// joinJob puts this process into a new job object, so that children are members from their first
+// instruction on. The handle stays open. Windows closes it when this process ends, and then kills
+// the members.
 func joinJob() (windows.Handle, error) {
 	job, err := windows.CreateJobObject(nil, nil)
 	if err != nil {
@@ -180,7 +189,8 @@ func limitJob(job windows.Handle, flags uint32) error {
 	var pinner runtime.Pinner // the call takes the address as a number
 	pinner.Pin(&limits)
 	defer pinner.Unpin()
-	_, err := windows.SetInformationJobObject(job, windows.JobObjectExtendedLimitInformation, uintptr(unsafe.Pointer(&limits)), uint32(unsafe.Sizeof(limits)))
+	_, err := windows.SetInformationJobObject(job, windows.JobObjectExtendedLimitInformation,
+		uintptr(unsafe.Pointer(&limits)), uint32(unsafe.Sizeof(limits)))
 	return err
 }
 

@@ -33,7 +33,8 @@ func reapOrphans(over <-chan struct{}) {
 	}()
 }
 
-// childInfo is the beginning of siginfo_t for SIGCHLD (sigaction(2)). unix.Siginfo does not name the process id.
+// childInfo is the beginning of siginfo_t for SIGCHLD (sigaction(2)). unix.Siginfo does not name
+// the process id.
 type childInfo struct {
 	_   [3]int32
 	_   [0]uintptr // the union is aligned like a pointer

@@ -43,7 +43,8 @@ func (o *outputs) start(p *mask.Patterns) {
 	for i, from := range o.from {
 		masker := p.Masker(o.to[i])
 		o.copies.Go(func() {
-			_, _ = io.Copy(masker, io.TeeReader(from, (*counter)(&o.read))) // ends with EIO for a terminal, with EPIPE if nobody reads our output
+			// ends with EIO for a terminal, with EPIPE if nobody reads our output
+			_, _ = io.Copy(masker, io.TeeReader(from, (*counter)(&o.read)))
 			_ = masker.Close()
 			from.Close() // the child gets SIGPIPE if it writes again
 		})

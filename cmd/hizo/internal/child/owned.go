@@ -12,7 +12,8 @@ var owned = struct {
 	pids map[int]bool
 }{pids: map[int]bool{}}
 
-// own calls start, which starts a process and returns its id. The caller waits for the process, and then calls disown.
+// own calls start, which starts a process and returns its id. The caller waits for the process, and
+// then calls disown.
 func own(start func() (int, error)) error {
 	owned.Lock()
 	defer owned.Unlock()
@@ -38,7 +39,8 @@ func startOwned(cmd *exec.Cmd) error {
 	})
 }
 
-// Run is cmd.Run for a process that may have a Supervisor. The Supervisor would otherwise take the command's exit status.
+// Run is cmd.Run for a process that may have a Supervisor. The Supervisor would otherwise take the
+// command's exit status.
 func Run(cmd *exec.Cmd) error {
 	if err := startOwned(cmd); err != nil {
 		return err

@@ -18,9 +18,9 @@ const (
 	probeMemory = time.Second
 )
 
-// signalProbe detects whether a signal was sent to every process of the job, as systemd and Slurm do.
-// In that case the child has already received it. The kernel does not report who else received a
-// signal, so an idle process runs beside the child, and its exit status reveals the signal.
+// signalProbe detects whether a signal was sent to every process of the job, as systemd and Slurm
+// do. In that case the child has already received it. The kernel does not report who else received
+// a signal, so an idle process runs beside the child, and its exit status reveals the signal.
 //
 // The idle process is cat, not this program, so that `killall hizo` does not reach it. It runs in
 // its own session, so signals to a process group do not reach it. Without /bin/cat, every signal is

@@ -16,7 +16,8 @@ import (
 // Streams are the standard streams of this process.
 type Streams struct{ In, Out, Err *os.File }
 
-// Supervisor starts children one after another. It gives each the terminal and the signals of this process.
+// Supervisor starts children one after another. It gives each the terminal and the signals of this
+// process.
 type Supervisor struct {
 	// PassIgnored starts children with SIGHUP and SIGINT ignored if this process started that way,
 	// as under nohup.
@@ -34,15 +35,17 @@ type Supervisor struct {
 	over  chan struct{}
 }
 
-// forwardedSignals returns the signals that are passed on to the child. These are not: SIGURG, which the Go
-// runtime uses; SIGCHLD, which is about the child; SIGPIPE, which is about our own output; SIGTTIN
-// and SIGTTOU, which must stop this process when it uses the terminal in the background (if they
-// were caught, the kernel would repeat the call forever); and the signals that C libraries use.
+// forwardedSignals returns the signals that are passed on to the child. These are not: SIGURG,
+// which the Go runtime uses; SIGCHLD, which is about the child; SIGPIPE, which is about our own
+// output; SIGTTIN and SIGTTOU, which must stop this process when it uses the terminal in the
+// background (if they were caught, the kernel would repeat the call forever); and the signals that
+// C libraries use.
 func forwardedSignals() []os.Signal {
 	var out []os.Signal
 	for n := syscall.Signal(1); n <= 64; n++ {
 		switch n {
-		case unix.SIGKILL, unix.SIGSTOP, unix.SIGURG, unix.SIGCHLD, unix.SIGPIPE, unix.SIGTTIN, unix.SIGTTOU, 32, 33, 34:
+		case unix.SIGKILL, unix.SIGSTOP, unix.SIGURG, unix.SIGCHLD, unix.SIGPIPE, unix.SIGTTIN, unix.SIGTTOU, 32, 33,
+			34:
 		default:
 			out = append(out, n)
 		}
@@ -50,7 +53,8 @@ func forwardedSignals() []os.Signal {
 	return out
 }
 
-// NewSupervisor returns a Supervisor. It catches signals from now on, so that none is lost before the first child has started.
+// NewSupervisor returns a Supervisor. It catches signals from now on, so that none is lost before
+// the first child has started.
 func NewSupervisor(s Streams) *Supervisor {
 	k := &Supervisor{streams: s, signals: make(chan os.Signal, 64), over: make(chan struct{})}
 	k.tty = openTerminal(s.In)
@@ -162,7 +166,8 @@ func (c *Child) connect(files []*os.File, attr *syscall.SysProcAttr) (theirs []*
 			c.outputs.add(ours, out)
 			files[fd], theirs = slave, append(theirs, slave)
 			_ = pty.InheritSize(out, ours) // a terminal without a size works too
-			// The terminal belongs to a new session of the child. Ctty is the descriptor's number in the child.
+			// The terminal belongs to a new session of the child. Ctty is the descriptor's number
+			// in the child.
 			*attr = syscall.SysProcAttr{Setsid: true, Setctty: true, Ctty: fd}
 			if isTerminal(streams.In) {
 				files[0] = slave
@@ -178,7 +183,8 @@ func (k *Supervisor) newest() *Child {
 	return k.child
 }
 
-// Forward passes a signal on to the child's group, unless the sender has signaled every process of the job.
+// Forward passes a signal on to the child's group, unless the sender has signaled every process of
+// the job.
 func (k *Supervisor) Forward(sig os.Signal) {
 	n, ok := sig.(syscall.Signal)
 	c := k.newest()
@@ -238,7 +244,8 @@ func (k *Supervisor) resume(c *Child) {
 	k.tty.makeRaw()
 }
 
-// stopped handles a child that was stopped. On a terminal this process stops as well, because the shell waits for it.
+// stopped handles a child that was stopped. On a terminal this process stops as well, because the
+// shell waits for it.
 func (k *Supervisor) stopped(c *Child, sig syscall.Signal) {
 	switch {
 	case k.tty == nil || sig == unix.SIGSTOP:

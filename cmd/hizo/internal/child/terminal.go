@@ -40,7 +40,8 @@ func openTerminal(f *os.File) *terminal {
 	return &terminal{fd: int(f.Fd()), group: unix.Getpgrp(), before: before}
 }
 
-// foreground returns the process group that may use the terminal, or 0 if the terminal belongs to another session.
+// foreground returns the process group that may use the terminal, or 0 if the terminal belongs to
+// another session.
 func (t *terminal) foreground() int {
 	group, err := unix.IoctlGetInt(t.fd, unix.TIOCGPGRP)
 	if err != nil {
@@ -54,7 +55,8 @@ func (t *terminal) inForeground() bool { return t.foreground() == t.group }
 
 // setForeground puts a process group into the foreground.
 func (t *terminal) setForeground(group int) {
-	withoutSIGTTOU(func() { _ = unix.IoctlSetPointerInt(t.fd, unix.TIOCSPGRP, group) }) // fails if the terminal or the group has gone
+	// fails if the terminal or the group has gone
+	withoutSIGTTOU(func() { _ = unix.IoctlSetPointerInt(t.fd, unix.TIOCSPGRP, group) })
 }
 
 // reclaimFrom puts this process into the foreground if the given group is there.
@@ -85,8 +87,9 @@ func (t *terminal) restore() {
 	}
 }
 
-// park restores the terminal and keeps it so until unpark. A stop takes a moment to reach all threads of this process, and
-// in that moment none of them may change the terminal, which the shell uses next.
+// park restores the terminal and keeps it so until unpark. A stop takes a moment to reach all
+// threads of this process, and in that moment none of them may change the terminal, which the shell
+// uses next.
 func (t *terminal) park() {
 	t.mu.Lock()
 	t.parked = true
@@ -114,11 +117,12 @@ func (t *terminal) close() {
 	t.restore()
 }
 
-// keyPoll is how long passKeys waits for keys before it checks again whether this process is in the foreground.
+// keyPoll is how long passKeys waits for keys before it checks again whether this process is in the
+// foreground.
 const keyPoll = 200 * time.Millisecond
 
-// passKeys copies keys to the newest child's terminal while this process is in the foreground. In the background the kernel
-// would stop this process for reading.
+// passKeys copies keys to the newest child's terminal while this process is in the foreground. In
+// the background the kernel would stop this process for reading.
 func (k *Supervisor) passKeys() {
 	keys := make([]byte, 4096)
 	for {
@@ -148,8 +152,9 @@ func (k *Supervisor) passKeys() {
 	}
 }
 
-// forwardKeys passes keys on. The suspend key (^Z) stops the child and this process. The child's own terminal could not do that,
-// because the kernel does not let it stop the leader of its session.
+// forwardKeys passes keys on. The suspend key (^Z) stops the child and this process. The child's
+// own terminal could not do that, because the kernel does not let it stop the leader of its
+// session.
 func (k *Supervisor) forwardKeys(keys []byte) {
 	c := k.newest()
 	for len(keys) > 0 {

@@ -60,7 +60,8 @@ func (p *VaultPrefix) UnmarshalText(text []byte) error {
 	return err
 }
 
-// ParseOptions reads the values of --option: NAME=VALUE, or NAME=@FILE for a file's content. The last one of a name wins.
+// ParseOptions reads the values of --option: NAME=VALUE, or NAME=@FILE for a file's content. The
+// last one of a name wins.
 func ParseOptions(list []string) (map[string]string, error) {
 	out := make(map[string]string, len(list))
 	for _, text := range list {

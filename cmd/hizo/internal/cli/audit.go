@@ -22,7 +22,8 @@ func ReadCheckpoint(path string) (audit.Note, error) {
 
 // ArchiveAdvice tells the user how to find the releases whose audit records have been pruned.
 func ArchiveAdvice(gap *hizov1.AuditGap) string {
-	return fmt.Sprintf("search the archive for values that were released up to %s, or leave that time out with --since", FormatTimeMilli(gap.FirstUnixMs))
+	return fmt.Sprintf("search the archive for values that were released up to %s, or leave that time out with --since",
+		FormatTimeMilli(gap.FirstUnixMs))
 }
 
 // ReadTrust reads the trust file that `hizo cluster init` wrote.

@@ -45,8 +45,8 @@ func (s *Session) Fail(err error) int {
 	return code
 }
 
-// mayContainUntrustedText reports whether err can contain text that others wrote. That holds for all
-// errors from the cluster, except those about the caller's own request.
+// mayContainUntrustedText reports whether err can contain text that others wrote. That holds for
+// all errors from the cluster, except those about the caller's own request.
 func mayContainUntrustedText(err error) bool {
 	if e, ok := errors.AsType[*client.Error](err); ok {
 		return e.Reason != hizov1.ReasonInvalid
@@ -87,7 +87,8 @@ func DescribeError(err error) (string, int) {
 			text += "; the current version is " + now
 		}
 	case "":
-		text = fmt.Sprintf("the server returned %s (%s): check that it has the same version as this program", e.Code, text)
+		text = fmt.Sprintf("the server returned %s (%s): check that it has the same version as this program", e.Code,
+			text)
 	}
 	return text, ExitRejected
 }

@@ -13,7 +13,8 @@ import (
 	"github.com/hizo/hizo/cluster/clustertest"
 )
 
-// A signal comes after a command's first request. What the command then says depends on that request, not on the one that was cut short.
+// A signal comes after a command's first request. What the command then says depends on that
+// request, not on the one that was cut short.
 func TestInterruptedCommandTellsTheTruth(t *testing.T) {
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}})
 	for method, want := range map[string]string{
@@ -37,7 +38,8 @@ func TestInterruptedCommandTellsTheTruth(t *testing.T) {
 		check(err)
 		s.Client, err = client.New(cfg)
 		check(err)
-		_ = s.Client.Invoke(ctx, method, &hizov1.StatusRequest{}, &hizov1.StatusRequest{}) // empty messages; the response does not matter
+		// empty messages; the response does not matter
+		_ = s.Client.Invoke(ctx, method, &hizov1.StatusRequest{}, &hizov1.StatusRequest{})
 		signal()
 		_, err = s.Client.Cluster().Status(ctx, &hizov1.StatusRequest{})
 		code := s.Fail(err)

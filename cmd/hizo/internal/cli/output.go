@@ -31,8 +31,8 @@ func (t *Table) Add(cells ...string) { t.Rows = append(t.Rows, cells) }
 // Pair is a table of one name and its value.
 func Pair(name, value string) Table { return Table{Rows: [][]string{{name, value}}} }
 
-// Show prints a result in the format that --format asks for: the table, or the message as JSON or YAML with the field
-// names of the .proto file.
+// Show prints a result in the format that --format asks for: the table, or the message as JSON or
+// YAML with the field names of the .proto file.
 func (s *Session) Show(m proto.Message, t Table) error {
 	if s.Flags.Format == "table" {
 		return s.ShowTable(t)
@@ -74,7 +74,8 @@ func (s *Session) ShowValue(v any, t Table) error {
 	return s.ShowJSON(b)
 }
 
-// ShowText prints one bare text, such as a token, if the format is table, and the message otherwise.
+// ShowText prints one bare text, such as a token, if the format is table, and the message
+// otherwise.
 func (s *Session) ShowText(m proto.Message, text string) error {
 	if s.Flags.Format != "table" {
 		return s.Show(m, Table{})
@@ -127,7 +128,8 @@ func Encode(format string, compact []byte) ([]byte, error) {
 		if err == nil && sameAsJSON(b, compact) {
 			return b, nil
 		}
-		// The YAML encoder can't write every string (control characters). JSON is valid YAML, so it is used instead.
+		// The YAML encoder can't write every string (control characters). JSON is valid YAML, so it
+		// is used instead.
 	}
 	var b bytes.Buffer
 	if err := json.Indent(&b, compact, "", "  "); err != nil {
@@ -150,8 +152,9 @@ func sameAsJSON(text, compact []byte) bool {
 	return json.Unmarshal(back, &got) == nil && json.Unmarshal(compact, &want) == nil && reflect.DeepEqual(got, want)
 }
 
-// escapeJSON escapes characters that a terminal would act on or hide: JSON encoders leave most of them as they are.
-// Such characters occur only inside JSON strings, where the escapes mean the same.
+// escapeJSON escapes characters that a terminal would act on or hide: JSON encoders leave most of
+// them as they are. Such characters occur only inside JSON strings, where the escapes mean the
+// same.
 func escapeJSON(compact []byte) []byte {
 	hidden := func(r rune) bool { return r >= 0x7f && !unicode.IsPrint(r) }
 	if !bytes.ContainsFunc(compact, hidden) {
@@ -172,7 +175,8 @@ func escapeJSON(compact []byte) []byte {
 	return b
 }
 
-// MessageJSON encodes a message as compact JSON. protojson adds random spaces on purpose, which are removed here.
+// MessageJSON encodes a message as compact JSON. protojson adds random spaces on purpose, which are
+// removed here.
 func MessageJSON(m proto.Message) ([]byte, error) {
 	b, err := protojson.MarshalOptions{UseProtoNames: true, EmitDefaultValues: true}.Marshal(m)
 	if err != nil {
@@ -192,7 +196,8 @@ func MarshalJSON(v any) ([]byte, error) {
 	return bytes.TrimSpace(b.Bytes()), err
 }
 
-// Stream prints results one by one as they arrive: lines of a table, one JSON object a line, or YAML documents.
+// Stream prints results one by one as they arrive: lines of a table, one JSON object a line, or
+// YAML documents.
 type Stream struct {
 	Session *Session
 	Format  string // format of one row, with fixed column widths because later rows are not known yet
@@ -212,7 +217,8 @@ func (p *Stream) Print(encoded func() ([]byte, error), rows ...[]string) error {
 			for i, cell := range row {
 				cells[i] = Printable(cell)
 			}
-			if _, err := fmt.Fprintln(p.Session.Stdout, strings.TrimRight(fmt.Sprintf(p.Format, cells...), " ")); err != nil {
+			if _, err := fmt.Fprintln(p.Session.Stdout,
+				strings.TrimRight(fmt.Sprintf(p.Format, cells...), " ")); err != nil {
 				return err
 			}
 		}
@@ -275,8 +281,8 @@ func (t Table) Write(b *strings.Builder) {
 	}
 }
 
-// Printable escapes characters that a terminal would act on or hide. Names and reasons that other people wrote pass
-// through here.
+// Printable escapes characters that a terminal would act on or hide. Names and reasons that other
+// people wrote pass through here.
 func Printable(s string) string {
 	clean := func(r rune) bool { return r == utf8.RuneError || r != ' ' && !unicode.IsPrint(r) }
 	if strings.IndexFunc(s, clean) < 0 {

@@ -25,7 +25,8 @@ func VariableText(v *hizov1.PipelineVariable) string {
 	if err != nil {
 		return "encrypted, stored in the pipeline, malformed"
 	}
-	return fmt.Sprintf("encrypted, stored in the pipeline, key %x, expires %s", sealed.KeyID, FormatTime(sealed.Expires))
+	return fmt.Sprintf("encrypted, stored in the pipeline, key %x, expires %s", sealed.KeyID,
+		FormatTime(sealed.Expires))
 }
 
 // ListAllPipelines returns all pipelines of a vault, or of all vaults if vault is empty.
@@ -53,7 +54,8 @@ func ParsePipelineVariable(arg string) (*hizov1.PipelineVariable, error) {
 	}
 	n, value, ok := strings.Cut(arg, "=")
 	if !ok {
-		return nil, errors.New("write a variable as NAME=hizo://VAULT/PATH#FIELD, NAME=sealed, NAME=hizo:v1:… or NAME=@FILE")
+		return nil, errors.New(
+			"write a variable as NAME=hizo://VAULT/PATH#FIELD, NAME=sealed, NAME=hizo:v1:… or NAME=@FILE")
 	}
 	if _, err := name.Variable(n); err != nil {
 		return nil, err

@@ -18,7 +18,8 @@ const MaxInput = 1 << 20
 // program.
 func (s *Session) Ask(prompt string) ([]byte, error) {
 	fd := int(s.Stdin.Fd())
-	// Switch the echo off before the prompt appears. ReadPassword does so later, and would show what is typed until then.
+	// Switch the echo off before the prompt appears. ReadPassword does so later, and would show
+	// what is typed until then.
 	before, err := term.MakeRaw(fd)
 	if err != nil {
 		return nil, fmt.Errorf("prompt: %w", err)
@@ -56,7 +57,8 @@ func (s *Session) Interruptible(read func() ([]byte, error)) ([]byte, error) {
 	}
 }
 
-// ReadPassword reads a password from standard input, or asks for it. A new password is asked for twice.
+// ReadPassword reads a password from standard input, or asks for it. A new password is asked for
+// twice.
 func (s *Session) ReadPassword(prompt string, fromStdin, isNew bool) ([]byte, error) {
 	if fromStdin {
 		return s.ReadStdinSecret(prompt)
@@ -89,7 +91,8 @@ func (s *Session) ReadPassword(prompt string, fromStdin, isNew bool) ([]byte, er
 	return p, nil
 }
 
-// ReadStdinSecret reads standard input without the newline at its end. what names the secret in errors.
+// ReadStdinSecret reads standard input without the newline at its end. what names the secret in
+// errors.
 func (s *Session) ReadStdinSecret(what string) ([]byte, error) {
 	b, err := s.ReadStdin()
 	if err != nil {
@@ -110,7 +113,8 @@ func (s *Session) ReadStdin() ([]byte, error) {
 	}
 	if len(b) > MaxInput {
 		clear(b)
-		return nil, fmt.Errorf("standard input has more than %d bytes, which the cluster does not accept: pass a smaller value", MaxInput)
+		return nil, fmt.Errorf(
+			"standard input has more than %d bytes, which the cluster does not accept: pass a smaller value", MaxInput)
 	}
 	return b, nil
 }
@@ -140,7 +144,8 @@ func (s *Session) Confirm(question string, yes bool) error {
 	return nil
 }
 
-// ReadSecretFile reads a credential from a file, or from standard input for "-", without the newline at its end.
+// ReadSecretFile reads a credential from a file, or from standard input for "-", without the
+// newline at its end.
 func (s *Session) ReadSecretFile(path, what string) ([]byte, error) {
 	if path == "-" {
 		return s.ReadStdinSecret(what)
@@ -160,13 +165,14 @@ func (s *Session) ReadSecretFile(path, what string) ([]byte, error) {
 	return b, nil
 }
 
-// WarnNewline warns if a value of one line ends with a newline, which `echo value |` adds. Values of several lines, such
-// as keys, end with one on purpose.
+// WarnNewline warns if a value of one line ends with a newline, which `echo value |` adds. Values
+// of several lines, such as keys, end with one on purpose.
 func (s *Session) WarnNewline(field string, value []byte) {
 	if i := bytes.IndexByte(value, '\n'); i >= 0 && i == len(value)-1 {
 		advice := "use printf '%s' to leave it out"
 		if OnWindows {
-			advice = fmt.Sprintf("write %s alone to be asked for the value, or %[1]s=@FILE for a file without a newline", field)
+			advice = fmt.Sprintf(
+				"write %s alone to be asked for the value, or %[1]s=@FILE for a file without a newline", field)
 		}
 		s.Note("warning: the value of %s ends with a newline, which is stored as well: %s", field, advice)
 	}

@@ -51,9 +51,13 @@ func (s *Session) Close() {
 // Config builds a client configuration, without a token, from the global flags.
 func (s *Session) Config() (client.Config, error) {
 	if len(s.Flags.Addrs) == 0 {
-		return client.Config{}, errors.New("no cluster address configured: set HIZO_ADDRS or --addrs to HOST:PORT of one or more nodes")
+		return client.Config{}, errors.New(
+			"no cluster address configured: set HIZO_ADDRS or --addrs to HOST:PORT of one or more nodes")
 	}
-	cfg := client.Config{Addrs: s.Flags.Addrs, Timeout: s.Flags.Timeout, UserAgent: "hizo/" + about.Version(), Sending: s.RecordRequest, Pipeline: s.Pipeline}
+	cfg := client.Config{
+		Addrs: s.Flags.Addrs, Timeout: s.Flags.Timeout, UserAgent: "hizo/" + about.Version(), Sending: s.RecordRequest,
+		Pipeline: s.Pipeline,
+	}
 	if s.Flags.Verbose {
 		cfg.Logger = slog.New(slog.NewTextHandler(s.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	}
@@ -62,10 +66,12 @@ func (s *Session) Config() (client.Config, error) {
 	return cfg, err
 }
 
-// ReadCA reads the cluster's CA certificate, which every server and every pipeline key is checked against.
+// ReadCA reads the cluster's CA certificate, which every server and every pipeline key is checked
+// against.
 func (s *Session) ReadCA() ([]byte, error) {
 	if s.Flags.CACert == "" {
-		return nil, errors.New("no cluster CA configured: set HIZO_CACERT or --cacert to the file that `hizo cluster init` wrote")
+		return nil, errors.New(
+			"no cluster CA configured: set HIZO_CACERT or --cacert to the file that `hizo cluster init` wrote")
 	}
 	ca, err := ReadFile(s.Flags.CACert, 1<<20)
 	if err != nil {

@@ -21,7 +21,8 @@ func (d *Duration) UnmarshalText(text []byte) error {
 // Seconds returns d in seconds, rounded up, because 0 selects the default in many requests.
 func (d Duration) Seconds() int64 { return int64((time.Duration(d) + time.Second - 1) / time.Second) }
 
-// Time is an argument that is a point in time, in Unix milliseconds: a date, a time, or how long ago.
+// Time is an argument that is a point in time, in Unix milliseconds: a date, a time, or how long
+// ago.
 type Time int64
 
 // UnmarshalText implements encoding.TextUnmarshaler.
@@ -43,7 +44,9 @@ func parseTime(text string, now time.Time) (Time, error) {
 	case "yesterday":
 		return Time(today.AddDate(0, 0, -1).UnixMilli()), nil
 	}
-	for _, layout := range []string{time.RFC3339, "2006-01-02T15:04:05", "2006-01-02T15:04Z07:00", "2006-01-02T15:04", time.DateOnly} {
+	for _, layout := range []string{
+		time.RFC3339, "2006-01-02T15:04:05", "2006-01-02T15:04Z07:00", "2006-01-02T15:04", time.DateOnly,
+	} {
 		if t, err := time.Parse(layout, strings.Replace(text, " ", "T", 1)); err == nil {
 			return Time(t.UnixMilli()), nil
 		}

@@ -76,7 +76,9 @@ func Parse(text string) ([]Variable, error) {
 			return nil, err
 		}
 		if line, twice := seen[v.Name]; twice {
-			return nil, &Error{Line: v.Line, Reason: fmt.Sprintf("%s is set a second time (first in line %d)", v.Name, line)}
+			return nil, &Error{
+				Line: v.Line, Reason: fmt.Sprintf("%s is set a second time (first in line %d)", v.Name, line),
+			}
 		}
 		seen[v.Name] = v.Line
 		if out = append(out, v); len(out) > MaxVariables {

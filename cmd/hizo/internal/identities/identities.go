@@ -58,8 +58,11 @@ func (c *StopFlags) Stop(s *cli.Session, cl *client.Client, principal string) er
 		return fmt.Errorf("%s is disabled, but its values are not rotated: run the command again: %w", principal, err)
 	}
 	for some := range slices.Chunk(rotate, hizov1.MaxStopRotations) {
-		if _, err := cl.Identities().Stop(s.Ctx, &hizov1.StopIdentityRequest{Principal: principal, Reason: c.Reason, Rotate: some}); err != nil {
-			return fmt.Errorf("%s is disabled, but some rotations may not have begun: run the command again: %w", principal, err)
+		if _, err := cl.Identities().Stop(s.Ctx, &hizov1.StopIdentityRequest{
+			Principal: principal, Reason: c.Reason, Rotate: some,
+		}); err != nil {
+			return fmt.Errorf("%s is disabled, but some rotations may not have begun: run the command again: %w",
+				principal, err)
 		}
 		s.Note("rotating without a grace period: %s", strings.Join(some, ", "))
 	}
@@ -114,7 +117,8 @@ func Show(s *cli.Session, i *hizov1.Identity, err error) error {
 func Table(all ...*hizov1.Identity) cli.Table {
 	t := cli.Table{Head: []string{"PRINCIPAL", "ROLES", "DISABLED", "CREATED"}}
 	for _, i := range all {
-		t.Add(i.GetPrincipal(), cli.OrDash(strings.Join(i.GetRoles(), ", ")), cli.YesNo(i.GetDisabled()), cli.FormatTime(i.GetCreatedUnix()))
+		t.Add(i.GetPrincipal(), cli.OrDash(strings.Join(i.GetRoles(), ", ")), cli.YesNo(i.GetDisabled()),
+			cli.FormatTime(i.GetCreatedUnix()))
 	}
 	return t
 }

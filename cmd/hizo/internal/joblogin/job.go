@@ -11,7 +11,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// byCertificate logs in with a client certificate. Each login reads the files again, so that they can be replaced during a run.
+// byCertificate logs in with a client certificate. Each login reads the files again, so that they
+// can be replaced during a run.
 func (c *Job) byCertificate(s *cli.Session, cfg client.Config) (*client.Client, error) {
 	c.tokens.login = func(context.Context) (_ *hizov1.LoginResponse, err error) {
 		cfg := cfg
@@ -23,8 +24,8 @@ func (c *Job) byCertificate(s *cli.Session, cfg client.Config) (*client.Client, 
 	return c.tokens.connect(s, cfg)
 }
 
-// reloginMargin is how long before a token's maximum expiry the secret id is used for a new login. It
-// is longer than the interval between renewals.
+// reloginMargin is how long before a token's maximum expiry the secret id is used for a new login.
+// It is longer than the interval between renewals.
 const reloginMargin = 2 * time.Hour
 
 var errCredentialExhausted = errors.New("the credential of this job allows no further login")
@@ -62,11 +63,13 @@ func (t *workloadTokens) connect(s *cli.Session, cfg client.Config) (_ *client.C
 	return s.Client, err
 }
 
-// refresh logs in again. If that fails, it renews the token: the identity of a CI job, for example, lasts only minutes.
+// refresh logs in again. If that fails, it renews the token: the identity of a CI job, for example,
+// lasts only minutes.
 func (t *workloadTokens) refresh(ctx context.Context) error {
 	response, err := t.login(ctx)
 	if err == nil {
-		t.token, t.maxExpiry, t.credentialEnd = response.GetToken(), response.GetMaxExpiresUnix(), response.GetCredentialExpiresUnix()
+		t.token, t.maxExpiry, t.credentialEnd = response.GetToken(), response.GetMaxExpiresUnix(),
+			response.GetCredentialExpiresUnix()
 	} else if t.auth != nil && t.now().Before(t.expires) {
 		response, err = t.auth.Renew(client.WithToken(ctx, t.token), &hizov1.RenewRequest{})
 	}

@@ -60,7 +60,8 @@ func memoryExposure(uid int) error {
 	}
 	var caps [2]unix.CapUserData
 	err := unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &caps[0])
-	if err != nil || caps[0].Permitted&^(1<<unix.CAP_NET_BIND_SERVICE|1<<unix.CAP_IPC_LOCK) != 0 || caps[1].Permitted&^(1<<(unix.CAP_WAKE_ALARM-32)) != 0 {
+	if err != nil || caps[0].Permitted&^(1<<unix.CAP_NET_BIND_SERVICE|1<<unix.CAP_IPC_LOCK) != 0 ||
+		caps[1].Permitted&^(1<<(unix.CAP_WAKE_ALARM-32)) != 0 {
 		return errors.New("the job would inherit capabilities, with which it may read the memory of hizo")
 	}
 	if dumpable, err := unix.PrctlRetInt(unix.PR_GET_DUMPABLE, 0, 0, 0, 0); err != nil || dumpable != 0 {

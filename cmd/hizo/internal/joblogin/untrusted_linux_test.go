@@ -33,7 +33,10 @@ func TestUntrustedNamesTheFile(t *testing.T) {
 		uid       int
 		dir, file os.FileMode
 		named     bool
-	}{{me, 0o700, 0o400, true}, {other, 0o755, 0o600, false}, {other, 0o755, 0o604, true}, {other, 0o710, 0o640, true}, {other, 0o700, 0o644, false}} {
+	}{
+		{me, 0o700, 0o400, true}, {other, 0o755, 0o600, false}, {other, 0o755, 0o604, true},
+		{other, 0o710, 0o640, true}, {other, 0o700, 0o644, false},
+	} {
 		if err := errors.Join(os.Chmod(dir, tc.dir), os.Chmod(file, tc.file)); err != nil {
 			t.Fatal(err)
 		}
@@ -45,7 +48,8 @@ func TestUntrustedNamesTheFile(t *testing.T) {
 			if i == 0 {
 				s.Flags.TokenFile = link
 			}
-			if err := login.CheckExposure(s, tc.uid); strings.Contains(fmt.Sprint(err), file) != tc.named || (err != nil) != tc.named {
+			if err := login.CheckExposure(s, tc.uid); strings.Contains(fmt.Sprint(err), file) != tc.named ||
+				(err != nil) != tc.named {
 				t.Errorf("%+v, login %d: %v", tc, i, err)
 			}
 		}
@@ -79,7 +83,9 @@ func TestUntrustedFindsCopiesOfTheLogin(t *testing.T) {
 	t.Setenv("COPY", own)
 	dir, file := fmt.Sprint("/proc/", shell.Process.Pid), filepath.Join(t.TempDir(), "login")
 	login := Federated{WorkloadToken: file, RefuseCopies: true}
-	for credential, want := range map[string]string{own: "the variable COPY", variable: dir + "/environ", argument: dir + "/cmdline"} {
+	for credential, want := range map[string]string{
+		own: "the variable COPY", variable: dir + "/environ", argument: dir + "/cmdline",
+	} {
 		if err := os.WriteFile(file, []byte(credential), 0o600); err != nil {
 			t.Fatal(err)
 		}

@@ -30,8 +30,9 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// Federated has the flags for logging in with an identity that the machine has already, from Kubernetes, a CI system
-// or SPIFFE. That identity and the token that it is exchanged for stay in memory.
+// Federated has the flags for logging in with an identity that the machine has already, from
+// Kubernetes, a CI system or SPIFFE. That identity and the token that it is exchanged for stay in
+// memory.
 type Federated struct {
 	WorkloadToken string `xor:"who" placeholder:"FILE" help:"Log in as a workload with the signed token (JWT) in this file; - for standard input. Without another login: HIZO_WORKLOAD_TOKEN_FILE."`
 	Kubernetes    bool   `xor:"who" help:"Log in as a workload with the pod's projected token in /var/run/secrets/hizo/token (or in the file that HIZO_KUBERNETES_TOKEN_FILE names)."`
@@ -70,7 +71,9 @@ func (w *Federated) FromEnvironment(s *cli.Session) bool {
 }
 
 // Login logs in once, over a connection of its own.
-func (w *Federated) Login(ctx context.Context, s *cli.Session, cfg client.Config, ttl int64) (*hizov1.LoginResponse, error) {
+func (w *Federated) Login(
+	ctx context.Context, s *cli.Session, cfg client.Config, ttl int64,
+) (*hizov1.LoginResponse, error) {
 	if w.SPIFFE {
 		cert, err := fetchSVID(ctx)
 		if err != nil {
@@ -87,7 +90,9 @@ func (w *Federated) Login(ctx context.Context, s *cli.Session, cfg client.Config
 }
 
 // loginToken logs in with a JWT.
-func (w *Federated) loginToken(ctx context.Context, s *cli.Session, cfg client.Config, cl *client.Client, ttl int64) (*hizov1.LoginResponse, error) {
+func (w *Federated) loginToken(
+	ctx context.Context, s *cli.Session, cfg client.Config, cl *client.Client, ttl int64,
+) (*hizov1.LoginResponse, error) {
 	token, err := w.token(ctx, s, cfg)
 	if err == nil {
 		err = w.checkNoCopy(token)
@@ -95,7 +100,9 @@ func (w *Federated) loginToken(ctx context.Context, s *cli.Session, cfg client.C
 	if err != nil {
 		return nil, err
 	}
-	return cl.Auth().LoginToken(ctx, &hizov1.LoginTokenRequest{Token: token, Workload: w.As, ClientKey: NewClientKey(), TtlSeconds: ttl})
+	return cl.Auth().LoginToken(ctx, &hizov1.LoginTokenRequest{
+		Token: token, Workload: w.As, ClientKey: NewClientKey(), TtlSeconds: ttl,
+	})
 }
 
 // NewClientKey generates the key for one login. If the response is lost and the request is retried,
@@ -106,7 +113,9 @@ func NewClientKey() []byte {
 	return key
 }
 
-func loginSPIFFE(ctx context.Context, cfg client.Config, cert *tls.Certificate, as string, ttl int64) (*hizov1.LoginResponse, error) {
+func loginSPIFFE(
+	ctx context.Context, cfg client.Config, cert *tls.Certificate, as string, ttl int64,
+) (*hizov1.LoginResponse, error) {
 	cfg.Certificate = func() (*tls.Certificate, error) { return cert, nil }
 	cl, err := client.New(cfg)
 	if err != nil {
@@ -116,7 +125,8 @@ func loginSPIFFE(ctx context.Context, cfg client.Config, cert *tls.Certificate, 
 	return cl.Auth().LoginSPIFFE(ctx, &hizov1.LoginSPIFFERequest{Workload: as, TtlSeconds: ttl})
 }
 
-// isSVID reports whether a certificate has the form of an X.509-SVID: one URI, with the scheme spiffe.
+// isSVID reports whether a certificate has the form of an X.509-SVID: one URI, with the scheme
+// spiffe.
 func isSVID(cert *tls.Certificate) bool {
 	return cert.Leaf != nil && len(cert.Leaf.URIs) == 1 && cert.Leaf.URIs[0].Scheme == "spiffe"
 }
@@ -129,7 +139,8 @@ func fetchSVID(ctx context.Context) (*tls.Certificate, error) {
 	defer cancel()
 	svid, err := workloadapi.FetchX509SVID(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("no X.509-SVID came from the SPIFFE Workload API: %w: check that this workload is registered", err)
+		return nil, fmt.Errorf(
+			"no X.509-SVID came from the SPIFFE Workload API: %w: check that this workload is registered", err)
 	}
 	cert := &tls.Certificate{PrivateKey: svid.PrivateKey, Leaf: svid.Certificates[0]}
 	for _, c := range svid.Certificates {
@@ -181,7 +192,8 @@ func (w *Federated) token(ctx context.Context, s *cli.Session, cfg client.Config
 	defer cancel()
 	svid, err := workloadapi.FetchJWTSVID(ctx, jwtsvid.Params{Audience: audience})
 	if err != nil {
-		return "", fmt.Errorf("no JWT-SVID came from the SPIFFE Workload API: %w: check that this workload is registered", err)
+		return "", fmt.Errorf(
+			"no JWT-SVID came from the SPIFFE Workload API: %w: check that this workload is registered", err)
 	}
 	return svid.Marshal(), nil
 }
@@ -197,7 +209,8 @@ func tokenFrom(data []byte, err error) (string, error) {
 	return text, nil
 }
 
-// ClusterAudience returns the audience of tokens for this cluster. The CA certificate holds the cluster's id.
+// ClusterAudience returns the audience of tokens for this cluster. The CA certificate holds the
+// cluster's id.
 func ClusterAudience(ca []byte) (string, error) {
 	if block, _ := pem.Decode(ca); block != nil {
 		if cert, err := x509.ParseCertificate(block.Bytes); err == nil && cert.Subject.SerialNumber != "" {
@@ -211,11 +224,13 @@ func ClusterAudience(ca []byte) (string, error) {
 func githubToken(ctx context.Context, audience string) (string, error) {
 	address, bearer := values.Identity(values.GitHubAddress), values.Identity(values.GitHubBearer)
 	if address == "" || bearer == "" {
-		return "", errors.New("this job is not allowed to get a token from GitHub: add `permissions: id-token: write` to it")
+		return "", errors.New(
+			"this job is not allowed to get a token from GitHub: add `permissions: id-token: write` to it")
 	}
 	u, err := url.Parse(address)
 	if err != nil || u.Scheme != "https" {
-		return "", errors.New("ACTIONS_ID_TOKEN_REQUEST_URL is not an https address: --github works in GitHub Actions only")
+		return "", errors.New(
+			"ACTIONS_ID_TOKEN_REQUEST_URL is not an https address: --github works in GitHub Actions only")
 	}
 	q := u.Query()
 	q.Set("audience", audience)
@@ -251,8 +266,9 @@ func githubToken(ctx context.Context, audience string) (string, error) {
 	return tokenFrom([]byte(response.Value), nil)
 }
 
-// connectAndLogin returns a client that has logged in over its own connection, and logs in again shortly before a token expires. Each
-// login reads the machine's identity again, because projected tokens and SVIDs are replaced from time to time.
+// connectAndLogin returns a client that has logged in over its own connection, and logs in again
+// shortly before a token expires. Each login reads the machine's identity again, because projected
+// tokens and SVIDs are replaced from time to time.
 func (w *Federated) connectAndLogin(s *cli.Session, cfg client.Config, tokens *workloadTokens) (*client.Client, error) {
 	cfg.Token = tokens.get
 	var svid atomic.Pointer[tls.Certificate] // set during the first login only
@@ -331,7 +347,8 @@ func (t *workloadTokens) get(ctx context.Context) (string, error) {
 	return t.token, nil
 }
 
-// Job has the login flags of commands that run in jobs. Without any of them, the token file is used.
+// Job has the login flags of commands that run in jobs. Without any of them, the token file is
+// used.
 type Job struct {
 	Federated
 	LoginWorkload string `xor:"who" placeholder:"NAME" help:"Log in as this workload with a one-time secret id. The token stays in memory."`
@@ -370,7 +387,9 @@ func (c *Job) Connect(s *cli.Session) (*client.Client, error) {
 }
 
 // WithSecretID logs in as a workload with a secret id.
-func WithSecretID(ctx context.Context, s *cli.Session, cl *client.Client, workload, file string, ttl int64) (*hizov1.LoginResponse, error) {
+func WithSecretID(
+	ctx context.Context, s *cli.Session, cl *client.Client, workload, file string, ttl int64,
+) (*hizov1.LoginResponse, error) {
 	request, err := secretIDRequest(s, workload, file, ttl)
 	if err != nil {
 		return nil, err

@@ -10,16 +10,21 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// A token is used until it is nearly over, then the machine logs in again; while that fails it is used to its end.
+// A token is used until it is nearly over, then the machine logs in again; while that fails it is
+// used to its end.
 func TestWorkloadTokensStayAlive(t *testing.T) {
 	now := time.Unix(1_800_000_000, 0)
 	logins, failing := 0, false
-	tokens := &workloadTokens{now: func() time.Time { return now }, login: func(context.Context) (*hizov1.LoginResponse, error) {
+	tokens := &workloadTokens{now: func() time.Time {
+		return now
+	}, login: func(context.Context) (*hizov1.LoginResponse, error) {
 		if failing {
 			return nil, errors.New("away")
 		}
 		logins++
-		return &hizov1.LoginResponse{Token: fmt.Sprint("token-", logins), ExpiresUnix: now.Add(100 * time.Second).Unix()}, nil
+		return &hizov1.LoginResponse{
+			Token: fmt.Sprint("token-", logins), ExpiresUnix: now.Add(100 * time.Second).Unix(),
+		}, nil
 	}}
 	for _, step := range []struct {
 		after   time.Duration
@@ -27,7 +32,8 @@ func TestWorkloadTokensStayAlive(t *testing.T) {
 		want    string
 	}{
 		{0, false, "token-1"}, {79 * time.Second, false, "token-1"}, {time.Second, false, "token-2"},
-		{85 * time.Second, true, "token-2"}, {14 * time.Second, true, "token-2"}, {2 * time.Second, true, ""}, {0, false, "token-3"},
+		{85 * time.Second, true, "token-2"}, {14 * time.Second, true, "token-2"}, {2 * time.Second, true, ""},
+		{0, false, "token-3"},
 	} {
 		now, failing = now.Add(step.after), step.failing
 		got, err := tokens.get(t.Context())

@@ -30,7 +30,8 @@ func ParseRecipients(flags []string) ([]string, error) {
 		}
 		parsed, err := age.ParseRecipients(strings.NewReader(text))
 		if err != nil || len(parsed) != 1 {
-			return nil, errors.New("--operator takes one age recipient (age1…), or @FILE with one: `hizo operator keygen` generates them")
+			return nil, errors.New(
+				"--operator takes one age recipient (age1…), or @FILE with one: `hizo operator keygen` generates them")
 		}
 		for line := range strings.Lines(text) {
 			if line = strings.TrimSpace(line); line != "" && line[0] != '#' {
@@ -56,7 +57,8 @@ func OpenAge(sealed []byte, identityFile string) ([]byte, error) {
 	defer clear(f)
 	identities, err := age.ParseIdentities(bytes.NewReader(f))
 	if err != nil {
-		return nil, fmt.Errorf("%s is not an identity file of age: pass the file that `hizo operator keygen` wrote", identityFile)
+		return nil, fmt.Errorf("%s is not an identity file of age: pass the file that `hizo operator keygen` wrote",
+			identityFile)
 	}
 	var in io.Reader = bytes.NewReader(sealed)
 	if trimmed := bytes.TrimSpace(sealed); bytes.HasPrefix(trimmed, []byte(armor.Header)) {
@@ -64,7 +66,8 @@ func OpenAge(sealed []byte, identityFile string) ([]byte, error) {
 	}
 	r, err := age.Decrypt(in, identities...)
 	if _, ok := errors.AsType[*age.NoIdentityMatchError](err); ok {
-		return nil, fmt.Errorf("the share belongs to another key holder: the identity in %s can't decrypt it", identityFile)
+		return nil, fmt.Errorf("the share belongs to another key holder: the identity in %s can't decrypt it",
+			identityFile)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("decrypt the share: %w", err)

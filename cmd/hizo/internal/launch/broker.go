@@ -18,14 +18,17 @@ type BrokerFlags struct {
 
 // NewBroker returns a broker and a function that closes it. Its sockets are created in the
 // directory under, or on any tmpfs if under is "".
-func (f *BrokerFlags) NewBroker(s *cli.Session, cl *client.Client, execution, under string, note func(format string, args ...any)) (*broker.Broker, func()) {
+func (f *BrokerFlags) NewBroker(
+	s *cli.Session, cl *client.Client, execution, under string, note func(format string, args ...any),
+) (*broker.Broker, func()) {
 	var dir *ramdir.Dir
-	b := broker.New(broker.Config{Cluster: cl, Execution: execution, Drain: f.Drain, Note: note, Dir: func() (_ string, err error) {
-		if dir, err = ramdir.New(under); err != nil {
-			return "", err
-		}
-		return dir.Path(""), nil
-	}})
+	b := broker.New(broker.Config{Cluster: cl, Execution: execution, Drain: f.Drain, Note: note,
+		Dir: func() (_ string, err error) {
+			if dir, err = ramdir.New(under); err != nil {
+				return "", err
+			}
+			return dir.Path(""), nil
+		}})
 	return b, func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(s.Ctx), closeTimeout)
 		defer cancel()

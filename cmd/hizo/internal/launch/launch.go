@@ -43,12 +43,13 @@ func CloseSource(s *cli.Session, source *values.Cluster) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(s.Ctx), closeTimeout)
 	defer cancel()
 	if err := source.Close(ctx); err != nil {
-		s.Note("hizo: could not notify the cluster that this run has finished (%v): its leases last until they expire", err)
+		s.Note("hizo: could not notify the cluster that this run has finished (%v): its leases last until they expire",
+			err)
 	}
 }
 
-// CannotStart reports a command that the system did not start, with the exit code that shells use. It returns any other
-// error as it is.
+// CannotStart reports a command that the system did not start, with the exit code that shells use.
+// It returns any other error as it is.
 func CannotStart(s *cli.Session, command string, err error) error {
 	if e, ok := errors.AsType[*exec.Error](err); ok {
 		err = e.Err

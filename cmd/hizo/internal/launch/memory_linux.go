@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// HardenProcess keeps the values out of core dumps and away from debuggers of the same user. The command itself is not
-// affected: exec resets the setting.
+// HardenProcess keeps the values out of core dumps and away from debuggers of the same user. The
+// command itself is not affected: exec resets the setting.
 func HardenProcess() { _ = unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0) } // best effort
 
 // MemoryFile creates a read-only file in memory, without a name. It is gone when its last

@@ -1,9 +1,10 @@
 // Package mask hides known values in a stream.
 //
-// A Masker looks for all values at once (Aho and Corasick, 1975) and replaces everything that belongs to one of them. So no
-// part of two overlapping values remains, and the result does not depend on how the stream is cut into writes. Bytes that
-// may be the beginning of a value are held back until the next bytes decide, however long that takes. Otherwise a value
-// that is written in two halves would pass.
+// A Masker looks for all values at once (Aho and Corasick, 1975) and replaces everything that
+// belongs to one of them. So no part of two overlapping values remains, and the result does not
+// depend on how the stream is cut into writes. Bytes that may be the beginning of a value are held
+// back until the next bytes decide, however long that takes. Otherwise a value that is written in
+// two halves would pass.
 package mask
 
 import (
@@ -17,8 +18,8 @@ import (
 // Replacement is written for one value, or for several without a gap between them.
 const Replacement = "****"
 
-// piece is the greatest length of a pattern, in bytes, and so of the output that is held back. Longer values are hidden in
-// pieces.
+// piece is the greatest length of a pattern, in bytes, and so of the output that is held back.
+// Longer values are hidden in pieces.
 const piece = 4 << 10
 
 // Patterns are the byte strings to hide. They hold secret values, so Wipe them after use.
@@ -27,7 +28,8 @@ type Patterns struct {
 	root  [256]int32
 }
 
-// node is a node of the trie. Its children are a linked list, because most nodes have one child only.
+// node is a node of the trie. Its children are a linked list, because most nodes have one child
+// only.
 type node struct {
 	child, sibling int32 // 0: none (node 0 is the root, nobody's child)
 	fail           int32
@@ -126,8 +128,8 @@ func (p *Patterns) Wipe() {
 	p.root = [256]int32{}
 }
 
-// Masker is an io.WriteCloser that writes to another writer with all patterns replaced. It may be used by
-// several goroutines.
+// Masker is an io.WriteCloser that writes to another writer with all patterns replaced. It may be
+// used by several goroutines.
 type Masker struct {
 	p *Patterns
 	w io.Writer
@@ -152,8 +154,8 @@ func (m *Masker) Write(b []byte) (int, error) {
 		m.pending = append(m.pending, c)
 		m.hidden = append(m.hidden, false)
 		state := &m.p.nodes[m.at]
-		// If a pattern of length L ends here, the state before this byte was at least L-1 deep. So all bytes of the
-		// pattern are still pending.
+		// If a pattern of length L ends here, the state before this byte was at least L-1 deep. So
+		// all bytes of the pattern are still pending.
 		for i := len(m.hidden) - int(state.match); i < len(m.hidden); i++ {
 			m.hidden[i] = true
 		}

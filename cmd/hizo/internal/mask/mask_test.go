@@ -61,7 +61,8 @@ func TestMasks(t *testing.T) {
 	}
 }
 
-// Basic authentication hides "user:password" in base64, where the password starts at any of three alignments.
+// Basic authentication hides "user:password" in base64, where the password starts at any of three
+// alignments.
 func TestMasksInsideBase64(t *testing.T) {
 	value := "correct horse battery"
 	p := mask.New([]byte(value))
@@ -131,7 +132,8 @@ func TestWriteErrorsAreReported(t *testing.T) {
 	}
 }
 
-// No value comes through, for any values, any text and any cut into writes, and the cut makes no difference.
+// No value comes through, for any values, any text and any cut into writes, and the cut makes no
+// difference.
 func FuzzMask(f *testing.F) {
 	f.Add("hunter2", "unter", "say hunter2 and hunhunter2ter2", uint64(1))
 	f.Add("abab", "ba", "abababab", uint64(2))

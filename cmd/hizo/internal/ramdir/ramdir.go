@@ -1,5 +1,5 @@
-// Package ramdir keeps files with secrets in memory, for programs that read secrets from files. The files are in a private
-// directory on a tmpfs. On macOS and Windows that directory is on the disk.
+// Package ramdir keeps files with secrets in memory, for programs that read secrets from files. The
+// files are in a private directory on a tmpfs. On macOS and Windows that directory is on the disk.
 //
 // Failure model: Close removes the directory. If this process is killed first, a guard process
 // removes it. The guard is a second instance of this program that waits for the first to exit.
@@ -27,7 +27,8 @@ const GuardCommand = "__guard"
 // prefix starts the name of every directory. The guard removes no other directories.
 const prefix = "hizo-run-"
 
-// onDisk is true on macOS and Windows, which have no tmpfs. Any directory will do there, and the caller has to tell the user.
+// onDisk is true on macOS and Windows, which have no tmpfs. Any directory will do there, and the
+// caller has to tell the user.
 const onDisk = runtime.GOOS != "linux"
 
 // ErrNoMemory means that there is no writable tmpfs.

@@ -16,7 +16,8 @@ import (
 // taken, so that Sweep never removes a directory that is being created.
 const lockedSuffix = ".locked"
 
-// hold locks a new directory until the returned file is closed, and returns the directory's new path.
+// hold locks a new directory until the returned file is closed, and returns the directory's new
+// path.
 func hold(path string) (string, *os.File, error) {
 	f, err := lock(path)
 	if err != nil {

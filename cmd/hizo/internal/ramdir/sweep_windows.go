@@ -11,8 +11,8 @@ import (
 	"github.com/hizo/hizo/cmd/internal/atomicfile"
 )
 
-// lockSuffix names an empty file beside each directory. The file is open as long as the directory is in use. Sweep removes it
-// after the directory, so that a removal that fails is tried again.
+// lockSuffix names an empty file beside each directory. The file is open as long as the directory
+// is in use. Sweep removes it after the directory, so that a removal that fails is tried again.
 const lockSuffix = ".lock"
 
 // hold locks a new directory until the returned file is closed, and returns the directory's path.
@@ -53,7 +53,8 @@ func removeUnused(path string) error {
 	return nil
 }
 
-// removeAll is os.RemoveAll. Wine 8 lacks a system call that os.RemoveAll needs, so there the files are removed one by one.
+// removeAll is os.RemoveAll. Wine 8 lacks a system call that os.RemoveAll needs, so there the files
+// are removed one by one.
 func removeAll(path string) error {
 	if err := os.RemoveAll(path); !errors.Is(err, windows.ERROR_INVALID_FUNCTION) {
 		return err

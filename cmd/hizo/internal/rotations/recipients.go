@@ -15,7 +15,8 @@ func AddRecipients(t *cli.Table, r *hizov1.Rotation) {
 		t.Add("recipient", recipientText(e, e.GetOld()))
 	}
 	if since := r.GetRecipientsSinceUnix(); since != 0 {
-		t.Add("not listed", fmt.Sprintf("recipients before %s: see `hizo audit search --resource %s/%s`", cli.FormatTime(since), r.GetVault(), r.GetPath()))
+		t.Add("not listed", fmt.Sprintf("recipients before %s: see `hizo audit search --resource %s/%s`",
+			cli.FormatTime(since), r.GetVault(), r.GetPath()))
 	}
 }
 
@@ -44,7 +45,9 @@ func recipientText(e *hizov1.Recipient, old bool) string {
 		end = "until " + cli.FormatTime(e.GetUntilUnix())
 	}
 	if e.GetCount() > 1 {
-		times = fmt.Sprintf("%d times from %s to %s", e.GetCount(), cli.FormatTime(e.GetFirstUnix()), cli.FormatTime(e.GetLastUnix()))
+		times = fmt.Sprintf("%d times from %s to %s", e.GetCount(), cli.FormatTime(e.GetFirstUnix()),
+			cli.FormatTime(e.GetLastUnix()))
 	}
-	return fmt.Sprintf("%s: given the %s value, %s (version %d, %s)", cmp.Or(e.GetPrincipal(), "others"), value, end, e.GetVersion(), times)
+	return fmt.Sprintf("%s: given the %s value, %s (version %d, %s)", cmp.Or(e.GetPrincipal(), "others"), value, end,
+		e.GetVersion(), times)
 }

@@ -13,7 +13,9 @@ import (
 // Start requests a rotation of secret; reset skips the check of the current value. before is
 // the rotation's state before the request, or nil. If an earlier attempt is still in progress, the
 // error is a [cli.RotationFailedError].
-func Start(s *cli.Session, cl *client.Client, secret cli.SecretName, reset bool, before *hizov1.Rotation) (*hizov1.RunRotationResponse, error) {
+func Start(
+	s *cli.Session, cl *client.Client, secret cli.SecretName, reset bool, before *hizov1.Rotation,
+) (*hizov1.RunRotationResponse, error) {
 	run := cl.Rotations().Run
 	if reset {
 		run = cl.Rotations().Reset
@@ -30,7 +32,9 @@ func Start(s *cli.Session, cl *client.Client, secret cli.SecretName, reset bool,
 	}
 	noteRecipients(s, before)
 	if before.GetAttempts() == attempt && before.GetStage() == "retiring" {
-		return nil, &cli.RotationFailedError{Text: fmt.Sprintf("no new rotation began: rotation %d is now retrying to invalidate its old value: `hizo rotation status %s`", attempt, secret)}
+		return nil, &cli.RotationFailedError{
+			Text: fmt.Sprintf("no new rotation began: rotation %d is now retrying to invalidate its old value: `hizo rotation status %s`", attempt, secret),
+		}
 	}
 	return asked, nil
 }

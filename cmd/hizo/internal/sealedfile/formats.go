@@ -41,7 +41,8 @@ func (f *finder) json() error {
 			if e, ok := errors.AsType[*Error](err); ok {
 				return e
 			}
-			return &Error{Line: f.lineAt(int(d.InputOffset())), Reason: "the file is not valid JSON"} // the library's own error may quote the file
+			// the library's own error may quote the file
+			return &Error{Line: f.lineAt(int(d.InputOffset())), Reason: "the file is not valid JSON"}
 		}
 	}
 }

@@ -133,7 +133,10 @@ func (f *finder) add(e entry) error {
 		return &Error{Line: e.line, Reason: err.Error()}
 	}
 	if _, err := name.Variable(variable); err != nil {
-		return &Error{Line: e.line, Reason: fmt.Sprintf("the name before the encrypted variable is not the name of a variable: %v", err)}
+		return &Error{
+			Line:   e.line,
+			Reason: fmt.Sprintf("the name before the encrypted variable is not the name of a variable: %v", err),
+		}
 	}
 	end := e.end
 	if end == 0 {
@@ -144,7 +147,10 @@ func (f *finder) add(e entry) error {
 	}
 	i := strings.Index(f.text[e.start:end], value)
 	if i < 0 {
-		return &Error{Line: e.line, Reason: "the encrypted variable has escapes or spans several lines: write it on one line without escapes"}
+		return &Error{
+			Line:   e.line,
+			Reason: "the encrypted variable has escapes or spans several lines: write it on one line without escapes",
+		}
 	}
 	start := e.start + i
 	for _, v := range f.found {
@@ -156,7 +162,8 @@ func (f *finder) add(e entry) error {
 	return nil
 }
 
-// group adds the entries of one mapping. In "name: NAME, value: VALUE" the name comes from another entry.
+// group adds the entries of one mapping. In "name: NAME, value: VALUE" the name comes from another
+// entry.
 func (f *finder) group(entries []entry) error {
 	called := ""
 	for _, e := range entries {

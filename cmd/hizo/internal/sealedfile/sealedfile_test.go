@@ -22,7 +22,8 @@ func sealOf(t testing.TB, names ...string) map[string]string {
 	}
 	out := map[string]string{}
 	for _, n := range names {
-		s, err := sealedvalue.New(key.Public(), sealedvalue.Target{Vault: "ml", Pipeline: "train", Variable: n}, time.Now().Add(time.Hour).Unix(), secret.New([]byte(n)))
+		s, err := sealedvalue.New(key.Public(), sealedvalue.Target{Vault: "ml", Pipeline: "train", Variable: n},
+			time.Now().Add(time.Hour).Unix(), secret.New([]byte(n)))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -144,7 +145,8 @@ func TestFindRefuses(t *testing.T) {
 
 func TestFormatOf(t *testing.T) {
 	for path, want := range map[string]sealedfile.Format{
-		"a/.env": "dotenv", ".env.production": "dotenv", "x.env": "dotenv", "b.YAML": "yaml", "c.yml": "yaml", "d.json": "json", "e.toml": "", "f": "",
+		"a/.env": "dotenv", ".env.production": "dotenv", "x.env": "dotenv", "b.YAML": "yaml", "c.yml": "yaml",
+		"d.json": "json", "e.toml": "", "f": "",
 	} {
 		if got, err := sealedfile.FormatOf(path); got != want || (err == nil) != (want != "") {
 			t.Errorf("%s is %q, %v", path, got, err)
@@ -155,7 +157,10 @@ func TestFormatOf(t *testing.T) {
 // Whatever the file: no panic, and putting back what was found changes nothing.
 func FuzzFind(f *testing.F) {
 	seals := sealOf(f, "A", "B")
-	for _, text := range []string{"A=<A>", "export A='<A>'", "a:\n- name: A\n  value: <A>\n", `{"A":"<A>","b":["B=<B>"]}`, "A: &x <A>\nB: *x", "? A\n: <A>"} {
+	for _, text := range []string{
+		"A=<A>", "export A='<A>'", "a:\n- name: A\n  value: <A>\n", `{"A":"<A>","b":["B=<B>"]}`,
+		"A: &x <A>\nB: *x", "? A\n: <A>",
+	} {
 		f.Add("dotenv", fill(text, seals))
 		f.Add("yaml", fill(text, seals))
 		f.Add("json", fill(text, seals))

@@ -29,8 +29,9 @@ var (
 	looksCSV    = regexp.MustCompile(`^Key,Value\r?\n`)
 )
 
-// Parse reads a file. The format is "env", "json" or "yaml" for plain names and values, or "auto", which also recognizes
-// exports. The result has at least one secret, and each secret has at least one field.
+// Parse reads a file. The format is "env", "json" or "yaml" for plain names and values, or "auto",
+// which also recognizes exports. The result has at least one secret, and each secret has at least
+// one field.
 func Parse(text []byte, format string) (*File, error) {
 	text = bytes.TrimPrefix(text, []byte("\ufeff"))
 	if !utf8.Valid(text) {
@@ -62,7 +63,8 @@ func Parse(text []byte, format string) (*File, error) {
 func (f *File) add(path, field string, value []byte, isJSON bool) error {
 	s := f.Secrets[path]
 	if _, err := name.Field(field); err != nil { // do not quote the name: in a malformed file it could be a value
-		return fmt.Errorf("the name of field number %d is not valid: use up to %d letters, digits, '-', '_' and '.'", len(s.Fields)+1, name.MaxField)
+		return fmt.Errorf("the name of field number %d is not valid: use up to %d letters, digits, '-', '_' and '.'",
+			len(s.Fields)+1, name.MaxField)
 	}
 	if _, twice := s.Fields[field]; twice {
 		return fmt.Errorf("the field %s is given twice: remove or rename one of them", field)
@@ -83,7 +85,8 @@ func (f *File) dotenv(text []byte) error {
 	for _, v := range variables {
 		value := []byte(v.Value)
 		if bytes.Contains(value, []byte("${")) || bytes.Contains(value, []byte(name.Scheme)) {
-			f.Notes = append(f.Notes, "the value of "+v.Name+" seems to refer to another one: it is stored as it stands")
+			f.Notes = append(f.Notes,
+				"the value of "+v.Name+" seems to refer to another one: it is stored as it stands")
 		}
 		err = cmp.Or(err, f.add("", v.Name, value, false))
 	}
@@ -101,7 +104,8 @@ func (f *File) csv(text []byte) error {
 	return err
 }
 
-// documents reads JSON values that follow each other, as a tool prints them when it is called for several secrets.
+// documents reads JSON values that follow each other, as a tool prints them when it is called for
+// several secrets.
 func (f *File) documents(text []byte, auto bool) error {
 	var docs []json.RawMessage
 	for d := json.NewDecoder(bytes.NewReader(text)); ; {
@@ -166,11 +170,13 @@ func Literal(doc []byte) (Secret, error) {
 	return f.Secrets[""], err
 }
 
-// members calls visit for each member of an object, in order. A map would hide that a name occurs twice.
+// members calls visit for each member of an object, in order. A map would hide that a name occurs
+// twice.
 func members(doc []byte, visit func(key string, value json.RawMessage) error) error {
 	d := json.NewDecoder(bytes.NewReader(doc))
 	if t, _ := d.Token(); t != json.Delim('{') {
-		return errors.New("the file does not consist of names and values: write NAME=VALUE, NAME: VALUE or a JSON object")
+		return errors.New(
+			"the file does not consist of names and values: write NAME=VALUE, NAME: VALUE or a JSON object")
 	}
 	for d.More() {
 		var value json.RawMessage
@@ -185,7 +191,8 @@ func members(doc []byte, visit func(key string, value json.RawMessage) error) er
 	return nil
 }
 
-var errShape = errors.New("the export has an unexpected form: export it again, or pass --from json for plain names and values")
+var errShape = errors.New(
+	"the export has an unexpected form: export it again, or pass --from json for plain names and values")
 
 func decode(doc []byte, into any) error {
 	if json.Unmarshal(doc, into) != nil {
@@ -197,5 +204,6 @@ func decode(doc []byte, into any) error {
 // has reports whether doc is an object with all these keys.
 func has(doc []byte, keys ...string) bool {
 	var object map[string]json.RawMessage
-	return json.Unmarshal(doc, &object) == nil && object != nil && !slices.ContainsFunc(keys, func(k string) bool { return object[k] == nil })
+	return json.Unmarshal(doc, &object) == nil && object != nil &&
+		!slices.ContainsFunc(keys, func(k string) bool { return object[k] == nil })
 }

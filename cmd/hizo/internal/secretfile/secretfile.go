@@ -1,4 +1,5 @@
-// Package secretfile reads and writes files that hold whole secrets: .env, JSON, YAML, and the exports of other tools.
+// Package secretfile reads and writes files that hold whole secrets: .env, JSON, YAML, and the
+// exports of other tools.
 //
 // One secret is one object. Several are an object of such objects, by their paths:
 //
@@ -7,7 +8,8 @@
 //
 // {"$json": VALUE} is VALUE itself, for an object that could be mistaken for one of these forms.
 //
-// Errors never repeat a value. The errors of the JSON and YAML libraries do, so only their positions are passed on.
+// Errors never repeat a value. The errors of the JSON and YAML libraries do, so only their
+// positions are passed on.
 package secretfile
 
 import (
@@ -58,7 +60,8 @@ func (s Secret) Object() json.RawMessage {
 	return marshal(out)
 }
 
-// Marshal returns compact JSON from which Parse gets the same secrets. The keys are as in File.Secrets.
+// Marshal returns compact JSON from which Parse gets the same secrets. The keys are as in
+// File.Secrets.
 func Marshal(secrets map[string]Secret) []byte {
 	objects := map[string]json.RawMessage{}
 	for path, s := range secrets {
@@ -79,7 +82,8 @@ func marshal(v any) []byte {
 	return bytes.TrimSpace(b.Bytes())
 }
 
-// Dotenv returns the secret as a .env file, without its types. It is an error if a field can't be a variable.
+// Dotenv returns the secret as a .env file, without its types. It is an error if a field can't be a
+// variable.
 func (s Secret) Dotenv() ([]byte, error) {
 	escape := strings.NewReplacer(`\`, `\\`, `"`, `\"`, "$", `\$`, "`", "\\`", "\r", `\r`)
 	var out []byte

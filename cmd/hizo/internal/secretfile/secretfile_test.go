@@ -7,7 +7,8 @@ import (
 	"testing"
 )
 
-// Vault 2.0.1 has written the files in testdata. The other exports follow the sources and manuals of their tools.
+// Vault 2.0.1 has written the files in testdata. The other exports follow the sources and manuals
+// of their tools.
 func fromVault(t *testing.T, file string) string {
 	text, err := os.ReadFile("testdata/vault-" + file)
 	if err != nil {
@@ -23,17 +24,34 @@ func TestFormats(t *testing.T) {
 	for _, c := range []struct{ format, text, want string }{
 		{"env", "\ufeff# a: b\r\n\r\nexport A='x y'\r\nB=\r\n", two},
 		{"env", "A=b: c", `{"A":"b: c"}`},
-		{"json", `{"N": 12345678901234567890123, "O": {"z": [1.10], "a": "<"}, "Z": null}`, `{"N":12345678901234567890123,"O":{"z":[1.10],"a":"<"},"Z":null}`},
-		{"yaml", "A: 007\nB: 1.10\nC: no\nD: 0x1F\nE:\nF: '5'\nG: [1, a]\nH: !!binary /wA=\nI: a=b\n", `{"A":"007","B":1.10,"C":"no","D":"0x1F","E":null,"F":"5","G":[1,"a"],"H":{"$base64":"/wA="},"I":"a=b"}`},
+		{
+			"json", `{"N": 12345678901234567890123, "O": {"z": [1.10], "a": "<"}, "Z": null}`,
+			`{"N":12345678901234567890123,"O":{"z":[1.10],"a":"<"},"Z":null}`,
+		},
+		{
+			"yaml", "A: 007\nB: 1.10\nC: no\nD: 0x1F\nE:\nF: '5'\nG: [1, a]\nH: !!binary /wA=\nI: a=b\n",
+			`{"A":"007","B":1.10,"C":"no","D":"0x1F","E":null,"F":"5","G":[1,"a"],"H":{"$base64":"/wA="},"I":"a=b"}`,
+		},
 		{"yaml", "---\nA: |\n  5\n", `{"A":"5\n"}`},
 		{"Vault", fromVault(t, "kv1.json"), typed},
 		{"Vault", fromVault(t, "kv2.json"), typed},
 		{"Vault", fromVault(t, "kv2.yaml"), typed},
-		{"Doppler", `{"A":{"computed":"x y","raw":"${C}","computedVisibility":"masked","note":""},"B":{"computed":"","note":""}}`, two},
-		{"Infisical", `[{"key":"A","workspace":"w","value":"x y","type":"shared","_id":"1","tags":[]},{"key":"B","value":""}]`, two},
+		{
+			"Doppler", `{"A":{"computed":"x y","raw":"${C}","computedVisibility":"masked","note":""},"B":{"computed":"","note":""}}`, two,
+		},
+		{
+			"Infisical",
+			`[{"key":"A","workspace":"w","value":"x y","type":"shared","_id":"1","tags":[]},{"key":"B","value":""}]`,
+			two,
+		},
 		{"Infisical", "Key,Value\nA,x y\nB,\n", two},
-		{"AWS Secrets Manager", `{"ARN":"arn","Name":"app","SecretString":"{\"A\":\"x y\",\"B\":\"\"}","VersionStages":["AWSCURRENT"]}`, two},
-		{"AWS Secrets Manager", `{"SecretValues":[{"ARN":"a","Name":"/p/a","SecretString":"null"},{"ARN":"b","Name":"rds!b","SecretBinary":"/wA="}],"Errors":[]}`,
+		{
+			"AWS Secrets Manager",
+			`{"ARN":"arn","Name":"app","SecretString":"{\"A\":\"x y\",\"B\":\"\"}","VersionStages":["AWSCURRENT"]}`,
+			two,
+		},
+		{"AWS Secrets Manager",
+			`{"SecretValues":[{"ARN":"a","Name":"/p/a","SecretString":"null"},{"ARN":"b","Name":"rds!b","SecretBinary":"/wA="}],"Errors":[]}`,
 			`{"$secrets":{"p/a":{"value":"null"},"rds_b":{"value":{"$base64":"/wA="}}}}`},
 		{"1Password", item, `{"api_key":"k","test_api_key":"t"}`},
 		{"1Password", item + `{"title":"b","category":"PASSWORD","fields":[{"id":"password","value":"p"}]}`,
@@ -63,7 +81,8 @@ func TestMistakesAreNamedWithoutValues(t *testing.T) {
 		`{"SecretValues":[],"Errors":[{}]}`: "could not export",
 		fromVault(t, "deleted.json"):        "deleted in Vault",
 	} {
-		if _, err := Parse([]byte(text), "auto"); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "canary") {
+		if _, err := Parse([]byte(text), "auto"); err == nil || !strings.Contains(err.Error(), want) ||
+			strings.Contains(err.Error(), "canary") {
 			t.Errorf("%q: %v, want %q", text, err, want)
 		}
 	}
@@ -72,7 +91,9 @@ func TestMistakesAreNamedWithoutValues(t *testing.T) {
 func TestRoundTrip(t *testing.T) {
 	all := []Secret{
 		{Fields: map[string][]byte{"ARN": []byte("a"), "SecretString": []byte("b")}},
-		{Fields: map[string][]byte{"a.b": []byte(`{"$base64":"AA=="}`), "c": nil, "d": {0xff, 0}}, JSON: []string{"a.b", "c"}},
+		{Fields: map[string][]byte{
+			"a.b": []byte(`{"$base64":"AA=="}`), "c": nil, "d": {0xff, 0},
+		}, JSON: []string{"a.b", "c"}},
 	}
 	for _, value := range []string{"", " a ", "#", "'\"\\n$x`", "a\r\nb\n", `\`, "5", "null", "ü\u2028"} {
 		s := Secret{Fields: map[string][]byte{"A": []byte(value)}}

@@ -9,7 +9,8 @@ import (
 	"strings"
 )
 
-// recognize names the tool that has written a JSON document, or returns "" for plain names and values.
+// recognize names the tool that has written a JSON document, or returns "" for plain names and
+// values.
 func recognize(doc []byte) string {
 	var list []json.RawMessage
 	var computed map[string]struct{ Computed json.RawMessage }
@@ -35,7 +36,8 @@ func recognize(doc []byte) string {
 	return ""
 }
 
-// export reads one document of a tool. If the file has several, secrets that have a name get it as their path.
+// export reads one document of a tool. If the file has several, secrets that have a name get it as
+// their path.
 func (f *File) export(tool string, doc []byte, several bool) error {
 	switch tool {
 	case "Hizo":
@@ -56,7 +58,8 @@ func (f *File) export(tool string, doc []byte, several bool) error {
 	return f.object("", doc)
 }
 
-// vault reads `vault kv get -format=json`. Version 2 of the engine has the fields one level deeper than version 1.
+// vault reads `vault kv get -format=json`. Version 2 of the engine has the fields one level deeper
+// than version 1.
 func (f *File) vault(doc []byte) error {
 	var outer, inner struct{ Data, Metadata json.RawMessage }
 	if err := decode(doc, &outer); err != nil {
@@ -79,7 +82,8 @@ func (f *File) doppler(doc []byte) error {
 			return err
 		}
 		if v.Computed == nil {
-			return fmt.Errorf("the export lacks the value of %s: export it with a token that may read restricted secrets", field)
+			return fmt.Errorf(
+				"the export lacks the value of %s: export it with a token that may read restricted secrets", field)
 		}
 		return f.add("", field, []byte(*v.Computed), false)
 	})

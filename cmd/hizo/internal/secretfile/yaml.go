@@ -95,5 +95,6 @@ func scalar(node ast.Node) (string, bool) {
 }
 
 func unsupported(node ast.Node) error {
-	return fmt.Errorf("line %d: anchors, aliases and tags of YAML are not read: write the value out, in quotes", node.GetToken().Position.Line)
+	return fmt.Errorf("line %d: anchors, aliases and tags of YAML are not read: write the value out, in quotes",
+		node.GetToken().Position.Line)
 }

@@ -14,7 +14,8 @@ import (
 	"time"
 )
 
-// RunDir holds the running jobs. It is not in /tmp or /dev/shm, which job_container/tmpfs hides from jobs.
+// RunDir holds the running jobs. It is not in /tmp or /dev/shm, which job_container/tmpfs hides
+// from jobs.
 //
 //	JOB@NODE/token     the job's user can read it
 //	JOB@NODE/job.json  the Job as the Prolog saw it
@@ -25,7 +26,8 @@ const (
 	jobFile   = "job.json"
 )
 
-// Job is a job on one node, and the claim "slurm" of its token. It has no text that a user chooses freely, such as a job's name.
+// Job is a job on one node, and the claim "slurm" of its token. It has no text that a user chooses
+// freely, such as a job's name.
 type Job struct {
 	ID        string `json:"job"`
 	Node      string `json:"node"`
@@ -47,12 +49,14 @@ func JobOf(getenv func(string) string) (Job, error) {
 		User: getenv("SLURM_JOB_USER"), Partition: getenv("SLURM_JOB_PARTITION"),
 	}
 	if err != nil || uid == math.MaxUint32 || !jobName.MatchString(j.name()) { // for system calls that id means "no change"
-		return Job{}, errors.New("SLURM_JOB_ID, SLURM_JOB_UID and SLURMD_NODENAME name no job: this command is for Slurm's Prolog and Epilog")
+		return Job{},
+			errors.New("SLURM_JOB_ID, SLURM_JOB_UID and SLURMD_NODENAME name no job: this command is for Slurm's Prolog and Epilog")
 	}
 	return j, nil
 }
 
-// Begin writes the token of a job below runDir. It replaces that of an earlier job with the same number.
+// Begin writes the token of a job below runDir. It replaces that of an earlier job with the same
+// number.
 func (j Job) Begin(runDir, token string) error {
 	dir := filepath.Join(runDir, j.name())
 	for _, d := range []string{runDir, dir} {
@@ -60,11 +64,13 @@ func (j Job) Begin(runDir, token string) error {
 			return err
 		}
 	}
-	if err := errors.Join(writeJSON(dir, jobFile, 0o600, j), write(dir, tokenFile, 0o400, []byte(token+"\n"))); err != nil {
+	if err := errors.Join(writeJSON(dir, jobFile, 0o600, j),
+		write(dir, tokenFile, 0o400, []byte(token+"\n"))); err != nil {
 		return err
 	}
 	path := filepath.Join(dir, tokenFile)
-	return errors.Join(os.Chtimes(path, time.Unix(0, 0), time.Time{}), grantRead(path, j.UID)) // neverRead checks this access time
+	// neverRead checks this access time
+	return errors.Join(os.Chtimes(path, time.Unix(0, 0), time.Time{}), grantRead(path, j.UID))
 }
 
 // End removes the files that Begin wrote. It returns the job as Begin saw it, because Slurm may
@@ -87,8 +93,9 @@ func (j Job) End(runDir string) (begun Job, used bool, err error) {
 	return begun, used, err
 }
 
-// ExportAll returns an environment in which srun passes all variables on to its tasks. In a job that was submitted with
-// --export=NONE or --export=NAME, srun would drop the injected ones silently. The flag --export of srun still wins.
+// ExportAll returns an environment in which srun passes all variables on to its tasks. In a job
+// that was submitted with --export=NONE or --export=NAME, srun would drop the injected ones
+// silently. The flag --export of srun still wins.
 func ExportAll(env []string) []string {
 	env = slices.Clone(env)
 	for i, entry := range env {

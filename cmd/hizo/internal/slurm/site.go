@@ -1,11 +1,13 @@
-// Package slurm gives each job of a Slurm cluster a signed token (JWT, RFC 7519), with which it logs in as a workload.
+// Package slurm gives each job of a Slurm cluster a signed token (JWT, RFC 7519), with which it
+// logs in as a workload.
 //
 // Prolog and Epilog run as root on machines with untrusted users. So they use only directories that
 // only root can write to, and read nothing that a job has written. The user's files are removed by
 // a process running as that user.
 //
-// Failure model: Slurm drains a node whose Prolog or Epilog fails. So the scripts have a time limit, report errors to syslog, and
-// always exit with 0. After a failed Prolog the job has no token. After a failed Epilog its leases last until they expire.
+// Failure model: Slurm drains a node whose Prolog or Epilog fails. So the scripts have a time
+// limit, report errors to syslog, and always exit with 0. After a failed Prolog the job has no
+// token. After a failed Epilog its leases last until they expire.
 package slurm
 
 import (

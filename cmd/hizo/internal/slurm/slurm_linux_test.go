@@ -28,7 +28,8 @@ func TestJobOfRefusesOddNames(t *testing.T) {
 		ok            bool
 	}{
 		{"7", "gpu-1.lab", "1000", true}, {"", "n", "1", false}, {"../7", "n", "1", false}, {"7", "n/..", "1", false},
-		{"7", "n\n", "1", false}, {"7", "", "1", false}, {"7", "n", "", false}, {"7", "n", "-1", false}, {"7", "n", "4294967295", false},
+		{"7", "n\n", "1", false}, {"7", "", "1", false}, {"7", "n", "", false}, {"7", "n", "-1", false},
+		{"7", "n", "4294967295", false},
 	} {
 		env := map[string]string{"SLURM_JOB_ID": c.id, "SLURMD_NODENAME": c.node, "SLURM_JOB_UID": c.uid}
 		if _, err := JobOf(func(name string) string { return env[name] }); (err == nil) != c.ok {
@@ -53,7 +54,8 @@ func TestRootAvoidsDirectoriesOfOtherUsers(t *testing.T) {
 			must(t, spoil(filepath.Join(run, where)))
 			began := job.Begin(run, "second")
 			_, _, ended := job.End(run)
-			if token, _ := os.ReadFile(filepath.Join(run, job.name(), tokenFile)); began == nil || ended == nil || string(token) != "first\n" {
+			if token, _ := os.ReadFile(filepath.Join(run, job.name(), tokenFile)); began == nil || ended == nil ||
+				string(token) != "first\n" {
 				t.Errorf("run/%s is %s: Begin: %v; End: %v; token %q", where, name, began, ended, token)
 			}
 		}
@@ -63,7 +65,9 @@ func TestRootAvoidsDirectoriesOfOtherUsers(t *testing.T) {
 func TestSetupKeepsAndGuardsItsKey(t *testing.T) {
 	dir := rootsDir(t)
 	must(t, write(dir, "hizo", 0o755, nil))
-	site, program := Site{Issuer: "https://s", MaxAgeSeconds: 60, Addrs: []string{"[::1]:7300"}}, filepath.Join(dir, "hizo")
+	site, program := Site{
+		Issuer: "https://s", MaxAgeSeconds: 60, Addrs: []string{"[::1]:7300"},
+	}, filepath.Join(dir, "hizo")
 	keyID := func() string {
 		must(t, site.Write(dir, program))
 		opened, err := Open(dir)

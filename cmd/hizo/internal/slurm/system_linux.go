@@ -23,7 +23,8 @@ func onlyRootWrites(path string) error {
 	return belongsToRoot(path, 0)
 }
 
-// onlyRootReplaces checks the directories above a path, from the top down. In a sticky directory others can't replace root's files.
+// onlyRootReplaces checks the directories above a path, from the top down. In a sticky directory
+// others can't replace root's files.
 func onlyRootReplaces(path string) error {
 	parent := filepath.Dir(path)
 	if parent == path {
@@ -68,7 +69,8 @@ func grantRead(path string, uid uint32) error {
 	return os.NewSyscallError("setxattr", err)
 }
 
-// neverRead reports whether a file of root still has the access time 0, on a file system that keeps access times.
+// neverRead reports whether a file of root still has the access time 0, on a file system that keeps
+// access times.
 func neverRead(path string) bool {
 	var file unix.Stat_t
 	var system unix.Statfs_t

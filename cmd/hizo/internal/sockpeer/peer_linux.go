@@ -51,7 +51,8 @@ func peerCredentials(conn net.Conn) (*unix.Ucred, error) {
 	return cred, failed
 }
 
-// socketID, diagRequest and diagResponse are inet_diag_sockid, inet_diag_req_v2 and inet_diag_msg of sock_diag(7).
+// socketID, diagRequest and diagResponse are inet_diag_sockid, inet_diag_req_v2 and inet_diag_msg
+// of sock_diag(7).
 type socketID struct {
 	Ports     [2][2]byte // the socket's own, then its peer's; big-endian
 	Addresses [2][16]byte
@@ -75,8 +76,11 @@ type diagResponse struct {
 
 // loopbackUID asks the kernel who owns the other end of a TCP connection within this machine.
 func loopbackUID(conn *net.TCPConn) (uint32, error) {
-	req := diagRequest{Family: unix.AF_INET6, Protocol: unix.IPPROTO_TCP, ID: socketID{Cookie: math.MaxUint64}} // no cookie
-	req.NlMsghdr = unix.NlMsghdr{Len: uint32(binary.Size(req)), Type: unix.SOCK_DIAG_BY_FAMILY, Flags: unix.NLM_F_REQUEST}
+	// no cookie
+	req := diagRequest{Family: unix.AF_INET6, Protocol: unix.IPPROTO_TCP, ID: socketID{Cookie: math.MaxUint64}}
+	req.NlMsghdr = unix.NlMsghdr{
+		Len: uint32(binary.Size(req)), Type: unix.SOCK_DIAG_BY_FAMILY, Flags: unix.NLM_F_REQUEST,
+	}
 	for i, addr := range []net.Addr{conn.RemoteAddr(), conn.LocalAddr()} {
 		end, err := netip.ParseAddrPort(addr.String())
 		if err != nil {

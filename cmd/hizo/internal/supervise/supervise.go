@@ -179,7 +179,8 @@ func (s *supervision) applyPending(ctx context.Context) {
 	}
 	s.pending = nil
 	if err := s.Job.Update(set); err != nil {
-		s.Note("hizo: changed: %s, but the files can't be written (%v): the command continues with the old values", names, err)
+		s.Note("hizo: changed: %s, but the files can't be written (%v): the command continues with the old values",
+			names, err)
 		return
 	}
 	if s.OnChange.Kind == Exec {

@@ -84,7 +84,8 @@ func (j *job) Command(set *values.Set) (child.Command, error) {
 		return child.Command{}, err
 	}
 	v, _ := set.Get("PW")
-	env := append(os.Environ(), "PW="+string(v.Bytes.Reveal()), "FILE="+filepath.Join(j.dir, "FILE"), "TEST_COMMAND="+j.mode, "GORACE=atexit_sleep_ms=0")
+	env := append(os.Environ(), "PW="+string(v.Bytes.Reveal()), "FILE="+filepath.Join(j.dir, "FILE"),
+		"TEST_COMMAND="+j.mode, "GORACE=atexit_sleep_ms=0")
 	return child.Command{Path: os.Args[0], Argv: os.Args[:1], Env: env}, nil
 }
 
@@ -218,7 +219,9 @@ func TestRestart(t *testing.T) {
 
 // The splay delays the restart, and what changes back in it restarts nothing.
 func TestSplay(t *testing.T) {
-	x := start(t, "plain", supervise.Config{OnChange: supervise.Reaction{Kind: supervise.Restart}, Splay: 1000 * time.Hour})
+	x := start(t, "plain", supervise.Config{
+		OnChange: supervise.Reaction{Kind: supervise.Restart}, Splay: 1000 * time.Hour,
+	})
 	x.line("run one uno")
 	x.news <- set(2, "two", "uno")
 	x.news <- set(3, "one", "uno")
@@ -259,7 +262,8 @@ func TestExitEndsSupervision(t *testing.T) {
 	x.exits(4)
 }
 
-// A signal brings files into use; a variable of a running command stays the old one, and so does its version.
+// A signal brings files into use; a variable of a running command stays the old one, and so does
+// its version.
 func TestSignal(t *testing.T) {
 	x := start(t, "plain", supervise.Config{OnChange: supervise.Reaction{Kind: supervise.Signal, Signal: unix.SIGHUP}})
 	x.line("run one uno")
@@ -327,7 +331,9 @@ func TestParseReaction(t *testing.T) {
 			t.Errorf("%s: %+v, %v", text, got, err)
 		}
 	}
-	for _, bad := range []string{"", "reload", "signal", "signal:", "signal:NONE", "signal:KILL", "signal:9", "exec:", "exec: ", "restart:now"} {
+	for _, bad := range []string{
+		"", "reload", "signal", "signal:", "signal:NONE", "signal:KILL", "signal:9", "exec:", "exec: ", "restart:now",
+	} {
 		if got, err := supervise.ParseReaction(bad); err == nil {
 			t.Errorf("%q: %+v", bad, got)
 		}

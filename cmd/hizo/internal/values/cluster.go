@@ -170,7 +170,8 @@ func (c *Cluster) addPipeline(ctx context.Context, set *Set, variables []inject.
 
 func (c *Cluster) add(set *Set, variable string, ref name.Reference, value secret.Bytes, version uint32) {
 	set.Values = append(set.Values, Value{
-		Name: variable, Bytes: value.Clone(), Secret: ref.Resource.String(), Version: version, Pinned: ref.Version != 0, Text: ref.String(),
+		Name: variable, Bytes: value.Clone(), Secret: ref.Resource.String(), Version: version, Pinned: ref.Version != 0,
+		Text: ref.String(),
 	})
 	if ref.Version == 0 {
 		c.have[ref.Resource.String()] = version
@@ -178,7 +179,9 @@ func (c *Cluster) add(set *Set, variable string, ref name.Reference, value secre
 }
 
 // compose adds a composed variable. fields begins with the values of its references to secrets.
-func (c *Cluster) compose(ctx context.Context, set *Set, variable string, text *name.Composition, fields []inject.Value) error {
+func (c *Cluster) compose(
+	ctx context.Context, set *Set, variable string, text *name.Composition, fields []inject.Value,
+) error {
 	var parts Set
 	var plain [][]byte
 	leased := false
@@ -197,14 +200,18 @@ func (c *Cluster) compose(ctx context.Context, set *Set, variable string, text *
 		parts.Wipe()
 		return err
 	}
-	set.Values = append(set.Values, Value{Name: variable, Bytes: secret.New(filled), Leased: leased, Parts: parts.Values})
+	set.Values = append(set.Values, Value{
+		Name: variable, Bytes: secret.New(filled), Leased: leased, Parts: parts.Values,
+	})
 	return nil
 }
 
 func (c *Cluster) connect(ctx context.Context, set *Set, variable string, ref name.ConnectReference) error {
 	text, err := c.Broker(ctx, ref)
 	if err == nil {
-		set.Values = append(set.Values, Value{Name: variable, Bytes: secret.New([]byte(text)), Text: ref.String(), Leased: true, Brokered: true})
+		set.Values = append(set.Values, Value{
+			Name: variable, Bytes: secret.New([]byte(text)), Text: ref.String(), Leased: true, Brokered: true,
+		})
 		c.leased = true
 	}
 	return err

@@ -26,7 +26,8 @@ var (
 	own      = []string{"HIZO_TOKEN", "HIZO_TOKEN_FILE", "HIZO_SECRET_ID", "HIZO_SECRET_ID_FILE"}
 )
 
-// Identity reads a variable that this program logs in with. It reads only variables that WithoutCredentials removes.
+// Identity reads a variable that this program logs in with. It reads only variables that
+// WithoutCredentials removes.
 func Identity(variable string) string {
 	if !slices.Contains(platform, variable) {
 		panic(fmt.Sprintf("values: %s is not in the list of variables that commands do not inherit", variable))
@@ -41,7 +42,8 @@ func WithoutCredentials(env []string, keepIdentity bool, more ...string) []strin
 	var secrets []string // a job may have copied them into other variables
 	for _, entry := range env {
 		name, value, _ := strings.Cut(entry, "=")
-		if value = strings.TrimSpace(value); value != "" && (listed([]string{GitHubBearer}, name) || listed(more, name)) {
+		if value = strings.TrimSpace(value); value != "" &&
+			(listed([]string{GitHubBearer}, name) || listed(more, name)) {
 			secrets = append(secrets, value)
 		}
 	}
@@ -57,13 +59,16 @@ func WithoutCredentials(env []string, keepIdentity bool, more ...string) []strin
 
 // listed reports whether a variable is one of the given ones. Windows ignores the case of names.
 func listed(names []string, name string) bool {
-	return slices.ContainsFunc(names, func(n string) bool { return n == name || runtime.GOOS == "windows" && strings.EqualFold(n, name) })
+	return slices.ContainsFunc(names, func(n string) bool {
+		return n == name || runtime.GOOS == "windows" && strings.EqualFold(n, name)
+	})
 }
 
 // tokenText finds a token, a secret id or an enrollment code of Hizo (auth.TokenKind).
 var tokenText = regexp.MustCompile(`hizo[sel]?_[0-9A-Za-z]{49}`)
 
-// isForCluster reports whether a value is a JWT for a Hizo cluster. GitLab puts one into a variable whose name the job chooses.
+// isForCluster reports whether a value is a JWT for a Hizo cluster. GitLab puts one into a variable
+// whose name the job chooses.
 func isForCluster(value string) bool {
 	parts := strings.Split(value, ".")
 	if len(parts) != 3 {

@@ -12,27 +12,34 @@ import (
 	"github.com/hizo/hizo/api/auth"
 )
 
-// A command inherits nothing that it could log in with, whatever the platform and however the variable is called.
+// A command inherits nothing that it could log in with, whatever the platform and however the
+// variable is called.
 func TestCredentialsAreNotInherited(t *testing.T) {
 	jwt := func(claims string) string {
 		return "eyJhbGciOiJSUzI1NiJ9." + base64.RawURLEncoding.EncodeToString([]byte(claims)) + ".c2ln"
 	}
 	ofPlatform := []string{
-		"ACTIONS_ID_TOKEN_REQUEST_URL=https://github", "ACTIONS_ID_TOKEN_REQUEST_TOKEN=of-the-job", "HIZO_KUBERNETES_TOKEN_FILE=f",
+		"ACTIONS_ID_TOKEN_REQUEST_URL=https://github", "ACTIONS_ID_TOKEN_REQUEST_TOKEN=of-the-job",
+		"HIZO_KUBERNETES_TOKEN_FILE=f",
 		"SPIFFE_ENDPOINT_SOCKET=unix:///s", "MY_ID_TOKEN=" + jwt(`{"aud":["hizo:00ff"]}`), "NAMED=by --gitlab",
 		"COPY=by --gitlab", "BEARER=of-the-job\n",
 	}
 	ofHizo := []string{
-		"HIZO_TOKEN=t", "HIZO_TOKEN_FILE=f", "HIZO_SECRET_ID=s", "HIZO_SECRET_ID_FILE=f", "X=" + auth.NewToken(auth.AccessToken).Reveal(),
+		"HIZO_TOKEN=t", "HIZO_TOKEN_FILE=f", "HIZO_SECRET_ID=s", "HIZO_SECRET_ID_FILE=f",
+		"X=" + auth.NewToken(auth.AccessToken).Reveal(),
 		"Y=" + auth.NewToken(auth.SecretID).Reveal(), "Z= " + auth.NewToken(auth.EnrollmentCode).Reveal(),
 		"HEADER=Bearer " + auth.NewToken(auth.AccessToken).Reveal(),
 	}
-	others := []string{"PATH=/bin", "HIZO_ADDRS=n1:7300", "VAULT_ID_TOKEN=" + jwt(`{"aud":"https://vault.example"}`), "KEY=hizo:v1:abc", "VERSION=1.2.3", "DB=hizo_prod", "EMPTY="}
+	others := []string{
+		"PATH=/bin", "HIZO_ADDRS=n1:7300", "VAULT_ID_TOKEN=" + jwt(`{"aud":"https://vault.example"}`),
+		"KEY=hizo:v1:abc", "VERSION=1.2.3", "DB=hizo_prod", "EMPTY=",
+	}
 	env := slices.Concat(ofPlatform, ofHizo, others)
 	if got := WithoutCredentials(env, false, "NAMED"); !slices.Equal(got, others) {
 		t.Errorf("a command inherits %q", got)
 	}
-	if got, want := WithoutCredentials(env, true, "NAMED"), slices.Concat(ofPlatform, others); !slices.Equal(got, want) {
+	if got, want := WithoutCredentials(env, true, "NAMED"), slices.Concat(ofPlatform, others); !slices.Equal(got,
+		want) {
 		t.Errorf("with the platform's identity, a command inherits %q", got)
 	}
 }
@@ -41,7 +48,8 @@ func TestCredentialsAreNotInherited(t *testing.T) {
 func TestAllCredentialVariablesAreListed(t *testing.T) {
 	harmless := []string{"HIZO_ADDRS", "HIZO_CACERT", "HIZO_TRUST", "XDG_RUNTIME_DIR", "VISUAL", "EDITOR"}
 	harmless = append(harmless, "COLUMNS", "TERM", "NO_COLOR")
-	harmless = append(harmless, `BAO_"+key`, `VAULT_"+key`) // an import reads from Vault with them; they log nobody in to Hizo
+	// an import reads from Vault with them; they log nobody in to Hizo
+	harmless = append(harmless, `BAO_"+key`, `VAULT_"+key`)
 	read := regexp.MustCompile(`(?:os\.Getenv|os\.LookupEnv)\(([^)]*)\)|env:"([^"]*)"`)
 	var files []string
 	for _, pattern := range []string{"../../*.go", "../*/*.go", "../command/*/*.go"} {

@@ -33,15 +33,19 @@ type Leases struct {
 
 // NewLeases returns an empty Leases. It issues leases through service, which must be a stub of
 // cluster.
-func NewLeases(cluster *client.Client, service hizov1.LeaseServiceClient, execution string, note func(format string, args ...any)) *Leases {
+func NewLeases(
+	cluster *client.Client, service hizov1.LeaseServiceClient, execution string, note func(format string, args ...any),
+) *Leases {
 	l := &Leases{
-		cluster: cluster, service: service, execution: execution, note: note, ended: make(chan struct{}, 1), held: map[name.LeaseRole]*leases.Set{},
+		cluster: cluster, service: service, execution: execution, note: note, ended: make(chan struct{}, 1),
+		held: map[name.LeaseRole]*leases.Set{},
 	}
 	l.baseCtx, l.end = context.WithCancel(context.Background())
 	return l
 }
 
-// credential returns a field of the lease of a role, and gets the lease if there is none. The caller owns the bytes.
+// credential returns a field of the lease of a role, and gets the lease if there is none. The
+// caller owns the bytes.
 func (l *Leases) credential(ctx context.Context, ref name.LeaseReference) (secret.Bytes, error) {
 	set, err := l.Get(ctx, ref.LeaseRole)
 	if err != nil {

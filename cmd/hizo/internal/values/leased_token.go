@@ -20,7 +20,10 @@ type holder struct {
 
 // held makes a call with the holder's token. If there is none or it was revoked, it uses the
 // client's current token.
-func held[Request, Response any](ctx context.Context, h *holder, req Request, call func(context.Context, Request, ...grpc.CallOption) (*Response, error)) (*Response, error) {
+func held[Request, Response any](
+	ctx context.Context, h *holder, req Request,
+	call func(context.Context, Request, ...grpc.CallOption) (*Response, error),
+) (*Response, error) {
 	if h.token != "" {
 		response, err := call(client.WithToken(ctx, h.token), req)
 		if !client.IsReason(err, hizov1.ReasonUnauthenticated) {
@@ -35,16 +38,22 @@ func held[Request, Response any](ctx context.Context, h *holder, req Request, ca
 	return call(client.WithToken(ctx, token), req)
 }
 
-func (h *holder) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest, _ ...grpc.CallOption) (*hizov1.IssueLeaseResponse, error) {
+func (h *holder) Issue(
+	ctx context.Context, req *hizov1.IssueLeaseRequest, _ ...grpc.CallOption,
+) (*hizov1.IssueLeaseResponse, error) {
 	response, err := held(ctx, h, req, h.LeaseServiceClient.Issue)
 	h.until = response.GetRenewableUnix()
 	return response, err
 }
 
-func (h *holder) Renew(ctx context.Context, req *hizov1.RenewLeaseRequest, _ ...grpc.CallOption) (*hizov1.Lease, error) {
+func (h *holder) Renew(
+	ctx context.Context, req *hizov1.RenewLeaseRequest, _ ...grpc.CallOption,
+) (*hizov1.Lease, error) {
 	return held(ctx, h, req, h.LeaseServiceClient.Renew)
 }
 
-func (h *holder) Revoke(ctx context.Context, req *hizov1.RevokeLeasesRequest, _ ...grpc.CallOption) (*hizov1.RevokeLeasesResponse, error) {
+func (h *holder) Revoke(
+	ctx context.Context, req *hizov1.RevokeLeasesRequest, _ ...grpc.CallOption,
+) (*hizov1.RevokeLeasesResponse, error) {
 	return held(ctx, h, req, h.LeaseServiceClient.Revoke)
 }

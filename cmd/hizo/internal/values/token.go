@@ -14,7 +14,9 @@ const minRenewalInterval = 10 * time.Second
 // KeepToken renews the client's token whenever half of its remaining lifetime has passed. It
 // returns when ctx is done or the token can no longer be renewed. It closes reported after it has
 // reported the token's maximum expiry, or has failed to look it up.
-func KeepToken(ctx context.Context, auth hizov1.AuthServiceClient, note func(format string, args ...any), reported chan<- struct{}) {
+func KeepToken(
+	ctx context.Context, auth hizov1.AuthServiceClient, note func(format string, args ...any), reported chan<- struct{},
+) {
 	told := sync.OnceFunc(func() { close(reported) })
 	var me *hizov1.WhoAmIResponse
 	for pause := minRenewalInterval; ; pause = min(2*pause, retryMax) {

@@ -66,8 +66,8 @@ func (s *Set) Only(some func(variable string) bool) *Set {
 	return out
 }
 
-// Changed returns the sorted names of variables that were added, removed, or whose bytes differ. A new version with the same
-// bytes is no change.
+// Changed returns the sorted names of variables that were added, removed, or whose bytes differ. A
+// new version with the same bytes is no change.
 func (s *Set) Changed(old *Set) []string {
 	names := map[string]bool{}
 	for _, v := range s.Values {
@@ -84,8 +84,8 @@ func (s *Set) Changed(old *Set) []string {
 	return slices.Sorted(maps.Keys(names))
 }
 
-// Versions returns the version in use of each secret, the oldest if variables use several. Pinned versions are left out,
-// because no rotation waits for them.
+// Versions returns the version in use of each secret, the oldest if variables use several. Pinned
+// versions are left out, because no rotation waits for them.
 func (s *Set) Versions() map[string]uint32 {
 	out := map[string]uint32{}
 	for _, v := range s.WithParts() {
@@ -155,7 +155,8 @@ func Follow(ctx context.Context, src Source, due bool, note func(format string, 
 			}
 			if err != nil {
 				if text := err.Error(); text != reported {
-					note("hizo: changes of the values can't be followed (%v): the current values stay in use; retrying", err)
+					note("hizo: changes of the values can't be followed (%v): the current values stay in use; retrying",
+						err)
 					reported = text
 				}
 				if !Sleep(ctx, pause) {
@@ -206,13 +207,16 @@ type Acknowledger struct {
 
 // NewAcknowledger starts an Acknowledger that runs until ctx is done. reported holds the versions
 // that the cluster already knows.
-func NewAcknowledger(ctx context.Context, src Source, reported map[string]uint32, note func(format string, args ...any)) *Acknowledger {
+func NewAcknowledger(
+	ctx context.Context, src Source, reported map[string]uint32, note func(format string, args ...any),
+) *Acknowledger {
 	a := &Acknowledger{src: src, news: make(chan map[string]uint32, 1), reported: reported}
 	go a.run(ctx, note)
 	return a
 }
 
-// Uses reports the versions in use now. It does not wait for the cluster. One goroutine may call it.
+// Uses reports the versions in use now. It does not wait for the cluster. One goroutine may call
+// it.
 func (a *Acknowledger) Uses(versions map[string]uint32) {
 	Replace(a.news, versions)
 }

@@ -19,8 +19,12 @@ func value(name, bytes, from string, version uint32) values.Value {
 }
 
 func TestSet(t *testing.T) {
-	a := &values.Set{Values: []values.Value{value("A", "1", "ml/a", 3), value("B", "2", "ml/a", 2), value("C", "3", "", 0)}}
-	b := &values.Set{Values: []values.Value{value("A", "1", "ml/a", 4), value("B", "two", "ml/a", 4), value("D", "", "ml/d", 1)}}
+	a := &values.Set{
+		Values: []values.Value{value("A", "1", "ml/a", 3), value("B", "2", "ml/a", 2), value("C", "3", "", 0)},
+	}
+	b := &values.Set{
+		Values: []values.Value{value("A", "1", "ml/a", 4), value("B", "two", "ml/a", 4), value("D", "", "ml/d", 1)},
+	}
 	if got := b.Changed(a); !slices.Equal(got, []string{"B", "C", "D"}) {
 		t.Errorf("changed %q", got)
 	}
@@ -36,7 +40,8 @@ func TestSet(t *testing.T) {
 func TestParseWant(t *testing.T) {
 	for text, ok := range map[string]bool{
 		"hizo://ml/db#password": true, "hizo://ml/db#password@3": true, "hizo-lease://ml/reader#username": true,
-		"hizo://ml/db": false, "hizo://ml/db#p@4294967296": false, "hizo-lease://ml/reader#x": false, "hizo:v1:!": false, "hunter2": false, "": false,
+		"hizo://ml/db": false, "hizo://ml/db#p@4294967296": false, "hizo-lease://ml/reader#x": false,
+		"hizo:v1:!": false, "hunter2": false, "": false,
 	} {
 		_, err := values.ParseWant("X", text)
 		if (err == nil) != ok {
@@ -88,7 +93,8 @@ func version(n uint32) *values.Set {
 	return &values.Set{Values: []values.Value{value("A", "x", "ml/a", n)}}
 }
 
-// A failure to fetch is made up for, without waiting for the next change; the newest set only waits to be taken.
+// A failure to fetch is made up for, without waiting for the next change; the newest set only waits
+// to be taken.
 func TestFollow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
@@ -136,7 +142,9 @@ func TestFollow(t *testing.T) {
 
 func TestFollowThatIsDue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		src := &source{changed: make(chan error), respond: func(n int) (*values.Set, error) { return version(uint32(n)), nil }}
+		src := &source{
+			changed: make(chan error), respond: func(n int) (*values.Set, error) { return version(uint32(n)), nil },
+		}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		if set := <-values.Follow(ctx, src, true, t.Logf); set.Values[0].Version != 1 {

@@ -71,7 +71,8 @@ func ParseWant(variable, text string) (Want, error) {
 // Resolved returns an error if a variable's value still contains a reference, which the program
 // would mistake for a password.
 func Resolved(variable string, value []byte) error {
-	if bytes.Contains(value, []byte(name.Scheme)) || bytes.Contains(value, []byte(name.LeaseScheme)) || bytes.Contains(value, []byte(name.ConnectScheme)) {
+	if bytes.Contains(value, []byte(name.Scheme)) || bytes.Contains(value, []byte(name.LeaseScheme)) ||
+		bytes.Contains(value, []byte(name.ConnectScheme)) {
 		return fmt.Errorf("the value of %s has an unresolved reference: references count where the variable is declared, not inside of stored or encrypted values", variable)
 	}
 	return nil
@@ -84,7 +85,8 @@ func WarnOfReferences(argv, inherited []string, set *Set, advice string, note fu
 	for _, entry := range inherited {
 		key, text, _ := strings.Cut(entry, "=")
 		if _, replaced := set.Get(key); !replaced && name.HasReference(text) {
-			note("warning: the variable %s has a reference, which the command gets as text: to get the value, %s", key, advice)
+			note("warning: the variable %s has a reference, which the command gets as text: to get the value, %s", key,
+				advice)
 		}
 	}
 	for i, arg := range argv {

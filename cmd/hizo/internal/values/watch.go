@@ -28,8 +28,8 @@ type watchEvent struct {
 	err      error
 }
 
-// Await implements Source. A watch first reports the current versions, so no change between Fetch and the start of the watch
-// is missed.
+// Await implements Source. A watch first reports the current versions, so no change between Fetch
+// and the start of the watch is missed.
 func (c *Cluster) Await(ctx context.Context) error {
 	secrets := slices.Sorted(maps.Keys(c.have))
 	if c.stream != nil && !slices.Equal(c.stream.secrets, secrets) {
@@ -66,7 +66,8 @@ func (c *Cluster) Await(ctx context.Context) error {
 	}
 }
 
-// open starts the watches. They go on until the stream is stopped, not only during one call of Await.
+// open starts the watches. They go on until the stream is stopped, not only during one call of
+// Await.
 func (c *Cluster) open(secrets []string) *stream {
 	ctx, stop := context.WithCancel(c.baseCtx)
 	s := &stream{secrets: secrets, changes: make(chan watchEvent), stop: stop}

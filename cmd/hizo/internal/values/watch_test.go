@@ -16,13 +16,15 @@ func TestValueIsReplacedBeforeTheConsumerRegisters(t *testing.T) {
 	c := apitest.StartAny(t, apitest.Options{})
 	c.Vault("ml")
 	c.Put("ml", "db", "password", "first")
-	train := c.Workload("train", `permit(principal, action == Hizo::Action::"inject", resource == Hizo::Secret::"ml/db");`)
+	train := c.Workload("train",
+		`permit(principal, action == Hizo::Action::"inject", resource == Hizo::Secret::"ml/db");`)
 	want, err := values.ParseWant("PW", "hizo://ml/db#password")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, replaced := range []bool{true, false} {
-		src := values.NewCluster(values.Job{Execution: "test", Wants: []values.Want{want}, Consumer: true}, train.Client, t.Logf)
+		src := values.NewCluster(values.Job{Execution: "test", Wants: []values.Want{want}, Consumer: true},
+			train.Client, t.Logf)
 		fetched, err := src.Fetch(t.Context())
 		if err != nil {
 			t.Fatal(err)
@@ -35,7 +37,8 @@ func TestValueIsReplacedBeforeTheConsumerRegisters(t *testing.T) {
 			t.Fatal(err)
 		}
 		if string(held.Values[0].Bytes.Reveal()) != "second" || (held != fetched) != replaced {
-			t.Errorf("replaced: %t; the job starts with %v; fetched again: %t", replaced, held.Versions(), held != fetched)
+			t.Errorf("replaced: %t; the job starts with %v; fetched again: %t", replaced, held.Versions(),
+				held != fetched)
 		}
 		if consumers := c.Leader().Store().Consumers("ml", "db"); len(consumers) != 1 || consumers[0].Version != 2 {
 			t.Errorf("consumers: %+v", consumers)
@@ -61,9 +64,13 @@ func TestLargestPipelineIsFetchedHeldAndWatched(t *testing.T) {
 	path := func(i int) string { return fmt.Sprintf("%s%03d", strings.Repeat("a-folder-of-secrets/", 7), i) }
 	for i := range 512 {
 		c.Put("ml", path(i), "f", fmt.Sprint("V", i))
-		req.Set = append(req.Set, &hizov1.PipelineVariable{Name: fmt.Sprint("V", i), Reference: "hizo://ml/" + path(i) + "#f"})
+		req.Set = append(req.Set, &hizov1.PipelineVariable{
+			Name: fmt.Sprint("V", i), Reference: "hizo://ml/" + path(i) + "#f",
+		})
 	}
-	must(c.Engineer.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{Vault: "ml", Name: "train", Identities: []string{"train"}}))
+	must(c.Engineer.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{
+		Vault: "ml", Name: "train", Identities: []string{"train"},
+	}))
 	must(c.Engineer.Pipelines().SetVariables(ctx, req))
 	src := values.NewCluster(values.Job{Pipeline: true, Consumer: true}, train.Client, t.Logf)
 	set, err := src.Fetch(ctx)

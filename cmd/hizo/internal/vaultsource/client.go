@@ -36,13 +36,15 @@ type Client struct {
 	token, namespace string
 }
 
-// FromEnvironment takes ADDR, TOKEN, NAMESPACE, CACERT, CLIENT_CERT, CLIENT_KEY and TLS_SERVER_NAME from the variables
-// that begin with BAO_ or else with VAULT_. Without a token there, it reads ~/.vault-token.
+// FromEnvironment takes ADDR, TOKEN, NAMESPACE, CACERT, CLIENT_CERT, CLIENT_KEY and TLS_SERVER_NAME
+// from the variables that begin with BAO_ or else with VAULT_. Without a token there, it reads
+// ~/.vault-token.
 func FromEnvironment() (*Client, error) {
 	env := func(key string) string { return cmp.Or(os.Getenv("BAO_"+key), os.Getenv("VAULT_"+key)) }
 	address, err := url.Parse(strings.TrimSuffix(env("ADDR"), "/"))
 	if err != nil || address.Host == "" {
-		return nil, errors.New("set VAULT_ADDR or BAO_ADDR to the address of the server, such as https://vault.example:8200")
+		return nil, errors.New(
+			"set VAULT_ADDR or BAO_ADDR to the address of the server, such as https://vault.example:8200")
 	}
 	c := &Client{address: *address, token: env("TOKEN"), namespace: env("NAMESPACE")}
 	if home, err := os.UserHomeDir(); err == nil && c.token == "" {
@@ -56,7 +58,8 @@ func FromEnvironment() (*Client, error) {
 	if path := env("CACERT"); path != "" {
 		pem, err := os.ReadFile(path)
 		if conf.RootCAs = x509.NewCertPool(); err != nil || !conf.RootCAs.AppendCertsFromPEM(pem) {
-			return nil, fmt.Errorf("the CA of Vault, %s: %w", path, cmp.Or(err, errors.New("it has no certificate in PEM")))
+			return nil, fmt.Errorf("the CA of Vault, %s: %w", path,
+				cmp.Or(err, errors.New("it has no certificate in PEM")))
 		}
 	}
 	if path := env("CLIENT_CERT"); path != "" {
@@ -83,7 +86,9 @@ func (c *Client) get(ctx context.Context, path, query string, data any) error {
 	if err != nil {
 		return err
 	}
-	req.Header = http.Header{"X-Vault-Token": {c.token}, "X-Vault-Namespace": {c.namespace}, "X-Vault-Request": {"true"}}
+	req.Header = http.Header{
+		"X-Vault-Token": {c.token}, "X-Vault-Namespace": {c.namespace}, "X-Vault-Request": {"true"},
+	}
 	resp, err := c.http.Do(req)
 	if err != nil {
 		return err
@@ -99,7 +104,8 @@ func (c *Client) get(ctx context.Context, path, query string, data any) error {
 	case resp.StatusCode == http.StatusNotFound:
 		return errMissing
 	case resp.StatusCode != http.StatusOK:
-		return fmt.Errorf("%q: Vault returned status %d: check `vault status`, and repeat the import", path, resp.StatusCode)
+		return fmt.Errorf("%q: Vault returned status %d: check `vault status`, and repeat the import", path,
+			resp.StatusCode)
 	case json.Unmarshal(body, &struct{ Data any }{data}) != nil:
 		return fmt.Errorf("%q: the response is malformed: check VAULT_ADDR", path)
 	}

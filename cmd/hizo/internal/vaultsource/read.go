@@ -50,8 +50,8 @@ type reading struct {
 	Content
 }
 
-// Read returns the secrets at and below MOUNT[/PATH]. With "" it reads all mounts that the token sees, and also names the
-// other engines, the policies and the ways to log in.
+// Read returns the secrets at and below MOUNT[/PATH]. With "" it reads all mounts that the token
+// sees, and also names the other engines, the policies and the ways to log in.
 func (c *Client) Read(ctx context.Context, below string) (*Content, error) {
 	r := &reading{Client: c}
 	mounts, err := c.mounts(ctx)
@@ -71,7 +71,9 @@ func (c *Client) Read(ctx context.Context, below string) (*Content, error) {
 			err = r.tree(ctx, m, folder)
 		case m.Type == "database":
 			r.omit("engine "+path, "set its roles up as leases or rotations")
-		case !slices.Contains([]string{"system", "identity", "cubbyhole", "agent_registry"}, strings.TrimPrefix(m.Type, "ns_")):
+		case !slices.Contains([]string{
+			"system", "identity", "cubbyhole", "agent_registry",
+		}, strings.TrimPrefix(m.Type, "ns_")):
 			r.omit("engine "+path, "Hizo has no counterpart of "+m.Type)
 		}
 		if err != nil {
@@ -84,7 +86,8 @@ func (c *Client) Read(ctx context.Context, below string) (*Content, error) {
 		}
 	}
 	if len(r.Secrets)+len(r.Omitted) == 0 {
-		return nil, fmt.Errorf("the token sees nothing in Vault at %q: name MOUNT or MOUNT/PATH as for `vault kv get`", below)
+		return nil, fmt.Errorf("the token sees nothing in Vault at %q: name MOUNT or MOUNT/PATH as for `vault kv get`",
+			below)
 	}
 	// Vault returns the same error for an expired token and a missing permission. Check the token
 	// again, so that an expired one does not look like a complete import.
@@ -95,7 +98,8 @@ func (c *Client) Read(ctx context.Context, below string) (*Content, error) {
 // mounts lists the mounts. It requires only a valid token, and no permission.
 func (c *Client) mounts(ctx context.Context) (all struct{ Secret, Auth map[string]mount }, err error) {
 	if err = c.get(ctx, "sys/internal/ui/mounts", "", &all); errors.Is(err, errDenied) || errors.Is(err, errMissing) {
-		err = errors.New("the server does not accept the token: check VAULT_ADDR and VAULT_NAMESPACE, and run `vault login`")
+		err = errors.New(
+			"the server does not accept the token: check VAULT_ADDR and VAULT_NAMESPACE, and run `vault login`")
 	}
 	return all, err
 }
@@ -178,8 +182,9 @@ func (r *reading) secret(ctx context.Context, m mount, path string) error {
 // logins maps each auth method to the folder that lists its roles or users, and to the Hizo command
 // that replaces one.
 var logins = map[string]struct{ folder, next string }{
-	"approle": {"role", "hizo workload create"}, "userpass": {"users", "hizo user create"}, "cert": {"certs", "hizo auth cert issue"},
-	"jwt": {"role", "hizo auth binding put"}, "kubernetes": {"role", "hizo auth binding put"},
+	"approle": {"role", "hizo workload create"}, "userpass": {"users", "hizo user create"},
+	"cert": {"certs", "hizo auth cert issue"},
+	"jwt":  {"role", "hizo auth binding put"}, "kubernetes": {"role", "hizo auth binding put"},
 }
 
 // access lists policies, roles and users as omissions. None is copied, because Vault's "read" can
@@ -213,7 +218,8 @@ func (r *reading) access(ctx context.Context, methods map[string]mount) error {
 				Policies []string `json:"token_policies"`
 			}
 			if err = r.get(ctx, folder+member, "", &role); err == nil {
-				r.omit(folder+member, fmt.Sprintf("use `%s`; its policies: %s", login.next, cmp.Or(strings.Join(role.Policies, ", "), "none")))
+				r.omit(folder+member, fmt.Sprintf("use `%s`; its policies: %s", login.next,
+					cmp.Or(strings.Join(role.Policies, ", "), "none")))
 			} else if r.tolerate(folder+member, err) != nil {
 				return err
 			}

@@ -13,7 +13,8 @@ type Audit struct {
 	// SinkAllow lists networks that are blocked by default but allowed for receivers, like
 	// Rotation.WebhookAllow.
 	SinkAllow []string `yaml:"sink_allow"`
-	// SinkDirectories are the directories below which sinks may write files. Without any there are no file sinks.
+	// SinkDirectories are the directories below which sinks may write files. Without any there are
+	// no file sinks.
 	SinkDirectories []string `yaml:"sink_directories"`
 	// ArchiveBuckets lists the buckets that can be an archive, as https://HOST[:PORT]/BUCKET. A
 	// development cluster allows any bucket.
@@ -37,7 +38,8 @@ func (c Audit) check(dataDir string) error {
 	_, err := c.Networks()
 	for _, dir := range c.SinkDirectories {
 		if !filepath.IsAbs(dir) || IsWithin(dir, dataDir) || IsWithin(dataDir, dir) {
-			err = errors.Join(err, fmt.Errorf("audit.sink_directories: %q must be an absolute path, neither above nor inside data_dir", dir))
+			err = errors.Join(err, fmt.Errorf(
+				"audit.sink_directories: %q must be an absolute path, neither above nor inside data_dir", dir))
 		}
 	}
 	return err

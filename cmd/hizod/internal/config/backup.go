@@ -19,7 +19,8 @@ type Backup struct {
 	Cron     string        `yaml:"cron"`
 	TimeZone string        `yaml:"time_zone"` // of cron; default UTC
 
-	// A backup is deleted when it is older than keep_for and there are at least keep newer ones. Neither set: never.
+	// A backup is deleted when it is older than keep_for and there are at least keep newer ones.
+	// Neither set: never.
 	Keep    int           `yaml:"keep"`
 	KeepFor time.Duration `yaml:"keep_for"`
 }
@@ -69,6 +70,7 @@ func (c Backup) check() error {
 // ClientConfig returns the configuration for package s3.
 func (c S3) ClientConfig() s3.Config {
 	return s3.Config{
-		Endpoint: c.Endpoint, Region: c.Region, Bucket: c.Bucket, Prefix: c.Prefix, Credentials: c.CredentialsFile, CA: c.CAFile, HostStyle: c.HostStyle,
+		Endpoint: c.Endpoint, Region: c.Region, Bucket: c.Bucket, Prefix: c.Prefix, Credentials: c.CredentialsFile,
+		CA: c.CAFile, HostStyle: c.HostStyle,
 	}
 }

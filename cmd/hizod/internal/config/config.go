@@ -26,7 +26,8 @@ const maxFileSize = 1 << 20
 // refusalFile is created in data_dir after the HSM rejects the PIN.
 const refusalFile = "pin-refused"
 
-// Config is the configuration file of a node. It holds no secrets: PIN and join token are in files that it names.
+// Config is the configuration file of a node. It holds no secrets: PIN and join token are in files
+// that it names.
 type Config struct {
 	Node     string   `yaml:"node"`     // this node's name, unique in the cluster; it never changes
 	DataDir  string   `yaml:"data_dir"` // log, state, snapshots, share files; mode 0700
@@ -49,7 +50,8 @@ type Config struct {
 	// Development marks the node's state as a development cluster permanently. Without this flag,
 	// `hizod server` refuses to start with such a state. `hizod dev` sets it.
 	Development bool `yaml:"development"`
-	// MemoryLock keeps the process out of swap (mlockall); needs CAP_IPC_LOCK or a raised RLIMIT_MEMLOCK.
+	// MemoryLock keeps the process out of swap (mlockall); needs CAP_IPC_LOCK or a raised
+	// RLIMIT_MEMLOCK.
 	MemoryLock bool `yaml:"memory_lock"`
 
 	Clock func() time.Time `yaml:"-"` // time.Now, except in tests with old data
@@ -59,8 +61,8 @@ type Config struct {
 type Peers struct {
 	Listen    string `yaml:"listen"`
 	Advertise string `yaml:"advertise"` // address at which other nodes reach this one; default: Listen
-	// Seeds are addresses at which to look for members that are not at their last known address, as after a restart of all
-	// nodes with new addresses. A DNS name may stand for several nodes.
+	// Seeds are addresses at which to look for members that are not at their last known address, as
+	// after a restart of all nodes with new addresses. A DNS name may stand for several nodes.
 	Seeds []string `yaml:"seeds"`
 }
 
@@ -71,8 +73,8 @@ type Clients struct {
 	// Splice creates a follower forward client connections to the leader, without decrypting them.
 	// It is for clients that can reach one node only.
 	Splice bool `yaml:"splice"`
-	// Names are the DNS names and IP addresses that HTTP clients use for any node. The leader puts its list into the certificates of
-	// all nodes, so it must be the same on all of them.
+	// Names are the DNS names and IP addresses that HTTP clients use for any node. The leader puts
+	// its list into the certificates of all nodes, so it must be the same on all of them.
 	Names []string `yaml:"names"`
 }
 
@@ -80,7 +82,8 @@ type Clients struct {
 type Gossip struct {
 	Listen string   `yaml:"listen"` // empty: no gossip
 	CIDRs  []string `yaml:"allowed_cidrs"`
-	// Seeds are further gossip addresses to contact. The members themselves are tried at their peers' port plus one.
+	// Seeds are further gossip addresses to contact. The members themselves are tried at their
+	// peers' port plus one.
 	Seeds []string `yaml:"seeds"`
 }
 
@@ -95,7 +98,8 @@ type Seal struct {
 	Identity    string `yaml:"-"` // fingerprint that the identity key must have; "": any
 }
 
-// PKCS11 names a token of a hardware security module by serial number or label. Slot numbers can change.
+// PKCS11 names a token of a hardware security module by serial number or label. Slot numbers can
+// change.
 type PKCS11 struct {
 	Module      string `yaml:"module"`
 	TokenLabel  string `yaml:"token_label"`
@@ -111,7 +115,8 @@ type Software struct {
 
 // Join makes this node join a cluster.
 type Join struct {
-	// TokenFile holds the token that `hizo cluster join-token` made. The node waits until the file exists.
+	// TokenFile holds the token that `hizo cluster join-token` made. The node waits until the file
+	// exists.
 	TokenFile string `yaml:"token_file"`
 }
 
@@ -122,7 +127,8 @@ type Raft struct {
 	PreferredLeader bool `yaml:"preferred_leader"`
 	// SnapshotMiB is how much log, in MiB, is written between two snapshots; default 64.
 	SnapshotMiB int `yaml:"snapshot_mib"`
-	// CatchUpMiB is the most log, in MiB, that is kept for a member that is catching up; default 2048.
+	// CatchUpMiB is the most log, in MiB, that is kept for a member that is catching up; default
+	// 2048.
 	CatchUpMiB int `yaml:"catch_up_mib"`
 }
 
@@ -155,7 +161,8 @@ type Disk struct {
 	ReserveMiB *int `yaml:"reserve_mib"`
 }
 
-// Observe is the port for probes and metrics. It has plain HTTP without credentials, so listen on a trusted network.
+// Observe is the port for probes and metrics. It has plain HTTP without credentials, so listen on a
+// trusted network.
 type Observe struct {
 	Listen string  `yaml:"listen"` // empty: no listener
 	Traces *Traces `yaml:"traces"` // absent: none
@@ -262,7 +269,8 @@ func (c *Config) check() error {
 			bad("%s: missing; write HOST:PORT", l.key)
 		} else if host, _, err := net.SplitHostPort(l.addr); err != nil {
 			bad("%s: %q is not HOST:PORT", l.key, l.addr)
-		} else if ip := net.ParseIP(host); strings.HasSuffix(l.key, ".advertise") && (host == "" || ip != nil && ip.IsUnspecified()) {
+		} else if ip := net.ParseIP(host); strings.HasSuffix(l.key, ".advertise") &&
+			(host == "" || ip != nil && ip.IsUnspecified()) {
 			bad("%s: %q can't be reached from other machines; set the address that they use", l.key, l.addr)
 		}
 	}

@@ -33,16 +33,21 @@ func TestParseConfig(t *testing.T) {
 		t.Errorf("defaults not filled in: %+v", cfg)
 	}
 
-	cfg, err = Parse([]byte(goodConfig + "rotation:\n  commands:\n    mint:\n      path: /usr/local/libexec/mint\n      args: [a]\n      user: mint\n      timeout: 15s\n"))
+	cfg, err = Parse([]byte(goodConfig +
+		"rotation:\n  commands:\n    mint:\n      path: /usr/local/libexec/mint\n      args: [a]\n      user: mint\n      timeout: 15s\n"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if c := cfg.Rotation.Commands["mint"]; c.Path != "/usr/local/libexec/mint" || c.Timeout != 15*time.Second || c.User != "mint" || len(c.Args) != 1 {
+	if c := cfg.Rotation.Commands["mint"]; c.Path != "/usr/local/libexec/mint" || c.Timeout != 15*time.Second ||
+		c.User != "mint" || len(c.Args) != 1 {
 		t.Errorf("a command: %+v", c)
 	}
 
 	for _, tt := range []struct{ name, old, new, want string }{
-		{"a typo is named with line and column", "  listen: 127.0.0.1:7301", "  lisen: 127.0.0.1:7301", `[4:3] unknown field "lisen"`},
+		{
+			"a typo is named with line and column", "  listen: 127.0.0.1:7301", "  lisen: 127.0.0.1:7301",
+			`[4:3] unknown field "lisen"`,
+		},
 		{"an unknown top-level key", "node: n1", "node: n1\nnodes: 3", `[2:1] unknown field "nodes"`},
 		{"a duplicate key", "node: n1", "node: n1\nnode: n2", "[2:1]"},
 		{"a value of the wrong type", "node: n1", "node: [n1]", "[1:7]"},
@@ -50,7 +55,10 @@ func TestParseConfig(t *testing.T) {
 		{"address without port", "127.0.0.1:7300", "127.0.0.1", "clients.listen"},
 		{"unreachable address", "127.0.0.1:7300", "0.0.0.0:7300", "clients.advertise"},
 		{"unknown seal", "type: pkcs11", "type: safe", `"safe" is unknown`},
-		{"bound to no PCR", "type: pkcs11", "type: tpm\n  tpm: {boot: {approver_file: a, approvals_file: b}}", "seal.tpm.boot.pcrs"},
+		{
+			"bound to no PCR", "type: pkcs11", "type: tpm\n  tpm: {boot: {approver_file: a, approvals_file: b}}",
+			"seal.tpm.boot.pcrs",
+		},
 		{"label and serial", "token_label: hizo-n1", "token_label: hizo-n1\n    token_serial: abc", "exactly one of"},
 		{"observe without a port", "node: n1", "observe: {listen: localhost}\nnode: n1", "observe.listen"},
 		{"PIN on the data disk", "/run/hizo/pin", "/var/lib/hizo/pin", "is in data_dir"},

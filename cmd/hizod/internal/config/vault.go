@@ -9,7 +9,8 @@ import (
 
 // VaultAPI turns Vault's HTTP API on. The leader serves it for all nodes, so all of them need it.
 type VaultAPI struct {
-	// Listen is a second port for clients, at which a follower always passes connections on to the leader. Empty: none.
+	// Listen is a second port for clients, at which a follower always passes connections on to the
+	// leader. Empty: none.
 	Listen string `yaml:"listen"`
 	// JWTMounts are further names for auth/jwt, such as gitlab.
 	JWTMounts []string `yaml:"jwt_mounts"`
@@ -20,7 +21,8 @@ func (v *VaultAPI) check(bad func(format string, args ...any)) {
 		bad("vault_api.listen: %q is not HOST:PORT", v.Listen)
 	}
 	for _, mount := range v.JWTMounts {
-		if _, err := name.Issuer(mount); err != nil || slices.Contains([]string{"approle", "cert", "userpass", "token"}, mount) {
+		if _, err := name.Issuer(mount); err != nil ||
+			slices.Contains([]string{"approle", "cert", "userpass", "token"}, mount) {
 			bad("vault_api.jwt_mounts: %q is not a free name in lower case; for auth/gitlab/login write gitlab", mount)
 		}
 	}

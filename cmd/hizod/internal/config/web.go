@@ -14,8 +14,8 @@ type Web struct {
 	// Name is the DNS name that browsers use for all nodes, with the port unless that is 443.
 	// Passkeys are bound to the DNS name, so changing it invalidates all of them.
 	Name string `yaml:"name"`
-	// Certificate is a PEM file with the chain for the key of `hizod web-request`. It is read again when it changes. Only a
-	// development cluster on loopback works without one.
+	// Certificate is a PEM file with the chain for the key of `hizod web-request`. It is read again
+	// when it changes. Only a development cluster on loopback works without one.
 	Certificate string `yaml:"certificate"`
 }
 
@@ -43,7 +43,8 @@ func (w *Web) check(development bool, bad func(string, ...any)) {
 	if net.ParseIP(w.Host()) != nil || !cluster.IsClientName(w.Host()) || !webName.MatchString(w.Name) {
 		bad("web.name: %q is not a DNS name in lower case, which passkeys need; write for example hizo.example.com or hizo.example.com:8443", w.Name)
 	}
-	if local := development && w.Host() == "localhost" && net.ParseIP(host).IsLoopback(); w.Certificate == "" && !local {
+	if local := development && w.Host() == "localhost" && net.ParseIP(host).IsLoopback(); w.Certificate == "" &&
+		!local {
 		bad("web.certificate: missing; name the file for the certificate, then `hizod web-request` prints the request for your CA")
 	}
 }

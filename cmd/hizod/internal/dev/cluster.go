@@ -35,7 +35,8 @@ type localCluster struct {
 	expires time.Time // of the token in admin.token
 }
 
-// start starts all nodes. Their addresses can't change, so it first checks that no other program uses them.
+// start starts all nodes. Their addresses can't change, so it first checks that no other program
+// uses them.
 func (c *localCluster) start(ctx context.Context) error {
 	for _, n := range c.nodes {
 		for _, addr := range []string{n.Clients, n.Peers, n.Gossip, n.Vault, c.dir.plan.webAddr(n.Number)} {
@@ -44,7 +45,8 @@ func (c *localCluster) start(ctx context.Context) error {
 				return err
 			}
 			if p, err := strconv.Atoi(port); err != nil || !portFree(p) {
-				return fmt.Errorf("node %s: another program uses %s: stop that program, or use another --dir", n.Name, addr)
+				return fmt.Errorf("node %s: another program uses %s: stop that program, or use another --dir", n.Name,
+					addr)
 			}
 		}
 	}
@@ -56,7 +58,9 @@ func (c *localCluster) start(ctx context.Context) error {
 			return err
 		}
 	}
-	kind := map[string]string{"software": "keys in files", "softhsm": "keys in SoftHSM2 tokens", "tpm": "keys in software TPMs"}[c.dir.plan.HSM]
+	kind := map[string]string{
+		"software": "keys in files", "softhsm": "keys in SoftHSM2 tokens", "tpm": "keys in software TPMs",
+	}[c.dir.plan.HSM]
 	c.out.step("%d %s started, %s", len(c.nodes), plural(len(c.nodes), "server process", "server processes"), kind)
 	return nil
 }
@@ -71,7 +75,9 @@ func (c *localCluster) stop() error {
 
 // bringUp returns when all nodes are unsealed members of the cluster.
 func (c *localCluster) bringUp(ctx context.Context) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, setupTimeout, fmt.Errorf("the cluster was not ready within %v: see the nodes' logs in %s", setupTimeout, filepath.Join(c.dir.shown, "nodes")))
+	ctx, cancel := context.WithTimeoutCause(ctx, setupTimeout,
+		fmt.Errorf("the cluster was not ready within %v: see the nodes' logs in %s", setupTimeout,
+			filepath.Join(c.dir.shown, "nodes")))
 	defer cancel()
 	if c.dir.plan.Ready {
 		return c.resume(ctx)
@@ -156,7 +162,9 @@ func (c *localCluster) enroll(ctx context.Context) error {
 	}
 	key := make([]byte, 32)
 	rand.Read(key)
-	login, err := c.client.Auth().Enroll(ctx, &hizov1.EnrollRequest{Code: code, User: adminUser, Password: []byte(password), ClientKey: key})
+	login, err := c.client.Auth().Enroll(ctx, &hizov1.EnrollRequest{
+		Code: code, User: adminUser, Password: []byte(password), ClientKey: key,
+	})
 	if err != nil {
 		return fmt.Errorf("create the first SecurityEngineer: %w", err)
 	}
@@ -164,7 +172,8 @@ func (c *localCluster) enroll(ctx context.Context) error {
 		return err
 	}
 	for _, role := range []string{"Operator", "Auditor"} {
-		if _, err := c.client.Identities().GrantRole(ctx, &hizov1.RoleRequest{Role: role, Name: adminUser}); err != nil {
+		if _, err := c.client.Identities().GrantRole(ctx,
+			&hizov1.RoleRequest{Role: role, Name: adminUser}); err != nil {
 			return fmt.Errorf("grant %s to %s: %w", role, adminUser, err)
 		}
 	}
@@ -172,7 +181,8 @@ func (c *localCluster) enroll(ctx context.Context) error {
 	return removeFile(c.dir.path("enrollment"))
 }
 
-// join gives each other node a join token for its key, waits until it has joined, and approves the key.
+// join gives each other node a join token for its key, waits until it has joined, and approves the
+// key.
 func (c *localCluster) join(ctx context.Context) error {
 	keys := make(map[string]string)
 	for _, n := range c.nodes[1:] {
@@ -184,7 +194,8 @@ func (c *localCluster) join(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		token, err := c.client.Cluster().CreateJoinToken(ctx, &hizov1.JoinTokenRequest{Node: n.Name, KeyFingerprint: key})
+		token, err := c.client.Cluster().CreateJoinToken(ctx,
+			&hizov1.JoinTokenRequest{Node: n.Name, KeyFingerprint: key})
 		if err != nil {
 			return fmt.Errorf("join token for %s: %w", n.Name, err)
 		}
@@ -201,7 +212,8 @@ func (c *localCluster) join(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if _, err := c.client.Cluster().Approve(ctx, &hizov1.ApproveRequest{Node: n.Name, KeyFingerprint: keys[n.Name]}); err != nil {
+		if _, err := c.client.Cluster().Approve(ctx,
+			&hizov1.ApproveRequest{Node: n.Name, KeyFingerprint: keys[n.Name]}); err != nil {
 			return fmt.Errorf("approve %s: %w", n.Name, err)
 		}
 		c.out.step("%s joined, and its key is approved", n.Name)
@@ -209,8 +221,8 @@ func (c *localCluster) join(ctx context.Context) error {
 	return nil
 }
 
-// awaitMembers waits until every node is an unsealed voter with a share of the root key. Clusters with fewer than three
-// voters have such shares in development mode only.
+// awaitMembers waits until every node is an unsealed voter with a share of the root key. Clusters
+// with fewer than three voters have such shares in development mode only.
 func (c *localCluster) awaitMembers(ctx context.Context) error {
 	for _, n := range c.nodes {
 		err := n.waitFor(ctx, "it is a voter with a share", func() (bool, error) {
@@ -283,7 +295,9 @@ func (c *localCluster) login(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	login, err := c.client.Auth().Login(ctx, &hizov1.LoginRequest{User: adminUser, Password: []byte(password), TtlSeconds: int64(tokenTTL.Seconds())})
+	login, err := c.client.Auth().Login(ctx, &hizov1.LoginRequest{
+		User: adminUser, Password: []byte(password), TtlSeconds: int64(tokenTTL.Seconds()),
+	})
 	if err != nil {
 		return fmt.Errorf("login of %s: %w", adminUser, err)
 	}

@@ -55,7 +55,8 @@ func (c exitCode) ExitCode() int { return int(c) }
 
 // Run starts the cluster and runs until a signal or the command of --exec ends it.
 func (d *Cmd) Run() error {
-	// The kernel sends Pdeathsig when the thread that started a process ends, so this thread must live until the end.
+	// The kernel sends Pdeathsig when the thread that started a process ends, so this thread must
+	// live until the end.
 	runtime.LockOSThread()
 	ctx, cancel := context.WithCancelCause(context.Background())
 	defer cancel(nil)
@@ -83,7 +84,8 @@ func (d *Cmd) Run() error {
 	return exitCode(128 + int(cause.signal))
 }
 
-// run returns nil if the cluster became ready and then ended normally: by a signal, or with the command of --exec.
+// run returns nil if the cluster became ready and then ended normally: by a signal, or with the
+// command of --exec.
 func (d *Cmd) run(ctx context.Context, out *reporter) error {
 	dir, err := openDir(d, out)
 	if err != nil {
@@ -104,7 +106,8 @@ func (d *Cmd) run(ctx context.Context, out *reporter) error {
 	}
 	defer func() {
 		// Delete the file env first: scripts wait for it to know that the cluster is ready.
-		if err := errors.Join(removeFile(dir.path("env")), removeFile(dir.path("env.ps1")), cluster.stop()); err != nil {
+		if err := errors.Join(removeFile(dir.path("env")), removeFile(dir.path("env.ps1")),
+			cluster.stop()); err != nil {
 			out.warn("%v", err)
 		}
 		if ctx.Err() != nil {
@@ -188,7 +191,8 @@ func (r *reporter) warn(format string, args ...any) {
 // ready shows the nodes and what to do next.
 func (r *reporter) ready(c *localCluster, dir *clusterDir, link string) {
 	var b strings.Builder
-	fmt.Fprintf(&b, "\nThe cluster is ready. All its keys are in %s, so use it only for trying things out.\n\n", dir.shown)
+	fmt.Fprintf(&b, "\nThe cluster is ready. All its keys are in %s, so use it only for trying things out.\n\n",
+		dir.shown)
 	for _, n := range c.nodes {
 		fmt.Fprintf(&b, "  %s   clients %s   peers %s   process %-7d log %s\n",
 			n.Name, n.Clients, n.Peers, n.pid(), filepath.Join(dir.shown, "nodes", n.number(), "log"))

@@ -10,7 +10,8 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// A signal may come before the first process was started; a caller that waits for a cluster must not read success.
+// A signal may come before the first process was started; a caller that waits for a cluster must
+// not read success.
 func TestDevInterruptedBeforeTheFirstNode(t *testing.T) {
 	ctx, cancel := context.WithCancelCause(t.Context())
 	cancel(interruption{signal: syscall.SIGINT})

@@ -60,7 +60,8 @@ type clusterPlan struct {
 
 const planFormat = 2
 
-// member is the name and the addresses of a node. They can't change, because the cluster knows its members by them.
+// member is the name and the addresses of a node. They can't change, because the cluster knows its
+// members by them.
 type member struct {
 	Number  int    `json:"number"`
 	Name    string `json:"name"`
@@ -71,7 +72,8 @@ type member struct {
 }
 
 // errForeignDir means that `hizod dev` did not create the directory.
-var errForeignDir = errors.New("this directory holds other files: name one that is empty or does not exist, for example --dir ./hizo-dev")
+var errForeignDir = errors.New(
+	"this directory holds other files: name one that is empty or does not exist, for example --dir ./hizo-dev")
 
 func openDir(cmd *Cmd, out *reporter) (_ *clusterDir, err error) {
 	if cmd.Nodes < 0 || cmd.Nodes > maxNodes {
@@ -104,7 +106,8 @@ func openDir(cmd *Cmd, out *reporter) (_ *clusterDir, err error) {
 	if err := d.readPlan(); err != nil {
 		return nil, err
 	}
-	// A run that was killed leaves this file. Scripts wait for it, so it must not exist before the cluster is ready.
+	// A run that was killed leaves this file. Scripts wait for it, so it must not exist before the
+	// cluster is ready.
 	if err := errors.Join(removeFile(d.path("env")), removeFile(d.path("env.ps1"))); err != nil {
 		return nil, err
 	}
@@ -151,7 +154,8 @@ func lockFile(path string) (*os.File, error) {
 	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		f.Close()
 		if errors.Is(err, unix.EWOULDBLOCK) {
-			return nil, errors.New("another `hizod dev` is running the cluster in this directory: stop it first, or use another --dir")
+			return nil, errors.New(
+				"another `hizod dev` is running the cluster in this directory: stop it first, or use another --dir")
 		}
 		return nil, fmt.Errorf("lock: %w", err)
 	}
@@ -187,7 +191,8 @@ func (d *clusterDir) writePlan() error {
 // checkFlags checks that the flags match the cluster in the directory.
 func (d *clusterDir) checkFlags(cmd *Cmd) error {
 	if cmd.Nodes != 0 && cmd.Nodes != len(d.plan.Nodes) {
-		return fmt.Errorf("%s holds a cluster of %d nodes, not of %d; use another --dir", d.shown, len(d.plan.Nodes), cmd.Nodes)
+		return fmt.Errorf("%s holds a cluster of %d nodes, not of %d; use another --dir", d.shown,
+			len(d.plan.Nodes), cmd.Nodes)
 	}
 	if cmd.HSM != "auto" && cmd.HSM != d.plan.HSM {
 		return fmt.Errorf("%s holds a cluster with --hsm %s, not %s; use another --dir", d.shown, d.plan.HSM, cmd.HSM)
@@ -253,7 +258,8 @@ func FreePorts(n int) ([]int, error) {
 			return ports, nil
 		}
 	}
-	return nil, fmt.Errorf("there are no %d consecutive free ports on 127.0.0.1: stop other programs that listen there", n)
+	return nil, fmt.Errorf("there are no %d consecutive free ports on 127.0.0.1: stop other programs that listen there",
+		n)
 }
 
 // portFree checks TCP and UDP, because gossip uses both.

@@ -64,7 +64,8 @@ func TestDevDirPlans(t *testing.T) {
 			seen[addr] = true
 		}
 	}
-	if _, err := openDir(&Cmd{Dir: root, HSM: "software"}, quiet(t)); err == nil || !strings.Contains(err.Error(), "another") {
+	if _, err := openDir(&Cmd{Dir: root, HSM: "software"}, quiet(t)); err == nil ||
+		!strings.Contains(err.Error(), "another") {
 		t.Errorf("a second hizod dev on one directory: got %v", err)
 	}
 }

@@ -18,7 +18,8 @@ import (
 	"github.com/hizo/hizo/cmd/internal/atomicfile"
 )
 
-// writeEnv writes DIR/env, DIR/env.ps1 and DIR/vault.env, and returns the variables of the first for a command.
+// writeEnv writes DIR/env, DIR/env.ps1 and DIR/vault.env, and returns the variables of the first
+// for a command.
 func (c *localCluster) writeEnv() ([]string, error) {
 	addrs := make([]string, 0, len(c.nodes))
 	for _, n := range c.nodes {
@@ -40,7 +41,8 @@ func (c *localCluster) writeEnv() ([]string, error) {
 	}
 	// The Vault variables have their own file, because a user who imports from Vault has them set
 	// for that server.
-	vault := fmt.Appendf(nil, "export VAULT_ADDR=https://%s\nexport VAULT_CACERT=%s\nexport VAULT_TOKEN=\"$(cat %s)\"\n",
+	vault := fmt.Appendf(nil,
+		"export VAULT_ADDR=https://%s\nexport VAULT_CACERT=%s\nexport VAULT_TOKEN=\"$(cat %s)\"\n",
 		c.nodes[0].Vault, shellQuote(c.dir.path("ca.pem")), shellQuote(c.dir.path("admin.token")))
 	if err := atomicfile.Write(c.dir.path("vault.env"), vault); err != nil {
 		return nil, err
@@ -79,15 +81,17 @@ func shellQuote(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''
 // shellWord quotes s only if it has to.
 func shellWord(s string) string {
 	if strings.ContainsFunc(s, func(r rune) bool {
-		return (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && (r < '0' || r > '9') && !strings.ContainsRune("/._-+,:@%", r)
+		return (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && (r < '0' || r > '9') &&
+			!strings.ContainsRune("/._-+,:@%", r)
 	}) || s == "" {
 		return shellQuote(s)
 	}
 	return s
 }
 
-// runCommand runs a shell command and returns its exit code as an error, or nil for 0. The command gets a process group of
-// its own, which is ended when this returns, and the terminal if there is one.
+// runCommand runs a shell command and returns its exit code as an error, or nil for 0. The command
+// gets a process group of its own, which is ended when this returns, and the terminal if there is
+// one.
 func runCommand(ctx context.Context, command string, env []string) error {
 	cmd := exec.Command("/bin/sh", "-c", command)
 	cmd.Env = env
@@ -101,7 +105,8 @@ func runCommand(ctx context.Context, command string, env []string) error {
 		cmd.SysProcAttr.Foreground, cmd.SysProcAttr.Ctty = true, stdin
 		signal.Ignore(syscall.SIGTTOU)
 		defer signal.Reset(syscall.SIGTTOU)
-		defer func() { _ = unix.IoctlSetPointerInt(stdin, unix.TIOCSPGRP, unix.Getpgrp()) }() // the terminal may be gone
+		// the terminal may be gone
+		defer func() { _ = unix.IoctlSetPointerInt(stdin, unix.TIOCSPGRP, unix.Getpgrp()) }()
 	}
 	if err := cmd.Start(); err != nil {
 		return err

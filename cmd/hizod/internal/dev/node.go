@@ -31,7 +31,8 @@ type process struct {
 	done chan struct{} // closed when the process has ended and its pid file is gone
 }
 
-// start starts the process in a process group of its own. So Ctrl-C reaches only `hizod dev`, which then stops the nodes.
+// start starts the process in a process group of its own. So Ctrl-C reaches only `hizod dev`, which
+// then stops the nodes.
 func (n *process) start() error {
 	log, err := os.OpenFile(filepath.Join(n.dir, "log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {

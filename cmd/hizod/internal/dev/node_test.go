@@ -19,7 +19,9 @@ func scriptNode(t *testing.T, script string) *process {
 	dir := t.TempDir()
 	exe := filepath.Join(dir, "program")
 	testenv.WriteProgram(t, exe, []byte("#!/bin/sh\n"+script))
-	n := &process{member: member{Number: 1, Name: "n1"}, dir: dir, exe: exe, config: nodeConfig{path: "config"}, out: quiet(t)}
+	n := &process{
+		member: member{Number: 1, Name: "n1"}, dir: dir, exe: exe, config: nodeConfig{path: "config"}, out: quiet(t),
+	}
 	if err := n.start(); err != nil {
 		t.Fatal(err)
 	}
@@ -33,7 +35,10 @@ func scriptNode(t *testing.T, script string) *process {
 func TestNodeThatEndsEarlyIsExplained(t *testing.T) {
 	n := scriptNode(t, `echo "started as $1 $2 $3"; echo "hizod: wrong PIN"; exit 4`)
 	err := n.waitFor(t.Context(), "it responds", func() (bool, error) { return false, nil })
-	for _, want := range []string{"node n1 failed with exit code 4", "hizod: wrong PIN", "started as server --config config", filepath.Join(n.dir, "log")} {
+	for _, want := range []string{
+		"node n1 failed with exit code 4", "hizod: wrong PIN", "started as server --config config",
+		filepath.Join(n.dir, "log"),
+	} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want it to say %q", err, want)
 		}

@@ -41,15 +41,17 @@ func writeConfig(dir *clusterDir, i int, out *reporter) (nodeConfig, error) {
 	m := dir.plan.Nodes[i]
 	home := dir.node(i)
 	cfg := config.Config{
-		Node:        m.Name,
-		DataDir:     filepath.Join(home, "data"),
-		Peers:       config.Peers{Listen: m.Peers},
-		Clients:     config.Clients{Listen: m.Clients, Names: []string{"127.0.0.1", "localhost"}},
-		VaultAPI:    &config.VaultAPI{Listen: m.Vault},
-		Web:         &config.Web{Listen: dir.plan.webAddr(m.Number), Name: fmt.Sprint("localhost:", dir.plan.WebPort)},
-		Gossip:      config.Gossip{Listen: m.Gossip, CIDRs: []string{"127.0.0.0/8"}},
-		Backup:      config.Backup{Directory: dir.path("backups")},
-		Audit:       config.Audit{SinkAllow: []string{"127.0.0.0/8", "::1/128"}, SinkDirectories: []string{dir.path("audit")}},
+		Node:     m.Name,
+		DataDir:  filepath.Join(home, "data"),
+		Peers:    config.Peers{Listen: m.Peers},
+		Clients:  config.Clients{Listen: m.Clients, Names: []string{"127.0.0.1", "localhost"}},
+		VaultAPI: &config.VaultAPI{Listen: m.Vault},
+		Web:      &config.Web{Listen: dir.plan.webAddr(m.Number), Name: fmt.Sprint("localhost:", dir.plan.WebPort)},
+		Gossip:   config.Gossip{Listen: m.Gossip, CIDRs: []string{"127.0.0.0/8"}},
+		Backup:   config.Backup{Directory: dir.path("backups")},
+		Audit: config.Audit{
+			SinkAllow: []string{"127.0.0.0/8", "::1/128"}, SinkDirectories: []string{dir.path("audit")},
+		},
 		Development: true,
 	}
 	for _, path := range []string{cfg.Backup.Directory, cfg.Audit.SinkDirectories[0]} {

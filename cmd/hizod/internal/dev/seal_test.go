@@ -33,7 +33,8 @@ func TestDevConfigIsAccepted(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				if cfg.Node != m.Name || cfg.Clients.Listen != m.Clients || cfg.Peers.Advertise != m.Peers || !cfg.Development {
+				if cfg.Node != m.Name || cfg.Clients.Listen != m.Clients || cfg.Peers.Advertise != m.Peers ||
+					!cfg.Development {
 					t.Errorf("configuration %+v does not describe %+v", cfg, m)
 				}
 				if (cfg.Join != nil) != (i > 0) {

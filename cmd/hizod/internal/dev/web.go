@@ -41,7 +41,8 @@ func (p *clusterPlan) startLoadBalancer(ctx context.Context) error {
 			return
 		}
 	}
-	// Browsers try both addresses of localhost. Another program on either of them would get the link's code.
+	// Browsers try both addresses of localhost. Another program on either of them would get the
+	// link's code.
 	for _, host := range []string{"127.0.0.1", "::1"} {
 		l, err := net.Listen("tcp", net.JoinHostPort(host, strconv.Itoa(p.WebPort)))
 		if host == "::1" && err != nil && !errors.Is(err, syscall.EADDRINUSE) {
@@ -59,12 +60,15 @@ func (p *clusterPlan) startLoadBalancer(ctx context.Context) error {
 	return nil
 }
 
-// webLink returns the address of the page with a code that logs adminUser in once. Without a code, the password still works.
+// webLink returns the address of the page with a code that logs adminUser in once. Without a code,
+// the password still works.
 func (c *localCluster) webLink(ctx context.Context) string {
 	page := fmt.Sprintf("http://localhost:%d/", c.dir.plan.WebPort)
 	code := auth.NewToken(auth.LinkCode)
 	hash := code.Hash()
-	if _, err := c.client.Passkeys().CreateLink(ctx, &hizov1.CreateLinkRequest{User: adminUser, CodeHash: hash[:], Login: true, Passkey: true}); err != nil {
+	if _, err := c.client.Passkeys().CreateLink(ctx, &hizov1.CreateLinkRequest{
+		User: adminUser, CodeHash: hash[:], Login: true, Passkey: true,
+	}); err != nil {
 		c.out.warn("could not create a login link: %v", err)
 		return page
 	}

@@ -38,8 +38,9 @@ func NewVendor(t testing.TB) *Vendor {
 	m.Key, err = ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	check(t, err)
 	template := &x509.Certificate{
-		Subject: pkix.Name{CommonName: "Example TPM CA"}, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().AddDate(1, 0, 0),
-		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
+		Subject: pkix.Name{CommonName: "Example TPM CA"}, NotBefore: time.Now().Add(-time.Hour),
+		NotAfter: time.Now().AddDate(1, 0, 0),
+		IsCA:     true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, m.Key.Public(), m.Key)
 	check(t, err)
@@ -52,8 +53,11 @@ func NewVendor(t testing.TB) *Vendor {
 		"ca.pem":     m.PEM,
 		"key.pem":    pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: key}),
 		"ca.options": []byte("--platform-manufacturer Example\n--platform-version 1\n--platform-model Example\n"),
-		"ca.conf":    fmt.Appendf(nil, "statedir = %[1]s\nsigningkey = %[1]s/key.pem\nissuercert = %[1]s/ca.pem\ncertserial = %[1]s/serial\n", m.dir),
-		"setup.conf": fmt.Appendf(nil, "create_certs_tool = %s\ncreate_certs_tool_config = %[2]s/ca.conf\ncreate_certs_tool_options = %[2]s/ca.options\n", tool, m.dir),
+		"ca.conf": fmt.Appendf(nil,
+			"statedir = %[1]s\nsigningkey = %[1]s/key.pem\nissuercert = %[1]s/ca.pem\ncertserial = %[1]s/serial\n",
+			m.dir),
+		"setup.conf": fmt.Appendf(nil,
+			"create_certs_tool = %s\ncreate_certs_tool_config = %[2]s/ca.conf\ncreate_certs_tool_options = %[2]s/ca.options\n", tool, m.dir),
 	} {
 		check(t, os.WriteFile(filepath.Join(m.dir, name), content, 0o600))
 	}
@@ -65,7 +69,8 @@ func NewVendor(t testing.TB) *Vendor {
 func (m *Vendor) Manufacture(t testing.TB, dir string) {
 	t.Helper()
 	check(t, os.MkdirAll(dir, 0o700))
-	cmd := exec.CommandContext(t.Context(), "swtpm_setup", "--tpm2", "--tpmstate", dir, "--create-ek-cert", "--config", filepath.Join(m.dir, "setup.conf"))
+	cmd := exec.CommandContext(t.Context(), "swtpm_setup", "--tpm2", "--tpmstate", dir, "--create-ek-cert", "--config",
+		filepath.Join(m.dir, "setup.conf"))
 	if said, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("swtpm_setup: %v\n%s", err, said)
 	}

@@ -30,7 +30,8 @@ func Build(t testing.TB, behind string) *Module {
 	t.Helper()
 	dir := t.TempDir()
 	m := &Module{Path: filepath.Join(dir, "quirks.so"), t: t, dir: dir}
-	cc := exec.Command("cc", "-shared", "-fPIC", fmt.Sprintf("-DDIR=%q", dir), fmt.Sprintf("-DBEHIND=%q", behind), "-o", m.Path, "-xc", "-", "-ldl")
+	cc := exec.Command("cc", "-shared", "-fPIC", fmt.Sprintf("-DDIR=%q", dir), fmt.Sprintf("-DBEHIND=%q", behind), "-o",
+		m.Path, "-xc", "-", "-ldl")
 	cc.Stdin = strings.NewReader(source)
 	if out, err := cc.CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)

@@ -77,7 +77,10 @@ func (c *Cmd) Run(s *cli.Session) error {
 	if len(cfg.Connect) > 0 && exposed != nil {
 		warn("hostile code could get the credentials of the upstreams: %v", exposed)
 	}
-	a, err := agent.New(agent.Options{Broker: b, Config: cfg, Source: source, Cluster: cl, ID: job.ConsumerID, IsUnavailable: isUnavailable, CA: conf.CA, Log: log, Environ: c.InheritedEnv()})
+	a, err := agent.New(agent.Options{
+		Broker: b, Config: cfg, Source: source, Cluster: cl, ID: job.ConsumerID, IsUnavailable: isUnavailable,
+		CA: conf.CA, Log: log, Environ: c.InheritedEnv(),
+	})
 	if err != nil {
 		return err
 	}
@@ -106,7 +109,8 @@ func (c *Cmd) exposed(s *cli.Session, cfg *agent.Config) error {
 	}
 	for _, uid := range uids {
 		if err := c.CheckExposure(s, int(uid)); err != nil {
-			return fmt.Errorf("as user %d, %w: give jobs a user without privileges, and the agent a file of mode 0600", uid, err)
+			return fmt.Errorf("as user %d, %w: give jobs a user without privileges, and the agent a file of mode 0600",
+				uid, err)
 		}
 	}
 	return nil
@@ -146,15 +150,16 @@ func (c *Cmd) show(s *cli.Session, job values.Job, cfg *agent.Config) error {
 	return s.ShowValue(list, t)
 }
 
-// isUnavailable reports whether err means that the cluster is unavailable, as opposed to having denied the
-// request.
+// isUnavailable reports whether err means that the cluster is unavailable, as opposed to having
+// denied the request.
 func isUnavailable(err error) bool {
 	e, ok := errors.AsType[*client.Error](err)
 	if !ok {
 		return false
 	}
 	switch e.Reason {
-	case client.ReasonUnreachable, client.ReasonTimeout, hizov1.ReasonSealed, hizov1.ReasonNotLeader, hizov1.ReasonShutdown:
+	case client.ReasonUnreachable, client.ReasonTimeout, hizov1.ReasonSealed, hizov1.ReasonNotLeader,
+		hizov1.ReasonShutdown:
 		return true
 	}
 	return false

@@ -28,7 +28,9 @@ type Cmd struct {
 	Retention retentionCmd `cmd:"" help:"Manage how long the nodes keep records."`
 }
 
-var RecordHead = []string{"SEQUENCE", "TIME", "PRINCIPAL", "ACTION", "RESOURCE", "DECISION", "OUTCOME", "ADDRESS", "DETAIL"}
+var RecordHead = []string{
+	"SEQUENCE", "TIME", "PRINCIPAL", "ACTION", "RESOURCE", "DECISION", "OUTCOME", "ADDRESS", "DETAIL",
+}
 
 // RecordRow formats an audit record as a row under RecordHead.
 func RecordRow(r *hizov1.AuditRecord) []string {
@@ -45,8 +47,10 @@ func RecordRow(r *hizov1.AuditRecord) []string {
 		detail = append(detail, "with a passkey")
 	}
 	return []string{
-		fmt.Sprint(r.GetSequence()), cli.FormatTimeMilli(r.GetTimeUnixMs()), cli.OrDash(r.GetPrincipal()), r.GetAction(),
-		cli.OrDash(cli.WithVersion(r.GetResource(), r.GetVersion())), r.GetDecision(), cli.OrDash(r.GetOutcome()), cli.OrDash(r.GetClientAddress()),
+		fmt.Sprint(r.GetSequence()), cli.FormatTimeMilli(r.GetTimeUnixMs()), cli.OrDash(r.GetPrincipal()),
+		r.GetAction(),
+		cli.OrDash(cli.WithVersion(r.GetResource(), r.GetVersion())), r.GetDecision(), cli.OrDash(r.GetOutcome()),
+		cli.OrDash(r.GetClientAddress()),
 		strings.Join(detail, "; "),
 	}
 }

@@ -34,7 +34,9 @@ type retentionSetCmd struct {
 }
 
 func (c *retentionSetCmd) Run(s *cli.Session, cl *client.Client) error {
-	resp, err := cl.Sinks().SetRetention(s.Ctx, &hizov1.SetRetentionRequest{KeepSeconds: cli.Duration(c.Keep).Seconds(), Now: c.Now})
+	resp, err := cl.Sinks().SetRetention(s.Ctx, &hizov1.SetRetentionRequest{
+		KeepSeconds: cli.Duration(c.Keep).Seconds(), Now: c.Now,
+	})
 	return showChange(s, resp, err)
 }
 

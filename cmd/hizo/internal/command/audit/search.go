@@ -47,8 +47,11 @@ func (c *searchCmd) Run(s *cli.Session, cl *client.Client) error {
 	return s.Show(found, t)
 }
 
-// searchAudit gets up to limit records (0: all), page by page. If keep is not nil, it selects among them.
-func searchAudit(s *cli.Session, cl *client.Client, query *hizov1.SearchRequest, limit int, keep func(*hizov1.AuditRecord) bool) (*hizov1.SearchResponse, error) {
+// searchAudit gets up to limit records (0: all), page by page. If keep is not nil, it selects among
+// them.
+func searchAudit(
+	s *cli.Session, cl *client.Client, query *hizov1.SearchRequest, limit int, keep func(*hizov1.AuditRecord) bool,
+) (*hizov1.SearchResponse, error) {
 	found := &hizov1.SearchResponse{}
 	for {
 		if keep == nil {
@@ -77,13 +80,15 @@ func searchAudit(s *cli.Session, cl *client.Client, query *hizov1.SearchRequest,
 	}
 }
 
-// maxTokenLifetime is the server's maximum lifetime of a token, and so the longest time between a login
-// and a request.
+// maxTokenLifetime is the server's maximum lifetime of a token, and so the longest time between a
+// login and a request.
 const maxTokenLifetime = 24 * time.Hour
 
-// searchByClaim finds the logins first, and then the records of their tokens. Only the record of a login has its claims, which
-// keeps the log small.
-func (c *searchCmd) searchByClaim(s *cli.Session, cl *client.Client, query *hizov1.SearchRequest) (*hizov1.SearchResponse, error) {
+// searchByClaim finds the logins first, and then the records of their tokens. Only the record of a
+// login has its claims, which keeps the log small.
+func (c *searchCmd) searchByClaim(
+	s *cli.Session, cl *client.Client, query *hizov1.SearchRequest,
+) (*hizov1.SearchResponse, error) {
 	logins, err := searchAudit(s, cl, &hizov1.SearchRequest{
 		Principal: c.Principal, Action: "login", Decision: "allowed", Claim: string(c.Claim),
 		SinceUnixMs: max(0, int64(c.Since)-maxTokenLifetime.Milliseconds()), UntilUnixMs: int64(c.Until),
@@ -120,6 +125,7 @@ func noteIncomplete(s *cli.Session, nextBefore uint64, gap *hizov1.AuditGap) {
 		s.Note("there may be more: raise --limit")
 	}
 	if gap != nil {
-		s.Note("the results begin at %s (record %d): earlier records are only in the archive", cli.FormatTimeMilli(gap.FirstUnixMs), gap.FirstSequence)
+		s.Note("the results begin at %s (record %d): earlier records are only in the archive",
+			cli.FormatTimeMilli(gap.FirstUnixMs), gap.FirstSequence)
 	}
 }

@@ -36,7 +36,10 @@ type sinkFlags struct {
 
 // read returns the sink and its credential. The caller clears the credential.
 func (f *sinkFlags) read(s *cli.Session) (sink *hizov1.Sink, credential []byte, err error) {
-	sink = &hizov1.Sink{Name: f.Name, Kind: f.Kind, Private: f.Private, Archive: f.Archive, LockForSeconds: f.LockFor.Seconds(), From: f.From}
+	sink = &hizov1.Sink{
+		Name: f.Name, Kind: f.Kind, Private: f.Private, Archive: f.Archive, LockForSeconds: f.LockFor.Seconds(),
+		From: f.From,
+	}
 	if sink.Options, err = cli.ParseOptions(f.Option); err == nil && f.CredentialFile != "" {
 		credential, err = s.ReadSecretFile(f.CredentialFile, "credential")
 	}
@@ -56,7 +59,8 @@ func (c *sinkTestCmd) Run(s *cli.Session, cl *client.Client) error {
 	}
 	defer clear(credential)
 	r, err := cl.Sinks().TestSink(s.Ctx, &hizov1.TestSinkRequest{Sink: sink, Credential: credential})
-	return s.ShowResult(r, err, cli.Pair("sent", fmt.Sprintf("test record %d; look for it at the receiver", r.GetSequence())))
+	return s.ShowResult(r, err,
+		cli.Pair("sent", fmt.Sprintf("test record %d; look for it at the receiver", r.GetSequence())))
 }
 
 type sinkPutCmd struct {
@@ -98,7 +102,8 @@ func (c *sinkConfirmCmd) Run(s *cli.Session, cl *client.Client) error {
 		if change.GetId() != c.ID {
 			continue
 		}
-		if err := s.Confirm(cli.Printable(fmt.Sprintf("%s proposes: %s. Confirm?", change.GetProposedBy(), sinkChangeText(change))), c.Yes); err != nil {
+		if err := s.Confirm(cli.Printable(fmt.Sprintf("%s proposes: %s. Confirm?", change.GetProposedBy(),
+			sinkChangeText(change))), c.Yes); err != nil {
 			return err
 		}
 	}
@@ -139,7 +144,9 @@ func (c *sinkStatusCmd) Run(s *cli.Session, cl *client.Client) error {
 		return err
 	}
 	if c.Name != "" {
-		if r.Sinks = slices.DeleteFunc(r.Sinks, func(st *hizov1.SinkStatus) bool { return st.GetSink().GetName() != c.Name }); len(r.Sinks) == 0 {
+		if r.Sinks = slices.DeleteFunc(r.Sinks, func(st *hizov1.SinkStatus) bool {
+			return st.GetSink().GetName() != c.Name
+		}); len(r.Sinks) == 0 {
 			return fmt.Errorf("no sink %s is in effect: see `hizo audit sink list`", c.Name)
 		}
 	}
@@ -151,7 +158,8 @@ func (c *sinkStatusCmd) Run(s *cli.Session, cl *client.Client) error {
 			state = "failing since " + cli.FormatTime(st.GetFailingSinceUnixMs()/1000) + ": " + st.GetError()
 			failing = append(failing, st.GetSink().GetName())
 		}
-		t.Add(st.GetSink().GetName(), fmt.Sprint(st.GetNext()), fmt.Sprint(st.GetWaiting()), cli.FormatSeconds(st.GetLagSeconds()),
+		t.Add(st.GetSink().GetName(), fmt.Sprint(st.GetNext()), fmt.Sprint(st.GetWaiting()),
+			cli.FormatSeconds(st.GetLagSeconds()),
 			fmt.Sprint(st.GetResending()), fmt.Sprint(st.GetSkipped()), state)
 	}
 	if err := s.Show(r, t); err != nil || len(failing) == 0 {
@@ -188,7 +196,8 @@ func sinkChangeState(c *hizov1.SinkChange) string {
 	case c.GetConfirmedBy() == "":
 		return "proposed by " + c.GetProposedBy()
 	}
-	return fmt.Sprintf("proposed by %s, confirmed by %s, due %s", c.GetProposedBy(), c.GetConfirmedBy(), cli.FormatTime(c.GetDueUnixMs()/1000))
+	return fmt.Sprintf("proposed by %s, confirmed by %s, due %s", c.GetProposedBy(), c.GetConfirmedBy(),
+		cli.FormatTime(c.GetDueUnixMs()/1000))
 }
 
 func sinkChangeText(c *hizov1.SinkChange) string {

@@ -37,15 +37,19 @@ func (c *tailCmd) Run(s *cli.Session, cl *client.Client) error {
 	}
 }
 
-// isConnectionError reports whether an error is a connection failure rather than a response of the server.
+// isConnectionError reports whether an error is a connection failure rather than a response of the
+// server.
 func isConnectionError(err error) bool {
 	e, ok := errors.AsType[*client.Error](err)
-	return ok && (e.Code == codes.Unavailable || e.Reason == "" && (e.Code == codes.Unknown || e.Code == codes.Internal))
+	return ok &&
+		(e.Code == codes.Unavailable || e.Reason == "" && (e.Code == codes.Unknown || e.Code == codes.Internal))
 }
 
-// tail shows the records of one stream. It returns the sequence number after the last record shown, or 0 if there was
-// none.
-func tail(ctx context.Context, cl *client.Client, r *hizov1.TailRequest, show func(*hizov1.AuditRecord) error) (next uint64, err error) {
+// tail shows the records of one stream. It returns the sequence number after the last record shown,
+// or 0 if there was none.
+func tail(
+	ctx context.Context, cl *client.Client, r *hizov1.TailRequest, show func(*hizov1.AuditRecord) error,
+) (next uint64, err error) {
 	records, err := cl.Audit().Tail(ctx, r)
 	if err != nil {
 		return 0, err

@@ -43,7 +43,8 @@ func (c *verifyCmd) Run(s *cli.Session) error {
 		if c.Complete {
 			return fmt.Errorf("NOT VERIFIED: %s: verify the archive first, with --state FILE", missing)
 		}
-		s.Note("%s: if the retention has dropped them, `hizo audit verify DIRECTORY` verifies them in the archive", missing)
+		s.Note("%s: if the retention has dropped them, `hizo audit verify DIRECTORY` verifies them in the archive",
+			missing)
 	}
 	first := fmt.Sprintf("record %d", report.First)
 	if report.Records > 0 {
@@ -73,8 +74,14 @@ func (c *verifyCmd) Run(s *cli.Session) error {
 		{"verified", "yes"},
 		{"cluster", report.State.Cluster},
 		{"begins at", first},
-		{"records", fmt.Sprintf("%d, and %d of them come after the newest checkpoint", report.Records, report.Unsigned)},
-		{"checkpoints", fmt.Sprintf("%d, the newest of %s over %d records", report.Checkpoints, cli.FormatTimeMilli(report.State.Time), report.State.Size)},
+		{
+			"records", fmt.Sprintf("%d, and %d of them come after the newest checkpoint", report.Records,
+				report.Unsigned),
+		},
+		{
+			"checkpoints", fmt.Sprintf("%d, the newest of %s over %d records", report.Checkpoints,
+				cli.FormatTimeMilli(report.State.Time), report.State.Size),
+		},
 		{"signers", fmt.Sprintf("%d members", len(report.State.Signers))},
 	}})
 }
@@ -83,7 +90,8 @@ func (c *verifyCmd) Run(s *cli.Session) error {
 func (c *verifyCmd) checkSignatures(r audit.Report) error {
 	switch {
 	case r.State.Size == 0:
-		return errors.New("the export holds no checkpoint, so no member has signed its records: export again from record 0")
+		return errors.New(
+			"the export holds no checkpoint, so no member has signed its records: export again from record 0")
 	case r.Unsigned > 0 && !c.AllowUnsigned:
 		return fmt.Errorf("records %d to %d come after the newest checkpoint, so no member has signed them: export up to a checkpoint (the default), or pass --allow-unsigned",
 			r.State.Size, r.State.Size+r.Unsigned-1)
@@ -93,8 +101,8 @@ func (c *verifyCmd) checkSignatures(r audit.Report) error {
 	return nil
 }
 
-// initialState returns the state to verify from: the saved state of the last verification, or else the
-// genesis in the trust file.
+// initialState returns the state to verify from: the saved state of the last verification, or else
+// the genesis in the trust file.
 func (c *verifyCmd) initialState() (audit.State, error) {
 	if c.State != "" {
 		state, err := readState(c.State)
@@ -126,7 +134,8 @@ func readState(path string) (audit.State, error) {
 		return state, fmt.Errorf("state of a verification: %w", err)
 	}
 	if err := json.Unmarshal(b, &state); err != nil || state.Cluster == "" {
-		return state, fmt.Errorf("%s is not the state of a verification: pass the file that `hizo audit verify --state` wrote", path)
+		return state, fmt.Errorf(
+			"%s is not the state of a verification: pass the file that `hizo audit verify --state` wrote", path)
 	}
 	return state, nil
 }

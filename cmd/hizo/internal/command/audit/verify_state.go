@@ -20,8 +20,8 @@ type progress struct {
 	written time.Time
 }
 
-// onCheckpoint records the state at a verified checkpoint. It ignores checkpoints with too few signers,
-// so that no later verification resumes from one.
+// onCheckpoint records the state at a verified checkpoint. It ignores checkpoints with too few
+// signers, so that no later verification resumes from one.
 func (p *progress) onCheckpoint(state audit.State) error {
 	if len(state.Signers) < p.cmd.MinSigners {
 		return nil
@@ -34,8 +34,8 @@ func (p *progress) onCheckpoint(state audit.State) error {
 	return p.cmd.saveState(state)
 }
 
-// saveOnError saves the newest state after an interruption, and adds the number of verified records to
-// the error.
+// saveOnError saves the newest state after an interruption, and adds the number of verified records
+// to the error.
 func (p *progress) saveOnError(why error) error {
 	if _, forged := errors.AsType[*audit.VerifyError](why); forged || p.state.Size == 0 {
 		return why

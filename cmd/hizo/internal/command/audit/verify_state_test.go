@@ -18,7 +18,8 @@ import (
 	"github.com/hizo/hizo/crypto/keyring"
 )
 
-// sealingNode is sealed after its keys were asked for a number of times. An export asks for each of its messages.
+// sealingNode is sealed after its keys were asked for a number of times. An export asks for each of
+// its messages.
 type sealingNode struct {
 	api.Node
 	left *atomic.Int64
@@ -52,7 +53,9 @@ func TestVerifyGoesOnWhereItWasCutOff(t *testing.T) {
 	out, err := os.Create(filepath.Join(dir, "out"))
 	check(err)
 	defer out.Close()
-	s := &cli.Session{Ctx: t.Context(), Flags: &cli.Globals{Format: "table"}, Stdout: out, Stderr: out, Client: c.Engineer.Client}
+	s := &cli.Session{
+		Ctx: t.Context(), Flags: &cli.Globals{Format: "table"}, Stdout: out, Stderr: out, Client: c.Engineer.Client,
+	}
 	cmd := verifyCmd{Trust: filepath.Join(dir, "trust"), State: filepath.Join(dir, "state")}
 	trust, err := cluster.TrustOf(c.Leader().Store())
 	check(err)
@@ -62,7 +65,8 @@ func TestVerifyGoesOnWhereItWasCutOff(t *testing.T) {
 	failure := cmd.Run(s)
 	cut, err := readState(cmd.State)
 	check(err)
-	if cut.Size < 100 || failure == nil || !strings.Contains(failure.Error(), fmt.Sprintf("first %d records", cut.Size)) {
+	if cut.Size < 100 || failure == nil ||
+		!strings.Contains(failure.Error(), fmt.Sprintf("first %d records", cut.Size)) {
 		t.Fatalf("%d records are kept: %v", cut.Size, failure)
 	}
 	left.Store(never)

@@ -21,7 +21,9 @@ type whatCmd struct {
 }
 
 func (c *whatCmd) Run(s *cli.Session, cl *client.Client) error {
-	query := &hizov1.WhatRequest{Principal: c.Principal, Claim: string(c.Claim), SinceUnixMs: int64(c.Since), UntilUnixMs: int64(c.Until)}
+	query := &hizov1.WhatRequest{
+		Principal: c.Principal, Claim: string(c.Claim), SinceUnixMs: int64(c.Since), UntilUnixMs: int64(c.Until),
+	}
 	found, seen := &hizov1.WhatResponse{}, map[string]bool{}
 	t := cli.Table{Head: []string{"VALUE", "FIELD", "HOW", "LAST", "STATE", "REMEDY", "WHY"}}
 	for more := true; more; more = found.NextBefore != 0 && (c.Limit <= 0 || len(found.Values) < c.Limit) {
@@ -33,7 +35,8 @@ func (c *whatCmd) Run(s *cli.Session, cl *client.Client) error {
 		for _, v := range page.Values {
 			if r := v.GetLast(); !seen[v.Key] && (!c.Valid || v.Remedy != "") {
 				seen[v.Key], found.Values = true, append(found.Values, v)
-				t.Add(cli.WithVersion(r.GetResource(), r.GetVersion()), cmp.Or(r.GetField(), "*"), r.GetHow(), cli.FormatTime(r.GetTimeUnixMs()/1000), v.State, cli.OrDash(v.Remedy), v.Why)
+				t.Add(cli.WithVersion(r.GetResource(), r.GetVersion()), cmp.Or(r.GetField(), "*"), r.GetHow(),
+					cli.FormatTime(r.GetTimeUnixMs()/1000), v.State, cli.OrDash(v.Remedy), v.Why)
 			}
 		}
 		found.NextBefore, found.Gap = page.NextBefore, page.Gap
@@ -46,7 +49,9 @@ func (c *whatCmd) Run(s *cli.Session, cl *client.Client) error {
 	if c.Rotate {
 		return applyRemedies(s, cl, found.Values, found.Gap)
 	}
-	if s.Flags.Format == "table" && slices.ContainsFunc(found.Values, func(v *hizov1.ReceivedValue) bool { return v.Remedy == "rotate" || v.Remedy == "revoke" }) {
+	if s.Flags.Format == "table" && slices.ContainsFunc(found.Values, func(v *hizov1.ReceivedValue) bool {
+		return v.Remedy == "rotate" || v.Remedy == "revoke"
+	}) {
 		s.Note("to rotate and revoke all of that, first revoke the access of %s, then repeat this command with --rotate", c.Principal)
 	}
 	return nil
@@ -73,7 +78,9 @@ func applyRemedies(s *cli.Session, cl *client.Client, values []*hizov1.ReceivedV
 		case "wait":
 			did = v.Why
 		default:
-			err = &cli.RotationFailedError{Text: "no rotation invalidates this value: change it on the server that accepts it, and store the new one"}
+			err = &cli.RotationFailedError{
+				Text: "no rotation invalidates this value: change it on the server that accepts it, and store the new one",
+			}
 		}
 		if err != nil && s.Ctx.Err() != nil {
 			return err
@@ -104,5 +111,6 @@ func startRotation(s *cli.Session, cl *client.Client, secret string) (string, er
 		return "", err
 	}
 	asked, err := rotations.Start(s, cl, parsed, false, before)
-	return fmt.Sprintf("started rotation %d; the old value is valid until that has finished: `hizo rotation status %s`", asked.GetAttempt(), secret), err
+	return fmt.Sprintf("started rotation %d; the old value is valid until that has finished: `hizo rotation status %s`",
+		asked.GetAttempt(), secret), err
 }

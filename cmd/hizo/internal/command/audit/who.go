@@ -32,7 +32,8 @@ func (c *whoCmd) Run(s *cli.Session, cl *client.Client) error {
 		if err != nil {
 			return err
 		}
-		found.Releases, found.NextBefore, found.Gap = append(found.Releases, page.Releases...), page.NextBefore, page.Gap
+		found.Releases, found.NextBefore, found.Gap = append(found.Releases,
+			page.Releases...), page.NextBefore, page.Gap
 		query.Before, query.Continuation = page.NextBefore, page.Continuation
 	}
 	t := cli.Table{Head: []string{"SEQUENCE", "TIME", "PRINCIPAL", "HOW", "VERSION", "FIELD", "DETAIL"}}
@@ -41,7 +42,8 @@ func (c *whoCmd) Run(s *cli.Session, cl *client.Client) error {
 	}
 	for _, r := range found.Releases {
 		row := []string{
-			fmt.Sprint(r.Sequence), cli.FormatTimeMilli(r.TimeUnixMs), r.Principal, r.How, cli.FormatVersion(r.Version), cmp.Or(r.Field, "*"), cli.OrDash(r.Detail),
+			fmt.Sprint(r.Sequence), cli.FormatTimeMilli(r.TimeUnixMs), r.Principal, r.How, cli.FormatVersion(r.Version),
+			cmp.Or(r.Field, "*"), cli.OrDash(r.Detail),
 			cli.OrDash(r.ClientAddress), r.Reason,
 		}
 		t.Add(row[:len(t.Head)]...)

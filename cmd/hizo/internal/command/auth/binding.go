@@ -31,7 +31,8 @@ type bindingPutCmd struct {
 
 func (c *bindingPutCmd) Run(s *cli.Session, cl *client.Client) error {
 	in := &hizov1.Binding{
-		Name: c.Name, Issuer: c.Issuer, Workload: c.Workload, Condition: c.Condition, Carry: c.Carry, MaxTtlSeconds: c.MaxTTL.Seconds(),
+		Name: c.Name, Issuer: c.Issuer, Workload: c.Workload, Condition: c.Condition, Carry: c.Carry,
+		MaxTtlSeconds: c.MaxTTL.Seconds(),
 	}
 	for _, text := range c.Match {
 		claims, err := parseMatch(text)
@@ -146,7 +147,8 @@ type bindingDeleteCmd struct {
 }
 
 func (c *bindingDeleteCmd) Run(s *cli.Session, cl *client.Client) error {
-	if err := s.Confirm(fmt.Sprintf("Delete the binding %s and revoke all tokens issued through it?", c.Name), c.Yes); err != nil {
+	if err := s.Confirm(fmt.Sprintf("Delete the binding %s and revoke all tokens issued through it?", c.Name),
+		c.Yes); err != nil {
 		return err
 	}
 	r, err := cl.Issuers().DeleteBinding(s.Ctx, &hizov1.DeleteBindingRequest{Name: c.Name})
@@ -163,7 +165,9 @@ func (c *bindingTestCmd) Run(s *cli.Session, cl *client.Client) error {
 	if err != nil {
 		return err
 	}
-	out, err := cl.Issuers().TestBinding(s.Ctx, &hizov1.TestBindingRequest{Name: c.Name, Token: strings.TrimSpace(string(token))})
+	out, err := cl.Issuers().TestBinding(s.Ctx, &hizov1.TestBindingRequest{
+		Name: c.Name, Token: strings.TrimSpace(string(token)),
+	})
 	if err != nil {
 		return err
 	}

@@ -32,7 +32,8 @@ func (c *certIssueCmd) Run(s *cli.Session, cl *client.Client) error {
 	if err != nil {
 		return err
 	}
-	csr, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{Subject: pkix.Name{CommonName: c.Principal}}, key)
+	csr, err := x509.CreateCertificateRequest(rand.Reader,
+		&x509.CertificateRequest{Subject: pkix.Name{CommonName: c.Principal}}, key)
 	if err != nil {
 		return err
 	}
@@ -48,7 +49,9 @@ func (c *certIssueCmd) Run(s *cli.Session, cl *client.Client) error {
 	if err := cli.WriteNew(c.Key, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}), 0o600); err != nil {
 		return fmt.Errorf("write the private key: %w", err)
 	}
-	issued, err := cl.Identities().IssueCertificate(s.Ctx, &hizov1.IssueCertificateRequest{Principal: c.Principal, Csr: csr, TtlSeconds: c.TTL.Seconds()})
+	issued, err := cl.Identities().IssueCertificate(s.Ctx, &hizov1.IssueCertificateRequest{
+		Principal: c.Principal, Csr: csr, TtlSeconds: c.TTL.Seconds(),
+	})
 	if err != nil {
 		return errors.Join(err, os.Remove(c.Key))
 	}

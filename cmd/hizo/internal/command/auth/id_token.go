@@ -27,7 +27,9 @@ type idTokenCmd struct {
 }
 
 func showIDProvider(s *cli.Session, p *hizov1.IDProvider, err error) error {
-	t := cli.Table{Rows: [][]string{{"url", p.GetUrl()}, {"publisher", cmp.Or(p.GetPublisher(), "only SecurityEngineers")}}}
+	t := cli.Table{
+		Rows: [][]string{{"url", p.GetUrl()}, {"publisher", cmp.Or(p.GetPublisher(), "only SecurityEngineers")}},
+	}
 	for _, k := range p.GetKeys() {
 		state := k.GetState()
 		switch state {
@@ -68,7 +70,8 @@ func (c *idTokenPublishCmd) Run(s *cli.Session, cl *client.Client) error {
 		if err := writePublic(c.Dir, "jwks.json", p.GetJwks()); err != nil {
 			return err
 		}
-		if err := writePublic(filepath.Join(c.Dir, ".well-known"), "openid-configuration", p.GetDiscovery()); err != nil {
+		if err := writePublic(filepath.Join(c.Dir, ".well-known"), "openid-configuration",
+			p.GetDiscovery()); err != nil {
 			return err
 		}
 		req.Written, written = nil, p.GetJwks()
@@ -117,13 +120,15 @@ type idTokenAllowCmd struct {
 
 func (c *idTokenAllowCmd) Run(s *cli.Session, cl *client.Client) error {
 	req := &hizov1.SetIDAudienceRequest{TtlSeconds: int64(math.Ceil(c.TTL.Seconds()))}
-	return c.set(s, cl, req, "%s gets tokens for %s, with the subject pipeline:%[1]s:workload/NAME or pipeline:%[1]s:user/NAME")
+	return c.set(s, cl, req,
+		"%s gets tokens for %s, with the subject pipeline:%[1]s:workload/NAME or pipeline:%[1]s:user/NAME")
 }
 
 type idTokenDisallowCmd struct{ audienceArgs }
 
 func (c *idTokenDisallowCmd) Run(s *cli.Session, cl *client.Client) error {
-	return c.set(s, cl, &hizov1.SetIDAudienceRequest{Remove: true}, "%s gets no more tokens for %s; earlier tokens work until they expire")
+	return c.set(s, cl, &hizov1.SetIDAudienceRequest{Remove: true},
+		"%s gets no more tokens for %s; earlier tokens work until they expire")
 }
 
 type idTokenShowCmd struct{}

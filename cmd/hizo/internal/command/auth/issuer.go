@@ -61,7 +61,8 @@ func (c *issuerPutCmd) Run(s *cli.Session, cl *client.Client) error {
 	case c.TrustDomain != "":
 		in.Kind, in.Url = "spiffe", "spiffe://"+c.TrustDomain
 		if keys = c.Bundle; keys == "" {
-			return errors.New("a trust domain needs its trust bundle: --bundle FILE (spire-server bundle show -format spiffe)")
+			return errors.New(
+				"a trust domain needs its trust bundle: --bundle FILE (spire-server bundle show -format spiffe)")
 		}
 	case c.URL == "":
 		return errors.New("no identity provider is given: pass --url URL, --github, --gitlab, or --trust-domain NAME")
@@ -152,7 +153,8 @@ type issuerDeleteCmd struct {
 }
 
 func (c *issuerDeleteCmd) Run(s *cli.Session, cl *client.Client) error {
-	if err := s.Confirm(fmt.Sprintf("Delete the issuer %s and revoke all tokens issued through it?", c.Name), c.Yes); err != nil {
+	if err := s.Confirm(fmt.Sprintf("Delete the issuer %s and revoke all tokens issued through it?", c.Name),
+		c.Yes); err != nil {
 		return err
 	}
 	r, err := cl.Issuers().DeleteIssuer(s.Ctx, &hizov1.DeleteIssuerRequest{Name: c.Name})

@@ -28,7 +28,10 @@ type ssoPutCmd struct {
 }
 
 func (c *ssoPutCmd) Run(s *cli.Session, cl *client.Client) (err error) {
-	in := &hizov1.SSOProvider{Url: c.URL, ClientId: c.ClientID, AllowLocal: c.AllowLocal, DeviceCode: c.DeviceCode, DeviceCodeForEngineers: c.DeviceCodeForEngineers}
+	in := &hizov1.SSOProvider{
+		Url: c.URL, ClientId: c.ClientID, AllowLocal: c.AllowLocal, DeviceCode: c.DeviceCode,
+		DeviceCodeForEngineers: c.DeviceCodeForEngineers,
+	}
 	if c.CA != "" {
 		if in.Ca, err = cli.ReadFile(c.CA, maxKeySet); err != nil {
 			return fmt.Errorf("CA of the provider: %w", err)
@@ -40,7 +43,9 @@ func (c *ssoPutCmd) Run(s *cli.Session, cl *client.Client) (err error) {
 			return err
 		}
 	}
-	resp, err := cl.SSO().PutProvider(s.Ctx, &hizov1.PutProviderRequest{Provider: in, ClientSecret: string(clientSecret)})
+	resp, err := cl.SSO().PutProvider(s.Ctx, &hizov1.PutProviderRequest{
+		Provider: in, ClientSecret: string(clientSecret),
+	})
 	return showProvider(s, resp, err)
 }
 
@@ -92,5 +97,6 @@ func (c *ssoUnbindCmd) Run(s *cli.Session, cl *client.Client) error {
 	if err != nil {
 		return err
 	}
-	return s.ShowNote(out, "%s is no longer bound to an account, and the user's single sign-on tokens are revoked", c.User)
+	return s.ShowNote(out, "%s is no longer bound to an account, and the user's single sign-on tokens are revoked",
+		c.User)
 }

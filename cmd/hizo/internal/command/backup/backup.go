@@ -37,7 +37,10 @@ func (createCmd) Run(s *cli.Session, cl *client.Client) error {
 		{"backup", b.GetName()},
 		{"in", b.GetDestination()},
 		{"audit records", fmt.Sprint(b.GetAuditRecords())},
-		{"sha256", hex.EncodeToString(b.GetSha256()) + " (of the file without the proof at its end; the audit log has the same)"},
+		{
+			"sha256", hex.EncodeToString(b.GetSha256()) +
+				" (of the file without the proof at its end; the audit log has the same)",
+		},
 	}})
 }
 
@@ -56,7 +59,8 @@ func (listCmd) Run(s *cli.Session, cl *client.Client) error {
 			t.Add(b.GetName(), "-", sizeText(b.GetSize()), "-", b.GetProblem())
 			continue
 		}
-		t.Add(b.GetName(), cli.FormatTime(b.GetCreatedUnixMs()/1000), sizeText(b.GetSize()), fmt.Sprint(b.GetAuditRecords()),
+		t.Add(b.GetName(), cli.FormatTime(b.GetCreatedUnixMs()/1000), sizeText(b.GetSize()),
+			fmt.Sprint(b.GetAuditRecords()),
 			fmt.Sprintf("%d of %d key holders", b.GetOperatorsNeeded(), b.GetOperators()))
 	}
 	if s.Flags.Format == "table" {
@@ -114,8 +118,10 @@ func (c *verifyCmd) Run(s *cli.Session) error {
 		{"verified", "yes"},
 		{"cluster", h.Cluster + " " + h.Name},
 		{"created", audit.TimeText(report.Time)},
-		{"audit records", fmt.Sprintf("%d (numbers 0 to %d); the record of this backup is number %d", h.Records, h.Records-1, report.Seq)},
-		{"signed by", fmt.Sprintf("a majority of the members (%d), over %d records", len(report.State.Signers), report.State.Size)},
+		{"audit records", fmt.Sprintf("%d (numbers 0 to %d); the record of this backup is number %d", h.Records,
+			h.Records-1, report.Seq)},
+		{"signed by", fmt.Sprintf("a majority of the members (%d), over %d records", len(report.State.Signers),
+			report.State.Size)},
 		{"unsealed by", fmt.Sprintf("%d of %d key holders", h.Threshold, h.Operators)},
 		{"size of the state", sizeText(h.Bytes)},
 	}
@@ -126,12 +132,14 @@ func (c *verifyCmd) Run(s *cli.Session) error {
 			return err
 		}
 		if note.Origin != h.Origin {
-			return fmt.Errorf("%s belongs to the log %s, but the backup belongs to %s", c.Checkpoint, note.Origin, h.Origin)
+			return fmt.Errorf("%s belongs to the log %s, but the backup belongs to %s", c.Checkpoint,
+				note.Origin, h.Origin)
 		}
 		text := "none: the backup is as new as the checkpoint, or newer"
 		if note.Size > h.Records {
 			behind = note.Size - h.Records
-			text = fmt.Sprintf("%d audit records, its own among them, up to the checkpoint of %s", behind, audit.TimeText(note.Time))
+			text = fmt.Sprintf("%d audit records, its own among them, up to the checkpoint of %s", behind,
+				audit.TimeText(note.Time))
 		}
 		rows = append(rows, []string{"missing", text})
 	}
@@ -147,6 +155,7 @@ func (c *verifyCmd) Run(s *cli.Session) error {
 		SHA256    string `json:"sha256"`
 		Missing   uint64 `json:"missing_records,string"`
 	}{
-		true, h.Cluster, report.Time, h.Records, report.Seq, len(report.State.Signers), h.Threshold, h.Operators, hex.EncodeToString(report.Digest[:]), behind,
+		true, h.Cluster, report.Time, h.Records, report.Seq, len(report.State.Signers), h.Threshold, h.Operators,
+		hex.EncodeToString(report.Digest[:]), behind,
 	}, cli.Table{Rows: rows})
 }

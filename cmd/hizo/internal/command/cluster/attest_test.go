@@ -19,7 +19,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// n1 leads, and the others wait for approval. n1 and n2 have a vendor certificate in their TPM, n3 a TPM without a certificate, and n4 a key file.
+// n1 leads, and the others wait for approval. n1 and n2 have a vendor certificate in their TPM, n3
+// a TPM without a certificate, and n4 a key file.
 func TestAttest(t *testing.T) {
 	t.Parallel()
 	check := func(err error) {
@@ -63,7 +64,10 @@ func TestAttest(t *testing.T) {
 	}{
 		{c.Engineer, "n2", maker.PEM, fsm.Allowed, fmt.Sprintf("%x", c.Nodes[1].Key())},
 		{c.Engineer, "n1", slices.Repeat(maker.PEM, 1000), fsm.Allowed, "has checked its own proof"},
-		{c.Engineer, "n2", attesttest.NewVendor(t).PEM, fsm.Failed, `the TPM is not certified by a trusted vendor: its certificate names the issuer "CN=Example TPM CA"`},
+		{
+			c.Engineer, "n2", attesttest.NewVendor(t).PEM, fsm.Failed,
+			`the TPM is not certified by a trusted vendor: its certificate names the issuer "CN=Example TPM CA"`,
+		},
 		{c.Engineer, "n2", maker.Certificate.Raw, fsm.Failed, "in PEM"},
 		{c.Engineer, "n3", maker.PEM, fsm.Failed, "the TPM holds no certificate"},
 		{c.Engineer, "n4", maker.PEM, fsm.Failed, "its seal is of the type software"},
@@ -75,7 +79,9 @@ func TestAttest(t *testing.T) {
 		out, err := os.Create(cmd.Roots + ".out")
 		check(err)
 		before := store.AuditSize()
-		failure := cmd.Run(&cli.Session{Ctx: t.Context(), Flags: &cli.Globals{Format: "table"}, Stdout: out, Stderr: out}, step.who.Client)
+		failure := cmd.Run(&cli.Session{
+			Ctx: t.Context(), Flags: &cli.Globals{Format: "table"}, Stdout: out, Stderr: out,
+		}, step.who.Client)
 		check(out.Close())
 		printed, err := os.ReadFile(out.Name())
 		check(err)
@@ -91,13 +97,15 @@ func TestAttest(t *testing.T) {
 				records = append(records, r)
 			}
 		}
-		if len(records) != 1 || records[0].Decision != step.decision || strings.Contains(records[0].Detail, " issuer=") != proven {
+		if len(records) != 1 || records[0].Decision != step.decision ||
+			strings.Contains(records[0].Detail, " issuer=") != proven {
 			t.Errorf("%s: audit records: %+v", step.node, records)
 		}
 	}
 
 	leader, _ := store.Member("n1")
-	if _, err := c.Nodes[1].Membership().Attest(t.Context(), leader, nil); err == nil || !strings.Contains(err.Error(), "n2 is not approved") {
+	if _, err := c.Nodes[1].Membership().Attest(t.Context(), leader, nil); err == nil ||
+		!strings.Contains(err.Error(), "n2 is not approved") {
 		t.Errorf("a member that waits has given work to the leader's TPM: %v", err)
 	}
 }

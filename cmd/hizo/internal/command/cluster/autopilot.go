@@ -35,7 +35,9 @@ func (c *autopilotSetCmd) Run(s *cli.Session, cl *client.Client) error {
 	if c.Stabilize == nil && c.CleanUpAfter == nil {
 		return errors.New("nothing to change: pass --stabilize, --clean-up-after or --no-clean-up")
 	}
-	m, err := cl.Cluster().SetMembership(s.Ctx, &hizov1.SetMembershipRequest{StabilizeMs: milliseconds(c.Stabilize), CleanUpAfterMs: milliseconds(c.CleanUpAfter)})
+	m, err := cl.Cluster().SetMembership(s.Ctx, &hizov1.SetMembershipRequest{
+		StabilizeMs: milliseconds(c.Stabilize), CleanUpAfterMs: milliseconds(c.CleanUpAfter),
+	})
 	return s.ShowResult(m, err, membershipTable(m))
 }
 

@@ -47,13 +47,16 @@ func showMember(s *cli.Session, m *hizov1.Member, err error) error {
 
 // MemberTable formats members with one row each.
 func MemberTable(members ...*hizov1.Member) cli.Table {
-	t := cli.Table{Head: []string{"NODE", "STATE", "APPROVED", "SHARE", "REACHABLE", "LEVEL", "SEAL", "CLIENTS", "PEERS", "KEY"}}
+	t := cli.Table{
+		Head: []string{"NODE", "STATE", "APPROVED", "SHARE", "REACHABLE", "LEVEL", "SEAL", "CLIENTS", "PEERS", "KEY"},
+	}
 	for _, m := range members {
 		key := m.GetKeyFingerprint()
 		if len(key) > 16 {
 			key = key[:16] + "…"
 		}
-		t.Add(m.GetId(), memberState(m), cli.YesNo(m.GetApproved()), cli.YesNo(m.GetHoldsShare()), formatReachability(m), fmt.Sprint(m.GetLevel()), cli.OrDash(m.GetSealKind()),
+		t.Add(m.GetId(), memberState(m), cli.YesNo(m.GetApproved()), cli.YesNo(m.GetHoldsShare()),
+			formatReachability(m), fmt.Sprint(m.GetLevel()), cli.OrDash(m.GetSealKind()),
 			cli.OrDash(m.GetClientAddr()), cli.OrDash(m.GetPeerAddr()), key)
 	}
 	return t
@@ -102,11 +105,14 @@ func (c *joinTokenCmd) Run(s *cli.Session, cl *client.Client) error {
 	if err := cli.CheckNew(c.Out); err != nil {
 		return err
 	}
-	j, err := cl.Cluster().CreateJoinToken(s.Ctx, &hizov1.JoinTokenRequest{Node: c.Node, KeyFingerprint: c.Fingerprint, TtlSeconds: c.TTL.Seconds(), NonVoter: c.NonVoter})
+	j, err := cl.Cluster().CreateJoinToken(s.Ctx, &hizov1.JoinTokenRequest{
+		Node: c.Node, KeyFingerprint: c.Fingerprint, TtlSeconds: c.TTL.Seconds(), NonVoter: c.NonVoter,
+	})
 	if err != nil {
 		return err
 	}
-	s.Note("the token lets node %s join once, until %s; when it has joined, run: hizo cluster approve %s", c.Node, cli.FormatTime(j.GetExpiresUnix()), c.Node)
+	s.Note("the token lets node %s join once, until %s; when it has joined, run: hizo cluster approve %s", c.Node,
+		cli.FormatTime(j.GetExpiresUnix()), c.Node)
 	return s.ShowSecretText(j, j.GetToken(), c.Out)
 }
 
@@ -172,7 +178,8 @@ type sealCmd struct {
 }
 
 func (c *sealCmd) Run(s *cli.Session, cl *client.Client) error {
-	if err := s.Confirm("Seal the whole cluster? All reads and writes fail until key holders unseal it.", c.Yes); err != nil {
+	if err := s.Confirm("Seal the whole cluster? All reads and writes fail until key holders unseal it.",
+		c.Yes); err != nil {
 		return err
 	}
 	r, err := cl.Cluster().Seal(s.Ctx, &hizov1.SealRequest{})
@@ -212,7 +219,9 @@ func (c *timeCmd) Run(s *cli.Session, cl *client.Client) error {
 	if err == nil {
 		s.Note("whatever expired by the wrong time stays expired, and tokens issued more than five minutes in the future are invalid: `hizo login`")
 	}
-	return s.ShowResult(r, err, cli.Table{Rows: [][]string{{"before", cli.FormatTimeMilli(r.GetBeforeUnixMs())}, {"now", cli.FormatTimeMilli(r.GetNowUnixMs())}}})
+	return s.ShowResult(r, err, cli.Table{Rows: [][]string{
+		{"before", cli.FormatTimeMilli(r.GetBeforeUnixMs())}, {"now", cli.FormatTimeMilli(r.GetNowUnixMs())},
+	}})
 }
 
 type transferCmd struct {
@@ -221,5 +230,7 @@ type transferCmd struct {
 
 func (c *transferCmd) Run(s *cli.Session, cl *client.Client) error {
 	r, err := cl.Cluster().TransferLeader(s.Ctx, &hizov1.TransferLeaderRequest{Node: c.Node})
-	return s.ShowResult(r, err, cli.Table{Rows: [][]string{{"leader", cli.OrDash(r.GetLeaderId())}, {"address", cli.OrDash(r.GetLeaderAddr())}}})
+	return s.ShowResult(r, err, cli.Table{
+		Rows: [][]string{{"leader", cli.OrDash(r.GetLeaderId())}, {"address", cli.OrDash(r.GetLeaderAddr())}},
+	})
 }

@@ -34,7 +34,8 @@ func (c *initCmd) Run(s *cli.Session) error {
 		return err
 	}
 	if c.Threshold < 1 || int(c.Threshold) > len(operators) {
-		return fmt.Errorf("--threshold %d does not fit %d key holders: choose a number from 1 to %d", c.Threshold, len(operators), len(operators))
+		return fmt.Errorf("--threshold %d does not fit %d key holders: choose a number from 1 to %d", c.Threshold,
+			len(operators), len(operators))
 	}
 	// Check the directory before the cluster exists: its shares are shown only once.
 	if c.Out != "" {
@@ -50,13 +51,17 @@ func (c *initCmd) Run(s *cli.Session) error {
 	if len(s.Flags.Addrs) > 0 {
 		addr = s.Flags.Addrs[0]
 	}
-	cl, err := client.New(client.Config{Addrs: []string{addr}, PinnedKey: &pin, Timeout: s.Flags.Timeout, UserAgent: "hizo/" + about.Version(), Sending: s.RecordRequest})
+	cl, err := client.New(client.Config{
+		Addrs: []string{addr}, PinnedKey: &pin, Timeout: s.Flags.Timeout, UserAgent: "hizo/" + about.Version(),
+		Sending: s.RecordRequest,
+	})
 	if err != nil {
 		return err
 	}
 	defer cl.Close()
 	made, err := cl.Cluster().Init(s.Ctx, &hizov1.InitRequest{
-		BootstrapToken: boot.Token, Name: c.Name, Operators: operators, Threshold: c.Threshold, RequireHardware: c.RequireHardware, Link: true,
+		BootstrapToken: boot.Token, Name: c.Name, Operators: operators, Threshold: c.Threshold,
+		RequireHardware: c.RequireHardware, Link: true,
 	})
 	if err != nil {
 		return err
@@ -152,11 +157,14 @@ func (c *initCmd) print(s *cli.Session, made *hizov1.InitResponse, dir string) e
 	if dir == "" {
 		fmt.Fprintf(&b, "\nCA of the cluster (save it as a file and set HIZO_CACERT to that file):\n%s", r.CA)
 		for i, share := range r.OperatorShares {
-			fmt.Fprintf(&b, "\nShare of key holder %d, encrypted to that key holder's key:\n%s", i+1, strings.TrimRight(share, "\n")+"\n")
+			fmt.Fprintf(&b, "\nShare of key holder %d, encrypted to that key holder's key:\n%s", i+1,
+				strings.TrimRight(share, "\n")+"\n")
 		}
-		fmt.Fprintf(&b, "\nEnrollment code of the first SecurityEngineer, valid once until %s:\n%s\n", cli.FormatTime(r.EnrollmentExpires), r.EnrollmentCode)
+		fmt.Fprintf(&b, "\nEnrollment code of the first SecurityEngineer, valid once until %s:\n%s\n",
+			cli.FormatTime(r.EnrollmentExpires), r.EnrollmentCode)
 	} else { // the enrollment code stays in its file and is not shown on the terminal
-		fmt.Fprintf(&b, "\nIn %s: ca.pem, trust, share-1.age to %s for the key holders, and enrollment,\nthe code of the first SecurityEngineer, valid once until %s\n",
+		fmt.Fprintf(&b,
+			"\nIn %s: ca.pem, trust, share-1.age to %s for the key holders, and enrollment,\nthe code of the first SecurityEngineer, valid once until %s\n",
 			dir, shareFile(len(r.OperatorShares)-1), cli.FormatTime(r.EnrollmentExpires))
 		enroll += " --code-file " + filepath.Join(dir, "enrollment")
 	}
@@ -164,7 +172,8 @@ func (c *initCmd) print(s *cli.Session, made *hizov1.InitResponse, dir string) e
 	case r.Link == "":
 		s.Note("warning: the cluster created no one-time link for the web UI: `hizo user link NAME --by-operators` creates one")
 	case dir == "":
-		fmt.Fprintf(&b, "\nOne-time link for that user's passkey, with the same expiry. Prefix it with the address of the web UI:\n%s\n", r.Link)
+		fmt.Fprintf(&b,
+			"\nOne-time link for that user's passkey, with the same expiry. Prefix it with the address of the web UI:\n%s\n", r.Link)
 	default:
 		b.WriteString("The file link holds the one-time link for that user's passkey, with the same expiry. Prefix it with the address of the web UI.\n")
 	}

@@ -22,7 +22,9 @@ func (c *rotateCmd) Run(s *cli.Session, cl *client.Client) error {
 		return err
 	}
 	if !c.Abort {
-		return rotateKeys(s, cl, &hizov1.RotateRequest{Subject: c.Subject, Operators: operators, Threshold: c.Threshold})
+		return rotateKeys(s, cl, &hizov1.RotateRequest{
+			Subject: c.Subject, Operators: operators, Threshold: c.Threshold,
+		})
 	}
 	if c.Subject != "operator-shares" {
 		return errors.New("--abort works for operator-shares only: other keys are rotated immediately")
@@ -47,7 +49,8 @@ func rotateKeys(s *cli.Session, cl *client.Client, req *hizov1.RotateRequest) er
 func keyTable(list ...*hizov1.KeyRotation) cli.Table {
 	t := cli.Table{Head: []string{"KEYS", "SCHEDULE", "NEXT", "IN PROGRESS SINCE", "LAST"}}
 	for _, k := range list {
-		t.Add(k.GetSubject(), scheduleText(k.GetSchedule()), cli.FormatTime(k.GetNextUnix()), cli.FormatTime(k.GetSinceUnix()), cli.FormatTime(k.GetLastUnix()))
+		t.Add(k.GetSubject(), scheduleText(k.GetSchedule()), cli.FormatTime(k.GetNextUnix()),
+			cli.FormatTime(k.GetSinceUnix()), cli.FormatTime(k.GetLastUnix()))
 	}
 	return t
 }

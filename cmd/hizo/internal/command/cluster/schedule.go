@@ -61,7 +61,8 @@ func (scheduleListCmd) Run(s *cli.Session, cl *client.Client) error {
 		t.Add("VAULT", "GENERATION", "DATA KEYS", "UNDER OLDER ONES", "OLDER GENERATIONS")
 	}
 	for _, v := range l.GetVaults() {
-		t.Add(v.GetVault(), fmt.Sprint(v.GetKeyGeneration()), fmt.Sprint(v.GetDataKeys()), fmt.Sprint(v.GetStaleDataKeys()), fmt.Sprint(v.GetOlderGenerations()))
+		t.Add(v.GetVault(), fmt.Sprint(v.GetKeyGeneration()), fmt.Sprint(v.GetDataKeys()),
+			fmt.Sprint(v.GetStaleDataKeys()), fmt.Sprint(v.GetOlderGenerations()))
 	}
 	return s.ShowResult(l, err, t)
 }

@@ -98,7 +98,8 @@ func queryNode(ctx context.Context, all *client.Client, cfg client.Config, addr 
 	defer one.Close()
 	n.status, n.err = one.Cluster().Status(ctx, &hizov1.StatusRequest{})
 	if client.IsReason(n.err, hizov1.ReasonUnauthenticated) || client.IsReason(n.err, hizov1.ReasonPermissionDenied) {
-		// The token has expired or gives no access to the whole status: show the part that is public.
+		// The token has expired or gives no access to the whole status: show the part that is
+		// public.
 		cfg.Token, cfg.Addrs = nil, []string{addr}
 		public, err := client.New(cfg)
 		if err != nil {
@@ -111,7 +112,8 @@ func queryNode(ctx context.Context, all *client.Client, cfg client.Config, addr 
 	return n
 }
 
-// bestStatus prefers the leader, then nodes that know a leader, then the node that has applied most.
+// bestStatus prefers the leader, then nodes that know a leader, then the node that has applied
+// most.
 func bestStatus(nodes []nodeStatus) (best *hizov1.StatusResponse) {
 	rank := func(st *hizov1.StatusResponse) uint64 {
 		r := st.GetAppliedIndex() &^ (3 << 62)

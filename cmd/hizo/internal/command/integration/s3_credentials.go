@@ -12,8 +12,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/launch"
 )
 
-// Bounds of a key's lifetime. In the last 15 minutes of a key, boto3 asks for another one before every request. The cluster
-// allows one hour.
+// Bounds of a key's lifetime. In the last 15 minutes of a key, boto3 asks for another one before
+// every request. The cluster allows one hour.
 const (
 	minKeyLifetime = 16 * time.Minute
 	maxKeyLifetime = time.Hour
@@ -27,7 +27,8 @@ type s3CredentialsCmd struct {
 	Execution string `default:"s3-credentials" placeholder:"TEXT" help:"Name of this run in the audit log."`
 }
 
-// processCredentials is the output of a credential_process (AWS SDKs and Tools Reference Guide, "Process credential provider").
+// processCredentials is the output of a credential_process (AWS SDKs and Tools Reference Guide,
+// "Process credential provider").
 type processCredentials struct {
 	Version         int    `json:"Version"`
 	AccessKeyID     string `json:"AccessKeyId"`
@@ -48,14 +49,17 @@ func (c *s3CredentialsCmd) Run(s *cli.Session) error {
 	where := name.Resource{Vault: c.Secret.Vault, Path: c.Secret.Path}
 	got, err := inject.Fetch(s.Ctx, cl.Secrets(), inject.Request{
 		Execution: c.Execution, Lifetime: c.Lifetime,
-		References: []name.Reference{{Resource: where, Field: "access_key_id"}, {Resource: where, Field: "secret_access_key"}},
+		References: []name.Reference{
+			{Resource: where, Field: "access_key_id"}, {Resource: where, Field: "secret_access_key"},
+		},
 	})
 	if err != nil {
 		return err
 	}
 	defer got.Wipe()
 	return json.NewEncoder(s.Stdout).Encode(processCredentials{
-		Version: 1, AccessKeyID: string(got.Values[0].Value.Reveal()), SecretAccessKey: string(got.Values[1].Value.Reveal()),
-		Expiration: got.Until.UTC().Format(time.RFC3339),
+		Version: 1, AccessKeyID: string(got.Values[0].Value.Reveal()),
+		SecretAccessKey: string(got.Values[1].Value.Reveal()),
+		Expiration:      got.Until.UTC().Format(time.RFC3339),
 	})
 }

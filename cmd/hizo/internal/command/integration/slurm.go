@@ -47,7 +47,9 @@ func (c *slurmSetupCmd) Run(s *cli.Session) error {
 	if err != nil {
 		return err
 	}
-	site := slurm.Site{Issuer: c.URL, Audience: audience, MaxAgeSeconds: c.MaxAge.Seconds(), Addrs: cfg.Addrs, CA: cfg.CA}
+	site := slurm.Site{
+		Issuer: c.URL, Audience: audience, MaxAgeSeconds: c.MaxAge.Seconds(), Addrs: cfg.Addrs, CA: cfg.CA,
+	}
 	if err := site.Write(c.Dir, program); err != nil {
 		return err
 	}
@@ -97,7 +99,8 @@ func (c *slurmEpilogCmd) Run(s *cli.Session) error {
 	ctx, cancel := context.WithTimeout(s.Ctx, epilogSweep)
 	defer cancel()
 	if err := job.RunAsUser(ctx, "integration", "slurm", "__sweep"); err != nil {
-		failed = errors.Join(failed, fmt.Errorf("files of job %s may stay in memory until its user's next run: %w", job.ID, err))
+		failed = errors.Join(failed,
+			fmt.Errorf("files of job %s may stay in memory until its user's next run: %w", job.ID, err))
 	}
 	if used {
 		if err := c.revoke(s.Ctx, job); err != nil {
@@ -129,7 +132,9 @@ func (c *slurmEpilogCmd) revoke(ctx context.Context, job slurm.Job) error {
 		return err
 	}
 	defer cl.Close()
-	if login, err = cl.Auth().LoginToken(ctx, &hizov1.LoginTokenRequest{Token: token, ClientKey: joblogin.NewClientKey(), TtlSeconds: 60}); err != nil {
+	if login, err = cl.Auth().LoginToken(ctx, &hizov1.LoginTokenRequest{
+		Token: token, ClientKey: joblogin.NewClientKey(), TtlSeconds: 60,
+	}); err != nil {
 		return err
 	}
 	_, err = cl.Leases().Revoke(ctx, &hizov1.RevokeLeasesRequest{OwnLogin: true})

@@ -45,7 +45,8 @@ type failedClearCmd struct {
 }
 
 func (c *failedClearCmd) Run(s *cli.Session, cl *client.Client) error {
-	if err := s.Confirm("Remove these users from the list? They stay at their servers and can still log in.", c.Yes); err != nil {
+	if err := s.Confirm("Remove these users from the list? They stay at their servers and can still log in.",
+		c.Yes); err != nil {
 		return err
 	}
 	return c.each(s, "cleared", func(r *hizov1.FailedLeasesRequest) (*hizov1.FailedLeasesResponse, error) {
@@ -55,7 +56,9 @@ func (c *failedClearCmd) Run(s *cli.Session, cl *client.Client) error {
 
 // each repeats a request until all selected leases are processed, because one request handles a
 // limited number.
-func (c *failedLeases) each(s *cli.Session, done string, ask func(*hizov1.FailedLeasesRequest) (*hizov1.FailedLeasesResponse, error)) error {
+func (c *failedLeases) each(
+	s *cli.Session, done string, ask func(*hizov1.FailedLeasesRequest) (*hizov1.FailedLeasesResponse, error),
+) error {
 	if c.All == (len(c.ID) > 0) {
 		return errors.New("no leases specified: pass their ids, or --all")
 	}

@@ -36,13 +36,16 @@ type listCmd struct {
 func (c *listCmd) Run(s *cli.Session, cl *client.Client) error {
 	return listLeases(s, c.Limit, func(after string, limit uint32) (*hizov1.ListLeasesResponse, error) {
 		return cl.Leases().List(s.Ctx, &hizov1.ListLeasesRequest{
-			Role: c.Role, Pipeline: c.Pipeline, Identity: c.Identity, Claim: string(c.Claim), After: after, Limit: limit,
+			Role: c.Role, Pipeline: c.Pipeline, Identity: c.Identity, Claim: string(c.Claim),
+			After: after, Limit: limit,
 		})
 	})
 }
 
 // listLeases shows up to limit leases, which it gets page by page.
-func listLeases(s *cli.Session, limit int, page func(after string, limit uint32) (*hizov1.ListLeasesResponse, error)) error {
+func listLeases(
+	s *cli.Session, limit int, page func(after string, limit uint32) (*hizov1.ListLeasesResponse, error),
+) error {
 	all := &hizov1.ListLeasesResponse{}
 	for {
 		p, err := page(all.GetNext(), cli.PageSize(limit, len(all.GetLeases())))
@@ -56,8 +59,10 @@ func listLeases(s *cli.Session, limit int, page func(after string, limit uint32)
 	}
 	t := cli.Table{Head: []string{"LEASE", "ROLE", "IDENTITY", "STATE", "EXPIRES", "TRIES", "LAST ERROR", "CLAIMS"}}
 	for _, l := range all.GetLeases() {
-		t.Add(l.GetId(), l.GetVault()+"/"+l.GetRole(), l.GetPrincipal(), l.GetState(), cli.FormatTime(l.GetExpiresUnix()),
-			fmt.Sprint(l.GetFailures()), cli.OrDash(l.GetLastError()), cli.OrDash(cli.ClaimsText(l.GetClaims(), "iss", "sub")))
+		t.Add(l.GetId(), l.GetVault()+"/"+l.GetRole(), l.GetPrincipal(), l.GetState(),
+			cli.FormatTime(l.GetExpiresUnix()),
+			fmt.Sprint(l.GetFailures()), cli.OrDash(l.GetLastError()),
+			cli.OrDash(cli.ClaimsText(l.GetClaims(), "iss", "sub")))
 	}
 	if s.Flags.Format == "table" && all.GetNext() != "" {
 		s.Note("there are more: raise --limit")
@@ -125,7 +130,8 @@ type revokeCmd struct {
 func (c *revokeCmd) Run(s *cli.Session, cl *client.Client) error {
 	what, given := "", 0
 	for _, w := range []struct{ kind, name string }{
-		{"lease ", c.ID}, {"leases of the role ", c.Role}, {"leases of the pipeline ", c.Pipeline}, {"leases of ", c.Identity},
+		{"lease ", c.ID}, {"leases of the role ", c.Role}, {"leases of the pipeline ", c.Pipeline},
+		{"leases of ", c.Identity},
 		{"leases with the claim ", string(c.Claim)},
 	} {
 		if w.name != "" {
@@ -133,8 +139,11 @@ func (c *revokeCmd) Run(s *cli.Session, cl *client.Client) error {
 		}
 	}
 	if given != 1 {
-		return errors.New("specify which leases to revoke: pass one of an id, --role, --pipeline, --identity and --claim")
+		return errors.New(
+			"specify which leases to revoke: pass one of an id, --role, --pipeline, --identity and --claim")
 	}
-	r, err := cl.Leases().Revoke(s.Ctx, &hizov1.RevokeLeasesRequest{Id: c.ID, Role: c.Role, Pipeline: c.Pipeline, Identity: c.Identity, Claim: string(c.Claim)})
+	r, err := cl.Leases().Revoke(s.Ctx, &hizov1.RevokeLeasesRequest{
+		Id: c.ID, Role: c.Role, Pipeline: c.Pipeline, Identity: c.Identity, Claim: string(c.Claim),
+	})
 	return s.ShowResult(r, err, cli.Pair("revoked", what))
 }

@@ -62,7 +62,8 @@ func (c *roleListCmd) Run(s *cli.Session, cl *client.Client) error {
 		if port := r.GetConfig()["port"]; port != "" {
 			server += ":" + port
 		}
-		t.Add(r.GetVault()+"/"+r.GetName(), r.GetKind(), server, r.GetAdmin(), cli.FormatSeconds(r.GetTtlSeconds()), fmt.Sprint(r.GetLeases()))
+		t.Add(r.GetVault()+"/"+r.GetName(), r.GetKind(), server, r.GetAdmin(), cli.FormatSeconds(r.GetTtlSeconds()),
+			fmt.Sprint(r.GetLeases()))
 	}
 	return s.ShowResult(l, err, t)
 }

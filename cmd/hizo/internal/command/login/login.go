@@ -74,8 +74,8 @@ func (c *Cmd) Run(s *cli.Session) error {
 	return s.ShowLogin(response, nil)
 }
 
-// currentPrincipal returns the identity that the token in a file belongs to. It is empty if there is no valid token, or if the
-// cluster does not respond in time.
+// currentPrincipal returns the identity that the token in a file belongs to. It is empty if there
+// is no valid token, or if the cluster does not respond in time.
 func currentPrincipal(s *cli.Session, cfg client.Config, path string) string {
 	cfg.Token, cfg.Certificate = client.TokenFile(path), nil
 	cl, err := client.New(cfg)
@@ -141,10 +141,13 @@ func (c *Cmd) enroll(s *cli.Session, cl *client.Client) (*hizov1.LoginResponse, 
 		return nil, err
 	}
 	defer clear(password)
-	return cl.Auth().Enroll(s.Ctx, &hizov1.EnrollRequest{Code: string(code), User: c.User, Password: password, ClientKey: joblogin.NewClientKey()})
+	return cl.Auth().Enroll(s.Ctx, &hizov1.EnrollRequest{
+		Code: string(code), User: c.User, Password: password, ClientKey: joblogin.NewClientKey(),
+	})
 }
 
-// readEnrollment returns the enrollment code and the new password. They come from --code-file, standard input or a prompt.
+// readEnrollment returns the enrollment code and the new password. They come from --code-file,
+// standard input or a prompt.
 func (c *Cmd) readEnrollment(s *cli.Session) (code, password []byte, err error) {
 	var lines [][]byte
 	if c.PasswordStdin || !s.Interactive() {
@@ -177,7 +180,8 @@ func (c *Cmd) readEnrollment(s *cli.Session) (code, password []byte, err error) 
 		return nil, nil, err
 	}
 	if len(code) == 0 || len(password) == 0 || len(lines) > 0 {
-		return nil, nil, errors.New("standard input must hold the enrollment code and the new password, one line each (with --code-file the password alone)")
+		return nil, nil,
+			errors.New("standard input must hold the enrollment code and the new password, one line each (with --code-file the password alone)")
 	}
 	return bytes.TrimSpace(code), password, nil
 }

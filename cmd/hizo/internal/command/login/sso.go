@@ -22,9 +22,12 @@ func (c *Cmd) bySSO(s *cli.Session, cl *client.Client) (*hizov1.LoginResponse, e
 	if err != nil {
 		return nil, err
 	}
-	s.Note("open %s in a browser on any machine, and enter the code %s before %s", d.GetUrl(), d.GetUserCode(), cli.FormatTime(d.GetExpiresUnix()))
+	s.Note("open %s in a browser on any machine, and enter the code %s before %s", d.GetUrl(), d.GetUserCode(),
+		cli.FormatTime(d.GetExpiresUnix()))
 	for {
-		response, err := cl.SSO().LoginDevice(s.Ctx, &hizov1.LoginDeviceRequest{Ticket: d.GetTicket(), TtlSeconds: c.TTL.Seconds()})
+		response, err := cl.SSO().LoginDevice(s.Ctx, &hizov1.LoginDeviceRequest{
+			Ticket: d.GetTicket(), TtlSeconds: c.TTL.Seconds(),
+		})
 		if err != nil || response.GetLogin() != nil {
 			return response.GetLogin(), err
 		}

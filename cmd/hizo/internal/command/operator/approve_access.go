@@ -41,7 +41,9 @@ func (c *approveAccessCmd) Run(s *cli.Session) error {
 	}
 	var p *hizov1.ApproveAccessResponse
 	for _, share := range shares {
-		if p, err = cl.Cluster().ApproveAccess(s.Ctx, &hizov1.ApproveAccessRequest{CodeHash: hash, Share: string(share), LinkFor: c.LinkFor}); err != nil {
+		if p, err = cl.Cluster().ApproveAccess(s.Ctx, &hizov1.ApproveAccessRequest{
+			CodeHash: hash, Share: string(share), LinkFor: c.LinkFor,
+		}); err != nil {
 			return err
 		}
 	}

@@ -35,7 +35,8 @@ func (c *keygenCmd) Run(s *cli.Session) error {
 		return fmt.Errorf("generate an age identity: %w", err)
 	}
 	recipient := identity.Recipient().String()
-	text := fmt.Sprintf("# created: %s\n# public key: %s\n%s\n", time.Now().UTC().Format(time.RFC3339), recipient, identity)
+	text := fmt.Sprintf("# created: %s\n# public key: %s\n%s\n", time.Now().UTC().Format(time.RFC3339),
+		recipient, identity)
 	if c.Output == "" {
 		s.Note("Public key: %s", recipient)
 		return s.ShowDocument("identity", text)
@@ -99,8 +100,8 @@ type confirmCmd struct {
 	Out      string `type:"path" placeholder:"FILE" help:"Write the encrypted share into this new file. The same identity decrypts it."`
 }
 
-// Run finds the share that the identity can decrypt and sends a code that only a reader of the share can compute. The
-// share itself is not sent.
+// Run finds the share that the identity can decrypt and sends a code that only a reader of the
+// share can compute. The share itself is not sent.
 func (c *confirmCmd) Run(s *cli.Session, cl *client.Client) error {
 	l, err := cl.Keys().OperatorShares(s.Ctx, &hizov1.OperatorSharesRequest{})
 	if err != nil {
@@ -125,7 +126,8 @@ func (c *confirmCmd) Run(s *cli.Session, cl *client.Client) error {
 				return fmt.Errorf("save the new share: %w", err)
 			}
 		}
-		r, err := cl.Keys().ConfirmOperatorShare(s.Ctx, &hizov1.ConfirmOperatorShareRequest{Operator: one.GetOperator(), Code: code})
+		r, err := cl.Keys().ConfirmOperatorShare(s.Ctx,
+			&hizov1.ConfirmOperatorShareRequest{Operator: one.GetOperator(), Code: code})
 		if err != nil {
 			return err
 		}

@@ -11,7 +11,9 @@ import (
 type checkCmd struct{ pipelineOf }
 
 func (c *checkCmd) Run(s *cli.Session, cl *client.Client) error {
-	r, err := cl.Pipelines().Check(s.Ctx, &hizov1.CheckPipelineRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, WithRuns: true})
+	r, err := cl.Pipelines().Check(s.Ctx, &hizov1.CheckPipelineRequest{
+		Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, WithRuns: true,
+	})
 	if err != nil {
 		return err
 	}
@@ -38,13 +40,15 @@ func (c *checkCmd) Run(s *cli.Session, cl *client.Client) error {
 		t.Add(v.GetVerdict(), text)
 	}
 	for _, u := range r.GetConsumers() {
-		t.Add("consumer", fmt.Sprintf("%s %s uses version %d of %s (current: %d), seen %s", u.GetPrincipal(), u.GetId(), u.GetVersion(), u.GetSecret(), u.GetCurrent(), cli.FormatTime(u.GetSeenUnix())))
+		t.Add("consumer", fmt.Sprintf("%s %s uses version %d of %s (current: %d), seen %s", u.GetPrincipal(), u.GetId(),
+			u.GetVersion(), u.GetSecret(), u.GetCurrent(), cli.FormatTime(u.GetSeenUnix())))
 	}
 	if n := r.GetOmitted(); n > 0 {
 		t.Add("not shown", fmt.Sprintf("%d more variables and consumers", n))
 	}
 	for _, run := range r.GetDenials() {
-		t.Add("denied", fmt.Sprintf("%s %s, %s: %s", cli.FormatTime(run.GetTimeUnix()), run.GetPrincipal(), run.GetAsked(), run.GetWhy()))
+		t.Add("denied", fmt.Sprintf("%s %s, %s: %s", cli.FormatTime(run.GetTimeUnix()), run.GetPrincipal(),
+			run.GetAsked(), run.GetWhy()))
 	}
 	for _, run := range r.GetRuns() {
 		t.Add("ran", cli.FormatTime(run.GetTimeUnix())+" "+run.GetPrincipal())

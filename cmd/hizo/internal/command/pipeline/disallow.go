@@ -9,6 +9,8 @@ import (
 type disallowCmd allowCmd
 
 func (c *disallowCmd) Run(s *cli.Session, cl *client.Client) error {
-	resp, err := cl.Pipelines().SetUsers(s.Ctx, &hizov1.SetUsersRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Users: c.User, Remove: true})
+	resp, err := cl.Pipelines().SetUsers(s.Ctx, &hizov1.SetUsersRequest{
+		Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Users: c.User, Remove: true,
+	})
 	return showPipeline(s, resp, err)
 }

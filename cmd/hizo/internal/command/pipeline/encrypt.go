@@ -41,7 +41,8 @@ func (c *encryptCmd) Run(s *cli.Session) error {
 		return err
 	}
 	if at := (name.PipelineName{Vault: key.Vault, Name: key.Pipeline}); at != p {
-		return fmt.Errorf("%s is the key of the pipeline %s, not of %s: get the right one with `hizo pipeline key %s`", c.Key, at, p, p)
+		return fmt.Errorf("%s is the key of the pipeline %s, not of %s: get the right one with `hizo pipeline key %s`",
+			c.Key, at, p, p)
 	}
 	now := time.Now()
 	expires := now.Add(time.Duration(c.Expires)).Unix()
@@ -63,7 +64,8 @@ func (c *encryptCmd) Run(s *cli.Session) error {
 	}
 	digest := sealed.Digest()
 	return s.ShowValue(encryptResult{
-		Pipeline: p.String(), Variable: c.Name, KeyID: hex.EncodeToString(sealed.KeyID[:]), Digest: hex.EncodeToString(digest[:]),
+		Pipeline: p.String(), Variable: c.Name, KeyID: hex.EncodeToString(sealed.KeyID[:]),
+		Digest:      hex.EncodeToString(digest[:]),
 		ExpiresUnix: expires, Seal: sealed.Text(),
 	}, cli.Table{})
 }

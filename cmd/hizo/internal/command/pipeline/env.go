@@ -40,6 +40,8 @@ type envUnsetCmd struct {
 }
 
 func (c *envUnsetCmd) Run(s *cli.Session, cl *client.Client) error {
-	resp, err := cl.Pipelines().SetVariables(s.Ctx, &hizov1.SetVariablesRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Unset: c.Variable})
+	resp, err := cl.Pipelines().SetVariables(s.Ctx, &hizov1.SetVariablesRequest{
+		Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Unset: c.Variable,
+	})
 	return showPipeline(s, resp, err)
 }

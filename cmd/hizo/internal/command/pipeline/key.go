@@ -20,7 +20,9 @@ func (c *keyCmd) Run(s *cli.Session, cl *client.Client) error {
 	var out *hizov1.PipelineKeyResponse
 	var err error
 	if c.Rotate {
-		out, err = cl.Pipelines().RotatePipelineKey(s.Ctx, &hizov1.RotatePipelineKeyRequest{Vault: p.Vault, Name: p.Name, KeepSeconds: c.Keep.Seconds()})
+		out, err = cl.Pipelines().RotatePipelineKey(s.Ctx, &hizov1.RotatePipelineKeyRequest{
+			Vault: p.Vault, Name: p.Name, KeepSeconds: c.Keep.Seconds(),
+		})
 	} else {
 		out, err = cl.Pipelines().GetPipelineKey(s.Ctx, &hizov1.GetPipelineKeyRequest{Vault: p.Vault, Name: p.Name})
 	}

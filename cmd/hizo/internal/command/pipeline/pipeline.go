@@ -83,7 +83,9 @@ type createCmd struct {
 }
 
 func (c *createCmd) Run(s *cli.Session, cl *client.Client) error {
-	resp, err := cl.Pipelines().CreatePipeline(s.Ctx, &hizov1.CreatePipelineRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Identities: c.Identity})
+	resp, err := cl.Pipelines().CreatePipeline(s.Ctx, &hizov1.CreatePipelineRequest{
+		Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Identities: c.Identity,
+	})
 	return showPipeline(s, resp, err)
 }
 
@@ -98,7 +100,8 @@ func (c *listCmd) Run(s *cli.Session, cl *client.Client) error {
 	}
 	t := cli.Table{Head: []string{"PIPELINE", "RUN BY", "VARIABLES", "CREATED"}}
 	for _, i := range all.GetItems() {
-		t.Add(i.GetVault()+"/"+i.GetName(), fmt.Sprint(i.GetIdentities()), fmt.Sprint(i.GetVariables()), cli.FormatTime(i.GetCreatedUnix()))
+		t.Add(i.GetVault()+"/"+i.GetName(), fmt.Sprint(i.GetIdentities()), fmt.Sprint(i.GetVariables()),
+			cli.FormatTime(i.GetCreatedUnix()))
 	}
 	return s.Show(all, t)
 }
@@ -106,7 +109,9 @@ func (c *listCmd) Run(s *cli.Session, cl *client.Client) error {
 type showCmd struct{ pipelineOf }
 
 func (c *showCmd) Run(s *cli.Session, cl *client.Client) error {
-	resp, err := cl.Pipelines().GetPipeline(s.Ctx, &hizov1.GetPipelineRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name})
+	resp, err := cl.Pipelines().GetPipeline(s.Ctx, &hizov1.GetPipelineRequest{
+		Vault: c.Pipeline.Vault, Name: c.Pipeline.Name,
+	})
 	return showPipeline(s, resp, err)
 }
 
@@ -116,10 +121,13 @@ type deleteCmd struct {
 }
 
 func (c *deleteCmd) Run(s *cli.Session, cl *client.Client) error {
-	if err := s.Confirm(fmt.Sprintf("Delete the pipeline %s? Its encrypted variables can never be decrypted again.", c.Pipeline), c.Yes); err != nil {
+	if err := s.Confirm(fmt.Sprintf("Delete the pipeline %s? Its encrypted variables can never be decrypted again.",
+		c.Pipeline), c.Yes); err != nil {
 		return err
 	}
-	r, err := cl.Pipelines().DeletePipeline(s.Ctx, &hizov1.DeletePipelineRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name})
+	r, err := cl.Pipelines().DeletePipeline(s.Ctx, &hizov1.DeletePipelineRequest{
+		Vault: c.Pipeline.Vault, Name: c.Pipeline.Name,
+	})
 	return s.ShowResult(r, err, cli.Pair("deleted", c.Pipeline.String()))
 }
 
@@ -134,7 +142,9 @@ type identityAddCmd struct {
 }
 
 func (c *identityAddCmd) Run(s *cli.Session, cl *client.Client) error {
-	p, err := cl.Pipelines().SetIdentities(s.Ctx, &hizov1.SetIdentitiesRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Add: c.Workload})
+	p, err := cl.Pipelines().SetIdentities(s.Ctx, &hizov1.SetIdentitiesRequest{
+		Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Add: c.Workload,
+	})
 	noteAllFields(s, p.GetVariables())
 	return showPipeline(s, p, err)
 }
@@ -145,7 +155,9 @@ type identityRemoveCmd struct {
 }
 
 func (c *identityRemoveCmd) Run(s *cli.Session, cl *client.Client) error {
-	resp, err := cl.Pipelines().SetIdentities(s.Ctx, &hizov1.SetIdentitiesRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Remove: c.Workload})
+	resp, err := cl.Pipelines().SetIdentities(s.Ctx, &hizov1.SetIdentitiesRequest{
+		Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Remove: c.Workload,
+	})
 	return showPipeline(s, resp, err)
 }
 
@@ -158,7 +170,9 @@ func (c *setCmd) Run(s *cli.Session, cl *client.Client) error {
 	if c.Offline.Seconds() > math.MaxUint32 {
 		return errors.New("--offline is 24h at most")
 	}
-	resp, err := cl.Pipelines().SetOffline(s.Ctx, &hizov1.SetOfflineRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Seconds: uint32(c.Offline.Seconds())})
+	resp, err := cl.Pipelines().SetOffline(s.Ctx, &hizov1.SetOfflineRequest{
+		Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Seconds: uint32(c.Offline.Seconds()),
+	})
 	return showPipeline(s, resp, err)
 }
 
@@ -180,5 +194,7 @@ func (c *revokeCmd) Run(s *cli.Session, cl *client.Client) error {
 		req.Encrypted, req.Digest = "", digest
 	}
 	r, err := cl.Pipelines().RevokeEncryptedVariable(s.Ctx, req)
-	return s.ShowResult(r, err, cli.Table{Rows: [][]string{{"revoked", hex.EncodeToString(r.GetDigest())}, {"of", c.Pipeline.String()}}})
+	return s.ShowResult(r, err, cli.Table{
+		Rows: [][]string{{"revoked", hex.EncodeToString(r.GetDigest())}, {"of", c.Pipeline.String()}},
+	})
 }

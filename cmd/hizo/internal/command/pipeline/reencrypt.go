@@ -58,8 +58,11 @@ func (c *reencryptCmd) Run(s *cli.Session, cl *client.Client) error {
 			a := results[resealKey{v.Name, v.Sealed.Text()}]
 			texts = append(texts, a.GetEncrypted())
 			changed = changed || !a.GetUnchanged()
-			out = append(out, reencryptResult{f.path, v.Line, v.Name, a.GetPipeline(), a.GetKeyId(), a.GetExpiresUnix(), !a.GetUnchanged()})
-			t.Add(fmt.Sprintf("%s:%d", f.path, v.Line), v.Name, a.GetPipeline(), a.GetKeyId(), cli.FormatTime(a.GetExpiresUnix()), cli.YesNo(!a.GetUnchanged()))
+			out = append(out, reencryptResult{
+				f.path, v.Line, v.Name, a.GetPipeline(), a.GetKeyId(), a.GetExpiresUnix(), !a.GetUnchanged(),
+			})
+			t.Add(fmt.Sprintf("%s:%d", f.path, v.Line), v.Name, a.GetPipeline(), a.GetKeyId(),
+				cli.FormatTime(a.GetExpiresUnix()), cli.YesNo(!a.GetUnchanged()))
 		}
 		if changed && !c.DryRun {
 			if err := f.write(sealedfile.Replace(f.text, f.values, texts)); err != nil {
@@ -106,9 +109,11 @@ const (
 	resealBytes = 512 << 10
 )
 
-// resealAll returns the cluster's response for each value. One request holds values of one key only, because the cluster
-// finds the pipeline by the key.
-func resealAll(s *cli.Session, cl *client.Client, pipeline cli.PipelineName, files []configFile) (map[resealKey]*hizov1.ReencryptResponse_Item, error) {
+// resealAll returns the cluster's response for each value. One request holds values of one key
+// only, because the cluster finds the pipeline by the key.
+func resealAll(
+	s *cli.Session, cl *client.Client, pipeline cli.PipelineName, files []configFile,
+) (map[resealKey]*hizov1.ReencryptResponse_Item, error) {
 	results := map[resealKey]*hizov1.ReencryptResponse_Item{}
 	var keys [][sealedvalue.KeyIDSize]byte
 	byKey := map[[sealedvalue.KeyIDSize]byte][]resealKey{}

@@ -97,7 +97,9 @@ type explainCmd struct {
 }
 
 func (c *explainCmd) Run(s *cli.Session, cl *client.Client) error {
-	e, err := cl.Policies().Explain(s.Ctx, &hizov1.ExplainRequest{Principal: c.Principal, Action: c.Action, Resource: c.Resource, Pipeline: c.Pipeline})
+	e, err := cl.Policies().Explain(s.Ctx, &hizov1.ExplainRequest{
+		Principal: c.Principal, Action: c.Action, Resource: c.Resource, Pipeline: c.Pipeline,
+	})
 	if err != nil {
 		return err
 	}

@@ -42,7 +42,8 @@ func (c *whoCmd) Run(s *cli.Session, cl *client.Client) error {
 		if draft {
 			last = cli.OrDash(p.GetChange())
 		}
-		t.Add(p.GetPrincipal(), p.GetAction(), p.GetKind()+" "+p.GetName(), gets, cli.OrDash(strings.Join(p.GetDependsOn(), ", ")), last)
+		t.Add(p.GetPrincipal(), p.GetAction(), p.GetKind()+" "+p.GetName(), gets,
+			cli.OrDash(strings.Join(p.GetDependsOn(), ", ")), last)
 	}
 	if n := who.GetOmitted(); n > 0 {
 		t.Add(fmt.Sprintf("and %d more", n), "", "", "", "", "")

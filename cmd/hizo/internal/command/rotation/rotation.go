@@ -63,9 +63,11 @@ func (c *setCmd) Run(s *cli.Session, cl *client.Client) error {
 		options["field"] = c.Field
 	}
 	resp, err := cl.Rotations().Set(s.Ctx, &hizov1.SetRotationRequest{
-		Vault: c.Secret.Vault, Path: c.Secret.Path, Target: c.Target, Options: options, EverySeconds: c.Every.Seconds(), Cron: c.Cron,
-		Zone: c.TZ, Window: c.Window, GraceSeconds: c.Grace.Seconds(), WaitForConsumers: c.Wait, DeadlineSeconds: c.Deadline.Seconds(),
-		RevokeIssued: c.Revoke,
+		Vault: c.Secret.Vault, Path: c.Secret.Path, Target: c.Target, Options: options, EverySeconds: c.Every.Seconds(),
+		Cron: c.Cron,
+		Zone: c.TZ, Window: c.Window, GraceSeconds: c.Grace.Seconds(), WaitForConsumers: c.Wait,
+		DeadlineSeconds: c.Deadline.Seconds(),
+		RevokeIssued:    c.Revoke,
 	})
 	if err := showRotation(s, resp, err); err != nil {
 		return err
@@ -160,7 +162,8 @@ func rotationTable(r *hizov1.Rotation) cli.Table {
 		t.Add("tries", fmt.Sprintf("%d, the next one at %s", r.GetFailures(), cli.FormatTime(r.GetRetryUnix())))
 	}
 	for _, c := range r.GetLagging() {
-		t.Add("lags behind", fmt.Sprintf("%s %s at version %d, seen %s", c.GetPrincipal(), c.GetId(), c.GetVersion(), cli.FormatTime(c.GetSeenUnix())))
+		t.Add("lags behind", fmt.Sprintf("%s %s at version %d, seen %s", c.GetPrincipal(), c.GetId(), c.GetVersion(),
+			cli.FormatTime(c.GetSeenUnix())))
 	}
 	if n := r.GetLaggingOmitted(); n > 0 {
 		t.Add("lags behind", fmt.Sprintf("and %d more", n))
@@ -192,7 +195,8 @@ func (c *listCmd) Run(s *cli.Session, cl *client.Client) error {
 	l, err := cl.Rotations().List(s.Ctx, &hizov1.ListRotationsRequest{Vault: c.Vault})
 	t := cli.Table{Head: []string{"SECRET", "TARGET", "WHEN", "NEXT RUN", "STAGE", "FAILURE"}}
 	for _, r := range l.GetRotations() {
-		t.Add(r.GetVault()+"/"+r.GetPath(), r.GetTarget(), formatSchedule(r), formatNextRun(r), r.GetStage(), cli.OrDash(r.GetFailure()))
+		t.Add(r.GetVault()+"/"+r.GetPath(), r.GetTarget(), formatSchedule(r), formatNextRun(r), r.GetStage(),
+			cli.OrDash(r.GetFailure()))
 	}
 	return s.ShowResult(l, err, t)
 }
@@ -222,9 +226,12 @@ type historyCmd struct{ rotationOf }
 
 func (c *historyCmd) Run(s *cli.Session, cl *client.Client) error {
 	h, err := cl.Rotations().History(s.Ctx, c.request())
-	t := cli.Table{Head: []string{"ROTATION", "VERSION", "BEGAN", "CURRENT SINCE", "ENDED", "OUTCOME", "FAILURES", "DETAIL"}}
+	t := cli.Table{
+		Head: []string{"ROTATION", "VERSION", "BEGAN", "CURRENT SINCE", "ENDED", "OUTCOME", "FAILURES", "DETAIL"},
+	}
 	for _, a := range h.GetAttempts() {
-		t.Add(fmt.Sprint(a.GetNumber()), cli.FormatVersion(a.GetVersion()), cli.FormatTime(a.GetStartedUnix()), cli.FormatTime(a.GetPromotedUnix()),
+		t.Add(fmt.Sprint(a.GetNumber()), cli.FormatVersion(a.GetVersion()), cli.FormatTime(a.GetStartedUnix()),
+			cli.FormatTime(a.GetPromotedUnix()),
 			cli.FormatTime(a.GetEndedUnix()), a.GetOutcome(), fmt.Sprint(a.GetFailures()), cli.OrDash(a.GetDetail()))
 	}
 	return s.ShowResult(h, err, t)
@@ -240,6 +247,8 @@ func (c *deleteCmd) Run(s *cli.Session, cl *client.Client) error {
 	if err := s.Confirm(fmt.Sprintf("Delete the rotation of %s?", c.Secret), c.Yes); err != nil {
 		return err
 	}
-	d, err := cl.Rotations().Delete(s.Ctx, &hizov1.DeleteRotationRequest{Vault: c.Secret.Vault, Path: c.Secret.Path, Force: c.Force})
+	d, err := cl.Rotations().Delete(s.Ctx, &hizov1.DeleteRotationRequest{
+		Vault: c.Secret.Vault, Path: c.Secret.Path, Force: c.Force,
+	})
 	return s.ShowResult(d, err, cli.Pair("deleted", "the rotation of "+c.Secret.String()))
 }

@@ -23,9 +23,12 @@ type runCmd struct {
 
 func (c *runCmd) Run(s *cli.Session, cl *client.Client) error {
 	if !c.Wait && !c.Finished {
-		before, _ := cl.Rotations().Get(s.Ctx, &hizov1.GetRotationRequest{Vault: c.Secret.Vault, Path: c.Secret.Path}) // Start reports any error
+		// Start reports any error
+		before, _ := cl.Rotations().Get(s.Ctx, &hizov1.GetRotationRequest{Vault: c.Secret.Vault, Path: c.Secret.Path})
 		asked, err := rotations.Start(s, cl, c.Secret, c.Reset, before)
-		return s.ShowResult(asked, err, cli.Table{Rows: [][]string{{"rotation", fmt.Sprint(asked.GetAttempt())}, {"status", "hizo rotation status " + c.Secret.String()}}})
+		return s.ShowResult(asked, err, cli.Table{Rows: [][]string{
+			{"rotation", fmt.Sprint(asked.GetAttempt())}, {"status", "hizo rotation status " + c.Secret.String()},
+		}})
 	}
 	ctx, cancel := context.WithCancel(s.Ctx)
 	defer cancel()
@@ -51,7 +54,8 @@ func (c *runCmd) Run(s *cli.Session, cl *client.Client) error {
 		s.Note("hizo: interrupted: rotation %d continues in the cluster: `hizo rotation status %s`", attempt, c.Secret)
 		return &cli.ExitError{Code: cli.ExitUnknownOutcome}
 	case ctx.Err() == nil:
-		s.Note("rotation %d was requested, and may continue in the cluster: `hizo rotation status %s`", attempt, c.Secret)
+		s.Note("rotation %d was requested, and may continue in the cluster: `hizo rotation status %s`",
+			attempt, c.Secret)
 	default:
 		err = fmt.Errorf("rotation %d of %s is still in progress after %v and continues: `hizo rotation status %s` shows its state", attempt, c.Secret, c.WaitTimeout, c.Secret)
 	}
@@ -60,7 +64,9 @@ func (c *runCmd) Run(s *cli.Session, cl *client.Client) error {
 
 // wait blocks until the rotation reaches the stage that --wait or --finished asks for. It reports
 // each step on standard error.
-func (c *runCmd) wait(s *cli.Session, next func() (*hizov1.FollowRotationResponse, error, bool), attempt uint32) (*hizov1.Rotation, error) {
+func (c *runCmd) wait(
+	s *cli.Session, next func() (*hizov1.FollowRotationResponse, error, bool), attempt uint32,
+) (*hizov1.Rotation, error) {
 	state, failure := "", ""
 	for {
 		news, err, _ := next()
@@ -93,8 +99,13 @@ func (c *runCmd) outcome(h *hizov1.RotationHistoryResponse, attempt uint32) erro
 			return nil
 		}
 		if a.GetNumber() == attempt {
-			return &cli.RotationFailedError{Text: fmt.Sprintf("rotation %d of %s was %s: %s", attempt, c.Secret, a.GetOutcome(), a.GetDetail())}
+			return &cli.RotationFailedError{
+				Text: fmt.Sprintf("rotation %d of %s was %s: %s", attempt, c.Secret, a.GetOutcome(), a.GetDetail()),
+			}
 		}
 	}
-	return &cli.RotationFailedError{Text: fmt.Sprintf("the history no longer says how rotation %d ended: see `hizo audit search --resource %s`", attempt, c.Secret)}
+	return &cli.RotationFailedError{
+		Text: fmt.Sprintf("the history no longer says how rotation %d ended: see `hizo audit search --resource %s`",
+			attempt, c.Secret),
+	}
 }

@@ -35,7 +35,8 @@ func (c rotationOf) dryRun(s *cli.Session, cl *client.Client) error {
 		}
 	}
 	if wouldFail(found) {
-		s.Note("warning: the rotation is set, but it would fail: correct this, then check with `hizo rotation test %s`", c.Secret)
+		s.Note("warning: the rotation is set, but it would fail: correct this, then check with `hizo rotation test %s`",
+			c.Secret)
 	}
 	return nil
 }
@@ -45,11 +46,17 @@ func findingRows(found *hizov1.DryRunRotationResponse) (rows [][]string) {
 		rows = append(rows, []string{f.GetResult(), f.GetText()})
 	}
 	if ms := found.GetGapMillis(); ms > 0 {
-		rows = append(rows, []string{"gap", fmt.Sprintf("the account holds one value only: at each rotation, new logins fail for about %d ms, as measured now", ms)})
+		rows = append(rows, []string{
+			"gap", fmt.Sprintf(
+				"the account holds one value only: at each rotation, new logins fail for about %d ms, as measured now",
+				ms),
+		})
 	}
 	return rows
 }
 
 func wouldFail(found *hizov1.DryRunRotationResponse) bool {
-	return slices.ContainsFunc(found.GetFindings(), func(f *hizov1.RotationFinding) bool { return f.GetResult() == "fails" })
+	return slices.ContainsFunc(found.GetFindings(), func(f *hizov1.RotationFinding) bool {
+		return f.GetResult() == "fails"
+	})
 }

@@ -38,7 +38,8 @@ func (c *Cmd) idTokenFiles(vars []variable) (out []idTokenFile, _ error) {
 	return out, nil
 }
 
-// keepIDTokens writes the job's ID tokens into its directory, and renews them until stop is called. Call stop also after an error.
+// keepIDTokens writes the job's ID tokens into its directory, and renews them until stop is called.
+// Call stop also after an error.
 func (j *runJob) keepIDTokens(s *cli.Session, dir *ramdir.Dir) (stop func(), _ error) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(s.Ctx)) // a job may need tokens while it shuts down
 	var renewing sync.WaitGroup
@@ -62,8 +63,12 @@ func (j *runJob) keepIDTokens(s *cli.Session, dir *ramdir.Dir) (stop func(), _ e
 	return stop, nil
 }
 
-// renew writes a new token after each third of the lifetime. After a failure the old token stays, and renew tries more often.
-func (f idTokenFile) renew(ctx context.Context, ttl time.Duration, write func(context.Context) (time.Duration, error), note func(string, ...any)) {
+// renew writes a new token after each third of the lifetime. After a failure the old token stays,
+// and renew tries more often.
+func (f idTokenFile) renew(
+	ctx context.Context, ttl time.Duration, write func(context.Context) (time.Duration, error),
+	note func(string, ...any),
+) {
 	for wait, failing := ttl/3, false; values.Sleep(ctx, wait); {
 		next, err := write(ctx)
 		switch {

@@ -36,11 +36,14 @@ func (j *runJob) hasFiles() bool {
 // warnOfReferences warns about references that reach the command unresolved.
 func (j *runJob) warnOfReferences(set *values.Set, note func(format string, args ...any)) {
 	inherited := slices.DeleteFunc(slices.Clone(j.inherited), func(entry string) bool {
-		return j.pristine || slices.ContainsFunc(j.vars, func(v variable) bool { return strings.HasPrefix(entry, v.name+"=") })
+		return j.pristine || slices.ContainsFunc(j.vars, func(v variable) bool {
+			return strings.HasPrefix(entry, v.name+"=")
+		})
 	})
 	values.WarnOfReferences(j.argv, inherited, set, "pass it with --env or --env-file", note)
 	for _, v := range j.vars {
-		if value, ok := set.Get(v.name); ok && v.as != asVariable && values.Resolved(v.name, value.Bytes.Reveal()) != nil {
+		if value, ok := set.Get(v.name); ok && v.as != asVariable &&
+			values.Resolved(v.name, value.Bytes.Reveal()) != nil {
 			note("warning: the file of %s has a reference, which the command gets as text: references inside of values are not resolved", v.name)
 		}
 	}
@@ -126,7 +129,8 @@ func (j *runJob) add(cmd *child.Command, v values.Value) error {
 	return addVariable(cmd, v.Name, v.Bytes.Reveal())
 }
 
-// maxVariable is the longest NAME=VALUE that Linux takes, in bytes with the final NUL (MAX_ARG_STRLEN).
+// maxVariable is the longest NAME=VALUE that Linux takes, in bytes with the final NUL
+// (MAX_ARG_STRLEN).
 const maxVariable = 128 << 10
 
 func addVariable(cmd *child.Command, name string, value []byte) error {
@@ -134,14 +138,15 @@ func addVariable(cmd *child.Command, name string, value []byte) error {
 	case bytes.IndexByte(value, 0) >= 0:
 		return fmt.Errorf("the value of %s has a NUL byte, which no variable can hold: use --secret-file", name)
 	case len(name)+len(value)+2 > maxVariable:
-		return fmt.Errorf("the value of %s is larger than a variable can be (%d bytes): use --secret-file", name, maxVariable)
+		return fmt.Errorf("the value of %s is larger than a variable can be (%d bytes): use --secret-file",
+			name, maxVariable)
 	}
 	cmd.Env = append(cmd.Env, name+"="+string(value))
 	return values.Resolved(name, value)
 }
 
-// maskSet collects the values to hide in the output: the current ones and all earlier ones, which the command may still
-// print.
+// maskSet collects the values to hide in the output: the current ones and all earlier ones, which
+// the command may still print.
 type maskSet struct {
 	note   func(format string, args ...any)
 	values [][]byte
@@ -168,7 +173,8 @@ func (m *maskSet) with(set *values.Set) *mask.Patterns {
 	return m.made
 }
 
-// GuardCmd is a process that removes the files of `hizo run --secret-file` after that process was killed.
+// GuardCmd is a process that removes the files of `hizo run --secret-file` after that process was
+// killed.
 type GuardCmd struct {
 	Dir string `arg:""`
 }

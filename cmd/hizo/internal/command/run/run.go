@@ -122,7 +122,9 @@ func (c *Cmd) Run(s *cli.Session) error {
 
 // supervise runs the command as a child process, which is necessary to mask its output, remove its
 // files, or hold or watch its values.
-func (c *Cmd) supervise(s *cli.Session, job *runJob, source *values.Cluster, set *values.Set, cfg supervise.Config) (child.Status, error) {
+func (c *Cmd) supervise(
+	s *cli.Session, job *runJob, source *values.Cluster, set *values.Set, cfg supervise.Config,
+) (child.Status, error) {
 	ctx, cancel := context.WithCancel(s.Ctx)
 	defer cancel()
 	if job.hasFiles() {
@@ -151,7 +153,8 @@ func (c *Cmd) supervise(s *cli.Session, job *runJob, source *values.Cluster, set
 		<-c.KeepAlive(ctx, s, s.Note)
 	}
 	if job.wants.Consumer {
-		// Register as a consumer before the command gets the values, so that a rotation waits for it from the start.
+		// Register as a consumer before the command gets the values, so that a rotation waits for
+		// it from the start.
 		var err error
 		if cfg.First, err = source.Hold(ctx, set); err != nil {
 			return child.Status{}, err
@@ -187,7 +190,8 @@ func (c *Cmd) parseReaction() (supervise.Reaction, syscall.Signal, error) {
 func (c *Cmd) newJob(argv []string) (*runJob, error) {
 	mode, err := strconv.ParseUint(c.SecretMode, 8, 32)
 	if err != nil || mode&^0o777 != 0 || mode&0o400 == 0 {
-		return nil, fmt.Errorf("--secret-mode %s is not a file mode that its owner can read: use one such as 0400", c.SecretMode)
+		return nil, fmt.Errorf("--secret-mode %s is not a file mode that its owner can read: use one such as 0400",
+			c.SecretMode)
 	}
 	vars, err := c.variables(os.Environ())
 	if err != nil {

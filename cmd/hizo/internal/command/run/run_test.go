@@ -13,14 +13,18 @@ import (
 
 func TestEnvironment(t *testing.T) {
 	set := func(value string) *values.Set {
-		return &values.Set{Values: []values.Value{{Name: "PW", Bytes: secret.New([]byte(value))}, {Name: "PIPE", Bytes: secret.New([]byte("p"))}}}
+		return &values.Set{Values: []values.Value{
+			{Name: "PW", Bytes: secret.New([]byte(value))}, {Name: "PIPE", Bytes: secret.New([]byte("p"))},
+		}}
 	}
 	job := &runJob{
 		vars:      []variable{{name: "PW", want: &values.Want{Name: "PW"}}, {name: "PLAIN", plain: ""}},
 		inherited: []string{"A=1", "PW=old", "HIZO_ADDRS=x", "PLAIN=old", "PIPE=old"},
 	}
 	cmd, err := job.Command(set("a=b\nc"))
-	if want := []string{"A=1", "HIZO_ADDRS=x", "PLAIN=", "PW=a=b\nc", "PIPE=p"}; err != nil || len(cmd.Files) != 0 || !slices.Equal(cmd.Env, want) {
+	if want := []string{
+		"A=1", "HIZO_ADDRS=x", "PLAIN=", "PW=a=b\nc", "PIPE=p",
+	}; err != nil || len(cmd.Files) != 0 || !slices.Equal(cmd.Env, want) {
 		t.Errorf("got %q, %v, want %q", cmd.Env, err, want)
 	}
 	job.pristine = true
@@ -33,7 +37,9 @@ func TestEnvironment(t *testing.T) {
 	if want := []string{"PLAIN=", "PIPE=own", "PW=a"}; err != nil || !slices.Equal(cmd.Env, want) {
 		t.Errorf("beside the pipeline's: got %q, %v, want %q", cmd.Env, err, want)
 	}
-	for what, value := range map[string]string{"NUL": "hunter2\x00", "too large": strings.Repeat("hunter2", maxVariable/7+1)} {
+	for what, value := range map[string]string{
+		"NUL": "hunter2\x00", "too large": strings.Repeat("hunter2", maxVariable/7+1),
+	} {
 		_, err := job.Command(set(value))
 		if err == nil || strings.Contains(err.Error(), "hunter2") || !strings.Contains(err.Error(), "--secret-file") {
 			t.Errorf("%s: got %v", what, err)
@@ -80,7 +86,8 @@ func TestVariablesWinInOrder(t *testing.T) {
 	}
 	c := Cmd{
 		EnvFile: []string{file("a", "X=1\nY=1\nZ=hizo://ml/db#f\n"), file("b", "Y=2\n")},
-		Env:     []string{"X=hizo://ml/db#g@2"}, SecretFile: []string{"F=hizo://ml/db#h"}, SecretFD: []string{"D=hizo://ml/db#i"},
+		Env:     []string{"X=hizo://ml/db#g@2"}, SecretFile: []string{"F=hizo://ml/db#h"},
+		SecretFD: []string{"D=hizo://ml/db#i"},
 	}
 	vars, err := c.variables(nil)
 	if err != nil {
@@ -95,7 +102,9 @@ func TestVariablesWinInOrder(t *testing.T) {
 		text += []string{"", " file", " descriptor"}[v.as]
 		got = append(got, text)
 	}
-	want := []string{"Z=hizo://ml/db#f", "Y=2", "X=hizo://ml/db#g@2", "F=hizo://ml/db#h file", "D=hizo://ml/db#i descriptor"}
+	want := []string{
+		"Z=hizo://ml/db#f", "Y=2", "X=hizo://ml/db#g@2", "F=hizo://ml/db#h file", "D=hizo://ml/db#i descriptor",
+	}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
@@ -103,8 +112,9 @@ func TestVariablesWinInOrder(t *testing.T) {
 
 func TestReserved(t *testing.T) {
 	for name, want := range map[string]bool{
-		"PATH": true, "HOME": true, "LD_PRELOAD": true, "LC_ALL": true, "DYLD_INSERT_LIBRARIES": true, "HIZO_TOKEN": true,
-		"PATHS": false, "MY_PATH": false, "LDAP": false, "LANG": false,
+		"PATH": true, "HOME": true, "LD_PRELOAD": true, "LC_ALL": true, "DYLD_INSERT_LIBRARIES": true,
+		"HIZO_TOKEN": true,
+		"PATHS":      false, "MY_PATH": false, "LDAP": false, "LANG": false,
 	} {
 		for _, allow := range []bool{false, true} {
 			c := Cmd{Env: []string{name + "=hizo://ml/db#f"}, AllowReserved: allow}

@@ -22,7 +22,8 @@ func (c *Cmd) adaptToOS(s *cli.Session, job *runJob) error {
 		return nil
 	}
 	if cli.OnWindows && (c.Watch || c.Mask) {
-		return errors.New("--watch and --mask do not work on Windows: leave them out, or use the client for Linux in WSL")
+		return errors.New(
+			"--watch and --mask do not work on Windows: leave them out, or use the client for Linux in WSL")
 	}
 	files := map[string]string{} // by their names in upper case
 	for i, v := range job.vars {
@@ -65,7 +66,9 @@ func (c *Cmd) checkWindowsNames(job *runJob, fetched []values.Value) error {
 		if name.ReservedVariable(n) || c.AllowReserved {
 			continue // a name that is reserved on all systems has already been allowed explicitly
 		}
-		if name.ReservedVariable(upper) || slices.Contains([]string{"PATHEXT", "COMSPEC", "SYSTEMROOT", "WINDIR", "PSMODULEPATH", "USERPROFILE"}, upper) {
+		if name.ReservedVariable(upper) || slices.Contains([]string{
+			"PATHEXT", "COMSPEC", "SYSTEMROOT", "WINDIR", "PSMODULEPATH", "USERPROFILE",
+		}, upper) {
 			return fmt.Errorf("on Windows the variable %s controls which code runs: use another name, or allow it with --allow-reserved", n)
 		}
 	}

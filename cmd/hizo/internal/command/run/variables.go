@@ -75,7 +75,8 @@ func (c *Cmd) variables(environ []string) ([]variable, error) {
 }
 
 func errReserved(variable string) error {
-	return fmt.Errorf("the variable %s controls which code runs: use another name, or allow it with --allow-reserved", variable)
+	return fmt.Errorf("the variable %s controls which code runs: use another name, or allow it with --allow-reserved",
+		variable)
 }
 
 // fromEnvironment finds encrypted variables in the environment, where a job's configuration puts
@@ -127,11 +128,13 @@ func fromFlag(flag string) (variable, error) {
 	}
 	key, text, ok := strings.Cut(flag, "=")
 	if !ok || !dotenv.ValidName(key) {
-		return variable{}, errors.New("write a variable as NAME=hizo://VAULT/PATH#FIELD, with a name of letters, digits and '_'")
+		return variable{}, errors.New(
+			"write a variable as NAME=hizo://VAULT/PATH#FIELD, with a name of letters, digits and '_'")
 	}
 	want, err := values.ParseWant(key, text)
 	if errors.Is(err, values.ErrPlain) {
-		return variable{}, fmt.Errorf("the value of %s is not a reference (hizo://VAULT/PATH#FIELD): set plain values in the environment or in an --env-file", key)
+		return variable{},
+			fmt.Errorf("the value of %s is not a reference (hizo://VAULT/PATH#FIELD): set plain values in the environment or in an --env-file", key)
 	}
 	if err != nil {
 		return variable{}, fmt.Errorf("%s: %w", key, err)
@@ -148,7 +151,8 @@ type pipelineFlag struct {
 // Decode implements kong.MapperValue.
 func (f *pipelineFlag) Decode(ctx *kong.DecodeContext) error {
 	f.given = true
-	if next := ctx.Scan.Peek(); next.IsEOL() || next.Type != kong.FlagValueToken && strings.HasPrefix(next.String(), "-") {
+	if next := ctx.Scan.Peek(); next.IsEOL() ||
+		next.Type != kong.FlagValueToken && strings.HasPrefix(next.String(), "-") {
 		return nil
 	}
 	f.name = ctx.Scan.Pop().String()

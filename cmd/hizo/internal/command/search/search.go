@@ -22,7 +22,8 @@ func (c *Cmd) Run(s *cli.Session, cl *client.Client) error {
 		if err != nil {
 			return err
 		}
-		all.Items, all.ClosedVaults, req.After = append(all.Items, page.GetItems()...), page.GetClosedVaults(), page.GetNext()
+		all.Items, all.ClosedVaults, req.After = append(all.Items,
+			page.GetItems()...), page.GetClosedVaults(), page.GetNext()
 	}
 	if len(all.ClosedVaults) > 0 {
 		s.Note("Not searched, because a policy forbids you to list them: %s.", strings.Join(all.ClosedVaults, ", "))

@@ -49,11 +49,14 @@ func (c *consumersCmd) Run(s *cli.Session, cl *client.Client) error {
 		}
 	}
 	t := cli.Table{Head: []string{"SECRET", "VERSION", "CURRENT", "STATE", "PRINCIPAL", "CONSUMER", "SINCE", "SEEN"}}
-	if slices.ContainsFunc(found.GetConsumers(), func(k *hizov1.ListConsumersResponse_Consumer) bool { return k.GetNote() != "" }) {
+	if slices.ContainsFunc(found.GetConsumers(), func(k *hizov1.ListConsumersResponse_Consumer) bool {
+		return k.GetNote() != ""
+	}) {
 		t.Head = append(t.Head, "HELD BY")
 	}
 	for _, k := range found.GetConsumers() {
-		row := []string{k.GetVault() + "/" + k.GetPath(), cli.FormatVersion(k.GetVersion()), fmt.Sprint(k.GetCurrent()), consumerState(k), k.GetPrincipal(), k.GetId(),
+		row := []string{k.GetVault() + "/" + k.GetPath(), cli.FormatVersion(k.GetVersion()), fmt.Sprint(k.GetCurrent()),
+			consumerState(k), k.GetPrincipal(), k.GetId(),
 			cli.FormatTime(k.GetSinceUnixMs() / 1000), cli.FormatTime(k.GetSeenUnixMs() / 1000), k.GetNote()}
 		t.Add(row[:len(t.Head)]...)
 	}

@@ -61,7 +61,8 @@ func (c *diffCmd) Run(s *cli.Session, cl *client.Client) error {
 		rows = append(rows, r)
 		t.Add(cells...)
 	}
-	if err := s.ShowValue(map[string]any{"secrets": secrets, "compared": req.GetCompare(), "fields": rows}, t); err != nil {
+	if err := s.ShowValue(map[string]any{"secrets": secrets, "compared": req.GetCompare(), "fields": rows},
+		t); err != nil {
 		return err
 	}
 	if c.Check && missing {
@@ -93,8 +94,8 @@ func (c *diffCmd) refs(s *cli.Session, cl *client.Client) (refs []*hizov1.Fields
 	return refs, err
 }
 
-// describeDifference describes in one word how a field differs. history is true for two versions of the
-// same secret.
+// describeDifference describes in one word how a field differs. history is true for two versions of
+// the same secret.
 func describeDifference(groups []uint32, compared, history bool) string {
 	switch {
 	case history && groups[0] == 0:

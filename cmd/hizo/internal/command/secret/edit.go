@@ -36,7 +36,9 @@ func (c *editCmd) Run(s *cli.Session, cl *client.Client) error {
 		return err
 	}
 	defer dir.Close()
-	got, err := cl.Secrets().Reveal(s.Ctx, &hizov1.RevealRequest{Vault: c.Secret.Vault, Path: c.Secret.Path, Reason: c.Reason})
+	got, err := cl.Secrets().Reveal(s.Ctx, &hizov1.RevealRequest{
+		Vault: c.Secret.Vault, Path: c.Secret.Path, Reason: c.Reason,
+	})
 	if err != nil {
 		return err
 	}
@@ -51,7 +53,8 @@ func (c *editCmd) Run(s *cli.Session, cl *client.Client) error {
 		return s.ShowNote(&hizov1.PutResponse{Version: got.GetVersion()}, "nothing was changed")
 	}
 	put, err := cl.Secrets().Put(s.Ctx, &hizov1.PutRequest{
-		Vault: c.Secret.Vault, Path: c.Secret.Path, Fields: after.Fields, JsonFields: after.JSON, Cas: new(got.GetVersion()),
+		Vault: c.Secret.Vault, Path: c.Secret.Path, Fields: after.Fields, JsonFields: after.JSON,
+		Cas: new(got.GetVersion()),
 	})
 	return showStored(s, c.Secret, put, err)
 }

@@ -43,7 +43,9 @@ func (c *exportCmd) Run(s *cli.Session, cl *client.Client) error {
 		if err := secret.UnmarshalText([]byte(full)); err != nil {
 			return err
 		}
-		got, err := cl.Secrets().Reveal(s.Ctx, &hizov1.RevealRequest{Vault: secret.Vault, Path: secret.Path, Reason: c.Reason})
+		got, err := cl.Secrets().Reveal(s.Ctx, &hizov1.RevealRequest{
+			Vault: secret.Vault, Path: secret.Path, Reason: c.Reason,
+		})
 		if code := status.Code(err); several && (code == codes.PermissionDenied || code == codes.NotFound) {
 			s.Note("%s is left out: %v", full, err)
 			continue
@@ -52,7 +54,9 @@ func (c *exportCmd) Run(s *cli.Session, cl *client.Client) error {
 			return err
 		}
 		defer wipeFields(got.GetFields())
-		secrets[strings.TrimPrefix(strings.TrimPrefix(full, c.Where), "/")] = secretfile.Secret{Fields: got.GetFields(), JSON: got.GetJsonFields()}
+		secrets[strings.TrimPrefix(strings.TrimPrefix(full, c.Where), "/")] = secretfile.Secret{
+			Fields: got.GetFields(), JSON: got.GetJsonFields(),
+		}
 	}
 	if len(secrets) == 0 {
 		return errors.New("there is no secret here that you can reveal: `hizo secret list` shows what a vault holds")
@@ -82,14 +86,16 @@ func (c *exportCmd) text(format string, secrets map[string]secretfile.Secret) ([
 		// The YAML encoder is lossy, for example for long numbers. If the result does not
 		// round-trip, fall back to JSON, which is valid YAML.
 		text, _ := cli.Encode(format, compact)
-		if back, err := secretfile.Parse(text, "auto"); err == nil && maps.EqualFunc(back.Secrets, secrets, secretfile.Secret.Equal) {
+		if back, err := secretfile.Parse(text, "auto"); err == nil &&
+			maps.EqualFunc(back.Secrets, secrets, secretfile.Secret.Equal) {
 			return text, nil
 		}
 	}
 	return cli.Encode("json", compact)
 }
 
-// secretsBelow returns VAULT/PATH of the secrets whose paths begin with prefix. The vault "" stands for all that the caller may list.
+// secretsBelow returns VAULT/PATH of the secrets whose paths begin with prefix. The vault "" stands
+// for all that the caller may list.
 func secretsBelow(s *cli.Session, cl *client.Client, vault, prefix string) (names []string, err error) {
 	if vault == "" && prefix == "" {
 		all, err := cl.Vaults().ListVaults(s.Ctx, &hizov1.ListVaultsRequest{})

@@ -54,7 +54,8 @@ func (c *getCmd) Run(s *cli.Session, cl *client.Client) error {
 	return showRevealed(s, c.Secret, got)
 }
 
-// revealed is a revealed version as JSON. Values that are not UTF-8 are in base64, in a field of their own.
+// revealed is a revealed version as JSON. Values that are not UTF-8 are in base64, in a field of
+// their own.
 type revealed struct {
 	Vault         string            `json:"vault"`
 	Path          string            `json:"path"`
@@ -81,7 +82,8 @@ func showRevealed(s *cli.Session, secret cli.SecretName, got *hizov1.RevealRespo
 		t.Add(field, string(value))
 	}
 	if s.Flags.Format == "table" {
-		s.Note("%s, version %d of %s, audit record %d", secret, r.Version, cli.FormatTime(r.CreatedUnix), r.AuditSequence)
+		s.Note("%s, version %d of %s, audit record %d", secret, r.Version, cli.FormatTime(r.CreatedUnix),
+			r.AuditSequence)
 	}
 	return s.ShowValue(r, t)
 }

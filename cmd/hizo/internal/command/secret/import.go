@@ -58,14 +58,16 @@ func (c *importCmd) Run(s *cli.Session, cl *client.Client) error {
 	}
 	_, single := file.Secrets[""]
 	if !single && c.Pipeline.Name != "" {
-		return errors.New("the file has several secrets: leave --pipeline out, and grant them with `hizo pipeline env set`")
+		return errors.New(
+			"the file has several secrets: leave --pipeline out, and grant them with `hizo pipeline env set`")
 	}
 	plan := &importPlan{s: s, cl: cl, vaults: map[string]bool{}}
 	for _, path := range slices.Sorted(maps.Keys(file.Secrets)) {
 		content := file.Secrets[path]
 		defer wipeFields(content.Fields)
 		var secret cli.SecretName
-		if err := secret.UnmarshalText([]byte(strings.Trim(strings.TrimSuffix(c.Where, "/")+"/"+path, "/"))); err != nil {
+		if err := secret.UnmarshalText([]byte(strings.Trim(strings.TrimSuffix(c.Where, "/")+"/"+path,
+			"/"))); err != nil {
 			return err
 		}
 		before, err := plan.planStore(secret, content, c.Replace)
@@ -77,7 +79,8 @@ func (c *importCmd) Run(s *cli.Session, cl *client.Client) error {
 		}
 		named := c.Pipeline.Name != ""
 		if !named && c.Pipeline.UnmarshalText([]byte(secret.String())) != nil {
-			return fmt.Errorf("a pipeline can't have the name %s: name one with --pipeline, or pass --no-pipeline", secret)
+			return fmt.Errorf("a pipeline can't have the name %s: name one with --pipeline, or pass --no-pipeline",
+				secret)
 		}
 		if err := plan.planVariables(c.Pipeline, named, secret, content, before); err != nil {
 			return err
@@ -148,8 +151,8 @@ func (p *importPlan) planVault(vault string) error {
 	return nil
 }
 
-// planStore adds a step that stores a new version of a secret, and returns the secret's current field
-// names.
+// planStore adds a step that stores a new version of a secret, and returns the secret's current
+// field names.
 func (p *importPlan) planStore(secret cli.SecretName, content secretfile.Secret, replace bool) ([]string, error) {
 	if err := p.planVault(secret.Vault); err != nil {
 		return nil, err
@@ -185,7 +188,8 @@ func (p *importPlan) planStore(secret cli.SecretName, content secretfile.Secret,
 			return err
 		}
 		_, err = p.cl.Secrets().Put(p.s.Ctx, &hizov1.PutRequest{
-			Vault: secret.Vault, Path: secret.Path, Fields: content.Fields, JsonFields: content.JSON, RejectDroppedFields: true,
+			Vault: secret.Vault, Path: secret.Path, Fields: content.Fields, JsonFields: content.JSON,
+			RejectDroppedFields: true,
 		})
 		return err
 	}})
@@ -195,12 +199,16 @@ func (p *importPlan) planStore(secret cli.SecretName, content secretfile.Secret,
 // planVariables adds a step that grants the fields to the pipeline. A pipeline may omit fields on
 // purpose. So if it has variables or is in use, a field that the secret already had is granted only
 // if it is in the file and the user named the pipeline. Existing variables never change.
-func (p *importPlan) planVariables(pipeline cli.PipelineName, named bool, secret cli.SecretName, content secretfile.Secret, before []string) error {
-	have, err := p.cl.Pipelines().GetPipeline(p.s.Ctx, &hizov1.GetPipelineRequest{Vault: pipeline.Vault, Name: pipeline.Name})
+func (p *importPlan) planVariables(
+	pipeline cli.PipelineName, named bool, secret cli.SecretName, content secretfile.Secret, before []string,
+) error {
+	have, err := p.cl.Pipelines().GetPipeline(p.s.Ctx,
+		&hizov1.GetPipelineRequest{Vault: pipeline.Vault, Name: pipeline.Name})
 	if client.IsReason(err, hizov1.ReasonNotFound) {
 		err = p.planVault(pipeline.Vault)
 		p.steps = append(p.steps, importStep{[][]string{{"create", "pipeline " + pipeline.String(), ""}}, func() error {
-			_, err := p.cl.Pipelines().CreatePipeline(p.s.Ctx, &hizov1.CreatePipelineRequest{Vault: pipeline.Vault, Name: pipeline.Name})
+			_, err := p.cl.Pipelines().CreatePipeline(p.s.Ctx,
+				&hizov1.CreatePipelineRequest{Vault: pipeline.Vault, Name: pipeline.Name})
 			return err
 		}})
 	}
@@ -224,7 +232,9 @@ func (p *importPlan) planVariables(pipeline cli.PipelineName, named bool, secret
 			return err
 		}
 		req.Set, all = append(req.Set, v), true
-		rows = append(rows, []string{"grant", prefix + "*", "runs of " + pipeline.String() + " get all fields, also those added later"})
+		rows = append(rows, []string{
+			"grant", prefix + "*", "runs of " + pipeline.String() + " get all fields, also those added later",
+		})
 	}
 	for _, field := range content.Names() {
 		_, invalid := name.Variable(field)
@@ -240,7 +250,8 @@ func (p *importPlan) planVariables(pipeline cli.PipelineName, named bool, secret
 		case wide != "":
 			p.s.Note("warning: %s is not granted, because it could replace a value of %s: `hizo pipeline env set %s %[1]s=%[4]s` grants it", field, wide, pipeline, prefix+field)
 		case !named && slices.Contains(before, field):
-			p.s.Note("warning: %s still has no variable %s: pass --pipeline %[1]s to grant all names of the file", pipeline, field)
+			p.s.Note("warning: %s still has no variable %s: pass --pipeline %[1]s to grant all names of the file",
+				pipeline, field)
 		default:
 			req.Set = append(req.Set, &hizov1.PipelineVariable{Name: field, Reference: prefix + field})
 			rows = append(rows, []string{"grant", prefix + field, "to runs of " + pipeline.String()})

@@ -54,19 +54,24 @@ func (p *importPlan) addNote(action, what, note string) {
 	p.steps = append(p.steps, importStep{[][]string{{action, what, note}}, func() error { return nil }})
 }
 
-// planCopy adds a step that copies a secret from Vault. Imports are repeated while both systems run,
-// so it skips equal values, and overwrites a newer value only with --replace.
+// planCopy adds a step that copies a secret from Vault. Imports are repeated while both systems
+// run, so it skips equal values, and overwrites a newer value only with --replace.
 func (p *importPlan) planCopy(secret cli.SecretName, theirs vaultsource.Secret, replace bool) error {
 	if err := p.planVault(secret.Vault); err != nil {
 		return err
 	}
-	req := &hizov1.PutRequest{Vault: secret.Vault, Path: secret.Path, Fields: theirs.Fields, JsonFields: theirs.JSON, Cas: new(uint32), AllowEmpty: true}
+	req := &hizov1.PutRequest{
+		Vault: secret.Vault, Path: secret.Path, Fields: theirs.Fields, JsonFields: theirs.JSON, Cas: new(uint32),
+		AllowEmpty: true,
+	}
 	versions, err := p.cl.Secrets().Versions(p.s.Ctx, &hizov1.VersionsRequest{Vault: secret.Vault, Path: secret.Path})
 	if err != nil && status.Code(err) != codes.NotFound {
 		return err
 	}
 	if items := versions.GetItems(); len(items) > 0 {
-		ours, err := p.cl.Secrets().Reveal(p.s.Ctx, &hizov1.RevealRequest{Vault: secret.Vault, Path: secret.Path, Reason: "compare with Vault for an import"})
+		ours, err := p.cl.Secrets().Reveal(p.s.Ctx, &hizov1.RevealRequest{
+			Vault: secret.Vault, Path: secret.Path, Reason: "compare with Vault for an import",
+		})
 		if !slices.Contains([]codes.Code{codes.OK, codes.NotFound, codes.PermissionDenied}, status.Code(err)) {
 			return err
 		}

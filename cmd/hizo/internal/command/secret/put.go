@@ -27,10 +27,13 @@ func (c *putCmd) Run(s *cli.Session, cl *client.Client) error {
 	if err != nil {
 		return err
 	}
-	req := &hizov1.PutRequest{Vault: c.Secret.Vault, Path: c.Secret.Path, Fields: fields, Cas: c.Cas, RejectDroppedFields: !c.Replace}
+	req := &hizov1.PutRequest{
+		Vault: c.Secret.Vault, Path: c.Secret.Path, Fields: fields, Cas: c.Cas, RejectDroppedFields: !c.Replace,
+	}
 	put, err := cl.Secrets().Put(s.Ctx, req)
 	if e, ok := errors.AsType[*client.Error](err); ok && e.Metadata[hizov1.InfoDroppedFields] != "" && s.Interactive() {
-		question := fmt.Sprintf("Drop %s from %s? `hizo secret set` would keep them.", e.Metadata[hizov1.InfoDroppedFields], c.Secret)
+		question := fmt.Sprintf("Drop %s from %s? `hizo secret set` would keep them.",
+			e.Metadata[hizov1.InfoDroppedFields], c.Secret)
 		if err := s.Confirm(question, false); err != nil {
 			return err
 		}
@@ -45,7 +48,9 @@ func (c *putCmd) Run(s *cli.Session, cl *client.Client) error {
 
 // showStored shows the version that a call has stored, or returns the call's error.
 func showStored(s *cli.Session, secret cli.SecretName, put *hizov1.PutResponse, err error) error {
-	return s.ShowResult(put, err, cli.Table{Rows: [][]string{{"stored", secret.String()}, {"version", fmt.Sprint(put.GetVersion())}}})
+	return s.ShowResult(put, err, cli.Table{
+		Rows: [][]string{{"stored", secret.String()}, {"version", fmt.Sprint(put.GetVersion())}},
+	})
 }
 
 func wipeFields(fields map[string][]byte) {
@@ -54,8 +59,8 @@ func wipeFields(fields map[string][]byte) {
 	}
 }
 
-// readFields reads the values of FIELD, FIELD=-, FIELD=@FILE and FIELD=VALUE. It validates all names
-// first, so that a typo does not make the user enter a value twice.
+// readFields reads the values of FIELD, FIELD=-, FIELD=@FILE and FIELD=VALUE. It validates all
+// names first, so that a typo does not make the user enter a value twice.
 func readFields(s *cli.Session, args []string) (map[string][]byte, error) {
 	fields := make(map[string][]byte, len(args))
 	stdin := ""
@@ -73,7 +78,9 @@ func readFields(s *cli.Session, args []string) (map[string][]byte, error) {
 		fields[field] = nil
 		if source == "-" {
 			if stdin != "" {
-				return nil, fmt.Errorf("fields %s and %s both want standard input: read one of them from a file (FIELD=@FILE)", stdin, field)
+				return nil, fmt.Errorf(
+					"fields %s and %s both want standard input: read one of them from a file (FIELD=@FILE)", stdin,
+					field)
 			}
 			stdin = field
 		}
@@ -105,7 +112,8 @@ func fieldValue(s *cli.Session, field, source string, given bool) ([]byte, error
 	case source == "-":
 		value, err := s.ReadStdin()
 		if err == nil && len(value) == 0 {
-			err = fmt.Errorf("field %s: standard input is empty: pipe the value in, or write %s= for an empty one", field, field)
+			err = fmt.Errorf("field %s: standard input is empty: pipe the value in, or write %s= for an empty one",
+				field, field)
 		}
 		if err == nil {
 			s.WarnNewline(field, value)
@@ -117,7 +125,8 @@ func fieldValue(s *cli.Session, field, source string, given bool) ([]byte, error
 			return nil, fmt.Errorf("field %s: %w", field, err)
 		}
 		if len(value) == 0 {
-			return nil, fmt.Errorf("field %s: the file %s is empty: write %s= for an empty value", field, source[1:], field)
+			return nil, fmt.Errorf("field %s: the file %s is empty: write %s= for an empty value", field,
+				source[1:], field)
 		}
 		s.WarnNewline(field, value)
 		return value, nil

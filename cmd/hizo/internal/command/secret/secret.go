@@ -42,7 +42,9 @@ func (c *listCmd) Run(s *cli.Session, cl *client.Client) error {
 	all := &hizov1.ListSecretsResponse{}
 	after := ""
 	for {
-		page, err := cl.Secrets().List(s.Ctx, &hizov1.ListSecretsRequest{Vault: c.Where.Vault, Prefix: c.Where.Prefix, After: after, Limit: cli.PageSize(c.Limit, len(all.Items))})
+		page, err := cl.Secrets().List(s.Ctx, &hizov1.ListSecretsRequest{
+			Vault: c.Where.Vault, Prefix: c.Where.Prefix, After: after, Limit: cli.PageSize(c.Limit, len(all.Items)),
+		})
 		if err != nil {
 			return err
 		}
@@ -75,7 +77,8 @@ func (c *versionsCmd) Run(s *cli.Session, cl *client.Client) error {
 func versionTable(items []*hizov1.VersionsResponse_Item) cli.Table {
 	t := cli.Table{Head: []string{"VERSION", "STAGE", "CREATED", "BY", "DELETED"}}
 	for _, i := range items {
-		t.Add(fmt.Sprint(i.GetVersion()), i.GetStage(), cli.FormatTime(i.GetCreatedUnix()), cli.OrDash(i.GetBy()), cli.FormatTime(i.GetDeletedUnix()))
+		t.Add(fmt.Sprint(i.GetVersion()), i.GetStage(), cli.FormatTime(i.GetCreatedUnix()), cli.OrDash(i.GetBy()),
+			cli.FormatTime(i.GetDeletedUnix()))
 	}
 	return t
 }
@@ -111,7 +114,8 @@ func (c *destroyCmd) Run(s *cli.Session, cl *client.Client) error {
 	if c.DryRun {
 		return c.dryRun(s, cl)
 	}
-	if err := s.Confirm(fmt.Sprintf("Destroy %s of %s permanently?", versionList(c.Version), c.Secret), c.Yes); err != nil {
+	if err := s.Confirm(fmt.Sprintf("Destroy %s of %s permanently?", versionList(c.Version), c.Secret),
+		c.Yes); err != nil {
 		return err
 	}
 	r, err := cl.Secrets().Destroy(s.Ctx, changeVersions(c.Secret, c.Version))
@@ -130,7 +134,8 @@ func (c *destroyCmd) dryRun(s *cli.Session, cl *client.Client) error {
 		}
 	}
 	if len(would.GetItems()) == 0 {
-		return fmt.Errorf("%s of secret %s not found: see `hizo secret versions %[2]s`", versionList(c.Version), c.Secret)
+		return fmt.Errorf("%s of secret %s not found: see `hizo secret versions %[2]s`", versionList(c.Version),
+			c.Secret)
 	}
 	s.Note("would be destroyed; nothing was changed")
 	return s.Show(would, versionTable(would.GetItems()))
@@ -141,7 +146,9 @@ func changeVersions(secret cli.SecretName, versions []uint32) *hizov1.ChangeVers
 }
 
 // showVersions shows which versions a call has changed, or returns the call's error.
-func showVersions(s *cli.Session, done string, secret cli.SecretName, r *hizov1.ChangeVersionsResponse, err error) error {
+func showVersions(
+	s *cli.Session, done string, secret cli.SecretName, r *hizov1.ChangeVersionsResponse, err error,
+) error {
 	return s.ShowResult(r, err, cli.Pair(done, versionList(r.GetVersions())+" of "+secret.String()))
 }
 
@@ -166,7 +173,9 @@ type unsetCmd struct {
 }
 
 func (c *unsetCmd) Run(s *cli.Session, cl *client.Client) error {
-	put, err := cl.Secrets().Update(s.Ctx, &hizov1.UpdateRequest{Vault: c.Secret.Vault, Path: c.Secret.Path, Unset: c.Fields, Cas: c.Cas})
+	put, err := cl.Secrets().Update(s.Ctx, &hizov1.UpdateRequest{
+		Vault: c.Secret.Vault, Path: c.Secret.Path, Unset: c.Fields, Cas: c.Cas,
+	})
 	return showStored(s, c.Secret, put, err)
 }
 
@@ -191,7 +200,8 @@ func (c *rollbackCmd) Run(s *cli.Session, cl *client.Client) error {
 	return showStored(s, c.Secret, put, err)
 }
 
-// lastVersions returns the numbers of the previous and the current version. It is an error if one of them is missing.
+// lastVersions returns the numbers of the previous and the current version. It is an error if one
+// of them is missing.
 func lastVersions(s *cli.Session, cl *client.Client, secret cli.SecretName) (previous, current uint32, err error) {
 	v, err := cl.Secrets().Versions(s.Ctx, &hizov1.VersionsRequest{Vault: secret.Vault, Path: secret.Path})
 	for _, item := range v.GetItems() {
@@ -225,9 +235,14 @@ func (c *fieldsCmd) Run(s *cli.Session, cl *client.Client) error {
 	return s.ShowValue(map[string]any{"version": version, "fields": names}, t)
 }
 
-// fieldNames returns the sorted names of a version's fields, and its number. Version 0 is the current one.
-func fieldNames(s *cli.Session, cl *client.Client, secret cli.SecretName, version uint32) (names []string, found uint32, err error) {
-	got, err := cl.Secrets().Fields(s.Ctx, &hizov1.FieldsRequest{Refs: []*hizov1.FieldsRequest_Ref{{Vault: secret.Vault, Path: secret.Path, Version: version}}})
+// fieldNames returns the sorted names of a version's fields, and its number. Version 0 is the
+// current one.
+func fieldNames(
+	s *cli.Session, cl *client.Client, secret cli.SecretName, version uint32,
+) (names []string, found uint32, err error) {
+	got, err := cl.Secrets().Fields(s.Ctx, &hizov1.FieldsRequest{
+		Refs: []*hizov1.FieldsRequest_Ref{{Vault: secret.Vault, Path: secret.Path, Version: version}},
+	})
 	if err != nil {
 		return nil, 0, err
 	}

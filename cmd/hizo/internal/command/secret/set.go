@@ -18,6 +18,8 @@ func (c *setCmd) Run(s *cli.Session, cl *client.Client) error {
 	if err != nil {
 		return err
 	}
-	put, err := cl.Secrets().Update(s.Ctx, &hizov1.UpdateRequest{Vault: c.Secret.Vault, Path: c.Secret.Path, Set: fields, Cas: c.Cas})
+	put, err := cl.Secrets().Update(s.Ctx, &hizov1.UpdateRequest{
+		Vault: c.Secret.Vault, Path: c.Secret.Path, Set: fields, Cas: c.Cas,
+	})
 	return showStored(s, c.Secret, put, err)
 }

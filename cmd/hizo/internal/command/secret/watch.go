@@ -78,7 +78,9 @@ type changeLine struct {
 }
 
 func showChange(out *cli.Stream, c client.Change) error {
-	line := changeLine{Kind: string(c.Kind), Vault: c.Vault, Path: c.Path, Version: c.Version, Current: c.Current, Cursor: c.Cursor}
+	line := changeLine{
+		Kind: string(c.Kind), Vault: c.Vault, Path: c.Path, Version: c.Version, Current: c.Current, Cursor: c.Cursor,
+	}
 	if !c.Time.IsZero() {
 		line.TimeUnixMs = c.Time.UnixMilli()
 	}
@@ -89,10 +91,13 @@ func showChange(out *cli.Stream, c client.Change) error {
 			rows = append(rows, []string{"now", "current", cli.WithVersion(secret, c.Current[secret])})
 		}
 		if c.Kind == client.ChangeReset && out.Session.Flags.Format == "table" {
-			out.Session.Note("the cluster no longer knows what has changed since the cursor: all current versions follow")
+			out.Session.Note(
+				"the cluster no longer knows what has changed since the cursor: all current versions follow")
 		}
 	default:
-		rows = [][]string{{cli.FormatTimeMilli(line.TimeUnixMs), string(c.Kind), cli.WithVersion(c.Vault+"/"+c.Path, c.Version)}}
+		rows = [][]string{
+			{cli.FormatTimeMilli(line.TimeUnixMs), string(c.Kind), cli.WithVersion(c.Vault+"/"+c.Path, c.Version)},
+		}
 	}
 	return out.Print(func() ([]byte, error) { return cli.MarshalJSON(line) }, rows...)
 }

@@ -19,7 +19,8 @@ func (Cmd) Run(s *cli.Session, cl *client.Client) error {
 	}
 	t := cli.Table{Head: []string{"KIND", "NAME", "SINCE", "WHAT", "SEE"}}
 	for _, item := range now.GetItems() {
-		t.Add(item.GetKind(), cli.OrDash(item.GetName()), cli.FormatTime(item.GetSinceUnix()), item.GetText(), item.GetCommand())
+		t.Add(item.GetKind(), cli.OrDash(item.GetName()), cli.FormatTime(item.GetSinceUnix()), item.GetText(),
+			item.GetCommand())
 	}
 	if n := now.GetOmitted(); n > 0 {
 		t.Add("-", "-", "-", fmt.Sprintf("At least %d more.", n), "-")

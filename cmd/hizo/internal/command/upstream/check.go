@@ -60,10 +60,13 @@ func (c *checkCmd) Run(s *cli.Session, cl *client.Client) error {
 	defer cancel()
 	found, err := p.Check(ctx, r.Fields)
 	if err != nil {
-		return fmt.Errorf("this machine could not log in at the upstream %s: %s", c.Upstream, cli.Printable(err.Error()))
+		return fmt.Errorf("this machine could not log in at the upstream %s: %s", c.Upstream,
+			cli.Printable(err.Error()))
 	}
 	if r.LeaseRole != "" {
-		found = append(found, proxy.Finding{Text: "Each broker gets a user of its own, so a password that a job sets ends with the lease."})
+		found = append(found, proxy.Finding{
+			Text: "Each broker gets a user of its own, so a password that a job sets ends with the lease.",
+		})
 	}
 	list, t := []upstreamFinding{}, cli.Table{Head: []string{"RESULT", "CHECK"}}
 	for _, f := range found {

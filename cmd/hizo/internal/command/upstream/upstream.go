@@ -45,7 +45,8 @@ func (c *putCmd) Run(s *cli.Session, cl *client.Client) error {
 		return err
 	}
 	put, err := cl.Upstreams().PutUpstream(s.Ctx, &hizov1.PutUpstreamRequest{
-		Vault: c.Upstream.Vault, Name: c.Upstream.Name, Kind: c.Kind, Options: options, Secret: c.Secret, LeaseRole: c.LeaseRole, RecordEach: c.Record == "each",
+		Vault: c.Upstream.Vault, Name: c.Upstream.Name, Kind: c.Kind, Options: options, Secret: c.Secret,
+		LeaseRole: c.LeaseRole, RecordEach: c.Record == "each",
 	})
 	return s.ShowResult(put, err, upstreamTable(put))
 }
@@ -75,7 +76,8 @@ func (c *listCmd) Run(s *cli.Session, cl *client.Client) error {
 	for _, u := range l.GetUpstreams() {
 		o := u.GetOptions()
 		server := cmp.Or(o["url"], strings.TrimSuffix(o["host"]+":"+o["port"], ":"))
-		t.Add(u.GetVault()+"/"+u.GetName(), u.GetKind(), server, cli.OrDash(u.GetSecret()), cli.OrDash(u.GetLeaseRole()))
+		t.Add(u.GetVault()+"/"+u.GetName(), u.GetKind(), server, cli.OrDash(u.GetSecret()),
+			cli.OrDash(u.GetLeaseRole()))
 	}
 	return s.ShowResult(l, err, t)
 }
@@ -93,7 +95,8 @@ type deleteCmd struct {
 }
 
 func (c *deleteCmd) Run(s *cli.Session, cl *client.Client) error {
-	if err := s.Confirm(fmt.Sprintf("Delete the upstream %s and close the connections of its jobs?", c.Upstream), c.Yes); err != nil {
+	if err := s.Confirm(fmt.Sprintf("Delete the upstream %s and close the connections of its jobs?", c.Upstream),
+		c.Yes); err != nil {
 		return err
 	}
 	r, err := cl.Upstreams().DeleteUpstream(s.Ctx, c.request())

@@ -102,7 +102,8 @@ func (c *disableCmd) chooseGrants(s *cli.Session, grants []*hizov1.Grant) ([]str
 	if !s.Interactive() {
 		return nil, fmt.Errorf("nothing was changed: %s created the grants above, and they still work when %s is disabled. Pass --revoke all, --revoke NAME, or --keep", c.Name, c.Name)
 	}
-	fmt.Fprintf(s.Stderr, "%s created these grants, and they still work when %s is disabled. Which should be revoked? Type all, none, or names: ", cli.Printable(c.Name), cli.Printable(c.Name))
+	fmt.Fprintf(s.Stderr,
+		"%s created these grants, and they still work when %s is disabled. Which should be revoked? Type all, none, or names: ", cli.Printable(c.Name), cli.Printable(c.Name))
 	line, err := s.Interruptible(func() ([]byte, error) { return bufio.NewReader(s.Stdin).ReadBytes('\n') })
 	if err != nil {
 		return nil, err
@@ -117,8 +118,8 @@ func (c *disableCmd) chooseGrants(s *cli.Session, grants []*hizov1.Grant) ([]str
 	return resolveGrantNames(grants, names)
 }
 
-// resolveGrantNames returns the full names of grants. It also accepts the abbreviated names that the table
-// shows.
+// resolveGrantNames returns the full names of grants. It also accepts the abbreviated names that
+// the table shows.
 func resolveGrantNames(grants []*hizov1.Grant, names []string) ([]string, error) {
 	if len(names) == 1 && names[0] == revokeAll {
 		return names, nil
@@ -134,8 +135,8 @@ func resolveGrantNames(grants []*hizov1.Grant, names []string) ([]string, error)
 	return out, nil
 }
 
-// revokeGrants revokes the chosen grants. It continues after an error, and returns the errors of all
-// grants that still work.
+// revokeGrants revokes the chosen grants. It continues after an error, and returns the errors of
+// all grants that still work.
 func (c *disableCmd) revokeGrants(s *cli.Session, cl *client.Client, names []string) error {
 	all := len(names) == 1 && names[0] == revokeAll
 	var failed []error
@@ -152,7 +153,8 @@ func (c *disableCmd) revokeGrants(s *cli.Session, cl *client.Client, names []str
 		}
 		failed = failed[:0]
 		for _, n := range names {
-			if _, err := cl.Identities().RevokeGrant(s.Ctx, &hizov1.RevokeGrantRequest{User: c.Name, Grant: n}); err != nil {
+			if _, err := cl.Identities().RevokeGrant(s.Ctx,
+				&hizov1.RevokeGrantRequest{User: c.Name, Grant: n}); err != nil {
 				failed = append(failed, fmt.Errorf("%s still works: %w", n, err))
 				continue
 			}

@@ -61,13 +61,15 @@ func (c *passkeyVerifyCmd) Run(s *cli.Session, cl *client.Client) error {
 		return fmt.Errorf("record %d: %w", c.Sequence, err)
 	}
 	t := cli.Table{Rows: [][]string{
-		{"signature", "verified"}, {"passkey", id}, {"signed by", signed.Principal}, {"time", cli.FormatTimeMilli(signed.Time)},
+		{"signature", "verified"}, {"passkey", id}, {"signed by", signed.Principal},
+		{"time", cli.FormatTimeMilli(signed.Time)},
 		{"page", signed.Origin}, {"cluster", signed.Cluster}, {"call", signed.Method}, {"reason", signed.Reason},
 	}}
 	for _, name := range slices.Sorted(maps.Keys(signed.Names)) {
 		t.Add(name, signed.Names[name])
 	}
-	s.Note("the record that gave %s this passkey: hizo audit search --action passkey.enroll --principal %[1]s", signed.Principal)
+	s.Note("the record that gave %s this passkey: hizo audit search --action passkey.enroll --principal %[1]s",
+		signed.Principal)
 	return s.ShowValue(struct {
 		Passkey string `json:"passkey"`
 		passkey.Statement

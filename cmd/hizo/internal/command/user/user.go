@@ -76,7 +76,9 @@ func (c *passwordCmd) Run(s *cli.Session, cl *client.Client) error {
 	if err != nil {
 		return err
 	}
-	resp, err := cl.Identities().SetPassword(s.Ctx, &hizov1.SetPasswordRequest{Name: c.Name, Password: password, Current: current})
+	resp, err := cl.Identities().SetPassword(s.Ctx, &hizov1.SetPasswordRequest{
+		Name: c.Name, Password: password, Current: current,
+	})
 	return identities.Show(s, resp, err)
 }
 

@@ -52,5 +52,7 @@ func (c *rotateKeyCmd) Run(s *cli.Session, cl *client.Client) error {
 		return err
 	}
 	s.Note("new values use key generation %d; `hizo cluster schedule list` shows how many data keys are still under older ones", v.GetKeyGeneration())
-	return s.Show(v, cli.Table{Rows: [][]string{{"vault", v.GetVault()}, {"key generation", fmt.Sprint(v.GetKeyGeneration())}}})
+	return s.Show(v, cli.Table{
+		Rows: [][]string{{"vault", v.GetVault()}, {"key generation", fmt.Sprint(v.GetKeyGeneration())}},
+	})
 }
