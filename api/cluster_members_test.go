@@ -97,7 +97,7 @@ func TestPromoteAndDemote(t *testing.T) {
 			return err
 		},
 	} {
-		if err := call(); reason(err) != hizov1.ReasonConflict || !strings.Contains(err.Error(), "silent: "+leader.ID) {
+		if err := call(); reason(err) != hizov1.ReasonConflict || !strings.Contains(err.Error(), "unreachable: "+leader.ID) {
 			t.Errorf("%s with one voter down: %v", what, err)
 		}
 	}

@@ -11,7 +11,7 @@ import (
 type Token struct {
 	Hash       []byte
 	Principal  string
-	Method     string // "password", "secret-id", "certificate", "enrolment", "oidc", "spiffe"
+	Method     string // "password", "secret-id", "certificate", "enrollment", "oidc", "spiffe"
 	Issued     int64
 	Expires    int64
 	MaxExpires int64

@@ -61,9 +61,9 @@ func withDescription(o object, c protogen.CommentSet) object {
 }
 
 func (g generator) operation(m *protogen.Method) object {
-	media, answer := "application/json", "The answer."
+	media, response := "application/json", "The response."
 	if m.Desc.IsStreamingServer() {
-		media, answer = "application/connect+json",
+		media, response = "application/connect+json",
 			"A stream of the Connect protocol. Five bytes stand before each message, also before the request."
 	}
 	content := func(m *protogen.Message) object { return object{media: object{"schema": g.message(m)}} }
@@ -71,7 +71,7 @@ func (g generator) operation(m *protogen.Method) object {
 		"operationId": m.Parent.GoName + "_" + m.GoName, "summary": m.GoName, "tags": []string{m.Parent.GoName},
 		"requestBody": object{"required": true, "content": content(m.Input)},
 		"responses": object{
-			"200": object{"description": answer, "content": content(m.Output)}, "default": ref("responses/Error"),
+			"200": object{"description": response, "content": content(m.Output)}, "default": ref("responses/Error"),
 		},
 	}
 	if options, _ := m.Desc.Options().(*descriptorpb.MethodOptions); options.GetIdempotencyLevel() == descriptorpb.MethodOptions_IDEMPOTENCY_UNKNOWN {

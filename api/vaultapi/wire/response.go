@@ -89,7 +89,10 @@ func Invalid(format string, args ...any) *Error {
 }
 
 // Denied is a 403. It begins with the words that clients look for.
-func Denied(why string) *Error { return Errorf(http.StatusForbidden, "permission denied: %s", why) }
+func Denied(why string) *Error {
+	const prefix = "permission denied: "
+	return Errorf(http.StatusForbidden, "%s%s", prefix, strings.TrimPrefix(why, prefix))
+}
 
 // NotFound is the 404 for a secret, a version or a folder that does not exist.
 func NotFound() *Error { return &Error{Status: http.StatusNotFound} }

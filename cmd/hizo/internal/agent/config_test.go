@@ -28,7 +28,7 @@ func TestConfigMistakes(t *testing.T) {
 		"files: [{path: a, template: '{{if variable .}}x{{end}}'}]":                   "needs one constant text",
 		"files: [{path: a, template: '{{env \"X\"}}'}]":                               "env",
 		"files: [{path: a, template: x, reload: {signal: HUP}}]":                      "pid_file",
-		"files: [{path: a, template: x, reload: {signal: KILL, pid_file: p}}]":        "no signal",
+		"files: [{path: a, template: x, reload: {signal: KILL, pid_file: p}}]":        "not a signal",
 		"variables: {X: hunter2}\nfiles: [{path: a, template: x}]":                    "neither a reference",
 		"variables: {\"9\": hizo://ml/x#f}\nfiles: [{path: a, template: x}]":          "digit",
 		"command: {}":                                                    "argv",

@@ -118,7 +118,7 @@ func testWithdrawn(s *stage) {
 	if took := time.Since(began); took > testenv.TimeLimit(time.Second) {
 		s.Errorf("new connections were possible for %v", took)
 	}
-	s.has(s.try(), "was withdrawn")
+	s.has(s.try(), "was revoked")
 	s.awaitEnd(open)
 	s.awaitUse("[]")
 	s.grant()
