@@ -87,5 +87,5 @@ def test_exchanged_values_do_not_decrypt(secret, job, use, monkeypatch):
 
     monkeypatch.setattr(Cluster, "call", exchange)
     use(job.direct())
-    with pytest.raises(hizo.Error, match="not the value that was asked for"):
+    with pytest.raises(hizo.Error, match="does not contain the requested value"):
         hizo.get(f"{secret}#username")
