@@ -1,7 +1,7 @@
 // Package api assembles the client API of a node: New builds the services in api/service, and
 // registers them with the server in api/server.
 //
-// DESIGN.md describes the path of a call, and how to add one.
+// DESIGN.md describes how a call is processed, and how to add an RPC.
 package api
 
 import (
@@ -45,14 +45,15 @@ import (
 	"github.com/hizo/hizo/cluster/sink"
 )
 
-// Node is what the API needs of its node; *cluster.Node implements it. Each service gets only the
-// methods that it uses, and only the gate writes to the log.
+// Node is the part of *cluster.Node that the API uses. Each service gets only the methods that it
+// needs, and only the gate writes to the Raft log.
 type Node interface {
 	server.Node
 	cluster.Node
 }
 
-// Limits bound what clients may send and hold. Zero values take the defaults.
+// Limits bound request sizes, request rates and the resources that clients may hold. Zero values
+// select the defaults.
 type Limits = request.Limits
 
 // WebConfig enables the web UI.
@@ -61,28 +62,28 @@ type WebConfig = server.WebConfig
 // Config configures the API of a node. Only Node is required.
 type Config struct {
 	Node           Node
-	BootstrapToken string // authorizes initialization; empty: this node rejects it
-	Development    bool   // initialization marks the cluster as a development cluster
+	BootstrapToken string // token that authorizes Init; if empty, this node rejects Init
+	Development    bool   // whether Init creates a development cluster
 	Limits         Limits
-	Leases         *lease.Engine    // nil: leases are unavailable
-	Rotations      rotation.Engine  // nil: no rotation can be configured
-	Backups        backup.Scheduler // nil: no backup destination is configured
-	Sinks          *sink.Engine     // nil: no kind of sink is available
-	Passwords      auth.Params      // zero: auth.DefaultParams
-	Clock          func() time.Time // nil: time.Now
-	Logger         *slog.Logger     // nil: no logging
-	Tracer         gate.Tracer      // nil: no tracing
+	Leases         *lease.Engine    // lease engine; nil disables leases
+	Rotations      rotation.Engine  // rotation engine; nil disables secret rotation
+	Backups        backup.Scheduler // backup scheduler; nil if no destination is configured
+	Sinks          *sink.Engine     // audit sink engine; nil disables sinks
+	Passwords      auth.Params      // password hashing cost; defaults to auth.DefaultParams
+	Clock          func() time.Time // defaults to time.Now
+	Logger         *slog.Logger     // nil disables logging
+	Tracer         gate.Tracer      // nil disables tracing
 	Version        string
 
 	// Vault returns the handler of the Vault-compatible API; nil disables it. See server.Config.
 	Vault func(grpc.ClientConnInterface) http.Handler
 
-	Web *WebConfig // nil: the web UI is off
+	Web *WebConfig // nil disables the web UI
 
-	Metrics prometheus.Registerer // nil: no metrics are registered
+	Metrics prometheus.Registerer // nil disables metrics
 }
 
-// Server is a server with all services.
+// Server is an API server with all services registered.
 type Server struct {
 	*server.Server
 	audit *audit.Service

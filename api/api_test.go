@@ -7,7 +7,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// The main job: a credential is kept, an engineer reveals it, and the log says so.
+// The basic flow: a secret is stored, a SecurityEngineer reveals it, and the audit log records the
+// reveal.
 func TestPutAndReveal(t *testing.T) {
 	t.Parallel()
 	c := apitest.StartAny(t, apitest.Options{})

@@ -13,7 +13,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// hangingUp has the client hang up between the decision about its call and the record.
+// hangingUp is a node that disconnects the client after its call is authorized, but before the
+// audit record is proposed.
 type hangingUp struct {
 	api.Node
 	cancel atomic.Pointer[context.CancelFunc]
@@ -24,7 +25,7 @@ func (h *hangingUp) Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, e
 		(*cancel)()
 		select {
 		case <-ctx.Done():
-		case <-time.After(time.Second): // the record has a context of its own
+		case <-time.After(time.Second): // the audit record's context outlives the client's
 		}
 	}
 	return h.Node.Propose(ctx, cmd)
@@ -61,8 +62,8 @@ func TestDisconnectedCallsAreAudited(t *testing.T) {
 	})
 }
 
-// Nobody guards a one-time credential after its use. Whoever finds one is an unauthenticated
-// client, and writes as few records.
+// A used one-time credential is easily leaked. Replaying one must cause no more audit records than
+// any other unauthenticated request.
 func TestSpentCredentialsAreCounted(t *testing.T) {
 	t.Parallel()
 	c := startCI(t)

@@ -28,7 +28,7 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// What costs work is looked at only for those who may ask for it.
+// Expensive validation runs only after the caller is authorized.
 func TestWorkComesAfterTheDecision(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})
@@ -170,8 +170,8 @@ func TestSelfServiceHasALowRate(t *testing.T) {
 	}
 }
 
-// Whatever everybody may do has the low rate. The policies say what that is, and each such action
-// needs a call here.
+// Every action that the policies allow to all principals is subject to the self-service rate limit.
+// Each such action needs a call in this test.
 func TestAllSelfServiceHasALowRate(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Limits: api.Limits{Self: limit.Rate{Every: time.Hour, Burst: 3}}})
@@ -269,7 +269,8 @@ func TestAllSelfServiceHasALowRate(t *testing.T) {
 	}
 }
 
-// between calls hook once, after a record has committed and before the response.
+// between is a node that calls hook once, after an audit record has committed and before the
+// response is sent.
 type between struct {
 	api.Node
 	action string
@@ -380,7 +381,7 @@ func TestOnesOwnPassword(t *testing.T) {
 		t.Error("a refused change ended a login")
 	}
 	once := client.WithRequestID(ctx, client.NewRequestID())
-	for try := range 2 { // the retry finds another password in force
+	for try := range 2 { // the retry must succeed although the password has already changed
 		if err := set(once, bob, "bob", apitest.Password); err != nil {
 			t.Errorf("try %d: %v", try, err)
 		}
@@ -406,13 +407,14 @@ func TestOnesOwnPassword(t *testing.T) {
 	}
 }
 
-// Who holds a token can't guess the password by it: that counts as logins.
+// A token can't be used to brute-force its owner's password: each guess counts against the login
+// rate limit.
 func TestGuessingByAToken(t *testing.T) {
 	t.Parallel()
 	c := apitest.StartAny(t, apitest.Options{Limits: api.Limits{Anonymous: limit.LimiterConfig{
 		Address: limit.Rate{Every: 1, Burst: 1 << 20}, Pair: limit.Rate{Every: time.Hour, Burst: 4},
 	}}})
-	bob := c.User("bob") // one login
+	bob := c.User("bob") // uses one login of the burst
 	identities := hizov1.NewIdentityServiceClient(dial(t, c, c.Leader().ID))
 	reasons := map[string]int{}
 	for range 10 {
@@ -426,7 +428,7 @@ func TestGuessingByAToken(t *testing.T) {
 	}
 }
 
-// Revoking everything of a principal leaves it nothing to come back by but its password.
+// RevokeTokens revokes all credentials of a principal except its password.
 func TestCredentialsDieWithTheTokens(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})
@@ -461,7 +463,8 @@ func TestCredentialsDieWithTheTokens(t *testing.T) {
 		defer cl.Close()
 		return cl.Auth().LoginCertificate(ctx, &hizov1.LoginCertificateRequest{})
 	}
-	// Its token ends with the certificate, and can't be renewed beyond it.
+	// A token from a certificate login expires with the certificate, and can't be renewed beyond
+	// that.
 	end := time.Now().Add(600 * time.Second).Unix()
 	short, err := login(issue(600))
 	if err != nil || short.GetExpiresUnix() > end+30 {
@@ -494,7 +497,7 @@ func TestCredentialsDieWithTheTokens(t *testing.T) {
 	}
 }
 
-// refusing refuses records of counts while told to.
+// refusing is a node that can be set to reject aggregated audit records.
 type refusing struct {
 	api.Node
 	mu   sync.Mutex
@@ -504,7 +507,7 @@ type refusing struct {
 }
 
 func (f *refusing) ForwardRecord(ctx context.Context, cmd fsm.Command) (fsm.Result, error) {
-	return f.Propose(ctx, cmd) // it leads
+	return f.Propose(ctx, cmd) // this node is the leader
 }
 
 func (f *refusing) Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, error) {

@@ -49,7 +49,7 @@ func export(t *testing.T, s *apitest.Session, req *hizov1.ExportRequest) ([]byte
 	}
 }
 
-// checkpointed waits until the newest checkpoint covers everything of now.
+// checkpointed waits until the newest checkpoint covers all current audit records.
 func checkpointed(t *testing.T, c *apitest.Cluster) {
 	t.Helper()
 	store := c.Leader().Store()
@@ -60,8 +60,8 @@ func checkpointed(t *testing.T, c *apitest.Cluster) {
 	})
 }
 
-// An export of a live cluster, with its members' real signatures, verifies offline from the genesis
-// fingerprint alone, whole and in parts; changed anywhere it does not.
+// An audit export from a live cluster verifies offline with only the genesis fingerprint, both
+// whole and in parts. A modified export fails verification.
 func TestExportVerifiesOffline(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{CheckpointEvery: 50 * time.Millisecond}})
@@ -97,7 +97,7 @@ func TestExportVerifiesOffline(t *testing.T) {
 			t.Fatalf("byte %d changed: not found", i)
 		}
 	}
-	// The next part begins where this one ended.
+	// The next export continues where the previous one ended.
 	c.Put("ml", "db/main", "password", "another")
 	checkpointed(t, c)
 	second, err := export(t, c.Engineer, &hizov1.ExportRequest{From: report.State.Size})
@@ -145,8 +145,8 @@ func TestExportVerifiesOffline(t *testing.T) {
 	}
 }
 
-// A change of members, and a member that dies right after it, leave a log that still verifies from
-// the genesis fingerprint; so does an approval that was retried.
+// The audit log still verifies from the genesis fingerprint after a membership change that is
+// immediately followed by a member's crash, and after a retried approval.
 func TestExportVerifiesAfterChangesOfMembers(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{CheckpointEvery: 50 * time.Millisecond}})
@@ -163,7 +163,7 @@ func TestExportVerifiesAfterChangesOfMembers(t *testing.T) {
 		t.Fatal(err)
 	}
 	approve := &hizov1.ApproveRequest{Node: fourth.ID, KeyFingerprint: hex.EncodeToString(key[:])}
-	ctx := bearer(t.Context(), c.Engineer.Token) // one request id
+	ctx := bearer(t.Context(), c.Engineer.Token) // both calls use the same request id
 	leader := c.Leader()
 	conn := hizov1.NewClusterServiceClient(dial(t, c, leader.ID))
 	for range 2 { // the second time is a retry
@@ -192,8 +192,8 @@ func TestExportVerifiesAfterChangesOfMembers(t *testing.T) {
 	}
 }
 
-// The verifier has a leaf format of its own, to be free of the state machine: the two must not
-// differ.
+// The offline verifier has its own leaf encoder, so that it does not depend on the state machine.
+// The two encodings must be identical.
 func TestLeafIsTheStateMachines(t *testing.T) {
 	full := fsm.AuditRecord{
 		Seq: 300, Index: 70000, Time: 1_700_000_000_123, Principal: "user/alice", Action: "reveal",
@@ -241,7 +241,7 @@ func TestTailFollowsAndIsCut(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Leader tasks write at any time.
+	// Background tasks on the leader may write audit records at any time.
 	ofNode := func(rec *hizov1.AuditRecord) bool { return strings.HasPrefix(rec.GetPrincipal(), "node/") }
 	var last *hizov1.AuditRecord
 	for n := uint64(0); ; n++ {
@@ -282,7 +282,7 @@ func TestTailFollowsAndIsCut(t *testing.T) {
 		rec.GetRequestId() == "" {
 		t.Fatalf("what happened next: %v, %v", rec, err)
 	}
-	// The role goes: the stream ends, without a record of what came after.
+	// Revoking the reader's role closes the stream before it delivers any later record.
 	if _, err := c.Engineer.Identities().RevokeRole(ctx,
 		&hizov1.RoleRequest{Role: "Auditor", Name: "anna"}); err != nil {
 		t.Fatal(err)
@@ -352,8 +352,8 @@ func TestSearchFiltersAndPages(t *testing.T) {
 	}
 }
 
-// Requests that policies can't tell apart have records that can be told apart: each names what it
-// was about.
+// Requests that look identical to the policies still get distinct audit records, each naming its
+// own resource.
 func TestRecordsNameTheirOwn(t *testing.T) {
 	t.Parallel()
 	c := apitest.StartAny(t, apitest.Options{})

@@ -92,7 +92,7 @@ func TestResponsesNameTheGap(t *testing.T) {
 	}
 	first := c.PruneLog(t, clock)
 	begins := gaps(0, first)
-	gaps(begins, first) // a pruned record may have the same time
+	gaps(begins, first) // a pruned record may have the same timestamp
 	gaps(begins+1, 0)
 	if _, err := c.Engineer.Audit().Who(ctx, &hizov1.WhoRequest{Resource: "ml/old"}); err == nil ||
 		!strings.Contains(err.Error(), "only in the archive") {
@@ -131,7 +131,8 @@ func TestQueriesEchoNoPastedValue(t *testing.T) {
 	}
 }
 
-// A record with an unreadable private part counts for every job that looks at it.
+// A query for one job scans only the records after that job's login. The test detects this with a
+// record that can't be decrypted, which is attributed to every job whose query scans it.
 func TestWhatOfAJobBeginsAtItsLogin(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}

@@ -51,8 +51,8 @@ func startRotating(t *testing.T, nodes int) *apitest.Cluster {
 	return c
 }
 
-// whoGot asks in pages of two, and returns the releases oldest first. Steps of a rotation with the
-// same version count once.
+// whoGot calls Who with a page size of two, and returns the releases oldest first. It merges
+// rotation steps that read the same version.
 func whoGot(ctx context.Context, as *apitest.Session, req *hizov1.WhoRequest) (string, error) {
 	var rows []string
 	for req.Limit = 2; ; {
@@ -84,7 +84,7 @@ func TestEveryReleaseShowsInWho_Slow(t *testing.T) {
 	}
 	l.role()
 	p.create("job", "train")
-	must(fetch(ctx, train, inject.Request{Pipeline: true})) // no values yet
+	must(fetch(ctx, train, inject.Request{Pipeline: true})) // the pipeline has no variables yet
 	p.mustSet("job", "B=hizo://ml/app#b", "PIN=hizo://ml/key#pin", "PW=hizo://ml/key#password",
 		"KEPT="+p.seal("job", "KEPT", "x"), "GIVEN")
 
@@ -139,7 +139,7 @@ func TestEveryReleaseShowsInWho_Slow(t *testing.T) {
 		<-changed
 	}
 	c.Put("ml", "app", "b", "2")
-	// its names stay valid
+	// A deleted pipeline's names remain valid in queries.
 	must(sam.Pipelines().DeletePipeline(ctx, &hizov1.DeletePipelineRequest{Vault: "ml", Name: "job"}))
 	what("ml/db# ended ", "ml/key#password rotated ", "ml/key#pin unknown replace", "ml/app#b unknown replace")
 
@@ -197,30 +197,30 @@ func TestEveryReleaseShowsInWho_Slow(t *testing.T) {
 	}
 }
 
-// Code that decrypts or copies values either is a way of TestEveryReleaseShowsInWho_Slow, or gives
-// nothing out.
+// All code that decrypts or copies secret values must be listed here. It is either covered by
+// TestEveryReleaseShowsInWho_Slow, or releases no value.
 func TestEveryDecryptionIsAccountedFor(t *testing.T) {
 	want := map[string]int{
-		"api/service/secret/service.go":      1, // reveal
-		"api/service/secret/fields.go":       1, // compare
-		"api/service/secret/inject.go":       2, // inject, open
-		"api/service/secret/inject_whole.go": 1, // inject
-		"api/service/upstream/broker.go":     1, // connect, upstream.check
-		"api/service/lease/service.go":       1, // lease
-		"cluster/lease/lease.go":             1, // lease.admin
-		"cluster/rotate/values.go":           2, // rotation
-		"cluster/backup.go":                  1, // backup
-		"api/gate/call.go":                   2, // serves the calls above
-		"cluster/internal/replica/term.go":   1, // the same
-		"api/gate/draft.go":                  2, // gives only ciphertext and the names of fields
-		"api/service/policy/service.go":      1, // says only whether a field exists
-		"api/service/pipeline/encrypted.go":  1, // seals again
-		"api/internal/grant/sealed.go":       1, // serves the callers of OpenSealed
-		"api/service/pipeline/key.go":        1, // the same
-		"api/service/pipeline/variables.go":  1, // checks a sealed value
-		"api/service/pipeline/check.go":      1, // the same
+		"api/service/secret/service.go":      1, // audited as reveal
+		"api/service/secret/fields.go":       1, // audited as compare
+		"api/service/secret/inject.go":       2, // audited as inject or open
+		"api/service/secret/inject_whole.go": 1, // audited as inject
+		"api/service/upstream/broker.go":     1, // audited as connect or upstream.check
+		"api/service/lease/service.go":       1, // audited as lease
+		"cluster/lease/lease.go":             1, // audited as lease.admin
+		"cluster/rotate/values.go":           2, // audited as rotation
+		"cluster/backup.go":                  1, // audited as backup
+		"api/gate/call.go":                   2, // helpers for the calls above
+		"cluster/internal/replica/term.go":   1, // same as the previous entry
+		"api/gate/draft.go":                  2, // returns only ciphertext and field names
+		"api/service/policy/service.go":      1, // reports only whether a field exists
+		"api/service/pipeline/encrypted.go":  1, // only re-encrypts values
+		"api/internal/grant/sealed.go":       1, // implements OpenSealed for the listed callers
+		"api/service/pipeline/key.go":        1, // same as the previous entry
+		"api/service/pipeline/variables.go":  1, // only validates a sealed value
+		"api/service/pipeline/check.go":      1, // same as the previous entry
 
-		"cmd/hizod/internal/sharefile/sharefile.go": 1, // the share file of an operator
+		"cmd/hizod/internal/sharefile/sharefile.go": 1, // decrypts a key holder's share file
 	}
 	opens := regexp.MustCompile(`\.Decrypt(Typed)?\(|envelope\.OpenValue\(|= (grant\.)?OpenSealed\(|sealed\.Open\(|\.Release\(ctx|inject\.SealLease\(|\.Export\(fsm\.`)
 	got, root := map[string]int{}, os.DirFS("..")
@@ -240,8 +240,8 @@ func TestEveryDecryptionIsAccountedFor(t *testing.T) {
 	}
 }
 
-// One stream shows a whole rotation and its consumer. It resumes on the next leader, and closes
-// when the caller loses the permission.
+// One Follow stream shows a whole rotation and its consumer. The stream resumes on the next leader,
+// and closes when the caller loses the permission.
 func TestFollowLeavesOneRecordForEachLeader(t *testing.T) {
 	t.Parallel()
 	c := startRotating(t, 3)

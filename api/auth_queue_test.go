@@ -12,7 +12,7 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// The last of these logins has its turn after the client's time limit.
+// Queued logins succeed, even though the last one waits longer than the client's timeout.
 func TestLoginsWaitForTheirTurn(t *testing.T) {
 	t.Parallel()
 	c := apitest.StartAny(t, apitest.Options{

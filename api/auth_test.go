@@ -76,16 +76,17 @@ func TestLoginTellsNothing_Slow(t *testing.T) {
 			t.Errorf("record: %v", rec)
 		}
 	}
-	// A name that nobody has is not readable: people type passwords where names belong.
+	// Unknown account names are masked in audit records, because users type passwords into the name
+	// field.
 	for resource, want := range map[string]int{"user/bob": 3, "user/?": 3, "user/nopassword": 3, "user/gone": 3} {
 		if byResource[resource] != want {
 			t.Errorf("%s: %d records, want %d", resource, byResource[resource], want)
 		}
 	}
 
-	// argon2id over 128 MiB takes far longer than everything else together: an account that skipped
-	// it would stand out. The fastest login of each counts, and there are more of them while a busy
-	// machine has slowed one account down.
+	// Argon2id with 128 MiB dominates the login time, so a login that skipped hashing would be much
+	// faster. Compare the fastest login of each account, and take more samples while machine load
+	// skews the result.
 	standsOut := func() bool {
 		fastest, slowest := time.Hour, time.Duration(0)
 		for _, d := range took {
@@ -139,7 +140,7 @@ func TestSecretIDWorksOnce(t *testing.T) {
 	if _, err := c.As(second).Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{}); err != nil {
 		t.Errorf("the second token: %v", err)
 	}
-	// A thief with the secret id alone has nothing.
+	// An attacker who has only the used secret id can't log in.
 	if _, err := c.Client().Auth().LoginWorkload(ctx, req); apitest.Reason(err) != hizov1.ReasonUsed {
 		t.Errorf("another login by the used secret id: %v", err)
 	}
@@ -196,7 +197,7 @@ func TestCertificateLogin(t *testing.T) {
 		&hizov1.LoginCertificateRequest{}); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
 		t.Errorf("without a certificate: %v", err)
 	}
-	// A certificate of another CA doesn't even get a connection.
+	// A certificate from another CA is rejected in the TLS handshake.
 	self, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{SerialNumber: block2serial(t, block)},
 		&x509.Certificate{}, key.Public(), key)
 	if err != nil {
@@ -214,7 +215,7 @@ func TestCertificateLogin(t *testing.T) {
 	if _, err := cl.Auth().LoginCertificate(ctx, &hizov1.LoginCertificateRequest{}); err == nil {
 		t.Error("a certificate of another CA logged in")
 	}
-	// A disabled user's certificate opens nothing.
+	// A disabled user can't log in with a certificate.
 	if _, err := c.Engineer.Identities().DisableUser(ctx, &hizov1.DisableRequest{Name: "bob"}); err != nil {
 		t.Fatal(err)
 	}
@@ -305,8 +306,8 @@ func TestTokensExpireByClusterTime(t *testing.T) {
 	}
 }
 
-// One clock that is hours ahead, a follower's or the leader's, calls no login over: what a
-// majority's clocks have not confirmed is not the time.
+// One clock that is hours ahead, on a follower or on the leader, must not expire any token. Cluster
+// time advances only as far as a majority of clocks confirms.
 func TestOneWrongClockEndsNoLogin(t *testing.T) {
 	t.Parallel()
 	clocks := map[string]*clustertest.Clock{"n1": {}, "n2": {}, "n3": {}}
@@ -315,7 +316,7 @@ func TestOneWrongClockEndsNoLogin(t *testing.T) {
 	c.Put("ml", "db", "f", "1")
 	leader, others := followers(c)
 	wrong := others[0]
-	caughtUp(c) // a follower that lags would also report the first put
+	caughtUp(c) // a lagging follower would also report the first put
 	stream, _, err := opened(t, at(t, c, c.Engineer, wrong.ID), secretFilter("db"))
 	if err != nil {
 		t.Fatal(err)
@@ -339,7 +340,7 @@ func TestOneWrongClockEndsNoLogin(t *testing.T) {
 		t.Error("the leader with the wrong clock leads on")
 	}
 
-	// What clients sent a moment ago is not of the future because the leader lives in the past.
+	// A leader whose clock is far behind must not reject new request ids as being from the future.
 	clocks[leader.ID].Advance(-30 * time.Hour) // with two wrong clocks of three, no majority would agree
 	clocks[behind.ID].Advance(-30 * time.Hour)
 	if got := c.Put("ml", "db", "f", "4"); got != 4 {
@@ -391,7 +392,7 @@ func TestGrantMatrix(t *testing.T) {
 	}
 }
 
-// A decision that was remembered for the caller of now does not carry the roles of before.
+// A decision cached for a caller must not be based on roles that the caller no longer has.
 func TestRolesAreThoseOfTheDecision(t *testing.T) {
 	t.Parallel()
 	var between atomic.Pointer[func()]
@@ -412,12 +413,12 @@ func TestRolesAreThoseOfTheDecision(t *testing.T) {
 			Name: "eve", Password: []byte(password), Current: []byte(apitest.Password),
 		}))
 	}
-	if err := set(""); err != nil { // from now on only the role allows the first one
+	if err := set(""); err != nil { // from now on, only eve's role allows the call
 		t.Fatal(err)
 	}
 	calls := 0
 	f := func() {
-		if calls++; calls != 2 { // the first is before the caller is known, the second behind
+		if calls++; calls != 2 { // the first clock read precedes authentication, the second follows it
 			return
 		}
 		between.Store(nil)

@@ -27,7 +27,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// backedUp makes a backup of a running cluster, as a file in memory.
+// backedUp creates an in-memory backup of a running cluster.
 func backedUp(t *testing.T, c *clustertest.Cluster) (file []byte, trust audit.Trust) {
 	t.Helper()
 	var b bytes.Buffer
@@ -53,7 +53,7 @@ func verifyBackup(file []byte, trust audit.Trust) (audit.BackupReport, error) {
 	return audit.VerifyBackup(bytes.NewReader(file), trust)
 }
 
-// seedOf combines shares as hizod restore does.
+// seedOf combines key shares, as `hizod restore` does.
 func seedOf(t *testing.T, h backup.Header, list ...shares.Share) secret.Bytes {
 	t.Helper()
 	var deal shares.Deal
@@ -67,7 +67,7 @@ func seedOf(t *testing.T, h backup.Header, list ...shares.Share) secret.Bytes {
 	return seed
 }
 
-// restoreInto restores into the directory of a node that waited to be initialized and was stopped.
+// restoreInto restores a backup into the directory of a stopped, uninitialized node.
 func restoreInto(
 	t *testing.T, n *clustertest.Node, file []byte, report audit.BackupReport, seed secret.Bytes,
 	change func(*recovery.RestoreRequest),
@@ -90,7 +90,8 @@ func restoreInto(
 	}, req)
 }
 
-// The whole way: three nodes, a backup, another machine, the operators, and a cluster again.
+// End-to-end restore: back up a three-node cluster, restore it on another machine with the key
+// holders' shares, and grow it into a cluster again.
 func TestBackupComesBack(t *testing.T) {
 	t.Parallel()
 	old := apitest.Start(t, apitest.Options{})
@@ -150,8 +151,8 @@ func TestBackupComesBack(t *testing.T) {
 		t.Errorf("members: %+v", m)
 	}
 
-	// What the restored cluster says of itself is another log, which only the restore's own record
-	// vouches for.
+	// The restored cluster starts a new audit history, vouched for only by the restore record. Its
+	// backups don't verify with the old trust file.
 	next, _ := backedUp(t, fresh)
 	if _, err := verifyBackup(next, trust); err == nil || !strings.Contains(err.Error(), "restored from a backup") {
 		t.Errorf("with the old trust: %v", err)
@@ -170,7 +171,7 @@ func TestBackupComesBack(t *testing.T) {
 		t.Errorf("the old backup with the new trust: %v", err)
 	}
 
-	// Others join, and their state is the same history.
+	// New nodes can join, and get the restored history.
 	other := fresh.Add()
 	fresh.Join(other)
 	fresh.Approve(other.ID)
@@ -200,9 +201,9 @@ func TestDamagedBackupIsRefused(t *testing.T) {
 		at := rng.IntN(len(file))
 		switch {
 		case i < 60:
-			at = i * 30 // magic and header
+			at = i * 30 // offsets in the magic number and the header
 		case i < 120:
-			at = len(file) - 1 - (i - 60) // checksum and the end of the proof
+			at = len(file) - 1 - (i - 60) // offsets in the checksum and the end of the proof
 		case i < 200:
 			at = proofAt + rng.IntN(len(file)-proofAt)
 		}
@@ -221,7 +222,7 @@ func TestDamagedBackupIsRefused(t *testing.T) {
 			t.Fatalf("cut at %d: %v", at, err)
 		}
 	}
-	// Every letter and digit of the proof, by another one that JSON and base64 take as well.
+	// Replace each letter and digit of the proof with another that keeps the JSON and base64 valid.
 	for at := proofAt + 1; at < len(file)-ending; at++ {
 		bad := bytes.Clone(file)
 		switch c := bad[at]; {
@@ -251,7 +252,7 @@ func TestDamagedBackupIsRefused(t *testing.T) {
 	}
 }
 
-// What a restore refuses, it refuses without leaving anything.
+// A rejected restore leaves no files behind.
 func TestRestoreRefuses(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 1, Operators: 3, Threshold: 2})
@@ -315,8 +316,8 @@ func TestRestoreRefuses(t *testing.T) {
 			t.Fatalf("%s: it left something: %v", test.name, err)
 		}
 	}
-	// What a node of a cluster keeps beside its log: another's seeds would be asked, another's
-	// recovery recorded and its lost nodes removed.
+	// Leftover files from another cluster must block the restore. Otherwise the node would contact
+	// that cluster's seeds, record its recovery, and remove its lost nodes.
 	for _, left := range []string{"seeds", "head", "members", "gossip", "recovery"} {
 		path := filepath.Join(n.Dir, "data", left)
 		if err := os.WriteFile(path, nil, 0o600); err != nil {
@@ -329,7 +330,7 @@ func TestRestoreRefuses(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// The same node is a cluster's own: refused.
+	// The directory of a running cluster member is rejected.
 	if err := recovery.CheckRestorable(filepath.Join(c.Nodes[0].Dir, "data")); err == nil {
 		t.Error("a node that runs may be overwritten")
 	}
@@ -359,7 +360,7 @@ func TestRestoreRefuses(t *testing.T) {
 	}
 }
 
-// withMAC is the same backup with another MAC beside it, in a proof that is whole in itself.
+// withMAC returns the backup with a different MAC, and a proof that is otherwise consistent.
 func withMAC(t *testing.T, file []byte) []byte {
 	t.Helper()
 	begin := bytes.LastIndex(file, []byte(`"mac":"`))
@@ -406,7 +407,7 @@ func TestInterruptedRestore(t *testing.T) {
 	}); !errors.Is(err, recovery.ErrInvalidBackup) {
 		t.Errorf("another file: %v", err)
 	}
-	// The one that failed left nothing of the one that was interrupted.
+	// The failed restore cleaned up after the interrupted one, so a new restore succeeds.
 	if _, err := restoreInto(t, n, file, report, seed, nil); err != nil {
 		t.Fatal(err)
 	}
@@ -414,7 +415,7 @@ func TestInterruptedRestore(t *testing.T) {
 	fresh.Leader()
 }
 
-// The service authorizes and records first.
+// BackupService authorizes and audits a call before doing anything else.
 func TestBackupNeedsARole(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}})
@@ -440,13 +441,13 @@ func TestBackupNeedsARole(t *testing.T) {
 	}
 }
 
-// A majority of those who signed before is gone. A backup of the recovered cluster verifies for
-// whoever trusts the recovery, as an export does, and for nobody else.
+// After a recovery, a majority of the previous signers is gone. Like an audit export, a backup of
+// the recovered cluster verifies only if the verifier trusts the recovery.
 func TestBackupAfterRecovery(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 3})
 	keep := c.Leader()
-	if _, err := keep.Backup(t.Context(), "a", "test", io.Discard); err != nil { // the three sign that they are three
+	if _, err := keep.Backup(t.Context(), "a", "test", io.Discard); err != nil { // makes all three members sign a checkpoint with the current membership
 		t.Fatal(err)
 	}
 	var lost []string
@@ -502,8 +503,8 @@ func TestBackupAfterRecovery(t *testing.T) {
 	}
 }
 
-// One of two members is removed: the other alone can't show that both wanted it, but a trust file
-// of the new cluster can.
+// When one of two members is removed, the remaining member's signature alone can't prove that both
+// agreed. Verifying a backup then needs a trust file from the new cluster.
 func TestBackupAfterShrinkingToOne(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -513,7 +514,7 @@ func TestBackupAfterShrinkingToOne(t *testing.T) {
 		if n == last {
 			continue
 		}
-		_, old = backedUp(t, c) // all that are left sign
+		_, old = backedUp(t, c) // makes all remaining members sign a checkpoint
 		before, _ := last.Store().Cluster()
 		c.Must(fsm.Command{
 			Principal: "user/test", Body: &fsm.MemberRemove{ID: n.ID},

@@ -23,7 +23,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// lockedBuffer takes the logs of all nodes.
+// lockedBuffer collects the logs of all nodes.
 type lockedBuffer struct {
 	mu sync.Mutex
 	b  bytes.Buffer
@@ -35,8 +35,8 @@ func (l *lockedBuffer) Write(p []byte) (int, error) {
 	return l.b.Write(p)
 }
 
-// Known secrets go through everything, also through what goes wrong; afterwards no file, log line
-// or error holds one of them, plain, in base64 or in hex.
+// TestCanary passes known secrets through all operations, including failing ones. Afterwards no
+// file, log line or error may contain any of them, as plaintext, base64 or hex.
 func TestCanary(t *testing.T) {
 	t.Parallel()
 	const value, password, reason, misplaced = "canary-value-7Qx2", "canary-password-9Lm4", "canary-reason-3Rt8", "canary-misplaced-5Zk6"
@@ -50,7 +50,7 @@ func TestCanary(t *testing.T) {
 	})
 	ctx := t.Context()
 	c.Vault("ml")
-	var said []string // every error
+	var said []string // text of every returned error
 	note := func(_ any, err error) {
 		if err != nil {
 			said = append(said, fmt.Sprintf("%v %+v %#v", err, err, err))
@@ -76,7 +76,7 @@ func TestCanary(t *testing.T) {
 		t.Fatal(err)
 	}
 	note(c.Client().Auth().Login(ctx, &hizov1.LoginRequest{User: "alice", Password: []byte(password)}))
-	// A password typed where the name belongs.
+	// A password typed into the user name field.
 	note(c.Client().Auth().Login(ctx, &hizov1.LoginRequest{User: strings.ToLower(misplaced), Password: []byte("x")}))
 	bob := c.As(login)
 	note(bob.Secrets().Reveal(ctx, &hizov1.RevealRequest{Vault: "ml", Path: "db/main", Reason: reason}))
@@ -116,7 +116,7 @@ func TestCanary(t *testing.T) {
 
 	canaries := map[string]string{"value": value, "password": password, "reason": reason, "token": login.GetToken(),
 		"share": share,
-		// What is typed where a name belongs comes back to whoever typed it, and goes nowhere else.
+		// Text typed into a name field may be echoed to the caller, but must appear nowhere else.
 		"misplaced text": misplaced, "misplaced name": strings.ToLower(misplaced),
 	}
 	scan := func(where string, b []byte) {
@@ -126,7 +126,7 @@ func TestCanary(t *testing.T) {
 			}
 			raw := []byte(canary)
 			forms := map[string][]byte{"plain": raw, "hex": []byte(hex.EncodeToString(raw))}
-			for shift := range 3 { // base64 depends on where the text begins
+			for shift := range 3 { // base64 output depends on the alignment of the input
 				inner := base64.StdEncoding.EncodeToString(append(make([]byte, shift), raw...))
 				forms[fmt.Sprintf("base64+%d", shift)] = []byte(inner[4 : len(inner)-4])
 			}
@@ -141,7 +141,7 @@ func TestCanary(t *testing.T) {
 	for _, n := range c.Nodes {
 		err := filepath.WalkDir(n.Dir, func(path string, d fs.DirEntry, err error) error {
 			if err != nil || !d.Type().IsRegular() {
-				return nil // the node is at work
+				return nil // the running node may delete files during the walk
 			}
 			b, err := os.ReadFile(path)
 			if errors.Is(err, fs.ErrNotExist) {

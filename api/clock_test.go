@@ -20,7 +20,7 @@ func TestCorrectTime(t *testing.T) {
 	c.Await("cluster time to follow", func() bool { return c.Leader().Store().Time() >= ahead })
 	clock.Advance(-30 * time.Hour)
 
-	operator := c.Login("alice") // the first login has ended by the wrong time
+	operator := c.Login("alice") // the first token has expired according to the wrong time
 	out, err := operator.Cluster().CorrectTime(t.Context(), &hizov1.CorrectTimeRequest{Reason: "bad time server"})
 	if err != nil {
 		t.Fatal(err)
@@ -30,15 +30,15 @@ func TestCorrectTime(t *testing.T) {
 		t.Errorf("cluster time went from %v to %v", time.UnixMilli(out.GetBeforeUnixMs()),
 			time.UnixMilli(out.GetNowUnixMs()))
 	}
-	operator = c.Login("alice") // the second login began at the wrong time
+	operator = c.Login("alice") // the second token was issued at the wrong time
 	if _, err := operator.Cluster().CorrectTime(t.Context(), &hizov1.CorrectTimeRequest{}); err == nil ||
 		!strings.Contains(err.Error(), "nothing to correct") {
 		t.Errorf("cluster time that is right: %v", err)
 	}
 }
 
-// Sealed values that were revoked, had expired, or whose key had ended stay closed when cluster
-// time is set back.
+// Setting cluster time back does not make a sealed value decryptable again if it was revoked or had
+// expired, or if its key had expired.
 func TestCorrectionOpensNoSealedValue(t *testing.T) {
 	t.Parallel()
 	ctx, clock := t.Context(), &clustertest.Clock{}
@@ -67,7 +67,7 @@ func TestCorrectionOpensNoSealedValue(t *testing.T) {
 		Vault: "ml", Name: "train", Encrypted: revoked,
 	}))
 
-	clock.Advance(10 * time.Minute) // the logins last longer
+	clock.Advance(10 * time.Minute) // less than the lifetime of the tokens
 	c.Vault("ahead")
 	clock.Advance(-10 * time.Minute)
 	must(c.Engineer.Cluster().CorrectTime(ctx, &hizov1.CorrectTimeRequest{}))

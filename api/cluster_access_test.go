@@ -13,7 +13,8 @@ import (
 	"github.com/hizo/hizo/cluster/clustertest"
 )
 
-// While one SecurityEngineer could lock everybody out by leaving, the cluster says so.
+// The cluster warns while it has only one SecurityEngineer, whose departure would lock everyone
+// out.
 func TestWarnsOfOneSecurityEngineer(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}})
@@ -43,7 +44,7 @@ func TestWarnsOfOneSecurityEngineer(t *testing.T) {
 	}
 }
 
-// ceremony is one attempt to let a SecurityEngineer in.
+// ceremony is one break-glass attempt by the key holders to admit a SecurityEngineer.
 type ceremony struct {
 	*apitest.Cluster
 	t    *testing.T
@@ -54,8 +55,8 @@ func newCeremony(t *testing.T, c *apitest.Cluster) *ceremony {
 	return &ceremony{Cluster: c, t: t, code: auth.NewToken(auth.EnrollmentCode)}
 }
 
-// approve has the operator of a share approve the code, and returns how many have, and whether the
-// code works.
+// approve approves the enrollment code with the given key share. It returns the number of approvals
+// for this code and for other codes, and whether the code is now usable.
 func (c *ceremony) approve(share int) (have, others uint32, works bool) {
 	c.t.Helper()
 	text, err := c.Shares[share].Text()
@@ -97,7 +98,8 @@ func TestOperatorsLetASecurityEngineerIn(t *testing.T) {
 		t.Errorf("one operator is enough: %v", err)
 	}
 
-	// An outsider gets nowhere. Another operator who approves another code takes nothing away.
+	// A caller without a share can't approve. A key holder who approves a different code does not
+	// cancel the existing approvals.
 	hash := right.code.Hash()
 	for _, share := range []string{"", "hizoshare1nonsense", strings.Repeat("x", 10<<10)} {
 		if _, err := c.Client().Cluster().ApproveAccess(ctx,
@@ -131,7 +133,7 @@ func TestOperatorsLetASecurityEngineerIn(t *testing.T) {
 		t.Errorf("the new SecurityEngineer gives alice a new password: %v", err)
 	}
 
-	// It is audited, and users with a role are notified.
+	// The admission is audited, and users with a role are notified.
 	login, err = c.Client().Auth().Login(ctx, &hizov1.LoginRequest{
 		User: "alice", Password: []byte("another long password"),
 	})
@@ -163,8 +165,8 @@ func TestOperatorsLetASecurityEngineerIn(t *testing.T) {
 	}
 }
 
-// An approval does not wait for ever: an operator may have changed their mind, and the person may
-// have come back.
+// Approvals expire, because a key holder may have changed their mind, or the missing
+// SecurityEngineer may have returned.
 func TestOperatorsApprovalsEnd(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
@@ -177,7 +179,7 @@ func TestOperatorsApprovalsEnd(t *testing.T) {
 	}
 }
 
-// The notice comes with the next call, whichever that is.
+// The break-glass notice is delivered with the user's next call, regardless of the method.
 func TestEveryCallBringsTheNotice(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}})

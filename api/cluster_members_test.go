@@ -38,7 +38,7 @@ func TestPromoteAndDemote(t *testing.T) {
 	if err != nil || m.GetVoter() || !m.GetNonVoter() || m.GetHoldsShare() {
 		t.Fatalf("demote: %+v, %v", m, err)
 	}
-	// Two voters are left: the one without the other could not go on.
+	// Two voters are left, so neither has a quorum without the other.
 	for what, call := range map[string]func() error{
 		"demote a follower": func() error {
 			_, err := op.Cluster().Demote(ctx, &hizov1.DemoteRequest{Node: "n9"})
@@ -97,7 +97,8 @@ func TestPromoteAndDemote(t *testing.T) {
 			return err
 		},
 	} {
-		if err := call(); reason(err) != hizov1.ReasonConflict || !strings.Contains(err.Error(), "unreachable: "+leader.ID) {
+		if err := call(); reason(err) != hizov1.ReasonConflict ||
+			!strings.Contains(err.Error(), "unreachable: "+leader.ID) {
 			t.Errorf("%s with one voter down: %v", what, err)
 		}
 	}
@@ -127,7 +128,8 @@ func TestPromoteAndDemote(t *testing.T) {
 	}
 }
 
-// One word too many must not close a cluster for ever.
+// Quarantining the last serving node is rejected, because a single mistake would lock the cluster
+// permanently.
 func TestLastNodeIsNotQuarantined(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})
@@ -155,8 +157,8 @@ func TestLastNodeIsNotQuarantined(t *testing.T) {
 	}
 }
 
-// Two Operators remove one node each of three, at the same moment: each removal counts on the
-// other's node. One is refused, or nobody could decide anything any more.
+// Two Operators concurrently remove different nodes of a three-node cluster. Each removal relies on
+// the other's node for quorum, so one of them must be rejected.
 func TestTwoRemovalsAtOnce(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})
@@ -224,14 +226,15 @@ func TestMembershipSettings(t *testing.T) {
 	if err != nil || got.GetStabilizeMs() != 60_000 || got.GetCleanUpAfterMs() != 3_600_000 || !got.GetSet() {
 		t.Errorf("the one without the other: %v, %v", got, err)
 	}
-	// A name that is taken: the disk behind it may be gone, and then it has to be removed first.
+	// A join token for an existing member's name is rejected. A member that has lost its disk must
+	// be removed first.
 	key := c.Nodes[1].Key()
 	if _, err := op.Cluster().CreateJoinToken(ctx, &hizov1.JoinTokenRequest{
 		Node: "n2", KeyFingerprint: hex.EncodeToString(key[:]),
 	}); apitest.Reason(err) != hizov1.ReasonConflict || !strings.Contains(err.Error(), "hizo cluster remove n2") {
 		t.Errorf("a join token for a member's name: %v", err)
 	}
-	c.Await("all members to be shown as answering", func() bool { // the leader asks them periodically
+	c.Await("all members to be shown as answering", func() bool { // the leader polls the members periodically
 		members, err := op.Cluster().Members(ctx, &hizov1.MembersRequest{})
 		if err != nil {
 			t.Fatal(err)

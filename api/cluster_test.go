@@ -50,7 +50,7 @@ func serve(t *testing.T, n *clustertest.Node, token string) (*api.Server, string
 	return s, l.Addr().String()
 }
 
-// raw connects without looking at the certificate: there is no CA yet.
+// raw connects without verifying the server's certificate, because no CA exists yet.
 func raw(t *testing.T, addr string) *grpc.ClientConn {
 	t.Helper()
 	conn, err := grpc.NewClient(addr,
@@ -173,7 +173,7 @@ func TestInitAndUnseal(t *testing.T) {
 		texts[i] = string(text)
 	}
 
-	// The first SecurityEngineer, once.
+	// The first SecurityEngineer can enroll only once.
 	verified := func(addr string) *client.Client {
 		cl, err := client.New(client.Config{Addrs: []string{addr}, CA: out.GetCaPem()})
 		if err != nil {
@@ -204,7 +204,8 @@ func TestInitAndUnseal(t *testing.T) {
 		t.Errorf("a code that nobody gave: %v", err)
 	}
 
-	// A restart without a node set leaves it sealed; two of three operators open it.
+	// Without peers to unseal it, a restarted node stays sealed until two of three key holders
+	// unseal it.
 	c.Restart(n)
 	_, addr = serve(t, n, "")
 	again := raw(t, addr)
@@ -391,7 +392,7 @@ func TestMembership(t *testing.T) {
 	if err != nil || len(members.GetMembers()) != 3 {
 		t.Errorf("after the removal: %v, %v", members, err)
 	}
-	// Sealing ends every value at once.
+	// Sealing immediately blocks access to all secrets.
 	c.Vault("ml")
 	c.Put("ml", "db/main", "password", "hunter2")
 	if _, err := cl.Seal(ctx, &hizov1.SealRequest{}); err != nil {

@@ -31,21 +31,22 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// fromAddr makes the connections of a client come from this address.
+// fromAddr returns a dial option that sets the client's source address.
 func fromAddr(addr string) grpc.DialOption {
 	return grpc.WithContextDialer(func(ctx context.Context, to string) (net.Conn, error) {
 		return (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(addr)}}).DialContext(ctx, "tcp", to)
 	})
 }
 
-// alone is one node. It starts in less time than three.
+// alone returns the options for a single-node cluster, which starts faster than three nodes.
 func alone(limits api.Limits) apitest.Options {
 	opts := apitest.Options{Limits: limits}
 	opts.Nodes, opts.Development = 1, true
 	return opts
 }
 
-// silent starts n calls that never send their message, and returns when the node has seen them.
+// silent starts n calls that never send their request message, and returns once the node has seen
+// them.
 func silent(t *testing.T, conn *grpc.ClientConn, n int) []grpc.ClientStream {
 	t.Helper()
 	var list []grpc.ClientStream
@@ -63,8 +64,8 @@ func silent(t *testing.T, conn *grpc.ClientConn, n int) []grpc.ClientStream {
 	return list
 }
 
-// Silent calls from a few addresses take no slot from anybody else: not from other unauthenticated
-// clients, not from probes, not from operators.
+// Calls from a few addresses that never send a message can't take the slots of other
+// unauthenticated clients, health probes or key holders.
 func TestSilentCallsStopNobody(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, alone(api.Limits{UnauthenticatedCalls: 64, Ceremonies: 8, Health: 8, Streams: 1000}))
@@ -72,7 +73,7 @@ func TestSilentCallsStopNobody(t *testing.T) {
 	for i := range 4 {
 		conn := dial(t, c, leader, fromAddr(fmt.Sprintf("127.0.1.%d", i+1)))
 		silent(t, conn, 100)
-		for range 20 { // the same for the slots of key holders and probes
+		for range 20 { // also attack the slots reserved for key holders and health probes
 			for _, method := range []string{
 				hizov1.ClusterService_Unseal_FullMethodName, grpc_health_v1.Health_Check_FullMethodName,
 			} {
@@ -114,8 +115,8 @@ func TestSilentCallsStopNobody(t *testing.T) {
 	}
 }
 
-// A slot times out after a few seconds, even for authenticated clients. A stream that has sent its
-// message stays open.
+// A call that sends no message times out after a few seconds, even if it is authenticated. A stream
+// that has sent its message stays open.
 func TestSilentCallsEnd(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, alone(api.Limits{RequestReadTimeout: time.Second, UnauthenticatedCallTimeout: time.Second}))
@@ -148,7 +149,7 @@ func TestSilentCallsEnd(t *testing.T) {
 			}
 		}
 	}
-	for err == nil { // an unauthenticated client's stream ends some time after its message
+	for err == nil { // an unauthenticated stream times out even after sending its message
 		_, err = talk.Recv()
 	}
 	if reasonOf(err) != hizov1.ReasonOverloaded {
@@ -164,7 +165,7 @@ func TestSilentCallsEnd(t *testing.T) {
 			t.Errorf("an open stream of %s: %v", what, err)
 		}
 	}
-	if _, err := c.Engineer.Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{}); err != nil { // one more record
+	if _, err := c.Engineer.Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{}); err != nil { // write one more audit record
 		t.Fatal(err)
 	}
 	if _, err := tail.Recv(); err != nil {
@@ -172,7 +173,7 @@ func TestSilentCallsEnd(t *testing.T) {
 	}
 }
 
-// begin begins a call with a login and sends no message.
+// begin starts an authenticated call, and sends no message.
 func begin(t *testing.T, conn *grpc.ClientConn, token string) grpc.ClientStream {
 	t.Helper()
 	s, err := conn.NewStream(bearer(t.Context(), token), &grpc.StreamDesc{ClientStreams: true},
@@ -183,7 +184,7 @@ func begin(t *testing.T, conn *grpc.ClientConn, token string) grpc.ClientStream 
 	return s
 }
 
-// Connections that say nothing give way to those of others.
+// Idle connections are evicted to make room for other clients.
 func TestIdleConnectionsGiveWay(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, alone(api.Limits{Connections: 40}))
@@ -207,8 +208,8 @@ func TestIdleConnectionsGiveWay(t *testing.T) {
 	})
 }
 
-// announce begins n calls on one connection. Each announces a message of this size and sends
-// nothing of it. No gRPC client does that, so the frames are written by hand (RFC 9113, RFC 7541).
+// announce starts n calls on one connection. Each call announces a message of the given size, but
+// never sends it. No gRPC client does that, so the frames are written by hand (RFC 9113, RFC 7541).
 func announce(t *testing.T, c *apitest.Cluster, token, method string, size uint32, n int) {
 	t.Helper()
 	rawCalls(t, c, token, method, binary.BigEndian.AppendUint32([]byte{0}, size), 0, n)
@@ -234,7 +235,7 @@ func rawCalls(t *testing.T, c *apitest.Cluster, token, method string, data []byt
 		{":method", "POST"}, {":scheme", "https"}, {":path", method}, {":authority", hizov1.ServerName},
 		{"content-type", "application/grpc"}, {"te", "trailers"}, {hizov1.MetaAuthorization, "Bearer " + token},
 	} {
-		// a literal that is not indexed; both lengths are below 127
+		// HPACK literal without indexing; both lengths are below 127
 		headers = append(append(headers, 0, byte(len(f[0]))), f[0]...)
 		headers = append(append(headers, byte(len(f[1]))), f[1]...)
 	}
@@ -255,8 +256,8 @@ func rawCalls(t *testing.T, c *apitest.Cluster, token, method string, data []byt
 	return closed
 }
 
-// A client can't make a node hold more than its share of the memory for messages, and others still
-// get theirs.
+// A client can't use more than its share of a node's memory for incoming messages, so other clients
+// are still served.
 func TestHalfMessages_Slow(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, alone(api.Limits{Incoming: 16 << 20, Streams: 1000, RequestReadTimeout: time.Hour}))
@@ -276,7 +277,7 @@ func TestHalfMessages_Slow(t *testing.T) {
 	}); err != nil {
 		t.Errorf("a large value of somebody else: %v", err)
 	}
-	// Only methods that carry values take large messages.
+	// Only methods that carry secret values accept large messages.
 	conn := dial(t, c, c.Leader().ID)
 	err := conn.Invoke(bearer(ctx, c.Engineer.Token), hizov1.AuthService_WhoAmI_FullMethodName, make([]byte, 100<<10),
 		new([]byte), grpc.ForceCodec(rawCodec{}))
@@ -285,8 +286,8 @@ func TestHalfMessages_Slow(t *testing.T) {
 	}
 }
 
-// Failed logins of unauthenticated clients are a few records and then counts. What unauthenticated
-// clients write into the log is short.
+// The first few failed logins are audited individually, and the rest are aggregated. Text from
+// unauthenticated clients is limited in length in the audit log.
 func TestFailedLoginsAreCounted(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, alone(api.Limits{}))
@@ -328,11 +329,11 @@ func TestFailedLoginsAreCounted(t *testing.T) {
 	}
 }
 
-// A client that hangs up while its password is checked has made an attempt like any other.
+// A login is audited even if the client disconnects while its password is being verified.
 func TestDisconnectedLoginsAreAudited_Slow(t *testing.T) {
 	t.Parallel()
 	opts := alone(api.Limits{})
-	opts.Passwords = auth.Params{Memory: 64 << 10, Time: 16, Threads: 1} // more than half a second
+	opts.Passwords = auth.Params{Memory: 64 << 10, Time: 16, Threads: 1} // hashing takes more than half a second
 	c := apitest.Start(t, opts)
 	conn := dial(t, c, c.Leader().ID)
 	hurried := func(call func(ctx context.Context) error) {
@@ -351,7 +352,8 @@ func TestDisconnectedLoginsAreAudited_Slow(t *testing.T) {
 		})
 		return counted(t, c, "anonymous", "login", fsm.Failed) >= 3
 	})
-	// A client can tell a correct password from the response time.
+	// The correct guess must be audited too, because a client can recognize it from the response
+	// time.
 	c.Await("the right guess on record", func() bool {
 		hurried(func(ctx context.Context) error {
 			_, err := hizov1.NewIdentityServiceClient(conn).SetPassword(ctx, &hizov1.SetPasswordRequest{
@@ -379,7 +381,7 @@ func TestRefusalOfACallWithoutTime(t *testing.T) {
 	}
 	silent(t, conn, 1)
 	plain := &http.Client{Transport: &http.Transport{
-		// the node's certificate is not what is tested
+		// this test is not about the node's certificate
 		ForceAttemptHTTP2: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true},
 		DialContext: (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP("127.0.3.1")}}).DialContext,
 	}}

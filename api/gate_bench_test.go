@@ -22,7 +22,8 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// canned returns the first read's result for every read, so only the API's own work is measured.
+// canned is a node that returns the first read's result for every read, so that benchmarks measure
+// only the API layer.
 type canned struct {
 	Node
 	result *fsm.Result
@@ -42,8 +43,8 @@ func (c *canned) Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, erro
 	return *c.result, nil
 }
 
-// BenchmarkRevealGate is a reveal without network and log: authenticate, authorize, audit record,
-// decrypt.
+// BenchmarkRevealGate measures a reveal without the network and the Raft log: authentication,
+// authorization, building the audit record, and decryption.
 func BenchmarkRevealGate(b *testing.B) {
 	code := auth.NewToken(auth.EnrollmentCode)
 	hash := code.Hash()
@@ -96,7 +97,7 @@ func BenchmarkRevealGate(b *testing.B) {
 	}
 }
 
-// stream has the name of the method that is called.
+// stream is a fake gRPC transport stream that only reports its method name.
 type stream string
 
 func (s stream) Method() string             { return string(s) }

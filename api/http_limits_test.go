@@ -31,7 +31,8 @@ func (w web) raw(text string, protos ...string) (*tls.Conn, *bufio.Reader) {
 	return conn, bufio.NewReader(conn)
 }
 
-// head is the beginning of a request in HTTP/1.1. Each further header ends with its line break.
+// head returns the request line and headers of an HTTP/1.1 request. Each extra header in further
+// must end with a line break.
 func (w web) head(path string, length int, further string) string {
 	return fmt.Sprintf("POST %s HTTP/1.1\r\nHost: a\r\nContent-Type: application/json\r\nAuthorization: Bearer %s\r\nContent-Length: %d\r\n%s\r\n", path, w.token, length, further)
 }
@@ -59,14 +60,15 @@ func httpLimitsSizes(w web, vault string) {
 	if w.post(revealPath, aboutDB(vault)).at("fields.f") != largest {
 		w.t.Error("the largest value did not come back")
 	}
-	// only once it is decoded
+	// This request is found to be too large only after decoding.
 	w.post(revealPath, aboutDB(vault, `"reason":"`+strings.Repeat("x", 64<<10)+`"`)).is(400, reasonAt,
 		hizov1.ReasonTooLarge)
 	w.post(whoPath, "{}"+strings.Repeat(" ", 96<<10)).is(400, reasonAt, hizov1.ReasonTooLarge)
 	huge := strings.Repeat(" ", 10<<20)
-	// without a length
+	// A request without a Content-Length header.
 	w.read(w.open("POST", putPath, io.MultiReader(strings.NewReader(huge)))).is(400, reasonAt, hizov1.ReasonTooLarge)
-	_, responses := w.raw(w.head("/v1/a/data/b", len(huge), "") + huge) // sends everything before it reads
+	// This client sends the whole request before it reads the response.
+	_, responses := w.raw(w.head("/v1/a/data/b", len(huge), "") + huge)
 	if a := w.next(responses).is(413); !strings.Contains(a.at("errors.0"), "send less") {
 		w.t.Errorf("not an error of Vault's API: %s", a.text)
 	}
@@ -94,12 +96,12 @@ func httpRefusesSmuggling(w web) {
 	}
 }
 
-// deaf sends n HTTP/2 requests, and gives the node no flow-control window for the responses.
-// further are HPACK-encoded headers.
+// deaf sends n HTTP/2 requests, and gives the node no flow-control window for the responses. The
+// variadic argument holds extra HPACK-encoded headers.
 func (w web) deaf(n int, further ...byte) (*tls.Conn, *bufio.Reader) {
 	out := []byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x06\x04\x00\x00\x00\x00\x00\x00\x04\x00\x00\x00\x00")
 	headers := []byte{0x82, 0x87, 0x84}                                                       // GET, https, / (RFC 7541, appendix A)
-	headers = append(append(headers, 0x0f, 0x08, byte(7+len(w.token))), "Bearer "+w.token...) // authorization
+	headers = append(append(headers, 0x0f, 0x08, byte(7+len(w.token))), "Bearer "+w.token...) // authorization header
 	headers = append(headers, further...)
 	for i := range n {
 		out = append(append(out, 0, 0, byte(len(headers)), 1, 5, 0, 0, 0, byte(2*i+1)), headers...)
@@ -107,10 +109,10 @@ func (w web) deaf(n int, further ...byte) (*tls.Conn, *bufio.Reader) {
 	return w.raw(string(out), "h2", "http/1.1")
 }
 
-// Types of frames in HTTP/2 (RFC 9113, section 6).
+// HTTP/2 frame types (RFC 9113, section 6).
 const dataFrame, headersFrame, resetFrame, windowFrame = 0, 1, 3, 8
 
-// frame reads up to the next frame of a type, and returns its flags.
+// frame skips to the next frame of the given type, and returns its flags.
 func (w web) frame(frames *bufio.Reader, kind byte) (flags byte) {
 	w.t.Helper()
 	for header := make([]byte, 9); ; {
@@ -142,9 +144,9 @@ func TestHTTPHasTheLimitsOfGRPC_Slow(t *testing.T) {
 		w := web{t: t, c: c, from: "127.0.1.1"}
 		_, headers := w.raw("POST / HTTP/1.1\r\n")
 		var bodies []*bufio.Reader
-		for range 4 { // all slots of unauthenticated clients
+		for range 4 { // fill all slots for unauthenticated clients
 			_, responses := w.raw(w.head("/v1/auth/x", 100, "Expect: 100-continue\r\n"))
-			_, err := http.ReadResponse(responses, nil) // the node waits for the body
+			_, err := http.ReadResponse(responses, nil) // 100 Continue: the node is now waiting for the body
 			w.must(err)
 			bodies = append(bodies, responses)
 		}
@@ -161,7 +163,7 @@ func TestHTTPHasTheLimitsOfGRPC_Slow(t *testing.T) {
 		w.rest(headers)
 	})
 	t.Run("a call gives its place back", func(t *testing.T) {
-		for range 5 { // one more than unauthenticated clients have
+		for range 5 { // one more call than there are slots for unauthenticated clients
 			web{t: t, c: c, from: "127.0.1.5", h2: true}.post(whoPath, "{}").is(401)
 		}
 	})
@@ -208,7 +210,7 @@ func TestHTTPHasTheLimitsOfGRPC_Slow(t *testing.T) {
 		for ; n < 200; n++ {
 			_, _ = io.WriteString(conn, "GET /openapi.json HTTP/1.1\r\nHost: a\r\n\r\n")
 			resp, err := http.ReadResponse(responses, nil)
-			if err != nil { // above the budget, the connection ends
+			if err != nil { // the node closes a connection that exceeds the budget
 				break
 			}
 			_, _ = io.Copy(io.Discard, resp.Body)
@@ -218,7 +220,8 @@ func TestHTTPHasTheLimitsOfGRPC_Slow(t *testing.T) {
 		}
 	})
 
-	// The watches have outlasted all time limits. They end with the server, and do not delay it.
+	// The watches have outlived all timeouts. They close when the server shuts down, and do not
+	// delay the shutdown.
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	loggedIn.must(server.Shutdown(ctx))
@@ -246,7 +249,7 @@ func httpAwaitsNoEmptyBody(w web) {
 	w.frame(frames, headersFrame)
 }
 
-// The mistake in the body shows whether it was decoded.
+// The body has a syntax error, so the response shows whether the server decoded it.
 func httpDecodesLargeBodiesAfterLogin(w web) {
 	body := strings.Repeat(" ", 20<<10) + "{"
 	w.post(putPath, body).is(400)

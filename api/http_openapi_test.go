@@ -8,8 +8,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// misfit says where a value differs from a schema, or returns "". It knows the keywords that the
-// document uses.
+// misfit describes where a value violates a JSON schema, or returns "". It supports only the
+// keywords that the OpenAPI document uses.
 func misfit(doc, schema, value any) string {
 	if ref, ok := dig(schema, "$ref").(string); ok {
 		schema = dig(doc, strings.Split(ref, "/")[1:]...)
@@ -47,8 +47,8 @@ func misfit(doc, schema, value any) string {
 	return ""
 }
 
-// The document lists exactly the server's methods. Each accepts the fields of its schema, and
-// responds as documented.
+// The OpenAPI document lists exactly the server's methods. Each method accepts the fields of its
+// schema, and responds as documented.
 func httpFitsOpenAPI(w web) {
 	doc := w.get("/openapi.json").is(200, "openapi", "3.1.0").json
 	paths := dig(doc, "paths").(map[string]any)

@@ -41,8 +41,8 @@ const (
 type web struct {
 	t     *testing.T
 	c     *apitest.Cluster
-	node  string // empty: the leader
-	from  string // empty: any address
+	node  string // node to connect to; defaults to the leader
+	from  string // source address; empty means any
 	token string
 	h2    bool
 }
@@ -72,7 +72,7 @@ func (w web) must(err error) {
 	}
 }
 
-// open sends a request. headers are names and values in turn.
+// open sends a request. The headers argument alternates names and values.
 func (w web) open(verb, path string, body io.Reader, headers ...string) *http.Response {
 	w.t.Helper()
 	req, err := http.NewRequestWithContext(w.t.Context(), verb, "https://"+w.addr()+path, body)
@@ -119,7 +119,8 @@ func (w web) get(path string, headers ...string) webResponse {
 	return w.read(w.open("GET", path, nil, headers...))
 }
 
-// dig follows names and indexes into decoded JSON. It returns nil where there is nothing.
+// dig follows a path of keys and indexes into decoded JSON. It returns nil if the path does not
+// exist.
 func dig(v any, steps ...string) any {
 	for _, step := range steps {
 		object, _ := v.(map[string]any)
@@ -138,7 +139,8 @@ func (a webResponse) at(path string) string {
 	return fmt.Sprint(dig(a.json, strings.Split(path, ".")...))
 }
 
-// is checks the status, and paths and values in turn.
+// is checks the HTTP status and the JSON body. The values argument alternates JSON paths and
+// expected values.
 func (a webResponse) is(status int, values ...string) webResponse {
 	a.t.Helper()
 	ok := a.StatusCode == status
@@ -151,8 +153,8 @@ func (a webResponse) is(status int, values ...string) webResponse {
 	return a
 }
 
-// mountWriter mounts a handler that stores its body twice under one request id, and tells what it
-// has seen.
+// mountWriter mounts a handler that stores the request body twice under one request id, and reports
+// what it observed.
 func mountWriter(c *api.Config) {
 	c.Vault = func(conn grpc.ClientConnInterface) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -196,7 +198,7 @@ func TestHTTP_Slow(t *testing.T) {
 	}
 }
 
-// aboutDB is a request about the secret db, with further members.
+// aboutDB returns a JSON request for the secret db, with the given extra members.
 func aboutDB(vault string, members ...string) string {
 	return "{" + strings.Join(append([]string{`"vault":"` + vault + `"`, `"path":"db"`}, members...), ",") + "}"
 }
@@ -297,8 +299,8 @@ func httpMounts(w web, vault string) {
 	w.post(path, strings.Repeat("x", 1<<20), "X-Vault-Token", token).is(200, "reason", hizov1.ReasonTooLarge)
 }
 
-// A gRPC client that also offers HTTP/1.1, as proxies do, ends up at net/http. A JSON client that
-// does not ends up at gRPC.
+// A gRPC client that also offers HTTP/1.1 in ALPN, as proxies do, is routed to net/http. A JSON
+// client that offers only HTTP/2 is routed to the gRPC server.
 func httpTakesGRPC(w web) {
 	conn, err := grpc.NewClient(w.addr(), grpc.WithTransportCredentials(credentials.NewTLS(w.tls("h2", "http/1.1"))))
 	w.must(err)
@@ -355,7 +357,7 @@ func TestHTTPAtFollowers(t *testing.T) {
 					a.is(503, reasonAt, hizov1.ReasonNotLeader, "details.0.debug.metadata.leader_addr",
 						c.Addr(c.Leader().ID))
 				}
-				w.get("/v1/sys/health").is(404) // Vault's API is off
+				w.get("/v1/sys/health").is(404) // the Vault-compatible API is disabled
 			}
 			_, responses := web{t: t, c: c, node: others[0].ID}.raw(strings.Repeat("GET / HTTP/1.1\r\nHost: a\r\n\r\n",
 				2))

@@ -9,8 +9,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// events opens server-sent events. The function returns the rest of the next line that begins with
-// a prefix.
+// events opens a stream of server-sent events. The returned function skips to the next line with
+// the given prefix, and returns the rest of that line.
 func (w web) events(query string, headers ...string) func(prefix string) string {
 	w.t.Helper()
 	resp := w.open("GET", "/watch/events?"+query, nil, headers...)
@@ -74,7 +74,7 @@ func httpPolls(w web, vault string) {
 	}
 }
 
-// firstOfStream returns the first message that connect-go's own client gets.
+// firstOfStream opens a stream with the connect-go client, and returns the first message.
 func firstOfStream[Out, In any](w web, method string, in *In) (*Out, error) {
 	req := connect.NewRequest(in)
 	req.Header().Set("Authorization", "Bearer "+w.token)

@@ -18,7 +18,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// farAway makes its clients look as if a follower had passed them on from another machine.
+// farAway is a listener whose clients appear to be on another machine, proxied by a follower.
 type farAway struct{ net.Listener }
 
 type farConn struct{ net.Conn }

@@ -17,7 +17,8 @@ import (
 	"github.com/hizo/hizo/cluster/clustertest"
 )
 
-// leaver is a person who made everything that lets somebody in, with the logins by it.
+// leaver is a departing user who has created every kind of grant. It also holds the sessions that
+// logged in through those grants.
 type leaver struct {
 	*apitest.Session
 	bySecretID, byCertificate, byPassword *apitest.Session
@@ -93,8 +94,8 @@ func kindsOf(grants []*hizov1.Grant) string {
 	return strings.Join(kinds, " ")
 }
 
-// Disabling a person ends that person's logins. What the person made goes on, is listed, and ends
-// one by one with the logins by it.
+// Disabling a user revokes that user's tokens. The grants that the user created stay valid and are
+// listed. Revoking a grant also revokes the tokens issued through it.
 func TestGrantsOfADepartingUser(t *testing.T) {
 	t.Parallel()
 	ci := startCI(t)
@@ -201,7 +202,7 @@ func TestOnlySecurityEngineersRevokeGrants(t *testing.T) {
 	if left := grantsOf(t, c, "mallory"); len(left) != len(grants) || alive(t, m.byCertificate) != "" {
 		t.Errorf("left are: %s", kindsOf(left))
 	}
-	// A text that is no name does not reach the log.
+	// An invalid grant name is not written to the audit log.
 	for _, kind := range []string{"certificate", "binding", "issuer", "policy", "password"} {
 		_, err := bob.Identities().RevokeGrant(ctx, &hizov1.RevokeGrantRequest{
 			User: "bob", Grant: kind + "/" + strings.Repeat("ab", 200),
@@ -212,7 +213,7 @@ func TestOnlySecurityEngineersRevokeGrants(t *testing.T) {
 	}
 }
 
-// The list also has what lets nobody in at the moment, and can do so again.
+// ListGrants includes grants that allow no access now, but could do so again.
 func TestDormantGrantsAreListed(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}})

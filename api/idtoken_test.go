@@ -23,8 +23,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// idSite is a cluster whose pipeline ml/train may have tokens for "cloud", with the web server of
-// its discovery page.
+// idSite is a cluster whose pipeline ml/train may get ID tokens for the audience "cloud", and a web
+// server for its OIDC discovery document.
 type idSite struct {
 	*apitest.Cluster
 	t      *testing.T
@@ -64,7 +64,7 @@ func (s *idSite) allow(who *apitest.Session) error {
 	return err
 }
 
-// publish returns the states of the keys.
+// publish publishes the signing keys, and returns their states.
 func (s *idSite) publish() string {
 	req := &hizov1.PublishIDKeysRequest{}
 	s.served.Store(must(s.Engineer.IDTokens().PublishIDKeys(s.t.Context(), req)))
@@ -93,7 +93,8 @@ func (s *idSite) refuses(what string, who *apitest.Session, audience, reason str
 	}
 }
 
-// verify asks a public library, which knows only the URL. Its clock is ahead by later.
+// verify verifies a token with a third-party OIDC library that knows only the issuer URL. The later
+// argument advances the verifier's clock.
 func (s *idSite) verify(token, audience string, later time.Duration) (*oidc.IDToken, error) {
 	ctx := oidc.ClientContext(s.t.Context(), s.web.Client())
 	now := func() time.Time { return time.Now().Add(later) }
@@ -201,15 +202,15 @@ func TestIDTokensNeedTheirGrant(t *testing.T) {
 	}
 }
 
-// store writes to the state without the API.
+// store commits a command directly, bypassing the API.
 func (s *idSite) store(body fsm.Body) {
 	s.Must(fsm.Command{
 		Principal: "user/olga", Body: body, Audits: []fsm.Audit{{Action: "test", Decision: fsm.Allowed}},
 	})
 }
 
-// pass makes the keys older. Moving the cluster's clock by weeks would also end logins,
-// certificates and request ids.
+// pass ages the signing keys by d. Advancing the cluster's clock by weeks instead would also expire
+// tokens, certificates and request ids.
 func (s *idSite) pass(d time.Duration) {
 	p, _ := s.Leader().Store().IDProvider()
 	for i := range p.Keys {
@@ -244,7 +245,8 @@ func TestIDTokenKeyIsPublishedADayBeforeItSigns(t *testing.T) {
 	expect(day, 0, "signing")
 
 	must(s.Engineer.IDTokens().RotateIDKey(ctx, &hizov1.RotateIDKeyRequest{}))
-	must(s.Engineer.IDTokens().PublishIDKeys(ctx, &hizov1.PublishIDKeysRequest{})) // and the files are not written
+	// report that no key files were written
+	must(s.Engineer.IDTokens().PublishIDKeys(ctx, &hizov1.PublishIDKeysRequest{}))
 	expect(3*day, 0, "signing waiting")
 
 	must(s.Engineer.IDTokens().RotateIDKey(ctx, &hizov1.RotateIDKeyRequest{Now: true}))
@@ -256,8 +258,8 @@ func TestIDTokenKeyIsPublishedADayBeforeItSigns(t *testing.T) {
 	expect(0, 0, "signing")
 }
 
-// A signing key stays under the generation of the audit key with which it was made. So that
-// generation must never be dropped.
+// A signing key stays encrypted under the audit key generation that was current at its creation, so
+// that generation must never be dropped.
 func TestIDTokenKeySurvivesKeyRotationAndRestore(t *testing.T) {
 	t.Parallel()
 	s, ctx := startIDSite(t, 1), t.Context()
@@ -286,7 +288,7 @@ func TestIDTokenKeySurvivesKeyRotationAndRestore(t *testing.T) {
 	}
 	awaitRoot(fresh, 3)
 	p, _ := n.Store().IDProvider()
-	fresh.Await("a token of the restored key", func() bool { // the node may still be changing its keyring
+	fresh.Await("a token of the restored key", func() bool { // the node may still be switching to its new keyring
 		ring, err := n.Keyring()
 		if err != nil {
 			return false

@@ -8,8 +8,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// A binding that is safe with one's own provider is open to outsiders if its issuer becomes one
-// that signs for everybody.
+// A binding that is safe with a private issuer would admit outsiders if the issuer were changed to
+// a multi-tenant one, so that change is rejected.
 func TestAnotherIssuerOpensNoBinding(t *testing.T) {
 	t.Parallel()
 	c := startCI(t)

@@ -18,8 +18,8 @@ import (
 	"github.com/hizo/hizo/crypto/hybrid"
 )
 
-// ci is a cluster with an issuer "ci" whose keys are static, and the binding "main": who runs on
-// main of org/model is the workload train.
+// ci is a cluster with an issuer "ci" that has static keys, and a binding "main" that maps jobs on
+// the main branch of org/model to the workload train.
 type ci struct {
 	*apitest.Cluster
 	*issuertest.Issuer
@@ -82,13 +82,13 @@ func (c *ci) login(changes map[string]any) *apitest.Session {
 	return c.As(out)
 }
 
-// alive says what a session's next request meets.
+// alive makes a request with the session, and returns the error reason, or "" on success.
 func alive(t *testing.T, s *apitest.Session) string {
 	_, err := s.Auth().WhoAmI(t.Context(), &hizov1.WhoAmIRequest{})
 	return apitest.Reason(err)
 }
 
-// newest is the newest record of logins with this decision.
+// newest returns the newest login audit record with the given decision.
 func (c *ci) newest(decision string) *hizov1.AuditRecord {
 	c.t.Helper()
 	out, err := c.Engineer.Audit().Search(c.t.Context(), &hizov1.SearchRequest{
@@ -249,7 +249,7 @@ func TestWorkloadIdentity(t *testing.T) {
 			})
 			return apitest.Reason(err)
 		}
-		for range 3 { // one decision is never the other's
+		for range 3 { // repeat, to check that the two tokens never share a cached decision
 			if got := inject(production); got != "" {
 				t.Errorf("production: %s", got)
 			}
@@ -336,14 +336,15 @@ func TestWorkloadIdentity(t *testing.T) {
 	})
 }
 
-// rs512 is a token whose header names an algorithm of the same key that is not pinned.
+// rs512 returns a token whose header names RS512, which suits the key but is not its pinned
+// algorithm.
 func rs512(t *testing.T, c *ci) string {
 	t.Helper()
 	part := strings.SplitN(c.GitHub(c.audience, nil), ".", 2)
 	return "eyJhbGciOiJSUzUxMiIsImtpZCI6InJzYS0xIn0." + part[1] // {"alg":"RS512","kid":"rsa-1"}
 }
 
-// TestUnreachableIssuerStallsNobody: while one issuer hangs, others log in, and so do people.
+// While one issuer hangs, logins through other issuers and logins of users still succeed.
 func TestUnreachableIssuerStallsNobody(t *testing.T) {
 	t.Parallel()
 	c := startCI(t)
@@ -386,7 +387,7 @@ func TestSPIFFELogin_Slow(t *testing.T) {
 	c := startCI(t)
 	ctx := t.Context()
 	d, foreign := issuertest.NewTrustDomain(t, "prod.example"), issuertest.NewTrustDomain(t, "evil.example")
-	forged := issuertest.NewTrustDomain(t, "prod.example") // the name, with other keys
+	forged := issuertest.NewTrustDomain(t, "prod.example") // same trust domain name, but different keys
 	c.issuer(&hizov1.Issuer{Name: "prod", Kind: "spiffe", Url: d.URL(), Keys: d.Bundle()})
 	c.bind(&hizov1.Binding{
 		Name: "svid", Issuer: "prod", Workload: "train", Match: match("sub", d.URL()+"/ns/ml/sa/train"),
@@ -440,7 +441,8 @@ func TestSPIFFELogin_Slow(t *testing.T) {
 		&hizov1.LoginSPIFFERequest{}); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
 		t.Errorf("without a certificate: %v", err)
 	}
-	// An SVID is no certificate of the cluster, not even over a key that has one.
+	// An SVID is not accepted as a cluster-issued certificate, even if the cluster has issued one
+	// for the same key.
 	cert := d.SVID("/ns/ml/sa/train", time.Minute, nil)
 	csr := must(x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, cert.PrivateKey))
 	must(c.Engineer.Identities().IssueCertificate(ctx,
@@ -563,8 +565,8 @@ func TestIssuersAndBindings(t *testing.T) {
 	}
 }
 
-// GitHub signs for everybody. What an outsider's repository can fulfill says nothing about whose
-// job it is.
+// GitHub issues tokens to all its users. A binding whose conditions an outsider's repository could
+// satisfy must be rejected.
 func TestOutsidersSatisfyNoBinding(t *testing.T) {
 	t.Parallel()
 	c := startCI(t)

@@ -19,9 +19,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// A vault's new key takes over every data key without touching a value, although the leader dies
-// meanwhile; then the old generation is gone. Deleted versions are moved along, so that they can be
-// restored.
+// Rotating a vault's key rewraps every data key without re-encrypting any value, even if the leader
+// crashes in the meantime. The old key generation is then removed. Deleted versions are rewrapped
+// too, so that they can still be undeleted.
 func TestVaultKeyRotation(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
@@ -103,7 +103,8 @@ func TestVaultKeyRotation(t *testing.T) {
 	}
 }
 
-// The root key, the nodes' shares and their certificates are renewed when somebody asks, each once.
+// The root key, the nodes' key shares and their certificates are each rotated exactly once on
+// request.
 func TestKeysOnDemand(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})
@@ -144,7 +145,7 @@ func TestKeysOnDemand(t *testing.T) {
 	}); err != nil || string(got.GetFields()["password"]) != "hunter2" {
 		t.Errorf("under the new root: %v", err)
 	}
-	for { // who follows the log goes on reading it
+	for { // an open audit tail survives the root key rotation
 		rec, err := tail.Recv()
 		if err != nil {
 			t.Fatalf("the tail ended: %v", err)
@@ -163,7 +164,7 @@ func TestKeysOnDemand(t *testing.T) {
 	for _, m := range c.Leader().Store().Members() {
 		certs[m.ID] = string(m.ClientCert)
 	}
-	// Certificates have whole seconds.
+	// Certificate times have a resolution of one second.
 	c.Await("another second", func() bool { return time.Now().UnixMilli()/1000 > c.Leader().Store().Time()/1000 })
 	finished(fsm.KeyCertificates)
 	for _, m := range c.Leader().Store().Members() {
@@ -183,7 +184,7 @@ func TestKeysOnDemand(t *testing.T) {
 	}
 }
 
-// Schedules begin rotations by themselves, as often as they say, and stop when they are removed.
+// Schedules start key rotations automatically at the configured interval, until they are removed.
 func TestKeySchedules_Slow(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
@@ -228,12 +229,13 @@ func TestKeySchedules_Slow(t *testing.T) {
 		now, _ := store.Cluster()
 		return now.RootGeneration > was.RootGeneration
 	})
-	// The root gives vaults that hold something a new key as well; this one holds nothing, and its
-	// schedule is gone.
+	// A root key rotation also rotates the keys of non-empty vaults. This vault is empty and its
+	// schedule was removed, so no rotation may be pending.
 	if k, _ := store.KeyRotation("vault/ml"); k.Next != 0 || k.Due != 0 {
 		t.Errorf("the removed schedule came: %+v", k)
 	}
-	// Operators whose recipients nobody knows get no new shares, and the schedule goes on.
+	// If the cluster does not know the key holders' age recipients, a scheduled rotation creates no
+	// new shares, and the schedule continues.
 	if _, err := set("operator-shares", &hizov1.KeySchedule{EverySeconds: 60}); err != nil {
 		t.Fatal(err)
 	}
@@ -269,12 +271,12 @@ func decryptShare(t *testing.T, file []byte, identity age.Identity) shares.Share
 	return share
 }
 
-// New operators' shares come into force when their operators have shown that they can read them;
-// until then, and when they are dropped, the old ones open the cluster. Afterwards the old ones
-// open nothing, and the root is renewed.
+// New key shares become active once their holders have proven that they can decrypt them. Until
+// then, or if the rotation is aborted, the old shares unseal the cluster. Afterwards the old shares
+// are useless, and the root key is rotated.
 func TestOperatorSharesRotation(t *testing.T) {
 	t.Parallel()
-	// three operators, two of them unseal
+	// three key holders, with an unseal threshold of two
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}})
 	n := c.Leader()
 	var identities []*age.HybridIdentity
@@ -396,7 +398,7 @@ func TestOperatorSharesRotation(t *testing.T) {
 	if err := unseal(fresh[2], fresh[0]); err != nil {
 		t.Fatalf("the new shares: %v", err)
 	}
-	// Now the cluster knows its operators.
+	// The cluster now knows the key holders' recipients, so the request can omit them.
 	if _, err := operator.Keys().Rotate(ctx, &hizov1.RotateRequest{Subject: "operator-shares"}); err != nil {
 		t.Errorf("the same operators again: %v", err)
 	}

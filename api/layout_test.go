@@ -12,14 +12,14 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 )
 
-// The name of an RPC leads to its handler: SecretService/Inject is the method Inject of the type
-// Service in service/secret.
+// Each RPC's handler can be found from its name: SecretService/Inject is the method Service.Inject
+// in service/secret.
 func TestHandlersAreInThePackageOfTheirService(t *testing.T) {
 	files, err := filepath.Glob("service/*/*.go")
 	if err != nil {
 		t.Fatal(err)
 	}
-	handlers := make(map[string]bool) // by directory, receiver and method
+	handlers := make(map[string]bool) // keyed by directory, receiver and method
 	for _, file := range files {
 		if strings.HasSuffix(file, "_test.go") {
 			continue

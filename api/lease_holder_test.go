@@ -8,7 +8,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// An expired token keeps its lease while identity and grant stand, and can do nothing else.
+// An expired token can keep renewing its lease while its identity and grant are valid, but can do
+// nothing else.
 func TestLeaseOutlastsItsLogin_Slow(t *testing.T) {
 	t.Parallel()
 	l, ctx := startLeases(t), t.Context()

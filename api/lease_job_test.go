@@ -11,7 +11,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// Three jobs share a workload. The leases of each end without those of the others.
+// Three jobs share a workload. Each job's leases can be revoked without affecting the other jobs.
 func leasesOfOneJob(t *testing.T, l *leases) {
 	ctx := t.Context()
 	c := &ci{Cluster: l.Cluster, Issuer: issuertest.New(t), t: t, audience: fmt.Sprintf("%s%x", hizov1.AudiencePrefix,
@@ -24,7 +24,7 @@ func leasesOfOneJob(t *testing.T, l *leases) {
 	l.must(l.issue(ctx, job("1"), "db"))
 	second, err := l.issue(ctx, job("2"), "db")
 	l.must(nil, err)
-	third := l.mustIssue() // by a secret id
+	third := l.mustIssue() // this job logged in with a secret id
 
 	list, err := l.Engineer.Leases().List(ctx, &hizov1.ListLeasesRequest{Claim: "job=2"})
 	if got := list.GetLeases(); len(got) != 1 || got[0].GetId() != second.GetId() || got[0].GetClaims()["job"] != "2" {
@@ -47,8 +47,8 @@ func leasesOfOneJob(t *testing.T, l *leases) {
 	l.awaitUsers()
 }
 
-// A workload that a policy lets lease can't keep a lease out of its pipeline's revocation by naming
-// another pipeline.
+// A workload that gets leases through a policy can't evade the revocation of its pipeline's leases
+// by naming another pipeline.
 func TestLeaseBelongsToThePipelineOfItsWorkload_Slow(t *testing.T) {
 	t.Parallel()
 	l, ctx := startLeases(t), t.Context()

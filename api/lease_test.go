@@ -23,14 +23,15 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// hook is called with the user a call is about.
+// hook is a callback that receives the database user of a call to the lease target.
 type hook func(u target.User) error
 
-// gates holds calls at a server up, before and after they are made. Tests kill nodes there.
+// gates runs hooks before and after each call to the database server. Tests use the hooks to kill
+// nodes at those points.
 type gates struct {
 	target.Users
 	mu     sync.Mutex
-	before map[string]hook // by "create", "drop", "renew"
+	before map[string]hook // hooks, keyed by "create", "drop" or "renew"
 	after  map[string]hook
 }
 
@@ -68,15 +69,15 @@ func (g *gates) Drop(ctx context.Context, u target.User) error {
 	return g.through("drop", u, func() error { return g.Users.Drop(ctx, u) })
 }
 
-// leases is a cluster with the role ml/db at a real PostgreSQL server, and the workload train that
-// may lease of it.
+// leases is a cluster with the lease role ml/db on a real PostgreSQL server, and the workload
+// train, which may get leases from that role.
 type leases struct {
 	*apitest.Cluster
 	t     *testing.T
 	pg    *servertest.Postgres
 	clock *clustertest.Clock
 	train *apitest.Session
-	gates map[string]*gates // by node
+	gates map[string]*gates // keyed by node id
 }
 
 func startLeases(t *testing.T) *leases {
@@ -121,7 +122,7 @@ func (l *leases) must(_ any, err error) {
 	}
 }
 
-// issued is a lease as its owner has it.
+// issued is a lease with its decrypted credential.
 type issued struct {
 	*hizov1.Lease
 	username, password string
@@ -167,7 +168,7 @@ func (l *leases) mustIssue() *issued {
 	return got
 }
 
-// users are those that leases have at the server.
+// users returns the database users that leases have created on the server.
 func (l *leases) users() []string {
 	l.t.Helper()
 	return l.pg.Query(l.t, `SELECT rolname::text FROM pg_roles WHERE rolname LIKE 'hizo%' ORDER BY 1`)
@@ -179,7 +180,8 @@ func (l *leases) awaitUsers(want ...string) {
 	l.Await(fmt.Sprintf("the users %v at the server", want), func() bool { return slices.Equal(l.users(), want) })
 }
 
-// later moves the clock, in steps that cluster time allows, each with an entry.
+// later advances the clock by d, in steps small enough for cluster time to follow, and commits an
+// entry after each step.
 func (l *leases) later(d time.Duration) {
 	l.t.Helper()
 	for d > 0 {
@@ -194,8 +196,8 @@ func (l *leases) show(id string) (*hizov1.Lease, error) {
 	return l.Engineer.Leases().Get(l.t.Context(), &hizov1.GetLeaseRequest{Id: id})
 }
 
-// One cluster for what needs no time to pass and no node to die; the life of a lease comes last,
-// because it ages tokens.
+// These subtests share one cluster, because they kill no nodes. The lease lifecycle subtest runs
+// last, because it advances the clock and so ages the tokens.
 func TestLeases_Slow(t *testing.T) {
 	t.Parallel()
 	l := startLeases(t)
@@ -218,13 +220,13 @@ func TestLeases_Slow(t *testing.T) {
 		})
 		l.Engineer = l.Login("alice")
 		if t.Failed() {
-			return // what one leaves, the next would find
+			return // a failed subtest's leftovers would affect the next one
 		}
 	}
 }
 
-// All clocks step while a user is made, so that its lease is over before it is released. That is no
-// end of its owner's login, and asking again gives him another one.
+// All clocks jump forward while a database user is being created, so the lease expires before it is
+// released. The caller's token stays valid, and a retry gets a new lease.
 func leaseOverBeforeItsRelease(t *testing.T, l *leases) {
 	var got *issued
 	for name, step := range map[string]func(){
@@ -273,7 +275,7 @@ func leaseIsAUserForOneRun(t *testing.T, l *leases) {
 	if len(last) < 2 {
 		t.Fatalf("%d records of the lease, want that of its making and that of its release", len(last))
 	}
-	for _, r := range last[:2] { // the newest come first
+	for _, r := range last[:2] { // records are ordered newest first
 		if r.GetPrincipal() != "workload/train" || !strings.Contains(r.GetDetail(), got.username) ||
 			r.GetReason() != "run 1" {
 			t.Errorf("record %+v", r)
@@ -307,7 +309,8 @@ func leaseIsAUserForOneRun(t *testing.T, l *leases) {
 	if err := l.pg.Login(got.username, got.password); err == nil {
 		t.Error("the user of an expired lease gets in")
 	}
-	// EXPIRED until the drop has committed; then the lease is gone.
+	// Renew returns EXPIRED until the database user's removal has committed; after that the lease
+	// no longer exists.
 	_, err = l.train.Leases().Renew(ctx, &hizov1.RenewLeaseRequest{Id: got.Id})
 	if reason := apitest.Reason(err); reason != hizov1.ReasonNotFound && reason != hizov1.ReasonExpired {
 		t.Errorf("an expired lease is renewed: %v", err)
@@ -356,13 +359,14 @@ func leaseTakesARight(t *testing.T, l *leases) {
 		t.Errorf("one's own: %v, %v", own, err)
 	}
 
-	// A lost grant ends renewals.
+	// Renewals fail once the permission is revoked.
 	l.must(l.Engineer.Policies().DeletePolicy(ctx, &hizov1.DeletePolicyRequest{Name: "workload-train"}))
 	if _, err := l.train.Leases().Renew(ctx,
 		&hizov1.RenewLeaseRequest{Id: got.Id}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 		t.Errorf("renewed without a grant: %v", err)
 	}
-	// A pipeline grants what it declares, to those that run it; and a policy that forbids wins.
+	// A pipeline grants the lease roles that it references to its runners, unless a forbid policy
+	// overrides that.
 	l.must(l.Engineer.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{Vault: "ml", Name: "nightly"}))
 	l.must(l.Engineer.Pipelines().SetIdentities(ctx, &hizov1.SetIdentitiesRequest{
 		Vault: "ml", Name: "nightly", Add: []string{"train"},
@@ -431,7 +435,7 @@ func leasesEndWithTheirIdentity(t *testing.T, l *leases) {
 			_, err := l.Engineer.Leases().Revoke(ctx, &hizov1.RevokeLeasesRequest{Role: "ml/db"})
 			return err
 		},
-		"secret": func() error { // as a rotation of the administrator's credential with --revoke-issued does
+		"secret": func() error { // same command as rotating the admin credential with --revoke-issued
 			_, err := l.Leader().Propose(ctx, fsm.Command{
 				Principal: "node/n1", Audits: []fsm.Audit{{Action: "rotation", Decision: fsm.Allowed}},
 				Body: &fsm.LeaseRevoke{Of: fsm.LeasesOfAdmin, Name: "ml/pg-admin", Version: 2},
@@ -454,7 +458,7 @@ func leasesEndWithTheirIdentity(t *testing.T, l *leases) {
 	l.awaitUsers()
 }
 
-// The administrator's credential may be rotated while leases stand: it is read when it is used.
+// The admin credential can be rotated while leases exist, because it is read anew for each use.
 func leasesOutliveTheirAdmin(t *testing.T, l *leases) {
 	ctx := t.Context()
 	got := l.mustIssue()
@@ -474,12 +478,12 @@ func leasesOutliveTheirAdmin(t *testing.T, l *leases) {
 	l.awaitUsers()
 }
 
-// stop kills a node's part in Raft while one of its own calls is under way.
+// stop kills a node's Raft instance while one of the node's API calls is in progress.
 func (l *leases) stop(n *clustertest.Node) (killed <-chan struct{}) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		l.Cluster.Cluster.Kill(n) // the API goes on without it: its call is the one that stops the node
+		l.Cluster.Cluster.Kill(n) // keep the API server running, since this runs inside one of its calls
 	}()
 	l.Await("another leader", func() bool {
 		for _, other := range l.Nodes {
@@ -492,9 +496,9 @@ func (l *leases) stop(n *clustertest.Node) (killed <-chan struct{}) {
 	return done
 }
 
-// A leader is lost at every step of a lease's life. The client asks again under the same request id
-// and has one user that gets in; in the end no user is left at the server and no lease in the
-// state.
+// The leader is killed at each step of a lease's lifecycle. The client retries with the same
+// request id, and gets exactly one working database user. In the end, no database user and no lease
+// remain.
 func TestLeaseLosesLeaders_Slow(t *testing.T) {
 	t.Parallel()
 	l := startLeases(t)
@@ -522,7 +526,7 @@ func TestLeaseLosesLeaders_Slow(t *testing.T) {
 		}
 		if call == "create" {
 			<-<-lost
-			l.later(6 * time.Minute) // the first user's deadline, and its second drop
+			l.later(6 * time.Minute) // past the first database user's deadline, and its second drop
 			if stage == "after create" && (len(first) != 1 || first[0] == got.username) {
 				t.Errorf("%s: the first try had made %v, the second %s", stage, first, got.username)
 			}
@@ -544,8 +548,8 @@ func TestLeaseLosesLeaders_Slow(t *testing.T) {
 	}
 }
 
-// A server that is down holds up its own revocations only; they are repeated, given up, shown,
-// tried again, forgotten.
+// An unreachable database server delays only its own revocations. They are retried, marked
+// irrevocable, listed, retried on request, and cleared.
 func TestLeaseServerDown_Slow(t *testing.T) {
 	t.Parallel()
 	l := startLeases(t)
@@ -585,7 +589,7 @@ func TestLeaseServerDown_Slow(t *testing.T) {
 	if _, err := l.issue(ctx, l.train, "second"); apitest.Reason(err) != hizov1.ReasonTarget {
 		t.Errorf("a lease at a server that is down: %v", err)
 	}
-	// Time passes until they are given up.
+	// Advance time until the leases are marked irrevocable.
 	l.Await("dead letters", func() bool {
 		l.later(3 * time.Minute)
 		dead, _ := l.Leader().Store().IrrevocableLeases("", 10)
@@ -611,7 +615,7 @@ func TestLeaseServerDown_Slow(t *testing.T) {
 	if err != nil || out.GetLeases() < 2 {
 		t.Fatalf("retried %v: %v", out, err)
 	}
-	want := []string{down[0].username} // its user stays, as was said
+	want := []string{down[0].username} // the cleared lease's database user remains, as documented
 	l.Await("the users at the second server to go", func() bool {
 		l.later(time.Minute)
 		return slices.Equal(second.Query(t, `SELECT rolname::text FROM pg_roles WHERE rolname LIKE 'hizo%' ORDER BY 1`),
@@ -619,7 +623,7 @@ func TestLeaseServerDown_Slow(t *testing.T) {
 	})
 }
 
-// A user who can't be dropped, because something is in the way at the server, holds up nobody else.
+// A database user that the server refuses to drop does not block other revocations.
 func leaseUserWithObjects(t *testing.T, l *leases) {
 	stuck := l.mustIssue()
 	refuse := errors.New("this server's words may hold " + stuck.password)

@@ -208,7 +208,7 @@ func TestHostileMessages(t *testing.T) {
 			t.Errorf("%s: accepted", what)
 		}
 	}
-	// Unknown fields are allowed by protobuf; however deep, they must not hurt.
+	// Protobuf allows unknown fields, so arbitrarily deep nesting in them must be harmless.
 	_ = conn.Invoke(ctx, hizov1.SecretService_Put_FullMethodName, nested, new([]byte), grpc.ForceCodec(rawCodec{}))
 	if _, err := hizov1.NewAuthServiceClient(conn).WhoAmI(ctx, &hizov1.WhoAmIRequest{}); err != nil {
 		t.Errorf("the server afterwards: %v", err)
@@ -283,7 +283,7 @@ func TestRatesAndStreams(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		// The bound is HTTP/2's: a fifth call waits for its turn.
+		// The limit is HTTP/2's stream limit, so a fifth call waits instead of failing.
 		short, cancelShort := context.WithTimeout(ctx, 300*time.Millisecond)
 		defer cancelShort()
 		health := grpc_health_v1.NewHealthClient(conn)
@@ -314,7 +314,7 @@ func TestRatesAndStreams(t *testing.T) {
 	t.Run("requests of one principal", func(t *testing.T) {
 		conn := hizov1.NewAuthServiceClient(dial(t, c, leader))
 		var limited error
-		for range 100 { // an election in between refuses some as well
+		for range 100 { // an election may cause other errors, so allow many tries
 			if _, limited = conn.WhoAmI(bearer(ctx, bob.Token),
 				&hizov1.WhoAmIRequest{}); reasonOf(limited) == hizov1.ReasonRateLimited {
 				break
@@ -326,7 +326,8 @@ func TestRatesAndStreams(t *testing.T) {
 	})
 
 	t.Run("connections that say nothing", func(t *testing.T) {
-		// They take no handshake slot from others, and are closed at the handshake deadline.
+		// The stalled connections take no handshake slot from other clients, and are closed at the
+		// handshake deadline.
 		start := time.Now()
 		closed := make(chan time.Duration, 6)
 		for range cap(closed) {
@@ -352,7 +353,8 @@ func TestRatesAndStreams(t *testing.T) {
 	})
 }
 
-// counted is how many attempts the log has, counts included.
+// counted returns the number of matching attempts in the audit log, including those in aggregated
+// records.
 func counted(t *testing.T, c *apitest.Cluster, principal, action string, decision fsm.Decision) (total uint32) {
 	t.Helper()
 	store := c.Leader().Store()
@@ -394,7 +396,7 @@ func TestNonCanonicalNamesAreRejected(t *testing.T) {
 		"а/b" /* Cyrillic beside Latin */, "a#b", "a@1", strings.Repeat("a/", 20) + "b", strings.Repeat("a", 600),
 	}
 	for _, p := range paths {
-		if p == "é" { // decomposed
+		if p == "é" { // use the decomposed Unicode form (NFD)
 			p = "e\u0301"
 		}
 		_, err1 := s.Secrets().Put(ctx, &hizov1.PutRequest{Vault: "ml", Path: p, Fields: map[string][]byte{"f": nil}})
@@ -434,7 +436,7 @@ func TestNonCanonicalNamesAreRejected(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if !strings.HasPrefix(r.Principal, "node/") { // leader tasks write at any time
+		if !strings.HasPrefix(r.Principal, "node/") { // background tasks on the leader may write audit records at any time
 			t.Errorf("a record of what was rejected by validation: %+v", r)
 		}
 	}

@@ -22,12 +22,12 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// filler fills the lists of a cluster. It proposes commands itself where the API would need a
-// server or much time.
+// filler fills a cluster with objects for the list tests. It proposes commands directly where the
+// API would be slow or need an external server.
 type filler struct {
 	*apitest.Cluster
 	t       *testing.T
-	backups string // directory
+	backups string // backup directory
 }
 
 func newFiller(t *testing.T) *filler {
@@ -61,14 +61,14 @@ func (f *filler) check(err error) {
 	}
 }
 
-// padded returns a name of size bytes. Names sort as their numbers do.
+// padded returns a name of the given size in bytes. The names sort in the order of i.
 func padded(i, size int) string { return fmt.Sprintf("n%0*d", size-1, i) }
 
 func idOf(i int) [16]byte { return [16]byte([]byte(padded(i, 16))) }
 
 func errOf[T any](_ T, err error) error { return err }
 
-// each calls do for 0 to n-1, many at a time, so that entries of the log are large.
+// each calls do for 0 to n-1 concurrently, so that the commands are batched into large log entries.
 func (f *filler) each(n int, do func(i int) error) {
 	f.t.Helper()
 	const workers = 256
@@ -110,7 +110,7 @@ func (f *filler) workloads(n int) {
 	})
 }
 
-// users makes users with one role each.
+// users creates n users with one role each.
 func (f *filler) users(n int) {
 	f.apply(n, func(i int) fsm.Body { return &fsm.UserPut{User: fsm.User{Name: padded(i, name.MaxUser)}} })
 	f.apply(n, func(i int) fsm.Body {
@@ -142,8 +142,8 @@ func (f *filler) accounts() {
 	})
 }
 
-// policies makes as many and as long policies as there may be. Each statement is about the workload
-// train.
+// policies creates the maximum number of policies, each of maximum size. Every statement is about
+// the workload train.
 func (f *filler) policies() {
 	keys, err := f.Leader().Keyring()
 	f.check(err)
@@ -160,7 +160,7 @@ func (f *filler) policies() {
 	})
 }
 
-// federation makes as many issuers and bindings as there may be.
+// federation creates the maximum number of issuers and bindings.
 func (f *filler) federation() {
 	f.workloads(1)
 	f.apply(fsm.MaxIssuers, func(i int) fsm.Body {
@@ -181,7 +181,8 @@ func (f *filler) federation() {
 	})
 }
 
-// vaults makes vaults until there are as many keys as there may be, each with a schedule.
+// vaults creates vaults until the maximum number of keys is reached, and gives each key a rotation
+// schedule.
 func (f *filler) vaults() {
 	n := fsm.MaxKeys - len(f.Leader().Store().Keys())
 	f.each(n, func(i int) error {
@@ -198,7 +199,7 @@ func (f *filler) vaults() {
 
 func (f *filler) tomorrow() int64 { return f.Nodes[0].Store().Time() + 24*time.Hour.Milliseconds() }
 
-// rotations makes rotations with as many and as long options as there may be.
+// rotations creates n rotations with the maximum number and size of options.
 func (f *filler) rotations(n int) {
 	var options fsm.TargetOptions
 	for i := range fsm.MaxRotationOptions {
@@ -211,7 +212,8 @@ func (f *filler) rotations(n int) {
 	})
 }
 
-// consumers registers as many consumers as there may be. All use the first version of path.
+// consumers registers the maximum number of consumers. All of them use version 1 of the given
+// secret.
 func (f *filler) consumers(path string) {
 	f.workloads(fsm.MaxConsumers / fsm.MaxConsumersPerPrincipal)
 	f.each(fsm.MaxConsumers, func(i int) error {
@@ -222,7 +224,7 @@ func (f *filler) consumers(path string) {
 	})
 }
 
-// attempt begins a rotation of path from its first version to this one.
+// attempt starts a rotation attempt from version 1 of a secret to the given version.
 func (f *filler) attempt(path string, version int) {
 	some := sha256.Sum256(nil)
 	f.check(f.propose("node/n1", &fsm.RotationBegin{
@@ -231,7 +233,7 @@ func (f *filler) attempt(path string, version int) {
 	}))
 }
 
-// deadLeases makes roles, and leases of the first role whose users could not be dropped.
+// deadLeases creates lease roles, and irrevocable leases of the first role.
 func (f *filler) deadLeases(roles, leases int) {
 	server := padded(0, 800)
 	f.apply(roles, func(i int) fsm.Body {

@@ -23,8 +23,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// fullList is a field of a method's response, a JSON request, and the expected number of distinct
-// items.
+// fullList describes a list to test: the response field, the JSON request, and the expected number
+// of distinct items.
 type fullList struct {
 	method, field, request string
 	want                   int
@@ -34,7 +34,7 @@ const (
 	inML       = `{"vault": "ml"}`
 	ofDB       = `{"vault": "ml", "path": "db"}`
 	ofPipeline = `{"vault": "ml", "name": "full"}`
-	otherKeys  = 8 // key generations of a new cluster that belong to no vault
+	otherKeys  = 8 // number of non-vault key generations in a new cluster
 )
 
 // fullLists fills lists to their limits. A list without a limit gets several pages.
@@ -91,7 +91,7 @@ var fullLists = map[string]struct {
 	"audit":     {fillAudit, []fullList{{"AuditService.Search", "records", `{"action": "long"}`, 1100}}},
 }
 
-// shortLists are all other lists in responses, by the reason why they need no pagination.
+// shortLists names all other lists in responses, grouped by the reason why they need no pagination.
 var shortLists = map[string]string{
 	"fsm.MaxIDKeys and fsm.MaxIDAudiences": "IDProvider.keys Pipeline.audiences",
 
@@ -198,8 +198,8 @@ func (f *filler) message(d protoreflect.MessageDescriptor) proto.Message {
 	return kind.New().Interface()
 }
 
-// read returns the encoded items of a list. It follows the pages that the client leaves to its
-// caller.
+// read returns the encoded items of a list. It fetches further pages where the client library does
+// not do so itself.
 func (f *filler) read(l fullList) (items []string, err error) {
 	m := methodNamed(f.t, l.method)
 	request := f.message(m.Input())
@@ -233,7 +233,7 @@ func (f *filler) read(l fullList) (items []string, err error) {
 	return items, nil
 }
 
-// turnPage makes request ask for what follows page, and reports whether anything does.
+// turnPage updates the request to ask for the next page, and reports whether there is one.
 func turnPage(request, page proto.Message) bool {
 	switch p := page.(type) {
 	case *hizov1.ListSecretsResponse:
@@ -291,7 +291,7 @@ func fillPipelines(f *filler) {
 		})
 	}
 	f.check(errOf(pipelines.CreatePipeline(ctx, create)))
-	for some := range slices.Chunk(set.Set, fsm.MaxPipelineVariables/2) { // all of these longest names do not fit one record
+	for some := range slices.Chunk(set.Set, fsm.MaxPipelineVariables/2) { // two calls, because this many long names don't fit in one audit record
 		set.Set = some
 		f.check(errOf(pipelines.SetVariables(ctx, set)))
 	}

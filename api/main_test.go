@@ -7,8 +7,9 @@ import (
 	"testing"
 )
 
-// These tests mostly wait for timeouts and elections. Two at a time, the default on two cores, they
-// come close to the ten minutes that `go test` allows. A -parallel flag still wins.
+// TestMain raises the default parallelism, because these tests mostly wait for timeouts and
+// elections. With the default on two cores, they would come close to the ten-minute limit of `go
+// test`. An explicit -parallel flag takes precedence.
 func TestMain(m *testing.M) {
 	if err := flag.Set("test.parallel", strconv.Itoa(max(4, runtime.GOMAXPROCS(0)))); err != nil {
 		panic(err)

@@ -14,7 +14,7 @@ import (
 	"github.com/hizo/hizo/cluster/target/generated"
 )
 
-// liveHeap is how many bytes the process can still reach. Tests that use it are not parallel.
+// liveHeap returns the size of the reachable heap in bytes. Tests that use it must not be parallel.
 func liveHeap() int {
 	runtime.GC()
 	runtime.GC() // empties sync.Pools

@@ -77,7 +77,8 @@ var missingObjects = []struct{ service, methods, request, want string }{
 	{"Watch", "ListConsumers", `"vault":"x"`, "vault x"},
 }
 
-// otherNamedMethods lists the RPCs that take a name and are not in missingObjects, by reason.
+// otherNamedMethods lists the RPCs that take a name but are not in missingObjects, grouped by the
+// reason for the exception.
 var otherNamedMethods = map[string]string{
 	"logins do not disclose what exists": "Auth.Login Auth.LoginWorkload Auth.LoginToken Auth.LoginSPIFFE Auth.Enroll",
 	"the name is that of a new object": `Vault.CreateVault Identity.CreateUser Identity.CreateWorkload Policy.PutPolicy

@@ -16,7 +16,7 @@ func TestPagesEndByCountOrByBytes(t *testing.T) {
 		t.Errorf("%d workloads, next %q: %v", got, workloads.GetNext(), err)
 	}
 
-	f.rotations(6) // each has a little more than 256 KiB
+	f.rotations(6) // each rotation is slightly larger than 256 KiB
 	first, err := f.Engineer.Rotations().List(t.Context(), &hizov1.ListRotationsRequest{After: new("")})
 	if got := len(first.GetRotations()); got != 3 {
 		t.Fatalf("%d rotations on the first page: %v", got, err)

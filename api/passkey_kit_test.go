@@ -19,7 +19,7 @@ import (
 
 const pageOrigin = "https://hizo.test:8443"
 
-// webForm is a connection that sends what one form of the page sends.
+// webForm is a client connection that sends the same metadata as a form in the web UI.
 type webForm struct {
 	grpc.ClientConnInterface
 	c                          *apitest.Cluster
@@ -33,7 +33,7 @@ func (f webForm) Invoke(ctx context.Context, method string, args, reply any, _ .
 	return f.c.Server(f.c.Leader().ID).Hooks().InvokeAsPage(ctx, pageOrigin, method, args, reply)
 }
 
-// webCall is one request.
+// webCall makes one request on the given connection.
 type webCall func(grpc.ClientConnInterface) error
 
 func webCallOf[C, In, Out any](
@@ -75,7 +75,7 @@ func (f webForm) fresh() webForm {
 	return f
 }
 
-// touch returns a new form with the key's response to the challenge of a call.
+// touch gets the passkey challenge for a call, and returns a new form with the key's signature.
 func (f webForm) touch(key *passkeytest.Key, call webCall) webForm {
 	f.c.T.Helper()
 	f = f.fresh()
@@ -112,7 +112,7 @@ func passkeyLink(t testing.TB, by *apitest.Session, user string) string {
 	return code
 }
 
-// endsWith demands an error with this text, or none for "".
+// endsWith checks that err contains the given text, or is nil if the text is empty.
 func endsWith(t testing.TB, what string, err error, text string) {
 	t.Helper()
 	if (err == nil) != (text == "") || err != nil && !strings.Contains(err.Error(), text) {
@@ -120,7 +120,8 @@ func endsWith(t testing.TB, what string, err error, text string) {
 	}
 }
 
-// webEngineer makes ml/db, ml/other, and the SecurityEngineer bob with a web session and a passkey.
+// webEngineer creates the secrets ml/db and ml/other, and the SecurityEngineer bob with a web
+// session and a passkey.
 func webEngineer(c *apitest.Cluster) (webForm, *passkeytest.Key) {
 	c.T.Helper()
 	c.Vault("ml")

@@ -11,8 +11,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Somebody who edits a disk could write a link that logs in, or mark the cluster as one for
-// development and ask for such a link.
+// An attacker who edits a node's disk must not be able to forge a login link, or to obtain one by
+// marking the cluster as a development cluster.
 func TestForgedStateGivesNoLinkThatLogsIn(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1, Development: true}})
@@ -36,7 +36,7 @@ func TestForgedStateGivesNoLinkThatLogsIn(t *testing.T) {
 	}
 
 	record, _ := c.Leader().Store().Cluster()
-	record.MAC[0] ^= 1 // the store shares these bytes
+	record.MAC[0] ^= 1 // modifies the store, which shares this slice
 	defer func() { record.MAC[0] ^= 1 }()
 	if _, err := tryLink(c.Engineer, &hizov1.CreateLinkRequest{User: "alice", Login: true}); err == nil {
 		t.Error("the mark of a development cluster counts without its MAC")

@@ -26,7 +26,7 @@ type pipelines struct {
 	train *apitest.Session
 	owner *apitest.Session
 	audit *apitest.Session
-	fault atomic.Pointer[New] // between a decision and its record
+	fault atomic.Pointer[New] // fault to inject between authorization and the audit record
 }
 
 func startPipelines(t *testing.T) *pipelines {
@@ -44,8 +44,8 @@ func startPipelines(t *testing.T) *pipelines {
 	return p
 }
 
-// All of them share a cluster; each begins with a new pipeline ml/train. The order matters to none
-// but the first, which counts versions.
+// The subtests share a cluster, and each starts with a new pipeline ml/train. Only the first
+// depends on its position, because it checks version numbers.
 func TestPipelines(t *testing.T) {
 	t.Parallel()
 	p := startPipelines(t)
@@ -95,7 +95,7 @@ func (p *pipelines) create(pipeline string, identities ...string) {
 	}
 }
 
-// set takes NAME=reference, NAME=seal and NAME.
+// set sets pipeline variables, each given as NAME=reference, NAME=sealed-value or NAME.
 func (p *pipelines) set(as *apitest.Session, pipeline string, variables ...string) error {
 	p.t.Helper()
 	req := &hizov1.SetVariablesRequest{Vault: "ml", Name: pipeline}
@@ -120,7 +120,7 @@ func (p *pipelines) mustSet(pipeline string, variables ...string) {
 	}
 }
 
-// key is the pipeline's public key, checked as a client would.
+// key returns the pipeline's public key, verified as a client would verify it.
 func (p *pipelines) key(pipeline string) *sealedvalue.Key {
 	p.t.Helper()
 	out, err := p.owner.Pipelines().GetPipelineKey(p.t.Context(),
@@ -138,7 +138,7 @@ func (p *pipelines) key(pipeline string) *sealedvalue.Key {
 	return k
 }
 
-// seal seals a value for a day.
+// seal encrypts a value for a pipeline variable, with a lifetime of one day.
 func (p *pipelines) seal(pipeline, variable, value string) string {
 	p.t.Helper()
 	return sealUntil(p.t, p.key(pipeline), variable, value, time.Now().Add(24*time.Hour).Unix())
@@ -157,7 +157,7 @@ func fetch(ctx context.Context, as *apitest.Session, r inject.Request) (*inject.
 	return inject.Fetch(ctx, as.Secrets(), r)
 }
 
-// variables is what a run of the caller's pipeline gets.
+// variables returns the injected variables as a map.
 func variables(v *inject.Values) map[string]string {
 	out := map[string]string{}
 	for _, variable := range v.Variables {
@@ -170,7 +170,7 @@ func sealed(variable, text string) inject.Request {
 	return inject.Request{Sealed: []inject.Sealed{{Name: variable, Text: text}}}
 }
 
-// newest records of a principal.
+// newest returns the newest n audit records of a principal.
 func (p *pipelines) newest(principal string, n uint32) []*hizov1.AuditRecord {
 	p.t.Helper()
 	out, err := p.audit.Audit().Search(p.t.Context(), &hizov1.SearchRequest{Principal: principal, Limit: n})
@@ -198,7 +198,7 @@ func testPipelineGetsItsVariables(t *testing.T, p *pipelines) {
 	if !slices.Equal(got.Missing, []string{"API_KEY"}) {
 		t.Errorf("missing %v", got.Missing)
 	}
-	// One record for each value, and each says for which variable.
+	// Each value has its own audit record, which names the variable.
 	for i, r := range p.newest("workload/train", 3) {
 		if r.GetPrincipal() != "workload/train" || r.GetDecision() != "allowed" || r.GetReason() != "run 7" ||
 			!slices.Equal(r.GetPolicies(), []string{"shipped/granted-to-pipeline"}) {
@@ -206,7 +206,7 @@ func testPipelineGetsItsVariables(t *testing.T, p *pipelines) {
 		}
 	}
 
-	// What the job brings itself, beside a reference, in one call.
+	// One call can combine a sealed value that the job supplies with a secret reference.
 	got, err = fetch(ctx, p.train, inject.Request{
 		Pipeline: true, Sealed: []inject.Sealed{{Name: "API_KEY", Text: p.seal("train", "API_KEY", "sk-1")}},
 		References: []name.Reference{{Resource: name.Resource{Vault: "ml", Path: "db"}, Field: "password"}},
@@ -224,7 +224,7 @@ func testPipelineGetsItsVariables(t *testing.T, p *pipelines) {
 		t.Errorf("variables %+v", got.Variables)
 	}
 
-	// A reference follows the secret.
+	// A reference resolves to the secret's newest version.
 	p.Put("ml", "db", "password", "changed")
 	if got, err = fetch(ctx, p.train, inject.Request{Pipeline: true}); err != nil ||
 		variables(got)["DB_PASSWORD"] != "changed" {

@@ -90,7 +90,7 @@ func testPeopleRunWhatIsAllowed(t *testing.T, p *pipelines) {
 	p.fails(errorOf(p.run(p.train, "ml/other")), "does not run")
 	p.ok(errorOf(p.run(p.train, "ml/train")))
 
-	// Somebody copies a grant on a disk.
+	// Simulate an attacker who copies a grant on disk.
 	forged, _ := p.Leader().Store().PipelineUser("ml", "train", dana.Principal)
 	forged.Pipeline = "other"
 	result, err := p.Leader().Propose(ctx, fsm.Command{
@@ -115,7 +115,7 @@ func testGrantsOfPeopleEnd(t *testing.T, p *pipelines) {
 	p.ok(err)
 	p.ok(errorOf(stream.Recv()))
 
-	// Between the decision about a run and its record.
+	// Revoke the user's grant after a run is authorized, but before its audit record commits.
 	var once sync.Once
 	p.fault.Store(new(New(func(
 		ctx context.Context, cmd fsm.Command, propose func(context.Context, fsm.Command) (fsm.Result, error),

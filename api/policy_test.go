@@ -55,7 +55,7 @@ func TestPolicies(t *testing.T) {
 		!slices.Contains(out.GetPolicies(), "train") {
 		t.Errorf("explain: %v %s", out, r)
 	}
-	// One may ask about oneself, not about others.
+	// Users may request explanations for themselves, but not for other principals.
 	if out, r := explain(bob, "user/bob", "reveal", "ml/db/main"); r != "" || out.GetAllowed() {
 		t.Errorf("bob about himself: %v %s", out, r)
 	}
@@ -74,7 +74,7 @@ func TestPolicies(t *testing.T) {
 		!strings.Contains(strings.Join(out.GetMissing(), " "), "does not exist") {
 		t.Errorf("nobody: %v %s", out, r)
 	}
-	// Two references of which one is not granted: neither is released.
+	// If one of two references is not granted, neither is released.
 	_, err = train.Secrets().Inject(ctx, &hizov1.InjectRequest{
 		Refs: []*hizov1.InjectRequest_Ref{
 			{Vault: "ml", Path: "db/main", Field: "password"}, {Vault: "ml", Path: "db/other", Field: "password"},

@@ -24,7 +24,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// faulty makes proposals go wrong.
+// faulty is a node that injects faults into proposals.
 type faulty struct {
 	api.Node
 	fault *atomic.Pointer[New]
@@ -50,8 +50,8 @@ func (f *faulty) ProposeAfter(ctx context.Context, cmd fsm.Command, enqueued fun
 	return f.Node.ProposeAfter(ctx, cmd, enqueued)
 }
 
-// Promise 1: nothing leaves unrecorded. Whatever goes wrong with the record, no value and no
-// decision comes back.
+// Promise 1: nothing is released without an audit record. If the record fails in any way, the
+// client gets neither a value nor the decision.
 func TestNothingLeavesUnrecorded(t *testing.T) {
 	t.Parallel()
 	var wrong atomic.Pointer[New]
@@ -95,7 +95,7 @@ func TestNothingLeavesUnrecorded(t *testing.T) {
 			ctx context.Context, cmd fsm.Command, propose func(context.Context, fsm.Command) (fsm.Result, error),
 		) (fsm.Result, error) {
 			r, err := propose(ctx, cmd)
-			r.Value = nil // what Apply did not release, the service must not find elsewhere
+			r.Value = nil // the service must not read a value that Apply did not release
 			return r, err
 		},
 	}
@@ -131,8 +131,8 @@ func TestNothingLeavesUnrecorded(t *testing.T) {
 	}
 }
 
-// Promise 2: once a revocation has been acknowledged, no reveal that starts later succeeds; and
-// none commits behind it.
+// Promise 2: once a revocation has been acknowledged, no reveal that starts later succeeds, and no
+// reveal commits after the revocation.
 func TestRevocationIsLinearizable(t *testing.T) {
 	t.Parallel()
 	c := apitest.StartAny(t, apitest.Options{})
@@ -207,7 +207,7 @@ func TestRevocationIsLinearizable(t *testing.T) {
 			close(stop)
 			wg.Wait()
 
-			// The log has the last word: the revocation's record, and no allowed reveal behind it.
+			// The audit log must contain the revocation, and no allowed reveal after it.
 			store := c.Leader().Store()
 			var at uint64
 			for rec, err := range store.AuditRecords(0, store.AuditSize()) {
@@ -245,7 +245,7 @@ func await(t *testing.T, what string, holds func() bool) {
 	}
 }
 
-// Promise 3: a mutation takes effect once, over fail-over too.
+// Promise 3: a mutation takes effect once, even across a failover.
 func TestRetriesTakeEffectOnce(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})
@@ -267,7 +267,7 @@ func TestRetriesTakeEffectOnce(t *testing.T) {
 	if _, err := put(once, "two"); apitest.Reason(err) != hizov1.ReasonRequestReused {
 		t.Errorf("another request under the same id: %v", err)
 	}
-	for _, off := range []time.Duration{-48 * time.Hour, 48 * time.Hour} { // a client whose clock is wrong hears of its clock
+	for _, off := range []time.Duration{-48 * time.Hour, 48 * time.Hour} { // the error tells a client with a wrong clock about the skew
 		id := uuid.Must(uuid.NewV7())
 		binary.BigEndian.PutUint64(id[:], uint64(time.Now().Add(off).UnixMilli())<<16|0x7000)
 		if _, err := put(client.WithRequestID(ctx, id.String()), "x"); err == nil ||
@@ -326,7 +326,7 @@ func TestRetriesTakeEffectOnce(t *testing.T) {
 		&hizov1.CreateUserRequest{Name: "bob"}); apitest.Reason(err) != hizov1.ReasonExists {
 		t.Errorf("a second creation: %v", err)
 	}
-	// What the first try did is why it can't be done again: that is no failure.
+	// The retry succeeds, although the first try already removed the variable.
 	if err := change(removed, &hizov1.SetVariablesRequest{Unset: []string{"DB"}}); err != nil {
 		t.Errorf("a retried removal: %v", err)
 	}
@@ -340,8 +340,8 @@ func TestRetriesTakeEffectOnce(t *testing.T) {
 	}
 }
 
-// Promise 7: only SecurityEngineers reveal, people inject only as a pipeline, and neither can be
-// had by a policy.
+// Promise 7: only SecurityEngineers can reveal, and users can inject only by running a pipeline. No
+// policy can override either rule.
 func TestWhoRevealsAndWhoInjects(t *testing.T) {
 	t.Parallel()
 	c := apitest.StartAny(t, apitest.Options{})

@@ -15,7 +15,7 @@ import (
 
 var digests = regexp.MustCompile(` seal:[0-9a-f]+`)
 
-// Records say of each thing that was attempted what became of that thing.
+// Each subject of a denied or failed call gets an audit record with its own outcome.
 func TestDenialsAreAudited(t *testing.T) {
 	t.Parallel()
 	p := startPipelines(t)
@@ -36,7 +36,7 @@ func TestDenialsAreAudited(t *testing.T) {
 		}
 	}
 
-	// One value of three does not open: the others were not denied.
+	// One of three values can't be decrypted. The other two must not be recorded as denied.
 	a, b := p.seal("train", "A", "x"), p.seal("train", "A", "of another variable")
 	_, err := fetch(ctx, p.train, inject.Request{
 		References: []name.Reference{{Resource: name.Resource{Vault: "ml", Path: "db"}, Field: "password"}},
@@ -52,7 +52,8 @@ func TestDenialsAreAudited(t *testing.T) {
 		"open ml/train denied [] variable B: variable B: ",
 	})
 
-	// A reference among sealed variables: which variables those were stays readable.
+	// A request that mixes a reference with sealed variables is denied. The audit records still
+	// name each variable.
 	if err := p.set(p.owner, "train", "A",
 		"D=hizo://ml/db#password"); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 		t.Errorf("an owner grants: %v", err)
@@ -62,7 +63,7 @@ func TestDenialsAreAudited(t *testing.T) {
 		"pipeline.grant ml/train denied [shipped/only-security-engineers-grant] variable D is hizo://ml/db#password",
 	})
 
-	// What could not be carried out is told by what was asked for.
+	// The audit record of a failed call describes what was requested.
 	if _, err := p.owner.Pipelines().SetVariables(ctx, &hizov1.SetVariablesRequest{
 		Vault: "ml", Name: "train", Unset: []string{"NONE"},
 	}); apitest.Reason(err) != hizov1.ReasonNotFound {

@@ -89,9 +89,9 @@ func TestTargetsGetOnlyWhatTheCallerMayReveal(t *testing.T) {
 	}
 }
 
-// TestRetirementWaits follows a rotation through a watch, as a job does: the old value is retired
-// when the job has acknowledged the new one, or when the deadline passes, and the record says
-// which. A leader is killed while it waits.
+// TestRetirementWaits follows a rotation through a watch, as a job does. The old value is retired
+// when the job acknowledges the new value or when the deadline passes, and the audit record says
+// which happened. The leader is killed during the wait.
 func TestRetirementWaits(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
@@ -106,7 +106,8 @@ func TestRetirementWaits(t *testing.T) {
 	defer cancel()
 	c.Vault("ml")
 	c.Put("ml", "db", "password", "first")
-	// What a node's targets take, only those hear who may set rotations.
+	// Only callers who may configure rotations get errors that describe the node's rotation
+	// targets.
 	guess := &hizov1.SetRotationRequest{Vault: "ml", Path: "db", Target: "command", EverySeconds: 1}
 	if _, err := c.Client().Rotations().Set(ctx, guess); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
 		t.Errorf("an outsider: %v", err)
@@ -197,7 +198,7 @@ func TestRetirementWaits(t *testing.T) {
 		t.Errorf("the record says %q", detail)
 	}
 
-	// The second time it never moves.
+	// In the second rotation, the consumer never switches to the new version.
 	c.Await("the rotation to end", func() bool {
 		r, err := c.Engineer.Rotations().Get(ctx, &hizov1.GetRotationRequest{Vault: "ml", Path: "db"})
 		return err == nil && r.GetStage() == "idle"

@@ -21,7 +21,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// refused asks and wants a refusal with this reason and text, and a record of it that says no.
+// refused makes an inject request, and checks that it fails with the given reason and message, and
+// that the audit log records the rejection.
 func (p *pipelines) refused(what string, as *apitest.Session, r inject.Request, reason, says string) {
 	p.t.Helper()
 	got, err := fetch(p.t.Context(), as, r)
@@ -37,8 +38,9 @@ func (p *pipelines) refused(what string, as *apitest.Session, r inject.Request, 
 	}
 }
 
-// Every way to get at a sealed value that is not one's own. Each first opens where it belongs, so
-// that what refuses it is the one thing that differs.
+// The test tries each way to decrypt a sealed value outside its own pipeline and variable. Each
+// value is first decrypted in the right context, so that only the changed part can cause the
+// rejection.
 func testSealedValuesOpenInTheirPlaceOnly(t *testing.T, p *pipelines) {
 	ctx := t.Context()
 	fork := p.Workload("fork", "")
@@ -79,8 +81,8 @@ func testSealedValuesOpenInTheirPlaceOnly(t *testing.T, p *pipelines) {
 	p.refused("an identity of no pipeline that asks for it", outsider, inject.Request{Pipeline: true}, denied,
 		"workload/outsider runs no pipeline")
 
-	// The pipeline is the caller's, whatever was sealed for whom: a key of one's own pipeline in
-	// the head of another's value opens nothing.
+	// Decryption always uses the caller's pipeline. A value that is encrypted to the caller's key
+	// but names another pipeline is rejected.
 	own, other := p.key("fork"), p.key("train")
 	mixed := sealUntil(t, &sealedvalue.Key{Cluster: own.Cluster, Vault: "ml", Pipeline: "train", Public: own.Public},
 		"A", "x", inADay())
@@ -89,8 +91,8 @@ func testSealedValuesOpenInTheirPlaceOnly(t *testing.T, p *pipelines) {
 		"A", "x", inADay())
 	p.refused("another cluster's id", p.train, sealed("A", mixed), denied, elsewhere)
 
-	// Every byte of the text counts. What no longer parses is invalid, the rest does not open or
-	// names another key.
+	// Changing any byte of a sealed value makes it fail to parse, fail to decrypt, or name an
+	// unknown key.
 	for _, i := range []int{
 		0, 5, len(sealedvalue.Prefix), len(sealedvalue.Prefix) + 25, len(sealedvalue.Prefix) + 50, 200,
 		1600, len(a) - 1,
@@ -126,7 +128,7 @@ func testSealedValuesOpenInTheirPlaceOnly(t *testing.T, p *pipelines) {
 		t.Errorf("a name that is none: %v", err)
 	}
 
-	// All or nothing: a good value does not come beside a refused one.
+	// A valid value is not released if another value in the request is rejected.
 	p.refused("good beside bad", p.train, inject.Request{
 		Pipeline: true, Sealed: []inject.Sealed{{Name: "A", Text: a}, {Name: "B", Text: a}},
 	}, denied, elsewhere)
@@ -151,7 +153,7 @@ func testSealedValuesEnd(t *testing.T, p *pipelines) {
 		t.Errorf("for a year: %v", err)
 	}
 
-	// Revoked, by text and by digest. Others go on to open.
+	// Revoke values by text and by digest. Other values can still be decrypted.
 	a, again := p.seal("train", "A", "first"), p.seal("train", "A", "second")
 	revoke := func(as *apitest.Session, req *hizov1.RevokeEncryptedVariableRequest) error {
 		req.Vault, req.Name = "ml", "train"
@@ -186,7 +188,7 @@ func testSealedValuesEnd(t *testing.T, p *pipelines) {
 		}
 	}
 
-	// An old key opens until its deadline, and not after it.
+	// An old pipeline key decrypts values until its deadline, but not afterwards.
 	old := p.seal("train", "A", "to the old key")
 	rotate := func(keep int64) *hizov1.PipelineKeyResponse {
 		t.Helper()
@@ -207,11 +209,12 @@ func testSealedValuesEnd(t *testing.T, p *pipelines) {
 		t.Errorf("before its key's deadline: %v", err)
 	}
 	fresh := p.seal("train", "A", "to the new key")
-	rotate(0) // brings the older deadline forward as well
+	rotate(0) // also moves up the deadline of the older key
 	p.refused("past its key's deadline", p.train, sealed("A", old), denied, "which expired at")
 	p.refused("past its key's deadline, the second key", p.train, sealed("A", fresh), denied, "which expired at")
 
-	// A pipeline that was deleted and made again under the same name opens nothing of the old one.
+	// A pipeline that was deleted and recreated under the same name can't decrypt the old
+	// pipeline's values.
 	current := p.seal("train", "A", "x")
 	if _, err := p.Engineer.Pipelines().DeletePipeline(ctx,
 		&hizov1.DeletePipelineRequest{Vault: "ml", Name: "train"}); err != nil {
@@ -312,7 +315,7 @@ func testReseal(t *testing.T, p *pipelines) {
 	if _, err := reseal(p.train, "A", a); strings.Contains(err.Error(), "ml/train") {
 		t.Errorf("whose key it is hears who may not reseal: %v", err)
 	}
-	// What was revoked does not come back under another digest.
+	// A revoked value can't be revived by re-encrypting it, which would change its digest.
 	if _, err := p.owner.Pipelines().RevokeEncryptedVariable(ctx,
 		&hizov1.RevokeEncryptedVariableRequest{Vault: "ml", Name: "train", Encrypted: a}); err != nil {
 		t.Fatal(err)
@@ -323,7 +326,7 @@ func testReseal(t *testing.T, p *pipelines) {
 	}
 }
 
-// strangeSeal is sealed to a key that no pipeline has.
+// strangeSeal returns a value that is encrypted to a key that no pipeline has.
 func strangeSeal(t *testing.T) string {
 	t.Helper()
 	key, err := hybrid.NewKey()
@@ -333,7 +336,7 @@ func strangeSeal(t *testing.T) string {
 	return sealUntil(t, &sealedvalue.Key{Vault: "ml", Pipeline: "train", Public: key.Public()}, "A", "x", inADay())
 }
 
-// References are grants: what a pipeline declares, its identities get, and nothing beside it.
+// A pipeline's identities can inject the secrets that it references, and no others.
 func testGrantsOfPipelines(t *testing.T, p *pipelines) {
 	ctx := t.Context()
 	p.Put("ml", "db", "password", "second")
@@ -365,7 +368,7 @@ func testGrantsOfPipelines(t *testing.T, p *pipelines) {
 	both.Pipeline = true
 	p.refused("the variables of a pipeline that it does not run", free, both, denied, "runs no pipeline")
 
-	// A policy that forbids wins, for the whole request.
+	// A forbid policy overrides the pipeline's grant, and denies the whole request.
 	must := func(_ any, err error) {
 		t.Helper()
 		if err != nil {
@@ -381,7 +384,7 @@ func testGrantsOfPipelines(t *testing.T, p *pipelines) {
 	p.refused("frozen, sealed", p.train, sealed("A", p.seal("train", "A", "x")), denied, "forbidden by policy freeze")
 	must(p.Engineer.Policies().DeletePolicy(ctx, &hizov1.DeletePolicyRequest{Name: "freeze"}))
 
-	// What has committed counts: a reference that was taken away, an identity that was.
+	// Removing a reference or an identity takes effect as soon as the change commits.
 	must(p.Engineer.Pipelines().SetVariables(ctx, &hizov1.SetVariablesRequest{
 		Vault: "ml", Name: "train", Unset: []string{"DB_PASSWORD"},
 	}))
@@ -409,8 +412,8 @@ func testGrantsOfPipelines(t *testing.T, p *pipelines) {
 	}
 }
 
-// PipelineOwners set what is sealed; who runs a pipeline, which variables it has and what it gets
-// of vaults, SecurityEngineers say.
+// PipelineOwners set only sealed values. SecurityEngineers control who runs a pipeline, which
+// variables it has, and which secrets it references.
 func testOwnersGrantNothing(t *testing.T, p *pipelines) {
 	ctx := t.Context()
 	p.Workload("mine", "")
@@ -498,8 +501,9 @@ func testOwnersGrantNothing(t *testing.T, p *pipelines) {
 	}
 }
 
-// Nobody can list all variables by which an interpreter, a build tool or a library runs other code.
-// So only a SecurityEngineer adds a name, whatever it is, and a PipelineOwner changes its value.
+// No denylist can cover all environment variables that make an interpreter, build tool or library
+// run other code. So only a SecurityEngineer may add a variable name, and a PipelineOwner may only
+// change its value.
 func testNewNamesAreGrants(t *testing.T, p *pipelines) {
 	ctx := t.Context()
 	const denied = hizov1.ReasonPermissionDenied
@@ -533,7 +537,8 @@ func testNewNamesAreGrants(t *testing.T, p *pipelines) {
 	}
 	refused("a name that was removed", p.set(p.owner, "train", "API_KEY"), denied, "adds a variable")
 
-	// A name that was removed after the owner's change was decided is new when the change applies.
+	// If a variable is removed after an owner's change was authorized, the change counts as adding
+	// a new name.
 	var once sync.Once
 	change := New(func(
 		ctx context.Context, cmd fsm.Command, propose func(context.Context, fsm.Command) (fsm.Result, error),
@@ -554,7 +559,8 @@ func testNewNamesAreGrants(t *testing.T, p *pipelines) {
 
 func errorOf[T any](_ T, err error) error { return err }
 
-// What was taken back after a request was decided, and before its record applied, is not released.
+// Nothing is released if access is revoked after a request is authorized, but before its audit
+// record is applied.
 func testWhatCommittedInBetweenCounts(t *testing.T, p *pipelines) {
 	ctx := t.Context()
 	pipelines := p.Engineer.Pipelines()
@@ -619,7 +625,7 @@ func testWhatCommittedInBetweenCounts(t *testing.T, p *pipelines) {
 	}
 }
 
-// A pipeline that a disk was edited to hold grants and opens nothing.
+// A pipeline that was forged by editing a disk grants no secrets and decrypts no values.
 func testForgedPipelinesGrantNothing(t *testing.T, p *pipelines) {
 	ctx := t.Context()
 	p.mustSet("train", "A")
@@ -660,7 +666,7 @@ func testForgedPipelinesGrantNothing(t *testing.T, p *pipelines) {
 				strings.Contains(r.GetDetail(), "changed outside the cluster")
 		})
 	})
-	forge(func(*fsm.Pipeline) {}) // as it was: authentic again
+	forge(func(*fsm.Pipeline) {}) // restore the original, which has a valid MAC
 	if _, err := fetch(ctx, p.train, sealed("A", a)); err != nil {
 		t.Errorf("the authentic pipeline: %v", err)
 	}

@@ -23,7 +23,7 @@ func testWholeSecretsHaveGrantedFieldsOnly(t *testing.T, p *pipelines) {
 		who     *apitest.Session
 		path    string
 		version uint32
-		fields  string // empty: denied
+		fields  string // expected fields; empty if the request is denied
 	}{
 		{p.train, "whole", 0, "a"}, {p.train, "whole", 3, "a"}, {p.train, "whole", 1, "b"}, {p.train, "whole", 2, ""},
 		{p.train, "whole", 4, ""},

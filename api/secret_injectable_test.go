@@ -13,7 +13,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// The list and the watch name what a pipeline or a policy gives, and nothing else.
+// ListInjectable and the corresponding watch show only the secrets that a pipeline or a policy
+// grants.
 func TestInjectableSecrets(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()

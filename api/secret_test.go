@@ -116,7 +116,7 @@ func TestVersionsOfASecret(t *testing.T) {
 	}
 }
 
-// Concurrent puts to one path each get a version of their own, and none gives up.
+// Concurrent puts to one path all succeed, each with its own version.
 func TestConcurrentPutsToOnePath(t *testing.T) {
 	t.Parallel()
 	var superseded, done atomic.Int64
@@ -164,8 +164,8 @@ func TestConcurrentPutsToOnePath(t *testing.T) {
 	}
 	wg.Wait()
 	hook.Store(nil)
-	// The leader reserves numbers in the order of the log: hardly a put encrypts for a number that
-	// is taken.
+	// The leader reserves version numbers in log order, so few puts need a retry because their
+	// number was taken.
 	if superseded.Load() > done.Load()/10 {
 		t.Errorf("%d of %d puts were superseded", superseded.Load(), done.Load())
 	}
@@ -180,8 +180,7 @@ func TestConcurrentPutsToOnePath(t *testing.T) {
 	}
 }
 
-// Records that grant something and were not made by the cluster's keys grant nothing, although they
-// are in the state: as after an offline edit of a disk.
+// Stored grants without a valid MAC, as after an offline edit of a disk, grant nothing.
 func TestForgedStateGrantsNothing(t *testing.T) {
 	t.Parallel()
 	c := apitest.StartAny(t, apitest.Options{})

@@ -60,7 +60,7 @@ func TestUpdate_Slow(t *testing.T) {
 	t.Run("a retry takes effect once", func(t *testing.T) {
 		c.Put("ml", "retry", "old", "x")
 		once, req := client.WithRequestID(ctx, client.NewRequestID()), set("retry", "new", "y")
-		req.Unset = []string{"old"} // the retry finds no such field
+		req.Unset = []string{"old"} // the field is already gone when the retry arrives
 		for range 2 {
 			if got, err := s.Update(once, req); got.GetVersion() != 2 {
 				t.Errorf("%v, %v", got, err)

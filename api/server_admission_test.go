@@ -15,7 +15,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// A request of empty list elements takes 45 times its size when decoded. No transport decodes it.
+// A request full of empty list elements grows 45-fold when decoded. Every transport must reject it
+// before decoding.
 func TestRequestsOfManyElementsAreNotDecoded(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, alone(api.Limits{}))
@@ -48,7 +49,8 @@ func TestRequestsOfManyElementsAreNotDecoded(t *testing.T) {
 	c.Await("the memory to be released", func() bool { return c.Server(c.Leader().ID).Hooks().Incoming() == 0 })
 }
 
-// All streams of a principal count against one limit, whatever their method, and free their slots.
+// All streams of a principal count against one limit, regardless of method, and free their slots
+// when they close.
 func TestStreamsOfAPrincipalAreBounded(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, alone(api.Limits{OpenStreams: 8}))

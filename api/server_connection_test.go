@@ -51,7 +51,7 @@ func TestUnreadResponsesAreBounded(t *testing.T) {
 	const endStream = 1
 	bob, empty := c.User("bob").Token, make([]byte, 5)
 	reader := dial(t, c, c.Leader().ID)
-	for range 100 { // more than there are slots
+	for range 100 { // more calls than there are slots
 		if _, err := grpc_health_v1.NewHealthClient(reader).Check(ctx,
 			&grpc_health_v1.HealthCheckRequest{}); err != nil {
 			t.Fatal(err)
@@ -60,7 +60,7 @@ func TestUnreadResponsesAreBounded(t *testing.T) {
 	rawCalls(t, c, bob, hizov1.AuthService_WhoAmI_FullMethodName, empty, endStream, 10)
 	for method, message := range map[string][]byte{
 		grpc_health_v1.Health_Check_FullMethodName: empty,
-		// list_services
+		// an encoded list_services request
 		reflectionpb.ServerReflection_ServerReflectionInfo_FullMethodName: {0, 0, 0, 0, 2, 7<<3 | 2, 0},
 	} {
 		select {
@@ -100,7 +100,7 @@ func TestLargeUnauthenticatedResponsesAreCharged_Slow(t *testing.T) {
 		fromAddr("127.0.1.1"))).ServerReflectionInfo(t.Context())
 	size := 0
 	for err == nil && size < 40<<20 {
-		_ = talk.Send(&reflectionpb.ServerReflectionRequest{ // Recv has the error
+		_ = talk.Send(&reflectionpb.ServerReflectionRequest{ // Recv reports any error
 			MessageRequest: &reflectionpb.ServerReflectionRequest_FileContainingSymbol{
 				FileContainingSymbol: "hizo.v1.AuthService",
 			},
@@ -116,7 +116,7 @@ func TestLargeUnauthenticatedResponsesAreCharged_Slow(t *testing.T) {
 	}
 }
 
-// denialRecords is how many records say that a principal was denied.
+// denialRecords returns the number of audit records that deny the principal.
 func denialRecords(t *testing.T, c *apitest.Cluster, principal string) (n int) {
 	t.Helper()
 	store := c.Leader().Store()

@@ -28,8 +28,8 @@ func followers(c *apitest.Cluster) (leader *clustertest.Node, others []*clustert
 	return leader, others
 }
 
-// One call to one follower is enough, although it believes in the dead leader for a while: it waits
-// for the next one.
+// A single call to a follower succeeds during a failover. The follower holds the call until a new
+// leader is elected, even while it still believes in the dead leader.
 func TestFollowersHoldCallsDuringAnElection(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Limits: api.Limits{Wait: 20 * time.Second}})
@@ -43,7 +43,7 @@ func TestFollowersHoldCallsDuringAnElection(t *testing.T) {
 			ctx := metadata.AppendToOutgoingContext(bearer(t.Context(), c.Engineer.Token), hizov1.MetaLeaderGone, gone)
 			_, err := users.WhoAmI(ctx, &hizov1.WhoAmIRequest{})
 			if err == nil {
-				return // it leads now
+				return // this node has become the leader
 			}
 			info := infoOf(err)
 			if reasonOf(err) != hizov1.ReasonNotLeader || info[hizov1.InfoLeaderAddr] == "" ||
@@ -55,7 +55,7 @@ func TestFollowersHoldCallsDuringAnElection(t *testing.T) {
 	wg.Wait()
 }
 
-// Waiting is bounded: by time and by number.
+// Both the number of calls that wait for a leader and their waiting time are limited.
 func TestHeldCallsAreBounded(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Limits: api.Limits{Wait: 50 * time.Millisecond, Waits: 1}})
@@ -75,8 +75,7 @@ func TestHeldCallsAreBounded(t *testing.T) {
 	wg.Wait()
 }
 
-// young is a node whose term has not begun: raft calls it the leader, and its state may lack what
-// was committed last.
+// young is a newly elected leader that may not yet have applied all committed entries.
 type young struct {
 	api.Node
 	is *atomic.Bool
@@ -112,8 +111,8 @@ func TestTokensAreJudgedByWholeStatesOnly(t *testing.T) {
 	}
 }
 
-// sleeper is a node that believes that it still leads, as one does that stood still while others
-// elected its successor.
+// sleeper is a deposed leader that still believes it is the leader, as after being suspended during
+// an election.
 type sleeper struct {
 	api.Node
 	is *atomic.Bool
@@ -122,8 +121,8 @@ type sleeper struct {
 func (s *sleeper) IsLeader() bool  { return s.is.Load() || s.Node.IsLeader() }
 func (s *sleeper) TermBegun() bool { return s.is.Load() || s.Node.TermBegun() }
 
-// What a leader that has lost its lead without knowing does not find, its successor may have given
-// out.
+// A deposed leader must not reject a token that it does not know, because the new leader may have
+// issued it.
 func TestSleepingLeaderRefusesNobody(t *testing.T) {
 	t.Parallel()
 	sleeps := map[string]*atomic.Bool{"n1": {}, "n2": {}, "n3": {}}
@@ -149,7 +148,7 @@ func TestSleepingLeaderRefusesNobody(t *testing.T) {
 	}
 }
 
-// Load balancers and clients find the leader by the health service.
+// Load balancers and clients can find the leader through the health service.
 func TestHealthTellsTheLeader(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})
@@ -171,7 +170,8 @@ func TestHealthTellsTheLeader(t *testing.T) {
 	}
 }
 
-// A call that needs no leader is not held up by the want of one, and no other beyond its time.
+// A call that needs no leader does not wait for one, and no call waits for a leader beyond its
+// deadline.
 func TestWaitingIsNoLongerThanItHelps(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Limits: api.Limits{Wait: time.Hour}})
@@ -189,8 +189,9 @@ func TestWaitingIsNoLongerThanItHelps(t *testing.T) {
 	if _, err := one.Cluster().Status(ctx, &hizov1.StatusRequest{}); err != nil {
 		t.Error(err)
 	}
-	// One that needs a leader hears that there is none before its own deadline, be that as short as
-	// it may: afterwards the outcome of a change would be called unknown that nobody has looked at.
+	// A call that needs a leader gets a no-leader error before its deadline, however short that is.
+	// After a timeout, the client would have to treat the outcome as unknown, although nothing was
+	// proposed.
 	users := hizov1.NewAuthServiceClient(dial(t, c, others[1].ID))
 	c.Await("a response in time", func() bool {
 		short, cancel := context.WithTimeout(bearer(t.Context(), c.Engineer.Token), time.Second)

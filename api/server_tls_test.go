@@ -33,11 +33,10 @@ import (
 	"github.com/hizo/hizo/transport"
 )
 
-// slowTokens are software seals that do one thing at a time, and take their time for it, as small
-// USB tokens do.
+// slowTokens simulates small USB HSMs: software seals that perform one slow operation at a time.
 type slowTokens struct {
 	takes time.Duration
-	calls atomic.Int64 // of all tokens: signatures, wraps, unwraps and health checks
+	calls atomic.Int64 // total signatures, wraps, unwraps and health checks on all HSMs
 }
 
 func (all *slowTokens) open(t testing.TB, dir, _ string) seal.Seal {
@@ -78,7 +77,8 @@ func (s *slowToken) Unwrap(ctx context.Context, h seal.Handle, b, aad []byte) ([
 	return s.work().Unwrap(ctx, h, b, aad)
 }
 
-// servedKey verifies a node's certificate for clients, and returns the fingerprint of its key.
+// servedKey verifies a node's client-facing TLS certificate, and returns the fingerprint of its
+// key.
 func servedKey(t *testing.T, c *apitest.Cluster, n *clustertest.Node) [32]byte {
 	t.Helper()
 	roots := x509.NewCertPool()
@@ -93,8 +93,8 @@ func servedKey(t *testing.T, c *apitest.Cluster, n *clustertest.Node) [32]byte {
 	return transport.Fingerprint(conn.ConnectionState().PeerCertificates[0].PublicKey)
 }
 
-// knock performs a handshake at a peer port with an unknown key, waits for the response, and
-// returns the key that signed.
+// knock performs a TLS handshake on a node's peer port with an unknown key, waits for the response,
+// and returns the fingerprint of the node's key.
 func knock(t *testing.T, n *clustertest.Node, protos ...string) [32]byte {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -142,8 +142,8 @@ func TestUnauthenticatedClientsCauseNoHSMWork(t *testing.T) {
 				}
 			},
 		} {
-			// The leader checks its token once a second, and signs a checkpoint now and then. So a
-			// round may have one call for each full second, and the quietest round counts.
+			// The leader checks its HSM once a second, and occasionally signs a checkpoint. So
+			// allow one HSM call per full second, and use the round with the fewest calls.
 			least := int64(1 << 20)
 			for round := 0; round < 16 && least > 0; round++ {
 				start := time.Now()
@@ -162,8 +162,8 @@ func TestUnauthenticatedClientsCauseNoHSMWork(t *testing.T) {
 	}
 }
 
-// The key for clients is in memory. It survives restarts, changes with
-// the certificate, and can be lost.
+// The client-facing TLS key is held in memory. It survives restarts, is rotated with the
+// certificate, and is replaced if it is lost.
 func TestServingKeyThroughItsLife(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})
@@ -183,7 +183,7 @@ func TestServingKeyThroughItsLife(t *testing.T) {
 		t.Error("the peer port responds with the identity key")
 	}
 	c.AwaitReady()
-	issued := time.Now().Unix() // certificates have whole seconds
+	issued := time.Now().Unix() // certificate times have a resolution of one second
 	c.Await("another second", func() bool { return time.Now().Unix() > issued })
 	if _, err := c.Engineer.Keys().Rotate(t.Context(), &hizov1.RotateRequest{Subject: "certificates"}); err != nil {
 		t.Fatal(err)
@@ -209,7 +209,8 @@ func TestServingKeyThroughItsLife(t *testing.T) {
 	awaitNew("after the loss")
 }
 
-// To a follower whose clock is years ahead, every certificate looks old.
+// A follower whose clock is years ahead sees every certificate as due for renewal, but must rotate
+// its key only once.
 func TestWrongClockRotatesTheServingKeyOnce(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
@@ -287,10 +288,10 @@ func TestFollowerLearnsOfLogins(t *testing.T) {
 	}
 }
 
-// newClient is the whole life of the i-th client.
+// newClient runs the i-th short-lived client, from connecting to closing.
 type newClient func(ctx context.Context, c *apitest.Cluster, i int) error
 
-// withToken has a token, and knows one node.
+// withToken is a client that already has a token, and knows one node's address.
 func withToken(ctx context.Context, c *apitest.Cluster, i int) error {
 	cl, err := client.New(client.Config{Addrs: c.Addrs()[i%3:][:1], CA: c.CA, Token: client.Token(c.Engineer.Token)})
 	if err != nil {
@@ -301,7 +302,8 @@ func withToken(ctx context.Context, c *apitest.Cluster, i int) error {
 	return err
 }
 
-// withLogin knows one follower, and only logs in. So it never shows that follower a token.
+// withLogin is a client that knows only one follower's address, and only logs in. That follower
+// therefore never sees a token from the client.
 func withLogin(ctx context.Context, c *apitest.Cluster, _ int) error {
 	cl, err := client.New(client.Config{Addrs: c.Addrs()[2:], CA: c.CA})
 	if err != nil {
@@ -312,9 +314,9 @@ func withLogin(ctx context.Context, c *apitest.Cluster, _ int) error {
 	return err
 }
 
-// newClients starts a cluster with a server's budget for unauthenticated clients, and has new
-// clients from one address make one call each, eight at a time, with at least pause between two
-// starts. It returns the sorted times of the clients.
+// newClients starts a cluster, and runs count new clients from one address, eight at a time and
+// started at least pause apart. Each client makes one call. It returns the clients' sorted
+// latencies and the total time.
 func newClients(
 	t testing.TB, tokens *slowTokens, count int, pause time.Duration, call newClient,
 ) (each []time.Duration, all time.Duration) {
@@ -342,7 +344,8 @@ func newClients(
 	return each, time.Since(began)
 }
 
-// All clients end at the leader, and are twice as many as the credit of a network without a login.
+// All clients are redirected to the leader. Together they need twice the CPU burst of a network
+// without a recent login.
 func TestThousandConnectionsAMinuteOnSlowTokens_Slow(t *testing.T) {
 	t.Parallel()
 	tokens := &slowTokens{takes: 100 * time.Millisecond}
@@ -352,7 +355,7 @@ func TestThousandConnectionsAMinuteOnSlowTokens_Slow(t *testing.T) {
 	}
 }
 
-// BenchmarkTokens is `make bench-tokens`.
+// BenchmarkTokens is run by `make bench-tokens`.
 func BenchmarkTokens(b *testing.B) {
 	run := func(name string, perSecond, count int, pause time.Duration, call newClient) {
 		b.Run(fmt.Sprintf("%s/token=%d", name, perSecond), func(b *testing.B) {

@@ -25,14 +25,14 @@ const (
 	sinkSecond = 20 * time.Millisecond
 )
 
-// sinkLab is a cluster with a receiver whose faults the test chooses. The tests of package sink
-// have the real receivers.
+// sinkLab is a cluster with a fake audit receiver whose faults the test controls. The tests of
+// package sink use real receivers.
 type sinkLab struct {
 	*apitest.Cluster
 
 	mu         sync.Mutex
 	fault      func(sink.Batch) error
-	got        map[uint64][]sink.Record // by number, once for each time
+	got        map[uint64][]sink.Record // received records by sequence number, including duplicates
 	heartbeats int
 }
 
@@ -87,7 +87,7 @@ func labSink(kind string, now bool) *hizov1.PutSinkRequest {
 	return &hizov1.PutSinkRequest{Sink: &hizov1.Sink{Name: kind, Kind: kind}, Credential: []byte(sinkToken), Now: now}
 }
 
-// ends returns a check that a call ends with this reason.
+// ends returns a function that checks that a call's error has the given reason.
 func (l *sinkLab) ends(reason string) func(any, error) {
 	return func(_ any, err error) {
 		l.T.Helper()
@@ -109,15 +109,15 @@ func (l *sinkLab) copies(seq uint64) []sink.Record {
 	return l.got[seq]
 }
 
-// write adds n audit records at once, and returns the number of the first.
+// write adds n audit records at once, and returns the sequence number of the first.
 func (l *sinkLab) write(n int) uint64 {
 	return l.Must(fsm.Command{
 		Principal: "user/x", Audits: slices.Repeat([]fsm.Audit{{Action: "whoami", Decision: fsm.Allowed}}, n),
 	}).Audit
 }
 
-// missing waits until the replicated cursor is at the end of the log, and lists what the receiver
-// does not have.
+// missing waits until the sink's replicated cursor reaches the end of the audit log, and lists the
+// records that the receiver lacks.
 func (l *sinkLab) missing() (list []uint64) {
 	l.T.Helper()
 	store, size := l.Leader().Store(), uint64(0)
@@ -181,11 +181,11 @@ func TestSinkTakesTwoPeopleAndADay(t *testing.T) {
 	ok(change, err)
 	l.ends(hizov1.ReasonNotFound)(bob.ConfirmChange(ctx, &hizov1.SinkChangeRequest{Id: first.GetId()}))
 	id := &hizov1.SinkChangeRequest{Id: change.GetId()}
-	denied(alice.ConfirmChange(ctx, id)) // she has both roles
+	denied(alice.ConfirmChange(ctx, id)) // alice has both roles, but can't confirm her own change
 	denied(ann.ConfirmChange(ctx, id))
 	ok(bob.ConfirmChange(ctx, id))
 
-	// A confirmation without a MAC, as from an edited disk.
+	// Forge a confirmation without a MAC, as an attacker could by editing a disk.
 	shorter, err := ann.SetRetention(ctx, &hizov1.SetRetentionRequest{KeepSeconds: 86400})
 	ok(shorter, err)
 	l.Must(fsm.Command{
@@ -218,7 +218,7 @@ func TestSinkTakesTwoPeopleAndADay(t *testing.T) {
 
 func TestSinkCatchesUpOverAFailOver(t *testing.T) {
 	l := newSinkLab(t, clustertest.Options{Development: true})
-	// holds up neither requests nor the other sink
+	// a hanging sink blocks neither requests nor the other sink
 	l.ends("")(l.Engineer.Sinks().PutSink(t.Context(), labSink("hangs", true)))
 	l.ends("")(l.Engineer.Sinks().PutSink(t.Context(), labSink("lab", true)))
 	early := l.write(1)
@@ -262,7 +262,8 @@ func TestSinkSkipsOnlyWhatIsRefusedAlone(t *testing.T) {
 	l.recorded(fmt.Sprintf("sink.skip sink/lab records %d-%d\n", bad, bad))
 
 	l.fail(nil)
-	l.ends("")(sinks.DeleteSink(ctx, &hizov1.DeleteSinkRequest{Name: "lab"})) // only a proposal: the sink goes on
+	// the deletion is only proposed, so the sink keeps running
+	l.ends("")(sinks.DeleteSink(ctx, &hizov1.DeleteSinkRequest{Name: "lab"}))
 	l.ends(hizov1.ReasonInvalid)(sinks.Resend(ctx, &hizov1.ResendRequest{Name: "lab", From: 1 << 30}))
 	l.ends("")(sinks.Resend(ctx, &hizov1.ResendRequest{Name: "lab", From: bad, To: new(bad + 1)}))
 	l.missing()
@@ -280,7 +281,7 @@ func TestSinkPacesItself(t *testing.T) {
 	own := store.AuditSize()
 	l.ends("")(l.Engineer.Sinks().PutSink(t.Context(), put))
 	l.missing()
-	for l.copies(own)[0].Principal != l.Engineer.Principal { // leader tasks write at any time
+	for l.copies(own)[0].Principal != l.Engineer.Principal { // background tasks on the leader may write audit records at any time
 		own++
 	}
 	if !l.copies(own)[0].Part.Addr.IsValid() {

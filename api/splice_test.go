@@ -12,7 +12,7 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// A follower passes its clients on to the leader. Limits, audit records and policies still see each
+// A follower proxies its clients to the leader. Limits, audit records and policies still see each
 // client's own address.
 func TestClientsOfAFollowerKeepTheirAddress(t *testing.T) {
 	t.Parallel()

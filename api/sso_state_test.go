@@ -12,7 +12,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// These commands go past the gate and have no MAC, as if somebody had written to the log.
+// These commands bypass the gate and have no MAC, as if an attacker had written to the Raft log.
 func TestForgedLinksPasskeysAndAccountsGiveNothing(t *testing.T) {
 	t.Parallel()
 	w := newSSOFixture(t)
@@ -65,7 +65,7 @@ func TestForgedLinksPasskeysAndAccountsGiveNothing(t *testing.T) {
 	apply("another user's account", bind("bob", "c", later, provider.Changed), fsm.CodeExists)
 	apply("an old ticket", bind("bob", "thief", 1, provider.Changed), fsm.CodeExpired)
 	apply("an old provider", bind("bob", "thief", later, provider.Changed-1), fsm.CodeNotFound)
-	must(w.login("b", "")) // the refusals have left the account, and the link too
+	must(w.login("b", "")) // the rejected commands changed neither the account nor the link
 	apply("account", bind("bob", "thief", later, provider.Changed), fsm.CodeOK)
 	w.refused(hizov1.ReasonInternal, errorOf(w.login("thief", "")))
 

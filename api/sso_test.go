@@ -14,13 +14,13 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// ssoFixture logs people in by device codes. The tests in tools/browser have a real provider and a
-// browser.
+// ssoFixture logs users in with the OAuth device flow. The tests in tools/browser use a real
+// provider and a browser.
 type ssoFixture struct {
 	*apitest.Cluster
 	t     *testing.T
 	idp   *issuertest.Provider
-	ahead atomic.Int64 // of the servers' clock, so that nobody waits for a poll
+	ahead atomic.Int64 // offset of the servers' clock, advanced to skip poll intervals
 }
 
 func newSSOFixture(t *testing.T) *ssoFixture {
@@ -75,7 +75,7 @@ func (w *ssoFixture) refused(text string, err error) {
 	}
 }
 
-// ends checks that a login works before a change and not after it.
+// ends checks that a login's token is valid before a change, and invalid after it.
 func (w *ssoFixture) ends(login *hizov1.LoginResponse, change func()) {
 	w.t.Helper()
 	must(w.As(login).Auth().WhoAmI(w.t.Context(), &hizov1.WhoAmIRequest{}))
@@ -115,14 +115,14 @@ func TestSSOLogsInBoundUsersOnly(t *testing.T) {
 	w.ends(must(w.login("b2", "")), func() { must(alice.SSO().DeleteProvider(ctx, &hizov1.DeleteProviderRequest{})) })
 	w.refused("single sign-on is off", errorOf(w.login("b2", "")))
 
-	first := w.idp // the same subject at another issuer is another person
+	first := w.idp // the same subject at another issuer is a different account
 	w.idp = issuertest.NewProvider(t)
 	must(alice.SSO().PutProvider(ctx, w.settings()))
 	w.refused("bound to no enabled user", errorOf(w.login("b2", "")))
 	w.idp = first
 	must(alice.SSO().PutProvider(ctx, w.settings()))
 
-	w.ends(must(w.login("b2", "")), func() { // carol knew the link
+	w.ends(must(w.login("b2", "")), func() { // the account is one of carol's grants, because she knew the link
 		made := must(alice.Identities().ListGrants(ctx, &hizov1.ListGrantsRequest{User: "carol"})).GetGrants()
 		must(alice.Identities().RevokeGrant(ctx, &hizov1.RevokeGrantRequest{User: "carol", Grant: made[0].GetName()}))
 	})
@@ -170,7 +170,7 @@ func TestSSOSettings(t *testing.T) {
 	must(w.Engineer.SSO().PutProvider(ctx, req))
 	w.refused("--device-code", errorOf(w.begin("")))
 
-	// The policy of docs/single-sign-on.md.
+	// Test the example policy from docs/single-sign-on.md.
 	must(w.Engineer.SSO().PutProvider(ctx, w.settings()))
 	w.Vault("ml")
 	w.Put("ml", "db", "password", "x")
@@ -192,7 +192,7 @@ func TestSSOSettings(t *testing.T) {
 	})
 }
 
-// The provider of this test gives its token as often as it is asked, as some real ones do.
+// In this test, the provider returns a token on every poll, as some real providers do.
 func TestSSOTicketOutlivesTheLeaderAndGivesOneToken(t *testing.T) {
 	t.Parallel()
 	w := newSSOFixture(t)

@@ -11,10 +11,10 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// These benchmarks take whole calls through three nodes in one process: client, TLS, decision,
-// audit record on a quorum, encryption. cpu-µs/op is the processor time of all of them together,
-// which neighbors on a busy machine disturb less than the clock. Their profile shows where the time
-// of `make bench SCENARIO=throughput` goes:
+// These benchmarks measure complete calls on a three-node, in-process cluster: client, TLS,
+// authorization, audit commit and encryption. The metric cpu-µs/op is the total CPU time, which is
+// less sensitive to machine load than wall time. Profile them to see where `make bench
+// SCENARIO=throughput` spends its time:
 //
 //	go test ./api -run '^$' -bench Reveal -cpuprofile cpu.out
 

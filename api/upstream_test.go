@@ -21,8 +21,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// brokered is an upstream ml/NAME with the secret ml/NAME-login, and a pipeline ml/NAME that grants
-// it to the workload NAME.
+// brokered is a fixture with an upstream ml/NAME that uses the secret ml/NAME-login, and a pipeline
+// ml/NAME that grants the upstream to the workload NAME.
 type brokered struct {
 	*pipelines
 	*upstreams.Handle
@@ -161,7 +161,7 @@ func testUpstreamRights(ctx context.Context, b *brokered) {
 	b.refused(denied, errorOf(upstreams.NewCheck(b.Engineer.Client, b.name).Fetch(ctx)))
 }
 
-// An upstream is no way around a policy about its secret or its lease role.
+// An upstream can't be used to bypass a policy on its secret or its lease role.
 func testUpstreamGuarded(ctx context.Context, b *brokered) {
 	const denied = hizov1.ReasonPermissionDenied
 	stopped := func() {
@@ -194,7 +194,8 @@ func testUpstreamGuarded(ctx context.Context, b *brokered) {
 	})))
 }
 
-// A permit of everything but one secret does not give that secret through its upstream.
+// A policy that permits everything except one secret does not release that secret through an
+// upstream.
 func testUpstreamExcepted(ctx context.Context, b *brokered) {
 	must(0, b.withdraw())
 	must(0, b.policy(`permit(principal == Hizo::Workload::"excepted", action, resource) when { resource == Hizo::Upstream::"%s" };`))
@@ -261,7 +262,7 @@ func testUpstreamRecords(ctx context.Context, b *brokered) {
 		must(0, b.Connection(ctx, counted))
 	}
 	must(0, b.Run(ended))
-	must(0, b.Run(ended)) // nothing is new
+	must(0, b.Run(ended)) // the second call has nothing new to report
 	b.put.RecordEach = true
 	must(0, b.store())
 	each := must(b.Fetch(ctx))
@@ -337,7 +338,7 @@ func testUpstreamAwait(ctx context.Context, first *brokered) {
 				}
 			}
 		}()
-		must(b.Fetch(ctx)) // takes longer than the other call needs to arrive
+		must(b.Fetch(ctx)) // gives the concurrent call time to reach the server
 		must(0, change(b))
 		select {
 		case err := <-told:
@@ -350,8 +351,8 @@ func testUpstreamAwait(ctx context.Context, first *brokered) {
 	}
 }
 
-// A leader without a majority neither releases nor confirms, and does not pretend that the grant is
-// gone.
+// A leader without a quorum neither releases a credential nor confirms a grant, and does not report
+// the grant as revoked.
 func TestUpstreamsNeedAMajority(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})
@@ -376,7 +377,8 @@ func TestUpstreamsNeedAMajority(t *testing.T) {
 	}
 }
 
-// The broker waits at a leader that is cut off, and the next leader takes the grant away.
+// A broker that is waiting on a partitioned leader learns that the new leader has revoked its
+// grant.
 func TestUpstreamsAreWithdrawnAcrossLeaders(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})

@@ -13,7 +13,7 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// Allocations stand for processor time here, because a busy machine does not change them. They are
+// Allocations are a proxy for CPU time here, because machine load does not affect them. They are
 // counted for the whole process, so the test is not parallel.
 func TestWatchesOfOtherSecretsCostNothing(t *testing.T) {
 	const many = 300
@@ -33,7 +33,7 @@ func TestWatchesOfOtherSecretsCostNothing(t *testing.T) {
 		}
 	}
 	cost := func() uint64 {
-		const puts = 256 // as many as an audit block has records, so that each measurement pays for one block
+		const puts = 256 // one audit block's worth of records, so that each measurement includes one block
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
 		for range puts {
@@ -58,7 +58,7 @@ func TestWatchesOfOtherSecretsCostNothing(t *testing.T) {
 	}
 }
 
-// No event wakes these watches. They end all the same.
+// Idle watches are closed when required, even though no event wakes them.
 func TestIdleWatchesEnd(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}

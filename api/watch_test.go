@@ -23,7 +23,7 @@ import (
 
 const mayInject = `permit(principal == Hizo::Workload::"%s", action == Hizo::Action::"inject", resource == Hizo::Secret::"ml/%s");`
 
-// at makes a client of one node with the session's token.
+// at returns a client that connects to a single node with the session's token.
 func at(t *testing.T, c *apitest.Cluster, s *apitest.Session, node string) *client.Client {
 	t.Helper()
 	n, err := s.Node(c.Addr(node))
@@ -34,7 +34,7 @@ func at(t *testing.T, c *apitest.Cluster, s *apitest.Session, node string) *clie
 	return n
 }
 
-// caughtUp waits until every node has applied what the leader has applied now.
+// caughtUp waits until every node has reached the leader's current applied index.
 func caughtUp(c *apitest.Cluster) {
 	c.T.Helper()
 	index := c.Leader().Store().Position().Index
@@ -43,7 +43,7 @@ func caughtUp(c *apitest.Cluster) {
 	}
 }
 
-// opened opens a stream at one node and takes its first message.
+// opened opens a watch on one node, and receives its first message.
 func opened(
 	t *testing.T, cl *client.Client, req *hizov1.WatchRequest,
 ) (hizov1.WatchService_WatchClient, *hizov1.WatchResponse, error) {
@@ -71,7 +71,7 @@ func texts(events []*hizov1.WatchResponse_Event) (out []string) {
 	return out
 }
 
-// take reads events until there are n.
+// take reads n events from the stream.
 func take(t *testing.T, stream hizov1.WatchService_WatchClient, n int) (out []string) {
 	t.Helper()
 	for len(out) < n {
@@ -88,8 +88,8 @@ func TestWatch_Slow(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
 	c := apitest.Start(t, apitest.Options{
-		// Patient with leaders: floods of events on a busy machine are no reason for elections
-		// here.
+		// Use long election timeouts, so that floods of events on a busy machine cause no
+		// elections.
 		Options: clustertest.Options{Clock: clock, Profile: cluster.WAN},
 		Limits:  api.Limits{SlowWatch: 300 * time.Millisecond, WatchersEach: 8},
 	})
@@ -105,7 +105,7 @@ func TestWatch_Slow(t *testing.T) {
 
 	t.Run("every node tells everything in order", func(t *testing.T) {
 		want := []string{"put ml/db@2", "put ml/train/x@1", "deleted ml/db@1", "undeleted ml/db@1", "destroyed ml/db@1"}
-		caughtUp(c) // a follower that lags would also report the first put
+		caughtUp(c) // a lagging follower would also report the first put
 		var streams []hizov1.WatchService_WatchClient
 		for _, n := range c.Nodes {
 			stream, first, err := opened(t, at(t, c, c.Engineer, n.ID), vaultFilter(""))
@@ -146,7 +146,7 @@ func TestWatch_Slow(t *testing.T) {
 				first.GetPosition().GetSecrets()[0].GetVersion() != head.Current {
 				t.Fatalf("%s: %v, %v", n.ID, first, err)
 			}
-			// Audited before the first message, with the serving node.
+			// The watch is audited before its first message, and the record names the serving node.
 			record := watchRecords(t, c, before)
 			if len(record) != 1 || !strings.HasPrefix(record[0], "workload/train ml/db allowed") ||
 				(n.ID != c.Leader().ID) != strings.HasSuffix(record[0], "via="+n.ID) {
@@ -209,7 +209,7 @@ func TestWatch_Slow(t *testing.T) {
 		}
 		c.Put("ml", "granted", "f", "2")
 		take(t, secret, 1)
-		set(&hizov1.SetVariablesRequest{Unset: []string{"PASSWORD"}}) // the grant goes
+		set(&hizov1.SetVariablesRequest{Unset: []string{"PASSWORD"}}) // revoke the grant
 		c.Put("ml", "granted", "f", "3")
 		if m, err := secret.Recv(); why(err) != hizov1.ReasonPermissionDenied {
 			t.Errorf("after the grant went: %v, %v", m, err)
@@ -308,7 +308,7 @@ forbid(principal == Hizo::User::"olga", action == Hizo::Action::"watch", resourc
 			c.Put("ml", "cursor/x", "f", "v")
 			want = append(want, fmt.Sprintf("put ml/cursor/x@%d", v+1))
 		}
-		// From any node and any cursor.
+		// A watch can resume on any node, from any cursor.
 		caughtUp(c)
 		cursor, got := first.GetCursor(), []string(nil)
 		for i := 0; len(got) < len(want); i++ {
@@ -367,8 +367,9 @@ forbid(principal == Hizo::User::"olga", action == Hizo::Action::"watch", resourc
 
 	t.Run("streams are bounded", func(t *testing.T) {
 		eve := c.Workload("eve", fmt.Sprintf(mayInject, "eve", "db"))
-		caughtUp(c)                                                          // a follower waits only a second for a new token
-		watches := hizov1.NewWatchServiceClient(raw(t, c.Addr(follower.ID))) // which does not wait for a slot
+		caughtUp(c) // a follower waits only a second for a new token
+		// unlike the client library, a raw client does not wait for a free slot
+		watches := hizov1.NewWatchServiceClient(raw(t, c.Addr(follower.ID)))
 		open := func(ctx context.Context) error {
 			ctx = metadata.AppendToOutgoingContext(ctx, hizov1.MetaAuthorization, "Bearer "+eve.Token)
 			stream, err := watches.Watch(ctx, secretFilter("db"))
@@ -426,7 +427,7 @@ forbid(principal == Hizo::User::"olga", action == Hizo::Action::"watch", resourc
 		more := texts(m.GetEvents())
 		for len(more) < len(want)-got {
 			req.Cursor = m.GetCursor()
-			if m, err = rest.Recv(); why(err) == hizov1.ReasonOverloaded { // on a busy machine this reader is slow too
+			if m, err = rest.Recv(); why(err) == hizov1.ReasonOverloaded { // on a busy machine, this reader may be disconnected as too slow
 				rest, m, err = opened(t, at(t, c, c.Engineer, leader.ID), req)
 			}
 			if err != nil {
@@ -462,7 +463,7 @@ forbid(principal == Hizo::User::"olga", action == Hizo::Action::"watch", resourc
 		}
 	})
 
-	// Last: it moves the clock.
+	// This subtest runs last, because it advances the clock.
 	t.Run("a token that expires ends the stream", func(t *testing.T) {
 		stream, _, err := opened(t, at(t, c, train, follower.ID), secretFilter("db"))
 		if err != nil {
@@ -472,7 +473,7 @@ forbid(principal == Hizo::User::"olga", action == Hizo::Action::"watch", resourc
 		for {
 			_, err := stream.Recv()
 			if err == nil {
-				continue // a heartbeat
+				continue // skip heartbeats
 			}
 			if why(err) != hizov1.ReasonUnauthenticated {
 				t.Errorf("ended with %v", err)
@@ -482,7 +483,8 @@ forbid(principal == Hizo::User::"olga", action == Hizo::Action::"watch", resourc
 	})
 }
 
-// watchRecords are the audit records of watching behind seq, once the leader has them.
+// watchRecords waits for the audit records of watches after sequence number seq to reach the
+// leader, and returns them.
 func watchRecords(t *testing.T, c *apitest.Cluster, seq uint64) (out []string) {
 	t.Helper()
 	for rec, err := range c.Leader().Store().AuditRecords(seq, c.Leader().Store().AuditSize()) {
@@ -500,9 +502,9 @@ func watchRecords(t *testing.T, c *apitest.Cluster, seq uint64) (out []string) {
 	return out
 }
 
-// manyEvents makes at least n events of ml/many, straight into the log, and returns all that the
-// state has of them now. A busy machine may change its leader meanwhile: what then happened is what
-// the state says.
+// manyEvents creates at least n events for ml/many by proposing commands directly, and returns all
+// such events in the store. It reads them back from the store, because the leader may change in the
+// meantime on a busy machine.
 func manyEvents(t *testing.T, c *apitest.Cluster, n int) (all []string) {
 	t.Helper()
 	from := c.Leader().Store().EventsEnd()
@@ -538,7 +540,7 @@ func manyEvents(t *testing.T, c *apitest.Cluster, n int) (all []string) {
 	for {
 		events, next, ok := store.Events(from, 1000)
 		if !ok {
-			return nil // more than are kept
+			return nil // more events than the store retains
 		}
 		for _, e := range events {
 			all = append(all, fmt.Sprintf("%s %s/%s@%d", map[fsm.EventKind]string{
@@ -551,9 +553,9 @@ func manyEvents(t *testing.T, c *apitest.Cluster, n int) (all []string) {
 	}
 }
 
-// TestWatchSurvivesEverything_Slow follows a vault through a killed leader and restarted nodes, by
-// the client that fails over: every version of every path is told, in order, and repetitions only
-// repeat what was just told.
+// TestWatchSurvivesEverything_Slow watches a vault with the failover client while the leader is
+// killed and nodes restart. Every version of every path must be delivered in order, and a duplicate
+// may only repeat the preceding event.
 func TestWatchSurvivesEverything_Slow(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})
@@ -632,7 +634,7 @@ func TestWatchSurvivesEverything_Slow(t *testing.T) {
 	}
 }
 
-// TestLeaderlessNodeClosesWatches: a node that sees no leader can't tell what happens, and says so.
+// A node without a leader may be missing events, so it closes its watches with an error.
 func TestLeaderlessNodeClosesWatches(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Limits: api.Limits{LeaderlessWatch: 100 * time.Millisecond}})
@@ -706,8 +708,8 @@ func TestConsumers(t *testing.T) {
 	}
 	is("workload/train run-1 2/2 false")
 
-	// Nobody can register for a secret without access to it, or on behalf of another principal;
-	// users and roles consume nothing.
+	// A consumer can't be registered for a secret without access to that secret, or on behalf of
+	// another principal. A user's roles do not allow it either.
 	for what, err := range map[string]error{
 		"not granted": train.Consumer(client.ConsumerConfig{}).Use(ctx, map[string]uint32{"ml/other": 1}),
 		"in part":     train.Consumer(client.ConsumerConfig{}).Use(ctx, map[string]uint32{"ml/db": 1, "ml/other": 1}),
@@ -747,7 +749,7 @@ func TestConsumers(t *testing.T) {
 	}
 	is("workload/train run-1 2/2 false")
 
-	// Each registration and acknowledgement is audited, with its version.
+	// Each registration and acknowledgment is audited, with its version.
 	var records []string
 	for rec, err := range c.Leader().Store().AuditRecords(0, c.Leader().Store().AuditSize()) {
 		if err != nil {
@@ -773,8 +775,8 @@ func TestConsumers(t *testing.T) {
 	is()
 }
 
-// TestHeartbeatsAreOneRecord: many consumers that live cost one record for all of them, and go
-// stale without.
+// The heartbeats of many consumers share one audit record. Consumers that send no heartbeats become
+// stale.
 func TestHeartbeatsAreOneRecord(t *testing.T) {
 	t.Parallel()
 	clock, began := &clustertest.Clock{}, time.Now()
@@ -827,11 +829,12 @@ func TestHeartbeatsAreOneRecord(t *testing.T) {
 		t.Errorf("%d records of beats that came too early to tell anything", n)
 	}
 	clock.Advance(4 * time.Minute)
-	// The server also flushes every ten seconds, and each such flush may split the beats.
+	// The server also flushes every ten seconds, and each flush may split the heartbeats across
+	// records.
 	if n := beat(many-1, many-1); n > 1+uint64(time.Since(began)/(10*time.Second)) {
 		t.Errorf("%d records of %d beats", n, many-1)
 	}
-	for range 2 { // in steps that cluster time allows without a ceremony
+	for range 2 { // advance in steps small enough for cluster time to follow
 		clock.Advance(4 * time.Minute)
 		c.Put("ml", "db", "f", "now")
 	}
@@ -843,7 +846,7 @@ func TestHeartbeatsAreOneRecord(t *testing.T) {
 	}
 }
 
-// why is the reason of an error, as the server or the client gives it.
+// why returns the reason of an error from the server or from the client library.
 func why(err error) string {
 	if e, ok := errors.AsType[*client.Error](err); ok {
 		return e.Reason

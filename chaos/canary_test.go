@@ -53,8 +53,8 @@ func (c *canary) needle(name, value string) string {
 // fresh returns a new random secret of 26 characters.
 func (c *canary) fresh(name string) string { return c.needle(name, rand.Text()) }
 
-// secretly runs a hizo command that is meant to print a secret, so its standard output is left out
-// of the search.
+// secretly runs a hizo command that is meant to print a secret. Its standard output is excluded
+// from the leak search.
 func (c *canary) secretly(env []string, stdin string, args ...string) string {
 	c.t.Helper()
 	c.mu.Lock()
@@ -71,7 +71,7 @@ func (c *canary) secretly(env []string, stdin string, args ...string) string {
 	return r.out
 }
 
-// say keeps an error's text for the search.
+// say adds an error's text to the output that is searched for leaks.
 func (c *canary) say(err error) {
 	if err == nil {
 		c.t.Error("a call that should fail did not")
@@ -86,7 +86,7 @@ func (c *canary) say(err error) {
 // then searches every file, log line, message and dump for them.
 func TestCanary(t *testing.T) {
 	t.Parallel()
-	own := t.TempDir() // for the users' own files, which are not searched
+	own := t.TempDir() // directory for the users' own files, which is not searched
 	c := &canary{testbed: newTestbed(t, 3, snapshotsSoon, func(n *node) {
 		n.configure("log: {}", "log: {level: debug}")
 		n.env = append(n.env, "GOTRACEBACK=all")
@@ -171,8 +171,8 @@ func (c *canary) search(scanner *check.Scanner) ([]check.Finding, int) {
 	return append(found, scanner.Bytes(output, c.said.Bytes())...), files
 }
 
-// forAuditors searches the auditors' view of the log. Reasons and execution names are allowed
-// there: they are encrypted with the audit key.
+// forAuditors searches the decrypted audit log, as auditors see it, for leaks. Reasons and
+// execution names are allowed there, because they are stored encrypted with the audit key.
 func (c *canary) forAuditors(trail string) []check.Finding {
 	c.t.Helper()
 	var others []check.Needle
@@ -190,7 +190,7 @@ func (c *canary) forAuditors(trail string) []check.Finding {
 	return scanner.Bytes("what auditors see", []byte(trail))
 }
 
-// canFail plants a secret in each kind of location, to show that the search would find it.
+// canFail plants a secret in each kind of location, to show that the leak search would find it.
 func (c *canary) canFail(scanner *check.Scanner, value string) {
 	c.t.Helper()
 	n := c.nodes[0]
@@ -215,7 +215,7 @@ func (c *canary) canFail(scanner *check.Scanner, value string) {
 	}
 }
 
-// values takes a secret through its whole life cycle.
+// values exercises the whole life cycle of a secret.
 func (c *canary) values(own, value string, binary []byte) {
 	c.must("", "vault", "create", "ml")
 	c.must(value, "secret", "put", "ml/db/main", "password=-")
@@ -240,7 +240,7 @@ func (c *canary) values(own, value string, binary []byte) {
 	c.refused(c.hizo(value, "secret", "put", "none/db", "password=-"), 2)
 }
 
-// people covers user logins, mistyped passwords and denied requests.
+// people exercises user logins, mistyped passwords and denied requests.
 func (c *canary) people(own, value string) {
 	password := c.fresh("bob's password")
 	c.must(password+"\n", "user", "create", "bob", "--password-stdin")
@@ -260,7 +260,7 @@ func (c *canary) people(own, value string) {
 	c.refused(c.hizoWith(bob, "", "whoami"), 2)
 }
 
-// pipelines covers injection into commands that fail.
+// pipelines exercises the injection of secrets into commands that fail.
 func (c *canary) pipelines(own string) {
 	c.must("", "workload", "create", "train")
 	policy := filepath.Join(own, "policy")
@@ -275,7 +275,7 @@ func (c *canary) pipelines(own string) {
 		c.t.Fatal(r.err)
 	}
 	c.needle("train's token", strings.TrimSpace(read(c.t, token)))
-	// and its token stays
+	// Reusing the secret ID must fail and leave the workload's existing token in place.
 	c.refused(c.hizoWith(train, "", "login", "--workload", "train", "--secret-id-file", idFile), 2, "used before")
 	const env = "DB=hizo://ml/db/main#password"
 	execution := c.fresh("name of an execution")
@@ -294,8 +294,8 @@ func (c *canary) pipelines(own string) {
 	c.refused(c.hizoWith(train, "", "secret", "get", "ml/db/main"), 2)
 }
 
-// mistakes enters secrets in the wrong arguments. Only the user who typed one is allowed to see it
-// again.
+// mistakes passes secrets in the wrong command-line arguments. Only the user who typed such a
+// secret may see it echoed.
 func (c *canary) mistakes(own, value string) {
 	typed := func(stdin string, args ...string) {
 		c.t.Helper()
@@ -318,7 +318,7 @@ func (c *canary) mistakes(own, value string) {
 	c.unseen("", "secret", "get", "ml/db/main", "--field", value)
 	c.unseen("", "secret", "get", value+"/..")
 	c.unseen("", "login", "--user", value)
-	// Also from a client that does no validation. Only the caller sees the response.
+	// Repeat the mistakes with a client that does no validation. Only the caller sees the response.
 	for _, call := range []func() error{
 		func() error {
 			_, err := c.Secrets().Put(c.ctx(), &hizov1.PutRequest{Vault: "ml", Path: "large", Fields: map[string][]byte{
@@ -378,7 +378,8 @@ func (c *canary) mistakes(own, value string) {
 	}
 }
 
-// unseen runs hizo with a mistake whose error message is allowed to echo the input.
+// unseen runs hizo with invalid input. Its output is not searched, because the error message may
+// echo that input.
 func (c *canary) unseen(stdin string, args ...string) {
 	c.t.Helper()
 	c.mu.Lock()
@@ -393,8 +394,8 @@ func (c *canary) unseen(stdin string, args ...string) {
 	}
 }
 
-// crashes makes a node dump its goroutines and exit right after it has decrypted a value, and kills
-// another.
+// crashes makes one node dump its goroutines and exit right after it has decrypted a value, and
+// kills a second node.
 func (c *canary) crashes(value string) {
 	leader, _ := c.leader()
 	if got := c.secretly(c.env, "", "secret", "get", "ml/db/main", "--field", "password"); got != value {
@@ -415,7 +416,7 @@ func (c *canary) crashes(value string) {
 	}
 }
 
-// ceremony seals and unseals, with a wrong share among the right ones.
+// ceremony seals and unseals the cluster, entering a wrong share among the valid ones.
 func (c *canary) ceremony(value string) {
 	c.must("", "cluster", "seal", "--yes")
 	for _, n := range c.nodes {

@@ -33,11 +33,13 @@ func TestDamage_Slow(t *testing.T) {
 	log := func() string { return n.path("data", "raft.db") }
 	journal := func() string { return n.path("data", "raft.journal") }
 	state := strings.TrimSpace(read(t, n.path("data", "state", "CURRENT")))
-	table := func() string { return n.newest("data", "state", state, "*.sst") } // a start may write new ones
+	// looked up each time: a restart may write new SSTables
+	table := func() string { return n.newest("data", "state", state, "*.sst") }
 	manifest := func() string { return n.newest("data", "state", state, "MANIFEST-*") }
 	snapshot := n.snapshots()[0]
 	meta := func() string { return filepath.Join(snapshot, "meta") }
-	// Old pages of the file hold stale copies. Change all of them, to hit the live one.
+	// Old pages of the file hold stale copies of the data. Corrupt every copy, so that the live one
+	// is included.
 	marker := func(data []byte) []byte {
 		return bytes.ReplaceAll(data, []byte("marker-in-the-log"), []byte("market-in-the-log"))
 	}
@@ -72,7 +74,7 @@ func TestDamage_Slow(t *testing.T) {
 			l.must("meanwhile", "secret", "put", "ml/meanwhile", "f=-")
 		})
 	}
-	l.sub("bits of all the state's tables", func(l *testbed) { // with only one, the node might not read the corrupt block until later
+	l.sub("bits of all the state's tables", func(l *testbed) { // if only one were corrupt, the node might not read it at startup
 		tables, err := filepath.Glob(n.path("data", "state", state, "*.sst"))
 		if err != nil || len(tables) == 0 {
 			l.t.Fatal(tables, err)
@@ -91,13 +93,13 @@ func TestDamage_Slow(t *testing.T) {
 	n.start()
 	l.awaitUnsealed(n)
 
-	l.sub("no state", func(l *testbed) { // the snapshot and the log have it all
+	l.sub("no state", func(l *testbed) { // the node rebuilds its state from the snapshot and the log
 		n.end(syscall.SIGKILL)
 		remove(l.t, n.path("data", "state"))
 		n.start()
 		l.awaitUnsealed(n)
 	})
-	l.sub("share unreadable", func(l *testbed) { // the other two unseal it
+	l.sub("share unreadable", func(l *testbed) { // the other two nodes unseal this node
 		n.end(syscall.SIGKILL)
 		share := n.newest("data", "shares", "*")
 		write(l.t, share, string(middle([]byte(read(l.t, share)))), 0o600)
@@ -114,14 +116,14 @@ func TestDamage_Slow(t *testing.T) {
 			l.t.Fatal(err)
 		}
 		for _, entry := range entries {
-			if !strings.HasPrefix(entry.Name(), "software-seal.") { // stands for the HSM, which survives
+			if !strings.HasPrefix(entry.Name(), "software-seal.") { // keep the software seal, which stands in for the HSM
 				remove(l.t, n.path("data", entry.Name()))
 			}
 		}
 		if n.name == "n1" {
 			write(l.t, n.path("config.yaml"),
 				read(l.t, n.path("config.yaml"))+"join: {token_file: "+n.path("join-token")+"}\n", 0o600)
-		} else { // its first join token is still on disk, and it has a member's key
+		} else { // the node still has its first join token and a member's key
 			n.failsToStart("was a voter", "hizo cluster remove "+n.name)
 		}
 		l.refused(l.hizo("", "cluster", "join-token", "--node", n.name, "--fingerprint", n.identity()), 2,
@@ -148,8 +150,8 @@ func TestDamage_Slow(t *testing.T) {
 	l.await("three members vouch for the log", func() error {
 		return within(l.must("", "audit", "verify"), "3 members")
 	})
-	// The node counts toward quorum again: with another node down, it and the third are the
-	// majority.
+	// The node counts toward quorum again: with a second node down, it forms a majority with the
+	// third.
 	leader, _ := l.leader()
 	if leader == n {
 		leader = others[1]
@@ -163,10 +165,10 @@ func TestDamage_Slow(t *testing.T) {
 	l.must("", "audit", "verify")
 }
 
-// snapshotsSoon has the node take a snapshot after 1 MiB of log.
+// snapshotsSoon configures the node to take a snapshot after 1 MiB of Raft log.
 func snapshotsSoon(n *node) { n.configure("raft: {}", "raft: {snapshot_mib: 1}") }
 
-// configure changes the node's configuration.
+// configure replaces a string in the node's configuration file.
 func (n *node) configure(from, to string) {
 	n.testbed.t.Helper()
 	old := read(n.testbed.t, n.path("config.yaml"))

@@ -2,5 +2,5 @@
 // disks and HSM tokens. The tests kill processes, damage files and enter wrong input. Then they
 // check exit codes, messages and files.
 //
-// README.md lists the promises with their tests.
+// README.md lists Hizo's guarantees and the tests for each.
 package chaos

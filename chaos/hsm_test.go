@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// TestHSM_Slow checks that a node without its token refuses to start and says why. If a running
+// TestHSM_Slow checks that a node without its HSM token refuses to start and says why. If a running
 // node loses its token, the cluster keeps working, and the node recovers without a restart once the
 // token is back.
 func TestHSM_Slow(t *testing.T) {
@@ -102,7 +102,7 @@ func (l *testbed) loseAndFind(n *node) {
 func (n *node) loseHSM() { move(n.testbed.t, n.path("hsm", "tokens"), n.path("hsm", "tokens.away")) }
 func (n *node) findHSM() { move(n.testbed.t, n.path("hsm", "tokens.away"), n.path("hsm", "tokens")) }
 
-// loseToken removes one token, while the HSM stays available.
+// loseToken removes the node's PKCS#11 token, while the HSM itself stays available.
 func (n *node) loseToken() {
 	tokens, err := filepath.Glob(n.path("hsm", "tokens", "*"))
 	if err != nil || len(tokens) != 1 {

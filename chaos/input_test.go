@@ -72,7 +72,8 @@ func (l *testbed) configurationTypo() {
 	}
 }
 
-// notCanonical lists paths that have another spelling, or that contain terminal control characters.
+// notCanonical lists secret paths that are not in canonical form, or that contain terminal control
+// characters.
 var notCanonical = map[string]string{
 	"parent":          "a/../b",
 	"leading parent":  "../b",
@@ -95,7 +96,7 @@ var notCanonical = map[string]string{
 	"nothing":         "",
 }
 
-// pathsNotCanonical checks that the CLI and every service that takes a path reject such paths, and
+// pathsNotCanonical checks that the CLI and every service reject the paths in notCanonical, and
 // that nothing is stored.
 func (l *testbed) pathsNotCanonical() {
 	for name, path := range notCanonical {
@@ -108,7 +109,7 @@ func (l *testbed) pathsNotCanonical() {
 				t.Errorf("the message acts on the terminal: %q", r.err)
 			}
 			if path == "a\xffb" {
-				return // protobuf strings cannot hold it
+				return // a protobuf string cannot hold invalid UTF-8
 			}
 			for method, call := range map[string]func() error{
 				"put": func() error {
@@ -153,7 +154,7 @@ func (l *testbed) valueTooLarge() {
 		l.t.Fatal(err)
 	}
 	l.refused(l.hizo("", "secret", "put", "ml/big", "f=@"+file), 2, "524289 bytes", "524288 are allowed")
-	if err := os.WriteFile(file, bytes.Repeat(big, 5), 0o600); err != nil { // more than a message may have
+	if err := os.WriteFile(file, bytes.Repeat(big, 5), 0o600); err != nil { // exceeds the gRPC message size limit
 		l.t.Fatal(err)
 	}
 	if r := l.hizo("", "secret", "put", "ml/big", "f=@"+file); r.code == 0 || r.code == 3 ||

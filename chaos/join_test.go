@@ -16,9 +16,9 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// joiner returns a node that is not a member yet. It uses a software key file, so that it runs on
-// any machine. That file is its whole identity: without its data directory it is a new node with an
-// old key.
+// joiner returns a node that is not a member yet. It uses the software seal, so that it runs on any
+// machine. The seal's key file is the node's whole identity: if only the data directory is deleted,
+// the result is a new node with an old key.
 func (l *testbed) joiner(name string) *node {
 	l.t.Helper()
 	dir := l.path("joiners", name)
@@ -85,8 +85,8 @@ func (l *testbed) joinToken(name, fingerprint string, more ...string) string {
 	}, more...)...))
 }
 
-// withSecretOf returns a join token with this cluster's members and the secret of another token.
-// That is how another cluster's token looks to this one.
+// withSecretOf returns a copy of a join token with the secret of another token. To this cluster,
+// the result looks like a token of another cluster.
 func withSecretOf(t *testing.T, token, other string) string {
 	t.Helper()
 	const prefix, secret = "hizojoin_", 17
@@ -103,8 +103,8 @@ func withSecretOf(t *testing.T, token, other string) string {
 	return prefix + base64.RawURLEncoding.EncodeToString(append(b, sum[:4]...))
 }
 
-// TestJoinTokens_Slow checks that a token admits one key under one name to one cluster, only once,
-// and only until it expires.
+// TestJoinTokens_Slow checks that a join token admits one key under one node name to one cluster,
+// only once, and only until the token expires.
 func TestJoinTokens_Slow(t *testing.T) {
 	t.Parallel()
 	l := newTestbed(t, 3)
@@ -145,7 +145,7 @@ func TestJoinTokens_Slow(t *testing.T) {
 	l.sub("mistyped", func(l *testbed) {
 		n4.giveToken(good[:40] + swap(good[40]) + good[41:])
 		before := len(n4.log())
-		n4.start() // it keeps running, because the file can still be corrected
+		n4.start() // the node keeps running, because the token file can still be corrected
 		l.await("the node says what is wrong", func() error {
 			return within(n4.log()[before:], "mistyped or cut short")
 		})
@@ -173,7 +173,7 @@ func TestJoinTokens_Slow(t *testing.T) {
 	if got := l.must("", "secret", "get", "ml/kept", "--field", "f"); got != "the value" {
 		t.Errorf("the value is %q", got)
 	}
-	l.sub("used, with a new token", func(l *testbed) { // as the error message advises
+	l.sub("used, with a new token", func(l *testbed) { // follows the advice in the error message
 		n4.giveToken(l.joinToken("n4", key))
 		n4.start()
 		l.await("n4 has joined again", func() error { return within(l.must("", "cluster", "members"), "n4") })
@@ -189,7 +189,7 @@ func TestJoinWithoutFounder_Slow(t *testing.T) {
 	l := newTestbed(t, 3)
 	founder := l.nodes[0]
 	founder.end(syscall.SIGKILL)
-	l.leader() // one of the others
+	l.leader() // wait for one of the remaining nodes to become the leader
 	n4 := l.joiner("n4")
 	key := n4.identity()
 	n4.giveToken(l.joinToken("n4", key))

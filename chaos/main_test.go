@@ -8,7 +8,7 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// bin holds the programs under test.
+// bin is the directory with the programs under test.
 var bin string
 
 func TestMain(m *testing.M) {
@@ -29,6 +29,6 @@ func run(m *testing.M) (err error) {
 			return err
 		}
 	}
-	m.Run() // the test binary exits with its result
+	m.Run() // the test binary exits with the result of m.Run
 	return nil
 }

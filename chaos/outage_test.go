@@ -83,13 +83,13 @@ func TestKilledLeader_Slow(t *testing.T) {
 	l := newTestbed(t, 3)
 	l.must("", "vault", "create", "ml")
 
-	const writers, kills, perPath = 4, 3, 40 // a secret keeps 100 versions
+	const writers, kills, perPath = 4, 3, 40 // perPath stays below the 100 versions that a secret keeps
 	type write struct {
 		path    string
 		version uint32
 	}
 	var mu sync.Mutex
-	acknowledged := make(map[string]write) // by value
+	acknowledged := make(map[string]write) // keyed by the written value
 	var attempts, count atomic.Int64
 	stop := make(chan struct{})
 	var wg sync.WaitGroup
@@ -160,8 +160,8 @@ func TestKilledLeader_Slow(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v", path, err)
 		}
-		// One writer wrote these in sequence and knows each outcome, so none can be lost or
-		// duplicated.
+		// A single writer wrote these values in sequence and knows each outcome, so no version may
+		// be missing or duplicated.
 		if len(versions.GetItems()) != len(values) {
 			t.Errorf("%s: %d versions stored, %d writes acknowledged", path, len(versions.GetItems()), len(values))
 		}

@@ -42,15 +42,15 @@ func (l *testbed) share(i int) string {
 	return strings.TrimSpace(string(text))
 }
 
-// enter enters a share as text at one node.
+// enter submits the text of a key share to one node.
 func (l *testbed) enter(at *node, text string) result {
 	l.t.Helper()
 	return l.hizo(text, "--addrs", at.addr, "cluster", "unseal")
 }
 
-// TestWrongShares_Slow enters one valid share at a sealed cluster, and then every kind of invalid
-// one. Each must be rejected with its reason, without losing the progress: a second valid share
-// unseals.
+// TestWrongShares_Slow submits one valid share to a sealed cluster, and then every kind of invalid
+// share. Each must be rejected with a reason, without resetting the unseal progress: a second valid
+// share unseals the cluster.
 func TestWrongShares_Slow(t *testing.T) {
 	t.Parallel()
 	l := newTestbed(t, 3)
@@ -60,7 +60,7 @@ func TestWrongShares_Slow(t *testing.T) {
 	alien := foreign.share(1)
 	foreign.nodes[0].end(syscall.SIGKILL)
 
-	at, _ := l.leader() // a follower's counts of refused shares reach the log only when it leads
+	at, _ := l.leader() // use the leader: a follower audits rejected shares only once it leads
 	l.must("", "cluster", "seal", "--yes")
 	for _, n := range l.nodes {
 		l.await(n.name+" is sealed", func() error { return n.isSealed() })
@@ -114,7 +114,7 @@ func TestWrongShares_Slow(t *testing.T) {
 	if got := l.must("", "secret", "get", "ml/kept", "--field", "f"); got != "the value" {
 		t.Errorf("after the ceremony the value is %q", got)
 	}
-	// A file with a valid and an invalid share: the error names the invalid one.
+	// If a file has a valid and an invalid share, the error names the invalid share.
 	file := filepath.Join(t.TempDir(), "share")
 	if err := os.WriteFile(file, []byte(alien+"\n"), 0o600); err != nil {
 		t.Fatal(err)

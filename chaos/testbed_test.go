@@ -28,11 +28,11 @@ const waitTimeout = 30 * time.Second
 // testbed is a cluster of `hizod server` processes that `hizod dev` has set up. The test owns the
 // processes, so it can kill, reconfigure and restart each one. All its files are in dir.
 type testbed struct {
-	t     *testing.T // of the running sub-test
+	t     *testing.T // the running subtest
 	whole *testing.T // the top-level test, which determines the lifetime of the processes
 	dir   string
 	nodes []*node
-	env   []string // for hizo, as `hizod dev` gives it to its command
+	env   []string // environment for hizo, as set by `hizod dev`
 	*client.Client
 
 	mu   sync.Mutex
@@ -46,7 +46,7 @@ func newTestbed(t *testing.T, nodes int, prepare ...func(*node)) *testbed {
 	return newTestbedOf(t, filepath.Join(bin, "hizod"), nodes, prepare...)
 }
 
-// newTestbedOf is newTestbed for a cluster that the given hizod initializes.
+// newTestbedOf is like newTestbed, but initializes the cluster with the given hizod binary.
 func newTestbedOf(t *testing.T, hizod string, nodes int, prepare ...func(*node)) *testbed {
 	t.Helper()
 	if testing.Short() {
@@ -117,7 +117,7 @@ type result struct {
 	code     int
 }
 
-// run runs a program to its end and keeps what it printed.
+// run runs a program to completion and records its output.
 func (l *testbed) run(cmd *exec.Cmd) result {
 	l.t.Helper()
 	var out, errs bytes.Buffer
@@ -155,7 +155,7 @@ func (l *testbed) hizoWith(env []string, stdin string, args ...string) result {
 	return l.run(cmd)
 }
 
-// hizod runs the server's program to its end.
+// hizod runs a hizod command to completion.
 func (l *testbed) hizod(args ...string) result {
 	l.t.Helper()
 	return l.run(exec.Command(filepath.Join(bin, "hizod"), args...))
@@ -179,8 +179,8 @@ func (l *testbed) must(stdin string, args ...string) string {
 	return r.out
 }
 
-// errors returns the errors that the nodes logged. It skips Raft's, which logs an error whenever a
-// peer is down.
+// errors returns the errors that the nodes logged. It skips those of the Raft library, which logs
+// an error whenever a peer is down.
 func (l *testbed) errors() string {
 	var b strings.Builder
 	for _, n := range l.nodes {
@@ -193,7 +193,8 @@ func (l *testbed) errors() string {
 	return b.String()
 }
 
-// refused fails the test unless r has this exit code and an error message that contains every part.
+// refused fails the test unless r has the given exit code and an error message that contains all of
+// parts.
 func (l *testbed) refused(r result, code int, parts ...string) {
 	l.t.Helper()
 	if r.code != code {
@@ -327,9 +328,9 @@ func (l *testbed) ctx() context.Context {
 // node is one `hizod server` process.
 type node struct {
 	testbed *testbed
-	name    string // n1 …
-	dir     string // config.yaml, data, hsm, log
-	addr    string // for clients
+	name    string // "n1", "n2" and so on
+	dir     string // directory with config.yaml, data, hsm and log
+	addr    string // client address
 	env     []string
 	// program is another build of hizod; empty for the one under test.
 	program string
@@ -360,11 +361,11 @@ func (n *node) start() {
 	done := make(chan struct{})
 	n.cmd, n.done = cmd, done
 	go func() {
-		_ = cmd.Wait() // how it ended is in cmd.ProcessState
+		_ = cmd.Wait() // the exit status is in cmd.ProcessState
 		close(done)
 	}()
 	n.testbed.whole.Cleanup(func() {
-		_ = cmd.Process.Kill() // it may have exited already
+		_ = cmd.Process.Kill() // the process may have exited already
 		<-done
 	})
 }
@@ -378,7 +379,7 @@ func (n *node) running() bool {
 	}
 }
 
-// end sends a signal and waits for the end of the process.
+// end sends a signal and waits for the process to exit.
 func (n *node) end(sig syscall.Signal) {
 	n.testbed.t.Helper()
 	if err := n.cmd.Process.Signal(sig); err != nil && !errors.Is(err, os.ErrProcessDone) {
@@ -387,7 +388,7 @@ func (n *node) end(sig syscall.Signal) {
 	n.wait()
 }
 
-// wait waits for the end of the process and returns its exit code, -1 for a signal.
+// wait waits for the process to exit and returns its exit code, or -1 if a signal killed it.
 func (n *node) wait() int {
 	n.testbed.t.Helper()
 	select {

@@ -119,7 +119,7 @@ func TestRollingUpgrade_Slow(t *testing.T) {
 	}
 	records := func(action string) int {
 		r := l.hizo("", "audit", "search", "--action", action)
-		if r.code != 0 && !strings.Contains(r.err, "no record has the action") { // the error for an unknown action that has no records
+		if r.code != 0 && !strings.Contains(r.err, "no record has the action") { // this error only means that there are no such records
 			t.Fatalf("search for %s: %s", action, r.err)
 		}
 		return strings.Count(r.out, action)
@@ -127,7 +127,8 @@ func TestRollingUpgrade_Slow(t *testing.T) {
 	levels := func() string { return l.must("", "cluster", "members") }
 
 	progress("writes come in")
-	// The leader first, so that a leader of the new build has followers of the old one.
+	// Upgrade the leader first, so that a leader with the new build has followers with the old
+	// build.
 	leader, others := l.leader()
 	for i, n := range append([]*node{leader}, others...) {
 		if i == 2 { // one old node is left, so the new leader's proposals are rejected
@@ -194,8 +195,8 @@ func TestRollingUpgrade_Slow(t *testing.T) {
 	_ = os.Remove(next)
 }
 
-// signsWithNewAlgorithm has a node join, get the cluster's keys and sign a checkpoint, which only
-// the next client can verify.
+// signsWithNewAlgorithm makes a node join, receive the cluster's keys and sign a checkpoint that
+// only the next release's client can verify.
 func (l *testbed) signsWithNewAlgorithm(n *node, nextClient string) {
 	l.t.Helper()
 	n.start()

@@ -82,7 +82,8 @@ const ServerName = keys.ServerName
 // NewDirectory returns an empty Directory.
 func NewDirectory() *Directory { return replica.NewDirectory() }
 
-// NewTerm returns a Term of leader. With number 0, its records are valid in any term.
+// NewTerm returns a Term that commits records through the given leader. If number is 0, the records
+// are valid in any Raft term.
 func NewTerm(leader Leader, number uint64, now func() time.Time) *Term {
 	return replica.NewTerm(leader, number, now)
 }
@@ -90,7 +91,7 @@ func NewTerm(leader Leader, number uint64, now func() time.Time) *Term {
 // WipeReleased zeroes the values in list.
 func WipeReleased(list []Released) { replica.WipeReleased(list) }
 
-// Every yields after each interval until ctx is done.
+// Every returns an iterator that yields once per interval until ctx is done.
 func Every(ctx context.Context, interval time.Duration) iter.Seq[time.Time] {
 	return replica.Every(ctx, interval)
 }
@@ -98,11 +99,12 @@ func Every(ctx context.Context, interval time.Duration) iter.Seq[time.Time] {
 // Pause waits for d. It returns false if ctx is done first.
 func Pause(ctx context.Context, d time.Duration) bool { return replica.Pause(ctx, d) }
 
-// CheckFormat returns ErrOldFormat if dataDir has a format that no release reads. It writes
-// nothing.
+// CheckFormat returns ErrOldFormat if dataDir was written in an unsupported pre-release format. It
+// writes nothing.
 func CheckFormat(dataDir string) error { return replica.CheckFormat(dataDir) }
 
-// BoundToSeal reports whether dataDir belongs to a cluster member, and so to that member's seal.
+// BoundToSeal reports whether dataDir holds a cluster member's data, which only that member's seal
+// can decrypt.
 func BoundToSeal(dataDir string) bool { return replica.BoundToSeal(dataDir) }
 
 // OriginOf returns the name of the cluster's audit log, as it appears in checkpoints.

@@ -50,7 +50,7 @@ func (l lyingLeader) Forward(context.Context, *peerpb.ForwardRequest) (*peerpb.F
 	return &peerpb.ForwardReply{Code: uint32(fsm.CodeOK), Index: l.index(), Time: 1}, nil
 }
 
-// attacker is a process that has stolen a member's key and breaks all rules.
+// attacker is a process that has stolen a member's key and does not follow the protocol.
 type attacker struct {
 	t    *testing.T
 	id   string
@@ -110,7 +110,7 @@ func (th *attacker) lead(ctx context.Context, term uint64, index func() uint64, 
 	}
 }
 
-// ask asks a member for its share until it gets the share or ctx ends.
+// ask requests a member's share repeatedly, until it gets the share or ctx is done.
 func (th *attacker) ask(ctx context.Context, v *clustertest.Node) (shares.Share, bool) {
 	conn, err := grpc.NewClient("passthrough:///"+v.ID, grpc.WithTransportCredentials(th.mux.Credentials()),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
@@ -149,7 +149,8 @@ func (th *attacker) ask(ctx context.Context, v *clustertest.Node) (shares.Share,
 	return shares.Share{}, false
 }
 
-// steal asks all victims at the same time until ctx ends. It returns how many gave their share.
+// steal requests shares from all victims concurrently until ctx is done. It returns how many
+// released their share.
 func (th *attacker) steal(ctx context.Context, victims []*clustertest.Node) int {
 	var wg sync.WaitGroup
 	var mu sync.Mutex
@@ -191,13 +192,14 @@ func stealAs(t *testing.T, c *clustertest.Cluster, x *clustertest.Node, victims 
 	}
 }
 
-// A member that is not approved gets no certificate, no share and no vote, whatever it claims.
+// An unapproved member gets no certificate, no share and no vote, whatever it claims.
 func TestUnapprovedMemberGetsNothing_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
 	x := c.Add()
 	c.Join(x)
-	// Once a later member has a certificate, the task that issues them has seen this one too.
+	// Once a member that joined later has a certificate, the issuing task has also seen the
+	// unapproved member.
 	y := c.Add()
 	c.Join(y)
 	c.Approve(y.ID)
@@ -249,11 +251,11 @@ func TestNoShareOnALeadersWord_Slow(t *testing.T) {
 	before := leader.Store().AuditSize()
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second)
 	defer cancel()
-	// An index that the victims reach by themselves: their ticks and checkpoints continue when the
-	// attacker pauses.
+	// Claim an index that the victims will reach anyway, because they keep committing ticks and
+	// checkpoints while the attacker pauses.
 	th.lead(ctx, term+100, func() uint64 { return leader.Store().Position().Index + 1 }, victims)
 	got := th.steal(ctx, victims)
-	for _, v := range victims { // either may lead by now, and have records that the other has not applied yet
+	for _, v := range victims { // either victim may be the leader by now, with records that the other has not applied yet
 		size := v.Store().AuditSize()
 		c.Await("the records of "+v.ID, func() bool { return leader.Store().AuditSize() >= size })
 	}
@@ -268,9 +270,9 @@ func TestNoShareOnALeadersWord_Slow(t *testing.T) {
 	}
 }
 
-// While the cluster is off, an attacker appends an entry to the log on one disk. It makes the
-// attacker's key an approved member, without a valid MAC. Sealed nodes cannot verify MACs, but they
-// have a list of the members that they verified earlier.
+// While the cluster is stopped, an attacker appends an entry to the log on one disk. The entry adds
+// the attacker's key as an approved member, without a valid MAC. Sealed nodes cannot verify MACs,
+// but they release shares only to the members that they verified earlier.
 func TestEditedLogGivesNoShare_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -303,7 +305,8 @@ func TestEditedLogGivesNoShare_Slow(t *testing.T) {
 		forged("approve", &fsm.MemberApprove{ID: "x", Key: public, MAC: []byte("junk")}),
 	)
 
-	// One share is not enough for the two nodes, so they stay sealed throughout the attack.
+	// Delete one node's share. The two nodes then have too few shares, and stay sealed throughout
+	// the attack.
 	if err := os.RemoveAll(filepath.Join(n1.Dir, "data", "shares")); err != nil {
 		t.Fatal(err)
 	}
@@ -322,7 +325,7 @@ func TestEditedLogGivesNoShare_Slow(t *testing.T) {
 	if !n1.Status().Sealed || !n2.Status().Sealed {
 		t.Error("the nodes unsealed: this test proves nothing")
 	}
-	// The members that are members still unseal each other.
+	// The legitimate members still unseal each other.
 	c.Restart(c.Nodes[2])
 	c.Await("the nodes to unseal", func() bool {
 		return !n1.Status().Sealed && !n2.Status().Sealed && !c.Nodes[2].Status().Sealed

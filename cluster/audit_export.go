@@ -15,7 +15,7 @@ import (
 
 // Export is a range of the audit log, written in the format of docs/audit-format.md.
 type Export struct {
-	From, To uint64 // the records [From, To)
+	From, To uint64 // half-open range [From, To) of audit record numbers
 	// WithStart adds a proof that lets the export be verified without the preceding records.
 	WithStart bool
 	// Signed, if not nil, is called after each checkpoint. If it returns false, the export ends
@@ -64,8 +64,8 @@ func (e Export) Write(out io.Writer, store *fsm.Store) error {
 	return w.Close()
 }
 
-// writeHeader writes the header. With WithStart, proven is the checkpoint at which the header's
-// proof ends.
+// writeHeader writes the export's header. If WithStart is set, the result proven is the checkpoint
+// at which the header's proof ends.
 func (e Export) writeHeader(out io.Writer, store *fsm.Store) (w *audit.Writer, proven audit.Note, err error) {
 	trust, err := TrustOf(store)
 	if err != nil {
@@ -102,7 +102,7 @@ func (e Export) writeHeader(out io.Writer, store *fsm.Store) (w *audit.Writer, p
 // signers maps each node in the audit log, including removed nodes, to its identity keys.
 type signers map[string][][]byte
 
-// add stores the member's key if rec is a successful membership change.
+// add records a member's identity key if rec is the audit record of a successful membership change.
 func (k signers) add(rec *fsm.AuditRecord) {
 	if node, key, ok := audit.ParseMemberRecord(rec.Action, rec.Detail); ok && rec.Outcome == fsm.CodeOK {
 		k[node] = append(k[node], key)
@@ -151,9 +151,9 @@ func NoteOf(store *fsm.Store, c fsm.Checkpoint) (string, error) {
 	return known.formatNote(c)
 }
 
-// TrustOf returns the trust anchors for offline verification of the audit log: the first record,
-// and each record after which a majority of the previous members could no longer sign. Those are
-// restores, recoveries, and some member removals.
+// TrustOf returns the trust anchors for offline verification of the audit log. The anchors are the
+// first record and each record that breaks the chain of signatures, because a majority of the
+// previous members could no longer sign: restores, recoveries, and some member removals.
 func TrustOf(store *fsm.Store) (audit.Trust, error) { return TrustAt(store, store.AuditSize()) }
 
 // TrustAt is like TrustOf for a verification that starts at record from, which may precede the last

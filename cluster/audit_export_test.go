@@ -13,8 +13,8 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// Prove and LatestCheckpoint write a checkpoint with the signature of a node that is no member.
-// Each record that is read allocates.
+// Formatting a checkpoint that a non-member signed, as Prove and LatestCheckpoint may do, must not
+// scan the whole audit log. The test counts allocations, because reading a record allocates.
 func TestNoteReadsOnlyRecordsOfMembers(t *testing.T) {
 	store, err := fsm.Open(fsm.Options{Dir: "state", FS: vfs.NewMem()})
 	if err != nil {

@@ -24,9 +24,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// awaitCheckpoint waits until the newest checkpoint at a node is as wanted. A member that is slow
-// to answer misses a checkpoint, and the leader makes the next one only for new records. So
-// awaitCheckpoint commits a record in that case.
+// awaitCheckpoint waits until a node's newest checkpoint satisfies a condition. A slow member may
+// miss a checkpoint, and the leader creates the next one only for new records, so awaitCheckpoint
+// commits a record in that case.
 func awaitCheckpoint(
 	c *clustertest.Cluster, n *clustertest.Node, what string, wanted func(fsm.Checkpoint) bool,
 ) (cp fsm.Checkpoint) {
@@ -73,8 +73,8 @@ func TestCheckpoints(t *testing.T) {
 	}
 }
 
-// A node refuses to sign a checkpoint with a wrong hash, one with fewer records than it has signed,
-// and one of another cluster. If its file "head" was changed, it signs nothing.
+// A node refuses to sign a checkpoint that has a wrong hash, covers fewer records than the node has
+// already signed, or belongs to another cluster. If its "head" file was modified, it signs nothing.
 func TestCheckpointsRefused(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t, clustertest.Options{Nodes: 1, CheckpointEvery: time.Hour})
@@ -139,15 +139,15 @@ func TestCheckpointsRefused(t *testing.T) {
 	}
 }
 
-// After a change of members, a majority of the old signers must sign too. A majority of the new
-// ones is not enough.
+// After a membership change, a majority of the old signers must sign too. A majority of the new
+// signers is not enough.
 func TestOldSignersVouchForNewOnes_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{CheckpointEvery: 50 * time.Millisecond})
 	size := awaitCheckpoint(c, c.Leader(), "a checkpoint by all three", func(cp fsm.Checkpoint) bool {
 		return len(cp.Signatures) == 3
 	}).Size
-	// Two of the three can sign no more, and go on otherwise.
+	// Keep two of the three nodes from signing, while they otherwise work normally.
 	heads := make(map[string][]byte)
 	for _, n := range c.Nodes[1:3] {
 		c.Kill(n)
@@ -165,7 +165,7 @@ func TestOldSignersVouchForNewOnes_Slow(t *testing.T) {
 	}
 	c.AwaitReady()
 	if cp, _ := c.Leader().Store().LatestCheckpoint(); cp.Size > size {
-		size = cp.Size // it came between
+		size = cp.Size // another checkpoint was committed meanwhile
 	}
 	var last fsm.Result
 	for range 2 {
@@ -214,9 +214,9 @@ func TestOldSignersVouchForNewOnes_Slow(t *testing.T) {
 	}
 }
 
-// If the file "head" of a node was deleted or replaced by an old copy, the node signs nothing,
-// because the state shows newer signatures of it. After it was removed and has joined again, it
-// signs.
+// If a node's "head" file was deleted or rolled back, the node signs nothing, because the state
+// contains newer signatures by that node. It signs again after it has been removed and has
+// rejoined.
 func TestRolledBackHeadFile(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{CheckpointEvery: 50 * time.Millisecond})
@@ -235,7 +235,7 @@ func TestRolledBackHeadFile(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	known := max(first.Size, n.Store().AuditSize()) // the copy remembers no more than that
+	known := max(first.Size, n.Store().AuditSize()) // upper bound for the log size in the saved head file
 	c.Must(record("list"))
 	last := signed(known)
 	next := func() fsm.Checkpoint {
@@ -257,7 +257,8 @@ func TestRolledBackHeadFile(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.Restart(n)
-		// Its own signature is in a record behind the leaves that it covers.
+		// Wait for the checkpoint record with this node's signature, which follows the records that
+		// it covers.
 		c.Await("the state", func() bool { cp, ok := n.Store().LatestCheckpoint(); return ok && cp.Size >= last.Size })
 		if _, err := n.SignCheckpoint(t.Context(), next()); !errors.Is(err, cluster.ErrCheckpoint) {
 			t.Errorf("%s: %v", name, err)
@@ -277,7 +278,7 @@ func TestRolledBackHeadFile(t *testing.T) {
 	}
 }
 
-// At every node, clients can verify the certificate with the cluster's CA.
+// Clients can verify every node's certificate with the cluster's CA.
 func TestNodeCertificates(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t, clustertest.Options{Nodes: 2})
@@ -310,7 +311,8 @@ func TestNodeCertificates(t *testing.T) {
 				t.Errorf("%s as %s: %v", n.ID, name, err)
 			}
 		}
-		// Its address is what it announces itself, and would be anybody's.
+		// The certificate must not contain the node's address, because a node could announce any
+		// address.
 		if err := leaf.VerifyHostname(n.ID + ".test.invalid"); err == nil {
 			t.Errorf("%s has a certificate for the address that it announces", n.ID)
 		}

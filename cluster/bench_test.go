@@ -10,8 +10,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// BenchmarkPropose commits audit records in a cluster of three nodes. Each caller waits for its
-// answer before the next record.
+// BenchmarkPropose commits audit records in a three-node cluster. Each caller waits for its result
+// before it proposes the next record.
 func BenchmarkPropose(b *testing.B) {
 	c := clustertest.Start(b, clustertest.Options{})
 	leader := c.Leader()

@@ -11,8 +11,8 @@ import (
 	"github.com/hizo/hizo/cluster/clustertest"
 )
 
-// installations is a log handler that counts installed snapshots, and holds the node inside of each
-// installation until release.
+// installations is a log handler that counts installed snapshots, and blocks the node in each
+// installation until it is released.
 type installations struct {
 	count   atomic.Int32
 	held    chan struct{}
@@ -30,8 +30,9 @@ func (i *installations) Handle(_ context.Context, r slog.Record) error {
 	return nil
 }
 
-// slowReturn lets a node return whose installation lasts while the others write and take snapshots.
-// The node is still held afterwards. since is the size of the audit log at its start.
+// slowReturn restarts a lagging node and blocks it in a snapshot installation, while the other
+// nodes write and take snapshots. The node is still blocked when slowReturn returns. The since
+// result is the size of the audit log when the node started.
 func slowReturn(
 	t *testing.T, bound int64,
 ) (c *clustertest.Cluster, away *clustertest.Node, seen *installations, since uint64) {
@@ -45,7 +46,7 @@ func slowReturn(
 	write := func() {
 		for i := range 80 {
 			cmd := record(fmt.Sprint("r", i))
-			// the time-out of an installation grows with its size
+			// a larger snapshot gets a longer installation timeout
 			cmd.Audits[0].Generation, cmd.Audits[0].Private = 1, make([]byte, 16<<10)
 			c.Must(cmd)
 		}
@@ -68,7 +69,7 @@ func slowReturn(
 	since = c.Leader().Store().AuditSize()
 	c.Restart(away)
 	c.Await("the installation", func() bool { return seen.count.Load() == 1 })
-	for _, n := range c.Running() { // a node waits up to a second before it dials a member again, and keeps nothing for one that seems down
+	for _, n := range c.Running() { // wait for reconnection: redialing takes up to a second, and no log is retained for an unreachable member
 		c.Await("the others to reach the node", func() bool { return n == away || n.Reaches(away.ID) })
 	}
 	for range 2 {
@@ -82,7 +83,7 @@ func TestOneInstallationIsEnough_Slow(t *testing.T) {
 	t.Parallel()
 	c, away, seen, since := slowReturn(t, 0)
 	installed := away.Store().Position().Index
-	for _, n := range c.Running() { // also the follower, which may be the next leader
+	for _, n := range c.Running() { // includes the follower, which may become the next leader
 		if n != away && n.FirstLog() > installed+maxCompactionGap {
 			t.Errorf("the log of %s begins at %d, and the node needs it from %d", n.ID, n.FirstLog(), installed)
 		}
@@ -108,8 +109,8 @@ func TestOneInstallationIsEnough_Slow(t *testing.T) {
 	})
 }
 
-// maxCompactionGap is how many entries later than the leader a follower may have deleted its log in
-// slowReturn.
+// maxCompactionGap is the number of entries by which a follower's log compaction may be ahead of
+// the leader's in slowReturn.
 const maxCompactionGap = 10
 
 func TestKeptLogHasABound_Slow(t *testing.T) {

@@ -9,8 +9,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// A cluster that was off for long starts again when a majority of its voters is there. An approved
-// member that is down and has no vote yet does not matter.
+// After a long outage, the cluster resumes once a majority of the voters is up. An approved
+// non-voter that is down does not block it.
 func TestClockJumpNeedsVotersOnly(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
@@ -42,8 +42,8 @@ func TestClockJumpNeedsVotersOnly(t *testing.T) {
 	}
 }
 
-// All machines were suspended for hours, and there are no requests. So the leader's own tick is the
-// first record that finds the clock too far ahead.
+// All machines were suspended for hours, and there are no requests. The leader's periodic tick is
+// therefore the first record to detect that the clock is too far ahead.
 func TestIdleClusterAfterASuspension_Slow(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
@@ -61,7 +61,7 @@ func TestIdleClusterAfterASuspension_Slow(t *testing.T) {
 }
 
 // The clocks of a minority of the voters, including the leader, are hours ahead, for example
-// because of a bad time server. Cluster time must not follow them, because all logins would expire.
+// because of a bad time server. Cluster time must not follow them, because all tokens would expire.
 func TestMinorityDoesNotMoveTime_Slow(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -97,8 +97,8 @@ func TestMinorityDoesNotMoveTime_Slow(t *testing.T) {
 	}
 }
 
-// All clocks were ahead, and cluster time with them. After the clocks were corrected, cluster time
-// stands still until an operator corrects it too.
+// All clocks were ahead, and cluster time followed them. After the clocks are corrected, cluster
+// time stands still until an operator corrects it too.
 func TestCorrectTime(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
@@ -131,8 +131,8 @@ func TestCorrectTime(t *testing.T) {
 	}
 }
 
-// Sealed nodes must commit records to unseal, and a leader with a wrong clock accepts none. So it
-// has to transfer leadership to one of them.
+// Sealed nodes must commit records to unseal, and a leader with a wrong clock accepts none. So that
+// leader has to transfer leadership to a sealed node.
 func TestWrongClockYieldsToSealedVoters(t *testing.T) {
 	t.Parallel()
 	clocks := map[string]*clustertest.Clock{"n1": {}, "n2": {}, "n3": {}}

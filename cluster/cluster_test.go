@@ -19,7 +19,7 @@ func TestOneNode(t *testing.T) {
 	n := c.Nodes[0]
 	before := n.Store().AuditSize()
 	result := c.Must(record("list"))
-	// The leader tasks may write their own records before and after it.
+	// Leader tasks may commit their own records before and after the test's record.
 	var found []uint64
 	at := before
 	for r, err := range n.Store().AuditRecords(before, n.Store().AuditSize()) {

@@ -7,7 +7,8 @@ import (
 	"github.com/hizo/hizo/cluster/internal/replica"
 )
 
-// diskTransferInterval is the time between two attempts to transfer leadership for lack of space.
+// diskTransferInterval is the interval between attempts to transfer leadership while disk space is
+// low.
 const diskTransferInterval = 2 * time.Second
 
 // diskLoop measures free space until the node closes. While the disk is nearly full, a leader tries

@@ -23,8 +23,8 @@ import (
 
 const inNamespace = "HIZO_TEST_DISK_NAMESPACE"
 
-// TestDiskFull_Slow fills real file systems, one for each node. It runs in a process of its own,
-// which may mount them.
+// TestDiskFull_Slow fills real file systems, one per node. It runs in a child process that is
+// allowed to mount them.
 func TestDiskFull_Slow(t *testing.T) {
 	t.Parallel()
 	if os.Getenv(inNamespace) != "" {
@@ -58,7 +58,7 @@ const small = "size=72m"
 
 func testDiskFull(t *testing.T) {
 	mounted := map[string]string{}
-	_ = t.TempDir() // what it holds is removed after the following
+	_ = t.TempDir() // call TempDir first, so that its cleanup runs after the unmounts below
 	t.Cleanup(func() {
 		for _, data := range mounted {
 			_ = syscall.Unmount(data, syscall.MNT_DETACH)
@@ -100,7 +100,7 @@ func testDiskFull(t *testing.T) {
 		}
 		defer f.Close()
 		block := make([]byte, 1<<20)
-		for err == nil { // until nothing is left at all
+		for err == nil { // write until no space is left
 			_, err = f.Write(block)
 		}
 		if !errors.Is(err, syscall.ENOSPC) {
@@ -113,7 +113,7 @@ func testDiskFull(t *testing.T) {
 		}
 	}
 
-	// The leader's disk: another one leads, and writes go on.
+	// When the leader's disk fills up, another node takes over and writes continue.
 	first := c.Leader()
 	empty := []func(){fill(first)}
 	c.Await("another node leads", func() bool { return !first.IsLeader() && c.Leader() != first })
@@ -122,9 +122,9 @@ func testDiskFull(t *testing.T) {
 	}
 	w.progress(t, 50)
 
-	// It follows while its reserve lasts, then stops, and acknowledges nothing that it has not
-	// stored.
-	w.size.Store(128 << 10) // tens of MiB a second on this file system
+	// The node with the full disk replicates until its reserve is used up, and then stops. It
+	// acknowledges nothing that it has not stored.
+	w.size.Store(128 << 10) // 128 KiB records write tens of MiB per second on this file system
 	c.Await("the full node stops", func() bool { return first.Status().Disk.Full })
 	w.progress(t, 20)
 	if first.IsLeader() {
@@ -132,7 +132,7 @@ func testDiskFull(t *testing.T) {
 	}
 	w.size.Store(100)
 
-	// All of them: refused in so many words.
+	// When all disks are full, writes are rejected with an explicit error.
 	for _, n := range c.Nodes {
 		if n != first {
 			empty = append(empty, fill(n))
@@ -147,7 +147,7 @@ func testDiskFull(t *testing.T) {
 		t.Error("records are acknowledged on a full cluster")
 	}
 
-	// One after the other gets room.
+	// Free the space on one node at a time.
 	for _, e := range empty {
 		e()
 	}
@@ -165,7 +165,7 @@ func testDiskFull(t *testing.T) {
 	t.Logf("%d records were acknowledged", w.count())
 }
 
-// diskWriter writes records one after the other, and remembers which were acknowledged.
+// diskWriter writes records sequentially, and remembers which were acknowledged.
 type diskWriter struct {
 	c     *clustertest.Cluster
 	size  atomic.Int64
@@ -173,7 +173,7 @@ type diskWriter struct {
 
 	mu    sync.Mutex
 	acked map[string]bool
-	err   error // of the last try
+	err   error // error of the last attempt
 }
 
 func (w *diskWriter) run(ctx context.Context) {
@@ -210,7 +210,7 @@ func (w *diskWriter) run(ctx context.Context) {
 			continue
 		}
 		select {
-		case <-time.After(10 * time.Millisecond): // by then there may be a leader with enough space
+		case <-time.After(10 * time.Millisecond): // retry later, when a node with enough space may be the leader
 		case <-ctx.Done():
 		}
 	}
@@ -228,7 +228,7 @@ func (w *diskWriter) refused() bool {
 	return errors.Is(w.err, cluster.ErrDiskFull)
 }
 
-// progress waits for this many more acknowledged records.
+// progress waits until the given number of additional records has been acknowledged.
 func (w *diskWriter) progress(t *testing.T, more int) {
 	t.Helper()
 	want := w.count() + more

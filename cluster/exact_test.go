@@ -21,12 +21,12 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// TestExact runs the proposer and the state machine without Raft. One goroutine decides by a random
-// seed what Raft, the network and the scheduler otherwise decide: which node leads, which node
-// still believes so, which entries are committed, and when a node crashes or a caller gives up. So
-// the same seed always gives the same run, and a failure can be repeated. `go test ./cluster -run
-// TestExact -v -sim.seed N -sim.seeds 1` prints the run of seed N. Every tenth seed runs twice, to
-// check that both runs are the same.
+// TestExact is a deterministic simulation of the proposer and the state machine, without Raft. One
+// goroutine uses a random seed to decide what Raft, the network and the scheduler normally decide:
+// which node leads, which deposed leader still believes that it leads, which entries commit, and
+// when a node crashes or a caller gives up. The same seed always gives the same run, so a failure
+// can be reproduced. `go test ./cluster -run TestExact -v -sim.seed N -sim.seeds 1` prints the run
+// of seed N. Every tenth seed runs twice, to check that both runs are identical.
 func TestExact(t *testing.T) {
 	var mu sync.Mutex
 	var calls, linear, refused int
@@ -38,8 +38,8 @@ func TestExact(t *testing.T) {
 		seed := *simSeed + uint64(i)
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
-			var trace []string // all that is left of a run: thousands of them wait for the test's end
-			t.Cleanup(func() { // a bubble that fails ends this function
+			var trace []string // keep only the trace, because thousands of subtests stay in memory until the test ends
+			t.Cleanup(func() { // log in Cleanup, because a failure in the synctest bubble exits this function
 				if t.Failed() || *simSeeds == 1 {
 					t.Log("\n" + strings.Join(trace, "\n"))
 				}
@@ -68,42 +68,43 @@ func TestExact(t *testing.T) {
 	}
 }
 
-// exact is a cluster of three nodes and its clients. Only the goroutine of the test uses the
-// fields. After each step it waits until all other goroutines wait (synctest.Wait).
+// exact is a simulated three-node cluster with its clients. Only the test's goroutine uses the
+// fields. After each step, that goroutine waits until all others are blocked (synctest.Wait).
 type exact struct {
 	t      *testing.T
 	rng    *rand.Rand
 	trace  []string
 	nodes  []*exactNode
-	leader *exactNode       // nil while there is none
-	log    *raft.InmemStore // what has committed
-	last   uint64           // its last index
+	leader *exactNode       // current leader; nil if there is none
+	log    *raft.InmemStore // committed entries
+	last   uint64           // index of the last committed entry
 	term   uint64
-	tick   time.Duration // orders the history
+	tick   time.Duration // logical clock that orders the events of the history
 
 	clients []*exactClient
 	events  []history.Event
 	ids     uint64
 	logins  int
-	login   string // the newest that was answered; "" before the first
+	login   string // most recent login that got a response; "" before the first
 
 	linear, refused int
 }
 
-// exactNode replaces the Raft of a node. It keeps the one entry that the proposer is committing.
+// exactNode is a simulated node with a fake Raft, which holds the single entry that the proposer
+// has in flight.
 type exactNode struct {
 	name     string
 	fs       *vfs.MemFS
 	store    *fsm.Store
 	proposer *replica.Proposer
-	leads    bool // as far as it knows
+	leads    bool // whether the node believes that it is the leader
 	held     *exactEntry
 }
 
 type exactEntry struct {
 	data     []byte
 	response any
-	answer   chan error // capacity 1
+	answer   chan error // buffered channel of capacity 1
 }
 
 func (n *exactNode) ApplyLog(l raft.Log, _ time.Duration) raft.ApplyFuture {
@@ -111,7 +112,7 @@ func (n *exactNode) ApplyLog(l raft.Log, _ time.Duration) raft.ApplyFuture {
 	return n.held
 }
 
-// Error is called once.
+// Error blocks until the entry's outcome is known. It must be called only once.
 func (e *exactEntry) Error() error  { return <-e.answer }
 func (e *exactEntry) Response() any { return e.response }
 func (e *exactEntry) Index() uint64 { return 0 }
@@ -121,7 +122,7 @@ type exactClient struct {
 	name    string
 	seen    map[string]uint32
 	call    *exactCall
-	waiting chan callResult // nil: between two tries
+	waiting chan callResult // receives the result of the current attempt; nil between attempts
 	cancel  context.CancelFunc
 }
 
@@ -171,8 +172,8 @@ func (x *exact) open(n *exactNode) {
 	}, func() LeaderInfo { return LeaderInfo{} }, func() bool { return n.leads }, nil)
 }
 
-// catchUp applies the committed entries up to an index. The node itself skips those that it had
-// applied before a crash.
+// catchUp applies the committed entries up to an index. The state machine skips entries that it had
+// already applied before a crash.
 func (x *exact) catchUp(n *exactNode, to uint64) (response any) {
 	for i := n.store.Position().Index + 1; i <= to; i++ {
 		var entry raft.Log
@@ -213,8 +214,8 @@ func (x *exact) completeEntry(n *exactNode, err error) {
 	synctest.Wait()
 }
 
-// elect makes another node the leader. The last entry of the old leader may have reached it or not.
-// The old leader does not know yet that it was deposed.
+// elect makes another node the leader. The old leader's last entry may or may not have reached the
+// new leader. The old leader does not know yet that it was deposed.
 func (x *exact) elect() {
 	var others []*exactNode
 	for _, n := range x.nodes {
@@ -236,8 +237,8 @@ func (x *exact) elect() {
 	x.logf("%s leads term %d from %d", n.name, x.term, x.last)
 }
 
-// resolveOrphanedEntry decides about an entry of a deposed leader: the new leader has it and
-// commits it, or the entry is lost. The old leader's proposer does not learn which.
+// resolveOrphanedEntry decides the outcome of a deposed leader's entry: either the new leader
+// commits it, or it is lost. The old leader's proposer does not learn which.
 func (x *exact) resolveOrphanedEntry(n *exactNode) {
 	if x.rng.IntN(2) == 0 {
 		x.append(raft.LogCommand, n.held.data)
@@ -249,9 +250,9 @@ func (x *exact) resolveOrphanedEntry(n *exactNode) {
 // notifyDeposed tells a node that it was deposed.
 func (x *exact) notifyDeposed(n *exactNode) {
 	n.leads = false
-	for n.held != nil { // answering one lets the next one come
+	for n.held != nil { // completing one entry lets the proposer submit the next
 		err := raft.ErrLeadershipLost
-		if n.held.data != nil { // Raft had stepped down before it came
+		if n.held.data != nil { // the entry was submitted after Raft had stepped down
 			err = raft.ErrNotLeader
 		}
 		x.completeEntry(n, err)
@@ -284,7 +285,7 @@ func (x *exact) crash(n *exactNode) {
 	x.logf("%s loses its power", n.name)
 }
 
-// step lets one random thing happen.
+// step performs one randomly chosen action.
 func (x *exact) step() {
 	n := x.nodes[x.rng.IntN(len(x.nodes))]
 	switch k := x.rng.IntN(100); {
@@ -300,7 +301,7 @@ func (x *exact) step() {
 		if x.leader == nil || x.rng.IntN(4) == 0 {
 			x.elect()
 		}
-	case k < 93: // a new leader has applied everything before its term, and opens
+	case k < 93: // a new leader applies all earlier entries and opens its proposer
 		if l := x.leader; l != nil && !l.proposer.Accepting() {
 			x.catchUp(l, x.last)
 			l.proposer.OpenAt(l.store.Time(), nil)
@@ -334,7 +335,7 @@ func (x *exact) requestID() [16]byte {
 	return fsmtest.RequestID(time.Now().UnixMilli(), x.ids)
 }
 
-// startCall begins the next call of a client, or repeats the last one at another node.
+// startCall begins a client's next call, or retries its last call on another node.
 func (x *exact) startCall(c *exactClient) {
 	if c.waiting != nil {
 		return
@@ -454,7 +455,7 @@ func (x *exact) run() {
 	for _, n := range x.nodes {
 		x.catchUp(n, x.last)
 	}
-	for _, c := range x.clients { // what is still under way may take effect or not
+	for _, c := range x.clients { // calls still in flight may or may not take effect
 		if c.call != nil {
 			c.call.event.Outcome, c.call.event.ID = history.Unknown, len(x.events)
 			x.events = append(x.events, c.call.event)

@@ -50,7 +50,7 @@ func (n *Node) SignCheckpoint(ctx context.Context, cp fsm.Checkpoint) ([]byte, e
 }
 
 // CollectSignatures asks the members to sign a checkpoint of the whole audit log, as the leader
-// does after a checkpoint of this size.
+// would if the previous checkpoint had the given size.
 func (n *Node) CollectSignatures(ctx context.Context, size uint64) ([]fsm.Signature, error) {
 	cl, _ := n.store.Cluster()
 	cp := fsm.Checkpoint{Origin: checkpoint.OriginOf(cl), Size: n.store.AuditSize(), Time: n.store.Time()}
@@ -62,7 +62,8 @@ func (n *Node) CollectSignatures(ctx context.Context, size uint64) ([]fsm.Signat
 	return n.checkpoints.CollectSignatures(ctx, cp, n.store.SignersAt(size), n.store.SignersAt(cp.Size))
 }
 
-// ProposeDeal proposes a deal and does not finish it, like a leader that crashes meanwhile.
+// ProposeDeal proposes a deal (a set of Shamir shares) without finishing it, like a leader that
+// crashes during a reshare.
 func (n *Node) ProposeDeal(ctx context.Context) (uint64, error) {
 	cl, _ := n.store.Cluster()
 	ids := n.replica.Voters()
@@ -93,7 +94,8 @@ func (n *Node) ProposeDeal(ctx context.Context) (uint64, error) {
 	return result.Index, err
 }
 
-// HeldDeals returns the numbers of the deals of which this node has a share.
+// HeldDeals returns the numbers of the deals (sets of Shamir shares) for which this node has a
+// share file.
 func (n *Node) HeldDeals() ([]uint64, error) { return n.keys.Shares.Deals() }
 
 // Compact takes a snapshot, and deletes the log before it as far as Raft allows.
@@ -118,7 +120,7 @@ func (n *Node) ForwardTo(ctx context.Context, to string, cmd fsm.Command) error 
 	return replica.FromStatusError(err)
 }
 
-// PushShare sends an invalid share to a node, as a leader does with valid ones.
+// PushShare sends an invalid share to a node, using the RPC with which a leader distributes shares.
 func (n *Node) PushShare(ctx context.Context, to string, deal uint64) error {
 	call, err := n.peers.Client(to).CallKey(ctx, &peerpb.CallKeyRequest{})
 	if err != nil {
@@ -147,17 +149,17 @@ func (n *Node) PushRoot(ctx context.Context, to string) error {
 	return replica.FromStatusError(err)
 }
 
-// OwnCommand makes a record of this node itself.
+// OwnCommand returns a command whose principal is this node.
 func (n *Node) OwnCommand(body fsm.Body, audits ...fsm.Audit) fsm.Command {
 	return replica.NodeCommand(n.cfg.ID, body, audits...)
 }
 
-// DistributeRootKey gives the root key to the other members, as after an unsealing by operators,
-// and waits for that.
+// DistributeRootKey sends the root key to the other members, as after a manual unseal, and waits
+// until that is done.
 func (n *Node) DistributeRootKey(ctx context.Context) { n.keys.DistributeRootKey(ctx) }
 
-// TransferRaw has Raft transfer the leadership to a node that TransferLeadership would refuse. An
-// election can choose such a node too.
+// TransferRaw transfers leadership directly through Raft, even to a node that TransferLeadership
+// would reject. An election can choose such a node too.
 func (n *Node) TransferRaw(to string) error {
 	return n.replica.Raft.LeadershipTransferToServer(raft.ServerID(to), raft.ServerAddress(to)).Error()
 }
@@ -170,14 +172,14 @@ func RaftTransport(stream raft.StreamLayer) interface {
 	return replica.NewRaftTransport(stream, func() (index, term uint64) { return 0, 0 }, slog.New(slog.DiscardHandler))
 }
 
-// Joining is the service that nodes call which want to join.
+// Joining returns the gRPC service that joining nodes call.
 func (n *Node) Joining() peerpb.JoiningServer { return n.joins }
 
 // DropKeys seals only this node, as a root key rotation can.
 func (n *Node) DropKeys() { n.keys.Seal() }
 
-// EndCooldown ends the pause of a preferred leader after a short term. It reports whether there was
-// one.
+// EndCooldown cancels the cooldown that a preferred leader observes after a short term. It reports
+// whether a cooldown was set.
 func (n *Node) EndCooldown() bool { return n.preference.cooldownUntil.Swap(nil) != nil }
 
 // Reaches reports whether this node can reach another member.

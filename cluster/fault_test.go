@@ -14,7 +14,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// vault returns a command that creates a vault. It has a request id, so it takes effect only once.
+// vault returns a command that creates a vault. The command has a request ID, so it takes effect
+// only once.
 func vault(t *testing.T, n *clustertest.Node, name string, request byte) fsm.Command {
 	t.Helper()
 	ring, err := n.Keyring()
@@ -40,7 +41,7 @@ func vault(t *testing.T, n *clustertest.Node, name string, request byte) fsm.Com
 	}
 }
 
-// requestID returns a UUIDv7 with the present cluster time.
+// requestID returns a UUIDv7 with the current cluster time.
 func requestID(n *clustertest.Node, b byte) (id [16]byte) {
 	ms := uint64(n.Store().Time())
 	for i := range 6 {
@@ -50,7 +51,7 @@ func requestID(n *clustertest.Node, b byte) (id [16]byte) {
 	return id
 }
 
-// The leader crashes. All acknowledged records are still there, and the cluster goes on.
+// After the leader crashes, all acknowledged records survive, and the cluster stays available.
 func TestKillLeader(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -122,7 +123,7 @@ func TestCutLeader(t *testing.T) {
 	}
 }
 
-// Neither a follower nor a minority accepts records.
+// Neither a follower nor a minority of the nodes accepts records.
 func TestFollowerRefuses(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -150,8 +151,8 @@ func TestFollowerRefuses(t *testing.T) {
 	}
 }
 
-// Many callers commit records at the same time. All nodes have each acknowledged record once, and
-// in the same order.
+// Many callers commit records concurrently. Every node has each acknowledged record exactly once,
+// and in the same order.
 func TestConcurrentRecords(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -204,7 +205,8 @@ func TestConcurrentRecords(t *testing.T) {
 	}
 }
 
-// A leader with a wrong clock proposes nothing and transfers leadership. The cluster goes on.
+// A leader with a wrong clock proposes nothing and transfers leadership. The cluster stays
+// available.
 func TestClockSkew(t *testing.T) {
 	t.Parallel()
 	clocks := map[string]*clustertest.Clock{"n1": {}, "n2": {}, "n3": {}}
@@ -220,7 +222,7 @@ func TestClockSkew(t *testing.T) {
 		if leader == bad {
 			t.Fatal("the node with the wrong clock takes records")
 		}
-		_ = leader.TransferLeadership(t.Context(), bad.ID) // the condition below decides
+		_ = leader.TransferLeadership(t.Context(), bad.ID) // the condition below checks the outcome
 		c.Await("a leader with a right clock", func() bool {
 			l := c.Leader()
 			return l != bad

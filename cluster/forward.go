@@ -28,20 +28,20 @@ import (
 
 // Limits on what a member may forward. The rate is in bytes, because bytes are what fills the log.
 const (
-	maxForwarded       = 128 << 10 // bytes of a record about a client
-	maxForwardedOwn    = 4096      // bytes of a member's own record
-	maxForwardedAudits = 64        // audits per record
-	maxForwardText     = 16 << 10  // bytes of an audit's encrypted part
-	forwardMinCost     = 1 << 10   // smaller records are charged this many bytes
-	forwardRate        = 512 << 10 // bytes per second
+	maxForwarded       = 128 << 10 // maximum bytes of a record about a client's request
+	maxForwardedOwn    = 4096      // maximum bytes of a record about the member itself
+	maxForwardedAudits = 64        // maximum audit records per forwarded record
+	maxForwardText     = 16 << 10  // maximum bytes of an audit record's encrypted part
+	forwardMinCost     = 1 << 10   // minimum bytes charged to the rate limit per record
+	forwardRate        = 512 << 10 // bytes per second per member
 	forwardBurst       = 2 << 20
 )
 
 // viaPrefix precedes the ID of the forwarding member at the end of an audit record's detail.
 const viaPrefix = "via="
 
-// forwardedActions are the actions that a member may report as allowed. It may report any action as
-// denied or failed.
+// forwardedActions are the actions for which a member may forward an audit record with the decision
+// "allowed". Denials and failures may be forwarded for any action.
 var forwardedActions = []string{"watch"}
 
 // errNoRecord means that this node's log lacks a record that the leader reported as committed.
@@ -76,8 +76,9 @@ func (n *Node) forward(ctx context.Context, encoded []byte, principal string, au
 	return result, nil
 }
 
-// waitForAuditRecords waits until this node has applied the entry of result, and checks that the
-// entry produced all the given audits. after is the applied index from before the record was sent.
+// waitForAuditRecords waits until this node has applied the log entry named in result, and checks
+// that the entry produced all the given audit records. The after argument is the applied index
+// before the record was sent.
 func (n *Node) waitForAuditRecords(
 	ctx context.Context, after uint64, result fsm.Result, principal string, audits []fsm.Audit,
 ) error {
@@ -132,7 +133,7 @@ func (n *Node) commitOwnRecord(ctx context.Context, cmd fsm.Command) (index uint
 		case errors.Is(err, ErrNotAllowed), errors.Is(err, ErrTooLarge), errors.Is(err, errNoRecord):
 			return 0, err
 		case ctx.Err() == nil:
-			last = err // otherwise err only repeats that ctx is done
+			last = err // keep the real cause, not a later context error
 		}
 		select {
 		case <-time.After(wait):
@@ -144,9 +145,10 @@ func (n *Node) commitOwnRecord(ctx context.Context, cmd fsm.Command) (index uint
 	}
 }
 
-// ForwardRecord commits the audit records of a client's request to this node, through the leader if
-// this node is a follower. cmd has no body, and each audit has an encrypted part. A sealed node can
-// forward only failed unauthenticated attempts, such as a wrong operator share.
+// ForwardRecord commits the audit records of a client request that this node handled. A follower
+// forwards them to the leader. cmd must have no body, and each audit record must have an encrypted
+// part. A sealed node can forward only failed unauthenticated attempts, such as a wrong operator
+// share.
 //
 // It returns the errors of Propose; a rejection by Apply is reported in the result. After an
 // unknown outcome the record may be forwarded again, and may then appear in the log twice.
@@ -231,9 +233,9 @@ func isPrintable(s string, most int) bool {
 	return len(s) <= most && utf8.ValidString(s) && !strings.ContainsFunc(s, unicode.IsControl)
 }
 
-// handleForwarded proposes a forwarded record on the leader. It keeps the audits about a member's
-// clients unchanged, except that it adds the member's ID. From a member's own record it keeps only
-// the body, and builds the audit from the authenticated identity of the caller.
+// handleForwarded proposes a forwarded record on the leader. Audit records about a member's clients
+// are kept unchanged, except that the member's ID is added. For a record about the member itself,
+// only the body is kept, and the audit record is rebuilt from the caller's authenticated identity.
 func (n *Node) handleForwarded(ctx context.Context, from fsm.Member, size int, cmd fsm.Command) (fsm.Result, error) {
 	if !replica.IsTrusted(from) {
 		return fsm.Result{}, fmt.Errorf("%s is not approved: %w", from.ID, ErrNotAllowed)

@@ -10,7 +10,7 @@ import (
 	"github.com/hizo/hizo/cluster/clustertest"
 )
 
-// recorder replaces gossip, and remembers the keys and members that package cluster gave it.
+// recorder is a fake gossip implementation that records the keys and members passed to it.
 type recorder struct {
 	mu     sync.Mutex
 	config cluster.GossipConfig
@@ -75,7 +75,7 @@ func TestGossipKeys(t *testing.T) {
 			t.Errorf("%s: label %q, admits non-members %v", n.ID, r.config.Label, r.config.Admit("unknown"))
 		}
 	}
-	// Two of three gone: the third comes up sealed, and gossips all the same.
+	// With two of three nodes down, the third restarts sealed and still gossips.
 	for _, n := range c.Nodes {
 		c.Kill(n)
 	}

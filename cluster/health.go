@@ -22,7 +22,7 @@ func (n *Node) runSealHealthTask(ctx context.Context) {
 		check, cancel := context.WithTimeout(ctx, limit)
 		err := n.cfg.Seal.Healthy(check)
 		cancel()
-		if err == nil || errors.Is(err, seal.ErrBusy) || ctx.Err() != nil { // ErrBusy: the load would move to the next leader
+		if err == nil || errors.Is(err, seal.ErrBusy) || ctx.Err() != nil { // ErrBusy is overload, which a transfer would only move to the next leader
 			failed = 0
 			continue
 		}

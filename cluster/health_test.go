@@ -17,7 +17,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// unpluggedSeal is a seal whose HSM can be removed.
+// unpluggedSeal is a seal whose HSM the test can disconnect.
 type unpluggedSeal struct {
 	seal.Seal
 	out *atomic.Bool
@@ -44,8 +44,8 @@ func (k unpluggedKey) Sign(rand io.Reader, digest []byte, opts crypto.SignerOpts
 	return k.Signer.Sign(rand, digest, opts)
 }
 
-// A node without its HSM can be elected over its open streams. It cannot sign a clock reading, so
-// its term never begins. It must hand the leadership to another node nevertheless.
+// A node that has lost its HSM can still be elected over its existing streams. It cannot sign a
+// clock reading, so it never accepts records. It must still transfer leadership to another node.
 func TestLeaderWithoutHSMDoesNotBlock(t *testing.T) {
 	t.Parallel()
 	var mu sync.Mutex
@@ -132,7 +132,8 @@ func TestSealDoesNotWaitForHSM(t *testing.T) {
 	mu.Unlock()
 	hsm.hangs.Store(true)
 	defer close(hsm.resume)
-	body, err := leader.Membership().QuarantineBody(away.ID, true) // which every node writes down, by its HSM
+	// a membership change makes every node write a file through its HSM
+	body, err := leader.Membership().QuarantineBody(away.ID, true)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -27,8 +27,8 @@ type InitRequest struct {
 	// shares to them. Init itself returns unencrypted shares.
 	Recipients []string
 
-	// The first users enroll with a one-time code. These fields are its hash, the roles that it
-	// grants (default: SecurityEngineer), and its lifetime.
+	// The first users enroll with a one-time code. These fields are the code's hash, the roles that
+	// it grants (default: SecurityEngineer), and its lifetime.
 	EnrollmentHash  []byte
 	EnrollmentRoles []string
 	EnrollmentTTL   time.Duration
@@ -41,7 +41,7 @@ type InitRequest struct {
 type InitResult struct {
 	ClusterID [16]byte
 	Shares    []shares.Share
-	CA        []byte // PEM
+	CA        []byte // PEM-encoded CA certificate
 }
 
 // ErrInitSeal means that Init failed with a seal error before it changed anything.
@@ -66,7 +66,7 @@ func (n *Node) Init(ctx context.Context, req InitRequest) (InitResult, error) {
 		return InitResult{}, fmt.Errorf(
 			"%w: the cluster is to require seals in hardware, and this node has a software seal", errInitBadRequest)
 	}
-	if err := replica.ProbeSeal(ctx, n.cfg.Seal); err != nil { // the node may have waited for days since Open
+	if err := replica.ProbeSeal(ctx, n.cfg.Seal); err != nil { // probe again, because Open may have run days ago
 		return InitResult{}, fmt.Errorf("%w: %w", ErrInitSeal, err)
 	}
 	if len(req.EnrollmentRoles) == 0 {
@@ -213,8 +213,8 @@ func makeGenesis(
 }
 
 // bootstrap makes this node the only voter of a new Raft cluster. Raft returns ErrCantBootstrap if
-// a log exists. If this node is that log's only voter, it is left over from an Init that crashed,
-// and is reused.
+// a log already exists. An existing log whose only voter is this node was left by an Init that
+// crashed, and is reused.
 func (n *Node) bootstrap(ctx context.Context) error {
 	err := n.replica.Raft.BootstrapCluster(raft.Configuration{Servers: []raft.Server{{
 		Suffrage: raft.Voter, ID: raft.ServerID(n.cfg.ID), Address: raft.ServerAddress(n.cfg.ID),
@@ -232,7 +232,8 @@ func (n *Node) bootstrap(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// proposeAsLeader waits until this node leads, and then proposes. The node must be the only voter.
+// proposeAsLeader waits until this node is the leader, and then proposes cmd. The node must be the
+// only voter.
 func (n *Node) proposeAsLeader(ctx context.Context, cmd fsm.Command) (fsm.Result, error) {
 	for {
 		result, err := n.Propose(ctx, cmd)

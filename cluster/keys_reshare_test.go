@@ -10,8 +10,8 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// If a leader does not finish a deal, the next leader aborts it. The earlier deal stays current,
-// and the files and HSM keys of the aborted one are deleted.
+// If a leader does not finish a reshare, the next leader aborts it. The previous shares stay
+// current, and the files and HSM keys of the aborted shares are deleted.
 func TestUnfinishedDealIsAborted(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -41,7 +41,7 @@ func TestUnfinishedDealIsAborted(t *testing.T) {
 	})
 	c.Await("its HSM key to be destroyed", func() bool {
 		keys, err := leader.Seal.Keys(t.Context())
-		return err == nil && len(keys) == 2 // local, and one share
+		return err == nil && len(keys) == 2 // the node's own key and the key of one share
 	})
 }
 
@@ -87,9 +87,9 @@ func TestDevelopmentNode(t *testing.T) {
 	}
 }
 
-// A member that has lost its share gets a new one with the next deal. Otherwise the next loss could
-// leave too few shares. The HSM key of the lost share is kept until then, because the folder may be
-// a disk that is not mounted.
+// A member that has lost its share gets a new one through a reshare. Otherwise the next loss could
+// leave too few shares. The HSM key of the lost share is kept until then, because the directory may
+// be on an unmounted disk.
 func TestLostShareIsDealtAgain_Slow(t *testing.T) {
 	t.Parallel()
 	for name, lose := range map[string]func(t *testing.T, c *clustertest.Cluster, n *clustertest.Node){

@@ -127,7 +127,7 @@ func TestOperatorsUnseal(t *testing.T) {
 	}
 }
 
-// forged returns a share with the number of like and the value of from.
+// forged returns a share that has the number of the first given share and the value of the second.
 func forged(t *testing.T, like, from shares.Share) string {
 	t.Helper()
 	a, err := like.MarshalBinary()
@@ -145,8 +145,8 @@ func forged(t *testing.T, like, from shares.Share) string {
 	return text(t, s)
 }
 
-// After `hizo cluster seal` all nodes drop their keys, and no node gives its share away. Operators
-// unseal all nodes at one of them.
+// After `hizo cluster seal`, all nodes drop their keys, and no node releases its share. A manual
+// unseal of one node unseals them all.
 func TestSealFlag(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -162,7 +162,7 @@ func TestSealFlag(t *testing.T) {
 		}
 		return true
 	})
-	// A restarted node asks, and is refused.
+	// A restarted node requests shares and is denied.
 	c.Restart(c.Nodes[2])
 	c.Leader()
 	if !c.Nodes[2].Status().Sealed {
@@ -185,7 +185,7 @@ func TestSealFlag(t *testing.T) {
 	}
 }
 
-// A single node without the others cannot unseal, and neither can a quarantined one.
+// A node cannot auto-unseal while the other nodes are down, or while it is quarantined.
 func TestQuarantinedNodeGetsNoShare(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -211,8 +211,8 @@ func TestQuarantinedNodeGetsNoShare(t *testing.T) {
 		if holder == victim {
 			continue
 		}
-		// The deal that leaves the quarantined node out may come in between: then it asks for that
-		// one.
+		// Retry, because a reshare that excludes the quarantined node may commit meanwhile. The
+		// node then requests a share of the new deal.
 		c.Await("a refusal by "+holder.ID, func() bool {
 			err := victim.AskForShare(t.Context(), holder.ID)
 			if err == nil {
@@ -236,11 +236,11 @@ func TestQuarantinedNodeGetsNoShare(t *testing.T) {
 		Principal: "user/test", Body: &body,
 		Audits: []fsm.Audit{{Action: "cluster.quarantine", Resource: "node/" + victim.ID, Decision: fsm.Allowed}},
 	})
-	c.AwaitReady() // by itself: its rights changed
+	c.AwaitReady() // the node auto-unseals once its quarantine is lifted
 }
 
-// A sealed leader hands its leadership to an unsealed voter. Two voters have no shares, so the
-// restarted one stays sealed.
+// A sealed leader transfers leadership to an unsealed voter. A cluster of two voters has no node
+// shares, so the restarted node stays sealed.
 func TestSealedLeaderTransfersLeadership(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t, clustertest.Options{Nodes: 2})

@@ -71,7 +71,8 @@ func (n *Node) lead(ctx context.Context) {
 	defer n.coolDownAfterShortTerm(time.Now())
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { n.runSealHealthTask(ctx) }) // first: without a working seal the clock is never confirmed
+	// start this task first: without a working seal the clock is never confirmed
+	wg.Go(func() { n.runSealHealthTask(ctx) })
 	if err := n.waitForBarrier(ctx); err != nil {
 		n.log.Info("the term ended before it began", "term", term.Number(), "error", err)
 		return
@@ -86,7 +87,7 @@ func (n *Node) lead(ctx context.Context) {
 		return
 	}
 	n.log.Info("leads", "term", term.Number(), "sealed", n.keys.Sealed())
-	wg.Go(func() { clockTask.Run(ctx) }) // before the other tasks, whose records may wait for a clock check
+	wg.Go(func() { clockTask.Run(ctx) }) // start before the other tasks, whose records may wait for a clock check
 	wg.Go(func() { n.membership.RunHealthTask(ctx) })
 	wg.Go(func() { n.membership.RunReconcileTask(ctx, term) })
 	wg.Go(func() { n.keys.RunReshareTask(ctx, term) })
@@ -169,8 +170,9 @@ func (n *Node) Leader() (LeaderInfo, bool) {
 }
 
 // ProxyTarget returns the ID of the leader to which a follower can proxy client connections, or ""
-// if no other node leads. port is empty if the connections go through the leader's peer port. If
-// this node is not trusted, that is not allowed, and port is the leader's client address.
+// if no other node leads. A trusted node proxies through the leader's peer port, and the port
+// result is empty. An untrusted node is not allowed to do that, so the port result is the leader's
+// client address.
 func (n *Node) ProxyTarget() (leader, port string) {
 	info := n.replica.Leader()
 	if info.ID == n.cfg.ID {
@@ -190,9 +192,9 @@ func (n *Node) ProxyTarget() (leader, port string) {
 // leader, and when its own term has begun. Get the channel before calling Leader or TermBegun.
 func (n *Node) LeaderChanged() <-chan struct{} { return n.replica.Leaders.Next() }
 
-// TransferLeadership transfers leadership to the voter to, or to the best candidate if to is empty.
-// It returns nil once the successor leads. Requests that arrive meanwhile wait, and are then
-// redirected to the successor. The error is *NotLeaderError, ErrUnknownMember or
+// TransferLeadership transfers leadership to the voter with the given ID, or to the best candidate
+// if the ID is empty. It returns nil once the successor leads. Requests that arrive meanwhile wait,
+// and are then redirected to the successor. The error is *NotLeaderError, ErrUnknownMember or
 // ErrLeadershipTransfer. After an error this node usually still leads; call Leader to find out.
 //
 // A transfer overrides Config.PreferredLeader. A named successor keeps leadership for its term. If

@@ -12,9 +12,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// The cluster stays at the old feature level until all members run the newer build, including those
-// that are down. Then the level rises by itself, with an audit record. From then on the older build
-// neither starts nor joins.
+// The cluster stays at the old feature level until all members run the newer build, including
+// members that are down. The level is then raised automatically, with an audit record. From then on
+// the older build can neither start nor join.
 func TestRollingUpgradeRaisesTheLevel(t *testing.T) {
 	t.Parallel()
 	levels := map[string]uint32{"n1": 1, "n2": 1, "n3": 1, "n4": 1}
@@ -23,7 +23,7 @@ func TestRollingUpgradeRaisesTheLevel(t *testing.T) {
 		t.Fatalf("a new cluster of a build of level 1 is at %d, the build at %d", cluster, build)
 	}
 	last := c.Nodes[2]
-	c.Kill(last) // it is down while the others are upgraded
+	c.Kill(last) // this node is down while the others are upgraded
 	for _, n := range c.Nodes[:2] {
 		levels[n.ID] = 2
 		c.Stop(n)

@@ -19,8 +19,8 @@ import (
 	"github.com/hizo/hizo/transport"
 )
 
-// Attempts to join from a few addresses keep no other node out. They write few records, which say
-// where they came from.
+// A flood of join attempts from a few addresses does not keep other nodes from joining. The flood
+// produces only a few audit records, which name its sources.
 func TestJoinFloodDoesNotBlockJoins_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t, clustertest.Options{Nodes: 1})
@@ -81,7 +81,8 @@ func TestJoinFloodDoesNotBlockJoins_Slow(t *testing.T) {
 	}
 }
 
-// joinRecords returns how many records there are of attempts to join, and of how many attempts.
+// joinRecords returns the number of audit records about join attempts, and the number of attempts
+// that they cover.
 func joinRecords(t *testing.T, n *clustertest.Node) (records int, attempts uint32) {
 	t.Helper()
 	for rec, err := range n.Store().AuditRecords(0, n.Store().AuditSize()) {
@@ -112,7 +113,7 @@ func TestExpiredJoinTokenWritesFewRecords(t *testing.T) {
 	}
 }
 
-// lineCount counts the lines of a log.
+// lineCount is a writer that counts log lines.
 type lineCount struct{ atomic.Int64 }
 
 func (l *lineCount) Write(p []byte) (int, error) { l.Add(1); return len(p), nil }

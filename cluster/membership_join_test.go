@@ -68,7 +68,7 @@ func TestJoinTokens(t *testing.T) {
 	if err := join(third, good); err == nil {
 		t.Error("a used token admitted another node")
 	}
-	// A node of the same name with another key: the token names the key.
+	// A node with the same name but another key is rejected, because the token is bound to the key.
 	imposter := clustertest.New(t, clustertest.Options{Nodes: 2, Clock: clock}).Nodes[1]
 	if err := join(imposter, c.Token(third, time.Hour)); !errors.Is(err, cluster.ErrJoinToken) {
 		t.Errorf("another key: %v", err)
@@ -76,7 +76,7 @@ func TestJoinTokens(t *testing.T) {
 	if err := join(imposter, good); !errors.Is(err, cluster.ErrJoinToken) {
 		t.Errorf("another key with a used token: %v", err)
 	}
-	// Not approved: no vote, no share.
+	// An unapproved member gets no vote and no share.
 	c.Await("the state to arrive", func() bool { return second.Initialized() })
 	if s := first.Status(); len(s.Members) != 2 || s.Members[1].Voter {
 		t.Fatalf("unapproved member votes: %+v", s.Members)
@@ -88,8 +88,8 @@ func TestJoinTokens(t *testing.T) {
 	}
 }
 
-// A node was admitted with a wrong address, at which the leader cannot reach it. With the right
-// address it can join with the same token, or with a new one if it was removed meanwhile.
+// A node was admitted with a wrong address, at which the leader cannot reach it. With the correct
+// address it can join using the same token, or a new token if it was removed meanwhile.
 func TestJoinFromAWrongAddress(t *testing.T) {
 	t.Parallel()
 	for name, removed := range map[string]bool{"the same token": false, "removed, and another token": true} {
@@ -165,7 +165,7 @@ func TestInitTwice(t *testing.T) {
 	}
 }
 
-// A removed node is cut off at once. The root key that its share could open is replaced.
+// A removed node is disconnected immediately, and the root key of which it held a share is rotated.
 func TestRemoveRotatesTheRoot(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 4})
@@ -196,8 +196,8 @@ func TestRemoveRotatesTheRoot(t *testing.T) {
 			t.Errorf("key %s/%d is still wrapped by root generation %d", k.Purpose, k.Generation, k.RootGeneration)
 		}
 	}
-	// Everybody restarts: only the new root is there to be had, by quorum and by the same
-	// operators.
+	// After all nodes restart, both auto-unseal and the existing operator shares recover the new
+	// root key.
 	for _, n := range c.Running() {
 		c.Kill(n)
 	}
@@ -205,7 +205,7 @@ func TestRemoveRotatesTheRoot(t *testing.T) {
 		c.Restart(n)
 	}
 	c.AwaitReady()
-	// The removed node cannot even connect: it stays sealed.
+	// The removed node cannot connect, so it stays sealed.
 	c.Restart(gone)
 	c.Must(record("list"))
 	if !gone.Status().Sealed {
@@ -213,7 +213,7 @@ func TestRemoveRotatesTheRoot(t *testing.T) {
 	}
 }
 
-// A removed leader hands its leadership over, and drops its keys.
+// A removed leader transfers leadership and drops its keys.
 func TestRemovedLeaderDropsItsKeys(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -271,7 +271,7 @@ func TestShrinkToOneRotatesTheRoot(t *testing.T) {
 	c.Must(record("list"))
 	c.Kill(last)
 	c.Restart(last)
-	c.Leader() // it has replayed its log
+	c.Leader() // once the node leads, it has replayed its log
 	for _, share := range c.Shares[:2] {
 		if _, err := last.Keys().SubmitShare(t.Context(), text(t, share)); err != nil {
 			t.Fatal(err)

@@ -26,7 +26,7 @@ func everybodyUnsealed(c *clustertest.Cluster) bool {
 	return !slices.ContainsFunc(c.Nodes, func(n *clustertest.Node) bool { return n.Status().Sealed })
 }
 
-// blocker keeps the old addresses of nodes in use, so that no other node gets one by chance.
+// blocker occupies the nodes' old addresses, so that no other node is assigned one by chance.
 func blocker(t *testing.T, c *clustertest.Cluster) {
 	t.Helper()
 	for _, n := range c.Nodes {
@@ -57,7 +57,8 @@ func TestAllNodesMove_Slow(t *testing.T) {
 	c.Must(record("list"))
 }
 
-// fakeGossipNetwork replaces gossip. Each node sees at once what the others announce.
+// fakeGossipNetwork is an in-memory replacement for gossip. Each node immediately sees what the
+// others announce.
 type fakeGossipNetwork struct {
 	mu   sync.Mutex
 	said map[string]string
@@ -77,8 +78,8 @@ func (s *fakeGossip) SetKeys([][]byte) error { return nil }
 func (s *fakeGossip) Join([]string) error    { return nil }
 func (s *fakeGossip) Close() error           { return nil }
 
-// The nodes find each other through gossip. A wrong address there does no harm, because the
-// member's key is not there.
+// Nodes that all changed their addresses find each other through gossip. A wrong address in gossip
+// is harmless, because the node at that address lacks the member's key.
 func TestAllNodesMoveAndGossip_Slow(t *testing.T) {
 	t.Parallel()
 	all := &fakeGossipNetwork{said: map[string]string{}}
@@ -100,7 +101,7 @@ func TestAllNodesMoveAndGossip_Slow(t *testing.T) {
 	c.Restart(c.Nodes[0])
 	c.Restart(c.Nodes[1])
 	all.mu.Lock()
-	all.said["n3"] = c.Nodes[0].Addr() // n1's
+	all.said["n3"] = c.Nodes[0].Addr() // advertise n1's address as that of n3
 	all.mu.Unlock()
 	c.Await("two of three to find each other", func() bool {
 		for _, n := range c.Nodes[:2] {

@@ -9,8 +9,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// A new node applies the log from its first entry. At first its state does not contain today's
-// leader.
+// A new node applies the log from the first entry, so at first its state does not contain the
+// current leader.
 func TestJoinLedByALaterMember(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t, clustertest.Options{Nodes: 3})
@@ -42,7 +42,7 @@ func TestJoinLedByALaterMember(t *testing.T) {
 	if err := newcomer.Store().WaitApplied(ctx, size.Index); err != nil {
 		t.Errorf("the new node does not follow after a restart: %v", err)
 	}
-	// It follows, and that is all: it opens no Raft streams.
+	// The new node only replicates the log, and is not allowed to open Raft streams.
 	if _, err := newcomer.Mux.Raft().Dial("n1", 10*time.Second); err == nil {
 		t.Error("an unapproved member opened a Raft stream")
 	}
@@ -60,8 +60,8 @@ func quarantine(t *testing.T, c *clustertest.Cluster, id string, on bool) {
 		Audits: []fsm.Audit{{Action: "quarantine", Resource: "node/" + id, Decision: fsm.Allowed}}})
 }
 
-// Nodes that were never unsealed give their shares to the members that the dealer named. Here the
-// first deal may need the shares of two such nodes.
+// Nodes that have never been unsealed release their shares to the members that the leader listed
+// when it sent the shares. With five nodes, unsealing may need the shares of two such nodes.
 func TestFiveNodesUnsealEachOther_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 5})

@@ -15,9 +15,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// A node that has lost its disk joins again with the same name, once with its old HSM and once with
-// a new one. It has to be removed first, because its old log counted for majorities, and its old
-// share opens the old root key.
+// A node that has lost its disk rejoins under the same name, once with its old HSM and once with a
+// new HSM. It has to be removed first, because past quorums relied on its log, and its old share
+// helps to recover the old root key.
 func TestReplace_Slow(t *testing.T) {
 	t.Parallel()
 	for name, keepsKey := range map[string]bool{
@@ -30,7 +30,7 @@ func TestReplace_Slow(t *testing.T) {
 				c.Transfer(n, c.Nodes[0])
 			}
 			c.Must(record("list"))
-			oldKey, token := n.Key(), c.Token(n, time.Hour) // made in time, for a replacement that is not allowed yet
+			oldKey, token := n.Key(), c.Token(n, time.Hour) // create the join token before the old member is removed
 			before, _ := c.Leader().Store().Cluster()
 			if keepsKey {
 				c.Forget(n)
@@ -69,7 +69,8 @@ func TestReplace_Slow(t *testing.T) {
 			if got := holders(c); !slices.Equal(got, []string{"n1", "n2", "n3"}) {
 				t.Errorf("shares are held by %v", got)
 			}
-			// It votes, signs and opens like the others: it and one more are enough.
+			// The replacement votes, signs checkpoints and releases its share, so it forms a quorum
+			// with one other node.
 			size := c.Leader().Store().AuditSize()
 			awaitCheckpoint(c, c.Leader(), "it to sign a checkpoint", func(cp fsm.Checkpoint) bool {
 				return cp.Size >= size && slices.ContainsFunc(cp.Signatures, func(s fsm.Signature) bool {

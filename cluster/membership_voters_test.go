@@ -62,9 +62,9 @@ func memberOf(s cluster.Status, id string) cluster.MemberStatus {
 	return cluster.MemberStatus{}
 }
 
-// A node that joined without a vote follows the log, unseals and serves clients, but has no share.
-// After its promotion it gets a share and a vote. After its demotion it loses both, the share
-// first.
+// A node that joined as a non-voter replicates the log, unseals and serves clients, but has no
+// share. Promotion gives it a share and a vote. Demotion takes away the share first, and then the
+// vote.
 func TestNonVoter_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -120,7 +120,7 @@ func TestNonVoter_Slow(t *testing.T) {
 		}
 		return err != nil
 	})
-	// All of them come up again by themselves: the shares of three open it.
+	// After a restart, all nodes auto-unseal with the shares of the three voters.
 	for _, n := range c.Nodes {
 		c.Kill(n)
 	}
@@ -159,7 +159,7 @@ func TestDemoteToOne(t *testing.T) {
 	}
 }
 
-// LoseVote refuses to take a vote away if too few voters would be left.
+// CheckQuorumWithout rejects a demotion or removal if too few reachable voters would remain.
 func TestCheckQuorumWithout(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 4})
@@ -187,7 +187,7 @@ func TestCheckQuorumWithout(t *testing.T) {
 			Unreachable: []string{down.ID}, Reachable: 2, Needed: 3, DemoteFirst: true,
 		}},
 		"the dead one is demoted": {down.ID, false, nil},
-		// three shares to be proven
+		// The reshare before a demotion needs three reachable voters to prove their shares.
 		"a live one is demoted": {
 			up.ID, false, &cluster.QuorumError{Unreachable: []string{down.ID}, Reachable: 2, Needed: 3},
 		},
@@ -206,15 +206,15 @@ func TestCheckQuorumWithout(t *testing.T) {
 	}
 }
 
-// While a member is being demoted, the cluster may depend on another one, which cannot be removed
-// before the demotion is finished.
+// While one member is being demoted, quorum may depend on a second member. The second member cannot
+// be removed until the demotion has finished.
 func TestCheckQuorumDuringDemotion_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 5})
 	leader := c.Leader()
 	others := slices.DeleteFunc(slices.Clone(c.Nodes), func(n *clustertest.Node) bool { return n == leader })
 	dead, leaving, live := others[0].ID, others[1].ID, others[2].ID
-	c.Kill(others[0]) // this blocks the reshare, and so the demotion
+	c.Kill(others[0]) // a dead voter blocks the reshare, and so the demotion
 	vote(t, c, leaving, false)
 	var few *cluster.QuorumError
 	if err := leader.Membership().CheckQuorumWithout(t.Context(), live, true); !errors.As(err, &few) ||
@@ -263,7 +263,7 @@ func TestCleanUp_Slow(t *testing.T) {
 	if why != 2 {
 		t.Errorf("%d records say why a member was removed, want 2", why)
 	}
-	// The third is not: two voters survive nothing.
+	// A third dead node is not removed, because two voters could not tolerate any failure.
 	for _, n := range c.Running() {
 		if n != leader {
 			c.Kill(n)
@@ -280,7 +280,7 @@ func TestCleanUp_Slow(t *testing.T) {
 	}
 }
 
-// Settings that were changed on a disk have no effect.
+// Membership settings that were tampered with on disk have no effect.
 func TestForgedSettings(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 4})
@@ -331,7 +331,7 @@ func TestForgedMember(t *testing.T) {
 	if _, err := leader.Membership().QuarantineBody(n.ID, false); !errors.Is(err, keyring.ErrMAC) {
 		t.Errorf("a quarantine that is lifted: %v", err)
 	}
-	body, err := leader.Membership().QuarantineBody(n.ID, true) // that is stopped all the same
+	body, err := leader.Membership().QuarantineBody(n.ID, true) // a tampered member can still be quarantined
 	if err != nil || !bytes.Equal(body.MAC, m.MAC) {
 		t.Errorf("a quarantine: %v", err)
 	}

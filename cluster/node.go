@@ -60,16 +60,16 @@ type Node struct {
 
 	servers []*grpc.Server
 	joins   *membership.JoinServer
-	tasks   []LeaderTask  // of other packages
+	tasks   []LeaderTask  // leader tasks supplied by other packages
 	begun   atomic.Uint64 // the last term in which this node led and had applied all earlier entries
 	closed  atomic.Bool
 
-	lastSealTransfer time.Time // owned by runSealHealthTask
+	lastSealTransfer time.Time // last leadership transfer caused by a failed seal; used only by runSealHealthTask
 }
 
 // Open starts a node. A node without state waits for Init or Join. A node with state starts sealed,
-// and unseals itself as soon as enough other nodes are reachable. In each term in which the node
-// leads, it runs tasks in addition to its own leader tasks.
+// and unseals itself as soon as enough other nodes are reachable. Whenever the node is the leader,
+// it runs the given tasks in addition to its own leader tasks.
 func Open(cfg Config, tasks ...LeaderTask) (*Node, error) {
 	if cfg.ID == "" || cfg.DataDir == "" || cfg.Seal == nil || cfg.Directory == nil || cfg.Transport == nil {
 		return nil, errors.New("a node needs an ID, a DataDir, a Seal, a Directory and a Transport")
@@ -171,7 +171,7 @@ func (n *Node) Keys() KeyManager { return n.keys }
 // Membership returns the node's membership manager.
 func (n *Node) Membership() MembershipManager { return n.membership }
 
-// Keyring returns the keys, or ErrSealed.
+// Keyring returns the cluster's keyring, or ErrSealed if this node is sealed.
 func (n *Node) Keyring() (*keyring.Keyring, error) { return n.keys.Keyring() }
 
 // Propose commits one record on the leader, and returns the result of Apply once this node has
@@ -182,11 +182,11 @@ func (n *Node) Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, error)
 	return n.ProposeAfter(ctx, cmd, nil)
 }
 
-// ProposeAfter is like Propose, and calls enqueued as soon as the record is queued. Records commit
-// in queue order. enqueued must not block.
+// ProposeAfter is like Propose, but calls the enqueued function as soon as the record is queued.
+// That function must not block. Records commit in queue order.
 func (n *Node) ProposeAfter(ctx context.Context, cmd fsm.Command, enqueued func()) (fsm.Result, error) {
 	if n.keys.Sealed() && !cmd.Kind().Keyless {
-		if !n.IsLeader() { // redirect: the leader may be unsealed
+		if !n.IsLeader() { // redirect to the leader, which may be unsealed
 			return fsm.Result{}, &NotLeaderError{Leader: n.replica.Leader()}
 		}
 		return fsm.Result{}, ErrSealed

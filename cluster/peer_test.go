@@ -12,7 +12,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// A member can have only its own records proposed, and the leader writes their audit records.
+// A member can forward only records about itself, and the leader builds their audit records.
 func TestForwardedRecords(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -60,8 +60,8 @@ func TestForwardedRecords(t *testing.T) {
 	}
 }
 
-// If the cluster is sealed while a node is being unsealed, it stays sealed. Giving the root key to
-// other members never undoes a seal.
+// If the cluster is sealed while a node is being unsealed, the node stays sealed. Distributing the
+// root key to other members never undoes a seal.
 func TestSealStands(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -82,7 +82,7 @@ func TestSealStands(t *testing.T) {
 			return fsm.Unsealed{Node: other.ID, Method: "handover", Changed: c.Leader().Store().Index(fsm.ObjCluster)}
 		},
 	} {
-		c.Await("a leader to take it", func() bool { // another node may lead meanwhile
+		c.Await("a leader to take it", func() bool { // retry, because the leader may change
 			leader := c.Leader()
 			followers := slices.DeleteFunc(slices.Clone(c.Nodes), func(n *clustertest.Node) bool { return n == leader })
 			record := body(followers[0], followers[1])
@@ -98,7 +98,7 @@ func TestSealStands(t *testing.T) {
 	}
 }
 
-// A node accepts a share only from the leader, and only of the deal that is under way.
+// A node accepts a new share only from the leader, and only for the reshare in progress.
 func TestPushedShares(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -118,8 +118,8 @@ func TestPushedShares(t *testing.T) {
 	}
 }
 
-// When operators unseal one node, all approved members get the root key. A root key that is not the
-// cluster's unseals no node.
+// When operators unseal one node, all approved members get the root key. A wrong root key unseals
+// no node.
 func TestRootKeyDistribution(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t, clustertest.Options{Nodes: 2})
@@ -136,7 +136,8 @@ func TestRootKeyDistribution(t *testing.T) {
 	unseal := func() {
 		t.Helper()
 		c.Restart(first)
-		applied := c.Leader().Store().Position().Index // either may lead: shares are taken anywhere
+		// either node may be the leader; any node accepts operator shares
+		applied := c.Leader().Store().Position().Index
 		c.Await("the first node to replay its log", func() bool { return first.Store().Position().Index >= applied })
 		for _, s := range c.Shares[:2] {
 			if _, err := first.Keys().SubmitShare(t.Context(), text(t, s)); err != nil {
@@ -164,8 +165,8 @@ func TestRootKeyDistribution(t *testing.T) {
 	}
 }
 
-// A follower forwards audit records of its clients to the leader. They name the follower, and only
-// some kinds of them are accepted.
+// A follower forwards audit records about its clients to the leader. The records name the follower,
+// and the leader accepts only certain kinds.
 func TestForwardRecord(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -237,7 +238,7 @@ func TestForwardRecord(t *testing.T) {
 		}),
 		"another kind": record(func(cmd *fsm.Command, _ *fsm.Audit) { cmd.Body = &fsm.PolicyDelete{} }),
 	} {
-		// As a member that does not ask itself first.
+		// Bypass the member's own check, so that the leader has to reject the record.
 		if err := member.ForwardTo(t.Context(), leader.ID, cmd); err == nil {
 			t.Errorf("%s was taken", name)
 		}
@@ -250,7 +251,7 @@ func TestForwardRecord(t *testing.T) {
 			t.Errorf("%+v, %v", r, err)
 		}
 	}
-	// What one member may fill the log with is bounded, in bytes.
+	// The bytes that one member can add to the log are rate-limited.
 	large := record(func(_ *fsm.Command, a *fsm.Audit) { a.Decision, a.Private = fsm.Failed, make([]byte, 16<<10) })
 	large.Audits = slices.Repeat(large.Audits, 7)
 	var stopped error
@@ -265,7 +266,8 @@ func TestForwardRecord(t *testing.T) {
 // Untrusted members cannot forward records about clients.
 func TestForwardRecordNeedsTrustedMember(t *testing.T) {
 	t.Parallel()
-	c := clustertest.New(t, clustertest.Options{Nodes: 2}) // no node set: who restarts stays sealed
+	// two voters have no node shares, so a restarted node stays sealed
+	c := clustertest.New(t, clustertest.Options{Nodes: 2})
 	c.Init()
 	leader, member := c.Nodes[0], c.Nodes[1]
 	c.Join(member)

@@ -130,7 +130,8 @@ func (l *memberLimiter) allow(id string, every rate.Limit, burst, cost int) erro
 	}
 	limiter := l.buckets[id]
 	if limiter == nil {
-		// A full bucket is equivalent to no bucket. Dropping those evicts removed members.
+		// A full bucket is equivalent to no bucket. Deleting full buckets frees the entries of
+		// removed members.
 		maps.DeleteFunc(l.buckets, func(_ string, b *rate.Limiter) bool { return b.Tokens() >= float64(b.Burst()) })
 		limiter = rate.NewLimiter(every, burst)
 		l.buckets[id] = limiter
@@ -204,7 +205,7 @@ func (s *peerServer) Announce(ctx context.Context, req *peerpb.AnnounceRequest) 
 	if err == nil {
 		err = s.n.membership.HandleAnnouncement(ctx, m, req)
 	}
-	if elsewhere, ok := errors.AsType[*NotLeaderError](err); ok { // the caller may not know the leader
+	if elsewhere, ok := errors.AsType[*NotLeaderError](err); ok { // tell the caller who the leader is
 		return &peerpb.AnnounceReply{Leader: elsewhere.Leader.ID}, nil
 	}
 	return &peerpb.AnnounceReply{}, err

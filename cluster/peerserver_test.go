@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 )
 
-// If a member sends too many records, it is refused, and the other members are not.
+// A member that sends too many records is rate-limited, without affecting the other members.
 func TestLimitsAreEachMembersOwn(t *testing.T) {
 	synctest.Test(t, testLimitsAreEachMembersOwn) // no time passes, so the buckets are not refilled
 }

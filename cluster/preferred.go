@@ -16,15 +16,16 @@ import (
 // election. Instead, a leader that is not preferred transfers leadership once a preferred voter has
 // been healthy for Config.ReturnAfter.
 type preference struct {
-	pinnedTerm    atomic.Uint64             // term in which an operator chose this node as leader
-	yielded       atomic.Bool               // an operator moved leadership away, for maintenance
-	cooldownUntil atomic.Pointer[time.Time] // after a short term, this node is not preferred until then
+	pinnedTerm atomic.Uint64 // term in which an operator chose this node as leader
+	yielded    atomic.Bool   // set when an operator moves leadership away from this node for maintenance
+	// end of the cooldown after a short term, during which this node is not preferred
+	cooldownUntil atomic.Pointer[time.Time]
 }
 
 const (
-	preferredChecks      = 12 // checks per ReturnAfter
+	preferredChecks      = 12 // health checks of a preferred leader per Config.ReturnAfter
 	preferredCallTimeout = 3 * time.Second
-	cooldownFactor       = 10 // cooldown after a failed or short-lived transfer, in ReturnAfters
+	cooldownFactor       = 10 // cooldown after a failed or short-lived transfer, as a multiple of Config.ReturnAfter
 )
 
 // isPreferred reports whether this node is a preferred leader and no override applies.
@@ -58,8 +59,8 @@ func (n *Node) coolDownAfterShortTerm(began time.Time) {
 // current term.
 func (n *Node) KeepLeadership() { n.preference.pinnedTerm.Store(n.replica.Raft.CurrentTerm()) }
 
-// overridePreference keeps an operator's leadership transfer from being undone. to is the successor
-// that the operator named, or empty.
+// overridePreference keeps the preferred-leader logic from undoing an operator's leadership
+// transfer. The argument is the successor that the operator named, or empty.
 func (n *Node) overridePreference(to string) {
 	if to == "" {
 		n.preference.yielded.Store(true)
@@ -95,7 +96,8 @@ func (n *Node) runPreferredLeaderTask(ctx context.Context, t *Term) {
 				continue
 			}
 			n.membership.Leadership.TryTransfer(ctx, "a preferred leader is healthy", id)
-			replica.Pause(ctx, cooldownFactor*n.cfg.ReturnAfter) // canceled with the term if the transfer succeeded
+			// cooldown after a failed transfer; a successful transfer cancels ctx
+			replica.Pause(ctx, cooldownFactor*n.cfg.ReturnAfter)
 			clear(passed)
 			break
 		}

@@ -27,7 +27,7 @@ func (s unhealthySeal) Healthy(ctx context.Context) error {
 	return s.Seal.Healthy(ctx)
 }
 
-// noElection fails if the term changes within more than twice the time of a return.
+// noElection fails the test if the Raft term changes within 2.5 times returnAfter.
 func noElection(c *clustertest.Cluster, why string) {
 	c.T.Helper()
 	leader := c.Leader()
@@ -71,7 +71,8 @@ func TestLeadershipReturnsToAFitNode_Slow(t *testing.T) {
 	noElection(c, "the last term of the preferred node was short")
 }
 
-// Two voters have no shares, so the second one stays sealed.
+// Leadership does not return to a preferred leader that is sealed. A cluster of two voters has no
+// node shares, so the restarted node stays sealed.
 func TestLeadershipDoesNotReturnToASealedNode(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t, clustertest.Options{

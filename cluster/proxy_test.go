@@ -6,8 +6,8 @@ import (
 	"github.com/hizo/hizo/cluster/clustertest"
 )
 
-// Followers pass their clients on to the leader's peer port, where it learns the clients'
-// addresses. A node that is not approved passes them on to the leader's client port.
+// Followers proxy client connections to the leader's peer port, which tells the leader the clients'
+// addresses. An unapproved node proxies them to the leader's client port instead.
 func TestProxyTarget(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})

@@ -48,7 +48,7 @@ func offline(t *testing.T, n *clustertest.Node) stopped {
 	return stopped{o, end}
 }
 
-// lie changes a report, so that it names an earlier end of the log.
+// lie forges a recovery report so that it claims a shorter log.
 func lie(t *testing.T, report string) string {
 	t.Helper()
 	const prefix = "hizorecover1_"
@@ -72,10 +72,10 @@ func note(c *clustertest.Cluster, i int) {
 	}}})
 }
 
-// Three of five nodes are lost. The remaining node with the newest log goes on alone, and records
-// that. Operators unseal it. The other remaining node follows it, and gets the new root key with a
-// deal. All records that a remaining node had are still there. A node that was given up and starts
-// again is not a member.
+// Three of five nodes are lost. The survivor with the newest log continues alone, and audits the
+// recovery. Operators unseal it. The other survivor follows it, and gets the new root key through a
+// reshare. All records that either survivor had are preserved. A lost node that comes back is no
+// longer a member.
 func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 5})
@@ -83,7 +83,7 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 	for i := range 20 {
 		note(c, i)
 	}
-	// n1 and n2 are left; n2 misses the end, which n1, n3 and n4 acknowledged.
+	// Only n1 and n2 survive. n2 lacks the last records, which n1, n3 and n4 acknowledged.
 	newest, other, lost := all[0], all[1], all[2:]
 	c.Stop(other)
 	for i := 20; i < 40; i++ {
@@ -164,8 +164,8 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// The process dies after it has begun: the node does not start on that, and the recovery goes
-	// on. It dies again before it could note that it is through: it goes on once more.
+	// The recovery crashes after Begin: the node refuses to start, and the recovery can be resumed.
+	// It crashes again before it records its completion, and can be resumed once more.
 	end := ahead.State
 	if err := ahead.Begin(t.Context(), plan, time.Now()); err != nil {
 		t.Fatal(err)
@@ -191,8 +191,8 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 	for _, o := range []stopped{ahead, behind, ofLost} {
 		o.close()
 	}
-	// An operator who thinks that it failed tries again on the other survivor, which would create
-	// two leaders.
+	// An operator who believes that the recovery failed retries on the other survivor, which would
+	// create two leaders.
 	ahead = offline(t, newest)
 	if _, err := ahead.Report(time.Now()); !errors.Is(err, recovery.ErrRecoveredHere) {
 		t.Errorf("a node that goes on alone reports to another one: %v", err)
@@ -205,7 +205,7 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 	c.Nodes = []*clustertest.Node{newest, other}
 	c.Restart(newest)
 	c.Await("the given up to be removed", func() bool {
-		_, ok := newest.Store().Recovery() // while the log is replayed, there are two members once before
+		_, ok := newest.Store().Recovery() // the member count alone is ambiguous: it also passes 2 during log replay
 		return ok && newest.IsLeader() && len(newest.Store().Members()) == 2
 	})
 	if r, ok := newest.Store().Recovery(); !ok || r.Recovered.By != "alice" || r.Recovered.LastIndex != end.LastIndex ||
@@ -224,7 +224,7 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 			t.Errorf("record %d, which was acknowledged, is lost", i)
 		}
 	}
-	// The threshold of the old node set is gone with its nodes.
+	// The survivor cannot auto-unseal, because too many shares were lost with the other nodes.
 	if s := newest.Status(); !s.Sealed {
 		t.Error("the survivor unsealed itself with one share of three")
 	}
@@ -239,7 +239,7 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 	}
 	note(c, 40)
 
-	c.Restart(other) // sealed, with the configuration of five and the end missing
+	c.Restart(other) // starts sealed, with the old five-node configuration and without the last records
 	c.AwaitReady()
 	cl, _ := newest.Store().Cluster()
 	if cl.RootGeneration != before.RootGeneration+1 || cl.Deal <= before.Deal {
@@ -250,7 +250,7 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 		t.Error("the other survivor lacks what was written after the recovery")
 	}
 
-	// One comes back from the dead, with its old disk: no member, no votes, no shares.
+	// A lost node returns with its old disk. It is not a member, and gets no votes and no shares.
 	stale := lost[0]
 	position := ofLost.State.LastIndex
 	err = c.TryRestart(stale)
@@ -269,7 +269,7 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 	t.Logf("it says: %v", err)
 }
 
-// recovered recovers on the remaining node, and starts it.
+// recovered runs a recovery on the surviving node, and starts the node.
 func recovered(t *testing.T, c *clustertest.Cluster, keep *clustertest.Node, giveUp []string) {
 	t.Helper()
 	o := offline(t, keep)
@@ -289,8 +289,8 @@ func recovered(t *testing.T, c *clustertest.Cluster, keep *clustertest.Node, giv
 	})
 }
 
-// The quorum was lost while a node was being removed. So the removal is in the log of the remaining
-// node, but was never applied.
+// Quorum was lost while a node was being removed, so the removal is in the survivor's log but was
+// never applied.
 func TestRecoverBehindAnUnappliedRemoval(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 3})
@@ -307,7 +307,8 @@ func TestRecoverBehindAnUnappliedRemoval(t *testing.T) {
 	recovered(t, c, keep, lost)
 }
 
-// Only a node without a vote remains. It may go on only if the remaining voters are no majority.
+// Only a non-voter survives. It may recover the cluster only if the surviving voters are not a
+// majority.
 func TestRecoverOnANodeWithoutAVote(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 3})
@@ -319,8 +320,8 @@ func TestRecoverOnANodeWithoutAVote(t *testing.T) {
 	c.Await("the fourth node to be unsealed and to have it all", func() bool {
 		return n.Initialized() && !n.Status().Sealed && n.Store().Position() == c.Leader().Store().Position()
 	})
-	// The leader ends last of the voters. Otherwise a new leader would begin its term with an entry
-	// that this node may not get.
+	// Stop the leader after the other voters. Otherwise a new leader would begin its term with an
+	// entry that this node might not receive.
 	leader := c.Leader()
 	for _, m := range voters {
 		if m != leader {

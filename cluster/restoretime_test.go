@@ -15,9 +15,9 @@ func TestCheckRestoreTime(t *testing.T) {
 	const day = 24 * time.Hour
 	backup := time.Date(2026, 11, 24, 3, 0, 0, 0, time.UTC)
 	for name, test := range map[string]struct {
-		clock   time.Duration // after the backup
-		outside time.Duration // the checkpoint's; 0: there is none
-		said    time.Duration // 0: nothing
+		clock   time.Duration // this machine's clock, relative to the backup's time
+		outside time.Duration // time of the external checkpoint, relative to the backup's; 0 for no checkpoint
+		said    time.Duration // time confirmed by the operator, relative to the backup's; 0 for none
 		refused bool
 		begins  time.Duration
 	}{

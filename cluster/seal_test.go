@@ -17,7 +17,7 @@ import (
 	"github.com/hizo/hizo/crypto/seal/software"
 )
 
-// sealFaults are shared by the seals of a cluster.
+// sealFaults holds the injected faults that all seals of a test cluster share.
 type sealFaults struct {
 	noWrap, busy atomic.Bool
 	busyChecks   atomic.Int64

@@ -12,13 +12,13 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// The calls of clients in simulated time, for sim_test.go (with Raft) and exact_test.go (without):
-// how a call becomes a record, as in the gate of package api, and the checks of all answers at the
-// end. Each login has its own principal.
+// This file simulates client calls for sim_test.go (with Raft) and exact_test.go (without Raft). It
+// turns calls into records, as package api/gate does, and checks all responses at the end of a run.
+// Each login has its own principal.
 
 const simPrincipal = "user/alice"
 
-// simSetup returns the records that make the cluster, its user and its vault.
+// simSetup returns the records that create the cluster, a user and a vault.
 func simSetup(now int64) []fsm.Command {
 	b := fsmtest.Builder{Time: now}
 	return []fsm.Command{b.Genesis(), b.Enroll("alice", "enrolled"), b.Vault("v")}
@@ -53,8 +53,9 @@ func simWritten(e history.Event, r fsm.Result, err error) history.Event {
 	return e
 }
 
-// simReveal makes the record for reading a secret. It depends on the login, unless that is "". Like
-// the gate, it refuses at once if the node's state does not have the login.
+// simReveal builds the record for reading a secret. The record depends on the given login, unless
+// the login is "". Like package api/gate, simReveal denies the read immediately if the login is not
+// in the node's state.
 func simReveal(store *fsm.Store, path, login string) (cmd fsm.Command, refused bool) {
 	cmd = (&fsmtest.Builder{}).Read(simPrincipal, fsm.Ref{Vault: "v", Path: path})
 	if login == "" {
@@ -144,7 +145,7 @@ func simVerify(store *fsm.Store, events []history.Event) (linear, refused int, v
 	return linear, refused, append(violations, simInOrder(store)...)
 }
 
-// simRecorded fails the test unless the audit log has the record of a release.
+// simRecorded returns a violation unless the audit log contains the record of a secret read.
 func simRecorded(store *fsm.Store, e history.Event) []string {
 	for r, err := range store.AuditRecords(e.Audit, e.Audit+1) {
 		if err == nil && r.Action == "reveal" && r.Resource == e.Key && r.Version == e.Version &&
@@ -157,8 +158,8 @@ func simRecorded(store *fsm.Store, e history.Event) []string {
 	return []string{fmt.Sprintf("audit: record %d of a release is not there", e.Audit)}
 }
 
-// simInOrder fails the test if the log releases a value to a login before it begins or after it has
-// ended. Clients could not see that.
+// simInOrder returns a violation for each secret read in the audit log that precedes its login or
+// follows the login's revocation. Clients could not observe this order themselves.
 func simInOrder(store *fsm.Store) (violations []string) {
 	in := map[string]bool{simPrincipal: true}
 	for r, err := range store.AuditRecords(0, store.AuditSize()) {

@@ -20,9 +20,9 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// TestSimClocks_Slow takes every minority of three and of five voters, with n1 as the leader. Each
-// voter of the minority has a wrong clock or is dead, in every combination. Cluster time must stay
-// right, and the cluster must go on.
+// TestSimClocks_Slow tries every minority of three and of five voters, with n1 as the leader. Each
+// voter in the minority has a wrong clock or is down, in every combination. Cluster time must stay
+// correct, and the cluster must stay available.
 func TestSimClocks_Slow(t *testing.T) {
 	for _, size := range []int{3, 5} {
 		for _, by := range []time.Duration{2 * time.Hour, 4 * time.Minute, -2 * time.Hour} {
@@ -43,7 +43,8 @@ func TestSimClocks_Slow(t *testing.T) {
 	}
 }
 
-// When all clocks have moved on, a bare majority of the voters is enough for the jump.
+// When all clocks have advanced, a bare majority of the voters is enough to move cluster time
+// forward.
 func TestSimClocksJump(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockSim(t, 5)
@@ -58,7 +59,7 @@ func TestSimClocksJump(t *testing.T) {
 	})
 }
 
-// A leader must not get readings for a state that it could bring about later.
+// A leader must not obtain signed clock readings for a future state, which it could create later.
 func TestSimClocksSignOwnStateOnly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockSim(t, 3)
@@ -116,13 +117,13 @@ func newClockSim(t *testing.T, size int) *simCluster {
 			t.Fatalf("%T: %v, code %d", cmd.Body, err, r.Code)
 		}
 	}
-	if err := w.nodes[0].raft.AddVoter("n1", "n1", 0, 0).Error(); err != nil { // tells the state who votes
+	if err := w.nodes[0].raft.AddVoter("n1", "n1", 0, 0).Error(); err != nil { // the configuration entry tells the state machine who the voters are
 		t.Fatal(err)
 	}
 	return w
 }
 
-// transferTo tries once. Its callers try again.
+// transferTo makes one attempt to transfer leadership. Callers retry.
 func (n *simNode) transferTo(to raft.ServerID) {
 	n.raft.LeadershipTransferToServer(to, raft.ServerAddress(to))
 }
@@ -137,12 +138,13 @@ func (w *simCluster) makeFirstLeader() {
 				n.transferTo("n1")
 			}
 		}
-		time.Sleep(200 * time.Millisecond) // virtual
+		time.Sleep(200 * time.Millisecond) // simulated time
 	}
 	w.t.Fatal("n1 does not lead")
 }
 
-// clocks returns the clocks of a node. Wrong clocks answer first, and dead nodes never.
+// clocks returns a node's clock monitor. Nodes with wrong clocks respond to it first, and dead
+// nodes never respond.
 func (w *simCluster) clocks(n *simNode) *clock.Monitor {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -170,7 +172,7 @@ func (w *simCluster) clocks(n *simNode) *clock.Monitor {
 	return c
 }
 
-// tick commits an entry, and returns how far cluster time is ahead of the right time.
+// tick commits an entry, and returns how far cluster time is ahead of the true time.
 func (w *simCluster) tick() time.Duration {
 	for range 5 {
 		r, err := w.call(w.t.Context(), func(*fsm.Store) fsm.Command { return replica.NodeCommand("n1", &fsm.Tick{}) })
@@ -182,7 +184,8 @@ func (w *simCluster) tick() time.Duration {
 	return 0
 }
 
-// wrongClocks sets clocks and stops nodes for a while. wrong and dead have a bit for each node.
+// wrongClocks temporarily skews some nodes' clocks and stops other nodes. The wrong and dead
+// arguments are bit masks with one bit per node.
 func (w *simCluster) wrongClocks(wrong, dead uint, by time.Duration) {
 	w.makeFirstLeader()
 	w.tick()
@@ -197,7 +200,7 @@ func (w *simCluster) wrongClocks(wrong, dead uint, by time.Duration) {
 	if ahead := w.tick(); ahead > clock.MaxSkew {
 		w.t.Fatalf("wrong clocks %05b, dead %05b: cluster time is %v ahead", wrong, dead, ahead)
 	}
-	time.Sleep(clock.CheckInterval + 2*clock.ReadTimeout) // virtual
+	time.Sleep(clock.CheckInterval + 2*clock.ReadTimeout) // simulated time
 	if ahead := w.tick(); ahead.Abs() > clock.MaxSkew {
 		w.t.Fatalf("wrong clocks %05b, dead %05b: after a comparison, cluster time is off by %v", wrong, dead, ahead)
 	}

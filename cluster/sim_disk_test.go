@@ -20,13 +20,13 @@ import (
 
 var errPowerCut = errors.New("the disk has no power")
 
-// simLog is a log on a disk. Appends take time, so that other things happen meanwhile. An append
-// that has not ended when the power is cut is lost.
+// simLog is a simulated on-disk log. Appends take time, so other events can interleave. An append
+// that has not finished at a power failure is lost.
 type simLog struct {
 	*raft.InmemStore
-	snapshot  func() (index, term uint64) // the latest snapshot
+	snapshot  func() (index, term uint64) // returns the position of the latest snapshot
 	off, full atomic.Bool
-	hang      atomic.Int64 // how many ns longer the next append takes
+	hang      atomic.Int64 // extra delay of the next append, in nanoseconds
 	synced    sync.Map     // index and term of each entry that was ever on the disk
 }
 
@@ -44,9 +44,9 @@ func (l *simLog) open(snapshot func() (index, term uint64)) {
 	}
 }
 
-// GetLog answers for the newest snapshot if the log does not, as logstore.Store does. Otherwise a
-// follower whose log goes on behind the snapshot would be sent this snapshot for ever (raft issue
-// 697).
+// GetLog returns a placeholder for the newest snapshot's index if the log has no matching entry, as
+// logstore.Store does. Otherwise a follower whose log continues past the snapshot would be sent
+// that snapshot forever (raft issue 697).
 func (l *simLog) GetLog(index uint64, entry *raft.Log) error {
 	if at, term := l.snapshot(); index <= at && (l.InmemStore.GetLog(at, entry) != nil || entry.Term != term) {
 		if index < at {
@@ -82,8 +82,8 @@ func (l *simLog) StoreLogs(entries []*raft.Log) error {
 	return l.InmemStore.StoreLogs(entries)
 }
 
-// crashableLog ends a goroutine that waited for an entry when the power was cut. Raft would panic,
-// and end the other nodes too.
+// crashableLog exits a goroutine that was waiting for an entry at a simulated power failure.
+// Otherwise Raft would panic and take down the other nodes in the process.
 type crashableLog struct{ raft.LogStore }
 
 func (l crashableLog) GetLog(index uint64, entry *raft.Log) error {
@@ -94,8 +94,8 @@ func (l crashableLog) GetLog(index uint64, entry *raft.Log) error {
 	return err
 }
 
-// checkedState and checkedTransport check together that a committed entry is on the disks of all
-// nodes that Raft has counted.
+// checkedState and checkedTransport together verify that a committed entry is on the disk of every
+// node that Raft counted toward its quorum.
 type checkedState struct {
 	*fsm.Store
 	t *testing.T
@@ -128,8 +128,8 @@ func (c checkedTransport) AppendEntries(
 	return err
 }
 
-// InstallSnapshot takes time. Otherwise a leader that sends one snapshot again and again would stop
-// the simulated clock.
+// InstallSnapshot takes simulated time. Otherwise a leader that resends a snapshot in a loop would
+// keep the simulated clock from advancing.
 func (c checkedTransport) InstallSnapshot(
 	id raft.ServerID, to raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse,
 	data io.Reader,
@@ -147,8 +147,8 @@ func (c checkedTransport) InstallSnapshot(
 	return err
 }
 
-// TestSimLeadersDisk brings about the moments that the rules of replica.ParallelLog are for, and
-// that random faults rarely hit. In each, the leader's next append takes a second.
+// TestSimLeadersDisk forces the races that replica.ParallelLog guards against, which random faults
+// rarely hit. In each scenario, the leader's next append takes a second.
 func TestSimLeadersDisk(t *testing.T) {
 	for name, scene := range map[string]func(diskScenario){
 		"followers write meanwhile": diskScenario.followersWrite,
@@ -187,7 +187,7 @@ type diskScenario struct {
 	others []*simNode
 }
 
-// propose returns when the followers have had the time to store the entry.
+// propose proposes an entry, and returns once the followers have had time to store it.
 func (s diskScenario) propose() (*raft.Log, raft.ApplyFuture) {
 	r, record := s.leader.raft, fsm.EncodeCommand(simLogin(s.requestID(), "s"))
 	e := &raft.Log{Index: r.LastIndex() + 1, Term: r.CurrentTerm(), Data: fsm.EncodeEntry(fsm.Entry{
@@ -208,7 +208,8 @@ func (s diskScenario) followersWrite() {
 	}
 }
 
-// The leader comes back without an entry that it has sent, and gets it from its successor.
+// The leader restarts without an entry that it had already replicated, and receives it from the new
+// leader.
 func (s diskScenario) powerCut() {
 	e, future := s.propose()
 	s.leader.log.off.Store(true)
@@ -225,8 +226,8 @@ func (s diskScenario) powerCut() {
 	s.verify()
 }
 
-// The others stay as members without a vote. So the leader commits alone, beginning with the entry
-// that takes the last vote away.
+// The other nodes are demoted to non-voters. The leader then commits alone, starting with the entry
+// that demotes the last other voter.
 func (s diskScenario) oneVoter() {
 	for _, n := range s.others {
 		if err := s.leader.raft.DemoteVoter(n.id, 0, 0).Error(); err != nil ||
@@ -238,10 +239,11 @@ func (s diskScenario) oneVoter() {
 	if _, future := s.propose(); future.Error() != nil {
 		s.t.Error(future.Error())
 	}
-	_ = s.leader.raft.Shutdown().Error() // crash would wait for ever for the only voter to step down
+	_ = s.leader.raft.Shutdown().Error() // crash would wait forever for the only voter to step down
 }
 
-// A successor sends the leader the entry that it is still writing.
+// The new leader sends the deposed leader the same entry that the deposed leader is still writing
+// to disk.
 func (s diskScenario) deposed() {
 	e, _ := s.propose()
 	id, to := []byte(s.others[0].id), s.leader.trans.LocalAddr()

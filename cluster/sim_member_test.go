@@ -51,21 +51,21 @@ func TestSimCleanUp_Slow(t *testing.T) {
 // partitioned for long, so it is still a member at the end.
 type cleanUpSim struct {
 	*simCluster
-	partitionedSince map[[2]int]time.Time // since when a pair has not reached each other
-	lastPartition    map[[2]int]partition // the last time that it was so, and is no more
+	partitionedSince map[[2]int]time.Time // start of the current partition, by pair of nodes
+	lastPartition    map[[2]int]partition // most recent healed partition, by pair of nodes
 	initialized      bool
 	removed          int
 }
 
-// isMember tells whether another node is a member in the state of a node. Transport refuses all
-// other nodes.
+// isMember reports whether the second node is a member according to the first node's state. The
+// real transport rejects non-members.
 func (v *cleanUpSim) isMember(at, of *simNode) bool {
 	if _, founded := at.store.Cluster(); !founded || !at.up {
 		return true
 	}
 	members := at.store.Members()
 	if len(members) < 2 {
-		return true // being founded
+		return true // the cluster is still being initialized
 	}
 	for _, m := range members {
 		if m.ID == string(of.id) {
@@ -79,8 +79,8 @@ func (v *cleanUpSim) canReach(a, b *simNode) bool {
 	return a.up && b.up && !v.cut[[2]int{a.number, b.number}] && !v.cut[[2]int{b.number, a.number}]
 }
 
-// monitor remembers since when two nodes are cut off from each other, connects the nodes that are
-// members in each other's state, and checks that there are three voters.
+// monitor tracks how long each pair of nodes has been partitioned, connects the nodes that consider
+// each other members, and checks that three voters remain.
 func (v *cleanUpSim) monitor(ctx context.Context) {
 	for ctx.Err() == nil {
 		v.mu.Lock()
@@ -126,7 +126,7 @@ func (v *cleanUpSim) runLeaderTask(ctx context.Context, n *simNode, term uint64)
 				return store.Position().Index, nil
 			}
 		}
-		select { // as a call that nobody answers
+		select { // simulate an RPC that gets no response
 		case <-ctx.Done():
 		case <-time.After(300 * time.Millisecond):
 		}
@@ -184,7 +184,7 @@ func (v *cleanUpSim) applyChange(ctx context.Context, n *simNode, term uint64, c
 	}
 }
 
-// partition is a time for which two nodes were cut off from each other.
+// partition is an interval during which two nodes could not reach each other.
 type partition struct{ since, until time.Time }
 
 // checkRemoval fails the test if the leader could have reached the member within the clean-up
@@ -209,7 +209,7 @@ func (v *cleanUpSim) checkRemoval(n *simNode, id string) {
 	}
 }
 
-// populate makes all nodes members, and switches clean-up on.
+// populate adds all nodes as members, and enables the clean-up of dead members.
 func (v *cleanUpSim) populate() {
 	v.initialize()
 	b := fsmtest.Builder{Time: time.Now().UnixMilli()}
@@ -241,7 +241,7 @@ func (v *cleanUpSim) populate() {
 
 func (v *cleanUpSim) run() {
 	pin, task := v.admits, v.task
-	v.simCluster.admits, v.simCluster.task = nil, nil // nobody is a member yet
+	v.simCluster.admits, v.simCluster.task = nil, nil // no membership checks yet, because no node is a member
 	for _, n := range v.nodes {
 		v.start(n, true)
 	}
@@ -275,8 +275,7 @@ func (v *cleanUpSim) run() {
 	}
 }
 
-// injectFault cuts off one or two nodes for a while, or kills them, or cuts and restores the
-// network of one again and again.
+// injectFault temporarily partitions or kills one or two nodes, or makes one node's network flap.
 func (v *cleanUpSim) injectFault() {
 	hold := time.Duration(500+v.rng.IntN(9000)) * time.Millisecond
 	first := 1 + v.rng.IntN(4)
@@ -301,7 +300,7 @@ func (v *cleanUpSim) injectFault() {
 			v.crash(v.nodes[number])
 		}
 		time.Sleep(hold)
-	case 3: // never unreachable for long enough
+	case 3: // flapping: the node is never unreachable long enough to be removed
 		for end := time.Now().Add(hold); time.Now().Before(end); {
 			v.setCut(cut)
 			time.Sleep(simCleanUp / 2)

@@ -24,9 +24,9 @@ import (
 	"github.com/hizo/hizo/fsm/snapshot"
 )
 
-// TestSim runs three nodes in one process, with Raft, the proposer and the state machine. Network
-// and disks are in memory, and time is simulated. A seed decides about faults and operations, but
-// not about the order in which goroutines run. `make chaos-fast` runs thousands of seeds, and `go
+// TestSim runs three nodes in one process, with Raft, the proposer and the state machine. The
+// network and disks are in memory, and time is simulated. A seed determines the faults and
+// operations, but not goroutine scheduling. `make chaos-fast` runs thousands of seeds, and `go
 // test` a few.
 var (
 	simSeed  = flag.Uint64("sim.seed", 1, "the first seed of TestSim")
@@ -58,38 +58,39 @@ func TestSim(t *testing.T) {
 // simCluster is a cluster and its network.
 type simCluster struct {
 	t    *testing.T
-	rng  *rand.Rand // of the faults
+	rng  *rand.Rand // random source for faults
 	seed uint64
 	log  *slog.Logger
 
 	mu    sync.Mutex
 	nodes []*simNode
-	cut   map[[2]int]bool // from, to
+	cut   map[[2]int]bool // broken links, keyed by {sender, receiver}
 
 	begun  time.Time
 	hmu    sync.Mutex
 	events []history.Event
 	ids    uint64
 
-	installed map[string]int // how often; guarded by hmu
+	installed map[string]int // counts of snapshot installations; guarded by hmu
 
 	calls, linear, refused int
 
-	task   func(ctx context.Context, n *simNode, term uint64) // of a leader; nil: none
-	admits func(at, of *simNode) bool                         // does a node let another one in; nil: all
+	task func(ctx context.Context, n *simNode, term uint64) // leader task; may be nil
+	// reports whether the first node accepts connections from the second; nil accepts all
+	admits func(at, of *simNode) bool
 
-	taskOpens bool // task opens the proposer
+	taskOpens bool // whether the leader task opens the proposer itself
 }
 
-// simNode is a node. Of its log, the finished appends survive a crash. Of its state, the synced
-// data survives, and a part of the rest.
+// simNode is a simulated node. A crash preserves the log's finished appends, the state's synced
+// data, and part of its unsynced data.
 type simNode struct {
 	number int
 	id     raft.ServerID
 	fs     *vfs.MemFS
 	log    *simLog
-	halted atomic.Bool  // a write to its log has ended the process
-	ahead  atomic.Int64 // of its clock, in nanoseconds
+	halted atomic.Bool  // set when a failed log write has halted the node
+	ahead  atomic.Int64 // offset of the node's clock, in nanoseconds
 
 	store    *fsm.Store
 	raft     *raft.Raft
@@ -117,7 +118,7 @@ func newSimCluster(t *testing.T, seed uint64, size int) *simCluster {
 	return w
 }
 
-// start starts a node with the data that it has. Clients see it when it is ready.
+// start starts a node with its existing data. The node becomes visible to clients once it is ready.
 func (w *simCluster) start(n *simNode, bootstrap bool) {
 	n.log.off.Store(false)
 	halt := func(err error) { w.t.Errorf("%s halts: %v", n.id, err) }
@@ -230,9 +231,9 @@ func (w *simCluster) setCut(cut map[[2]int]bool) {
 	w.updateLinks()
 }
 
-// crash stops a node as a power cut does. It cuts the node off first, and waits until Raft has
-// answered all callers, because Raft does not do that after a shutdown. Then it deletes the data
-// that was not synced.
+// crash simulates a power failure. It first disconnects the node and waits until Raft has resolved
+// all futures, because Raft does not resolve them after a shutdown. Then it discards the unsynced
+// data.
 func (w *simCluster) crash(n *simNode) {
 	w.mu.Lock()
 	if !n.up {
@@ -249,12 +250,12 @@ func (w *simCluster) crash(n *simNode) {
 	}
 	w.mu.Unlock()
 	for n.raft.State() == raft.Leader {
-		time.Sleep(20 * time.Millisecond) // virtual
+		time.Sleep(20 * time.Millisecond) // simulated time
 	}
 	if err := n.raft.Shutdown().Error(); err != nil {
 		w.t.Error(err)
 	}
-	_ = n.parallel.Flush() // an append that was under way is lost
+	_ = n.parallel.Flush() // an append in progress is lost
 	n.proposer.Shutdown()
 	close(n.stop)
 	n.wg.Wait()
@@ -284,7 +285,7 @@ func (w *simCluster) run() {
 	for range 1 + w.rng.IntN(5) {
 		w.fault()
 	}
-	// Liveness: everything is whole again, and all must get through.
+	// Liveness: once all faults are healed, every client must make progress.
 	w.setCut(map[[2]int]bool{})
 	for _, n := range w.nodes {
 		if !n.up {
@@ -300,7 +301,7 @@ func (w *simCluster) run() {
 	}
 }
 
-// requireProgress waits until this many clients each have begun a call and got its answer.
+// requireProgress waits until the given number of clients have each started and completed a call.
 func (w *simCluster) requireProgress(clients int, within time.Duration) {
 	healed := time.Since(w.begun)
 	served := func() int {
@@ -324,7 +325,7 @@ func (w *simCluster) requireProgress(clients int, within time.Duration) {
 	}
 }
 
-// fault causes a random fault for a while.
+// fault injects a random temporary fault.
 func (w *simCluster) fault() {
 	i := w.rng.IntN(3)
 	n, hold := w.nodes[i], time.Duration(200+w.rng.IntN(1500))*time.Millisecond
@@ -335,12 +336,12 @@ func (w *simCluster) fault() {
 			}
 		}
 	}
-	if w.rng.IntN(3) == 0 { // the fault meets an append that takes long
+	if w.rng.IntN(3) == 0 { // make the fault coincide with a slow append
 		n.log.hang.Store(w.rng.Int64N(int64(1500 * time.Millisecond)))
 		time.Sleep(100 * time.Millisecond)
 	}
 	switch w.rng.IntN(6) {
-	case 0, 1: // one node is cut off
+	case 0, 1: // partition one node
 		cut := map[[2]int]bool{}
 		for o := range 3 {
 			if o != i {
@@ -348,18 +349,18 @@ func (w *simCluster) fault() {
 			}
 		}
 		w.setCut(cut)
-	case 2: // one direction, or one pair
+	case 2: // break one link, in one or both directions
 		o := (i + 1 + w.rng.IntN(2)) % 3
 		cut := map[[2]int]bool{{i, o}: true}
 		if w.rng.IntN(2) == 0 {
 			cut[[2]int{o, i}] = true
 		}
 		w.setCut(cut)
-	case 5: // one node hears the others, and none hears it
+	case 5: // one node can receive but not send
 		w.setCut(map[[2]int]bool{{i, (i + 1) % 3}: true, {i, (i + 2) % 3}: true})
 	case 3:
 		w.crash(n)
-	case 4: // all of them, one after the other
+	case 4: // crash all nodes in turn
 		for _, o := range w.nodes {
 			w.crash(o)
 		}
@@ -374,7 +375,7 @@ func (w *simCluster) fault() {
 	time.Sleep(time.Duration(100+w.rng.IntN(1200)) * time.Millisecond)
 }
 
-// initialize initializes the cluster, and makes its user and its vault.
+// initialize initializes the cluster, and creates a user and a vault.
 func (w *simCluster) initialize() {
 	for _, cmd := range simSetup(time.Now().UnixMilli()) {
 		r, err := w.call(w.t.Context(), func(*fsm.Store) fsm.Command { return cmd })
@@ -401,14 +402,14 @@ func (w *simCluster) record(e history.Event) {
 
 var errGaveUp = errors.New("gave up; nothing was proposed")
 
-// call makes a call as a client does. It makes the command from the state of a node that may lead,
-// and proposes it there. If that fails, it repeats the same request at other nodes until the
+// call simulates a client request. It builds the command from the state of a node that may be the
+// leader, and proposes it there. On failure it retries the same request on other nodes until the
 // deadline.
 func (w *simCluster) call(ctx context.Context, make func(store *fsm.Store) fsm.Command) (fsm.Result, error) {
 	return w.callWithLimit(ctx, 1<<20, make)
 }
 
-// callWithLimit is like call, but gives up after this many failures.
+// callWithLimit is like call, but gives up after the given number of failures.
 func (w *simCluster) callWithLimit(
 	ctx context.Context, most int, make func(store *fsm.Store) fsm.Command,
 ) (fsm.Result, error) {
@@ -450,7 +451,7 @@ func (w *simCluster) callWithLimit(
 	}
 }
 
-// runRegisterClient writes secrets, with and without a condition on the version, and reads them.
+// runRegisterClient writes secrets, with and without check-and-set, and reads them.
 func (w *simCluster) runRegisterClient(ctx context.Context, client string, rng *rand.Rand) {
 	seen := map[string]uint32{}
 	for i := 0; ctx.Err() == nil; i++ {
@@ -480,7 +481,7 @@ func (w *simCluster) put(ctx context.Context, e history.Event, path string, cas 
 	request := w.requestID()
 	most := 1 << 20
 	if len(e.Value)%2 == 0 {
-		most = 3 // a client that gives up early learns from a definite no that it may
+		most = 3 // some clients give up early, which tests that a definite failure has no effect
 	}
 	r, err := w.callWithLimit(ctx, most, func(store *fsm.Store) fsm.Command {
 		return simPut(store, request, path, e.Value, cas)
@@ -488,7 +489,7 @@ func (w *simCluster) put(ctx context.Context, e history.Event, path string, cas 
 	return simWritten(e, r, err)
 }
 
-// reveal reads a secret, with a login if there is one.
+// reveal reads a secret, using the given login unless it is empty.
 func (w *simCluster) reveal(ctx context.Context, e history.Event, path, login string) history.Event {
 	refused := false
 	r, err := w.call(ctx, func(store *fsm.Store) (cmd fsm.Command) {
@@ -498,7 +499,8 @@ func (w *simCluster) reveal(ctx context.Context, e history.Event, path, login st
 	return simReleased(e, r, refused, err)
 }
 
-// runSessionClient logs in, lets two clients use the token, revokes it, and lets them try to go on.
+// runSessionClient logs in, lets two clients use the token, and revokes it while they keep trying
+// to use it.
 func (w *simCluster) runSessionClient(ctx context.Context, rng *rand.Rand) {
 	for n := 0; ctx.Err() == nil; n++ {
 		name := fmt.Sprintf("s%d", n)
@@ -545,7 +547,7 @@ func (w *simCluster) finalMembers() (list []*simNode) {
 	return list
 }
 
-// verify waits until all nodes have applied the same index, and then makes all checks.
+// verify waits until all nodes have applied the same index, and then runs all checks.
 func (w *simCluster) verify() {
 	for deadline := time.Now().Add(10 * time.Second); ; time.Sleep(20 * time.Millisecond) {
 		at := map[uint64]bool{}

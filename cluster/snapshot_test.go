@@ -7,8 +7,8 @@ import (
 	"github.com/hizo/hizo/cluster/clustertest"
 )
 
-// A node was down for so long that the others have deleted the entries that it needs. It gets a
-// snapshot, and goes on from there, also after a crash right afterwards.
+// A node was down for so long that the others have compacted the entries that it needs. It catches
+// up from a snapshot, even if it crashes right after installing it.
 func TestLaggingNodeGetsSnapshot(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})

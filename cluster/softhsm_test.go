@@ -12,8 +12,8 @@ import (
 	"github.com/hizo/hizo/crypto/seal/softhsm"
 )
 
-// A cluster whose nodes use PKCS#11 tokens. TLS, checkpoints and shares work with keys that cannot
-// be extracted, also after a restart of all nodes.
+// In a cluster whose nodes use PKCS#11 tokens, TLS, checkpoints and shares work with
+// non-extractable keys, including after a restart of all nodes.
 func TestSoftHSM(t *testing.T) {
 	dir := t.TempDir()
 	tokens := make(map[string]softhsm.Token)

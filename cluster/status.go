@@ -15,8 +15,8 @@ type Status struct {
 	ClusterID   [16]byte
 	ClusterName string
 	Initialized bool
-	Sealed      bool // this node holds no keys
-	SealedFlag  bool // an operator has sealed the cluster (hizo cluster seal)
+	Sealed      bool // whether this node is sealed (holds no keys)
+	SealedFlag  bool // whether an operator has sealed the cluster (hizo cluster seal)
 	Development bool
 	SealKind    seal.Kind
 
@@ -25,8 +25,8 @@ type Status struct {
 	Term      uint64
 	LastIndex uint64
 	Applied   uint64
-	Deal      uint64 // number of the deal whose shares unseal nodes; 0: there is none
-	Threshold int    // how many of these shares unseal a node
+	Deal      uint64 // number of the current set of Shamir shares for auto-unseal; 0 if there is none
+	Threshold int    // number of node shares needed to auto-unseal
 	ClockSkew time.Duration
 	Disk      DiskStatus
 	Members   []MemberStatus
@@ -36,12 +36,12 @@ type Status struct {
 type MemberStatus struct {
 	fsm.Member
 	Voter             bool
-	HasShare          bool // has proven its share of the current deal
+	HasShare          bool // whether the member has proven that it holds a current share of the root key
 	MissingFromGossip bool // gossip is running and does not show the member as alive
 
-	// Known only to the leader:
+	// The following fields are set only on the leader.
 	UnreachableFor time.Duration // 0 if the member is reachable or has not been polled yet
-	AppliedIndex   uint64        // as of the last successful poll
+	AppliedIndex   uint64        // member's applied index at the last successful poll
 	Behind         time.Duration // replication lag (see Lag); 0 if the member is caught up
 }
 

@@ -108,7 +108,7 @@ func TestTransferToANamedNode(t *testing.T) {
 			t.Errorf("to %s: %v", target, err)
 		}
 	}
-	// Not to a node that is gone, and the leader goes on.
+	// A transfer to a dead node fails, and the leader keeps working.
 	c.Kill(other)
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
@@ -118,7 +118,7 @@ func TestTransferToANamedNode(t *testing.T) {
 	if _, err := to.Propose(t.Context(), record("still")); err != nil {
 		t.Errorf("after a transfer that failed: %v", err)
 	}
-	// With nothing named, the one that lives.
+	// If no successor is named, the live node is chosen.
 	if err := to.TransferLeadership(t.Context(), ""); err != nil {
 		t.Error(err)
 	}

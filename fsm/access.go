@@ -10,28 +10,28 @@ type Access struct {
 	Approvals []AccessApproval // the latest approval of each key holder
 	MAC       []byte
 
-	Enrolled  int64    // cluster time at which operators last made an enrollment; 0: never
-	Operators []uint32 // share numbers of the key holders who approved it
+	Enrolled  int64    // cluster time of the last break-glass enrollment; 0: never
+	Operators []uint32 // share numbers of the key holders who approved that enrollment
 	Changed   uint64
 }
 
 func (o *Access) changed() uint64 { return o.Changed }
 
-// AccessApproval is the decision of one operator.
+// AccessApproval is one key holder's approval of break-glass access.
 type AccessApproval struct {
-	Operator uint32 // number of the share
-	Deal     []byte // id of the deal that the share belongs to
+	Operator uint32 // number of the key holder's share
+	Deal     []byte // ID of the set of Shamir shares that the share belongs to
 	Code     []byte // hash of the enrollment code
 	At       int64  // cluster time
 }
 
-// AccessApprove replaces the approvals. If Enrollment is set, enough key holders have approved it.
-// The proposer has verified their shares.
+// AccessApprove replaces the stored break-glass approvals. If Enrollment is set, enough key holders
+// have approved that enrollment. The proposer has verified their shares.
 type AccessApprove struct {
 	Approvals  []AccessApproval
-	MAC        []byte // of Access
+	MAC        []byte // MAC of the updated Access
 	Enrollment Enrollment
-	Operators  []uint32 // who approved the enrollment
+	Operators  []uint32 // share numbers of the key holders who approved the enrollment
 }
 
 // ObjAccess is the key of the singleton Access.
@@ -49,7 +49,7 @@ func (a Access) MACBody() []byte {
 	return t
 }
 
-// Access returns the operators' approvals. It returns false if there never were any.
+// Access returns the key holders' break-glass approvals. It returns false if there never were any.
 func (s *Store) Access() (Access, bool) { return read[Access](s, ObjAccess) }
 
 func (b *AccessApprove) apply(t *tx) outcome {

@@ -43,8 +43,8 @@ func (s *Store) Apply(log *raft.Log) any {
 	return results
 }
 
-// haltOnUnknownFormat stops the node if err says that another version of Hizo wrote the log entry.
-// If this node skipped the entry, its state would differ from that of nodes which know it.
+// haltOnUnknownFormat halts the node if err reports that another version of Hizo wrote the log
+// entry. Skipping the entry would make this node diverge from the nodes that can decode it.
 func (s *Store) haltOnUnknownFormat(log *raft.Log, err error) {
 	if unknown, ok := errors.AsType[*UnknownFormatError](err); ok {
 		s.fatal(fmt.Errorf("raft entry %d: %w", log.Index, unknown))
@@ -54,8 +54,8 @@ func (s *Store) haltOnUnknownFormat(log *raft.Log, err error) {
 // record is one decoded record of an entry.
 type record struct {
 	cmd  Command
-	kind *Kind // nil if not even the kind could be decoded; there is nothing to audit then
-	err  error // why the rest could not be decoded
+	kind *Kind // nil if the command's kind could not be decoded; such a record is not audited
+	err  error // error from decoding the command
 }
 
 // outcome is the result of one record, with the information that its audit records need.
@@ -63,9 +63,9 @@ type outcome struct {
 	Result
 	versions []uint32 // the secret version for each audit record
 	detail   string   // detail of an audit record that Apply generates (Kind.Action)
-	withheld []bool   // for each audit record: it was rejected only because another reference was
+	withheld []bool   // per audit record: true if rejected only because another reference failed
 	replaced bool     // a retry was applied again, and this result replaces the stored one
-	note     string   // what Apply adds to the proposer's detail
+	note     string   // text that Apply appends to the audit record's detail
 }
 
 func reject(code Code) outcome { return outcome{Result: Result{Code: code}} }
@@ -85,7 +85,8 @@ func (t *tx) apply() Result {
 		return Result{Code: CodeInvalid, Index: t.index, Time: t.time}
 	}
 	out := t.decide()
-	if _, read := t.cmd.Body.(*ReadVersions); !read || t.first { // any other command may invalidate the checked read set
+	// Any command other than a read may invalidate the read set that was already checked.
+	if _, read := t.cmd.Body.(*ReadVersions); !read || t.first {
 		t.checked = nil
 	}
 	if out.Index == 0 {
@@ -105,8 +106,7 @@ func (t *tx) apply() Result {
 	out.Time = t.time
 	switch out.Code {
 	case CodeSuperseded, CodeFenced, CodeClock:
-		// Nothing happened, and the proposer tries again. The next attempt leaves the audit
-		// records.
+		// Nothing changed, and the proposer will retry. The retry writes the audit records.
 	default:
 		out.Audit = t.audit.Size()
 		t.writeAuditRecords(&out)
@@ -167,7 +167,7 @@ func (t *tx) wellFormed() bool {
 		}
 	}
 	if t.kind.Unaudited {
-		return len(cmd.Audits) == 0 // prevents a forged audit record from being attached to such a command
+		return len(cmd.Audits) == 0 // an unaudited command must not carry a forged audit record
 	}
 	if len(cmd.Audits) == 0 {
 		return false
@@ -212,7 +212,7 @@ func (t *tx) checkReads(reads []Read) outcome {
 			if !t.allowedAfterExpiry(token) {
 				return reject(CodeExpired)
 			}
-			checked = nil // the exception applies to this record only
+			checked = nil // the next record must check the expired token again
 		}
 		if o != nil && !alive(t, o) {
 			index = 0

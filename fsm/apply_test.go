@@ -28,8 +28,8 @@ func TestGenesisHappensOnce(t *testing.T) {
 	}
 }
 
-// If anything that a decision depended on has changed, the command does nothing, and the result
-// names the object. The change may be in an earlier entry or in an earlier record of the same one.
+// If any object in its read set has changed, a command does nothing, and the result names that
+// object. The change may come from an earlier entry or from an earlier record of the same entry.
 func TestSupersededByEveryObject(t *testing.T) {
 	token := fsmtest.HashOf("bob's")
 	for _, c := range []struct {
@@ -207,7 +207,7 @@ func TestPutNeedsItsNumberAndKey(t *testing.T) {
 		t.Errorf("%+v", r)
 	}
 	w.want(fsm.CodeOK, put(-1, 3, 2))
-	// Two puts have the same number, in one entry. The second has to be decided again.
+	// Two puts in one entry use the same version number, so the second is superseded.
 	results := w.apply(put(-1, 4, 2), put(-1, 4, 2))
 	if results[0].Code != fsm.CodeOK || results[1].Code != fsm.CodeSuperseded {
 		t.Errorf("%+v", results)
@@ -286,25 +286,25 @@ func TestRequestTakesEffectOnce(t *testing.T) {
 	other := put
 	other.Fingerprint = []byte("other")
 	w.want(fsm.CodeRequestReused, other)
-	// The same id of another principal is another request.
+	// The same request ID from another principal is a different request.
 	mallory := put
 	mallory.Principal, mallory.Fingerprint = "user/mallory", []byte("other")
 	w.want(fsm.CodeSuperseded, mallory)
 
-	// The same holds within one entry.
+	// Retries are also deduplicated within one entry.
 	put3 := w.Put("ml", "db", 3)
 	results := w.apply(put3, put3)
 	if results[0].Duplicate || !results[1].Duplicate || results[1].Code != fsm.CodeOK {
 		t.Errorf("%+v", results)
 	}
-	// A retry gets these refusals again, even if the request would succeed now.
+	// A retry gets the same rejection, even if the request would succeed now.
 	missing := w.do(&fsm.SecretDelete{Vault: "ml", Path: "later"})
 	w.want(fsm.CodeNotFound, missing)
 	w.ok(w.Put("ml", "later", 1))
 	if r := w.want(fsm.CodeNotFound, missing); !r.Duplicate {
 		t.Errorf("%+v", r)
 	}
-	// After "superseded", "sealed" and "denied" the same id can be used again.
+	// A request ID can be reused after CodeSuperseded, CodeSealed and CodeDenied.
 	stale := w.Put("ml", "db", 9)
 	w.want(fsm.CodeSuperseded, stale)
 	stale.Body = w.Put("ml", "db", 4).Body
@@ -343,8 +343,7 @@ func TestRequestMemoryEnds(t *testing.T) {
 	}
 }
 
-// Each entry deletes a limited number of expired objects, and later entries go on until none is
-// left.
+// Each entry deletes a bounded number of expired objects, and later entries delete the rest.
 func TestSweepIsBoundedAndFinishes(t *testing.T) {
 	w := newFixture(t)
 	for range 10 {
@@ -404,7 +403,7 @@ func TestClusterTime(t *testing.T) {
 	if r := w.want(fsm.CodeOK, w.user("b")); r.Time != w.Time {
 		t.Errorf("%+v", r)
 	}
-	// A jump must be the first record of its entry, and is limited itself.
+	// A ClockJump must be the first record of its entry, and its target time is bounded too.
 	w.Time += 1_000_000
 	results := w.apply(w.jump(w.Time), w.user("c"))
 	if results[0].Code != fsm.CodeOK || results[1].Code != fsm.CodeOK || results[1].Time != w.Time {
@@ -421,7 +420,7 @@ func TestClusterTime(t *testing.T) {
 		t.Errorf("%+v", results)
 	}
 	w.Time = to
-	// Readings must be of approved members, one of each. Members without a vote don't count for the
+	// Clock readings must come from distinct approved members. Non-voters do not count toward the
 	// majority.
 	w.ok(w.joinToken("n2"), w.join("n2", nil), w.joinToken("n3"), w.join("n3", nil), w.approve("n3"))
 	for _, nodes := range [][]string{nil, {"unknown"}, {"n1", "unknown"}, {"n2"}, {"n1", "n2"}, {"n1", "n1"}} {
@@ -457,7 +456,7 @@ func TestBadRecordStandsAlone(t *testing.T) {
 	withBody := func(body []byte) []byte {
 		c := w.Put("ml", "db", 2)
 		record := fsm.EncodeCommand(c)
-		end := len(record) - len(fsm.EncodeBody(c.Body)) - 2 // the body comes last, behind its length
+		end := len(record) - len(fsm.EncodeBody(c.Body)) - 2 // the body is the last field, preceded by its length
 		return append(append(record[:end:end], 0xc4, byte(len(body))), body...)
 	}
 	many := w.Put("ml", "db", 2)
@@ -489,13 +488,13 @@ func TestBadRecordStandsAlone(t *testing.T) {
 	}
 }
 
-// Data that another version of Hizo wrote stops the node before any of its changes is visible.
+// An entry in an unknown format halts the node before any of the entry's changes are visible.
 func TestUnknownFormatHalts(t *testing.T) {
 	build := &fsmtest.Builder{}
 	genesis := build.Genesis()
 	good := fsm.EncodeCommand(genesis)
 	unknownKind, unknownBody := bytes.Clone(good), bytes.Clone(good)
-	unknownKind[2] = 6 // behind the format and the number of fields
+	unknownKind[2] = 6 // the kind follows the format byte and the array header
 	unknownBody[len(good)-len(fsm.EncodeBody(genesis.Body))] = 9
 	for name, data := range map[string][]byte{
 		"entry format":   append([]byte{9}, fsm.EncodeEntry(fsm.Entry{Records: [][]byte{good}})[1:]...),
@@ -528,7 +527,7 @@ func TestUnknownFormatHalts(t *testing.T) {
 	}
 }
 
-// An entry that no version of Hizo wrote changes nothing but the position, on every node.
+// A malformed entry only advances the position, on every node.
 func TestMalformedEntryIsSkipped(t *testing.T) {
 	w := newFixture(t)
 	before, err := fsmtest.Hash(w.s)
@@ -544,7 +543,7 @@ func TestMalformedEntryIsSkipped(t *testing.T) {
 	if err != nil || after != before || w.s.Position().Index != entry.Index {
 		t.Errorf("state changed, or position is %+v (%v)", w.s.Position(), err)
 	}
-	// An entry that has applied is skipped.
+	// An entry that was already applied is skipped.
 	entry = w.Entry(w.user("y"))
 	if r := w.s.Apply(entry).([]fsm.Result); len(r) != 1 || r[0].Code != fsm.CodeOK {
 		t.Fatalf("%+v", r)

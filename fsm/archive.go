@@ -10,11 +10,11 @@ import (
 // before it is trusted. The command is not audited, because its record would in turn need
 // archiving.
 type ArchiveObject struct {
-	Sink     [8]byte // Sink.ID
+	Sink     [8]byte // ID of the sink
 	From, To uint64
 	Name     string
-	Version  string // S3's version id, if there is one
-	Time     int64  // of the last record; set by Apply
+	Version  string // S3 version ID, if any
+	Time     int64  // time of the object's last record; set by Apply
 }
 
 // AuditPrune deletes the audit records below To, after the leader has read their archive object
@@ -22,12 +22,12 @@ type ArchiveObject struct {
 // object's last record is older than the retention period.
 type AuditPrune struct {
 	Sink     string
-	From, To uint64 // of the object
+	From, To uint64 // range of records in the archive object
 }
 
 const (
 	prefixArchived = "archived/"
-	maxObjectName  = 1024 // bytes of a name and of a version id, as in S3
+	maxObjectName  = 1024 // maximum bytes in an object name or version ID, as in S3
 )
 
 func objArchived(sink [8]byte, from, to uint64) string {
@@ -46,9 +46,9 @@ func (s *Store) ArchiveObjects(sink [8]byte, seq uint64) iter.Seq[ArchiveObject]
 }
 
 // AuditRetentionStart returns the start of the retention period of record seq, in Unix
-// milliseconds. This is dated, the record's timestamp, unless cluster time was later corrected to
-// an earlier time. Without that exception, a clock that once ran years ahead would block pruning
-// for years. It returns the errors of AuditBefore.
+// milliseconds. That is normally the record's timestamp, which the caller passes as dated. The
+// start is earlier if cluster time was later set back before that timestamp; otherwise a clock that
+// once ran years ahead would block pruning for years. It returns the errors of AuditBefore.
 func (s *Store) AuditRetentionStart(seq uint64, dated int64) (int64, error) {
 	mark, _ := read[clockMark](s, ObjClock)
 	before, err := s.AuditBefore(mark.Changed)

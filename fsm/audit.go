@@ -81,7 +81,7 @@ func (t *tx) writeAuditRecords(out *outcome) {
 	}
 }
 
-// joinDetails joins two parts of a detail.
+// joinDetails joins two parts of an audit record's Detail field.
 func joinDetails(detail, more string) string {
 	if detail == "" {
 		return more
@@ -119,16 +119,16 @@ func (s *Store) AuditRecords(from, to uint64) iter.Seq2[AuditRecord, error] {
 	})
 }
 
-// AuditRecordsBackward yields the records [from, to), newest first, back to AuditFirst. It has the
-// errors of AuditFind.
+// AuditRecordsBackward yields the records [from, to), newest first, back to AuditFirst. It fails
+// with the same errors as AuditFind.
 func (s *Store) AuditRecordsBackward(from, to uint64) iter.Seq2[AuditRecord, error] {
 	return s.AuditFind(context.Background(), AuditSpan{from, to}, AuditQuery{})
 }
 
-// AuditFind yields the matching records of a span, newest first, back to AuditFirst. It reads only
-// the blocks that the index selects, and the records that are not in a block yet. The sequence
-// stops at the first error: that of ctx, ErrMalformed for damaged data, or that of a closed store
-// or of Pebble.
+// AuditFind yields the records in a span that match q, newest first, back to AuditFirst. It reads
+// only the blocks that the index selects, and the records that are not in a block yet. The sequence
+// stops at the first error: a context error, ErrMalformed for damaged data, or an error from a
+// closed store or from Pebble.
 func (s *Store) AuditFind(ctx context.Context, in AuditSpan, q AuditQuery) iter.Seq2[AuditRecord, error] {
 	return iterateRecords(s, in, func(l *auditlog.Reader, visit func(AuditRecord) error) error {
 		return l.Find(ctx, in.From, in.To, q, visit)
@@ -138,8 +138,8 @@ func (s *Store) AuditFind(ctx context.Context, in AuditSpan, q AuditQuery) iter.
 // AuditSpan is the range of audit records [From, To).
 type AuditSpan struct{ From, To uint64 }
 
-// objClockBefore returns the key that preserves the value of ObjClock from before the correction at
-// a Raft index. For the first correction that value is zero.
+// objClockBefore returns the key that preserves the value that ObjClock had before the clock
+// correction at the given Raft index. For the first correction, the preserved value is zero.
 func objClockBefore(index uint64) string { return ObjClock + "/" + string(be64(index)) }
 
 // AuditSpans returns the ranges of records with since <= Time < until (Unix milliseconds; 0:
@@ -149,7 +149,8 @@ func objClockBefore(index uint64) string { return ObjClock + "/" + string(be64(i
 func (s *Store) AuditSpans(since, until int64) ([]AuditSpan, error) {
 	var spans []AuditSpan
 	first := s.AuditFirst()
-	end := s.AuditSize() // read before ObjClock, so that no correction below end is missed
+	// Read the size before ObjClock, so that a concurrent clock correction is not missed.
+	end := s.AuditSize()
 	mark, _ := read[clockMark](s, ObjClock)
 	for ; end > first; mark, _ = read[clockMark](s, objClockBefore(mark.Changed)) {
 		begin, err := s.AuditBefore(mark.Changed)
@@ -192,10 +193,10 @@ func (s *Store) firstRecord(in AuditSpan, reached func(AuditRecord) bool) (seq u
 }
 
 // AuditHashes returns a reader of the audit tree's hashes, for proofs with package tlog. The store
-// can prove all records and sizes from AuditFirst on, the records that are never pruned, and its
-// checkpoints. For other hashes the reader calls archived for the 256 leaves [from, to) and
-// verifies them against the tree. It returns ErrPruned if archived is nil, and otherwise the error
-// of archived or of the verification.
+// has the hashes to prove all records and tree sizes from AuditFirst on, the records that are never
+// pruned, and its checkpoints. For any other hash, the reader calls the archived function to fetch
+// the 256 leaves [from, to), and verifies them against the tree. The reader returns ErrPruned if
+// that function is nil, and otherwise any error from the function or the verification.
 func (s *Store) AuditHashes(archived func(from, to uint64) ([][]byte, error)) tlog.HashReader {
 	return tlog.HashReaderFunc(func(indexes []int64) (hashes []tlog.Hash, err error) {
 		err = readLog(s, func(l *auditlog.Reader) error {
@@ -207,9 +208,9 @@ func (s *Store) AuditHashes(archived func(from, to uint64) ([][]byte, error)) tl
 	})
 }
 
-// TreeRoot returns the SHA-256 Merkle tree hash of the first size records (RFC 6962, section 2.1).
-// It returns ErrOutOfRange if size exceeds AuditSize, ErrPruned if it needs pruned hashes, or an
-// error if the store is closed or unreadable.
+// TreeRoot returns the SHA-256 Merkle tree hash (RFC 6962, section 2.1) of the audit tree at the
+// given size. It returns ErrOutOfRange if size exceeds AuditSize, ErrPruned if it needs pruned
+// hashes, or an error if the store is closed or unreadable.
 func (s *Store) TreeRoot(size uint64) ([32]byte, error) {
 	return proof(s, size, func(r tlog.HashReader) ([32]byte, error) {
 		h, err := tlog.TreeHash(int64(size), r)
@@ -217,8 +218,8 @@ func (s *Store) TreeRoot(size uint64) ([32]byte, error) {
 	})
 }
 
-// ProveRecord returns the inclusion proof of record seq in the tree of size records (RFC 6962,
-// section 2.1.1). It returns ErrOutOfRange unless seq < size, and the errors of TreeRoot.
+// ProveRecord returns the inclusion proof of record seq in the audit tree of the given size (RFC
+// 6962, section 2.1.1). It returns ErrOutOfRange unless seq < size, and the errors of TreeRoot.
 func (s *Store) ProveRecord(seq, size uint64) (tlog.RecordProof, error) {
 	if seq >= size {
 		return nil, fmt.Errorf("leaf %d of %d: %w", seq, size, ErrOutOfRange)
@@ -228,8 +229,8 @@ func (s *Store) ProveRecord(seq, size uint64) (tlog.RecordProof, error) {
 	})
 }
 
-// ProveTree returns the consistency proof between the trees of old and of size records (RFC 6962,
-// section 2.1.2). It returns ErrOutOfRange unless 0 < old ≤ size, and the errors of TreeRoot.
+// ProveTree returns the consistency proof between two sizes of the audit tree (RFC 6962, section
+// 2.1.2). It returns ErrOutOfRange unless 0 < old ≤ size, and the errors of TreeRoot.
 func (s *Store) ProveTree(old, size uint64) (tlog.TreeProof, error) {
 	if old == 0 || old > size {
 		return nil, fmt.Errorf("from %d to %d leaves: %w", old, size, ErrOutOfRange)
@@ -247,7 +248,8 @@ func proof[T any](s *Store, size uint64, make func(tlog.HashReader) (T, error)) 
 	return make(s.AuditHashes(nil))
 }
 
-// iterateRecords yields what walk visits, and then its error. For an empty span it reads nothing.
+// iterateRecords adapts the callback-based walk function to an iterator, which yields the records
+// and then any error. It reads nothing if the span is empty.
 func iterateRecords(
 	s *Store, in AuditSpan, walk func(l *auditlog.Reader, visit func(AuditRecord) error) error,
 ) iter.Seq2[AuditRecord, error] {
@@ -269,8 +271,8 @@ func iterateRecords(
 	}
 }
 
-// readLog calls read with a snapshot of the log, because Apply moves records into blocks
-// concurrently.
+// readLog calls the read function with a snapshot of the audit log, because Apply moves records
+// into blocks concurrently.
 func readLog(s *Store, read func(*auditlog.Reader) error) error {
 	d := s.acquire()
 	if d == nil {

@@ -18,9 +18,9 @@ import (
 var indexRecords = flag.Uint64("index-records", 1<<20,
 	"audit records of BenchmarkAuditIndex and BenchmarkAuditDistinct")
 
-// BenchmarkAuditIndex compares the replicated index with two that a node could build beside the
-// state, in a second database: the same filters, and keys sorted by name. One operation indexes the
-// whole log, so run it with -benchtime 1x.
+// BenchmarkAuditIndex compares the replicated index with two alternatives that a node could build
+// in a second, local database: the same Bloom filters, and keys sorted by name. One iteration
+// indexes the whole log, so run it with -benchtime 1x.
 func BenchmarkAuditIndex(b *testing.B) {
 	s, build := benchStore(b, nil, b.TempDir())
 	rng := rand.New(rand.NewPCG(1, 1))
@@ -34,10 +34,10 @@ func BenchmarkAuditIndex(b *testing.B) {
 		}
 		s.Apply(build.Entry(commands...))
 	}
-	size := s.AuditSize()&^255 - 256 // all of them are in blocks
+	size := s.AuditSize()&^255 - 256 // count only records that are already in blocks
 
-	// index reports the CPU time, with that of compactions, and the bytes that fill takes for each
-	// record.
+	// index runs the fill function and reports its CPU time, including compactions, and its bytes
+	// per record.
 	index := func(b *testing.B, fill func(*pebble.DB)) *pebble.DB {
 		db := must(pebble.Open(b.TempDir(), &pebble.Options{
 			DisableWAL: true, MemTableSize: 8 << 20, L0CompactionThreshold: 12, L0StopWritesThreshold: 36,
@@ -76,7 +76,7 @@ func BenchmarkAuditIndex(b *testing.B) {
 	}
 
 	b.Run("replicated", func(b *testing.B) {
-		var filters []func() []byte // Apply has each block in memory anyway
+		var filters []func() []byte // blocks are preloaded, as Apply has them in memory
 		for first := uint64(0); first < size; first += 256 {
 			filter, _ := s.ReadBlock(first)
 			filters = append(filters, filter)
@@ -126,7 +126,7 @@ func cpuTime() time.Duration {
 	return time.Duration(used.Utime.Nano() + used.Stime.Nano())
 }
 
-// One operation finds the 97 values that a job has read again and again.
+// Each iteration finds the 97 distinct values that a job has read repeatedly.
 func BenchmarkAuditDistinct(b *testing.B) {
 	s, build := benchStore(b, nil, b.TempDir())
 	audits := make([]fsm.Audit, 97)

@@ -20,7 +20,8 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// logFixture keeps a copy of each audit record from before it moves into a block, and its own tree.
+// logFixture keeps a reference copy of each audit record from before it moves into a block, and a
+// reference Merkle tree.
 type logFixture struct {
 	*fixture
 	disk   vfs.FS
@@ -130,7 +131,7 @@ func (w *logFixture) provable(seq uint64) {
 	}
 }
 
-// compare checks all ways to read the log against the copy.
+// compare checks every way of reading the audit log against the reference copy.
 func (w *logFixture) compare() {
 	w.t.Helper()
 	fsmtest.Check(w.t, w.s)
@@ -196,7 +197,7 @@ func (w *logFixture) compare() {
 	}
 }
 
-// keys counts the keys with a prefix, and hashes them with their values.
+// keys returns the number of keys with a prefix, and a hash of those keys and their values.
 func (w *logFixture) keys(prefix string) (n int, sum string) {
 	h := sha256.New()
 	must(0, w.s.Replicated(func(key, value []byte) error {
@@ -222,7 +223,7 @@ func TestBlocksAcrossRestarts(t *testing.T) {
 	}
 }
 
-// Nodes of different builds have to make the same blocks and filters.
+// Nodes of different builds must produce identical blocks and Bloom filters.
 func TestBlocksKeepTheirEncoding(t *testing.T) {
 	w := newLogFixture(t)
 	w.fill(12)
@@ -249,7 +250,7 @@ func TestPrunedLog_Slow(t *testing.T) {
 		w.prune(fsm.CodeInvalid, below)
 		for range 2 {
 			w.compare()
-			for _, seq := range []uint64{0, 1403, 1404} { // genesis, join, approve
+			for _, seq := range []uint64{0, 1403, 1404} { // records of the genesis, the join and the approval
 				w.provable(seq)
 			}
 			for _, seq := range []uint64{1, 1402, below - 1} {
@@ -355,8 +356,8 @@ func TestReadersMissNothingWhileBlocksAreBuilt(t *testing.T) {
 	}
 }
 
-// A search for an absent name does not notice that a block is damaged, so it has not read the
-// block.
+// A search for an absent name must succeed despite a damaged block, which proves that it skipped
+// the block.
 func TestSearchesUseTheIndex(t *testing.T) {
 	w := newLogFixture(t)
 	w.fill(12)
@@ -402,7 +403,8 @@ func TestVerifyFindsDamagedBlocks(t *testing.T) {
 	}
 }
 
-// Each sublevel makes every read of the state slower.
+// Building blocks must not accumulate Pebble L0 sublevels, because each one slows every read of the
+// state.
 func TestBlocksPileUpNoSublevels(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLogFixture(t)
@@ -417,7 +419,8 @@ func TestBlocksPileUpNoSublevels(t *testing.T) {
 	})
 }
 
-// The leaves that a node remembers may be those of another history.
+// After a restore, the leaves cached in memory belong to the old log and must not be used to build
+// blocks.
 func TestBlocksAfterARestore(t *testing.T) {
 	w, other := newLogFixture(t), newLogFixture(t)
 	other.random = rand.NewChaCha8([32]byte{1})

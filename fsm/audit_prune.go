@@ -8,8 +8,8 @@ import (
 // objAuditMarks is the key of the singleton auditlog.Marks.
 const objAuditMarks = "auditmarks"
 
-// keptRecords selects the records that are never pruned. Verifiers learn the signers of checkpoints
-// from them.
+// keptRecords selects the audit records that are never pruned, because offline verifiers need them
+// to learn who may sign checkpoints.
 var keptRecords = AuditQuery{
 	Actions: []string{ActionGenesis, ActionJoin, ActionApprove, ActionRemove, ActionRestore, ActionRecover},
 	Where:   func(r AuditRecord) bool { return r.Decision == Allowed && r.Outcome == CodeOK },
@@ -28,13 +28,14 @@ func marksOf(f finder) auditlog.Marks {
 	return auditlog.Marks{}
 }
 
-// committedLog reads the audit log as it was before this entry.
+// committedLog returns a reader of the audit log as it was before the current Raft entry.
 func committedLog(t *tx) *auditlog.Reader {
 	return auditlog.NewReader(db.Pebble(t.s.db), marksOf(t.s), &keptRecords)
 }
 
-// pruneAudit marks the records below a number as pruned. They must be covered by a checkpoint from
-// an earlier entry. They become unreadable immediately, and the next entry deletes their blocks.
+// pruneAudit marks all audit records before the given record number as pruned. They must be covered
+// by a checkpoint from an earlier entry. They become unreadable immediately, and the next entry
+// deletes their blocks.
 func (t *tx) pruneAudit(below uint64) Code {
 	marks := marksOf(t)
 	if newest, _ := t.s.LatestCheckpoint(); below <= marks.First || below > newest.Size {
@@ -45,8 +46,8 @@ func (t *tx) pruneAudit(below uint64) Code {
 	return CodeOK
 }
 
-// maintainAuditLog runs at the end of each entry. It deletes the blocks that earlier entries
-// pruned, and builds the blocks that they completed.
+// maintainAuditLog runs at the end of each Raft entry. It deletes the blocks that earlier entries
+// pruned, and packs each full run of earlier audit records into a block.
 func (t *tx) maintainAuditLog() {
 	before := marksOf(t.s)
 	dropTo := min(auditlog.BlockStart(before.First), before.InBlocks)
@@ -80,7 +81,7 @@ func (t *tx) dropBlocks(from, to uint64) {
 		over, _ := t.s.CheckpointFrom(seq + 1)
 		for _, c := range []Checkpoint{before, over} {
 			if max(from, 1) <= c.Size && c.Size < to {
-				t.put(objCheckpoint(c.Size), &c) // objects are written after the deletion below
+				t.put(objCheckpoint(c.Size), &c) // staged puts are written at commit, so they survive the DeleteRange
 				retained = append(retained, c.Size)
 			}
 		}

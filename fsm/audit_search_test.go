@@ -7,7 +7,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Cluster time is set back twice. No record is missed, and no other record is read.
+// After cluster time is set back twice, a search by time still reads exactly the matching records.
 func TestAuditSpansAcrossCorrections(t *testing.T) {
 	w := clockFixture(t)
 	start := w.s.Time()

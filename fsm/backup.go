@@ -16,9 +16,9 @@ import (
 	"github.com/hizo/hizo/fsm/snapshot"
 )
 
-// A backup is an export of the whole state (Export). The log records that it was made (Backup) and
-// that it was read back (BackupVerified). A restore puts the export on one node, which then begins
-// a new cluster with it (BootstrapRestored).
+// A backup is an export of the whole state (Export). The Raft log records that the backup was
+// created (Backup) and that it was read back (BackupVerified). A restore loads the export on one
+// node, which then bootstraps a new cluster from it (BootstrapRestored).
 
 // Actions of audit records about backups and restores. Apply writes the details of these records,
 // because offline verifiers trust them.
@@ -35,10 +35,10 @@ const ObjBackup = "backup"
 type Backup struct {
 	Name    string
 	Digest  []byte // SHA-256 of the file, without the proof at its end
-	MAC     []byte // of the digest, under a key that is derived from the root key
+	MAC     []byte // MAC of Digest, under a key derived from the root key
 	Bytes   uint64
-	Index   uint64 // Raft index of the state in it
-	Records uint64 // number of audit records in it
+	Index   uint64 // Raft index of the backed-up state
+	Records uint64 // number of audit records in the backup
 
 	// Set by Apply.
 	Time    int64
@@ -52,12 +52,13 @@ type Backup struct {
 // BackupVerified records that the newest backup is complete and was read back. It is separate from
 // Backup, which is committed before the end of the file is written.
 type BackupVerified struct {
-	Seq uint64 // of the backup
+	Seq uint64 // Seq of the verified Backup
 }
 
 func (o *Backup) changed() uint64 { return o.Changed }
 
-// detail returns the audit record's detail, against which verifiers check the file.
+// detail returns the Detail text of the backup's audit record. Verifiers check the backup file
+// against this text.
 func (o *Backup) detail() string {
 	return "name=" + o.Name + " sha256=" + hex.EncodeToString(o.Digest) + " mac=" + hex.EncodeToString(o.MAC) +
 		" bytes=" + strconv.FormatUint(o.Bytes, 10) + " records=" + strconv.FormatUint(o.Records, 10) +
@@ -100,27 +101,26 @@ func (b *BackupVerified) apply(t *tx) outcome {
 // Restore describes one restore of this cluster from a backup.
 type Restore struct {
 	ID     []byte // 8 random bytes, which become part of the audit log's name
-	Record uint64 // number of its audit record
-	Time   int64  // cluster time; single-use assertions issued up to then are rejected
+	Record uint64 // number of the restore's audit record
+	Time   int64  // cluster time of the restore; single-use assertions issued until then are rejected
 }
 
 const restoreIDSize = 8
 
 // BootstrapParams holds the parameters of Store.BootstrapRestored.
 type BootstrapParams struct {
-	Cluster Cluster // the new value, with its MAC; Restored must end with this restore
-	Member  Member  // the only member from now on, approved, with its MAC
+	Cluster Cluster // updated Cluster with its MAC; Restored must end with this restore
+	Member  Member  // the new cluster's only member, approved, with its MAC
 	History uint64  // a new event history number, so that watchers resynchronize
-	Time    int64   // cluster time from now on; not before that of the backup
+	Time    int64   // new cluster time; must not precede the backup's time
 	Detail  string  // appended to the signer in the audit record's detail
 
 	PrivateGeneration uint32 // key generation of Private
 	Private           []byte // private part of the audit record
 }
 
-// droppedAtRestore lists what a restore deletes: credentials, members and proposed changes of
-// sinks. Some of them may have been used, revoked or removed after the backup was made, and the
-// backup can't know that.
+// droppedAtRestore lists the key prefixes that a restore deletes: credentials, members and proposed
+// sink changes. These objects may have been used, revoked or removed after the backup was taken.
 var droppedAtRestore = []string{
 	"token/", "secretid/", "enrolment/", "jointoken/", prefixCertificate, "member/", prefixDeal, prefixSinkChange,
 	ObjAccess, prefixOrigin + "secretid/", prefixOrigin + "jointoken/", prefixOrigin + prefixCertificate,
@@ -176,7 +176,7 @@ func (s *Store) BootstrapRestored(a BootstrapParams) error {
 	return db.Pebble(s.db).Flush()
 }
 
-// resetForRestore stages what BootstrapRestored changes in the state.
+// resetForRestore stages the state changes of BootstrapRestored.
 func (t *tx) resetForRestore(a *BootstrapParams) {
 	for _, prefix := range droppedAtRestore {
 		for name := range t.names(prefix, "") {
@@ -203,10 +203,11 @@ func (t *tx) resetForRestore(a *BootstrapParams) {
 
 	// The old nodes' shares still unlock the backup's root key, so it must be rotated.
 	t.updateKeyRotation(KeyRoot, func(k *KeyRotation) { k.Due = t.time })
-	t.finishKeyRotation(KeyNodeShares) // no node has a share any more
+	t.finishKeyRotation(KeyNodeShares) // the restore has discarded all node shares
 	t.accept()
 
-	// The database users of leases still exist. Revoking the leases drops them.
+	// The database users that the leases created still exist. Revoking the leases drops those
+	// users.
 	for _, terms := range all[leaseTerms](t, prefixLeaseTerms) {
 		t.revokeLeases(LeasesOfRole, leaseRoleOf(terms.Role.Vault, terms.Role.Name))
 		t.accept()
@@ -231,7 +232,7 @@ type Export struct {
 	io.ReadCloser
 	At      Position
 	Time    int64  // cluster time
-	Records uint64 // audit records
+	Records uint64 // number of audit records
 	Bytes   int64
 }
 
@@ -291,8 +292,8 @@ func (s *Store) export(dir string, opts ExportOptions, done func()) (*Export, er
 	return e, nil
 }
 
-// exportOf reads the position, time and audit size from a Pebble checkpoint, which always contains
-// whole entries.
+// exportOf reads the position, cluster time and audit log size from a Pebble checkpoint. A
+// checkpoint never contains a partially applied entry.
 func (s *Store) exportOf(dir string) (*Export, error) {
 	d, err := db.OpenReadOnly(s.dir, db.ExportDir)
 	if err != nil {

@@ -17,12 +17,12 @@ import (
 	"github.com/hizo/hizo/fsm/snapshot"
 )
 
-// exportFS follows what happens to the tables of an export.
+// exportFS observes the file operations on an export's sstables.
 type exportFS struct {
 	vfs.FS
 	linked func()
-	read   atomic.Int64 // bytes
-	rotten bool         // reads return changed bytes
+	read   atomic.Int64 // number of bytes read
+	rotten bool         // reads return corrupted bytes
 }
 
 func (fs *exportFS) Link(from, to string) error {
@@ -53,7 +53,7 @@ func (f exportedTable) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// exportFixture has a snapshot of its whole state.
+// exportFixture returns a fixture with a snapshot of its whole state.
 func exportFixture(t *testing.T) (*fixture, *exportFS, *snapshot.Store) {
 	t.Helper()
 	check := func(err error) {
@@ -73,7 +73,9 @@ func exportFixture(t *testing.T) (*fixture, *exportFS, *snapshot.Store) {
 	}
 	snaps, err := s.OpenSnapshots(snapshot.Options{Dir: "snapshots"})
 	check(err)
-	fsmSnapshot, err := s.Snapshot() // too few flushes for a compaction, so the tables stay those of the snapshot
+	// There are too few flushes to trigger a compaction, so the state keeps the snapshot's
+	// sstables.
+	fsmSnapshot, err := s.Snapshot()
 	check(err)
 	sink, err := snaps.Create(1, s.Position().Index, s.Position().Term, raft.Configuration{}, 1, nil)
 	check(err)
@@ -96,7 +98,7 @@ func TestApplyGoesOnDuringAnExport(t *testing.T) {
 		}
 	})
 	before := w.s.AuditSize()
-	s := restored(t, w.s) // also compares what the export says with what it holds
+	s := restored(t, w.s) // also checks the export's metadata against its contents
 	<-applied
 	if s.AuditSize() != before || w.s.AuditSize() != before+1 {
 		t.Errorf("%d records before, %d exported, %d now", before, s.AuditSize(), w.s.AuditSize())

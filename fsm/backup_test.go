@@ -10,7 +10,7 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// restored reads the export of a store into an empty store, as a restore does.
+// restored exports a store and restores the export into a new, empty store.
 func restored(t *testing.T, from *fsm.Store) *fsm.Store {
 	t.Helper()
 	e, err := from.Export(fsm.ExportOptions{})
@@ -45,7 +45,8 @@ func bootstrapParams(s *fsm.Store) fsm.BootstrapParams {
 	}
 }
 
-// An export of any state is as of one entry, and the state that comes of it passes all checks.
+// An export is consistent as of one entry, and the state restored from it passes all invariant
+// checks.
 func TestExportedStateBootstraps(t *testing.T) {
 	r := newReplica(t)
 	random := fsmtest.NewRandom(11, r.store)
@@ -90,7 +91,7 @@ func TestRestoreEndsWhatWasGivenOut(t *testing.T) {
 		NextRun: w.Now() + 1000, MAC: []byte("mac"),
 	}}))
 	w.active("a")
-	w.ok(w.Lease(w.newLease("b"))) // never confirmed
+	w.ok(w.Lease(w.newLease("b"))) // this lease is never activated
 	w.ok(w.do(&fsm.EnrollmentPut{
 		Enrollment: fsm.Enrollment{Hash: fsmtest.HashOf("code"), Expires: w.Now() + 3_600_000},
 	}),
@@ -105,7 +106,7 @@ func TestRestoreEndsWhatWasGivenOut(t *testing.T) {
 
 	s := restored(t, w.s)
 	a := bootstrapParams(s)
-	a.Time = s.Time() + 1000 // the leases would go on
+	a.Time = s.Time() + 1000 // the leases have not expired by this time
 	a.Cluster.Restored[0].Time = a.Time
 	if err := s.BootstrapRestored(a); err != nil {
 		t.Fatal(err)
@@ -145,7 +146,7 @@ func TestRestoreEndsWhatWasGivenOut(t *testing.T) {
 	fsmtest.Check(t, s)
 }
 
-// BootstrapRestored rejects a restore that doesn't name itself in the cluster.
+// BootstrapRestored rejects parameters whose Cluster.Restored does not end with this restore.
 func TestBootstrapRestoredRejects(t *testing.T) {
 	w := newFixture(t)
 	for name, change := range map[string]func(*fsm.BootstrapParams){
@@ -171,8 +172,8 @@ func TestBootstrapRestoredRejects(t *testing.T) {
 	}
 }
 
-// Apply words the audit record of a backup, so that nobody else can say that a file is a backup of
-// the cluster.
+// Apply writes the detail of a backup's audit record itself, so that a proposer cannot pass off
+// another file as a backup.
 func TestBackupRecord(t *testing.T) {
 	w := newFixture(t)
 	fromLeader := func(b fsm.Backup) fsm.Command {

@@ -12,7 +12,7 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// benchStore is a store on disk with a vault, 64 secrets and a workload with a token.
+// benchStore returns an on-disk store with a vault, 64 secrets and a workload with a token.
 func benchStore(b testing.TB, fs vfs.FS, dir string) (*fsm.Store, *fsmtest.Builder) {
 	b.Helper()
 	s, err := fsm.Open(fsm.Options{Dir: dir, FS: fs})
@@ -51,8 +51,8 @@ func reads(s *fsm.Store) []fsm.Read {
 	return out
 }
 
-// One operation is one audited read of 256 bytes, in an entry of 64. It includes decoding, the read
-// set, the audit record and the batch.
+// Each iteration is one audited read of 256 bytes, batched 64 per entry. It includes decoding, the
+// read set check, the audit record and the batch write.
 func BenchmarkApplyRead(b *testing.B) {
 	s, build := benchStore(b, nil, b.TempDir())
 	const records = 64
@@ -66,7 +66,7 @@ func BenchmarkApplyRead(b *testing.B) {
 	benchApply(b, s, build, commands)
 }
 
-// One operation is one put of 300 bytes of ciphertext, in an entry of 64.
+// Each iteration is one put of 300 bytes of ciphertext, batched 64 per entry.
 func BenchmarkApplyPut(b *testing.B) {
 	s, build := benchStore(b, nil, b.TempDir())
 	const records = 64
@@ -142,7 +142,7 @@ func BenchmarkDecodeCommand(b *testing.B) {
 	}
 }
 
-// One operation is all reads for authenticating and deciding one request.
+// Each iteration does all the reads needed to authenticate and authorize one request.
 func BenchmarkHotReads(b *testing.B) {
 	s, _ := benchStore(b, nil, b.TempDir())
 	hash := fsmtest.HashOf("token")

@@ -23,7 +23,7 @@ func TestIdleObjectsLeaveTheCache(t *testing.T) {
 	}
 }
 
-// The cache stays within its limit, and objects that left it are read again.
+// The cache stays within its limit, and evicted objects are read from disk again.
 func TestCacheIsBounded(t *testing.T) {
 	const limit = 10_000
 	name := func(i int) string { return string(rune('a'+i%26)) + string(be64(uint64(i))) }
@@ -46,7 +46,7 @@ func TestCacheIsBounded(t *testing.T) {
 	if n == 0 || n > 50 {
 		t.Errorf("%d objects are kept", n)
 	}
-	c = fill() // counting has marked every entry as used
+	c = fill() // start over, because counting marked every entry as used
 	c.Put("x", &Policy{Name: "1"}, 100)
 	for i := range 15 {
 		c.Put(string(be64(uint64(i))), nil, 0)

@@ -41,10 +41,10 @@ func replicated(d *db.DB, visit func(key, value []byte) error) error {
 }
 
 // Verify checks the invariants of the whole state, and returns all violations as one joined error.
-// It also fails if the store is closed or unreadable. It is slow and blocks Apply. Each topic
-// defines its checks at the end of its file.
+// It also fails if the store is closed or unreadable. It is slow and blocks Apply. The checks for
+// each kind of object are at the end of the file that defines it.
 func (s *Store) Verify() error {
-	s.applying.Lock() // some checks read fields that belong to Apply
+	s.applying.Lock() // some checks read fields that this lock guards
 	defer s.applying.Unlock()
 	d := s.acquire()
 	if d == nil {

@@ -15,7 +15,7 @@ import (
 func TestVerifyFindsDamage(t *testing.T) {
 	for name, c := range map[string]struct {
 		key     string
-		object  object // nil: the key is removed
+		object  object // replacement value; nil deletes the key
 		problem string
 	}{
 		"hash":    {"hash/" + string(be64(1)), &marker{}, "hash/1"},

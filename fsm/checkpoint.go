@@ -33,18 +33,18 @@ type Checkpoint struct {
 // Signature is one node's signature over the checkpoint's note text.
 type Signature struct {
 	Node      string
-	Signature []byte // by the algorithm of the node's key (package identity)
+	Signature []byte // uses the algorithm of the node's key; see package identity
 }
 
 // Signer is a node that is authorized to sign checkpoints.
 type Signer struct {
 	ID  string
-	Key []byte // PKIX
+	Key []byte // public key in PKIX form
 }
 
-// signerSet lists the nodes authorized to sign checkpoints, from the tree size in its key up to
-// that of the next set. Sets are never deleted: to trust a checkpoint, a verifier needs the signers
-// of the previous one, however many changes lie between them.
+// signerSet lists the nodes authorized to sign checkpoints. A set applies from the tree size in its
+// database key until the next set. Sets are never deleted: to trust a checkpoint, a verifier needs
+// the signers of the previous checkpoint, however many changes lie between the two.
 type signerSet struct{ Signers []Signer }
 
 const (
@@ -150,8 +150,8 @@ func (s *Store) SignersAt(size uint64) (signers []Signer) {
 	return signers
 }
 
-// SignerChanges lists the audit records that changed who may sign checkpoints, beginning with
-// record number from.
+// SignerChanges lists the numbers of the audit records that changed the set of checkpoint signers,
+// starting at the given record number.
 func (s *Store) SignerChanges(from uint64) (records []uint64) {
 	for name := range s.scan(prefixSigners, objSigners(from+1)) {
 		records = append(records, binary.BigEndian.Uint64([]byte(name[len(prefixSigners):]))-1)
@@ -159,11 +159,11 @@ func (s *Store) SignerChanges(from uint64) (records []uint64) {
 	return records
 }
 
-// SignerGaps lists the audit records, from number from on, of member removals that no checkpoint
-// can authenticate. After such a removal, no majority of the previous checkpoint's signers remains:
-// for example, one of two members left, or several left within a second. An offline verifier must
-// be told to trust these records explicitly. That also applies to recovery records, which are not
-// listed.
+// SignerGaps lists the audit records of member removals that no checkpoint can authenticate,
+// starting at the given record number. After such a removal, no majority of the previous
+// checkpoint's signers remains: for example, one of two members left, or several left within a
+// second. An offline verifier must be told to trust these records explicitly. The same applies to
+// recovery records, which are not listed.
 func (s *Store) SignerGaps(from uint64) []uint64 {
 	recovery, _ := s.Recovery()
 	var gaps []uint64
@@ -193,8 +193,9 @@ func (s *Store) SignerGaps(from uint64) []uint64 {
 	return gaps
 }
 
-// apply stores a checkpoint. Signatures over the same checkpoint are gathered in one object. The
-// root is compared with the tree as it was before this entry, because no signer can have seen more.
+// apply stores a checkpoint, merging its signatures with any already stored for it. The root hash
+// is compared with the tree as it was before this entry, because no signer can have seen a later
+// tree.
 func (b *Checkpoint) apply(t *tx) outcome {
 	if b.Size == 0 || b.Size > t.s.auditSize || len(b.Root) != tlog.HashSize || len(b.Signatures) == 0 ||
 		len(b.Signatures) > 255 || b.Size < marksOf(t).First {
@@ -223,18 +224,18 @@ func (b *Checkpoint) apply(t *tx) outcome {
 	return done()
 }
 
-// A later checkpoint proves everything that an earlier one does, except how early the records
-// existed. Checkpoints older than thinAfter are therefore thinned to the last one per thinPeriod
-// and per thinRecords.
+// Old checkpoints are thinned out, because a later checkpoint proves everything that an earlier one
+// does, except how early the records existed. Among checkpoints older than thinAfter, only the last
+// one per thinPeriod and per thinRecords is kept.
 const (
 	thinAfter   = 24 * thinPeriod
-	thinPeriod  = 3_600_000 // ms
+	thinPeriod  = 3_600_000 // milliseconds
 	thinRecords = 1 << 14
-	thinAtOnce  = 256 // checkpoints that one command looks at
+	thinAtOnce  = 256 // maximum number of checkpoints examined per command
 )
 
-// thinCheckpoints deletes old checkpoints. Those on both sides of a change of signers stay, because
-// verifiers follow them.
+// thinCheckpoints deletes redundant old checkpoints. It keeps the checkpoints just before and after
+// each change of signers, because verifiers need them.
 func (t *tx) thinCheckpoints() {
 	marks, changes := marksOf(t), t.s.trustChanges()
 	var c *Checkpoint
@@ -262,7 +263,8 @@ func (t *tx) thinCheckpoints() {
 	}
 }
 
-// trustChanges lists the audit records of changes of signers and of recoveries, in no order.
+// trustChanges returns the numbers of the audit records for signer changes and recoveries, in no
+// particular order.
 func (s *Store) trustChanges() []uint64 {
 	recovery, _ := s.Recovery()
 	return append(s.SignerChanges(0), recovery.Records...)
@@ -280,8 +282,8 @@ func (t *tx) putSigners() {
 	t.put(objSigners(t.audit.Size()+1), set)
 }
 
-// signersChanged is the outcome of a command that changed who may sign checkpoints. Its audit
-// record names the member.
+// signersChanged returns the outcome of a command that changed the set of checkpoint signers. The
+// audit record names the member.
 func signersChanged(c *Cluster, m *Member) outcome {
 	out := done()
 	out.detail = signerDetail(c, m)
@@ -293,7 +295,7 @@ func signerDetail(c *Cluster, m *Member) string {
 		" key=" + base64.StdEncoding.EncodeToString(m.Key)
 }
 
-// checkSigners checks that the newest set of signers is the approved members.
+// checkSigners checks that the current checkpoint signers are exactly the approved members.
 func (v *verifier) checkSigners() {
 	var newest string
 	for name := range v.objects {

@@ -14,12 +14,12 @@ import (
 // everything. ClockJump advances it further, and ClockCorrect sets it back. Both require clock
 // readings from a majority of the voters, signed with their HSM keys.
 
-// Tick advances cluster time and runs expiry while the log is idle. Every other entry does both as
-// well.
+// Tick advances cluster time and deletes expired objects while the cluster is idle. Every other
+// entry does both as well.
 type Tick struct{}
 
-// ClockJump lets cluster time move more than MaxClockStep at once, up to a time that a majority of
-// the voters has reached.
+// ClockJump advances cluster time by more than MaxClockStep, up to a time that the clocks of a
+// majority of the voters have reached.
 type ClockJump struct {
 	To       int64 // Unix milliseconds
 	Readings []ClockReading
@@ -29,7 +29,7 @@ type ClockJump struct {
 // first deletes everything that expired under the wrong time, so that nothing becomes valid again.
 type ClockCorrect struct{ Readings []ClockReading }
 
-// ClockReading is one node's signed clock.
+// ClockReading is a signed reading of one node's clock.
 type ClockReading struct {
 	Node      string
 	Time      int64 // Unix milliseconds
@@ -41,7 +41,8 @@ type ClockReading struct {
 // and Apply accepts the reading only while the value is unchanged. It never repeats once cluster
 // time has moved.
 func (s *Store) ClockState() []byte {
-	m, _ := read[clockMark](s, ObjClock) // read before the time, so that a concurrent correction yields a stale state
+	// Read the mark before the time, so that a concurrent correction makes the result stale.
+	m, _ := read[clockMark](s, ObjClock)
 	return clockState(m.Changed, s.Time())
 }
 
@@ -63,8 +64,8 @@ func (r ClockReading) Message(cluster [16]byte, state []byte) []byte {
 	return b
 }
 
-// MajorityTime returns the latest time that a majority of the given number of voters has reached,
-// and false if there are too few readings.
+// MajorityTime returns the latest time that the clocks of a majority have reached, given the number
+// of voters. It returns false if there are too few readings.
 func MajorityTime(readings []ClockReading, voters int) (int64, bool) {
 	majority := voters/2 + 1
 	if len(readings) < majority {
@@ -108,7 +109,7 @@ type clockMark struct {
 	Corrected int64 // the target time of the last correction
 }
 
-// lastCorrection returns the last correction of cluster time, or zeros.
+// lastCorrection returns the last correction of cluster time, or the zero value if there was none.
 func (t *tx) lastCorrection() clockMark {
 	if m := find[clockMark](t, ObjClock); m != nil {
 		return *m
@@ -144,7 +145,8 @@ func (b *ClockJump) apply(t *tx) outcome {
 	return done()
 }
 
-// verifyReadings checks readings, and returns the time that a majority of the voters has reached.
+// verifyReadings verifies signed clock readings, and returns the latest time that a majority of the
+// voters' clocks have reached.
 func (t *tx) verifyReadings(readings []ClockReading) (int64, bool) {
 	known := find[voters](t, ObjVoters)
 	state := clockState(t.lastCorrection().Changed, t.s.time)
@@ -190,9 +192,10 @@ func (t *tx) recheckEntryTime() {
 // millis converts a duration to milliseconds.
 func millis[D ~int64](d D) int64 { return int64(d) / 1e6 }
 
-// Setting cluster time back must not revive anything that has expired. Expired stored credentials
-// are deleted. Encrypted variables and assertions are not stored, and the records of their
-// revocation or use are deleted at expiry, so pipelines and issuers keep a high-water mark instead.
+// Setting cluster time back must not revive anything that has expired. Expired credentials are
+// deleted from the state. Encrypted variables and login assertions are not stored, and the records
+// of their revocation or use are deleted when they expire. For those, pipelines and issuers keep a
+// high-water mark of the time instead.
 
 // apply sets cluster time back. Like ClockJump, it must be the first record of its entry.
 func (b *ClockCorrect) apply(t *tx) outcome {
@@ -220,7 +223,7 @@ func (b *ClockCorrect) apply(t *tx) outcome {
 	t.markIssuers()
 	t.put(objClockBefore(t.index), new(t.lastCorrection()))
 	if a := find[Access](t, ObjAccess); a != nil && len(a.Approvals) > 0 {
-		t.del(ObjAccess) // operators approve again
+		t.del(ObjAccess) // key holders must approve break-glass access again
 	}
 	t.unconfirmSinkChanges()
 	t.put(ObjClock, &clockMark{Latest: max(t.time, t.lastCorrection().Latest), Corrected: now, Changed: t.index})
@@ -257,8 +260,8 @@ func (t *tx) dropExpiredCredentials() {
 	}
 }
 
-// dropFutureLogins revokes tokens issued later than now, which would otherwise outlive their TTL.
-// It also deletes stale consumers, which would otherwise block rotations again.
+// dropFutureLogins revokes tokens whose issue time is after the corrected time, because they would
+// outlive their TTL. It also deletes stale consumers, which would otherwise block rotations again.
 func (t *tx) dropFutureLogins(now int64) {
 	for _, o := range all[storedToken](t, ObjToken(nil)) {
 		if o.Token.Issued > now+millis(MaxClockStep) {
@@ -291,17 +294,18 @@ func (t *tx) requeueLeases(now int64) {
 	}
 }
 
-// KeyMark records what had expired for one pipeline key when cluster time was set back.
+// KeyMark is a high-water mark for one pipeline key. It keeps encrypted variables expired after
+// cluster time is set back.
 type KeyMark struct {
 	ID []byte
-	// Latest is the highest cluster time during the key's life, in Unix milliseconds. Values that
-	// expire by then stay expired.
+	// Latest is the highest cluster time during the key's lifetime, in Unix milliseconds. Encrypted
+	// variables that expire by then stay expired.
 	Latest int64
 	Ended  bool // the key itself had expired
 }
 
-// pipelineMark holds the marks of a pipeline's keys as of the last correction. It is a separate
-// object because Apply cannot recompute the pipeline's MAC.
+// pipelineMark holds the KeyMarks of a pipeline's keys as of the last clock correction. It is a
+// separate object because Apply cannot recompute the pipeline's MAC.
 type pipelineMark struct{ Keys []KeyMark }
 
 func objPipelineMark(vault, name string) string { return "pipelinemark/" + vault + "/" + name }
@@ -317,8 +321,8 @@ func (m *pipelineMark) key(id []byte) KeyMark {
 	return KeyMark{}
 }
 
-// KeyMark returns the mark of a pipeline's key. It is zero if cluster time was not set back since
-// the key was made.
+// KeyMark returns the high-water mark of a pipeline key. It returns the zero value if cluster time
+// was not set back since the key was created.
 func (s *Store) KeyMark(vault, pipeline string, id []byte) KeyMark {
 	m, _ := read[pipelineMark](s, objPipelineMark(vault, pipeline))
 	return m.key(id)
@@ -339,11 +343,12 @@ func (t *tx) markPipelines() {
 	}
 }
 
-// issuerMark is the high-water mark of the issue times of an issuer's used single-use assertions.
-// Times are Unix milliseconds by the issuer's clock, which may have been wrong too.
+// issuerMark tracks the latest issue time among the single-use assertions of one issuer that were
+// used to log in. Times are Unix milliseconds by the issuer's clock, which may also have been
+// wrong.
 type issuerMark struct {
 	Newest    int64 // latest issue time of any used assertion
-	Forgotten int64 // Newest at the last correction
+	Forgotten int64 // value of Newest at the last clock correction
 }
 
 func objIssuerMark(name string) string { return "issuermark/" + name }

@@ -11,7 +11,7 @@ func (w *fixture) readings(ms int64) []fsm.ClockReading {
 	return []fsm.ClockReading{fsmtest.Reading(w.s, "n1", ms), fsmtest.Reading(w.s, "n2", ms)}
 }
 
-// moveTime lets cluster time jump, or sets it back.
+// moveTime moves cluster time forward or back to the given time.
 func (w *fixture) moveTime(to int64) {
 	w.t.Helper()
 	if to > w.s.Time() {
@@ -22,18 +22,18 @@ func (w *fixture) moveTime(to int64) {
 	w.Time = to
 }
 
-// A leader keeps signed readings, and uses them later.
+// A leader cannot move cluster time by replaying old signed clock readings.
 func TestOldReadingsMoveNoTime(t *testing.T) {
 	w := clockFixture(t)
 	start := w.s.Time()
 	early, ahead := w.readings(start), w.readings(start+2*hour)
 	w.moveTime(start + 2*hour)
 	w.want(fsm.CodeInvalid, w.clock(&fsm.ClockCorrect{Readings: early}))
-	w.moveTime(start) // the same cluster time at which the clocks were read
+	w.moveTime(start) // back to the time at which the readings were signed
 	w.want(fsm.CodeInvalid, w.clock(&fsm.ClockJump{To: start + 2*hour, Readings: ahead}))
 }
 
-// A leader puts its own early reading beside a right one.
+// A leader cannot set cluster time back by combining its own slow clock with a correct one.
 func TestMinorityDoesNotSetTimeBack(t *testing.T) {
 	w := clockFixture(t)
 	now := w.s.Time()
@@ -64,7 +64,7 @@ func TestCorrectionRevivesNoAssertion(t *testing.T) {
 	}
 }
 
-// A login for an hour must not last longer because it began at a wrong time.
+// A one-hour token must not last longer because cluster time was ahead when it was issued.
 func TestCorrectionEndsLoginsFromAhead(t *testing.T) {
 	w := clockFixture(t)
 	start := w.s.Time()

@@ -9,8 +9,7 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// clockFixture has a cluster that knows its voters: n1, n2 and n3, and the approved member n4
-// without a vote.
+// clockFixture returns a cluster with the voters n1, n2 and n3, and the approved non-voter n4.
 func clockFixture(t *testing.T) *fixture {
 	t.Helper()
 	w := emptyFixture(t)
@@ -70,8 +69,8 @@ func TestJumpNeedsAMajorityOfVoters(t *testing.T) {
 	}
 }
 
-// After cluster time has followed wrong clocks, operators set it back. What has expired by the
-// wrong time stays expired, and a request that was forgotten by it is not carried out again.
+// Operators set cluster time back after it followed wrong clocks. Whatever expired under the wrong
+// time stays expired, and a request whose result was deleted is not executed again.
 func TestCorrectedTime(t *testing.T) {
 	w := clockFixture(t)
 	start := w.s.Time()
@@ -93,13 +92,14 @@ func TestCorrectedTime(t *testing.T) {
 	}
 	w.Time = start + 2000
 	w.want(fsm.CodeRequestExpired, early)
-	w.want(fsm.CodeOK, w.user("late")) // a new request is not taken for an old one
+	w.want(fsm.CodeOK, w.user("late")) // a new request is not mistaken for an expired one
 	if r := w.want(fsm.CodeOK, w.tick()); r.Time != start+2000 {
 		t.Errorf("cluster time stands at %d", r.Time-start)
 	}
 }
 
-// After a restart Raft repeats configurations that the state has seen already.
+// After a restart, Raft replays old configurations. They must not overwrite the newer list of
+// voters.
 func TestVotersDoNotGoBack(t *testing.T) {
 	w := clockFixture(t)
 	w.s.StoreConfiguration(1, raft.Configuration{Servers: []raft.Server{{ID: "n1", Address: "n1"}}})
@@ -109,8 +109,8 @@ func TestVotersDoNotGoBack(t *testing.T) {
 	}))
 }
 
-// A token that has just ended is still stored, to tell those who use it late. The correction must
-// not make it good again.
+// A recently expired token is still stored, so that it can be reported as expired. A clock
+// correction must not make it valid again.
 func TestCorrectionRevivesNoToken(t *testing.T) {
 	w := clockFixture(t)
 	to := w.s.Time() + hour + 1000

@@ -9,8 +9,8 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// A node that stops waits for reads under way. Otherwise Pebble would panic, and the stop would
-// look like a crash.
+// Close waits for reads in progress. Otherwise Pebble would panic, and a clean shutdown would look
+// like a crash.
 func TestCloseWaitsForReaders(t *testing.T) {
 	t.Parallel()
 	s, err := fsm.Open(fsm.Options{Dir: "state", FS: vfs.NewMem()})
@@ -30,7 +30,7 @@ func TestCloseWaitsForReaders(t *testing.T) {
 		}
 		changed := s.Changed()
 		go func() { closed <- s.Close() }()
-		<-changed // it has begun
+		<-changed // Close has started
 		if _, ok := s.Vault("ml"); ok && len(s.Members()) > 0 {
 			t.Error("a read that begins now is answered")
 		}

@@ -8,23 +8,23 @@ type Cluster struct {
 	Created            int64
 	Development        bool
 	RequireHardware    bool
-	Sealed             bool // by "hizo cluster seal": nodes drop their keys and release no shares
+	Sealed             bool // set by "hizo cluster seal": nodes discard their keys and release no shares
 	RootGeneration     uint32
-	RootID             []byte // fingerprint of the root key, by which a node recognizes it
+	RootID             []byte // fingerprint that identifies the root key
 	MACGeneration      uint32
 	AuditGeneration    uint32
-	AuditPublicKey     []byte    // HPKE; a sealed node encrypts private parts of audit records to it
+	AuditPublicKey     []byte    // HPKE key to which a sealed node encrypts the private parts of audit records
 	CA                 []byte    // PEM certificate of the client CA
-	OperatorDeal       []byte    // crypto/shares.Deal, encoded
-	OperatorKey        []byte    // HPKE public key derived from the operators' seed
+	OperatorDeal       []byte    // public data of the key holders' shares: an encoded crypto/shares.Deal
+	OperatorKey        []byte    // HPKE public key derived from the seed that the key holders' shares reconstruct
 	OperatorRoot       []byte    // root key, encrypted to OperatorKey
-	OperatorRecipients []string  // age recipients of the operators, in the order of their shares
+	OperatorRecipients []string  // age recipients of the key holders, in share order
 	Restored           []Restore // every restore from a backup so far
 	MAC                []byte
 
-	Deal         uint64 // number of the active deal; 0: none, so key holders must unseal the nodes
-	PendingDeal  uint64 // number of the proposed deal; 0: none
-	RetiredBelow uint64 // share keys of deals with a lower number may be destroyed
+	Deal         uint64 // number of the active set of node shares; 0: none, so key holders must unseal
+	PendingDeal  uint64 // number of the proposed set of node shares; 0: none
+	RetiredBelow uint64 // keys of share sets with a lower number may be destroyed
 	Changed      uint64
 }
 
@@ -60,7 +60,7 @@ const ObjCluster = "cluster"
 func (Cluster) MACDomain() string { return "hizo/mac/cluster/1" }
 
 // MACBody implements MACed. It covers the fields that administrators and root key rotations set. It
-// leaves out the seal flag and the deals, which Apply changes.
+// omits Sealed and the deal numbers, because Apply changes them.
 func (c Cluster) MACBody() []byte {
 	t := tuple(nil).bytes(c.ID[:]).text(c.Name).flag(c.Development).flag(c.RequireHardware).
 		number(uint64(c.RootGeneration)).bytes(c.RootID).number(uint64(c.MACGeneration)).
@@ -117,10 +117,10 @@ func (b *Genesis) apply(t *tx) outcome {
 	return signersChanged(&c, &m)
 }
 
-// cluster is nil before Genesis.
+// cluster returns the Cluster object, or nil before Genesis.
 func (t *tx) cluster() *Cluster { return find[Cluster](t, ObjCluster) }
 
-// putCluster stores a changed copy of the cluster.
+// putCluster applies a change to a copy of the Cluster object, and stores the copy.
 func (t *tx) putCluster(change func(*Cluster)) {
 	c := *t.cluster()
 	change(&c)

@@ -35,7 +35,7 @@ func bodySince(body Body) uint32 {
 	return 0
 }
 
-// newLike returns a new zero value of the type that example points to.
+// newLike returns a pointer to a new zero value of the type that its argument points to.
 func newLike[T any](example T) T {
 	return reflect.New(reflect.TypeOf(example).Elem()).Interface().(T)
 }
@@ -85,8 +85,8 @@ func DecodeCommand(data []byte) (Command, error) {
 	return c, err
 }
 
-// decodeCommand is like DecodeCommand, but also returns the kind. A kind together with an error
-// means that only the body is malformed.
+// decodeCommand is like DecodeCommand, but also returns the command's kind. If it returns both a
+// kind and an error, only the body is malformed.
 func decodeCommand(data []byte) (Command, *Kind, error) {
 	if len(data) > MaxRecord {
 		return Command{}, nil, fmt.Errorf("%w: a record of %d bytes, at most %d", ErrMalformed, len(data), MaxRecord)

@@ -32,7 +32,7 @@ func commandSamples() []storedCommand {
 	}
 }
 
-// The encoding that is written out by hand is the same as that of the library.
+// The hand-written encoders produce the same bytes as the msgpack library.
 func TestWireEqualsLibrary(t *testing.T) {
 	for i, c := range commandSamples() {
 		want := format.Encode(CommandFormat, &c)
@@ -79,8 +79,8 @@ func TestWireEqualsLibrary(t *testing.T) {
 	}
 }
 
-// For any data, the readers that are written out by hand agree with the library or leave the data
-// to it.
+// For any input, the hand-written decoders either agree with the msgpack library or fall back to
+// it.
 func FuzzDecodeCommand(f *testing.F) {
 	for _, c := range commandSamples() {
 		if data := writeCommand(&c); len(data) < 4096 {

@@ -219,7 +219,7 @@ func readReadVersions(data []byte, b *ReadVersions) bool {
 	return r.end()
 }
 
-// wireWriter writes msgpack. It uses the shortest form of everything, as the library does.
+// wireWriter writes msgpack. Like the msgpack library, it always uses the shortest encoding.
 type wireWriter []byte
 
 func (w wireWriter) sized(c byte, n int) wireWriter {

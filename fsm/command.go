@@ -8,7 +8,7 @@ const EntryFormat = 2
 // Entry is one Raft log entry: a batch of at most MaxRecords commands that commit together.
 type Entry struct {
 	Time    int64    // cluster time proposed by the leader, Unix milliseconds
-	Records [][]byte // each an encoded Command; a record that can't be decoded doesn't affect the others
+	Records [][]byte // encoded Commands; one that cannot be decoded does not affect the others
 }
 
 // CommandFormat is the format of Command that this build writes.
@@ -20,13 +20,13 @@ type Command struct {
 	Principal   string   // "user/alice", "workload/train", "node/n1", "anonymous"
 	Request     [16]byte // UUIDv7 (RFC 9562) that identifies retries; zero disables deduplication
 	Fingerprint []byte   // keyed hash of the request; a mismatch on retry gives CodeRequestReused
-	Term        uint64   // if not 0, the command is rejected in another term, so that a deposed leader changes nothing
+	Term        uint64   // if not 0, the only Raft term in which the command is accepted; fences deposed leaders
 	Reads       []Read   // objects that the decision depended on; if one has changed, the result is CodeSuperseded
-	Audits      []Audit  // one audit record each; for ReadVersions one for each reference, in order
+	Audits      []Audit  // audit records to write; for ReadVersions, one per reference, in order
 	Body        Body     // the operation; nil: only write the audit records
 }
 
-// storedCommand is a Command as it is encoded.
+// storedCommand is the wire form of a Command.
 type storedCommand struct {
 	Kind        uint16
 	Principal   string
@@ -35,20 +35,20 @@ type storedCommand struct {
 	Term        uint64
 	Reads       []Read
 	Audits      []Audit
-	Body        []byte // with its own leading format byte
+	Body        []byte // encoded body, starting with its own format byte
 }
 
 // Read names an object that a decision depended on, and the index of its last change (0: it was
 // absent).
 type Read struct {
-	Object string // see object.go
+	Object string // key of the object; see object.go
 	Index  uint64
 }
 
 // Decision is the proposer's authorization decision: Allowed, Denied or Failed.
 type Decision = auditlog.Decision
 
-// Decisions.
+// Authorization decisions.
 const (
 	Allowed Decision = 1
 	Denied  Decision = 2
@@ -58,10 +58,10 @@ const (
 // Audit is the proposer's part of an audit record. Apply adds the number, time, version and
 // outcome.
 type Audit struct {
-	Action     string // as policies name it, for example "reveal"
+	Action     string // action name as used in policies, such as "reveal"
 	Resource   string // "vault/path", "user/alice", …
 	Decision   Decision
-	Policies   []string // the deciding policies
+	Policies   []string // policies that determined the decision
 	Detail     string   // human-readable, for example a new member's public key; never contains a secret
 	Count      uint32   // number of attempts that this record represents; 0 means 1
 	Generation uint32   // key generation of Private; 0: encrypted to the audit public key, or empty
@@ -71,11 +71,11 @@ type Audit struct {
 // Code is the result of applying a command.
 type Code = auditlog.Code
 
-// Codes. Numbers are part of the audit format.
+// Result codes. The numbers are part of the audit format.
 const (
 	CodeOK            Code = 1
-	CodeSuperseded    Code = 2 // something that the decision depended on has changed; the proposer decides again
-	CodeRequestReused Code = 3 // the request id was used for another request
+	CodeSuperseded    Code = 2 // an object in the read set has changed; the proposer must decide again
+	CodeRequestReused Code = 3 // the request ID was already used for a different request
 	// CodeRequestExpired means that the request ID is older than RequestRetention, so it is unknown
 	// whether the request took effect.
 	CodeRequestExpired       Code = 4
@@ -90,7 +90,7 @@ const (
 	CodeLastSecurityEngineer Code = 13
 	CodeKeyExhausted         Code = 14 // the vault's key must be rotated first (MaxWraps)
 	CodeSealed               Code = 15
-	CodeFenced               Code = 16 // the command is of another term
+	CodeFenced               Code = 16 // the command was proposed in another Raft term
 	CodeClock                Code = 17 // the entry's time is too far ahead; ClockJump must come first
 	CodeDenied               Code = 18
 	CodeInitialized          Code = 19
@@ -102,9 +102,9 @@ const (
 // Result is the outcome of one command.
 type Result struct {
 	Code      Code
-	Index     uint64 // Raft index at which it took effect; for a retry, that of the first attempt
+	Index     uint64 // Raft index at which the command took effect; for a retry, the original index
 	Time      int64  // cluster time
-	Version   uint32 // of the secret: the version that was written, or the current one with CodeConflict
+	Version   uint32 // secret version that was written; with CodeConflict, the current version
 	Audit     uint64 // number of the first audit record
 	Duplicate bool   // the command was a retry
 	Changed   string // with CodeSuperseded: the object that has changed

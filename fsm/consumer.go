@@ -18,11 +18,12 @@ import (
 // A stale consumer remains visible for ConsumerRetention, and is then deleted with its index
 // entries.
 //
-// A consumer costs one record when it registers, one for each version that it acknowledges, and one
-// when it leaves. The leader gathers the heartbeats of many consumers into one record
-// (ConsumerHeartbeats).
+// A consumer writes one Raft log record when it registers, one for each version that it
+// acknowledges, and one when it leaves. The leader batches the heartbeats of many consumers into
+// one record (ConsumerHeartbeats).
 
-// Use is one secret that a consumer uses. With version 0 it has no value of the secret yet.
+// Use identifies a secret that a consumer uses. Version 0 means that the consumer has not received
+// a value yet.
 type Use struct {
 	Vault, Path string
 	Version     uint32
@@ -34,7 +35,7 @@ type Use struct {
 // to MaxUses elements.
 type ConsumerPut struct {
 	ID   string
-	TTL  int64 // ms
+	TTL  int64 // milliseconds
 	Uses []Use
 }
 
@@ -47,33 +48,33 @@ type ConsumerAck struct {
 // ConsumerLeave removes a consumer of the command's principal.
 type ConsumerLeave struct{ ID string }
 
-// ConsumerName names a consumer.
+// ConsumerName identifies a consumer by principal and ID.
 type ConsumerName struct{ Principal, ID string }
 
 // ConsumerHeartbeats records up to MaxHeartbeats heartbeats. It skips consumers that have left.
 type ConsumerHeartbeats struct{ Consumers []ConsumerName }
 
-// Consumer is one use of one secret by one consumer. The consumer is stale once cluster time has
-// reached Expires.
+// Consumer describes one consumer's use of one secret. The consumer is stale once cluster time
+// reaches Expires.
 type Consumer struct {
 	ID, Principal string
 	Vault, Path   string
-	Version       uint32 // 0: none yet
-	Since         int64  // when it began to use that version
-	Seen          int64  // when its last heartbeat came
+	Version       uint32 // secret version in use; 0: none yet
+	Since         int64  // when the consumer began to use Version
+	Seen          int64  // time of the last heartbeat
 	Expires       int64
 }
 
-// consumer is a consumer as it is stored.
+// consumer is the stored form of a consumer.
 type consumer struct {
 	ID, Principal string
 	TTL           int64
 	Seen          int64
-	Uses          []Use // by vault and path
+	Uses          []Use // sorted by vault and path
 	Changed       uint64
 }
 
-// consumerCount is how many consumers there are.
+// consumerCount is a stored count of registered consumers.
 type consumerCount struct{ Count uint32 }
 
 func (o *consumer) changed() uint64 { return o.Changed }
@@ -104,7 +105,7 @@ func compareUses(a, b Use) int {
 	return strings.Compare(a.Path, b.Path)
 }
 
-// findUse finds a secret among those that the consumer uses, nil if it is not there.
+// findUse returns the consumer's Use of a secret, or nil if it does not use the secret.
 func (o *consumer) findUse(vault, path string) *Use {
 	i, found := slices.BinarySearchFunc(o.Uses, Use{Vault: vault, Path: path}, compareUses)
 	if !found {
@@ -126,15 +127,15 @@ func (s *Store) Consumers(vault, path string) []Consumer {
 	return list
 }
 
-// VaultConsumers lists the consumers of a vault's secrets whose paths begin with prefix, by path,
-// principal and id. It returns at most limit, and a cursor to pass as after in the next call. The
-// cursor is "" for the first call and after the last page.
+// VaultConsumers lists the consumers of a vault's secrets whose paths begin with prefix, sorted by
+// path, principal and ID. It returns at most limit consumers, and a cursor for the next call's
+// after argument. The cursor is "" for the first call and after the last page.
 func (s *Store) VaultConsumers(vault, prefix, after string, limit int) (out []Consumer, next string) {
 	root, from := prefixUsing+vault+"/", ""
 	if after != "" {
 		from = root + after + "\x00"
 	}
-	var suffixes []string // PATH NUL PRINCIPAL / ID
+	var suffixes []string // index key suffixes: PATH NUL PRINCIPAL / ID
 	for name := range s.scan(root+prefix, from) {
 		if len(suffixes) == limit {
 			next = suffixes[limit-1]
@@ -145,7 +146,7 @@ func (s *Store) VaultConsumers(vault, prefix, after string, limit int) (out []Co
 	for _, suffix := range suffixes {
 		path, id, _ := strings.Cut(suffix, "\x00")
 		c, _ := read[consumer](s, prefixConsumer+id)
-		if u := c.findUse(vault, path); u != nil { // otherwise the consumer has left since
+		if u := c.findUse(vault, path); u != nil { // nil if the consumer has left since the index was read
 			out = append(out, c.describeUse(u))
 		}
 	}
@@ -160,7 +161,8 @@ func (s *Store) Lagging(vault, path string, version uint32) []Consumer {
 	})
 }
 
-// Consumer lists what one consumer uses. It returns false if no such consumer is registered.
+// Consumer lists the secrets that one consumer uses. It returns false if no such consumer is
+// registered.
 func (s *Store) Consumer(principal, id string) ([]Consumer, bool) {
 	c, ok := read[consumer](s, ObjConsumer(principal, id))
 	if !ok {
@@ -173,7 +175,7 @@ func (s *Store) Consumer(principal, id string) ([]Consumer, bool) {
 	return out, true
 }
 
-// checkUses checks and sorts the list of what a consumer uses.
+// checkUses validates and sorts a consumer's list of secrets.
 func (t *tx) checkUses(list []Use) ([]Use, Code) {
 	if len(list) == 0 || len(list) > MaxUses {
 		return nil, CodeInvalid
@@ -199,7 +201,8 @@ func (t *tx) checkUses(list []Use) ([]Use, Code) {
 	return out, CodeOK
 }
 
-// preserveSince returns now, with its earlier Since if the version is unchanged.
+// preserveSince returns the consumer's previous Use of the secret if the version is unchanged, so
+// that Since is preserved. Otherwise it returns the new Use.
 func preserveSince(before []Use, now Use) Use {
 	if i, found := slices.BinarySearchFunc(before, now, compareUses); found && before[i].Version == now.Version {
 		return before[i]
@@ -235,8 +238,7 @@ func (b *ConsumerPut) apply(t *tx) outcome {
 	return usesRecorded(b.Uses)
 }
 
-// usesRecorded returns a successful outcome whose audit records carry the versions of uses, in
-// order.
+// usesRecorded returns a successful outcome with one audit record version per Use, in order.
 func usesRecorded(uses []Use) outcome {
 	out := done()
 	for i := range uses {
@@ -321,7 +323,8 @@ func (b *ConsumerAck) apply(t *tx) outcome {
 	return usesRecorded(b.Uses)
 }
 
-// recordHeartbeat stores next as seen now, and updates its expiry.
+// recordHeartbeat stores the updated consumer with the current time as its last heartbeat, and
+// reschedules its expiry.
 func (t *tx) recordHeartbeat(have, next *consumer) {
 	next.Seen, next.Changed = t.time, t.index
 	if next.Seen != have.Seen {
@@ -354,8 +357,8 @@ func (b *ConsumerHeartbeats) apply(t *tx) outcome {
 	return done()
 }
 
-// consumersOf lists the consumers of a secret, including stale ones, by principal and id. It scans,
-// so it is for rare commands.
+// consumersOf lists the consumers of a secret, including stale ones, sorted by principal and ID. It
+// scans the index, so only infrequent commands should call it.
 func (t *tx) consumersOf(vault, path string) (list []*consumer) {
 	prefix := usingPrefix(vault, path)
 	for name := range t.scan(prefix) {
@@ -366,8 +369,8 @@ func (t *tx) consumersOf(vault, path string) (list []*consumer) {
 	return list
 }
 
-// laggingConsumers lists the live consumers that use an older version of a secret, as consumersOf
-// does.
+// laggingConsumers is like consumersOf, but lists only the live consumers that use an older version
+// than the given one.
 func (t *tx) laggingConsumers(vault, path string, version uint32) []*consumer {
 	return slices.DeleteFunc(t.consumersOf(vault, path), func(c *consumer) bool {
 		u := c.findUse(vault, path)

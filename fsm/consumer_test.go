@@ -9,7 +9,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// consumers is a store with a vault and some principals.
+// consumers is a test fixture: a store with a vault and some principals.
 type consumers struct {
 	t     *testing.T
 	s     *Store
@@ -76,7 +76,7 @@ func (c *consumers) ok(principal string, body Body) {
 	c.want(CodeOK, principal, body)
 }
 
-// later moves cluster time on, in steps that it allows.
+// later advances cluster time, in steps of at most MaxClockStep.
 func (c *consumers) later(ms int64) {
 	c.t.Helper()
 	for ms > 0 {
@@ -133,7 +133,7 @@ func TestConsumersSayWhatTheyUse(t *testing.T) {
 	if len(paged) != 4 || paged[3].Path != "db/x" {
 		t.Errorf("in pages: %+v", paged)
 	}
-	// No rotation waits for consumers without a version.
+	// Rotations do not wait for consumers that have no version yet.
 	if n := c.lagging("db", 2); n != 1 {
 		t.Errorf("%d use less than version 2", n)
 	}
@@ -162,7 +162,7 @@ func TestConsumersSayWhatTheyUse(t *testing.T) {
 		t.Errorf("the new version since now, the other as before: %+v", own)
 	}
 
-	// Registering again replaces the list. A consumer can't remove another one.
+	// Registering again replaces the list of secrets. A consumer cannot remove another consumer.
 	c.ok("workload/train", &ConsumerPut{ID: "run-1", TTL: minute, Uses: []Use{use("db/x", 3)}})
 	c.want(CodeNotFound, "workload/eval", &ConsumerLeave{ID: "run-2"})
 	c.ok("workload/train", &ConsumerLeave{ID: "run-2"})
@@ -204,8 +204,8 @@ func TestConsumersRefusals(t *testing.T) {
 	}
 }
 
-// Without heartbeats a consumer becomes stale, by cluster time. No rotation waits for it then. It
-// is shown for a while, and then deleted with all that finds it.
+// A consumer without heartbeats becomes stale, and rotations no longer wait for it. It remains
+// listed for a while, and is then deleted with its index entries.
 func TestConsumersGoStale(t *testing.T) {
 	c := newConsumers(t)
 	for _, id := range []string{"quiet", "beating"} {
@@ -241,8 +241,8 @@ func TestConsumersGoStale(t *testing.T) {
 	}
 }
 
-// The number of consumers is limited, for one principal and for all. Stale consumers of the same
-// principal make room.
+// The number of consumers is limited per principal and in total. A principal's stale consumers are
+// deleted to make room.
 func TestConsumersAreBounded(t *testing.T) {
 	c := newConsumers(t)
 	fill := func(principal string, from, to int) {
@@ -262,14 +262,15 @@ func TestConsumersAreBounded(t *testing.T) {
 	more := ConsumerPut{ID: "more", TTL: minute, Uses: []Use{use("db", 1)}}
 	fill("workload/w0", 0, MaxConsumersPerPrincipal)
 	c.want(CodeLimit, "workload/w0", &more)
-	c.ok("workload/w0", &ConsumerPut{ID: "c7", TTL: minute, Uses: []Use{use("db", 2)}}) // is one of them
+	// An existing consumer can register again.
+	c.ok("workload/w0", &ConsumerPut{ID: "c7", TTL: minute, Uses: []Use{use("db", 2)}})
 	for w := 1; w < MaxConsumers/MaxConsumersPerPrincipal; w++ {
 		fill(fmt.Sprintf("workload/w%d", w), 0, MaxConsumersPerPrincipal)
 	}
 	c.want(CodeLimit, "workload/late", &more)
 	c.ok("workload/w1", &ConsumerLeave{ID: "c0"})
 	c.ok("workload/late", &more)
-	c.time += minute // all but these are stale, and still there
+	c.time += minute // the existing consumers are now stale, but still stored
 	c.ok("workload/w0", &more)
 	if n := newTx(c.s, c.index+1, 1).consumerCount(objConsumerCount("workload/w0")); n != 1 {
 		t.Errorf("%d of w0 are left: the stale ones made room", n)

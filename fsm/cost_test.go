@@ -15,7 +15,7 @@ func TestRoutineEntriesDoNotWakeTheBackground(t *testing.T) {
 		name  string
 		cmd   fsm.Command
 		later int64
-		want  [3]bool // Changed, Emitted, Notable
+		want  [3]bool // whether Changed, Emitted and Notable fire
 	}{
 		{"read", read, 0, [3]bool{true, false, false}},
 		{"put", build.Put("ml", "new", 1), 0, [3]bool{true, true, false}},
@@ -52,8 +52,8 @@ func TestVersionsThatNobodyReadsTakeNoMemory(t *testing.T) {
 	}
 }
 
-// Apply does not check a read set again for a row of reads. A change between two of them must end
-// the row.
+// Apply checks a read set only once for consecutive reads. A write between two reads must force
+// another check.
 func TestChangeBetweenReadsOfOneEntryCounts(t *testing.T) {
 	s, build := benchStore(t, vfs.NewMem(), "state")
 	read := build.Read("user/alice", fsm.Ref{Vault: "ml", Path: "db/password-0"})

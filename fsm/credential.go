@@ -2,14 +2,14 @@ package fsm
 
 import "encoding/hex"
 
-// SecretID lets a workload log in once, or as often as Uses says.
+// SecretID is a credential with which a workload can log in once, or up to Uses times.
 type SecretID struct {
 	Hash     []byte
 	Workload string
 	Expires  int64
 	MAC      []byte
 
-	UsedRequest [16]byte // of the login that used it
+	UsedRequest [16]byte // request ID of the login that used the secret ID
 	UsedClient  []byte
 	UsedToken   []byte
 	Used        bool
@@ -24,19 +24,20 @@ type SecretID struct {
 // Spent reports whether the secret ID has no logins left.
 func (s SecretID) Spent() bool { return s.Used || s.Uses != 0 && s.Logins >= s.Uses }
 
-// KeptUntil is the cluster time at which the secret id is deleted.
+// KeptUntil returns the cluster time at which the secret ID is deleted.
 func (s SecretID) KeptUntil() int64 { return s.Expires + millis(OneTimeRetention) }
 
 func (o *SecretID) changed() uint64 { return o.Changed }
 
-// RetryUntil is the cluster time up to which a retry of the login that used the secret id gets a
+// RetryUntil returns the cluster time until which a login with this secret ID can be retried for a
 // new token.
 func (s SecretID) RetryUntil() int64 {
 	made, _ := requestTime(s.UsedRequest)
 	return min(s.Expires, made+millis(RequestRetention))
 }
 
-// Enrollment lets a person create their own user once, with the roles that it names.
+// Enrollment is a one-time credential with which a person creates their own user, with the listed
+// roles.
 type Enrollment struct {
 	Hash    []byte
 	Roles   []string
@@ -69,7 +70,7 @@ type SecretIDPut struct{ SecretID SecretID }
 // EnrollmentPut stores a one-time enrollment.
 type EnrollmentPut struct{ Enrollment Enrollment }
 
-// Enroll uses up an enrollment. It creates the user with its roles and stores a token.
+// Enroll redeems an enrollment: it creates the user with its roles and stores a token.
 type Enroll struct {
 	Hash  []byte
 	User  User
@@ -79,16 +80,16 @@ type Enroll struct {
 
 // Origin records who created a credential, and when it was last used.
 type Origin struct {
-	By    string // the principal that made it, or that set the password of a user; empty: not known
+	By    string // principal that created the credential or set the password; empty: unknown
 	Epoch uint64 // Raft index of the creation; unchanged when a certificate is renewed
-	Used  int64  // cluster time of the last login by it; 0: none
+	Used  int64  // cluster time of the last login with the credential; 0: none
 }
 
 // CredentialRevoke revokes one credential and the tokens issued for it. Exactly one field is set.
 type CredentialRevoke struct {
-	SecretID    []byte // hash
-	Certificate []byte // hash of its key
-	JoinToken   []byte // hash
+	SecretID    []byte // hash of the credential to revoke
+	Certificate []byte // hash of the certificate's public key
+	JoinToken   []byte // hash of the credential to revoke
 }
 
 const (
@@ -103,11 +104,11 @@ func objOrigin(object string) string { return prefixOrigin + object }
 // certificate revokes the token.
 const ClaimCertificate = "certificate"
 
-// ClaimSecretID is the one claim of a token that came from a secret id with several uses. It holds
-// the hash in hex. The token is revoked with that secret id.
+// ClaimSecretID is the only claim of a token issued for a multi-use secret ID. Its value is the hex
+// hash of the secret ID. Revoking the secret ID revokes the token.
 const ClaimSecretID = "secret-id"
 
-// secretIDValid reports whether the secret id that a token names is still there.
+// secretIDValid reports whether the secret ID that a token was issued for still exists.
 func secretIDValid(f finder, t *Token) bool {
 	if t.Binding != "" || len(t.Claims) != 1 || t.Claims[0].Name != ClaimSecretID {
 		return true
@@ -127,8 +128,8 @@ func ObjCertificate(key []byte) string { return prefixCertificate + hex.EncodeTo
 // MACDomain implements MACed.
 func (SecretID) MACDomain() string { return "hizo/mac/secretid/1" }
 
-// MACBody implements MACed. It covers which workload the secret ID authenticates. Apply records the
-// use.
+// MACBody implements MACed. It covers the workload that the secret ID authenticates, but not the
+// usage fields, which Apply sets.
 func (s SecretID) MACBody() []byte {
 	return tuple(nil).bytes(s.Hash).text(s.Workload).number(uint64(s.Expires)).number(uint64(s.Uses))
 }
@@ -180,8 +181,8 @@ func (s *Store) Enrollment(hash []byte) (Enrollment, bool) {
 	return read[Enrollment](s, ObjEnrollment(hash))
 }
 
-// Certificate returns the client certificate of a key, unless it was revoked. The key is named by
-// the SHA-256 of its PKIX form.
+// Certificate returns the client certificate for the SHA-256 of a PKIX public key, unless the
+// certificate was revoked.
 func (s *Store) Certificate(key []byte) (Certificate, bool) {
 	return readAlive[Certificate](s, ObjCertificate(key))
 }
@@ -341,7 +342,7 @@ func (t *tx) recordUse(object string) {
 	t.put(objOrigin(object), &next)
 }
 
-// deleteWithOrigin deletes an object and its origin.
+// deleteWithOrigin deletes an object and its Origin record.
 func (t *tx) deleteWithOrigin(object string) {
 	t.del(object)
 	if origin := objOrigin(object); t.lookup(origin) != nil {

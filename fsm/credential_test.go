@@ -41,7 +41,7 @@ func TestTokenRenewal(t *testing.T) {
 	w.want(fsm.CodeInvalid, renew(most+1))
 	w.want(fsm.CodeExpired, renew(w.Now()))
 	w.want(fsm.CodeOK, renew(w.Now()+3*hour))
-	w.later(2*hour + 1) // the first expiry and its memory are past
+	w.later(2*hour + 1) // past the original expiry plus TokenRetention
 	if token, ok := w.s.Token(fsmtest.HashOf("b")); !ok || string(token.MAC) != "new" {
 		t.Errorf("a renewed token went at its first expiry: %+v", token)
 	}
@@ -126,12 +126,12 @@ func TestLoginRetry(t *testing.T) {
 				t.Errorf("one-time %t: token %s lives: %t", oneTime, token, ok)
 			}
 		}
-		// With another client key the retry is rejected, and the token stays.
+		// A retry with another client key is rejected, and the token stays valid.
 		w.want(fsm.CodeUsed, login("thief", "other", request))
 		if oneTime {
 			w.want(fsm.CodeUsed, login("thief", "client", w.RequestID()))
 			w.want(fsm.CodeUsed, login("thief", "client", [16]byte{}))
-			// The secret id remembers its request, also if the request comes as another principal.
+			// The secret ID recognizes the request ID even if another principal sends it.
 			disguised := login("thief", "other", request)
 			disguised.Principal = "anonymous"
 			w.want(fsm.CodeUsed, disguised)
@@ -221,8 +221,8 @@ func TestLastSecurityEngineerStays(t *testing.T) {
 	w.want(fsm.CodeLastSecurityEngineer, revoke("user/alice"))
 	w.want(fsm.CodeLastSecurityEngineer, w.disable("user/alice", true))
 	w.ok(w.grant(fsm.RoleSecurityEngineer, "user/bob"), w.disable("user/bob", true))
-	w.want(fsm.CodeLastSecurityEngineer, revoke("user/alice")) // a disabled holder does not count
-	w.want(fsm.CodeOK, revoke("user/bob"))                     // and may go
+	w.want(fsm.CodeLastSecurityEngineer, revoke("user/alice")) // a disabled SecurityEngineer does not count
+	w.want(fsm.CodeOK, revoke("user/bob"))                     // the disabled user can lose the role
 	w.ok(w.disable("user/bob", false), w.grant(fsm.RoleSecurityEngineer, "user/bob"))
 	// In one entry, the second command sees the change of the first.
 	results := w.apply(revoke("user/alice"), w.disable("user/bob", true), revoke("user/bob"))
@@ -246,8 +246,8 @@ func TestUsersAndRoles(t *testing.T) {
 	w.want(fsm.CodeInvalid, w.user("a/b"))
 	update := func(u fsm.User) fsm.Command { return w.do(&fsm.UserPut{User: u, Update: true}) }
 	w.want(fsm.CodeNotFound, update(fsm.User{Name: "none"}))
-	// PrincipalDisable changes that flag, because it also revokes tokens and keeps the last
-	// SecurityEngineer enabled.
+	// Only PrincipalDisable may change Disabled, because it also revokes tokens and protects the
+	// last SecurityEngineer.
 	w.want(fsm.CodeInvalid, update(fsm.User{Name: "alice", Disabled: true}))
 	w.want(fsm.CodeInvalid, w.do(&fsm.UserPut{User: fsm.User{Name: "new", Disabled: true}}))
 	w.want(fsm.CodeOK, update(fsm.User{Name: "bob", Password: []byte("sealed")}))
@@ -287,7 +287,7 @@ func TestCertificates(t *testing.T) {
 	w.want(fsm.CodeNotFound, certificate("user/none", w.Now()+hour))
 	w.want(fsm.CodeExpired, certificate("user/alice", w.Now()))
 	w.want(fsm.CodeOK, certificate("user/alice", w.Now()+hour))
-	w.want(fsm.CodeOK, certificate("user/alice", w.Now()+2*hour)) // renewed over the same key
+	w.want(fsm.CodeOK, certificate("user/alice", w.Now()+2*hour)) // renewal with the same key
 	w.ok(w.user("bob"))
 	w.want(fsm.CodeExists, certificate("user/bob", w.Now()+hour))
 	w.later(hour + 1)
@@ -300,7 +300,7 @@ func TestCertificates(t *testing.T) {
 	}
 }
 
-// TokenRevoke can also revoke the credentials of a principal. Later ones are not affected.
+// TokenRevoke can also revoke a principal's credentials. Credentials issued later are not affected.
 func TestCredentialsAreRevoked(t *testing.T) {
 	for name, revoke := range map[string]func(w *fixture, principal string) fsm.Command{
 		"tokens alone": func(w *fixture, principal string) fsm.Command {
@@ -404,15 +404,15 @@ func TestPasswordChangeKeepsOneLogin(t *testing.T) {
 	lives(map[string]bool{"b1": true, "b2": false, "t": true})
 	still := w.Read("user/bob", fsm.Ref{Vault: "ml", Path: "db"})
 	still.Reads = rest
-	w.want(fsm.CodeOK, still) // a decision that rests on the kept one stands
-	w.ok(change("b2"))        // revives no revoked token
+	w.want(fsm.CodeOK, still) // a read set with the kept token is still valid
+	w.ok(change("b2"))        // keeping a revoked token does not revive it
 	lives(map[string]bool{"b1": false, "b2": false})
 	w.ok(w.login("user/bob", "b3"))
-	w.ok(change("t")) // nor spares another's
+	w.ok(change("t")) // naming another user's token keeps none of bob's
 	lives(map[string]bool{"b3": false, "t": true})
 }
 
-// The creator of a credential or password is stored with it, and so is its last use.
+// The state records who created each credential or password, and when it was last used.
 func TestOriginOfCredentials(t *testing.T) {
 	w := newFixture(t)
 	key, id, join := fsmtest.HashOf("cert"), fsmtest.HashOf("id"), fsmtest.HashOf("join")
@@ -451,9 +451,9 @@ func TestOriginOfCredentials(t *testing.T) {
 		}
 	}
 
-	// Deleting either ends the logins by it at once.
+	// Deleting either credential immediately revokes the tokens issued for it.
 	lives := func(token string) bool { _, ok := w.s.Token(fsmtest.HashOf(token)); return ok }
-	w.ok(certificate()) // renewed over the same key
+	w.ok(certificate()) // renewal with the same key
 	if !lives("by-cert") {
 		t.Error("renewing a certificate ended the login by it")
 	}
@@ -472,11 +472,11 @@ func TestOriginOfCredentials(t *testing.T) {
 	}
 	w.want(fsm.CodeNotFound, w.do(&fsm.CredentialRevoke{SecretID: id}))
 	w.want(fsm.CodeNotFound, w.do(&fsm.CredentialRevoke{}))
-	w.later(3 * hour) // what expires leaves no origin behind: the invariants at the end say so
+	w.later(3 * hour) // the final invariant check verifies that expired credentials leave no Origin
 }
 
-// Operators' approvals let a SecurityEngineer in. The proposer checks shares and counts; the state
-// keeps what was decided.
+// Key holders can approve break-glass access for a SecurityEngineer. The proposer verifies and
+// counts the shares; the state only stores the result.
 func TestAccessByOperators(t *testing.T) {
 	w := newFixture(t)
 	code := fsmtest.HashOf("code")

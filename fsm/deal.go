@@ -6,35 +6,37 @@ import "slices"
 // reshare, the leader proposes a deal and sends each node its share. Once enough nodes have proven
 // that they hold theirs, it commits the deal, and the shares of older deals are destroyed.
 
-// Deal is one split of the root key among nodes.
+// Deal is one set of Shamir shares of the root key, distributed among the nodes.
 type Deal struct {
 	Number         uint64 // set by Apply: Raft index of the proposal
 	Body           []byte // crypto/shares.Deal, encoded: public data by which nodes check their shares
 	Members        []string
 	Threshold      int
-	Root           []byte // root key, encrypted under the key that the shares open
+	Root           []byte // root key, encrypted under the key that the shares reconstruct
 	RootGeneration uint32
-	Provers        []string // set by DealCommit: the nodes that proved their shares
+	Provers        []string // set by DealCommit: nodes that proved possession of their shares
 	Changed        uint64
 }
 
 func (o *Deal) changed() uint64 { return o.Changed }
 
-// DealPropose starts a reshare. Only one deal can be pending at a time.
+// DealPropose starts a reshare by proposing a new deal (a set of Shamir shares). Only one deal can
+// be pending at a time.
 type DealPropose struct{ Deal Deal }
 
-// DealCommit activates the pending deal. It requires proofs from a majority of the deal's members,
-// and from one node more than the threshold so that losing a node still leaves enough shares.
+// DealCommit activates the pending deal (set of Shamir shares). A majority of the deal's members
+// must have proven that they hold their shares. At least threshold+1 proofs are also required, so
+// that enough shares remain if one node is lost.
 type DealCommit struct {
 	Number  uint64
 	Provers []string
 }
 
-// DealAbort discards the pending deal.
+// DealAbort discards the pending deal (set of Shamir shares).
 type DealAbort struct{ Number uint64 }
 
-// DealRetire records that every prover has seen the active deal, so shares of older deals can be
-// destroyed.
+// DealRetire records that every node in Deal.Provers has seen the active set of shares, so older
+// shares can be destroyed.
 type DealRetire struct{ Number uint64 }
 
 // ShareRelease records that Holder sends its share to Node. Holder waits for this record before it
@@ -43,17 +45,18 @@ type ShareRelease struct {
 	Deal   uint64
 	Holder string
 	Node   string
-	Nonce  []byte // random, so that the holder recognizes its record
+	Nonce  []byte // random value by which the holder recognizes this record
 }
 
 const prefixDeal = "deal/"
 
 func objDeal(number uint64) string { return prefixDeal + string(be64(number)) }
 
-// Deal returns a deal that is pending, active, or replaced but not yet retired.
+// Deal returns the deal (set of Shamir shares) with the given number, if it is pending, active, or
+// replaced but not yet retired.
 func (s *Store) Deal(number uint64) (Deal, bool) { return read[Deal](s, objDeal(number)) }
 
-// Deals lists the deals that are not retired, oldest first.
+// Deals lists the deals (sets of Shamir shares) that are not retired, oldest first.
 func (s *Store) Deals() []Deal { return list[Deal](s, prefixDeal) }
 
 func (b *DealPropose) apply(t *tx) outcome {
@@ -66,8 +69,8 @@ func (b *DealPropose) apply(t *tx) outcome {
 	if n == 0 || n > 255 || d.Threshold < 1 || d.Threshold > n || len(d.Root) == 0 {
 		return reject(CodeInvalid)
 	}
-	// A deal splits either the current root key or the next one, which RootKeyRotate activates
-	// together with the deal.
+	// The shares must be for the current root key or for the next one. RootKeyRotate activates the
+	// next root key together with its shares.
 	if d.RootGeneration != cluster.RootGeneration && d.RootGeneration != cluster.RootGeneration+1 {
 		return superseded(ObjCluster)
 	}
@@ -92,7 +95,7 @@ func (b *DealCommit) apply(t *tx) outcome {
 	return t.commitDeal(b.Number, b.Provers, t.cluster().RootGeneration)
 }
 
-// commitDeal activates the pending deal, which must split the root key of generation root.
+// commitDeal activates the pending set of shares, which must be for the given root key generation.
 func (t *tx) commitDeal(number uint64, proved []string, root uint32) outcome {
 	have := find[Deal](t, objDeal(number))
 	if have == nil || t.cluster().PendingDeal != number {
@@ -159,7 +162,7 @@ func (b *ShareRelease) apply(t *tx) outcome {
 	return done()
 }
 
-// checkDeals checks that the deals named by the cluster are there, and no later ones.
+// checkDeals checks that the share sets that Cluster refers to exist, and that no newer set does.
 func (v *verifier) checkDeals() {
 	cluster := find[Cluster](v, ObjCluster)
 	if cluster == nil {

@@ -20,17 +20,17 @@ import (
 //	events                             eventMark: how many there are, and the newest that was dropped
 //	epoch                              number of the history; a restore from a backup changes it, on all nodes to the same number
 //
-// The newest MaxEvents are retained. A watcher whose cursor is older, or belongs to another
-// history, must resynchronize.
+// The newest MaxEvents events are retained. A watcher must resynchronize if its cursor is older
+// than those, or belongs to another event history, as after a restore.
 
-// EventKind says what happened. Numbers are part of the log format.
+// EventKind is the type of an event. The numbers are part of the log format.
 type EventKind uint8
 
 // Kinds of events.
 const (
 	EventPut             EventKind = 1 // a new version is current
 	EventPromoted        EventKind = 2 // a pending version became current
-	EventRetired         EventKind = 3 // an old version is no longer valid at its server
+	EventRetired         EventKind = 3 // an old version is no longer valid on the target server
 	EventDeleted         EventKind = 4
 	EventUndeleted       EventKind = 5
 	EventDestroyed       EventKind = 6
@@ -39,14 +39,14 @@ const (
 	EventPipelineChanged EventKind = 9 // Path is the name of the pipeline
 )
 
-// Event is one change.
+// Event describes one change for watchers.
 type Event struct {
 	Index   uint64 // set by Apply: Raft index of the entry
-	Ordinal uint32 // set by Apply: number of the event in its entry
+	Ordinal uint32 // set by Apply: position of the event within its Raft entry
 	Kind    EventKind
 	Vault   string
 	Path    string
-	Version uint32 // 0 if the event is about no version
+	Version uint32 // secret version; 0 if the event concerns no version
 	Time    int64  // set by Apply: cluster time
 }
 
@@ -68,9 +68,9 @@ func (e Event) At(history uint64) Cursor { return Cursor{history, e.Index, e.Ord
 // eventMark describes the range of retained events.
 type eventMark struct {
 	Count        uint64
-	FloorIndex   uint64 // of the newest event that was dropped
+	FloorIndex   uint64 // Raft index of the newest event that was deleted
 	FloorOrdinal uint32
-	LastIndex    uint64 // of the newest event; spares an up-to-date watcher a database read
+	LastIndex    uint64 // Raft index of the newest event; saves up-to-date watchers a database read
 }
 
 const (
@@ -91,9 +91,10 @@ func (s *Store) EventsEnd() Cursor {
 
 func (s *Store) eventsEnd() Cursor { return Cursor{s.history, s.position.Index, math.MaxUint32} }
 
-// Events returns up to limit events after from, and the cursor for the next call. ok is false if
-// those events are no longer known: the cursor is older than the last MaxEvents events, or belongs
-// to another history. If from is ahead of this node, it returns no events and the same cursor.
+// Events returns up to limit events after the given cursor, and the cursor for the next call. ok is
+// false if those events are no longer known: the cursor is older than the last MaxEvents events, or
+// belongs to another history. If the cursor is ahead of this node, Events returns no events and the
+// same cursor.
 func (s *Store) Events(from Cursor, limit int) (events []Event, next Cursor, ok bool) {
 	s.mu.RLock()
 	end := s.eventsEnd()
@@ -117,7 +118,7 @@ func (s *Store) Events(from Cursor, limit int) (events []Event, next Cursor, ok 
 	d := s.db
 	d.Acquire()
 	defer d.Release()
-	// Under the lock, so that the iterator sees exactly the events before end.
+	// Create the iterator under the lock, so that it sees exactly the events up to the end cursor.
 	it, err := db.Pebble(d).NewIter(&pebble.IterOptions{
 		LowerBound: []byte(objEvent(from.Index, from.Ordinal) + "\x00"), UpperBound: prefixEnd(prefixEvent),
 	})
@@ -142,14 +143,14 @@ func (s *Store) Events(from Cursor, limit int) (events []Event, next Cursor, ok 
 	return events, end, true
 }
 
-// emit adds an event, if the record is accepted.
+// emit stages an event, which is stored only if the current record is accepted.
 func (t *tx) emit(e Event) {
-	e.Vault, e.Path = strings.Clone(e.Vault), strings.Clone(e.Path) // do not retain the whole log record
+	// Copy, so as not to keep the whole log record in memory.
+	e.Vault, e.Path = strings.Clone(e.Vault), strings.Clone(e.Path)
 	t.stagedEvents = append(t.stagedEvents, e)
 }
 
-// writeEvents writes the events of the entry into the batch. If there are too many then, it deletes
-// the oldest.
+// writeEvents adds the entry's events to the batch, and deletes the oldest events beyond MaxEvents.
 func (t *tx) writeEvents() {
 	if len(t.events) == 0 {
 		return
@@ -166,7 +167,7 @@ func (t *tx) writeEvents() {
 	fresh := t.events
 	if mark.Count > MaxEvents {
 		t.dropEvents(&mark, mark.Count-MaxEvents)
-		if mark.Count > MaxEvents { // one entry alone has more
+		if mark.Count > MaxEvents { // this entry alone emitted more than MaxEvents
 			over := mark.Count - MaxEvents
 			last := fresh[over-1]
 			fresh = fresh[over:]

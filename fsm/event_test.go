@@ -33,7 +33,7 @@ func TestEventsTellWhatHappened(t *testing.T) {
 	if all := w.events(fsm.Cursor{}); !slices.Equal(all, []string{"1 ml/db@1"}) {
 		t.Errorf("from the beginning: %q", all)
 	}
-	// A refused record makes no event. The events of the others keep their order.
+	// A rejected record emits no event. The events of the other records keep their order.
 	refused := w.Put("ml", "db", 9)
 	if codes := w.apply(w.Put("ml", "db", 2), refused, w.Put("ml", "other", 1),
 		w.remove("db", 1, 2)); codes[1].Code != fsm.CodeSuperseded {
@@ -45,7 +45,7 @@ func TestEventsTellWhatHappened(t *testing.T) {
 	if got := w.events(begin); !slices.Equal(got, want) {
 		t.Errorf("%q, want %q", got, want)
 	}
-	// Read one by one, each cursor goes on exactly where the last ended.
+	// When events are read one at a time, each cursor resumes exactly after the previous event.
 	var one []fsm.Event
 	for at := begin; ; {
 		list, next, ok := w.s.Events(at, 1)
@@ -66,7 +66,8 @@ func TestEventsTellWhatHappened(t *testing.T) {
 	if !slices.Equal(one, all) || len(all) != len(want) {
 		t.Errorf("one by one %+v, at once %+v", one, all)
 	}
-	// The cursor moves on if nothing has happened. It stays if this node is behind.
+	// The cursor advances even if there are no new events. It is unchanged if this node is behind
+	// the cursor.
 	w.ok(w.tick())
 	if _, next, ok := w.s.Events(all[len(all)-1].At(0), 10); !ok || next != w.s.EventsEnd() {
 		t.Errorf("after a tick: %+v, %t", next, ok)
@@ -80,7 +81,8 @@ func TestEventsTellWhatHappened(t *testing.T) {
 	}
 }
 
-// Only the newest MaxEvents are kept. A watcher that has missed older ones starts over.
+// Only the newest MaxEvents events are kept. A watcher that has missed older events must
+// resynchronize.
 func TestEventsHaveAFloor_Slow(t *testing.T) {
 	w := newFixture(t)
 	begin := w.s.EventsEnd()
@@ -119,7 +121,7 @@ func TestEventsHaveAFloor_Slow(t *testing.T) {
 	if n := count(begin); n != -1 {
 		t.Errorf("below the floor %d events were told", n)
 	}
-	// One entry makes more events than are kept, and loses its own first ones.
+	// If one entry emits more than MaxEvents events, its own first events are dropped.
 	numbers = numbers[2:]
 	fill(fsm.MaxEvents/len(numbers) + 1)
 	list, _, ok := w.s.Events(w.s.EventsEnd(), 1)
@@ -135,8 +137,8 @@ func TestEventsHaveAFloor_Slow(t *testing.T) {
 	}
 }
 
-// A node that got a snapshot has the same events under the same cursors. After a restore from a
-// backup, all nodes tell watchers with an old cursor to start over.
+// A node that installed a snapshot has the same events at the same cursors. After a restore from a
+// backup, all nodes tell watchers with an old cursor to resynchronize.
 func TestEventsSurviveSnapshots(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	from := newReplica(t)
@@ -145,7 +147,7 @@ func TestEventsSurviveSnapshots(t *testing.T) {
 		return len(list)
 	}
 	random := fsmtest.NewRandom(7, from.store)
-	for i := 0; i < 60 || count(from.store) == 0; i++ { // until it has some
+	for i := 0; i < 60 || count(from.store) == 0; i++ { // continue until the store has events
 		from.store.Apply(random.Log(random.Entry()))
 	}
 	data := streamOf(t, from)
@@ -176,7 +178,7 @@ func TestEventsSurviveSnapshots(t *testing.T) {
 			t.Error("a cursor from before the backup went on")
 		}
 		histories = append(histories, r.store.EventsEnd().History)
-		// A later snapshot of the restored state has its history.
+		// A later snapshot of the restored state carries the same event history.
 		later := newReplica(t)
 		if err := r.snapshot(10); err != nil {
 			t.Fatal(err)

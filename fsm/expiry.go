@@ -16,8 +16,8 @@ func sweepLimit(records int) int { return 64 + 2*records }
 // scan when nothing is due, and avoid iterating over tombstones. A bound may be too early but never
 // too late, so it affects only performance.
 type sweeps struct {
-	expiry, requests int64  // ms
-	lease            string // key of leasedue/
+	expiry, requests int64  // milliseconds
+	lease            string // lower bound for keys under leasedue/
 }
 
 func (s *sweeps) lower(due sweeps) {
@@ -62,9 +62,9 @@ func (t *tx) dropExpired(name string) {
 	}
 }
 
-// sweepKeys deletes up to limit committed keys whose time is at most until, and calls drop for
-// each. A key consists of prefix and a big-endian time of width bytes. It returns a lower bound on
-// the times of the remaining keys.
+// sweepKeys deletes up to limit committed keys whose time is not after the until argument, and
+// calls drop for each. A key starts with the prefix, followed by a big-endian time of the given
+// width in bytes. It returns a lower bound on the times of the remaining keys.
 func (t *tx) sweepKeys(prefix string, from int64, width int, until int64, limit int, drop func(key string)) int64 {
 	lower := binary.BigEndian.AppendUint64([]byte(prefix), uint64(max(from, 0))<<(8*(8-width)))[:len(prefix)+width]
 	for k := range t.s.keys(prefix, string(lower)) {
@@ -77,7 +77,7 @@ func (t *tx) sweepKeys(prefix string, from int64, width int, until int64, limit 
 		}
 		limit--
 		if o, touched := t.overlay[key]; touched && o == nil {
-			continue // canceled earlier in this entry, for example by a token renewal
+			continue // the expiry was canceled earlier in this entry, for example by a token renewal
 		}
 		t.del(key)
 		drop(key)

@@ -9,10 +9,10 @@ import (
 	"github.com/hizo/hizo/fsm/internal/db"
 )
 
-// Kinds is the table of commands, for tests outside this package.
+// Kinds returns the table of commands, for tests outside this package.
 func Kinds() []Kind { return kinds }
 
-// VersionFingerprint is what a version keeps of the request that stored it.
+// VersionFingerprint returns the request fingerprint stored with a secret version.
 func (s *Store) VersionFingerprint(vault, path string, number uint32) []byte {
 	v, _ := read[storedVersion](s, objVersion(vault, path, number))
 	return v.Fingerprint
@@ -30,7 +30,7 @@ func (s *Store) Prune(index, below uint64) Code {
 	return code
 }
 
-// Overwrite damages the state: it changes the value of a numbered key.
+// Overwrite corrupts the state by changing the value of a numbered key.
 func (s *Store) Overwrite(prefix string, n uint64, change func([]byte)) error {
 	key := db.NumberedKey(prefix, n)
 	value, closer, err := db.Pebble(s.db).Get(key)

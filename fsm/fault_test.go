@@ -21,15 +21,16 @@ import (
 
 var errFault = errors.New("injected fault")
 
-// faultFS lets one operation that changes the disk fail, before or after it was done.
+// faultFS injects an error into one disk-modifying operation, either before or after the operation
+// takes effect.
 type faultFS struct {
 	vfs.FS
 	mu        sync.Mutex
-	left      int  // operations until the fault; 0: none is armed
-	moved     bool // CURRENT was moved: what fails from here on ends the process
+	left      int  // operations remaining until the fault; 0: disarmed
+	moved     bool // CURRENT was renamed, so any later failure is fatal
 	persisted bool
 	hit       string
-	die       func(error) // ends the "process"; it does not return
+	die       func(error) // simulates process exit; does not return
 }
 
 func (f *faultFS) arm(n int, persisted bool) {
@@ -38,7 +39,7 @@ func (f *faultFS) arm(n int, persisted bool) {
 	f.left, f.persisted, f.hit, f.moved = n, persisted, "", false
 }
 
-// disarm says which operation failed, if any.
+// disarm disables fault injection and returns the operation that failed, if any.
 func (f *faultFS) disarm() string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -124,8 +125,8 @@ func (f *faultFile) Sync() error {
 	return f.fs.do("sync "+f.name, f.File.Sync)
 }
 
-// faultDir is a directory. If syncing one of the database fails, the node dies at once, because
-// Pebble would panic.
+// faultDir wraps a directory. If syncing a database directory fails, it simulates a crash at once,
+// because Pebble would panic.
 type faultDir struct{ faultFile }
 
 func (f *faultDir) Sync() error {
@@ -140,8 +141,8 @@ func (f *faultFile) SyncData() error {
 	return f.fs.do("sync "+f.name, f.File.SyncData)
 }
 
-// faulty runs a step on a node, and lets operation n on its disk fail. It reports whether the step
-// got that far. A node that halts counts as crashed.
+// faulty runs a step on a node and fails the nth disk operation. It reports whether the step
+// reached that operation. A node that halts counts as crashed.
 func faulty(
 	t *testing.T, n int, persisted bool, prepare func(*replica), step func(*replica) error,
 	check func(r *replica, stepErr error),
@@ -151,7 +152,7 @@ func faulty(
 	halted := make(chan error, 10)
 	die := func(err error) {
 		halted <- err
-		select {} // as a process that has ended
+		select {} // block forever, to simulate process exit
 	}
 	fs := &faultFS{FS: mem, die: die}
 	r := &replica{t: t, fs: mem, log: raft.NewInmemStore()}
@@ -172,9 +173,9 @@ func faulty(
 	case stepErr = <-done:
 	case stepErr = <-halted:
 	}
-	// The fault may have hit a goroutine of Pebble, and the step goes on although a process would
-	// have ended. So the log is taken from before the disk. Otherwise it could be truncated behind
-	// a snapshot that the clone of the disk lacks.
+	// If the fault hit one of Pebble's goroutines, the step keeps running although a real process
+	// would have exited. Clone the log before the disk, so that the log cannot be truncated for a
+	// snapshot that the disk clone lacks.
 	log := cloneLog(t, r.log)
 	hit := fs.disarm()
 	if hit == "" {
@@ -205,7 +206,7 @@ func cloneLog(t *testing.T, log *raft.InmemStore) *raft.InmemStore {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for i := last; i > 0; i-- { // downwards: it may be truncated at its head meanwhile
+	for i := last; i > 0; i-- { // newest first, because old entries may be truncated concurrently
 		entry := new(raft.Log)
 		if log.GetLog(i, entry) != nil {
 			break
@@ -220,8 +221,8 @@ func cloneLog(t *testing.T, log *raft.InmemStore) *raft.InmemStore {
 	return out
 }
 
-// Writing a snapshot fails at any point, and the node crashes then. The state is complete, and the
-// existing snapshots can be restored.
+// Each disk operation of a snapshot fails in turn, and the node then crashes. The state must be
+// intact, and the existing snapshots must be restorable.
 func TestSnapshotFaults(t *testing.T) {
 	steady := newReplica(t)
 	history := historyOf(steady, 60)
@@ -252,8 +253,8 @@ func TestSnapshotFaults(t *testing.T) {
 	})
 }
 
-// A node receives and restores a snapshot while its disk fails at any point. It has its old state
-// or the new one then, and a second attempt succeeds.
+// Each disk operation of receiving and restoring a snapshot fails in turn. The node must have
+// either the old or the new state, and a second attempt must succeed.
 func TestRestoreFaults_Slow(t *testing.T) {
 	leader := newReplica(t)
 	history := historyOf(leader, 60)

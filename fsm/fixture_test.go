@@ -9,15 +9,16 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// fixture is one store and its history. Every test of it ends with all checks of the state.
+// fixture is a store with a command builder. It checks all invariants of the state when the test
+// ends.
 type fixture struct {
 	*fsmtest.Builder
 	t *testing.T
 	s *fsm.Store
 }
 
-// newFixture has a cluster, the SecurityEngineer alice with the token "t", and the vault ml with
-// the secret db.
+// newFixture returns a cluster with the SecurityEngineer alice, her token "t", and the secret db in
+// the vault ml.
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	w := emptyFixture(t)
@@ -61,7 +62,7 @@ func (w *fixture) ok(commands ...fsm.Command) {
 	}
 }
 
-// want applies one command in an entry of its own, and compares its result.
+// want applies one command in its own entry, and checks the result code.
 func (w *fixture) want(code fsm.Code, c fsm.Command) fsm.Result {
 	w.t.Helper()
 	before := w.s.AuditSize()
@@ -69,7 +70,7 @@ func (w *fixture) want(code fsm.Code, c fsm.Command) fsm.Result {
 	if r.Code != code {
 		w.t.Errorf("code %d, want %d: %+v", r.Code, code, r)
 	}
-	// After every result except these three there is an audit record with the outcome.
+	// Every result except these three must write an audit record with the outcome.
 	leaves := w.s.AuditSize() - before
 	switch r.Code {
 	case fsm.CodeSuperseded, fsm.CodeFenced, fsm.CodeClock:
@@ -103,7 +104,7 @@ func (w *fixture) leaf(seq uint64) fsm.AuditRecord {
 	return r
 }
 
-// reads returns a read set as of now.
+// reads returns a read set with the current indexes of the given objects.
 func (w *fixture) reads(objects ...string) []fsm.Read {
 	var out []fsm.Read
 	for _, o := range objects {
@@ -134,7 +135,7 @@ func (w *fixture) disable(principal string, on bool) fsm.Command {
 	return w.do(&fsm.PrincipalDisable{Principal: principal, Disabled: on})
 }
 
-// later moves cluster time on, in steps that Apply allows.
+// later advances cluster time, in steps of at most MaxClockStep.
 func (w *fixture) later(ms int64) {
 	w.t.Helper()
 	for ms > 0 {

@@ -21,7 +21,8 @@ var update = flag.Bool("update", false, "add formats that are new to the golden 
 // name, so a renamed field needs an entry here.
 var goldenText = map[string]string{"RPID": "Site"}
 
-// fill sets every field below v to a value that is not zero and differs from that of its neighbors.
+// fill recursively sets every field of v to a nonzero value that differs from the neighboring
+// fields.
 func fill(v reflect.Value, path string, n *int) {
 	*n++
 	switch v.Kind() {
@@ -63,8 +64,7 @@ func filled[T any](v *T) *T {
 	return v
 }
 
-// goldens returns all formats that are stored, each with a value and the function that decodes it,
-// if there is one.
+// goldens returns a sample encoding of every stored format, and its decoder if there is one.
 func goldens() (names []string, forms map[string][]byte, back map[string]func(
 	[]byte,
 ) (any, error), values map[string]any) {

@@ -5,13 +5,13 @@ import (
 	"strings"
 )
 
-// User is a person.
+// User is the identity of a person.
 type User struct {
 	Name string
 	// Argon2id (RFC 9106) PHC string, encrypted under the keyring's key "password"; empty: no
 	// password login
 	Password   []byte
-	Generation uint32 // of that key
+	Generation uint32 // generation of the key that encrypts Password
 	Disabled   bool
 	Created    int64
 	MAC        []byte
@@ -31,12 +31,12 @@ type Workload struct {
 
 func (o *Workload) changed() uint64 { return o.Changed }
 
-// UserPut creates a user, or with Update changes one.
+// UserPut creates a user, or updates one if Update is set.
 type UserPut struct {
 	User         User
 	Update       bool
 	RevokeTokens bool   // revokes the user's tokens
-	Keep         []byte // with RevokeTokens: hash of the one token that stays
+	Keep         []byte // with RevokeTokens: hash of the one token that is not revoked
 }
 
 // WorkloadPut creates a workload.
@@ -47,7 +47,7 @@ type WorkloadPut struct{ Workload Workload }
 type PrincipalDisable struct {
 	Principal string
 	Disabled  bool
-	MAC       []byte // of the user or workload with the new flag
+	MAC       []byte // MAC of the updated user or workload
 }
 
 // ObjUser returns the key "user/NAME" of a user. It is also the name of the principal.
@@ -65,8 +65,8 @@ func isIdentity(name string) bool {
 // MACDomain implements MACed.
 func (User) MACDomain() string { return "hizo/mac/user/1" }
 
-// MACBody implements MACed. It covers every field that authorizes a login. The password enters as a
-// hash, to keep the body short.
+// MACBody implements MACed. It covers every field that authorizes a login. The password is included
+// as a hash, to keep the body short.
 func (u User) MACBody() []byte {
 	password := sha256.Sum256(u.Password)
 	return tuple(nil).text(u.Name).bytes(password[:]).number(uint64(u.Generation)).flag(u.Disabled)
@@ -121,8 +121,8 @@ func (b *UserPut) apply(t *tx) outcome {
 	case b.Update && have == nil:
 		return reject(CodeNotFound)
 	case b.Update && have.Disabled != user.Disabled, !b.Update && user.Disabled:
-		// PrincipalDisable changes that flag: it also revokes tokens, and keeps the last
-		// SecurityEngineer enabled
+		// Only PrincipalDisable may change Disabled, because it also revokes tokens and protects
+		// the last SecurityEngineer.
 		return reject(CodeInvalid)
 	case b.Update:
 		user.Created = have.Created

@@ -8,7 +8,7 @@ import "slices"
 // IDProvider configures the cluster as an OpenID Connect provider. As a command, it replaces the
 // previous configuration.
 type IDProvider struct {
-	URL       string  // iss
+	URL       string  // issuer URL (the iss claim)
 	Publisher string  // the workload that may publish the keys, or empty
 	Keys      []IDKey // oldest first
 	MAC       []byte
@@ -17,18 +17,19 @@ type IDProvider struct {
 
 // IDKey is an RSA key that signs ID tokens. It is encoded as in RFC 8017, appendix A.1.
 type IDKey struct {
-	ID         string // kid
-	Public     []byte // PKCS #1
-	Private    []byte // PKCS #1, encrypted under the audit key
-	Generation uint32 // of the audit key
-	SignsFrom  int64  // Unix milliseconds; 0: not published yet
+	ID         string // key ID (kid)
+	Public     []byte // public key in PKCS #1 form
+	Private    []byte // private key in PKCS #1 form, encrypted under the audit key
+	Generation uint32 // generation of the audit key that encrypts Private
+	SignsFrom  int64  // when the key starts signing, in Unix milliseconds; 0: not published yet
 }
 
-// IDProviderDelete removes the provider with its keys. The audiences stay.
+// IDProviderDelete removes the OIDC provider configuration and its keys. The pipelines' audiences
+// are kept.
 type IDProviderDelete struct{}
 
-// IDAudiences are the audiences for which the runs of a pipeline get tokens. As a command, it
-// replaces the previous list.
+// IDAudiences lists the audiences for which a pipeline's runs may obtain ID tokens. As a command,
+// it replaces the previous list.
 type IDAudiences struct {
 	Vault, Pipeline string
 	Audiences       []IDAudience
@@ -36,34 +37,35 @@ type IDAudiences struct {
 	Changed         uint64
 }
 
-// IDAudience is one allowed audience.
+// IDAudience is one allowed audience of ID tokens.
 type IDAudience struct {
-	Name    string // aud
+	Name    string // value of the aud claim
 	Seconds uint32 // lifetime of a token
 }
 
 // Limits of ID tokens.
 const (
 	MaxIDKeys      = 8
-	MaxIDAudiences = 32 // of one pipeline
+	MaxIDAudiences = 32 // maximum per pipeline
 )
 
-// ObjIDProvider is the key of the provider.
+// ObjIDProvider is the key of the singleton IDProvider.
 const ObjIDProvider = "idprovider"
 
 // ObjIDAudiences returns the key "idaudiences/VAULT/PIPELINE" of the audiences of a pipeline.
 func ObjIDAudiences(vault, pipeline string) string { return "idaudiences/" + vault + "/" + pipeline }
 
-// IDProvider returns the provider. The caller may change the list of keys.
+// IDProvider returns the cluster's OIDC provider configuration. The caller may modify the Keys
+// slice.
 func (s *Store) IDProvider() (IDProvider, bool) {
 	p, ok := read[IDProvider](s, ObjIDProvider)
 	p.Keys = slices.Clone(p.Keys)
 	return p, ok
 }
 
-// IDAudiences returns the audiences of a pipeline. The caller may change the list. The result has
-// the names that were asked for, so the MAC of an object that was copied from another pipeline does
-// not verify.
+// IDAudiences returns the ID token audiences of a pipeline. The caller may modify the list. The
+// result carries the requested vault and pipeline names rather than the stored ones, so an object
+// copied from another pipeline fails MAC verification.
 func (s *Store) IDAudiences(vault, pipeline string) (IDAudiences, bool) {
 	a, ok := read[IDAudiences](s, ObjIDAudiences(vault, pipeline))
 	a.Vault, a.Pipeline, a.Audiences = vault, pipeline, slices.Clone(a.Audiences)

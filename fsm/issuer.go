@@ -29,14 +29,14 @@ type Issuer struct {
 	Name       string
 	Kind       string
 	URL        string
-	Audiences  []string // an assertion must be made for one of them
-	Algorithms []string // that signatures may use, by their JWS names (RFC 7518, section 3.1)
+	Audiences  []string // accepted audiences; an assertion must name one of them
+	Algorithms []string // allowed signature algorithms, by JWS name (RFC 7518, section 3.1)
 	Keys       []byte   // JWKS (RFC 7517, section 5); for SPIFFE a trust bundle
 	KeysURL    string
 	CA         []byte // PEM certificates that verify TLS to the issuer; empty: the system's roots
 	Local      bool   // the issuer may have a loopback or link-local address
 	Once       bool   // each assertion is good for one login
-	MaxAge     int64  // ms for which an assertion is accepted after it was issued (iat)
+	MaxAge     int64  // maximum age of an assertion since its iat claim, in ms
 	By         string
 	Created    int64
 	MAC        []byte
@@ -51,15 +51,15 @@ type ClaimBinding struct {
 	Name      string
 	Issuer    string
 	Workload  string
-	Match     []Claim  // compared exactly; sorted by name
-	Condition string   // Cedar, or empty
-	Carry     []string // claims that the token keeps
-	MaxTTL    int64    // ms that a login lasts at most, with all renewals
+	Match     []Claim  // required claims, compared exactly; sorted by name
+	Condition string   // Cedar expression, or empty
+	Carry     []string // names of the claims that are copied to the token
+	MaxTTL    int64    // maximum token lifetime in ms, including renewals
 	By        string
 	Created   int64
 	MAC       []byte
 
-	Epoch   uint64 // as in Issuer
+	Epoch   uint64 // set by Apply; see Issuer.Epoch
 	Changed uint64
 }
 
@@ -83,7 +83,7 @@ type ClaimBindingDelete struct{ Name string }
 
 // assertion records that a single-use assertion has been used.
 type assertion struct {
-	Request [16]byte // of the login, which may be retried
+	Request [16]byte // request ID of the login, to recognize retries
 	Client  []byte
 	Token   []byte
 	Expires int64
@@ -132,7 +132,7 @@ func (o *assertion) changed() uint64    { return o.Changed }
 // MACDomain implements MACed.
 func (Issuer) MACDomain() string { return "hizo/mac/issuer/1" }
 
-// MACBody implements MACed. It covers all that decides which assertions are accepted.
+// MACBody implements MACed. It covers every field that determines which assertions are accepted.
 func (i Issuer) MACBody() []byte {
 	t := tuple(nil).text(i.Name).text(i.Kind).text(i.URL)
 	return t.texts(i.Audiences).texts(i.Algorithms).bytes(i.Keys).text(i.KeysURL).bytes(i.CA).
@@ -158,7 +158,7 @@ func (b *IssuerPut) apply(t *tx) outcome {
 	issuers := all[Issuer](t, ObjIssuer(""))
 	for _, other := range issuers {
 		if other.Name != i.Name && other.URL == i.URL {
-			return reject(CodeExists) // it would be ambiguous whose keys apply to this URL
+			return reject(CodeExists) // two issuers with one URL would make it ambiguous whose keys apply
 		}
 	}
 	if have == nil && len(issuers) >= MaxIssuers {
@@ -208,8 +208,8 @@ func (b *ClaimBindingDelete) apply(t *tx) outcome {
 	return out
 }
 
-// bindingValid reports whether a token's issuer and binding still exist with the same epochs. Their
-// conditions may have changed; the proposer checks those, because it has to evaluate claims.
+// bindingValid reports whether a token's issuer and claim binding still exist with the same epochs.
+// It does not detect changed conditions; the proposer checks those by evaluating the claims.
 func bindingValid(f finder, t *Token) bool {
 	if t.Binding == "" {
 		return true
@@ -220,7 +220,7 @@ func bindingValid(f finder, t *Token) bool {
 		b.Issuer == t.Issuer && ObjWorkload(b.Workload) == t.Principal
 }
 
-// certificateValid reports whether the client certificate of a token's login is still there.
+// certificateValid reports whether the client certificate that a token was issued for still exists.
 func certificateValid(f finder, t *Token) bool {
 	if t.Binding != "" || len(t.Claims) != 1 || t.Claims[0].Name != ClaimCertificate {
 		return true
@@ -229,7 +229,7 @@ func certificateValid(f finder, t *Token) bool {
 	return f.lookup(name) != nil && originOf(f, name).Epoch == t.BindingEpoch
 }
 
-// checkFederated checks a login with an assertion.
+// checkFederated validates a login with an assertion from an identity provider.
 func (t *tx) checkFederated(b *Login) outcome {
 	token := &b.Token
 	if token.Issuer == "" || token.Binding == "" || len(token.Claims) > MaxTokenClaims {

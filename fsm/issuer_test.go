@@ -8,8 +8,8 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// federated is a fixture with the issuer ci and a binding: machines with the repository org/b are
-// the workload train.
+// federated returns a fixture with the issuer ci, and a claim binding that maps the repository
+// org/b to the workload train.
 func federated(t *testing.T, change func(*fsm.Issuer)) *fixture {
 	t.Helper()
 	w := newFixture(t)
@@ -26,7 +26,7 @@ func federated(t *testing.T, change func(*fsm.Issuer)) *fixture {
 	return w
 }
 
-// body returns a copy of the body of a login.
+// body returns a copy of a Login command's body.
 func body(c fsm.Command) *fsm.Login {
 	b := *c.Body.(*fsm.Login)
 	return &b
@@ -34,7 +34,8 @@ func body(c fsm.Command) *fsm.Login {
 
 func TestFederatedLogin(t *testing.T) {
 	w := federated(t, nil)
-	w.ok(w.Federated(w.s, "b", "one", "jwt"), w.Federated(w.s, "b", "two", "jwt")) // a projected token logs in again
+	// A reusable assertion can log in twice.
+	w.ok(w.Federated(w.s, "b", "one", "jwt"), w.Federated(w.s, "b", "two", "jwt"))
 	token, ok := w.s.Token(fsmtest.HashOf("one"))
 	if !ok || token.Principal != "workload/train" || len(token.Claims) != 1 || token.Claims[0].Value != "org/b" {
 		t.Fatalf("token %+v, %t", token, ok)
@@ -61,7 +62,8 @@ func TestFederatedLogin(t *testing.T) {
 	}
 }
 
-// If its issuer or binding is deleted or made again, a login ends within the same entry.
+// Deleting or recreating an issuer or a claim binding revokes its tokens, even within the same
+// entry.
 func TestFederatedLoginEndsWithItsIssuerOrBinding(t *testing.T) {
 	for name, end := range map[string]func(w *fixture) []fsm.Command{
 		"binding deleted": func(w *fixture) []fsm.Command {
@@ -111,8 +113,8 @@ func TestFederatedLoginEndsWithItsIssuerOrBinding(t *testing.T) {
 	}
 }
 
-// Changing the keys of an issuer or the conditions of a binding doesn't end logins in Apply. The
-// proposer checks their claims again.
+// Apply does not revoke tokens when an issuer's keys or a binding's conditions change. The proposer
+// rechecks the tokens' claims instead.
 func TestFederatedLoginOutlivesChanges(t *testing.T) {
 	w := federated(t, nil)
 	w.ok(w.Federated(w.s, "b", "one", "jwt"))
@@ -146,14 +148,14 @@ func TestAssertionLogsInOnce(t *testing.T) {
 	stolen.Body = b
 	w.want(fsm.CodeUsed, stolen)
 
-	// An expired assertion is rejected because of that, and forgotten.
+	// An expired assertion is rejected as expired, and the record of its use is deleted.
 	late := w.Federated(w.s, "b", "six", "jwt")
 	b = body(late)
 	b.AssertionExpires = w.Now()
 	late.Body = b
 	w.want(fsm.CodeExpired, late)
 	w.later(600_001)
-	w.ok(w.Federated(w.s, "b", "seven", "jwt")) // the proposer rejects it by its exp
+	w.ok(w.Federated(w.s, "b", "seven", "jwt")) // only the proposer's check of exp would stop this replay
 }
 
 func TestIssuersAndBindings(t *testing.T) {
@@ -181,8 +183,8 @@ func TestIssuersAndBindings(t *testing.T) {
 	w.ok(w.do(&fsm.IssuerPut{Issuer: fsmtest.Issuer("ci")}))
 }
 
-// A restore and a recovery lose the end of the history. An assertion from before may have logged in
-// there, so it is rejected.
+// A restore or a recovery loses the end of the log. An assertion issued before then may already
+// have been used, so it is rejected.
 func TestAssertionFromBeforeARestoreIsRefused(t *testing.T) {
 	hold := func(t *testing.T, s *fsm.Store, w *fixture, until int64) {
 		t.Helper()

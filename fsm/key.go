@@ -10,18 +10,18 @@ import "strings"
 type WrappedKey struct {
 	Purpose        string
 	Generation     uint32
-	RootGeneration uint32 // of the root key that it is encrypted under
+	RootGeneration uint32 // generation of the root key that encrypts this key
 	Ciphertext     []byte
 	Created        int64
-	Wraps          uint64 // how many data keys it has wrapped so far; at most MaxWraps
-	Live           uint64 // how many data keys are wrapped by it now
+	Wraps          uint64 // total number of data keys ever wrapped; at most MaxWraps
+	Live           uint64 // number of data keys currently wrapped by this key
 	Retired        bool   // always false; a retired generation is deleted
 	Changed        uint64
 }
 
 func (o *WrappedKey) changed() uint64 { return o.Changed }
 
-// keyHead says which generation of a key is the newest.
+// keyHead records the newest generation of a key.
 type keyHead struct {
 	Purpose string
 	Current uint32
@@ -30,7 +30,7 @@ type keyHead struct {
 
 func (o *keyHead) changed() uint64 { return o.Changed }
 
-// Purposes of the two keys whose newest generation is also in Cluster.
+// Purposes of the two keys whose newest generation is also recorded in Cluster.
 const (
 	PurposeMAC   = "mac"
 	PurposeAudit = "audit"
@@ -40,8 +40,8 @@ const (
 // from then on.
 type KeyAdd struct{ Key WrappedKey }
 
-// ObjKey returns the key "key/PURPOSE" of the object that changes when a key gets another
-// generation.
+// ObjKey returns the database key "key/PURPOSE" of the object that changes when an encryption key
+// is rotated.
 func ObjKey(purpose string) string { return "key/" + purpose }
 
 const prefixKeyGen = "keygen/"
@@ -110,8 +110,8 @@ func (t *tx) putKey(key WrappedKey) {
 	t.put(ObjKey(key.Purpose), &keyHead{Purpose: key.Purpose, Current: key.Generation, Changed: t.index})
 }
 
-// updateKeyCounts changes the counts of a key generation. Its index stays, because the key itself
-// has not changed.
+// updateKeyCounts updates the usage counters of a key generation. It leaves Changed as it is,
+// because the key itself has not changed.
 func (t *tx) updateKeyCounts(purpose string, generation uint32, change func(*WrappedKey)) {
 	name := objKeyGen(purpose, generation)
 	if have := find[WrappedKey](t, name); have != nil {
@@ -122,7 +122,7 @@ func (t *tx) updateKeyCounts(purpose string, generation uint32, change func(*Wra
 }
 
 // checkKeys checks that all data keys are counted and can be unwrapped, and that the newest
-// generations are there.
+// generation of each key exists.
 func (v *verifier) checkKeys() {
 	live := make(map[string]uint64)
 	for name, o := range v.objects {

@@ -22,7 +22,7 @@ const (
 // nothing: editing it on a disk can only make the rotation happen too often or too late.
 type KeyRotation struct {
 	Name    string
-	Every   int64 // ms; without Every and Cron the keys are rotated only on demand
+	Every   int64 // interval in ms; without Every and Cron, keys are rotated only on demand
 	Cron    string
 	Zone    string
 	Window  string
@@ -34,7 +34,8 @@ type KeyRotation struct {
 
 func (o *KeyRotation) changed() uint64 { return o.Changed }
 
-// KeySchedule sets a schedule. Without Every and Cron it removes one. The proposer computes Next.
+// KeySchedule sets the schedule of a key rotation, or removes it if Every and Cron are both unset.
+// The proposer computes Next.
 type KeySchedule struct {
 	Name   string
 	Every  int64
@@ -44,41 +45,42 @@ type KeySchedule struct {
 	Next   int64
 }
 
-// KeyRotationBegin requests a key rotation. With Done, it finishes a rotation that no other command
-// finishes.
+// KeyRotationBegin requests a key rotation. If Done is set, it instead marks the rotation as
+// finished, for rotations that no other command finishes.
 type KeyRotationBegin struct {
 	Name string
 	Next int64 // when the schedule is due next; 0: unchanged
-	Skip bool  // the schedule was due, and the keys can't be rotated now: change Next only
+	Skip bool  // only update Next, because the keys cannot be rotated now
 	Done bool
 }
 
-// RootKeyRotate activates a new root key. Keys must hold every key generation of the state,
-// encrypted under the new root key, otherwise the result is CodeSuperseded. It may hold the next
-// generations too, which become current. It may leave out old generations of vaults' keys that wrap
-// nothing, which are then removed.
+// RootKeyRotate activates a new root key. Keys must hold every key generation in the state,
+// encrypted under the new root key; otherwise the result is CodeSuperseded. Keys may also hold new
+// generations, which become current. It may omit old generations of vault keys that wrap no data
+// key, and those are deleted.
 //
-// With Deal != 0, the command also commits that pending deal, which must split the new root key.
-// Otherwise no node holds a share afterward.
+// If Deal is not 0, the command also commits that pending set of Shamir shares, which must be for
+// the new root key. Otherwise no node holds a share afterward.
 type RootKeyRotate struct {
 	Deal           uint64
 	Provers        []string
-	RootGeneration uint32 // must be the next one
+	RootGeneration uint32 // must be the next root key generation
 	RootID         []byte
 	OperatorRoot   []byte
 	Keys           []WrappedKey
-	MAC            []byte // of the updated Cluster
+	MAC            []byte // MAC of the updated Cluster
 }
 
-// KeyRewrap moves data keys of a vault to the newest generation of its key. The encrypted values
-// don't change.
+// KeyRewrap rewraps data keys of a vault with the newest generation of the vault's key. The
+// encrypted values do not change.
 type KeyRewrap struct {
 	Vault      string
 	Generation uint32
 	Items      []RewrappedKey
 }
 
-// RewrappedKey is the data key of one version, which was wrapped by the generation From.
+// RewrappedKey is the rewrapped data key of one secret version. From is the key generation that
+// wrapped it before.
 type RewrappedKey struct {
 	Path       string
 	Version    uint32
@@ -110,9 +112,9 @@ type StaleData struct {
 	Data    EncryptedValue // without the value's ciphertext
 }
 
-// StaleData lists up to limit versions in a vault whose data keys are wrapped by a generation lower
-// than below. cursor is "" for the first page, and then the returned last, which is "" after the
-// final page.
+// StaleData lists up to limit secret versions in a vault whose data keys are wrapped by a
+// generation older than the given one. Pass "" as the cursor for the first page, and the returned
+// cursor for each later page. The returned cursor is "" after the last page.
 func (s *Store) StaleData(vault string, below uint32, cursor string, limit int) (list []StaleData, last string) {
 	prefix := prefixData + vault + "/"
 	from := prefix
@@ -125,7 +127,7 @@ func (s *Store) StaleData(vault string, below uint32, cursor string, limit int) 
 			continue
 		}
 		data.Ciphertext = nil
-		end := len(name) - 4 // PATH NUL VERSION
+		end := len(name) - 4 // the key ends with PATH NUL VERSION
 		list = append(list, StaleData{
 			Path: name[len(prefix) : end-1], Version: binary.BigEndian.Uint32([]byte(name[end:])), Data: data,
 		})
@@ -192,7 +194,8 @@ func (b *KeyRotationBegin) apply(t *tx) outcome {
 }
 
 // canRotateKey reports whether the named keys can be rotated now. Other nodes obtain a new root key
-// only through their shares, so without a deal it can be rotated only in a single-node cluster.
+// only through their Shamir shares. Without such shares, the root key can be rotated only in a
+// single-node cluster.
 func (t *tx) canRotateKey(name string) bool {
 	switch name {
 	case KeyNodeShares:
@@ -200,7 +203,7 @@ func (t *tx) canRotateKey(name string) bool {
 	case KeyRoot:
 		return t.cluster().Deal != 0 || len(all[Member](t, ObjMember(""))) == 1
 	case KeyOperatorShares:
-		return false // OperatorsPropose begins it
+		return false // only OperatorsPropose starts this rotation
 	}
 	return true
 }
@@ -226,7 +229,7 @@ func (b *RootKeyRotate) apply(t *tx) outcome {
 		}
 	} else {
 		for name := range t.scan(prefixDeal) {
-			t.del(name) // its shares open an old root key
+			t.del(name) // these shares unlock only an old root key
 		}
 		t.putCluster(func(c *Cluster) { c.Deal, c.PendingDeal = 0, 0 })
 	}
@@ -265,8 +268,8 @@ func (b *RootKeyRotate) apply(t *tx) outcome {
 	return done()
 }
 
-// isUnusedKey reports whether a generation of a vault's key is old and wraps nothing, so that
-// RootKeyRotate may leave it out.
+// isUnusedKey reports whether a generation of a vault's key is old and wraps no data key, so that
+// RootKeyRotate may omit it.
 func (t *tx) isUnusedKey(name string) bool {
 	key := find[WrappedKey](t, name)
 	_, isVault := vaultOf(key.Purpose)
@@ -274,7 +277,8 @@ func (t *tx) isUnusedKey(name string) bool {
 	return isVault && key.Live == 0 && head != nil && head.Current != key.Generation
 }
 
-// apply skips versions that were destroyed or rewrapped since the proposer looked.
+// apply rewraps the data keys. It skips versions that were destroyed or rewrapped after the
+// proposer read them.
 func (b *KeyRewrap) apply(t *tx) outcome {
 	if !isSegment(b.Vault) || len(b.Items) == 0 || len(b.Items) > MaxRewraps {
 		return reject(CodeInvalid)
@@ -288,7 +292,7 @@ func (b *KeyRewrap) apply(t *tx) outcome {
 	if to.Wraps+uint64(len(b.Items)) > MaxWraps {
 		return reject(CodeKeyExhausted)
 	}
-	moved := make(map[uint32]uint64) // how many, by their old generation
+	moved := make(map[uint32]uint64) // number of rewrapped data keys, by old generation
 	seen := make(map[string]bool, len(b.Items))
 	for i := range b.Items {
 		item := &b.Items[i]

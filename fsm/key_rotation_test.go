@@ -7,8 +7,8 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// Data keys are moved only from the generation that they have. A generation is retired only when it
-// wraps nothing. The counts are always right.
+// A data key is rewrapped only if From matches its generation. A generation can be retired only
+// when it wraps no data key. The counters stay correct throughout.
 func TestRewrapAndRetire(t *testing.T) {
 	w := newFixture(t)
 	put := func(path string, version, generation uint32) {
@@ -41,10 +41,10 @@ func TestRewrapAndRetire(t *testing.T) {
 		return results[0].Value.([]fsm.VersionData)[0].Data
 	}
 	live := func(generation uint32) uint64 { k, _ := w.s.Key("vault/ml", generation); return k.Live }
-	w.want(fsm.CodeConflict, retire(1)) // the newest
+	w.want(fsm.CodeConflict, retire(1)) // generation 1 is the newest
 	w.ok(add(2))
 	put("c", 1, 2)
-	w.want(fsm.CodeConflict, retire(1)) // in use
+	w.want(fsm.CodeConflict, retire(1)) // generation 1 still wraps data keys
 	w.want(fsm.CodeNotFound, retire(3))
 	w.want(fsm.CodeSuperseded, rewrap(1, item("a", 1, 1)))
 	w.want(fsm.CodeSuperseded, rewrap(3, item("a", 1, 1)))
@@ -59,7 +59,7 @@ func TestRewrapAndRetire(t *testing.T) {
 	if d := data("c", 1); string(d.WrappedKey) == "rewrapped" {
 		t.Error("a data key was moved from where it was not")
 	}
-	if live(1) != 3 || live(2) != 2 { // ml/db is there from the beginning
+	if live(1) != 3 || live(2) != 2 { // the counts include the fixture's secret ml/db
 		t.Errorf("live %d and %d", live(1), live(2))
 	}
 	w.ok(w.do(&fsm.SecretDestroy{Vault: "ml", Path: "b", Versions: []uint32{1}}))
@@ -115,14 +115,14 @@ func TestKeyRotations(t *testing.T) {
 	if now := state("vault/ml"); now.Next != 0 {
 		t.Error("a removed schedule came back")
 	}
-	w.want(fsm.CodeConflict, begin(fsm.KeyRotationBegin{Name: "node-shares"})) // there is no node set
+	w.want(fsm.CodeConflict, begin(fsm.KeyRotationBegin{Name: "node-shares"})) // the nodes have no shares
 	w.want(fsm.CodeConflict, begin(fsm.KeyRotationBegin{Name: "operator-shares"}))
 	w.want(fsm.CodeInvalid, begin(fsm.KeyRotationBegin{Name: "root", Skip: true, Done: true}))
-	w.ok(begin(fsm.KeyRotationBegin{Name: "root"})) // one member alone
+	w.ok(begin(fsm.KeyRotationBegin{Name: "root"})) // allowed without shares in a single-node cluster
 }
 
-// A new set of key holders' shares takes effect when one more than the threshold have confirmed.
-// The root key is then rotated too.
+// A new set of key holders' shares takes effect when threshold+1 key holders have confirmed. The
+// root key is then rotated too.
 func TestOperatorSets(t *testing.T) {
 	w := newFixture(t)
 	set := fsmtest.Operators("deal", 2, "age1a", "age1b", "age1c", "age1d")
@@ -158,7 +158,7 @@ func TestOperatorSets(t *testing.T) {
 	w.want(fsm.CodeNotFound, confirm(5, fsmtest.OperatorCode(5)))
 	w.want(fsm.CodeNotFound, confirm(0, fsmtest.OperatorCode(1)))
 	for range 3 {
-		w.ok(confirm(1, fsmtest.OperatorCode(1))) // the same operator counts once
+		w.ok(confirm(1, fsmtest.OperatorCode(1))) // a repeated confirmation counts once
 	}
 	w.ok(confirm(3, fsmtest.OperatorCode(3)))
 	w.want(fsm.CodeInvalid, commit("deal"))
@@ -172,7 +172,7 @@ func TestOperatorSets(t *testing.T) {
 	if k, _ := w.s.KeyRotation("root"); k.Due == 0 {
 		t.Error("the old operators' root is kept")
 	}
-	w.ok(confirm(2, fsmtest.OperatorCode(2))) // late
+	w.ok(confirm(2, fsmtest.OperatorCode(2))) // late confirmation of the active set
 	if next, current := w.s.OperatorSets(); next != nil || current == nil || current.Confirmations() != 4 {
 		t.Errorf("%v, %+v", next, current)
 	}

@@ -13,24 +13,25 @@ type Body interface {
 	apply(t *tx) outcome
 }
 
-// Kind is one kind of command.
+// Kind describes one type of command.
 type Kind struct {
 	Number uint16 // stored in the log; never changed or reused
-	Body   Body   // a value of its type; nil: the command only writes audit records
-	Since  uint32 // feature level that it belongs to (level.go); 0: every build knows it
+	Body   Body   // example value of the body's type; nil: the command only writes audit records
+	Since  uint32 // feature level that the command requires (level.go); 0: any
 
-	Unaudited bool // has no audit record, because it releases and grants nothing
-	NoDedup   bool // retries are not recognized, because a second copy changes nothing
+	Unaudited bool // not audited, because the command reveals and grants nothing
+	NoDedup   bool // retries are not deduplicated, because the command is idempotent
 	// NoReplay means that a retry is applied again instead of returning the stored result, because
 	// the first response contained a token or password that is not stored.
 	NoReplay    bool
 	WhileSealed bool   // allowed while the cluster is sealed
-	Keyless     bool   // a leader without keys may propose it; such a leader can neither make nor check MACs
-	Routine     bool   // frequent, and need not wake background tasks (Store.Notable)
+	Keyless     bool   // may be proposed by a leader without keys, which cannot compute or verify MACs
+	Routine     bool   // frequent command that need not wake background tasks; see Store.Notable
 	Action      string // if set, Apply generates the audit record with this reserved action
 }
 
-// kinds is the table of commands. To add one: write a type with an apply method, and a line here.
+// kinds is the table of commands. To add a command, define a type with an apply method and list it
+// here.
 var kinds = []Kind{
 	{Number: 1, Body: nil, NoDedup: true, WhileSealed: true, Keyless: true},
 	{Number: 2, Body: &Genesis{}, WhileSealed: true, Keyless: true, Action: ActionGenesis},
@@ -186,7 +187,7 @@ func (c *Command) Kind() *Kind {
 	return k
 }
 
-// Since is the feature level that the cluster must have for this command.
+// Since returns the feature level that the cluster must have for this command.
 func (c *Command) Since() uint32 { return max(c.Kind().Since, bodySince(c.Body)) }
 
 // newBody returns an empty body to decode into, nil if the kind has none.

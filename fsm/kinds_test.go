@@ -11,8 +11,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// Every type with rules has a line in the table of commands, with its own number, and returns an
-// outcome for any state.
+// Every type with an apply method is in the table of commands, has a unique number, and returns an
+// outcome in any state.
 func TestTableOfKinds(t *testing.T) {
 	s, err := Open(Options{Dir: "state", FS: vfs.NewMem()})
 	if err != nil {

@@ -39,14 +39,14 @@ import (
 
 // Limits of leases. Like those in limits.go, they must be the same on all nodes.
 const (
-	MaxLeaseBatch        = 128             // leases that one command changes
-	MaxLeaseOptions      = 64              // settings of a role
-	MaxRoleLeases        = 1_000_000       // the highest limit that a role may have
+	MaxLeaseBatch        = 128             // maximum leases changed by one command
+	MaxLeaseOptions      = 64              // maximum options per role
+	MaxRoleLeases        = 1_000_000       // upper bound of LeaseRole.Limit
 	LeaseDeadline        = time.Minute     // the longest time from LeaseCreate to LeaseActivate
-	LeaseSecondDropDelay = 5 * time.Minute // after Lease.Deadline; an unconfirmed user is then dropped again
+	LeaseSecondDropDelay = 5 * time.Minute // delay from Lease.Deadline until an unconfirmed user is dropped again
 
 	LeaseTries          = 12 // failed attempts to drop a user before the lease becomes irrevocable
-	LeasePermanentTries = 3  // the same, if the server reports a permanent error
+	LeasePermanentTries = 3  // like LeaseTries, if the server reports a permanent error
 	minLeaseBackoff     = time.Second
 	maxLeaseBackoff     = 15 * time.Minute
 	maxLeaseError       = 256
@@ -59,11 +59,11 @@ type LeaseRole struct {
 	Revision    [16]byte      // random, and new with each change; each lease refers to one revision
 	Target      string        // "postgresql", "mariadb" or "redis"
 	Server      string        // for example "postgresql db.example:5432"; each server has its own queue of revocations
-	Config      TargetOptions // of the server
-	AdminVault  string        // with AdminPath: the secret holding the credentials that create users
+	Config      TargetOptions // settings for the target server
+	AdminVault  string        // with AdminPath: the secret that holds the credentials for creating users
 	AdminPath   string
-	DefaultTTL  int64  // ms
-	MaxTTL      int64  // ms, with all renewals
+	DefaultTTL  int64  // milliseconds
+	MaxTTL      int64  // maximum lease lifetime in ms, including renewals
 	Limit       uint32 // maximum number of concurrent leases
 	By          string
 	MAC         []byte
@@ -74,8 +74,8 @@ type LeaseRole struct {
 
 func (o *LeaseRole) changed() uint64 { return o.Changed }
 
-// leaseTerms is one revision of a role. It is retained while it is current or any lease refers to
-// it.
+// leaseTerms is one revision of a lease role. It is retained while it is current or any lease
+// refers to it.
 type leaseTerms struct {
 	Role    LeaseRole
 	Leases  uint32
@@ -87,7 +87,7 @@ func (o *leaseTerms) changed() uint64 { return o.Changed }
 // LeaseState is the state of a lease.
 type LeaseState uint8
 
-// States of a lease. Once its user is dropped, a lease is deleted.
+// States of a lease. A lease is deleted once its database user is dropped.
 const (
 	LeaseCreating    LeaseState = 1
 	LeaseActive      LeaseState = 2
@@ -99,35 +99,36 @@ const (
 type Lease struct {
 	ID           [16]byte
 	Vault, Role  string
-	Revision     [16]byte // of the role
-	Server       string   // of the role
+	Revision     [16]byte // copied from the LeaseRole
+	Server       string   // copied from the LeaseRole
 	Principal    string
 	Pipeline     string // "VAULT/NAME", or empty
 	Username     string
-	Issued       int64 // cluster time in ms, as are the next two
+	Issued       int64 // cluster time in ms, like Expires and MaxExpires
 	Expires      int64
 	MaxExpires   int64
-	AdminVersion uint32 // of the admin secret that made the user
+	AdminVersion uint32 // version of the admin secret that created the user
 	MAC          []byte
 
 	// Set by Apply.
 	State     LeaseState
 	Created   uint64 // Raft index
 	Deadline  int64  // when the lease is revoked unless it was activated
-	Confirmed bool   // it was activated, so user creation has finished and one drop suffices
+	Confirmed bool   // the lease was activated, so user creation has finished and one drop suffices
 	Drops     uint32 // drops that the server confirmed; see LeaseSecondDropDelay
 	Tries     uint32 // failed drop attempts since the last success
 	NextTry   int64
 	LastError string
 	Changed   uint64
 
-	Login  string  // names the login that asked for the lease; see LoginScope
-	Claims []Claim // the claims of that login's token, sorted
+	Login  string  // identifies the login that requested the lease; see LoginScope
+	Claims []Claim // claims of the requesting token, sorted
 }
 
 func (o *Lease) changed() uint64 { return o.Changed }
 
-// LeaseRolePut creates or updates a role. Existing leases keep their revision of it.
+// LeaseRolePut creates or updates a lease role. Existing leases keep the revision that they were
+// created under.
 type LeaseRolePut struct{ Role LeaseRole }
 
 // LeaseRoleDelete removes a role and revokes its leases.
@@ -247,18 +248,18 @@ func objLeaseOf(scope string, created uint64, id [16]byte) string {
 	return leasesOf(scope) + string(be64(created)) + string(id[:])
 }
 
-// leaseOfKey decodes the part of a leaseof/ key that follows the scope.
+// leaseOfKey decodes the creation index and lease ID from the end of a "leaseof/" index key.
 func leaseOfKey(end string) (created uint64, id [16]byte) {
 	copy(id[:], end[8:])
 	return binary.BigEndian.Uint64([]byte(end)), id
 }
 
-// LeaseRole returns a role.
+// LeaseRole returns the current revision of a lease role.
 func (s *Store) LeaseRole(vault, name string) (LeaseRole, bool) {
 	return read[LeaseRole](s, ObjLeaseRole(vault, name))
 }
 
-// LeaseTerms returns a role as it was in a revision, and how many leases that revision has.
+// LeaseTerms returns the given revision of a lease role, and the number of leases that refer to it.
 func (s *Store) LeaseTerms(revision [16]byte) (LeaseRole, uint32, bool) {
 	terms, ok := read[leaseTerms](s, objLeaseTerms(revision))
 	return terms.Role, terms.Leases, ok
@@ -267,9 +268,10 @@ func (s *Store) LeaseTerms(revision [16]byte) (LeaseRole, uint32, bool) {
 // Lease returns a lease.
 func (s *Store) Lease(id [16]byte) (Lease, bool) { return read[Lease](s, ObjLease(id)) }
 
-// Leases lists up to limit leases of a scope, for example LeasesOfRole and "VAULT/NAME", in order
-// of creation. With of == "" it lists all leases by ID. cursor is "" for the first page, and then
-// the returned next, which is "" after the last page.
+// Leases lists up to limit leases in a scope, in order of creation. A scope is a kind and a name,
+// such as LeasesOfRole and "VAULT/NAME". If the kind is "", it lists all leases by ID. Pass "" as
+// the cursor for the first page, and the returned cursor for each later page. The returned cursor
+// is "" after the last page.
 func (s *Store) Leases(of, name, cursor string, limit int) (leases []Lease, next string) {
 	prefix := prefixLease
 	if of != "" {
@@ -283,8 +285,8 @@ func (s *Store) IrrevocableLeases(cursor string, limit int) (leases []Lease, nex
 	return s.pageLeases(prefixLeaseIrrevocable, cursor, limit, func(string) bool { return true })
 }
 
-// LeaseQueue lists up to limit leases whose users are due to be dropped at a server by cluster time
-// until, earliest first. It pages like Leases.
+// LeaseQueue lists up to limit leases whose users are due to be dropped on a server by the given
+// cluster time, earliest first. It pages like Leases.
 func (s *Store) LeaseQueue(server string, until int64, cursor string, limit int) (leases []Lease, next string) {
 	prefix := leaseQueueOf(server)
 	return s.pageLeases(prefix, cursor, limit, func(key string) bool {
@@ -332,7 +334,7 @@ func (s *Store) pageLeases(prefix, cursor string, limit int, want func(key strin
 		}
 		data, closer, err := snap.Get([]byte(name))
 		if errors.Is(err, pebble.ErrNotFound) {
-			continue // Verify reports it
+			continue // skip the inconsistent index entry; Verify reports it
 		}
 		if err != nil {
 			s.fatal(err)
@@ -349,8 +351,8 @@ func (s *Store) pageLeases(prefix, cursor string, limit int, want func(key strin
 	return leases, ""
 }
 
-// LeaseServers lists the servers at which users are to be dropped, with the time of the earliest
-// next try. It seeks once for each server, however many leases there are.
+// LeaseServers returns the servers that have users waiting to be dropped, each with the time of its
+// earliest next attempt. It does one seek per server, regardless of the number of leases.
 func (s *Store) LeaseServers() map[string]int64 {
 	out := map[string]int64{}
 	for from := ""; ; {
@@ -377,14 +379,15 @@ func (s *Store) LeasesDue() (int64, bool) {
 	return leaseDueAt(key), true
 }
 
-// LeaseCounts says how many leases there are.
+// LeaseCounts holds the number of leases by state.
 type LeaseCounts struct {
-	Held        int // creating or active
-	Revoking    int // their users are to be dropped
-	Irrevocable int // their users could not be dropped
+	Held        int // leases that are being created or are active
+	Revoking    int // leases whose users are waiting to be dropped
+	Irrevocable int // leases whose users could not be dropped
 }
 
-// LeaseCounts counts the leases. It reads keys only: 100,000 leases take some ten milliseconds.
+// LeaseCounts counts the leases by state. It reads only keys, so 100,000 leases take tens of
+// milliseconds.
 func (s *Store) LeaseCounts() LeaseCounts {
 	c := LeaseCounts{Revoking: s.count(prefixLeaseQueue), Irrevocable: s.count(prefixLeaseIrrevocable)}
 	c.Held = max(0, s.count(prefixLease)-c.Revoking-c.Irrevocable)
@@ -494,7 +497,7 @@ func (b *LeaseCreate) apply(t *tx) outcome {
 	return out
 }
 
-// leaseNote names a lease in audit records.
+// leaseNote returns the text that identifies a lease in audit records.
 func leaseNote(l *Lease) string { return "lease " + LeaseText(l.ID) + " user " + l.Username }
 
 func (b *LeaseActivate) apply(t *tx) outcome {
@@ -553,7 +556,8 @@ func (t *tx) setDue(l *Lease) {
 
 func (t *tx) clearDue(l *Lease) { t.del(objLeaseDue(l.due(), l.ID)) }
 
-// checkLeases checks that roles, terms, leases and their indexes agree.
+// checkLeases checks that lease roles, their revisions, leases and the lease indexes are
+// consistent.
 func (v *verifier) checkLeases() {
 	expected := map[string]bool{}
 	counts := map[string]uint32{}

@@ -10,8 +10,7 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// fillLeases makes n active leases of workload/train, 64 in an entry, which all expire at the same
-// time.
+// fillLeases creates n active leases for workload/train, 64 per entry, all with the same expiry.
 func fillLeases(b *testing.B, s *fsm.Store, build *fsmtest.Builder, n int) {
 	b.Helper()
 	apply := func(commands ...fsm.Command) {
@@ -35,7 +34,7 @@ func fillLeases(b *testing.B, s *fsm.Store, build *fsmtest.Builder, n int) {
 	}
 }
 
-// One operation is opening the state, as at the start of a node.
+// Each iteration opens the store, as at node startup.
 func BenchmarkOpenWithLeases(b *testing.B) {
 	for _, n := range []int{0, 100_000} {
 		b.Run(fmt.Sprintf("leases=%d", n), func(b *testing.B) {
@@ -70,13 +69,13 @@ func BenchmarkOpenWithLeases(b *testing.B) {
 	}
 }
 
-// One operation begins to revoke 64 leases, or records that their users are dropped. Other records
-// wait for no longer than that.
+// Each iteration starts revoking 64 leases, or records that their users were dropped. That is the
+// longest that lease revocation can delay other commands.
 func BenchmarkApplyLeases(b *testing.B) {
 	const batch = 64
 	s, build := benchStore(b, vfs.NewMem(), "state")
 	fillLeases(b, s, build, 20_000)
-	for range 16 { // past their expiry, in steps that cluster time allows
+	for range 16 { // advance past the leases' expiry, in steps within MaxClockStep
 		build.Time += 240_000
 		s.Apply(build.Entry(fsm.Command{Principal: "node/n1", Body: &fsm.Tick{}}))
 	}

@@ -22,9 +22,9 @@ const (
 	leasesOfPipelineUser = "pipelineuser" // VAULT/NAME/user/NAME
 )
 
-// LoginScope returns a token's scope name for LeasesOfLogin. Jobs log in repeatedly through their
-// issuer, so all such tokens with the same principal, issuer and claims share a scope. Any other
-// token has its own.
+// LoginScope returns the name of a token's LeasesOfLogin scope. Jobs log in repeatedly through
+// their issuer, so all such tokens with the same principal, issuer and claims share a scope. Every
+// other token has its own scope.
 func LoginScope(t Token) string {
 	if t.Issuer != "" {
 		return scopeHash(tuple(nil).text(t.Principal).text(t.Issuer).claims(t.Claims))
@@ -32,8 +32,8 @@ func LoginScope(t Token) string {
 	return scopeHash(tuple(nil).bytes(t.Hash))
 }
 
-// ClaimScope names a claim for LeasesOfClaim. It is a hash, because a claim may be longer than the
-// name of an object.
+// ClaimScope returns the name of a claim's LeasesOfClaim scope. The name is a hash, because a claim
+// may be too long for a database key.
 func ClaimScope(c Claim) string { return scopeHash(tuple(nil).text(c.Name).text(c.Value)) }
 
 func scopeHash(t tuple) string {
@@ -47,8 +47,8 @@ func leaseScope(kind, name string) string { return kind + "/" + name }
 // them in batches. Until then, the mark prevents them from being renewed or activated.
 type leaseMark struct {
 	Scope   string
-	Index   uint64 // Raft index; the mark covers leases that were created up to it
-	Admin   bool   // covers only leases that were made with the secret Vault/Path, up to Version
+	Index   uint64 // the mark covers leases created up to this Raft index
+	Admin   bool   // covers only leases created with the admin secret Vault/Path, up to Version
 	Vault   string
 	Path    string
 	Version uint32
@@ -58,8 +58,8 @@ type leaseMark struct {
 
 func (o *leaseMark) changed() uint64 { return o.Changed }
 
-// LeaseRevoke begins to revoke one lease (ID), or all leases of a scope (Of and Name). With
-// LeasesOfAdmin it revokes the leases that were made with the secret's versions up to Version.
+// LeaseRevoke starts revoking one lease (ID), or all leases in a scope (Of and Name). With
+// LeasesOfAdmin, it revokes the leases created with the admin secret's versions up to Version.
 type LeaseRevoke struct {
 	ID      [16]byte
 	Of      string
@@ -67,14 +67,14 @@ type LeaseRevoke struct {
 	Version uint32
 }
 
-// LeaseSweep begins to revoke leases that have expired or are marked for revocation. It looks at no
-// more than Limit leases.
+// LeaseSweep starts revoking leases that have expired or are marked for revocation. It examines at
+// most Limit leases.
 type LeaseSweep struct{ Limit uint32 }
 
 // LeaseSwept is the Result.Value of a LeaseSweep.
 type LeaseSwept struct {
-	Leases int  // how many it looked at
-	More   bool // there are more to revoke now
+	Leases int  // number of leases examined
+	More   bool // more leases are due for revocation
 }
 
 // LeaseOutcomes records the results of attempts to drop users at their servers.
@@ -83,16 +83,16 @@ type LeaseOutcomes struct{ Outcomes []LeaseOutcome }
 // LeaseOutcome is the result of one attempt to drop a user.
 type LeaseOutcome struct {
 	ID        [16]byte
-	Changed   uint64 // Lease.Changed when the drop began; if it has changed since, the outcome is ignored
+	Changed   uint64 // Lease.Changed when the drop began; the outcome is ignored if the lease has changed
 	Dropped   bool
-	Error     string // for people to read; holds no secret
-	Permanent bool   // another try won't help
+	Error     string // human-readable; never contains a secret
+	Permanent bool   // the error is permanent, so retrying will not help
 }
 
 // LeaseRetry tries again to drop the users of irrevocable leases (LeaseIrrevocable).
 type LeaseRetry struct{ IDs [][16]byte }
 
-// LeaseForget deletes irrevocable leases (LeaseIrrevocable). Their users stay at the server.
+// LeaseForget deletes irrevocable leases (LeaseIrrevocable) without dropping their database users.
 type LeaseForget struct{ IDs [][16]byte }
 
 // beginRevocation queues a creating or active lease for revocation. The leader then drops its user.
@@ -171,8 +171,8 @@ func (b *LeaseRevoke) apply(t *tx) outcome {
 // revokeLeases revokes all existing leases of a scope.
 func (t *tx) revokeLeases(of, name string) { t.markLeases(leaseMark{Scope: leaseScope(of, name)}) }
 
-// revokeLeasesOfAdmin revokes the leases whose users were made with a secret, up to a version of it
-// (0: with any version). It looks at all roles, which are few.
+// revokeLeasesOfAdmin revokes the leases whose users were created with the given admin secret, up
+// to the given version (0: any version). It scans all lease roles, which are few.
 func (t *tx) revokeLeasesOfAdmin(vault, path string, version uint32) {
 	if version == 0 {
 		version = math.MaxUint32
@@ -190,7 +190,7 @@ func (t *tx) revokeLeasesOfAdmin(vault, path string, version uint32) {
 	}
 }
 
-// markLeases writes a mark, unless the scope has no leases.
+// markLeases stores a revocation mark, unless its scope has no leases.
 func (t *tx) markLeases(m leaseMark) {
 	empty := true
 	for range t.names(leasesOf(m.Scope), "") {
@@ -220,7 +220,7 @@ func (m *leaseMark) name() string {
 	return prefixLeaseMark + m.Scope
 }
 
-// covers reports whether a mark revokes a lease of its scope.
+// covers reports whether the mark revokes l, which must be in the mark's scope.
 func (m *leaseMark) covers(f finder, l *Lease) bool {
 	if l.Created > m.Index {
 		return false
@@ -233,7 +233,7 @@ func (m *leaseMark) covers(f finder, l *Lease) bool {
 		l.AdminVersion <= m.Version
 }
 
-// isMarkedRevoked reports whether any mark revokes a lease.
+// isMarkedRevoked reports whether any leaseMark revokes the lease.
 func (t *tx) isMarkedRevoked(l *Lease) bool {
 	scopes := l.scopes()
 	names := make([]string, 0, len(scopes)+1)
@@ -252,8 +252,9 @@ func (t *tx) isMarkedRevoked(l *Lease) bool {
 	return false
 }
 
-// apply processes marks first, and then expired leases, oldest first. It calls accept after each
-// lease, because lookups scan all staged changes and would be slow with hundreds of them.
+// apply processes revocation marks first, and then expired leases, oldest first. It calls t.accept
+// after each lease, because lookups scan all staged changes and would be slow with hundreds of
+// them.
 func (b *LeaseSweep) apply(t *tx) outcome {
 	limit := int(min(max(b.Limit, 1), MaxLeaseBatch))
 	left := limit
@@ -274,8 +275,8 @@ func (b *LeaseSweep) apply(t *tx) outcome {
 	return out
 }
 
-// sweepMark examines up to left leases of a mark, and revokes those it covers. It returns the
-// remaining budget.
+// sweepMark examines the leases in a mark's scope, within the given budget of leases, and revokes
+// those that the mark covers. It returns the remaining budget.
 func (t *tx) sweepMark(name string, left int) int {
 	m := *find[leaseMark](t, name)
 	root := leasesOf(m.Scope)
@@ -313,8 +314,8 @@ func (t *tx) sweepMark(name string, left int) int {
 	return max(0, left-max(1, len(keys)))
 }
 
-// sweepLeases revokes up to left expired leases. It returns the remaining budget, and whether more
-// have expired.
+// sweepLeases revokes expired leases, within the given budget of leases. It returns the remaining
+// budget, and whether more leases have expired.
 func (t *tx) sweepLeases(left int) (rest int, more bool) {
 	if left == 0 {
 		return 0, true
@@ -350,7 +351,7 @@ func (b *LeaseOutcomes) apply(t *tx) outcome {
 		o := &b.Outcomes[i]
 		have := find[Lease](t, ObjLease(o.ID))
 		if have == nil || have.State != LeaseRevoking || have.Changed != o.Changed {
-			continue // another leader was faster
+			continue // stale outcome, for example because another leader already recorded one
 		}
 		t.recordLeaseOutcome(*have, o)
 		t.accept()
@@ -367,8 +368,8 @@ func (t *tx) recordLeaseOutcome(l Lease, o *LeaseOutcome) {
 	t.del(objLeaseQueue(l.Server, l.NextTry, l.ID))
 	l.Changed = t.index
 	if o.Dropped {
-		// A former leader's call to make the user may still be in progress. So the user is dropped
-		// again later.
+		// A former leader's call to create the user may still be in flight, so drop the user again
+		// later.
 		l.Drops++
 		l.Tries, l.LastError, l.NextTry = 0, "", second
 	} else {
@@ -404,7 +405,8 @@ func (b *LeaseForget) apply(t *tx) outcome {
 	return t.updateIrrevocableLeases(b.IDs, func(l Lease) { t.forgetLease(&l) })
 }
 
-// updateIrrevocableLeases applies change to all given leases, or to none if any is not irrevocable.
+// updateIrrevocableLeases calls the change function for each given lease. It changes nothing unless
+// all of them are irrevocable.
 func (t *tx) updateIrrevocableLeases(ids [][16]byte, change func(Lease)) outcome {
 	if len(ids) == 0 || len(ids) > MaxLeaseBatch {
 		return reject(CodeInvalid)

@@ -9,7 +9,8 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// leaseFixture has the role ml/db on the server db1 and the workload train.
+// leaseFixture returns a fixture with the lease role ml/db on the server db1, and the workload
+// train.
 func leaseFixture(t *testing.T) *fixture {
 	t.Helper()
 	w := newFixture(t)
@@ -27,7 +28,7 @@ func (w *fixture) newLease(id string) fsm.Lease {
 	return w.NewLease(role, id, "workload/train")
 }
 
-// active opens a lease and activates it.
+// active creates a lease and activates it.
 func (w *fixture) active(id string) fsm.Lease {
 	w.t.Helper()
 	l := w.newLease(id)
@@ -103,12 +104,12 @@ func TestLeaseLives(t *testing.T) {
 	}
 	w.state("a", fsm.LeaseCreating)
 	w.want(fsm.CodeOK, w.Activate(l))
-	w.want(fsm.CodeConflict, w.Activate(l)) // released once
+	w.want(fsm.CodeConflict, w.Activate(l)) // a lease can be activated only once
 	w.state("a", fsm.LeaseActive)
 	w.later(3_000_000)
 	w.want(fsm.CodeOK, w.renew("a", w.Now()+3_600_000))
 	w.want(fsm.CodeInvalid, w.renew("a", l.MaxExpires+1))
-	w.later(700_000) // past the first expiry
+	w.later(700_000) // past the lease's original expiry
 	w.sweep()
 	w.state("a", fsm.LeaseActive)
 	w.later(3_000_000)
@@ -126,8 +127,8 @@ func TestLeaseLives(t *testing.T) {
 	}
 }
 
-// If the leader stops between two records, the lease ends by itself. A user that may be made late
-// is dropped again.
+// If the leader stops between creating and activating a lease, the lease is revoked automatically.
+// Its user is dropped twice, in case the creation completes late.
 func TestLeaseThatWasNeverReleased(t *testing.T) {
 	w := leaseFixture(t)
 	l := w.newLease("a")
@@ -142,13 +143,13 @@ func TestLeaseThatWasNeverReleased(t *testing.T) {
 	if second.NextTry < w.Now()+4*60_000 {
 		t.Errorf("looks again at %d, now is %d", second.NextTry, w.Now())
 	}
-	w.ok(w.Outcomes(dropped(first))) // late, of the first drop
+	w.ok(w.Outcomes(dropped(first))) // late duplicate of the first drop's outcome
 	w.state("a", fsm.LeaseRevoking)
 	w.ok(w.Outcomes(dropped(second)))
 	w.gone("a")
 }
 
-// A retry gets another lease, and the first one ends.
+// A retry gets a new lease, and the first lease is revoked.
 func TestLeaseRetried(t *testing.T) {
 	w := leaseFixture(t)
 	c := w.Lease(w.newLease("first"))
@@ -164,7 +165,7 @@ func TestLeaseRetried(t *testing.T) {
 	third := c
 	third.Body = &fsm.LeaseCreate{Lease: w.newLease("third")}
 	w.want(fsm.CodeOK, third)
-	w.want(fsm.CodeConflict, w.Activate(w.lease("second"))) // its caller is too late
+	w.want(fsm.CodeConflict, w.Activate(w.lease("second"))) // the third attempt has revoked this lease
 	other := third
 	other.Fingerprint = []byte("other")
 	w.want(fsm.CodeRequestReused, other)
@@ -215,8 +216,8 @@ func TestLeaseRefused(t *testing.T) {
 	w.want(fsm.CodeLimit, w.Lease(w.NewLease(role.Role, "c", "workload/train")))
 }
 
-// A role can be changed and deleted while it has leases. They keep the terms that they were made
-// under.
+// A role can be changed or deleted while it has leases. The leases keep the revision that they were
+// created under.
 func TestLeaseRolesChangeUnderLeases(t *testing.T) {
 	w := leaseFixture(t)
 	old := w.active("old")
@@ -238,8 +239,8 @@ func TestLeaseRolesChangeUnderLeases(t *testing.T) {
 	}
 }
 
-// Revoking many leases is one write. They can't be used from then on, and later leases are not
-// affected.
+// Revoking many leases takes one write. They become unusable immediately, and leases created later
+// are not affected.
 func TestLeasesRevokedTogether(t *testing.T) {
 	for _, c := range []struct {
 		name   string
@@ -318,8 +319,8 @@ func TestLeasesRevokedTogether(t *testing.T) {
 	}
 }
 
-// If a user can't be dropped, the leader retries with backoff until the lease becomes irrevocable.
-// Outcomes of other leases don't affect it.
+// If a database user cannot be dropped, the leader retries with backoff until the lease becomes
+// irrevocable. The outcomes of other leases do not affect that lease.
 func TestIrrevocableLeases(t *testing.T) {
 	w := leaseFixture(t)
 	w.active("a")
@@ -373,7 +374,7 @@ func TestLeasesRevokedOneByOne(t *testing.T) {
 	w.want(fsm.CodeInvalid, w.do(&fsm.LeaseRevoke{Of: "vault", Name: "ml"}))
 	from := w.s.EventsEnd()
 	w.want(fsm.CodeOK, w.do(&fsm.LeaseRevoke{ID: l.ID}))
-	w.want(fsm.CodeOK, w.do(&fsm.LeaseRevoke{ID: l.ID})) // it is what was wanted
+	w.want(fsm.CodeOK, w.do(&fsm.LeaseRevoke{ID: l.ID})) // revocation is idempotent
 	w.state("a", fsm.LeaseRevoking)
 	events, _, ok := w.s.Events(from, 10)
 	if len(before) != 0 || !ok || len(events) != 1 || events[0].Kind != fsm.EventLeaseRevoked ||
@@ -382,8 +383,8 @@ func TestLeasesRevokedOneByOne(t *testing.T) {
 	}
 }
 
-// More leases than one sweep handles expire together. Each sweep goes on where the last one
-// stopped, and none is forgotten.
+// More leases expire at once than one sweep can handle. Each sweep resumes where the last one
+// stopped, and no lease is missed.
 func TestLeasesExpireTogether(t *testing.T) {
 	w := leaseFixture(t)
 	const n = 3*fsm.MaxLeaseBatch + 7
@@ -401,7 +402,7 @@ func TestLeasesExpireTogether(t *testing.T) {
 	if _, ok := w.s.LeasesDue(); ok {
 		t.Error("something is due still")
 	}
-	// A lease that is opened later and ends earlier than all others is found too.
+	// The sweep also finds a lease that is created later but expires earlier than all others.
 	w.ok(w.Lease(w.newLease("late")))
 	w.later(61_000)
 	w.sweep()

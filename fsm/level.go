@@ -7,38 +7,38 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// Feature levels let nodes of two builds work together during an upgrade. A new build may have
-// commands, formats and rules that the old build doesn't know. They belong to a new level. A
-// cluster is at one level, which every member's build knows. When all members have announced a
-// higher one, the leader raises the cluster's level. Only then are the new commands proposed.
+// Feature levels let nodes of two builds work together during an upgrade. Commands, formats and
+// rules that the old build does not support belong to a new level. A cluster runs at a level that
+// every member's build supports. When all members have announced a higher level, the leader raises
+// the cluster's level. Only then are the new commands proposed.
 //
-// Only a tag freezes a format. When you add something that the last tagged release doesn't know,
-// raise HighestLevel, unless that was done since the tag. Give new commands their level
-// (Kind.Since). Ask tx.level before you apply a new rule or write an object in a new form.
+// Only a tagged release freezes a format. When you add something that the last release does not
+// support, raise HighestLevel, unless it was already raised since that release. Set Kind.Since for
+// new commands. Check tx.level before applying a new rule or writing an object in a new format.
 
-// HighestLevel is the highest level that this build knows.
+// HighestLevel is the highest feature level that this build supports.
 const HighestLevel = 1
 
 // ObjLevel is the key of the cluster's feature level. Its encoding never changes, so that an old
 // build can read it and halt.
 const ObjLevel = "level"
 
-// LevelRaise raises the cluster's level. The result is CodeLevel if a member has not announced that
-// its build knows the level.
+// LevelRaise raises the cluster's feature level. The result is CodeLevel if any member has not
+// announced support for that level.
 type LevelRaise struct{ Level uint32 }
 
-// LevelError says that the cluster is at a level that this build doesn't know. The node must stop,
-// because it would apply commands of that level wrongly or not at all.
+// LevelError reports that the cluster is at a feature level that this build does not support. The
+// node must stop, because it would apply commands of that level wrongly or not at all.
 type LevelError struct{ Cluster, Build uint32 }
 
-// Error names the cluster's level and this build's.
+// Error reports the feature levels of the cluster and of this build.
 func (e *LevelError) Error() string {
 	return fmt.Sprintf("the cluster is at feature level %d, and this hizod knows levels up to %d. "+
 		"Install the version of hizod that the other nodes run, and start it again. Nothing on this node was changed",
 		e.Cluster, e.Build)
 }
 
-// level is the level as it is stored. If it is absent or 0, the cluster is at level 1.
+// level is the stored feature level. If it is absent or 0, the cluster is at level 1.
 type level struct {
 	Level   uint32
 	Changed uint64
@@ -46,13 +46,13 @@ type level struct {
 
 func (o *level) changed() uint64 { return o.Changed }
 
-// Level is the cluster's level. Every member's build knows it.
+// Level returns the cluster's feature level, which every member's build supports.
 func (s *Store) Level() uint32 {
 	l, _ := read[level](s, ObjLevel)
 	return max(l.Level, 1)
 }
 
-// HighestLevel is the highest level that this node's build knows.
+// HighestLevel returns the highest feature level that this node's build supports.
 func (s *Store) HighestLevel() uint32 { return s.highestLevel }
 
 // level returns the feature level that applies to the current record.
@@ -83,7 +83,8 @@ func (b *LevelRaise) apply(t *tx) outcome {
 
 func (m *Member) supportsLevel(level uint32) bool { return max(m.Level, 1) >= level }
 
-// checkLevel rejects a database of a higher level, before anything else of it is read.
+// checkLevel rejects a database whose feature level this build does not support. It runs before
+// anything else is read from the database.
 func checkLevel(s *Store, d *pebble.DB) error {
 	data, closer, err := d.Get([]byte(ObjLevel))
 	if errors.Is(err, pebble.ErrNotFound) {

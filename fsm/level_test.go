@@ -14,8 +14,8 @@ import (
 	"github.com/hizo/hizo/fsm/snapshot"
 )
 
-// build opens a store as a build does that knows levels up to highest. If it stops, *stopped has
-// the reason.
+// build opens a store as a build that supports feature levels up to the given one. If the store
+// halts, *stopped holds the reason.
 func build(t *testing.T, disk vfs.FS, highest uint32) (s *fsm.Store, stopped *error, err error) {
 	t.Helper()
 	stopped = new(error)
@@ -31,7 +31,8 @@ func announce(b *fsmtest.Builder, node string, level uint32) fsm.Command {
 	return b.Command("node/n1", "", "", &fsm.MemberUpdate{Member: fsm.Member{ID: node, Level: level}})
 }
 
-// twoMembers has the members n1 and n2, which have announced level 2.
+// twoMembers returns log entries that create the members n1 and n2, both announcing feature level
+// 2.
 func twoMembers(t *testing.T, b *fsmtest.Builder) []*raft.Log {
 	return []*raft.Log{
 		b.Entry(b.Genesis()),
@@ -56,7 +57,7 @@ func code(t *testing.T, s *fsm.Store, log *raft.Log) fsm.Code {
 	return results[0].Code
 }
 
-// One record raises the level, after every member has announced it.
+// One record raises the feature level, once every member has announced support for it.
 func TestLevelRaise(t *testing.T) {
 	var b fsmtest.Builder
 	s, _, err := build(t, vfs.NewMem(), 2)
@@ -96,7 +97,8 @@ func TestLevelRaise(t *testing.T) {
 	}
 	fsmtest.Check(t, s)
 
-	// A node that joins must know the level by then. The first node starts at its own level.
+	// A joining node must support the cluster's feature level. A new cluster starts at the level of
+	// its first node.
 	join := func(level uint32) fsm.Command {
 		return b.Command("node/n3", "join", "n3", &fsm.MemberJoin{
 			Token: fsmtest.HashOf("join3"), Member: fsm.Member{
@@ -119,9 +121,9 @@ func TestLevelRaise(t *testing.T) {
 	}
 }
 
-// A node is put back to an older build. It may find the new level in its log, in the state on its
-// disk, or in a snapshot. Each time it stops with one sentence and changes nothing, so the right
-// build can go on.
+// A downgraded node may find the newer feature level in its log, in its state on disk, or in a
+// snapshot. In each case it halts with a one-sentence error and changes nothing, so that a newer
+// build can resume.
 func TestOlderBuildStops(t *testing.T) {
 	var b fsmtest.Builder
 	logs := append(twoMembers(t, &b), b.Entry(announce(&b, "n1", 2)), b.Entry(raise(&b, 2)),
@@ -169,7 +171,7 @@ func TestOlderBuildStops(t *testing.T) {
 			defer func() { _ = recover() }()
 			failed = s.Restore(io.NopCloser(stream()))
 		}()
-		if initialized { // it would be sent forever
+		if initialized { // a member halts, or the leader would resend the snapshot forever
 			failed = *stopped
 		}
 		wantLevelError(t, "a snapshot", failed)
@@ -193,8 +195,8 @@ func TestOlderBuildStops(t *testing.T) {
 	}
 }
 
-// A cluster may have begun at a level that this build doesn't know. The node stops, and doesn't
-// take the state for an empty one.
+// A cluster may have started at a feature level that this build does not support. The node halts
+// instead of treating the state as empty.
 func TestOlderBuildStopsAtGenesis(t *testing.T) {
 	var b fsmtest.Builder
 	cmd := b.Genesis()

@@ -5,23 +5,23 @@ import "time"
 // Limits of commands and of the state. They affect the results of Apply, so they must be the same
 // on all nodes. Changing one requires a new feature level.
 const (
-	MaxEntry      = 256 << 10 // bytes of records after which the leader begins another entry
+	MaxEntry      = 256 << 10 // size in bytes at which the leader starts another entry
 	MaxRecord     = 1 << 20   // bytes of one encoded command
-	MaxRefs       = 1024      // references, audit records, and objects in the read set of one command
+	MaxRefs       = 1024      // limit on each of references, audit records and reads in one command
 	MaxName       = 1024      // bytes in the name of an object
 	MaxRecords    = 4096      // records in one entry
-	MaxVersions   = 100       // versions that are kept of one secret; one more removes the oldest
-	MaxKeys       = 5000      // key generations of all keys; see below
+	MaxVersions   = 100       // versions retained per secret; adding another deletes the oldest
+	MaxKeys       = 5000      // total generations of all keys; derived below
 	MaxRewraps    = 256       // data keys that one command rewraps
-	MaxEvents     = 100_000   // events that are kept for watchers; one more removes the oldest
+	MaxEvents     = 100_000   // events retained for watchers; adding another deletes the oldest
 	MaxHeartbeats = 4096      // heartbeats in one command
 
 	MaxConsumers             = 20_000 // registered consumers
-	MaxConsumersPerPrincipal = 2000   // of one principal
-	MaxConsumerID            = 128    // bytes
-	// secrets of one consumer: those of a pipeline and of a request
+	MaxConsumersPerPrincipal = 2000   // registered consumers per principal
+	MaxConsumerID            = 128    // in bytes
+	// secrets per consumer: a pipeline's plus those of one request
 	MaxUses       = MaxPipelineVariables + 64
-	MaxRecipients = 100 // named recipients of one value; further ones are counted together
+	MaxRecipients = 100 // recipients tracked by name per value; the rest share one entry
 
 	MaxWraps = 1 << 31 // data keys that one key generation wraps (random 96-bit nonces, NIST SP 800-38D section 8.3)
 )
@@ -35,21 +35,21 @@ const (
 
 // Durations in cluster time. Like the limits above, they must be the same on all nodes.
 const (
-	RequestRetention  = 24 * time.Hour   // how long request ids are remembered
+	RequestRetention  = 24 * time.Hour   // how long request IDs are retained for deduplication
 	MaxClockStep      = 5 * time.Minute  // the furthest that one entry may move cluster time without a ClockJump
 	TokenRetention    = time.Hour        // how long an expired token is retained, to report it as expired
-	MinConsumerTTL    = 10 * time.Second // the shortest and the longest time to live of a consumer
+	MinConsumerTTL    = 10 * time.Second // lower bound of a consumer's TTL
 	MaxConsumerTTL    = 24 * time.Hour
-	ConsumerRetention = time.Hour // how long a stale consumer is shown
+	ConsumerRetention = time.Hour // how long a stale consumer remains listed
 
 	OneTimeRetention = 24 * time.Hour // how long an expired one-time credential is kept, for retries
 
-	// MaxLifetime is the longest Delivery.Lifetime, and so the longest that a recipient can delay
-	// the retirement of an old value.
+	// MaxLifetime is the upper bound of Delivery.Lifetime. It limits how long a recipient can delay
+	// the retirement of an old secret value.
 	MaxLifetime    = time.Hour
-	LifetimeMargin = time.Minute // how long an old value outlives its last promised expiry, for in-flight requests
+	LifetimeMargin = time.Minute // how long an old value stays valid past its promised expiry, for in-flight requests
 )
 
-// RoleSecurityEngineer is the one role that Apply knows: at least one enabled user or workload must
-// always have it.
+// RoleSecurityEngineer is the only role that Apply treats specially: at least one enabled user or
+// workload must always have it.
 const RoleSecurityEngineer = "SecurityEngineer"

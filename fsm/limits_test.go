@@ -7,8 +7,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A key wraps MaxWraps data keys and no more. A path has no version after the highest number. The
-// test sets the counts, because it can't reach them.
+// A key wraps at most MaxWraps data keys, and version numbers do not overflow. The test sets the
+// counters directly, because reaching the limits would take too long.
 func TestExhaustion(t *testing.T) {
 	s, err := Open(Options{Dir: "state", FS: vfs.NewMem()})
 	if err != nil {

@@ -2,24 +2,25 @@ package fsm
 
 import "encoding/hex"
 
-// LinkUse is a bit set of the operations that a one-time link permits. Each works once.
+// LinkUse is a bit set of the operations that a one-time link permits. Each operation can be used
+// once.
 type LinkUse uint8
 
-// Uses of a link.
+// Operations that a one-time link can permit.
 const (
 	LinkPasskey LinkUse = 1 // adds a passkey
-	LinkAccount LinkUse = 2 // binds an account of the identity provider
-	LinkSession LinkUse = 4 // logs in, on a development cluster
+	LinkAccount LinkUse = 2 // binds the user to a single sign-on account
+	LinkSession LinkUse = 4 // logs the user in; development clusters only
 )
 
-// Link is a one-time link. Only the hash of its code is stored. It is also the command that stores
-// one.
+// Link is a one-time link. Only the hash of its code is stored. Link is also the command that
+// stores a link.
 type Link struct {
 	Hash    []byte
 	User    string // empty: the first user of the cluster, who does not exist yet
 	Uses    LinkUse
-	Replace bool   // the new passkey replaces all others of the user
-	By      string // a principal, or a description of the approving key holders
+	Replace bool   // the new passkey replaces the user's other passkeys
+	By      string // creator: a principal, or a description of the approving key holders
 	Expires int64
 	MAC     []byte
 
@@ -30,14 +31,15 @@ type Link struct {
 
 func (o *Link) changed() uint64 { return o.Changed }
 
-// LinkApprove stores a link that enough key holders have approved, and the remaining approvals.
+// LinkApprove stores a one-time link that enough key holders have approved, and the remaining
+// break-glass approvals.
 type LinkApprove struct {
 	Approvals []AccessApproval
-	MAC       []byte // of Access
+	MAC       []byte // MAC of the updated Access
 	Link      Link
 }
 
-// LinkLogin spends LinkSession and stores a token.
+// LinkLogin consumes the LinkSession use of a one-time link and stores a token.
 type LinkLogin struct {
 	Hash  []byte
 	User  string
@@ -50,19 +52,21 @@ func ObjLink(hash []byte) string { return "link/" + hex.EncodeToString(hash) }
 // MACDomain implements MACed.
 func (Link) MACDomain() string { return "hizo/mac/link/1" }
 
-// MACBody implements MACed. It covers what the link gives, and to whom. Apply records the use.
+// MACBody implements MACed. It covers what the link permits and for which user, but not the fields
+// that Apply sets.
 func (l Link) MACBody() []byte {
 	return tuple(nil).bytes(l.Hash).text(l.User).number(uint64(l.Uses)).flag(l.Replace).text(l.By).number(uint64(l.Expires))
 }
 
-// Remaining returns the uses that are not spent.
+// Remaining returns the operations that the link still permits.
 func (l Link) Remaining() LinkUse { return l.Uses &^ l.Spent }
 
 // Link returns a link, including a spent or revoked one.
 func (s *Store) Link(hash []byte) (Link, bool) { return read[Link](s, ObjLink(hash)) }
 
-// LinkValid reports whether a link is valid for this user: it names this user or none, the user is
-// enabled, and their credentials were not revoked since it was created.
+// LinkValid reports whether a link is valid for the given user: the link names that user or no
+// user, the user is enabled, and the user's credentials were not revoked after the link was
+// created.
 func (s *Store) LinkValid(l Link, user string) bool {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -111,7 +115,7 @@ func (b *LinkLogin) apply(t *tx) outcome {
 	return reject(t.putToken(b.Token))
 }
 
-// spendLink spends one use of a link for a user.
+// spendLink consumes one operation of a one-time link on behalf of a user.
 func (t *tx) spendLink(hash []byte, user string, use LinkUse) Code {
 	have := find[Link](t, ObjLink(hash))
 	switch {

@@ -2,11 +2,12 @@ package fsm
 
 import "encoding/binary"
 
-// MACed is a stored object that is authenticated by a MAC. The proposer computes it with
-// keyring.Keyring.MAC from the domain and the body, and every user of the object must verify it. So
-// editing a node's disk grants no access. Fields that Apply sets, such as Changed, are not covered.
+// MACed is a stored object that is authenticated by a MAC, so that editing a node's disk grants no
+// access. The proposer computes the MAC with keyring.Keyring.MAC from the domain and the body, and
+// all code that relies on the object must verify it. Fields that Apply sets, such as Changed, are
+// not covered.
 type MACed interface {
-	MACDomain() string // a different one for each type
+	MACDomain() string // domain separator, unique to each type
 	MACBody() []byte   // the fields that the MAC covers
 }
 

@@ -16,11 +16,11 @@ type Member struct {
 	SealKind    string // "pkcs11", "tpm" or "software"
 	Approved    bool
 	Quarantined bool
-	NonVoter    bool   // it follows the log, has no vote and holds no share
+	NonVoter    bool   // the node replicates the log, but has no vote and no key share
 	Joined      uint64 // Raft index, set by Apply
 	ClientCert  []byte // PEM certificates for clients; the node presents the first one whose key it has
 	MAC         []byte
-	Level       uint32 // the highest feature level that its build knows; 0 counts as 1
+	Level       uint32 // highest feature level that the node's build supports; 0 means 1
 	Changed     uint64
 }
 
@@ -30,7 +30,7 @@ func (o *Member) changed() uint64 { return o.Changed }
 type JoinToken struct {
 	Hash        []byte
 	Node        string
-	Fingerprint []byte // SHA-256 of the PKIX key that may use it
+	Fingerprint []byte // SHA-256 of the PKIX public key that may use the token
 	Expires     int64
 	NonVoter    bool // the node joins as a NonVoter
 	Used        bool
@@ -40,10 +40,11 @@ type JoinToken struct {
 
 func (o *JoinToken) changed() uint64 { return o.Changed }
 
-// Membership holds the settings by which the leader adds voters and removes members.
+// Membership holds the settings that control when the leader promotes and removes members
+// automatically.
 type Membership struct {
-	Stabilize    int64 // ms for which a member must be reachable and up to date before it becomes a voter
-	CleanUpAfter int64 // ms without any contact after which a member is removed; 0: never
+	Stabilize    int64 // how long a member must be reachable and up to date to become a voter, in ms
+	CleanUpAfter int64 // how long a member may be unreachable before it is removed, in ms; 0: forever
 	MAC          []byte
 	Changed      uint64
 }
@@ -53,21 +54,21 @@ func (o *Membership) changed() uint64 { return o.Changed }
 // JoinTokenPut stores a one-time join token.
 type JoinTokenPut struct{ JoinToken JoinToken }
 
-// MemberJoin uses up a join token and adds a member, which is not approved yet.
+// MemberJoin redeems a join token and adds a member that is not approved yet.
 type MemberJoin struct {
-	Token  []byte // hash
+	Token  []byte // hash of the join token
 	Member Member
 }
 
-// MemberApprove lets a member hold a share and vote.
+// MemberApprove approves a member, which allows it to vote and hold a key share.
 type MemberApprove struct {
 	ID  string
-	Key []byte // the PKIX key that a person has approved; must be that of the member
-	MAC []byte // of the updated Member
+	Key []byte // PKIX public key that a person approved; must equal the member's key
+	MAC []byte // MAC of the updated Member
 }
 
-// MemberUpdate changes the addresses, the client certificate or the level of a member. Empty fields
-// stay as they are.
+// MemberUpdate changes a member's addresses, client certificate or feature level. Empty fields are
+// left unchanged.
 type MemberUpdate struct{ Member Member }
 
 // MemberRemove removes a member.
@@ -77,18 +78,18 @@ type MemberRemove struct{ ID string }
 type Quarantine struct {
 	ID  string
 	On  bool
-	MAC []byte // of the updated Member
+	MAC []byte // MAC of the updated Member
 }
 
-// MemberVote creates a member a voter or a NonVoter. The leader then changes Raft's configuration
-// and reshares the root key.
+// MemberVote promotes a member to voter or demotes it to non-voter. The leader then changes Raft's
+// configuration and reshares the root key.
 type MemberVote struct {
 	ID    string
 	Voter bool
-	MAC   []byte // of the updated Member
+	MAC   []byte // MAC of the updated Member
 }
 
-// MembershipSet changes the settings for members.
+// MembershipSet replaces the Membership settings.
 type MembershipSet struct{ Membership Membership }
 
 // ObjMember returns the key "member/ID" of a member.
@@ -97,7 +98,7 @@ func ObjMember(id string) string { return "member/" + id }
 // ObjJoinToken returns the key "jointoken/HEX" of a join token.
 func ObjJoinToken(hash []byte) string { return "jointoken/" + hex.EncodeToString(hash) }
 
-// ObjMembership is the key of the one Membership. It is absent until a setting is changed.
+// ObjMembership is the key of the singleton Membership. It is absent until a setting is changed.
 const ObjMembership = "membership"
 
 // MACDomain implements MACed.
@@ -116,7 +117,7 @@ func (m Member) MACBody() []byte {
 // MACDomain implements MACed.
 func (JoinToken) MACDomain() string { return "hizo/mac/jointoken/1" }
 
-// MACBody implements MACed. It covers all that decides who may join.
+// MACBody implements MACed. It covers every field that determines who may join.
 func (j JoinToken) MACBody() []byte {
 	t := tuple(nil).bytes(j.Hash).text(j.Node).bytes(j.Fingerprint).number(uint64(j.Expires))
 	if j.NonVoter {
@@ -128,7 +129,8 @@ func (j JoinToken) MACBody() []byte {
 // MACDomain implements MACed.
 func (Membership) MACDomain() string { return "hizo/mac/membership/1" }
 
-// MACBody implements MACed. It covers all settings, because a shorter time can remove members.
+// MACBody implements MACed. It covers all settings, because shortening CleanUpAfter could remove
+// members.
 func (m Membership) MACBody() []byte {
 	return tuple(nil).number(uint64(m.Stabilize)).number(uint64(m.CleanUpAfter))
 }
@@ -147,7 +149,7 @@ func (s *Store) JoinToken(hash []byte) (JoinToken, bool) {
 // JoinTokens lists all join tokens, including used ones.
 func (s *Store) JoinTokens() []JoinToken { return list[JoinToken](s, ObjJoinToken(nil)) }
 
-// Membership returns the settings for members. It returns false if none was ever changed.
+// Membership returns the Membership settings. It returns false if they were never changed.
 func (s *Store) Membership() (Membership, bool) { return read[Membership](s, ObjMembership) }
 
 func (b *JoinTokenPut) apply(t *tx) outcome {
@@ -217,7 +219,7 @@ func (b *MemberJoin) apply(t *tx) outcome {
 	return signersChanged(t.cluster(), &m)
 }
 
-// changeMember stores a changed copy of a member.
+// changeMember applies a change to a copy of a member, and stores the copy.
 func (t *tx) changeMember(id string, change func(*Member) Code) outcome {
 	have := find[Member](t, ObjMember(id))
 	if have == nil {
@@ -286,7 +288,7 @@ func (b *Quarantine) apply(t *tx) outcome {
 	return t.changeMember(b.ID, func(m *Member) Code {
 		m.Quarantined, m.MAC = b.On, b.MAC
 		if b.On {
-			m.ClientCert = nil // clients must not trust it any more
+			m.ClientCert = nil // clients must no longer trust the member
 		}
 		return CodeOK
 	})
@@ -298,7 +300,7 @@ func (b *MemberVote) apply(t *tx) outcome {
 	}
 	return t.changeMember(b.ID, func(m *Member) Code {
 		if b.Voter && (!m.Approved || m.Quarantined) {
-			return CodeDenied // voters hold a share of the root key
+			return CodeDenied // a voter would receive a share of the root key
 		}
 		m.NonVoter, m.MAC = !b.Voter, b.MAC
 		return CodeOK

@@ -54,13 +54,13 @@ func TestJoin(t *testing.T) {
 	}
 	w.ok(w.do(&fsm.MemberRemove{ID: "n2"}))
 	w.want(fsm.CodeUsed, w.join("n2", nil))
-	// A token has expired, and a node is a member already.
+	// A join fails if the token has expired or the node is already a member.
 	w.ok(w.joinToken("n3"), w.joinToken("n1"))
 	w.want(fsm.CodeExists, w.join("n1", nil))
 	w.later(hour)
 	w.want(fsm.CodeExpired, w.join("n3", nil))
 	w.want(fsm.CodeNotFound, w.approve("n3"))
-	w.want(fsm.CodeInvalid, w.do(&fsm.MemberRemove{ID: "n1"})) // the last one
+	w.want(fsm.CodeInvalid, w.do(&fsm.MemberRemove{ID: "n1"})) // n1 is the last voter
 	w.want(fsm.CodeNotFound, w.do(&fsm.MemberRemove{ID: "n9"}))
 }
 
@@ -96,7 +96,8 @@ func TestMemberChanges(t *testing.T) {
 	}
 }
 
-// An offline verifier learns who may sign checkpoints from audit records that no proposer can word.
+// An offline verifier learns the checkpoint signers from audit records whose text no proposer can
+// control.
 func TestSignerLeaves(t *testing.T) {
 	w := emptyFixture(t)
 	detail := func(node string) string {
@@ -121,13 +122,14 @@ func TestSignerLeaves(t *testing.T) {
 	approve := w.approve("n2")
 	check(approve, "approve", detail("n2"))
 	check(w.do(&fsm.MemberRemove{ID: "n2"}), "remove", detail("n2"))
-	check(approve, "approve", "duplicate") // a retry that arrives after the removal brings nobody back
+	check(approve, "approve", "duplicate") // a retry after the removal does not restore the member
 	for _, action := range []string{"genesis", "join", "approve", "remove"} {
 		forged := w.do(nil)
 		forged.Audits[0].Action, forged.Audits[0].Detail = action, detail("liar")
 		w.want(fsm.CodeInvalid, forged)
 	}
-	// Commands without audit records can't have any. Otherwise a Tick could hide a false approval.
+	// Unaudited commands must not carry audit records. Otherwise a Tick could smuggle in a forged
+	// approval.
 	for _, kind := range fsm.Kinds() {
 		if !kind.Unaudited {
 			continue
@@ -186,7 +188,7 @@ func TestDeals(t *testing.T) {
 		t.Errorf("%+v", c)
 	}
 	w.want(fsm.CodeConflict, w.propose(2, 1, "n1", "n2", "n3"))
-	w.want(fsm.CodeInvalid, w.commitDeal(deal, "n1", "n2")) // a quorum, but fewer than t+1
+	w.want(fsm.CodeInvalid, w.commitDeal(deal, "n1", "n2")) // a quorum, but fewer than threshold+1 proofs
 	w.want(fsm.CodeInvalid, w.commitDeal(deal, "n1", "n2", "n1"))
 	w.want(fsm.CodeDenied, w.commitDeal(deal, "n1", "n2", "n4"))
 	w.want(fsm.CodeNotFound, w.commitDeal(deal+1, "n1", "n2", "n3"))
@@ -221,10 +223,10 @@ func TestShareReleases(t *testing.T) {
 	release := func(deal uint64, holder, node string) fsm.Command {
 		return w.do(&fsm.ShareRelease{Deal: deal, Holder: holder, Node: node})
 	}
-	w.want(fsm.CodeNotFound, release(deal, "n1", "n2")) // only proposed
+	w.want(fsm.CodeNotFound, release(deal, "n1", "n2")) // the shares are proposed but not committed
 	w.ok(w.commitDeal(deal, "n1", "n2", "n3"))
 	w.want(fsm.CodeOK, release(deal, "n1", "n2"))
-	w.want(fsm.CodeDenied, release(deal, "n1", "n4")) // not approved
+	w.want(fsm.CodeDenied, release(deal, "n1", "n4")) // the node is not approved
 	w.want(fsm.CodeDenied, release(deal, "n1", "n9"))
 	w.want(fsm.CodeDenied, release(deal, "n4", "n2"))
 	w.want(fsm.CodeNotFound, release(deal-1, "n1", "n2"))
@@ -238,14 +240,14 @@ func TestShareReleases(t *testing.T) {
 	w.want(fsm.CodeDenied, release(deal, "n1", "n2"))
 }
 
-// lift is an unsealing by operators who decide now.
+// lift returns a command that records an unseal by key holders, decided against the current state.
 func (w *fixture) lift(node string) fsm.Command {
 	c, _ := w.s.Cluster()
 	return w.do(&fsm.Unsealed{Node: node, Method: "operators", Changed: c.Changed})
 }
 
-// A member that is not approved, or is quarantined, can never unseal, and loses its certificate for
-// clients.
+// An unapproved or quarantined member can never unseal, and loses the certificate that it presents
+// to clients.
 func TestUnauthorizedUnsealing(t *testing.T) {
 	w := threeNodes(t)
 	w.ok(w.joinToken("n7"))
@@ -284,10 +286,10 @@ func TestSealFlagStopsWhatNeedsKeys(t *testing.T) {
 	w.want(fsm.CodeInvalid, w.do(&fsm.Unsealed{Node: "n1", Method: "magic"}))
 	w.want(fsm.CodeNotFound, w.do(&fsm.Unsealed{Node: "n9", Method: "operators"}))
 	w.want(fsm.CodeSealed, w.do(&fsm.Unsealed{Node: "n1", Method: "handover"}))
-	w.want(fsm.CodeDenied, w.lift("n3")) // quarantined
+	w.want(fsm.CodeDenied, w.lift("n3")) // n3 is quarantined
 	before := w.lift("n1")
 	w.ok(w.do(&fsm.SealFlag{Sealed: true}))
-	w.want(fsm.CodeSealed, before) // decided before the seal that is in force
+	w.want(fsm.CodeSealed, before) // the unseal was decided before the latest seal
 	w.want(fsm.CodeOK, w.lift("n1"))
 	w.want(fsm.CodeOK, w.do(&fsm.Unsealed{Node: "n1", Method: "handover"}))
 	for _, c := range commands() {
@@ -313,7 +315,7 @@ func TestRootRotation(t *testing.T) {
 	rotate := func(b fsm.RootKeyRotate) fsm.Command { return w.do(&b) }
 	w.ok(w.propose(2, 2, "n1", "n2", "n3"))
 	deal := w.Index
-	w.want(fsm.CodeSuperseded, w.commitDeal(deal, "n1", "n2", "n3")) // of a root that is not in force
+	w.want(fsm.CodeSuperseded, w.commitDeal(deal, "n1", "n2", "n3")) // the shares are not for the current root key
 	early := body(deal, "n1", "n2", "n3")
 	early.RootGeneration = 3
 	w.want(fsm.CodeSuperseded, rotate(early))
@@ -325,10 +327,12 @@ func TestRootRotation(t *testing.T) {
 		t.Error("a refused rotation rewrapped keys")
 	}
 	w.ok(w.Vault("empty"))
-	used := body(deal, "n1", "n2", "n3") // leaves out a generation that values are encrypted under
+	// This rotation omits a key generation that still wraps data keys.
+	used := body(deal, "n1", "n2", "n3")
 	used.Keys = slices.DeleteFunc(used.Keys, func(k fsm.WrappedKey) bool { return k.Purpose == "vault/ml" })
 	w.want(fsm.CodeSuperseded, rotate(used))
-	current := body(deal, "n1", "n2", "n3") // or one that is still current
+	// This rotation omits a key generation that is still current.
+	current := body(deal, "n1", "n2", "n3")
 	current.Keys = slices.DeleteFunc(current.Keys, func(k fsm.WrappedKey) bool { return k.Purpose == "vault/empty" })
 	w.want(fsm.CodeSuperseded, rotate(current))
 	good := body(deal, "n1", "n2", "n3")
@@ -366,8 +370,8 @@ func TestRootRotation(t *testing.T) {
 	}
 }
 
-// RootKeyRotate has every key generation in one record. It must fit with the longest names, all
-// provers and new generations.
+// RootKeyRotate carries every key generation in one record. The record must fit MaxRecord with the
+// longest names, the most provers and new generations.
 func TestKeysFitOneRotation(t *testing.T) {
 	w := emptyFixture(t)
 	var b fsm.RootKeyRotate
@@ -422,7 +426,7 @@ func TestCheckpoints(t *testing.T) {
 	w.want(fsm.CodeOK, checkpoint(size, root(size), "n2", "b"))
 	w.want(fsm.CodeOK, checkpoint(size, root(size), "n1", "a"))
 	w.want(fsm.CodeOK, checkpoint(size, root(size), "n2", "again"))
-	// A signature covers the time of the checkpoint, so one with another time is rejected.
+	// Signatures cover the checkpoint's time, so the same checkpoint with another time is rejected.
 	w.want(fsm.CodeConflict, w.do(&fsm.Checkpoint{
 		Origin: "hizo/x", Size: size, Root: root(size), Time: 6,
 		Signatures: []fsm.Signature{{Node: "n3", Signature: []byte("c")}},
@@ -446,7 +450,7 @@ func TestCheckpoints(t *testing.T) {
 	}
 }
 
-// Checkpoints are read a page at a time. None is missing or repeated where a page ends.
+// Checkpoints are read a page at a time. None is skipped or repeated at a page boundary.
 func TestManyCheckpoints(t *testing.T) {
 	w := newFixture(t)
 	const many = 600
@@ -481,8 +485,8 @@ func TestManyCheckpoints(t *testing.T) {
 	}
 }
 
-// Removals are gaps if no majority of the nodes that signed before is left, whatever else happened
-// in between.
+// SignerGaps lists a removal if it leaves no majority of the last checkpoint's signers, whatever
+// else happened in between.
 func TestSignerGaps(t *testing.T) {
 	w := newFixture(t)
 	signed := func() {
@@ -521,24 +525,24 @@ func TestSignerGaps(t *testing.T) {
 	signed()
 	next(false, remove("n5"))
 	next(false, remove("n4"))
-	next(true, remove("n3")) // two of the five who signed last
+	next(true, remove("n3")) // two of the last five signers remain
 	signed()
-	next(true, remove("n2")) // one of two
+	next(true, remove("n2")) // one of two signers remains
 	signed()
 	grow("n6", "n7", "n8")
 	signed()
-	next(false, remove("n6")) // three of four
+	next(false, remove("n6")) // three of four signers remain
 	signed()
-	next(false, remove("n7")) // two of three
+	next(false, remove("n7")) // two of three signers remain
 	w.ok(w.user("x"))
-	next(true, remove("n8")) // one of three
+	next(true, remove("n8")) // one of three signers remains
 	if got := w.s.SignerGaps(want[1]); !slices.Equal(got, want[2:]) {
 		t.Errorf("from record %d on: %v, want %v", want[1], got, want[2:])
 	}
 }
 
-// Every record can be proven in a tree of every size, and every tree is the beginning of every
-// later one (RFC 6962 section 2.1).
+// Every record has an inclusion proof in every tree that contains it, and every tree is consistent
+// with all later trees (RFC 6962 section 2.1).
 func TestAuditProofs(t *testing.T) {
 	w := newFixture(t)
 	for range 40 {

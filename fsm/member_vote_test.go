@@ -16,11 +16,11 @@ func TestVotes(t *testing.T) {
 	w := newFixture(t)
 	w.ok(w.joinToken("n2"), w.join("n2", nil))
 	w.want(fsm.CodeNotFound, w.vote("n9", true))
-	w.want(fsm.CodeDenied, w.vote("n2", true))   // not approved
-	w.want(fsm.CodeInvalid, w.vote("n1", false)) // n2 does not count before it is
+	w.want(fsm.CodeDenied, w.vote("n2", true))   // the node is not approved
+	w.want(fsm.CodeInvalid, w.vote("n1", false)) // n1 is the only voter until n2 is approved
 	w.ok(w.approve("n2"))
 	w.want(fsm.CodeOK, w.vote("n1", false))
-	w.want(fsm.CodeInvalid, w.vote("n2", false)) // the last one
+	w.want(fsm.CodeInvalid, w.vote("n2", false)) // n2 is the last voter
 	w.want(fsm.CodeInvalid, w.do(&fsm.MemberRemove{ID: "n2"}))
 	if m, _ := w.s.Member("n1"); !m.NonVoter || string(m.MAC) != "vote" || !m.Approved {
 		t.Errorf("%+v", m)
@@ -29,13 +29,13 @@ func TestVotes(t *testing.T) {
 		Members: []string{"n1", "n2"}, Threshold: 2, Root: []byte("root"), RootGeneration: 1, Body: []byte("c"),
 	}}))
 	w.ok(w.do(&fsm.Quarantine{ID: "n1", On: true, MAC: []byte("q")}))
-	w.want(fsm.CodeDenied, w.vote("n1", true)) // no vote, which brings a share, past a quarantine
+	w.want(fsm.CodeDenied, w.vote("n1", true)) // a quarantined member cannot become a voter and get a share
 	w.ok(w.do(&fsm.Quarantine{ID: "n1", MAC: []byte("q")}))
 	w.want(fsm.CodeOK, w.vote("n1", true))
 	w.want(fsm.CodeOK, w.do(&fsm.MemberRemove{ID: "n2"}))
 }
 
-// The join token decides whether a node votes. The node can't say otherwise.
+// The join token, not the joining node, determines whether the node is a voter.
 func TestNonVoterJoins(t *testing.T) {
 	w := newFixture(t)
 	w.ok(w.do(&fsm.JoinTokenPut{JoinToken: fsm.JoinToken{
@@ -70,11 +70,11 @@ func TestMembershipSettings(t *testing.T) {
 	}
 	late := w.do(&fsm.MemberRemove{ID: "n1"})
 	late.Reads = before
-	w.want(fsm.CodeSuperseded, late) // a clean-up that rests on older settings
+	w.want(fsm.CodeSuperseded, late) // a removal decided under the old settings
 }
 
-// The MAC covers the vote, so nobody can change it on a disk. The MACs of voters are the same as
-// before NonVoter existed.
+// The MAC covers NonVoter, so the flag cannot be changed by editing a disk. A voter's MAC omits the
+// flag.
 func TestMembershipMACs(t *testing.T) {
 	voter := fsm.Member{ID: "n1", Key: []byte("k"), SealKind: "pkcs11", Approved: true}
 	without := voter

@@ -6,16 +6,16 @@ import (
 	"strings"
 )
 
-// Limits of the custom metadata of one path. They are those of Vault.
+// Limits on the custom metadata of one path. They match those of HashiCorp Vault.
 const (
 	MaxMetadataKeys  = 64
-	MaxMetadataKey   = 128 // bytes
-	MaxMetadataValue = 512 // bytes
+	MaxMetadataKey   = 128 // in bytes
+	MaxMetadataValue = 512 // in bytes
 )
 
 // Metadata holds the custom key-value pairs of a path. It is not encrypted and grants no
-// permission. It is not part of Secret, because it may exist before the first version, and because
-// each write stores Secret again.
+// permission. It is stored separately from Secret because it may exist before the first version,
+// and because every new version rewrites Secret.
 type Metadata struct {
 	Custom           []MetadataPair // sorted by key
 	Created, Updated int64
@@ -25,10 +25,10 @@ type Metadata struct {
 type MetadataPair struct{ Key, Value string }
 
 // MetadataPut changes the metadata of a path, which need not have a version. The result is
-// CodeLimit if the result would be above a limit.
+// CodeLimit if the updated metadata would exceed a limit.
 type MetadataPut struct {
 	Vault, Path string
-	Replace     bool // drop all entries first
+	Replace     bool // delete all existing entries first
 	Set         []MetadataPair
 	Unset       []string
 }

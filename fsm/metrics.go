@@ -24,7 +24,7 @@ func (s *Store) registerMetrics(reg prometheus.Registerer) {
 	}, func() float64 { return float64(pebbleMetrics(s).Compact.Count) })
 }
 
-// pebbleMetrics returns the metrics of the database. They are zero after Close.
+// pebbleMetrics returns the database's metrics, or zero values after Close.
 func pebbleMetrics(s *Store) *pebble.Metrics {
 	d := s.acquire()
 	if d == nil {

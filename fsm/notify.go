@@ -10,10 +10,10 @@ import (
 // to unregister.
 func (s *Store) Outdated(reads ...Read) (outdated <-chan struct{}, stop func()) {
 	w := make(waiter, 1)
-	s.mu.RLock() // no entry commits between reading and registering
+	s.mu.RLock() // prevents a commit between reading the indexes and registering the waiter
 	defer s.mu.RUnlock()
-	// An index can depend on other objects. For example, a token is revoked by incrementing its
-	// principal's revocation count.
+	// Also watch the other objects that each lookup depends on. For example, a token is revoked by
+	// incrementing its principal's revocation count.
 	used := &lookups{finder: s}
 	for _, r := range reads {
 		if indexOf(used, r.Object) != r.Index {
@@ -37,7 +37,7 @@ func (s *Store) WaitOutdated(ctx context.Context, r Read) {
 	}
 }
 
-// lookups is a finder that records the keys it is asked for.
+// lookups wraps a finder and records the keys that are looked up.
 type lookups struct {
 	finder
 	names []string
@@ -57,7 +57,7 @@ func (w waiter) signal() {
 	}
 }
 
-// waiters are the callers of Outdated.
+// waiters tracks the callers of Outdated that are waiting for a change.
 type waiters struct {
 	mu       sync.Mutex
 	byObject map[string]map[waiter]struct{}
@@ -87,7 +87,7 @@ func (ws *waiters) remove(w waiter, objects []string) {
 	}
 }
 
-// signal tells the waiters of objects that were written.
+// signal wakes the callers that are waiting for any of the given objects.
 func (ws *waiters) signal(objects ...string) {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
@@ -98,7 +98,7 @@ func (ws *waiters) signal(objects ...string) {
 	}
 }
 
-// signalAll tells all waiters, because the state was replaced.
+// signalAll wakes all waiting callers. It is called when the state is replaced.
 func (ws *waiters) signalAll() {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
@@ -109,10 +109,10 @@ func (ws *waiters) signalAll() {
 	}
 }
 
-// broadcast wakes all goroutines that wait for it.
+// broadcast is a notification that wakes all waiting goroutines at once.
 type broadcast struct {
 	mu   sync.Mutex
-	next chan struct{} // nil: nobody waits
+	next chan struct{} // nil if nobody is waiting
 }
 
 func (b *broadcast) wait() <-chan struct{} {

@@ -12,20 +12,20 @@ import (
 // readers and the cache, so they must be copied before they are modified.
 type object any
 
-// indexed is an object that knows the Raft index of its last change.
+// indexed is implemented by objects that record the Raft index of their last change.
 type indexed interface{ changed() uint64 }
 
 // storedKind is one kind of object in the store.
 type storedKind struct {
-	object   object // an example of its type
-	readable bool   // it can appear in read sets; its type must implement indexed
+	object   object // example value of the object's type
+	readable bool   // the object can appear in read sets; its type must implement indexed
 	uncached bool   // never cached, because it is looked up only once or only scanned
 	cold     bool   // cached on read but not on write, because it is rarely read soon
 }
 
-// stored is the table of all object types, by the part of the key before the first slash. An
-// object's name is its key on disk and in read sets. Each line's comment gives the rest of the key.
-// Numbers in keys are big-endian, so that they sort numerically, and hashes are hex.
+// stored is the table of all object types, indexed by the part of the key before the first slash.
+// An object's name is its key on disk and in read sets. Each line's comment gives the rest of the
+// key. Numbers in keys are big-endian, so that they sort numerically, and hashes are hex.
 //
 // To store a new type, add a line here. The database also contains the audit log
 // (internal/auditlog), the position and some counters (store.go).
@@ -33,97 +33,97 @@ var stored = map[string]storedKind{
 	"cluster":    {object: &Cluster{}, readable: true},
 	"level":      {object: &level{}},
 	"voters":     {object: &voters{}, readable: true},
-	"clock":      {object: &clockMark{}}, // the last correction; INDEX: the one before that at this index
+	"clock":      {object: &clockMark{}}, // last clock correction; clock/INDEX holds the value before the one at INDEX
 	"recovered":  {object: &Recovery{}},
 	"backup":     {object: &Backup{}},
-	"member":     {object: &Member{}, readable: true}, // ID
+	"member":     {object: &Member{}, readable: true}, // key suffix: ID
 	"membership": {object: &Membership{}, readable: true},
-	"jointoken":  {object: &JoinToken{}, readable: true},  // HASH
-	"givenup":    {object: &GivenUp{}},                    // HASH of the node's key
-	"deal":       {object: &Deal{}},                       // NUMBER
-	"checkpoint": {object: &Checkpoint{}, uncached: true}, // SIZE
+	"jointoken":  {object: &JoinToken{}, readable: true},  // key suffix: HASH
+	"givenup":    {object: &GivenUp{}},                    // key suffix: HASH of the node's key
+	"deal":       {object: &Deal{}},                       // key suffix: NUMBER
+	"checkpoint": {object: &Checkpoint{}, uncached: true}, // key suffix: SIZE
 	"auditmarks": {object: &auditlog.Marks{}},
-	"signers":    {object: &signerSet{}}, // SIZE of the first tree that they sign
+	"signers":    {object: &signerSet{}}, // key suffix: tree SIZE from which the set of signers applies
 
-	"user":        {object: &User{}, readable: true},        // NAME
-	"workload":    {object: &Workload{}, readable: true},    // NAME
-	"roles":       {object: &roleSet{}, readable: true},     // PRINCIPAL
-	"holder":      {object: &marker{}, uncached: true},      // ROLE / PRINCIPAL
-	"generation":  {object: &revocationCount{}},             // PRINCIPAL
-	"token":       {object: &storedToken{}, readable: true}, // HASH
-	"secretid":    {object: &SecretID{}, readable: true},    // HASH
-	"enrolment":   {object: &Enrollment{}, readable: true},  // HASH
-	"certificate": {object: &Certificate{}, readable: true}, // HASH of the key
+	"user":        {object: &User{}, readable: true},        // key suffix: NAME
+	"workload":    {object: &Workload{}, readable: true},    // key suffix: NAME
+	"roles":       {object: &roleSet{}, readable: true},     // key suffix: PRINCIPAL
+	"holder":      {object: &marker{}, uncached: true},      // key suffix: ROLE / PRINCIPAL
+	"generation":  {object: &revocationCount{}},             // key suffix: PRINCIPAL
+	"token":       {object: &storedToken{}, readable: true}, // key suffix: HASH
+	"secretid":    {object: &SecretID{}, readable: true},    // key suffix: HASH
+	"enrolment":   {object: &Enrollment{}, readable: true},  // key suffix: HASH
+	"certificate": {object: &Certificate{}, readable: true}, // key suffix: HASH of the key
 	"access":      {object: &Access{}, readable: true},
-	"origin":      {object: &Origin{}},                 // name of the object that it is about
-	"policy":      {object: &Policy{}, readable: true}, // NAME
+	"origin":      {object: &Origin{}},                 // key of the credential that the Origin describes
+	"policy":      {object: &Policy{}, readable: true}, // key suffix: NAME
 	"policies":    {object: &changeMark{}, readable: true},
 
-	"link":     {object: &Link{}, readable: true},     // HASH
-	"passkeys": {object: &Passkeys{}, readable: true}, // NAME of the user
+	"link":     {object: &Link{}, readable: true},     // key suffix: HASH
+	"passkeys": {object: &Passkeys{}, readable: true}, // key suffix: NAME of the user
 
-	"issuer":        {object: &Issuer{}, readable: true}, // NAME
+	"issuer":        {object: &Issuer{}, readable: true}, // key suffix: NAME
 	"issuers":       {object: &changeMark{}, readable: true},
-	"claimbinding":  {object: &ClaimBinding{}, readable: true}, // NAME
+	"claimbinding":  {object: &ClaimBinding{}, readable: true}, // key suffix: NAME
 	"claimbindings": {object: &changeMark{}, readable: true},
-	"issuermark":    {object: &issuerMark{}}, // NAME
-	"assertion":     {object: &assertion{}},  // HASH
+	"issuermark":    {object: &issuerMark{}}, // key suffix: NAME
+	"assertion":     {object: &assertion{}},  // key suffix: HASH
 
 	"idprovider":  {object: &IDProvider{}, readable: true},
-	"idaudiences": {object: &IDAudiences{}, readable: true}, // VAULT/PIPELINE
+	"idaudiences": {object: &IDAudiences{}, readable: true}, // key suffix: VAULT/PIPELINE
 
 	"sso":        {object: &SSOProvider{}, readable: true},
-	"ssoaccount": {object: &SSOAccount{}, readable: true}, // USER
-	"ssosubject": {object: &ssoSubject{}},                 // HASH of issuer and subject
+	"ssoaccount": {object: &SSOAccount{}, readable: true}, // key suffix: USER
+	"ssosubject": {object: &ssoSubject{}},                 // key suffix: HASH of issuer and subject
 
-	"vault":       {object: &Vault{}, readable: true},       // NAME
-	"key":         {object: &keyHead{}, readable: true},     // PURPOSE
-	"keygen":      {object: &WrappedKey{}},                  // PURPOSE NUL GENERATION
-	"keyrotation": {object: &KeyRotation{}, readable: true}, // NAME
-	"operators":   {object: &OperatorSet{}, readable: true}, // next, current
-	"secret":      {object: &Secret{}, readable: true},      // VAULT / PATH
-	"metadata":    {object: &Metadata{}, cold: true},        // VAULT / PATH
-	"version":     {object: &storedVersion{}, cold: true},   // VAULT / PATH NUL VERSION
-	"data":        {object: &EncryptedValue{}, cold: true},  // VAULT / PATH NUL VERSION
+	"vault":       {object: &Vault{}, readable: true},       // key suffix: NAME
+	"key":         {object: &keyHead{}, readable: true},     // key suffix: PURPOSE
+	"keygen":      {object: &WrappedKey{}},                  // key suffix: PURPOSE NUL GENERATION
+	"keyrotation": {object: &KeyRotation{}, readable: true}, // key suffix: NAME
+	"operators":   {object: &OperatorSet{}, readable: true}, // key suffix: "next" or "current"
+	"secret":      {object: &Secret{}, readable: true},      // key suffix: VAULT / PATH
+	"metadata":    {object: &Metadata{}, cold: true},        // key suffix: VAULT / PATH
+	"version":     {object: &storedVersion{}, cold: true},   // key suffix: VAULT / PATH NUL VERSION
+	"data":        {object: &EncryptedValue{}, cold: true},  // key suffix: VAULT / PATH NUL VERSION
 
-	"rotation":       {object: &Rotation{}, readable: true}, // VAULT / PATH
+	"rotation":       {object: &Rotation{}, readable: true}, // key suffix: VAULT / PATH
 	"rotations":      {object: &changeMark{}, readable: true},
-	"rotated":        {object: &RotationRecord{}, uncached: true},        // VAULT / PATH NUL NUMBER
-	"pipeline":       {object: &Pipeline{}, readable: true},              // VAULT / NAME
-	"pipelinemark":   {object: &pipelineMark{}},                          // VAULT / NAME
-	"pipelineuser":   {object: &PipelineUser{}, readable: true},          // VAULT / NAME / PRINCIPAL
-	"runner":         {object: &runner{}, readable: true},                // PRINCIPAL
-	"sealrevocation": {object: &SealedValueRevocation{}, readable: true}, // VAULT / PIPELINE / HASH
+	"rotated":        {object: &RotationRecord{}, uncached: true},        // key suffix: VAULT / PATH NUL NUMBER
+	"pipeline":       {object: &Pipeline{}, readable: true},              // key suffix: VAULT / NAME
+	"pipelinemark":   {object: &pipelineMark{}},                          // key suffix: VAULT / NAME
+	"pipelineuser":   {object: &PipelineUser{}, readable: true},          // key suffix: VAULT / NAME / PRINCIPAL
+	"runner":         {object: &runner{}, readable: true},                // key suffix: PRINCIPAL
+	"sealrevocation": {object: &SealedValueRevocation{}, readable: true}, // key suffix: VAULT / PIPELINE / HASH
 
-	"leaserole":  {object: &LeaseRole{}, readable: true},             // VAULT / NAME
-	"leaseterms": {object: &leaseTerms{}},                            // REVISION
-	"lease":      {object: &Lease{}, readable: true, uncached: true}, // ID
-	"leasemark":  {object: &leaseMark{}},                             // SCOPE
-	"leasedue":   {object: &marker{}, uncached: true},                // TIME ID
-	"leasequeue": {object: &marker{}, uncached: true},                // SERVER NUL TIME ID
-	"leasedead":  {object: &marker{}, uncached: true},                // ID
-	"leaseof":    {object: &marker{}, uncached: true},                // SCOPE NUL INDEX ID
+	"leaserole":  {object: &LeaseRole{}, readable: true},             // key suffix: VAULT / NAME
+	"leaseterms": {object: &leaseTerms{}},                            // key suffix: REVISION
+	"lease":      {object: &Lease{}, readable: true, uncached: true}, // key suffix: ID
+	"leasemark":  {object: &leaseMark{}},                             // key suffix: SCOPE
+	"leasedue":   {object: &marker{}, uncached: true},                // key suffix: TIME ID
+	"leasequeue": {object: &marker{}, uncached: true},                // key suffix: SERVER NUL TIME ID
+	"leasedead":  {object: &marker{}, uncached: true},                // key suffix: ID
+	"leaseof":    {object: &marker{}, uncached: true},                // key suffix: SCOPE NUL INDEX ID
 
-	"upstream": {object: &Upstream{}, readable: true}, // VAULT / NAME
+	"upstream": {object: &Upstream{}, readable: true}, // key suffix: VAULT / NAME
 
-	"consumer":  {object: &consumer{}},               // PRINCIPAL / ID
-	"consumers": {object: &consumerCount{}},          // of all; PRINCIPAL: of one
-	"using":     {object: &marker{}, uncached: true}, // VAULT / PATH NUL PRINCIPAL / ID
-	"event":     {object: &Event{}},                  // INDEX ORDINAL
+	"consumer":  {object: &consumer{}},               // key suffix: PRINCIPAL / ID
+	"consumers": {object: &consumerCount{}},          // no suffix: total count; PRINCIPAL: count for that principal
+	"using":     {object: &marker{}, uncached: true}, // key suffix: VAULT / PATH NUL PRINCIPAL / ID
+	"event":     {object: &Event{}},                  // key suffix: INDEX ORDINAL
 	"events":    {object: &eventMark{}},
 
-	"recipients": {object: &Recipients{}}, // VAULT / PATH
-	"exposure":   {object: &exposure{}},   // VAULT / PATH
+	"recipients": {object: &Recipients{}}, // key suffix: VAULT / PATH
+	"exposure":   {object: &exposure{}},   // key suffix: VAULT / PATH
 
-	"sink":       {object: &Sink{}, readable: true}, // NAME
+	"sink":       {object: &Sink{}, readable: true}, // key suffix: NAME
 	"sinks":      {object: &changeMark{}, readable: true},
-	"sinkcursor": {object: &SinkCursor{}},    // NAME
-	"sinkchange": {object: &SinkChange{}},    // ID
-	"archived":   {object: &ArchiveObject{}}, // ID of the sink, TO FROM
+	"sinkcursor": {object: &SinkCursor{}},    // key suffix: NAME
+	"sinkchange": {object: &SinkChange{}},    // key suffix: ID
+	"archived":   {object: &ArchiveObject{}}, // key suffix: ID of the sink, TO FROM
 	"retention":  {object: &Retention{}, readable: true},
 
-	"request": {object: &request{}, uncached: true}, // REQUEST ID, PRINCIPAL
-	"expiry":  {object: &marker{}, uncached: true},  // TIME, name of the object that expires
+	"request": {object: &request{}, uncached: true}, // key suffix: REQUEST ID, PRINCIPAL
+	"expiry":  {object: &marker{}, uncached: true},  // key suffix: TIME, name of the object that expires
 }
 
 // kindOf returns the table entry for a key, or the zero value if there is none.
@@ -178,16 +178,16 @@ func (t *tx) remove(name, mark string) outcome {
 // unambiguous; package api/name validates user-chosen names much more strictly.
 func isSegment(s string) bool { return isPath(s) && !strings.Contains(s, "/") }
 
-// isPath reports whether s can be the end of an object's name, which may have several parts.
+// isPath reports whether s is valid as the last part of a key, which may contain slashes.
 func isPath(s string) bool {
 	return s != "" && len(s) <= MaxName && utf8.ValidString(s) && strings.IndexByte(s, 0) < 0
 }
 
-// isPrincipal reports whether s can be a principal, such as user/alice.
+// isPrincipal reports whether s is a well-formed principal name, such as user/alice.
 func isPrincipal(s string) bool {
 	kind, name, found := strings.Cut(s, "/")
 	return found && isSegment(kind) && isSegment(name)
 }
 
-// isHash reports whether h can be the hash of a credential.
+// isHash reports whether h has a valid length for a credential hash.
 func isHash(h []byte) bool { return len(h) >= 16 && len(h) <= 64 }

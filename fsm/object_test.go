@@ -2,8 +2,8 @@ package fsm
 
 import "testing"
 
-// Apply compares the index of every object that a read set names. So each of these types must have
-// an index.
+// Apply compares the Raft index of every object in a read set, so each readable type must implement
+// indexed.
 func TestReadableObjectsAreIndexed(t *testing.T) {
 	for name, kind := range stored {
 		if _, ok := kind.object.(indexed); kind.readable && !ok {

@@ -9,13 +9,13 @@ import (
 // OperatorSet is a set of key holders' shares. A proposed set takes effect once enough key holders
 // have confirmed that they can decrypt their shares. Until then, the old set unseals the cluster.
 type OperatorSet struct {
-	Deal       []byte // crypto/shares.Deal, encoded
-	Key        []byte // HPKE public key derived from the operators' seed
+	Deal       []byte // public data of the key holders' shares: an encoded crypto/shares.Deal
+	Key        []byte // HPKE public key derived from the seed that the key holders' shares reconstruct
 	Recipients []string
 	Threshold  int
-	Files      [][]byte // for each operator, a share and a code, age-encrypted to the recipient
-	Proofs     [][]byte // for each operator, the SHA-256 of the code
-	Confirmed  []int64  // set by Apply: for each operator, when the code came, in ms; 0: not yet
+	Files      [][]byte // per key holder: the share and a confirmation code, age-encrypted
+	Proofs     [][]byte // per key holder: SHA-256 of the confirmation code
+	Confirmed  []int64  // set by Apply; per key holder: time of confirmation in ms, or 0
 	Proposed   int64    // set by Apply
 	MAC        []byte
 	Changed    uint64
@@ -23,11 +23,11 @@ type OperatorSet struct {
 
 func (o *OperatorSet) changed() uint64 { return o.Changed }
 
-// RequiredConfirmations returns how many key holders must confirm before the set takes effect: one
-// more than the threshold, so that one lost share does no harm, but at most all of them.
+// RequiredConfirmations returns how many key holders must confirm before the set takes effect. It
+// is threshold+1, so that one share can be lost, but no more than the number of key holders.
 func (o OperatorSet) RequiredConfirmations() int { return min(len(o.Recipients), o.Threshold+1) }
 
-// Confirmations is how many operators have confirmed.
+// Confirmations returns how many key holders have confirmed their shares.
 func (o OperatorSet) Confirmations() (n int) {
 	for _, at := range o.Confirmed {
 		if at != 0 {
@@ -37,30 +37,30 @@ func (o OperatorSet) Confirmations() (n int) {
 	return n
 }
 
-// OperatorsPropose offers a new set to its operators.
+// OperatorsPropose proposes a new set of shares, which the key holders must then confirm.
 type OperatorsPropose struct {
 	Set  OperatorSet
-	Next int64 // as in KeyRotationBegin
+	Next int64 // when the next scheduled rotation is due; see KeyRotationBegin.Next
 }
 
 // OperatorsConfirm proves that a key holder can decrypt the new share, by presenting the code from
 // the same encrypted file.
 type OperatorsConfirm struct {
-	Index int // from 1
+	Index int // number of the key holder, starting at 1
 	Code  []byte
 }
 
-// OperatorsCommit activates the confirmed set.
+// OperatorsCommit activates the confirmed set of key holders' shares.
 type OperatorsCommit struct {
 	Deal         []byte
 	OperatorRoot []byte
-	MAC          []byte // of the updated Cluster
+	MAC          []byte // MAC of the updated Cluster
 }
 
-// OperatorsAbort discards the proposed set.
+// OperatorsAbort discards the proposed set of key holders' shares.
 type OperatorsAbort struct{ Deal []byte }
 
-// Keys of the proposed set and of the active set.
+// Database keys of the proposed and the active OperatorSet.
 const (
 	ObjOperatorsNext = "operators/next"
 	objOperators     = "operators/current"
@@ -81,8 +81,8 @@ func (o OperatorSet) MACBody() []byte {
 	return t
 }
 
-// OperatorSets returns the proposed set and the active set. next is nil if none is proposed, and
-// current is nil while the shares from genesis are in use.
+// OperatorSets returns the proposed and the active set of key holders' shares. next is nil if none
+// is proposed, and current is nil while the shares from genesis are in use.
 func (s *Store) OperatorSets() (next, current *OperatorSet) {
 	if o, ok := read[OperatorSet](s, ObjOperatorsNext); ok {
 		next = &o
@@ -123,7 +123,7 @@ func (b *OperatorsPropose) apply(t *tx) outcome {
 
 func (b *OperatorsConfirm) apply(t *tx) outcome {
 	code := sha256.Sum256(b.Code)
-	// A late key holder confirms a set that is already active.
+	// A key holder may also confirm late, after the set has become active.
 	for _, name := range []string{ObjOperatorsNext, objOperators} {
 		have := find[OperatorSet](t, name)
 		if have == nil || b.Index < 1 || b.Index > len(have.Proofs) || !bytes.Equal(have.Proofs[b.Index-1], code[:]) {
@@ -141,8 +141,8 @@ func (b *OperatorsConfirm) apply(t *tx) outcome {
 	return reject(CodeNotFound)
 }
 
-// apply also requests a root key rotation, because the old shares can always unlock the current
-// root key.
+// apply activates the set and requests a root key rotation, because the old shares can still unlock
+// the current root key.
 func (b *OperatorsCommit) apply(t *tx) outcome {
 	have := find[OperatorSet](t, ObjOperatorsNext)
 	if have == nil || string(have.Deal) != string(b.Deal) {

@@ -1,19 +1,19 @@
 package fsm
 
-// MaxPasskeys is how many passkeys one user can have.
+// MaxPasskeys is the maximum number of passkeys per user.
 const MaxPasskeys = 8
 
 // Passkey is the public half of a WebAuthn credential (W3C Web Authentication Level 2).
 type Passkey struct {
-	Credential []byte // the id by which the browser finds it
-	Key        []byte // PKIX
-	RPID       string // the relying party's id
+	Credential []byte // WebAuthn credential ID
+	Key        []byte // public key in PKIX form
+	RPID       string // relying party ID
 	Label      string
-	LinkBy     string // Link.By of the link that added it
+	LinkBy     string // creator (Link.By) of the one-time link that added the passkey
 	Created    int64
 }
 
-// Passkeys are all passkeys of one user.
+// Passkeys holds all passkeys of one user.
 type Passkeys struct {
 	User    string
 	Keys    []Passkey
@@ -40,7 +40,7 @@ func ObjPasskeys(user string) string { return "passkeys/" + user }
 // MACDomain implements MACed.
 func (Passkeys) MACDomain() string { return "hizo/mac/passkeys/1" }
 
-// MACBody implements MACed. It covers everything but the index of the last change.
+// MACBody implements MACed. It covers every field except Changed.
 func (p Passkeys) MACBody() []byte {
 	t := tuple(nil).text(p.User).number(uint64(len(p.Keys)))
 	for _, k := range p.Keys {

@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// Other packages see all fields and methods of the types that they use, also the unexported ones.
-// If one of them mentions a type of Pebble, their builds take longer: see db.Pebble.
+// The compiler loads all fields and methods of imported types, including unexported ones. If any of
+// them mentions a Pebble type, importers of fsm build more slowly; see db.Pebble.
 func TestTypesHidePebble(t *testing.T) {
 	files, err := filepath.Glob("*.go")
 	if err != nil {

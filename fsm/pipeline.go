@@ -11,7 +11,7 @@ import (
 // replaces all of it.
 type Pipeline struct {
 	Vault, Name string
-	Identities  []string           // "workload/x", sorted; each workload runs one pipeline at most
+	Identities  []string           // sorted workload principals ("workload/x"); each can run only one pipeline
 	Variables   []PipelineVariable // sorted by name
 	Keys        []PipelineKey      // oldest first; new variables are encrypted to the last one
 	// Offline is the number of seconds for which a machine may cache values in order to start runs
@@ -26,7 +26,7 @@ type Pipeline struct {
 // supplies the encrypted variable from its own configuration.
 type PipelineVariable struct {
 	Name        string
-	Reference   string // hizo://VAULT/PATH#FIELD, or that of a lease
+	Reference   string // hizo://VAULT/PATH#FIELD, or a lease reference
 	SealedValue []byte // an encrypted variable stored with the pipeline
 }
 
@@ -35,13 +35,13 @@ type PipelineVariable struct {
 type PipelineKey struct {
 	ID         []byte // the first 16 bytes of the SHA-256 of the public key
 	Salt       []byte
-	Generation uint32 // of the keyring's key "pipeline"
+	Generation uint32 // generation of the keyring's "pipeline" key
 	Created    int64
-	Until      int64 // when the key stops decrypting; 0: the current key
+	Until      int64 // when the key expires; 0 for the current key
 }
 
-// PipelinePut creates a pipeline (Create) or replaces it. The read set of a change names the
-// pipeline that it replaces.
+// PipelinePut creates a pipeline if Create is set, and otherwise replaces it. A replacement has the
+// existing pipeline in its read set.
 type PipelinePut struct {
 	Pipeline Pipeline
 	Create   bool
@@ -57,7 +57,7 @@ type SealedValueRevocation struct {
 	Vault, Pipeline string
 	Digest          []byte // SHA-256 of the encrypted variable
 	By              string
-	Expires         int64 // when the encrypted variable expires by itself; 0: not known
+	Expires         int64 // expiry of the encrypted variable; 0: unknown
 	Created         int64
 	MAC             []byte
 	Changed         uint64
@@ -69,7 +69,7 @@ type SealedValueRevocation struct {
 type Injection struct {
 	Vault, Pipeline string
 	Refs            []Ref
-	SealedValues    [][]byte // digests
+	SealedValues    [][]byte // digests of the encrypted variables
 }
 
 // runner is the index from a workload to its pipeline. It grants nothing: the pipeline itself must
@@ -83,17 +83,17 @@ type runner struct {
 const (
 	MaxPipelines          = 2000
 	MaxPipelineIdentities = 64
-	MaxPipelineVariables  = 512 // of one pipeline
+	MaxPipelineVariables  = 512 // maximum per pipeline
 	MaxPipelineKeys       = 16
-	MaxPipelineSealed     = 256 << 10 // bytes of the encrypted variables of one pipeline
-	MaxSealRevocations    = 4096      // of one pipeline
+	MaxPipelineSealed     = 256 << 10 // total bytes of encrypted variables per pipeline
+	MaxSealRevocations    = 4096      // maximum per pipeline
 	MaxPipelineOffline    = 24 * 3600 // seconds
 )
 
 // ObjPipeline returns the key "pipeline/VAULT/NAME" of a pipeline.
 func ObjPipeline(vault, name string) string { return "pipeline/" + vault + "/" + name }
 
-// ObjRunner returns the name of the stored object that says which pipeline a principal runs.
+// ObjRunner returns the key of the index entry that maps a principal to the pipeline that it runs.
 func ObjRunner(principal string) string { return "runner/" + principal }
 
 // ObjSealedValueRevocation returns the key of the revocation of an encrypted variable.
@@ -151,7 +151,7 @@ func (s *Store) Pipeline(vault, name string) (Pipeline, bool) {
 }
 
 // Pipelines lists up to limit pipelines of a vault, or of all vaults if vault is "". They are
-// sorted by VAULT/NAME, and start after the one given in that form by after.
+// sorted by "VAULT/NAME". The after argument, in the same form, is the exclusive start of the page.
 func (s *Store) Pipelines(vault, after string, limit int) []Pipeline {
 	prefix, from := "pipeline/", ""
 	if vault != "" {
@@ -175,7 +175,7 @@ func (s *Store) SealedValueRevocations(vault, pipeline string) []SealedValueRevo
 	return list[SealedValueRevocation](s, revocationPrefix(vault, pipeline))
 }
 
-// Key returns the key with an id.
+// Key returns the pipeline key with the given ID.
 func (p *Pipeline) Key(id []byte) (PipelineKey, bool) {
 	for _, k := range p.Keys {
 		if slices.Equal(k.ID, id) {
@@ -196,7 +196,7 @@ func (p *Pipeline) Variable(name string) (PipelineVariable, bool) {
 	return p.Variables[i], true
 }
 
-// valid checks everything that does not depend on the state.
+// valid reports whether the pipeline passes all checks that do not depend on the state.
 func (p *Pipeline) valid() bool {
 	if !isSegment(p.Vault) || !isSegment(p.Name) || len(p.Identities) > MaxPipelineIdentities ||
 		p.Offline > MaxPipelineOffline || len(p.Variables) > MaxPipelineVariables || len(p.Keys) == 0 ||
@@ -296,7 +296,8 @@ func (b *PipelineDelete) apply(t *tx) outcome {
 	return done()
 }
 
-// apply revokes an encrypted variable permanently. To keep using the value, encrypt it again.
+// apply revokes an encrypted variable permanently. To keep using the value, its owner must encrypt
+// it again.
 func (b *SealedValueRevocation) apply(t *tx) outcome {
 	if len(b.Digest) != 32 || b.Expires < 0 || b.By == "" {
 		return reject(CodeInvalid)
@@ -323,7 +324,7 @@ func (b *SealedValueRevocation) apply(t *tx) outcome {
 	return done()
 }
 
-// apply releases all variables or none.
+// apply releases either all of the run's variables or none.
 func (b *Injection) apply(t *tx) outcome {
 	n := len(b.Refs) + len(b.SealedValues)
 	if n == 0 || n > MaxRefs || len(t.cmd.Audits) != n {
@@ -362,12 +363,12 @@ type PipelineUsersSet struct {
 	Remove bool
 }
 
-// MaxPipelineUsers is how many people may run one pipeline.
+// MaxPipelineUsers is the maximum number of users allowed to run one pipeline.
 const MaxPipelineUsers = 256
 
 const prefixPipelineUser = "pipelineuser/"
 
-// ObjPipelineUser returns the key of the grant of a pipeline to a user.
+// ObjPipelineUser returns the key of a user's permission to run a pipeline.
 func ObjPipelineUser(vault, pipeline, principal string) string {
 	return prefixPipelineUser + vault + "/" + pipeline + "/" + principal
 }
@@ -378,17 +379,17 @@ func (u *PipelineUser) name() string    { return ObjPipelineUser(u.Vault, u.Pipe
 // MACDomain implements MACed.
 func (PipelineUser) MACDomain() string { return "hizo/mac/pipelineuser/1" }
 
-// MACBody implements MACed. It covers both names.
+// MACBody implements MACed. It covers the pipeline and the user.
 func (u PipelineUser) MACBody() []byte {
 	return tuple(nil).text(u.Vault).text(u.Pipeline).text(u.Principal)
 }
 
-// PipelineUser returns the grant of a pipeline to a user.
+// PipelineUser returns a user's permission to run a pipeline.
 func (s *Store) PipelineUser(vault, pipeline, principal string) (PipelineUser, bool) {
 	return read[PipelineUser](s, ObjPipelineUser(vault, pipeline, principal))
 }
 
-// PipelineUsers lists the people who may run a pipeline, by name.
+// PipelineUsers lists the users allowed to run a pipeline, sorted by name.
 func (s *Store) PipelineUsers(vault, pipeline string) []PipelineUser {
 	return list[PipelineUser](s, ObjPipelineUser(vault, pipeline, ""))
 }
@@ -397,7 +398,7 @@ func isUser(principal string) bool {
 	return isPrincipal(principal) && strings.HasPrefix(principal, "user/")
 }
 
-// apply requires all users to name the same pipeline.
+// apply grants or withdraws the permissions, which must all be for the same pipeline.
 func (b *PipelineUsersSet) apply(t *tx) outcome {
 	if len(b.Users) == 0 || len(b.Users) > MaxPipelineUsers {
 		return reject(CodeInvalid)
@@ -426,8 +427,8 @@ func (b *PipelineUsersSet) apply(t *tx) outcome {
 	return done()
 }
 
-// removePipelineGrants removes all of a principal's pipeline grants, so that a later holder of the
-// name does not inherit them.
+// removePipelineGrants removes all of a principal's permissions to run pipelines, so that a later
+// principal with the same name does not inherit them.
 func (t *tx) removePipelineGrants(principal string) {
 	for name, o := range t.scan(prefixPipelineUser) {
 		if o.(*PipelineUser).Principal == principal {
@@ -436,7 +437,7 @@ func (t *tx) removePipelineGrants(principal string) {
 	}
 }
 
-// checkPipelines checks that each workload runs exactly the pipeline that names it.
+// checkPipelines checks that the workload-to-pipeline index agrees with the pipelines' identities.
 func (v *verifier) checkPipelines() {
 	runners := 0
 	for name, o := range v.objects {

@@ -145,7 +145,7 @@ func TestRevokedSealsAreNotReleased(t *testing.T) {
 	if n := len(w.s.SealedValueRevocations("ml", "train")); n != 2 {
 		t.Errorf("%d revocations", n)
 	}
-	w.later(3_000) // what has expired is rejected without its revocation
+	w.later(3_000) // the revocation is deleted once the variable has expired
 	if n := len(w.s.SealedValueRevocations("ml", "train")); n != 1 {
 		t.Errorf("%d revocations after one has expired", n)
 	}

@@ -21,7 +21,7 @@ type PolicyDelete struct{ Name string }
 // ObjPolicy returns the key "policy/NAME" of one policy.
 func ObjPolicy(name string) string { return "policy/" + name }
 
-// ObjPolicies is the key of the mark that changes whenever a policy is stored or deleted.
+// ObjPolicies is the key of an object that changes whenever any policy is stored or deleted.
 const ObjPolicies = "policies"
 
 // MACDomain implements MACed.

@@ -10,8 +10,8 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// All nodes lose power at once. Each must have the others' keys on its own disk, because it learns
-// only from them how much of the log is committed.
+// All nodes lose power at once. Each must have its peers' keys on disk, because only its peers can
+// tell it how much of the log is committed.
 func TestMembershipSurvivesPowerLossWithoutTheLog(t *testing.T) {
 	disk := vfs.NewCrashableMem()
 	s, err := fsm.Open(fsm.Options{Dir: "state", FS: disk})
@@ -39,15 +39,15 @@ func TestMembershipSurvivesPowerLossWithoutTheLog(t *testing.T) {
 	}
 }
 
-// A failed flush stops the node. Its entries are only in memory, and another try could succeed
-// without writing them.
+// A failed flush halts the node. The entries are only in memory, and a retry could succeed without
+// writing them.
 func TestFailedFlushHalts(t *testing.T) {
 	met, first := 0, ""
 	for n := 1; ; n++ {
 		halted := make(chan error, 16)
 		die := func(err error) {
 			halted <- err
-			select {} // as a process that has ended
+			select {} // block forever, to simulate process exit
 		}
 		fs := &faultFS{FS: vfs.NewMem(), die: die}
 		s, err := fsm.Open(fsm.Options{Dir: "state", FS: fs, Halt: die})
@@ -55,7 +55,7 @@ func TestFailedFlushHalts(t *testing.T) {
 			t.Fatal(err)
 		}
 		w := &fixture{Builder: &fsmtest.Builder{}, t: t, s: s}
-		w.ok(w.Genesis(), w.Enroll("alice", "t")) // members are flushed at once
+		w.ok(w.Genesis(), w.Enroll("alice", "t")) // membership changes are flushed immediately
 		w.ok(w.Vault("ml"))
 		fs.arm(n, false)
 		closed := make(chan error, 1)
@@ -73,8 +73,8 @@ func TestFailedFlushHalts(t *testing.T) {
 		if hit == "" {
 			break
 		}
-		// The flush writes the first table. A later one belongs to a compaction, which may be tried
-		// again.
+		// The flush writes the first sstable. Any later sstable belongs to a compaction, which
+		// Pebble may retry.
 		if _, table, _ := strings.Cut(hit, " "); strings.HasSuffix(table, ".sst") && (first == "" || table == first) {
 			first = table
 			met++
@@ -86,7 +86,7 @@ func TestFailedFlushHalts(t *testing.T) {
 			t.Fatal("no end")
 		}
 	}
-	if met < 3 { // made, written, synced
+	if met < 3 { // expect faults in the sstable's create, write and sync
 		t.Errorf("%d faults met", met)
 	}
 }

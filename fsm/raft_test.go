@@ -16,7 +16,7 @@ import (
 	"github.com/hizo/hizo/fsm/snapshot"
 )
 
-// raftNode is a store with hashicorp/raft, in memory.
+// raftNode is a store driven by an in-memory hashicorp/raft node.
 type raftNode struct {
 	*replica
 	id    raft.ServerID
@@ -73,7 +73,8 @@ func (n *raftNode) propose(t *testing.T, commands ...fsm.Command) {
 	}
 }
 
-// With the real Raft, a follower that was cut off gets a snapshot, and a backup is restored.
+// With real Raft nodes, a partitioned follower catches up from a snapshot, and a backup can be
+// restored.
 func TestUnderRaft(t *testing.T) {
 	leader, follower := startNode(t, "a"), startNode(t, "b")
 	leader.trans.Connect("b", follower.trans)
@@ -137,8 +138,8 @@ func TestUnderRaft(t *testing.T) {
 	fsmtest.Check(t, leader.store, follower.store)
 }
 
-// Readers go on while entries apply, snapshots are taken and the state is replaced. Everything that
-// they see is as of one entry. The race detector checks the rest.
+// Readers run while entries are applied, snapshots are taken and the state is replaced. Each read
+// must be consistent as of one entry. The race detector checks the rest.
 func TestReadersDuringSwap(t *testing.T) {
 	w := newFixture(t)
 	snaps, err := w.s.OpenSnapshots(snapshot.Options{Dir: "snapshots"})
@@ -155,8 +156,8 @@ func TestReadersDuringSwap(t *testing.T) {
 					return
 				default:
 				}
-				// Every put writes head, version and data in one entry, so a reader sees all of
-				// them or none.
+				// Every put writes the Secret, the version and the ciphertext in one entry, so a
+				// reader sees all three or none.
 				index := w.s.Index(fsm.ObjSecret("ml", "db"))
 				head, ok := w.s.Secret("ml", "db")
 				if !ok || head.Changed < index {
@@ -221,7 +222,7 @@ func TestReadersDuringSwap(t *testing.T) {
 	readers.Wait()
 }
 
-// A sink of another type gets the same stream.
+// Persist writes the same stream to any other implementation of raft.SnapshotSink.
 func TestPersistToForeignSink(t *testing.T) {
 	from := newReplica(t)
 	historyOf(from, 20)

@@ -2,8 +2,8 @@ package fsm
 
 import "context"
 
-// All reads show the committed state. They share memory with the store, so don't change what they
-// return.
+// All reads return committed state. The results share memory with the store and must not be
+// modified.
 //
 // A read set must contain the index that belongs to the value the decision was based on. Take it
 // from the value's Changed field, or call Index before reading the value. An index that is too old

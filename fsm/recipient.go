@@ -8,9 +8,9 @@ import (
 	"time"
 )
 
-// A recipient is a principal that received a value but, unlike a consumer, does not report what it
-// uses. If the value was released with an expiry, a rotation keeps it valid until then. Otherwise
-// the rotation can only report the recipient's name.
+// A recipient is a principal that received a secret value but, unlike a consumer, does not report
+// which version it uses. If the value was released with an expiry, a rotation keeps the value valid
+// until then. Otherwise the rotation can only report the recipient's name.
 //
 // On disk:
 //
@@ -24,32 +24,32 @@ type Delivery struct {
 	// + Lifetime. 0 means unknown. With a lifetime, no reference can pin a version, because a
 	// recipient could otherwise keep an old value valid forever.
 	Lifetime int64
-	// Consumer is true if the process registers as a consumer. Only references that pin a version
-	// are then recorded.
+	// Consumer is true if the process also registers as a consumer. In that case it is recorded as
+	// a recipient only for references that pin a version.
 	Consumer bool
 }
 
 // Recipient aggregates the releases of one secret to one principal. Releases with and without an
 // expiry have separate entries.
 type Recipient struct {
-	Principal   string // "": all principals beyond MaxRecipients
+	Principal   string // empty for the entry that aggregates principals beyond MaxRecipients
 	Version     uint32 // the newest version that was released
-	Count       uint64 // releases
+	Count       uint64 // number of releases
 	First, Last int64  // cluster time of the first and the last release
-	Until       int64  // the last expiry, in cluster time; 0: unknown
+	Until       int64  // latest promised expiry, in cluster time; 0: unknown
 }
 
-// RecipientList has the recipients of the values between two promotions.
+// RecipientList holds the principals that received a secret between two rotations.
 type RecipientList struct {
-	Since   int64       // releases before this cluster time may be missing; 0: none are
-	Entries []Recipient // at most MaxRecipients, and two without a principal
+	Since   int64       // releases before this cluster time may be missing; 0: the list is complete
+	Entries []Recipient // up to MaxRecipients named entries, plus two overflow entries
 }
 
 // Recipients holds the recipients of one secret.
 type Recipients struct {
-	Promoted uint32        // the version that a rotation made current last; 0: none
-	Current  RecipientList // of that version and later ones
-	Old      RecipientList // of the value that it replaced
+	Promoted uint32        // version that the last rotation made current; 0: none
+	Current  RecipientList // recipients of version Promoted and later versions
+	Old      RecipientList // recipients of the value that version Promoted replaced
 }
 
 func objRecipients(vault, path string) string { return "recipients/" + vault + "/" + path }
@@ -78,15 +78,16 @@ func (r *Recipients) add(principal string, version uint32, at, until int64) {
 		at), max(e.Until, until)
 }
 
-// addStale records a consumer that is stale at now. It has not left, so its process may still run.
+// addStale records a stale consumer as a recipient. The consumer never deregistered, so its process
+// may still be running.
 func (r *Recipients) addStale(c Consumer, now int64) {
 	if c.Expires <= now && c.Version != 0 {
 		r.add(c.Principal, c.Version, c.Since, 0)
 	}
 }
 
-// promisedUntil returns the cluster time until which the old value of a promoted attempt must stay
-// valid, or 0.
+// promisedUntil returns the cluster time until which the value that a rotation attempt replaced
+// must stay valid, or 0.
 func (r *Recipients) promisedUntil(a *RotationAttempt) (until int64) {
 	for _, e := range r.Old.Entries {
 		if e.Until != 0 {
@@ -97,7 +98,7 @@ func (r *Recipients) promisedUntil(a *RotationAttempt) (until int64) {
 	return until
 }
 
-// Recipients returns the recipients of a secret, with its stale consumers among them.
+// Recipients returns the principals that received a secret, including its stale consumers.
 func (s *Store) Recipients(vault, path string) Recipients {
 	now := s.Time()
 	r, ok := read[Recipients](s, objRecipients(vault, path))
@@ -110,9 +111,9 @@ func (s *Store) Recipients(vault, path string) Recipients {
 	return r
 }
 
-// PromisedUntil returns the cluster time, in Unix milliseconds, until which the old value of a
-// promoted attempt must stay valid: its latest promised expiry plus LifetimeMargin. It is 0 if the
-// value was never released with an expiry.
+// PromisedUntil returns the cluster time, in Unix milliseconds, until which the value that a
+// rotation replaced must stay valid: its latest promised expiry plus LifetimeMargin. It returns 0
+// if the value was never released with an expiry.
 func (s *Store) PromisedUntil(r *Rotation) int64 {
 	given, _ := read[Recipients](s, objRecipients(r.Vault, r.Path))
 	return given.promisedUntil(&r.Attempt)
@@ -133,9 +134,10 @@ func (b *Delivery) apply(t *tx) outcome {
 		until = t.time + b.Lifetime
 		out.note = "end date " + timeText(until)
 	}
-	noted := map[Ref]bool{} // several fields of one version are one release
+	noted := map[Ref]bool{} // several fields of one version count as one release
 	for i, ref := range b.Injection.Refs {
-		// An expiry is recorded even without a rotation, because one may be configured before then.
+		// Record an expiry even if the secret has no rotation, because one may be configured before
+		// the expiry.
 		if until == 0 && (b.Consumer && !pinned(ref) || !t.tracksRecipients(ref.Vault, ref.Path)) {
 			continue
 		}
@@ -164,7 +166,8 @@ func (t *tx) recipients(vault, path string) *Recipients {
 	return &Recipients{Current: RecipientList{Since: t.time}}
 }
 
-// beginRecipients records the time at which tracking starts. Call it before storing a rotation.
+// beginRecipients records the time at which the tracking of a secret's recipients starts. Call it
+// before storing a rotation.
 func (t *tx) beginRecipients(vault, path string) {
 	if t.lookup(ObjRotation(vault, path)) == nil && t.lookup(ObjSecret(vault, path)) != nil {
 		r := t.recipients(vault, path)
@@ -173,7 +176,8 @@ func (t *tx) beginRecipients(vault, path string) {
 	}
 }
 
-// promoteRecipients makes the recipients of the current value those of the old one.
+// promoteRecipients moves Recipients.Current to Recipients.Old when a rotation promotes a new
+// version.
 func (t *tx) promoteRecipients(r *Rotation) {
 	next := &Recipients{Promoted: r.Attempt.Version}
 	if r.Attempt.Old != 0 {
@@ -193,11 +197,12 @@ func (t *tx) keepAsRecipient(c *consumer) {
 	}
 }
 
-// namedRecipients is how many recipients the record of a rotation names.
+// namedRecipients is the maximum number of recipients listed by name in a rotation's record.
 const namedRecipients = 3
 
-// checkRecipients reports whether all promised expiries of the old value have passed. It extends
-// why, the reason for retiring the value, with the principals that may still use it.
+// checkRecipients reports whether all promised expiries of the old value have passed. It also
+// returns the given reason for retiring the value, extended with the principals that may still use
+// it.
 func (t *tx) checkRecipients(r *Rotation, why string) (string, bool) {
 	given := t.recipients(r.Vault, r.Path)
 	until := given.promisedUntil(&r.Attempt)
@@ -236,8 +241,8 @@ func (t *tx) checkRecipients(r *Rotation, why string) (string, bool) {
 	return why, true
 }
 
-// checkRecipients checks that each list belongs to a secret, is within its limit, and contains only
-// the versions that belong in it.
+// checkRecipients checks that each recipient list belongs to an existing secret, is within its size
+// limit, and covers the right range of versions.
 func (v *verifier) checkRecipients() {
 	for name, o := range v.objects {
 		r, ok := o.(*Recipients)

@@ -14,12 +14,12 @@ var (
 	firstDB   = fsm.Ref{Vault: "ml", Path: "db", Version: 1}
 )
 
-// newListed is a fixture without a rotation.
+// newListed returns a fixture for recipient tests, with no rotation configured.
 func newListed(t *testing.T) *rotated {
 	return &rotated{newFixture(t)}
 }
 
-// schedule sets a rotation without a grace, which waits one second for consumers.
+// schedule configures a rotation that has no grace period and waits one second for consumers.
 func (w *rotated) schedule() {
 	w.ok(w.do(&fsm.RotationSet{Rotation: fsm.Rotation{
 		Vault: "ml", Path: "db", Target: "generated", Every: 86_400_000, Wait: true, Deadline: 1000,
@@ -33,7 +33,7 @@ func (w *rotated) deliver(principal string, d fsm.Delivery, refs ...fsm.Ref) fsm
 	return c
 }
 
-// finish ends a promoted attempt, and returns what the history says of it.
+// finish completes a promoted rotation attempt, and returns its detail from the rotation history.
 func (w *rotated) finish() string {
 	w.t.Helper()
 	w.ok(w.advance(4, 5), w.advance(5, 7))
@@ -49,7 +49,7 @@ func TestRecipientsAreNamed(t *testing.T) {
 	w.later(5000)
 	first := w.want(fsm.CodeOK, w.deliver("workload/train", fsm.Delivery{}, currentDB, currentDB)).Time
 	w.later(5000)
-	w.schedule() // changes nothing of the list
+	w.schedule() // rescheduling leaves the recipient list unchanged
 	last := w.want(fsm.CodeOK, w.deliver("workload/train", fsm.Delivery{}, currentDB)).Time
 	w.ok(w.deliver("workload/watching", fsm.Delivery{Consumer: true}, currentDB))
 	w.apply(w.deliver("workload/refused", fsm.Delivery{}, currentDB, fsm.Ref{Vault: "ml", Path: "missing"}))
@@ -94,8 +94,8 @@ func TestStaleConsumersAreRecipients(t *testing.T) {
 	}
 }
 
-// An expiry counts whatever grace and deadline say, also if it is older than the rotation or the
-// list is full.
+// A promised expiry is honored regardless of the grace period and deadline, even if it predates the
+// rotation or the recipient list is full.
 func TestRecipientsKeepTheirEndDates(t *testing.T) {
 	w := newListed(t)
 	hour := fsm.MaxLifetime.Milliseconds()
@@ -106,7 +106,7 @@ func TestRecipientsKeepTheirEndDates(t *testing.T) {
 	}
 	ends := w.want(fsm.CodeOK, w.deliver("workload/train", fsm.Delivery{Lifetime: hour}, currentDB)).Time + hour +
 		60_000
-	w.ok(w.deliver("workload/train", fsm.Delivery{Lifetime: 1000}, currentDB)) // takes nothing back
+	w.ok(w.deliver("workload/train", fsm.Delivery{Lifetime: 1000}, currentDB)) // does not shorten the earlier promise
 	if got := w.s.Recipients("ml", "db").Current.Entries; len(got) != fsm.MaxRecipients+1 ||
 		got[fsm.MaxRecipients].Count != fsm.MaxRecipients+2 {
 		t.Fatalf("the list: %+v", got)
@@ -114,7 +114,7 @@ func TestRecipientsKeepTheirEndDates(t *testing.T) {
 	w.later(5000)
 	w.schedule()
 	w.toPromoted()
-	w.ok(w.deliver("workload/train", fsm.Delivery{Lifetime: hour}, currentDB)) // the new value
+	w.ok(w.deliver("workload/train", fsm.Delivery{Lifetime: hour}, currentDB)) // delivers the new value
 	if got := w.s.PromisedUntil(new(w.rotation())); got != ends {
 		t.Errorf("promised until %d, want %d", got, ends)
 	}

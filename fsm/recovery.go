@@ -12,28 +12,28 @@ import (
 // recover). Once that node is the leader, it logs the recovery and the nodes that were abandoned.
 // Entries that exist only on their disks are no longer part of the cluster's history.
 
-// ActionRecover is the action of the audit record. Apply writes that record, because an offline
-// verifier that is told to trust the record learns the signers from it.
+// ActionRecover is the action of a recovery's audit record. Apply writes that record itself,
+// because an offline verifier that is told to trust it learns the checkpoint signers from it.
 const ActionRecover = "recover"
 
 // Recovered records a recovery. A second command with the same ID is rejected.
 type Recovered struct {
 	ID        [16]byte
-	Node      string // the surviving node, whose log goes on
+	Node      string // the surviving node, whose log the cluster continues from
 	By        string // the operator's name, as entered on that node; not authenticated
 	Reason    string
-	At        int64  // by that node's clock, in ms
-	LastIndex uint64 // of the last entry of its log
+	At        int64  // time of the recovery by the surviving node's clock, in ms
+	LastIndex uint64 // index of the surviving node's last log entry
 	LastTerm  uint64
-	Survivors []string // nodes whose logs were compared, and had no entry that this log lacks
-	GivenUp   []string // nodes that the leader removes next
+	Survivors []string // nodes whose logs were checked and had no entry that Node's log lacks
+	GivenUp   []string // abandoned nodes, which the leader removes next
 }
 
 // ObjRecovered is the key of the last Recovery.
 const ObjRecovered = "recovered"
 
-// objGivenUp returns the key of the GivenUp for a node's public key. It is used to reject the node
-// if it returns with its old disk.
+// objGivenUp returns the database key of the GivenUp record for a node's public key. That record is
+// used to reject the node if it returns with its old disk.
 func objGivenUp(key []byte) string {
 	sum := sha256.Sum256(key)
 	return "givenup/" + hex.EncodeToString(sum[:])
@@ -49,7 +49,7 @@ type Recovery struct {
 // GivenUp records that a node was abandoned in a recovery.
 type GivenUp struct {
 	Node    string
-	By      string // the surviving node of that recovery
+	By      string // ID of the node that survived the recovery
 	At      int64
 	Changed uint64
 }
@@ -76,12 +76,12 @@ func (b *Recovered) apply(t *tx) outcome {
 		return reject(CodeInvalid)
 	}
 	for _, id := range b.GivenUp {
-		// the detail of the audit record lists them
+		// The audit record's detail lists the IDs, so they must not contain separators.
 		if id == b.Node || !isSegment(id) || strings.ContainsAny(id, " \n\t,=") {
 			return reject(CodeInvalid)
 		}
 		m := find[Member](t, ObjMember(id))
-		if m == nil { // an entry at the end of the log has removed it already
+		if m == nil { // a late entry in the log has already removed the member
 			continue
 		}
 		t.put(objGivenUp(m.Key), &GivenUp{Node: id, By: b.Node, At: b.At, Changed: t.index})
@@ -90,7 +90,7 @@ func (b *Recovered) apply(t *tx) outcome {
 	if before != nil {
 		o.Records = slices.Clone(before.Records)
 	}
-	o.Records = append(o.Records, t.audit.Size()) // the audit record of this command is the next one
+	o.Records = append(o.Records, t.audit.Size()) // number that this command's audit record will get
 	t.put(ObjRecovered, o)
 	t.putVoters(b.Node)
 	out := done()

@@ -7,8 +7,8 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// A recovery is recorded once, also while the cluster is sealed, and Apply words the audit record.
-// The nodes that were given up are known by their keys until they join again.
+// A recovery is recorded once, even while the cluster is sealed, and Apply writes its audit record.
+// Abandoned nodes are recognized by their keys until they rejoin.
 func TestRecovered(t *testing.T) {
 	w := newFixture(t)
 	join := func(node string) {
@@ -51,7 +51,7 @@ func TestRecovered(t *testing.T) {
 		t.Error("a refused recovery left its mark")
 	}
 	w.ok(w.do(&fsm.SealFlag{Sealed: true}))
-	record.GivenUp = []string{"n3", "n9"} // the end of the log has removed n9
+	record.GivenUp = []string{"n3", "n9"} // n9 was already removed by a late log entry
 	w.want(fsm.CodeOK, do(record))
 	leaf := w.leaf(w.s.AuditSize() - 1)
 	if want := `gave_up=n3,n9 survivors=n2 last_index=40 last_term=3 at=7 by="alice" reason="fire in hall 2"`; leaf.Action != "recover" || leaf.Detail != want {

@@ -17,14 +17,14 @@ import (
 	"github.com/hizo/hizo/fsm/snapshot"
 )
 
-// replica is a store with the log and the snapshots that Raft would keep. A crash takes away what
-// was not synced.
+// replica is a store with the log and the snapshots that Raft would keep. A simulated crash
+// discards unsynced data.
 type replica struct {
 	t     *testing.T
 	fs    *vfs.MemFS
 	store *fsm.Store
 	snaps *snapshot.Store
-	log   *raft.InmemStore // survives crashes: the real one syncs every entry
+	log   *raft.InmemStore // survives crashes, because the real log syncs every entry
 }
 
 func newReplica(t *testing.T) *replica {
@@ -47,7 +47,7 @@ func (r *replica) open() {
 	if _, err := r.store.Recover(r.snaps, r.log); err != nil {
 		r.t.Fatal(err)
 	}
-	// As Raft does, apply everything behind the newest snapshot again.
+	// Like Raft, replay all entries after the newest snapshot.
 	first := uint64(1)
 	if list, _ := r.snaps.List(); len(list) > 0 {
 		first = list[0].Index + 1
@@ -64,8 +64,8 @@ func (r *replica) open() {
 	}
 }
 
-// crash opens the replica again after a loss of power. The disk has everything that was synced, and
-// unsynced percent of the rest.
+// crash simulates a power loss and reopens the replica. The disk keeps all synced data, and the
+// given percentage of unsynced data.
 func (r *replica) crash(rng *rand.Rand, unsynced int) {
 	r.t.Helper()
 	old := r.store
@@ -73,7 +73,7 @@ func (r *replica) crash(rng *rand.Rand, unsynced int) {
 		UnsyncedDataPercent: unsynced, RNG: rng,
 	})
 	r.open()
-	old.Close() // on the file system of before; only frees memory
+	old.Close() // touches only the pre-crash file system; frees memory
 }
 
 func (r *replica) apply(entry *raft.Log) any {
@@ -84,8 +84,8 @@ func (r *replica) apply(entry *raft.Log) any {
 	return r.store.Apply(entry)
 }
 
-// snapshot takes a snapshot as Raft does. It truncates the log behind it, except for trailing
-// entries.
+// snapshot takes a snapshot as Raft does, and truncates the log up to it, keeping the given number
+// of trailing entries.
 func (r *replica) snapshot(trailing uint64) error {
 	r.t.Helper()
 	fsmSnapshot, err := r.store.Snapshot()
@@ -147,8 +147,9 @@ func seed(t *testing.T) uint64 {
 	return seed
 }
 
-// Two replicas apply thousands of random commands. One of them crashes and restarts at random
-// points. They stay equal, byte for byte, and so does a third one that only gets snapshots.
+// Two replicas apply thousands of random commands, and one of them crashes and restarts at random
+// points. They must stay identical, byte for byte, and so must a third replica that only receives
+// snapshots.
 func TestCrashedReplicaEqualsOther(t *testing.T) {
 	entries := 1500
 	if testing.Short() {
@@ -165,7 +166,7 @@ func TestCrashedReplicaEqualsOther(t *testing.T) {
 			random.Term++
 		}
 		if rng.IntN(20) == 0 {
-			random.Index++ // a no-op of a new leader, which the state machine never sees
+			random.Index++ // skip an index for a new leader's no-op, which the state machine never sees
 			gap := &raft.Log{Index: random.Index, Term: max(random.Term, 1), Type: raft.LogNoop}
 			if err := crashing.log.StoreLog(gap); err != nil {
 				t.Fatal(err)
@@ -201,7 +202,7 @@ func TestCrashedReplicaEqualsOther(t *testing.T) {
 	if err := crashing.send(third); err != nil {
 		t.Fatal(err)
 	}
-	third.crash(rng, 0) // received, not yet restored: the start must do it
+	third.crash(rng, 0) // crash between receiving and restoring the snapshot
 	fsmtest.Check(t, steady.store, crashing.store, third.store)
 	if third.store.Position().Index != steady.store.Position().Index {
 		t.Errorf("the third is at %+v, the others at %+v", third.store.Position(), steady.store.Position())
@@ -209,9 +210,8 @@ func TestCrashedReplicaEqualsOther(t *testing.T) {
 	t.Logf("outcomes %v, %d leaves", outcomes, steady.store.AuditSize())
 }
 
-// The random histories must reach the success of every command, and every result. If one seed
-// doesn't reach something, another may. What needs more than a few seeds is too rare to be tested
-// by chance.
+// Across a few seeds, the random commands must produce a success for every kind of command, and
+// every result code. Anything that needs more seeds is too rare for random testing to cover.
 func TestRandomReachesEverything_Slow(t *testing.T) {
 	outcomes, kinds := map[fsm.Code]int{}, map[uint16]int{}
 	missing := func() (list []string) {

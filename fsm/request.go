@@ -19,15 +19,15 @@ type request struct {
 	Version     uint32
 	Index       uint64
 	Time        int64
-	Token       []byte // of Login and Enroll: hash of the last token; of LeaseCreate: id of the last lease
-	ClientKey   []byte // of Login
+	Token       []byte // Login, Enroll: hash of the last token; LeaseCreate: ID of the last lease
+	ClientKey   []byte // Login.ClientKey; set for logins only
 }
 
 // deduplicates reports whether the current command's result is stored for retries.
 func (t *tx) deduplicates() bool { return !t.kind.NoDedup && t.cmd.Request != [16]byte{} }
 
-// isFinal reports whether a retry must get the same code. Any other code means that nothing
-// changed, and that a retry may succeed.
+// isFinal reports whether a result code is final, so that a retry must get the same code. Any other
+// code means that nothing changed, and that a retry may succeed.
 func isFinal(c Code) bool {
 	switch c {
 	case CodeOK, CodeNotFound, CodeExists, CodeConflict, CodeDeleted, CodeDestroyed, CodeUsed,
@@ -37,7 +37,7 @@ func isFinal(c Code) bool {
 	return false
 }
 
-// requestTime returns the time in a request id. It returns false if the id is no UUIDv7.
+// requestTime returns the timestamp of a request ID. It returns false if the ID is not a UUIDv7.
 func requestTime(id [16]byte) (ms int64, ok bool) {
 	ms = int64(binary.BigEndian.Uint64(id[:8]) >> 16)
 	return ms, id[6]>>4 == 7 && id[8]>>6 == 2
@@ -49,9 +49,10 @@ func (t *tx) replayResult() outcome {
 	cmd := &t.cmd
 	ms, ok := requestTime(cmd.Request)
 	if !ok || ms > t.time+millis(RequestRetention) {
-		return reject(CodeInvalid) // an id from the future would be remembered for too long
+		return reject(CodeInvalid) // an ID from the future would be retained for too long
 	}
-	// ClockCorrect is needed when cluster time is far ahead, and then every new id looks too old.
+	// ClockCorrect is exempt: it is needed when cluster time is far ahead, and then every new
+	// request ID looks too old.
 	if _, correct := cmd.Body.(*ClockCorrect); !correct && ms < t.oldestRequestTime() {
 		return reject(CodeRequestExpired)
 	}
@@ -70,7 +71,7 @@ func (t *tx) replayResult() outcome {
 		Code: known.Code, Index: known.Index, Version: known.Version, Duplicate: true,
 	}}
 	switch cmd.Body.(type) {
-	case *RotationRun, *RotationReset: // the result is the number of an attempt, not a version
+	case *RotationRun, *RotationReset: // Result.Version is an attempt number here, not a secret version
 	default:
 		if known.Code == CodeOK {
 			out.versions = []uint32{known.Version}
@@ -104,9 +105,9 @@ func objRequest(id [16]byte, principal string) string {
 	return prefixRequest + string(id[:]) + principal
 }
 
-// RequestResult is the stored result of an earlier request, which a proposer can return at once. If
-// there is none, Apply still deduplicates, because the first attempt may be in an entry that is not
-// applied yet.
+// RequestResult is the stored result of an earlier request, which a proposer can return without
+// proposing the retry. If none is stored, Apply still deduplicates, because the first attempt may
+// be in an entry that is not applied yet.
 type RequestResult struct {
 	Fingerprint []byte
 	Code        Code

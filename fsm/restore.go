@@ -17,7 +17,8 @@ import (
 //
 // It returns snapshot.ErrDamaged, snapshot.ErrOtherCluster, an *UnknownFormatError, a *LevelError
 // or an I/O error, and the state is then unchanged. It halts the node (Options.Halt) if the switch
-// to the new state fails, or instead of a *LevelError if the node already has a cluster.
+// to the new state fails. A node that already belongs to a cluster also halts instead of returning
+// a *LevelError.
 func (s *Store) Restore(stream io.ReadCloser) error {
 	s.applying.Lock()
 	defer s.applying.Unlock()
@@ -34,16 +35,16 @@ func (s *Store) Restore(stream io.ReadCloser) error {
 	}
 	if err := s.prepareRestore(stream, name, &m, index, term); err != nil {
 		err = errors.Join(err, s.dir.FS.RemoveAll(s.dir.Join(name)))
-		// This build can never accept the snapshot, and the leader would send it again and again.
-		// So the node stops.
+		// Halt, because this build can never accept the snapshot and the leader would resend it
+		// forever.
 		if _, newer := errors.AsType[*LevelError](err); newer && s.lookup(ObjCluster) != nil {
 			s.fatal(err)
 		}
 		return err
 	}
 	if err := s.dir.SetCurrent(name); err != nil {
-		// CURRENT may name the old state or the new one. The next start can use either, but this
-		// process can't know which.
+		// CURRENT may now name the old state or the new one. A restart can use either, but this
+		// process cannot tell which is on disk.
 		s.fatal(err)
 	}
 	d, err := s.dir.Open(name)
@@ -81,9 +82,9 @@ func (s *Store) prepareRestore(r io.Reader, name string, m *snapshot.Manifest, i
 	if err != nil {
 		return err
 	}
-	// The files may contain a few entries beyond the snapshot's index. Apply skips those when Raft
-	// replays them. A snapshot whose index differs from its manifest's comes from a backup. This
-	// log lacks those entries, so the given index is used.
+	// The files may contain a few entries beyond the snapshot's index, which Apply skips when Raft
+	// replays them. A snapshot whose index differs from its manifest's comes from a backup. Its
+	// entries are not in this cluster's log, so the position is set to the given index.
 	position := Position{Index: index, Term: term, RestoreID: snapshot.RestoreID(snapshot.EncodeHeader(m, index, term))}
 	batch := d.NewBatch()
 	keys := map[string][]byte{}
@@ -152,7 +153,8 @@ func (s *Store) Recover(snaps *snapshot.Store, logs raft.LogStore) (noRestoreOnS
 	return newest == nil || at.Index >= newest.Index, nil
 }
 
-// checkAgainstLog returns a RecoveryError if the state doesn't fit the log and the newest snapshot.
+// checkAgainstLog returns a RecoveryError if the state is inconsistent with the Raft log and the
+// newest snapshot.
 func (s *Store) checkAgainstLog(newest *snapshot.Meta, logs raft.LogStore) error {
 	at := s.Position()
 	problem := &RecoveryError{Position: at}

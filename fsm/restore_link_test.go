@@ -10,7 +10,7 @@ import (
 	"github.com/hizo/hizo/fsm/snapshot"
 )
 
-// wrapped is a snapshot as Raft hands it to Restore.
+// wrapped wraps a snapshot reader, as Raft does before it calls Restore.
 type wrapped struct{ io.ReadCloser }
 
 func (w wrapped) WrappedReadCloser() io.ReadCloser { return w.ReadCloser }
@@ -35,8 +35,8 @@ func TestReceivedStateIsWrittenOnce(t *testing.T) {
 	_, r, err := snaps.Open(list[0].ID)
 	must(err)
 	defer r.Close()
-	// The tables are compared at the end of the stream, because a compaction may replace them as
-	// soon as the state is open.
+	// Compare the sstables at the end of the stream, because a compaction may replace them as soon
+	// as the state is open.
 	compared := 0
 	end := atEnd(func() {
 		tables, _ := filepath.Glob(filepath.Join(dir, "snapshots", "*", "db", "*.sst"))

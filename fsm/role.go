@@ -13,7 +13,7 @@ type RoleBinding struct {
 	Changed             uint64
 }
 
-// roleSet is all role bindings of one principal, sorted by role.
+// roleSet holds all role bindings of one principal, sorted by role.
 type roleSet struct {
 	Bindings []RoleBinding
 	Changed  uint64
@@ -21,8 +21,8 @@ type roleSet struct {
 
 func (o *roleSet) changed() uint64 { return o.Changed }
 
-// RoleRevoke takes a role away. The last enabled SecurityEngineer keeps the role
-// (CodeLastSecurityEngineer).
+// RoleRevoke removes a role from a principal. It fails with CodeLastSecurityEngineer for the last
+// enabled SecurityEngineer.
 type RoleRevoke struct{ Role, Principal string }
 
 // ObjRoles returns the key "roles/PRINCIPAL" of the role bindings of a principal. The object
@@ -47,7 +47,8 @@ func (s *Store) Roles(principal string) []RoleBinding {
 	return set.Bindings
 }
 
-// SecurityEngineers counts the enabled users with that role. The cluster keeps at least one.
+// SecurityEngineers counts the enabled principals that are SecurityEngineers. The cluster keeps at
+// least one.
 func (s *Store) SecurityEngineers() (n int) {
 	prefix := objHolder(RoleSecurityEngineer, "")
 	for key := range s.keys(prefix, "") {
@@ -124,7 +125,7 @@ func (b *RoleRevoke) apply(t *tx) outcome {
 	return done()
 }
 
-// isLastSecurityEngineer reports whether name is the only enabled holder of SecurityEngineer.
+// isLastSecurityEngineer reports whether the named principal is the only enabled SecurityEngineer.
 func (t *tx) isLastSecurityEngineer(name string) bool {
 	if t.lookup(objHolder(RoleSecurityEngineer, name)) == nil || t.enabled(name) != CodeOK {
 		return false

@@ -27,16 +27,16 @@ import (
 
 // Limits of rotations. Like those in limits.go, they must be the same on all nodes.
 const (
-	MaxRotationOptions = 32   // options of one target
-	MaxRotationOption  = 8192 // bytes of one option: room for two certificates
-	MaxRotationText    = 1024 // bytes of the message of a failure
-	MaxRotationRecords = 50   // ended attempts that are kept of one secret
+	MaxRotationOptions = 32   // maximum options per target
+	MaxRotationOption  = 8192 // maximum bytes per option: room for two certificates
+	MaxRotationText    = 1024 // maximum bytes in a failure message
+	MaxRotationRecords = 50   // finished attempts retained per secret
 )
 
-// RotationState says which steps of an attempt are done. Numbers are part of the log format.
+// RotationState is the progress of a rotation attempt. The numbers are part of the log format.
 type RotationState uint8
 
-// States of an attempt. The last three appear in records of ended attempts only.
+// States of a rotation attempt. The last three appear only in the records of finished attempts.
 const (
 	RotationIdle     RotationState = 0
 	RotationStaged   RotationState = 1 // the new value is pending
@@ -45,34 +45,34 @@ const (
 	RotationPromoted RotationState = 4 // the new value is current; the old one is still valid
 	RotationRetiring RotationState = 5 // the old value can be revoked
 	RotationGivingUp RotationState = 6 // the server permanently rejects the new value
-	RotationRetired  RotationState = 7 // finished
-	RotationGivenUp  RotationState = 8 // ended without a new value
-	RotationDropped  RotationState = 9 // ended, and nobody knows which value the server has: both are kept
+	RotationRetired  RotationState = 7 // completed; the old value is retired
+	RotationGivenUp  RotationState = 8 // abandoned; the old value remains current
+	RotationDropped  RotationState = 9 // abandoned; the server may have either value, so both are kept
 )
 
-// Rotation is the schedule of one secret and its attempt.
+// Rotation holds the rotation schedule of one secret and the attempt in progress.
 type Rotation struct {
 	Vault, Path string
 
 	// User settings. The MAC covers them, because they determine where values are sent.
-	Target       string // "postgresql", "command", …
+	Target       string // type of target, such as "postgresql" or "command"
 	Options      TargetOptions
-	Every        int64 // ms
+	Every        int64 // milliseconds
 	Cron         string
 	Zone         string
 	Window       string
 	Grace        int64 // minimum time in ms for which the old value stays valid
 	Wait         bool  // also wait until no consumer uses the old version
-	Deadline     int64 // ms after which Wait ends, even if consumers still use the old version
+	Deadline     int64 // timeout for Wait, in ms, even if consumers still use the old version
 	RevokeIssued bool  // on retirement, also revoke the old value's leases and lagging consumers' tokens
 	By           string
 	MAC          []byte
 
 	Paused    bool
-	Requested bool  // a user asked for an attempt now
+	Requested bool  // a user requested an immediate attempt
 	NextRun   int64 // cluster time of the next attempt
 
-	Number   uint32 // attempts begun so far
+	Number   uint32 // number of attempts started so far
 	Attempt  RotationAttempt
 	Tries    uint32 // failed tries of the current step
 	RetryAt  int64  // when the next try may begin
@@ -84,23 +84,23 @@ type Rotation struct {
 	Reset bool // the requested or running attempt does not verify the current value
 }
 
-// Stuck reports whether an attempt is in progress whose last try has failed. A SecretPut ends such
-// an attempt.
+// Stuck reports whether an attempt is in progress and the last try of its current step failed. A
+// SecretPut aborts such an attempt.
 func (r *Rotation) Stuck() bool {
 	return r.Attempt.State == RotationGivingUp || r.inProgress() && r.Tries > 0
 }
 
-// RotationAttempt is the attempt in progress. Without one, State is RotationIdle.
+// RotationAttempt is the rotation attempt in progress. If there is none, State is RotationIdle.
 type RotationAttempt struct {
 	ID        [16]byte
 	State     RotationState
 	Version   uint32 // the new version
 	Old       uint32 // the version that was current when the attempt began; 0: none
 	Started   int64
-	Since     int64 // when State began
+	Since     int64 // when the attempt entered State
 	Promoted  int64
 	Failures  uint32
-	Requested bool   // a user asked for it, not the schedule
+	Requested bool   // the attempt was requested by a user rather than scheduled
 	Why       string // in RotationRetiring: why the old value can be revoked
 }
 
@@ -109,7 +109,7 @@ func (a *RotationAttempt) Pending() bool {
 	return a.State != RotationIdle && a.State != RotationPromoted && a.State != RotationRetiring
 }
 
-// RotationRecord is an attempt that ended.
+// RotationRecord describes a finished rotation attempt.
 type RotationRecord struct {
 	Number       uint32
 	ID           [16]byte
@@ -145,28 +145,29 @@ type RotationDelete struct {
 	Force       bool
 }
 
-// RotationPause stops new attempts, or allows them again from NextRun on.
+// RotationPause pauses a rotation so that no new attempts start, or resumes it at NextRun.
 type RotationPause struct {
 	Vault, Path string
 	Paused      bool
 	NextRun     int64
 }
 
-// RotationRun asks for an attempt now. Result.Version is the number of that attempt, or of the one
-// under way.
+// RotationRun requests an immediate rotation attempt. Result.Version is the number of that attempt,
+// or of the attempt already in progress.
 type RotationRun struct{ Vault, Path string }
 
 // RotationReset is like RotationRun, but the attempt does not verify that the current value works.
 // The result is CodeRotating if an attempt is in progress.
 type RotationReset struct{ Vault, Path string }
 
-// RotationBegin begins an attempt and stores its value as a pending version. Version must be the
-// path's next number. This and the commands below come from the leader and carry its term.
+// RotationBegin starts a rotation attempt and stores the new value as a pending version. Version
+// must be the path's next version number. This command and those below come from the leader and
+// carry its term.
 type RotationBegin struct {
 	Vault, Path string
 	ID          [16]byte
 	Version     uint32
-	Old         uint32 // the current version, which the new value was made from
+	Old         uint32 // the current version, from which the new value was derived
 	NextRun     int64
 	Data        EncryptedValue
 }
@@ -184,15 +185,15 @@ type RotationFail struct {
 	Vault, Path string
 	ID          [16]byte
 	From        RotationState
-	Message     string // holds no secret value
+	Message     string // error message; never contains a secret value
 	RetryAt     int64
-	GiveUp      bool  // trying again will not help
-	NextRun     int64 // with GiveUp: when the next attempt is due. During an attempt 0 changes nothing
+	GiveUp      bool  // the failure is permanent, so retrying will not help
+	NextRun     int64 // with GiveUp: when the next attempt is due; 0 during an attempt: unchanged
 }
 
-// RotationUse releases the values that the current step needs at the server. Result.Value is
-// []VersionData in the order of Refs. Each release has its audit record. A pending version is
-// released to its own attempt only.
+// RotationUse releases the secret values that the current step needs to access the target server.
+// Result.Value is a []VersionData in the order of Refs. Each release is audited. A pending version
+// is released only to the attempt that created it.
 type RotationUse struct {
 	Vault, Path string
 	ID          [16]byte
@@ -204,7 +205,7 @@ func (o *Rotation) changed() uint64 { return o.Changed }
 // ObjRotation returns the key "rotation/VAULT/PATH" of the rotation of a secret.
 func ObjRotation(vault, path string) string { return "rotation/" + vault + "/" + path }
 
-// ObjRotations changes when a user changes any schedule.
+// ObjRotations is the key of an object that changes whenever a user changes any rotation schedule.
 const ObjRotations = "rotations"
 
 func objRotated(vault, path string, number uint32) string {
@@ -221,7 +222,7 @@ func (s *Store) Rotation(vault, path string) (Rotation, bool) {
 // Rotations lists all rotations by vault and path.
 func (s *Store) Rotations() []Rotation { return list[Rotation](s, "rotation/") }
 
-// RotationHistory lists the ended attempts of a secret, oldest first.
+// RotationHistory lists the finished rotation attempts of a secret, oldest first.
 func (s *Store) RotationHistory(vault, path string) []RotationRecord {
 	return list[RotationRecord](s, rotatedPrefix(vault, path))
 }
@@ -331,8 +332,8 @@ func (b *RotationReset) apply(t *tx) outcome {
 	return (*RotationRun)(b).apply(t)
 }
 
-// endStuckAttempt ends a secret's stuck attempt because a user is writing a version. It returns the
-// note for the audit record, or "" if the attempt is not stuck.
+// endStuckAttempt aborts a secret's failing rotation attempt (see Rotation.Stuck) because a user is
+// writing a version. It returns the note for the audit record, or "" if the attempt is not stuck.
 func (t *tx) endStuckAttempt(vault, path string, version uint32) string {
 	have := find[Rotation](t, ObjRotation(vault, path))
 	if have == nil || !have.Stuck() {
@@ -402,7 +403,7 @@ func (b *RotationBegin) apply(t *tx) outcome {
 	return wroteVersion(b.Version)
 }
 
-// enterState stores a rotation whose attempt has entered another state.
+// enterState stores a rotation after a state transition of its attempt.
 func (t *tx) enterState(r *Rotation) {
 	r.Tries, r.RetryAt, r.Failure, r.FailedAt = 0, 0, "", 0
 	r.Attempt.Since = t.time
@@ -417,9 +418,9 @@ var nextStates = map[[2]RotationState]bool{
 	{RotationVerified, RotationPromoted}: true,
 	{RotationPromoted, RotationRetiring}: true,
 	{RotationRetiring, RotationRetired}:  true,
-	{RotationGivingUp, RotationGivenUp}:  true, // the old value logs in, the new one does not
-	{RotationGivingUp, RotationVerified}: true, // the new one does after all
-	{RotationGivingUp, RotationDropped}:  true, // neither does
+	{RotationGivingUp, RotationGivenUp}:  true, // only the old value works on the server
+	{RotationGivingUp, RotationVerified}: true, // the new value works after all
+	{RotationGivingUp, RotationDropped}:  true, // neither value works
 }
 
 func (b *RotationStep) apply(t *tx) outcome {
@@ -461,7 +462,7 @@ func (b *RotationStep) apply(t *tx) outcome {
 	return out
 }
 
-// promote makes the pending version the current one. Readers get it from this record on.
+// promote makes the pending version current. All later reads return that version.
 func (t *tx) promote(r *Rotation) {
 	name := ObjSecret(r.Vault, r.Path)
 	head := *find[Secret](t, name)
@@ -541,9 +542,9 @@ func (t *tx) retire(r *Rotation) (detail string) {
 		r.Attempt.Old)
 }
 
-// endAttempt keeps a record of the attempt and ends it. A promoted version stays current. A pending
-// one is destroyed if the attempt was given up, and kept if it was dropped, because the server may
-// have that value.
+// endAttempt finishes the rotation attempt and adds it to the history. A promoted version stays
+// current. A pending version is destroyed for RotationGivenUp. It is kept for RotationDropped,
+// because the server may have that value.
 func (t *tx) endAttempt(r *Rotation, state RotationState, detail string) {
 	a := r.Attempt
 	name := ObjSecret(r.Vault, r.Path)
@@ -603,7 +604,7 @@ func (b *RotationFail) apply(t *tx) outcome {
 			r.NextRun = b.NextRun
 		}
 	default:
-		return reject(CodeInvalid) // a promoted value is never given up
+		return reject(CodeInvalid) // an attempt cannot be abandoned after its value is promoted
 	}
 	if b.From == RotationIdle {
 		r.Attempt = RotationAttempt{}
@@ -634,7 +635,7 @@ func (b *RotationUse) apply(t *tx) outcome {
 	})
 }
 
-// checkRotations checks that each attempt agrees with the head of its secret.
+// checkRotations checks that each rotation attempt is consistent with its Secret.
 func (v *verifier) checkRotations() {
 	for name, o := range v.objects {
 		r, ok := o.(*Rotation)

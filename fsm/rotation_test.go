@@ -67,7 +67,7 @@ func (w *rotated) head() fsm.Secret {
 
 func (w *rotated) last() fsm.AuditRecord { return w.leaf(w.s.AuditSize() - 1) }
 
-// toPromoted takes an attempt to the state in which its new version is current.
+// toPromoted advances a rotation attempt until its new version is current.
 func (w *rotated) toPromoted() {
 	w.t.Helper()
 	w.ok(w.stage(2), w.advance(1, 2), w.advance(2, 3), w.advance(3, 4))
@@ -104,7 +104,7 @@ func TestRotationStepByStep(t *testing.T) {
 	if h := w.head(); h.Current != 2 || h.Previous != 1 || h.Pending != 0 || !h.Rotating {
 		t.Errorf("promoted: %+v", h)
 	}
-	w.want(fsm.CodeSuperseded, w.advance(4, 5)) // the grace is not over
+	w.want(fsm.CodeSuperseded, w.advance(4, 5)) // the grace period is not over
 	w.later(60_000)
 	w.ok(w.advance(4, 5))
 	if l := w.last(); l.Detail != "the grace is over" || l.Version != 1 {
@@ -142,7 +142,7 @@ func contains(kinds []fsm.EventKind, want fsm.EventKind) bool {
 	return false
 }
 
-// A command of another term, or without a term, does nothing.
+// A rotation command from another Raft term, or without a term, has no effect.
 func TestRotationIsFenced(t *testing.T) {
 	w := newRotated(t, nil)
 	stage := w.stage(2)
@@ -161,7 +161,7 @@ func TestRotationIsFenced(t *testing.T) {
 	}
 }
 
-// There is one attempt at a time. While it is in progress, nobody else changes the versions that it
+// Only one rotation attempt runs at a time, and no other command can change the versions that it
 // needs.
 func TestRotationKeepsOthersOut(t *testing.T) {
 	w := newRotated(t, nil)
@@ -176,7 +176,7 @@ func TestRotationKeepsOthersOut(t *testing.T) {
 	remove := func(numbers ...uint32) fsm.Command {
 		return w.do(&fsm.SecretDelete{Vault: "ml", Path: "db", Versions: numbers})
 	}
-	for range 2 { // before the new version is current, and in the time of grace
+	for range 2 { // once before the new version is promoted, and once during the grace period
 		w.want(fsm.CodeRotating, w.Put("ml", "db", 3))
 		for _, c := range []fsm.Command{
 			remove(), destroy(1), destroy(2), remove(2),
@@ -188,7 +188,8 @@ func TestRotationKeepsOthersOut(t *testing.T) {
 			w.ok(w.advance(1, 2), w.advance(2, 3), w.advance(3, 4))
 		}
 	}
-	// An attempt began before a put. The put is rejected, and may come again later with its own id.
+	// A put during a rotation attempt is rejected, and can be retried later with the same request
+	// ID.
 	put := w.Put("ml", "db", 3)
 	w.want(fsm.CodeRotating, put)
 	w.later(60_000)
@@ -223,13 +224,13 @@ func TestRotationFailsAndGivesUp(t *testing.T) {
 		h[0].Detail == "" {
 		t.Errorf("history: %+v", h)
 	}
-	w.ok(w.Put("ml", "db", 3)) // the number of the one that was given up is not used again
+	w.ok(w.Put("ml", "db", 3)) // the abandoned attempt's version number is not reused
 	w.ok(w.stage(4), w.advance(1, 2), w.advance(2, 3), w.advance(3, 4))
-	w.want(fsm.CodeInvalid, w.fail(4, true)) // what is current is never given up
+	w.want(fsm.CodeInvalid, w.fail(4, true)) // a promoted attempt cannot be abandoned
 	w.want(fsm.CodeOK, w.fail(4, false))
 }
 
-// If the new value can't be made, the attempt ends, also if a user asked for it.
+// If generating the new value fails, the attempt ends, even if a user requested it.
 func TestRotationCannotStage(t *testing.T) {
 	w := newRotated(t, nil)
 	if got := w.want(fsm.CodeOK, w.do(&fsm.RotationRun{Vault: "ml", Path: "db"})); got.Version != 1 {
@@ -269,12 +270,13 @@ func TestRotationRunPauseSetDelete(t *testing.T) {
 	}
 	run := w.do(&fsm.RotationRun{Vault: "ml", Path: "db"})
 	run.Request, run.Fingerprint = w.RequestID(), []byte("run")
-	for _, try := range []string{"first", "retry"} { // a leaf's version is one of the secret
+	for _, try := range []string{"first", "retry"} { // the attempt number must not be audited as a secret version
 		if got := w.want(fsm.CodeOK, run); got.Version != 1 || w.last().Version != 0 {
 			t.Errorf("%s: %+v, on record as version %d", try, got, w.last().Version)
 		}
 	}
-	// The settings can be corrected meanwhile. The attempt goes on, and the next try comes at once.
+	// The settings can be corrected during an attempt. The attempt continues, and the failed step
+	// is retried immediately.
 	w.ok(w.fail(1, false))
 	next := w.rotation()
 	next.Options = fsm.TargetOptions{{Name: "field", Value: "token"}}
@@ -320,7 +322,7 @@ func TestRotationSetIsChecked(t *testing.T) {
 	w.want(fsm.CodeNotFound, w.do(&fsm.RotationSet{Rotation: good}))
 }
 
-// A rotation can make the first version of a secret.
+// A rotation can create the first version of a secret.
 func TestRotationMakesTheFirstVersion(t *testing.T) {
 	w := newFixture(t)
 	w.ok(w.do(&fsm.RotationSet{Rotation: fsm.Rotation{Vault: "ml", Path: "key", Target: "generated", Every: 1000}}))
@@ -341,7 +343,7 @@ func TestRotationMakesTheFirstVersion(t *testing.T) {
 	w.want(fsm.CodeOK, w.Read("user/alice", fsm.Ref{Vault: "ml", Path: "key"}))
 }
 
-// Attempts that were given up never push out the last good version.
+// Abandoned rotation attempts never evict the last good version.
 func TestRotationGivenUpForEver(t *testing.T) {
 	w := newRotated(t, nil)
 	for n := uint32(2); n <= fsm.MaxVersions; n++ {
@@ -351,7 +353,8 @@ func TestRotationGivenUpForEver(t *testing.T) {
 		}
 		c.Body = &body
 		w.ok(c)
-		if err := w.s.Verify(); err != nil { // with every record that is kept, and one attempt in progress
+		// Verify must pass with a full rotation history and one attempt in progress.
+		if err := w.s.Verify(); err != nil {
 			t.Fatal(err)
 		}
 		w.ok(w.fail(1, true), w.advance(6, 8))
@@ -368,8 +371,8 @@ func TestRotationGivenUpForEver(t *testing.T) {
 	w.ok(w.Put("ml", "db", fsm.MaxVersions+1))
 }
 
-// The old value stays until its live consumers have moved, or until the deadline. The audit record
-// says which.
+// The old value stays valid until its live consumers have switched, or until the deadline. The
+// audit record gives the reason.
 func TestRotationWaitsForConsumers(t *testing.T) {
 	for _, c := range []struct {
 		name   string
@@ -395,7 +398,7 @@ func TestRotationWaitsForConsumers(t *testing.T) {
 			}))
 			w.toPromoted()
 			w.later(60_000)
-			w.want(fsm.CodeSuperseded, w.advance(4, 5)) // a consumer still uses it
+			w.want(fsm.CodeSuperseded, w.advance(4, 5)) // a consumer still uses the old version
 			c.then(w)
 			w.ok(w.advance(4, 5))
 			if l := w.last(); l.Detail != c.detail {
@@ -423,7 +426,7 @@ func TestWaysOutOfARotation(t *testing.T) {
 	reset := &fsm.RotationReset{Vault: "ml", Path: "db"}
 	w.ok(w.stage(2), w.fail(fsm.RotationStaged, false))
 	w.ok(w.advance(1, 2))
-	w.want(fsm.CodeRotating, put(-1)) // the attempt gets on again
+	w.want(fsm.CodeRotating, put(-1)) // the attempt is no longer stuck
 	w.want(fsm.CodeRotating, w.do(reset))
 	w.ok(w.fail(fsm.RotationApplied, true))
 	w.want(fsm.CodeConflict, put(7))

@@ -14,8 +14,8 @@ import (
 
 // Objects are listed by key prefix, in key order.
 
-// keys yields the committed keys that begin with prefix, starting at the key from, with their
-// values. Both are valid until the next pair. Once the store is closed there are none.
+// keys yields the committed keys with the given prefix and their values, beginning at the given
+// start key. Both slices are valid only until the next iteration. A closed store yields nothing.
 func (s *Store) keys(prefix, from string) iter.Seq2[[]byte, []byte] {
 	return func(yield func(key, value []byte) bool) {
 		d := s.acquire()
@@ -41,7 +41,7 @@ func (s *Store) keys(prefix, from string) iter.Seq2[[]byte, []byte] {
 	}
 }
 
-// first returns the first committed key that begins with prefix, starting at the key from.
+// first returns the first committed key with the given prefix, at or after the given start key.
 func (s *Store) first(prefix, from string) (key string, ok bool) {
 	for key := range s.keys(prefix, from) {
 		return string(key), true
@@ -69,7 +69,8 @@ func prefixEnd(prefix string) []byte {
 	return nil
 }
 
-// scan yields the committed objects whose names begin with prefix, starting at the name from.
+// scan yields the committed objects whose keys have the given prefix, beginning at the given start
+// key.
 func (s *Store) scan(prefix, from string) iter.Seq2[string, object] {
 	return func(yield func(string, object) bool) {
 		for key, value := range s.keys(prefix, from) {
@@ -131,8 +132,9 @@ func all[T any](t *tx, prefix string) []*T {
 	return out
 }
 
-// names yields the keys with a prefix, starting at from, including changes by earlier records of
-// this entry. Unlike scan, it is lazy and decodes nothing, so it is suitable for large indexes.
+// names yields the keys with a prefix, beginning at the given start key, including changes by
+// earlier records of this entry. Unlike scan, it is lazy and decodes nothing, so it is suitable for
+// large indexes.
 func (t *tx) names(prefix, from string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		from := max(from, prefix)
@@ -168,7 +170,7 @@ func (t *tx) names(prefix, from string) iter.Seq[string] {
 	}
 }
 
-// count returns how many names begin with prefix, before this record changes anything.
+// count returns the number of keys with the given prefix, ignoring changes by the current record.
 func (t *tx) count(prefix string) (n int) {
 	for range t.names(prefix, "") {
 		n++
@@ -223,8 +225,8 @@ func (s *Store) RotationsAfter(vault, after string) iter.Seq2[string, Rotation] 
 	return listAfter[Rotation](s, ObjRotation(vault, ""), after)
 }
 
-// listAfter keeps no iterator of the database open while it yields, so its caller may read other
-// objects.
+// listAfter yields the objects with a key prefix that sort after the given name. It keeps no
+// database iterator open while it yields, so the caller may read other objects.
 func listAfter[T any](s *Store, prefix, after string) iter.Seq2[string, T] {
 	const batch = 32
 	return func(yield func(string, T) bool) {

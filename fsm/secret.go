@@ -7,8 +7,9 @@ import (
 	"time"
 )
 
-// Secret is the head of a path: it holds the version numbers. Each version is a separate object
-// (Store.Versions), so the cost of a write does not depend on their number.
+// Secret holds the version numbers of a path, and is also called the path's head. Each version is a
+// separate object (Store.Versions), so the cost of a write does not depend on the number of
+// versions.
 type Secret struct {
 	Vault, Path string
 	Current     uint32 // number of the current version; 0: none
@@ -33,7 +34,7 @@ type Stage uint8
 
 // Stages of a version.
 const (
-	StagePending   Stage = 1 // a rotation made it and has not promoted it yet
+	StagePending   Stage = 1 // created by a rotation and not promoted yet
 	StageCurrent   Stage = 2
 	StagePrevious  Stage = 3
 	StageOld       Stage = 4
@@ -50,8 +51,8 @@ type Version struct {
 	Size    uint32 // bytes of ciphertext
 }
 
-// storedVersion is a Version as it is stored. The stage is not stored: it follows from the head of
-// the path.
+// storedVersion is the stored form of a Version. The stage is not stored, because it can be derived
+// from the path's Secret.
 type storedVersion struct {
 	Number    uint32
 	Created   int64
@@ -60,7 +61,7 @@ type storedVersion struct {
 	Destroyed bool
 	Size      uint32
 
-	Fingerprint []byte // of the request, if a SecretPutOnce stored the version
+	Fingerprint []byte // request fingerprint, if a SecretPutOnce stored the version
 }
 
 func (v *storedVersion) describe(head *Secret) Version {
@@ -87,9 +88,9 @@ type EncryptedValue struct {
 	Ciphertext []byte
 }
 
-// VersionData is one released version.
+// VersionData is the ciphertext of one secret version, as returned by a read.
 type VersionData struct {
-	Ref     Ref // with the number of the version
+	Ref     Ref // reference with the resolved version number
 	Created int64
 	Data    EncryptedValue
 }
@@ -108,16 +109,17 @@ type SecretPut struct {
 	Data        EncryptedValue
 }
 
-// SecretPutOnce is a SecretPut with CAS whose retries have new request ids. If version CAS+1 is
-// readable, younger than PutOnceWindow, and from a command with the same principal and fingerprint,
-// the result is that version, as a duplicate.
+// SecretPutOnce is a check-and-set SecretPut for clients whose retries have new request IDs. The
+// command counts as a duplicate, and returns version CAS+1, if that version is readable, is younger
+// than PutOnceWindow, and was written by the same principal with the same fingerprint.
 type SecretPutOnce SecretPut
 
-// PutOnceWindow is how long a SecretPutOnce is recognized.
+// PutOnceWindow is how long retries of a SecretPutOnce are recognized as duplicates.
 const PutOnceWindow = 5 * time.Minute
 
-// SecretPurge removes a path with its metadata and versions, so their numbers begin at 1 again. The
-// result is CodeConflict while a rotation, a lease role or a live consumer relies on these numbers.
+// SecretPurge removes a path with its metadata and versions, so version numbers restart at 1. The
+// result is CodeConflict while a rotation, a lease role or a live consumer relies on the version
+// numbers.
 type SecretPurge struct{ Vault, Path string }
 
 // SecretDelete soft-deletes versions, which SecretRestore undoes. Without Versions, it deletes the
@@ -153,13 +155,13 @@ func objData(vault, path string, number uint32) string {
 	return prefixData + vault + "/" + path + "\x00" + string(be32(number))
 }
 
-// Secret returns the head of a path.
+// Secret returns the version numbers of a path.
 func (s *Store) Secret(vault, path string) (Secret, bool) {
 	return read[Secret](s, ObjSecret(vault, path))
 }
 
-// Secrets lists at most limit paths of a vault that begin with prefix and sort after the path named
-// by after.
+// Secrets lists up to limit paths in a vault that have the given prefix. The after argument is the
+// exclusive start of the page.
 func (s *Store) Secrets(vault, prefix, after string, limit int) []Secret {
 	var out []Secret
 	root := ObjSecret(vault, "")
@@ -212,9 +214,8 @@ func (b *ReadVersions) apply(t *tx) outcome {
 	return t.release(b.Refs, make([]Code, n), t.resolve)
 }
 
-// release resolves refs and stores their result codes in the first len(refs) elements of codes. It
-// releases nothing unless all of codes are CodeOK, including any further ones that the caller has
-// set.
+// release resolves refs and stores their result codes in codes[:len(refs)]. It releases nothing
+// unless every element of codes is CodeOK, including any later elements that the caller has set.
 func (t *tx) release(refs []Ref, codes []Code, resolve func(Ref) (VersionData, Code)) outcome {
 	out := done()
 	out.versions = make([]uint32, len(refs))
@@ -252,7 +253,7 @@ func (t *tx) resolve(ref Ref) (VersionData, Code) {
 		v.Ref.Version = head.Current
 	}
 	if head.Pending != 0 && v.Ref.Version == head.Pending {
-		return v, CodeNotFound // before its promotion only its rotation may read it
+		return v, CodeNotFound // only the rotation may read a version that is not promoted yet
 	}
 	return t.version(v.Ref)
 }
@@ -277,8 +278,8 @@ func (t *tx) version(ref Ref) (VersionData, Code) {
 	return v, CodeOK
 }
 
-// apply appends a version. The value was encrypted for one version number and one key generation.
-// If either has changed since, the proposer has to encrypt the value again.
+// apply appends a version. The value was encrypted for a specific version number and key
+// generation. If either has changed since, the proposer must encrypt the value again.
 func (b *SecretPut) apply(t *tx) outcome {
 	if !isSegment(b.Vault) || !isPath(b.Path) || len(b.Data.Ciphertext) == 0 || len(b.Data.WrappedKey) == 0 {
 		return reject(CodeInvalid)
@@ -337,8 +338,8 @@ func (b *SecretPutOnce) apply(t *tx) outcome {
 	return out
 }
 
-// appendVersion stores a version under the head's next number. If there are too many versions, it
-// removes the oldest. The caller has checked the number, and stores the head afterwards.
+// appendVersion stores a version under the number head.Next, and deletes the oldest version if
+// there are too many. The caller must have checked the number, and must store head afterward.
 func (t *tx) appendVersion(head *Secret, number uint32, data *EncryptedValue) outcome {
 	purpose := vaultPurpose(head.Vault)
 	keyName := objKeyGen(purpose, data.Generation)
@@ -407,8 +408,8 @@ func (b *SecretPurge) apply(t *tx) outcome {
 		if c.expires() > t.time {
 			return reject(CodeConflict)
 		}
-		t.keepAsRecipient(c) // of its other secrets
-		t.dropConsumer(c)    // if it comes back, it registers again
+		t.keepAsRecipient(c) // the consumer may still use its other secrets
+		t.dropConsumer(c)    // a consumer that returns must register again
 	}
 	for number := head.Oldest; number < head.Next; number++ {
 		t.del(objVersion(b.Vault, b.Path, number))
@@ -433,7 +434,7 @@ func (t *tx) isLeaseAdminSecret(vault, path string) bool {
 	return false
 }
 
-// changeVersions deletes, restores or destroys versions, as the event says.
+// changeVersions deletes, restores or destroys versions, depending on the event kind.
 func (t *tx) changeVersions(b SecretDelete, event EventKind) outcome {
 	name := ObjSecret(b.Vault, b.Path)
 	have := find[Secret](t, name)
@@ -471,7 +472,8 @@ func (t *tx) changeVersions(b SecretDelete, event EventKind) outcome {
 		case EventUndeleted:
 			next.Deleted = 0
 		case EventDestroyed:
-			// With the cluster's keys, the fingerprint could confirm a guess of the value.
+			// Clear the fingerprint too: anyone with the cluster's keys could use it to confirm a
+			// guess of the value.
 			next.Destroyed, next.Fingerprint = true, nil
 		}
 		changed = append(changed, &next)

@@ -7,41 +7,42 @@ import "time"
 //
 //	SinkPropose ──▶ SinkConfirm, by another person ──▶ SinkDelay ──▶ SinkEnact, by the leader
 //
-// Until then SinkCancel drops the change.
+// SinkCancel discards a change that is not enacted yet.
 
 const (
-	SinkDelay = 24 * time.Hour // of cluster time, from the confirmation of a change to its effect
-	MaxSinks  = 16             // those in effect and those proposed
+	SinkDelay = 24 * time.Hour // cluster time from the confirmation of a change until it takes effect
+	MaxSinks  = 16             // limit on active and proposed sinks together
 )
 
 // Sink describes a destination of the audit log.
 type Sink struct {
 	Name       string
-	ID         [8]byte // random; preserved by changes that affect neither Kind, Archive nor any option but ca
+	ID         [8]byte // random; preserved unless Kind, Archive or an option other than "ca" changes
 	Kind       string
 	Options    TargetOptions
 	Credential []byte // ciphertext under the audit key, bound to Name and ID; empty: none
-	Private    bool   // the receiver also gets addresses, reasons and claims
+	Private    bool   // the sink also receives client addresses, reasons and claims
 	Archive    bool   // nodes can prune records after reading them back from this sink
-	LockFor    int64  // how long objects of an archive are locked, in ms
-	From       uint64 // number of the first record that a new sink gets
-	MAC        []byte // only a sink in effect has one
+	LockFor    int64  // how long archive objects are locked, in ms
+	From       uint64 // number of the first audit record sent to a new sink
+	MAC        []byte // set only once the sink is active
 	Changed    uint64
 }
 
 // Retention is how long nodes keep audit records. It is also the command that extends this period,
 // which needs no second approver.
 type Retention struct {
-	Keep    int64 // ms; 0: forever
+	Keep    int64 // retention period in ms; 0: forever
 	MAC     []byte
 	Changed uint64
 }
 
-// SinkChange is a pending change to a sink or to the retention period. Each can have at most one.
+// SinkChange is a pending change to a sink or to the retention period. At most one change can be
+// pending per sink, and one for the retention period.
 type SinkChange struct {
 	ID     string // random; the confirmation refers to it, so a reviewed change cannot be swapped
-	Sink   Sink   // without a name: the change is about the retention
-	Delete bool   // delete the sink with that name
+	Sink   Sink   // if Sink.Name is empty, the change is to the retention period
+	Delete bool   // delete the sink named Sink.Name
 	Keep   int64  // the new Retention.Keep
 	By     string
 	MAC    []byte
@@ -53,44 +54,44 @@ type SinkChange struct {
 // SinkCursor records a sink's progress. It has no MAC: it grants nothing, and the record numbers
 // would reveal a gap.
 type SinkCursor struct {
-	Next       uint64 // the receiver has taken the records below this number
-	ResendFrom uint64 // the records from here to below ResendTo are still to be sent again
+	Next       uint64 // records below this number have been delivered
+	ResendFrom uint64 // records in [ResendFrom, ResendTo) are waiting to be resent
 	ResendTo   uint64
-	Skipped    uint64 // how many records the receiver has rejected, or the nodes dropped before it got them
+	Skipped    uint64 // number of records that the sink rejected or that were pruned before delivery
 }
 
-// SinkPropose stores a change. The result is CodeExists if the sink or the retention has one
-// already.
+// SinkPropose stores a pending change. The result is CodeExists if a change to the same sink or to
+// the retention period is already pending.
 type SinkPropose struct{ Change SinkChange }
 
-// SinkConfirm starts the delay of a change. The result is CodeDenied for the person who proposed
-// it.
+// SinkConfirm confirms a pending change, which starts its SinkDelay. The result is CodeDenied for
+// the person who proposed the change.
 type SinkConfirm struct {
 	ID  string
 	By  string
-	Due int64 // cluster time from which on the change may take effect, Unix milliseconds
+	Due int64 // earliest cluster time at which the change may take effect, Unix milliseconds
 	MAC []byte
 }
 
-// SinkCancel drops a change.
+// SinkCancel discards a pending change.
 type SinkCancel struct{ ID string }
 
-// SinkEnact puts a confirmed change in effect. The result is CodeDenied before it is due.
+// SinkEnact applies a confirmed change. The result is CodeDenied before the change is due.
 type SinkEnact struct {
 	ID  string
-	MAC []byte // of SinkChange.Result
+	MAC []byte // MAC of the object that SinkChange.Result returns
 }
 
-// SinkEnactNow puts a change in effect without a second person or a delay. The result is CodeDenied
+// SinkEnactNow applies a change without a second approver or a delay. The result is CodeDenied
 // except in a development cluster.
 type SinkEnactNow struct {
 	Change SinkChange
-	MAC    []byte // of SinkChange.Result
+	MAC    []byte // MAC of the object that SinkChange.Result returns
 }
 
-// SinkAdvance moves a cursor. The result is CodeConflict if the sink or its cursor has changed
-// since the leader read them. It has no audit record, because sending that record would move the
-// cursor again.
+// SinkAdvance updates a sink's delivery cursor. The result is CodeConflict if the sink or its
+// cursor has changed since the leader read them. The command is not audited, because delivering its
+// audit record would move the cursor again.
 type SinkAdvance struct {
 	Name     string
 	ID       [8]byte
@@ -131,7 +132,7 @@ func (o Sink) MACBody() []byte {
 // MACDomain implements MACed.
 func (Retention) MACDomain() string { return "hizo/mac/retention/1" }
 
-// MACBody implements MACed. It covers the time.
+// MACBody implements MACed. It covers the retention period.
 func (o Retention) MACBody() []byte { return tuple(nil).number(uint64(o.Keep)) }
 
 // MACDomain implements MACed.
@@ -148,13 +149,13 @@ func (SinkConfirm) MACDomain() string { return "hizo/mac/sinkconfirm/1" }
 // MACBody implements MACed. It covers the whole confirmation.
 func (b SinkConfirm) MACBody() []byte { return tuple(nil).text(b.ID).text(b.By).number(uint64(b.Due)) }
 
-// OfRetention reports whether the change is about the retention, and not about a sink.
+// OfRetention reports whether the change is to the retention period rather than to a sink.
 func (o SinkChange) OfRetention() bool { return o.Sink.Name == "" }
 
 // Confirmed reports whether a second person has confirmed the change.
 func (o SinkChange) Confirmed() bool { return o.Confirmation.ID == o.ID }
 
-// Result is the object that the change puts in effect.
+// Result returns the Sink or Retention that results from the change.
 func (o SinkChange) Result() MACed {
 	if o.OfRetention() {
 		return Retention{Keep: o.Keep}
@@ -162,13 +163,13 @@ func (o SinkChange) Result() MACed {
 	return o.Sink
 }
 
-// Shortens reports whether the nodes would drop records earlier with keep (ms; 0: forever).
+// Shortens reports whether the given retention period (in ms; 0: forever) is shorter than o.
 func (o Retention) Shortens(keep int64) bool { return keep != 0 && (o.Keep == 0 || keep < o.Keep) }
 
-// Sink returns a sink that is in effect.
+// Sink returns the active sink with the given name.
 func (s *Store) Sink(name string) (Sink, bool) { return read[Sink](s, ObjSink(name)) }
 
-// Sinks lists the sinks in effect by name.
+// Sinks lists the active sinks, sorted by name.
 func (s *Store) Sinks() []Sink { return list[Sink](s, ObjSink("")) }
 
 // SinkCursor returns a sink's delivery progress, or the zero value if there is no such sink.
@@ -177,15 +178,15 @@ func (s *Store) SinkCursor(name string) SinkCursor {
 	return c
 }
 
-// SinkChanges lists the changes that are not in effect yet, by id.
+// SinkChanges lists the pending changes, sorted by ID.
 func (s *Store) SinkChanges() []SinkChange { return list[SinkChange](s, prefixSinkChange) }
 
-// SinkChange returns a change that is not in effect yet.
+// SinkChange returns the pending change with the given ID.
 func (s *Store) SinkChange(id string) (SinkChange, bool) {
 	return read[SinkChange](s, prefixSinkChange+id)
 }
 
-// Retention returns the retention in effect. It returns false if none was ever set.
+// Retention returns the audit log's retention period. It returns false if none was ever set.
 func (s *Store) Retention() (Retention, bool) { return read[Retention](s, ObjRetention) }
 
 func (b *SinkPropose) apply(t *tx) outcome {
@@ -235,7 +236,7 @@ func (b *SinkConfirm) apply(t *tx) outcome {
 		return reject(CodeDenied)
 	case c.Confirmed():
 		return reject(CodeExists)
-	case b.Due < t.time+millis(SinkDelay): // cluster time has moved since the proposer looked
+	case b.Due < t.time+millis(SinkDelay): // cluster time has advanced since the proposer computed Due
 		return superseded(ObjSinks)
 	}
 	t.putSinkChange(*c, *b)

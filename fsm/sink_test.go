@@ -7,7 +7,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// sinkStep applies one command about sinks, and expects a code.
+// sinkStep applies one sink command and checks its result code.
 func (w *fixture) sinkStep(code fsm.Code, body fsm.Body) {
 	w.t.Helper()
 	c := w.Command("user/ann", "sink", "sink", body)
@@ -21,7 +21,7 @@ func sinkChange(id, name string) fsm.SinkChange {
 	return fsm.SinkChange{ID: id, By: "user/ann", Sink: fsm.Sink{Name: name, Kind: "file"}}
 }
 
-// enactSink takes a change through all of its steps.
+// enactSink proposes, confirms and enacts a sink change.
 func (w *fixture) enactSink(c fsm.SinkChange) {
 	w.t.Helper()
 	due := w.s.Time() + 25*hour
@@ -44,7 +44,7 @@ func TestSinkChangeNeedsTwoPeopleAndADay(t *testing.T) {
 	w.moveTime(start + 24*hour)
 	w.sinkStep(fsm.CodeDenied, enact)
 
-	w.moveTime(start + hour) // a correction takes the confirmation back
+	w.moveTime(start + hour) // a clock correction clears the confirmation
 	w.moveTime(start + 26*hour)
 	w.sinkStep(fsm.CodeDenied, enact)
 	w.sinkStep(fsm.CodeOK, &fsm.SinkConfirm{ID: "a", By: "user/bob", Due: start + 51*hour})
@@ -76,7 +76,7 @@ func TestSinkCursor(t *testing.T) {
 	w.sinkStep(fsm.CodeOK, &fsm.SinkAdvance{Name: "s", New: at})
 	w.sinkStep(fsm.CodeOK, &fsm.SinkResend{Name: "s", From: 1, To: 2})
 	w.sinkStep(fsm.CodeOK, &fsm.SinkResend{Name: "s", From: 2, To: 3})
-	// would drop the range
+	// This update is rejected, because it would lose the pending resend range.
 	w.sinkStep(fsm.CodeConflict, &fsm.SinkAdvance{Name: "s", Old: at, New: fsm.SinkCursor{Next: 4}})
 	c.Sink.ID[0]++
 	if w.enactSink(c); w.s.SinkCursor("s") != (fsm.SinkCursor{Next: 3, ResendFrom: 1, ResendTo: 3}) {

@@ -35,8 +35,8 @@ func (s *Store) Snapshot() (raft.FSMSnapshot, error) {
 }
 
 // fsmSnapshot is the position at which Raft requested a snapshot. The files that Persist writes may
-// contain a few later entries. Their stored position reflects that, and Apply skips those entries
-// when Raft replays them.
+// contain a few later entries. The position stored in the files includes those entries, so Apply
+// skips them when Raft replays them.
 type fsmSnapshot struct {
 	store *Store
 	at    Position
@@ -69,8 +69,8 @@ func (p *fsmSnapshot) checkpoint(sink *snapshot.Sink) error {
 	return sink.CommitCheckpoint(cluster.ID, p.at.RestoreID, d.Name())
 }
 
-// stream writes the snapshot to a sink of another type, as used in tests, through a temporary
-// checkpoint.
+// stream writes the snapshot through a temporary Pebble checkpoint, for a sink that is not a
+// snapshot.Sink. Tests use such sinks.
 func (p *fsmSnapshot) stream(to raft.SnapshotSink) error {
 	s := p.store
 	d, err := s.flushUpTo(p.at.RestoreID, p.at.Index, p.at.Term)
@@ -101,8 +101,8 @@ func (p *fsmSnapshot) stream(to raft.SnapshotSink) error {
 
 // flushUpTo flushes all applied entries to disk, and returns the database, which the caller must
 // release. Raft's index can be ahead of the last command because of Raft's internal entries. The
-// position then advances to index; otherwise the state would appear older than its snapshot, and be
-// restored on every start.
+// stored position then advances to the given index; otherwise the state would appear older than its
+// snapshot, and be restored on every start.
 func (s *Store) flushUpTo(restoreID, index, term uint64) (*db.DB, error) {
 	s.applying.Lock()
 	defer s.applying.Unlock()
@@ -130,7 +130,7 @@ func (s *Store) flushUpTo(restoreID, index, term uint64) (*db.DB, error) {
 		d.Release()
 		return nil, err
 	}
-	s.applying.Unlock() // Apply goes on while the disk works
+	s.applying.Unlock() // let Apply continue during the flush
 	<-done
 	s.applying.Lock()
 	return d, nil

@@ -75,7 +75,7 @@ func untouched(t *testing.T, r *replica) (check func()) {
 	}
 }
 
-// A stream with a wrong bit, cut off, or too long is rejected with a clear error, and changes
+// A stream that is corrupted, truncated or too long is rejected with a clear error, and changes
 // nothing.
 func TestDamagedStreamIsRefused(t *testing.T) {
 	from := newReplica(t)
@@ -90,7 +90,7 @@ func TestDamagedStreamIsRefused(t *testing.T) {
 		at := rng.IntN(len(bad))
 		switch {
 		case i < 30:
-			bad[i*3] ^= 1 // header and manifest
+			bad[i*3] ^= 1 // corrupts the header or the manifest
 		case i < 45:
 			bad[at] ^= 1 << rng.IntN(8)
 		case i < 58:
@@ -136,8 +136,8 @@ func TestOtherClustersSnapshotIsRefused(t *testing.T) {
 	check()
 }
 
-// A stored snapshot is damaged. Damage to its files is found when it is used, damage to its
-// description at the start.
+// Damage to a stored snapshot's files is detected when the snapshot is used. Damage to its meta
+// file is detected at startup.
 func TestDamagedSnapshotOnDisk(t *testing.T) {
 	damage := func(r *replica, path string, change func([]byte) []byte) {
 		t.Helper()
@@ -242,7 +242,7 @@ func TestTwoSnapshotsAreKeptAndReadersPin(t *testing.T) {
 		list[0].Index <= list[1].Index {
 		t.Errorf("newest %d %d, listed %+v", index, term, list[0])
 	}
-	// No part of an unfinished snapshot stays, after Cancel or after a crash.
+	// An unfinished snapshot leaves no files behind after Cancel or a crash.
 	k, err := r.snaps.Create(1, 99, 1, raft.Configuration{}, 1, nil)
 	if err != nil {
 		t.Fatal(err)
@@ -264,8 +264,8 @@ func TestTwoSnapshotsAreKeptAndReadersPin(t *testing.T) {
 	}
 }
 
-// The files of a snapshot may have entries behind its index. They are not applied twice, and the
-// log may end before them.
+// A snapshot's files may include entries beyond its index. Those entries are not applied twice, and
+// may be missing from the log.
 func TestSnapshotAheadOfItsIndex(t *testing.T) {
 	from := newReplica(t)
 	random := fsmtest.NewRandom(5, from.store)
@@ -310,8 +310,8 @@ func TestSnapshotAheadOfItsIndex(t *testing.T) {
 	fsmtest.Check(t, from.store, to.store)
 }
 
-// A backup that is restored into a running cluster gets a new index, and the log goes on from
-// there.
+// A backup that is restored into a running cluster gets a new Raft index, and the log continues
+// from that index.
 func TestBackupTakesItsNewIndex(t *testing.T) {
 	from := newReplica(t)
 	historyOf(from, 20)
@@ -359,7 +359,7 @@ func TestRecoverRule(t *testing.T) {
 		for range 30 {
 			r.apply(random.Log(random.Entry()))
 		}
-		if err := r.snapshot(10); err != nil { // the log holds 21 to 30
+		if err := r.snapshot(10); err != nil { // the log keeps entries 21 to 30
 			t.Fatal(err)
 		}
 		return r
@@ -385,7 +385,7 @@ func TestRecoverRule(t *testing.T) {
 	refused("log lost behind the snapshot", "ahead of the log", func(r *replica) {
 		random := &fsmtest.Builder{Index: 30, Term: 1}
 		r.store.Apply(random.Entry(random.Command("user/a", "x", "", nil)))
-		must(r.store.Close()) // flushes what the log does not have
+		must(r.store.Close()) // flushes an entry that the log lacks
 	})
 	refused("log of another term", "has term 5", func(r *replica) {
 		random := &fsmtest.Builder{Index: 30, Term: 1}
@@ -403,7 +403,7 @@ func TestRecoverRule(t *testing.T) {
 		r := full()
 		want, err := fsmtest.Hash(r.store)
 		must(err)
-		must(r.store.Close()) // whatever still runs would make the directory again
+		must(r.store.Close()) // background work could otherwise recreate the directory
 		must(r.fs.RemoveAll("state"))
 		root, err := r.fs.OpenDir("")
 		must(err)
@@ -461,8 +461,8 @@ func TestRecoverRule(t *testing.T) {
 	})
 }
 
-// Raft's index may be past the last command. A snapshot moves the state's position to it. Otherwise
-// every later start would restore a complete state.
+// Raft's index may be past the last command. Taking a snapshot advances the state's position to
+// that index. Otherwise every later start would needlessly restore the snapshot.
 func TestSnapshotMovesThePosition(t *testing.T) {
 	r := newReplica(t)
 	historyOf(r, 20)
@@ -482,7 +482,7 @@ func TestSnapshotMovesThePosition(t *testing.T) {
 		t.Errorf("at %+v", at)
 	}
 	r.crash(rand.New(rand.NewPCG(1, 1)), 0)
-	if at := r.store.Position(); at != want { // another id would be another restore
+	if at := r.store.Position(); at != want { // a new RestoreID would mean a second restore
 		t.Errorf("at %+v after a start", at)
 	}
 }

@@ -12,15 +12,16 @@ import (
 // SSOProvider.Changed and its BindingEpoch is SSOAccount.ID, so it becomes invalid when the
 // provider or the account changes.
 
-// SSOProvider is the OpenID Connect provider for users. As a command, it replaces the previous one.
+// SSOProvider is the OpenID Connect provider through which users log in. As a command, it replaces
+// the previous provider.
 type SSOProvider struct {
-	URL             string // iss
+	URL             string // issuer URL (the iss claim)
 	ClientID        string
 	ClientSecret    []byte // encrypted under the audit key
-	CA              []byte // as in Issuer
+	CA              []byte // PEM CA certificates; see Issuer.CA
 	Local           bool
 	DeviceCode      bool // the CLI can log in with the device flow (RFC 8628)
-	DeviceEngineers bool // the device flow is also open to SecurityEngineers
+	DeviceEngineers bool // SecurityEngineers may also use the device flow
 	By              string
 	MAC             []byte
 	Changed         uint64
@@ -30,14 +31,14 @@ type SSOProvider struct {
 type SSOAccount struct {
 	User            string
 	Issuer, Subject string
-	ID              uint64 // random
-	By              string // who made the link
+	ID              uint64 // random identifier of this binding
+	By              string // creator of the one-time link that bound the account
 	Created         int64
 	MAC             []byte
 	Changed         uint64
 }
 
-// ssoSubject finds the user of an account.
+// ssoSubject is an index entry that maps an SSO account to its user.
 type ssoSubject struct{ User string }
 
 // SSODelete removes the provider. Accounts stay bound, and become usable again if a provider with
@@ -47,17 +48,17 @@ type SSODelete struct{}
 // SSOUnbind removes the binding between a user and an account.
 type SSOUnbind struct{ User string }
 
-// SSOLogin stores the token of a login at the provider. With Link, it uses up that link and binds
-// Account first.
+// SSOLogin stores the token of a single sign-on login. If Link is set, it first redeems that
+// one-time link and binds Account.
 type SSOLogin struct {
 	Token         Token
 	Ticket        []byte // hash that identifies the login; single use
 	TicketExpires int64
-	Link          []byte // hash, or empty
+	Link          []byte // hash of a one-time link, or empty
 	Account       SSOAccount
 }
 
-// ObjSSO is the key of the provider.
+// ObjSSO is the key of the singleton SSOProvider.
 const ObjSSO = "sso"
 
 // ObjSSOAccount returns the key "ssoaccount/USER" of the account of a user.
@@ -68,10 +69,10 @@ func objSSOSubject(issuer, subject string) string {
 	return "ssosubject/" + hex.EncodeToString(hash[:])
 }
 
-// SSOProvider returns the identity provider for people.
+// SSOProvider returns the single sign-on provider.
 func (s *Store) SSOProvider() (SSOProvider, bool) { return read[SSOProvider](s, ObjSSO) }
 
-// SSOAccount returns the account of a user.
+// SSOAccount returns the single sign-on account that is bound to a user.
 func (s *Store) SSOAccount(user string) (SSOAccount, bool) {
 	return read[SSOAccount](s, ObjSSOAccount(user))
 }
@@ -84,7 +85,7 @@ func (s *Store) SSOAccountOf(issuer, subject string) (SSOAccount, bool) {
 	return a, ok && a.Issuer == issuer && a.Subject == subject
 }
 
-// SSOAccountsAfter yields accounts by the names of their users.
+// SSOAccountsAfter is like UsersAfter, for single sign-on accounts by user name.
 func (s *Store) SSOAccountsAfter(after string) iter.Seq2[string, SSOAccount] {
 	return listAfter[SSOAccount](s, ObjSSOAccount(""), after)
 }
@@ -103,7 +104,7 @@ func (p SSOProvider) MACBody() []byte {
 // MACDomain implements MACed.
 func (SSOAccount) MACDomain() string { return "hizo/mac/ssoaccount/1" }
 
-// MACBody implements MACed. It covers who logs in as which user.
+// MACBody implements MACed. It covers the mapping from the account to the user.
 func (a SSOAccount) MACBody() []byte {
 	return tuple(nil).text(a.User).text(a.Issuer).text(a.Subject).number(a.ID).text(a.By)
 }

@@ -11,10 +11,11 @@ type PrincipalStop struct {
 	Rotate  []RotationRun
 }
 
-// exposure says which versions of a secret a stopped principal may have.
+// exposure records which versions of a secret may be known to a principal that PrincipalStop
+// disabled.
 type exposure struct {
-	Through   uint32 // this version and all before it
-	Principal string // that was stopped last
+	Through   uint32 // versions up to and including this one are exposed
+	Principal string // the most recently stopped principal
 }
 
 func objExposure(vault, path string) string { return "exposure/" + vault + "/" + path }
@@ -23,8 +24,8 @@ func (e *exposure) skipsGrace(r *Rotation) bool {
 	return e != nil && r.inProgress() && r.Attempt.Old <= e.Through
 }
 
-// WithoutGrace reports whether the attempt in progress replaces a value that a stopped principal
-// may have.
+// WithoutGrace reports whether the rotation attempt in progress skips the grace period, because a
+// principal disabled by PrincipalStop may know the old value.
 func (s *Store) WithoutGrace(r *Rotation) bool {
 	e, ok := read[exposure](s, objExposure(r.Vault, r.Path))
 	return ok && e.skipsGrace(r)
@@ -46,7 +47,7 @@ func (s *Store) TokensOf(principal string, now int64, limit int) (out []Token) {
 	return out
 }
 
-// ConsumersOf returns up to limit uses of secrets by the consumers of a principal.
+// ConsumersOf returns the secrets that a principal's consumers use, up to limit entries.
 func (s *Store) ConsumersOf(principal string, limit int) (out []Consumer) {
 	for _, c := range listAfter[consumer](s, ObjConsumer(principal, ""), "") {
 		for i := range c.Uses {
@@ -58,7 +59,7 @@ func (s *Store) ConsumersOf(principal string, limit int) (out []Consumer) {
 	return out
 }
 
-// PipelineUsersOf returns the permissions of one person to run pipelines.
+// PipelineUsersOf returns a user's permissions to run pipelines.
 func (s *Store) PipelineUsersOf(principal string) []PipelineUser {
 	return slices.DeleteFunc(list[PipelineUser](s, prefixPipelineUser), func(u PipelineUser) bool {
 		return u.Principal != principal
@@ -87,7 +88,8 @@ func (b *PrincipalStop) apply(t *tx) outcome {
 		}
 		r, name := *have, objExposure(s.Vault, s.Path)
 		r.RetryAt = 0
-		// A repeated stop does not invalidate the value that the first stop generated.
+		// Repeating PrincipalStop does not mark the value from the first stop's rotation as
+		// exposed.
 		if e := find[exposure](t, name); !again || !e.skipsGrace(&r) || e.Principal != principal {
 			t.put(name, &exposure{Through: head.Current, Principal: principal})
 			r.Requested = r.Requested || !r.Attempt.Pending() // a pending value has not been released to anyone

@@ -23,7 +23,7 @@ func TestStopEndsOnlyWhatThePrincipalMayHave(t *testing.T) {
 	w.want(fsm.CodeNotFound, stop("workload/nobody"))
 	w.want(fsm.CodeSuperseded, retire())
 
-	// During the grace the principal may have both versions.
+	// During the grace period, the stopped principal may know both versions.
 	w.ok(stop("workload/thief"))
 	if finish(); !w.rotation().Requested {
 		t.Fatal("version 2 is not rotated")
@@ -34,5 +34,5 @@ func TestStopEndsOnlyWhatThePrincipalMayHave(t *testing.T) {
 		t.Error("the repeated stop rotates version 3")
 	}
 	promote(4)
-	w.want(fsm.CodeSuperseded, retire()) // the grace is back
+	w.want(fsm.CodeSuperseded, retire()) // the grace period applies again
 }

@@ -12,8 +12,8 @@
 //   - An interrupted restore leaves either the old state or the new one. The new state is unpacked,
 //     verified and synced in its own directory before the file CURRENT points to it.
 //
-// If Apply can't read or write an entry, the node stops (Options.Halt) before anything of that
-// entry is visible.
+// If Apply cannot read or write an entry, the node halts (Options.Halt) before any of the entry's
+// changes are visible.
 //
 // # Conventions
 //
@@ -54,13 +54,13 @@ var errClosed = errors.New("state store is closed")
 // Options configures a Store. Dir is required.
 type Options struct {
 	Dir    string
-	FS     vfs.FS // nil: the operating system's
+	FS     vfs.FS // nil: the operating system's file system
 	Logger *slog.Logger
-	// Halt is called with the reason when this node must not go on. It should end the process. If
-	// it returns, the store panics.
+	// Halt is called with the reason when this node cannot safely continue. It should exit the
+	// process. If it returns, the store panics.
 	Halt func(error)
-	// Level is the highest feature level that this node knows. 0 means HighestLevel. Tests of
-	// upgrades set it.
+	// Level is the highest feature level that this node supports. 0 means HighestLevel. Upgrade
+	// tests set it.
 	Level uint32
 	// CacheBytes limits the memory for decoded objects. 0 means 32 MiB.
 	CacheBytes int
@@ -71,7 +71,7 @@ type Options struct {
 // Position identifies the last applied Raft entry.
 type Position struct {
 	Index, Term uint64
-	RestoreID   uint64 // 0 until a snapshot or backup is restored; then a number of that restore
+	RestoreID   uint64 // identifies the last restore of a snapshot or backup; 0: none
 }
 
 // Store is the state machine. It is safe for concurrent use. Its getters read this node's applied
@@ -87,41 +87,41 @@ type Store struct {
 	dir          *db.Dir
 	log          *slog.Logger
 	halt         func(error)
-	highestLevel uint32 // feature level that this build knows
+	highestLevel uint32 // highest feature level that this build supports
 
-	// mu guards the committed state. Apply and Restore hold it while they publish, and readers
-	// share it. So everything that a reader finds under one lock is as of one entry, and a reader
-	// never puts an old object into the cache.
+	// mu guards the committed state. Apply and Restore hold the write lock while they publish
+	// changes. All reads under one read lock therefore see the same entry, and a reader never
+	// caches an outdated object.
 	mu        sync.RWMutex
 	db        *db.DB
 	cache     *db.Cache
 	position  Position
 	time      int64 // cluster time, Unix milliseconds
 	auditSize uint64
-	history   uint64 // of events (event.go); the same on all nodes, unlike position.RestoreID
+	history   uint64 // ID of the event history (event.go); the same on all nodes, unlike position.RestoreID
 	closed    bool
 
 	changed, notable, emitted broadcast
 	waiters                   waiters
 
-	exporting sync.Mutex // one Export at a time
+	exporting sync.Mutex // allows one Export at a time
 
-	// applying is held by everything that writes: Apply, Restore, StoreConfiguration,
-	// BootstrapRestored, and snapshots, which may move the position.
+	// applying is held by all writers: Apply, Restore, StoreConfiguration, BootstrapRestored, and
+	// snapshots, which may advance the position.
 	applying sync.Mutex
-	// Only the holder of applying uses these.
+	// The following fields are guarded by the applying mutex.
 	auditWriter auditlog.Writer
 	sweeps      sweeps
 }
 
-// Keys of replicated counters. Each value has 8 bytes, big-endian.
+// Keys of replicated counters. Each value is 8 bytes, big-endian.
 const (
 	keyTime    = "time"  // cluster time in ms
 	keySize    = "size"  // leaves of the audit tree
 	keyHistory = "epoch" // number of the history of events
 )
 
-// Keys that only concern this node. They sort before everything replicated.
+// Keys of node-local data. They sort before all replicated keys.
 const (
 	localPrefix        = "\x00"
 	localPosition      = "\x00position"
@@ -133,8 +133,8 @@ const (
 // Raft.
 //
 // It returns a *LevelError if the state needs a newer build, an *UnknownFormatError for state in
-// another format, an error if the file CURRENT is damaged or missing beside a database, and the
-// errors of Pebble and the file system.
+// another format, an error if the CURRENT file is damaged or is missing although a database exists,
+// and the errors of Pebble and the file system.
 func Open(opts Options) (*Store, error) {
 	s := &Store{log: opts.Logger, halt: opts.Halt}
 	if opts.FS == nil {
@@ -190,7 +190,7 @@ func (s *Store) Close() error {
 	s.closed = true
 	s.wake()
 	s.mu.Unlock()
-	s.db.Drain() // without mu, which readers may need to end
+	s.db.Drain() // mu is released, because readers may need it to finish
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	flushed := db.Pebble(s.db).Flush()
@@ -240,8 +240,8 @@ func (s *Store) fatal(err error) {
 	panic(err)
 }
 
-// lookup returns an object of the committed state, nil if it is absent. The caller holds mu or
-// applying.
+// lookup returns an object from the committed state, or nil if it is absent. The caller must hold
+// s.mu or s.applying.
 func (s *Store) lookup(name string) object {
 	if o, known := s.cache.Get(name); known {
 		return o
@@ -266,8 +266,8 @@ func (s *Store) lookup(name string) object {
 	return o
 }
 
-// cacheObject caches an object whose encoding has size bytes, or its absence if o is nil, unless
-// its kind is uncached.
+// cacheObject caches an object with its encoded size in bytes. A nil o records that the object is
+// absent. It does nothing for uncached kinds.
 func (s *Store) cacheObject(name string, o object, size int) {
 	if !kindOf(name).uncached {
 		s.cache.Put(name, o, size)
@@ -286,7 +286,7 @@ func (s *Store) cacheWritten(name string, o object, size int) {
 // finder looks up objects, in the committed state (Store) or with the changes of an entry (tx).
 type finder interface{ lookup(name string) object }
 
-// find returns an object as its type, nil if it is absent.
+// find returns the named object as a *T, or nil if it is absent.
 func find[T any](f finder, name string) *T {
 	if o := f.lookup(name); o != nil {
 		return o.(*T)
@@ -305,7 +305,7 @@ func read[T any](s *Store, name string) (T, bool) {
 	return none, false
 }
 
-// acquire returns the current database for reading. The caller releases it. It is nil after Close.
+// acquire returns the current database for reading, or nil after Close. The caller must release it.
 func (s *Store) acquire() *db.DB {
 	s.mu.RLock()
 	defer s.mu.RUnlock()

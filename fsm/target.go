@@ -5,14 +5,14 @@ import (
 	"slices"
 )
 
-// TargetOption is one setting of the server that a rotation or a lease changes, such as its host.
-// It holds no secret.
+// TargetOption is one setting, such as the host, of the server that a rotation or lease manages. It
+// never contains a secret.
 type TargetOption struct{ Name, Value string }
 
 // TargetOptions are the settings of one server, sorted by name.
 type TargetOptions []TargetOption
 
-// NewTargetOptions returns the stored form of settings.
+// NewTargetOptions converts a map of settings to its stored form.
 func NewTargetOptions(settings map[string]string) TargetOptions {
 	var o TargetOptions
 	for _, name := range slices.Sorted(maps.Keys(settings)) {

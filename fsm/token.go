@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// Token is what a login returns and each request carries. Only its hash is stored.
+// Token is an access token, issued at login and sent with each request. Only its hash is stored.
 type Token struct {
 	Hash       []byte
 	Principal  string
@@ -17,13 +17,14 @@ type Token struct {
 	MaxExpires int64
 	MAC        []byte
 
-	// Set for a login by a workload identity. Once the issuer or the binding is deleted or
-	// recreated, the token is invalid. Single sign-on uses the two numbers too (sso.go).
+	// Issuer and the following fields are set for a workload identity login. The token becomes
+	// invalid when its issuer or claim binding is deleted or recreated. Single sign-on also uses
+	// the two epochs (sso.go).
 	Issuer       string
 	IssuerEpoch  uint64
 	Binding      string
 	BindingEpoch uint64
-	Claims       []Claim // verified, as many as the binding keeps, sorted
+	Claims       []Claim // verified claims that the binding copies to the token, sorted
 	Changed      uint64
 }
 
@@ -41,29 +42,29 @@ func (o *storedToken) changed() uint64 { return o.Token.Changed }
 // takes one write.
 type revocationCount struct {
 	Tokens      uint64
-	Credentials uint64 // client certificates and one-time secret ids
+	Credentials uint64 // revocation count for client certificates and secret IDs
 	Changed     uint64
 }
 
 func (o *revocationCount) changed() uint64 { return o.Changed }
 
-// Login stores a token. With SecretID it uses up that one-time secret id. A retry with the same
-// request id and client key revokes the first token and stores the new one.
+// Login stores a token. If SecretID is set, the login consumes that one-time secret ID. A retry
+// with the same request ID and client key revokes the first token and stores the new one.
 type Login struct {
 	Token     Token
-	SecretID  []byte // hash, or empty
+	SecretID  []byte // hash of the secret ID, or empty
 	ClientKey []byte // hash of a random number that the client chose for this login
-	// Certificate is the key of the client certificate that was used, or empty. The certificate
-	// must belong to the principal and must not be revoked, and the token can't be renewed beyond
-	// its end.
+	// Certificate identifies the key of the client certificate that was used, or is empty. The
+	// certificate must belong to the principal and must not be revoked. The token cannot be renewed
+	// beyond the certificate's expiry.
 	Certificate []byte
-	// Assertion is the hash of the token or certificate by which a workload proved its identity. If
-	// the issuer allows each assertion one login, it is remembered until AssertionExpires.
+	// Assertion is the hash of the token or certificate with which a workload proved its identity.
+	// If the issuer's assertions are single-use, the hash is stored until AssertionExpires.
 	Assertion        []byte
 	AssertionExpires int64
-	AssertionIssued  int64 // cluster time; the earliest that the assertion can have been used
-	// ReplaceToken replaces the token of a used secret id. The secret id and that token must still
-	// be valid, and the client key the same.
+	AssertionIssued  int64 // earliest cluster time at which the assertion could have been used
+	// ReplaceToken replaces the token of a secret ID that was already used. The secret ID and that
+	// token must still be valid, and ClientKey must be the same as before.
 	ReplaceToken bool
 }
 
@@ -90,7 +91,7 @@ func objRevocations(principal string) string { return "generation/" + principal 
 // MACDomain implements MACed.
 func (Token) MACDomain() string { return "hizo/mac/token/1" }
 
-// MACBody implements MACed. It covers everything but the index of the last change.
+// MACBody implements MACed. It covers every field except Changed.
 func (t Token) MACBody() []byte {
 	return tuple(nil).bytes(t.Hash).text(t.Principal).text(t.Method).
 		number(uint64(t.Issued)).number(uint64(t.Expires)).number(uint64(t.MaxExpires)).
@@ -112,7 +113,7 @@ func revocationsOf(f finder, principal string) revocationCount {
 
 // alive reports whether an object is not revoked. Tokens, client certificates and secret IDs are
 // revoked through their principal's revocationCount. A token is also revoked when the issuer,
-// binding or credential that it came from is gone. Other objects are never revoked.
+// binding or credential that it was issued for is deleted. Other objects are never revoked.
 func alive(f finder, o object) bool {
 	switch o := o.(type) {
 	case *storedToken:
@@ -152,8 +153,8 @@ func readAlive[T any](s *Store, name string) (T, bool) {
 	return *o, true
 }
 
-// putToken stores a token of an enabled principal. It checks expiry again, whatever the proposer
-// saw.
+// putToken stores a token for an enabled principal. It rechecks the token's expiry rather than
+// trusting the proposer.
 func (t *tx) putToken(token Token) Code {
 	if !isHash(token.Hash) || !isIdentity(token.Principal) || token.MaxExpires < token.Expires {
 		return CodeInvalid
@@ -252,7 +253,7 @@ func (b *Login) apply(t *tx) outcome {
 	case b.Token.Binding != "":
 		t.recordUse(ObjClaimBinding(b.Token.Binding))
 	default:
-		t.recordUse(b.Token.Principal) // by its password
+		t.recordUse(b.Token.Principal) // password login
 	}
 	if b.Token.Binding != "" || b.Token.Issuer != "" {
 		first := t.checkFederated(b)
@@ -366,16 +367,16 @@ func (t *tx) revokeTokensExcept(name string, keep []byte) {
 }
 
 // A job can outlive its token. A token that has obtained or renewed a lease is therefore retained
-// until the lease's maximum expiry. Once expired, it can only renew and revoke leases, and log out.
-// Revoking the token ends that too.
+// until the lease's maximum expiry. An expired token can only renew and revoke leases, and log out.
+// A revoked token can do nothing.
 
-// deleteAt is the cluster time at which the token is deleted.
+// deleteAt returns the cluster time at which the token is deleted.
 func (o *storedToken) deleteAt() int64 {
 	return max(o.Token.Expires, o.LeasesUntil) + millis(TokenRetention)
 }
 
-// LeasesUntil returns the cluster time up to which a token keeps its leases. It is 0 if the token
-// had none, or was revoked.
+// LeasesUntil returns the cluster time until which a token can manage its leases. It returns 0 if
+// the token had no leases, or was revoked.
 func (s *Store) LeasesUntil(hash []byte) int64 {
 	t, _ := readAlive[storedToken](s, ObjToken(hash))
 	return t.LeasesUntil
@@ -420,13 +421,14 @@ func (t *tx) allowedAfterExpiry(o *storedToken) bool {
 	case *LeaseRenew:
 		return held(b.ID)
 	case *LeaseRevoke:
-		if b.Of == LeasesOfLogin { // a login by an issuer shares its scope with later ones
+		// Logins through an issuer are excluded, because they share their scope with later logins.
+		if b.Of == LeasesOfLogin {
 			return o.Token.Issuer == "" && b.Name == LoginScope(o.Token)
 		}
 		return b.Of == "" && held(b.ID)
 	case *TokenRevoke:
 		return bytes.Equal(b.Hash, o.Token.Hash)
-	case nil: // an audit record of a denial
+	case nil: // audit-only command, allowed only to record a denial or failure
 		return !slices.ContainsFunc(t.cmd.Audits, func(a Audit) bool { return a.Decision == Allowed })
 	}
 	return false

@@ -7,8 +7,8 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// longLoginFixture has the workload train, which has logged in with a secret id for three hours.
-// Its token is "t".
+// longLoginFixture returns a fixture in which the workload train has the three-hour token "t", from
+// a login with a secret ID.
 func longLoginFixture(t *testing.T) *fixture {
 	w := emptyFixture(t)
 	w.ok(w.Genesis(), w.Enroll("alice", "a"), w.Vault("ml"), w.Put("ml", "db", 1))
@@ -33,7 +33,7 @@ func (w *fixture) withToken(body fsm.Body) fsm.Command {
 	return c
 }
 
-// heldLease gets a lease for four hours with the token "t".
+// heldLease obtains a four-hour lease with the token "t".
 func (w *fixture) heldLease() *fsm.LeaseRenew {
 	l := w.newLease("held")
 	l.Expires, l.MaxExpires = w.Now()+3*hour, w.Now()+4*hour
@@ -54,7 +54,8 @@ func TestExpiredTokenKeepsOnlyItsLeases(t *testing.T) {
 		&fsm.LeaseRevoke{Of: fsm.LeasesOfRole, Name: "ml/db"}, &fsm.TokenRevoke{Principal: "workload/train"},
 		&fsm.LeaseRevoke{Of: fsm.LeasesOfLogin, Name: fsm.LoginScope(w.Token("workload/train", "other"))},
 	} {
-		// The record before it has the same reads and passes their check.
+		// Precede the command with a record that has the same read set and is allowed with the
+		// expired token.
 		refusal := w.withToken(nil)
 		refusal.Audits[0].Decision, refusal.Request, refusal.Fingerprint = fsm.Denied, [16]byte{}, nil
 		if got := w.apply(refusal, w.withToken(body)); got[0].Code != fsm.CodeOK || got[1].Code != fsm.CodeExpired {

@@ -20,24 +20,24 @@ type tx struct {
 	index, term uint64
 	proposed    int64 // time of the entry, as the leader proposed it
 	time        int64 // cluster time
-	timeTooFar  bool  // proposed is too far ahead
-	notable     bool  // see Store.Notable
+	timeTooFar  bool  // the proposed time is too far ahead of cluster time
+	notable     bool  // the entry must wake the callers of Store.Notable
 
-	record                // the one that is being decided
-	first        bool     // it is the first of its entry
-	firstAttempt *request // set if it is a retry of a NoReplay command
+	record                // the record being applied
+	first        bool     // the record is the first in its entry
+	firstAttempt *request // set if the record is a retry of a NoReplay command
 	checked      []Read   // the previous record's read set, known to be still valid
 
 	overlay map[string]object // changes of earlier records; nil: deleted
 	order   []string          // keys of overlay, to avoid nondeterministic map iteration
 	staged  []staged          // changes of the current record
 
-	events, stagedEvents []Event // of earlier records, and of the current one
+	events, stagedEvents []Event // events of earlier records, and of the current record
 
 	batch any // a *pebble.Batch; see batchOf
 	audit auditlog.Tx
-	due   sweeps        // the earliest expiries that this entry has added
-	freed []db.KeyRange // to compact after this entry
+	due   sweeps        // earliest expiry times that this entry has added
+	freed []db.KeyRange // key ranges to compact after this entry
 }
 
 type staged struct {
@@ -45,7 +45,8 @@ type staged struct {
 	object object
 }
 
-// batchOf is a function, and tx.batch has type any, for the reason given at db.Pebble.
+// batchOf returns the entry's Pebble batch. It is a function, and tx.batch has type any, to keep
+// Pebble's types out of this package's API; see db.Pebble.
 func batchOf(t *tx) *pebble.Batch { return t.batch.(*pebble.Batch) }
 
 func newTx(s *Store, index, term uint64) *tx {
@@ -114,7 +115,7 @@ func (t *tx) commit() {
 	// Pebble inserts keys fastest in sorted order.
 	t.must(t.audit.WriteHashes())
 	slices.Sort(t.order)
-	sizes := make([]int, len(t.order)) // of the encoded objects, for the cache
+	sizes := make([]int, len(t.order)) // sizes of the encoded objects, for the cache
 	for i, name := range t.order {
 		o := t.overlay[name]
 		if o == nil {

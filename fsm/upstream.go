@@ -8,18 +8,18 @@ import (
 
 // Limits of upstreams. Like those in limits.go, they must be the same on all nodes.
 const (
-	MaxUpstreams       = 256 // of one vault
+	MaxUpstreams       = 256 // maximum per vault
 	MaxUpstreamOptions = 64
 )
 
-// Upstream defines the server to which a broker is allowed to send a credential. As a command, it
-// creates or replaces the upstream.
+// Upstream defines a server to which a credential broker is allowed to send a credential. As a
+// command, it creates or replaces the upstream.
 type Upstream struct {
 	Vault, Name string
-	Kind        string // the protocol
+	Kind        string // protocol of the upstream server
 	Options     TargetOptions
-	Secret      string // path in the same vault, or empty
-	LeaseRole   string // name in the same vault, or empty
+	Secret      string // path of a secret in the same vault, or empty
+	LeaseRole   string // name of a lease role in the same vault, or empty
 	RecordEach  bool   // audit every connection
 	By          string
 	MAC         []byte
@@ -52,8 +52,9 @@ func (s *Store) UpstreamsAfter(vault, after string) iter.Seq2[string, Upstream] 
 	return listAfter[Upstream](s, ObjUpstream(vault, ""), after)
 }
 
-// UpstreamVersion returns the current version of an upstream's secret, or 0 without a secret. It
-// returns false if that version can't be released, or if the upstream's lease role is gone.
+// UpstreamVersion returns the current version of an upstream's secret, or 0 if the upstream uses no
+// secret. It returns false if that version cannot be read, or if the upstream's lease role was
+// deleted.
 func (s *Store) UpstreamVersion(u Upstream) (uint32, bool) {
 	if u.LeaseRole != "" && s.Index(ObjLeaseRole(u.Vault, u.LeaseRole)) == 0 {
 		return 0, false

@@ -2,10 +2,10 @@ package fsm
 
 import "strings"
 
-// Vault holds secrets under keys of its own.
+// Vault is a collection of secrets with its own encryption key.
 type Vault struct {
 	Name       string
-	Generation uint32 // of the vault's key that new values are encrypted under
+	Generation uint32 // generation of the vault's key that encrypts new values
 	Created    int64
 	MAC        []byte
 	Changed    uint64

@@ -27,8 +27,8 @@ const (
 
 var passDesc = grpc.StreamDesc{StreamName: "Pass", ClientStreams: true, ServerStreams: true}
 
-// maxForwarded is how many connections one follower may forward at the same time. It is more than
-// the API accepts, so that the leader's limits decide which clients are served.
+// maxForwarded is the maximum number of connections that one follower may forward at once. It
+// exceeds the API's connection limit, so that the leader's limits decide which clients are served.
 const maxForwarded = 8192
 
 // Flow control windows, in bytes: for one forwarded connection, and for the whole stream.
@@ -42,8 +42,8 @@ const (
 // accepted.
 func (m *Mux) Clients() net.Listener { return m.clients }
 
-// Browsers is like Clients, for the connections to the web ports of other members. A node without a
-// web port closes it.
+// Browsers is like Clients, for connections that other members forward from their web ports. A node
+// without a web port closes this listener.
 func (m *Mux) Browsers() net.Listener { return m.browsers }
 
 func (m *Mux) newForwardServer() *grpc.Server {
@@ -116,7 +116,7 @@ func parseClientAddr(b []byte) (netip.AddrPort, error) {
 	return a, nil
 }
 
-// clientWriteTimeout is how long a client may take to read what its server has sent.
+// clientWriteTimeout is the timeout for writing a server's response to a forwarded client.
 const clientWriteTimeout = 30 * time.Second
 
 // timeoutConn is a client's connection with a write timeout. A client that does not read loses its
@@ -130,8 +130,9 @@ func (r timeoutConn) Write(b []byte) (int, error) {
 	return r.Conn.Write(b)
 }
 
-// relay copies bytes between a client and its server until the server closes the connection. When
-// the client closes it, relay calls ended to notify the server. The caller then closes both.
+// relay copies bytes between a client and a server until the server closes the connection. If the
+// client closes first, relay calls the ended function to notify the server. The caller then closes
+// both connections.
 func relay(client, server io.ReadWriter, ended func() error) {
 	go func() {
 		_, _ = io.Copy(server, client)

@@ -29,9 +29,9 @@ func (*Mux) PeerOf(ctx context.Context) (p Peer, ok bool) {
 	return info.Peer, ok
 }
 
-// Credentials lets gRPC use streams of this package, which have done their TLS handshake already.
-// gRPC rejects any other connection with them, so a wrong dialer or listener cannot lead to
-// plaintext.
+// Credentials returns gRPC transport credentials for the streams of this package, which have
+// already completed their TLS handshake. The credentials reject any other connection, so a wrong
+// dialer or listener cannot lead to plaintext.
 func (*Mux) Credentials() credentials.TransportCredentials { return streamCredentials{} }
 
 type streamCredentials struct{}

@@ -13,10 +13,10 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// mux is a Mux without a port, for methods that need none.
+// mux is a nil Mux, for calling methods that do not use their receiver.
 var mux *Mux
 
-// whoami is a gRPC service that sends each caller to a channel.
+// whoami is a gRPC service that sends each caller's identity to a channel.
 type whoami struct {
 	grpc_health_v1.UnimplementedHealthServer
 	callers chan Peer
@@ -68,8 +68,8 @@ func TestRPCOverStreams(t *testing.T) {
 	if p := <-members.callers; p.ID != "a" || p.Key != a.Key() || p.Addr != a.Addr().String() {
 		t.Errorf("the caller is %+v", p)
 	}
-	// A member on the joiners' side is anonymous there, so that a handler which asks for an ID
-	// cannot be reached that way.
+	// A member is anonymous on a join stream, so it cannot use one to reach a handler that requires
+	// a member ID.
 	asJoiner := client(t, func(ctx context.Context, _ string) (net.Conn, error) {
 		return a.DialJoin(ctx, b.Addr().String(), b.Key())
 	})
@@ -80,7 +80,7 @@ func TestRPCOverStreams(t *testing.T) {
 		t.Errorf("the joiner is %+v", p)
 	}
 
-	// A removed member's calls end and do not come back.
+	// A removed member's calls fail, and it cannot reconnect.
 	dir.remove("a")
 	b.Drop("a")
 	if _, err := asMember.Check(ctx, &grpc_health_v1.HealthCheckRequest{}); status.Code(err) != codes.Unavailable {
@@ -98,7 +98,7 @@ func TestCredentialsRefuseOtherConnections(t *testing.T) {
 	if _, _, err := mux.Credentials().ClientHandshake(t.Context(), "b", c); err == nil {
 		t.Error("called over a connection that is no stream")
 	}
-	// And no plaintext call passes for a peer.
+	// A plaintext connection is never accepted as a peer.
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

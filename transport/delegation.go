@@ -33,7 +33,8 @@ import (
 const (
 	delegatedName = "hizo delegated key" // subject of the certificate
 
-	delegationValidity = 4 * time.Hour // valid this long before and after its creation, to tolerate clock skew
+	// validity of a delegated key before and after its creation time, to tolerate clock skew
+	delegationValidity = 4 * time.Hour
 	delegateEvery      = time.Hour
 )
 
@@ -44,7 +45,8 @@ var (
 	errTooOften = errors.New("this member is not approved, or is quarantined, and connects too often")
 )
 
-// certify issues a certificate for public with the given common name, signed by the identity key.
+// certify issues a certificate for a public key with the given common name, signed by the identity
+// key.
 func (m *Mux) certify(public crypto.PublicKey, name string) (*x509.Certificate, error) {
 	now := m.cfg.Clock()
 	der, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{
@@ -58,7 +60,8 @@ func (m *Mux) certify(public crypto.PublicKey, name string) (*x509.Certificate, 
 	return x509.ParseCertificate(der)
 }
 
-// isCertified reports whether cert has this common name and is signed by the key of identity.
+// isCertified reports whether cert has the given common name and is signed by the key in the
+// identity certificate.
 func isCertified(cert, identity *x509.Certificate, name string) bool {
 	return cert.Subject.CommonName == name &&
 		identity.CheckSignature(cert.SignatureAlgorithm, cert.RawTBSCertificate, cert.Signature) == nil
@@ -127,7 +130,7 @@ func (m *Mux) buildAdmission(s *Stream, shown *tls.Certificate) ([]byte, error) 
 	if !member {
 		return []byte{admitted}, nil
 	}
-	if !peer.Raft && !peer.Clients { // an unapproved or quarantined node may be compromised
+	if !peer.Raft && !peer.Clients { // rate-limit unapproved and quarantined members, which may be compromised
 		pace, _ := m.untrusted.LoadOrStore(peer.ID, rate.NewLimiter(1, 10))
 		if !pace.(*rate.Limiter).Allow() {
 			return nil, errTooOften
@@ -144,7 +147,8 @@ func (m *Mux) buildAdmission(s *Stream, shown *tls.Certificate) ([]byte, error) 
 	return append(binary.BigEndian.AppendUint16([]byte{confirmed}, uint16(len(cert.Raw))), cert.Raw...), nil
 }
 
-// readAdmission reads and checks what the called node sends first.
+// readAdmission reads and verifies the admission message, which the called node sends first after
+// the handshake.
 func (m *Mux) readAdmission(s *Stream) error {
 	var kind [1]byte
 	if _, err := io.ReadFull(s, kind[:]); err != nil {

@@ -21,8 +21,8 @@ func (k *countedKey) Sign(rand io.Reader, digest []byte, opts crypto.SignerOpts)
 	return k.Signer.Sign(rand, digest, opts)
 }
 
-// callWith opens a stream with a certificate, and returns the key of the handshake and the first
-// byte.
+// callWith opens a stream with the given client certificate. It returns the key that signed the
+// server's handshake, and the first byte received.
 func callWith(to *Mux, cert tls.Certificate) (key [32]byte, first byte, err error) {
 	conn, err := tls.Dial("tcp", to.Addr().String(), &tls.Config{
 		InsecureSkipVerify: true, Certificates: []tls.Certificate{cert}, NextProtos: []string{protoPeer},
@@ -35,7 +35,8 @@ func callWith(to *Mux, cert tls.Certificate) (key [32]byte, first byte, err erro
 	return Fingerprint(conn.ConnectionState().PeerCertificates[0].PublicKey), first, err
 }
 
-// A thief has copied b's memory, and sits at b's address.
+// An attacker who has copied the delegated key from b's memory and taken over b's address cannot
+// impersonate b.
 func TestStolenDelegatedKeyIsNoMember(t *testing.T) {
 	dir := &members{}
 	a, b, thief := listen(t, "a", dir), listen(t, "b", dir), listen(t, "b", &members{})

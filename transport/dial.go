@@ -15,8 +15,8 @@ func (m *Mux) DialPeer(ctx context.Context, id string) (net.Conn, error) {
 	return asConn(m.dialMember(ctx, id, protoPeer))
 }
 
-// DialJoin opens a join stream to the node at addr, which must authenticate with the key whose
-// fingerprint is want.
+// DialJoin opens a join stream to the node at addr, which must authenticate with the key that has
+// the given fingerprint.
 //
 // The dial is limited to Config.HandshakeTimeout. It returns ErrWrongKey, ErrRefused, ErrProtocol,
 // the context's error, or a network or TLS error.
@@ -42,8 +42,8 @@ func (m *Mux) dialMember(ctx context.Context, id, proto string) (*Stream, error)
 	if err != nil {
 		return nil, err
 	}
-	// As in deliver: if the member was removed since the lookup, the second lookup shows it. A
-	// later removal calls Drop.
+	// Look the member up again, as deliver does, in case it was removed during the dial. If it is
+	// removed later, Drop closes the stream.
 	if again, ok := m.cfg.Directory.Peer(id); !ok || again.Key != peer.Key {
 		s.abort()
 		return nil, fmt.Errorf("dial %q: %w", id, ErrNotMember)

@@ -15,7 +15,8 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// enter opens a stream on a connection with the key of a node, and waits for its admission.
+// enter runs the handshake on a connection with the given node's key, and waits until the stream is
+// admitted.
 func enter(conn net.Conn, as *Mux, proto string) error {
 	tc := tls.Client(conn, &tls.Config{
 		Certificates: []tls.Certificate{as.cert}, NextProtos: []string{proto}, InsecureSkipVerify: true,
@@ -87,8 +88,8 @@ func TestPeerPortLimitsCPUOfNonMembers(t *testing.T) {
 	if send(a.DialJoin(t.Context(), b.Addr().String(), b.Key())) == nil {
 		t.Error("the node read 48 MiB of a non-member")
 	}
-	// The address has exceeded its CPU budget. A member that authenticates there lifts the limit,
-	// even if this node has dialed.
+	// The address has exceeded its CPU budget. The limit is lifted once a member authenticates from
+	// that address, even on an outgoing stream.
 	if _, err := b.DialPeer(t.Context(), "a"); err != nil {
 		t.Fatal(err)
 	}
@@ -176,7 +177,7 @@ func TestGossipPortHasABudget(t *testing.T) {
 	}
 }
 
-// lineSizes gets the size of each line of a log.
+// lineSizes is a writer that reports the size of each log line.
 type lineSizes chan int
 
 func (l lineSizes) Write(p []byte) (int, error) { l <- len(p); return len(p), nil }

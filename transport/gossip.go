@@ -21,17 +21,17 @@ import (
 // gossip is plaintext that anybody can forge.
 type GossipConfig struct {
 	ID       string
-	BindAddr string         // host:port, UDP and TCP; port 0 picks one
-	Keys     [][]byte       // 32 bytes each; the first one encrypts, all of them decrypt
+	BindAddr string         // host:port for UDP and TCP; port 0 selects a free port
+	Keys     [][]byte       // gossip keys, 32 bytes each; the first key encrypts, and all keys decrypt
 	Label    string         // the cluster ID; separates clusters even if they share a key
 	CIDRs    []netip.Prefix // networks from which members may connect
-	Seeds    []string       // gossip addresses to try in addition to the members'
+	Seeds    []string       // gossip addresses to try in addition to the members' addresses
 
 	PeerAddr string               // address of this node's peer port, advertised to the others
 	Admit    func(id string) bool // reports whether id is a member; must not block or call Gossip
 	Logger   *slog.Logger
 
-	tune func(*memberlist.Config) // tests shorten intervals
+	tune func(*memberlist.Config) // lets tests shorten memberlist's intervals
 }
 
 // Gossip spreads the members' peer addresses with memberlist. Any holder of a gossip key can forge
@@ -100,8 +100,8 @@ func (g *Gossip) memberlistConfig() (*memberlist.Config, error) {
 	mc.Keyring = g.ring
 	mc.SecretKey = g.cfg.Keys[0]
 	mc.GossipVerifyIncoming, mc.GossipVerifyOutgoing = true, true
-	mc.DeadNodeReclaimTime = 30 * time.Second // after that, a node may rejoin from another address
-	mc.RequireNodeNames = false               // Join knows addresses, but no names
+	mc.DeadNodeReclaimTime = 30 * time.Second // time after which a dead node may rejoin from another address
+	mc.RequireNodeNames = false               // Join has only addresses, not node names
 	var err error
 	if mc.BindAddr, mc.BindPort, err = splitAddr(g.cfg.BindAddr); err != nil {
 		return nil, fmt.Errorf("gossip address: %w", err)
@@ -169,9 +169,9 @@ func (g *Gossip) Join(peerAddrs []string) error {
 	return nil
 }
 
-// SetKeys replaces the keys. The first one encrypts from now on, and all of them decrypt. keys must
-// not be empty. It returns ErrGossipKey unless each has 32 bytes; the keys before that one are then
-// already accepted for decryption.
+// SetKeys replaces the gossip keys. The first key encrypts from now on, and all keys decrypt. The
+// list must not be empty. SetKeys returns ErrGossipKey if a key is not 32 bytes long; the keys
+// before the invalid one are then already accepted for decryption.
 func (g *Gossip) SetKeys(keys [][]byte) error {
 	for _, key := range keys {
 		if len(key) != 32 {

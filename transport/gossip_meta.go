@@ -12,7 +12,7 @@ import (
 //	      length (uvarint) and bytes of the peer address
 const (
 	metaFormat  = 2
-	maxMetaAddr = 200 // bytes
+	maxMetaAddr = 200 // maximum length of the peer address, in bytes
 )
 
 // ErrMeta means that gossip metadata is malformed or too long.

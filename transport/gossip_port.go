@@ -14,10 +14,10 @@ import (
 // has been read and decrypted.
 const (
 	gossipConnections = 32
-	gossipBytes       = 256 << 10 // per connection; one member's state takes a few hundred bytes
+	gossipBytes       = 256 << 10 // maximum bytes read per connection; one member's state takes a few hundred
 )
 
-// gossipPort is memberlist's transport with these limits.
+// gossipPort is a memberlist transport that limits unauthenticated TCP connections.
 type gossipPort struct {
 	*memberlist.NetTransport
 	streams chan net.Conn
@@ -45,7 +45,7 @@ func listenForGossip(mc *memberlist.Config) (*gossipPort, error) {
 
 func (p *gossipPort) serve() {
 	slots := limit.NewPublicSlots(gossipConnections)
-	// members connect about twice a minute
+	// Members connect only about twice a minute, so they need no exemption from the CPU budget.
 	budget := limit.NewBudget(unauthenticatedCPUBurst, limit.NewKnownNetworks(nil))
 	for {
 		select {

@@ -42,7 +42,7 @@ func gossip(t testing.TB, cfg GossipConfig) *Gossip {
 		mc.ProbeInterval, mc.ProbeTimeout = 100*time.Millisecond, 50*time.Millisecond
 		mc.GossipInterval, mc.PushPullInterval = 20*time.Millisecond, 300*time.Millisecond
 		mc.SuspicionMult, mc.TCPTimeout = 600, 20*time.Second // a node that stalls is not declared dead
-		mc.GossipToTheDeadTime = time.Minute                  // until then a dead node keeps its name
+		mc.GossipToTheDeadTime = time.Minute                  // how long a dead node's name stays reserved
 		if tune != nil {
 			tune(mc)
 		}
@@ -80,7 +80,8 @@ func join(t testing.TB, g, to *Gossip) {
 	}
 }
 
-// peerPort returns the peer address that belongs to a gossip address. Its port is one lower.
+// peerPort returns the peer address that corresponds to this node's gossip address: the same host,
+// with the port one lower.
 func (g *Gossip) peerPort() string {
 	n := g.list.LocalNode()
 	return net.JoinHostPort(n.Addr.String(), strconv.Itoa(int(n.Port)-1))
@@ -101,7 +102,7 @@ func TestGossipShowsAddresses(t *testing.T) {
 	eventually(t, "everybody knows the others", func() bool {
 		return len(a.PeerAddrs()) == 2 && len(b.PeerAddrs()) == 2 && len(c.PeerAddrs()) == 2
 	})
-	// A node that stalls counts as dead until it objects.
+	// Poll, because a stalled node counts as dead until it refutes that.
 	eventually(t, "c knows the address of a", func() bool { return c.said("a") == "10.0.0.1:1" })
 	eventually(t, "a knows b and c", func() bool { return a.knows("b") && a.knows("c") })
 
@@ -118,14 +119,14 @@ func TestGossipShowsAddresses(t *testing.T) {
 
 func (g *Gossip) said(id string) string { return g.PeerAddrs()[id] }
 
-// say makes a node announce another address, so that tests see whether its messages arrive.
+// say makes a node advertise another address, so that tests can see whether its messages arrive.
 func (g *Gossip) say(t testing.TB, addr string) {
 	t.Helper()
 	meta, err := encodeMeta(addr)
 	if err != nil {
 		t.Fatal(err)
 	}
-	g.meta = meta // memberlist reads it in UpdateNode only
+	g.meta = meta // safe without a lock: memberlist reads the metadata only in UpdateNode
 	_ = g.list.UpdateNode(time.Nanosecond)
 }
 
@@ -143,12 +144,12 @@ func TestGossipKeepsOthersOut(t *testing.T) {
 			if len(a.PeerAddrs()) != 0 {
 				t.Errorf("a shows %v", a.PeerAddrs())
 			}
-			if members := a.list.Members(); len(members) != 1 { // what memberlist itself believes
+			if members := a.list.Members(); len(members) != 1 { // check memberlist's own member list too
 				t.Errorf("memberlist of a has %d members", len(members))
 			}
 		})
 	}
-	// b admits x and gossips about it. Only b is accepted here.
+	// Node b admits node x and gossips about it, but this node accepts only b.
 	b := gossip(t, GossipConfig{ID: "b"})
 	x := gossip(t, GossipConfig{ID: "x"})
 	join(t, x, b)
@@ -171,7 +172,7 @@ func TestGossipKeepsOthersOut(t *testing.T) {
 }
 
 func TestGossipNetworks(t *testing.T) {
-	// a allows another network only: nodes on loopback cannot get in.
+	// Node a allows only a non-loopback network, so nodes on loopback cannot join it.
 	a := gossip(t, GossipConfig{
 		ID: "a", CIDRs: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("127.0.0.1/32")},
 	})
@@ -215,14 +216,14 @@ func TestGossipKeyRotation(t *testing.T) {
 	}
 	set(a, old, next)
 	set(b, old, next)
-	set(a, next, old) // b still sends with the old one
+	set(a, next, old) // b still encrypts with the old key
 	a.say(t, "a:1")
 	eventually(t, "b understands the new key", func() bool { return b.said("a") == "a:1" })
 	b.say(t, "b:2")
 	eventually(t, "a still understands the old one", func() bool { return a.said("b") == "b:2" })
 	set(b, next)
 	set(a, next)
-	// c was left out and has only the old key.
+	// Node c missed the rotation and has only the old key.
 	c := gossip(t, GossipConfig{ID: "c"})
 	if err := c.Join([]string{a.peerPort()}); err == nil {
 		t.Error("joined with the old key")

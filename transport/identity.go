@@ -23,8 +23,8 @@ type Peer = struct {
 	ID   string
 	Addr string   // host:port of the peer port
 	Key  [32]byte // fingerprint of the node's identity key
-	Raft bool     // may open Raft streams to this node
-	// Clients says that the node may forward client connections to this node, with the clients'
+	Raft bool     // whether the peer may open Raft streams to this node
+	// Clients allows the node to forward client connections to this node and to report the clients'
 	// addresses.
 	Clients bool
 }
@@ -53,9 +53,10 @@ var (
 	// ErrRefused means that the other node closed the stream instead of admitting it.
 	ErrRefused = errors.New("the node did not admit this node: it does not know this node's key as a member, or it is overloaded, stopping or without its HSM. " +
 		"A node that was removed (hizo cluster members) must be wiped and join again")
-	// ErrUnsupportedKey means that an identity key has none of the algorithms of package identity.
+	// ErrUnsupportedKey means that an identity key uses an algorithm that package identity does not
+	// support.
 	ErrUnsupportedKey = identity.ErrAlgorithm
-	// ErrProtocol means that the handshake agreed on no protocol of Hizo (ALPN).
+	// ErrProtocol means that the TLS handshake negotiated none of Hizo's ALPN protocols.
 	ErrProtocol = errors.New("no Hizo protocol was negotiated on this stream")
 )
 

@@ -28,7 +28,7 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// ALPN names (RFC 7301) of the kinds of streams on the peer port.
+// ALPN protocol names (RFC 7301) for the stream types on the peer port.
 const (
 	protoRaft    = "hizo-raft/1"
 	protoPeer    = "hizo-peer/1"
@@ -43,9 +43,9 @@ type Config struct {
 	Signer    crypto.Signer
 	Directory Directory
 	Logger    *slog.Logger
-	Clock     func() time.Time // for the dates of delegated keys; default time.Now
+	Clock     func() time.Time // clock for the validity dates of delegated keys; default time.Now
 
-	HandshakeTimeout time.Duration // from accept to admission; default 5 s
+	HandshakeTimeout time.Duration // maximum time from accepting a connection to admitting it; default 5 s
 	MaxHandshakes    int           // concurrent handshakes, limited separately for members and others; default 64
 	MaxJoiners       int           // concurrent streams of non-members; default 64
 	JoinerLifetime   time.Duration // maximum duration of a join stream; default 5 min
@@ -57,20 +57,20 @@ type Mux struct {
 	log    *slog.Logger
 	tcp    net.Listener
 	server *tls.Config
-	cert   tls.Certificate // for the identity key
+	cert   tls.Certificate // self-signed certificate for the identity key
 
-	delegated atomic.Pointer[tls.Certificate] // for the in-memory key that signs incoming handshakes
-	// ID to *rate.Limiter; limits confirmations for unapproved or quarantined members
+	delegated atomic.Pointer[tls.Certificate] // certificate for the in-memory key that signs incoming handshakes
+	// *rate.Limiter by member ID; limits HSM signatures for unapproved or quarantined members
 	untrusted sync.Map
 
 	raft, peers, joiners *acceptQueue
-	forwarding           *acceptQueue // streams on which members forward clients
-	forwardServer        *grpc.Server // serves these streams
-	clients, browsers    *acceptQueue // the forwarded connections
+	forwarding           *acceptQueue // streams on which members forward client connections
+	forwardServer        *grpc.Server // gRPC server for the forwarding streams
+	clients, browsers    *acceptQueue // forwarded API and web connections
 
 	members        *limit.KnownNetworks // addresses from which a member has authenticated
-	pendingMembers pending              // handshakes from these addresses
-	pending        pending              // all other handshakes
+	pendingMembers pending              // handshakes in progress from members' addresses
+	pending        pending              // handshakes in progress from all other addresses
 	joining        *limit.Slots
 	limited        limit.Refusals
 
@@ -83,8 +83,8 @@ type Mux struct {
 	wg     sync.WaitGroup
 }
 
-// Listen opens the peer port and starts accepting streams. It returns an error if a required field
-// is missing, ErrUnsupportedKey, the error of the Signer, or that of net.Listen.
+// Listen opens the peer port and starts accepting streams. It fails if a required field is missing,
+// if the key is unsupported (ErrUnsupportedKey), or if the Signer or net.Listen fails.
 func Listen(cfg Config) (*Mux, error) {
 	if cfg.ID == "" || cfg.Signer == nil || cfg.Directory == nil {
 		return nil, errors.New("transport needs an ID, a Signer and a Directory")
@@ -131,7 +131,8 @@ func Listen(cfg Config) (*Mux, error) {
 	m.tcp = limit.NewBudget(unauthenticatedCPUBurst, m.members).Listener(tcp, m.limited.Add)
 	m.pending = pending{limit: cfg.MaxHandshakes, refused: m.limited.Add}
 	m.pendingMembers = pending{limit: cfg.MaxHandshakes, refused: m.limited.Add}
-	m.joining = limit.NewSlots(2*cfg.MaxJoiners, m.members) // members use join streams to find each other
+	// half of the slots are for members, which use join streams to find each other
+	m.joining = limit.NewSlots(2*cfg.MaxJoiners, m.members)
 	m.ctx, m.cancel = context.WithCancelCause(context.Background())
 	m.server = &tls.Config{
 		MinVersion:             tls.VersionTLS13,
@@ -150,7 +151,8 @@ func Listen(cfg Config) (*Mux, error) {
 	m.peers = newAcceptQueue(tcp.Addr(), acceptBacklog, closer(protoPeer))
 	m.joiners = newAcceptQueue(tcp.Addr(), acceptBacklog, closer(protoJoin))
 	m.forwarding = newAcceptQueue(tcp.Addr(), acceptBacklog, closer(protoClients))
-	m.clients = newAcceptQueue(tcp.Addr(), maxForwarded, func() {}) // after a failover, all clients reconnect at once
+	// large backlog, because all clients reconnect at once after a failover
+	m.clients = newAcceptQueue(tcp.Addr(), maxForwarded, func() {})
 	m.browsers = newAcceptQueue(tcp.Addr(), maxForwarded, func() {})
 	m.forwardServer = m.newForwardServer()
 	m.warm.init()
@@ -176,8 +178,8 @@ func (m *Mux) Peers() net.Listener { return m.peers }
 // PeerOf returns, but need not be a member.
 func (m *Mux) Joiners() net.Listener { return m.joiners }
 
-// Limited returns the connections that this port or a Splicer has rejected because of a limit since
-// the last call.
+// Limited returns a summary of the connections that this port or a Splicer has rejected because of
+// a limit since the previous call.
 func (m *Mux) Limited() limit.Flood { return m.limited.Drain() }
 
 // Drop aborts all streams from and to a member. Change the Directory first, so that the member
@@ -210,7 +212,7 @@ func (m *Mux) Close() error {
 }
 
 // serve accepts connections. It runs each handshake in its own goroutine, so a slow client can't
-// block it. pending limits their number.
+// block it. The pending type limits the number of concurrent handshakes.
 func (m *Mux) serve() {
 	var pause time.Duration
 	for {
@@ -245,7 +247,8 @@ func (m *Mux) serve() {
 	}
 }
 
-// handshake hands one accepted connection to an acceptQueue, or closes it.
+// handshake runs the TLS handshake on an accepted connection, and then hands it to an acceptQueue
+// or closes it.
 func (m *Mux) handshake(conn net.Conn) {
 	deadline := time.Now().Add(m.cfg.HandshakeTimeout)
 	ctx, cancel := context.WithDeadline(m.ctx, deadline)
@@ -357,6 +360,6 @@ func (m *Mux) logRejection(conn net.Conn, err error) {
 	if m.ctx.Err() != nil || !m.refusals.Allow() {
 		return
 	}
-	// A TLS error can quote unauthenticated input.
+	// Truncate the error, because a TLS error can quote unauthenticated input.
 	m.log.Warn("refused a stream", "remote", conn.RemoteAddr().String(), "error", fmt.Sprintf("%.300s", err))
 }

@@ -28,7 +28,7 @@ import (
 type members struct {
 	mu    sync.Mutex
 	peers map[string]Peer
-	hook  func(key [32]byte) // runs after every call of ByKey
+	hook  func(key [32]byte) // hook that runs after every call of ByKey
 }
 
 // Key returns the fingerprint of this node's identity key.
@@ -131,7 +131,7 @@ func echoes(t *testing.T, a, b net.Conn) {
 	}
 }
 
-// ended waits until the stream ends.
+// ended waits until the stream is closed.
 func ended(t *testing.T, what string, c net.Conn) {
 	t.Helper()
 	_ = c.SetReadDeadline(time.Now().Add(10 * time.Second))
@@ -181,8 +181,8 @@ func TestStreamsBetweenMembers(t *testing.T) {
 	})
 }
 
-// A member without a vote accepts Raft streams and may open none. If a member loses its vote, its
-// Raft streams are cut.
+// A non-voter accepts Raft streams but is not allowed to open any. If a member is demoted, its Raft
+// streams are closed.
 func TestRaftStreamsOfVoters(t *testing.T) {
 	dir := &members{}
 	a, b := listen(t, "a", dir), listen(t, "b", dir)
@@ -219,7 +219,7 @@ func TestRaftStreamsOfVoters(t *testing.T) {
 func TestNonMembers(t *testing.T) {
 	full, outsiders := &members{}, &members{}
 	b := listen(t, "b", full, outsiders)
-	outsider := listen(t, "a", outsiders) // knows b, b does not know it; has a member's name
+	outsider := listen(t, "a", outsiders) // uses a member's name, but b does not know its key
 	full.put(Peer{ID: "a", Addr: "127.0.0.1:1", Key: Fingerprint(&newKey(t).PublicKey)})
 
 	if _, err := outsider.Raft().Dial("b", 10*time.Second); !errors.Is(err, ErrRefused) {
@@ -258,7 +258,7 @@ func count(m *Mux, proto string) int {
 func TestDialDemandsThePinnedKey(t *testing.T) {
 	dir := &members{}
 	a := listen(t, "a", dir)
-	impostor := listen(t, "b", dir) // a certificate with the right name
+	impostor := listen(t, "b", dir) // has the right name in its certificate, but another key
 	other := Fingerprint(&newKey(t).PublicKey)
 	dir.put(Peer{ID: "b", Addr: impostor.Addr().String(), Key: other})
 
@@ -290,7 +290,7 @@ func TestAddressIsResolvedAtDialTime(t *testing.T) {
 		t.Fatal(err)
 	}
 	<-in
-	// b moves: same key, another address.
+	// Node b restarts with the same key at another address.
 	if err := b.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -339,7 +339,7 @@ func TestDropClosesEveryStreamOfAMember(t *testing.T) {
 	} {
 		ended(t, what, conn)
 	}
-	echoes(t, aToC, cFromA) // others go on
+	echoes(t, aToC, cFromA) // streams to other members still work
 	if a.warm.take("b") != nil {
 		t.Error("a removed member has a stream in reserve")
 	}
@@ -362,7 +362,7 @@ func TestRemovalDuringTheHandshake(t *testing.T) {
 	var looks atomic.Int64
 	dirB.mu.Lock()
 	dirB.hook = func([32]byte) {
-		if looks.Add(1) == 2 { // in the handshake, after it, registered
+		if looks.Add(1) == 2 { // second of three lookups: during the handshake, after it, and after registration
 			dirB.remove("a")
 			b.Drop("a")
 		}
@@ -379,7 +379,7 @@ func TestRemovalDuringTheHandshake(t *testing.T) {
 	}
 }
 
-// certificate makes a client certificate with the given key and dates.
+// certificate creates a client certificate with the given key and validity period.
 func certificate(t *testing.T, signer crypto.Signer, name string, from, to time.Time) tls.Certificate {
 	t.Helper()
 	template := &x509.Certificate{
@@ -392,7 +392,7 @@ func certificate(t *testing.T, signer crypto.Signer, name string, from, to time.
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: signer}
 }
 
-// greet makes a handshake without a Mux, and waits until it is admitted.
+// greet runs a TLS handshake without a Mux, and waits until the stream is admitted.
 func greet(addr string, cfg *tls.Config) (*tls.Conn, error) {
 	cfg.InsecureSkipVerify = true
 	conn, err := tls.DialWithDialer(&net.Dialer{Timeout: 10 * time.Second}, "tcp", addr, cfg)
@@ -517,7 +517,7 @@ func TestCertificatesOfServers(t *testing.T) {
 	}
 }
 
-// The dates in this node's own certificate allow any time.
+// A node's own certificate is valid at any time.
 func TestOwnCertificateHasNoExpiry(t *testing.T) {
 	m := listen(t, "a", &members{})
 	leaf := m.cert.Leaf
@@ -550,7 +550,7 @@ func TestNoSessionTickets(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		echoes(t, <-ch, conn) // a ticket would come before these bytes
+		echoes(t, <-ch, conn) // a session ticket would arrive before the echoed bytes
 		if conn.ConnectionState().DidResume {
 			t.Error("resumed a session without a proof of the key")
 		}
@@ -583,7 +583,7 @@ func TestHandshakeDeadline(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	// A byte now and then does not buy more time.
+	// Sending an occasional byte does not extend the handshake timeout.
 	start := time.Now()
 	record := []byte{22, 3, 1, 0, 200}
 	for i := 0; ; i++ {
@@ -600,8 +600,8 @@ func TestHandshakeDeadline(t *testing.T) {
 	}
 }
 
-// Clients that send nothing, or random data, do not keep members out, and get only their part of
-// the handshakes.
+// Clients that send nothing or random data do not lock out members, and get only their share of the
+// handshake slots.
 func TestHostileClients(t *testing.T) {
 	dir := &members{}
 	a := listen(t, "a", dir)
@@ -616,11 +616,11 @@ func TestHostileClients(t *testing.T) {
 		}
 		defer conn.Close()
 		switch i % 3 {
-		case 0: // says nothing
+		case 0: // the client sends nothing
 			idle = append(idle, conn)
 		case 1:
 			_, _ = conn.Write(bytes.Repeat([]byte("GET / HTTP/1.1\r\n"), 100))
-		case 2: // stops in the middle of a hello
+		case 2: // the client stops in the middle of its ClientHello
 			_, _ = conn.Write([]byte{22, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3})
 		}
 	}
@@ -643,7 +643,8 @@ func TestHostileClients(t *testing.T) {
 	ended(t, "the oldest silent connection", idle[0])
 }
 
-// If there are too many handshakes, the address with the most of them loses its oldest.
+// If too many handshakes are in progress, the oldest handshake of the address with the most is
+// evicted.
 func TestEvictionIsFair(t *testing.T) {
 	p := &pending{limit: 4}
 	conn := func(host string) *fakeConn { return &fakeConn{host: host} }
@@ -683,7 +684,7 @@ func (c *fakeConn) Close() error         { c.closed = true; return nil }
 func TestJoinersAreBounded(t *testing.T) {
 	dir := &members{}
 	outsider := listen(t, "x", &members{})
-	// full returns a Mux whose slots for joiners are all taken, and the joiners' streams.
+	// full returns a Mux whose join stream slots are all in use, and the streams that hold them.
 	full := func(id string, lifetime time.Duration) (*Mux, []net.Conn) {
 		m := listenWith(t, Config{
 			ID: id, Signer: newKey(t), Directory: dir, MaxJoiners: 2, JoinerLifetime: lifetime,
@@ -704,7 +705,7 @@ func TestJoinersAreBounded(t *testing.T) {
 	if _, err := outsider.DialJoin(t.Context(), b.Addr().String(), b.Key()); !errors.Is(err, ErrRefused) {
 		t.Errorf("a third joiner: %v, want ErrRefused", err)
 	}
-	// Members are not held up by joiners.
+	// Joining nodes do not block members.
 	a := listen(t, "a", dir)
 	in := accepted(b.Raft())
 	if _, err := a.Raft().Dial("b", 10*time.Second); err != nil {
@@ -727,7 +728,7 @@ func TestUnservedProtocolDoesNotBlock(t *testing.T) {
 	a, b := listen(t, "a", dir), listen(t, "b", dir)
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
-	// Nobody accepts peer streams: the backlog fills, then they are closed.
+	// Nothing accepts the peer streams, so the backlog fills up and further streams are closed.
 	for range acceptBacklog + 5 {
 		if _, err := a.DialPeer(ctx, "b"); err != nil {
 			t.Fatal(err)
@@ -779,7 +780,7 @@ func TestCloseOfOneProtocolLeavesTheOthers(t *testing.T) {
 }
 
 func TestDialHonorsItsContext(t *testing.T) {
-	ln, err := net.Listen("tcp", "127.0.0.1:0") // accepts and never speaks
+	ln, err := net.Listen("tcp", "127.0.0.1:0") // this listener accepts connections but never responds
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -797,7 +798,7 @@ func TestDialHonorsItsContext(t *testing.T) {
 	}
 }
 
-// If a node makes the handshake and then never admits the stream, the caller must not wait forever.
+// If a node completes the handshake but never admits the stream, the dialer must time out.
 func TestDialWaitsForAdmissionNotForEver(t *testing.T) {
 	key := newKey(t)
 	ln, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{
@@ -836,11 +837,11 @@ func TestWarm(t *testing.T) {
 	in := accepted(b.Raft())
 	a.Warm(t.Context(), []string{"a", "b", "b", "gone"})
 	s := <-in
-	a.Warm(t.Context(), []string{"b"}) // there is one already
+	a.Warm(t.Context(), []string{"b"}) // no-op: a spare stream already exists
 	if n := count(a, protoRaft); n != 1 {
 		t.Fatalf("%d streams in reserve, want 1", n)
 	}
-	// It is handed out even while nobody can be dialed.
+	// Dial returns the spare stream even while the member's address is unreachable.
 	dir.put(Peer{ID: "b", Addr: "127.0.0.1:1", Key: b.Key()})
 	out, err := a.Raft().Dial("b", 10*time.Second)
 	if err != nil {
@@ -849,7 +850,7 @@ func TestWarm(t *testing.T) {
 	echoes(t, out, s)
 	echoes(t, s, out)
 
-	// One that broke is not handed out, and is replaced.
+	// A broken spare stream is not returned by Dial, and is replaced.
 	dir.put(Peer{ID: "b", Addr: b.Addr().String(), Key: b.Key()})
 	in = accepted(b.Raft())
 	a.Warm(t.Context(), []string{"b"})
@@ -883,7 +884,7 @@ func TestWarm(t *testing.T) {
 	}
 	echoes(t, out, <-in)
 
-	// A node that is no peer any more has none.
+	// The spare stream to a node is closed once the node is no longer a peer.
 	in = accepted(b.Raft())
 	a.Warm(t.Context(), []string{"b"})
 	s = <-in
@@ -926,7 +927,7 @@ func TestRefusalsAreLimitedInTheLog(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, _ = c.Write([]byte("nonsense nonsense nonsense"))
-		_, _ = c.Read(make([]byte, 1)) // until the other end has closed
+		_, _ = c.Read(make([]byte, 1)) // block until the other end closes the connection
 		_ = c.Close()
 	}
 	if n := bytes.Count(buf.bytes(), []byte("refused a stream")); n == 0 || n > 25 {

@@ -16,7 +16,7 @@ import (
 type pending struct {
 	mu      sync.Mutex
 	limit   int
-	refused func(netip.Addr) // is called for each evicted connection; may be nil
+	refused func(netip.Addr) // called for each evicted connection; may be nil
 	conns   []net.Conn
 	closed  bool
 	peak    int // highest number of connections, for tests

@@ -16,7 +16,7 @@ import (
 type pooled struct {
 	net.Conn
 	dial     func() (net.Conn, error)
-	idle     bool // the next Write begins a request
+	idle     bool // whether the next Write begins a new request
 	deadline time.Time
 }
 
@@ -60,8 +60,8 @@ func (p *pooled) reconnect() error {
 	return fresh.SetDeadline(p.deadline)
 }
 
-// SetDeadline also keeps the deadline for a stream that replaces this one. Raft sets no other
-// deadlines.
+// SetDeadline sets the deadline, and remembers it in case the stream is replaced. Raft sets no
+// other deadlines.
 func (p *pooled) SetDeadline(t time.Time) error {
 	p.deadline = t
 	return p.Conn.SetDeadline(t)

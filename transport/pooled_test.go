@@ -34,8 +34,8 @@ func ask(t *testing.T, c net.Conn, what string) {
 	}
 }
 
-// A stream in Raft's pool still works after the other node was restarted, because it dials again.
-// It does not reach a member that was removed.
+// A stream in Raft's pool still works after the other node restarts, because it reconnects. It does
+// not reconnect to a removed member.
 func TestPooledStreamsOutliveRestarts(t *testing.T) {
 	dir := &members{}
 	a, b := listen(t, "a", dir), listen(t, "b", dir)
@@ -64,7 +64,7 @@ func TestPooledStreamsOutliveRestarts(t *testing.T) {
 	for range 2 {
 		_ = b.Close()
 		ended(t, "the old stream", first)
-		b = listen(t, "b", dir) // with another key, elsewhere
+		b = listen(t, "b", dir) // b restarts with another key and address
 		serve(b)
 		ask(t, conn, "after a restart")
 		first = <-streams
@@ -80,15 +80,14 @@ func TestPooledStreamsOutliveRestarts(t *testing.T) {
 	}
 }
 
-// A large request gets the time that it needs on a slow link, which is more than Raft's own time
-// limit.
+// On a slow link, the deadline of a large request is extended beyond Raft's own timeout.
 func TestLargeRequestsGetMoreTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size = 1 << 20
 		near, far := net.Pipe()
 		defer near.Close()
 		defer far.Close()
-		go func() { // a link of 1 Mbit/s, whose buffers take all bytes at once
+		go func() { // simulate a 1 Mbit/s link whose buffers accept all bytes immediately
 			if _, err := io.ReadFull(far, make([]byte, size)); err != nil {
 				return
 			}

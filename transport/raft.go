@@ -25,7 +25,8 @@ var _ raft.StreamLayer = raftLayer{}
 // Raft returns the stream layer for a raft.NetworkTransport. Closing it closes only Raft's streams.
 func (m *Mux) Raft() raft.StreamLayer { return raftLayer{acceptQueue: m.raft, m: m} }
 
-// Dial opens a Raft stream to the node with this id, or takes the spare one.
+// Dial returns a Raft stream to the node with the given ID. It uses the spare stream if there is
+// one (see Warm).
 func (r raftLayer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	select {
 	case <-r.done:

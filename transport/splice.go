@@ -19,7 +19,7 @@ import (
 
 // SpliceConfig configures a Splicer.
 type SpliceConfig struct {
-	Mux *Mux // of this node
+	Mux *Mux // this node's peer port
 
 	// Leader returns the ID of the node to forward new connections to. "" means that this node
 	// serves them, for example because it is the leader or knows none.
@@ -40,7 +40,7 @@ type SpliceConfig struct {
 	// browsers keep their connections for leaderlessGrace.
 	Leaderless func() bool
 
-	MaxConns int // connections that are forwarded at the same time; default 8192
+	MaxConns int // maximum connections forwarded at once; default 8192
 	Logger   *slog.Logger
 }
 
@@ -54,16 +54,16 @@ type Splicer struct {
 	cfg      SpliceConfig
 	log      *slog.Logger
 	warnings *rate.Limiter
-	slots    *limit.Pool // one for each connection that is forwarded
+	slots    *limit.Pool // one slot per forwarded connection
 
 	ctx    context.Context // canceled by Close
 	cancel context.CancelFunc
 
 	mu   sync.Mutex
-	path *path     // to the current leader; nil: connections are served locally
-	lost time.Time // when the leader was lost while path was kept; zero otherwise
+	path *path     // route to the current leader; nil if connections are served locally
+	lost time.Time // time at which the leader was lost, while its route is still kept; otherwise zero
 
-	localConns sync.Map // the open *localConn, as keys
+	localConns sync.Map // set of open *localConn
 }
 
 // NewSplicer wraps a TCP listener.
@@ -219,11 +219,11 @@ type path struct {
 	method   string
 	ctx      context.Context
 	end      context.CancelFunc
-	shared   *grpc.ClientConn // the stream to the leader's peer port; unused if there is a port
+	shared   *grpc.ClientConn // connection to the leader's peer port; unused when forwarding to its client port
 
 	// Used only when forwarding to the leader's client port.
-	dialing sync.RWMutex // held for reading by each dial
-	dialed  sync.Map     // local addresses of the connections to port
+	dialing sync.RWMutex // read-locked during each dial
+	dialed  sync.Map     // local addresses of this node's connections to the leader's client port
 }
 
 func newPath(m *Mux, id, port string) *path {
@@ -242,10 +242,10 @@ func newPath(m *Mux, id, port string) *path {
 		grpc.WithDisableServiceConfig(), grpc.WithIdleTimeout(0),
 	)
 	if err != nil {
-		panic(err) // the options are constant
+		panic(err) // cannot happen: the options are constant
 	}
 	if port == "" {
-		p.shared.Connect() // eagerly, so that no client waits for the HSMs
+		p.shared.Connect() // connect eagerly, so that no client waits for the HSM handshake
 	}
 	return p
 }

@@ -19,7 +19,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
-// leadership says who leads. The zero value: nobody.
+// leadership tells a Splicer which node leads. The zero value means that there is no leader.
 type leadership struct {
 	mu       sync.Mutex
 	id, port string
@@ -77,7 +77,7 @@ func serve(l net.Listener, handle func(net.Conn)) {
 
 func tcp(t *testing.T, addr net.Addr) *net.TCPConn { return tcpFrom(t, "", addr) }
 
-// tcpFrom connects from a loopback address of its own.
+// tcpFrom connects to addr from the given loopback IP address.
 func tcpFrom(t *testing.T, ip string, addr net.Addr) *net.TCPConn {
 	t.Helper()
 	d := net.Dialer{}
@@ -93,7 +93,7 @@ func tcpFrom(t *testing.T, ip string, addr net.Addr) *net.TCPConn {
 	return c.(*net.TCPConn)
 }
 
-// name makes a server that sends its name, and then all that it receives.
+// name returns a connection handler that sends the given name, and then echoes its input.
 func name(who string) func(net.Conn) {
 	return func(c net.Conn) {
 		_, _ = c.Write([]byte(who))
@@ -164,7 +164,7 @@ func echo(t *testing.T, c net.Conn, text string) {
 	}
 }
 
-// The leader learns which client it speaks with, also if many connections share one stream.
+// The leader learns each client's address, even if many connections share one stream.
 func TestSpliceTellsTheClientsAddress(t *testing.T) {
 	var dir members
 	leader := leadership{id: "n1"}
@@ -193,14 +193,14 @@ func TestClientAddresses(t *testing.T) {
 	}
 }
 
-// Only members with Peer.Clients may forward clients, and only with a correct
+// Only members with Peer.Clients may forward client connections, and only with a well-formed client
 // address.
 func TestWhoMayForwardClients(t *testing.T) {
 	var here, there members
 	n1 := listen(t, "n1", &here, &there)
 	taken := make(chan net.Conn, 1)
 	serve(n1.Clients(), func(c net.Conn) { taken <- c })
-	n0 := listen(t, "n0", &there) // n1 does not know it
+	n0 := listen(t, "n0", &there) // n0 is not in n1's directory
 	if _, err := n0.dialMember(t.Context(), "n1", protoClients); !errors.Is(err, ErrRefused) {
 		t.Errorf("a non-member: %v", err)
 	}
@@ -249,7 +249,7 @@ func TestSpliceMovesEveryByte(t *testing.T) {
 	n0, n1 := listen(t, "n0", &dir), listen(t, "n1", &dir)
 	data := make([]byte, 8<<20)
 	_, _ = rand.Read(data)
-	serve(n1.Clients(), func(c net.Conn) { // both directions at once, and the end right after the last byte
+	serve(n1.Clients(), func(c net.Conn) { // send in both directions at once, and close right after the last byte
 		got := sha256.New()
 		var both sync.WaitGroup
 		both.Go(func() { _, _ = c.Write(data) })
@@ -269,7 +269,7 @@ func TestSpliceMovesEveryByte(t *testing.T) {
 	eventually(t, "the connection is given back", func() bool { return s.slots.Used() == 0 })
 }
 
-// A client that hangs up is gone for the leader too.
+// When a client disconnects, its forwarded connection on the leader is closed too.
 func TestSpliceEndsWithTheClient(t *testing.T) {
 	var dir members
 	leader := leadership{id: "n1"}
@@ -325,8 +325,8 @@ func TestSpliceIsBounded(t *testing.T) {
 	}
 }
 
-// The client port of a leader may lead back here, as that of a load balancer does. This node then
-// serves the client.
+// The leader's client address may lead back to this node, for example through a load balancer. This
+// node then serves the client itself.
 func TestSpliceServesItsOwnConnections(t *testing.T) {
 	var dir members
 	var leader leadership
@@ -419,7 +419,7 @@ func TestBrowsersReachOnlyTheLeadersWebPort(t *testing.T) {
 		t.Errorf("%s serves, want the leader's web port", got)
 	}
 
-	leader.set("", "") // a late heartbeat
+	leader.set("", "") // a late heartbeat briefly leaves no known leader
 	if got := says(t, tcp(t, s.Addr())); got != "0" {
 		t.Errorf("without a leader, %s serves a new connection", got)
 	}

@@ -16,7 +16,8 @@ import (
 // fails.
 const admitted = 0x01
 
-// confirmed replaces admitted when a confirmation follows (delegation.go).
+// confirmed is sent instead of the admitted byte when a confirmation certificate follows
+// (delegation.go).
 const confirmed = 0x02
 
 // Stream is an authenticated TLS connection between two nodes, incoming or outgoing.
@@ -25,8 +26,8 @@ type Stream struct {
 	peer     Peer
 	proto    string
 	registry *registry
-	expire   *time.Timer // join streams only
-	slot     *limit.Slot // join streams only
+	expire   *time.Timer // set only on join streams
+	slot     *limit.Slot // set only on join streams
 }
 
 // Peer returns the node at the other end.
@@ -40,7 +41,8 @@ func (s *Stream) Close() error {
 	return s.Conn.Close()
 }
 
-// abort closes the stream immediately. Close could take seconds if the other node does not read.
+// abort closes the stream immediately, unlike Close, which can take seconds if the other node does
+// not read.
 func (s *Stream) abort() {
 	s.unregister()
 	_ = s.NetConn().Close()

@@ -94,8 +94,8 @@ func (w *spareStreams) put(id string, s *Stream) {
 	if old != nil {
 		old.s.abort()
 	}
-	// The other node sends nothing before it gets a request. So this read ends when the stream
-	// breaks, or when take sets a deadline.
+	// The other node sends nothing before it gets a request. So this read returns only when the
+	// stream breaks, or when the take method sets a deadline.
 	go func() {
 		n, err := s.Read(make([]byte, 1))
 		if n > 0 {

@@ -27,13 +27,13 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Error is an error as clients see it. Its message says what to do next, and never holds the value
-// of a secret.
+// Error is an error as clients see it. Its message says what to do next, and never contains a
+// secret value.
 type Error struct {
-	Reason  string // one of hizov1's reasons
-	Message string // empty: the text of the table
+	Reason  string // one of the hizov1.Reason constants
+	Message string // if empty, the reason's default message is used
 	Info    map[string]string
-	Cause   error // only the server's log shows it
+	Cause   error // underlying error; logged, but not sent to the client
 }
 
 func (e *Error) Error() string {
@@ -45,7 +45,7 @@ func (e *Error) Error() string {
 
 func (e *Error) Unwrap() error { return e.Cause }
 
-// GRPCStatus gives gRPC the code and the details.
+// GRPCStatus returns the error's gRPC status, including its code and details.
 func (e *Error) GRPCStatus() *status.Status {
 	s := status.New(reasons[e.Reason].code, e.Error())
 	if with, err := s.WithDetails(&errdetails.ErrorInfo{
@@ -56,16 +56,16 @@ func (e *Error) GRPCStatus() *status.Status {
 	return s
 }
 
-// reason is a row of the table.
+// reason is an entry in the reasons table.
 type reason struct {
 	code        codes.Code
-	next        string     // what happened and what to do next
-	passThrough bool       // clients read the text of the error itself instead of next
-	codes       []fsm.Code // the outcomes of Apply that have this reason
-	errs        []error    // the errors of other packages that have this reason
+	next        string     // default message: what happened and what to do next
+	passThrough bool       // whether clients get the original error text, not the default message
+	codes       []fsm.Code // Apply result codes that map to this reason
+	errs        []error    // sentinel errors that map to this reason
 }
 
-// reasons is the table. Every error that leaves a service has its code from here.
+// reasons defines the gRPC code and default message of every error that a service returns.
 var reasons = map[string]reason{
 	hizov1.ReasonNotLeader: {
 		code: codes.Unavailable, next: "this node does not lead the cluster: send the request to the leader",
@@ -247,7 +247,7 @@ func bySentinel(err error) (string, bool) {
 	return "", false
 }
 
-// From turns any error into the form that clients see, and nil into nil.
+// From converts any error to the form that clients see. It returns nil if err is nil.
 func From(err error) *Error {
 	if err == nil {
 		return nil
@@ -286,8 +286,8 @@ func From(err error) *Error {
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return &Error{Reason: hizov1.ReasonCanceled, Cause: err}
 	}
-	// Apply rejected a command that this node proposed itself, such as for a backup. Pass on only
-	// the reasons that are safe to retry.
+	// Apply rejected an internal command of this node, such as one for a backup. Expose the reason
+	// to the client only if the call is safe to retry.
 	if e, ok := errors.AsType[*cluster.CodeError](err); ok && reasons[byCode(e.Code)].code == codes.Unavailable {
 		return &Error{Reason: byCode(e.Code), Cause: err}
 	}
@@ -301,7 +301,7 @@ func From(err error) *Error {
 	return &Error{Reason: hizov1.ReasonInternal, Cause: err}
 }
 
-// FromResult turns a result of Apply into an error, and CodeOK into nil.
+// FromResult converts a result of Apply to an error. It returns nil for CodeOK.
 func FromResult(r fsm.Result) error {
 	if r.Code == fsm.CodeOK {
 		return nil
@@ -317,7 +317,7 @@ func FromResult(r fsm.Result) error {
 	return e
 }
 
-// Invalid is the error for a field of a request that is not valid.
+// Invalid returns the error for an invalid request field.
 func Invalid(field, format string, args ...any) *Error {
 	return &Error{
 		Reason: hizov1.ReasonInvalid, Message: fmt.Sprintf(format, args...),
@@ -325,15 +325,15 @@ func Invalid(field, format string, args ...any) *Error {
 	}
 }
 
-// RateLimited tells the client when to try again.
+// RateLimited returns a rate limit error that tells the client when to retry.
 func RateLimited(after time.Duration) *Error {
 	return &Error{Reason: hizov1.ReasonRateLimited, Info: map[string]string{
 		hizov1.InfoRetryAfter: strconv.FormatInt(max(1, after.Milliseconds()), 10),
 	}}
 }
 
-// SealedByCommand is the error of every node of a cluster that an operator has sealed. It tells
-// clients not to try another node.
+// SealedByCommand returns the error for a cluster that an operator has sealed. All nodes are then
+// sealed, so the error tells clients not to try another node.
 func SealedByCommand() *Error {
 	return &Error{
 		Reason:  hizov1.ReasonSealed,
@@ -342,7 +342,7 @@ func SealedByCommand() *Error {
 	}
 }
 
-// Conflict is the error for a request that does not fit the present state.
+// Conflict returns the error for a request that conflicts with the current state.
 func Conflict(format string, args ...any) *Error {
 	return Newf(hizov1.ReasonConflict, format, args...)
 }
@@ -350,10 +350,10 @@ func Conflict(format string, args ...any) *Error {
 // NotFound returns a NOT_FOUND error. The message must name the kind and name of the object.
 func NotFound(format string, args ...any) *Error { return Newf(hizov1.ReasonNotFound, format, args...) }
 
-// New makes an error with the text of the table.
+// New returns an error with the reason's default message.
 func New(reason string) *Error { return &Error{Reason: reason} }
 
-// Newf makes an error with a text of its own, which says what happened and what to do next.
+// Newf returns an error with a custom message, which should say what happened and what to do next.
 func Newf(reason, format string, args ...any) *Error {
 	return &Error{Reason: reason, Message: fmt.Sprintf(format, args...)}
 }
@@ -367,8 +367,8 @@ func LacksObject(err error) bool {
 	return e.Message == "" && (e.Reason == hizov1.ReasonNotFound || e.Reason == hizov1.ReasonExists)
 }
 
-// WithObject names the object of an error for which LacksObject is true, and returns other errors
-// unchanged. object is a kind and a name, such as "secret ml/db".
+// WithObject adds the name of the missing or existing object to err if LacksObject(err) is true. It
+// returns other errors unchanged. The object argument is a kind and a name, such as "secret ml/db".
 func WithObject(err error, object string) error {
 	if !LacksObject(err) || object == "" {
 		return err
@@ -378,7 +378,7 @@ func WithObject(err error, object string) error {
 	return &named
 }
 
-// Code returns the gRPC code that an error will have.
+// Code returns the gRPC code that clients see for err.
 func Code(err error) codes.Code {
 	if err == nil {
 		return codes.OK

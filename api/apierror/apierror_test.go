@@ -27,7 +27,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Every outcome of Apply has one row of the table.
+// Every Apply result code maps to exactly one entry in the reasons table.
 func TestEveryOutcomeIsInTheTable(t *testing.T) {
 	for code := fsm.CodeOK + 1; code <= fsm.CodeLevel; code++ {
 		rows := 0
@@ -48,7 +48,7 @@ func TestEveryOutcomeIsInTheTable(t *testing.T) {
 	}
 }
 
-// Every reason that clients are promised has a row, and each row says what to do next.
+// Every public error reason has an entry in the reasons table, whose message says what to do next.
 func TestEveryReasonIsInTheTable(t *testing.T) {
 	file, err := parser.ParseFile(token.NewFileSet(), filepath.Join("..", "hizov1", "meta.go"), nil, 0)
 	if err != nil {
@@ -71,7 +71,7 @@ func TestEveryReasonIsInTheTable(t *testing.T) {
 		if row.code == codes.OK {
 			t.Errorf("%s has no gRPC code", r)
 		}
-		// Two halves: what happened, and what to do.
+		// Messages have the form "what happened: what to do".
 		if !strings.Contains(row.next, ":") && r != hizov1.ReasonCanceled {
 			t.Errorf("%s does not say what to do next: %q", r, row.next)
 		}
@@ -92,14 +92,14 @@ func TestEveryReasonIsInTheTable(t *testing.T) {
 	}
 }
 
-// internal are the sentinels that mean a fault of ours, or of the disk, and that no request should
-// meet: the client learns that, and the log the rest.
+// internal lists the sentinel errors that indicate a bug or a disk fault, and that no request
+// should encounter. Clients see only an internal error; the details go to the server log.
 var internal = map[string][]string{
 	"../../cluster": {
 		"ErrCommand", "ErrCheckpoint", "ErrTooOld", "ErrOldFormat",
-		"ErrInitSeal", // Init words it itself
+		"ErrInitSeal", // Init writes its own message for this error
 		"ErrRootKeyRotated",
-		"ErrNoNodeShares", "ErrRootRotation", // of leader tasks and node-to-node calls
+		"ErrNoNodeShares", "ErrRootRotation", // errors of leader tasks and node-to-node calls
 	},
 	"../auth":   {"ErrPasswordHash"},
 	"../name":   {},
@@ -111,8 +111,8 @@ var internal = map[string][]string{
 	"../../crypto/shares": {"ErrTooFew", "ErrProof"},
 }
 
-// A backup whose leader led, lost its lead and led again is refused by the fence of its term: a
-// thing to try again.
+// If a leader loses and regains leadership during a backup, Apply rejects the backup's command
+// because of its old term. Clients must see that as a retryable error.
 func TestSupersededInternalCommands(t *testing.T) {
 	for code, want := range map[fsm.Code]string{
 		fsm.CodeFenced: hizov1.ReasonSuperseded, fsm.CodeSuperseded: hizov1.ReasonSuperseded,
@@ -124,8 +124,8 @@ func TestSupersededInternalCommands(t *testing.T) {
 	}
 }
 
-// Every exported sentinel of the packages that the services call is in the table, or named as
-// internal.
+// Every exported sentinel error of the packages that the services call is either in the reasons
+// table or listed as internal.
 func TestEverySentinelIsInTheTable(t *testing.T) {
 	known := map[string][]error{
 		"../../cluster": {

@@ -1,6 +1,5 @@
-// Package apitest starts a whole cluster with its API in one process: three nodes, gRPC servers
-// over TLS on loopback, and an enrolled engineer. Tests of the API, of clients and of faults use
-// it.
+// Package apitest starts an in-process cluster with its API: three nodes, gRPC servers over TLS on
+// loopback, and an enrolled SecurityEngineer. API, client and fault injection tests use it.
 //
 //	c := apitest.Start(t, apitest.Options{})
 //	alice := c.Engineer                       // SecurityEngineer, Operator and Auditor
@@ -34,25 +33,26 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// FastPasswords are argon2id costs for tests.
+// FastPasswords are cheap argon2id parameters for tests.
 var FastPasswords = auth.Params{Memory: 64, Time: 1, Threads: 1}
 
-// Password is the one that every user of a test cluster has.
+// Password is the password of every user in a test cluster.
 const Password = "correct horse battery"
 
-// Options of a cluster.
+// Options configures a test cluster.
 type Options struct {
 	clustertest.Options
-	Limits    api.Limits  // zero: high limits, because all clients of a test have the same address
-	Passwords auth.Params // zero: FastPasswords
+	Limits    api.Limits  // defaults to high limits, because all test clients share one address
+	Passwords auth.Params // defaults to FastPasswords
 
-	// Splice makes followers pass their clients on to the leader, as clients.splice of hizod does.
+	// Splice makes followers proxy client connections to the leader, like hizod's clients.splice
+	// setting.
 	Splice bool
 	// Wrap replaces the node that the API uses, to inject faults.
 	Wrap func(id string, node api.Node) api.Node
 
-	// Leases makes the lease engine of a node. It is called once for each node. nil: there are no
-	// leases.
+	// Leases creates the lease engine of a node. It is called once per node. If nil, leases are
+	// disabled.
 	Leases func(id string) *lease.Engine
 	// Configure changes the configuration of a server, such as its engines.
 	Configure func(*api.Config)
@@ -61,7 +61,7 @@ type Options struct {
 // Cluster is a running cluster with its API.
 type Cluster struct {
 	*clustertest.Cluster
-	Engineer *Session // SecurityEngineer, Operator, Auditor
+	Engineer *Session // user with the roles SecurityEngineer, Operator and Auditor
 
 	opts    Options
 	addrs   map[string]string
@@ -74,7 +74,7 @@ type Cluster struct {
 type Server struct {
 	*api.Server
 	Addr    string
-	Metrics *prometheus.Registry // of the API only; the node has its own
+	Metrics *prometheus.Registry // API metrics; the node has a separate registry
 	done    chan struct{}
 }
 
@@ -85,7 +85,7 @@ type Session struct {
 	Principal string
 }
 
-// Start makes a cluster that is ready, with an engineer who is logged in.
+// Start starts a cluster, waits until it is ready, and logs in a SecurityEngineer.
 func Start(t testing.TB, opts Options) *Cluster {
 	t.Helper()
 	if opts.Passwords == (auth.Params{}) {
@@ -131,7 +131,7 @@ func Start(t testing.TB, opts Options) *Cluster {
 	c.opts.Enrollment = hash[:]
 	c.opts.EnrollmentRoles = []string{"SecurityEngineer"}
 	c.Cluster = clustertest.Start(t, c.opts.Options)
-	t.Cleanup(c.shutdown) // before the nodes stop
+	t.Cleanup(c.shutdown) // stop the API servers before the nodes
 	for _, n := range c.Nodes {
 		c.serve(n, listeners[n.ID])
 	}
@@ -152,8 +152,8 @@ func Start(t testing.TB, opts Options) *Cluster {
 	return c
 }
 
-// StartAny is Start for tests to which the number of nodes does not matter. The cluster has one
-// node, which costs a fraction of three; in the integration tier it has three.
+// StartAny is like Start, for tests that work with any number of nodes. The cluster has one node,
+// which is much cheaper, or three in the integration tier.
 func StartAny(t testing.TB, opts Options) *Cluster {
 	t.Helper()
 	opts.Nodes = cmp.Or(opts.Nodes, testenv.Size(1, 3))
@@ -167,7 +167,7 @@ func (c *Cluster) must(_ any, err error) {
 	}
 }
 
-// engine returns the lease engine of a node. It survives restarts of the node.
+// engine returns the lease engine of a node. The engine survives restarts of the node.
 func (c *Cluster) engine(id string) *lease.Engine {
 	if c.opts.Leases == nil {
 		return nil
@@ -230,7 +230,7 @@ func (c *Cluster) serve(n *clustertest.Node, l net.Listener) {
 	c.servers[n.ID] = server
 }
 
-// Server is the API of a node.
+// Server returns the API server of a node.
 func (c *Cluster) Server(id string) *Server {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -246,7 +246,7 @@ func (c *Cluster) stopServer(id string) {
 		return
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	cancel() // end the calls at once
+	cancel() // abort running calls immediately
 	_ = s.Shutdown(ctx)
 	<-s.done
 }
@@ -272,7 +272,7 @@ func (c *Cluster) Restart(n *clustertest.Node) {
 	c.serve(n, nil)
 }
 
-// Addrs are the clients' addresses of all nodes.
+// Addrs returns the client API addresses of all nodes.
 func (c *Cluster) Addrs() []string {
 	var list []string
 	for _, n := range c.Nodes {
@@ -281,10 +281,10 @@ func (c *Cluster) Addrs() []string {
 	return list
 }
 
-// Addr is a node's address for clients.
+// Addr returns the client API address of a node.
 func (c *Cluster) Addr(id string) string { return c.addrs[id] }
 
-// Client makes a client of all nodes without a token.
+// Client returns an unauthenticated client that knows all nodes.
 func (c *Cluster) Client() *client.Client { return c.connect(client.Config{Addrs: c.Addrs()}) }
 
 func (c *Cluster) connect(cfg client.Config) *client.Client {
@@ -298,7 +298,7 @@ func (c *Cluster) connect(cfg client.Config) *client.Client {
 	return cl
 }
 
-// As makes a client with a token.
+// As returns a session that uses the token from a login response.
 func (c *Cluster) As(login *hizov1.LoginResponse) *Session {
 	c.T.Helper()
 	return &Session{
@@ -325,7 +325,7 @@ func (c *Cluster) enroll(user, code string) *Session {
 	return c.As(out)
 }
 
-// Login logs a user in by the test password.
+// Login logs a user in with the test password.
 func (c *Cluster) Login(user string) *Session {
 	c.T.Helper()
 	out, err := c.Client().Auth().Login(c.T.Context(), &hizov1.LoginRequest{User: user, Password: []byte(Password)})
@@ -335,7 +335,7 @@ func (c *Cluster) Login(user string) *Session {
 	return c.As(out)
 }
 
-// User makes a user with these roles and logs in.
+// User creates a user with the given roles, and logs in as that user.
 func (c *Cluster) User(user string, roles ...string) *Session {
 	c.T.Helper()
 	ctx := c.T.Context()
@@ -346,8 +346,8 @@ func (c *Cluster) User(user string, roles ...string) *Session {
 	return c.Login(user)
 }
 
-// Workload makes a workload with a policy (none, if it is empty) and logs in by a one-time secret
-// id.
+// Workload creates a workload and logs in with a single-use secret id. It also stores the given
+// policy, unless that is empty.
 func (c *Cluster) Workload(name, policy string) *Session {
 	c.T.Helper()
 	ctx := c.T.Context()
@@ -368,13 +368,13 @@ func (c *Cluster) Workload(name, policy string) *Session {
 	return c.As(out)
 }
 
-// Vault makes a vault.
+// Vault creates a vault.
 func (c *Cluster) Vault(name string) {
 	c.T.Helper()
 	c.must(c.Engineer.Vaults().CreateVault(c.T.Context(), &hizov1.CreateVaultRequest{Name: name}))
 }
 
-// Put stores a value of one field and returns its version.
+// Put stores a secret with a single field, and returns the new version number.
 func (c *Cluster) Put(vault, path, field, value string) uint32 {
 	c.T.Helper()
 	out, err := c.Engineer.Secrets().Put(c.T.Context(), &hizov1.PutRequest{

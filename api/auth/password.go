@@ -27,10 +27,10 @@ const (
 	MaxPassword = 1024
 )
 
-// Params are the costs of argon2id (RFC 9106).
+// Params are the cost parameters of argon2id (RFC 9106).
 type Params struct {
-	Memory  uint32 // KiB
-	Time    uint32 // passes
+	Memory  uint32 // memory cost in KiB
+	Time    uint32 // number of passes over the memory
 	Threads uint8
 }
 
@@ -41,7 +41,7 @@ var DefaultParams = Params{Memory: 64 << 10, Time: 3, Threads: 1}
 
 // Limits for the parameters of a stored hash. They are checked before the hash is computed.
 const (
-	maxMemory  = 1 << 20 // KiB
+	maxMemory  = 1 << 20 // memory cost in KiB
 	maxTime    = 16
 	maxThreads = 16
 	saltBytes  = 16
@@ -97,8 +97,8 @@ type Hasher struct {
 	changes hashQueue
 
 	throttled      *limit.Pool   // queued or running logins from networks without a recent login
-	throttledSlots chan struct{} // limits how many of those may use the login slots
-	dummy          phc           // verified for unknown users, so that they take as long
+	throttledSlots chan struct{} // limits how many throttled logins may use the login slots
+	dummy          phc           // hash to verify for unknown users, so that timing does not reveal them
 	key            func(password, salt []byte, p Params, length uint32) []byte
 }
 
@@ -154,7 +154,7 @@ func (p Params) check() error {
 
 func argon2id(password, salt []byte, p Params, length uint32) []byte {
 	size := uint64(p.Memory) << 10
-	releaseMemory(size) // so that the hash's memory does not add to uncollected garbage
+	releaseMemory(size) // free garbage first, so that the hash's memory does not add to it
 	defer releaseMemory(size)
 	return argon2.IDKey(password, salt, p.Time, p.Memory, p.Threads, length)
 }
@@ -222,7 +222,7 @@ func (h *Hasher) verify(ctx context.Context, l hashQueue, hash string, password 
 			return false, err
 		}
 	}
-	if len(password) > MaxPassword { // the result does not depend on the user
+	if len(password) > MaxPassword { // returning early is safe, because it reveals nothing about the user
 		return false, nil
 	}
 	got, err := h.derive(ctx, l, password, want, uint32(len(want.key)))
@@ -260,7 +260,8 @@ func random(n int) []byte {
 	return b
 }
 
-// phc is $argon2id$v=19$m=65536,t=3,p=1$salt$key, unpadded base64.
+// phc is a password hash in PHC string format: $argon2id$v=19$m=65536,t=3,p=1$salt$key, with
+// unpadded base64.
 type phc struct {
 	params Params
 	salt   []byte
@@ -307,7 +308,7 @@ func parsePHC(s string) (phc, error) {
 	if err1 != nil || err2 != nil || len(p.salt) < 8 || len(p.salt) > 64 || len(p.key) < 16 || len(p.key) > 64 {
 		return phc{}, ErrPasswordHash
 	}
-	if p.String() != s { // Go's base64 skips newlines
+	if p.String() != s { // require the canonical form, because Go's base64 decoder skips newlines
 		return phc{}, ErrPasswordHash
 	}
 	return p, nil

@@ -13,7 +13,7 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// cheap keeps tests fast; the parameters are part of each hash.
+// cheap holds low argon2id costs, which keep the tests fast. Each hash records its own parameters.
 var cheap = Params{Memory: 64, Time: 1, Threads: 1}
 
 func newHasher(t testing.TB, p Params, concurrency int) *Hasher {
@@ -64,7 +64,7 @@ func TestPassword(t *testing.T) {
 	}
 }
 
-// TestPasswordNormalForm: RFC 8265, section 4.2.2.
+// TestPasswordNormalForm checks that passwords are Unicode-normalized (RFC 8265, section 4.2.2).
 func TestPasswordNormalForm(t *testing.T) {
 	h := newHasher(t, cheap, 1)
 	hash, err := h.Hash(t.Context(), []byte("Schl\u00fcsselblume"))
@@ -79,8 +79,8 @@ func TestPasswordNormalForm(t *testing.T) {
 	}
 }
 
-// TestUnknownUserSameWork counts what an attacker could time: a user who does
-// not exist costs the same argon2id, with the same parameters.
+// TestUnknownUserSameWork checks that an unknown user costs the same argon2id work as a known user,
+// so that timing does not reveal which users exist.
 func TestUnknownUserSameWork(t *testing.T) {
 	h := newHasher(t, cheap, 1)
 	hash, err := h.Hash(t.Context(), []byte("correct horse battery"))
@@ -118,7 +118,8 @@ func TestUnknownUserSameWork(t *testing.T) {
 	}
 }
 
-// TestDummyNeverMatches: even a password whose key is the dummy's is refused.
+// TestDummyNeverMatches checks that an unknown user is rejected even if the password matches the
+// dummy hash.
 func TestDummyNeverMatches(t *testing.T) {
 	h := newHasher(t, cheap, 1)
 	h.key = func([]byte, []byte, Params, uint32) []byte { return h.dummy.key }
@@ -139,8 +140,8 @@ func TestOlderParameters(t *testing.T) {
 	}
 }
 
-// TestConcurrencyIsBounded: as many at once as asked for, a bounded queue
-// behind them, and a caller who gives up leaves it.
+// TestConcurrencyIsBounded checks the limits on running and queued hashes, and that a canceled
+// caller leaves the queue.
 func TestConcurrencyIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const slots = 2
@@ -166,7 +167,7 @@ func TestConcurrencyIsBounded(t *testing.T) {
 		for i := range fill {
 			wg.Go(func() {
 				c := t.Context()
-				if i >= slots { // may hold a slot all the same; then it ends well
+				if i >= slots { // a cancelable call may still win a slot, and then succeeds
 					c = ctx
 				}
 				if _, err := h.Verify(c, "", []byte("x")); errors.Is(err, gone) {
@@ -196,7 +197,8 @@ func TestConcurrencyIsBounded(t *testing.T) {
 	})
 }
 
-// TestChangesTakeNothingFromLogins: neither their slots nor their queue.
+// TestChangesTakeNothingFromLogins checks that password changes use neither the slots nor the queue
+// of logins.
 func TestChangesTakeNothingFromLogins(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newHasher(t, cheap, 1)
@@ -283,8 +285,8 @@ func TestHasherConfig(t *testing.T) {
 }
 
 func TestParsePHC(t *testing.T) {
-	// Golden: computed once with the reference parameters below; a change of
-	// the format or of the algorithm would lock everybody out.
+	// The golden hash was computed once with the reference parameters below. Changing the format or
+	// the algorithm would lock out all users.
 	h := newHasher(t, cheap, 1)
 	stored := phc{params: cheap, salt: []byte("0123456789abcdef")}
 	stored.key = argon2id([]byte("correct horse battery"), stored.salt, cheap, keyBytes)

@@ -12,8 +12,8 @@ import (
 	"strings"
 )
 
-// TokenKind is the prefix of a token. It keeps the kinds apart, and lets scanners find tokens that
-// leaked: hizo[sel]?_[0-9A-Za-z]{49}
+// TokenKind is the prefix of a token. It distinguishes the kinds of tokens, and lets secret
+// scanners find leaked tokens with the pattern hizo[sel]?_[0-9A-Za-z]{49}
 type TokenKind string
 
 // The kinds of bearer secrets.
@@ -47,7 +47,7 @@ type Token struct {
 // NewToken makes a token from the system's random source.
 func NewToken(kind TokenKind) Token {
 	var seed [seedBytes]byte
-	rand.Read(seed[:]) // never fails: crypto/rand ends the program instead
+	rand.Read(seed[:]) // never returns an error: crypto/rand crashes the program instead
 	defer clear(seed[:])
 	return DeriveToken(kind, seed[:])
 }
@@ -56,8 +56,8 @@ func NewToken(kind TokenKind) Token {
 const seedBytes = 32
 
 // DeriveToken computes a token from a secret seed of at least 32 bytes. The same seed gives the
-// same token, so a retry of a request gets the same response although the cluster stores only the
-// hash. Everybody who has the seed has the token.
+// same token, so a retried request gets the same response although the cluster stores only the
+// hash. Anyone who knows the seed can compute the token.
 func DeriveToken(kind TokenKind, seed []byte) Token {
 	if len(seed) < seedBytes {
 		panic("auth: a token needs a seed of 32 bytes") // a shorter seed could be guessed
@@ -69,7 +69,7 @@ func DeriveToken(kind TokenKind, seed []byte) Token {
 		// 10^-50.
 		stream, err := hkdf.Key(sha256.New, seed, nil, fmt.Sprintf("hizo/token-text/v1/%s/%d", kind, block), 128)
 		if err != nil {
-			panic(fmt.Sprintf("auth: hkdf: %v", err)) // only for more than 255 hashes of output
+			panic(fmt.Sprintf("auth: hkdf: %v", err)) // HKDF fails only for more than 255 blocks of output
 		}
 		for _, c := range stream {
 			// 248 is the largest multiple of 62 in a byte. Larger bytes are skipped, so that all
@@ -91,7 +91,7 @@ func ParseToken(kind TokenKind, text string) (Token, error) {
 		return Token{}, ErrMalformedToken
 	}
 	for i := range len(body) {
-		if c := body[i]; (c < '0' || c > '9') && (c < 'A' || c > 'Z') && (c < 'a' || c > 'z') { // not in alphabet
+		if c := body[i]; (c < '0' || c > '9') && (c < 'A' || c > 'Z') && (c < 'a' || c > 'z') { // not a base-62 character
 			return Token{}, ErrMalformedToken
 		}
 	}
@@ -122,7 +122,8 @@ func (t Token) ID() string { return TokenID(t.Hash()) }
 func TokenID(hash [sha256.Size]byte) string { return hex.EncodeToString(hash[:8]) }
 
 func hashText(domain, text string) [sha256.Size]byte {
-	return sha256.Sum256([]byte(domain + "\x00" + text)) // no domain contains a zero byte
+	// unambiguous, because no domain separator contains a zero byte
+	return sha256.Sum256([]byte(domain + "\x00" + text))
 }
 
 // Reveal returns the text of the token. Use it only to deliver the token to its owner.

@@ -48,8 +48,8 @@ func TestToken(t *testing.T) {
 	}
 }
 
-// TestTokenTypos: every single wrong character and every swap of neighbors
-// is found without a lookup.
+// TestTokenTypos checks that the checksum detects every single wrong character and every swap of
+// adjacent characters.
 func TestTokenTypos(t *testing.T) {
 	text := NewToken(AccessToken).Reveal()
 	for i := len(AccessToken); i < len(text); i++ {
@@ -83,8 +83,8 @@ func TestTokensDiffer(t *testing.T) {
 			counts[text[i]]++
 		}
 	}
-	// Each character comes n×43/62 ≈ 1387 times with a deviation of about 37:
-	// 6 deviations leave no room for a modulo bias of 256 over 62 (25 %).
+	// Each character occurs n×43/62 ≈ 1387 times, with a standard deviation of about 37. A
+	// tolerance of 6 standard deviations still detects the 25% bias of taking a byte modulo 62.
 	mean := float64(n) * randomChars / 62
 	for _, c := range []byte(alphabet) {
 		if got := float64(counts[c]); got < mean-6*37 || got > mean+6*37 {
@@ -118,8 +118,8 @@ func TestDeriveToken(t *testing.T) {
 	DeriveToken(SecretID, seed[:31])
 }
 
-// TestTokenFormat pins text, checksum, hash and derivation: stored hashes,
-// scanners and retries rest on them.
+// TestTokenFormat pins a token's text, checksum, hash and derivation, on which stored hashes,
+// secret scanners and retries depend.
 func TestTokenFormat(t *testing.T) {
 	const body = "hizo_0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefg"
 	text := body + checksum(body)

@@ -27,7 +27,7 @@ var ErrPermissions = errors.New("readable by others than its owner; chmod 600 it
 // initialized.
 type File struct {
 	Node      string `json:"node"`
-	Address   string `json:"address"`    // HOST:PORT, for clients
+	Address   string `json:"address"`    // the node's client address, as HOST:PORT
 	KeySHA256 string `json:"key_sha256"` // SHA-256 in hex of the public key (PKIX) in the node's TLS certificate
 	Token     string `json:"token"`
 }
@@ -40,7 +40,7 @@ func (f File) String() string {
 // GoString keeps the token out of %#v.
 func (f File) GoString() string { return f.String() }
 
-// NewToken makes a token of 32 random bytes.
+// NewToken generates a bootstrap token from 32 random bytes.
 func NewToken() string {
 	b := make([]byte, 32)
 	rand.Read(b)
@@ -62,7 +62,7 @@ func (f File) Write(path string) error {
 	if err != nil {
 		return err
 	}
-	tmp, err := os.CreateTemp(filepath.Dir(path), ".bootstrap-*") // mode 0600
+	tmp, err := os.CreateTemp(filepath.Dir(path), ".bootstrap-*") // CreateTemp uses mode 0600
 	if err != nil {
 		return fmt.Errorf("bootstrap file: %w", err)
 	}
@@ -77,8 +77,8 @@ func (f File) Write(path string) error {
 	return nil
 }
 
-// Read reads and parses the file. It returns ErrPermissions if others than its owner have access to
-// it.
+// Read reads and parses the file. It returns ErrPermissions if anyone but the owner has access to
+// the file.
 func Read(path string) (File, error) {
 	h, err := os.Open(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -93,7 +93,7 @@ func Read(path string) (File, error) {
 	if err != nil {
 		return File{}, fmt.Errorf("bootstrap file: %w", err)
 	}
-	if st.Mode().Perm()&0o077 != 0 && runtime.GOOS != "windows" { // Windows has no modes
+	if st.Mode().Perm()&0o077 != 0 && runtime.GOOS != "windows" { // Windows has no Unix permission bits
 		return File{}, fmt.Errorf("bootstrap file %s: %w", path, ErrPermissions)
 	}
 	data, err := io.ReadAll(io.LimitReader(h, maxSize))

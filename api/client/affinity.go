@@ -53,8 +53,9 @@ func affinityOf(ctx context.Context) *affinity {
 // errPreferredNodeReady ends a stream because its watch goes back to a preferred node.
 var errPreferredNodeReady = errors.New("a node that this watch prefers is ready again")
 
-// awaitPreferredNode polls the nodes that p prefers to its current one, and calls leave when one is
-// ready. The interval is jittered, so that a returning node does not get all watches at once.
+// awaitPreferredNode polls the nodes that rank above the current node in p, and calls the leave
+// function when one is ready. The interval is jittered, so that a restarted node does not get all
+// watches at once.
 func (c *Client) awaitPreferredNode(ctx context.Context, p *affinity, leave context.CancelCauseFunc) {
 	for {
 		timer := time.NewTimer(c.cfg.ReturnEvery/2 + rand.N(c.cfg.ReturnEvery))
@@ -78,7 +79,7 @@ func (c *Client) awaitPreferredNode(ctx context.Context, p *affinity, leave cont
 	}
 }
 
-// preferred returns the nodes that p prefers to its current one.
+// preferred returns the nodes that rank above the current node in p.
 func (c *Client) preferred(p *affinity) []string {
 	at := p.where()
 	if at == "" {

@@ -42,7 +42,7 @@ func (c *Client) invoke(ctx context.Context, method string, args, reply any, opt
 	searchStart := time.Now()
 	for {
 		if slices.Contains(longRunning, method) && time.Since(searchStart) > c.cfg.Timeout {
-			// the work may take hours, but the search for the leader is bounded
+			// a long-running call may take hours, but its search for the leader has a time limit
 			return k.giveUpError(context.DeadlineExceeded)
 		}
 		if err := k.next(ctx); err != nil {
@@ -70,7 +70,8 @@ func (c *Client) invoke(ctx context.Context, method string, args, reply any, opt
 	}
 }
 
-// attempt sends the request to one node. sent is false only if the request can't have reached it.
+// attempt sends the request to one node. It reports the request as not sent only if it cannot have
+// reached the node.
 func (c *Client) attempt(ctx context.Context, k *call, args, reply any, opts []grpc.CallOption) (sent bool, err error) {
 	var giveUp context.CancelCauseFunc
 	if !sentOnce(k.method) {
@@ -123,23 +124,22 @@ type call struct {
 	id        string
 	started   time.Time
 	attempts  int
-	current   string // address of the current attempt; connect may change it
+	current   string // address of the current attempt; the connect method may change it
 	reached   bool   // a node has responded, or may have received the request
-	unknown   bool   // an attempt may have made the change
+	unknown   bool   // an earlier attempt may have applied the mutation
 	last      error
 	notLeader *Error // the last NOT_LEADER response, while no leader has been found
 
-	affinity  *affinity // for calls that any node can serve; nil: only the leader can
-	hint      string    // the leader that the last response named
+	affinity  *affinity // node preference if any node can serve the call; nil if only the leader can
+	hint      string    // leader address from the last response
 	found     string    // address at which monitorAttempt found the leader
-	selfNamed bool      // since the last pause, a node has named itself as the leader
-	responded bool      // a node has responded since the last pause
-	// names of nodes that could not be reached, or broke the connection; one may have been the
-	// leader
+	selfNamed bool      // a node has named itself as the leader since the last backoff
+	responded bool      // a node has responded since the last backoff
+	// names of nodes that were unreachable or broke the connection; may include the leader
 	gone  []string
-	tried map[string]bool // addresses tried since the last pause
-	round int             // number of pauses so far
-	wait  time.Duration   // pause that the server asked for
+	tried map[string]bool // addresses tried since the last backoff
+	round int             // number of backoffs so far
+	wait  time.Duration   // retry delay that the server requested
 	// refused holds the errors of nodes that would return the same error again.
 	refused     map[string]*Error
 	unreachable map[string]*ConnectError // nodes that were unreachable at the last attempt
@@ -164,7 +164,7 @@ func (c *Client) newCall(ctx context.Context, method string) *call {
 	return k
 }
 
-// outgoing adds request id and token to an attempt.
+// outgoing returns a context with the request ID and the token as gRPC metadata.
 func (k *call) outgoing(ctx context.Context) (context.Context, error) {
 	md, _ := metadata.FromOutgoingContext(ctx)
 	md = md.Copy()
@@ -190,7 +190,8 @@ func (k *call) outgoing(ctx context.Context) (context.Context, error) {
 	return metadata.NewOutgoingContext(ctx, md), nil
 }
 
-// next chooses the address for the next attempt (current), after a pause when all have been tried.
+// next sets k.current to the address for the next attempt. If all addresses have been tried, it
+// backs off first.
 func (k *call) next(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return k.giveUpError(err)
@@ -206,7 +207,8 @@ func (k *call) next(ctx context.Context) error {
 		if len(k.gone) > 0 {
 			k.c.refresh(true)
 			if !k.responded {
-				k.c.awaitLookups(ctx, func() bool { return false }) // all known addresses may be out of date
+				// wait for DNS, because all known addresses may be stale
+				k.c.awaitLookups(ctx, func() bool { return false })
 			}
 		}
 		if h := k.notLeader; h != nil && h.Metadata[hizov1.InfoLeaderAddr] != "" && k.isOnlyReachable(h.Node) {
@@ -234,9 +236,9 @@ func (k *call) isOnlyReachable(addr string) bool {
 	})
 }
 
-// choose returns an address that was not tried since the last pause, or "". It prefers the leader
-// that was just found or named, then the last known leader, then other nodes, and those that failed
-// recently last.
+// choose returns an address that has not been tried since the last backoff, or "". The order of
+// preference is: a leader that was just found or named, the last known leader, other nodes, and
+// nodes that failed recently.
 func (k *call) choose() string {
 	if k.found != "" {
 		return k.found
@@ -295,7 +297,7 @@ func (k *call) handleFailure(ctx context.Context, sent bool, err error) error {
 	v := classifyError(e)
 	delete(k.refused, addr)
 	delete(k.unreachable, addr)
-	// the caller canceled the call: that is no failure of the node
+	// the caller canceled the call, so the node is not at fault
 	if v == ambiguous && errors.Is(ctx.Err(), context.Canceled) {
 		k.unknown = true
 		return k.giveUpError(ctx.Err())
@@ -327,10 +329,11 @@ func (k *call) handleFailure(ctx context.Context, sent bool, err error) error {
 		wait := e.retryAfter()
 		_, queued := k.loginQueueWait(e)
 		if deadline, ok := ctx.Deadline(); wait > k.c.cfg.BackoffMax && !queued || ok && time.Until(deadline) <= wait {
-			return k.finalError(e) // report the long wait instead of blocking
+			return k.finalError(e) // return the error instead of blocking for a long retry delay
 		}
 		k.wait, k.notLeader = max(k.wait, wait), nil
-		// Do not try other nodes before the pause: they would name this one again.
+		// Skip the other nodes until after the backoff, because they would redirect to this node
+		// again.
 		for _, a := range k.candidates() {
 			k.tried[a] = true
 		}
@@ -348,8 +351,8 @@ func (k *call) handleFailure(ctx context.Context, sent bool, err error) error {
 	return nil
 }
 
-// loginQueueWait returns the delay that e requests, and whether e rate-limits a login without a
-// password. Such logins wait; see Config.LoginQueue.
+// loginQueueWait returns the retry delay that e requests, and whether e is a rate limit error for a
+// passwordless login. Such logins wait and retry; see Config.LoginQueue.
 func (k *call) loginQueueWait(e *Error) (time.Duration, bool) {
 	return e.retryAfter(), e.Reason == hizov1.ReasonRateLimited && isLogin(k.method) &&
 		k.method != hizov1.AuthService_Login_FullMethodName
@@ -365,7 +368,7 @@ func (k *call) handleNotSent(ctx context.Context, addr string, err error) error 
 		if k.unknown && isMutation(k.method) {
 			return k.giveUpError(err)
 		}
-		return err // a local reason, such as a missing token: other nodes would not help
+		return err // a local error, such as a missing token; other nodes would not help
 	}
 	if ctx.Err() == nil || k.last == nil {
 		k.last = ce
@@ -409,7 +412,7 @@ func (k *call) followLeaderHint(text string) {
 		return
 	}
 	k.hint = text
-	if slices.Contains(k.c.addresses(text), k.current) && !k.selfNamed { // it has become the leader since it responded
+	if slices.Contains(k.c.addresses(text), k.current) && !k.selfNamed { // the node has named itself: it became the leader after it rejected the call
 		k.selfNamed, k.found = true, k.current
 		return
 	}

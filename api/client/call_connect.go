@@ -11,12 +11,12 @@ import (
 // stagger is how long to wait for a connection before another address is tried at the same time.
 const stagger = 200 * time.Millisecond
 
-// connect returns a connection to the chosen address, or to another one that is ready first
-// (RFC 8305, section 5). A powered-off machine drops connection attempts silently. But a distant
-// node is slow too, so late connections continue in the background, and the call returns to one if
-// its node is the leader.
+// connect returns a connection to the chosen address, or to another address that connects first
+// (Happy Eyeballs, RFC 8305, section 5). This avoids waiting for a powered-off machine, which drops
+// packets silently. A distant node is slow too, so slower dials continue in the background, and the
+// call uses such a connection later if its node is the leader.
 //
-// k.current becomes the address of the connection or of the error.
+// connect sets k.current to the address that the returned connection or error belongs to.
 func (k *call) connect(ctx context.Context, stream bool) (*conn, error) {
 	first, err := k.c.conn(k.current, stream)
 	if err != nil {
@@ -67,7 +67,7 @@ func (k *call) connect(ctx context.Context, stream bool) (*conn, error) {
 			return nil, first.connectError(errSlow)
 		case <-next.C:
 			addr := k.choose()
-			if addr == "" && k.responded { // the nodes that have responded may know another leader by now
+			if addr == "" && k.responded { // the nodes that responded earlier may know a new leader by now
 				return nil, &ConnectError{Addr: k.current, Err: errSlow}
 			}
 			if addr == "" {

@@ -10,8 +10,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// finalError returns e, which promises that nothing changed, unless an earlier attempt may have
-// applied the mutation.
+// finalError returns e, which tells the caller that nothing changed. If an earlier attempt may have
+// applied the mutation, it returns an unknown outcome instead.
 func (k *call) finalError(e *Error) error {
 	if k.unknown && isMutation(k.method) {
 		return k.giveUpError(e)
@@ -43,7 +43,7 @@ func (k *call) giveUpError(cause error) error {
 	cut := ok && e.Reason == "" && e.Code == codes.DeadlineExceeded // the deadline passed during an attempt
 	barrier := k.leaderUnreachableError()
 	if k.notLeader != nil && (away || barrier != nil || cut && k.notLeader.Metadata[hizov1.InfoLeaderAddr] == "") {
-		e, ok = k.notLeader, true // more helpful than an error about the node that was tried last
+		e, ok = k.notLeader, true // "no leader" is more helpful than the error of the last node tried
 	}
 	if ok && classifyError(e) != ambiguous {
 		if e.Reason == hizov1.ReasonNotLeader {
@@ -52,7 +52,7 @@ func (k *call) giveUpError(cause error) error {
 				e = barrier
 			}
 			for _, refusal := range k.refused {
-				if refusal.Reason == hizov1.ReasonSealed { // the leader is sealed, which is the cause
+				if refusal.Reason == hizov1.ReasonSealed { // report the root cause: the leader is sealed
 					e = refusal
 				}
 			}
@@ -71,8 +71,8 @@ func (k *call) giveUpError(cause error) error {
 	}
 }
 
-// leaderUnreachableError returns the reason why the leader that the nodes name can't be reached, or
-// nil if there is none.
+// leaderUnreachableError explains why the client cannot reach the leader that the nodes redirect
+// to. It returns nil if no such reason is known.
 func (k *call) leaderUnreachableError() *Error {
 	if k.notLeader == nil {
 		return nil

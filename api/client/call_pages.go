@@ -41,7 +41,8 @@ func fieldOf(m proto.Message, name protoreflect.Name) protoreflect.FieldDescript
 	return m.ProtoReflect().Descriptor().Fields().ByName(name)
 }
 
-// joinPages gets the pages of a list and joins them in all. It does not change request.
+// joinPages fetches every page of a list and merges the pages into one response. It does not modify
+// the request.
 func joinPages(request, all proto.Message, get func(request, page proto.Message) error) error {
 	after, next := fieldOf(request, "after"), fieldOf(all, "next")
 	ask := request.ProtoReflect().New()

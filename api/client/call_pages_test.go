@@ -14,7 +14,7 @@ func TestJoinPages(t *testing.T) {
 	a, b := &hizov1.Vault{Name: "a"}, &hizov1.Vault{Name: "b"}
 	whole := &hizov1.ListVaultsResponse{Vaults: []*hizov1.Vault{a, b}}
 	first := &hizov1.ListVaultsResponse{Vaults: []*hizov1.Vault{a}, Next: "a"}
-	type pages map[string]*hizov1.ListVaultsResponse // by cursor
+	type pages map[string]*hizov1.ListVaultsResponse // list responses by cursor
 	for name, tt := range map[string]struct {
 		pages pages
 		err   error

@@ -27,7 +27,7 @@ func TestManyCallsLeaveAHangingLeaderTogether(t *testing.T) {
 	next := newNode(t, ca, ok)
 	next.health = func(service string) bool {
 		asked.Add(1)
-		time.Sleep(50 * time.Millisecond) // so that all others want to know meanwhile
+		time.Sleep(50 * time.Millisecond) // a slow probe, so that the other calls join the same search
 		return service == hizov1.HealthLeader
 	}
 	hanging := newNode(t, ca, func(ctx context.Context, _ int) error { <-ctx.Done(); return ctx.Err() })
@@ -88,7 +88,8 @@ func TestTokensAreTrimmed(t *testing.T) {
 	}
 }
 
-// The name server is gone together with the leader. The other nodes' addresses are known.
+// If the DNS server fails together with the leader, the client uses the known addresses of the
+// other nodes without waiting for DNS.
 func TestNameServerIsNotWaitedForWhileNodesRespond(t *testing.T) {
 	ca, w := newAuthority(t), newNetwork()
 	leader := newNode(t, ca, ok)
@@ -106,7 +107,7 @@ func TestNameServerIsNotWaitedForWhileNodesRespond(t *testing.T) {
 	responded := make(chan struct{})
 	c := newClient(t, ca, func(cfg *client.Config) {
 		cfg.Addrs, cfg.Dial, cfg.Timeout = []string{"n1.hizo.example:1", "n2.hizo.example:1"}, w.dial, 10*time.Second
-		cfg.BackoffBase = time.Second // so that a lookup is due again
+		cfg.BackoffBase = time.Second // long enough for another DNS lookup to become due
 		cfg.BackoffMax = time.Second
 		cfg.Resolve = func(ctx context.Context, host string) ([]string, error) {
 			if down.Load() {
@@ -255,7 +256,7 @@ func TestStoppingNodeCompletesRunningCalls(t *testing.T) {
 		})
 		<-begun
 		wg.Go(ending.server.GracefulStop)
-		for len(heir.calls()) == 0 { // until the client has found out that no new call is taken
+		for len(heir.calls()) == 0 { // repeat until the stopping node rejects new calls and the client fails over
 			if err := whoAmI(t, c); err != nil {
 				t.Error(err)
 				break
@@ -285,11 +286,11 @@ func TestWhyTheLeaderIsOutOfReach(t *testing.T) {
 			}
 			return err.Error()
 		}
-		// It advertises an address that leads nowhere from here.
+		// The leader advertises an address that the client cannot reach.
 		if text := ask(); !strings.Contains(text, "10.0.0.9:1") || !strings.Contains(text, "connection refused") {
 			t.Errorf("unreachable: %s", text)
 		}
-		// Its certificate is another cluster's.
+		// The leader's certificate belongs to another cluster.
 		w.set("10.0.0.9:1", newVirtualNode(t, newAuthority(t), ok))
 		if text := ask(); !strings.Contains(text, "10.0.0.9:1") || !strings.Contains(text, "certificate") {
 			t.Errorf("not to be trusted: %s", text)

@@ -20,7 +20,8 @@ type health struct {
 	until time.Time
 }
 
-// The minimum and maximum suspension after a failure. It doubles with each consecutive failure.
+// The minimum and maximum time for which an address is suspended after a failure. The time doubles
+// with each consecutive failure.
 const (
 	minSuspension = 250 * time.Millisecond
 	maxSuspension = 10 * time.Second
@@ -74,9 +75,9 @@ func (c *Client) candidates() []string {
 	})
 }
 
-// ranked returns all known addresses in an order that depends on seed only (rendezvous hashing).
-// With random seeds, calls spread evenly over the nodes. When a node is added or removed, only the
-// calls that must move get another first node.
+// ranked returns all known addresses in an order that depends only on the seed (rendezvous
+// hashing). With random seeds, calls spread evenly over the nodes. Adding or removing a node
+// changes the first choice of as few calls as possible.
 func (c *Client) ranked(seed uint64) []string {
 	return c.order(func(a, b string) int { return cmp.Compare(weight(seed, b), weight(seed, a)) })
 }
@@ -100,7 +101,7 @@ func (c *Client) order(compare func(a, b string) int) []string {
 	some := c.anyAddress()
 	for _, n := range c.names {
 		if some && n.looking && len(n.addrs) == 0 {
-			continue // it is being looked up; use the other names until then
+			continue // the name is still being resolved; use the other names meanwhile
 		}
 		for _, a := range n.addrsOf() {
 			if !slices.Contains(out, a) {
@@ -142,8 +143,8 @@ type movedError struct{ to string }
 func (e *movedError) Error() string { return e.to + " is the leader now" }
 
 // monitorAttempt searches for another leader while an attempt is slow, and cancels the attempt if
-// it finds one. A hanging node keeps its connections open, while the others may have elected a new
-// leader. It ends with ctx.
+// it finds one. This is needed because a hanging node keeps its connections open after the others
+// have elected a new leader. monitorAttempt returns when ctx is done.
 func (c *Client) monitorAttempt(ctx context.Context, n *conn, giveUp context.CancelCauseFunc) *time.Timer {
 	return time.AfterFunc(c.cfg.SuspectAfter, func() {
 		pause := time.NewTicker(c.cfg.SuspectAfter)
@@ -164,10 +165,10 @@ func (c *Client) monitorAttempt(ctx context.Context, n *conn, giveUp context.Can
 // leaderSearch is one search for the leader. All calls that wait for the same node share it.
 type leaderSearch struct {
 	done   chan struct{}
-	leader string // "": none of them is the leader
+	leader string // address of the leader; empty if no probed node is the leader
 }
 
-// findOtherLeader returns the address of the leader if it is another node than n, or "".
+// findOtherLeader returns the address of the leader if the leader is a node other than n, or "".
 func (c *Client) findOtherLeader(ctx context.Context, n *conn) string {
 	if c.pinned {
 		return ""

@@ -86,18 +86,18 @@ type Config struct {
 // Client is a connection to a cluster that finds the leader and retries failed calls. It is safe
 // for concurrent use. The methods of its service stubs return the errors of Invoke and NewStream.
 type Client struct {
-	pinned bool // uses one node only, see Node
+	pinned bool // the client uses only one node; see Client.Node
 	cfg    Config
 	tls    *tls.Config
 
 	mu             sync.Mutex
-	names          []*name                  // configured ones, then those learned from responses
-	lookedUp       chan struct{}            // closed and replaced when a lookup of a name ends
-	conns          map[string]*conn         // by address; further ones to the same address by ADDRESS#NUMBER
-	dropped        map[*conn]struct{}       // removed from conns, but still in use
-	health         map[string]*health       // of addresses that failed recently
+	names          []*name                  // configured addresses, followed by addresses learned from responses
+	lookedUp       chan struct{}            // closed and replaced whenever a DNS lookup finishes
+	conns          map[string]*conn         // connections by address; additional connections have the key ADDRESS#NUMBER
+	dropped        map[*conn]struct{}       // connections that were removed from conns but are still in use
+	health         map[string]*health       // backoff state of addresses that failed recently
 	leader         string                   // address at which the last call succeeded
-	leaderSearches map[string]*leaderSearch // running searches for another leader than this address
+	leaderSearches map[string]*leaderSearch // running leader searches, by the address of the slow node
 	sparesOpened   time.Time                // when openSpareConns last ran
 	closed         bool
 }

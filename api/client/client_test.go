@@ -47,7 +47,7 @@ func newClient(t *testing.T, ca *authority, change func(*client.Config), nodes .
 	return c
 }
 
-// oneID demands that all nodes together saw one request id, a UUIDv7, n times.
+// oneID checks that the nodes received n calls in total, all with the same UUIDv7 request ID.
 func oneID(t *testing.T, n int, nodes ...*node) string {
 	t.Helper()
 	var all []string
@@ -72,7 +72,7 @@ func TestFollowsAndRemembersTheLeader(t *testing.T) {
 	ca := newAuthority(t)
 	leader := newNode(t, ca, ok)
 	follower := newNode(t, ca, func(context.Context, int) error { return notLeader(leader.addr) })
-	c := newClient(t, ca, nil, follower) // the leader is known by the hint alone
+	c := newClient(t, ca, nil, follower) // the client learns the leader's address only from the follower's hint
 	if _, err := c.Secrets().Put(t.Context(), &hizov1.PutRequest{}); err != nil {
 		t.Fatal(err)
 	}
@@ -99,7 +99,7 @@ func TestRetriesUnderOneRequestID(t *testing.T) {
 		"shutting down":   refusal(codes.Unavailable, hizov1.ReasonShutdown, nil),
 		"no leader known": notLeader(""),
 		"nonsense hint":   notLeader("nowhere"),
-		"hint to itself":  nil, // filled in below
+		"hint to itself":  nil, // this case is filled in below
 		"rate, short wait": refusal(codes.ResourceExhausted, hizov1.ReasonRateLimited,
 			map[string]string{hizov1.InfoRetryAfter: "2"}),
 	} {
@@ -237,7 +237,7 @@ func TestUnknownOutcomeIsTyped(t *testing.T) {
 			t.Errorf("%+v after %d attempts", u, len(ids))
 		}
 
-		// In the same situation, a read is only a timeout.
+		// A read that hits the deadline reports a timeout, not an unknown outcome.
 		ctx, cancel = context.WithTimeout(t.Context(), 120*time.Millisecond)
 		defer cancel()
 		if _, err := c.Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{}); !client.IsReason(err, client.ReasonTimeout) ||
@@ -264,7 +264,8 @@ func TestDenialAfterAmbiguityIsUnknown(t *testing.T) {
 		t.Errorf("got %T: %v", err, err)
 	}
 	oneID(t, 2, n)
-	// A conflict is decided by Apply, which knows the id: the earlier attempt had no effect.
+	// A conflict comes from the state machine, which deduplicates request IDs, so it proves that
+	// the earlier attempt had no effect.
 	n = newNode(t, ca, func(_ context.Context, attempt int) error {
 		if attempt == 1 {
 			return status.Error(codes.Unavailable, "connection lost")
@@ -286,7 +287,7 @@ func TestCanceledMutationIsUnknown(t *testing.T) {
 	if _, is := errors.AsType[*client.UnknownOutcomeError](err); !is {
 		t.Errorf("got %T: %v", err, err)
 	}
-	// Canceled before anything was sent: nothing is unknown.
+	// A call that is canceled before anything is sent has a known outcome.
 	if _, err = c.Secrets().Put(ctx, &hizov1.PutRequest{}); !client.IsReason(err, client.ReasonTimeout) ||
 		!errors.Is(err, context.Canceled) {
 		t.Errorf("got %T: %v", err, err)
@@ -294,7 +295,7 @@ func TestCanceledMutationIsUnknown(t *testing.T) {
 	oneID(t, 1, n)
 }
 
-// Init returns its shares only once, so a retry could only fail.
+// Init returns the Shamir shares only once, so the client must not retry it.
 func TestInitIsSentOnce(t *testing.T) {
 	ca := newAuthority(t)
 	n := newNode(t, ca, func(context.Context, int) error { return status.Error(codes.Unavailable, "lost") })
@@ -312,7 +313,7 @@ func TestUnreachable(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	lis.Close() // a port where nobody listens
+	lis.Close() // leaves a port on which nothing listens
 	c := newClient(t, ca, func(cfg *client.Config) {
 		cfg.Addrs = []string{lis.Addr().String()}
 		cfg.Patience = 50 * time.Millisecond
@@ -337,7 +338,7 @@ func TestSealedEverywhereIsToldAtOnce(t *testing.T) {
 	}
 	oneID(t, 2, a, b)
 
-	// One sealed node beside two that elect a leader is no reason to give up.
+	// The client keeps trying if one node is sealed while the other two elect a leader.
 	elected := newNode(t, ca, func(_ context.Context, attempt int) error {
 		if attempt < 4 {
 			return notLeader("")
@@ -377,7 +378,8 @@ func TestSealedLeaderIsTold(t *testing.T) {
 		})
 		follower := newVirtualNode(t, ca, func(context.Context, int) error { return notLeader(leader.addr) })
 		c := newClient(t, ca, func(cfg *client.Config) { cfg.BackoffBase = 10000 * time.Hour }, leader, follower)
-		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond) // it may hand leadership on until then
+		// the client waits until the deadline, as the sealed leader may transfer leadership
+		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 		defer cancel()
 		if _, err := c.Secrets().Put(ctx, &hizov1.PutRequest{}); !client.IsReason(err, hizov1.ReasonSealed) {
 			t.Errorf("got %v", err)
@@ -389,13 +391,13 @@ func TestNoLeaderUntilTheDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newAuthority(t)
 		n := newVirtualNode(t, ca, func(context.Context, int) error { return notLeader("") })
-		// The deadline falls into the pause: an attempt under way at that moment would rightly be
-		// unknown.
+		// The long backoff makes the deadline expire between attempts. During an attempt, the
+		// outcome would rightly be unknown.
 		c := newClient(t, ca, func(cfg *client.Config) { cfg.BackoffBase = 10000 * time.Hour }, n)
 		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 		defer cancel()
 		_, err := c.Secrets().Put(ctx, &hizov1.PutRequest{})
-		if !client.IsReason(err, hizov1.ReasonNotLeader) { // definite: never unknown
+		if !client.IsReason(err, hizov1.ReasonNotLeader) { // a definite failure, never an unknown outcome
 			t.Errorf("got %T: %v", err, err)
 		}
 	})

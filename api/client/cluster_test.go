@@ -16,8 +16,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// Three real nodes; the leader dies while clients write. Every put that was acknowledged is there,
-// each once, and every failed one is reported as failed.
+// The leader of a real three-node cluster dies while clients write. Every acknowledged put is
+// applied exactly once, and every failed put is reported as failed.
 func TestFailOverOfARealCluster(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a cluster")
@@ -41,8 +41,8 @@ func TestFailOverOfARealCluster(t *testing.T) {
 					Vault: "ml", Path: fmt.Sprintf("writer/%d", w),
 					Fields: map[string][]byte{"f": fmt.Appendf(nil, "%d", i)},
 				})
-				// A writer has its path to itself: a version beyond its own count is a put that
-				// took effect twice.
+				// Each writer has its own path, so a version above its write count means that a put
+				// was applied twice.
 				if err != nil || put.GetVersion() != uint32(i+1) {
 					t.Errorf("writer %d, put %d: version %d, %v", w, i, put.GetVersion(), err)
 					return
@@ -75,7 +75,7 @@ func TestFailOverOfARealCluster(t *testing.T) {
 	}); !client.IsReason(err, hizov1.ReasonRequestReused) {
 		t.Errorf("one id for two requests: %v", err)
 	}
-	// Without a majority a write ends as unknown or as "no leader", and not as done.
+	// Without a quorum, a write fails with an unknown outcome or "no leader". It never succeeds.
 	c.Kill(c.Running()[0])
 	short, err := client.New(client.Config{
 		Addrs: c.Addrs(), CA: c.CA, Token: client.Token(c.Engineer.Token), Timeout: 3e9,
@@ -91,8 +91,8 @@ func TestFailOverOfARealCluster(t *testing.T) {
 	}
 }
 
-// Three nodes forward their clients to the leader, so each address leads to it. A login that takes
-// long is sent once.
+// All three nodes forward connections to the leader, so every address reaches the same node. A slow
+// login must still be sent only once.
 func TestSlowLoginAtNodesThatPassClientsOn_Slow(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a cluster")
@@ -118,8 +118,8 @@ func TestSlowLoginAtNodesThatPassClientsOn_Slow(t *testing.T) {
 	}
 }
 
-// Leadership moves under load, a node is shut down in an orderly way and comes back: calls take
-// longer, and none fails.
+// Under load, leadership is transferred and a node restarts gracefully. Calls take longer, but none
+// fails.
 func TestPlannedChangesFailNoCall(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a cluster")
@@ -172,7 +172,7 @@ func TestPlannedChangesFailNoCall(t *testing.T) {
 		progress("a hand-over")
 	}
 	leader := c.Leader()
-	if err := leader.TransferLeadership(t.Context(), ""); err != nil { // as hizod does before it closes its listeners
+	if err := leader.TransferLeadership(t.Context(), ""); err != nil { // hizod also transfers leadership before it closes its listeners
 		t.Log(err)
 	}
 	c.Stop(leader)

@@ -24,9 +24,9 @@ type conn struct {
 	addr  string
 	key   string // key in Client.conns
 	grpc  *grpc.ClientConn
-	cause atomic.Pointer[error]  // why the last attempt to connect failed
-	node  atomic.Pointer[string] // name of the node, from its certificate; another address may lead to the same node
-	users int                    // number of attempts that use it; guarded by Client.mu
+	cause atomic.Pointer[error]  // error of the last failed dial or handshake
+	node  atomic.Pointer[string] // node name from the certificate; several addresses may lead to the same node
+	users int                    // number of attempts that use the connection; guarded by Client.mu
 }
 
 // ConnectError means that a request was not sent, because the node could not be reached or could
@@ -54,7 +54,8 @@ func (e *ConnectError) failedVerification() bool {
 	return errors.Is(e.Err, ErrPin)
 }
 
-// keepalivePeriod must not be shorter than servers allow (their keepalive enforcement policy).
+// keepalivePeriod is the interval of gRPC keepalive pings. It must not be shorter than the servers'
+// keepalive enforcement policy allows.
 const keepalivePeriod = 10 * time.Second
 
 var errClosed = errors.New("the client is closed")
@@ -64,8 +65,9 @@ var errClosed = errors.New("the client is closed")
 // leave room for other calls.
 const maxUsersPerConn = 64
 
-// conn returns the connection to addr and creates it if there is none. A stream gets an additional
-// one if the others have maxUsersPerConn calls. The caller must release it.
+// conn returns the connection to addr, creating it if needed. A stream gets an additional
+// connection if the existing ones have maxUsersPerConn calls each. The caller must release the
+// connection.
 func (c *Client) conn(addr string, stream bool) (*conn, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -81,7 +83,7 @@ func (c *Client) conn(addr string, stream bool) (*conn, error) {
 		return n, nil
 	}
 	n := &conn{addr: addr, key: key, users: 1}
-	// A connection may take longer than an attempt, because a node's HSM may need long to sign the
+	// Connecting may take longer than one attempt, because a node's HSM may be slow to sign the TLS
 	// handshake.
 	patience := max(c.cfg.AttemptTimeout, DefaultAttemptTimeout)
 	creds := handshake{TransportCredentials: credentials.NewTLS(c.tls), conn: n}
@@ -102,7 +104,7 @@ func (c *Client) conn(addr string, stream bool) (*conn, error) {
 		}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: keepalivePeriod, Timeout: patience}),
 		grpc.WithDisableServiceConfig(),
-		grpc.WithDisableRetry(), // this package knows which calls are safe to retry
+		grpc.WithDisableRetry(), // only this package knows which calls are safe to retry
 		grpc.WithUserAgent(c.cfg.UserAgent),
 	)
 	if err != nil {
@@ -149,7 +151,7 @@ func (n *conn) ready(ctx context.Context) error {
 	}
 }
 
-// errSlow means that a connection is still being made. That goes on in the background.
+// errSlow means that a connection is not established yet. Dialing continues in the background.
 var errSlow = errors.New("no connection yet")
 
 func (n *conn) connectError(otherwise error) error {
@@ -204,8 +206,8 @@ func (c *Client) release(n *conn) {
 	}
 }
 
-// closeStaleConns closes unused connections to addresses that no name resolves to any more. mu is
-// held.
+// closeStaleConns closes unused connections to addresses that no name resolves to anymore. The
+// caller must hold c.mu.
 func (c *Client) closeStaleConns() {
 	for key, n := range c.conns {
 		if n.users > 0 || n.addr == c.leader || slices.ContainsFunc(c.names, func(m *name) bool {
@@ -222,7 +224,7 @@ func (c *Client) closeStaleConns() {
 // A long-lived client keeps spare connections to some followers. Without them, all clients would
 // connect to a new leader at once, and its possibly slow HSM would have to sign each handshake.
 const (
-	spareConnInterval = time.Second // also the minimum age of a client with spare connections
+	spareConnInterval = time.Second // minimum time between runs of openSpareConns, and before its first run
 	maxSpareConns     = 4
 )
 
@@ -247,13 +249,14 @@ func (c *Client) openSpareConns(leader string) {
 		if err != nil {
 			return
 		}
-		n.grpc.Connect() // does nothing unless it is idle
-		c.drop(n)        // does nothing unless it has failed
+		n.grpc.Connect() // no-op unless the connection is idle
+		c.drop(n)        // no-op unless the connection has failed
 		c.release(n)
 	}
 }
 
-// handshake records in a conn why its TLS handshake failed, or which node it reached.
+// handshake wraps the TLS credentials of a conn, to record why the handshake failed or which node
+// it reached.
 type handshake struct {
 	credentials.TransportCredentials
 	conn *conn

@@ -20,8 +20,8 @@ const DefaultConsumerTTL = 5 * time.Minute
 
 // ConsumerConfig configures a Consumer.
 type ConsumerConfig struct {
-	ID  string        // unique per identity, up to 128 of [A-Za-z0-9._-]; "": a random UUID
-	TTL time.Duration // 0: DefaultConsumerTTL; whole seconds, 10 s to 24 h
+	ID  string        // unique per identity; up to 128 characters of [A-Za-z0-9._-]; default: a random UUID
+	TTL time.Duration // whole seconds, from 10 s to 24 h; default: DefaultConsumerTTL
 }
 
 // Consumer tells the cluster which versions this process uses, so that rotations wait for it. It is
@@ -31,7 +31,7 @@ type Consumer struct {
 	id  string
 	ttl time.Duration
 
-	mu         sync.Mutex // held during calls, so that they reach the cluster in order
+	mu         sync.Mutex // held during RPCs, so that they reach the cluster in order
 	uses       map[string]uint32
 	registered bool
 	outdated   bool
@@ -81,7 +81,7 @@ func (k *Consumer) Use(ctx context.Context, versions map[string]uint32) error {
 		return err
 	}
 	_, err = k.c.Watches().AckConsumer(ctx, &hizov1.AckConsumerRequest{Id: k.id, Uses: uses})
-	if IsReason(err, hizov1.ReasonNotFound) { // the cluster has removed it after too many missed heartbeats
+	if IsReason(err, hizov1.ReasonNotFound) { // the cluster removed the consumer after too many missed heartbeats
 		return k.register(ctx, versions)
 	}
 	if err == nil {
@@ -90,9 +90,9 @@ func (k *Consumer) Use(ctx context.Context, versions map[string]uint32) error {
 	return err
 }
 
-// Outdated reports whether a version was no longer current when the consumer last registered. A
-// rotation may have revoked that value before it knew of the consumer. If so, fetch the values
-// again; later rotations wait for the consumer.
+// Outdated reports whether one of the reported versions was no longer current when the consumer
+// last registered. A rotation may have revoked that value before the consumer was known. In that
+// case, fetch the values again; later rotations wait for the consumer.
 func (k *Consumer) Outdated() bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -139,7 +139,7 @@ func (k *Consumer) Run(ctx context.Context) error {
 		}
 	}()
 	for {
-		// A random pause, so that consumers that were started together do not send their heartbeats
+		// Add jitter, so that consumers that started together do not send their heartbeats
 		// together.
 		timer := time.NewTimer(k.ttl/4 + rand.N(k.ttl/12))
 		select {

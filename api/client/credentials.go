@@ -22,10 +22,10 @@ type TokenSource func(context.Context) (string, error)
 // ErrNoToken means that there is no login yet.
 var ErrNoToken = errors.New("not logged in")
 
-// maxTokenFile bounds a token file, in bytes. A token has about 60.
+// maxTokenFile is the maximum size of a token file, in bytes. A token is about 60 bytes long.
 const maxTokenFile = 4 << 10
 
-// errToken does not quote the text, which may be a secret.
+// errToken reports an invalid token. It does not quote the token, which may be a secret.
 var errToken = errors.New("the token is not valid: it has spaces or characters that can't be printed")
 
 type tokenKey struct{}

@@ -24,9 +24,9 @@ const (
 // Error says why a call failed. The call has changed nothing, unless the Error is wrapped in an
 // *UnknownOutcomeError, so check for that type first.
 type Error struct {
-	Reason   string            // a reason of hizov1 or of this package; "" if the server named none
-	Message  string            // says what to do next
-	Metadata map[string]string // see hizov1.Info…
+	Reason   string            // a Reason constant of hizov1 or this package; empty if the server sent none
+	Message  string            // human-readable text that says what to do next
+	Metadata map[string]string // keys are the hizov1.Info… constants
 	Code     codes.Code
 	Node     string // address of the node that responded
 	cause    error
@@ -52,16 +52,16 @@ func IsReason(err error, reason string) bool {
 // UnknownOutcomeError means that a change may or may not have taken effect. Repeating the call with
 // the same request id is safe for 24 hours (see WithRequestID).
 type UnknownOutcomeError struct {
-	Method    string // "/hizo.v1.SecretService/Put"
+	Method    string // full method name, such as "/hizo.v1.SecretService/Put"
 	RequestID string
 	Attempts  int
-	Err       error // of the last attempt
-	cause     error // why there was no further attempt
+	Err       error // error of the last attempt
+	cause     error // why the client stopped retrying
 }
 
 // Error names the last failure, and says what to do next.
 func (e *UnknownOutcomeError) Error() string {
-	if isLogin(e.Method) { // there is nothing to check: nobody has the token
+	if isLogin(e.Method) { // a lost login is harmless, because nobody received its token
 		return fmt.Sprintf("the login got no response (%d attempts; last: %v): log in again; a one-time credential may be used up", e.Attempts, e.Err)
 	}
 	return fmt.Sprintf("it is not known whether the request took effect (%s, request %s, %d attempts; last: %v): check the current state before you repeat it",

@@ -12,8 +12,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// One name that leads to all nodes is enough. The token is read from its file for each attempt, so
-// that a login in another process is seen at once.
+// One DNS name that resolves to all nodes is enough. The token file is reread for each attempt, so
+// a login by another process takes effect immediately.
 func ExampleNew() {
 	ca, err := os.ReadFile("/etc/hizo/ca.pem")
 	if err != nil {
@@ -29,7 +29,7 @@ func ExampleNew() {
 	}
 	defer c.Close()
 
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second) // for all attempts together
+	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second) // the timeout covers all attempts
 	defer cancel()
 	who, err := c.Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{})
 	if err != nil {
@@ -38,10 +38,10 @@ func ExampleNew() {
 	fmt.Println(who.GetPrincipal())
 }
 
-// A mutation whose outcome is unknown is repeated under its own request id: it takes effect once,
-// whatever became of the first try.
+// A mutation with an unknown outcome is retried with its original request ID. It takes effect
+// exactly once, whether or not the first attempt was applied.
 func ExampleUnknownOutcomeError() {
-	var c *client.Client // of client.New
+	var c *client.Client // created with client.New
 	put := &hizov1.PutRequest{Vault: "ml", Path: "db/main", Fields: map[string][]byte{"password": []byte("…")}}
 
 	ctx := context.Background()
@@ -58,11 +58,11 @@ func ExampleUnknownOutcomeError() {
 	}
 }
 
-// Changes come in order, each at least once, from whichever node is there. A program that keeps the
-// cursor misses nothing while it is not running.
+// Changes arrive in order, each at least once, from any available node. A program that saves the
+// cursor also gets the changes that happened while it was not running.
 func ExampleClient_Watch() {
-	var c *client.Client // of client.New
-	cursor := ""         // from where the last run stopped
+	var c *client.Client // created with client.New
+	cursor := ""         // the cursor that the previous run saved, if any
 	for change, err := range c.Watch(context.Background(), client.WatchConfig{
 		Secrets: []string{"ml/db/main"}, Cursor: cursor,
 	}) {

@@ -20,10 +20,10 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// network routes made-up addresses to nodes, or drops them.
+// network is a fake network that routes made-up addresses to nodes, or drops their packets.
 type network struct {
 	mu     sync.Mutex
-	nodes  map[string]*node // nil: drops packets, like a powered-off machine
+	nodes  map[string]*node // nodes by address; a nil node drops packets, like a powered-off machine
 	dialed map[string]int
 	names  map[string][]string
 }
@@ -90,14 +90,14 @@ func whoAmI(t *testing.T, c *client.Client) error {
 	return err
 }
 
-// One name for the whole cluster: each of its addresses is a node.
+// One DNS name can stand for the whole cluster, with one address per node.
 func TestNameOfSeveralNodes(t *testing.T) {
 	ca, w := newAuthority(t), newNetwork()
 	leader := newNode(t, ca, ok)
 	follower := newNode(t, ca, func(context.Context, int) error { return notLeader("") })
 	w.name("hizo.example", "10.0.0.1", "10.0.0.2", "10.0.0.3")
 	w.set("10.0.0.1:7902", follower)
-	w.set("10.0.0.3:7902", leader) // .2 refuses connections
+	w.set("10.0.0.3:7902", leader) // 10.0.0.2 refuses connections
 	c := w.client(t, ca, "hizo.example:7902")
 	for range 3 {
 		if err := whoAmI(t, c); err != nil {
@@ -109,7 +109,7 @@ func TestNameOfSeveralNodes(t *testing.T) {
 	}
 }
 
-// All nodes have moved to other addresses: the name is looked up again before the call is given up.
+// If all nodes have moved to new addresses, the client resolves the name again before it gives up.
 func TestNameIsLookedUpAgain(t *testing.T) {
 	ca, w := newAuthority(t), newNetwork()
 	n := newNode(t, ca, ok)
@@ -122,7 +122,7 @@ func TestNameIsLookedUpAgain(t *testing.T) {
 	moved := newNode(t, ca, ok)
 	w.name("hizo.example", "10.0.9.1")
 	w.set("10.0.9.1:7902", moved)
-	n.server.Stop() // and its address refuses connections
+	n.server.Stop() // the old address now refuses connections
 	if err := whoAmI(t, c); err != nil {
 		t.Fatal(err)
 	}
@@ -138,7 +138,7 @@ func TestNameIsLookedUpAgain(t *testing.T) {
 	}
 }
 
-// The leader is named by its own name, which was never configured.
+// The client follows a leader hint with a DNS name that is not in its configuration.
 func TestHintByName(t *testing.T) {
 	ca, w := newAuthority(t), newNetwork()
 	leader := newNode(t, ca, ok)
@@ -178,8 +178,8 @@ func TestUnreachableMachinesAreNotWaitedFor(t *testing.T) {
 	}
 }
 
-// A leader that hangs keeps its connections. The others have elected another one meanwhile, and the
-// call goes there under the same request id instead of waiting until its attempt is over.
+// A hanging leader keeps its connections open while the other nodes elect a new leader. The call
+// moves to the new leader with the same request ID, without waiting for AttemptTimeout.
 func TestHangingLeaderIsLeftForTheNextOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newAuthority(t)
@@ -206,7 +206,7 @@ func TestSlowLeaderIsWaitedFor(t *testing.T) {
 		ca := newAuthority(t)
 		var asked atomic.Int64
 		slow := newVirtualNode(t, ca, func(ctx context.Context, _ int) error {
-			for asked.Load() < 3 { // the other node was asked for its opinion
+			for asked.Load() < 3 { // wait until the client has probed the other node three times
 				select {
 				case <-ctx.Done():
 					return ctx.Err()
@@ -275,7 +275,7 @@ func TestLongRunningCallIsNotCutOff(t *testing.T) {
 	oneID(t, 1, leader)
 }
 
-// A call that may take an hour does not look for a leader for an hour.
+// A long-running call does not search for a leader for its whole, long deadline.
 func TestLongRunningCallWithoutLeaderTimesOut(t *testing.T) {
 	ca := newAuthority(t)
 	follower := newNode(t, ca, func(context.Context, int) error { return notLeader("") })
@@ -336,14 +336,15 @@ func TestNodesAreToldWhoIsGone(t *testing.T) {
 		if got := follower.gone; !slices.Equal(got, []string{"n1.hizo.example:7902"}) {
 			t.Errorf("told of %v", got)
 		}
-		// It has responded since, so it is no longer reported as gone.
+		// The old leader has responded in the meantime, so it is no longer reported as unreachable.
 		if err := whoAmI(t, c); err != nil || len(follower.gone) != 0 {
 			t.Errorf("told of %v, %v", follower.gone, err)
 		}
 	})
 }
 
-// A node may become the leader between two attempts: it names itself, and is asked again at once.
+// A node that has just become the leader may name itself in its hint. The client retries that node
+// immediately.
 func TestNodeThatNamesItself(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newAuthority(t)
@@ -412,10 +413,10 @@ func TestWatchReturnsToItsPreferredNode(t *testing.T) {
 			at := number(change.Vault)
 			went = append(went, at)
 			switch len(went) {
-			case 1: // the home dies
+			case 1: // stop the watch's preferred node
 				down[at].Store(true)
 				nodes[at].server.Stop()
-				start(at) // it listens again, and is not ready yet
+				start(at) // the node listens again, but is not ready yet
 			case 2:
 				if at == went[0] {
 					t.Fatal("the watch is at a node that is down")
@@ -437,7 +438,7 @@ func TestWatchReturnsToItsPreferredNode(t *testing.T) {
 	})
 }
 
-// Resolvers sort addresses: without a shuffle all clients would begin at one node.
+// Resolvers sort addresses, so without shuffling, all clients would start at the same node.
 func TestNewClientsBeginAtDifferentNodes(t *testing.T) {
 	ca, w := newAuthority(t), newNetwork()
 	var list []string

@@ -56,8 +56,8 @@ func newAuthority(t *testing.T) *authority {
 	return &authority{cert: cert, key: key, pem: pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})}
 }
 
-// issue makes the certificate of one node. As in a cluster, all nodes share a name, and each has
-// its own besides.
+// issue returns a certificate for one node. As in a real cluster, it has the name that all nodes
+// share, and the node's own name.
 func (a *authority) issue(t *testing.T, name, node string) tls.Certificate {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -75,8 +75,8 @@ func (a *authority) issue(t *testing.T, name, node string) tls.Certificate {
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
 }
 
-// node is a server that handles Put and WhoAmI as a test tells it to, over real TLS on loopback.
-// What a real cluster does is tested in api/apitest.
+// node is a fake server, over real TLS on loopback, whose Put and WhoAmI behavior the test
+// controls. Tests against a real cluster use api/apitest.
 type node struct {
 	hizov1.UnimplementedSecretServiceServer
 	hizov1.UnimplementedAuthServiceServer
@@ -87,15 +87,15 @@ type node struct {
 	addr   string
 	pin    [32]byte
 	server *grpc.Server
-	dial   func(context.Context) (net.Conn, error) // nil: TCP
+	dial   func(context.Context) (net.Conn, error) // custom dialer; nil means TCP
 
 	mu      sync.Mutex
-	ids     []string // request ids seen, in order
+	ids     []string // request IDs received, in order
 	tokens  []string
-	gone    []string                                     // of leaders, as the last call told
-	watch   func(attempt int) error                      // nil error: the watch lasts
-	health  func(service string) bool                    // nil: not serving
-	respond func(ctx context.Context, attempt int) error // nil error: success
+	gone    []string                                     // unreachable nodes that the last call reported
+	watch   func(attempt int) error                      // Watch handler; a nil error keeps the stream open
+	health  func(service string) bool                    // health check; if nil, the node reports NOT_SERVING
+	respond func(ctx context.Context, attempt int) error // handler of unary calls; a nil error means success
 	stream  func(hizov1.AuditService_TailServer, int) error
 }
 
@@ -131,7 +131,7 @@ func (n *node) serveOn(t *testing.T, ca *authority, name string, lis net.Listene
 		t.Fatal(err)
 	}
 	n.addr, n.pin = lis.Addr().String(), sha256.Sum256(leaf.RawSubjectPublicKeyInfo)
-	server := grpc.NewServer( // bounded as the real one
+	server := grpc.NewServer( // same limits as the real server
 		grpc.MaxConcurrentStreams(128),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second}),
 		grpc.Creds(credentials.NewTLS(&tls.Config{
@@ -146,7 +146,7 @@ func (n *node) serveOn(t *testing.T, ca *authority, name string, lis net.Listene
 	hizov1.RegisterWatchServiceServer(server, n)
 	grpc_health_v1.RegisterHealthServer(server, &healthOf{node: n})
 	var done sync.WaitGroup
-	done.Go(func() { _ = server.Serve(lis) }) // ends with Stop
+	done.Go(func() { _ = server.Serve(lis) }) // Serve returns when Stop is called
 	t.Cleanup(func() { server.Stop(); done.Wait() })
 }
 
@@ -216,7 +216,8 @@ func (n *node) Tail(_ *hizov1.TailRequest, s grpc.ServerStreamingServer[hizov1.A
 	return n.stream(s, n.seen(s.Context()))
 }
 
-// healthOf keeps the health service's Watch and Check apart from the others'.
+// healthOf implements a node's gRPC health service. It is a separate type because its method names
+// collide with those of the other services.
 type healthOf struct {
 	grpc_health_v1.UnimplementedHealthServer
 	node *node
@@ -234,7 +235,7 @@ func (h *healthOf) Check(
 	return &grpc_health_v1.HealthCheckResponse{Status: grpc_health_v1.HealthCheckResponse_NOT_SERVING}, nil
 }
 
-// Watch tells where it was opened, as the vault of one change, and then stays open.
+// Watch sends one change whose vault name is the node's address, and then keeps the stream open.
 func (n *node) Watch(_ *hizov1.WatchRequest, s grpc.ServerStreamingServer[hizov1.WatchResponse]) error {
 	if err := n.watch(n.seen(s.Context())); err != nil {
 		return err
@@ -248,7 +249,7 @@ func (n *node) Watch(_ *hizov1.WatchRequest, s grpc.ServerStreamingServer[hizov1
 	return s.Context().Err()
 }
 
-// refusal is an error as the real server's table makes it.
+// refusal returns a status error in the format of the real server.
 func refusal(code codes.Code, reason string, info map[string]string) error {
 	s, err := status.New(code, "because").WithDetails(&errdetails.ErrorInfo{
 		Domain: hizov1.ErrorDomain, Reason: reason, Metadata: info,

@@ -14,7 +14,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// far is a node behind a link with a round trip of its own, in virtual time.
+// far is a node behind a simulated link with its own round-trip time, in virtual time.
 type far struct {
 	*node
 	name  string
@@ -83,7 +83,8 @@ func (f *far) dial(ctx context.Context) (net.Conn, error) {
 	}
 }
 
-// carry delivers bytes after a delay, as many as there may be on the way.
+// carry copies bytes between two connections with a fixed delay, and no limit on the bytes in
+// flight.
 func carry(to, from net.Conn, delay time.Duration) {
 	type packet struct {
 		at   time.Time
@@ -110,9 +111,9 @@ func carry(to, from net.Conn, delay time.Duration) {
 	_, _ = to.Close(), from.Close()
 }
 
-// A new client reaches a leader that is far away in the few round trips that it takes, also if
-// other nodes are near. It never says that the leader is gone, because other nodes would wait for
-// the next one then.
+// A new client reaches a distant leader in the minimum number of round trips, even if other nodes
+// are closer. It never reports the leader as unreachable, because the other nodes would then wait
+// for an election.
 func TestFarLeaderIsWaitedFor(t *testing.T) {
 	for name, tc := range map[string]struct {
 		leader time.Duration

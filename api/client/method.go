@@ -6,7 +6,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// tokenless are the methods that need no token.
+// tokenless lists the methods that need no token.
 var tokenless = []string{
 	hizov1.AuthService_Login_FullMethodName,
 	hizov1.AuthService_LoginWorkload_FullMethodName,
@@ -22,7 +22,8 @@ var tokenless = []string{
 	hizov1.SSOService_LoginDevice_FullMethodName,
 }
 
-// tokenOptional reports whether a method also works without a token. Status shows more with one.
+// tokenOptional reports whether a method works both with and without a token. Status returns more
+// detail if a token is sent.
 func tokenOptional(method string) bool { return method == hizov1.ClusterService_Status_FullMethodName }
 
 // isMutation reports whether a method changes state, so that an unknown outcome matters.
@@ -37,11 +38,11 @@ func needsToken(method string) bool { return !slices.Contains(tokenless, method)
 // allowsFollower reports whether any node can serve a method, not only the leader.
 func allowsFollower(method string) bool { return method == hizov1.WatchService_Watch_FullMethodName }
 
-// longRunning are the methods that may work for a long time. AttemptTimeout does not apply to them:
-// they would start again each time and never finish.
+// longRunning lists the methods that may run for a long time. AttemptTimeout does not apply to
+// them, because each retry would start over and the call would never finish.
 var longRunning = []string{
 	hizov1.RotationService_DryRun_FullMethodName,
-	hizov1.AuditService_Prove_FullMethodName, // it may read the archive
+	hizov1.AuditService_Prove_FullMethodName, // may have to read the audit archive
 	hizov1.SinkService_TestSink_FullMethodName,
 	hizov1.SSOService_PutProvider_FullMethodName,
 	hizov1.SSOService_BeginDevice_FullMethodName,

@@ -13,18 +13,18 @@ import (
 // resolves to. Guarded by Client.mu.
 type name struct {
 	text, host, port string
-	literal          bool     // an IP address, or a name that the dialer resolves
-	addrs            []string // IP:PORT; empty before the first DNS result
+	literal          bool     // the host is an IP address, or a name that the dialer resolves itself
+	addrs            []string // resolved IP:PORT addresses; empty before the first DNS result
 	at               time.Time
-	looking, looked  bool // a lookup is running; one has ended
+	looking, looked  bool // whether a DNS lookup is running, and whether any lookup has finished
 	learned          bool
 }
 
 const (
-	maxLearned    = 16              // names learned from responses
-	maxAddrs      = 64              // addresses of one name
-	lookupTimeout = 2 * time.Second // longest time of one lookup
-	lookupAgain   = time.Second     // shortest time between two lookups while all nodes fail
+	maxLearned    = 16              // maximum number of names learned from responses
+	maxAddrs      = 64              // maximum number of addresses per name
+	lookupTimeout = 2 * time.Second // timeout of one DNS lookup
+	lookupAgain   = time.Second     // minimum time between two lookups while all nodes are failing
 	lookupFailed  = 5 * time.Second // time before a failed lookup is repeated
 )
 
@@ -36,7 +36,7 @@ func parseName(text string) *name {
 	return &name{text: text, host: host, port: port}
 }
 
-// newName makes a name. parseName must accept the text.
+// newName returns the name for a HOST:PORT text that parseName accepts.
 func (c *Client) newName(text string) *name {
 	n := parseName(text)
 	if _, err := netip.ParseAddr(n.host); err == nil || c.cfg.Resolve == nil {
@@ -45,7 +45,8 @@ func (c *Client) newName(text string) *name {
 	return n
 }
 
-// findName finds a name. mu is held, or c is not shared yet.
+// findName returns the known name with this HOST:PORT text, or nil. The caller must hold c.mu,
+// unless c is not shared yet.
 func (c *Client) findName(text string) *name {
 	for _, n := range c.names {
 		if n.text == text {
@@ -69,7 +70,8 @@ func (c *Client) learnAddress(text string) bool {
 	if learned := slices.IndexFunc(c.names, func(n *name) bool {
 		return n.learned
 	}); learned >= 0 && len(c.names)-learned >= maxLearned {
-		c.names = slices.Delete(c.names, learned, learned+1) // drop the oldest one, because addresses of nodes change
+		// drop the oldest learned name, because node addresses change over time
+		c.names = slices.Delete(c.names, learned, learned+1)
 		c.closeStaleConns()
 	}
 	n := c.newName(text)
@@ -78,9 +80,9 @@ func (c *Client) learnAddress(text string) bool {
 	return true
 }
 
-// refresh starts lookups in the background: of names without an address, of names with expired
-// results, and of all names while nodes fail, because their addresses may have changed. It reports
-// whether a call should wait for them (awaitNames).
+// refresh starts background DNS lookups for names that have no address or an expired result. While
+// nodes are failing, it looks up all names, because their addresses may have changed. It reports
+// whether a call should wait for the results (see awaitNames).
 func (c *Client) refresh(failing bool) (wait bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -116,8 +118,8 @@ func (c *Client) anyAddress() bool {
 	return slices.ContainsFunc(c.names, func(n *name) bool { return len(n.addrs) > 0 })
 }
 
-// awaitNames waits for the first DNS results. If some address is already known, it waits for at
-// most stagger, because the name server may have failed together with the leader.
+// awaitNames waits for the first DNS results. If some address is already known, it waits only for
+// the stagger delay, because the name server may have failed together with the leader.
 func (c *Client) awaitNames(ctx context.Context) {
 	limited, cancel := context.WithTimeout(ctx, stagger)
 	defer cancel()
@@ -125,8 +127,8 @@ func (c *Client) awaitNames(ctx context.Context) {
 	c.awaitLookups(ctx, c.anyAddress)
 }
 
-// awaitLookups waits until enough returns true, or until no DNS lookup is running. It calls enough
-// with mu held.
+// awaitLookups waits until the callback returns true, or until no DNS lookup is running. It calls
+// the callback with c.mu held.
 func (c *Client) awaitLookups(ctx context.Context, enough func() bool) {
 	for {
 		c.mu.Lock()
@@ -158,7 +160,7 @@ func (c *Client) lookup(n *name) {
 			addrs = append(addrs, addr)
 		}
 	}
-	// Resolvers return sorted addresses. In a random order, clients do not all start at the same
+	// Resolvers return sorted addresses. Shuffle them, so that clients do not all start at the same
 	// node.
 	rand.Shuffle(len(addrs), func(i, j int) { addrs[i], addrs[j] = addrs[j], addrs[i] })
 	c.mu.Lock()

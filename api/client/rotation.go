@@ -17,8 +17,8 @@ const followIdleTimeout = 8 * time.Second
 // If the leader changes or sends nothing for 8 seconds, it opens a new stream, which adds an audit
 // record.
 //
-// Unless the caller stops early, the last pair has an error of Client.NewStream: for example, ctx
-// is done, or the reason is hizov1.ReasonNotFound or hizov1.ReasonPermissionDenied.
+// Unless the caller stops early, the sequence ends with an error of Client.NewStream: for example,
+// ctx is done, or the reason is hizov1.ReasonNotFound or hizov1.ReasonPermissionDenied.
 func (c *Client) FollowRotation(
 	ctx context.Context, req *hizov1.RotationRequest,
 ) iter.Seq2[*hizov1.FollowRotationResponse, error] {

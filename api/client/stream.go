@@ -42,8 +42,8 @@ type stream struct {
 	inner       grpc.ClientStream
 	begun       bool // the first response has arrived
 	done        error
-	attempt     context.Context // of inner
-	opened      time.Time       // when inner was opened
+	attempt     context.Context // context of the inner stream
+	opened      time.Time       // when the inner stream was opened
 	stopMonitor func()          // stops monitorAttempt; called at the first response
 }
 
@@ -64,7 +64,7 @@ func (s *stream) RecvMsg(m any) error {
 		err := s.inner.RecvMsg(m)
 		s.stopMonitor()
 		if !s.begun {
-			header, _ := s.inner.Header() // has arrived by now, or never will
+			header, _ := s.inner.Header() // does not block: the header has arrived by now, or never will
 			s.c.notice(header)
 		}
 		switch {
@@ -85,7 +85,7 @@ func (s *stream) RecvMsg(m any) error {
 		}
 		s.inner = nil
 		s.call.noteNewLeader(s.attempt)
-		// the stream was open for a while, so the search for a node restarts
+		// the stream was open for a while, so restart the search for a node
 		if time.Since(s.opened) > s.c.cfg.AttemptTimeout {
 			s.call.started = time.Now()
 		}
@@ -131,11 +131,11 @@ func (s *stream) try(limit context.Context) (sent bool, err error) {
 		s.c.release(n)
 		return true, err
 	}
-	context.AfterFunc(inner.Context(), func() { // when the stream has ended for any reason
+	context.AfterFunc(inner.Context(), func() { // runs when the stream ends for any reason
 		giveUp(nil)
 		s.c.release(n)
 	})
-	if err := inner.SendMsg(s.request); err != nil && !errors.Is(err, io.EOF) { // for EOF, RecvMsg returns the reason
+	if err := inner.SendMsg(s.request); err != nil && !errors.Is(err, io.EOF) { // after io.EOF, RecvMsg returns the actual error
 		giveUp(nil)
 		if bad := unsendable(s.request, err); bad != nil {
 			return false, bad
@@ -152,8 +152,8 @@ func (s *stream) try(limit context.Context) (sent bool, err error) {
 	return true, nil
 }
 
-// monitorAttempt looks for another leader, as for other calls. If any node can serve the call, it
-// only cancels an attempt at an unresponsive node.
+// monitorAttempt looks for a new leader while the attempt is slow, as for unary calls. For a call
+// that any node can serve, it only cancels the attempt if the node is unresponsive.
 func (s *stream) monitorAttempt(ctx context.Context, n *conn, giveUp context.CancelCauseFunc) {
 	if s.call.affinity == nil {
 		s.c.monitorAttempt(ctx, n, giveUp)

@@ -19,7 +19,7 @@ type ChangeKind string
 
 // Kinds of change.
 const (
-	ChangeStart        ChangeKind = "start"            // a watch without a cursor begins; Current is set
+	ChangeStart        ChangeKind = "start"            // first event of a watch without a cursor; Change.Current is set
 	ChangeReset        ChangeKind = "start-over"       // changes may have been missed; Current is set
 	ChangeHeartbeat    ChangeKind = "heartbeat"        // no change, but a newer cursor
 	ChangePut          ChangeKind = "put"              // a new version was stored and is current
@@ -35,14 +35,14 @@ const (
 
 // WatchConfig says what to watch.
 type WatchConfig struct {
-	Secrets  []string // single secrets, such as "ml/db"
-	Prefixes []string // everything below, such as "ml/" or "ml/train/"; needs permission to watch the vault
-	Pipeline bool     // instead of these: all secrets of the caller's pipeline
-	Cursor   string   // cursor of a Change after which to continue; "": from now on
+	Secrets  []string // individual secrets, such as "ml/db"
+	Prefixes []string // path prefixes, such as "ml/" or "ml/train/"; needs permission to watch the vault
+	Pipeline bool     // watch all secrets of the caller's pipeline, instead of Secrets and Prefixes
+	Cursor   string   // Change.Cursor to resume after; if empty, the watch starts now
 	// Injectable watches exactly the secrets that the caller is allowed to inject. ChangeReset is
 	// sent whenever the caller's permissions may have changed, and after each interruption.
 	Injectable bool
-	// Retry, if set, gets the reason each time the stream is opened again.
+	// Retry, if not nil, is called with the cause each time the stream is reopened.
 	Retry func(error)
 }
 
@@ -52,7 +52,7 @@ type Change struct {
 	Vault, Path string
 	Version     uint32 // 0 if the change is not about a version
 	Time        time.Time
-	Cursor      string // a watch with this cursor continues after this change
+	Cursor      string // set WatchConfig.Cursor to this value to resume after this change
 	// Current is the current version of each of WatchConfig.Secrets, or 0 if there is none.
 	Current map[string]uint32
 }
@@ -60,9 +60,9 @@ type Change struct {
 // Watch yields changes in log order, each at least once. If an established stream breaks, Watch
 // resumes from its cursor at any node, and retries indefinitely with backoff.
 //
-// Unless the caller stops early, the last pair has an error: context.Cause(ctx); an error for a
-// name in cfg.Secrets without "/"; any error of Client.NewStream for the first stream; or a
-// permanent one for a later stream, such as hizov1.ReasonPermissionDenied or ErrNoToken.
+// Unless the caller stops early, the sequence ends with an error: context.Cause(ctx); an error for
+// a name in cfg.Secrets without "/"; any error of Client.NewStream for the first stream; or a
+// permanent error for a later stream, such as hizov1.ReasonPermissionDenied or ErrNoToken.
 func (c *Client) Watch(ctx context.Context, cfg WatchConfig) iter.Seq2[Change, error] {
 	return func(yield func(Change, error) bool) {
 		req, err := cfg.request()
@@ -103,8 +103,8 @@ type watcher struct {
 	req   *hizov1.WatchRequest
 	yield func(Change, error) bool
 
-	begun    bool // a stream has reported something
-	ended    bool // the caller has ended the loop
+	begun    bool // at least one stream has delivered a message
+	ended    bool // the caller has stopped iterating
 	affinity *affinity
 }
 
@@ -112,7 +112,7 @@ type watcher struct {
 const backoffResetAfter = 10 * time.Second
 
 func (w *watcher) run(ctx context.Context) error {
-	k := w.c.newCall(ctx, hizov1.WatchService_Watch_FullMethodName) // only for its backoff
+	k := w.c.newCall(ctx, hizov1.WatchService_Watch_FullMethodName) // this call is used only for its backoff state
 	for {
 		opened := time.Now()
 		received, err := w.stream(ctx)
@@ -148,7 +148,7 @@ func (w *watcher) run(ctx context.Context) error {
 func (w *watcher) isPermanent(err error) bool {
 	e, ok := errors.AsType[*Error](err)
 	if !ok {
-		return true // a local reason, such as a missing token
+		return true // a local error, such as a missing token
 	}
 	return e.Reason != ReasonUnreachable && e.Reason != ReasonTimeout && classifyError(e) == final
 }
@@ -188,9 +188,9 @@ func (w *watcher) stream(ctx context.Context) (received bool, err error) {
 	}
 }
 
-// changes returns the changes in one message. The cursor of the message is after its last change.
-// The other changes get the previous cursor, so a watch that continues from there sees some changes
-// again.
+// changes returns the changes in one message. Only the last change gets the message's cursor. The
+// others get the previous message's cursor, so a watch that resumes from them may repeat changes
+// but misses none.
 func changes(m *hizov1.WatchResponse, before string) []Change {
 	var list []Change
 	if p := m.GetPosition(); p != nil {

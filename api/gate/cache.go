@@ -7,15 +7,15 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Bounds of the gate's caches in bytes. docs/limits.md lists them.
+// Size limits of the gate's caches, in bytes. docs/limits.md lists them.
 const (
 	callersBytes    = 32 << 20
 	verdictsBytes   = 32 << 20
 	fieldNamesBytes = 4 << 20
 )
 
-// cacheAge is how often a cache is cleared. Entries belong to tokens, which are mostly short-lived,
-// and would otherwise fill the caches of every leader.
+// cacheAge is the interval at which a cache is cleared. Most entries belong to short-lived tokens,
+// so stale entries would otherwise fill the caches.
 const cacheAge = time.Minute
 
 // cache is a map with a size limit in bytes. It is cleared when it is full or old: entries are
@@ -30,7 +30,7 @@ type cache[K comparable, V interface{ size() int }] struct {
 	begun   time.Time
 }
 
-// get returns the zero value if there is no entry.
+// get returns the entry for k, or the zero value if there is none.
 func (c *cache[K, V]) get(k K) V {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
@@ -68,7 +68,7 @@ func (c *cache[K, V]) clear() {
 	c.entries, c.used = nil, 0
 }
 
-// size is an upper estimate of the bytes that a caller holds as an entry of a cache.
+// size returns an upper estimate of the memory that c uses as a cache entry, in bytes.
 func (c *Caller) size() int {
 	n := 1024 + cap(c.private) + readsSize(c.reads) + textsSize(c.Roles...) + textsSize(c.Name, c.Method,
 		c.Issuer, c.Binding)
@@ -78,15 +78,15 @@ func (c *Caller) size() int {
 	return n
 }
 
-// size is an upper estimate of the bytes that a verdict holds as an entry of a cache. The key has
-// the resource's name twice more. The policies are not counted: all verdicts of the cache share one
-// set.
+// size returns an upper estimate of the memory that v uses as a cache entry, in bytes. The cache
+// key holds two more copies of the resource name. The policy set is not counted, because all cached
+// verdicts share it.
 func (v *verdict) size() int {
 	return 640 + cap(v.bind) + readsSize(v.reads) + 3*textsSize(v.audit.Resource) + textsSize(v.audit.Detail) +
 		textsSize(v.decision.Policies...) + textsSize(v.decision.Errors...)
 }
 
-// fieldName is a field that a secret was seen to have.
+// fieldName identifies a field that is known to exist in some version of a secret.
 type fieldName struct{ vault, path, field string }
 
 func (f fieldName) size() int { return 192 + textsSize(f.vault, f.path, f.field) }

@@ -23,14 +23,13 @@ func liveHeap() int {
 	return int(m.HeapAlloc)
 }
 
-// text is a string of n bytes that differs for each i.
+// text returns a string of n bytes that differs for each i.
 func text(i, n int) string {
 	s := fmt.Sprint(i)
 	return strings.Repeat("x", n-len(s)) + s
 }
 
-// Each table gets more entries than it holds, and the heap is measured on the way. The bounds are
-// those of docs/limits.md.
+// The test overfills each cache while measuring the heap, and checks the limits in docs/limits.md.
 func TestTablesAreBoundedInBytes_Slow(t *testing.T) {
 	hourly := limit.Rate{Every: time.Hour, Burst: 1}
 	limits := Limits{Principal: hourly, Self: hourly, Denials: hourly}

@@ -25,20 +25,20 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// origin is where a call came from, and its token.
+// origin holds the source and the token of a call.
 type origin struct {
 	addr     netip.Addr
-	token    [32]byte // hash
-	hasToken bool     // the call has a token that is well-formed
-	known    bool     // the cluster had this token when the call arrived
+	token    [32]byte // hash of the token
+	hasToken bool     // whether the call has a well-formed token
+	known    bool     // whether the token was in the store when the call arrived
 	http     bool     // see WithHTTP
 	web      string   // see WithWebOrigin
 }
 
 type httpKey struct{}
 
-// WithHTTP marks the context of a connection. The records of its calls have the claim
-// protocol=http.
+// WithHTTP marks a connection's context as HTTP, so that the audit records of its calls have the
+// claim protocol=http.
 func WithHTTP(ctx context.Context) context.Context { return context.WithValue(ctx, httpKey{}, true) }
 
 // withProtocol adds the claim protocol=http.
@@ -47,7 +47,7 @@ func withProtocol(claims map[string]string) map[string]string {
 	return claims
 }
 
-// originKey is where ReadToken leaves the origin of a call.
+// originKey is the context key under which ReadToken stores the origin of a call.
 type originKey struct{}
 
 func originOf(ctx context.Context) origin {
@@ -57,8 +57,8 @@ func originOf(ctx context.Context) origin {
 	return readOrigin(ctx, metadata.ValueFromIncomingContext(ctx, hizov1.MetaAuthorization))
 }
 
-// readOrigin takes the token out of the authorization headers. Two tokens count as none, because it
-// is not clear which of them was meant.
+// readOrigin extracts the token from the authorization headers. A call with two tokens is
+// ambiguous, and is treated as having none.
 func readOrigin(ctx context.Context, headers []string) origin {
 	o := origin{addr: ClientAddr(ctx), http: ctx.Value(httpKey{}) != nil, web: WebOrigin(ctx)}
 	if len(headers) != 1 {
@@ -74,9 +74,9 @@ func readOrigin(ctx context.Context, headers []string) origin {
 	return o
 }
 
-// ReadToken reads the token from the headers of a call, before its message arrives. It returns
-// whose token it is, or "" if the cluster has no such token, or if it has expired. Its MAC and
-// permissions are checked later.
+// ReadToken reads the token from a call's headers, before the request message arrives. It returns
+// the token's principal, or "" if the token is unknown or expired. The token's MAC and the
+// principal's permissions are checked later.
 func (g *Gate) ReadToken(ctx context.Context, headers []string) (_ context.Context, principal string) {
 	o := readOrigin(ctx, headers)
 	if o.hasToken {
@@ -89,10 +89,10 @@ func (g *Gate) ReadToken(ctx context.Context, headers []string) (_ context.Conte
 	return context.WithValue(ctx, originKey{}, o), principal
 }
 
-// TokenOwner returns the principal of the call's token by the state of this node, or "" if the
-// token is unknown, revoked or expired, or its principal is disabled. A token that holds leases
-// counts until they expire. It is for admission control only: it verifies no MAC and makes no
-// record.
+// TokenOwner returns the principal of the call's token according to this node's state. It returns
+// "" if the token is unknown, revoked or expired, or if the principal is disabled. An expired token
+// is still accepted while it holds leases. Use TokenOwner only for admission control: it verifies
+// no MAC and writes no audit record.
 func (g *Gate) TokenOwner(ctx context.Context) string {
 	o, store := originOf(ctx), g.node.Store()
 	t, ok := store.Token(o.token[:])
@@ -126,7 +126,7 @@ func (g *Gate) IsTokenValid(ctx context.Context) bool {
 	return err == nil
 }
 
-// ClientAddr is the address that a call comes from.
+// ClientAddr returns the IP address of the call's client.
 func ClientAddr(ctx context.Context) netip.Addr {
 	p, ok := peer.FromContext(ctx)
 	if !ok {
@@ -155,33 +155,33 @@ func requestID(ctx context.Context, now int64) ([16]byte, error) {
 	return id, nil
 }
 
-// Caller is an authenticated principal. It never changes, except its budget: if its roles change,
-// for example, there is a new Caller.
+// Caller is an authenticated principal. It is immutable except for its rate limiters. If the
+// principal's roles change, for example, the gate creates a new Caller.
 type Caller struct {
 	Principal  name.Principal
-	Name       string // "user/alice"
+	Name       string // principal name, such as "user/alice"
 	Roles      []string
-	Method     string   // of the login
-	TokenHash  [32]byte // names the token in the state; nobody can compute the token from it
+	Method     string   // login method
+	TokenHash  [32]byte // key of the token in the store; does not reveal the token
 	Expires    int64    // token expiry in Unix milliseconds
-	MaxExpires int64    // renewals included
+	MaxExpires int64    // latest possible expiry, including renewals
 	Issuer     string
 	Binding    string
-	Claims     map[string]string // of the issuer of a workload identity
+	Claims     map[string]string // claims from the workload's identity provider
 
-	private     []byte // encoded claims for the private part of audit records
-	privateHTTP []byte // the same for calls over HTTP
+	private     []byte // encoded claims for the encrypted part of audit records
+	privateHTTP []byte // encoded claims for calls over HTTP
 	reads       []fsm.Read
-	budget      *budget // shared by all tokens of the principal
+	budget      *budget // rate limiters, shared by all tokens of the principal
 }
 
 // budget holds a principal's rate limiters.
 type budget struct {
 	all  *rate.Limiter
-	self *rate.Limiter // for calls that need no permission; each is audited, so any token could otherwise fill the log
+	self *rate.Limiter // limits calls that need no permission, which could otherwise flood the audit log
 }
 
-// allow takes one call from a budget. If the budget is empty, it returns how long to wait.
+// allow charges one call to l. If the limit is exceeded, it returns how long to wait, and false.
 func allow(l *rate.Limiter, now time.Time) (time.Duration, bool) {
 	if l.AllowN(now, 1) {
 		return 0, true
@@ -193,14 +193,14 @@ func allow(l *rate.Limiter, now time.Time) (time.Duration, bool) {
 // unchanged. A stale entry would be harmless, because Apply rejects a command with an outdated read
 // set.
 type callers struct {
-	cache[[32]byte, *Caller] // by the hash of the token
+	cache[[32]byte, *Caller] // keyed by token hash
 
 	budgeting sync.Mutex
 	budgets   map[string]*budget
 }
 
-// maxLimiters bounds each table of rates by principal. Names are short, so this is a bound in bytes
-// too.
+// maxLimiters is the maximum number of entries in each table of per-principal rate limiters.
+// Principal names are short, so this also bounds memory.
 const maxLimiters = 16 << 10
 
 func newCallers() *callers {
@@ -226,7 +226,7 @@ func (cs *callers) budget(principal string, l Limits) *budget {
 	return b
 }
 
-// isCurrent reports whether none of the objects has changed since it was read.
+// isCurrent reports whether all objects in a read set are unchanged since they were read.
 func isCurrent(store *fsm.Store, reads []fsm.Read) bool {
 	for i := range reads {
 		if store.Index(reads[i].Object) != reads[i].Index {
@@ -265,14 +265,15 @@ func (g *Gate) authenticate(ctx context.Context, a *Attempt) (*Caller, error) {
 	return c, nil
 }
 
-// expired reports whether a token with the expiry end has expired. Times are Unix milliseconds.
+// expired reports whether a token whose expiry time is end has expired. Times are Unix
+// milliseconds.
 func expired(store *fsm.Store, now, end int64) bool {
 	return min(now, store.Time()+fsm.MaxClockStep.Milliseconds()) >= end
 }
 
-// rejectUnauthenticated counts a call without a valid token, and returns its error. No record is
-// committed for it, so the gate must confirm that this node is still the leader: if the process was
-// suspended, a new leader may have issued the token meanwhile.
+// rejectUnauthenticated counts a call without a valid token, and returns the error for the client.
+// It first confirms that this node is still the leader, because no commit will do so: if the
+// process was suspended, a new leader may have issued the token in the meantime.
 func (g *Gate) rejectUnauthenticated(ctx context.Context, o origin) error {
 	if wait, ok := g.throttle.allowUnauthenticated(o.addr); !ok {
 		return apierror.RateLimited(wait)
@@ -283,8 +284,9 @@ func (g *Gate) rejectUnauthenticated(ctx context.Context, o origin) error {
 	return apierror.New(hizov1.ReasonUnauthenticated)
 }
 
-// identify reads the token, its principal and the roles. It reads each index before the object: if
-// the object changes in between, the command carries the older index, and Apply refuses it.
+// identify loads the token, its principal and the principal's roles. It reads each object's index
+// before the object itself. If the object changes in between, the command carries the older index,
+// and Apply rejects the command.
 func (g *Gate) identify(ctx context.Context, a *Attempt) (*Caller, error) {
 	hash := a.origin.token
 	object := fsm.ObjToken(hash[:])
@@ -315,8 +317,8 @@ func (g *Gate) identify(ctx context.Context, a *Attempt) (*Caller, error) {
 	if err != nil {
 		return nil, err
 	}
-	// The role may have been granted after the login. The provider need not be in the read set,
-	// because any change to it revokes the token.
+	// The user may have become a SecurityEngineer after the login. The SSO provider need not be in
+	// the read set, because any change to the provider revokes the token.
 	if token.Method == MethodDevice && slices.Contains(roles, policy.SecurityEngineer) {
 		p, _ := a.Store.SSOProvider()
 		if !p.DeviceEngineers {
@@ -348,7 +350,7 @@ func (g *Gate) identify(ctx context.Context, a *Attempt) (*Caller, error) {
 	}, nil
 }
 
-// ObjPrincipal returns the name of the stored object of a user or workload.
+// ObjPrincipal returns the store's object name for a user or workload.
 func ObjPrincipal(p name.Principal) string {
 	if p.Kind == name.KindWorkload {
 		return fsm.ObjWorkload(p.Name)

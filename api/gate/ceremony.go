@@ -17,8 +17,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Ceremony commits a decision of the key holders. They have no token: body verifies their shares,
-// and returns the command and its audit records. If it returns no command, nothing is committed.
+// Ceremony commits an action that key holders authorize with their key shares instead of a token.
+// The body function verifies the shares, and returns the command and its audit records. If it
+// returns no command, nothing is committed.
 func (g *Gate) Ceremony(ctx context.Context, body func(attempt *Attempt) (fsm.Body, []fsm.Audit, error)) error {
 	from := originOf(ctx)
 	ctx, done := auditContext(ctx)
@@ -61,15 +62,15 @@ func sendAccessNotice(ctx context.Context, store *fsm.Store, who name.Principal,
 	if len(roles) == 0 || a.Enrolled == 0 {
 		return
 	}
-	if u, _ := store.User(who.Name); u.Created > a.Enrolled { // a newer user may be that engineer
+	if u, _ := store.User(who.Name); u.Created > a.Enrolled { // don't notify newer users, who may include the admitted engineer
 		return
 	}
 	text := fmt.Sprintf("%s: %s let a new SecurityEngineer in. If you don't know why, ask them, and look at `hizo role list`",
 		time.UnixMilli(a.Enrolled).UTC().Format("2006-01-02 15:04Z"), FormatOperators(a.Operators))
-	_ = grpc.SetHeader(ctx, metadata.Pairs(hizov1.MetaNotice, text)) // fails only if there is no client
+	_ = grpc.SetHeader(ctx, metadata.Pairs(hizov1.MetaNotice, text)) // fails only outside a gRPC call
 }
 
-// FormatOperators names operators by the numbers of their shares.
+// FormatOperators formats a list of key holders, identified by their share numbers.
 func FormatOperators(numbers []uint32) string {
 	if len(numbers) == 1 {
 		return fmt.Sprintf("operator %d", numbers[0])

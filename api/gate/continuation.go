@@ -10,8 +10,8 @@ import (
 	"github.com/hizo/hizo/crypto/keyring"
 )
 
-// Continuation returns a MAC that proves that next requests another page of an already audited
-// query. It is valid only for that request and this token.
+// Continuation returns a MAC which proves that the request next asks for another page of an already
+// audited query. The MAC is valid only for that request and the caller's token.
 func (res *Result) Continuation(next proto.Message) ([]byte, error) {
 	return continuationOf(res.View, res.Caller.TokenHash, next)
 }
@@ -25,9 +25,9 @@ func continuationOf(v View, token [32]byte, request proto.Message) ([]byte, erro
 	return v.Keys.Fingerprint(v.Generation(keyring.Fingerprint), domain, slices.Concat(token[:], body))
 }
 
-// Continue is Do for one page of a query, and replaces c.Prepare. If continuation is valid for the
-// request, only a denial is audited; otherwise the call counts as a new query. Call Recheck before
-// returning the page. Do not use it for calls that release values.
+// Continue is like Do, for one page of a query. It overwrites c.Prepare. If continuation is valid
+// for the request, only a denial is audited; otherwise the call is audited as a new query. Call
+// Recheck before returning the page. Do not use Continue for calls that release secret values.
 func (g *Gate) Continue(ctx context.Context, c Call, request proto.Message, continuation []byte) (*Result, error) {
 	c.Prepare = func(a *Attempt) error {
 		want, err := continuationOf(a.View, a.Caller.TokenHash, request)

@@ -16,18 +16,18 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// verdict is the decision about one subject, with everything that it depends on. It never changes,
-// and many calls share it.
+// verdict is the authorization decision for one subject, with its read set. It is immutable, and
+// shared by many calls.
 type verdict struct {
 	decision          policy.Decision
-	granted           bool        // as in the subject
-	needsNoPermission bool        // the action needs no permission
-	reads             []fsm.Read  // token, principal, roles, and policies as the last
-	audit             fsm.Audit   // the record of an allowed call, without its private part
-	bind              []byte      // ties the private part to the record
-	set               *policy.Set // nil: denied by a rule in code; missing and subject say why
+	granted           bool // copy of Subject.Granted
+	needsNoPermission bool
+	reads             []fsm.Read  // read set: token, principal, roles and, last, the policies
+	audit             fsm.Audit   // audit record for an allowed call, without its encrypted part
+	bind              []byte      // binds the encrypted part to the audit record
+	set               *policy.Set // nil if a hard-coded rule denied the call; see missing and subject
 	missing           string
-	subject           int // see denial
+	subject           int // see denial.subject
 }
 
 // verdictKey identifies a cached verdict. Verdicts with different audit records must have different
@@ -44,7 +44,7 @@ type verdictKey struct {
 // evictCaller makes the next attempt authenticate the caller again.
 func (g *Gate) evictCaller(a *Attempt) { g.callers.drop(a.Caller.TokenHash) }
 
-// policies holds the compiled policies as of the log index in index.
+// policies caches the compiled policy set, with the log index at which it was compiled.
 type policies struct {
 	mu    sync.Mutex
 	set   *policy.Set
@@ -52,8 +52,9 @@ type policies struct {
 	err   error
 	known bool
 
-	// verdicts caches the decisions of set. An entry is valid only while its read set is unchanged;
-	// Apply rejects a command with an outdated one. Reads do not need mu.
+	// verdicts caches the decisions of the current policy set. An entry is valid only while its
+	// read set is unchanged; Apply rejects a command with an outdated read set. Lookups do not need
+	// mu.
 	verdicts cache[verdictKey, *verdict]
 }
 
@@ -61,8 +62,8 @@ func newPolicies() *policies {
 	return &policies{verdicts: cache[verdictKey, *verdict]{limit: verdictsBytes}}
 }
 
-// cacheVerdict keeps a verdict, unless the policies have changed meanwhile. Such a verdict would
-// keep its whole set in memory.
+// cacheVerdict caches v unless the policies have changed since it was computed. An outdated verdict
+// would keep its whole policy set in memory.
 func (p *policies) cacheVerdict(k verdictKey, v *verdict) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -71,10 +72,11 @@ func (p *policies) cacheVerdict(k verdictKey, v *verdict) {
 	}
 }
 
-// get returns the compiled policies, and recompiles them after a change. If one fails to compile or
-// has an invalid MAC, get fails closed, because that policy may contain a forbid.
+// get returns the compiled policies, and recompiles them after a change. If any policy fails to
+// compile or has an invalid MAC, get fails closed, because that policy may contain a forbid
+// statement.
 func (p *policies) get(v View) (*policy.Set, uint64, error) {
-	index := v.Store.Index(fsm.ObjPolicies) // before the policies, as in identify
+	index := v.Store.Index(fsm.ObjPolicies) // read the index before the policies; see identify
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.known && p.index == index && !errors.Is(p.err, errTransient) {
@@ -101,7 +103,7 @@ func (v View) compilePolicies() (*policy.Set, error) {
 	return policy.Compile(sources)
 }
 
-// authorize decides about every subject. It leaves in a.reads what the decisions depend on.
+// authorize evaluates the policies for every subject, and stores the read set in a.reads.
 func (g *Gate) authorize(a *Attempt) ([]*verdict, error) {
 	verdicts := make([]*verdict, len(a.Subjects))
 	for i := range a.Subjects {
@@ -156,7 +158,7 @@ func (g *Gate) decide(a *Attempt, t *Subject) (*verdict, error) {
 		q, before := a.policyRequest(t), decision
 		q.Action = t.Fallback
 		second := set.Decide(q)
-		if second.Allowed { // otherwise the first explains better what is missing
+		if second.Allowed { // if both are denied, the original decision is the better explanation
 			decision = second
 		}
 		decision.Cacheable, decision.ReadsTime = before.Cacheable && second.Cacheable, before.ReadsTime ||
@@ -201,7 +203,8 @@ func firstDenied(verdicts []*verdict) *verdict {
 	return nil
 }
 
-// denied returns the caller's error. Return it only after the denial is audited.
+// denied returns the permission error for the caller. Return that error only after the denial is
+// audited.
 func (v *verdict) denied(a *Attempt) error {
 	t, missing := a.Subjects[max(0, v.subject-1)], v.missing
 	for i := range a.Subjects {

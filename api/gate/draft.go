@@ -12,18 +12,19 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Draft is a decrypted version that is being edited into a new version of the same secret. Its
-// values were not released, so they leave the draft only as ciphertext.
+// Draft is a decrypted version of a secret that is being edited into a new version. No release of
+// its values was audited, so they leave the draft only as ciphertext.
 type Draft struct {
-	From fsm.Ref // with the number of the version
+	From fsm.Ref // source version, with its number resolved
 
 	view   View
 	value  map[string]secret.Bytes
 	asJSON []string
 }
 
-// OpenDraft opens a version, and makes the decision depend on its secret. The error has the reason
-// NOT_FOUND, DELETED or DESTROYED if the version can't be read. Call Wipe in the end.
+// OpenDraft decrypts a version for editing, and adds its secret to the read set. If the version
+// can't be read, the error has the reason NOT_FOUND, DELETED or DESTROYED. The caller must call
+// Wipe when done.
 func (a *Attempt) OpenDraft(ref fsm.Ref) (*Draft, error) {
 	a.DependOn(fsm.ObjSecret(ref.Vault, ref.Path))
 	head, ok := a.Store.Secret(ref.Vault, ref.Path)
@@ -55,7 +56,7 @@ func (a *Attempt) OpenDraft(ref fsm.Ref) (*Draft, error) {
 // does not depend on the result.
 func (a *Attempt) IsFieldName(ref fsm.Ref, field string) bool {
 	name := fieldName{ref.Vault, ref.Path, field}
-	if a.gate.fieldNames.get(name) == name { // saves a second decryption
+	if a.gate.fieldNames.get(name) == name { // a cache hit avoids decrypting the version again
 		return true
 	}
 	head, _ := a.Store.Secret(ref.Vault, ref.Path)
@@ -76,7 +77,7 @@ func (a *Attempt) IsFieldName(ref fsm.Ref, field string) bool {
 // Fields returns the sorted names of the fields.
 func (d *Draft) Fields() []string { return slices.Sorted(maps.Keys(d.value)) }
 
-// Size returns the bytes of all names and values.
+// Size returns the total size of the field names and values, in bytes.
 func (d *Draft) Size() (n int) {
 	for field, b := range d.value {
 		n += len(field) + b.Len()
@@ -84,7 +85,7 @@ func (d *Draft) Size() (n int) {
 	return n
 }
 
-// Set gives a field a copy of a value.
+// Set sets a field to a copy of value.
 func (d *Draft) Set(field string, value []byte, isJSON bool) {
 	d.Unset(field)
 	d.value[field] = secret.Copy(value)

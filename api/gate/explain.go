@@ -9,14 +9,14 @@ import (
 	"github.com/hizo/hizo/api/policy"
 )
 
-// Explanation is how the gate would decide.
+// Explanation describes how the gate would decide a request, and why.
 type Explanation struct {
 	policy.Explanation
-	Only []string // of an injection without a field: the references that are allowed, unless all are
+	Only []string // for an injection of a whole secret: the allowed references, if only some are allowed
 }
 
-// Explain says how the gate would decide about a principal now, and which policies would decide.
-// pipeline is the one that the principal would name, or empty.
+// Explain reports how the gate would now decide a request by principal p, and which policies would
+// determine the result. The pipeline argument is the pipeline that p would run as, or empty.
 func (a *Attempt) Explain(p name.Principal, pipeline string, t Subject) (Explanation, error) {
 	set, _, err := a.gate.policies.get(a.View)
 	if err != nil {
@@ -32,7 +32,7 @@ func (a *Attempt) Explain(p name.Principal, pipeline string, t Subject) (Explana
 	}
 	run.MarkGranted(&t)
 	question := a.policyRequest(&t)
-	if p != a.Caller.Principal { // how another principal would log in is not known
+	if p != a.Caller.Principal { // the login method of another principal is unknown
 		question.Principal, question.Roles, question.Method, question.Claims = p, roles, "", nil
 	}
 	e := Explanation{Explanation: set.Explain(question)}
@@ -55,8 +55,8 @@ func (a *Attempt) Explain(p name.Principal, pipeline string, t Subject) (Explana
 	return e, err
 }
 
-// reasons explains why a subject is denied. The error shows the first reason, which names the
-// policy and the role that can help.
+// reasons lists why a subject is denied. The client's error shows the first reason, which names the
+// relevant policy and the role that can grant access.
 func reasons(e policy.Explanation, t *Subject) []string {
 	if len(e.Missing) == 0 {
 		return nil

@@ -2,12 +2,12 @@
 //
 //	authenticate → authorize → (encrypt) → record in the log → apply → release
 //
-// A service describes its request in a Call. It never sees a token, authorizes, or writes to the
-// log itself, and it decrypts only what Apply has released. To derive one version from another it
-// gets a Draft, which exposes no value.
+// A service describes its request in a Call. The service never sees a token, makes an authorization
+// decision, or writes to the log itself, and it decrypts only the ciphertexts that Apply has
+// released. To derive one secret version from another it uses a Draft, which exposes no plaintext.
 //
-// A crash before the command is in the log leaves nothing behind. After that the log has a record,
-// and the client may or may not have received a response.
+// A crash before the command is in the log has no effect. After that point the call is audited, and
+// the client may or may not have received a response.
 package gate
 
 import (
@@ -34,10 +34,10 @@ import (
 // maxAttempts limits how often the gate tries a call. It retries if the read set has changed.
 const maxAttempts = 3
 
-// followerLag is how long a call waits until a follower has applied what the leader had applied.
+// followerLag is the maximum time that a call waits for a follower to catch up with the leader.
 const followerLag = time.Second
 
-// Node is what the gate needs of its node; *cluster.Node is one.
+// Node is the part of *cluster.Node that the gate uses.
 type Node interface {
 	ID() string
 	Initialized() bool
@@ -50,32 +50,33 @@ type Node interface {
 
 	Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, error)
 	ProposeAfter(ctx context.Context, cmd fsm.Command, enqueued func()) (fsm.Result, error)
-	ForwardRecord(ctx context.Context, cmd fsm.Command) (fsm.Result, error) // by way of the leader, from any node
+	ForwardRecord(ctx context.Context, cmd fsm.Command) (fsm.Result, error) // commits via the leader; works on any node
 }
 
-// Config of a gate.
+// Config configures a Gate.
 type Config struct {
-	Node            Node
-	Federation      *federation.Federation
-	Clock           func() time.Time
-	Logger          *slog.Logger
-	Tracer          Tracer                    // nil: no tracing
-	KnownNetworks   *limit.KnownNetworks      // networks with a recent authenticated call
-	OnAuthenticated func(ctx context.Context) // the call has a good token that ReadToken did not know; may be nil
+	Node          Node
+	Federation    *federation.Federation
+	Clock         func() time.Time
+	Logger        *slog.Logger
+	Tracer        Tracer               // nil disables tracing
+	KnownNetworks *limit.KnownNetworks // networks with a recent authenticated call
+	// optional callback for a token that proves valid after ReadToken failed to find it
+	OnAuthenticated func(ctx context.Context)
 	Limits          Limits
 
-	Metrics prometheus.Registerer // nil: no metrics are registered
+	Metrics prometheus.Registerer // nil disables metrics
 }
 
 // Limits are the gate's rate limits.
 type Limits struct {
-	Principal limit.Rate          // calls of one principal
-	Self      limit.Rate          // calls of one principal that need no permission (policy.NeedsNoPermission)
-	Denials   limit.Rate          // individually audited denials of one principal; the rest are aggregated
-	Anonymous limit.LimiterConfig // attempts without a valid token
+	Principal limit.Rate          // request rate per principal
+	Self      limit.Rate          // request rate per principal for actions that need no permission (policy.NeedsNoPermission)
+	Denials   limit.Rate          // rate of individually audited denials per principal; the rest are aggregated
+	Anonymous limit.LimiterConfig // rate limits for unauthenticated requests
 }
 
-// Gate is safe for concurrent use.
+// Gate authenticates, authorizes and audits client calls. It is safe for concurrent use.
 type Gate struct {
 	node            Node
 	limits          Limits
@@ -92,7 +93,7 @@ type Gate struct {
 	onAuthenticated func(ctx context.Context) // may be nil
 }
 
-// New makes a gate. Call Run in the background.
+// New returns a gate. The caller must start Run in a goroutine.
 func New(c Config) *Gate {
 	return &Gate{
 		node: c.Node, limits: c.Limits, clock: c.Clock, log: c.Logger, callers: newCallers(), policies: newPolicies(),
@@ -104,13 +105,13 @@ func New(c Config) *Gate {
 }
 
 // Do authenticates, authorizes and commits a call. It returns after the command has been applied.
-// Only then may a value leave the cluster.
+// Only then may a secret value be sent to the client.
 func (g *Gate) Do(ctx context.Context, c *Call) (*Result, error) {
 	from := originOf(ctx)
 	var request [16]byte
 	counted := false
 	for n := range maxAttempts {
-		if c.AllowFollower { // the record goes through the leader
+		if c.AllowFollower { // a follower forwards the audit record to the leader
 			if _, known := g.node.Leader(); !known {
 				return nil, apierror.New(hizov1.ReasonBehind)
 			}
@@ -133,7 +134,7 @@ func (g *Gate) Do(ctx context.Context, c *Call) (*Result, error) {
 		a.RequestID = request
 		if err := g.prepare(ctx, c, a); err != nil {
 			g.countForged(a, err)
-			if c.AuditDenialsOnly { // no commit will confirm that this node is still the leader
+			if c.AuditDenialsOnly { // nothing is committed, so leadership must be confirmed explicitly
 				if lost := g.confirmLead(ctx); lost != nil {
 					return nil, lost
 				}
@@ -156,9 +157,9 @@ func (g *Gate) Do(ctx context.Context, c *Call) (*Result, error) {
 	return nil, apierror.New(hizov1.ReasonSuperseded)
 }
 
-// Read is Do for a call whose response is read from the state after its audit record is applied. If
-// the read set changes while collect runs, the gate discards the response and repeats the call,
-// with a new audit record.
+// Read is like Do, for a call whose response is read from the store after its audit record is
+// applied. If the read set changes while collect runs, the gate discards the response and repeats
+// the call, with a new audit record.
 func Read[T any](ctx context.Context, g *Gate, c *Call, collect func(res *Result) (T, error)) (T, error) {
 	var none T
 	for range maxAttempts {
@@ -189,7 +190,7 @@ func (g *Gate) Recheck(ctx context.Context, res *Result, c *Call) (*Attempt, err
 		if err := g.prepare(ctx, c, a); err != nil {
 			return nil, err
 		}
-		if !c.AllowFollower && a.Now >= a.Caller.Expires { // for other calls, Apply checks that
+		if !c.AllowFollower && a.Now >= a.Caller.Expires { // outside Recheck, Apply checks the token's expiry
 			return nil, g.rejectUnauthenticated(ctx, res.origin)
 		}
 		verdicts, err := g.authorize(a)
@@ -228,8 +229,8 @@ func (a *Attempt) Allows(t Subject) (bool, error) {
 	return v.decision.Allowed, nil
 }
 
-// RecordInternal records work that this node does by itself, such as clearing up after a call. It
-// is not for the calls of clients.
+// RecordInternal commits and audits work that this node does on its own, such as cleaning up after
+// a call. Do not use it for client calls.
 func (g *Gate) RecordInternal(ctx context.Context, audit fsm.Audit, body fsm.Body) error {
 	_, err := g.node.Propose(ctx, fsm.Command{Principal: "node/" + g.node.ID(), Audits: []fsm.Audit{audit}, Body: body})
 	return err
@@ -249,7 +250,7 @@ func (g *Gate) newAttempt(c *Call, from origin) (*Attempt, error) {
 	return &Attempt{View: v, gate: g, origin: from, Now: g.now(v.Store)}, nil
 }
 
-// prepare finds out who calls and what the call is about.
+// prepare authenticates the caller, and determines the subjects of the call.
 func (g *Gate) prepare(ctx context.Context, c *Call, a *Attempt) (err error) {
 	a.forLeaseHolders, a.confirmed = c.ForLeaseHolders, a.needsSignature(ctx)
 	if a.Caller, err = g.authenticate(ctx, a); err != nil {
@@ -259,7 +260,7 @@ func (g *Gate) prepare(ctx context.Context, c *Call, a *Attempt) (err error) {
 		a.Subjects = []Subject{OnIdentity(c.Self, a.Caller.Principal)}
 	}
 	if c.Prepare != nil {
-		// several values join to an invalid name
+		// joining repeated headers deliberately yields an invalid name
 		a.named = strings.Join(metadata.ValueFromIncomingContext(ctx, hizov1.MetaPipeline), ",")
 		if err := c.Prepare(a); err != nil {
 			return err
@@ -347,7 +348,7 @@ func (g *Gate) runAttempt(ctx context.Context, c *Call, a *Attempt) (*Result, er
 		return nil, err
 	}
 	if result.Duplicate && !c.NoReplay && !isCurrent(a.Store, cmd.Reads) {
-		g.evictCaller(a) // Apply has replayed the result, before checking whether the decision is still good
+		g.evictCaller(a) // Apply replayed a stored result without checking the read set
 		return nil, ErrSuperseded
 	}
 	return a.newResult(result), nil
@@ -360,14 +361,14 @@ func (a *Attempt) newResult(result fsm.Result) *Result {
 	}
 }
 
-// isReplay reports whether a call is a retry for which Apply will replay the stored result. It may
-// be impossible to build the body again: if the first try removed a variable, the variable is gone.
-// Apply ignores the body of such a retry, so any body will do.
+// isReplay reports whether a call is a retry for which Apply will replay the stored result.
+// Building the command body again may fail, for example if the first try removed the variable that
+// the request names. Apply ignores the body of such a retry, so any body will do.
 func (g *Gate) isReplay(c *Call, a *Attempt) bool {
 	return c.Mutation != nil && !c.NoReplay && a.IsRetry()
 }
 
-// propose puts a command into the log.
+// propose proposes a command to the Raft log, and returns its result.
 func (g *Gate) propose(ctx context.Context, c *Call, a *Attempt, cmd fsm.Command) (fsm.Result, error) {
 	switch {
 	case c.AllowFollower:
@@ -393,7 +394,7 @@ func (g *Gate) checkResult(a *Attempt, result fsm.Result) error {
 		return ErrSuperseded
 	case fsm.CodeExpired:
 		if token, ok := a.Store.Token(a.origin.token[:]); ok && a.Store.Time() < token.Expires {
-			return ErrSuperseded // not the token, but an object that the command creates or changes
+			return ErrSuperseded // the token is valid, so an object in the command has expired
 		}
 		return apierror.New(hizov1.ReasonUnauthenticated)
 	}
@@ -424,8 +425,8 @@ func (g *Gate) countAbandoned(ctx context.Context, a *Attempt, err error) {
 	}, a.origin.addr, subjectNames(a.Subjects)...)
 }
 
-// reject ends a call that the policies allow: with a denial for an error of Deny, and otherwise
-// with a failure.
+// reject handles an error in a call that the policies allow. It audits an error from Deny as a
+// denial, and any other error as a failure.
 func (g *Gate) reject(ctx context.Context, c *Call, a *Attempt, verdicts []*verdict, err error) error {
 	if d, ok := errors.AsType[*denial](err); ok {
 		return g.deny(ctx, c, a, verdicts, &verdict{missing: d.why, subject: d.subject})
@@ -433,7 +434,7 @@ func (g *Gate) reject(ctx context.Context, c *Call, a *Attempt, verdicts []*verd
 	return g.fail(ctx, c, a, verdicts, err)
 }
 
-// deny audits a denial, and then returns it.
+// deny audits a denial, and then returns the error for the client.
 func (g *Gate) deny(ctx context.Context, c *Call, a *Attempt, verdicts []*verdict, why *verdict) error {
 	for i := range a.Subjects {
 		g.metrics.countDenial(a.Subjects[i].Action)
@@ -451,16 +452,16 @@ func (g *Gate) deny(ctx context.Context, c *Call, a *Attempt, verdicts []*verdic
 	return why.denied(a)
 }
 
-// fail records a call that was allowed and could not be carried out, and then says why.
+// fail audits a call that was allowed but failed, and then returns the error.
 func (g *Gate) fail(ctx context.Context, c *Call, a *Attempt, verdicts []*verdict, why error) error {
 	reason := apierror.From(why).Reason
 	switch reason {
 	case hizov1.ReasonSealed, hizov1.ReasonNotLeader, hizov1.ReasonNotInitialized, hizov1.ReasonShutdown:
-		return why // this node can't record it
+		return why // this node can't commit an audit record
 	case hizov1.ReasonRateLimited:
-		return why // was counted where it was limited
+		return why // the rate limiter has already counted the call
 	case hizov1.ReasonPasskeyNeeded:
-		return why // the client repeats the call, which is audited then
+		return why // the client repeats the call with a signature, and that call is audited
 	}
 	if errors.Is(why, ErrSuperseded) {
 		return why
@@ -473,8 +474,8 @@ func (g *Gate) fail(ctx context.Context, c *Call, a *Attempt, verdicts []*verdic
 		return err
 	}
 	for i := range audits {
-		// The record names the reason, which is one of a fixed set. The message of an invalid
-		// request may quote what was typed, and so may the detail.
+		// Audit only the error's reason code, which comes from a fixed set. For an invalid request,
+		// both the error message and the detail may quote user input.
 		if reason == hizov1.ReasonInvalid {
 			audits[i].Detail = a.withPipeline("")
 		}
@@ -486,7 +487,7 @@ func (g *Gate) fail(ctx context.Context, c *Call, a *Attempt, verdicts []*verdic
 	return why
 }
 
-// record records a call that changes nothing.
+// record commits the audit records of a call that changes no state.
 func (g *Gate) record(ctx context.Context, c *Call, a *Attempt, audits []fsm.Audit) error {
 	ctx, done := auditContext(ctx)
 	defer done()
@@ -509,18 +510,19 @@ func (g *Gate) awaitToken(ctx context.Context, a *Attempt) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, followerLag)
 	defer cancel()
-	a.Store.WaitOutdated(ctx, fsm.Read{Object: fsm.ObjToken(a.origin.token[:])}) // index 0: absent
+	// index 0 means that the token does not exist yet
+	a.Store.WaitOutdated(ctx, fsm.Read{Object: fsm.ObjToken(a.origin.token[:])})
 }
 
-// catchUp waits until a follower has applied what the leader decided on, so that the next attempt
-// is not out of date again.
+// catchUp waits until a follower has applied the log up to result.Index, so that the next attempt
+// does not use stale state again.
 func (g *Gate) catchUp(ctx context.Context, c *Call, a *Attempt, result fsm.Result) {
 	if !c.AllowFollower || result.Code != fsm.CodeSuperseded {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, followerLag)
 	defer cancel()
-	_ = a.Store.WaitApplied(ctx, result.Index) // if it fails, the next attempt says so
+	_ = a.Store.WaitApplied(ctx, result.Index) // the next attempt reports any failure
 }
 
 // confirmLead returns an error if this node wrongly believes that it is the leader.

@@ -2,14 +2,15 @@ package gate
 
 import "github.com/hizo/hizo/fsm"
 
-// loginsWithin is how many of the newest audit records learnLogins reads. A busy cluster writes
-// more between two calls, but a network that logs in often enough to exhaust the budget for
-// unauthenticated clients soon appears among them.
+// loginsWithin is the maximum number of recent audit records that learnLogins reads per call. A
+// busy cluster writes more records than that between two calls. That is harmless: a network that
+// logs in often enough to exhaust the budget for unauthenticated clients soon appears in the
+// sample.
 const loginsWithin = 256
 
-// learnLogins marks the networks with a login as known, from the audit records starting at sequence
-// number from. It returns the number for the next call. A follower has no other source: it
-// redirects logins to the leader, and never sees their tokens.
+// learnLogins scans the audit log for logins, and marks their source networks as known. The
+// argument is the first sequence number to scan, and the result is the argument for the next call.
+// Followers learn of logins only this way, because they redirect logins to the leader.
 func (g *Gate) learnLogins(from uint64) uint64 {
 	v, err := g.localView()
 	if err != nil {

@@ -11,16 +11,17 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// FindLink returns a one-time link that is still valid for one of the given uses. Its User is never
-// empty. The creator of a link knows its code, so the link is invalid once the creator is no longer
-// an enabled SecurityEngineer. Any change to the creator's user record invalidates it permanently.
+// FindLink returns a one-time link that is still valid for one of the given uses. The link's User
+// is never empty. The creator of a link knows its code, so the link is invalid once the creator is
+// no longer an enabled SecurityEngineer. Any change to the creator's user record invalidates the
+// link permanently.
 func (a *Attempt) FindLink(hash []byte, use fsm.LinkUse) (fsm.Link, bool, error) {
 	a.DependOn(fsm.ObjLink(hash))
 	l, ok := a.Store.Link(hash)
 	if !ok || l.Remaining()&use == 0 || l.Expires <= a.Now {
 		return fsm.Link{}, false, nil
 	}
-	l.Hash = hash // so that the MAC of another link does not verify
+	l.Hash = hash // a link copied from another storage key must fail the MAC check
 	if err := a.VerifyMAC(l, l.MAC, fsm.ObjLink(hash)); err != nil {
 		return fsm.Link{}, false, err
 	}
@@ -35,8 +36,8 @@ func (a *Attempt) FindLink(hash []byte, use fsm.LinkUse) (fsm.Link, bool, error)
 	return l, a.Store.LinkValid(l, l.User), nil
 }
 
-// IsEngineer reports whether a principal is an enabled SecurityEngineer, and makes the decision
-// depend on that.
+// IsEngineer reports whether a principal is an enabled SecurityEngineer. It adds the objects that
+// it checks to the read set.
 func (a *Attempt) IsEngineer(p name.Principal) (bool, error) {
 	a.DependOn(ObjPrincipal(p))
 	a.DependOn(fsm.ObjRoles(p.String()))
@@ -47,7 +48,8 @@ func (a *Attempt) IsEngineer(p name.Principal) (bool, error) {
 	return slices.Contains(roles, policy.SecurityEngineer), err
 }
 
-// firstUser returns the oldest user, if that user still has the role of the enrollment.
+// firstUser returns the oldest user, provided that the user still has the role granted at
+// enrollment.
 func firstUser(store *fsm.Store) string {
 	users := store.Users()
 	for _, u := range users {
@@ -61,8 +63,8 @@ func firstUser(store *fsm.Store) string {
 	return ""
 }
 
-// GetLink is FindLink for an unauthenticated caller. It is not audited, but an invalid code is
-// counted like an invalid token.
+// GetLink is like FindLink, for an unauthenticated caller. The call is not audited, but an invalid
+// code is counted like an invalid token.
 func (g *Gate) GetLink(ctx context.Context, hash []byte) (fsm.Link, error) {
 	a, err := g.newAttempt(&Call{}, originOf(ctx))
 	if err != nil {

@@ -20,17 +20,17 @@ import (
 // Only code in this process can create a LiveView; no request header can.
 type LiveView struct {
 	screen, address string
-	opened          atomic.Pointer[Result] // of the first call, once its record has committed
-	denied          sync.Map               // the actions whose denial was audited
+	opened          atomic.Pointer[Result] // result of the first call; set once its audit record has committed
+	denied          sync.Map               // actions whose denial was already audited
 }
 
 type liveKey struct{}
 
 var errNotLive = errors.New("a live screen may only read, and only with the token that opened it")
 
-// WithLiveView returns the context for the calls of a live screen. screen is a fixed name for the
-// record. address says what the screen is about. It may hold typed text, so it goes into the
-// record's private part.
+// WithLiveView returns a new LiveView and the context for its calls. The screen argument is a
+// constant page name for the audit record. The address argument identifies what the page shows. It
+// may contain user input, so it goes into the encrypted part of the record.
 func WithLiveView(ctx context.Context, screen, address string) (context.Context, *LiveView) {
 	l := &LiveView{screen: screen, address: address}
 	return context.WithValue(ctx, liveKey{}, l), l
@@ -55,7 +55,7 @@ func (g *Gate) runLiveAttempt(ctx context.Context, c *Call, a *Attempt) (*Result
 		}
 		return res, err
 	}
-	if a.Now >= a.Caller.Expires { // no Apply will check that
+	if a.Now >= a.Caller.Expires { // nothing is committed, so Apply won't check the token's expiry
 		return nil, apierror.New(hizov1.ReasonUnauthenticated)
 	}
 	verdicts, err := g.authorize(a)

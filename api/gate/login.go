@@ -20,10 +20,10 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// MaxTokenTTL is the longest lifetime of a token, renewals included.
+// MaxTokenTTL is the maximum lifetime of a token, including renewals.
 const MaxTokenTTL = 24 * time.Hour
 
-// Methods of login.
+// Login methods.
 const (
 	MethodPassword    = "password"
 	MethodSecretID    = "secret-id"
@@ -52,26 +52,26 @@ type Login struct {
 	Certificate []byte
 	SecretID    []byte // hash of a multi-use secret id; revoking it revokes the token
 	NotAfter    int64  // latest expiry of the token, including renewals, in Unix milliseconds; 0: no limit
-	// CredentialExpiry tells the client up to when it can log in again in the same way, in Unix
-	// milliseconds; 0: unknown.
+	// CredentialExpiry tells the client when its login credential expires, in Unix milliseconds. 0
+	// means unknown.
 	CredentialExpiry int64
-	// Mutation is the request of a login that takes effect once, by its request id, because it uses
-	// something up. nil: the login may be repeated.
+	// Mutation is the request message of a login that consumes a one-time credential. Such a login
+	// is deduplicated by its request id. If Mutation is nil, the login may be repeated.
 	Mutation proto.Message
 	// Verify reports whether the caller has proven to be the owner of the account. It calls
 	// DependOn for everything that it reads.
 	Verify func(ctx context.Context, a *Attempt) (bool, error)
-	// CheckUnused is for credentials that work once. After a proof, it returns the code with which
-	// Apply would refuse a new login, or fsm.CodeOK. It may be nil.
+	// CheckUnused is an optional check for one-time credentials that runs after Verify succeeds. It
+	// returns the code with which Apply would reject a new login, or fsm.CodeOK.
 	CheckUnused func(a *Attempt) fsm.Code
-	// Body makes the command that stores the token. nil: an fsm.Login.
+	// Body builds the command that stores the token. If it is nil, the gate uses fsm.Login.
 	Body func(a *Attempt, token fsm.Token) (fsm.Body, error)
 
-	// Verify sets these for logins through an identity provider.
+	// Verify sets the following fields for logins through an identity provider.
 	Proof        *federation.Proof
-	DenialReason string            // why the identity was not accepted, one of a fixed set
-	DenialError  error             // returned if DenialReason is set; nil: errFederated
-	Claims       map[string]string // further claims in the private part of the record
+	DenialReason string            // why the identity was rejected; from a fixed set of strings
+	DenialError  error             // error to return if DenialReason is set; defaults to errFederated
+	Claims       map[string]string // extra claims for the encrypted part of the audit record
 }
 
 // errLogin is the error for every failed login. It does not disclose whether the account exists.
@@ -80,15 +80,15 @@ func errLogin() error {
 		"login failed: check name and password, or ask a SecurityEngineer whether the account is enabled")
 }
 
-// errFederated is the one response to every workload identity that is not accepted.
+// errFederated returns the generic error for any rejected workload identity.
 func errFederated() error {
 	return apierror.Newf(hizov1.ReasonUnauthenticated,
 		"login failed: no binding accepts this workload identity; the audit log says why, and `hizo auth binding test` tries a token without logging in")
 }
 
-// Login checks who the caller is, records the login, and only then returns a token. A failed
-// attempt is recorded before the response, which takes the same time whether the account
-// exists or not.
+// Login verifies the caller's identity, audits the login, and only then returns a token. A failed
+// attempt is audited before the response is sent. The response time does not reveal whether the
+// account exists.
 func (g *Gate) Login(ctx context.Context, l *Login) (*hizov1.LoginResponse, error) {
 	from := originOf(ctx)
 	var request [16]byte
@@ -128,15 +128,15 @@ func (g *Gate) Login(ctx context.Context, l *Login) (*hizov1.LoginResponse, erro
 	return nil, apierror.New(hizov1.ReasonSuperseded)
 }
 
-// BeginLogin gives the leader's view to a login that takes several calls. The attempt has no
-// caller, and leaves no record.
+// BeginLogin returns an attempt with the leader's view of the state, for a login that takes several
+// calls. The attempt has no caller, and is not audited.
 func (g *Gate) BeginLogin(ctx context.Context) (*Attempt, error) {
 	return g.newAttempt(&Call{}, originOf(ctx))
 }
 
-// limitLogin counts an attempt. Only passwords can be guessed, so only for them the account has a
-// limit. All other proofs have 256 random bits, and a limit would lock out a fleet of machines that
-// share a workload.
+// limitLogin applies the login rate limit. Only password logins also have a per-account limit,
+// because only passwords can be guessed. Other credentials have 256 random bits, and a per-account
+// limit would lock out a fleet of machines that share a workload.
 func (g *Gate) limitLogin(a *Attempt, l *Login) error {
 	guessed := l.Account
 	if l.Method != MethodPassword {
@@ -149,8 +149,8 @@ func (g *Gate) limitLogin(a *Attempt, l *Login) error {
 	return err
 }
 
-// countUndecided counts an attempt that ended before it was accepted or refused. The client has
-// hung up, for example.
+// countUndecided counts a login that was aborted before it was accepted or rejected, for example
+// because the client disconnected.
 func (g *Gate) countUndecided(a *Attempt, l *Login, err error) {
 	why := apierror.From(err).Reason
 	if why == hizov1.ReasonInvalid || errors.Is(err, keyring.ErrMAC) {
@@ -162,8 +162,8 @@ func (g *Gate) countUndecided(a *Attempt, l *Login, err error) {
 	}, a.origin.addr, l.Account.String())
 }
 
-// rejectLogin records a failed attempt, and then returns its error. After a few attempts from one
-// network it counts them instead.
+// rejectLogin audits a failed login, and then returns its error. After a few failures from one
+// network, further failures are only counted.
 func (g *Gate) rejectLogin(ctx context.Context, l *Login, a *Attempt) error {
 	g.metrics.countLogin(l.Method, "failure")
 	refusal := errLogin()
@@ -174,14 +174,14 @@ func (g *Gate) rejectLogin(ctx context.Context, l *Login, a *Attempt) error {
 		g.throttle.count(countKey{
 			principal: anonymousText, action: actionLogin, decision: fsm.Failed, detail: l.detail(),
 		}, a.origin.addr, l.Account.String())
-		if err := g.confirmLead(ctx); err != nil { // no commit will confirm leadership for this response
+		if err := g.confirmLead(ctx); err != nil { // nothing is committed, so leadership must be confirmed explicitly
 			return err
 		}
 		return refusal
 	}
 	resource, reads := knownAccount(a.Store, l.Account.String()), a.readSet()
 	if resource != l.Account.String() {
-		reads = nil // they contain the name as it was typed, which may be a password
+		reads = nil // the read set contains the submitted name, which may be a password
 	}
 	audit, err := a.auditLogin(l, anonymousText, resource, map[string]string{"account": l.Account.String()})
 	if err != nil {
@@ -198,7 +198,7 @@ func (g *Gate) rejectLogin(ctx context.Context, l *Login, a *Attempt) error {
 	return refusal
 }
 
-// detail is what the record of a failed login says.
+// detail returns the audit detail for a failed login.
 func (l *Login) detail() string {
 	if l.DenialReason == "" {
 		return l.Method
@@ -206,9 +206,9 @@ func (l *Login) detail() string {
 	return l.Method + ": " + l.DenialReason
 }
 
-// limitSpent throttles logins with a used or expired one-time credential like other failed logins.
-// The first few from a network reach Apply, which rejects and audits each. limitSpent counts the
-// rest, and returns the same error.
+// limitSpent throttles logins with a used or expired one-time credential, like other failed logins.
+// The first few such logins from a network reach Apply, which rejects and audits each one.
+// limitSpent only counts the rest, and returns the error that Apply would return.
 func (g *Gate) limitSpent(l *Login, a *Attempt) error {
 	if l.CheckUnused == nil {
 		return nil
@@ -229,7 +229,7 @@ func (g *Gate) limitSpent(l *Login, a *Attempt) error {
 	return loginResult(fsm.Result{Code: code})
 }
 
-// logIn records the login, and then returns its token.
+// logIn commits the login with its audit record, and then returns the new token.
 func (g *Gate) logIn(ctx context.Context, l *Login, a *Attempt) (*hizov1.LoginResponse, error) {
 	if err := g.limitSpent(l, a); err != nil {
 		return nil, err
@@ -300,7 +300,7 @@ func (g *Gate) logIn(ctx context.Context, l *Login, a *Attempt) (*hizov1.LoginRe
 	return out, nil
 }
 
-// auditLogin makes the record of a login, without decision and detail.
+// auditLogin builds the audit record of a login. The caller fills in the decision and the detail.
 func (a *Attempt) auditLogin(l *Login, principal, resource string, private map[string]string) (fsm.Audit, error) {
 	private["method"] = l.Method
 	maps.Copy(private, l.Claims)

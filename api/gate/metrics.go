@@ -16,7 +16,7 @@ type metrics struct {
 	rateLimited   prometheus.Counter
 	forgedRecords prometheus.Counter
 
-	actions []policy.Action // the label values of denials
+	actions []policy.Action // actions that may appear as labels of the denial counter
 }
 
 func newMetrics(reg prometheus.Registerer) *metrics {
@@ -38,7 +38,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}),
 		actions: policy.Actions(),
 	}
-	for _, method := range loginMethods { // export the series from the start, at 0
+	for _, method := range loginMethods { // initialize each series to 0, so that it is exported from the start
 		m.logins.WithLabelValues(method, "success")
 		m.logins.WithLabelValues(method, "failure")
 	}

@@ -27,34 +27,34 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// A web session sends a signed call twice. The first response is the challenge, and the second call
-// carries its signature.
+// A web session sends a call that needs a passkey signature twice. The server answers the first
+// call with a challenge, and the second call carries the signature of that challenge.
 
 const (
-	signatureTTL  = 3 * time.Minute // from the challenge to the signed call
-	signatureSkew = time.Minute     // how far the clock of the last leader may have been ahead
-	maxReason     = 1024            // bytes
+	signatureTTL  = 3 * time.Minute // maximum time between the challenge and the signed call
+	signatureSkew = time.Minute     // allowed clock skew of the previous leader
+	maxReason     = 1024            // in bytes
 )
 
-// namingFields are the request fields that a signed statement shows in plaintext. They never hold a
-// value.
+// namingFields are the request fields that a signed statement shows in plaintext. They never
+// contain a secret value.
 var namingFields = []protoreflect.Name{
 	"vault", "path", "version", "field", "name", "node", "user", "principal", "role", "id", "key_fingerprint",
 	"enable", "lift",
 }
 
-// signable is a request as it arrived, before its service wiped the values in it. It lasts over all
-// attempts of one call.
+// signable captures a request for passkey signing, before the service wipes the secret values in
+// it. All attempts of a call share one signable.
 type signable struct {
 	digest       [sha256.Size]byte
 	subjectNames map[string]string
-	spent        bool // this call has spent its signature
+	spent        bool // whether this call has already consumed its signature
 }
 
 type signableKey struct{}
 
-// WithRequest notes what a passkey has to sign, if the call needs one. Call it before the service
-// gets the request.
+// WithRequest stores in the context what a passkey must sign, if the call needs a signature. Call
+// it before passing the request to the service.
 func WithRequest(ctx context.Context, method string, request any) context.Context {
 	m, ok := request.(proto.Message)
 	if !ok || WebOrigin(ctx) == "" || webRuleOf(method) != webSigned {
@@ -78,10 +78,10 @@ func WithRequest(ctx context.Context, method string, request any) context.Contex
 // signature is the verified signature of an attempt.
 type signature struct {
 	request   *signable
-	id        [16]byte // of the request
+	id        [16]byte // request id
 	challenge []byte
 	reason    string
-	claims    []byte // for the private part of the first record
+	claims    []byte // claims for the encrypted part of the first audit record
 }
 
 // needsSignature reports whether a call requires a passkey signature. Policies see that as
@@ -178,30 +178,30 @@ func (a *Attempt) verifySignature(s *passkey.Statement, text string) (proof stri
 	return p.String(), nil
 }
 
-// consumeSignature prevents the replay of a signature, on any leader. A mutation needs nothing
-// extra, because the signature covers its request id. For other calls it first commits a log entry;
-// if the leader fails after that, the user must sign again.
+// consumeSignature prevents the replay of a signature, even after a leader change. A mutation needs
+// no extra step, because the signature covers its request id. For other calls, consumeSignature
+// first commits a log entry; if the leader fails after that, the user must sign again.
 func (g *Gate) consumeSignature(ctx context.Context, c *Call, a *Attempt, cmd *fsm.Command) error {
 	s := a.signed
 	if s == nil || s.request.spent || c.Mutation != nil && !c.NoReplay && !cmd.Kind().NoDedup {
 		return nil
 	}
-	id := [16]byte(s.challenge[2:]) // 48 bits of time, then the hash, as a UUIDv7
+	id := [16]byte(s.challenge[2:]) // UUIDv7 layout: a 48-bit timestamp, then the hash
 	id[6], id[8] = id[6]&0x0f|0x70, id[8]&0x3f|0x80
 	result, err := g.node.Propose(ctx, fsm.Command{Principal: a.Caller.Name, Request: id, Body: &fsm.PasskeyUse{}})
 	if err = cmp.Or(err, apierror.FromResult(result)); err != nil {
 		return fmt.Errorf("spend a signature: %w", err)
 	}
 	if result.Duplicate {
-		a.signed = nil // the person has not signed this second call
+		a.signed = nil // the user signed the original call, not this replay
 		return Deny("this touch of the passkey was used before: try again")
 	}
 	s.request.spent = true
 	return nil
 }
 
-// PasskeyNeeded asks the browser for a WebAuthn ceremony with these options. The gate does not
-// record it.
+// PasskeyNeeded returns the error that asks the browser for a WebAuthn ceremony with the given
+// options. The gate does not audit this error.
 func PasskeyNeeded(options string) error {
 	return &apierror.Error{Reason: hizov1.ReasonPasskeyNeeded, Info: map[string]string{hizov1.InfoPasskey: options}}
 }
@@ -222,11 +222,11 @@ func (v View) Passkeys(user string) ([]fsm.Passkey, error) {
 	if !ok {
 		return nil, nil
 	}
-	p.User = user // so that the MAC of another user's list does not verify
+	p.User = user // a list copied from another user must fail the MAC check
 	return slices.Clone(p.Keys), v.VerifyMAC(p, p.MAC, fsm.ObjPasskeys(user))
 }
 
-// CredentialIDs returns the ids by which a browser finds these passkeys.
+// CredentialIDs returns the WebAuthn credential ids of the given passkeys.
 func CredentialIDs(keys []fsm.Passkey) (ids [][]byte) {
 	for _, k := range keys {
 		ids = append(ids, k.Credential)

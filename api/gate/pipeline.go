@@ -10,20 +10,20 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Run says which pipeline a principal runs, and what that grants. Runs and explanations both decide
-// by it.
+// Run describes the pipeline that a principal runs, and the references that the pipeline grants.
+// Both real calls and Explain use it for authorization.
 type Run struct {
 	Pipeline fsm.Pipeline
-	Name     string // VAULT/NAME; empty: the principal runs no pipeline, or not the one that it has named
+	Name     string // VAULT/NAME; empty if the principal runs no pipeline, or not the requested one
 
 	who   name.Principal
-	named string              // the pipeline that the principal has named, or none
-	refs  map[string][]string // the pipeline's references, by their text before the '#'
+	named string              // pipeline that the principal requested, if any
+	refs  map[string][]string // the pipeline's references, keyed by the part before '#'
 }
 
-// CallerRun finds the pipeline that the caller runs. That of a workload follows from its identity.
-// A person names one, and needs a grant for it. The decision then depends on the pipeline and the
-// grant.
+// CallerRun returns the pipeline that the caller runs. A workload's pipeline is determined by its
+// identity. A user requests a pipeline by name, and needs a grant to run it. The pipeline and the
+// grant are added to the read set.
 func (a *Attempt) CallerRun() (*Run, error) {
 	run, err := a.runOf(a.Caller.Principal, a.named)
 	a.run = run
@@ -67,8 +67,8 @@ func (a *Attempt) pipelineOfUser(who string, n name.PipelineName) (fsm.Pipeline,
 	if !ok {
 		return fsm.Pipeline{}, false, nil
 	}
-	// The MAC must fit the names that were asked for, because somebody may have copied another
-	// grant to this storage key.
+	// Verify the MAC against the requested names, because an attacker may have copied another grant
+	// to this storage key.
 	if err := a.VerifyMAC(fsm.PipelineUser{
 		Vault: n.Vault, Pipeline: n.Name, Principal: who,
 	}, stored.MAC, object); err != nil {
@@ -93,8 +93,7 @@ func (a *Attempt) pipelineOfWorkload(who string) (fsm.Pipeline, bool, error) {
 	return p, true, nil
 }
 
-// FindPipeline returns a pipeline by its name, and false if there is none. The decision then
-// depends on the pipeline.
+// FindPipeline returns the named pipeline and whether it exists, and adds it to the read set.
 func (a *Attempt) FindPipeline(n name.PipelineName) (fsm.Pipeline, bool, error) {
 	p, ok := a.Store.Pipeline(n.Vault, n.Name)
 	if !ok {
@@ -123,7 +122,7 @@ func (a *Attempt) SetSubjects(subjects []Subject) error {
 	return nil
 }
 
-// PipelineName is VAULT/NAME of the pipeline that CallerRun or SetSubjects has found, or empty.
+// PipelineName returns VAULT/NAME of the pipeline found by CallerRun or SetSubjects, or "".
 func (a *Attempt) PipelineName() string {
 	if a.run == nil {
 		return ""
@@ -131,7 +130,7 @@ func (a *Attempt) PipelineName() string {
 	return a.run.Name
 }
 
-// MarkGranted notes in a subject whether the pipeline grants it, and otherwise what to do.
+// MarkGranted sets t.Granted if the pipeline grants the subject. Otherwise it sets t.Hint.
 func (run *Run) MarkGranted(t *Subject) {
 	if t.Granted = run.grants(t); !t.Granted {
 		t.Hint = run.hint(t)
@@ -160,8 +159,8 @@ func (run *Run) grants(t *Subject) bool {
 	return false
 }
 
-// hint tells a denied caller what to do. It does not disclose whether a pipeline exists, unless the
-// principal runs it.
+// hint returns advice for a denied caller. The advice does not disclose whether a pipeline exists,
+// unless the caller runs that pipeline.
 func (run *Run) hint(t *Subject) string {
 	person := run.who.Kind == name.KindUser
 	switch {
@@ -190,11 +189,11 @@ func (run *Run) hint(t *Subject) string {
 	return ""
 }
 
-// asPipeline begins the detail of every audit record that a person causes as a pipeline, allowed or
-// not. The log stores it.
+// asPipeline is the prefix of the audit detail for every call, allowed or denied, that a user makes
+// as a pipeline. It is part of the stored format.
 const asPipeline = "as pipeline "
 
-// withPipeline adds the pipeline that a person has named to the detail of an audit record.
+// withPipeline adds the pipeline that a user requested to an audit detail.
 func (a *Attempt) withPipeline(detail string) string {
 	if a.run == nil || a.run.named == "" || a.run.who.Kind != name.KindUser {
 		return detail
@@ -205,7 +204,7 @@ func (a *Attempt) withPipeline(detail string) string {
 	return asPipeline + a.run.named + ": " + detail
 }
 
-// PipelineFromDetail returns the pipeline that the detail of a person's audit record names, or "".
+// PipelineFromDetail returns the pipeline named in the detail of a user's audit record, or "".
 func PipelineFromDetail(detail string) string {
 	rest, ok := strings.CutPrefix(detail, asPipeline)
 	if !ok {

@@ -17,7 +17,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// sealPrivate encrypts the private part of one record.
+// sealPrivate encrypts the private part of an audit record.
 func (v View) sealPrivate(
 	bind []byte, addr netip.Addr, reason string, request [16]byte, claims []byte,
 ) ([]byte, error) {
@@ -26,13 +26,14 @@ func (v View) sealPrivate(
 		envelope.AppendPrivatePart(buf[:0], addr, reason, request, claims))
 }
 
-// OpenPrivate decrypts the private part of a record. A record without one gives the zero value.
+// OpenPrivate decrypts the private part of an audit record. It returns the zero value if the record
+// has no private part.
 func OpenPrivate(keys *keyring.Keyring, rec fsm.AuditRecord) (envelope.PrivatePart, error) {
 	if len(rec.Private) == 0 {
 		return envelope.PrivatePart{}, nil
 	}
 	action := rec.Action
-	switch action { // Apply gives these records another action, for offline verifiers
+	switch action { // Apply renames these actions for offline verifiers; restore the original name
 	case fsm.ActionApprove:
 		action = string(policy.ClusterApprove)
 	case fsm.ActionRemove:
@@ -45,8 +46,8 @@ func OpenPrivate(keys *keyring.Keyring, rec fsm.AuditRecord) (envelope.PrivatePa
 	return envelope.DecodePrivatePart(b)
 }
 
-// ReadPrivate decrypts the private part of a record. A long-running call may outlive its keyring,
-// which is closed when the root key is rotated.
+// ReadPrivate decrypts the private part of an audit record. Use it in long-running calls, which may
+// outlive the keyring that they started with: a root key rotation closes that keyring.
 func (res *Result) ReadPrivate(rec fsm.AuditRecord) (envelope.PrivatePart, error) {
 	part, err := OpenPrivate(res.Keys, rec)
 	if errors.Is(err, keyring.ErrClosed) {
@@ -57,7 +58,7 @@ func (res *Result) ReadPrivate(rec fsm.AuditRecord) (envelope.PrivatePart, error
 	return part, err
 }
 
-// buildAudits makes the records of an allowed call, one for each subject.
+// buildAudits builds the audit records of an allowed call, one per subject.
 func (g *Gate) buildAudits(c *Call, a *Attempt, verdicts []*verdict) ([]fsm.Audit, error) {
 	claims := a.Caller.private
 	if a.origin.http {
@@ -76,7 +77,7 @@ func (g *Gate) buildAudits(c *Call, a *Attempt, verdicts []*verdict) ([]fsm.Audi
 		audits[i].Detail = a.withPipeline(audits[i].Detail)
 		audits[i].Generation = a.Cluster.AuditGeneration
 		claims := claims
-		if a.signed != nil && i == 0 { // the others have the same request id
+		if a.signed != nil && i == 0 { // only the first record holds the signature; the rest share its request id
 			claims = a.signed.claims
 		}
 		var err error
@@ -87,8 +88,8 @@ func (g *Gate) buildAudits(c *Call, a *Attempt, verdicts []*verdict) ([]fsm.Audi
 	return audits, nil
 }
 
-// buildDenials makes the records of a denied call, one for each subject, because the caller has
-// attempted each of them. A subject that would have been allowed alone is recorded as failed.
+// buildDenials builds the audit records of a denied call, one per subject, because the caller
+// attempted all of them. A subject that would have been allowed on its own is recorded as failed.
 func (g *Gate) buildDenials(c *Call, a *Attempt, verdicts []*verdict, why *verdict) ([]fsm.Audit, error) {
 	audits, err := g.buildAudits(c, a, verdicts)
 	if err != nil {
@@ -98,7 +99,7 @@ func (g *Gate) buildDenials(c *Call, a *Attempt, verdicts []*verdict, why *verdi
 		switch {
 		case !v.decision.Allowed:
 			audits[i].Decision = fsm.Denied
-		case why.set == nil && (why.subject == 0 || why.subject == i+1): // the policies allowed it, and another rule did not
+		case why.set == nil && (why.subject == 0 || why.subject == i+1): // the policies allowed the subject, but a hard-coded rule denied it
 			audits[i].Decision, audits[i].Policies = fsm.Denied, nil
 			audits[i].Detail = appendReason(audits[i].Detail, why.missing)
 		default:
@@ -109,11 +110,11 @@ func (g *Gate) buildDenials(c *Call, a *Attempt, verdicts []*verdict, why *verdi
 	return audits, nil
 }
 
-// DeniedTogether ends the detail of a subject that would have been allowed alone. The log stores
-// it.
+// DeniedTogether is the suffix of the audit detail for a subject that would have been allowed on
+// its own. It is part of the stored format.
 const DeniedTogether = "refused together with another reference"
 
-// appendReason adds to a detail why the call did not succeed.
+// appendReason appends the cause of a denial or failure to an audit detail.
 func appendReason(detail, why string) string {
 	if detail == "" {
 		return why
@@ -121,8 +122,9 @@ func appendReason(detail, why string) string {
 	return detail + ": " + why
 }
 
-// fingerprint recognizes a mutation. The same request id with another fingerprint is an error. The
-// log stores it, so the name of the method ("SecretService/Put") is part of the stored format.
+// fingerprint returns a digest that identifies a mutation's request. Reusing a request id with a
+// different fingerprint is an error. Fingerprints are stored in the log, so the method name
+// ("SecretService/Put") is part of the stored format.
 func fingerprint(ctx context.Context, v View, request proto.Message) ([]byte, error) {
 	full, ok := grpc.Method(ctx)
 	method, ours := strings.CutPrefix(full, "/hizo.v1.")
@@ -133,6 +135,6 @@ func fingerprint(ctx context.Context, v View, request proto.Message) ([]byte, er
 	if err != nil {
 		return nil, err
 	}
-	defer clear(body) // may hold a value
+	defer clear(body) // may contain a secret value
 	return v.Keys.Fingerprint(v.Generation(keyring.Fingerprint), "hizo/request/v1/"+method, body)
 }

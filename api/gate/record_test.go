@@ -11,7 +11,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// stream has the name of the method that is called.
+// stream is a fake gRPC transport stream that only reports its method name.
 type stream string
 
 func (s stream) Method() string             { return string(s) }
@@ -19,8 +19,8 @@ func (stream) SetHeader(metadata.MD) error  { return nil }
 func (stream) SendHeader(metadata.MD) error { return nil }
 func (stream) SetTrailer(metadata.MD) error { return nil }
 
-// Clients repeat a method freely if its .proto file declares that it changes nothing. So the gate
-// refuses a mutation by it.
+// Clients freely retry methods that the .proto file declares free of side effects, so the gate
+// rejects a mutation from such a method.
 func TestMutationsAreNotDeclaredRepeatable(t *testing.T) {
 	for _, method := range []string{hizov1.SecretService_Reveal_FullMethodName, ""} {
 		ctx := grpc.NewContextWithServerTransportStream(context.Background(), stream(method))

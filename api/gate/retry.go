@@ -6,8 +6,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// FirstAttempt deduplicates a call whose effect is outside the log. It stores a short, public note
-// under the call's request id, and returns the note of the first attempt with that id.
+// FirstAttempt deduplicates a call whose effect is outside the Raft log. It stores a short,
+// non-secret note under the call's request id, and returns the note of the first attempt with that
+// id.
 //
 // If the note cannot be stored, because there is no request id or the commit fails, this attempt
 // counts as the first. So the call still works on a degraded leader.
@@ -16,7 +17,7 @@ func (res *Result) FirstAttempt(ctx context.Context, note string) string {
 	if err != nil {
 		return note
 	}
-	// This command does nothing but spend a request id.
+	// This command has no effect other than consuming the request id.
 	cmd := fsm.Command{Principal: res.Caller.Name, Request: id, Fingerprint: []byte(note), Body: &fsm.PasskeyUse{}}
 	if first, known := res.Store.RequestResult(cmd.Principal, id); known {
 		return string(first.Fingerprint)

@@ -30,13 +30,13 @@ type auditThrottle struct {
 	// logins, and neither can block unsealing.
 	unauthenticated *limit.Limiter // calls without a valid token
 	logins          *limit.Limiter
-	ceremonies      *limit.Limiter // Init and Unseal
-	failures        *limit.Limiter // failed logins that get a record of their own
+	ceremonies      *limit.Limiter // limits Init and Unseal calls
+	failures        *limit.Limiter // limits individually audited login failures
 	denials         limit.Rate
-	pace            *rate.Limiter // records of unauthenticated clients
+	pace            *rate.Limiter // limits audit records caused by unauthenticated clients
 
 	mu      sync.Mutex
-	byName  map[string]*rate.Limiter // of the denials that get a record, by principal
+	byName  map[string]*rate.Limiter // per-principal limiters for individually audited denials
 	pending map[countKey]*tally
 }
 
@@ -46,14 +46,15 @@ type countKey struct {
 	decision                  fsm.Decision
 }
 
-// tally is the count for one countKey, with a few examples for the private part of the record.
+// tally is the count for one countKey, with a few examples for the encrypted part of the audit
+// record.
 type tally struct {
 	count     uint32
-	sources   []string // networks
+	sources   []string // sample of source networks
 	resources []string
 }
 
-// maxExamples bounds each list of a tally.
+// maxExamples is the maximum length of each example list in a tally.
 const maxExamples = 8
 
 func (t *tally) add(other tally) {
@@ -62,7 +63,7 @@ func (t *tally) add(other tally) {
 	t.resources = addExamples(t.resources, other.resources)
 }
 
-// addExamples adds to a list and keeps the newest entries.
+// addExamples appends more examples to list, and keeps only the newest maxExamples.
 func addExamples(list, more []string) []string {
 	for _, s := range more {
 		if s == "" || slices.Contains(list, s) {
@@ -99,8 +100,8 @@ func (t tally) claims() []byte {
 }
 
 const (
-	maxPendingCounts = 1024 // counts; above it, further principals are counted together
-	countsPerCommand = 8    // audits of one command, so that a follower may forward it
+	maxPendingCounts = 1024 // distinct counters; further principals share one counter
+	countsPerCommand = 8    // audit records per command; small enough for a follower to forward
 	flushInterval    = time.Second
 	anonymousText    = "anonymous"
 	actionAuth       = "authenticate"
@@ -155,20 +156,20 @@ func (th *auditThrottle) add(k countKey, t tally) {
 func (th *auditThrottle) allowUnauthenticated(addr netip.Addr) (time.Duration, bool) {
 	v := th.unauthenticated.Allow(addr, "")
 	if !v.OK {
-		return v.RetryAfter, false // the limiter counts it
+		return v.RetryAfter, false // the limiter counts rejected calls itself
 	}
 	th.count(countKey{principal: anonymousText, action: actionAuth, decision: fsm.Failed, detail: detailNoToken}, addr)
 	return 0, true
 }
 
-// allowLogin applies the rate limit to a login, before the login costs any work.
+// allowLogin applies the login rate limit. It runs before any expensive verification.
 func (th *auditThrottle) allowLogin(addr netip.Addr, account name.Principal) (time.Duration, bool) {
 	who := ""
 	if !account.IsZero() {
 		who = account.String()
 	}
 	v := th.logins.Allow(addr, who)
-	if who == "" { // many workloads log in at once
+	if who == "" { // many workloads may log in at once, so spread out their retries
 		return v.Backoff, v.OK
 	}
 	return v.RetryAfter, v.OK
@@ -180,7 +181,8 @@ func (th *auditThrottle) allowCeremony(addr netip.Addr) (time.Duration, bool) {
 	return v.RetryAfter, v.OK
 }
 
-// LimitCeremony counts an attempt to initialize or unseal. It is an error if there were too many.
+// LimitCeremony applies the rate limit to an Init or Unseal call. It returns an error if the limit
+// is exceeded.
 func (g *Gate) LimitCeremony(ctx context.Context) error {
 	if wait, ok := g.throttle.allowCeremony(ClientAddr(ctx)); !ok {
 		return apierror.RateLimited(wait)
@@ -221,15 +223,15 @@ func subjectNames(subjects []Subject) []string {
 	return list
 }
 
-// countRateLimited counts a call above the rate limit of its principal.
+// countRateLimited counts a call that exceeded its principal's rate limit.
 func (th *auditThrottle) countRateLimited(a *Attempt, decision fsm.Decision) {
 	th.count(countKey{
 		principal: a.Caller.Name, action: string(a.Subjects[0].Action), decision: decision, detail: detailStopped,
 	}, a.origin.addr, subjectNames(a.Subjects)...)
 }
 
-// countForged counts a call that can't be decided, because somebody has changed a stored record
-// outside the cluster. It ignores other errors.
+// countForged counts a call that failed because a stored object was tampered with outside the
+// cluster. It ignores other errors.
 func (g *Gate) countForged(a *Attempt, err error) {
 	if !errors.Is(err, keyring.ErrMAC) {
 		return
@@ -245,8 +247,8 @@ func (g *Gate) countForged(a *Attempt, err error) {
 	g.throttle.count(k, a.origin.addr, subjectNames(a.Subjects)...)
 }
 
-// allowRecord reports whether a rejection gets its own audit record. If not, it counts the
-// rejection.
+// allowRecord reports whether a rejected call gets its own audit record. If not, the call is added
+// to an aggregated count.
 func (th *auditThrottle) allowRecord(a *Attempt, decision fsm.Decision) bool {
 	th.mu.Lock()
 	l, ok := th.byName[a.Caller.Name]
@@ -259,7 +261,7 @@ func (th *auditThrottle) allowRecord(a *Attempt, decision fsm.Decision) bool {
 	}
 	th.mu.Unlock()
 	if now := time.UnixMilli(a.Now); l.AllowN(now, 1) {
-		for range len(a.Subjects) - 1 { // each subject has a record, so charge the others too
+		for range len(a.Subjects) - 1 { // each subject gets an audit record, so charge for the remaining subjects too
 			l.ReserveN(now, 1)
 		}
 		return true
@@ -268,7 +270,7 @@ func (th *auditThrottle) allowRecord(a *Attempt, decision fsm.Decision) bool {
 	return false
 }
 
-// drain returns the counts, and begins again at zero.
+// drain returns the pending counts and resets them.
 func (th *auditThrottle) drain() []pendingCount {
 	for _, l := range []struct {
 		action  string
@@ -297,8 +299,8 @@ type pendingCount struct {
 	tally
 }
 
-// Run records refused calls until ctx ends, and once more after that. It also learns of logins at
-// other nodes.
+// Run periodically commits the counts of rejected calls until ctx is done, and then flushes them
+// one last time. It also tracks the networks that log in through other nodes.
 func (g *Gate) Run(ctx context.Context) {
 	tick := time.NewTicker(flushInterval)
 	defer tick.Stop()
@@ -316,8 +318,8 @@ func (g *Gate) Run(ctx context.Context) {
 	}
 }
 
-// flushCounts records the pending counts; a follower forwards them to the leader. It keeps the
-// counts that it cannot record now. It also keeps those of unauthenticated clients above
+// flushCounts commits the pending counts as audit records; a follower forwards them to the leader.
+// Counts that cannot be committed stay pending. So do counts of unauthenticated clients that exceed
 // anonymousRecordRate, unless this is the last flush of the process.
 func (g *Gate) flushCounts(ctx context.Context, last bool) {
 	store := g.node.Store()
@@ -327,7 +329,7 @@ func (g *Gate) flushCounts(ctx context.Context, last bool) {
 	}
 	keys, err := g.node.Keyring()
 	if err != nil && !errors.Is(err, cluster.ErrSealed) || err != nil && g.node.IsLeader() {
-		return // a sealed leader accepts no records of clients
+		return // a sealed leader accepts no audit records for client calls
 	}
 	v := View{Store: store, Keys: keys, Cluster: c, log: g.log}
 	if _, known := g.node.Leader(); !known {
@@ -354,8 +356,8 @@ func (g *Gate) flushCounts(ctx context.Context, last bool) {
 	}
 }
 
-// recordCounts records the counts of one principal. After an unknown outcome they may be recorded
-// twice, but they are never lost.
+// recordCounts commits the counts of one principal. If the outcome of the commit is unknown, the
+// counts may be recorded twice, but they are never lost.
 func (g *Gate) recordCounts(ctx context.Context, v View, counts []pendingCount) error {
 	audits := make([]fsm.Audit, 0, len(counts))
 	for _, c := range counts {
@@ -387,8 +389,8 @@ func (g *Gate) recordCounts(ctx context.Context, v View, counts []pendingCount) 
 	return apierror.FromResult(result)
 }
 
-// knownAccount returns the name of an account for the readable part of a record, and a "?" where
-// there is no such account: people sometimes type their password instead of their name.
+// knownAccount returns the account name for the plaintext part of an audit record. It replaces an
+// unknown name with "?", because users sometimes type their password into the name field.
 func knownAccount(store *fsm.Store, account string) string {
 	p, err := name.ParsePrincipal(account)
 	if err != nil {

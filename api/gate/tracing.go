@@ -13,12 +13,13 @@ import (
 // Tracer traces calls on this node; package observe implements it. It receives method names and
 // outcomes, but never principals or resources.
 type Tracer interface {
-	// Begin begins a span below that of ctx. If ctx has none, the span is below parent, a W3C
-	// traceparent of the client. end is called once.
+	// Begin starts a child of the span in ctx. If ctx has no span, the new span is a child of
+	// parent, the client's W3C traceparent header. The returned end function is called exactly
+	// once.
 	Begin(ctx context.Context, name, parent string) (within context.Context, end func(code codes.Code))
 }
 
-// metaParent has the client's own span (W3C Trace Context, section 3.2).
+// metaParent is the header that carries the client's span (W3C Trace Context, section 3.2).
 const metaParent = "traceparent"
 
 func untraced(codes.Code) {}
@@ -35,11 +36,11 @@ func (g *Gate) Trace(ctx context.Context, method string) (context.Context, func(
 	return g.tracer.Begin(context.WithValue(ctx, tracedKey{}, true), method[1:], parent)
 }
 
-// tracedKey marks the context of a call that has a span. Streams have none, because they last for
-// as long as a client listens.
+// tracedKey marks the context of a call that has a span. Streams are not traced, because they can
+// stay open indefinitely.
 type tracedKey struct{}
 
-// traced puts a span around a proposal: the wait in the queue, the commit, and Apply.
+// traced wraps a proposal in a span that covers queueing, commit and Apply.
 func (g *Gate) traced(ctx context.Context, propose func(ctx context.Context) (fsm.Result, error)) (fsm.Result, error) {
 	if g.tracer == nil || ctx.Value(tracedKey{}) == nil {
 		return propose(ctx)

@@ -31,14 +31,14 @@ func (g *Gate) leaderView() (View, error) {
 	}
 	leader, known := g.node.Leader()
 	if _, err := g.node.Keyring(); err != nil && (!known || g.node.IsLeader()) {
-		return View{}, err // tells clients more than "no leader"
+		return View{}, err // more informative for clients than "no leader"
 	}
-	return View{}, &cluster.NotLeaderError{Leader: leader} // may name this node, whose term is about to begin
+	return View{}, &cluster.NotLeaderError{Leader: leader} // the leader may be this node, just after its election
 }
 
-// localView returns the view of any unsealed node. A follower's state may be stale, so a decision
-// based on it is valid only if the leader commits its audit record, or if it concerns events from
-// the same state.
+// localView returns this node's view if the node is unsealed, whether or not it is the leader. A
+// follower's state may be stale. A decision based on that state is therefore valid only if the
+// leader commits its audit record, or if it concerns events read from the same state.
 func (g *Gate) localView() (View, error) {
 	store := g.node.Store()
 	c, ok := store.Cluster()
@@ -55,26 +55,27 @@ func (g *Gate) localView() (View, error) {
 	return View{Store: store, Keys: keys, Cluster: c, log: g.log}, nil
 }
 
-// Unsealed reports whether this node has a state and the keys to decide on it.
+// Unsealed reports whether this node is initialized and has the keys needed to authorize calls.
 func (g *Gate) Unsealed() bool {
 	_, err := g.localView()
 	return err == nil
 }
 
-// now is cluster time as the next entry will have it, in Unix milliseconds. It is never before the
-// time of the state.
+// now returns the cluster time that the next log entry will have, in Unix milliseconds. It is never
+// earlier than the store's time.
 func (g *Gate) now(store *fsm.Store) int64 { return max(store.Time(), g.clock().UnixMilli()) }
 
-// ClusterTime is cluster time in Unix milliseconds.
+// ClusterTime returns the cluster time in Unix milliseconds.
 func (g *Gate) ClusterTime() int64 { return g.now(g.node.Store()) }
 
-// MAC makes the MAC of a record that grants something.
+// MAC computes the MAC of a stored record that grants access.
 func (v View) MAC(record fsm.MACed) ([]byte, error) {
 	return v.Keys.MAC(v.Cluster.MACGeneration, record.MACDomain(), record.MACBody())
 }
 
-// VerifyMAC checks the MAC of a record that grants something. A record with a wrong MAC was changed
-// outside the cluster. That is an incident, so the log names the object.
+// VerifyMAC verifies the MAC of a stored record that grants access. A wrong MAC means that the
+// record was tampered with outside the cluster. That is a security incident, so VerifyMAC logs the
+// object's name.
 func (v View) VerifyMAC(record fsm.MACed, mac []byte, object string) error {
 	err := v.Keys.VerifyMAC(v.Cluster.MACGeneration, record.MACDomain(), record.MACBody(), mac)
 	if errors.Is(err, keyring.ErrMAC) {
@@ -83,5 +84,5 @@ func (v View) VerifyMAC(record fsm.MACed, mac []byte, object string) error {
 	return err
 }
 
-// Generation is the newest generation of the key for a purpose.
+// Generation returns the newest generation of the key with the given purpose.
 func (v View) Generation(purpose string) uint32 { return max(1, v.Store.KeyGeneration(purpose)) }

@@ -8,11 +8,11 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// MethodWeb is the method of every web session. The record of its login says how the person logged
-// in.
+// MethodWeb is the login method of every web session. The login's audit record shows how the user
+// actually authenticated.
 const MethodWeb = "web"
 
-// A web session ends SessionIdle after it was last extended, and SessionMax after its login.
+// A web session expires SessionIdle after it was last extended, and at most SessionMax after login.
 const (
 	SessionIdle = 15 * time.Minute
 	SessionMax  = 8 * time.Hour
@@ -34,10 +34,11 @@ func WebOrigin(ctx context.Context) string {
 	return origin
 }
 
-// acceptsMethod reports whether the port of a call takes tokens of this method.
+// acceptsMethod reports whether a token from the given login method is valid on the port that
+// received the call. The web port accepts only web sessions, and other ports reject them.
 func (o origin) acceptsMethod(method string) bool { return (method == MethodWeb) == (o.web != "") }
 
-// asSession makes a new token a web session, if the login came to the web port.
+// asSession turns a new token into a web session if the login arrived on the web port.
 func (a *Attempt) asSession(account name.Principal, token *fsm.Token) error {
 	switch {
 	case a.origin.web == "":

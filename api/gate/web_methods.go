@@ -5,24 +5,26 @@ import (
 	"github.com/hizo/hizo/api/policy"
 )
 
-// webRule is what a web session needs for a method, in addition to the permission.
+// webRule is what a web session must provide to call a method, in addition to having the
+// permission.
 type webRule int
 
 const (
-	webNever      webRule = iota // no web session may call it
-	webCookieOnly                // the cookie is enough
-	webSigned                    // a reason, and a passkey's signature of the request
+	webNever      webRule = iota // web sessions cannot call the method
+	webCookieOnly                // the session cookie is enough
+	webSigned                    // requires a reason and a passkey signature of the request
 )
 
-// webRuleOf returns the rule of a method. A method that changes something needs a signature unless
-// it is named here.
+// webRuleOf returns the webRule for a gRPC method. A mutating method needs a passkey signature
+// unless it is listed here.
 func webRuleOf(method string) webRule {
 	switch method {
 	case hizov1.SecretService_Reveal_FullMethodName,
-		hizov1.SinkService_TestSink_FullMethodName: // connects to an address that the caller chooses
+		hizov1.SinkService_TestSink_FullMethodName: // this method connects to an address that the caller chooses
 		return webSigned
 
-	// These would release many values, or a credential for a port that requires no passkey.
+	// These methods would release many secret values, or a credential for a port that requires no
+	// passkey.
 	case "", hizov1.SecretService_Inject_FullMethodName,
 		hizov1.LeaseService_Issue_FullMethodName,
 		hizov1.UpstreamService_ReleaseUpstream_FullMethodName,
@@ -33,7 +35,8 @@ func webRuleOf(method string) webRule {
 		hizov1.IdentityService_SetPassword_FullMethodName,
 		hizov1.KeyService_OperatorShares_FullMethodName,
 		hizov1.KeyService_ConfirmOperatorShare_FullMethodName,
-		// These are for programs. A web session is extended by PasskeyService/Session.
+		// These methods are for non-browser clients. A web session is extended by
+		// PasskeyService/Session.
 		hizov1.AuthService_Renew_FullMethodName,
 		hizov1.ClusterService_Attest_FullMethodName,
 		hizov1.UpstreamService_AwaitUpstream_FullMethodName,
@@ -43,7 +46,7 @@ func webRuleOf(method string) webRule {
 		hizov1.WatchService_LeaveConsumer_FullMethodName:
 		return webNever
 
-	// These release no value and grant no permission.
+	// These methods release no secret value and grant no permission.
 	case hizov1.AuthService_Logout_FullMethodName,
 		hizov1.RotationService_Run_FullMethodName,
 		hizov1.RotationService_Pause_FullMethodName,
@@ -52,7 +55,7 @@ func webRuleOf(method string) webRule {
 		hizov1.LeaseService_RetryFailed_FullMethodName,
 		hizov1.ClusterService_TransferLeader_FullMethodName,
 		hizov1.BackupService_CreateBackup_FullMethodName,
-		hizov1.PasskeyService_EnrollPasskey_FullMethodName: // takes a one-time link instead
+		hizov1.PasskeyService_EnrollPasskey_FullMethodName: // authorized by a one-time link instead of a signature
 		return webCookieOnly
 	}
 	if hizov1.Repeatable(method) {
@@ -61,9 +64,8 @@ func webRuleOf(method string) webRule {
 	return webSigned
 }
 
-// releasesValue reports whether a subject gives the caller a value, or tells something about one. A
-// web session has such a subject in SecretService/Reveal only, whatever the rule of another method
-// says.
+// releasesValue reports whether a subject gives the caller a secret value, or information about
+// one. Web sessions may use such a subject only in SecretService/Reveal, regardless of webRuleOf.
 func releasesValue(t Subject) bool {
 	return t.Action == policy.Reveal || t.Action == policy.Inject || t.Action == policy.Open ||
 		t.Action == policy.Lease ||

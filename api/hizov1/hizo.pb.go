@@ -35,13 +35,11 @@ const (
 )
 
 type LoginRequest struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	User     string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
-	Password []byte                 `protobuf:"bytes,2,opt,name=password,proto3" json:"password,omitempty"`
-	// 0: the default (1 h); the server's maximum is 24 h
-	TtlSeconds int64 `protobuf:"varint,3,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`
-	// alternative to password for JSON clients, which would have to base64-encode bytes
-	PasswordText  string `protobuf:"bytes,15,opt,name=password_text,json=passwordText,proto3" json:"password_text,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	Password      []byte                 `protobuf:"bytes,2,opt,name=password,proto3" json:"password,omitempty"`
+	TtlSeconds    int64                  `protobuf:"varint,3,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`       // 0: the default (1 h); the server's maximum is 24 h
+	PasswordText  string                 `protobuf:"bytes,15,opt,name=password_text,json=passwordText,proto3" json:"password_text,omitempty"` // alternative to password for JSON clients, which would have to base64-encode bytes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -105,14 +103,12 @@ func (x *LoginRequest) GetPasswordText() string {
 }
 
 type LoginWorkloadRequest struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Workload string                 `protobuf:"bytes,1,opt,name=workload,proto3" json:"workload,omitempty"`
-	SecretId string                 `protobuf:"bytes,2,opt,name=secret_id,json=secretId,proto3" json:"secret_id,omitempty"`
-	// 32 random bytes, generated once per login and reused for its retries
-	ClientKey  []byte `protobuf:"bytes,3,opt,name=client_key,json=clientKey,proto3" json:"client_key,omitempty"`
-	TtlSeconds int64  `protobuf:"varint,4,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`
-	// replace the valid token that was issued for this secret id and client key
-	ReplaceToken  bool `protobuf:"varint,5,opt,name=replace_token,json=replaceToken,proto3" json:"replace_token,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Workload      string                 `protobuf:"bytes,1,opt,name=workload,proto3" json:"workload,omitempty"`
+	SecretId      string                 `protobuf:"bytes,2,opt,name=secret_id,json=secretId,proto3" json:"secret_id,omitempty"`
+	ClientKey     []byte                 `protobuf:"bytes,3,opt,name=client_key,json=clientKey,proto3" json:"client_key,omitempty"` // 32 random bytes, generated once per login and reused for its retries
+	TtlSeconds    int64                  `protobuf:"varint,4,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`
+	ReplaceToken  bool                   `protobuf:"varint,5,opt,name=replace_token,json=replaceToken,proto3" json:"replace_token,omitempty"` // replace the valid token that was issued for this secret id and client key
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -227,13 +223,11 @@ func (x *LoginCertificateRequest) GetTtlSeconds() int64 {
 }
 
 type LoginTokenRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Token string                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
-	// needed only if the token is bound to several workloads
-	Workload string `protobuf:"bytes,2,opt,name=workload,proto3" json:"workload,omitempty"`
-	// 32 random bytes, generated once per login and reused for its retries
-	ClientKey     []byte `protobuf:"bytes,3,opt,name=client_key,json=clientKey,proto3" json:"client_key,omitempty"`
-	TtlSeconds    int64  `protobuf:"varint,4,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Token         string                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
+	Workload      string                 `protobuf:"bytes,2,opt,name=workload,proto3" json:"workload,omitempty"`                    // needed only if the token is bound to several workloads
+	ClientKey     []byte                 `protobuf:"bytes,3,opt,name=client_key,json=clientKey,proto3" json:"client_key,omitempty"` // 32 random bytes, generated once per login and reused for its retries
+	TtlSeconds    int64                  `protobuf:"varint,4,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -297,10 +291,9 @@ func (x *LoginTokenRequest) GetTtlSeconds() int64 {
 }
 
 type LoginSPIFFERequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// needed only if the SPIFFE ID is bound to several workloads
-	Workload      string `protobuf:"bytes,1,opt,name=workload,proto3" json:"workload,omitempty"`
-	TtlSeconds    int64  `protobuf:"varint,2,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Workload      string                 `protobuf:"bytes,1,opt,name=workload,proto3" json:"workload,omitempty"` // needed only if the SPIFFE ID is bound to several workloads
+	TtlSeconds    int64                  `protobuf:"varint,2,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -350,13 +343,12 @@ func (x *LoginSPIFFERequest) GetTtlSeconds() int64 {
 }
 
 type EnrollRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Code      string                 `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`
-	User      string                 `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
-	Password  []byte                 `protobuf:"bytes,3,opt,name=password,proto3" json:"password,omitempty"`
-	ClientKey []byte                 `protobuf:"bytes,4,opt,name=client_key,json=clientKey,proto3" json:"client_key,omitempty"`
-	// alternative to password for JSON clients, which would have to base64-encode bytes
-	PasswordText  string `protobuf:"bytes,15,opt,name=password_text,json=passwordText,proto3" json:"password_text,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Code          string                 `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`
+	User          string                 `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
+	Password      []byte                 `protobuf:"bytes,3,opt,name=password,proto3" json:"password,omitempty"`
+	ClientKey     []byte                 `protobuf:"bytes,4,opt,name=client_key,json=clientKey,proto3" json:"client_key,omitempty"`
+	PasswordText  string                 `protobuf:"bytes,15,opt,name=password_text,json=passwordText,proto3" json:"password_text,omitempty"` // alternative to password for JSON clients, which would have to base64-encode bytes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -427,15 +419,13 @@ func (x *EnrollRequest) GetPasswordText() string {
 }
 
 type LoginResponse struct {
-	state       protoimpl.MessageState `protogen:"open.v1"`
-	Token       string                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
-	Principal   string                 `protobuf:"bytes,2,opt,name=principal,proto3" json:"principal,omitempty"`
-	ExpiresUnix int64                  `protobuf:"varint,3,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"`
-	Roles       []string               `protobuf:"bytes,4,rep,name=roles,proto3" json:"roles,omitempty"`
-	// latest expiry, including renewals; set by logins only
-	MaxExpiresUnix int64 `protobuf:"varint,5,opt,name=max_expires_unix,json=maxExpiresUnix,proto3" json:"max_expires_unix,omitempty"`
-	// expiry of the certificate or secret id that was used; 0: unknown
-	CredentialExpiresUnix int64 `protobuf:"varint,6,opt,name=credential_expires_unix,json=credentialExpiresUnix,proto3" json:"credential_expires_unix,omitempty"`
+	state                 protoimpl.MessageState `protogen:"open.v1"`
+	Token                 string                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
+	Principal             string                 `protobuf:"bytes,2,opt,name=principal,proto3" json:"principal,omitempty"`
+	ExpiresUnix           int64                  `protobuf:"varint,3,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"`
+	Roles                 []string               `protobuf:"bytes,4,rep,name=roles,proto3" json:"roles,omitempty"`
+	MaxExpiresUnix        int64                  `protobuf:"varint,5,opt,name=max_expires_unix,json=maxExpiresUnix,proto3" json:"max_expires_unix,omitempty"`                      // latest expiry, including renewals; set by logins only
+	CredentialExpiresUnix int64                  `protobuf:"varint,6,opt,name=credential_expires_unix,json=credentialExpiresUnix,proto3" json:"credential_expires_unix,omitempty"` // expiry of the certificate or secret id that was used; 0: unknown
 	unknownFields         protoimpl.UnknownFields
 	sizeCache             protoimpl.SizeCache
 }
@@ -689,11 +679,10 @@ type WhoAmIResponse struct {
 	MaxExpiresUnix int64                  `protobuf:"varint,5,opt,name=max_expires_unix,json=maxExpiresUnix,proto3" json:"max_expires_unix,omitempty"`
 	ClusterId      string                 `protobuf:"bytes,6,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	// Set only for logins through an identity provider. Policies see the claims in context.claims.
-	Issuer  string            `protobuf:"bytes,7,opt,name=issuer,proto3" json:"issuer,omitempty"`
-	Binding string            `protobuf:"bytes,8,opt,name=binding,proto3" json:"binding,omitempty"`
-	Claims  map[string]string `protobuf:"bytes,9,rep,name=claims,proto3" json:"claims,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// time of the login
-	IssuedUnix    int64 `protobuf:"varint,10,opt,name=issued_unix,json=issuedUnix,proto3" json:"issued_unix,omitempty"`
+	Issuer        string            `protobuf:"bytes,7,opt,name=issuer,proto3" json:"issuer,omitempty"`
+	Binding       string            `protobuf:"bytes,8,opt,name=binding,proto3" json:"binding,omitempty"`
+	Claims        map[string]string `protobuf:"bytes,9,rep,name=claims,proto3" json:"claims,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	IssuedUnix    int64             `protobuf:"varint,10,opt,name=issued_unix,json=issuedUnix,proto3" json:"issued_unix,omitempty"` // time of the login
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -903,9 +892,8 @@ func (x *Vault) GetCreatedUnix() int64 {
 }
 
 type ListVaultsRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// pagination cursor: next from the previous page; empty or unset for the first page
-	After         *string `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // pagination cursor: next from the previous page; empty or unset for the first page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -948,10 +936,9 @@ func (x *ListVaultsRequest) GetAfter() string {
 }
 
 type ListVaultsResponse struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Vaults []*Vault               `protobuf:"bytes,1,rep,name=vaults,proto3" json:"vaults,omitempty"`
-	// cursor of the next page; empty on the last page
-	Next          string `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Vaults        []*Vault               `protobuf:"bytes,1,rep,name=vaults,proto3" json:"vaults,omitempty"`
+	Next          string                 `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"` // cursor of the next page; empty on the last page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1005,19 +992,17 @@ type PutRequest struct {
 	Vault  string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
 	Path   string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
 	Fields map[string][]byte      `protobuf:"bytes,3,rep,name=fields,proto3" json:"fields,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// additional fields as text, for JSON clients, which would have to base64-encode bytes
-	Text map[string]string `protobuf:"bytes,15,rep,name=text,proto3" json:"text,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// Check-and-set. Unset: unconditional; 0: the secret must not exist; n: the current version
-	// must be n.
+	Text   map[string]string      `protobuf:"bytes,15,rep,name=text,proto3" json:"text,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // additional fields as text, for JSON clients, which would have to base64-encode bytes
+	// Check-and-set. Unset: unconditional; 0: the secret must not exist; n: the current version must
+	// be n.
 	Cas *uint32 `protobuf:"varint,4,opt,name=cas,proto3,oneof" json:"cas,omitempty"`
-	// Fail with CONFLICT and the metadata "dropped_fields" if the current version has fields that
-	// the request lacks.
+	// Fail with CONFLICT and the metadata "dropped_fields" if the current version has fields that the
+	// request lacks.
 	RejectDroppedFields bool `protobuf:"varint,5,opt,name=reject_dropped_fields,json=rejectDroppedFields,proto3" json:"reject_dropped_fields,omitempty"`
 	// The fields that hold a JSON value other than a string: a number, boolean, array or object, or
 	// no bytes for null. The cluster only stores this list and returns it from Reveal.
 	JsonFields []string `protobuf:"bytes,6,rep,name=json_fields,json=jsonFields,proto3" json:"json_fields,omitempty"`
-	// allow a version without fields
-	AllowEmpty bool `protobuf:"varint,7,opt,name=allow_empty,json=allowEmpty,proto3" json:"allow_empty,omitempty"`
+	AllowEmpty bool     `protobuf:"varint,7,opt,name=allow_empty,json=allowEmpty,proto3" json:"allow_empty,omitempty"` // allow a version without fields
 	// Makes retries idempotent for clients that cannot reuse a request id; requires cas. If this
 	// caller created version cas + 1 in the last five minutes with an identical request, including
 	// retry_key, Put returns that version.
@@ -1120,24 +1105,17 @@ func (x *PutRequest) GetRetryKey() string {
 }
 
 type UpdateRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Path  string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	Set   map[string][]byte      `protobuf:"bytes,3,rep,name=set,proto3" json:"set,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// additional fields to set, as text
-	Text map[string]string `protobuf:"bytes,15,rep,name=text,proto3" json:"text,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// each of these fields must exist
-	Unset []string `protobuf:"bytes,4,rep,name=unset,proto3" json:"unset,omitempty"`
-	// as in PutRequest
-	Cas *uint32 `protobuf:"varint,5,opt,name=cas,proto3,oneof" json:"cas,omitempty"`
-	// the base version; 0: the current one
-	FromVersion uint32 `protobuf:"varint,6,opt,name=from_version,json=fromVersion,proto3" json:"from_version,omitempty"`
-	// applies to set; see PutRequest
-	JsonFields []string `protobuf:"bytes,7,rep,name=json_fields,json=jsonFields,proto3" json:"json_fields,omitempty"`
-	// allow missing fields in unset, an empty request, and a new version without fields
-	Lenient bool `protobuf:"varint,8,opt,name=lenient,proto3" json:"lenient,omitempty"`
-	// as in PutRequest
-	RetryKey      string `protobuf:"bytes,9,opt,name=retry_key,json=retryKey,proto3" json:"retry_key,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Set           map[string][]byte      `protobuf:"bytes,3,rep,name=set,proto3" json:"set,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Text          map[string]string      `protobuf:"bytes,15,rep,name=text,proto3" json:"text,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // additional fields to set, as text
+	Unset         []string               `protobuf:"bytes,4,rep,name=unset,proto3" json:"unset,omitempty"`                                                                          // each of these fields must exist
+	Cas           *uint32                `protobuf:"varint,5,opt,name=cas,proto3,oneof" json:"cas,omitempty"`                                                                       // as in PutRequest
+	FromVersion   uint32                 `protobuf:"varint,6,opt,name=from_version,json=fromVersion,proto3" json:"from_version,omitempty"`                                          // the base version; 0: the current one
+	JsonFields    []string               `protobuf:"bytes,7,rep,name=json_fields,json=jsonFields,proto3" json:"json_fields,omitempty"`                                              // applies to set; see PutRequest
+	Lenient       bool                   `protobuf:"varint,8,opt,name=lenient,proto3" json:"lenient,omitempty"`                                                                     // allow missing fields in unset, an empty request, and a new version without fields
+	RetryKey      string                 `protobuf:"bytes,9,opt,name=retry_key,json=retryKey,proto3" json:"retry_key,omitempty"`                                                    // as in PutRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1243,12 +1221,9 @@ func (x *UpdateRequest) GetRetryKey() string {
 }
 
 type FieldsRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// 1 to 8; each requires the versions permission
-	Refs []*FieldsRequest_Ref `protobuf:"bytes,1,rep,name=refs,proto3" json:"refs,omitempty"`
-	// compare values; requires the reveal permission instead, because a comparison can confirm a
-	// guess
-	Compare       bool `protobuf:"varint,2,opt,name=compare,proto3" json:"compare,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Refs          []*FieldsRequest_Ref   `protobuf:"bytes,1,rep,name=refs,proto3" json:"refs,omitempty"`        // 1 to 8; each requires the versions permission
+	Compare       bool                   `protobuf:"varint,2,opt,name=compare,proto3" json:"compare,omitempty"` // compare values; requires the reveal permission instead, because a comparison can confirm a guess
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1298,11 +1273,9 @@ func (x *FieldsRequest) GetCompare() bool {
 }
 
 type FieldsResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// one for each ref
-	Versions []uint32 `protobuf:"varint,1,rep,packed,name=versions,proto3" json:"versions,omitempty"`
-	// sorted by name
-	Fields        []*FieldsResponse_Field `protobuf:"bytes,2,rep,name=fields,proto3" json:"fields,omitempty"`
+	state         protoimpl.MessageState  `protogen:"open.v1"`
+	Versions      []uint32                `protobuf:"varint,1,rep,packed,name=versions,proto3" json:"versions,omitempty"` // one for each ref
+	Fields        []*FieldsResponse_Field `protobuf:"bytes,2,rep,name=fields,proto3" json:"fields,omitempty"`             // sorted by name
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1404,16 +1377,13 @@ func (x *PutResponse) GetCreatedUnix() int64 {
 }
 
 type RevealRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Path  string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	// 0: current
-	Version uint32 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
-	// empty: all fields
-	Field string `protobuf:"bytes,4,opt,name=field,proto3" json:"field,omitempty"`
-	// encrypted in the audit record
-	Reason        string `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
-	WithMetadata  bool   `protobuf:"varint,6,opt,name=with_metadata,json=withMetadata,proto3" json:"with_metadata,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Version       uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // 0: current
+	Field         string                 `protobuf:"bytes,4,opt,name=field,proto3" json:"field,omitempty"`      // empty: all fields
+	Reason        string                 `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`    // encrypted in the audit record
+	WithMetadata  bool                   `protobuf:"varint,6,opt,name=with_metadata,json=withMetadata,proto3" json:"with_metadata,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1491,17 +1461,14 @@ func (x *RevealRequest) GetWithMetadata() bool {
 }
 
 type RevealResponse struct {
-	state       protoimpl.MessageState `protogen:"open.v1"`
-	Version     uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
-	CreatedUnix int64                  `protobuf:"varint,2,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
-	Fields      map[string][]byte      `protobuf:"bytes,3,rep,name=fields,proto3" json:"fields,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// JSON only: a text copy of the fields that are valid UTF-8
-	Text          map[string]string `protobuf:"bytes,15,rep,name=text,proto3" json:"text,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	AuditSequence uint64            `protobuf:"varint,4,opt,name=audit_sequence,json=auditSequence,proto3" json:"audit_sequence,omitempty"`
-	// see PutRequest; set only if all fields were requested
-	JsonFields []string `protobuf:"bytes,5,rep,name=json_fields,json=jsonFields,proto3" json:"json_fields,omitempty"`
-	// set if requested and present
-	Metadata      *SecretMetadata `protobuf:"bytes,6,opt,name=metadata,proto3" json:"metadata,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Version       uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
+	CreatedUnix   int64                  `protobuf:"varint,2,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
+	Fields        map[string][]byte      `protobuf:"bytes,3,rep,name=fields,proto3" json:"fields,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Text          map[string]string      `protobuf:"bytes,15,rep,name=text,proto3" json:"text,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // JSON only: a text copy of the fields that are valid UTF-8
+	AuditSequence uint64                 `protobuf:"varint,4,opt,name=audit_sequence,json=auditSequence,proto3" json:"audit_sequence,omitempty"`
+	JsonFields    []string               `protobuf:"bytes,5,rep,name=json_fields,json=jsonFields,proto3" json:"json_fields,omitempty"` // see PutRequest; set only if all fields were requested
+	Metadata      *SecretMetadata        `protobuf:"bytes,6,opt,name=metadata,proto3" json:"metadata,omitempty"`                       // set if requested and present
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1586,26 +1553,19 @@ func (x *RevealResponse) GetMetadata() *SecretMetadata {
 }
 
 type InjectRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// values are returned in this order
-	Refs []*InjectRequest_Ref `protobuf:"bytes,1,rep,name=refs,proto3" json:"refs,omitempty"`
-	// HPKE public key (MLKEM768X25519), generated for this execution
-	ExecutionKey []byte `protobuf:"bytes,2,opt,name=execution_key,json=executionKey,proto3" json:"execution_key,omitempty"`
-	// free text that names the run; encrypted in the audit record
-	Execution string `protobuf:"bytes,3,opt,name=execution,proto3" json:"execution,omitempty"`
-	// ciphertexts of the encrypted variables that the caller's pipeline declares
-	Sealed []*InjectRequest_Sealed `protobuf:"bytes,4,rep,name=sealed,proto3" json:"sealed,omitempty"`
-	// all variables of the caller's pipeline
-	Pipeline bool `protobuf:"varint,5,opt,name=pipeline,proto3" json:"pipeline,omitempty"`
-	// How long the caller will use the values, at most 3600. No rotation retires them earlier. If
-	// it is set, references must not pin a version. 0: unknown.
-	LifetimeSeconds uint32 `protobuf:"varint,10,opt,name=lifetime_seconds,json=lifetimeSeconds,proto3" json:"lifetime_seconds,omitempty"`
-	// the caller registers as a consumer, so rotations do not list it as a recipient
-	Consumer bool `protobuf:"varint,11,opt,name=consumer,proto3" json:"consumer,omitempty"`
-	// all fields of one secret that the caller may inject; excludes refs, sealed and pipeline
-	Whole         *InjectRequest_Whole `protobuf:"bytes,12,opt,name=whole,proto3" json:"whole,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state        protoimpl.MessageState  `protogen:"open.v1"`
+	Refs         []*InjectRequest_Ref    `protobuf:"bytes,1,rep,name=refs,proto3" json:"refs,omitempty"`                                     // values are returned in this order
+	ExecutionKey []byte                  `protobuf:"bytes,2,opt,name=execution_key,json=executionKey,proto3" json:"execution_key,omitempty"` // HPKE public key (MLKEM768X25519), generated for this execution
+	Execution    string                  `protobuf:"bytes,3,opt,name=execution,proto3" json:"execution,omitempty"`                           // free text that names the run; encrypted in the audit record
+	Sealed       []*InjectRequest_Sealed `protobuf:"bytes,4,rep,name=sealed,proto3" json:"sealed,omitempty"`                                 // ciphertexts of the encrypted variables that the caller's pipeline declares
+	Pipeline     bool                    `protobuf:"varint,5,opt,name=pipeline,proto3" json:"pipeline,omitempty"`                            // all variables of the caller's pipeline
+	// How long the caller will use the values, at most 3600. No rotation retires them earlier. If it
+	// is set, references must not pin a version. 0: unknown.
+	LifetimeSeconds uint32               `protobuf:"varint,10,opt,name=lifetime_seconds,json=lifetimeSeconds,proto3" json:"lifetime_seconds,omitempty"`
+	Consumer        bool                 `protobuf:"varint,11,opt,name=consumer,proto3" json:"consumer,omitempty"` // the caller registers as a consumer, so rotations do not list it as a recipient
+	Whole           *InjectRequest_Whole `protobuf:"bytes,12,opt,name=whole,proto3" json:"whole,omitempty"`        // all fields of one secret that the caller may inject; excludes refs, sealed and pipeline
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *InjectRequest) Reset() {
@@ -1695,26 +1655,19 @@ func (x *InjectRequest) GetWhole() *InjectRequest_Whole {
 }
 
 type InjectResponse struct {
-	state     protoimpl.MessageState  `protogen:"open.v1"`
-	Values    []*InjectResponse_Value `protobuf:"bytes,1,rep,name=values,proto3" json:"values,omitempty"`
-	ClusterId string                  `protobuf:"bytes,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	// the caller; part of the HPKE info
-	Principal string `protobuf:"bytes,3,opt,name=principal,proto3" json:"principal,omitempty"`
-	// the recorded expiry, if the request had a lifetime
-	UntilUnix int64 `protobuf:"varint,10,opt,name=until_unix,json=untilUnix,proto3" json:"until_unix,omitempty"`
-	// the request's encrypted variables in order, then the pipeline's variables by name
-	Variables []*InjectResponse_Variable `protobuf:"bytes,4,rep,name=variables,proto3" json:"variables,omitempty"`
-	// VAULT/NAME, if the request had sealed or pipeline
-	Pipeline string `protobuf:"bytes,5,opt,name=pipeline,proto3" json:"pipeline,omitempty"`
-	// encrypted variables that the pipeline expects but the request did not supply
-	Missing []string `protobuf:"bytes,6,rep,name=missing,proto3" json:"missing,omitempty"`
-	// how long the caller's machine may cache the values; 0: no caching
-	OfflineSeconds uint32 `protobuf:"varint,7,opt,name=offline_seconds,json=offlineSeconds,proto3" json:"offline_seconds,omitempty"`
-	// human-readable: the fields of a #* reference that were skipped
-	Warnings      []string              `protobuf:"bytes,20,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	Whole         *InjectResponse_Whole `protobuf:"bytes,21,opt,name=whole,proto3" json:"whole,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState     `protogen:"open.v1"`
+	Values         []*InjectResponse_Value    `protobuf:"bytes,1,rep,name=values,proto3" json:"values,omitempty"`
+	ClusterId      string                     `protobuf:"bytes,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Principal      string                     `protobuf:"bytes,3,opt,name=principal,proto3" json:"principal,omitempty"`                                  // the caller; part of the HPKE info
+	UntilUnix      int64                      `protobuf:"varint,10,opt,name=until_unix,json=untilUnix,proto3" json:"until_unix,omitempty"`               // the recorded expiry, if the request had a lifetime
+	Variables      []*InjectResponse_Variable `protobuf:"bytes,4,rep,name=variables,proto3" json:"variables,omitempty"`                                  // the request's encrypted variables in order, then the pipeline's variables by name
+	Pipeline       string                     `protobuf:"bytes,5,opt,name=pipeline,proto3" json:"pipeline,omitempty"`                                    // VAULT/NAME, if the request had sealed or pipeline
+	Missing        []string                   `protobuf:"bytes,6,rep,name=missing,proto3" json:"missing,omitempty"`                                      // encrypted variables that the pipeline expects but the request did not supply
+	OfflineSeconds uint32                     `protobuf:"varint,7,opt,name=offline_seconds,json=offlineSeconds,proto3" json:"offline_seconds,omitempty"` // how long the caller's machine may cache the values; 0: no caching
+	Warnings       []string                   `protobuf:"bytes,20,rep,name=warnings,proto3" json:"warnings,omitempty"`                                   // human-readable: the fields of a #* reference that were skipped
+	Whole          *InjectResponse_Whole      `protobuf:"bytes,21,opt,name=whole,proto3" json:"whole,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *InjectResponse) Reset() {
@@ -1818,10 +1771,9 @@ func (x *InjectResponse) GetWhole() *InjectResponse_Whole {
 }
 
 type ListInjectableRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// pagination cursor: next from the previous page
-	After         string `protobuf:"bytes,1,opt,name=after,proto3" json:"after,omitempty"`
-	Limit         uint32 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	After         string                 `protobuf:"bytes,1,opt,name=after,proto3" json:"after,omitempty"` // pagination cursor: next from the previous page
+	Limit         uint32                 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1871,11 +1823,9 @@ func (x *ListInjectableRequest) GetLimit() uint32 {
 }
 
 type ListInjectableResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// sorted by vault, then by path
-	Secrets []*ListInjectableResponse_Secret `protobuf:"bytes,1,rep,name=secrets,proto3" json:"secrets,omitempty"`
-	// cursor of the next page; empty on the last page
-	Next          string `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
+	state         protoimpl.MessageState           `protogen:"open.v1"`
+	Secrets       []*ListInjectableResponse_Secret `protobuf:"bytes,1,rep,name=secrets,proto3" json:"secrets,omitempty"` // sorted by vault, then by path
+	Next          string                           `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`       // cursor of the next page; empty on the last page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1925,15 +1875,12 @@ func (x *ListInjectableResponse) GetNext() string {
 }
 
 type ListSecretsRequest struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Vault  string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Prefix string                 `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
-	// continue after this path
-	After string `protobuf:"bytes,3,opt,name=after,proto3" json:"after,omitempty"`
-	// 0: 1000, the maximum
-	Limit uint32 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
-	// encrypted in the audit record
-	Reason        string `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Prefix        string                 `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	After         string                 `protobuf:"bytes,3,opt,name=after,proto3" json:"after,omitempty"`   // continue after this path
+	Limit         uint32                 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`  // 0: 1000, the maximum
+	Reason        string                 `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"` // encrypted in the audit record
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2056,11 +2003,10 @@ func (x *ListSecretsResponse) GetMore() bool {
 }
 
 type VersionsRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Path  string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	// also return a path that has metadata but no versions
-	WithMetadata  bool `protobuf:"varint,3,opt,name=with_metadata,json=withMetadata,proto3" json:"with_metadata,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	WithMetadata  bool                   `protobuf:"varint,3,opt,name=with_metadata,json=withMetadata,proto3" json:"with_metadata,omitempty"` // also return a path that has metadata but no versions
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2117,11 +2063,10 @@ func (x *VersionsRequest) GetWithMetadata() bool {
 }
 
 type VersionsResponse struct {
-	state protoimpl.MessageState   `protogen:"open.v1"`
-	Items []*VersionsResponse_Item `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
-	// set even if that version is destroyed; 0: none
-	Current       uint32          `protobuf:"varint,2,opt,name=current,proto3" json:"current,omitempty"`
-	Metadata      *SecretMetadata `protobuf:"bytes,3,opt,name=metadata,proto3" json:"metadata,omitempty"`
+	state         protoimpl.MessageState   `protogen:"open.v1"`
+	Items         []*VersionsResponse_Item `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
+	Current       uint32                   `protobuf:"varint,2,opt,name=current,proto3" json:"current,omitempty"` // set even if that version is destroyed; 0: none
+	Metadata      *SecretMetadata          `protobuf:"bytes,3,opt,name=metadata,proto3" json:"metadata,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2178,13 +2123,11 @@ func (x *VersionsResponse) GetMetadata() *SecretMetadata {
 }
 
 type ChangeVersionsRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Path  string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	// empty: the current one (not for Destroy)
-	Versions []uint32 `protobuf:"varint,3,rep,packed,name=versions,proto3" json:"versions,omitempty"`
-	// skip versions that are missing or destroyed; NOT_FOUND if none is left
-	Lenient       bool `protobuf:"varint,4,opt,name=lenient,proto3" json:"lenient,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Versions      []uint32               `protobuf:"varint,3,rep,packed,name=versions,proto3" json:"versions,omitempty"` // empty: the current one (not for Destroy)
+	Lenient       bool                   `protobuf:"varint,4,opt,name=lenient,proto3" json:"lenient,omitempty"`          // skip versions that are missing or destroyed; NOT_FOUND if none is left
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2337,11 +2280,10 @@ func (*PurgeResponse) Descriptor() ([]byte, []int) {
 
 // SecretMetadata is stored unencrypted, like the name of its secret.
 type SecretMetadata struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// at most 64 keys of 128 bytes, with values of 512 bytes
-	Custom        map[string]string `protobuf:"bytes,1,rep,name=custom,proto3" json:"custom,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	CreatedUnix   int64             `protobuf:"varint,2,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
-	UpdatedUnix   int64             `protobuf:"varint,3,opt,name=updated_unix,json=updatedUnix,proto3" json:"updated_unix,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Custom        map[string]string      `protobuf:"bytes,1,rep,name=custom,proto3" json:"custom,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // at most 64 keys of 128 bytes, with values of 512 bytes
+	CreatedUnix   int64                  `protobuf:"varint,2,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
+	UpdatedUnix   int64                  `protobuf:"varint,3,opt,name=updated_unix,json=updatedUnix,proto3" json:"updated_unix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2398,18 +2340,14 @@ func (x *SecretMetadata) GetUpdatedUnix() int64 {
 }
 
 type PutMetadataRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Path  string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	// entries to set; must not contain secret values
-	Custom map[string]string `protobuf:"bytes,3,rep,name=custom,proto3" json:"custom,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	Unset  []string          `protobuf:"bytes,4,rep,name=unset,proto3" json:"unset,omitempty"`
-	// drop all other entries
-	Replace bool `protobuf:"varint,5,opt,name=replace,proto3" json:"replace,omitempty"`
-	// NOT_FOUND if the path has neither versions nor metadata
-	MustExist bool `protobuf:"varint,6,opt,name=must_exist,json=mustExist,proto3" json:"must_exist,omitempty"`
-	// encrypted in the audit record
-	Reason        string `protobuf:"bytes,7,opt,name=reason,proto3" json:"reason,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Custom        map[string]string      `protobuf:"bytes,3,rep,name=custom,proto3" json:"custom,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // entries to set; must not contain secret values
+	Unset         []string               `protobuf:"bytes,4,rep,name=unset,proto3" json:"unset,omitempty"`
+	Replace       bool                   `protobuf:"varint,5,opt,name=replace,proto3" json:"replace,omitempty"`                      // drop all other entries
+	MustExist     bool                   `protobuf:"varint,6,opt,name=must_exist,json=mustExist,proto3" json:"must_exist,omitempty"` // NOT_FOUND if the path has neither versions nor metadata
+	Reason        string                 `protobuf:"bytes,7,opt,name=reason,proto3" json:"reason,omitempty"`                         // encrypted in the audit record
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2618,18 +2556,14 @@ func (x *GetIdentityRequest) GetPrincipal() string {
 }
 
 type GetIdentityResponse struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Identity *Identity              `protobuf:"bytes,1,opt,name=identity,proto3" json:"identity,omitempty"`
-	// the pipelines that it may run, as VAULT/NAME
-	Pipelines []string `protobuf:"bytes,2,rep,name=pipelines,proto3" json:"pipelines,omitempty"`
-	// the policies that mention the principal
-	Policies []string `protobuf:"bytes,3,rep,name=policies,proto3" json:"policies,omitempty"`
-	// 0: no login in the retained audit records
-	LastLoginUnix int64                             `protobuf:"varint,4,opt,name=last_login_unix,json=lastLoginUnix,proto3" json:"last_login_unix,omitempty"`
+	state         protoimpl.MessageState            `protogen:"open.v1"`
+	Identity      *Identity                         `protobuf:"bytes,1,opt,name=identity,proto3" json:"identity,omitempty"`
+	Pipelines     []string                          `protobuf:"bytes,2,rep,name=pipelines,proto3" json:"pipelines,omitempty"`                                 // the pipelines that it may run, as VAULT/NAME
+	Policies      []string                          `protobuf:"bytes,3,rep,name=policies,proto3" json:"policies,omitempty"`                                   // the policies that mention the principal
+	LastLoginUnix int64                             `protobuf:"varint,4,opt,name=last_login_unix,json=lastLoginUnix,proto3" json:"last_login_unix,omitempty"` // 0: no login in the retained audit records
 	Credentials   []*GetIdentityResponse_Credential `protobuf:"bytes,5,rep,name=credentials,proto3" json:"credentials,omitempty"`
 	Consumers     []*GetIdentityResponse_Consumer   `protobuf:"bytes,6,rep,name=consumers,proto3" json:"consumers,omitempty"`
-	// a list was truncated at 100 items
-	More          bool `protobuf:"varint,7,opt,name=more,proto3" json:"more,omitempty"`
+	More          bool                              `protobuf:"varint,7,opt,name=more,proto3" json:"more,omitempty"` // a list was truncated at 100 items
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2714,11 +2648,10 @@ func (x *GetIdentityResponse) GetMore() bool {
 }
 
 type StopIdentityRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Principal string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
-	// secrets to rotate, as VAULT/PATH; at most 100; those without a rotation are skipped
-	Rotate        []string `protobuf:"bytes,2,rep,name=rotate,proto3" json:"rotate,omitempty"`
-	Reason        string   `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Principal     string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
+	Rotate        []string               `protobuf:"bytes,2,rep,name=rotate,proto3" json:"rotate,omitempty"` // secrets to rotate, as VAULT/PATH; at most 100; those without a rotation are skipped
+	Reason        string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2775,10 +2708,9 @@ func (x *StopIdentityRequest) GetReason() string {
 }
 
 type ListGrantsRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	User  string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
-	// pagination cursor: next from the previous page; empty or unset for the first page
-	After         *string `protobuf:"bytes,2,opt,name=after,proto3,oneof" json:"after,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	After         *string                `protobuf:"bytes,2,opt,name=after,proto3,oneof" json:"after,omitempty"` // pagination cursor: next from the previous page; empty or unset for the first page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2830,13 +2762,10 @@ func (x *ListGrantsRequest) GetAfter() string {
 type Grant struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// KIND/NAME: secret-id, certificate, join-token, password, binding, issuer or policy.
-	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// human-readable, such as "workload/train logs in"
-	Allows string `protobuf:"bytes,2,opt,name=allows,proto3" json:"allows,omitempty"`
-	// 0: never
-	ExpiresUnix int64 `protobuf:"varint,3,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"`
-	// time of last use; 0: unknown
-	UsedUnix      int64 `protobuf:"varint,4,opt,name=used_unix,json=usedUnix,proto3" json:"used_unix,omitempty"`
+	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Allows        string `protobuf:"bytes,2,opt,name=allows,proto3" json:"allows,omitempty"`                               // human-readable, such as "workload/train logs in"
+	ExpiresUnix   int64  `protobuf:"varint,3,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"` // 0: never
+	UsedUnix      int64  `protobuf:"varint,4,opt,name=used_unix,json=usedUnix,proto3" json:"used_unix,omitempty"`          // time of last use; 0: unknown
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2900,10 +2829,9 @@ func (x *Grant) GetUsedUnix() int64 {
 }
 
 type ListGrantsResponse struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Grants []*Grant               `protobuf:"bytes,1,rep,name=grants,proto3" json:"grants,omitempty"`
-	// cursor of the next page; empty on the last page
-	Next          string `protobuf:"bytes,3,opt,name=next,proto3" json:"next,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Grants        []*Grant               `protobuf:"bytes,1,rep,name=grants,proto3" json:"grants,omitempty"`
+	Next          string                 `protobuf:"bytes,3,opt,name=next,proto3" json:"next,omitempty"` // cursor of the next page; empty on the last page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2953,10 +2881,9 @@ func (x *ListGrantsResponse) GetNext() string {
 }
 
 type RevokeGrantRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// the creator of the grant
-	User          string `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
-	Grant         string `protobuf:"bytes,2,opt,name=grant,proto3" json:"grant,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"` // the creator of the grant
+	Grant         string                 `protobuf:"bytes,2,opt,name=grant,proto3" json:"grant,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3042,12 +2969,10 @@ func (*RevokeGrantResponse) Descriptor() ([]byte, []int) {
 }
 
 type CreateUserRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// empty: no password login
-	Password []byte `protobuf:"bytes,2,opt,name=password,proto3" json:"password,omitempty"`
-	// alternative to password for JSON clients, which would have to base64-encode bytes
-	PasswordText  string `protobuf:"bytes,15,opt,name=password_text,json=passwordText,proto3" json:"password_text,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Password      []byte                 `protobuf:"bytes,2,opt,name=password,proto3" json:"password,omitempty"`                              // empty: no password login
+	PasswordText  string                 `protobuf:"bytes,15,opt,name=password_text,json=passwordText,proto3" json:"password_text,omitempty"` // alternative to password for JSON clients, which would have to base64-encode bytes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3104,16 +3029,12 @@ func (x *CreateUserRequest) GetPasswordText() string {
 }
 
 type SetPasswordRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// empty: disable password login
-	Password []byte `protobuf:"bytes,2,opt,name=password,proto3" json:"password,omitempty"`
-	// the current password; required when users change their own
-	Current []byte `protobuf:"bytes,3,opt,name=current,proto3" json:"current,omitempty"`
-	// alternative to password for JSON clients, which would have to base64-encode bytes
-	PasswordText string `protobuf:"bytes,15,opt,name=password_text,json=passwordText,proto3" json:"password_text,omitempty"`
-	// alternative to current for JSON clients
-	CurrentText   string `protobuf:"bytes,16,opt,name=current_text,json=currentText,proto3" json:"current_text,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Password      []byte                 `protobuf:"bytes,2,opt,name=password,proto3" json:"password,omitempty"`                              // empty: disable password login
+	Current       []byte                 `protobuf:"bytes,3,opt,name=current,proto3" json:"current,omitempty"`                                // the current password; required when users change their own
+	PasswordText  string                 `protobuf:"bytes,15,opt,name=password_text,json=passwordText,proto3" json:"password_text,omitempty"` // alternative to password for JSON clients, which would have to base64-encode bytes
+	CurrentText   string                 `protobuf:"bytes,16,opt,name=current_text,json=currentText,proto3" json:"current_text,omitempty"`    // alternative to current for JSON clients
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3252,9 +3173,8 @@ func (x *Identity) GetRoles() []string {
 }
 
 type ListIdentitiesRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// pagination cursor: next from the previous page; empty or unset for the first page
-	After         *string `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // pagination cursor: next from the previous page; empty or unset for the first page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3297,10 +3217,9 @@ func (x *ListIdentitiesRequest) GetAfter() string {
 }
 
 type ListIdentitiesResponse struct {
-	state      protoimpl.MessageState `protogen:"open.v1"`
-	Identities []*Identity            `protobuf:"bytes,1,rep,name=identities,proto3" json:"identities,omitempty"`
-	// cursor of the next page; empty on the last page
-	Next          string `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Identities    []*Identity            `protobuf:"bytes,1,rep,name=identities,proto3" json:"identities,omitempty"`
+	Next          string                 `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"` // cursor of the next page; empty on the last page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3350,10 +3269,9 @@ func (x *ListIdentitiesResponse) GetNext() string {
 }
 
 type DisableRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// true: re-enable
-	Enable        bool `protobuf:"varint,2,opt,name=enable,proto3" json:"enable,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Enable        bool                   `protobuf:"varint,2,opt,name=enable,proto3" json:"enable,omitempty"` // true: re-enable
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3403,11 +3321,9 @@ func (x *DisableRequest) GetEnable() bool {
 }
 
 type RoleRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// SecurityEngineer, Auditor, Operator, PipelineOwner
-	Role string `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"`
-	// "alice" or "user/alice"
-	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Role          string                 `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"` // SecurityEngineer, Auditor, Operator, PipelineOwner
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"` // "alice" or "user/alice"
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3501,9 +3417,8 @@ func (x *RoleResponse) GetRoles() []string {
 }
 
 type ListRolesRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// pagination cursor: next from the previous page; empty or unset for the first page
-	After         *string `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // pagination cursor: next from the previous page; empty or unset for the first page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3546,10 +3461,9 @@ func (x *ListRolesRequest) GetAfter() string {
 }
 
 type ListRolesResponse struct {
-	state    protoimpl.MessageState       `protogen:"open.v1"`
-	Bindings []*ListRolesResponse_Binding `protobuf:"bytes,1,rep,name=bindings,proto3" json:"bindings,omitempty"`
-	// cursor of the next page; empty on the last page
-	Next          string `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
+	state         protoimpl.MessageState       `protogen:"open.v1"`
+	Bindings      []*ListRolesResponse_Binding `protobuf:"bytes,1,rep,name=bindings,proto3" json:"bindings,omitempty"`
+	Next          string                       `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"` // cursor of the next page; empty on the last page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3643,12 +3557,10 @@ func (x *CreateWorkloadRequest) GetName() string {
 }
 
 type CreateSecretIDRequest struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Workload string                 `protobuf:"bytes,1,opt,name=workload,proto3" json:"workload,omitempty"`
-	// 0: 1 h
-	TtlSeconds int64 `protobuf:"varint,2,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`
-	// number of logins allowed; 0: one
-	Uses          uint32 `protobuf:"varint,3,opt,name=uses,proto3" json:"uses,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Workload      string                 `protobuf:"bytes,1,opt,name=workload,proto3" json:"workload,omitempty"`
+	TtlSeconds    int64                  `protobuf:"varint,2,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"` // 0: 1 h
+	Uses          uint32                 `protobuf:"varint,3,opt,name=uses,proto3" json:"uses,omitempty"`                               // number of logins allowed; 0: one
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3757,13 +3669,10 @@ func (x *CreateSecretIDResponse) GetExpiresUnix() int64 {
 }
 
 type IssueCertificateRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// "user/alice" or "workload/train"
-	Principal string `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
-	// DER PKCS#10, P-256
-	Csr []byte `protobuf:"bytes,2,opt,name=csr,proto3" json:"csr,omitempty"`
-	// 0: 24 h
-	TtlSeconds    int64 `protobuf:"varint,3,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Principal     string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`                      // "user/alice" or "workload/train"
+	Csr           []byte                 `protobuf:"bytes,2,opt,name=csr,proto3" json:"csr,omitempty"`                                  // DER PKCS#10, P-256
+	TtlSeconds    int64                  `protobuf:"varint,3,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"` // 0: 24 h
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4080,9 +3989,8 @@ func (x *Policy) GetCreatedUnix() int64 {
 }
 
 type ListPoliciesRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// pagination cursor: next from the previous page; empty or unset for the first page
-	After         *string `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // pagination cursor: next from the previous page; empty or unset for the first page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4125,10 +4033,9 @@ func (x *ListPoliciesRequest) GetAfter() string {
 }
 
 type ListPoliciesResponse struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Policies []*Policy              `protobuf:"bytes,1,rep,name=policies,proto3" json:"policies,omitempty"`
-	// cursor of the next page; empty on the last page
-	Next          string `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Policies      []*Policy              `protobuf:"bytes,1,rep,name=policies,proto3" json:"policies,omitempty"`
+	Next          string                 `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"` // cursor of the next page; empty on the last page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4302,14 +4209,11 @@ func (*DeletePolicyResponse) Descriptor() ([]byte, []int) {
 }
 
 type ExplainRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// "user/alice"
-	Principal string `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
-	Action    string `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"` // "reveal"
-	// "ml/db/main", a vault "ml", a field "ml/db#password", a reference, or empty for the system
-	Resource string `protobuf:"bytes,3,opt,name=resource,proto3" json:"resource,omitempty"`
-	// the pipeline that the principal would run, as VAULT/NAME
-	Pipeline      string `protobuf:"bytes,4,opt,name=pipeline,proto3" json:"pipeline,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Principal     string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"` // "user/alice"
+	Action        string                 `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"`       // "reveal"
+	Resource      string                 `protobuf:"bytes,3,opt,name=resource,proto3" json:"resource,omitempty"`   // "ml/db/main", a vault "ml", a field "ml/db#password", a reference, or empty for the system
+	Pipeline      string                 `protobuf:"bytes,4,opt,name=pipeline,proto3" json:"pipeline,omitempty"`   // the pipeline that the principal would run, as VAULT/NAME
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4373,9 +4277,8 @@ func (x *ExplainRequest) GetPipeline() string {
 }
 
 type GetPermissionsRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// VAULT or VAULT/PATH; at most 16
-	Resources     []string `protobuf:"bytes,1,rep,name=resources,proto3" json:"resources,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Resources     []string               `protobuf:"bytes,1,rep,name=resources,proto3" json:"resources,omitempty"` // VAULT or VAULT/PATH; at most 16
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4418,9 +4321,8 @@ func (x *GetPermissionsRequest) GetResources() []string {
 }
 
 type GetPermissionsResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// in the order of the request
-	Items         []*GetPermissionsResponse_Item `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
+	state         protoimpl.MessageState         `protogen:"open.v1"`
+	Items         []*GetPermissionsResponse_Item `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"` // in the order of the request
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4463,13 +4365,12 @@ func (x *GetPermissionsResponse) GetItems() []*GetPermissionsResponse_Item {
 }
 
 type ExplainResponse struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Allowed  bool                   `protobuf:"varint,1,opt,name=allowed,proto3" json:"allowed,omitempty"`
-	Policies []string               `protobuf:"bytes,2,rep,name=policies,proto3" json:"policies,omitempty"`
-	Errors   []string               `protobuf:"bytes,3,rep,name=errors,proto3" json:"errors,omitempty"`
-	Missing  []string               `protobuf:"bytes,4,rep,name=missing,proto3" json:"missing,omitempty"`
-	// if the request names no field: the only references to the secret that are allowed
-	Only          []string `protobuf:"bytes,5,rep,name=only,proto3" json:"only,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Allowed       bool                   `protobuf:"varint,1,opt,name=allowed,proto3" json:"allowed,omitempty"`
+	Policies      []string               `protobuf:"bytes,2,rep,name=policies,proto3" json:"policies,omitempty"`
+	Errors        []string               `protobuf:"bytes,3,rep,name=errors,proto3" json:"errors,omitempty"`
+	Missing       []string               `protobuf:"bytes,4,rep,name=missing,proto3" json:"missing,omitempty"`
+	Only          []string               `protobuf:"bytes,5,rep,name=only,proto3" json:"only,omitempty"` // if the request names no field: the only references to the secret that are allowed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4547,12 +4448,11 @@ type AuditRecord struct {
 	Action     string                 `protobuf:"bytes,4,opt,name=action,proto3" json:"action,omitempty"`
 	Resource   string                 `protobuf:"bytes,5,opt,name=resource,proto3" json:"resource,omitempty"`
 	Version    uint32                 `protobuf:"varint,6,opt,name=version,proto3" json:"version,omitempty"`
-	// allowed, denied, failed
-	Decision string   `protobuf:"bytes,7,opt,name=decision,proto3" json:"decision,omitempty"`
-	Policies []string `protobuf:"bytes,8,rep,name=policies,proto3" json:"policies,omitempty"`
-	Outcome  string   `protobuf:"bytes,9,opt,name=outcome,proto3" json:"outcome,omitempty"`
-	Detail   string   `protobuf:"bytes,10,opt,name=detail,proto3" json:"detail,omitempty"`
-	Count    uint32   `protobuf:"varint,11,opt,name=count,proto3" json:"count,omitempty"`
+	Decision   string                 `protobuf:"bytes,7,opt,name=decision,proto3" json:"decision,omitempty"` // allowed, denied, failed
+	Policies   []string               `protobuf:"bytes,8,rep,name=policies,proto3" json:"policies,omitempty"`
+	Outcome    string                 `protobuf:"bytes,9,opt,name=outcome,proto3" json:"outcome,omitempty"`
+	Detail     string                 `protobuf:"bytes,10,opt,name=detail,proto3" json:"detail,omitempty"`
+	Count      uint32                 `protobuf:"varint,11,opt,name=count,proto3" json:"count,omitempty"`
 	// The next four fields come from the private part of the record, which only Auditors can read.
 	ClientAddress string            `protobuf:"bytes,12,opt,name=client_address,json=clientAddress,proto3" json:"client_address,omitempty"`
 	Reason        string            `protobuf:"bytes,13,opt,name=reason,proto3" json:"reason,omitempty"`
@@ -4706,11 +4606,10 @@ func (x *AuditRecord) GetLeafHash() []byte {
 }
 
 type TailRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// 0 with follow: the newest `last` records
-	From          uint64 `protobuf:"varint,1,opt,name=from,proto3" json:"from,omitempty"`
-	Last          uint32 `protobuf:"varint,2,opt,name=last,proto3" json:"last,omitempty"`
-	Follow        bool   `protobuf:"varint,3,opt,name=follow,proto3" json:"follow,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	From          uint64                 `protobuf:"varint,1,opt,name=from,proto3" json:"from,omitempty"` // 0 with follow: the newest `last` records
+	Last          uint32                 `protobuf:"varint,2,opt,name=last,proto3" json:"last,omitempty"`
+	Follow        bool                   `protobuf:"varint,3,opt,name=follow,proto3" json:"follow,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4767,28 +4666,21 @@ func (x *TailRequest) GetFollow() bool {
 }
 
 type SearchRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// VAULT/NAME: only requests that users made as this pipeline
-	AsPipeline string `protobuf:"bytes,20,opt,name=as_pipeline,json=asPipeline,proto3" json:"as_pipeline,omitempty"`
-	Principal  string `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
-	// exact, or a prefix that ends in "/"
-	Resource string `protobuf:"bytes,2,opt,name=resource,proto3" json:"resource,omitempty"`
-	// one action, or a comma-separated list
-	Action      string `protobuf:"bytes,3,opt,name=action,proto3" json:"action,omitempty"`
-	Decision    string `protobuf:"bytes,4,opt,name=decision,proto3" json:"decision,omitempty"`
-	SinceUnixMs int64  `protobuf:"varint,5,opt,name=since_unix_ms,json=sinceUnixMs,proto3" json:"since_unix_ms,omitempty"`
-	UntilUnixMs int64  `protobuf:"varint,6,opt,name=until_unix_ms,json=untilUnixMs,proto3" json:"until_unix_ms,omitempty"`
-	// 0: 1000, the maximum
-	Limit uint32 `protobuf:"varint,7,opt,name=limit,proto3" json:"limit,omitempty"`
-	// continue below this sequence; 0: from the newest
-	Before uint64 `protobuf:"varint,8,opt,name=before,proto3" json:"before,omitempty"`
-	// The continuation from the previous page. If the filters and the login are unchanged, this
-	// call is not audited again.
-	Continuation []byte `protobuf:"bytes,9,opt,name=continuation,proto3" json:"continuation,omitempty"`
-	// NAME=VALUE: only records of logins with this claim
-	Claim string `protobuf:"bytes,10,opt,name=claim,proto3" json:"claim,omitempty"`
-	// only records that released a value or denied a request
-	ReleasesAndDenials bool `protobuf:"varint,11,opt,name=releases_and_denials,json=releasesAndDenials,proto3" json:"releases_and_denials,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	AsPipeline  string                 `protobuf:"bytes,20,opt,name=as_pipeline,json=asPipeline,proto3" json:"as_pipeline,omitempty"` // VAULT/NAME: only requests that users made as this pipeline
+	Principal   string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
+	Resource    string                 `protobuf:"bytes,2,opt,name=resource,proto3" json:"resource,omitempty"` // exact, or a prefix that ends in "/"
+	Action      string                 `protobuf:"bytes,3,opt,name=action,proto3" json:"action,omitempty"`     // one action, or a comma-separated list
+	Decision    string                 `protobuf:"bytes,4,opt,name=decision,proto3" json:"decision,omitempty"`
+	SinceUnixMs int64                  `protobuf:"varint,5,opt,name=since_unix_ms,json=sinceUnixMs,proto3" json:"since_unix_ms,omitempty"`
+	UntilUnixMs int64                  `protobuf:"varint,6,opt,name=until_unix_ms,json=untilUnixMs,proto3" json:"until_unix_ms,omitempty"`
+	Limit       uint32                 `protobuf:"varint,7,opt,name=limit,proto3" json:"limit,omitempty"`   // 0: 1000, the maximum
+	Before      uint64                 `protobuf:"varint,8,opt,name=before,proto3" json:"before,omitempty"` // continue below this sequence; 0: from the newest
+	// The continuation from the previous page. If the filters and the login are unchanged, this call
+	// is not audited again.
+	Continuation       []byte `protobuf:"bytes,9,opt,name=continuation,proto3" json:"continuation,omitempty"`
+	Claim              string `protobuf:"bytes,10,opt,name=claim,proto3" json:"claim,omitempty"`                                                        // NAME=VALUE: only records of logins with this claim
+	ReleasesAndDenials bool   `protobuf:"varint,11,opt,name=releases_and_denials,json=releasesAndDenials,proto3" json:"releases_and_denials,omitempty"` // only records that released a value or denied a request
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -4908,18 +4800,13 @@ func (x *SearchRequest) GetReleasesAndDenials() bool {
 }
 
 type SearchResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// newest first
-	Records []*AuditRecord `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`
-	// 0: this is the last page
-	NextBefore uint64 `protobuf:"varint,2,opt,name=next_before,json=nextBefore,proto3" json:"next_before,omitempty"`
-	// pass it in the request that continues at next_before
-	Continuation []byte    `protobuf:"bytes,3,opt,name=continuation,proto3,oneof" json:"continuation,omitempty"`
-	Gap          *AuditGap `protobuf:"bytes,5,opt,name=gap,proto3,oneof" json:"gap,omitempty"`
-	// number of records between before and next_before that did not match
-	Skipped *uint64 `protobuf:"varint,6,opt,name=skipped,proto3,oneof" json:"skipped,omitempty"`
-	// time of the last record scanned for this page
-	ReachedUnixMs *int64 `protobuf:"varint,7,opt,name=reached_unix_ms,json=reachedUnixMs,proto3,oneof" json:"reached_unix_ms,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Records       []*AuditRecord         `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`                          // newest first
+	NextBefore    uint64                 `protobuf:"varint,2,opt,name=next_before,json=nextBefore,proto3" json:"next_before,omitempty"` // 0: this is the last page
+	Continuation  []byte                 `protobuf:"bytes,3,opt,name=continuation,proto3,oneof" json:"continuation,omitempty"`          // pass it in the request that continues at next_before
+	Gap           *AuditGap              `protobuf:"bytes,5,opt,name=gap,proto3,oneof" json:"gap,omitempty"`
+	Skipped       *uint64                `protobuf:"varint,6,opt,name=skipped,proto3,oneof" json:"skipped,omitempty"`                                    // number of records between before and next_before that did not match
+	ReachedUnixMs *int64                 `protobuf:"varint,7,opt,name=reached_unix_ms,json=reachedUnixMs,proto3,oneof" json:"reached_unix_ms,omitempty"` // time of the last record scanned for this page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4999,11 +4886,9 @@ func (x *SearchResponse) GetReachedUnixMs() int64 {
 // AuditGap is set if a query reaches back to records that exist only in the archive. The response
 // may then be incomplete.
 type AuditGap struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// the oldest record that the nodes retain
-	FirstSequence uint64 `protobuf:"varint,1,opt,name=first_sequence,json=firstSequence,proto3" json:"first_sequence,omitempty"`
-	// time of that record
-	FirstUnixMs   int64 `protobuf:"varint,2,opt,name=first_unix_ms,json=firstUnixMs,proto3" json:"first_unix_ms,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	FirstSequence uint64                 `protobuf:"varint,1,opt,name=first_sequence,json=firstSequence,proto3" json:"first_sequence,omitempty"` // the oldest record that the nodes retain
+	FirstUnixMs   int64                  `protobuf:"varint,2,opt,name=first_unix_ms,json=firstUnixMs,proto3" json:"first_unix_ms,omitempty"`     // time of that record
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5053,22 +4938,17 @@ func (x *AuditGap) GetFirstUnixMs() int64 {
 }
 
 type WhoRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// a secret, a lease role or a pipeline: VAULT/NAME
-	Resource string `protobuf:"bytes,1,opt,name=resource,proto3" json:"resource,omitempty"`
-	// a field or an encrypted variable; releases of all fields match too
-	Field string `protobuf:"bytes,2,opt,name=field,proto3" json:"field,omitempty"`
-	// 0: all
-	Version   uint32 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
-	Principal string `protobuf:"bytes,4,opt,name=principal,proto3" json:"principal,omitempty"`
-	// as in Release; none: all
-	How         []string `protobuf:"bytes,5,rep,name=how,proto3" json:"how,omitempty"`
-	SinceUnixMs int64    `protobuf:"varint,6,opt,name=since_unix_ms,json=sinceUnixMs,proto3" json:"since_unix_ms,omitempty"`
-	UntilUnixMs int64    `protobuf:"varint,7,opt,name=until_unix_ms,json=untilUnixMs,proto3" json:"until_unix_ms,omitempty"`
-	// limit, before and continuation: see SearchRequest
-	Limit         uint32 `protobuf:"varint,8,opt,name=limit,proto3" json:"limit,omitempty"`
-	Before        uint64 `protobuf:"varint,9,opt,name=before,proto3" json:"before,omitempty"`
-	Continuation  []byte `protobuf:"bytes,10,opt,name=continuation,proto3" json:"continuation,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Resource      string                 `protobuf:"bytes,1,opt,name=resource,proto3" json:"resource,omitempty"` // a secret, a lease role or a pipeline: VAULT/NAME
+	Field         string                 `protobuf:"bytes,2,opt,name=field,proto3" json:"field,omitempty"`       // a field or an encrypted variable; releases of all fields match too
+	Version       uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`  // 0: all
+	Principal     string                 `protobuf:"bytes,4,opt,name=principal,proto3" json:"principal,omitempty"`
+	How           []string               `protobuf:"bytes,5,rep,name=how,proto3" json:"how,omitempty"` // as in Release; none: all
+	SinceUnixMs   int64                  `protobuf:"varint,6,opt,name=since_unix_ms,json=sinceUnixMs,proto3" json:"since_unix_ms,omitempty"`
+	UntilUnixMs   int64                  `protobuf:"varint,7,opt,name=until_unix_ms,json=untilUnixMs,proto3" json:"until_unix_ms,omitempty"`
+	Limit         uint32                 `protobuf:"varint,8,opt,name=limit,proto3" json:"limit,omitempty"` // limit, before and continuation: see SearchRequest
+	Before        uint64                 `protobuf:"varint,9,opt,name=before,proto3" json:"before,omitempty"`
+	Continuation  []byte                 `protobuf:"bytes,10,opt,name=continuation,proto3" json:"continuation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5174,12 +5054,11 @@ func (x *WhoRequest) GetContinuation() []byte {
 }
 
 type WhoResponse struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Releases []*Release             `protobuf:"bytes,1,rep,name=releases,proto3" json:"releases,omitempty"`
-	// 0: this is the last page. Other pages can be empty too
-	NextBefore    uint64    `protobuf:"varint,2,opt,name=next_before,json=nextBefore,proto3" json:"next_before,omitempty"`
-	Continuation  []byte    `protobuf:"bytes,3,opt,name=continuation,proto3,oneof" json:"continuation,omitempty"`
-	Gap           *AuditGap `protobuf:"bytes,4,opt,name=gap,proto3,oneof" json:"gap,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Releases      []*Release             `protobuf:"bytes,1,rep,name=releases,proto3" json:"releases,omitempty"`
+	NextBefore    uint64                 `protobuf:"varint,2,opt,name=next_before,json=nextBefore,proto3" json:"next_before,omitempty"` // 0: this is the last page. Other pages can be empty too
+	Continuation  []byte                 `protobuf:"bytes,3,opt,name=continuation,proto3,oneof" json:"continuation,omitempty"`
+	Gap           *AuditGap              `protobuf:"bytes,4,opt,name=gap,proto3,oneof" json:"gap,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5248,19 +5127,13 @@ type Release struct {
 	Sequence   uint64                 `protobuf:"varint,1,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	TimeUnixMs int64                  `protobuf:"varint,2,opt,name=time_unix_ms,json=timeUnixMs,proto3" json:"time_unix_ms,omitempty"`
 	Principal  string                 `protobuf:"bytes,3,opt,name=principal,proto3" json:"principal,omitempty"`
-	// "reveal", "compare", "inject", "open", "lease", "connect", "upstream.check", "lease.admin",
-	// "rotation", "backup"
-	How      string `protobuf:"bytes,4,opt,name=how,proto3" json:"how,omitempty"`
-	Resource string `protobuf:"bytes,5,opt,name=resource,proto3" json:"resource,omitempty"`
-	// field or variable; empty: all fields
-	Field string `protobuf:"bytes,6,opt,name=field,proto3" json:"field,omitempty"`
-	// secret version; 0 for a backup, which contains all versions
-	Version uint32 `protobuf:"varint,7,opt,name=version,proto3" json:"version,omitempty"`
-	// lease id, or digest of the encrypted variable
-	Id string `protobuf:"bytes,8,opt,name=id,proto3" json:"id,omitempty"`
-	// the pipeline that a user ran
-	AsPipeline string `protobuf:"bytes,9,opt,name=as_pipeline,json=asPipeline,proto3" json:"as_pipeline,omitempty"`
-	Detail     string `protobuf:"bytes,10,opt,name=detail,proto3" json:"detail,omitempty"`
+	How        string                 `protobuf:"bytes,4,opt,name=how,proto3" json:"how,omitempty"` // "reveal", "compare", "inject", "open", "lease", "connect", "upstream.check", "lease.admin", "rotation", "backup"
+	Resource   string                 `protobuf:"bytes,5,opt,name=resource,proto3" json:"resource,omitempty"`
+	Field      string                 `protobuf:"bytes,6,opt,name=field,proto3" json:"field,omitempty"`                             // field or variable; empty: all fields
+	Version    uint32                 `protobuf:"varint,7,opt,name=version,proto3" json:"version,omitempty"`                        // secret version; 0 for a backup, which contains all versions
+	Id         string                 `protobuf:"bytes,8,opt,name=id,proto3" json:"id,omitempty"`                                   // lease id, or digest of the encrypted variable
+	AsPipeline string                 `protobuf:"bytes,9,opt,name=as_pipeline,json=asPipeline,proto3" json:"as_pipeline,omitempty"` // the pipeline that a user ran
+	Detail     string                 `protobuf:"bytes,10,opt,name=detail,proto3" json:"detail,omitempty"`
 	// Only for Auditors.
 	ClientAddress string `protobuf:"bytes,11,opt,name=client_address,json=clientAddress,proto3" json:"client_address,omitempty"`
 	Reason        string `protobuf:"bytes,12,opt,name=reason,proto3" json:"reason,omitempty"`
@@ -5383,16 +5256,14 @@ func (x *Release) GetReason() string {
 }
 
 type WhatRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Principal string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
-	// NAME=VALUE: only values received by logins with this claim, such as one job. Auditors only
-	Claim       string `protobuf:"bytes,2,opt,name=claim,proto3" json:"claim,omitempty"`
-	SinceUnixMs int64  `protobuf:"varint,3,opt,name=since_unix_ms,json=sinceUnixMs,proto3" json:"since_unix_ms,omitempty"`
-	UntilUnixMs int64  `protobuf:"varint,4,opt,name=until_unix_ms,json=untilUnixMs,proto3" json:"until_unix_ms,omitempty"`
-	// limit, before and continuation: see SearchRequest
-	Limit         uint32 `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"`
-	Before        uint64 `protobuf:"varint,6,opt,name=before,proto3" json:"before,omitempty"`
-	Continuation  []byte `protobuf:"bytes,7,opt,name=continuation,proto3" json:"continuation,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Principal     string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
+	Claim         string                 `protobuf:"bytes,2,opt,name=claim,proto3" json:"claim,omitempty"` // NAME=VALUE: only values received by logins with this claim, such as one job. Auditors only
+	SinceUnixMs   int64                  `protobuf:"varint,3,opt,name=since_unix_ms,json=sinceUnixMs,proto3" json:"since_unix_ms,omitempty"`
+	UntilUnixMs   int64                  `protobuf:"varint,4,opt,name=until_unix_ms,json=untilUnixMs,proto3" json:"until_unix_ms,omitempty"`
+	Limit         uint32                 `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"` // limit, before and continuation: see SearchRequest
+	Before        uint64                 `protobuf:"varint,6,opt,name=before,proto3" json:"before,omitempty"`
+	Continuation  []byte                 `protobuf:"bytes,7,opt,name=continuation,proto3" json:"continuation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5477,13 +5348,11 @@ func (x *WhatRequest) GetContinuation() []byte {
 }
 
 type WhatResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// sorted by last release, newest first
-	Values []*ReceivedValue `protobuf:"bytes,1,rep,name=values,proto3" json:"values,omitempty"`
-	// as in WhoResponse
-	NextBefore    uint64    `protobuf:"varint,2,opt,name=next_before,json=nextBefore,proto3" json:"next_before,omitempty"`
-	Continuation  []byte    `protobuf:"bytes,3,opt,name=continuation,proto3,oneof" json:"continuation,omitempty"`
-	Gap           *AuditGap `protobuf:"bytes,4,opt,name=gap,proto3,oneof" json:"gap,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Values        []*ReceivedValue       `protobuf:"bytes,1,rep,name=values,proto3" json:"values,omitempty"`                            // sorted by last release, newest first
+	NextBefore    uint64                 `protobuf:"varint,2,opt,name=next_before,json=nextBefore,proto3" json:"next_before,omitempty"` // as in WhoResponse
+	Continuation  []byte                 `protobuf:"bytes,3,opt,name=continuation,proto3,oneof" json:"continuation,omitempty"`
+	Gap           *AuditGap              `protobuf:"bytes,4,opt,name=gap,proto3,oneof" json:"gap,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5548,9 +5417,8 @@ func (x *WhatResponse) GetGap() *AuditGap {
 
 type ReceivedValue struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// identifies the value. If a later page repeats a key, keep the first entry
-	Key  string   `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	Last *Release `protobuf:"bytes,2,opt,name=last,proto3" json:"last,omitempty"`
+	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"` // identifies the value. If a later page repeats a key, keep the first entry
+	Last  *Release               `protobuf:"bytes,2,opt,name=last,proto3" json:"last,omitempty"`
 	// "valid"; "unknown": it may still work outside the cluster; "rotated": the fields that a
 	// rotation changes are no longer valid; "ended": expired or revoked.
 	State string `protobuf:"bytes,3,opt,name=state,proto3" json:"state,omitempty"`
@@ -5629,10 +5497,9 @@ func (x *ReceivedValue) GetRemedy() string {
 }
 
 type ExportRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	From  uint64                 `protobuf:"varint,1,opt,name=from,proto3" json:"from,omitempty"`
-	// 0: up to the newest checkpoint
-	To            uint64 `protobuf:"varint,2,opt,name=to,proto3" json:"to,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	From          uint64                 `protobuf:"varint,1,opt,name=from,proto3" json:"from,omitempty"`
+	To            uint64                 `protobuf:"varint,2,opt,name=to,proto3" json:"to,omitempty"` // 0: up to the newest checkpoint
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5770,12 +5637,11 @@ func (x *ProveRequest) GetSequence() uint64 {
 }
 
 type ProveResponse struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Record *AuditRecord           `protobuf:"bytes,1,opt,name=record,proto3" json:"record,omitempty"`
-	Leaf   []byte                 `protobuf:"bytes,2,opt,name=leaf,proto3" json:"leaf,omitempty"`
-	Path   [][]byte               `protobuf:"bytes,3,rep,name=path,proto3" json:"path,omitempty"`
-	// signed note
-	Checkpoint    string `protobuf:"bytes,4,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Record        *AuditRecord           `protobuf:"bytes,1,opt,name=record,proto3" json:"record,omitempty"`
+	Leaf          []byte                 `protobuf:"bytes,2,opt,name=leaf,proto3" json:"leaf,omitempty"`
+	Path          [][]byte               `protobuf:"bytes,3,rep,name=path,proto3" json:"path,omitempty"`
+	Checkpoint    string                 `protobuf:"bytes,4,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"` // signed note
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5935,17 +5801,15 @@ func (x *CheckpointResponse) GetTimeUnixMs() int64 {
 }
 
 type InitRequest struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	BootstrapToken string                 `protobuf:"bytes,1,opt,name=bootstrap_token,json=bootstrapToken,proto3" json:"bootstrap_token,omitempty"`
-	Name           string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// age recipients, one share each
-	Operators       []string `protobuf:"bytes,3,rep,name=operators,proto3" json:"operators,omitempty"`
-	Threshold       uint32   `protobuf:"varint,4,opt,name=threshold,proto3" json:"threshold,omitempty"`
-	RequireHardware bool     `protobuf:"varint,5,opt,name=require_hardware,json=requireHardware,proto3" json:"require_hardware,omitempty"`
-	// also create a one-time link for the first SecurityEngineer
-	Link          bool `protobuf:"varint,6,opt,name=link,proto3" json:"link,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	BootstrapToken  string                 `protobuf:"bytes,1,opt,name=bootstrap_token,json=bootstrapToken,proto3" json:"bootstrap_token,omitempty"`
+	Name            string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Operators       []string               `protobuf:"bytes,3,rep,name=operators,proto3" json:"operators,omitempty"` // age recipients, one share each
+	Threshold       uint32                 `protobuf:"varint,4,opt,name=threshold,proto3" json:"threshold,omitempty"`
+	RequireHardware bool                   `protobuf:"varint,5,opt,name=require_hardware,json=requireHardware,proto3" json:"require_hardware,omitempty"`
+	Link            bool                   `protobuf:"varint,6,opt,name=link,proto3" json:"link,omitempty"` // also create a one-time link for the first SecurityEngineer
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *InitRequest) Reset() {
@@ -6021,19 +5885,16 @@ func (x *InitRequest) GetLink() bool {
 }
 
 type InitResponse struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	CaPem     []byte                 `protobuf:"bytes,2,opt,name=ca_pem,json=caPem,proto3" json:"ca_pem,omitempty"`
-	// armored age files, in the order of operators
-	OperatorShares        [][]byte `protobuf:"bytes,3,rep,name=operator_shares,json=operatorShares,proto3" json:"operator_shares,omitempty"`
-	EnrollmentCode        string   `protobuf:"bytes,4,opt,name=enrollment_code,json=enrollmentCode,proto3" json:"enrollment_code,omitempty"`
-	EnrollmentExpiresUnix int64    `protobuf:"varint,5,opt,name=enrollment_expires_unix,json=enrollmentExpiresUnix,proto3" json:"enrollment_expires_unix,omitempty"`
-	// genesis fingerprint, for audit verify --trust
-	Trust string `protobuf:"bytes,6,opt,name=trust,proto3" json:"trust,omitempty"`
-	// empty if the link could not be created
-	LinkCode      string `protobuf:"bytes,7,opt,name=link_code,json=linkCode,proto3" json:"link_code,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state                 protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId             string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	CaPem                 []byte                 `protobuf:"bytes,2,opt,name=ca_pem,json=caPem,proto3" json:"ca_pem,omitempty"`
+	OperatorShares        [][]byte               `protobuf:"bytes,3,rep,name=operator_shares,json=operatorShares,proto3" json:"operator_shares,omitempty"` // armored age files, in the order of operators
+	EnrollmentCode        string                 `protobuf:"bytes,4,opt,name=enrollment_code,json=enrollmentCode,proto3" json:"enrollment_code,omitempty"`
+	EnrollmentExpiresUnix int64                  `protobuf:"varint,5,opt,name=enrollment_expires_unix,json=enrollmentExpiresUnix,proto3" json:"enrollment_expires_unix,omitempty"`
+	Trust                 string                 `protobuf:"bytes,6,opt,name=trust,proto3" json:"trust,omitempty"`                       // genesis fingerprint, for audit verify --trust
+	LinkCode              string                 `protobuf:"bytes,7,opt,name=link_code,json=linkCode,proto3" json:"link_code,omitempty"` // empty if the link could not be created
+	unknownFields         protoimpl.UnknownFields
+	sizeCache             protoimpl.SizeCache
 }
 
 func (x *InitResponse) Reset() {
@@ -6152,33 +6013,30 @@ func (*StatusRequest) Descriptor() ([]byte, []int) {
 }
 
 type StatusResponse struct {
-	state       protoimpl.MessageState `protogen:"open.v1"`
-	NodeId      string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	ClusterId   string                 `protobuf:"bytes,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	ClusterName string                 `protobuf:"bytes,3,opt,name=cluster_name,json=clusterName,proto3" json:"cluster_name,omitempty"`
-	Initialized bool                   `protobuf:"varint,4,opt,name=initialized,proto3" json:"initialized,omitempty"`
-	Sealed      bool                   `protobuf:"varint,5,opt,name=sealed,proto3" json:"sealed,omitempty"`
-	SealFlag    bool                   `protobuf:"varint,6,opt,name=seal_flag,json=sealFlag,proto3" json:"seal_flag,omitempty"`
-	SealKind    string                 `protobuf:"bytes,7,opt,name=seal_kind,json=sealKind,proto3" json:"seal_kind,omitempty"`
-	// leader, follower, candidate
-	Role              string   `protobuf:"bytes,8,opt,name=role,proto3" json:"role,omitempty"`
-	LeaderId          string   `protobuf:"bytes,9,opt,name=leader_id,json=leaderId,proto3" json:"leader_id,omitempty"`
-	LeaderAddr        string   `protobuf:"bytes,10,opt,name=leader_addr,json=leaderAddr,proto3" json:"leader_addr,omitempty"`
-	Term              uint64   `protobuf:"varint,11,opt,name=term,proto3" json:"term,omitempty"`
-	LastIndex         uint64   `protobuf:"varint,12,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
-	AppliedIndex      uint64   `protobuf:"varint,13,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
-	UnsealHave        uint32   `protobuf:"varint,14,opt,name=unseal_have,json=unsealHave,proto3" json:"unseal_have,omitempty"`
-	UnsealNeed        uint32   `protobuf:"varint,15,opt,name=unseal_need,json=unsealNeed,proto3" json:"unseal_need,omitempty"`
-	Development       bool     `protobuf:"varint,16,opt,name=development,proto3" json:"development,omitempty"`
-	Version           string   `protobuf:"bytes,17,opt,name=version,proto3" json:"version,omitempty"`
-	ClusterTimeUnixMs int64    `protobuf:"varint,18,opt,name=cluster_time_unix_ms,json=clusterTimeUnixMs,proto3" json:"cluster_time_unix_ms,omitempty"`
-	Warnings          []string `protobuf:"bytes,19,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	// feature level that the cluster has agreed on
-	Level uint32 `protobuf:"varint,20,opt,name=level,proto3" json:"level,omitempty"`
-	// this node's client address; set only while it is sealed
-	UnsealAddr    *string `protobuf:"bytes,21,opt,name=unseal_addr,json=unsealAddr,proto3,oneof" json:"unseal_addr,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	NodeId            string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	ClusterId         string                 `protobuf:"bytes,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	ClusterName       string                 `protobuf:"bytes,3,opt,name=cluster_name,json=clusterName,proto3" json:"cluster_name,omitempty"`
+	Initialized       bool                   `protobuf:"varint,4,opt,name=initialized,proto3" json:"initialized,omitempty"`
+	Sealed            bool                   `protobuf:"varint,5,opt,name=sealed,proto3" json:"sealed,omitempty"`
+	SealFlag          bool                   `protobuf:"varint,6,opt,name=seal_flag,json=sealFlag,proto3" json:"seal_flag,omitempty"`
+	SealKind          string                 `protobuf:"bytes,7,opt,name=seal_kind,json=sealKind,proto3" json:"seal_kind,omitempty"`
+	Role              string                 `protobuf:"bytes,8,opt,name=role,proto3" json:"role,omitempty"` // leader, follower, candidate
+	LeaderId          string                 `protobuf:"bytes,9,opt,name=leader_id,json=leaderId,proto3" json:"leader_id,omitempty"`
+	LeaderAddr        string                 `protobuf:"bytes,10,opt,name=leader_addr,json=leaderAddr,proto3" json:"leader_addr,omitempty"`
+	Term              uint64                 `protobuf:"varint,11,opt,name=term,proto3" json:"term,omitempty"`
+	LastIndex         uint64                 `protobuf:"varint,12,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
+	AppliedIndex      uint64                 `protobuf:"varint,13,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
+	UnsealHave        uint32                 `protobuf:"varint,14,opt,name=unseal_have,json=unsealHave,proto3" json:"unseal_have,omitempty"`
+	UnsealNeed        uint32                 `protobuf:"varint,15,opt,name=unseal_need,json=unsealNeed,proto3" json:"unseal_need,omitempty"`
+	Development       bool                   `protobuf:"varint,16,opt,name=development,proto3" json:"development,omitempty"`
+	Version           string                 `protobuf:"bytes,17,opt,name=version,proto3" json:"version,omitempty"`
+	ClusterTimeUnixMs int64                  `protobuf:"varint,18,opt,name=cluster_time_unix_ms,json=clusterTimeUnixMs,proto3" json:"cluster_time_unix_ms,omitempty"`
+	Warnings          []string               `protobuf:"bytes,19,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Level             uint32                 `protobuf:"varint,20,opt,name=level,proto3" json:"level,omitempty"`                                  // feature level that the cluster has agreed on
+	UnsealAddr        *string                `protobuf:"bytes,21,opt,name=unseal_addr,json=unsealAddr,proto3,oneof" json:"unseal_addr,omitempty"` // this node's client address; set only while it is sealed
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
@@ -6395,10 +6253,9 @@ func (*MembersRequest) Descriptor() ([]byte, []int) {
 }
 
 type MembersResponse struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Members []*Member              `protobuf:"bytes,1,rep,name=members,proto3" json:"members,omitempty"`
-	// time of the newest backup that was read back and verified
-	VerifiedBackupUnix *int64 `protobuf:"varint,2,opt,name=verified_backup_unix,json=verifiedBackupUnix,proto3,oneof" json:"verified_backup_unix,omitempty"`
+	state              protoimpl.MessageState `protogen:"open.v1"`
+	Members            []*Member              `protobuf:"bytes,1,rep,name=members,proto3" json:"members,omitempty"`
+	VerifiedBackupUnix *int64                 `protobuf:"varint,2,opt,name=verified_backup_unix,json=verifiedBackupUnix,proto3,oneof" json:"verified_backup_unix,omitempty"` // time of the newest backup that was read back and verified
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -6448,30 +6305,24 @@ func (x *MembersResponse) GetVerifiedBackupUnix() int64 {
 }
 
 type Member struct {
-	state      protoimpl.MessageState `protogen:"open.v1"`
-	Id         string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	PeerAddr   string                 `protobuf:"bytes,2,opt,name=peer_addr,json=peerAddr,proto3" json:"peer_addr,omitempty"`
-	ClientAddr string                 `protobuf:"bytes,3,opt,name=client_addr,json=clientAddr,proto3" json:"client_addr,omitempty"`
-	// hex SHA-256 of the PKIX public key
-	KeyFingerprint string `protobuf:"bytes,4,opt,name=key_fingerprint,json=keyFingerprint,proto3" json:"key_fingerprint,omitempty"`
-	SealKind       string `protobuf:"bytes,5,opt,name=seal_kind,json=sealKind,proto3" json:"seal_kind,omitempty"`
-	Approved       bool   `protobuf:"varint,6,opt,name=approved,proto3" json:"approved,omitempty"`
-	Quarantined    bool   `protobuf:"varint,7,opt,name=quarantined,proto3" json:"quarantined,omitempty"`
-	Voter          bool   `protobuf:"varint,8,opt,name=voter,proto3" json:"voter,omitempty"`
-	Leader         bool   `protobuf:"varint,9,opt,name=leader,proto3" json:"leader,omitempty"`
-	HoldsShare     bool   `protobuf:"varint,10,opt,name=holds_share,json=holdsShare,proto3" json:"holds_share,omitempty"`
-	// has no vote until it is promoted
-	NonVoter bool `protobuf:"varint,11,opt,name=non_voter,json=nonVoter,proto3" json:"non_voter,omitempty"`
-	// highest feature level that the member supports
-	Level uint32 `protobuf:"varint,12,opt,name=level,proto3" json:"level,omitempty"`
-	// time since the leader last heard from the member; 0: reachable
-	UnreachableMs int64 `protobuf:"varint,13,opt,name=unreachable_ms,json=unreachableMs,proto3" json:"unreachable_ms,omitempty"`
-	// as of the member's last response; 0: no response yet
-	AppliedIndex uint64 `protobuf:"varint,14,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
-	// replication lag; 0: caught up
-	LagMs         int64 `protobuf:"varint,15,opt,name=lag_ms,json=lagMs,proto3" json:"lag_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Id             string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	PeerAddr       string                 `protobuf:"bytes,2,opt,name=peer_addr,json=peerAddr,proto3" json:"peer_addr,omitempty"`
+	ClientAddr     string                 `protobuf:"bytes,3,opt,name=client_addr,json=clientAddr,proto3" json:"client_addr,omitempty"`
+	KeyFingerprint string                 `protobuf:"bytes,4,opt,name=key_fingerprint,json=keyFingerprint,proto3" json:"key_fingerprint,omitempty"` // hex SHA-256 of the PKIX public key
+	SealKind       string                 `protobuf:"bytes,5,opt,name=seal_kind,json=sealKind,proto3" json:"seal_kind,omitempty"`
+	Approved       bool                   `protobuf:"varint,6,opt,name=approved,proto3" json:"approved,omitempty"`
+	Quarantined    bool                   `protobuf:"varint,7,opt,name=quarantined,proto3" json:"quarantined,omitempty"`
+	Voter          bool                   `protobuf:"varint,8,opt,name=voter,proto3" json:"voter,omitempty"`
+	Leader         bool                   `protobuf:"varint,9,opt,name=leader,proto3" json:"leader,omitempty"`
+	HoldsShare     bool                   `protobuf:"varint,10,opt,name=holds_share,json=holdsShare,proto3" json:"holds_share,omitempty"`
+	NonVoter       bool                   `protobuf:"varint,11,opt,name=non_voter,json=nonVoter,proto3" json:"non_voter,omitempty"`                // has no vote until it is promoted
+	Level          uint32                 `protobuf:"varint,12,opt,name=level,proto3" json:"level,omitempty"`                                      // highest feature level that the member supports
+	UnreachableMs  int64                  `protobuf:"varint,13,opt,name=unreachable_ms,json=unreachableMs,proto3" json:"unreachable_ms,omitempty"` // time since the leader last heard from the member; 0: reachable
+	AppliedIndex   uint64                 `protobuf:"varint,14,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`    // as of the member's last response; 0: no response yet
+	LagMs          int64                  `protobuf:"varint,15,opt,name=lag_ms,json=lagMs,proto3" json:"lag_ms,omitempty"`                         // replication lag; 0: caught up
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Member) Reset() {
@@ -6698,10 +6549,9 @@ func (x *DemoteRequest) GetNode() string {
 }
 
 type AttestRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Node  string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	// TPM vendor CA certificates; one of them must have issued the TPM's certificate
-	RootsPem      []byte `protobuf:"bytes,2,opt,name=roots_pem,json=rootsPem,proto3" json:"roots_pem,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	RootsPem      []byte                 `protobuf:"bytes,2,opt,name=roots_pem,json=rootsPem,proto3" json:"roots_pem,omitempty"` // TPM vendor CA certificates; one of them must have issued the TPM's certificate
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6751,23 +6601,17 @@ func (x *AttestRequest) GetRootsPem() []byte {
 }
 
 type AttestResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// fingerprint of the attested identity key, for ApproveRequest
-	KeyFingerprint string `protobuf:"bytes,1,opt,name=key_fingerprint,json=keyFingerprint,proto3" json:"key_fingerprint,omitempty"`
-	// manufacturer, model and version come from the TPM's certificate
-	Manufacturer string `protobuf:"bytes,2,opt,name=manufacturer,proto3" json:"manufacturer,omitempty"`
-	Model        string `protobuf:"bytes,3,opt,name=model,proto3" json:"model,omitempty"`
-	Version      string `protobuf:"bytes,4,opt,name=version,proto3" json:"version,omitempty"`
-	// hex SHA-256 of its PKIX encoding; identifies the TPM permanently
-	EndorsementKey string `protobuf:"bytes,5,opt,name=endorsement_key,json=endorsementKey,proto3" json:"endorsement_key,omitempty"`
-	// subject of the vendor's certificate
-	Issuer string `protobuf:"bytes,6,opt,name=issuer,proto3" json:"issuer,omitempty"`
-	// SHA-256 of that certificate, in hex
-	IssuerFingerprint string `protobuf:"bytes,7,opt,name=issuer_fingerprint,json=issuerFingerprint,proto3" json:"issuer_fingerprint,omitempty"`
-	// the node that verified the proof
-	Verifier      string `protobuf:"bytes,8,opt,name=verifier,proto3" json:"verifier,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	KeyFingerprint    string                 `protobuf:"bytes,1,opt,name=key_fingerprint,json=keyFingerprint,proto3" json:"key_fingerprint,omitempty"` // fingerprint of the attested identity key, for ApproveRequest
+	Manufacturer      string                 `protobuf:"bytes,2,opt,name=manufacturer,proto3" json:"manufacturer,omitempty"`                           // manufacturer, model and version come from the TPM's certificate
+	Model             string                 `protobuf:"bytes,3,opt,name=model,proto3" json:"model,omitempty"`
+	Version           string                 `protobuf:"bytes,4,opt,name=version,proto3" json:"version,omitempty"`
+	EndorsementKey    string                 `protobuf:"bytes,5,opt,name=endorsement_key,json=endorsementKey,proto3" json:"endorsement_key,omitempty"`          // hex SHA-256 of its PKIX encoding; identifies the TPM permanently
+	Issuer            string                 `protobuf:"bytes,6,opt,name=issuer,proto3" json:"issuer,omitempty"`                                                // subject of the vendor's certificate
+	IssuerFingerprint string                 `protobuf:"bytes,7,opt,name=issuer_fingerprint,json=issuerFingerprint,proto3" json:"issuer_fingerprint,omitempty"` // SHA-256 of that certificate, in hex
+	Verifier          string                 `protobuf:"bytes,8,opt,name=verifier,proto3" json:"verifier,omitempty"`                                            // the node that verified the proof
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *AttestResponse) Reset() {
@@ -6901,10 +6745,9 @@ func (x *TransferLeaderRequest) GetNode() string {
 }
 
 type TransferLeaderResponse struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	LeaderId string                 `protobuf:"bytes,1,opt,name=leader_id,json=leaderId,proto3" json:"leader_id,omitempty"`
-	// the leader's client address
-	LeaderAddr    string `protobuf:"bytes,2,opt,name=leader_addr,json=leaderAddr,proto3" json:"leader_addr,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	LeaderId      string                 `protobuf:"bytes,1,opt,name=leader_id,json=leaderId,proto3" json:"leader_id,omitempty"`
+	LeaderAddr    string                 `protobuf:"bytes,2,opt,name=leader_addr,json=leaderAddr,proto3" json:"leader_addr,omitempty"` // the leader's client address
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7086,15 +6929,12 @@ func (*GetMembershipRequest) Descriptor() ([]byte, []int) {
 }
 
 type MembershipSettings struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// how long a member must be caught up before it becomes a voter
-	StabilizeMs int64 `protobuf:"varint,1,opt,name=stabilize_ms,json=stabilizeMs,proto3" json:"stabilize_ms,omitempty"`
-	// remove a member that is unreachable for this long; 0: never
-	CleanUpAfterMs int64 `protobuf:"varint,2,opt,name=clean_up_after_ms,json=cleanUpAfterMs,proto3" json:"clean_up_after_ms,omitempty"`
-	// false: the defaults
-	Set           bool `protobuf:"varint,3,opt,name=set,proto3" json:"set,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	StabilizeMs    int64                  `protobuf:"varint,1,opt,name=stabilize_ms,json=stabilizeMs,proto3" json:"stabilize_ms,omitempty"`              // how long a member must be caught up before it becomes a voter
+	CleanUpAfterMs int64                  `protobuf:"varint,2,opt,name=clean_up_after_ms,json=cleanUpAfterMs,proto3" json:"clean_up_after_ms,omitempty"` // remove a member that is unreachable for this long; 0: never
+	Set            bool                   `protobuf:"varint,3,opt,name=set,proto3" json:"set,omitempty"`                                                 // false: the defaults
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *MembershipSettings) Reset() {
@@ -7149,11 +6989,9 @@ func (x *MembershipSettings) GetSet() bool {
 }
 
 type SetMembershipRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// absent: no change
-	StabilizeMs *int64 `protobuf:"varint,1,opt,name=stabilize_ms,json=stabilizeMs,proto3,oneof" json:"stabilize_ms,omitempty"`
-	// 0: off
-	CleanUpAfterMs *int64 `protobuf:"varint,2,opt,name=clean_up_after_ms,json=cleanUpAfterMs,proto3,oneof" json:"clean_up_after_ms,omitempty"`
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	StabilizeMs    *int64                 `protobuf:"varint,1,opt,name=stabilize_ms,json=stabilizeMs,proto3,oneof" json:"stabilize_ms,omitempty"`              // absent: no change
+	CleanUpAfterMs *int64                 `protobuf:"varint,2,opt,name=clean_up_after_ms,json=cleanUpAfterMs,proto3,oneof" json:"clean_up_after_ms,omitempty"` // 0: off
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -7307,12 +7145,10 @@ func (x *UnsealResponse) GetNeed() uint32 {
 }
 
 type ApproveAccessRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// the code itself is never sent
-	CodeHash []byte `protobuf:"bytes,1,opt,name=code_hash,json=codeHash,proto3" json:"code_hash,omitempty"`
-	Share    string `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
-	// if set, the code is a one-time link for this user, the only SecurityEngineer
-	LinkFor       string `protobuf:"bytes,3,opt,name=link_for,json=linkFor,proto3" json:"link_for,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	CodeHash      []byte                 `protobuf:"bytes,1,opt,name=code_hash,json=codeHash,proto3" json:"code_hash,omitempty"` // the code itself is never sent
+	Share         string                 `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
+	LinkFor       string                 `protobuf:"bytes,3,opt,name=link_for,json=linkFor,proto3" json:"link_for,omitempty"` // if set, the code is a one-time link for this user, the only SecurityEngineer
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7369,15 +7205,11 @@ func (x *ApproveAccessRequest) GetLinkFor() string {
 }
 
 type ApproveAccessResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// key holders who approved this code
-	Have uint32 `protobuf:"varint,1,opt,name=have,proto3" json:"have,omitempty"`
-	// approvals required
-	Need uint32 `protobuf:"varint,2,opt,name=need,proto3" json:"need,omitempty"`
-	// key holders who approved a different code
-	Others uint32 `protobuf:"varint,3,opt,name=others,proto3" json:"others,omitempty"`
-	// expiry of the code, once it is approved
-	ExpiresUnix   int64 `protobuf:"varint,4,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Have          uint32                 `protobuf:"varint,1,opt,name=have,proto3" json:"have,omitempty"`                                  // key holders who approved this code
+	Need          uint32                 `protobuf:"varint,2,opt,name=need,proto3" json:"need,omitempty"`                                  // approvals required
+	Others        uint32                 `protobuf:"varint,3,opt,name=others,proto3" json:"others,omitempty"`                              // key holders who approved a different code
+	ExpiresUnix   int64                  `protobuf:"varint,4,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"` // expiry of the code, once it is approved
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7516,12 +7348,10 @@ type JoinTokenRequest struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Node           string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
 	KeyFingerprint string                 `protobuf:"bytes,2,opt,name=key_fingerprint,json=keyFingerprint,proto3" json:"key_fingerprint,omitempty"`
-	// 0: 1 h
-	TtlSeconds int64 `protobuf:"varint,3,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`
-	// join as a non-voter
-	NonVoter      bool `protobuf:"varint,4,opt,name=non_voter,json=nonVoter,proto3" json:"non_voter,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	TtlSeconds     int64                  `protobuf:"varint,3,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"` // 0: 1 h
+	NonVoter       bool                   `protobuf:"varint,4,opt,name=non_voter,json=nonVoter,proto3" json:"non_voter,omitempty"`       // join as a non-voter
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *JoinTokenRequest) Reset() {
@@ -7635,10 +7465,9 @@ func (x *JoinTokenResponse) GetExpiresUnix() int64 {
 }
 
 type ApproveRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Node  string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	// SHA-256 in hex of the key that the member must have
-	KeyFingerprint string `protobuf:"bytes,2,opt,name=key_fingerprint,json=keyFingerprint,proto3" json:"key_fingerprint,omitempty"`
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Node           string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	KeyFingerprint string                 `protobuf:"bytes,2,opt,name=key_fingerprint,json=keyFingerprint,proto3" json:"key_fingerprint,omitempty"` // SHA-256 in hex of the key that the member must have
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -7820,11 +7649,10 @@ func (*RemoveResponse) Descriptor() ([]byte, []int) {
 }
 
 type FieldsRequest_Ref struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Path  string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	// 0: current
-	Version       uint32 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Version       uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // 0: current
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7935,12 +7763,11 @@ func (x *FieldsResponse_Field) GetGroups() []uint32 {
 }
 
 type InjectRequest_Ref struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Path  string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	Field string                 `protobuf:"bytes,3,opt,name=field,proto3" json:"field,omitempty"`
-	// 0: current
-	Version       uint32 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Field         string                 `protobuf:"bytes,3,opt,name=field,proto3" json:"field,omitempty"`
+	Version       uint32                 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"` // 0: current
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8004,10 +7831,9 @@ func (x *InjectRequest_Ref) GetVersion() uint32 {
 }
 
 type InjectRequest_Sealed struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// variable name
-	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Text          string `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"` // hizo:v1:…
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // variable name
+	Text          string                 `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"` // hizo:v1:…
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8127,11 +7953,10 @@ func (x *InjectRequest_Whole) GetDescribe() bool {
 }
 
 type InjectResponse_Value struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Version uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
-	// HPKE base mode: enc ‖ ciphertext, info binds cluster, principal, reference and version
-	Sealed        []byte `protobuf:"bytes,2,opt,name=sealed,proto3" json:"sealed,omitempty"`
-	AuditSequence uint64 `protobuf:"varint,3,opt,name=audit_sequence,json=auditSequence,proto3" json:"audit_sequence,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Version       uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
+	Sealed        []byte                 `protobuf:"bytes,2,opt,name=sealed,proto3" json:"sealed,omitempty"` // HPKE base mode: enc ‖ ciphertext, info binds cluster, principal, reference and version
+	AuditSequence uint64                 `protobuf:"varint,3,opt,name=audit_sequence,json=auditSequence,proto3" json:"audit_sequence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8193,10 +8018,9 @@ type InjectResponse_Variable struct {
 	// The source of the value: the reference as the pipeline declares it, or seal:<hex SHA-256 of
 	// the ciphertext>. It is part of the HPKE info. Leases have no value here; LeaseService.Issue
 	// returns it.
-	Source  string `protobuf:"bytes,2,opt,name=source,proto3" json:"source,omitempty"`
-	Version uint32 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
-	// as in Value, the info binds cluster, principal, pipeline, variable and source
-	Sealed        []byte `protobuf:"bytes,4,opt,name=sealed,proto3" json:"sealed,omitempty"`
+	Source        string `protobuf:"bytes,2,opt,name=source,proto3" json:"source,omitempty"`
+	Version       uint32 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
+	Sealed        []byte `protobuf:"bytes,4,opt,name=sealed,proto3" json:"sealed,omitempty"` // as in Value, the info binds cluster, principal, pipeline, variable and source
 	AuditSequence uint64 `protobuf:"varint,5,opt,name=audit_sequence,json=auditSequence,proto3" json:"audit_sequence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -8268,18 +8092,14 @@ func (x *InjectResponse_Variable) GetAuditSequence() uint64 {
 }
 
 type InjectResponse_Whole struct {
-	state       protoimpl.MessageState `protogen:"open.v1"`
-	Version     uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
-	CreatedUnix int64                  `protobuf:"varint,2,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
-	// by field; as in Value
-	Sealed map[string][]byte `protobuf:"bytes,3,rep,name=sealed,proto3" json:"sealed,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// as in PutRequest
-	JsonFields []string `protobuf:"bytes,4,rep,name=json_fields,json=jsonFields,proto3" json:"json_fields,omitempty"`
-	// set for describe; omits the authors
-	Versions *VersionsResponse `protobuf:"bytes,5,opt,name=versions,proto3" json:"versions,omitempty"`
-	// for describe with an empty path; sorted
-	Paths         []string        `protobuf:"bytes,6,rep,name=paths,proto3" json:"paths,omitempty"`
-	Metadata      *SecretMetadata `protobuf:"bytes,7,opt,name=metadata,proto3" json:"metadata,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Version       uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
+	CreatedUnix   int64                  `protobuf:"varint,2,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
+	Sealed        map[string][]byte      `protobuf:"bytes,3,rep,name=sealed,proto3" json:"sealed,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // by field; as in Value
+	JsonFields    []string               `protobuf:"bytes,4,rep,name=json_fields,json=jsonFields,proto3" json:"json_fields,omitempty"`                                                 // as in PutRequest
+	Versions      *VersionsResponse      `protobuf:"bytes,5,opt,name=versions,proto3" json:"versions,omitempty"`                                                                       // set for describe; omits the authors
+	Paths         []string               `protobuf:"bytes,6,rep,name=paths,proto3" json:"paths,omitempty"`                                                                             // for describe with an empty path; sorted
+	Metadata      *SecretMetadata        `protobuf:"bytes,7,opt,name=metadata,proto3" json:"metadata,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8364,11 +8184,10 @@ func (x *InjectResponse_Whole) GetMetadata() *SecretMetadata {
 }
 
 type ListInjectableResponse_Secret struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Path  string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	// current version
-	Version       uint32 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Version       uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // current version
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8485,13 +8304,12 @@ func (x *ListSecretsResponse_Item) GetUpdatedUnix() int64 {
 }
 
 type VersionsResponse_Item struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Version uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
-	// pending, current, previous, old, destroyed
-	Stage         string `protobuf:"bytes,2,opt,name=stage,proto3" json:"stage,omitempty"`
-	CreatedUnix   int64  `protobuf:"varint,3,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
-	By            string `protobuf:"bytes,4,opt,name=by,proto3" json:"by,omitempty"`
-	DeletedUnix   int64  `protobuf:"varint,5,opt,name=deleted_unix,json=deletedUnix,proto3" json:"deleted_unix,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Version       uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
+	Stage         string                 `protobuf:"bytes,2,opt,name=stage,proto3" json:"stage,omitempty"` // pending, current, previous, old, destroyed
+	CreatedUnix   int64                  `protobuf:"varint,3,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
+	By            string                 `protobuf:"bytes,4,opt,name=by,proto3" json:"by,omitempty"`
+	DeletedUnix   int64                  `protobuf:"varint,5,opt,name=deleted_unix,json=deletedUnix,proto3" json:"deleted_unix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8562,12 +8380,10 @@ func (x *VersionsResponse_Item) GetDeletedUnix() int64 {
 }
 
 type GetIdentityResponse_Credential struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// "login", "certificate", "secret-id"
-	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
-	// human-readable; for a login, its method and claims
-	Detail        string `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"`
-	ExpiresUnix   int64  `protobuf:"varint,3,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`     // "login", "certificate", "secret-id"
+	Detail        string                 `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"` // human-readable; for a login, its method and claims
+	ExpiresUnix   int64                  `protobuf:"varint,3,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8624,12 +8440,11 @@ func (x *GetIdentityResponse_Credential) GetExpiresUnix() int64 {
 }
 
 type GetIdentityResponse_Consumer struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// VAULT/PATH
-	Secret        string `protobuf:"bytes,2,opt,name=secret,proto3" json:"secret,omitempty"`
-	Version       uint32 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
-	SeenUnix      int64  `protobuf:"varint,4,opt,name=seen_unix,json=seenUnix,proto3" json:"seen_unix,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Secret        string                 `protobuf:"bytes,2,opt,name=secret,proto3" json:"secret,omitempty"` // VAULT/PATH
+	Version       uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
+	SeenUnix      int64                  `protobuf:"varint,4,opt,name=seen_unix,json=seenUnix,proto3" json:"seen_unix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8762,8 +8577,7 @@ func (x *ListRolesResponse_Binding) GetCreatedUnix() int64 {
 
 type GetPermissionsResponse_Item struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// For a secret: inject, reveal, versions, put, delete, undelete, destroy. For a vault: list,
-	// and inject by the caller's pipeline.
+	// For a secret: inject, reveal, versions, put, delete, undelete, destroy. For a vault: list, and inject by the caller's pipeline.
 	Actions []string `protobuf:"bytes,1,rep,name=actions,proto3" json:"actions,omitempty"`
 	// Set for a vault on which the caller has none of these actions, if a policy allows it to
 	// inject or describe some path in the vault.
@@ -9621,8 +9435,7 @@ var (
 
 func file_hizov1_hizo_proto_rawDescGZIP() []byte {
 	file_hizov1_hizo_proto_rawDescOnce.Do(func() {
-		file_hizov1_hizo_proto_rawDescData = protoimpl.X.CompressGZIP(
-			unsafe.Slice(unsafe.StringData(file_hizov1_hizo_proto_rawDesc), len(file_hizov1_hizo_proto_rawDesc)))
+		file_hizov1_hizo_proto_rawDescData = protoimpl.X.CompressGZIP(unsafe.Slice(unsafe.StringData(file_hizov1_hizo_proto_rawDesc), len(file_hizov1_hizo_proto_rawDesc)))
 	})
 	return file_hizov1_hizo_proto_rawDescData
 }
@@ -9998,8 +9811,7 @@ func file_hizov1_hizo_proto_init() {
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
-			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hizov1_hizo_proto_rawDesc),
-				len(file_hizov1_hizo_proto_rawDesc)),
+			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hizov1_hizo_proto_rawDesc), len(file_hizov1_hizo_proto_rawDesc)),
 			NumEnums:      0,
 			NumMessages:   147,
 			NumExtensions: 0,

@@ -45,24 +45,21 @@ const (
 
 // AuthServiceClient is the client API for AuthService service.
 //
-// For semantics around ctx use and closing/ending streaming RPCs, please refer to
-// https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type AuthServiceClient interface {
 	// Login authenticates a user with a password.
 	Login(ctx context.Context, in *LoginRequest, opts ...grpc.CallOption) (*LoginResponse, error)
-	// LoginWorkload authenticates a workload with a secret id, and consumes one of its uses. A
-	// retry with the same request id and client key revokes the first token and returns a new one.
+	// LoginWorkload authenticates a workload with a secret id, and consumes one of its uses. A retry
+	// with the same request id and client key revokes the first token and returns a new one.
 	LoginWorkload(ctx context.Context, in *LoginWorkloadRequest, opts ...grpc.CallOption) (*LoginResponse, error)
 	// LoginCertificate authenticates with the client certificate of the TLS connection.
 	LoginCertificate(ctx context.Context, in *LoginCertificateRequest, opts ...grpc.CallOption) (*LoginResponse, error)
-	// LoginToken authenticates a workload with a JWT from an identity provider (OIDC or a
-	// JWT-SVID). A retry with the same request id and client key revokes the first token and
-	// returns a new one.
+	// LoginToken authenticates a workload with a JWT from an identity provider (OIDC or a JWT-SVID).
+	// A retry with the same request id and client key revokes the first token and returns a new one.
 	LoginToken(ctx context.Context, in *LoginTokenRequest, opts ...grpc.CallOption) (*LoginResponse, error)
 	// LoginSPIFFE authenticates a workload with the X.509-SVID of the TLS connection.
 	LoginSPIFFE(ctx context.Context, in *LoginSPIFFERequest, opts ...grpc.CallOption) (*LoginResponse, error)
-	// Enroll redeems a one-time enrollment code. It creates a user with the roles attached to the
-	// code.
+	// Enroll redeems a one-time enrollment code. It creates a user with the roles attached to the code.
 	Enroll(ctx context.Context, in *EnrollRequest, opts ...grpc.CallOption) (*LoginResponse, error)
 	Logout(ctx context.Context, in *LogoutRequest, opts ...grpc.CallOption) (*LogoutResponse, error)
 	Renew(ctx context.Context, in *RenewRequest, opts ...grpc.CallOption) (*LoginResponse, error)
@@ -77,9 +74,7 @@ func NewAuthServiceClient(cc grpc.ClientConnInterface) AuthServiceClient {
 	return &authServiceClient{cc}
 }
 
-func (c *authServiceClient) Login(
-	ctx context.Context, in *LoginRequest, opts ...grpc.CallOption,
-) (*LoginResponse, error) {
+func (c *authServiceClient) Login(ctx context.Context, in *LoginRequest, opts ...grpc.CallOption) (*LoginResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(LoginResponse)
 	err := c.cc.Invoke(ctx, AuthService_Login_FullMethodName, in, out, cOpts...)
@@ -89,9 +84,7 @@ func (c *authServiceClient) Login(
 	return out, nil
 }
 
-func (c *authServiceClient) LoginWorkload(
-	ctx context.Context, in *LoginWorkloadRequest, opts ...grpc.CallOption,
-) (*LoginResponse, error) {
+func (c *authServiceClient) LoginWorkload(ctx context.Context, in *LoginWorkloadRequest, opts ...grpc.CallOption) (*LoginResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(LoginResponse)
 	err := c.cc.Invoke(ctx, AuthService_LoginWorkload_FullMethodName, in, out, cOpts...)
@@ -101,9 +94,7 @@ func (c *authServiceClient) LoginWorkload(
 	return out, nil
 }
 
-func (c *authServiceClient) LoginCertificate(
-	ctx context.Context, in *LoginCertificateRequest, opts ...grpc.CallOption,
-) (*LoginResponse, error) {
+func (c *authServiceClient) LoginCertificate(ctx context.Context, in *LoginCertificateRequest, opts ...grpc.CallOption) (*LoginResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(LoginResponse)
 	err := c.cc.Invoke(ctx, AuthService_LoginCertificate_FullMethodName, in, out, cOpts...)
@@ -113,9 +104,7 @@ func (c *authServiceClient) LoginCertificate(
 	return out, nil
 }
 
-func (c *authServiceClient) LoginToken(
-	ctx context.Context, in *LoginTokenRequest, opts ...grpc.CallOption,
-) (*LoginResponse, error) {
+func (c *authServiceClient) LoginToken(ctx context.Context, in *LoginTokenRequest, opts ...grpc.CallOption) (*LoginResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(LoginResponse)
 	err := c.cc.Invoke(ctx, AuthService_LoginToken_FullMethodName, in, out, cOpts...)
@@ -125,9 +114,7 @@ func (c *authServiceClient) LoginToken(
 	return out, nil
 }
 
-func (c *authServiceClient) LoginSPIFFE(
-	ctx context.Context, in *LoginSPIFFERequest, opts ...grpc.CallOption,
-) (*LoginResponse, error) {
+func (c *authServiceClient) LoginSPIFFE(ctx context.Context, in *LoginSPIFFERequest, opts ...grpc.CallOption) (*LoginResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(LoginResponse)
 	err := c.cc.Invoke(ctx, AuthService_LoginSPIFFE_FullMethodName, in, out, cOpts...)
@@ -137,9 +124,7 @@ func (c *authServiceClient) LoginSPIFFE(
 	return out, nil
 }
 
-func (c *authServiceClient) Enroll(
-	ctx context.Context, in *EnrollRequest, opts ...grpc.CallOption,
-) (*LoginResponse, error) {
+func (c *authServiceClient) Enroll(ctx context.Context, in *EnrollRequest, opts ...grpc.CallOption) (*LoginResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(LoginResponse)
 	err := c.cc.Invoke(ctx, AuthService_Enroll_FullMethodName, in, out, cOpts...)
@@ -149,9 +134,7 @@ func (c *authServiceClient) Enroll(
 	return out, nil
 }
 
-func (c *authServiceClient) Logout(
-	ctx context.Context, in *LogoutRequest, opts ...grpc.CallOption,
-) (*LogoutResponse, error) {
+func (c *authServiceClient) Logout(ctx context.Context, in *LogoutRequest, opts ...grpc.CallOption) (*LogoutResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(LogoutResponse)
 	err := c.cc.Invoke(ctx, AuthService_Logout_FullMethodName, in, out, cOpts...)
@@ -161,9 +144,7 @@ func (c *authServiceClient) Logout(
 	return out, nil
 }
 
-func (c *authServiceClient) Renew(
-	ctx context.Context, in *RenewRequest, opts ...grpc.CallOption,
-) (*LoginResponse, error) {
+func (c *authServiceClient) Renew(ctx context.Context, in *RenewRequest, opts ...grpc.CallOption) (*LoginResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(LoginResponse)
 	err := c.cc.Invoke(ctx, AuthService_Renew_FullMethodName, in, out, cOpts...)
@@ -173,9 +154,7 @@ func (c *authServiceClient) Renew(
 	return out, nil
 }
 
-func (c *authServiceClient) WhoAmI(
-	ctx context.Context, in *WhoAmIRequest, opts ...grpc.CallOption,
-) (*WhoAmIResponse, error) {
+func (c *authServiceClient) WhoAmI(ctx context.Context, in *WhoAmIRequest, opts ...grpc.CallOption) (*WhoAmIResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(WhoAmIResponse)
 	err := c.cc.Invoke(ctx, AuthService_WhoAmI_FullMethodName, in, out, cOpts...)
@@ -191,19 +170,17 @@ func (c *authServiceClient) WhoAmI(
 type AuthServiceServer interface {
 	// Login authenticates a user with a password.
 	Login(context.Context, *LoginRequest) (*LoginResponse, error)
-	// LoginWorkload authenticates a workload with a secret id, and consumes one of its uses. A
-	// retry with the same request id and client key revokes the first token and returns a new one.
+	// LoginWorkload authenticates a workload with a secret id, and consumes one of its uses. A retry
+	// with the same request id and client key revokes the first token and returns a new one.
 	LoginWorkload(context.Context, *LoginWorkloadRequest) (*LoginResponse, error)
 	// LoginCertificate authenticates with the client certificate of the TLS connection.
 	LoginCertificate(context.Context, *LoginCertificateRequest) (*LoginResponse, error)
-	// LoginToken authenticates a workload with a JWT from an identity provider (OIDC or a
-	// JWT-SVID). A retry with the same request id and client key revokes the first token and
-	// returns a new one.
+	// LoginToken authenticates a workload with a JWT from an identity provider (OIDC or a JWT-SVID).
+	// A retry with the same request id and client key revokes the first token and returns a new one.
 	LoginToken(context.Context, *LoginTokenRequest) (*LoginResponse, error)
 	// LoginSPIFFE authenticates a workload with the X.509-SVID of the TLS connection.
 	LoginSPIFFE(context.Context, *LoginSPIFFERequest) (*LoginResponse, error)
-	// Enroll redeems a one-time enrollment code. It creates a user with the roles attached to the
-	// code.
+	// Enroll redeems a one-time enrollment code. It creates a user with the roles attached to the code.
 	Enroll(context.Context, *EnrollRequest) (*LoginResponse, error)
 	Logout(context.Context, *LogoutRequest) (*LogoutResponse, error)
 	Renew(context.Context, *RenewRequest) (*LoginResponse, error)
@@ -224,9 +201,7 @@ func (UnimplementedAuthServiceServer) Login(context.Context, *LoginRequest) (*Lo
 func (UnimplementedAuthServiceServer) LoginWorkload(context.Context, *LoginWorkloadRequest) (*LoginResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method LoginWorkload not implemented")
 }
-func (UnimplementedAuthServiceServer) LoginCertificate(
-	context.Context, *LoginCertificateRequest,
-) (*LoginResponse, error) {
+func (UnimplementedAuthServiceServer) LoginCertificate(context.Context, *LoginCertificateRequest) (*LoginResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method LoginCertificate not implemented")
 }
 func (UnimplementedAuthServiceServer) LoginToken(context.Context, *LoginTokenRequest) (*LoginResponse, error) {
@@ -268,9 +243,7 @@ func RegisterAuthServiceServer(s grpc.ServiceRegistrar, srv AuthServiceServer) {
 	s.RegisterService(&AuthService_ServiceDesc, srv)
 }
 
-func _AuthService_Login_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _AuthService_Login_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(LoginRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -288,9 +261,7 @@ func _AuthService_Login_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _AuthService_LoginWorkload_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _AuthService_LoginWorkload_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(LoginWorkloadRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -308,9 +279,7 @@ func _AuthService_LoginWorkload_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _AuthService_LoginCertificate_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _AuthService_LoginCertificate_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(LoginCertificateRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -328,9 +297,7 @@ func _AuthService_LoginCertificate_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _AuthService_LoginToken_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _AuthService_LoginToken_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(LoginTokenRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -348,9 +315,7 @@ func _AuthService_LoginToken_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _AuthService_LoginSPIFFE_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _AuthService_LoginSPIFFE_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(LoginSPIFFERequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -368,9 +333,7 @@ func _AuthService_LoginSPIFFE_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _AuthService_Enroll_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _AuthService_Enroll_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(EnrollRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -388,9 +351,7 @@ func _AuthService_Enroll_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _AuthService_Logout_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _AuthService_Logout_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(LogoutRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -408,9 +369,7 @@ func _AuthService_Logout_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _AuthService_Renew_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _AuthService_Renew_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(RenewRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -428,9 +387,7 @@ func _AuthService_Renew_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _AuthService_WhoAmI_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _AuthService_WhoAmI_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(WhoAmIRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -503,8 +460,7 @@ const (
 
 // VaultServiceClient is the client API for VaultService service.
 //
-// For semantics around ctx use and closing/ending streaming RPCs, please refer to
-// https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type VaultServiceClient interface {
 	CreateVault(ctx context.Context, in *CreateVaultRequest, opts ...grpc.CallOption) (*Vault, error)
 	ListVaults(ctx context.Context, in *ListVaultsRequest, opts ...grpc.CallOption) (*ListVaultsResponse, error)
@@ -518,9 +474,7 @@ func NewVaultServiceClient(cc grpc.ClientConnInterface) VaultServiceClient {
 	return &vaultServiceClient{cc}
 }
 
-func (c *vaultServiceClient) CreateVault(
-	ctx context.Context, in *CreateVaultRequest, opts ...grpc.CallOption,
-) (*Vault, error) {
+func (c *vaultServiceClient) CreateVault(ctx context.Context, in *CreateVaultRequest, opts ...grpc.CallOption) (*Vault, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Vault)
 	err := c.cc.Invoke(ctx, VaultService_CreateVault_FullMethodName, in, out, cOpts...)
@@ -530,9 +484,7 @@ func (c *vaultServiceClient) CreateVault(
 	return out, nil
 }
 
-func (c *vaultServiceClient) ListVaults(
-	ctx context.Context, in *ListVaultsRequest, opts ...grpc.CallOption,
-) (*ListVaultsResponse, error) {
+func (c *vaultServiceClient) ListVaults(ctx context.Context, in *ListVaultsRequest, opts ...grpc.CallOption) (*ListVaultsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListVaultsResponse)
 	err := c.cc.Invoke(ctx, VaultService_ListVaults_FullMethodName, in, out, cOpts...)
@@ -585,9 +537,7 @@ func RegisterVaultServiceServer(s grpc.ServiceRegistrar, srv VaultServiceServer)
 	s.RegisterService(&VaultService_ServiceDesc, srv)
 }
 
-func _VaultService_CreateVault_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _VaultService_CreateVault_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(CreateVaultRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -605,9 +555,7 @@ func _VaultService_CreateVault_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _VaultService_ListVaults_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _VaultService_ListVaults_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ListVaultsRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -663,28 +611,25 @@ const (
 
 // SecretServiceClient is the client API for SecretService service.
 //
-// For semantics around ctx use and closing/ending streaming RPCs, please refer to
-// https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type SecretServiceClient interface {
 	Put(ctx context.Context, in *PutRequest, opts ...grpc.CallOption) (*PutResponse, error)
-	// Update creates a new version from an existing one. Fields that are not mentioned are kept,
-	// and never leave the cluster. It requires the put permission, and creates a version even if no
-	// value changed.
+	// Update creates a new version from an existing one. Fields that are not mentioned are kept, and
+	// never leave the cluster. It requires the put permission, and creates a version even if no value
+	// changed.
 	Update(ctx context.Context, in *UpdateRequest, opts ...grpc.CallOption) (*PutResponse, error)
 	// Fields returns the field names of versions and, optionally, which values are equal. It never
 	// returns a value.
 	Fields(ctx context.Context, in *FieldsRequest, opts ...grpc.CallOption) (*FieldsResponse, error)
 	// Reveal returns a value in plaintext. It requires the SecurityEngineer role.
 	Reveal(ctx context.Context, in *RevealRequest, opts ...grpc.CallOption) (*RevealResponse, error)
-	// Inject returns values encrypted to the public key of one execution. Users can call it only as
-	// a pipeline. One call can fetch references, encrypted variables, and the variables of the
-	// caller's pipeline.
+	// Inject returns values encrypted to the public key of one execution. Users can call it only as a
+	// pipeline. One call can fetch references, encrypted variables, and the variables of the caller's
+	// pipeline.
 	Inject(ctx context.Context, in *InjectRequest, opts ...grpc.CallOption) (*InjectResponse, error)
 	// ListInjectable lists the secrets with at least one field that the caller may inject, through
 	// its pipeline or a policy.
-	ListInjectable(
-		ctx context.Context, in *ListInjectableRequest, opts ...grpc.CallOption,
-	) (*ListInjectableResponse, error)
+	ListInjectable(ctx context.Context, in *ListInjectableRequest, opts ...grpc.CallOption) (*ListInjectableResponse, error)
 	List(ctx context.Context, in *ListSecretsRequest, opts ...grpc.CallOption) (*ListSecretsResponse, error)
 	Versions(ctx context.Context, in *VersionsRequest, opts ...grpc.CallOption) (*VersionsResponse, error)
 	Delete(ctx context.Context, in *ChangeVersionsRequest, opts ...grpc.CallOption) (*ChangeVersionsResponse, error)
@@ -717,9 +662,7 @@ func (c *secretServiceClient) Put(ctx context.Context, in *PutRequest, opts ...g
 	return out, nil
 }
 
-func (c *secretServiceClient) Update(
-	ctx context.Context, in *UpdateRequest, opts ...grpc.CallOption,
-) (*PutResponse, error) {
+func (c *secretServiceClient) Update(ctx context.Context, in *UpdateRequest, opts ...grpc.CallOption) (*PutResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(PutResponse)
 	err := c.cc.Invoke(ctx, SecretService_Update_FullMethodName, in, out, cOpts...)
@@ -729,9 +672,7 @@ func (c *secretServiceClient) Update(
 	return out, nil
 }
 
-func (c *secretServiceClient) Fields(
-	ctx context.Context, in *FieldsRequest, opts ...grpc.CallOption,
-) (*FieldsResponse, error) {
+func (c *secretServiceClient) Fields(ctx context.Context, in *FieldsRequest, opts ...grpc.CallOption) (*FieldsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(FieldsResponse)
 	err := c.cc.Invoke(ctx, SecretService_Fields_FullMethodName, in, out, cOpts...)
@@ -741,9 +682,7 @@ func (c *secretServiceClient) Fields(
 	return out, nil
 }
 
-func (c *secretServiceClient) Reveal(
-	ctx context.Context, in *RevealRequest, opts ...grpc.CallOption,
-) (*RevealResponse, error) {
+func (c *secretServiceClient) Reveal(ctx context.Context, in *RevealRequest, opts ...grpc.CallOption) (*RevealResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RevealResponse)
 	err := c.cc.Invoke(ctx, SecretService_Reveal_FullMethodName, in, out, cOpts...)
@@ -753,9 +692,7 @@ func (c *secretServiceClient) Reveal(
 	return out, nil
 }
 
-func (c *secretServiceClient) Inject(
-	ctx context.Context, in *InjectRequest, opts ...grpc.CallOption,
-) (*InjectResponse, error) {
+func (c *secretServiceClient) Inject(ctx context.Context, in *InjectRequest, opts ...grpc.CallOption) (*InjectResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(InjectResponse)
 	err := c.cc.Invoke(ctx, SecretService_Inject_FullMethodName, in, out, cOpts...)
@@ -765,9 +702,7 @@ func (c *secretServiceClient) Inject(
 	return out, nil
 }
 
-func (c *secretServiceClient) ListInjectable(
-	ctx context.Context, in *ListInjectableRequest, opts ...grpc.CallOption,
-) (*ListInjectableResponse, error) {
+func (c *secretServiceClient) ListInjectable(ctx context.Context, in *ListInjectableRequest, opts ...grpc.CallOption) (*ListInjectableResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListInjectableResponse)
 	err := c.cc.Invoke(ctx, SecretService_ListInjectable_FullMethodName, in, out, cOpts...)
@@ -777,9 +712,7 @@ func (c *secretServiceClient) ListInjectable(
 	return out, nil
 }
 
-func (c *secretServiceClient) List(
-	ctx context.Context, in *ListSecretsRequest, opts ...grpc.CallOption,
-) (*ListSecretsResponse, error) {
+func (c *secretServiceClient) List(ctx context.Context, in *ListSecretsRequest, opts ...grpc.CallOption) (*ListSecretsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListSecretsResponse)
 	err := c.cc.Invoke(ctx, SecretService_List_FullMethodName, in, out, cOpts...)
@@ -789,9 +722,7 @@ func (c *secretServiceClient) List(
 	return out, nil
 }
 
-func (c *secretServiceClient) Versions(
-	ctx context.Context, in *VersionsRequest, opts ...grpc.CallOption,
-) (*VersionsResponse, error) {
+func (c *secretServiceClient) Versions(ctx context.Context, in *VersionsRequest, opts ...grpc.CallOption) (*VersionsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(VersionsResponse)
 	err := c.cc.Invoke(ctx, SecretService_Versions_FullMethodName, in, out, cOpts...)
@@ -801,9 +732,7 @@ func (c *secretServiceClient) Versions(
 	return out, nil
 }
 
-func (c *secretServiceClient) Delete(
-	ctx context.Context, in *ChangeVersionsRequest, opts ...grpc.CallOption,
-) (*ChangeVersionsResponse, error) {
+func (c *secretServiceClient) Delete(ctx context.Context, in *ChangeVersionsRequest, opts ...grpc.CallOption) (*ChangeVersionsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ChangeVersionsResponse)
 	err := c.cc.Invoke(ctx, SecretService_Delete_FullMethodName, in, out, cOpts...)
@@ -813,9 +742,7 @@ func (c *secretServiceClient) Delete(
 	return out, nil
 }
 
-func (c *secretServiceClient) Undelete(
-	ctx context.Context, in *ChangeVersionsRequest, opts ...grpc.CallOption,
-) (*ChangeVersionsResponse, error) {
+func (c *secretServiceClient) Undelete(ctx context.Context, in *ChangeVersionsRequest, opts ...grpc.CallOption) (*ChangeVersionsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ChangeVersionsResponse)
 	err := c.cc.Invoke(ctx, SecretService_Undelete_FullMethodName, in, out, cOpts...)
@@ -825,9 +752,7 @@ func (c *secretServiceClient) Undelete(
 	return out, nil
 }
 
-func (c *secretServiceClient) Destroy(
-	ctx context.Context, in *ChangeVersionsRequest, opts ...grpc.CallOption,
-) (*ChangeVersionsResponse, error) {
+func (c *secretServiceClient) Destroy(ctx context.Context, in *ChangeVersionsRequest, opts ...grpc.CallOption) (*ChangeVersionsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ChangeVersionsResponse)
 	err := c.cc.Invoke(ctx, SecretService_Destroy_FullMethodName, in, out, cOpts...)
@@ -837,9 +762,7 @@ func (c *secretServiceClient) Destroy(
 	return out, nil
 }
 
-func (c *secretServiceClient) Purge(
-	ctx context.Context, in *PurgeRequest, opts ...grpc.CallOption,
-) (*PurgeResponse, error) {
+func (c *secretServiceClient) Purge(ctx context.Context, in *PurgeRequest, opts ...grpc.CallOption) (*PurgeResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(PurgeResponse)
 	err := c.cc.Invoke(ctx, SecretService_Purge_FullMethodName, in, out, cOpts...)
@@ -849,9 +772,7 @@ func (c *secretServiceClient) Purge(
 	return out, nil
 }
 
-func (c *secretServiceClient) PutMetadata(
-	ctx context.Context, in *PutMetadataRequest, opts ...grpc.CallOption,
-) (*PutMetadataResponse, error) {
+func (c *secretServiceClient) PutMetadata(ctx context.Context, in *PutMetadataRequest, opts ...grpc.CallOption) (*PutMetadataResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(PutMetadataResponse)
 	err := c.cc.Invoke(ctx, SecretService_PutMetadata_FullMethodName, in, out, cOpts...)
@@ -866,18 +787,18 @@ func (c *secretServiceClient) PutMetadata(
 // for forward compatibility.
 type SecretServiceServer interface {
 	Put(context.Context, *PutRequest) (*PutResponse, error)
-	// Update creates a new version from an existing one. Fields that are not mentioned are kept,
-	// and never leave the cluster. It requires the put permission, and creates a version even if no
-	// value changed.
+	// Update creates a new version from an existing one. Fields that are not mentioned are kept, and
+	// never leave the cluster. It requires the put permission, and creates a version even if no value
+	// changed.
 	Update(context.Context, *UpdateRequest) (*PutResponse, error)
 	// Fields returns the field names of versions and, optionally, which values are equal. It never
 	// returns a value.
 	Fields(context.Context, *FieldsRequest) (*FieldsResponse, error)
 	// Reveal returns a value in plaintext. It requires the SecurityEngineer role.
 	Reveal(context.Context, *RevealRequest) (*RevealResponse, error)
-	// Inject returns values encrypted to the public key of one execution. Users can call it only as
-	// a pipeline. One call can fetch references, encrypted variables, and the variables of the
-	// caller's pipeline.
+	// Inject returns values encrypted to the public key of one execution. Users can call it only as a
+	// pipeline. One call can fetch references, encrypted variables, and the variables of the caller's
+	// pipeline.
 	Inject(context.Context, *InjectRequest) (*InjectResponse, error)
 	// ListInjectable lists the secrets with at least one field that the caller may inject, through
 	// its pipeline or a policy.
@@ -919,9 +840,7 @@ func (UnimplementedSecretServiceServer) Reveal(context.Context, *RevealRequest) 
 func (UnimplementedSecretServiceServer) Inject(context.Context, *InjectRequest) (*InjectResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Inject not implemented")
 }
-func (UnimplementedSecretServiceServer) ListInjectable(
-	context.Context, *ListInjectableRequest,
-) (*ListInjectableResponse, error) {
+func (UnimplementedSecretServiceServer) ListInjectable(context.Context, *ListInjectableRequest) (*ListInjectableResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListInjectable not implemented")
 }
 func (UnimplementedSecretServiceServer) List(context.Context, *ListSecretsRequest) (*ListSecretsResponse, error) {
@@ -930,27 +849,19 @@ func (UnimplementedSecretServiceServer) List(context.Context, *ListSecretsReques
 func (UnimplementedSecretServiceServer) Versions(context.Context, *VersionsRequest) (*VersionsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Versions not implemented")
 }
-func (UnimplementedSecretServiceServer) Delete(
-	context.Context, *ChangeVersionsRequest,
-) (*ChangeVersionsResponse, error) {
+func (UnimplementedSecretServiceServer) Delete(context.Context, *ChangeVersionsRequest) (*ChangeVersionsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Delete not implemented")
 }
-func (UnimplementedSecretServiceServer) Undelete(
-	context.Context, *ChangeVersionsRequest,
-) (*ChangeVersionsResponse, error) {
+func (UnimplementedSecretServiceServer) Undelete(context.Context, *ChangeVersionsRequest) (*ChangeVersionsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Undelete not implemented")
 }
-func (UnimplementedSecretServiceServer) Destroy(
-	context.Context, *ChangeVersionsRequest,
-) (*ChangeVersionsResponse, error) {
+func (UnimplementedSecretServiceServer) Destroy(context.Context, *ChangeVersionsRequest) (*ChangeVersionsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Destroy not implemented")
 }
 func (UnimplementedSecretServiceServer) Purge(context.Context, *PurgeRequest) (*PurgeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Purge not implemented")
 }
-func (UnimplementedSecretServiceServer) PutMetadata(
-	context.Context, *PutMetadataRequest,
-) (*PutMetadataResponse, error) {
+func (UnimplementedSecretServiceServer) PutMetadata(context.Context, *PutMetadataRequest) (*PutMetadataResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method PutMetadata not implemented")
 }
 func (UnimplementedSecretServiceServer) mustEmbedUnimplementedSecretServiceServer() {}
@@ -974,9 +885,7 @@ func RegisterSecretServiceServer(s grpc.ServiceRegistrar, srv SecretServiceServe
 	s.RegisterService(&SecretService_ServiceDesc, srv)
 }
 
-func _SecretService_Put_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _SecretService_Put_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(PutRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -994,9 +903,7 @@ func _SecretService_Put_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _SecretService_Update_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _SecretService_Update_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(UpdateRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -1014,9 +921,7 @@ func _SecretService_Update_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _SecretService_Fields_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _SecretService_Fields_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(FieldsRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -1034,9 +939,7 @@ func _SecretService_Fields_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _SecretService_Reveal_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _SecretService_Reveal_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(RevealRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -1054,9 +957,7 @@ func _SecretService_Reveal_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _SecretService_Inject_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _SecretService_Inject_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(InjectRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -1074,9 +975,7 @@ func _SecretService_Inject_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _SecretService_ListInjectable_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _SecretService_ListInjectable_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ListInjectableRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -1094,9 +993,7 @@ func _SecretService_ListInjectable_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _SecretService_List_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _SecretService_List_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ListSecretsRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -1114,9 +1011,7 @@ func _SecretService_List_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _SecretService_Versions_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _SecretService_Versions_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(VersionsRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -1134,9 +1029,7 @@ func _SecretService_Versions_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _SecretService_Delete_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _SecretService_Delete_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ChangeVersionsRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -1154,9 +1047,7 @@ func _SecretService_Delete_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _SecretService_Undelete_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _SecretService_Undelete_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ChangeVersionsRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -1174,9 +1065,7 @@ func _SecretService_Undelete_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _SecretService_Destroy_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _SecretService_Destroy_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ChangeVersionsRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -1194,9 +1083,7 @@ func _SecretService_Destroy_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _SecretService_Purge_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _SecretService_Purge_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(PurgeRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -1214,9 +1101,7 @@ func _SecretService_Purge_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _SecretService_PutMetadata_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _SecretService_PutMetadata_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(PutMetadataRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -1320,8 +1205,7 @@ const (
 
 // IdentityServiceClient is the client API for IdentityService service.
 //
-// For semantics around ctx use and closing/ending streaming RPCs, please refer to
-// https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type IdentityServiceClient interface {
 	CreateUser(ctx context.Context, in *CreateUserRequest, opts ...grpc.CallOption) (*Identity, error)
 	ListUsers(ctx context.Context, in *ListIdentitiesRequest, opts ...grpc.CallOption) (*ListIdentitiesResponse, error)
@@ -1331,28 +1215,21 @@ type IdentityServiceClient interface {
 	RevokeRole(ctx context.Context, in *RoleRequest, opts ...grpc.CallOption) (*RoleResponse, error)
 	ListRoles(ctx context.Context, in *ListRolesRequest, opts ...grpc.CallOption) (*ListRolesResponse, error)
 	CreateWorkload(ctx context.Context, in *CreateWorkloadRequest, opts ...grpc.CallOption) (*Identity, error)
-	ListWorkloads(
-		ctx context.Context, in *ListIdentitiesRequest, opts ...grpc.CallOption,
-	) (*ListIdentitiesResponse, error)
+	ListWorkloads(ctx context.Context, in *ListIdentitiesRequest, opts ...grpc.CallOption) (*ListIdentitiesResponse, error)
 	DisableWorkload(ctx context.Context, in *DisableRequest, opts ...grpc.CallOption) (*Identity, error)
-	CreateSecretID(
-		ctx context.Context, in *CreateSecretIDRequest, opts ...grpc.CallOption,
-	) (*CreateSecretIDResponse, error)
+	CreateSecretID(ctx context.Context, in *CreateSecretIDRequest, opts ...grpc.CallOption) (*CreateSecretIDResponse, error)
 	// IssueCertificate signs a client certificate for a user or workload from a PKCS#10 request.
-	IssueCertificate(
-		ctx context.Context, in *IssueCertificateRequest, opts ...grpc.CallOption,
-	) (*IssueCertificateResponse, error)
+	IssueCertificate(ctx context.Context, in *IssueCertificateRequest, opts ...grpc.CallOption) (*IssueCertificateResponse, error)
 	// RevokeTokens revokes every token of a principal at once.
 	RevokeTokens(ctx context.Context, in *RevokeTokensRequest, opts ...grpc.CallOption) (*RevokeTokensResponse, error)
-	// ListGrants lists the credentials and permissions that a user created and that are still
-	// valid.
+	// ListGrants lists the credentials and permissions that a user created and that are still valid.
 	ListGrants(ctx context.Context, in *ListGrantsRequest, opts ...grpc.CallOption) (*ListGrantsResponse, error)
 	// RevokeGrant revokes one grant, and the tokens that were issued through it.
 	RevokeGrant(ctx context.Context, in *RevokeGrantRequest, opts ...grpc.CallOption) (*RevokeGrantResponse, error)
 	// Get returns a user or workload with its pipelines, policies, credentials and consumers.
 	Get(ctx context.Context, in *GetIdentityRequest, opts ...grpc.CallOption) (*GetIdentityResponse, error)
-	// Stop atomically disables a user or workload, revokes its leases, and starts rotations without
-	// a grace period. AuditService/What reports which values are no longer valid.
+	// Stop atomically disables a user or workload, revokes its leases, and starts rotations without a
+	// grace period. AuditService/What reports which values are no longer valid.
 	Stop(ctx context.Context, in *StopIdentityRequest, opts ...grpc.CallOption) (*Identity, error)
 }
 
@@ -1364,9 +1241,7 @@ func NewIdentityServiceClient(cc grpc.ClientConnInterface) IdentityServiceClient
 	return &identityServiceClient{cc}
 }
 
-func (c *identityServiceClient) CreateUser(
-	ctx context.Context, in *CreateUserRequest, opts ...grpc.CallOption,
-) (*Identity, error) {
+func (c *identityServiceClient) CreateUser(ctx context.Context, in *CreateUserRequest, opts ...grpc.CallOption) (*Identity, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Identity)
 	err := c.cc.Invoke(ctx, IdentityService_CreateUser_FullMethodName, in, out, cOpts...)
@@ -1376,9 +1251,7 @@ func (c *identityServiceClient) CreateUser(
 	return out, nil
 }
 
-func (c *identityServiceClient) ListUsers(
-	ctx context.Context, in *ListIdentitiesRequest, opts ...grpc.CallOption,
-) (*ListIdentitiesResponse, error) {
+func (c *identityServiceClient) ListUsers(ctx context.Context, in *ListIdentitiesRequest, opts ...grpc.CallOption) (*ListIdentitiesResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListIdentitiesResponse)
 	err := c.cc.Invoke(ctx, IdentityService_ListUsers_FullMethodName, in, out, cOpts...)
@@ -1388,9 +1261,7 @@ func (c *identityServiceClient) ListUsers(
 	return out, nil
 }
 
-func (c *identityServiceClient) DisableUser(
-	ctx context.Context, in *DisableRequest, opts ...grpc.CallOption,
-) (*Identity, error) {
+func (c *identityServiceClient) DisableUser(ctx context.Context, in *DisableRequest, opts ...grpc.CallOption) (*Identity, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Identity)
 	err := c.cc.Invoke(ctx, IdentityService_DisableUser_FullMethodName, in, out, cOpts...)
@@ -1400,9 +1271,7 @@ func (c *identityServiceClient) DisableUser(
 	return out, nil
 }
 
-func (c *identityServiceClient) SetPassword(
-	ctx context.Context, in *SetPasswordRequest, opts ...grpc.CallOption,
-) (*Identity, error) {
+func (c *identityServiceClient) SetPassword(ctx context.Context, in *SetPasswordRequest, opts ...grpc.CallOption) (*Identity, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Identity)
 	err := c.cc.Invoke(ctx, IdentityService_SetPassword_FullMethodName, in, out, cOpts...)
@@ -1412,9 +1281,7 @@ func (c *identityServiceClient) SetPassword(
 	return out, nil
 }
 
-func (c *identityServiceClient) GrantRole(
-	ctx context.Context, in *RoleRequest, opts ...grpc.CallOption,
-) (*RoleResponse, error) {
+func (c *identityServiceClient) GrantRole(ctx context.Context, in *RoleRequest, opts ...grpc.CallOption) (*RoleResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RoleResponse)
 	err := c.cc.Invoke(ctx, IdentityService_GrantRole_FullMethodName, in, out, cOpts...)
@@ -1424,9 +1291,7 @@ func (c *identityServiceClient) GrantRole(
 	return out, nil
 }
 
-func (c *identityServiceClient) RevokeRole(
-	ctx context.Context, in *RoleRequest, opts ...grpc.CallOption,
-) (*RoleResponse, error) {
+func (c *identityServiceClient) RevokeRole(ctx context.Context, in *RoleRequest, opts ...grpc.CallOption) (*RoleResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RoleResponse)
 	err := c.cc.Invoke(ctx, IdentityService_RevokeRole_FullMethodName, in, out, cOpts...)
@@ -1436,9 +1301,7 @@ func (c *identityServiceClient) RevokeRole(
 	return out, nil
 }
 
-func (c *identityServiceClient) ListRoles(
-	ctx context.Context, in *ListRolesRequest, opts ...grpc.CallOption,
-) (*ListRolesResponse, error) {
+func (c *identityServiceClient) ListRoles(ctx context.Context, in *ListRolesRequest, opts ...grpc.CallOption) (*ListRolesResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListRolesResponse)
 	err := c.cc.Invoke(ctx, IdentityService_ListRoles_FullMethodName, in, out, cOpts...)
@@ -1448,9 +1311,7 @@ func (c *identityServiceClient) ListRoles(
 	return out, nil
 }
 
-func (c *identityServiceClient) CreateWorkload(
-	ctx context.Context, in *CreateWorkloadRequest, opts ...grpc.CallOption,
-) (*Identity, error) {
+func (c *identityServiceClient) CreateWorkload(ctx context.Context, in *CreateWorkloadRequest, opts ...grpc.CallOption) (*Identity, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Identity)
 	err := c.cc.Invoke(ctx, IdentityService_CreateWorkload_FullMethodName, in, out, cOpts...)
@@ -1460,9 +1321,7 @@ func (c *identityServiceClient) CreateWorkload(
 	return out, nil
 }
 
-func (c *identityServiceClient) ListWorkloads(
-	ctx context.Context, in *ListIdentitiesRequest, opts ...grpc.CallOption,
-) (*ListIdentitiesResponse, error) {
+func (c *identityServiceClient) ListWorkloads(ctx context.Context, in *ListIdentitiesRequest, opts ...grpc.CallOption) (*ListIdentitiesResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListIdentitiesResponse)
 	err := c.cc.Invoke(ctx, IdentityService_ListWorkloads_FullMethodName, in, out, cOpts...)
@@ -1472,9 +1331,7 @@ func (c *identityServiceClient) ListWorkloads(
 	return out, nil
 }
 
-func (c *identityServiceClient) DisableWorkload(
-	ctx context.Context, in *DisableRequest, opts ...grpc.CallOption,
-) (*Identity, error) {
+func (c *identityServiceClient) DisableWorkload(ctx context.Context, in *DisableRequest, opts ...grpc.CallOption) (*Identity, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Identity)
 	err := c.cc.Invoke(ctx, IdentityService_DisableWorkload_FullMethodName, in, out, cOpts...)
@@ -1484,9 +1341,7 @@ func (c *identityServiceClient) DisableWorkload(
 	return out, nil
 }
 
-func (c *identityServiceClient) CreateSecretID(
-	ctx context.Context, in *CreateSecretIDRequest, opts ...grpc.CallOption,
-) (*CreateSecretIDResponse, error) {
+func (c *identityServiceClient) CreateSecretID(ctx context.Context, in *CreateSecretIDRequest, opts ...grpc.CallOption) (*CreateSecretIDResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(CreateSecretIDResponse)
 	err := c.cc.Invoke(ctx, IdentityService_CreateSecretID_FullMethodName, in, out, cOpts...)
@@ -1496,9 +1351,7 @@ func (c *identityServiceClient) CreateSecretID(
 	return out, nil
 }
 
-func (c *identityServiceClient) IssueCertificate(
-	ctx context.Context, in *IssueCertificateRequest, opts ...grpc.CallOption,
-) (*IssueCertificateResponse, error) {
+func (c *identityServiceClient) IssueCertificate(ctx context.Context, in *IssueCertificateRequest, opts ...grpc.CallOption) (*IssueCertificateResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(IssueCertificateResponse)
 	err := c.cc.Invoke(ctx, IdentityService_IssueCertificate_FullMethodName, in, out, cOpts...)
@@ -1508,9 +1361,7 @@ func (c *identityServiceClient) IssueCertificate(
 	return out, nil
 }
 
-func (c *identityServiceClient) RevokeTokens(
-	ctx context.Context, in *RevokeTokensRequest, opts ...grpc.CallOption,
-) (*RevokeTokensResponse, error) {
+func (c *identityServiceClient) RevokeTokens(ctx context.Context, in *RevokeTokensRequest, opts ...grpc.CallOption) (*RevokeTokensResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RevokeTokensResponse)
 	err := c.cc.Invoke(ctx, IdentityService_RevokeTokens_FullMethodName, in, out, cOpts...)
@@ -1520,9 +1371,7 @@ func (c *identityServiceClient) RevokeTokens(
 	return out, nil
 }
 
-func (c *identityServiceClient) ListGrants(
-	ctx context.Context, in *ListGrantsRequest, opts ...grpc.CallOption,
-) (*ListGrantsResponse, error) {
+func (c *identityServiceClient) ListGrants(ctx context.Context, in *ListGrantsRequest, opts ...grpc.CallOption) (*ListGrantsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListGrantsResponse)
 	err := c.cc.Invoke(ctx, IdentityService_ListGrants_FullMethodName, in, out, cOpts...)
@@ -1532,9 +1381,7 @@ func (c *identityServiceClient) ListGrants(
 	return out, nil
 }
 
-func (c *identityServiceClient) RevokeGrant(
-	ctx context.Context, in *RevokeGrantRequest, opts ...grpc.CallOption,
-) (*RevokeGrantResponse, error) {
+func (c *identityServiceClient) RevokeGrant(ctx context.Context, in *RevokeGrantRequest, opts ...grpc.CallOption) (*RevokeGrantResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RevokeGrantResponse)
 	err := c.cc.Invoke(ctx, IdentityService_RevokeGrant_FullMethodName, in, out, cOpts...)
@@ -1544,9 +1391,7 @@ func (c *identityServiceClient) RevokeGrant(
 	return out, nil
 }
 
-func (c *identityServiceClient) Get(
-	ctx context.Context, in *GetIdentityRequest, opts ...grpc.CallOption,
-) (*GetIdentityResponse, error) {
+func (c *identityServiceClient) Get(ctx context.Context, in *GetIdentityRequest, opts ...grpc.CallOption) (*GetIdentityResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(GetIdentityResponse)
 	err := c.cc.Invoke(ctx, IdentityService_Get_FullMethodName, in, out, cOpts...)
@@ -1556,9 +1401,7 @@ func (c *identityServiceClient) Get(
 	return out, nil
 }
 
-func (c *identityServiceClient) Stop(
-	ctx context.Context, in *StopIdentityRequest, opts ...grpc.CallOption,
-) (*Identity, error) {
+func (c *identityServiceClient) Stop(ctx context.Context, in *StopIdentityRequest, opts ...grpc.CallOption) (*Identity, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Identity)
 	err := c.cc.Invoke(ctx, IdentityService_Stop_FullMethodName, in, out, cOpts...)
@@ -1587,15 +1430,14 @@ type IdentityServiceServer interface {
 	IssueCertificate(context.Context, *IssueCertificateRequest) (*IssueCertificateResponse, error)
 	// RevokeTokens revokes every token of a principal at once.
 	RevokeTokens(context.Context, *RevokeTokensRequest) (*RevokeTokensResponse, error)
-	// ListGrants lists the credentials and permissions that a user created and that are still
-	// valid.
+	// ListGrants lists the credentials and permissions that a user created and that are still valid.
 	ListGrants(context.Context, *ListGrantsRequest) (*ListGrantsResponse, error)
 	// RevokeGrant revokes one grant, and the tokens that were issued through it.
 	RevokeGrant(context.Context, *RevokeGrantRequest) (*RevokeGrantResponse, error)
 	// Get returns a user or workload with its pipelines, policies, credentials and consumers.
 	Get(context.Context, *GetIdentityRequest) (*GetIdentityResponse, error)
-	// Stop atomically disables a user or workload, revokes its leases, and starts rotations without
-	// a grace period. AuditService/What reports which values are no longer valid.
+	// Stop atomically disables a user or workload, revokes its leases, and starts rotations without a
+	// grace period. AuditService/What reports which values are no longer valid.
 	Stop(context.Context, *StopIdentityRequest) (*Identity, error)
 	mustEmbedUnimplementedIdentityServiceServer()
 }
@@ -1610,9 +1452,7 @@ type UnimplementedIdentityServiceServer struct{}
 func (UnimplementedIdentityServiceServer) CreateUser(context.Context, *CreateUserRequest) (*Identity, error) {
 	return nil, status.Error(codes.Unimplemented, "method CreateUser not implemented")
 }
-func (UnimplementedIdentityServiceServer) ListUsers(
-	context.Context, *ListIdentitiesRequest,
-) (*ListIdentitiesResponse, error) {
+func (UnimplementedIdentityServiceServer) ListUsers(context.Context, *ListIdentitiesRequest) (*ListIdentitiesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListUsers not implemented")
 }
 func (UnimplementedIdentityServiceServer) DisableUser(context.Context, *DisableRequest) (*Identity, error) {
@@ -1633,35 +1473,25 @@ func (UnimplementedIdentityServiceServer) ListRoles(context.Context, *ListRolesR
 func (UnimplementedIdentityServiceServer) CreateWorkload(context.Context, *CreateWorkloadRequest) (*Identity, error) {
 	return nil, status.Error(codes.Unimplemented, "method CreateWorkload not implemented")
 }
-func (UnimplementedIdentityServiceServer) ListWorkloads(
-	context.Context, *ListIdentitiesRequest,
-) (*ListIdentitiesResponse, error) {
+func (UnimplementedIdentityServiceServer) ListWorkloads(context.Context, *ListIdentitiesRequest) (*ListIdentitiesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListWorkloads not implemented")
 }
 func (UnimplementedIdentityServiceServer) DisableWorkload(context.Context, *DisableRequest) (*Identity, error) {
 	return nil, status.Error(codes.Unimplemented, "method DisableWorkload not implemented")
 }
-func (UnimplementedIdentityServiceServer) CreateSecretID(
-	context.Context, *CreateSecretIDRequest,
-) (*CreateSecretIDResponse, error) {
+func (UnimplementedIdentityServiceServer) CreateSecretID(context.Context, *CreateSecretIDRequest) (*CreateSecretIDResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method CreateSecretID not implemented")
 }
-func (UnimplementedIdentityServiceServer) IssueCertificate(
-	context.Context, *IssueCertificateRequest,
-) (*IssueCertificateResponse, error) {
+func (UnimplementedIdentityServiceServer) IssueCertificate(context.Context, *IssueCertificateRequest) (*IssueCertificateResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method IssueCertificate not implemented")
 }
-func (UnimplementedIdentityServiceServer) RevokeTokens(
-	context.Context, *RevokeTokensRequest,
-) (*RevokeTokensResponse, error) {
+func (UnimplementedIdentityServiceServer) RevokeTokens(context.Context, *RevokeTokensRequest) (*RevokeTokensResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RevokeTokens not implemented")
 }
 func (UnimplementedIdentityServiceServer) ListGrants(context.Context, *ListGrantsRequest) (*ListGrantsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListGrants not implemented")
 }
-func (UnimplementedIdentityServiceServer) RevokeGrant(
-	context.Context, *RevokeGrantRequest,
-) (*RevokeGrantResponse, error) {
+func (UnimplementedIdentityServiceServer) RevokeGrant(context.Context, *RevokeGrantRequest) (*RevokeGrantResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RevokeGrant not implemented")
 }
 func (UnimplementedIdentityServiceServer) Get(context.Context, *GetIdentityRequest) (*GetIdentityResponse, error) {
@@ -1691,9 +1521,7 @@ func RegisterIdentityServiceServer(s grpc.ServiceRegistrar, srv IdentityServiceS
 	s.RegisterService(&IdentityService_ServiceDesc, srv)
 }
 
-func _IdentityService_CreateUser_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _IdentityService_CreateUser_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(CreateUserRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -1711,9 +1539,7 @@ func _IdentityService_CreateUser_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _IdentityService_ListUsers_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _IdentityService_ListUsers_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ListIdentitiesRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -1731,9 +1557,7 @@ func _IdentityService_ListUsers_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _IdentityService_DisableUser_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _IdentityService_DisableUser_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DisableRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -1751,9 +1575,7 @@ func _IdentityService_DisableUser_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _IdentityService_SetPassword_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _IdentityService_SetPassword_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(SetPasswordRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -1771,9 +1593,7 @@ func _IdentityService_SetPassword_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _IdentityService_GrantRole_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _IdentityService_GrantRole_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(RoleRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -1791,9 +1611,7 @@ func _IdentityService_GrantRole_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _IdentityService_RevokeRole_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _IdentityService_RevokeRole_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(RoleRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -1811,9 +1629,7 @@ func _IdentityService_RevokeRole_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _IdentityService_ListRoles_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _IdentityService_ListRoles_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ListRolesRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -1831,9 +1647,7 @@ func _IdentityService_ListRoles_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _IdentityService_CreateWorkload_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _IdentityService_CreateWorkload_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(CreateWorkloadRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -1851,9 +1665,7 @@ func _IdentityService_CreateWorkload_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _IdentityService_ListWorkloads_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _IdentityService_ListWorkloads_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ListIdentitiesRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -1871,9 +1683,7 @@ func _IdentityService_ListWorkloads_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _IdentityService_DisableWorkload_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _IdentityService_DisableWorkload_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DisableRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -1891,9 +1701,7 @@ func _IdentityService_DisableWorkload_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _IdentityService_CreateSecretID_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _IdentityService_CreateSecretID_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(CreateSecretIDRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -1911,9 +1719,7 @@ func _IdentityService_CreateSecretID_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _IdentityService_IssueCertificate_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _IdentityService_IssueCertificate_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(IssueCertificateRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -1931,9 +1737,7 @@ func _IdentityService_IssueCertificate_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _IdentityService_RevokeTokens_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _IdentityService_RevokeTokens_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(RevokeTokensRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -1951,9 +1755,7 @@ func _IdentityService_RevokeTokens_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _IdentityService_ListGrants_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _IdentityService_ListGrants_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ListGrantsRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -1971,9 +1773,7 @@ func _IdentityService_ListGrants_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _IdentityService_RevokeGrant_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _IdentityService_RevokeGrant_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(RevokeGrantRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -1991,9 +1791,7 @@ func _IdentityService_RevokeGrant_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _IdentityService_Get_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _IdentityService_Get_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(GetIdentityRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -2011,9 +1809,7 @@ func _IdentityService_Get_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _IdentityService_Stop_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _IdentityService_Stop_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(StopIdentityRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -2123,8 +1919,7 @@ const (
 
 // PolicyServiceClient is the client API for PolicyService service.
 //
-// For semantics around ctx use and closing/ending streaming RPCs, please refer to
-// https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type PolicyServiceClient interface {
 	PutPolicy(ctx context.Context, in *PutPolicyRequest, opts ...grpc.CallOption) (*Policy, error)
 	ListPolicies(ctx context.Context, in *ListPoliciesRequest, opts ...grpc.CallOption) (*ListPoliciesResponse, error)
@@ -2137,9 +1932,7 @@ type PolicyServiceClient interface {
 	Who(ctx context.Context, in *WhoCanRequest, opts ...grpc.CallOption) (*WhoCanResponse, error)
 	// GetPermissions returns the caller's permissions on vaults and secrets, whether or not they
 	// exist.
-	GetPermissions(
-		ctx context.Context, in *GetPermissionsRequest, opts ...grpc.CallOption,
-	) (*GetPermissionsResponse, error)
+	GetPermissions(ctx context.Context, in *GetPermissionsRequest, opts ...grpc.CallOption) (*GetPermissionsResponse, error)
 }
 
 type policyServiceClient struct {
@@ -2150,9 +1943,7 @@ func NewPolicyServiceClient(cc grpc.ClientConnInterface) PolicyServiceClient {
 	return &policyServiceClient{cc}
 }
 
-func (c *policyServiceClient) PutPolicy(
-	ctx context.Context, in *PutPolicyRequest, opts ...grpc.CallOption,
-) (*Policy, error) {
+func (c *policyServiceClient) PutPolicy(ctx context.Context, in *PutPolicyRequest, opts ...grpc.CallOption) (*Policy, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Policy)
 	err := c.cc.Invoke(ctx, PolicyService_PutPolicy_FullMethodName, in, out, cOpts...)
@@ -2162,9 +1953,7 @@ func (c *policyServiceClient) PutPolicy(
 	return out, nil
 }
 
-func (c *policyServiceClient) ListPolicies(
-	ctx context.Context, in *ListPoliciesRequest, opts ...grpc.CallOption,
-) (*ListPoliciesResponse, error) {
+func (c *policyServiceClient) ListPolicies(ctx context.Context, in *ListPoliciesRequest, opts ...grpc.CallOption) (*ListPoliciesResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListPoliciesResponse)
 	err := c.cc.Invoke(ctx, PolicyService_ListPolicies_FullMethodName, in, out, cOpts...)
@@ -2174,9 +1963,7 @@ func (c *policyServiceClient) ListPolicies(
 	return out, nil
 }
 
-func (c *policyServiceClient) GetPolicy(
-	ctx context.Context, in *GetPolicyRequest, opts ...grpc.CallOption,
-) (*Policy, error) {
+func (c *policyServiceClient) GetPolicy(ctx context.Context, in *GetPolicyRequest, opts ...grpc.CallOption) (*Policy, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Policy)
 	err := c.cc.Invoke(ctx, PolicyService_GetPolicy_FullMethodName, in, out, cOpts...)
@@ -2186,9 +1973,7 @@ func (c *policyServiceClient) GetPolicy(
 	return out, nil
 }
 
-func (c *policyServiceClient) DeletePolicy(
-	ctx context.Context, in *DeletePolicyRequest, opts ...grpc.CallOption,
-) (*DeletePolicyResponse, error) {
+func (c *policyServiceClient) DeletePolicy(ctx context.Context, in *DeletePolicyRequest, opts ...grpc.CallOption) (*DeletePolicyResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DeletePolicyResponse)
 	err := c.cc.Invoke(ctx, PolicyService_DeletePolicy_FullMethodName, in, out, cOpts...)
@@ -2198,9 +1983,7 @@ func (c *policyServiceClient) DeletePolicy(
 	return out, nil
 }
 
-func (c *policyServiceClient) Explain(
-	ctx context.Context, in *ExplainRequest, opts ...grpc.CallOption,
-) (*ExplainResponse, error) {
+func (c *policyServiceClient) Explain(ctx context.Context, in *ExplainRequest, opts ...grpc.CallOption) (*ExplainResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ExplainResponse)
 	err := c.cc.Invoke(ctx, PolicyService_Explain_FullMethodName, in, out, cOpts...)
@@ -2210,9 +1993,7 @@ func (c *policyServiceClient) Explain(
 	return out, nil
 }
 
-func (c *policyServiceClient) Who(
-	ctx context.Context, in *WhoCanRequest, opts ...grpc.CallOption,
-) (*WhoCanResponse, error) {
+func (c *policyServiceClient) Who(ctx context.Context, in *WhoCanRequest, opts ...grpc.CallOption) (*WhoCanResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(WhoCanResponse)
 	err := c.cc.Invoke(ctx, PolicyService_Who_FullMethodName, in, out, cOpts...)
@@ -2222,9 +2003,7 @@ func (c *policyServiceClient) Who(
 	return out, nil
 }
 
-func (c *policyServiceClient) GetPermissions(
-	ctx context.Context, in *GetPermissionsRequest, opts ...grpc.CallOption,
-) (*GetPermissionsResponse, error) {
+func (c *policyServiceClient) GetPermissions(ctx context.Context, in *GetPermissionsRequest, opts ...grpc.CallOption) (*GetPermissionsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(GetPermissionsResponse)
 	err := c.cc.Invoke(ctx, PolicyService_GetPermissions_FullMethodName, in, out, cOpts...)
@@ -2263,17 +2042,13 @@ type UnimplementedPolicyServiceServer struct{}
 func (UnimplementedPolicyServiceServer) PutPolicy(context.Context, *PutPolicyRequest) (*Policy, error) {
 	return nil, status.Error(codes.Unimplemented, "method PutPolicy not implemented")
 }
-func (UnimplementedPolicyServiceServer) ListPolicies(
-	context.Context, *ListPoliciesRequest,
-) (*ListPoliciesResponse, error) {
+func (UnimplementedPolicyServiceServer) ListPolicies(context.Context, *ListPoliciesRequest) (*ListPoliciesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListPolicies not implemented")
 }
 func (UnimplementedPolicyServiceServer) GetPolicy(context.Context, *GetPolicyRequest) (*Policy, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetPolicy not implemented")
 }
-func (UnimplementedPolicyServiceServer) DeletePolicy(
-	context.Context, *DeletePolicyRequest,
-) (*DeletePolicyResponse, error) {
+func (UnimplementedPolicyServiceServer) DeletePolicy(context.Context, *DeletePolicyRequest) (*DeletePolicyResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DeletePolicy not implemented")
 }
 func (UnimplementedPolicyServiceServer) Explain(context.Context, *ExplainRequest) (*ExplainResponse, error) {
@@ -2282,9 +2057,7 @@ func (UnimplementedPolicyServiceServer) Explain(context.Context, *ExplainRequest
 func (UnimplementedPolicyServiceServer) Who(context.Context, *WhoCanRequest) (*WhoCanResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Who not implemented")
 }
-func (UnimplementedPolicyServiceServer) GetPermissions(
-	context.Context, *GetPermissionsRequest,
-) (*GetPermissionsResponse, error) {
+func (UnimplementedPolicyServiceServer) GetPermissions(context.Context, *GetPermissionsRequest) (*GetPermissionsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetPermissions not implemented")
 }
 func (UnimplementedPolicyServiceServer) mustEmbedUnimplementedPolicyServiceServer() {}
@@ -2308,9 +2081,7 @@ func RegisterPolicyServiceServer(s grpc.ServiceRegistrar, srv PolicyServiceServe
 	s.RegisterService(&PolicyService_ServiceDesc, srv)
 }
 
-func _PolicyService_PutPolicy_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _PolicyService_PutPolicy_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(PutPolicyRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -2328,9 +2099,7 @@ func _PolicyService_PutPolicy_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _PolicyService_ListPolicies_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _PolicyService_ListPolicies_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ListPoliciesRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -2348,9 +2117,7 @@ func _PolicyService_ListPolicies_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _PolicyService_GetPolicy_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _PolicyService_GetPolicy_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(GetPolicyRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -2368,9 +2135,7 @@ func _PolicyService_GetPolicy_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _PolicyService_DeletePolicy_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _PolicyService_DeletePolicy_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DeletePolicyRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -2388,9 +2153,7 @@ func _PolicyService_DeletePolicy_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _PolicyService_Explain_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _PolicyService_Explain_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ExplainRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -2408,9 +2171,7 @@ func _PolicyService_Explain_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _PolicyService_Who_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _PolicyService_Who_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(WhoCanRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -2428,9 +2189,7 @@ func _PolicyService_Who_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _PolicyService_GetPermissions_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _PolicyService_GetPermissions_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(GetPermissionsRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -2500,24 +2259,20 @@ const (
 
 // AuditServiceClient is the client API for AuditService service.
 //
-// For semantics around ctx use and closing/ending streaming RPCs, please refer to
-// https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type AuditServiceClient interface {
 	Tail(ctx context.Context, in *TailRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[AuditRecord], error)
-	// Search queries the audit log. Like Who and What, it rejects a name that has never existed,
-	// and suggests the closest match.
+	// Search queries the audit log. Like Who and What, it rejects a name that has never existed, and
+	// suggests the closest match.
 	Search(ctx context.Context, in *SearchRequest, opts ...grpc.CallOption) (*SearchResponse, error)
 	// Who lists the releases of a value, newest first. It requires the Auditor or SecurityEngineer
 	// role.
 	Who(ctx context.Context, in *WhoRequest, opts ...grpc.CallOption) (*WhoResponse, error)
-	// What lists the values that a principal received, whether each is still valid, and how to
-	// revoke it. It requires the same permission as Who.
+	// What lists the values that a principal received, whether each is still valid, and how to revoke
+	// it. It requires the same permission as Who.
 	What(ctx context.Context, in *WhatRequest, opts ...grpc.CallOption) (*WhatResponse, error)
-	// Export streams an offline-verifiable export, line by line (JSON lines; see
-	// docs/audit-format.md).
-	Export(
-		ctx context.Context, in *ExportRequest, opts ...grpc.CallOption,
-	) (grpc.ServerStreamingClient[ExportChunk], error)
+	// Export streams an offline-verifiable export, line by line (JSON lines; see docs/audit-format.md).
+	Export(ctx context.Context, in *ExportRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ExportChunk], error)
 	Prove(ctx context.Context, in *ProveRequest, opts ...grpc.CallOption) (*ProveResponse, error)
 	LatestCheckpoint(ctx context.Context, in *CheckpointRequest, opts ...grpc.CallOption) (*CheckpointResponse, error)
 }
@@ -2530,9 +2285,7 @@ func NewAuditServiceClient(cc grpc.ClientConnInterface) AuditServiceClient {
 	return &auditServiceClient{cc}
 }
 
-func (c *auditServiceClient) Tail(
-	ctx context.Context, in *TailRequest, opts ...grpc.CallOption,
-) (grpc.ServerStreamingClient[AuditRecord], error) {
+func (c *auditServiceClient) Tail(ctx context.Context, in *TailRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[AuditRecord], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	stream, err := c.cc.NewStream(ctx, &AuditService_ServiceDesc.Streams[0], AuditService_Tail_FullMethodName, cOpts...)
 	if err != nil {
@@ -2548,13 +2301,10 @@ func (c *auditServiceClient) Tail(
 	return x, nil
 }
 
-// This type alias is provided for backwards compatibility with existing code that references the
-// prior non-generic stream type by name.
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type AuditService_TailClient = grpc.ServerStreamingClient[AuditRecord]
 
-func (c *auditServiceClient) Search(
-	ctx context.Context, in *SearchRequest, opts ...grpc.CallOption,
-) (*SearchResponse, error) {
+func (c *auditServiceClient) Search(ctx context.Context, in *SearchRequest, opts ...grpc.CallOption) (*SearchResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(SearchResponse)
 	err := c.cc.Invoke(ctx, AuditService_Search_FullMethodName, in, out, cOpts...)
@@ -2574,9 +2324,7 @@ func (c *auditServiceClient) Who(ctx context.Context, in *WhoRequest, opts ...gr
 	return out, nil
 }
 
-func (c *auditServiceClient) What(
-	ctx context.Context, in *WhatRequest, opts ...grpc.CallOption,
-) (*WhatResponse, error) {
+func (c *auditServiceClient) What(ctx context.Context, in *WhatRequest, opts ...grpc.CallOption) (*WhatResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(WhatResponse)
 	err := c.cc.Invoke(ctx, AuditService_What_FullMethodName, in, out, cOpts...)
@@ -2586,12 +2334,9 @@ func (c *auditServiceClient) What(
 	return out, nil
 }
 
-func (c *auditServiceClient) Export(
-	ctx context.Context, in *ExportRequest, opts ...grpc.CallOption,
-) (grpc.ServerStreamingClient[ExportChunk], error) {
+func (c *auditServiceClient) Export(ctx context.Context, in *ExportRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ExportChunk], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &AuditService_ServiceDesc.Streams[1], AuditService_Export_FullMethodName,
-		cOpts...)
+	stream, err := c.cc.NewStream(ctx, &AuditService_ServiceDesc.Streams[1], AuditService_Export_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -2605,13 +2350,10 @@ func (c *auditServiceClient) Export(
 	return x, nil
 }
 
-// This type alias is provided for backwards compatibility with existing code that references the
-// prior non-generic stream type by name.
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type AuditService_ExportClient = grpc.ServerStreamingClient[ExportChunk]
 
-func (c *auditServiceClient) Prove(
-	ctx context.Context, in *ProveRequest, opts ...grpc.CallOption,
-) (*ProveResponse, error) {
+func (c *auditServiceClient) Prove(ctx context.Context, in *ProveRequest, opts ...grpc.CallOption) (*ProveResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ProveResponse)
 	err := c.cc.Invoke(ctx, AuditService_Prove_FullMethodName, in, out, cOpts...)
@@ -2621,9 +2363,7 @@ func (c *auditServiceClient) Prove(
 	return out, nil
 }
 
-func (c *auditServiceClient) LatestCheckpoint(
-	ctx context.Context, in *CheckpointRequest, opts ...grpc.CallOption,
-) (*CheckpointResponse, error) {
+func (c *auditServiceClient) LatestCheckpoint(ctx context.Context, in *CheckpointRequest, opts ...grpc.CallOption) (*CheckpointResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(CheckpointResponse)
 	err := c.cc.Invoke(ctx, AuditService_LatestCheckpoint_FullMethodName, in, out, cOpts...)
@@ -2638,17 +2378,16 @@ func (c *auditServiceClient) LatestCheckpoint(
 // for forward compatibility.
 type AuditServiceServer interface {
 	Tail(*TailRequest, grpc.ServerStreamingServer[AuditRecord]) error
-	// Search queries the audit log. Like Who and What, it rejects a name that has never existed,
-	// and suggests the closest match.
+	// Search queries the audit log. Like Who and What, it rejects a name that has never existed, and
+	// suggests the closest match.
 	Search(context.Context, *SearchRequest) (*SearchResponse, error)
 	// Who lists the releases of a value, newest first. It requires the Auditor or SecurityEngineer
 	// role.
 	Who(context.Context, *WhoRequest) (*WhoResponse, error)
-	// What lists the values that a principal received, whether each is still valid, and how to
-	// revoke it. It requires the same permission as Who.
+	// What lists the values that a principal received, whether each is still valid, and how to revoke
+	// it. It requires the same permission as Who.
 	What(context.Context, *WhatRequest) (*WhatResponse, error)
-	// Export streams an offline-verifiable export, line by line (JSON lines; see
-	// docs/audit-format.md).
+	// Export streams an offline-verifiable export, line by line (JSON lines; see docs/audit-format.md).
 	Export(*ExportRequest, grpc.ServerStreamingServer[ExportChunk]) error
 	Prove(context.Context, *ProveRequest) (*ProveResponse, error)
 	LatestCheckpoint(context.Context, *CheckpointRequest) (*CheckpointResponse, error)
@@ -2680,9 +2419,7 @@ func (UnimplementedAuditServiceServer) Export(*ExportRequest, grpc.ServerStreami
 func (UnimplementedAuditServiceServer) Prove(context.Context, *ProveRequest) (*ProveResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Prove not implemented")
 }
-func (UnimplementedAuditServiceServer) LatestCheckpoint(
-	context.Context, *CheckpointRequest,
-) (*CheckpointResponse, error) {
+func (UnimplementedAuditServiceServer) LatestCheckpoint(context.Context, *CheckpointRequest) (*CheckpointResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method LatestCheckpoint not implemented")
 }
 func (UnimplementedAuditServiceServer) mustEmbedUnimplementedAuditServiceServer() {}
@@ -2714,13 +2451,10 @@ func _AuditService_Tail_Handler(srv interface{}, stream grpc.ServerStream) error
 	return srv.(AuditServiceServer).Tail(m, &grpc.GenericServerStream[TailRequest, AuditRecord]{ServerStream: stream})
 }
 
-// This type alias is provided for backwards compatibility with existing code that references the
-// prior non-generic stream type by name.
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type AuditService_TailServer = grpc.ServerStreamingServer[AuditRecord]
 
-func _AuditService_Search_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _AuditService_Search_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(SearchRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -2738,9 +2472,7 @@ func _AuditService_Search_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _AuditService_Who_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _AuditService_Who_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(WhoRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -2758,9 +2490,7 @@ func _AuditService_Who_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _AuditService_What_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _AuditService_What_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(WhatRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -2783,17 +2513,13 @@ func _AuditService_Export_Handler(srv interface{}, stream grpc.ServerStream) err
 	if err := stream.RecvMsg(m); err != nil {
 		return err
 	}
-	return srv.(AuditServiceServer).Export(m,
-		&grpc.GenericServerStream[ExportRequest, ExportChunk]{ServerStream: stream})
+	return srv.(AuditServiceServer).Export(m, &grpc.GenericServerStream[ExportRequest, ExportChunk]{ServerStream: stream})
 }
 
-// This type alias is provided for backwards compatibility with existing code that references the
-// prior non-generic stream type by name.
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type AuditService_ExportServer = grpc.ServerStreamingServer[ExportChunk]
 
-func _AuditService_Prove_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _AuditService_Prove_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ProveRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -2811,9 +2537,7 @@ func _AuditService_Prove_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _AuditService_LatestCheckpoint_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _AuditService_LatestCheckpoint_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(CheckpointRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -2896,8 +2620,7 @@ const (
 
 // ClusterServiceClient is the client API for ClusterService service.
 //
-// For semantics around ctx use and closing/ending streaming RPCs, please refer to
-// https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type ClusterServiceClient interface {
 	// Init creates a cluster on an uninitialized node. The token is in the node's bootstrap file.
 	Init(ctx context.Context, in *InitRequest, opts ...grpc.CallOption) (*InitResponse, error)
@@ -2905,11 +2628,9 @@ type ClusterServiceClient interface {
 	Members(ctx context.Context, in *MembersRequest, opts ...grpc.CallOption) (*MembersResponse, error)
 	// Unseal submits one key holder's share. It requires no token.
 	Unseal(ctx context.Context, in *UnsealRequest, opts ...grpc.CallOption) (*UnsealResponse, error)
-	// ApproveAccess submits one key holder's approval of an enrollment code for a new
-	// SecurityEngineer (break-glass access). It requires no token.
-	ApproveAccess(
-		ctx context.Context, in *ApproveAccessRequest, opts ...grpc.CallOption,
-	) (*ApproveAccessResponse, error)
+	// ApproveAccess submits one key holder's approval of an enrollment code for a new SecurityEngineer
+	// (break-glass access). It requires no token.
+	ApproveAccess(ctx context.Context, in *ApproveAccessRequest, opts ...grpc.CallOption) (*ApproveAccessResponse, error)
 	Seal(ctx context.Context, in *SealRequest, opts ...grpc.CallOption) (*SealResponse, error)
 	CreateJoinToken(ctx context.Context, in *JoinTokenRequest, opts ...grpc.CallOption) (*JoinTokenResponse, error)
 	// Attest asks a member to prove to the leader that its keys are held in a TPM. The member need
@@ -2924,11 +2645,9 @@ type ClusterServiceClient interface {
 	// Demote makes a voter a non-voter, after resharing the root key among the other voters.
 	Demote(ctx context.Context, in *DemoteRequest, opts ...grpc.CallOption) (*Member, error)
 	// TransferLeader transfers leadership to another voter.
-	TransferLeader(
-		ctx context.Context, in *TransferLeaderRequest, opts ...grpc.CallOption,
-	) (*TransferLeaderResponse, error)
-	// CorrectTime resets cluster time to the voters' clocks, after incorrect clocks moved it into
-	// the future.
+	TransferLeader(ctx context.Context, in *TransferLeaderRequest, opts ...grpc.CallOption) (*TransferLeaderResponse, error)
+	// CorrectTime resets cluster time to the voters' clocks, after incorrect clocks moved it into the
+	// future.
 	CorrectTime(ctx context.Context, in *CorrectTimeRequest, opts ...grpc.CallOption) (*CorrectTimeResponse, error)
 	// GetMembership returns the membership settings. SetMembership changes them.
 	GetMembership(ctx context.Context, in *GetMembershipRequest, opts ...grpc.CallOption) (*MembershipSettings, error)
@@ -2943,9 +2662,7 @@ func NewClusterServiceClient(cc grpc.ClientConnInterface) ClusterServiceClient {
 	return &clusterServiceClient{cc}
 }
 
-func (c *clusterServiceClient) Init(
-	ctx context.Context, in *InitRequest, opts ...grpc.CallOption,
-) (*InitResponse, error) {
+func (c *clusterServiceClient) Init(ctx context.Context, in *InitRequest, opts ...grpc.CallOption) (*InitResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(InitResponse)
 	err := c.cc.Invoke(ctx, ClusterService_Init_FullMethodName, in, out, cOpts...)
@@ -2955,9 +2672,7 @@ func (c *clusterServiceClient) Init(
 	return out, nil
 }
 
-func (c *clusterServiceClient) Status(
-	ctx context.Context, in *StatusRequest, opts ...grpc.CallOption,
-) (*StatusResponse, error) {
+func (c *clusterServiceClient) Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(StatusResponse)
 	err := c.cc.Invoke(ctx, ClusterService_Status_FullMethodName, in, out, cOpts...)
@@ -2967,9 +2682,7 @@ func (c *clusterServiceClient) Status(
 	return out, nil
 }
 
-func (c *clusterServiceClient) Members(
-	ctx context.Context, in *MembersRequest, opts ...grpc.CallOption,
-) (*MembersResponse, error) {
+func (c *clusterServiceClient) Members(ctx context.Context, in *MembersRequest, opts ...grpc.CallOption) (*MembersResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(MembersResponse)
 	err := c.cc.Invoke(ctx, ClusterService_Members_FullMethodName, in, out, cOpts...)
@@ -2979,9 +2692,7 @@ func (c *clusterServiceClient) Members(
 	return out, nil
 }
 
-func (c *clusterServiceClient) Unseal(
-	ctx context.Context, in *UnsealRequest, opts ...grpc.CallOption,
-) (*UnsealResponse, error) {
+func (c *clusterServiceClient) Unseal(ctx context.Context, in *UnsealRequest, opts ...grpc.CallOption) (*UnsealResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(UnsealResponse)
 	err := c.cc.Invoke(ctx, ClusterService_Unseal_FullMethodName, in, out, cOpts...)
@@ -2991,9 +2702,7 @@ func (c *clusterServiceClient) Unseal(
 	return out, nil
 }
 
-func (c *clusterServiceClient) ApproveAccess(
-	ctx context.Context, in *ApproveAccessRequest, opts ...grpc.CallOption,
-) (*ApproveAccessResponse, error) {
+func (c *clusterServiceClient) ApproveAccess(ctx context.Context, in *ApproveAccessRequest, opts ...grpc.CallOption) (*ApproveAccessResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ApproveAccessResponse)
 	err := c.cc.Invoke(ctx, ClusterService_ApproveAccess_FullMethodName, in, out, cOpts...)
@@ -3003,9 +2712,7 @@ func (c *clusterServiceClient) ApproveAccess(
 	return out, nil
 }
 
-func (c *clusterServiceClient) Seal(
-	ctx context.Context, in *SealRequest, opts ...grpc.CallOption,
-) (*SealResponse, error) {
+func (c *clusterServiceClient) Seal(ctx context.Context, in *SealRequest, opts ...grpc.CallOption) (*SealResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(SealResponse)
 	err := c.cc.Invoke(ctx, ClusterService_Seal_FullMethodName, in, out, cOpts...)
@@ -3015,9 +2722,7 @@ func (c *clusterServiceClient) Seal(
 	return out, nil
 }
 
-func (c *clusterServiceClient) CreateJoinToken(
-	ctx context.Context, in *JoinTokenRequest, opts ...grpc.CallOption,
-) (*JoinTokenResponse, error) {
+func (c *clusterServiceClient) CreateJoinToken(ctx context.Context, in *JoinTokenRequest, opts ...grpc.CallOption) (*JoinTokenResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(JoinTokenResponse)
 	err := c.cc.Invoke(ctx, ClusterService_CreateJoinToken_FullMethodName, in, out, cOpts...)
@@ -3027,9 +2732,7 @@ func (c *clusterServiceClient) CreateJoinToken(
 	return out, nil
 }
 
-func (c *clusterServiceClient) Attest(
-	ctx context.Context, in *AttestRequest, opts ...grpc.CallOption,
-) (*AttestResponse, error) {
+func (c *clusterServiceClient) Attest(ctx context.Context, in *AttestRequest, opts ...grpc.CallOption) (*AttestResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(AttestResponse)
 	err := c.cc.Invoke(ctx, ClusterService_Attest_FullMethodName, in, out, cOpts...)
@@ -3039,9 +2742,7 @@ func (c *clusterServiceClient) Attest(
 	return out, nil
 }
 
-func (c *clusterServiceClient) Approve(
-	ctx context.Context, in *ApproveRequest, opts ...grpc.CallOption,
-) (*Member, error) {
+func (c *clusterServiceClient) Approve(ctx context.Context, in *ApproveRequest, opts ...grpc.CallOption) (*Member, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Member)
 	err := c.cc.Invoke(ctx, ClusterService_Approve_FullMethodName, in, out, cOpts...)
@@ -3051,9 +2752,7 @@ func (c *clusterServiceClient) Approve(
 	return out, nil
 }
 
-func (c *clusterServiceClient) Quarantine(
-	ctx context.Context, in *QuarantineRequest, opts ...grpc.CallOption,
-) (*Member, error) {
+func (c *clusterServiceClient) Quarantine(ctx context.Context, in *QuarantineRequest, opts ...grpc.CallOption) (*Member, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Member)
 	err := c.cc.Invoke(ctx, ClusterService_Quarantine_FullMethodName, in, out, cOpts...)
@@ -3063,9 +2762,7 @@ func (c *clusterServiceClient) Quarantine(
 	return out, nil
 }
 
-func (c *clusterServiceClient) Remove(
-	ctx context.Context, in *RemoveRequest, opts ...grpc.CallOption,
-) (*RemoveResponse, error) {
+func (c *clusterServiceClient) Remove(ctx context.Context, in *RemoveRequest, opts ...grpc.CallOption) (*RemoveResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RemoveResponse)
 	err := c.cc.Invoke(ctx, ClusterService_Remove_FullMethodName, in, out, cOpts...)
@@ -3075,9 +2772,7 @@ func (c *clusterServiceClient) Remove(
 	return out, nil
 }
 
-func (c *clusterServiceClient) Promote(
-	ctx context.Context, in *PromoteRequest, opts ...grpc.CallOption,
-) (*Member, error) {
+func (c *clusterServiceClient) Promote(ctx context.Context, in *PromoteRequest, opts ...grpc.CallOption) (*Member, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Member)
 	err := c.cc.Invoke(ctx, ClusterService_Promote_FullMethodName, in, out, cOpts...)
@@ -3087,9 +2782,7 @@ func (c *clusterServiceClient) Promote(
 	return out, nil
 }
 
-func (c *clusterServiceClient) Demote(
-	ctx context.Context, in *DemoteRequest, opts ...grpc.CallOption,
-) (*Member, error) {
+func (c *clusterServiceClient) Demote(ctx context.Context, in *DemoteRequest, opts ...grpc.CallOption) (*Member, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Member)
 	err := c.cc.Invoke(ctx, ClusterService_Demote_FullMethodName, in, out, cOpts...)
@@ -3099,9 +2792,7 @@ func (c *clusterServiceClient) Demote(
 	return out, nil
 }
 
-func (c *clusterServiceClient) TransferLeader(
-	ctx context.Context, in *TransferLeaderRequest, opts ...grpc.CallOption,
-) (*TransferLeaderResponse, error) {
+func (c *clusterServiceClient) TransferLeader(ctx context.Context, in *TransferLeaderRequest, opts ...grpc.CallOption) (*TransferLeaderResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(TransferLeaderResponse)
 	err := c.cc.Invoke(ctx, ClusterService_TransferLeader_FullMethodName, in, out, cOpts...)
@@ -3111,9 +2802,7 @@ func (c *clusterServiceClient) TransferLeader(
 	return out, nil
 }
 
-func (c *clusterServiceClient) CorrectTime(
-	ctx context.Context, in *CorrectTimeRequest, opts ...grpc.CallOption,
-) (*CorrectTimeResponse, error) {
+func (c *clusterServiceClient) CorrectTime(ctx context.Context, in *CorrectTimeRequest, opts ...grpc.CallOption) (*CorrectTimeResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(CorrectTimeResponse)
 	err := c.cc.Invoke(ctx, ClusterService_CorrectTime_FullMethodName, in, out, cOpts...)
@@ -3123,9 +2812,7 @@ func (c *clusterServiceClient) CorrectTime(
 	return out, nil
 }
 
-func (c *clusterServiceClient) GetMembership(
-	ctx context.Context, in *GetMembershipRequest, opts ...grpc.CallOption,
-) (*MembershipSettings, error) {
+func (c *clusterServiceClient) GetMembership(ctx context.Context, in *GetMembershipRequest, opts ...grpc.CallOption) (*MembershipSettings, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(MembershipSettings)
 	err := c.cc.Invoke(ctx, ClusterService_GetMembership_FullMethodName, in, out, cOpts...)
@@ -3135,9 +2822,7 @@ func (c *clusterServiceClient) GetMembership(
 	return out, nil
 }
 
-func (c *clusterServiceClient) SetMembership(
-	ctx context.Context, in *SetMembershipRequest, opts ...grpc.CallOption,
-) (*MembershipSettings, error) {
+func (c *clusterServiceClient) SetMembership(ctx context.Context, in *SetMembershipRequest, opts ...grpc.CallOption) (*MembershipSettings, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(MembershipSettings)
 	err := c.cc.Invoke(ctx, ClusterService_SetMembership_FullMethodName, in, out, cOpts...)
@@ -3157,8 +2842,8 @@ type ClusterServiceServer interface {
 	Members(context.Context, *MembersRequest) (*MembersResponse, error)
 	// Unseal submits one key holder's share. It requires no token.
 	Unseal(context.Context, *UnsealRequest) (*UnsealResponse, error)
-	// ApproveAccess submits one key holder's approval of an enrollment code for a new
-	// SecurityEngineer (break-glass access). It requires no token.
+	// ApproveAccess submits one key holder's approval of an enrollment code for a new SecurityEngineer
+	// (break-glass access). It requires no token.
 	ApproveAccess(context.Context, *ApproveAccessRequest) (*ApproveAccessResponse, error)
 	Seal(context.Context, *SealRequest) (*SealResponse, error)
 	CreateJoinToken(context.Context, *JoinTokenRequest) (*JoinTokenResponse, error)
@@ -3175,8 +2860,8 @@ type ClusterServiceServer interface {
 	Demote(context.Context, *DemoteRequest) (*Member, error)
 	// TransferLeader transfers leadership to another voter.
 	TransferLeader(context.Context, *TransferLeaderRequest) (*TransferLeaderResponse, error)
-	// CorrectTime resets cluster time to the voters' clocks, after incorrect clocks moved it into
-	// the future.
+	// CorrectTime resets cluster time to the voters' clocks, after incorrect clocks moved it into the
+	// future.
 	CorrectTime(context.Context, *CorrectTimeRequest) (*CorrectTimeResponse, error)
 	// GetMembership returns the membership settings. SetMembership changes them.
 	GetMembership(context.Context, *GetMembershipRequest) (*MembershipSettings, error)
@@ -3203,17 +2888,13 @@ func (UnimplementedClusterServiceServer) Members(context.Context, *MembersReques
 func (UnimplementedClusterServiceServer) Unseal(context.Context, *UnsealRequest) (*UnsealResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Unseal not implemented")
 }
-func (UnimplementedClusterServiceServer) ApproveAccess(
-	context.Context, *ApproveAccessRequest,
-) (*ApproveAccessResponse, error) {
+func (UnimplementedClusterServiceServer) ApproveAccess(context.Context, *ApproveAccessRequest) (*ApproveAccessResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ApproveAccess not implemented")
 }
 func (UnimplementedClusterServiceServer) Seal(context.Context, *SealRequest) (*SealResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Seal not implemented")
 }
-func (UnimplementedClusterServiceServer) CreateJoinToken(
-	context.Context, *JoinTokenRequest,
-) (*JoinTokenResponse, error) {
+func (UnimplementedClusterServiceServer) CreateJoinToken(context.Context, *JoinTokenRequest) (*JoinTokenResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method CreateJoinToken not implemented")
 }
 func (UnimplementedClusterServiceServer) Attest(context.Context, *AttestRequest) (*AttestResponse, error) {
@@ -3234,24 +2915,16 @@ func (UnimplementedClusterServiceServer) Promote(context.Context, *PromoteReques
 func (UnimplementedClusterServiceServer) Demote(context.Context, *DemoteRequest) (*Member, error) {
 	return nil, status.Error(codes.Unimplemented, "method Demote not implemented")
 }
-func (UnimplementedClusterServiceServer) TransferLeader(
-	context.Context, *TransferLeaderRequest,
-) (*TransferLeaderResponse, error) {
+func (UnimplementedClusterServiceServer) TransferLeader(context.Context, *TransferLeaderRequest) (*TransferLeaderResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method TransferLeader not implemented")
 }
-func (UnimplementedClusterServiceServer) CorrectTime(
-	context.Context, *CorrectTimeRequest,
-) (*CorrectTimeResponse, error) {
+func (UnimplementedClusterServiceServer) CorrectTime(context.Context, *CorrectTimeRequest) (*CorrectTimeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method CorrectTime not implemented")
 }
-func (UnimplementedClusterServiceServer) GetMembership(
-	context.Context, *GetMembershipRequest,
-) (*MembershipSettings, error) {
+func (UnimplementedClusterServiceServer) GetMembership(context.Context, *GetMembershipRequest) (*MembershipSettings, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetMembership not implemented")
 }
-func (UnimplementedClusterServiceServer) SetMembership(
-	context.Context, *SetMembershipRequest,
-) (*MembershipSettings, error) {
+func (UnimplementedClusterServiceServer) SetMembership(context.Context, *SetMembershipRequest) (*MembershipSettings, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetMembership not implemented")
 }
 func (UnimplementedClusterServiceServer) mustEmbedUnimplementedClusterServiceServer() {}
@@ -3275,9 +2948,7 @@ func RegisterClusterServiceServer(s grpc.ServiceRegistrar, srv ClusterServiceSer
 	s.RegisterService(&ClusterService_ServiceDesc, srv)
 }
 
-func _ClusterService_Init_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _ClusterService_Init_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(InitRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -3295,9 +2966,7 @@ func _ClusterService_Init_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _ClusterService_Status_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _ClusterService_Status_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(StatusRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -3315,9 +2984,7 @@ func _ClusterService_Status_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _ClusterService_Members_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _ClusterService_Members_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(MembersRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -3335,9 +3002,7 @@ func _ClusterService_Members_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _ClusterService_Unseal_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _ClusterService_Unseal_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(UnsealRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -3355,9 +3020,7 @@ func _ClusterService_Unseal_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _ClusterService_ApproveAccess_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _ClusterService_ApproveAccess_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ApproveAccessRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -3375,9 +3038,7 @@ func _ClusterService_ApproveAccess_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _ClusterService_Seal_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _ClusterService_Seal_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(SealRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -3395,9 +3056,7 @@ func _ClusterService_Seal_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _ClusterService_CreateJoinToken_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _ClusterService_CreateJoinToken_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(JoinTokenRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -3415,9 +3074,7 @@ func _ClusterService_CreateJoinToken_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _ClusterService_Attest_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _ClusterService_Attest_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(AttestRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -3435,9 +3092,7 @@ func _ClusterService_Attest_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _ClusterService_Approve_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _ClusterService_Approve_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ApproveRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -3455,9 +3110,7 @@ func _ClusterService_Approve_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _ClusterService_Quarantine_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _ClusterService_Quarantine_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(QuarantineRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -3475,9 +3128,7 @@ func _ClusterService_Quarantine_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _ClusterService_Remove_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _ClusterService_Remove_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(RemoveRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -3495,9 +3146,7 @@ func _ClusterService_Remove_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _ClusterService_Promote_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _ClusterService_Promote_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(PromoteRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -3515,9 +3164,7 @@ func _ClusterService_Promote_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _ClusterService_Demote_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _ClusterService_Demote_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DemoteRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -3535,9 +3182,7 @@ func _ClusterService_Demote_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _ClusterService_TransferLeader_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _ClusterService_TransferLeader_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(TransferLeaderRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -3555,9 +3200,7 @@ func _ClusterService_TransferLeader_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _ClusterService_CorrectTime_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _ClusterService_CorrectTime_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(CorrectTimeRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -3575,9 +3218,7 @@ func _ClusterService_CorrectTime_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _ClusterService_GetMembership_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _ClusterService_GetMembership_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(GetMembershipRequest)
 	if err := dec(in); err != nil {
 		return nil, err
@@ -3595,9 +3236,7 @@ func _ClusterService_GetMembership_Handler(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _ClusterService_SetMembership_Handler(
-	srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor,
-) (interface{}, error) {
+func _ClusterService_SetMembership_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(SetMembershipRequest)
 	if err := dec(in); err != nil {
 		return nil, err

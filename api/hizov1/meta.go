@@ -1,33 +1,33 @@
-// Package hizov1 is what clients and the cluster agree on: the generated messages and services, and
-// the names of metadata and errors.
+// Package hizov1 defines the API between clients and the cluster: the generated messages and
+// services, the gRPC metadata keys and the error reasons.
 package hizov1
 
-// Metadata keys of every call.
+// Keys of gRPC request and response metadata.
 const (
 	MetaAuthorization = "authorization"   // "Bearer hizo_…"
 	MetaRequestID     = "hizo-request-id" // UUIDv7, the same over all retries of one mutation
-	// MetaLeaderGone is the address (leader_addr) of a leader that the client could not reach. If
-	// the node believes that this leader still leads, it waits a moment for the next one, and does
-	// not send the client back.
+	// MetaLeaderGone carries the address (leader_addr) of a leader that the client could not reach.
+	// A node that still considers that address the leader's waits briefly for a new leader instead
+	// of redirecting the client there again.
 	MetaLeaderGone = "hizo-leader-gone"
-	// MetaPipeline is the pipeline (VAULT/NAME) that the caller runs. A person must name it. A
-	// workload may name its own.
+	// MetaPipeline carries the pipeline (VAULT/NAME) that the caller runs. It is required for
+	// users. A workload may send the name of its own pipeline.
 	MetaPipeline = "hizo-pipeline"
 	// MetaNotice is a response header with a notice that the client should show once.
 	MetaNotice = "hizo-notice"
-	// MetaReason is the reason of a call that a passkey signs, unless the request has a field for
-	// it.
+	// MetaReason carries the user's justification for a call that is signed with a passkey, if the
+	// request has no reason field.
 	MetaReason = "hizo-reason-bin"
-	// MetaPasskey is the browser's response to ReasonPasskeyNeeded: the JSON of a
-	// PublicKeyCredential.
+	// MetaPasskey carries the WebAuthn assertion (a PublicKeyCredential as JSON) with which a call
+	// is retried after a ReasonPasskeyNeeded error.
 	MetaPasskey = "hizo-passkey-bin"
 )
 
-// ServerName is in the certificate of every node. So a client can verify a connection that a
-// follower has passed on to another node.
+// ServerName is a TLS server name in every node's certificate, so that a client can verify a
+// connection that a follower has forwarded to another node.
 const ServerName = "cluster.hizo.internal"
 
-// Services of the health service beside those of the API.
+// Service names that the gRPC health service accepts in addition to the API's services.
 const (
 	HealthReady  = "hizo.ready"  // a member, unsealed, a leader is known
 	HealthLive   = "hizo.live"   // the process responds
@@ -71,7 +71,7 @@ const (
 	ReasonUsed                 = "USED"
 	ReasonWrongShare           = "WRONG_SHARE" // metadata index
 	ReasonClockSkew            = "CLOCK_SKEW"
-	// the request took effect before, its one-time response can't be repeated
+	// an earlier attempt succeeded, but its one-time response cannot be sent again
 	ReasonResponseLost       = "RESPONSE_LOST"
 	ReasonBehind             = "BEHIND" // this node has not come as far as it would have to: use another one
 	ReasonCanceled           = "CANCELED"
@@ -100,5 +100,5 @@ const (
 // SealedByCommand is the value of InfoSealedBy after `hizo cluster seal`.
 const SealedByCommand = "command"
 
-// MaxNote bounds ConsumerUse.note, in bytes.
+// MaxNote is the maximum length of ConsumerUse.note, in bytes.
 const MaxNote = 200

@@ -8,7 +8,8 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 )
 
-// Clients need the declaration to tell an unknown outcome from a call that may simply be repeated.
+// Read methods must be declared idempotent, so that clients retry them instead of reporting an
+// unknown outcome.
 func TestReadsAreDeclared(t *testing.T) {
 	reads := regexp.MustCompile(`^(Get|List|Show|Search|Versions|History|Explain|WhoAmI)`)
 	found := 0

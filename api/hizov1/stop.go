@@ -1,11 +1,11 @@
 package hizov1
 
-// MaxStopRotations is how many secrets one StopIdentityRequest may name.
+// MaxStopRotations is the maximum number of secrets in one StopIdentityRequest.
 const MaxStopRotations = 100
 
 // RevokedByRotation reports whether the value may still be valid, and rotating its secret would
 // revoke it.
 func (v *ReceivedValue) RevokedByRotation() bool {
-	// a lease has an id, also through an upstream
+	// A value with an ID is a lease, even if it came from an upstream cluster.
 	return v.GetRemedy() == "rotate" || v.GetRemedy() == "wait" && v.GetLast().GetId() == ""
 }

@@ -22,13 +22,13 @@ type Injector interface {
 
 // Request lists the values that one execution needs. The cluster returns all of them or none.
 type Request struct {
-	Execution  string // names the run in the audit log
+	Execution  string // identifies the run in the audit log
 	References []name.Reference
 	Sealed     []Sealed // encrypted variables from the job's own configuration
-	Pipeline   bool     // all variables of the caller's pipeline
+	Pipeline   bool     // request all variables of the caller's pipeline
 
-	// Lifetime asks the cluster not to retire the values by rotation before an expiry
-	// (Values.Until). It is in whole seconds, at most one hour, and requires references without a
+	// Lifetime asks the cluster to keep rotations from retiring the values for this long (see
+	// Values.Until). It is in whole seconds, at most one hour, and requires references without a
 	// version. 0 means that the values are used for an unknown time.
 	Lifetime time.Duration
 	// Consumer means that the caller will register as a consumer, so rotations do not also list it
@@ -39,19 +39,19 @@ type Request struct {
 // Sealed is an encrypted variable: its name and its ciphertext.
 type Sealed struct {
 	Name string
-	Text string // hizo:v1:…
+	Text string // ciphertext, starting with "hizo:v1:"
 }
 
 // Values are the values that Fetch has returned. Wipe them after use.
 type Values struct {
 	Principal string
-	Pipeline  string        // VAULT/NAME, if the request had Sealed or Pipeline
-	Values    []Value       // of References, in their order
-	Variables []Variable    // of Sealed, in their order, then those of the pipeline by name
-	Offline   time.Duration // how long this machine may cache the values; 0: not at all
+	Pipeline  string        // VAULT/NAME of the pipeline, if Request.Sealed or Request.Pipeline was set
+	Values    []Value       // values of Request.References, in order
+	Variables []Variable    // variables of Request.Sealed in order, then the pipeline's variables by name
+	Offline   time.Duration // how long this machine may cache the values; 0 forbids caching
 	Until     time.Time     // expiry on this machine's clock, if the request had a Lifetime
-	Missing   []string      // variables that the pipeline expects from the job, but Sealed lacks
-	Warnings  []string      // for the user: fields that a #* reference skipped
+	Missing   []string      // variables that the pipeline expects from the job, but Request.Sealed lacks
+	Warnings  []string      // warnings for the user about fields that a #* reference skipped
 }
 
 // Value is the value of one reference.
@@ -63,9 +63,9 @@ type Value struct {
 // Variable is the value of one variable.
 type Variable struct {
 	Name    string
-	Value   secret.Bytes // empty for a lease and for an upstream
-	Source  string       // a reference as declared, or "seal:" and a digest
-	Version uint32       // of a reference
+	Value   secret.Bytes // empty if Source refers to a lease or an upstream
+	Source  string       // the declared reference, or "seal:" and the digest of an encrypted variable
+	Version uint32       // version of the secret, if Source is a reference
 	Lease   bool         // Source refers to a lease, which the caller must request
 	Connect bool         // Source refers to an upstream, for which the caller must run a broker
 
@@ -119,7 +119,8 @@ func Fetch(ctx context.Context, cluster Injector, r Request) (*Values, error) {
 		return nil, err
 	}
 	if r.Lifetime != 0 {
-		// If the local clock is behind, it would reach the cluster's expiry too late.
+		// Cap the expiry by the local clock, which would reach the cluster's expiry too late if it
+		// runs behind.
 		values.Until = time.Unix(min(resp.GetUntilUnix(), asked.Add(r.Lifetime).Unix()), 0)
 	}
 	return values, nil

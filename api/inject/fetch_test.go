@@ -16,7 +16,7 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// liar is a cluster that returns a correct response with one thing changed.
+// liar is a fake cluster that tampers with one part of an otherwise correct response.
 type liar struct {
 	t      *testing.T
 	change func(*hizov1.InjectResponse)
@@ -102,7 +102,7 @@ func TestFetchValidatesTheResponse(t *testing.T) {
 
 	for what, c := range map[string]struct {
 		change func(*hizov1.InjectResponse)
-		opens  bool // it is noticed because it does not open
+		opens  bool // the tampering is detected by a decryption failure
 	}{
 		"two variables swapped": {
 			func(r *hizov1.InjectResponse) { r.Variables[0], r.Variables[1] = r.Variables[1], r.Variables[0] }, false,
@@ -133,7 +133,8 @@ func TestFetchValidatesTheResponse(t *testing.T) {
 	}
 }
 
-// An end date is never later than the cluster has recorded, by either clock.
+// The expiry that Fetch returns is never later than the one that the cluster recorded, on either
+// the local or the cluster's clock.
 func TestFetchRequiresARecordedExpiry(t *testing.T) {
 	fetch := func(recorded int64) (*inject.Values, error) {
 		cluster := &liar{t: t, change: func(r *hizov1.InjectResponse) { r.UntilUnix = recorded }}

@@ -20,12 +20,12 @@ const domain = "hizo/inject/v1"
 
 // Target identifies a value and its recipient. The ciphertext is bound to it.
 type Target struct {
-	Cluster   string // cluster id, 32 hex digits
-	Principal string // "workload/train"
+	Cluster   string // cluster ID as 32 hex digits
+	Principal string // recipient, such as "workload/train"
 	Vault     string
 	Path      string
 	Field     string
-	Version   uint32 // of the value; never 0
+	Version   uint32 // version of the secret; never 0
 }
 
 // Info returns the HPKE info that binds a ciphertext to t.

@@ -51,8 +51,8 @@ func TestOpensOnlyForItsTarget(t *testing.T) {
 	}
 }
 
-// Both ends compute the info on their own, possibly in different releases: its bytes are a
-// contract.
+// Client and server compute the HPKE info independently, possibly in different releases, so its
+// bytes must never change.
 func TestInfoIsStable(t *testing.T) {
 	const want = "0000000e68697a6f2f696e6a6563742f7631" +
 		"00000020" + "6162616261626162616261626162616261626162616261626162616261626162" +

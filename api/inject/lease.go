@@ -12,11 +12,11 @@ const leaseDomain = "hizo/lease/v1"
 
 // LeaseTarget is the Target of the user name or the password of a lease.
 type LeaseTarget struct {
-	Cluster   string // cluster id, 32 hex digits
-	Principal string // "workload/train"
+	Cluster   string // cluster ID as 32 hex digits
+	Principal string // recipient, such as "workload/train"
 	Vault     string
 	Role      string
-	Lease     string // its id
+	Lease     string // lease ID
 	Field     string // "username" or "password"
 }
 

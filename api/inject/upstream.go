@@ -15,8 +15,8 @@ const upstreamDomain = "hizo/upstream/v1"
 
 // UpstreamTarget is the Target of an upstream's credential that is sent to a broker.
 type UpstreamTarget struct {
-	Cluster   string // cluster id, 32 hex digits
-	Principal string // "workload/train"
+	Cluster   string // cluster ID as 32 hex digits
+	Principal string // recipient, such as "workload/train"
 	Upstream  name.Upstream
 }
 

@@ -12,12 +12,12 @@ const variableDomain = "hizo/inject/variable/v1"
 
 // VariableTarget is the Target of a variable of a pipeline.
 type VariableTarget struct {
-	Cluster   string // cluster id, 32 hex digits
-	Principal string // "workload/train"
-	Pipeline  string // "ml/train"
+	Cluster   string // cluster ID as 32 hex digits
+	Principal string // recipient, such as "workload/train"
+	Pipeline  string // VAULT/NAME, such as "ml/train"
 	Variable  string
-	Source    string // a reference, or "seal:" and a digest
-	Version   uint32 // of a reference
+	Source    string // a reference, or "seal:" and the digest of an encrypted variable
+	Version   uint32 // version of the secret, if Source is a reference
 }
 
 // Info returns the HPKE info that binds a ciphertext to t.

@@ -13,7 +13,7 @@ import (
 type WholeRequest struct {
 	Execution string
 	Secret    name.Resource
-	Version   uint32 // 0: the current one
+	Version   uint32 // 0 means the current version
 	Consumer  bool
 }
 

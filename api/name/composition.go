@@ -23,7 +23,7 @@ type Part struct {
 	Ref     *Reference
 	Lease   *LeaseReference
 	quoting Quoting
-	from    int // where it stands in the text, with its braces
+	from    int // byte range of the reference in the text, including its braces
 	to      int
 }
 
@@ -39,15 +39,15 @@ func HasReference(s string) bool {
 	return strings.Contains(s, Scheme) || strings.Contains(s, LeaseScheme) || strings.Contains(s, ConnectScheme)
 }
 
-// IsComposition reports whether a text has a reference and is more than that. The text may still be
-// invalid.
+// IsComposition reports whether s contains a reference but is not itself a bare reference. The text
+// may still be invalid.
 func IsComposition(s string) bool { return HasReference(s) && !beginsAsReference(s) }
 
 func beginsAsReference(s string) bool {
 	return IsReference(s) || IsLeaseReference(s) || IsConnectReference(s)
 }
 
-// References returns the references in a reference or a composition, each in its one spelling.
+// References returns the references in a reference or a composition, in canonical form.
 func References(s string) (list []string) {
 	if beginsAsReference(s) {
 		return []string{s}
@@ -60,9 +60,9 @@ func References(s string) (list []string) {
 
 var braced = regexp.MustCompile(`\{(hizo(?:-lease)?://[^{}|]*)(\|[^{}]*)?\}`)
 
-// ParseComposition reads a composition. A reference outside of braces is an error, because a
-// program would take it for the value. Errors match ErrNotCanonical. They repeat references but no
-// other text, which may be a secret.
+// ParseComposition parses a composition. A reference outside of braces is an error, because a
+// program would mistake it for the value. Errors match ErrNotCanonical. They quote references but
+// no other text, which may be a secret.
 func ParseComposition(s string) (Composition, error) {
 	if strings.Contains(s, ConnectScheme) {
 		return Composition{}, errComposedConnect
@@ -122,7 +122,7 @@ func (c Composition) Fill(values [][]byte) ([]byte, error) {
 	for _, v := range values {
 		size += maxQuoted * len(v)
 	}
-	out, at := make([]byte, 0, size), 0 // it never grows, so no copy of a value stays behind
+	out, at := make([]byte, 0, size), 0 // the buffer is never reallocated, so no copy of a value is left in memory
 	for i, p := range c.Parts {
 		next, err := p.quoting(append(out, c.Text[at:p.from]...), values[i])
 		if err != nil {

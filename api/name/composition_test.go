@@ -12,7 +12,7 @@ import (
 	"github.com/hizo/hizo/api/name"
 )
 
-// fill puts a value wherever a text has <>.
+// fill substitutes the value for each <> in the text, as a composition would.
 func fill(text, value string) (string, error) {
 	c, err := name.ParseComposition(strings.NewReplacer("<", "{hizo://ml/db#f", ">", "}").Replace(text))
 	if err != nil {
@@ -55,7 +55,8 @@ func TestUnresolvedReferencesAreRefused(t *testing.T) {
 	}
 }
 
-// Whatever a value is, readers of URLs and JSON get it back, and nothing else changes.
+// FuzzComposition checks that URL and JSON parsers read back any value unchanged, and that the
+// value cannot alter the surrounding text.
 func FuzzComposition(f *testing.F) {
 	f.Add("p@ss/w:rd#?%41+ \\\"\n\x00é")
 	f.Add("\xff{hizo://a/b#c|url}")

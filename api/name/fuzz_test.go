@@ -9,7 +9,7 @@ import (
 	"golang.org/x/text/unicode/norm"
 )
 
-// FuzzPath states what canonical means without repeating how it is checked.
+// FuzzPath checks the properties of canonical paths, independently of how Path validates them.
 func FuzzPath(f *testing.F) {
 	for _, s := range []string{
 		"a/b", "a//b", "../a", "m\u00fc", "mu\u0308", "\u79d8\u8535", "p\u0430ss", "a\u200b", ".env", "a\x00",
@@ -28,8 +28,8 @@ func FuzzPath(f *testing.F) {
 			t.Fatalf("repaired %+q into %+q", s, got)
 		}
 		assertPath(t, s)
-		// Folding case and compatibility forms may at most change case: if
-		// more changed, another spelling would look the same.
+		// An accepted path must not change under NFKC normalization. Otherwise two different paths
+		// could look the same.
 		if folded := norm.NFKC.String(s); folded != s {
 			t.Fatalf("%+q reads like %+q", s, folded)
 		}

@@ -1,9 +1,9 @@
 // Package name validates the names of all objects, and parses references.
 //
-// Each name is checked once, when it arrives, and refused unless it is written in its one canonical
-// form. The package never trims or changes a name. Other secrets managers lost their access rules
-// to names with two spellings: "..", "//", upper case, or letters that look alike. A name that this
-// package accepts is stored, compared, authorized and audited byte for byte.
+// Each name is checked once, on input, and rejected unless it is in canonical form. The package
+// never trims or changes a name. In other secrets managers, access rules have been bypassed through
+// names with two spellings: "..", "//", upper case, or lookalike letters. A name that this package
+// accepts is stored, compared, authorized and audited byte for byte.
 //
 // Names of vaults, users, workloads, nodes and policies are lower-case ASCII. Paths may have
 // letters of one script, in Unicode's normal form C.
@@ -16,7 +16,7 @@ import (
 	"unicode/utf8"
 )
 
-// Limits, in bytes unless said otherwise.
+// Maximum lengths, in bytes unless stated otherwise.
 const (
 	MaxVault    = 64
 	MaxUser     = 64
@@ -25,17 +25,17 @@ const (
 	MaxPolicy   = 64
 	MaxLease    = 64
 	MaxPath     = 512
-	MaxSegments = 16 // segments of a path
+	MaxSegments = 16 // number of segments in a path
 	MaxField    = 128
 )
 
 // ErrNotCanonical matches every validation error of this package.
 var ErrNotCanonical = errors.New("not a canonical name")
 
-// Error says which name was refused and what to write instead.
+// Error describes a rejected name, and says what to write instead.
 type Error struct {
-	What   string // "vault name", "path", "field", …
-	Input  string // as given; Error() quotes and shortens it
+	What   string // kind of name: "vault name", "path", "field", …
+	Input  string // rejected input; the Error method quotes and shortens it
 	Reason string
 }
 
@@ -72,14 +72,14 @@ func Workload(s string) (string, error) { return label("workload name", s, MaxWo
 // Node checks the name of a node, which is also its id in Raft.
 func Node(s string) (string, error) { return label("node name", s, MaxNode, "") }
 
-// Policy checks the name of a policy that users put.
+// Policy checks the name of a custom policy.
 func Policy(s string) (string, error) { return label("policy name", s, MaxPolicy, "") }
 
 // Lease checks the name of a lease role, without its vault.
 func Lease(s string) (string, error) { return label("lease role", s, MaxLease, "") }
 
-// label is the rule for all short ASCII names: a–z and 0–9 at both ends, and in between also single
-// '-', '_', '.' and the characters of extra.
+// label validates a short ASCII name. The name must begin and end with a–z or 0–9. In between, it
+// may also have non-consecutive '-', '_', '.' and the given extra characters.
 func label(what, s string, most int, extra string) (string, error) {
 	refuse := func(format string, args ...any) (string, error) {
 		return "", &Error{What: what, Input: s, Reason: fmt.Sprintf(format, args...)}

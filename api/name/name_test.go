@@ -69,10 +69,10 @@ func TestPath(t *testing.T) {
 		"a", "db/password", "Prod/DB", ".env", "a/.env/b", "v1.2", "a+b=c:d,e", "0/1/2",
 		strings.Repeat("a", MaxPath),
 		strings.Repeat("a/", MaxSegments-1) + "a",
-		"m\u00fcller/schl\u00fcssel",            // Latin with umlauts, precomposed
-		"\u79d8\u8535/\u9375",                   // Han
+		"m\u00fcller/schl\u00fcssel",            // Latin letters with precomposed umlauts
+		"\u79d8\u8535/\u9375",                   // Han characters
 		"\u30d1\u30b9\u30ef\u30fc\u30c9",        // Katakana, with the long-vowel mark
-		"\u043a\u043b\u044e\u0447/\u0431\u0434", // Cyrillic alone
+		"\u043a\u043b\u044e\u0447/\u0431\u0434", // Cyrillic letters only
 		"\u0915\u0940",                          // Devanagari with a spacing mark
 	}
 	for _, s := range good {
@@ -117,7 +117,7 @@ func TestPath(t *testing.T) {
 		"tag character":       "a\U000e0041",
 		"decomposed umlaut":   "mu\u0308ller",
 		"mixed normal forms":  "\u00fc/u\u0308",
-		"swapped marks":       "a\u0323\u0302", // NFC composes them to one letter
+		"swapped marks":       "a\u0323\u0302", // NFC composes the letter and its marks into one character
 		"full width":          "\uff41",
 		"full-width slash":    "a\uff0fb",
 		"division slash":      "a\u2215b",

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// DidYouMean asks for the first five of some words.
+// DidYouMean returns a "did you mean" question that suggests up to the first five words.
 func DidYouMean(words []string) string {
 	var quoted []string
 	for _, w := range words[:min(len(words), 5)] {
@@ -35,7 +35,7 @@ func Nearest(word string, known []string) (near []string, edits int) {
 	return near, edits
 }
 
-// levenshtein counts the bytes to insert, delete or replace in a to get b.
+// levenshtein returns the edit distance between a and b, in bytes.
 func levenshtein(a, b string) int {
 	row := make([]int, len(b)+1)
 	for j := range row {

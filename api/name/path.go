@@ -9,10 +9,10 @@ import (
 	"golang.org/x/text/unicode/norm"
 )
 
-// pathPunctuation is the ASCII punctuation that a path may have. These are missing on purpose: '#'
-// and '@' end a path in a reference, '%' begins an escape in URLs, '\\' is another separator, '*'
-// and '?' are patterns, quotes, '$' and braces belong to templates, and '~' and white space to
-// shells.
+// pathPunctuation is the ASCII punctuation that a path may contain. The rest is excluded on
+// purpose: '#' and '@' end a path in a reference, '%' begins a URL escape, '\\' is another
+// separator, and '*' and '?' are wildcards. Quotes, '$' and braces are special in templates, and
+// '~' and white space in shells.
 const pathPunctuation = "-_.+=:,"
 
 // Path checks the path of a secret in its vault. Its segments are divided by single slashes,
@@ -67,8 +67,7 @@ func Path(s string) (string, error) {
 	return s, nil
 }
 
-// pathRune says what is wrong with a character of a path. It returns nothing if the character is
-// allowed.
+// pathRune returns the reason why a character is not allowed in a path, or "" if it is allowed.
 func pathRune(r rune, first bool) string {
 	if r < utf8.RuneSelf {
 		switch {

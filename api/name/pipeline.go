@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// Limits, in bytes.
+// Maximum lengths, in bytes.
 const (
 	MaxPipeline = 64
 	MaxVariable = 128
@@ -56,9 +56,9 @@ func Variable(s string) (string, error) {
 	return s, nil
 }
 
-// ReservedVariable reports whether a variable must be allowed by its name. Such variables decide
-// which program runs and which files it reads, or belong to Hizo. Somebody who could set them would
-// control the job.
+// ReservedVariable reports whether an environment variable must be allowed explicitly, by name.
+// Such variables determine which program runs and which files it reads, or belong to Hizo. An
+// attacker who could set them would control the job.
 func ReservedVariable(s string) bool {
 	switch s {
 	case "PATH", "HOME", "SHELL", "IFS", "ENV", "BASH_ENV", "PROMPT_COMMAND", "GCONV_PATH",

@@ -2,7 +2,7 @@ package name
 
 import "strings"
 
-// Kind of a principal.
+// Kind is the kind of a principal.
 type Kind string
 
 // The kinds of principals.

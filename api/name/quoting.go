@@ -8,11 +8,11 @@ import (
 	"unicode/utf8"
 )
 
-// Quoting appends a value to out, so that a reader of some format gets exactly this value back. Its
-// errors hold no part of the value.
+// Quoting appends a value to a buffer, escaped so that a parser of some format reads back exactly
+// that value. Its errors contain no part of the value.
 type Quoting func(out, value []byte) ([]byte, error)
 
-// Quotings has the quotings that people can name.
+// Quotings maps the names that users can write in a composition to their quotings.
 var Quotings = map[string]Quoting{
 	"raw":    raw,
 	"url":    percent(""),
@@ -22,7 +22,7 @@ var Quotings = map[string]Quoting{
 	"shell":  within('\'', shellString),
 }
 
-// maxQuoted is the most bytes that a quoting writes for one.
+// maxQuoted is the maximum number of bytes that a quoting writes for one input byte.
 const maxQuoted = 6
 
 var (
@@ -34,13 +34,13 @@ var (
 	escaped     = regexp.MustCompile(`\\.`)
 )
 
-// quotingAt returns the quoting for a value between before and after.
+// quotingAt chooses the quoting for a value from the text that precedes and follows it.
 func quotingAt(before, after string) Quoting {
 	open := func(quote string) bool { return strings.Count(escaped.ReplaceAllString(before, ""), quote)%2 == 1 }
 	libpq := isLibpq.MatchString(before + after)
 	switch {
 	case inAuthority.MatchString(before) && !beforeHost.MatchString(after):
-		return percent(":,[]") // hosts, with their ports
+		return percent(":,[]") // the value is a list of hosts with their ports
 	case inURL.MatchString(before):
 		return Quotings["url"]
 	case isJSON.MatchString(before) && open(`"`):
@@ -68,8 +68,8 @@ func within(quote byte, inner Quoting) Quoting {
 
 const hexDigits = "0123456789ABCDEF"
 
-// percent encodes all bytes but the unreserved ones and those in keep (RFC 3986, sections 2.1 and
-// 2.3).
+// percent returns a Quoting that percent-encodes all bytes except the unreserved characters and the
+// given ones (RFC 3986, sections 2.1 and 2.3).
 func percent(keep string) Quoting {
 	return func(out, value []byte) ([]byte, error) {
 		for _, b := range value {
@@ -83,7 +83,7 @@ func percent(keep string) Quoting {
 	}
 }
 
-// jsonString writes the inside of a string (RFC 8259, section 7).
+// jsonString escapes a value for use inside a JSON string (RFC 8259, section 7).
 func jsonString(out, value []byte) ([]byte, error) {
 	if !utf8.Valid(value) {
 		return nil, errors.New("the value is not UTF-8, so JSON can't hold it")
@@ -98,13 +98,13 @@ func jsonString(out, value []byte) ([]byte, error) {
 	return out, nil
 }
 
-// libpqString writes the inside of a quoted value (PostgreSQL manual, "Keyword/Value Connection
-// Strings").
+// libpqString escapes a value for use inside a quoted libpq value (PostgreSQL manual,
+// "Keyword/Value Connection Strings").
 func libpqString(out, value []byte) ([]byte, error) {
 	return backslashed(out, value, `'\`), nil
 }
 
-// libpqWord writes a part of a value without quotes.
+// libpqWord escapes a value for use inside an unquoted libpq value.
 func libpqWord(out, value []byte) ([]byte, error) {
 	return backslashed(out, value, "'\\ \t\n\v\f\r"), nil
 }

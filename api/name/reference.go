@@ -42,7 +42,7 @@ func ParseResource(s string) (Resource, error) {
 type Reference struct {
 	Resource
 	Field   string
-	Version uint64 // 0: the current version
+	Version uint64 // 0 means the current version
 }
 
 func (r Reference) String() string {
@@ -69,7 +69,8 @@ func ParseReference(s string) (Reference, error) {
 	return ref, err
 }
 
-// AllFields is the field of a reference that gives all fields of a secret, each under its own name.
+// AllFields is the wildcard field. A reference with this field yields all fields of a secret, each
+// under its own name.
 const AllFields = "*"
 
 // IsAllFields reports whether a text is a valid hizo://VAULT/PATH#*[@VERSION].
@@ -105,7 +106,8 @@ func ParseGrant(s string) (Reference, error) {
 	ref := Reference{Resource: resource, Field: field}
 	if pinned {
 		ref.Version, err = strconv.ParseUint(version, 10, 64)
-		// Each number has one spelling: no sign and no leading zero. 0 stands for "no version".
+		// Accept only the canonical form, without a sign or leading zero. 0 is reserved for "no
+		// version".
 		if err != nil || ref.Version == 0 || strconv.FormatUint(ref.Version, 10) != version {
 			return refuse("has a version that is not a plain number from 1")
 		}

@@ -31,8 +31,8 @@ func ParseUpstream(s string) (Upstream, error) {
 	return Upstream{Vault: vault, Name: upstream}, nil
 }
 
-// The fields of a reference to an upstream. All of them describe the broker's listener, and none
-// the server or its credential.
+// The fields of a reference to an upstream. They describe the broker's local listener, never the
+// upstream server or its credential.
 const (
 	ConnectURL    = "url"
 	ConnectHost   = "host"
@@ -48,7 +48,7 @@ type ConnectReference struct {
 	Field string // never empty
 }
 
-// String leaves out the default field.
+// String returns the reference as text, omitting the field if it is the default.
 func (r ConnectReference) String() string {
 	return strings.TrimSuffix(ConnectScheme+r.Upstream.String()+"#"+r.Field, "#"+ConnectURL)
 }

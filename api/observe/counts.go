@@ -11,7 +11,7 @@ import (
 const countInterval = 10 * time.Second
 
 // overdueAfter is how late a rotation or one of its steps must be to count as overdue. It exceeds
-// the delay that a leader change, a server restart or the start of a window causes.
+// the delay that a leader change, a server restart or the start of a rotation window causes.
 const overdueAfter = 15 * time.Minute
 
 // stateCounts are the metrics that need a scan of the state.
@@ -66,7 +66,7 @@ func countRotations(list []fsm.Rotation, now int64) (states map[string]int, wors
 			states["paused"]++
 		case due:
 			states["due"]++
-			if r.NextRun > 0 && r.NextRun <= now { // outside of a window, NextRun is the start of the next one
+			if r.NextRun > 0 && r.NextRun <= now { // outside a rotation window, NextRun is the start of the next window
 				late = time.Duration(now-r.NextRun) * time.Millisecond
 			}
 		default:

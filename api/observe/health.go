@@ -47,7 +47,7 @@ func evaluateReadiness(st cluster.Status, late, silent time.Duration) Readiness 
 		Node: st.ID, Initialized: st.Initialized, Sealed: st.Sealed || st.SealedFlag, Leading: st.IsLeader,
 		Leader: st.Leader.ID, LagMS: late.Milliseconds(), Reasons: []Reason{},
 	}
-	if st.Leader.ID != "" && silent > maxLag { // a saturated link drops responses just when the node falls behind
+	if st.Leader.ID != "" && silent > maxLag { // the leader's silence counts as lag, because a saturated link also drops its responses
 		r.LagMS = max(late, silent).Milliseconds()
 	}
 	addReason := func(reason, format string, args ...any) {
@@ -106,8 +106,8 @@ func (s *Server) Readiness() Readiness {
 	return evaluateReadiness(node.Status(), late, silent)
 }
 
-// livenessTimeout is how long the state may take to respond. Its lock is never held for longer than
-// it takes to apply one entry.
+// livenessTimeout is how long the liveness check waits to read the state. The state's lock is never
+// held for longer than it takes to apply one entry.
 const livenessTimeout = 3 * time.Second
 
 // Health is the response of /healthz.
@@ -131,8 +131,8 @@ func (s *Server) healthz(w http.ResponseWriter, req *http.Request) {
 	writeJSON(w, code, h)
 }
 
-// isResponsive reports whether the state returns its position in time. Concurrent probes share one
-// read, so goroutines do not pile up on a node that hangs.
+// isResponsive reports whether the node's applied index can be read within livenessTimeout.
+// Concurrent probes share one read, so goroutines do not pile up on a node that hangs.
 func (s *Server) isResponsive(ctx context.Context, node *attached) bool {
 	ctx, cancel := context.WithTimeout(ctx, livenessTimeout)
 	defer cancel()
@@ -164,5 +164,5 @@ func writeJSON(w http.ResponseWriter, code int, body any) {
 	w.WriteHeader(code)
 	enc := json.NewEncoder(w)
 	enc.SetEscapeHTML(false)
-	_ = enc.Encode(body) // an error means that the client is gone
+	_ = enc.Encode(body) // an error means that the client has disconnected
 }

@@ -46,7 +46,8 @@ func get(t *testing.T, s *observe.Server, path string) (int, string) {
 	return resp.StatusCode, string(body)
 }
 
-// await asks until the node is ready, or is not for this reason.
+// await polls until the node is ready or, if a reason is given, until it is unready for that
+// reason.
 func await(t *testing.T, s *observe.Server, reason string) {
 	t.Helper()
 	deadline := time.After(clustertest.Patience)
@@ -97,7 +98,7 @@ func TestReadinessGivesReasons(t *testing.T) {
 	c.AwaitReady()
 	await(t, s, "")
 
-	// Two of three gone: neither leader nor quorum, and still alive.
+	// With two of three nodes down, the last node has no leader and no quorum, but is still alive.
 	for _, n := range c.Nodes[1:] {
 		c.Kill(n)
 	}
@@ -109,7 +110,7 @@ func TestReadinessGivesReasons(t *testing.T) {
 	c.AwaitReady()
 	await(t, s, "")
 
-	// Sealed manually.
+	// Seal the cluster manually.
 	leader := c.Leader()
 	cl, _ := leader.Store().Cluster()
 	cmd := fsm.Command{
@@ -181,7 +182,7 @@ func (h *hanging) Store() *fsm.Store {
 	return h.Node.Store()
 }
 
-// Connections to this port are open files of the whole node.
+// Connections to the monitoring port are limited, because they use the node's file descriptors.
 func TestConnectionsAreShared(t *testing.T) {
 	s := listen(t, "n1")
 	attacker := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 1, 1)}}

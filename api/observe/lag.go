@@ -29,7 +29,7 @@ type lagTracker struct {
 
 	mu     sync.Mutex // guards the fields below
 	lag    cluster.Lag
-	polled time.Time // start of the last successful poll, or else of the first failed one; zero: never polled
+	polled time.Time // start of the last successful poll, or else of the first failed poll; zero before any poll
 }
 
 func newLagTracker(now func() time.Time) *lagTracker { return &lagTracker{now: now} }

@@ -29,9 +29,10 @@ func TestLag(t *testing.T) {
 	expect(120, 2*time.Second, 0)
 	at(4)
 	expect(149, 3*time.Second, time.Second)
-	expect(150, 2*time.Second, time.Second) // what was missing at second 2 still is
+	expect(150, 2*time.Second, time.Second) // the index sampled at second 2 is still not applied
 	expect(200, 0, time.Second)
-	// A node that hangs for long: its lag goes on growing when there is no room for more samples.
+	// The lag of a node that hangs for a long time keeps growing, even when the sample buffer is
+	// full.
 	const many = 128
 	for i := 5; i < 5+many; i++ {
 		l.record(at(i), uint64(300+i), 200)
@@ -40,19 +41,19 @@ func TestLag(t *testing.T) {
 	expect(300+4+many, 0, 0)
 }
 
-// unanswered is a node whose questions to the leader fail.
+// unanswered is a node whose polls of the leader fail with the given error.
 type unanswered struct{ error }
 
 func (u unanswered) LeaderPosition(context.Context) (uint64, error) { return 0, u.error }
 func (unanswered) Applied() uint64                                  { return 1 }
 
-// A node that joins over a full link never learns how far the leader is. It must not say that it
-// keeps up.
+// A node that joins over a saturated link never learns the leader's index. It must not report that
+// it is caught up.
 func TestLagWithoutAnyResponse(t *testing.T) {
 	now := time.Unix(1000, 0)
 	l := newLagTracker(func() time.Time { return now })
 	l.poll(t.Context(), unanswered{&cluster.NotLeaderError{}})
-	now = now.Add(time.Hour) // the wait for a join token does not count
+	now = now.Add(time.Hour) // time spent waiting for a join token does not count as lag
 	for range 40 {
 		l.poll(t.Context(), unanswered{context.DeadlineExceeded})
 		now = now.Add(time.Second)

@@ -186,7 +186,8 @@ func (g gauges) collectState(store *fsm.Store, counts stateCounts) {
 }
 
 func (g gauges) collectAudit(store *fsm.Store, now time.Time) {
-	checkpoint, ok := store.LatestCheckpoint() // read before the size, so that it does not exceed the size
+	// read the checkpoint before the audit log's size, so that it never exceeds that size
+	checkpoint, ok := store.LatestCheckpoint()
 	size := store.AuditSize()
 	g.set("hizo_audit_records", "Records in the audit log.", float64(size))
 	g.set("hizo_audit_unsigned_records", "Audit records that no signed checkpoint covers yet.",

@@ -38,7 +38,8 @@ func scrape(t *testing.T, s *observe.Server) (map[string]*dto.MetricFamily, stri
 	return families, body
 }
 
-// value is one series' value, or of a histogram its count; labels are name, value, ….
+// value returns the value of one series, or the sample count of a histogram. The labels are
+// alternating names and values.
 func value(t *testing.T, families map[string]*dto.MetricFamily, name string, labels ...string) float64 {
 	t.Helper()
 	if families[name] == nil {
@@ -137,8 +138,7 @@ func TestMetricsOfACluster(t *testing.T) {
 			t.Errorf("%s = %v, want 0", name, got)
 		}
 	}
-	// A leader counts what its clients ask; nobody else does, so that a sum over nodes is the
-	// cluster's.
+	// Only the leader counts client requests, so the sum over all nodes is the cluster's total.
 	for id, s := range watch {
 		if id == leader.ID {
 			continue
@@ -219,7 +219,7 @@ func checkDocs(t *testing.T, served map[string]*dto.MetricFamily) {
 	}
 }
 
-// Metrics of a node that is not there yet, and of one that is about to close.
+// Metrics are served before the node has opened, and while it is closing.
 func TestMetricsWithoutANode(t *testing.T) {
 	s := listen(t, "n1")
 	families, _ := scrape(t, s)

@@ -21,7 +21,8 @@ const (
 	dashboard = "../../deploy/grafana/hizo.json"
 )
 
-// expressions are those of the alert rules and of the dashboard, by where they stand.
+// expressions returns the PromQL expressions of the alert rules and the dashboard, keyed by their
+// location.
 func expressions(t *testing.T) map[string]string {
 	t.Helper()
 	out := make(map[string]string)
@@ -89,8 +90,8 @@ var (
 	grouped = regexp.MustCompile(`\bby \(([^)]*)\)`)
 )
 
-// Every name, label and value that alert rules and dashboard select by has to be one that is
-// served.
+// rulesHold checks that every metric name, label and label value in the alert rules and the
+// dashboard is actually served.
 func rulesHold(t *testing.T, served map[string]*dto.MetricFamily) {
 	t.Helper()
 	isHistogram := func(name string) bool { return served[name].GetType() == dto.MetricType_HISTOGRAM }
@@ -138,7 +139,7 @@ func rulesHold(t *testing.T, served map[string]*dto.MetricFamily) {
 	}
 }
 
-// Prometheus's own tool reads the rules and plays them.
+// TestRulesByPromtool checks and tests the alert rules with promtool.
 func TestRulesByPromtool(t *testing.T) {
 	testenv.Integration(t, "promtool")
 	tool := testenv.Programs(t, "promtool")

@@ -40,10 +40,10 @@ const maxConnections = 128
 // Config configures a Server.
 type Config struct {
 	Listen  string
-	Node    string // name
+	Node    string // name of the node
 	Version string
 	Logger  *slog.Logger
-	Clock   func() time.Time // default time.Now
+	Clock   func() time.Time // defaults to time.Now
 }
 
 // Server serves probes and metrics. It starts before the node, so that a liveness probe does not
@@ -117,8 +117,9 @@ func Listen(cfg Config) (*Server, error) {
 // Addr returns the address of the listener.
 func (s *Server) Addr() string { return s.addr.String() }
 
-// Attach starts observing a node that has opened. Call it once. seal is checked every 10 s, and
-// metrics is added to /metrics until Stopping is called. Both may be nil.
+// Attach starts observing a node that has opened. Call it once. The seal's health is checked every
+// 10 s, and the given metrics are added to /metrics until Stopping is called. The seal and the
+// metrics may be nil.
 func (s *Server) Attach(node Node, seal Seal, metrics prometheus.Gatherer) {
 	a := &attached{node, metrics}
 	s.node.Store(a)

@@ -8,18 +8,18 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// throttle charges each request to the CPU budget of its network. Requests over budget wait in one
-// queue, which gets a twentieth of a core. None is rejected: a probe may share its address with an
-// attacker, and a failed probe restarts the node.
+// throttle charges each request to the CPU budget of the client's network. Requests over budget
+// wait in one queue, which gets 5% of a CPU core. No request is rejected, because a liveness probe
+// may share its address with an attacker, and a failed probe restarts the node.
 func throttle(budget *limit.Budget, cost time.Duration, next http.Handler) http.Handler {
 	turns := time.Tick(20 * cost)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		from, _ := netip.ParseAddrPort(r.RemoteAddr) // clients without an address count as one
+		from, _ := netip.ParseAddrPort(r.RemoteAddr) // all clients without an IP address share one budget
 		if !budget.Charge(from.Addr(), cost) {
 			select {
 			case <-turns:
 			case <-r.Context().Done():
-				panic(http.ErrAbortHandler) // otherwise the status would be 200
+				panic(http.ErrAbortHandler) // abort, or net/http would respond with status 200
 			}
 		}
 		next.ServeHTTP(w, r)

@@ -27,8 +27,8 @@ import (
 // TracesConfig configures the export of traces.
 type TracesConfig struct {
 	Endpoint  string  // host:port of an OTLP/gRPC collector
-	Plaintext bool    // without TLS
-	CAFile    string  // PEM; empty: the certificate authorities of the system
+	Plaintext bool    // connect without TLS
+	CAFile    string  // PEM file of CA certificates; if empty, the system's are used
 	Sample    float64 // fraction of traces to export, from 0 to 1
 	Node      string
 	Version   string
@@ -47,7 +47,7 @@ type Traces struct {
 	parents  propagation.TraceContext
 }
 
-// Limits of the queue to the collector.
+// Limits of the queue of spans for the collector.
 const (
 	spansWaiting = 2048
 	spansAtOnce  = 512

@@ -21,7 +21,7 @@ import (
 	"github.com/hizo/hizo/api/observe"
 )
 
-// otlp is a collector.
+// otlp is a fake OTLP trace collector.
 type otlp struct {
 	collector.UnimplementedTraceServiceServer
 	mu    sync.Mutex
@@ -126,7 +126,7 @@ func hex(b []byte) string {
 
 // An unresponsive collector loses spans but delays no request, and a client can't force sampling.
 func TestTracesNeedNoCollector(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0") // takes connections and says nothing
+	l, err := net.Listen("tcp", "127.0.0.1:0") // a collector that accepts connections but never responds
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,10 +1,10 @@
 // Package policy implements access control with Cedar policies. Shipped policies are part of the
 // program, and SecurityEngineers add custom ones.
 //
-// The two kinds are not equal. Custom policies decide about actions on secrets only. The shipped
-// policies alone decide who manages vaults, identities, the audit log and the cluster. They also
-// forbid some actions on secrets, which no custom policy can permit: only SecurityEngineers reveal,
-// and a person has values injected only as a pipeline.
+// The two kinds have different powers. Custom policies apply only to actions on secrets. The
+// shipped policies alone decide who manages vaults, identities, the audit log and the cluster. They
+// also forbid some actions on secrets, which no custom policy can permit: only SecurityEngineers
+// can reveal values, and a user can inject values only by running a pipeline.
 //
 // A Set is immutable and safe for concurrent use. Decide uses no clock and no state, so it is
 // deterministic.
@@ -28,18 +28,18 @@ import (
 
 // Limits on custom policies.
 const (
-	MaxText       = 16 << 10 // bytes of one policy's text
-	MaxStatements = 64       // permits and forbids in one policy
+	MaxText       = 16 << 10 // size of one policy's text, in bytes
+	MaxStatements = 64       // permit and forbid statements in one policy
 	MaxPolicies   = 512      // policies in a set
-	maxNesting    = 64       // brackets, unary operators and ifs within one another
+	maxNesting    = 64       // nesting depth of brackets, unary operators and if expressions
 )
 
-// ShippedPrefix begins the ids of the shipped policies. The name of a custom policy can't contain
-// the slash.
+// ShippedPrefix is the prefix of the IDs of shipped policies. It cannot collide with a custom
+// policy, whose name can't contain a slash.
 const ShippedPrefix = "shipped/"
 
 var (
-	// ErrTooMany means that there would be more than MaxPolicies.
+	// ErrTooMany means that the number of policies would exceed MaxPolicies.
 	ErrTooMany = fmt.Errorf("a cluster holds at most %d policies: delete one first", MaxPolicies)
 	// ErrDuplicate means that two sources have the same name.
 	ErrDuplicate = errors.New("two policies have the same name")
@@ -53,7 +53,7 @@ type Source struct {
 
 // Set is a compiled policy set.
 type Set struct {
-	// rules that can match an action, shipped first, then by ID.
+	// rules that can match each action: shipped rules first, then by ID
 	byAction map[Action][]*rule
 }
 
@@ -61,17 +61,18 @@ type Set struct {
 type rule struct {
 	id      string
 	shipped bool
-	reason  string // of a shipped policy that forbids
+	reason  string // explanation of the denial; set only for a shipped forbid rule
 	policy  *cedar.Policy
 	tree    *ast.Policy
 
 	forbid      bool
-	readsFacts  bool // reads the context of the request
-	varies      bool // reads more of the context than "granted", so its result may differ between two equal requests
-	readsTime   bool // reads the time, or the context as a whole
-	readsFields bool // reads attributes of entities
+	readsFacts  bool // the rule reads the request's context
+	varies      bool // the rule reads context other than "granted", so equal requests may get different results
+	readsTime   bool // the rule reads the time, or the context as a whole
+	readsFields bool // the rule reads entity attributes
 
-	bounds func() (narrow, wide *rule) // of a rule that varies; see assuming
+	// least and most matching variants of a context-dependent rule; see rule.assuming
+	bounds func() (narrow, wide *rule)
 }
 
 //go:embed shipped
@@ -99,8 +100,8 @@ var shippedRules = sync.OnceValue(func() []*rule {
 	return rules
 })
 
-// Shipped returns the shipped policies for people to read. Each has one statement, and its id as
-// the name.
+// Shipped returns the shipped policies for display. Each Source has one statement, and is named
+// after that statement's ID.
 func Shipped() []Source {
 	var out []Source
 	for _, r := range shippedRules() {
@@ -109,9 +110,9 @@ func Shipped() []Source {
 	return out
 }
 
-// Compile makes a set of the shipped policies and the given ones. It does not check the rules of
-// Validate, because they may have changed since a policy was put. A text that does not parse is an
-// error. The caller must then deny everything that depends on policies.
+// Compile builds a Set from the shipped policies and the given custom policies. It does not apply
+// the checks of Validate, which may have changed since a policy was stored. It returns an error if
+// a policy does not parse. The caller must then deny everything that depends on policies.
 func Compile(sources []Source) (*Set, error) {
 	if len(sources) > MaxPolicies {
 		return nil, ErrTooMany
@@ -139,8 +140,8 @@ func Compile(sources []Source) (*Set, error) {
 	return set, nil
 }
 
-// Permits reports whether a policy permits anything, and returns the text of what it forbids, empty
-// if it forbids nothing.
+// Permits reports whether a policy has a permit statement. It also returns the text of the policy's
+// forbid statements, or "" if there are none.
 func Permits(source Source) (permits bool, forbids string, err error) {
 	list, err := parse(source.Name, source.Text)
 	for _, p := range list {
@@ -153,7 +154,7 @@ func Permits(source Source) (permits bool, forbids string, err error) {
 	return permits, forbids, err
 }
 
-// PolicyOf is the name of the policy that a statement of a decision belongs to.
+// PolicyOf returns the name of the policy that contains the statement with the given ID.
 func PolicyOf(statement string) string {
 	name, _, _ := strings.Cut(statement, "#")
 	return name
@@ -178,7 +179,7 @@ func newRule(id string, p *cedar.Policy) *rule {
 	return r
 }
 
-// note notes what an expression of the rule reads.
+// note records in r which parts of a request the expression reads.
 func (r *rule) note(expression ast.IsNode) {
 	ast.Inspect(ast.NewNode(expression), func(n ast.IsNode) bool {
 		switch n := n.(type) {
@@ -195,8 +196,8 @@ func (r *rule) note(expression ast.IsNode) {
 	})
 }
 
-// noteField notes that the rule reads a field of a value. It reports whether the value has to be
-// inspected too.
+// noteField records that the rule reads a field of an expression. It reports whether that
+// expression must be inspected too.
 func (r *rule) noteField(of ast.IsNode, field string) bool {
 	if v, ok := of.(ast.NodeTypeVariable); !ok || v.Name != "context" {
 		r.readsFields = true
@@ -219,7 +220,7 @@ func (s *Set) add(r *rule, actions []Action) {
 		case ast.ScopeTypeEq:
 			may = scope.Entity == uid
 		case ast.ScopeTypeIn:
-			may = scope.Entity == uid // the schema has no groups of actions
+			may = scope.Entity == uid // the schema has no action groups
 		case ast.ScopeTypeInSet:
 			may = slices.Contains(scope.Entities, uid)
 		default:

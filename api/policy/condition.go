@@ -17,9 +17,9 @@ import (
 // MaxCondition bounds the text of a condition in bytes.
 const MaxCondition = 4 << 10
 
-// Condition is a Cedar expression in a binding, which the claims of a login must fulfill. It can
-// read context.claims and nothing else, because the gate evaluates it again at each use of the
-// login, when nothing else of the login is known any more.
+// Condition is a Cedar expression in a binding, which the claims of a login must satisfy. It can
+// read only context.claims, because the gate reevaluates it each time the login's token is used,
+// and by then only the claims are still known.
 //
 //	context.claims.hasTag("ref") && context.claims.getTag("ref") like "refs/tags/v*"
 type Condition struct {
@@ -27,7 +27,7 @@ type Condition struct {
 	claims []string
 }
 
-// conditionSchema is the part of the schema of policies that a condition can use.
+// conditionSchema is the subset of the policy schema that a condition can use.
 const conditionSchema = `namespace Hizo {
   type Login = { "claims": Claims };
   entity Claims tags String;
@@ -54,7 +54,7 @@ const (
 	conditionTail = "\n};"
 )
 
-// ParseCondition reads a condition. A *TextError says what is wrong with it.
+// ParseCondition parses and validates a condition. A *TextError describes any problems.
 func ParseCondition(text string) (*Condition, error) {
 	if len(text) > MaxCondition {
 		return nil, textError(conditionName, Problem{Line: 1, Column: 1, Message: "is larger than a condition may be"})
@@ -77,7 +77,7 @@ func parseCondition(text string) (c *Condition, problem string, err error) {
 		return nil, "", err
 	}
 	if len(list) != 1 || len((*ast.Policy)(list[0].AST()).Conditions) != 1 {
-		return nil, "is one expression", nil // with such a brace, the text could contain a policy of its own
+		return nil, "is one expression", nil // a closing brace in the text could otherwise inject a second policy
 	}
 	tree := (*ast.Policy)(list[0].AST())
 	if err := conditionValidator().Policy("", tree); err != nil {
@@ -112,7 +112,8 @@ func parseCondition(text string) (c *Condition, problem string, err error) {
 	return c, problem, nil
 }
 
-// ownLines counts lines from the first line of the condition.
+// ownLines makes the line numbers in a *TextError relative to the condition, instead of the policy
+// that wraps it.
 func ownLines(err error) error {
 	if e, ok := errors.AsType[*TextError](err); ok {
 		for i := range e.Problems {
@@ -125,9 +126,10 @@ func ownLines(err error) error {
 // Claims returns the names of the claims that the condition reads.
 func (c *Condition) Claims() []string { return c.claims }
 
-// Demands reports whether the condition can hold only if some claim has a value that the function
-// says accepts. For ==, text is the value followed by a newline. For like, it is the Cedar pattern.
-// Merely mentioning a claim, or requiring it to differ from a value, does not count.
+// Demands reports whether the condition requires some claim to have a value that the callback
+// accepts. For ==, the callback's text is the value followed by a newline. For the like operator,
+// it is the Cedar pattern. Merely mentioning a claim, or requiring it to differ from a value, does
+// not count.
 func (c *Condition) Demands(says func(claim, text string) bool) bool {
 	return demands((*ast.Policy)(c.policy.AST()).Conditions[0].Body, says)
 }
@@ -172,7 +174,7 @@ func textOf(n ast.IsNode) string {
 	return string(text)
 }
 
-// Holds reports whether claims fulfill the condition. If evaluating it fails, they do not.
+// Holds reports whether the claims satisfy the condition. It returns false if the evaluation fails.
 func (c *Condition) Holds(claims map[string]string) bool {
 	uid := types.NewEntityUID(typeClaims, "request")
 	tags := make(types.RecordMap, len(claims))
@@ -188,7 +190,7 @@ func (c *Condition) Holds(claims map[string]string) bool {
 	return decision == cedar.Allow
 }
 
-// one is a set with a single policy.
+// one is a cedar.PolicyIterator over a single policy.
 type one struct{ policy *cedar.Policy }
 
 // All implements cedar.PolicyIterator.

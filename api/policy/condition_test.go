@@ -55,7 +55,8 @@ func TestConditionsThatAreRefused(t *testing.T) {
 	}
 }
 
-// Whatever is typed is refused or evaluates; it never reaches beyond the claims.
+// FuzzCondition checks that any text is either rejected or can be evaluated, and that a condition
+// reads only the claims.
 func FuzzCondition(f *testing.F) {
 	f.Add(`context.claims.hasTag("a") && context.claims.getTag("a") == "x"`)
 	f.Add(`true } when { false`)

@@ -10,7 +10,7 @@ import (
 	"github.com/cedar-policy/cedar-go/x/exp/ast"
 )
 
-// Decide decides about one request.
+// Decide evaluates the policies for one request.
 func (s *Set) Decide(r Request) Decision {
 	w := newEvaluation(r)
 	if w.principal.Type == "" {
@@ -45,11 +45,11 @@ func (s *Set) Decide(r Request) Decision {
 	return d
 }
 
-// bare are the shipped policies alone.
+// bare returns a Set that has only the shipped policies.
 var bare = sync.OnceValue(func() *Set {
 	set, err := Compile(nil)
 	if err != nil {
-		panic(err) // they are part of the program, and every test compiles them
+		panic(err) // unreachable: the shipped policies are embedded, and every test compiles them
 	}
 	return set
 })
@@ -77,7 +77,7 @@ func (rules ruleList) All() iter.Seq2[cedar.PolicyID, *cedar.Policy] {
 
 func (rules ruleList) find(id cedar.PolicyID) *rule {
 	i := slices.IndexFunc(rules, func(r *rule) bool { return r.id == string(id) })
-	return rules[i] // Cedar returns only ids that it was given
+	return rules[i] // Cedar returns only IDs that it was given
 }
 
 // evaluation holds what policies can read of a request: the principal with its roles as parents,
@@ -86,10 +86,10 @@ type evaluation struct {
 	request   Request
 	principal types.EntityUID
 	roles     []string
-	fields    bool // a policy reads attributes, which are expensive to build
+	fields    bool // some policy reads entity attributes, which are expensive to build
 
-	actor  *types.Entity // the principal, once asked for
-	object *types.Entity // the resource, once asked for
+	actor  *types.Entity // principal entity, built on first use
+	object *types.Entity // resource entity, built on first use
 }
 
 func newEvaluation(r Request) *evaluation {
@@ -153,8 +153,8 @@ func (w *evaluation) authorize(rules ruleList, facts, fields bool) Decision {
 	decision, diagnostic := cedar.Authorize(rules, w, request)
 
 	d := Decision{Allowed: decision == cedar.Allow}
-	// cedar-go skips a policy that fails. That is right for a permit. If a forbid fails, the
-	// request must be denied.
+	// cedar-go skips a policy whose evaluation fails. That is safe for a permit, but a failed
+	// forbid must deny the request.
 	var failed []string
 	for _, e := range diagnostic.Errors {
 		d.Errors = append(d.Errors, string(e.PolicyID)+": "+e.Message)
@@ -262,7 +262,8 @@ var roleSets = sync.OnceValue(func() []types.EntityUIDSet {
 	return sets
 })
 
-// roleSet ignores names that are not roles.
+// roleSet returns the Cedar parents of a user with the given roles. It ignores names that are not
+// roles.
 func roleSet(held []string) types.EntityUIDSet {
 	mask := 0
 	for _, role := range held {

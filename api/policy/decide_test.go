@@ -53,8 +53,8 @@ func TestDecideNamesWhoDecided(t *testing.T) {
 	}
 }
 
-// TestFailingPolicies: cedar-go skips a policy that fails; a skipped forbid
-// would open what it guards.
+// TestFailingPolicies checks that a forbid whose evaluation fails denies the request. cedar-go
+// would skip it, which could grant access.
 func TestFailingPolicies(t *testing.T) {
 	const (
 		permit  = `permit(principal, action, resource);`
@@ -150,8 +150,8 @@ func TestFacts(t *testing.T) {
 	}
 }
 
-// TestCacheableMeansFactsDoNotCount: a decision that is called cacheable is
-// the same at any time, from anywhere, with any claims.
+// TestCacheableMeansFactsDoNotCount checks that a cacheable decision does not depend on the time,
+// the client address or the claims.
 func TestCacheableMeansFactsDoNotCount(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	var cacheable, not int
@@ -174,8 +174,8 @@ func TestCacheableMeansFactsDoNotCount(t *testing.T) {
 	}
 }
 
-// TestDecideAgreesWithCedar_Slow compares Decide, which leaves out what cannot
-// match and builds only what is looked at, with Cedar over everything.
+// TestDecideAgreesWithCedar_Slow compares Decide, which skips rules that cannot match and builds
+// entities lazily, with an unoptimized Cedar evaluation of all policies.
 func TestDecideAgreesWithCedar_Slow(t *testing.T) {
 	random := rand.New(rand.NewPCG(3, 4))
 	var allowed, failed int
@@ -287,7 +287,7 @@ func TestCompileLimits(t *testing.T) {
 	}
 }
 
-// BenchmarkDecide is the hot path: every request is decided at least once.
+// BenchmarkDecide measures the hot path: every request is authorized at least once.
 func BenchmarkDecide(b *testing.B) {
 	for _, n := range []int{0, 50, 500} {
 		var plain, conditional []Source

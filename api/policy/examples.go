@@ -9,7 +9,7 @@ import (
 	"github.com/hizo/hizo/api/name"
 )
 
-// maxExamples bounds the decisions of one call of AllowsSomeSecret.
+// maxExamples limits the number of paths that one call to AllowsSomeSecret evaluates.
 const maxExamples = 64
 
 // AllowsSomeSecret reports whether the request is allowed for at least one path of a vault,

@@ -17,9 +17,9 @@ type Result string
 // The results of a statement.
 const (
 	Matched      Result = "matched"
-	OutOfScope   Result = "out of scope"                // it is about another principal or resource
-	ConditionNot Result = "its condition does not hold" // the scope matched, a when or unless did not
-	Failed       Result = "failed"                      // counts as matched for a forbid only
+	OutOfScope   Result = "out of scope"                // the statement covers another principal or resource
+	ConditionNot Result = "its condition does not hold" // the scope matched, but a when or unless clause did not
+	Failed       Result = "failed"                      // evaluation error; a failed forbid counts as a match
 )
 
 // Verdict is the result of one statement.
@@ -27,19 +27,21 @@ type Verdict struct {
 	ID     string
 	Forbid bool
 	Result Result
-	Detail string // why it failed, or why a shipped policy forbids the request
+	Detail string // why the evaluation failed, or why a shipped policy forbids the request
 }
 
 // Explanation is a Decision with its reasons.
 type Explanation struct {
 	Decision
-	// Verdicts of all statements about this action, shipped ones first.
+	// Verdicts has the result of every statement that applies to the action, shipped statements
+	// first.
 	Verdicts []Verdict
-	// Missing says what is missing, if the request is denied.
+	// Missing explains, for a denied request, what would be needed to allow it.
 	Missing []string
 }
 
-// Explain decides like Decide, and says why. It is for people, and takes many times as long.
+// Explain makes the same decision as Decide, and gives the reasons. It is meant for human readers,
+// and is much slower.
 func (s *Set) Explain(r Request) Explanation {
 	e := Explanation{Decision: s.Decide(r)}
 	w := newEvaluation(r)
@@ -108,11 +110,11 @@ func (s *Set) missing(r Request, e Explanation) []string {
 		out = append(out, line)
 	}
 	if shipped {
-		return out // no permit helps; the reason says who may
+		return out // no permit overrides a shipped forbid, whose reason already says who is allowed
 	}
 	for _, v := range e.Verdicts {
 		switch {
-		case v.Forbid, strings.HasPrefix(v.ID, ShippedPrefix) && v.Result == ConditionNot: // the hint says it better
+		case v.Forbid, strings.HasPrefix(v.ID, ShippedPrefix) && v.Result == ConditionNot: // skipped, because the hint function explains these cases better
 		case v.Result == ConditionNot:
 			out = append(out, fmt.Sprintf("permit %s is about this, but its condition does not hold", v.ID))
 		case v.Result == Failed:
@@ -126,9 +128,9 @@ func (s *Set) missing(r Request, e Explanation) []string {
 	return out
 }
 
-// hint says what would permit a request that no shipped policy forbids. For most actions, the
-// shipped policies forbid everybody except those to whom they permit it. The others are the actions
-// that can be granted. TestMatrix checks all of them.
+// hint describes what would permit a request that no shipped policy forbids. Such a request has a
+// grantable action: for all other actions, the shipped policies forbid everyone whom they do not
+// permit. TestMatrix checks all actions.
 func hint(r Request) string {
 	switch r.Principal.Kind {
 	case name.KindWorkload:

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// TestExplain is a golden file that people read as the manual does.
+// TestExplain compares explanations with a golden file, which also serves as documentation.
 func TestExplain(t *testing.T) {
 	set := compile(t,
 		Source{"pipeline", owners},
@@ -54,8 +54,8 @@ func TestExplain(t *testing.T) {
 	golden(t, "explain.txt", b.String())
 }
 
-// TestHintsHold: the policy that a hint proposes passes validation and then
-// permits the request it was proposed for.
+// TestHintsHold checks that the policy that a hint proposes is valid, and permits the denied
+// request.
 func TestHintsHold(t *testing.T) {
 	for _, r := range []Request{
 		{Principal: train, Action: Inject, Resource: Secret("ml", "db/x")},

@@ -1,6 +1,6 @@
 package policy
 
-// Actions on issuers and bindings: on the System.
+// Actions on issuers and bindings. Their resource is the System.
 const (
 	IssuerPut     Action = "issuer.put"
 	IssuerList    Action = "issuer.list"

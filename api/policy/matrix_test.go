@@ -30,7 +30,8 @@ func compile(t testing.TB, sources ...Source) *Set {
 	return set
 }
 
-// resourceOf is what the API asks an action on; others is somebody else's.
+// resourceOf returns a resource of the kind that the API authorizes the action on. Where ownership
+// matters, the resource belongs to another principal.
 func resourceOf(a Action) Resource {
 	switch a {
 	case Reveal, Inject, Put, Versions, Delete, Undelete, Destroy,
@@ -54,19 +55,19 @@ func resourceOf(a Action) Resource {
 	return System()
 }
 
-// widest is the worst that could be put by somebody who wants to give all.
+// widest is the most permissive policy that anyone could write.
 const widest = `permit(principal, action, resource);`
 
-// owners is what a SecurityEngineer would put for a pipeline.
+// owners is a typical policy that a SecurityEngineer writes for a pipeline.
 const owners = `
 permit(principal in Hizo::Role::"PipelineOwner", action in [Hizo::Action::"list", Hizo::Action::"versions"], resource in Hizo::Vault::"ml");
 permit(principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");
 `
 
-// freeze is what a SecurityEngineer would put to stop a pipeline.
+// freeze is a typical policy that a SecurityEngineer writes to stop a pipeline.
 const freeze = `forbid(principal, action in [Hizo::Action::"inject", Hizo::Action::"open"], resource in Hizo::Vault::"ml");`
 
-// TestMatrix is the whole of who may do what, in a table that people review.
+// TestMatrix compares the full permission matrix with a golden table that humans review.
 func TestMatrix(t *testing.T) {
 	who := []struct {
 		column    string
@@ -129,8 +130,8 @@ func TestMatrix(t *testing.T) {
 						PasskeyEnroll, PasskeyList, PasskeyRevoke:
 						cell = "own"
 					default:
-						// A principal is no secret and no vault: policies
-						// about those need not match it.
+						// Here the resource is the principal itself, so policies about secrets and
+						// vaults need not match.
 						if action != List && action != Inject && action != Versions && action != Open &&
 							action != Lease && action != Connect && action != ConsumerList {
 							t.Errorf("%s by %s differs on oneself", action, w.column)
@@ -173,8 +174,8 @@ func golden(t *testing.T, file, got string) {
 	}
 }
 
-// TestCustomPoliciesNeverWiden states what the golden table must never be
-// updated to say.
+// TestCustomPoliciesNeverWiden checks the limits on what custom policies can permit. These must
+// hold even if the golden table is regenerated.
 func TestCustomPoliciesNeverWiden(t *testing.T) {
 	bare := compile(t)
 	put := compile(t, Source{"widest", widest}, Source{"more", `permit(principal, action, resource) when { true };`})
@@ -212,9 +213,9 @@ func TestCustomPoliciesNeverWiden(t *testing.T) {
 	}
 }
 
-// TestShippedForbidsStandAlone: what the shipped policies do not permit they
-// forbid, unless it can be granted. So a permit could slip in anywhere and
-// still give nothing.
+// TestShippedForbidsStandAlone checks that the shipped policies forbid whatever they do not permit,
+// except for grantable actions. A permit that slipped past validation would therefore grant
+// nothing.
 func TestShippedForbidsStandAlone(t *testing.T) {
 	set := compile(t)
 	for _, action := range Actions() {
@@ -237,7 +238,7 @@ func TestShippedForbidsStandAlone(t *testing.T) {
 	}
 }
 
-// TestCustomForbidsLockNobodyOut: whoever put a bad policy can delete it.
+// TestCustomForbidsLockNobodyOut checks that the author of a bad policy can still delete it.
 func TestCustomForbidsLockNobodyOut(t *testing.T) {
 	bare := compile(t)
 	locked := compile(t, Source{

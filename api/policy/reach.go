@@ -12,13 +12,14 @@ import (
 // Reach is the result for a request whose time, address, login method and claims are unknown. The
 // lists hold statement ids.
 type Reach struct {
-	Permits      []string // match every such request
-	MaybePermits []string // may match one
+	Permits      []string // permit statements that match regardless of the unknown context
+	MaybePermits []string // permit statements that may match, depending on the unknown context
 	Forbids      []string
 	MaybeForbids []string
 }
 
-// Possible reports whether such a request may be allowed. If it is false, Decide denies every one.
+// Possible reports whether the request may be allowed in some context. If it returns false, Decide
+// denies the request in every context.
 func (r Reach) Possible() bool { return len(r.Forbids) == 0 && len(r.Permits)+len(r.MaybePermits) > 0 }
 
 // Reach evaluates a request for all possible logins of its principal. It ignores Time, Addr, Method
@@ -55,8 +56,8 @@ func (s *Set) Reach(r Request) (out Reach) {
 	return out
 }
 
-// assuming returns a copy of the rule in which every test of the unknown context favors a match, or
-// if match is false, prevents one.
+// assuming returns a copy of the rule with every test of the unknown context replaced by a
+// constant. If match is true, the constants favor a match; otherwise they prevent one.
 func (r *rule) assuming(match bool) *rule {
 	tree := *r.tree
 	tree.Conditions = slices.Clone(tree.Conditions)
@@ -66,8 +67,8 @@ func (r *rule) assuming(match bool) *rule {
 	return &rule{id: r.id, forbid: r.forbid, policy: cedar.NewPolicyFromAST((*cedarast.Policy)(&tree))}
 }
 
-// assume replaces the operands of &&, || and ! that read the open context, so that the expression
-// has the value want if it can.
+// assume replaces the operands of &&, || and ! that read the unknown context with constants, so
+// that the expression evaluates to the wanted value if possible.
 func assume(node ast.IsNode, want bool) ast.IsNode {
 	switch n := node.(type) {
 	case ast.NodeTypeAnd:

@@ -24,47 +24,48 @@ const (
 	typeAction   types.EntityType = "Hizo::Action"
 )
 
-// Resource is what an action is about. Make one by the functions below, from names that package
-// name has accepted.
+// Resource is the object of an action. Create one with the functions below, from names that package
+// name has validated.
 type Resource struct {
 	uid   types.EntityUID
-	vault string // of a secret, a pipeline or a lease role
-	path  string // of a secret; the name of a pipeline or a lease role
+	vault string // vault of a secret, a pipeline or a lease role
+	path  string // path of a secret, or name of a pipeline or a lease role
 
-	secret, leaseRole string // of an upstream; see Releasing
+	secret, leaseRole string // secret and lease role of an upstream; see Releasing
 }
 
-// System is the cluster as a whole.
+// System returns the resource for the cluster as a whole.
 func System() Resource { return Resource{uid: types.NewEntityUID(typeSystem, "hizo")} }
 
-// Vault is a vault. It need not exist yet.
+// Vault returns the resource for a vault, which need not exist yet.
 func Vault(vault string) Resource {
 	return Resource{uid: types.NewEntityUID(typeVault, types.String(vault))}
 }
 
-// Secret is a secret. Its parent is its vault.
+// Secret returns the resource for a secret. Its Cedar parent is the vault.
 func Secret(vault, path string) Resource {
 	return Resource{uid: types.NewEntityUID(typeSecret, types.String(vault+"/"+path)), vault: vault, path: path}
 }
 
-// Pipeline is a pipeline. Its parent is its vault. It need not exist yet.
+// Pipeline returns the resource for a pipeline, which need not exist yet. Its Cedar parent is the
+// vault.
 func Pipeline(vault, pipeline string) Resource {
 	return Resource{
 		uid: types.NewEntityUID(typePipeline, types.String(vault+"/"+pipeline)), vault: vault, path: pipeline,
 	}
 }
 
-// LeaseRole is a lease role. Its parent is its vault.
+// LeaseRole returns the resource for a lease role. Its Cedar parent is the vault.
 func LeaseRole(vault, role string) Resource {
 	return Resource{uid: types.NewEntityUID(typeLease, types.String(vault+"/"+role)), vault: vault, path: role}
 }
 
-// Role is a role that is granted or revoked.
+// Role returns the resource for a role that is granted or revoked.
 func Role(role string) Resource {
 	return Resource{uid: types.NewEntityUID(typeRole, types.String(role))}
 }
 
-// Identity is a user, a workload or a node that an action is about.
+// Identity returns the resource for a user, a workload or a node that is the object of an action.
 func Identity(p name.Principal) Resource { return Resource{uid: principalUID(p)} }
 
 // Kind returns "vault", "secret", "pipeline", "lease role" or "upstream", for use in messages. It
@@ -79,34 +80,34 @@ func (r Resource) Kind() string {
 // String returns the resource as in Cedar: Hizo::Secret::"ml/db".
 func (r Resource) String() string { return r.uid.String() }
 
-// Request is what is to be decided. Its names are canonical (package name).
+// Request is an authorization request. Its names must be canonical (see package name).
 type Request struct {
 	Principal name.Principal
-	Roles     []string // held by the principal; ignored unless CanHold
+	Roles     []string // roles of the principal; ignored if CanHold is false for its kind
 	Action    Action
 	Resource  Resource
 
-	// Policies read the following as context.
+	// Policies read the following fields as the Cedar context.
 	Time   time.Time // cluster time
 	Addr   netip.Addr
-	Method string // "password", "secret-id", "certificate", …
+	Method string // login method: "password", "secret-id", "certificate", …
 	Claims map[string]string
 
 	// Granted is true if the principal runs a pipeline that grants the action.
 	Granted bool
-	// Confirmed is true if the request is carried out only with the signature of a passkey.
+	// Confirmed is true if the request will be carried out only with a passkey signature.
 	Confirmed bool
 }
 
 // Decision is the result of evaluating a Request.
 type Decision struct {
 	Allowed bool
-	// Policies are the ids of the policies that have decided, in a fixed order: those that forbid,
-	// if there are any, or else those that permit. It is empty if no policy matches, and then the
-	// request is denied.
+	// Policies are the IDs of the policies that determined the decision, in a fixed order: the
+	// matching forbid policies if there are any, or else the matching permit policies. If no policy
+	// matches, the list is empty and the request is denied.
 	Policies []string
-	// Errors of policies that failed. A forbid that fails denies the request. A permit that fails
-	// does not match.
+	// Errors are the evaluation errors of policies. A failed forbid denies the request. A failed
+	// permit does not match.
 	Errors []string
 	// Cacheable is true if the decision depends only on principal, roles, action, resource, Granted
 	// and the policies. Then no policy has read the time, the address, the method of login, the
@@ -125,5 +126,5 @@ func principalUID(p name.Principal) types.EntityUID {
 	case name.KindNode:
 		return types.NewEntityUID(typeNode, types.String(p.Name))
 	}
-	return types.EntityUID{} // no policy matches an unknown type
+	return types.EntityUID{} // the zero UID matches no policy
 }

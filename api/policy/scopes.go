@@ -7,16 +7,15 @@ import (
 	"github.com/hizo/hizo/api/name"
 )
 
-// Scopes are the secrets that permit statements are about.
+// Scopes describes which secrets a set of permit statements covers.
 type Scopes struct {
 	All     bool
 	Vaults  []string
 	Secrets []name.Resource
 }
 
-// Scopes returns where policies other than the shipped ones can permit the action of a request to
-// its principal. It ignores conditions and forbid statements, so each secret still needs a
-// decision.
+// Scopes returns the secrets on which custom policies may permit the request's action to its
+// principal. It ignores conditions and forbid statements, so each secret still needs a decision.
 func (s *Set) Scopes(r Request) (out Scopes) {
 	w := newEvaluation(r)
 	for _, rule := range s.byAction[r.Action] {

@@ -6,35 +6,38 @@ import (
 	"github.com/cedar-policy/cedar-go/types"
 )
 
-// Actions on upstreams: on the Upstream. Custom policies decide about the first one too.
+// Actions on upstreams (servers that jobs reach through a credential broker). Their resource is the
+// Upstream. Custom policies apply only to Connect.
 const (
-	// a broker gets the address and the credential; it neither needs nor implies Inject or Lease
+	// Connect lets a broker get the upstream's address and credential. It neither requires nor
+	// implies Inject or Lease.
 	Connect        Action = "connect"
 	UpstreamPut    Action = "upstream.put"
-	UpstreamCheck  Action = "upstream.check" // as Connect, for a SecurityEngineer
-	UpstreamList   Action = "upstream.list"  // on the System, or on the Upstream that is shown
+	UpstreamCheck  Action = "upstream.check" // like Connect, for a SecurityEngineer who tests the upstream
+	UpstreamList   Action = "upstream.list"  // resource: the System, or the Upstream to show
 	UpstreamDelete Action = "upstream.delete"
 )
 
 const typeUpstream types.EntityType = "Hizo::Upstream"
 
-// Upstream is an upstream. Its parent is its vault. It need not exist yet.
+// Upstream returns the resource for an upstream, which need not exist yet. Its Cedar parent is the
+// vault.
 func Upstream(vault, upstream string) Resource {
 	return Resource{
 		uid: types.NewEntityUID(typeUpstream, types.String(vault+"/"+upstream)), vault: vault, path: upstream,
 	}
 }
 
-// Releasing returns the upstream r with its secret and its lease role, which are in the same vault.
-// Either may be empty.
+// Releasing returns a copy of the upstream resource r that also names the secret and the lease role
+// that supply its credential. Both are in the upstream's vault, and either may be empty.
 func (r Resource) Releasing(secret, leaseRole string) Resource {
 	r.secret, r.leaseRole = secret, leaseRole
 	return r
 }
 
 // direct returns the requests that would obtain the same credentials without an upstream.
-// Connecting gives access to the credentials, so a forbid of these requests also applies to
-// Connect. They need no permit.
+// Connecting gives access to the credentials, so a policy that forbids one of these requests also
+// forbids Connect. The requests themselves need not be permitted.
 func (r Request) direct() (list []Request) {
 	if r.Action != Connect {
 		return nil

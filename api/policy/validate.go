@@ -23,13 +23,13 @@ import (
 // TextError lists what is wrong with the text of a policy.
 type TextError struct {
 	Policy   string
-	Problems []Problem // at least one
+	Problems []Problem // never empty
 }
 
-// Problem is one thing wrong with a policy's text.
+// Problem is one error in a policy's text.
 type Problem struct {
-	Line    int // from 1
-	Column  int // from 1, in characters
+	Line    int // 1-based line number
+	Column  int // 1-based column, in characters
 	Message string
 }
 
@@ -60,8 +60,9 @@ var schemaValidator = sync.OnceValue(func() *validate.Validator {
 	return validate.New(resolved)
 })
 
-// Validate checks whether a policy may be put. It must parse, fit the schema, and be about actions
-// that custom policies decide about. The error is a *TextError, or that of name.Policy.
+// Validate checks a custom policy before it is stored. The text must parse, fit the schema, and
+// name only actions to which custom policies apply. The error is a *TextError, or the error of
+// name.Policy.
 func Validate(policy, text string) error {
 	if _, err := name.Policy(policy); err != nil {
 		return err
@@ -102,8 +103,8 @@ func validateStatement(at locator, p *cedar.Policy) []Problem {
 		for message := range strings.SplitSeq(err.Error(), "\n") {
 			problems = append(problems, at.problem(addSuggestion(message)))
 		}
-		// The validator also says that no action applies to an unknown name. The name is the
-		// mistake.
+		// For an unknown name, the validator also reports that no action applies. Only the unknown
+		// name is worth reporting.
 		if slices.ContainsFunc(problems, func(p Problem) bool {
 			return strings.HasPrefix(p.Message, "unrecognized ")
 		}) {
@@ -128,7 +129,7 @@ func validateStatement(at locator, p *cedar.Policy) []Problem {
 		action := Action(uid.ID)
 		switch {
 		case uid.Type != typeAction || !IsAction(action):
-			// The check against the schema has found it already.
+			// Schema validation has already reported the unknown action.
 		case !slices.Contains(secretActions(), action):
 			problems = append(problems, at.problem(fmt.Sprintf("`%s` is decided by the shipped policies alone", uid)))
 		case p.Effect() == cedar.Permit && !slices.Contains(grantableActions(), action):
@@ -146,7 +147,7 @@ func validateStatement(at locator, p *cedar.Policy) []Problem {
 	return problems
 }
 
-// onlyUsers reports whether a scope matches nobody but people.
+// onlyUsers reports whether a principal scope matches only users.
 func onlyUsers(scope ast.IsScopeNode) bool {
 	switch s := scope.(type) {
 	case ast.ScopeTypeEq:
@@ -166,7 +167,7 @@ const noAction = "unable to find an applicable action given the policy scope con
 
 var unknownType = regexp.MustCompile("^unrecognized entity type `([A-Za-z]+)`$")
 
-// addSuggestion adds what to write instead.
+// addSuggestion appends a suggested fix to a validator message.
 func addSuggestion(message string) string {
 	if message == noAction {
 		return "no action fits such a principal and resource: inject is on a Secret, reveal for a User on a Secret, list is on a Vault, lease is on a LeaseRole, connect is on an Upstream"
@@ -174,7 +175,7 @@ func addSuggestion(message string) string {
 	return unknownType.ReplaceAllString(message, "$0: write Hizo::$1 if you mean ours")
 }
 
-// entities returns the entities that a statement names. An entity that it names twice comes twice.
+// entities returns the entities that a statement names, including duplicates.
 func entities(tree *ast.Policy) func(yield func(types.EntityUID) bool) {
 	return func(yield func(types.EntityUID) bool) {
 		more := true
@@ -208,8 +209,8 @@ func entities(tree *ast.Policy) func(yield func(types.EntityUID) bool) {
 	}
 }
 
-// checkEntity refuses names that can never exist. Otherwise a policy with a typing mistake would be
-// accepted and never match.
+// checkEntity returns a message if the entity's name can never exist. Without this check, a policy
+// with a typo would be accepted and never match.
 func checkEntity(uid types.EntityUID) string {
 	var err error
 	id := string(uid.ID)
@@ -281,7 +282,7 @@ func tooDeep(text string) (int, bool) {
 	var (
 		outer []level // the open brackets, innermost last
 		here  level
-		unary int // unary operators just before this token
+		unary int // number of unary operators just before the current token
 	)
 	for i := 0; i < len(text); i++ {
 		c := text[i]
@@ -342,7 +343,7 @@ func letter(c byte) bool { return c == '_' || 'a' <= c|0x20 && c|0x20 <= 'z' }
 // locator turns messages into Problems with a position in the policy text.
 type locator struct {
 	text     string
-	from, to int // the statement's bytes
+	from, to int // byte range of the statement in the policy text
 }
 
 var (
@@ -351,7 +352,7 @@ var (
 	quoted   = regexp.MustCompile("`([^`]+)`")
 )
 
-// syntax reads the position from the text of a parser's error.
+// syntax converts a parser error to a Problem, taking the position from the error's text.
 func (p locator) syntax(err error) Problem {
 	problem := Problem{Line: 1, Column: 1, Message: strings.TrimPrefix(err.Error(), "parser error: ")}
 	if at := position.FindStringSubmatch(problem.Message); at != nil {

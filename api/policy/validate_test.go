@@ -13,8 +13,8 @@ import (
 	"github.com/hizo/hizo/api/name"
 )
 
-// TestShippedPoliciesFitTheSchema: they pass what custom policies must pass, and
-// each has an ID of its own; a forbid says why.
+// TestShippedPoliciesFitTheSchema checks that each shipped policy fits the schema and has a unique
+// ID, and that each forbid has a reason.
 func TestShippedPoliciesFitTheSchema(t *testing.T) {
 	seen := make(map[string]bool)
 	for _, r := range shippedRules() {
@@ -32,7 +32,7 @@ func TestShippedPoliciesFitTheSchema(t *testing.T) {
 			t.Errorf("%s looks at facts: no decision would be cacheable", r.id)
 		}
 	}
-	// What Shipped shows is what decides.
+	// The policies that Shipped displays are the policies that are evaluated.
 	for i, s := range Shipped() {
 		list, err := parse("p", s.Text)
 		if err != nil || len(list) != 1 ||
@@ -41,7 +41,7 @@ func TestShippedPoliciesFitTheSchema(t *testing.T) {
 			t.Errorf("%s: %v\n%s", s.Name, err, s.Text)
 		}
 	}
-	// Every action is in the schema and is ruled by a shipped policy.
+	// Every action is in the schema, and is governed by a shipped policy.
 	set := compile(t)
 	for _, action := range Actions() {
 		if len(set.byAction[action]) == 0 {
@@ -61,7 +61,7 @@ func TestValidate(t *testing.T) {
 		`@why("audit finding 7") forbid(principal, action == Hizo::Action::"reveal", resource in Hizo::Vault::"hr") unless { context has addr && context.addr.isLoopback() };`,
 		"// a comment with ((((\n" + widest,
 		`forbid(principal, action in [Hizo::Action::"put", Hizo::Action::"destroy"], resource) when { resource.path like "((((*" };`,
-		// Much of what nests, side by side.
+		// Many nestable constructs in sequence do not count as deep nesting.
 		`forbid(principal, action == Hizo::Action::"put", resource) when { ` +
 			strings.Repeat("!(1 != -1) && (if true then !true else false) && ", 100) + `"!!!" == "---" };`,
 		strings.Repeat(`forbid(principal, action == Hizo::Action::"put", resource) when { if true then !false else -1 == 1 };`, 20) +
@@ -189,7 +189,7 @@ func TestHostileTexts(t *testing.T) {
 			!strings.Contains(fmt.Sprint(valid), "nests") {
 			t.Errorf("%s reached the parser: %.100v", why, valid)
 		}
-		// Generous: the point is that nothing is exponential.
+		// The time limit is generous, because it only has to catch exponential behavior.
 		if took := time.Since(start); took > 10*time.Second {
 			t.Errorf("%s took %v (%.100v)", why, took, valid)
 		} else {
@@ -221,8 +221,8 @@ func FuzzValidate(f *testing.F) {
 		if err != nil {
 			t.Fatalf("valid and does not compile: %v", err)
 		}
-		// Whatever is put, only SecurityEngineers reveal and manage, and
-		// users inject only as a pipeline.
+		// No custom policy can let anyone but SecurityEngineers reveal or administer, or let users
+		// inject outside a pipeline.
 		for _, r := range []Request{
 			{
 				Principal: alice, Roles: []string{Operator, Auditor, PipelineOwner}, Action: Reveal,

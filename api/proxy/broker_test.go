@@ -89,7 +89,8 @@ func warnings(t *testing.T, p Protocol, fields map[string]secret.Bytes) (text st
 	return text
 }
 
-// noCanary searches without the product's list of encodings, and finds parts of the value too.
+// noCanary fails the test if b contains the canary secret or a part of it. It deliberately does not
+// use the production code's list of encodings.
 func noCanary(t testing.TB, b []byte) {
 	t.Helper()
 	forms := []string{canary[:12], canary[15:], url.QueryEscape(canary), hex.EncodeToString([]byte(canary))}
@@ -125,7 +126,8 @@ func listen(t testing.TB, network, address string, serve func(net.Conn)) string 
 // the job, and all errors, for the canary, and checks that each credential was released once.
 type broker struct {
 	address, url string
-	// the first is current and the last is fresh; none: the grant is withdrawn
+	// values holds the credentials: the first is returned normally, and the last after a refresh.
+	// If it is empty, the broker has lost access.
 	values                  []map[string]secret.Bytes
 	drain, end              chan struct{}
 	stop                    func()

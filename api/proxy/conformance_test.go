@@ -13,15 +13,15 @@ import (
 	"testing"
 )
 
-// subject is what a protocol brings to the conformance suite: a running server with TLS that knows
-// the user "job" with the canary, and a standard client.
+// subject is a protocol under test in the conformance suite. It provides a running TLS server that
+// accepts the user "job" with the canary secret, and a standard client.
 type subject struct {
 	options map[string]string
-	at      func(address string) []string                               // the options that name another server
-	plain   string                                                      // how a server without TLS asks for the value in the clear
-	echo    func(ctx context.Context, url, text string) (string, error) // has the server return the text
-	hang    func(t *testing.T, url string) (wait func() error)          // begins work that does not end
-	outside func(ctx context.Context, url string) error                 // asks for something that the options do not allow
+	at      func(address string) []string                               // returns options for a server at another address
+	plain   string                                                      // bytes with which a non-TLS server asks for the cleartext secret
+	echo    func(ctx context.Context, url, text string) (string, error) // makes the server echo the text
+	hang    func(t *testing.T, url string) (wait func() error)          // starts a request that never finishes
+	outside func(ctx context.Context, url string) error                 // sends a request that the options do not allow
 }
 
 var subjects = map[string]func(*testing.T) subject{"postgresql": postgresSubject, "http": httpSubject}

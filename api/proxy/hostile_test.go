@@ -37,7 +37,7 @@ func TestOtherSpellingsPassNoRule(t *testing.T) {
 	}
 }
 
-// The server of this test reads no body, so it takes a body for the beginning of the next request.
+// The test server never reads request bodies, so it parses a body as the start of the next request.
 func TestUnreadBodyGetsNoKey(t *testing.T) {
 	address := listen(t, "tcp", "127.0.0.1:0", func(conn net.Conn) {
 		defer conn.Close()
@@ -117,8 +117,8 @@ func TestCapitalsChangeNoLogin(t *testing.T) {
 	says(t, err, "does not allow replication")
 }
 
-// A job can make a busy session look idle and fill the way to its server. That must not hold the
-// credential beyond its end.
+// A job can make a busy session look idle, and fill the socket buffers toward the server. The
+// session must still end when its credential is revoked.
 func TestSessionEndsThoughTheServerDoesNotRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		job, _ := net.Pipe()

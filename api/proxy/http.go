@@ -29,14 +29,14 @@ import (
 )
 
 const (
-	maxKey    = 8 << 10   // bytes; every encoding of a key must fit into a bulkBuffer
-	maxReplay = 256 << 10 // bytes of a request body that are kept for a second attempt
+	maxKey    = 8 << 10   // maximum API key size in bytes; each encoding of the key must fit into a bulkBuffer
+	maxReplay = 256 << 10 // maximum bytes of a request body that are buffered for a retry
 )
 
 var (
 	// TRACE is excluded because it would echo the key, and CONNECT because it names another host.
 	httpMethods = []string{"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"}
-	// RFC 9110, section 7.6.1.
+	// hopHeaders are the hop-by-hop headers (RFC 9110, section 7.6.1).
 	hopHeaders = []string{
 		"Connection", "Proxy-Connection", "Keep-Alive", "Te", "Trailer", "Transfer-Encoding", "Upgrade",
 		"Expect", "Alt-Svc",
@@ -61,7 +61,7 @@ var (
 )
 
 type httpAPI struct {
-	base         *url.URL // without a final slash
+	base         *url.URL // base URL of the upstream, without a trailing slash
 	rules        []httpRule
 	auth, header string
 	user, prefix string
@@ -90,7 +90,7 @@ func newHTTP(o *options) Protocol {
 			""), prefix: o.text("pass_prefix", ""),
 		keyFields: []string{"token", "api_key", "key", "password", "value"},
 		checkPath: o.text("check", ""), ranges: o.choice("ranges", "no", "yes") == "yes",
-		transport: &http.Transport{ // no Proxy: the host's environment does not decide where the key goes
+		transport: &http.Transport{ // Proxy is unset, so that environment variables cannot redirect the API key
 			DialContext: (&net.Dialer{Timeout: loginTimeout}).DialContext, TLSClientConfig: config,
 			TLSHandshakeTimeout: loginTimeout,
 			ForceAttemptHTTP2:   true, DisableCompression: true, MaxIdleConnsPerHost: 64, IdleConnTimeout: time.Minute,
@@ -139,7 +139,7 @@ func isUnambiguousPath(path string) bool {
 		return false
 	}
 	slashes := strings.Count(path, "/")
-	path = norm.NFKC.String(path) // a server may fold wide dots and slashes into ASCII
+	path = norm.NFKC.String(path) // a server may normalize full-width dots and slashes to ASCII
 	return strings.Count(path, "/") == slashes && !strings.Contains(path, "//") &&
 		!strings.ContainsAny(path, `\;%?#`) && !strings.ContainsFunc(path, unicode.IsControl) &&
 		!slices.ContainsFunc(strings.Split(path, "/"), func(s string) bool {
@@ -186,7 +186,7 @@ func (h *httpAPI) allows(method, escapedPath string) bool {
 		slices.ContainsFunc(h.rules, func(r httpRule) bool { return r.allows(method, escapedPath) })
 }
 
-// oneConn is a listener that has one connection.
+// oneConn is a net.Listener that yields a single connection.
 type oneConn struct {
 	net.Conn
 	taken bool
@@ -223,17 +223,18 @@ func (h *httpAPI) Serve(ctx context.Context, conn net.Conn, job Job) (failure er
 				w.Header().Set("WWW-Authenticate", `Basic realm="hizo"`)
 			}
 			w.Header().Set("Connection", "close")
-			_ = conn.SetDeadline(time.Now().Add(5 * time.Second)) // net/http waits for the rest of the body
+			// bound the time that net/http waits for the rest of the body
+			_ = conn.SetDeadline(time.Now().Add(5 * time.Second))
 			http.Error(w, "hizo: "+failure.Error(), status)
 		}),
 	}
-	_ = server.Serve(&oneConn{Conn: conn}) // returns at the second Accept
+	_ = server.Serve(&oneConn{Conn: conn}) // Serve returns at the listener's second Accept
 	<-closed
 	return failure
 }
 
-// authenticate looks for the job's pass in the path and the headers. root is the path prefix that
-// holds the pass, if any, and path is the rest. Both are escaped.
+// authenticate looks for the job's pass (its per-run password) in the URL path and the headers. It
+// returns the path prefix that holds the pass, if any, and the rest of the path, both escaped.
 func (h *httpAPI) authenticate(r *http.Request, job Job) (root, path string, ok bool) {
 	path = r.URL.EscapedPath()
 	if job.Pass == "" {
@@ -336,7 +337,7 @@ func (h *httpAPI) stripHeaders(header http.Header) {
 			if unicode.IsLetter(r) || unicode.IsDigit(r) {
 				return r
 			}
-			return '-' // CGI and WSGI map all other characters to the same one
+			return '-' // CGI and WSGI treat all other characters in a header name as equal
 		}, name))
 		return name == h.header || plain == h.header || slices.Contains(hopHeaders, plain) ||
 			slices.Contains(credentialHeaders, plain) ||
@@ -369,14 +370,14 @@ func (h *httpAPI) key(fields map[string]secret.Bytes) (secret.Bytes, error) {
 		strings.Join(h.keyFields, " or "))
 }
 
-// basic returns the credentials of RFC 7617.
+// basic returns the HTTP Basic credentials for a user and key (RFC 7617).
 func (h *httpAPI) basic(user, key secret.Bytes) []byte {
 	return base64.StdEncoding.AppendEncode(nil,
 		fmt.Appendf(nil, "%.1024s:%s", cmp.Or(h.user, string(user.Reveal()), "hizo"), key.Reveal()))
 }
 
-// scrubber returns a scrubber for the key, and for its Basic auth encoding if that is used, because
-// a server may echo that in a further encoding.
+// scrubber returns a scrubber for the API key. With Basic authentication, it also covers the
+// encoded credentials, because a server may echo them in yet another encoding.
 func (h *httpAPI) scrubber(user, key secret.Bytes) scrubber {
 	if h.auth == "basic" {
 		return newScrubber(key.Reveal(), h.basic(user, key))
@@ -390,7 +391,7 @@ func (h *httpAPI) send(
 ) (*http.Response, error) {
 	r = r.Clone(ctx)
 	if r.GetBody != nil {
-		r.Body, _ = r.GetBody() // from memory
+		r.Body, _ = r.GetBody() // cannot fail: the body is in memory
 	}
 	switch r.Method {
 	case http.MethodHead: // net/http would log a body that a faulty server sends after the response
@@ -431,7 +432,7 @@ func (h *httpAPI) writeResponse(
 		return errors.New("the server responds in an encoding that the broker can't search for the credential")
 	}
 	h.stripHeaders(header)
-	w.Header()["Content-Type"] = nil // no content sniffing
+	w.Header()["Content-Type"] = nil // disable net/http's content sniffing
 	for name, values := range header {
 		if scrub.inName(name) {
 			continue
@@ -454,7 +455,7 @@ func (h *httpAPI) writeResponse(
 	w.WriteHeader(resp.StatusCode)
 	flush := http.NewResponseController(w).Flush
 	if resp.ContentLength < 0 {
-		_ = flush() // a stream's first event may come late; the next write reports a failure
+		_ = flush() // send the headers now, as a stream's first event may be late; the next write reports errors
 	}
 	err = scrub.copy(func(b []byte) error {
 		if _, err := w.Write(b); err != nil {

@@ -27,7 +27,8 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// startAPI starts an HTTPS server that demands the canary, and returns the options of its upstream.
+// startAPI starts an HTTPS server that requires the canary secret as its API key, and returns the
+// upstream options for that server.
 func startAPI(t *testing.T, http2 bool, handle http.HandlerFunc) map[string]string {
 	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if user, password, _ := r.BasicAuth(); user+":"+password != "job:"+canary &&
@@ -259,7 +260,7 @@ func TestGit(t *testing.T) {
 	reader := startBroker(t, build(t, "http", options, "allow", read), login("job", canary))
 	writer := startBroker(t, build(t, "http", options, "allow", read+", POST /*/git-receive-pack"),
 		login("job", canary))
-	data := make([]byte, 1500<<10) // above 1 MiB git sends chunks
+	data := make([]byte, 1500<<10) // git uses chunked encoding above 1 MiB
 	rand.Read(data)
 	must(t, os.WriteFile(filepath.Join(dir, "data"), data, 0o600))
 	for _, line := range []string{

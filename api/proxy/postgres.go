@@ -24,14 +24,14 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// Source: the PostgreSQL manual, "Frontend/Backend Protocol", version 3.0.
+// Protocol constants from the PostgreSQL manual, "Frontend/Backend Protocol", version 3.0.
 const (
 	pgCancelRequest = 80877102
 	pgSSLRequest    = 80877103
 	pgGSSRequest    = 80877104
-	pgMaxPacket     = 10000   // bytes of a startup packet; the server has the same limit
-	pgMaxLogin      = 1 << 20 // bytes that a server may send during a login or a check; the driver buffers them
-	pgMaxName       = 63      // bytes; the server cuts longer names
+	pgMaxPacket     = 10000   // maximum bytes of a startup packet, as in the PostgreSQL server
+	pgMaxLogin      = 1 << 20 // maximum bytes from a server during a login or a check, which the driver buffers
+	pgMaxName       = 63      // maximum bytes of a name; the server truncates longer names
 )
 
 type postgres struct {
@@ -40,7 +40,7 @@ type postgres struct {
 	tls         *tls.Config
 	databases   []string
 	replication bool
-	idleAfter   time.Duration // a shorter pause between two statements does not count as idle
+	idleAfter   time.Duration // minimum pause between two statements for a session to count as idle
 	sessions    sync.Map      // pgCancelKey → *pgSession
 }
 
@@ -75,7 +75,7 @@ func (p *postgres) URL(e Endpoint) string {
 	}
 	if e.Dir == "" {
 		u.Host, u.RawQuery = e.Address, "sslmode=disable"
-	} else { // libpq does not read + as a space, and without a port PGPORT would choose the socket
+	} else { // libpq does not decode + as a space, and would use PGPORT if the URL had no port
 		u.RawQuery = "host=" + strings.NewReplacer("%2F", "/", "+", "%20").Replace(url.QueryEscape(e.Dir)) +
 			"&port=5432"
 	}
@@ -103,7 +103,7 @@ func (p *postgres) serve(ctx context.Context, conn net.Conn, job Job) error {
 	if err != nil {
 		return err
 	}
-	if code == pgCancelRequest { // gets no response, so guessing reveals nothing
+	if code == pgCancelRequest { // a cancel request gets no response, so guessing keys reveals nothing
 		if len(body) == 8 {
 			if s, ok := p.sessions.Load(pgCancelKey{job.Pass, job.Label, [8]byte(body)}); ok {
 				s.(*pgSession).cancel(loginTimeout)
@@ -148,8 +148,8 @@ type pgError struct{ code, text string }
 
 func (e pgError) Error() string { return e.text }
 
-// Is matches errRefused for a failed login, including at PgBouncer, which has no specific SQLSTATE
-// for it.
+// Is reports a failed login as errRefused. That includes failed logins at PgBouncer, which has no
+// specific SQLSTATE for them.
 func (e pgError) Is(target error) bool {
 	return target == errRefused &&
 		(e.code == "28P01" || e.code == "08P01" && strings.Contains(e.text, "authentication failed"))
@@ -225,7 +225,7 @@ func (p *postgres) authenticate(conn io.ReadWriter, job Job, version uint32, bod
 	var extensions []string
 	for pair := range slices.Chunk(words, 2) {
 		switch {
-		case pair[0] == "": // would terminate the parameter list at the server
+		case pair[0] == "": // an empty name would terminate the parameter list at the server
 			return nil, errPgPacket
 		case strings.HasPrefix(pair[0], "_pq_."):
 			extensions = append(extensions, pair[0])
@@ -236,7 +236,8 @@ func (p *postgres) authenticate(conn io.ReadWriter, job Job, version uint32, bod
 		}
 	}
 	if version != pgproto3.ProtocolVersion30 || extensions != nil {
-		// Servers send the whole version here, and libpq insists on that.
+		// PostgreSQL servers send the full protocol version here, not just the minor version, and
+		// libpq requires that.
 		if err := pgSend(conn, &pgproto3.NegotiateProtocolVersion{
 			NewestMinorProtocol: pgproto3.ProtocolVersion30, UnrecognizedOptions: extensions,
 		}); err != nil {
@@ -256,7 +257,8 @@ func (p *postgres) authenticate(conn io.ReadWriter, job Job, version uint32, bod
 	} else if !p.replication {
 		return nil, pgError{"42501", "the upstream does not allow replication"}
 	}
-	// The label goes first, because psql and many drivers always send a name.
+	// The job's label goes first, because psql and many drivers always send their own
+	// application_name.
 	name := strings.TrimSpace(job.Label + " " + params["application_name"])
 	params["application_name"] = name[:min(len(name), pgMaxName)]
 	return params, nil
@@ -319,7 +321,8 @@ func (p *postgres) config(fields map[string]secret.Bytes, params map[string]stri
 	return c, nil
 }
 
-// pgConnect logs in. Its error is a pgError, because the driver's error holds the password.
+// pgConnect logs in to the server. It returns a pgError instead of the driver's error, which
+// contains the password.
 func pgConnect(ctx context.Context, c *pgconn.Config) (*pgconn.PgConn, error) {
 	conn, err := pgconn.ConnectConfig(ctx, c)
 	if err == nil {
@@ -361,7 +364,7 @@ func (p *postgres) open(
 		_ = conn.Close(ctx)
 		return nil, errors.New("the server ended the session right after the login")
 	}
-	s.server.Config, s.server.Frontend = nil, nil // the password, and buffers
+	s.server.Config, s.server.Frontend = nil, nil // drop the references to the password and the driver's buffers
 	return s, nil
 }
 
@@ -372,23 +375,24 @@ type pgSession struct {
 
 	mu       sync.Mutex
 	up, down pgFrames
-	recent   [2]byte // the types of the job's last requests
+	recent   [2]byte // message types of the job's last two requests
 	awaited  int     // outstanding ReadyForQuery messages
 	unsynced bool    // the job has begun an extended query and sent no Sync yet
-	status   byte    // of the last ReadyForQuery; 'I' outside a transaction
-	active   bool    // a request or response has passed since the last call of retire
+	status   byte    // transaction status of the last ReadyForQuery; 'I' outside a transaction
+	active   bool    // a message was forwarded since the retire method last ran
 	writing  bool    // a write to the job is in progress
-	retired  bool    // nothing is forwarded any more
+	retired  bool    // the session no longer forwards messages
 }
 
 // pgFrames tracks message boundaries in one direction.
 type pgFrames struct {
-	head [5]byte // type and length
-	have int     // bytes of head; 0 between messages
-	rest int64   // bytes of the body
+	head [5]byte // message header: type and length
+	have int     // header bytes read so far; 0 between messages
+	rest int64   // remaining bytes of the message body
 }
 
-// scan calls done with the type and the last byte of each message that ends in b.
+// scan advances over b. For each message that ends in b, it calls the callback with the message's
+// type and last byte.
 func (f *pgFrames) scan(b []byte, done func(kind, last byte)) {
 	for at := 0; at < len(b); {
 		if f.have < len(f.head) {
@@ -452,7 +456,7 @@ func (s *pgSession) toJob(conn net.Conn, b []byte) (more bool, err error) {
 	return s.down.have > 0 || s.down.head[0] == 'D' || s.down.head[0] == 'd', err
 }
 
-// retire stops both directions if the session has been idle since the last call.
+// retire stops forwarding in both directions if the session has been idle since retire last ran.
 func (s *pgSession) retire() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -499,7 +503,7 @@ func (s *pgSession) relayTraffic(ctx context.Context, conn net.Conn, drain <-cha
 	_ = conn.Close()
 	_ = s.server.Conn.Close()
 	both.Wait()
-	if s.awaited > 0 || s.unsynced { // the server notices a closed connection only after the query
+	if s.awaited > 0 || s.unsynced { // cancel the query, because the server notices a closed connection only afterward
 		s.cancel(2 * time.Second)
 	}
 }
@@ -515,7 +519,7 @@ func (s *pgSession) cancel(timeout time.Duration) {
 	_ = conn.SetDeadline(time.Now().Add(timeout))
 	var resp [1]byte
 	if s.server.TLSConfig != nil {
-		_ = pgSend(conn, &pgproto3.SSLRequest{}) // the read fails too
+		_ = pgSend(conn, &pgproto3.SSLRequest{}) // if the send fails, the following read fails too
 		if _, err := io.ReadFull(conn, resp[:]); err != nil || resp[0] != 'S' {
 			return
 		}
@@ -578,8 +582,9 @@ func (p *postgres) Check(ctx context.Context, fields map[string]secret.Bytes) ([
 		fact("A job can lock the broker out by changing the password, and can see and end other sessions of the same user. A lease role gives each run its own user.")), nil
 }
 
-// checkBypass tries to log in directly, as a job would: without the client certificate, with and
-// without TLS. It sends no password, because the server applies pg_hba.conf before it asks for one.
+// checkBypass tests whether a job could bypass the broker. It tries to log in directly, without the
+// client certificate, with and without TLS. It sends no password, because the server applies
+// pg_hba.conf before it asks for one.
 func (p *postgres) checkBypass(ctx context.Context, c *pgconn.Config) Finding {
 	result := fact("From this host the server refuses the user without the broker's client certificate, so a password that a job sets is useless here.")
 	c.Password, c.RequireAuth = "", "none"

@@ -98,7 +98,7 @@ func TestPostgres(t *testing.T) {
 	p, valid := build(t, "postgresql", db.Config()), login("job", canary)
 	p.(*postgres).idleAfter = 30 * time.Millisecond
 	talk := func(t *testing.T, address string, messages ...pgproto3.Message) string {
-		got, _ := io.ReadAll(dial(t, address, wire(t, messages...))) // a refusal may end in a reset
+		got, _ := io.ReadAll(dial(t, address, wire(t, messages...))) // a rejected connection may be reset
 		return string(got)
 	}
 	showPass, who := &pgproto3.PasswordMessage{Password: pass}, &pgproto3.Query{
@@ -233,7 +233,8 @@ func TestPostgres(t *testing.T) {
 	})
 }
 
-// Check must warn exactly where the attack works.
+// Check must warn about a job changing its own password in exactly the setups where that attack
+// works.
 func TestSelfSetPassword(t *testing.T) {
 	db := servertest.StartPostgres(t)
 	dir := filepath.Dir(db.Query(t, "SHOW ssl_cert_file")[0])
@@ -242,8 +243,8 @@ func TestSelfSetPassword(t *testing.T) {
 		must(t, err)
 		return secret.New(b)
 	}
-	// The server trusts what stands in its own certificate file, so its certificate can serve as
-	// the broker's.
+	// The server trusts the certificates in its own certificate file, so the broker can use the
+	// server's certificate as its client certificate.
 	cert, key := file("server.crt"), file("server.key")
 	must(t, os.WriteFile(filepath.Join(dir, "server.crt"), slices.Concat(cert.Reveal(), []byte(db.CA)), 0o600))
 	db.HostRules(t, "hostssl all guarded,halfway all scram-sha-256 clientcert=verify-ca", "host all guarded all reject",

@@ -25,9 +25,10 @@ import (
 // Protocol for all connections to the upstream, because it holds their shared state: cancel keys
 // and idle connections.
 type Protocol interface {
-	// Fields names the fields of a secret that the protocol may use. Not all have to exist.
+	// Fields returns the names of the secret fields that the protocol may use. A secret need not
+	// have all of them.
 	Fields() []string
-	// Local says what standard clients expect of the broker.
+	// Local returns the requirements that standard clients have for the broker's listener.
 	Local() Local
 	// URL returns the URL by which standard clients reach a listener.
 	URL(Endpoint) string
@@ -40,23 +41,23 @@ type Protocol interface {
 	Check(ctx context.Context, fields map[string]secret.Bytes) ([]Finding, error)
 }
 
-// Local is what the clients of a protocol expect of the broker.
+// Local describes the requirements that a protocol's clients have for the broker's listener.
 type Local struct {
 	Socket     string // the name of the Unix socket in its directory; "" if clients need TCP
-	PassPrefix string // the prefix that a pass must have, such as "sk-"
+	PassPrefix string // required prefix of the job's per-run password, such as "sk-"
 }
 
 // Endpoint is a listener of the broker.
 type Endpoint struct {
-	Dir     string // the directory of Local.Socket; "" for TCP
+	Dir     string // directory that contains Local.Socket; empty for TCP
 	Address string // HOST:PORT
-	Pass    string // "" if the listener asks for none
+	Pass    string // the job's per-run password; empty if the listener requires none
 }
 
 // Job is the client of a connection.
 type Job struct {
-	Pass   string // the password that the client must present; "" if the listener has authenticated it
-	Label  string // names the run in the server's log
+	Pass   string // password that the client must present; empty if the listener has authenticated the client
+	Label  string // identifies the run in the upstream server's log
 	Source Source
 }
 
@@ -66,9 +67,9 @@ func (j Job) acceptsPass(pass string) bool {
 
 // Source provides the credentials of an upstream.
 type Source interface {
-	// Acquire returns the credential for one session or request that has passed all checks. If
-	// refused is not nil, the server has rejected that credential, and Acquire looks for a newer
-	// one. The text of the error is shown to the job.
+	// Acquire returns the credential for one session or request that has passed all checks. A
+	// non-nil argument is a credential that the server has rejected, and Acquire then looks for a
+	// newer one. The text of the error is shown to the job.
 	Acquire(ctx context.Context, refused *Credential) (*Credential, error)
 	// Refused reports that the server has rejected the refreshed credential too.
 	Refused()
@@ -76,11 +77,11 @@ type Source interface {
 
 // Credential is a version of a secret, held for one session or request.
 type Credential struct {
-	Fields  map[string]secret.Bytes // must stay intact until Release
+	Fields  map[string]secret.Bytes // secret fields, which must not be wiped before Release is called
 	Version uint32
-	Drain   <-chan struct{} // once closed, the session ends when it is idle; may be nil
-	End     <-chan struct{} // once closed, the session ends immediately; may be nil
-	Release func()          // called exactly once, when the use is over
+	Drain   <-chan struct{} // closed to end the session as soon as it is idle; may be nil
+	End     <-chan struct{} // closed to end the session immediately; may be nil
+	Release func()          // called exactly once, when the credential is no longer in use
 }
 
 // Finding is one result of Check.
@@ -92,8 +93,8 @@ type Finding struct {
 func warning(format string, a ...any) Finding { return Finding{true, fmt.Sprintf(format, a...)} }
 func fact(format string, a ...any) Finding    { return Finding{false, fmt.Sprintf(format, a...)} }
 
-// loginTimeout bounds each half of a login: the job's at the broker, and the broker's at the
-// server.
+// loginTimeout is the time limit for each of the two logins of a session: from the job to the
+// broker, and from the broker to the server.
 const loginTimeout = 30 * time.Second
 
 var (
@@ -121,9 +122,9 @@ func New(kind string, given map[string]string) (Protocol, error) {
 	return p, nil
 }
 
-// withCredential calls use with the current credential. If use returns errRefused, it is called
-// once more with a refreshed one. The context of use is canceled when the credential's End is
-// closed.
+// withCredential calls the callback with the current credential. If the callback returns
+// errRefused, it is called once more with a refreshed credential. The callback's context is
+// canceled when Credential.End is closed.
 func withCredential(ctx context.Context, source Source, use func(context.Context, *Credential) error) error {
 	try := func(c *Credential) error {
 		ctx, cancel := context.WithCancel(ctx)

@@ -38,8 +38,8 @@ type joinedWrites struct {
 	filled    int
 }
 
-// writeThrough writes b to the TLS connection that wraps w. The records total more bytes than b, so
-// the last one always flushes the buffer.
+// writeThrough writes b to the TLS connection that wraps w. The TLS records are larger in total
+// than b, so the last record always flushes the buffer.
 func (w *joinedWrites) writeThrough(above io.Writer, b []byte) (int, error) {
 	w.remaining.Store(int64(min(len(b), len(bulkBuffer{}))))
 	return above.Write(b)
@@ -64,13 +64,14 @@ func (w *joinedWrites) Write(b []byte) (int, error) {
 
 // readAhead wraps the connection underneath TLS. crypto/tls returns one record per Read, and
 // databases write records of 8 KiB. With readAhead, one system call reads many records, and one
-// writes them. Only the reading goroutine uses its own fields.
+// system call forwards them. Only the reading goroutine accesses the fields that readAhead adds to
+// Conn.
 type readAhead struct {
 	joinedWrites
-	bulk   bool // read more than is asked for
-	noWait bool // report a timeout, which TLS survives, instead of reading from Conn
+	bulk   bool // Read fetches more bytes than requested, into the buffer
+	noWait bool // Read returns a timeout, which crypto/tls tolerates, instead of reading from Conn
 	buffer *bulkBuffer
-	rest   []byte // of buffer
+	rest   []byte // unread part of the buffer
 }
 
 func (r *readAhead) Read(b []byte) (int, error) {
@@ -103,15 +104,16 @@ func (r *readAhead) readAvailable(above io.Reader, b []byte) (int, error) {
 	n, err := above.Read(b)
 	r.noWait = true
 	for more := n; r.bulk && err == nil && more > 0 && n < len(b); n += more {
-		more, _ = above.Read(b[n:]) // TLS repeats a real error at the next Read
+		more, _ = above.Read(b[n:]) // crypto/tls returns a real error again at the next Read
 	}
 	r.noWait = false
 	return n, err
 }
 
-// withBatching wraps write so that, during a long download, it pauses after a small chunk to let
-// the next one grow. Otherwise every 8 KiB would wake the broker and then the job, which slows down
-// a server on the same machine. It delays the end of a download by at most one pause.
+// withBatching wraps a write function so that, during a long download, it pauses after a small
+// chunk to let more data accumulate. Otherwise every 8 KiB would wake the broker and then the job,
+// which slows down a server on the same machine. It delays the end of a download by at most one
+// pause.
 func withBatching(write func([]byte) (bool, error)) func([]byte) (bool, error) {
 	const long, pause = 2 << 20, time.Millisecond
 	var passed int64
@@ -126,8 +128,8 @@ func withBatching(write func([]byte) (bool, error)) func([]byte) (bool, error) {
 	}
 }
 
-// relay copies from read to write until one of them fails. write reports whether more bytes are
-// likely to follow soon.
+// relay copies data from the read function to the write function until either fails. The write
+// function reports whether more bytes are likely to follow soon.
 func relay(read func([]byte) (int, error), write func([]byte) (more bool, err error)) {
 	step := func(b []byte) (bulk, ok bool) {
 		n, readErr := read(b)

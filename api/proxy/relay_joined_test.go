@@ -19,7 +19,7 @@ func (c *recordingConn) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// inRecords writes like TLS: in pieces, each a little longer than its content.
+// inRecords simulates TLS by splitting writes into records, each slightly longer than its payload.
 type inRecords struct {
 	below *joinedWrites
 	sent  []byte

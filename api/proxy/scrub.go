@@ -59,8 +59,8 @@ func (s scrubber) mask(b []byte) []byte {
 
 func (s scrubber) text(t string) string { return string(s.mask([]byte(t))) }
 
-// inName reports whether a header name contains the value. It ignores case, because HTTP does not
-// preserve it.
+// inName reports whether a header name contains the secret value. It ignores case, because HTTP
+// does not preserve the case of header names.
 func (s scrubber) inName(name string) bool {
 	for _, form := range s {
 		for at := range len(name) - len(form) + 1 {

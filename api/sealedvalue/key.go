@@ -24,9 +24,9 @@ type Key struct {
 	Cluster   [16]byte
 	Vault     string
 	Pipeline  string
-	Created   time.Time // whole seconds
+	Created   time.Time // creation time, in whole seconds
 	Public    []byte
-	Signature []byte // ECDSA P-256 in ASN.1 over the SHA-256 of Statement
+	Signature []byte // ASN.1 ECDSA P-256 signature over the SHA-256 of Statement
 }
 
 const (

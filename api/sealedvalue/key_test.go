@@ -19,7 +19,7 @@ import (
 	"github.com/hizo/hizo/api/sealedvalue"
 )
 
-// authority is a CA as a cluster's is.
+// authority is a test CA of the same kind as a cluster's CA.
 type authority struct {
 	key *ecdsa.PrivateKey
 	pem []byte
@@ -89,13 +89,13 @@ func TestKeyFiles(t *testing.T) {
 	if err := keyFile(t, leaf).Verify(leaf.pem); !errors.Is(err, sealedvalue.ErrKeySignature) {
 		t.Errorf("signed by a certificate that is no CA's: %v", err)
 	}
-	// The statement can't be taken for anything else that the CA signs.
+	// The leading zero byte distinguishes the statement from everything else that the CA signs.
 	if k.Statement()[0] != 0 {
 		t.Error("a statement begins as a certificate does")
 	}
 }
 
-// Whatever a person can read in the file is what was signed.
+// The signature covers all human-readable headers of a key file.
 func TestKeyFilesAreWhatTheySay(t *testing.T) {
 	ca := newAuthority(t, true)
 	k := keyFile(t, ca)

@@ -26,7 +26,7 @@ func padded(n int) int {
 	return (n + padStep - 1) / padStep * padStep
 }
 
-// pad builds the plaintext: info, the length of the value, the value, and zeros.
+// pad builds the plaintext: the HPKE info, the length of the value, the value, and zero padding.
 func pad(info []byte, value secret.Bytes) secret.Bytes {
 	b := make([]byte, len(info)+padded(lengthSize+value.Len()))
 	n := copy(b, info)
@@ -35,8 +35,8 @@ func pad(info []byte, value secret.Bytes) secret.Bytes {
 	return secret.New(b)
 }
 
-// unpad extracts the value from the plaintext that follows info. It accepts only the exact output
-// of pad.
+// unpad extracts the value from the part of the plaintext after the HPKE info. It accepts only the
+// exact output of pad.
 func unpad(b []byte) (secret.Bytes, error) {
 	if len(b) < lengthSize {
 		return secret.Bytes{}, ErrOpen

@@ -7,9 +7,10 @@
 //	info  = tuple(domain, cluster, vault, pipeline, variable, key id, seal id, expires)
 //	plain = info uint32(len(value)) value zeros, up to the next padded size
 //
-// HPKE binds the ciphertext to info, and the plaintext repeats info. A copied ciphertext therefore
-// decrypts only as the variable that it was created for. The text does not contain the names: the
-// cluster takes the pipeline from the caller, and the variable from the request.
+// The HPKE info string identifies the variable. HPKE binds the ciphertext to that string, and the
+// plaintext repeats it. A copied ciphertext therefore decrypts only as the variable that it was
+// created for. The encoded text contains no names: the cluster takes the pipeline from the caller,
+// and the variable from the request.
 //
 // An encrypted variable does not prove who created it, because HPKE's base mode does not
 // authenticate the sender.
@@ -40,7 +41,7 @@ const Prefix = "hizo:v1:"
 const (
 	KeyIDSize = 16
 	IDSize    = 16
-	MaxValue  = 64 << 10 // bytes of a value: half of what Linux allows for one variable
+	MaxValue  = 64 << 10 // maximum value size in bytes: half of Linux's limit for one variable
 
 	headSize = KeyIDSize + IDSize + 8
 	infoSize = 8*4 + len(domain) + 16 + name.MaxVault + name.MaxPipeline + name.MaxVariable + headSize
@@ -81,8 +82,8 @@ type Target struct {
 // authenticated only once Open has succeeded.
 type Sealed struct {
 	KeyID   [KeyIDSize]byte
-	ID      [IDSize]byte // random
-	Expires int64        // Unix seconds
+	ID      [IDSize]byte // random identifier
+	Expires int64        // expiry in Unix seconds
 
 	text    string
 	message []byte
@@ -113,7 +114,7 @@ func Parse(text string) (*Sealed, error) {
 	copy(s.KeyID[:], raw)
 	copy(s.ID[:], raw[KeyIDSize:])
 	expires := binary.BigEndian.Uint64(raw[KeyIDSize+IDSize:])
-	if expires == 0 || expires > math.MaxInt64/1000 { // room for milliseconds
+	if expires == 0 || expires > math.MaxInt64/1000 { // the expiry must not overflow when converted to milliseconds
 		return nil, ErrFormat
 	}
 	s.Expires = int64(expires)

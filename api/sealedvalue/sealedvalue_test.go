@@ -24,7 +24,7 @@ var target = sealedvalue.Target{
 	Cluster: [16]byte(bytes.Repeat([]byte{0xab}, 16)), Vault: "ml", Pipeline: "train", Variable: "DB_PASSWORD",
 }
 
-// keyOf is the key of a seed of equal bytes.
+// keyOf returns the key derived from a seed that repeats the given byte.
 func keyOf(t testing.TB, seed byte) *hybrid.Key {
 	t.Helper()
 	k, err := hybrid.DeriveKey(secret.New(bytes.Repeat([]byte{seed}, 32)))
@@ -78,7 +78,7 @@ func TestOpensOnlyForItsTarget(t *testing.T) {
 	}
 }
 
-// Every bit is authenticated: of the head, of the encapsulated key, of the ciphertext.
+// Every bit of the header, the encapsulated key and the ciphertext is authenticated.
 func TestEveryBitCounts(t *testing.T) {
 	k := keyOf(t, 1)
 	s := make1(t, k, target, "hunter2")
@@ -86,7 +86,7 @@ func TestEveryBitCounts(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	step := 7 // a bit of nearly every byte
+	step := 7 // flip one bit in nearly every byte
 	for bit := 0; bit < len(raw)*8; bit += step {
 		flipped := bytes.Clone(raw)
 		flipped[bit/8] ^= 1 << (bit % 8)
@@ -105,7 +105,7 @@ func TestOneSpelling(t *testing.T) {
 	at := target
 	text := make1(t, keyOf(t, 1), at, "hunter2").Text()
 	digits := strings.TrimPrefix(text, sealedvalue.Prefix)
-	for len(digits)%4 == 0 { // whole groups leave no bits over
+	for len(digits)%4 == 0 { // complete base64 groups have no unused bits
 		at.Variable += "X"
 		text = make1(t, keyOf(t, 1), at, "hunter2").Text()
 		digits = strings.TrimPrefix(text, sealedvalue.Prefix)
@@ -132,13 +132,14 @@ func TestOneSpelling(t *testing.T) {
 	}
 }
 
-// next is the following digit of the alphabet, which differs in bits that stand for nothing.
+// next returns the base64 digit that differs from c only in the lowest bit, which is unused in the
+// last digit of an incomplete group.
 func next(c byte) byte {
 	const alphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
 	return alphabet[strings.IndexByte(alphabet, c)^1]
 }
 
-// Lengths tell a step of a row, not the value's.
+// A ciphertext's length reveals only the padding bucket, not the length of the value.
 func TestLengthsAreHidden(t *testing.T) {
 	k := keyOf(t, 1)
 	lengths := map[int]string{}
@@ -213,7 +214,8 @@ func vectors(t testing.TB) map[string]string {
 	return vector
 }
 
-// What outsiders built on must go on to open: the vectors of docs/seal-format.md.
+// The test vectors of docs/seal-format.md must keep decrypting, because third-party implementations
+// rely on them.
 func TestVectors(t *testing.T) {
 	k := keyOf(t, 1)
 	if *update {
@@ -248,7 +250,7 @@ func TestVectors(t *testing.T) {
 
 func FuzzParse(f *testing.F) {
 	k := keyOf(f, 1)
-	text := vectors(f)["text"] // the same in every process
+	text := vectors(f)["text"] // a fixed vector, so that all fuzz workers use the same text
 	f.Add(text)
 	f.Add(text[:len(text)-4])
 	f.Add(strings.Replace(text, "A", "B", 1))
@@ -265,7 +267,7 @@ func FuzzParse(f *testing.F) {
 		if parsed.Text() != s || parsed.Expires <= 0 {
 			t.Errorf("%q is read as %+v", s, parsed)
 		}
-		parsed.KeyID = sealedvalue.KeyID(k.Public()) // as if it named the right key
+		parsed.KeyID = sealedvalue.KeyID(k.Public()) // pretend that the ciphertext names the right key
 		if value, err := parsed.Open(k, target); err == nil && s != text {
 			t.Errorf("%q opens as %q", s, value.Reveal())
 		}

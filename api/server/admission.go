@@ -24,12 +24,12 @@ import (
 // are reserved for networks from which a client has recently authenticated.
 type unauthenticatedLimits struct {
 	connections *limit.Slots
-	calls       *limit.Slots // all calls except those below
-	ceremonies  *limit.Slots // the calls that initialize and unseal
-	health      *limit.Slots // health checks, with or without a token
+	calls       *limit.Slots // slots for all calls that have no pool of their own below
+	ceremonies  *limit.Slots // slots for init and unseal calls
+	health      *limit.Slots // slots for health checks, with or without a token
 
-	cpu       *limit.Budget // for connections, bytes and calls
-	passwords *limit.Budget // separate, so that a mistyped password does not close the connection
+	cpu       *limit.Budget // CPU budget for connections, bytes and calls
+	passwords *limit.Budget // separate CPU budget, so that a mistyped password does not close the connection
 }
 
 func newUnauthenticatedLimits(l *request.Limits, known *limit.KnownNetworks) unauthenticatedLimits {
@@ -60,23 +60,23 @@ func (u *unauthenticatedLimits) slotsFor(method string) *limit.Slots {
 // stream then holds a stream slot until it ends.
 type admission struct {
 	client  limit.Client
-	bytes   *limit.Pool // for a large request, and for its decoded form
-	unread  *limit.Pool // for a response that the client does not read
-	streams *limit.Pool // nil: the call is not a stream
+	bytes   *limit.Pool // memory pool for a large request and its decoded form
+	unread  *limit.Pool // memory pool for a response that the client does not read
+	streams *limit.Pool // pool of stream slots; nil if the call is not a stream
 	slot    *limit.Slot
 	cancel  context.CancelCauseFunc
 	stop    func(why string) func() // returns a function that cancels the call and counts the rejection
 	timer   *time.Timer             // cancels the call on timeout
-	unwatch func() bool             // stops the AfterFunc that releases slot when a gRPC call ends
+	unwatch func() bool             // stops the context.AfterFunc that releases the slot when a gRPC call ends
 
 	authenticated bool // the token was valid when the call began
-	health        bool // a health check, which has no timeout
-	ceremony      bool // an init or unseal call, which is short unless it is an operator's
-	timing        bool // Limits.UnauthenticatedCallTimeout is running
+	health        bool // the call is a health check, which has no timeout
+	ceremony      bool // the call is an init or unseal call, which is short unless an operator sent it
+	timing        bool // the Limits.UnauthenticatedCallTimeout timer is running
 
 	mu        sync.Mutex
-	held      []*limit.Slot // memory and the stream slot, until the handler has returned
-	streaming bool          // the stream slot is taken
+	held      []*limit.Slot // memory and stream slots, held until the handler returns
+	streaming bool          // the call holds a stream slot
 	finished  bool          // the handler has returned
 }
 
@@ -91,8 +91,8 @@ func admissionOf(ctx context.Context) (*admission, bool) {
 // small request.
 const callSize = 16 << 10
 
-// admitGRPC admits a gRPC call. The call may never reach its handler, so its context releases the
-// slot.
+// admitGRPC admits a gRPC call. The call may never reach its handler, so the slot is released when
+// the call's context ends.
 func (s *Server) admitGRPC(stream context.Context, call *tap.Info) (context.Context, error) {
 	ctx, a, err := s.admit(stream, call.FullMethodName, call.Header, func() {})
 	if err == nil {
@@ -101,10 +101,10 @@ func (s *Server) admitGRPC(stream context.Context, call *tap.Info) (context.Cont
 	return ctx, err
 }
 
-// admit runs when the headers of a call have arrived, before its request is read: a client may
+// admit runs admission control on a call as soon as its headers arrive, because a client may
 // announce a request and never send it. To abort the call, the admission cancels the context and
-// then calls interrupt, which must not block. The caller must call releaseSlot, and also finish if
-// a handler has run.
+// then calls the interrupt function, which must not block. The caller must call releaseSlot, and
+// also finish if a handler has run.
 func (s *Server) admit(
 	ctx context.Context, method string, md metadata.MD, interrupt func(),
 ) (context.Context, *admission, error) {
@@ -113,7 +113,8 @@ func (s *Server) admit(
 	if principal != "" {
 		s.knownNetworks.Add(addr)
 	} else {
-		s.unauthenticated.cpu.Charge(addr, limit.CostCall) // over budget, the next read closes the connection
+		// if this exceeds the budget, the next read closes the connection
+		s.unauthenticated.cpu.Charge(addr, limit.CostCall)
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	reject := func(why string) *apierror.Error {
@@ -159,8 +160,8 @@ func (a *admission) releaseSlot() {
 	a.slot.Release()
 }
 
-// reserve holds size bytes until the handler has returned. If they are not available, it ends the
-// call and returns the error for the client.
+// reserve reserves size bytes of memory until the handler returns. If the memory is not available,
+// it cancels the call and returns the error for the client.
 func (a *admission) reserve(ctx context.Context, size int) error {
 	return a.hold(ctx, a.bytes, a.client, size, gate.TooManyBytes)
 }
@@ -182,8 +183,8 @@ func (a *admission) hold(ctx context.Context, pool *limit.Pool, client limit.Cli
 	return nil
 }
 
-// finish releases what the call holds, when its handler has returned. The end of the context would
-// be too early: a canceled handler may still be working.
+// finish releases the call's resources after its handler has returned. Releasing them when the
+// context ends would be too early, because a canceled handler may still be running.
 func (a *admission) finish() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -193,8 +194,8 @@ func (a *admission) finish() {
 	a.held, a.finished = nil, true
 }
 
-// requestArrived runs when a request has been read completely. It returns an error if it has ended
-// the call.
+// requestArrived is called when a request has been read completely. It returns an error if it had
+// to cancel the call.
 func (s *Server) requestArrived(ctx context.Context, a *admission) error {
 	switch {
 	case a.authenticated:
@@ -209,14 +210,14 @@ func (s *Server) requestArrived(ctx context.Context, a *admission) error {
 		a.timing = true
 		a.timer.Reset(s.limits.UnauthenticatedCallTimeout)
 		if a.ceremony {
-			a.slot.Release() // so that a new client cannot evict an operator's call
+			a.slot.Release() // a call without a slot cannot be evicted by new clients, which protects operators
 		}
 	}
 	return nil
 }
 
-// tokenAccepted runs when the gate has accepted a token that was unknown when the call began: the
-// node may have learned of the login just now.
+// tokenAccepted is called when the gate accepts a token that was unknown when the call began. That
+// happens if the node learned of the login in between.
 func (s *Server) tokenAccepted(ctx context.Context) {
 	if a, ok := admissionOf(ctx); ok && !a.health {
 		s.knownNetworks.Add(gate.ClientAddr(ctx))
@@ -225,8 +226,9 @@ func (s *Server) tokenAccepted(ctx context.Context) {
 	}
 }
 
-// admitStream takes one of the principal's stream slots, and cancels the stream when its token is
-// no longer valid. Most handlers detect that sooner and give a better error; this is the fallback.
+// admitStream takes one of the principal's stream slots, and cancels the stream when its token
+// becomes invalid. This is a fallback: most handlers detect an invalid token sooner and return a
+// better error.
 func (s *Server) admitStream(ctx context.Context, a *admission) error {
 	if a.streams == nil {
 		return nil

@@ -15,9 +15,9 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// This file bounds what a connection holds apart from its calls: its own slot, and responses that
-// the client does not read. A call ends when its response is queued; if the client does not read
-// it, only closing the connection frees the memory.
+// This file limits the resources that a connection holds apart from its calls: the connection slot,
+// and unread responses. A call ends when its response is queued. If the client never reads the
+// response, only closing the connection frees the memory.
 
 // clientListener wraps accepted connections so that a call can close its own connection.
 type clientListener struct {
@@ -47,10 +47,10 @@ type clientConn struct {
 	net.Conn
 	open context.Context // canceled by Close
 	end  context.CancelFunc
-	http bool // net/http serves it; set during the handshake
+	http bool // net/http serves this connection; set during the handshake
 
 	mu      sync.Mutex
-	pending []pendingResponse // HTTP/2 only; while it is not empty, a timer will call holdUnread
+	pending []pendingResponse // unsent HTTP/2 responses; while there are any, a timer calls holdUnread
 }
 
 func (c *clientConn) Close() error {
@@ -113,7 +113,7 @@ func (*outgoing) Get(size int) *[]byte {
 // Put implements mem.BufferPool.
 func (o *outgoing) Put(b *[]byte) {
 	o.end()
-	clear(*b) // may hold a value
+	clear(*b) // the buffer may contain a secret value
 	if cap(*b) > smallResponse {
 		mem.DefaultBufferPool().Put(b)
 	} else {

@@ -12,15 +12,14 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// This file bounds the memory that decoding a request allocates. The size of a request is not
-// enough for that: an empty list element takes two bytes on the wire, and about a hundred when
-// decoded.
+// This file limits the memory that decoding a request allocates. Limiting the request size is not
+// enough: an empty list element takes two bytes on the wire, but about a hundred when decoded.
 
 const (
 	// maxElements bounds the list elements, map entries and nested messages of one request
 	// together. The largest valid requests have about 1,500.
 	maxElements = 4096
-	// elementSize is the memory reserved for each of them, in bytes.
+	// elementSize is the memory reserved for each decoded element, in bytes.
 	elementSize = 512
 	// rawElementSize is the memory reserved for each element of a form or a Vault API request, most
 	// of which stay undecoded. It is small enough that any value within Limits.Value fits a
@@ -30,8 +29,8 @@ const (
 	maxHeaderLines = 100
 )
 
-// admitElements runs before a request with n elements is decoded. It rejects too many, and reserves
-// memory for the others.
+// admitElements is called before a request with n elements is decoded. It rejects the request if n
+// is too large, and otherwise reserves memory for the elements.
 func admitElements(ctx context.Context, n int) error {
 	if n > maxElements {
 		return apierror.Newf(hizov1.ReasonTooLarge,
@@ -70,7 +69,7 @@ func countProtoElements(n int, wire []byte, message protoreflect.MessageDescript
 		if tagSize < 0 {
 			break
 		}
-		if kind == protowire.StartGroupType { // no request has groups, and skipping nested ones needs a deep stack
+		if kind == protowire.StartGroupType { // no request uses protobuf groups, and skipping nested groups needs a deep stack
 			return maxElements + 1
 		}
 		size := protowire.ConsumeFieldValue(number, kind, wire[tagSize:])
@@ -83,7 +82,7 @@ func countProtoElements(n int, wire []byte, message protoreflect.MessageDescript
 		}
 		wire = wire[tagSize+size:]
 		switch field := message.Fields().ByNumber(number); {
-		case field == nil: // the decoder keeps its bytes
+		case field == nil: // unknown field, which the decoder keeps as raw bytes
 		case field.Message() != nil:
 			n = countProtoElements(n+1, content, field.Message())
 		case field.IsList() && field.Kind() != protoreflect.StringKind && field.Kind() != protoreflect.BytesKind:

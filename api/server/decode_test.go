@@ -88,7 +88,7 @@ func TestDecodingAllocatesWhatItReserves(t *testing.T) {
 			client: limit.Principal("a"), bytes: limit.NewPool(1<<30, 1<<30), stop: func(string) func() { return nil },
 		}
 		ctx := context.WithValue(t.Context(), admissionKey{}, a)
-		// initializes the type
+		// warm-up: the first decode initializes the message type
 		_ = (&encoded{data: repeat(path, 1, json), json: json}).decode(ctx, kind.New().Interface())
 		request := &encoded{data: repeat(path, n, json), json: json}
 		var before, after runtime.MemStats

@@ -25,19 +25,20 @@ import (
 
 // route says how the requests to a path are served.
 type route struct {
-	method string // the RPC whose slots and size limit apply; empty: those of any small call
-	vault  bool   // tokens and errors have the form of Vault's API
+	method string // RPC whose slots and size limit apply; if empty, the limits of a small call apply
+	vault  bool   // tokens and errors use the format of Vault's API
 	web    bool   // the token is a cookie, and errors are plain text
 	serve  func(x *exchange, r *http.Request)
 }
 
-// routeOf compares the path as the client has sent it. No path is cleaned or redirected.
+// routeOf returns the route for a request. It matches the path exactly as the client sent it, and
+// never cleans or redirects a path.
 func (s *Server) routeOf(r *http.Request) route {
 	path := r.URL.EscapedPath()
 	if to, ok := s.routes[path]; ok {
 		return to
 	}
-	if strings.HasPrefix(path, "/v1/") || strings.HasPrefix(path, "//v1/") { // the latter is rejected, but in Vault's error format
+	if strings.HasPrefix(path, "/v1/") || strings.HasPrefix(path, "//v1/") { // "//v1/" is rejected, but in Vault's error format
 		return s.vaultRoute(path)
 	}
 	return route{serve: func(x *exchange, _ *http.Request) {
@@ -69,9 +70,9 @@ func (s *Server) serveRoute(w http.ResponseWriter, r *http.Request, to route) {
 	}
 	unread := !x.arrived && r.ProtoMajor == 1 && r.ContentLength != 0
 	if unread {
-		w.Header().Set("Connection", "close") // or net/http would wait for the body before it responds
+		w.Header().Set("Connection", "close") // otherwise net/http would wait for the request body before responding
 	}
-	if !x.begun && len(x.pending) > 0 && (r.ProtoMajor == 1 || len(x.pending) > smallResponse) { // HTTP/2 sets it for small responses
+	if !x.begun && len(x.pending) > 0 && (r.ProtoMajor == 1 || len(x.pending) > smallResponse) { // for small HTTP/2 responses, net/http sets Content-Length itself
 		w.Header()["Content-Length"] = []string{strconv.Itoa(len(x.pending))}
 	}
 	if r.ProtoMajor == 2 {
@@ -96,16 +97,16 @@ type exchange struct {
 	w       http.ResponseWriter
 	s       *Server
 	conn    *clientConn
-	call    *admission // nil: not admitted
-	arrived bool       // the whole body was read
+	call    *admission // nil if the request was not admitted
+	arrived bool       // the whole request body has been read
 
 	mu      sync.Mutex
-	reading bool // readBody runs, so interrupt may use w
+	reading bool // readBody is running, so the interrupt method may use the ResponseWriter
 
 	status  int
 	pending []byte
-	begun   bool  // status and headers are sent
-	err     error // of the last Flush
+	begun   bool  // the status and headers have been sent
+	err     error // error of the last Flush
 }
 
 // run admits the request, reads its body and calls the handler. It returns the status errors that
@@ -140,7 +141,7 @@ func (x *exchange) run(r *http.Request, to route) (err error) {
 	}
 	var body []byte
 	if r.ContentLength != 0 {
-		body, err = x.readBody(r, s.limits.MaxRequestSize(to.method)*3/2) // base64 is a third longer
+		body, err = x.readBody(r, s.limits.MaxRequestSize(to.method)*3/2) // leave room for base64, which adds a third
 		defer clear(body)
 		if err != nil {
 			return err
@@ -156,7 +157,7 @@ func (x *exchange) run(r *http.Request, to route) (err error) {
 	if len(body) > callSize {
 		err = s.authenticateLarge(ctx, call, to.method)
 	}
-	// These two handlers decode the body themselves: JSON, and a form.
+	// The Vault API and web UI handlers decode the body themselves, as JSON and as a form.
 	if err == nil && to.vault {
 		err = reserveDecoded(ctx, countJSONElements(body)*rawElementSize)
 	} else if err == nil && to.web {
@@ -178,8 +179,8 @@ type rejectedBody struct{ err error }
 
 func (b rejectedBody) Read([]byte) (int, error) { return 0, b.err }
 
-// metadataHeaders are the headers that services read. No other header has an effect:
-// X-Forwarded-For, for example, has none.
+// metadataHeaders are the HTTP headers that are passed to services as gRPC metadata. All other
+// headers, including X-Forwarded-For, are ignored.
 var metadataHeaders = [...]struct{ header, key string }{
 	{"Authorization", hizov1.MetaAuthorization}, {"Hizo-Request-Id", hizov1.MetaRequestID},
 	{"Hizo-Pipeline", hizov1.MetaPipeline},
@@ -193,7 +194,7 @@ func metadataOf(h http.Header, vault bool) metadata.MD {
 			md[m.key] = values
 		}
 	}
-	if token := strings.Join(h["X-Vault-Token"], ","); vault && token != "" { // two tokens join to an invalid one
+	if token := strings.Join(h["X-Vault-Token"], ","); vault && token != "" { // joining duplicate headers yields an invalid token
 		md[hizov1.MetaAuthorization] = []string{"Bearer " + token}
 	}
 	return md
@@ -204,8 +205,8 @@ func tooLarge(most int) error {
 		"the request has more than the %d bytes that this call accepts: send less", most)
 }
 
-// readBody reads the body, up to most bytes, unless admission control cancels the call. Even with
-// an error, it returns the bytes read so far.
+// readBody reads the request body up to the given number of bytes, unless admission control cancels
+// the call. Even with an error, it returns the bytes read so far.
 func (x *exchange) readBody(r *http.Request, most int) (body []byte, err error) {
 	if r.ContentLength > int64(most) {
 		return nil, tooLarge(most)
@@ -217,7 +218,7 @@ func (x *exchange) readBody(r *http.Request, most int) (body []byte, err error) 
 			err = context.Cause(ctx)
 		}
 	}()
-	if ctx.Err() != nil { // interrupt ran before reading was set
+	if ctx.Err() != nil { // the call was canceled before x.reading was set
 		return nil, nil
 	}
 	size := most
@@ -262,8 +263,8 @@ func (x *exchange) release() {
 	}
 }
 
-// appendAtMost appends from r to b until EOF, or until b has most bytes. It grows b on demand, and
-// zeroes each buffer that it replaces.
+// appendAtMost reads from r and appends to b until EOF, or until b reaches the given length. It
+// grows b on demand, and zeroes each buffer that it replaces.
 func appendAtMost(b []byte, r io.Reader, most int) ([]byte, error) {
 	for len(b) < most {
 		if full := b; len(b) == cap(b) {
@@ -283,7 +284,7 @@ func appendAtMost(b []byte, r io.Reader, most int) ([]byte, error) {
 // Header implements http.ResponseWriter.
 func (x *exchange) Header() http.Header { return x.w.Header() }
 
-// WriteHeader implements http.ResponseWriter. The first status counts.
+// WriteHeader implements http.ResponseWriter. Only the first call takes effect.
 func (x *exchange) WriteHeader(status int) { x.status = cmp.Or(x.status, status) }
 
 // Write implements http.ResponseWriter.
@@ -326,7 +327,7 @@ func (x *exchange) writePending() {
 		_, x.err = x.w.Write(x.pending)
 	}
 	if x.err == nil { // after an error, HTTP/2 may still read the buffer
-		clear(x.pending) // may hold a value
+		clear(x.pending) // the buffer may contain a secret value
 	}
 	x.pending = nil
 }
@@ -349,8 +350,8 @@ func (x *exchange) FlushError() error {
 	return x.err
 }
 
-// reject responds with an error in JSON, whatever the request's content type is. Status 0 takes the
-// status of the error's code.
+// reject writes an error response in JSON, regardless of the request's content type. If status is
+// 0, the HTTP status is derived from the error's gRPC code.
 func (x *exchange) reject(status int, err error) {
 	x.WriteHeader(status)
 	_ = x.s.connectErrors.Write(x, &http.Request{}, connectError(context.Background(), err))
@@ -366,13 +367,13 @@ func (x *exchange) requireMethod(r *http.Request, verb string) bool {
 	return r.Method == verb
 }
 
-// openAPI is written by tools/protoc-gen-openapi.
+// openAPI is the OpenAPI document that tools/protoc-gen-openapi generates.
 //
 //go:embed openapi.json
 var openAPI []byte
 
-// serveOpenAPI needs no login. Unauthenticated clients are charged for each kilobyte, as for gRPC's
-// reflection.
+// serveOpenAPI serves the OpenAPI document, which needs no login. As with gRPC reflection, each
+// kilobyte is charged to an unauthenticated client's CPU budget.
 func (s *Server) serveOpenAPI(x *exchange, r *http.Request) {
 	if !x.requireMethod(r, http.MethodGet) {
 		return

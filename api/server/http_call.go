@@ -15,13 +15,13 @@ import (
 	"github.com/hizo/hizo/api/internal/request"
 )
 
-// This file calls the method of a service for an HTTP request that was admitted. It uses the
-// handlers that were generated for gRPC, with the same interceptors.
+// This file dispatches an admitted HTTP request to a service method. It uses the generated gRPC
+// handlers, with the same interceptors.
 
-// rpc is one method of a service. It has one of the two handlers.
+// rpc is one method of a service. It has either a unary handler or a stream handler.
 type rpc struct {
-	name    string // "/hizo.v1.SecretService/Put"
-	changes bool   // a call needs a request id
+	name    string // full method name, such as "/hizo.v1.SecretService/Put"
+	changes bool   // the method is a mutation, so calls need a request ID
 	service any
 	unary   grpc.MethodHandler
 	stream  grpc.StreamHandler
@@ -50,7 +50,7 @@ func (s *Server) registerHTTP(desc *grpc.ServiceDesc, service any) {
 type httpCall struct {
 	*rpc
 	s      *Server
-	decode func(context.Context, proto.Message) error // fills the request
+	decode func(context.Context, proto.Message) error // decodes the HTTP request into the request message
 	header func(key, value string)                    // adds a header to the response
 	begun  func()                                     // may be nil; see request.NotifyWatchStarted
 }
@@ -96,7 +96,7 @@ func (c *httpCall) checkResponse(m any) (proto.Message, error) {
 	return message, nil
 }
 
-// runUnary returns the response or a status error.
+// runUnary runs a unary method, and returns its response or a status error.
 func (c *httpCall) runUnary(ctx context.Context) (proto.Message, error) {
 	out, err := c.unary(c.service, grpc.NewContextWithServerTransportStream(ctx, c), func(m any) error {
 		if err := c.decodeRequest(ctx, m); err != nil {
@@ -110,8 +110,8 @@ func (c *httpCall) runUnary(ctx context.Context) (proto.Message, error) {
 	return c.checkResponse(out)
 }
 
-// runStream calls send for each message, and never after it has returned. It returns a status
-// error.
+// runStream runs a server-streaming method, and passes each message to the send function. No
+// message is sent after runStream returns. Errors are status errors.
 func (c *httpCall) runStream(ctx context.Context, send func(proto.Message) error) error {
 	if c.begun != nil {
 		ctx = request.WithWatchStarted(ctx, c.begun)
@@ -131,7 +131,7 @@ func (c *httpCall) runStream(ctx context.Context, send func(proto.Message) error
 type httpStream struct {
 	*httpCall
 	ctx     context.Context
-	sending sync.Mutex // a watch sends from a goroutine that can outlast its handler
+	sending sync.Mutex // needed because a watch sends from a goroutine that can outlive its handler
 	send    func(proto.Message) error
 }
 

@@ -28,10 +28,10 @@ func (c codec) Name() string {
 	return "proto"
 }
 
-// Unmarshal implements connect.Codec. into is an *encoded.
+// Unmarshal implements connect.Codec. The destination must be an *encoded.
 func (c codec) Unmarshal(data []byte, into any) error {
 	*into.(*encoded) = encoded{data: bytes.Clone(data), json: c.json}
-	clear(data) // goes back to a pool
+	clear(data) // connect-go returns this buffer to a pool
 	return nil
 }
 
@@ -63,8 +63,8 @@ type encoded struct {
 	json bool
 }
 
-// decode fills a message and wipes the request. Unknown and repeated names in JSON are errors. No
-// error quotes a value.
+// decode unmarshals the request into a message, and wipes the encoded bytes. Unknown and duplicate
+// JSON names are errors. Errors never quote a value.
 func (e *encoded) decode(ctx context.Context, into proto.Message) error {
 	defer clear(e.data)
 	if !e.json {

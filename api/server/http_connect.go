@@ -46,7 +46,7 @@ func (s *Server) connectRoute(m *rpc) route {
 			x.reject(http.StatusUnsupportedMediaType, s.finishCall(r.Context(), m.name, time.Now(), err))
 			return
 		}
-		if m.changes && r.Header.Values(hizov1.MetaRequestID) == nil { // a shell has no easy way to make a UUIDv7
+		if m.changes && r.Header.Values(hizov1.MetaRequestID) == nil { // generate a request ID, because a shell script cannot easily create a UUIDv7
 			id := uuid.Must(uuid.NewV7()).String()
 			x.Header().Set(hizov1.MetaRequestID, id)
 			r.Header.Set(hizov1.MetaRequestID, id)
@@ -54,14 +54,15 @@ func (s *Server) connectRoute(m *rpc) route {
 		}
 		handler().ServeHTTP(x, r)
 		if x.status == 0 {
-			delete(x.Header(), "Accept-Encoding") // empty; needed only when a compressed request is rejected
+			// this header is empty, and needed only when a compressed request is rejected
+			delete(x.Header(), "Accept-Encoding")
 		}
 	}}
 }
 
-// hasContentType reports whether the request has one of the types. It removes the type's
-// parameters, because connect-go has a codec of its own for "json; charset=utf-8", which drops
-// unknown fields.
+// hasContentType reports whether the request has one of the given content types. It strips the
+// parameters from the header, because connect-go has its own codec for "json; charset=utf-8", which
+// drops unknown fields.
 func hasContentType(r *http.Request, types []string) bool {
 	given := r.Header.Get("Content-Type")
 	if slices.Contains(types, given) {
@@ -76,7 +77,7 @@ func hasContentType(r *http.Request, types []string) bool {
 func (s *Server) connectHandler(m *rpc) http.Handler {
 	options := connect.WithHandlerOptions(
 		connect.WithCodec(codec{json: true}), connect.WithCodec(codec{}),
-		connect.WithCompression("gzip", nil, nil), // compression would bypass size limits, and lengths would leak values
+		connect.WithCompression("gzip", nil, nil), // disable compression: it would bypass size limits, and compressed sizes would leak values
 	)
 	if m.stream != nil {
 		return connect.NewServerStreamHandler(m.name,
@@ -119,8 +120,8 @@ func abortIfOutcomeUnknown(err error) error {
 // the stream ends.
 func disableProxyBuffering(h http.Header) { h.Set("X-Accel-Buffering", "no") }
 
-// connectError gives a status error the same code, message and details in the Connect protocol. nil
-// stays nil.
+// connectError converts a gRPC status error to a Connect error with the same code, message and
+// details. It returns nil for nil.
 func connectError(ctx context.Context, err error) error {
 	if err == nil {
 		return nil

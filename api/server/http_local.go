@@ -105,14 +105,14 @@ type localStream struct {
 	err      error // set before messages is closed
 }
 
-// SendMsg takes the one request, and starts the service.
+// SendMsg accepts the stream's only request, and starts the service's handler.
 func (l *localStream) SendMsg(request any) error {
 	l.call.decode = decoderFor(request)
 	l.call.s.localStreams.Go(func() {
 		defer close(l.messages)
 		l.err = cmp.Or(l.call.runStream(l.ctx, func(m proto.Message) error {
 			select {
-			case l.messages <- proto.Clone(m): // the service may use its message again
+			case l.messages <- proto.Clone(m): // cloned because the service may reuse the message
 				return nil
 			case <-l.ctx.Done():
 				return l.ctx.Err()

@@ -7,13 +7,13 @@ import (
 
 // This file bounds the memory of HTTP/2 responses that clients do not read.
 
-// pendingResponse is a response that net/http sends after its handler has returned. Nearly all are
-// sent at once, so those of a connection share one timer.
+// pendingResponse is a response that net/http sends after the handler has returned. Nearly all such
+// responses are sent immediately, so one timer per connection is enough.
 type pendingResponse struct {
-	ended <-chan bool // delivers once, when the stream has ended
+	ended <-chan bool // receives one value when the stream has ended
 	call  *admission
 	size  int
-	old   bool // holdUnread has seen it before
+	old   bool // the response was already pending at the previous run of holdUnread
 }
 
 // isDone reports whether the stream has ended. It returns true only once, so the caller must then
@@ -37,7 +37,7 @@ func (c *clientConn) trackResponse(a pendingResponse) {
 	c.pending = append(slices.DeleteFunc(c.pending, pendingResponse.isDone), a)
 }
 
-// holdUnread takes a slot for each response that was already pending at its previous run.
+// holdUnread takes a memory slot for each response that has been pending since holdUnread last ran.
 func (c *clientConn) holdUnread() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -13,7 +13,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// This file mounts Config.Vault.
+// This file routes requests to the Vault-compatible API (Config.Vault).
 
 func (s *Server) vaultRoute(path string) route {
 	if s.vault == nil {
@@ -26,7 +26,8 @@ func (s *Server) vaultRoute(path string) route {
 	case path == "/v1/sys/health":
 		to.method = grpc_health_v1.Health_Check_FullMethodName
 	case !strings.HasPrefix(path, "/v1/sys/") && !strings.HasPrefix(path, "/v1/auth/"):
-		to.method = hizov1.SecretService_Put_FullMethodName // may carry a value
+		// the body may contain a secret value, so Put's size limit applies
+		to.method = hizov1.SecretService_Put_FullMethodName
 	}
 	return to
 }
@@ -44,7 +45,7 @@ func writeVaultError(w http.ResponseWriter, err error) {
 		code = http.StatusTooManyRequests
 		w.Header().Set("Retry-After", "1")
 	case st.Code() == codes.Internal:
-		// the handler has panicked, perhaps after a write, which clients would repeat after a 5xx
+		// the handler panicked, possibly after a write; avoid a 5xx, which clients would retry
 		code = http.StatusConflict
 	}
 	w.Header().Set("Content-Type", "application/json")

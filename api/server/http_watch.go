@@ -24,7 +24,7 @@ import (
 // This file serves WatchService/Watch in two forms that curl can read: server-sent events and a
 // long poll.
 
-// How many seconds a long poll waits for an event.
+// Durations for which a long poll waits for an event, in seconds.
 const (
 	defaultPollWait = 25
 	maxPollWait     = 300
@@ -34,7 +34,7 @@ const (
 type watchQuery struct {
 	r      *http.Request
 	cursor string
-	wait   int // seconds; 0: the path does not take this parameter
+	wait   int // long-poll timeout in seconds; 0 if the endpoint has no wait parameter
 }
 
 func (q *watchQuery) decode(_ context.Context, into proto.Message) error {
@@ -68,7 +68,7 @@ func (q *watchQuery) decode(_ context.Context, into proto.Message) error {
 			}
 		}
 	}
-	// a client that reconnects keeps its first URL
+	// the header wins, because a reconnecting client reuses its original URL
 	q.cursor = cmp.Or(q.r.Header.Get("Last-Event-ID"), query.Get("cursor"))
 	req.Cursor = q.cursor
 	return nil

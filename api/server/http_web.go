@@ -22,19 +22,21 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// This file serves the port of the web UI. Its connections and requests take their slots from the
-// same pools as all others.
+// This file serves the web UI's port. Its connections and requests share the admission control
+// pools of the API port.
 
 // WebConfig enables the web UI.
 type WebConfig struct {
 	// Origin is the origin under which users reach all nodes, such as
 	// https://hizo.example.com:8443. Passkey signatures cover it.
 	Origin string
-	// Certificate is called for each handshake. nil: plain HTTP, for clients on loopback only.
+	// Certificate is called for each TLS handshake. If it is nil, the port serves plain HTTP, to
+	// loopback clients only.
 	Certificate func() (*tls.Certificate, error)
-	// Handler returns the handler for all paths. It receives admitted requests with their bodies in
-	// memory. The connection calls this node's unary and server-streaming methods, and needs the
-	// context of such a request. A call carries only its outgoing metadata.
+	// Handler returns the handler for all paths. The handler receives admitted requests with their
+	// bodies in memory. The gRPC connection calls this node's unary and server-streaming methods
+	// in-process. Each call needs the context of an admitted request, and carries only the
+	// context's outgoing metadata.
 	Handler func(grpc.ClientConnInterface) http.Handler
 }
 
@@ -44,7 +46,7 @@ const sessionCookie = "__Host-hizo"
 // webPort is the part of a Server that browsers talk to.
 type webPort struct {
 	*httpServer
-	port    *sharedPort // without a TLS configuration for plain HTTP
+	port    *sharedPort // has no TLS configuration if the port serves plain HTTP
 	handler http.Handler
 }
 
@@ -54,7 +56,7 @@ func (s *Server) newWebPort(c *WebConfig) *webPort {
 		port: &sharedPort{conns: make(chan net.Conn), closed: make(chan struct{})},
 	}
 	if c.Certificate != nil {
-		w.port.config = &tls.Config{ // asks for no client certificate, because browsers would show a picker
+		w.port.config = &tls.Config{ // do not request a client certificate, because browsers would show a picker
 			MinVersion: tls.VersionTLS13, SessionTicketsDisabled: true, NextProtos: []string{"h2", "http/1.1"},
 			GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return c.Certificate() },
 		}
@@ -85,7 +87,7 @@ func (s *Server) ServeWeb(listener net.Listener) error {
 			return nil
 		case errors.Is(err, net.ErrClosed):
 			return err
-		default: // for example, no file descriptor is left
+		default: // for example, the process is out of file descriptors
 			time.Sleep(100 * time.Millisecond)
 		}
 	}
@@ -100,7 +102,7 @@ func (w *webPort) dispatch(conn *clientConn, handshake time.Duration) bool {
 		_, _, err := w.port.ServerHandshake(conn)
 		return errors.Is(err, credentials.ErrConnDispatched)
 	}
-	if !limit.AddrOf(conn.RemoteAddr()).IsLoopback() { // a follower with another configuration may have forwarded it
+	if !limit.AddrOf(conn.RemoteAddr()).IsLoopback() { // a follower with a different configuration may have forwarded a remote client
 		return false
 	}
 	select {
@@ -115,7 +117,7 @@ func (s *Server) serveBrowser(w http.ResponseWriter, r *http.Request) {
 	to := route{web: true, serve: func(x *exchange, r *http.Request) {
 		ctx, cancel := context.WithCancel(r.Context())
 		defer cancel()
-		if r.Method == http.MethodGet { // Shutdown would wait for event streams
+		if r.Method == http.MethodGet { // cancel GET requests on Shutdown, which would otherwise wait for event streams
 			defer context.AfterFunc(s.ctx, cancel)()
 		}
 		s.web.handler.ServeHTTP(x, r.WithContext(ctx))
@@ -124,7 +126,8 @@ func (s *Server) serveBrowser(w http.ResponseWriter, r *http.Request) {
 		}
 	}}
 	if r.Method == http.MethodPost {
-		to.method = hizov1.SecretService_Put_FullMethodName // may carry a value
+		// the body may contain a secret value, so Put's size limit applies
+		to.method = hizov1.SecretService_Put_FullMethodName
 	}
 	s.serveRoute(w, r, to)
 }

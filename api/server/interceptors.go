@@ -21,7 +21,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// Bounds of a connection, for gRPC and for HTTP.
+// Per-connection limits, for gRPC and HTTP.
 const (
 	streamWindow = 64 << 10
 	connWindow   = 1 << 20
@@ -38,14 +38,14 @@ func (s *Server) grpcOptions(handshake credentials.TransportCredentials) []grpc.
 		grpc.Creds(handshake),
 		grpc.InTapHandle(s.admitGRPC),
 		grpc.ForceServerCodecV2(responseCodec{encoding.GetCodecV2(proto.Name)}),
-		// Workers keep their stacks. Without them, a fifth of the CPU time of a reveal goes into
-		// growing new stacks. When all workers are busy, a call gets a goroutine of its own.
+		// Stream workers reuse their stacks. Without workers, a Reveal call spends a fifth of its
+		// CPU time growing a new stack. When all workers are busy, a call gets its own goroutine.
 		grpc.NumStreamWorkers(256),
 		grpc.ConnectionTimeout(s.limits.Handshake),
 		grpc.MaxSendMsgSize(s.limits.MaxResponseSize()),
 		grpc.MaxConcurrentStreams(s.limits.Streams),
-		// These bound the bytes that may arrive unread. The connection window holds no memory
-		// itself, because gRPC replenishes it at once.
+		// The flow-control windows limit how many unread bytes a client may send. The connection
+		// window holds no memory itself, because gRPC replenishes it immediately.
 		grpc.StaticStreamWindowSize(streamWindow),
 		grpc.StaticConnWindowSize(connWindow),
 		grpc.MaxHeaderListSize(maxHeaders),
@@ -143,7 +143,7 @@ func (s *Server) toStatusError(ctx context.Context, method string, err error) er
 	}
 	if _, ours := errors.AsType[*apierror.Error](err); !ours {
 		if st, ok := status.FromError(err); ok && st.Code() != codes.Unknown {
-			return err // an error of gRPC itself, such as an unknown method
+			return err // an error from gRPC itself, such as an unknown method
 		}
 	}
 	e := apierror.From(err)

@@ -14,7 +14,7 @@ import (
 // While there is no leader, calls wait for one. An election takes less than a second, and clients
 // would otherwise ask every node again and again. A call that waits has changed nothing yet.
 
-// servedWithoutLeader reports whether any node serves a method by itself.
+// servedWithoutLeader reports whether every node can serve the method locally, without a leader.
 func servedWithoutLeader(method string) bool {
 	switch method {
 	case hizov1.ClusterService_Init_FullMethodName, hizov1.ClusterService_Status_FullMethodName,
@@ -25,9 +25,9 @@ func servedWithoutLeader(method string) bool {
 	return !strings.HasPrefix(method, "/hizo.")
 }
 
-// waitForLeaderIfNeeded waits for a leader before the handler of a call begins. It can't wait
-// later, because a handler may wipe its request and can't run twice. If there is no leader after
-// the wait, the handler finds out and says so. A sealed node does not wait.
+// waitForLeaderIfNeeded waits for a leader before a call's handler starts. Waiting later is not
+// possible, because a handler may wipe its request and so cannot run twice. If there is still no
+// leader afterward, the handler returns the error. A sealed node does not wait.
 func (s *Server) waitForLeaderIfNeeded(ctx context.Context, method string) {
 	if servedWithoutLeader(method) || s.node.TermBegun() {
 		return

@@ -22,8 +22,8 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// This file reads request messages in place of gRPC, which has one size limit for all methods, and
-// starts reading before memory can be reserved for the message.
+// This file reads request messages itself instead of leaving that to gRPC, which has one size limit
+// for all methods and starts reading before memory can be reserved for the message.
 
 // incoming is gRPC's transport-level stream, which gives access to a call's raw bytes.
 type incoming interface {
@@ -35,7 +35,8 @@ type incoming interface {
 // byte in its own frame, which takes 50 times the memory until the chunk is complete.
 const readChunkSize = 256
 
-// receive reads the message of a call. single means that no other message may follow.
+// receive reads one request message of a call into m. If single is true, no further message may
+// follow.
 func (s *Server) receive(ctx context.Context, m any, single bool) error {
 	err := s.read(ctx, m)
 	if err == nil && single {
@@ -88,7 +89,7 @@ func (s *Server) read(ctx context.Context, m any) error {
 			return err
 		}
 	}
-	b := make([]byte, 0, min(size, 4<<10)) // grows with what arrives
+	b := make([]byte, 0, min(size, 4<<10)) // the buffer grows only as data arrives
 	for len(b) < size {
 		data, err := in.Read(min(readChunkSize, size-len(b)))
 		if err != nil {
@@ -108,15 +109,17 @@ func (s *Server) read(ctx context.Context, m any) error {
 	return nil
 }
 
-// authenticateLarge runs before a request above callSize is decoded. All methods that accept large
-// requests need a login, so it returns the gate's error unless the call has one. An unknown token
-// is not enough to reject: this node may be a follower, or may have learned of the login just now.
+// authenticateLarge is called before a request larger than callSize is decoded. All methods that
+// accept large requests need a login, so it returns the gate's error if the caller is not
+// authenticated. A token that admission control did not know is checked again, because this node
+// may be a follower, or may have just learned of the login.
 func (s *Server) authenticateLarge(ctx context.Context, a *admission, method string) error {
 	if a.authenticated || !request.IsLarge(method) {
 		return nil
 	}
 	if p, ok := peer.FromContext(ctx); ok {
-		ctx = peer.NewContext(ctx, &peer.Peer{Addr: p.Addr}) // this response does not go to the connection
+		// drop LocalAddr, because the WhoAmI response is not sent over the connection
+		ctx = peer.NewContext(ctx, &peer.Peer{Addr: p.Addr})
 	}
 	_, err := hizov1.NewAuthServiceClient(localConn{s}).WhoAmI(ctx, &hizov1.WhoAmIRequest{})
 	return err
@@ -153,7 +156,7 @@ type readingStream struct {
 	grpc.ServerStream
 	s      *Server
 	single bool
-	last   *outgoing // owned by the goroutine that sends
+	last   *outgoing // previous message; accessed only by the sending goroutine
 }
 
 // RecvMsg implements grpc.ServerStream.

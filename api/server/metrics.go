@@ -15,15 +15,15 @@ import (
 // paths and addresses appear only in the audit log.
 type metrics struct {
 	requests *prometheus.CounterVec
-	methods  map[string]*methodMetrics // by full method name; read-only after newMetrics
+	methods  map[string]*methodMetrics // series by full method name; read-only after newMetrics
 }
 
 // methodMetrics caches the series of one method, so that a request needs no label lookup. Each
 // series is created on first use, which keeps unused methods and codes out of the scrape.
 type methodMetrics struct {
 	label    string
-	duration func() prometheus.Observer                                    // nil for streams
-	requests [codes.Unauthenticated + 1]atomic.Pointer[prometheus.Counter] // by status code
+	duration func() prometheus.Observer                                    // latency histogram; nil for streams
+	requests [codes.Unauthenticated + 1]atomic.Pointer[prometheus.Counter] // request counters by status code
 }
 
 func newMetrics(reg prometheus.Registerer, services map[string]grpc.ServiceInfo, connections func() int) *metrics {

@@ -26,7 +26,7 @@ import (
 type sharedPort struct {
 	credentials.TransportCredentials
 	config *tls.Config
-	conns  chan net.Conn // for net/http
+	conns  chan net.Conn // connections for net/http to accept
 	closed chan struct{}
 	close  sync.Once
 }
@@ -56,7 +56,7 @@ func (p *sharedPort) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 	if err := conn.Handshake(); err != nil {
 		if plain, ok := errors.AsType[tls.RecordHeaderError](err); ok && plain.Conn != nil &&
 			plainHTTP.Match(plain.RecordHeader[:]) {
-			_, _ = io.WriteString(raw, useTLS) // within the deadline of the handshake
+			_, _ = io.WriteString(raw, useTLS) // the handshake deadline bounds this write
 		}
 		return nil, nil, err
 	}
@@ -126,7 +126,7 @@ func unwrapConn(conn net.Conn) (_ *clientConn, secure *tls.Conn) {
 // after the API.
 type httpServer struct {
 	http.Server
-	running sync.RWMutex // each handler holds it for reading
+	running sync.RWMutex // read-locked by each running handler
 	ended   bool
 }
 
@@ -134,8 +134,8 @@ type httpServer struct {
 func newHTTPServer(l *request.Limits, handle http.HandlerFunc) *httpServer {
 	h := &httpServer{Server: http.Server{
 		ReadHeaderTimeout: l.Handshake, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeaders,
-		DisableGeneralOptionsHandler: true, // it would respond without admission
-		// an attacker could fill the log, and the lines quote requests
+		DisableGeneralOptionsHandler: true, // the "OPTIONS *" handler would bypass admission control
+		// discarded because an attacker could flood the log, and its lines quote requests
 		ErrorLog: log.New(io.Discard, "", 0),
 		// This timeout is only for net/http's own responses to malformed requests, which no
 		// exchange accounts for. In HTTP/2, each of them holds a goroutine while the client's
@@ -149,8 +149,8 @@ func newHTTPServer(l *request.Limits, handle http.HandlerFunc) *httpServer {
 		},
 		ConnContext: func(_ context.Context, accepted net.Conn) context.Context {
 			c, conn := unwrapConn(accepted)
-			// Without a LocalAddr, outgoingOf leaves responses as they are. An exchange counts them
-			// instead.
+			// The peer has no LocalAddr, so outgoingOf does not wrap responses. For HTTP, the
+			// exchange accounts for unread responses instead.
 			return peer.NewContext(context.WithValue(gate.WithHTTP(c.open), connKey{}, c), &peer.Peer{
 				Addr: c.RemoteAddr(), AuthInfo: tlsInfo(conn),
 			})
@@ -168,7 +168,8 @@ func newHTTPServer(l *request.Limits, handle http.HandlerFunc) *httpServer {
 	return h
 }
 
-// stop lets requests finish until ctx ends, and returns when no handler runs.
+// stop shuts the server down. It lets requests finish until ctx ends, and returns once all handlers
+// have returned.
 func (h *httpServer) stop(ctx context.Context) {
 	if h.Shutdown(ctx) != nil {
 		_ = h.Close()

@@ -36,27 +36,28 @@ type Node interface {
 	Keys() cluster.KeyManager
 }
 
-// Config of a Server.
+// Config configures a Server.
 type Config struct {
 	Node   Node
 	Limits request.Limits
-	Clock  func() time.Time // nil: time.Now
+	Clock  func() time.Time // defaults to time.Now
 	Logger *slog.Logger
-	Tracer gate.Tracer // nil: no tracing
+	Tracer gate.Tracer // nil disables tracing
 
 	// Register adds the services. New calls it once. Their methods are served over gRPC and HTTP.
 	Register func(grpc.ServiceRegistrar, Environment)
 
-	// Vault returns the handler of the paths below /v1/; nil disables the Vault-compatible API. The
-	// handler receives admitted requests with their bodies in memory. The connection calls this
-	// node's methods and needs the context of such a request. A call carries the outgoing metadata,
-	// and the request's token unless the metadata has another one. Reading a large body of an
-	// unauthenticated client fails with the status error to respond with.
+	// Vault returns the handler for the paths below /v1/; nil disables the Vault-compatible API.
+	// The handler receives admitted requests with their bodies in memory. The gRPC connection calls
+	// this node's methods in-process, and needs the context of an admitted request. A call carries
+	// the outgoing metadata, plus the request's token unless the metadata has its own. If an
+	// unauthenticated client sends a large body, reading the body fails with the status error that
+	// the handler should respond with.
 	Vault func(grpc.ClientConnInterface) http.Handler
 
-	Web *WebConfig // nil: the web UI is disabled
+	Web *WebConfig // nil disables the web UI
 
-	Metrics prometheus.Registerer // nil: no metrics are registered
+	Metrics prometheus.Registerer // nil disables metrics
 }
 
 // Environment is what the services share with the server.
@@ -64,12 +65,12 @@ type Environment struct {
 	Context        context.Context // canceled when Shutdown begins
 	Go             func(func())    // starts background work that Shutdown waits for
 	Gate           *gate.Gate
-	Limits         *request.Limits // with the defaults applied
+	Limits         *request.Limits // limits with the defaults applied
 	Logger         *slog.Logger
 	Clock          func() time.Time
 	Federation     *federation.Federation
 	KnownNetworks  *limit.KnownNetworks // networks with a recent login
-	PasswordBudget *limit.Budget        // CPU time for failed logins from other networks
+	PasswordBudget *limit.Budget        // CPU budget for failed logins from networks without a recent login
 }
 
 // Server serves the API of one node.
@@ -79,18 +80,18 @@ type Server struct {
 	log             *slog.Logger
 	gate            *gate.Gate
 	federation      *federation.Federation
-	waits           request.Semaphore // one for each call that waits for a leader
+	waits           request.Semaphore // limits the number of calls that wait for a leader
 	metrics         *metrics
 	knownNetworks   *limit.KnownNetworks
 	unauthenticated unauthenticatedLimits
 	grpc            *grpc.Server
 
-	// for HTTP; they do not change after New
+	// The following fields serve HTTP, and are read-only after New.
 	http          *httpServer
-	rpcs          map[string]*rpc  // by full method
-	routes        map[string]route // by path
-	vault         http.Handler     // nil: off
-	web           *webPort         // nil: off
+	rpcs          map[string]*rpc  // methods by full name
+	routes        map[string]route // keyed by URL path
+	vault         http.Handler     // nil if disabled
+	web           *webPort         // nil if disabled
 	connectErrors *connect.ErrorWriter
 
 	// bytes of messages that are being received, from authenticated and unauthenticated clients
@@ -101,11 +102,11 @@ type Server struct {
 	// slots of open streams, and of requests to the web UI, any of which may be a stream
 	streams, webRequests *limit.Pool
 
-	ctx  context.Context // ends open streams and background work
+	ctx  context.Context // canceled by Shutdown to end open streams and background work
 	stop context.CancelFunc
 	wg   sync.WaitGroup
 
-	localStreams sync.WaitGroup // services that stream to an HTTP handler; they end with its request
+	localStreams sync.WaitGroup // goroutines of services that stream to an HTTP handler; each ends with its request
 }
 
 // New returns a server. Call Shutdown to release it, even if it never served.
@@ -159,9 +160,9 @@ func New(c Config) *Server {
 	}
 	if c.Web != nil {
 		s.web = s.newWebPort(c.Web)
-		go func() { _ = s.web.Serve(s.web.port) }() // until Shutdown
+		go func() { _ = s.web.Serve(s.web.port) }() // runs until Shutdown
 	}
-	go func() { _ = s.http.Serve(port) }() // until Shutdown
+	go func() { _ = s.http.Serve(port) }() // runs until Shutdown
 	s.wg.Go(func() { s.gate.Run(s.ctx) })
 	return s
 }

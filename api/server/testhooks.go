@@ -23,8 +23,8 @@ func HooksForTest(s *Server) TestHooks { return TestHooks{s} }
 // Incoming returns the bytes reserved for the requests of authenticated clients.
 func (h TestHooks) Incoming() int { return h.s.incoming.Used() }
 
-// Begin admits an unauthenticated call from an address. If whole is set, its request has arrived
-// too.
+// Begin admits an unauthenticated call from the given address. If whole is true, Begin also marks
+// the request as completely received.
 func (h TestHooks) Begin(ctx context.Context, from net.IP, method string, whole bool) (context.Context, error) {
 	ctx, err := h.s.admitGRPC(peer.NewContext(ctx, &peer.Peer{Addr: &net.TCPAddr{IP: from}}),
 		&tap.Info{FullMethodName: method})

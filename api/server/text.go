@@ -7,8 +7,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// textToBytes moves values and passwords from a request's text fields to its bytes fields. Services
-// read only the latter.
+// textToBytes moves values and passwords from a request's text fields to its bytes fields, because
+// services read only the bytes fields.
 func textToBytes(req any) error {
 	switch r := req.(type) {
 	case *hizov1.PutRequest:

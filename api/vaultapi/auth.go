@@ -23,7 +23,7 @@ func (h *handler) login(ctx context.Context, r request) (*wire.Response, error) 
 	switch {
 	case !strings.Contains("/"+rest+"/", "/login/"):
 		return nil, unsupported(r)
-	case action != "login": // the name of the mount has a slash
+	case action != "login": // the mount name contains a slash
 		return nil, noLogin()
 	case mount == "userpass":
 		login = func(ctx context.Context, body object) (*hizov1.LoginResponse, error) {
@@ -82,7 +82,7 @@ func (h *handler) bySecretID(ctx context.Context, body object) (_ *hizov1.LoginR
 	switch reasonOf(err) {
 	case hizov1.ReasonUsed:
 		err = wire.Invalid("the secret id is used up: log in at auth/jwt, or make one for many logins with `hizo workload secret-id --uses`")
-	case hizov1.ReasonUnauthenticated, hizov1.ReasonInvalid: // the latter would quote a secret id that was sent as role_id
+	case hizov1.ReasonUnauthenticated, hizov1.ReasonInvalid: // ReasonInvalid's message would quote a secret ID that was sent as role_id
 		err = wire.Invalid("invalid role or secret ID: role_id is the name of an enabled workload, and `hizo workload secret-id` makes its secret_id")
 	}
 	return out, err
@@ -172,8 +172,8 @@ func (h *handler) lookup(ctx context.Context, token string) (*wire.Response, err
 	}.Lookup(time.Now()), nil
 }
 
-// renew responds with the actual remaining TTL. A TTL shorter than requested tells a client to log
-// in again.
+// renew renews a token, and responds with its actual remaining TTL. A TTL shorter than requested
+// tells the client to log in again.
 func (h *handler) renew(ctx context.Context, token string, body object) (*wire.Response, error) {
 	seconds, err := body.seconds("increment")
 	if err != nil {

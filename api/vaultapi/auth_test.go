@@ -49,7 +49,7 @@ func TestPasswordLoginAndItsToken(t *testing.T) {
 
 	bob := alice.as(c.User("bob").Token)
 	for range 21 {
-		alice.want(lookup, 200) // Airflow asks before each read
+		alice.want(lookup, 200) // Airflow looks up its token before each read
 		bob.try(lookup)
 	}
 	if bob.want(lookup, 429).header.Get("Retry-After") == "" {
@@ -83,7 +83,7 @@ func TestWorkloadLogins(t *testing.T) {
 		}
 	}
 	nobody.as(tokens[0]).want(lookup, 200)
-	for _, token := range tokens[1:] { // they end with their secret id
+	for _, token := range tokens[1:] { // tokens are revoked together with their secret ID
 		nobody.as(token).want(lookup, 403)
 	}
 

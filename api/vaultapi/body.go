@@ -46,7 +46,7 @@ func parseObject(text []byte) (o object, _ error) {
 // checkLossless rejects valid JSON that encoding/json would silently alter: lone surrogates and
 // duplicate names (RFC 7493, sections 2.1 and 2.3). It also enforces maxDepth.
 func checkLossless(text []byte) error {
-	var open []map[string]bool // the names so far, for each open object or list
+	var open []map[string]bool // member names seen so far, for each open object or array
 	var last []byte            // the last string, with its quotes
 	for i := 0; i < len(text); i++ {
 		switch text[i] {
@@ -112,7 +112,7 @@ func unquote(value []byte) (text string) {
 // isNull reports whether a value is missing or null.
 func isNull(value []byte) bool { return len(value) == 0 || string(value) == "null" }
 
-// object returns a member that is an object, or nil if there is none.
+// object returns the JSON object under key, or nil if there is none.
 func (o object) object(key string) (member object, _ error) {
 	if !isNull(o[key]) && json.Unmarshal(o[key], &member) != nil {
 		return nil, wire.Invalid("%s must be a JSON object", key)
@@ -120,7 +120,7 @@ func (o object) object(key string) (member object, _ error) {
 	return member, nil
 }
 
-// text returns a member that must be a string and not empty.
+// text returns the value under key, which must be a non-empty string.
 func (o object) text(key string) (text string, _ error) {
 	if json.Unmarshal(o[key], &text) != nil || text == "" {
 		return "", wire.Invalid("missing %s: send it as a string", key)
@@ -128,7 +128,8 @@ func (o object) text(key string) (text string, _ error) {
 	return text, nil
 }
 
-// seconds returns a member such as 3600, "3600", "1h" or "2d", or 0 if there is none.
+// seconds parses the duration under key, such as 3600, "3600", "1h" or "2d", into seconds. It
+// returns 0 if the key is missing.
 func (o object) seconds(key string) (int64, error) {
 	text := unquote(o[key])
 	if isNull(o[key]) || text == "" {

@@ -7,8 +7,8 @@ import (
 	"unicode/utf8"
 )
 
-// No body that is accepted has a string that changes on its way into a field, and each of them can
-// be a patch.
+// FuzzBody checks that the strings of an accepted body are stored in fields unchanged, and that
+// every accepted body works as a merge patch.
 func FuzzBody(f *testing.F) {
 	for _, seed := range []string{
 		`{"a":"\ud83d\ude00"}`, `{"a":"\ud83d"}`, `{"a":"\ud83d\n"}`, `{"a":"\\","b":[{"c":null}],"d":{"e":{}}}`,

@@ -60,7 +60,7 @@ func toVaultError(err error) *wire.Error {
 		if leader := info.GetMetadata()[hizov1.InfoLeaderAddr]; leader != "" {
 			e.Message = "this node does not lead the cluster: try again, or use the leader at https://" + leader
 		}
-	case reason == hizov1.ReasonUnknownOutcome: // of a read or a login, which is safe to retry
+	case reason == hizov1.ReasonUnknownOutcome: // the call was a read or a login, which is safe to retry
 		e.Status, e.Message = http.StatusServiceUnavailable, "the leader has changed: try again"
 	case code == codes.Unavailable, code == codes.Canceled, code == codes.DeadlineExceeded,
 		reason == hizov1.ReasonNotInitialized:
@@ -91,7 +91,7 @@ func mutate[In, Out any](
 	}
 	for n := 0; n < maxRetries && ctx.Err() == nil; n++ {
 		time.Sleep(retryPause)
-		if out, err = call(ctx, in); err == nil || wrongCAS(err) { // both outcomes come from the state machine, so they are final
+		if out, err = call(ctx, in); err == nil || wrongCAS(err) { // success and a CAS mismatch both come from the state machine, so they are final
 			return out, err
 		}
 	}

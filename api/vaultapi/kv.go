@@ -18,7 +18,7 @@ import (
 // Limits on the listing of one folder, because Vault's lists are not paginated.
 const (
 	maxKeys     = 100_000
-	maxKeyBytes = 2 << 20 // of their full paths; the size of the largest gRPC response
+	maxKeyBytes = 2 << 20 // total bytes of the keys' full paths; equals the largest gRPC response
 )
 
 // jobHint is appended to the error for a caller who lacks permission to reveal.
@@ -103,7 +103,7 @@ func (h *handler) read(ctx context.Context, r request, vault, path string) (*wir
 		if gone := wire.Gone(versions, number); gone != nil {
 			return gone, nil
 		}
-		// The secret has changed between the two calls.
+		// The secret changed between the read and the lookup of its versions.
 	}
 	return nil, wire.NotFound()
 }
@@ -115,7 +115,7 @@ func (h *handler) versions(ctx context.Context, vault, path string) (*hizov1.Ver
 
 func (h *handler) list(ctx context.Context, vault, folder string) (*wire.Response, error) {
 	prefix, after := strings.TrimPrefix(folder+"/", "/"), ""
-	var paths []string // of secrets, and of folders with a slash at the end
+	var paths []string // paths of secrets, and of folders with a trailing slash
 	for size := 0; len(paths) <= maxKeys && size <= maxKeyBytes; {
 		page, err := h.secrets.List(ctx, &hizov1.ListSecretsRequest{Vault: vault, Prefix: prefix, After: after})
 		if err != nil {

@@ -26,7 +26,8 @@ func (h *handler) configure(ctx context.Context, r request, vault string) error 
 	return h.findVault(ctx, vault, "config: "+note)
 }
 
-// putMetadata replaces custom_metadata if a POST has it, and merges that of a PATCH.
+// putMetadata updates a secret's custom_metadata. A POST that contains the field replaces it, and a
+// PATCH merges it.
 func (h *handler) putMetadata(ctx context.Context, r request, vault, path string) error {
 	body, err := r.body()
 	if err != nil {

@@ -22,7 +22,7 @@ func testMetadata(_ *testing.T, _ *apitest.Cluster, alice caller) {
 	alice.want(patch+`{"a":null,"c":"3"}}`, 204)
 	alice.want(`PUT ml/metadata/noted {"max_versions":5,"delete_version_after":"0s"}`, 204)
 	many := `{"0":""`
-	for n := range 62 { // too many only together with the present two
+	for n := range 62 { // exceeds the key limit only together with the two existing keys
 		many += fmt.Sprintf(`,"k%d":""`, n)
 	}
 	for _, bad := range []string{
@@ -35,7 +35,7 @@ func testMetadata(_ *testing.T, _ *apitest.Cluster, alice caller) {
 	alice.want("GET ml/data/noted", 200, custom, `"version":1`)
 	alice.want("DELETE ml/data/noted", 204)
 	alice.want("GET ml/data/noted", 404, custom)
-	for range 2 { // with a version, and without
+	for range 2 { // once for a secret with a version, once for one without
 		alice.want("DELETE ml/metadata/noted", 204)
 		alice.want("GET ml/metadata/noted", 404, none)
 		alice.want(put+`{"a":"1"}}`, 204)

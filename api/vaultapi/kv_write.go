@@ -19,7 +19,7 @@ import (
 type write struct {
 	data     object
 	cas      *uint32
-	retryKey string // with cas: the same for all requests with one token
+	retryKey string // set for check-and-set writes; the same for all requests with the same token
 }
 
 func parseWrite(r request) (w write, _ error) {
@@ -53,7 +53,7 @@ func fieldsOf(data object) (fields map[string][]byte, jsonFields []string) {
 		}
 		var text bytes.Buffer
 		if !isNull(value) {
-			_ = json.Compact(&text, value) // already validated
+			_ = json.Compact(&text, value) // cannot fail: the JSON is already validated
 		}
 		fields[field], jsonFields = text.Bytes(), append(jsonFields, field)
 	}
@@ -127,7 +127,7 @@ func (h *handler) updateFor(ctx context.Context, w write, vault, path string) (_
 			}
 			if w.cas == nil {
 				req.Cas = new(old.GetVersion())
-			} else if *w.cas > old.GetVersion() { // it could become current before the write
+			} else if *w.cas > old.GetVersion() { // a future version could become current before the write
 				return nil, wire.Invalid("check-and-set parameter did not match the current version")
 			}
 		}

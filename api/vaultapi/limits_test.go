@@ -15,7 +15,7 @@ import (
 	"github.com/hizo/hizo/api/vaultapi"
 )
 
-// It counts the memory of the whole process, so it does not run in parallel.
+// This test measures the memory of the whole process, so it does not run in parallel.
 func TestLargeUnauthenticatedBodyIsNotDecoded(t *testing.T) {
 	_, alice := start(t, apitest.Options{})
 	var fields strings.Builder

@@ -22,7 +22,7 @@ func merge(target, patch []byte) []byte {
 	var text bytes.Buffer
 	encoder := json.NewEncoder(&text)
 	encoder.SetEscapeHTML(false)
-	_ = encoder.Encode(mergeTree(old, changes)) // all leaves are valid JSON
+	_ = encoder.Encode(mergeTree(old, changes)) // cannot fail: all leaves are valid JSON
 	return text.Bytes()
 }
 
@@ -65,7 +65,7 @@ func (d treeDecoder) decode(patch tree) any {
 		return d.decodeRaw()
 	}
 	members := tree{}
-	_, _ = d.Token() // {
+	_, _ = d.Token() // opening brace
 	for d.More() {
 		token, _ := d.Token()
 		key := token.(string)
@@ -75,7 +75,7 @@ func (d treeDecoder) decode(patch tree) any {
 			members[key] = d.decodeRaw()
 		}
 	}
-	_, _ = d.Token() // }
+	_, _ = d.Token() // closing brace
 	return members
 }
 

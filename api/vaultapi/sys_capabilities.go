@@ -42,8 +42,8 @@ func (h *handler) permissions(
 	return permissions, err
 }
 
-// resourcesOf returns the vault and the secret that a path of KV names, and nothing for any other
-// path.
+// resourcesOf returns the vault and the secret that a KV API path names. It returns nothing for any
+// other path.
 func resourcesOf(apiPath string) (kind string, resources []string) {
 	vault, kind, path, err := wire.Request{Verb: wire.MethodList, Path: strings.Trim(apiPath, "/")}.KV()
 	switch {
@@ -64,7 +64,7 @@ func (h *handler) capabilities(ctx context.Context, w http.ResponseWriter, r req
 	var paths, asked []string
 	given := body["paths"]
 	if isNull(given) {
-		given = body["path"] // from Go's clients
+		given = body["path"] // Go clients send "path" instead of "paths"
 	}
 	if !isNull(given) && given[0] == '"' {
 		paths = strings.Split(unquote(given), ",")

@@ -18,22 +18,22 @@ import (
 	"github.com/hizo/hizo/api/vaultapi/wire"
 )
 
-// Options of the API.
+// Options configures the Vault-compatible API.
 type Options struct {
 	// JWTMounts are further names for auth/jwt, such as "gitlab" for auth/gitlab/login.
 	JWTMounts []string
-	// Redirect reports whether a follower that receives a request at this local address responds
-	// with a 307 to the leader instead of a 503. It is for ports that do not forward connections.
-	// nil: never.
+	// Redirect reports whether a follower should respond to requests at the given local address
+	// with a 307 to the leader, instead of a 503. It is meant for ports that do not forward
+	// connections to the leader. If Redirect is nil, followers never redirect.
 	Redirect func(at net.Addr) bool
 }
 
-// New is Options.New without options.
+// New returns the handler with default options. See Options.New.
 func New(conn grpc.ClientConnInterface) http.Handler { return Options{}.New(conn) }
 
-// New returns the handler for the paths below /v1/. conn must make each call on behalf of the HTTP
-// client whose request context it gets. The caller must limit the size of bodies and the time to
-// read them.
+// New returns the handler for the paths below /v1/. Each call on conn gets the context of an HTTP
+// request, and conn must make the call on behalf of that request's client. The caller must limit
+// the size of bodies and the time to read them.
 func (o Options) New(conn grpc.ClientConnInterface) http.Handler {
 	return &handler{
 		jwtMounts: append([]string{"jwt", "kubernetes"}, o.JWTMounts...), redirect: o.Redirect,

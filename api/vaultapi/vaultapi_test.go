@@ -32,8 +32,8 @@ type caller struct {
 	header      [2]string
 }
 
-// start makes a cluster with the vault ml, and a SecurityEngineer who calls its leader. The default
-// is one node.
+// start starts a cluster, by default of one node, with the vault "ml". It returns the cluster and a
+// caller that sends requests to the leader as a SecurityEngineer.
 func start(t *testing.T, o apitest.Options) (*apitest.Cluster, caller) {
 	o.Nodes, o.Loopback = cmp.Or(o.Nodes, 1), clustertest.Loopback()
 	o.ClientNames = []string{o.Loopback}
@@ -59,7 +59,7 @@ func (c caller) at(addr string) caller         { c.addr = addr; return c }
 func (c caller) with(key, value string) caller { c.header = [2]string{key, value}; return c }
 
 type reply struct {
-	status int // 0: no response
+	status int // HTTP status; 0 if there was no response
 	header http.Header
 	text   string
 	Auth   struct {
@@ -98,7 +98,8 @@ func (c caller) try(line string) reply {
 	return r
 }
 
-// want requires a status, and texts in the response.
+// want sends a request, and checks that the response has the given status and contains the given
+// texts.
 func (c caller) want(line string, status int, texts ...string) reply {
 	c.t.Helper()
 	r := c.try(line)
@@ -125,10 +126,10 @@ func follower(c *apitest.Cluster) *clustertest.Node {
 	return c.Nodes[0]
 }
 
-// lossy stores a write, and then loses the result as a leader does that is deposed.
+// lossy is a node that commits a write but loses its result, as a deposed leader does.
 type lossy struct {
 	api.Node
-	lose, refuse *atomic.Bool // the next result; all proposals after it
+	lose, refuse *atomic.Bool // lose drops the next proposal's result; refuse rejects all later proposals
 }
 
 func (n lossy) ProposeAfter(ctx context.Context, cmd fsm.Command, enqueued func()) (fsm.Result, error) {
@@ -206,15 +207,15 @@ func TestFollowerPassesOnAcrossFailOver(t *testing.T) {
 			strings.Contains(standby.try("GET sys/leader").text, `"is_self":false`)
 	})
 	c.Transfer(first, other)
-	write(first, 2) // on a connection that ends at the former leader
+	write(first, 2) // sent over a connection to the former leader
 	c.Kill(other)
-	write(first, 2) // the next leader recognizes it
+	write(first, 2) // the next leader recognizes the retried write
 	write(first, 3)
 }
 
 func TestEachNodeDescribesItself(t *testing.T) {
 	t.Parallel()
-	// the leader stays, also on a busy machine
+	// the "wan" profile keeps the leader stable, even on a busy machine
 	c, alice := start(t, apitest.Options{Options: clustertest.Options{Nodes: 3, Profile: "wan"}})
 	ended := alice.as(c.Login("alice").Token)
 	ended.want("PUT auth/token/revoke-self", 204)

@@ -20,7 +20,7 @@ var assetTypes = map[string]string{
 // assetRoutes serves the files in assets/. Only these are compressed or cached, because the size of
 // a compressed page would leak its content.
 func (h *handler) assetRoutes() {
-	entries, _ := files.ReadDir("assets") // embedded
+	entries, _ := files.ReadDir("assets") // cannot fail: the directory is embedded
 	for _, entry := range entries {
 		plain, _ := files.ReadFile("assets/" + entry.Name())
 		var compressed bytes.Buffer
@@ -30,7 +30,7 @@ func (h *handler) assetRoutes() {
 		tag := fmt.Sprintf(`W/"%.12x"`, sha256.Sum256(plain))
 		h.mux.HandleFunc("GET /assets/"+entry.Name(), func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Content-Type", cmp.Or(assetTypes[path.Ext(entry.Name())], "text/plain; charset=utf-8"))
-			w.Header().Set("Cache-Control", "no-cache") // the next node may run another build
+			w.Header().Set("Cache-Control", "no-cache") // the next request may reach a node that runs another build
 			w.Header().Set("Vary", "Accept-Encoding")
 			w.Header().Set("ETag", tag)
 			switch {

@@ -22,7 +22,7 @@ func (h *handler) clusterRoutes() {
 const shownBackups = 5
 
 type clusterView struct {
-	Name               string // the user must type it to confirm a seal
+	Name               string // name that the user must type to confirm sealing
 	Warnings           []string
 	Operator, Engineer bool
 	Tolerance          faultTolerance
@@ -62,7 +62,7 @@ func (k keyRow) When() string {
 type faultTolerance struct {
 	Voters, Needed int
 	Missing        []string
-	Spare          int // negative: quorum is lost
+	Spare          int // voters that can still fail; negative if quorum is lost
 }
 
 // faultToleranceOf counts a quarantined voter as missing, because it can't serve as the leader.
@@ -130,7 +130,7 @@ func (v *clusterView) loadBackupsAndKeys(r *request) {
 }
 
 // noQuorumAdvice returns the advice to show when there is no leader. It includes the node's
-// warnings, which a known session can read even then.
+// warnings, which a session that the node already knows can read even without a leader.
 func (r *request) noQuorumAdvice() string {
 	text := "If this lasts, there is no majority: start the missing nodes. If they are permanently lost, follow docs/runbooks/disaster-recovery.md."
 	status, _ := hizov1.NewClusterServiceClient(r.conn).Status(r.ctx, &hizov1.StatusRequest{})

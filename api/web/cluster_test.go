@@ -7,7 +7,8 @@ import (
 )
 
 func TestFaultTolerance(t *testing.T) {
-	// v: a voter; s: an unreachable one; q: one in quarantine; n: a member without a vote.
+	// Each letter is a node: v is a voter, s an unreachable voter, q a quarantined voter, n a
+	// non-voter.
 	for nodes, spare := range map[string]int{
 		"v": 0, "vv": 0, "vvn": 0, "vvv": 1, "vvs": 0, "vvq": 0, "vss": -1, "vvvv": 1, "vvvvv": 2, "vvvvs": 1,
 	} {

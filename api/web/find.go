@@ -6,7 +6,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// findScreens maps each kind of search result to the path of its screen.
+// findScreens maps each kind of search result to the URL path of the screen that shows it.
 var findScreens = map[string]string{"identity": "/identity", "pipeline": "/pipeline", "secret": "/secret"}
 
 type findView struct {
@@ -35,7 +35,7 @@ func loadFind(r *request) (page, error) {
 		args = append(args, "--kind", kind)
 	}
 	if strings.HasPrefix(text, "-") {
-		args = append(args, "--") // the text may come from a link, and must not become a flag
+		args = append(args, "--") // the search text may come from a link, and must not be parsed as a flag
 	}
 	if text != "" {
 		args = append(args, text)

@@ -12,17 +12,17 @@ import (
 // ID.
 type action struct {
 	do     func(*request) (outcome, error)
-	public bool // needs no login
+	public bool // accessible without a login
 }
 
 // outcome is what the user sees after an action.
 type outcome struct {
-	Message  string    // shown next to the form
+	Message  string    // text to show next to the form
 	Go       string    // a local path to navigate to; never taken from the request
 	Block    string    // a template to render next to the form
-	Data     any       // for Block
-	Value    string    // a secret; sent only to the script, which shows it for 30 seconds
-	Ceremony *ceremony // the script runs it, and resubmits the form with the field "passkey"
+	Data     any       // data for the Block template
+	Value    string    // secret value; sent only to the page's script, which shows it for 30 seconds
+	Ceremony *ceremony // WebAuthn ceremony that the script runs before resubmitting with the "passkey" field
 }
 
 // ceremony is a WebAuthn ceremony for the browser to run. Exactly one field is set, to the options
@@ -32,12 +32,12 @@ type ceremony struct {
 	Create any `json:"create,omitempty"`
 }
 
-// reply is the JSON that the script receives, as a response or as a server-sent event.
+// reply is the JSON that the page's script receives, in a response or a server-sent event.
 type reply struct {
 	Message  string    `json:"message,omitempty"`
 	Problem  string    `json:"problem,omitempty"`
-	Reason   string    `json:"reason,omitempty"` // of the problem
-	Again    bool      `json:"again,omitempty"`  // the problem is transient
+	Reason   string    `json:"reason,omitempty"` // reason code of the error
+	Again    bool      `json:"again,omitempty"`  // the error is transient, so a retry may succeed
 	Go       string    `json:"go,omitempty"`
 	Tree     []any     `json:"tree,omitempty"` // see treeOf
 	Value    string    `json:"value,omitempty"`

@@ -54,7 +54,7 @@ func TestRequestsFromElsewhereReachNoService(t *testing.T) {
 
 func TestAssetsAreSmall(t *testing.T) {
 	total, assets := 0, sources(t, "assets/*")
-	assets["assets/checker.js"] = "" // has its source in another package
+	assets["assets/checker.js"] = "" // this script's source is in another package
 	for name := range assets {
 		got := responseTo("GET", "/"+name, "Accept-Encoding", "gzip")
 		if total += got.Body.Len(); got.Code != http.StatusOK {
@@ -102,7 +102,8 @@ func TestSourcesKeepTheRules(t *testing.T) {
 	}
 }
 
-// An element that the script does not know would vanish at the first update.
+// The page's script must know every HTML element that the templates use. An unknown element would
+// vanish at the first live update.
 func TestTheScriptKnowsEveryElement(t *testing.T) {
 	known := strings.Fields(regexp.MustCompile("TAGS = new Set\\(`([^`]*)").FindStringSubmatch(sources(t,
 		"assets/*")["assets/hizo.js"])[1])
@@ -111,7 +112,7 @@ func TestTheScriptKnowsEveryElement(t *testing.T) {
 			text = parts
 		}
 		for _, tag := range regexp.MustCompile(`<([a-z]\w*)`).FindAllStringSubmatch(text, -1) {
-			if !slices.Contains(known, tag[1]) && tag[1] != "noscript" { // which is not shown beside the script anyway
+			if !slices.Contains(known, tag[1]) && tag[1] != "noscript" { // noscript is never shown while the script runs
 				t.Errorf("%s has <%s>", name, tag[1])
 			}
 		}

@@ -15,15 +15,15 @@ func (h *handler) identityRoutes() {
 }
 
 const (
-	identityPeriod    = 30 * 24 * time.Hour // how far back the screen looks by default
+	identityPeriod    = 30 * 24 * time.Hour // default period that the screen covers
 	identityLeases    = 100
-	identityRotations = 20 // rotations whose progress is loaded, at one call each
+	identityRotations = 20 // maximum number of rotations whose progress is loaded; each costs one call
 )
 
 type identityView struct {
 	*hizov1.GetIdentityResponse
 	Name    string
-	User    string // without "user/"; empty for a workload
+	User    string // user name without "user/"; empty for a workload
 	Self    bool
 	AllTime bool
 
@@ -32,10 +32,10 @@ type identityView struct {
 
 	Given    []givenValue
 	GivenErr error
-	Partial  bool            // Given may be incomplete
-	Rotate   []exposedSecret // still valid; a rotation can revoke them
-	Replace  []string        // still valid; they must be replaced manually
-	Rotated  []string        // revoked by a rotation, and not in Rotate
+	Partial  bool            // the Given list may be incomplete
+	Rotate   []exposedSecret // exposed secrets that are still valid, and that a rotation can revoke
+	Replace  []string        // exposed secrets that are still valid, and must be replaced manually
+	Rotated  []string        // exposed secrets that a rotation has revoked, except those in Rotate
 }
 
 type givenValue struct {
@@ -45,11 +45,12 @@ type givenValue struct {
 
 type exposedSecret struct {
 	Name     string
-	Rotation *hizov1.Rotation // nil if it was not loaded
+	Rotation *hizov1.Rotation // nil if the rotation was not loaded
 }
 
-// Begun reports whether the rotation is in progress or has failed. After a stop, only those secrets
-// stay checked, so that a second stop does not rotate secrets that the user left out of the first.
+// Begun reports whether the secret's rotation is in progress or has failed. After an identity has
+// been stopped, the form preselects only these secrets, so that stopping it again does not rotate
+// secrets that the user deselected the first time.
 func (s exposedSecret) Begun() bool {
 	return s.Rotation != nil && (s.Rotation.Stage != "idle" || s.Rotation.Failure != "")
 }
@@ -117,9 +118,9 @@ func (v *identityView) loadReceivedValues(r *request, question *hizov1.WhatReque
 	}
 }
 
-// stopIdentity makes a single call, so that one passkey signature covers all steps. The screen
-// derives the progress from the cluster's state, so it is the same for every viewer and survives a
-// failover.
+// stopIdentity stops an identity with a single RPC, so that one passkey signature covers all steps.
+// The screen derives the progress from the cluster's state, so every viewer sees the same progress,
+// even after a failover.
 func stopIdentity(r *request) (outcome, error) {
 	req := &hizov1.StopIdentityRequest{Principal: r.get("name"), Reason: r.get("reason")}
 	req.Rotate = r.PostForm["rotate"]

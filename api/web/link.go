@@ -2,8 +2,8 @@ package web
 
 import "github.com/hizo/hizo/api/hizov1"
 
-// The code of a one-time link is in the URL fragment, so the page loads without it. The script
-// submits it in a form.
+// linkRoutes registers the routes for one-time links. A link's code is in the URL fragment, which
+// browsers do not send, so the page's script submits the code in a form.
 func (h *handler) linkRoutes() {
 	h.screen("/link", screen{template: "link", public: true, load: func(*request) (page, error) {
 		return page{
@@ -17,7 +17,7 @@ func (h *handler) linkRoutes() {
 type linkView struct {
 	*hizov1.Link
 	Code string
-	Mine bool // the browser has a session of the link's user
+	Mine bool // the browser is logged in as the link's user
 	SSO  bool // an identity provider is configured
 }
 

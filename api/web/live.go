@@ -14,20 +14,21 @@ import (
 )
 
 const (
-	minPause      = time.Second      // between two renders of one screen
-	maxPause      = 3 * time.Second  // catches changes outside the state, such as an unreachable node
-	backoffFactor = 20               // the pause as a multiple of the last render's duration, queueing included
-	maxBackoff    = 10 * time.Second // caps the pause that backoffFactor gives
-	heartbeat     = 10 * time.Second // the script reconnects if a stream is idle for much longer
+	minPause = time.Second // minimum time between two renders of a screen
+	// poll interval for changes outside the replicated state, such as an unreachable node
+	maxPause      = 3 * time.Second
+	backoffFactor = 20               // the pause is this multiple of the last render's duration, including queueing
+	maxBackoff    = 10 * time.Second // upper limit of the pause computed with backoffFactor
+	heartbeat     = 10 * time.Second // keepalive interval; the script reconnects if a stream is idle for much longer
 	loadTimeout   = 10 * time.Second
 	maxRenders    = 2    // concurrent renders of live screens per node
-	maxAddress    = 1024 // bytes; the whole URL goes into the audit record
+	maxAddress    = 1024 // maximum URL length in bytes, because the whole URL goes into the audit record
 )
 
 // liveScreen is the state of one open screen. Between renders, it keeps only hashes.
 type liveScreen struct {
 	screen
-	shown   [][sha256.Size]byte // of the parts that the browser has
+	shown   [][sha256.Size]byte // hashes of the parts that were sent to the browser
 	expires int64               // session expiry that was last sent to the browser
 	sent    time.Time
 }
@@ -93,7 +94,7 @@ func onOwnStack[T any](f func() (T, error)) (out T, err error) {
 		out, err = f()
 	}()
 	if p := <-panicked; p != nil {
-		panic(p) // net/http recovers it here, so only the request fails
+		panic(p) // re-panic in the handler's goroutine, where net/http recovers and fails only this request
 	}
 	return out, err
 }

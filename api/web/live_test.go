@@ -20,7 +20,8 @@ import (
 	"github.com/hizo/hizo/cluster/clustertest"
 )
 
-// loadVaults is a screen that also asks what is refused, and tries to change something.
+// loadVaults loads a test screen that lists the vaults. It also makes a call that is denied, and
+// attempts a mutation.
 func loadVaults(r *request) (page, error) {
 	_, refused := hizov1.NewAuditServiceClient(r.conn).Search(r.ctx, &hizov1.SearchRequest{})
 	_, _ = hizov1.NewAuthServiceClient(r.conn).Logout(client.WithRequestID(r.ctx, client.NewRequestID()),
@@ -29,7 +30,8 @@ func loadVaults(r *request) (page, error) {
 	return page{Data: "audit " + reasonOf(refused) + list.String()}, err
 }
 
-// site is a node whose page also has that screen, with a session of the SecurityEngineer bob.
+// site is a node whose web UI includes the loadVaults screen, with a session for the
+// SecurityEngineer bob.
 type site struct {
 	*apitest.Cluster
 	h       *handler
@@ -80,7 +82,7 @@ func startSite(t *testing.T, clock *clustertest.Clock, configure ...func(*api.Co
 	return s
 }
 
-// ask sends a request as bob. header has names and values.
+// ask sends a request as bob. The header arguments are alternating names and values.
 func (s *site) ask(method, path string, header ...string) *http.Response {
 	req, _ := http.NewRequestWithContext(s.T.Context(), method, s.origin+path, nil)
 	req.AddCookie(s.session)
@@ -92,7 +94,8 @@ func (s *site) ask(method, path string, header ...string) *http.Response {
 	return got
 }
 
-// open opens the stream of a screen. The function waits for an event with a text.
+// open opens the event stream of a screen. The returned function waits for an event that contains
+// the given text.
 func (s *site) open(path string) func(string) {
 	lines := bufio.NewScanner(s.ask("GET", path, "Accept", "text/event-stream").Body)
 	return func(want string) {
@@ -140,8 +143,8 @@ func TestALinkOfAnotherSiteDoesNotExtendTheSession(t *testing.T) {
 			}
 		}
 	}
-	s.ask("GET", "/login") // /sso/start goes on to it
-	s.ask("POST", "/link") // the script sends a link's code by itself
+	s.ask("GET", "/login") // /sso/start redirects to this page
+	s.ask("POST", "/link") // the script posts a link's code without user action
 	clock.Advance(6 * time.Minute)
 	s.Vault("later")
 	if got := s.ask("GET", "/"); got.StatusCode != http.StatusSeeOther {
@@ -184,9 +187,9 @@ func TestALiveScreenLeavesOneRecordAndEnds(t *testing.T) {
 					records = append(records, rec.Action+": "+rec.Detail)
 				}
 			}
-			want := 2 // the opening, and one denial of the audit log for all updates
+			want := 2 // one record for opening the screen, and one for all its denied audit searches
 			if end == "role" {
-				want++ // the denial that ends the screen
+				want++ // one more record for the denial that ends the stream
 			}
 			if len(records) != want || !strings.Contains(records[0], "live screen vaults") ||
 				!strings.HasPrefix(records[1], "audit") {

@@ -32,7 +32,7 @@ func (h *handler) logRoutes() {
 const (
 	logQuestion     = "What happened, and can I prove it?"
 	logPage         = 50
-	checkpointEvery = 10 // seconds; the default of cluster.Config.CheckpointEvery
+	checkpointEvery = 10 // checkpoint interval in seconds; the default of cluster.Config.CheckpointEvery
 )
 
 type logView struct {
@@ -59,7 +59,7 @@ type logRecord struct{ *hizov1.AuditRecord }
 
 func (r logRecord) Unix() int64 { return r.TimeUnixMs / 1000 }
 
-// Result is "ok", or why the request had no effect.
+// Result returns "ok", or the reason why the request had no effect.
 func (r logRecord) Result() string {
 	if r.Decision == "allowed" {
 		return r.Outcome
@@ -108,7 +108,7 @@ func loadLog(r *request) (page, error) {
 	if reason := reasonOf(err); err != nil && reason != hizov1.ReasonInvalid && reason != hizov1.ReasonNotFound {
 		return page{}, err
 	}
-	v.Err = err // an invalid filter; the screen keeps it so that the user can correct it
+	v.Err = err // the filter is invalid; the screen keeps showing it so that the user can correct it
 	v.LeftOut, v.Reached, v.Archived = found.GetSkipped(), found.GetReachedUnixMs()/1000, found.GetGap() != nil
 	for _, record := range found.GetRecords() {
 		v.Records = append(v.Records, logRecord{record})
@@ -131,8 +131,8 @@ func sequenceOf(r *request, field string) (uint64, error) {
 
 type recordView struct {
 	Record logRecord
-	Proof  string // JSON; empty until a checkpoint covers the record
-	Next   int64  // Unix time by which that checkpoint is due
+	Proof  string // inclusion proof as JSON; empty until a checkpoint covers the record
+	Next   int64  // Unix time by which a checkpoint should cover the record
 }
 
 func loadRecord(r *request) (page, error) {
@@ -165,7 +165,7 @@ func proveRecord(r *request) (recordView, error) {
 // unprovenRecord loads a record that no checkpoint covers yet. proveErr is the error that Prove
 // returned.
 func unprovenRecord(r *request, proveErr error) (recordView, error) {
-	sequence, _ := sequenceOf(r, "sequence") // proveRecord has checked it
+	sequence, _ := sequenceOf(r, "sequence") // proveRecord has already validated the sequence number
 	found, err := hizov1.NewAuditServiceClient(r.conn).Search(r.ctx,
 		&hizov1.SearchRequest{Before: sequence + 1, Limit: 1})
 	if len(found.GetRecords()) == 0 {
@@ -217,7 +217,7 @@ func exportLog(w http.ResponseWriter, r *request) error {
 		}
 	}
 	if !errors.Is(err, io.EOF) {
-		panic(http.ErrAbortHandler) // so the browser shows the download as failed
+		panic(http.ErrAbortHandler) // abort, so that the browser shows the download as failed
 	}
 	return nil
 }

@@ -19,7 +19,7 @@ type loginView struct {
 func loadLogin(r *request) (page, error) {
 	status, err := hizov1.NewClusterServiceClient(r.conn).Status(r.Context(), &hizov1.StatusRequest{})
 	view := loginView{Status: status, Me: r.me}
-	view.SSO = status.GetLeaderId() != "" && ssoOffered(r) // without a leader, the call would block
+	view.SSO = status.GetLeaderId() != "" && ssoOffered(r) // without a leader, ssoOffered would block
 	return page{
 		Title: "Log in", Question: "Can I get in, and if not, what is the cluster waiting for?",
 		Commands: []string{"hizo login --user NAME", "hizo cluster status"}, Data: view,

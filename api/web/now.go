@@ -32,7 +32,7 @@ type nowView struct {
 type nowLine struct {
 	*hizov1.GetOverviewResponse_Item
 	Label   string
-	Address string // "": there is no screen for it, only a command
+	Address string // URL of the item's screen; empty if the item has only a command
 }
 
 func loadNow(r *request) (page, error) {

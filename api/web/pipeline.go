@@ -49,8 +49,8 @@ func loadPipeline(r *request) (page, error) {
 	if err != nil {
 		return page{}, err
 	}
-	// Anyone can craft such a link, so it prefills only one plain name. A composition could hide a
-	// second reference.
+	// Anyone can craft a grant request link, so the link may prefill only one plain name. A
+	// composition (text with embedded references) could hide a second reference.
 	ask := r.get("ask")
 	if ref, err := name.ParseGrant(ask); err == nil {
 		v.Asked.Reference, v.Asked.Variable = ask, strings.ToUpper(
@@ -98,8 +98,8 @@ func (v *pipelineView) Seal(variable string) string {
 		"--pipeline", v.Name, "--name", variable, "--key", "pipeline.pub")
 }
 
-// pipelineDeclare declares an encrypted variable. Adding a name counts as a grant, so a
-// PipelineOwner instead gets a link to send to a SecurityEngineer.
+// pipelineDeclare declares an encrypted variable. Adding a variable name counts as a grant, which a
+// PipelineOwner cannot make, so a PipelineOwner gets a link to send to a SecurityEngineer.
 func pipelineDeclare(r *request, p name.PipelineName) (outcome, error) {
 	v := newPipelineView(r, p)
 	v.Asked.Variable = r.get("variable")

@@ -29,7 +29,7 @@ func statusOf(err error) *status.Status {
 
 // errorMessage returns the message to show for err, or "" for nil.
 func errorMessage(err error) string {
-	if reasonOf(err) == hizov1.ReasonNotLeader { // the usual message is for clients that can choose a node
+	if reasonOf(err) == hizov1.ReasonNotLeader { // the default message assumes a client that can choose a node, which a browser cannot
 		return "The leader is changing. If this lasts, no majority of the nodes is running: tell an operator."
 	}
 	return statusOf(err).Message()

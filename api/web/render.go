@@ -30,7 +30,7 @@ func parseTemplates() *template.Template {
 	}).ParseFS(files, "templates/*.html"))
 }
 
-// render is the only source of template.HTML in this package.
+// render executes the named template. It is the only source of template.HTML in this package.
 func (h *handler) render(name string, data any) (template.HTML, error) {
 	var b strings.Builder
 	err := h.templates.ExecuteTemplate(&b, name, data)
@@ -43,9 +43,9 @@ type layoutView struct {
 	Body  template.HTML
 	Me    *hizov1.WhoAmIResponse
 	Menu  []menuItem
-	Query string // of the search field
+	Query string // text in the search field
 	Live  bool
-	Now   int64 // Unix milliseconds
+	Now   int64 // current time in Unix milliseconds
 }
 
 type menuItem struct {
@@ -75,7 +75,8 @@ func (r *request) menu() (items []menuItem) {
 	return items
 }
 
-// writePage writes nothing if it returns an error.
+// writePage renders a page and writes it as the response. If it returns an error, nothing was
+// written.
 func (r *request) writePage(code int, name string, p page) error {
 	body, err := r.h.render(name, p.Data)
 	if err != nil {

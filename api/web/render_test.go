@@ -8,7 +8,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// Anybody can write a link to Find or Log, and its text goes into a command that people paste.
+// Anyone can craft a link to the Find or Log screen, and the link's text ends up in a command that
+// users paste into a shell.
 func TestCommandsHaveNoControlCharacters(t *testing.T) {
 	for text, want := range map[string]string{
 		`a\'b $c ü`: `a\'b $c ü`, "a\x15b\rc\x1bd\u202e": "a\ufffdb\ufffdc\ufffdd\ufffd",

@@ -22,17 +22,18 @@ type request struct {
 	h    *handler
 	w    http.ResponseWriter
 	conn grpc.ClientConnInterface
-	ctx  context.Context        // for RPCs; carries the session and the form's request ID
-	id   uuid.UUID              // the form's request id; zero without one
-	me   *hizov1.WhoAmIResponse // nil without a login
-	live bool                   // a live update of an open screen, not a user action
+	ctx  context.Context        // context for RPCs; carries the session token and the form's request ID
+	id   uuid.UUID              // request ID of the form; zero if there is none
+	me   *hizov1.WhoAmIResponse // logged-in user, or nil
+	live bool                   // the request is a live update of an open screen, not a user action
 
-	// unattended requests do not extend the session. They include requests that need no login,
-	// because a link on another site can trigger those.
+	// unattended is true for requests that must not extend the session. These include requests that
+	// need no login, because a link on another site can trigger them.
 	unattended bool
 }
 
-// newRequest returns a request even with an error, so that the error can be shown.
+// newRequest wraps an HTTP request. The result is usable even if there is an error, so that the
+// caller can show the error.
 func (h *handler) newRequest(w http.ResponseWriter, in *http.Request) (*request, error) {
 	r := &request{Request: in, h: h, w: w, conn: h.conn, ctx: in.Context()}
 	// Parsing a multipart form could write values to temporary files.
@@ -41,7 +42,7 @@ func (h *handler) newRequest(w http.ResponseWriter, in *http.Request) (*request,
 	}
 	r.live = in.Method == http.MethodGet && in.Header.Get("Accept") == "text/event-stream"
 	md := r.credentials()
-	if id, err := uuid.Parse(in.PostForm.Get(requestField)); err == nil { // a GET has none, so the gate rejects its mutations
+	if id, err := uuid.Parse(in.PostForm.Get(requestField)); err == nil { // a GET has no request ID, so the gate rejects any mutation that it causes
 		r.id = id
 		md.Set(hizov1.MetaRequestID, id.String())
 	}

@@ -12,15 +12,15 @@ type screen struct {
 	template string
 	load     func(*request) (page, error)
 	live     bool // elements with data-live update automatically; see live.go
-	public   bool // needs no login
+	public   bool // accessible without a login
 }
 
 // page is what a screen shows.
 type page struct {
 	Title    string
-	Question string   // the subtitle
-	Commands []string // the CLI equivalents
-	Data     any      // for the screen's template
+	Question string   // subtitle of the page
+	Commands []string // equivalent CLI commands
+	Data     any      // data for the screen's template
 	Script   string   // an additional script in assets/
 }
 
@@ -33,7 +33,7 @@ func (h *handler) screen(path string, s screen) {
 		pattern += "{$}"
 	}
 	h.handleRaw(pattern, func(_ http.ResponseWriter, r *request) error {
-		if isCrossOrigin(r.Request) && !s.public { // a view is audited under the user's name, so ask for a click first
+		if isCrossOrigin(r.Request) && !s.public { // page views are audited under the user's name, so require a click first
 			return r.writePage(http.StatusOK, "linked", page{
 				Title: "Open this screen?", Data: path + queryOf(r.URL.Query()),
 			})
@@ -61,7 +61,8 @@ func (h *handler) screen(path string, s screen) {
 }
 
 // redirectToLogin sends the browser to the login page if err means that there is no valid session,
-// or that the node is sealed or uninitialized. Otherwise, and for the script, it returns err.
+// or that the node is sealed or uninitialized. It returns err unchanged for other errors, and for
+// requests from the page's script.
 func (r *request) redirectToLogin(err error) error {
 	switch reason := reasonOf(err); {
 	case r.wantsJSON():

@@ -7,7 +7,7 @@ import (
 	"github.com/hizo/hizo/api/name"
 )
 
-const secretReleases = 20 // rows of "Who was given it"
+const secretReleases = 20 // number of rows in the "Who was given it" table
 
 func (h *handler) secretRoutes() {
 	h.screen("/secret", screen{template: "secret", load: loadSecret, live: true})
@@ -31,15 +31,16 @@ func (h *handler) secretRoutes() {
 type secretView struct {
 	Name     string
 	Engineer bool
-	Versions *hizov1.VersionsResponse // newest first
+	Versions *hizov1.VersionsResponse // versions, newest first
 
-	Rotation     *hizov1.Rotation // nil: there is none
+	Rotation     *hizov1.Rotation // nil if the secret has no rotation
 	LastAttempt  *hizov1.Attempt
 	RotationErr  error
 	Consumers    *hizov1.ListConsumersResponse
 	ConsumersErr error
 
-	// These are not updated live, because loading them is expensive or must be audited.
+	// The following fields are not updated live, because loading them is expensive or must be
+	// audited.
 	Fields    *hizov1.FieldsResponse
 	FieldsErr error
 	Access    *hizov1.WhoCanResponse
@@ -112,12 +113,13 @@ func (v *secretView) loadRotation(r *request, of name.Resource) {
 }
 
 type secretStep struct {
-	stage         string // in which the rotation works on this step
+	stage         string // stage of the rotation during which this step runs
 	Text          string
 	Done, Current bool
 }
 
-// Steps returns the progress of the running attempt, or else of the last one if it finished.
+// Steps returns the progress of the running rotation attempt, or else of the last attempt if that
+// one finished.
 func (v *secretView) Steps() []secretStep {
 	steps := []secretStep{
 		{stage: "requested", Text: "Make a value"}, {

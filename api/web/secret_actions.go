@@ -13,7 +13,8 @@ import (
 	"github.com/hizo/hizo/api/name"
 )
 
-// secretVersion reads the field "version". An empty one is 0, the current version.
+// secretVersion parses the form field "version". An empty field yields 0, which means the current
+// version.
 func secretVersion(r *request) (uint32, error) {
 	n, err := strconv.ParseUint(cmp.Or(r.get("version"), "0"), 10, 32)
 	if err != nil {

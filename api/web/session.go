@@ -90,8 +90,8 @@ func logIn(r *request) (outcome, error) {
 	return outcome{Go: "/"}, nil
 }
 
-// logOut also succeeds if the session is already gone, for example after an earlier attempt whose
-// response was lost.
+// logOut ends the session. It also succeeds if the session is already gone, for example after an
+// earlier attempt whose response was lost.
 func logOut(r *request) (outcome, error) {
 	if _, err := hizov1.NewAuthServiceClient(r.conn).Logout(r.ctx, &hizov1.LogoutRequest{}); err != nil &&
 		reasonOf(err) != hizov1.ReasonUnauthenticated {

@@ -11,9 +11,9 @@ import (
 )
 
 const (
-	ssoCookie     = "__Host-sso-" // plus the state: one cookie per login, because users open several tabs
+	ssoCookie     = "__Host-sso-" // name prefix, followed by the OAuth state, so that each tab has its own cookie
 	ssoLinkCookie = "__Host-link" // carries a link's code from the form to the start of the login
-	maxSSOCookies = 5             // more would bloat the headers of every request
+	maxSSOCookies = 5             // more cookies would bloat the headers of every request
 )
 
 func (h *handler) ssoRoutes() {
@@ -58,7 +58,7 @@ func bindSSO(r *request) (outcome, error) {
 }
 
 func startSSO(w http.ResponseWriter, r *request) error {
-	if isCrossOrigin(r.Request) { // login CSRF: the provider may log the user in without asking
+	if isCrossOrigin(r.Request) { // prevent login CSRF: the provider may log the user in without a prompt
 		return r.navigateTo("/login")
 	}
 	req := &hizov1.BeginSSORequest{}
@@ -70,7 +70,7 @@ func startSSO(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	var open []string // browsers send the oldest first (RFC 6265, section 5.4)
+	var open []string // cookies of pending logins; browsers send the oldest first (RFC 6265, section 5.4)
 	for _, c := range r.Cookies() {
 		if strings.HasPrefix(c.Name, ssoCookie) {
 			open = append(open, c.Name)
@@ -96,7 +96,7 @@ func finishSSO(w http.ResponseWriter, r *request) error {
 	login, err := hizov1.NewSSOServiceClient(r.conn).LoginBrowser(r.ctx, &hizov1.LoginBrowserRequest{
 		Ticket: c.Value, State: state, Code: r.get("code"),
 	})
-	if isTransient(err) { // the code may have been redeemed
+	if isTransient(err) { // the authorization code may already have been redeemed
 		w.Header().Set("Connection", "close")
 		return invalid("The cluster could not finish this login. Log in again.")
 	}

@@ -33,7 +33,7 @@ func treeOf(n *html.Node) []any {
 		attributes[a.Key] = a.Val
 	}
 	if attributes["name"] == requestField {
-		delete(attributes, "value") // differs in each render; the script generates its own
+		delete(attributes, "value") // the request ID differs in each render; the script generates its own
 	}
 	return append([]any{n.Data, attributes}, childrenOf(n)...)
 }

@@ -21,7 +21,7 @@ import (
 // Options configures the web UI.
 type Options struct {
 	Name   string       // host name of the web UI, without a port; requests for other names get 421
-	Logger *slog.Logger // nil: nothing is logged
+	Logger *slog.Logger // nil disables logging
 }
 
 // maxForm is the size of the largest form in bytes.
@@ -40,7 +40,7 @@ var headers = map[string]string{
 	"Referrer-Policy":              "same-origin",
 	"Cross-Origin-Opener-Policy":   "same-origin",
 	"Cross-Origin-Resource-Policy": "same-origin",
-	"Strict-Transport-Security":    "max-age=31536000", // browsers ignore it on plain HTTP
+	"Strict-Transport-Security":    "max-age=31536000", // browsers ignore this header on plain HTTP
 }
 
 type handler struct {
@@ -49,13 +49,14 @@ type handler struct {
 	mux           *http.ServeMux
 	origins       http.CrossOriginProtection
 	templates     *template.Template
-	screens       map[string]screen // by path
+	screens       map[string]screen // keyed by URL path
 	renders       chan struct{}     // semaphore for rendering live screens
-	publicRenders chan struct{}     // the same for public screens, so that they cannot delay logged-in users
+	publicRenders chan struct{}     // separate semaphore for public screens, so that they cannot delay logged-in users
 }
 
-// New returns the handler of the web UI. conn must make each call on behalf of the HTTP client
-// whose request context it gets, and must preserve that context's values.
+// New returns the handler of the web UI. Each call on conn gets the context of an HTTP request.
+// conn must make the call on behalf of that request's client, and must preserve the context's
+// values.
 func New(conn grpc.ClientConnInterface, o Options) http.Handler {
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	h := &handler{

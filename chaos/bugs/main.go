@@ -24,19 +24,19 @@ import (
 // bug is a deliberately planted bug.
 type bug struct {
 	name    string
-	promise string // the promise that it breaks
+	promise string // the guarantee that the bug violates
 	edits   []edit
-	// Either test or faults is set. test has the arguments of a `go test` that must fail. faults
-	// are the faults of a chaos run that must report a violation.
+	// Exactly one of test and faults is set. test holds the arguments of a `go test` run that must
+	// fail. faults names the faults of a chaos run that must report a violation.
 	test    []string
 	faults  string
 	nodes   int
 	says    string // regular expression that the failure or violation must match
-	seeds   int    // maximum number of chaos runs; they stop once the bug is found
+	seeds   int    // maximum number of chaos runs to find the bug
 	seconds int    // length of each run
 }
 
-// edit replaces the text old in a file. old occurs exactly once.
+// edit is a text replacement in a source file. The text old must occur exactly once.
 type edit struct{ file, old, new string }
 
 type options struct {

@@ -1,8 +1,8 @@
 package main
 
-// table is the broken builds. An edit names its place by the text there, so a change of the product
-// that moves it is noticed here (-check, in `make test`) and not by a bug that breaks nothing any
-// more.
+// table lists the planted bugs. Each edit finds its location by matching source text. If a product
+// change alters that text, the -check flag (run by `make test`) reports it, so a bug cannot
+// silently stop being planted.
 var table = []bug{
 	{
 		name: "read-before-commit", promise: "2: reads are linearizable, the record names the version that was released",
@@ -207,8 +207,8 @@ func (s *Stream) Write(b []byte) (int, error) { return s.NetConn().Write(b) }
 		test:  []string{"./fsm", "-run", "Fence|Term"}, says: `(?i)fence|term`,
 	},
 	{
-		// The pause lies between the two moments at which raft (replication.go) reads the end of
-		// the leader's log and its commit index.
+		// The injected sleep falls between raft's read of the leader's last log index and its read
+		// of the commit index (replication.go).
 		name: "uncommitted-tail-applied", promise: "replicas are equal",
 		edits: []edit{
 			{"cluster/internal/replica/appendguard.go", "	if req.LeaderCommitIndex <= last {\n", "	if true || req.LeaderCommitIndex <= last {\n"},

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// An edit that matches nothing plants no bug, so its build would pass for the wrong reason.
+// Every edit must match the source. An edit that matches nothing would plant no bug.
 func TestEditsFit(t *testing.T) {
 	names := map[string]bool{}
 	for _, b := range table {

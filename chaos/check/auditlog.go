@@ -25,9 +25,9 @@ func done(r audit.Record) bool {
 	return audit.DecisionText(r.Decision) == "allowed" && audit.OutcomeText(r.Outcome) == "ok"
 }
 
-// AuditLog checks an export of the audit log. It must verify against the trust file and be
-// consistent with the checkpoints seen during the run. Each released value must have its own record
-// with the right secret, version and caller.
+// AuditLog checks an export of the audit log. The export must verify against the trust file and be
+// consistent with the checkpoints seen during the run. Each secret value returned to a client must
+// have its own record with the right secret, version and caller.
 func AuditLog(
 	export []byte, trust string, notes []string, events []history.Event,
 ) (records uint64, violations []string) {
@@ -54,7 +54,7 @@ func AuditLog(
 // checkReleases checks that each call that returned a value has its own record with the right value
 // and caller.
 func checkReleases(leaves [][]byte, events []history.Event) (violations []string) {
-	owner := map[uint64]int{} // call by the sequence number of its audit record
+	owner := map[uint64]int{} // maps an audit sequence number to its call
 	for _, e := range events {
 		action, gives := releases[e.Kind]
 		if !gives || e.Outcome != history.OK || e.Version == 0 && e.Kind != history.Lease {
@@ -83,8 +83,8 @@ func checkReleases(leaves [][]byte, events []history.Event) (violations []string
 }
 
 // Session is the user who repeatedly logs in and out during a run. The audit log must show no
-// release to this user between a logout and the next login. That is a stronger check than comparing
-// the times that clients observe.
+// secret value returned to this user between a logout and the next login. That is a stronger check
+// than comparing the times that clients observe.
 const Session = "user/sec"
 
 func checkSessions(leaves [][]byte) (violations []string) {
@@ -150,8 +150,8 @@ func treeOf(leaves [][]byte) (tlog.HashReader, error) {
 	return read, nil
 }
 
-// checkCheckpoints checks that all checkpoints of the run belong to this tree, and verifies a
-// consistency proof from each one to the next.
+// checkCheckpoints checks that all signed checkpoints seen during the run match the given Merkle
+// tree, and verifies a consistency proof from each checkpoint to the next.
 func checkCheckpoints(tree tlog.HashReader, size int, notes []string) (violations []string) {
 	var seen []audit.Checkpoint
 	for _, text := range notes {

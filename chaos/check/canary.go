@@ -1,5 +1,5 @@
 // Package check has the checkers for tests and chaos runs. After a run, each checker looks at the
-// history, files or logs and returns all violations of one promise.
+// history, files or logs and returns all violations of one guarantee.
 package check
 
 import (
@@ -17,7 +17,7 @@ import (
 // Needle is a secret to search for. Name identifies it in findings.
 type Needle struct {
 	Name  string
-	Value []byte // random, at least MinNeedle bytes, so that nothing matches by chance
+	Value []byte // at least MinNeedle random bytes, to rule out chance matches
 }
 
 // MinNeedle is the minimum length of a needle, in bytes.
@@ -27,7 +27,7 @@ const MinNeedle = 16
 type Finding struct {
 	Needle   string
 	Encoding string // plain, hex or base64
-	Where    string // file, or the name of a stream
+	Where    string // name of the file or stream
 	Offset   int
 }
 
@@ -45,7 +45,7 @@ type Scanner struct {
 type pattern struct {
 	needle, encoding string
 	bytes            []byte
-	fold             bool // ignore the case
+	fold             bool // whether matching is case-insensitive
 }
 
 func pair(b []byte) uint16 { return uint16(b[0])<<8 | uint16(b[1]) }
@@ -58,7 +58,7 @@ func (p *pattern) at(data []byte) bool {
 	return bytes.Equal(data, p.bytes) || p.fold && bytes.EqualFold(data, p.bytes)
 }
 
-// NewScanner prepares the patterns.
+// NewScanner returns a Scanner that searches for the given needles.
 func NewScanner(needles ...Needle) (*Scanner, error) {
 	s := &Scanner{}
 	for _, n := range needles {
@@ -77,7 +77,7 @@ func NewScanner(needles ...Needle) (*Scanner, error) {
 	}
 	for _, p := range s.patterns {
 		s.begins[pair(p.bytes)] = true
-		if p.fold { // digits have no case
+		if p.fold { // register the prefix in every letter case
 			upper := bytes.ToUpper(p.bytes[:2])
 			s.begins[pair(upper)] = true
 			s.begins[pair([]byte{upper[0], p.bytes[1]})] = true
@@ -87,12 +87,12 @@ func NewScanner(needles ...Needle) (*Scanner, error) {
 	return s, nil
 }
 
-// aligned returns the base64 text of value without the characters that depend on neighboring bytes.
-// value begins shift bytes after a multiple of three.
+// aligned returns the base64 encoding of value when it starts at offset shift (mod 3) in a longer
+// input. Characters that depend on neighboring bytes are omitted.
 func aligned(enc *base64.Encoding, value []byte, shift int) []byte {
 	text := enc.EncodeToString(append(make([]byte, shift), value...))
-	first := (shift*8 + 5) / 6           // characters with bits of the bytes before value
-	last := (shift + len(value)) * 8 / 6 // the next character may have bits of the bytes after value
+	first := (shift*8 + 5) / 6           // skip characters that include bits of preceding bytes
+	last := (shift + len(value)) * 8 / 6 // stop before a character that includes bits of following bytes
 	return []byte(text[first:last])
 }
 
@@ -114,8 +114,9 @@ func (s *Scanner) Bytes(where string, data []byte) []Finding {
 	return found
 }
 
-// Tree searches all regular files below root, and their names. skip returns true for files that may
-// have secrets, such as the operators' shares of a development cluster. rel is the path below root.
+// Tree searches the names and contents of all regular files below root. It omits files for which
+// skip returns true, such as the operators' shares of a development cluster. skip receives the path
+// relative to root.
 func (s *Scanner) Tree(root string, skip func(rel string) bool) (found []Finding, files int, err error) {
 	err = filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
 		if err != nil {

@@ -6,9 +6,9 @@ import (
 	"github.com/hizo/hizo/chaos/history"
 )
 
-// Durability checks the versions that were read back at the end of a run. Each must exist and have
-// the value that was written. The value of a version that no response reported must come from a
-// write with an unknown outcome. reread is the number of versions checked.
+// Durability checks the secret versions that were read back at the end of a run. Each must exist
+// and have the value that was written. A version that was never acknowledged must hold the value of
+// a write whose outcome is unknown. reread is the number of versions checked.
 func Durability(events []history.Event) (reread int, violations []string) {
 	written := map[secretVersion]string{}
 	perhaps := map[string]bool{} // keys and values of writes that may have taken effect

@@ -7,7 +7,7 @@ import (
 	"github.com/hizo/hizo/chaos/history"
 )
 
-// at makes a call that took from..to milliseconds.
+// at returns e as a call with the given start and end times, in milliseconds.
 func at(e history.Event, from, to int) history.Event {
 	e.Call, e.Return = time.Duration(from)*time.Millisecond, time.Duration(to)*time.Millisecond
 	if e.Outcome == "" {
@@ -102,7 +102,7 @@ func TestLinearizable(t *testing.T) {
 
 func TestUndecidedIsNoPass(t *testing.T) {
 	var events []history.Event
-	for i := range 400 { // all concurrent, and the read matches none of them, so every order has to be tried
+	for i := range 400 { // concurrent writes that never match the read force the checker to try every order
 		events = append(events, at(unknown(put(0, string(rune('a'+i)))), 0, 1000))
 	}
 	events = append(events, at(reveal(200, "nowhere"), 0, 1000))

@@ -76,7 +76,7 @@ func Linearizable(events []history.Event, limit time.Duration) (checked int, vio
 		}
 		end := int64(e.Return)
 		if e.Outcome == history.Unknown {
-			end = math.MaxInt64 // it may take effect at any later time
+			end = math.MaxInt64 // the write may take effect at any later time
 		}
 		byKey[e.Key] = append(byKey[e.Key], porcupine.Operation{
 			Input: nil, Output: e, Call: int64(e.Call), Return: end,

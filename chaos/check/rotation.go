@@ -12,7 +12,7 @@ var steps = map[string][2]string{
 	"rotation.stage":   {"", "begun"},
 	"rotation.promote": {"begun", "promoted"},
 	"rotation.retire":  {"promoted", ""},
-	"rotation.give-up": {"begun", ""}, // a rotation is never abandoned after the promotion
+	"rotation.give-up": {"begun", ""}, // a rotation is never abandoned once its new value is current
 }
 
 // Rotations checks all rotations in an export of the audit log. Rotations of one secret must not

@@ -117,7 +117,7 @@ func States(data map[string]string, scratch string) (compared int, violations []
 		compared++
 		hashes[hash] += r.node + " "
 	}
-	if compared <= len(data)/2 { // an applied entry is in the logs of a majority
+	if compared <= len(data)/2 { // an applied entry must be in a majority of the logs
 		violations = append(violations, fmt.Sprintf("state: only %d of %d nodes have what was applied up to index %d",
 			compared, len(data), newest.Index))
 	}

@@ -37,7 +37,7 @@ func currentVersions(leaves [][]byte, vault string) (list []secretVersion) {
 
 // Watches checks that every watch reported all new current versions of its secrets in log order,
 // beginning with the first put after the watch started. A watch may repeat an event only after it
-// reconnects. told is the number of events, and resets the number of reset events. A reset is a
+// reconnects. The results told and resets count all events and the reset events. A reset is a
 // violation too, because the cluster discards no events during a run.
 func Watches(export []byte, vault string, events []history.Event) (told, resets int, violations []string) {
 	leaves, err := exportedLeaves(export)
@@ -45,7 +45,7 @@ func Watches(export []byte, vault string, events []history.Event) (told, resets 
 		return 0, 0, []string{fmt.Sprintf("watch: %v", err)}
 	}
 	byWatch := map[string][]history.Event{}
-	put := map[secretVersion]time.Duration{} // start of the call that put a version
+	put := map[secretVersion]time.Duration{} // start time of the call that wrote each version
 	var last secretVersion
 	for _, e := range events {
 		switch e.Kind {
@@ -60,7 +60,8 @@ func Watches(export []byte, vault string, events []history.Event) (told, resets 
 			byWatch[e.Client] = append(byWatch[e.Client], e)
 		}
 	}
-	// Every watch waits for the last put of the run. Rotations may have continued after it.
+	// Every watch stays open until the last put of the run. Versions that rotations created after
+	// that put need not be reported.
 	all := currentVersions(leaves, vault)
 	all = all[:slices.Index(all, last)+1]
 	for _, name := range slices.Sorted(maps.Keys(byWatch)) {
@@ -73,8 +74,8 @@ func Watches(export []byte, vault string, events []history.Event) (told, resets 
 	return told, resets, violations
 }
 
-// covers reports whether a watch covers a secret. about lists secrets, and prefixes that end with a
-// star.
+// covers reports whether key matches a watch's filter list, which holds secret names and prefixes
+// ending in "*".
 func covers(about []string, key string) bool {
 	return slices.ContainsFunc(about, func(one string) bool {
 		prefix, ok := strings.CutSuffix(one, "*")
@@ -82,8 +83,8 @@ func covers(about []string, key string) bool {
 	})
 }
 
-// checkWatch compares the events of one watch with the log. put maps each version to the start time
-// of the call that wrote it.
+// checkWatch compares the events of one watch with the log. The parameter put maps each version to
+// the start time of the call that wrote it.
 func checkWatch(
 	all []secretVersion, put map[secretVersion]time.Duration, events []history.Event,
 ) (told, resets int, violation string) {

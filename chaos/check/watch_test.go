@@ -15,10 +15,11 @@ func TestWatched(t *testing.T) {
 		return history.Event{Kind: history.Told, Key: "v/" + key, Version: version}
 	}
 	again, reset := history.Event{Kind: history.WatchAgain}, history.Event{Kind: history.WatchReset}
-	// the others were written before the watch began, or by an unknown call
+	// The other versions were written before the watch began, or by a call that the history does
+	// not have.
 	put := map[secretVersion]time.Duration{{"v/a", 2}: 5 * time.Second}
 	for name, tc := range map[string]struct {
-		about  string // v/a v/b
+		about  string // watched secrets, such as "v/a v/b"
 		events []history.Event
 		broken string
 	}{

@@ -7,8 +7,8 @@
 //
 //   - Each page of a file that was written after the last fsync has either its old or its new
 //     content. A file that grew has its old size, or its new size with lost pages empty.
-//   - Files that were created, renamed or removed after the last fsync of their directory: the
-//     changes up to some moment are kept, and all later ones are lost.
+//   - Of the creations, renames and removals since the last fsync of their directory, those up to a
+//     random point are kept, and all later ones are lost.
 package disk
 
 import (
@@ -29,20 +29,20 @@ import (
 
 // Faults describes how the disk misbehaves. The zero value is a healthy disk.
 type Faults struct {
-	Stall     bool    // writes and fsyncs hang
+	Stall     bool    // whether writes and fsyncs hang
 	FailWrite float64 // fraction of the writes that fail with EIO, from 0 to 1
-	FailSync  float64 // the same for fsyncs; the data that they should sync is lost at a power loss
-	FailRead  float64 // the same for reads
-	Full      bool    // everything that needs space fails with ENOSPC
+	FailSync  float64 // fraction of fsyncs that fail; their data is lost at the next power loss
+	FailRead  float64 // fraction of reads that fail
+	Full      bool    // whether operations that need space fail with ENOSPC
 }
 
-// Counts says how often the disk has misbehaved so far.
+// Counts holds the number of faults that the disk has injected so far.
 type Counts struct {
 	Writes, Syncs, Stalled, FailedWrites, FailedSyncs, FailedReads, Full atomic.Int64
 	LostPages, LostNames                                                 atomic.Int64
 }
 
-// Disk is one mounted directory.
+// Disk is a simulated disk that is mounted on a directory.
 type Disk struct {
 	Counts Counts
 
@@ -53,7 +53,7 @@ type Disk struct {
 	calm   chan struct{} // closed when a stall ends
 	files  map[uint64]*unsynced
 	names  []change
-	kept   int // number of files that were put into trash so far
+	kept   int // number of files linked into the trash directory so far
 	rng    *rand.Rand
 }
 
@@ -70,12 +70,13 @@ func CheckSupport(scratch string) error {
 	return d.Close()
 }
 
-// Mount mounts the disk at the directory at. Its files are stored in the directory backing. Both
-// directories must exist.
+// Mount mounts a simulated disk that stores its files in the directory backing. The second argument
+// is the mount point. Both directories must exist.
 func Mount(backing, at string) (*Disk, error) {
 	d := &Disk{
 		backing: backing, trash: backing + ".trash", at: at, files: map[uint64]*unsynced{},
-		// not from the seed of the run, because the order of writes differs between runs
+		// The run's seed would not make this reproducible, because the order of writes differs
+		// between runs.
 		rng: rand.New(rand.NewPCG(rand.Uint64(), 0xd15c)),
 	}
 	if err := os.MkdirAll(d.trash, 0o700); err != nil {
@@ -166,7 +167,7 @@ func (d *Disk) PowerLoss(rng *rand.Rand) (pages, names int, err error) {
 		return 0, 0, err
 	}
 	d.mu.Lock()
-	all := rng.IntN(2) == 0 // lose everything, or only a part
+	all := rng.IntN(2) == 0 // whether all unsynced changes are lost, or only some
 	for ino, u := range d.files {
 		n, fail := u.revert(func() bool { return all || rng.IntN(2) == 0 })
 		pages += n
@@ -213,7 +214,8 @@ func (d *Disk) Close() error {
 	return errors.Join(d.Unmount(), os.RemoveAll(d.trash))
 }
 
-// keep hard-links the file at path into trash, where it stays until its removal has been synced.
+// keep hard-links the file at path into the trash directory, so that a power loss can restore the
+// file until its removal has been synced.
 func (d *Disk) keep(path string) (string, error) {
 	d.kept++
 	aside := filepath.Join(d.trash, fmt.Sprint(d.kept))

@@ -109,7 +109,8 @@ func TestPowerLossTakesPages(t *testing.T) {
 	}
 }
 
-// The newest directory operations are lost first, and an fsync of the directory preserves them.
+// A power loss undoes the newest directory operations first. An fsync of the directory makes them
+// durable.
 func TestPowerLossTakesNames(t *testing.T) {
 	d := mounted(t)
 	lost := 0
@@ -148,7 +149,7 @@ func TestPowerLossTakesNames(t *testing.T) {
 	}
 }
 
-// A file that was removed without a sync reappears with its synced content.
+// A file whose removal was not synced can reappear after a power loss, with its synced content.
 func TestPowerLossBringsBack(t *testing.T) {
 	d := mounted(t)
 	f := create(t, d.name("f"))
@@ -169,7 +170,7 @@ func TestPowerLossBringsBack(t *testing.T) {
 			continue
 		}
 		must(t, err)
-		back = len(got) == 10 || len(got) == 0 // the second one was not synced itself
+		back = len(got) == 10 || len(got) == 0 // may be empty: the second file's content was never synced
 	}
 	if !back {
 		t.Error("a removed name never came back")

@@ -9,12 +9,12 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 )
 
-// file is an open file. FUSE passthrough is disabled, so that all I/O goes through it. The kernel
+// file is an open file. FUSE passthrough is disabled, so that this type sees all I/O. The kernel
 // handles locks.
 type file struct {
 	d     *Disk
 	f     *os.File
-	inner *fs.LoopbackFile // wraps f
+	inner *fs.LoopbackFile // loopback handle for f
 	// mayFail is false for bbolt's file, whose reads never fail. bbolt memory-maps the file, so a
 	// failed read would kill the process with SIGBUS. That is safe, but tests nothing in Hizo.
 	mayFail bool
@@ -57,7 +57,7 @@ func (h *file) Fsync(ctx context.Context, _ uint32) syscall.Errno {
 		h.d.Counts.FailedSyncs.Add(1)
 		h.d.mu.Lock()
 		defer h.d.mu.Unlock()
-		_ = h.d.failed(h.f) // the result is EIO in any case
+		_ = h.d.failed(h.f) // EIO is returned even if this fails
 		return syscall.EIO
 	}
 	h.d.mu.Lock()

@@ -18,7 +18,7 @@ type node struct {
 	d *Disk
 }
 
-// WrapChild returns the node of a file or directory in this one.
+// WrapChild returns the node for an entry of this directory.
 func (n *node) WrapChild(_ context.Context, ops fs.InodeEmbedder) fs.InodeEmbedder {
 	return &node{LoopbackNode: ops.(*fs.LoopbackNode), d: n.d}
 }
@@ -27,7 +27,8 @@ func (n *node) path() string {
 	return filepath.Join(n.RootData.Path, n.Path(n.Root()))
 }
 
-// grow begins an operation that needs disk space; change begins one that does not.
+// grow injects the current faults at the start of an operation that needs disk space. The method
+// change does the same for operations that need no space.
 func (d *Disk) grow(ctx context.Context) syscall.Errno {
 	t, errno := d.enter(ctx.Done())
 	switch {
@@ -101,7 +102,7 @@ func (n *node) Create(
 	if errno != 0 {
 		return nil, nil, 0, errno
 	}
-	if releaser, ok := h.(fs.FileReleaser); ok { // this node returns its own handle instead
+	if releaser, ok := h.(fs.FileReleaser); ok { // release the loopback handle; this node returns its own
 		releaser.Release(ctx)
 	}
 	f, err := os.OpenFile(path, int(flags)&^(notPassedOn|syscall.O_EXCL|syscall.O_CREAT), 0)
@@ -109,7 +110,7 @@ func (n *node) Create(
 		return nil, nil, 0, fs.ToErrno(err)
 	}
 	if isNew {
-		if u := n.d.files[out.Ino]; u != nil { // the inode number belonged to a deleted file
+		if u := n.d.files[out.Ino]; u != nil { // the inode number was reused from a deleted file
 			_ = u.file.Close()
 			delete(n.d.files, out.Ino)
 		}
@@ -252,7 +253,7 @@ func (n *node) OpendirHandle(_ context.Context, _ uint32) (fs.FileHandle, uint32
 	return &dir{stream: stream.(entries), n: n}, 0, 0
 }
 
-// entries reads a directory.
+// entries is a directory handle that can list its entries.
 type entries interface {
 	fs.FileReaddirenter
 	fs.FileSeekdirer

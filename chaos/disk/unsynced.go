@@ -25,7 +25,8 @@ type unsynced struct {
 	doomed map[int64][]byte
 }
 
-// touch is called before the bytes [from, to) of a file change. The caller holds mu.
+// touch saves the old content of the pages in the byte range [from, to) before a write changes
+// them. The caller holds mu.
 func (d *Disk) touch(f *os.File, from, to int64) error {
 	st, err := f.Stat()
 	if err != nil {
@@ -123,9 +124,9 @@ func (u *unsynced) revert(lost func() bool) (pages int, err error) {
 	return pages, nil
 }
 
-// change is the creation, renaming or removal of a file that has not been synced yet.
+// change is a directory operation (create, rename or remove) that has not been synced yet.
 type change struct {
-	dirs   []string // an fsync of one of these directories syncs the change
+	dirs   []string // directories whose fsync makes the change durable
 	undo   func() error
 	settle func() // called when the change has been synced
 }

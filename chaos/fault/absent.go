@@ -9,9 +9,10 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// absentNode keeps a node down until it needs a snapshot. It then blocks the node in the middle of
-// installing the snapshot while the leader takes more snapshots; a build with probes keeps only a
-// few log entries after each. The node must catch up with a single installation.
+// absentNode keeps a node down until it needs a snapshot to catch up. It then blocks the node in
+// the middle of installing the snapshot, while the leader takes more snapshots and truncates its
+// log. (The instrumented build keeps only a few log entries.) The node must catch up with a single
+// snapshot installation.
 func absentNode(ctx context.Context, s *Env) (Lift, error) {
 	const installing, published = "restore/before-current", "snapshot/published"
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)

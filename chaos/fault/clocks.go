@@ -36,7 +36,7 @@ func wrongMinority(ctx context.Context, s *Env) (Lift, error) {
 	minority := max(1, (len(nodes)-1)/2)
 	wrong := 1 + s.Rand.IntN(minority)
 
-	// Together with another fault, these nodes may be part of a majority of the voters.
+	// If another fault is active, its nodes and these may together form a majority of the voters.
 	before, all := timeAhead(ctx, s.C, nodes)
 	judge := all && s.alone && len(s.C.Destroyed()) == 0
 	start, endErr := s.stopNodes(syscall.SIGKILL, nodes[wrong:minority]...)
@@ -67,8 +67,8 @@ func timeAhead(ctx context.Context, c *testbed.Cluster, nodes []*testbed.Node) (
 	return ahead, all
 }
 
-// clockOffsets returns offsets for one clock, each in both directions: small ones, some just below
-// and above MaxClockStep, and some longer than a token's lifetime.
+// clockOffsets returns positive and negative offsets for a node's clock: small ones, some just
+// below and above MaxClockStep, and some longer than a token's lifetime.
 func (s *Env) clockOffsets() []time.Duration {
 	small, middle := s.between(3*time.Second, 20*time.Second), s.between(time.Minute, 4*time.Minute)
 	return []time.Duration{

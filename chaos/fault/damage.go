@@ -14,7 +14,7 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// damageFaults returns the faults that damage stored data, or take an HSM away.
+// damageFaults returns the faults that corrupt stored data or remove an HSM.
 func damageFaults() []Fault {
 	list := []Fault{{Name: "hsm-gone", Needs: Tokens, Set: hsmGone}}
 	for _, part := range []string{"log", "journal", "state", "snapshot"} {
@@ -137,8 +137,8 @@ func hsmGone(ctx context.Context, s *Env) (Lift, error) {
 	n.AllowExit(true)
 	from, ended := len(n.LogText()), n.AllowedExits()
 	return func(ctx context.Context) error {
-		// Client requests do not use the HSM. The node notices its absence at the next clock
-		// reading, within ten seconds.
+		// Client requests do not use the HSM. The node notices that the HSM is gone when it next
+		// signs a clock reading, within ten seconds.
 		wait, cancel := context.WithTimeout(ctx, 12*time.Second)
 		defer cancel()
 		if testbed.Await(wait, "the node misses its token", func(context.Context) error {

@@ -11,7 +11,7 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// diskFaults returns the faults of disks.
+// diskFaults returns the faults that affect a node's disk.
 func diskFaults() []Fault {
 	return []Fault{
 		{Name: "disk-stall", Needs: Disks, Set: diskStall},
@@ -57,7 +57,7 @@ func badDisk(s *Env, n *testbed.Node, t disk.Faults) (Lift, error) {
 	}, nil
 }
 
-// diskReadErrors starts a node while reads from its disk fail. It needs a restart, because a
+// diskReadErrors restarts a node while reads from its disk fail. The restart is needed because a
 // running node has most data cached.
 func diskReadErrors(ctx context.Context, s *Env) (Lift, error) {
 	n := s.victim(ctx)
@@ -120,7 +120,7 @@ func powerLoss(s *Env, nodes ...*testbed.Node) (Lift, error) {
 	for _, n := range nodes {
 		pages, names, err := n.Disk.PowerLoss(s.Rand)
 		errs = append(errs, err)
-		s.CountSideEffect(1, "machines lost their power") // without lost pages, this was only a kill
+		s.CountSideEffect(1, "machines lost their power") // a power loss counts as effective only if it loses data
 		s.CountEffect(pages, "pages lost")
 		s.CountEffect(names, "names lost")
 	}

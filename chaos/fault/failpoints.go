@@ -16,8 +16,9 @@ import (
 	"github.com/hizo/hizo/chaos/workload"
 )
 
-// failpoints returns the faults that kill the process at named points (package probe). Each
-// subsystem has its own fault, so that rarely reached points are tested as often as the others.
+// failpoints returns the faults that make a node kill itself at a named failpoint (see package
+// probe). Each subsystem has its own fault, so that rarely reached failpoints are tested as often
+// as the others.
 func failpoints() []Fault {
 	var list []Fault
 	for _, part := range []string{
@@ -31,8 +32,8 @@ func failpoints() []Fault {
 	return list
 }
 
-// failpoint arms one point on every node, and restarts the nodes that kill themselves there. Each
-// node does so at most once, so that the code after the point also runs.
+// failpoint arms one failpoint on every node, and restarts the nodes that kill themselves there.
+// Each node does so at most once, so that the code after the failpoint also runs.
 func failpoint(ctx context.Context, s *Env, part string) (Lift, error) {
 	var points []string
 	for _, p := range probe.Points {
@@ -42,7 +43,7 @@ func failpoint(ctx context.Context, s *Env, part string) (Lift, error) {
 	}
 	point := points[s.Rand.IntN(len(points))]
 	pass := 0
-	if part == "log" || part == "apply" || part == "propose" { // these points are passed hundreds of times a second
+	if part == "log" || part == "apply" || part == "propose" { // these failpoints are hit hundreds of times a second
 		pass = s.Rand.IntN(200)
 	}
 	s.Log("%s, after %d", point, pass)

@@ -1,6 +1,6 @@
-// Package fault has the faults of a chaos run. A fault begins when it is set and ends when it is
-// lifted. The seed decides which faults are set, and when. Each fault counts its effects, for
-// example dropped packets, because a fault without an effect tests nothing.
+// Package fault defines the faults of a chaos run. A fault is "set" (injected) and later "lifted"
+// (removed). The run's seed determines which faults are set, and when. Each fault counts its
+// effects, for example dropped packets, because a fault without an effect tests nothing.
 package fault
 
 import (
@@ -21,8 +21,8 @@ type Fault struct {
 	Name string
 	// Needs says what the testbed must have for this fault.
 	Needs Need
-	// Patient means that lifting the fault waits for the cluster. Such faults are lifted last, and
-	// concurrently, because one may depend on the end of another.
+	// Patient means that the fault's Lift function waits for the cluster to make progress. Such
+	// faults are lifted last, and concurrently, because one may depend on another being lifted.
 	Patient bool
 	// Alone means that the fault is over when Set returns, and that no other fault is active at the
 	// same time.
@@ -31,13 +31,13 @@ type Fault struct {
 	Set func(ctx context.Context, s *Env) (lift Lift, err error)
 }
 
-// Lift ends a fault. Its context stays valid after the fault phase of the run.
+// Lift removes an injected fault. Its context stays valid after the fault phase of the run.
 type Lift func(ctx context.Context) error
 
 // Need is a set of features of a testbed.
 type Need uint8
 
-// The features.
+// Testbed features that a fault can require.
 const (
 	Probes Need = 1 << iota // hizod was built with probes
 	Disks                   // the data directories are on simulated disks
@@ -52,10 +52,10 @@ type Env struct {
 
 	plan  *Plan
 	name  string
-	alone bool // no other fault is set at the same time
+	alone bool // whether this is the only active fault
 }
 
-// CountEffect counts n effects of the fault. what describes them.
+// CountEffect adds n to the fault's counter for one kind of effect, such as "pages lost".
 func (s *Env) CountEffect(n int, what string) {
 	if n <= 0 {
 		return
@@ -66,7 +66,7 @@ func (s *Env) CountEffect(n int, what string) {
 	s.plan.took[s.name] = true
 }
 
-// CountSideEffect counts effects that do not prove that the fault was effective.
+// CountSideEffect is like CountEffect, but does not mark the fault as effective.
 func (s *Env) CountSideEffect(n int, what string) {
 	if n <= 0 {
 		return
@@ -145,7 +145,7 @@ func sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// awaitEffect waits until the fault has had an effect, at most for limit.
+// awaitEffect waits until the fault has had an effect or the time limit has passed.
 func (s *Env) awaitEffect(ctx context.Context, limit time.Duration) {
 	took := func() bool {
 		s.plan.mu.Lock()
@@ -156,24 +156,24 @@ func (s *Env) awaitEffect(ctx context.Context, limit time.Duration) {
 	}
 }
 
-// between returns a random duration.
+// between returns a random duration in the given range.
 func (s *Env) between(least, most time.Duration) time.Duration {
 	return least + time.Duration(s.Rand.Int64N(int64(most-least)))
 }
 
-// Plan decides the faults of one seed and their order.
+// Plan chooses which faults a run injects, and in which order, from the run's seed.
 type Plan struct {
 	rng    *rand.Rand
 	faults []Fault
 	Log    func(format string, args ...any)
 
-	Set  map[string]int // times a fault was set
-	Took map[string]int // times it took effect
+	Set  map[string]int // number of injections, by fault
+	Took map[string]int // number of injections that had an effect, by fault
 
 	mu         sync.Mutex
 	violations []string
 	effects    map[string]int
-	took       map[string]bool // the current faults that have had an effect
+	took       map[string]bool // active faults that have had an effect
 }
 
 // NewPlan returns a plan that chooses from faults.
@@ -217,7 +217,7 @@ func (p *Plan) Run(ctx context.Context, c *testbed.Cluster) error {
 				continue
 			}
 			p.Log("fault %s", f.Name)
-			// with its own random numbers, because faults run concurrently
+			// Each fault gets its own random source, because faults run concurrently.
 			s := &Env{
 				C: c, Rand: rand.New(rand.NewPCG(p.rng.Uint64(), 1)), plan: p, name: f.Name, alone: len(chosen) == 1,
 			}

@@ -19,7 +19,7 @@ func TestPlanCountsEffects(t *testing.T) {
 				return func(ctx context.Context) error {
 					lifted[name]++
 					s.CountEffect(effect, "effects")
-					return ctx.Err() // a lift outlives the phase with faults
+					return ctx.Err() // must be nil: a Lift's context outlives the fault phase
 				}, nil
 			}}
 		}
@@ -42,7 +42,7 @@ func TestPlanCountsEffects(t *testing.T) {
 	})
 }
 
-// A seed fixes which faults come in which order.
+// The same seed yields the same faults in the same order.
 func TestPlanRepeats(t *testing.T) {
 	order := func(seed uint64) (names []string) {
 		synctest.Test(t, func(t *testing.T) {

@@ -80,7 +80,7 @@ func removeInPartition(ctx context.Context, s *Env) (Lift, error) {
 		if err := lift(ctx); err != nil {
 			return err
 		}
-		s.awaitEffect(ctx, 6*time.Second) // now that all nodes are connected, a hanging removal can finish
+		s.awaitEffect(ctx, 6*time.Second) // a blocked removal can finish now that the partition has healed
 		return stop(ctx)
 	}, nil
 }
@@ -104,7 +104,7 @@ func (s *Env) retryChange(ctx context.Context, what string, call func(ctx contex
 	})
 }
 
-// someCut cuts off the node n, the leader, or any node.
+// someCut partitions one node from the others: n, the leader or a random node.
 func (s *Env) someCut(ctx context.Context, n *testbed.Node) (Lift, error) {
 	return s.cutFor(s.isolationRules([]*testbed.Node{n, s.leader(ctx), s.any()}[s.Rand.IntN(3)]), s.CountSideEffect)
 }
@@ -112,7 +112,7 @@ func (s *Env) someCut(ctx context.Context, n *testbed.Node) (Lift, error) {
 // demoteInPartition demotes a voter while some node is cut off, and promotes it again later.
 func demoteInPartition(ctx context.Context, s *Env) (Lift, error) {
 	n := s.any()
-	if !s.C.MarkDestroyed(n, "demoted") { // a demoted voter counts against the failures that the cluster tolerates
+	if !s.C.MarkDestroyed(n, "demoted") { // a demoted voter uses up one of the tolerated node failures
 		return nil, nil
 	}
 	lift, err := s.someCut(ctx, n)
@@ -181,7 +181,7 @@ func silentMember(ctx context.Context, s *Env) (Lift, error) {
 		s.awaitEffect(ctx, 8*time.Second)
 		err := errors.Join(stop(ctx), s.C.SetMemberCleanup(ctx, 0), s.C.MarkNonMembers(ctx))
 		for _, o := range s.C.Nodes {
-			if !slices.Contains(s.C.Destroyed(), o) { // ReplaceDestroyed starts the others
+			if !slices.Contains(s.C.Destroyed(), o) { // ReplaceDestroyed handles the destroyed nodes
 				o.AllowExit(false)
 			}
 		}
@@ -189,7 +189,7 @@ func silentMember(ctx context.Context, s *Env) (Lift, error) {
 	}, nil
 }
 
-// transferLeader transfers leadership several times, to a chosen node or to any.
+// transferLeader transfers leadership several times, with or without naming a target node.
 func transferLeader(ctx context.Context, s *Env) (Lift, error) {
 	return background(ctx, func(ctx context.Context) error {
 		for {
@@ -242,7 +242,7 @@ func quarantine(ctx context.Context, s *Env) (Lift, error) {
 			return err
 		}
 		if at := from.Load(); at > 0 {
-			sleep(ctx, 2*time.Second) // time in which the node could unseal itself
+			sleep(ctx, 2*time.Second) // give the node time to unseal itself, which it must not do
 			if bytes.Contains(n.LogText()[at:], []byte("msg=unsealed")) {
 				s.reportViolation("%s is quarantined, was started and has its keys", n.Name)
 			} else if n.Running() {

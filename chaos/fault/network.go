@@ -8,7 +8,7 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// networkFaults returns the faults of the network between nodes.
+// networkFaults returns the faults that affect the network between nodes.
 func networkFaults() []Fault {
 	return []Fault{
 		{Name: "isolate-leader", Set: isolateLeader},
@@ -118,7 +118,7 @@ func flapping(ctx context.Context, s *Env) (Lift, error) {
 	}, nil
 }
 
-// delayed slows down the connection of one node, or of all.
+// delayed adds network latency to one node or to all nodes.
 func delayed(_ context.Context, s *Env) (Lift, error) {
 	nodes := s.C.Nodes
 	if s.Rand.IntN(2) == 0 {

@@ -56,8 +56,8 @@ func (s *Env) stopNodes(sig syscall.Signal, nodes ...*testbed.Node) (Lift, error
 	}, errors.Join(errs...)
 }
 
-// pauseLeader pauses the leader for longer than an election takes. When it continues, it still
-// believes that it leads.
+// pauseLeader pauses the leader's process for longer than an election takes. When the process
+// resumes, it still believes that it is the leader.
 func pauseLeader(ctx context.Context, s *Env) (Lift, error) {
 	n := s.leader(ctx)
 	return func(ctx context.Context) error {

@@ -16,8 +16,8 @@ import (
 // Attack is what an Attacker does with each of its connections.
 type Attack struct {
 	Name   string
-	Rate   int    // connections a second
-	frames []byte // sent after the TLS handshake; nil: send only the ClientHello
+	Rate   int    // new connections per second
+	frames []byte // HTTP/2 frames to send after the TLS handshake; nil sends only the ClientHello
 }
 
 // Attacks returns all attacks.
@@ -104,7 +104,7 @@ func (c *calls) begin(method string) {
 		{":method", "POST"}, {":scheme", "https"}, {":path", method}, {":authority", hizov1.ServerName},
 		{"content-type", "application/grpc"}, {hizov1.MetaRequestID, uuid.Must(uuid.NewV7()).String()},
 	} {
-		// a literal that is not indexed; both lengths are below 127
+		// HPACK literal without indexing; both lengths are below 127, so each fits in one byte.
 		headers = append(append(headers, 0, byte(len(f[0]))), f[0]...)
 		headers = append(append(headers, byte(len(f[1]))), f[1]...)
 	}

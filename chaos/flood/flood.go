@@ -19,7 +19,7 @@ import (
 // Origin says which source addresses an Attacker uses.
 type Origin string
 
-// The origins.
+// Source address ranges that an Attacker can use.
 const (
 	FourAddresses Origin = "4 addresses"
 	OneNetwork    Origin = "one /48" // each connection comes from another /64
@@ -28,13 +28,13 @@ const (
 // Attacker is a group of unauthenticated clients. Set the fields, then call Run once.
 type Attacker struct {
 	Origin  Origin
-	Number  byte // attackers with different numbers have different addresses
+	Number  byte // selects the source addresses; different numbers do not overlap
 	Attacks []Attack
-	Nodes   []int // numbers of the nodes, which get equal parts of each attack
+	Nodes   []int // numbers of the target nodes; each attack is split evenly among them
 	Port    int
 
-	Connected atomic.Int64 // connections that were made
-	Responded atomic.Int64 // of these, the ones whose handshake got a response
+	Connected atomic.Int64 // number of established connections
+	Responded atomic.Int64 // number of connections whose handshake got a response
 }
 
 // hold is the maximum lifetime of a connection. It exceeds a node's handshake and message timeouts.

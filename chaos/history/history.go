@@ -14,14 +14,14 @@ import (
 // Outcome is the result of a call, as the client knows it.
 type Outcome string
 
-// Outcomes.
+// Possible outcomes of a call.
 const (
 	OK      Outcome = "ok"
 	No      Outcome = "no"      // the call was refused and had no effect
 	Unknown Outcome = "unknown" // the call may have taken effect, or may still do so
 )
 
-// Kinds of call.
+// Values of Event.Kind.
 const (
 	Put    = "put"
 	CAS    = "cas"
@@ -53,11 +53,11 @@ const (
 type Event struct {
 	ID     int
 	Client string
-	// Principal is the caller. It is set if the audit record must name it.
+	// Principal is the caller. It is set only for calls whose audit record is checked against it.
 	Principal string `json:",omitempty"`
 	Kind      string
 	Key       string `json:",omitempty"` // vault/path
-	// Value is the written or released value. Values are random.
+	// Value is the secret value that the call wrote or received. Values are random.
 	Value string `json:",omitempty"`
 	// CAS is the version that a compare-and-set requires.
 	CAS     uint32 `json:",omitempty"`
@@ -66,7 +66,7 @@ type Event struct {
 	Token   string `json:",omitempty"` // name of the login that the call used or ended
 	Request string `json:",omitempty"`
 
-	Call, Return time.Duration // since the start of the run; Return is 0 if the call never returned
+	Call, Return time.Duration // times since the start of the run; Return is 0 if the call never returned
 	Outcome      Outcome
 	Reason       string `json:",omitempty"`
 }
@@ -82,7 +82,7 @@ type Recorder struct {
 	open   map[int]Event
 	next   int
 
-	succeeded map[string]time.Duration // by kind: the start of the last successful call
+	succeeded map[string]time.Duration // start time of the last successful call of each kind
 }
 
 // NewRecorder creates the file of a history.
@@ -136,7 +136,7 @@ func (r *Recorder) keep(e Event) {
 	if err != nil {
 		panic(fmt.Sprintf("history: %v", err)) // every Event can be encoded
 	}
-	_, _ = r.out.Write(append(line, '\n')) // Close returns the error
+	_, _ = r.out.Write(append(line, '\n')) // Recorder.Close reports write errors
 }
 
 // Close closes the file and returns all events. Calls that have not ended have the outcome Unknown.

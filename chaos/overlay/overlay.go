@@ -1,6 +1,5 @@
-// Package overlay builds Hizo's programs with small changes of their source (`go build -overlay`).
-// There are builds with probes, and builds that are broken on purpose. The source itself does not
-// change.
+// Package overlay builds Hizo's programs with small source edits (`go build -overlay`), for builds
+// with probes and builds with planted bugs. The source tree is not modified.
 package overlay
 
 import (

@@ -3,25 +3,25 @@ package probe
 // Points are the names of the failpoints at which a process can kill itself. A name says what the
 // process has just done, or is about to do. Package probed inserts the failpoints into the source.
 var Points = []string{
-	// Writing to Raft's log.
+	// Failpoints in writing the Raft log.
 	"log/before-store", "log/stored",
-	// Applying an entry, which is one batch in the database.
+	// Failpoints in applying an entry, which is one database batch.
 	"apply/before-batch", "apply/after-batch",
-	// Proposing an entry, and responding to the waiting callers.
+	// Failpoints in proposing an entry and responding to the waiting callers.
 	"propose/before-raft", "propose/committed",
-	// Taking a snapshot.
+	// Failpoints in taking a snapshot.
 	"snapshot/before-checkpoint", "snapshot/checkpointed", "snapshot/before-rename", "snapshot/renamed",
 	"snapshot/published",
-	// Installing a snapshot from another node.
+	// Failpoints in installing a snapshot from another node.
 	"restore/before-current", "restore/current-moved", "restore/adopted",
-	// Storing a share, and deleting an old one.
+	// Failpoints in storing a key share and deleting the old one.
 	"share/before-write", "share/written", "share/key-destroyed",
-	// Resharing, on the leader.
+	// Failpoints in the leader's distribution of new key shares.
 	"deal/proposed", "deal/proven", "deal/committed",
-	// Rotating the root key.
+	// Failpoints in rotating the root key.
 	"root/before-commit", "root/committed",
-	// Steps of a rotation: before a step, after the call to the target, and after the step is
-	// committed.
+	// Failpoints in a secret rotation: before each step, after its call to the target system, and
+	// after its commit.
 	"rotation/before stage", "rotation/called stage", "rotation/recorded stage",
 	"rotation/before apply", "rotation/called apply", "rotation/recorded apply",
 	"rotation/before verify", "rotation/called verify", "rotation/recorded verify",

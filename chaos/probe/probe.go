@@ -1,7 +1,7 @@
 // Package probe is linked into instrumented builds of hizod for chaos runs. It lets the process
-// kill itself at named failpoints, and lets the run set its clock. Package overlay inserts the
-// calls into the source. The run controls a process through a page of shared memory (Control), so
-// hizod needs no API for this.
+// kill itself at named failpoints, and lets the run skew the process's clock. Package overlay
+// inserts the calls into the source. The run controls a process through a page of shared memory
+// (Control), so hizod needs no API for this.
 package probe
 
 import (
@@ -15,16 +15,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Env is the environment variable with the path of the control page. Without it, the probes do
-// nothing.
+// Env is the environment variable with the path of the shared-memory file (see Control). If it is
+// unset, the probes do nothing.
 const Env = "HIZO_CHAOS_CONTROL"
 
-// Control is the control page of one node. The chaos run and the process both read and write it.
+// Control is the control page of one node: memory that the chaos run shares with the node's
+// process. Both read and write it.
 type Control struct {
-	clock atomic.Int64  // nanoseconds that are added to the time
-	armed atomic.Uint64 // number of the point in Points, from 1; 0: none
+	clock atomic.Int64  // clock offset, in nanoseconds
+	armed atomic.Uint64 // armed failpoint, as a 1-based index into Points; 0 means none
 	pass  atomic.Int64  // number of hits of the armed point to skip before the process kills itself
-	held  atomic.Uint64 // number of the point at which the process waits; 0: none
+	held  atomic.Uint64 // failpoint at which the process blocks, numbered like armed
 	fired atomic.Uint64 // how often the process has killed itself
 	wrong atomic.Uint64 // how often the process has read a skewed clock
 	hits  [maxPoints]atomic.Uint64
@@ -54,7 +55,8 @@ func Open(path string) (*Control, error) {
 	return (*Control)(unsafe.Pointer(&page[0])), nil
 }
 
-// Arm makes the process kill itself at a point, after it has passed that point pass times.
+// Arm makes the process kill itself at a failpoint. The argument pass is the number of hits to skip
+// first.
 func (c *Control) Arm(point string, pass int) {
 	c.pass.Store(int64(pass))
 	c.armed.Store(uint64(pointNumbers()[point]))
@@ -100,7 +102,7 @@ var control = sync.OnceValue(func() *Control {
 	return c
 })
 
-// Hit marks a point in the source. It kills the process if the point is armed.
+// Hit marks a failpoint in the source. It kills the process if the failpoint is armed.
 func Hit(point string) {
 	c := control()
 	if c == nil {
@@ -119,7 +121,7 @@ func Hit(point string) {
 	}
 	c.fired.Add(1)
 	_ = syscall.Kill(os.Getpid(), syscall.SIGKILL)
-	select {} // wait for the signal
+	select {} // block until SIGKILL takes effect
 }
 
 // Now returns the time of the process's clock.

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// TestMain also serves as the child process that hits the points.
+// TestMain also serves as the child process that hits the failpoints.
 func TestMain(m *testing.M) {
 	if os.Getenv(Env) != "" {
 		for range 3 {
@@ -22,7 +22,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// visit runs a process that comes to two points three times each.
+// visit runs a child process that hits two failpoints three times each.
 func visit(t *testing.T, page string) syscall.WaitStatus {
 	t.Helper()
 	cmd := exec.Command(os.Args[0])
@@ -61,7 +61,7 @@ func TestKillAtAPoint(t *testing.T) {
 }
 
 func TestUnarmedProcess(t *testing.T) {
-	Hit("log/stored") // no page: it returns
+	Hit("log/stored") // without a control page, Hit just returns
 	if d := time.Since(Now()); d < 0 || d > time.Minute {
 		t.Errorf("the clock is %v off", d)
 	}

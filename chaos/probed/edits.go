@@ -2,7 +2,7 @@ package main
 
 import "github.com/hizo/hizo/chaos/overlay"
 
-// hit returns the call that marks a point.
+// hit returns the source text of the probe.Hit call for a failpoint.
 func hit(point string) string { return "probe.Hit(\"" + point + "\")" }
 
 // imports returns the edit that imports package probe into a file.
@@ -10,9 +10,9 @@ func imports(file string) overlay.Edit {
 	return overlay.Edit{File: file, Old: "import (\n", New: "import (\n\t\"github.com/hizo/hizo/chaos/probe\"\n"}
 }
 
-// edits are the changes for a build with probes: the points of package probe, a clock that can be
-// set, a shorter minimum time until silent members are removed, and a shorter log. With the shorter
-// log, a node that was away for some seconds gets a snapshot.
+// edits are the source changes of the instrumented build. They insert the failpoints of package
+// probe and an adjustable clock, allow unreachable members to be removed sooner, and keep fewer
+// Raft log entries, so that a node needs a snapshot after a few seconds of downtime.
 var edits = []overlay.Edit{
 	imports("cluster/logstore/store.go"),
 	{
@@ -118,14 +118,14 @@ var edits = []overlay.Edit{
 		New:  "hook: func(at string) { probe.Hit(\"rotation/\" + at) },",
 	},
 
-	// The clock, which hizod hands to the node and to the API.
+	// Replace the clock that hizod passes to the node and the API.
 	imports("cmd/hizod/internal/config/config.go"),
 	{File: "cmd/hizod/internal/config/config.go", Old: "	c.Clock = time.Now\n", New: "	c.Clock = probe.Now\n"},
 
-	// Silent members are removed within a run.
+	// Allow unreachable members to be removed within the length of a run.
 	{File: "api/service/cluster/members.go", Old: "	minCleanUp   = 30 * time.Second ", New: "	minCleanUp   = time.Second "},
 
-	// Most of the log is deleted after a snapshot.
+	// Truncate most of the Raft log after each snapshot.
 	{File: "cluster/internal/replica/raft.go", Old: "	trailingBytes = 32 << 20\n", New: "	trailingBytes = 256 << 10\n"},
 	{File: "cluster/internal/replica/raft.go", Old: "	maxTrailing   = 10240\n", New: "	maxTrailing   = 8\n"},
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/hizo/hizo/chaos/probe"
 )
 
-// An edit that matches nothing, or a point that no edit inserts, would be a fault that never
-// happens.
+// Every edit must match the source, and every failpoint must be inserted by an edit. Otherwise a
+// fault would silently never happen.
 func TestEditsFit(t *testing.T) {
 	if _, err := overlay.Write(filepath.Join("..", ".."), t.TempDir(), edits); err != nil {
 		t.Error(err)
@@ -21,7 +21,7 @@ func TestEditsFit(t *testing.T) {
 	}
 	for _, point := range probe.Points {
 		if strings.HasPrefix(point, "rotation/") {
-			continue // these come through the engine's own hook
+			continue // rotation failpoints are hit through the rotation engine's hook
 		}
 		if !strings.Contains(all.String(), hit(point)) {
 			t.Errorf("no edit puts %s in", point)

@@ -19,8 +19,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// archived returns a cluster whose file archive has at least two objects, all ten days old, and the
-// sequence number that follows their records.
+// archived returns a cluster whose file archive has at least two objects, all ten days old. It also
+// returns the sequence number that follows the archived records.
 func archived(t *testing.T, nodes int) (*fixture, uint64) {
 	t.Parallel()
 	w := start(t, nodes)
@@ -61,11 +61,12 @@ func TestNothingIsDroppedThatTheArchiveCannotShow(t *testing.T) {
 	}
 }
 
-// Every node checks a leader's command to prune.
+// Every node validates an AuditPrune command, so a leader cannot prune records early.
 func TestLeaderCannotPruneEarly(t *testing.T) {
 	w, _ := archived(t, 1)
 	objects := w.objects(0)
-	check(t, os.Remove(filepath.Join(w.dir, objects[0].Name))) // so that the leader's own task prunes nothing
+	// a missing object keeps the leader's background task from pruning
+	check(t, os.Remove(filepath.Join(w.dir, objects[0].Name)))
 	prune := func(what string, want fsm.Code, from, to uint64) {
 		t.Helper()
 		result, _ := w.Leader().Term().Propose(t.Context(), &fsm.AuditPrune{Sink: "s", From: from, To: to},
@@ -125,7 +126,7 @@ func TestMembersOverTheGap_Slow(t *testing.T) {
 		t.Errorf("verified from record %d on, with %d signers: %v", r.First, len(r.State.Signers), err)
 	}
 
-	// A verifier whose state lies in the pruned range continues through the archive.
+	// A verifier whose saved state lies in the pruned range catches up by reading the archive.
 	_, err = w.verify(early.State)
 	wantError(t, err, "the nodes have the records from "+strconv.FormatUint(all, 10)+" (20")
 	caughtUp, err := w.verifyArchive(early.State)
@@ -141,7 +142,8 @@ func TestMembersOverTheGap_Slow(t *testing.T) {
 	wantError(t, err, "no object before this one")
 }
 
-// The forged object has a valid end line, and begins between two checkpoints.
+// Verification must detect a forged archive object that has a valid end line and begins between two
+// checkpoints.
 func TestForgedStartIsFound(t *testing.T) {
 	w, size := archived(t, 1)
 	w.resend(size-3, size)

@@ -20,7 +20,8 @@ func (w *fixture) putArchive(name, dir string, lock time.Duration) error {
 	return err
 }
 
-// A damaged archive can be repaired only while the nodes still have the records.
+// Records are pruned only when every archive has them, because a damaged archive can be repaired
+// only while the nodes still hold the records.
 func TestEveryArchiveHasToShowTheRecords(t *testing.T) {
 	w, size := archived(t, 1)
 	check(t, w.putArchive("sound", w.dir, 365*day))
@@ -34,7 +35,7 @@ func TestEveryArchiveHasToShowTheRecords(t *testing.T) {
 	check(t, os.Remove(filepath.Join(w.dir, lost.Name)))
 	w.keep(7 * day)
 	w.held("no such file")
-	caughtUp(w.later(2 * time.Hour)) // so that the intact archive has been checked
+	caughtUp(w.later(2 * time.Hour)) // allow time for the intact archive to be checked
 	w.held("no such file")
 	w.resend(0, lost.To)
 	w.pruned(size)
@@ -72,8 +73,8 @@ func TestRecordsOfAWrongClockAreDropped(t *testing.T) {
 	w.pruned(misdated)
 }
 
-// A locked object cannot be deleted, so a leader that fails to record one must not store another
-// copy on each retry.
+// If the leader stores an archive object but fails to record it in the cluster's state, its retries
+// must not store more copies, because locked objects cannot be deleted.
 func TestUnrecordedObjectIsStoredOnce(t *testing.T) {
 	t.Parallel()
 	w := start(t, 3)

@@ -30,9 +30,9 @@ type fixture struct {
 	*apitest.Cluster
 	t       *testing.T
 	clock   *clustertest.Clock
-	dir     string // where sinks may write
+	dir     string // directory in which sinks may write
 	alice   *client.Client
-	failure func() string // of the sink, at the leader
+	failure func() string // returns the sink's current error on the leader
 }
 
 func start(t *testing.T, nodes int) *fixture {
@@ -56,7 +56,7 @@ func start(t *testing.T, nodes int) *fixture {
 	return w
 }
 
-// options takes alternating names and values.
+// options builds TargetOptions from alternating names and values.
 func options(pairs ...string) fsm.TargetOptions {
 	m := map[string]string{}
 	for i := 0; i < len(pairs); i += 2 {
@@ -65,7 +65,7 @@ func options(pairs ...string) fsm.TargetOptions {
 	return fsm.NewTargetOptions(m)
 }
 
-// request returns a context with a request id of the cluster's time.
+// request returns a context with a request ID whose timestamp is the current cluster time.
 func (w *fixture) request() context.Context {
 	ms := w.clock.Now().UnixMilli()
 	return client.WithRequestID(w.t.Context(),
@@ -109,7 +109,7 @@ func check(t *testing.T, err error) {
 
 func (w *fixture) store() *fsm.Store { return w.Leader().Store() }
 
-// login gives alice a token that is valid at the cluster's time.
+// login gives alice a token that is valid at the current cluster time.
 func (w *fixture) login() {
 	w.t.Helper()
 	connect := func(token client.TokenSource) *client.Client {
@@ -125,8 +125,8 @@ func (w *fixture) login() {
 	w.alice = connect(client.Token(out.GetToken()))
 }
 
-// later waits until the log is signed, and then advances cluster time. It returns the size of the
-// log before that.
+// later waits until the audit log is signed, and then advances cluster time by d. It returns the
+// size of the log before the time change.
 func (w *fixture) later(d time.Duration) uint64 {
 	w.t.Helper()
 	size := w.store().AuditSize()
@@ -178,7 +178,8 @@ func (w *fixture) pruned(size uint64) {
 	w.reach("records to be dropped", size, func() uint64 { return w.store().AuditFirst() })
 }
 
-// held waits for the sink to report a reason, and checks that no record is gone.
+// held waits for the sink to report an error that contains reason, and checks that no record was
+// pruned.
 func (w *fixture) held(reason string) {
 	w.t.Helper()
 	defer func() { w.t.Log("the sink says:", w.failure()) }()
@@ -222,7 +223,7 @@ func (w *fixture) verifyArchive(from audit.State) (audit.Report, error) {
 	return audit.VerifyArchive(w.t.Context(), os.DirFS(filepath.Join(w.dir, from.Cluster)), from)
 }
 
-// prove checks the cluster's proof of a record.
+// prove verifies the cluster's inclusion proof for an audit record.
 func (w *fixture) prove(seq uint64, state audit.State) {
 	w.t.Helper()
 	p, err := w.alice.Audit().Prove(w.t.Context(), &hizov1.ProveRequest{Sequence: seq})

@@ -25,8 +25,8 @@ import (
 
 var records = flag.Int("records", 12_000, "size of the audit log in TestLongLog_Slow")
 
-// The log of 90 days is searched, archived, pruned to 30 days, verified, restored from a backup and
-// searched again. `make bench SCENARIO=audit` runs this with 10 million records.
+// A 90-day audit log is searched, archived, pruned to 30 days, verified, restored from a backup and
+// searched again. `make bench SCENARIO=audit` runs this test with 10 million records.
 func TestLongLog_Slow(t *testing.T) {
 	t.Parallel()
 	w := start(t, 1)
@@ -66,7 +66,7 @@ func TestLongLog_Slow(t *testing.T) {
 	w.put("file", true, "", "directory", w.dir)
 	w.shipped(w.later(time.Hour))
 	var bytes int64
-	var old uint64 // the records below are older than keep
+	var old uint64 // records below this sequence number are past the retention period
 	const keep = 30*day + 6*time.Hour
 	for _, o := range w.objects(0) {
 		info, err := os.Stat(filepath.Join(w.dir, o.Name))
@@ -174,7 +174,7 @@ func (w *fixture) fill(n int) {
 	}
 }
 
-// who counts the first 100 reveals of a secret.
+// who searches for the reveals of a secret, and returns the number of results, at most 100.
 func (w *fixture) who(secret string) (rows int) {
 	for req := (&hizov1.WhoRequest{Resource: secret, Limit: 100}); ; {
 		page, err := w.alice.Audit().Who(w.t.Context(), req)
@@ -190,7 +190,8 @@ func (w *fixture) who(secret string) (rows int) {
 	}
 }
 
-// what counts the first 100 values that a principal got.
+// what searches for the values that a principal received, and returns the number of results, at
+// most 100.
 func (w *fixture) what(principal string) int {
 	values := map[string]bool{}
 	for req := (&hizov1.WhatRequest{Principal: principal, Limit: 100}); ; {

@@ -24,7 +24,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// store is versitygw with the buckets "locked" and "plain".
+// store is an S3 server (versitygw) with the buckets "locked" and "plain".
 type store struct {
 	*servertest.S3
 	admin     *minio.Client
@@ -100,7 +100,7 @@ func TestS3ArchiveCatchesUp(t *testing.T) {
 	}
 	w.prove(first.To, r.State)
 
-	put(s.CA + s.CA) // an archive outlives the CA of its store
+	put(s.CA + s.CA) // changing the store's CA must not reset the archive
 	if len(w.objects(0)) == 0 {
 		t.Fatal("with another CA, the cluster has forgotten the objects")
 	}
@@ -110,8 +110,8 @@ func TestS3ArchiveCatchesUp(t *testing.T) {
 func TestS3Trial(t *testing.T) {
 	t.Parallel()
 	s := startS3(t)
-	// versitygw enforces its locks. A proxy turns it into a store that falsely reports success for
-	// one method.
+	// versitygw enforces object locks. A proxy simulates a store that does not, by falsely
+	// reporting success for one HTTP method.
 	var yes atomic.Value
 	yes.Store("")
 	proxy := httputil.NewSingleHostReverseProxy(s.admin.EndpointURL())

@@ -28,17 +28,17 @@ import (
 type result struct {
 	Seed       uint64
 	Nodes      int
-	Seconds    float64        // length of the phase with faults
-	Calls      map[string]int // kind/outcome
+	Seconds    float64        // duration of the fault phase
+	Calls      map[string]int // number of calls, keyed by "kind/outcome"
 	Linear     int            // calls that the linearizability check used
 	Revoked    int            // calls that were denied after a revocation
 	Reread     int            // versions that were read back at the end
 	Rotated    int            // rotations that finished
-	Leased     int            // leases
+	Leased     int            // leases issued
 	Backups    int            // verified backups
-	Told       int            // watch events
-	Resets     int            // watch resets
-	Records    uint64         // audit records
+	Told       int            // watch events received
+	Resets     int            // watch resets received
+	Records    uint64         // records in the audit log
 	Notes      int            // checkpoints that were seen during the run
 	Captured   int64          // bytes of captured network traffic
 	States     int            // nodes whose states were compared at the end
@@ -46,7 +46,7 @@ type result struct {
 	Took       map[string]int // how often each fault had an effect
 	Effects    map[string]int // number of effects, by fault and kind of effect
 	Topology   topology
-	Recovered  float64 // seconds until all nodes worked again
+	Recovered  float64 // seconds until all nodes had recovered
 	Violations []string
 }
 
@@ -217,8 +217,8 @@ func progress(ctx context.Context, rec *history.Recorder, redis bool) error {
 	})
 }
 
-// chosen returns the faults with these names that are possible in this testbed. Without names it
-// returns all.
+// chosen returns the named faults that this testbed supports, or all supported faults if names is
+// empty.
 func chosen(names string, has fault.Need) []fault.Fault {
 	all := fault.Supported(fault.All(), has)
 	if names == "" {
@@ -308,8 +308,8 @@ func (r *result) runCheckers(
 // with a broken disk.
 var crashed = regexp.MustCompile(`(?m)^(panic: .*|fatal error: .*|goroutine \d+ \[.*)$`)
 
-// exportAudit exports the audit log up to at least the record last. An export ends at the newest
-// checkpoint, so exportAudit first makes a backup, for which the members sign a new checkpoint.
+// exportAudit exports the audit log up to at least sequence number last. An export ends at the
+// newest signed checkpoint, so exportAudit first creates a backup, which forces a new checkpoint.
 func exportAudit(ctx context.Context, c *testbed.Cluster, last uint64) ([]byte, error) {
 	var out bytes.Buffer
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
@@ -346,8 +346,8 @@ func exportAudit(ctx context.Context, c *testbed.Cluster, last uint64) ([]byte, 
 	return out.Bytes(), err
 }
 
-// findLeaks searches disks, logs and the network traffic for secret values. It searches the traffic
-// for names too, which are allowed on disks.
+// findLeaks searches disks, logs and the captured network traffic for secret values. It also
+// searches the traffic for names, which may be stored on disk but must not be sent unencrypted.
 func findLeaks(values []string, c *testbed.Cluster, wire string) []string {
 	var needles []check.Needle
 	for i, v := range values {

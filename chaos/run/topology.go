@@ -12,8 +12,8 @@ import (
 type topology struct {
 	Nodes  int
 	HSM    string
-	Probed bool // hizod with probes
-	Disks  bool // simulated disks
+	Probed bool // whether hizod is built with probes
+	Disks  bool // whether the nodes use simulated disks
 }
 
 // topology returns the cluster of a seed. The seed determines every setting that no flag has set.

@@ -23,7 +23,7 @@ type total struct {
 	set, took, comes                                    map[string]int
 }
 
-// addUp prints the total of a file from -results.
+// addUp prints the totals of a file that was written with the -results flag.
 func addUp(path string, w io.Writer) error {
 	data, err := os.ReadFile(path)
 	if err != nil {

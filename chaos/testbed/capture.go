@@ -26,9 +26,8 @@ func NewCapture(path string) (*Capture, error) {
 	if err != nil {
 		return nil, fmt.Errorf("capture: %w", err)
 	}
-	// Listen on all links, because frames between two ports of the bridge appear at these ports
-	// only. Without root, the buffer can't be larger than the machine's limit; Close reports lost
-	// frames.
+	// Listen on all links, because a frame between two bridge ports is visible only at those ports.
+	// Without root, the system limit caps the buffer size; Close reports lost frames.
 	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, 64<<20)
 	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, 64<<20)
 	if err := errors.Join(

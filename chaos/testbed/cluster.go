@@ -27,12 +27,12 @@ import (
 	"github.com/hizo/hizo/crypto/seal/softhsm"
 )
 
-// Config of a Cluster.
+// Config configures a Cluster.
 type Config struct {
-	Dir   string // New expects it to be empty
-	Hizod string // path of the program
+	Dir   string // working directory; must be empty for New
+	Hizod string // path of the hizod binary
 	Nodes int
-	HSM   string // softhsm or software; with Loopback also auto
+	HSM   string // "softhsm" or "software"; Loopback also accepts "auto"
 	// Loopback makes Launch run the nodes on 127.0.0.1, with the settings of `hizod dev`, and
 	// ignore the fields below. Such a cluster needs no privileges, can run next to others, and
 	// works with the hizod of other commits. It has no Net, Trust, Password or Shares.
@@ -53,7 +53,7 @@ type Config struct {
 	Metrics bool
 }
 
-// Threshold is the number of the three operator shares that is needed to unseal the cluster.
+// Threshold is the number of operator shares, out of three, needed to unseal the cluster.
 const Threshold = 2
 
 // Cluster is a cluster in the testbed.
@@ -68,13 +68,13 @@ type Cluster struct {
 	Admin *client.Client
 	token string
 
-	Password string   // of the user admin
-	Shares   []string // of the operators
+	Password string   // password of the user admin
+	Shares   []string // the operators' key shares
 
 	externalClients atomic.Int32
 
 	mu        sync.Mutex
-	destroyed map[*Node]string // nodes whose disk was destroyed, with the fault; see member.go
+	destroyed map[*Node]string // nodes whose disk was destroyed, and by which fault; see member.go
 }
 
 var nodeConfig = template.Must(template.New("config").Parse(`node: {{.Name}}
@@ -160,7 +160,7 @@ func New(cfg Config) (*Cluster, error) {
 // Backups returns the directory in which all nodes store backups.
 func (c *Cluster) Backups() string { return filepath.Join(c.Dir, "backups") }
 
-// Addrs returns the addresses of all nodes for clients.
+// Addrs returns the client addresses of all nodes.
 func (c *Cluster) Addrs() []string {
 	addrs := make([]string, 0, len(c.Nodes))
 	for _, n := range c.Nodes {
@@ -353,7 +353,8 @@ func (c *Cluster) GrowLog(ctx context.Context, size int) error {
 	return err
 }
 
-// ExportSize exports the audit log from a record on, and returns the size of the export in bytes.
+// ExportSize exports the audit log starting at the given sequence number, and returns the size of
+// the export in bytes.
 func (c *Cluster) ExportSize(ctx context.Context, from uint64) (size int, err error) {
 	export, err := c.Admin.Audit().Export(ctx, &hizov1.ExportRequest{From: from})
 	for err == nil {

@@ -27,8 +27,8 @@ type Delay struct {
 	frames atomic.Int64
 }
 
-// NewDelay delays each frame from and to a node by a random time between least and most. Frames are
-// not reordered.
+// NewDelay delays each frame that a node sends or receives by a random duration in the given range.
+// Frames are not reordered.
 func NewDelay(node int, least, most time.Duration) (*Delay, error) {
 	return newDelay(node, func([]byte) span { return span{least, most} })
 }
@@ -36,7 +36,7 @@ func NewDelay(node int, least, most time.Duration) (*Delay, error) {
 // NewLatency delays each IPv4 packet from and to a node by oneWay(source, destination), with 10 %
 // jitter. A packet between two nodes passes through the Delay of both.
 func NewLatency(node int, oneWay func(from, to netip.Addr) time.Duration) (*Delay, error) {
-	const ip = 10 + 14 // bytes of the virtio and Ethernet headers
+	const ip = 10 + 14 // offset of the IP header, after the virtio and Ethernet headers
 	return newDelay(node, func(data []byte) span {
 		if len(data) < ip+20 || binary.BigEndian.Uint16(data[ip-2:]) != unix.ETH_P_IP {
 			return span{}
@@ -46,7 +46,7 @@ func NewLatency(node int, oneWay func(from, to netip.Addr) time.Duration) (*Dela
 	})
 }
 
-// span bounds the delay of a frame. Frames with the same span keep their order.
+// span is the range of a frame's delay. Frames with the same span keep their order.
 type span struct{ least, most time.Duration }
 
 func newDelay(node int, spanOf func(frame []byte) span) (_ *Delay, err error) {
@@ -61,8 +61,8 @@ func newDelay(node int, spanOf func(frame []byte) span) (_ *Delay, err error) {
 		{"link", "add", wire, "type", "veth", "peer", "name", end},
 		{"link", "set", wire, "arp", "off", "up"},
 		{"link", "set", end, "master", "br0", "up"},
-		// with ARP on, it would reply for the bridge's address, and frames for clients would bypass
-		// the delay
+		// Turn ARP off. Otherwise the veth would answer for the bridge's address, and frames for
+		// clients would bypass the delay.
 		{"link", "set", veth, "arp", "off", "nomaster"},
 	} {
 		if err := run("ip", args...); err != nil {
@@ -150,7 +150,7 @@ func (d *Delay) relay(from, to int, spanOf func([]byte) span) {
 func (d *Delay) write(fd int, queue <-chan frame) {
 	for f := range queue {
 		select {
-		case <-d.stop: // delayed frames are lost
+		case <-d.stop: // frames still in the queue are dropped
 			continue
 		case <-time.After(time.Until(f.due)):
 		}

@@ -23,7 +23,8 @@ const (
 // ExternalAddr returns an IPv4 address for DialFrom.
 func ExternalAddr(group, host byte) netip.Addr { return netip.AddrFrom4([4]byte{10, 78, group, host}) }
 
-// ExternalAddr6 returns an IPv6 address for DialFrom. Each group is a /48, and each subnet a /64.
+// ExternalAddr6 returns an IPv6 address for DialFrom. The group argument selects a /48, and subnet
+// selects a /64 within it.
 func ExternalAddr6(group byte, subnet uint16) netip.Addr {
 	return netip.AddrFrom16([16]byte{0xfd, 0x78, 5: group, 6: byte(subnet >> 8), 7: byte(subnet), 15: 1})
 }

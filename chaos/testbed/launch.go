@@ -52,7 +52,8 @@ func Launch(ctx context.Context, cfg Config) (c *Cluster, err error) {
 	return c, nil
 }
 
-// startOnLoopback has `hizod dev` create the cluster and exit, and then starts the nodes itself.
+// startOnLoopback runs `hizod dev` only to create the cluster, and then starts the node processes
+// directly.
 func (c *Cluster) startOnLoopback(ctx context.Context) error {
 	dir := filepath.Join(c.Dir, "dev")
 	dev := exec.CommandContext(ctx, c.Hizod, "dev", "--nodes", strconv.Itoa(c.Config.Nodes), "--dir", dir,
@@ -91,7 +92,7 @@ func (c *Cluster) startOnLoopback(ctx context.Context) error {
 }
 
 // Restart kills all nodes, starts them again, and waits until the cluster is healthy. It returns
-// the time from their start until then.
+// how long the cluster took to become healthy after the start.
 func (c *Cluster) Restart(ctx context.Context) (took time.Duration, err error) {
 	for _, n := range c.Nodes {
 		err = errors.Join(err, n.Stop(syscall.SIGKILL))

@@ -136,8 +136,8 @@ func (c *Cluster) Remove(ctx context.Context, n *Node) error {
 	})
 }
 
-// SetMemberCleanup makes the cluster remove members that have been unreachable for that long. 0
-// disables this.
+// SetMemberCleanup makes the cluster remove members that have been unreachable for the given
+// duration. A duration of 0 disables removal.
 func (c *Cluster) SetMemberCleanup(ctx context.Context, after time.Duration) error {
 	return Await(ctx, "clean-up is set", func(ctx context.Context) error {
 		_, err := c.Admin.Cluster().SetMembership(ctx,
@@ -165,7 +165,7 @@ func (c *Cluster) MarkNonMembers(ctx context.Context) error {
 	})
 }
 
-// Member returns a node as the cluster lists it, or nil if it is not a member.
+// Member returns the cluster's membership entry for a node, or nil if the node is not a member.
 func (c *Cluster) Member(ctx context.Context, n *Node) (*hizov1.Member, error) {
 	list, err := c.Admin.Cluster().Members(ctx, &hizov1.MembersRequest{})
 	if err != nil {

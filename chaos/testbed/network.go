@@ -15,16 +15,17 @@ type Network struct {
 	nodes int
 
 	mu      sync.Mutex
-	rules   map[string][]Rule // by fault
+	rules   map[string][]Rule // active rules, by fault name
 	dropped map[string]int    // number of dropped packets, by fault
 }
 
-// Rule drops packets from node From to node To. From 0 means all nodes, but not the clients.
+// Rule drops packets from node From to node To. If From is 0, the rule matches packets from every
+// node, but not from clients.
 type Rule struct {
 	From, To int
 	Port     int // destination or source port; 0: all
 	UDP      bool
-	Percent  int // of the packets; 0 means all
+	Percent  int // percentage of packets to drop; 0 means all
 }
 
 // Addr returns the address of node i. The first node is 1.
@@ -35,7 +36,8 @@ func namespace(i int) string { return fmt.Sprintf("n%d", i) }
 // NewNetwork creates the bridge and the network namespaces.
 func NewNetwork(nodes int) (*Network, error) {
 	steps := [][]string{
-		// a fixed MAC address; by default it is that of a port, which a Delay may detach
+		// Give the bridge a fixed MAC address. By default it takes the address of a port, which a
+		// Delay may detach.
 		{"link", "add", "br0", "address", "02:00:00:00:00:fe", "type", "bridge"},
 		{"addr", "add", "10.77.0.254/24", "dev", "br0"},
 		{"addr", "add", Addr6(254) + "/64", "dev", "br0", "nodad"},
@@ -65,7 +67,7 @@ func NewNetwork(nodes int) (*Network, error) {
 	return &Network{nodes: nodes, rules: make(map[string][]Rule), dropped: make(map[string]int)}, nil
 }
 
-// Set sets the rules of a fault. Without rules the fault ends.
+// Set replaces the rules of the named fault. Passing no rules ends the fault.
 func (n *Network) Set(fault string, rules ...Rule) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -108,7 +110,7 @@ func (n *Network) collectCounters(node int) {
 	out, err := exec.Command("ip", "netns", "exec", namespace(node), "nft", "list", "counters", "table", "inet",
 		"chaos").Output()
 	if err != nil {
-		return // no table yet
+		return // the nftables table does not exist yet
 	}
 	for _, m := range counterPattern.FindAllStringSubmatch(string(out), -1) {
 		packets, _ := strconv.Atoi(m[2])
@@ -184,7 +186,7 @@ func Between(a, b []int) []Rule {
 func RemoveNetwork(nodes int) {
 	for i := 1; i <= nodes; i++ {
 		_ = run("ip", "netns", "del", namespace(i))
-		// the kernel would delete it with the namespace, but asynchronously
+		// Delete the veth explicitly: the kernel deletes it with the namespace, but asynchronously.
 		_ = run("ip", "link", "del", fmt.Sprintf("veth%d", i))
 	}
 	_ = run("ip", "link", "del", "br0")

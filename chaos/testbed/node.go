@@ -20,9 +20,9 @@ import (
 
 // Node is one node of the cluster. Its `hizod server` process may be stopped.
 type Node struct {
-	Number int    // from 1
-	Name   string // n1 …
-	Dir    string // config.yaml, data, hsm, log
+	Number int    // node number, starting at 1
+	Name   string // "n1", "n2" and so on
+	Dir    string // directory with config.yaml, data, hsm and log
 
 	hizod        string
 	env          []string
@@ -31,22 +31,22 @@ type Node struct {
 	mu     sync.Mutex
 	cmd    *exec.Cmd
 	done   chan struct{}
-	paused bool // by SIGSTOP
+	paused bool // whether the process is paused by SIGSTOP
 	// crashes counts unexpected exits of the process. allowedExits and selfKills count the exits
 	// that a fault allowed.
 	crashes      int
 	allowedExits int
 	selfKills    int
 	exitFaults   int  // number of active faults that allow the process to exit
-	killFaults   int  // number of active faults that make it kill itself
-	stopping     bool // Stop was called
+	killFaults   int  // number of active faults that make the process kill itself
+	stopping     bool // whether Stop was called
 	// Control controls the probes. It is nil if the program has none.
 	Control *probe.Control
 	// Disk is the simulated disk with the data directory, or nil.
 	Disk *disk.Disk
 }
 
-// ClientAddr returns the address for clients.
+// ClientAddr returns the address at which the node serves clients.
 func (n *Node) ClientAddr() string {
 	return cmp.Or(n.loopbackAddr, net.JoinHostPort(Addr(n.Number), strconv.Itoa(ClientPort)))
 }
@@ -91,7 +91,7 @@ func (n *Node) Start(extra ...string) error {
 		return err
 	}
 	defer log.Close()
-	// The program ip replaces itself with hizod, so cmd.Process is hizod.
+	// `ip netns exec` replaces itself with hizod, so cmd.Process is hizod.
 	args := append(n.NetnsPrefix(), n.hizod, "server", "--config", n.Path("config.yaml"))
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Env = append(append([]string{"PATH=" + os.Getenv("PATH")}, n.env...), extra...)
@@ -103,7 +103,7 @@ func (n *Node) Start(extra ...string) error {
 	done := make(chan struct{})
 	n.cmd, n.done, n.paused, n.stopping = cmd, done, false, false
 	go func() {
-		_ = cmd.Wait() // ProcessState has the result
+		_ = cmd.Wait() // the exit status is in cmd.ProcessState
 		n.mu.Lock()
 		status, _ := cmd.ProcessState.Sys().(syscall.WaitStatus)
 		killed := status.Signaled() && status.Signal() == syscall.SIGKILL
@@ -137,7 +137,7 @@ func (n *Node) PID() int {
 	return n.cmd.Process.Pid
 }
 
-// Proc is ProcValue for the running process.
+// Proc calls ProcValue for the node's running process.
 func (n *Node) Proc(file, key string) (int64, error) { return ProcValue(n.PID(), file, key) }
 
 // CPUTime returns the CPU time that the running process has used.
@@ -178,8 +178,8 @@ func (n *Node) Crashes() int {
 	return n.crashes
 }
 
-// AllowExit tells the node that an exit of its process is expected. A fault calls it with true when
-// it begins, and with false when it ends.
+// AllowExit sets whether an exit of the node's process is expected, and so does not count as a
+// crash. A fault passes true when it begins and false when it ends.
 func (n *Node) AllowExit(may bool) { n.countFault(&n.exitFaults, may) }
 
 // AllowSelfKill is like AllowExit, for a fault that makes the process send itself SIGKILL.

@@ -15,10 +15,10 @@ import (
 	"github.com/gomodule/redigo/redis"
 )
 
-// Redis is a server outside of the cluster. The cluster rotates its passwords. It runs in the
-// clients' network namespace, so every node reaches it over the bridge, and no fault cuts it off.
+// Redis is a Redis server whose passwords the cluster rotates. It runs in the clients' network
+// namespace, so every node reaches it over the bridge, and no fault cuts it off.
 type Redis struct {
-	Password string // of the user admin
+	Password string // password of the user admin
 	cmd      *exec.Cmd
 }
 
@@ -97,7 +97,7 @@ func (r *Redis) Passwords(ctx context.Context, user string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	for i := 0; i+1 < len(got); i += 2 { // the list has a name, its value, the next name, and so on
+	for i := 0; i+1 < len(got); i += 2 { // the reply alternates between field names and values
 		if key, _ := redis.String(got[i], nil); key == "passwords" {
 			return redis.Strings(got[i+1], nil)
 		}
@@ -108,6 +108,6 @@ func (r *Redis) Passwords(ctx context.Context, user string) ([]string, error) {
 // Close stops Redis.
 func (r *Redis) Close() error {
 	_ = r.cmd.Process.Kill()
-	_ = r.cmd.Wait() // its error is that it was killed
+	_ = r.cmd.Wait() // Wait only reports the kill signal
 	return nil
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/hizo/hizo/chaos/history"
 )
 
-// backups makes one backup after the other. In the history, Key is the name of the backup and Value
+// backups creates backups in a loop. In each history event, Key is the backup's name and Value is
 // its digest.
 func (w *Workload) backups(ctx context.Context) {
 	c, err := w.Connect(w.Admin)
@@ -27,7 +27,7 @@ func (w *Workload) backups(ctx context.Context) {
 		w.Record.End(e)
 		select {
 		case <-ctx.Done():
-		case <-time.After(500 * time.Millisecond): // each backup has the whole state
+		case <-time.After(500 * time.Millisecond): // pause, because each backup copies the whole state
 		}
 	}
 }

@@ -45,8 +45,8 @@ func (w *Workload) setupLeases(ctx context.Context, c *client.Client) error {
 	return err
 }
 
-// leases issues leases and logs in with their users. Then it revokes a lease, renews and revokes
-// it, or lets it expire.
+// leases repeatedly obtains a lease and logs in to Redis with its credentials. It then either
+// revokes the lease, renews and revokes it, or lets it expire.
 func (w *Workload) leases(ctx context.Context, rng *rand.Rand) {
 	if w.Redis == nil {
 		return
@@ -187,8 +187,8 @@ func (w *Workload) CheckLeases(ctx context.Context, events []history.Event) (iss
 		users = slices.DeleteFunc(users, func(u string) bool {
 			return slices.Contains([]string{"default", "admin", rotatedUser}, u)
 		})
-		// If the creation of a user was never confirmed, the cluster keeps the lease for some
-		// minutes and drops the user twice.
+		// If the creation of a Redis user was never confirmed, the cluster keeps the lease for some
+		// minutes and deletes the user twice.
 		left := slices.DeleteFunc(list.GetLeases(), func(l *hizov1.Lease) bool {
 			return l.GetState() == "revoking" && l.GetLastError() == ""
 		})

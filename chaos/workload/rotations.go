@@ -49,7 +49,7 @@ func (w *Workload) setupRotation(ctx context.Context, c *client.Client) error {
 	return err
 }
 
-// rotations starts one rotation after the other.
+// rotations starts rotations in a loop.
 func (w *Workload) rotations(ctx context.Context) {
 	if w.Redis == nil {
 		return
@@ -107,8 +107,8 @@ func (w *Workload) logins(ctx context.Context) {
 			w.canary(password)
 			if err := w.Redis.Login(ctx, rotatedUser, password); err != nil &&
 				strings.HasPrefix(err.Error(), "WRONGPASS") {
-				// The value may have been rotated between the reveal and the login. If it is still
-				// current, it was not.
+				// The login may have failed because the value was rotated after the reveal. Rule
+				// that out by checking that the version is still current.
 				if again, _ := current(e); again.Outcome == history.OK && again.Version == e.Version {
 					e.Reason = "REFUSED"
 				}

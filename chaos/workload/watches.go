@@ -14,8 +14,8 @@ import (
 	"github.com/hizo/hizo/chaos/history"
 )
 
-// marker is the path of the last put of a run. When a watch has reported it, it has reported
-// everything.
+// marker is the secret path that a run writes last. A watch that has reported this put has reported
+// all earlier ones.
 const marker = "marker"
 
 // watchers returns the configurations of all watches. They are open from the start of the run until
@@ -69,8 +69,8 @@ func (w *Workload) StartWatches(ctx context.Context) (finish func(context.Contex
 			return []string{err.Error()}
 		}
 		defer c.Close()
-		// Reveal the marker as well. The audit log is exported up to the last release, so the
-		// export then includes the put.
+		// Also reveal the marker. The audit log is exported up to the last reveal, so the export
+		// then includes the marker's put.
 		put := w.Record.Begin(history.Event{
 			Client: "watch", Principal: asAdmin, Kind: history.Put, Key: Vault + "/" + marker, Value: marker,
 		})
@@ -97,7 +97,7 @@ func (w *Workload) StartWatches(ctx context.Context) (finish func(context.Contex
 	}, nil
 }
 
-// about lists what a watch covers: secrets, and prefixes that end with a star.
+// about returns a watch's filter list: secret names, and prefixes ending in "*".
 func about(cfg client.WatchConfig) string {
 	list := slices.Clone(cfg.Secrets)
 	for _, p := range cfg.Prefixes {

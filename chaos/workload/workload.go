@@ -23,8 +23,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Vault is the vault of the workload's secrets. Its name is long enough to be searched for. Disks
-// may have it, because audit records contain names, but it must not appear in the network traffic.
+// Vault is the name of the vault that holds the workload's secrets. The name is long enough for the
+// leak scanner to search for. It may appear on disk, because audit records contain names, but not
+// in the network traffic.
 const Vault = "vault-of-the-chaos-run"
 
 // The principals of a run.
@@ -48,7 +49,7 @@ type Workload struct {
 	Connect func(token string) (*client.Client, error)
 	Admin   string // token of a SecurityEngineer
 	Keys    int
-	Redis   *testbed.Redis // nil: no rotations and leases
+	Redis   *testbed.Redis // nil disables rotations and leases
 
 	mark string // prefix of all written values
 
@@ -94,8 +95,8 @@ func (w *Workload) Setup(ctx context.Context) error {
 	return err
 }
 
-// password belongs to the user whose logins are revoked. The cluster is deleted after the run, so
-// the password may be public.
+// password is the password of the user whose tokens are revoked. It can be hard-coded, because the
+// cluster is deleted after the run.
 const password = "correct horse battery staple, thirty-two"
 
 // Canaries returns strings that must not appear on disks or in the network traffic. The first is
@@ -119,7 +120,8 @@ func (w *Workload) Checkpoints() []string {
 
 func (w *Workload) value() string { return w.mark + crand.Text() }
 
-// canary remembers a password. It forgets the oldest if there are too many.
+// canary adds a password to the list that the leak scanner searches for. It drops the oldest
+// password if the list is full.
 func (w *Workload) canary(v string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -273,7 +275,8 @@ func (w *Workload) Reread(ctx context.Context) error {
 	return nil
 }
 
-// injects logs in with one-time secret ids and gets values that are encrypted to its own keys.
+// injects repeatedly logs in with a one-time secret ID and calls Inject, which encrypts the values
+// to the client's keys.
 func (w *Workload) injects(ctx context.Context, name string, rng *rand.Rand) {
 	admin, err := w.Connect(w.Admin)
 	if err != nil {
@@ -326,8 +329,8 @@ func (w *Workload) login(ctx context.Context, admin *client.Client, name, worklo
 	return w.Connect(login.GetToken())
 }
 
-// inject makes one call and opens the injected value. value returns the value, its version and the
-// number of its audit record.
+// inject makes one Inject call and decrypts the result. The callback value returns the secret
+// value, its version and its audit sequence number.
 func (w *Workload) inject(ctx context.Context, c *client.Client, e history.Event, request *hizov1.InjectRequest,
 	value func(*hybrid.Key, *hizov1.InjectResponse) (secret.Bytes, uint32, uint64, error)) history.Event {
 	key, err := hybrid.NewKey()
@@ -398,7 +401,7 @@ func (w *Workload) useAndRevoke(ctx context.Context, id, token string, use time.
 	var users sync.WaitGroup
 	for i := range 2 {
 		users.Go(func() {
-			c, err := w.Connect(token) // a separate client, which may use a different node than the one that revokes
+			c, err := w.Connect(token) // a separate client, which may use a different node than the revoking client
 			if err != nil {
 				return
 			}

@@ -16,16 +16,17 @@ const objectSuffix = ".jsonl"
 
 // ObjectName returns a new name for the records [from, to) of the log with this origin:
 // CLUSTER[-RESTORE]/FIRST-LAST-RANDOM.jsonl. The random part makes the name unique, and keeps an
-// attacker from creating it in advance.
+// attacker from creating the object in advance.
 func ObjectName(origin string, from, to uint64) string {
 	log := strings.ReplaceAll(strings.TrimPrefix(origin, Origin("")), "/", "-")
 	return fmt.Sprintf("%s/%016d-%016d-%s%s", log, from, to-1, rand.Text()[:12], objectSuffix)
 }
 
-// VerifyArchive verifies all objects in the directory of one log, and that no record is missing
-// between from and the last object. If from is Trust.InitialState, the archive may begin at any
-// record, which Report.First returns. Report.Records counts each record after from once. The error
-// wraps a *VerifyError if an object fails verification or records are missing.
+// VerifyArchive verifies all objects in the directory of one log, and checks that no record is
+// missing between the state from and the last object. If from is Trust.InitialState, the archive
+// may begin at any record; Report.First says which. Report.Records counts each record after that
+// state once. The error wraps a *VerifyError if an object fails verification or records are
+// missing.
 func VerifyArchive(ctx context.Context, dir fs.FS, from State) (Report, error) {
 	entries, err := fs.ReadDir(dir, ".")
 	if err != nil {
@@ -59,8 +60,8 @@ func VerifyArchive(ctx context.Context, dir fs.FS, from State) (Report, error) {
 	return all, nil
 }
 
-// verifyObject verifies an object, starting from state. An object that ends before state is
-// verified on its own, from the trust file.
+// verifyObject verifies an archive object, continuing from the given state. An object that ends
+// before that state is verified independently, starting from the trust anchor.
 func verifyObject(dir fs.FS, name string, state State) (Report, error) {
 	var first, last uint64
 	if _, err := fmt.Sscanf(name, "%d-%d-", &first, &last); err != nil {

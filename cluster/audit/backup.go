@@ -20,7 +20,7 @@ type BackupReport struct {
 	Header backup.Header
 	Digest [32]byte
 	Seq    uint64 // sequence number of the backup's audit record
-	Time   int64  // cluster time of that record, Unix milliseconds
+	Time   int64  // cluster time of the backup's audit record, Unix milliseconds
 	State  State  // log state at the checkpoint that covers the record
 }
 
@@ -91,8 +91,8 @@ func (b *BackupReport) check(p backup.Proof, trust Trust) error {
 
 // followChain verifies a chain of checkpoints from the trusted record to the last checkpoint. As in
 // Verify, the membership records before a checkpoint determine who signs the next one. A chain
-// holds only these records, so an attacker could omit one. That takes the signatures of a majority
-// of earlier members, which would be enough to forge the whole log anyway.
+// holds only membership records, so an attacker could omit one. Doing so requires the signatures of
+// a majority of earlier members, which would be enough to forge the whole log anyway.
 func followChain(chain []backup.Link, trust Trust) (State, tlog.Hash, error) {
 	state := trust.InitialState()
 	live := Signers{}
@@ -152,7 +152,8 @@ func followChain(chain []backup.Link, trust Trust) (State, tlog.Hash, error) {
 	return state, root, nil
 }
 
-// NoteOfLink returns the checkpoint of a link in the log with this origin.
+// NoteOfLink returns the signed checkpoint in link. origin identifies the log that the link belongs
+// to.
 func NoteOfLink(origin string, link backup.Link) (Note, error) {
 	n := Note{Checkpoint: Checkpoint{Origin: origin, Size: link.Size, Time: link.Time}}
 	copy(n.Root[:], link.Root)
@@ -190,7 +191,7 @@ func (s *State) applyMembership(r Record, hash tlog.Hash, live Signers) error {
 	case actionRemove:
 		delete(live, node)
 		if slices.Contains(s.Restores, hash) {
-			s.Signers, s.removal = maps.Clone(live), nil // trusted by its fingerprint
+			s.Signers, s.removal = maps.Clone(live), nil // the trust file lists this record's hash
 		} else {
 			s.removal = &hash
 		}
@@ -213,7 +214,7 @@ func (s *State) applyMembership(r Record, hash tlog.Hash, live Signers) error {
 	}
 	live[node] = key
 	if r.Action != actionApprove {
-		s.Signers = maps.Clone(live) // trusted by its fingerprint
+		s.Signers = maps.Clone(live) // the trust file lists this record's hash
 	}
 	return nil
 }
@@ -258,7 +259,7 @@ func (s *State) applyRecovery(r Record, hash tlog.Hash, live Signers) error {
 	if len(live) == 0 {
 		return ErrLeaf
 	}
-	s.Signers = maps.Clone(live) // trusted by its fingerprint
+	s.Signers = maps.Clone(live) // the trust file lists this record's hash
 	return nil
 }
 

@@ -12,7 +12,7 @@ var checker string
 // CheckProof and State.CheckCheckpoint do.
 func Checker() string { return checker }
 
-// CheckerScript returns the script of that page, for embedding in another page with the same
+// CheckerScript returns the script of the Checker page, for embedding in another page with the same
 // element IDs.
 func CheckerScript() string {
 	_, script, _ := strings.Cut(checker, `<script type="module">`)

@@ -37,8 +37,8 @@ func (c Checkpoint) Text() []byte {
 // Origin is the origin line of a cluster's checkpoints.
 func Origin(cluster string) string { return "hizo/" + cluster }
 
-// Signature is the signature of one node over the text. The node's key decides the algorithm
-// (package identity).
+// Signature is one node's signature over the text of a checkpoint. The node's key determines the
+// algorithm (see package identity).
 type Signature struct {
 	Node      string
 	Key       [4]byte // first bytes of the SHA-256 of the node's PKIX public key
@@ -72,7 +72,8 @@ func (n Note) Format() string {
 	return b.String()
 }
 
-// maxSignatures bounds the work of checking a note.
+// maxSignatures is the maximum number of signatures on a note, which limits the cost of verifying
+// it.
 const maxSignatures = 100
 
 // ParseNote is the inverse of Format. It accepts only texts that Format can write.
@@ -136,9 +137,9 @@ func CheckSignature(pkix, text []byte, s Signature) error {
 	return nil
 }
 
-// CheckSignatures checks that a majority of signers signed, and that every signature on the note is
-// valid. Signatures of nodes that appear only in newer must be valid, but do not count toward the
-// majority.
+// CheckSignatures checks that a majority of the nodes in signers signed the note, and that every
+// signature on it is valid. The set newer holds the members after a membership change. Signatures
+// of nodes that are only in that set must be valid, but do not count toward the majority.
 func (n Note) CheckSignatures(signers, newer Signers) error {
 	text := n.Text()
 	seen := make(map[string]bool)
@@ -149,7 +150,7 @@ func (n Note) CheckSignatures(signers, newer Signers) error {
 		}
 		seen[s.Node] = true
 		key, counts := signers[s.Node]
-		// A node that was removed and joined again with a new key signs with the new one.
+		// A node that was removed and then rejoined with a new key signs with the new key.
 		if other, ok := newer[s.Node]; ok && (!counts || !bytes.Equal(other, key) && KeyHint(other) == s.Key) {
 			key, counts = other, false
 		}

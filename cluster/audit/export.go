@@ -18,7 +18,7 @@ import (
 // The versions of the export format.
 const (
 	Format          = 1
-	FormatWithStart = 2 // the header has a Start
+	FormatWithStart = 2 // exports whose header has a Start
 )
 
 // The lines of an export, each a JSON object: the header, then leaves and checkpoints in log order,
@@ -84,7 +84,7 @@ func (e *Writer) Leaf(leaf []byte) error {
 	return e.write(e.buf)
 }
 
-// Checkpoint adds a checkpoint over the leaves so far.
+// Checkpoint adds a signed checkpoint that covers the leaves written so far.
 func (e *Writer) Checkpoint(note string) error {
 	e.checkpoints++
 	return e.line(checkpointLine{Type: typeCheckpoint, Note: note})
@@ -156,7 +156,7 @@ func appendLeafLine(b, leaf []byte, r *Record, h tlog.Hash) []byte {
 func appendString(b []byte, s string) []byte {
 	for _, c := range []byte(s) {
 		if c < ' ' || c > '~' || c == '"' || c == '\\' {
-			line, _ := encodeLine(s) // every string has an encoding
+			line, _ := encodeLine(s) // encoding a string cannot fail
 			return append(b, line[:len(line)-1]...)
 		}
 	}
@@ -197,10 +197,10 @@ func (t Trust) String() string {
 	return text
 }
 
-// maxRestores bounds the length of a trust file.
+// maxRestores is the maximum number of record hashes (Trust.Restores) in a trust file.
 const maxRestores = 64
 
-// ParseTrust reads a trust file, which has one line. It ignores white space around it.
+// ParseTrust parses the single line of a trust file. It ignores surrounding white space.
 func ParseTrust(text string) (Trust, error) {
 	fields := strings.Fields(text)
 	bad := fmt.Errorf("not a trust file: it holds one line %q, as `hizo cluster init` prints it",

@@ -18,7 +18,7 @@ import (
 // Record is an audit record, which is one leaf of the audit tree.
 type Record struct {
 	Seq        uint64 // leaf number, from 0
-	Index      uint64 // Raft index
+	Index      uint64 // Raft log index
 	Time       int64  // cluster time, Unix milliseconds
 	Principal  string
 	Action     string
@@ -30,7 +30,7 @@ type Record struct {
 	Detail     string
 	Count      uint32 // number of identical attempts that this record summarizes; 0 means 1
 	Generation uint32 // generation of the key that encrypts Sealed
-	Sealed     []byte // the private part, encrypted
+	Sealed     []byte // encrypted private fields of the record, such as the client address
 }
 
 // ErrLeaf means that bytes are not a valid leaf.

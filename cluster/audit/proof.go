@@ -49,7 +49,8 @@ func checkLeaf(leaf []byte, seq uint64, path [][]byte, size uint64, root tlog.Ha
 	return nil
 }
 
-// treeHashes reads the hashes of a proof. A tree of 2^63 records needs no more than 128.
+// treeHashes parses the hashes of a Merkle proof. Even a tree of 2^63 records needs no more than
+// 128 hashes.
 func treeHashes(list [][]byte) ([]tlog.Hash, error) {
 	if len(list) > 128 {
 		return nil, errors.New("the proof has too many hashes")

@@ -15,15 +15,16 @@ import (
 // Start summarizes the records that precede an export, so that a trust file is enough to verify the
 // export.
 type Start struct {
-	// Edge has the roots of the complete subtrees of those records, largest first.
+	// Edge holds the root hashes of the complete Merkle subtrees over the preceding records,
+	// largest first.
 	Edge []tlog.Hash `json:"edge,omitempty"`
-	// Chain leads from a trusted record to the first checkpoint that covers all of them, as in the
-	// proof of a backup.
+	// Chain links a trusted record to the first checkpoint that covers all preceding records, as in
+	// the proof of a backup.
 	Chain []backup.Link `json:"chain"`
 }
 
-// NewWriterWithStart begins an export at record from that can be verified without the earlier
-// records.
+// NewWriterWithStart begins an export whose first record has sequence number from. The export can
+// be verified without the earlier records.
 func NewWriterWithStart(w io.Writer, trust Trust, from uint64, start Start) (*Writer, error) {
 	h := headerOf(trust.Cluster, trust.Genesis, from)
 	h.Format, h.Start = FormatWithStart, &start
@@ -31,9 +32,9 @@ func NewWriterWithStart(w io.Writer, trust Trust, from uint64, start Start) (*Wr
 	return e, e.line(h)
 }
 
-// applyStart positions the verifier at record from. Only a verifier without prior state takes the
-// members from the chain. Prior state is preferred, because it cannot omit a membership record (see
-// followChain). The edge is not trusted until the tree reaches a signed root.
+// applyStart positions the verifier at sequence number from. The verifier takes the cluster members
+// from s.Chain only if it has no prior state, because a chain could omit a membership record (see
+// followChain). s.Edge is not trusted until the tree reaches a signed root.
 func (v *verifier) applyStart(from uint64, s *Start) error {
 	state, root, err := followChain(s.Chain, v.state.trust())
 	if err != nil {

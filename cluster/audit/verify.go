@@ -20,7 +20,7 @@ import (
 // VerifyError reports why and where an export failed verification.
 type VerifyError struct {
 	Line   int    // line number in the export, from 1
-	Seq    uint64 // sequence number of the bad record, or of the next one
+	Seq    uint64 // sequence number of the invalid record, or of the record after the invalid line
 	From   uint64 // if a checkpoint does not match, the bad record is between From and Seq
 	Reason string
 }
@@ -46,7 +46,7 @@ type State struct {
 	Restores []tlog.Hash `json:"restores,omitempty"` // see Trust.Restores
 	Restore  string      `json:"restore,omitempty"`  // the last restore, which is part of the new log's origin
 
-	removal *tlog.Hash // the last removal since the newest checkpoint, unless the trust file names it
+	removal *tlog.Hash // hash of the last member removal since the newest checkpoint, unless the trust file lists it
 }
 
 // InitialState returns the state before the first record.
@@ -56,15 +56,15 @@ func (t Trust) InitialState() State {
 
 // Report is the result of a successful verification.
 type Report struct {
-	State       State  // after the newest checkpoint
-	First       uint64 // number of the first record
+	State       State  // state after the newest checkpoint
+	First       uint64 // sequence number of the first record
 	FirstTime   int64  // time of the first record, Unix milliseconds; 0 if there are no records
 	Records     uint64
 	Checkpoints uint64
 	Unsigned    uint64 // records after the newest checkpoint, which no member has signed yet
 }
 
-// maxLine bounds a line of an export, in bytes. Records of the log are smaller.
+// maxLine is the maximum length of an export line, in bytes. Every audit record is smaller.
 const maxLine = 4 << 20
 
 // Verify checks an export of the audit log, starting from a state that the caller trusts. It checks
@@ -72,15 +72,15 @@ const maxLine = 4 << 20
 // members. Any modified byte is detected. The error is a *VerifyError if the export is invalid, and
 // otherwise the reader's error.
 //
-// An export with a Start may begin at any record if from is Trust.InitialState; Report.First
-// returns which. With any other state, it must begin at or before that state.
+// If the state from is Trust.InitialState, an export with a Start may begin at any record;
+// Report.First says which. For any other state, the export must begin at or before that state.
 func Verify(r io.Reader, from State) (Report, error) {
 	return VerifyWithProgress(r, from, func(State) error { return nil })
 }
 
-// VerifyWithProgress is like Verify, but calls reached after each verified checkpoint. A later
-// verification can resume from that state, even if the rest of this export is invalid. If reached
-// returns an error, verification stops.
+// VerifyWithProgress is like Verify, but passes the state after each verified checkpoint to the
+// callback reached. A later verification can resume from that state, even if the rest of this
+// export is invalid. If the callback returns an error, verification stops.
 func VerifyWithProgress(r io.Reader, from State, reached func(State) error) (Report, error) {
 	v := &verifier{
 		in: bufio.NewReaderSize(r, 64<<10), out: Writer{w: io.Discard, sum: sha256.New()},
@@ -98,17 +98,17 @@ type verifier struct {
 	in   *bufio.Reader
 	out  Writer // re-encodes the export to compute its checksum
 	line int
-	buf  []byte // the last line
+	buf  []byte // buffer with the last line read
 
-	state State   // at the newest verified checkpoint
-	live  Signers // the members after the newest record
+	state State   // state at the newest verified checkpoint
+	live  Signers // cluster members as of the newest record
 	tree  tree
 
-	// The records below known were signed before this verification began. They are authentic if
-	// they hash to root.
+	// known and root are the size and root hash of a tree that was signed before this verification
+	// began. Records with smaller sequence numbers are authentic if they hash to that root.
 	known uint64
 	root  tlog.Hash
-	note  string // the checkpoint over them, if the header contained it
+	note  string // signed checkpoint for known and root, if the header contained it
 
 	first     uint64
 	firstTime int64
@@ -341,7 +341,7 @@ func (v *verifier) verifyCheckpoint(line []byte) error {
 	v.state.Size, v.state.Edge, v.state.Time = v.tree.size, append([]tlog.Hash(nil), v.tree.edge...), n.Time
 	v.state.Signers = maps.Clone(v.live)
 	state := v.state
-	state.Signers = maps.Clone(v.live) // later records must not change it
+	state.Signers = maps.Clone(v.live) // copy, so that later records do not modify the callback's state
 	if err := v.reached(state); err != nil {
 		return err
 	}

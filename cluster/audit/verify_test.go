@@ -27,7 +27,7 @@ var update = flag.Bool("update", false, "write golden files anew")
 
 const clusterID = "000102030405060708090a0b0c0d0e0f"
 
-// node is a member with a key of its own.
+// node is a cluster member with its signing key.
 type node struct {
 	id   string
 	key  *ecdsa.PrivateKey
@@ -64,7 +64,7 @@ type testLog struct {
 	t      testing.TB
 	out    bytes.Buffer
 	w      *audit.Writer
-	hashes []tlog.Hash // stored hashes of x/mod's tlog: not the code under test
+	hashes []tlog.Hash // hashes computed by x/mod's tlog, independently of the code under test
 	size   int64
 	first  tlog.Hash
 	leaves [][]byte
@@ -363,7 +363,8 @@ func TestFindsARewrittenHistory(t *testing.T) {
 	})
 }
 
-// forged signs a changed checkpoint; altered changes one after it was signed.
+// forged modifies a checkpoint and then signs it. In contrast, altered modifies a checkpoint after
+// it was signed.
 func (l *testLog) forged(a, b *node, change func(*audit.Checkpoint)) {
 	c := l.state()
 	change(&c)
@@ -383,7 +384,7 @@ func (l *testLog) altered(a, b *node, change func(*audit.Checkpoint)) {
 	}
 }
 
-// A log is verified in parts, each beginning where the one before has ended.
+// A log can be verified in parts, each resuming from the state that the previous part returned.
 func TestResumesFromState(t *testing.T) {
 	a := newNode(t, "n1")
 	l := begin(t, a)
@@ -430,7 +431,7 @@ func TestTrustText(t *testing.T) {
 	}
 }
 
-// The format is a contract with exports that lie in archives.
+// The export format must not change, because existing archives have to stay verifiable.
 func TestExportGolden(t *testing.T) {
 	l := &testLog{t: t}
 	l.add(audit.Record{
@@ -550,8 +551,8 @@ func TestRestoreInTheLog(t *testing.T) {
 	}
 }
 
-// A recovery from quorum loss removes most signers. The remaining ones cannot confirm that, but a
-// trust file can.
+// A recovery from quorum loss removes most signers. The remaining signers are too few to confirm
+// the removal, but a trust file can confirm it.
 func TestRecoveryInTheLog(t *testing.T) {
 	a, b, c := newNode(t, "n1"), newNode(t, "n2"), newNode(t, "n3")
 	recovered := func(detail string, by *node) *testLog {
@@ -578,7 +579,7 @@ func TestRecoveryInTheLog(t *testing.T) {
 		!strings.Contains(err.Error(), hex.EncodeToString(hash[:])) {
 		t.Errorf("without trust in it: %v", err)
 	}
-	// As the message says.
+	// Add the record's hash to the trust file, as the error message suggests.
 	trust, err = audit.ParseTrust(trust.String() + " " + hex.EncodeToString(hash[:]))
 	if err != nil {
 		t.Fatal(err)
@@ -601,8 +602,8 @@ func TestRecoveryInTheLog(t *testing.T) {
 	}
 }
 
-// The survivor of two members cannot confirm the other's removal, nor can two of five confirm that
-// of three. A trust file can.
+// Removals that leave no majority (one of two members remains, or two of five) cannot be confirmed
+// by signatures. A trust file can confirm them.
 func TestRemovalsWithoutQuorum(t *testing.T) {
 	a, b, c := newNode(t, "n1"), newNode(t, "n2"), newNode(t, "n3")
 	removed := func(sign func(l *testLog), gone ...*node) *testLog {
@@ -637,7 +638,7 @@ func TestRemovalsWithoutQuorum(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), hash) {
 			t.Fatalf("%s: without trust in %s: %v", what, hash, err)
 		}
-		if trust, err = audit.ParseTrust(trust.String() + " " + hash); err != nil { // as the message says
+		if trust, err = audit.ParseTrust(trust.String() + " " + hash); err != nil { // add the hash, as the error message suggests
 			t.Fatal(err)
 		}
 		report, err := audit.Verify(bytes.NewReader(export), trust.InitialState())

@@ -25,7 +25,7 @@ type Destination interface {
 	Open(ctx context.Context, name string) (io.ReadCloser, error)
 	List(ctx context.Context) ([]Entry, error)
 	Remove(ctx context.Context, name string) error
-	String() string // for messages
+	String() string // describes the destination in messages
 }
 
 // File is a backup that is being written. Abort deletes it. After Commit, Abort does nothing.
@@ -95,7 +95,7 @@ func (d Dir) Create(ctx context.Context, name string) (File, error) {
 func (d Dir) removeStale(ctx context.Context) {
 	list, err := os.ReadDir(d.path)
 	if err != nil {
-		return // Create reports the error
+		return // Create will fail too, and report the error
 	}
 	for _, e := range list {
 		if info, err := e.Info(); err == nil && strings.HasSuffix(e.Name(), Suffix+tempSuffix) &&

@@ -6,8 +6,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// uncache advises the kernel to drop the first n bytes of a file from the page cache; 0: all of
-// them.
+// uncache advises the kernel to drop the first n bytes of a file from the page cache, or the whole
+// file if n is 0.
 func uncache(f *os.File, n int64) { _ = unix.Fadvise(int(f.Fd()), 0, n, unix.FADV_DONTNEED) }
 
 // isOrphan reports whether a file has no links left and no other open descriptor. The kernel grants

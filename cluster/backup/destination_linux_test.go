@@ -13,7 +13,8 @@ import (
 	"github.com/hizo/hizo/cluster/backup"
 )
 
-// The last sync has to write the file's dirty pages, and syncs of the Raft log wait for that.
+// A backup must leave few dirty pages, because its final fsync has to write them, and syncs of the
+// Raft log wait for that fsync.
 func TestLittleOfABackupWaitsForTheDisk(t *testing.T) {
 	path := t.TempDir()
 	dir, err := backup.OpenDir(path)
@@ -42,8 +43,8 @@ func TestLittleOfABackupWaitsForTheDisk(t *testing.T) {
 	}
 }
 
-// Old backups are freed in steps. That must not truncate a file that still has another link or
-// reader.
+// Remove frees an old backup by truncating it in steps. It must not truncate a file that still has
+// another hard link or an open reader.
 func TestRemoveLeavesOthersTheirCopy(t *testing.T) {
 	path, content := t.TempDir(), bytes.Repeat([]byte{7}, 9<<20)
 	dir, err := backup.OpenDir(path)

@@ -144,7 +144,7 @@ func decodeLine(b []byte, v any) error {
 	return nil
 }
 
-// keyInfo binds the sealed key to the rest of the header.
+// keyInfo returns the context data that binds the encrypted file key to the rest of the header.
 func keyInfo(h Header) ([]byte, error) {
 	h.Key = nil
 	b, err := line(h)
@@ -172,7 +172,7 @@ type Writer struct {
 	cipher *aesgcm.Cipher
 	header [32]byte
 	buf    []byte
-	sealed []byte // reused, so that a backup causes no garbage collections
+	sealed []byte // ciphertext buffer, reused to avoid garbage collection
 	number uint64
 	bytes  uint64
 }
@@ -220,7 +220,7 @@ func (e *Writer) put(parts ...[]byte) error {
 func (e *Writer) Write(p []byte) (int, error) {
 	n := len(p)
 	for len(p) > 0 {
-		if len(e.buf) == chunkSize { // flushed only when more data follows, because the last chunk carries a flag
+		if len(e.buf) == chunkSize { // a full chunk is flushed only when more data follows, because the last chunk carries a flag
 			if err := e.chunk(false); err != nil {
 				return n - len(p), err
 			}
@@ -280,7 +280,7 @@ type Reader struct {
 	header Header
 	sum    [32]byte // SHA-256 of the header's line
 	number uint64
-	chunks [2][]byte // double buffer
+	chunks [2][]byte // two alternating ciphertext buffers (see next)
 	ended  bool
 	digest [32]byte
 }
@@ -343,7 +343,7 @@ func (e *Reader) readLine(limit int) ([]byte, error) {
 }
 
 // next returns the ciphertext of the next chunk, or nil after the last one. The result stays valid
-// for one more call.
+// until next has been called two more times.
 func (e *Reader) next() ([]byte, error) {
 	var head [4]byte
 	if _, err := io.ReadFull(e.in, head[:]); err != nil {

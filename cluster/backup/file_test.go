@@ -43,7 +43,7 @@ var proof = backup.Proof{
 	}},
 }
 
-// state returns n bytes without repetitions.
+// state returns n bytes of non-repeating test data.
 func state(n int) []byte {
 	b := make([]byte, n)
 	rng := rand.New(rand.NewPCG(1, 1))
@@ -145,7 +145,7 @@ func TestFormatIsGolden(t *testing.T) {
 	}
 }
 
-// An attacker can correct the checksums, but cannot move, remove or repeat encrypted chunks.
+// An attacker can recompute the checksums, but cannot reorder, remove or repeat encrypted chunks.
 func TestChunksKnowTheirPosition(t *testing.T) {
 	body := state(4 << 16)
 	file := write(t, body)
@@ -175,7 +175,7 @@ func TestChunksKnowTheirPosition(t *testing.T) {
 	}
 }
 
-// Reading any file either fails, or gives values that are written as the same file again.
+// For any input, reading either fails or returns values that encode to the same file again.
 func FuzzReader(f *testing.F) {
 	f.Add(write(f, state(100)))
 	f.Add([]byte("hizo-backup-v2\n{}\n"))
@@ -218,7 +218,7 @@ func TestDirectory(t *testing.T) {
 	if err := f.Commit(); err != nil {
 		t.Fatal(err)
 	}
-	f.Abort() // after Commit: nothing
+	f.Abort() // Abort does nothing after Commit
 	if list, err := d.List(ctx); err != nil || len(list) != 1 || list[0] != (backup.Entry{Name: name, Size: 1}) {
 		t.Errorf("%v, %v", list, err)
 	}

@@ -6,9 +6,10 @@ import (
 )
 
 const (
-	workSlice  = 500 * time.Microsecond // work between two sleeps; about the longest that a request waits for the CPU
+	// work time between two sleeps; roughly the longest that a request waits for the CPU
+	workSlice  = 500 * time.Microsecond
 	sleepRatio = 2
-	maxSleep   = 20 * time.Millisecond // longer steps were mostly spent waiting for a slow destination
+	maxSleep   = 20 * time.Millisecond // cap on one sleep, because long steps mostly wait for a slow destination
 )
 
 // Pace returns a function that throttles a long-running job. Call it between small steps, from one

@@ -19,7 +19,7 @@ func TestPace(t *testing.T) {
 		} {
 			began := time.Now()
 			for range 100 {
-				time.Sleep(step) // work, in virtual time
+				time.Sleep(step) // simulates work, in virtual time
 				if err := pace(); err != nil {
 					t.Fatal(err)
 				}

@@ -43,37 +43,37 @@ import (
 // slow.
 const Patience = 60 * time.Second
 
-// Options of a cluster. The zero value gives three nodes with software seals, and three operators,
-// of whom two unseal it.
+// Options configures a test cluster. The zero value gives three nodes with software seals, and
+// three operator shares with a threshold of two.
 type Options struct {
 	Nodes     int
-	Operators int // default 3
-	Threshold int // default 2
+	Operators int // number of operator shares; default 3
+	Threshold int // operator shares needed to unseal; default 2
 
 	// OpenSeal opens the seal of a node at each start. dir is the directory of that node.
 	OpenSeal func(t testing.TB, dir, id string) seal.Seal
 
-	Clock           *Clock            // of all nodes; default: a new one
-	Clocks          map[string]*Clock // for nodes that have their own clock, by id
-	Seeds           bool              // each node knows the current peer addresses of all others as seeds
+	Clock           *Clock            // clock shared by all nodes; default: a new Clock
+	Clocks          map[string]*Clock // per-node clocks that override Clock, by node ID
+	Seeds           bool              // whether each node gets the other nodes' current peer addresses as seeds
 	Profile         cluster.Profile
 	CheckpointEvery time.Duration
-	SnapshotBytes   int64           // default: as on a server
-	CatchUpBytes    int64           // default: as on a server
-	Stabilize       time.Duration   // default: 1 ms
-	Preferred       map[string]bool // the preferred leaders, by id; read at each start of a node
-	ReturnAfter     time.Duration   // default: as on a server
-	DiskReserve     uint64          // default: none
+	SnapshotBytes   int64           // 0 selects the production default
+	CatchUpBytes    int64           // 0 selects the production default
+	Stabilize       time.Duration   // stabilization time before promotion to voter; default 1 ms
+	Preferred       map[string]bool // IDs of the preferred leaders; read whenever a node starts
+	ReturnAfter     time.Duration   // 0 selects the production default
+	DiskReserve     uint64          // reserved disk space in bytes; default 0
 	Development     bool
-	Logger          *slog.Logger // default: none; with HIZO_TEST_LOG=1 standard error
+	Logger          *slog.Logger // default: no logging, or standard error if HIZO_TEST_LOG=1
 	Gossip          cluster.StartGossip
-	Enrollment      []byte // hash of the code for the first enrollment
+	Enrollment      []byte // hash of the one-time code with which the first users enroll
 	EnrollmentRoles []string
-	ClientAddr      func(id string) string // returns the client address of a node; default: a name that does not exist
-	ClientNames     []string               // further names in the certificates for clients; read at each start of a node
-	Loopback        string                 // address at which nodes listen; default: a new one from Loopback
-	// Levels holds the highest feature level that the build of a node knows. It is read at each
-	// start of the node.
+	ClientAddr      func(id string) string // returns a node's client address; default: an unresolvable host name
+	ClientNames     []string               // extra names for the client-facing certificates; read whenever a node starts
+	Loopback        string                 // IP address on which the nodes listen; default: the result of Loopback
+	// Levels maps node IDs to the highest feature level that the node supports. It is read whenever
+	// a node starts.
 	Levels map[string]uint32
 	// LeaderTasks returns additional leader tasks for a node. It is called each time the node
 	// starts.
@@ -107,7 +107,7 @@ type Cluster struct {
 	T      testing.TB
 	Nodes  []*Node
 	ID     [16]byte
-	CA     []byte // PEM
+	CA     []byte // PEM-encoded CA certificate
 	Shares []shares.Share
 	opts   Options
 	dir    string
@@ -122,10 +122,10 @@ type Node struct {
 	Seal seal.Seal
 	Mux  *transport.Mux
 
-	Metrics *prometheus.Registry // replaced on every start
+	Metrics *prometheus.Registry // metrics registry, replaced whenever the node starts
 
-	NonVoter  bool   // the node joins without a vote
-	Advertise string // peer address that the node advertises from its next start on; default: its real one
+	NonVoter  bool   // whether the node joins as a non-voter
+	Advertise string // peer address to advertise after the next start; default: the listen address
 
 	c       *Cluster
 	addr    string
@@ -165,7 +165,7 @@ func New(t testing.TB, opts Options) *Cluster {
 			return s
 		}
 	}
-	c := &Cluster{T: t, opts: opts, dir: t.TempDir()} // TempDir first: clean-ups run in reverse order
+	c := &Cluster{T: t, opts: opts, dir: t.TempDir()} // call TempDir first, so that its cleanup runs last
 	t.Cleanup(c.Close)
 	for range opts.Nodes {
 		c.Add()
@@ -187,7 +187,7 @@ func Start(t testing.TB, opts Options) *Cluster {
 	return c
 }
 
-// Add starts one more node. The node does not join.
+// Add starts an additional node without joining it to the cluster.
 func (c *Cluster) Add() *Node {
 	c.T.Helper()
 	id := fmt.Sprintf("n%d", len(c.Nodes)+1)
@@ -200,7 +200,7 @@ func (c *Cluster) Add() *Node {
 	return n
 }
 
-// Init initializes the cluster at the first node.
+// Init initializes the cluster on the first node.
 func (c *Cluster) Init() {
 	c.T.Helper()
 	ctx, cancel := c.context()
@@ -264,9 +264,9 @@ func (c *Cluster) Approve(id string) {
 	})
 }
 
-// Must commits a command at the leader, and fails the test unless its result is CodeOK. If the
-// leader changes meanwhile, Must proposes the command again. CodeExists then means that the first
-// try succeeded.
+// Must commits a command on the leader, and fails the test unless the result is CodeOK. If the
+// leader changes meanwhile, Must proposes the command again, and treats CodeExists as proof that
+// the first attempt succeeded.
 func (c *Cluster) Must(cmd fsm.Command) fsm.Result {
 	c.T.Helper()
 	ctx, cancel := c.context()
@@ -357,7 +357,7 @@ func ready(s cluster.Status, id string, share bool) bool {
 	return false
 }
 
-// Await waits for a condition. It checks the condition every few milliseconds.
+// Await polls a condition every few milliseconds until it is true.
 func (c *Cluster) Await(what string, holds func() bool) {
 	c.T.Helper()
 	deadline := time.NewTimer(Patience)
@@ -393,7 +393,7 @@ func (c *Cluster) Kill(n *Node) {
 	}
 	_ = n.Mux.Close()
 	state, aside := filepath.Join(n.Dir, "data", "state"), filepath.Join(n.Dir, "aside")
-	// Pebble may replace files during the copy. Then the copy is repeated.
+	// Pebble may replace files while they are being copied, in which case the copy is retried.
 	var err error
 	for range 50 {
 		before := listing(state)
@@ -442,7 +442,7 @@ func (n *Node) stop(ctx context.Context) {
 	}
 }
 
-// Restart starts a node again, at the same address. It kills the node first if it runs.
+// Restart restarts a node at the same address. A running node is killed first.
 func (c *Cluster) Restart(n *Node) {
 	c.T.Helper()
 	if err := c.TryRestart(n); err != nil {
@@ -558,7 +558,7 @@ func (c *Cluster) Transfer(from, to *Node) {
 		if from.IsLeader() {
 			ctx, cancel := c.context()
 			defer cancel()
-			_ = from.TransferLeadership(ctx, to.ID) // the next line checks the result
+			_ = from.TransferLeadership(ctx, to.ID) // the next line checks that the transfer succeeded
 		}
 		return to.IsLeader() || !from.IsLeader()
 	})

@@ -11,7 +11,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// callers is how many callers make requests. Each waits for its response before the next request.
+// callers is the number of concurrent clients. Each waits for a response before it sends the next
+// request.
 const callers = 16
 
 // BenchmarkLeasesExpire opens 100,000 leases, restarts a node, and lets all leases expire at the
@@ -52,7 +53,7 @@ func expire(b *testing.B, n int) {
 	}
 	wg.Wait()
 	made := time.Since(begin)
-	after := w.restart() // with snapshots every 4 MiB: what a start reads of the log is not what is measured
+	after := w.restart() // snapshots are taken every 4 MiB, so log replay does not dominate this time
 
 	for w.now() <= expires {
 		w.clock.Advance(min(4*time.Minute, time.Duration(expires-w.now()+1)*time.Millisecond))

@@ -17,11 +17,11 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// server replaces a database. It responds at once, so that benchmarks measure only the work of the
-// cluster.
+// server is a fake database. It responds immediately, so that benchmarks measure only the work of
+// the cluster.
 type server struct {
 	dropped  atomic.Int64
-	response atomic.Pointer[func(context.Context, target.User) error] // nil: yes
+	response atomic.Pointer[func(context.Context, target.User) error] // handler for Drop; if nil, Drop succeeds
 }
 
 func (s *server) Check(map[string]string) error             { return nil }
@@ -37,7 +37,7 @@ func (s *server) Drop(ctx context.Context, u target.User) error {
 	return nil
 }
 
-// fixture is a cluster with the lease role ml/db at such a server.
+// fixture is a test cluster with the lease role ml/db on a fake database server.
 type fixture struct {
 	*clustertest.Cluster
 	t      testing.TB

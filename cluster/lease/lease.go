@@ -46,10 +46,10 @@ var ErrKind = errors.New("no such kind of target")
 
 // Config configures an Engine.
 type Config struct {
-	Users         map[string]target.Users // by kind
+	Users         map[string]target.Users // implementations by target kind
 	Logger        *slog.Logger
-	DropTimeout   time.Duration // for dropping one user; default 10 s
-	CreateTimeout time.Duration // for creating one user; default 4 s, which is less than the client's timeout
+	DropTimeout   time.Duration // timeout for dropping one user; default 10 s
+	CreateTimeout time.Duration // timeout for creating one user; default 4 s, less than the client's timeout
 	Workers       int           // concurrent calls per server; default 4
 	BatchSize     int           // outcomes per log entry; default 64, at most fsm.MaxLeaseBatch
 	MinInterval   time.Duration // minimum time between two scans for due leases; default 200 ms
@@ -61,13 +61,13 @@ type Engine struct {
 	log *slog.Logger
 
 	mu    sync.Mutex
-	slots map[string]*slots // by server; removed when the server has no calls
+	slots map[string]*slots // semaphores by server; an entry is removed when its server has no calls
 }
 
 // slots is a semaphore that limits concurrent calls to one server.
 type slots struct {
 	taken chan struct{} // one element per running call
-	calls int           // running or waiting; Engine.mu guards it
+	calls int           // number of running or waiting calls; guarded by Engine.mu
 }
 
 // New returns an Engine.
@@ -127,8 +127,7 @@ func NewUser(id [16]byte) (username string, password secret.Bytes) {
 // to drop the user. The name has 31 characters, which every server accepts.
 func Username(id [16]byte) string { return "hizo_" + encoding.EncodeToString(id[:]) }
 
-// encoding uses letters and digits only. They have no special meaning to a server, in a shell or in
-// a URL.
+// encoding uses only letters and digits, which need no escaping in SQL, in a shell or in a URL.
 var encoding = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
 
 // Admin holds the administrator's credentials for a role's server.
@@ -140,9 +139,9 @@ type Admin struct {
 // Wipe clears the credentials.
 func (a Admin) Wipe() { envelope.WipeValue(a.Value) }
 
-// ReleaseAdmin decrypts the administrator's credentials for a request, after committing an audit
-// record with why as its detail. The error wraps ErrAdmin if the secret cannot be read. The caller
-// wipes the result.
+// ReleaseAdmin decrypts the administrator's credentials for a request. It first commits an audit
+// record, whose detail is the string why. The error wraps ErrAdmin if the secret cannot be read.
+// The caller wipes the result.
 func (e *Engine) ReleaseAdmin(ctx context.Context, n cluster.Leader, role fsm.LeaseRole, why string) (Admin, error) {
 	return admin(ctx, cluster.NewTerm(n, 0, time.Now), role, why)
 }
@@ -190,8 +189,8 @@ func (e *Engine) Renew(ctx context.Context, role fsm.LeaseRole, l fsm.Lease, adm
 	})
 }
 
-// Drop drops the user of a lease immediately. A request calls it if it has created the user but
-// cannot commit that.
+// Drop drops the user of a lease immediately. A request handler calls it if the user was created
+// but the lease could not be committed.
 func (e *Engine) Drop(ctx context.Context, role fsm.LeaseRole, l fsm.Lease, admin Admin) error {
 	return e.call(ctx, role, func(ctx context.Context, users target.Users) error {
 		return users.Drop(ctx, userOf(role, l, admin))

@@ -29,8 +29,9 @@ func (e *Engine) RunLeaderTask(ctx context.Context, _ *cluster.Node, t *cluster.
 	wg.Go(func() { e.dispatch(ctx, t) })
 }
 
-// waitForWork waits at least Config.MinInterval, and then until the cluster time until (if known),
-// a signal on changed or ended, or one minute. It returns false if ctx is done.
+// waitForWork sleeps for Config.MinInterval, and then waits for the first of these events: the
+// channel changed or ended is signaled, cluster time reaches the deadline until (if known is true),
+// or one minute passes. It returns false if ctx is done.
 func (e *Engine) waitForWork(
 	ctx context.Context, t *cluster.Term, changed, ended <-chan struct{}, until int64, known bool,
 ) bool {
@@ -75,7 +76,7 @@ func (e *Engine) sweep(ctx context.Context, t *cluster.Term) {
 	}
 }
 
-// sweepOnce queues one batch of due leases, and reports whether more are due.
+// sweepOnce queues one batch of expired leases for revocation, and reports whether more are due.
 func (e *Engine) sweepOnce(ctx context.Context, t *cluster.Term) bool {
 	if _, err := t.Keyring(); err != nil {
 		return false // a sealed node could not drop the users
@@ -95,7 +96,7 @@ func (e *Engine) dispatch(ctx context.Context, t *cluster.Term) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	var mu sync.Mutex
-	busy := map[string]bool{} // servers that a goroutine is draining
+	busy := map[string]bool{} // servers whose revocation queue a goroutine is draining
 	ended := make(chan struct{}, 1)
 	for {
 		changed := t.Store().Notable()
@@ -122,7 +123,7 @@ func (e *Engine) dispatch(ctx context.Context, t *cluster.Term) {
 				next, known = at, true
 			}
 		}
-		if !e.waitForWork(ctx, t, changed, ended, next, known) { // rescan after ended: the queue may have grown since that goroutine read it
+		if !e.waitForWork(ctx, t, changed, ended, next, known) { // rescan when a drain goroutine exits, because its queue may have grown meanwhile
 			return
 		}
 	}
@@ -195,8 +196,8 @@ func (e *Engine) processBatch(
 	return err == nil
 }
 
-// A circuit breaker per role: after maxFailures failed calls without a success, the rest of the
-// batch fails without a call. So do further batches for outageDuration.
+// Each role has a circuit breaker. After maxFailures failed calls without a success, the rest of
+// the batch fails without calling the server, and so do further batches for outageDuration.
 const (
 	maxFailures    = 3
 	outageDuration = 30 * time.Second

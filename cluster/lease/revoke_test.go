@@ -24,8 +24,7 @@ func (w *fixture) advanceClock(d time.Duration) {
 	}
 }
 
-// A server that never responds holds up only the revocations at this server, however many there
-// are.
+// A hung server blocks only its own revocations, however many there are.
 func TestServerThatHangs(t *testing.T) {
 	t.Parallel()
 	w := start(t, 1)
@@ -61,8 +60,8 @@ func TestServerThatHangs(t *testing.T) {
 		}
 		return tried == n
 	})
-	// Not one timeout per lease: once the server is found to be down, the rest of the batch fails
-	// too.
+	// There must not be one timeout per lease: once the server is found to be down, the rest of the
+	// batch fails without a call.
 	if calls := calls.Load(); calls > n/3 {
 		t.Errorf("%d calls for %d users were made to the server that hangs", calls, n)
 	}
@@ -74,7 +73,8 @@ func TestServerThatHangs(t *testing.T) {
 	})
 }
 
-// While one replica is down, each drop fails. The users still have to go at the other servers.
+// While one replica is down, every drop fails. The users must still be dropped on the other
+// servers.
 func TestDropsContinueWhileOneServerIsDown(t *testing.T) {
 	t.Parallel()
 	w := start(t, 1)
@@ -100,7 +100,8 @@ func TestDropsContinueWhileOneServerIsDown(t *testing.T) {
 	}
 }
 
-// If a lease or a role was changed on a disk, no login is sent to a server, and no user is dropped.
+// If a lease or a role was tampered with on disk, no credentials are sent to a server, and no user
+// is dropped.
 func TestChangedOutsideTheCluster(t *testing.T) {
 	t.Parallel()
 	w := start(t, 1)
@@ -118,7 +119,7 @@ func TestChangedOutsideTheCluster(t *testing.T) {
 	}
 }
 
-// Without the administrator's login, revocations wait. They go on when the login is there.
+// Revocations wait while the admin secret is missing, and resume once it exists.
 func TestAdminIsMissing(t *testing.T) {
 	t.Parallel()
 	w := start(t, 1)

@@ -36,8 +36,8 @@ func measure(b *testing.B, write func(i int) error) {
 	b.ReportMetric(float64(took[b.N*99/100].Microseconds()), "p99-µs")
 }
 
-// BenchmarkAppend appends entries of the sizes that 1 and 64 clients cause. Its figures include the
-// moves to bbolt.
+// BenchmarkAppend appends entries of the sizes typical for 1 and 64 concurrent clients. The results
+// include moving the entries from the journal to bbolt.
 func BenchmarkAppend(b *testing.B) {
 	for _, size := range []int{400, 12000} {
 		b.Run(fmt.Sprintf("bytes=%d", size), func(b *testing.B) {

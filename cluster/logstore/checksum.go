@@ -19,7 +19,7 @@ import (
 //	stable value  value = caller's value ‖ crc (4 bytes, big endian) ‖ format (1 byte)
 const (
 	sumFormat    = 2
-	oldSumFormat = 1 // of builds from before the first release
+	oldSumFormat = 1 // checksum format of pre-release builds
 	sumSize      = 5
 )
 
@@ -64,7 +64,7 @@ func appendSum(b []byte, sum uint32) []byte {
 	return append(binary.BigEndian.AppendUint32(b, sum), sumFormat)
 }
 
-// cutSum is the reverse of appendSum.
+// cutSum splits off the checksum that appendSum added.
 func cutSum(b []byte) (rest []byte, sum uint32, err error) {
 	n := len(b) - sumSize
 	if n < 0 {
@@ -76,7 +76,7 @@ func cutSum(b []byte) (rest []byte, sum uint32, err error) {
 	return b[:n:n], binary.BigEndian.Uint32(b[n:]), nil
 }
 
-// seal copies entries and adds their checksums. It does not change raft's own entries.
+// seal returns copies of the entries with checksums added. It does not modify raft's own entries.
 func seal(entries []*raft.Log) []*raft.Log {
 	sealed := make([]*raft.Log, len(entries))
 	for i, e := range entries {
@@ -89,8 +89,8 @@ func seal(entries []*raft.Log) []*raft.Log {
 	return sealed
 }
 
-// readVerified reads an entry with get, checks it, and removes its checksum. It returns
-// raft.ErrLogNotFound unwrapped, because raft compares it with ==.
+// readVerified reads an entry with the get function, verifies its checksum, and strips it. It
+// returns raft.ErrLogNotFound unwrapped, because raft compares it with ==.
 func readVerified(path string, index uint64, entry *raft.Log, get func(uint64, *raft.Log) error) error {
 	var e raft.Log
 	if err := get(index, &e); err != nil {

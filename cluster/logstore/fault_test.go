@@ -18,13 +18,13 @@ import (
 
 var errDisk = errors.New("disk on fire")
 
-// faulty lets chosen writes fail, before or after they are done.
+// faulty is a backend that fails selected writes, either before or after performing them.
 type faulty struct {
 	backend
 	mu        sync.Mutex
 	fail      map[string]bool // operations that fail
-	persisted bool            // the failing write is done nevertheless
-	stall     chan struct{}   // writes wait for it
+	persisted bool            // whether a failing write is still persisted
+	stall     chan struct{}   // if set, writes block until this channel is closed
 }
 
 func (f *faulty) set(persisted bool, ops ...string) {
@@ -203,7 +203,7 @@ func TestWriteDeadline(t *testing.T) {
 			exited := make(chan error, 4)
 			s, f := openFaulty(t, path(t), Config{Exit: func(err error) { exited <- err }, WriteDeadline: time.Minute})
 			must(t, s.StoreLogs(entries(1, 3, 1)))
-			s.deadline = 50 * time.Millisecond // only for the write that stalls
+			s.deadline = 50 * time.Millisecond // short deadline only for the stalled write
 			release := make(chan struct{})
 			f.mu.Lock()
 			f.stall = release
@@ -215,7 +215,7 @@ func TestWriteDeadline(t *testing.T) {
 			if !ok || stalled.After != 50*time.Millisecond || !strings.Contains(err.Error(), "check the disk") {
 				t.Errorf("exit says %v", err)
 			}
-			// The disk wakes up: the abandoned write is not reported as done.
+			// When the disk recovers, the abandoned write must not be reported as successful.
 			close(release)
 			select {
 			case err := <-returned:
@@ -226,11 +226,11 @@ func TestWriteDeadline(t *testing.T) {
 	}
 }
 
-// A process was suspended during a write for longer than the time limit. It goes on afterwards,
+// A process that is suspended during a write for longer than the write deadline must not exit,
 // because the disk was not slow.
 func TestStoppedWhileWriting(t *testing.T) {
 	const deadline = 2 * time.Second
-	if os.Getenv("HIZO_TEST_STOPPED") != "" { // the process that is stopped
+	if os.Getenv("HIZO_TEST_STOPPED") != "" { // this is the child process, which gets suspended
 		s, f := openFaulty(t, path(t), Config{
 			Exit: func(err error) { fmt.Println(err); os.Exit(3) }, WriteDeadline: deadline,
 		})
@@ -255,7 +255,7 @@ func TestStoppedWhileWriting(t *testing.T) {
 	for lines.Scan() && lines.Text() != "writes" {
 	}
 	must(t, cmd.Process.Signal(unix.SIGSTOP))
-	<-time.After(deadline + deadline/4) // that much time has to pass
+	<-time.After(deadline + deadline/4) // keep the process suspended for longer than the deadline
 	_, err = in.Write([]byte{1})
 	must(t, err)
 	must(t, cmd.Process.Signal(unix.SIGCONT))
@@ -329,8 +329,8 @@ func TestDamagedFile(t *testing.T) {
 				break
 			}
 			from += i + 9
-			// Stale pages hold old copies: only flips that are in use count, so flip every copy
-			// found so far at once.
+			// Stale bbolt pages may hold old copies of the entry. Flip a bit in every copy, so that
+			// the live copy is corrupted too.
 			b[from-9] ^= 1
 		}
 		if found == 0 {
@@ -367,7 +367,7 @@ func TestDamagedFile(t *testing.T) {
 	})
 }
 
-// A crash while the file is made leaves only a temporary file.
+// A crash while the database is being created leaves only a temporary file.
 func TestCreateAfterCrash(t *testing.T) {
 	p := path(t)
 	must(t, os.WriteFile(p+".new", []byte("half"), 0o600))

@@ -23,7 +23,7 @@ import (
 	"github.com/hizo/hizo/crypto/durable"
 )
 
-// openFile opens or creates the database, and returns which entries it holds.
+// openFile opens or creates the database, and returns it with an index of its entries.
 func openFile(path string, lock time.Duration) (backend, sizeIndex, error) {
 	info, err := os.Stat(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -85,7 +85,7 @@ func HasOldFormat(path string) (old bool) {
 	}
 	_ = viewFile(path, info.Size(), time.Millisecond, func(tx *bbolt.Tx) error {
 		if conf := tx.Bucket([]byte("conf")); conf != nil {
-			term := conf.Get(keyCurrentTerm) // Raft writes it at each start
+			term := conf.Get(keyCurrentTerm) // always present: Raft writes the current term at each start
 			old = len(term) == 8+sumSize && term[len(term)-1] == oldSumFormat
 		}
 		return nil
@@ -176,7 +176,7 @@ func inspectEntry(path string, k, v []byte, held *sizeIndex) error {
 // LockedError reports that another process has locked the file.
 type LockedError struct {
 	Path string
-	PID  int // 0: not known
+	PID  int // process that holds the lock; 0 if unknown
 	Name string
 }
 

@@ -28,7 +28,7 @@ func (e *StalledError) Error() string {
 // is not the disk's fault, and uses up at most one step.
 func (s *Store) guard(what string, write func() error) error {
 	const steps = 10
-	var over atomic.Bool // set once, by whichever comes first: the write or the deadline
+	var over atomic.Bool // set by whichever happens first: the write returns or the deadline passes
 	timer := time.AfterFunc(s.deadline/steps, func() {
 		for range steps - 1 {
 			time.Sleep(s.deadline / steps)

@@ -23,9 +23,9 @@ const (
 // syncs, and rewrites the last entries each time.
 //
 // Appends fill one half of the file, while a goroutine moves the entries of the other half to
-// bbolt. A move stores the entries first and the anchor second. After a crash between the two, the
-// next start stores the same entries again. That is harmless, because no entry is deleted or
-// replaced until the anchor has advanced past its record.
+// bbolt. A move stores the entries first, and then the anchor, which marks where replay starts.
+// After a crash between the two, the next start stores the same entries again. That is harmless,
+// because no entry is deleted or replaced until the anchor has advanced past its record.
 type journal struct {
 	backend
 	path  string // path of the database
@@ -36,10 +36,10 @@ type journal struct {
 	writing sync.Mutex
 	file    syncedFile
 	head    anchor     // head.next is the number of the next record
-	half    int        // 0 or 1: the half that appends fill
-	used    int        // bytes used in that half
-	moving  chan error // receives the result of the running move; nil if there is none
-	behind  bool       // the last move failed, so the other half is not free
+	half    int        // half of the file (0 or 1) that appends currently fill
+	used    int        // bytes used in the current half
+	moving  chan error // receives the result of the running move to bbolt; nil if there is none
+	behind  bool       // the last move to bbolt failed, so the other half is not free
 	buffer  []byte
 
 	// mu guards these fields. It is not held during a write.
@@ -48,7 +48,7 @@ type journal struct {
 	broken  error       // set if a failed append may still be in the file
 }
 
-// create gives a new database a journal of size bytes.
+// create creates a journal of the given size, in bytes, for a new database.
 func (j *journal) create(size int) error {
 	a, err := createJournal(j.path, size)
 	if err != nil {
@@ -62,8 +62,8 @@ func (j *journal) create(size int) error {
 	return err
 }
 
-// open moves the entries of the database's journal to bbolt, and adds them to held. A new database
-// gets a journal of size bytes.
+// open moves the entries of an existing journal to bbolt, and adds them to the size index. For a
+// new database it creates a journal of the given size, in bytes.
 func (j *journal) open(held *sizeIndex, size int) error {
 	stored, err := j.backend.Get(keyAnchor)
 	if isNotFound(err) {
@@ -92,7 +92,7 @@ func (j *journal) open(held *sizeIndex, size int) error {
 // that an incomplete write left under that number. After an error no further record may be written,
 // because it is unknown which anchor is on disk.
 func (j *journal) skipRecord() error {
-	_ = j.awaitMove() // the next move repeats a failed one
+	_ = j.awaitMove() // if this move failed, the next move retries it
 	j.head.next++
 	j.startMove()
 	return j.awaitMove()
@@ -161,7 +161,7 @@ func (j *journal) switchHalves() error {
 
 // flush moves all entries to bbolt and waits for the move to finish.
 func (j *journal) flush() error {
-	_ = j.awaitMove() // the next move repeats a failed one
+	_ = j.awaitMove() // if this move failed, the next move retries it
 	if first, _ := j.span(); first == 0 {
 		return nil
 	}
@@ -277,7 +277,7 @@ func (j *journal) Close() (err error) {
 	j.writing.Lock()
 	defer j.writing.Unlock()
 	if j.file != nil {
-		_ = j.flush() // the next start repeats a failed move
+		_ = j.flush() // if the flush fails, the next start retries it
 		err, j.file = j.file.Close(), nil
 	}
 	return errors.Join(err, j.backend.Close())

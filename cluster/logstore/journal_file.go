@@ -27,8 +27,8 @@ type syncedFile interface {
 // for raft.db.
 func JournalPath(path string) string { return strings.TrimSuffix(path, ".db") + ".journal" }
 
-// readJournal verifies and reads the journal of the database at path. stored is the encoded anchor
-// from the database. The returned anchor points past the returned entries.
+// readJournal verifies and reads the journal of the database at path. The stored argument is the
+// encoded anchor from the database. The returned anchor points past the returned entries.
 func readJournal(path string, stored []byte) ([]*raft.Log, anchor, error) {
 	a, err := decodeAnchor(stored)
 	if err != nil {

@@ -36,7 +36,8 @@ var keyAnchor = []byte("Journal")
 
 type journalID [16]byte
 
-// anchor ties a database to its journal.
+// anchor is stored in the database. It identifies the database's journal, and the first journal
+// record that has not been moved to the database.
 type anchor struct {
 	id   journalID
 	size int
@@ -66,7 +67,7 @@ func label(id journalID) []byte {
 	return b
 }
 
-// recordSize returns the bytes that a record of these entries takes, with its padding.
+// recordSize returns the size in bytes of a journal record with these entries, including padding.
 func recordSize(entries []*raft.Log) int {
 	size := recordHead
 	for _, e := range entries {
@@ -75,7 +76,7 @@ func recordSize(entries []*raft.Log) int {
 	return (size + block - 1) / block * block
 }
 
-// encodeRecord fills record, which has recordSize(entries) bytes.
+// encodeRecord encodes entries into the record buffer, whose length must be recordSize(entries).
 func encodeRecord(record []byte, id journalID, number uint64, entries []*raft.Log) {
 	b := record[recordHead:recordHead]
 	for _, e := range entries {
@@ -126,7 +127,7 @@ func decodeEntries(b []byte) (entries []*raft.Log, err error) {
 // record is a journal record with an intact header.
 type record struct {
 	number  uint64
-	entries []byte // nil: torn or damaged
+	entries []byte // encoded entries; nil if the record is torn or corrupt
 }
 
 // findRecords returns the records at or after the anchor, ordered by number. It scans every block,

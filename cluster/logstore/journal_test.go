@@ -18,7 +18,8 @@ const smallJournal = 9 * block
 // fullJournal is the size of a journal that no record fits in, so that all appends go to bbolt.
 const fullJournal = block + 2
 
-// faultyFile is a journal whose writes are the operation "journal" of a faulty.
+// faultyFile is a journal file whose writes fail when the faulty backend is set to fail the
+// "journal" operation.
 type faultyFile struct {
 	syncedFile
 	f *faulty
@@ -41,7 +42,7 @@ func appendEach(t *testing.T, s *Store, from, to uint64) {
 	}
 }
 
-// stallUntil has writes hang until release is called.
+// stallUntil blocks writes until the returned function is called.
 func (f *faulty) stallUntil() (release func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -49,7 +50,7 @@ func (f *faulty) stallUntil() (release func()) {
 	return func() { close(f.stall) }
 }
 
-// image is the content of a log's files. nil: the file does not exist.
+// image holds the contents of a log's two files. A nil slice means that the file does not exist.
 type image struct{ db, journal []byte }
 
 func imageOf(path string) image {
@@ -81,7 +82,7 @@ func assertLog(t *testing.T, s *Store, from, to uint64, want string) {
 	}
 }
 
-// A start that fails while it creates the journal leaves files that the next start completes.
+// If Open fails while it creates the journal, the next Open finishes creating it.
 func TestJournalIsCreatedAfterAFailedStart(t *testing.T) {
 	for _, persisted := range []bool{false, true} {
 		p, f := path(t), &faulty{}
@@ -92,7 +93,7 @@ func TestJournalIsCreatedAfterAFailedStart(t *testing.T) {
 			t.Fatalf("got %v", err)
 		}
 		s, f := openFaulty(t, p, Config{})
-		f.set(false, "append") // of bbolt
+		f.set(false, "append") // make appends to bbolt fail
 		appendEach(t, s, 1, 2)
 		after := crashed(t, s)
 		assertLog(t, after, 1, 3, "1:1 2:1 3:-")
@@ -105,7 +106,7 @@ func TestJournalIsCreatedAfterAFailedStart(t *testing.T) {
 func TestDamagedJournal(t *testing.T) {
 	s, _ := openJournal(t, Config{})
 	early := imageOf(s.path)
-	appendEach(t, s, 1, 11) // 9 to 11 are in blocks 1 to 3
+	appendEach(t, s, 1, 11) // entries 9 to 11 land in blocks 1 to 3
 	must(t, s.journal.awaitMove())
 	whole := imageOf(s.path)
 	other, _ := openJournal(t, Config{})
@@ -174,7 +175,7 @@ func TestJournalEndsTheProcess(t *testing.T) {
 			} else {
 				s.journal.file = faultyFile{s.journal.file, f}
 			}
-			s.deadline = deadline // not for the writes that prepare the store
+			s.deadline = deadline // shorten the deadline only after the setup writes
 			if says == "cannot be undone" {
 				f.set(true, "journal", "set")
 			} else {
@@ -214,7 +215,7 @@ func TestFailedMoveGoesOnLater(t *testing.T) {
 	}
 }
 
-// An append that waited for bbolt would run into the deadline.
+// Appends must not wait for bbolt. An append that did would exceed the write deadline.
 func TestAppendsGoOnWhileBoltIsBusy(t *testing.T) {
 	s, f := openJournal(t, Config{})
 	appendEach(t, s, 1, 5)
@@ -245,7 +246,7 @@ func TestSnapshotVoidsTheJournal(t *testing.T) {
 	assertLog(t, crashed(t, s), 1, 4, "1:- 2:- 3:- 4:2")
 }
 
-// A buffer that direct writes can't use is written nevertheless.
+// A buffer that is not aligned for direct I/O is still written.
 func TestUnalignedWrite(t *testing.T) {
 	s, _ := openJournal(t, Config{})
 	s.journal.buffer = make([]byte, minBufferSize)[1:]
@@ -253,8 +254,8 @@ func TestUnalignedWrite(t *testing.T) {
 	assertLog(t, crashed(t, s), 1, 2, "1:1 2:1")
 }
 
-// goldenAnchor belongs to testdata/v1.journal. The file has the records 8, 6 and 7 in this order,
-// and 6 was moved.
+// goldenAnchor is the anchor for testdata/v1.journal. The file contains records 8, 6 and 7, in this
+// order. Record 6 has already been moved to bbolt.
 const goldenAnchor = "0123456789abcdef\x00\x00\x00\x00\x00\x00\x40\x00\x00\x00\x00\x00\x00\x00\x00\x07\x5a\x01\x3e\xab\x02"
 
 func TestGoldenJournal(t *testing.T) {
@@ -281,8 +282,8 @@ func TestGoldenJournal(t *testing.T) {
 	}
 }
 
-// Whatever overwrites a part of a journal, replay returns its first entries or an error. Any bytes
-// that pass for entries are the encoding of these entries.
+// However part of a journal is overwritten, replay returns a prefix of the original entries or an
+// error. Any input that decodes as entries must re-encode to the same bytes.
 func FuzzJournal(f *testing.F) {
 	whole, err := os.ReadFile("testdata/v1.journal")
 	a, errAnchor := decodeAnchor([]byte(goldenAnchor))
@@ -308,7 +309,8 @@ func FuzzJournal(f *testing.F) {
 	})
 }
 
-// Prepare reserves space only if bbolt is not needed, and fails while the disk is full.
+// Prepare reserves space only if the append needs no write to bbolt, and fails while the disk is
+// full.
 func TestPrepare(t *testing.T) {
 	var room error
 	s := open(t, path(t), Config{Room: func(int) error { return room }, journalSize: smallJournal})

@@ -16,8 +16,8 @@ import (
 
 var cutSeeds = flag.Int("cut.seeds", 2, "how many seeds TestPowerCutAtEveryWrite runs")
 
-// cutter collects what a power cut would leave on the disk: after each transaction of bbolt, and
-// during each write to the journal.
+// cutter collects the disk images that a power failure could leave: after each bbolt transaction,
+// and during each journal write.
 type cutter struct {
 	backend
 	path   string
@@ -44,7 +44,7 @@ func (c *cutter) DeleteRange(from, to uint64) error {
 
 func (c *cutter) Set(k, v []byte) error { return c.after(func() error { return c.backend.Set(k, v) }) }
 
-// take returns the images since the last call, and that of this moment.
+// take returns the disk images collected since the previous call, and the current image.
 func (c *cutter) take() (since []image, now image) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -57,8 +57,8 @@ type cutFile struct {
 	c *cutter
 }
 
-// WriteAt lets any of the sectors arrive, with and without the first one. A sector may also be left
-// with noise.
+// WriteAt records images of a torn write, in which arbitrary sectors reach the disk, with and
+// without the first sector. A sector may also contain garbage.
 func (f cutFile) WriteAt(b []byte, at int64) (int, error) {
 	const sector = 512
 	f.c.mu.Lock()
@@ -98,9 +98,9 @@ func readAll(t *testing.T, s *Store) (log []*raft.Log) {
 	return log
 }
 
-// After a power cut during a call, the log is as before the call or as after it. After the call it
-// is as after it. Now and then the test goes on with the files of a cut, so starts are cut too, and
-// torn records are overwritten.
+// A power failure during a call leaves the log in its state from either before or after the call.
+// Once the call has returned, the change is durable. The test sometimes continues from a crash
+// image, so that it also interrupts Open and overwrites torn records.
 func TestPowerCutAtEveryWrite(t *testing.T) {
 	for seed := range uint64(*cutSeeds) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -143,8 +143,8 @@ func TestPowerCutAtEveryWrite(t *testing.T) {
 	}
 }
 
-// changeLog makes one random change to a store that holds log, and returns what it should hold
-// then.
+// changeLog makes one random change to a store that contains the given entries, and returns the
+// entries that it should contain afterwards.
 func changeLog(t *testing.T, s *Store, log []*raft.Log, term uint64, rng *rand.Rand) []*raft.Log {
 	n, next := len(log), uint64(1)
 	if n > 0 {

@@ -26,8 +26,8 @@ import (
 // These tests run the real hashicorp/raft with this log, TLS streams of package transport, and
 // Raft's own file snapshots.
 
-// directory is the membership as one node sees it. To cut two nodes off from each other, the tests
-// remove one from the directory of the other, and drop its streams.
+// directory is the membership as one node sees it. To partition two nodes, the tests remove one
+// node from the other's directory and drop its streams.
 type directory struct {
 	mu    sync.Mutex
 	peers map[string]transport.Peer
@@ -103,7 +103,7 @@ func (s listSnapshot) Persist(sink raft.SnapshotSink) error {
 
 func (listSnapshot) Release() {}
 
-// snapshots remembers the newest snapshot, for Config.Snapshot.
+// snapshots is a snapshot store that tracks the newest snapshot, for Config.Snapshot.
 type snapshots struct {
 	raft.SnapshotStore
 	newest atomic.Pointer[raft.SnapshotMeta]
@@ -303,7 +303,7 @@ func others(nodes []*node, without *node) []*node {
 	return slices.DeleteFunc(slices.Clone(nodes), func(n *node) bool { return n == without })
 }
 
-// cut cuts two nodes off from each other. heal undoes that.
+// cut partitions two nodes from each other. The heal function reconnects them.
 func cut(a, b *node) {
 	a.peers.remove(b.id)
 	b.peers.remove(a.id)
@@ -364,7 +364,7 @@ func TestThreeNodesChangeTheirLeader(t *testing.T) {
 	next := leader(t, rest...)
 	apply(t, next, "after", 50)
 	converge(t, 100, rest...)
-	// The old leader comes back at another address, which nobody's Raft configuration mentions.
+	// The old leader returns at a new address, which is not in any node's Raft configuration.
 	old.listen(rest...)
 	old.start()
 	converge(t, 100, nodes...)
@@ -382,8 +382,8 @@ func TestRemovedNodeIsCutOff(t *testing.T) {
 		n.peers.remove(gone.id)
 		n.mux.Drop(gone.id)
 	}
-	// The removed node still believes in its membership and tries to vote; its streams do not come
-	// up again.
+	// The removed node still considers itself a member and tries to take part in elections, but
+	// cannot reopen its streams.
 	for _, n := range []*node{l, stays} {
 		if c, err := gone.mux.Raft().Dial(raft.ServerAddress(n.id), 10*time.Second); !errors.Is(err,
 			transport.ErrRefused) {
@@ -408,7 +408,8 @@ func TestRemovedNodeIsCutOff(t *testing.T) {
 	}
 }
 
-// Raft issue 697: a node installs a snapshot, and its log is longer and contradicts the snapshot.
+// Raft issue 697: a node installs a snapshot while its own log is longer and conflicts with the
+// snapshot.
 func TestSnapshotOverADivergentTail(t *testing.T) {
 	nodes := cluster(t)
 	old := leader(t, nodes...)
@@ -418,7 +419,7 @@ func TestSnapshotOverADivergentTail(t *testing.T) {
 	for _, n := range rest {
 		cut(old, n)
 	}
-	// Written by the old leader alone before its lease ends.
+	// The partitioned leader appends these entries before its lease expires. They never replicate.
 	var lost []raft.ApplyFuture
 	for i := range 60 {
 		lost = append(lost, old.raft.Apply(fmt.Appendf(nil, "lost %d", i), 10*time.Second))
@@ -456,14 +457,14 @@ func TestSnapshotOverADivergentTail(t *testing.T) {
 	if state := fmt.Sprint(old.state.get()); bytes.Contains([]byte(state), []byte("lost")) {
 		t.Error("a lost entry was applied")
 	}
-	// And it is still so after a restart.
+	// The result is the same after a restart.
 	old.stop()
 	old.listen(rest...)
 	old.start()
 	converge(t, 130, nodes...)
 }
 
-// A restore by the user reaches the followers, although their logs have no gap.
+// A call to raft.Restore is replicated to the followers, although their logs have no gap.
 func TestRestoreReachesTheFollowers(t *testing.T) {
 	nodes := cluster(t)
 	l := leader(t, nodes...)

@@ -17,7 +17,7 @@ func sizeOf(e *raft.Log) int64 {
 // sizeIndex tracks the index and size of every entry in the log, at 16 bytes of memory per entry.
 // Indexes may have gaps.
 type sizeIndex struct {
-	list   []sizeEntry // by index
+	list   []sizeEntry // entries sorted by log index
 	origin int64       // cumulative size before the first entry
 }
 
@@ -57,7 +57,7 @@ func (m *sizeIndex) dropFrom(index uint64) { m.list = m.list[:m.at(index)] }
 func (m *sizeIndex) drop(from, to uint64) {
 	i, j := m.at(from), m.at(to+1)
 	gone := m.before(j) - m.before(i)
-	if i == 0 { // the common case, which must not copy the remaining entries
+	if i == 0 { // dropping a prefix is the common case, so avoid copying the remaining entries
 		m.origin += gone
 		m.list = m.list[j:]
 		return
@@ -95,9 +95,9 @@ func (s *Store) BytesAfter(index uint64) int64 {
 	return s.sizeIndex.end() - s.sizeIndex.before(s.sizeIndex.at(index+1))
 }
 
-// EntriesWithin returns how many of the newest entries fit into limit bytes, and at least 1. If
-// raft's TrailingLogs has this value before a snapshot, about limit bytes of the log remain after
-// it.
+// EntriesWithin returns how many of the newest entries fit into the given number of bytes, and at
+// least 1. Setting raft's TrailingLogs to the result keeps about that many bytes of the log after a
+// snapshot.
 func (s *Store) EntriesWithin(limit int64) uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -26,7 +26,7 @@ import (
 type snapshotCheck struct {
 	index, term uint64
 	agrees      bool
-	purged      bool // the invalid entries have been deleted
+	purged      bool // whether the invalid entries have been deleted
 }
 
 // matchesSnapshot compares the log with a snapshot, once per snapshot. The cached result stays

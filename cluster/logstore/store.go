@@ -39,19 +39,19 @@ type Config struct {
 	// Nearly every method calls it, so it has to be fast. It must not call the Store.
 	Snapshot func() (index, term uint64)
 
-	WriteDeadline time.Duration // how long a write may take (guard); default 5 s
-	LockTimeout   time.Duration // how long to wait for a file that another process uses; default 1 s
+	WriteDeadline time.Duration // maximum duration of a write before the process exits; default 5 s
+	LockTimeout   time.Duration // maximum wait for a file that another process has locked; default 1 s
 	Exit          func(error)   // exits the process, possibly asynchronously; default os.Exit(1)
 	Logger        *slog.Logger
 	// returns an error if the disk lacks space for commands of this size; nil disables the check
 	Room    func(bytes int) error
-	Metrics prometheus.Registerer // nil: no metrics are registered
+	Metrics prometheus.Registerer // metrics registry; nil disables metrics
 
 	wrap        func(backend) backend // lets tests inject write failures
-	journalSize int                   // bytes of a new journal; tests make it small
+	journalSize int                   // size of a new journal in bytes; tests reduce it
 }
 
-// backend is what a Store needs of raft-boltdb.
+// backend is the part of raft-boltdb that a Store uses.
 type backend interface {
 	raft.LogStore
 	raft.StableStore
@@ -59,7 +59,7 @@ type backend interface {
 }
 
 const (
-	// cacheEntries is small because an entry can have 256 KiB.
+	// cacheEntries is the capacity of the entry cache. It is small because an entry can be 256 KiB.
 	cacheEntries = 64
 	// deleteChunk is the number of entries deleted per transaction. It bounds how long appends wait
 	// for bbolt's single writer lock.
@@ -72,9 +72,9 @@ type Store struct {
 	path     string
 	cfg      Config
 	log      *slog.Logger
-	file     backend        // with checksums, without the cache
-	cache    *raft.LogCache // caches the log entries of file
-	journal  *journal       // the layer below file
+	file     backend        // uncached backend, with checksums
+	cache    *raft.LogCache // entry cache in front of the file field
+	journal  *journal       // write-ahead journal underneath the file field
 	vote     voteBuffer
 	deadline time.Duration
 
@@ -83,7 +83,7 @@ type Store struct {
 	sizeIndex     sizeIndex
 	snapshotCheck snapshotCheck
 
-	purging sync.Mutex // one purge at a time
+	purging sync.Mutex // serializes purgeInvalidated
 
 	appendDuration prometheus.Histogram
 }
@@ -249,7 +249,7 @@ func (s *Store) checkDiskSpace(entries []*raft.Log) error {
 	return s.cfg.Room(size)
 }
 
-// undoAppend deletes the entries from index on, which a failed append may have left behind.
+// undoAppend deletes the entries at and after index, which a failed append may have left behind.
 func (s *Store) undoAppend(index uint64) error {
 	if err := s.journal.failure(); err != nil {
 		return err

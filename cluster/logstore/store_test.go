@@ -27,7 +27,7 @@ func entries(from, to, term uint64) []*raft.Log {
 	return list
 }
 
-// snap replaces a snapshot store, for Config.Snapshot.
+// snap is a fake snapshot store for Config.Snapshot.
 type snap struct{ index, term atomic.Uint64 }
 
 func (s *snap) publish(index, term uint64) { s.term.Store(term); s.index.Store(index) }
@@ -65,7 +65,7 @@ func held(t *testing.T, s *Store, lo, hi uint64) string {
 	for i := lo; i <= hi; i++ {
 		var e raft.Log
 		switch err := s.GetLog(i, &e); {
-		case err == raft.ErrLogNotFound: // raft compares with ==
+		case err == raft.ErrLogNotFound: // raft compares this error with ==, so it must not be wrapped
 			fmt.Fprintf(&b, "%d:- ", i)
 		case err != nil:
 			t.Fatalf("GetLog(%d): %v", i, err)
@@ -128,7 +128,7 @@ func TestStableStore(t *testing.T) {
 	p := path(t)
 	s := open(t, p, Config{})
 	for _, key := range [][]byte{keyCurrentTerm, keyLastVoteTerm, keyLastVoteCand, []byte("other")} {
-		if _, err := s.Get(key); err == nil || err.Error() != "not found" { // raft compares the text
+		if _, err := s.Get(key); err == nil || err.Error() != "not found" { // raft compares the error's text
 			t.Errorf("Get(%s) of an empty store: %v", key, err)
 		}
 		if _, err := s.GetUint64(key); err == nil || err.Error() != "not found" {
@@ -174,7 +174,7 @@ func TestVoteSurvivesCrashBetweenItsParts(t *testing.T) {
 	must(t, s.SetUint64(keyLastVoteTerm, 1))
 	must(t, s.Set(keyLastVoteCand, []byte("node-a")))
 	must(t, s.SetUint64(keyLastVoteTerm, 2))
-	assertVote(t, s, 1, "node-a") // not visible before it is durable
+	assertVote(t, s, 1, "node-a") // the new vote is not visible until it is durable
 	must(t, s.Close())
 	s = open(t, p, Config{})
 	assertVote(t, s, 1, "node-a")
@@ -188,8 +188,8 @@ func TestSnapshotTermIsReturnedAtItsIndex(t *testing.T) {
 		name        string
 		log         []*raft.Log
 		index, term uint64
-		want        string // 1..8 right after the snapshot is published
-		after       string // 1..8 after the next append, of entry 9 in the snapshot's term
+		want        string // expected entries 1 to 8 right after the snapshot is published
+		after       string // expected entries 1 to 8 after entry 9 is appended in the snapshot's term
 	}{
 		{"log agrees", entries(1, 8, 3), 5, 3, "1:3 2:3 3:3 4:3 5:3 6:3 7:3 8:3", "1:3 2:3 3:3 4:3 5:3 6:3 7:3 8:3"},
 		{
@@ -237,7 +237,8 @@ func TestSnapshotTermIsReturnedAtItsIndex(t *testing.T) {
 	}
 }
 
-// A crash comes right after a snapshot was received. Then the log ends before the snapshot.
+// After a crash right after a snapshot was received, the log ends before the snapshot. Open drops
+// the invalidated entries.
 func TestOpenDropsWhatTheSnapshotMadeVoid(t *testing.T) {
 	p := path(t)
 	s := open(t, p, Config{})
@@ -252,20 +253,21 @@ func TestOpenDropsWhatTheSnapshotMadeVoid(t *testing.T) {
 	}
 }
 
-// A leader reads entry S-1 before it sends entry S. If it cannot read S-1, it must not get an empty
-// entry for S. Otherwise it would send that to its followers instead of the snapshot.
+// A leader reads entry S-1 before it sends entry S, where S is the snapshot's index. Whenever
+// GetLog returns an empty placeholder for S, entry S-1 must be unreadable. Otherwise the leader
+// would send the placeholder to its followers instead of the snapshot.
 func TestPlaceholderIsNeverReachableFromItsPredecessor(t *testing.T) {
 	var newest snap
 	s := open(t, path(t), Config{Snapshot: newest.newest})
 	must(t, s.StoreLogs(entries(1, 9, 1)))
-	newest.publish(10, 1) // a user's Restore: one beyond the end
+	newest.publish(10, 1) // raft.Restore puts its snapshot one index past the end of the log
 	var e raft.Log
 	if err := s.GetLog(9, &e); err != raft.ErrLogNotFound {
 		t.Errorf("the predecessor of the stand-in is readable: %v", err)
 	}
 	must(t, s.GetLog(10, &e))
 
-	// Own snapshot and compaction: the entry at S stays itself.
+	// After a local snapshot and compaction, the real entry at the snapshot's index is kept.
 	newest.publish(0, 0)
 	s = open(t, path(t), Config{Snapshot: newest.newest})
 	must(t, s.StoreLogs(entries(1, 20, 1)))
@@ -283,7 +285,7 @@ func TestPlaceholderIsNeverReachableFromItsPredecessor(t *testing.T) {
 func TestCacheDoesNotHideTheSnapshot(t *testing.T) {
 	var newest snap
 	s := open(t, path(t), Config{Snapshot: newest.newest})
-	must(t, s.StoreLogs(entries(1, 20, 2))) // all of it is in the cache
+	must(t, s.StoreLogs(entries(1, 20, 2))) // all 20 entries fit in the cache
 	newest.publish(10, 3)
 	if got := held(t, s, 9, 11); got != "9:- 10:3 11:2" {
 		t.Errorf("got %s", got)
@@ -369,11 +371,11 @@ func TestSizes(t *testing.T) {
 	}
 }
 
-// The formats on the disk must not change.
+// The on-disk formats must not change.
 func TestGoldenFormats(t *testing.T) {
 	kv := make(map[string][]byte)
 	s := open(t, path(t), Config{wrap: func(b backend) backend { return &spy{backend: b, kv: kv} }})
-	delete(kv, string(keyAnchor)) // its id is random; goldenAnchor has its format
+	delete(kv, string(keyAnchor)) // the anchor contains a random ID; goldenAnchor covers its format
 	must(t, s.SetUint64(keyCurrentTerm, 0x0102))
 	must(t, s.SetUint64(keyLastVoteTerm, 0x0304))
 	must(t, s.Set(keyLastVoteCand, []byte("node-b")))

@@ -16,7 +16,7 @@ func openSynced(path string) (syncedFile, error) {
 	if err != nil {
 		return nil, err
 	}
-	// best effort: not every file system supports it, and O_DSYNC alone is just as safe
+	// best effort: not every file system supports O_DIRECT, and O_DSYNC alone is just as safe
 	_, _ = unix.FcntlInt(f.Fd(), unix.F_SETFL, unix.O_DIRECT)
 	return directFile{f}, nil
 }

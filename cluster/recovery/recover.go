@@ -52,7 +52,7 @@ import (
 
 // Errors of a recovery.
 var (
-	// ErrUnfinished means that a recovery of this node did not finish.
+	// ErrUnfinished means that a recovery of this node was interrupted.
 	ErrUnfinished = errors.New("a recovery of this node was begun and not finished: run hizod recover --config FILE, which says how to finish it")
 	// ErrQuorumIntact rejects a recovery because the quorum is not lost.
 	ErrQuorumIntact = errors.New(
@@ -63,7 +63,7 @@ var (
 	// not run since.
 	ErrRecoveredHere = errors.New("a recovery has made this node the only voter: start it. Do not recover on another node as well, or there are two clusters. " +
 		"If another node is to go on instead, delete the data of this node, and give it up there")
-	// ErrReport means that a text is not the report of another member.
+	// ErrReport means that the input is not a valid recovery report from another member.
 	ErrReport = errors.New("not a report of hizod recover on another member of this cluster")
 	// ErrPlan rejects a recovery request that is incomplete or invalid.
 	ErrPlan = errors.New("recovery refused, nothing was changed")
@@ -90,7 +90,7 @@ func progressFile(r *replica.Replica) replica.SealedFile[progress] {
 
 // Offline is the data directory of a stopped node, opened by hizod recover.
 type Offline struct {
-	replica *replica.Replica // nil after Close
+	replica *replica.Replica // opened storage; nil after Close
 	file    replica.SealedFile[progress]
 
 	// State is what OpenOffline found on the disk.
@@ -101,11 +101,11 @@ type Offline struct {
 type NodeState struct {
 	Node, ClusterName   string
 	Cluster             [16]byte
-	LastIndex, LastTerm uint64 // of the last entry of the log
+	LastIndex, LastTerm uint64 // index and term of the last log entry
 	Voters, NonVoters   []string
 	Members             []fsm.Member
 	Begun               *fsm.Recovered // an unfinished recovery, or nil
-	Done                bool           // a recovery has finished, but is not committed yet
+	Done                bool           // whether a recovery has finished but its record is not committed yet
 }
 
 // OpenOffline opens the data directory of a node. It fails if another process is using it.
@@ -178,8 +178,8 @@ func (o *Offline) readState(ctx context.Context) error {
 	return nil
 }
 
-// lastEntry finds the last entry of the log, and returns the newest configuration in it. Raft uses
-// that one even if it is not committed.
+// lastEntry finds the last log entry, and returns the newest Raft configuration in the log. Raft
+// uses that configuration even if it is not committed.
 func (o *Offline) lastEntry(f *NodeState) (configuration raft.Configuration, err error) {
 	from := uint64(1)
 	list, err := o.replica.Snapshots.List()
@@ -207,14 +207,14 @@ func (o *Offline) lastEntry(f *NodeState) (configuration raft.Configuration, err
 	return configuration, nil
 }
 
-// report gives the end of a survivor's log. Operators copy its text form to the node on which they
-// recover.
+// report describes the last entry of a surviving node's log. Operators copy its text form to the
+// node on which they run the recovery.
 type report struct {
 	Node                string
 	Cluster             []byte
 	LastIndex, LastTerm uint64
 	At                  int64
-	Signature           []byte // by the node's identity key
+	Signature           []byte // signature by the node's identity key
 }
 
 const reportPrefix = "hizorecover1_"
@@ -280,7 +280,7 @@ type Plan struct {
 type Survivor struct {
 	ID                  string
 	LastIndex, LastTerm uint64
-	At                  time.Time // time of its report
+	At                  time.Time // time at which the survivor's report was created
 }
 
 // Plan checks a request. It changes nothing.
@@ -359,7 +359,7 @@ func (o *Offline) Plan(req Request) (*Plan, error) {
 	switch {
 	case len(open) > 0:
 		return no("the request does not name %s: give each of them up, or pass its report (run hizod recover --config FILE there)", strings.Join(open, ", "))
-	case left > len(f.Voters)/2: // also checked on a non-voter, without which the voters could continue
+	case left > len(f.Voters)/2: // checked even if this node is a non-voter, because the voters could continue without it
 		return nil, ErrQuorumIntact
 	case len(p.Lost) == 0:
 		return no("the request gives no node up")
@@ -399,7 +399,7 @@ func (o *Offline) Unfinished() *Plan {
 	return p
 }
 
-// Apply makes this node the only voter, as the plan says.
+// Apply carries out the plan, which makes this node the only voter.
 func (o *Offline) Apply(ctx context.Context, p *Plan, now time.Time) error {
 	if err := o.Begin(ctx, p, now); err != nil {
 		return err
@@ -419,8 +419,8 @@ func (o *Offline) Begin(ctx context.Context, p *Plan, now time.Time) error {
 	return nil
 }
 
-// Finish finishes a recovery that was begun. It needs the code again, because a node that was given
-// up may be back meanwhile.
+// Finish completes a recovery that Begin started. It requires the confirmation code again, because
+// a node declared lost may have returned meanwhile.
 func (o *Offline) Finish(ctx context.Context, code string) error {
 	p := o.Unfinished()
 	if p == nil {

@@ -59,12 +59,12 @@ type Head struct {
 // RestoreRequest describes a restore. The caller must have verified the backup and computed its
 // Digest.
 type RestoreRequest struct {
-	Open   func() (io.ReadCloser, error) // opens the file at its beginning
+	Open   func() (io.ReadCloser, error) // opens the backup file for reading from the start
 	Digest [32]byte
-	Seed   secret.Bytes // combined from the operators' shares (Deal.Combine); the caller wipes it
-	Shares []int        // the numbers of these shares, for the audit record
+	Seed   secret.Bytes // secret combined from the operator shares (Deal.Combine); the caller wipes it
+	Shares []int        // numbers of the operator shares used, for the audit record
 
-	Checkpoint *Head  // the latest external checkpoint, or nil
+	Checkpoint *Head  // latest checkpoint stored outside the cluster, or nil
 	Waiver     string // audited reason for a missing checkpoint or for accepting lost records
 
 	ConfirmedTime time.Time // time that the operator read from another clock; may be zero (CheckRestoreTime)
@@ -73,12 +73,12 @@ type RestoreRequest struct {
 // Restored is the result of a restore.
 type Restored struct {
 	Record  uint64   // number of the restore's audit record; all records before it come from the backup
-	Leaf    []byte   // of the restore's audit record
-	Earlier [][]byte // leaves of the audit records of earlier restores
+	Leaf    []byte   // Merkle leaf of the restore's audit record
+	Earlier [][]byte // Merkle leaves of the audit records of earlier restores
 	Lost    uint64   // how many audit records are known to be lost; there may be more after the newest checkpoint
 }
 
-// maxWaiver is the longest waiver, in bytes.
+// maxWaiver is the maximum length of RestoreRequest.Waiver, in bytes.
 const maxWaiver = 200
 
 // Restore creates the first node of the restored cluster in cfg.DataDir. The nodes of the old
@@ -275,8 +275,9 @@ func (r *restorer) checkHead() (err error) {
 	return err
 }
 
-// CheckRollback returns how many records of a checkpoint are missing in a backup. Without a waiver
-// it returns an error if there are any, or if there is no checkpoint.
+// CheckRollback returns how many audit records are covered by the external checkpoint but missing
+// from a backup. Unless the operator gave a waiver, it returns an error if records are missing or
+// if there is no checkpoint.
 func CheckRollback(records uint64, head *Head, waiver string) (lost uint64, err error) {
 	switch {
 	case head == nil && waiver == "":
@@ -292,7 +293,7 @@ func CheckRollback(records uint64, head *Head, waiver string) (lost uint64, err 
 	return head.Size - records, nil
 }
 
-// resetMembership changes the state, so that this node is the only member.
+// resetMembership rewrites the restored state so that this node is the only member.
 func (r *restorer) resetMembership(ctx context.Context, cl fsm.Cluster, ring *keyring.Keyring) error {
 	id := make([]byte, 8)
 	rand.Read(id)
@@ -445,8 +446,8 @@ func FinishRestore(dataDir string) error {
 	return os.RemoveAll(dir)
 }
 
-// CheckRestorable returns an error if a data directory belongs to a member of a cluster, or if a
-// server uses it. It may belong to a server that was never initialized.
+// CheckRestorable returns an error if a data directory belongs to a cluster member or is in use by
+// a server. The directory of a server that was never initialized is accepted.
 func CheckRestorable(dataDir string) error {
 	if err := replica.CheckFormat(dataDir); err != nil {
 		return err

@@ -14,10 +14,11 @@ import (
 const (
 	// maxClockAhead is how far the clock may be ahead of the newest known time.
 	maxClockAhead = 48 * time.Hour
-	// maxClockBehind is how far the clock may be behind it, because clocks differ.
+	// maxClockBehind is how far the clock may be behind the newest known time, to allow for clock
+	// skew.
 	maxClockBehind = time.Minute
-	// confirmedTimeTolerance is how far the time that the operator read from another clock may
-	// differ.
+	// confirmedTimeTolerance is the maximum difference between this machine's clock and the time
+	// that the operator read from another clock.
 	confirmedTimeTolerance = 10 * time.Minute
 )
 
@@ -27,15 +28,15 @@ var ErrRestoreTime = errors.New("the backup was not restored, and nothing was ch
 // RestoreTime is the time at which a restored cluster resumes.
 type RestoreTime struct {
 	Backup time.Time     // cluster time in the backup
-	Clock  time.Time     // of this machine
-	Age    time.Duration // of the backup, by this clock; negative if the backup is newer than the clock
-	Begins time.Time     // new cluster time: the later of the two
+	Clock  time.Time     // time on this machine's clock
+	Age    time.Duration // age of the backup by this machine's clock; negative if the backup is newer
+	Begins time.Time     // new cluster time: the later of Backup and Clock
 }
 
 // CheckRestoreTime checks this machine's clock against the backup's cluster time (Unix
-// milliseconds) and head, which may be nil. confirmed is the time that the operator read from
-// another clock, or zero; if it agrees with clock, the clock is accepted. The error wraps
-// ErrRestoreTime.
+// milliseconds) and against the external checkpoint, which may be nil. The confirmed argument is
+// the time that the operator read from another clock, or zero. If the two clocks agree, this
+// machine's clock is accepted. The error wraps ErrRestoreTime.
 func CheckRestoreTime(clock time.Time, backup int64, head *Head, confirmed time.Time) (RestoreTime, error) {
 	t := RestoreTime{
 		Backup: time.UnixMilli(backup), Clock: clock, Age: clock.Sub(time.UnixMilli(backup)), Begins: clock,

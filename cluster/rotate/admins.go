@@ -12,15 +12,15 @@ import (
 	"github.com/hizo/hizo/crypto/envelope"
 )
 
-// otherAdmins returns the admin secrets that other rotations and lease roles use at this attempt's
-// servers, each mapped to a description of one such user. It omits the attempt's own admin secret,
-// which the target checks itself.
+// otherAdmins returns the admin secrets that other rotations and lease roles use for this attempt's
+// servers. Each secret maps to a description of one rotation or role that uses it. The attempt's
+// own admin secret is omitted, because the target checks it.
 func (t *runner) otherAdmins(ctx context.Context, kind string, a target.Attempt) map[string]string {
 	own := target.Endpoints(kind, a.Config)
 	if len(own) == 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, 3*time.Second) // for DNS
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Second) // timeout for the DNS lookups
 	defer cancel()
 	admins, hosts := map[string]string{}, target.Hosts{}
 	add := func(admin, user, itsKind string, options map[string]string) {

@@ -15,10 +15,10 @@ import (
 )
 
 const (
-	dryRunTimeout = 20 * time.Second // less than the client's timeout
+	dryRunTimeout = 20 * time.Second // shorter than the client's request timeout
 	maxFindings   = 200
-	// gapRecords is the number of log entries between the change at the server and the promotion:
-	// apply, use, verify and promote.
+	// gapRecords is the number of Raft log entries between changing the password on the server and
+	// making the new version current: apply, use, verify and promote.
 	gapRecords = 4
 )
 
@@ -136,8 +136,8 @@ func (e *Engine) Complete(ctx context.Context, n cluster.Leader, r fsm.Rotation)
 	return options, err
 }
 
-// keepMode returns the given options plus the stored mode and accounts, or nil if the user has set
-// any of these.
+// keepMode returns the given options plus the stored "mode" and account options. It returns nil if
+// the given options already set any of those.
 func keepMode(given, stored map[string]string) map[string]string {
 	kept := maps.Clone(given)
 	for _, name := range []string{"mode", "roles", "users", "accounts"} {

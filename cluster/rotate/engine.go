@@ -25,16 +25,16 @@ import (
 
 // Config configures an Engine. Every field but Targets has a default.
 type Config struct {
-	Targets map[string]target.Target // by kind
+	Targets map[string]target.Target // implementations by target kind
 	Logger  *slog.Logger
 
 	Workers     int           // concurrent rotations per kind of target; default 8
-	CallTimeout time.Duration // for one call to a target; default 30 s
-	BackoffMin  time.Duration // after the first failure; default 2 s
-	BackoffMax  time.Duration // default 15 min
+	CallTimeout time.Duration // timeout for one call to a target; default 30 s
+	BackoffMin  time.Duration // retry delay after the first failure; default 2 s
+	BackoffMax  time.Duration // maximum retry delay; default 15 min
 }
 
-// Engine rotates secrets while its node leads. It is safe for concurrent use.
+// Engine rotates secrets while its node is the leader. It is safe for concurrent use.
 type Engine struct {
 	cfg   Config
 	log   *slog.Logger
@@ -83,23 +83,23 @@ type runner struct {
 	*Engine
 	*cluster.Term
 
-	seen     uint64 // log index of the last user change that was loaded
+	seen     uint64 // log index of the last loaded change that a user made to a rotation
 	entries  map[string]*entry
 	finished chan *entry
 	workers  sync.WaitGroup
 	busy     map[string]int // running workers, by kind of target
-	retrying map[string]int // how many of those are retrying a failed step
+	retrying map[string]int // workers that are retrying a failed step, by kind of target
 }
 
-// entry is one secret's rotation as it was last read.
+// entry is the runner's cached copy of one secret's rotation, with its scheduling state.
 type entry struct {
 	key       string
 	r         fsm.Rotation
 	running   bool      // a worker owns the entry
-	retry     bool      // that worker is counted in runner.retrying
-	kind      string    // the key under which runner.busy counts that worker
+	retry     bool      // the entry's worker is counted in runner.retrying
+	kind      string    // key of the entry's worker in runner.busy
 	notBefore time.Time // earliest retry after an error that was not committed
-	reachable int       // servers that responded to the last probe
+	reachable int       // number of servers that responded to the last probe
 }
 
 // pollInterval is how often the state is polled for changes that trigger no notification, such as
@@ -152,7 +152,7 @@ func (t *runner) drain() {
 // reload loads the rotations if a user has changed any since the last call.
 func (t *runner) reload() {
 	store := t.Store()
-	index := store.Index(fsm.ObjRotations) // read before the rotations, so that a change in between is read again
+	index := store.Index(fsm.ObjRotations) // read the index first, so that a concurrent change triggers another reload
 	if index == t.seen {
 		return
 	}
@@ -180,7 +180,7 @@ func (t *runner) reload() {
 // dispatch starts workers for all steps that are due, and returns the time until the next pass.
 func (t *runner) dispatch(ctx context.Context) time.Duration {
 	if _, err := t.Keyring(); err != nil {
-		return pollInterval // sealed
+		return pollInterval // the node is sealed
 	}
 	wait := maxSleep
 	now := t.Now()
@@ -209,7 +209,7 @@ func (t *runner) dispatch(ctx context.Context) time.Duration {
 func (t *runner) startWorker(ctx context.Context, e *entry) {
 	kind := e.r.Target
 	retry := e.r.Tries > 0
-	if t.inGap(&e.r) { // logins may be failing, so these rotations get their own worker pool
+	if t.inGap(&e.r) { // clients may be unable to log in, so these rotations get their own worker pool
 		kind, retry = kind+" in a gap", false
 	}
 	if t.busy[kind] >= t.cfg.Workers || retry && t.retrying[kind] >= t.cfg.Workers/2 {
@@ -268,7 +268,8 @@ func (t *runner) nextDue(r *fsm.Rotation) (at time.Time, scheduled bool) {
 		if r.Wait && r.Attempt.Old != 0 && ms <= t.Now().UnixMilli() {
 			behind := len(t.Store().Lagging(r.Vault, r.Path, r.Attempt.Version))
 			if _, over := fsm.CanRetire(r, t.Now().UnixMilli(), behind); !over {
-				// Brokers switch versions within milliseconds, so poll quickly at first.
+				// Brokers usually switch to the new version within milliseconds, so poll quickly at
+				// first.
 				waited := t.Now().Sub(time.UnixMilli(r.Attempt.Promoted))
 				return t.Now().Add(min(pollInterval, pollInterval/50+waited/4)), true
 			}
@@ -307,8 +308,8 @@ func (t *runner) runSteps(ctx context.Context, e *entry) error {
 // calls tracks the calls to targets that have not returned. A call that ignores its context may
 // outlive its step and its term. No other call is made for that secret until it returns.
 type calls struct {
-	mu   sync.Mutex          // guards open
-	open map[string]struct{} // by secret
+	mu   sync.Mutex          // guards the open map
+	open map[string]struct{} // secrets that have a call in progress
 }
 
 func (c *calls) begin(key string) bool {
@@ -325,9 +326,9 @@ func (c *calls) end(key string) {
 	delete(c.open, key)
 }
 
-// callWithTimeout runs one call to a target, and returns shortly after limit even if the call
-// ignores its context. done is called when the call has really returned. Calls with the same key
-// never overlap.
+// callWithTimeout runs f, a call to a target. It returns shortly after the timeout limit, even if f
+// ignores its context. done is called once f has actually returned. Calls with the same key never
+// overlap.
 func (t *runner) callWithTimeout(
 	ctx context.Context, kind, key string, limit time.Duration, done func(), f func(ctx context.Context) error,
 ) error {
@@ -340,7 +341,8 @@ func (t *runner) callWithTimeout(
 	go func() {
 		var err error
 		defer cancel()
-		defer func() { result <- err }() // after the key is released, because the next call may follow immediately
+		// send the result after releasing the key, because the next call may follow immediately
+		defer func() { result <- err }()
 		defer done()
 		defer t.calls.end(key)
 		defer func() {

@@ -24,12 +24,12 @@ func engine(targets map[string]target.Target) *rotate.Engine {
 	return rotate.New(rotate.Config{Targets: targets})
 }
 
-// stages are the actions that the audit log has of one complete rotation.
+// stages are the audit actions that one complete rotation writes.
 var stages = []string{
 	"rotation.stage", "rotation.apply", "rotation.verify", "rotation.promote", "rotation.grace", "rotation.retire",
 }
 
-// finished checks that there was exactly one rotation, and that its new value logs in.
+// finished checks that there was exactly one rotation, and that the server accepts its new value.
 func (w *fixture) finished(s *account) {
 	w.t.Helper()
 	history := w.history("db")
@@ -107,8 +107,8 @@ func TestRetiresSoonAfterTheLastConsumer(t *testing.T) {
 	}
 }
 
-// The leader crashes or is cut off between any two steps of a rotation. The next leader finishes
-// the same rotation. It repeats no step that was recorded, and leaves none out.
+// The leader crashes or is partitioned between any two steps of a rotation. The next leader
+// finishes the same rotation, without repeating a committed step or skipping any step.
 func TestEveryGap(t *testing.T) {
 	for _, at := range points {
 		t.Run(at, func(t *testing.T) {
@@ -137,8 +137,9 @@ func TestEveryGap(t *testing.T) {
 	}
 }
 
-// A leader is suspended between two steps, and another leader finishes the rotation. Then the first
-// one goes on. Its records are refused, because its term is over, and its calls change nothing.
+// A leader is paused between two steps, and another leader finishes the rotation. When the old
+// leader resumes, its proposals are rejected because its term is over, and its calls to the target
+// change nothing.
 func TestPausedLeaderResumes(t *testing.T) {
 	for _, at := range []string{
 		"before stage", "called stage", "before apply", "called apply", "before verify", "before promote",
@@ -178,7 +179,8 @@ func TestPausedLeaderResumes(t *testing.T) {
 	}
 }
 
-// The outcome of a record is unknown. The state shows whether it was applied.
+// When the outcome of a proposal is unknown, the engine reads the state to see whether it was
+// applied.
 func TestLostResponses(t *testing.T) {
 	for _, applies := range []bool{true, false} {
 		for _, lost := range []fsm.Body{&fsm.RotationUse{}, &fsm.RotationBegin{}, &fsm.RotationStep{}} {
@@ -207,7 +209,7 @@ func TestLostResponses(t *testing.T) {
 	}
 }
 
-// A step that fails is tried again, with growing pauses. The stored error contains no value.
+// A failed step is retried with exponential backoff. The stored error contains no secret value.
 func TestBackoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, s := newFixture(t), newAccount("first")
@@ -222,7 +224,7 @@ func TestBackoff(t *testing.T) {
 				return nil, false
 			}
 			at = append(at, time.Now())
-			// What a driver's own error may hold.
+			// A database driver's error can contain the password, as this one does.
 			return fmt.Errorf("ALTER ROLE app PASSWORD '%s': no route to host", password(a.New)), true
 		}
 		stop := w.elect(engine(map[string]target.Target{"account": s}))
@@ -253,8 +255,8 @@ func TestBackoff(t *testing.T) {
 	})
 }
 
-// A rotation is given up only if its new value does not log in, and only after the target has been
-// fenced.
+// A rotation is aborted only if the server rejects its new value, and only after the target's Fence
+// has run.
 func TestGivingUp(t *testing.T) {
 	permanent := &target.Error{
 		Kind: "account", Step: "apply", Message: "the password is too plain", Err: target.ErrPermanent,
@@ -263,7 +265,7 @@ func TestGivingUp(t *testing.T) {
 		name  string
 		fails func(s *account) func(context.Context, string, target.Attempt) (error, bool)
 		state fsm.RotationState
-		stage fsm.Stage // of version 2
+		stage fsm.Stage // expected stage of version 2, the new version
 	}{
 		{"refused", func(*account) func(context.Context, string, target.Attempt) (error, bool) {
 			return func(_ context.Context, call string, _ target.Attempt) (error, bool) {
@@ -282,7 +284,7 @@ func TestGivingUp(t *testing.T) {
 						delete(s.passwords, password(a.Old))
 						s.mu.Unlock()
 						return permanent, true
-					case "fence": // it can't take it back
+					case "fence": // simulate a server that cannot roll back
 						s.mu.Lock()
 						s.passwords[password(a.New)] = true
 						s.mu.Unlock()
@@ -338,7 +340,8 @@ func TestGivingUp(t *testing.T) {
 	}
 }
 
-// If the new value logs in after all and the old one does not, the rotation goes on.
+// An aborting rotation continues if the server turns out to accept the new value and reject the old
+// one.
 func TestGivingUpFindsItValid(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, s := newFixture(t), newAccount("first")
@@ -352,7 +355,7 @@ func TestGivingUpFindsItValid(t *testing.T) {
 				return errRefused, true
 			}
 			if call == "verify" && s.count("verify") <= 3 {
-				// which decides nothing
+				// A transient error does not show which value is valid.
 				return &target.Error{Kind: "account", Step: "verify", Message: "the server is away"}, false
 			}
 			return nil, false
@@ -367,13 +370,12 @@ func TestGivingUpFindsItValid(t *testing.T) {
 	})
 }
 
-// noFence is an account at which Fence undoes nothing.
+// noFence is a fake target whose Fence rolls nothing back.
 type noFence struct{ *account }
 
 func (noFence) Fence(context.Context, target.Attempt) error { return nil }
 
-// A server that hangs holds up only its own rotations, even if its calls do not end with their
-// context.
+// A hung server blocks only its own rotations, even if the calls to it ignore their context.
 func TestHangingTargets(t *testing.T) {
 	for _, heeds := range []bool{true, false} {
 		t.Run(fmt.Sprintf("heeds its context: %t", heeds), func(t *testing.T) {
@@ -381,7 +383,7 @@ func TestHangingTargets(t *testing.T) {
 				w, s := newFixture(t), newAccount("first")
 				free := make(chan struct{})
 				var hanging atomic.Int32
-				var calls sync.Map // by path: calls that have not returned
+				var calls sync.Map // calls that have not returned, by secret path
 				s.fails = func(ctx context.Context, call string, a target.Attempt) (error, bool) {
 					if call == "apply" && strings.HasPrefix(a.Path, "hangs") {
 						hanging.Add(1)
@@ -448,8 +450,8 @@ func TestHangingTargets(t *testing.T) {
 	}
 }
 
-// However many servers hang, repeated steps use at most half of the workers. The other half is for
-// rotations that have not failed.
+// However many servers hang, retries use at most half of the workers. The other half is reserved
+// for rotations that have not failed.
 func TestRetriesUseHalfOfTheWorkers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const many = 80
@@ -486,8 +488,7 @@ func TestRetriesUseHalfOfTheWorkers(t *testing.T) {
 	})
 }
 
-// A new value may be refused at first, because replicas of the server are behind. It is not given
-// up for that.
+// A lagging replica may reject the new value at first. That must not abort the rotation.
 func TestVerifiedLate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, s := newFixture(t), newAccount("first")
@@ -509,7 +510,7 @@ func TestVerifiedLate(t *testing.T) {
 	})
 }
 
-// A target that panics counts as one that fails. The text of the panic is not shown.
+// A panic in a target is treated as a failed step, and the panic message is not shown.
 func TestPanickingTarget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, s := newFixture(t), newAccount("first")
@@ -537,7 +538,7 @@ func TestSchedules(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	synctest.Test(t, func(t *testing.T) { // begins at 2000-01-01 00:00 UTC
+	synctest.Test(t, func(t *testing.T) { // the fake clock starts at 2000-01-01 00:00 UTC
 		w, s := newFixture(t), newAccount("first")
 		w.put("db", "password", "first")
 		at := func(hour, minute int) time.Time { return time.Date(2000, 1, 1, hour, minute, 0, 0, berlin) }
@@ -557,7 +558,8 @@ func TestSchedules(t *testing.T) {
 		}
 		stop()
 
-		// Nobody leads for three hours: one rotation makes up for them, and the schedule goes on.
+		// There is no leader for three hours. One rotation makes up for the missed runs, and the
+		// schedule continues.
 		sleepUntil(at(9, 0))
 		stop = w.elect(engine(map[string]target.Target{"account": s}))
 		sleepUntil(at(9, 29))
@@ -597,7 +599,7 @@ func sleepUntil(at time.Time) {
 	synctest.Wait()
 }
 
-// If a schedule was changed on a disk, no value is sent to a server.
+// If a rotation record was tampered with on disk, no secret is sent to any server.
 func TestForgedSchedule(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, s := newFixture(t), newAccount("first")
@@ -616,7 +618,7 @@ func TestForgedSchedule(t *testing.T) {
 	})
 }
 
-// Each value that a step gives to a target has an audit record.
+// Every secret value that is passed to a target is audited.
 func TestUseIsAudited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, s := newFixture(t), newAccount("first")
@@ -634,13 +636,13 @@ func TestUseIsAudited(t *testing.T) {
 		stop := w.elect(engine(map[string]target.Target{"account": s}))
 		w.await("the end", func() bool { return len(w.history("db")) == 1 })
 		stop()
-		if n := len(w.actions(rotate.ActionUse)); n != 2+3+3+3 { // stage; apply, verify, retire
+		if n := len(w.actions(rotate.ActionUse)); n != 2+3+3+3 { // 2 values for stage, and 3 each for apply, verify and retire
 			t.Errorf("%d records of use", n)
 		}
 	})
 }
 
-// If the cluster is sealed during a rotation, the rotation goes on after the unsealing.
+// If the cluster is sealed during a rotation, the rotation resumes after it is unsealed.
 func TestSealedInTheMiddle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, s := newFixture(t), newAccount("first")

@@ -15,7 +15,8 @@ import (
 
 const (
 	// gapLimit is how long Apply, and then Verify, may keep failing for an account that holds only
-	// one value. During this gap, jobs may be unable to log in.
+	// one value at a time. Jobs may be unable to log in during this period, which is called the
+	// gap.
 	gapLimit = 10 * time.Second
 	// verifyTries is how many times a login is tried before a permanent error is accepted as final.
 	verifyTries = 3
@@ -23,25 +24,25 @@ const (
 	// time. There are at most maxReattempts in a row, because each attempt may lock jobs out again.
 	reattemptDelay = 5 * time.Minute
 	maxReattempts  = 3
-	// triesBeforeProbing is the number of failed tries to restore the old value of a single-valued
-	// account, after which probes replace most retries.
+	// triesBeforeProbing is how often restoring the old password of a single-password account may
+	// fail before reachability probes (target.Prober) replace most retries.
 	triesBeforeProbing = 60
 	probeTimeout       = 3 * time.Second
-	// giveUpBackoff is the longest backoff while an attempt is being given up. unreachableBackoff
-	// replaces it while no server responds to a probe.
+	// giveUpBackoff is the maximum backoff while an attempt is being aborted. unreachableBackoff
+	// applies instead while no server responds to a probe.
 	giveUpBackoff      = 30 * time.Second
 	unreachableBackoff = 5 * time.Minute
 )
 
-// failure is an error from the server, or with the values needed for it. It is committed, and the
-// step is retried later. Any other error of a step means that the cluster was unavailable; the
-// replicated state then shows the attempt's progress.
+// failure is an error from the target server, or from reading the secret values that the call
+// needs. A failure is committed, and the step is retried later. Any other error from a step means
+// that the cluster was unavailable; the replicated state then shows the attempt's progress.
 type failure struct {
 	message   string
-	permanent bool // target.ErrPermanent
-	refused   bool // target.ErrRefused
-	unchanged bool // target.ErrUnchanged
-	fenced    bool // the attempt was rolled back at the server, and only verifying that has failed
+	permanent bool // the error wraps target.ErrPermanent
+	refused   bool // the error wraps target.ErrRefused
+	unchanged bool // the error wraps target.ErrUnchanged
+	fenced    bool // the rollback on the server succeeded, and only its verification failed
 }
 
 func (f *failure) Error() string { return f.message }
@@ -189,13 +190,13 @@ func (t *runner) backoff(r *fsm.Rotation, f *failure) time.Duration {
 	return d/2 + rand.N(d/2+1)
 }
 
-// shouldSkipRetry reports whether to skip a retry of restoring the old value, because no server has
-// come back since the last probe. Each retry costs four audit records, and an outage can last for
-// days. A probe cannot detect every kind of repair, so an occasional retry still runs.
+// shouldSkipRetry reports whether to skip the next retry of a rollback, because no server has
+// become reachable since the last probe. Each retry costs four audit records, and an outage can
+// last for days. A probe cannot detect every kind of repair, so an occasional retry still runs.
 func (t *runner) shouldSkipRetry(ctx context.Context, e *entry) bool {
 	r := &e.r
 	to, ok := t.cfg.Targets[r.Target].(target.Prober)
-	asked := r.RetryAt == 0 // by `hizo rotation run`
+	asked := r.RetryAt == 0 // a user requested the retry with `hizo rotation run`
 	if !ok || asked || r.Attempt.State != fsm.RotationGivingUp || !t.holdsOneValue(r) || r.Tries < triesBeforeProbing ||
 		t.VerifyMAC(r, r.MAC) != nil {
 		e.reachable = 0
@@ -211,8 +212,8 @@ func (t *runner) shouldSkipRetry(ctx context.Context, e *entry) bool {
 }
 
 // giveUp aborts an attempt whose new value the server does not accept. The target first rolls the
-// attempt back. The outcome then depends on which value logs in, so that a valid value is never
-// discarded.
+// attempt back. The outcome then depends on which value the server accepts, so that a valid value
+// is never discarded.
 func (t *runner) giveUp(ctx context.Context, r *fsm.Rotation) error {
 	if err := t.call(ctx, r, "fence", target.Target.Fence); err != nil {
 		// A permanently failing Fence can be skipped if the attempt has had no effect at the
@@ -234,7 +235,8 @@ func (t *runner) giveUp(ctx context.Context, r *fsm.Rotation) error {
 	return t.advance(ctx, r, to)
 }
 
-// stateAfterFence tests which value logs in, and returns the resulting state.
+// stateAfterFence checks whether the server accepts the old or the new value after the rollback,
+// and returns the resulting state.
 func (t *runner) stateAfterFence(ctx context.Context, r *fsm.Rotation) (fsm.RotationState, error) {
 	var old error
 	if r.Attempt.Old != 0 {
@@ -246,7 +248,7 @@ func (t *runner) stateAfterFence(ctx context.Context, r *fsm.Rotation) (fsm.Rota
 		return fsm.RotationVerified, err
 	}
 	if old != nil && r.Tries+1 < verifyTries {
-		return 0, old // the fence may not have reached a standby yet
+		return 0, old // the rollback may not have replicated to a standby yet
 	}
 	return fsm.RotationDropped, nil
 }

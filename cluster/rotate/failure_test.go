@@ -21,7 +21,7 @@ var (
 	}
 )
 
-// onePassword is an account whose old password ends when the new one is set.
+// onePassword is a fake target on which setting the new password invalidates the old one.
 type onePassword struct{ *account }
 
 func (onePassword) HoldsOneValue(map[string]string) bool { return true }
@@ -86,7 +86,8 @@ func TestGapIsBounded(t *testing.T) {
 	}
 }
 
-// The secret is its own administrator here, so the rollback needs the new password.
+// Attempts that lock jobs out are repeated only a limited number of times. The rotated secret is
+// also the admin secret here, so the rollback needs the new password.
 func TestGapsDoNotRepeatForEver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newAccount("first")
@@ -158,8 +159,8 @@ func TestRotationWaitsForAStandby(t *testing.T) {
 	})
 }
 
-// During the grace period, a server that never got the new value takes over, or someone sets
-// another password by hand.
+// A rotation finishes only if the new password is still valid after the grace period. Here a server
+// that never received it takes over, or someone sets another password manually.
 func TestFinishedOnlyIfTheNewValueLogsIn(t *testing.T) {
 	for _, has := range []string{"first", "by hand"} {
 		synctest.Test(t, func(t *testing.T) {
@@ -206,7 +207,8 @@ func TestPutEndsAnAttemptThatIsStuck(t *testing.T) {
 	})
 }
 
-// probed is an account at some servers that stay up, and at one that is down until a time.
+// probed is a fake target.Prober. One of its servers is down until the time in the back field, and
+// the others stay up.
 type probed struct {
 	onePassword
 	others int

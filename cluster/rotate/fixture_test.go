@@ -23,8 +23,8 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// fixture is a real state machine with real keys, and without Raft. One leader after the other uses
-// it. Time is simulated.
+// fixture is a real state machine with real keys, but without Raft. Successive leaders share it.
+// Time is simulated.
 type fixture struct {
 	t     *testing.T
 	store *fsm.Store
@@ -32,7 +32,7 @@ type fixture struct {
 
 	wrapped []keyring.WrappedKey
 
-	real  bool // in real time, for real servers
+	real  bool // use the real clock, for tests against real servers
 	mu    sync.Mutex
 	build fsmtest.Builder
 	// lose injects faults into proposals: it returns the error for Propose, and whether the record
@@ -81,7 +81,7 @@ func (w *fixture) apply(cmd fsm.Command) fsm.Result {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.build.Time = max(w.store.Time(), time.Now().UnixMilli())
-	if w.build.Time > w.store.Time()+240_000 && w.build.Index > 0 { // cluster time moves by ticks, as under a real leader
+	if w.build.Time > w.store.Time()+240_000 && w.build.Index > 0 { // advance cluster time with Tick commands, as a real leader does
 		for at := w.store.Time(); at < w.build.Time; {
 			at = min(at+240_000, w.build.Time)
 			e := fsm.Entry{
@@ -102,7 +102,8 @@ func (w *fixture) must(cmd fsm.Command) fsm.Result {
 	return r
 }
 
-// leader is the fixture during one term. It refuses records after the end of the term.
+// leader is the fixture as one leadership term sees it. It rejects proposals after that term has
+// ended.
 type leader struct {
 	*fixture
 	term uint64
@@ -120,7 +121,7 @@ func (l leader) Keyring() (*keyring.Keyring, error) {
 func (w *fixture) do(body fsm.Body) fsm.Command {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.build.Time = time.Now().UnixMilli() // request IDs contain the time
+	w.build.Time = time.Now().UnixMilli() // request IDs contain a timestamp
 	return w.build.Command("user/alice", "test", "resource", body)
 }
 
@@ -162,7 +163,7 @@ func (w *fixture) elect(e *rotate.Engine) (stop func()) {
 		cancel()
 		<-done
 	}
-	w.t.Cleanup(stop) // where a test fails half-way
+	w.t.Cleanup(stop) // in case the test fails before it calls stop
 	return stop
 }
 
@@ -207,7 +208,7 @@ func (w *fixture) value(path, field string) string {
 	return string(v[field].Reveal())
 }
 
-// set stores a schedule.
+// set stores a rotation for the secret at path.
 func (w *fixture) set(path, kind string, change func(*fsm.Rotation)) {
 	w.t.Helper()
 	r := fsm.Rotation{
@@ -275,14 +276,14 @@ func (w *fixture) actions(prefix string) (list []string) {
 	return list
 }
 
-// account is a server with one account, which can have several passwords, as at Redis. Tests can
-// make it fail.
+// account is a fake target with one account, which can have several passwords as in Redis. Tests
+// can inject failures.
 type account struct {
 	mu        sync.Mutex
 	passwords map[string]bool
 	calls     []string
-	// fails is asked before each call does anything; after says whether the call takes effect
-	// nevertheless.
+	// fails is called at the start of each call, and returns the error to inject. If after is true,
+	// the call takes effect despite the error.
 	fails  func(ctx context.Context, call string, a target.Attempt) (err error, after bool)
 	values int
 }
@@ -335,7 +336,7 @@ func (s *account) recordedCalls() []string {
 	return slices.Clone(s.calls)
 }
 
-// valid returns how many passwords log in.
+// valid returns the number of passwords that the account accepts.
 func (s *account) valid() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()

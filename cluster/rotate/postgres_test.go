@@ -22,14 +22,15 @@ import (
 
 var postgresTargets = map[string]target.Target{"postgresql": postgres.New()}
 
-// points are the names of all points between two steps, as the hook gets them.
+// points lists the positions between two rotation steps, by the names that the engine passes to its
+// test hook.
 var points = []string{
 	"before stage", "called stage", "recorded stage", "before apply", "called apply", "recorded apply", "before verify",
 	"called verify", "recorded verify", "before promote", "recorded promote", "before grace", "recorded grace",
 	"before retire", "called retire", "recorded retire",
 }
 
-// dieAt returns an engine whose worker stops when it first reaches this point.
+// dieAt simulates a crash: it makes the worker of e stop when it first reaches the hook point at.
 func dieAt(e *rotate.Engine, at string, died func()) {
 	var once atomic.Bool
 	e.SetHook(func(point string) {
@@ -54,9 +55,9 @@ func pgOptions(pg *servertest.Postgres, more map[string]string) (list fsm.Target
 	return list
 }
 
-// The leader crashes between any two steps of a rotation at a real PostgreSQL server, with one role
-// and with two. The next leader finishes the rotation. Afterwards the current value logs in, and
-// the old one does not.
+// The leader crashes between any two steps of a rotation on a real PostgreSQL server, with one role
+// and with two. The next leader finishes the rotation. Afterward the server accepts the current
+// password and rejects the old one.
 func TestEveryGapAtPostgreSQL_Slow(t *testing.T) {
 	pg := servertest.StartPostgres(t)
 	for _, mode := range []string{"single", "alternating"} {
@@ -106,7 +107,8 @@ func TestEveryGapAtPostgreSQL_Slow(t *testing.T) {
 	}
 }
 
-// The same with a cluster of three nodes. Its leader is killed or cut off between any two records.
+// Like TestEveryGapAtPostgreSQL_Slow, but with a three-node cluster whose leader is killed or
+// partitioned between any two commits.
 func TestLeaderKilledInEveryGap_Slow(t *testing.T) {
 	if testing.Short() {
 		t.Skip("kills leaders")
@@ -206,7 +208,7 @@ func inCluster(t testing.TB, c *clustertest.Cluster) *clusterFixture {
 	return w
 }
 
-// leads tells whether there is an unsealed leader.
+// leads reports whether the cluster has an unsealed leader.
 func (w *clusterFixture) leads() bool {
 	_, err := w.Leader().Keyring()
 	return err == nil

@@ -22,9 +22,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// The backup was made during a rotation, when PostgreSQL had the new value and the log did not say
-// so yet. Afterwards the old cluster rotated again. The restored cluster finishes its rotation with
-// its own value. It begins no other rotation until a user asks for it.
+// The backup is taken during a rotation, after PostgreSQL got the new password but before that was
+// committed. The original cluster then rotates again. The restored cluster finishes the interrupted
+// rotation with its own staged value, and starts no other rotation until a user requests one.
 func TestRestoredInTheMiddle_Slow(t *testing.T) {
 	pg := servertest.StartPostgres(t)
 	var stopped atomic.Bool
@@ -66,7 +66,7 @@ func TestRestoredInTheMiddle_Slow(t *testing.T) {
 	}
 	var file bytes.Buffer
 	made, err := old.Leader().Backup(t.Context(), "b", "test", &file)
-	for errors.Is(err, cluster.ErrRootKeyRotated) { // the key was reshared meanwhile
+	for errors.Is(err, cluster.ErrRootKeyRotated) { // retry if the root key was reshared concurrently
 		file.Reset()
 		made, err = old.Leader().Backup(t.Context(), "b", "test", &file)
 	}
@@ -128,7 +128,7 @@ func TestRestoredInTheMiddle_Slow(t *testing.T) {
 	}
 }
 
-// restore restores a backup at a node without a cluster.
+// restore restores a backup on a node that is not part of a cluster yet.
 func restore(t *testing.T, n *clustertest.Node, cl fsm.Cluster, given []shares.Share, req recovery.RestoreRequest) {
 	t.Helper()
 	var deal shares.Deal

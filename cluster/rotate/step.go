@@ -84,7 +84,7 @@ func retire(to target.Target, ctx context.Context, a target.Attempt) error {
 		return err
 	}
 	if errors.Is(err, target.ErrRefused) && verifyOld(to, ctx, a) == nil {
-		// A restart or a failover has lost the change.
+		// The server lost the new password in a restart or a failover, so apply it again.
 		if err = to.Apply(ctx, a); err == nil {
 			err = to.Verify(ctx, a)
 		}
@@ -154,7 +154,7 @@ func (t *runner) call(ctx context.Context, r *fsm.Rotation, step string, f opera
 	})
 	if err != nil {
 		if ctx.Err() != nil {
-			return ctx.Err() // the term is over, and the target did not fail
+			return ctx.Err() // the leadership term ended, which is not a failure of the target
 		}
 		return failureOf(err)
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/hizo/hizo/cluster/target/servertest"
 )
 
-// This file has what the topologies of Redis and MariaDB share.
+// This file has the helpers that the Redis and MariaDB topology tests share.
 
 type groupServer interface {
 	comparable
@@ -22,7 +22,7 @@ type groupServer interface {
 	Start(testing.TB)
 }
 
-// group is a topology of several servers, with an account and an administrator of its own.
+// group is a test topology of several servers, with a dedicated account and administrator.
 type group[S groupServer] struct {
 	topology
 	t             *testing.T
@@ -31,8 +31,8 @@ type group[S groupServer] struct {
 	user, rotator string
 }
 
-// newGroup lists the first server in the options. The caller creates the accounts, both with the
-// password "first".
+// newGroup returns a group whose target options name only the first server. The caller creates the
+// account and the administrator, both with the password "first".
 func newGroup[S groupServer](t *testing.T, kind target.Target, servers []S) *group[S] {
 	id := rand.Text()[:8]
 	g := &group[S]{t: t, servers: servers, down: map[S]bool{}, user: "train_" + id, rotator: "rotator_" + id}
@@ -74,7 +74,8 @@ func (g *group[S]) attempt() target.Attempt {
 	return target.Attempt{Vault: "ml", Path: "db", Config: g.options, Admin: g.admin, Old: g.first}
 }
 
-// finds checks that a dry run has a finding with this text, and none that is worse.
+// finds checks that a dry run reports a finding with the given result and text, and no more severe
+// finding.
 func (g *group[S]) finds(result target.Result, text string) {
 	g.t.Helper()
 	dryRunner, ok := g.target.(target.DryRunner)
@@ -95,7 +96,7 @@ func (g *group[S]) finds(result target.Result, text string) {
 	}
 }
 
-// refused checks that both the dry run and the rotation name a reason.
+// refused checks that both the dry run and the rotation fail with the given reason.
 func (g *group[S]) refused(reason string) {
 	g.t.Helper()
 	g.finds(target.Failed, reason)
@@ -103,7 +104,7 @@ func (g *group[S]) refused(reason string) {
 	g.run(g.t)
 }
 
-// stageFails checks that Stage names a reason, and does not blame the password.
+// stageFails checks that Stage fails with the given reason, and does not report a wrong password.
 func (g *group[S]) stageFails(reason string) {
 	g.t.Helper()
 	g.finds(target.Failed, reason)
@@ -127,7 +128,8 @@ func (g *group[S]) resets() {
 	g.rotate(a)
 }
 
-// ownAccount checks that only the administrator's own secret rotates its account.
+// ownAccount checks that the administrator's account can be rotated only through the admin secret
+// itself.
 func (g *group[S]) ownAccount() {
 	g.first = g.admin
 	g.refused("is the administrator's account")
@@ -135,7 +137,7 @@ func (g *group[S]) ownAccount() {
 	g.rotate(g.attempt())
 }
 
-// rotate makes the calls of one rotation, without the engine.
+// rotate runs the steps of one rotation directly on the target, without the engine.
 func (g *group[S]) rotate(a target.Attempt) {
 	g.t.Helper()
 	ctx := g.t.Context()
@@ -163,7 +165,8 @@ func (g *group[S]) lease(users target.Users) target.User {
 	return u
 }
 
-// drops checks that Drop has this result, and that no server that runs lets the user in afterwards.
+// drops checks that Drop returns want, and that no running server accepts the user's login
+// afterward.
 func (g *group[S]) drops(users target.Users, u target.User, want error) {
 	g.t.Helper()
 	if err := users.Drop(g.t.Context(), u); !errors.Is(err, want) {

@@ -22,21 +22,22 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// These servers are slow to start, so the conformance suite for targets runs here too, at the
-// servers of the topologies.
+// These servers are slow to start, so the target conformance suite also runs in this file, reusing
+// the servers of the topology tests.
 
 var httpKey = httpkey.New(target.Guard{Allow: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}})
 
-// apiService is a server with an HTTP API. account makes a topology with new accounts.
+// apiService is a test server with an HTTP API. Its account function returns a topology with new
+// accounts.
 type apiService struct {
 	kind    string
 	server  *servertest.API
 	account func(*testing.T) topology
-	keys    func(testing.TB, topology) int // counts the keys of the account; nil unless the service makes them
+	keys    func(testing.TB, topology) int // counts the account's keys; nil unless the service generates keys
 }
 
-// conforms runs the conformance suite for targets. A cut connection stands for a server that is
-// down: stoppedAtEveryStep really stops it.
+// conforms runs the target conformance suite. It simulates an outage by cutting connections;
+// stoppedAtEveryStep stops the real server.
 func (s apiService) conforms(t *testing.T) {
 	through := func(config map[string]string, port int) map[string]string {
 		if config["url"] == "" {
@@ -63,8 +64,8 @@ func (s apiService) conforms(t *testing.T) {
 	})
 }
 
-// leaderKilled ends the leader between any two steps. A job logs in right then, and the next leader
-// finishes.
+// leaderKilled kills the leader between any two steps. A job must be able to log in at that moment,
+// and the next leader must finish the rotation.
 func (s apiService) leaderKilled(t *testing.T) {
 	l, w := s.account(t), newFixture(t)
 	w.real = true
@@ -123,7 +124,7 @@ func (s apiService) stoppedAtEveryStep(t *testing.T) {
 	}
 }
 
-// common runs what every service has to pass while it is up.
+// common runs the tests that every service must pass and that do not stop the server.
 func (s apiService) common(t *testing.T) {
 	t.Run("conformance", s.conforms)
 	t.Run("leader killed", s.leaderKilled)
@@ -156,7 +157,7 @@ func apiAttempt(l topology) target.Attempt {
 	}
 }
 
-// apiRotate makes all calls of an attempt, without the engine.
+// apiRotate runs the steps of an attempt directly on the target, without the engine.
 func apiRotate(t *testing.T, l topology, a target.Attempt) target.Attempt {
 	t.Helper()
 	var err error
@@ -168,7 +169,8 @@ func apiRotate(t *testing.T, l topology, a target.Attempt) target.Attempt {
 	return a
 }
 
-// apiFindings does a dry run, and returns the findings with these results, one in each line.
+// apiFindings runs a dry run, and returns the findings that have one of the given results, one per
+// line.
 func apiFindings(t *testing.T, l topology, results ...target.Result) string {
 	var lines []string
 	for _, f := range l.target.(target.DryRunner).DryRun(t.Context(), apiAttempt(l)).Findings {
@@ -179,7 +181,7 @@ func apiFindings(t *testing.T, l topology, results ...target.Result) string {
 	return strings.Join(lines, "\n")
 }
 
-// apiRefused checks that the dry run and the rotation both refuse, for this reason.
+// apiRefused checks that both the dry run and the rotation fail with the given reason.
 func apiRefused(t *testing.T, l topology, reason string) {
 	t.Helper()
 	if found := apiFindings(t, l, target.Failed); !strings.Contains(found, reason) {

@@ -8,8 +8,8 @@ import (
 	"github.com/hizo/hizo/cluster/target/servertest"
 )
 
-// directory is a primary and a replica with one account, which two failed logins in a row would
-// lock.
+// directory is an LDAP primary and a replica with one account. Two consecutive failed logins lock
+// the account.
 type directory struct {
 	topology
 	primary, replica, stopped *servertest.LDAP
@@ -24,8 +24,8 @@ func newDirectory(t *testing.T) *directory {
 		target: ldap.New(), options: d.primary.Config(), admin: loginOf(servertest.LDAPRotator,
 			servertest.LDAPPassword), first: loginOf(dn, "first"),
 		login: func(v target.Value) (results []error) {
-			// The replica comes first. Otherwise it could copy the primary's count of a failed
-			// login, and add its own.
+			// Try the replica first. Otherwise it could replicate the primary's failed login, add
+			// its own, and lock the account.
 			for _, s := range []*servertest.LDAP{d.replica, d.primary} {
 				if s != d.stopped {
 					results = append(results, s.Login(string(v["username"].Reveal()), password(v)))

@@ -13,7 +13,7 @@ import (
 	"github.com/hizo/hizo/cluster/target/servertest"
 )
 
-// myGroup has two servers: a is the primary when a test begins.
+// myGroup is a group of two MariaDB servers, a and b. Server a is the primary when a test begins.
 type myGroup struct {
 	*group[*servertest.MariaDB]
 	a, b   *servertest.MariaDB
@@ -29,7 +29,7 @@ func newMyGroup(t *testing.T, servers []*servertest.MariaDB, galera bool) myGrou
 	return g
 }
 
-// exec runs statements at a, and waits for b.
+// exec runs statements on server a, and waits until server b has replicated them.
 func (g myGroup) exec(statements ...string) {
 	g.t.Helper()
 	for i, s := range statements {
@@ -47,7 +47,8 @@ func (g myGroup) alternating() {
 	g.options["mode"], g.options["accounts"] = "alternating", g.user+","+g.user+"_b"
 }
 
-// failOver stops a and promotes b. rejoin makes a the replica of b.
+// failOver stops server a and promotes server b. The returned function restarts server a as a
+// replica of b.
 func (g myGroup) failOver() (rejoin func()) {
 	g.stop(g.a)
 	g.b.Follow(g.t, g.b)
@@ -59,8 +60,8 @@ func (g myGroup) failOver() (rejoin func()) {
 	}
 }
 
-// byHash stands for jobs on hosts that this test does not have: it compares the password with the
-// stored hashes.
+// byHash simulates the login of a job on a remote host, by comparing the password with the stored
+// hashes.
 func (g myGroup) byHash(v target.Value) (errs []error) {
 	for _, s := range g.servers {
 		var err error
@@ -73,7 +74,8 @@ func (g myGroup) byHash(v target.Value) (errs []error) {
 	return errs
 }
 
-// myReplica starts a primary and a replica. try runs a subtest there.
+// myReplica starts a MariaDB primary and a replica. The returned function runs a subtest against
+// them.
 func myReplica(t *testing.T) (try func(name string, test func(*testing.T, myGroup))) {
 	var all []*servertest.MariaDB
 	for id := range 2 {
@@ -125,7 +127,7 @@ func TestTopologyMariaDB(t *testing.T) {
 		g.finds(target.Warning, "max_user_connections")
 		g.login = func(v target.Value) []error {
 			err := g.a.Login(g.user, password(v))
-			if errors.Is(err, &mysql.MySQLError{Number: 1226}) { // a wrong password gets 1045
+			if errors.Is(err, &mysql.MySQLError{Number: 1226}) { // 1226 is the connection limit; a wrong password would get 1045
 				err = nil
 			}
 			return []error{err}
@@ -230,7 +232,8 @@ func TestTopologyMariaDBTrouble(t *testing.T) {
 	for _, at := range []string{"before apply", "before retire"} {
 		try("a replica lags "+at, func(t *testing.T, g myGroup) {
 			g.name("verify_at", g.b)
-			g.b.Exec(t, "SET GLOBAL max_password_errors = 2") // waiting for it must not block the account
+			// waiting for the replica must not block the account with failed logins
+			g.b.Exec(t, "SET GLOBAL max_password_errors = 2")
 			g.at, g.trouble, g.repair = at, func() {
 				g.b.Exec(t, "STOP SLAVE SQL_THREAD")
 			}, func() { g.b.Exec(t, "START SLAVE") }

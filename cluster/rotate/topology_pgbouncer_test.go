@@ -15,7 +15,8 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// recommended returns a block of the guide, by its language and its number from 0.
+// recommended returns code block number n (from 0) in the given language from the PgBouncer
+// documentation.
 func recommended(t *testing.T, language string, n int) string {
 	text, err := os.ReadFile("../../docs/guides/pgbouncer.md")
 	if err != nil {
@@ -34,7 +35,8 @@ func (l *pgTopology) poolerWithFile(t *testing.T, pg *servertest.Postgres) *serv
 	return b
 }
 
-// companion starts a companion, which breaks all connections while down is set.
+// companion starts the sidecar that updates PgBouncer's auth_file. The sidecar drops all
+// connections while the returned flag is set.
 func (l *pgTopology) companion(t *testing.T, b *servertest.PgBouncer) (down *atomic.Bool) {
 	l.admin["pgbouncer_key"], down = secret.Copy([]byte("the key of the companion")), new(atomic.Bool)
 	c := &postgres.Companion{
@@ -75,7 +77,7 @@ func TestTopologyPgBouncer(t *testing.T) {
 		}
 		l.at, l.trouble = "before retire", func() {
 			defer open.Close(t.Context())
-			// PgBouncer has to log in again
+			// force PgBouncer to log in to the server again
 			pg.Query(t, "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity WHERE usename = $1", l.role)
 			if err := open.Exec(t.Context(), "SELECT 1").Close(); err != nil {
 				t.Error(err)

@@ -20,16 +20,17 @@ func loginOf(user, password string) target.Value {
 	return target.Value{"username": secret.Copy([]byte(user)), "password": secret.Copy([]byte(password))}
 }
 
-// pgTopology is a topology with roles of its own, at a server that others use too.
+// pgTopology is a test topology with dedicated roles, on a PostgreSQL server that other tests may
+// share.
 type pgTopology struct {
 	topology
 	role, next string // the role in use, and the one that gets the next password
-	ports      []int  // where jobs log in
+	ports      []int  // ports of the servers that jobs log in to
 }
 
 var pgRoles atomic.Int64
 
-// startPrimary starts a server with an administrator who has the least that is needed.
+// startPrimary starts a PostgreSQL server with a least-privilege administrator.
 func startPrimary(t *testing.T) *servertest.Postgres {
 	pg := servertest.StartPostgres(t)
 	pg.Exec(t, "CREATE ROLE rotator LOGIN CREATEROLE PASSWORD 'rotator'")
@@ -53,7 +54,7 @@ func newPgTopology(t *testing.T, pg *servertest.Postgres, mode string) *pgTopolo
 			c, err := pgJob(ctx, port, v)
 			if err == nil {
 				err = c.Exec(ctx, "SELECT 1").Close()
-				_ = c.Close(ctx) // the query is done
+				_ = c.Close(ctx) // the query has finished, so a close error is harmless
 			}
 			cancel()
 			results = append(results, err)
@@ -69,7 +70,8 @@ func pgJob(ctx context.Context, port int, v target.Value) (*pgconn.PgConn, error
 		servertest.Host, port, v["username"].Reveal(), password(v)))
 }
 
-// name lists servers in an option, and has jobs log in there.
+// name sets a target option to the servers at the given ports, and makes jobs log in to those
+// servers.
 func (l *pgTopology) name(option string, ports ...int) {
 	var list []string
 	for _, port := range ports {
@@ -80,7 +82,8 @@ func (l *pgTopology) name(option string, ports ...int) {
 	l.options[option] = strings.Join(list, ",")
 }
 
-// stops stops a server at a point, until a try has failed.
+// stops arranges for a server to stop when the rotation reaches the hook point at, and to restart
+// after a step has failed.
 func (l *pgTopology) stops(t *testing.T, at string, port int, stop, start func(testing.TB)) {
 	all := l.ports
 	l.at = at
@@ -91,8 +94,8 @@ func (l *pgTopology) stops(t *testing.T, at string, port int, stop, start func(t
 	l.repair = func() { start(t); l.ports = all }
 }
 
-// inBothModes runs a topology with one role and with two. A nil server stands for a new one in each
-// mode.
+// inBothModes runs a topology test with one role and with two. If shared is nil, it starts a new
+// server for each mode.
 func inBothModes(
 	t *testing.T, shared *servertest.Postgres, name string, build func(*testing.T, *servertest.Postgres, *pgTopology),
 ) {
@@ -109,7 +112,8 @@ func inBothModes(
 	}
 }
 
-// The shortest topology has one of everything.
+// TestTopologyPostgreSQL is the one PostgreSQL topology that runs without -topologies. It has a
+// primary, a standby, a PgBouncer and its sidecar.
 func TestTopologyPostgreSQL(t *testing.T) {
 	pg := startPrimary(t)
 	l := newPgTopology(t, pg, "alternating")
@@ -146,7 +150,7 @@ func TestTopologyPostgreSQLSettings(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		t.Cleanup(func() { _ = held.Close(context.Background()) }) // it only occupied the connection slot
+		t.Cleanup(func() { _ = held.Close(context.Background()) }) // this session only occupied the connection slot
 		login := l.login
 		l.login = func(v target.Value) []error { // the job gets a connection slot, and the node never does
 			pg.Exec(t, "ALTER ROLE "+l.role+" CONNECTION LIMIT -1")

@@ -55,7 +55,8 @@ func redisFollow(t *testing.T, all ...*servertest.Redis) {
 	}
 }
 
-// movingAddress is a virtual IP address: a port that leads to the port in to.
+// movingAddress simulates a virtual IP address. It returns a port that forwards connections to the
+// port currently stored in to.
 func movingAddress(t *testing.T, to *atomic.Int64) (port string) {
 	l, err := net.Listen("tcp", servertest.Host+":0")
 	if err != nil {
@@ -175,7 +176,7 @@ func TestTopologyRedis(t *testing.T) {
 	})
 }
 
-// A replica chooses the address under which it is found.
+// A replica can announce any address, so discovered addresses are not trusted blindly.
 func TestTopologyRedisFoundAddresses(t *testing.T) {
 	const other = "127.0.0.2"
 	a, b := servertest.StartRedis(t), servertest.StartRedis(t, "--bind", servertest.Host, other,
@@ -217,7 +218,7 @@ func TestTopologyRedisTrouble(t *testing.T) {
 	}
 	for _, at := range callPoints {
 		try("a replica stops "+at, func(t *testing.T, g *redisGroup) {
-			if at == "before stage" { // it could not be found yet
+			if at == "before stage" { // the replica has not been discovered yet, so list it explicitly
 				g.name("verify_at", c)
 			}
 			g.at, g.trouble, g.repair = at, func() { g.stop(c) }, g.startAll

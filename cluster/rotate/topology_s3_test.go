@@ -63,7 +63,7 @@ func TestTopologyS3(t *testing.T) {
 	for _, point := range callPoints {
 		try("IAM stops "+point, func(t *testing.T, l *topology, _ string) {
 			l.at = point
-			l.trouble = func() { s.Stop(t); serving = nil } // the gateways reject all requests without it
+			l.trouble = func() { s.Stop(t); serving = nil } // the gateways reject all requests while IAM is down
 			l.repair = func() { s.Start(t); serving = s.Gateways }
 		})
 		try("a gateway stops "+point, func(t *testing.T, l *topology, _ string) {

@@ -22,7 +22,7 @@ import (
 var allTopologies = flag.Bool("topologies", false,
 	"run all topologies, not only the shortest of each kind (make e2e SUITE=topologies)")
 
-// long skips a test unless all topologies are asked for.
+// long skips a test unless the -topologies flag is set.
 func long(t *testing.T) {
 	t.Helper()
 	if !*allTopologies {
@@ -30,26 +30,26 @@ func long(t *testing.T) {
 	}
 }
 
-// topology is one combination of servers, options and trouble.
+// topology is one test case: a set of servers, the target options, and an optional injected fault.
 type topology struct {
 	target  target.Target
-	options map[string]string // without the option admin
-	admin   target.Value      // nil: the account changes its own password
-	first   target.Value      // logs in at the start
+	options map[string]string // target options, except "admin"
+	admin   target.Value      // the administrator's credentials; nil if the account changes its own password
+	first   target.Value      // credentials that are valid when the test begins
 
-	// login logs in as a job does, at every server that runs. It returns one result for each.
+	// login logs in to every running server, as a job does. It returns one result per server.
 	login func(target.Value) []error
 
-	// trouble is called once, when the rotation comes to the point at (see points). repair is
-	// called after the next failed try. Both may be nil.
+	// trouble injects a fault. It is called once, when the rotation reaches the hook point named by
+	// the at field (see points). repair is called after the next failed step. Both may be nil.
 	at              string
 	trouble, repair func()
 
-	// refusal is empty if the rotation has to finish. Otherwise it has to end without a new value,
-	// with this text in its reason.
+	// refusal is empty if the rotation must succeed. Otherwise the rotation must fail without a new
+	// value, with this text in its failure reason.
 	refusal string
-	// unproven says that the node can't log in with the old value either after the refusal. The
-	// attempt then keeps its new value.
+	// unproven is set if the node cannot log in with the old value either after the expected
+	// failure. The attempt then keeps its new value.
 	unproven bool
 }
 
@@ -77,8 +77,8 @@ func (l topology) run(t *testing.T) {
 		}
 	}
 
-	// The worker waits at each point while this goroutine looks, because only this goroutine may
-	// end the test.
+	// The worker blocks at each hook point while this goroutine runs the checks, because only the
+	// test's goroutine may call t.Fatal.
 	arrived, resume, over := make(chan string), make(chan struct{}), make(chan struct{})
 	e := rotate.New(rotate.Config{
 		Targets: map[string]target.Target{"tested": l.target}, BackoffMin: 50 * time.Millisecond,
@@ -95,7 +95,7 @@ func (l topology) run(t *testing.T) {
 	defer close(resume)
 	defer close(over)
 
-	troubled, open := false, false // open: the server of a single account may have a value that is not handed out
+	troubled, open := false, false // open: a single-password account may have a password that clients do not get yet
 	repair := sync.OnceFunc(func() {
 		if l.repair != nil {
 			l.repair()
@@ -166,7 +166,7 @@ func (l topology) run(t *testing.T) {
 	t.Log("topology tried") // make e2e SUITE=topologies counts these lines
 }
 
-// callPoints are the points before the steps that matter to a server.
+// callPoints are the hook points at which a server outage can affect the rotation.
 var callPoints = []string{"before stage", "before apply", "before verify", "before promote", "before retire"}
 
 func newest(history []fsm.RotationRecord) (last fsm.RotationRecord) {
@@ -178,7 +178,7 @@ func newest(history []fsm.RotationRecord) (last fsm.RotationRecord) {
 	return last
 }
 
-// current returns the value that the cluster hands out.
+// current returns the value that clients currently get for the secret at path.
 func (w *fixture) current(path string) target.Value {
 	w.t.Helper()
 	head, _ := w.store.Secret("ml", path)

@@ -15,8 +15,8 @@ import (
 // stepDryRun is the step name of a dry run, which belongs to no attempt and no term.
 const stepDryRun = "dry-run"
 
-// releaseValues decrypts the values that a step needs, with one audit record for each. wipe clears
-// them.
+// releaseValues decrypts the values that a step needs, with one audit record for each. The returned
+// wipe function zeroes them.
 func (t *runner) releaseValues(
 	ctx context.Context, r *fsm.Rotation, step string,
 ) (a target.Attempt, wipe func(), err error) {
@@ -115,7 +115,7 @@ func copyStagedValue(kind string, made target.Value) (target.Value, error) {
 	return value, nil
 }
 
-// record commits one record of a rotation.
+// record commits one state machine command for a rotation, with the given audit action and detail.
 func (t *runner) record(ctx context.Context, r *fsm.Rotation, action, detail string, body fsm.Body) error {
 	_, err := t.Propose(ctx, body, fsm.Audit{
 		Action: action, Resource: r.Vault + "/" + r.Path, Decision: fsm.Allowed, Detail: detail,

@@ -108,15 +108,16 @@ func (s *Schedule) parseCron(text string) error {
 		return wrong("it names no times of day")
 	}
 	s.cron, s.hourly = spec, spec.Hour&starBit != 0
-	s.cron.Location = time.UTC // see nextIgnoringWindows
+	s.cron.Location = time.UTC // nextIgnoringWindows explains why this is UTC
 	if s.hourly {
 		s.cron.Location = s.zone
 	}
 	return nil
 }
 
-// Next returns when the schedule is due next after a time. If that lies outside of the windows,
-// Next returns when the next window opens. ok is false if the schedule is not due within years.
+// Next returns the first time after the given one at which the schedule is due. If that time is
+// outside the windows, Next returns when the next window opens. ok is false if the schedule is not
+// due for years.
 func (s *Schedule) Next(after time.Time) (next time.Time, ok bool) {
 	if next, ok = s.nextIgnoringWindows(after); !ok || s.InWindow(next) {
 		return next, ok
@@ -133,9 +134,9 @@ func (s *Schedule) nextIgnoringWindows(after time.Time) (time.Time, bool) {
 		next := s.cron.Next(after)
 		return next, !next.IsZero()
 	}
-	// The library mishandles transitions that are not one hour long, and fires twice if an hour
-	// repeats. So it computes in UTC here, which has no transitions, and fromWallClock converts the
-	// result to the time zone.
+	// The cron library mishandles daylight saving transitions that are not one hour long, and fires
+	// twice if an hour repeats. So the library computes in UTC, which has no transitions, and
+	// fromWallClock converts the result to the time zone.
 	wall := wallClock(after.In(s.zone))
 	for {
 		wall = s.cron.Next(wall)
@@ -168,7 +169,8 @@ func fromWallClock(wall time.Time, zone *time.Location) time.Time {
 		}
 		return t
 	}
-	// The clock skips this time. time.Date then uses the offset either before or after the jump.
+	// A daylight saving transition skips this time. time.Date then uses the offset from either
+	// before or after the transition.
 	if wallClock(t).After(wall) {
 		return start
 	}

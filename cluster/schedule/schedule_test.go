@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// Each line has a schedule, a time, and the next runs after it. These clocks jump: Berlin at
-// 2025-03-30 02:00 (to 03:00) and at 2025-10-26 03:00 (to 02:00), Lord Howe Island by half an hour
-// at 2025-10-05 02:00, and Sao Paulo at midnight of 2018-11-04.
+// Each case has a schedule, a start time, and the expected next runs. The cases use these daylight
+// saving transitions: Berlin at 2025-03-30 02:00 (to 03:00) and at 2025-10-26 03:00 (to 02:00),
+// Lord Howe Island by half an hour at 2025-10-05 02:00, and Sao Paulo at midnight of 2018-11-04.
 func TestNext(t *testing.T) {
 	for _, c := range []struct {
 		name string

@@ -9,7 +9,7 @@ import (
 // window is open on some weekdays, from start to end. Both are minutes since midnight of the day on
 // which the window opens.
 type window struct {
-	days       [7]bool // Sunday first
+	days       [7]bool // weekdays on which the window opens, Sunday first
 	start, end int
 }
 
@@ -111,7 +111,7 @@ func (w *window) span(t time.Time, zone *time.Location) (from, to time.Time, ok 
 		return fromWallClock(time.Date(t.Year(), t.Month(), t.Day(), 0, minute, 0, 0, time.UTC), zone)
 	}
 	from, to = at(w.start), at(w.end)
-	return from, to, from.Before(to) // the clock may skip the whole window
+	return from, to, from.Before(to) // a daylight saving transition may skip the whole window
 }
 
 // InWindow reports whether t is inside a window. It is always true for a schedule without windows.
@@ -134,7 +134,7 @@ func (s *Schedule) InWindow(t time.Time) bool {
 // nextWindow returns when the next window after t opens.
 func (s *Schedule) nextWindow(t time.Time) (next time.Time, ok bool) {
 	wall := wallClock(t.In(s.zone))
-	for d := range 15 { // one week, and another week if the clock skips a window
+	for d := range 15 { // search two weeks, in case a daylight saving transition skips a window
 		for i := range s.windows {
 			from, _, has := s.windows[i].span(wall.AddDate(0, 0, d), s.zone)
 			if has && from.After(t) && (!ok || from.Before(next)) {

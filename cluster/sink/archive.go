@@ -15,23 +15,23 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// An object ends at the last checkpoint within both limits, or at the first checkpoint if even that
-// exceeds them.
+// Limits on the time span and the size of an archive object. An object ends at the last checkpoint
+// within both limits, or at the first checkpoint if even that one exceeds them.
 const (
 	objectSpan  = time.Hour
 	objectBytes = 64 << 20
 )
 
 const (
-	endLineBytes        = 256  // room for the last line of an export
-	minRecordsToMeasure = 4096 // pending records before their size is first measured
-	maxOverlapScan      = 256  // objects scanned to find those that contain a record
+	endLineBytes        = 256  // bytes reserved for the last line of an export
+	minRecordsToMeasure = 4096 // number of pending records at which their encoded size is first measured
+	maxOverlapScan      = 256  // maximum number of objects to scan for those that contain a given record
 )
 
 // objectStore is a write-once store for archive objects: a directory or a bucket.
 type objectStore interface {
-	// put stores the output of write, and returns the version ID, if any. It may call write several
-	// times.
+	// put stores the output of the write callback as an object, and returns the object's version
+	// ID, if any. It may call write several times.
 	put(ctx context.Context, name string, write func(io.Writer) error) (version string, err error)
 	open(ctx context.Context, o fsm.ArchiveObject) (io.ReadCloser, error)
 	// selfTest checks that the store supports what the sink's settings require.
@@ -42,9 +42,10 @@ type objectStore interface {
 	Close() error
 }
 
-// archiver stores the log as objects that can be verified offline. If its sink is an archive, it
-// also prunes the log (archive_prune.go). Objects are streamed, never buffered in memory. A crash
-// between storing an object and committing that leaves a second object with the same records.
+// archiver stores the audit log as objects that can be verified offline. If its sink is marked as
+// an archive, it also prunes the log (archive_prune.go). Objects are streamed, never buffered in
+// memory. After a crash between storing an object and committing it to Raft, the same records are
+// stored again in a second object.
 type archiver struct {
 	objectStore
 	sink fsm.Sink
@@ -53,8 +54,8 @@ type archiver struct {
 	measureAt    uint64    // log size at which the next object is expected to be full
 	selfTestedAt time.Time // cluster time of the last successful self-test
 	readBacks    *sync.Map // see Engine.readBacks
-	// unrecorded is an object that is stored but not yet committed. It is remembered because a
-	// duplicate could not be deleted until its lock expires.
+	// unrecorded is an object that is stored but not yet committed to Raft. Remembering it avoids
+	// storing a duplicate, which could not be deleted until its object lock expires.
 	unrecorded *fsm.ArchiveObject
 }
 
@@ -119,8 +120,8 @@ func (a *archiver) commitObject(ctx context.Context) (uint64, error) {
 	return o.To, nil
 }
 
-// objectEnd returns the end of the object that begins at from. It returns from if the object must
-// wait for more records.
+// objectEnd returns the sequence number at which to end the object that starts at sequence number
+// from. It returns from if the object must wait for more records.
 func (a *archiver) objectEnd(from, until uint64) (uint64, error) {
 	store := a.term.Store()
 	latest, _ := store.LatestCheckpoint()
@@ -160,7 +161,7 @@ func (a *archiver) objectEnd(from, until uint64) (uint64, error) {
 	return from, nil
 }
 
-// byteCount counts what is written to it.
+// byteCount is an io.Writer that counts the bytes written to it.
 type byteCount int64
 
 func (n *byteCount) Write(p []byte) (int, error) {

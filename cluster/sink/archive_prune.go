@@ -17,14 +17,14 @@ const ActionPrune = "audit.prune"
 
 const (
 	selfTestInterval = 24 * time.Hour
-	pruneTimeSlice   = 5 * time.Second // after this long, pruning yields to shipping new objects
-	readBackValidity = time.Hour       // how long a read-back stays valid while waiting for another archive
+	pruneTimeSlice   = 5 * time.Second // time after which pruning pauses so that new objects can be stored
+	readBackValidity = time.Hour       // how long one archive's verification stays valid while waiting for the other archives
 )
 
-// readMark records that an archive was read back successfully, from the oldest record on the nodes
-// up to, but excluding, below.
+// readMark records that an archive was read back and verified. It covers the records from the
+// oldest one on the nodes up to the sequence number in the below field, exclusive.
 type readMark struct {
-	changed uint64 // Sink.Changed at the time
+	changed uint64 // value of Sink.Changed when the archive was verified
 	below   uint64
 	at      time.Time
 }
@@ -38,9 +38,9 @@ func CheckLock(s fsm.Sink, keep int64) error {
 	return nil
 }
 
-// prune drops the records that are older than the retention, one object at a time. It reads each
-// object back right before, so it never relies on a check by an earlier leader. An error becomes
-// the sink's status and raises its alert.
+// prune deletes the audit records that are past the retention period from the nodes, one archive
+// object at a time. It verifies each object immediately before, so it never relies on a check by an
+// earlier leader. An error becomes the sink's status and raises its alert.
 func (a *archiver) prune(ctx context.Context) (err error) {
 	defer func() {
 		if err != nil {
@@ -129,9 +129,10 @@ func (a *archiver) pruneOldest(ctx context.Context) (dropped bool, failed error)
 	return false, failed
 }
 
-// allWereReadBack reports whether every archive has been read back up to, but excluding, record
-// below. A damaged archive can be repaired only while the nodes still have the records. If the
-// objects of two archives end at different records, the one that ends first prunes.
+// allWereReadBack reports whether every archive has been read back and verified for all sequence
+// numbers less than the given one. A damaged archive can be repaired only while the nodes still
+// have the records. If the objects of two archives end at different records, the archive whose
+// object ends first does the pruning.
 func (a *archiver) allWereReadBack(below uint64) bool {
 	return !slices.ContainsFunc(a.term.Store().Sinks(), func(s fsm.Sink) bool {
 		return s.Archive && !a.wasReadBack(s, below)

@@ -17,12 +17,13 @@ import (
 )
 
 const (
-	proofLeaves   = 256     // the state keeps one hash per this many pruned records (fsm.Store.AuditHashes)
-	maxExportLine = 4 << 20 // bytes
+	proofLeaves   = 256     // number of pruned records per subtree hash that the state keeps (fsm.Store.AuditHashes)
+	maxExportLine = 4 << 20 // maximum size in bytes
 )
 
-// ProveArchived returns a pruned record from an archive, with a verified proof of its inclusion in
-// the tree of size records. It works only on the leader. The error is safe to show to users.
+// ProveArchived reads the pruned record seq from an archive. It returns the record with a verified
+// inclusion proof for the Merkle tree of the given size. It works only on the leader. The error is
+// safe to show to users.
 func (e *Engine) ProveArchived(ctx context.Context, seq, size uint64) (leaf []byte, path tlog.RecordProof, err error) {
 	e.mu.Lock()
 	workers := slices.Collect(maps.Values(e.workers))
@@ -38,7 +39,8 @@ func (e *Engine) ProveArchived(ctx context.Context, seq, size uint64) (leaf []by
 	return leaf, path, err
 }
 
-// proveFrom creates its own sender, because the worker's is in use.
+// proveFrom implements ProveArchived for one archive. It creates a separate sender, because the
+// worker's sender is in use.
 func (e *Engine) proveFrom(ctx context.Context, w *worker, seq, size uint64) ([]byte, tlog.RecordProof, error) {
 	credential, err := OpenCredential(ctx, w.term, w.sink)
 	if err != nil {

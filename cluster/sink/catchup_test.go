@@ -14,8 +14,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Each receiver is stopped while records flow. The cluster works on and loses its leader, and then
-// the receivers come back.
+// Each receiver is stopped while records are being sent. The cluster keeps writing records and
+// loses its leader. The receivers must catch up after they restart.
 func TestReceiversCatchUp(t *testing.T) {
 	engines := map[string]*sink.Engine{}
 	c := clustertest.Start(t, clustertest.Options{Development: true, CheckpointEvery: 200 * time.Millisecond,
@@ -60,7 +60,7 @@ func TestReceiversCatchUp(t *testing.T) {
 	size := c.Leader().Store().AuditSize()
 	for _, r := range receivers {
 		c.Await(r.kind+" has caught up", func() bool { return c.Leader().Store().SinkCursor(r.kind).Next >= size })
-		c.Await(r.kind+" has stored the last record", func() bool { // a receiver takes lines before it writes them
+		c.Await(r.kind+" has stored the last record", func() bool { // a receiver acknowledges lines before it writes them
 			return slices.ContainsFunc(r.Lines(t), func(line string) bool {
 				var record struct{ Seq uint64 }
 				return json.Unmarshal([]byte(line[max(0, strings.Index(line, "{")):]), &record) == nil &&
@@ -72,7 +72,7 @@ func TestReceiversCatchUp(t *testing.T) {
 			var record struct{ Seq *uint64 }
 			if err := json.Unmarshal([]byte(line[max(0, strings.Index(line, "{")):]), &record); err != nil ||
 				record.Seq == nil {
-				continue // a heartbeat, or a line that the stop has torn
+				continue // a heartbeat, or a line that was truncated when the receiver stopped
 			}
 			if before, ok := stored[*record.Seq]; ok {
 				if duplicates++; before != line {
@@ -90,7 +90,7 @@ func TestReceiversCatchUp(t *testing.T) {
 	}
 }
 
-// putSink puts a sink in effect that is named after its kind.
+// putSink activates a sink for the receiver. The sink is named after its kind.
 func (r liveReceiver) putSink(t *testing.T, c *clustertest.Cluster) {
 	t.Helper()
 	keys, err := c.Leader().Keyring()

@@ -16,8 +16,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// enactIfDue puts a confirmed change into effect once its delay has passed. The result gets its MAC
-// only then, so editing a disk cannot skip the delay.
+// enactIfDue applies a confirmed sink or retention change once its delay has passed. The new
+// setting gets its MAC only then, so an attacker who edits the disk cannot skip the delay.
 func enactIfDue(ctx context.Context, t *cluster.Term, c fsm.SinkChange) error {
 	if !c.Confirmed() || t.Store().Time() < c.Confirmation.Due {
 		return nil
@@ -86,14 +86,15 @@ func DescribeSink(s fsm.Sink) string {
 	return b.String()
 }
 
-// credentialBind returns the associated data that binds a credential to its sink. It has two
-// fields, while that of an audit record has three, so an attacker cannot get a credential decrypted
-// as the private part of a record.
+// credentialBind returns the AEAD associated data that binds a credential to its sink. It has two
+// fields, whereas the associated data of an audit record has three, so an attacker cannot get a
+// credential decrypted as the private part of a record.
 func credentialBind(s fsm.Sink) []byte {
 	return aad.AppendBytes(aad.AppendString(nil, "hizo/sink/credential/v1/"+s.Name), s.ID[:])
 }
 
-// SealCredential returns the ciphertext for Sink.Credential. generation is that of the audit key.
+// SealCredential encrypts a credential for Sink.Credential, with the given generation of the audit
+// key.
 func SealCredential(keys *keyring.Keyring, generation uint32, s fsm.Sink, credential secret.Bytes) ([]byte, error) {
 	if len(credential.Reveal()) == 0 {
 		return nil, nil

@@ -20,8 +20,8 @@ import (
 // directory is where a sink may write. A client chooses only the relative path, and symbolic links
 // cannot escape from the allowed directory.
 type directory struct {
-	allowed string // from the node's configuration
-	below   string // relative to allowed
+	allowed string // base directory that the node's configuration allows
+	below   string // the sink's path, relative to the base directory
 }
 
 // allowedDirectory finds the innermost configured directory that contains path.
@@ -100,7 +100,8 @@ type directoryStore struct {
 	term    *cluster.Term
 }
 
-// syncStep is how many bytes a sync of the Raft log may have to wait for, if both are on one disk.
+// syncStep is the number of bytes written between two fsyncs. It bounds the delay of Raft log syncs
+// if the archive is on the same disk.
 const syncStep = 4 << 20
 
 // put writes to a temporary name first, so a crash leaves no partial object.
@@ -124,7 +125,8 @@ func (m directoryStore) put(_ context.Context, name string, write func(io.Writer
 	if err := root.Rename(unfinished, name); err != nil {
 		return "", err
 	}
-	// WORM file servers lock a file until its access time once it is made read-only.
+	// Making a file read-only on a WORM file server locks it until the time stored as its access
+	// time.
 	return "", errors.Join(root.Chtimes(name, time.Now().Add(m.lockFor), time.Time{}), root.Chmod(name, 0o440),
 		syncDirectory(root, dir), syncDirectory(root, "."))
 }
@@ -147,7 +149,7 @@ func (m directoryStore) selfTest(ctx context.Context) error {
 	defer root.Close()
 	name := ".hizo-trial-" + rand.Text()
 	if err := root.WriteFile(name, []byte(name), 0o600); err != nil {
-		_ = root.Remove(name) // a full disk leaves an empty file
+		_ = root.Remove(name) // remove the empty file that a full disk leaves
 		return err
 	}
 	if err := root.Remove(name); err != nil || m.term == nil {

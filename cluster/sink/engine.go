@@ -38,17 +38,19 @@ const (
 
 // Config configures an Engine.
 type Config struct {
-	Kinds          map[string]Kind
-	Dial           func(ctx context.Context, network, address string) (net.Conn, error) // nil: any address is allowed
-	Directories    []string                                                             // see Settings
-	ArchiveAllowed func(bucket string) bool                                             // see Settings
-	// OpenPrivate decrypts the private part of a record. nil: no sink gets private parts.
+	Kinds map[string]Kind
+	// dialer for receivers; if nil, any address is allowed
+	Dial           func(ctx context.Context, network, address string) (net.Conn, error)
+	Directories    []string                 // see the Settings field of the same name
+	ArchiveAllowed func(bucket string) bool // see the Settings field of the same name
+	// OpenPrivate decrypts the private part of an audit record. If it is nil, no sink receives
+	// private parts.
 	OpenPrivate func(*keyring.Keyring, fsm.AuditRecord) (envelope.PrivatePart, error)
 	// Second is the unit of all intervals of the engine. Tests shorten it. Default: time.Second.
 	Second time.Duration
 	Logger *slog.Logger
 
-	Metrics prometheus.Registerer // nil: no metrics are registered
+	Metrics prometheus.Registerer // if nil, no metrics are registered
 }
 
 // Engine runs the sinks while its node is the leader. It holds no state that the next leader would
@@ -57,7 +59,7 @@ type Engine struct {
 	cfg Config
 	log *slog.Logger
 
-	readBacks sync.Map // archive name to its last readMark
+	readBacks sync.Map // maps each archive's name to its last readMark
 
 	mu      sync.Mutex
 	workers map[string]*worker // the newest worker of each sink, until it exits
@@ -65,9 +67,9 @@ type Engine struct {
 
 // Status is the leader's in-memory status of a sink.
 type Status struct {
-	Cursor       fsm.SinkCursor // some seconds ahead of the replicated one
+	Cursor       fsm.SinkCursor // current position, a few seconds ahead of the replicated cursor
 	Error        string         // error of the last attempt; empty if it succeeded
-	FailingSince int64          // cluster time of the first of the consecutive failures, Unix milliseconds
+	FailingSince int64          // cluster time at which the current run of failures began, Unix milliseconds
 }
 
 // New returns an Engine. Register its RunLeaderTask with the node.
@@ -209,8 +211,8 @@ func (e *Engine) RunLeaderTask(ctx context.Context, _ *cluster.Node, t *cluster.
 	}
 }
 
-// reconcile stops and starts workers until there is one for each of sinks. It waits for none of
-// them.
+// reconcile stops and starts workers until each of the given sinks has one. It does not wait for
+// any worker.
 func (e *Engine) reconcile(ctx context.Context, t *cluster.Term, running map[string]*worker, sinks []fsm.Sink) {
 	for name, w := range running {
 		if !slices.ContainsFunc(sinks, func(s fsm.Sink) bool { return s.Name == name && s.Changed == w.sink.Changed }) {
@@ -236,7 +238,7 @@ func (e *Engine) start(ctx context.Context, t *cluster.Term, s fsm.Sink) *worker
 	go func() {
 		defer close(w.done)
 		if before != nil {
-			<-before.done // two workers must not write one file
+			<-before.done // wait for the old worker, so that two workers never write the same file
 		}
 		w.run(ctx)
 		e.mu.Lock()

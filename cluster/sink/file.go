@@ -47,7 +47,7 @@ func NewFile(s Settings) (Sender, error) {
 	}, nil
 }
 
-// onlyOptions returns the sink's options, or an error if one is not known.
+// onlyOptions returns the sink's options. It returns an error if any option is not listed in known.
 func onlyOptions(s Settings, known ...string) (map[string]string, error) {
 	options := s.Sink.Options.Map()
 	for _, name := range slices.Sorted(maps.Keys(options)) {
@@ -63,7 +63,7 @@ func onlyOptions(s Settings, known ...string) (map[string]string, error) {
 type rotatedFile struct {
 	dir   directory
 	name  string
-	limit int64 // bytes
+	limit int64 // maximum size in bytes
 	keep  int
 }
 
@@ -79,7 +79,7 @@ func (r *rotatedFile) Send(_ context.Context, b Batch) error {
 		text = append(append(text, line.Text...), '\n')
 	}
 	name := r.name
-	if b.Test { // a test needs no second approval, so it must not rotate out the files of an active sink
+	if b.Test { // use a separate file: tests need no second approval, so they must not rotate out real logs
 		name = "hizo-audit.test.jsonl"
 	}
 	if info, err := root.Lstat(name); err == nil {
@@ -102,7 +102,7 @@ func appendLines(root *os.Root, name string, text []byte) error {
 	}
 	last := []byte{'\n'}
 	if size == 0 {
-		err = errors.Join(f.Chmod(0o640), syncDirectory(root, ".")) // the log shipper reads through group permissions
+		err = errors.Join(f.Chmod(0o640), syncDirectory(root, ".")) // group-readable for the log shipper
 	} else {
 		_, err = f.ReadAt(last, size-1)
 	}

@@ -17,7 +17,7 @@ const maxBodyBytes = 1 << 20
 
 // httpsProtocol describes how one kind of receiver accepts batches by POST.
 type httpsProtocol struct {
-	path        string   // used if the url has none
+	path        string   // default path, used if the URL has none
 	contentType string   // Content-Type of requests
 	scheme      string   // scheme of the Authorization header
 	options     []string // options in addition to url, ca, cert and user

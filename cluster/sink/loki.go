@@ -59,17 +59,17 @@ func (h *lokiSender) encode(b Batch, lines []Line) ([]byte, error) {
 
 func checkLoki(_ context.Context, a httpsResponse, _ []Line) error {
 	switch {
-	case a.status == http.StatusBadRequest && bytes.Contains(a.body, []byte("too far behind")): // Loki has no codes for errors
+	case a.status == http.StatusBadRequest && bytes.Contains(a.body, []byte("too far behind")): // Loki has no error codes, so match the text
 		return errLokiBehind
-	case a.status/100 == 2 && a.status != http.StatusNoContent: // 260 says that Loki drops the lines of this tenant
+	case a.status/100 == 2 && a.status != http.StatusNoContent: // status 260 means that Loki drops this tenant's lines
 		return fmt.Errorf(
 			"status %d, but Loki returns 204 when it stores lines; check option url and the tenant's limits", a.status)
 	}
 	return statusError(a.status)
 }
 
-// appName returns the label that separates records from heartbeats and tests. OTLP uses it too,
-// because Loki may be its next hop.
+// appName returns the Loki app label that separates audit records from heartbeats and test records.
+// The OTLP sender uses it too, because a collector may forward to Loki.
 func appName(b Batch) string {
 	if len(b.Records) == 0 || b.Test {
 		return "hizo-status"

@@ -18,8 +18,8 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// networkTimeout limits each handshake, write, response and request. Slow receivers block for a
-// minute and more.
+// networkTimeout limits each handshake, write, response and request. Without it, a slow receiver
+// could block the sender for a minute or more.
 const networkTimeout = 10 * time.Second
 
 // endpoint holds the connection settings that all network senders share.
@@ -31,8 +31,9 @@ type endpoint struct {
 	dial    func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
-// newEndpoint parses the options url, ca and cert, and rejects any other that is not listed in
-// more. The credential is the PEM key of cert, a token, or the key followed by the token.
+// newEndpoint parses the options url, ca and cert, and rejects all others except those listed in
+// the parameter more. The sink's credential holds the PEM private key for cert, a token, or the key
+// followed by the token.
 func newEndpoint(s Settings, scheme string, more ...string) (*endpoint, error) {
 	e := &endpoint{options: s.Sink.Options.Map(), dial: s.Dial}
 	known := append([]string{"url", "ca", "cert"}, more...)

@@ -31,18 +31,20 @@ var networkKinds = []string{"syslog", "relp", "https", "splunk", "elastic", "lok
 type logServer interface {
 	Start(testing.TB)
 	Stop(testing.TB)
-	// each ends in the JSON of a line; before that is the time as the server has understood it
+	// Lines returns the stored lines. Each has the timestamp as the server parsed it, followed by
+	// the JSON that was sent.
 	Lines(testing.TB) []string
 }
 
-// liveReceiver is a server, and the settings of a sink for it.
+// liveReceiver is a running log server, and the settings of a sink that sends to it.
 type liveReceiver struct {
 	logServer
 	kind, credential string
 	options          map[string]string
 }
 
-// receiversBlock returns the block in a language from the page about receivers.
+// receiversBlock returns the code block in the given language from the documentation of audit
+// receivers.
 func receiversBlock(t *testing.T, language string) string {
 	t.Helper()
 	page, err := os.ReadFile("../../docs/audit-receivers.md")
@@ -64,7 +66,8 @@ func startLiveReceiver(t *testing.T, kind string) liveReceiver {
 		s.Start(t)
 		return liveReceiver{s, kind, "s3cret", map[string]string{"url": s.server.URL, "ca": authorityOf(s.server)}}
 	case kind == "syslog", kind == "relp":
-		// The page's settings have three paragraphs: for both kinds, for RELP, for syslog.
+		// The documented configuration has three paragraphs: common settings, RELP settings and
+		// syslog settings.
 		parts := strings.Split(receiversBlock(t, "rsyslog"), "\n\n")
 		scheme, server = "tls", servertest.StartRsyslog(t, func(dir string, port int) string {
 			at := fmt.Sprintf(`address=%q port="%d"`, servertest.Host, port)
@@ -100,7 +103,7 @@ func openSender(t *testing.T, s sink.Settings) sink.Sender {
 	return sender
 }
 
-// verdict says what the engine does after a Send.
+// verdict names the engine's reaction to an error from Send.
 func verdict(err error) string {
 	switch {
 	case err == nil:
@@ -121,7 +124,7 @@ func expectSend(t *testing.T, s sink.Sender, b sink.Batch, want ...string) {
 	}
 }
 
-// TestConformance holds for each kind of sink that uses the network. A new kind needs a case in
+// TestConformance runs for every kind of network sink. A new kind needs a case in
 // startLiveReceiver.
 func TestConformance(t *testing.T) {
 	for _, kind := range networkKinds {
@@ -130,7 +133,8 @@ func TestConformance(t *testing.T) {
 			r := startLiveReceiver(t, kind)
 			sender := openSender(t, networkSettings(kind, r.credential, r.options))
 
-			// Nothing goes to a receiver that is not trusted, and a failed login is no success.
+			// Send must fail if the receiver's certificate is not trusted, or if client
+			// authentication fails.
 			distrustful, anonymous := maps.Clone(r.options), maps.Clone(r.options)
 			delete(distrustful, "ca")
 			delete(anonymous, "cert")
@@ -142,7 +146,8 @@ func TestConformance(t *testing.T) {
 			r.Stop(t)
 			r.Start(t)
 
-			// What was taken is stored, whole and in order. The awkward batch is above 1 MiB.
+			// Accepted records must be stored complete and in order. The batch from awkwardBatch
+			// exceeds 1 MiB.
 			var want []sink.Line
 			for _, b := range []sink.Batch{sampleBatch(500), awkwardBatch(200), sampleHeartbeat()} {
 				expectSend(t, sender, b, "accepted")
@@ -159,7 +164,7 @@ func TestConformance(t *testing.T) {
 					t.Fatalf("line %d is %.500s, want %.500s", i, line, want[i].Text)
 				}
 				if kind == "https" && *collectorBin != "" {
-					continue // plain lines have no time beside the one in their JSON
+					continue // plain JSON lines have no separate timestamp to check
 				}
 				stamp, _, _ := strings.Cut(strings.TrimPrefix(head, "<110>1 "), " ")
 				if at, _ := time.Parse(time.RFC3339, stamp); !at.Round(time.Millisecond).Equal(want[i].Time) {
@@ -167,8 +172,8 @@ func TestConformance(t *testing.T) {
 				}
 			}
 
-			// An outage is not a rejection. Only syslog rewinds, and only once. Duplicates are
-			// allowed afterwards.
+			// An outage must not be reported as ErrRejected. Only syslog returns ErrLost, and only
+			// once. Duplicates are allowed afterward.
 			expectSend(t, sender, sampleBatch(1), map[bool]string{true: "lost", false: "again"}[kind == "syslog"])
 			expectSend(t, sender, sampleBatch(1), "again")
 			r.Start(t)
@@ -187,8 +192,8 @@ func sortedJSON(t *testing.T, text string) string {
 	return fmt.Sprint(fields)
 }
 
-// formatServer takes JSON lines. With bulk it demands what the reference of Elasticsearch's bulk
-// API demands for a data stream. It is not Elasticsearch.
+// formatServer is a fake receiver of JSON lines. If bulk is set, it enforces the documented
+// requirements of Elasticsearch's bulk API for data streams.
 type formatServer struct {
 	bulk    bool
 	address string

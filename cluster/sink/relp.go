@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	relpWindow      = 500  // commands in flight; their responses must fit into the socket buffer
-	relpMaxResponse = 4096 // bytes
+	relpWindow      = 500  // maximum number of commands in flight; their responses must fit in the socket buffer
+	relpMaxResponse = 4096 // maximum size in bytes
 	relpOffer       = "relp_version=0\nrelp_software=hizo\ncommands=syslog"
 )
 
@@ -38,7 +38,8 @@ func (s relpSender) Send(ctx context.Context, b Batch) error {
 	return s.withConnection(ctx, func(conn *tls.Conn) error {
 		session := relpSession{conn: conn, in: bufio.NewReader(conn)}
 		if err := session.call("open", []byte(relpOffer)); err != nil {
-			return fmt.Errorf("open a RELP session: %s", err.Error()) // never ErrRejected: no record is at fault
+			// not wrapped, so never ErrRejected: no record caused this error
+			return fmt.Errorf("open a RELP session: %s", err.Error())
 		}
 		for window := range slices.Chunk(b.Lines(), relpWindow) {
 			var messages [][]byte
@@ -63,11 +64,11 @@ func (s relpSender) Send(ctx context.Context, b Batch) error {
 type relpSession struct {
 	conn *tls.Conn
 	in   *bufio.Reader
-	last int // number of the last command
+	last int // transaction number of the last command sent
 }
 
-// call sends the command once for each data, and waits for all responses, which may come in any
-// order.
+// call sends the command once for each element of data, and waits for all responses, which may
+// arrive in any order.
 func (s *relpSession) call(command string, data ...[]byte) error {
 	var out []byte
 	waiting := map[int]bool{}

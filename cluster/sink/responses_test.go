@@ -30,7 +30,7 @@ func authorityOf(s *httptest.Server) string {
 func withFakeReceiver(
 	t *testing.T, kind string, serve func(*testing.T, net.Conn), test func(*testing.T, sink.Sender), options ...string,
 ) {
-	donor := httptest.NewTLSServer(nil) // gives its certificate
+	donor := httptest.NewTLSServer(nil) // started only to borrow its TLS certificate
 	donor.Close()
 	all, token := map[string]string{"url": "https://example.com", "ca": authorityOf(donor)}, "s3cret"
 	if kind == "syslog" || kind == "relp" {
@@ -128,14 +128,14 @@ func TestResponsesOfRELP(t *testing.T) {
 
 func TestUnresponsiveReceiverTimesOut(t *testing.T) {
 	for _, kind := range networkKinds {
-		for _, reads := range []int64{0, 1, 1 << 30} { // it stops before the handshake, within the batch, before the response
+		for _, reads := range []int64{0, 1, 1 << 30} { // the receiver hangs before the handshake, within the batch, or before responding
 			withFakeReceiver(t, kind, func(t *testing.T, conn net.Conn) {
 				io.CopyN(io.Discard, conn, reads)
 				<-t.Context().Done()
 			}, func(t *testing.T, s sink.Sender) {
 				start, want := time.Now(), 10*time.Second
 				if kind == "syslog" && reads > 0 {
-					want += 500 * time.Millisecond // it waits before its first write
+					want += 500 * time.Millisecond // the syslog sender waits before its first write (syslogAdmitWait)
 				}
 				expectSend(t, s, sampleBatch(200), "again", "lost")
 				if took := time.Since(start); took != want {
@@ -146,7 +146,8 @@ func TestUnresponsiveReceiverTimesOut(t *testing.T) {
 	}
 }
 
-// rsyslog does this to a client whose certificate is valid but has a name that is not permitted.
+// rsyslog closes the connection after the handshake if the client's certificate is valid but its
+// name is not permitted. The sender must detect that.
 func TestSyslogDetectsRejectedCertificate(t *testing.T) {
 	permitted := true
 	withFakeReceiver(t, "syslog", func(_ *testing.T, conn net.Conn) {

@@ -38,7 +38,7 @@ type bucket struct {
 	transport *http.Transport
 	name      string
 	prefix    string
-	lockFor   time.Duration // 0: objects are not locked
+	lockFor   time.Duration // object lock duration; 0 if objects are not locked
 }
 
 // NewS3 returns a sender that stores objects in a bucket. The options are url, bucket, prefix,
@@ -59,11 +59,12 @@ func NewS3(s Settings) (Sender, error) {
 	if err := s3utils.CheckValidBucketName(b.name); err != nil {
 		return nil, fmt.Errorf("option bucket: %w", err)
 	}
-	if strings.Contains(b.prefix, "..") { // a proxy may resolve it to another bucket
+	if strings.Contains(b.prefix, "..") { // a proxy may resolve ".." to another bucket
 		return nil, errors.New(`option prefix can't contain ".."`)
 	}
-	// A single SecurityEngineer can create the Auditor who proposes a sink. So the node's
-	// configuration must also allow any bucket that may hold the only copy of a record.
+	// One user with the SecurityEngineer role can create the Auditor who proposes a sink, so
+	// approval alone is not enough. A bucket that may hold the only copy of a record must also be
+	// allowed in the node's configuration.
 	if bucketURL := "https://" + u.Host + "/" + b.name; s.Sink.Archive && s.ArchiveAllowed != nil &&
 		!s.ArchiveAllowed(bucketURL) {
 		return nil, fmt.Errorf("this bucket is not allowed as an archive: add %s to audit.archive_buckets in the configuration of all nodes", bucketURL)
@@ -119,8 +120,9 @@ func (b *bucket) put(ctx context.Context, name string, write func(io.Writer) err
 	return b.putLocked(ctx, name, b.lockFor, write)
 }
 
-// putLocked calls write twice, because the request needs the length and the checksums before the
-// content. S3 requires an MD5 checksum for locked objects.
+// putLocked uploads an object, with an object lock if lockFor is positive. It calls write twice,
+// because the request needs the length and the checksums before the content. S3 requires an MD5
+// checksum for locked objects.
 func (b *bucket) putLocked(
 	ctx context.Context, name string, lockFor time.Duration, write func(io.Writer) error,
 ) (string, error) {
@@ -178,7 +180,7 @@ func (b *bucket) lockedUntil(ctx context.Context, o fsm.ArchiveObject) (time.Tim
 type objectLock struct {
 	Mode            minio.RetentionMode
 	RetainUntilDate time.Time
-	Code            string // set in an error response
+	Code            string // S3 error code, set only in an error response
 }
 
 // retention calls GetObjectRetention directly. The library's method rejects the root element of
@@ -193,7 +195,8 @@ func (b *bucket) retention(ctx context.Context, o fsm.ArchiveObject) (lock objec
 	request := &http.Request{URL: signed, Header: http.Header{}}
 	response, err := b.transport.RoundTrip(request.WithContext(ctx))
 	if err != nil {
-		return lock, &url.Error{Op: "Get", URL: signed.Host, Err: err} // without the signature
+		// report only the host, because the presigned URL contains the signature
+		return lock, &url.Error{Op: "Get", URL: signed.Host, Err: err}
 	}
 	defer response.Body.Close()
 	err = xml.NewDecoder(io.LimitReader(response.Body, 64<<10)).Decode(&lock)
@@ -216,7 +219,8 @@ func (b *bucket) selfTest(ctx context.Context) error {
 	remove := func(o fsm.ArchiveObject) error {
 		return b.client.RemoveObject(ctx, b.name, b.prefix+o.Name, minio.RemoveObjectOptions{VersionID: o.Version})
 	}
-	// A denied delete proves nothing if this key cannot delete at all.
+	// First check that the access key can delete an unlocked object. Otherwise a denied delete
+	// would not prove that the lock works.
 	o, err := b.putTestObject(ctx, 0)
 	if err != nil {
 		return err

@@ -24,7 +24,7 @@ type Kind func(Settings) (Sender, error)
 
 // Settings is the input for creating a sender.
 type Settings struct {
-	Sink       fsm.Sink     // its MAC is checked; Sink.Options.Map() has the options
+	Sink       fsm.Sink     // the sink, with a verified MAC; Sink.Options.Map() returns its options
 	Credential secret.Bytes // the content of --credential-file, or empty; wiped after Close
 
 	// Dial must be used for all connections. It blocks addresses that the node's configuration does
@@ -56,14 +56,15 @@ type Sender interface {
 // Shipper is a Sender that reads the log itself, because it chooses its own object boundaries. Its
 // Send is called only for tests.
 type Shipper interface {
-	// Ship stores records starting at from, and returns the sequence number of the first record
-	// that it has not stored. That is from if nothing is due yet. until is 0, or the end of a range
-	// to resend: Ship then does not wait for more records, and may go beyond until. After a
-	// failover, from may precede records that are already stored.
+	// Ship stores records starting at sequence number from, and returns the sequence number of the
+	// first record that it has not stored. It returns from if nothing is due yet. The parameter
+	// until is 0, or the end of a range to resend; in that case Ship does not wait for more
+	// records, and may store records past the range. After a failover, Ship may be asked to store
+	// records that are already stored.
 	Ship(ctx context.Context, from, until uint64) (next uint64, err error)
 }
 
-// Batch has either records or a checkpoint.
+// Batch is the unit of delivery to a receiver. It has either audit records or a checkpoint.
 type Batch struct {
 	Cluster string   // the cluster's id, in hex
 	Origin  string   // the name of the log, as in checkpoints; a restore changes it
@@ -71,7 +72,7 @@ type Batch struct {
 	// the heartbeat: the newest checkpoint, whose size shows whether records are missing at the end
 	Checkpoint *fsm.Checkpoint
 	Time       int64 // time of the heartbeat, Unix milliseconds; an idle cluster's checkpoint is older
-	Test       bool  // from `hizo audit sink test`: Records has only the record of that call
+	Test       bool  // set by `hizo audit sink test`; Records then has only the audit record of that command
 }
 
 // Record is an audit record for a receiver.

@@ -13,8 +13,9 @@ import (
 )
 
 const (
-	hecAckTimeout    = 2 * time.Minute // an unacknowledged batch is resent after this long
-	hecRejectedAfter = 5 * time.Minute // for status 500, which means either a full queue or a rejection by the next hop
+	hecAckTimeout = 2 * time.Minute // an unacknowledged batch is resent after this long
+	// how long status 500 is retried; it can mean a full queue or a downstream rejection
+	hecRejectedAfter = 5 * time.Minute
 	hecPath          = "/services/collector"
 )
 
@@ -81,7 +82,7 @@ func (h *splunkSender) check(ctx context.Context, a httpsResponse, lines []Line)
 // failsForLong records a status 500, and reports whether the first line has been failing for
 // hecRejectedAfter.
 func (h *splunkSender) failsForLong(lines []Line) bool {
-	if len(h.failing) > 10_000 { // entries for skipped records and heartbeats are never deleted otherwise
+	if len(h.failing) > 10_000 { // bound the map: entries for skipped records and heartbeats are not deleted elsewhere
 		clear(h.failing)
 	}
 	for _, l := range lines {

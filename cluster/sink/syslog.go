@@ -17,14 +17,14 @@ import (
 // waits before writing, to see whether the connection stays open.
 const (
 	syslogAdmitWait = 500 * time.Millisecond
-	syslogAdmitFor  = 30 * time.Second // less than the minute that the engine resends after ErrLost
+	syslogAdmitFor  = 30 * time.Second // shorter than the one minute of records that the engine resends after ErrLost
 )
 
 // syslogSender uses one connection per batch, because a clean close is the only acknowledgment that
 // syslog has.
 type syslogSender struct {
 	*endpoint
-	failing  bool      // ErrLost was returned for this outage
+	failing  bool      // ErrLost has already been returned for the current outage
 	admitted time.Time // when a connection last stayed open for syslogAdmitWait
 }
 
@@ -94,7 +94,8 @@ func syslogMessage(cluster string, l Line) []byte {
 	return fmt.Appendf(nil, "<110>1 %s hizo-%.8s hizo - audit - %s", l.Time.Format(lineTime), cluster, l.Text)
 }
 
-// newStreamEndpoint checks the settings of syslog and RELP. port is the default.
+// newStreamEndpoint validates the settings of a syslog or RELP sink. port is used if the URL has no
+// port.
 func newStreamEndpoint(s Settings, port string) (*endpoint, error) {
 	e, err := newEndpoint(s, "tls")
 	switch {

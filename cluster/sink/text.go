@@ -19,15 +19,16 @@ import (
 // messages larger than 8,096 bytes.
 const maxLineBytes = 7800
 
-// lineTime has milliseconds, as records do. RFC 5424 allows six digits at most.
+// lineTime is the timestamp layout. It has millisecond precision like audit records; RFC 5424
+// allows at most six fractional digits.
 const lineTime = "2006-01-02T15:04:05.000Z"
 
 // Line is the text form of a record or a heartbeat (docs/audit-receivers.md). A record gives the
 // same bytes on every node and at every attempt, so that receivers can drop duplicates.
 type Line struct {
 	Text []byte    // one JSON object of at most 7,800 bytes, without any line break
-	Time time.Time // UTC
-	ID   string    // unique even after a restore, which reuses sequence numbers
+	Time time.Time // timestamp in UTC
+	ID   string    // identifier that stays unique even after a restore reuses sequence numbers
 }
 
 // lineHead has the fields that every line starts with.
@@ -52,7 +53,8 @@ type recordLine struct {
 	Address   string   `json:"client_address,omitempty"`
 	Reason    string   `json:"reason,omitempty"`
 	Request   string   `json:"request_id,omitempty"`
-	// NAME=VALUE; in an object, clients would choose the fields of an index
+	// Claims are NAME=VALUE strings. As a JSON object, they would let clients create arbitrary
+	// fields in the receiver's search index.
 	Claims []string `json:"claims,omitempty"`
 	Hash   string   `json:"hash"`
 	Cut    []string `json:"cut,omitempty"` // names of the fields that were shortened
@@ -133,5 +135,6 @@ func (l *recordLine) halveLongest() {
 // oneLine encodes strings, numbers and structs of them as one line of JSON. That cannot fail.
 func oneLine(v any) []byte {
 	text, _ := json.Marshal(v)
-	return bytes.ReplaceAll(text, []byte("\u0085"), []byte(`\u0085`)) // the only line break that json leaves as it is
+	// U+0085 is the only line break that the JSON encoder does not escape
+	return bytes.ReplaceAll(text, []byte("\u0085"), []byte(`\u0085`))
 }

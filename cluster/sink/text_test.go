@@ -19,7 +19,7 @@ const (
 	sampleTime    = 1796115600045
 )
 
-// sampleBatch returns n records, from number 41 on.
+// sampleBatch returns n records, starting at sequence number 41.
 func sampleBatch(n int) sink.Batch {
 	b := sink.Batch{Cluster: sampleCluster}
 	for i := range n {
@@ -52,7 +52,7 @@ func awkwardBatch(n int) sink.Batch {
 	return b
 }
 
-// Operators write searches and alerts for these lines.
+// The line format must match the documentation, because operators base searches and alerts on it.
 func TestLinesAreAsDocumented(t *testing.T) {
 	got := fmt.Sprintf("%s\n%s\n", sampleBatch(1).Lines()[0].Text, sampleHeartbeat().Lines()[0].Text)
 	if want := receiversBlock(t, "json"); got != want {

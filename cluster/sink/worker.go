@@ -17,21 +17,21 @@ import (
 
 const (
 	batchRecords = 500
-	batchSize    = 256 << 10 // bytes of the records' text fields, before encoding
+	batchSize    = 256 << 10 // batch limit in bytes of the records' text fields, before encoding
 	sendTimeout  = 3 * time.Minute
 	shipTimeout  = 10 * time.Minute
 	gapsInRecord = 100 // maximum number of ranges in one sink.skip audit record
 )
 
-// In seconds (Config.Second).
+// Intervals of a worker, in seconds (units of Config.Second).
 const (
-	saveEvery      = 5 // so a sink adds at most 12 records a minute to the Raft log
+	saveEvery      = 5 // cursor save interval; a sink adds at most 12 Raft log records a minute
 	heartbeatEvery = 60
 	maxBackoff     = 60
-	rewindBy       = 60 // after ErrLost
+	rewindBy       = 60 // period to resend after ErrLost
 )
 
-// worker feeds one sink during one term.
+// worker sends audit records to one sink during one leadership term.
 type worker struct {
 	engine *Engine
 	term   *cluster.Term
@@ -40,13 +40,13 @@ type worker struct {
 	done   chan struct{}
 	status atomic.Pointer[Status]
 
-	// Owned by run.
+	// The following fields are used only by the goroutine that executes run.
 	credential    secret.Bytes
 	sender        Sender
-	cursor, saved fsm.SinkCursor // saved is the replicated one
+	cursor, saved fsm.SinkCursor // current position, and the position last replicated
 	savedAt       time.Time
 	heartbeatAt   time.Time
-	recent        []sentFrom      // the last minute of sending, oldest first
+	recent        []sentFrom      // cursor positions of the batches sent in the last minute, oldest first
 	skipped       []fsm.AuditSpan // skipped ranges that are not audited yet
 }
 
@@ -59,7 +59,7 @@ type sentFrom struct {
 func (w *worker) run(ctx context.Context) {
 	defer func() {
 		if w.sender != nil {
-			_ = w.sender.Close() // the cursor only counts what Send has confirmed
+			_ = w.sender.Close() // a close error loses nothing: the cursor covers only what Send confirmed
 		}
 		w.credential.Wipe()
 	}()
@@ -76,7 +76,7 @@ func (w *worker) run(ctx context.Context) {
 			return
 		}
 		w.publishStatus(err)
-		pause := second / 4 // polling lets records accumulate, and saves commits from waking the worker
+		pause := second / 4 // poll, so that records accumulate and commits need not wake the worker
 		if err != nil {
 			pause, backOff = backOff, min(2*backOff, maxBackoff*second)
 		} else if backOff = second; more {
@@ -163,8 +163,8 @@ func (w *worker) openSender(ctx context.Context) (err error) {
 	return err
 }
 
-// advance sends one batch starting at *next, and moves *next past what the receiver accepted. until
-// is 0 or the end of a range to resend.
+// advance sends one batch starting at *next, and moves *next past the records that the receiver
+// accepted. The parameter until is the end of a range to resend, or 0 for new records.
 func (w *worker) advance(ctx context.Context, next *uint64, until uint64) (more bool, err error) {
 	first, end := w.term.Store().AuditFirst(), until
 	if until == 0 {
@@ -247,7 +247,7 @@ func (w *worker) deliver(ctx context.Context, records []Record, next *uint64) er
 					redactError(err, w.credential))
 			}
 			if records[0].Action == ActionSkip {
-				w.cursor.Skipped++ // auditing this skip would produce another rejected record, endlessly
+				w.cursor.Skipped++ // count only: auditing this skip would produce another rejected record, endlessly
 			} else {
 				w.skip(*next, *next+1)
 			}

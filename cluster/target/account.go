@@ -33,7 +33,7 @@ func Endpoints(kind string, config map[string]string) (list []Endpoint) {
 			} else if host, port, err := net.SplitHostPort(e.host); err == nil {
 				e = Endpoint{host, port}
 			}
-			if option == "sentinels" { // sentinels may monitor several masters
+			if option == "sentinels" { // one sentinel can monitor several masters, so include the master's name
 				e.port += "/" + config["master"]
 			}
 			if e.host != "" {
@@ -71,8 +71,9 @@ func intersect(a, b []string) bool {
 	return slices.ContainsFunc(a, func(s string) bool { return s != "" && slices.Contains(b, s) })
 }
 
-// Changes reports whether the attempt would change the account in admin, an admin secret for the
-// same server. config holds the rotation options of that secret, or is nil.
+// Changes reports whether the attempt would change the account stored in admin, which is the value
+// of an admin secret for the same server. config holds the rotation options of that admin secret,
+// or is nil.
 func (a Attempt) Changes(admin Value, config map[string]string) bool {
 	if holds(a.Old, admin) {
 		return true
@@ -89,7 +90,8 @@ func accountNames(v Value, config map[string]string) []string {
 	return append(strings.Split(config["roles"]+","+config["users"]+","+config["accounts"], ","), present)
 }
 
-// holds reports whether part is not empty, and all of its fields are equal in v.
+// holds reports whether part is a nonempty subset of v: every field of part has the same value in
+// v.
 func holds(v, part Value) bool {
 	for name, b := range part {
 		if subtle.ConstantTimeCompare(v[name].Reveal(), b.Reveal()) != 1 {

@@ -7,8 +7,8 @@ import (
 
 // PasswordServer is a server that holds one password per account, and has no conditional updates.
 type PasswordServer interface {
-	// VerifyLogin returns nil if the value logs in, and ErrRefused if it is wrong. Any other error
-	// is inconclusive.
+	// VerifyLogin returns nil if the server accepts the credentials in v, and ErrRefused if they
+	// are wrong. Any other error is inconclusive.
 	VerifyLogin(ctx context.Context, v Value) error
 	// Grant sets the password in v for the account in v.
 	Grant(ctx context.Context, v Value) error
@@ -16,16 +16,16 @@ type PasswordServer interface {
 	Revoke(ctx context.Context, v Value) error
 }
 
-// Alternation implements the rotation steps for two alternating accounts at a PasswordServer.
-// Before each change it logs in to confirm that the server is still in the state that this attempt
-// left. So a late call that starts after a later rotation changes nothing.
+// Alternation implements the rotation steps for two alternating accounts on a PasswordServer.
+// Before each change, it logs in to confirm that the server is still in the state that this attempt
+// expects. A delayed call that starts after a later rotation therefore changes nothing.
 type Alternation struct {
 	*PasswordCall
 	Server PasswordServer
 }
 
 // CheckNotAdmin returns an error if the rotation would revoke the administrator's password, unless
-// this is the administrator's own secret.
+// the secret being rotated is the admin secret itself.
 func (t Alternation) CheckNotAdmin() error {
 	where := t.Attempt.Config[OptionAdmin]
 	if where == t.Attempt.Vault+"/"+t.Attempt.Path {
@@ -57,7 +57,7 @@ func (t Alternation) VerifyOld(ctx context.Context) error {
 	return err
 }
 
-// Apply sets the new password, provided that the old value still logs in.
+// Apply sets the new password, provided that the server still accepts the old credentials.
 func (t Alternation) Apply(ctx context.Context) error {
 	if err := t.VerifyOld(ctx); err != nil {
 		return err
@@ -65,7 +65,7 @@ func (t Alternation) Apply(ctx context.Context) error {
 	return t.Server.Grant(ctx, t.Attempt.New)
 }
 
-// VerifyNew logs in with the new value, so that Retire never revokes the only valid one.
+// VerifyNew logs in with the new credentials, so that Retire never revokes the only valid ones.
 func (t Alternation) VerifyNew(ctx context.Context) error {
 	err := t.Server.VerifyLogin(ctx, t.Attempt.New)
 	if IsRefused(err) {
@@ -74,7 +74,7 @@ func (t Alternation) VerifyNew(ctx context.Context) error {
 	return err
 }
 
-// Retire revokes the old value, provided that the new one logs in.
+// Retire revokes the old credentials, provided that the server accepts the new ones.
 func (t Alternation) Retire(ctx context.Context) error {
 	if valid, err := t.IsValid(ctx, t.Attempt.Old); !valid {
 		return err
@@ -85,7 +85,7 @@ func (t Alternation) Retire(ctx context.Context) error {
 	return t.revoke(ctx, t.Attempt.Old)
 }
 
-// Fence revokes the new value if it logs in.
+// Fence rolls the attempt back: it revokes the new credentials if the server accepts them.
 func (t Alternation) Fence(ctx context.Context) error {
 	if valid, err := t.IsValid(ctx, t.Attempt.New); !valid {
 		return err
@@ -100,7 +100,7 @@ func (t Alternation) revoke(ctx context.Context, v Value) error {
 	return t.VerifyRevoked(ctx, v)
 }
 
-// VerifyRevoked returns an error if v still logs in.
+// VerifyRevoked returns an error if the server still accepts the credentials in v.
 func (t Alternation) VerifyRevoked(ctx context.Context, v Value) error {
 	valid, err := t.IsValid(ctx, v)
 	if valid {
@@ -110,7 +110,8 @@ func (t Alternation) VerifyRevoked(ctx context.Context, v Value) error {
 	return err
 }
 
-// IsValid reports whether a value logs in. It returns an error if the response is inconclusive.
+// IsValid reports whether the server accepts the credentials in v. It returns an error if the
+// response is inconclusive.
 func (t Alternation) IsValid(ctx context.Context, v Value) (bool, error) {
 	if t.LoginOf(v).Password.Len() == 0 {
 		return false, nil
@@ -122,7 +123,7 @@ func (t Alternation) IsValid(ctx context.Context, v Value) (bool, error) {
 	return err == nil, err
 }
 
-// TwoAccounts checks the value of option accounts.
+// TwoAccounts validates names, the value of the "accounts" option.
 func (o *Options) TwoAccounts(names []string) []string {
 	if len(names) != 2 || names[0] == names[1] || slices.Contains(names, "") {
 		o.Fail("an account holds one password here, so two accounts alternate: accounts=train_a,train_b")

@@ -7,7 +7,7 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// PasswordLength is the default for generated passwords: 190 bits.
+// PasswordLength is the default length of generated passwords, which gives 190 bits of entropy.
 const PasswordLength = 32
 
 // Alphanumeric is the alphabet of generated passwords.
@@ -63,7 +63,7 @@ func (f Fields) WithNewPassword(old Value, username string, length int) Value {
 type PasswordCall struct {
 	Step
 	Fields
-	InitialUsername string   // for a secret that has no version yet
+	InitialUsername string   // user name to use if the secret has no version yet
 	Accounts        []string // two alternating accounts; nil for a single account
 	Length          int      // length of generated passwords
 
@@ -79,8 +79,9 @@ func (o *Options) PasswordCall() PasswordCall {
 // PasswordLength reads the option length: 16 to 128 characters.
 func (o *Options) PasswordLength() int { return o.Number("length", PasswordLength, 16, 128) }
 
-// ReadMode reads the option mode, which is either single (the default) or "alternating". In
-// mode=alternating, the option called name lists the two accounts.
+// ReadMode reads the "mode" option. Its value is either the string in single (the default) or
+// "alternating". In alternating mode, ReadMode also reads the two accounts from the option with the
+// given name.
 func (c *PasswordCall) ReadMode(o *Options, single, name string) {
 	c.Accounts = o.List(name)
 	if o.Choice("mode", single, "alternating") != "alternating" {
@@ -97,8 +98,8 @@ func (c *PasswordCall) ReadMode(o *Options, single, name string) {
 	}
 }
 
-// Begin initializes the call. If wrong, the error from parsing the options, is not nil, Begin
-// returns it as a permanent error.
+// Begin initializes the call. The parameter wrong is the error from parsing the options; if it is
+// not nil, Begin returns it as a permanent error.
 func (c *PasswordCall) Begin(kind, name string, a Attempt, wrong error) error {
 	c.Step, c.Attempt, c.Old, c.New = Step{kind, name}, a, c.LoginOf(a.Old), c.LoginOf(a.New)
 	if wrong != nil {
@@ -110,8 +111,8 @@ func (c *PasswordCall) Begin(kind, name string, a Attempt, wrong error) error {
 // SessionName returns the name that identifies this attempt's connections at the server.
 func (c *PasswordCall) SessionName() string { return "hizo/" + hex.EncodeToString(c.Attempt.ID[:]) }
 
-// NextValue generates the next value. With alternating accounts it is for the other account, and
-// otherwise for the current one.
+// NextValue generates new credentials: for the inactive account if two accounts alternate, and
+// otherwise for the current account.
 func (c *PasswordCall) NextValue() (Value, error) {
 	username := c.Old.Username
 	switch {
@@ -128,7 +129,7 @@ func (c *PasswordCall) NextValue() (Value, error) {
 	return c.WithNewPassword(c.Attempt.Old, username, c.Length), nil
 }
 
-// RevealFields returns the fields of a value for JSON, which writes bytes in base64.
+// RevealFields returns the plaintext fields of v as byte slices, which JSON encodes in base64.
 func RevealFields(v Value) map[string][]byte {
 	if v == nil {
 		return nil

@@ -20,7 +20,7 @@ func TestPasswords(t *testing.T) {
 	if len(count) != 62 {
 		t.Errorf("%d different characters", len(count))
 	}
-	for r, n := range count { // 1032 each on average; 6 standard deviations are 190
+	for r, n := range count { // the expected count is 1032; allow 6 standard deviations (190)
 		if n < 840 || n > 1225 {
 			t.Errorf("%c comes %d times", r, n)
 		}

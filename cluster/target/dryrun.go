@@ -17,8 +17,9 @@ type DryRunner interface {
 // Report is the result of a dry run.
 type Report struct {
 	Findings []Finding
-	// Gap is set if the account holds only one value. It is the measured time from a change until
-	// the new value is verified at all servers. The leader adds the time for its own commits.
+	// Gap estimates how long logins fail during a rotation, and is set only if the account holds
+	// one value at a time. It is the measured time from a change until the new value is verified on
+	// all servers. The leader adds the time for its own commits.
 	Gap time.Duration
 }
 
@@ -45,7 +46,8 @@ func (r *Report) Add(result Result, format string, args ...any) {
 	r.Findings = append(r.Findings, Finding{result, fmt.Sprintf(format, args...)})
 }
 
-// Check adds err as a failure, or the text if err is nil. It reports whether the check has passed.
+// Check adds a finding: a failure if err is not nil, and otherwise a success with the formatted
+// text. It reports whether the check passed.
 func (r *Report) Check(err error, format string, args ...any) bool {
 	switch known, ok := errors.AsType[*Error](err); {
 	case err == nil:

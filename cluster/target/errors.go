@@ -54,8 +54,8 @@ func (s Step) NetworkError(ctx context.Context, a Address, err error) error {
 // retry, because that password may be rotating too.
 func IsRefused(err error) bool { return errors.Is(err, ErrRefused) }
 
-// PermanentIfRefused marks a refused login as permanent. Verify uses it: the new password has been
-// set, so retrying does not help.
+// PermanentIfRefused marks a rejected login as a permanent error. Verify uses it because the new
+// password has already been set, so retrying does not help.
 func PermanentIfRefused(err error) error {
 	if e, ok := errors.AsType[*Error](err); ok && IsRefused(err) {
 		return &Error{Kind: e.Kind, Step: e.Step, Message: e.Message, Err: errors.Join(ErrPermanent, ErrRefused)}

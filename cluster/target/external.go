@@ -27,8 +27,9 @@ func VerifyCurrent(ctx context.Context, to Target, a Attempt, field string) erro
 	return &Error{Kind: e.Kind, Step: "stage", Message: message, Err: e.Err}
 }
 
-// AttemptForVerify gives the verification of the current value its own attempt ID, just below the
-// real one. User-supplied code may assume one value per ID, and may cache its responses by ID.
+// AttemptForVerify returns the attempt to use for verifying the current value. It has a separate
+// ID, just below that of a, because user-supplied code may assume one value per ID and may cache
+// its responses by ID.
 func AttemptForVerify(a Attempt) Attempt {
 	if holds(a.Old, a.New) {
 		clear(a.ID[12:])
@@ -36,8 +37,8 @@ func AttemptForVerify(a Attempt) Attempt {
 	return a
 }
 
-// DryRunByVerify implements the dry run of a target that calls user-supplied code. who names that
-// code in the findings.
+// DryRunByVerify implements the dry run of a target that calls user-supplied code. The findings
+// refer to that code by the name in who.
 func DryRunByVerify(ctx context.Context, to Target, a Attempt, field, who string) (r Report) {
 	if a.Old[field].Len() == 0 {
 		r.Add(Unchecked, "whether %s is reachable: the secret has no field %s to verify yet", who, field)

@@ -16,15 +16,15 @@ import (
 )
 
 // Users who configure a rotation choose where a node sends requests. A node can reach addresses
-// that they cannot: the node itself, link-local addresses, cloud metadata services and the members
-// of the cluster. The guard blocks these. It checks the address that is about to be dialed, so DNS
-// rebinding does not bypass it.
+// that those users cannot: the node itself, link-local addresses, cloud metadata services and the
+// cluster members. Guard blocks these addresses. It checks the IP address that is about to be
+// dialed, so DNS rebinding does not bypass it.
 
 // blockedNetworks are blocked unless the node's configuration allows them.
 var blockedNetworks = func() []netip.Prefix {
 	var all []netip.Prefix
 	for _, text := range []string{
-		"0.0.0.0/8", "::/128", // this host, on Linux
+		"0.0.0.0/8", "::/128", // unspecified addresses, which reach the local host on Linux
 		"127.0.0.0/8", "::1/128", // loopback
 		"169.254.0.0/16", "fe80::/10", // link-local: most metadata services
 		"fd00:ec2::/32", "100.100.100.200/32", "192.0.0.192/32", "168.63.129.16/32", // metadata services of AWS, Alibaba, Oracle and Azure
@@ -40,7 +40,7 @@ var blockedNetworks = func() []netip.Prefix {
 // link-local addresses and cloud metadata services.
 type Guard struct {
 	Allow   []netip.Prefix  // networks that are allowed although they are blocked by default
-	Cluster func() []string // hosts of the members, names or addresses
+	Cluster func() []string // returns the host names or IP addresses of the cluster members
 }
 
 var errBlocked = errors.New("refused by this node")
@@ -78,7 +78,7 @@ func (g Guard) check(ctx context.Context, a netip.Addr) error {
 	for _, host := range g.Cluster() {
 		addresses, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 		if err != nil {
-			continue // a member whose name does not resolve is not at this address
+			continue // an unresolvable member cannot match the dialed address
 		}
 		for _, m := range addresses {
 			if m.Unmap() == a {
@@ -89,9 +89,9 @@ func (g Guard) check(ctx context.Context, a netip.Addr) error {
 	return nil
 }
 
-// GuardedDialer returns a dialer that applies a Guard with the allowed networks allow. members
-// returns the hosts of the cluster. setting is the configuration key that allow comes from, and is
-// named in errors.
+// GuardedDialer returns a dialer that is protected by a Guard. allow lists the exempt networks, and
+// members returns the cluster's hosts. setting is the configuration key for allow, for use in error
+// messages.
 func GuardedDialer(allow []netip.Prefix, members func() []string, setting string) *net.Dialer {
 	g := Guard{Allow: allow, Cluster: members}
 	return &net.Dialer{ControlContext: func(ctx context.Context, network, address string, c syscall.RawConn) error {
@@ -116,7 +116,8 @@ func (g Guard) CheckURL(u *url.URL) error {
 }
 
 // Transport returns an HTTP transport that connects only to addresses that the guard allows. It
-// uses no proxy, HTTP/2 or keep-alive, and limits the size of headers. Nil roots are the system's.
+// uses no proxy, HTTP/2 or keep-alive, and limits the size of headers. If roots is nil, it trusts
+// the system's CAs.
 func (g Guard) Transport(roots *x509.CertPool, serverName string) *http.Transport {
 	dialer := &net.Dialer{Timeout: 10 * time.Second, ControlContext: g.Control}
 	return &http.Transport{
@@ -126,14 +127,15 @@ func (g Guard) Transport(roots *x509.CertPool, serverName string) *http.Transpor
 	}
 }
 
-// HTTPError describes a failed request to u without repeating any text of the server.
+// HTTPError describes a failed request to u without including any text that the server sent.
 func (s Step) HTTPError(ctx context.Context, u *url.URL, err error) error {
 	port := 443
 	if p, err := net.LookupPort("tcp", u.Port()); err == nil && u.Port() != "" {
 		port = p
 	}
 	if errors.Is(err, errBlocked) {
-		// Not permanent: the attempt resumes once the url or the node's configuration is changed.
+		// The error is transient, so that the attempt resumes once the URL or the node's
+		// configuration is fixed.
 		return s.Transient(nil,
 			"%s has an address that this node does not send requests to; rotation.webhook_allow in the node's configuration can allow it", u.Host)
 	}

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// This file has the code that MariaDB and Redis share: accounts with two passwords, at several
-// servers.
+// This file has the code that the MariaDB and Redis targets share. Both manage accounts that can
+// have two passwords at once, on several servers.
 
 // loginTimeout limits the login at one of several servers, so that a hung server leaves time for
 // the others.
@@ -41,8 +41,8 @@ func (s Step) VisitAll(ctx context.Context, all []Address, visit func(ctx contex
 // IsPermanent reports whether err is marked with ErrPermanent.
 func IsPermanent(err error) bool { return errors.Is(err, ErrPermanent) }
 
-// Annotate adds a sentinel error, which may be nil, and a message suffix to an *Error. It returns
-// nil for nil.
+// Annotate adds the sentinel error mark, which may be nil, and the message suffix text to an
+// *Error. It returns nil if err is nil.
 func Annotate(err, mark error, text string) error {
 	if e, ok := errors.AsType[*Error](err); ok {
 		return &Error{Kind: e.Kind, Step: e.Step, Message: e.Message + text, Err: errors.Join(e.Err, mark)}

@@ -106,7 +106,7 @@ type Address struct {
 	Port int
 	TLS  *tls.Config // nil: the connection is not encrypted
 
-	ServerName string // option server_name
+	ServerName string // value of the "server_name" option
 }
 
 func (a Address) String() string { return net.JoinHostPort(a.Host, strconv.Itoa(a.Port)) }
@@ -140,8 +140,8 @@ func (o *Options) OptionalAddress(port int) Address {
 	return a
 }
 
-// Addresses reads an option that lists HOST or HOST:PORT, such as verify_at. like, a result of
-// Address, supplies the default port and the TLS settings.
+// Addresses reads an option that lists HOST or HOST:PORT entries, such as verify_at. The default
+// port and the TLS settings are copied from like, which is a result of Address.
 func (o *Options) Addresses(name string, like Address) []Address {
 	var all []Address
 	for _, text := range o.List(name) {
@@ -154,13 +154,13 @@ func (o *Options) Addresses(name string, like Address) []Address {
 	return all
 }
 
-// WithHost returns the address HOST or HOST:PORT with the settings of a. Its certificate must have
-// the name in option server_name, or else HOST.
+// WithHost returns a copy of a that points to text, which is HOST or HOST:PORT. The server's
+// certificate must be valid for the "server_name" option if that is set, and for HOST otherwise.
 func (a Address) WithHost(text string) (_ Address, ok bool) {
 	a.Host = strings.Trim(text, "[]")
 	if host, port, err := net.SplitHostPort(text); err == nil {
 		a.Host = host
-		a.Port, _ = strconv.Atoi(port) // 0 is rejected below
+		a.Port, _ = strconv.Atoi(port) // an invalid port parses as 0, which is rejected below
 	}
 	if a.TLS != nil {
 		a.TLS = a.TLS.Clone()

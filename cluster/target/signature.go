@@ -42,7 +42,8 @@ func sign(r *http.Request, covered []string, params string, key []byte) (signatu
 	return base64.StdEncoding.EncodeToString(h.Sum(nil)), input
 }
 
-// component returns one part of a request, as RFC 9421, sections 2.1 and 2.2, defines it.
+// component returns the value of a signed message component, as defined in RFC 9421, sections 2.1
+// and 2.2.
 func component(r *http.Request, name string) string {
 	switch name {
 	case "@method":

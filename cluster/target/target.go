@@ -21,12 +21,12 @@ type Value = map[string]secret.Bytes
 // Attempt is one attempt to rotate one secret. Its New value never changes once it is staged. So a
 // repeated call, or a late call from a paused leader, can only set the same value again.
 type Attempt struct {
-	ID          [16]byte // later attempts have larger ids
+	ID          [16]byte // attempt ID; later attempts have larger IDs
 	Cluster     [16]byte // id of the cluster
 	Vault, Path string
 	Config      map[string]string // the rotation's options, which contain no secrets
-	Admin       Value             // login of the administrator; nil: the account changes its own password
-	Old         Value             // the current version; nil: there is none yet
+	Admin       Value             // the administrator's credentials; nil if the account changes its own password
+	Old         Value             // the secret's current version; nil if there is none yet
 	New         Value             // the staged version; nil in Stage
 	Reset       bool              // the user asked to skip verifying Old
 }
@@ -37,9 +37,9 @@ type Attempt struct {
 type Target interface {
 	// Check validates the options before a rotation is stored. The error is shown to the user.
 	Check(config map[string]string) error
-	// Stage verifies that the old value logs in, unless Reset is set, and generates the next value.
-	// It changes nothing that a job uses. If the server generates values, Stage requests one, after
-	// revoking any values from earlier calls whose responses were lost.
+	// Stage verifies that the server accepts the old value, unless Reset is set, and generates the
+	// next value. It changes nothing that a job uses. If the server generates values, Stage
+	// requests one, after revoking any values from earlier calls whose responses were lost.
 	Stage(ctx context.Context, a Attempt) (Value, error)
 	// Apply sets the new value at the server, in addition to the old one if the server can hold
 	// both.
@@ -53,8 +53,9 @@ type Target interface {
 	Fence(ctx context.Context, a Attempt) error
 }
 
-// SingleValued is a Target whose accounts, with some options, hold only one value at a time. Logins
-// then fail from Apply until the promotion, so the leader gives up early if Verify fails.
+// SingleValued is a Target whose accounts can, depending on the options, hold only one value at a
+// time. Logins then fail from Apply until the new version becomes current, so the leader gives up
+// early if Verify fails.
 type SingleValued interface {
 	HoldsOneValue(config map[string]string) bool
 }
@@ -62,8 +63,8 @@ type SingleValued interface {
 // Prober is a Target that can check whether its servers are up without using any secret. The leader
 // can thus poll often without writing audit records.
 type Prober interface {
-	// CountReachable returns how many of the servers that Fence needs are ready for a login. It
-	// returns when ctx ends.
+	// CountReachable returns how many of the servers that Fence needs are accepting logins. It must
+	// return when ctx is done.
 	CountReachable(ctx context.Context, config map[string]string) int
 }
 
@@ -76,11 +77,11 @@ type Completer interface {
 
 // User is an account that exists as long as a lease does.
 type User struct {
-	Name     string // derived from the lease ID
+	Name     string // user name, derived from the lease ID
 	Password secret.Bytes
 	Expires  time.Time         // when the server disables the user, if it supports expiry
 	Config   map[string]string // the options of the lease role
-	Admin    Value             // login of the administrator
+	Admin    Value             // the administrator's credentials
 }
 
 // Users creates and drops accounts. Each call is idempotent: creating an existing user sets its
@@ -99,12 +100,12 @@ var ErrPermanent = errors.New("trying again does not help")
 // connection limits, host rules or missing privileges.
 var ErrRefused = errors.New("the password is refused")
 
-// ErrUnchanged marks an error of Apply after which the target knows that no call of this attempt
-// has changed anything, or still can. The attempt then needs no Fence.
+// ErrUnchanged marks an error from Apply if the target knows that this attempt has changed nothing
+// on the server, and that no call still in flight can. The attempt then needs no Fence.
 var ErrUnchanged = errors.New("nothing was changed")
 
-// ErrPartial marks an error of Drop after which the user is dropped or disabled at some servers,
-// but not at all of them. Calls for other users are still worth trying.
+// ErrPartial marks an error from Drop if the user was dropped or disabled on some servers, but not
+// on all. Calls for other users are still worth trying.
 var ErrPartial = errors.New("done at some servers only")
 
 // Error describes a failed call. It is stored in the replicated state and shown to users. So
@@ -113,7 +114,7 @@ type Error struct {
 	Kind    string // kind of target
 	Step    string // "stage", "apply", "verify", "retire", "fence"; for users "create", "renew", "drop"
 	Message string // what went wrong, and what to do
-	Err     error  // some of ErrPermanent, ErrRefused and ErrUnchanged, the error of a context, or nil
+	Err     error  // any of ErrPermanent, ErrRefused and ErrUnchanged; a context error; or nil
 }
 
 func (e *Error) Error() string { return fmt.Sprintf("%s: %s: %s", e.Kind, e.Step, e.Message) }

@@ -53,8 +53,8 @@ type UserCall struct {
 	Admin Login
 }
 
-// Begin initializes the call. If wrong, the error from parsing the options, is not nil, Begin
-// returns it as a permanent error.
+// Begin initializes the call. The parameter wrong is the error from parsing the options; if it is
+// not nil, Begin returns it as a permanent error.
 func (c *UserCall) Begin(kind, name string, u User, wrong error) error {
 	c.Step, c.User, c.Admin = Step{kind, name}, u, AdminLogin(u.Admin)
 	switch {

@@ -17,7 +17,7 @@ import (
 	"github.com/hizo/hizo/cluster/sink"
 )
 
-// The script has a cluster of its own, because a proposed change is a warning to everybody.
+// The script needs its own cluster, because a proposed sink change shows a warning to every user.
 func TestSinkScript(t *testing.T) {
 	engine := sink.New(sink.Config{Kinds: sink.Kinds()})
 	c := apitest.Start(t, apitest.Options{

@@ -11,7 +11,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// nodeBackups are a test node's backups, as hizod makes them.
+// nodeBackups provides backups for a test node in the same way as hizod does.
 type nodeBackups struct {
 	*scheduler.Scheduler
 	node *cluster.Node
@@ -21,7 +21,7 @@ func (b nodeBackups) Create(ctx context.Context) (fsm.Backup, error) {
 	return b.Scheduler.Create(ctx, b.node)
 }
 
-// keepBackups gives a node of a test cluster a directory that all of them share.
+// keepBackups configures a test node to store backups in dir, which all nodes of the cluster share.
 func keepBackups(t *testing.T, dir string, conf *api.Config) {
 	destination, err := backup.OpenDir(dir)
 	if err != nil {

@@ -18,8 +18,8 @@ type completionCmd struct {
 	Shell string `arg:"" enum:"bash,zsh,fish,powershell" help:"bash, zsh, fish or powershell."`
 }
 
-// completionScripts ask this program for candidates, so they know the current commands, vaults and
-// paths.
+// completionScripts holds the completion script of each shell. The scripts call hizo for
+// candidates, so they always offer the current commands, vaults and paths.
 var completionScripts = map[string]string{
 	"bash": `# hizo completion for bash:  source <(hizo completion bash)
 _hizo() {
@@ -81,7 +81,7 @@ func (c *completeCmd) Run(s *cli.Session) error {
 	return nil
 }
 
-// complete follows the words through the grammar and returns the candidates for the last one.
+// complete resolves words against the command grammar and returns the completions of the last word.
 func complete(s *cli.Session, node *kong.Node, words []string, last string) []string {
 	flags := slices.Clone(node.Flags)
 	position := 0

@@ -260,7 +260,7 @@ func examplesOf(n *kong.Node) []string {
 // addExamples puts the examples into the help texts of their commands.
 func addExamples(n *kong.Node) {
 	if lines := examplesOf(n); lines != nil {
-		n.Detail = "Examples:\n\n  " + strings.Join(lines, "\n  ") // indented, so not wrapped
+		n.Detail = "Examples:\n\n  " + strings.Join(lines, "\n  ") // kong does not wrap indented lines
 	}
 	for _, c := range n.Children {
 		addExamples(c)

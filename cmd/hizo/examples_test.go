@@ -69,15 +69,15 @@ func runWithJSON(r *reader, line string) {
 	}
 }
 
-// runHelpExamples calls run for each example, after it has prepared what the example assumes.
-// Preparations that the shell can do are in testdata/examples.sh.
+// runHelpExamples sets up the preconditions of each help example and passes the example to the
+// callback. Setup that a shell can do is in testdata/examples.sh.
 func runHelpExamples(t *testing.T, run func(r *reader, line string)) {
 	t.Parallel()
 	vendor, sinks := attesttest.NewVendor(t), sink.New(sink.Config{Kinds: sink.Kinds()})
-	var chip *swtpm.TPM // of the node that joins last
+	var chip *swtpm.TPM // TPM of the node that joins last
 	r := newReader(t, "help", func(o *apitest.Options) {
 		tasks, configure := o.LeaderTasks, o.Configure
-		o.Development = true // so that a sink can take effect without the delay of 24 hours
+		o.Development = true // in development mode a sink takes effect without the 24-hour delay
 		o.LeaderTasks = func(id string) []cluster.LeaderTask { return append(tasks(id), sinks.RunLeaderTask) }
 		o.Configure = func(conf *api.Config) {
 			configure(conf)
@@ -148,7 +148,7 @@ func (r *reader) createLink(user string) string {
 	return code.Reveal()
 }
 
-// bindAccount binds user to an account at the provider, through a device login.
+// bindAccount links user to an account at the identity provider, through a device-flow login.
 func (r *reader) bindAccount(provider *issuertest.Provider, user string) {
 	sso := r.cluster.Client().SSO()
 	provider.ReplyDeviceCode(300)
@@ -186,7 +186,7 @@ func (r *reader) revealWithPasskey(user string) {
 		fmt.Sprint("SEQUENCE=", revealed.GetAuditSequence()))
 }
 
-// browser is a connection that makes calls as the web UI does, and signs their passkey challenges.
+// browser is a test client that makes RPCs as the web UI does, and signs their passkey challenges.
 type browser struct {
 	grpc.ClientConnInterface
 	cluster *apitest.Cluster

@@ -31,19 +31,20 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// reader runs the examples of one page as a SecurityEngineer with a new cluster, an empty home
-// directory and an empty working directory.
+// reader simulates a user who runs the examples of one documentation page. It acts as a
+// SecurityEngineer, with a new cluster, an empty home directory and an empty working directory.
 type reader struct {
 	t       *testing.T
 	dir     string
 	env     []string
 	cluster *apitest.Cluster
 	given   string          // directory of prepared files, $GIVEN
-	notRun  map[string]bool // beginnings of the commands that docs/examples.md lists; true: the page has one
-	known   map[string]bool // files with credentials that were prepared, or have been reported
+	notRun  map[string]bool // prefixes of the commands that docs/examples.md exempts; true once seen on the page
+	known   map[string]bool // credential files that the test prepared or has already reported
 }
 
-// newReader starts the cluster for a page. adjust, if not nil, changes its options first.
+// newReader starts the cluster for a documentation page. If adjust is not nil, it is called first
+// to change the cluster's options.
 func newReader(t *testing.T, page string, adjust func(*apitest.Options)) *reader {
 	if testing.Short() {
 		t.Skip("starts a cluster")
@@ -65,7 +66,7 @@ func newReader(t *testing.T, page string, adjust func(*apitest.Options)) *reader
 		}
 	})
 	nodes, backups := 1, t.TempDir()
-	if page == "tasks" || page == "help" { // they transfer leadership
+	if page == "tasks" || page == "help" { // the examples on these pages transfer leadership
 		nodes = 3
 	}
 	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"postgresql": postgres.New()}})
@@ -111,7 +112,7 @@ func (r *reader) must(err error) {
 	}
 }
 
-// givePostgres starts a server, at which psql logs in as the superuser.
+// givePostgres starts a PostgreSQL server and configures psql to log in as its superuser.
 func (r *reader) givePostgres() {
 	pg := servertest.StartPostgres(r.t)
 	r.must(os.WriteFile(filepath.Join(r.dir, "db-ca.pem"), []byte(pg.CA), 0o644))
@@ -119,8 +120,8 @@ func (r *reader) givePostgres() {
 		"PGPASSWORD="+pg.Password, "PAGER=cat")
 }
 
-// prepare runs a command that readers do not see. It may call the functions of
-// testdata/examples.sh.
+// prepare runs a setup command that the documentation does not show. The command may call the
+// functions in testdata/examples.sh.
 func (r *reader) prepare(command string) {
 	if printed, err := r.shell(`. "$REPOSITORY/cmd/hizo/testdata/examples.sh"; `+command, false); err != nil {
 		r.t.Errorf("preparing with %s: %v\n%s", command, err, printed)
@@ -139,8 +140,8 @@ func (r *reader) skips(command string) bool {
 	return false
 }
 
-// example runs a command of the page and returns what it printed. With a refusal, the command has
-// to fail with that text.
+// example runs a command of the page and returns its output. If refusal is not empty, the command
+// must fail with that text.
 func (r *reader) example(kind, command, refusal string) string {
 	if r.skips(command) {
 		return ""
@@ -158,14 +159,15 @@ func (r *reader) example(kind, command, refusal string) string {
 	return printed
 }
 
-// replies are typed when the screen ends with a question.
+// replies maps prompts to the input that the test types when the terminal output ends with that
+// prompt.
 var replies = map[*regexp.Regexp]string{
 	regexp.MustCompile(`Type yes to continue: $`): "yes", regexp.MustCompile(`or names: $`): "none",
 	regexp.MustCompile(`(?i)(password|value)[^\n:?]*: $`): apitest.Password,
 }
 
-// shell runs a command until its first error. Its variables last until the next command, as in one
-// shell.
+// shell runs a shell command, stopping at the first error. Variables carry over to the next
+// command, as in a single shell session.
 func (r *reader) shell(command string, terminal bool) (string, error) {
 	ctx, cancel := context.WithTimeout(r.t.Context(), time.Minute)
 	defer cancel()
@@ -195,16 +197,17 @@ func (r *reader) shell(command string, terminal bool) (string, error) {
 	}
 }
 
-// credential finds the tokens of Hizo, JWTs, private keys, and the values that examples store.
+// credential matches Hizo tokens, JWTs, private keys, and the secret values that the examples
+// store.
 var credential = regexp.MustCompile(`hizo[a-z]*_[\w-]{40}|eyJ[\w-]+\.eyJ|PRIVATE KEY|AGE-SECRET-KEY|s3cret|` +
 	regexp.QuoteMeta(apitest.Password))
 
-// newCredentials returns the files in the working directory that have got a credential since the
-// last call.
+// newCredentials returns the files in the working directory to which a credential was written since
+// the last call.
 func (r *reader) newCredentials() (files []string) {
 	dir := os.DirFS(r.dir)
 	r.must(fs.WalkDir(dir, ".", func(path string, d fs.DirEntry, err error) error {
-		if err != nil || !d.Type().IsRegular() || r.known[path] || d.Name() == "hizo" { // the program has these words in it
+		if err != nil || !d.Type().IsRegular() || r.known[path] || d.Name() == "hizo" { // the hizo binary itself contains the credential patterns
 			return err
 		}
 		content, err := fs.ReadFile(dir, path)

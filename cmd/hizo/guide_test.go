@@ -12,7 +12,7 @@ import (
 	"github.com/hizo/hizo/cmd/internal/pagetest"
 )
 
-// docs/examples.md describes these tests, and lists the examples that they leave out.
+// docs/examples.md describes the tests in this file, and lists the examples that they skip.
 
 const repository = "../.."
 
@@ -79,7 +79,8 @@ var (
 	directive = regexp.MustCompile(`^<!-- (run|file): (.*) -->$`)
 )
 
-// follow does what a page says, and returns the page with new transcripts in its console blocks.
+// follow runs the commands of a documentation page, and returns the page with fresh output in its
+// console blocks.
 func (r *reader) follow(text string) string {
 	var out []string
 	file, tasks := "", false
@@ -112,7 +113,8 @@ func (r *reader) follow(text string) string {
 	return strings.Join(out, "\n")
 }
 
-// block runs a block of code if it is for a shell. kind is the text after its opening fence.
+// block runs a Markdown code block if it contains shell commands. The kind argument is the text
+// after the opening fence.
 func (r *reader) block(kind string, lines []string) []string {
 	language, _, _ := strings.Cut(kind, " ")
 	if !slices.Contains([]string{"", "sh", "bash", "console"}, language) {
@@ -151,8 +153,8 @@ func (r *reader) block(kind string, lines []string) []string {
 	return transcript
 }
 
-// varying is what differs from one run to the next. All are of one length, so that columns stay
-// where they are.
+// varying lists the output that differs between runs, such as times and IDs, with fixed
+// replacements. Each replacement is as long as the text it replaces, so that columns stay aligned.
 var varying = []struct {
 	pattern *regexp.Regexp
 	shown   string

@@ -45,7 +45,8 @@ func printHelp(options kong.HelpOptions, ctx *kong.Context) error {
 	out := ctx.Stdout
 	file, _ := out.(*os.File)
 	if node.Leaf() {
-		// kong can measure only a terminal that it writes to. Otherwise it reads COLUMNS.
+		// kong detects the terminal width only if it writes directly to the terminal. Otherwise it
+		// reads COLUMNS.
 		if width, _, err := term.GetSize(int(file.Fd())); err == nil && width > 0 && os.Getenv("COLUMNS") == "" {
 			_ = os.Setenv("COLUMNS", strconv.Itoa(width))
 		}

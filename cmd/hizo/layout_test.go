@@ -11,14 +11,14 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// `hizo secret put` is in internal/command/secret, in put.go or secret.go, so that one guess finds
-// it.
+// Each command must be in a predictable file: `hizo secret put` is in internal/command/secret, in
+// put.go or secret.go.
 func TestCommandsAreInTheFileOfTheirName(t *testing.T) {
 	files, err := filepath.Glob("internal/command/*/*.go")
 	if err != nil {
 		t.Fatal(err)
 	}
-	fileOf := map[string]string{} // by PACKAGE.TYPE
+	fileOf := map[string]string{} // file names, keyed by PACKAGE.TYPE
 	for _, path := range files {
 		if strings.HasSuffix(path, "_windows.go") {
 			continue

@@ -17,7 +17,7 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// Jobs that run longer than one login.
+// testLongJobs tests jobs that outlive their first token.
 func testLongJobs(t *testing.T, c *apitest.Cluster) {
 	ctx, pg, dir := t.Context(), servertest.StartPostgres(t), t.TempDir()
 	c.Vault("long")

@@ -15,8 +15,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/command/auth"
 )
 
-// federation is what scripts and the guide log in by: an issuer that signs as GitHub, GitLab and
-// Kubernetes do.
+// federation is the test identity provider for the scripts and the guide. It signs tokens as
+// GitHub, GitLab and Kubernetes do.
 type federation struct {
 	ci       *issuertest.Issuer
 	domain   *issuertest.TrustDomain
@@ -36,7 +36,7 @@ func newFederation(t *testing.T, c *apitest.Cluster) *federation {
 			f.ci.Serve(w, r)
 			return
 		}
-		// What GitHub returns to a job that may ask for its identity.
+		// Emulate the GitHub Actions endpoint from which a job requests its ID token.
 		if r.Header.Get("Authorization") != "Bearer of-the-job" || r.URL.Query().Get("api-version") != "2.0" {
 			http.Error(w, "no", http.StatusForbidden)
 			return
@@ -66,7 +66,7 @@ func (f *federation) environ(t *testing.T, dir string) []string {
 		}
 	}
 	return []string{
-		"SSL_CERT_FILE=" + filepath.Join(dir, "issuer-ca.pem"), // of the server that stands for GitHub's
+		"SSL_CERT_FILE=" + filepath.Join(dir, "issuer-ca.pem"), // CA certificate of the fake GitHub server
 		"ACTIONS_ID_TOKEN_REQUEST_URL=" + f.ci.URL + "/job/identity?api-version=2.0",
 		"ACTIONS_ID_TOKEN_REQUEST_TOKEN=of-the-job",
 		"HIZO_KUBERNETES_TOKEN_FILE=" + filepath.Join(dir, "pod-token"),

@@ -115,8 +115,8 @@ func execute(args []string) int {
 		defer stop()
 	}
 	defer s.Close()
-	// A command whose Run takes a *client.Client gets one. Without a usable configuration it does
-	// not run.
+	// Pass a *client.Client to each command whose Run method takes one. Such a command fails before
+	// it runs if the configuration is unusable.
 	if err := command.BindToProvider(s.Connect); err != nil {
 		return s.Fail(err)
 	}
@@ -126,8 +126,8 @@ func execute(args []string) int {
 	return 0
 }
 
-// parse parses a command line into c. Building the whole grammar takes longer than most commands
-// do, so parse first tries the grammar of the one command that args names.
+// parse parses a command line into c. Building the whole grammar takes longer than running most
+// commands, so parse first tries a grammar with only the command that args names.
 func parse(c *grammar, args []string) (*kong.Context, error) {
 	if command := namedCommand(args); command != nil {
 		root := &struct {
@@ -179,7 +179,7 @@ func newParser(grammar any, more ...kong.Option) (*kong.Kong, error) {
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true, NoExpandSubcommands: true, WrapUpperBound: 100}),
 		kong.ExplicitGroups(groups),
 		kong.Help(printHelp),
-		kong.ValueFormatter(func(v *kong.Value) string { return v.Help }), // the help texts name environment variables themselves
+		kong.ValueFormatter(func(v *kong.Value) string { return v.Help }), // keep kong from appending environment variables, which the help texts already name
 		timespan.Flags(),
 		kong.Vars{"role": role.Help},
 	)...)

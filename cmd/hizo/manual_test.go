@@ -11,7 +11,7 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// The reference in the manual is the program's own grammar.
+// The command reference in the manual must match the program's grammar.
 func TestManual(t *testing.T) {
 	const path, marker = "../../docs/cli.md", "-run TestManual -update -->\n"
 	b, err := os.ReadFile(path)
@@ -83,13 +83,13 @@ func flagText(f *kong.Flag) string {
 
 func cell(s string) string { return strings.ReplaceAll(s, "|", `\|`) }
 
-// An example that does not parse, or that hangs on no command, would teach a mistake.
+// Every help example must parse and must belong to an existing command.
 func TestExamples(t *testing.T) {
 	for _, e := range examples {
 		for _, line := range e.lines {
 			command, _, _ := strings.Cut(line, "  #")
 			command, _, _ = strings.Cut(command, " >")
-			command = strings.ReplaceAll(command, "$SEQUENCE", "1") // must parse as a number
+			command = strings.ReplaceAll(command, "$SEQUENCE", "1") // the argument must parse as a number
 			ctx, err := parse(&grammar{}, shellWords(command)[1:])
 			if err != nil {
 				t.Errorf("%s: %v", line, err)

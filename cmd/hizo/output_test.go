@@ -16,7 +16,7 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/identities"
 )
 
-// golden compares with a file, or writes it with -update.
+// golden compares got with a golden file, or rewrites the file if -update is set.
 func golden(t *testing.T, name, got string) {
 	t.Helper()
 	path := filepath.Join("testdata", "golden", name)
@@ -34,7 +34,7 @@ func golden(t *testing.T, name, got string) {
 	}
 }
 
-// Programs read these: names, order and shape are a contract.
+// Scripts parse these output formats, so field names, order and structure must stay stable.
 func TestFormats(t *testing.T) {
 	members := []*hizov1.Member{
 		{

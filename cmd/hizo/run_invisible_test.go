@@ -18,7 +18,7 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// wrapped runs shell scripts with and without hizo.
+// wrapped runs shell scripts either directly or under hizo.
 type wrapped struct{ env []string }
 
 // newWrapped returns the environment of a job that has this token.
@@ -43,10 +43,11 @@ type shellJob struct {
 	*exec.Cmd
 	in    io.WriteCloser
 	out   *bufio.Reader
-	notes strings.Builder // standard error
+	notes strings.Builder // standard error of the script
 }
 
-// start runs a script. way is "bare", "agent", or flags of hizo run.
+// start runs a script. The way argument is "bare" (without hizo), "agent", or the flags for `hizo
+// run`.
 func (w wrapped) start(t *testing.T, way, script string) *shellJob {
 	t.Helper()
 	j := &shellJob{
@@ -78,7 +79,7 @@ func (j *shellJob) line() string {
 	return strings.TrimSpace(line)
 }
 
-// end closes the script's input, and returns the rest of its output and how it ended.
+// end closes the script's standard input, and returns its remaining output and exit status.
 func (j *shellJob) end() string {
 	j.in.Close()
 	rest, _ := io.ReadAll(j.out)
@@ -107,7 +108,7 @@ func signalAll(sig syscall.Signal, pids ...int) {
 
 const sshKey = "hizo://invisible/ssh#key"
 
-// A program behaves under hizo as it does alone.
+// A program behaves the same under hizo as when it is run directly.
 func testInvisible(t *testing.T, c *apitest.Cluster) {
 	if runtime.GOOS != "linux" {
 		t.Skip("reads /proc")
@@ -151,7 +152,7 @@ func testInvisible(t *testing.T, c *apitest.Cluster) {
 		SECONDS=0; while (( $(left) > 0 && SECONDS < 30 )); do :; done
 		echo "$(left) zombies"`, "0 zombies\nexit status 0", (*shellJob).end)
 
-	// hizo passes signals on in order, so a second SIGTERM would come before SIGVTALRM.
+	// hizo forwards signals in order, so a duplicate SIGTERM would arrive before SIGVTALRM.
 	const counting = `exec perl -e '$|=1; $SIG{TERM}=sub{print "TERM\n"}; $SIG{VTALRM}=sub{print "end\n"; exit}; print "$$\n"; select(undef,undef,undef,0.02) for 1..1500'`
 	compare("SIGTERM to the group", all, counting, "TERM end exit status 0", func(j *shellJob) string {
 		j.line()
@@ -167,7 +168,7 @@ func testInvisible(t *testing.T, c *apitest.Cluster) {
 		}
 		others := slices.DeleteFunc(family(j.Process.Pid), func(pid int) bool { return pid == program })
 		signalAll(syscall.SIGTERM, program)
-		first := j.line() // the kernel would merge two signals that wait
+		first := j.line() // wait for the first signal, because the kernel merges identical pending signals
 		signalAll(syscall.SIGTERM, others...)
 		signalAll(syscall.SIGVTALRM, j.Process.Pid)
 		return first + " " + j.line() + " " + j.end()

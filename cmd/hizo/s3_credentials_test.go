@@ -25,8 +25,8 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// s3Job knows nothing of Hizo. For each line of input its one client makes a request, and it prints
-// the key that signed it.
+// s3Job is a boto3 script that is unaware of Hizo. For each line of input it makes a request with
+// the same client, and prints the access key that signed the request.
 const s3Job = `
 import boto3, re, sys
 s3, signed = boto3.client("s3", endpoint_url=sys.argv[1]), []
@@ -36,8 +36,8 @@ for _ in sys.stdin:
     print(re.search("Credential=([^/]+)", signed[-1])[1], flush=True)
 `
 
-// startS3Job starts boto3 with the AWS configuration in dir. libfaketime sets its clock ahead, as
-// far as each request says.
+// startS3Job starts boto3 with the AWS configuration in dir. For each request, libfaketime advances
+// the script's clock by the given duration.
 func startS3Job(t *testing.T, dir, endpoint string) (request func(ahead time.Duration) (key string)) {
 	faketime, _ := filepath.Glob("/usr/lib/*/faketime/libfaketime.so.1")
 	if _, err := os.Stat("/usr/lib/python3/dist-packages/boto3"); err != nil || len(faketime) == 0 {
@@ -153,7 +153,7 @@ func TestS3ClientChangesOver(t *testing.T) {
 	if key := request(0); key != old.ID {
 		t.Fatalf("the job did not keep its key, and has %s", key)
 	}
-	fresh := request(6 * time.Minute) // boto3 asks again 15 minutes before the expiry
+	fresh := request(6 * time.Minute) // boto3 refreshes the key 15 minutes before it expires
 	if fresh == old.ID {
 		t.Fatal("the job has not changed its key")
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// awaiting are commands of scripts. Most of them wait for what a process in the background does:
+// awaiting returns custom script commands. Most of them wait for an effect of a background process:
 //
 //	shows FILE TEXT           FILE holds TEXT
 //	consumed SECRET VERSION   there is one consumer of SECRET, and it uses VERSION; "none": there is none

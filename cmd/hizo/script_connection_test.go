@@ -10,8 +10,8 @@ import (
 	"github.com/hizo/hizo/api/apitest"
 )
 
-// oneConnection is the script command `one-connection ARGS`. It runs hizo, which has to succeed
-// with one connection to the leader.
+// oneConnection implements the script command `one-connection ARGS`. The command runs hizo, which
+// must succeed using a single connection to the leader.
 func oneConnection(c *apitest.Cluster) func(*testscript.TestScript, bool, []string) {
 	return func(ts *testscript.TestScript, _ bool, args []string) {
 		l, err := net.Listen("tcp", "127.0.0.1:0")

@@ -39,8 +39,8 @@ func TestMain(m *testing.M) {
 	testscript.Main(withRealClient{m}, map[string]func(){"hizo": main})
 }
 
-// withRealClient replaces the hizo that testscript has put first in PATH, a copy of this test
-// binary, with the program that users run. That also starts in less than half the time.
+// withRealClient replaces the hizo command that testscript installs, a copy of this test binary,
+// with the real hizo program. The real program also starts in less than half the time.
 type withRealClient struct{ m *testing.M }
 
 func (w withRealClient) Run() int {
@@ -58,7 +58,7 @@ func (w withRealClient) Run() int {
 	return w.m.Run()
 }
 
-// Scripts that need no cluster.
+// TestLocalScripts runs the scripts that need no cluster.
 func TestLocalScripts(t *testing.T) {
 	testscript.Run(t, testscript.Params{
 		Dir: "testdata/local", UpdateScripts: *update, RequireUniqueNames: true,
@@ -70,9 +70,9 @@ func TestLocalScripts(t *testing.T) {
 	})
 }
 
-// Scripts against three real nodes. They share the cluster and use vaults and users of their own,
-// named after the script in $NAME. Each begins with the tokens of an engineer and of a workload
-// that may have everything in the vault $NAME injected.
+// TestClusterScripts runs scripts against a shared three-node cluster. Each script uses its own
+// vaults and users, named after the script ($NAME). Each starts with an engineer's token, and with
+// the token of a workload that may inject every secret in the vault $NAME.
 func TestClusterScripts(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a cluster")
@@ -102,7 +102,7 @@ func TestClusterScripts(t *testing.T) {
 			},
 		})
 	})
-	t.Run("federation", func(t *testing.T) { // one after the other: a cluster knows an issuer once
+	t.Run("federation", func(t *testing.T) { // not parallel, because an issuer can be registered only once per cluster
 		f := newFederation(t, c)
 		testscript.Run(t, testscript.Params{
 			Dir: "testdata/federation", UpdateScripts: *update, RequireUniqueNames: true, Cmds: awaiting(c),
@@ -124,7 +124,7 @@ func TestClusterScripts(t *testing.T) {
 	t.Run("terminal", func(t *testing.T) { testTerminal(t, c) })
 }
 
-// The life of a cluster's first node, from its bootstrap file to being sealed and unsealed.
+// TestInitScripts covers a cluster's first node, from its bootstrap file to sealing and unsealing.
 func TestInitScripts(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a node")
@@ -161,7 +161,7 @@ func startNode(t testing.TB, env *testscript.Env, cleanup func(func())) error {
 	go func() { served <- server.Serve(lis) }()
 	cleanup(func() {
 		ctx, cancel := context.WithCancel(context.Background())
-		cancel() // at once
+		cancel() // shut down without waiting for open calls
 		_ = server.Shutdown(ctx)
 		<-served
 	})
@@ -218,8 +218,8 @@ func connectScript(c *apitest.Cluster, env *testscript.Env) error {
 	return nil
 }
 
-// leaseScript gives a script a PostgreSQL server: its port in $PGPORT, its CA in ca-pg.pem, its
-// administrator's name and password in files.
+// leaseScript gives a script access to a PostgreSQL server. The port is in $PGPORT, the CA
+// certificate is in ca-pg.pem, and the administrator's name and password are in files.
 func leaseScript(c *apitest.Cluster, pg *servertest.Postgres, env *testscript.Env) error {
 	if err := connectScript(c, env); err != nil {
 		return err

@@ -18,7 +18,7 @@ import (
 
 var withSlurm = flag.Bool("slurm", false, "run TestSlurm, which needs root and Debian's slurm-wlm")
 
-// The commands of docs/slurm.md, with a real Slurm and a real PostgreSQL.
+// TestSlurm runs the commands in docs/slurm.md against real Slurm and PostgreSQL servers.
 func TestSlurm(t *testing.T) {
 	if !*withSlurm {
 		t.Skip("needs slurm-wlm: run make e2e SUITE=slurm")

@@ -16,7 +16,7 @@ import (
 // similar names on one level only. It returns other errors as they are.
 func suggestCommand(err error) error {
 	p, ok := errors.AsType[*kong.ParseError](err)
-	rest, unexpected := strings.CutPrefix(err.Error(), "unexpected argument ") // the parser has no type for this
+	rest, unexpected := strings.CutPrefix(err.Error(), "unexpected argument ") // kong has no error type for this case
 	if !ok || !unexpected || p.Context == nil {
 		return err
 	}
@@ -28,7 +28,7 @@ func suggestCommand(err error) error {
 	var meant []string
 	// A deeper command wins only if its name is a closer match. More than two edits is not a typo.
 	for best := 3; len(level) > 0; {
-		paths := map[string][]string{} // by their last word
+		paths := map[string][]string{} // command paths, keyed by their last word
 		var below []*kong.Node
 		for _, n := range level {
 			for _, c := range n.Children {

@@ -23,10 +23,10 @@ import (
 // quickRace keeps the race detector from sleeping a second at the end of every process.
 const quickRace = "GORACE=atexit_sleep_ms=0"
 
-// hizoIn starts the hizo of this test in an environment.
+// hizoIn returns a command that runs the hizo under test with the given environment.
 func hizoIn(t *testing.T, env []string, args ...string) *exec.Cmd {
 	t.Helper()
-	path, err := exec.LookPath("hizo") // testscript.Main put it there
+	path, err := exec.LookPath("hizo") // testscript.Main added hizo to the PATH
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -37,8 +37,8 @@ func hizoIn(t *testing.T, env []string, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// onTerminal runs a command with a terminal, types input when the screen shows prompt, and returns
-// what appeared and the exit code.
+// onTerminal runs a command on a pseudoterminal and types input when prompt appears. It returns the
+// terminal output and the exit code.
 func onTerminal(t *testing.T, cmd *exec.Cmd, prompt, input string) (string, int) {
 	t.Helper()
 	screen, err := pty.StartWithSize(cmd, &pty.Winsize{Rows: 33, Cols: 77})
@@ -52,7 +52,7 @@ func onTerminal(t *testing.T, cmd *exec.Cmd, prompt, input string) (string, int)
 	for {
 		n, err := screen.Read(chunk)
 		out.Write(chunk[:n])
-		if errors.Is(err, syscall.EIO) || errors.Is(err, io.EOF) { // EIO: the end of a terminal
+		if errors.Is(err, syscall.EIO) || errors.Is(err, io.EOF) { // reading a PTY returns EIO once the other side is closed
 			break
 		}
 		if err != nil {
@@ -173,7 +173,7 @@ func testTerminal(t *testing.T, c *apitest.Cluster) {
 	t.Run("signals reach the child", func(t *testing.T) { testForwarding(t, asTrain, masked) })
 }
 
-// testForwarding sends signals to hizo itself, which is no member of its child's group.
+// testForwarding sends signals to hizo itself, which is not in its child's process group.
 func testForwarding(t *testing.T, env, masked []string) {
 	for _, sig := range []syscall.Signal{
 		syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGQUIT,
@@ -225,7 +225,7 @@ func TestColorOnTerminals(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			printed, _ := io.ReadAll(screen) // fails when the command closes its terminal
+			printed, _ := io.ReadAll(screen) // the read fails when the command closes its terminal
 			_ = cmd.Wait()
 			screen.Close()
 			if got := strings.Contains(string(printed), "\x1b["); got != want || len(printed) == 0 {

@@ -13,7 +13,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizod/internal/config"
 )
 
-// newSinks returns the engine that sends the audit log to its sinks while this node is the leader.
+// newSinks returns the engine that sends the audit log to the configured sinks while this node is
+// the leader.
 func newSinks(
 	c config.Audit, development bool, members *cluster.Directory, log *slog.Logger, metrics prometheus.Registerer,
 ) (*sink.Engine, error) {
@@ -29,8 +30,8 @@ func newSinks(
 	}), nil
 }
 
-// markSinkDirectories writes a marker into each sink directory, so that other nodes can tell that
-// this node shares it.
+// markSinkDirectories writes a marker file to each audit sink directory, so that other nodes can
+// tell whether they share the directory with this node.
 func markSinkDirectories(c config.Audit, id string, log *slog.Logger) {
 	for _, dir := range c.SinkDirectories {
 		if err := sink.MarkDirectory(dir, id); err != nil {

@@ -10,8 +10,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Otherwise one SecurityEngineer with a second user could have all records moved to a store of
-// their own.
+// An audit archive must be allowed in the nodes' configuration. Otherwise a SecurityEngineer with a
+// second account could move all audit records to their own bucket.
 func TestArchiveNeedsTheNodesConsent(t *testing.T) {
 	engine, err := newSinks(config.Audit{ArchiveBuckets: []string{"https://s3.example.org/audit"}}, false,
 		cluster.NewDirectory(), nil, nil)

@@ -38,8 +38,8 @@ func (c *checkCmd) Run() error {
 	if err := hardenProcess(false); err != nil { // this process will hold the PIN
 		return err
 	}
-	// Ignore further signals too, or the test keys would be left behind. Each call to the HSM has a
-	// timeout.
+	// Keep catching signals until the check returns, so that a second signal does not leave test
+	// keys behind. This cannot hang, because each call to the HSM has a timeout.
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
 	defer stop()
 	return checkToken(ctx, cfg, 500*time.Millisecond, os.Stdout)

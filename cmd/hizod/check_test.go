@@ -18,8 +18,8 @@ import (
 	"github.com/hizo/hizo/crypto/seal/softhsm"
 )
 
-// What the shipped templates become, for each node, is what hizod accepts, and as safe as it has to
-// be.
+// The shipped configuration templates must render, for each node, to a configuration that hizod
+// accepts and that has secure settings.
 func TestDeployedConfigurations(t *testing.T) {
 	entrypoint, err := filepath.Abs("../../deploy/compose/entrypoint")
 	if err != nil {
@@ -65,7 +65,7 @@ func TestDeployedConfigurations(t *testing.T) {
 
 func renderConfig(t *testing.T, entrypoint, template, node string, env ...string) *config.Config {
 	t.Helper()
-	for _, read := range []string{entrypoint, template} { // go test has to know what the result rests on
+	for _, read := range []string{entrypoint, template} { // read the input files, so that the go test cache tracks them
 		if _, err := os.Stat(read); err != nil {
 			t.Fatal(err)
 		}
@@ -163,7 +163,7 @@ func TestSofthsmCommand(t *testing.T) {
 		t.Errorf("a vendor's module: %v", err)
 	}
 	write(file, text)
-	for range 2 { // the second time it is there
+	for range 2 { // the second run finds the existing token
 		if err := (&softhsmCmd{Config: file, Dir: filepath.Join(dir, "token")}).Run(); err != nil {
 			t.Fatal(err)
 		}
@@ -187,7 +187,7 @@ func TestSofthsmCommand(t *testing.T) {
 	}
 }
 
-// A mistake on the command line ends as with `hizo`: 1, and where help is.
+// As with `hizo`, a command-line error exits with 1 and names the help command.
 func TestUsage(t *testing.T) {
 	hizod, err := buildServer()
 	if err != nil {

@@ -47,8 +47,8 @@ func checkToken(ctx context.Context, cfg *config.Config, measure time.Duration, 
 	return nil
 }
 
-// checkAttestation returns a line that says whether a TPM can certify its keys. A node works
-// without that.
+// checkAttestation returns a report line that says whether a TPM can certify its keys. Attestation
+// is optional for a node.
 func checkAttestation(ctx context.Context, p attest.Prover) string {
 	if _, err := p.Certify(ctx, []byte("hizod check")); err != nil {
 		return fmt.Sprintf("the node can't prove to others that its keys live in this TPM: %v\n", err)

@@ -80,7 +80,7 @@ func (n *checkedNode) open() (seal.Seal, error) {
 	return openSeal(n.cfg.Seal, slog.New(slog.DiscardHandler))
 }
 
-// contents lists the node's files and what its TPM holds. SoftHSM has a file for each key.
+// contents lists the node's files and the objects in its TPM. SoftHSM stores each key in a file.
 func (n *checkedNode) contents() (all []string) {
 	n.must(filepath.WalkDir(n.dir, func(path string, _ fs.DirEntry, err error) error {
 		all = append(all, strings.TrimPrefix(path, n.dir))
@@ -119,7 +119,7 @@ func TestCheckTokenLeavesAllAsItWas(t *testing.T) {
 			n := newCheckedNode(t, kind)
 			s, err := n.open()
 			n.must(err)
-			n.must(s.CreateKey(t.Context(), "check")) // the check makes and destroys a key of this name
+			n.must(s.CreateKey(t.Context(), "check")) // the check creates and destroys a key with the same name
 			record, err := s.Wrap(t.Context(), "check", []byte("share"), nil)
 			n.must(errors.Join(err, s.Close()))
 			before := n.contents()
@@ -166,8 +166,8 @@ func TestCheckTokenAfterCtrlC(t *testing.T) {
 	for tick := time.Tick(10 * time.Millisecond); ; {
 		select {
 		case <-tick:
-			if len(n.contents()) >= len(before)+6 { // three keys with their lock files
-				_ = cmd.Process.Signal(syscall.SIGINT) // again and again, until it has ended
+			if len(n.contents()) >= len(before)+6 { // the check has created its three keys, each with a lock file
+				_ = cmd.Process.Signal(syscall.SIGINT) // repeat the signal until the process exits
 			}
 		case err := <-done:
 			if err == nil || !strings.Contains(out.String(), "interrupted") {
@@ -179,7 +179,7 @@ func TestCheckTokenAfterCtrlC(t *testing.T) {
 	}
 }
 
-// The check and the node share one try for each PIN, whichever of them comes first.
+// The check and the node together try a wrong PIN only once, whichever runs first.
 func TestCheckTokenTriesAPINOnce(t *testing.T) {
 	n := newCheckedNode(t, "pkcs11")
 	right, err := os.ReadFile(n.cfg.Seal.PKCS11.PINFile)
@@ -202,7 +202,7 @@ func TestCheckTokenTriesAPINOnce(t *testing.T) {
 	n.must(check())
 }
 
-// The keys of the check come and go while a node searches the same token.
+// The check creates and deletes its keys while a running node searches the same HSM token.
 func TestCheckTokenBesideANode_Slow(t *testing.T) {
 	n := newCheckedNode(t, "pkcs11")
 	exe, err := buildServer()

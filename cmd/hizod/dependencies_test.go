@@ -8,7 +8,7 @@ import (
 	"golang.org/x/mod/modfile"
 )
 
-// docs/dependencies.md explains every module that Hizo depends on directly, and no other.
+// docs/dependencies.md must explain exactly the modules that Hizo depends on directly.
 func TestDependenciesAreExplained(t *testing.T) {
 	const page = "../../docs/dependencies.md"
 	text, err := os.ReadFile(page)

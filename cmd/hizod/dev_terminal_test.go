@@ -12,8 +12,8 @@ import (
 	"github.com/creack/pty"
 )
 
-// A command that asks questions gets the terminal, Ctrl-C reaches it, and the terminal is ours
-// again afterwards.
+// An interactive --exec command gets the terminal and receives Ctrl-C. The terminal is handed back
+// when the command exits.
 func TestDevAtATerminal_Slow(t *testing.T) {
 	t.Parallel()
 	needs(t, "software")
@@ -26,9 +26,9 @@ func TestDevAtATerminal_Slow(t *testing.T) {
 	for _, tt := range []struct {
 		name  string
 		args  []string
-		await string // what the screen shows before we type
+		await string // output to wait for before typing the input
 		input string
-		want  string // what it shows afterwards
+		want  string // output expected after the input
 		code  int
 	}{
 		{"the command reads", []string{
@@ -41,8 +41,8 @@ func TestDevAtATerminal_Slow(t *testing.T) {
 		{"Ctrl-C ends the cluster", nil, "Ctrl-C stops the cluster", "\x03", "all nodes have stopped", 0},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			// The shell around it reads from the terminal as well afterwards, which it can only in
-			// the foreground.
+			// The wrapper shell reads from the terminal afterwards, which works only if the shell
+			// is back in the foreground.
 			around := `trap : INT; "$@"; echo "code $?"; read x; echo "and $x"`
 			cmd := exec.Command("/bin/sh", append([]string{"-c", around, "sh"}, append(dev, tt.args...)...)...)
 			screen, err := pty.Start(cmd)
@@ -65,7 +65,7 @@ func TestDevAtATerminal_Slow(t *testing.T) {
 					responses = responses[1:]
 				}
 			}
-			_ = cmd.Wait() // its code is on the screen
+			_ = cmd.Wait() // the exit code is checked in the terminal output
 			t.Log(shown.String())
 			for _, want := range []string{tt.want, code, "and over"} {
 				if !strings.Contains(shown.String(), want) {

@@ -45,7 +45,7 @@ type devRun struct {
 	t    *testing.T
 	dir  string
 	cmd  *exec.Cmd
-	out  *bytes.Buffer // standard error; only after wait
+	out  *bytes.Buffer // standard error; safe to read only after the wait method returns
 	done chan error
 }
 
@@ -58,8 +58,7 @@ func startDev(t *testing.T, dir string, args ...string) *devRun {
 	r := &devRun{t: t, dir: dir, out: new(bytes.Buffer), done: make(chan error, 1)}
 	r.cmd = exec.Command(exe, append([]string{"dev", "--dir", dir}, args...)...)
 	r.cmd.Stderr = r.out
-	// Left over nodes would hold the pipe of standard error open; say so instead of waiting for
-	// them.
+	// Leftover nodes would keep the standard error pipe open. Fail instead of waiting for them.
 	r.cmd.WaitDelay = 5 * time.Second
 	r.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	if err := r.cmd.Start(); err != nil {
@@ -75,7 +74,7 @@ func startDev(t *testing.T, dir string, args ...string) *devRun {
 	return r
 }
 
-// wait returns the exit code.
+// wait waits for `hizod dev` to exit and returns its exit code.
 func (r *devRun) wait() int {
 	r.t.Helper()
 	select {
@@ -91,7 +90,7 @@ func (r *devRun) wait() int {
 	return r.cmd.ProcessState.ExitCode()
 }
 
-// ready waits for the environment and returns a client made of it.
+// ready waits for the env file and returns a client configured from it.
 func (r *devRun) ready() *client.Client {
 	r.t.Helper()
 	deadline := time.Now().Add(2 * time.Minute)
@@ -111,7 +110,8 @@ func (r *devRun) ready() *client.Client {
 	}
 }
 
-// clientOf reads the environment by a shell, as a user would.
+// clientOf sources the env file in a shell, as a user would, and returns a client configured from
+// it.
 func clientOf(t *testing.T, env string) *client.Client {
 	t.Helper()
 	value := func(name string) string {
@@ -138,7 +138,7 @@ func clientOf(t *testing.T, env string) *client.Client {
 	return c
 }
 
-// pids of the nodes that run, by number.
+// pids returns the PIDs of the running nodes, keyed by node number.
 func (r *devRun) pids(nodes int) map[int]int {
 	r.t.Helper()
 	pids := make(map[int]int)
@@ -159,8 +159,8 @@ func slicesOf(m map[int]int) (values []int) {
 	return values
 }
 
-// nothingLeft fails if a process that was started for this directory runs, or what only lives with
-// them is there.
+// nothingLeft fails the test if a process started for this directory is still running, or if its
+// runtime files remain.
 func (r *devRun) nothingLeft() {
 	r.t.Helper()
 	processes, err := filepath.Glob("/proc/[0-9]*/cmdline")
@@ -205,7 +205,7 @@ func reveal(t *testing.T, c *client.Client) string {
 	return string(response.Fields["f"])
 }
 
-// needs skips where SoftHSM2 is missing, and where time is short.
+// needs skips the test with -short, or if the software for the given HSM type is not installed.
 func needs(t *testing.T, hsm string) {
 	t.Helper()
 	if testing.Short() {
@@ -225,9 +225,10 @@ func TestDevRunsACluster_Slow(t *testing.T) {
 	for _, hsm := range []string{"softhsm", "tpm", "software"} {
 		t.Run(hsm, func(t *testing.T) {
 			needs(t, hsm)
-			dir := filepath.Join(t.TempDir(), "it's here") // as users may name it
+			dir := filepath.Join(t.TempDir(), "it's here") // a path that needs shell quoting
 
-			// With a command: its environment, its exit code, and nothing left.
+			// With --exec: the command gets the cluster's environment, its exit code is passed on,
+			// and no process remains.
 			seen := filepath.Join(t.TempDir(), "seen")
 			r := startDev(t, dir, "--nodes", "3", "--hsm", hsm, "--exec",
 				`. "$(dirname "$HIZO_CACERT")/env" && env | grep ^HIZO_ | sort >`+seen+
@@ -254,8 +255,8 @@ func TestDevRunsACluster_Slow(t *testing.T) {
 				}
 			}
 
-			// Again without one: the same cluster, with a new login. It survives the death of its
-			// leader.
+			// Restart without --exec: the same cluster resumes with a new login, and survives when
+			// its leader is killed.
 			if err := os.Remove(filepath.Join(dir, "admin.token")); err != nil {
 				t.Fatal(err)
 			}
@@ -327,8 +328,8 @@ func TestDevRunsACluster_Slow(t *testing.T) {
 			}
 			r.nothingLeft()
 
-			// The killed node comes back with the others, and with the data, and they unseal each
-			// other. When hizod dev itself is killed, its nodes go with it.
+			// After another restart the killed node rejoins, the data is intact, and the nodes
+			// unseal each other. Killing `hizod dev` itself also kills its nodes.
 			r = startDev(t, dir)
 			if got := reveal(t, r.ready()); got != "two" {
 				t.Errorf("after a restart: %q, want %q", got, "two")
@@ -358,7 +359,7 @@ func TestDevWithOneNode_Slow(t *testing.T) {
 		t.Fatal(err)
 	}
 	put(t, c, "one")
-	// The last node's end is the end of it.
+	// `hizod dev` exits when its last node exits.
 	if err := syscall.Kill(r.pids(1)[1], syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
@@ -367,7 +368,7 @@ func TestDevWithOneNode_Slow(t *testing.T) {
 	}
 	r.nothingLeft()
 
-	// A node that lost its share is unsealed by the operators' shares.
+	// A node that lost its own share is unsealed with the key holders' shares.
 	if err := os.RemoveAll(filepath.Join(dir, "nodes", "1", "data", "shares")); err != nil {
 		t.Fatal(err)
 	}

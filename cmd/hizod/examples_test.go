@@ -13,8 +13,8 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// parseExample parses an example from the help, after replacing the arguments that are keys of
-// with.
+// parseExample parses an example from the help, after substituting its arguments according to the
+// given map.
 func parseExample(t *testing.T, example string, with map[string]string) *cli {
 	t.Helper()
 	var args []string
@@ -36,7 +36,8 @@ func TestEveryCommandWithArgumentsHasAnExample(t *testing.T) {
 	}
 }
 
-// TestOldData runs the example of `hizod restore`.
+// This test covers the example of `hizod tpm approve`. The example of `hizod restore` is covered by
+// TestOldData.
 func TestTPMApproveExample(t *testing.T) {
 	testenv.Programs(t, "openssl")
 	key := filepath.Join(t.TempDir(), "approver.key")

@@ -7,8 +7,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// hardenProcess keeps keys out of core dumps, away from other processes of this user, and with
-// lockMemory out of swap.
+// hardenProcess keeps keys out of core dumps and away from other processes of this user. If
+// lockMemory is true, it also keeps them out of swap.
 func hardenProcess(lockMemory bool) error {
 	if err := unix.Setrlimit(unix.RLIMIT_CORE, &unix.Rlimit{}); err != nil {
 		return fmt.Errorf("switching core dumps off: %w", err)

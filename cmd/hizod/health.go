@@ -37,10 +37,11 @@ func (c *healthCmd) Run() error {
 	return nil
 }
 
-// maxHealthResponse limits the response, in bytes. Real ones have less than 1 KiB.
+// maxHealthResponse is the maximum size of a health response, in bytes. Typical responses are under
+// 1 KiB.
 const maxHealthResponse = 64 << 10
 
-// probeHealth returns "alive" or "ready", or an error with the reasons why not.
+// probeHealth returns "alive" or "ready", or an error that lists why the node is unhealthy.
 func probeHealth(ctx context.Context, listen string, ready bool) (string, error) {
 	if listen == "" {
 		return "", errors.New(
@@ -78,7 +79,8 @@ func probeHealth(ctx context.Context, listen string, ready bool) (string, error)
 	return "", fmt.Errorf("not %s: %s", well, healthReasons(body, response.Status))
 }
 
-// healthReasons returns the reasons in a response, or its HTTP status if it has none.
+// healthReasons returns the failure reasons in a health response, or the HTTP status if the
+// response lists no reasons.
 func healthReasons(body []byte, status string) string {
 	var said struct {
 		Reasons []struct{ Reason, Text string }

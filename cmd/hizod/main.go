@@ -1,7 +1,7 @@
 // Command hizod is the server of a Hizo cluster. `hizod server` runs one node. `hizod dev` runs a
 // whole cluster on this machine for trying things out.
 //
-// Each command is in the file of its name, except for dev, which is in internal/dev. wire.go
+// Each command is in the file named after it, except for dev, which is in internal/dev. wire.go
 // selects the implementations that a node uses, and internal/config reads the configuration file.
 package main
 
@@ -61,7 +61,8 @@ func main() {
 	}
 }
 
-// usageError adds the command that shows help. It drops the exit code that the parser attached.
+// usageError appends the relevant help command to a command-line error. It drops the exit code that
+// the parser attached.
 func usageError(err error) error {
 	path := "hizod"
 	if p, ok := errors.AsType[*kong.ParseError](err); ok && p.Context != nil && p.Context.Selected() != nil {

@@ -29,7 +29,8 @@ func limitMemory() {
 	}
 }
 
-// paceCollector sets when the next collection begins, and runs again after it.
+// paceCollector sets GOGC for the next garbage collection, and schedules itself to run again after
+// that collection.
 func paceCollector(struct{}) {
 	live := []metrics.Sample{
 		{Name: "/gc/heap/live:bytes"}, {Name: "/gc/scan/stack:bytes"}, {Name: "/gc/scan/globals:bytes"},
@@ -41,15 +42,15 @@ func paceCollector(struct{}) {
 	runtime.AddCleanup(new([32]byte), paceCollector, struct{}{})
 }
 
-// gcPercent returns GOGC for a heap with the given numbers of live and scannable bytes. The heap
-// can double, but large buffers without pointers do not count: they cost the collector nothing, and
-// each running password hash holds one of 64 MiB.
+// gcPercent returns GOGC for a heap with the given numbers of live and scannable bytes. It lets the
+// heap double, not counting large pointer-free buffers. Those cost the collector nothing, and each
+// running password hash holds a 64 MiB buffer.
 func gcPercent(live, scanned uint64) int {
 	garbage := max(minGarbage, min(live, 2*scanned))
-	return int(max(1, 100*garbage/max(live, 4<<20))) // Go counts a smaller heap as 4 MiB
+	return int(max(1, 100*garbage/max(live, 4<<20))) // the Go runtime treats any smaller heap as 4 MiB
 }
 
-// availableMemory returns the bytes of the machine's memory, or the lowest limit of this process's
+// availableMemory returns the machine's memory in bytes, or the lowest limit of this process's
 // control groups (cgroups(7)).
 func availableMemory(root fs.FS) int64 {
 	least := int64(math.MaxInt64)

@@ -14,10 +14,10 @@ import (
 // statusInterval is how often the text for `systemctl status` is updated.
 const statusInterval = time.Second
 
-// notifier reports the state of this process to the service manager (sd_notify(3)). Without one it
-// does nothing.
+// notifier reports the state of this process to the service manager (sd_notify(3)). It does nothing
+// if there is no service manager.
 type notifier struct {
-	conn net.Conn // nil: there is no service manager
+	conn net.Conn // nil if there is no service manager
 	log  *slog.Logger
 }
 

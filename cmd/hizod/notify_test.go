@@ -79,7 +79,7 @@ func TestDescribe(t *testing.T) {
 	}
 }
 
-// Without a service manager nothing is told and nothing goes wrong.
+// Without a service manager, the notifier is a no-op.
 func TestNotifyNobody(t *testing.T) {
 	t.Setenv("NOTIFY_SOCKET", "")
 	newNotifier(slog.New(slog.DiscardHandler)).follow(t.Context(), func() cluster.Status {

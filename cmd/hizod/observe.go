@@ -61,7 +61,7 @@ func (o observability) Attach(node *cluster.Node, seal observe.Seal, metrics pro
 	}
 }
 
-// Stopping creates the probes report that the node is stopping.
+// Stopping makes the probes report that the node is stopping.
 func (o observability) Stopping() {
 	if o.Server != nil {
 		o.Server.Stopping()
@@ -85,7 +85,7 @@ func (o observability) Close() error {
 	if o.traces != nil {
 		closing, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
-		_ = o.traces.Close(closing) // spans that can't be delivered are lost; failed deliveries were logged before
+		_ = o.traces.Close(closing) // undeliverable spans are dropped; export failures have already been logged
 	}
 	return err
 }

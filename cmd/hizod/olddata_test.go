@@ -33,9 +33,10 @@ import (
 // TestOldData reads what an earlier hizod stored: state, snapshot, log, backup, an encrypted
 // variable and the audit log.
 //
-// testdata/olddata holds one archive for each tagged release. To add one, build hizo and hizod of
-// that tag and run testdata/olddata/make.sh, which says how. Never replace the archive of a tag.
-// Only unreleased.tar.gz may be made again, because only a tag freezes a format.
+// testdata/olddata holds one archive for each tagged release. To add an archive, build hizo and
+// hizod at that tag and follow the instructions in testdata/olddata/make.sh. Never replace the
+// archive of a tag. Only unreleased.tar.gz may be regenerated, because formats are frozen only by a
+// tag.
 func TestOldData(t *testing.T) {
 	archives, err := filepath.Glob("testdata/olddata/*.tar.gz")
 	if err != nil || len(archives) == 0 {
@@ -46,7 +47,8 @@ func TestOldData(t *testing.T) {
 			t.Run("state", func(t *testing.T) { unpack(t, archive).read(t) })
 			t.Run("snapshot and log", func(t *testing.T) {
 				old := unpack(t, archive)
-				// Without its state, a node builds it again from the snapshot and the log.
+				// If its state directory is deleted, a node rebuilds the state from the snapshot
+				// and the Raft log.
 				if err := os.RemoveAll(filepath.Join(old.config.DataDir, "state")); err != nil {
 					t.Fatal(err)
 				}
@@ -82,7 +84,8 @@ func TestPrereleaseDataIsRefused(t *testing.T) {
 	}
 }
 
-// readTree returns the contents of all files below root by their paths. Directories are empty.
+// readTree returns the contents of all files below root, keyed by path. Directories map to an empty
+// string.
 func readTree(t *testing.T, root string) map[string]string {
 	t.Helper()
 	files := make(map[string]string)
@@ -100,10 +103,11 @@ func readTree(t *testing.T, root string) map[string]string {
 	return files
 }
 
-// oldCluster is an unpacked archive: the directory of a `hizod dev` with one node.
+// oldCluster is an unpacked archive from testdata/olddata: the directory of a one-node `hizod dev`
+// cluster.
 type oldCluster struct {
 	root   string
-	config *config.Config // of the node, with new addresses
+	config *config.Config // configuration of the node, with new addresses
 }
 
 func unpack(t *testing.T, archive string) *oldCluster {
@@ -117,8 +121,8 @@ func unpack(t *testing.T, archive string) *oldCluster {
 	return c
 }
 
-// nodeConfig configures a node whose clock shows one hour after the cluster was stopped. By the
-// real time, the encrypted variable would expire after a year.
+// nodeConfig configures a node whose clock is set to one hour after the archived cluster was
+// stopped. With the real clock, the encrypted variable would expire after a year.
 func (c *oldCluster) nodeConfig(t *testing.T, data string) *config.Config {
 	t.Helper()
 	ports, err := dev.FreePorts(2)
@@ -166,8 +170,8 @@ func (c *oldCluster) text(t *testing.T, name string) string {
 	return strings.TrimSpace(string(b))
 }
 
-// change returns a context for one call that changes something. Its request id has the time of the
-// node's clock, because nodes refuse an id from the future.
+// change returns a context for one mutating RPC. Its request ID carries the time of the node's
+// clock, because nodes reject IDs from the future.
 func (c *oldCluster) change(t *testing.T) context.Context {
 	id := uuid.Must(uuid.NewV7())
 	ms := c.config.Clock().UnixMilli()
@@ -209,7 +213,8 @@ func (c *oldCluster) start(t *testing.T, config *config.Config) *client.Client {
 	return cl
 }
 
-// client verifies the node by the node's clock: by the real time, its certificate may have expired.
+// client returns a client that verifies the node's certificate against the node's clock, because
+// the certificate may have expired in real time.
 func (c *oldCluster) client(t *testing.T, config *config.Config, token string) *client.Client {
 	t.Helper()
 	cl, err := client.New(client.Config{
@@ -255,8 +260,8 @@ func (c *oldCluster) read(t *testing.T) {
 	c.verifyAudit(t, cl)
 }
 
-// inject logs the workload in. Its policy lets it have the pipeline's variables: a secret's value
-// and an encrypted variable.
+// inject logs in as the workload and fetches the pipeline's variables, which its policy allows: a
+// secret value and an encrypted variable.
 func (c *oldCluster) inject(t *testing.T, cl *client.Client) {
 	id, err := cl.Identities().CreateSecretID(c.change(t), &hizov1.CreateSecretIDRequest{Workload: "train"})
 	if err != nil {
@@ -310,8 +315,8 @@ func (c *oldCluster) verifyAudit(t *testing.T, cl *client.Client) {
 	}
 }
 
-// restore verifies the backup, makes a new cluster of it and unseals that with the shares of the
-// old operators.
+// restore verifies the backup, restores it into a new cluster, and unseals that cluster with the
+// original key holders' shares.
 func (c *oldCluster) restore(t *testing.T) {
 	backups, err := filepath.Glob(c.path("backups", "*"))
 	if err != nil || len(backups) != 1 {

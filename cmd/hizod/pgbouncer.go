@@ -17,8 +17,8 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// pgbouncerCmd runs a postgres.Companion. It needs no node and no login. It may be killed at any
-// time.
+// pgbouncerCmd runs a postgres.Companion next to PgBouncer. It needs no Hizo node and no login, and
+// is safe to kill at any time.
 type pgbouncerCmd struct {
 	Listen   string   `default:":6433" placeholder:"ADDRESS" help:"Where the nodes reach this companion: option auth_file_at of the rotation (default :6433)."`
 	AuthFile string   `required:"" placeholder:"FILE" help:"PgBouncer's auth_file. Its directory must be writable."`
@@ -30,8 +30,8 @@ type pgbouncerCmd struct {
 	NoTLS    bool     `name:"no-tls" help:"Listen without TLS, for a rotation with tls=disable."`
 }
 
-// companionConnections keeps unauthenticated clients from exhausting the file descriptors, without
-// which auth_file can't be written.
+// companionConnections limits open connections, so that unauthenticated clients cannot exhaust the
+// file descriptors needed to write auth_file.
 const companionConnections = 64
 
 func (c *pgbouncerCmd) Run() error {
@@ -55,14 +55,16 @@ func (c *pgbouncerCmd) serve(listener net.Listener) error {
 		return fmt.Errorf("the key in %s has fewer than %d bytes: generate one with `openssl rand -hex 32`", c.KeyFile,
 			postgres.CompanionKeySize)
 	}
-	authFile, err := filepath.EvalSymlinks(c.AuthFile) // otherwise the link itself would be replaced
+	// resolve symbolic links, so that a write replaces the target and not the link
+	authFile, err := filepath.EvalSymlinks(c.AuthFile)
 	if err != nil {
 		return err
 	}
 	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
 	server := http.Server{
 		ReadTimeout: 10 * time.Second, WriteTimeout: 10 * time.Second, MaxHeaderBytes: 8 << 10,
-		// unauthenticated clients cause these lines; a node reports its own failed handshake
+		// debug level, because unauthenticated clients can trigger these errors; a node logs its
+		// own failed handshakes
 		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 		Handler: &postgres.Companion{
 			AuthFile: authFile, PIDFile: c.PidFile, Roles: c.Roles, Key: secret.Copy(key),

@@ -44,14 +44,15 @@ func readmePath(t *testing.T) (commands []string) {
 	return commands[1:]
 }
 
-// A new user follows the README with the real programs, and then does the tasks of the first week.
+// TestFirstWeek simulates a new user who follows the README with the real programs, and then
+// performs typical first-week tasks.
 func TestFirstWeek(t *testing.T) {
 	commands := readmePath(t)
 	if testing.Short() {
 		t.Skip("starts a cluster")
 	}
 	testenv.Programs(t, "python3")
-	dir := t.TempDir() // stands for the clone
+	dir := t.TempDir() // stands in for the cloned repository
 	bin, project := filepath.Join(dir, "bin"), filepath.Join(dir, "deploy/demo/quickstart")
 	if err := errors.Join(os.Mkdir(bin, 0o700), os.MkdirAll(project, 0o700)); err != nil {
 		t.Fatal(err)

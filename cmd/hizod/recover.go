@@ -32,7 +32,7 @@ type recoverCmd struct {
 	Confirm string   `placeholder:"CODE" help:"Carry out the plan that this command printed with this code."`
 }
 
-// Run shows the state of the node or a plan. It changes something only with --confirm.
+// Run prints the node's state or a recovery plan. It makes changes only with --confirm.
 func (c *recoverCmd) Run() error {
 	cfg, err := config.Load(c.Config)
 	if err != nil {
@@ -125,7 +125,7 @@ func (c *recoverCmd) finish(
 	return c.printNextSteps(out, begun.GivenUp)
 }
 
-// printState prints the state of the node, and a report for the command on another node.
+// printState prints the state of the node, and a report to pass to `hizod recover` on another node.
 func (c *recoverCmd) printState(o *recovery.Offline, out io.Writer) error {
 	report, err := o.Report(time.Now())
 	if err != nil {
@@ -161,7 +161,8 @@ func (c *recoverCmd) plan(o *recovery.Offline) (*recovery.Plan, error) {
 	return o.Plan(req)
 }
 
-// readReport finds the report in a file, which may hold the whole output of the command.
+// readReport extracts a node's report from a file, which may hold the whole output of `hizod
+// recover`.
 func readReport(path string) (string, error) {
 	f, err := os.Open(path)
 	if err != nil {

@@ -10,7 +10,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// finished counts what is carried out; cluster.Offline.Finish has its own test.
+// finished is a fake finisher that counts its calls. cluster.Offline.Finish has its own test.
 type finished int
 
 func (f *finished) Finish(context.Context, string) error {
@@ -18,7 +18,8 @@ func (f *finished) Finish(context.Context, string) error {
 	return nil
 }
 
-// A recovery that was interrupted asks again: for the code, and whether the others are gone.
+// Finishing an interrupted recovery requires the confirmation code again, and rechecks that the
+// lost nodes are unreachable.
 func TestUnfinishedRecoveryNeedsConfirmation(t *testing.T) {
 	t.Parallel()
 	back, err := net.Listen("tcp", "127.0.0.1:0")
@@ -37,7 +38,7 @@ func TestUnfinishedRecoveryNeedsConfirmation(t *testing.T) {
 	begun := fsm.Recovered{By: "alice", Reason: "fire", GivenUp: []string{"n2", "n3"}}
 	for name, test := range map[string]struct {
 		addr, confirm string
-		want          string // in the output or the error
+		want          string // text expected in the output or the error
 		carried       finished
 	}{
 		"nothing said":        {address, "", "--confirm c0de", 0},

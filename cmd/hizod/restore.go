@@ -86,7 +86,7 @@ func (c *restoreCmd) restore(ctx context.Context, cfg *config.Config, log *slog.
 		return fmt.Errorf("data_dir: %w", err)
 	}
 	if err := recovery.CheckRestorable(cfg.DataDir); err != nil {
-		return err // check this before asking key holders for their shares
+		return err // fail before asking the key holders for their shares
 	}
 	if _, err := recovery.CheckRollback(h.Records, outside, c.Waive); err != nil {
 		return err
@@ -145,7 +145,7 @@ func (c *restoreCmd) readCheckpoint(trust audit.Trust) (*recovery.Head, error) {
 	return &recovery.Head{Size: note.Size, Root: note.Root[:], Time: note.Time}, nil
 }
 
-// statedTime returns the time of --time, or the zero time.
+// statedTime returns the value of --time, or the zero time if the flag is not set.
 func (c *restoreCmd) statedTime() (time.Time, error) {
 	if c.Time == "" {
 		return time.Time{}, nil
@@ -159,8 +159,8 @@ func (c *restoreCmd) statedTime() (time.Time, error) {
 		"--time: write a time with its zone, such as 2026-11-24T03:00Z or 2026-11-24T04:00+01:00")
 }
 
-// checkTime shows the time at which the cluster will continue. It returns an error if that time
-// looks wrong and --time does not confirm it.
+// checkTime prints the time at which the restored cluster's clock will resume. It returns an error
+// if that time is implausible and --time does not confirm it.
 func checkTime(now time.Time, h backup.Header, outside *recovery.Head, stated time.Time) error {
 	t, err := recovery.CheckRestoreTime(now, h.Created, outside, stated)
 	age := recovery.FormatDuration(t.Age) + " old"
@@ -206,8 +206,8 @@ func verifyBackup(open func() (io.ReadCloser, error), trust audit.Trust) (audit.
 	return report, nil
 }
 
-// key holders collects enough shares and combines them. It rejects a wrong share immediately and
-// names it.
+// collectShares collects enough of the key holders' unseal shares and combines them. It rejects an
+// invalid share immediately and says which share it was.
 func (c *restoreCmd) collectShares(h backup.Header) (seed secret.Bytes, who []int, err error) {
 	var deal shares.Deal
 	if err := deal.UnmarshalBinary(h.Deal); err != nil {
@@ -253,12 +253,13 @@ func (c *restoreCmd) collectShares(h backup.Header) (seed secret.Bytes, who []in
 	return seed, who, err
 }
 
-// prompts reports whether the shares are asked for on a terminal.
+// prompts reports whether the shares are entered interactively on a terminal.
 func (c *restoreCmd) prompts() bool {
 	return len(c.ShareFile) == 0 && term.IsTerminal(int(os.Stdin.Fd()))
 }
 
-// shareSource returns a function that gets the next share. have is the number of shares so far.
+// shareSource returns a function that reads the next share. That function takes the number of
+// shares collected so far.
 func (c *restoreCmd) shareSource(need int) (func(have int) (string, error), error) {
 	switch {
 	case len(c.ShareFile) > 0:
@@ -296,7 +297,7 @@ func (c *restoreCmd) shareSource(need int) (func(have int) (string, error), erro
 
 // printResult writes the new trust file and prints the next steps.
 func (c *restoreCmd) printResult(cfg *config.Config, trust audit.Trust, done recovery.Restored) error {
-	for _, leaf := range append(slices.Clone(done.Earlier), done.Leaf) { // the old file already lists the recoveries that it trusts
+	for _, leaf := range append(slices.Clone(done.Earlier), done.Leaf) { // add the restores that the old trust file does not list yet
 		if hash := audit.LeafHash(leaf); !slices.Contains(trust.Restores, hash) {
 			trust.Restores = append(trust.Restores, hash)
 		}
@@ -319,7 +320,7 @@ Verify the audit log from now on with this trust file:
 		return nil
 	}
 	if err := os.WriteFile(c.TrustOutput, []byte(trust.String()+"\n"), 0o644); err != nil {
-		fmt.Println(trust.String()) // this output is its only copy
+		fmt.Println(trust.String()) // this output is the only copy of the new trust file
 		return fmt.Errorf("the cluster is restored, but its trust file was not written: keep the line above: %w", err)
 	}
 	fmt.Fprintln(os.Stderr, "  "+c.TrustOutput)

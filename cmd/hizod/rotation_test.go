@@ -15,8 +15,8 @@ import (
 	"github.com/hizo/hizo/cluster/target/servertest"
 )
 
-// The process that leads is killed while PostgreSQL is changing the password: another one finishes
-// that rotation, which is the only one, and its value logs in.
+// The leader process is killed while PostgreSQL is changing the password. The new leader must
+// finish that rotation without starting another, and the rotated password must work.
 func TestLeaderProcessKilledDuringRotation(t *testing.T) {
 	t.Parallel()
 	needs(t, "software")
@@ -44,7 +44,7 @@ func TestLeaderProcessKilledDuringRotation(t *testing.T) {
 		Vault: "ml", Path: "db", Target: "postgresql", Options: options, EverySeconds: 86_400, GraceSeconds: 1,
 	}))
 
-	// Any change of the role waits for this transaction.
+	// This open transaction blocks any change to the PostgreSQL role.
 	held, err := pgconn.Connect(ctx, pg.URL(pg.User, pg.Password, "postgres"))
 	if err != nil {
 		t.Fatal(err)

@@ -19,10 +19,10 @@ import (
 // identityFile, in data_dir, holds the fingerprint of the node's identity key.
 const identityFile = "identity"
 
-// openNodeSeal opens the configured seal. If data_dir belongs to a member, it accepts only that
-// member's seal.
+// openNodeSeal opens the configured seal (HSM, TPM or key file). If data_dir belongs to a cluster
+// member, it accepts only that member's seal.
 func openNodeSeal(cfg *config.Config, log *slog.Logger) (seal.Seal, error) {
-	if err := cluster.CheckFormat(cfg.DataDir); err != nil { // opening a seal may write to data_dir
+	if err := cluster.CheckFormat(cfg.DataDir); err != nil { // check the format first, because opening a seal may write to data_dir
 		return nil, err
 	}
 	if err := cfg.CheckTPMOfMember(); err != nil {
@@ -68,8 +68,8 @@ func writeIdentity(dataDir string, s seal.Seal) error {
 	return os.Chmod(path, 0o644)
 }
 
-// stopAtRefusedPIN calls stop if the HSM rejects the PIN while the node is running, because only a
-// new process rereads the PIN file.
+// stopAtRefusedPIN shuts the node down if the HSM rejects the PIN while the node is running,
+// because the PIN file is read only at startup.
 func stopAtRefusedPIN(ctx context.Context, s seal.Seal, stop context.CancelCauseFunc) {
 	if token, ok := s.(interface{ Refused() <-chan error }); ok {
 		select {

@@ -18,13 +18,13 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// tokenNode is the only node of a stopped development cluster, with package quirktest in front of
-// its token.
+// tokenNode is the only node of a stopped development cluster. Package quirktest wraps its PKCS #11
+// token to inject faults.
 type tokenNode struct {
 	t            *testing.T
 	module       *quirktest.Module
 	cfg          *config.Config
-	config, conf string // the text of its configuration; the path of SoftHSM2's
+	config, conf string // text of the node's configuration, and path of SoftHSM2's configuration file
 }
 
 func newTokenNode(t *testing.T) *tokenNode {
@@ -62,7 +62,8 @@ func (n *tokenNode) read(path string) string {
 	return string(text)
 }
 
-// start runs hizod. The result waits until the process has failed by itself with these words.
+// start runs hizod. The first returned function waits until the process fails on its own with the
+// given text. The second returns the output.
 func (n *tokenNode) start(command string) (fails func(words string), output func() string) {
 	program, err := buildServer()
 	n.must(err)
@@ -93,7 +94,7 @@ func (n *tokenNode) fails(words string, commands ...string) {
 	}
 }
 
-// One node meets the faults of a token one after the other, and loses nothing.
+// One node goes through a series of HSM faults without losing data.
 func TestTokenFaults_Slow(t *testing.T) {
 	n := newTokenNode(t)
 	own, token := n.conf, n.cfg.Seal.PKCS11
@@ -138,7 +139,8 @@ func TestTokenFaults_Slow(t *testing.T) {
 	}
 }
 
-// Without the bootstrap file there is no init, and without the fingerprint there is no join token.
+// A node whose HSM can only sign must write neither a bootstrap file nor a fingerprint, so that it
+// can neither be initialized nor get a join token.
 func TestTokenThatOnlySignsGetsNothing(t *testing.T) {
 	needs(t, "softhsm")
 	token, err := softhsm.Provision(t.TempDir(), "hizo-n1")
@@ -160,8 +162,8 @@ func TestTokenThatOnlySignsGetsNothing(t *testing.T) {
 	}
 }
 
-// New keys would look like success, take room in the TPM, and stand in the place of the state file
-// that has to come back.
+// A member whose TPM state file is missing must not get new keys. They would hide the problem, use
+// up TPM storage, and take the place of the state file that must be restored.
 func TestMemberWithoutItsTPMFileGetsNoNewKeys(t *testing.T) {
 	data := t.TempDir()
 	n := &tokenNode{t: t,

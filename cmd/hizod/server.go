@@ -47,9 +47,8 @@ func (c *serverCmd) Run() error {
 	return serve(ctx, cfg, cfg.Log.NewLogger(os.Stderr))
 }
 
-// serve runs one node. Its parts start in this order, because each needs the ones before it, and
-// stop in the reverse order: the port for probes, the seal, the peers' port, the node, the clients'
-// port.
+// serve runs one node. It starts the components in dependency order and stops them in reverse: the
+// probe port, the seal, the peer port, the node, the client port.
 func serve(ctx context.Context, cfg *config.Config, log *slog.Logger) (err error) {
 	if err := hardenProcess(cfg.MemoryLock); err != nil {
 		return err
@@ -99,7 +98,8 @@ func serve(ctx context.Context, cfg *config.Config, log *slog.Logger) (err error
 	if err != nil {
 		return err
 	}
-	go markSinkDirectories(cfg.Audit, cfg.Node, log) // a file server that hangs must not keep the node from starting
+	// in the background, so that a hung file server cannot block startup
+	go markSinkDirectories(cfg.Audit, cfg.Node, log)
 	tasks := []cluster.LeaderTask{rotations.RunLeaderTask, leases.RunLeaderTask, sinks.RunLeaderTask}
 	if backups != nil {
 		tasks = append(tasks, backups.RunLeaderTask)
@@ -182,7 +182,7 @@ func serve(ctx context.Context, cfg *config.Config, log *slog.Logger) (err error
 	if node.IsLeader() {
 		// Transfer leadership while the clients' port is still open, so that new calls learn which
 		// node is the new leader.
-		_ = node.TransferLeadership(closing, "") // logs a failure itself, and the node stops anyway
+		_ = node.TransferLeadership(closing, "") // TransferLeadership logs its own failure, and the node stops anyway
 	}
 	srv.Shutdown(closing)
 	if ctx.Err() != nil {
@@ -205,7 +205,8 @@ func listenClients(cfg *config.Config, log *slog.Logger, node *cluster.Node, mux
 	return l, nil
 }
 
-// forwardToLeader passes the connections of a listener on to the leader while this node follows.
+// forwardToLeader forwards the connections of a listener to the leader while this node is a
+// follower.
 func forwardToLeader(l net.Listener, log *slog.Logger, node *cluster.Node, mux *transport.Mux) net.Listener {
 	return transport.NewSplicer(l, transport.SpliceConfig{
 		Mux: mux, Leader: node.ProxyTarget, Changed: node.LeaderChanged, Logger: log,
@@ -244,7 +245,7 @@ func joinCluster(ctx context.Context, cfg *config.Config, log *slog.Logger, node
 			if errors.Is(err, cluster.ErrJoinToken) {
 				return err
 			}
-			// Log each error once for each token, because this repeats five times a second.
+			// Log each error only once per join token, because this loop runs five times a second.
 			if now := string(tried[:]) + err.Error(); now != warned {
 				warned = now
 				log.Warn("joining failed; trying again, also when the file changes", "token_file",
@@ -259,8 +260,8 @@ func joinCluster(ctx context.Context, cfg *config.Config, log *slog.Logger, node
 	}
 }
 
-// bootstrapFile is what `hizo cluster init` needs. It exists while this node waits to be
-// initialized.
+// bootstrapFile is the content of the file that `hizo cluster init` reads. The file exists while
+// this node waits to be initialized.
 type bootstrapFile struct {
 	path  string
 	token string

@@ -18,8 +18,8 @@ type softhsmCmd struct {
 	Label  string `xor:"which" required:"" help:"Label of the token. A random PIN is written to DIR/LABEL.pin."`
 }
 
-// Run creates a token unless it exists. It avoids softhsm2-util, which either prompts for the PIN
-// or exposes it in the process list.
+// Run creates a SoftHSM2 token unless it already exists. It avoids softhsm2-util, which either
+// prompts for the PIN or exposes it in the process list.
 func (c *softhsmCmd) Run() error {
 	token, err := c.provision()
 	if err != nil {

@@ -101,7 +101,7 @@ const tpmApproveExample = "hizod tpm approve --key approver.key $STATE"
 // Help implements kong.HelpProvider.
 func (*tpmApproveCmd) Help() string { return "Example:\n\n  " + tpmApproveExample }
 
-// Run prints a line for the file of approvals.
+// Run prints the line to add to the file of approved boot states.
 func (c *tpmApproveCmd) Run() error {
 	state, err := tpm.ParseBootState(c.State)
 	if err != nil {

@@ -14,8 +14,8 @@ import (
 	"github.com/hizo/hizo/transport"
 )
 
-// askAsVault has curl call each node of a development cluster with vault.env. It follows no
-// redirect, and verifies the address.
+// askAsVault calls the Vault-compatible API of each node of a development cluster, using curl and
+// vault.env. curl follows no redirects, and verifies the node's address.
 func askAsVault(t *testing.T, dir string) {
 	t.Helper()
 	testenv.Programs(t, "curl")

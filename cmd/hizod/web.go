@@ -29,7 +29,7 @@ func newWeb(ctx context.Context, cfg *config.Config, s seal.Seal, log *slog.Logg
 	}}
 	if cfg.Web.Certificate != "" {
 		key, err := webKey(ctx, s, cfg.DataDir)
-		if errors.Is(err, seal.ErrAuth) { // no restart would help, and the cluster needs this node's vote
+		if errors.Is(err, seal.ErrAuth) { // start without a web key: a restart would not help, and the cluster needs this node's vote
 			log.Error("the web UI has no key; delete the file, and get a new certificate with `hizod web-request`",
 				"error", err)
 			conf.Certificate = func() (*tls.Certificate, error) { return nil, err }
@@ -39,12 +39,13 @@ func newWeb(ctx context.Context, cfg *config.Config, s seal.Seal, log *slog.Logg
 			return nil, err
 		}
 		conf.Certificate = (&webCertificate{Web: cfg.Web, key: key, log: log}).get
-		_, _ = conf.Certificate() // logs any problem; the node must serve jobs even if the web UI has no certificate
+		// the call logs any problem; the node must serve jobs even if the web UI has no certificate
+		_, _ = conf.Certificate()
 	}
 	return conf, nil
 }
 
-// serveWeb serves browsers in the background, and calls ended when a listener ends.
+// serveWeb serves the web UI in the background, and invokes the callback when a listener stops.
 func serveWeb(
 	cfg *config.Web, log *slog.Logger, node *cluster.Node, mux *transport.Mux, srv *api.Server, ended func(error),
 ) error {

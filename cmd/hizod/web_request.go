@@ -65,8 +65,9 @@ func (c *webRequestCmd) print(out io.Writer) error {
 	return pem.Encode(out, &pem.Block{Type: "CERTIFICATE REQUEST", Bytes: der})
 }
 
-// webKeyFile in the data directory holds the web UI's P-256 key (SEC 1), wrapped by the seal. The
-// key signs in memory, so the handshakes of unauthenticated clients never reach the HSM.
+// webKeyFile is the file in the data directory that holds the web UI's P-256 key (SEC 1), wrapped
+// by the seal. Signing happens in memory, so the TLS handshakes of unauthenticated clients never
+// reach the HSM.
 const webKeyFile = "web-key"
 
 // webKey reads the key, or generates it if there is none.
@@ -90,19 +91,20 @@ func webKey(ctx context.Context, s seal.Seal, dataDir string) (*ecdsa.PrivateKey
 	return key, seal.WriteFile(ctx, s, path, webKeyFile, der)
 }
 
-// webCertificate follows the file web.certificate, so that a renewal needs no restart.
+// webCertificate reloads the web.certificate file when it changes, so that a renewal needs no
+// restart.
 type webCertificate struct {
 	*config.Web
 	key *ecdsa.PrivateKey
 	log *slog.Logger
 
 	mu      sync.Mutex
-	text    []byte // file content from which good was parsed
+	text    []byte // file content of the last valid certificate
 	good    *tls.Certificate
 	problem string // last error that was logged
 }
 
-// get returns the most recent certificate in the file that matched this key and name.
+// get returns the last certificate read from the file that matched the web UI's key and name.
 func (w *webCertificate) get() (*tls.Certificate, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

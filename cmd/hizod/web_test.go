@@ -49,7 +49,7 @@ func TestWebConfig(t *testing.T) {
 	}
 }
 
-// OpenSSL is the company's CA here. The node is not initialized, so it serves the login page
+// OpenSSL acts as the company's CA. The node is not initialized, so it serves the login page
 // itself.
 func TestWebWithTheCompanysCertificate(t *testing.T) {
 	testenv.Programs(t, "openssl")

@@ -63,8 +63,8 @@ func openSeal(cfg config.Seal, log *slog.Logger) (seal.Seal, error) {
 	return nil, fmt.Errorf("seal.type: %q is unknown", cfg.Type)
 }
 
-// openScratchSeal opens a seal with temporary keys in the configured device. Close it, and then
-// call remove to delete the keys.
+// openScratchSeal opens a seal with temporary keys in the configured device. The caller must close
+// the seal, and then call the returned function to delete the keys.
 func openScratchSeal(cfg config.Seal) (s seal.Seal, remove func() error, err error) {
 	switch cfg.Type {
 	case "pkcs11":
@@ -161,7 +161,7 @@ func newRotations(cfg config.Rotation, members *cluster.Directory, log *slog.Log
 	return rotate.New(rotate.Config{Targets: targets, Logger: log}), nil
 }
 
-// leaseUsers returns the kinds of servers at which leases create users.
+// leaseUsers returns the kinds of servers on which leases can create users.
 func leaseUsers() map[string]target.Users {
 	return map[string]target.Users{
 		"postgresql": postgres.NewUsers(),
@@ -170,8 +170,8 @@ func leaseUsers() map[string]target.Users {
 	}
 }
 
-// newLeases returns the engine that creates users for leases, and drops them while this node is the
-// leader.
+// newLeases returns the engine that creates users for leases and, while this node is the leader,
+// drops those users.
 func newLeases(log *slog.Logger) *lease.Engine {
 	return lease.New(lease.Config{Users: leaseUsers(), Logger: log})
 }

@@ -31,7 +31,7 @@ func AppendBytes(b, field []byte) []byte {
 	return append(b, field...)
 }
 
-// AppendString is AppendBytes for a string.
+// AppendString is like AppendBytes, but takes a string.
 func AppendString(b []byte, field string) []byte {
 	b = binary.BigEndian.AppendUint32(b, uint32(len(field)))
 	return append(b, field...)

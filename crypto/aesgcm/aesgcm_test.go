@@ -27,7 +27,8 @@ func TestFormat(t *testing.T) {
 	if len(sealed) != 5+aesgcm.Overhead || sealed[0] != 1 {
 		t.Fatalf("%d bytes of format %d", len(sealed), sealed[0])
 	}
-	// It is AES-256-GCM with the nonce in front, as others implement it.
+	// The output must be standard AES-256-GCM with the nonce in front, so that other
+	// implementations can decrypt it.
 	block, err := aes.NewCipher(key)
 	if err != nil {
 		t.Fatal(err)

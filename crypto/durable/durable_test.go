@@ -47,8 +47,8 @@ func TestWriteFile(t *testing.T) {
 	}
 }
 
-// A link at the temporary name is not followed: it would let another user choose what is
-// overwritten.
+// WriteFile must not follow a symlink at the temporary path, which would let another user choose
+// the file that is overwritten.
 func TestWriteFileFollowsNoLink(t *testing.T) {
 	dir := t.TempDir()
 	victim := filepath.Join(dir, "victim")

@@ -17,7 +17,8 @@ type Writer struct {
 	step, unsynced int
 }
 
-// NewWriter returns a writer that syncs f after every step bytes. step must be positive.
+// NewWriter returns a Writer that syncs f each time it has written the number of bytes given by
+// step, which must be positive.
 func NewWriter(f File, step int) *Writer { return &Writer{file: f, step: step} }
 
 // Write implements io.Writer. It returns the first error of a write or a sync. The caller must then

@@ -9,7 +9,7 @@ import (
 	"github.com/hizo/hizo/crypto/durable"
 )
 
-// syncs notes the size of a file at each sync.
+// syncs is a file that records its size at each Sync.
 type syncs struct {
 	bytes.Buffer
 	at  []int

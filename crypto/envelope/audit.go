@@ -15,13 +15,13 @@ import (
 //
 //	sealed = scheme(1) generation(4) ciphertext of salt(16) ‖ plaintext
 //
-// An unsealed node uses scheme 3, with a key that it derives from the audit key
-// (keyring.SealSalted). Every request has an audit record, which is too many for one key with
-// random nonces. Scheme 1 used the audit key itself; old records have it. A sealed node has no
-// keys. It uses scheme 2, which encrypts to the replicated audit public key.
+// An unsealed node uses scheme 3, with a subkey derived from the audit key (keyring.SealSalted),
+// because one audit record per request would exceed the limit of a single key with random nonces.
+// Scheme 1 used the audit key directly and occurs only in old records. A sealed node has no keys,
+// so it uses scheme 2, which encrypts to the replicated audit public key.
 //
-// The audit tree holds hashes of these bytes. The salt prevents guessing a private part from its
-// hash.
+// The audit log's Merkle tree holds hashes of these bytes. The salt prevents guessing a private
+// part from its hash.
 const (
 	auditKeyring = 1
 	auditHPKE    = 2
@@ -64,9 +64,9 @@ func SealAudit(kr *keyring.Keyring, generation uint32, bind, body []byte) ([]byt
 	return auditBody(auditSalted, generation, sealed), nil
 }
 
-// SealAuditTo is SealAudit for a sealed node, which has no keyring. It encrypts with HPKE
-// (RFC 9180) to public, the public key of the given generation of keyring.AuditHPKE. The result is
-// hybrid.Overhead+21 bytes longer than body.
+// SealAuditTo is like SealAudit, for a sealed node, which has no keyring. It encrypts with HPKE
+// (RFC 9180) to the given public key, which must be that generation of keyring.AuditHPKE. The
+// result is hybrid.Overhead+21 bytes longer than body.
 //
 // It returns hybrid.ErrPublicKey if public is not a valid key of hybrid.PublicSize bytes.
 func SealAuditTo(public []byte, cluster [16]byte, generation uint32, bind, body []byte) ([]byte, error) {

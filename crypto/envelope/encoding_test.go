@@ -10,7 +10,7 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// SealAuditScheme1 makes what older logs hold.
+// SealAuditScheme1 encrypts with the legacy scheme 1, which older audit logs contain.
 func SealAuditScheme1(kr *keyring.Keyring, generation uint32, bind, body []byte) ([]byte, error) {
 	sealed, err := kr.Seal(keyring.Audit, generation, salted(body),
 		auditAAD(kr.Cluster(), auditKeyring, generation, bind))
@@ -39,8 +39,8 @@ func TestValueEncoding(t *testing.T) {
 	}
 }
 
-// The value is bound by itself as well: a data key that someone with the vault's key wraps for
-// another path does not carry the value there.
+// The value's ciphertext is itself bound to its path. Even an attacker who has the vault's key and
+// rewraps the data key for another path cannot move the value there.
 func TestValueIsBoundWithoutItsDataKey(t *testing.T) {
 	var w keyring.WrappedKey
 	kr, err := keyring.Open(keyring.NewRoot(), 1, [16]byte{1}, func(string, uint32) (keyring.WrappedKey, error) {
@@ -65,7 +65,7 @@ func TestValueIsBoundWithoutItsDataKey(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := openDataKey(kr, there, s); err != nil {
-		t.Fatal(err) // then this test shows nothing
+		t.Fatal(err) // the test's precondition failed
 	}
 	if _, err := OpenValue(kr, there, s); !errors.Is(err, ErrAuth) {
 		t.Errorf("opened elsewhere: %v", err)

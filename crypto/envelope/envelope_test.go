@@ -18,7 +18,7 @@ import (
 
 var bind = envelope.Bind{Cluster: [16]byte{1, 2, 3}, Vault: "models", Path: "db/password", Version: 7}
 
-// ring makes a keyring with two generations of the keys that envelopes use.
+// ring returns a keyring with two generations of each key that this package uses.
 func ring(t testing.TB) (*keyring.Keyring, keyring.Root, []keyring.WrappedKey) {
 	t.Helper()
 	root := keyring.NewRoot()
@@ -148,7 +148,7 @@ func TestValuesAreBound(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			_, err := envelope.OpenValue(kr, c.bind, c.sealed)
 			want(t, "open", err, c.want)
-			if name != "changed value" && name != "cut value" && name != "no value" { // Rewrap does not look at values
+			if name != "changed value" && name != "cut value" && name != "no value" { // Rewrap does not verify the value's ciphertext
 				_, err = envelope.Rewrap(kr, c.bind, c.sealed, 2)
 				want(t, "rewrap", err, c.want)
 			}
@@ -223,7 +223,7 @@ func TestAudit(t *testing.T) {
 			want(t, "another cluster", err, envelope.ErrAuth)
 			for i := range s {
 				if i > 10 && i < len(s)-20 && i%97 != 0 {
-					continue // HPKE bodies are long
+					continue // HPKE ciphertexts are long, so only sample the middle
 				}
 				b := slices.Clone(s)
 				b[i] ^= 1

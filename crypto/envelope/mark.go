@@ -9,17 +9,18 @@ import (
 
 const jsonMark = "#json:"
 
-// JSONMark returns the name of an empty entry that marks field as JSON instead of text: 5432
-// instead of "5432". The name is not a valid field name. Marks are encrypted with the value, like
-// the names of its fields.
+// JSONMark returns the name of the marker entry for a field. If a value contains this empty entry,
+// the field holds JSON instead of text: 5432 instead of "5432". The name cannot collide with a
+// valid field name. Markers are encrypted with the value, like its field names.
 func JSONMark(field string) string { return jsonMark + field }
 
-// TakeJSONMarks removes the marks from a value, and returns the sorted names of the marked fields.
+// TakeJSONMarks removes the JSONMark entries from a value, and returns the sorted names of the
+// marked fields.
 func TakeJSONMarks(value map[string]secret.Bytes) (fields []string) {
 	for entry := range value {
 		if field, ok := strings.CutPrefix(entry, jsonMark); ok {
 			delete(value, entry)
-			if _, exists := value[field]; exists { // a rotation may have left the field out
+			if _, exists := value[field]; exists { // a rotation may have dropped the marked field
 				fields = append(fields, field)
 			}
 		}

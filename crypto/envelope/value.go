@@ -71,9 +71,9 @@ func (b Bind) dataKey(buf []byte, format uint8, generation uint32) []byte {
 // Sealed is an encrypted value in its replicated form.
 type Sealed struct {
 	Format     uint8
-	Generation uint32 // of the vault's key
-	WrappedKey []byte // the 32-byte data key, plus aesgcm.Overhead
-	Ciphertext []byte // the encoded fields, plus aesgcm.Overhead
+	Generation uint32 // generation of the vault key that wraps the data key
+	WrappedKey []byte // encrypted data key: 32 bytes plus aesgcm.Overhead
+	Ciphertext []byte // encrypted fields; aesgcm.Overhead longer than their encoding
 }
 
 // SealValue encrypts value, a map from field names to contents, with AES-256-GCM under a new data

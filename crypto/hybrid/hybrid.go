@@ -77,7 +77,7 @@ func (k *Key) Open(sealed, info []byte) (secret.Bytes, error) {
 	}
 	plain, err := hpke.Open(k.private, hpke.HKDFSHA256(), hpke.AES256GCM(), info, sealed[1:])
 	if err != nil {
-		return secret.Bytes{}, ErrOpen // the cause would help an attacker more than a user
+		return secret.Bytes{}, ErrOpen // hide the cause, which would help an attacker more than a user
 	}
 	return secret.New(plain), nil
 }
@@ -91,9 +91,9 @@ func CheckPublic(public []byte) error {
 	return nil
 }
 
-// Seal encrypts plaintext to public with single-shot HPKE in base mode (RFC 9180, section 6.1).
-// info is an aad tuple that names the message's purpose; Open needs the same info. The result is
-// Overhead bytes longer than plaintext.
+// Seal encrypts plaintext to the given public key with single-shot HPKE in base mode (RFC 9180,
+// section 6.1). info is a tuple (see package aad) that names the message's purpose; Open needs the
+// same info. The result is Overhead bytes longer than plaintext.
 //
 // It returns ErrPublicKey if public fails CheckPublic, and another error if the encapsulation
 // fails.

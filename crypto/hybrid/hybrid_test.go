@@ -74,7 +74,7 @@ func TestPublicKeys(t *testing.T) {
 		t.Error(err)
 	}
 	unreduced := slices.Clone(k.Public())
-	copy(unreduced, bytes.Repeat([]byte{0xff}, 3)) // FIPS 203, section 7.2: coefficients are below q
+	copy(unreduced, bytes.Repeat([]byte{0xff}, 3)) // a coefficient of at least q, which FIPS 203, section 7.2 forbids
 	for what, b := range map[string][]byte{
 		"empty": nil, "short": k.Public()[1:], "long": append(slices.Clone(k.Public()), 0), "not reduced": unreduced,
 	} {

@@ -2,9 +2,9 @@
 // checkpoints, clock readings and reports with this key, and uses it to authenticate to other
 // nodes.
 //
-// A signature does not name its algorithm. The signer's public key does: it is stored as a PKIX
-// SubjectPublicKeyInfo (RFC 5280, section 4.1.2.7), and each kind of key has exactly one algorithm.
-// So a forger can't choose a weaker one.
+// A signature does not name its algorithm. The algorithm follows from the signer's public key,
+// which is stored as a PKIX SubjectPublicKeyInfo (RFC 5280, section 4.1.2.7). Each key type has
+// exactly one algorithm, so a forger can't choose a weaker one.
 package identity
 
 import (
@@ -20,8 +20,8 @@ import (
 
 // Algorithm describes how one kind of identity key signs.
 type Algorithm struct {
-	Level uint32      // lowest feature level that allows members with such a key
-	Hash  crypto.Hash // 0 if the key signs the message itself
+	Level uint32      // lowest cluster feature level at which members may use this algorithm
+	Hash  crypto.Hash // digest to sign; 0 if the key signs the whole message
 	TLS   tls.SignatureScheme
 	X509  x509.SignatureAlgorithm
 

@@ -12,8 +12,8 @@ import (
 	"github.com/hizo/hizo/crypto/identity"
 )
 
-// Stored signatures are ECDSA over SHA-256 in ASN.1. The same from a key of another curve does not
-// count.
+// Stored signatures are ASN.1-encoded ECDSA over SHA-256. A signature in that format by a key on an
+// unsupported curve must be rejected.
 func TestOnlyKeysOfTheTableSign(t *testing.T) {
 	message := []byte("checkpoint")
 	digest := sha256.Sum256(message)

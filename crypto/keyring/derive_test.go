@@ -2,7 +2,8 @@ package keyring
 
 import "testing"
 
-// A key that is forgotten between finding and using it is all zeros: no sub-key may come of it.
+// If Forget wipes a key between its lookup and its use, the key is all zeros. No subkey may be
+// derived from it.
 func TestDeriveFromForgotten(t *testing.T) {
 	cluster := [16]byte{1}
 	var keys []WrappedKey

@@ -111,10 +111,10 @@ type Keyring struct {
 	cluster [16]byte
 	rootGen uint32
 	load    Loader
-	wrap    *aesgcm.Cipher // derived from the root key
+	wrap    *aesgcm.Cipher // key-wrapping cipher, derived from the root key
 
 	mu   sync.RWMutex
-	keys map[keyID]*key // nil once closed
+	keys map[keyID]*key // cache of decrypted keys; nil after Close
 }
 
 type keyID struct {
@@ -122,13 +122,13 @@ type keyID struct {
 	generation uint32
 }
 
-// key is a decrypted key with the keys that were derived from it.
+// key is a decrypted key, together with its derived subkeys.
 type key struct {
 	raw    secret.Bytes
 	aead   *aesgcm.Cipher
 	salted salted
 
-	macs sync.Pool // keyed hash.Hash values; creating one costs more than using it
+	macs sync.Pool // pool of keyed HMAC states, which cost more to create than to use
 	fps  sync.Pool
 
 	hpke func() (*hybrid.Key, error)
@@ -282,7 +282,7 @@ func (kr *Keyring) get(purpose string, generation uint32) (*key, error) {
 	if err := CheckPurpose(purpose); err != nil {
 		return nil, err
 	}
-	w, err := kr.load(purpose, generation) // without the lock, because it may read the disk
+	w, err := kr.load(purpose, generation) // load without the lock, because the Loader may read the disk
 	if err != nil {
 		return nil, fmt.Errorf("key %s/%d: %w", purpose, generation, err)
 	}
@@ -313,7 +313,7 @@ func (kr *Keyring) get(purpose string, generation uint32) (*key, error) {
 	return k, nil
 }
 
-// newKey takes ownership of raw.
+// newKey returns a key for the given key material, and takes ownership of raw.
 func newKey(raw secret.Bytes) (*key, error) {
 	enc, err := derive(raw, nil, "hizo/key/encrypt/v1", 32)
 	if err != nil {
@@ -390,8 +390,8 @@ func (kr *Keyring) Derive(purpose string, generation uint32, label string, n int
 		if sub, ok, err := kr.deriveFrom(k, keyID{purpose, generation}, label, n); ok {
 			return sub, err
 		}
-		// Forget or Close wiped the key after get had returned it. Try again: get then loads it, or
-		// returns ErrClosed.
+		// Forget or Close wiped the key after kr.get returned it. Retry: kr.get either reloads the
+		// key or returns ErrClosed.
 	}
 }
 

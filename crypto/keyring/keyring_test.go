@@ -18,7 +18,7 @@ import (
 
 var cluster = [16]byte{1, 2, 3}
 
-// store is a state of wrapped keys that counts how often it is asked.
+// store holds wrapped keys and counts the lookups.
 type store struct {
 	mu    sync.Mutex
 	keys  []keyring.WrappedKey
@@ -37,7 +37,7 @@ var purposes = []string{
 	keyring.Pipeline, keyring.Vault("models"),
 }
 
-// filled makes a keyring with two generations of every purpose.
+// filled returns a keyring with two key generations for every purpose.
 func filled(t testing.TB, root keyring.Root) (*keyring.Keyring, *store) {
 	t.Helper()
 	s := &store{}
@@ -213,7 +213,7 @@ func TestMAC(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for range 3 { // the pooled state is reset
+	for range 3 { // repeat, to check that the pooled HMAC state is reset
 		if err := kr.VerifyMAC(1, "token", []byte("body"), mac); err != nil || len(mac) != keyring.MACSize {
 			t.Fatalf("%d bytes, %v", len(mac), err)
 		}
@@ -298,7 +298,7 @@ func TestDerive(t *testing.T) {
 	if !a.Equal(get(1, "memberlist")) || a.Equal(get(2, "memberlist")) || a.Equal(get(1, "other")) {
 		t.Error("sub-keys")
 	}
-	a.Wipe() // the caller's own
+	a.Wipe() // wipes only the caller's copy
 	if get(1, "memberlist").Equal(a) {
 		t.Error("wiping a sub-key reached the keyring")
 	}
@@ -527,14 +527,14 @@ func TestRootWrappings(t *testing.T) {
 	}
 }
 
-// vector holds what a cluster stored once; it must open forever.
+// vector holds data that an earlier release stored. Every later release must be able to decrypt it.
 type vector struct {
 	Root                           []byte
 	NodeSecret, ForNodes           []byte
 	OperatorSecret, ForOperators   []byte
 	RootID                         []byte
 	Keys                           []keyring.WrappedKey
-	Sealed                         []byte // "plain" at "here", by the vault's key
+	Sealed                         []byte // plaintext "plain" with AAD "here", under the vault's key
 	MAC, Fingerprint, Sub, HPKEPub []byte
 }
 

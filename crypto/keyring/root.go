@@ -65,7 +65,7 @@ func (r Root) ID() RootID {
 	var id RootID
 	b, err := derive(r.key, nil, "hizo/root/id/v1", len(id))
 	if err != nil {
-		return id // a root without a key has no fingerprint
+		return id // the zero Root has no fingerprint
 	}
 	copy(id[:], b.Reveal())
 	return id
@@ -91,8 +91,8 @@ func BackupMAC(root Root, cluster [16]byte, digest []byte) ([]byte, error) {
 // Context is the AAD of an encrypted root key. Decryption needs the same Context.
 type Context struct {
 	Cluster    [16]byte
-	Generation uint32  // of the root key
-	Deal       [8]byte // the deal whose secret decrypts it
+	Generation uint32  // generation of the root key
+	Deal       [8]byte // ID of the set of Shamir shares that unlocks the root key
 }
 
 func (c Context) aad(domain string) []byte {
@@ -102,7 +102,7 @@ func (c Context) aad(domain string) []byte {
 	return aad.AppendBytes(b, c.Deal[:])
 }
 
-// derive is HKDF-SHA256 (RFC 5869).
+// derive derives n bytes from key with HKDF-SHA256 (RFC 5869).
 func derive(key secret.Bytes, salt []byte, info string, n int) (secret.Bytes, error) {
 	if key.Len() < 32 {
 		return secret.Bytes{}, fmt.Errorf("derive %s: the key has %d bytes and needs 32", info, key.Len())
@@ -154,12 +154,12 @@ func OpenForNodes(nodeSecret secret.Bytes, wrapped []byte, ctx Context) (Root, e
 }
 
 // OperatorKey derives the key holders' HPKE key pair from seed, the combined secret of their
-// shares. The public key is replicated, so the cluster can encrypt a new root key for them in their
-// absence. It returns an error if seed is shorter than 32 bytes.
+// shares. The public key is replicated, so the cluster can encrypt a new root key to the key
+// holders without involving them. It returns an error if seed is shorter than 32 bytes.
 func OperatorKey(seed secret.Bytes) (*hybrid.Key, error) { return hybrid.DeriveKey(seed) }
 
-// SealForOperators encrypts root with HPKE (RFC 9180) to public, the public half of OperatorKey.
-// The result has RootSize+hybrid.Overhead bytes. It returns ErrRoot if root is not Valid, or
+// SealForOperators encrypts root with HPKE (RFC 9180) to the public key of OperatorKey. The result
+// has RootSize+hybrid.Overhead bytes. It returns ErrRoot if root is not Valid, or
 // hybrid.ErrPublicKey.
 func SealForOperators(public []byte, root Root, ctx Context) ([]byte, error) {
 	if !root.Valid() {
@@ -183,9 +183,9 @@ func OpenForOperators(seed secret.Bytes, sealed []byte, ctx Context) (Root, erro
 	return RootFrom(b)
 }
 
-// SealRootTo encrypts root with HPKE (RFC 9180) to public, an ephemeral key of the member whose ID
-// is node. The result has RootSize+hybrid.Overhead bytes. It returns ErrRoot if root is not Valid,
-// or hybrid.ErrPublicKey.
+// SealRootTo encrypts root with HPKE (RFC 9180) to an ephemeral public key of the member with the
+// given node ID. The result has RootSize+hybrid.Overhead bytes. It returns ErrRoot if root is not
+// Valid, or hybrid.ErrPublicKey.
 func SealRootTo(public []byte, root Root, ctx Context, node string) ([]byte, error) {
 	if !root.Valid() {
 		return nil, ErrRoot

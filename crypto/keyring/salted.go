@@ -15,8 +15,8 @@ import (
 // ciphertext. A keyring lives as long as its node stays unsealed.
 const (
 	saltSize     = 16
-	saltMessages = 1 << 31 // messages per salt
-	saltsKept    = 256     // number of derived keys that are kept for decryption
+	saltMessages = 1 << 31 // maximum number of messages per salt
+	saltsKept    = 256     // number of subkeys cached for decryption
 )
 
 // salted derives subkeys from salts and caches them.

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// One key encrypts 2^31 messages at most; then, and in every other keyring, comes another salt.
+// A keyring switches to a new salt after 2^31 messages, and every keyring uses a different salt.
 func TestSaltsChange(t *testing.T) {
 	root := NewRoot()
 	var w WrappedKey

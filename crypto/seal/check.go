@@ -20,19 +20,19 @@ const CheckCallers = 16
 
 // Report is the result of a successful Check.
 type Report struct {
-	Wrapping       string // what the device computes for a record: "HMAC-SHA-256" or "AES-256-GCM"
+	Wrapping       string // the device's wrapping algorithm: "HMAC-SHA-256" or "AES-256-GCM"
 	Signs, Unwraps Speed
 }
 
 // Speed is a throughput in operations per second, including the verification of each result.
 type Speed struct {
-	Alone      float64 // one call at a time
-	Concurrent float64 // CheckCallers calls at a time
+	Alone      float64 // rate with one call at a time
+	Concurrent float64 // rate with CheckCallers concurrent calls
 }
 
-// Check runs every operation that a node needs, and verifies the results. Each of its four
-// throughput measurements lasts for measure, and for at least one call per caller. It returns the
-// first error of the seal or of ctx, or an error that describes a wrong result.
+// Check runs every operation that a node needs, and verifies the results. The argument measure is
+// the duration of each of the four throughput measurements; every caller makes at least one call.
+// Check returns the first error of the seal or of ctx, or an error that describes a wrong result.
 //
 // Check creates and destroys keys, and may leave some behind after an error. So pass a seal that no
 // node uses, and remove its keys afterward.

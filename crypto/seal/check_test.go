@@ -14,8 +14,8 @@ import (
 	"github.com/hizo/hizo/crypto/seal/software"
 )
 
-// chip is a seal that does one thing at a time, signs 5 times and unwraps 50 times a second, and
-// may have one fault.
+// chip is a slow fake seal. It runs one operation at a time, manages 5 signatures or 50 unwraps per
+// second, and can have one injected fault.
 type chip struct {
 	seal.Seal
 	crypto.Signer
@@ -35,7 +35,7 @@ func newChip(t *testing.T, fault string) *chip {
 func (c *chip) work(d time.Duration) (waited bool) {
 	start := time.Now()
 	c.turn <- struct{}{}
-	time.Sleep(d) // virtual time
+	time.Sleep(d) // sleeps in virtual time
 	<-c.turn
 	return time.Since(start) > d
 }

@@ -26,7 +26,7 @@ const (
 	FormatAES  = 1
 	FormatHMAC = 2
 
-	NonceSize    = 12 // of FormatAES
+	NonceSize    = 12 // nonce length of FormatAES, in bytes
 	TagSize      = 16
 	OverheadAES  = 1 + NonceSize + TagSize
 	OverheadHMAC = 1 + hmacNonceSize + TagSize

@@ -38,7 +38,8 @@ type Handle string
 // Local is the key for a node's own small files (see WriteFile).
 const Local Handle = "local"
 
-// ShareHandle returns the name of the key that wraps the node's share of one deal.
+// ShareHandle returns the name of the key that wraps the node's Shamir share. deal is the ID of the
+// set of shares (see package shares).
 func ShareHandle(deal [8]byte) Handle { return Handle("share-" + hex.EncodeToString(deal[:])) }
 
 // Check returns ErrHandle if h is not a valid name.
@@ -143,14 +144,14 @@ type Describer interface {
 
 // Description identifies a seal's device for display. It holds nothing secret.
 type Description struct {
-	Name    string // such as "token hizo-n1" or "TPM /dev/tpmrm0"
+	Name    string // device name, such as "token hizo-n1" or "TPM /dev/tpmrm0"
 	Product string // vendor and model, as the device reports them
 	Version string
 }
 
 // UnsupportedError means that the HSM lacks a capability that a node needs. Retrying does not help.
 type UnsupportedError struct {
-	Lacks string // such as "P-256 keys" or "HMAC-SHA-256"
+	Lacks string // missing capability, such as "P-256 keys" or "HMAC-SHA-256"
 	Err   error  // the HSM's own error
 }
 
@@ -213,7 +214,7 @@ func ReadFile(ctx context.Context, s Seal, path, name string) ([]byte, error) {
 	}
 	record, err := s.Unwrap(ctx, Local, b, fileAAD(name))
 	if errors.Is(err, ErrNoKey) {
-		err = errors.Join(ErrAuth, err) // this seal has never written a file
+		err = errors.Join(ErrAuth, err) // the Local key is missing, so another seal wrote the file
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", path, err)

@@ -16,7 +16,7 @@ import (
 
 const canary = "canary-4711"
 
-// holder has what fmt cannot call methods on: unexported fields.
+// holder keeps secrets in unexported fields, whose methods fmt cannot call.
 type holder struct {
 	Public  secret.Bytes
 	private secret.Bytes

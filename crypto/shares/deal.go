@@ -16,7 +16,7 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// MaxCount is the maximum number of shares in a deal.
+// MaxCount is the maximum number of shares that a secret can be split into.
 const MaxCount = 64
 
 var (
@@ -24,7 +24,7 @@ var (
 	ErrOtherCluster = errors.New("this share belongs to another cluster")
 	// ErrOtherSet means that a node's share was used as a key holder's, or vice versa.
 	ErrOtherSet = errors.New("this share belongs to the other set: nodes and operators have different shares")
-	// ErrOtherDeal means that a share is from an earlier or later deal.
+	// ErrOtherDeal means that a share is from an earlier or later deal (set of Shamir shares).
 	ErrOtherDeal = errors.New("this share is from another deal; use the newest share")
 	// ErrWrongShare matches every WrongShareError.
 	ErrWrongShare = errors.New("wrong share")
@@ -40,7 +40,7 @@ var (
 		MaxCount)
 )
 
-// WrongShareError means that a share does not match the deal's commitment for its index.
+// WrongShareError means that a share does not match the Commitment that is stored for its index.
 type WrongShareError struct{ Index uint8 }
 
 // Error names the share's index, but not its value.
@@ -80,14 +80,14 @@ type Commitment struct {
 	Hash  [32]byte
 }
 
-// Deal is the public part of a deal. It is replicated unencrypted.
+// Deal is the public metadata of one set of Shamir shares. It is replicated unencrypted.
 type Deal struct {
 	Cluster     [16]byte
 	Set         Set
 	ID          DealID
 	Threshold   uint8
 	Count       uint8
-	Commitments []Commitment // of index 1 to Count, in that order
+	Commitments []Commitment // one commitment per share, in index order from 1 to Count
 }
 
 // Split generates a 32-byte secret and n Shamir shares with the indexes 1 to n. Any t shares
@@ -139,7 +139,8 @@ func commit(s Share, salt [16]byte) [32]byte {
 		s.Cluster[:], []byte{byte(s.Set)}, s.Deal[:], []byte{s.Threshold}, []byte{s.Index}, s.value.Reveal()))
 }
 
-// secret derives the secret of this deal from the shared scalar (HKDF-SHA256, RFC 5869).
+// secret derives the 32-byte secret from the scalar that the shares reconstruct (HKDF-SHA256, RFC
+// 5869).
 func (d Deal) secret(scalar group.Scalar) (secret.Bytes, error) {
 	ikm, err := scalar.MarshalBinary()
 	if err != nil {
@@ -187,7 +188,7 @@ func (d Deal) Combine(list []Share) (secret.Bytes, error) {
 		if err := d.Check(s); err != nil {
 			return secret.Bytes{}, err
 		}
-		// secretsharing.Recover would panic.
+		// Reject duplicate indexes, on which secretsharing.Recover would panic.
 		if seen[s.Index] {
 			return secret.Bytes{}, &DuplicateShareError{Index: s.Index}
 		}
@@ -219,9 +220,9 @@ func (d Deal) interpolate(list []Share) (secret.Bytes, error) {
 	return d.secret(scalar)
 }
 
-// Prove returns a 32-byte proof of possession of s: HMAC-SHA256 (RFC 2104), keyed with the share's
-// value, over its identity, nonce, the deal's number and the node's ID. The leader checks it with
-// VerifyProof while it still knows the share.
+// Prove returns a 32-byte proof of possession of s. The proof is an HMAC-SHA256 (RFC 2104), keyed
+// with the share's value, over the share's metadata, the nonce, the deal's number and the node ID.
+// The leader checks it with VerifyProof before it discards the shares that it generated.
 func Prove(s Share, nonce []byte, number uint64, node string) []byte {
 	m := hmac.New(sha256.New, s.value.Reveal())
 	b := aad.AppendString(nil, "hizo/share/proof/v1")

@@ -25,7 +25,7 @@ import (
 	"github.com/hizo/hizo/crypto/shares/sharetext"
 )
 
-// Set says who holds the shares of a deal.
+// Set says who holds a group of shares: the nodes or the key holders.
 type Set uint8
 
 // There are two sets. The root key is stored twice, encrypted once for each set.
@@ -47,7 +47,7 @@ func (s Set) String() string {
 
 func (s Set) valid() bool { return s == NodeSet || s == OperatorSet }
 
-// DealID is the random id of a deal.
+// DealID is the random ID of a deal, that is, of one set of Shamir shares.
 type DealID [8]byte
 
 // String returns the ID as 16 hex digits.
@@ -71,7 +71,7 @@ type Share struct {
 	Set       Set
 	Deal      DealID
 	Threshold uint8
-	Index     uint8 // 1 to Count, never 0: at 0 the polynomial is the secret itself
+	Index     uint8 // x coordinate, 1 to Count; never 0, where the polynomial equals the secret
 	value     secret.Bytes
 }
 
@@ -129,7 +129,7 @@ func (s *Share) UnmarshalBinary(b []byte) error {
 		return ErrFormat
 	}
 	if err := group.Ristretto255.NewScalar().UnmarshalBinary(b[28:]); err != nil {
-		return ErrFormat // not a reduced scalar; otherwise a share would have two encodings
+		return ErrFormat // reject unreduced scalars, so that each share has only one encoding
 	}
 	out.value = secret.Copy(b[28:])
 	*s = out
@@ -161,8 +161,8 @@ func ParseText(text string) (Share, error) {
 	return s, err
 }
 
-// StorageAAD returns the AAD with which a node's seal wraps its share, so that a share copied from
-// another cluster, deal or node does not decrypt.
+// StorageAAD returns the AAD with which a node's seal wraps its share. A wrapped share therefore
+// does not decrypt for another cluster, node or set of shares.
 func StorageAAD(cluster [16]byte, deal DealID, node string) []byte {
 	return aad.Tuple("hizo/share/stored/v1", cluster[:], deal[:], []byte(node))
 }

@@ -47,7 +47,7 @@ func binary(t testing.TB, s shares.Share) []byte {
 	return out
 }
 
-// subsets calls f with every choice of k of the list.
+// subsets calls f with every k-element subset of list.
 func subsets(list []shares.Share, k int, f func([]shares.Share)) {
 	var pick func(from int, chosen []shares.Share)
 	pick = func(from int, chosen []shares.Share) {
@@ -90,8 +90,8 @@ func TestEverySubset(t *testing.T) {
 	}
 }
 
-// One share fewer than the threshold gives nothing, even to an attacker who lies about the
-// threshold and leaves the commitments out.
+// One share fewer than the threshold does not yield the secret, even for an attacker who lowers the
+// threshold and skips the commitment checks.
 func TestFewerSharesDontInterpolate(t *testing.T) {
 	s, deal, list := split(t, shares.OperatorSet, 3, 5)
 	deal.Threshold = 2
@@ -101,7 +101,7 @@ func TestFewerSharesDontInterpolate(t *testing.T) {
 			t.Fatal("two shares of a 3-of-5 deal gave the secret")
 		}
 		if err != nil {
-			t.Fatal(err) // then this test shows nothing
+			t.Fatal(err) // the test's precondition failed
 		}
 	})
 }
@@ -148,7 +148,7 @@ func TestWrongSharesAreNamed(t *testing.T) {
 	for name, c := range map[string]struct {
 		share shares.Share
 		want  error
-		index uint8 // of a *WrongShareError
+		index uint8 // expected Index of the *WrongShareError
 	}{
 		"as dealt":        {list[1], nil, 0},
 		"another cluster": {edit(list[1], func(b []byte) { b[1]++ }), shares.ErrOtherCluster, 0},
@@ -232,8 +232,8 @@ func TestText(t *testing.T) {
 	if !strings.HasPrefix(s, "hizoshare1") {
 		t.Errorf("begins with %.12s", s)
 	}
-	// Every single mistyped character, every swap of neighbors and every cut is noticed, and no
-	// error repeats what was typed or what should have been.
+	// Every single mistyped character, swap of adjacent characters and truncation is detected, and
+	// no error quotes the input or the correct text.
 	const charset = "qpzry9x8gf2tvdw0s3jn54khce6mua7l"
 	refuse := func(what, typed string) {
 		t.Helper()
@@ -261,7 +261,8 @@ func TestText(t *testing.T) {
 	}
 	refuse("longer", s+"q")
 	refuse("huge", s+strings.Repeat("q", 1<<20))
-	// The older checksum of BIP 173 misses insertions before a final p.
+	// The older bech32 checksum (BIP 173) must be rejected, because it misses insertions before a
+	// final "p".
 	_, groups, err := bech32.DecodeNoLimit(s)
 	if err != nil {
 		t.Fatal(err)
@@ -319,7 +320,7 @@ func TestStorageAAD(t *testing.T) {
 type vector struct {
 	Deal, Secret []byte
 	Texts        []string
-	Proof        []byte // of the first share, nonce "nonce", deal number 7, node "node-1"
+	Proof        []byte // Prove of the first share with nonce "nonce", number 7, node "node-1"
 }
 
 func TestGolden(t *testing.T) {
@@ -434,7 +435,8 @@ func FuzzDeal(f *testing.F) {
 		if again, err := d.MarshalBinary(); err != nil || !bytes.Equal(again, b) {
 			t.Fatalf("%x decodes and encodes otherwise: %v", b, err)
 		}
-		// Whatever the deal, combining shares of another ends in an error, not a panic.
+		// Combining shares that belong to a different Deal must return an error and not panic,
+		// whatever the decoded Deal contains.
 		if _, err := d.Combine(list); err == nil && d.ID != deal.ID {
 			t.Fatal("another deal's shares combined")
 		}

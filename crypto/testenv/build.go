@@ -17,7 +17,7 @@ func Build(dir, program string) (string, error) {
 	// Unlike `go build`, `go run` caches the linked program. -exec copies it instead of running it.
 	cmd := exec.Command("go", "run", "-exec", "cp", "github.com/hizo/hizo/cmd/"+program, path)
 	if program == "hizo" {
-		cmd.Env = append(os.Environ(), "CGO_ENABLED=0") // as `make build` does
+		cmd.Env = append(os.Environ(), "CGO_ENABLED=0") // same setting as `make build`
 	}
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build %s: %w\n%s", program, err, out)

@@ -3,8 +3,8 @@
 //
 // Tests come in two tiers. `make test` runs those that need at most SoftHSM2, PostgreSQL and common
 // command-line tools, except tests whose names end in _Slow. `make test-integration` runs all
-// tests: it sets HIZO_TEST_INTEGRATION, which enables those that call Integration, and gives sweeps
-// and loads their full Size.
+// tests. It sets HIZO_TEST_INTEGRATION, which enables the tests that call Integration and makes
+// Size return full sizes.
 package testenv
 
 import (
@@ -22,8 +22,8 @@ import (
 // IsIntegration reports whether the integration tier runs.
 func IsIntegration() bool { return os.Getenv("HIZO_TEST_INTEGRATION") != "" }
 
-// Integration skips the test unless the integration tier runs. needs names the programs that put
-// the test in that tier, such as "redis-server".
+// Integration skips the test unless the integration tier runs. The argument names the external
+// programs that the test requires, such as "redis-server".
 func Integration(t testing.TB, needs string) {
 	t.Helper()
 	if !IsIntegration() {
@@ -31,7 +31,8 @@ func Integration(t testing.TB, needs string) {
 	}
 }
 
-// Size returns the size of a sweep or a load: small, or full in the integration tier.
+// Size picks the size of an exhaustive test or a load test. It returns its second argument in the
+// integration tier, and its first otherwise.
 func Size(small, full int) int {
 	if IsIntegration() {
 		return full
@@ -92,8 +93,8 @@ var isolate = sync.OnceFunc(func() {
 	}
 	for _, sig := range []os.Signal{syscall.SIGHUP, syscall.SIGINT} {
 		if signal.Ignored(sig) {
-			// This process still discards the signal. But exec resets a handler to the default
-			// action.
+			// Install a handler instead of ignoring the signal. This process still discards the
+			// signal, but child processes get the default action, because exec resets handlers.
 			signal.Notify(make(chan os.Signal, 1), sig)
 		}
 	}

@@ -18,7 +18,7 @@ import (
 // fixture gives the test's commands their own podman storage, networks and settings.
 type fixture struct {
 	t   *testing.T
-	dir string // of the cluster
+	dir string // directory of the cluster
 	env []string
 }
 
@@ -49,7 +49,7 @@ func newFixture(t *testing.T) *fixture {
 	}
 	storage := write("storage.conf", fmt.Sprintf("[storage]\ndriver = \"overlay\"\ngraphroot = %q\nrunroot = %q\n",
 		filepath.Join(build, "storage"), filepath.Join(build, "run")))
-	// Use limits that work on a machine which is not allowed to raise its own.
+	// Set low ulimits, which work even where podman is not allowed to raise limits.
 	containers := write("containers.conf",
 		fmt.Sprintf("[containers]\ndefault_ulimits = [\"nofile=1024:1024\", \"nproc=1024:1024\"]\n"+
 			"[engine]\nruntime = \"runc\"\nevents_logger = \"file\"\n[network]\nnetwork_config_dir = %q\n",
@@ -112,7 +112,7 @@ func (w *fixture) run(name string, args ...string) string {
 	return out
 }
 
-// hizo runs the client of bin/ on the host, by the published ports alone.
+// hizo runs bin/hizo on the host, where it can reach only the published ports.
 func (w *fixture) hizo(args string) string {
 	w.t.Helper()
 	return w.run("bash", "-c", fmt.Sprintf(". %s/env; ../../bin/hizo %s", w.dir, args))
@@ -263,8 +263,8 @@ func (w *fixture) image(stage func(string, ...any)) {
 	stage("image")
 }
 
-// Runs a container as deploy/kubernetes does: as a non-root user, without capabilities, read-only
-// except for its volumes, and with mounts owned by root and the group.
+// The container must work with the settings of deploy/kubernetes: a non-root user, no capabilities,
+// a read-only file system except for volumes, and mounts owned by root and the pod's group.
 func TestAsKubernetesStartsIt(t *testing.T) {
 	w := newFixture(t)
 	w.cleanUp()
@@ -322,7 +322,7 @@ func TestAsKubernetesStartsIt(t *testing.T) {
 	}
 }
 
-// confined checks the privileges of a running node, and where its PIN is visible.
+// confined checks that a running node has minimal privileges and does not expose its HSM PIN.
 func (w *fixture) confined() {
 	w.t.Helper()
 	for _, node := range []string{"n1", "n2", "n3"} {
@@ -374,7 +374,7 @@ func (w *fixture) confined() {
 			}
 		}
 	}
-	// Only the clients' ports are published, and on loopback alone.
+	// Only the client ports are published, and only on the loopback interface.
 	for _, node := range []string{"n1", "n2", "n3"} {
 		if ports := w.run("podman", "port", w.container(node)); strings.Contains(ports, "\n") ||
 			!strings.HasPrefix(ports, "7300/tcp -> 127.0.0.1:") {

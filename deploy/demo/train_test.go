@@ -15,7 +15,7 @@ import (
 
 const password = "kept-hidden, treasured"
 
-// startSource runs the real data server and returns the URL of its data. The password goes in
+// startSource runs the real data server and returns the URL of its data. The password is passed
 // through a pipe.
 func startSource(t *testing.T, python string) string {
 	t.Helper()

@@ -34,8 +34,8 @@ func read(t *testing.T, path string) string {
 	return string(b)
 }
 
-// newRelease serves a small release, and returns its folder and address. Each file holds the name
-// of its archive. `make e2e SUITE=dist` installs a real one.
+// newRelease serves a fake release over HTTP, and returns its directory and URL. Each packaged file
+// contains only the name of its archive. `make e2e SUITE=dist` tests a real release.
 func newRelease(t *testing.T) (dir, url string) {
 	dir = filepath.Join(t.TempDir(), "a release")
 	must(t, os.Mkdir(dir, 0o755))
@@ -67,7 +67,7 @@ type machine struct{ shell, system, processor, tools string }
 
 var debian = machine{"dash", "Linux", "x86_64", "curl sha256sum"}
 
-// install pipes install.sh into the shell. The prefix has an old client.
+// install pipes install.sh into the shell. The installation prefix already contains an old client.
 func (m machine) install(t *testing.T, args ...string) (prefix, output string, err error) {
 	prefix, bin, temp := filepath.Join(t.TempDir(), "a prefix"), t.TempDir(), t.TempDir()
 	shell := strings.Fields(m.shell)
@@ -147,7 +147,8 @@ func TestInstallRefuses(t *testing.T) {
 	}
 }
 
-// After a redirect to http, others could change both the archive and its sum.
+// The installer must not follow a redirect to plain HTTP, where an attacker could replace both the
+// archive and its checksum.
 func TestInstallRefusesRedirectToHTTP(t *testing.T) {
 	_, url := newRelease(t)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

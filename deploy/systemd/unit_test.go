@@ -24,8 +24,8 @@ func block(t *testing.T, readme, file string) string {
 	return text
 }
 
-// TestSecurity checks the scores that README.md states. It fails if a change to the unit makes them
-// worse or better.
+// TestSecurity checks the `systemd-analyze security` scores that README.md states. It fails if a
+// change to the unit raises or lowers them.
 func TestSecurity(t *testing.T) {
 	testenv.Integration(t, "systemd-analyze")
 	text, err := os.ReadFile("README.md")
@@ -83,7 +83,7 @@ func TestVerify(t *testing.T) {
 		t.Fatal(err)
 	}
 	path := filepath.Join(t.TempDir(), "hizod.service")
-	// The program is not installed where this runs.
+	// Substitute /bin/true, because hizod is not installed on the test machine.
 	text := strings.ReplaceAll(string(unit), "/usr/bin/hizod", "/bin/true")
 	if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
 		t.Fatal(err)

@@ -13,10 +13,10 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Start is the cluster time at which histories begin, in ms.
+// Start is the initial cluster time in tests, in Unix milliseconds.
 const Start = 1_750_000_000_000
 
-// clusterID is the cluster that Genesis makes.
+// clusterID is the ID of the cluster that Genesis creates.
 var clusterID = [16]byte{1, 2, 3}
 
 // Builder creates commands and log entries. The zero Builder begins at index 1, term 1 and time
@@ -43,7 +43,7 @@ func (b *Builder) Log(e fsm.Entry) *raft.Log {
 	return &raft.Log{Index: b.Index, Term: b.Term, Type: raft.LogCommand, Data: fsm.EncodeEntry(e)}
 }
 
-// Now is the time of the next entry.
+// Now returns the cluster time of the next entry.
 func (b *Builder) Now() int64 {
 	if b.Time == 0 {
 		b.Time = Start
@@ -65,8 +65,8 @@ func RequestID(ms int64, n uint64) (id [16]byte) {
 	return id
 }
 
-// Command creates a command that was allowed. It has one audit record and a request id, if commands
-// of its kind have them.
+// Command creates an authorized command. It has one audit record and a request ID, if its kind uses
+// them.
 func (b *Builder) Command(principal, action, resource string, body fsm.Body) fsm.Command {
 	c := fsm.Command{Principal: principal, Body: body}
 	kind := c.Kind()
@@ -96,7 +96,8 @@ func (b *Builder) Read(principal string, refs ...fsm.Ref) fsm.Command {
 	return c
 }
 
-// Genesis starts a cluster of the node n1, with an enrollment whose hash is HashOf("enrolment").
+// Genesis returns a command that starts a cluster with the single node n1, and an enrollment whose
+// hash is HashOf("enrolment").
 func (b *Builder) Genesis() fsm.Command {
 	return b.Command("anonymous", "genesis", "cluster", &fsm.Genesis{
 		Cluster: fsm.Cluster{
@@ -116,8 +117,8 @@ func (b *Builder) Genesis() fsm.Command {
 	})
 }
 
-// Enroll makes the user name with the enrollment of Genesis. The user is a SecurityEngineer with a
-// token whose hash is HashOf(token).
+// Enroll returns a command that creates the named user with the enrollment from Genesis. The user
+// is a SecurityEngineer with a token whose hash is HashOf(token).
 func (b *Builder) Enroll(name, token string) fsm.Command {
 	return b.Command("anonymous", "enrol", "user/"+name, &fsm.Enroll{
 		Hash: HashOf("enrolment"), User: fsm.User{Name: name, Password: []byte("sealed"), Generation: 1},
@@ -126,7 +127,7 @@ func (b *Builder) Enroll(name, token string) fsm.Command {
 	})
 }
 
-// Token creates a token for one hour, which can be renewed for a day.
+// Token returns a token that is valid for one hour and renewable for up to a day.
 func (b *Builder) Token(principal, token string) fsm.Token {
 	return fsm.Token{
 		Hash: HashOf(token), Principal: principal, Method: "password", Issued: b.Now(),
@@ -142,7 +143,7 @@ func (b *Builder) Vault(name string) fsm.Command {
 	})
 }
 
-// Put writes a version of a secret, whatever the current one is.
+// Put returns a command that writes a version of a secret, without check-and-set.
 func (b *Builder) Put(vault, path string, version uint32) fsm.Command {
 	return b.Command("user/alice", "put", vault+"/"+path, &fsm.SecretPut{
 		Vault: vault, Path: path, Version: version, CAS: -1, Data: Sealed(vault, path, version),
@@ -157,13 +158,14 @@ func Sealed(vault, path string, version uint32) fsm.EncryptedValue {
 	}
 }
 
-// HashOf is the hash of a credential.
+// HashOf returns the hash under which a test credential is stored.
 func HashOf(credential string) []byte {
 	sum := sha256.Sum256([]byte(credential))
 	return sum[:]
 }
 
-// NodeKey is the key that a node has in its HSM. It follows from the node's name.
+// NodeKey returns a node's private key, which a real node keeps in its HSM. The key is derived from
+// the node's name.
 func NodeKey(node string) *ecdsa.PrivateKey {
 	key, err := ecdsa.ParseRawPrivateKey(elliptic.P256(), HashOf("key of "+node))
 	if err != nil {
@@ -172,7 +174,7 @@ func NodeKey(node string) *ecdsa.PrivateKey {
 	return key
 }
 
-// Key is a node's public key (PKIX).
+// Key returns a node's public key in PKIX form.
 func Key(node string) []byte {
 	public, err := x509.MarshalPKIXPublicKey(NodeKey(node).Public())
 	if err != nil {
@@ -181,8 +183,8 @@ func Key(node string) []byte {
 	return public
 }
 
-// Reading returns a clock reading of ms, signed by node for the current state of store and the
-// cluster of Builder.Genesis.
+// Reading returns a clock reading for the given Unix time in milliseconds. The node signs it for
+// the store's current ClockState and the cluster of Builder.Genesis.
 func Reading(store *fsm.Store, node string, ms int64) fsm.ClockReading {
 	r := fsm.ClockReading{Node: node, Time: ms}
 	signature, err := crypto.SignMessage(NodeKey(node), nil, r.Message(clusterID, store.ClockState()), crypto.SHA256)
@@ -193,7 +195,7 @@ func Reading(store *fsm.Store, node string, ms int64) fsm.ClockReading {
 	return r
 }
 
-// Fingerprint is the SHA-256 of Key.
+// Fingerprint returns the SHA-256 of a node's public key.
 func Fingerprint(node string) []byte {
 	sum := sha256.Sum256(Key(node))
 	return sum[:]

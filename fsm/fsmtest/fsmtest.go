@@ -1,5 +1,5 @@
-// Package fsmtest helps to test the state machine. It builds commands, makes random ones, and has
-// the checks that every node's state must pass at any time.
+// Package fsmtest provides helpers for testing the state machine: command builders, a random
+// command generator, and invariant checks.
 package fsmtest
 
 import (

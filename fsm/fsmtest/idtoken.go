@@ -2,7 +2,7 @@ package fsmtest
 
 import "github.com/hizo/hizo/fsm"
 
-// idToken creates a command about ID tokens.
+// idToken returns a random command that configures OIDC ID tokens.
 func (r *Random) idToken(who string) fsm.Command {
 	var body fsm.Body = &fsm.IDProvider{URL: "https://id.example.com", Keys: []fsm.IDKey{{ID: r.name("k", 2)}}}
 	if some := r.store.Pipelines("", "", 1); len(some) > 0 && r.rng.IntN(2) == 0 {

@@ -6,7 +6,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Issuer is an OIDC issuer.
+// Issuer returns an OIDC issuer with the given name.
 func Issuer(name string) fsm.Issuer {
 	return fsm.Issuer{
 		Name: name, Kind: fsm.IssuerOIDC, URL: "https://" + name + ".example", Audiences: []string{"hizo"},
@@ -22,7 +22,8 @@ func Binding(name, issuer, workload string) fsm.ClaimBinding {
 	}
 }
 
-// Federated creates a login with an assertion, by a binding in store.
+// Federated returns a command that logs in with an assertion, through the named claim binding in
+// the store.
 func (b *Builder) Federated(store *fsm.Store, binding, token, assertion string) fsm.Command {
 	c, _ := store.ClaimBinding(binding)
 	i, _ := store.Issuer(c.Issuer)
@@ -38,7 +39,7 @@ func (b *Builder) Federated(store *fsm.Store, binding, token, assertion string) 
 	return b.Command(body.Token.Principal, "login", body.Token.Principal, &body)
 }
 
-// federation creates a random command about issuers, bindings and logins with assertions.
+// federation returns a random command for issuers, claim bindings or logins with assertions.
 func (r *Random) federation(who string) fsm.Command {
 	issuer, binding := r.name("issuer", 3), r.name("binding", 4)
 	switch r.rng.IntN(12) {

@@ -6,7 +6,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Operators returns a set of operators' shares. Operator i confirms it with OperatorCode(i).
+// Operators returns a set of key holders' shares. Key holder i confirms the set with
+// OperatorCode(i).
 func Operators(deal string, threshold int, recipients ...string) fsm.OperatorSet {
 	s := fsm.OperatorSet{
 		Deal: []byte(deal), Key: []byte("key"), Recipients: recipients, Threshold: threshold, MAC: []byte("mac"),
@@ -18,10 +19,10 @@ func Operators(deal string, threshold int, recipients ...string) fsm.OperatorSet
 	return s
 }
 
-// OperatorCode returns the code with which operator i confirms.
+// OperatorCode returns the confirmation code of key holder i.
 func OperatorCode(i int) []byte { return []byte{'c', 'o', 'd', 'e', byte(i)} }
 
-// keys creates a random command about the cluster's own keys, or about backups.
+// keys returns a random command for key rotation or backups.
 func (r *Random) keys(who, vault string) fsm.Command {
 	subject := []string{
 		fsm.KeyRoot, fsm.KeyNodeShares, fsm.KeyOperatorShares, fsm.KeyCertificates, fsm.KeyVaults,
@@ -81,7 +82,7 @@ func (r *Random) keys(who, vault string) fsm.Command {
 		for _, stale := range list {
 			from := stale.Data.Generation
 			if r.rng.IntN(8) == 0 {
-				from++ // moved meanwhile
+				from++ // simulates a data key that was rewrapped concurrently
 			}
 			body.Items = append(body.Items, fsm.RewrappedKey{
 				Path: stale.Path, Version: stale.Version, From: from, WrappedKey: []byte("rewrapped"),

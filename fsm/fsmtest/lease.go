@@ -6,10 +6,11 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// LeaseID returns the id of a lease, or the revision of a role, from a name.
+// LeaseID derives a lease ID or a role revision from a name.
 func LeaseID(name string) [16]byte { return [16]byte(HashOf(name)) }
 
-// LeaseRole makes or changes a role for leases of one hour, which can be renewed for four.
+// LeaseRole returns a command that creates or updates a role whose leases last one hour and are
+// renewable up to four hours.
 func (b *Builder) LeaseRole(vault, name, revision, target string) fsm.Command {
 	return b.Command("user/alice", "lease.role.put", vault+"/"+name, &fsm.LeaseRolePut{Role: fsm.LeaseRole{
 		Vault: vault, Name: name, Revision: LeaseID(revision), Target: "postgresql", Server: target, Limit: 1000,
@@ -20,7 +21,7 @@ func (b *Builder) LeaseRole(vault, name, revision, target string) fsm.Command {
 	}})
 }
 
-// NewLease returns a lease as a proposer makes it.
+// NewLease returns a lease with the fields that a proposer sets.
 func (b *Builder) NewLease(role fsm.LeaseRole, id, principal string) fsm.Lease {
 	return fsm.Lease{
 		ID: LeaseID(id), Vault: role.Vault, Role: role.Name, Revision: role.Revision, Server: role.Server,
@@ -29,33 +30,33 @@ func (b *Builder) NewLease(role fsm.LeaseRole, id, principal string) fsm.Lease {
 	}
 }
 
-// Lease opens a lease for its principal.
+// Lease returns a LeaseCreate command from the lease's principal.
 func (b *Builder) Lease(l fsm.Lease) fsm.Command {
 	return b.Command(l.Principal, "lease", l.Vault+"/"+l.Role, &fsm.LeaseCreate{Lease: l})
 }
 
-// Activate creates a lease active.
+// Activate returns a command that activates a lease.
 func (b *Builder) Activate(l fsm.Lease) fsm.Command {
 	c := b.Command(l.Principal, "lease", l.Vault+"/"+l.Role, &fsm.LeaseActivate{ID: l.ID})
 	c.Request, c.Fingerprint = [16]byte{}, nil
 	return c
 }
 
-// Sweep begins to revoke leases that have ended.
+// Sweep returns a command that starts revoking expired leases.
 func (b *Builder) Sweep(limit uint32) fsm.Command {
 	c := b.Command("node/n1", "", "", &fsm.LeaseSweep{Limit: limit})
 	c.Request, c.Fingerprint = [16]byte{}, nil
 	return c
 }
 
-// Outcomes records whether users were dropped.
+// Outcomes returns a command that records the results of dropping leases' database users.
 func (b *Builder) Outcomes(list ...fsm.LeaseOutcome) fsm.Command {
 	c := b.Command("node/n1", "lease.drop", "", &fsm.LeaseOutcomes{Outcomes: list})
 	c.Request, c.Fingerprint = [16]byte{}, nil
 	return c
 }
 
-// lease creates a random command about leases. There are few roles, so that leases soon have every
+// lease returns a random lease command. It uses few roles, so that leases quickly reach every
 // state.
 func (r *Random) lease(who, vault string) fsm.Command {
 	role := r.name("r", 2)

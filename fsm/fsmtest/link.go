@@ -6,7 +6,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// link creates a command about one-time links or passkeys.
+// link returns a random command for one-time links or passkeys.
 func (r *Random) link(who string) fsm.Command {
 	users := r.store.Users()
 	if len(users) == 0 || r.rng.IntN(6) == 0 {

@@ -7,7 +7,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Pipeline returns a pipeline that has one encryption key. The workloads of these names run it.
+// Pipeline returns a pipeline with one encryption key that the named workloads may run.
 func Pipeline(vault, name string, workloads ...string) fsm.Pipeline {
 	p := fsm.Pipeline{
 		Vault: vault, Name: name, MAC: []byte("mac"),
@@ -20,7 +20,7 @@ func Pipeline(vault, name string, workloads ...string) fsm.Pipeline {
 	return p
 }
 
-// pipeline creates a random command about pipelines.
+// pipeline returns a random pipeline command.
 func (r *Random) pipeline(who string) fsm.Command {
 	vault, name := r.name("v", 3), r.name("job", 3)
 	where := vault + "/" + name

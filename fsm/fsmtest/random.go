@@ -7,8 +7,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Random creates random commands. Most of them fit the state of a store, and some are stale,
-// repeated or malformed. For the same states, one seed gives the same commands.
+// Random generates random commands. Most are valid for the current state of a store, and some are
+// stale, repeated or malformed. Given the same seed and states, it generates the same commands.
 type Random struct {
 	Builder
 	rng    *rand.Rand
@@ -17,12 +17,13 @@ type Random struct {
 	recent []fsm.Command
 }
 
-// NewRandom creates commands for the state of store.
+// NewRandom returns a generator of commands for the given store.
 func NewRandom(seed uint64, store *fsm.Store) *Random {
 	return &Random{rng: rand.New(rand.NewPCG(seed, 0x68697a6f)), store: store}
 }
 
-// Entry creates the next log entry, with some random commands. Its time mostly moves a little.
+// Entry returns the next log entry, with random commands. The entry's time usually advances by less
+// than two seconds, and occasionally jumps forward or back.
 func (r *Random) Entry() fsm.Entry {
 	r.Now()
 	switch n := r.rng.IntN(100); {
@@ -31,9 +32,9 @@ func (r *Random) Entry() fsm.Entry {
 	case n < 80:
 		r.Time += int64(r.rng.IntN(240_000))
 	case n < 83:
-		r.Time -= int64(r.rng.IntN(10_000)) // a leader's clock behind the last one's
+		r.Time -= int64(r.rng.IntN(10_000)) // a new leader whose clock is behind the previous leader's
 	case n < 84:
-		r.Time += 6 * 60_000 // refused
+		r.Time += 6 * 60_000 // exceeds MaxClockStep, so Apply rejects the time
 	}
 	if c, ok := r.store.Cluster(); ok && c.Sealed && r.rng.IntN(10) == 0 {
 		return r.entry(r.Command("node/n1", "unseal", "cluster", &fsm.Unsealed{
@@ -42,7 +43,7 @@ func (r *Random) Entry() fsm.Entry {
 	} else if !ok {
 		genesis := r.Genesis()
 		genesis.Body.(*fsm.Genesis).Level = uint32(r.rng.IntN(fsm.HighestLevel + 1))
-		genesis.Body.(*fsm.Genesis).Cluster.Development = true // for SinkEnactNow
+		genesis.Body.(*fsm.Genesis).Cluster.Development = true // SinkEnactNow needs a development cluster
 		return r.entry(genesis, r.Enroll("u0", "first"))
 	}
 	if r.Time > r.store.Time()+300_000 {
@@ -56,7 +57,7 @@ func (r *Random) Entry() fsm.Entry {
 		}
 	}
 	if r.rng.IntN(200) == 0 {
-		to := r.store.Time() + int64(r.rng.IntN(30*3_600_000)) // expires everything short-lived
+		to := r.store.Time() + int64(r.rng.IntN(30*3_600_000)) // a jump that expires short-lived objects
 		jump := r.Command("node/n1", "clock", "cluster", &fsm.ClockJump{
 			To: to, Readings: r.readings(to),
 		})
@@ -74,7 +75,7 @@ func (r *Random) Entry() fsm.Entry {
 	e := r.entry(commands...)
 	if n := len(commands) - 1; n >= 0 && r.rng.IntN(6) == 0 {
 		if body := fsm.EncodeBody(commands[n].Body); len(body) > 1 {
-			e.Records[n][len(e.Records[n])-len(body)+1] = 0xc1 // never valid in msgpack
+			e.Records[n][len(e.Records[n])-len(body)+1] = 0xc1 // 0xc1 is never valid in msgpack
 		}
 	}
 	if r.rng.IntN(50) == 0 {
@@ -97,7 +98,7 @@ func (r *Random) entry(commands ...fsm.Command) fsm.Entry {
 
 func (r *Random) name(kind string, n int) string { return fmt.Sprintf("%s%d", kind, r.rng.IntN(n)) }
 
-// token names one of the newest tokens, most of which live.
+// token returns the name of a recently issued token, which is likely still valid.
 func (r *Random) token() string {
 	return fmt.Sprintf("token-%d", max(0, r.tokens-r.rng.IntN(12)))
 }
@@ -123,7 +124,7 @@ func (r *Random) expires() int64 { return r.Time + int64(r.rng.IntN(3_600_000)) 
 // one returns a random command, which sometimes has invalid fields.
 func (r *Random) one() fsm.Command {
 	if len(r.recent) > 0 && r.rng.IntN(10) == 0 {
-		c := r.recent[r.rng.IntN(len(r.recent))] // a retry
+		c := r.recent[r.rng.IntN(len(r.recent))] // retry of a recent command
 		if r.rng.IntN(4) == 0 {
 			c.Fingerprint = []byte("another")
 		}
@@ -131,7 +132,7 @@ func (r *Random) one() fsm.Command {
 	}
 	c := r.make()
 	switch r.rng.IntN(20) {
-	case 0: // stale
+	case 0: // add a read that is probably stale
 		c.Reads = append(c.Reads, fsm.Read{
 			Object: fsm.ObjUser(r.name("u", 4)), Index: uint64(r.rng.IntN(int(r.Index) + 1)),
 		})
@@ -245,7 +246,7 @@ func (r *Random) make() fsm.Command {
 	case 22:
 		body := fsm.RoleRevoke{Role: r.role(), Principal: r.principal()}
 		for _, b := range r.store.Bindings() {
-			if b.Role == fsm.RoleSecurityEngineer && r.rng.IntN(4) == 0 { // often the last one
+			if b.Role == fsm.RoleSecurityEngineer && r.rng.IntN(4) == 0 { // often the last SecurityEngineer
 				body = fsm.RoleRevoke{Role: b.Role, Principal: b.Principal}
 			}
 		}
@@ -275,7 +276,8 @@ func (r *Random) make() fsm.Command {
 		}
 		return r.Command(who, "revoke", "", &fsm.TokenRevoke{Hash: HashOf(r.token())})
 	case 28:
-		token := fmt.Sprintf("token-%d", max(r.tokens-r.rng.IntN(8), 0)) // older ones are mostly gone
+		// Older tokens have mostly expired or been revoked.
+		token := fmt.Sprintf("token-%d", max(r.tokens-r.rng.IntN(8), 0))
 		return r.Command(who, "renew", "", &fsm.TokenRenew{Hash: HashOf(token), Expires: r.expires()})
 	case 29:
 		name := r.name("id", 20)
@@ -433,7 +435,7 @@ func (r *Random) member(who string) fsm.Command {
 	})
 }
 
-// readings returns the signed clock of the only voter.
+// readings returns a signed clock reading from the only voter.
 func (r *Random) readings(at int64) []fsm.ClockReading {
 	return []fsm.ClockReading{Reading(r.store, "n1", at)}
 }

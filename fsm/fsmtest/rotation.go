@@ -2,8 +2,8 @@ package fsmtest
 
 import "github.com/hizo/hizo/fsm"
 
-// rotation creates a random command of a user or of the leader. Most of them fit the state of a
-// rotation's attempt.
+// rotation returns a random rotation command from a user or the leader. Most commands are valid for
+// the current state of the rotation attempt.
 func (r *Random) rotation(who string) fsm.Command {
 	all := r.store.Rotations()
 	if len(all) == 0 || r.rng.IntN(12) == 0 {

@@ -2,7 +2,7 @@ package fsmtest
 
 import "github.com/hizo/hizo/fsm"
 
-// sink creates a command about sinks or the retention.
+// sink returns a random command for audit sinks or the retention period.
 func (r *Random) sink(who string) fsm.Command {
 	if cp, ok := r.store.LatestCheckpoint(); ok && r.rng.IntN(3) == 0 {
 		return r.prune(who, cp.Size)
@@ -45,8 +45,8 @@ func (r *Random) sink(who string) fsm.Command {
 	return r.Command(who, "sink", name, bodies[r.rng.IntN(len(bodies))])
 }
 
-// prune creates the next step towards dropping the records below size. Chance alone would rarely
-// take all four steps.
+// prune returns the next command needed to prune the audit log up to the given size. Pruning takes
+// four commands, which random choice would rarely produce in order.
 func (r *Random) prune(who string, size uint64) fsm.Command {
 	archive := fsm.Sink{Name: "archive", Kind: "file", Archive: true}
 	if _, ok := r.store.Sink(archive.Name); !ok {

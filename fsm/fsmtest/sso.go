@@ -6,8 +6,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// SSOLogin creates a login at the provider in store. With a link it binds the subject to the user.
-// The ticket also names the token.
+// SSOLogin returns a login through the store's SSO provider. If a link is given, the login also
+// binds the subject to the user. The ticket doubles as the token's name.
 func (b *Builder) SSOLogin(store *fsm.Store, user, subject, ticket string, link []byte) *fsm.SSOLogin {
 	p, _ := store.SSOProvider()
 	body := &fsm.SSOLogin{
@@ -20,7 +20,7 @@ func (b *Builder) SSOLogin(store *fsm.Store, user, subject, ticket string, link 
 	return body
 }
 
-// sso creates a command about single sign-on, mostly the next one on the way to a login.
+// sso returns a random single sign-on command, usually the next one needed for a successful login.
 func (r *Random) sso(who string) fsm.Command {
 	user, subject, hash := "u0", r.name("s", 2), HashOf(fmt.Sprint("account", r.Time/3_600_000))
 	_, on := r.store.SSOProvider()

@@ -16,7 +16,7 @@ type Source struct {
 	Dir         string // directory of the checkpoint
 	Cluster     [16]byte
 	Index, Term uint64
-	Known       Checksums    // may be nil
+	Known       Checksums    // optional; may be nil
 	Pace        func() error // called before each file read; may block, and an error ends the stream; may be nil
 	Done        func()       // called when the stream is closed; may be nil
 }
@@ -42,8 +42,8 @@ func NewStream(src Source) (stream io.ReadCloser, size int64, err error) {
 // checkedFS throttles reads, and verifies files against their known checksums.
 type checkedFS struct {
 	vfs.FS
-	pace  func() error    // may be nil
-	files map[string]File // by name
+	pace  func() error    // optional; may be nil
+	files map[string]File // expected files, by name
 }
 
 func (fs *checkedFS) Open(path string, opts ...vfs.OpenOption) (vfs.File, error) {
@@ -57,7 +57,7 @@ func (fs *checkedFS) Open(path string, opts ...vfs.OpenOption) (vfs.File, error)
 type checkedFile struct {
 	vfs.File
 	pace func() error
-	want File // zero: not known yet
+	want File // expected size and checksum; zero if not known yet
 	sum  hash.Hash
 	read int64
 }

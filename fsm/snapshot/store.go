@@ -69,7 +69,7 @@ type Meta struct {
 	Configuration      []byte
 	ConfigurationIndex uint64
 	Number             int
-	RestoreID          uint64 // of the source state; for a received snapshot, of the state that restoring it yields
+	RestoreID          uint64 // restore ID of the source state; for a received snapshot, the ID after restoring it
 	// Database names the source database, whose table files are immutable. It is empty for a
 	// received snapshot.
 	Database string
@@ -181,7 +181,8 @@ func (s *Store) reap() {
 			kept = append(kept, snap)
 			continue
 		}
-		// Rename it first, so that after a crash a half removed snapshot doesn't look complete.
+		// Rename the snapshot first, so that a partially removed one does not look complete after a
+		// crash.
 		path := s.fs.PathJoin(s.dir, snap.ID)
 		err := s.fs.Rename(path, path+tmpSuffix)
 		if err == nil {
@@ -263,9 +264,9 @@ func (s *Store) unpin(id string) {
 	s.reap()
 }
 
-// Create implements raft.SnapshotStore. For a snapshot of this node, Persist puts a checkpoint into
-// the sink. For one from another node, the sink unpacks and verifies the bytes as they come. It
-// returns an error unless version is 1, or if the directory can't be created.
+// Create implements raft.SnapshotStore. For a local snapshot, Persist puts a Pebble checkpoint into
+// the sink. For a snapshot from another node, the sink unpacks and verifies the stream as it
+// arrives. Create returns an error unless version is 1, or if the directory cannot be created.
 func (s *Store) Create(version raft.SnapshotVersion, index, term uint64, configuration raft.Configuration,
 	configurationIndex uint64, _ raft.Transport,
 ) (raft.SnapshotSink, error) {
@@ -286,8 +287,8 @@ func (s *Store) Create(version raft.SnapshotVersion, index, term uint64, configu
 	return k, nil
 }
 
-// Checksums returns the checksums of table files that earlier snapshots of the same database have.
-// Table files never change, so they don't have to be read again.
+// Checksums returns the sstable checksums recorded by earlier snapshots of the same database.
+// Sstables are immutable, so they need not be read again.
 func (s *Store) Checksums(database string) Checksums {
 	sums := map[string]File{}
 	s.mu.Lock()
@@ -307,7 +308,7 @@ func (s *Store) Checksums(database string) Checksums {
 	}
 }
 
-// publish creates a complete snapshot visible: it writes the meta file, renames the directory, and
+// publish makes a complete snapshot visible: it writes the meta file, renames the directory, and
 // syncs the parent.
 func (s *Store) publish(k *Sink) error {
 	if err := db.WriteFile(s.fs, k.tmp, metaFile, EncodeMeta(k.snap)); err != nil {
@@ -337,7 +338,7 @@ type Sink struct {
 	snap  *Meta
 	tmp   string
 
-	pipe     *io.PipeWriter // to the goroutine that unpacks
+	pipe     *io.PipeWriter // feeds the goroutine that unpacks the stream
 	unpacked chan error
 	ready    bool // files and manifest are complete
 	closed   bool
@@ -353,9 +354,8 @@ func (k *Sink) Position() (index, term uint64) { return k.snap.Index, k.snap.Ter
 // CheckpointDir returns the path at which a local snapshot's Pebble checkpoint must be created.
 func (k *Sink) CheckpointDir() string { return k.snaps.fs.PathJoin(k.tmp, filesDir) }
 
-// CommitCheckpoint publishes the checkpoint in CheckpointDir and closes the sink. restoreID and
-// database identify the state that it was taken from; see Meta. It returns the file system's
-// errors.
+// CommitCheckpoint publishes the checkpoint in CheckpointDir and closes the sink. The restoreID and
+// database arguments identify the source state; see Meta. It returns the file system's errors.
 func (k *Sink) CommitCheckpoint(cluster [16]byte, restoreID uint64, database string) error {
 	files, err := checksumFiles(k.snaps.fs, k.CheckpointDir(), k.snaps.Checksums(database))
 	if err != nil {

@@ -22,9 +22,9 @@ import (
 //	"HIZOSNAP" ‖ format (1) ‖ index (8) ‖ term (8) ‖ length of manifest (4) ‖ SHA-256 of all before and the manifest ‖
 //	manifest ‖ the files, in the order of the manifest
 //
-// The index and term in the header are those under which Raft currently stores the snapshot, and
-// the manifest has those at which it was taken. They differ after a backup is restored into a
-// running cluster, because Raft assigns it a new index.
+// The header has the index and term under which Raft currently stores the snapshot. The manifest
+// has the index and term at which the snapshot was taken. They differ after a backup is restored
+// into a running cluster, because Raft assigns the backup a new index.
 
 const (
 	streamMagic      = "HIZOSNAP"
@@ -42,15 +42,15 @@ var ErrOtherCluster = errors.New("snapshot is of another cluster")
 // Manifest lists the files of a snapshot.
 type Manifest struct {
 	Cluster     [16]byte
-	Index, Term uint64 // at which the snapshot was taken
+	Index, Term uint64 // Raft position at which the snapshot was taken
 	Files       []File
 }
 
 // File describes one file of a snapshot.
 type File struct {
 	Name string
-	Size int64  // bytes
-	Sum  []byte // SHA-256
+	Size int64  // in bytes
+	Sum  []byte // SHA-256 of the contents
 }
 
 func (m *Manifest) size() int64 {
@@ -169,8 +169,8 @@ func Unpack(r io.Reader, fs vfs.FS, dir string, m *Manifest) error {
 	return db.SyncDir(fs, dir)
 }
 
-// linkTable creates a hard link to a table file if r reads a snapshot of this node, and reports
-// whether it did. Tables never change, so the state can share them with the snapshot.
+// linkTable hard-links an sstable if r reads a local snapshot, and reports whether it did. Sstables
+// are immutable, so the state can share them with the snapshot.
 func linkTable(r io.Reader, fs vfs.FS, path, name string) bool {
 	if w, ok := r.(raft.ReadCloserWrapper); ok {
 		r = w.WrappedReadCloser()
@@ -196,7 +196,7 @@ func unpackFile(r io.Reader, fs vfs.FS, path string, f File) error {
 // copyChecked copies one file of a stream, and checks its size and checksum.
 func copyChecked(out io.Writer, r io.Reader, f File) error {
 	sum := sha256.New()
-	// sum comes first, because vfs.File.Write may change the data
+	// Hash before writing, because vfs.File.Write may modify the buffer.
 	n, err := io.Copy(io.MultiWriter(sum, out), io.LimitReader(r, f.Size))
 	switch {
 	case err != nil:
@@ -213,8 +213,8 @@ func copyChecked(out io.Writer, r io.Reader, f File) error {
 // not known.
 type Checksums func(name string, size int64) []byte
 
-// checksumFiles lists the files of dir with their checksums. It reads only the files that known,
-// which may be nil, has no checksum for.
+// checksumFiles lists the files in dir with their checksums. It reads a file only if the known
+// function, which may be nil, has no checksum for it.
 func checksumFiles(fs vfs.FS, dir string, known Checksums) ([]File, error) {
 	names, err := fs.List(dir)
 	if err != nil {

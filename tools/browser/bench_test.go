@@ -18,8 +18,8 @@ import (
 
 var browsers = flag.Int("browsers", 100, "connections that the open pages of the benchmark share")
 
-// BenchmarkPage measures the three figures of docs/web.md at the leader of three processes. Run it
-// once: -benchtime 1x.
+// BenchmarkPage measures the three performance figures in docs/web.md on the leader of a three-node
+// cluster. Run it once, with -benchtime 1x.
 func BenchmarkPage(b *testing.B) {
 	const secrets, writers, pages, people = 20_000, 50, 500, 20
 	c := Start(b)
@@ -108,9 +108,9 @@ func BenchmarkPage(b *testing.B) {
 		event(streams[i])
 	}
 	most := before
-	// news for Now and Cluster
+	// Trigger an update of the "Now" and "Cluster" pages.
 	c.Hizo(b, "cluster", "quarantine", map[string]string{"n1": "n2", "n2": "n3", "n3": "n1"}[leader])
-	for _, stream := range slices.Repeat(streams, 2) { // changes or heartbeats
+	for _, stream := range slices.Repeat(streams, 2) { // read two events, updates or heartbeats, from each stream
 		event(stream)
 		most = max(most, residentMB(b, c.nodes[leader].pid))
 	}
@@ -118,8 +118,8 @@ func BenchmarkPage(b *testing.B) {
 		*browsers, before))
 }
 
-// benchSession logs a new user in by a link. Hashing a password would leave free memory behind,
-// which would hide that of the pages.
+// benchSession logs a new user in with a login link. A password login would leave freed Argon2
+// memory in the process, which would hide the memory that the pages use.
 func benchSession(b *testing.B, c *Cluster, user string) *http.Cookie {
 	c.Hizo(b, "user", "create", user, "--no-password")
 	for _, role := range allRoles {

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// canaryIn fails unless a text is in exactly these locations of a tab. The page must also have no
-// database, cache or service worker.
+// canaryIn fails the test unless the canary text appears in exactly the wanted locations of a tab.
+// The page must also have no database, cache or service worker.
 func canaryIn(p *Page, when, canary string, want ...string) {
 	p.t.Helper()
 	p.Until("true")
@@ -76,7 +76,8 @@ func TestCanaryIsOnlyInThePageBetweenRevealAndHide(t *testing.T) {
 	p.Click("Hide")
 	canaryIn(p, "after Hide", canary)
 
-	// This listener runs after those of the page, and sees what the browser would keep for "back".
+	// The pagehide listener below runs after the page's own listeners, so it sees what the browser
+	// would keep in its back/forward cache.
 	revealCanary(p, canary)
 	p.Type("css=#set textarea", canary)
 	p.Eval(`addEventListener("pagehide", () => sessionStorage.left = document.body.outerHTML + document.querySelector("#set textarea").value)`, nil)

@@ -1,7 +1,7 @@
 // Package browser tests the web UI in Chromium, against real clusters of three processes.
 //
-// It imports nothing of Hizo. It builds the two programs, starts `hizod dev`, and prepares
-// everything by the command line. HIZO_BIN may name a directory that has the programs already.
+// It imports no Hizo package. It builds hizo and hizod, starts `hizod dev`, and sets up all test
+// data through the CLI. HIZO_BIN may name a directory with prebuilt binaries.
 package browser
 
 import (
@@ -39,8 +39,8 @@ func Full(t testing.TB) {
 const waitTimeout = 30 * time.Second
 
 var (
-	work    string   // directory of this run
-	atExit  []func() // cleans up what the tests share
+	work    string   // temporary directory of this test run
+	atExit  []func() // cleanup functions for resources that tests share
 	exiting sync.Mutex
 )
 
@@ -70,7 +70,7 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// retry calls try until it returns nil, or returns its last error.
+// retry calls try until it returns nil or the time limit passes, and returns the last error.
 func retry(limit time.Duration, try func() error) error {
 	for end := time.Now().Add(limit); ; time.Sleep(25 * time.Millisecond) {
 		if err := try(); err == nil || time.Now().After(end) {
@@ -95,9 +95,9 @@ var programs = sync.OnceValues(func() (string, error) {
 	return dir, nil
 })
 
-// Cluster is a run of `hizod dev`.
+// Cluster is a running `hizod dev` cluster.
 type Cluster struct {
-	URL  string // of the web UI, without a final slash
+	URL  string // base URL of the web UI, without a trailing slash
 	Link string // the login link that `hizod dev` has printed
 	Dir  string
 
@@ -110,14 +110,14 @@ type Cluster struct {
 	started []*exec.Cmd
 
 	mu     sync.Mutex
-	people map[string]*person // by their roles
+	people map[string]*person // test users, keyed by their roles
 	users  int
 }
 
 type node struct {
 	Number        int
 	Name, Clients string
-	pid           int // 0: killed
+	pid           int // process ID; 0 after the node was killed
 }
 
 var shared = sync.OnceValues(func() (*Cluster, error) {
@@ -126,8 +126,8 @@ var shared = sync.OnceValues(func() (*Cluster, error) {
 	return c, c.start()
 })
 
-// Shared returns the cluster that all tests share. Each test uses names of its own, and none runs
-// in parallel.
+// Shared returns the cluster that all tests share. Tests that use it must choose unique object
+// names and must not run in parallel.
 func Shared(t testing.TB) *Cluster {
 	t.Helper()
 	c, err := shared()
@@ -193,7 +193,7 @@ func (c *Cluster) start() (err error) {
 	return nil
 }
 
-// file returns the text of a file of the cluster, or "".
+// file returns the content of a file in the cluster's directory, or "" if it can't be read.
 func (c *Cluster) file(name string) string {
 	b, _ := os.ReadFile(filepath.Join(c.Dir, name))
 	return strings.TrimSpace(string(b))
@@ -216,7 +216,7 @@ func (c *Cluster) hizod(log string, args ...string) (pid int, err error) {
 
 func (c *Cluster) stop() {
 	for _, cmd := range c.started {
-		_ = cmd.Process.Kill() // the nodes of `hizod dev` end with it
+		_ = cmd.Process.Kill() // the nodes exit together with `hizod dev`
 		_ = cmd.Wait()
 	}
 }
@@ -229,7 +229,8 @@ func (c *Cluster) Command(t testing.TB, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// Try runs hizo as admin, and returns its standard output. The error has its standard error.
+// Try runs hizo as admin, and returns its standard output. On failure, the error includes the
+// standard error.
 func (c *Cluster) Try(stdin string, args ...string) (string, error) {
 	var said strings.Builder
 	cmd := exec.Command(filepath.Join(c.bin, "hizo"), args...)
@@ -241,7 +242,7 @@ func (c *Cluster) Try(stdin string, args ...string) (string, error) {
 	return string(out), err
 }
 
-// HizoIn is Try for a command that must succeed.
+// HizoIn is like Try, but fails the test if the command fails.
 func (c *Cluster) HizoIn(t testing.TB, stdin string, args ...string) string {
 	t.Helper()
 	out, err := c.Try(stdin, args...)
@@ -249,13 +250,13 @@ func (c *Cluster) HizoIn(t testing.TB, stdin string, args ...string) string {
 	return out
 }
 
-// Hizo is HizoIn without input.
+// Hizo is like HizoIn, with empty standard input.
 func (c *Cluster) Hizo(t testing.TB, args ...string) string {
 	t.Helper()
 	return c.HizoIn(t, "", args...)
 }
 
-// Call calls a method such as "ClusterService/Status" at one node as admin, in JSON.
+// Call invokes a method such as "ClusterService/Status" through one node's JSON API, as admin.
 func (c *Cluster) Call(node, method string, request, response any) error {
 	body, err := json.Marshal(request)
 	if err != nil {
@@ -302,7 +303,7 @@ func (c *Cluster) Leader(t testing.TB) (name string) {
 	return name
 }
 
-// NodeURL is the address of one node's own web port.
+// NodeURL returns the URL of the web UI on one specific node.
 func (c *Cluster) NodeURL(name string) string {
 	scheme, _, _ := strings.Cut(c.URL, ":")
 	return fmt.Sprintf("%s://localhost:%d", scheme, c.webPort+c.nodes[name].Number)
@@ -330,7 +331,7 @@ func (c *Cluster) Kill(t testing.TB, name string) {
 	}
 }
 
-// home is the directory of a node.
+// home returns the directory of a node.
 func (c *Cluster) home(name string) string {
 	return filepath.Join(c.Dir, "nodes", strconv.Itoa(c.nodes[name].Number))
 }

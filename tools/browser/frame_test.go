@@ -42,7 +42,8 @@ func TestARowArrivesAndNothingMoves(t *testing.T) {
 	}
 }
 
-// The hard case: the change has committed, and the leader dies before the browser has the response.
+// This tests the hardest case: the change is committed, but the leader dies before the browser gets
+// the response.
 func TestAFormAndAStreamSurviveTheLeader(t *testing.T) {
 	c := Shared(t)
 	c.Hizo(t, "vault", "create", "survivor")

@@ -15,8 +15,9 @@ import (
 	"time"
 )
 
-// turnOnHTTPS gives one node after the other a certificate, as docs/web.md says. The result trusts
-// them. The balancer of `hizod dev` ends with its last node, so the page gets the address of n1.
+// turnOnHTTPS gives each node in turn a certificate, as docs/web.md describes, and returns a TLS
+// configuration that trusts the certificates. The load balancer of `hizod dev` exits with the last
+// original node, so the web UI is then reached at n1's address.
 func turnOnHTTPS(t testing.TB, c *Cluster) *tls.Config {
 	company, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	must(t, err)
@@ -30,7 +31,7 @@ func turnOnHTTPS(t testing.TB, c *Cluster) *tls.Config {
 			[]byte("${1}name: "+address+"\n${1}certificate: "+home+"/web.pem"))
 		must(t, os.WriteFile(home+"/config.yaml", config, 0o600))
 		var text []byte
-		must(t, retry(waitTimeout, func() error { // until the killed node has let go of its seal
+		must(t, retry(waitTimeout, func() error { // retry until the killed process has released its seal
 			text, err = exec.Command(c.bin+"/hizod", "web-request", "--config", home+"/config.yaml").Output()
 			return err
 		}))
@@ -52,7 +53,7 @@ func turnOnHTTPS(t testing.TB, c *Cluster) *tls.Config {
 	return &tls.Config{RootCAs: trusted}
 }
 
-// All other tests use the plain HTTP of `hizod dev`.
+// This is the only test over HTTPS. All others use the plain HTTP of `hizod dev`.
 func TestThePageOverHTTPS(t *testing.T) {
 	Full(t)
 	c := Start(t)

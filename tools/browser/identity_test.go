@@ -28,7 +28,7 @@ func TestStopAnIdentity(t *testing.T) {
 		"--secret-id-stdin")
 	c.Hizo(t, "--token-file", token, "run", "--", "true")
 	p.Wait("by secret-id")
-	p.Wait("crawl/hub (password)") // which no rotation ends
+	p.Wait("crawl/hub (password)") // a value that no rotation would revoke
 
 	p.Eval(`{ window.touches = 0; const c = navigator.credentials, get = c.get.bind(c); c.get = o => (touches++, get(o)) }`, nil)
 	p.Click(`css=[name=rotate][value="crawl/queue"]`)

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// noted collects the failures that the kit reports.
+// noted is a testing.TB that records the failures that the Page helpers report.
 type noted struct {
 	testing.TB
 	text *strings.Builder
@@ -14,7 +14,7 @@ type noted struct {
 
 func (n noted) Errorf(format string, args ...any) { fmt.Fprintf(n.text, format+"\n", args...) }
 
-// All other tests pass by the absence of these failures.
+// The Page helpers must report real faults, because all other tests pass when they report none.
 func TestTheKitNoticesFaults(t *testing.T) {
 	var said strings.Builder
 	t.Run("faults", func(t *testing.T) {

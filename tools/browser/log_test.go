@@ -36,7 +36,7 @@ func TestLogShowsAndProves(t *testing.T) {
 	p.Wait(`did you mean "ledger/db"`)
 	p.Type("Resource", "ledger/db")
 	p.Press("Enter")
-	p.Wait("No record matches") // a put is neither a release nor a refusal
+	p.Wait("No record matches") // the search lists only released values and denials, not puts
 	p.Wait("where the log begins")
 	c.Hizo(t, "secret", "get", "ledger/db", "--field", "password", "--reason", "<b>the yearly review</b>")
 	p.Wait("ledger/db@1")
@@ -45,7 +45,7 @@ func TestLogShowsAndProves(t *testing.T) {
 
 	p.Click("css=#tail td a")
 	p.Wait("<b>the yearly review</b>")
-	if !*full { // the next checkpoint takes up to ten seconds
+	if !*full { // use an old record, because the next checkpoint takes up to ten seconds
 		p.Go("/log/record?sequence=1")
 	}
 	p.Wait("A checkpoint covers this record")
@@ -83,7 +83,7 @@ func openChecker(t *testing.T, c *Cluster, p *Page) {
 	p.Go("file://" + file)
 }
 
-// evidence is a proof and a state in one.
+// evidence combines the fields of an audit inclusion proof and of a verifier's state file.
 type evidence struct {
 	Record     object            `json:"record"`
 	Leaf       []byte            `json:"leaf"`
@@ -153,7 +153,7 @@ func TestCheckerRefusesTamperedProofs(t *testing.T) {
 		text, _, _ := strings.Cut(e.Checkpoint, "\n\n")
 		digest, hint := sha256.Sum256([]byte(text+"\n")), sha256.Sum256(e.Signers["n1"])
 		var der []byte
-		for der == nil || der[3] >= 32 { // one signature in 512 begins with a shorter number
+		for der == nil || der[3] >= 32 { // find a signature whose r is shorter than 32 bytes (1 in 512)
 			der, err = ecdsa.SignASN1(rand.Reader, key, digest[:])
 			must(t, err)
 		}

@@ -30,7 +30,7 @@ func spareNode(t *testing.T, c *Cluster) (fingerprint, tokenFile string) {
 	return strings.TrimSpace(string(out)), home + ".token"
 }
 
-// Each task begins on the first screen. The steps build on each other, and the last one seals the
+// Each task starts on the home page. The steps depend on each other, and the last one seals the
 // cluster.
 func TestOperatorTasks(t *testing.T) {
 	c := Start(t)
@@ -110,7 +110,7 @@ func TestClusterWithoutMajority(t *testing.T) {
 	c.Kill(t, "n3")
 	p.Wait("Not known now")
 	p.WaitGone("node failure")
-	p.await(func() error { // gossip takes some seconds to miss a node
+	p.await(func() error { // gossip takes some seconds to detect a dead node
 		if page := p.read(`fetch("/cluster").then(r => r.text())`); strings.Count(page, " is missing") != 2 {
 			return fmt.Errorf("the page does not name two nodes: %s", page)
 		}
@@ -127,7 +127,7 @@ func awaitMember(p *Page, node, pattern string) {
 		pattern, node))
 }
 
-// changeMembers takes n4 through every change, up to its removal.
+// changeMembers takes the node n4 through every membership change, ending with its removal.
 func changeMembers(t *testing.T, c *Cluster, operator *Page, fingerprint string) {
 	engineer := c.As(t, "SecurityEngineer")
 	engineer.Allow("net::ERR_")

@@ -19,14 +19,14 @@ import (
 	"github.com/chromedp/chromedp/kb"
 )
 
-// chromium returns the context of the one browser.
+// chromium starts the browser that all tests share, and returns its context.
 var chromium = sync.OnceValues(func() (context.Context, error) {
 	ctx, end := chromedp.NewExecAllocator(context.Background(), append(chromedp.DefaultExecAllocatorOptions[:],
 		chromedp.NoSandbox, chromedp.DisableGPU, chromedp.StartTimeout(4*waitTimeout),
 		chromedp.UserDataDir(work+"/chromium"),
 		chromedp.Flag("no-proxy-server", true), chromedp.Flag("lang", "en-GB"),
-		// Each window would otherwise draw its own address bar in further processes, which costs
-		// more than the page.
+		// Without this flag, each window starts extra processes to draw its address bar, which
+		// costs more than the page itself.
 		chromedp.Flag("disable-features",
 			"Translate,WebUIOmniboxPopup,WebUIOmniboxAimPopup,WebUIOmniboxFullPopup,InitialWebUI,WebUIReloadButton,"+
 				"PreloadTopChromeWebUI,SpareRendererForSitePerProcess"),
@@ -39,7 +39,7 @@ var chromium = sync.OnceValues(func() (context.Context, error) {
 				cmd.Path, cmd.Args = drop.Path, append(drop.Args[:3], cmd.Args...)
 			}
 		}),
-		chromedp.IgnoreCertErrors, // of identity providers that tests start
+		chromedp.IgnoreCertErrors, // the test identity providers have untrusted certificates
 	)...)
 	onExit(end)
 	ctx, _ = chromedp.NewContext(ctx)
@@ -48,10 +48,10 @@ var chromium = sync.OnceValues(func() (context.Context, error) {
 
 type object = map[string]any
 
-// Page is a browser tab. Its methods fail the test on error. So does an error in the console, where
-// Chromium reports violations of the Content Security Policy.
+// Page is a browser tab. Its methods fail the test on error. Errors in the browser console also
+// fail the test; that includes Content Security Policy violations.
 type Page struct {
-	User          string // "" unless the page is from Cluster.As
+	User          string // logged-in user; set only by Cluster.As
 	Authenticator string // id of the tab's virtual authenticator
 
 	t       testing.TB
@@ -124,8 +124,8 @@ func (c *Cluster) open(parent context.Context, t testing.TB, opts ...chromedp.Co
 	return p
 }
 
-// Allow accepts the console errors that contain one of these texts. Chromium reports each status
-// from 400 up ("status of 403") and each broken connection ("net::ERR_") there.
+// Allow ignores console errors that contain one of the given texts. Chromium logs a console error
+// for each HTTP status of 400 or above ("status of 403") and each failed connection ("net::ERR_").
 func (p *Page) Allow(texts ...string) { p.allowed = append(p.allowed, texts...) }
 
 func (p *Page) call(method string, params, out any) error {
@@ -169,8 +169,8 @@ func (p *Page) Eval(js string, out any) {
 	must(p.t, p.eval(js, out))
 }
 
-// await retries try until it succeeds, even across page loads. On timeout, it fails the test and
-// prints the page.
+// await calls the given function until it succeeds, even across page loads. On timeout, it fails
+// the test and prints the page.
 func (p *Page) await(try func() error) {
 	p.t.Helper()
 	if err := retry(waitTimeout, try); err != nil {
@@ -215,13 +215,13 @@ func (p *Page) read(js string) (text string) {
 	return text
 }
 
-// Text is what the page shows.
+// Text returns the visible text of the page.
 func (p *Page) Text() string { return p.read("document.body.innerText") }
 
-// HTML is the document as it is now.
+// HTML returns the current HTML of the document.
 func (p *Page) HTML() string { return p.read("document.documentElement.outerHTML") }
 
-// URL is the tab's address.
+// URL returns the tab's current URL.
 func (p *Page) URL() string { return p.read("location.href") }
 
 // waitForLoad waits for the navigation that the last input has triggered, if any.
@@ -257,7 +257,7 @@ func (p *Page) Back() {
 	p.waitForLoad()
 }
 
-// NoScript turns the scripts of pages off. Eval still works, without timers.
+// NoScript disables JavaScript in the tab. Eval still works, but timers do not.
 func (p *Page) NoScript() { p.CDP("Emulation.setScriptExecutionDisabled", object{"value": true}, nil) }
 
 //go:embed locate.js
@@ -291,7 +291,8 @@ func (p *Page) Click(name string) {
 	p.waitForLoad()
 }
 
-// AtMostClicks checks the number of clicks since the login or since the last check.
+// AtMostClicks fails the test if the number of clicks since the login or the previous call exceeds
+// the given limit.
 func (p *Page) AtMostClicks(most int) {
 	p.t.Helper()
 	if p.clicks > most {
@@ -319,7 +320,7 @@ func (p *Page) Type(name, text string) {
 	}
 }
 
-// Upload picks a file in a field.
+// Upload selects a file in the named file input.
 func (p *Page) Upload(name, file string) {
 	p.t.Helper()
 	p.Until(locate("input", name))

@@ -12,7 +12,7 @@ import (
 	"testing"
 )
 
-// A passkey of Chromium, from the link to its revocation.
+// This test follows a passkey in Chromium from the enrollment link to its revocation.
 func TestLifeOfAPasskey(t *testing.T) {
 	c := Shared(t)
 	c.HizoIn(t, Password+"\n", "user", "create", "pia", "--password-stdin")
@@ -80,7 +80,8 @@ func TestLifeOfAPasskey(t *testing.T) {
 	}))
 }
 
-// cookieAtOtherAPIs tries the session's token at the JSON API and at Vault's, and returns it.
+// cookieAtOtherAPIs tries the session cookie's token on the JSON API and the Vault API, and returns
+// the token.
 func cookieAtOtherAPIs(t *testing.T, c *Cluster, p *Page) string {
 	var jar struct {
 		Cookies []struct {

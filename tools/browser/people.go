@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// Password is that of all users whom As makes.
+// Password is the password of every user that Cluster.As creates.
 const Password = "correct horse battery staple"
 
 // person is a test user, with the passkey and cookies that are reused across tests.
@@ -16,8 +16,8 @@ type person struct {
 	Credentials, Cookies []object
 }
 
-// As opens the start screen for a user who has exactly these roles and a passkey. Tests that name
-// the same roles share the user and its session, so they must not disable it.
+// As opens the home page as a user who has exactly these roles and a passkey. Tests that name the
+// same roles share the user and the session, so they must not disable the user.
 func (c *Cluster) As(t testing.TB, roles ...string) *Page {
 	t.Helper()
 	c.mu.Lock()
@@ -44,7 +44,7 @@ func (c *Cluster) As(t testing.TB, roles ...string) *Page {
 		}
 		p.CDP("Network.setCookies", object{"cookies": who.Cookies}, nil)
 	}
-	if p.Go("/"); p.read("location.pathname") != "/" { // the session has ended
+	if p.Go("/"); p.read("location.pathname") != "/" { // a redirect means that the session is no longer valid
 		p.Login(who.name, Password)
 	}
 	p.CDP("Network.getCookies", nil, who)
@@ -62,7 +62,7 @@ func (p *Page) Login(user, password string) {
 	p.Until(`location.pathname == "/"`)
 }
 
-// enroll makes a passkey, with a link from admin.
+// enroll registers a passkey for the user, through an enrollment link that admin creates.
 func (p *Page) enroll(user string) {
 	p.t.Helper()
 	p.Go("/link#" + p.c.linkCode(p.t, user))

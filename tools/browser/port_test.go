@@ -23,8 +23,8 @@ func TestTheLinkOfHizodDevLogsInOnce(t *testing.T) {
 	}
 }
 
-// A neighbor on another port of the same host is the harder case: the browser sends the cookie with
-// its requests.
+// A site on another port of the same host is the harder case, because the browser sends the session
+// cookie with that site's requests.
 func TestOtherSitesCanOnlyLink(t *testing.T) {
 	c := Shared(t)
 	other := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -34,11 +34,11 @@ func TestOtherSitesCanOnlyLink(t *testing.T) {
 	}))
 	defer other.Close()
 	p := c.As(t, "Operator")
-	// a refusal in plain text names no icon
+	// A plain-text error response declares no icon, so the browser requests /favicon.ico.
 	p.Allow("status of 403", "status of 421", "frame-ancestors", "net::ERR_BLOCKED", "/favicon.ico")
 	records := func() string { return c.Hizo(t, "audit", "search", "--principal", "user/"+p.User, "--limit", "1") }
 	for _, site := range []string{other.URL, strings.Replace(other.URL, "127.0.0.1", "localhost", 1)} {
-		p.Until(`document.documentElement.dataset.live == "open"`) // the stream has made its record
+		p.Until(`document.documentElement.dataset.live == "open"`) // the event stream's audit record is written by now
 		before := records()
 		p.Go(site)
 		p.Until(`frames.length == 1`)

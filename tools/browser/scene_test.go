@@ -15,10 +15,10 @@ import (
 	"time"
 )
 
-// scene gives every screen something to show.
+// scene names the test data that gives every screen something to show.
 type scene struct {
 	vault, secret, workload string
-	reason, claim, run      string // free texts
+	reason, claim, run      string // free-form text fields
 }
 
 // sceneValue is the secret's value. No screen may show it.
@@ -26,13 +26,14 @@ const sceneValue = "value-that-no-screen-shows"
 
 var allRoles = []string{"SecurityEngineer", "PipelineOwner", "Operator", "Auditor"}
 
-// sceneScreen is one address, with the roles that see it. No roles: everybody.
+// sceneScreen is the URL of one screen, with the roles that may see it. An empty list means every
+// user.
 type sceneScreen struct {
 	name, path, roles string
 }
 
-// stage makes a secret with a rotation and a pipeline. A job logs in by an identity provider, is
-// refused once, and runs until the test ends.
+// stage creates a secret with a rotation and a pipeline. It also starts a job that logs in through
+// an identity provider, is denied once, and runs until the test ends.
 func (s scene) stage(t *testing.T, c *Cluster) []sceneScreen {
 	secret, pipeline := s.vault+"/"+s.secret, s.vault+"/"+s.workload
 	c.Hizo(t, "vault", "create", s.vault)

@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// hostileMarkup would leave an attribute or an element if it were not escaped. Names can't hold it;
-// the worst name looks like a link.
+// hostileMarkup would break out of an HTML attribute or element if it were not escaped. Names can't
+// contain markup, so the most hostile name is one that looks like a link.
 const (
 	hostileMarkup = `"'></textarea></title><b data-planted>{{.}}&lt;</b><img src=x onerror=planted()>`
 	hostilePath   = "javascript:planted=1,aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa"
@@ -144,8 +144,8 @@ func TestEveryScreen(t *testing.T) {
 
 const sweepOpen = `document.querySelectorAll("details").forEach(d => d.open = true);`
 
-// sweepPage opens all parts of the page. It checks that no text has become markup or a link, and
-// that no value is there.
+// sweepPage expands all sections of the page. It checks that no user-supplied text was rendered as
+// markup or a link, and that no secret value is shown.
 func sweepPage(p *Page) {
 	p.t.Helper()
 	var planted []string
@@ -159,7 +159,8 @@ func sweepPage(p *Page) {
 	}
 }
 
-// sweepKeys checks that Tab reaches every control, and that each shows its focus.
+// sweepKeys checks that the Tab key reaches every control, and that each control shows a focus
+// indicator.
 func sweepKeys(p *Page) {
 	p.t.Helper()
 	var count int
@@ -167,7 +168,7 @@ func sweepKeys(p *Page) {
 		var unreached = new Set([...document.querySelectorAll("a, button, input, select, textarea, summary, [tabindex='0']")].filter(e => e.checkVisibility() && !e.disabled));
 		addEventListener("focusin", e => getComputedStyle(e.target).outlineStyle != "none" && unreached.delete(e.target));
 		unreached.size`, &count)
-	for range count + 5 { // areas that scroll take the focus too
+	for range count + 5 { // extra presses, because scrollable areas also take the focus
 		p.CDP("Input.dispatchKeyEvent", object{"type": "rawKeyDown", "key": "Tab", "windowsVirtualKeyCode": 9}, nil)
 	}
 	var left []string

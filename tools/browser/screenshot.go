@@ -29,7 +29,7 @@ func (p *Page) SetViewport(width int, scheme string) {
 func (p *Page) Screenshot(name string) {
 	p.t.Helper()
 	dirs := map[string]string{}
-	if *pictures && p.t.Name() == "TestPictures" { // the docs keep only the screens
+	if *pictures && p.t.Name() == "TestPictures" { // only TestPictures writes images for the docs
 		dirs["webp"] = "../../docs/web"
 	}
 	if dir := os.Getenv("SHOTS"); dir != "" {
@@ -37,7 +37,7 @@ func (p *Page) Screenshot(name string) {
 	}
 	for format, dir := range dirs {
 		must(p.t, os.MkdirAll(dir, 0o755))
-		// The cluster's directory has a random name, which would tell the reader nothing.
+		// Replace the random name of the cluster's directory, which is meaningless in a screenshot.
 		p.Eval(`for (const texts = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT); texts.nextNode(); )
 			texts.currentNode.data = texts.currentNode.data.replaceAll(`+jsString(p.c.Dir)+`, "hizo-dev")`, nil)
 		for _, width := range []int{360, 1280} {
@@ -63,8 +63,8 @@ const (
 	axeSHA256  = "29348999450cdf2849a8e70b7912fc2da85a849da39c0d0d5394f51d4a9ed95c"
 )
 
-// axeSource downloads the package once. Nothing of it is installed, and nothing runs outside of the
-// browser.
+// axeSource downloads axe-core once and returns its script. The package is not installed, and its
+// code runs only in the browser.
 var axeSource = sync.OnceValues(func() (string, error) {
 	const dir = "../../build/tools"
 	archive := filepath.Join(dir, "axe-core-"+axeVersion+".tgz")

@@ -33,7 +33,8 @@ func newProject(t *testing.T, vault string) *project {
 	return j
 }
 
-// run runs the pipeline as its workload, and returns the value of a variable or the refusal.
+// run runs the pipeline as its workload, and returns the value of a variable, or the error message
+// if the run is denied.
 func (j *project) run(variable string, flags ...string) string {
 	out, err := j.Try("", append(append([]string{"--token-file", j.token, "run"}, flags...), "--",
 		"printenv", variable)...)
@@ -50,7 +51,7 @@ func (j *project) gets(variable, want string, flags ...string) {
 	}
 }
 
-// consumer starts a job that follows its values. The result sends it a signal.
+// consumer starts a job with `hizo run --watch`. The returned function sends the job a signal.
 func (j *project) consumer() func(syscall.Signal) {
 	cmd := j.Command(j.t, "--token-file", j.token, "run", "--watch", "--on-change", "restart", "--splay",
 		"0s", "--", "cat")
@@ -63,7 +64,7 @@ func (j *project) consumer() func(syscall.Signal) {
 	return signal
 }
 
-// findFromNow opens the screen of a name, beginning at the first screen.
+// findFromNow starts on the home page ("Now") and navigates to the page of the named object.
 func findFromNow(p *Page, name string) {
 	p.t.Helper()
 	p.Go("/")
@@ -73,7 +74,7 @@ func findFromNow(p *Page, name string) {
 	p.Click(name)
 }
 
-// sendForm fills in pairs of name and text, clicks the form's button, and waits for the result.
+// sendForm fills in a form from pairs of field name and text, submits it, and waits for the result.
 func sendForm(p *Page, form string, fields ...string) {
 	p.t.Helper()
 	for i := 0; i < len(fields); i += 2 {
@@ -125,7 +126,7 @@ func TestRotationIsSeenLive(t *testing.T) {
 func TestFailedRotationIsSeenLive(t *testing.T) {
 	Full(t)
 	j := newProject(t, "broken")
-	// stores it, although the dry run fails
+	// Ignore the error: the rotation is stored even though its dry run fails.
 	_, _ = j.Try("", "rotation", "set", j.secret, "--every", "720h", "--target", "postgresql",
 		"--option", "host=127.0.0.1", "--option", "port=1", "--option", "tls=disable", "--option", "database=train")
 	defer j.Hizo(t, "rotation", "delete", j.secret, "--force", "--yes")

@@ -25,18 +25,18 @@ import (
 	"github.com/zitadel/oidc/v3/pkg/op"
 )
 
-// provider is the example server of zitadel/oidc. Its address 127.0.0.1 is another site than the
-// page's localhost.
+// provider is an OIDC provider, the example server of zitadel/oidc. It listens on 127.0.0.1, which
+// the browser treats as a different site from the web UI's localhost.
 type provider struct {
 	*storage.Storage
 	url string
-	// this person is logged in by redirects alone, which the example can't do by itself
+	// user to log in without a login form, which the example server can't do itself
 	remembers atomic.Pointer[string]
-	withholds atomic.Bool // the address of the callback is shown instead of followed
+	withholds atomic.Bool // whether to display the callback URL instead of redirecting to it
 	redeemed  atomic.Int64
 }
 
-// everybody has an account at the provider, with the name as subject.
+// everybody is a user store in which every name has an account, with that name as its subject.
 type everybody struct{}
 
 func (everybody) GetUserByID(id string) *storage.User {
@@ -107,7 +107,8 @@ func logInAtProvider(p *Page, subject string) {
 	p.Click("Login")
 }
 
-// accountLink makes a user without a password, and a link for it.
+// accountLink creates a user without a password, and returns the URL from `hizo user link
+// --account` for that user.
 func accountLink(t *testing.T, c *Cluster, user string) string {
 	c.Hizo(t, "user", "create", user, "--no-password")
 	var link struct{ Code string }
@@ -115,7 +116,8 @@ func accountLink(t *testing.T, c *Cluster, user string) string {
 	return c.URL + "/link#" + link.Code
 }
 
-// beginDeviceLogin starts `hizo login --sso --bind`. finish waits for its end.
+// beginDeviceLogin starts `hizo login --sso --bind`. The returned function waits for the command to
+// exit.
 func beginDeviceLogin(t *testing.T, c *Cluster, user string) (address, code string, finish func()) {
 	login := c.Command(t, "login", "--sso", "--bind")
 	login.Env = append(login.Env, "HIZO_TOKEN_FILE="+filepath.Join(t.TempDir(), "token"))
@@ -229,7 +231,8 @@ func TestSingleSignOn(t *testing.T) {
 	finish()
 }
 
-// The cookies as the browser gets them. Logins that were only begun must not fill its headers.
+// This test checks the cookies as the browser receives them. Abandoned logins must not accumulate
+// cookies that overflow the request headers.
 func TestSingleSignOnCookies(t *testing.T) {
 	c := Shared(t)
 	startProvider(t, c)

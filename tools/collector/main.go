@@ -48,7 +48,7 @@ func main() {
 	config := factory.CreateDefaultConfig()
 	if c, ok := config.(*webhookeventreceiver.Config); ok {
 		// This receiver is older than the HTTP library that it is built with here. In that
-		// combination, only the settings of the HTTP server are decoded.
+		// combination only the HTTP server settings are decoded, so set the others directly.
 		c.Path, c.SplitLogsAtJSONBoundary, c.ReadTimeout, c.WriteTimeout = "/", true, "10s", "10s"
 	}
 	check(confmap.NewFromStringMap(settings).Unmarshal(config))

@@ -9,7 +9,8 @@ import (
 
 const module = "github.com/hizo/hizo"
 
-// ranks orders the top-level directories. A package may import its own directory and lower ranks.
+// ranks orders the top-level directories into layers. A package may import packages from its own
+// top-level directory and from directories of lower rank.
 var ranks = map[string]int{
 	"cmd": 5, "chaos": 5, "deploy": 5, "api": 4, "cluster": 3, "fsm": 2, "transport": 2, "crypto": 1,
 }
@@ -22,14 +23,14 @@ var independent = []string{"api/service", "cmd/hizo/internal/command"}
 // restricted maps an import path, with everything below it, to the directories that may import it.
 // Tests may import the packages of this module anywhere.
 var restricted = map[string][]string{
-	// These need cgo, and the client is built without it.
+	// These imports need cgo, and the client is built without cgo.
 	"C":                               {"crypto/seal/pkcs11"},
 	"github.com/ThalesGroup/crypto11": {"crypto/seal/pkcs11"},
 	"github.com/miekg/pkcs11":         {"crypto/seal/pkcs11", "crypto/seal/softhsm"},
 	module + "/crypto/seal/pkcs11":    {"crypto/seal/pkcs11", "cmd/hizod", "chaos"},
 	module + "/crypto/seal/softhsm":   {"crypto/seal/softhsm", "cmd/hizod", "chaos"},
 
-	// This would make the client larger.
+	// This dependency would increase the size of the client binary.
 	"go.opentelemetry.io": {"api/observe", "cluster/sink"},
 }
 
@@ -76,8 +77,8 @@ func child(p, dir string) string {
 	return name
 }
 
-// violation returns the reason why a file in dir must not import imported, or "" if it may. test
-// says that it is a _test.go file.
+// violation returns the reason why a file in dir must not import the given package, or "" if the
+// import is allowed. The test argument says whether the file is a _test.go file.
 func violation(dir string, test bool, imported string) string {
 	for prefix, allowed := range restricted {
 		if within(imported, prefix) && !(test && within(prefix, module)) &&
@@ -96,7 +97,7 @@ func violation(dir string, test bool, imported string) string {
 		return "the top-level directories are " + direction
 	case from == "fsm" && to == "crypto" && target != "crypto/identity" && !isTestKit(target):
 		return "the state machine never sees keys or plaintext"
-	case test && to == "chaos": // simulations use the checkers
+	case test && to == "chaos": // simulation tests use the chaos checkers
 		return ""
 	case from != to && ranks[from] <= ranks[to]:
 		return "imports go one way: " + direction

@@ -18,7 +18,8 @@ const (
 	observePort = 7903
 )
 
-// CheckCluster returns all errors in the objects of an overlay that runs nodes.
+// CheckCluster checks the objects of a kustomize overlay that deploys Hizo nodes, and returns all
+// problems.
 func (o *Objects) CheckCluster() []string {
 	if len(o.Sets) != 1 || len(o.Namespaces) != 1 {
 		return []string{"want one StatefulSet and one Namespace"}
@@ -88,7 +89,7 @@ func (o *Objects) sameNamespace() []string {
 	return bad
 }
 
-// checkSelectors checks that all selectors match the pods of nodes.
+// checkSelectors checks that all label selectors match the Hizo node pods.
 func (o *Objects) checkSelectors(node map[string]string) []string {
 	var bad []string
 	check := func(what string, selector *metav1.LabelSelector) {

@@ -120,7 +120,7 @@ func (o *Objects) CheckConfig(text []byte, ordinal int) []string {
 				return &v.VolumeSource
 			}
 		}
-		return nil // a volume claim of the StatefulSet
+		return nil // the mount refers to a volume claim template of the StatefulSet
 	}
 	if volume(c.DataDir) != nil {
 		say("the data are on no volume of their own")

@@ -18,7 +18,8 @@ const tokenFile = "/var/run/secrets/hizo/token"
 
 var audience = regexp.MustCompile(`^hizo:[0-9a-f]{32}$`)
 
-// CheckJob returns all reasons why a job would not get its secrets from a cluster.
+// CheckJob returns all problems that would keep the Kubernetes Job in o from fetching its secrets
+// from the given cluster.
 func (o *Objects) CheckJob(cluster *Objects) []string {
 	if len(o.Jobs) != 1 || len(o.CronJobs) != 1 || len(cluster.Sets) != 1 {
 		return []string{"want one Job, one CronJob and one cluster"}

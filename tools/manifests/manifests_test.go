@@ -20,7 +20,7 @@ func load(t *testing.T) filesys.FileSystem {
 	return files
 }
 
-// check renders everything and returns what is wrong with it, errors of rendering included.
+// check renders all overlays and returns their problems, including rendering errors.
 func check(t *testing.T, files filesys.FileSystem) []string {
 	t.Helper()
 	entrypoint, err := filepath.Abs("../../deploy/compose/entrypoint")
@@ -54,7 +54,7 @@ func check(t *testing.T, files filesys.FileSystem) []string {
 
 func nodes(t *testing.T, o *Objects, entrypoint string) []string {
 	t.Helper()
-	temp := t.TempDir() // the template as the pod sees it, from the rendered ConfigMap
+	temp := t.TempDir() // directory for the template from the rendered ConfigMap, as the pod sees it
 	var bad []string
 	for _, m := range o.ConfigMaps {
 		for name, text := range m.Data {
@@ -77,7 +77,7 @@ func TestShipped(t *testing.T) {
 	}
 }
 
-// Each of these mistakes was made on purpose, and has to be found.
+// Each case plants one mistake in the manifests, which the checks must find.
 func TestMistakesAreFound_Slow(t *testing.T) {
 	const set, net, svc, pdb = "base/statefulset.yaml", "base/network.yaml", "base/services.yaml", "base/disruption.yaml"
 	for _, m := range []struct{ file, old, new, want string }{

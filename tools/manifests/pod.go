@@ -96,7 +96,7 @@ func hasPort(c corev1.Container, p intstr.IntOrString) bool {
 	})
 }
 
-// mount returns the volume mount of a container that contains a path.
+// mount returns the container's volume mount under which file lies.
 func mount(c corev1.Container, file string) (corev1.VolumeMount, bool) {
 	var best corev1.VolumeMount
 	for _, m := range c.VolumeMounts {

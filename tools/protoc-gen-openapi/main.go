@@ -35,7 +35,7 @@ func main() {
 		g := generator{p, doc["components"].(object)["schemas"].(object)}
 		for _, f := range p.Files {
 			if f.Desc.Package() != "hizo.v1" {
-				return nil // the calls between nodes
+				return nil // skip the internal node-to-node API
 			}
 			for _, s := range f.Services {
 				for _, m := range s.Methods {

@@ -26,8 +26,8 @@ import (
 	"strings"
 )
 
-// sentence is one sentence with its source position. about is the declaration, flag or heading to
-// which it belongs.
+// sentence is one sentence with its source position. The about field names the declaration, flag or
+// heading that it belongs to.
 type sentence struct {
 	file  string
 	line  int
@@ -208,7 +208,7 @@ var (
 	endings  = regexp.MustCompile("[.!?][)`*_\"]*\\s+([A-Z`*_\"(])")
 )
 
-const shortest = 5 // in words; shorter texts are labels
+const shortest = 5 // minimum sentence length in words; shorter texts are labels
 
 func split(file string, line int, about, text string) (found []sentence) {
 	text = strings.Join(strings.Fields(text), " ")

@@ -23,12 +23,14 @@ type Budget struct {
 
 type debt struct {
 	time.Duration
-	widest bool // the key is an IPv4 address or an IPv6 /48
+	widest bool // whether this is a top-level network: an IPv4 address or an IPv6 /48
 }
 
 const (
-	totalShare  = 80  // all networks together get 1/80 of a core
-	minShare    = 500 // but each gets at least 1/500, enough for a health check on a new connection every 2 s
+	totalShare = 80 // all networks together get 1/80 of a core
+	// each network gets at least 1/500 of a core, enough for a health check on a new connection
+	// every 2 s
+	minShare    = 500
 	maxDebts    = 8192
 	settleEvery = 100 * time.Millisecond
 )
@@ -43,9 +45,9 @@ func NewBudget(credit time.Duration, known *KnownNetworks) *Budget {
 // Allows reports whether new work may begin for the client at an address.
 func (b *Budget) Allows(addr netip.Addr) bool { return b.charge(addr, 0) < b.credit }
 
-// Charge adds cost to a client's debt, and reports whether work in progress may continue. That
-// limit is twice the credit: otherwise, many legitimate clients behind one address could all start,
-// and none would finish its login.
+// Charge adds a CPU cost to a client's debt, and reports whether work in progress may continue.
+// Such work may continue up to twice the credit. Otherwise many legitimate clients behind one
+// address could all start to log in, and none would finish.
 func (b *Budget) Charge(addr netip.Addr, cost time.Duration) bool {
 	return b.charge(addr, cost) < 2*b.credit
 }
@@ -67,7 +69,7 @@ func (b *Budget) charge(addr netip.Addr, cost time.Duration) (highest time.Durat
 		} else {
 			d.Duration += cost / 2
 		}
-		d.Duration = min(d.Duration, 3*b.credit) // so that a network is served again soon after an attack
+		d.Duration = min(d.Duration, 3*b.credit) // cap the debt, so that a network is served again soon after an attack
 		// If the table is full, new networks are not charged. With a shared debt, an attacker who
 		// fills the table could lock out all new clients.
 		if cost > 0 && (listed || len(b.debts) < maxDebts) {

@@ -13,7 +13,7 @@ import (
 func TestBudgetOfManyNetworks(t *testing.T) {
 	for name, c := range map[string]struct {
 		addr     func(i int) netip.Addr
-		want     time.Duration // in 400 s: credits, and the share
+		want     time.Duration // CPU time granted in 400 s: the burst credits plus the sustained rate
 		innocent string
 	}{
 		"one address": {
@@ -64,8 +64,9 @@ func TestBudgetRemembersFewNetworks(t *testing.T) {
 	}
 }
 
-// An unauthenticated client that sends without end loses the connection, and gets few new ones. By
-// these, a client at the same address can show its login.
+// An unauthenticated client that sends data endlessly is disconnected, and only a few new
+// connections from its address are accepted. Those few let a legitimate client at the same address
+// authenticate.
 func TestBytesAreCharged(t *testing.T) {
 	tcp, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -121,7 +122,8 @@ func TestBytesAreCharged(t *testing.T) {
 	}
 }
 
-// Many addresses, each within its rate, can't exhaust the attempts of a client that makes few.
+// Many addresses, each within its own rate, can't exhaust the overall limit for a client that makes
+// few attempts.
 func TestTotalKeepsRoomForQuietClients(t *testing.T) {
 	now := time.Now()
 	l := NewLimiter(LimiterConfig{
@@ -138,8 +140,8 @@ func TestTotalKeepsRoomForQuietClients(t *testing.T) {
 	}
 }
 
-// Guesses from one /48 lock nobody else out of the account, and guesses from everywhere don't lock
-// out a known network.
+// Password guessing from one /48 does not lock other networks out of the account, and guessing from
+// many networks does not lock out a known network.
 func TestGuessesDoNotLockOutTheOwner(t *testing.T) {
 	now, known := time.Now(), NewKnownNetworks(nil)
 	office := netip.MustParseAddr("198.51.100.1")

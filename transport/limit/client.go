@@ -20,7 +20,7 @@ type Client []Key
 // Key identifies a principal, or one of the nested networks of a Client.
 type Key struct {
 	Net  netip.Prefix
-	Name string // of a principal; empty for a network
+	Name string // principal name; empty for a network
 }
 
 // String implements fmt.Stringer.
@@ -37,7 +37,7 @@ func (k Key) String() string {
 // Principal returns the Client for an authenticated principal, regardless of its address.
 func Principal(name string) Client { return Client{{Name: name}} }
 
-// Network returns the client at this address. All clients without an address count as one client.
+// Network returns the Client for an IP address. All clients without an address count as one client.
 func Network(addr netip.Addr) Client {
 	addr = addr.Unmap().WithZone("")
 	if !addr.Is6() {
@@ -71,14 +71,14 @@ type KnownNetworks struct {
 	mu     sync.RWMutex
 	recent map[Key]struct{}
 	older  map[Key]struct{}
-	within map[Key]int // number of entries in recent, by /48
-	since  time.Time   // when recent was created
+	within map[Key]int // number of entries in the recent map, by /48 network
+	since  time.Time   // creation time of the recent map
 }
 
 const (
 	knownFor  = 7 * 24 * time.Hour
-	maxKnown  = 8192 // in each of the two maps
-	maxWithin = 256  // entries per /48
+	maxKnown  = 8192 // maximum entries in each of the two maps of KnownNetworks
+	maxWithin = 256  // maximum entries per /48 network
 )
 
 // NewKnownNetworks returns an empty set. A nil now means time.Now.

@@ -12,11 +12,11 @@ import (
 // Costs of work for an unauthenticated client. Go cannot measure the CPU time of one connection, so
 // these are generous estimates.
 const (
-	CostCall       = 100 * time.Microsecond // a call that is rejected or served from memory
-	CostPassword   = 200 * time.Millisecond // an argon2id hash
-	costConnection = 2 * time.Millisecond   // a TLS handshake
-	costRead       = 20 * time.Microsecond  // waking up for a packet
-	costByte       = 500 * time.Nanosecond  // per byte, assuming the smallest HTTP/2 frames
+	CostCall       = 100 * time.Microsecond // cost of a call that is rejected or served from memory
+	CostPassword   = 200 * time.Millisecond // cost of an argon2id hash
+	costConnection = 2 * time.Millisecond   // cost of a TLS handshake
+	costRead       = 20 * time.Microsecond  // cost of waking up to read a packet
+	costByte       = 500 * time.Nanosecond  // cost per byte read, assuming the smallest HTTP/2 frames
 )
 
 // ErrOverBudget is returned by a read when an unknown network has used up its CPU time.
@@ -30,16 +30,17 @@ func AddrOf(a net.Addr) netip.Addr {
 	return netip.Addr{}
 }
 
-// Listener charges unknown networks for their connections and for the bytes that they send. It
-// closes a connection that is over budget, and calls refused with its address.
+// Listener wraps l so that unknown networks are charged for their connections and for the bytes
+// that they send. It closes a connection that is over budget, and reports its address to the
+// refused callback.
 func (b *Budget) Listener(l net.Listener, refused func(netip.Addr)) net.Listener {
 	return &chargingListener{Listener: l, budget: b, refused: refused}
 }
 
 // A node that has just started has no known networks, so an attacker could lock out all clients
-// that share its address before any of them authenticates. Therefore a small random sample of
-// connections may send a handshake and one call over budget. They cost about as much as rejecting
-// the others.
+// behind the attacker's address before any of them authenticates. Therefore a small random sample
+// of over-budget connections may still send a handshake and one call. Serving the sample costs
+// about as much as rejecting the other connections.
 const (
 	sampleOneIn = 64
 	sampleBytes = 6 << 10
@@ -86,7 +87,7 @@ type chargedConn struct {
 	refused   func(netip.Addr)
 	addr      netip.Addr
 	allowance int         // bytes that may still be read over budget; used only by Read
-	free      atomic.Bool // its network is known, so nothing is charged
+	free      atomic.Bool // set if the client's network is known, and so exempt from charges
 }
 
 func (c *chargedConn) Read(p []byte) (int, error) {
@@ -110,8 +111,8 @@ func (c *chargedConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Hold acquires a slot for a connection until it is closed. If there is none, or if the slot is
-// evicted later, Hold closes the connection and calls refused with its address.
+// Hold acquires a slot for a connection until it is closed. If no slot is available, or if the slot
+// is evicted later, Hold closes the connection and reports its address to the refused callback.
 func (p *Slots) Hold(conn net.Conn, refused func(netip.Addr)) (net.Conn, bool) {
 	addr := AddrOf(conn.RemoteAddr())
 	slot, ok := p.Take(addr, func() {

@@ -14,7 +14,7 @@ import (
 // however many addresses it uses.
 type Pool struct {
 	size int
-	each int // limit per client
+	each int // maximum capacity that one client may hold
 	// turnover lets a client without a slot evict the oldest slot when all clients hold equally
 	// many. It suits short calls: legitimate clients have finished by then, so only attackers lose
 	// their slots.
@@ -22,7 +22,7 @@ type Pool struct {
 
 	mu    sync.Mutex
 	root  group
-	order list.List // of *Slot, oldest first
+	order list.List // list of *Slot, oldest first
 }
 
 // group is a node in the tree of nested networks and principals. It accounts for all slots below
@@ -32,25 +32,25 @@ type group struct {
 	parent  *group
 	used    int
 	members map[Key]*group
-	slots   list.List // of *Slot, oldest first; only at the innermost level
+	slots   list.List // list of *Slot, oldest first; used only in leaf groups
 }
 
 // Slot is a part of a Pool that a client holds.
 type Slot struct {
 	pool  *Pool
-	group *group // nil after release or eviction
+	group *group // group that holds the slot; nil after release or eviction
 	size  int
 	end   func()
 
 	inPool, inGroup *list.Element
 }
 
-// NewPool returns a Pool with a capacity of size, of which one client may hold at most each. The
+// NewPool returns a Pool with the given total capacity (size) and per-client limit (each). The
 // caller chooses the unit, such as bytes or connections.
 func NewPool(size, each int) *Pool { return &Pool{size: size, each: each} }
 
-// Take acquires a slot of the given size, or returns false. end is called if the slot is later
-// evicted for another client; it must not block.
+// Take acquires a slot of the given size, or returns false. The end callback runs if the slot is
+// later evicted for another client; it must not block.
 func (p *Pool) Take(who Client, size int, end func()) (*Slot, bool) {
 	var ended []*Slot
 	defer func() {
@@ -183,14 +183,16 @@ type Slots struct {
 	reserved, others *Pool
 }
 
-// NewSlots returns size slots, half of them reserved for known networks.
+// NewSlots returns a Slots with the given number of slots, half of them reserved for known
+// networks.
 func NewSlots(size int, known *KnownNetworks) *Slots {
 	p := &Slots{known: known, reserved: NewPool(size/2, size/2), others: NewPool(size-size/2, size-size/2)}
 	p.others.turnover = true
 	return p
 }
 
-// NewPublicSlots returns size slots for a port that has no authentication.
+// NewPublicSlots returns a Slots with the given number of usable slots, for a port that has no
+// authentication.
 func NewPublicSlots(size int) *Slots { return NewSlots(2*size, NewKnownNetworks(nil)) }
 
 // Take acquires one slot for the client at addr. See Pool.Take.

@@ -25,7 +25,8 @@ func TestNetworks(t *testing.T) {
 	}
 }
 
-// takes asks for n slots and returns how many of them this client still has.
+// takes requests n slots for a client. The returned function reports how many of them the client
+// still holds.
 func takes(p *Pool, who Client, n int) func() int {
 	var ended int
 	var mu sync.Mutex
@@ -69,7 +70,7 @@ func TestOneOwnerOfManyNetworks(t *testing.T) {
 	if sum != 50 || other() != 50 {
 		t.Errorf("the owner of the /48 has %d, another client %d", sum, other())
 	}
-	// In the /48, the first /56 has almost everything. Another /56 gets its share of it.
+	// Within the /48, the first /56 holds almost all slots. Another /56 still gets its fair share.
 	if neighbor := takes(p, Network(addr("2001:db8:1:ff00::1")), 10); neighbor() != 10 || other() != 50 {
 		t.Errorf("a neighbor has %d of 10, the other client %d", neighbor(), other())
 	}
@@ -104,7 +105,7 @@ func TestKnownNetworksKeepTheirHalf(t *testing.T) {
 	p := NewSlots(100, known)
 	known.Add(addr("192.0.2.1"))
 	var ended []int
-	for i := range 60 { // more unknown networks than slots: the oldest give way, and nobody gets two
+	for i := range 60 { // with more unknown networks than slots, the oldest are evicted and no network gets two
 		for range 2 {
 			p.Take(netip.AddrFrom4([4]byte{10, 0, 0, byte(i)}), func() { ended = append(ended, i) })
 		}
@@ -148,8 +149,8 @@ func BenchmarkTake(b *testing.B) {
 	}
 }
 
-// A client gets no more than its share of a pool that has room. The networks of one owner divide
-// that share.
+// The per-client limit applies even if the pool has free capacity. The subnets of one client share
+// that limit.
 func TestOneClientHasALimit(t *testing.T) {
 	p := NewPool(100, 10)
 	first := takes(p, Network(addr("2001:db8:1:100::1")), 50)

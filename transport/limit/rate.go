@@ -33,11 +33,11 @@ func (r Rate) half() Rate { return Rate{Every: 2 * r.Every, Burst: (r.Burst + 1)
 type LimiterConfig struct {
 	Address Rate // attempts per IPv4 address or IPv6 /64; an unknown /56 or /48 is limited to twice that
 	Pair    Rate // attempts on one account from one address
-	// attempts per account, with separate buckets for known and unknown networks; higher than Pair,
-	// so that one address can't exhaust it
+	// attempts per account, counted separately for known and unknown networks; higher than Pair, so
+	// that one address can't exhaust it
 	Account Rate
 	Total   Rate // attempts in total, half of them reserved for known networks
-	Entries int  // size of each table of buckets
+	Entries int  // maximum entries in each table of token buckets
 	Now     func() time.Time
 }
 
@@ -56,7 +56,7 @@ const defaultEntries = 8192
 // LimitedBy names the limit that rejected an attempt.
 type LimitedBy string
 
-// The limits of a Limiter.
+// The limits that can reject an attempt.
 const (
 	ByAddress LimitedBy = "address"
 	ByPair    LimitedBy = "account at an address"
@@ -86,7 +86,7 @@ type Flood struct {
 	Sources []string
 }
 
-// maxSources bounds Flood.Sources.
+// maxSources is the maximum length of Flood.Sources.
 const maxSources = 8
 
 // Refusals counts rejected clients until Drain collects them for an audit record. The zero value is
@@ -126,11 +126,11 @@ type Limiter struct {
 	known *KnownNetworks
 
 	mu            sync.Mutex
-	knownTotal    entry // total for known networks
-	unknownTotal  entry // total for all other networks
+	knownTotal    entry // overall bucket for known networks
+	unknownTotal  entry // overall bucket for unknown networks
 	address       table
-	wide          table // IPv6 /56 and /48
-	underPressure table // per-network limit while the total is more than half used
+	wide          table // buckets of IPv6 /56 and /48 networks
+	underPressure table // per-network buckets that apply while the overall bucket is more than half empty
 	pairs         table
 	accounts      table
 }
@@ -169,9 +169,10 @@ func (l *Limiter) Allow(addr netip.Addr, account string) Verdict {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	// Check the narrowest bucket first. An attempt that it rejects takes no token from the others,
-	// so one attacker can't exhaust the total. The total is checked before the accounts and charged
-	// last, so accounts are charged at most at the rate of the total.
+	// Check the narrowest bucket first. An attempt that it rejects takes no token from the other
+	// buckets, so one attacker can't exhaust the overall limit. The overall bucket is checked
+	// before the account buckets and charged last, so accounts are charged at most at the overall
+	// rate.
 	source := who.narrowest().String()
 	if v := l.address.take(source, "", ByAddress, source, now); !v.OK {
 		return v
@@ -181,8 +182,8 @@ func (l *Limiter) Allow(addr netip.Addr, account string) Verdict {
 			return v
 		}
 	}
-	// Many networks together can exhaust the total while each stays within its rate. The second
-	// half of the total is therefore reserved for networks with few attempts.
+	// Many networks together can exhaust the overall limit while each stays within its own rate.
+	// The second half of the overall bucket is therefore reserved for networks with few attempts.
 	if !isKnown && total.bucket.TokensAt(now) < float64(total.bucket.Burst())/2 {
 		if v := l.underPressure.take(who[0].String(), "", ByTotal, source, now); !v.OK {
 			return v
@@ -247,7 +248,7 @@ type entry struct {
 	lastRetry time.Time // the latest retry time suggested so far
 
 	idleAt time.Time // when the bucket is full again, so that the entry can be evicted
-	index  int       // in the heap
+	index  int       // position in the table's heap
 }
 
 func (e *entry) take(by LimitedBy, source string, now time.Time) Verdict {
@@ -256,7 +257,7 @@ func (e *entry) take(by LimitedBy, source string, now time.Time) Verdict {
 	}
 	e.rejected.add(Flood{Count: 1, First: now, Last: now, Sources: []string{source}})
 	wait := e.timeUntil(1, now)
-	if by != ByAddress { // in a shared bucket, attackers could inflate every client's backoff
+	if by != ByAddress { // stagger only per address: in a shared bucket, attackers could inflate every client's backoff
 		return Verdict{By: by, RetryAfter: wait, Backoff: wait}
 	}
 	every := time.Duration(float64(time.Second) / float64(e.bucket.Limit()))
@@ -267,7 +268,8 @@ func (e *entry) take(by LimitedBy, source string, now time.Time) Verdict {
 	return Verdict{By: by, RetryAfter: wait, Backoff: backoff}
 }
 
-// maxBackoff limits the staggering, because the clients that are ahead may never retry.
+// maxBackoff caps the staggered backoff, because the clients that were given earlier retry times
+// may never retry.
 const maxBackoff = 10 * time.Second
 
 // timeUntil returns how long it takes until the bucket holds n tokens.

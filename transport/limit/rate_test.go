@@ -73,11 +73,11 @@ func TestLimitByAccountFromEverywhere(t *testing.T) {
 	}
 }
 
-// TestOneAttackerCannotExhaustTheTotal: what is stopped by a narrow bucket takes
-// nothing from the wide one, and what the wide one stops drains no account.
+// An attempt that a per-address bucket rejects takes no token from the overall bucket. An attempt
+// that the overall bucket rejects takes no token from an account's bucket.
 func TestOneAttackerCannotExhaustTheTotal(t *testing.T) {
 	l, _ := newLimiter(LimiterConfig{Address: address, Account: account, Total: Rate{Every: time.Hour, Burst: 10}})
-	attempts(l, 1000, home, user("alice")) // 2 of the total's 5 pass
+	attempts(l, 1000, home, user("alice")) // 2 attempts pass, using 2 of the 5 overall tokens
 	for i, want := range []bool{true, true, true, false} {
 		who := user(fmt.Sprintf("u%d", i))
 		if v := l.Allow(netip.AddrFrom4([4]byte{10, 0, 0, byte(i)}), who); v.OK != want || !want && v.By != ByTotal {
@@ -119,9 +119,8 @@ func TestOneClientsAddresses(t *testing.T) {
 	}
 }
 
-// TestOneNetworkCannotExhaustLogins: neither the owner of a /56, nor one of a /48, nor four
-// addresses use up what all share, and a client that has logged in lately does not notice more of
-// them.
+// Neither a /56, a /48, nor four addresses can exhaust the overall limit. Even a larger attack does
+// not affect a client that has recently logged in.
 func TestOneNetworkCannotExhaustLogins(t *testing.T) {
 	l, k := newLimiter(LimiterConfig{Address: Rate{Every: 100 * time.Millisecond, Burst: 60}})
 	l.known.Add(home)
@@ -138,7 +137,7 @@ func TestOneNetworkCannotExhaustLogins(t *testing.T) {
 	} {
 		k.now = k.now.Add(time.Hour)
 		passed := 0
-		for i := range 60 { // six seconds
+		for i := range 60 { // 60 steps simulate six seconds
 			for j := range 100 * 10 {
 				l.Allow(from[(i*1000+j)%len(from)], "")
 			}
@@ -151,7 +150,7 @@ func TestOneNetworkCannotExhaustLogins(t *testing.T) {
 			t.Errorf("%s: %d of 60 logins from elsewhere passed", what, passed)
 		}
 	}
-	for i := range 4096 { // many unknown networks use up their half
+	for i := range 4096 { // many unknown networks exhaust their half of the overall limit
 		l.Allow(netip.AddrFrom4([4]byte{10, 1, byte(i >> 8), byte(i)}), "")
 	}
 	if v := l.Allow(addr("192.0.2.7"), ""); v.By != ByTotal {
@@ -162,12 +161,11 @@ func TestOneNetworkCannotExhaustLogins(t *testing.T) {
 	}
 }
 
-// TestFloodIsOneCount: nothing that was stopped is forgotten, and it is told
-// once.
+// Every rejected attempt is counted, and Drain reports it exactly once.
 func TestFloodIsOneCount(t *testing.T) {
 	l, k := newLimiter(LimiterConfig{Address: address, Account: account, Total: roomy})
 	start := k.now
-	attempts(l, 100, home, user("alice")) // 2 pass, 1 by the account, 97 by the address
+	attempts(l, 100, home, user("alice")) // 2 attempts pass; the account limit rejects 1 and the address limit 97
 	k.now = k.now.Add(100 * time.Millisecond)
 	attempts(l, 1, home, user("alice"))
 	floods := l.Drain()
@@ -183,8 +181,8 @@ func TestFloodIsOneCount(t *testing.T) {
 	}
 }
 
-// TestMemoryIsBounded: a million names take no more room than allowed, nobody
-// gets a fresh bucket by it, and every stopped attempt is counted.
+// With a million distinct names, the tables stay within their size limit, no client gets a fresh
+// bucket through eviction, and every rejected attempt is counted.
 func TestMemoryIsBounded(t *testing.T) {
 	const entries = 100
 	l, k := newLimiter(LimiterConfig{Address: roomy, Account: account, Total: roomy, Entries: entries})
@@ -220,7 +218,7 @@ func TestMemoryIsBounded(t *testing.T) {
 	if counted != uint64(stopped) {
 		t.Errorf("%d counted, %d stopped", counted, stopped)
 	}
-	// A few drained accounts do not keep the others from making room.
+	// A few accounts with empty buckets do not prevent other entries from being evicted.
 	attempts(l, 5, home, user("alice"))
 	k.now = k.now.Add(10 * time.Second)
 	attempts(l, 5, home, user("alice"))
@@ -235,7 +233,7 @@ func TestMemoryIsBounded(t *testing.T) {
 	}
 }
 
-// TestIdleEntryIsEvictedFirst: in whatever order they came.
+// An idle entry is evicted first, regardless of insertion order.
 func TestIdleEntryIsEvictedFirst(t *testing.T) {
 	l, k := newLimiter(LimiterConfig{Address: roomy, Account: account, Total: roomy, Entries: 2})
 	attempts(l, 1, home, user("alice"))
@@ -248,7 +246,7 @@ func TestIdleEntryIsEvictedFirst(t *testing.T) {
 	}
 }
 
-// TestEvictedFloodsAreCounted: making room loses the name, never the count.
+// Evicting an entry loses its key, but not its count of rejected attempts.
 func TestEvictedFloodsAreCounted(t *testing.T) {
 	l, k := newLimiter(LimiterConfig{Address: roomy, Account: account, Total: roomy, Entries: 1})
 	attempts(l, 7, home, user("alice"))
@@ -287,8 +285,8 @@ func TestLimiterDefaults(t *testing.T) {
 	}
 }
 
-// Password guessing from one address does not lock out the account at another. Guessing from many
-// addresses is limited too.
+// Password guessing from one address does not lock out the account at other addresses. Guessing
+// from many addresses is limited too.
 func TestNobodyIsLockedOut(t *testing.T) {
 	l, k := newLimiter(LimiterConfig{})
 	for range 24 * 60 {
@@ -313,7 +311,7 @@ func TestNobodyIsLockedOut(t *testing.T) {
 	}
 }
 
-// TestFloodNamesItsSources: the last few, by prefix.
+// A Flood lists the last few source networks.
 func TestFloodNamesItsSources(t *testing.T) {
 	l, _ := newLimiter(LimiterConfig{Account: Rate{Every: time.Hour, Burst: 1}})
 	for i := range 20 {
@@ -337,7 +335,8 @@ func BenchmarkAllow(b *testing.B) {
 	}
 }
 
-// 500 clients at one address ask in the same moment, and each comes back when it is told to.
+// 500 clients at one address make an attempt at the same time, and each retries after its suggested
+// backoff.
 func TestBackoffIsStaggeredPerAddress(t *testing.T) {
 	l, k := newLimiter(LimiterConfig{Address: Rate{Every: 100 * time.Millisecond, Burst: 60}, Total: roomy})
 	start, tries := k.now, 0

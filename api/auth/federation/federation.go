@@ -66,7 +66,7 @@ type Issuer struct {
 // Binding maps claims of an issuer to a workload.
 type Binding struct {
 	fsm.ClaimBinding
-	Compiled *policy.Condition // of Condition; nil: none
+	Compiled *policy.Condition // compiled form of Condition; nil if there is no condition
 }
 
 // matches reports whether the claims satisfy the binding.
@@ -99,7 +99,7 @@ func (b *Binding) retainedClaims(claims map[string]string) []fsm.Claim {
 	return out
 }
 
-// maxClaimBytes bounds the names and values of the claims that one login keeps.
+// maxClaimBytes limits the total size of the claim names and values that are stored with one login.
 const maxClaimBytes = 8 << 10
 
 // Facts converts the claims of a login to the map that policies read.
@@ -139,7 +139,7 @@ type Trust struct {
 
 // Load returns the issuers and the bindings of the state.
 func (f *Federation) Load(s State) (*Trust, error) {
-	// must be read before the records
+	// the indexes must be read before the records
 	issuers, bindings := s.Store.Index(fsm.ObjIssuers), s.Store.Index(fsm.ObjClaimBindings)
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -257,12 +257,12 @@ type Proof struct {
 	Issuer    *Issuer
 	Binding   *Binding
 	Assertion *issuer.Assertion
-	Claims    []fsm.Claim // to store with the login
+	Claims    []fsm.Claim // claims to store with the login
 }
 
-// Prove verifies the evidence and finds the one workload that it is bound to. If workload is not
-// empty, only its bindings are considered. If the evidence is rejected, the error is an
-// *issuer.Refusal. Prove may block while the issuer's keys are fetched.
+// Prove verifies the evidence and finds the single workload that it is bound to. If a workload name
+// is given, only that workload's bindings are considered. If the evidence is rejected, the error is
+// an *issuer.Refusal. Prove may block while the issuer's keys are fetched.
 func (t *Trust) Prove(ctx context.Context, e *Evidence, workload string, now int64) (*Proof, error) {
 	out := &Proof{Issuer: e.issuer(t.Issuers)}
 	if out.Issuer == nil {

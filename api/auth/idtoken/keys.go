@@ -68,7 +68,7 @@ func (keys Keys) Signing(now int64) int {
 	return -1
 }
 
-// State returns the state of the key at index i, as named in the package comment.
+// State returns the state of the key at index i: "unpublished", "waiting", "signing" or "retired".
 func (keys Keys) State(i int, now int64) string {
 	switch signing := keys.Signing(now); {
 	case keys[i].SignsFrom == 0:
@@ -81,10 +81,11 @@ func (keys Keys) State(i int, now int64) string {
 	return "retired"
 }
 
-// Due reports whether it is time for the next key.
+// Due reports whether the newest key has signed for Period, so that a new key should be generated.
 func (keys Keys) Due(now int64) bool { return hasSigned(keys[len(keys)-1], Period, now) }
 
-// Needed returns the keys without those that have been retired for Notice.
+// Needed returns the keys that must still be published: all except those that were retired at least
+// Notice ago.
 func (keys Keys) Needed(now int64) Keys {
 	for len(keys) > 1 && hasSigned(keys[1], Notice, now) {
 		keys = keys[1:]

@@ -12,7 +12,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Claims of a token (OpenID Connect Core 1.0, section 2). Times are Unix seconds.
+// Claims are the claims of an ID token (OpenID Connect Core 1.0, section 2). Times are Unix
+// seconds.
 type Claims struct {
 	Issuer    string `json:"iss"`
 	Subject   string `json:"sub"`

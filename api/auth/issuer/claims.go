@@ -10,7 +10,7 @@ import (
 	"unicode/utf8"
 )
 
-// Bounds of the claims of one assertion.
+// Limits on the claims of one assertion.
 const (
 	maxDepth  = 6
 	maxClaims = 256
@@ -33,7 +33,7 @@ type Claims map[string]string
 type registeredClaims struct {
 	issuer, subject, id  string
 	audience             []string
-	expires, before, iat time.Time // zero: absent
+	expires, before, iat time.Time // zero if the claim is absent
 }
 
 // parseClaims parses a JSON object strictly. It rejects duplicate names, because JSON parsers
@@ -64,7 +64,7 @@ type claimReader struct {
 	registeredClaims
 }
 
-// object reads the members of an object whose brace has been read.
+// object reads the members of a JSON object whose opening brace has been consumed.
 func (r *claimReader) object(prefix string, depth int) bool {
 	if depth > maxDepth {
 		return false
@@ -126,7 +126,7 @@ func (r *claimReader) member(name string, depth int) bool {
 	case bool:
 		return !isRegisteredClaim(name) && r.set(name, strconv.FormatBool(t))
 	}
-	return !isRegisteredClaim(name) // null
+	return !isRegisteredClaim(name) // JSON null
 }
 
 // isRegisteredClaim reports whether RFC 7519, section 4.1, defines the claim and its type.
@@ -156,7 +156,8 @@ func (r *claimReader) readDate(to *time.Time, n json.Number) bool {
 	return true
 }
 
-// array reads an array whose bracket has been read. As a claim it is compact JSON.
+// array reads a JSON array whose opening bracket has been consumed. The claim's value is the array
+// as compact JSON.
 func (r *claimReader) array(name string, depth int) bool {
 	var out bytes.Buffer
 	if !r.elements(&out, depth) {
@@ -213,6 +214,6 @@ func quote(s string) string {
 	var b strings.Builder
 	e := json.NewEncoder(&b)
 	e.SetEscapeHTML(false)
-	_ = e.Encode(s) // a string always encodes
+	_ = e.Encode(s) // encoding a string cannot fail
 	return strings.TrimSuffix(b.String(), "\n")
 }

@@ -21,18 +21,19 @@ import (
 	"github.com/go-jose/go-jose/v4"
 )
 
-// These limits are for each issuer. Tokens with unknown key ids cause no additional fetches, so an
-// attacker can't use the cluster to flood an issuer.
+// Limits on key fetches, per issuer. Tokens with unknown key IDs cannot cause fetches beyond these
+// limits, so an attacker can't use the cluster to flood an issuer.
 const (
-	fetchTimeout = 5 * time.Second  // discovery and keys together
-	minInterval  = 10 * time.Second // between the starts of two fetches
-	freshFor     = 15 * time.Minute // after this time, keys are fetched again while logins still use the old ones
-	staleAfter   = 12 * time.Hour   // after this time, cached keys are dropped, because the issuer may have revoked one
-	maxWaiting   = 16               // logins that may wait for one fetch; further ones are rejected
+	fetchTimeout = 5 * time.Second  // total time to fetch the discovery document and the keys
+	minInterval  = 10 * time.Second // minimum time between the starts of two fetches
+	// age at which keys are refetched in the background, while logins use the cached keys
+	freshFor     = 15 * time.Minute
+	staleAfter   = 12 * time.Hour // age at which cached keys are dropped, because the issuer may have revoked one
+	maxWaiting   = 16             // maximum number of logins that wait for one fetch; further logins are rejected
 	maxRedirects = 3
 )
 
-// Fetcher fetches key sets in the background. One serves all issuers of a server.
+// Fetcher fetches key sets in the background. All issuers of a server share one Fetcher.
 type Fetcher struct {
 	ctx   context.Context
 	stop  context.CancelFunc
@@ -81,10 +82,10 @@ type remote struct {
 	keys         keySet
 	fetched      time.Time // when keys were fetched
 	begun        time.Time // when the last fetch began
-	failure      string    // why the last fetch failed, from reasonOf; empty if it did not
+	failure      string    // reasonOf the last fetch's error; empty if the fetch succeeded
 	flight       chan struct{}
 	waiting      int
-	ssoEndpoints endpoints // from the last discovery
+	ssoEndpoints endpoints // endpoints from the last discovery document
 }
 
 func newRemote(c Config, f *Fetcher) (*remote, error) {
@@ -165,8 +166,8 @@ func isLocalAddr(addr netip.Addr) bool {
 // range.
 var metadataIPv6 = netip.MustParseAddr("fd00:ec2::254")
 
-// find returns keys from memory if it can. Otherwise it starts a fetch, and all callers that wait
-// share it.
+// find returns the keys with the given key ID, from the cache if possible. Otherwise it starts a
+// fetch, which all waiting callers share.
 func (r *remote) find(ctx context.Context, kid string) ([]jose.JSONWebKey, error) {
 	for {
 		keys, flight, err := r.lookup(kid)
@@ -185,7 +186,7 @@ func (r *remote) find(ctx context.Context, kid string) ([]jose.JSONWebKey, error
 
 // refresh waits for a new fetch, if the limits allow one.
 func (r *remote) refresh(ctx context.Context) {
-	_, _ = r.find(ctx, "\xff") // no key has this id, because it is not UTF-8
+	_, _ = r.find(ctx, "\xff") // force a cache miss: no key has this ID, because it is not valid UTF-8
 }
 
 func (r *remote) discovered() (_ endpoints, fresh bool) {
@@ -296,7 +297,7 @@ func (r *remote) load(ctx context.Context) (keySet, error) {
 		}
 		from = doc.Keys
 		var ssoEndpoints endpoints
-		_ = json.Unmarshal(data, &ssoEndpoints) // optional for workload issuers
+		_ = json.Unmarshal(data, &ssoEndpoints) // the SSO endpoints are optional for workload issuers
 		r.mu.Lock()
 		r.ssoEndpoints = ssoEndpoints
 		r.mu.Unlock()

@@ -17,7 +17,7 @@ import (
 	"github.com/hizo/hizo/api/auth/issuer/issuertest"
 )
 
-// clock is moved by hand.
+// clock is a fake clock that the test advances.
 type clock struct {
 	mu  sync.Mutex
 	now time.Time
@@ -42,7 +42,7 @@ type published struct {
 	log   *bytes.Buffer
 }
 
-// fetching is an issuer whose keys are fetched.
+// fetching returns an issuer that fetches its keys from the test issuer ci.
 func fetching(t *testing.T, ci *issuertest.Issuer, change func(*issuer.Config)) *published {
 	t.Helper()
 	p := &published{ci: ci, clock: &clock{now: time.Now()}, log: new(bytes.Buffer)}
@@ -92,8 +92,8 @@ func TestKeysAreFetchedAndRotate(t *testing.T) {
 	p.want(t, "another new key", "believed", 3)
 }
 
-// TestUnknownKeysDoNotFlood: a storm of tokens with kids that nobody has costs the issuer one fetch
-// in a while.
+// TestUnknownKeysDoNotFlood checks that a flood of tokens with unknown key IDs causes only one
+// fetch per interval.
 func TestUnknownKeysDoNotFlood(t *testing.T) {
 	ci := issuertest.New(t)
 	p := fetching(t, ci, nil)
@@ -123,8 +123,8 @@ func signRSA1(t *testing.T, kid string, payload []byte) string {
 	return ci.SignBytes(payload)
 }
 
-// TestUnreachableIssuer: those who wait for it are few, and what was fetched goes on counting for a
-// while.
+// TestUnreachableIssuer checks that only a few logins wait for an unreachable issuer, and that
+// cached keys stay valid for a while.
 func TestUnreachableIssuer(t *testing.T) {
 	ci := issuertest.New(t)
 	p := fetching(t, ci, nil)
@@ -140,8 +140,8 @@ func TestUnreachableIssuer(t *testing.T) {
 	p.want(t, "back", "believed", 2)
 }
 
-// TestWaitingIsBounded: while an issuer hangs, so many logins of it wait and no more, and each no
-// longer than its caller.
+// TestWaitingIsBounded checks that a limited number of logins wait for a hanging issuer, and that
+// each stops waiting when its context is canceled.
 func TestWaitingIsBounded(t *testing.T) {
 	ci := issuertest.New(t)
 	release := make(chan struct{})
@@ -162,7 +162,7 @@ func TestWaitingIsBounded(t *testing.T) {
 			results <- err
 		}()
 	}
-	for range 14 { // 16 wait, the others hear at once
+	for range 14 { // 16 logins wait; the other 14 fail immediately
 		if err := <-results; why(err) != string(issuer.NoKeys) {
 			t.Errorf("%v", err)
 		}
@@ -258,7 +258,7 @@ func TestKeysURL(t *testing.T) {
 	p.want(t, "first", "believed", 1)
 }
 
-// A Fetcher that is closed starts nothing.
+// A closed Fetcher starts no fetches.
 func TestClosedFetcher(t *testing.T) {
 	ci := issuertest.New(t)
 	f := issuer.NewFetcher(time.Now, slog.New(slog.DiscardHandler))
@@ -276,7 +276,8 @@ func TestClosedFetcher(t *testing.T) {
 	}
 }
 
-// A kubelet renews a long-lived token at its first look at the pod after 24 hours.
+// A kubelet renews a long-lived token only at its first pod sync after 24 hours, so a slightly
+// older token must be accepted.
 func TestTokenOfALateKubelet(t *testing.T) {
 	ci := issuertest.New(t)
 	p, now := fetching(t, ci, nil), time.Now()

@@ -43,7 +43,7 @@ func FuzzParse(f *testing.F) {
 	})
 }
 
-// FuzzClaims: a payload that is taken has the claims that encoding/json finds in it.
+// FuzzClaims checks that an accepted payload yields the same claims as encoding/json finds.
 func FuzzClaims(f *testing.F) {
 	header := base64.RawURLEncoding.EncodeToString([]byte(`{"alg":"RS256"}`))
 	for _, s := range []string{

@@ -9,20 +9,20 @@ import (
 )
 
 const (
-	maxIDToken    = 64 << 10 // bytes; some providers always include all groups of the user
+	maxIDToken    = 64 << 10 // size limit in bytes; large because some providers include all of a user's groups
 	maxIDTokenAge = 5 * time.Minute
-	maxSubject    = 255 // bytes (OpenID Connect Core 1.0, section 2)
+	maxSubject    = 255 // size limit in bytes (OpenID Connect Core 1.0, section 2)
 )
 
-// verify returns the subject of an ID token (OpenID Connect Core 1.0, section 3.1.3.7). A device
-// code has no nonce.
+// verify verifies an ID token and returns its subject (OpenID Connect Core 1.0, section 3.1.3.7).
+// The device flow uses no nonce.
 func (p *Provider) verify(ctx context.Context, text, nonce string, now time.Time) (string, error) {
 	t, err := parse(text, maxIDToken, parseIDClaims)
 	if err != nil {
 		return "", err
 	}
 	if p.verifier.verifySignature(ctx, t) != nil {
-		p.remote.refresh(ctx) // the provider may have a new key under an old id
+		p.remote.refresh(ctx) // the provider may have reused a key ID for a new key
 		if err := p.verifier.verifySignature(ctx, t); err != nil {
 			return "", err
 		}

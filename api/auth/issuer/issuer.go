@@ -40,8 +40,8 @@ const (
 	MaxURL       = 512
 	MaxAudiences = 16
 	MaxAudience  = 256
-	MaxKeySet    = 256 << 10 // bytes of a key set or a trust bundle
-	MaxCA        = 64 << 10  // bytes
+	MaxKeySet    = 256 << 10 // maximum size of a key set or a trust bundle, in bytes
+	MaxCA        = 64 << 10  // maximum size in bytes
 	MaxAge       = 366 * 24 * time.Hour
 )
 
@@ -64,9 +64,9 @@ type Config struct {
 	URL        string // the exact iss claim; for SPIFFE, the trust domain: "spiffe://example.org"
 	Audiences  []string
 	Algorithms []string
-	Keys       []byte // a JWKS, or a trust bundle as JSON or PEM; empty: fetched
-	KeysURL    string // of a JWKS; empty: by discovery from URL
-	CA         []byte // PEM: certificate authorities for TLS to the issuer; empty: those of the system
+	Keys       []byte // static JWKS, or trust bundle as JSON or PEM; if empty, keys are fetched
+	KeysURL    string // URL of the JWKS; if empty, it is found by OIDC discovery
+	CA         []byte // PEM CA certificates for TLS to the issuer; if empty, the system's are used
 	Local      bool   // keys may be fetched from this machine and its local network
 	MaxAge     time.Duration
 }
@@ -85,8 +85,8 @@ type Issuer struct {
 	conf       Config
 	algorithms []jose.SignatureAlgorithm
 	keys       keySource
-	domain     spiffeid.TrustDomain // of SPIFFE
-	bundle     *spiffebundle.Bundle // of SPIFFE
+	domain     spiffeid.TrustDomain // set only for a SPIFFE issuer
+	bundle     *spiffebundle.Bundle // set only for a SPIFFE issuer
 	unknownKey atomic.Int64         // see LastUnknownKey
 }
 
@@ -99,7 +99,8 @@ type keySource interface {
 	find(ctx context.Context, kid string) ([]jose.JSONWebKey, error)
 }
 
-// New checks a configuration. If the keys have to be fetched, fetcher does that at the first use.
+// New validates a configuration and returns its Issuer. If the configuration has no static keys,
+// the Fetcher fetches them on first use.
 func New(c Config, fetcher *Fetcher) (*Issuer, error) {
 	if err := c.check(); err != nil {
 		return nil, err
@@ -194,11 +195,11 @@ func printable(s string) bool {
 type Assertion struct {
 	Claims  Claims
 	Expires time.Time
-	// Issued is a time, in cluster time, before which the assertion did not exist. It is zero for a
-	// certificate.
+	// Issued is the earliest cluster time at which the assertion can have been issued. It is zero
+	// for a certificate.
 	Issued time.Time
-	// ID is different for each assertion of an issuer. The cluster remembers the ID of an assertion
-	// that works only once.
+	// ID is unique among the assertions of an issuer. The cluster stores the IDs of single-use
+	// assertions to prevent replay.
 	ID [sha256.Size]byte
 }
 

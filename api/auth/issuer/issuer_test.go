@@ -90,11 +90,11 @@ func TestTokensOfKnownSystems(t *testing.T) {
 	}
 }
 
-// TestRefusals is the list of what must never be believed, each for its own reason.
+// TestRefusals lists the tokens that must be rejected, each with its expected reason.
 func TestRefusals(t *testing.T) {
 	ci := issuertest.New(t)
 	other := issuertest.New(t)
-	other.Rotate("rsa-1", true) // another key under a known kid
+	other.Rotate("rsa-1", true) // a different key under a known key ID
 	now := time.Now()
 	claims := func(changes map[string]any) map[string]any { return ci.Claims("github", audience, changes) }
 	payload := func(v any) []byte {
@@ -161,7 +161,8 @@ func TestRefusals(t *testing.T) {
 		"issuer with a slash more":   {ci.Sign(claims(map[string]any{"iss": ci.URL + "/"})), issuer.OtherIssuer},
 		"issuer as a list":           {ci.Sign(claims(map[string]any{"iss": []string{ci.URL}})), issuer.Malformed},
 		"a SPIFFE ID as its subject": {ci.Sign(claims(map[string]any{"sub": "spiffe://example.org/train"})), ""},
-		"another key, known kid":     {other.Sign(claims(nil)), issuer.UnknownKey}, // the kid's algorithm is another
+		// the known key with this ID has a different algorithm
+		"another key, known kid":     {other.Sign(claims(nil)), issuer.UnknownKey},
 		"another RSA key, known kid": {signRSA(t, "rsa-1", payload(claims(nil))), issuer.Signature},
 		"unknown kid":                {signRSA(t, "rsa-2", payload(claims(nil))), issuer.UnknownKey},
 		"no kid, one key":            {signRSA(t, "", payload(claims(nil))), issuer.Signature},
@@ -309,8 +310,8 @@ func TestAssertionID(t *testing.T) {
 	}
 }
 
-// When a token can have been used for the first time, whatever the issuer's clock says and leaves
-// out.
+// Assertion.Issued is the earliest time at which a token could have been used, even if the issuer's
+// clock is off or the token has no iat.
 func TestAssertionIssued(t *testing.T) {
 	ci := issuertest.New(t)
 	i := static(t, ci, func(c *issuer.Config) { c.MaxAge = time.Hour })
@@ -401,7 +402,7 @@ func TestConfig(t *testing.T) {
 
 func TestSVIDs(t *testing.T) {
 	d := issuertest.NewTrustDomain(t, "example.org")
-	other := issuertest.NewTrustDomain(t, "example.org") // same name, other keys
+	other := issuertest.NewTrustDomain(t, "example.org") // same trust domain name, but different keys
 	foreign := issuertest.NewTrustDomain(t, "evil.example")
 	i, err := issuer.New(issuer.Config{
 		Kind: issuer.SPIFFE, URL: d.URL(), Audiences: []string{audience}, Algorithms: issuer.DefaultAlgorithms(),
@@ -467,7 +468,7 @@ func TestSVIDs(t *testing.T) {
 	}
 }
 
-// spare is a token whose payload ends in base64 with bits that stand for nothing, set.
+// spare returns a token in which the unused trailing bits of the payload's base64 are set.
 func spare(t *testing.T, ci *issuertest.Issuer, claims func(map[string]any) map[string]any) string {
 	t.Helper()
 	for n := range 3 {

@@ -11,14 +11,14 @@ import (
 	"github.com/go-jose/go-jose/v4"
 )
 
-// Bounds of a key set.
+// Limits on a key set.
 const (
 	maxKeys    = 64
 	minRSABits = 2048
 	maxRSABits = 8192 // larger keys make it expensive to verify untrusted tokens
 )
 
-// keySet are the usable keys of an issuer.
+// keySet holds the usable keys of an issuer.
 type keySet []jose.JSONWebKey
 
 // parseKeySet parses a JWKS (RFC 7517, section 5). It skips keys that can't verify signatures,
@@ -37,7 +37,7 @@ func parseKeySet(data []byte) (keySet, error) {
 	for _, raw := range doc.Keys {
 		var k jose.JSONWebKey
 		if err := k.UnmarshalJSON(raw); err != nil {
-			continue // a kind of key that is not known here
+			continue // unsupported key type
 		}
 		if _, symmetric := k.Key.([]byte); !symmetric && !k.IsPublic() {
 			return nil, configError("keys", "hold a private key: publish public ones only, and replace this one")

@@ -29,10 +29,10 @@ const (
 // ProviderConfig describes an OpenID provider for single sign-on, and the cluster's OAuth client at
 // it.
 type ProviderConfig struct {
-	URL          string // iss, exactly
+	URL          string // exact value of the iss claim
 	ClientID     string
-	ClientSecret secret.Bytes // empty: a public client
-	CA           []byte       // as in Config
+	ClientSecret secret.Bytes // empty for a public client
+	CA           []byte       // see Config.CA
 	Local        bool
 }
 
@@ -101,7 +101,7 @@ func (p *Provider) endpoints(ctx context.Context) (endpoints, error) {
 type CodeFlow struct {
 	RedirectURL  string
 	State, Nonce string
-	Verifier     string // of PKCE: 43 to 128 characters (RFC 7636, section 4.1)
+	Verifier     string // PKCE code verifier: 43 to 128 characters (RFC 7636, section 4.1)
 }
 
 // AuthorizationURL returns the URL at which the user logs in.
@@ -134,7 +134,7 @@ func (p *Provider) Redeem(ctx context.Context, f CodeFlow, code string, now time
 // DeviceCode is a device authorization response (RFC 8628, section 3.2).
 type DeviceCode struct {
 	Code     string `json:"device_code"` // at most 2 KiB
-	UserCode string `json:"user_code"`   // printable, like URL
+	UserCode string `json:"user_code"`   // contains only printable characters, as does the URL field
 	URL      string `json:"verification_uri"`
 	Lifetime int64  `json:"expires_in"` // seconds, at least 1
 	Interval int64  `json:"interval"`   // seconds between two polls, 1 to 60

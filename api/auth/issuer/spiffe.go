@@ -75,8 +75,8 @@ func TrustDomain(cert *x509.Certificate) (string, bool) {
 	return id.TrustDomain().IDString(), true
 }
 
-// VerifySVID verifies an X.509-SVID (SPIFFE X509-SVID, section 5). The TLS handshake has proven its
-// key. now is cluster time.
+// VerifySVID verifies an X.509-SVID (SPIFFE X509-SVID, section 5). The TLS handshake must already
+// have proven possession of the private key. now is cluster time.
 func (i *Issuer) VerifySVID(chain []*x509.Certificate, now time.Time) (*Assertion, error) {
 	if i.bundle == nil {
 		return nil, refuse(OtherIssuer)
@@ -94,7 +94,7 @@ func (i *Issuer) VerifySVID(chain []*x509.Certificate, now time.Time) (*Assertio
 	return &Assertion{Claims: claims, Expires: chain[0].NotAfter, ID: sha256.Sum256(chain[0].Raw)}, nil
 }
 
-// withSPIFFE adds the parts of a SPIFFE ID.
+// withSPIFFE adds the components of the subject's SPIFFE ID to the claims.
 func withSPIFFE(claims Claims) {
 	if id, err := spiffeid.FromString(claims["sub"]); err == nil {
 		claims[ClaimTrustDomain], claims[ClaimPath] = id.TrustDomain().Name(), id.Path()

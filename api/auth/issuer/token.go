@@ -45,7 +45,8 @@ func parse(text string, maxBytes int, readClaims func([]byte) (Claims, registere
 	if len(text) > maxBytes {
 		return nil, refuse(Oversize)
 	}
-	// Base64 decoders skip line breaks, and then one token could be written in many ways.
+	// Reject other characters: base64 decoders skip line breaks, so one token could have many
+	// encodings.
 	if strings.ContainsFunc(text, func(r rune) bool { return !strings.ContainsRune(tokenAlphabet, r) }) {
 		return nil, refuse(Malformed)
 	}
@@ -76,7 +77,7 @@ func parse(text string, maxBytes int, readClaims func([]byte) (Claims, registere
 		algorithm: jws.Signatures[0].Header.Algorithm,
 	}
 	if t.kid != fields["kid"] || t.algorithm != fields["alg"] {
-		return nil, refuse(Malformed) // the two decoders must read the same header
+		return nil, refuse(Malformed) // go-jose and parseHeader must agree on the header
 	}
 	if t.claims, t.registeredClaims, err = readClaims(jws.UnsafePayloadWithoutVerification()); err != nil {
 		return nil, err
@@ -109,7 +110,7 @@ func parseHeader(encoded string) (Claims, error) {
 	case "", "jwt", "jose", "at+jwt":
 		return fields, nil
 	}
-	return nil, refuse(Malformed) // a token of another purpose, such as an access token
+	return nil, refuse(Malformed) // the token has another purpose, such as an access token
 }
 
 // From returns the token's possible issuers: the trust domain, if sub is a SPIFFE ID, and iss.
@@ -146,7 +147,8 @@ func (i *Issuer) Verify(ctx context.Context, t *Token, now time.Time) (*Assertio
 	if err := i.checkTimes(&t.registeredClaims, now); err != nil {
 		return nil, err
 	}
-	// Every audience must be ours: any other audience could replay the token to log in here.
+	// Accept only tokens that name no other audience, because that audience could replay the token
+	// to log in here.
 	if len(t.registeredClaims.audience) == 0 || slices.ContainsFunc(t.registeredClaims.audience, func(a string) bool {
 		return !slices.Contains(i.conf.Audiences, a)
 	}) {

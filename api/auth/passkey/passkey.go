@@ -22,13 +22,13 @@ import (
 	"net/url"
 )
 
-// Bounds in bytes.
+// Size limits in bytes.
 const (
 	maxCredential = 16 << 10
-	maxID         = 1023 // section 7.1
+	maxID         = 1023 // credential ID (WebAuthn, section 7.1)
 )
 
-// The errors of this package quote nothing of their input, so they may go into audit records.
+// The errors of this package never quote their input, so they are safe for audit records.
 var (
 	errMalformed        = errors.New("the passkey credential is malformed")
 	errRequest          = errors.New("the passkey has signed another request")
@@ -38,7 +38,7 @@ var (
 	errSignature        = errors.New("the passkey's signature is wrong")
 )
 
-// Bytes are base64url without padding in JSON.
+// Bytes is a byte slice that is encoded in JSON as unpadded base64url.
 type Bytes []byte
 
 // MarshalText implements encoding.TextMarshaler.
@@ -50,7 +50,7 @@ func (b *Bytes) UnmarshalText(text []byte) (err error) {
 	return err
 }
 
-// Credential is the subset of PublicKeyCredential.toJSON (section 5.1) that Hizo uses.
+// Credential is the subset of PublicKeyCredential.toJSON (WebAuthn, section 5.1) that Hizo uses.
 type Credential struct {
 	ID       Bytes    `json:"rawId"`
 	Response Response `json:"response"`
@@ -61,8 +61,8 @@ type Credential struct {
 type Response struct {
 	ClientData        Bytes `json:"clientDataJSON"`
 	AuthenticatorData Bytes `json:"authenticatorData"`
-	Signature         Bytes `json:"signature"` // not for a new passkey
-	PublicKey         Bytes `json:"publicKey"` // PKIX; the browser sends it for a new passkey
+	Signature         Bytes `json:"signature"` // absent when a new passkey is registered
+	PublicKey         Bytes `json:"publicKey"` // PKIX public key, sent when a new passkey is registered
 }
 
 type clientData struct {
@@ -80,7 +80,7 @@ func ParseCredential(text string) (a Credential, err error) {
 	return a, nil
 }
 
-// CheckNew checks a credential made with CreationOptions (section 7.1).
+// CheckNew verifies a new credential that was created with CreationOptions (WebAuthn, section 7.1).
 func (a Credential) CheckNew(origin string, challenge []byte) error {
 	if err := a.Response.check("webauthn.create", origin, challenge); err != nil {
 		return err
@@ -89,7 +89,8 @@ func (a Credential) CheckNew(origin string, challenge []byte) error {
 	return err
 }
 
-// check has the steps that sections 7.1 and 7.2 share.
+// check performs the verification steps that registration and authentication share (WebAuthn,
+// sections 7.1 and 7.2).
 func (r Response) check(kind, origin string, challenge []byte) error {
 	const presentAndVerified = 1 | 4
 	var client clientData

@@ -12,7 +12,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// Claim is the claim of an audit record that holds a Proof.
+// Claim is the name of the audit record claim that holds a Proof.
 const Claim = "passkey"
 
 // Statement is what a user signs with a passkey. Its JSON is a stored format.
@@ -20,7 +20,7 @@ type Statement struct {
 	Cluster   string            `json:"cluster"`
 	Origin    string            `json:"origin"`
 	Principal string            `json:"principal"`
-	Session   string            `json:"session"`    // id of the token
+	Session   string            `json:"session"`    // ID of the session token
 	Method    string            `json:"method"`     // "/hizo.v1.SecretService/Reveal"
 	RequestID string            `json:"request_id"` // UUID
 	Names     map[string]string `json:"names"`      // the request's fields that identify its object
@@ -65,7 +65,7 @@ func NewProof(s Statement, a Credential, key []byte) Proof {
 // String returns the JSON that ParseProof reads.
 func (p Proof) String() string { return encode(p) }
 
-// ParseProof reads the claim of a record.
+// ParseProof parses a Proof from the value of an audit record's passkey claim.
 func ParseProof(text string) (p Proof, err error) {
 	if json.Unmarshal([]byte(text), &p) != nil {
 		return Proof{}, errMalformed
@@ -73,7 +73,7 @@ func ParseProof(text string) (p Proof, err error) {
 	return p, nil
 }
 
-// Verify checks that the proof's key signed its statement (section 7.2). The audit record
+// Verify checks that the proof's key signed its statement (WebAuthn, section 7.2). The audit record
 // passkey.enroll shows who owns that key.
 func (p Proof) Verify() error {
 	_, err := p.verified()
@@ -116,7 +116,8 @@ func VerifyRecord(r *hizov1.AuditRecord) (Statement, string, error) {
 	matches := s.Principal == r.GetPrincipal() && s.Session == r.GetClaims()["token"] &&
 		s.RequestID == r.GetRequestId() && s.Reason == r.GetReason()
 	if reveal := s.Method == hizov1.SecretService_Reveal_FullMethodName; reveal || r.GetAction() == "reveal" {
-		field, hasField := strings.CutPrefix(r.GetDetail(), "field ") // records name only fields that exist
+		// an audit record names the field only if the field exists
+		field, hasField := strings.CutPrefix(r.GetDetail(), "field ")
 		version, named := s.Names["version"]
 		matches = matches && reveal && r.GetAction() == "reveal" &&
 			r.GetResource() == s.Names["vault"]+"/"+s.Names["path"] &&

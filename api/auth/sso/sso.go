@@ -44,18 +44,18 @@ var (
 )
 
 const (
-	maxTrackedTickets = 16 << 10 // per generation of Logins.polls; more than the total rate admits in a Lifetime
-	maxCode           = 8 << 10  // bytes of an authorization code
-	slowDownStep      = 5000     // ms that slow_down adds to the interval (RFC 8628, section 3.5)
-	finalPollMargin   = 1000     // ms before its expiry at which a device code is polled one last time
+	maxTrackedTickets = 16 << 10 // size limit of Logins.polls; exceeds what the rate limit admits in one Lifetime
+	maxCode           = 8 << 10  // maximum size of an authorization code, in bytes
+	slowDownStep      = 5000     // milliseconds that slow_down adds to the poll interval (RFC 8628, section 3.5)
+	finalPollMargin   = 1000     // a device code is polled one last time this many milliseconds before it expires
 	never             = math.MaxInt64
 )
 
 // Cluster holds the cluster state and the client address for one call.
 type Cluster struct {
 	Provider *issuer.Provider
-	Version  uint64                          // changes with the provider's settings
-	Key      func(id string) ([]byte, error) // derives 32 secret bytes, the same on all nodes
+	Version  uint64                          // changes whenever the provider's settings change
+	Key      func(id string) ([]byte, error) // derives a 32-byte key that is the same on all nodes
 	Now      int64                           // cluster time in Unix milliseconds
 	From     netip.Addr
 }
@@ -63,8 +63,8 @@ type Cluster struct {
 // Person is the user whom the provider has authenticated.
 type Person struct {
 	Subject string
-	Link    []byte // as passed to BeginBrowser or BeginDevice
-	Ticket  []byte // a hash that names this login
+	Link    []byte // link argument of BeginBrowser or BeginDevice
+	Ticket  []byte // hash that identifies this login
 	Expires int64  // expiry of the ticket, in Unix milliseconds
 }
 
@@ -79,16 +79,17 @@ type Logins struct {
 	requests *limit.Limiter
 
 	mu           sync.Mutex
-	polls, older map[string]*pollState // by the ID of the ticket
+	polls, older map[string]*pollState // current and previous generation of poll states, by ticket ID
 }
 
 // pollState tracks when the provider may next be contacted for a ticket. Logins.mu guards it.
 type pollState struct {
-	next, interval int64 // ms
+	next, interval int64 // time of the next poll and poll interval, in milliseconds
 	inFlight       bool
 }
 
-// New makes Logins. Half of the total rate is reserved for known networks.
+// New returns a Logins. Half of its total request rate is reserved for networks with a recent
+// login.
 func New(known *limit.KnownNetworks, clock func() time.Time) *Logins {
 	return &Logins{
 		requests: limit.NewLimiter(limit.LimiterConfig{Address: perAddress, Total: total, Now: clock}, known),
@@ -97,7 +98,8 @@ func New(known *limit.KnownNetworks, clock func() time.Time) *Logins {
 }
 
 // acquirePoll marks a ticket as in flight and returns its state, if the provider may be contacted
-// now. Otherwise it returns nil and the wait in milliseconds, or the constant never.
+// now. Otherwise it returns nil and the milliseconds to wait, which may be the constant named
+// never.
 func (l *Logins) acquirePoll(c *Cluster, t *ticket) (*pollState, int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -139,8 +141,8 @@ func (c *Cluster) BeginBrowser(
 	return address, t.Flow.State, sealed, err
 }
 
-// FinishBrowser redeems the code that the provider has sent back. A ticket has one attempt, even if
-// its response is lost.
+// FinishBrowser redeems the authorization code that the provider sent back. Each ticket allows only
+// one attempt, even if the provider's response is lost.
 func (l *Logins) FinishBrowser(ctx context.Context, c *Cluster, sealed, state, code string) (*Person, error) {
 	t, err := c.open(browserTicket, sealed)
 	switch {
@@ -188,7 +190,8 @@ func (l *Logins) BeginDevice(ctx context.Context, c *Cluster, link []byte) (*Dev
 	return &Device{URL: d.URL, UserCode: d.UserCode, Ticket: sealed, Expires: t.Expires}, err
 }
 
-// nextPoll shortens the last interval, so that a late approval is not lost.
+// nextPoll returns the time of the next poll. It shortens the last interval before the ticket
+// expires, so that a late approval is not lost.
 func (t *ticket) nextPoll(now, interval int64) int64 {
 	if last := t.Expires - finalPollMargin; now < last {
 		return min(now+interval, last)

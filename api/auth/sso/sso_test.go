@@ -162,7 +162,7 @@ func TestNewKeyUnderAnOldID(t *testing.T) {
 	w.idp.Rotate("k", true)
 	w.want(w.finish(w.begin(nil)), "")
 	w.idp.Rotate("k", true)
-	w.want(w.finish(w.begin(nil)), issuer.Signature) // the keys were fetched just now
+	w.want(w.finish(w.begin(nil)), issuer.Signature) // the keys were just fetched, so the rate limit prevents a refetch
 	w.Now += 10_000
 	w.want(w.finish(w.begin(nil)), "")
 	if n := w.idp.Fetched.Load(); n != 2 {
@@ -208,7 +208,8 @@ func TestOnlyItsTicketFinishesALogin(t *testing.T) {
 	w.asked(0)
 }
 
-// The client calls twice a second, and the provider is asked at its own pace all the same.
+// Although the client polls twice a second, the provider is polled only at the interval that it
+// requested.
 func TestDeviceCodePace(t *testing.T) {
 	w := newFixture(t)
 	sealed, start := w.device(40), w.Now

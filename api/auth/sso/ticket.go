@@ -16,13 +16,13 @@ const (
 	deviceTicket  = "device"
 )
 
-const maxTicket = 8 << 10 // bytes
+const maxTicket = 8 << 10 // maximum size in bytes
 
 // ticket is the state of a login in progress. The client holds it as ID ‖ "." ‖
 // base64url(AES-GCM(JSON)).
 type ticket struct {
 	ID       string
-	Provider uint64 // Cluster.Version
+	Provider uint64 // Cluster.Version when the login began
 	Expires  int64  // cluster time in Unix milliseconds
 	Link     []byte `json:",omitempty"`
 

@@ -50,7 +50,7 @@ func Issue(
 		}
 		h, err := s.issue(ctx, execution, ref.LeaseRole)
 		if err != nil {
-			// If revoking fails, too, the leases expire on their own.
+			// If the revocation fails too, the leases expire on their own.
 			back, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
 			defer cancel()
 			return nil, errors.Join(fmt.Errorf("%s%s: %w", name.LeaseScheme, ref.LeaseRole, err), s.Close(back))
@@ -61,7 +61,7 @@ func Issue(
 }
 
 func (s *Set) issue(ctx context.Context, execution string, role name.LeaseRole) (*held, error) {
-	key, err := hybrid.NewKey() // used for this lease only; the private key never leaves the process
+	key, err := hybrid.NewKey() // ephemeral key for this lease; the private key never leaves the process
 	if err != nil {
 		return nil, err
 	}
@@ -115,10 +115,10 @@ func (s *Set) Leases() []*hizov1.Lease {
 // Keep renews each lease after two thirds of its remaining time, and retries failures with a
 // backoff of 1 s to 1 min. It returns when ctx is done or all leases are lost.
 //
-// It calls lost once for each lease that can't be renewed, possibly from several goroutines at
-// once. The error is ErrMaxLifetime when the lease expires at its maximum lifetime; a *client.Error
-// with hizov1.ReasonPermissionDenied, ReasonNotFound or ReasonExpired; or the last failure before
-// the lease expired.
+// Keep calls the lost function once for each lease that can't be renewed, possibly from several
+// goroutines at once. The error is ErrMaxLifetime when the lease expires at its maximum lifetime; a
+// *client.Error with hizov1.ReasonPermissionDenied, ReasonNotFound or ReasonExpired; or the last
+// failure before the lease expired.
 func (s *Set) Keep(ctx context.Context, lost func(role name.LeaseRole, why error)) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -210,7 +210,7 @@ func (s *Set) Close(ctx context.Context) error {
 		h.password.Wipe()
 		_, err := s.service.Revoke(ctx, &hizov1.RevokeLeasesRequest{Id: h.lease.GetId()})
 		if e, ok := errors.AsType[*client.Error](err); ok && e.Reason == hizov1.ReasonNotFound {
-			continue // already expired or revoked
+			continue // the lease has already expired or been revoked
 		}
 		if err != nil {
 			errs = append(errs, fmt.Errorf("revoke the lease of %s: %w", role, err))

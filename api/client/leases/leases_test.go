@@ -18,16 +18,15 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// service responds like the leader of a cluster, with leases of an hour that are renewable to
-// three.
+// service is a fake lease service. Its leases last one hour, and can be renewed up to three hours.
 type service struct {
 	hizov1.LeaseServiceClient
 	issued, revoked []string
-	renewals        []time.Duration // after the start
+	renewals        []time.Duration // times of the renewals, relative to the start
 	start           time.Time
-	refuse          string        // the role that nothing is leased of
-	down            time.Duration // after the start: renewals fail until then
-	end             time.Duration // after the start: the grant is lost
+	refuse          string        // role for which Issue fails
+	down            time.Duration // renewals fail until this long after the start
+	end             time.Duration // the permission is revoked this long after the start
 }
 
 func (s *service) Issue(

@@ -28,14 +28,14 @@ const (
 	finalReportTimeout = 5 * time.Second // timeout of the final report in Run
 )
 
-// Handle is one upstream for one broker. It is safe for concurrent use.
+// Handle is a broker's client for one upstream. It is safe for concurrent use.
 type Handle struct {
 	cluster   *client.Client
 	name      name.Upstream
 	execution string
 	check     bool
 
-	connections, refused atomic.Uint64 // since New
+	connections, refused atomic.Uint64 // connections and rejected logins since the Handle was created
 	unrecorded           atomic.Bool
 }
 
@@ -54,13 +54,13 @@ func NewCheck(cluster *client.Client, n name.Upstream) *Handle {
 type Release struct {
 	Kind        string
 	Options     map[string]string
-	Fields      map[string]secret.Bytes // the fields of Secret that the upstream uses
-	Secret      string                  // VAULT/PATH, or empty
-	Version     uint32                  // of Secret
-	LeaseRole   string                  // VAULT/ROLE, or empty; see Handle.Leases
-	Revision    uint64                  // differs after each change of the upstream
-	RecordEach  bool                    // each connection is audited before it opens
-	Disconnects bool                    // the rotation of Secret closes sessions when it retires a value
+	Fields      map[string]secret.Bytes // fields of the secret that the upstream uses
+	Secret      string                  // VAULT/PATH of the secret, or empty
+	Version     uint32                  // version of the secret
+	LeaseRole   string                  // VAULT/ROLE of the lease role, or empty; see Handle.Leases
+	Revision    uint64                  // changes whenever the upstream is modified
+	RecordEach  bool                    // each connection must be audited before it is opened
+	Disconnects bool                    // the secret's rotation closes open sessions when it retires a value
 }
 
 // State identifies a release: the upstream's revision and the secret's version.
@@ -69,7 +69,7 @@ type State struct {
 	Version  uint32
 }
 
-// State returns what Await compares.
+// State returns the release's revision and version, to pass to Handle.Await.
 func (r *Release) State() State { return State{r.Revision, r.Version} }
 
 // Wipe overwrites the credential.
@@ -113,9 +113,10 @@ func (h *Handle) Fetch(ctx context.Context) (*Release, error) {
 	return r, nil
 }
 
-// Await returns the current state as soon as it differs from have, or else after two seconds. A nil
-// error means that a quorum has confirmed the grant. It returns the errors of client.Client.Invoke;
-// one for which Withdrawn is false says nothing about the grant.
+// Await long-polls the upstream. It returns the current state as soon as that differs from the
+// given state, or else after two seconds. A nil error means that a quorum has confirmed that the
+// broker still has access. Errors are those of client.Client.Invoke. Only an error for which
+// Withdrawn returns true means that access was revoked.
 func (h *Handle) Await(ctx context.Context, have State) (State, error) {
 	now, err := h.cluster.Upstreams().AwaitUpstream(ctx, &hizov1.AwaitUpstreamRequest{
 		Vault: h.name.Vault, Name: h.name.Name, Have: &hizov1.UpstreamState{
@@ -125,8 +126,8 @@ func (h *Handle) Await(ctx context.Context, have State) (State, error) {
 	return State{now.GetRevision(), now.GetVersion()}, err
 }
 
-// Withdrawn reports whether an error means that the grant, the login, the upstream or its
-// credential is gone.
+// Withdrawn reports whether err means that the broker has lost access, because its permission, its
+// login, the upstream or the upstream's credential no longer exists.
 func Withdrawn(err error) bool {
 	return slices.ContainsFunc([]string{
 		hizov1.ReasonPermissionDenied, hizov1.ReasonUnauthenticated, hizov1.ReasonNotFound, hizov1.ReasonDeleted,
@@ -159,7 +160,7 @@ func (h *Handle) Run(ctx context.Context) error {
 	for {
 		select {
 		case <-time.After(reportEvery):
-			_ = h.report(ctx) // the next report has these counts too
+			_ = h.report(ctx) // on failure, the next report includes these counts
 		case <-ctx.Done():
 			last, cancel := context.WithTimeout(context.WithoutCancel(ctx), finalReportTimeout)
 			defer cancel()
@@ -175,7 +176,7 @@ func (h *Handle) report(ctx context.Context) error {
 	err := h.record(ctx, h.connections.Load(), false)
 	if err == nil || client.IsReason(err, hizov1.ReasonPermissionDenied) ||
 		client.IsReason(err, hizov1.ReasonNotFound) {
-		return nil // the audit record of a denial has the counts too
+		return nil // the audit record of the denial already includes the counts
 	}
 	h.unrecorded.Store(true)
 	return fmt.Errorf("record the connections to %s: %w", h.name, err)

@@ -16,8 +16,8 @@ func SetPasskeys(a *gate.Attempt, user string, keys []fsm.Passkey, link []byte) 
 	return &fsm.PasskeysSet{Passkeys: p, Link: link}, err
 }
 
-// RemovePasskey returns the command that removes the matching passkey, and adds its id to the
-// call's audit detail. If no passkey matches, it returns the error none.
+// RemovePasskey returns the command that removes the matching passkey, and adds the passkey's id to
+// the call's audit detail. If no passkey matches, it returns the error passed as the argument none.
 func RemovePasskey(
 	a *gate.Attempt, call *gate.Call, owner string, none error, match func(fsm.Passkey) bool,
 ) (fsm.Body, error) {

@@ -12,7 +12,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Passwords hashes and checks the passwords of users. The state holds the hashes encrypted.
+// Passwords hashes and verifies user passwords. The hashes are stored encrypted.
 type Passwords struct{ Hasher *auth.Hasher }
 
 // StoredHash returns a user's password hash, or "" if the user does not exist, is disabled, or has
@@ -38,7 +38,7 @@ func passwordAAD(v gate.View, user string) []byte {
 
 // NewPassword is a password that a request sets.
 type NewPassword struct {
-	hash func() (string, error) // computed once, even if the gate retries; empty for no password
+	hash func() (string, error) // computes the hash once across retries; returns "" for no password
 }
 
 // Prepare returns a password that is hashed on first use. An empty password removes the stored one.

@@ -13,7 +13,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// The ways in which a value leaves the cluster.
+// Kinds of release: the ways in which a secret value can leave the cluster.
 const (
 	HowReveal   = "reveal"
 	HowCompare  = "compare" // the caller learns whether two values are equal
@@ -36,8 +36,8 @@ var ReleaseKinds = map[string]string{
 	string(policy.Connect): HowConnect, string(policy.UpstreamCheck): HowCheck,
 }
 
-// Details of records that have one of those actions but release no value. These strings are a
-// stored format.
+// Audit details of records that have an action in ReleaseKinds but release no value. These strings
+// are part of the stored format.
 const (
 	DetailCompared     = "compared only: no value is shown"
 	DetailNoValues     = "no values"
@@ -47,8 +47,8 @@ const (
 	DetailOpens        = "opens connection "   // the same
 )
 
-// DetailThrough, followed by the name of an upstream, is the prefix of the detail of a release to a
-// broker. It is a stored format.
+// DetailThrough starts the audit detail of a credential released to a broker (the credential
+// proxy). The upstream's name follows. It is part of the stored format.
 const DetailThrough = "through the upstream "
 
 // ReleaseActions returns the audit actions for the given kinds of release, or for all kinds if none
@@ -65,7 +65,8 @@ func Succeeded(rec fsm.AuditRecord) bool {
 	return rec.Decision == fsm.Allowed && rec.Outcome == fsm.CodeOK
 }
 
-// IsRelease reports whether a record, whose action must be in ReleaseKinds, released a value.
+// IsRelease reports whether an audit record represents the release of a secret value. The record's
+// action must be in ReleaseKinds.
 func IsRelease(rec fsm.AuditRecord) bool {
 	detail := TrimDetail(rec.Detail)
 	return Succeeded(rec) && detail != DetailNoValues && detail != DetailRenew && detail != DetailCreatingUser &&
@@ -91,8 +92,9 @@ func TrimDetail(detail string) string {
 	return detail
 }
 
-// ReleasedPart parses the details "field F …", "variable V seal:DIGEST", "id-token:AUDIENCE" and
-// "lease ID …". Any other detail means all fields.
+// ReleasedPart returns the field and the id of the value that an audit detail names. It parses the
+// forms "field F …", "variable V seal:DIGEST", "id-token:AUDIENCE" and "lease ID …". Any other
+// detail means that all fields were released.
 func ReleasedPart(detail string) (field, id string) {
 	kind, rest, _ := strings.Cut(TrimDetail(detail), " ")
 	if strings.HasPrefix(kind, DetailIDToken) {
@@ -110,8 +112,9 @@ func ReleasedPart(detail string) (field, id string) {
 	return "", ""
 }
 
-// ParseRelease converts a release record, without its private part. It returns nil for the record
-// of a user who configured a rotation's admin secret, because only the leader receives that value.
+// ParseRelease converts an audit record to a Release, ignoring its encrypted part. It returns nil
+// if the record only shows a user configuring a rotation's admin secret, because only the leader
+// receives that value.
 func ParseRelease(rec fsm.AuditRecord) *hizov1.Release {
 	r := &hizov1.Release{
 		Sequence: rec.Seq, TimeUnixMs: rec.Time, Principal: rec.Principal, How: ReleaseKinds[rec.Action],
@@ -132,5 +135,6 @@ func ParseRelease(rec fsm.AuditRecord) *hizov1.Release {
 // format.
 const DetailIDToken = "id-token:"
 
-// SealedValueID identifies a sealed value by its SHA-256 digest, in audit records and responses.
+// SealedValueID returns the id of an encrypted variable's value in audit records and responses,
+// given its SHA-256 digest.
 func SealedValueID(digest []byte) string { return "seal:" + hex.EncodeToString(digest) }

@@ -42,11 +42,11 @@ const maxWarnings = 32
 // FieldExpander expands one run's #* references into variables.
 type FieldExpander struct {
 	run      *gate.Run
-	expanded map[string]name.Resource // the secret that each variable came from
+	expanded map[string]name.Resource // source secret of each variable
 }
 
-// NewFieldExpander returns an expander for one run. It detects fields of the same name across
-// calls.
+// NewFieldExpander returns an expander for one run. The expander detects duplicate field names
+// across calls to Expand.
 func NewFieldExpander(run *gate.Run) *FieldExpander {
 	return &FieldExpander{run: run, expanded: map[string]name.Resource{}}
 }
@@ -86,7 +86,7 @@ func skipReason(pipeline string, ref name.Reference) string {
 	if _, err := name.Variable(ref.Field); err != nil {
 		return fmt.Sprintf("the field %s of %s is left out, because no variable can have this name: a SecurityEngineer gives it one with `hizo pipeline env set %s 'NAME=%s'`", ref.Field, ref.Resource, pipeline, ref)
 	}
-	if name.ReservedVariable(strings.ToUpper(ref.Field)) { // Windows ignores the case
+	if name.ReservedVariable(strings.ToUpper(ref.Field)) { // variable names are case-insensitive on Windows
 		return fmt.Sprintf("the field %s of %s is left out, because this variable decides what runs: a SecurityEngineer allows it with `hizo pipeline env set %s --allow-reserved '%[1]s=%[4]s'`", ref.Field, ref.Resource, pipeline, ref)
 	}
 	return ""

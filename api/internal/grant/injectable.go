@@ -24,7 +24,7 @@ type Injectable struct {
 	scopes policy.Scopes
 }
 
-// Prepare is the gate.Call.Prepare of a call whose subject is the caller (gate.Call.Self).
+// Prepare implements gate.Call.Prepare for a call whose subject is the caller (gate.Call.Self).
 func (in *Injectable) Prepare(a *gate.Attempt) (err error) {
 	if in.run, err = a.CallerRun(); err != nil {
 		return err
@@ -37,7 +37,7 @@ func (in *Injectable) Prepare(a *gate.Attempt) (err error) {
 		in.scopes = set.Scopes(policy.Request{
 			Principal: a.Caller.Principal, Roles: a.Caller.Roles, Action: policy.Inject,
 		})
-	} else { // a user can inject only as a pipeline
+	} else { // a user can inject secrets only by running a pipeline
 		a.Subjects[0].Granted = in.run.Name != ""
 	}
 	a.Entitled = in.run.Name != "" || in.scopes.All || len(in.scopes.Vaults)+len(in.scopes.Secrets) > 0
@@ -47,7 +47,7 @@ func (in *Injectable) Prepare(a *gate.Attempt) (err error) {
 // Candidates yields the candidate secrets with their vaults in order, starting after the given
 // VAULT/PATH. It stops when ctx is done.
 func (in *Injectable) Candidates(ctx context.Context, store *fsm.Store, after string) iter.Seq2[string, fsm.Secret] {
-	named := map[string][]string{} // paths by vault
+	named := map[string][]string{} // secret paths, keyed by vault
 	for _, ref := range SecretReferences(in.run) {
 		named[ref.Vault] = append(named[ref.Vault], ref.Path)
 	}

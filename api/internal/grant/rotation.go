@@ -8,11 +8,11 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// CheckRevealable denies a call that sends secrets to a target unless the caller may reveal them.
-// The caller chooses the server and the account, so it could capture what is sent: a password, a
-// new value, or any field that it passes off as the user name.
+// CheckRevealable denies a call that sends secrets to a rotation or lease target, unless the caller
+// may reveal those secrets. The caller chooses the target server and account, and so could capture
+// what is sent: a password, a new value, or any field configured as the user name.
 func CheckRevealable(a *gate.Attempt, kind string, secrets ...gate.Subject) error {
-	if kind == "generated" { // it has no server
+	if kind == "generated" { // generated values are not sent to any server
 		return nil
 	}
 	for _, s := range secrets {
@@ -27,7 +27,7 @@ func CheckRevealable(a *gate.Attempt, kind string, secrets ...gate.Subject) erro
 	return nil
 }
 
-// CheckAdminSecret is CheckRevealable for the administrator's secret, VAULT/PATH.
+// CheckAdminSecret calls CheckRevealable for a target's admin secret, given as VAULT/PATH.
 func CheckAdminSecret(a *gate.Attempt, kind, admin string) error {
 	vault, path, _ := strings.Cut(admin, "/")
 	return CheckRevealable(a, kind, gate.Subject{Resource: policy.Secret(vault, path), Name: admin})

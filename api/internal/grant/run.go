@@ -26,8 +26,8 @@ func Runners(store *fsm.Store, p *fsm.Pipeline) []string {
 	return runners
 }
 
-// ReleaseBody returns the cheapest command that performs the delivery d. Recipients are tracked
-// only for secrets with a rotation, which most secrets lack.
+// ReleaseBody returns the cheapest command that releases the values in d. Recipients are tracked
+// only for secrets with a rotation, so most secrets can use a simpler command.
 func ReleaseBody(store *fsm.Store, d fsm.Delivery) fsm.Body {
 	rotates := func(r fsm.Ref) bool { return store.Index(fsm.ObjRotation(r.Vault, r.Path)) != 0 }
 	switch {
@@ -39,12 +39,12 @@ func ReleaseBody(store *fsm.Store, d fsm.Delivery) fsm.Body {
 	return &fsm.ReadVersions{Refs: d.Injection.Refs}
 }
 
-// Reference is one value that is injected: for a variable of the pipeline, or for a reference in
-// the request.
+// Reference is one value to inject, either for a pipeline variable or for a reference in the
+// request.
 type Reference struct {
 	name.Reference
 	Variable string
-	Part     bool // part of a composed variable; in the response it follows the request's own values
+	Part     bool // part of a composed variable; returned after the requested values
 }
 
 // StoredRef returns the secret version that the reference reads.

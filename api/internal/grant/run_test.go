@@ -9,7 +9,8 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// Secrets without a rotation keep the cheapest command, and so do all secrets during an upgrade.
+// Secrets without a rotation are released with the cheapest command, which tracks no recipients.
+// During an upgrade, so are all secrets.
 func TestOnlyRotatedSecretsHaveRecipients(t *testing.T) {
 	store, err := fsm.Open(fsm.Options{Dir: "state", FS: vfs.NewMem()})
 	if err != nil {

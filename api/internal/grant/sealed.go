@@ -14,7 +14,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// SealContext returns the names that a sealed value of the variable is bound to.
+// SealContext returns the encryption context that binds a sealed value to the given pipeline
+// variable.
 func SealContext(v gate.View, p *fsm.Pipeline, variable string) sealedvalue.Target {
 	return sealedvalue.Target{Cluster: v.Cluster.ID, Vault: p.Vault, Pipeline: p.Name, Variable: variable}
 }
@@ -25,7 +26,7 @@ type OpenedValue struct {
 	Sealed *sealedvalue.Sealed
 	Digest []byte
 	Value  secret.Bytes
-	Old    bool // its key is no longer the current one
+	Old    bool // whether the value is encrypted to an older pipeline key
 }
 
 // OpenSealed decrypts the sealed value of a pipeline variable. It denies a value that has expired,
@@ -43,8 +44,9 @@ func OpenSealed(a *gate.Attempt, p *fsm.Pipeline, variable, text string) (*Opene
 	if !ok {
 		return refuse("the value was not encrypted to a key of the pipeline %s/%s: encrypt it for this pipeline (`hizo pipeline key %s/%s`)", p.Vault, p.Name, p.Vault, p.Name)
 	}
-	// Apply deletes a revocation when its value expires. So read the revocation first, then the
-	// time, then the mark left by a clock correction.
+	// The order of the reads matters, because Apply deletes a revocation when the sealed value
+	// expires. Read the revocation first, then the time, then the marker left by a clock
+	// correction.
 	digest := sealed.Digest()
 	revocation := fsm.ObjSealedValueRevocation(p.Vault, p.Name, digest[:])
 	a.DependOn(revocation)

@@ -72,20 +72,21 @@ type UpstreamUse struct {
 	Name  name.Upstream
 	check bool
 
-	// Reset in each attempt, and set only if the caller is authorized, so that others learn nothing
-	// about the upstream.
+	// The following fields are reset in each attempt. They are set only for an authorized caller,
+	// so that other callers learn nothing about the upstream.
 	Stored fsm.Upstream
 	Found  bool
 }
 
-// UseUpstream validates the name of an upstream. check is true for `hizo upstream check`.
+// UseUpstream validates the name of an upstream, and returns an UpstreamUse for it. Set check for
+// `hizo upstream check`.
 func UseUpstream(vault, upstream string, check bool) (*UpstreamUse, error) {
 	n, err := request.ParseUpstream(vault, upstream)
 	return &UpstreamUse{Name: n, check: check}, err
 }
 
-// Prepare is the gate.Call.Prepare of the call. It loads the upstream only if the caller is allowed
-// to use it.
+// Prepare implements gate.Call.Prepare. It loads the upstream only if the caller is allowed to use
+// it.
 func (u *UpstreamUse) Prepare(a *gate.Attempt) error {
 	u.Stored, u.Found = fsm.Upstream{}, false
 	t := request.OnUpstream(policy.Connect, u.Name)
@@ -121,8 +122,9 @@ func (u *UpstreamUse) RecordRelease(a *gate.Attempt, what string) {
 	}
 }
 
-// CheckUsable returns an error if the upstream does not exist, or if the caller tests it without
-// permission to reveal its credential. Each gate.Call.Body calls it first.
+// CheckUsable returns an error if the upstream does not exist, or if the caller is testing the
+// upstream without permission to reveal its credential. Every gate.Call.Body that uses u calls it
+// first.
 func (u *UpstreamUse) CheckUsable(a *gate.Attempt) error {
 	if !u.Found {
 		return request.UpstreamNotFound(u.Name)
@@ -133,7 +135,7 @@ func (u *UpstreamUse) CheckUsable(a *gate.Attempt) error {
 	return nil
 }
 
-// PrepareLease is Prepare for getting a lease.
+// PrepareLease is like Prepare, for a call that issues a lease.
 func (u *UpstreamUse) PrepareLease(a *gate.Attempt) error {
 	err := u.Prepare(a)
 	if err == nil {
@@ -142,7 +144,7 @@ func (u *UpstreamUse) PrepareLease(a *gate.Attempt) error {
 	return err
 }
 
-// PrepareRenewal is Prepare for renewing a lease, which releases nothing.
+// PrepareRenewal is like Prepare, for a lease renewal, which releases no credential.
 func (u *UpstreamUse) PrepareRenewal(a *gate.Attempt) error {
 	err := u.Prepare(a)
 	if err == nil {
@@ -151,8 +153,8 @@ func (u *UpstreamUse) PrepareRenewal(a *gate.Attempt) error {
 	return err
 }
 
-// CheckLeaseRole denies any role other than the upstream's. A nil u means a lease without an
-// upstream.
+// CheckLeaseRole denies any lease role other than the one configured for the upstream. The receiver
+// is nil for a lease without an upstream.
 func (u *UpstreamUse) CheckLeaseRole(a *gate.Attempt, role string) error {
 	if u == nil {
 		return nil
@@ -178,8 +180,9 @@ func (u *UpstreamUse) State(a *gate.Attempt) (*hizov1.UpstreamState, error) {
 	return &hizov1.UpstreamState{Revision: u.Stored.Changed, Version: version}, nil
 }
 
-// SetConsumerSubjects is like SetSubjects, for the secrets of a consumer. In addition it grants a
-// secret to a caller who may connect to an upstream that uses it. No other call does that.
+// SetConsumerSubjects is like SetSubjects, for the secrets that a consumer reports using. It also
+// grants a secret if the caller may connect to an upstream that uses the secret. This extra grant
+// applies only to consumer calls.
 func SetConsumerSubjects(a *gate.Attempt, subjects []gate.Subject) error {
 	if err := a.SetSubjects(subjects); err != nil {
 		return err

@@ -9,19 +9,20 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// Limits bound what clients may send and hold. Zero values take the defaults.
+// Limits bound request sizes, request rates and the resources that clients may hold. Zero values
+// select the defaults.
 type Limits struct {
-	Message  int // bytes of one gRPC message, in both directions
-	Small    int // bytes of a message to a method that takes no values
-	Value    int // bytes of one version: all names and values of its fields
-	Fields   int // fields of one version
-	Text     int // bytes of a reason or another free text
-	ListPage int // items of one page
-	Refs     int // references of one Inject
-	Versions int // version numbers of one Delete, Undelete or Destroy
-	Policy   int // bytes of one policy
+	Message  int // maximum size of a gRPC message in bytes, in both directions
+	Small    int // maximum request size in bytes for methods that take no secret values
+	Value    int // maximum size of a version in bytes, including field names
+	Fields   int // maximum number of fields per version
+	Text     int // maximum size in bytes of a reason or other free text
+	ListPage int // maximum number of items per page
+	Refs     int // maximum number of references per Inject call
+	Versions int // maximum number of versions per Delete, Undelete or Destroy call
+	Policy   int // maximum size of a policy in bytes
 
-	Rotations int // bytes of all rotations, which the leader keeps in memory
+	Rotations int // maximum total size of all rotations in bytes; the leader keeps them in memory
 
 	Streams   uint32        // concurrent calls per connection
 	Handshake time.Duration // timeout of a TLS handshake
@@ -29,8 +30,8 @@ type Limits struct {
 	Waits     int           // calls waiting for a leader; further calls are rejected immediately
 	Wait      time.Duration // how long a call waits for a leader
 
-	// Open streams of authenticated clients. One principal may use half of WebRequests and a
-	// quarter of OpenStreams.
+	// Maximum numbers of open streams of authenticated clients. One principal may use half of
+	// WebRequests and a quarter of OpenStreams.
 	OpenStreams, WebRequests int
 	TokenCheck               time.Duration // interval at which the token of a stream is revalidated
 
@@ -39,7 +40,7 @@ type Limits struct {
 	LeaderlessWatch        time.Duration // watches are closed if the node has no leader for this long
 	Heartbeat              time.Duration // interval of keep-alive comments in server-sent events
 
-	// Half of each of these is reserved for recently authenticated clients.
+	// Half of the slots of each limit below are reserved for recently authenticated clients.
 	Connections          int // open connections
 	UnauthenticatedCalls int // concurrent calls without a valid token
 	Ceremonies           int // concurrent unauthenticated calls that initialize or unseal; a separate pool
@@ -49,7 +50,8 @@ type Limits struct {
 	// time allowed for an unauthenticated call after its message has arrived
 	UnauthenticatedCallTimeout       time.Duration
 	UnauthenticatedConnectionTimeout time.Duration // lifetime of a connection from a network without a recent login
-	// CPU time burst of an unknown network; password hashing has a separate budget of this size
+	// CPU time burst for a network without a recent login; password hashing has a separate budget
+	// of this size
 	Credit time.Duration
 	// bytes being received from authenticated clients; unread responses have a separate limit of
 	// this size
@@ -58,7 +60,7 @@ type Limits struct {
 	Principal limit.Rate          // request rate per principal
 	Self      limit.Rate          // request rate per principal for actions that need no permission (policy.NeedsNoPermission)
 	Denials   limit.Rate          // rate of individually audited denials per principal; the rest are aggregated
-	Anonymous limit.LimiterConfig // attempts without a valid token
+	Anonymous limit.LimiterConfig // rate limits for unauthenticated requests
 
 	Hashing int // concurrent argon2id computations
 }
@@ -122,7 +124,7 @@ var largeMethods = map[string]bool{
 	hizov1.ClusterService_Attest_FullMethodName:                   true,
 }
 
-// MaxRequestSize is the size of the largest message to a method, in bytes.
+// MaxRequestSize returns the maximum request size for a method, in bytes.
 func (l *Limits) MaxRequestSize(method string) int {
 	if largeMethods[method] {
 		return l.Message

@@ -10,9 +10,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// A list is a sequence of items with their cursors. A client passes an item's cursor as "after" to
-// continue behind that item. Cursors are names, not offsets, so an item that exists throughout is
-// listed exactly once, regardless of concurrent changes.
+// In this file, a list is a sequence of items with their cursors. A client passes an item's cursor
+// as "after" to continue after that item. Cursors are names, not offsets, so an item that exists
+// throughout is listed exactly once, regardless of concurrent changes.
 
 // Page tracks how many items and bytes still fit in one page of a list.
 type Page struct {
@@ -20,13 +20,13 @@ type Page struct {
 	used         bool
 }
 
-// NewPage returns an empty page that holds up to items items.
+// NewPage returns an empty page that holds at most the given number of items.
 func (l *Limits) NewPage(items int) *Page { return &Page{items: items, bytes: l.Message} }
 
-// Add reports whether an item of size bytes fits, and counts it if so. The first item always fits,
-// so that pagination makes progress.
+// Add reports whether an item of the given size in bytes fits in the page, and counts it if so. The
+// first item always fits, so that pagination makes progress.
 func (r *Page) Add(size int) bool {
-	size = 1 + protowire.SizeBytes(size) // with its tag and length
+	size = 1 + protowire.SizeBytes(size) // include the protobuf tag and length prefix
 	if r.used && (r.items == 0 || size > r.bytes) {
 		return false
 	}
@@ -48,7 +48,7 @@ func FillPage[T any, M proto.Message](r *Page, list iter.Seq2[string, T], show f
 }
 
 // MaxResponseSize returns the size limit of a response in bytes. It leaves room for names and
-// proofs beside a value.
+// proofs in addition to a secret value.
 func (l *Limits) MaxResponseSize() int { return 2 * l.Message }
 
 // SortedAfter returns the items whose cursors sort after the given one, in order. Cursors must be
@@ -86,8 +86,8 @@ func IterateIndex[T any](after string, read func(after string, limit int) ([]T, 
 // AsIs is the identity conversion, for use with FillPage.
 func AsIs[M proto.Message](m M) M { return m }
 
-// TruncateLines truncates lines to half the size of a page, so that three such lists fit in a
-// response. It appends a line with the number omitted.
+// TruncateLines drops lines beyond half the size of a page, so that three such lists fit in a
+// response. It appends a line that says how many were omitted.
 func (l *Limits) TruncateLines(lines []string) []string {
 	r := Page{items: l.ListPage, bytes: l.Message / 2}
 	for i, line := range lines {

@@ -10,7 +10,7 @@ import (
 	"github.com/hizo/hizo/api/policy"
 )
 
-// These checks of requests are shared by several services.
+// This file contains request validation that several services share.
 
 // PageSize validates a requested page size. 0 means the maximum.
 func (l *Limits) PageSize(asked uint32) (int, error) {
@@ -23,7 +23,7 @@ func (l *Limits) PageSize(asked uint32) (int, error) {
 	return int(asked), nil
 }
 
-// CheckText checks the length of a free text.
+// CheckText checks the length of a free-text field.
 func (l *Limits) CheckText(field, text string) error {
 	if len(text) > l.Text {
 		return apierror.Invalid(field, "the %s has %d bytes, at most %d are allowed", field, len(text), l.Text)
@@ -31,7 +31,7 @@ func (l *Limits) CheckText(field, text string) error {
 	return nil
 }
 
-// CheckOptionalField checks the name of a secret's field, if there is one.
+// CheckOptionalField validates the name of a secret's field. An empty name is valid.
 func CheckOptionalField(field string) error {
 	if field == "" {
 		return nil
@@ -43,7 +43,8 @@ func CheckOptionalField(field string) error {
 // DefaultTTL is the token lifetime if the request specifies none.
 const DefaultTTL = time.Hour
 
-// ParseTTL validates a requested lifetime in seconds. 0 means DefaultTTL, capped at longest.
+// ParseTTL validates a requested lifetime in seconds. 0 selects DefaultTTL or the given maximum,
+// whichever is shorter.
 func ParseTTL(seconds int64, longest time.Duration) (time.Duration, error) {
 	if seconds == 0 {
 		return min(DefaultTTL, longest), nil
@@ -54,8 +55,8 @@ func ParseTTL(seconds int64, longest time.Duration) (time.Duration, error) {
 	return time.Duration(seconds) * time.Second, nil
 }
 
-// Truncate shortens untrusted text to most bytes plus an ellipsis, before it is stored or
-// displayed.
+// Truncate shortens untrusted text to the given number of bytes plus an ellipsis, before it is
+// stored or displayed.
 func Truncate(text string, most int) string {
 	if len(text) <= most {
 		return text

@@ -6,7 +6,7 @@ import (
 
 type watchStartedKey struct{}
 
-// WithWatchStarted returns a context in which NotifyWatchStarted calls started.
+// WithWatchStarted returns a context that carries a callback for NotifyWatchStarted.
 func WithWatchStarted(ctx context.Context, started func()) context.Context {
 	return context.WithValue(ctx, watchStartedKey{}, started)
 }

@@ -26,7 +26,7 @@ func OnPolicy(action policy.Action, n string) gate.Subject {
 	return gate.Subject{Action: action, Resource: policy.System(), Name: "policy/" + n}
 }
 
-// OnSecret is the subject of an action on one secret.
+// OnSecret returns the subject of an action on a secret.
 func OnSecret(action policy.Action, vault, path string) (gate.Subject, error) {
 	if _, err := name.Vault(vault); err != nil {
 		return gate.Subject{}, err

@@ -12,8 +12,8 @@ import (
 	"github.com/hizo/hizo/api/name"
 )
 
-// MinLen is the least length in bytes of lines and encodings of a value that are worth hiding.
-// Otherwise the line "}" of a key file would hide every brace.
+// MinLen is the minimum length in bytes at which a value's lines and encodings are worth masking.
+// Without a minimum, the line "}" of a key file would mask every brace in the output.
 const MinLen = 4
 
 // Of returns other forms of a value: its lines, and its base64, URL, hexadecimal, JSON and Go
@@ -27,7 +27,7 @@ func Of(v []byte) [][]byte {
 		bytes.ToUpper([]byte(hex.EncodeToString(v))),
 	}
 	out = append(out, base64Forms(v)...)
-	for _, quoting := range []string{"url", "pgpass"} { // as composed variables have it
+	for _, quoting := range []string{"url", "pgpass"} { // encodings that a value can have in a composed variable
 		if quoted, err := name.Quotings[quoting](nil, v); err == nil {
 			out = append(out, quoted)
 		}
@@ -61,8 +61,8 @@ func Of(v []byte) [][]byte {
 }
 
 // base64Forms returns v in base64, in both alphabets, with and without padding. It also returns the
-// characters that v has inside the base64 of a longer text, such as "user:password", for each of
-// the three positions where it can start.
+// characters that encode v inside the base64 of a longer text, such as "user:password", for each of
+// the three possible alignments.
 func base64Forms(v []byte) [][]byte {
 	var out [][]byte
 	for _, e := range []*base64.Encoding{base64.StdEncoding, base64.URLEncoding} {
@@ -71,8 +71,8 @@ func base64Forms(v []byte) [][]byte {
 			padded := append(make([]byte, shift), v...)
 			text := e.WithPadding(base64.NoPadding).AppendEncode(nil, padded)
 			clear(padded)
-			// A character has 6 bits: leave out the first and last one if they have bits of the
-			// text around v.
+			// Each base64 character encodes 6 bits. Omit the first and last character if they
+			// include bits of the surrounding text.
 			first, last := (shift*8+5)/6, (shift+len(v))*8/6
 			if first < last {
 				out = append(out, bytes.Clone(text[first:last]))

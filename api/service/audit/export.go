@@ -14,7 +14,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// exportChunk is the size of one message of an export, in bytes. Some messages are a little larger.
+// exportChunk is the target size of each message in an export stream, in bytes. Some messages are
+// slightly larger.
 const exportChunk = 128 << 10
 
 // chunkWriter splits an export into messages.
@@ -86,7 +87,8 @@ func (s *Service) Export(req *hizov1.ExportRequest, stream grpc.ServerStreamingS
 	return out.flush()
 }
 
-// prunedError returns the error for a record that was pruned. next tells the client what to do.
+// prunedError returns the error for an audit record that was pruned. The argument next is advice
+// for the client.
 func prunedError(store *fsm.Store, seq uint64, next string) error {
 	first, since := store.AuditFirst(), ""
 	for rec, err := range store.AuditRecords(first, first+1) {

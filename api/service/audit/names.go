@@ -59,7 +59,7 @@ func checkWord(filter, word string, known ...string) error {
 	return unknownName(filter, word, known)
 }
 
-// checkInLog rejects a word unless the query finds a record.
+// checkInLog rejects a filter value unless the query finds an audit record.
 func (q *auditRequest) checkInLog(filter, word string, query fsm.AuditQuery, known func() []string) error {
 	for _, err := range auditquery.FindRecords(q.ctx, q.Store, query, 0, 0, 0) {
 		return err
@@ -143,7 +143,7 @@ func (q *auditRequest) principals() []string {
 	return all
 }
 
-// hasValues reports whether the state has a secret, a lease role or a pipeline of this name.
+// hasValues reports whether a secret, a lease role or a pipeline with the given name exists.
 func (q *auditRequest) hasValues(resource string) bool {
 	vault, path, _ := strings.Cut(resource, "/")
 	_, isSecret := q.Store.Secret(vault, path)
@@ -155,11 +155,11 @@ func (q *auditRequest) hasValues(resource string) bool {
 // resourcesNear returns spelling candidates for a resource: the secrets, pipelines and lease roles
 // in the most similar vault.
 func (q *auditRequest) resourcesNear(resource string) (all []string) {
-	if _, rest, ok := strings.Cut(resource, "://"); ok || strings.ContainsAny(resource, "#@*") { // a reference or a pattern
+	if _, rest, ok := strings.Cut(resource, "://"); ok || strings.ContainsAny(resource, "#@*") { // the name is a hizo:// reference or a pattern
 		rest = cmp.Or(rest, resource)
 		rest = rest[:strings.IndexAny(rest+"#", "#@*")]
 		_, isVault := q.Store.Vault(strings.TrimSuffix(rest, "/"))
-		if _, err := name.ParseResource(strings.TrimSuffix(rest, "/")); err == nil || isVault { // otherwise it may be part of a pasted secret
+		if _, err := name.ParseResource(strings.TrimSuffix(rest, "/")); err == nil || isVault { // suggest only valid names; anything else may be a pasted secret
 			return []string{rest}
 		}
 	}

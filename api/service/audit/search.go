@@ -21,7 +21,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// pagedRequest is a request of Search, Who or What, without its limit and continuation.
+// pagedRequest is a Search, Who or What request, without its limit and continuation.
 type pagedRequest interface {
 	proto.Message
 	GetSinceUnixMs() int64
@@ -29,8 +29,8 @@ type pagedRequest interface {
 	GetBefore() uint64
 }
 
-// auditRequest is one call of Search, Who or What. All pages of a query share the audit record of
-// the first.
+// auditRequest holds the state of one Search, Who or What call. Only the first page of a query is
+// audited.
 type auditRequest struct {
 	*gate.Result
 	ctx  context.Context
@@ -76,8 +76,9 @@ func (q *auditRequest) records(query fsm.AuditQuery) iter.Seq2[fsm.AuditRecord, 
 		q.req.GetBefore())
 }
 
-// fillResultPage converts records to rows until the page is full or SearchBudget is exhausted. row
-// returns nil to skip a record. The next page starts below next; 0 means there is none.
+// fillResultPage converts audit records to rows until the page is full or SearchBudget is
+// exhausted. The row function returns nil to skip a record. The result next is the exclusive upper
+// sequence number for the next page, or 0 if this page is the last.
 func fillResultPage[R proto.Message](
 	l *request.Limits, asked uint32, records iter.Seq2[fsm.AuditRecord, error], row func(fsm.AuditRecord) (R, error),
 ) (rows []R, next uint64, err error) {
@@ -107,8 +108,8 @@ func fillResultPage[R proto.Message](
 	return rows, 0, nil
 }
 
-// finish rechecks the caller's permissions, and returns the page's continuation and gap. The
-// request's Before must already point to the next page.
+// finish rechecks the caller's permissions, and returns the page's continuation MAC and any gap
+// caused by pruning. The request's Before field must already point to the next page.
 func (q *auditRequest) finish() (continuation []byte, gap *hizov1.AuditGap, err error) {
 	if _, err := q.recheck(); err != nil {
 		return nil, nil, err
@@ -134,7 +135,7 @@ func (q *auditRequest) prunedGap() (*hizov1.AuditGap, error) {
 	for rec, err := range q.Store.AuditRecordsBackward(first, min(first+1, q.Store.AuditSize())) {
 		return &hizov1.AuditGap{FirstSequence: first, FirstUnixMs: rec.Time}, err
 	}
-	return nil, apierror.New(hizov1.ReasonSuperseded) // pruned just now
+	return nil, apierror.New(hizov1.ReasonSuperseded) // the record was pruned concurrently
 }
 
 // Search returns the records that match all filters, newest first.
@@ -173,7 +174,7 @@ func (s *Service) Search(ctx context.Context, asked *hizov1.SearchRequest) (*hiz
 	from, to := max(out.NextBefore, q.Store.AuditFirst()), min(cmp.Or(req.Before, size), size)
 	out.Skipped = new(to - min(to, from+uint64(len(out.Records))))
 	for rec, err := range q.Store.AuditRecordsBackward(min(from, size), min(from+1, size)) {
-		if err == nil { // an error means it was just pruned
+		if err == nil { // an error means that the record was pruned concurrently
 			out.ReachedUnixMs = &rec.Time
 		}
 	}

@@ -58,7 +58,7 @@ func New(c Config) *Service {
 }
 
 const (
-	tailBatch           = 256         // records that Tail sends between permission checks
+	tailBatch           = 256         // number of records that Tail sends between permission checks
 	tailRecheckInterval = time.Second // interval of permission checks while there are no new records
 )
 
@@ -72,7 +72,8 @@ func (s *Service) recordToProto(res *gate.Result, rec fsm.AuditRecord) *hizov1.A
 	}
 	part, err := res.ReadPrivate(rec)
 	if err != nil {
-		// Its key is missing, or the record was tampered with. `hizo audit verify` tells which.
+		// The decryption key is missing, or the record was tampered with. `hizo audit verify`
+		// distinguishes the two.
 		s.log.Warn("the private part of an audit record can't be decrypted", "sequence", rec.Seq, "error", err)
 		out.Claims = map[string]string{"sealed-part": "unreadable"}
 		return out

@@ -23,7 +23,7 @@ import (
 // longestLogin is the maximum time between a login and a request with its token.
 const longestLogin = 24 * time.Hour
 
-// What lists the values that a principal received, each at most once per page.
+// What lists the secret values that a principal received, each at most once per page.
 func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.WhatResponse, error) {
 	req := proto.CloneOf(asked)
 	req.Limit, req.Continuation = 0, nil
@@ -31,7 +31,7 @@ func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.
 		return nil, apierror.Invalid("principal", "name a principal: user/NAME or workload/NAME")
 	}
 	action := policy.AuditReleases
-	if req.Claim != "" { // claims are in the private part of records
+	if req.Claim != "" { // claims are in the encrypted part of the audit records
 		action = policy.AuditRead
 	}
 	detail := "what somebody got" // without a text that may be a pasted value
@@ -102,7 +102,7 @@ func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.
 }
 
 // loginTimeRange narrows the query's time range to the period in which the tokens could have been
-// used. That avoids decrypting other records.
+// used, to avoid decrypting records outside that period.
 func (q *auditRequest) loginTimeRange(tokens map[string]int64) (since, until int64) {
 	since, until = q.req.GetSinceUnixMs(), q.req.GetUntilUnixMs()
 	if tokens == nil || q.Store.Index(fsm.ObjClock) != 0 { // after a clock correction, timestamps are not ordered
@@ -114,8 +114,8 @@ func (q *auditRequest) loginTimeRange(tokens map[string]int64) (since, until int
 	return max(since, slices.Min(times)), min(cmp.Or(until, end), end)
 }
 
-// tokensWithClaim returns the tokens, with their login times, that have the request's claim, or nil
-// if it has no claim filter. Claims appear only in login records.
+// tokensWithClaim returns the login time of each token that has the requested claim, or nil if the
+// request has no claim filter. Claims appear only in login records.
 func (q *auditRequest) tokensWithClaim(req *hizov1.WhatRequest) (map[string]int64, error) {
 	if req.Claim == "" {
 		return nil, nil
@@ -129,7 +129,7 @@ func (q *auditRequest) tokensWithClaim(req *hizov1.WhatRequest) (map[string]int6
 		if err != nil {
 			return nil, err
 		}
-		part, _ := q.ReadPrivate(rec) // an unreadable part has no claims
+		part, _ := q.ReadPrivate(rec) // treat a record that can't be decrypted as having no claims
 		for key, value := range part.Claims {
 			if claim, ok := strings.CutPrefix(key+"="+value, "claim."); ok && claim == req.Claim {
 				tokens[part.Claims["token"]] = rec.Time
@@ -202,7 +202,7 @@ func versionValidity(store *fsm.Store, r *hizov1.Release, retired []uint32) (sta
 	return "unknown", remedy, "replaced or deleted by hand: its server or a newer version may still have the value"
 }
 
-// isLease reports whether a release is that of a lease, directly or through an upstream.
+// isLease reports whether r released a lease's credential, directly or through an upstream.
 func isLease(r *hizov1.Release) bool {
 	return r.How == auditquery.HowLease ||
 		(r.How == auditquery.HowConnect || r.How == auditquery.HowCheck) && r.Id != ""
@@ -224,8 +224,8 @@ func leaseValidity(store *fsm.Store, r *hizov1.Release) (state, remedy, why stri
 	}
 }
 
-// idTokenValidity assumes the maximum lifetime, because the audience's TTL may have changed since
-// the token was issued.
+// idTokenValidity estimates whether a released ID token is still valid. It assumes the maximum
+// lifetime, because the audience's TTL may have changed since the token was issued.
 func idTokenValidity(r *hizov1.Release, now int64) (state, remedy, why string) {
 	if now < r.GetTimeUnixMs()+grant.MaxIDTokenTTL*1000 {
 		return "unknown", "wait", "an ID token expires within an hour; sessions that it has opened end at its audience"

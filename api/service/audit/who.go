@@ -85,7 +85,7 @@ func (s *Service) Who(ctx context.Context, asked *hizov1.WhoRequest) (*hizov1.Wh
 func storedSince(store *fsm.Store, of name.Resource, version uint32) int64 {
 	versions := store.Versions(of.Vault, of.Path)
 	if _, ok := store.Pipeline(of.Vault, of.Path); ok && version == 0 {
-		return 0 // an earlier pipeline may have had the name
+		return 0 // a deleted pipeline may have had the same name
 	}
 	if _, ok := store.LeaseRole(of.Vault, of.Path); ok && len(versions) == 0 {
 		return math.MaxInt64

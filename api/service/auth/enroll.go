@@ -17,7 +17,7 @@ func (s *Service) Enroll(ctx context.Context, req *hizov1.EnrollRequest) (*hizov
 	if err != nil {
 		return nil, err
 	}
-	if _, err := clientKey(req.GetClientKey()); err != nil { // part of the fingerprint
+	if _, err := clientKey(req.GetClientKey()); err != nil { // the client key is part of the request fingerprint
 		return nil, err
 	}
 	code, err := auth.ParseToken(auth.EnrollmentCode, req.GetCode())

@@ -38,7 +38,8 @@ func (s *Service) LoginCertificate(
 		Account: name.Principal{Kind: name.KindUser}, Method: gate.MethodCertificate, TTL: ttl, Certificate: key[:],
 	}
 	l.Verify = func(_ context.Context, a *gate.Attempt) (bool, error) {
-		// The handshake also accepts SVIDs of other authorities, for LoginSPIFFE.
+		// Check the issuer, because the TLS handshake also accepts SVIDs from other CAs, for
+		// LoginSPIFFE.
 		if account.VerifyClientCertificate(chain[0], a.Store, a.Now) != nil {
 			return false, errNone
 		}

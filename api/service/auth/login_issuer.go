@@ -87,7 +87,7 @@ func (s *Service) federatedLogin(
 	}
 	l := &gate.Login{Account: name.Principal{Kind: name.KindWorkload, Name: asked}, Method: method, TTL: ttl}
 	l.Verify = func(ctx context.Context, a *gate.Attempt) (bool, error) {
-		l.Proof, l.DenialReason, l.Account.Name = nil, "", asked // reset what an earlier attempt found
+		l.Proof, l.DenialReason, l.Account.Name = nil, "", asked // clear the results of an earlier attempt
 		a.DependOn(fsm.ObjIssuers)
 		a.DependOn(fsm.ObjClaimBindings)
 		trust, err := s.federation.Load(federation.State{Store: a.Store, Verify: a.VerifyMAC})

@@ -12,8 +12,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// LoginWorkload authenticates a workload with a secret id. For a single-use id, only the client
-// that used it can replace its token.
+// LoginWorkload authenticates a workload with a secret id. After a single-use id is consumed, only
+// the same client can log in again, which replaces its token.
 func (s *Service) LoginWorkload(ctx context.Context, req *hizov1.LoginWorkloadRequest) (*hizov1.LoginResponse, error) {
 	account, err := request.ParseWorkload(req.GetWorkload())
 	if err != nil {

@@ -20,7 +20,7 @@ type Config struct {
 	Passwords      *account.Passwords
 	Federation     *federation.Federation
 	KnownNetworks  *limit.KnownNetworks // networks with a recent login
-	PasswordBudget *limit.Budget        // CPU time for failed logins from other networks
+	PasswordBudget *limit.Budget        // CPU budget for failed logins from networks without a recent login
 }
 
 // Service implements hizov1.AuthServiceServer.

@@ -46,7 +46,7 @@ func (s *Service) Renew(ctx context.Context, req *hizov1.RenewRequest) (*hizov1.
 	if err != nil {
 		return nil, err
 	}
-	if token, ok := res.Store.Token(res.Caller.TokenHash[:]); ok { // on a retry, expires is later than the stored expiry
+	if token, ok := res.Store.Token(res.Caller.TokenHash[:]); ok { // report the stored expiry, which on a retry is earlier than the computed one
 		expires = token.Expires
 	}
 	return &hizov1.LoginResponse{Principal: res.Caller.Name, ExpiresUnix: expires / 1000, Roles: res.Caller.Roles}, nil
@@ -56,8 +56,9 @@ func (s *Service) Renew(ctx context.Context, req *hizov1.RenewRequest) (*hizov1.
 func (s *Service) WhoAmI(ctx context.Context, _ *hizov1.WhoAmIRequest) (*hizov1.WhoAmIResponse, error) {
 	res, err := s.gate.Do(ctx, &gate.Call{Prepare: func(a *gate.Attempt) error {
 		a.Subjects = []gate.Subject{gate.OnSystem(policy.WhoAmI)}
-		// Vault clients call this before each read, and a caller who may reveal can cause audit
-		// records at that rate anyway.
+		// Exempt SecurityEngineers from the self-service rate limit. Vault clients call WhoAmI
+		// before each read, and a SecurityEngineer's reads produce audit records at the same rate
+		// anyway.
 		a.Entitled = slices.Contains(a.Caller.Roles, policy.SecurityEngineer)
 		return nil
 	}})

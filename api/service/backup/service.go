@@ -1,5 +1,5 @@
-// Package backup implements BackupService, which creates and lists backups on request.
-// cluster/backup has the format and the schedule.
+// Package backup implements BackupService, which creates and lists backups on request. Package
+// cluster/backup implements the file format and the schedule.
 package backup
 
 import (
@@ -28,7 +28,7 @@ type Scheduler interface {
 type Config struct {
 	Gate      *gate.Gate
 	Limits    *request.Limits
-	Scheduler Scheduler // nil: no backup destination is configured
+	Scheduler Scheduler // backup scheduler; nil if no destination is configured
 }
 
 // Service implements hizov1.BackupServiceServer.
@@ -36,7 +36,7 @@ type Service struct {
 	hizov1.UnimplementedBackupServiceServer
 	gate    *gate.Gate
 	limits  *request.Limits
-	backups Scheduler // nil: no destination is configured
+	backups Scheduler // backup scheduler; nil if no destination is configured
 }
 
 // New returns the service.
@@ -47,8 +47,8 @@ func New(c Config) *Service {
 var errNoDestination = apierror.Newf(hizov1.ReasonInvalid,
 	"this node has no backup destination: set backup.directory or backup.s3 in the configuration of every node")
 
-// CreateBackup creates a backup. One audit record shows who requested it, and a second one that it
-// completed.
+// CreateBackup creates a backup. One audit record shows who requested the backup, and a second
+// records its completion.
 func (s *Service) CreateBackup(ctx context.Context, _ *hizov1.CreateBackupRequest) (*hizov1.Backup, error) {
 	if err := s.authorize(ctx, policy.BackupCreate); err != nil {
 		return nil, err
@@ -93,7 +93,7 @@ func (s *Service) ListBackups(
 	return &hizov1.ListBackupsResponse{Backups: items, Destination: s.backups.Destination(), Next: next}, nil
 }
 
-// destinationError tells the client why the backup destination failed.
+// destinationError converts an error from the backup destination for the client.
 func destinationError(err error) error {
 	if failure, ok := errors.AsType[*scheduler.DestinationError](err); ok {
 		return apierror.Newf(hizov1.ReasonTarget, "%s", failure.Error())
@@ -101,7 +101,7 @@ func destinationError(err error) error {
 	return err
 }
 
-// authorize authorizes and records a call.
+// authorize authorizes and audits a call.
 func (s *Service) authorize(ctx context.Context, action policy.Action) error {
 	_, err := s.gate.Do(ctx, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(action)}})
 	if err == nil && s.backups == nil {

@@ -45,7 +45,7 @@ func (s *Service) ApproveAccess(
 	}
 	var out *hizov1.ApproveAccessResponse
 	err := s.gate.Ceremony(ctx, func(a *gate.Attempt) (fsm.Body, []fsm.Audit, error) {
-		a.DependOn(fsm.ObjCluster) // identifies the active shares
+		a.DependOn(fsm.ObjCluster) // the cluster object determines which shares are valid
 		a.DependOn(fsm.ObjAccess)
 		who, err := s.verifyShare(ctx, req.GetShare())
 		if err != nil {

@@ -18,10 +18,10 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Bounds of the membership settings.
+// Limits for membership changes.
 const (
 	maxStabilize = time.Hour
-	minCleanUp   = 30 * time.Second // longer than a restart, though an upgrade may take longer: docs/membership.md
+	minCleanUp   = 30 * time.Second // longer than a restart, but maybe not an upgrade; see docs/membership.md
 	maxCleanUp   = 366 * 24 * time.Hour
 
 	voteWait = 5 * time.Second // how long Promote and Demote wait for Raft's configuration to change
@@ -112,7 +112,7 @@ func (s *Service) CreateJoinToken(
 	if err != nil {
 		return nil, err
 	}
-	if res.Duplicate { // the token of the first request is not stored
+	if res.Duplicate { // the join token is not stored, so a retry can't return it
 		return nil, apierror.New(hizov1.ReasonResponseLost)
 	}
 	return &hizov1.JoinTokenResponse{Token: text, ExpiresUnix: (res.Now + ttl.Milliseconds()) / 1000}, nil
@@ -161,7 +161,7 @@ func (s *Service) Quarantine(ctx context.Context, req *hizov1.QuarantineRequest)
 		return nil, err
 	}
 	t := onNode(policy.ClusterQuarantine, req.GetNode())
-	if req.GetLift() { // gives access to the cluster's keys, as Approve does
+	if req.GetLift() { // lifting a quarantine grants key access, like Approve
 		t = onNode(policy.ClusterLift, req.GetNode())
 	}
 	_, err := s.gate.Do(ctx, &gate.Call{

@@ -34,8 +34,8 @@ type Config struct {
 	Limits         *request.Limits
 	Logger         *slog.Logger
 	Node           Node
-	BootstrapToken string // authorizes Init; empty: this node rejects Init
-	Development    bool   // Init marks the cluster as a development cluster
+	BootstrapToken string // token that authorizes Init; if empty, this node rejects Init
+	Development    bool   // whether Init creates a development cluster
 	Version        string // build version, for Status
 }
 
@@ -81,7 +81,7 @@ type Node interface {
 	KeepLeadership()
 }
 
-// Bounds of an initialization.
+// Limits for Init requests.
 const (
 	enrollmentTTL = 24 * time.Hour
 	maxShareText  = 4 << 10
@@ -315,7 +315,7 @@ func (s *Service) TransferLeader(
 	self := s.node.ID() + " in term "
 	now := fmt.Sprint(self, s.node.Status().Term)
 	first := res.FirstAttempt(ctx, now)
-	if to == s.node.ID() { // includes a retry whose first response was lost
+	if to == s.node.ID() { // already the leader; also covers a retry after a lost response
 		s.node.KeepLeadership()
 		return s.currentLeader(), nil
 	}
@@ -343,7 +343,8 @@ func (s *Service) CorrectTime(
 	before := s.node.Store().Time()
 	_, err := s.gate.Do(ctx, &gate.Call{
 		Subjects: []gate.Subject{gate.OnSystem(policy.ClusterTime)}, Mutation: req, Reason: req.GetReason(),
-		Body: func(*gate.Attempt) (fsm.Body, error) { return &fsm.ClockCorrect{}, nil }, // the node reads the clocks
+		// the node fills in the voters' clock readings
+		Body: func(*gate.Attempt) (fsm.Body, error) { return &fsm.ClockCorrect{}, nil },
 	})
 	if e, ok := errors.AsType[*apierror.Error](err); ok && e.Reason == hizov1.ReasonConflict {
 		return nil, apierror.Conflict("cluster time is not ahead of the voters' clocks, so there is nothing to correct")

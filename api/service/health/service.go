@@ -78,7 +78,7 @@ func (s *Service) check(service string) (grpc_health_v1.HealthCheckResponse_Serv
 	return grpc_health_v1.HealthCheckResponse_NOT_SERVING, true
 }
 
-// Check implements the health service.
+// Check returns the current serving status of a service.
 func (s *Service) Check(
 	_ context.Context, req *grpc_health_v1.HealthCheckRequest,
 ) (*grpc_health_v1.HealthCheckResponse, error) {
@@ -89,8 +89,8 @@ func (s *Service) Check(
 	return &grpc_health_v1.HealthCheckResponse{Status: st}, nil
 }
 
-// Watch implements the health service. It polls four times a second, because sealing and leadership
-// loss have no notification.
+// Watch streams the serving status of a service. It polls four times a second, because the node
+// does not signal sealing or loss of leadership.
 func (s *Service) Watch(
 	req *grpc_health_v1.HealthCheckRequest, stream grpc.ServerStreamingServer[grpc_health_v1.HealthCheckResponse],
 ) error {

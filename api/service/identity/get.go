@@ -96,7 +96,7 @@ func credentialsOf(res *gate.Result, p name.Principal) (out []*hizov1.GetIdentit
 	}
 	for _, t := range res.Store.TokensOf(p.String(), res.Now, maxListItems+1) {
 		detail := []string{"by " + t.Method}
-		if t.Issuer != "" { // the claims of other logins are hashes of credentials
+		if t.Issuer != "" { // without an issuer, the claims are only credential hashes
 			detail = append(detail, "issuer "+t.Issuer)
 			for _, c := range t.Claims {
 				detail = append(detail, c.Name+"="+c.Value)

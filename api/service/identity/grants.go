@@ -68,7 +68,7 @@ type grants struct {
 	found  []*hizov1.Grant
 }
 
-// add adds a grant if by is that user.
+// add collects g if its creator, by, is the user whose grants are being listed.
 func (l *grants) add(by string, g *hizov1.Grant) {
 	if by == l.person {
 		l.found = append(l.found, g)
@@ -86,7 +86,7 @@ func (l *grants) addCredentials() {
 		if id.Uses != 0 {
 			allows = fmt.Sprintf("workload/%s logs in: %d of %d times so far", id.Workload, id.Logins, id.Uses)
 			if id.Logins > 0 {
-				until = id.KeptUntil() // its tokens may be valid until then
+				until = id.KeptUntil() // tokens issued through the secret id may stay valid until then
 			}
 		}
 		if until > l.now {
@@ -114,8 +114,8 @@ func (l *grants) addCredentials() {
 	}
 }
 
-// addPasswords adds the passwords that the user set for others and that are unchanged since.
-// Disabled users count too, because their passwords work again once they are re-enabled.
+// addPasswords adds the passwords that the user set for other users, if they are still unchanged.
+// It includes disabled users, whose passwords work again once they are re-enabled.
 func (l *grants) addPasswords() {
 	for _, u := range l.store.Users() {
 		object := fsm.ObjUser(u.Name)
@@ -128,8 +128,8 @@ func (l *grants) addPasswords() {
 	}
 }
 
-// addAccounts adds the single sign-on accounts that were bound through a link from the user, who
-// could have redeemed that link personally.
+// addAccounts adds the single sign-on accounts that were bound through a one-time link that the
+// user created. The user knew the link, and could have redeemed it.
 func (l *grants) addAccounts() {
 	for user, a := range l.store.SSOAccountsAfter("") {
 		if object := fsm.ObjUser(user); object != l.person {
@@ -141,8 +141,8 @@ func (l *grants) addAccounts() {
 	}
 }
 
-// addPasskeys adds the passkeys that were enrolled through a link from the user, who could have
-// logged in as their owner and redeemed that link.
+// addPasskeys adds the passkeys that were enrolled through a one-time link that the user created.
+// The user could have logged in as the passkey's owner and redeemed the link.
 func (l *grants) addPasskeys() {
 	for _, u := range l.store.Users() {
 		have, _ := l.store.Passkeys(u.Name)
@@ -159,7 +159,7 @@ func (l *grants) addPasskeys() {
 
 // addRules adds the bindings, issuers and permit policies that the user created.
 func (l *grants) addRules() error {
-	used := make(map[string]int64) // by issuer
+	used := make(map[string]int64) // time of last use, by issuer
 	for _, b := range l.store.ClaimBindings() {
 		at := l.lastUsed(fsm.ObjClaimBinding(b.Name))
 		used[b.Issuer] = max(used[b.Issuer], at)
@@ -225,7 +225,8 @@ func (s *Service) RevokeGrant(
 		return nil, err
 	}
 	none := apierror.NotFound("user/%s has made no %q that is still in force", maker.Name, req.GetGrant())
-	// rule deletes a rule, unless another user has replaced it in the meantime.
+	// rule deletes a binding, issuer or policy, unless another user has replaced it in the
+	// meantime.
 	rule := func(attempt *gate.Attempt, object string, by func() string, body fsm.Body) (fsm.Body, error) {
 		attempt.DependOn(object)
 		if by() != maker.String() {
@@ -270,7 +271,7 @@ func (s *Service) RevokeGrant(
 			}
 			body, err := s.passwordBody(ctx, attempt, p, s.passwords.Prepare(ctx, nil), nil)
 			if by := attempt.Store.Origin(p.String()).By; by != "" && by != maker.String() {
-				return nil, none // the user has changed it
+				return nil, none // the password was changed since the grant
 			}
 			return body, err
 		}

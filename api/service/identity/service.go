@@ -175,7 +175,7 @@ func disableBody(a *gate.Attempt, p name.Principal, disabled bool) (*fsm.Princip
 	case name.KindUser:
 		u, ok := a.Store.User(p.Name)
 		if !ok {
-			return body, nil // Apply rejects it
+			return body, nil // Apply rejects the command
 		}
 		if err := a.VerifyMAC(u, u.MAC, p.String()); err != nil {
 			return nil, err
@@ -234,7 +234,7 @@ func (s *Service) passwordBody(
 	u, ok := a.Store.User(p.Name)
 	if !ok {
 		body.User = fsm.User{Name: p.Name}
-		return body, nil // Apply rejects it
+		return body, nil // Apply rejects the command
 	}
 	if err := a.VerifyMAC(u, u.MAC, p.String()); err != nil {
 		return nil, err
@@ -255,7 +255,7 @@ type currentPassword struct {
 	*account.Passwords
 	user   name.Principal
 	given  []byte
-	proven string // the hash that given was checked against
+	proven string // stored hash that the supplied password was verified against
 }
 
 func (c *currentPassword) verify(ctx context.Context, a *gate.Attempt, u fsm.User) error {
@@ -263,8 +263,8 @@ func (c *currentPassword) verify(ctx context.Context, a *gate.Attempt, u fsm.Use
 		return nil // the first request already changed the password; Apply replays its result
 	}
 	if len(u.Password) == 0 {
-		// There is no password to verify. A SecurityEngineer could set one through another account
-		// anyway.
+		// The user has no current password to verify. Allow SecurityEngineers to set one, since
+		// they could do so through another account anyway.
 		if slices.Contains(a.Caller.Roles, policy.SecurityEngineer) {
 			return nil
 		}
@@ -291,7 +291,7 @@ func (c *currentPassword) verify(ctx context.Context, a *gate.Attempt, u fsm.Use
 	return nil
 }
 
-// parsePrincipal reads "alice" or "user/alice".
+// parsePrincipal parses a name of the form "alice" or "user/alice".
 func parsePrincipal(n string) (name.Principal, error) {
 	if !strings.Contains(n, "/") {
 		return request.ParseUser(n)
@@ -337,8 +337,7 @@ func (s *Service) changeRole(
 	call := &gate.Call{
 		Mutation: req, Subjects: []gate.Subject{t},
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
-			// This rule is code, not a policy, so that no policy mistake can change who grants
-			// roles.
+			// This rule is hard-coded, so that a policy mistake cannot change who may grant roles.
 			if !policy.CanGrant(a.Caller.Roles, req.GetRole()) {
 				return nil, gate.Deny("only the role %s can grant and revoke roles", policy.SecurityEngineer)
 			}
@@ -398,8 +397,8 @@ func (s *Service) CreateWorkload(ctx context.Context, req *hizov1.CreateWorkload
 	return identityToProto(res.Store, p), nil
 }
 
-// CreateSecretID creates a secret id, which is single-use by default. Only its hash is stored. It
-// is derived from the request id and the keyring's MAC key, so a retry returns the same one, even
+// CreateSecretID creates a secret id, which is single-use by default. Only its hash is stored. The
+// id is derived from the request id and the keyring's MAC key, so a retry returns the same id, even
 // from another leader.
 func (s *Service) CreateSecretID(
 	ctx context.Context, req *hizov1.CreateSecretIDRequest,
@@ -453,7 +452,7 @@ func (s *Service) CreateSecretID(
 	return &hizov1.CreateSecretIDResponse{SecretId: text.Reveal(), ExpiresUnix: expires / 1000}, nil
 }
 
-// maxCertificateTTL bounds client certificates.
+// maxCertificateTTL is the maximum lifetime of a client certificate.
 const maxCertificateTTL = 365 * 24 * time.Hour
 
 // IssueCertificate signs a client certificate. The key can be used to log in once the command has
@@ -523,8 +522,9 @@ func (s *Service) RevokeTokens(
 	return &hizov1.RevokeTokensResponse{}, nil
 }
 
-// objectIfExists returns a gate.Call.Prepare that makes the call's NOT_FOUND and EXISTS errors name
-// object. If the principal does not exist, they name the principal instead.
+// objectIfExists returns a gate.Call.Prepare function that sets call.Object, the name shown in
+// NOT_FOUND and EXISTS errors. If the principal does not exist, those errors name the principal
+// instead.
 func objectIfExists(call *gate.Call, p name.Principal, object string) func(*gate.Attempt) error {
 	return func(a *gate.Attempt) error {
 		call.Object = ""

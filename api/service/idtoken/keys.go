@@ -36,8 +36,8 @@ func loadProvider(res *gate.Result) (*hizov1.IDProvider, error) {
 	return out, err
 }
 
-// updateProvider replaces the provider with an edited copy. If there is none and create is true,
-// edit receives an empty one.
+// updateProvider replaces the ID token provider with an edited copy. If no provider exists and
+// create is true, the edit function receives an empty provider.
 func (s *Service) updateProvider(
 	ctx context.Context, c *gate.Call, create bool, edit func(*gate.Attempt, *fsm.IDProvider) error,
 ) (*hizov1.IDProvider, error) {
@@ -118,7 +118,8 @@ func (s *Service) DeleteIDProvider(
 	return &hizov1.DeleteIDProviderResponse{}, err
 }
 
-// RotateIDKey generates the next key. It replaces a pending key that has not signed yet.
+// RotateIDKey generates the next signing key. The new key replaces any pending key that has not
+// been used for signing yet.
 func (s *Service) RotateIDKey(ctx context.Context, req *hizov1.RotateIDKeyRequest) (*hizov1.IDProvider, error) {
 	detail := "a new key"
 	if req.GetNow() {
@@ -134,8 +135,8 @@ func (s *Service) RotateIDKey(ctx context.Context, req *hizov1.RotateIDKeyReques
 	})
 }
 
-// PublishIDKeys advances the key rotation. It is restricted, because a false report would activate
-// a key that no verifier knows.
+// PublishIDKeys records which public keys were published, which advances the key rotation. The call
+// is restricted, because a false report would activate a key that no verifier knows.
 func (s *Service) PublishIDKeys(ctx context.Context, req *hizov1.PublishIDKeysRequest) (*hizov1.IDProvider, error) {
 	call := &gate.Call{Mutation: req, Prepare: func(a *gate.Attempt) error {
 		a.DependOn(fsm.ObjIDProvider)

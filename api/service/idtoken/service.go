@@ -97,8 +97,8 @@ func (s *Service) SetIDAudience(
 	return &hizov1.SetIDAudienceResponse{}, err
 }
 
-// IssueIDToken signs a token after its audit record has committed. Like a sealed value, a token
-// belongs to the pipeline itself, so the action is "open".
+// IssueIDToken signs an ID token after its audit record has committed. The policy action is "open",
+// as for encrypted variables, because the token belongs to the pipeline itself.
 func (s *Service) IssueIDToken(
 	ctx context.Context, req *hizov1.IssueIDTokenRequest,
 ) (*hizov1.IssueIDTokenResponse, error) {
@@ -142,7 +142,8 @@ func (s *Service) IssueIDToken(
 	token, err := idtoken.Sign(res.Keys, key, idtoken.Claims{
 		Issuer: iss, Subject: "pipeline:" + run.Name + ":" + res.Caller.Name, Audience: audience,
 		IssuedAt: res.Now / 1000, Expires: res.Now/1000 + int64(ttl),
-		ID:    fmt.Sprintf("%d-%s", res.Audit, rand.Text()), // sequence numbers can repeat after a restore
+		// add randomness, because sequence numbers can repeat after a restore
+		ID:    fmt.Sprintf("%d-%s", res.Audit, rand.Text()),
 		Vault: run.Pipeline.Vault, Pipeline: run.Name, Principal: res.Caller.Name,
 	})
 	if err != nil {

@@ -20,12 +20,12 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Bounds of a binding.
+// Size limits of a claim binding.
 const (
 	maxMatches    = 16
 	maxCarry      = 16
-	maxClaimName  = 256  // bytes
-	maxClaimValue = 1024 // bytes
+	maxClaimName  = 256  // in bytes
+	maxClaimValue = 1024 // in bytes
 )
 
 // defaultBindingTTL is the default maximum lifetime of a token issued through a binding.
@@ -146,9 +146,10 @@ func isClaimText(s string) bool {
 // match the regular expression, that is, name the complete owner. A pattern such as "org*" would
 // also match an owner that an attacker can register.
 //
-// GitHub's job_workflow_ref does not qualify, because anyone can call a public reusable workflow.
-// sub can have the same content, since a repository's owner chooses its format. For Google's email
-// claim only a complete address qualifies, because many domains are public.
+// GitHub's job_workflow_ref does not identify the tenant, because anyone can call a public reusable
+// workflow. The sub claim can have the same content, since a repository's owner chooses its format.
+// Google's email claim identifies the tenant only as a complete address, because many domains are
+// public.
 var multiTenantIssuers = map[string]map[string]*regexp.Regexp{
 	"https://token.actions.githubusercontent.com": {
 		"repository": wholeOwner, "repository_id": wholeOwner, "repository_owner": wholeOwner,
@@ -242,7 +243,7 @@ func (s *Service) ListBindings(
 		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage),
 			res.Store.ClaimBindingsAfter(req.GetAfter()), func(b fsm.ClaimBinding) *hizov1.Binding {
 				one := bindingToProto(b)
-				one.Condition = request.Truncate(one.Condition, 80) // GetBinding returns the full text
+				one.Condition = request.Truncate(one.Condition, 80) // GetBinding returns the full condition
 				return one
 			})
 		return &hizov1.ListBindingsResponse{Bindings: items, Next: next}, nil

@@ -137,7 +137,7 @@ func (s *Service) ListIssuers(
 		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), res.Store.IssuersAfter(req.GetAfter()),
 			func(i fsm.Issuer) *hizov1.Issuer {
 				one := issuerToProto(i)
-				one.Keys, one.Ca = nil, nil // GetIssuer returns them
+				one.Keys, one.Ca = nil, nil // only GetIssuer returns the keys and the CA
 				return one
 			})
 		return &hizov1.ListIssuersResponse{Issuers: items, Next: next}, nil

@@ -124,7 +124,7 @@ func parseEvidence(text string) (*federation.Evidence, issuer.Claims, error) {
 			break
 		}
 		if block.Type != "CERTIFICATE" {
-			continue // such as the private key, which is not needed
+			continue // skip other PEM blocks, such as the private key
 		}
 		cert, err := x509.ParseCertificate(block.Bytes)
 		if err != nil {

@@ -49,7 +49,8 @@ func New(c Config) *Service {
 	return &Service{gate: c.Gate, limits: c.Limits, keys: c.Keys}
 }
 
-// onKeys returns the subject of an action on the named keys: root, certificates, vault/NAME, …
+// onKeys returns the subject of an action on a group of keys, such as "root", "certificates" or
+// "vault/NAME".
 func onKeys(action policy.Action, subject string) gate.Subject {
 	return gate.Subject{Action: action, Resource: policy.System(), Name: subject}
 }
@@ -98,7 +99,7 @@ func checkSubject(store *fsm.Store, text string) error {
 	return apierror.Invalid("subject", "rotate root, node-shares, operator-shares, certificates, vaults, or vault/NAME")
 }
 
-// Rotate starts a key rotation. One that is already in progress continues.
+// Rotate starts a key rotation. If that rotation is already in progress, it continues.
 func (s *Service) Rotate(ctx context.Context, req *hizov1.RotateRequest) (*hizov1.KeyRotation, error) {
 	what := req.GetSubject()
 	t := onKeys(policy.KeysRotate, what)
@@ -139,7 +140,8 @@ func (s *Service) Rotate(ctx context.Context, req *hizov1.RotateRequest) (*hizov
 	return rotationToProto(k), nil
 }
 
-// maxSubject is enough for a vault's name with its prefix.
+// maxSubject is the maximum length of a key group's name. It fits "vault/" followed by any vault
+// name.
 const maxSubject = 128
 
 // proposeOperators generates new shares for the key holders.
@@ -222,7 +224,7 @@ func (s *Service) ListKeyRotations(
 	return gate.Read(ctx, s.gate, &gate.Call{
 		Subjects: []gate.Subject{onKeys(policy.KeysList, "")},
 	}, func(res *gate.Result) (*hizov1.ListKeyRotationsResponse, error) {
-		var all []proto.Message // the response has two lists, which share its pages
+		var all []proto.Message // the response's two lists are paginated as one
 		for _, k := range res.Store.KeyRotations() {
 			all = append(all, rotationToProto(k))
 		}
@@ -332,7 +334,7 @@ func (s *Service) ConfirmOperatorShare(
 	}
 	out := operatorsToProto(set, next == nil)
 	for _, share := range out.Shares {
-		share.File = nil // OperatorShares returns the files, with an audit record of its own
+		share.File = nil // only OperatorShares returns the share files, and it is audited separately
 	}
 	return out, nil
 }

@@ -68,7 +68,7 @@ func (s *Service) changeIrrevocable(
 			for _, id := range named {
 				l, ok := a.Store.Lease(id)
 				if !ok {
-					l = fsm.Lease{ID: id} // Apply rejects it
+					l = fsm.Lease{ID: id} // Apply rejects the command
 				}
 				leases = append(leases, l)
 			}
@@ -86,7 +86,7 @@ func (s *Service) changeIrrevocable(
 		},
 		Body: func(*gate.Attempt) (fsm.Body, error) {
 			if len(ids) == 0 {
-				return nil, nil // there are none
+				return nil, nil // no leases were selected
 			}
 			return body(ids), nil
 		},

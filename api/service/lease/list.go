@@ -16,11 +16,12 @@ import (
 
 // leaseSelection selects the leases to list or revoke.
 type leaseSelection struct {
-	of, name string // see fsm.Store.Leases; empty: all leases
+	of, name string // selector kind and value for fsm.Store.Leases; empty selects all leases
 	subject  gate.Subject
 }
 
-// selectLeases parses one of the four selectors. Callers need no role to select their own leases.
+// selectLeases parses the lease selector: a lease role, a pipeline, an identity or a claim. Callers
+// need no privileges to select their own leases.
 func selectLeases(action policy.Action, role, pipeline, identity, claim string) (leaseSelection, error) {
 	given := 0
 	for _, v := range []string{role, pipeline, identity, claim} {
@@ -62,7 +63,7 @@ func selectLeases(action policy.Action, role, pipeline, identity, claim string) 
 	return sel, nil
 }
 
-// List lists leases by role, pipeline, identity or claim, or all.
+// List lists all leases, or those of one role, pipeline, identity or claim.
 func (s *Service) List(ctx context.Context, req *hizov1.ListLeasesRequest) (*hizov1.ListLeasesResponse, error) {
 	sel, err := selectLeases(policy.LeaseList, req.GetRole(), req.GetPipeline(), req.GetIdentity(), req.GetClaim())
 	if err != nil {
@@ -96,7 +97,7 @@ func (s *Service) list(
 }
 
 // onLease sets the attempt's subject to an action on the owner of a lease. If the lease does not
-// exist, it authorizes as if the caller owned it, so the error is NOT_FOUND instead of
+// exist, the caller is treated as its owner, so that the error is NOT_FOUND instead of
 // PERMISSION_DENIED.
 func onLease(a *gate.Attempt, action policy.Action, id [16]byte) error {
 	t, of := gate.OnSystem(action), ""

@@ -18,13 +18,13 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Bounds of lease roles.
+// Limits for lease roles.
 const (
 	maxLeaseTTL       = 90 * 24 * time.Hour
 	defaultLeaseTTL   = time.Hour
 	defaultLeaseMax   = 24 * time.Hour
 	defaultLeaseLimit = 1000
-	maxLeaseConfig    = 16 << 10 // bytes of all options of a role
+	maxLeaseConfig    = 16 << 10 // total size of a role's options, in bytes
 )
 
 // PutRole creates or updates a role.

@@ -1,6 +1,6 @@
 // Package lease implements LeaseService, which issues, renews and revokes dynamic credentials, and
-// manages lease roles. It authorizes and audits each step; cluster/lease creates and drops the
-// users at their servers.
+// manages lease roles. It authorizes and audits each step; package cluster/lease creates and drops
+// the database users.
 package lease
 
 import (
@@ -36,7 +36,7 @@ type Config struct {
 	Limits *request.Limits
 	Logger *slog.Logger
 	Leader cluster.Leader
-	Engine *lease.Engine // nil: leases are unavailable
+	Engine *lease.Engine // lease engine; nil disables leases
 }
 
 // Service implements hizov1.LeaseServiceServer.
@@ -45,8 +45,9 @@ type Service struct {
 	gate   *gate.Gate
 	limits *request.Limits
 	log    *slog.Logger
-	engine *lease.Engine // nil: this node has no targets
-	// admin releases a role's admin credential, with a separate audit record whose detail is why.
+	engine *lease.Engine // nil if this node has no targets configured
+	// admin returns a lease role's admin credential. The release gets its own audit record, with
+	// the argument why as the detail.
 	admin func(ctx context.Context, role fsm.LeaseRole, why string) (lease.Admin, error)
 }
 
@@ -79,7 +80,7 @@ func onLeaseRole(action policy.Action, vault, role string) (gate.Subject, error)
 	return gate.Subject{Action: action, Resource: policy.LeaseRole(vault, role), Name: r.String()}, nil
 }
 
-// pendingLease is a lease between its first record and the release of its credential.
+// pendingLease is a lease that is being issued, and whose credential is not yet released.
 type pendingLease struct {
 	role     fsm.LeaseRole
 	lease    fsm.Lease
@@ -92,9 +93,10 @@ func (m *pendingLease) wipe() {
 	m.admin.Wipe()
 }
 
-// Issue creates a database user and releases its credential, encrypted to the key of one execution.
-// It commits the lease as creating, calls the server, and commits the lease as active. If it is
-// interrupted in between, the lease expires by itself.
+// Issue creates a database user and releases its credential, encrypted to the client's
+// per-execution key. It commits the lease in the creating state, creates the user on the server,
+// and then commits the lease as active. If Issue is interrupted in between, the lease expires on
+// its own.
 func (s *Service) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest) (*hizov1.IssueLeaseResponse, error) {
 	if err := s.checkAvailable(); err != nil {
 		return nil, err
@@ -163,12 +165,12 @@ func retryIfRevoked(err error) error {
 	return err
 }
 
-// leaseRequest is a request to issue or renew a lease. A pipeline that references the role grants
-// both to its runners.
+// leaseRequest is a request to issue or renew a lease. Principals that run a pipeline may do both
+// for any lease role that the pipeline references.
 type leaseRequest struct {
 	*Service
 	subject  gate.Subject
-	upstream *grant.UpstreamUse // if set, it is authorized instead of subject
+	upstream *grant.UpstreamUse // if set, access to the upstream is authorized instead of subject
 	pipeline string             // the caller's pipeline as VAULT/NAME, or ""
 }
 
@@ -284,9 +286,9 @@ func renewableUntil(res *gate.Result, l fsm.Lease) int64 {
 }
 
 // abandon revokes a lease whose credential will not be released, instead of waiting for it to
-// expire. A node that has lost leadership cannot commit that, so it drops the user itself: it may
-// have been paused for so long that the cluster has already deleted the lease. The password was
-// never released.
+// expire. A node that has lost leadership cannot commit the revocation, so it drops the database
+// user itself. The node may have been paused for so long that the cluster has already deleted the
+// lease. The password was never released.
 func (s *Service) abandon(ctx context.Context, m *pendingLease, why error) error {
 	ctx = context.WithoutCancel(ctx)
 	recording, cancel := context.WithTimeout(ctx, 2*time.Second)
@@ -394,8 +396,8 @@ func (s *Service) Renew(ctx context.Context, req *hizov1.RenewLeaseRequest) (*hi
 	if !ok || !known {
 		return nil, noSuchLease(req.GetId())
 	}
-	// Update the server only after the commit. If that fails, the user expires before the lease,
-	// never after it.
+	// Update the database server only after the commit. If the update fails, the database user
+	// expires before the lease, never after it.
 	if err := res.VerifyMAC(role, role.MAC, fsm.ObjLeaseRole(role.Vault, role.Name)); err != nil {
 		return nil, err // a forged role could redirect the admin credential to another server
 	}

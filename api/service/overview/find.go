@@ -16,7 +16,7 @@ import (
 const (
 	findPage    = 100
 	maxFindText = 200
-	scanBatch   = 200 // objects that are read from the state at a time
+	scanBatch   = 200 // number of objects to read from the store at a time
 )
 
 // Find searches the names that the caller may list. It never reads other names, so neither the
@@ -29,7 +29,7 @@ func (s *Service) Find(ctx context.Context, req *hizov1.FindRequest) (*hizov1.Fi
 		return nil, apierror.Invalid("text", "search for at most %d bytes", maxFindText)
 	}
 	words := strings.Fields(strings.ToLower(req.GetText()))
-	// Users paste secrets into search fields, so the text goes into the private part of the audit
+	// Users paste secrets into search fields, so the text goes into the encrypted part of the audit
 	// record.
 	call := &gate.Call{
 		Subjects: []gate.Subject{gate.OnSystem(policy.Find)}, Detail: req.GetKind(), Reason: req.GetText(),
@@ -62,10 +62,10 @@ func (s *Service) Find(ctx context.Context, req *hizov1.FindRequest) (*hizov1.Fi
 	})
 }
 
-// nameList is the sorted names of one kind that have one prefix.
+// nameList is a sorted list of the names that share an object kind and a prefix.
 type nameList struct {
 	kind, prefix string
-	names        func(after string) iter.Seq[string] // without the prefix
+	names        func(after string) iter.Seq[string] // yields the names without their prefix
 }
 
 func (l nameList) cursor() string { return l.kind + ":" + l.prefix }
@@ -106,7 +106,7 @@ func (s *callerView) pipelinesAfter(after string) iter.Seq2[string, fsm.Pipeline
 	return inBatches(after, read, func(p fsm.Pipeline) string { return p.Vault + "/" + p.Name })
 }
 
-// inBatches turns a function that reads one batch at a time into a list.
+// inBatches turns a function that reads one batch at a time into an iterator.
 func inBatches[T any](after string, read func(after string) []T, cursor func(T) string) iter.Seq2[string, T] {
 	return func(yield func(string, T) bool) {
 		for batch := read(after); len(batch) > 0; batch = read(cursor(batch[len(batch)-1])) {

@@ -23,7 +23,7 @@ const (
 	sealWarning     = 14 * 24 * time.Hour
 	oldBackup       = 48 * time.Hour // same as the shipped alert rule
 
-	burstSize    = 10 // denials of one identity
+	burstSize    = 10 // number of denials of one identity that count as a burst
 	burstWindow  = 10 * time.Minute
 	burstRecords = 5000 // search only the newest records, so that latency does not grow with load
 )
@@ -148,7 +148,7 @@ func (s *callerView) waitingPipelines() (items []*overviewItem) {
 func (s *callerView) waitingVariable(v fsm.PipelineVariable) *overviewItem {
 	sealed, err := sealedvalue.Parse(string(v.SealedValue))
 	if err != nil {
-		return nil // the pipeline stores no sealed value for it
+		return nil // the variable has no stored encrypted value
 	}
 	switch warned := sealed.Expires - int64(sealWarning.Seconds()); {
 	case s.Now/1000 >= sealed.Expires:

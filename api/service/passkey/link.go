@@ -71,7 +71,8 @@ func (s *Service) CreateLink(ctx context.Context, req *hizov1.CreateLinkRequest)
 	return account.LinkToProto(stored), nil
 }
 
-// GetLink returns the remaining uses of a link to anyone who has its code.
+// GetLink describes what a one-time link can still be used for. Anyone who has the link's code may
+// call it.
 func (s *Service) GetLink(ctx context.Context, req *hizov1.LinkRequest) (*hizov1.Link, error) {
 	hash, err := linkHash(req.GetCode())
 	if err != nil {

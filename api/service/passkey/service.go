@@ -36,7 +36,7 @@ func New(c Config) *Service {
 	return &Service{gate: c.Gate}
 }
 
-const maxPasskeyLabel = 64 // bytes
+const maxPasskeyLabel = 64 // in bytes
 
 func errWebOnly() error {
 	return apierror.Newf(hizov1.ReasonInvalid, "only the web UI makes this call: open the page in a browser")
@@ -88,7 +88,7 @@ func (s *Service) EnrollPasskey(ctx context.Context, req *hizov1.EnrollPasskeyRe
 }
 
 // newPasskey returns the WebAuthn creation challenge or, once the browser has responded, verifies
-// the new credential. stay are the passkeys that the user keeps.
+// the new credential. The argument stay lists the passkeys that the user keeps.
 func newPasskey(ctx context.Context, a *gate.Attempt, link fsm.Link, stay []fsm.Passkey) (none fsm.Passkey, err error) {
 	if len(stay) >= fsm.MaxPasskeys {
 		return none, apierror.Newf(hizov1.ReasonLimit, "a user has at most %d passkeys: revoke one first",
@@ -116,7 +116,7 @@ func newPasskey(ctx context.Context, a *gate.Attempt, link fsm.Link, stay []fsm.
 	}, nil
 }
 
-// onOwner returns a call whose subject is the user owner, or the caller if owner is empty.
+// onOwner returns a call whose subject is the named user, or the caller if the name is empty.
 func onOwner(action policy.Action, owner string) *gate.Call {
 	return &gate.Call{Prepare: func(a *gate.Attempt) error {
 		p, err := request.ParseUser(cmp.Or(owner, a.Caller.Principal.Name))

@@ -19,7 +19,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// The verdicts about a variable.
+// Verdicts that Check can return for a variable.
 const (
 	verdictGets     = "gets"
 	verdictRotating = "rotating"
@@ -71,15 +71,15 @@ func (s *Service) Check(ctx context.Context, req *hizov1.CheckPipelineRequest) (
 	})
 }
 
-// pipelineCheck is one call of Check.
+// pipelineCheck holds the state of one Check call.
 type pipelineCheck struct {
 	*gate.Attempt
 	policies *policy.Set
 	run      *gate.Run
 	expander *grant.FieldExpander
-	runners  []string         // including disabled ones
-	requests []policy.Request // one for each runner that is enabled
-	brokered []name.Reference // the secrets of its upstreams
+	runners  []string         // principals that may run the pipeline, including disabled ones
+	requests []policy.Request // one policy request per enabled runner
+	brokered []name.Reference // secrets used by the pipeline's upstreams
 	decided  map[policy.Resource]*checkedVariable
 	out      *hizov1.CheckPipelineResponse
 }
@@ -126,7 +126,8 @@ func (c *pipelineCheck) add(v *checkedVariable, action policy.Action, on policy.
 	c.out.Variables = append(c.out.Variables, v)
 }
 
-// decide returns nil if the policies allow the action for every runner, however it logs in.
+// decide returns nil if the policies allow the action for every principal that runs the pipeline,
+// regardless of login method.
 func (c *pipelineCheck) decide(action policy.Action, on policy.Resource) *checkedVariable {
 	var refused, forbids, maybe []string
 	for _, q := range c.requests {
@@ -264,7 +265,7 @@ func (c *pipelineCheck) checkSecret(variable, text string) error {
 		}
 		return err
 	}
-	fields := map[string]secret.Bytes{} // without their values
+	fields := map[string]secret.Bytes{} // field names only; the values are empty
 	for _, field := range stored.Fields() {
 		fields[field] = secret.New(nil)
 	}
@@ -297,7 +298,7 @@ func (c *pipelineCheck) checkSecret(variable, text string) error {
 	return nil
 }
 
-// consumers returns the processes of the runners that use a secret of the pipeline.
+// consumers returns the registered processes of the pipeline's runners that use one of its secrets.
 func (c *pipelineCheck) consumers() (list []*hizov1.CheckPipelineResponse_Consumer) {
 	seen := map[name.Resource]bool{}
 	for _, ref := range append(grant.SecretReferences(c.run), c.brokered...) {

@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	checkedRuns = 10 // maximum number of runs, and of denials
+	checkedRuns = 10 // maximum number of recent runs, and of recent denials, in a response
 	checkedSpan = 7 * 24 * time.Hour
 )
 
@@ -45,8 +45,8 @@ func (c *pipelineCheck) addRuns(ctx context.Context) (err error) {
 	return err
 }
 
-// newestRuns converts audit records to runs. describe may fill in the run, and returns a key; runs
-// are deduplicated by principal and key.
+// newestRuns converts audit records to runs. The describe function may fill in the run, and returns
+// a key. Runs are deduplicated by principal and key.
 func (c *pipelineCheck) newestRuns(
 	ctx context.Context, query fsm.AuditQuery, describe func(fsm.AuditRecord, *checkedRun) string,
 ) (runs []*checkedRun, _ error) {

@@ -37,14 +37,14 @@ func (s *Service) Reencrypt(ctx context.Context, req *hizov1.ReencryptRequest) (
 	return &hizov1.ReencryptResponse{Items: re.out}, nil
 }
 
-// reencryption is one call of Reencrypt.
+// reencryption holds the state of one Reencrypt call.
 type reencryption struct {
 	*Service
-	named  name.PipelineName // empty: find the pipeline by key id
+	named  name.PipelineName // pipeline in the request; if empty, it is looked up by key id
 	items  []*hizov1.ReencryptRequest_Item
 	sealed []*sealedvalue.Sealed
 
-	// Reset in each attempt.
+	// The following fields are reset in each attempt.
 	pipeline fsm.Pipeline
 	exists   bool
 	out      []*hizov1.ReencryptResponse_Item

@@ -102,11 +102,12 @@ func (s *Service) RotatePipelineKey(
 			if err != nil {
 				return err
 			}
-			// Do this before the old keys get their expiry, which may be now.
+			// Re-encrypt before setting the expiry of the old keys, because they may expire
+			// immediately.
 			if err := s.reencryptStored(a, next, &key); err != nil {
 				return err
 			}
-			// At least 1, because 0 marks the current key.
+			// The expiry must be at least 1, because 0 marks the current key.
 			until := max(a.Now+keep.Milliseconds(), 1)
 			for i := range next.Keys {
 				if k := &next.Keys[i]; k.Until == 0 || k.Until > until {

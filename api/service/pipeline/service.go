@@ -137,12 +137,13 @@ func identitySubjects(p name.PipelineName, add, remove []string) []gate.Subject 
 	return out
 }
 
-// pipelineChange is a change of one pipeline.
+// pipelineChange describes an update to one pipeline.
 type pipelineChange struct {
-	request  proto.Message
-	name     name.PipelineName
-	subjects func(p *fsm.Pipeline) ([]gate.Subject, error) // p is empty if there is no such pipeline
-	edit     func(a *gate.Attempt, p *fsm.Pipeline) error  // changes p, which is a copy
+	request proto.Message
+	name    name.PipelineName
+	// returns the subjects to authorize; p is empty if the pipeline does not exist
+	subjects func(p *fsm.Pipeline) ([]gate.Subject, error)
+	edit     func(a *gate.Attempt, p *fsm.Pipeline) error // modifies p, a copy of the stored pipeline
 }
 
 // updatePipeline replaces a pipeline with an edited copy. The original is in the read set, so no

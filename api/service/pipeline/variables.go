@@ -21,9 +21,10 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// SetVariables sets and removes variables of a pipeline. Adding a name requires the pipeline.grant
-// permission, because many variables make an interpreter or tool run other code, and no denylist is
-// complete. So does setting, replacing or removing a reference.
+// SetVariables sets and removes variables of a pipeline. Adding a variable name requires the
+// pipeline.grant permission, because many environment variables make an interpreter or tool run
+// other code, and no denylist is complete. Setting, replacing or removing a secret reference
+// requires that permission too.
 func (s *Service) SetVariables(ctx context.Context, req *hizov1.SetVariablesRequest) (*hizov1.Pipeline, error) {
 	p, err := request.ParsePipeline(req.GetVault(), req.GetName())
 	if err != nil {
@@ -177,8 +178,8 @@ func variableSubjects(p name.PipelineName, have *fsm.Pipeline, req *hizov1.SetVa
 	return out
 }
 
-// setVariables applies the request to next. It decrypts each new sealed value as a run would, so
-// that mistakes are reported now.
+// setVariables applies the request to the updated pipeline, next. It decrypts each new sealed value
+// as a run would, so that mistakes are reported immediately.
 func (s *Service) setVariables(attempt *gate.Attempt, next *fsm.Pipeline, req *hizov1.SetVariablesRequest) error {
 	for _, n := range req.GetUnset() {
 		if _, ok := next.Variable(n); !ok {

@@ -46,7 +46,7 @@ func (s *Service) GetPermissions(
 						item.Actions = append(item.Actions, string(t.Action))
 					}
 				}
-				if len(item.Actions) == 0 && !strings.Contains(resource, "/") { // a custom policy can permit no other action on a secret
+				if len(item.Actions) == 0 && !strings.Contains(resource, "/") { // custom policies can permit only versions and inject on a secret
 					item.SomeSecret = s.gate.AllowsSomeSecret(a, policy.Versions, resource) ||
 						s.gate.AllowsSomeSecret(a, policy.Inject, resource)
 				}

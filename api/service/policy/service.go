@@ -179,7 +179,7 @@ func (s *Service) Explain(ctx context.Context, req *hizov1.ExplainRequest) (*hiz
 	t := gate.OnIdentity(policy.PolicyExplain, p)
 	t.Detail = req.GetAction() + " " + req.GetResource()
 	var e gate.Explanation
-	var looks bool // the value is read, under this audit record, to check that the field exists
+	var looks bool // whether this call decrypts the secret to check that the field exists
 	res, err := s.gate.Do(ctx,
 		&gate.Call{Subjects: []gate.Subject{t}, Body: func(a *gate.Attempt) (_ fsm.Body, err error) {
 			if n, err := name.ParseUpstream(asked.Name); err == nil && asked.Action == policy.Connect {
@@ -243,7 +243,7 @@ func parseSubject(action policy.Action, text string) (t gate.Subject, err error)
 			return t, err
 		}
 		if t.Name = ref.Upstream.String(); action == policy.Inject {
-			t.Action = policy.Connect // as in a run
+			t.Action = policy.Connect // the action that a real run would need
 		}
 	case name.IsLeaseReference(text) || field && action == policy.Lease:
 		ref, err := name.ParseLeaseReference(name.LeaseScheme + strings.TrimPrefix(text, name.LeaseScheme))
@@ -251,7 +251,7 @@ func parseSubject(action policy.Action, text string) (t gate.Subject, err error)
 			return t, err
 		}
 		if t.Name = ref.LeaseRole.String(); action == policy.Inject {
-			t.Action = policy.Lease // as in a run
+			t.Action = policy.Lease // the action that a real run would need
 		}
 	case name.IsReference(text) || field:
 		ref, err := name.ParseGrant(name.Scheme + strings.TrimPrefix(text, name.Scheme))

@@ -20,7 +20,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// unnamedDraft is the name of a draft that replaces no policy.
+// unnamedDraft is the name given to a draft policy that replaces no stored policy.
 const unnamedDraft = "draft"
 
 // Who lists the principals that can access a secret's value. It requires the policy.explain
@@ -107,8 +107,8 @@ func checkSpelling(a *gate.Attempt, of name.Resource, field string) error {
 	return nil
 }
 
-// compileDraft returns the policies as they would be with the draft, and its name. The set is nil
-// if the request has no draft.
+// compileDraft compiles the stored policies together with the request's draft policy, and also
+// returns the draft's name. The set is nil if the request has no draft.
 func compileDraft(store *fsm.Store, req *hizov1.WhoCanRequest) (*policy.Set, string, error) {
 	n, text := req.GetDraftName(), req.GetDraftText()
 	if n == "" && text == "" {
@@ -161,7 +161,7 @@ func allPrincipals(store *fsm.Store) (principals []string) {
 type accessRoute struct {
 	action     policy.Action
 	resource   policy.Resource
-	references []string // the references that a policy would grant; empty: all
+	references []string // references that a policy would grant; empty means all
 	grants     map[string][]*hizov1.AccessPath
 }
 
@@ -184,8 +184,8 @@ func routesTo(store *fsm.Store, of name.Resource, field string) []accessRoute {
 	return routes
 }
 
-// pipelinePaths returns the matching references that pipelines grant, by principal. The runners of
-// a pipeline share one path.
+// pipelinePaths returns the access paths through pipelines that have a matching reference, keyed by
+// principal. All principals that run a pipeline share one AccessPath value.
 func pipelinePaths(store *fsm.Store, matches func(reference string) bool) map[string][]*hizov1.AccessPath {
 	paths := map[string][]*hizov1.AccessPath{}
 	for _, p := range store.Pipelines("", "", math.MaxInt) {
@@ -225,7 +225,7 @@ func pathsOf(set *policy.Set, q policy.Request, routes []accessRoute) (paths []*
 		p.Principal, p.Action, p.DependsOn = q.Principal.String(), string(q.Action), request.PolicyNames(dependsOn)
 		paths = append(paths, p)
 	}
-	if r, ok := reach(policy.Reveal, false); ok { // no policy can permit this without the role
+	if r, ok := reach(policy.Reveal, false); ok { // reveal always requires the SecurityEngineer role
 		add(&hizov1.AccessPath{
 			Kind: "role", Name: policy.SecurityEngineer, RevokeCommand: "hizo role revoke " + policy.SecurityEngineer +
 				" " + q.Principal.Name,
@@ -253,7 +253,8 @@ func pathsOf(set *policy.Set, q policy.Request, routes []accessRoute) (paths []*
 	return paths
 }
 
-// comparePaths returns the paths of one principal before and after a draft, with their changes.
+// comparePaths merges one principal's access paths with and without a draft policy, and marks the
+// differences.
 func comparePaths(before, after []*hizov1.AccessPath, draft string) []*hizov1.AccessPath {
 	gained, lost := "added", "removed"
 	if len(before) == 0 || len(after) == 0 {

@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	maxFollows         = 256         // open streams of Follow on one node
+	maxFollows         = 256         // maximum number of open Follow streams per node
 	followPollInterval = time.Second // interval at which a stream polls the consumers and rechecks permissions
 )
 
@@ -44,7 +44,8 @@ func (s *Service) Follow(
 		if now.Rotation, err = s.loadRotation(ctx, res, req.Vault, req.Path); err != nil {
 			return err
 		}
-		// read after the state, so that it includes every attempt that the state shows as finished
+		// read the history after the state, so that it includes every attempt that the state shows
+		// as finished
 		now.History = rotationHistory(res.Store, req)
 		consumers, next := res.Store.VaultConsumers(req.Vault, req.Path+"\x00", "", s.limits.ListPage)
 		a, err := s.gate.Recheck(ctx, res, call)

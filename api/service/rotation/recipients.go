@@ -7,8 +7,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// addRecipients adds the principals that received a value but are not consumers. It omits those
-// whose declared lifetime has passed.
+// addRecipients adds the principals that received the secret's value but are not registered
+// consumers. It omits those whose declared usage period has passed.
 func addRecipients(out *hizov1.Rotation, store *fsm.Store, r *fsm.Rotation) {
 	given, now := store.Recipients(r.Vault, r.Path), store.Time()
 	if r.Attempt.State != fsm.RotationIdle && r.Attempt.Promoted == 0 {

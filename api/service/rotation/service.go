@@ -30,7 +30,7 @@ import (
 
 // Engine is the part of *rotate.Engine that the service uses.
 type Engine interface {
-	// Check reports what is wrong with the options of a target.
+	// Check validates the options of a rotation target.
 	Check(kind string, options map[string]string) error
 	// Complete adds the target's defaults to the options of a rotation that is being set.
 	Complete(ctx context.Context, n cluster.Leader, r fsm.Rotation) (map[string]string, error)
@@ -44,16 +44,16 @@ type Config struct {
 	Limits  *request.Limits
 	Context context.Context // canceled when the server shuts down
 	Leader  cluster.Leader
-	Engine  Engine // nil: no rotation can be configured
+	Engine  Engine // rotation engine; nil disables secret rotation
 }
 
 // Service implements hizov1.RotationServiceServer.
 type Service struct {
 	hizov1.UnimplementedRotationServiceServer
 	gate    *gate.Gate
-	node    cluster.Leader // for the engine, which audits the values that it reads
+	node    cluster.Leader // passed to the engine, which audits the secrets that it reads
 	limits  *request.Limits
-	engine  Engine          // nil: this node has no targets
+	engine  Engine          // nil if this node has no targets configured
 	ctx     context.Context // canceled when the server shuts down
 	follows request.Semaphore
 }
@@ -70,12 +70,12 @@ func New(c Config) *Service {
 	}
 }
 
-// Defaults and bounds of rotations.
+// Defaults and limits for rotations.
 const (
 	defaultDeadline = 24 * time.Hour
 	maxGrace        = 90 * 24 * time.Hour
 	maxPollWait     = 3 * time.Second // shorter than the client's per-attempt timeout
-	maxTargetKind   = 64              // bytes of the target name in an audit record
+	maxTargetKind   = 64              // maximum length of the target name in an audit record, in bytes
 )
 
 // Set creates or updates the rotation of a secret.
@@ -138,9 +138,9 @@ func (s *Service) Set(ctx context.Context, req *hizov1.SetRotationRequest) (*hiz
 	return s.loadRotation(ctx, res, req.GetVault(), req.GetPath())
 }
 
-// checkActiveAttempt rejects settings that would change the meaning of an attempt in progress. With
-// another target the attempt could finish without the server, and with another mode or field it
-// would roll back the wrong password.
+// checkActiveAttempt rejects settings that would corrupt a rotation attempt in progress. With a
+// different target, the attempt could finish without updating the server. With a different mode or
+// field, it would roll back the wrong password.
 func checkActiveAttempt(a *gate.Attempt, next *fsm.Rotation) error {
 	meaning := func(r *fsm.Rotation) [5]any {
 		o := r.Options.Map()
@@ -149,7 +149,7 @@ func checkActiveAttempt(a *gate.Attempt, next *fsm.Rotation) error {
 	if have, ok := a.Store.Rotation(next.Vault, next.Path); !ok || meaning(&have) == meaning(next) {
 		return nil
 	}
-	// only in this case; otherwise every rotation step would make the gate retry
+	// not in the read set by default, or every rotation step would force a retry
 	a.DependOn(fsm.ObjRotation(next.Vault, next.Path))
 	if have, _ := a.Store.Rotation(next.Vault, next.Path); have.Attempt.State != fsm.RotationIdle {
 		return apierror.Invalid("options",
@@ -194,7 +194,7 @@ func rotationSize(r *fsm.Rotation) int {
 	return size
 }
 
-// parseRotation checks a request, and completes its options.
+// parseRotation validates a request, and fills in the default options.
 func (s *Service) parseRotation(ctx context.Context, req *hizov1.SetRotationRequest) (*parsedRotation, error) {
 	fail := func(err error) (*parsedRotation, error) { return nil, err }
 	if s.engine == nil {
@@ -270,11 +270,11 @@ func errNoTargets() error {
 func (s *Service) loadRotation(ctx context.Context, res *gate.Result, vault, path string) (*hizov1.Rotation, error) {
 	r, ok := res.Store.Rotation(vault, path)
 	if !ok {
-		// never set, or deleted concurrently
+		// the rotation never existed, or was deleted concurrently
 		return nil, apierror.WithObject(apierror.New(hizov1.ReasonNotFound), "rotation of secret "+vault+"/"+path)
 	}
 	out := s.describe(res.Store, &r)
-	if head, _ := res.Store.Secret(vault, path); r.Attempt.State == fsm.RotationIdle { // consumers still on a version from before the last rotation
+	if head, _ := res.Store.Secret(vault, path); r.Attempt.State == fsm.RotationIdle { // list the consumers that still use an older version
 		s.addLagging(out, res.Store.Lagging(vault, path, head.Current))
 	}
 	addRecipients(out, res.Store, &r)
@@ -298,7 +298,7 @@ func noteOmitted(ctx context.Context, shown ...*hizov1.Rotation) {
 	if omitted > 0 {
 		text := fmt.Sprintf("%d more consumers lag behind than are shown: `hizo secret consumers --old` lists all",
 			omitted)
-		_ = grpc.SetHeader(ctx, metadata.Pairs(hizov1.MetaNotice, text)) // fails only if there is no client
+		_ = grpc.SetHeader(ctx, metadata.Pairs(hizov1.MetaNotice, text)) // fails only outside a gRPC call
 	}
 }
 
@@ -336,8 +336,8 @@ func (s *Service) addLagging(out *hizov1.Rotation, lagging []fsm.Consumer) {
 	}
 }
 
-// serverMayHave lists the versions that the server may accept, if the cluster cannot tell which one
-// it has.
+// serverMayHave lists the versions whose password the target server may accept, when the cluster
+// cannot tell which one is active there.
 func serverMayHave(store *fsm.Store, r *fsm.Rotation) (versions []uint32) {
 	switch {
 	case r.Stuck():
@@ -348,7 +348,7 @@ func serverMayHave(store *fsm.Store, r *fsm.Rotation) (versions []uint32) {
 				head, _ := store.Secret(r.Vault, r.Path)
 				versions = []uint32{h.Old, h.Version, head.Current}
 			}
-			if h.Version != 0 { // the last attempt that may have changed something
+			if h.Version != 0 { // stop at the newest attempt that may have changed the password
 				break
 			}
 		}
@@ -400,15 +400,15 @@ func (s *Service) awaitRotation(ctx context.Context, store *fsm.Store, req *hizo
 	store.WaitOutdated(ctx, fsm.Read{Object: fsm.ObjRotation(req.GetVault(), req.GetPath()), Index: req.GetAfter()})
 }
 
-// Run requests an immediate attempt.
+// Run requests an immediate rotation attempt.
 func (s *Service) Run(ctx context.Context, req *hizov1.RotationRequest) (*hizov1.RunRotationResponse, error) {
 	return s.run(ctx, req, "", func(*gate.Attempt) (fsm.Body, error) {
 		return &fsm.RotationRun{Vault: req.GetVault(), Path: req.GetPath()}, nil
 	})
 }
 
-// Reset requests an attempt that skips verifying the current value. The admin credential then sets
-// the password of whichever account the secret names.
+// Reset requests a rotation attempt that skips verifying the current value. The admin credential
+// then sets the password of whichever account the secret names.
 func (s *Service) Reset(ctx context.Context, req *hizov1.RotationRequest) (*hizov1.RunRotationResponse, error) {
 	return s.run(ctx, req, "reset: without proof of the current value", func(a *gate.Attempt) (fsm.Body, error) {
 		r, _ := a.Store.Rotation(req.GetVault(), req.GetPath())
@@ -438,7 +438,7 @@ func (s *Service) run(
 	return &hizov1.RunRotationResponse{Attempt: res.Version}, nil
 }
 
-// Pause stops new attempts.
+// Pause prevents new rotation attempts from starting.
 func (s *Service) Pause(ctx context.Context, req *hizov1.RotationRequest) (*hizov1.Rotation, error) {
 	return s.pause(ctx, req, true)
 }
@@ -477,7 +477,7 @@ func (s *Service) pause(ctx context.Context, req *hizov1.RotationRequest, paused
 	return s.loadRotation(ctx, res, req.GetVault(), req.GetPath())
 }
 
-// History lists finished attempts.
+// History lists the finished attempts of a rotation.
 func (s *Service) History(ctx context.Context, req *hizov1.RotationRequest) (*hizov1.RotationHistoryResponse, error) {
 	t, err := request.OnSecret(policy.RotationShow, req.GetVault(), req.GetPath())
 	if err != nil {

@@ -17,8 +17,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// maxCompared bounds the versions of one call of Fields, so that the names of all their fields fit
-// into one message.
+// maxCompared is the maximum number of versions per Fields call, so that all their field names fit
+// in one message.
 const maxCompared = 8
 
 // Fields returns the field names of versions. Comparing values requires the reveal permission,
@@ -33,7 +33,7 @@ func (s *Service) Fields(ctx context.Context, req *hizov1.FieldsRequest) (*hizov
 	}
 	var refs []fsm.Ref
 	call := &gate.Call{Detail: detail, Body: func(a *gate.Attempt) (fsm.Body, error) {
-		for _, ref := range refs { // Apply would not say which one is missing
+		for _, ref := range refs { // check here, because Apply would not say which secret is missing
 			if _, ok := a.Store.Secret(ref.Vault, ref.Path); !ok {
 				return nil, apierror.WithObject(apierror.New(hizov1.ReasonNotFound), "secret "+ref.Vault+"/"+ref.Path)
 			}
@@ -76,7 +76,8 @@ func (s *Service) Fields(ctx context.Context, req *hizov1.FieldsRequest) (*hizov
 	return out, nil
 }
 
-// groupsOf numbers the values of one field, as documented on FieldsResponse.
+// groupsOf assigns group numbers to a field's values across versions, as documented on
+// FieldsResponse.
 func groupsOf(field string, values []map[string]secret.Bytes, compare bool) []uint32 {
 	groups := make([]uint32, len(values))
 	var seen []secret.Bytes

@@ -25,8 +25,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Inject releases values, encrypted to the key of one execution, after their audit records have
-// committed. It releases all requested values or none.
+// Inject releases secret values, encrypted to the client's per-execution key, after their audit
+// records have committed. It releases all requested values or none.
 func (s *Service) Inject(ctx context.Context, req *hizov1.InjectRequest) (*hizov1.InjectResponse, error) {
 	if req.GetWhole() != nil {
 		return s.injectWhole(ctx, req)
@@ -43,7 +43,7 @@ func (s *Service) Inject(ctx context.Context, req *hizov1.InjectRequest) (*hizov
 	return in.buildResponse(res)
 }
 
-// injection is one call of Inject.
+// injection holds the state of one Inject call.
 type injection struct {
 	*Service
 	req     *hizov1.InjectRequest
@@ -51,15 +51,15 @@ type injection struct {
 	checked func() error        // validates the execution key once, and only for authorized callers
 	sealed  map[string]struct{} // variables whose sealed values are in the request
 
-	// Reset in each attempt.
+	// The following fields are reset in each attempt.
 	*gate.Run
-	refs    []grant.Reference // those of the request, then those of the pipeline
+	refs    []grant.Reference // the request's references, followed by the pipeline's
 	seals   []sealedVariable
 	leases  []fsm.PipelineVariable // leases, upstreams and composed variables: the client builds their values
 	missing []string
-	values  []*grant.OpenedValue // the decrypted seals
+	values  []*grant.OpenedValue // decrypted sealed values
 
-	size int // bytes of the values in the response so far
+	size int // total size of the values in the response so far, in bytes
 }
 
 // sealedVariable is a sealed value to decrypt.
@@ -181,7 +181,7 @@ func (in *injection) addDeclared() error {
 		case v.Reference != "":
 			in.leases = append(in.leases, v)
 		case len(v.SealedValue) > 0:
-			if _, given := in.sealed[v.Name]; !given { // if it was given, sealedSubject denies the request
+			if _, given := in.sealed[v.Name]; !given { // if the request also supplies this variable, sealedSubject denies it
 				in.seals = append(in.seals, sealedVariable{v.Name, string(v.SealedValue)})
 			}
 		default:
@@ -218,7 +218,7 @@ func (in *injection) sealedSubject(a *gate.Attempt, v sealedVariable) gate.Subje
 // body decrypts the sealed values before the commit, so that the audit log never shows the release
 // of a value that cannot be decrypted.
 func (in *injection) body(a *gate.Attempt) (fsm.Body, error) {
-	in.wipe() // the values of an earlier attempt
+	in.wipe() // wipe the values of an earlier attempt
 	if err := in.checked(); err != nil {
 		return nil, err
 	}
@@ -250,7 +250,7 @@ func (in *injection) body(a *gate.Attempt) (fsm.Body, error) {
 	}), nil
 }
 
-// lifetime is how long the caller will use the values; 0: unknown.
+// lifetime returns how long the caller will use the values, or 0 if that is unknown.
 func (in *injection) lifetime() time.Duration {
 	return time.Duration(in.req.GetLifetimeSeconds()) * time.Second
 }
@@ -262,7 +262,7 @@ func (in *injection) wipe() {
 	in.values = nil
 }
 
-// buildResponse encrypts what Apply has released to the key of the execution.
+// buildResponse encrypts the values that Apply released to the client's per-execution key.
 func (in *injection) buildResponse(res *gate.Result) (*hizov1.InjectResponse, error) {
 	out := &hizov1.InjectResponse{
 		ClusterId: inject.ClusterText(res.Cluster.ID), Principal: res.Caller.Name, Missing: in.missing,
@@ -302,13 +302,13 @@ func (in *injection) buildResponse(res *gate.Result) (*hizov1.InjectResponse, er
 		if a.Name < b.Name {
 			return -1
 		}
-		return 1 // names differ
+		return 1 // names are unique, so they never compare equal
 	})
 	out.Variables = append(out.Variables, declared...)
 	return out, nil
 }
 
-// releasedRefs encrypts the values of references: those of the request, and those of the pipeline.
+// releasedRefs encrypts the values of the request's and the pipeline's references.
 func (in *injection) releasedRefs(
 	res *gate.Result, out *hizov1.InjectResponse,
 ) (given []*hizov1.InjectResponse_Value, declared []*hizov1.InjectResponse_Variable, err error) {
@@ -405,8 +405,8 @@ func (in *injection) countBytes(value secret.Bytes) error {
 	return nil
 }
 
-// checkSize limits the data that every node must read for a large pipeline to that of the largest
-// plain request.
+// checkSize limits how much data each node must read for a pipeline. The limit is the same as for
+// the largest request without a pipeline.
 func (in *injection) checkSize(store *fsm.Store, reads []fsm.Ref) error {
 	if len(reads) <= in.limits.Refs {
 		return nil

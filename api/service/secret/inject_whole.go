@@ -108,7 +108,7 @@ func (s *Service) grantedFields(
 	return refs, nil
 }
 
-// sealWhole encrypts the fields that refs name to the key of the execution.
+// sealWhole encrypts the referenced fields to the client's per-execution key.
 func sealWhole(res *gate.Result, req *hizov1.InjectRequest, refs []name.Reference) (*hizov1.InjectResponse, error) {
 	data, err := res.Released(len(refs))
 	if err != nil {
@@ -152,8 +152,8 @@ func sealWhole(res *gate.Result, req *hizov1.InjectRequest, refs []name.Referenc
 	return out, nil
 }
 
-// grantedVersions returns a secret's versions and metadata. A watch would reveal the same versions,
-// so it requires the watch permission.
+// grantedVersions returns a secret's versions and metadata. It requires the watch permission,
+// because a watch discloses the same version information.
 func (s *Service) grantedVersions(
 	ctx context.Context, t gate.Subject, w *hizov1.InjectRequest_Whole,
 ) (*hizov1.InjectResponse, error) {

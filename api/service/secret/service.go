@@ -80,8 +80,8 @@ type writeRequest interface {
 	GetRetryKey() string
 }
 
-// storeVersion appends the version that encrypt returns. Set exclusive if encrypt reads the secret;
-// the write then waits for earlier writes to finish.
+// storeVersion appends the version that the encrypt function returns. Set exclusive if that
+// function reads the secret; the write then waits for earlier writes to finish.
 func (s *Service) storeVersion(ctx context.Context, t gate.Subject, req writeRequest, current *uint32, exclusive bool,
 	encrypt func(a *gate.Attempt, vault fsm.Vault, version uint32) (fsm.EncryptedValue, error),
 ) (*hizov1.PutResponse, error) {

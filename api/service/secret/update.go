@@ -103,7 +103,7 @@ func markJSON(value map[string]secret.Bytes, fields []string) error {
 func checkDroppedFields(a *gate.Attempt, req *hizov1.PutRequest) error {
 	current, err := a.OpenDraft(fsm.Ref{Vault: req.GetVault(), Path: req.GetPath()})
 	if apierror.Code(err) == codes.NotFound {
-		return nil // there is nothing to lose
+		return nil // no readable current version, so no field can be lost
 	}
 	if err != nil {
 		return err

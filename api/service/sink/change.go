@@ -21,12 +21,13 @@ import (
 )
 
 const (
-	minKeepSeconds = 86400            // except in development clusters
-	confirmMargin  = 10 * time.Second // time for the confirmation to commit; Apply requires the full delay after that
+	minKeepSeconds = 86400 // minimum retention, except in development clusters
+	// allowance for committing the confirmation; Apply requires the full delay after the commit
+	confirmMargin = 10 * time.Second
 )
 
-// PutSink proposes a sink. A change never inherits the old credential, so it cannot redirect that
-// credential to another receiver.
+// PutSink proposes a new or changed audit sink. A change never inherits the old credential, so it
+// cannot redirect that credential to another receiver.
 func (s *Service) PutSink(ctx context.Context, req *hizov1.PutSinkRequest) (*hizov1.SinkChange, error) {
 	credential := secret.New(req.GetCredential())
 	defer credential.Wipe()
@@ -81,7 +82,8 @@ func (s *Service) DeleteSink(ctx context.Context, req *hizov1.DeleteSinkRequest)
 	})
 }
 
-// SetRetention proposes a shorter retention, or sets a longer one.
+// SetRetention changes the audit log retention. A longer retention takes effect immediately; a
+// shorter one is only proposed, and needs confirmation.
 func (s *Service) SetRetention(ctx context.Context, req *hizov1.SetRetentionRequest) (*hizov1.SinkChange, error) {
 	t := gate.OnSystem(policy.RetentionSet)
 	t.Name = fsm.ObjRetention
@@ -106,7 +108,7 @@ type changeRequest interface {
 	GetNow() bool
 }
 
-// propose authorizes and commits a proposed change. fill populates the change.
+// propose authorizes and commits a proposed change. The fill function populates the change.
 func (s *Service) propose(
 	ctx context.Context, t gate.Subject, req changeRequest, fill func(*gate.Attempt, *fsm.SinkChange) error,
 ) (*hizov1.SinkChange, error) {
@@ -185,7 +187,7 @@ func changeBody(a *gate.Attempt, c fsm.SinkChange, now bool) (_ fsm.Body, err er
 	return &fsm.SinkEnactNow{Change: c, MAC: mac}, err
 }
 
-// ConfirmChange starts the delay of a change.
+// ConfirmChange confirms a proposed change, which then takes effect after a delay.
 func (s *Service) ConfirmChange(ctx context.Context, req *hizov1.SinkChangeRequest) (*hizov1.SinkChange, error) {
 	c, err := s.decide(ctx, policy.SinkConfirm, req, func(a *gate.Attempt, c *fsm.SinkChange) (_ fsm.Body, err error) {
 		if err := a.VerifyMAC(c, c.MAC, sink.Resource(*c)); err != nil {

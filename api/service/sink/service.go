@@ -37,8 +37,8 @@ func New(c Config) *Service {
 
 const (
 	maxSinkOptions = 32
-	maxSinkBytes   = 16 << 10          // limits all options of a sink together, and its credential
-	maxKeepSeconds = 100 * 365 * 86400 // limits the retention and the object lock
+	maxSinkBytes   = 16 << 10          // size limit for a sink's options in total, and for its credential
+	maxKeepSeconds = 100 * 365 * 86400 // maximum retention and object lock duration
 )
 
 func onSink(action policy.Action, sinkName string) (gate.Subject, error) {
@@ -81,8 +81,8 @@ func (s *Service) validateSink(in *hizov1.Sink, credential secret.Bytes) (fsm.Si
 	return out, nil
 }
 
-// TestSink sends this call's own audit record to a receiver. It sends nothing else, so it needs no
-// second user.
+// TestSink sends this call's own audit record to a receiver. It sends no other records, so it needs
+// no confirmation by a second user.
 func (s *Service) TestSink(ctx context.Context, req *hizov1.TestSinkRequest) (*hizov1.TestSinkResponse, error) {
 	credential := secret.New(req.GetCredential())
 	defer credential.Wipe()
@@ -126,7 +126,8 @@ func (s *Service) Resend(ctx context.Context, req *hizov1.ResendRequest) (*hizov
 		if !ok {
 			return nil, noSink(req.GetName())
 		}
-		// Two users approved Sink.From, so a single user cannot resend older records.
+		// Two users approved the sink's starting record (Sink.From), so a single user must not
+		// resend older records.
 		first, newest := max(a.Store.AuditFirst(), have.From), a.Store.AuditSize()-1
 		last := newest
 		if req.To != nil {

@@ -30,7 +30,8 @@ const (
 	whyEngineer issuer.Why = "device codes are off for SecurityEngineers"
 )
 
-// errSSO uses only fixed strings, because browsers and terminals display the message.
+// errSSO returns the error for a failed SSO login. It uses only fixed strings, because browsers and
+// terminals display the message.
 func errSSO(why issuer.Why) error {
 	next := "begin again, and tell a SecurityEngineer if it fails again"
 	switch why {
@@ -46,14 +47,14 @@ func errSSO(why issuer.Why) error {
 	return apierror.Newf(hizov1.ReasonUnauthenticated, "single sign-on failed (%s): %s", why, next)
 }
 
-// ssoCall is one call of a login.
+// ssoCall holds the state of one RPC in an SSO login flow.
 type ssoCall struct {
 	sso.Cluster
 	gate      *gate.Gate
 	attempt   *gate.Attempt
 	method    string
 	issuer    string
-	engineers bool // SecurityEngineers may log in by this method
+	engineers bool // whether SecurityEngineers may use this login method
 }
 
 // GetSSOStatus reports whether single sign-on is configured, for the login page.
@@ -199,7 +200,8 @@ func (s *Service) LoginDevice(
 	return &hizov1.LoginDeviceResponse{Login: login}, err
 }
 
-// fail audits a rejection as a failed login. It returns other errors unchanged.
+// fail audits err as a failed login if it is an authentication failure. It returns other errors
+// unchanged.
 func (c *ssoCall) fail(ctx context.Context, err error) error {
 	if why, ok := issuer.Reason(err); ok {
 		_, err = c.gate.Login(ctx, &gate.Login{
@@ -243,8 +245,8 @@ func (c *ssoCall) logIn(ctx context.Context, p *sso.Person, ttl time.Duration) (
 	return c.gate.Login(ctx, l)
 }
 
-// resolveAccount finds the binding of a provider account, or creates one from a link. Apply checks
-// again that it is valid.
+// resolveAccount finds the user binding of a provider account, or creates one from a one-time link.
+// Apply validates the binding again.
 func (c *ssoCall) resolveAccount(attempt *gate.Attempt, p *sso.Person) (a fsm.SSOAccount, _ issuer.Why, err error) {
 	if attempt.DependOn(fsm.ObjSSO); attempt.Store.Index(fsm.ObjSSO) != c.Version {
 		return a, sso.Changed, nil
@@ -273,7 +275,8 @@ func (c *ssoCall) resolveAccount(attempt *gate.Attempt, p *sso.Person) (a fsm.SS
 	if enabled, err := attempt.Enabled(who); !enabled || err != nil {
 		return a, whyUnbound, err
 	}
-	// This is not a policy, because a phished SecurityEngineer could delete any policy.
+	// This rule is hard-coded, because an attacker who phished a SecurityEngineer could delete any
+	// policy.
 	if engineer, err := attempt.IsEngineer(who); engineer && !c.engineers || err != nil {
 		return a, whyEngineer, err
 	}

@@ -30,7 +30,7 @@ type Config struct {
 	Federation    *federation.Federation
 	KnownNetworks *limit.KnownNetworks // networks with a recent login
 	Clock         func() time.Time
-	RedirectURL   string // the OIDC callback of the web UI; empty: the web UI is off
+	RedirectURL   string // OIDC callback of the web UI; empty if the web UI is disabled
 }
 
 // Service implements hizov1.SSOServiceServer.
@@ -40,11 +40,11 @@ type Service struct {
 	limits      *request.Limits
 	federation  *federation.Federation
 	logins      *sso.Logins
-	redirectURL string // empty: the web UI is off
+	redirectURL string // empty if the web UI is disabled
 
 	mu       sync.Mutex
 	provider *issuer.Provider // caches the discovery document and the keys
-	version  uint64           // fsm.SSOProvider.Changed of provider
+	version  uint64           // fsm.SSOProvider.Changed value of the cached provider
 }
 
 // New returns the service.
@@ -58,10 +58,10 @@ func New(c Config) *Service {
 	}
 }
 
-const maxClientSecret = 1 << 10 // bytes
+const maxClientSecret = 1 << 10 // in bytes
 
-// onSSO reuses the issuer and binding actions, so that the same policies govern both kinds of
-// identity provider.
+// onSSO returns the subjects for an action on the SSO provider. It reuses the issuer and binding
+// actions, so that the same policies govern both kinds of identity provider.
 func onSSO(action policy.Action) []gate.Subject {
 	return []gate.Subject{{Action: action, Resource: policy.System(), Name: fsm.ObjSSO}}
 }
@@ -149,7 +149,7 @@ func (s *Service) DeleteProvider(
 	return &hizov1.DeleteProviderResponse{}, err
 }
 
-// ListAccounts lists the accounts by the names of their users.
+// ListAccounts lists the SSO accounts, ordered by user name.
 func (s *Service) ListAccounts(
 	ctx context.Context, req *hizov1.ListAccountsRequest,
 ) (*hizov1.ListAccountsResponse, error) {

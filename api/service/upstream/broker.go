@@ -79,13 +79,13 @@ func (s *Service) ReleaseUpstream(
 
 const (
 	awaitLongest = 2 * time.Second // well below the client's per-attempt timeout
-	// interval for checking what changes without a log entry: the time and the leader
+	// interval for checking the time and leadership, which change without a log entry
 	awaitPollInterval = 500 * time.Millisecond
 )
 
-// AwaitUpstream is a long poll that tells a broker about a change, or confirms its permission. A
-// watch would not do: a partitioned follower keeps serving watches for a few seconds, and a broker
-// cannot tell an idle stream from a dead one.
+// AwaitUpstream is a long poll that notifies a broker of a change to its upstream, or confirms that
+// the broker still has permission. A watch is not sufficient: a partitioned follower keeps serving
+// watches for a few seconds, and a broker cannot tell an idle stream from a dead one.
 func (s *Service) AwaitUpstream(ctx context.Context, req *hizov1.AwaitUpstreamRequest) (*hizov1.UpstreamState, error) {
 	u, err := grant.UseUpstream(req.GetVault(), req.GetName(), false)
 	if err != nil {
@@ -93,7 +93,7 @@ func (s *Service) AwaitUpstream(ctx context.Context, req *hizov1.AwaitUpstreamRe
 	}
 	call := &gate.Call{AuditDenialsOnly: true, Prepare: u.Prepare}
 	for end := time.Now().Add(awaitLongest); ; {
-		res, err := s.gate.Do(ctx, call) // audits a denial
+		res, err := s.gate.Do(ctx, call) // Do audits the call if it is denied
 		if err != nil {
 			return nil, err
 		}
@@ -124,8 +124,8 @@ func (s *Service) AwaitUpstream(ctx context.Context, req *hizov1.AwaitUpstreamRe
 	}
 }
 
-// RecordConnections audits a broker's connection counts. If its grant was revoked, the final counts
-// appear in the audit record of the denial.
+// RecordConnections audits a broker's connection counts. If the broker's permission was revoked,
+// the final counts appear in the audit record of the denial.
 func (s *Service) RecordConnections(
 	ctx context.Context, req *hizov1.RecordConnectionsRequest,
 ) (*hizov1.RecordConnectionsResponse, error) {

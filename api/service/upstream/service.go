@@ -20,7 +20,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// maxUpstreamOptions is the size of all options of an upstream, in bytes.
+// maxUpstreamOptions is the maximum total size of an upstream's options, in bytes.
 const maxUpstreamOptions = 16 << 10
 
 // Node is the part of *cluster.Node that the service uses.
@@ -71,7 +71,7 @@ func (s *Service) PutUpstream(ctx context.Context, req *hizov1.PutUpstreamReques
 		if err := checkUpstream(a, u); err != nil {
 			return nil, err
 		}
-		o := req.GetOptions() // audited only after validation, because they could contain a pasted secret
+		o := req.GetOptions() // audit the options only after validation: they could contain a pasted secret
 		server := cmp.Or(o["url"], strings.TrimSuffix(o["host"]+":"+o["port"], ":"))
 		call.Detail = fmt.Sprintf("%s %s with %s", u.Kind, request.Truncate(server, 300),
 			strings.TrimSpace(req.GetSecret()+" "+req.GetLeaseRole()))
@@ -111,7 +111,7 @@ func parseUpstream(req *hizov1.PutUpstreamRequest) (fsm.Upstream, error) {
 		return u, err
 	case u.Secret == "" && u.LeaseRole == "":
 		return u, apierror.Invalid("secret", "an upstream needs a credential: name a secret or a lease role")
-	case cmp.Or(secret.Vault, u.Vault) != u.Vault || cmp.Or(role.Vault, u.Vault) != u.Vault: // so policies about a vault cover its values
+	case cmp.Or(secret.Vault, u.Vault) != u.Vault || cmp.Or(role.Vault, u.Vault) != u.Vault: // a vault's policies must cover all uses of its secrets
 		return u, apierror.Invalid("secret",
 			"an upstream is in the same vault as its secret and its lease role: put it there")
 	case len(u.Options) > fsm.MaxUpstreamOptions || size > maxUpstreamOptions:
@@ -197,7 +197,8 @@ func (s *Service) GetUpstream(ctx context.Context, req *hizov1.UpstreamRequest) 
 	})
 }
 
-// DeleteUpstream removes an upstream. Its brokers learn that from AwaitUpstream.
+// DeleteUpstream removes an upstream. Brokers that use the upstream are notified through
+// AwaitUpstream.
 func (s *Service) DeleteUpstream(
 	ctx context.Context, req *hizov1.UpstreamRequest,
 ) (*hizov1.DeleteUpstreamResponse, error) {

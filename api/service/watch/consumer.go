@@ -24,7 +24,7 @@ import (
 // consumer of another principal.
 
 const (
-	consumerTTL = 5 * time.Minute // default, if the request has none
+	consumerTTL = 5 * time.Minute // default TTL if the request specifies none
 	beatEvery   = 10 * time.Second
 )
 
@@ -67,7 +67,8 @@ func (s *Service) parseUses(list []*hizov1.ConsumerUse) ([]fsm.Use, []gate.Subje
 	return uses, subjects, nil
 }
 
-// RegisterConsumer registers a consumer of the caller, or replaces what it uses.
+// RegisterConsumer registers a consumer for the caller, or replaces the list of secret versions
+// that the consumer uses.
 func (s *Service) RegisterConsumer(
 	ctx context.Context, req *hizov1.RegisterConsumerRequest,
 ) (*hizov1.RegisterConsumerResponse, error) {
@@ -190,7 +191,7 @@ func (b *heartbeats) add(c fsm.ConsumerName) {
 	if b.pending == nil {
 		b.pending = make(map[fsm.ConsumerName]bool)
 	}
-	if len(b.pending) < 2*fsm.MaxConsumers { // room for all consumers, and for as many that have left since their heartbeat
+	if len(b.pending) < 2*fsm.MaxConsumers { // leave room for all consumers, plus as many that unregistered after a heartbeat
 		b.pending[c] = true
 	}
 }
@@ -260,8 +261,8 @@ func (s *Service) LeaveConsumer(
 			if a.Caller.Principal.Kind != name.KindUser {
 				return nil
 			}
-			// even if the user has lost the pipeline, or rotations would keep waiting for this
-			// consumer
+			// Let users unregister even after losing access to the pipeline. Otherwise rotations
+			// would keep waiting for this consumer.
 			a.Subjects[0].Granted = a.Entitled
 			_, err := a.CallerRun()
 			return err

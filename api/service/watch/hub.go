@@ -17,16 +17,16 @@ type hub struct {
 
 	mu      sync.RWMutex
 	ring    []fsm.Event
-	from    fsm.Cursor    // ring begins after this event
-	to      fsm.Cursor    // ring ends with this event
+	from    fsm.Cursor    // cursor just before the first event in the ring
+	to      fsm.Cursor    // cursor of the last event in the ring
 	count   atomic.Uint64 // number of events and resyncs so far; may be read without mu
 	all     map[*subscriber]struct{}
 	byTopic map[topic]map[*subscriber]struct{}
 }
 
 const (
-	hubRing  = 8192 // events in memory
-	hubBatch = 256  // events read at a time
+	hubRing  = 8192 // number of events kept in memory
+	hubBatch = 256  // number of events read at a time
 )
 
 func newHub(store *fsm.Store) *hub {
@@ -56,7 +56,7 @@ func (h *hub) step() bool {
 	events, next, ok := h.store.Events(h.to, hubBatch) // only this goroutine writes h.to
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if !ok { // a restore, or very many events at once
+	if !ok { // events were missed, after a restore or a very large burst
 		h.wakeEach(h.all)
 		h.count.Add(1)
 		h.ring, h.from, h.to = nil, next, next
@@ -98,7 +98,7 @@ func (h *hub) read(at fsm.Cursor) (events []fsm.Event, next fsm.Cursor, ok bool)
 		return events[:hubBatch:hubBatch], events[hubBatch-1].At(at.History), true
 	}
 	if h.to.Before(at) {
-		return nil, at, true // this node is behind
+		return nil, at, true // this node has not reached the cursor yet
 	}
 	return events[:len(events):len(events)], h.to, true
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/hizo/hizo/fsm/snapshot"
 )
 
-// history is a store with one vault, as a node's Raft would feed it.
+// history is a store with one vault, to which the test applies entries as Raft would.
 type history struct {
 	*fsmtest.Builder
 	t     *testing.T
@@ -55,7 +55,7 @@ func (h *history) apply(entry *raft.Log) {
 	}
 }
 
-// put makes n events, a few in each entry.
+// put creates n events, a few per log entry.
 func (h *history) put(n int) (made []uint32) {
 	h.t.Helper()
 	for n > 0 {
@@ -70,7 +70,7 @@ func (h *history) put(n int) (made []uint32) {
 	return made
 }
 
-// restore takes the newest snapshot of another history, under index and term.
+// restore installs the newest snapshot of another history, with the given index and term.
 func (h *history) restore(from *history, index, term uint64) {
 	h.t.Helper()
 	point, err := from.store.Snapshot()
@@ -117,7 +117,7 @@ type reader struct {
 	h    *hub
 	at   fsm.Cursor
 	seen []uint32
-	over int // how often it had to start over
+	over int // number of resyncs
 }
 
 func (r *reader) drain() {
@@ -151,8 +151,8 @@ func step(h *hub) {
 	}
 }
 
-// Whoever keeps up reads memory, whoever does not reads the store; both see the same, also across
-// the ring's end.
+// Readers that keep up are served from memory, and slower readers from the store. Both see the same
+// events, even across the boundary of the ring buffer.
 func TestHubTellsTheSameFromMemoryAndStore_Slow(t *testing.T) {
 	n := newHistory(t).begin()
 	h := newHub(n.store)
@@ -168,7 +168,7 @@ func TestHubTellsTheSameFromMemoryAndStore_Slow(t *testing.T) {
 	}
 	near.want(t, 0, want...)
 	far.want(t, 0, want...)
-	// From every position in a batch, including the boundary between memory and store.
+	// Start from several positions, including the boundary between memory and store.
 	for _, back := range []int{1, 2, 5, len(h.ring) - 1, len(h.ring), len(h.ring) + 1} {
 		list, _, ok := n.store.Events(fsm.Cursor{}, len(want)-back)
 		if !ok {
@@ -179,8 +179,8 @@ func TestHubTellsTheSameFromMemoryAndStore_Slow(t *testing.T) {
 	}
 }
 
-// A follower that got a snapshot goes on under the same cursors, with what it missed; after the
-// restore of a backup everybody starts over, once.
+// After a follower installs a Raft snapshot, cursors stay valid and readers get the missed events.
+// After a backup is restored, every reader resyncs once.
 func TestHubAfterRestores(t *testing.T) {
 	leader, follower := newHistory(t).begin(), newHistory(t)
 	first := leader.put(10)
@@ -190,8 +190,8 @@ func TestHubAfterRestores(t *testing.T) {
 	r := &reader{h: h, at: fsm.Cursor{}}
 	r.want(t, 0, first...)
 
-	// It is away while the log is compacted: the next it gets is a snapshot, and the events are in
-	// it.
+	// The follower is offline while the log is compacted, so it gets the missed events in a
+	// snapshot.
 	missed := leader.put(300)
 	at = leader.store.Position()
 	follower.restore(leader, at.Index, at.Term)
@@ -201,7 +201,7 @@ func TestHubAfterRestores(t *testing.T) {
 	late.want(t, 0, append(slices.Clone(first), missed...)...)
 
 	follower.restore(leader, at.Index+50, at.Term+1)        // as raft.Restore does with a backup
-	r.want(t, 0, append(slices.Clone(first), missed...)...) // the hub has not looked yet
+	r.want(t, 0, append(slices.Clone(first), missed...)...) // the hub has not noticed the restore yet
 	step(h)
 	r.seen = nil
 	r.want(t, 1)
@@ -221,15 +221,15 @@ func TestHubAfterRestores(t *testing.T) {
 	}
 }
 
-// asleep adds a watch that has read everything.
+// asleep adds a sleeping watch that has read all events.
 func asleep(h *hub, a alarm, topics ...topic) *subscriber {
 	s := h.subscribe(topics)
 	h.sleep(s, h.to, h.count.Load(), a)
 	return s
 }
 
-// An event wakes the watches that it is about, before the event. The others go on behind it without
-// reading it.
+// An event wakes the matching watches, with their cursors just before the event. Other watches
+// later resume after the event without reading it.
 func TestHubWakesByTopic(t *testing.T) {
 	n := newHistory(t).begin()
 	h := newHub(n.store)
@@ -287,8 +287,8 @@ func TestHubAlarms(t *testing.T) {
 	}
 }
 
-// Entries about other objects wake nobody. A restore may have changed anything, so it wakes
-// everybody.
+// Log entries about unrelated objects wake no watch. A restore may have changed anything, so it
+// wakes all watches.
 func TestRestoreWakesEverybody(t *testing.T) {
 	n := newHistory(t).begin()
 	h := newHub(n.store)
@@ -326,7 +326,7 @@ func TestCursorText(t *testing.T) {
 	}
 }
 
-// Whatever text comes, what is taken is what would be given out.
+// Any text that parses as a cursor must encode back to the same text.
 func FuzzCursor(f *testing.F) {
 	f.Add(EncodeCursor([16]byte{1}, fsm.Cursor{History: 1, Index: 2, Ordinal: 3}))
 	f.Add("")

@@ -12,7 +12,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// maxNotes is how many notes of one consumer the leader keeps.
+// maxNotes is the maximum number of notes that the leader keeps per consumer.
 const maxNotes = 8
 
 // notes holds the consumers' explanations of why they still use an old version. Notes change often
@@ -24,7 +24,7 @@ type notes struct {
 }
 
 type note struct {
-	use  [sha256.Size]byte // a digest, because paths can be long
+	use  [sha256.Size]byte // digest of vault, path and version; hashed because paths can be long
 	text string
 }
 
@@ -39,7 +39,7 @@ func checkNote(text string) error {
 	return nil
 }
 
-// set replaces the notes of a registered consumer, if uses has any.
+// set replaces the notes of a registered consumer with the notes in uses, if there are any.
 func (n *notes) set(principal, id string, uses []*hizov1.ConsumerUse) {
 	var list []note
 	for _, u := range uses {
@@ -69,7 +69,7 @@ func (n *notes) get(c fsm.Consumer) string {
 	return ""
 }
 
-// prune forgets the notes of consumers that have gone.
+// prune deletes the notes of consumers that are no longer registered.
 func (n *notes) prune(store *fsm.Store) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

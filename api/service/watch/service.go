@@ -52,7 +52,7 @@ type Service struct {
 	hub        *hub
 	heartbeats heartbeats
 	notes      notes
-	led        atomic.Pointer[time.Time] // when this node last knew a leader; nil: never
+	led        atomic.Pointer[time.Time] // time at which this node last knew a leader; nil if never
 }
 
 // New returns the service. The caller must start Run.
@@ -81,9 +81,9 @@ func (s *Service) Run(ctx context.Context) {
 const (
 	watchCheckInterval = time.Second // interval at which the service checks the time, the leader and the seal state
 
-	// An idle stream sends its cursor once both this much time and this many unrelated events have
-	// passed. A reconnecting client then finds its cursor in the hub's buffer, and streams on a
-	// quiet cluster send nothing.
+	// An idle stream sends its cursor as a heartbeat once both the time and the number of unrelated
+	// events below have passed. That keeps a reconnecting client's cursor within the hub's buffer,
+	// while streams on a quiet cluster send nothing.
 	watchBeat       = 10 * time.Second
 	watchBeatEvents = hubRing / 2
 )
@@ -119,10 +119,10 @@ func (s *Service) isLeaderless() bool {
 
 // watchFilter selects the events of one stream.
 type watchFilter struct {
-	exact      map[string]bool // VAULT/PATH
+	exact      map[string]bool // watched secrets, as VAULT/PATH
 	prefixes   []watchedPrefix
-	pipeline   bool // the caller's pipeline
-	injectable bool // all secrets that the caller may inject
+	pipeline   bool // whether to watch the caller's pipeline
+	injectable bool // whether to watch all secrets that the caller may inject
 	subjects   []gate.Subject
 }
 
@@ -152,7 +152,7 @@ func watchSecret(vault, path string) gate.Subject {
 	}
 }
 
-// parseFilters checks what a client wants to watch.
+// parseFilters validates the filters of a watch request.
 func (s *Service) parseFilters(req *hizov1.WatchRequest) (*watchFilter, error) {
 	w := &watchFilter{exact: make(map[string]bool), pipeline: req.GetPipeline(), injectable: req.GetInjectable()}
 	if w.injectable && (w.pipeline || len(req.GetFilters()) > 0) {
@@ -199,14 +199,14 @@ type watch struct {
 	out     *sender
 	alarm   alarm
 	readSet []fsm.Read // read set of the last permission check
-	sentSet []fsm.Read // the read set of the last position
+	sentSet []fsm.Read // read set at the time of the last sendPosition
 	wokenAt time.Time  // when a change to the read set last woke the stream
 	own     string     // the caller's pipeline as VAULT/NAME, as of the last check
 }
 
 // Watch streams events until the caller loses the permission to see them.
 //
-// It reads events from this node's state first, and checks permissions afterwards. The check
+// Watch reads events from this node's state first, and checks permissions afterwards. The check
 // therefore sees every change that preceded those events, including a revocation.
 func (s *Service) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreamingServer[hizov1.WatchResponse]) error {
 	w, err := s.parseFilters(req)
@@ -216,7 +216,7 @@ func (s *Service) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreamingSer
 	ctx := stream.Context()
 	open := &gate.Call{AllowFollower: true, Prepare: func(a *gate.Attempt) error { return a.SetSubjects(w.subjects) }}
 	leave := func() {}
-	open.Body = func(a *gate.Attempt) (fsm.Body, error) { // the call is authorized, but not yet audited
+	open.Body = func(a *gate.Attempt) (fsm.Body, error) { // runs after authorization, before the audit record
 		leave()
 		var err error
 		leave, err = s.streams.enter(a.Caller.Name, watchSize(req))
@@ -233,7 +233,7 @@ func (s *Service) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreamingSer
 			_, err := a.CallerRun()
 			own = a.PipelineName()
 			a.Entitled = own != ""
-			// a workload needs no grant for this
+			// Only users need the pipeline's grant here; workloads are always allowed.
 			a.Subjects[0].Granted = a.Entitled && a.Caller.Principal.Kind == name.KindUser
 			return err
 		}
@@ -248,7 +248,7 @@ func (s *Service) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreamingSer
 	k := &watch{
 		watchFilter: w, s: s, call: open, result: res, own: own, out: newSender(ctx, stream, s.limits.SlowWatch),
 	}
-	// the first heartbeat needs no events: it tells the client that its cursor was accepted
+	// the first heartbeat is sent even without events, to confirm the client's cursor
 	k.alarm.beatTime = time.Now().Add(watchBeat)
 	if err := k.begin(ctx, req.GetCursor()); err != nil {
 		return err
@@ -259,7 +259,7 @@ func (s *Service) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreamingSer
 
 // begin finds the cursor that the stream starts from.
 func (k *watch) begin(ctx context.Context, cursor string) error {
-	if cursor == "" || k.injectable { // a cursor does not tell whether permissions have changed
+	if cursor == "" || k.injectable { // permissions may have changed since the cursor, so injectable watches resync
 		k.at = k.result.Store.EventsEnd()
 		return k.sendPosition(ctx, cursor != "")
 	}
@@ -330,8 +330,8 @@ func (k *watch) run(ctx context.Context) error {
 func (k *watch) sleep(ctx context.Context, sub *subscriber, count uint64) error {
 	var outdated <-chan struct{}
 	if time.Since(k.wokenAt) < watchCheckInterval {
-		// wake at the next periodic check, or 500 policy changes in a row would wake every watch
-		// 500 times
+		// defer to the next periodic check, so that a burst of policy changes wakes each watch only
+		// once
 		k.alarm.recheck = 0
 	} else {
 		var stop func()
@@ -495,7 +495,7 @@ type streams struct {
 
 	mu     sync.Mutex
 	open   int
-	size   int // bytes of all open watches
+	size   int // estimated memory of all open watches, in bytes
 	sizeBy map[string]int
 	by     map[string]int
 }

@@ -6,7 +6,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// topic is something that a watch waits for. It may cover more events than the watch sends, but
+// topic is a class of events that wakes a watch. It may cover more events than the watch sends, but
 // never fewer.
 type topic struct {
 	kind        topicKind
@@ -18,27 +18,27 @@ type topicKind uint8
 const (
 	topicPath topicKind = iota
 	topicPrefix
-	topicPipelines // changes of all pipelines: any of them may become that of the caller
+	topicPipelines // changes to any pipeline, since any may be assigned to the caller
 	topicAll
 )
 
-// subscriber is the hub's record of a watch. hub.mu guards asleep, at and alarm.
+// subscriber is the hub's record of a watch. The fields asleep, at and alarm are guarded by hub.mu.
 type subscriber struct {
 	topics []topic
 	woken  chan struct{}
 
-	asleep bool // no event of its topics lies between at and the end of the hub
+	asleep bool // whether the watch is waiting, with no matching events after its cursor
 	at     fsm.Cursor
 	alarm  alarm
 }
 
-// alarm says when a watch wakes without an event.
+// alarm specifies when a watch must wake up even without a matching event.
 type alarm struct {
 	recheck int64 // cluster time, in Unix milliseconds, at which permissions must be rechecked
 
-	// A heartbeat is due when both are reached.
+	// A heartbeat is due once both beatTime and beatCount are reached.
 	beatTime  time.Time
-	beatCount uint64 // a value of hub.count
+	beatCount uint64 // threshold for hub.count
 }
 
 func (a *alarm) beatDue(now time.Time, count uint64) bool {
@@ -71,9 +71,9 @@ func (h *hub) unsubscribe(s *subscriber) {
 	}
 }
 
-// sleep marks a watch that found no new events as asleep. count is the value of hub.count before
-// its read; if events have arrived since, s.woken is signaled immediately. Call resume after
-// waiting.
+// sleep marks a watch that found no new events as asleep. The count argument is the value of
+// hub.count before the watch's last read. If events have arrived since, s.woken is signaled
+// immediately. Call resume after waiting.
 func (h *hub) sleep(s *subscriber, at fsm.Cursor, count uint64, a alarm) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -96,7 +96,8 @@ func (h *hub) resume(s *subscriber) fsm.Cursor {
 	return s.at
 }
 
-// wake moves a sleeping watch to the end of the hub, and wakes it. h.mu is held.
+// wake advances a sleeping watch's cursor to the hub's newest event, and wakes the watch. h.mu must
+// be held.
 func (h *hub) wake(s *subscriber) {
 	if !s.asleep {
 		return

@@ -15,9 +15,9 @@ import (
 // Version describes one version of a secret.
 type Version struct {
 	Number           uint32
-	Created, Deleted int64 // Unix seconds; Deleted is 0 while the version is alive
+	Created, Deleted int64 // Unix seconds; Deleted is 0 unless the version is deleted
 	Destroyed        bool
-	Custom           map[string]string // of the whole secret
+	Custom           map[string]string // custom metadata, shared by all versions of the secret
 }
 
 type versionJSON struct {
@@ -57,8 +57,8 @@ func Secret(v Version, fields map[string][]byte, jsonFields []string) (*Response
 	return &Response{Data: secretJSON{data, v.json()}}, nil
 }
 
-// versionsIn returns the versions up to the current one, oldest first. Later ones belong to a
-// rotation that is not done.
+// versionsIn returns the versions up to the current one, oldest first. It omits later versions,
+// which belong to an unfinished rotation.
 func versionsIn(secret *hizov1.VersionsResponse) (list []Version) {
 	for _, v := range secret.GetItems() {
 		if v.GetVersion() <= secret.GetCurrent() {
@@ -72,8 +72,8 @@ func versionsIn(secret *hizov1.VersionsResponse) (list []Version) {
 	return list
 }
 
-// Gone returns the response to a read of a deleted or destroyed version (0: the current one): a 404
-// with its metadata. For any other version, it returns nil.
+// Gone returns the response to a read of a deleted or destroyed version: a 404 with the version's
+// metadata. Version 0 means the current version. For any other version, Gone returns nil.
 func Gone(secret *hizov1.VersionsResponse, number uint32) *Response {
 	for _, v := range versionsIn(secret) {
 		if v.Number == cmp.Or(number, secret.GetCurrent()) && (v.Deleted != 0 || v.Destroyed) {
@@ -86,12 +86,13 @@ func Gone(secret *hizov1.VersionsResponse, number uint32) *Response {
 // Written returns the response to a write.
 func Written(v Version) *Response { return &Response{Data: v.json()} }
 
-// Config is the configuration of every mount and secret.
+// Config returns the KV configuration, which is the same for every mount and secret.
 func Config() Object {
 	return Object{"max_versions": 0, "cas_required": false, "delete_version_after": "0s"}
 }
 
-// Metadata describes a secret. One that has neither a version nor metadata is NotFound.
+// Metadata returns the response to a metadata read. It returns NotFound if the secret has neither a
+// version nor metadata.
 func Metadata(secret *hizov1.VersionsResponse) (*Response, error) {
 	versions, noted := versionsIn(secret), secret.GetMetadata()
 	first, last := Version{Created: noted.GetCreatedUnix()}, Version{}
@@ -109,7 +110,7 @@ func Metadata(secret *hizov1.VersionsResponse) (*Response, error) {
 	data := Config()
 	data["current_version"], data["oldest_version"] = last.Number, first.Number
 	if first.Number == 1 {
-		data["oldest_version"] = 0 // as Vault reports until it has pruned a version
+		data["oldest_version"] = 0 // Vault also reports 0 until it has pruned a version
 	}
 	data["created_time"] = Time(min(first.Created, cmp.Or(noted.GetCreatedUnix(), first.Created)))
 	data["updated_time"] = Time(max(last.Created, noted.GetUpdatedUnix()))
@@ -117,8 +118,8 @@ func Metadata(secret *hizov1.VersionsResponse) (*Response, error) {
 	return &Response{Data: data}, nil
 }
 
-// Keys lists what is directly in a folder ("" is the whole vault), from the full paths of secrets.
-// An empty folder is NotFound.
+// Keys returns the direct children of a folder, given the full paths of the secrets. The folder ""
+// is the whole vault. Keys returns NotFound for an empty folder.
 func Keys(folder string, paths []string) (*Response, error) {
 	if folder != "" {
 		folder += "/"

@@ -9,16 +9,16 @@ import (
 	"github.com/hizo/hizo/api/name"
 )
 
-// MethodList is Vault's own HTTP method.
+// MethodList is the nonstandard HTTP method that Vault uses for listing.
 const MethodList = "LIST"
 
-// MountsPath, followed by a path, asks which mount holds that path.
+// MountsPath is the prefix of the endpoint that looks up which mount holds a path.
 const MountsPath = "sys/internal/ui/mounts/"
 
-// Request is what a client asks for.
+// Request is a parsed request to Vault's HTTP API.
 type Request struct {
 	Verb  string // the HTTP method; PUT is POST, and GET with ?list=true is MethodList
-	Path  string // below /v1/, decoded once, without a slash at the end
+	Path  string // URL path below /v1/, decoded once, without a trailing slash
 	Query url.Values
 }
 
@@ -112,7 +112,7 @@ func (r Request) Mount() (vault string, ok bool) {
 	return vault, ok
 }
 
-// Version returns the version of the query. 0 is the current one.
+// Version returns the query parameter "version". 0 means the current version.
 func (r Request) Version() (uint32, error) {
 	text := r.Query.Get("version")
 	if text == "" {

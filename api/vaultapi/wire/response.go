@@ -22,11 +22,11 @@ type Object = map[string]any
 
 // Response is Vault's response envelope. Only WriteBare responds without it.
 type Response struct {
-	Status        int      `json:"-"`          // 0: 200
-	RequestID     string   `json:"request_id"` // "": a random one
+	Status        int      `json:"-"`          // HTTP status; 0 means 200
+	RequestID     string   `json:"request_id"` // if empty, a random ID is generated
 	LeaseID       string   `json:"lease_id"`
 	Renewable     bool     `json:"renewable"`
-	LeaseDuration int64    `json:"lease_duration"` // seconds; templates read again within this time
+	LeaseDuration int64    `json:"lease_duration"` // seconds within which template clients reread the secret
 	Data          any      `json:"data"`
 	WrapInfo      any      `json:"wrap_info"`
 	Warnings      []string `json:"warnings"`
@@ -60,11 +60,11 @@ func WriteBare(w http.ResponseWriter, status int, value any) {
 	setHeaders(w)
 	w.Header().Set("Content-Length", strconv.Itoa(body.Len()))
 	w.WriteHeader(status)
-	_, _ = w.Write(body.Bytes()) // the client may be gone
+	_, _ = w.Write(body.Bytes()) // the client may have disconnected
 }
 
 func setHeaders(w http.ResponseWriter) {
-	w.Header().Set("Content-Type", "application/json") // hvac compares the whole header
+	w.Header().Set("Content-Type", "application/json") // no charset, because the hvac client compares the whole header
 	w.Header().Set("Cache-Control", "no-store")
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 }
@@ -72,38 +72,38 @@ func setHeaders(w http.ResponseWriter) {
 // Error is an error with its HTTP status. The message never quotes a value.
 type Error struct {
 	Status     int
-	Message    string        // "": an empty list of errors, which is how Vault says "no such secret"
-	RetryAfter time.Duration // for 429
+	Message    string        // if empty, the error list is empty, which is how Vault reports a missing secret
+	RetryAfter time.Duration // Retry-After header of a 429 response
 }
 
 func (e *Error) Error() string { return e.Message }
 
-// Errorf makes an Error.
+// Errorf returns an Error with the given HTTP status and a formatted message.
 func Errorf(status int, format string, args ...any) *Error {
 	return &Error{Status: status, Message: fmt.Sprintf(format, args...)}
 }
 
-// Invalid is a 400.
+// Invalid returns a 400 error with a formatted message.
 func Invalid(format string, args ...any) *Error {
 	return Errorf(http.StatusBadRequest, format, args...)
 }
 
-// Denied is a 403. It begins with the words that clients look for.
+// Denied returns a 403 error. Its message begins with "permission denied", which clients look for.
 func Denied(why string) *Error {
 	const prefix = "permission denied: "
 	return Errorf(http.StatusForbidden, "%s%s", prefix, strings.TrimPrefix(why, prefix))
 }
 
-// NotFound is the 404 for a secret, a version or a folder that does not exist.
+// NotFound returns the 404 error for a secret, a version or a folder that does not exist.
 func NotFound() *Error { return &Error{Status: http.StatusNotFound} }
 
-// NoRoute is the 404 for a path that is not part of the API.
+// NoRoute returns the 404 error for a path that is not part of the API.
 func NoRoute() *Error {
 	return Errorf(http.StatusNotFound,
 		"unsupported path: secrets are at /v1/VAULT/data/PATH (KV version 2); docs/vault.md lists all paths")
 }
 
-// WrongVerb is the 405 for a known path.
+// WrongVerb returns the 405 error for a known path with an unsupported HTTP method.
 func WrongVerb() *Error {
 	return Errorf(http.StatusMethodNotAllowed, "unsupported operation: docs/vault.md lists the methods of each path")
 }
@@ -116,7 +116,7 @@ func WriteError(w http.ResponseWriter, err error) {
 	}
 	list := []string{}
 	if why, ok := strings.CutPrefix(e.Message, "permission denied: "); ok {
-		list = append(list, "permission denied", why) // some clients compare whole entries
+		list = append(list, "permission denied", why) // a separate entry, because some clients compare whole entries
 	} else if e.Message != "" {
 		list = append(list, e.Message)
 	}
@@ -126,7 +126,7 @@ func WriteError(w http.ResponseWriter, err error) {
 	WriteBare(w, e.Status, Object{"errors": list})
 }
 
-// Time writes Unix seconds as RFC 3339 in UTC, and 0 as "".
+// Time formats Unix seconds as RFC 3339 in UTC. It returns "" for 0.
 func Time(unix int64) string {
 	if unix == 0 {
 		return ""

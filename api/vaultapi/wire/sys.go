@@ -16,7 +16,7 @@ const (
 type Status struct {
 	Initialized, Sealed, Standby bool
 	ClusterName, ClusterID       string
-	Leader                       string // URL of the leader's port for clients; "": unknown
+	Leader                       string // URL of the leader's client port; empty if unknown
 	SharesNeeded, SharesGiven    uint32
 }
 
@@ -62,7 +62,7 @@ func WriteStatus(w http.ResponseWriter, r Request, s Status) {
 	}
 }
 
-// healthCode is the HTTP status of sys/health, which the query may choose.
+// healthCode returns the HTTP status for sys/health. Query parameters can override the defaults.
 func (s Status) healthCode(r Request) (int, error) {
 	standbyOK := r.Query.Has("standbyok")
 	if text := r.Query.Get("standbyok"); text != "" {

@@ -10,11 +10,11 @@ import (
 // Token describes a login. Times are Unix seconds.
 type Token struct {
 	Text            string
-	Principal       string // user/alice or workload/train
+	Principal       string // such as "user/alice" or "workload/train"
 	Roles           []string
-	Path            string // of the login, such as auth/approle/login
+	Path            string // API path of the login, such as auth/approle/login
 	Issued, Expires int64
-	MaxExpires      int64 // including all renewals; 0: no limit
+	MaxExpires      int64 // latest expiry that renewals can reach; 0 means no limit
 }
 
 // Auth returns the response to a login or a renewal.
@@ -37,7 +37,8 @@ func (t Token) Lookup(now time.Time) *Response {
 	}}
 }
 
-// ttl is never 0, which clients read as "does not expire".
+// ttl returns the remaining lifetime in seconds. It never returns 0, which clients read as "does
+// not expire".
 func (t Token) ttl(now time.Time) int64 { return max(1, t.Expires-now.Unix()) }
 
 // accessor returns an identifier of the token that grants no access.

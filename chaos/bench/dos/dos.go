@@ -14,11 +14,11 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// Limits of the results.
+// Thresholds that the measurements must meet.
 const (
-	minThroughput = 0.8     // share of an authenticated client's normal throughput
-	maxSlowdown   = 4       // multiple of its normal p99 latency
-	maxMemory     = 1 << 30 // bytes: the limit of a node in deploy/kubernetes
+	minThroughput = 0.8     // fraction of an authenticated client's normal throughput
+	maxSlowdown   = 4       // multiple of the client's normal p99 latency
+	maxMemory     = 1 << 30 // a node's memory limit in deploy/kubernetes, in bytes
 	maxGrowth     = 50e6    // audit log growth in bytes per day
 )
 

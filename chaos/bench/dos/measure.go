@@ -16,18 +16,18 @@ import (
 
 const (
 	callers = 64                     // concurrent calls of the authenticated client
-	window  = 500 * time.Millisecond // half a round; short, so that background load affects both halves equally
+	window  = 500 * time.Millisecond // duration of half a round; short, so background load affects both halves equally
 )
 
 // measureAttack measures one attack and prints its line of the table.
 func measureAttack(ctx context.Context, c *testbed.Cluster, r role, rounds int) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute+time.Duration(rounds)*2*window)
 	defer cancel()
-	if _, err := c.Restart(ctx); err != nil { // so that the nodes forget earlier attackers
+	if _, err := c.Restart(ctx); err != nil { // the restart makes the nodes forget earlier attackers
 		return err
 	}
 	var failures []error
-	var attackers [2]*process // the first attacks the dummy, the second attacks the nodes
+	var attackers [2]*process // [0] attacks the dummy server, [1] the nodes
 	for i, port := range []int{dummyPort, testbed.ClientPort} {
 		r.Port = port
 		p, err := start(r)
@@ -118,7 +118,8 @@ func logIn(ctx context.Context, c *testbed.Cluster) error {
 	return nil
 }
 
-// sealAndUnseal seals the cluster. Then operators enter their shares, each from a new address.
+// sealAndUnseal seals the cluster and unseals it with the operators' shares, each sent from a new
+// address.
 func sealAndUnseal(ctx context.Context, c *testbed.Cluster) error {
 	if _, err := c.Admin.Cluster().Seal(ctx, &hizov1.SealRequest{}); err != nil {
 		return err
@@ -151,13 +152,13 @@ func sealAndUnseal(ctx context.Context, c *testbed.Cluster) error {
 	return c.AwaitHealthy(ctx)
 }
 
-// growth measures how much the audit log grows while each origin attacks for half of d and there
-// are no other clients. It measures the size of an export, which is text and therefore larger than
-// what a node stores.
+// growth measures how much the audit log grows while no other clients are active and each
+// flood.Origin attacks for d/2. It measures the size of an export, which is text and therefore
+// larger than what a node stores.
 func growth(ctx context.Context, c *testbed.Cluster, d time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, d+2*time.Minute)
 	defer cancel()
-	if _, err := c.Restart(ctx); err != nil { // so that the nodes forget earlier attackers
+	if _, err := c.Restart(ctx); err != nil { // the restart makes the nodes forget earlier attackers
 		return err
 	}
 	from, err := signAuditLog(ctx, c)
@@ -165,8 +166,8 @@ func growth(ctx context.Context, c *testbed.Cluster, d time.Duration) error {
 		return err
 	}
 	for _, origin := range origins {
-		// The handshake flood leaves few connections for the other attacks, so false logins also
-		// run alone, where they cause more kinds of audit records.
+		// The handshake flood leaves few connections for the other attacks. The false-logins attack
+		// therefore also runs alone, which produces more kinds of audit records.
 		for _, attack := range []string{"false-logins", allAttacks} {
 			part, cancel := context.WithTimeout(ctx, d/4)
 			role{Origin: origin, Attack: attack, Port: testbed.ClientPort}.attacker().Run(part)
@@ -190,7 +191,8 @@ func growth(ctx context.Context, c *testbed.Cluster, d time.Duration) error {
 	return nil
 }
 
-// signAuditLog forces a signed checkpoint by creating a backup, and returns its size in records.
+// signAuditLog forces a signed audit checkpoint by creating a backup. It returns the number of
+// records that the checkpoint covers.
 func signAuditLog(ctx context.Context, c *testbed.Cluster) (uint64, error) {
 	if _, err := c.Admin.Backups().CreateBackup(ctx, &hizov1.CreateBackupRequest{}); err != nil {
 		return 0, err

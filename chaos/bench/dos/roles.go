@@ -66,7 +66,7 @@ func runDummy() error {
 
 type process struct {
 	*exec.Cmd
-	ran time.Duration // excluding the time it was paused
+	ran time.Duration // run time, excluding pauses
 }
 
 // start starts a child process with GOMAXPROCS=1. prefix is prepended to its command line.

@@ -41,7 +41,7 @@ func Run(ctx context.Context, args []string) error {
 // kind is one way to take leadership away from the leader.
 type kind struct {
 	id, name string
-	sig      syscall.Signal // 0: the leader transfers leadership and keeps running
+	sig      syscall.Signal // signal for the leader; 0 means a leadership transfer instead
 	aim      time.Duration
 	bucket   time.Duration // bucket width of the histogram
 }

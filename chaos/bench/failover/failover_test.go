@@ -47,10 +47,10 @@ func TestLeadershipTransferIsMeasuredToItsEnd(t *testing.T) {
 	from := time.Now()
 	at := func(ms time.Duration) time.Time { return from.Add(ms * time.Millisecond) }
 	w := newTrial(from, 2)
-	w.acked(0, at(-3), at(1)) // already in flight
-	w.acked(0, at(1), at(4))  // by the old leader
+	w.acked(0, at(-3), at(1)) // write already in flight when the trial began
+	w.acked(0, at(1), at(4))  // write acknowledged by the old leader
 	w.acked(1, at(2), at(5))
-	w.acked(0, at(4), at(65)) // waited for the new leader
+	w.acked(0, at(4), at(65)) // write that waited for the new leader
 	w.gone = at(66)
 	w.acked(1, at(5), at(67))
 	w.acked(0, at(66), at(69))
@@ -58,7 +58,7 @@ func TestLeadershipTransferIsMeasuredToItsEnd(t *testing.T) {
 		t.Errorf("%d writers are awaited, want 1", w.left)
 	}
 	w.acked(1, at(67), at(70))
-	w.acked(0, at(70), at(900)) // after the trial
+	w.acked(0, at(70), at(900)) // write after the end of the trial
 	if w.gap != 60*time.Millisecond || w.stall != 62*time.Millisecond || w.left != 0 {
 		t.Errorf("gap %v, stall %v, %d left", w.gap, w.stall, w.left)
 	}

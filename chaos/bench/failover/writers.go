@@ -18,7 +18,7 @@ type writers struct {
 	c *testbed.Cluster
 
 	mu      sync.Mutex
-	acked   []uint32 // by writer: the newest acknowledged version
+	acked   []uint32 // newest acknowledged version, by writer
 	acks    []int
 	unknown []int
 	failed  []error
@@ -29,16 +29,16 @@ type writers struct {
 // transfer leadership. It ends when every writer has completed a write that it began after the
 // leader was gone, because earlier responses may come from the old leader.
 type trial struct {
-	from, gone time.Time     // gone is zero until the leader is gone
+	from, gone time.Time     // start of the trial, and end of the old leadership (zero until then)
 	last       time.Time     // time of the newest acknowledgement of a write that began after from
-	gap        time.Duration // the longest time without such an acknowledgement
-	stall      time.Duration // the longest write
-	done       []bool        // by writer
+	gap        time.Duration // longest interval without an acknowledged write
+	stall      time.Duration // latency of the slowest write
+	done       []bool        // whether each writer has completed the trial
 	left       int
 	all        chan struct{}
 }
 
-// acked records an acknowledgement.
+// acked records that a write was acknowledged.
 func (t *trial) acked(writer int, begun, ended time.Time) {
 	if t == nil || t.left == 0 || ended.Before(t.from) {
 		return
@@ -91,7 +91,8 @@ func (w *writers) awaitTrial(t *trial, gone time.Time) (gap, stall time.Duration
 }
 
 func (w *writers) run(ctx context.Context, i int) {
-	// Cluster.Client shortens the attempt timeout, and this scenario measures the default.
+	// Do not use Cluster.Client: it shortens the attempt timeout, and this scenario measures the
+	// default.
 	c, err := client.New(client.Config{Addrs: w.c.Addrs(), CA: w.c.CA, Token: client.Token(w.c.Token())})
 	if err != nil {
 		w.failed[i] = err

@@ -11,7 +11,7 @@ import (
 	"github.com/hizo/hizo/chaos/bench/internal/harness"
 )
 
-// call sends request number i.
+// call is a function that sends the i-th request of a measurement.
 type call func(ctx context.Context, i int) error
 
 func path(i int) string { return fmt.Sprintf("models/%05d", i%secrets) }
@@ -30,8 +30,8 @@ func (b *bench) reveal(ctx context.Context, i int) error {
 	return err
 }
 
-// callDuring repeats a call, at most once per pause, while work runs. It returns the latency of
-// each call in milliseconds.
+// callDuring calls do repeatedly while work runs, at intervals of at least pause. It returns the
+// latency of each call in milliseconds.
 func callDuring(ctx context.Context, pause time.Duration, do call, work func() error) (took []float64, err error) {
 	done := make(chan error, 1)
 	go func() { done <- work() }()
@@ -85,7 +85,7 @@ func (b *bench) cost(ctx context.Context, name string, n, concurrency int, do ca
 		}
 	}
 	b.add(figure{name: name + ": CPU time", unit: "µs", value: harness.Quantile(c.micros, 0.5), compared: true})
-	// the size of an SSTable block
+	// Values below 4 KiB, the size of an SSTable block, are rounded up for the comparison.
 	b.add(figure{
 		name: name + ": bytes read", unit: "KiB", value: harness.Quantile(c.kib, 0.5), compared: true, least: 4,
 	})

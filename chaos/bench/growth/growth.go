@@ -43,9 +43,9 @@ func Run(ctx context.Context, args []string) error {
 type figure struct {
 	name, unit string
 	value      float64
-	compared   bool    // the large cluster's value must be at most twice the small one's
-	least      float64 // smaller values are rounded up to this for the comparison
-	most       float64 // a limit for the large cluster; 0: none
+	compared   bool    // whether the large cluster's value is limited to twice the small cluster's
+	least      float64 // floor to which smaller values are raised for the comparison
+	most       float64 // upper limit for the large cluster; 0 means none
 }
 
 func compare(ctx context.Context, o options) error {

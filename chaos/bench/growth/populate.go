@@ -43,7 +43,7 @@ func (b *bench) populate(ctx context.Context) error {
 		voters.Servers = append(voters.Servers, raft.Server{
 			ID: raft.ServerID(n.Name), Address: raft.ServerAddress(n.Name),
 		})
-		if n != leader { // the leader stops last, so no node has signed more than the leader has applied
+		if n != leader { // stop the leader last, so no node has signed records that it has not applied
 			err = errors.Join(err, n.Stop(syscall.SIGKILL))
 		}
 	}
@@ -115,8 +115,8 @@ func (b *bench) fill(ctx context.Context, n *testbed.Node, voters raft.Configura
 	return point.Persist(sink)
 }
 
-// clone replaces the directory to with a copy of from. SSTables are hard-linked, because they are
-// immutable.
+// clone copies the directory from to the path to, replacing what is there. SSTables are
+// hard-linked, because they are immutable.
 func clone(from, to string) error {
 	if err := os.RemoveAll(to); err != nil {
 		return err

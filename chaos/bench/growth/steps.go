@@ -32,12 +32,13 @@ func (b *bench) calls(ctx context.Context) error {
 	return errors.Join(b.cost(ctx, "reveal", 1000, 16, b.reveal), b.cost(ctx, "put", 1000, 16, b.put))
 }
 
-// watches measures puts while the leader has, alternately, 10 and 2,000 watches of other secrets. A
-// machine's speed drifts by more than the 10 % limit, so the leader's CPU time is normalized by
-// that of a follower, which applies the same puts and has no watches.
+// watches measures the cost of puts while the leader serves, alternately, 10 and 2,000 watches of
+// unrelated secrets. A machine's speed drifts by more than the allowed 10% difference, so the
+// leader's CPU time is normalized by that of a follower, which applies the same puts and serves no
+// watches.
 func (b *bench) watches(ctx context.Context) error {
 	var tokens []string
-	for _, name := range []string{"w1", "w2", "w3", "w4"} { // the number of watches per principal is limited
+	for _, name := range []string{"w1", "w2", "w3", "w4"} { // several principals, because each has a watch limit
 		password := []byte(b.Password)
 		_, err1 := b.Admin.Identities().CreateUser(ctx, &hizov1.CreateUserRequest{Name: name, Password: password})
 		_, err2 := b.Admin.Identities().GrantRole(ctx, &hizov1.RoleRequest{Role: "SecurityEngineer", Name: name})
@@ -119,8 +120,8 @@ func (b *bench) audit(ctx context.Context) error {
 			}
 		}
 	}
-	// `hizo audit verify --state` makes this call. The command itself would first have to verify
-	// the whole log, which takes minutes.
+	// Measure the call that `hizo audit verify --state` makes. Running the command would first
+	// verify the whole log, which takes minutes.
 	verify := func(ctx context.Context, _ int) error {
 		_, err := b.ExportSize(ctx, verified)
 		return err
@@ -129,7 +130,8 @@ func (b *bench) audit(ctx context.Context) error {
 		b.cost(ctx, "search with --until", 2, 1, search))
 }
 
-// awaitCheckpoint waits for the next audit checkpoint, and returns its size.
+// awaitCheckpoint waits for the next audit checkpoint, and returns the number of records that it
+// covers.
 func (b *bench) awaitCheckpoint(ctx context.Context) (size uint64, err error) {
 	first, _ := b.Admin.Audit().LatestCheckpoint(ctx, &hizov1.CheckpointRequest{})
 	err = testbed.Await(ctx, "the next checkpoint", func(ctx context.Context) error {
@@ -213,7 +215,8 @@ func (b *bench) catchUp(ctx context.Context) error {
 	return errors.Join(err1, err2)
 }
 
-// policies measures the leader's memory after a restart and two writes each of 500 policies.
+// policies restarts the cluster, writes each of 500 policies twice, and measures the leader's
+// memory.
 func (b *bench) policies(ctx context.Context) error {
 	if _, err := b.Restart(ctx); err != nil {
 		return err

@@ -19,7 +19,8 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// region is A, B or C, which have the nodes n1 to n3, or D, which has only clients.
+// region is a simulated location. Regions A, B and C host the nodes n1 to n3. Region D has only
+// clients.
 type region int
 
 const (
@@ -38,8 +39,8 @@ func rtt(a, b region) time.Duration {
 	}[a][b]
 }
 
-// clientAddr returns the address from which the Go clients of a region connect. Its last byte is
-// that of the region's node.
+// clientAddr returns the source address of a region's Go clients. It ends in the same byte as the
+// address of the region's node.
 func (r region) clientAddr() netip.Addr { return testbed.ExternalAddr(1, byte(r+1)) }
 
 // regionOf returns the region of a node or a client. The testbed's own address is in D.
@@ -90,7 +91,7 @@ func (b *bench) run(ctx context.Context, cfg testbed.Config) (err error) {
 	for _, n := range b.Nodes {
 		wire, err := testbed.NewLatency(n.Number, func(from, to netip.Addr) time.Duration {
 			if receiver, ok := nodes[to]; ok && receiver != n.Number {
-				return 0 // the receiver's link adds the delay
+				return 0 // the receiving node's link adds the delay
 			}
 			return rtt(regionOf(from), regionOf(to)) / 2
 		})
@@ -130,8 +131,8 @@ func (b *bench) populate(ctx context.Context) error {
 		os.WriteFile(b.path("token"), []byte(b.Token()), 0o600))
 }
 
-// failOver kills the leader and restarts it. A client in region A calls Reveal until that node
-// leads again; any failed call is an error.
+// failOver kills the leader and restarts it. A client in region A calls Reveal until the restarted
+// node is the leader again; any failed call is an error.
 func (b *bench) failOver(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
@@ -151,7 +152,7 @@ func (b *bench) failOver(ctx context.Context) error {
 	started := time.Now()
 	var away []time.Duration
 	for back := false; !back; {
-		st, _ := node.Cluster().Status(ctx, &hizov1.StatusRequest{}) // fails while the node starts
+		st, _ := node.Cluster().Status(ctx, &hizov1.StatusRequest{}) // Status fails while the node is starting
 		back = st.GetLeaderId() == home.Name
 		for range 10 {
 			took, err := reveal(ctx, b.Admin)

@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	connecting = 3   // round trips: TCP, TLS, and the settings of HTTP/2
+	connecting = 3   // round trips to connect: TCP, TLS and HTTP/2 settings
 	limit      = 1.5 // maximum ratio of the measured latency to the protocol's round trips
 )
 
@@ -55,7 +55,8 @@ func (b *bench) table(ctx context.Context) error {
 	return errors.Join(slow...)
 }
 
-// row measures from one region. missed has an error for each result above the limit.
+// row measures the latencies from one region and returns a row of the table. missed has an error
+// for each result above the limit.
 func (b *bench) row(ctx context.Context, r region) (cells []string, missed []error, err error) {
 	connected, err := b.client(r, b.Addrs())
 	if err != nil {
@@ -71,7 +72,8 @@ func (b *bench) row(ctx context.Context, r region) (cells []string, missed []err
 	}
 	for _, c := range []struct {
 		name string
-		// each call is one round trip to the leader, and one from there to the nearest voter
+		// Number of connections and calls that the operation makes. Each call takes one round trip
+		// to the leader, and one from the leader to the nearest voter.
 		connections, calls time.Duration
 		start              time.Duration
 		one                sample
@@ -140,7 +142,8 @@ func (b *bench) newConnection(ctx context.Context, r region, addrs []string) sam
 	}
 }
 
-// command runs hizo in the network namespace of the region's node, or for D in the testbed's own.
+// command returns a sample that runs hizo in the network namespace of the region's node. Region D
+// uses the testbed's own namespace.
 func (b *bench) command(ctx context.Context, r region, tokenFile string, args ...string) sample {
 	args = append([]string{b.hizo}, args...)
 	if r != regionD {
@@ -158,8 +161,8 @@ func (b *bench) command(ctx context.Context, r region, tokenFile string, args ..
 	}
 }
 
-// job returns a sample of a command that logs in. Each sample uses a new workload, because logins
-// are rate-limited per account.
+// job returns a sample that runs a command which logs in. Each run uses a new workload, because
+// logins are rate-limited per account.
 func (b *bench) job(ctx context.Context, r region, command, workloadFlag string, args ...string) sample {
 	return func() (time.Duration, error) {
 		b.workloads++

@@ -62,14 +62,14 @@ type bench struct {
 	cluster [16]byte
 	rng     *mathrand.Rand
 	entry   []fsm.Command
-	spent   time.Duration // in Apply
-	disk    int64         // bytes, at the last row
+	spent   time.Duration // total time spent in Apply
+	disk    int64         // disk usage at the previous table row, in bytes
 	out     io.Writer
 }
 
-// A busy cluster commits an entry of perEntry records every pace milliseconds, or 3,200 records per
-// second. At this rate the state still holds the request IDs of all puts at the end of the run, as
-// it would on a busy day.
+// The simulated cluster commits one Raft entry with perEntry records every pace milliseconds, or
+// 3,200 records per second. At this rate the request IDs of all puts are still in the state at the
+// end of the run, as on a busy day.
 const (
 	perEntry = 64
 	pace     = 20
@@ -331,7 +331,7 @@ func size(dir string) (total int64, err error) {
 
 func mib(n int64) string { return fmt.Sprintf("%s MiB", grouped(int((n+1<<19)>>20))) }
 
-// grouped writes 1000000 as 1,000,000.
+// grouped formats n with thousands separators, as in 1,000,000.
 func grouped(n int) string {
 	s := strconv.Itoa(n)
 	for i := len(s) - 3; i > 0; i -= 3 {

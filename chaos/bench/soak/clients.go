@@ -80,8 +80,8 @@ func (l *load) request(ctx context.Context, i int) (err error) {
 	return err
 }
 
-// job logs a workload in, and gets a value over a new connection. Half of the jobs log out. The
-// other tokens expire.
+// job logs a workload in and fetches a value over a new connection. Half of the jobs log out; the
+// others let their tokens expire.
 func (l *load) job(ctx context.Context, i int) error {
 	id, err := l.admin.Identities().CreateSecretID(ctx, &hizov1.CreateSecretIDRequest{Workload: "job"})
 	if err != nil {

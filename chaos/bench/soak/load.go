@@ -12,17 +12,17 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// load is all clients of the cluster.
+// load drives all clients of the cluster.
 type load struct {
 	cluster          *testbed.Cluster
 	admin, anonymous *client.Client
-	token            atomic.Value // string: the newest token of admin
+	token            atomic.Value // the administrator's newest token, a string
 	activities       []*activity
 
 	completed atomic.Int64  // number of successful requests
-	record    atomic.Uint64 // number of a recent audit record
-	exported  atomic.Uint64 // value of record at the last export
-	latency   readings      // of requests, in milliseconds
+	record    atomic.Uint64 // sequence number of a recent audit record
+	exported  atomic.Uint64 // value of the record field at the last export
+	latency   readings      // request latencies, in milliseconds
 }
 
 // activity is an operation that the clients repeat at a fixed rate.
@@ -71,7 +71,7 @@ func (a *activity) repeat(ctx context.Context) {
 			if err := a.do(call, i); err == nil {
 				a.done.Add(1)
 			} else if ctx.Err() == nil {
-				if n := a.failed.Add(1); n&(n-1) == 0 { // the 1st, 2nd, 4th, 8th …
+				if n := a.failed.Add(1); n&(n-1) == 0 { // log only when the failure count is a power of two
 					fmt.Printf("%s: failure %d: %v\n", a.name, n, err)
 				}
 			}

@@ -22,14 +22,14 @@ import (
 // sample holds the resource usage of one node in one period. Sizes are in MB (10^6 bytes), times in
 // milliseconds.
 type sample struct {
-	requests          float64 // completed by the cluster since the start of the run
-	anonymous, peak   float64 // RssAnon: median and maximum
-	mapped            float64 // RssFile
+	requests          float64 // requests that the cluster has completed since the start of the run
+	anonymous, peak   float64 // median and maximum of anonymous memory (RssAnon)
+	mapped            float64 // file-backed memory (RssFile)
 	runtime           float64 // memory that the Go runtime has obtained from the OS and not released
 	descriptors       float64
 	goroutines        float64
 	disk              float64
-	fast, usual, slow float64 // latency: 10th, 50th and 99th percentile
+	fast, usual, slow float64 // 10th, 50th and 99th latency percentiles
 	busy              float64 // load average of the machine, per CPU
 	unresponsive      bool    // the node did not respond; only requests, anonymous and peak are valid
 }
@@ -75,8 +75,8 @@ func observe(ctx context.Context, n *testbed.Node, l *load, period time.Duration
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() {
-		// Poll for the peak, because VmHWM includes mapped files. Hashing a password takes several
-		// ticks.
+		// Poll for the peak memory, because VmHWM would include mapped files. The peak from hashing
+		// a password lasts several ticks, so it is not missed.
 		for tick := time.Tick(40 * time.Millisecond); wait(ctx, tick); {
 			if kib, err := n.Proc("status", "RssAnon"); err == nil {
 				memory.add(float64(kib<<10) / 1e6)
@@ -93,7 +93,7 @@ func observe(ctx context.Context, n *testbed.Node, l *load, period time.Duration
 	})
 	for begun, tick := time.Now(), time.Tick(period); ctx.Err() == nil; {
 		if len(samples) == periods-1 {
-			tick = nil // the last period ends with the run
+			tick = nil // the last period lasts until the run ends
 		}
 		wait(ctx, tick)
 		anonymous, took := memory.take(), status.take()
@@ -141,11 +141,11 @@ func (s *sample) read(n *testbed.Node) (leads bool, err error) {
 	return leads, err
 }
 
-// diskUsed returns the MB that a directory takes. Snapshots are hard links to the files of the
-// state, and each file counts once.
+// diskUsed returns the disk usage of a directory in MB. Hard-linked files, which snapshots share
+// with the state, count once.
 func diskUsed(dir string) (mb float64) {
 	seen := map[uint64]bool{}
-	_ = filepath.WalkDir(dir, func(path string, _ fs.DirEntry, _ error) error { // the node deletes files meanwhile
+	_ = filepath.WalkDir(dir, func(path string, _ fs.DirEntry, _ error) error { // the node deletes files during the walk
 		var stat syscall.Stat_t
 		if syscall.Lstat(path, &stat) == nil && !seen[stat.Ino] {
 			seen[stat.Ino] = true

@@ -24,7 +24,7 @@ type options struct {
 
 const (
 	nodes    = 3
-	periods  = 60 // per run; each period yields one sample per node
+	periods  = 60 // sampling periods per run; each yields one sample per node
 	restarts = 5
 	// callTimeout is long enough for an election on a busy machine.
 	callTimeout = time.Minute

@@ -24,17 +24,18 @@ const (
 type quantity struct {
 	name string
 	of   func(sample) float64
-	// The allowed growth from one third of the run to the next is the sum of these three fields.
-	noise      float64 // absolute amount
-	share      float64 // fraction of the earlier value
-	perRequest float64 // amount per request served in between
-	waits      bool    // includes waiting for a CPU, so the allowance scales with the load average
+	// The growth allowed from one third of the run to the next is the sum of the allowances noise,
+	// share and perRequest.
+	noise      float64 // absolute allowance
+	share      float64 // allowance as a fraction of the earlier value
+	perRequest float64 // allowance per request served in between
+	waits      bool    // whether the value includes CPU wait time, so its allowance scales with the load average
 }
 
 var quantities = []quantity{
 	{name: "anonymous memory (MB)", of: func(s sample) float64 { return s.anonymous }, noise: 8},
 	{name: "mapped files (MB)", of: func(s sample) float64 { return s.mapped }, noise: 32},
-	// The state has more files as it grows, and the database keeps them open.
+	// The number of database files grows with the state, and the database keeps them all open.
 	{name: "descriptors", of: func(s sample) float64 { return s.descriptors }, noise: 10, perRequest: 1.0 / 10_000},
 	{name: "goroutines", of: func(s sample) float64 { return s.goroutines }, noise: 10},
 	{name: "disk (MB)", of: func(s sample) float64 { return s.disk }, noise: 32, perRequest: 1500 / 1e6},
@@ -71,7 +72,8 @@ func judge(samples []sample) (findings []string) {
 			}
 			return v[i+1] > allowed
 		}
-		// A single increase is not a trend: the node may have become the leader.
+		// Require two increases in a row. A single one may only mean that the node became the
+		// leader.
 		if grew(0) && grew(1) {
 			findings = append(findings, fmt.Sprintf("trend in %s: %.4g, %.4g, %.4g", q.name, v[0], v[1], v[2]))
 		}
@@ -107,8 +109,8 @@ func thirds(samples []sample) [][]sample {
 	return [][]sample{warm[:n/3], warm[n/3 : 2*n/3], warm[2*n/3:]}
 }
 
-// levels returns the lower quartile of each part. A leak raises the low values, and a burst does
-// not.
+// levels returns the lower quartile of each group of samples. A leak raises the lower quartile; a
+// short burst does not.
 func levels(parts [][]sample, of func(sample) float64) (out []float64) {
 	for _, part := range parts {
 		var values []float64

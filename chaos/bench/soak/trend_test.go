@@ -15,7 +15,7 @@ func TestJudge(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		change func(s *sample, minute float64)
-		want   string // the start of the only finding
+		want   string // prefix of the single expected finding
 	}{
 		"healthy":            {func(*sample, float64) {}, ""},
 		"caches fill":        {func(s *sample, m float64) { s.anonymous += 2 * min(m, 30) }, ""},

@@ -14,11 +14,12 @@ import (
 	"time"
 )
 
-// baoCluster is three processes of OpenBao or Vault, with Raft, TLS and an audit log in a file.
+// baoCluster is a three-process OpenBao or Vault cluster with Raft storage, TLS and a file audit
+// device.
 type baoCluster struct {
 	system
 	procs   processes
-	clients []*http.Client // one connection each
+	clients []*http.Client // HTTP clients, each with its own connection
 	leader  string
 	token   string
 	value   string
@@ -94,8 +95,8 @@ storage "raft" {
 	return b.procs.start(dir+".log", program, "server", "-config", dir+".hcl")
 }
 
-// initialize makes a cluster of three voters with a key-value store. It repeats each step until it
-// succeeds.
+// initialize sets up a cluster of three voters with a KV secrets engine. It retries each step until
+// the step succeeds.
 func (b *baoCluster) initialize(ctx context.Context, dir string, addrs []string) error {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Minute)
 	defer cancel()
@@ -141,7 +142,8 @@ func (b *baoCluster) initialize(ctx context.Context, dir string, addrs []string)
 	return nil
 }
 
-// call POSTs in as JSON, or sends a GET if in is nil. It decodes the response into out.
+// call sends a POST with the JSON encoding of in, or a GET if in is nil. It decodes the response
+// into out.
 func (b *baoCluster) call(ctx context.Context, client int, addr, path string, in, out any) error {
 	method, body := http.MethodGet, new(bytes.Buffer)
 	if in != nil {

@@ -23,12 +23,12 @@ import (
 type etcdCluster struct {
 	system
 	procs processes
-	conns []*grpc.ClientConn // to the leader; the clients share them
+	conns []*grpc.ClientConn // connections to the leader, shared by all clients
 	value []byte
 	keys  int
 }
 
-const connections = 8 // number of gRPC connections, for both systems
+const connections = 8 // number of gRPC connections to Hizo, and to etcd
 
 func startEtcd(ctx context.Context, dir string, o options) (_ *etcdCluster, err error) {
 	version, err := versionOf(o.etcd)
@@ -91,8 +91,8 @@ func startEtcd(ctx context.Context, dir string, o options) (_ *etcdCluster, err 
 	return e, nil
 }
 
-// etcdLeader waits for an elected leader and returns its address for clients. The clients of both
-// systems talk to the leader directly.
+// etcdLeader waits for an elected leader and returns its client address. Clients connect directly
+// to the leader, as in the Hizo benchmark.
 func etcdLeader(ctx context.Context, addrs []string, creds credentials.TransportCredentials) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
@@ -159,7 +159,7 @@ func callEtcd(ctx context.Context, conn *grpc.ClientConn, method string, fields 
 	for i, field := range fields {
 		encoded = protowire.AppendBytes(protowire.AppendTag(encoded, protowire.Number(i+1), protowire.BytesType), field)
 	}
-	var request, response emptypb.Empty // an empty message keeps all fields as unknown ones
+	var request, response emptypb.Empty // Empty preserves all fields as unknown fields
 	request.ProtoReflect().SetUnknown(encoded)
 	err := conn.Invoke(ctx, "/etcdserverpb."+method, &request, &response)
 	return wireMessage(response.ProtoReflect().GetUnknown()), err
@@ -195,7 +195,7 @@ func (m wireMessage) message(number protowire.Number) wireMessage {
 func freePort() string {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
-		panic(err) // without a free port nothing can run
+		panic(err) // the benchmark cannot run without a free port
 	}
 	defer l.Close()
 	return l.Addr().String()

@@ -82,8 +82,8 @@ func startHizo(ctx context.Context, name, program, dir string, o options) (_ *hi
 	return h, nil
 }
 
-// commitOf returns the commit that a program was built from. If the program does not know it,
-// commitOf returns the name of its file.
+// commitOf returns the commit that a program was built from, or the program's file name if it does
+// not report a commit.
 func commitOf(program string) string {
 	if info, err := buildinfo.ReadFile(program); err == nil {
 		for _, s := range info.Settings {

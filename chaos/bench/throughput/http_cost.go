@@ -9,8 +9,9 @@ import (
 	"time"
 )
 
-// The margins of httpAims are a few percent, which is less than the speed of a machine varies
-// within seconds. These rounds therefore interleave the operations in many short time slices.
+// The targets in httpAims have margins of a few percent, and a machine's speed varies by more than
+// that within seconds. The cost rounds therefore interleave the operations in many short time
+// slices.
 const (
 	costClients = 64
 	costSlices  = 12

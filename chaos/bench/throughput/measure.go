@@ -14,19 +14,19 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// operation makes request number i of a client.
+// operation sends the i-th request of the given client.
 type operation func(ctx context.Context, client, i int) error
 
 type measurement struct {
 	rate     float64 // requests per second
 	p50, p99 time.Duration
-	requests int64 // including the warm-up
+	requests int64 // number of requests, including the warm-up
 
-	leader, follower, client time.Duration // CPU time for one request
-	memory                   float64       // of the largest node afterwards, in MB
+	leader, follower, client time.Duration // CPU time per request
+	memory                   float64       // memory of the largest node after the load, in MB
 }
 
-// keyName names the key of request number i of a client.
+// keyName returns the key for the i-th request of a client.
 func keyName(client, i, keys int) string { return fmt.Sprintf("key-%06d", (client*7919+i)%keys) }
 
 // measure runs the load, and adds the CPU time and memory that the system's processes used.
@@ -48,7 +48,7 @@ func (s *system) measure(ctx context.Context, n int, d time.Duration, op operati
 	each := func(i int) time.Duration { return (after[i] - before[i]) / time.Duration(m.requests) }
 	m.client, m.leader, m.follower = each(0), each(1), (each(2)+each(3))/2
 	for _, pid := range s.pids {
-		kib, err := testbed.ProcValue(pid, "status", "RssAnon") // without mapped files, which the kernel can reclaim
+		kib, err := testbed.ProcValue(pid, "status", "RssAnon") // excludes mapped files, which the kernel can reclaim
 		m.memory, errs = max(m.memory, float64(kib<<10)/1e6), append(errs, err)
 	}
 	return m, errors.Join(errs...)

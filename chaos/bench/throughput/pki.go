@@ -18,7 +18,7 @@ import (
 // pki is a temporary certificate authority with one certificate, which all nodes and clients of the
 // etcd cluster use.
 type pki struct {
-	ca, cert, key string // files
+	ca, cert, key string // file paths
 	caPEM         []byte
 	pair          tls.Certificate
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/hizo/hizo/chaos/bench/internal/harness"
 )
 
-// cell is one kind of measurement, which each round repeats.
+// cell identifies one measurement of the report. Every round repeats it.
 type cell struct {
 	system, op string
 	clients    int
@@ -29,8 +29,8 @@ func serversTime(m measurement) float64  { return leaderTime(m) + 2*followerTime
 func clientTime(m measurement) float64   { return m.client.Seconds() * 1e6 }
 func nodeMemory(m measurement) float64   { return m.memory }
 
-// aim is a target for the ratio of a figure of Hizo to that of a baseline. Either least or most is
-// set.
+// aim is a performance target: a bound on the ratio of Hizo's result to a baseline's. Either least
+// or most is set.
 type aim struct {
 	text        string
 	op          string // Hizo's operation; empty means base.op
@@ -58,14 +58,14 @@ type report struct {
 	systems []system
 	cells   map[cell][]measurement
 
-	httpCost string // the section of httpAims; may be empty
+	httpCost string // report section on httpAims; may be empty
 }
 
 func (r *report) system(name string) *system {
 	return &r.systems[slices.IndexFunc(r.systems, func(s system) bool { return s.name == name })]
 }
 
-// figures returns a figure of each round.
+// figures returns one value per round for the cell c, extracted by the function of.
 func (r *report) figures(c cell, of figure) (xs []float64) {
 	for _, m := range r.cells[c] {
 		xs = append(xs, of(m))

@@ -119,7 +119,7 @@ func run(ctx context.Context, o options, out io.Writer) (err error) {
 		defer bao.Close()
 		rep.systems = append(rep.systems, bao.system)
 	}
-	if o.httpCost { // first, while the cluster is new
+	if o.httpCost { // measure the HTTP cost first, while the cluster is fresh
 		cost := report{o: o, systems: rep.systems, cells: make(map[cell][]measurement)}
 		for round := range o.rounds {
 			fmt.Fprintln(out, "CPU time, round", round+1)
@@ -161,7 +161,7 @@ func (r *report) round(ctx context.Context, out io.Writer) error {
 				if !ok {
 					return fmt.Errorf("-ops: %q is none of put, read, %s", name, strings.Join(httpReads, ", "))
 				}
-				syscall.Sync() // so that no system pays for the dirty pages of the previous one
+				syscall.Sync() // flush dirty pages, so they do not slow down the next system
 				m, err := s.measure(ctx, n, r.o.duration, op)
 				if err != nil {
 					return fmt.Errorf("%s: %s with %d clients: %w", s.version, name, n, err)

@@ -42,8 +42,8 @@ type Config struct {
 	HostStyle bool
 }
 
-// partSize is the memory that an upload needs. S3 allows 10,000 parts, so a backup may have 160
-// GiB.
+// partSize is the size of one part of a multipart upload, and so the memory that an upload needs.
+// S3 allows 10,000 parts, so a backup can be up to 160 GiB.
 const partSize = 16 << 20
 
 // Bucket is a backup.Destination that stores backups in one bucket.

@@ -131,7 +131,7 @@ func TestBucket(t *testing.T) {
 	cfg := server(t)
 	b := open(t, cfg)
 	ctx := t.Context()
-	// More than one part, of a length that the client does not know beforehand.
+	// The data spans several upload parts, and the client does not know its length in advance.
 	big := bytes.Repeat([]byte("0123456789abcdef"), 20<<20/16)
 	name := "hizo-00000000-1" + backup.Suffix
 	f, err := b.Create(ctx, name)

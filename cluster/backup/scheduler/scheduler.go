@@ -31,8 +31,8 @@ type Config struct {
 	Destination backup.Destination
 	// Schedule sets when the leader creates backups. The zero Spec disables scheduled backups.
 	Schedule schedule.Spec
-	// A backup is removed if it is older than KeepFor and this cluster has Keep newer ones. If both
-	// are 0, none is removed.
+	// Keep and KeepFor are the retention policy. A backup is removed if it is older than KeepFor
+	// and this cluster has at least Keep newer backups. If both are 0, no backup is removed.
 	Keep    int
 	KeepFor time.Duration
 
@@ -43,7 +43,7 @@ type Config struct {
 	Clock   func() time.Time
 	Logger  *slog.Logger
 
-	Metrics prometheus.Registerer // nil: no metrics are registered
+	Metrics prometheus.Registerer // if nil, no metrics are registered
 }
 
 // ErrBusy means that another backup is in progress.
@@ -72,7 +72,7 @@ type Scheduler struct {
 	metrics  metrics
 	cfg      Config
 	log      *slog.Logger
-	schedule *schedule.Schedule // nil: none
+	schedule *schedule.Schedule // nil if scheduled backups are disabled
 	busy     sync.Mutex         // held during a backup
 }
 
@@ -188,7 +188,7 @@ func (p pacedReader) Read(b []byte) (int, error) {
 type Stored struct {
 	backup.Entry
 	Header backup.Header
-	Err    error // why its header is unreadable
+	Err    error // error from reading the file's header
 }
 
 // List reads the headers of all backups, newest first. It does not verify them.

@@ -55,8 +55,8 @@ func open(t *testing.T, change func(*scheduler.Config)) (*fixture, backup.Dir) {
 	return &fixture{k, t, metrics}, dir
 }
 
-// The schedule counts from the newest backup in the state. Old backups are deleted, with an audit
-// record.
+// The next backup is scheduled relative to the newest one in the replicated state. Old backups are
+// deleted, and each deletion is audited.
 func TestScheduleAndRetention(t *testing.T) {
 	clock := &clustertest.Clock{}
 	k, dir := open(t, func(c *scheduler.Config) {
@@ -98,9 +98,9 @@ func dropped(t *testing.T, store *fsm.Store) bool {
 	return false
 }
 
-// For a drill, the cluster was restored on another machine with the same bucket in its
-// configuration. It does not delete the backups of the real cluster, and the real cluster does not
-// count those of the drill.
+// For a disaster recovery drill, the cluster is restored on another machine with the same bucket
+// configured. The restored cluster must not delete the production backups, and the production
+// cluster must not count the drill's backups toward its retention.
 func TestBackupsOfBeforeARestoreStay(t *testing.T) {
 	t.Parallel()
 	k, dir := open(t, func(c *scheduler.Config) { c.Keep = 1 })
@@ -194,13 +194,13 @@ func TestBrokenDestination(t *testing.T) {
 	}
 }
 
-// The record of a backup is committed before its file is complete. If the file then fails, the
-// backup is repeated nevertheless.
+// A backup's audit record is committed before its file is complete. If writing the file then fails,
+// the backup must still be retried.
 func TestFailedBackupIsTriedAgain(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
 	b := broken{commit: errors.New("bucket gone")}
-	// The scheduler counts a failure, and then reads the clock to begin its pause. The clock must
+	// The scheduler counts a failure, and then reads the clock to start its backoff. The clock must
 	// not move in between.
 	var k *fixture
 	var pausing atomic.Bool

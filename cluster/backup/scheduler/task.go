@@ -10,8 +10,8 @@ import (
 
 // Intervals of the leader task.
 const (
-	pollInterval = time.Second // between two checks of the schedule
-	minBackoff   = time.Minute // after a backup that failed; doubled after each further failure
+	pollInterval = time.Second // interval between two checks of the schedule
+	minBackoff   = time.Minute // delay after a failed backup; doubled after each further failure
 	maxBackoff   = time.Hour
 )
 

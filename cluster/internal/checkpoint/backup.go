@@ -65,9 +65,9 @@ func (cm *Manager) waitForCheckpoint(ctx context.Context, seq uint64) (fsm.Check
 	}
 }
 
-// ChainTo returns the links that offline verification follows from the first record, or from the
-// last restore, to a checkpoint: each checkpoint at which the signers changed, with the records
-// that changed them.
+// ChainTo returns the chain that an offline verifier follows to reach a checkpoint, starting at the
+// first audit record or at the last restore. Each link is a checkpoint at which the set of signers
+// changed, with the records that changed it.
 func ChainTo(store *fsm.Store, to fsm.Checkpoint) ([]backup.Link, error) {
 	cl, _ := store.Cluster()
 	first := uint64(0)
@@ -126,8 +126,9 @@ func proveLeaf(store *fsm.Store, seq, size uint64) (backup.Leaf, error) {
 	return backup.Leaf{Leaf: leaf, Seq: seq, Path: hashesToBytes(path)}, err
 }
 
-// signaturesOf returns the signatures of cp with their key hints. Each signer was a member at cp or
-// at the previous checkpoint, whose size is before.
+// signaturesOf returns the signatures of cp with their key hints. Each signer was a member either
+// at cp or at the previous checkpoint. The before argument is the log size at the previous
+// checkpoint.
 func signaturesOf(store *fsm.Store, cp fsm.Checkpoint, before uint64) []backup.Signature {
 	who := append(slices.Clone(store.SignersAt(cp.Size)), store.SignersAt(max(before, 1))...)
 	text := cp.NoteText()

@@ -51,10 +51,10 @@ type Manager struct {
 
 	requestedSize atomic.Uint64 // log size for which a caller is waiting for a checkpoint
 
-	// head is the last checkpoint that this node signed. It is stored outside the state and its
-	// snapshots, and before signing, so an attacker who rolls back this node's or the leader's
-	// state gets no signature for a different history. A crash between storing and signing is
-	// harmless.
+	// head is the last checkpoint that this node signed. It is stored outside the replicated state
+	// and its snapshots, and is written before the signature is made. An attacker who rolls back
+	// this node's or the leader's state therefore gets no signature for a different history. A
+	// crash between writing and signing is harmless.
 	mu      sync.Mutex // serializes signing; guards the fields below
 	head    replica.SealedFile[head]
 	checked uint64 // log size up to which checkHeadRollback has scanned
@@ -144,7 +144,7 @@ func (cm *Manager) checkHeadRollback(cl fsm.Cluster, last head) error {
 			continue
 		}
 		if replica.VerifySignature(me, cp.NoteText(), cp.Signatures[i].Signature) != nil {
-			continue // attributed to this node, but not signed by it
+			continue // the signature names this node but does not verify
 		}
 		return fmt.Errorf("%w: this node signed %d records, and the file %s remembers %d: it was deleted or is an old copy; "+
 			"remove this node from the cluster and join it with an empty data directory (one node alone: see docs/running.md)", replica.ErrCheckpoint, cp.Size, cm.head.Path, last.Size)
@@ -231,7 +231,7 @@ func (cm *Manager) RunLeaderTask(ctx context.Context, t *replica.Term) {
 			return err
 		}
 		cp := fsm.Checkpoint{Origin: OriginOf(cl), Size: size, Root: root[:], Time: cm.store.Time()}
-		before := cm.store.SignersAt(max(latest.Size, 1)) // the first record names the first signer
+		before := cm.store.SignersAt(max(latest.Size, 1)) // the first audit record names the initial signer
 		if ok && latest.Origin != cp.Origin {
 			before = signers // a restore started a new log, which the old signers do not sign
 		}
@@ -256,10 +256,10 @@ func sameSigner(a fsm.Signer) func(fsm.Signer) bool {
 	return func(b fsm.Signer) bool { return a.ID == b.ID && bytes.Equal(a.Key, b.Key) }
 }
 
-// CollectSignatures requests and verifies the signatures of the last checkpoint's signers (before)
-// and the current ones (now). A majority of each must sign. If most of before have been removed, a
-// majority of now is enough: offline verification cannot cross that gap, but the log keeps being
-// signed.
+// CollectSignatures requests and verifies checkpoint signatures from two sets of members: the
+// signers of the last checkpoint (before) and the current signers (now). A majority of each set
+// must sign. If most of the previous signers have been removed, a majority of the current ones is
+// enough: offline verification cannot cross that gap, but the log keeps being signed.
 func (cm *Manager) CollectSignatures(
 	ctx context.Context, cp fsm.Checkpoint, before, now []fsm.Signer,
 ) ([]fsm.Signature, error) {
@@ -267,7 +267,7 @@ func (cm *Manager) CollectSignatures(
 	defer cancel()
 	text := cp.NoteText()
 	ask := slices.Clone(now)
-	left := 0 // signers of before that are still members
+	left := 0 // number of previous signers that are still members
 	for _, who := range before {
 		if m, ok := cm.store.Member(who.ID); ok && bytes.Equal(m.Key, who.Key) {
 			left++

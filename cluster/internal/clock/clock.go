@@ -28,8 +28,8 @@ import (
 const (
 	MaxSkew       = 2 * time.Second
 	CheckInterval = 10 * time.Second
-	ReadTimeout   = 2 * time.Second // how long to wait for readings
-	tickInterval  = time.Minute     // an idle cluster advances its time this often, so that tokens and leases expire
+	ReadTimeout   = 2 * time.Second // timeout for collecting the voters' clock readings
+	tickInterval  = time.Minute     // how often an idle cluster advances cluster time, so that tokens and leases expire
 )
 
 // Monitor reads this node's clock, and compares it with those of the other voters.
@@ -39,14 +39,14 @@ type Monitor struct {
 	log     *slog.Logger
 	store   *fsm.Store
 
-	Sign  func(message []byte) ([]byte, error)                                         // signs with the identity key
+	Sign  func(message []byte) ([]byte, error)                                         // signs a message with this node's identity key
 	Fetch func(ctx context.Context, id string, state []byte) (fsm.ClockReading, error) // calls Read on another node
-	began time.Time                                                                    // origin of the monotonic clock
+	began time.Time                                                                    // reference point for monotonic time
 
-	signFailures rate.Sometimes // rate limit for logging HSM failures, which the leader may never see
+	signFailures rate.Sometimes // rate limit for logging HSM signing failures, which the leader may never see
 
-	offset    atomic.Int64 // see Offset; milliseconds
-	confirmed atomic.Int64 // the last wallOffset that a majority confirmed
+	offset    atomic.Int64 // value of Offset, in milliseconds
+	confirmed atomic.Int64 // wallOffset when a majority last confirmed the clock
 }
 
 // NewMonitor returns the clock monitor of a replica.
@@ -73,19 +73,20 @@ func (mon *Monitor) Offset() time.Duration {
 	return time.Duration(mon.offset.Load()) * time.Millisecond
 }
 
-// wallOffset returns the difference between the wall clock time now and the monotonic clock, in
-// milliseconds. It changes only when the clock is set or the machine is suspended.
+// wallOffset returns the difference in milliseconds between the given wall clock time and the
+// monotonic clock. The difference changes only when the clock is set or the machine is suspended.
 func (mon *Monitor) wallOffset(now int64) int64 { return now - time.Since(mon.began).Milliseconds() }
 
-// stepped reports whether the wall clock, which reads now, has stepped forward since a majority
-// confirmed it.
+// stepped reports whether the given wall clock time shows a forward step since a majority last
+// confirmed the clock.
 func (mon *Monitor) stepped(now int64) bool {
 	return mon.wallOffset(now)-mon.confirmed.Load() > MaxSkew.Milliseconds()
 }
 
-// Read returns a signed reading of this node's clock. If state (fsm.Store.ClockState) is set, it is
-// signed too, and the reading can move cluster time. Read then waits up to ReadTimeout for this
-// node to reach that state, so that a leader cannot collect readings for future states.
+// Read returns a signed reading of this node's clock. If the state argument (see
+// fsm.Store.ClockState) is set, the signature covers it too, and the reading can be used to move
+// cluster time. In that case Read waits up to ReadTimeout for this node to reach that state, so
+// that a leader cannot collect readings for future states.
 func (mon *Monitor) Read(ctx context.Context, state []byte) (fsm.ClockReading, error) {
 	ctx, cancel := context.WithTimeout(ctx, ReadTimeout)
 	defer cancel()
@@ -118,11 +119,11 @@ func (mon *Monitor) Read(ctx context.Context, state []byte) (fsm.ClockReading, e
 // Comparison is the result of one round of clock readings.
 type Comparison struct {
 	voters   int                // number of voters in Raft's configuration
-	readings []fsm.ClockReading // verified, in order of arrival; the local one is first
-	offsets  map[string]int64   // from the local clock in milliseconds, by node
+	readings []fsm.ClockReading // verified readings in order of arrival, the local reading first
+	offsets  map[string]int64   // each node's offset from the local clock, in milliseconds
 }
 
-// countAgreeing counts the clocks within MaxSkew of node's clock.
+// countAgreeing returns the number of clocks that are within MaxSkew of the given node's clock.
 func (c Comparison) countAgreeing(node string) (n int) {
 	for _, o := range c.offsets {
 		if abs(o-c.offsets[node]) <= MaxSkew.Milliseconds() {
@@ -132,8 +133,8 @@ func (c Comparison) countAgreeing(node string) (n int) {
 	return n
 }
 
-// hasMajority reports whether a majority of all voters agrees with node's clock. Unreachable voters
-// count as disagreeing.
+// hasMajority reports whether a majority of all voters agrees with the given node's clock.
+// Unreachable voters count as disagreeing.
 func (c Comparison) hasMajority(node string) bool {
 	return c.countAgreeing(node) >= replica.Quorum(c.voters)
 }
@@ -141,8 +142,8 @@ func (c Comparison) hasMajority(node string) bool {
 // Confirmed reports whether a majority agrees with the local clock.
 func (c Comparison) Confirmed() bool { return c.hasMajority(c.readings[0].Node) }
 
-// confirmedVoter returns the first voter to respond whose clock a majority confirms, or "". It is
-// the target of a leadership transfer.
+// confirmedVoter returns the target for a leadership transfer: the first voter, in order of
+// response, whose clock a majority confirms. It returns "" if there is none.
 func (c Comparison) confirmedVoter() string {
 	for _, r := range c.readings {
 		if c.hasMajority(r.Node) {
@@ -224,8 +225,9 @@ func (mon *Monitor) Compare(ctx context.Context, state []byte) (Comparison, erro
 	return c, nil
 }
 
-// collectProof collects readings that can move cluster time, unless another entry moves it first.
-// It returns replica.ErrClockSkew if no majority agrees with the local clock.
+// collectProof collects the signed clock readings that authorize a change of cluster time. They
+// become invalid if another entry changes cluster time first. It returns replica.ErrClockSkew if no
+// majority agrees with the local clock.
 func (mon *Monitor) collectProof(ctx context.Context) (Comparison, error) {
 	c, err := mon.Compare(ctx, mon.store.ClockState())
 	if err == nil && !c.Confirmed() {
@@ -268,9 +270,9 @@ type Task struct {
 	monitor  *Monitor
 	proposer *replica.Proposer
 	term     *replica.Term
-	transfer func(to string) // tries to make another voter the leader
+	transfer func(to string) // attempts a leadership transfer to the given voter
 
-	recheck chan struct{} // capacity 1
+	recheck chan struct{} // buffered channel of capacity 1
 }
 
 func NewTask(n *Monitor, p *replica.Proposer, t *replica.Term, handOver func(to string)) *Task {
@@ -325,8 +327,8 @@ func (t *Task) Open(ctx context.Context) error {
 	}
 }
 
-// jump moves cluster time to the majority's time, if the local clock is more than fsm.MaxClockStep
-// ahead of it.
+// jump advances cluster time to the time on which a majority agrees, if the local clock is more
+// than fsm.MaxClockStep ahead of cluster time.
 func (t *Task) jump(ctx context.Context) error {
 	n := t.monitor
 	last := n.store.Time()
@@ -337,7 +339,7 @@ func (t *Task) jump(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	to, _ := fsm.MajorityTime(c.readings, c.voters) // collectProof returned a majority
+	to, _ := fsm.MajorityTime(c.readings, c.voters) // cannot fail: collectProof returned readings from a majority
 	cmd := replica.NodeCommand(n.cfg.ID, &fsm.ClockJump{To: to, Readings: c.readings}, fsm.Audit{
 		Action: "clock.jump", Resource: "cluster", Decision: fsm.Allowed,
 		Detail: fmt.Sprintf("from=%d to=%d", last, to),

@@ -11,7 +11,8 @@ import (
 )
 
 // BackupKeys returns the cluster record after verifying its MAC. The record names the key to which
-// backups are encrypted, and the deal of the operator shares that decrypt them.
+// backups are encrypted. The returned deal (a set of Shamir shares) describes the operator shares
+// that decrypt backups.
 func (km *Manager) BackupKeys() (cl fsm.Cluster, deal shares.Deal, err error) {
 	cl, ok := km.store.Cluster()
 	if !ok {

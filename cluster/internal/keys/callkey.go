@@ -10,7 +10,8 @@ import (
 	"github.com/hizo/hizo/crypto/hybrid"
 )
 
-// callKeys are single-use HPKE keys, each generated for the next RPC of one member.
+// callKeys holds single-use HPKE keys. Each key is generated for one member, which uses it to
+// encrypt the secret in its next RPC.
 type callKeys struct {
 	mu   sync.Mutex // guards keys
 	keys map[string]callKey
@@ -24,7 +25,7 @@ type callKey struct {
 
 const (
 	callKeyTTL  = time.Minute
-	maxCallKeys = 4 // per member
+	maxCallKeys = 4 // maximum unused keys per member
 )
 
 var errCallKey = errors.New("no such call key: it was used, has expired or belongs to another member")
@@ -57,7 +58,8 @@ func (c *callKeys) create(owner string) (id, public []byte, err error) {
 	return id, key.Public(), nil
 }
 
-// take removes and returns a key, if it belongs to owner and has not expired.
+// take removes and returns the key with the given ID, if it was generated for the given owner and
+// has not expired.
 func (c *callKeys) take(id []byte, owner string) (*hybrid.Key, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -75,8 +77,9 @@ func (c *callKeys) clear() {
 	c.keys = nil
 }
 
-// NewCallKey generates a single-use HPKE key, to which the member owner encrypts its next share or
-// root key. It returns replica.ErrOverloaded if that member has too many unused keys.
+// NewCallKey generates a single-use HPKE key for the given member, which uses it to encrypt the
+// next share or root key that it sends. It returns replica.ErrOverloaded if the member has too many
+// unused keys.
 func (km *Manager) NewCallKey(owner string) (id, public []byte, err error) {
 	return km.calls.create(owner)
 }

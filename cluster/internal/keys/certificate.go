@@ -27,8 +27,8 @@ import (
 const ServerName = "cluster.hizo.internal"
 
 // Certificate lifetimes. A node's certificate is renewed halfway through its lifetime. A cluster
-// may be off for a year, and no certificate can be renewed until operators unseal it. Their client
-// checks the expiry, so a shorter lifetime would lock them out.
+// may be powered off for a year, and no certificate can be renewed until operators unseal it. The
+// operators' client rejects expired certificates, so a shorter lifetime would lock them out.
 const (
 	caValidity   = 20 * 365 * 24 * time.Hour
 	nodeValidity = 2 * 365 * 24 * time.Hour
@@ -107,7 +107,8 @@ func (km *Manager) issue(template *x509.Certificate, public crypto.PublicKey) ([
 	return signByCA(ring, cl.CA, template, public)
 }
 
-// signByCA signs a leaf with the CA key of ring, whose certificate is ca.
+// signByCA signs a leaf certificate with the CA key derived from ring. The ca argument is the CA
+// certificate.
 func signByCA(ring *keyring.Keyring, ca []byte, template *x509.Certificate, public crypto.PublicKey) ([]byte, error) {
 	parent, err := ParseCertificate(ca)
 	if err != nil {
@@ -204,8 +205,9 @@ func (km *Manager) IssueNodeCertificates(m fsm.Member, serving []byte) ([]byte, 
 	return SignNodeCertificates(ring, cl.CA, m, serving, km.cfg.ClientNames, km.replica.Now())
 }
 
-// SignNodeCertificates returns two PEM certificates: for a member's serving key (PKIX), and for its
-// identity key. The second lets operators unseal a node that has lost its serving key file.
+// SignNodeCertificates returns two PEM certificates: one for a member's serving key (PKIX) and one
+// for its identity key. The identity certificate lets operators connect to and unseal a node that
+// has lost its serving key file.
 func SignNodeCertificates(
 	ring *keyring.Keyring, ca []byte, m fsm.Member, serving []byte, names []string, now time.Time,
 ) (list []byte, _ error) {

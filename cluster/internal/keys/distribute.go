@@ -15,8 +15,8 @@ import (
 )
 
 // DistributeRootKey sends the root key to every trusted member that is sealed, after operators have
-// unsealed this node. It never runs at a member's request, because one stolen node would then be
-// worth as much as a quorum of shares.
+// unsealed this node. It never runs at a member's request, because an attacker could then obtain
+// the root key with one stolen node instead of a quorum of shares.
 func (km *Manager) DistributeRootKey(ctx context.Context) {
 	cl, _ := km.store.Cluster()
 	var wg sync.WaitGroup

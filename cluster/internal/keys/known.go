@@ -17,8 +17,9 @@ import (
 // verify MACs, and its log may have been tampered with on disk. So while it is unsealed, it saves
 // the members with valid MACs in a file that only its seal can write.
 //
-// A sealed node can also receive a new share. The dealer knows every share of that deal anyway, so
-// its list of members is trusted for that deal only.
+// A sealed node can also receive a new share. The leader that created the deal (the set of Shamir
+// shares) knows all of its shares anyway, so that leader's member list is trusted, but only for
+// that deal.
 type knownMembers struct {
 	mu   sync.Mutex // guards file
 	file replica.SealedFile[knownFile]
@@ -26,13 +27,13 @@ type knownMembers struct {
 
 type knownFile struct {
 	Cluster []byte
-	Members []knownMember            // as of the last time that this node was unsealed
-	Deals   map[uint64][]knownMember // the dealers' lists of later deals, by deal number
+	Members []knownMember            // members verified when this node was last unsealed
+	Deals   map[uint64][]knownMember // member lists sent with shares received while sealed, by deal number
 }
 
 type knownMember struct {
 	ID                    string
-	Key                   []byte // PKIX
+	Key                   []byte // PKIX-encoded identity key
 	Approved, Quarantined bool
 }
 
@@ -61,8 +62,8 @@ func (k *knownMembers) checkAllowed(ctx context.Context, cluster [16]byte, deal 
 	return nil
 }
 
-// storeDealerList saves the dealer's list of members for a deal, and drops the lists of retired
-// deals.
+// storeDealerList saves the member list that the leader sent with a share of the given deal, and
+// drops the lists of retired deals.
 func (k *knownMembers) storeDealerList(ctx context.Context, cl fsm.Cluster, deal uint64, list []knownMember) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -114,7 +115,7 @@ func (km *Manager) verifiedMembers(cl fsm.Cluster) ([]knownMember, error) {
 	for _, m := range km.store.Members() {
 		if err := replica.VerifyMAC(ring, cl, m, m.MAC); err != nil {
 			if km.Sealed() {
-				return nil, replica.ErrSealed // the keyring was closed, so the MAC may well be valid
+				return nil, replica.ErrSealed // the node was sealed meanwhile, so the MAC failure proves nothing
 			}
 			km.log.Error("a member's record was changed outside the cluster", "member", m.ID, "error", err)
 			continue
@@ -124,8 +125,8 @@ func (km *Manager) verifiedMembers(cl fsm.Cluster) ([]knownMember, error) {
 	return list, nil
 }
 
-// SyncVerifiedMembers saves the members with valid MACs, and logs a failure. The next membership
-// change and the next reshare retry it.
+// SyncVerifiedMembers saves the list of members with valid MACs. A failure is logged, and the save
+// is retried at the next membership change or reshare.
 func (km *Manager) SyncVerifiedMembers() {
 	if err := km.saveVerifiedMembers(km.replica.Ctx); err != nil && !errors.Is(err, replica.ErrSealed) &&
 		!errors.Is(err, replica.ErrNotInitialized) && km.replica.Ctx.Err() == nil {

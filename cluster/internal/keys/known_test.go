@@ -27,7 +27,7 @@ func TestKnownMembers(t *testing.T) {
 	n1 := fsm.Member{ID: "n1", Key: []byte("key of n1")}
 	check := func(what string, want bool, deal uint64, m fsm.Member) {
 		t.Helper()
-		for _, k := range []*knownMembers{k, open()} { // in memory, and after a restart
+		for _, k := range []*knownMembers{k, open()} { // check both the in-memory list and the list reloaded from disk
 			if err := k.checkAllowed(ctx, cl.ID, deal, m); (err == nil) != want ||
 				err != nil && !errors.Is(err, replica.ErrNotAllowed) {
 				t.Errorf("%s: %v", what, err)
@@ -61,7 +61,7 @@ func TestKnownMembers(t *testing.T) {
 	check("of another cluster", false, 12, n1)
 }
 
-// A member cannot use up the call keys of other members.
+// A member cannot exhaust other members' quota of single-use HPKE keys.
 func TestCallKeysOfEachMember(t *testing.T) {
 	var c callKeys
 	var ids [][]byte

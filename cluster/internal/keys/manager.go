@@ -28,11 +28,11 @@ type Manager struct {
 	unsealedKeys
 
 	commit   CommitFunc
-	Shares   *ShareFiles    // this node's shares
+	Shares   *ShareFiles    // this node's Shamir shares of the root key
 	known    *knownMembers  // members to which a sealed node may release its share
-	calls    callKeys       // decrypt shares and root keys from other members
-	operator operatorShares // entered at this node, still below the threshold
-	next     nextRoot       // set while this leader rotates the root key
+	calls    callKeys       // single-use keys that decrypt shares and root keys from other members
+	operator operatorShares // operator shares entered so far in a manual unseal
+	next     nextRoot       // new root key, set while this leader rotates it
 
 	Serving *ServingKeys
 }
@@ -70,7 +70,7 @@ type unsealedKeys struct {
 
 func (k *unsealedKeys) Sealed() bool { return k.ring.Load() == nil }
 
-// Install unseals the node. It takes ownership of ring and root.
+// Install unseals the node. It takes ownership of the keyring and the root key.
 func (k *unsealedKeys) Install(ring *keyring.Keyring, root keyring.Root, generation uint32) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -122,7 +122,7 @@ func (km *Manager) Close() {
 	km.calls.clear()
 }
 
-// Keyring returns the keys, or ErrSealed.
+// Keyring returns the cluster's keyring, or ErrSealed if this node is sealed.
 func (km *Manager) Keyring() (*keyring.Keyring, error) {
 	if ring := km.ring.Load(); ring != nil {
 		return ring, nil

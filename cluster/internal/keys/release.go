@@ -16,8 +16,8 @@ import (
 // ReleaseNonceSize is the length in bytes of the nonce that makes each share release record unique.
 const ReleaseNonceSize = 16
 
-// ReleaseShare returns this node's share of a deal for the member to, encrypted to the HPKE key
-// public.
+// ReleaseShare returns this node's share of a deal (a set of Shamir shares) to the requesting
+// member, encrypted to the given HPKE public key.
 //
 // The share is returned only after the audit record of the release has committed and this node has
 // found it in its own log, because the leader may be compromised. Apply rejects that record if the
@@ -44,7 +44,7 @@ func (km *Manager) ReleaseShare(ctx context.Context, to fsm.Member, number uint6
 		return nil, err
 	}
 	defer share.Wipe()
-	if replica.IsTrusted(to) { // otherwise Apply denies the release and audits the denial
+	if replica.IsTrusted(to) { // for an untrusted member, Apply denies the release and audits the denial
 		if err := km.authorizeRelease(ctx, to, number); err != nil {
 			return nil, err
 		}
@@ -65,8 +65,8 @@ func (km *Manager) ReleaseShare(ctx context.Context, to fsm.Member, number uint6
 	return hybrid.Seal(public, shareInfo(cl.ID, number, km.cfg.ID, to.ID), plain)
 }
 
-// waitForDeal waits up to two seconds for a deal to become current on this node. The requesting
-// member may have applied its commit first.
+// waitForDeal waits up to two seconds for a deal (a set of Shamir shares) to become current on this
+// node. The requesting member may have applied the deal's commit record before this node.
 func (km *Manager) waitForDeal(ctx context.Context, number uint64) (fsm.Deal, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()

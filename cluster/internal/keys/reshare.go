@@ -29,12 +29,12 @@ import (
 // If the leader fails midway, the next leader aborts the deal. The previous deal stays current,
 // because none of its shares is destroyed until the new deal is proven and committed.
 const (
-	proofTimeout      = 10 * time.Second // for the members to prove their shares
-	maxReshareBackoff = 30 * time.Second // after failed attempts; the backoff starts at one second
-	MinVoters         = 3                // voters needed for the first deal
+	proofTimeout      = 10 * time.Second // time for the members to prove that they can read their shares
+	maxReshareBackoff = 30 * time.Second // maximum wait after a failed reshare; the backoff starts at one second
+	MinVoters         = 3                // voters needed before the root key is first split into node shares
 
 	shareCheckInterval    = 2 * time.Second // how often the leader checks that members still have their shares
-	maxShareCheckInterval = 5 * time.Minute // limit of that interval's backoff while a share is missing
+	maxShareCheckInterval = 5 * time.Minute // maximum backoff of the share check while a share is missing
 )
 
 // shareCheckBackoff schedules the checks for missing shares. It backs off while a member cannot
@@ -55,12 +55,12 @@ func (w *shareCheckBackoff) observe(lacking bool, now time.Time) {
 	w.next = now.Add(w.pause)
 }
 
-// ResharePlan describes the deal that the cluster should have.
+// ResharePlan describes the deal (the set of Shamir shares) that the current voters should hold.
 type ResharePlan struct {
 	holders    []string // members that should hold shares; empty disables auto-unseal
 	threshold  int      // shares needed to recover the root key
-	Reshare    bool     // the current deal differs from the plan
-	RotateRoot bool     // the root key must be rotated as well
+	Reshare    bool     // whether the current shares differ from the plan
+	RotateRoot bool     // whether the root key must be rotated as well
 }
 
 // PlanReshare compares the current deal with the voters. The threshold is n/2+1, like Raft's
@@ -69,7 +69,7 @@ type ResharePlan struct {
 func (km *Manager) PlanReshare(cl fsm.Cluster, members []fsm.Member) (p ResharePlan) {
 	voters := km.replica.Voters()
 	for _, m := range members {
-		if m.NonVoter { // it is demoted after a reshare that excludes it
+		if m.NonVoter { // a member being demoted loses its share before its vote
 			voters = replica.Without(voters, m.ID)
 			continue
 		}
@@ -79,9 +79,9 @@ func (km *Manager) PlanReshare(cl fsm.Cluster, members []fsm.Member) (p ReshareP
 	}
 	slices.Sort(p.holders)
 	switch n := len(p.holders); {
-	case cl.Development && n >= 1, // development clusters are permanently marked as such
+	case cl.Development && n >= 1, // development clusters may have a single shareholder
 		n >= MinVoters,
-		n == MinVoters-1 && cl.Deal != 0: // shrunk from three voters: both shares are needed
+		n == MinVoters-1 && cl.Deal != 0: // a cluster that shrank to two voters keeps shares, and needs both
 		p.threshold = len(voters)/2 + 1
 	default:
 		p.holders = nil
@@ -121,7 +121,7 @@ func (d *dealer) step(ctx context.Context) error {
 	if !ok || d.Sealed() {
 		return nil
 	}
-	if cl.PendingDeal != 0 { // left by an earlier leader: step always finishes its own deals
+	if cl.PendingDeal != 0 { // an earlier leader left this deal unfinished; step always finishes its own
 		if _, err := d.term.Propose(ctx, &fsm.DealAbort{Number: cl.PendingDeal}); err != nil {
 			return fmt.Errorf("abort deal %d: %w", cl.PendingDeal, err)
 		}
@@ -179,8 +179,8 @@ func (d *dealer) recordOutcome(err error) error {
 }
 
 // promotionPending reports whether a member is about to become a voter, as the survivors are after
-// a recovery. The root key rotation then waits for the deal that includes that member. After an
-// earlier rotation the member could not obtain the new key, and operators would have to unseal it.
+// a recovery. A root key rotation waits for the reshare that includes that member. If the key were
+// rotated sooner, the member could not obtain the new key, and operators would have to unseal it.
 func promotionPending(members []fsm.Member, voters []string) bool {
 	return slices.ContainsFunc(members, func(m fsm.Member) bool {
 		return replica.IsTrusted(m) && !m.NonVoter && !slices.Contains(voters, m.ID)
@@ -211,7 +211,8 @@ func (d *dealer) findMissingShares(ctx context.Context, cl fsm.Cluster, ids []st
 	return lacking
 }
 
-// reshare creates one deal, from proposal to commit.
+// reshare creates a new deal (a set of Shamir shares): it proposes the deal, distributes the
+// shares, and commits it.
 func (d *dealer) reshare(ctx context.Context, cl fsm.Cluster, plan ResharePlan) error {
 	ids := plan.holders
 	for _, id := range ids {
@@ -272,9 +273,9 @@ func (d *dealer) reshare(ctx context.Context, cl fsm.Cluster, plan ResharePlan) 
 	return nil
 }
 
-// ProofsNeeded returns how many of n shares must be proven before a deal commits: at least a
-// quorum, and one more than the threshold if n allows. Losing one node then still leaves enough
-// shares.
+// ProofsNeeded returns how many of n members must prove that they can read their share before a new
+// set of shares is committed: at least a quorum, and one more than the threshold if n allows.
+// Losing one node then still leaves enough shares.
 func ProofsNeeded(n, threshold int) int { return max(n/2+1, min(n, threshold+1)) }
 
 func wrapRoot(
@@ -359,9 +360,9 @@ func dealInfo(cluster [16]byte, number uint64, node string) []byte {
 	return aad.AppendString(b, node)
 }
 
-// retireOldDeals commits the record that destroys older shares, once every member that proved its
-// share has applied the current deal's commit. A member that has not could restart with the older
-// deal still current.
+// retireOldDeals commits the record that destroys the shares of older deals. It waits until every
+// member that proved its new share has applied the current deal's commit record. Otherwise a member
+// could restart with the older deal still current.
 func (d *dealer) retireOldDeals(ctx context.Context, cl fsm.Cluster) error {
 	deal, ok := d.store.Deal(cl.Deal)
 	if !ok {

@@ -15,7 +15,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// HeldShares returns the numbers of the deals whose share this node can decrypt.
+// HeldShares returns the numbers of the deals (sets of Shamir shares) for which this node can
+// decrypt its share.
 func (km *Manager) HeldShares(ctx context.Context) ([]uint64, error) {
 	numbers, err := km.Shares.Deals()
 	if err != nil {
@@ -24,7 +25,7 @@ func (km *Manager) HeldShares(ctx context.Context) ([]uint64, error) {
 	return slices.DeleteFunc(numbers, func(number uint64) bool {
 		stored, ok := km.store.Deal(number)
 		if !ok {
-			return false // not applied here yet, or already deleted
+			return false // the deal is not applied on this node yet, or already deleted
 		}
 		deal, err := parseDeal(stored)
 		return err == nil && !km.Shares.canOpen(ctx, number, deal)
@@ -72,8 +73,8 @@ func (km *Manager) StoreShare(ctx context.Context, from fsm.Member, req *peerpb.
 	if i := int(share.Index) - 1; i >= len(stored.Members) || stored.Members[i] != km.cfg.ID {
 		return nil, fmt.Errorf("share %d belongs to another member: %w", share.Index, replica.ErrNotAllowed)
 	}
-	// Before it proves a share, the node must record to which members it may release it after a
-	// sealed restart.
+	// Before it proves that it holds a share, the node must save the list of members to which it
+	// may release the share when it restarts sealed.
 	err = km.saveVerifiedMembers(ctx)
 	if errors.Is(err, replica.ErrSealed) {
 		err = km.known.storeDealerList(ctx, cl, req.Deal, known)

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// If a member cannot store a share, the leader asks it again and again. But it does not deal new
-// shares to all members each time.
+// If a member cannot store its share, the leader keeps checking it, but backs off instead of
+// resharing after every check.
 func TestShareCheckBacksOff(t *testing.T) {
 	var w shareCheckBackoff
 	now := time.Unix(0, 0)

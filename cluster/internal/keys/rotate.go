@@ -18,10 +18,10 @@ import (
 const rotationCheckInterval = time.Second
 
 const (
-	rewrapBatchSize = fsm.MaxRewraps // data keys per record
-	rewrapBytes     = 128 << 10      // bytes per record
+	rewrapBatchSize = fsm.MaxRewraps // maximum data keys per rewrap record
+	rewrapBytes     = 128 << 10      // maximum bytes per rewrap record
 	// retireAfter is how long a key generation is kept after its last data key was rewrapped. A
-	// reveal in progress may still need it.
+	// secret read in progress may still need it.
 	retireAfter = 5 * time.Second
 	// rewrapRetryInterval is the wait before retrying a vault whose remaining data keys could not
 	// be unwrapped.
@@ -33,20 +33,20 @@ const (
 // key; secret values are never re-encrypted. The dealer rotates the root key and the node shares,
 // and package membership renews certificates.
 //
-// The replicated state records what is due. The fields here only save work, and a new leader starts
-// without them.
+// The replicated state records which rotations are due. The fields here are only an optimization,
+// and a new leader starts without them.
 type rotator struct {
 	*Manager
 	term *replica.Term
 
-	cursor map[string]string    // by vault: position of the current pass over its data keys
-	idle   map[string]time.Time // by vault: when the old generations became unused
-	stuck  map[string]stuckPass // by vault: the last pass that made no progress
-	busy   bool                 // run the next step without waiting
+	cursor map[string]string    // position of the current rewrap pass, by vault
+	idle   map[string]time.Time // time at which the old key generations became unused, by vault
+	stuck  map[string]stuckPass // last rewrap pass that made no progress, by vault
+	busy   bool                 // whether to run the next step without waiting
 }
 
 type stuckPass struct {
-	to uint32 // target generation
+	to uint32 // key generation that the pass rewraps to
 	at time.Time
 }
 
@@ -122,7 +122,7 @@ func (r *rotator) step(ctx context.Context, k fsm.KeyRotation, now time.Time) er
 	case k.Name == fsm.KeyCertificates:
 		for _, m := range r.store.Members() {
 			if replica.IsTrusted(m) && !issuedSince(m, k.Due) {
-				return nil // membership's reconcile task is still renewing them
+				return nil // the reconcile task in package membership is still renewing certificates
 			}
 		}
 	case k.Name == fsm.KeyVaults, single:
@@ -264,8 +264,8 @@ func (r *rotator) rewrapDataKeys(ctx context.Context, v fsm.Vault) error {
 		bind := envelope.Bind{Cluster: cl.ID, Vault: v.Name, Path: stale.Path, Version: uint64(stale.Version)}
 		moved, err := envelope.Rewrap(ring, bind, envelope.Sealed(stale.Data), v.Generation)
 		if err != nil {
-			// The data key keeps its generation, which is therefore not retired, so nothing is
-			// lost.
+			// Nothing is lost: the data key stays wrapped by the old generation, which is therefore
+			// not retired.
 			failed = fmt.Errorf("a data key of vault %s cannot be moved from generation %d: %w", v.Name,
 				stale.Data.Generation, err)
 			continue
@@ -279,7 +279,7 @@ func (r *rotator) rewrapDataKeys(ctx context.Context, v fsm.Vault) error {
 		}
 	}
 	delete(r.stuck, v.Name)
-	r.busy = true // continue with this vault or the next
+	r.busy = true // run the next rewrap step without waiting
 	if len(body.Items) == 0 {
 		if last == "" {
 			r.stuck[v.Name] = stuckPass{v.Generation, time.Now()}

@@ -19,12 +19,13 @@ import (
 //
 // Until then the old shares stay valid, even across crashes. An unconfirmed set can be aborted.
 
-// ErrNoRecipients means that this cluster does not know its operators' recipients.
+// ErrNoRecipients means that the cluster has no age recipients (public keys) on file for its
+// operators.
 var ErrNoRecipients = errors.New("the cluster does not know its operators' age recipients: name them (--operator)")
 
-// OperatorsBody generates new operator shares and returns the record that stores them. Empty
-// recipients keeps the current operators, and threshold 0 keeps the current threshold. The caller
-// authorizes and proposes the record.
+// OperatorsBody generates new operator shares and returns the record that stores them. An empty
+// recipient list keeps the current operators, and a threshold of 0 keeps the current threshold. The
+// caller authorizes and proposes the record.
 func (km *Manager) OperatorsBody(recipients []string, threshold int) (body fsm.OperatorsPropose, err error) {
 	cl, ok := km.store.Cluster()
 	if !ok {
@@ -34,7 +35,7 @@ func (km *Manager) OperatorsBody(recipients []string, threshold int) (body fsm.O
 	if err != nil {
 		return body, err
 	}
-	if err := verifyCluster(ring, cl); err != nil { // it names the recipients
+	if err := verifyCluster(ring, cl); err != nil { // the cluster record lists the recipients, so verify its MAC
 		return body, err
 	}
 	old, err := OperatorDeal(cl)

@@ -15,9 +15,10 @@ import (
 
 // rootRotation is a new root key that has not been committed yet.
 //
-// Together with an old log or backup, the shares of a deal can always recover its root key. So the
-// root key is rotated when a shareholding member is removed, and when the threshold increases. A
-// single record commits the new root key, its deal and new vault keys.
+// Anyone with enough shares of an old deal (a set of Shamir shares) and an old log or backup can
+// always recover that deal's root key. So the root key is rotated when a member that holds a share
+// is removed, and when the threshold increases. A single record commits the new root key, its deal
+// and new vault keys.
 type rootRotation struct {
 	root       keyring.Root
 	generation uint32
@@ -53,7 +54,7 @@ func (km *Manager) rootRotationDue(cl fsm.Cluster, members []fsm.Member, thresho
 	}
 	for _, id := range deal.Members {
 		i := slices.IndexFunc(members, func(m fsm.Member) bool { return m.ID == id })
-		if i < 0 || threshold == 0 && members[i].NonVoter { // threshold 0: no deal without this member will follow
+		if i < 0 || threshold == 0 && members[i].NonVoter { // with threshold 0, no later reshare will exclude the demoted member
 			return true
 		}
 	}
@@ -66,8 +67,8 @@ func (km *Manager) rotationRequested(subject string) bool {
 	return ok && k.Due != 0
 }
 
-// rotateRootWithoutShares rotates the root key when too few members remain for a deal. Afterwards
-// only operators can unseal.
+// rotateRootWithoutShares rotates the root key when too few voters remain to hold Shamir shares of
+// it. Afterwards only operators can unseal the cluster.
 func (d *dealer) rotateRootWithoutShares(ctx context.Context, cl fsm.Cluster) error {
 	r := newRootRotation(cl)
 	defer r.wipe()
@@ -78,10 +79,10 @@ func (d *dealer) rotateRootWithoutShares(ctx context.Context, cl fsm.Cluster) er
 	return nil
 }
 
-// commitRoot commits a new root key together with deal number, or with no deal if number is 0. The
-// record contains every key rewrapped, new generations of the vault, gossip and audit keys, and the
-// root key encrypted to the operators' key. If a key was added meanwhile, Apply rejects the record
-// and the next reshare retries.
+// commitRoot commits a new root key together with the deal (set of Shamir shares) that has the
+// given number, or with no deal if the number is 0. The record contains every key rewrapped, new
+// generations of the vault, gossip and audit keys, and the root key encrypted to the operators'
+// key. If a key was added meanwhile, Apply rejects the record and the next reshare retries.
 //
 // The keys for MACs, fingerprints, passwords and the CA, and the audit key pair, keep their
 // generation. Replacing them would mean rewriting every record that they protect. To read them from
@@ -93,7 +94,7 @@ func (d *dealer) commitRoot(
 	if err != nil {
 		return err
 	}
-	if err := verifyCluster(ring, cl); err != nil { // it names the key to which the new root key is encrypted
+	if err := verifyCluster(ring, cl); err != nil { // the cluster record names the key to which the new root key is encrypted
 		return err
 	}
 	body := fsm.RootKeyRotate{Deal: number, Provers: provers, RootGeneration: r.generation}

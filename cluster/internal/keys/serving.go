@@ -42,9 +42,9 @@ type ServingKeys struct {
 	writing sync.Mutex // serializes writes to the file
 
 	mu         sync.Mutex      // guards the fields below; never held during HSM calls
-	keys       []crypto.Signer // one or two, newest first
+	keys       []crypto.Signer // one or two serving keys, newest first
 	saved      bool
-	certSource string // the PEM from which cert was chosen
+	certSource string // PEM bundle from which the cached certificate was chosen
 	cert       *tls.Certificate
 }
 
@@ -86,7 +86,7 @@ func (s *ServingKeys) decode(b []byte) error {
 	return nil
 }
 
-// newest returns the newest key, and whether it is on the disk.
+// newest returns the newest serving key, and whether it has been saved to disk.
 func (s *ServingKeys) newest() (crypto.Signer, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -101,7 +101,7 @@ func (s *ServingKeys) Offer() []byte {
 	return nil
 }
 
-// publicOf returns a public key in PKIX form, or nil if it has none.
+// publicOf returns a signer's public key in PKIX form, or nil if it cannot be encoded.
 func publicOf(key crypto.Signer) []byte {
 	der, _ := x509.MarshalPKIXPublicKey(key.Public())
 	return der

@@ -24,19 +24,19 @@ import (
 //
 //	DataDir/shares/<deal number>   format(1) deal(8) share wrapped by HSM key share-<deal in hex>
 //
-// A file is written under a temporary name, synced and renamed, and the folder is synced. Then the
-// file is read back and unwrapped. A crash leaves a whole file or none, and perhaps an HSM key
-// without a file, which sweep destroys. To destroy a share, its HSM key goes first: without the key
-// the file opens nothing.
+// A share file is written under a temporary name, synced and renamed, and the directory is synced.
+// The file is then read back and unwrapped. A crash leaves a complete file or none, and possibly an
+// HSM key without a file, which sweep destroys. To destroy a share, its HSM key is destroyed first,
+// because the file cannot be decrypted without it.
 type ShareFiles struct {
 	dir  string
 	seal seal.Seal
 	node string
-	mu   sync.Mutex // serializes changes
+	mu   sync.Mutex // serializes changes to the share files
 
 	probeMu sync.Mutex            // guards probes
 	probes  map[uint64]shareProbe // cached results of canOpen
-	swept   uint64                // the current deal at the last sweep; owned by RetireShares
+	swept   uint64                // number of the current deal at the last sweep; used only by RetireShares
 }
 
 // shareProbe is the result of decrypting a share file, with the file's modification time.
@@ -60,7 +60,7 @@ func openShareFiles(dir string, s seal.Seal, node string) (*ShareFiles, error) {
 	if err != nil {
 		return nil, err
 	}
-	for _, name := range left { // left by a crash before the rename
+	for _, name := range left { // temporary files left by a crash before the rename
 		if err := os.Remove(name); err != nil {
 			return nil, fmt.Errorf("share files: %w", err)
 		}

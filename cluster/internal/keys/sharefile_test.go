@@ -102,7 +102,7 @@ func TestShareFile(t *testing.T) {
 		if err := files.destroy(t.Context(), 7); err != nil {
 			t.Fatal(err)
 		}
-		if err := os.WriteFile(files.file(7), data, 0o600); err != nil { // an old backup of the file
+		if err := os.WriteFile(files.file(7), data, 0o600); err != nil { // restore an old backup of the share file
 			t.Fatal(err)
 		}
 		if _, err := files.get(t.Context(), 7, deal); !errors.Is(err, seal.ErrNoKey) {
@@ -118,7 +118,8 @@ func TestShareFile(t *testing.T) {
 }
 
 // A crash can leave a temporary file, an HSM key without a file, or a file without its key. The
-// next start deletes the temporary file, and the next sweep the key. Complete shares stay.
+// next start deletes the temporary file, and the next sweep destroys the orphaned key. Complete
+// shares are kept.
 func TestShareFileCrashes(t *testing.T) {
 	s, dir := testSeal(t), t.TempDir()
 	files, err := openShareFiles(dir, s, "n1")
@@ -168,7 +169,8 @@ func TestShareFileCrashes(t *testing.T) {
 	if err := files.destroy(t.Context(), 9); err != nil {
 		t.Errorf("destroy a damaged file: %v", err)
 	}
-	// The disk is full, or the folder is gone: the error says so, and nothing is half there.
+	// If the disk is full or the directory is missing, the write returns an error and leaves no
+	// partial share.
 	if err := os.RemoveAll(dir); err != nil {
 		t.Fatal(err)
 	}

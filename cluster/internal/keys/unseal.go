@@ -47,7 +47,7 @@ func (km *Manager) RunUnsealLoop() {
 			}
 			continue
 		}
-		if !km.replica.CatchUp.CaughtUp() { // a lagging node would time out waiting for its unseal record, and each attempt is audited
+		if !km.replica.CatchUp.CaughtUp() { // a lagging node would time out waiting for its unseal record, and each attempt adds audit records
 			replica.Pause(km.replica.Ctx, first)
 			continue
 		}
@@ -62,7 +62,7 @@ func (km *Manager) RunUnsealLoop() {
 			continue
 		}
 		if errors.Is(err, replica.ErrNotAllowed) {
-			pause = 12 * maxWait // each denial is audited, and must not flood the log
+			pause = 12 * maxWait // back off, because each denial adds an audit record
 		}
 		km.log.Info("not unsealed yet", "error", err)
 		if km.waitToRetryUnseal(pause, inputs) {
@@ -73,11 +73,12 @@ func (km *Manager) RunUnsealLoop() {
 	}
 }
 
-// unsealInputs identifies the state on which other nodes base their decision to release a share. A
-// denied request is denied again until it changes.
+// unsealInputs identifies the state on which other nodes base their decision to release a share.
+// Retrying a denied request is pointless until this state changes.
 type unsealInputs struct{ member, deal uint64 }
 
-// currentUnsealInputs also reports whether this node is allowed to request shares.
+// currentUnsealInputs returns the current unsealInputs, and whether this node is allowed to request
+// shares.
 func (km *Manager) currentUnsealInputs() (unsealInputs, bool) {
 	cl, ok := km.store.Cluster()
 	m, member := km.store.Member(km.cfg.ID)
@@ -90,8 +91,8 @@ func (km *Manager) CanUnseal() bool {
 	return possible
 }
 
-// waitToRetryUnseal returns true after pause, or false as soon as the unseal inputs differ from
-// was.
+// waitToRetryUnseal waits before the next unseal attempt. It returns true when the pause has
+// elapsed, or false as soon as the unseal inputs differ from the given ones.
 func (km *Manager) waitToRetryUnseal(pause time.Duration, was unsealInputs) bool {
 	timer := time.NewTimer(pause)
 	defer timer.Stop()
@@ -165,8 +166,9 @@ func WipeShares(list []shares.Share) {
 	}
 }
 
-// collectShares requests and verifies need shares from the deal's members. Every released share is
-// audited, so it asks only need members at first, and one more for each failure.
+// collectShares requests and verifies the needed number of shares from the deal's members. Every
+// released share is audited, so it asks only that many members at first, and one more for each
+// failure.
 func (km *Manager) collectShares(
 	ctx context.Context, stored fsm.Deal, deal shares.Deal, need int,
 ) ([]shares.Share, error) {
@@ -244,7 +246,7 @@ func (km *Manager) RequestShare(
 }
 
 // unsealWith commits this node's unseal record and then installs the keys. It takes ownership of
-// root.
+// the root key.
 func (km *Manager) unsealWith(ctx context.Context, root keyring.Root, cl fsm.Cluster, method string) error {
 	ring, err := OpenKeyring(root, cl, KeyLoader(km.store))
 	if err != nil {

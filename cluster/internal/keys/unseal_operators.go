@@ -19,7 +19,7 @@ const operatorShareTTL = 15 * time.Minute
 // operatorShares are the shares that operators have entered at this node. They are in memory only,
 // and never sent.
 type operatorShares struct {
-	mu    sync.Mutex // guards all below; held while the last share unseals the node
+	mu    sync.Mutex // guards the fields below; held during the unseal that the last share triggers
 	deal  shares.DealID
 	have  []shares.Share
 	since time.Time
@@ -36,10 +36,10 @@ func (o *operatorShares) drop() {
 	o.have = nil
 }
 
-// UnsealProgress says how many operators' shares this node has, and how many it needs.
+// UnsealProgress reports how many operator shares this node has received, and how many it needs.
 type UnsealProgress struct {
 	Have, Need int
-	Done       bool // this node is unsealed
+	Done       bool // whether this node is unsealed
 }
 
 // Progress returns the progress of a manual unseal at this node.
@@ -56,7 +56,8 @@ func (km *Manager) Progress() UnsealProgress {
 	return p
 }
 
-// OperatorDeal decodes the public part of the current deal of operator shares.
+// OperatorDeal decodes the public part (threshold and commitments) of the current set of operator
+// shares.
 func OperatorDeal(cl fsm.Cluster) (deal shares.Deal, err error) {
 	if err := deal.UnmarshalBinary(cl.OperatorDeal); err != nil {
 		return deal, fmt.Errorf("decode the operators' deal: %w", err)
@@ -80,11 +81,11 @@ func operatorShare(cl fsm.Cluster, text string) (shares.Deal, shares.Share, erro
 // ShareHolder identifies the operator to whom a share belongs.
 type ShareHolder struct {
 	Operator  uint32 // number of the share
-	Deal      []byte // id of the deal
+	Deal      []byte // ID of the set of Shamir shares that the share belongs to
 	Threshold int
 }
 
-// CheckShare verifies an operator share and returns whose it is. It does not keep the share.
+// CheckShare verifies an operator share and returns its holder. It does not keep the share.
 func (km *Manager) CheckShare(text string) (ShareHolder, error) {
 	cl, ok := km.store.Cluster()
 	if !ok {

@@ -28,11 +28,11 @@ import (
 type JoinServer struct {
 	peerpb.UnimplementedJoiningServer
 	manager    *Manager
-	forward    func(ctx context.Context, cmd fsm.Command) (fsm.Result, error) // commits through the leader
+	forward    func(ctx context.Context, cmd fsm.Command) (fsm.Result, error) // commits a record through the leader
 	attempts   *limit.Limiter
-	records    *limit.Limiter // rejections that are audited individually
+	records    *limit.Limiter // rate limit for rejections that are audited individually
 	malformed  limit.Refusals
-	logLimiter *rate.Limiter // for the process log
+	logLimiter *rate.Limiter // rate limit for log lines
 }
 
 var (
@@ -47,18 +47,18 @@ var (
 
 const (
 	joinSummaryInterval = 10 * time.Second
-	joinAuditTimeout    = 10 * time.Second // applies even if the caller has disconnected
+	joinAuditTimeout    = 10 * time.Second // timeout for auditing a rejection, even if the caller has disconnected
 )
 
 func NewJoinServer(r *Manager, forward func(context.Context, fsm.Command) (fsm.Result, error)) *JoinServer {
-	nobody := limit.NewKnownNetworks(nil) // joining nodes never come from known networks
+	nobody := limit.NewKnownNetworks(nil) // empty set, so all joining nodes count as unknown networks
 	return &JoinServer{
 		manager: r, forward: forward, logLimiter: limit.LogLines(),
 		attempts: limit.NewLimiter(joinAttempts, nobody), records: limit.NewLimiter(joinRecords, nobody),
 	}
 }
 
-// joinRejectedError is a rejection that is audited.
+// joinRejectedError is a rejection of a join request that is recorded in the audit log.
 type joinRejectedError struct{ why string }
 
 func (e *joinRejectedError) Error() string { return e.why + ": " + replica.ErrJoinToken.Error() }
@@ -96,8 +96,8 @@ func (s *JoinServer) Join(ctx context.Context, req *peerpb.JoinRequest) (*peerpb
 	return nil, err
 }
 
-// auditRejections commits one audit record for count rejected attempts. The source networks are
-// encrypted, so only Auditors can see them.
+// auditRejections commits one audit record that summarizes a number of rejected join attempts. The
+// source networks are encrypted, so only Auditors can see them.
 func (s *JoinServer) auditRejections(
 	ctx context.Context, resource, detail string, count uint32, sources []string,
 ) error {
@@ -120,7 +120,7 @@ func (s *JoinServer) auditRejections(
 	if err == nil {
 		audit.Generation = cl.AuditGeneration
 		audit.Private, err = envelope.SealAudit(ring, cl.AuditGeneration, bind, body)
-	} else { // sealed
+	} else { // this node is sealed
 		audit.Private, err = envelope.SealAuditTo(cl.AuditPublicKey, cl.ID, 1, bind, body)
 	}
 	if err != nil {
@@ -218,8 +218,8 @@ func (mm *Manager) admit(ctx context.Context, key [32]byte, req *peerpb.JoinRequ
 			return reject("this node was a voter and its data directory is gone: hizo cluster remove " + req.Node +
 				" before it joins again")
 		}
-		// A retry: the first response was lost, or the leader could not reach the node at the
-		// address it gave.
+		// The node is retrying: the first response was lost, or the leader could not reach the node
+		// at the address it gave.
 		announcement := &peerpb.AnnounceRequest{PeerAddr: req.PeerAddr, ClientAddr: req.ClientAddr, Level: req.Level}
 		if err := mm.HandleAnnouncement(ctx, m, announcement); err != nil {
 			return nil, err
@@ -230,7 +230,7 @@ func (mm *Manager) admit(ctx context.Context, key [32]byte, req *peerpb.JoinRequ
 		return reject("a member has this name, with " + describeKey(m, req.PublicKey) +
 			" key: if its disk is gone, hizo cluster remove " + req.Node + " and make a new token")
 	}
-	// Apply checks these too, but would add an audit record for every attempt.
+	// Apply checks these conditions too, but would add an audit record for every attempt.
 	if token.Used {
 		return reject("token was used")
 	}
@@ -255,7 +255,7 @@ func (mm *Manager) admit(ctx context.Context, key [32]byte, req *peerpb.JoinRequ
 	}
 	switch result.Code {
 	case fsm.CodeOK:
-		mm.RefreshDirectory() // immediately, because the leader dials the new node right away
+		mm.RefreshDirectory() // refresh now, because the leader dials the new node right away
 		return mm.joinReply(cl), nil
 	case fsm.CodeUsed:
 		return nil, fmt.Errorf("token was used: %w", replica.ErrJoinToken)
@@ -283,7 +283,8 @@ func (mm *Manager) joinReply(cl fsm.Cluster) *peerpb.JoinReply {
 			reply.Members = append(reply.Members, &peerpb.Member{Id: p.ID, PeerAddr: p.Addr, Key: p.Key[:]})
 		}
 	}
-	reply.Index = mm.store.Position().Index // read after the members, so the state at this index includes them
+	// read the index after the members, so that the state at this index includes them
+	reply.Index = mm.store.Position().Index
 	return reply
 }
 

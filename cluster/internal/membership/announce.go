@@ -31,7 +31,7 @@ func (mm *Manager) RunAnnounceLoop() {
 			m.Level != mm.store.HighestLevel() {
 			mm.announce(ctx, m)
 		}
-		if replica.IsTrusted(m) && mm.mayVote(m) { // other members would reject the streams
+		if replica.IsTrusted(m) && mm.mayVote(m) { // other members reject streams from untrusted members and non-voters
 			mm.cfg.Transport.Warm(ctx, mm.cfg.Directory.IDs())
 			mm.peers.Warm(mm.cfg.ID, mm.cfg.Directory.IDs())
 		}

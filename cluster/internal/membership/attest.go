@@ -46,7 +46,7 @@ func (mm *Manager) Prover(id string) (attest.Prover, error) {
 	return nil, fmt.Errorf("its seal is of the type %s, not tpm", mm.cfg.Seal.Kind())
 }
 
-// peerProver is the TPM of another member.
+// peerProver is an attest.Prover that calls the TPM of another member.
 type peerProver struct{ peer peerpb.PeersClient }
 
 func (p peerProver) Certify(ctx context.Context, nonce []byte) (attest.Evidence, error) {

@@ -34,7 +34,8 @@ func (mm *Manager) ApproveBody(id string, key []byte) (fsm.MemberApprove, error)
 func (mm *Manager) QuarantineBody(id string, on bool) (fsm.Quarantine, error) {
 	m, err := mm.verifiedMember(id)
 	if on && errors.Is(err, keyring.ErrMAC) {
-		return fsm.Quarantine{ID: id, On: true, MAC: m.MAC}, nil // keep the invalid MAC
+		// keep the invalid MAC, so that the tampered record stays invalid
+		return fsm.Quarantine{ID: id, On: true, MAC: m.MAC}, nil
 	}
 	if err != nil {
 		return fsm.Quarantine{}, err

@@ -25,9 +25,9 @@ func (mm *Manager) UsesSeeds() bool {
 }
 
 // RefreshDirectory updates the Directory from the state, or from the join response while that is
-// newer. It then closes the streams of members that lost access; in this order, they cannot
-// reconnect. The state is read and the Directory set under one lock, because a slower caller could
-// otherwise restore a removed key.
+// newer. Only then does it close the streams of members that lost access, so that they cannot
+// reconnect. The state is read and the Directory is set under one lock, because a slower caller
+// could otherwise restore a removed key.
 func (mm *Manager) RefreshDirectory() {
 	mm.refreshing.Lock()
 	defer mm.refreshing.Unlock()

@@ -23,9 +23,9 @@ type Gossiper struct {
 	store   *fsm.Store
 
 	keys        *keys.Manager
-	running     replica.Gossip               // nil until a key is available
-	currentKeys [][]byte                     // the keys that running uses
-	file        replica.SealedFile[[][]byte] // a copy of the keys, for use while sealed
+	running     replica.Gossip               // running gossip instance; nil until a gossip key is available
+	currentKeys [][]byte                     // keys that the running instance uses
+	file        replica.SealedFile[[][]byte] // on-disk copy of the gossip keys, for use while sealed
 
 	hints atomic.Pointer[map[string]string] // peer addresses from gossip, by member
 }
@@ -60,7 +60,7 @@ func (g *Gossiper) Run() {
 	for {
 		if err := g.step(); err == nil {
 			lastLogged = ""
-		} else if text := err.Error(); text != lastLogged { // logged once: a member may be down for long
+		} else if text := err.Error(); text != lastLogged { // log each error once, because a member may be down for a long time
 			lastLogged = text
 			g.log.Info("gossip does not reach everybody; trying again", "error", err)
 		}
@@ -114,7 +114,7 @@ func (g *Gossiper) step() error {
 // sealed node reads them from its file, so that it can be discovered too.
 func (g *Gossiper) newestKeys() ([][]byte, error) {
 	ring, err := g.keys.Keyring()
-	if err != nil { // sealed
+	if err != nil { // this node is sealed
 		keys, _, err := g.file.Load(g.replica.Ctx)
 		return keys, err
 	}

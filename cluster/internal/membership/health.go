@@ -10,7 +10,8 @@ import (
 )
 
 // HealthTracker tracks which members the leader can reach, and their replication lag. Promotion and
-// clean-up depend on it, so the leader polls each member directly and does not rely on gossip.
+// the removal of dead members depend on it, so the leader polls each member directly and does not
+// rely on gossip.
 type HealthTracker struct {
 	Probe func(ctx context.Context, id string) (applied uint64, err error)
 
@@ -24,7 +25,7 @@ type MemberHealth struct {
 	Applied          uint64
 	unreachableSince time.Time // zero while the member is reachable
 	stableSince      time.Time // zero unless the member is reachable and caught up
-	rounds           int       // consecutive polls in which it was stable
+	rounds           int       // consecutive polls in which the member was reachable and caught up
 	lag              *Lag
 }
 

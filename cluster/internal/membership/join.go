@@ -68,7 +68,7 @@ func (mm *Manager) Join(ctx context.Context, text string) error {
 	// An admitted node with a log is already receiving the state. With an empty log, ask again: the
 	// address given earlier may be wrong, or the node was removed and has a new token.
 	if mm.seeds.Load() == nil || mm.replica.Raft.LastIndex() == 0 {
-		if err := replica.ProbeSeal(ctx, mm.cfg.Seal); err != nil { // before the token is used up
+		if err := replica.ProbeSeal(ctx, mm.cfg.Seal); err != nil { // probe the seal before the single-use token is spent
 			return err
 		}
 		if err := mm.requestAdmission(ctx, token); err != nil {
@@ -86,7 +86,7 @@ func (mm *Manager) Join(ctx context.Context, text string) error {
 		select {
 		case <-changed:
 		case <-look.C:
-			if mm.replica.Raft.LastIndex() == 0 && mm.replica.Leader().ID == "" { // otherwise the state is arriving, which can take long
+			if mm.replica.Raft.LastIndex() == 0 && mm.replica.Leader().ID == "" { // time out only without contact; receiving the state can take long
 				return mm.unreachableError()
 			}
 		case <-ctx.Done():
@@ -100,7 +100,7 @@ func (mm *Manager) Join(ctx context.Context, text string) error {
 // requestAdmission sends the join request and stores the response.
 func (mm *Manager) requestAdmission(ctx context.Context, token JoinToken) error {
 	seeds, err := mm.joinViaMembers(ctx, token)
-	if mm.replica.Initialized() { // an earlier request has succeeded
+	if mm.replica.Initialized() { // an earlier join request has succeeded
 		return nil
 	}
 	if err != nil {
@@ -158,7 +158,7 @@ func (mm *Manager) joinViaMembers(ctx context.Context, token JoinToken) (*seedFi
 			return seeds, nil
 		}
 		if text := fmt.Sprint(errors.Join(errs...)); text != lastLogged {
-			lastLogged = text // the same error is logged once
+			lastLogged = text // log each error only once
 			mm.log.Info("not joined yet", "error", text)
 		}
 		select {

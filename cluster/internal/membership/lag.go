@@ -12,7 +12,7 @@ const maxLagSamples = 64
 // node always lacks some, while at one record per minute a single missing entry can mean a minute
 // of lag.
 type Lag struct {
-	waiting []lagSample // samples that the node has not reached, oldest first
+	waiting []lagSample // samples whose index the node has not applied yet, oldest first
 }
 
 type lagSample struct {
@@ -27,7 +27,7 @@ func (l *Lag) Record(at time.Time, leader, applied uint64) {
 	switch {
 	case leader <= applied:
 	case len(l.waiting) == maxLagSamples:
-		// Keep the oldest samples, which determine the lag, and overwrite the newest.
+		// Keep the oldest samples, which determine the lag, and overwrite the newest sample.
 		l.waiting[maxLagSamples-1].index = leader
 	default:
 		l.waiting = append(l.waiting, lagSample{at, leader})

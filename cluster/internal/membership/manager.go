@@ -20,7 +20,7 @@ type Manager struct {
 	store   *fsm.Store
 	peers   *replica.PeerClients
 
-	leader     replica.Leader // the local node
+	leader     replica.Leader // local node, through which records are proposed
 	Leadership *LeadershipTransfer
 	keys       *keys.Manager
 	Health     *HealthTracker
@@ -29,8 +29,8 @@ type Manager struct {
 	JoinMu sync.Mutex // serializes Init and Join
 	seed   replica.SealedFile[seedFile]
 
-	offeredKeys sync.Map                 // identity key to serving key (PKIX), from health polls; read by renewCertificate
-	seeds       atomic.Pointer[seedFile] // the content of seed; nil if this node has not joined
+	offeredKeys sync.Map                 // serving keys (PKIX) offered in health polls, by identity key; read by renewCertificate
+	seeds       atomic.Pointer[seedFile] // cached content of the seed file; nil if this node has not joined
 
 	refreshing sync.Mutex // serializes RefreshDirectory
 }

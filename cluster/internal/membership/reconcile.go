@@ -18,7 +18,7 @@ import (
 // Demoted members become non-voters, and removed members are dropped. The task also renews the
 // members' client-facing certificates.
 func (mm *Manager) RunReconcileTask(ctx context.Context, t *replica.Term) {
-	mm.offeredKeys.Clear() // from an earlier term
+	mm.offeredKeys.Clear() // discard keys offered in an earlier term
 	mm.replica.Reconcile(ctx, func() error {
 		if !mm.replica.Initialized() {
 			return nil
@@ -55,7 +55,7 @@ func (mm *Manager) renewCertificate(ctx context.Context, t *replica.Term, m fsm.
 	due := len(serving) > 0 && len(serving) <= maxOfferedKey &&
 		(!keys.CertificateHasKey(m, serving) || !keys.CertificateHasNames(m, mm.cfg.ClientNames))
 	if !replica.IsTrusted(m) || !due {
-		return nil // a certificate authenticates its holder as the whole cluster
+		return nil // untrusted members get no certificate, which would let them impersonate the cluster
 	}
 	if err := mm.keys.VerifyMember(m); err != nil {
 		return err

@@ -26,16 +26,17 @@ import (
 type JoinToken struct {
 	cluster [16]byte
 	Secret  [32]byte
-	members []replica.Peer // without ids
+	members []replica.Peer // members' addresses and keys, without IDs
 }
 
 const (
 	joinPrefix = "hizojoin_"
 	joinFormat = 1
 
-	maxTokenMembers = 16 // the new node needs only one to be reachable
+	maxTokenMembers = 16 // maximum members listed in a token; the new node needs to reach only one
 	maxTokenText    = 8 << 10
-	MaxJoinMessage  = 4 << 10 // from an unauthenticated node: a key, three short strings and a secret
+	// maximum bytes of an unauthenticated join request: a key, three short strings and a secret
+	MaxJoinMessage = 4 << 10
 )
 
 var errTokenText = errors.New("not a join token: it is mistyped or cut short")
@@ -58,7 +59,7 @@ func (t JoinToken) Text() string {
 func ParseJoinToken(text string) (JoinToken, error) {
 	var t JoinToken
 	encoded, ok := strings.CutPrefix(strings.TrimSpace(text), joinPrefix)
-	if !ok || len(encoded) > maxTokenText || strings.ContainsAny(encoded, "\r\n") { // package base64 would skip these
+	if !ok || len(encoded) > maxTokenText || strings.ContainsAny(encoded, "\r\n") { // package base64 would silently ignore line breaks
 		return t, errTokenText
 	}
 	b, err := base64.RawURLEncoding.Strict().DecodeString(encoded)

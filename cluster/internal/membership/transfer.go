@@ -47,16 +47,17 @@ type LeadershipTransfer struct {
 
 // Limits of a leadership transfer.
 const (
-	statusTimeout    = 500 * time.Millisecond // for the candidates' status
+	statusTimeout    = 500 * time.Millisecond // timeout for fetching the candidates' status
 	catchUpSlack     = 64                     // entries by which a successor may lag when the drain starts
-	catchUpTimeout   = 5 * time.Second        // for a named successor to catch up
-	drainTimeout     = time.Second            // for the entry in flight to commit, while all requests wait
-	newLeaderTimeout = 2 * time.Second        // for the new leader to be known
-	raftReadyTimeout = 3 * time.Second        // for Raft to accept entries again after a failed transfer
+	catchUpTimeout   = 5 * time.Second        // timeout for a named successor to catch up
+	drainTimeout     = time.Second            // timeout for the in-flight entry to commit, while all requests wait
+	newLeaderTimeout = 2 * time.Second        // timeout for learning who the new leader is
+	raftReadyTimeout = 3 * time.Second        // timeout for Raft to accept entries again after a failed transfer
 )
 
-// ReasonClockSkew is the transfer reason of a leader with a wrong clock. It permits a sealed
-// successor, because such a leader accepts no records, and so no node can unseal while it leads.
+// ReasonClockSkew is the transfer reason given by a leader with a wrong clock. With this reason the
+// successor may be sealed: a leader with a wrong clock accepts no records, so no node could unseal
+// while it leads.
 const ReasonClockSkew = "clock skew"
 
 // TryTransfer is a best-effort Transfer. It does nothing unless this node leads and there is
@@ -67,8 +68,8 @@ func (lt *LeadershipTransfer) TryTransfer(ctx context.Context, why, to string) {
 	}
 }
 
-// Transfer transfers leadership to the voter to, or to the best candidate if to is empty. why is
-// logged.
+// Transfer transfers leadership to the voter with the given ID, or to the best candidate if the ID
+// is empty. The why argument is logged as the reason.
 func (lt *LeadershipTransfer) Transfer(ctx context.Context, why, to string) (err error) {
 	lt.mu.Lock()
 	defer lt.mu.Unlock()
@@ -96,8 +97,8 @@ func (lt *LeadershipTransfer) Transfer(ctx context.Context, why, to string) (err
 	return err
 }
 
-// successors returns the voter to once it is eligible, or all candidates, best first, if to is
-// empty.
+// successors returns the possible targets of a transfer. If a voter is named, it waits until that
+// voter is eligible and returns it. Otherwise it returns all candidates, best first.
 func (lt *LeadershipTransfer) successors(ctx context.Context, to string, evenSealed bool) ([]string, error) {
 	voters := lt.replica.Voters()
 	if to != "" {

@@ -15,7 +15,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// MinVotersAfterCleanUp is the number of voters that must remain after a clean-up.
+// MinVotersAfterCleanUp is the number of voters that must remain after a clean-up (the automatic
+// removal of a dead member).
 const MinVotersAfterCleanUp = 3
 
 // VoterChange is one step in reconciling Raft's configuration with the members in the state.
@@ -28,11 +29,11 @@ type VoterStep int
 
 const (
 	StepNone               VoterStep = iota
-	StepRemoveServer                 // RemoveServer: the node is no longer a member
-	StepAddNonvoter                  // AddNonvoter
-	StepPromote                      // AddVoter
-	StepDemote                       // DemoteVoter
-	StepTransferLeadership           // this leader is being demoted or removed
+	StepRemoveServer                 // call raft.RemoveServer, because the node is no longer a member
+	StepAddNonvoter                  // call raft.AddNonvoter
+	StepPromote                      // call raft.AddVoter
+	StepDemote                       // call raft.DemoteVoter
+	StepTransferLeadership           // transfer leadership, because this leader is being demoted or removed
 	StepCleanUp                      // remove a member that has been unreachable for too long
 )
 
@@ -43,8 +44,8 @@ type VoterPlanner struct {
 	Self        string
 	Members     []fsm.Member
 	Servers     map[string]raft.ServerSuffrage
-	deal        fsm.Deal // the current deal; zero if there is none
-	Settled     bool     // no reshare is in progress or needed
+	deal        fsm.Deal // current set of Shamir shares; zero if there is none
+	Settled     bool     // true if no reshare is in progress or needed
 	Settings    fsm.Membership
 	defaultWait time.Duration // stabilization time if Settings has none
 	Health      *HealthTracker
@@ -61,7 +62,7 @@ func (p *VoterPlanner) voters() (ids []string) {
 	return ids
 }
 
-// enoughReachable reports whether at least needed of the voters are reachable.
+// enoughReachable reports whether at least the needed number of voters is reachable.
 func (p *VoterPlanner) enoughReachable(voters []string, needed int) bool {
 	count := 0
 	for _, id := range voters {
@@ -132,9 +133,9 @@ func (p *VoterPlanner) stabilizationTime(voters int) time.Duration {
 	return p.defaultWait
 }
 
-// nextCleanUp finds a member that has been unreachable for longer than the settings allow. At least
-// three voters must remain. The reachable ones must be a quorum of the current configuration, and
-// hold enough proven shares to recover the root key.
+// nextCleanUp finds a member to remove because it has been unreachable for longer than the settings
+// allow. At least three voters must remain. The reachable voters must form a quorum of the current
+// configuration, and hold enough proven shares to recover the root key.
 func (p *VoterPlanner) nextCleanUp(voters []string) VoterChange {
 	after := time.Duration(p.Settings.CleanUpAfter) * time.Millisecond
 	if after <= 0 || !p.enoughReachable(p.deal.Provers, p.deal.Threshold) {
@@ -159,7 +160,7 @@ type QuorumError struct {
 	Unreachable       []string // remaining voters that are unreachable
 	Leaving           []string // reachable voters that are about to be demoted or removed
 	Reachable, Needed int      // remaining voters that are reachable, and the number required
-	DemoteFirst       bool     // a demotion would succeed, and the removal could follow it
+	DemoteFirst       bool     // whether demoting the member first would make the removal possible
 }
 
 func (e *QuorumError) Error() string {
@@ -194,7 +195,7 @@ func (mm *Manager) CheckQuorumWithout(ctx context.Context, id string, removed bo
 	rest := replica.Without(voters, id)
 	asked := rest
 	if slices.ContainsFunc(rest, func(other string) bool { return leaving(mm.store.Member(other)) }) {
-		asked = voters // probe the member only when it matters, so that removing a dead node is fast
+		asked = voters // probe the departing member only in this case, so that removing a dead node stays fast
 	}
 	e := &QuorumError{Needed: max(1, replica.Quorum(len(rest)))}
 	reachable := make(map[string]bool, len(asked))
@@ -227,8 +228,8 @@ func (mm *Manager) CheckQuorumWithout(ctx context.Context, id string, removed bo
 	return e
 }
 
-// IsLastTrustedVoter reports whether no voter other than id can serve clients, because all others
-// are quarantined or unapproved.
+// IsLastTrustedVoter reports whether the given member is the only voter that can serve clients,
+// because all others are quarantined or unapproved.
 func (mm *Manager) IsLastTrustedVoter(id string) bool {
 	voters := mm.replica.Voters()
 	return !slices.ContainsFunc(mm.store.Members(), func(m fsm.Member) bool {

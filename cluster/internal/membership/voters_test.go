@@ -18,19 +18,19 @@ import (
 // plannerFixture describes a VoterPlanner. Each string is a set of members, with one letter per
 // member.
 type plannerFixture struct {
-	voters, followers string // letters
-	unreachable       string // unreachable for an hour
-	unstable          string // that have only just begun to keep up
-	nonVoter          string // that are not to vote
-	waiting           string // that are not approved
+	voters, followers string // voters and non-voters in Raft's configuration
+	unreachable       string // members that have been unreachable for an hour
+	unstable          string // members that have only just caught up
+	nonVoter          string // members marked as non-voters
+	waiting           string // members that are not approved
 	quarantined       string
-	gone              string // servers that are no members
-	joined            string // members that are no servers
-	holders           string // who holds shares; "": nobody
+	gone              string // servers in Raft's configuration that are no longer members
+	joined            string // members that are not in Raft's configuration yet
+	holders           string // members that hold shares; "" for none
 	unsettled         bool
 	cleanUp           bool
-	self              string // default A
-	stabilize         int64  // ms, set by people; -1: not set
+	self              string // the leader's own ID; default "a"
+	stabilize         int64  // stabilization time in the settings, in milliseconds; -1 if unset
 }
 
 func (w plannerFixture) planner(now time.Time) *VoterPlanner {
@@ -189,8 +189,8 @@ func TestNextVoterChange(t *testing.T) {
 	}
 }
 
-// However many members are unreachable, clean-up removes one only if the reachable ones are a
-// majority of the current voters, and if three voters remain.
+// However many members are unreachable, clean-up removes a member only if the reachable voters are
+// a majority of the current voters, and if three voters remain.
 func TestCleanUpKeepsAQuorum(t *testing.T) {
 	for size := 1; size <= 7; size++ {
 		for dead := range size {
@@ -263,12 +263,12 @@ func TestHealthTracker(t *testing.T) {
 		if d := c.UnreachableFor("n2", time.Now()); d != 20*time.Second || c.Reachable("n2") || steady(0) {
 			t.Errorf("silent for %v, want 20s", d)
 		}
-		time.Sleep(24 * time.Hour) // this process is stopped between two rounds
+		time.Sleep(24 * time.Hour) // the leader's process is suspended between two polls
 		rounds(2)
 		if d := c.UnreachableFor("n2", time.Now()); d > 3*time.Second {
 			t.Errorf("the leader's own absence counts as silence: %v", d)
 		}
-		down, stall = false, 24*time.Hour // or in the middle of one
+		down, stall = false, 24*time.Hour // the leader's process is suspended during a poll
 		rounds(1)
 		stall = 0
 		if d := c.UnreachableFor("n2", time.Now()); d > 3*time.Second {

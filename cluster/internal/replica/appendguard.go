@@ -30,7 +30,8 @@ const maxAppendBytes = 256 << 10
 // that this node's safety does not depend on the sender.
 type AppendGuard struct {
 	RaftTransport
-	snapshot func() (index, term uint64) // the latest local snapshot; see appendguard_snapshot.go
+	// returns the position of the latest local snapshot; see appendguard_snapshot.go
+	snapshot func() (index, term uint64)
 	received chan raft.RPC
 	closing  sync.Once
 	closed   chan struct{}
@@ -75,7 +76,9 @@ func (g *AppendGuard) AppendEntries(
 	id raft.ServerID, to raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
 	args.Entries = limitEntries(args.Entries)
-	args = new(*args) // Raft reuses args, and a transport in memory may still read the request after its time-out
+	// copy args: Raft reuses them, and an in-memory transport may still read the request after a
+	// timeout
+	args = new(*args)
 	return g.RaftTransport.AppendEntries(id, to, clampCommitIndex(args), resp)
 }
 
@@ -110,7 +113,7 @@ func (g *AppendGuard) relay() {
 	}
 }
 
-// Close also closes the transport that this one wraps.
+// Close closes the guard and the underlying transport.
 func (g *AppendGuard) Close() error {
 	g.closing.Do(func() { close(g.closed) })
 	g.relayed.Wait()

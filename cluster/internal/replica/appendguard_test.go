@@ -16,7 +16,7 @@ import (
 type applied struct {
 	mu       sync.Mutex
 	commands []string
-	more     chan struct{} // one for each
+	more     chan struct{} // receives one value per applied command
 }
 
 func (a *applied) Apply(l *raft.Log) any {
@@ -39,7 +39,7 @@ func (a *applied) list() string {
 // without entries, and with a higher commit index. The follower must not apply the old entry. It
 // must apply the new leader's entry when that arrives.
 func TestUncommittedTailIsNotApplied(t *testing.T) {
-	const deposed, leads = 1, 2 // terms
+	const deposed, leads = 1, 2 // Raft terms of the old and the new leader
 	log := raft.NewInmemStore()
 	config := raft.DefaultConfig()
 	config.LocalID = "follower"
@@ -70,7 +70,7 @@ func TestUncommittedTailIsNotApplied(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	_, leader := raft.NewInmemTransportWithTimeout("leader", time.Minute) // of a build without the guard
+	_, leader := raft.NewInmemTransportWithTimeout("leader", time.Minute) // the leader's transport has no AppendGuard
 	leader.Connect(address, trans)
 	send := func(entries ...*raft.Log) {
 		t.Helper()
@@ -137,7 +137,7 @@ func TestCommitIndexSent(t *testing.T) {
 	}
 }
 
-// sizes is a transport that remembers how many bytes of entries each append carried.
+// sizes is a transport that records how many bytes of entries each AppendEntries request carried.
 type sizes struct {
 	RaftTransport
 	mu    sync.Mutex
@@ -224,7 +224,7 @@ func TestAppendsAreBoundedByBytes(t *testing.T) {
 	}
 }
 
-// An entry that is larger than the limit of an append is sent alone.
+// An entry that exceeds the size limit of AppendEntries is sent in a request of its own.
 func TestLargeEntryGoesAlone(t *testing.T) {
 	large := &raft.Log{Data: make([]byte, 2*maxAppendBytes)}
 	if got := limitEntries([]*raft.Log{large, {}}); len(got) != 1 {
@@ -237,7 +237,8 @@ func TestLargeEntryGoesAlone(t *testing.T) {
 
 func noSnapshot() (index, term uint64) { return 0, 0 }
 
-// A follower has a snapshot at index 10 and no log. Its leader believes that it is at index 5.
+// A follower has a snapshot at index 10 and no log, while the leader believes that the follower is
+// at index 5.
 func TestFollowerWithANewerSnapshot(t *testing.T) {
 	check := func(err error) {
 		t.Helper()
@@ -265,7 +266,7 @@ func TestFollowerWithANewerSnapshot(t *testing.T) {
 	leader.Connect(address, trans)
 	header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("leader"), Addr: []byte("leader")}
 	for _, last := range []uint64{7, 10, 11} {
-		for _, term := range []uint64{2, 1} { // the leader, and a deposed one
+		for _, term := range []uint64{2, 1} { // terms of the current leader and of a deposed leader
 			var installed raft.InstallSnapshotResponse
 			check(leader.InstallSnapshot("follower", address, &raft.InstallSnapshotRequest{
 				RPCHeader: header, SnapshotVersion: 1, Term: term, LastLogIndex: 5, LastLogTerm: 1,

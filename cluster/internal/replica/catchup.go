@@ -27,7 +27,7 @@ type CatchUp struct {
 	*Replica
 
 	mu    sync.Mutex
-	needs map[string]uint64 // first index needed, by lagging member; kept while the member is unreachable
+	needs map[string]uint64 // first log index that each lagging member needs; kept while the member is unreachable
 }
 
 // FetchApplied asks a member for the last index that it has applied.
@@ -101,14 +101,14 @@ func (c *CatchUp) run() {
 type retainedLog struct {
 	*logstore.Store
 	catchUp  *CatchUp
-	snapshot func() (index, term uint64) // the latest snapshot
+	snapshot func() (index, term uint64) // returns the position of the latest snapshot
 }
 
 // DeleteRange keeps old entries that a member needs, up to Config.CatchUpBytes. A later call
 // deletes them, because Raft always compacts from the first stored entry.
 func (l retainedLog) DeleteRange(from, to uint64) error {
 	c := l.catchUp
-	if at, _ := l.snapshot(); to > at || c.Disk.Status().Low { // entries after the snapshot are deleted for a conflict, not compaction
+	if at, _ := l.snapshot(); to > at || c.Disk.Status().Low { // deleting entries after the snapshot resolves a log conflict, and is not compaction
 		return l.Store.DeleteRange(from, to)
 	}
 	keep := c.pollMembers()
@@ -167,7 +167,8 @@ func (c *CatchUp) CaughtUp() bool {
 	defer cancel()
 	applied, err := c.FetchApplied(ctx, leader)
 	if err != nil {
-		return errors.Is(FromStatusError(err), ErrNotAllowed) // the leader does not accept this member's calls yet
+		// count as caught up if the leader does not accept this member's RPCs yet
+		return errors.Is(FromStatusError(err), ErrNotAllowed)
 	}
 	return c.Store.WaitApplied(ctx, applied-min(applied, slack)) == nil
 }

@@ -30,7 +30,7 @@ type Transport interface {
 	Limited() limit.Flood
 }
 
-// Config of a node. The node closes neither Transport nor Seal.
+// Config configures a node. The node closes neither Transport nor Seal.
 type Config struct {
 	ID      string
 	DataDir string
@@ -41,7 +41,7 @@ type Config struct {
 	Seal      seal.Seal
 	Directory *Directory
 	Transport Transport
-	Gossip    StartGossip // nil: no gossip
+	Gossip    StartGossip // starts gossip; nil disables it
 
 	// Seeds returns peer addresses to try when a member is not at its recorded address. It may be
 	// nil.
@@ -87,7 +87,7 @@ type Config struct {
 	// default logs the error and calls os.Exit.
 	Exit func(code int, why error)
 
-	Metrics prometheus.Registerer // nil: no metrics are registered
+	Metrics prometheus.Registerer // metrics registry; nil disables metrics
 }
 
 // DefaultStabilize is the default of Config.Stabilize: several times the duration of an election.
@@ -141,8 +141,8 @@ type Gossip interface {
 type GossipConfig struct {
 	ID       string
 	PeerAddr string               // where other nodes reach the peer port
-	Label    string               // names the cluster
-	Keys     [][]byte             // 32 bytes each; the first one encrypts
+	Label    string               // label that identifies the cluster
+	Keys     [][]byte             // gossip keys, 32 bytes each; the first key encrypts
 	Admit    func(id string) bool // reports whether id is a member
 }
 

@@ -13,7 +13,7 @@ import (
 type Peer = struct {
 	ID, Addr string
 	Key      [32]byte
-	Raft     bool // may open Raft streams to this node
+	Raft     bool // whether the peer may open Raft streams to this node
 	// Clients allows the peer to proxy client connections to this node and to report their source.
 	Clients bool
 }
@@ -26,8 +26,8 @@ type Directory struct {
 	overrides sync.Map // member ID to addrOverride
 }
 
-// addrOverride is a member's discovered address. It applies while the address in the state equals
-// replaces.
+// addrOverride is a member's discovered address. It applies only while the member's address in the
+// state still equals the replaces field.
 type addrOverride struct{ replaces, addr string }
 
 type directory struct {
@@ -35,14 +35,14 @@ type directory struct {
 	byKey map[[32]byte]Peer
 }
 
-// NewDirectory makes an empty directory.
+// NewDirectory returns an empty Directory.
 func NewDirectory() *Directory {
 	d := &Directory{}
 	d.Set(nil)
 	return d
 }
 
-// Peer finds a member by its id.
+// Peer returns the member with the given ID.
 func (d *Directory) Peer(id string) (Peer, bool) {
 	p, ok := d.current.Load().byID[id]
 	if m, moved := d.overrides.Load(id); moved && m.(addrOverride).replaces == p.Addr {
@@ -66,13 +66,13 @@ func (d *Directory) SetAddr(id, addr string) bool {
 	return !had || was != addrOverride{replaces: p.Addr, addr: addr}
 }
 
-// ByKey finds a member by its key.
+// ByKey returns the member with the given key fingerprint.
 func (d *Directory) ByKey(key [32]byte) (Peer, bool) {
 	p, ok := d.current.Load().byKey[key]
 	return p, ok
 }
 
-// IDs returns the members' ids in order.
+// IDs returns the members' IDs, sorted.
 func (d *Directory) IDs() []string { return slices.Sorted(maps.Keys(d.current.Load().byID)) }
 
 // Set replaces the members. It returns the IDs of those that were removed, changed their key, or

@@ -34,8 +34,8 @@ import (
 // measurements.
 const DiskCheckInterval = 250 * time.Millisecond
 
-// A server's default for Config.DiskReserve, and the lowest value to which a small file system
-// reduces it.
+// The default of Config.DiskReserve on a server, and the minimum to which the reserve is reduced on
+// a small file system.
 const (
 	DefaultReserve = 256 << 20
 	minReserve     = 16 << 20
@@ -47,10 +47,10 @@ var ErrDiskFull = errors.New("the leader's disk is nearly full, and no other vot
 // DiskStatus is the free space in the file system of the data directory.
 type DiskStatus struct {
 	Free    uint64 // bytes that this process may still write, including its ballast
-	Total   uint64 // of the file system
+	Total   uint64 // size of the file system in bytes
 	Reserve uint64 // bytes reserved; 0 disables monitoring
-	Low     bool   // less than the reserve is free: this node does not lead
-	Full    bool   // almost nothing is free: this node appends no commands to its log
+	Low     bool   // free space is below the reserve, so this node avoids leadership
+	Full    bool   // almost no space is free, so this node appends no commands to its log
 }
 
 // Describe returns a message for operators.
@@ -62,19 +62,19 @@ func (d DiskStatus) Describe() string {
 // Disk watches the file system of the data directory.
 type Disk struct {
 	dir     string
-	ballast string // path of the file that takes up half of the reserve
+	ballast string // path of the ballast file, which occupies half of the reserve
 	reserve uint64
 	log     *slog.Logger
 	statfs  func(dir string) (free, total uint64, err error)
 
 	mu          sync.Mutex // serializes Measure
 	ballastSize uint64     // size of the ballast in bytes
-	failed      bool       // the last measurement failed
+	failed      bool       // whether the last measurement failed
 
 	appended atomic.Int64 // bytes appended since admitAppend last measured
 
 	status          atomic.Pointer[DiskStatus]
-	RejectProposals atomic.Bool // the disk is low and no other voter could take over
+	RejectProposals atomic.Bool // set while disk space is low and no other voter can take over
 }
 
 // openDisk takes the first measurement, which may delete the ballast so that the state can be
@@ -132,11 +132,11 @@ func (d *Disk) Measure() DiskStatus {
 	now := DiskStatus{Free: free + d.ballastSize, Total: total, Reserve: d.reserve}
 	mark := d.reserve
 	if was.Low {
-		mark += d.reserve / 8 // hysteresis
+		mark += d.reserve / 8 // hysteresis, so that the status does not flap
 	}
 	now.Low = now.Free < mark
-	// Journaled entries need space in the database later, and a quarter of a small reserve is too
-	// little for them.
+	// The threshold also leaves room to move the journal's entries to the database, for which a
+	// quarter of a small reserve is not enough.
 	full := max(d.reserve/4, min(minReserve/4+logstore.JournalBytes, d.reserve*3/8))
 	now.Full = now.Free < full || was.Full && now.Free < full+d.reserve/8
 	switch {
@@ -174,7 +174,8 @@ func (d *Disk) createBallast() {
 	d.ballastSize = d.reserve / 2
 }
 
-// admitAppend returns an error if the disk is too full to append size bytes of commands to the log.
+// admitAppend returns an error if the disk is too full to append commands of the given size, in
+// bytes, to the log.
 func (d *Disk) admitAppend(size int) error {
 	if d.appended.Add(int64(size)) > int64(d.reserve/64) {
 		d.appended.Store(0)

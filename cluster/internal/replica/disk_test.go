@@ -53,14 +53,14 @@ func TestDiskMarks(t *testing.T) {
 			t.Errorf("%s: append: %v", step.name, err)
 		}
 	}
-	// What cannot be read changes nothing.
+	// A failed measurement leaves the status unchanged.
 	was := d.Status()
 	s.err = errors.New("gone")
 	s.free = 0
 	if d.Measure() != was {
 		t.Errorf("a failed look: %+v", d.Status())
 	}
-	// Who appends fast does not wait for the next look.
+	// Appending many bytes triggers a measurement before the next periodic check.
 	s.err, s.free = nil, 0
 	if err := d.admitAppend(reserve/64 - 10000); err != nil || d.Status().Low {
 		t.Errorf("before a look is due: %+v, %v", d.Status(), err)
@@ -77,7 +77,8 @@ func TestDiskMarks(t *testing.T) {
 	}
 }
 
-// A node uses the ballast of an earlier run, and deletes it if no space is reserved any more.
+// A node reuses the ballast file of an earlier run, and deletes the file if the disk reserve has
+// been disabled.
 func TestDiskBallastOfAnEarlierRun(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "reserve")

@@ -24,7 +24,7 @@ var (
 	ErrClockSkew = errors.New("this leader's clock differs by more than 2 s from the clocks of a majority: check time synchronization on this node")
 	// ErrShutdown means that this node is stopping. Nothing was proposed.
 	ErrShutdown = errors.New("this node is shutting down: ask another node")
-	// ErrCommand means that an encoded record cannot be decoded. That is a bug of this program.
+	// ErrCommand means that an encoded record cannot be decoded, which indicates a bug.
 	ErrCommand = errors.New("the encoded command cannot be decoded; please report this as a bug")
 	// ErrNotAllowed denies an RPC from another node, for example one that is not a member, is
 	// unapproved or is quarantined.
@@ -108,6 +108,6 @@ func ResultError(result fsm.Result) error {
 	return &CodeError{Code: result.Code, Changed: result.Changed}
 }
 
-// ErrTooOld means that this node's build does not know the cluster's level.
+// ErrTooOld means that this node's build does not support the cluster's feature level.
 var ErrTooOld = errors.New(
 	"this hizod is older than the cluster's feature level: install the hizod that the other nodes run")

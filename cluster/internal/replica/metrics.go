@@ -79,7 +79,7 @@ func (r *Replica) registerGauges(reg prometheus.Registerer) {
 
 // proposerMetrics are the metrics of group commit.
 type proposerMetrics struct {
-	committed, rejected, overloaded, unknown prometheus.Counter // records by outcome
+	committed, rejected, overloaded, unknown prometheus.Counter // record counts by outcome
 
 	commitDuration, entryRecords, entryBytes prometheus.Histogram
 }

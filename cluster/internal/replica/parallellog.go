@@ -36,15 +36,15 @@ type TwoStepLog interface {
 type ParallelLog struct {
 	TwoStepLog
 	halt  func(error)
-	raft  atomic.Pointer[raft.Raft] // nil while Raft starts
-	write atomic.Pointer[logWrite]  // in progress or failed; nil if all entries are on disk
+	raft  atomic.Pointer[raft.Raft] // Raft instance; nil while Raft starts
+	write atomic.Pointer[logWrite]  // write that is in progress or has failed; nil if all entries are on disk
 }
 
 // logWrite is an append that continues after StoreLogs has returned.
 type logWrite struct {
-	entries []*raft.Log // contiguous
+	entries []*raft.Log // entries with consecutive indexes
 	done    chan struct{}
-	err     error // set before done is closed
+	err     error // result of the write; set before done is closed
 }
 
 // NewParallelLog wraps log. It calls halt if a write fails after StoreLogs has returned. Raft must
@@ -56,10 +56,12 @@ func NewParallelLog(log TwoStepLog, halt func(error)) *ParallelLog {
 // SetRaft enables parallel writes. Call it once Raft has started.
 func (l *ParallelLog) SetRaft(r *raft.Raft) { l.raft.Store(r) }
 
-// WrapTransport returns a transport that enforces rule 2.
+// WrapTransport returns a transport that withholds a follower's response from Raft until the
+// entries are on the local disk (rule 2 of ParallelLog).
 func (l *ParallelLog) WrapTransport(t RaftTransport) RaftTransport { return parallelTransport{t, l} }
 
-// WrapSnapshots returns a snapshot store that enforces rule 6.
+// WrapSnapshots returns a snapshot store that waits for a pending log write (rule 6 of
+// ParallelLog).
 func (l *ParallelLog) WrapSnapshots(s raft.SnapshotStore) raft.SnapshotStore {
 	return parallelSnapshots{s, l}
 }
@@ -69,8 +71,9 @@ func (l *ParallelLog) isLeader() bool {
 	return r != nil && r.State() == raft.Leader
 }
 
-// mayReturnEarly implements rule 1. The configuration cannot change concurrently, because Raft
-// changes it in the goroutine that appends.
+// mayReturnEarly reports whether StoreLogs may return before the entries are on disk (rule 1 of
+// ParallelLog). Raft's configuration cannot change concurrently, because Raft changes it in the
+// goroutine that appends.
 func (l *ParallelLog) mayReturnEarly(entries []*raft.Log) bool {
 	if len(entries) == 0 || !l.isLeader() {
 		return false
@@ -153,7 +156,8 @@ func (l *ParallelLog) DeleteRange(from, to uint64) error {
 	return l.TwoStepLog.DeleteRange(from, to)
 }
 
-// parallelTransport enforces rule 2 of ParallelLog.
+// parallelTransport withholds a follower's response from Raft until the entries are on the local
+// disk (rule 2 of ParallelLog).
 type parallelTransport struct {
 	RaftTransport
 	log *ParallelLog
@@ -170,9 +174,9 @@ func (t parallelTransport) AppendEntries(
 	return t.log.waitForWrite(args.Entries[len(args.Entries)-1].Index)
 }
 
-// parallelSnapshots enforces rule 6 of ParallelLog. A deposed leader may receive a snapshot that
-// invalidates its log, and an entry written after that would wrongly remain in the log
-// (logstore/snapshot.go).
+// parallelSnapshots makes snapshots wait for a pending log write (rule 6 of ParallelLog). A deposed
+// leader may receive a snapshot that invalidates its log, and an entry written after that would
+// wrongly remain in the log (logstore/snapshot.go).
 type parallelSnapshots struct {
 	raft.SnapshotStore
 	log *ParallelLog

@@ -55,14 +55,15 @@ func (p *PeerClients) conn(id string) (*grpc.ClientConn, error) {
 }
 
 // Warm connects to members in advance. Followers rarely call each other, but a new leader has to
-// call all of them at once. Handshakes, each with signatures of two HSMs, would delay it.
+// call all members at once, and would be delayed by handshakes that each need signatures from two
+// HSMs.
 func (p *PeerClients) Warm(self string, ids []string) {
 	for _, id := range ids {
 		if id == self {
 			continue
 		}
 		if conn, err := p.conn(id); err == nil {
-			conn.Connect() // does nothing if there is a connection
+			conn.Connect() // no-op if already connected
 		}
 	}
 }
@@ -102,7 +103,7 @@ func DialOptions(t Transport, dial func(context.Context, string) (net.Conn, erro
 	}
 }
 
-// failingConn makes all calls to a member fail.
+// failingConn is a gRPC connection on which every call fails.
 type failingConn struct{ err error }
 
 func (u failingConn) Invoke(context.Context, string, any, any, ...grpc.CallOption) error {

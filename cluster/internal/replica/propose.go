@@ -18,9 +18,9 @@ import (
 const (
 	maxQueueBytes = 16 << 20
 	maxQueueCount = 16384
-	// maxInflightEntries is how many entries Raft commits at the same time. With two, an idle
-	// machine commits more records. A busy machine is faster with one, because the entries are
-	// larger then (docs/bench.md).
+	// maxInflightEntries is how many entries may be in flight in Raft at once. Two give more
+	// throughput on an idle machine, but one is faster on a busy machine, because the batches are
+	// larger (docs/bench.md).
 	maxInflightEntries = 1
 )
 
@@ -49,9 +49,9 @@ type Proposer struct {
 	raft   applier
 	now    func() int64 // local clock, Unix milliseconds
 	leader func() LeaderInfo
-	leads  func() bool // Raft's view, which changes before the node calls Hold or CloseWith
+	leads  func() bool // reports whether Raft is the leader, which changes before the node calls Hold or CloseWith
 
-	wake    chan struct{} // capacity 1: there may be records to propose
+	wake    chan struct{} // capacity 1; signals that there may be records to propose
 	slots   chan struct{} // semaphore for the entries in flight
 	stop    chan struct{}
 	wg      sync.WaitGroup
@@ -66,7 +66,7 @@ type Proposer struct {
 	inflight map[*inflightEntry]struct{}
 	last     int64  // cluster time of the newest entry proposed
 	jump     func() // requests a clock check; called at most once per OpenAt
-	stopped  bool   // Shutdown was called
+	stopped  bool   // whether Shutdown was called
 
 	stepped func(now int64) bool // reports an unconfirmed forward step of the clock; may be nil
 
@@ -87,8 +87,8 @@ const (
 // signaled, and the caller before and after. A proposal that the caller abandons is not reused.
 type proposal struct {
 	record []byte
-	since  time.Time     // when it was queued
-	done   chan struct{} // capacity 1
+	since  time.Time     // time at which the record was queued
+	done   chan struct{} // buffered channel of capacity 1
 	result fsm.Result
 	err    error
 }
@@ -97,7 +97,7 @@ type proposal struct {
 type inflightEntry struct {
 	metrics *proposerMetrics
 	batch   []*proposal
-	records [][]byte // copied from batch, whose proposals callers reuse after Shutdown
+	records [][]byte // records copied from batch, because callers reuse the proposals after Shutdown
 	once    sync.Once
 }
 
@@ -134,9 +134,9 @@ func (p *Proposer) Hold() {
 	p.state, p.steppedDown = proposerHolding, false
 }
 
-// OpenAt starts proposing. since is the state's cluster time, the lower bound for the next entry.
-// Whenever the local clock is more than fsm.MaxClockStep ahead of the last entry, the proposer
-// returns to holding and calls jump once.
+// OpenAt starts proposing. The since argument is the state's cluster time, which is the lower bound
+// for the next entry. Whenever the local clock is more than fsm.MaxClockStep ahead of the last
+// entry, the proposer holds records again and calls the jump function once.
 func (p *Proposer) OpenAt(since int64, jump func()) {
 	p.mu.Lock()
 	p.state, p.last, p.jump, p.steppedDown = proposerOpen, since, jump, false
@@ -144,8 +144,9 @@ func (p *Proposer) OpenAt(since int64, jump func()) {
 	p.signal()
 }
 
-// HoldIf adds a second condition under which the proposer holds and calls OpenAt's jump: that
-// stepped returns true for the local time.
+// HoldIf registers a second condition for holding records. Whenever the stepped function returns
+// true for the local time, the proposer holds and calls the jump function that was passed to
+// OpenAt.
 func (p *Proposer) HoldIf(stepped func(now int64) bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -160,9 +161,9 @@ func (p *Proposer) ResetTime(to int64) {
 	p.last = to
 }
 
-// CloseWith closes the proposer. Queued and new records fail with why, without being proposed. If
-// leadership is lost during a transfer, records instead wait for Resume, when the new leader is
-// known.
+// CloseWith closes the proposer. Queued and new records fail with the given error, without being
+// proposed. If leadership is lost during a transfer, records instead wait for Resume, when the new
+// leader is known.
 func (p *Proposer) CloseWith(why error) {
 	p.mu.Lock()
 	p.state, p.closeErr = proposerClosed, why
@@ -237,7 +238,7 @@ func (p *Proposer) Propose(ctx context.Context, record []byte, enqueued func()) 
 		return fsm.Result{}, fmt.Errorf("nothing was proposed: %w", ctx.Err())
 	}
 	select {
-	case <-it.done: // completed in the meantime
+	case <-it.done: // the proposal completed in the meantime
 		result, err := it.result, it.err
 		p.recycle(it)
 		return result, err
@@ -482,7 +483,7 @@ func (f *inflightEntry) finish(response any) {
 	}
 	f.once.Do(func() {
 		f.metrics.committed.Add(float64(len(f.batch)))
-		now := time.Now() // once per entry: reading the clock costs as much as an observation
+		now := time.Now() // read the clock once per entry: it costs as much as a histogram observation
 		for i, it := range f.batch {
 			f.metrics.commitDuration.Observe(now.Sub(it.since).Seconds())
 			it.result = results[i]
@@ -491,8 +492,8 @@ func (f *inflightEntry) finish(response any) {
 	})
 }
 
-// ProposeDirect commits one record in its own entry with cluster time at, bypassing the queue. The
-// proposer must be holding or drained.
+// ProposeDirect commits one record in its own entry with the given cluster time, bypassing the
+// queue. The proposer must be holding or drained.
 func (p *Proposer) ProposeDirect(ctx context.Context, record []byte, at int64) (fsm.Result, error) {
 	data, err := encodeEntry(fsm.Entry{Time: at, Records: [][]byte{record}})
 	if err != nil {
@@ -531,7 +532,7 @@ func EncodeRecord(cmd fsm.Command) ([]byte, error) {
 	return record, nil
 }
 
-// encodeEntry encodes an entry, and checks the result in the same way.
+// encodeEntry encodes a log entry, and verifies that the result can be decoded.
 func encodeEntry(entry fsm.Entry) ([]byte, error) {
 	data := fsm.EncodeEntry(entry)
 	back, err := fsm.DecodeEntry(data)

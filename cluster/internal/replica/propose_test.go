@@ -106,7 +106,7 @@ func (p *Proposer) proposeAsync(t *testing.T, ctx context.Context, action string
 	return out
 }
 
-// The result that a caller gets for each possible outcome of an entry. "persisted" is an entry
+// Each possible outcome of an entry gives the caller the right result. "persisted" is an entry
 // whose write failed but that is in the log anyway. It must never be reported as a definite
 // failure.
 func TestProposalOutcomes(t *testing.T) {
@@ -205,8 +205,8 @@ func TestHolding(t *testing.T) {
 	}
 }
 
-// If a caller gives up while its record still waits, nothing was proposed. Otherwise the outcome is
-// unknown.
+// If a caller gives up while its record is still queued, nothing is proposed. If it gives up later,
+// the outcome is unknown.
 func TestGiveUp(t *testing.T) {
 	p, r := testProposer(t)
 	p.Hold()
@@ -324,7 +324,8 @@ func TestEntryTimeOfAnEarlierTerm(t *testing.T) {
 	}
 }
 
-// The cluster time of entries never goes back, and moves far ahead only after a jump.
+// The cluster time of entries never decreases, and advances by a large step only after a confirmed
+// clock jump.
 func TestEntryTime(t *testing.T) {
 	r := newFakeRaft()
 	now := int64(1000)
@@ -390,7 +391,7 @@ func TestRecordsBeforeATermIsHandled(t *testing.T) {
 	p.CloseWith(ErrNotLeading)
 	waits = p.proposeAsync(t, t.Context(), "early")
 	leads.Store(false)
-	p.CloseWith(ErrNotLeading) // lost again at once
+	p.CloseWith(ErrNotLeading) // leadership is lost again immediately
 	var moved *NotLeaderError
 	if got := <-waits; !errors.As(got.err, &moved) || moved.Leader.ID != "n9" {
 		t.Errorf("a term that did not begin: %v", got.err)

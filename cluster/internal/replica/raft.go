@@ -16,7 +16,7 @@ import (
 type Profile string
 
 // With LAN, a new leader is elected within a second (in simulations: median 0.59 s, 95th percentile
-// 0.80 s). WAN uses Raft's default time-outs, for links with a delay of about 100 ms.
+// 0.80 s). WAN uses Raft's default timeouts, for links with a latency of about 100 ms.
 const (
 	LAN Profile = "lan"
 	WAN Profile = "wan"
@@ -31,8 +31,8 @@ const (
 	catchUpBytes  = 2 << 30
 )
 
-// maxAppendEntries is how many entries a leader sends at once. A distant follower gets that many in
-// each round trip. AppendGuard limits their bytes.
+// maxAppendEntries is the maximum number of entries per AppendEntries request, and so per round
+// trip to a follower. AppendGuard limits their size in bytes.
 const maxAppendEntries = 64
 
 func RaftConfig(cfg Config, notify chan<- bool) (*raft.Config, error) {
@@ -40,9 +40,9 @@ func RaftConfig(cfg Config, notify chan<- bool) (*raft.Config, error) {
 	rc.LocalID = raft.ServerID(cfg.ID)
 	switch cfg.Profile {
 	case LAN, "":
-		// A follower's election timer lasts between one and two heartbeat time-outs. An election
-		// also has to wait for the timer of another follower. With three nodes, 95 % of elections
-		// end within 2.7 heartbeat time-outs.
+		// A follower's election timer lasts between one and two heartbeat timeouts. An election
+		// also has to wait for the timer of another follower. With three nodes, 95% of elections
+		// finish within 2.7 heartbeat timeouts.
 		rc.HeartbeatTimeout = 300 * time.Millisecond
 		rc.ElectionTimeout = 300 * time.Millisecond
 		rc.LeaderLeaseTimeout = 300 * time.Millisecond
@@ -83,7 +83,7 @@ func raftLogger(log *slog.Logger, name string) hclog.Logger {
 type lineLogger struct {
 	log    *slog.Logger
 	began  time.Time
-	counts map[string]int // occurrences since began, by message without its error, which may contain a varying port
+	counts map[string]int // occurrences of each message in the current minute; keys omit the error, whose port may vary
 }
 
 const maxRepeats = 3

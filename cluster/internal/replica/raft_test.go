@@ -10,13 +10,13 @@ import (
 	"time"
 )
 
-// While a member is down, Raft repeats its messages. They do not fill the program's log, and other
+// While a member is down, Raft repeats its log messages. The repeats are rate-limited, and other
 // messages still appear.
 func TestRaftLogIsRateLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
 		log := raftLogger(slog.New(slog.NewTextHandler(&out, nil)), "raft")
-		for i := range 600 { // ten minutes
+		for i := range 600 { // 600 iterations simulate ten minutes
 			for range 5 {
 				log.Error("failed to heartbeat to", "peer", "n2", "error",
 					errors.New("read: port "+strings.Repeat("1", i%7)))

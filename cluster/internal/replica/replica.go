@@ -27,7 +27,7 @@ type Replica struct {
 	Config Config
 	Log    *slog.Logger
 
-	Store     *fsm.Store // only Raft's Apply goroutine writes it
+	Store     *fsm.Store // replicated state; written only by Raft's Apply goroutine
 	Logs      *logstore.Store
 	Snapshots *snapshot.Store
 	Disk      *Disk
@@ -44,7 +44,7 @@ type Replica struct {
 
 	cancel     context.CancelCauseFunc
 	raftConfig *raft.Config
-	parallel   *ParallelLog // Logs, as Raft uses it
+	parallel   *ParallelLog // wrapper around Logs that Raft writes through
 	metrics    *eventMetrics
 }
 

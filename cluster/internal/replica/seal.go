@@ -15,8 +15,8 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// Files in the data directory that are encrypted by the seal. Each name is also the label that the
-// file's content is bound to, except that HeadFile is bound to HeadLabel.
+// Files in the data directory that are encrypted by the seal. Each file's content is bound to its
+// name as a label, except that HeadFile is bound to HeadLabel.
 const (
 	MembersFile  = "members"
 	HeadFile     = "head"
@@ -44,7 +44,7 @@ func BoundToSeal(dataDir string) bool {
 			return true
 		}
 	}
-	// a restored node has none of the files before it has run
+	// a restored node has only a snapshot until its first start
 	snapshots, _ := os.ReadDir(filepath.Join(dataDir, "snapshots"))
 	return len(snapshots) > 0 && exists("raft.db")
 }

@@ -16,9 +16,9 @@ import (
 type SealedFile[T any] struct {
 	seal seal.Seal
 	Path string
-	name string // bound to the contents, so that files cannot be swapped
+	name string // label bound to the contents, so that files cannot be swapped
 
-	loaded bool // cached and exists are valid
+	loaded bool // whether the fields cached and exists are valid
 	exists bool
 	cached T
 }

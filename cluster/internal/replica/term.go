@@ -30,8 +30,8 @@ type Term struct {
 	clock  func() time.Time
 }
 
-// NewTerm returns a Term of leader. With number 0, its records are valid in any term, which suits
-// work done for a request.
+// NewTerm returns a Term that commits records through the given leader. If number is 0, the records
+// are valid in any Raft term, which suits work done for a client request.
 func NewTerm(leader Leader, number uint64, clock func() time.Time) *Term {
 	return &Term{leader: leader, number: number, clock: clock}
 }
@@ -39,13 +39,13 @@ func NewTerm(leader Leader, number uint64, clock func() time.Time) *Term {
 // Number returns the Raft term, or 0 if the records are valid in any term.
 func (t *Term) Number() uint64 { return t.number }
 
-// ID returns the id of the node that leads.
+// ID returns the leader's node ID.
 func (t *Term) ID() string { return t.leader.ID() }
 
 // Store returns the replicated state.
 func (t *Term) Store() *fsm.Store { return t.leader.Store() }
 
-// Keyring returns the keys, or ErrSealed.
+// Keyring returns the cluster's keyring, or ErrSealed if this node is sealed.
 func (t *Term) Keyring() (*keyring.Keyring, error) { return t.leader.Keyring() }
 
 // Now returns the cluster time that the next log entry would have.
@@ -55,7 +55,7 @@ func nextTime(store *fsm.Store, clock func() time.Time) time.Time {
 	return time.UnixMilli(max(store.Time(), clock().UnixMilli()))
 }
 
-// Propose commits a record, with an audit record for each of audits. It returns the errors of
+// Propose commits a record together with the given audit records. It returns the errors of
 // Node.Propose, or *CodeError if Apply rejected the record.
 func (t *Term) Propose(ctx context.Context, body fsm.Body, audits ...fsm.Audit) (fsm.Result, error) {
 	return t.ProposeOn(ctx, nil, body, audits...)
@@ -75,14 +75,14 @@ func (t *Term) ProposeOn(
 	return result, ResultError(result)
 }
 
-// Released is a secret value that a leader task has read, with an audit record.
+// Released is a secret value that a leader task has read. The read has been audited.
 type Released struct {
-	Ref   fsm.Ref // with the version that was released
+	Ref   fsm.Ref // reference to the secret, including the version that was read
 	Value map[string]secret.Bytes
 }
 
-// Release reads secret values for a leader task, such as a database credential. body names the
-// values, and audits has one element for each. The values are decrypted only after the record has
+// Release reads secret values for a leader task, such as a database credential. The body names the
+// values, and each value needs one audit record. The values are decrypted only after the record has
 // committed. The caller must wipe them.
 func (t *Term) Release(ctx context.Context, body fsm.Body, audits ...fsm.Audit) ([]Released, error) {
 	result, err := t.Propose(ctx, body, audits...)
@@ -112,7 +112,7 @@ func (t *Term) Release(ctx context.Context, body fsm.Body, audits ...fsm.Audit) 
 	return out, nil
 }
 
-// WipeReleased clears values.
+// WipeReleased zeroes the values in list.
 func WipeReleased(list []Released) {
 	for _, r := range list {
 		envelope.WipeValue(r.Value)

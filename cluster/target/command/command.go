@@ -36,10 +36,10 @@ import (
 // Program is an entry in the node's allowlist of programs. A rotation can only select one of these,
 // by name.
 type Program struct {
-	Path    string        // absolute; a file that only its owner may write
-	Args    []string      // after the path
+	Path    string        // absolute path of the program; only the file's owner may have write permission
+	Args    []string      // command-line arguments, without the program name
 	User    string        // the user to run as; required if hizod runs as root
-	Timeout time.Duration // default 20 s
+	Timeout time.Duration // time limit for one run; default 20 s
 	// SameUser lets the program run as hizod's own user if hizod is not root. The program can then
 	// read everything that hizod can, including the PIN file.
 	SameUser bool
@@ -81,7 +81,7 @@ func New(allowed map[string]Program) (target.Target, error) {
 	return &rotator{maps.Clone(allowed)}, nil
 }
 
-// credentialOf finds a user, who must not be root.
+// credentialOf looks up the OS user to run a program as. It rejects root.
 func credentialOf(name string) (*syscall.Credential, error) {
 	u, err := user.Lookup(name)
 	if err != nil {
@@ -153,7 +153,7 @@ func (c *rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report
 	return r
 }
 
-// Stage has the program verify the current value, and generates the next one.
+// Stage runs the program to verify the current value, and then generates the next value.
 func (c *rotator) Stage(ctx context.Context, a target.Attempt) (target.Value, error) {
 	s := target.Step{Kind: "command", Name: "stage"}
 	_, g, err := c.read(a.Config)
@@ -173,7 +173,7 @@ func (c *rotator) Verify(ctx context.Context, a target.Attempt) error {
 func (c *rotator) Retire(ctx context.Context, a target.Attempt) error { return c.run(ctx, "retire", a) }
 func (c *rotator) Fence(ctx context.Context, a target.Attempt) error  { return c.run(ctx, "fence", a) }
 
-// input is what the program reads. Values are in base64.
+// input is the JSON object that the program reads from stdin. Secret values are base64-encoded.
 type input struct {
 	Version int               `json:"version"`
 	Stage   string            `json:"stage"` // apply, verify, retire or fence
@@ -252,6 +252,6 @@ func (c *Program) prepare(ctx context.Context, stdin []byte) (*exec.Cmd, error) 
 		cmd.SysProcAttr.Credential = credential
 	}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	cmd.WaitDelay = time.Second // for a process that has left the group and keeps standard input open
+	cmd.WaitDelay = time.Second // do not hang if a child left the process group and keeps stdin open
 	return cmd, closeOnExec()
 }

@@ -19,7 +19,7 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// program is a shell script that a rotation may run, and the folder to which it writes.
+// program is a shell script for a rotation to run, and the directory that it writes its output to.
 type program struct {
 	target.Target
 	dir string
@@ -36,7 +36,7 @@ func (p *program) read(t *testing.T, name string) string {
 
 func newProgram(t *testing.T, script string, change func(*command.Program)) *program {
 	t.Helper()
-	dir, err := os.MkdirTemp("/tmp", "hizo-command-") // t.TempDir is below folders that other users can't enter
+	dir, err := os.MkdirTemp("/tmp", "hizo-command-") // other users cannot access the parents of t.TempDir
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -73,7 +73,7 @@ func commandAttempt() target.Attempt {
 	}
 }
 
-// The program gets the values only on standard input, and no environment variables of the server.
+// The program receives secret values only on stdin, and inherits none of the server's environment.
 func TestCommandInput(t *testing.T) {
 	t.Setenv("CANARY_ENVIRONMENT", "canary")
 	open, err := os.Open("/etc/passwd")
@@ -81,7 +81,7 @@ func TestCommandInput(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer open.Close()
-	// As a C library would open it: without close-on-exec.
+	// Clear close-on-exec, to simulate a file that a C library opened.
 	if _, _, errno := syscall.Syscall(syscall.SYS_FCNTL, open.Fd(), syscall.F_SETFD, 0); errno != 0 {
 		t.Fatal(errno)
 	}
@@ -149,7 +149,7 @@ func TestCommandExitCodes(t *testing.T) {
 		{"exit 65", "refused", true},
 		{"echo canary-new >&2; exit 3", "exited with code 3", false},
 		{"kill -SEGV $$", "signal", false},
-		{"exec 0<&-; exit 0", "", false}, // it need not read
+		{"exec 0<&-; exit 0", "", false}, // a program does not have to read stdin
 	} {
 		err := newProgram(t, c.script, nil).Verify(t.Context(), commandAttempt())
 		switch {
@@ -164,9 +164,9 @@ func TestCommandExitCodes(t *testing.T) {
 	}
 }
 
-// When the time of a program is over, it is killed together with the processes that it has started.
+// A program that times out is killed together with its child processes.
 func TestCommandTimeout(t *testing.T) {
-	// On a busy machine, the time can be over before the program has started its child.
+	// On a busy machine, the timeout can expire before the program has started its child.
 	var child string
 	for timeout := 300 * time.Millisecond; child == ""; timeout *= 2 {
 		if timeout > 20*time.Second {
@@ -188,7 +188,7 @@ func TestCommandTimeout(t *testing.T) {
 	deadline := time.Now().Add(10 * time.Second)
 	for {
 		stat, err := os.ReadFile("/proc/" + child + "/stat")
-		if err != nil || strings.Contains(string(stat), ") Z ") { // nobody may be there to reap it
+		if err != nil || strings.Contains(string(stat), ") Z ") { // a zombie counts as dead, because there may be no init process to reap it
 			return
 		}
 		if time.Now().After(deadline) {

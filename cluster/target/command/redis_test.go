@@ -22,7 +22,7 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// asProgram is the argument with which this test binary acts as the program of a target "command".
+// asProgram is the argument that makes this test binary act as the program of a "command" target.
 const asProgram = "rotate-redis"
 
 func TestMain(m *testing.M) {
@@ -32,8 +32,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// rotateRedis is such a program, as an administrator would write it. It reads the object that
-// docs/targets.md describes, and changes a Redis user.
+// rotateRedis is a rotation program as an administrator would write one. It reads the JSON input
+// that docs/targets.md describes, and changes a Redis user.
 func rotateRedis(r io.Reader) int {
 	var in struct {
 		Stage   string
@@ -72,8 +72,8 @@ func rotateRedis(r io.Reader) int {
 	return 1
 }
 
-// A program that changes a real server passes the tests of all targets. So it gets all that it
-// needs on its standard input, and its exit codes are understood.
+// A program that rotates a real Redis user passes the target conformance suite. This shows that its
+// stdin has all the input it needs, and that its exit codes are interpreted correctly.
 func TestCommandRedis(t *testing.T) {
 	t.Parallel()
 	db := servertest.StartRedis(t)
@@ -101,7 +101,7 @@ func TestCommandRedis(t *testing.T) {
 				return through
 			},
 			Server:  targettest.Server{Port: db.Port, Stop: db.Stop, Start: db.Start, Log: db.Log},
-			Overlap: true, External: true, Stride: 3, // each call starts a process
+			Overlap: true, External: true, Stride: 3, // Stride saves time, because each call starts a process
 		}
 	})
 }

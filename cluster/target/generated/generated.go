@@ -109,7 +109,7 @@ func pemPair(key crypto.Signer, err error) (private, public []byte, _ error) {
 // Spec describes how to generate a value.
 type Spec struct {
 	Field    string
-	key      string // kind of key pair; "": random text
+	key      string // type of key pair; empty for random text
 	length   int
 	alphabet string
 }
@@ -137,7 +137,7 @@ func ReadSpec(o *target.Options) Spec {
 	return g
 }
 
-// Generate returns old with a new value in its field.
+// Generate returns the fields of old, with the configured field set to a newly generated value.
 func (g Spec) Generate(s target.Step, old target.Value) (target.Value, error) {
 	next := make(target.Value, len(old)+2)
 	maps.Copy(next, old)
@@ -173,7 +173,7 @@ func (rotator) Stage(_ context.Context, a target.Attempt) (target.Value, error) 
 	return g.Generate(s, a.Old)
 }
 
-// Verify checks that the value is there.
+// Verify checks that the new version has the generated field.
 func (rotator) Verify(_ context.Context, a target.Attempt) error {
 	s := target.Step{Kind: "generated", Name: "verify"}
 	g, err := readOptions(a.Config)

@@ -23,25 +23,25 @@ var shippedDescriptions embed.FS
 // description lists the HTTP requests that rotate a key at a service. docs/api-keys.md describes
 // the format.
 type description struct {
-	URL      string            // default of option url
-	Accounts []string          // default of option accounts
-	Admin    map[string]string // headers of all requests but Login and Proof
+	URL      string            // default value of the "url" option
+	Accounts []string          // default value of the "accounts" option
+	Admin    map[string]string // headers sent with every request except Login and Proof
 
-	Login *keyRequest // gets a short-lived token for Admin; optional
-	Check *keyRequest // succeeds if {account.username} can be rotated; optional
-	Make  *keyRequest // sets {new.password}, or extracts it from the response
+	Login *keyRequest // optional request that gets a short-lived token for the Admin headers
+	Check *keyRequest // optional request that succeeds if {account.username} can be rotated
+	Make  *keyRequest // request that sets {new.password}, or whose response contains it
 	Proof *keyRequest // a read-only request that authenticates with {key.password}
-	End   *keyRequest // revokes {old.…}
-	Left  *keyRequest // lists the keys of an account; nil: an account has one key
+	End   *keyRequest // request that revokes the old key, {old.…}
+	Left  *keyRequest // request that lists an account's keys; nil if an account has only one key
 }
 
 // keyRequest is one request of a description.
 type keyRequest struct {
-	Do          string // "DELETE /keys/{old.id}"
+	Do          string // method and path, such as "DELETE /keys/{old.id}"
 	Headers     map[string]string
 	JSON        any
-	OK, Refused []string          // responses: "404", or "401 /reason=Login failed"
-	Take        map[string]string // placeholder: JSON pointer into the response
+	OK, Refused []string          // response patterns, such as "404" or "401 /reason=Login failed"
+	Take        map[string]string // maps a placeholder to a JSON pointer into the response
 
 	Items, Name, ID string // for Left: JSON pointers to the list, and to the name and ID within each item
 }
@@ -54,12 +54,13 @@ var (
 	headerName      = regexp.MustCompile(`^[\w-]+$`)
 )
 
-// parseDescription reads the name of a shipped description, or YAML.
+// parseDescription parses text, which is either the name of a built-in description or a YAML
+// document.
 func parseDescription(text string) (*description, error) {
 	if !strings.Contains(text, ":") {
 		file, err := shippedDescriptions.ReadFile("descriptions/" + text + ".yaml")
 		if err != nil {
-			files, _ := shippedDescriptions.ReadDir("descriptions") // it is embedded
+			files, _ := shippedDescriptions.ReadDir("descriptions") // reading an embedded directory cannot fail
 			var names []string
 			for _, f := range files {
 				names = append(names, strings.TrimSuffix(f.Name(), ".yaml"))
@@ -184,7 +185,8 @@ func validateHeader(name, text string) error {
 	return nil
 }
 
-// placeholders returns text, scope and field of each placeholder in the request.
+// placeholders returns the full text, the scope and the field name of each placeholder in the
+// request.
 func (r *keyRequest) placeholders() [][]string {
 	texts := append(slices.Collect(maps.Values(r.Headers)), r.Do)
 	mapStrings(r.JSON, func(text string) string {

@@ -75,7 +75,7 @@ func (h rotator) Check(config map[string]string) error {
 	return h.guard.CheckURL(c.url)
 }
 
-// call runs f, and closes its connections.
+// call runs f for one rotation step, and then closes the step's connections.
 func (h rotator) call(name string, a target.Attempt, f func(*call) error) error {
 	c, wrong := readOptions(a.Config)
 	if err := c.Begin("http-key", name, a, wrong); err != nil {
@@ -110,7 +110,7 @@ func (c *call) prepare(ctx context.Context) (next target.Value, keys []listedKey
 	if err := c.CheckNotAdmin(); err != nil {
 		return nil, nil, err
 	}
-	if next, err = c.NextValue(); err != nil { // there is no user name, but not every service needs one
+	if next, err = c.NextValue(); err != nil { // NextValue fails without a user name, but not every service needs one
 		next = c.WithNewPassword(c.Attempt.Old, "", c.Length)
 		delete(next, c.Fields.UsernameField)
 	}
@@ -241,8 +241,8 @@ func (c *call) keyPrefix() string {
 	return fmt.Sprintf("hizo-%x-", sum[:8])
 }
 
-// keyName returns the name of this attempt's key. Names sort in the order of attempts, so a late
-// call can leave the keys of later attempts alone.
+// keyName returns the name of this attempt's key. Names sort in attempt order, so a delayed call
+// can recognize the keys of later attempts and keep them.
 func (c *call) keyName() string { return fmt.Sprintf("%s%x", c.keyPrefix(), c.Attempt.ID) }
 
 func (c *call) isEarlier(k listedKey) bool {

@@ -15,8 +15,8 @@ import (
 	"github.com/hizo/hizo/cluster/target/targettest"
 )
 
-// These tests are about what a description must not be able to do.
-// cluster/rotate/topology_httpkey_test.go has the real services.
+// These tests cover what a service description must not be able to do. The tests against real
+// services are in cluster/rotate/topology_httpkey_test.go.
 
 const ownDescription = `
 url: https://service.example
@@ -74,8 +74,8 @@ func TestDescriptionsAreChecked(t *testing.T) {
 	}
 }
 
-// respondWith starts a service that always gives this response. It returns an attempt for it, and
-// the requests that arrive.
+// respondWith starts a service that always sends the given response. It returns an attempt that
+// targets the service, and a channel of the requests received.
 func respondWith(t *testing.T, status int, body string) (target.Attempt, chan string) {
 	requests := make(chan string, 20)
 	s := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

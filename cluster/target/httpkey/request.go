@@ -70,7 +70,8 @@ func (f *templateFiller) text(template string) string {
 
 func (f *templateFiller) path(template string) string {
 	return f.fill(template, func(value string) string {
-		// A proxy may decode an escaped slash before it resolves the dots.
+		// Guard against path traversal: a proxy may decode an escaped slash before it resolves dot
+		// segments.
 		parts := strings.Split(strings.ReplaceAll(value, `\`, "/"), "/")
 		if slices.Contains(parts, ".") || slices.Contains(parts, "..") {
 			f.fail("a name or id would lead to another path")
@@ -100,7 +101,8 @@ func (f *templateFiller) headers(templates map[string]string) map[string]string 
 	return headers
 }
 
-// send fills a request and sends it. Its own headers replace the common ones.
+// send fills in the placeholders of r and sends the request. The headers of r override those in
+// common.
 func (c *call) send(ctx context.Context, r *keyRequest, common map[string]string) (jsonapi.Response, error) {
 	f := &templateFiller{call: c, request: r}
 	method, template, _ := strings.Cut(r.Do, " ")
@@ -112,14 +114,15 @@ func (c *call) send(ctx context.Context, r *keyRequest, common map[string]string
 	return c.api.Send(ctx, method, path, headers, body)
 }
 
-// do sends a request that has to succeed, takes values from the response, and returns its body.
+// do sends a request that must succeed, extracts the values listed in r.Take, and returns the
+// response body.
 func (c *call) do(ctx context.Context, r *keyRequest, common map[string]string) (any, error) {
 	response, err := c.send(ctx, r, common)
 	if err != nil {
 		return nil, err
 	}
 	switch ok := response.Matches(r.OK...) || len(r.OK) == 0 && response.Status/100 == 2; {
-	case !ok && r == c.service.Login && response.Status == http.StatusBadRequest: // as 401: the administrator's password may be rotating too
+	case !ok && r == c.service.Login && response.Status == http.StatusBadRequest: // transient like 401: the admin password may be rotating too
 		return nil, c.Transient(nil, "%s: %s responded with status 400: check the administrator's secret",
 			r.Do, c.url.Host)
 	case !ok:
@@ -153,7 +156,8 @@ func (c *call) VerifyLogin(ctx context.Context, v target.Value) error {
 	return nil
 }
 
-// Grant sends the make request. If the service generates the key, Grant stores it in v.
+// Grant sends the description's Make request. If the service generates the key, Grant stores the
+// key in v.
 func (c *call) Grant(ctx context.Context, v target.Value) error {
 	c.scopes["new"] = v
 	_, err := c.do(ctx, c.service.Make, c.service.Admin)
@@ -166,7 +170,8 @@ func (c *call) Revoke(ctx context.Context, v target.Value) error {
 	return err
 }
 
-// loginAndCheck logs the administrator in, and checks the accounts of the values.
+// loginAndCheck logs in as the administrator, and checks that the account in each value can be
+// rotated.
 func (c *call) loginAndCheck(ctx context.Context, values ...target.Value) error {
 	if c.service.Login != nil {
 		if _, err := c.do(ctx, c.service.Login, nil); err != nil {

@@ -13,7 +13,7 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 )
 
-// session is a connection that has logged in, with the account's entry as it was last read.
+// session is an authenticated connection, and the account's LDAP entry as last read.
 type session struct {
 	*call
 	at    target.Address
@@ -21,7 +21,7 @@ type session struct {
 	close func()
 
 	values []string // values of userPassword
-	csn    string   // entryCSN, which changes with each write; empty if the server shows none
+	csn    string   // entryCSN, which changes with each write; empty if the server does not return it
 }
 
 var (
@@ -55,16 +55,16 @@ func (c *call) connect(ctx context.Context, at target.Address, as target.Login) 
 	if at.TLS != nil && !c.startTLS {
 		secure := tls.Client(conn, at.TLS)
 		if err := secure.HandshakeContext(ctx); err != nil {
-			_ = raw.Close() // it has failed already
+			_ = raw.Close() // the connection has already failed
 			return nil, c.NetworkError(ctx, at, err)
 		}
 		conn = secure
 	}
 	s := &session{call: c, at: at, conn: ldap.NewConn(conn, false)}
 	s.conn.Start()
-	stop := context.AfterFunc(ctx, func() { _ = raw.Close() }) // the library takes no context
+	stop := context.AfterFunc(ctx, func() { _ = raw.Close() }) // the LDAP library does not support contexts
 	s.close = func() {
-		_ = s.conn.Close() // no response is outstanding
+		_ = s.conn.Close() // no request is pending, so a close error is harmless
 		stop()
 	}
 	if c.startTLS && s.conn.StartTLS(at.TLS) != nil {
@@ -79,7 +79,7 @@ func (c *call) connect(ctx context.Context, at target.Address, as target.Login) 
 	return s, nil
 }
 
-// describeError describes the result of an operation about dn (RFC 4511, appendix A).
+// describeError converts the result of an operation on dn (RFC 4511, appendix A) to a target error.
 func (s *session) describeError(ctx context.Context, dn string, err error) error {
 	if err == nil {
 		return nil
@@ -111,7 +111,7 @@ func (s *session) describeError(ctx context.Context, dn string, err error) error
 	}
 }
 
-// open logs in as the caller, and reads the account's entry.
+// open binds as c.caller, and reads the account's entry.
 func (c *call) open(ctx context.Context, at target.Address) (*session, error) {
 	s, err := c.connect(ctx, at, c.caller)
 	if c.self && target.IsRefused(err) && c.New.IsSet() && !c.New.Password.Equal(c.caller.Password) {
@@ -153,7 +153,7 @@ func (s *session) change(ctx context.Context, add, remove []string) error {
 	if len(add) > 0 {
 		r.Add("userPassword", add)
 	}
-	if len(remove) > 0 { // an empty list would remove all
+	if len(remove) > 0 { // deleting an empty list would remove all values
 		r.Delete("userPassword", remove)
 	}
 	return s.modifyIf(ctx, "(entryCSN="+ldap.EscapeFilter(s.csn)+")", r)
@@ -214,7 +214,7 @@ func (c *call) forEachServer(ctx context.Context, f func(*session) error) error 
 	return nil
 }
 
-// hasPassword reports whether a value of the entry's userPassword matches the password.
+// hasPassword reports whether one of the entry's userPassword values matches the password of l.
 func (s *session) hasPassword(l target.Login) bool {
 	same, _ := matchPassword(s.values, l.Password)
 	return len(same) > 0
@@ -258,5 +258,5 @@ func (s *session) oldValues(ctx context.Context) ([]string, error) {
 	case len(unknown) > 1:
 		return nil, s.Permanent("%s has %d passwords whose hashes Hizo can't compare, so it could not tell which one to retire: keep one of them", s.dn, len(unknown))
 	}
-	return unknown, s.read(ctx) // a password policy records logins in the entry
+	return unknown, s.read(ctx) // reread, because the password policy records logins in the entry
 }

@@ -37,8 +37,8 @@ func hashPassword(scheme string, password secret.Bytes) string {
 	return "{" + scheme + "}" + base64.StdEncoding.EncodeToString(salted(hashSchemes[scheme](), password, salt))
 }
 
-// matchPassword returns the values of userPassword that match a password, and those that only the
-// server can compare, such as {ARGON2}.
+// matchPassword returns the userPassword values that match password, and separately the values in
+// schemes that only the server can check, such as {ARGON2}.
 func matchPassword(values []string, password secret.Bytes) (same, unknown []string) {
 	for _, value := range values {
 		stored, want := []byte(value), password.Reveal()

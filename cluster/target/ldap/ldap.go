@@ -25,14 +25,14 @@ func New() target.Target { return rotator{} }
 // call is the state of one rotation step.
 type call struct {
 	target.PasswordCall
-	hosts    []target.Address // one of them is writable
-	servers  []target.Address // hosts, then those of option verify_at
+	hosts    []target.Address // servers in the "host" option, one of which is writable
+	servers  []target.Address // servers in the "host" option, followed by those in "verify_at"
 	startTLS bool
 	scheme   string
 
 	dn     string       // DN of the account
-	caller target.Login // reads and changes the entry
-	self   bool         // there is no administrator
+	caller target.Login // credentials used to read and change the entry
+	self   bool         // the account rotates its own credentials, without an administrator
 }
 
 func readOptions(config map[string]string) (*call, error) {
@@ -85,8 +85,8 @@ func sameDN(a, b string) bool {
 	return errA == nil && errB == nil && x.EqualFold(y)
 }
 
-// atPrimary calls f with a session at the primary, and with the values of userPassword that match
-// the old password there.
+// atPrimary calls f with a session on the primary, and with the userPassword values on that server
+// that match the old password.
 func (c *call) atPrimary(ctx context.Context, f func(s *session, old []string) error) error {
 	s, err := c.primary(ctx)
 	if err != nil {
@@ -133,7 +133,7 @@ func (rotator) Apply(ctx context.Context, a target.Attempt) error {
 			return c.Permanent("the new value has no field %s", c.Fields.PasswordField)
 		case s.hasPassword(c.New):
 			return nil
-		case c.Old.IsSet() && !a.Reset && len(old) == 0: // or this call is late, and would bring back a retired password
+		case c.Old.IsSet() && !a.Reset && len(old) == 0: // also stops a delayed call from restoring a retired password
 			return c.Permanent("the current value of the secret is no longer a password of %s", c.dn)
 		}
 		return s.change(ctx, []string{hashPassword(c.scheme, c.New.Password)}, nil)
@@ -185,9 +185,9 @@ func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 	})
 }
 
-// Fence removes the new password, unless the old one is invalid, which would lock the account out.
-// It writes even if there is nothing to remove, so that the server rejects an Apply that is still
-// in flight.
+// Fence removes the new password, unless the old password is invalid and the removal would lock the
+// account out. It writes to the entry even if there is nothing to remove, so that the server
+// rejects an Apply that is still in flight.
 func (rotator) Fence(ctx context.Context, a target.Attempt) error {
 	c, err := beginCall(a, "fence")
 	if err != nil || !c.New.IsSet() {

@@ -13,7 +13,7 @@ import (
 	"github.com/hizo/hizo/cluster/target/targettest"
 )
 
-// Hashes of "first-password" and "other-password", by slappasswd and openssl passwd.
+// Hashes of "first-password" and "other-password", generated with slappasswd and openssl passwd.
 const (
 	firstSSHA  = "{SSHA}Abe/ZMn/3ztN9u5TotRxC8y22ZjTd9/k"
 	firstCrypt = "{CRYPT}$5$one$YtO4cTo7fvx64KCGP0Goopo0q4oIXH0VIpWZE9h77M4"
@@ -113,7 +113,7 @@ func TestLDAPEntries(t *testing.T) {
 		_ = targettest.DryRunAndStage(t, to, &a, "")
 		through := a
 		through.Config = proxy.Config(a.Config)
-		for n := range 50 { // requests can reach the proxy in one piece, so the change has no fixed number
+		for n := range 50 { // requests can be coalesced into one chunk, so the modify request has no fixed position
 			frozen, done := proxy.FreezeRequest(n%10), make(chan error, 1)
 			go func() { done <- to.Apply(t.Context(), through) }()
 			select {

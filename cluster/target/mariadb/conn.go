@@ -28,7 +28,8 @@ var (
 	errNoAccount     = errors.New("there is no such account")
 )
 
-// accountName is an account of MariaDB: a user name, and the hosts that the user may come from.
+// accountName identifies a MariaDB account: a user name, and a pattern for the hosts that it may
+// connect from.
 type accountName struct{ user, host string }
 
 func (a accountName) String() string { return a.user + "@" + a.host }
@@ -39,7 +40,7 @@ func (a accountName) quoted() string { return quoteName(a.user) + "@" + quoteNam
 
 func quoteName(name string) string { return "`" + strings.ReplaceAll(name, "`", "``") + "`" }
 
-// session is one connection of one call.
+// session is a database connection that lasts for one call of the target.
 type session struct {
 	*sql.Conn
 	db   *sql.DB
@@ -58,7 +59,7 @@ func openSession(
 	c.AllowCleartextPasswords, c.AllowOldPasswords, c.AllowFallbackToPlaintext = false, false, false
 	c.MultiStatements = multiStatements
 	c.ConnectionAttributes = "program_name:" + name
-	c.Logger = log.New(io.Discard, "", 0) // the driver would log text of the server
+	c.Logger = log.New(io.Discard, "", 0) // the driver would log untrusted text from the server
 	// The server closes idle sessions, so a paused leader does not hold its lock forever.
 	c.Params = map[string]string{"wait_timeout": "15", "lock_wait_timeout": "5", "max_statement_time": "10"}
 	connector, err := mysql.NewConnector(c)
@@ -74,7 +75,7 @@ func openSession(
 		conn, err = db.Conn(ctx)
 	}
 	if err != nil {
-		_ = db.Close() // there is no connection to lose
+		_ = db.Close() // no connection was opened
 		var mark error
 		_, responded := errors.AsType[*mysql.MySQLError](err)
 		if _, certificate := errors.AsType[*tls.CertificateVerificationError](err); responded || certificate ||
@@ -88,7 +89,7 @@ func openSession(
 
 // close closes the connection, which releases the session's locks.
 func (m *session) close() {
-	_, _ = m.Conn.Close(), m.db.Close() // no response is outstanding
+	_, _ = m.Conn.Close(), m.db.Close() // no request is pending, so a close error is harmless
 }
 
 func (m *session) exec(ctx context.Context, about, query string) error {
@@ -96,7 +97,7 @@ func (m *session) exec(ctx context.Context, about, query string) error {
 	return describeError(ctx, m.Step, m.addr, err, about)
 }
 
-// column returns the first column of a query's result. Its error is the driver's.
+// column returns the first column of a query's result. It returns the driver's error unchanged.
 func (m *session) column(ctx context.Context, query string, args ...any) (all []string, _ error) {
 	rows, err := m.QueryContext(ctx, query, args...)
 	if err != nil {
@@ -131,7 +132,7 @@ func (m *session) checkVersion(ctx context.Context) error {
 	if parts == nil || !strings.Contains(version, "MariaDB") {
 		return m.Permanent("%s is not MariaDB", m.addr)
 	}
-	major, _ := strconv.Atoi(parts[1]) // digits
+	major, _ := strconv.Atoi(parts[1]) // the pattern matches only digits
 	minor, _ := strconv.Atoi(parts[2])
 	if major < 10 || major == 10 && minor < 4 {
 		return m.Permanent("%s is MariaDB %d.%d: 10.4 is the first that holds two passwords for one account",
@@ -141,8 +142,8 @@ func (m *session) checkVersion(ctx context.Context) error {
 }
 
 // lock takes the named lock that serializes changes to an account. It kills any session that holds
-// the lock, because such a session was left by a stopped leader, for this attempt or an earlier
-// one.
+// the lock, because only a stopped leader can have left such a session, during this attempt or an
+// earlier one.
 func (m *session) lock(ctx context.Context, a accountName) error {
 	sum := sha256.Sum256([]byte("hizo/" + a.quoted()))
 	name := "hizo/" + hex.EncodeToString(sum[:16])
@@ -249,8 +250,8 @@ func parseRules(text []byte) ([]authRule, error) {
 	return priv.Or, nil
 }
 
-// set stores the rules of an account. An account without rules would need no password, so it gets a
-// rule that accepts no login.
+// set replaces the authentication rules of an account. An account without rules would need no
+// password, so if rules is empty, set stores a rule that rejects every login.
 func (m *session) set(ctx context.Context, a accountName, rules []authRule) error {
 	rules = slices.DeleteFunc(slices.Clone(rules), authRule.isPlaceholder)
 	if len(rules) == 0 {
@@ -258,7 +259,7 @@ func (m *session) set(ctx context.Context, a accountName, rules []authRule) erro
 	}
 	var clauses []string
 	for _, r := range rules {
-		if strings.Contains(r.Auth, `\`) { // sql_mode decides whether a backslash escapes something
+		if strings.Contains(r.Auth, `\`) { // whether a backslash is an escape character depends on sql_mode
 			return m.Permanent("the account %s logs in through %s with a backslash in its settings, which cannot be written back", a, r.Plugin)
 		}
 		clauses = append(clauses, r.clause())
@@ -271,8 +272,8 @@ func hasErrorNumber(err error, number uint16) bool {
 	return ok && e.Number == number
 }
 
-// describeError describes an error without repeating the server's text. account is the account that
-// the call was about.
+// describeError converts err to a target error that contains no text from the server. account names
+// the affected account in the message.
 func describeError(ctx context.Context, s target.Step, a target.Address, err error, account string) error {
 	if err == nil {
 		return nil
@@ -285,7 +286,7 @@ func describeError(ctx context.Context, s target.Step, a target.Address, err err
 				a, account)
 		}
 		if errors.Is(err, mysql.ErrMalformPkt) && ctx.Err() == nil {
-			// The driver reports this when the server asks a third time.
+			// The driver returns this error if the server requests authentication a third time.
 			return s.Transient(target.ErrRefused,
 				"%s rejects the login of %s, or the account has more than two passwords", a, account)
 		}

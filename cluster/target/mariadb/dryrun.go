@@ -48,7 +48,7 @@ func (rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
 			"there are %d servers, and the options name %d: the rotation waits only for those in host and verify_at",
 			n, len(named))
 	}
-	const replicationSlave = 1 << 19 // in the global privileges
+	const replicationSlave = 1 << 19 // REPLICATION SLAVE bit in the global privilege mask
 	var access uint64
 	if json.Unmarshal(priv["access"], &access) == nil && access&replicationSlave != 0 {
 		r.Add(target.Warning,
@@ -116,7 +116,7 @@ func checkPrivileges(ctx context.Context, r *target.Report, s *server) {
 	}
 }
 
-// readSettings reads the members of an account's JSON in mysql.global_priv.
+// readSettings returns the top-level fields of an account's JSON document in mysql.global_priv.
 func (m *session) readSettings(ctx context.Context, a accountName) (members map[string]json.RawMessage, _ error) {
 	text, err := m.priv(ctx, a)
 	if err == nil && json.Unmarshal(text, &members) != nil {

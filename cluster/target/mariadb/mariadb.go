@@ -39,7 +39,7 @@ type call struct {
 	target.PasswordCall
 	serverOptions
 	verify   bool   // if false, nodes cannot log in as the account, so only its stored hash is checked
-	userHost string // the hosts that the account may come from
+	userHost string // host part of the account name, 'user'@'host'
 	plugin   string
 }
 
@@ -80,7 +80,7 @@ func (rotator) Stage(ctx context.Context, a target.Attempt) (v target.Value, err
 			return err
 		}
 		if c.MustVerifyOld() {
-			// A blocked account has the right hash, and the rotation lifts the block.
+			// Ignore errBlocked: the stored hash is correct, and the rotation unblocks the account.
 			if err := ignoreAfterAuth(c.verifyLogin(ctx, g, g.primary, c.Old)); err != nil &&
 				!errors.Is(err, errBlocked) {
 				return err
@@ -92,9 +92,9 @@ func (rotator) Stage(ctx context.Context, a target.Attempt) (v target.Value, err
 	return v, err
 }
 
-// verifyLogin checks that the account has the password at a server, and then logs in. The server
-// returns the same error for a wrong password, a wrong host and a missing certificate. The stored
-// hash distinguishes them.
+// verifyLogin checks the account's stored password hash on s, and then logs in. The hash check is
+// needed because the server returns the same error for a wrong password, a wrong host and a missing
+// certificate.
 func (c *call) verifyLogin(ctx context.Context, g *group, s *server, l target.Login) error {
 	if s == g.primary {
 		if err := c.checkStoredPassword(ctx, s.session, l); err != nil {
@@ -121,7 +121,7 @@ func (c *call) verifyLogin(ctx context.Context, g *group, s *server, l target.Lo
 		c.account(l), s.addr, why)
 }
 
-// checkStoredPassword returns nil if the stored rules of the account accept a login.
+// checkStoredPassword returns nil if the account's stored authentication rules accept l.
 func (c *call) checkStoredPassword(ctx context.Context, s *session, l target.Login) error {
 	rules, err := s.rules(ctx, c.account(l))
 	if err == nil && !admits(rules, l) {
@@ -138,7 +138,8 @@ func (c *call) login(ctx context.Context, s *server, l target.Login) error {
 	return err
 }
 
-// ignoreAfterAuth drops an error that came after the server had accepted the password.
+// ignoreAfterAuth returns nil if err occurred after the server accepted the password, and err
+// otherwise.
 func ignoreAfterAuth(err error) error {
 	if errors.Is(err, errAuthenticated) {
 		return nil
@@ -223,8 +224,8 @@ func (c *call) retire(ctx context.Context, s *session) error {
 	return c.removeRules(ctx, s, c.account(c.Old), rules, func(r authRule) bool { return r.accepts(c.Old) })
 }
 
-// Fence kills the attempt's session and removes the new password, unless the old one is invalid,
-// which would lock the account out.
+// Fence kills the attempt's session and removes the new password. It keeps the new password if the
+// old one is invalid, to avoid locking the account out.
 func (rotator) Fence(ctx context.Context, a target.Attempt) error {
 	c, err := beginCall(a, "fence")
 	if err != nil || c.New.Username == "" { // without a new value, the attempt has changed nothing
@@ -236,8 +237,8 @@ func (rotator) Fence(ctx context.Context, a target.Attempt) error {
 	if err = g.err; err == nil {
 		at, err = g.primary, c.fence(ctx, g.primary.session)
 	}
-	// Whatever made Apply fail, such as a missing privilege, fails here too. That is harmless as
-	// long as the new password is not valid.
+	// The problem that made Apply fail, such as a missing privilege, also makes Fence fail. The
+	// error can be ignored as long as the new password is not valid.
 	if errors.Is(err, errNoAccount) ||
 		target.IsPermanent(err) && c.verify && target.IsRefused(c.login(ctx, at, c.New)) {
 		return nil
@@ -287,7 +288,8 @@ func (c *call) lock(ctx context.Context, s *session) error {
 
 func (c *call) account(l target.Login) accountName { return accountName{l.Username, c.userHost} }
 
-// removeRules removes the rules for which a condition holds. It changes nothing if there are none.
+// removeRules removes the account's authentication rules that match a predicate. It writes nothing
+// if no rule matches.
 func (c *call) removeRules(
 	ctx context.Context, s *session, a accountName, rules []authRule, which func(authRule) bool,
 ) error {

@@ -13,7 +13,7 @@ import (
 func TestMariaDB(t *testing.T) {
 	t.Parallel()
 	db := servertest.StartMariaDB(t)
-	// The minimum privileges of an administrator.
+	// Give the administrator only the privileges that rotation requires.
 	db.Exec(t, `SET SESSION sql_log_off = 1`, `INSTALL SONAME 'auth_ed25519'`,
 		`CREATE USER rotator IDENTIFIED BY 'rotator-password'`,
 		`GRANT CREATE USER ON *.* TO rotator`, `GRANT SELECT ON mysql.global_priv TO rotator`)

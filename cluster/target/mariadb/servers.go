@@ -21,8 +21,8 @@ const replicaLagTimeout = 2 * time.Second
 
 // serverOptions are the options that list the servers.
 type serverOptions struct {
-	hosts    []target.Address // one is the primary; the others may be down
-	verifyAt []target.Address // must be reachable
+	hosts    []target.Address // candidates for the primary; all but the primary may be down
+	verifyAt []target.Address // additional servers that must be reachable
 	replica  bool             // allow changes at a server that is itself a replica
 }
 
@@ -36,16 +36,16 @@ func readServerOptions(o *target.Options) serverOptions {
 // server is one of the configured servers.
 type server struct {
 	*session       // the administrator's session; only addr is valid if err is set
-	err      error // why there is no session
-	required bool  // it is in option verify_at
+	err      error // error from connecting or logging in
+	required bool  // the server is listed in the "verify_at" option
 	state    map[string]string
 	replica  bool
-	// it has replicated since it started, and the administrator lacks the privilege to see whether
-	// it still does
+	// the server has replicated since startup, and the administrator cannot check whether it still
+	// does
 	maybeReplica bool
 }
 
-// number returns a variable that readState has read.
+// number returns the numeric value of a server variable that readState has loaded.
 func (s *server) number(name string) float64 {
 	n, _ := strconv.ParseFloat(s.state[name], 64) // 0 if the server has no such variable
 	return n
@@ -92,11 +92,11 @@ func (s *server) identity() string {
 	return s.state["HOSTNAME"] + " " + s.state["PORT"] + " " + s.state["SERVER_ID"]
 }
 
-// group is the servers of one call.
+// group holds the connections of one call to all servers.
 type group struct {
-	servers []*server // those of option host come first
+	servers []*server // servers in the "host" option come first
 	primary *server
-	err     error // why there is no primary
+	err     error // reason why no primary was found
 }
 
 func (g *group) close() {
@@ -113,7 +113,7 @@ func (m serverOptions) connect(
 	ctx context.Context, s target.Step, admin target.Login, name string, multiStatements bool,
 ) *group {
 	ctx, cancel := context.WithCancel(ctx)
-	defer cancel() // the sessions outlast the context of their login
+	defer cancel() // cancels only the logins; established sessions stay open
 	all := slices.Concat(m.hosts, m.verifyAt)
 	g := &group{}
 	for i, a := range all {

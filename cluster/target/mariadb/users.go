@@ -25,7 +25,7 @@ type users struct{}
 // NewUsers returns the manager of lease users of kind "mariadb".
 func NewUsers() target.Users { return users{} }
 
-// userCall is the state of one call for a lease's user.
+// userCall is the state of one call that creates, renews or drops the database user of a lease.
 type userCall struct {
 	target.UserCall
 	serverOptions
@@ -139,7 +139,7 @@ func (users) Drop(ctx context.Context, u target.User) error {
 	}
 	defer g.close()
 	var mark error
-	done := map[string]bool{} // by identity
+	done := map[string]bool{} // keyed by server.identity
 	for _, s := range g.servers {
 		if s != g.primary && (c.checkWritable(s) != nil || s.replica || s.required || done[s.identity()]) {
 			continue
@@ -178,7 +178,7 @@ func (c *userCall) drop(ctx context.Context, s *server) error {
 		return err
 	}
 	if c.revocation != "" {
-		if _, err := s.priv(ctx, c.account); !errors.Is(err, errNoAccount) { // REVOKE fails for a user who is gone
+		if _, err := s.priv(ctx, c.account); !errors.Is(err, errNoAccount) { // REVOKE would fail if the user no longer exists
 			if err := s.exec(ctx, c.account.String(), c.fill(c.revocation)); err != nil {
 				return err
 			}
@@ -194,7 +194,7 @@ func (c *userCall) kill(ctx context.Context, s *server) error {
 		if err != nil {
 			return describeError(ctx, c.Step, s.addr, err, c.account.String())
 		}
-		if killed, _ := result.RowsAffected(); killed == 0 { // this driver always knows the number
+		if killed, _ := result.RowsAffected(); killed == 0 { // RowsAffected never fails with this driver
 			return nil
 		}
 		if err := target.Pause(ctx); err != nil {
@@ -207,8 +207,9 @@ func (c *userCall) fill(text string) string {
 	return target.FillTemplate(text, c.account.quoted(), target.SQLTimestamp(c.User.Expires))
 }
 
-// expiryClause returns the clause that expires a password at end, given that it was set at set. It
-// rounds up to whole days, which is all that the server supports.
+// expiryClause returns the SQL clause that makes a password expire at the time end. The parameter
+// set is the time at which the password was set. The interval is rounded up to whole days, the only
+// unit that the server supports.
 func expiryClause(set, end time.Time) string {
 	const day = 24 * time.Hour
 	days := max(1, (end.Sub(set)+day-1)/day)

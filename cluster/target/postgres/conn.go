@@ -20,7 +20,7 @@ import (
 // does not hold its lock forever. The server closes its session and rolls back.
 const transactionLimits = `SET LOCAL statement_timeout = '10s'; SET LOCAL lock_timeout = '5s'; SET LOCAL idle_in_transaction_session_timeout = '10s'`
 
-// maxMessageBytes bounds the memory that a response of the server can take.
+// maxMessageBytes limits the size of a message from the server, to bound memory use.
 const maxMessageBytes = 1 << 20
 
 // server is a PostgreSQL server, and the database to connect to.
@@ -30,12 +30,12 @@ type server struct {
 	loginTimeout time.Duration // timeout for connecting and logging in
 }
 
-// session is one connection of one call.
+// session is a database connection that lasts for one call of the target.
 type session struct {
 	conn     *pgconn.PgConn
 	server   server
 	user     string
-	identity // set by identify
+	identity // filled in by the identify method
 	target.Step
 }
 
@@ -46,7 +46,7 @@ var (
 	errPooler        = errors.New("a pooler rejects the login")
 )
 
-// openSession logs in. name is what the server shows of the session in pg_stat_activity.
+// openSession connects and logs in. name is the session's application_name in pg_stat_activity.
 func openSession(ctx context.Context, s target.Step, server server, l target.Login, name string) (*session, error) {
 	c, err := pgconn.ParseConfig("host=localhost user=none dbname=none sslmode=disable")
 	if err != nil {
@@ -95,8 +95,8 @@ func (e *exchangeTracker) authenticated() bool {
 // loginError describes a failed login, and names the server setting that caused it. proven is true
 // if the server had already accepted the password.
 func loginError(ctx context.Context, s target.Step, at server, err error, role string, proven bool) error {
-	// A misconfiguration aborts the attempt in stage and verify. Other steps retry until it is
-	// fixed.
+	// A misconfiguration is permanent in the stage and verify steps, where it aborts the attempt.
+	// Other steps retry until it is fixed.
 	var setting error
 	if s.Name == "stage" || s.Name == "verify" {
 		setting = target.ErrPermanent
@@ -104,7 +104,7 @@ func loginError(ctx context.Context, s target.Step, at server, err error, role s
 	e, ok := errors.AsType[*pgconn.PgError](err)
 	if !ok {
 		_, certificate := errors.AsType[*tls.CertificateVerificationError](err)
-		switch text := err.Error(); { // the driver has no types for these two
+		switch text := err.Error(); { // the driver has no error types for these cases, so match the text
 		case errors.Is(err, errNotScram), strings.Contains(text, "require_auth check failed"):
 			return s.Transient(setting,
 				"%s does not ask %s for a SCRAM password: use the method scram-sha-256 in pg_hba.conf; `hizo rotation run --reset` replaces a password that is stored as MD5", at, role)
@@ -124,7 +124,7 @@ func loginError(ctx context.Context, s target.Step, at server, err error, role s
 			at, role, code)
 	case code == "28000" && proven:
 		return s.Transient(setting, "the role %s has NOLOGIN at %s (SQLSTATE %s): give it LOGIN", role, at, code)
-	case code == "28000" && strings.Contains(e.Message, "pg_hba.conf"): // the file name is the same in every locale
+	case code == "28000" && strings.Contains(e.Message, "pg_hba.conf"): // messages are localized, but the file name is not
 		return s.Transient(setting,
 			"pg_hba.conf of %s does not let %s into database %s from this node (SQLSTATE %s): add a line for the nodes of the cluster", at, role, at.database, code)
 	case code == "28000":
@@ -156,11 +156,11 @@ func markError(err, mark error) error {
 	return err
 }
 
-// close closes the connection. No response is outstanding by then.
+// close closes the connection. No request may be pending.
 func (p *session) close() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	_ = p.conn.Close(ctx) // the server ends the session with the connection
+	_ = p.conn.Close(ctx) // on error, the server still ends the session when the connection drops
 }
 
 // exec runs statements without parameters; several are separated by semicolons.
@@ -168,8 +168,9 @@ func (p *session) exec(ctx context.Context, statements string) error {
 	return p.conn.Exec(ctx, statements).Close()
 }
 
-// value returns the only column of a query's first row, as text, and whether there is a row. It
-// uses an unnamed statement, because a pooler may route the next one to another session.
+// value returns the only column of a query's first row as text, and reports whether there is a row.
+// It uses an unnamed prepared statement, because a connection pooler may route the next statement
+// to another session.
 func (p *session) value(ctx context.Context, query, arg string) (string, bool, error) {
 	response := p.conn.ExecParams(ctx, query, [][]byte{[]byte(arg)}, nil, nil, nil).Read()
 	if response.Err != nil || len(response.Rows) == 0 {
@@ -190,12 +191,12 @@ func (p *session) withRoleLock(ctx context.Context, role string, f func() error)
 	if err == nil {
 		err = p.exec(ctx, `COMMIT`)
 	} else {
-		_ = p.exec(ctx, `ROLLBACK`) // if it fails, the server rolls back when the session closes
+		_ = p.exec(ctx, `ROLLBACK`) // if ROLLBACK fails, the server rolls back when the session closes
 	}
 	return describeError(ctx, p.Step, p.server.Address, err, role)
 }
 
-// row returns the first row of a query as text, or nil if there is none. Its errors are those of
+// row returns the first row of a query as text, or nil if there is none. Errors are converted with
 // describeError.
 func (p *session) row(ctx context.Context, query string, args ...string) ([]string, error) {
 	var params [][]byte
@@ -206,7 +207,7 @@ func (p *session) row(ctx context.Context, query string, args ...string) ([]stri
 	if response.Err != nil || len(response.Rows) == 0 {
 		return nil, describeError(ctx, p.Step, p.server.Address, response.Err, p.user)
 	}
-	row := make([]string, maxColumns) // so a server that sends too few columns causes no panic
+	row := make([]string, maxColumns) // fixed length, so callers do not panic if the server sends too few columns
 	for i := range min(len(row), len(response.Rows[0])) {
 		row[i] = string(response.Rows[0][i])
 	}
@@ -236,8 +237,8 @@ func (p *session) terminate(ctx context.Context, which string, arg string) error
 
 const requiredPrivileges = "it needs CREATEROLE and, since PostgreSQL 16, ADMIN OPTION on the role; a role with SUPERUSER or REPLICATION may need a superuser"
 
-// describeError describes an error without repeating the server's text. role is the role that the
-// call was about.
+// describeError converts err to a target error that contains no text from the server. role names
+// the affected role in the message.
 func describeError(ctx context.Context, s target.Step, a target.Address, err error, role string) error {
 	if err == nil {
 		return nil
@@ -273,10 +274,10 @@ func describeError(ctx context.Context, s target.Step, a target.Address, err err
 	}
 }
 
-// scramText matches a verifier. No character of it needs quoting.
+// scramText matches a SCRAM verifier. None of the characters that it allows need quoting in SQL.
 var scramText = regexp.MustCompile(`^SCRAM-SHA-256\$4096:[A-Za-z0-9+/=]+\$[A-Za-z0-9+/=]+:[A-Za-z0-9+/=]+$`)
 
-// passwordClause is the clause that sets a password.
+// passwordClause returns the SQL clause that sets a role's password to the SCRAM verifier v.
 func passwordClause(v string) string {
 	if !scramText.MatchString(v) {
 		panic("target: not a SCRAM verifier") // the server would log the text, and treat it as a plaintext password
@@ -292,7 +293,7 @@ func sqlState(err error) string {
 	return ""
 }
 
-// quoteName quotes a name for a statement.
+// quoteName quotes an SQL identifier.
 func quoteName(name string) string {
 	return `"` + strings.ReplaceAll(strings.ReplaceAll(name, "\x00", ""), `"`, `""`) + `"`
 }

@@ -16,15 +16,15 @@ import (
 // fails where a rotation would.
 type preflight struct {
 	*call
-	found discovery // the servers of option host
-	s     *session  // at the primary
+	found discovery // sessions on the servers in the "host" option
+	s     *session  // session on the primary
 	next  string    // the role that gets the new password
 
-	proof, replay time.Duration // how long these checks took
+	proof, replay time.Duration // durations of the login check and of the standby replay check
 	down          []server      // unreachable servers of option host
 }
 
-// beginPreflight finds the primary. The caller closes found.
+// beginPreflight finds the primary. The caller must close the sessions in the result's found field.
 func (c *call) beginPreflight(ctx context.Context) (*preflight, error) {
 	staged, err := c.NextValue()
 	if err != nil {
@@ -44,8 +44,8 @@ func (c *call) beginPreflight(ctx context.Context) (*preflight, error) {
 	}
 	v.s = v.found.primaries[0]
 	if err = v.s.rejectPooler(); err == nil {
-		// Otherwise a role that can create functions could trick the administrator into running
-		// them.
+		// Pin search_path. Otherwise a role that can create functions could trick the administrator
+		// into running them.
 		_, err = v.s.row(ctx, `SET search_path = pg_catalog, pg_temp`)
 	}
 	if err != nil {
@@ -98,8 +98,8 @@ func (v *preflight) checks() []preflightCheck {
 	return checks
 }
 
-// rejectPooler rejects changes through a pooler: a login there does not show which password the
-// server has.
+// rejectPooler returns an error if the session goes through a connection pooler, because logging in
+// to a pooler does not show which password the server has.
 func (p *session) rejectPooler() error {
 	if p.pooler {
 		return p.Permanent("%s is a connection pooler: set option host to PostgreSQL itself, and name the pooler in option verify_at", p.server)
@@ -116,8 +116,8 @@ func (v *preflight) checkOnePrimary(context.Context) error {
 	return nil
 }
 
-// checkPrivileges applies the rules in the documentation of ALTER ROLE. Any further restrictions of
-// a server show up only in Apply.
+// checkPrivileges checks that the administrator may change the roles, according to the
+// documentation of ALTER ROLE. Any further restrictions of a server show up only in Apply.
 func (v *preflight) checkPrivileges(ctx context.Context) error {
 	for _, role := range v.roles() {
 		row, err := v.s.row(ctx,
@@ -151,8 +151,9 @@ func (v *preflight) checkPrivileges(ctx context.Context) error {
 	return nil
 }
 
-// checkHostRules starts a login as the next role at every server. A server applies pg_hba.conf
-// before it asks for the password.
+// checkHostRules checks that pg_hba.conf on every server admits the role that gets the new
+// password. It only starts a login, because a server applies pg_hba.conf before it asks for the
+// password.
 func (v *preflight) checkHostRules(ctx context.Context) error {
 	for i, err := range v.forEachServer(func(at server) error {
 		if _, err := at.salt(ctx, v.next); err != nil {
@@ -162,7 +163,7 @@ func (v *preflight) checkHostRules(ctx context.Context) error {
 	}) {
 		if v.canSkip(i, err) {
 			v.down = append(v.down, v.hosts[i])
-		} else if err != nil && !errors.Is(err, errPooler) { // a pooler need not know a role that has no password yet
+		} else if err != nil && !errors.Is(err, errPooler) { // a connection pooler may not know a role that has no password yet
 			return err
 		}
 	}
@@ -208,7 +209,8 @@ func (v *preflight) checkStandbys(ctx context.Context) error {
 	defer func(began time.Time) { v.replay = time.Since(began) }(time.Now())
 	for _, s := range slices.Concat(v.found.standbys, more.standbys, more.primaries) {
 		if s.pooler && v.s.user == v.next && v.companions == nil {
-			// Without a role comment, a rollback changes the salt (see roleNote).
+			// Without a note in the role's comment, a rollback cannot restore the original salt
+			// (see roleNote).
 			return v.Permanent("%s is a connection pooler, whose auth_file would not work again after a failed attempt: set option admin to another role", s.server)
 		}
 		err := retryWhileBehind(ctx, func() error {
@@ -252,9 +254,9 @@ func (rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
 		v.compareRoles(ctx, &r)
 	}
 	if v.Accounts == nil {
-		if v.proof == 0 { // there is no value yet, and the administrator's login takes as long
+		if v.proof == 0 { // the secret has no value yet, so time the administrator's login instead
 			began := time.Now()
-			_ = v.verifyLogin(ctx, v.s.server, target.AdminLogin(a.Admin)) // only the time matters
+			_ = v.verifyLogin(ctx, v.s.server, target.AdminLogin(a.Admin)) // only the duration is needed
 			v.proof = time.Since(began)
 		}
 		r.Gap = v.replay + v.proof
@@ -269,7 +271,7 @@ func (rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
 }
 
 func (v *preflight) addWarnings(ctx context.Context, r *target.Report) {
-	role := v.roles()[len(v.roles())-1] // the one in use
+	role := v.roles()[len(v.roles())-1] // the role that clients currently use
 	row, err := v.s.row(ctx, `SELECT
 		rolconnlimit BETWEEN 0 AND (SELECT count(*) FROM pg_stat_activity WHERE usesysid = r.oid AND application_name NOT LIKE 'hizo %'),
 		rolvaliduntil < 'infinity',

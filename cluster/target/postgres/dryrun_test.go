@@ -16,8 +16,8 @@ import (
 	"github.com/hizo/hizo/cluster/target/targettest"
 )
 
-// pgAttempt creates two roles, a group and an administrator, and runs statements in which these are
-// $a, $b, $g and $r.
+// pgAttempt creates two roles, a group and an administrator, and then runs statements. In the
+// statements, $a and $b stand for the roles, $g for the group and $r for the administrator.
 func pgAttempt(t *testing.T, db *servertest.Postgres, mode, statements string) (target.Attempt, func(string) string) {
 	n := fmt.Sprint(targettest.NextID())
 	named := strings.NewReplacer("$a", "a"+n, "$b", "b"+n, "$g", "g"+n, "$r", "r"+n).Replace
@@ -262,7 +262,7 @@ func TestPostgresHostList_Slow(t *testing.T) {
 	}
 	respondWith(2)
 
-	// The fail-over loses a user, and the former primary comes back as a primary.
+	// The failover loses a newly created user, and the former primary restarts as a second primary.
 	standby.Stop(t)
 	lost := create("lost")
 	db.Stop(t)

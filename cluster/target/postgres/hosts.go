@@ -29,12 +29,12 @@ func readServers(o *target.Options, name string, like target.Address) []server {
 	return servers
 }
 
-// discovery holds sessions at the servers of a list. Several addresses of one server get one
-// session.
+// discovery holds one session for each reachable server in a list. Addresses that lead to the same
+// server share one session.
 type discovery struct {
 	target.Step
 	primaries, standbys []*session
-	errs                []error // errors of the servers without a session
+	errs                []error // errors from the servers that could not be connected to
 }
 
 // discover connects to servers in their order, and asks each whether it takes writes, as libpq does
@@ -72,14 +72,14 @@ func discover(
 // identity describes the server at the other end of a session.
 type identity struct {
 	pooler, recovering, readOnly bool
-	started                      string // start time in microseconds, which distinguishes servers
+	started                      string // server start time in microseconds, used to tell servers apart
 }
 
 func (p *session) identify(ctx context.Context) error {
 	row, err := p.row(ctx,
 		`SELECT pg_backend_pid(), pg_is_in_recovery(), current_setting('transaction_read_only'), extract(epoch FROM pg_postmaster_start_time())`)
 	if row != nil {
-		// A pooler announces a fake process ID at login.
+		// A connection pooler is recognized by the fake process ID that it announces at login.
 		p.identity = identity{
 			row[0] != strconv.FormatUint(uint64(p.conn.PID()), 10), row[1] == "t", row[2] == "on", row[3],
 		}
@@ -122,7 +122,7 @@ func (f discovery) failure() error {
 // CountReachable starts a login at each server, because a server that is still starting up already
 // accepts TCP connections.
 func (rotator) CountReachable(ctx context.Context, config map[string]string) int {
-	c, _ := readOptions(config) // Fence reports wrong options
+	c, _ := readOptions(config) // invalid options are reported by Fence
 	var n atomic.Int32
 	var all sync.WaitGroup
 	for _, at := range c.hosts {
@@ -136,7 +136,7 @@ func (rotator) CountReachable(ctx context.Context, config map[string]string) int
 	for _, at := range c.companions {
 		all.Go(func() {
 			if conn, err := new(net.Dialer).DialContext(ctx, "tcp", at.String()); err == nil {
-				_ = conn.Close() // nothing was sent
+				_ = conn.Close() // nothing was sent, so a close error is harmless
 				n.Add(1)
 			}
 		})
@@ -188,8 +188,8 @@ func (c *call) forEachServer(f func(server) error) []error {
 // verifyLogin returns nil if a server accepts a password, even if a connection limit or a missing
 // privilege closes the session afterwards.
 func (c *call) verifyLogin(ctx context.Context, at server, l target.Login) error {
-	// This session does not use the attempt's name: it changes nothing, and the administrator might
-	// lack the privilege to terminate it.
+	// Do not use the attempt's session name, which would mark this session for termination. It
+	// changes nothing, and the administrator might lack the privilege to terminate it.
 	s, err := openSession(ctx, c.Step, at, l, "hizo verify")
 	if errors.Is(err, errAuthenticated) {
 		return nil
@@ -199,7 +199,7 @@ func (c *call) verifyLogin(ctx context.Context, at server, l target.Login) error
 	defer s.close()
 	ctx, cancel := context.WithTimeout(ctx, at.loginTimeout)
 	defer cancel()
-	// a pooler logs in at the server only for a query
+	// a connection pooler logs in to the server only when it gets a query
 	return describeError(ctx, c.Step, at.Address, s.exec(ctx, `SELECT 1`), l.Username)
 }
 
@@ -212,7 +212,7 @@ func (c *call) verifyEverywhere(ctx context.Context, l target.Login) error {
 		}
 		s, err := c.primary(ctx, "hizo verify")
 		switch admin := target.AdminLogin(c.Attempt.Admin); {
-		case target.IsRefused(err) && admin.IsSet() && admin.Username != l.Username: // this refusal says nothing about l
+		case target.IsRefused(err) && admin.IsSet() && admin.Username != l.Username: // the administrator's login was rejected, not l
 			return 0, c.Transient(nil,
 				"the primary can't be found, because the password of the administrator %s is refused", admin.Username)
 		case err != nil:

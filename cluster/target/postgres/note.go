@@ -14,7 +14,7 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// roleNote records which attempt last changed a role, and in which state it left the role.
+// roleNote records which rotation attempt last changed a role, and in which state it left the role.
 //
 // The password's salt encodes this (scram.go), but pg_hba.conf may keep a node from reading the
 // salt. So an administrator also writes a line to the role's comment, in the transaction that sets
@@ -55,7 +55,7 @@ func (c *call) secretTag(name string) string {
 type roleState struct {
 	roleNote
 	salt     []byte // salt of the current password; nil if unknown
-	comment  string // without the note
+	comment  string // the role's comment, with the note removed
 	adminOID string
 }
 
@@ -70,7 +70,7 @@ func (p *session) readRole(ctx context.Context, name string) (r roleState, err e
 	}
 	r.comment, r.adminOID = noteLine.ReplaceAllString(row[0], ""), row[2]
 	if m := noteLine.FindStringSubmatch(row[0]); m != nil {
-		_, _ = hex.Decode(r.id[:], []byte(m[1])) // the pattern has checked both
+		_, _ = hex.Decode(r.id[:], []byte(m[1])) // the regexp guarantees valid hex in both fields
 		r.restoreSalt, _ = hex.DecodeString(m[3])
 		r.mark = mark(m[2][0])
 	}
@@ -88,18 +88,18 @@ func (p *session) readRole(ctx context.Context, name string) (r roleState, err e
 	case m != markNone && bytes.Compare(id[:], r.id[:]) >= 0:
 		r.roleNote = roleNote{id: id, mark: m} // the role has set its own password, or its comment was replaced
 	case r.mark == markApplied:
-		r.roleNote = roleNote{} // someone has replaced the attempt's password by hand
+		r.roleNote = roleNote{} // the password that the attempt set was replaced manually
 	}
 	return r, nil
 }
 
 var errNoRole = errors.New("there is no such role")
 
-// setting is a change of a role. The zero setting changes nothing.
+// setting describes a change to a role's password and note. The zero setting changes nothing.
 type setting struct {
 	mark        mark
-	password    secret.Bytes // empty: only the note changes
-	restoreSalt []byte       // see roleNote
+	password    secret.Bytes // new password; if empty, only the note changes
+	restoreSalt []byte       // see roleNote.restoreSalt
 }
 
 // salt returns the salt of the password that an attempt sets.
@@ -129,7 +129,7 @@ func (c *call) change(
 			return err
 		}
 		if s.user == role {
-			next.restoreSalt = nil // a role cannot comment on itself, so only the salt carries the note
+			next.restoreSalt = nil // a role cannot set its own comment, so the note is stored only in the salt
 		}
 		note = roleNote{[saltIDLen]byte(c.Attempt.ID[:]), next.mark, next.restoreSalt}
 		var statements string

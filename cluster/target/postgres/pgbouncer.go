@@ -36,14 +36,14 @@ const (
 	CompanionKeySize = 16
 )
 
-// companionRequest is the body of a request.
+// companionRequest is the body of a request to the PgBouncer sidecar (see Companion).
 type companionRequest struct {
 	Role     string `json:"role"`
 	Verifier string `json:"verifier"` // empty: change nothing, and say whether a change would be accepted
 	Change   string `json:"change"`   // the attempt's id in hexadecimal, and its mark; later changes of a role sort later
 }
 
-// publish sends a role's verifier to all companions, even if some of them fail.
+// publish sends a role's SCRAM verifier to all PgBouncer sidecars, even if some of them fail.
 func (c *call) publish(ctx context.Context, role string, s setting) (failed error) {
 	for _, at := range c.companions {
 		v, err := verifier(s.password, s.salt(c.Attempt.ID))
@@ -122,7 +122,7 @@ func (c *call) sendToCompanion(ctx context.Context, at target.Address, request c
 type Companion struct {
 	AuthFile, PIDFile string // PgBouncer's auth_file and pidfile
 	Roles             []string
-	Key               secret.Bytes                 // at least CompanionKeySize bytes
+	Key               secret.Bytes                 // key that signs requests, at least CompanionKeySize bytes
 	Report            func(role string, err error) // called for each change, and for each file error
 
 	mu sync.Mutex // held while AuthFile is read and replaced
@@ -154,13 +154,13 @@ func (c *Companion) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// verifySignature signs the request again, and compares.
+// verifySignature recomputes the signature of a request, and compares it with the one received.
 func (c *Companion) verifySignature(r *http.Request, body []byte) bool {
 	m := signatureTime.FindStringSubmatch(r.Header.Get("Signature-Input"))
 	if m == nil || c.Key.Len() < CompanionKeySize {
 		return false
 	}
-	seconds, _ := strconv.ParseInt(m[1], 10, 64) // the pattern has checked it
+	seconds, _ := strconv.ParseInt(m[1], 10, 64) // the regexp has validated the number
 	again, created := r.Clone(r.Context()), time.Unix(seconds, 0)
 	target.SignRequest(again, body, c.Key.Reveal(), "hizo", created)
 	return hmac.Equal([]byte(again.Header.Get("Signature")), []byte(r.Header.Get("Signature"))) &&
@@ -181,7 +181,7 @@ func (c *Companion) update(request companionRequest) error {
 		}
 		return c.signal(0)
 	}
-	name := quoteName(request.Role) // auth_file quotes as SQL does
+	name := quoteName(request.Role) // auth_file quotes names like SQL identifiers
 	var next strings.Builder
 	for line := range strings.Lines(string(text)) {
 		rest, found := strings.CutPrefix(strings.TrimSpace(line), name)
@@ -196,7 +196,7 @@ func (c *Companion) update(request companionRequest) error {
 		return err
 	}
 	c.Report(request.Role, nil)
-	return c.signal(syscall.SIGHUP) // the same as RELOAD
+	return c.signal(syscall.SIGHUP) // SIGHUP is equivalent to PgBouncer's RELOAD command
 }
 
 func (c *Companion) signal(s syscall.Signal) error {

@@ -34,9 +34,9 @@ func New() target.Target { return rotator{} }
 // call is the state of one rotation step.
 type call struct {
 	target.PasswordCall
-	hosts      []server         // one of them is the primary
+	hosts      []server         // servers in the "host" option, one of which is the primary
 	verifyAt   []server         // standbys and poolers, all of which must be reachable
-	companions []target.Address // PgBouncer companions (pgbouncer.go)
+	companions []target.Address // sidecars that update PgBouncer's auth_file (pgbouncer.go)
 	disconnect bool             // terminate the old role's sessions when it is retired
 }
 
@@ -86,7 +86,7 @@ func beginCall(a target.Attempt, name string) (*call, error) {
 	c, err := readOptions(a.Config)
 	err = c.Begin("postgresql", name, a, err)
 	if c.New.IsSet() && c.New.Username == c.Old.Username {
-		c.Accounts = nil // the attempt began with one role, whatever the options say now
+		c.Accounts = nil // the attempt began in single-role mode, even if the options have changed since
 	}
 	return c, err
 }
@@ -132,7 +132,7 @@ func (rotator) Apply(ctx context.Context, a target.Attempt) error {
 	}
 	err = c.publish(ctx, c.New.Username, setting{mark: markApplied, password: c.New.Password})
 	if c.Accounts == nil {
-		return markError(err, target.ErrPermanent) // logins are already failing, so do not wait for a companion
+		return markError(err, target.ErrPermanent) // logins are already failing, so do not wait for a PgBouncer sidecar
 	}
 	return err
 }
@@ -236,7 +236,7 @@ func (c *call) undo(ctx context.Context, s *session) error {
 		case age == 0:
 			return setting{markUndone, c.Old.Password, r.restoreSalt}, nil
 		case r.salt != nil && target.IsRefused(c.verifyLogin(ctx, s.server, c.Old)):
-			return setting{mark: markUndone}, nil // someone has changed the password by hand: keep it
+			return setting{mark: markUndone}, nil // the password was changed manually, so keep it
 		}
 		return setting{markUndone, c.Old.Password, r.salt}, nil
 	})
@@ -289,8 +289,8 @@ func (c *call) primary(ctx context.Context, name string) (*session, error) {
 	return c.find(ctx, c.hosts, false, name).firstPrimary()
 }
 
-// openExclusive logs in at the primary, and terminates the attempt's other sessions. A stopped
-// leader left them, and they may hold the lock.
+// openExclusive logs in to the primary, and terminates the attempt's other sessions. Those sessions
+// were left by a stopped leader, and may still hold the role's lock.
 func (c *call) openExclusive(ctx context.Context) (*session, error) {
 	s, err := c.primary(ctx, c.SessionName())
 	if err != nil {

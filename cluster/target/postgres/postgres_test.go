@@ -13,13 +13,13 @@ import (
 
 func inAnHour() time.Time { return time.Now().Add(time.Hour) }
 
-// quietly keeps the statements with which a test prepares the server out of PostgreSQL's log.
+// quietly turns off statement logging, so that a test's setup does not appear in PostgreSQL's log.
 var quietly = []string{`SET log_statement = 'none'`, `SET log_min_duration_statement = -1`}
 
 func TestPostgres_Slow(t *testing.T) {
 	t.Parallel()
 	db := servertest.StartPostgres(t)
-	// The minimum privileges of an administrator.
+	// Give the administrator only the privileges that rotation requires.
 	db.Exec(t, append(quietly, `CREATE ROLE rotator LOGIN CREATEROLE PASSWORD 'rotator-password'`)...)
 	admin := targettest.Login("rotator", "rotator-password")
 	subject := func(config map[string]string, username string, admin target.Value) targettest.Subject {

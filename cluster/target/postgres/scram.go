@@ -36,7 +36,7 @@ import (
 // bits.
 const scramIterations = 4096
 
-// mark is the state in which an attempt left a password.
+// mark is the state in which a rotation attempt left a password. It is encoded in the salt.
 type mark byte
 
 const (
@@ -97,7 +97,7 @@ var (
 	errNoTLS    = errors.New("the server does not speak TLS")
 )
 
-// salt calls saltOf with a connection of its own.
+// salt opens a new connection and returns the salt of a role's password (see saltOf).
 func (s server) salt(ctx context.Context, role string) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.loginTimeout)
 	defer cancel()
@@ -105,7 +105,7 @@ func (s server) salt(ctx context.Context, role string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	defer func() { _ = conn.Close() }() // the login was only begun
+	defer func() { _ = conn.Close() }() // the login is abandoned halfway
 	return saltOf(ctx, conn, s.TLS, role, s.database)
 }
 
@@ -113,10 +113,10 @@ func (s server) salt(ctx context.Context, role string) ([]byte, error) {
 // sent the salt. For a role without a password, the server invents a salt. An MD5 password has
 // none. If the server rejects the login, the error is a *pgconn.PgError.
 func saltOf(ctx context.Context, conn net.Conn, config *tls.Config, role, database string) ([]byte, error) {
-	stop := context.AfterFunc(ctx, func() { _ = conn.Close() }) // ends the reads and writes below
+	stop := context.AfterFunc(ctx, func() { _ = conn.Close() }) // closing conn unblocks the reads and writes below
 	defer stop()
 	if config != nil {
-		if _, err := conn.Write([]byte{0, 0, 0, 8, 4, 210, 22, 47}); err != nil { // SSLRequest
+		if _, err := conn.Write([]byte{0, 0, 0, 8, 4, 210, 22, 47}); err != nil { // SSLRequest message
 			return nil, err
 		}
 		var response [1]byte

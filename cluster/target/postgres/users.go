@@ -25,7 +25,7 @@ type users struct{}
 // NewUsers returns the manager of lease users of kind "postgresql".
 func NewUsers() target.Users { return users{} }
 
-// userCall is the state of one call for a lease's user.
+// userCall is the state of one call that creates, renews or drops the database user of a lease.
 type userCall struct {
 	target.UserCall
 	hosts      []server
@@ -98,7 +98,7 @@ func (users) Create(ctx context.Context, u target.User) error {
 		}
 		if err := s.exec(ctx, verb+quoteName(u.Name)+` LOGIN `+passwordClause(v)+` VALID UNTIL `+
 			validUntil(u)); err != nil || open || c.creation == "" {
-			return err // a role that can log in already has its privileges
+			return err // if the role could already log in, an earlier call granted its privileges
 		}
 		return c.describeStatementError(s.exec(ctx, c.fill(c.creation)), "creation")
 	})
@@ -154,8 +154,9 @@ func (c *userCall) finishDrop(ctx context.Context, found discovery, holders []*s
 		return err
 	}
 	for _, err := range found.errs {
-		// A running server may have sessions of the role. A server that is down may have created
-		// the role just before a failover.
+		// Ignore only servers that are down, and only if the role was found elsewhere. A running
+		// server may have sessions of the role, and a server that is down may have created the role
+		// just before a failover.
 		if !errors.Is(err, errDown) || holders == nil {
 			return err
 		}
@@ -257,7 +258,8 @@ func (c *userCall) fill(text string) string {
 // describeStatementError describes an error from the SQL in an option. If the server rejects a
 // statement, the error names the option.
 func (c *userCall) describeStatementError(err error, option string) error {
-	classes := []string{"42", "3D", "3F", "22", "0L", "0P"} // syntax and access, names, data, grants, roles
+	// SQLSTATE classes: syntax and access, names, data, grants, roles
+	classes := []string{"42", "3D", "3F", "22", "0L", "0P"}
 	if e := sqlState(err); e != "" && slices.Contains(classes, e[:2]) {
 		return c.Permanent("the server rejects a statement of option %s (SQLSTATE %s)", option, e)
 	}

@@ -27,7 +27,7 @@ func TestPostgresUsers(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		defer func() { _ = c.Close(ctx) }() // the query is done
+		defer func() { _ = c.Close(ctx) }() // the query has finished, so a close error is harmless
 		return c.Exec(ctx, query).Close()
 	}
 	maker := func(t *testing.T) targettest.UsersSubject {
@@ -48,7 +48,8 @@ func TestPostgresUsers(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				t.Cleanup(func() { _ = c.Close(context.Background()) }) // most are dead by then
+				// most of these sessions have been terminated by then
+				t.Cleanup(func() { _ = c.Close(context.Background()) })
 				return func() error { return c.Ping(t.Context()) }
 			},
 			ServerExpires: true, Renews: true, Stride: 3,

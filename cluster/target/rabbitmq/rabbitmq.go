@@ -19,7 +19,7 @@ import (
 	"github.com/hizo/hizo/cluster/target/internal/jsonapi"
 )
 
-// dialTimeout is short, so that a call has time for the other nodes.
+// dialTimeout is short, so that one unreachable node leaves time to try the others.
 const dialTimeout = 2 * time.Second
 
 // rotator implements target.Target.
@@ -33,7 +33,7 @@ type call struct {
 	target.Alternation
 	hosts, verifyAt []target.Address
 
-	nodes []jsonapi.Client // one for each of hosts and verifyAt
+	nodes []jsonapi.Client // one client for each address in hosts and verifyAt
 	node  jsonapi.Client   // the node that requests are sent to
 }
 
@@ -56,7 +56,7 @@ func (rotator) Check(config map[string]string) error {
 	return err
 }
 
-// call runs f, and closes its connections.
+// call runs f for one rotation step, and then closes the step's connections.
 func (rotator) call(name string, a target.Attempt, f func(*call) error) error {
 	c, wrong := readOptions(a.Config)
 	if err := c.Begin("rabbitmq", name, a, wrong); err != nil {
@@ -116,7 +116,7 @@ func (c *call) canSkip(ctx context.Context, i int) bool {
 	}
 	conn, err := (&net.Dialer{Timeout: dialTimeout}).DialContext(ctx, "tcp", c.hosts[i].String())
 	if err == nil {
-		_ = conn.Close() // nothing was sent
+		_ = conn.Close() // nothing was sent, so a close error is harmless
 	}
 	return err != nil && ctx.Err() == nil
 }
@@ -222,8 +222,9 @@ func (c *call) compare(ctx context.Context, r *target.Report) error {
 	return nil
 }
 
-// settings fetches a list about a user, and returns one part of each item as JSON, sorted and
-// without the user's name. list and part are JSON pointers.
+// settings fetches a list of a user's settings, such as permissions. It returns one element of each
+// item as JSON, sorted and without the user's name. list and part are JSON pointers to the list and
+// to that element.
 func (c *call) settings(ctx context.Context, path, username, list, part string) ([]string, error) {
 	body, err := c.adminRequest(ctx, http.MethodGet, path, username, nil)
 	items, _ := jsonapi.At(body, list).([]any)
@@ -232,7 +233,7 @@ func (c *call) settings(ctx context.Context, path, username, list, part string) 
 		if object, ok := item.(map[string]any); ok {
 			delete(object, "user")
 		}
-		text, _ := json.Marshal(jsonapi.At(item, part)) // it was decoded from JSON
+		text, _ := json.Marshal(jsonapi.At(item, part)) // a value decoded from JSON always encodes
 		all = append(all, string(text))
 	}
 	slices.Sort(all)
@@ -269,7 +270,7 @@ func (c *call) send(ctx context.Context, as target.Login, method, path string, b
 	return response, err
 }
 
-// 401 responses that imply that the password is correct.
+// Patterns of 401 responses that RabbitMQ sends only if the password is correct.
 const (
 	responseNoTag    = "401 /reason=Not management user"
 	responseLoopback = "401 /reason=User can only log in via localhost"
@@ -286,7 +287,7 @@ func (c *call) VerifyLogin(ctx context.Context, v target.Value) error {
 		return nil // jobs cannot use the password, but it is set and must be revoked
 	case err != nil, response.Matches("200 /name="+user.Username, responseNoTag):
 		return err
-	case response.Matches("401 /reason=Login failed", "401 /reason=Not_Authorized"): // the text depends on the version
+	case response.Matches("401 /reason=Login failed", "401 /reason=Not_Authorized"): // the reason text depends on the RabbitMQ version
 		return c.Transient(target.ErrRefused, "%s rejects the password of %s", c.node.Base.Host, user.Username)
 	}
 	return c.Transient(nil, "the response of %s, with status %d, does not say whether the password is valid",
@@ -309,8 +310,8 @@ func (c *call) Revoke(ctx context.Context, v target.Value) error {
 	return c.setHash(ctx, c.LoginOf(v).Username, "")
 }
 
-// setHash reads the user first, because a PUT overwrites the tags, and creates a missing user
-// without permissions.
+// setHash sets a user's password hash. It reads the user first, because a PUT overwrites the tags,
+// and would create a missing user without permissions.
 func (c *call) setHash(ctx context.Context, username, hash string) error {
 	user, err := c.adminRequest(ctx, http.MethodGet, "/api/users/NAME", username, nil)
 	if err != nil {

@@ -20,11 +20,11 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// connection is one connection, for one call of a target.
+// connection is a Redis connection that lasts for one call of the target.
 type connection struct {
 	conn   redis.Conn
 	addr   target.Address
-	remote string // IP:PORT
+	remote string // server address as IP:PORT
 	stop   func() bool
 	target.Step
 }
@@ -85,14 +85,14 @@ func loginError(ctx context.Context, s target.Step, a target.Address, err error,
 
 func (r *connection) close() {
 	r.stop()
-	_ = r.conn.Close() // no response is outstanding
+	_ = r.conn.Close() // no request is pending, so a close error is harmless
 }
 
 // do runs one command. about describes what the command reads or changes, for error messages.
 func (r *connection) do(ctx context.Context, about, command string, args ...any) (any, error) {
 	response, err := r.conn.Do(command, args...)
 	if e, ok := errors.AsType[redis.Error](err); ok && strings.HasPrefix(e.Error(), "NOPERM ") {
-		if command != "INFO" { // all others have subcommands
+		if command != "INFO" { // the other commands used here have subcommands
 			command += fmt.Sprint("|", args[0])
 		}
 		return nil, r.Permanent("permission denied: the administrator cannot access %s at %s (NOPERM): it needs +%s",
@@ -103,7 +103,7 @@ func (r *connection) do(ctx context.Context, about, command string, args ...any)
 
 // aclUser is an account as the server describes it.
 type aclUser struct {
-	passwords []string // SHA-256 in hexadecimal, sorted
+	passwords []string // sorted SHA-256 hashes of the passwords, in hexadecimal
 	flags     []string
 	rights    string
 }
@@ -136,7 +136,7 @@ func (r *connection) user(ctx context.Context, name string) (*aclUser, error) {
 	}
 	f := replyFields(response)
 	if hashes, ok := f["passwords"]; ok {
-		// each server has its own order
+		// sorted, because servers list permissions in different orders
 		rights := slices.Sorted(strings.FieldsSeq(f["commands"] + " " + f["keys"] + " " + f["channels"]))
 		return &aclUser{
 			slices.Sorted(strings.FieldsSeq(hashes)), strings.Fields(f["flags"]), strings.Join(rights, " "),
@@ -188,7 +188,8 @@ func (r *connection) kill(ctx context.Context, name string) error {
 	}
 }
 
-// Values of option save: how a changed account survives a restart of the server.
+// Values of the "save" option, which selects how a changed account is persisted across server
+// restarts.
 const (
 	saveACLFile = "aclfile" // ACL SAVE
 	saveConfig  = "config"  // CONFIG REWRITE, for accounts in redis.conf

@@ -100,8 +100,8 @@ func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 	})
 }
 
-// Fence kills the attempt's connections and removes the new password, unless the old one is
-// invalid, which would lock the account out.
+// Fence kills the attempt's connections and removes the new password. It keeps the new password if
+// the old one is invalid, to avoid locking the account out.
 func (rotator) Fence(ctx context.Context, a target.Attempt) error {
 	c, err := beginCall(a, "fence")
 	if err != nil {
@@ -111,8 +111,8 @@ func (rotator) Fence(ctx context.Context, a target.Attempt) error {
 	defer g.close()
 	err = g.each(func(s *node) error {
 		err := c.fence(ctx, s)
-		// Whatever made Apply fail, such as a missing privilege, fails here too. That is harmless
-		// as long as the new password is not valid.
+		// The problem that made Apply fail, such as a missing privilege, also makes Fence fail. The
+		// error can be ignored as long as the new password is not valid.
 		if errors.Is(err, target.ErrPermanent) && target.IsRefused(c.login(ctx, s, c.New)) {
 			return nil
 		}
@@ -163,7 +163,7 @@ func (c *call) withAllServers(ctx context.Context, account string, f func(*call,
 	return c.storeAddresses(ctx, g)
 }
 
-// read sets s.account.
+// read loads the named account from the server into s.account.
 func (s *node) read(ctx context.Context, name string) (err error) {
 	if s.account, err = s.user(ctx, name); err == nil && s.account == nil {
 		return s.Permanent("there is no user %s at %s: create it with ACL SETUSER at each server", name, s.addr)
@@ -218,8 +218,8 @@ func (c *call) login(ctx context.Context, s *node, l target.Login) error {
 	return err
 }
 
-// add and remove save even if nothing changed, because an earlier call may have been interrupted
-// before saving.
+// add adds a password to an account. Like remove, it persists the accounts even if nothing changed,
+// because an earlier call may have been interrupted before saving.
 func (c *call) add(ctx context.Context, s *node, l target.Login) error {
 	if !s.account.admits(l) {
 		if _, err := s.do(ctx, l.Username, "ACL", "SETUSER", l.Username, "#"+hashPassword(l.Password)); err != nil {
@@ -231,8 +231,8 @@ func (c *call) add(ctx context.Context, s *node, l target.Login) error {
 
 func (c *call) remove(ctx context.Context, s *node, l target.Login) error {
 	if s.account.admits(l) {
-		// Two addresses may lead to one server, and removing a missing password is an error. So add
-		// and remove it in one atomic command.
+		// Two addresses may lead to the same server, and removing a missing password is an error.
+		// Adding and removing the password in one atomic command makes the removal idempotent.
 		hash := hashPassword(l.Password)
 		if _, err := s.do(ctx, l.Username, "ACL", "SETUSER", l.Username, "#"+hash, "!"+hash); err != nil {
 			return err

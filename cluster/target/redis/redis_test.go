@@ -13,7 +13,7 @@ import (
 func TestRedis(t *testing.T) {
 	t.Parallel()
 	db := servertest.StartRedis(t)
-	// The minimum privileges of an administrator.
+	// Give the administrator only the privileges that rotation requires.
 	db.Do(t, "ACL", "SETUSER", "rotator", "on", ">rotator-password",
 		"+acl|getuser", "+acl|setuser", "+acl|deluser", "+acl|save", "+client|list", "+client|kill", "+client|setname")
 	db.Do(t, "ACL", "SAVE")

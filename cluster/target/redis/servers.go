@@ -26,15 +26,15 @@ import (
 //
 //	user hizo-servers-1a2b3c4d off ~10.0.0.1:6379 ~10.0.0.2:6379 -@all
 //
-// The user's name is derived from the configured addresses, so an ACL file that is copied to other
-// servers does not lead back to these.
+// The user's name is derived from the configured addresses. So if an ACL file is copied to another
+// deployment, that deployment does not discover the servers of the original one.
 
-// maxServers bounds the connections of one call.
+// maxServers is the maximum number of servers that one call connects to.
 const maxServers = 1000
 
 // serverOptions configure how the servers are discovered, and how their accounts are persisted.
 type serverOptions struct {
-	like             target.Address // the default port and the settings of TLS
+	like             target.Address // template with the default port and the TLS settings
 	named, sentinels []target.Address
 	master           string // the name by which the sentinels know the primary
 	find             bool
@@ -73,20 +73,20 @@ func readServerOptions(o *target.Options) serverOptions {
 	return r
 }
 
-// node is a server at which the administrator has logged in.
+// node is a Redis server with a connection that is authenticated as the administrator.
 type node struct {
 	*connection
 	primary   bool
-	neighbors []string // HOST:PORT of the servers that it knows now
+	neighbors []string // HOST:PORT of the other servers that this server currently knows
 	stored    []string // HOST:PORT of the servers that earlier calls discovered
 	account   *aclUser // the rotated account, once it has been read
 }
 
-// group is the servers of one call.
+// group holds the connections of one call to all servers.
 type group struct {
 	servers []*node
-	found   []string // HOST:PORT
-	errs    []error  // one for each server that is unreachable or could not list its neighbors
+	found   []string // HOST:PORT of all discovered servers
+	errs    []error  // one error for each server that is unreachable or could not list its neighbors
 	cancel  func()
 }
 
@@ -132,7 +132,7 @@ func (r serverOptions) connect(ctx context.Context, s target.Step, admin target.
 		}
 		var errs []error
 		if len(all) == 1 && !found && r.sentinels == nil {
-			errs = []error{one(ctx, 0)} // the only server, so it gets the whole timeout
+			errs = []error{one(ctx, 0)} // a single server gets the whole timeout
 		} else {
 			errs = s.VisitAll(ctx, all, one)
 		}
@@ -192,7 +192,8 @@ func (r serverOptions) resolveTrusted(ctx context.Context, s target.Step, a targ
 		return a, s.Transient(ctx.Err(), "the name of %s has no IP address", a)
 	}
 	for _, named := range slices.Concat(r.named, r.sentinels) {
-		known, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", named.Host) // a name without addresses matches nothing
+		// a name that does not resolve matches no address
+		known, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", named.Host)
 		for _, ip := range ips {
 			same := slices.ContainsFunc(known, func(k netip.Addr) bool { return k.Unmap() == ip.Unmap() })
 			if same && (r.networks == nil || named.Port == a.Port) {
@@ -230,7 +231,7 @@ func (r serverOptions) visit(
 		return nil, err
 	}
 	server := &node{connection: session}
-	response, err := server.do(ctx, "the connection", "HELLO", 2) // needs no permission
+	response, err := server.do(ctx, "the connection", "HELLO", 2) // HELLO needs no ACL permission
 	hello := replyFields(response)
 	server.primary = hello["role"] == "master"
 	switch {

@@ -17,7 +17,7 @@ type users struct{}
 // NewUsers returns the manager of lease users of kind "redis".
 func NewUsers() target.Users { return users{} }
 
-// userCall is the state of one call for a lease's user.
+// userCall is the state of one call that creates, renews or drops the database user of a lease.
 type userCall struct {
 	target.UserCall
 	serverOptions
@@ -55,7 +55,7 @@ func beginUserCall(ctx context.Context, u target.User, name string) (*userCall, 
 	return c, c.connect(ctx, c.Step, u.Admin), nil
 }
 
-// change runs one ACL command about the user, and saves the users.
+// change runs one ACL command for the lease's user, and then persists the server's ACL.
 func (c *userCall) change(ctx context.Context, s *node, args ...any) error {
 	// Kill any connection left by a stopped leader before this connection takes its name.
 	if err := s.kill(ctx, c.SessionName()); err != nil {
@@ -83,7 +83,7 @@ func (users) Create(ctx context.Context, u target.User) error {
 			return err
 		}
 	}
-	if err := c.storeAddresses(ctx, g); err != nil { // first, so that Drop knows each server that may have the user
+	if err := c.storeAddresses(ctx, g); err != nil { // store the addresses first, so that Drop finds every server that may have the user
 		return err
 	}
 	args := []any{"SETUSER", u.Name, "reset", "on", "#" + hashPassword(u.Password)}

@@ -21,7 +21,7 @@ import (
 // awsResponse has the fields that are read from any S3 or IAM response.
 type awsResponse struct {
 	status int
-	date   time.Time // by the server's clock
+	date   time.Time // time of the response, by the server's clock
 
 	Code    string      `xml:"Code"`
 	IAMCode string      `xml:"Error>Code"`
@@ -40,7 +40,7 @@ type accessKey struct {
 	Created time.Time `xml:"CreateDate"`
 }
 
-// key returns a key of a list, or the zero key.
+// key returns the access key with this ID from a ListAccessKeys response, or the zero key.
 func (a awsResponse) key(id string) accessKey {
 	for _, k := range a.Keys {
 		if k.ID == id {
@@ -150,7 +150,8 @@ func (c *call) callIAM(ctx context.Context, action string, params ...string) (aw
 	return c.send(ctx, c.iam, c.caller, form)
 }
 
-// list returns the user's keys. It also learns the user's name, which the calls for tags need.
+// list returns the user's access keys. It also records the user's name, which the tag actions
+// require.
 func (c *call) list(ctx context.Context) (awsResponse, error) {
 	a, err := c.callIAM(ctx, "ListAccessKeys")
 	if c.user == "" && len(a.Keys) > 0 {
@@ -159,7 +160,7 @@ func (c *call) list(ctx context.Context) (awsResponse, error) {
 	return a, err
 }
 
-// delete deletes a key, unless it is gone already.
+// delete deletes an access key. It succeeds if the key no longer exists.
 func (c *call) delete(ctx context.Context, id string) error {
 	if a, err := c.callIAM(ctx, "DeleteAccessKey", "AccessKeyId", id); a.Code != "NoSuchEntity" {
 		return err

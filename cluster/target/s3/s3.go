@@ -39,14 +39,14 @@ type call struct {
 	iam               *url.URL
 	endpoints         []*url.URL
 	region, iamRegion string
-	user              string // empty: the caller
+	user              string // IAM user whose keys are rotated; empty for the caller itself
 	deleteLost        bool
 	transport         *http.Transport
 
 	a        target.Attempt
 	old, new target.Login
-	caller   target.Login // signs the IAM calls
-	self     bool         // there is no administrator
+	caller   target.Login // access key that signs the IAM calls
+	self     bool         // the account rotates its own credentials, without an administrator
 }
 
 func (t rotator) read(config map[string]string) (*call, error) {
@@ -128,7 +128,7 @@ func (c *call) plan(ctx context.Context) (obsolete []string, now time.Time, err 
 		return nil, now, err
 	}
 	if c.Name == "stage" && tag.attempt > c.attempt() {
-		tag = progressTag{} // this call is late, and the key of the later attempt may be in use
+		tag = progressTag{} // the tag is from a later attempt, whose key may be in use, so ignore it
 	}
 	var other accessKey
 	for _, k := range list.Keys {
@@ -188,8 +188,8 @@ func (t rotator) Stage(ctx context.Context, a target.Attempt) (target.Value, err
 	return v, nil
 }
 
-// create requests a key, and writes the tag before and after. An error of the second write is
-// ignored, because the new key must not be lost.
+// create creates an access key, and updates the progress tag (see tagName) before and after. It
+// ignores an error from the second update, because the new key must not be lost.
 func (c *call) create(ctx context.Context, now time.Time) (accessKey, error) {
 	if err := c.writeTag(ctx, "asked", strconv.FormatInt(now.Unix(), 10)); err != nil {
 		return accessKey{}, err
@@ -209,8 +209,9 @@ func (c *call) create(ctx context.Context, now time.Time) (accessKey, error) {
 	return response.Made, err
 }
 
-// Apply removes the key from the tag. Jobs will receive this key, so no Stage may delete it as
-// orphaned, not even in a cluster restored from a backup.
+// Apply removes the new key's ID from the progress tag (see tagName). Jobs are about to receive
+// this key, so no later Stage may delete it as orphaned, not even in a cluster restored from a
+// backup.
 func (t rotator) Apply(ctx context.Context, a target.Attempt) error {
 	c, err := t.begin(a, "apply")
 	if err != nil {
@@ -279,7 +280,8 @@ func (t rotator) Retire(ctx context.Context, a target.Attempt) error {
 	return nil
 }
 
-// Fence deletes the new key, unless the old one is no longer active, which would lock the user out.
+// Fence deletes the new key. It keeps the new key if the old one is no longer active, to avoid
+// locking the user out.
 func (t rotator) Fence(ctx context.Context, a target.Attempt) error {
 	c, err := t.begin(a, "fence")
 	if err != nil || !c.new.IsSet() {

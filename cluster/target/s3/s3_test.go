@@ -127,12 +127,13 @@ func TestS3Keys(t *testing.T) {
 				t.Fatal(err)
 			}
 			a.ID[0]++
-			refuses(t, user, a, s3Key(a.New).ID) // as after a restore: jobs may have this key
+			refuses(t, user, a, s3Key(a.New).ID) // simulates a restored cluster: jobs may be using the new key
 		})
 	try("the response to CreateAccessKey is lost", func(t *testing.T, user string, a target.Attempt) {
 		proxy, through := servertest.StartProxy(t, s.Port), a
 		through.Config = throughIAM(a.Config, proxy.Port)
-		// The server's data comes in a varying number of pieces, so a cut can miss that response.
+		// The server's data arrives in a varying number of chunks, so it may take several tries to
+		// cut the connection at the CreateAccessKey response.
 		for n, tries := 0, 0; len(s.Keys(t, user)) == 1; n, tries = n+1, tries+1 {
 			proxy.Cut(n)
 			v, err := to.Stage(t.Context(), through)

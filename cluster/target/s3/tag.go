@@ -24,11 +24,12 @@ import (
 // SECRET is a hash of cluster, vault and path. ATTEMPT is the attempt's id in hexadecimal.
 const tagName = "hizo-rotation"
 
-// requestWindow is how soon after "asked" a key must have been created to count as the probable
-// result of that request.
+// requestWindow is how soon after the time in an "asked" tag a key must have been created to count
+// as the probable result of that request.
 const requestWindow = 10 * time.Second
 
-// progressTag is the value of the tag. It is zero if there is none for this secret.
+// progressTag is the parsed value of the IAM user tag tagName. It is zero if the user has no tag
+// for this secret.
 type progressTag struct{ attempt, state, detail string }
 
 // createdKey reports whether Hizo is known to have created the key.

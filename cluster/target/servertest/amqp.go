@@ -22,7 +22,7 @@ func (s *RabbitMQ) Login(user, password string) error {
 	if err != nil {
 		return err
 	}
-	// connection.close
+	// AMQP method connection.close
 	return errors.Join(amqpCall(c, amqpMethod(0, 10, 50, "\x00\xc8\x00\x00\x00\x00\x00")), c.Close())
 }
 
@@ -32,11 +32,11 @@ func (s *RabbitMQ) Hold(t testing.TB, user, password string) func() error {
 	t.Helper()
 	c, err := s.dial(user, password)
 	must(t, err)
-	t.Cleanup(func() { _ = c.Close() }) // the server may have closed it before
+	t.Cleanup(func() { _ = c.Close() }) // the server may have closed the connection already
 	var channel byte
 	return func() error {
 		channel++
-		return amqpCall(c, amqpMethod(channel, 20, 10, "\x00")) // channel.open
+		return amqpCall(c, amqpMethod(channel, 20, 10, "\x00")) // AMQP method channel.open
 	}
 }
 

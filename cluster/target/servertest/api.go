@@ -17,7 +17,7 @@ import (
 // API is a server with a JSON API over HTTPS.
 type API struct {
 	server
-	authorization func() string // the administrator's header
+	authorization func() string // returns the administrator's Authorization header
 }
 
 // URL returns the origin of an API at a port.
@@ -68,7 +68,8 @@ func (s *API) request(authorization, method, path string, body map[string]any) (
 	return result, errors.Join(err, response.Body.Close())
 }
 
-// apiTemplate creates a template that holds only a certificate, for the servers of one test.
+// apiTemplate creates a template data directory that holds only a TLS certificate, for the servers
+// of one test.
 func apiTemplate(t testing.TB, pkg, name string, patterns ...string) *template {
 	t.Helper()
 	testenv.Integration(t, pkg)
@@ -82,7 +83,7 @@ func apiTemplate(t testing.TB, pkg, name string, patterns ...string) *template {
 	return tpl
 }
 
-// launch starts the server. command and ready find its port in s.Port.
+// launch starts the server. The command and ready callbacks can read the port from s.Port.
 func (s *API) launch(t testing.TB, tpl *template, name string, command func(dir string) []string, ready func() error) {
 	t.Helper()
 	s.CA = tpl.ca

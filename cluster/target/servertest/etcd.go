@@ -27,7 +27,7 @@ func StartEtcd(t testing.TB, members int) []*Etcd {
 		name, address, _ := strings.Cut(peer, "=")
 		s := &Etcd{User: "root", Password: password}
 		s.authorization = func() string {
-			token, _ := s.token(s.User, s.Password) // there is none until logins are enabled
+			token, _ := s.token(s.User, s.Password) // no token is issued until authentication is enabled
 			return token
 		}
 		all = append(all, s)

@@ -27,7 +27,7 @@ func (s *Redis) Await(t testing.TB, text, command string, args ...any) {
 		if time.Now().After(deadline) {
 			t.Fatalf("%s never returns %q", command, text)
 		}
-		time.Sleep(20 * time.Millisecond) // another process cannot notify this one
+		time.Sleep(20 * time.Millisecond) // poll, because the server is a separate process
 	}
 }
 

@@ -9,7 +9,7 @@ import (
 // JupyterHub is a hub behind its proxy, with its data in SQLite.
 type JupyterHub struct {
 	API
-	Token string // of a service that has only the scope tokens
+	Token string // API token of a service that has only the "tokens" scope
 }
 
 const hubConfig = `

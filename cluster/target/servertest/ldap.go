@@ -28,7 +28,7 @@ type LDAP struct {
 	startTLS bool
 }
 
-// Entries that each primary has. The password of LDAPRotator is LDAPPassword.
+// DNs of the entries that every primary starts with. The password of LDAPRotator is LDAPPassword.
 const (
 	LDAPRotator  = "cn=rotator,o=test"
 	LDAPPassword = "rotator-password"
@@ -121,7 +121,7 @@ func ldapRole(t testing.TB, dir string, primary *LDAP) {
 	must(t, os.WriteFile(in(dir, "role.conf"), text, 0o600))
 }
 
-// Follow starts the server again as a replica of another one, or as a primary if that is nil.
+// Follow restarts the server as a replica of primary, or as a primary if primary is nil.
 func (s *LDAP) Follow(t testing.TB, primary *LDAP) {
 	t.Helper()
 	s.Stop(t)
@@ -164,7 +164,7 @@ func (s *LDAP) Account(t testing.TB, name, policy string, values ...string) stri
 		attributes["pwdPolicySubentry"] = []string{policy}
 	}
 	s.add(t, dn, attributes)
-	for _, value := range values { // ppolicy takes one at a time
+	for _, value := range values { // the ppolicy overlay accepts only one password per request
 		r := ldap.NewModifyRequest(dn, nil)
 		r.Add("userPassword", []string{value})
 		must(t, s.do(Host, ldapRoot, LDAPPassword, func(c *ldap.Conn) error { return c.Modify(r) }))
@@ -198,7 +198,7 @@ func (s *LDAP) Values(t testing.TB, dn, attribute string) (values []string) {
 	return values
 }
 
-// Await waits until a replica has a password of an account.
+// Await waits until a password of the account dn has replicated to this server.
 func (s *LDAP) Await(t testing.TB, dn string) {
 	t.Helper()
 	for deadline := time.Now().Add(Timeout); len(s.Values(t, dn,
@@ -215,7 +215,7 @@ func (s *LDAP) Login(dn, password string) error { return s.LoginFrom(Host, dn, p
 // LDAPRemote is the source address that simulates the network of jobs.
 const LDAPRemote = "127.0.0.2"
 
-// LoginFrom is Login from another loopback address.
+// LoginFrom is like Login, but connects from the loopback address from.
 func (s *LDAP) LoginFrom(from, dn, password string) error {
 	return s.do(from, dn, password, func(*ldap.Conn) error { return nil })
 }

@@ -40,8 +40,8 @@ var mariadbTemplate = sync.OnceValues(func() (*template, error) {
 	}
 	return newTemplate("mariadb", a, func(t *template) error {
 		t.bin, t.password = daemon, rand.Text()
-		// The server runs this at each start, so it must work repeatedly. It deletes the users
-		// without a password.
+		// The server runs this script at every start, so it must be idempotent. It deletes the
+		// users that have no password.
 		first := "SET SESSION sql_log_bin = 0, wsrep_on = 0;\n" +
 			"CREATE OR REPLACE USER 'admin'@'%' IDENTIFIED BY '" + t.password + "';\n" +
 			"GRANT ALL ON *.* TO 'admin'@'%' WITH GRANT OPTION;\n" +
@@ -138,7 +138,7 @@ func (s *MariaDB) Login(user, password string) error {
 	return s.Try(user, password, func(ctx context.Context, db *sql.DB) error { return db.PingContext(ctx) })
 }
 
-// Try runs f as a user.
+// Try calls f with a connection pool that logs in as the given user.
 func (s *MariaDB) Try(user, password string, f func(context.Context, *sql.DB) error) error {
 	db, err := s.open(s.Port, user, password)
 	if err != nil {
@@ -164,7 +164,7 @@ func (s *MariaDB) Hold(t testing.TB, user, password string) func() error {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _, _ = conn.Close(), db.Close() }) // the server may have closed it before
+	t.Cleanup(func() { _, _ = conn.Close(), db.Close() }) // the server may have closed the connection already
 	return func() error { return conn.PingContext(t.Context()) }
 }
 
@@ -192,6 +192,6 @@ func (s *MariaDB) open(port int, user, password string) (*sql.DB, error) {
 		return nil, err
 	}
 	db := sql.OpenDB(connector)
-	db.SetMaxOpenConns(1) // so that SET SESSION affects the statements after it
+	db.SetMaxOpenConns(1) // a single connection, so that SET SESSION applies to later statements
 	return db, nil
 }

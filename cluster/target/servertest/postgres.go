@@ -18,7 +18,7 @@ import (
 // SCRAM-SHA-256 passwords. It logs every statement and every connection.
 type Postgres struct {
 	server
-	User, Password string // of the superuser
+	User, Password string // the superuser's credentials
 }
 
 var postgresTemplate = sync.OnceValues(func() (*template, error) {
@@ -185,6 +185,6 @@ func (s *Postgres) with(port int, database string, f func(context.Context, *pgco
 	if err != nil {
 		return err
 	}
-	defer func() { _ = c.Close(ctx) }() // the response has been read already
+	defer func() { _ = c.Close(ctx) }() // the response has been read, so a close error is harmless
 	return f(ctx, c)
 }

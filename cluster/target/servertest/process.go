@@ -78,7 +78,7 @@ func (p *process) start(ready func() error) error {
 	if _, err := p.command("start"); err != nil {
 		return err
 	}
-	const timeout = 4 * Timeout // RabbitMQ needs many seconds of CPU time
+	const timeout = 4 * Timeout // RabbitMQ needs many seconds of CPU time to start
 	deadline := time.Now().Add(timeout)
 	for {
 		err := ready()
@@ -93,7 +93,7 @@ func (p *process) start(ready func() error) error {
 		case time.Now().After(deadline):
 			return fmt.Errorf("the server is not ready after %v: %w\n%s", timeout, err, p.tail())
 		}
-		time.Sleep(10 * time.Millisecond) // another process cannot notify this one
+		time.Sleep(10 * time.Millisecond) // poll, because the server is a separate process
 	}
 }
 
@@ -128,10 +128,10 @@ func (p *process) tail() string {
 // server has the state that all kinds of servers share.
 type server struct {
 	Port    int
-	CA      string // PEM of the authority that signed the server's certificate
+	CA      string // PEM certificate of the CA that signed the server's certificate
 	process *process
 	ready   func() error
-	logs    []string // names of log files beside "log"
+	logs    []string // names of further log files, in addition to "log"
 }
 
 // attempts is how many ports launch tries.

@@ -67,7 +67,7 @@ func startProxy(t testing.TB, port int, from net.Addr) *Proxy {
 		p.mu.Lock()
 		p.closed = true
 		for c := range p.conns {
-			_ = c.Close() // the test has ended
+			_ = c.Close() // the test has ended, so a close error is harmless
 		}
 		p.mu.Unlock()
 		if err := l.Close(); err != nil {
@@ -89,13 +89,13 @@ func (p *Proxy) Config(config map[string]string) map[string]string {
 	return through
 }
 
-// Cut passes the server's next n chunks. When another one arrives, it closes all connections and
-// the channel met.
+// Cut forwards the server's next n chunks. When another chunk arrives, the proxy closes all
+// connections and the returned channel.
 func (p *Proxy) Cut(n int) (met <-chan struct{}) { return p.arm(n, false, false) }
 
-// Freeze passes the server's next n chunks. It then holds back all data in both directions, and
-// closes the channel met. The connections to the server stay open even if the client closes its
-// own, as if the client's machine were paused.
+// Freeze forwards the server's next n chunks. The proxy then holds back all data in both
+// directions, and closes the returned channel. The connections to the server stay open even if the
+// client closes its own, as if the client's machine were paused.
 func (p *Proxy) Freeze(n int) (met <-chan struct{}) { return p.arm(n, true, false) }
 
 // FreezeRequest is like Freeze, but counts the client's chunks. The request that it holds back
@@ -136,7 +136,7 @@ func (p *Proxy) serve() {
 		}
 		server, err := p.dialer.Dial("tcp4", p.upstream)
 		if err != nil {
-			_ = client.Close() // no server listens, and the client should notice it
+			_ = client.Close() // the server is down, so pass the failure on to the client
 			continue
 		}
 		if !p.add(client, server) {
@@ -152,7 +152,7 @@ func (p *Proxy) add(conns ...net.Conn) bool {
 	defer p.mu.Unlock()
 	for _, c := range conns {
 		if p.closed {
-			_ = c.Close() // the test has ended
+			_ = c.Close() // the test has ended, so a close error is harmless
 		} else {
 			p.conns[c] = true
 		}
@@ -172,7 +172,7 @@ func (p *Proxy) pass(piece, asked bool) bool {
 				close(p.triggered)
 				if !freeze {
 					for c := range p.conns {
-						_ = c.Close() // this is the cut
+						_ = c.Close() // the injected fault
 					}
 					clear(p.conns)
 				}

@@ -21,7 +21,8 @@ type RabbitMQ struct {
 	template *template
 }
 
-// The hash is not the default one, so a client that sends a hash has to name its algorithm.
+// rabbitConfig selects a non-default password hashing algorithm, so a client that sends a hash has
+// to name its algorithm.
 const rabbitConfig = `
 listeners.tcp.1 = 127.0.0.1:%d
 management.ssl.ip = 127.0.0.1
@@ -39,8 +40,8 @@ log.console.level = debug
 log.file = false
 `
 
-// StartRabbitMQ starts a cluster of one node for one test. A user with the name "local" may log in
-// from loopback only.
+// StartRabbitMQ starts a single-node cluster for one test. A user named "local" may log in only
+// from loopback.
 func StartRabbitMQ(t testing.TB) *RabbitMQ {
 	t.Helper()
 	tpl := apiTemplate(t, "rabbitmq-server", "rabbitmq-server", "/usr/lib/rabbitmq/bin")

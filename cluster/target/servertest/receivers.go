@@ -13,7 +13,7 @@ import (
 // appends them to a file.
 type Receiver struct {
 	API
-	Cert, Key string // PEM, for a client
+	Cert, Key string // client certificate and private key, in PEM
 }
 
 // StartRsyslog starts rsyslog. config returns its configuration, for a directory with ca.crt,
@@ -32,8 +32,8 @@ func StartRsyslog(t testing.TB, config func(dir string, port int) string) *Recei
 	})
 }
 
-// StartCollector starts a receiver of the OpenTelemetry collector: otlp, splunk, loki, or for https
-// its webhook receiver. bin is the build of tools/collector.
+// StartCollector starts an OpenTelemetry collector with one receiver. kind is otlp, splunk, loki,
+// or https for the webhook receiver. bin is the path of the binary built from tools/collector.
 func StartCollector(t testing.TB, bin, kind string) *Receiver {
 	t.Helper()
 	tpl, err := newTemplate("collector", account{os.Getuid(), os.Getgid()}, func(*template) error { return nil })

@@ -112,14 +112,14 @@ func (s *Redis) Hold(t testing.TB, user, password string) func() error {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = c.Close() }) // the server may have closed it before
+	t.Cleanup(func() { _ = c.Close() }) // the server may have closed the connection already
 	return func() error {
 		_, err := c.Do("PING")
 		return err
 	}
 }
 
-// do runs f on a connection of its own.
+// do runs f on a new connection.
 func (s *Redis) do(ctx context.Context, port int, user, password string, f func(redis.Conn) error) error {
 	ctx, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()

@@ -38,7 +38,8 @@ type AccessKey struct {
 	Secret string `xml:"SecretAccessKey"`
 }
 
-// versitygw finds the program in build/tools of the repository, or in PATH.
+// versitygw returns the path of the versitygw binary, from the repository's build/tools or from
+// PATH.
 func versitygw() (string, error) {
 	var dirs []string
 	for dir, _ := os.Getwd(); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
@@ -137,7 +138,8 @@ func (s *S3) AllowRotation(t testing.TB, user, pattern string) {
 		allow+`"Action": "iam:TagUser", "Condition": {"ForAllValues:StringEquals": {"aws:TagKeys": "hizo-rotation"}}`)
 }
 
-// Policy sets a policy of a user. statement is its one statement, without the braces.
+// Policy sets an inline policy of a user. statement is the policy's only statement, in JSON without
+// the enclosing braces.
 func (s *S3) Policy(t testing.TB, user, name, statement string) {
 	t.Helper()
 	s.IAM(t, "PutUserPolicy", "UserName", user, "PolicyName", name, "PolicyDocument",

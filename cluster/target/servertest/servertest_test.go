@@ -15,7 +15,7 @@ import (
 	"github.com/hizo/hizo/cluster/target/servertest"
 )
 
-// running is what the three kinds have in common.
+// running is the interface that the PostgreSQL, MariaDB and Redis test servers share.
 type running interface {
 	Login(user, password string) error
 	Log(testing.TB) string
@@ -27,8 +27,8 @@ func TestServers(t *testing.T) {
 	kinds := []struct {
 		name  string
 		start func(testing.TB) running
-		user  func(running) // creates the user train with the password p
-		log   string        // what that leaves in the server's log
+		user  func(running) // creates the user "train" with the password "p"
+		log   string        // text that creating the user leaves in the server's log
 	}{
 		{"postgresql", func(t testing.TB) running { return servertest.StartPostgres(t) },
 			func(r running) {
@@ -69,7 +69,7 @@ func TestServers(t *testing.T) {
 	}
 }
 
-// victim marks the process that is about to be killed.
+// victim is the environment variable that marks the child process that the test kills.
 const victim = "HIZO_SERVERTEST_VICTIM"
 
 func TestServersDieWithTheTest(t *testing.T) {
@@ -78,7 +78,7 @@ func TestServersDieWithTheTest(t *testing.T) {
 		fmt.Printf("\n%s\n%s\n%d\nup\n", s.Dir(), servertest.RedisTemplateDir(), s.Port)
 		select {}
 	}
-	servertest.StartRedis(t) // skips where there is none
+	servertest.StartRedis(t) // skips the test if Redis is not installed
 	cmd := exec.Command(os.Args[0], "-test.run=^TestServersDieWithTheTest$")
 	cmd.Env = append(os.Environ(), victim+"=1")
 	out, err := cmd.StdoutPipe()
@@ -107,7 +107,7 @@ func TestServersDieWithTheTest(t *testing.T) {
 	if err := cmd.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	_ = cmd.Wait() // it was killed
+	_ = cmd.Wait() // Wait fails because the process was killed
 	deadline := time.Now().Add(servertest.Timeout)
 	for _, dir := range dirs {
 		for {
@@ -117,12 +117,12 @@ func TestServersDieWithTheTest(t *testing.T) {
 			if time.Now().After(deadline) {
 				t.Fatalf("%s is still there", dir)
 			}
-			time.Sleep(10 * time.Millisecond) // between two checks of another process
+			time.Sleep(10 * time.Millisecond) // polling interval
 		}
 	}
-	// The directory goes last: the server has ended by then.
+	// The supervisor deletes the directory last, so the server must have exited by now.
 	if c, err := net.Dial("tcp", net.JoinHostPort(servertest.Host, port)); err == nil {
-		_ = c.Close() // it should not be there
+		_ = c.Close()
 		t.Fatal("the server still listens")
 	}
 }

@@ -7,13 +7,13 @@ import (
 	"path/filepath"
 )
 
-// template is a directory with the data of a new server. Each server gets a copy of it. The
-// directory is deleted when the test binary ends, by a supervisor that has no server.
+// template is the initial data directory of a server. Each server gets a copy of it. A supervisor
+// process without a server deletes the directory when the test binary exits.
 type template struct {
 	account
 	dir        string
 	ca         string
-	password   string // of the administrator
+	password   string // the administrator's password
 	bin        string // the server's program, or the directory of its programs
 	supervisor *process
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 )
 
-// Options checks how a target validates its options. Each key of cases is a list of name=value,
-// separated by spaces, that is applied on top of a valid option host. Its value is a part of the
+// Options tests how a target validates its options. Each key of cases is a space-separated list of
+// name=value pairs, which are added to a valid "host" option. The map value is a substring of the
 // expected error, or "" if the options are valid.
 func Options(t *testing.T, to target.Target, cases map[string]string) {
 	t.Helper()

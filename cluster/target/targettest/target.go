@@ -19,19 +19,21 @@ type Subject struct {
 	Target target.Target
 	Config map[string]string
 	Admin  target.Value
-	First  target.Value             // valid when the test begins
-	Login  func(target.Value) error // logs in to the server without the target
+	First  target.Value             // credentials that are valid when the test begins
+	Login  func(target.Value) error // logs in to the server directly, bypassing the target
 	Server Server
 
 	Overlap bool // the old value stays valid until it is retired
-	// Through changes a configuration so that it leads to another port. nil: the option port does
-	// that.
+	// Through returns config, changed to connect to another port. If Through is nil, the tests set
+	// the "port" option.
 	Through func(config map[string]string, port int) map[string]string
 
-	// the target changes a server: Login fails with values that are not valid, and Fence undoes an
-	// attempt
+	// the target changes a real server, so Login rejects invalid values and Fence rolls an attempt
+	// back
 	External bool
-	Stride   int // cut and freeze at each Stride-th response (integration tier); 0, or HIZO_TEST_ALL=1: at each
+	// inject faults at every Stride-th response (integration tier); at every response if 0 or with
+	// HIZO_TEST_ALL=1
+	Stride int
 
 	// Sessionless is set if the server has no sessions that Fence could terminate. A request in
 	// flight may then take effect after Fence.
@@ -47,7 +49,7 @@ type Subject struct {
 // Target tests a rotation target. start returns a new account for each test, on the same server or
 // on another one.
 func Target(t *testing.T, start func(*testing.T) Subject) {
-	like := start(t) // tells which tests apply to this kind of server
+	like := start(t) // sample subject, which determines the tests that apply
 	proxied, admin := like.Server.reached(), like.Admin != nil
 	for _, test := range []struct {
 		name    string
@@ -113,7 +115,7 @@ func (x *rotationTest) attempt(t *testing.T, old target.Value) target.Attempt {
 	return a
 }
 
-// step is one of the calls for an attempt.
+// step is a named call of a Target method, such as Apply.
 type step struct {
 	name string
 	call func(target.Target, context.Context, target.Attempt) error
@@ -125,7 +127,7 @@ var (
 	retire = step{"retire", target.Target.Retire}
 	fence  = step{"fence", target.Target.Fence}
 
-	// stage discards the value, like a leader whose commit is lost.
+	// stage discards the value that Stage returns, like a leader whose commit is lost.
 	stage = step{"stage", func(to target.Target, ctx context.Context, a target.Attempt) error {
 		a.New = nil
 		_, err := to.Stage(ctx, a)
@@ -141,13 +143,13 @@ func (x *rotationTest) validatingStep() step {
 	return apply
 }
 
-// try makes a call and returns its error.
+// try runs one step with a timeout, and returns its error.
 func (x *rotationTest) try(t *testing.T, s step, a target.Attempt, bound time.Duration) error {
 	t.Helper()
 	return x.recordError(within(t, bound, func(ctx context.Context) error { return s.call(x.Target, ctx, a) }))
 }
 
-// do makes calls that must succeed.
+// do runs the steps in order, and fails the test if one returns an error.
 func (x *rotationTest) do(t *testing.T, a target.Attempt, steps ...step) {
 	t.Helper()
 	for _, s := range steps {
@@ -210,7 +212,7 @@ func twice(t *testing.T, x *rotationTest) {
 	x.do(t, a, apply, apply, verify, apply, verify, verify, retire, retire)
 	x.valid(t, "the new value", a.New)
 	x.refused(t, "the old value", x.First)
-	// A new leader that does not have the last record yet repeats the calls.
+	// Repeat the calls, as a new leader does if their results were not committed.
 	x.do(t, a, verify, retire)
 	x.valid(t, "the new value", a.New)
 	x.refused(t, "the old value", x.First)
@@ -224,7 +226,7 @@ func together(t *testing.T, x *rotationTest) {
 			go func() { done <- x.try(t, s, a, callTimeout) }()
 		}
 		for range 4 {
-			<-done // a call may fail because of another; the leader would repeat it
+			<-done // concurrent calls may fail; the leader would retry them
 		}
 		x.do(t, a, s)
 		x.valid(t, "the new value, after "+s.name, a.New)
@@ -254,7 +256,7 @@ func late(t *testing.T, x *rotationTest) {
 	two := x.attempt(t, one.New)
 	x.do(t, two, apply, verify)
 	for _, s := range []step{retire, apply, verify, retire} {
-		_ = x.try(t, s, one, callTimeout) // it may fail; the test checks which value is valid then
+		_ = x.try(t, s, one, callTimeout) // the delayed call may fail; only the resulting credentials matter
 		x.valid(t, "the newest value, after a late "+s.name, two.New)
 	}
 	x.do(t, two, retire)
@@ -291,21 +293,21 @@ func givenUp(t *testing.T, x *rotationTest) {
 			}
 			x.do(t, target.Attempt{ID: a.ID, Config: a.Config, Admin: a.Admin, New: x.First}, verify)
 		}
-		_ = x.try(t, apply, a, callTimeout) // late
+		_ = x.try(t, apply, a, callTimeout) // a delayed Apply
 		x.valid(t, "the old value, after a late apply", x.First)
 		b := x.attempt(t, x.First)
 		x.do(t, b, apply, verify, fence)
 	}
 	bare := target.Attempt{ID: id(), Vault: "ml", Path: "db/train", Config: x.Config, Admin: x.Admin, Old: x.First}
-	x.do(t, bare, fence) // before anything was staged
+	x.do(t, bare, fence) // Fence must work before anything was staged
 	a := x.attempt(t, x.First)
 	x.do(t, a, apply, verify, retire)
 	x.valid(t, "the next value", a.New)
 	x.refused(t, "the old value", x.First)
 }
 
-// losing is a scenario for lost responses: a call that changes the server, the steps before it, and
-// a check of its effect.
+// losing is a test scenario for lost responses. It consists of a call that changes the server, the
+// steps before that call, and a check of its effect.
 type losing struct {
 	call   step
 	before []step
@@ -326,7 +328,8 @@ var (
 	}}
 )
 
-// lost cuts the connection at each response of the server in turn, and repeats the call.
+// lost returns a test that cuts the connection at each server response in turn, and then retries
+// the call.
 func lost(l losing) func(*testing.T, *rotationTest) {
 	return func(t *testing.T, x *rotationTest) {
 		old := x.First
@@ -421,8 +424,9 @@ func givingUp(t *testing.T, x *rotationTest, freeze freezer) target.Value {
 	})
 }
 
-// freezing freezes a caller of Apply at each response in turn, and runs meanwhile, which returns
-// the value that is valid then.
+// freezing freezes the connection of an Apply call at each server response in turn. While it is
+// frozen, freezing calls the function meanwhile, which returns the value that must be valid
+// afterward.
 func freezing(
 	t *testing.T, x *rotationTest, freeze freezer, meanwhile func(*testing.T, target.Attempt, func()) target.Value,
 ) target.Value {
@@ -434,7 +438,7 @@ func freezing(
 		frozen := freeze(proxy, n)
 		err := x.recordError(until(t, frozen, func(ctx context.Context) error { return x.Target.Apply(ctx, through) }))
 		met := isClosed(frozen)
-		if err != nil { // nil if only the response to the disconnect was frozen, which the target does not wait for
+		if err != nil { // err is nil if only the disconnect was frozen, because the target does not wait for it
 			if !met || !errors.Is(err, context.Canceled) {
 				t.Fatalf("frozen at response %d: %v", n, err)
 			}
@@ -461,7 +465,7 @@ func wrongAdmin(t *testing.T, x *rotationTest) {
 	x.addSecret(wrong.Admin)
 	for _, s := range []step{x.validatingStep(), retire, fence} {
 		if s.name == retire.name && !x.Overlap {
-			continue // nothing to do
+			continue // without overlap, Retire has no old value to revoke
 		}
 		err := x.try(t, s, wrong, callTimeout)
 		if err == nil || errors.Is(err, target.ErrPermanent) {

@@ -95,7 +95,7 @@ func (w *leakDetector) check(t testing.TB, log func(testing.TB) string) {
 	}
 }
 
-// within makes one call, with a time limit.
+// within runs call with a timeout of d.
 func within(t testing.TB, d time.Duration, call func(context.Context) error) error {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), d)
@@ -103,7 +103,7 @@ func within(t testing.TB, d time.Duration, call func(context.Context) error) err
 	return call(ctx)
 }
 
-// until runs one call, and cancels it when moment is closed.
+// until runs call, and cancels its context when the channel moment is closed.
 func until(t testing.TB, moment <-chan struct{}, call func(context.Context) error) error {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), callTimeout)
@@ -132,9 +132,9 @@ func isClosed(moment <-chan struct{}) bool {
 // freezer is a method of Proxy: Freeze or FreezeRequest.
 type freezer func(p *servertest.Proxy, n int) (frozen <-chan struct{})
 
-// forEachResponse runs round for the first response of a server, for the second, and so on. round
-// makes a call through the proxy, and injects a fault after n responses. It returns false if the
-// call finished before the fault.
+// forEachResponse calls round with increasing n, once for each server response to test. round must
+// make a call through the proxy, inject a fault after n responses, and return false if the call
+// finished before the fault.
 func forEachResponse(t *testing.T, server Server, stride int, round func(p *servertest.Proxy, n int) bool) {
 	t.Helper()
 	first := 0

@@ -14,7 +14,7 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// UsersSubject is a target.Users under test, with what the tests need to check its users.
+// UsersSubject is a target.Users under test, with functions that inspect the users on the server.
 type UsersSubject struct {
 	Kind   string
 	Users  target.Users
@@ -23,15 +23,15 @@ type UsersSubject struct {
 	Server Server
 
 	Login func(name, password string) error // logs in to the server
-	Use   func(name, password string) error // does what the configuration allows the users
-	Known func(testing.TB, string) bool     // tells whether the server knows the user
+	Use   func(name, password string) error // runs an operation that the configured privileges allow
+	Known func(testing.TB, string) bool     // reports whether the user exists on the server
 	// Hold opens a session that stays open, and returns a function that tells whether it still
 	// works.
 	Hold func(t testing.TB, name, password string) func() error
 
 	ServerExpires bool // the server itself rejects expired users
-	Renews        bool // Renew changes the user at the server, so it fails if there is none
-	Stride        int  // as Subject.Stride
+	Renews        bool // Renew updates the user on the server, so it fails if the user is missing
+	Stride        int  // see Subject.Stride
 }
 
 // Users tests an implementation of target.Users.
@@ -66,7 +66,7 @@ type usersTest struct {
 	leakDetector
 }
 
-// user returns a new user, which the server does not know yet.
+// user returns a new user that does not exist on the server yet.
 func (m *usersTest) user() target.User {
 	u := target.User{
 		Name: "hizo_" + uuid.NewString(), Password: secret.Copy([]byte("password-" + uuid.NewString())),
@@ -76,7 +76,7 @@ func (m *usersTest) user() target.User {
 	return u
 }
 
-// act is one of the calls for a user.
+// act is a call of a target.Users method, such as Create.
 type act struct {
 	name string
 	call func(target.Users, context.Context, target.User) error
@@ -129,7 +129,7 @@ func createsAndDrops(t *testing.T, m *usersTest) {
 		t.Fatal(err)
 	}
 	u := m.user()
-	m.do(t, u, drop) // the server does not know the user yet
+	m.do(t, u, drop) // dropping a user that does not exist yet must succeed
 	m.gone(t, "before", u)
 	m.do(t, u, create, create)
 	m.works(t, "made twice", u)
@@ -291,7 +291,7 @@ func (m *usersTest) overtake(t *testing.T, freeze freezer) {
 		frozen := freeze(proxy, n)
 		err := m.recordError(until(t, frozen, func(ctx context.Context) error { return m.Users.Create(ctx, through) }))
 		met := isClosed(frozen)
-		if err != nil { // nil if only the response to the disconnect was frozen, which Create does not wait for
+		if err != nil { // err is nil if only the disconnect was frozen, because Create does not wait for it
 			checkTargetError(t, err, m.Kind)
 			if !met {
 				t.Fatal(err)

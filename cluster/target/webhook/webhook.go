@@ -57,7 +57,7 @@ func readOptions(config map[string]string) (options, error) {
 	switch {
 	case text == "":
 		o.Fail("option url is missing")
-	case err != nil: // the text of this error could repeat a password in the URL
+	case err != nil: // do not wrap err, whose text could include a password from the URL
 		o.Fail("option url is not a URL")
 	case u.Scheme != "https":
 		o.Fail("option url does not begin with https://")
@@ -188,7 +188,7 @@ func (w rotator) post(ctx context.Context, a target.Attempt, action string) erro
 	if err != nil {
 		return s.HTTPError(ctx, c.url, err)
 	}
-	_ = response.Body.Close() // not read: it could echo a secret
+	_ = response.Body.Close() // the body is not read, because it could echo a secret
 	switch code := response.StatusCode; {
 	case code >= 200 && code < 300:
 		return nil

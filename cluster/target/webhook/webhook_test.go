@@ -38,11 +38,11 @@ type receiver struct {
 	port int
 
 	mu       sync.Mutex
-	valid    map[string]string // password to the attempt that brought it
+	valid    map[string]string // maps each valid password to the attempt that set it
 	newest   string
 	fenced   map[string]bool
 	requests []*http.Request
-	log      strings.Builder // what a careful receiver writes down
+	log      strings.Builder // the receiver's log, which must not contain secrets
 }
 
 func startReceiver(t *testing.T, first string) *receiver {
@@ -97,7 +97,7 @@ func verified(r *http.Request, body []byte) error {
 func (r *receiver) serve(w http.ResponseWriter, request *http.Request) {
 	body, err := io.ReadAll(io.LimitReader(request.Body, 1<<20))
 	if err != nil {
-		return // the sender has gone
+		return // the client has disconnected
 	}
 	var m struct {
 		Attempt, Action string
@@ -140,9 +140,9 @@ func (r *receiver) serve(w http.ResponseWriter, request *http.Request) {
 			delete(r.valid, next)
 		}
 	}
-	// A receiver that repeats what it was told: nobody reads it.
+	// Echo the secret in the response, to check that the target never reads it.
 	w.Header().Set("Echo", next)
-	_, _ = w.Write(body) // the sender hangs up
+	_, _ = w.Write(body) // the client may disconnect without reading
 }
 
 func (r *receiver) config(port int) map[string]string {
@@ -207,7 +207,7 @@ func TestWebhookResponses(t *testing.T) {
 			ids = append(ids, r.Header.Get("Idempotency-Key"))
 			w.Header().Set("Location", other.URL)
 			w.WriteHeader(status)
-			_, _ = io.Copy(w, r.Body) // the sender need not read it
+			_, _ = io.Copy(w, r.Body) // the client may disconnect without reading
 		}))
 		a := hookAttempt(map[string]string{"url": server.URL, "ca": targettest.Certificate(server)})
 		for range 2 {
@@ -251,7 +251,7 @@ func TestWebhookBounds(t *testing.T) {
 	})
 	t.Run("a receiver that never answers", func(t *testing.T) {
 		server := httptest.NewTLSServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-			_, _ = io.Copy(io.Discard, r.Body) // then the end of the connection shows
+			_, _ = io.Copy(io.Discard, r.Body) // the server detects a disconnect only after the body is read
 			<-r.Context().Done()
 		}))
 		defer server.Close()
@@ -302,7 +302,7 @@ func TestWebhookBlocksInternalAddresses(t *testing.T) {
 			"url": fmt.Sprintf("https://%s:%d/", host, port), "ca": targettest.Certificate(server),
 		})
 		err := webhook.New(target.Guard{}).Apply(t.Context(), a)
-		// A host without IPv6 does not get as far as the guard.
+		// On a host without IPv6, the dial fails before the guard runs.
 		if err == nil || !strings.Contains(err.Error(), "does not send requests to") && !strings.HasPrefix(host, "[") {
 			t.Errorf("%s: %v", host, err)
 		}
@@ -375,7 +375,7 @@ func TestWebhookAsDocumented(t *testing.T) {
 	var body []byte
 	server := httptest.NewTLSServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		headers = r.Header
-		body, _ = io.ReadAll(r.Body) // what is missing fails below
+		body, _ = io.ReadAll(r.Body) // a truncated body fails the check below
 	}))
 	defer server.Close()
 	config := map[string]string{"url": server.URL + "/rotate?which=one", "ca": targettest.Certificate(server)}
@@ -430,8 +430,8 @@ func TestWebhookVerifiesTheCurrentValue(t *testing.T) {
 	for _, valid := range []bool{true, false} {
 		r := startReceiver(t, map[bool]string{true: "old-password-0123", false: "another"}[valid])
 		targettest.VerifiesCurrent(t, webhook.New(targettest.Loopback), hookAttempt(r.config(r.port)), valid)
-		// A service that caches its responses must not confuse that check with the one of the new
-		// value.
+		// A service that caches its responses must not confuse the verification of the current
+		// value with that of the new value.
 		if err := webhook.New(targettest.Loopback).Verify(t.Context(), hookAttempt(r.config(r.port))); err == nil {
 			t.Error("a value that was never applied is valid")
 		}

@@ -18,7 +18,7 @@ func login() *exec.Cmd {
 
 func TestTokenIsLocalAndPrivate(t *testing.T) {
 	t.Setenv("LocalAppData", inNewFolder(t))
-	t.Setenv("HIZO_TOKEN_FILE", "") // restores it afterwards
+	t.Setenv("HIZO_TOKEN_FILE", "") // Setenv restores the variable after the test
 	check(os.Unsetenv("HIZO_TOKEN_FILE"))
 	expect(t, login(), 0, "admin")
 	if _, err := os.Stat(`hizo\token`); err != nil || others(`hizo\token`) {
@@ -43,7 +43,8 @@ func TestLoginWhileTheTokenIsOpen(t *testing.T) {
 	cmd := login()
 	ended := make(chan struct{})
 	go func() { defer close(ended); expect(t, cmd, 0, "admin") }()
-	// Hold the file until the new one has been waiting beside it for a while.
+	// Keep the file open until its temporary replacement has existed for a while, so that the
+	// rename must be retried.
 	for waited := 0; waited < 10; waited += len(must(filepath.Glob(".hizo-*"))) {
 		select {
 		case <-ended:

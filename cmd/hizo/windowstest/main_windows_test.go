@@ -1,6 +1,6 @@
-// Package windowstest tests hizo.exe from outside. It needs hizo.exe in the PATH, and in
-// DEV_CLUSTER the directory of a new cluster of `hizod dev`. `make e2e SUITE=windows` runs it under
-// Wine.
+// Package windowstest contains black-box tests of hizo.exe. It needs hizo.exe in the PATH, and
+// DEV_CLUSTER set to the directory of a new `hizod dev` cluster. `make e2e SUITE=windows` runs it
+// under Wine.
 package windowstest
 
 import (
@@ -22,11 +22,11 @@ import (
 
 var (
 	cluster  = os.Getenv("DEV_CLUSTER")
-	jobToken = filepath.Join(cluster, "job.token") // of a workload whose pipeline has DB_PASSWORD
+	jobToken = filepath.Join(cluster, "job.token") // token file of a workload whose pipeline defines DB_PASSWORD
 	self     = must(os.Executable())
 )
 
-// waitTimeout bounds the wait for something that has to happen.
+// waitTimeout is how long tests wait for an expected event.
 const waitTimeout = 30 * time.Second
 
 func check(err error) {
@@ -66,7 +66,7 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// job is this program as the command of `hizo run`.
+// job is the entry point of the test binary when `hizo run` starts it as the command.
 func job(what string, args []string) {
 	switch what {
 	case "env":
@@ -75,7 +75,7 @@ func job(what string, args []string) {
 		fmt.Printf("%q", args)
 	case "exit":
 		os.Exit(must(strconv.Atoi(args[0])))
-	case "ctrl-c": // presses Ctrl-C, and takes a second to end
+	case "ctrl-c": // sends Ctrl-C, and takes a second to exit
 		parent, pressed := process(os.Getppid()), make(chan os.Signal, 2)
 		signal.Notify(pressed, os.Interrupt)
 		check(windows.GenerateConsoleCtrlEvent(windows.CTRL_C_EVENT, 0))
@@ -85,25 +85,26 @@ func job(what string, args []string) {
 			os.Exit(42)
 		case <-time.After(waitTimeout):
 		}
-	case "family": // starts a process that stays, prints both ids, and ends with its input
+	case "family": // starts a long-lived child, prints both PIDs, and exits when standard input closes
 		cmd := exec.Command(self, "job", "stay")
 		check(cmd.Start())
 		fmt.Println(os.Getpid(), cmd.Process.Pid)
 		must(io.ReadAll(os.Stdin))
 	case "stay":
 		time.Sleep(2 * waitTimeout)
-	case "file": // prints the variable FILE, and ends with its input
+	case "file": // prints the variable FILE, and exits when standard input closes
 		fmt.Println(os.Getenv("FILE"))
 		must(io.ReadAll(os.Stdin))
 	}
 }
 
-// hizo returns a command with the words of line, and then more.
+// hizo returns a hizo command whose arguments are the words of line, followed by any extra
+// arguments.
 func hizo(line string, more ...string) *exec.Cmd {
 	return exec.Command("hizo", append(strings.Fields(line), more...)...)
 }
 
-// run returns `hizo run` as the workload.
+// run returns a `hizo run` command that authenticates as the test workload.
 func run(flags string, command ...string) *exec.Cmd {
 	return hizo("run "+flags, append([]string{"--token-file", jobToken, "--"}, command...)...)
 }
@@ -117,7 +118,7 @@ func expect(t *testing.T, cmd *exec.Cmd, code int, pattern string) {
 	}
 }
 
-// inNewFolder moves the test into an empty folder with a blank in its name.
+// inNewFolder changes to an empty directory with a space in its name.
 func inNewFolder(t *testing.T) string {
 	dir := must(os.MkdirTemp(cluster, "a test"))
 	t.Chdir(dir)
@@ -132,7 +133,7 @@ func ends(process windows.Handle, within time.Duration) bool {
 	return must(windows.WaitForSingleObject(process, uint32(within.Milliseconds()))) == windows.WAIT_OBJECT_0
 }
 
-// others reports whether the access list of a file names anybody but this user and the system.
+// others reports whether the ACL of a file names anyone other than this user and the system.
 func others(path string) bool {
 	list := must(windows.GetNamedSecurityInfo(path, windows.SE_FILE_OBJECT, windows.DACL_SECURITY_INFORMATION)).String()
 	user := must(windows.GetCurrentProcessToken().GetTokenUser()).User.Sid.String()

@@ -18,10 +18,10 @@ import (
 
 const reference = "=hizo://ml/db#password"
 
-// ways are flags that lead to the two ways of starting a command: directly, and supervised.
+// ways holds the flags that select the two ways of starting a command: directly, and supervised.
 var ways = []string{"", "--hold"}
 
-// start starts a command, and returns its first line and its input.
+// start starts a command, and returns its first line of output and its standard input.
 func start(cmd *exec.Cmd) (string, io.Closer) {
 	in, out := must(cmd.StdinPipe()), must(cmd.StdoutPipe())
 	check(cmd.Start())
@@ -40,7 +40,8 @@ func TestRun(t *testing.T) {
 func TestCtrlC(t *testing.T) {
 	for _, way := range ways {
 		cmd := run(way, self, "job", "ctrl-c")
-		cmd.SysProcAttr = &syscall.SysProcAttr{CreationFlags: windows.CREATE_NO_WINDOW} // a console of its own
+		// give the process its own console
+		cmd.SysProcAttr = &syscall.SysProcAttr{CreationFlags: windows.CREATE_NO_WINDOW}
 		expect(t, cmd, 42, "parent ended: false, repeated: 0")
 	}
 }
@@ -56,7 +57,7 @@ func TestKillEndsTheJob(t *testing.T) {
 		if !ends(first, waitTimeout) || !ends(second, waitTimeout) {
 			t.Fatalf("%q: the job goes on without hizo", way)
 		}
-		_ = cmd.Wait() // it was killed
+		_ = cmd.Wait() // Wait fails because the process was killed
 	}
 }
 
@@ -132,7 +133,8 @@ func TestSecretFiles(t *testing.T) {
 		cmd := run(flag+" FILE"+reference, self, "job", "file")
 		cmd.Stderr = &said
 		path, in := start(cmd)
-		expect(t, run(flag+" FILE"+reference, self, "job", "args"), 0, "") // must leave the file of a living run
+		// a second run must not remove the file of a run that is still active
+		expect(t, run(flag+" FILE"+reference, self, "job", "args"), 0, "")
 		if got, err := os.ReadFile(path); string(got) != "s3cret" || others(path) || others(filepath.Dir(path)) {
 			t.Errorf("%s: the file differs, or others can read it: %q, %v", flag, got, err)
 		}
@@ -144,7 +146,7 @@ func TestSecretFiles(t *testing.T) {
 	}
 }
 
-// guardOf finds the process that removes the files of a run.
+// guardOf returns a handle to the guard process, which removes the secret files of a run.
 func guardOf(cmd *exec.Cmd) windows.Handle {
 	all := must(windows.CreateToolhelp32Snapshot(windows.TH32CS_SNAPPROCESS, 0))
 	defer windows.CloseHandle(all)
@@ -166,7 +168,7 @@ func TestSecretFilesAfterACrash(t *testing.T) {
 			ends(guard, waitTimeout)
 		}
 		check(cmd.Process.Kill())
-		_ = cmd.Wait() // it was killed
+		_ = cmd.Wait() // Wait fails because the process was killed
 		if !ends(guard, waitTimeout) || exists(path) != guardToo {
 			t.Errorf("guard killed: %t, file left: %t", guardToo, exists(path))
 		}

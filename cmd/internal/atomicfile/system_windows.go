@@ -10,9 +10,9 @@ import (
 	"golang.org/x/sys/windows"
 )
 
-// Create opens a new file for reading and writing. It fails if the path exists. Windows has no
-// modes: if mode gives nothing to group and others, only this user and the system get access.
-// Otherwise the file inherits the access list of its directory.
+// Create opens a new file for reading and writing. It fails if the path exists. Windows has no file
+// modes: if mode grants nothing to group and others, only this user and the system get access.
+// Otherwise the file inherits the ACL of its directory.
 func Create(path string, mode os.FileMode) (*os.File, error) {
 	if mode&0o077 != 0 {
 		return os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL, mode)
@@ -33,7 +33,7 @@ func Create(path string, mode os.FileMode) (*os.File, error) {
 // Mkdir creates a directory whose content only this user and the system can reach. It fails if the
 // path exists.
 func Mkdir(path string) error {
-	name, attributes, err := private(path, "OICI") // files and directories inherit the entries
+	name, attributes, err := private(path, "OICI") // OICI: files and subdirectories inherit the ACL entries
 	if err == nil {
 		err = windows.CreateDirectory(name, attributes)
 	}
@@ -43,9 +43,9 @@ func Mkdir(path string) error {
 	return nil
 }
 
-// private returns the path for a system call, and an access list that inherits nothing (P) and
-// gives full access (FA) to this user and the system (SY). The notation is Microsoft's SDDL; flags
-// are those of both entries.
+// private returns path in the form that system calls need, and an ACL that inherits nothing (P) and
+// gives full access (FA) to this user and the system (SY). The notation is Microsoft's SDDL. The
+// flags argument sets the inheritance flags of both ACL entries.
 func private(path, flags string) (*uint16, *windows.SecurityAttributes, error) {
 	user, err := windows.GetCurrentProcessToken().GetTokenUser()
 	if err != nil {
@@ -62,7 +62,7 @@ func private(path, flags string) (*uint16, *windows.SecurityAttributes, error) {
 	}, err
 }
 
-// CopyAccess gives f the access list of another file. If that fails, f keeps its own.
+// CopyAccess gives f the ACL of another file. If that fails, f keeps its own ACL.
 func CopyAccess(f *os.File, from string) {
 	descriptor, err := windows.GetNamedSecurityInfo(from, windows.SE_FILE_OBJECT, windows.DACL_SECURITY_INFORMATION)
 	if err != nil || descriptor == nil {
@@ -80,8 +80,8 @@ func CopyAccess(f *os.File, from string) {
 		nil, nil, list, nil)
 }
 
-// renameFor is how long rename tries. Windows does not replace a file that another program, such as
-// a virus scanner, has open.
+// renameFor is how long a rename is retried. Windows does not replace a file that another program,
+// such as a virus scanner, has open.
 const renameFor = 2 * time.Second
 
 func rename(from, to string) error {

@@ -15,8 +15,8 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// CheckAll fails the test for each subcommand or flag that a Markdown page below root shows and the
-// program does not have. It leaves out the changelog, which also describes earlier releases.
+// CheckAll fails the test for each subcommand or flag that appears in a Markdown page below root
+// but does not exist in the program. It skips the changelog, which also describes earlier releases.
 func CheckAll(t *testing.T, root string, program *kong.Node) {
 	t.Helper()
 	total := 0
@@ -26,7 +26,7 @@ func CheckAll(t *testing.T, root string, program *kong.Node) {
 			return err
 		case d.IsDir() && slices.Contains([]string{".git", "build", "testdata"}, d.Name()):
 			return fs.SkipDir
-		case filepath.Ext(path) != ".md" || d.Name() == "CHANGELOG.md" || d.Name() == "daily-use.md": // the latter quotes mistakes
+		case filepath.Ext(path) != ".md" || d.Name() == "CHANGELOG.md" || d.Name() == "daily-use.md": // daily-use.md quotes wrong commands on purpose
 			return nil
 		}
 		text, err := os.ReadFile(path)
@@ -50,8 +50,8 @@ var (
 	plain  = regexp.MustCompile(`^[a-z][a-z0-9-]*$`)
 )
 
-// Check returns how often the code in a Markdown text calls the program, and the mistakes in these
-// calls. Arguments may be missing or be placeholders.
+// Check returns the number of invocations of the program in the code of a Markdown text, and the
+// mistakes in those invocations. Arguments may be missing or be placeholders.
 func Check(text string, program *kong.Node) (calls int, mistakes []string) {
 	call := regexp.MustCompile("(?:^\\s*(?:- )?|[$|;&=] |\\$\\(|`| -- |\\b(?:run:|do|until|exec|sudo|root@\\S+) )(?:bin/)?" + program.Name + " ")
 	fenced := false
@@ -93,7 +93,7 @@ func checkWords(n *kong.Node, words []string) error {
 			}
 		case n.Leaf():
 		case !plain.MatchString(word):
-			return nil // a placeholder for a command
+			return nil // the word is a placeholder, not a real subcommand
 		default:
 			at := slices.IndexFunc(n.Children, func(c *kong.Node) bool {
 				return c.Name == word || slices.Contains(c.Aliases, word)

@@ -37,7 +37,7 @@ type Prover interface {
 // Evidence holds a TPM's signed statements about a node's keys. Nothing in it is secret. The
 // structures are those of the TPM 2.0 Library, Part 2, and each names its algorithms.
 type Evidence struct {
-	Certificate        []byte // of the endorsement key, DER
+	Certificate        []byte // endorsement key certificate, in DER
 	AttestationKey     []byte // TPMT_PUBLIC
 	Identity, Wrapping CertifiedKey
 }
@@ -49,8 +49,8 @@ type CertifiedKey struct {
 	Signature []byte // TPMT_SIGNATURE of the statement, by the attestation key
 }
 
-// Credential is a secret that only one TPM can decrypt, and only while it holds one attestation
-// key.
+// Credential is an encrypted secret that only one specific TPM can decrypt, and only while that TPM
+// holds a specific attestation key.
 type Credential struct {
 	Blob []byte // content of TPM2B_ID_OBJECT
 	Seed []byte // content of TPM2B_ENCRYPTED_SECRET

@@ -143,9 +143,9 @@ func TestForgeries(t *testing.T) {
 	}
 }
 
-// FuzzEvidence replaces some bytes in one part of real evidence. A forger can also sign what it
-// likes with a key of its own, which only the credential exposes. No change of a key's description
-// may pass, and none of a statement under the TPM's signature.
+// FuzzEvidence replaces some bytes in one field of real evidence. A forger can also sign anything
+// with an attestation key of their own, which only credential activation detects. Verification must
+// reject any change to a key's public area, and any change to a statement that the TPM signed.
 func FuzzEvidence(f *testing.F) {
 	m, nonce := newMachine(f, attesttest.NewVendor(f)), make([]byte, 32)
 	authentic := must(m.Certify(f.Context(), nonce))

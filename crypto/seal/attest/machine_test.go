@@ -27,7 +27,7 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-// machine is a prover with a real swtpm. A forger changes a copy of it.
+// machine is a Prover backed by swtpm. Tests simulate a forger by modifying a copy of it.
 type machine struct {
 	tpm                transport.TPM
 	identity, wrapping tpm2.AuthHandle
@@ -37,7 +37,8 @@ type machine struct {
 	activate func(Credential) ([]byte, error)
 }
 
-// newMachine starts a TPM with a node's two keys. Without a vendor it has no certificate.
+// newMachine starts a TPM with a node's two keys. If vendor is nil, the TPM has no endorsement key
+// certificate.
 func newMachine(t testing.TB, vendor *attesttest.Vendor) *machine {
 	dir, roots := t.TempDir(), x509.NewCertPool()
 	if vendor != nil {
@@ -90,7 +91,7 @@ func movable(template tpm2.TPMTPublic) tpm2.TPMTPublic {
 	return template
 }
 
-// create makes a persistent key, of the given bytes if there are any.
+// create creates a persistent key in the TPM, using data as the key material if it is not empty.
 func (m *machine) create(template tpm2.TPMTPublic, data []byte) tpm2.AuthHandle {
 	template.ObjectAttributes.SensitiveDataOrigin = data == nil
 	r := must(tpm2.CreatePrimary{PrimaryHandle: tpm2.TPMRHOwner, InPublic: tpm2.New2B(template),
@@ -109,7 +110,7 @@ func (m *machine) persist(key tpm2.NamedHandle) tpm2.AuthHandle {
 	return tpm2.AuthHandle{Handle: h, Name: key.Name, Auth: tpm2.PasswordAuth(nil)}
 }
 
-// imported makes a key in software and brings it into the TPM.
+// imported generates a key in software and imports it into the TPM.
 func (m *machine) imported() tpm2.AuthHandle {
 	key, area := softwareKey(movable(signingTemplate()))
 	parent := m.create(tpm2.ECCSRKTemplate, nil)
@@ -148,8 +149,8 @@ func softwareKey(template tpm2.TPMTPublic) (*ecdsa.PrivateKey, tpm2.TPMTPublic) 
 	return key, template
 }
 
-// claim makes a key in memory the member's. The evidence gets a statement about it, and is then
-// passed to sign.
+// claim passes off a software key as the node's identity key. It rewrites the evidence's statement
+// to name that key, and then calls sign on the evidence.
 func (m *machine) claim(sign func(*Evidence)) {
 	key, area := softwareKey(signingTemplate())
 	m.want.Identity = key.Public()
@@ -162,7 +163,7 @@ func (m *machine) claim(sign func(*Evidence)) {
 	}
 }
 
-// signInSoftware replaces the attestation key by one in memory that looks the same.
+// signInSoftware replaces the attestation key with a software key that claims the same attributes.
 func signInSoftware(e *Evidence) {
 	key, area := softwareKey(attestationTemplate())
 	e.AttestationKey = tpm2.Marshal(area)
@@ -177,7 +178,7 @@ func signInSoftware(e *Evidence) {
 	}
 }
 
-// signInTPM has a key of the TPM sign statements as ordinary data, and makes that key the
+// signInTPM signs statements as ordinary data with a key in the TPM, and presents that key as the
 // attestation key.
 func (m *machine) signInTPM(template tpm2.TPMTPublic, e *Evidence, keys ...*CertifiedKey) {
 	signer, public, err := derive(m.tpm, template)
@@ -195,7 +196,7 @@ func (m *machine) signInTPM(template tpm2.TPMTPublic, e *Evidence, keys ...*Cert
 	m.activate = func(c Credential) ([]byte, error) { return activate(m.tpm, template, c) }
 }
 
-// writeIndex stores data the way vendors store certificates.
+// writeIndex stores data in an NV index, as vendors do with certificates.
 func (m *machine) writeIndex(index tpm2.TPMHandle, data []byte) {
 	must(tpm2.NVDefineSpace{AuthHandle: tpm2.TPMRHOwner, PublicInfo: tpm2.New2B(tpm2.TPMSNVPublic{
 		NVIndex: index, NameAlg: tpm2.TPMAlgSHA256, DataSize: uint16(len(data)), Attributes: tpm2.TPMANV{
@@ -209,7 +210,7 @@ func (m *machine) writeIndex(index tpm2.TPMHandle, data []byte) {
 	}.Execute(m.tpm))
 }
 
-// verify runs a proof, which must leave nothing loaded in the TPM.
+// verify runs an attestation, and checks that it leaves nothing loaded in the TPM.
 func (m *machine) verify(t *testing.T) (Result, error) {
 	t.Helper()
 	result, err := Verify(t.Context(), m, m.want)

@@ -22,9 +22,9 @@ const (
 // errTooLarge rejects requests that no legitimate verifier sends, before they reach the TPM.
 var errTooLarge = errors.New("the request for a proof is too large")
 
-// attestationTemplate yields the same key every time in one TPM, so nothing has to stay loaded
-// between Certify and Activate. Its unique field is specific to Hizo, so Activate can't decrypt the
-// credentials of other programs.
+// attestationTemplate returns the template of the attestation key. A TPM derives the same key from
+// it every time, so nothing has to stay loaded between Certify and Activate. The template's unique
+// field is specific to Hizo, so Activate can't decrypt the credentials of other programs.
 func attestationTemplate() tpm2.TPMTPublic {
 	return tpm2.TPMTPublic{
 		Type: tpm2.TPMAlgECC, NameAlg: tpm2.TPMAlgSHA256,
@@ -131,8 +131,8 @@ func activate(t transport.TPM, template tpm2.TPMTPublic, c Credential) ([]byte, 
 	return r.CertInfo.Buffer, nil
 }
 
-// loadEndorsementKey returns the key of the TPM's certificate. It prefers a stored one, because
-// deriving an RSA key is slow.
+// loadEndorsementKey returns the endorsement key that the TPM's certificate is for. It uses a
+// persisted key if there is one, because deriving an RSA key is slow.
 func loadEndorsementKey(t transport.TPM) (tpm2.AuthHandle, error) {
 	cert, err := readCertificate(t)
 	if err != nil {
@@ -167,14 +167,15 @@ func derive(t transport.TPM, template tpm2.TPMTPublic) (tpm2.AuthHandle, []byte,
 // the next command reports.
 func flush(t transport.TPM, h tpm2.TPMHandle) { _, _ = tpm2.FlushContext{FlushHandle: h}.Execute(t) }
 
-// readCertificate prefers the certificate of the P-256 key, which a TPM derives much faster.
+// readCertificate reads the endorsement key certificate. It prefers the P-256 certificate, because
+// a TPM derives that key much faster than an RSA key.
 func readCertificate(t transport.TPM) (*x509.Certificate, error) {
 	for _, index := range []tpm2.TPMHandle{certificateP256, certificateRSA} {
 		b, err := readIndex(t, index)
 		if errors.Is(err, tpm2.TPMRCHandle) || errors.Is(err, tpm2.TPMRCNVUninitialized) {
 			continue
 		}
-		var der asn1.RawValue // without the padding that may fill the index
+		var der asn1.RawValue // the certificate without the NV index's trailing padding
 		if err == nil {
 			_, err = asn1.Unmarshal(b, &der)
 		}

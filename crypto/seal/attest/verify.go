@@ -24,18 +24,19 @@ import (
 // Expected is what an attestation is verified against. All fields are required.
 type Expected struct {
 	Identity crypto.PublicKey // the node's identity key, as pinned by the cluster
-	Roots    *x509.CertPool   // one of these must have issued the TPM's certificate
+	Roots    *x509.CertPool   // trusted vendor CAs, one of which must have issued the TPM's certificate
 	Now      time.Time
 }
 
 // Result describes an attested TPM, according to its endorsement key certificate.
 type Result struct {
 	Manufacturer, Model, Version string
-	EndorsementKey               [32]byte          // SHA-256 of its PKIX form; identifies the TPM permanently
-	Issuer                       *x509.Certificate // of Expected.Roots
+	EndorsementKey               [32]byte          // SHA-256 of the PKIX-encoded key; identifies the TPM permanently
+	Issuer                       *x509.Certificate // the CA in Expected.Roots that issued the certificate
 }
 
-// maxPart bounds each part of Evidence, in bytes. Real certificates have less than half of it.
+// maxPart is the maximum size of each field of Evidence, in bytes. Real certificates are less than
+// half as large.
 const maxPart = 4 << 10
 
 // Verify checks that want.Identity and an HMAC key were generated in one TPM of a trusted vendor,
@@ -196,7 +197,7 @@ const (
 
 // checkCertificate verifies an endorsement key certificate, and returns its attributes and its key.
 func checkCertificate(der []byte, want Expected) (Result, crypto.PublicKey, error) {
-	if want.Roots == nil { // x509 would use the system roots
+	if want.Roots == nil { // with a nil pool, x509 would use the system roots
 		return Result{}, nil, errors.New("no vendor is trusted")
 	}
 	if len(der) > maxPart {

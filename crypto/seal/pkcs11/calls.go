@@ -16,14 +16,14 @@ type semaphore chan struct{}
 
 // callRunner runs calls into a module, and distinguishes a busy token from an unresponsive one.
 type callRunner struct {
-	timeout   time.Duration // a call that runs longer counts as hanging
+	timeout   time.Duration // duration after which a call is considered hung
 	completed atomic.Uint64
 	hanging   atomic.Int64
 }
 
-// run runs f and returns its error. If ctx is done first, f keeps running and keeps its slot in l.
-// run then returns the cancellation error if the caller canceled, ErrBusy if other calls succeeded
-// meanwhile and none hangs, and ErrDevice otherwise.
+// run calls f and returns its error. If ctx is done first, f keeps running and keeps its semaphore
+// slot. The error is then the context's if the caller canceled, ErrBusy if other calls succeeded
+// meanwhile and none is hung, and ErrDevice otherwise.
 func (c *callRunner) run(ctx context.Context, l semaphore, f func() error) error {
 	before := c.completed.Load()
 	done := make(chan error, 1)

@@ -49,7 +49,8 @@ func TestBusyIsNotDead(t *testing.T) {
 		c, release := &callRunner{timeout: 2500 * time.Millisecond}, make(chan struct{})
 		defer close(release)
 		keyOps, signatures := make(semaphore, 1), make(semaphore, 1)
-		// in the module, waiting, behind one that hangs
+		// The three calls time out while running in the module, while waiting for a slot, and while
+		// waiting behind a hung call.
 		for i, want := range []error{seal.ErrBusy, seal.ErrBusy, seal.ErrDevice} {
 			time.AfterFunc(time.Millisecond, func() { _ = c.run(t.Context(), signatures, func() error { return nil }) })
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)

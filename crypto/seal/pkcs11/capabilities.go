@@ -13,7 +13,7 @@ import (
 type template struct {
 	need               string
 	mechanism, keyType uint
-	length             int    // in bytes; 0: implied by the key type
+	length             int    // key length in bytes; 0 if the key type implies it
 	allowed, forbidden []uint // key usage attributes
 }
 
@@ -38,7 +38,8 @@ func hmacTemplate(keyType uint, length int, forbidden ...uint) *template {
 	return &template{needHMAC, p11.CKM_GENERIC_SECRET_KEY_GEN, keyType, length, []uint{p11.CKA_SIGN}, forbidden}
 }
 
-// generate generates a token key if stored is set, and otherwise a session key.
+// generate generates a secret key from the template. The key is a persistent token object if stored
+// is true, and a session object otherwise.
 func (s session) generate(t *template, label string, stored bool) (p11.ObjectHandle, error) {
 	attributes := slices.Concat(
 		[]*p11.Attribute{
@@ -58,12 +59,13 @@ func (s session) generate(t *template, label string, stored bool) (p11.ObjectHan
 // because mechanism lists are unreliable, and say nothing about templates, IVs and sizes.
 type capabilities struct {
 	aes  bool
-	hmac *template // nil: none works
+	hmac *template // template for HMAC keys; nil if the token supports none
 }
 
 const probeLabel = "probe"
 
-// probeCapabilities returns *seal.UnsupportedError if the token can wrap with neither kind of key.
+// probeCapabilities finds out which kinds of wrapping keys the token supports. It returns a
+// *seal.UnsupportedError if neither HMAC nor AES keys work.
 func (c *connection) probeCapabilities() (can capabilities, lacks error) {
 	for _, t := range hmacTemplates {
 		err := c.probeTemplate(t)

@@ -24,7 +24,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// quirky puts a module with these behaviors in front of a token.
+// quirky puts a proxy module with the named quirks in front of a token.
 func quirky(t *testing.T, token softhsm.Token, names ...string) (pkcs11.Config, *quirktest.Module) {
 	module := quirktest.Build(t, token.Module)
 	module.Set(names...)
@@ -32,14 +32,15 @@ func quirky(t *testing.T, token softhsm.Token, names ...string) (pkcs11.Config, 
 	return config(token), module
 }
 
-// objects counts the stored objects of all tokens in the directory of this one.
+// objects counts the stored objects of all tokens that share this token's directory.
 func objects(t *testing.T, token softhsm.Token) int {
 	files, err := filepath.Glob(filepath.Join(filepath.Dir(token.Conf), "tokens/*/*-*.object"))
 	must(t, err)
 	return len(files)
 }
 
-// wraps makes a key unless it exists, and returns a record that has this format and opens.
+// wraps creates a key unless it exists, and returns a record wrapped with it. It checks that the
+// record has the given format and can be unwrapped.
 func wraps(t *testing.T, s seal.Seal, h seal.Handle, format byte) []byte {
 	t.Helper()
 	must(t, seal.EnsureKey(t.Context(), s, h))
@@ -51,7 +52,7 @@ func wraps(t *testing.T, s seal.Seal, h seal.Handle, format byte) []byte {
 	return record
 }
 
-// refused checks that Open fails with an error that has all these words.
+// refused checks that Open fails with an error that contains all of the given words.
 func refused(t *testing.T, cfg pkcs11.Config, words ...string) error {
 	t.Helper()
 	s, err := pkcs11.Open(cfg)
@@ -165,7 +166,7 @@ func TestSignaturesLeaveSessionsForKeyOperations(t *testing.T) {
 			}
 		})
 	}
-	signers.Wait() // their calls are still in the module
+	signers.Wait() // the signers have returned, but their calls still run in the module
 	must(t, s.Healthy(t.Context()))
 	_, err := s.Unwrap(t.Context(), seal.Local, record, []byte("node"))
 	must(t, err)

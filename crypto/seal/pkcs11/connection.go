@@ -20,13 +20,13 @@ type connection struct {
 	slot   uint
 	token  p11.TokenInfo
 
-	// crypto11 initializes and finalizes the module. It signs in sessions of its own.
+	// The crypto11 context initializes and finalizes the module, and signs in its own sessions.
 	ctx      *crypto11.Context
 	identity crypto11.Signer
 
-	// Everything else calls the module directly.
+	// All other operations call the PKCS#11 module directly.
 	module *p11.Ctx
-	idle   chan p11.SessionHandle // sessions that no call uses; closed with the connection
+	idle   chan p11.SessionHandle // idle sessions; closed with the connection
 
 	mu   sync.Mutex
 	keys map[seal.Handle]key
@@ -48,7 +48,8 @@ func connect(cfg Config) (*connection, error) {
 	}
 }
 
-// errMoved occurs behind p11-kit, which renumbers all slots when any token is added or removed.
+// errMoved means that the token's slot number changed while the token was being opened. This
+// happens with p11-kit, which renumbers all slots when any token is added or removed.
 var errMoved = errors.New("the token moved to another slot while it was opened")
 
 func connectOnce(cfg Config) (_ *connection, err error) {
@@ -73,7 +74,7 @@ func connectOnce(cfg Config) (_ *connection, err error) {
 		Path: cfg.Module, SlotNumber: new(int(c.slot)), LoginNotSupported: true, MaxSessions: signing,
 		PoolWaitTimeout: cfg.Timeout,
 	})
-	if _, fromToken := errors.AsType[p11.Error](err); err != nil && !fromToken { // crypto11 has not found the slot
+	if _, fromToken := errors.AsType[p11.Error](err); err != nil && !fromToken { // crypto11 did not find the slot
 		err = fmt.Errorf("%w: %w", errMoved, err)
 	}
 	if err != nil {
@@ -109,11 +110,11 @@ func moduleOf(ctx *crypto11.Context) *p11.Ctx {
 	return reflect.NewAt(field.Type().Elem(), field.UnsafePointer()).Interface().(*p11.Ctx)
 }
 
-// findSlot is findToken for a module that may not be initialized yet.
+// findSlot is like findToken, for a module that may not be initialized yet.
 func findSlot(module *p11.Ctx, cfg Config) (uint, error) {
 	switch err := module.Initialize(); err {
 	case nil:
-		defer func() { _ = module.Finalize() }() // crypto11 has to initialize the module itself
+		defer func() { _ = module.Finalize() }() // crypto11 must initialize the module itself
 	case p11.Error(p11.CKR_CRYPTOKI_ALREADY_INITIALIZED):
 	default:
 		return 0, classify("a module that starts without parameters", err)
@@ -133,7 +134,7 @@ func findToken(module *p11.Ctx, cfg Config) (slot uint, token p11.TokenInfo, err
 	for _, candidate := range slots {
 		info, err := module.GetTokenInfo(candidate)
 		if err != nil {
-			continue // if this is our token, it is reported as missing below
+			continue // if this was the configured token, it is reported as missing below
 		}
 		info.Label, info.SerialNumber = unpad(info.Label), unpad(info.SerialNumber)
 		if info.Flags&p11.CKF_TOKEN_INITIALIZED == 0 ||
@@ -159,7 +160,8 @@ func unpad(field string) string { return strings.TrimRight(field, " \x00") }
 func (c *connection) describe() seal.Description {
 	version := c.token.FirmwareVersion
 	if slot, err := c.module.GetSlotInfo(c.slot); err == nil && version == (p11.Version{}) {
-		// NSS reports its version here; behind p11-kit, the library version is the proxy's
+		// NSS reports its version in this field. With p11-kit, the library version would be that of
+		// the proxy.
 		version = slot.HardwareVersion
 	}
 	if info, err := c.module.GetInfo(); err == nil && version == (p11.Version{}) {
@@ -179,7 +181,7 @@ func (c *connection) close() <-chan struct{} {
 		defer close(done)
 		for range cap(c.idle) {
 			if handle := <-c.idle; handle != notOpen {
-				_ = c.module.CloseSession(handle) // fails if the session is lost already
+				_ = c.module.CloseSession(handle) // fails if the session is already lost
 			}
 		}
 		close(c.idle)
@@ -193,7 +195,7 @@ func (c *connection) close() <-chan struct{} {
 // unload finalizes the module, if nothing else in this process uses it. The caller holds initMu.
 func (c *connection) unload() {
 	if c.ctx != nil {
-		_ = c.ctx.Close() // always nil
+		_ = c.ctx.Close() // Close always returns nil
 	}
 }
 
@@ -219,7 +221,7 @@ func (c *connection) withSession(f func(session) error) (err error) {
 		handle = opened
 	}
 	if err = f(session{c, handle}); err != nil && !errors.Is(err, seal.ErrKeyExists) {
-		_ = c.module.CloseSession(handle) // fails if the session is lost already
+		_ = c.module.CloseSession(handle) // fails if the session is already lost
 		handle = notOpen
 	}
 	return err
@@ -232,8 +234,8 @@ func (s session) search(class uint, label string) (all []p11.ObjectHandle, err e
 	if label != "" {
 		template = append(template, p11.NewAttribute(p11.CKA_LABEL, label))
 	} else {
-		// This skips a key that another process is still creating. In SoftHSM 2.6.1, reading its
-		// attributes can corrupt it.
+		// Requiring CKA_SENSITIVE skips keys that another process is still creating. In SoftHSM
+		// 2.6.1, reading the attributes of such a key can corrupt it.
 		template = append(template, p11.NewAttribute(p11.CKA_SENSITIVE, true))
 	}
 	if err := s.module.FindObjectsInit(s.handle, template); err != nil {
@@ -259,7 +261,8 @@ func (s session) attribute(object p11.ObjectHandle, which uint) ([]byte, error) 
 	return values[0].Value, nil
 }
 
-// ping requests random bytes. Unlike objects, a module can't serve them from a cache.
+// ping checks that the token responds by requesting random bytes, which a module can't serve from a
+// cache.
 func (s session) ping() error {
 	_, err := s.module.GenerateRandom(s.handle, 16)
 	if err = classify("random numbers", err); unsupported(err) {

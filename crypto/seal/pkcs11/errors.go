@@ -60,7 +60,7 @@ func classify(need string, err error) error {
 	return fmt.Errorf("%w (%w)", class, err)
 }
 
-// tokenError returns the token's own error within err, without the class that classify gave it.
+// tokenError returns the PKCS#11 error that err wraps, without the seal error that classify added.
 func tokenError(err error) error {
 	if code, ok := errors.AsType[p11.Error](err); ok {
 		return code

@@ -21,7 +21,8 @@ import (
 	"github.com/hizo/hizo/crypto/seal/softhsm"
 )
 
-// raw reaches past the seal into the module that this process has initialized.
+// raw gives direct access to the PKCS#11 module that this process has initialized, bypassing the
+// seal.
 func raw(t *testing.T, token softhsm.Token) (*p11.Ctx, uint) {
 	t.Helper()
 	ctx := p11.New(token.Module)
@@ -90,7 +91,8 @@ func want(t *testing.T, what string, err error, targets ...error) {
 	}
 }
 
-// used makes a seal with one key and one ciphertext, and returns a check that both still work.
+// used returns a seal with one key and one ciphertext, and a function that checks that both still
+// work.
 func used(t *testing.T, cfg pkcs11.Config) (*pkcs11.Seal, func(t *testing.T)) {
 	t.Helper()
 	s := open(t, cfg)
@@ -198,7 +200,7 @@ func TestOpenRefuses(t *testing.T) {
 	})
 }
 
-// provisionTwin makes a second token of the same label.
+// provisionTwin creates a second token with the same label.
 func provisionTwin(t *testing.T, token softhsm.Token) string {
 	t.Helper()
 	ctx := p11.New(token.Module)
@@ -364,7 +366,7 @@ func TestLostSessions(t *testing.T) {
 		"all sessions closed": func() error { return ctx.CloseAllSessions(slot) },
 		"logged out":          func() error { return errors.Join(ctx.Logout(session(t, ctx, slot))) },
 	} {
-		// Each operation is the first to notice once.
+		// Each operation takes a turn at being the first call after the failure.
 		for op, f := range map[string]func() error{
 			"check": func() error { return nil },
 			"keys": func() error {
@@ -398,7 +400,7 @@ func TestLostSessions(t *testing.T) {
 	}
 }
 
-// The module itself goes, as a driver that restarts does.
+// The seal recovers when the whole PKCS#11 module is reset, as in a driver restart.
 func TestLostModule(t *testing.T) {
 	token := provision(t, "hizo")[0]
 	_, check := used(t, config(token))
@@ -423,7 +425,7 @@ func TestLostToken(t *testing.T) {
 	if err := ctx.CloseAllSessions(slot); err != nil {
 		t.Fatal(err)
 	}
-	for range 3 { // nothing gets worse by trying
+	for range 3 { // repeated attempts fail in the same way
 		_, err := s.Unwrap(t.Context(), "share-1", append([]byte{seal.FormatHMAC}, make([]byte, 64)...), nil)
 		want(t, "unwrap", err, seal.ErrDevice)
 		_, err = s.Wrap(t.Context(), "share-1", []byte("x"), nil)
@@ -457,7 +459,7 @@ func TestExchangedToken(t *testing.T) {
 	if err := os.Mkdir(tokens, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	want(t, "healthy", s.Healthy(t.Context()), seal.ErrDevice) // lets go of the module
+	want(t, "healthy", s.Healthy(t.Context()), seal.ErrDevice) // makes the seal release the module
 	pin, err := os.ReadFile(token.PINFile)
 	if err != nil {
 		t.Fatal(err)
@@ -472,14 +474,15 @@ func TestExchangedToken(t *testing.T) {
 	if now, err := os.ReadFile(other.PINFile); err != nil || string(now) == string(pin) {
 		t.Fatal("the same PIN again", err)
 	}
-	want(t, "another token", s.Healthy(t.Context()), seal.ErrIdentity) // a login would have given ErrPIN
+	// ErrPIN would mean that the seal tried to log in
+	want(t, "another token", s.Healthy(t.Context()), seal.ErrIdentity)
 	if err := errors.Join(os.RemoveAll(tokens), os.Rename(tokens+".away", tokens)); err != nil {
 		t.Fatal(err)
 	}
 	check(t)
 }
 
-// The identity key is destroyed behind our back.
+// Another application destroys the identity key while the seal is open.
 func TestLostIdentity(t *testing.T) {
 	token := provision(t, "hizo")[0]
 	s, _ := used(t, config(token))
@@ -492,7 +495,7 @@ func TestLostIdentity(t *testing.T) {
 	}
 	want(t, "identity gone", s.Healthy(t.Context()), seal.ErrDevice, seal.ErrIdentity)
 
-	again := open(t, config(token)) // a restart makes a new identity
+	again := open(t, config(token)) // reopening the seal generates a new identity key
 	if again.Identity().Public().(*ecdsa.PublicKey).Equal(s.Identity().Public()) {
 		t.Error("the same identity again")
 	}
@@ -522,7 +525,7 @@ func TestReplacedIdentity(t *testing.T) {
 	}
 }
 
-// A key destroyed behind our back is a key that is missing.
+// A key that another application has destroyed is reported as missing.
 func TestKeyDestroyedElsewhere(t *testing.T) {
 	token := provision(t, "hizo")[0]
 	s, _ := used(t, config(token))
@@ -542,8 +545,9 @@ func TestKeyDestroyedElsewhere(t *testing.T) {
 	}
 }
 
-// Several callers notice at once. The sessions go between calls and not under them: SoftHSM frees a
-// session that another thread still uses, and the process dies in C_EncryptInit.
+// Several callers notice the loss of the sessions at once. The test closes the sessions between
+// calls, not during them, because SoftHSM would free a session that another thread still uses and
+// crash in C_EncryptInit.
 func TestConcurrentLoss(t *testing.T) {
 	token := provision(t, "hizo")[0]
 	s, check := used(t, config(token))

@@ -11,7 +11,8 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// key is the secret key of a handle. Its type decides the format of its records.
+// key is the token's secret key for a seal.Handle. The key type determines the format of the
+// wrapped records.
 type key struct {
 	name   seal.Handle
 	object p11.ObjectHandle
@@ -25,7 +26,7 @@ func flags(value bool, types ...uint) (list []*p11.Attribute) {
 	return list
 }
 
-// assertSealed checks the attributes of a key in the token: the token must never export the key.
+// assertSealed returns an error unless a key's attributes forbid the token to export it.
 func assertSealed(attribute func(which uint) ([]byte, error)) error {
 	for which, want := range map[uint]byte{p11.CKA_EXTRACTABLE: 0, p11.CKA_SENSITIVE: 1} {
 		value, err := attribute(which)
@@ -36,7 +37,8 @@ func assertSealed(attribute func(which uint) ([]byte, error)) error {
 			return seal.ErrExtractable
 		}
 	}
-	// A key that was extractable earlier may have been extracted. Some tokens don't record that.
+	// A key that was once extractable may already have been exported. Some tokens do not support
+	// this attribute.
 	if never, err := attribute(p11.CKA_NEVER_EXTRACTABLE); err == nil && bytes.Equal(never, []byte{0}) {
 		return seal.ErrExtractable
 	}
@@ -167,7 +169,7 @@ func (s session) list() ([]seal.Handle, error) {
 	for _, object := range found {
 		label, err := s.attribute(object, p11.CKA_LABEL)
 		if hasCode(err, p11.CKR_OBJECT_HANDLE_INVALID) && s.checkAlive() == nil {
-			continue // another process has deleted its key since the search
+			continue // another process deleted this key after the search
 		}
 		if err != nil {
 			return nil, err

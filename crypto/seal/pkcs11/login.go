@@ -18,7 +18,8 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// login tries the PIN once, unless this token has rejected it before.
+// login logs in to the token with a single attempt. It does not try a PIN that this token has
+// rejected before.
 func (c *connection) login(cfg Config, pin string) error {
 	refused := func(format string, args ...any) error {
 		return fmt.Errorf("%s: %w. %s", cfg.token(), seal.ErrPIN, fmt.Sprintf(format, args...))
@@ -73,26 +74,28 @@ func triesLeft(flags uint) string {
 	return "The token does not tell how many tries are left"
 }
 
-// refusal remembers a rejected PIN across restarts. It compares the PIN itself, because a pipe or a
-// systemd credential is a new file at each start. A rejected PIN may be the correct one with a
-// typo, so nothing derived from it may be stored on the data disk. There are two files:
+// refusal records a rejected PIN, so that it is not retried after a restart. It identifies the PIN
+// by its value and not by its file, because a pipe or a systemd credential is a new file at each
+// start. A rejected PIN may be the correct one with a typo, so nothing derived from it may be
+// stored on the data disk. There are two files:
 //
 //	marker   on the data disk                   a random key
 //	digest   in memory, or beside the PIN file  HMAC-SHA-256(key, token and PIN)
 //
-// A marker without its digest, as after a reboot or a crash between the two writes, blocks every
-// PIN until an operator deletes it.
+// If the marker file exists but the digest file does not, as after a reboot or a crash between the
+// two writes, every PIN is blocked until an operator deletes the marker.
 type refusal struct {
-	marker  string // "": nothing is remembered
+	marker  string // path of the marker file; empty disables recording
 	pinFile string
-	attempt []byte // token and PIN
+	attempt []byte // token identity and PIN, the input of the digest
 }
 
 // digestFiles returns the candidate paths for the digest, the best one first.
 func (r refusal) digestFiles(key []byte) (paths []string) {
-	runtime, _, _ := strings.Cut(os.Getenv("RUNTIME_DIRECTORY"), ":") // of systemd
+	runtime, _, _ := strings.Cut(os.Getenv("RUNTIME_DIRECTORY"), ":") // set by systemd
 	dirs := []string{runtime, "/dev/shm"}
-	// otherwise the PIN is not on this disk, and its digest must not be either
+	// Use the PIN file's directory only if the PIN is a regular file. Otherwise the PIN is not on
+	// that disk, and its digest must not be either.
 	if info, err := os.Lstat(r.pinFile); err == nil && info.Mode().IsRegular() {
 		dirs = []string{runtime, filepath.Dir(r.pinFile), "/dev/shm"}
 	}
@@ -123,7 +126,7 @@ func (r refusal) blockReason() string {
 		if info, err := os.Lstat(path); err != nil || !info.Mode().IsRegular() {
 			continue
 		}
-		if digest, err := seal.ReadSecretFile(path); err == nil { // rejects the files of other users
+		if digest, err := seal.ReadSecretFile(path); err == nil { // ReadSecretFile rejects other users' files
 			if hmac.Equal(digest.Reveal(), r.digest(key)) {
 				return "the PIN in " + r.pinFile + " has not changed since the refusal"
 			}
@@ -167,8 +170,8 @@ func writeMarker(path string, content []byte) error {
 	return durable.WriteFile(path, content)
 }
 
-// remove forgets the rejection. If the marker stays, so does its digest, and both block only the
-// PIN that was rejected.
+// remove deletes the record of the rejected PIN. If the marker file can't be deleted, the digest
+// file is kept too, so that only the rejected PIN stays blocked.
 func (r refusal) remove() {
 	if key, err := os.ReadFile(r.marker); err == nil && os.Remove(r.marker) == nil {
 		r.removeDigest(key)
@@ -177,6 +180,6 @@ func (r refusal) remove() {
 
 func (r refusal) removeDigest(key []byte) {
 	for _, path := range r.digestFiles(key) {
-		_ = os.Remove(path) // only one of them exists
+		_ = os.Remove(path) // only one of these paths exists
 	}
 }

@@ -73,7 +73,8 @@ func TestRefusedPINIsTriedOnce(t *testing.T) {
 	}
 }
 
-// With the data disk alone, the refused PIN and any other look the same.
+// After a reboot only the data disk remains, so the seal cannot tell the rejected PIN from any
+// other.
 func TestRefusalAfterReboot(t *testing.T) {
 	cfg, module := quirky(t, provision(t, "hizo")[0])
 	cfg.RefusalFile = filepath.Join(t.TempDir(), "pin-refused")

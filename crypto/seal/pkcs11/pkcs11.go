@@ -7,13 +7,13 @@
 // After any error that the caller did not cause, the seal closes its connection to the token. It
 // then reconnects, logs in and looks up its keys: once within the same call, and again on every
 // later call, so it recovers when the token returns. It does not reconnect after a rejected PIN,
-// because tokens lock. It never uses a token with another serial number or identity key. A call
-// that hangs in the module can't be interrupted; its caller gets seal.ErrDevice after
-// Config.Timeout.
+// because tokens lock after a few failed logins. It never uses a token with another serial number
+// or identity key. A call that hangs in the module can't be interrupted; its caller gets
+// seal.ErrDevice after Config.Timeout.
 //
-// A process initializes a PKCS#11 module once. All seals of a process share that, and with it the
-// environment variable SOFTHSM2_CONF of the first seal. If the process is already logged in to a
-// token, the token does not check the PIN of a second seal.
+// A process initializes a PKCS#11 module only once, so all its seals share the module and the
+// SOFTHSM2_CONF setting of the first seal. If the process is already logged in to a token, the
+// token does not check the PIN of a second seal.
 package pkcs11
 
 import (
@@ -35,9 +35,9 @@ import (
 // Config selects a token.
 type Config struct {
 	Module      string // path of the PKCS#11 library
-	TokenLabel  string // label, serial number or both; exactly one token must match
+	TokenLabel  string // set the label, the serial number or both; exactly one token must match
 	TokenSerial string
-	PINFile     string // mode 0600, or a pipe such as /dev/fd/3; Open reads it once
+	PINFile     string // file with mode 0600, or a pipe such as /dev/fd/3; read once by Open
 
 	// RefusalFile is written when the token rejects the PIN. Open then does not try that PIN on
 	// that token again. The file reveals nothing about the PIN. If it is "", every Open tries the
@@ -82,7 +82,7 @@ type Seal struct {
 	signatures, keyOps semaphore
 	refused            chan error
 
-	// Open sets these.
+	// The following fields are set by Open.
 	identity    *signer
 	serial      string
 	description seal.Description
@@ -94,10 +94,10 @@ type Seal struct {
 	can     capabilities // guarded by objects
 
 	mu      sync.Mutex
-	pin     string // miekg/pkcs11 takes a string, so it can't be wiped
+	pin     string // a string because miekg/pkcs11 requires one; can't be wiped
 	conn    *connection
-	closing <-chan struct{} // open while the last connection is being closed
-	fatal   error           // if set, the seal does not connect again
+	closing <-chan struct{} // closed once the previous connection has shut down
+	fatal   error           // permanent error that prevents reconnecting
 }
 
 var _ interface {
@@ -184,8 +184,8 @@ func openWithPIN(cfg Config, pin string) (_ *Seal, err error) {
 	return s, nil
 }
 
-// prepare checks that the token is the right one and can keep a node's keys. Only then does it
-// create an identity key.
+// prepare checks that the token is the expected one and supports the keys that a node needs. Only
+// then does it create an identity key.
 func (s *Seal) prepare(c *connection) (err error) {
 	if err := c.findIdentity(); err != nil {
 		return err
@@ -196,8 +196,8 @@ func (s *Seal) prepare(c *connection) (err error) {
 		}
 	}
 	if s.can, err = c.probeCapabilities(); err != nil {
-		// A token that can't create more keys, for example a full one, still serves the node whose
-		// keys it has.
+		// A token that can't create more keys, for example a full one, remains usable if it already
+		// holds this node's keys.
 		if errors.Is(err, seal.ErrDevice) ||
 			c.withSession(func(s session) error { _, err := s.key(seal.Local); return err }) != nil {
 			return fmt.Errorf("%s: %w", s.cfg.token(), err)
@@ -216,7 +216,7 @@ func (s *Seal) prepare(c *connection) (err error) {
 	return nil
 }
 
-// read runs f, which must not create or destroy keys.
+// read runs f in a session. f must not create or destroy keys.
 func (s *Seal) read(ctx context.Context, f func(session) error) error {
 	return s.do(ctx, s.keyOps, func(c *connection) error {
 		s.objects.RLock()
@@ -225,7 +225,7 @@ func (s *Seal) read(ctx context.Context, f func(session) error) error {
 	})
 }
 
-// write runs f, which creates or destroys keys, while nothing else runs.
+// write runs f with exclusive access to the token, so f may create or destroy keys.
 func (s *Seal) write(ctx context.Context, f func(*connection) error) error {
 	return s.do(ctx, s.keyOps, func(c *connection) error {
 		s.objects.Lock()
@@ -270,8 +270,8 @@ func (s *Seal) connection(ctx context.Context) (*connection, error) {
 		return s.conn, nil
 	}
 	if s.closing != nil {
-		// C_Initialize works only after the old context was closed. A context that hangs in the
-		// module never closes.
+		// C_Initialize works only after the old crypto11 context has been closed, which never
+		// happens if a call hangs in the module.
 		select {
 		case <-s.closing:
 			s.closing = nil
@@ -310,7 +310,7 @@ func (s *Seal) resume(c *connection) error {
 	switch err := c.findIdentity(); {
 	case err != nil:
 		return err
-	case c.identity == nil: // the key is gone, or invisible because the session was lost or logged out just now
+	case c.identity == nil: // the key was deleted, or is hidden because the session was just lost or logged out
 		return fmt.Errorf("%w (the identity key is not visible: %w)", seal.ErrDevice, seal.ErrIdentity)
 	case !s.identity.public.Equal(c.identity.Public()):
 		return fmt.Errorf("%s: %w", s.cfg.token(), seal.ErrIdentity)
@@ -377,7 +377,7 @@ func (s *Seal) Wrap(ctx context.Context, h seal.Handle, plaintext, aad []byte) (
 	// Copy the input: after a timeout the call keeps running, while the caller may wipe or reuse
 	// the input.
 	plaintext, aad = slices.Clone(plaintext), slices.Clone(aad)
-	defer clear(plaintext) // a call that is still running then wraps zeros, and its result is discarded
+	defer clear(plaintext) // a call that outlives its timeout then wraps zeros; its result is discarded
 	out := make(chan []byte, 1)
 	err := s.read(ctx, func(s session) error {
 		k, err := s.key(h)
@@ -476,7 +476,7 @@ func (s *Seal) Close() error {
 	}
 }
 
-// signer is the identity. It stays valid when the seal connects again.
+// signer is the identity key as a crypto.Signer. It stays valid when the seal reconnects.
 type signer struct {
 	seal   *Seal
 	public *ecdsa.PublicKey

@@ -10,9 +10,9 @@ import (
 	"github.com/hizo/hizo/crypto/seal/softhsm"
 )
 
-// provision makes tokens of one directory, which is what a process can use at a time: the
-// configuration is the process's, and read when the module is initialized. All seals must be closed
-// before the next provision, so these tests are never parallel.
+// provision creates tokens in one directory. A process can use only one token directory at a time,
+// because SoftHSM2 reads its process-wide configuration when the module is initialized. All seals
+// must be closed before the next call, so these tests never run in parallel.
 func provision(t *testing.T, labels ...string) []softhsm.Token {
 	t.Helper()
 	dir := t.TempDir()

@@ -9,7 +9,8 @@ import (
 	"github.com/hizo/hizo/crypto/seal/softhsm"
 )
 
-// A device error is tried again once, on another connection; an unknown outcome never is.
+// A call is retried once on a new connection after a device error, but never if its outcome is
+// unknown.
 func TestRetry(t *testing.T) {
 	token, err := softhsm.Provision(t.TempDir(), "hizo")
 	if errors.Is(err, softhsm.ErrNotInstalled) {
@@ -29,10 +30,10 @@ func TestRetry(t *testing.T) {
 		t.Errorf("the error does not say that the outcome is unknown: %s", text)
 	}
 	for name, c := range map[string]struct {
-		results []error // of one call after the other
+		results []error // results of successive calls
 		want    error
 		calls   int
-		keeps   bool // the connection
+		keeps   bool // whether the connection is kept
 	}{
 		"success":                {[]error{nil}, nil, 1, true},
 		"a refusal":              {[]error{seal.ErrNoKey}, seal.ErrNoKey, 1, true},

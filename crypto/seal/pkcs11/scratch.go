@@ -19,8 +19,8 @@ type Scratch struct {
 	cfg         Config
 	pin         string
 	description seal.Description
-	used        bool  // the token may hold keys
-	refused     error // if set, no more logins are tried
+	used        bool  // whether the token may hold keys of this Scratch
+	refused     error // PIN rejection that prevents further logins
 }
 
 // NewScratch reads the PIN, but does not contact the token. It ignores cfg.KeyPrefix and
@@ -39,8 +39,8 @@ func NewScratch(cfg Config) (*Scratch, error) {
 // Open is like the function Open, and returns the same errors. Each call returns a seal with the
 // same keys, until Clear. After seal.ErrPIN, it does not try the PIN again.
 func (s *Scratch) Open() (*Seal, error) {
-	// Log in first, to learn whether Clear needs to log in after a failure, and whether it safely
-	// can.
+	// Log in separately first. If the rest of Open fails, Clear then knows whether there may be
+	// keys to delete, and whether the PIN is safe to use.
 	var found seal.Description
 	if err := s.withLogin(func(s session) error { found = s.describe(); return nil }); err != nil {
 		return nil, err
@@ -96,7 +96,8 @@ func (s *Scratch) withLogin(f func(session) error) error {
 	return err
 }
 
-// deleteOwn deletes the results of a search that have the connection's prefix.
+// deleteOwn searches for objects by class and label, and deletes those whose label has the
+// connection's prefix.
 func (s session) deleteOwn(class uint, wanted string) error {
 	found, err := s.search(class, wanted)
 	for _, object := range found {
@@ -104,7 +105,7 @@ func (s session) deleteOwn(class uint, wanted string) error {
 		if strings.HasPrefix(string(label), s.prefix) {
 			failed = s.delete(object)
 		}
-		if !hasCode(failed, p11.CKR_OBJECT_HANDLE_INVALID) { // its owner has deleted it since the search
+		if !hasCode(failed, p11.CKR_OBJECT_HANDLE_INVALID) { // ignore an object that its owner deleted after the search
 			err = errors.Join(err, failed)
 		}
 	}

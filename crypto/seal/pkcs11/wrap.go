@@ -51,7 +51,8 @@ func (s session) wrap(k key, plaintext, aad []byte) ([]byte, error) {
 func (s session) unwrap(k key, record, aad []byte) ([]byte, error) {
 	plaintext, err := s.decrypt(k, record, aad)
 	if k.format == seal.FormatAES && isAmbiguousCode(err) && s.roundTrip(k, 16) == nil {
-		return nil, fmt.Errorf("%w (%w)", seal.ErrAuth, tokenError(err)) // the device works, so the record is at fault
+		// the device works, so the record must be invalid
+		return nil, fmt.Errorf("%w (%w)", seal.ErrAuth, tokenError(err))
 	}
 	return plaintext, err
 }

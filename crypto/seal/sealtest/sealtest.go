@@ -282,7 +282,7 @@ func destroyed(t *testing.T, d Device) {
 	s := d.Open(t)
 	create(t, s, "a", "b")
 	b := wrap(t, s, "a", "plain", "")
-	for range 2 { // twice: it is idempotent
+	for range 2 { // the second call checks idempotence
 		if err := s.DestroyKey(t.Context(), "a"); err != nil {
 			t.Fatal(err)
 		}
@@ -311,7 +311,7 @@ func listed(t *testing.T, d Device) {
 		t.Fatalf("a new seal has keys %v, %v", keys, err)
 	}
 	var wanted []seal.Handle
-	for i := range byte(25) { // more than one C_FindObjects returns
+	for i := range byte(25) { // more keys than a single C_FindObjects call returns
 		wanted = append(wanted, seal.ShareHandle([8]byte{7: i}))
 	}
 	create(t, s, wanted...)

@@ -30,7 +30,7 @@ type token struct {
 	module   string
 	open     func() (seal.Seal, error)
 	clear    func() error            // removes the test's keys
-	describe func() seal.Description // for a token that does not open
+	describe func() seal.Description // describes the token even if open fails
 }
 
 func chosenToken(t *testing.T) token {
@@ -57,7 +57,7 @@ func chosenToken(t *testing.T) token {
 	}, scratch.Clear, scratch.Describe}
 }
 
-// device removes the keys when the test t ends.
+// device returns a Device for the token. Its keys are removed when the test ends.
 func (tok token) device(t *testing.T) sealtest.Device {
 	t.Cleanup(func() {
 		if err := tok.clear(); err != nil {
@@ -69,7 +69,7 @@ func (tok token) device(t *testing.T) sealtest.Device {
 		if err != nil {
 			t.Fatal(err)
 		}
-		t.Cleanup(func() { s.Close() }) // a test that fails may leave it open
+		t.Cleanup(func() { s.Close() }) // a failed test may leave the seal open
 		return s
 	}}
 }
@@ -78,7 +78,7 @@ func (tok token) device(t *testing.T) sealtest.Device {
 // docs/tokens.md.
 func TestToken(t *testing.T) {
 	tok := chosenToken(t)
-	// After a signal the running test ends and removes its keys, and no other test begins.
+	// After a signal, the running test finishes and removes its keys, and no further test starts.
 	ctx, stop := signal.NotifyContext(t.Context(), syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
 	defer stop()
 	signal.Ignore(syscall.SIGPIPE)
@@ -90,7 +90,7 @@ func TestToken(t *testing.T) {
 			time.Now().Format(time.DateOnly))
 	}
 
-	if err := tok.clear(); err != nil { // what a killed run has left in a TPM
+	if err := tok.clear(); err != nil { // remove keys that a killed run has left in a TPM
 		t.Fatal(err)
 	}
 	s, err := tok.open()

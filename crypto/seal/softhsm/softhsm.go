@@ -40,7 +40,7 @@ type Token struct {
 	Conf    string // path of softhsm2.conf; see Env
 	Label   string
 	Serial  string
-	PINFile string // mode 0600; empty if the caller chose the PIN
+	PINFile string // file with mode 0600; empty if the caller chose the PIN
 }
 
 // Env returns the environment variable that a process needs to use the token: "SOFTHSM2_CONF=path".
@@ -66,8 +66,8 @@ const minPIN, maxPIN = 4, 255
 
 var labelText = regexp.MustCompile(`^[A-Za-z0-9_-]{1,32}$`)
 
-// mu guards the environment variable and the initialization of the module. A process has one of
-// each.
+// mu guards the SOFTHSM2_CONF environment variable and the module's initialization, which are both
+// process-wide.
 var mu sync.Mutex
 
 // Provision creates a token in dir and writes its random PIN to a file. It returns the existing
@@ -96,8 +96,8 @@ func ProvisionPIN(dir, label string, pin secret.Bytes) (Token, error) {
 	return provision(dir, label, &text)
 }
 
-// provision creates a token with the given PIN. If given is nil, it makes a PIN and writes it to a
-// file.
+// provision creates a token with the given PIN. If the PIN is nil, provision generates one and
+// writes it to a file.
 func provision(dir, label string, given *string) (_ Token, err error) {
 	if !labelText.MatchString(label) {
 		return Token{}, fmt.Errorf("%q: %w", label, ErrLabel)
@@ -207,7 +207,7 @@ func load(module, conf string) (*pkcs11.Ctx, func(), error) {
 	}
 	restore := func() {
 		if had {
-			_ = os.Setenv(ConfEnv, old) // restores a value that was valid before
+			_ = os.Setenv(ConfEnv, old) // cannot fail: the old value was valid
 		} else {
 			_ = os.Unsetenv(ConfEnv)
 		}
@@ -215,7 +215,7 @@ func load(module, conf string) (*pkcs11.Ctx, func(), error) {
 	switch err := ctx.Initialize(); err {
 	case nil:
 		return ctx, func() {
-			_ = ctx.Finalize() // the module is unloaded next
+			_ = ctx.Finalize() // errors do not matter: the module is unloaded next
 			ctx.Destroy()
 			restore()
 		}, nil

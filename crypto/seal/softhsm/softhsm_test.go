@@ -48,7 +48,7 @@ func TestProvision(t *testing.T) {
 		}
 		pins[string(pin)] = true
 	}
-	// Nothing in the directory is for others, whatever the umask.
+	// No file in the directory may be accessible to other users, whatever the umask.
 	err := filepath.WalkDir(dir, func(path string, d os.DirEntry, err error) error {
 		if err != nil || path == dir {
 			return err
@@ -83,7 +83,8 @@ func TestProvisionRefuses(t *testing.T) {
 	}
 }
 
-// While a seal of this process uses one directory, a token for another would land in the first.
+// While a seal in this process uses one token directory, Provision must reject another directory,
+// because the token would be created in the first.
 func TestProvisionInBusyProcess(t *testing.T) {
 	dir := t.TempDir()
 	token := provision(t, dir, "node")
@@ -102,7 +103,7 @@ func TestProvisionInBusyProcess(t *testing.T) {
 	}
 }
 
-// A PIN that is kept elsewhere opens the token, and no copy of it lies beside it.
+// A PIN that the caller supplies opens the token, and is not written to the token's directory.
 func TestProvisionPIN(t *testing.T) {
 	dir := t.TempDir()
 	pin := "kept elsewhere, as a file of the orchestrator"
@@ -113,7 +114,7 @@ func TestProvisionPIN(t *testing.T) {
 	if err != nil || token.PINFile != "" {
 		t.Fatalf("%+v, %v", token, err)
 	}
-	if files, err := os.ReadDir(dir); err != nil || len(files) != 2 { // softhsm2.conf and tokens
+	if files, err := os.ReadDir(dir); err != nil || len(files) != 2 { // expect only softhsm2.conf and the tokens directory
 		t.Errorf("%v, %v", files, err)
 	}
 	again, err := softhsm.ProvisionPIN(dir, "node", secret.New([]byte(pin)))

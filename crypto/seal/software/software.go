@@ -102,7 +102,7 @@ func Open(path string) (_ *Seal, err error) {
 func (s *Seal) load(content []byte) error {
 	var f file
 	if err := json.Unmarshal(content, &f); err != nil || f.Format != fileFormat {
-		return ErrFile // the cause could quote the file
+		return ErrFile // omit the cause, which could quote secrets from the file
 	}
 	defer clear(f.Identity)
 	parsed, err := x509.ParsePKCS8PrivateKey(f.Identity)

@@ -147,7 +147,7 @@ func TestGolden(t *testing.T) {
 	type vector struct {
 		File    json.RawMessage
 		Public  []byte
-		Wrapped []byte // "plain" at "here", by the key "a"
+		Wrapped []byte // plaintext "plain" with AAD "here", under the key "a"
 	}
 	v := golden.Load(t, "software.json", func() (v vector) {
 		path := filepath.Join(t.TempDir(), "keys.json")

@@ -19,19 +19,19 @@ import (
 var ErrNotInstalled = errors.New("swtpm is not installed; install with: sudo apt-get install swtpm")
 
 const (
-	maxSocketPath = 100 // bytes; Linux allows 107
+	maxSocketPath = 100 // maximum socket path length in bytes; Linux allows 107
 	startLimit    = 30 * time.Second
 )
 
-// TPM is a swtpm process. It exits with this process at the latest. Its methods must not be called
-// concurrently.
+// TPM is a swtpm child process, which is killed when this process exits. Its methods must not be
+// called concurrently.
 type TPM struct {
 	// Socket is the path for tpm.Config.Device. swtpm serves one connection at a time, and others
 	// wait.
 	Socket string
 
 	dir     string
-	temp    string // holds the socket if the path of dir is too long
+	temp    string // temporary directory for the socket, if the path of dir is too long
 	process *os.Process
 	done    chan struct{} // closed when the process has ended
 }
@@ -86,7 +86,7 @@ func (t *TPM) PowerOn() error {
 		runtime.LockOSThread() // the kernel sends Pdeathsig when the thread that started the process ends
 		defer runtime.UnlockOSThread()
 		started <- cmd.Start()
-		_ = cmd.Wait() // it exits on a signal
+		_ = cmd.Wait() // swtpm exits on a signal, so Wait's error is expected
 	}()
 	if err := <-started; err != nil {
 		return fmt.Errorf("start swtpm: %w", err)
@@ -114,7 +114,7 @@ func (t *TPM) PowerOff() {
 	if t.process == nil {
 		return
 	}
-	_ = t.process.Signal(syscall.SIGTERM) // it may have ended already
+	_ = t.process.Signal(syscall.SIGTERM) // the process may have exited already
 	select {
 	case <-t.done:
 	case <-time.After(2 * time.Second):

@@ -64,7 +64,8 @@ func selectPCRs(pcrs ...uint) tpm2.TPMLPCRSelection {
 	}}
 }
 
-// policy returns the command that succeeds only in this state (TPM 2.0 Library, part 3, 23.7).
+// policy returns the TPM2_PolicyPCR command that succeeds only in this boot state (TPM 2.0 Library,
+// Part 3, section 23.7).
 func (s BootState) policy() tpm2.PolicyPCR {
 	pcrs, sum := slices.Sorted(maps.Keys(s)), sha256.New()
 	for _, pcr := range pcrs {

@@ -12,7 +12,7 @@ var _ attest.Prover = (*Seal)(nil)
 // Certify implements attest.Prover. Attestations queue separately, so they can't starve signing and
 // wrapping. It returns the errors of attest.Certify and those listed at Seal.
 func (s *Seal) Certify(ctx context.Context, nonce []byte) (attest.Evidence, error) {
-	nonce = slices.Clone(nonce) // the operation may outlast this call
+	nonce = slices.Clone(nonce) // copy, because the TPM operation may outlive this call
 	return call(ctx, s, s.proving, func(c *conn) (attest.Evidence, error) {
 		return attest.Certify(c, c.authorize(c.state.Identity), c.authorize(c.state.Wrapping), nonce)
 	})

@@ -12,8 +12,8 @@ import (
 // Boot binds a seal to the boot state. The TPM then releases the password of the keys only if the
 // approver has signed the current values of the PCRs. That is checked once, by Open.
 type Boot struct {
-	Approver  *ecdsa.PublicKey // P-256; can't change after the seal was created
-	PCRs      []uint           // 0 to 23, of the SHA-256 bank; may change
+	Approver  *ecdsa.PublicKey // P-256 key that signs approvals; fixed when the seal is created
+	PCRs      []uint           // PCR numbers (0 to 23) in the SHA-256 bank; may be changed later
 	Approvals string           // path of a file with lines from Approve; not secret
 }
 
@@ -32,8 +32,8 @@ func (e *BootError) Error() string {
 		"where the approver's key is, and add its output to %s", e.State, e.Approvals)
 }
 
-// bound is the password in a sealed data object whose policy is TPM2_PolicyAuthorize by the
-// approver.
+// bound holds the keys' password when the seal is bound to the boot state. It is a TPM sealed data
+// object whose policy is TPM2_PolicyAuthorize with the approver's key.
 type bound struct {
 	Parent   []byte `json:"parent"`   // name of the storage key
 	Approver []byte `json:"approver"` // name of the approver's key
@@ -74,7 +74,8 @@ func (c *conn) bind(parent storage) (*bound, error) {
 	return &bound{parent.Name, name.Buffer, sealed}, err
 }
 
-// readPassword returns the password from the state file, or from the TPM if the seal is bound.
+// readPassword returns the keys' password from the state file, or from the TPM if the seal is bound
+// to the boot state.
 func (c *conn) readPassword() (password []byte, err error) {
 	if (c.state.Bound == nil) != (c.cfg.Boot == nil) {
 		return nil, ErrBinding
@@ -82,7 +83,7 @@ func (c *conn) readPassword() (password []byte, err error) {
 	if c.state.Bound == nil {
 		return c.state.Password, nil
 	}
-	for range 8 { // the TPM fails the policy if any PCR changes meanwhile, even one outside the policy
+	for range 8 { // retry: the TPM fails the policy if any PCR changes meanwhile, even an unrelated one
 		if password, err = c.unseal(); !isAny(err, tpm2.TPMRCPCRChanged) {
 			return password, err
 		}
@@ -151,7 +152,8 @@ func (c *conn) verifyApproval(state BootState) (*tpm2.PolicyAuthorize, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Tickets of the null hierarchy can't authorize a policy.
+	// Load the key into the owner hierarchy, because tickets of the null hierarchy can't authorize
+	// a policy.
 	key, err := tpm2.LoadExternal{InPublic: tpm2.New2B(public), Hierarchy: tpm2.TPMRHOwner}.Execute(c)
 	if err != nil {
 		return nil, err

@@ -55,7 +55,7 @@ func TestPCRsChanged(t *testing.T) {
 		Digests:   tpm2.TPMLDigestValues{Digests: []tpm2.TPMTHA{{HashAlg: tpm2.TPMAlgSHA256, Digest: random(32)}}},
 	})
 	set(cutAt(0, false))
-	must(t, intact(s)) // a running node goes on
+	must(t, intact(s)) // a seal that is already open keeps working
 	must(t, s.Close())
 
 	otherApprover := newApprover(t)
@@ -67,8 +67,8 @@ func TestPCRsChanged(t *testing.T) {
 	}
 	says(t, tryOpen(Config{Device: cfg.Device, File: cfg.File}), ErrBinding, "undo that change")
 
-	// The TPM itself refuses: another approver, although the state file names it, and a program
-	// that claims the old values.
+	// The TPM itself must reject two attacks: a state file that was edited to name another
+	// approver, and a program that claims the old PCR values.
 	theirs := Config{Device: cfg.Device, File: cfg.File + ".edited", Boot: &Boot{
 		&otherApprover.PublicKey, cfg.Boot.PCRs, cfg.Boot.Approvals,
 	}}
@@ -88,7 +88,7 @@ func TestPCRsChanged(t *testing.T) {
 	approveNow(t, cfg, key)
 	s = open(t, cfg)
 	must(t, errors.Join(intact(s), s.Close()))
-	chip.PowerOff() // back to the old kernel
+	chip.PowerOff() // simulate a reboot into the old kernel
 	must(t, chip.PowerOn())
 	must(t, intact(open(t, cfg)))
 }

@@ -18,8 +18,8 @@ import (
 	"github.com/google/go-tpm/tpmutil"
 )
 
-// A tap sits between a seal and a real TPM. It returns the response to a command, or nil to break
-// the connection.
+// A tap intercepts the commands between a seal and a real TPM. It returns the response to a
+// command, or nil to break the connection.
 type tap func(command []byte, send func() []byte) []byte
 
 func plain(_ []byte, send func() []byte) []byte { return send() }
@@ -49,9 +49,10 @@ func relay(client io.ReadWriter, cfg Config, through tap) {
 	}
 }
 
-// tapped returns cfg with a tap before its TPM, and the function that sets the tap.
+// tapped returns a copy of cfg that reaches the TPM through a tap, and a function that sets the
+// tap.
 func tapped(t *testing.T, cfg Config) (Config, func(tap)) {
-	dir, err := os.MkdirTemp("/tmp", "tap") // short enough for a socket
+	dir, err := os.MkdirTemp("/tmp", "tap") // keeps the path short enough for a Unix socket
 	must(t, err)
 	l, err := net.Listen("unix", filepath.Join(dir, "socket"))
 	must(t, err)
@@ -70,8 +71,8 @@ func tapped(t *testing.T, cfg Config) (Config, func(tap)) {
 	return cfg, func(next tap) { current.Store(next) }
 }
 
-// cutAt breaks the connection before command step/2 or, for an odd step, before its response. It
-// stays broken if lasting is set.
+// cutAt returns a tap that breaks the connection before command number step/2 or, if step is odd,
+// before that command's response. If lasting is true, the connection stays broken.
 func cutAt(step int, lasting bool) tap {
 	now := -1
 	cut := func() bool { now++; return now == step || lasting && now > step }
@@ -86,7 +87,7 @@ func cutAt(step int, lasting bool) tap {
 	}
 }
 
-// outside acts on the TPM as another program.
+// outside runs f on a separate connection to the TPM, as another program would.
 func outside(t *testing.T, cfg Config, f func(*conn) error) {
 	t.Helper()
 	must(t, (&Seal{cfg: cfg.withDefaults()}).withConn(f))
@@ -101,8 +102,8 @@ func execute[R any](t *testing.T, cfg Config, command tpm2.Command[R, *R]) (r *R
 	return r
 }
 
-// holds checks how many keys, sessions and NV indices the TPM has besides its storage key. A seal
-// has three.
+// holds checks that the TPM has n keys, sessions and NV indexes in total, not counting its storage
+// key. One seal accounts for three.
 func holds(t *testing.T, cfg Config, n int) {
 	t.Helper()
 	var all []tpm2.TPMHandle
@@ -135,8 +136,8 @@ func tryOpen(cfg Config) error {
 	return s.Close()
 }
 
-// remember wraps a record. The result checks that a seal opens this record and signs with the same
-// identity.
+// remember wraps a record with the given seal. The returned function checks that a seal can unwrap
+// this record and signs with the same identity key.
 func remember(t *testing.T, first *Seal) (intact func(*Seal) error) {
 	t.Helper()
 	must(t, first.CreateKey(t.Context(), "kept"))

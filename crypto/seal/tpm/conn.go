@@ -20,16 +20,16 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// conn is a seal during one operation, with the device open. It implements go-tpm's transport.TPM.
-// Nothing stays loaded in the TPM between two operations, so a restart of the TPM or of its
-// resource manager loses nothing.
+// conn is a Seal's open connection to the TPM device for one operation. It implements go-tpm's
+// transport.TPM. Nothing stays loaded in the TPM between operations, so a restart of the TPM or of
+// its resource manager loses nothing.
 type conn struct {
 	*Seal
 	device io.ReadWriteCloser
 }
 
-// withConn opens the device, runs f, and closes it. The caller holds s.turn, or is the only user of
-// s.
+// withConn opens the device, runs f, and closes the device. The caller holds s.turn, or is the only
+// user of s.
 func (s *Seal) withConn(f func(*conn) error) error {
 	device, err := dial(s.cfg)
 	switch {
@@ -51,7 +51,8 @@ func dial(cfg Config) (io.ReadWriteCloser, error) {
 		return nil, err
 	}
 	if info.Mode()&fs.ModeCharDevice != 0 {
-		return os.OpenFile(cfg.Device, os.O_RDWR|syscall.O_NOCTTY, 0) // the driver has time limits of its own
+		// no deadline is needed: the driver has its own timeouts
+		return os.OpenFile(cfg.Device, os.O_RDWR|syscall.O_NOCTTY, 0)
 	}
 	for deadline := time.Now().Add(cfg.Timeout); ; time.Sleep(time.Millisecond) {
 		c, err := net.Dial("unix", cfg.Device)
@@ -98,7 +99,8 @@ func (c *conn) authorize(o object, options ...tpm2.AuthOption) tpm2.AuthHandle {
 	return tpm2.AuthHandle{Handle: o.Handle, Name: o.named().Name, Auth: session(c.password, options...)}
 }
 
-// flush unloads a key or a session. If that fails, the resource manager or the next sweep does it.
+// flush unloads a key or a session. If that fails, the resource manager or the next call of sweep
+// unloads it.
 func (c *conn) flush(h tpm2.TPMHandle) { _, _ = tpm2.FlushContext{FlushHandle: h}.Execute(c) }
 
 // sweep flushes the handles left by an interrupted operation, because a TPM has room for only three
@@ -106,7 +108,7 @@ func (c *conn) flush(h tpm2.TPMHandle) { _, _ = tpm2.FlushContext{FlushHandle: h
 // and a TPM without one serves one program at a time.
 func (c *conn) sweep() {
 	for _, kind := range []tpm2.TPMHT{tpm2.TPMHTTransient, tpm2.TPMHTHMACSession} {
-		loaded, _ := c.handles(kind) // the next command reports a TPM that does not work
+		loaded, _ := c.handles(kind) // if the TPM has failed, the next command reports it
 		for _, h := range loaded {
 			c.flush(h)
 		}
@@ -141,7 +143,8 @@ func (c *conn) readPublic(key object) (*tpm2.TPMTPublic, error) {
 	if err != nil {
 		return nil, err
 	}
-	// The response is not authenticated, so the name in it proves nothing.
+	// Compute the key's name locally. The response is not authenticated, so the name in it can't be
+	// trusted.
 	if name, err := tpm2.ObjectName(public); err != nil || !bytes.Equal(name.Buffer, key.Name) {
 		return nil, ErrOtherTPM
 	}

@@ -16,7 +16,8 @@ var (
 	// ErrOtherTPM means that the TPM lacks the keys or the NV index that the state file names.
 	ErrOtherTPM = errors.New("this TPM does not have the node's keys: it is another machine's TPM, or it was cleared; " +
 		"start the node on its own TPM, or " + rejoinAdvice)
-	// ErrOldFile means that the table has changed since this copy of the state file was written.
+	// ErrOldFile means that the state file is stale: keys were created or destroyed after this copy
+	// was written.
 	ErrOldFile = errors.New("the state file is older than the TPM's memory, or the other way round; put the newest one back, or " + rejoinAdvice)
 	// ErrFile means that the state file can't be parsed.
 	ErrFile = errors.New("the state file is damaged or from a newer version of Hizo; put the right file or version back, or " + rejoinAdvice)

@@ -18,8 +18,8 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// restarts lets 16 callers work while something goes off and on five times. swtpm goes into lockout
-// after three power losses.
+// restarts calls the functions off and on five times while 16 goroutines use the seal. Five is more
+// than the three power losses after which swtpm enters lockout.
 func restarts(t *testing.T, s *Seal, off, on func()) {
 	intact := remember(t, s)
 	ctx, stop := context.WithCancel(t.Context())
@@ -55,9 +55,9 @@ func TestRestartUnderLoad(t *testing.T) {
 	restarts(t, open(t, cfg), chip.PowerOff, func() { must(t, chip.PowerOn()) })
 }
 
-// The kernel's resource manager needs a driver. A pseudo-terminal stands in: a character device
-// that goes away in the middle of an operation and comes back as another one, while the TPM runs
-// on.
+// The kernel's resource manager needs a TPM driver, so a pseudo-terminal stands in for it. This
+// character device disappears in the middle of an operation and is replaced by a new one, while the
+// TPM keeps running.
 func TestResourceManagerRestartUnderLoad(t *testing.T) {
 	_, direct := machine(t)
 	cfg := Config{Device: filepath.Join(t.TempDir(), "tpmrm0"), File: direct.File}
@@ -78,7 +78,7 @@ func TestResourceManagerRestartUnderLoad(t *testing.T) {
 				if response := send(); !stopping.Load() || codeOf(command) != tpm2.TPMCCStartAuthSession {
 					return response
 				}
-				return nil // leaves a session in the TPM
+				return nil // break the connection, which leaves a session loaded in the TPM
 			})
 		})
 	}
@@ -101,7 +101,7 @@ func TestLockout(t *testing.T) {
 	})
 	s := open(t, cfg)
 	intact := remember(t, s)
-	for range 3 { // each power loss after a use of that key counts as a wrong password
+	for range 3 { // each power loss after a use of the storage key counts as a wrong password
 		scratch, err := OpenScratch(cfg)
 		must(t, err)
 		must(t, scratch.Remove())
@@ -157,7 +157,7 @@ func TestRecordOfAnotherTPM(t *testing.T) {
 	_, theirs := machine(t)
 	s, other := open(t, cfg), open(t, theirs)
 	intact := remember(t, s)
-	other.salts = s.salts // only the key in the TPM differs
+	other.salts = s.salts // now only the TPM's wrapping key differs between the seals
 	says(t, intact(other), seal.ErrAuth, "put this node's own data back")
 	must(t, intact(s))
 }
@@ -180,8 +180,8 @@ func TestOldStateFile(t *testing.T) {
 	must(t, intact(open(t, cfg)))
 }
 
-// A seal that can't reach its TPM any more cleans nothing up, so it leaves what a crash at that
-// step leaves.
+// The test simulates a crash at each step of the setup by breaking the connection: a seal that
+// can't reach its TPM can't clean up either.
 func TestCrashAtEachStepOfSetUp(t *testing.T) {
 	_, direct := machine(t)
 	cfg, set := tapped(t, direct)
@@ -192,7 +192,7 @@ func TestCrashAtEachStepOfSetUp(t *testing.T) {
 		}
 		must(t, tryOpen(direct))
 		holds(t, direct, 3)
-		set(cutAt(step%32, true)) // and at each step of removing
+		set(cutAt(step%32, true)) // also interrupt Remove at each of its steps
 		if Remove(cfg) != nil {
 			must(t, Remove(direct))
 		}
@@ -208,11 +208,11 @@ func TestCrashAtEachStepOfAChange(t *testing.T) {
 	cfg, set := tapped(t, cfg)
 	s := open(t, cfg)
 	intact := remember(t, s)
-	const steps = 6 // three commands
+	const steps = 6 // before and after each of three commands
 	for step := range steps {
 		h := seal.Handle(fmt.Sprint("key-", step))
 		set(cutAt(step, false))
-		must(t, s.CreateKey(t.Context(), h)) // not ErrKeyExists, even if only the response was lost
+		must(t, s.CreateKey(t.Context(), h)) // must not return ErrKeyExists, even if only the response was lost
 		set(cutAt(step, true))
 		says(t, s.DestroyKey(t.Context(), h), seal.ErrDevice, "")
 		must(t, s.Close())
@@ -254,7 +254,7 @@ func TestSignaturesDoNotStarveOtherCalls(t *testing.T) {
 	signed := make(chan struct{}, callers)
 	set(func(command []byte, send func() []byte) []byte {
 		if codeOf(command) == tpm2.TPMCCSign {
-			time.Sleep(20 * time.Millisecond) // a slow chip
+			time.Sleep(20 * time.Millisecond) // simulate a slow TPM
 			signed <- struct{}{}
 		}
 		return send()

@@ -12,8 +12,8 @@ import (
 // semaphore admits one caller at a time, in order of arrival. A nil semaphore admits every caller.
 //
 // A TPM runs one command at a time, so every operation acquires Seal.turn. Signatures, wraps and
-// attestations first acquire a semaphore for their kind. So at most one of each kind waits for
-// Seal.turn, and no kind can starve another or a health check.
+// attestations first acquire a separate semaphore per kind. At most one operation of each kind
+// therefore waits for Seal.turn, and no kind can starve another kind or a health check.
 type semaphore chan struct{}
 
 func (l semaphore) enter(ctx context.Context) bool {

@@ -14,8 +14,9 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// Handles, from the TCG's "Registry of Reserved TPM 2.0 Handles and Localities". A seal picks
-// random handles in the owner's ranges. If one is in use, setup fails without touching it.
+// TPM handle ranges, from the TCG's "Registry of Reserved TPM 2.0 Handles and Localities". A seal
+// picks random handles in the owner's ranges. If a handle is already in use, setup fails and leaves
+// that object unchanged.
 const (
 	storageHandle       tpm2.TPMHandle = 0x81000001
 	firstKey, keyRange  tpm2.TPMHandle = 0x81020000, 0x7e0000
@@ -26,7 +27,7 @@ func keyTemplate(kind tpm2.TPMAlgID, parameters tpm2.TPMUPublicParms) tpm2.TPMTP
 	return tpm2.TPMTPublic{Type: kind, NameAlg: tpm2.TPMAlgSHA256, Parameters: parameters,
 		ObjectAttributes: tpm2.TPMAObject{
 			FixedTPM: true, FixedParent: true, SensitiveDataOrigin: true, UserWithAuth: true, SignEncrypt: true,
-			NoDA: true, // otherwise each power loss counts as a wrong password, and a few of them lock the node out
+			NoDA: true, // no dictionary attack lockout, which would count each power loss as a wrong password
 		}}
 }
 
@@ -67,10 +68,10 @@ func (c *conn) setUp() (err error) {
 	c.password = base64.RawStdEncoding.AppendEncode(nil, random(24))
 	c.state = state{Format: stateFormat, Unfinished: true, Index: firstIndex + rand.N(nvRange)}
 	if err = c.provision(); err != nil && c.state.Wrapping.Handle != 0 {
-		_ = c.remove() // if this fails too, the file stays and the next Open tries again
+		_ = c.remove() // if the cleanup fails, the file stays and the next Open retries
 	}
 	clear(c.password)
-	c.password = nil // read it back, so that the first start takes the same path as later ones
+	c.password = nil // force a reload, so the first start takes the same path as later starts
 	return err
 }
 
@@ -102,7 +103,7 @@ func (c *conn) provision() error {
 	}
 	h := firstKey + rand.N(keyRange-1)
 	c.state.Identity, c.state.Wrapping = object{h, identity.Name}, object{h + 1, wrapping.Name}
-	if err := c.state.write(c.cfg.File); err != nil { // before the TPM stores anything
+	if err := c.state.write(c.cfg.File); err != nil { // record the handles before the TPM persists the keys
 		return err
 	}
 	for i, b := range []blob{identity, wrapping} {
@@ -179,7 +180,8 @@ func owner(password []byte, options ...tpm2.AuthOption) tpm2.AuthHandle {
 	return tpm2.AuthHandle{Handle: tpm2.TPMRHOwner, Auth: session(password, options...)}
 }
 
-// evict stores a loaded key at a persistent handle, or deletes the key if it is the persistent one.
+// evict runs TPM2_EvictControl. It persists a loaded key at the given handle, or deletes the key if
+// it is already persistent.
 func (c *conn) evict(owner tpm2.AuthHandle, key object, at tpm2.TPMHandle) error {
 	_, err := tpm2.EvictControl{Auth: owner, ObjectHandle: key.named(), PersistentHandle: at}.Execute(c)
 	return explainOwnerError(err)
@@ -189,7 +191,7 @@ func (c *conn) evict(owner tpm2.AuthHandle, key object, at tpm2.TPMHandle) error
 // programs use it too.
 type storage struct {
 	object
-	salt tpm2.AuthOption // salts a session with a secret that only the TPM can decrypt
+	salt tpm2.AuthOption // option that salts a session with a secret that only the TPM can decrypt
 }
 
 func (s storage) use(options ...tpm2.AuthOption) tpm2.AuthHandle {

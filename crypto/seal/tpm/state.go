@@ -24,7 +24,7 @@ const (
 	tableKeySize = 32
 )
 
-// state is the state file, in JSON.
+// state is the content of the JSON state file.
 type state struct {
 	Format     string         `json:"format"`
 	Unfinished bool           `json:"unfinished,omitempty"` // setup has not ended, so nobody has used the keys
@@ -53,7 +53,7 @@ func readState(path string) (s state, err error) {
 	}
 	defer content.Wipe()
 	if json.Unmarshal(content.Reveal(), &s) != nil || s.Format != stateFormat {
-		return state{}, ErrFile // the cause could quote the file
+		return state{}, ErrFile // omit the cause, which could quote secrets from the file
 	}
 	return s, nil
 }
@@ -89,7 +89,8 @@ func (c *conn) findIndex() (object, error) {
 	return object{c.state.Index, r.NVName.Buffer}, nil
 }
 
-// load checks that the TPM has the keys of c.state, and decrypts the table whose key the TPM holds.
+// load checks that the TPM has the keys named in c.state, and decrypts the table of salts with the
+// key from the NV index.
 func (c *conn) load() error {
 	for _, key := range []object{c.state.Identity, c.state.Wrapping} {
 		if _, err := c.readPublic(key); err != nil {
@@ -139,8 +140,8 @@ func (c *conn) load() error {
 	return ErrOldFile
 }
 
-// writeTable stores the table under a new key. The write to the NV index is the commit point: it
-// determines whether the old or the new file is valid.
+// writeTable encrypts the table of salts under a new key and stores it. Writing that key to the NV
+// index is the commit point: it determines whether the old or the new state file is valid.
 func (c *conn) writeTable(salts map[seal.Handle][]byte) error {
 	table, err := json.Marshal(salts)
 	if err != nil {

@@ -1,9 +1,9 @@
 // Package tpm is a seal in a TPM 2.0. It talks to the TPM directly, without PKCS#11 and without a
 // PIN. DESIGN.md explains why.
 //
-// The TPM keeps an identity key (P-256), a wrapping key (HMAC-SHA-256) and 32 bytes in an NV index.
-// A handle is a random salt. The salts are in a table in the state file, encrypted under the bytes
-// of the NV index. Records have seal.FormatHMAC.
+// The TPM stores an identity key (P-256), a wrapping key (HMAC-SHA-256) and a 32-byte key in an NV
+// index. Each seal.Handle maps to a random salt. The table of salts is in the state file, encrypted
+// under the key in the NV index. Records have seal.FormatHMAC.
 //
 // What a crash leaves behind:
 //
@@ -39,7 +39,7 @@ import (
 // DefaultDevice is the machine's TPM behind the resource manager of Linux.
 const DefaultDevice = "/dev/tpmrm0"
 
-// Config selects a TPM and the file that belongs to it.
+// Config selects a TPM and the seal's state file.
 type Config struct {
 	// Device is a character device, or the Unix socket of a software TPM. Default: DefaultDevice.
 	Device string
@@ -67,19 +67,19 @@ func (c Config) withDefaults() Config {
 // Config.Timeout it returns seal.ErrBusy, or seal.ErrDevice if the TPM has not responded for a
 // second.
 type Seal struct {
-	// Constant after Open.
+	// The following fields are constant after Open.
 	cfg         Config
 	public      *ecdsa.PublicKey
 	description seal.Description
 
 	turn, signing, wrapping, proving semaphore
-	pendingSince                     atomic.Pointer[time.Time] // when the pending command was sent
+	pendingSince                     atomic.Pointer[time.Time] // time at which the pending command was sent
 
-	// Owned by the holder of turn.
-	lock     *os.File // nil after Close
+	// The following fields are guarded by the turn semaphore.
+	lock     *os.File // lock file; nil after Close
 	state    state
-	password []byte                 // of the keys and the NV index
-	salts    map[seal.Handle][]byte // nil: state file and TPM must be compared before the next operation
+	password []byte                 // password of the keys and the NV index
+	salts    map[seal.Handle][]byte // salt of each handle; nil forces a reload before the next operation
 }
 
 var (
@@ -216,8 +216,8 @@ func (s *Seal) Unwrap(ctx context.Context, h seal.Handle, ciphertext, aad []byte
 	if !errors.Is(err, seal.ErrAuth) {
 		return plaintext, err
 	}
-	// A malformed record is rejected before the key is looked up. If the key is missing too, report
-	// that instead.
+	// A malformed record is rejected before its key is looked up. If the key is missing too, return
+	// seal.ErrNoKey instead.
 	if keys, err := s.Keys(ctx); err != nil {
 		return nil, err
 	} else if !slices.Contains(keys, h) {
@@ -227,7 +227,8 @@ func (s *Seal) Unwrap(ctx context.Context, h seal.Handle, ciphertext, aad []byte
 		err, rejoinAdvice)
 }
 
-// mac is TPM2_HMAC(wrapping key, salt of the handle || message).
+// mac returns the seal.MAC for a handle, which computes TPM2_HMAC(wrapping key, the handle's salt
+// || message).
 func (s *Seal) mac(ctx context.Context, h seal.Handle) seal.MAC {
 	return func(message []byte) ([]byte, error) {
 		return call(ctx, s, s.wrapping, func(c *conn) ([]byte, error) {
@@ -275,7 +276,7 @@ func (s *Seal) DestroyKey(ctx context.Context, h seal.Handle) error {
 	})
 }
 
-// change stores the table if edit adds or deletes a handle.
+// change applies edit to the table of salts, and stores the table if a handle was added or deleted.
 func (s *Seal) change(ctx context.Context, h seal.Handle, edit func(map[seal.Handle][]byte) error) error {
 	if err := h.Check(); err != nil {
 		return err
@@ -316,7 +317,7 @@ func (s signer) Sign(_ io.Reader, digest []byte, opts crypto.SignerOpts) ([]byte
 	if err := seal.CheckDigest(digest, opts); err != nil {
 		return nil, err
 	}
-	digest = slices.Clone(digest) // the operation may outlast this call
+	digest = slices.Clone(digest) // copy, because the TPM operation may outlive this call
 	return call(context.Background(), s.seal, s.seal.signing, func(c *conn) ([]byte, error) {
 		r, err := tpm2.Sign{
 			KeyHandle: c.authorize(c.state.Identity), Digest: tpm2.TPM2BDigest{Buffer: digest},

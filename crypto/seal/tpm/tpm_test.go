@@ -82,7 +82,7 @@ func TestOwnerPassword(t *testing.T) {
 	_, without := machine(t)
 	with := without
 	setOwnerPassword(t, &with)
-	for range 2 { // the second time there is a storage key
+	for range 2 { // in the second round, the storage key already exists
 		says(t, tryOpen(without), ErrOwner, "owner_password_file")
 		must(t, tryOpen(with))
 		says(t, Remove(without), ErrOwner, "owner_password_file")
@@ -94,10 +94,10 @@ func TestOwnerPassword(t *testing.T) {
 	}
 }
 
-// testdata/v1 has the memory of a software TPM, the state files of a plain and a bound seal, and a
-// record of each. They must open forever.
+// testdata/v1 has the state of a software TPM, the state files of one seal with and one without
+// boot binding, and a record from each. Every release must be able to open them.
 func TestFormatV1(t *testing.T) {
-	machine(t) // skips without swtpm
+	machine(t) // skips the test if swtpm is missing
 	dir := t.TempDir()
 	must(t, os.CopyFS(dir, os.DirFS("testdata/v1")))
 	chip, err := swtpm.Start(dir)

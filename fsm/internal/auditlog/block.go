@@ -16,7 +16,7 @@ const (
 	blockFormat = 1
 )
 
-// Columns of a block, in the order in which a leaf has them.
+// Columns of a block, in the order of the fields in a leaf.
 const (
 	columnPrincipal = iota
 	columnAction
@@ -34,10 +34,10 @@ const (
 // Texts are prefix-compressed: the length of the prefix shared with the previous text, the length
 // of the suffix, and the suffix. Each column's texts are sorted.
 type block struct {
-	first       uint64 // number of its first record
+	first       uint64 // number of the block's first record
 	columns     [columns]column
 	index, time [BlockSize]uint64
-	private     [][]byte // nil until it is read
+	private     [][]byte // private parts of the records; nil until loaded
 }
 
 // column is one dictionary-encoded field of a block.
@@ -51,9 +51,9 @@ func (c *column) text(row int) []byte { return c.texts[c.of[row]] }
 // blockBuilder builds blocks, reusing its buffers.
 type blockBuilder struct {
 	recent [4 * BlockSize][]byte // ring buffer of the newest leaves, which avoids reading them back
-	since  uint64                // recent has no leaf below this number
+	since  uint64                // lowest record number that the ring buffer may hold
 	last   block
-	buffer []byte // for the stored form
+	buffer []byte // scratch space for encoding a block
 }
 
 // maxReusedLeaf is the capacity, in bytes, above which a buffer in blockBuilder.recent is not
@@ -120,7 +120,7 @@ func (c *column) fill(values *[BlockSize][]byte) {
 	}
 }
 
-// appendPublic appends everything but the private parts.
+// appendPublic appends the block's encoding, without the records' private parts, to b.
 func (p *block) appendPublic(b []byte) []byte {
 	b = append(b, blockFormat)
 	for i := range p.columns {
@@ -181,7 +181,7 @@ func (p *block) appendLeaf(b []byte, row int) []byte {
 	return append(t, p.columns[columnRest].text(row)...)
 }
 
-// commonPrefixLen is the length of the longest common prefix.
+// commonPrefixLen returns the length of the longest common prefix of a and b.
 func commonPrefixLen(a, b []byte) (n int) {
 	for n < len(a) && n < len(b) && a[n] == b[n] {
 		n++
@@ -199,7 +199,8 @@ func appendTexts(b []byte, texts [][]byte) []byte {
 	return b
 }
 
-// eachText reads what appendTexts wrote, at most BlockSize texts. A text is valid during its visit.
+// eachText decodes the output of appendTexts, at most BlockSize texts, and calls visit for each. A
+// text is valid only during the call.
 func (d *leafReader) eachText(visit func(i int, text []byte)) {
 	text := make([]byte, 0, 128)
 	for i := 0; len(d.rest) > 0; i++ {

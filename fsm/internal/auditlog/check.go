@@ -16,7 +16,7 @@ import (
 // Checker verifies the stored log. Pass every key of the database to AddKey, and then call Check.
 type Checker struct {
 	keys     map[string]uint64 // number of keys, by prefix
-	hashes   map[uint64][]byte // stored hashes, by leaf
+	hashes   map[uint64][]byte // stored tree hashes, by leaf number
 	problems []error
 }
 
@@ -64,7 +64,7 @@ func (c *Checker) reportf(format string, args ...any) {
 	c.problems = append(c.problems, fmt.Errorf(format, args...))
 }
 
-// checkBlocks compares the index and the copies of kept records with the blocks.
+// checkBlocks checks the index and the copies of never-pruned records against the blocks.
 func (l *Reader) checkBlocks() error {
 	return l.each(prefixIndex, l.Dropped, l.InBlocks, false, func(first uint64, filter []byte) error {
 		p, err := l.readBlock(first)
@@ -102,7 +102,7 @@ func (c *Checker) checkHashes(l *Reader, size uint64, roots map[uint64]tlog.Hash
 	reader := tlog.HashReaderFunc(func(indexes []int64) (out []tlog.Hash, err error) {
 		for _, index := range indexes {
 			h, ok := computed[index]
-			if !ok { // inside a dropped block
+			if !ok { // the hash lies inside a deleted block
 				if h, err = l.hash(tlog.SplitStoredHashIndex(index)); err != nil {
 					return nil, err
 				}

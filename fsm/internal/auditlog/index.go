@@ -17,13 +17,13 @@ import (
 	"github.com/hizo/hizo/fsm/internal/format"
 )
 
-// Query selects audit records. A record has to match one name of each list that is not empty.
-// A name that ends with a slash matches all names that begin with it.
+// Query selects audit records. A record must match one name in each non-empty list. A name that
+// ends in a slash matches as a prefix.
 type Query struct {
 	Principals, Resources, Actions []string
-	// Where, if it is set, has to accept the record too. It sees only Version, Decision, Policies,
-	// Outcome, Detail, Count and Generation, because its result is reused for all records that
-	// agree in these.
+	// Where is an optional additional filter. It sees only Version, Decision, Policies, Outcome,
+	// Detail, Count and Generation, because its result is reused for all records that agree in
+	// those fields.
 	Where func(Record) bool
 	// Distinct allows the search to skip records that differ from an earlier result only in Seq,
 	// Index, Time and Private. Some duplicates remain. It costs a few bytes of memory per result.
@@ -44,7 +44,7 @@ func (q *Query) matchesWhere(text []byte) bool {
 	var r Record
 	rest := leafReader{rest: text}
 	rest.readTrailer(&r)
-	match = rest.failed || q.Where(r) // ParseLeaf reports a malformed record
+	match = rest.failed || q.Where(r) // keep a malformed record, so that ParseLeaf reports it
 	if len(q.whereCache) == maxWhereCache {
 		clear(q.whereCache)
 	}
@@ -59,7 +59,7 @@ func (q *Query) matchesWhere(text []byte) bool {
 type seenRecords struct {
 	seed   maphash.Seed
 	hashes map[uint64]bool
-	recent [1024]uint64 // direct-mapped cache in front of hashes
+	recent [1024]uint64 // direct-mapped cache in front of the hashes map
 	last   [columns]hashedTexts
 }
 
@@ -70,8 +70,8 @@ type hashedTexts struct {
 	hashes [BlockSize]uint64
 }
 
-// keepNew filters rows down to the newest occurrence of each record not seen before. Both rows and
-// the result are ordered oldest first.
+// keepNew returns the rows whose records were not seen before, keeping only the newest of any
+// duplicates. The input and the result are both ordered oldest first.
 func (y *seenRecords) keepNew(public []byte, rows []int) (kept []int, _ error) {
 	d := leafReader{rest: public[1:]}
 	var ofRow [BlockSize]uint64
@@ -118,12 +118,13 @@ func matchesName[T string | []byte](names []string, text T) bool {
 func (q *Query) matches(r Record) bool {
 	named := matchesName(q.Principals, r.Principal) && matchesName(q.Actions, r.Action) &&
 		matchesName(q.Resources, r.Resource)
-	r.Seq, r.Index, r.Time, r.Principal, r.Action, r.Resource, r.Private = 0, 0, 0, "", "", "", nil // as in a block
+	// Where sees the same fields as in a block search.
+	r.Seq, r.Index, r.Time, r.Principal, r.Action, r.Resource, r.Private = 0, 0, 0, "", "", "", nil
 	return named && (q.Where == nil || q.Where(r))
 }
 
-// matchingRows appends the records that match in the public part of a block, oldest first. It
-// decodes only the columns that q asks about.
+// matchingRows scans the public part of a block and appends the row numbers of matching records,
+// oldest first. It decodes only the columns that q filters on.
 func (q *Query) matchingRows(rows []int, public []byte) ([]int, error) {
 	if err := format.Check("audit block", public, blockFormat); err != nil {
 		return nil, err
@@ -180,8 +181,8 @@ func (l *Reader) publicParts() (read func(first uint64) ([]byte, error), _ io.Cl
 	}, it, err
 }
 
-// searchBlock lists the records of a block that match, oldest first. If there are any, it returns
-// the whole block too. known may be nil.
+// searchBlock returns the rows of a block that match q, oldest first. If there are any, it also
+// returns the decoded block. The known argument may be nil.
 func (l *Reader) searchBlock(
 	first uint64, read func(uint64) ([]byte, error), q *Query, known *seenRecords, buffer []int,
 ) (p *block, rows []int, _ error) {
@@ -212,16 +213,16 @@ const (
 	filterProbes      = 6
 )
 
-// term is the 64-bit FNV-1a hash of a column's number and a name.
+// term is a Bloom filter entry: the 64-bit FNV-1a hash of a column number and a name.
 type term uint64
 
 func newTerm(column int) term { return term(14695981039346656037).add(byte(column)) }
 
 func (t term) add(b byte) term { return (t ^ term(b)) * 1099511628211 }
 
-// bitPositions returns the term's bits in a filter of size bytes. They depend on the block's first
-// record, so that a false positive does not repeat in all blocks with the same names. The mixing
-// function is that of SplitMix64.
+// bitPositions returns the term's bit positions in a Bloom filter of the given size in bytes. They
+// depend on the block's first record number, so that a false positive does not repeat in all blocks
+// with the same names. The mixing function is that of SplitMix64.
 func (t term) bitPositions(first uint64, size int) (positions [filterProbes]uint64) {
 	for i := range positions {
 		h := uint64(t) + (first+uint64(i))*0x9e3779b97f4a7c15
@@ -264,7 +265,8 @@ func (p *block) filter() []byte {
 	return filter
 }
 
-// filterMatcher returns a function that reports whether a block can have records that match.
+// filterMatcher returns a function that reports whether a block's Bloom filter may contain records
+// that match q.
 func (q *Query) filterMatcher() func(first uint64, filter []byte) bool {
 	var terms [columnRest][]term
 	for c, names := range q.names() {
@@ -317,7 +319,8 @@ func (l *Reader) Find(ctx context.Context, from, to uint64, q Query, visit func(
 		if !possible(first, filter) {
 			return ctx.Err()
 		}
-		if q.Distinct && known == nil && first+BlockSize <= to { // records above the span must not count
+		// Deduplicate only in blocks within the range, so that newer records hide no result.
+		if q.Distinct && known == nil && first+BlockSize <= to {
 			known = &seenRecords{seed: maphash.MakeSeed(), hashes: map[uint64]bool{}}
 		}
 		p, rows, err := l.searchBlock(first, read, &q, known, buffer)
@@ -337,9 +340,9 @@ func (l *Reader) Find(ctx context.Context, from, to uint64, q Query, visit func(
 	})
 }
 
-// BlockIndex reads the block that starts at record first. It returns a function that computes the
-// block's filter, and its distinct principals, actions and resources. Benchmarks use it to compare
-// index layouts.
+// BlockIndex reads the block that starts at the given record number. It returns a function that
+// computes the block's Bloom filter, and the block's distinct principals, actions and resources.
+// Benchmarks use it to compare index layouts.
 func (l *Reader) BlockIndex(first uint64) (filter func() []byte, names [][][]byte, _ error) {
 	p, err := l.readBlock(first)
 	if err != nil {

@@ -14,8 +14,8 @@ import (
 	"github.com/hizo/hizo/fsm/internal/format"
 )
 
-// Key prefixes of the audit log. Each is followed by a big-endian record number; for a block, that
-// of its first record.
+// Key prefixes of the audit log. Each is followed by a big-endian record number. A block uses the
+// number of its first record.
 const (
 	prefixHash    = "hash/"        // the hashes that the last leaf of a block completed
 	prefixLeaf    = "leaf/"        // a leaf that is not in a block yet
@@ -36,10 +36,10 @@ func BlockStart(seq uint64) uint64 { return seq &^ (BlockSize - 1) }
 
 // Marks holds the boundaries between the storage forms of the log, as record numbers.
 type Marks struct {
-	First    uint64 // records below it are pruned
-	InBlocks uint64 // records below it were moved into blocks
-	Dropped  uint64 // blocks below it are deleted; at most First and InBlocks
-	Thinned  uint64 // checkpoints up to this size are thinned
+	First    uint64 // records below this number are pruned
+	InBlocks uint64 // records below this number were moved into blocks
+	Dropped  uint64 // blocks below this number are deleted; at most First and InBlocks
+	Thinned  uint64 // checkpoints up to this tree size have been thinned out
 }
 
 var (
@@ -63,8 +63,9 @@ type Reader struct {
 	hashed map[uint64][]tlog.Hash // leaf hashes, by the first record of their block
 }
 
-// NewReader returns a reader of the log in source, whose stored marks are marks. kept selects the
-// records that are never pruned, and must be the same for the lifetime of the log.
+// NewReader returns a reader of the audit log in source, given the log's stored Marks. The kept
+// query selects the records that are never pruned, and must be the same for the lifetime of the
+// log.
 func NewReader(source pebble.Reader, marks Marks, kept *Query) *Reader {
 	return &Reader{Marks: marks, db: source, kept: kept}
 }
@@ -74,8 +75,8 @@ func (l *Reader) isKept(leaf []byte) bool {
 	return err == nil && l.kept.matches(r)
 }
 
-// get calls use with a value, which is valid during the call. If there is none, the error is
-// pebble.ErrNotFound.
+// get passes the value of a numbered key to the callback. The value is valid only during the call.
+// If the key is absent, get returns pebble.ErrNotFound.
 func (l *Reader) get(prefix string, n uint64, use func([]byte) error) error {
 	data, closer, err := l.db.Get(db.NumberedKey(prefix, n))
 	if err == nil {
@@ -92,7 +93,7 @@ func (l *Reader) get(prefix string, n uint64, use func([]byte) error) error {
 // stops the iteration.
 type visitor func(n uint64, value []byte) error
 
-// each visits the keys of a prefix with the numbers [from, to).
+// each visits the keys with the given prefix and a number in [from, to).
 func (l *Reader) each(prefix string, from, to uint64, backward bool, visit visitor) error {
 	if from >= to {
 		return nil
@@ -189,8 +190,9 @@ func visitParsed(leaf []byte, visit func(Record) error) error {
 	return visit(r)
 }
 
-// Search returns the first record in [from, to) for which reached is true, or to if there is none.
-// It uses binary search and skips pruned records. reached may use only Index and Time.
+// Search returns the number of the first record in [from, to) that satisfies the predicate, or the
+// end of the range if none does. It uses binary search and skips pruned records. The predicate may
+// use only Index and Time.
 func (l *Reader) Search(from, to uint64, reached func(Record) bool) (seq uint64, failed error) {
 	from = min(max(from, l.First), to)
 	seq = from + uint64(sort.Search(int(to-from), func(i int) bool {
@@ -201,7 +203,7 @@ func (l *Reader) Search(from, to uint64, reached func(Record) bool) (seq uint64,
 	return seq, failed
 }
 
-// indexAndTime reads at least Index and Time of a record.
+// indexAndTime returns a record in which at least Index and Time are set.
 func (l *Reader) indexAndTime(seq uint64) (r Record, err error) {
 	if seq >= l.InBlocks {
 		err = l.get(prefixLeaf, seq, func(leaf []byte) error {

@@ -28,9 +28,9 @@ type Record struct {
 	Seq        uint64 // leaf number, from 0
 	Index      uint64 // Raft index
 	Time       int64  // cluster time, Unix milliseconds
-	Principal  string // such as "user/alice"
-	Action     string // such as "reveal"
-	Resource   string // such as "VAULT/PATH"
+	Principal  string // caller, such as "user/alice"
+	Action     string // operation, such as "reveal"
+	Resource   string // object of the action, such as "VAULT/PATH"
 	Version    uint32 // version of the secret; 0: none
 	Decision   Decision
 	Policies   []string // the policies that determined the decision
@@ -45,13 +45,13 @@ type Record struct {
 const leafFormat = 1
 
 // LeafBytes returns the canonical encoding of an audit record. The audit tree hashes these bytes
-// (RFC 6962 section 2.1), the store returns them, and exports have them. The form is
+// (RFC 6962 section 2.1), the store returns them, and exports contain them. The format is
 //
 //	format ‖ private ‖ seq ‖ index ‖ time ‖ principal ‖ action ‖ resource ‖ version ‖ decision ‖ policies ‖
 //	outcome ‖ detail ‖ count ‖ generation
 //
-// with numbers as unsigned varints of the shortest form. Strings and lists are prefixed with their
-// length.
+// where numbers are unsigned varints in their shortest form. Strings and lists are prefixed with
+// their length.
 func (r Record) LeafBytes() []byte {
 	return r.appendLeaf(make([]byte, 0, 96+len(r.Private)+len(r.Principal)+len(r.Resource)+len(r.Detail)))
 }
@@ -123,7 +123,7 @@ func (d *leafReader) readTrailer(r *Record) {
 
 func (d *leafReader) readUvarint() uint64 {
 	n, used := binary.Uvarint(d.rest)
-	// Longer forms of the same number are rejected, so that each record has one form.
+	// Reject non-minimal varints, so that each record has exactly one encoding.
 	if used <= 0 || used > 1 && d.rest[used-1] == 0 {
 		d.failed, d.rest = true, nil
 		return 0

@@ -16,9 +16,9 @@ import (
 // section 2.1). edge holds the roots of these subtrees.
 type edge [64]tlog.Hash
 
-// appendLeaf adds leaf number n, which has the hash h. It appends to dst the hashes that this leaf
-// completes: its own, and the roots of the subtrees that end with it. These are the stored hashes
-// of x/mod/sumdb/tlog from StoredHashIndex(0, n) on.
+// appendLeaf adds leaf number n with hash h to the tree. It appends to dst the leaf's hash and the
+// roots of the subtrees that the leaf completes. These are the hashes that x/mod/sumdb/tlog stores
+// starting at StoredHashIndex(0, n).
 func (e *edge) appendLeaf(dst []byte, n uint64, h tlog.Hash) []byte {
 	dst = append(dst, h[:]...)
 	level := 0
@@ -36,7 +36,7 @@ func loadEdge(l *Reader, size uint64) (edge, error) {
 		if size>>level&1 == 0 {
 			continue
 		}
-		// The subtree of this bit is the last complete one of its level.
+		// Each set bit of the size corresponds to the last complete subtree at that level.
 		n := int64(size>>level) - 1
 		h, err := l.hash(level, n)
 		if err != nil {
@@ -103,8 +103,8 @@ func (l *Reader) leafHashes(first uint64) (hashes []tlog.Hash, err error) {
 	return hashes, nil
 }
 
-// droppedHashes returns the leaf hashes of a deleted block: the retained ones if any, and otherwise
-// those of the archived leaves.
+// droppedHashes returns the leaf hashes of a deleted block. If they were not retained, it computes
+// them from the archived leaves.
 func (l *Reader) droppedHashes(first uint64) (hashes []tlog.Hash, err error) {
 	err = l.get(prefixHashes, first, func(data []byte) error {
 		if len(data) != BlockSize*tlog.HashSize {

@@ -21,10 +21,11 @@ type Writer struct {
 	builder blockBuilder
 }
 
-// Reset positions w at the end of a stored log of size records. It returns the errors of l.
+// Reset positions w at the end of a stored log with the given number of records. It returns any
+// error from reading l.
 //
-// Like the other functions in this file that take a Reader or a batch, it is not a method, for the
-// reason given at db.Pebble.
+// Reset is a function rather than a method to keep Pebble's types out of method signatures; see
+// db.Pebble. The same goes for the other functions in this file that take a Reader or a batch.
 func Reset(w *Writer, l *Reader, size uint64) error {
 	edge, err := loadEdge(l, size)
 	if err == nil {
@@ -94,9 +95,9 @@ func (t *Tx) deleteRange(prefix string, from, to uint64) error {
 	return batchOf(t).DeleteRange(db.NumberedKey(prefix, from), db.NumberedKey(prefix, to), nil)
 }
 
-// BuildBlock replaces the BlockSize leaves that start at first with their block. committed reads
-// the log as of before t, and must contain them all. It returns an error if any is missing or
-// malformed, and the errors of Pebble.
+// BuildBlock replaces BlockSize leaves, starting at the given record number, with one block. The
+// committed reader must show the log as it was before t, and must contain all those leaves.
+// BuildBlock returns an error if a leaf is missing or malformed, or if Pebble fails.
 func BuildBlock(t *Tx, committed *Reader, first uint64) error {
 	k := &t.w.builder
 	leaves := k.recentLeaves(first, t.size)
@@ -130,14 +131,14 @@ func BuildBlock(t *Tx, committed *Reader, first uint64) error {
 	return errors.Join(
 		t.set(prefixPrivate, first, k.buffer),
 		t.deleteRange(prefixLeaf, first, first+BlockSize),
-		// This key makes all new tables of leaves overlap, so that Pebble merges them. If each
-		// overlapped only its predecessor, they would pile up as sublevels of level 0, and every
-		// read of the state would have to check each sublevel.
+		// Deleting leaf 0 makes all new sstables of leaves overlap, so that Pebble merges them. If
+		// each overlapped only its predecessor, they would pile up as L0 sublevels, and every read
+		// of the state would have to check each sublevel.
 		batchOf(t).Delete(db.NumberedKey(prefixLeaf, 0), nil),
 	)
 }
 
-// blockLeaves reads the BlockSize individually stored leaves that start at first.
+// blockLeaves reads the BlockSize individually stored leaves that start at the given record number.
 func (l *Reader) blockLeaves(first uint64) (leaves [][]byte, err error) {
 	err = l.each(prefixLeaf, first, first+BlockSize, false, func(_ uint64, leaf []byte) error {
 		leaves = append(leaves, slices.Clone(leaf))
@@ -153,9 +154,10 @@ func (l *Reader) blockLeaves(first uint64) (leaves [][]byte, err error) {
 // blockPrefixes are the prefixes of the keys that make up a block.
 var blockPrefixes = []string{prefixIndex, prefixBlock, prefixPrivate}
 
-// DropBlocks deletes the blocks of the records [from, to), which must be multiples of BlockSize. So
-// that proofs remain possible, it retains the leaf hashes of every block that contains a kept
-// record or one of the positions in provable. It returns the errors of committed and of the batch.
+// DropBlocks deletes the blocks of the records [from, to). Both bounds must be multiples of
+// BlockSize. To keep proofs possible, it retains the leaf hashes of every block that contains a
+// never-pruned record or a position listed in the provable argument. It returns any error from the
+// reader or the batch.
 func DropBlocks(t *Tx, committed *Reader, from, to uint64, provable []uint64) error {
 	var needed []uint64
 	for _, seq := range provable {

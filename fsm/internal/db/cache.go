@@ -11,7 +11,7 @@ import (
 type Cache struct {
 	mu     sync.Mutex
 	byName map[string]*cached
-	root   cached // ring: root.next is the front
+	root   cached // sentinel of the circular list; root.next is the front
 	used   int
 	limit  int
 	uses   uint64 // total number of accesses
@@ -29,7 +29,7 @@ type cached struct {
 	name       string
 	object     any // nil: known to be absent
 	cost       int
-	pushed     uint64 // Cache.uses when it came to the front
+	pushed     uint64 // value of Cache.uses when the entry last moved to the front
 	usedSince  bool
 	prev, next *cached
 }
@@ -66,7 +66,7 @@ func (c *Cache) Put(name string, o any, size int) {
 		e.unlink()
 		c.push(e)
 	} else {
-		name = strings.Clone(name) // do not retain the whole log record
+		name = strings.Clone(name) // copy, so as not to keep the whole log record in memory
 		e := &cached{name: name, object: o, cost: cost}
 		c.byName[name] = e
 		c.push(e)

@@ -19,26 +19,26 @@ import (
 )
 
 // DB is a reference-counted Pebble database, so that a read that started before a restore can
-// finish on the old one.
+// finish on the old database.
 type DB struct {
 	handle any    // a *pebble.DB; see Pebble
 	name   string // directory name within Dir
 	drop   func() // called when a retired database has no reader left
 	log    *slog.Logger
 
-	inUse  context.Context // ends when the database is retired or about to be closed
+	inUse  context.Context // canceled when the database is retired or about to be closed
 	endUse context.CancelFunc
 
 	mu      sync.Mutex
 	users   int
 	retired bool
-	idle    chan struct{} // closed when the last reader ends; nil: nobody waits for that
+	idle    chan struct{} // closed when the last reader finishes; nil if nobody is waiting
 }
 
 // Pebble returns the underlying database. It is a function, and DB.handle has type any, to keep
 // Pebble out of the fields and method signatures that importers of fsm can reach. Otherwise the
-// compiler would instantiate Pebble's generic types again in every one of them, at 5 MB and a
-// second of CPU time each.
+// compiler would instantiate Pebble's generic types again in each importing package, at a cost of 5
+// MB and a second of CPU time per package.
 func Pebble(d *DB) *pebble.DB { return d.handle.(*pebble.DB) }
 
 // Name returns the name of the database's directory, such as "db-000001".
@@ -106,7 +106,7 @@ func (d *DB) Retire() {
 	}
 }
 
-// KeyRange is the keys [From, To).
+// KeyRange is the range of keys [From, To).
 type KeyRange struct{ From, To []byte }
 
 // Compact reclaims the space of deleted keys in the background, which Pebble might otherwise defer
@@ -136,8 +136,8 @@ func openPebble(d *Dir, name string, noCompactions bool) (*pebble.DB, error) {
 		FS:                    d.FS,
 		DisableWAL:            true,
 		MemTableSize:          8 << 20,
-		CacheSize:             32 << 20, // with the memtables; the kernel caches the files too
-		L0CompactionThreshold: 12,       // six flushes are merged at once
+		CacheSize:             32 << 20, // includes the memtables; small because the kernel also caches the files
+		L0CompactionThreshold: 12,       // one compaction merges six flushes
 		L0StopWritesThreshold: 36,
 		// Raise this only deliberately: older builds cannot open a newer format.
 		FormatMajorVersion:          pebble.FormatTableFormatV6,
@@ -178,9 +178,9 @@ func openPebble(d *Dir, name string, noCompactions bool) (*pebble.DB, error) {
 	return db, nil
 }
 
-// tableEnd returns the key at which a table that starts with key must end, or nil. It gives each
-// append-only range its own tables. Otherwise each new table would overlap all older ones, and
-// compactions would rewrite the audit log over and over.
+// tableEnd returns the key at which an sstable that starts with the given key must end, or nil.
+// This gives each append-only range its own sstables. Otherwise each new sstable would overlap all
+// older ones, and compactions would rewrite the audit log over and over.
 func tableEnd(appendOnly []string, key []byte) []byte {
 	for _, prefix := range appendOnly {
 		for _, end := range []string{prefix, prefix + "\xff"} {

@@ -67,10 +67,10 @@ func OpenReadOnly(d *Dir, name string) (*pebble.DB, error) {
 	})
 }
 
-// Current creates the directory if necessary, and returns the name of the database in use. If
-// CURRENT is missing, it accepts only a first database for which isEmpty is true. It returns an
-// error if CURRENT is damaged or missing beside existing state, and the errors of isEmpty, Pebble
-// and the file system.
+// Current creates the directory if necessary, and returns the name of the database in use. If the
+// CURRENT file is missing, it accepts only the initial database, and only if isEmpty reports true
+// for it. It returns an error if CURRENT is damaged, or is missing although state exists, and the
+// errors of isEmpty, Pebble and the file system.
 func (d *Dir) Current(isEmpty func(*DB) (bool, error)) (string, error) {
 	if err := MakeDir(d.FS, d.Path); err != nil {
 		return "", fmt.Errorf("make state directory: %w", err)
@@ -149,7 +149,7 @@ func (d *Dir) NextName(current string) (string, error) {
 }
 
 // RemoveStale removes the leftovers of interrupted restores and exports, including every database
-// but current. Errors are logged.
+// except the named one. Errors are logged.
 func (d *Dir) RemoveStale(current string) {
 	names, err := d.FS.List(d.Path)
 	if err != nil {

@@ -6,8 +6,8 @@ import (
 	"log/slog"
 )
 
-// pebbleLogger logs the errors of Pebble, which an operator can act on. It leaves out Infof, which
-// is about Pebble's files.
+// pebbleLogger logs Pebble's errors, which an operator can act on. It discards Infof messages,
+// which only describe Pebble's files.
 type pebbleLogger struct {
 	log  *slog.Logger
 	halt func(error)
@@ -19,7 +19,7 @@ func (l pebbleLogger) Errorf(format string, args ...any) {
 	l.log.Error("state store: " + fmt.Sprintf(format, args...))
 }
 
-// Fatalf must not return, because Pebble's memory doesn't match its disk any more.
+// Fatalf must not return, because Pebble's in-memory state no longer matches the disk.
 func (l pebbleLogger) Fatalf(format string, args ...any) {
 	err := fmt.Errorf("state store: "+format, args...)
 	l.halt(err)

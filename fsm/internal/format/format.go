@@ -16,7 +16,7 @@ import (
 // UnknownError means that data was written by another version of Hizo. A node can't skip such
 // data, because its state would diverge from that of the other nodes.
 type UnknownError struct {
-	What string // "entry", "command", …
+	What string // kind of data, such as "entry" or "command"
 	Got  uint64
 }
 
@@ -35,11 +35,11 @@ var handle = func() *codec.MsgpackHandle {
 	h.WriteExt = true // distinguishes strings from bytes
 	h.StructToArray = true
 	h.Canonical = true
-	h.PositiveIntUnsigned = true // a number has one form, whatever the type of its field
+	h.PositiveIntUnsigned = true // encodes a number the same way for signed and unsigned fields
 	h.ErrorIfNoArrayExpand = true
 	h.ErrorIfNoField = true
 	h.MaxDepth = 16
-	h.MaxInitLen = 256 // a false length can't allocate more than this
+	h.MaxInitLen = 256 // limits the allocation that a forged length can cause
 	return h
 }()
 
@@ -78,8 +78,9 @@ func Decode(data []byte, v any) (err error) {
 	return nil
 }
 
-// Check verifies that data starts with the format byte known. It returns ErrMalformed if data is
-// empty, and an *UnknownError for another format. what names the data in the error.
+// Check verifies that data starts with the given format byte. It returns ErrMalformed if data is
+// empty, and an *UnknownError for another format. The first argument names the kind of data in that
+// error.
 func Check(what string, data []byte, known byte) error {
 	if len(data) == 0 {
 		return fmt.Errorf("%w: empty %s", ErrMalformed, what)

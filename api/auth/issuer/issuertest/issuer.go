@@ -35,7 +35,7 @@ var shapes embed.FS
 // Issuer signs tokens. It serves discovery at its URL, over TLS on loopback.
 type Issuer struct {
 	URL string
-	CA  []byte // PEM of its server's certificate
+	CA  []byte // server certificate in PEM
 	// Now is the issuer's clock.
 	Now func() time.Time
 	// Fetched counts the responses with keys.
@@ -45,8 +45,8 @@ type Issuer struct {
 	server *httptest.Server
 
 	mu      sync.Mutex
-	keys    []jose.JSONWebKey // private; the last one signs
-	handler http.HandlerFunc  // overrides Serve
+	keys    []jose.JSONWebKey // private keys; the last key signs
+	handler http.HandlerFunc  // replaces Serve if not nil
 }
 
 var rsaKey = sync.OnceValue(func() *rsa.PrivateKey {
@@ -57,7 +57,7 @@ var rsaKey = sync.OnceValue(func() *rsa.PrivateKey {
 	return k
 })
 
-// New starts an issuer with one RSA key, which signs RS256 as the named systems do.
+// New starts an issuer with one RSA key. It signs with RS256, as Kubernetes, GitHub and GitLab do.
 func New(t testing.TB) *Issuer {
 	t.Helper()
 	i := &Issuer{t: t, Now: time.Now}
@@ -86,7 +86,7 @@ func (i *Issuer) Serve(w http.ResponseWriter, r *http.Request) {
 	case "/.well-known/openid-configuration":
 		fmt.Fprintf(w, `{"issuer": %q, "jwks_uri": %q}`, i.URL, i.URL+"/keys")
 	case "/keys":
-		// A Kubernetes API server has no other media type.
+		// Like a Kubernetes API server, serve the keys only with the JWKS media type.
 		if accept := r.Header.Get("Accept"); accept != "" && !strings.Contains(accept, "application/jwk-set+json") &&
 			!strings.Contains(accept, "*/*") {
 			w.WriteHeader(http.StatusNotAcceptable)
@@ -106,7 +106,7 @@ func (i *Issuer) SetHandler(h http.HandlerFunc) {
 	i.handler = h
 }
 
-// JWKS are the public keys as the issuer publishes them.
+// JWKS returns the public keys as the issuer publishes them.
 func (i *Issuer) JWKS() []byte {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -119,7 +119,8 @@ func (i *Issuer) JWKS() []byte {
 	return data
 }
 
-// Rotate signs with a new P-256 key from now on. Old keys stay published unless drop.
+// Rotate makes the issuer sign with a new P-256 key. The old keys stay published unless drop is
+// true.
 func (i *Issuer) Rotate(kid string, drop bool) {
 	i.t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -139,21 +140,21 @@ func (i *Issuer) must(err error) {
 	}
 }
 
-// Key is the key that signs.
+// Key returns the current signing key.
 func (i *Issuer) Key() jose.JSONWebKey {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	return i.keys[len(i.keys)-1]
 }
 
-// PublicKey is the public key of the key that signs.
+// PublicKey returns the public half of the current signing key.
 func (i *Issuer) PublicKey() any {
 	k := i.Key()
 	public := k.Public()
 	return public.Key
 }
 
-// Sign signs claims as they are.
+// Sign returns a JWT with exactly the given claims.
 func (i *Issuer) Sign(claims any) string {
 	i.t.Helper()
 	payload, err := json.Marshal(claims)
@@ -161,14 +162,14 @@ func (i *Issuer) Sign(claims any) string {
 	return i.SignBytes(payload)
 }
 
-// SignBytes signs a payload as it is.
+// SignBytes returns a JWT with exactly the given payload.
 func (i *Issuer) SignBytes(payload []byte) string {
 	i.t.Helper()
 	k := i.Key()
 	return SignWith(i.t, jose.SigningKey{Algorithm: jose.SignatureAlgorithm(k.Algorithm), Key: k}, payload)
 }
 
-// SignWith signs with any key and algorithm.
+// SignWith signs a payload with the given key and algorithm.
 func SignWith(t testing.TB, key jose.SigningKey, payload []byte) string {
 	t.Helper()
 	signer, err := jose.NewSigner(key, (&jose.SignerOptions{}).WithType("JWT"))
@@ -210,19 +211,19 @@ func (i *Issuer) Claims(system, audience string, changes map[string]any) map[str
 	return claims
 }
 
-// Kubernetes is a projected token of the service account train in the namespace ml.
+// Kubernetes returns a projected token for the service account "train" in the namespace "ml".
 func (i *Issuer) Kubernetes(audience string, changes map[string]any) string {
 	i.t.Helper()
 	return i.Sign(i.Claims("kubernetes", audience, changes))
 }
 
-// GitHub is the token of a run of the workflow train in org/model on main.
+// GitHub returns a token for a run of the workflow "train" on the main branch of org/model.
 func (i *Issuer) GitHub(audience string, changes map[string]any) string {
 	i.t.Helper()
 	return i.Sign(i.Claims("github", audience, changes))
 }
 
-// GitLab is the token of a job in org/model on main.
+// GitLab returns a token for a job on the main branch of org/model.
 func (i *Issuer) GitLab(audience string, changes map[string]any) string {
 	i.t.Helper()
 	return i.Sign(i.Claims("gitlab", audience, changes))

@@ -8,11 +8,11 @@ import (
 	"testing"
 )
 
-// ClientID is the client that a Provider makes ID tokens for.
+// ClientID is the OAuth client for which a Provider issues ID tokens.
 const ClientID = "hizo"
 
-// Provider is a fake OpenID provider whose responses the test sets, including those that are hard
-// to get from a real one. It validates nothing.
+// Provider is a fake OpenID provider. The test sets its responses, including responses that are
+// hard to get from a real provider. It validates nothing.
 type Provider struct {
 	*Issuer
 
@@ -32,7 +32,7 @@ func NewProvider(t testing.TB) *Provider {
 			p.replying.Lock()
 			defer p.replying.Unlock()
 			p.posts = append(p.posts, r)
-			w.Header().Set("Location", "/token") // in case the status is a redirect
+			w.Header().Set("Location", "/token") // needed if the test has set a redirect status
 			w.WriteHeader(p.status)
 			fmt.Fprint(w, p.body)
 		case r.URL.Path == "/keys":
@@ -62,13 +62,14 @@ func (p *Provider) ReplyToken(changes map[string]any) {
 	p.Reply(http.StatusOK, fmt.Sprintf(`{"id_token": %q}`, p.Sign(claims)))
 }
 
-// ReplyDeviceCode sets the response to a device code that lasts some seconds and names no interval.
+// ReplyDeviceCode sets the response to a device code that expires after the given number of seconds
+// and has no polling interval.
 func (p *Provider) ReplyDeviceCode(seconds int) {
 	p.Reply(http.StatusOK,
 		fmt.Sprintf(`{"device_code": "the-device-code", "user_code": "BCDF-GHJK", "verification_uri": %q, "expires_in": %d}`, p.URL, seconds))
 }
 
-// Posts returns the POST requests since its last call.
+// Posts returns the POST requests received since the previous call to Posts.
 func (p *Provider) Posts() []*http.Request {
 	p.replying.Lock()
 	defer p.replying.Unlock()

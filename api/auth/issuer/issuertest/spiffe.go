@@ -85,8 +85,8 @@ func (d *TrustDomain) Bundle() []byte {
 	return data
 }
 
-// SVID issues an X.509-SVID for a path, such as "/ns/ml/sa/train", that is valid for ttl. change,
-// if not nil, edits the certificate before it is signed.
+// SVID issues an X.509-SVID for a path, such as "/ns/ml/sa/train", that is valid for ttl. If the
+// change function is not nil, it edits the certificate before signing.
 func (d *TrustDomain) SVID(path string, ttl time.Duration, change func(*x509.Certificate)) tls.Certificate {
 	d.t.Helper()
 	key := p256(d.t)
@@ -106,7 +106,7 @@ func (d *TrustDomain) SVID(path string, ttl time.Duration, change func(*x509.Cer
 	return tls.Certificate{Certificate: [][]byte{cert.Raw}, PrivateKey: key, Leaf: cert}
 }
 
-// JWT is a JWT-SVID of a path.
+// JWT returns a JWT-SVID for the given SPIFFE path.
 func (d *TrustDomain) JWT(path, audience string, ttl time.Duration) string {
 	d.t.Helper()
 	payload, err := json.Marshal(map[string]any{

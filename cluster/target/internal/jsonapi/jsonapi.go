@@ -22,8 +22,8 @@ import (
 )
 
 const (
-	maxResponseBytes = 1 << 20          // bytes of the body of a response
-	requestTimeout   = 10 * time.Second // for one request with its response
+	maxResponseBytes = 1 << 20          // maximum size of a response body
+	requestTimeout   = 10 * time.Second // time limit for one request and its response
 )
 
 // Client is a JSON API at one origin, for one call of a target. It follows no redirect and uses no
@@ -34,7 +34,7 @@ type Client struct {
 	transport *http.Transport
 }
 
-// NewClient returns a client for the API at base. Its errors belong to the step s.
+// NewClient returns a client for the API at base. Its errors are attributed to step s.
 func NewClient(s target.Step, base *url.URL, config *tls.Config, dialer *net.Dialer) Client {
 	return Client{s, base, &http.Transport{
 		DialContext: dialer.DialContext, TLSClientConfig: config, TLSHandshakeTimeout: requestTimeout,
@@ -81,8 +81,8 @@ func (h Client) Send(ctx context.Context, method, path string, headers map[strin
 	}
 	result := Response{Status: response.StatusCode}
 	decoder := json.NewDecoder(bytes.NewReader(text))
-	decoder.UseNumber()              // a float would round large ids
-	_ = decoder.Decode(&result.Body) // without JSON, only the status matters
+	decoder.UseNumber()              // float64 would round large IDs
+	_ = decoder.Decode(&result.Body) // if the body is not JSON, only the status is used
 	return result, nil
 }
 
@@ -105,10 +105,10 @@ func (h Client) StatusError(call string, status int) error {
 // Response is a response of an API. Its body can hold keys, so no part of it goes into an error.
 type Response struct {
 	Status int
-	Body   any // decoded JSON, or nil
+	Body   any // decoded JSON body, or nil
 }
 
-// At returns the part of a tree that a JSON pointer (RFC 6901) names, or nil.
+// At returns the element of a decoded JSON tree that pointer (RFC 6901) refers to, or nil.
 func At(tree any, pointer string) any {
 	for _, name := range strings.Split(pointer, "/")[1:] {
 		if list, ok := tree.([]any); ok {
@@ -125,7 +125,7 @@ func At(tree any, pointer string) any {
 	return tree
 }
 
-// Text returns the string or number at a pointer, and "" for anything else.
+// Text returns the string or number at a JSON pointer, and "" for any other type.
 func Text(tree any, pointer string) string {
 	switch v := At(tree, pointer).(type) {
 	case string:
@@ -141,8 +141,8 @@ func BasicAuth(username, password string) string {
 	return "Basic " + base64.StdEncoding.EncodeToString([]byte(username+":"+password))
 }
 
-// Matches reports whether the response matches one of the patterns. Anything but a string is
-// compared as JSON.
+// Matches reports whether the response matches one of the patterns. Body values other than strings
+// are compared in their JSON encoding.
 func (a Response) Matches(patterns ...string) bool {
 	return slices.ContainsFunc(patterns, func(pattern string) bool {
 		status, condition, more := strings.Cut(pattern, " ")
@@ -151,7 +151,7 @@ func (a Response) Matches(patterns ...string) bool {
 		}
 		pointer, want, _ := strings.Cut(condition, "=")
 		part := At(a.Body, pointer)
-		text, _ := json.Marshal(part) // it was decoded from JSON
+		text, _ := json.Marshal(part) // a value decoded from JSON always encodes
 		return part == want || string(text) == want
 	})
 }

@@ -4,11 +4,11 @@
 // the agent caches the values on disk, encrypted, so that it can start while the cluster is
 // unreachable.
 //
-// Failure model: when the agent exits, its files remain, and its consumer is unregistered or goes
-// stale. After a crash, each file has either its old or its new content. While the cluster is
-// unreachable, the agent continues with the values that it has. The socket and the cache stop
-// serving them after the pipeline's offline limit. Secrets that are fetched on demand are served
-// only while the cluster is reachable.
+// Failure model: when the agent exits, its files remain, and its consumer registration is removed
+// or goes stale. After a crash, each file has either its old or its new content. While the cluster
+// is unreachable, the agent continues with the values that it has. The socket and the cache stop
+// serving those values after the pipeline's offline limit. Secrets that are fetched on demand are
+// served only while the cluster is reachable.
 package agent
 
 import (
@@ -32,7 +32,7 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// Agent is a configured agent.
+// Agent delivers secrets to the files, the command and the sockets that its Config names.
 type Agent struct {
 	environ       []string // environment that commands inherit
 	cfg           *Config
@@ -46,22 +46,24 @@ type Agent struct {
 	files   []*file
 	socket  *socket
 	updates chan *values.Set       // new values for the command
-	used    chan map[string]uint32 // versions that the command uses; holds only the newest map
+	used    chan map[string]uint32 // secret versions that the command uses; buffers only the latest report
 
 	servers   []*http.Server
 	processes *processes // nil if nothing is fetched on demand
 
-	mu    sync.Mutex
-	inUse map[string]map[string]uint32 // versions by user (a file, the command, the socket, its processes) and secret
+	mu sync.Mutex
+	// secret versions in use, keyed by recipient (file, command, socket or processes), then by
+	// secret
+	inUse map[string]map[string]uint32
 	acks  *values.Acknowledger
 }
 
-// Options of an agent.
+// Options holds the configuration and the dependencies of an Agent.
 type Options struct {
 	Config        *Config
 	Source        values.Source
-	Cluster       *client.Client // for Config.VaultAPI and Config.OnDemand
-	Broker        *broker.Broker // for Config.Connect
+	Cluster       *client.Client // client that serves Config.VaultAPI and Config.OnDemand
+	Broker        *broker.Broker // credential proxy that serves Config.Connect
 	ID            string         // consumer ID under which Source registers
 	IsUnavailable func(error) bool
 	CA            []byte // the cluster's CA, to which the cache is bound
@@ -174,7 +176,7 @@ func (a *Agent) Run(ctx context.Context) (int, error) {
 	}
 }
 
-// listen starts the configured servers, and tells the command where they are.
+// listen starts the configured servers and adds their addresses to the command's environment.
 func (a *Agent) listen() (err error) {
 	if a.cfg.VaultAPI != nil {
 		server, err := (&vaultAPI{a.cfg.VaultAPI, a.cluster.Secrets(), a.cfg.Execution}).listen(a.log)
@@ -207,7 +209,7 @@ func (a *Agent) closeServers() {
 	}
 }
 
-// setenv sets variables of the command, each given as NAME=VALUE.
+// setenv adds NAME=VALUE entries to the command's environment.
 func (a *Agent) setenv(entries ...string) {
 	for _, entry := range entries {
 		key, _, _ := strings.Cut(entry, "=")
@@ -260,8 +262,8 @@ func (a *Agent) updateCache(set *values.Set) {
 	}
 }
 
-// update writes set to the files and the socket. until is the expiry of cached values, and zero for
-// fresh ones.
+// update delivers new values to the files and the socket. The until argument is the expiry time of
+// cached values, or zero for freshly fetched values.
 func (a *Agent) update(ctx context.Context, set *values.Set, until time.Time) error {
 	var errs []error
 	for _, f := range a.files {
@@ -297,7 +299,7 @@ type fileError struct {
 func (e *fileError) Error() string { return e.path + ": " + e.err.Error() }
 func (e *fileError) Unwrap() error { return e.err }
 
-// socketValues returns the values that the socket gives to at least one user.
+// socketValues returns the values that at least one user is allowed to read from the socket.
 func (a *Agent) socketValues(set *values.Set) *values.Set {
 	return set.Only(func(variable string) bool {
 		return slices.ContainsFunc(a.cfg.Socket.Allow, func(allow AllowConfig) bool {
@@ -363,8 +365,8 @@ func (a *Agent) runCommand(ctx context.Context, first *values.Set) result {
 	return result{status.ExitCode(), err}
 }
 
-// refreshingSource is a source that periodically refetches the values even if nothing has changed,
-// because each fetch restarts the period for which they can be used offline.
+// refreshingSource wraps a source and refetches the values periodically, even if nothing has
+// changed. Each fetch restarts the period for which the values may be used offline.
 type refreshingSource struct {
 	values.Source
 	every time.Duration

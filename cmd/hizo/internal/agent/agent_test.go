@@ -25,7 +25,7 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// This binary is the tests' command as well.
+// TestMain lets the test binary also act as the command that the agent runs.
 func TestMain(m *testing.M) {
 	if os.Getenv("TEST_COMMAND") != "" {
 		os.Exit(command())
@@ -51,7 +51,7 @@ func command() int {
 
 var errAway = errors.New("away")
 
-// source returns what the test put into it.
+// source is a fake values.Source that returns the values that the test supplies.
 type source struct {
 	mu      sync.Mutex
 	set     *values.Set
@@ -153,7 +153,7 @@ variables:
   OTHER: hizo://ml/other#f
 `
 
-// running is an agent under way.
+// running is an agent that a test has started.
 type running struct {
 	stop context.CancelFunc
 	code chan int
@@ -196,8 +196,8 @@ func run(t *testing.T, cfg *Config, src values.Source) *running {
 	return r
 }
 
-// overtaken is a source whose values are replaced before the agent has registered. No watch reports
-// that.
+// overtaken is a source whose values are replaced before the agent has registered as a consumer. No
+// watch event reports the change.
 type overtaken struct{ *source }
 
 func (s overtaken) Outdated() bool {
@@ -240,7 +240,7 @@ files:
     reload:
       command: [/bin/sh, -c, 'test ! -e `+dir+`/refuse; code=$?; echo reloaded >>`+dir+`/log; exit $code']
 `)
-	if err := os.WriteFile(filepath.Join(dir, "other"), []byte(`"a"`), 0o400); err != nil { // as it should be
+	if err := os.WriteFile(filepath.Join(dir, "other"), []byte(`"a"`), 0o400); err != nil { // the file already has the expected content and mode
 		t.Fatal(err)
 	}
 	src := newSource(set(1, "one", "a"), nil)
@@ -254,7 +254,7 @@ files:
 	if _, err := os.Stat(filepath.Join(dir, "log")); err == nil {
 		t.Error("a file that was as it should be was reloaded")
 	}
-	// A reader that does not reload has the old value.
+	// If the reload fails, the program that reads the file still uses the old value.
 	if err := os.WriteFile(filepath.Join(dir, "refuse"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -274,7 +274,7 @@ files:
 	if len(hup) != 0 {
 		t.Error("a signal without a change")
 	}
-	// What another user wrote is corrected by the next update.
+	// The next update corrects external changes to the file.
 	if err := os.Chmod(filepath.Join(dir, "pgpass"), 0o666); err != nil {
 		t.Fatal(err)
 	}
@@ -305,7 +305,7 @@ command:
 	first := "run one other=false token=\"\"\n"
 	await(t, "the command", holds(log, first))
 	src.hears(t, "map[ml/db:1 ml/other:1]")
-	src.put(set(2, "one", "b")) // of no concern to the command
+	src.put(set(2, "one", "b")) // a change that does not affect the command
 	await(t, "the file", holds(filepath.Join(dir, "other"), "b"))
 	src.hears(t, "map[ml/db:2 ml/other:2]")
 	src.put(set(3, "three", "b"))
@@ -319,7 +319,7 @@ command:
 	}
 }
 
-// Who has the oldest version holds it.
+// The agent reports the oldest version of a secret that any recipient still uses.
 func TestOldestCounts(t *testing.T) {
 	a := &Agent{inUse: map[string]map[string]uint32{
 		"a": {"ml/db": 3}, "b": {"ml/db": 2, "ml/x": 9}, "c": {"ml/db": 4}, "d": {"ml/db": 5},
@@ -345,8 +345,7 @@ func cacheDirs(t *testing.T) string {
 	return dir
 }
 
-// While the cluster is away an agent starts with what it was allowed to keep, and goes on from
-// there.
+// While the cluster is unreachable, the agent starts from its cached values.
 func TestStartsWhileTheClusterIsUnreachable(t *testing.T) {
 	dir := cacheDirs(t)
 	r := run(t, configure(t, dir, cached), newSource(offline(set(4, "hunter2", "a")), nil))
@@ -374,7 +373,8 @@ func TestStartsWhileTheClusterIsUnreachable(t *testing.T) {
 	src.hears(t, "map[ml/db:5]")
 }
 
-// A refusal is a refusal: only a cluster that is away is stood in for.
+// The agent falls back to its cache only if the cluster is unreachable, not if the cluster denies
+// the request.
 func TestDenialIsNotUnavailability(t *testing.T) {
 	dir := cacheDirs(t)
 	r := run(t, configure(t, dir, cached), newSource(offline(set(4, "hunter2", "a")), nil))
@@ -387,7 +387,7 @@ func TestDenialIsNotUnavailability(t *testing.T) {
 	}
 }
 
-// What the pipeline does not allow is not kept, and what was kept before goes.
+// If the pipeline does not allow offline use, nothing is cached and an existing cache is deleted.
 func TestNotAllowedIsNotCached(t *testing.T) {
 	dir := cacheDirs(t)
 	src := newSource(offline(set(1, "one", "a")), nil)
@@ -425,7 +425,8 @@ func ask(t *testing.T, path, url string) (int, valueResponse) {
 	return r.StatusCode, a
 }
 
-// awaitValues waits until a socket has its first values. The agent listens before that.
+// awaitValues waits until a socket serves its first values. The agent starts listening before it
+// has any values.
 func awaitValues(t *testing.T, path string) {
 	t.Helper()
 	await(t, "the socket", func() bool { c, err := net.Dial("unix", path); return err == nil && c.Close() == nil })
@@ -478,7 +479,7 @@ func TestSocket(t *testing.T) {
 	}
 }
 
-// Only oneself: the mode says it as well.
+// The socket has mode 0600 if only the agent's own user is allowed, and 0666 otherwise.
 func TestSocketMode(t *testing.T) {
 	dir := t.TempDir()
 	for user, mode := range map[int]os.FileMode{os.Getuid(): 0o600, os.Getuid() + 1: 0o666} {
@@ -500,7 +501,7 @@ func TestSocketMode(t *testing.T) {
 		if code, _ := ask(t, cfg.Socket.Path, "/v1/values/PW"); code != want {
 			t.Errorf("code %d, want %d", code, want)
 		}
-		s.update(set(1, "one", "a"), time.Now().Add(-time.Second)) // the time without the cluster is over
+		s.update(set(1, "one", "a"), time.Now().Add(-time.Second)) // the offline limit has expired
 		if want == 200 {
 			want = 503
 		}
@@ -511,7 +512,7 @@ func TestSocketMode(t *testing.T) {
 	}
 }
 
-// Who asks and does not read holds up nobody else, and not the agent.
+// A client that does not read its response blocks neither other clients nor the agent.
 func TestSocketSlowReader(t *testing.T) {
 	cfg := configure(t, t.TempDir(), fmt.Sprintf("%s\nsocket: {path: s, allow: [{user: %q, variables: [PW]}]}\n",
 		variables, strconv.Itoa(os.Getuid())))
@@ -520,7 +521,7 @@ func TestSocketSlowReader(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.close()
-	s.update(set(1, strings.Repeat("x", 4<<20), "a"), time.Time{}) // more than the kernel takes over
+	s.update(set(1, strings.Repeat("x", 4<<20), "a"), time.Time{}) // a value larger than the socket buffer
 	slow, err := net.Dial("unix", cfg.Socket.Path)
 	if err != nil {
 		t.Fatal(err)
@@ -529,7 +530,7 @@ func TestSocketSlowReader(t *testing.T) {
 	if _, err := io.WriteString(slow, "GET /v1/values/PW HTTP/1.1\r\nHost: agent\r\n\r\n"); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := io.ReadFull(slow, make([]byte, 1)); err != nil { // it is being served
+	if _, err := io.ReadFull(slow, make([]byte, 1)); err != nil { // wait until the response has started
 		t.Fatal(err)
 	}
 	updated := make(chan struct{})
@@ -547,8 +548,7 @@ func TestSocketSlowReader(t *testing.T) {
 	}
 }
 
-// One user can't shut the others out: beyond that user's part connections are closed, and as many
-// are left.
+// One user cannot lock out other users: connections beyond the per-user limit are closed.
 func TestSocketOneUserOfMany(t *testing.T) {
 	cfg := configure(t, t.TempDir(), fmt.Sprintf("%s\nsocket: {path: s, allow: [{user: %q, variables: [PW]}]}\n",
 		variables, strconv.Itoa(os.Getuid())))

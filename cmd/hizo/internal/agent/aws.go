@@ -36,7 +36,7 @@ const (
 	// minKeyLeft is the minimum remaining lifetime of a served key. During a key's last 15 minutes,
 	// boto3 refreshes it before every request.
 	minKeyLeft = 16 * time.Minute
-	minToken   = 16 // characters
+	minToken   = 16 // minimum length of the authorization token, in characters
 )
 
 func (c *AWSConfig) check() (err error) {
@@ -67,8 +67,8 @@ type awsCredentials struct {
 	version uint32
 }
 
-// accessKey returns a key with an expiry. The cluster records the expiry, so no rotation
-// invalidates the key earlier.
+// accessKey returns an access key with an expiry time. The cluster records the expiry, so that no
+// rotation invalidates the key before then.
 func (s *secrets) accessKey(
 	ctx context.Context, secret name.Resource, lifetime time.Duration,
 ) (*entry[awsCredentials], error) {
@@ -91,7 +91,8 @@ func (s *secrets) accessKey(
 	})
 }
 
-// listen starts the server. environ holds the variables that point an SDK to it.
+// listen starts the credential server. It also returns the environment variables that point an AWS
+// SDK to the server.
 func (c *AWSConfig) listen(s *secrets, log *slog.Logger) (server *http.Server, environ []string, err error) {
 	token, err := c.token()
 	if err != nil {

@@ -20,7 +20,7 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// The cache file:
+// Format of the cache file:
 //
 //	"hizo-agent-cache-1\n"  AES-256-GCM(JSON of stored)  with the AAD tuple of domain and scope
 //
@@ -89,7 +89,7 @@ func openCache(cfg CacheConfig, job values.Job, ca []byte) (*cache, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cache: key: %w", err)
 	}
-	// The scope covers everything that is requested, except the agent's name in the audit log.
+	// The cache scope is a hash of the whole request, except the agent's name in the audit log.
 	job.Execution = ""
 	asked, err := json.Marshal(job)
 	if err != nil {
@@ -105,7 +105,7 @@ func cacheKey(path string) ([]byte, error) {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err == nil {
 		key := make([]byte, keySize)
-		rand.Read(key) // never fails
+		rand.Read(key) // rand.Read never returns an error
 		_, err = f.WriteString(hex.EncodeToString(key) + "\n")
 		return key, errors.Join(err, f.Sync(), f.Close())
 	}
@@ -133,8 +133,8 @@ func cacheKey(path string) ([]byte, error) {
 
 func (c *cache) aad() []byte { return aad.Tuple(cacheDomain, c.scope) }
 
-// store replaces the cached values. If the pipeline does not allow keeping values, it deletes them
-// instead.
+// store replaces the cached values. If the pipeline does not allow offline use, store deletes the
+// cache file instead.
 func (c *cache) store(set *values.Set) error {
 	most := set.Offline
 	if age := time.Duration(c.MaxAge); age > 0 {
@@ -147,7 +147,7 @@ func (c *cache) store(set *values.Set) error {
 	s := stored{Fetched: now.Unix(), Expires: now.Add(most).Unix()}
 	for _, v := range set.Values {
 		if v.Leased {
-			continue // a lease is revoked when this run exits
+			continue // leases are not cached: they are revoked when the agent exits
 		}
 		s.Values = append(s.Values, toStored(v))
 	}

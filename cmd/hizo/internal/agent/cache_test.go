@@ -88,7 +88,7 @@ func TestCacheOfAnotherKey(t *testing.T) {
 	}
 }
 
-// What an older agent has cached is read by every later one.
+// A cache file that an older agent wrote must stay readable by all later versions.
 func TestCacheGolden(t *testing.T) {
 	c := &cache{
 		CacheConfig: CacheConfig{File: filepath.Join(t.TempDir(), "cache")}, key: bytes.Repeat([]byte{7}, keySize),

@@ -22,7 +22,7 @@ func chmodNoFollow(path string, mode os.FileMode) error {
 		return fmt.Errorf("%s was replaced: use a directory to which only the agent can write", path)
 	}
 	err = os.Chmod(fmt.Sprint("/proc/self/fd/", f.Fd()), mode)
-	if errors.Is(err, fs.ErrNotExist) { // without /proc; this needs Linux 6.6
+	if errors.Is(err, fs.ErrNotExist) { // /proc is not mounted; this fallback needs Linux 6.6
 		err = unix.Fchmodat(int(f.Fd()), "", uint32(mode), unix.AT_EMPTY_PATH)
 	}
 	return err

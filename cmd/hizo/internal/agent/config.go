@@ -21,7 +21,7 @@ import (
 	"github.com/hizo/hizo/cmd/internal/timespan"
 )
 
-// MaxConfig limits a configuration file, in bytes.
+// MaxConfig is the maximum size of a configuration file, in bytes.
 const MaxConfig = 1 << 20
 
 // Config is the configuration of an agent. It refers to secrets but contains none.
@@ -49,7 +49,7 @@ type FileConfig struct {
 	Reload       *ReloadConfig `yaml:"reload"`
 
 	mode     os.FileMode
-	uid, gid int // -1: the agent's
+	uid, gid int // owner of the file; -1 means the agent's own user or group
 	template *Template
 }
 
@@ -326,18 +326,18 @@ func (c *Config) OnDemand() (patterns []string) {
 	return slices.Compact(patterns)
 }
 
-// everyVariable in a list of variables stands for all of them.
+// everyVariable is the wildcard that selects all variables in a list of variable names.
 const everyVariable = "*"
 
-// selects reports whether list includes variable. everyVariable does not match the references in
-// templates, because they are not variables.
+// selects reports whether list includes variable. The wildcard does not match secret references in
+// templates, because they are not configured variables.
 func selects(list []string, variable string) bool {
 	_, err := name.Variable(variable)
 	return slices.Contains(list, variable) || err == nil && slices.Contains(list, everyVariable)
 }
 
-// checkNames rejects undefined variables. A pipeline's variables are not known in advance, so with
-// a pipeline it accepts every name.
+// checkNames returns an error if the configuration refers to an undefined variable. If a pipeline
+// is configured, every name is accepted, because the pipeline's variables are not known in advance.
 func (c *Config) checkNames() error {
 	var listed []string
 	if c.Command != nil {
@@ -390,8 +390,9 @@ func (c *Config) checkNames() error {
 	return nil
 }
 
-// Job returns what the agent requests from the cluster. A reference in a template becomes a
-// variable that is named after the reference, which cannot collide with a configured variable.
+// Job returns the values that the agent requests from the cluster. Each secret reference in a
+// template becomes a variable whose name is the reference itself, so it cannot collide with a
+// configured variable.
 func (c *Config) Job() (values.Job, error) {
 	job := values.Job{Execution: c.Execution, Pipeline: c.Pipeline}
 	add := func(variable, text string) error {

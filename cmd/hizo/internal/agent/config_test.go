@@ -76,7 +76,7 @@ command: {argv: [run]}
 	if cfg.Files[0].Path != "/etc/x" {
 		t.Errorf("path %s", cfg.Files[0].Path)
 	}
-	// The command gets variables, not the references of templates.
+	// The command receives the configured variables, but not the secrets that templates reference.
 	part := cfg.Command.usedValues(&values.Set{
 		Values: []values.Value{{Name: "A"}, {Name: "hizo://ml/c#f"}, {Name: "PIPE"}},
 	})
@@ -95,7 +95,7 @@ func TestTemplateFunctions(t *testing.T) {
 	if want := `"a'b\"<" YSdiIjw= 'a'\''b"<' a%27b%22%3C`; err != nil || string(got) != want {
 		t.Errorf("got %s, %v", got, err)
 	}
-	// The template engine's own errors quote what they choke on.
+	// The errors of text/template quote the offending value, which must not leak.
 	tpl, err = ParseTemplate("x", `{{index (variable "PW") 100}}{{len 3}}`)
 	if err != nil {
 		t.Fatal(err)

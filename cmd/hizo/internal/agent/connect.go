@@ -21,7 +21,8 @@ import (
 	"github.com/hizo/hizo/cmd/internal/atomicfile"
 )
 
-// ConnectConfig configures a listener through which jobs reach an upstream.
+// ConnectConfig configures a local listener through which jobs reach an upstream, a server behind
+// the credential proxy.
 type ConnectConfig struct {
 	Upstream string   `yaml:"upstream"` // VAULT/NAME
 	Listen   string   `yaml:"listen"`   // a directory for a Unix socket, or a loopback address with its port
@@ -56,8 +57,8 @@ func (c *ConnectConfig) check(abs func(*string)) (err error) {
 	return nil
 }
 
-// Untrusted returns the user IDs of the jobs. It returns an error if the configuration lets a job
-// run as the agent's user.
+// Untrusted returns the user IDs of the jobs, which must not be able to read the agent's
+// credential. It returns an error if the configuration lets a job run as the agent's user.
 func (c *Config) Untrusted() (uids []uint32, err error) {
 	if c.Command != nil {
 		return nil, errors.New(
@@ -88,8 +89,9 @@ func (c *Config) Untrusted() (uids []uint32, err error) {
 	return uids, err
 }
 
-// listeningSource is a source that opens the configured listeners on its first Fetch. The listeners
-// thus wait for an unreachable cluster without delaying a start from the cache.
+// listeningSource wraps a source and opens the configured listeners on the first Fetch. Opening
+// them needs the cluster, so deferring it lets the agent start from its cache while the cluster is
+// unreachable.
 type listeningSource struct {
 	values.Source
 	broker  *broker.Broker
@@ -153,8 +155,8 @@ func (c *ConnectConfig) mode() os.FileMode {
 	return 0o644
 }
 
-// earlierPass returns the pass that env_file held before a restart. It returns "" if another user
-// owns the file or if its mode is not the expected one.
+// earlierPass returns the listener's local password (its pass) that env_file held before the agent
+// restarted. It returns "" if the file has an unexpected owner or mode.
 func (c *ConnectConfig) earlierPass() string {
 	f, err := os.OpenFile(c.EnvFile, os.O_RDONLY|syscall.O_NOFOLLOW|syscall.O_NONBLOCK, 0)
 	if err != nil {

@@ -42,7 +42,7 @@ func TestPlantedFilesAreNotTrusted(t *testing.T) {
 	if pass(file) != "known" || pass(link) != "" {
 		t.Errorf("got the pass %q from the file and %q from the link", pass(file), pass(link))
 	}
-	if os.Chown(file, os.Geteuid()+1, -1) == nil && pass(file) != "" { // only root can do that
+	if os.Chown(file, os.Geteuid()+1, -1) == nil && pass(file) != "" { // chown succeeds only for root
 		t.Error("the pass of another user is kept")
 	}
 	for _, path := range []string{link, file} {

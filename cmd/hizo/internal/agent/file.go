@@ -24,10 +24,10 @@ import (
 // file is a file that the agent keeps up to date. One goroutine owns it.
 type file struct {
 	FileConfig
-	environ []string    // of the reload command
-	inUse   *values.Set // the values that the file's reader has: written and, if configured, reloaded
+	environ []string    // environment of the reload command
+	inUse   *values.Set // values that the program reading the file has loaded (written and, if configured, reloaded)
 
-	unresolved bool // the content contains an unresolved reference
+	unresolved bool // whether the content contains an unresolved reference
 }
 
 // update writes the file and triggers a reload if its content has changed. A failed reload is
@@ -43,8 +43,8 @@ func (f *file) update(ctx context.Context, set *values.Set) (changed bool, err e
 	if err != nil {
 		return false, err
 	}
-	// After the agent starts, it does not know which values the reader has loaded, so only a change
-	// triggers a reload.
+	// At startup the agent does not know which values the reading program has loaded, so it
+	// triggers a reload only if the content changes.
 	failedBefore := f.inUse != nil && len(f.usedValues(set).Changed(f.inUse)) > 0
 	if f.Reload != nil && (changed || failedBefore) {
 		if err := f.Reload.run(ctx, f.environ); err != nil {
@@ -96,7 +96,7 @@ func (f *file) isUpToDate(content []byte) bool {
 // reloadTimeout is the default timeout of a reload command.
 const reloadTimeout = 30 * time.Second
 
-// run sends the signal or runs the command.
+// run triggers the reload, by sending the configured signal or running the configured command.
 func (r *ReloadConfig) run(ctx context.Context, environ []string) error {
 	if r.PIDFile != "" {
 		pid, err := readPID(r.PIDFile)
@@ -114,7 +114,7 @@ func (r *ReloadConfig) run(ctx context.Context, environ []string) error {
 	return child.Run(cmd)
 }
 
-// maxPID limits a pid file, in bytes.
+// maxPID is the maximum size of a PID file, in bytes.
 const maxPID = 32
 
 func readPID(path string) (int, error) {

@@ -21,8 +21,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// site is one test's part of a real cluster: a vault with the secret db, and a workload that may
-// have all of the vault.
+// site is one test's share of a real cluster: a vault with the secret "db", and a workload that has
+// access to the whole vault.
 type site struct {
 	*apitest.Cluster
 	t         *testing.T
@@ -53,7 +53,7 @@ func (s *site) permit(scope string) {
 	s.must(s.Engineer.Policies().PutPolicy(s.t.Context(), &hizov1.PutPolicyRequest{Name: s.vault, Text: text}))
 }
 
-// costs checks all audit records that the workload leaves during f, counted by action.
+// costs checks the number of audit records, per action, that the workload produces while f runs.
 func (s *site) costs(want string, f func()) {
 	s.t.Helper()
 	store, got := s.Leader().Store(), map[string]int{}
@@ -78,11 +78,11 @@ func (s *site) consumers() []*hizov1.ListConsumersResponse_Consumer {
 	return list.GetConsumers()
 }
 
-// shows waits until db has one consumer, with this version and note.
+// shows waits until the secret "db" has exactly one consumer, with the given version and note.
 func (s *site) shows(version uint32, note string) {
 	s.t.Helper()
 	await(s.t, fmt.Sprintf("one consumer of version %d with the note %q", version, note), func() bool {
-		time.Sleep(20 * time.Millisecond) // each look is a record
+		time.Sleep(20 * time.Millisecond) // poll slowly, because each poll writes an audit record
 		all := s.consumers()
 		return len(all) == 1 && all[0].GetVersion() == version && all[0].GetNote() == note
 	})
@@ -94,7 +94,8 @@ type host struct {
 	cfg *Config
 }
 
-// allowing configures a socket that gives secrets to this user.
+// allowing returns a socket configuration that lets the current user read the secrets matching
+// patterns.
 func allowing(patterns string) string {
 	return fmt.Sprintf("socket: {path: s, allow: [{user: '%d', secrets: [%s]}]}\n", os.Getuid(), patterns)
 }
@@ -160,7 +161,7 @@ func (h *host) soon(request, want string) {
 	await(h.t, request+": "+want, func() bool { return strings.Contains(h.call(request, ""), want) })
 }
 
-// worker speaks to an agent as a process that follows db.
+// worker simulates a client process of the agent that tracks the secret "db".
 type worker struct {
 	*host
 	id     string

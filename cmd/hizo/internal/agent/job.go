@@ -11,21 +11,22 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// usedValues returns the values that the command gets.
+// usedValues returns the values that are passed to the command.
 func (c *CommandConfig) usedValues(set *values.Set) *values.Set {
 	return set.Only(func(variable string) bool {
-		_, err := name.Variable(variable) // fails for references in templates, which are named after themselves
+		// rejects secret references from templates, which are not valid variable names
+		_, err := name.Variable(variable)
 		return err == nil && (len(c.Variables) == 0 || selects(c.Variables, variable))
 	})
 }
 
-// job is the command with the variables that it needs.
+// job implements supervise.Job for the agent's command.
 type job struct {
 	path  string
 	argv  []string
 	needs []string
 
-	environ []string // without the values
+	environ []string // base environment, without the secret values
 }
 
 // Update implements supervise.Job. It is a no-op, because the agent writes the files itself.

@@ -6,16 +6,18 @@ import (
 	"time"
 )
 
-// maxEntries limits the size of a memo. When it is full, a new entry evicts a random one.
+// maxEntries is the capacity of a memo cache. When the cache is full, a new entry evicts a random
+// entry.
 const maxEntries = 4096
 
-// memo caches the cluster's responses, so that any number of processes cause one call.
+// memo caches the cluster's responses and coalesces concurrent requests for the same key into one
+// RPC.
 type memo[K comparable, V any] struct {
 	mu      sync.Mutex
 	entries map[K]*entry[V]
 }
 
-// entry is one call and its response.
+// entry is a cached or in-flight RPC and its response.
 type entry[V any] struct {
 	began time.Time
 	valid context.Context // canceled when the response must no longer be served
@@ -26,9 +28,9 @@ type entry[V any] struct {
 	err   error
 }
 
-// get waits for the valid entry of key and returns it. If there is none, it calls fetch, which also
-// returns the TTL of its response. fetch continues after ctx is done, because other callers may be
-// waiting for it. The error is that of ctx or of the returned entry.
+// get returns the cached entry for key, waiting for it if its RPC is in flight. On a cache miss it
+// calls fetch, which returns a response and its TTL. The fetch continues after ctx is done, because
+// other callers may be waiting for it. The error is either the context's or the entry's.
 func (m *memo[K, V]) get(ctx context.Context, key K, fetch func() (V, time.Duration, error)) (*entry[V], error) {
 	m.mu.Lock()
 	e := m.entries[key]

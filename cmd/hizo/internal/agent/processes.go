@@ -15,11 +15,13 @@ import (
 )
 
 const (
-	maxFollowed = 64 // with a pipeline's 512 variables, this adds up to a consumer's limit of secrets
-	// how long an unused secret stays followed, so that short-lived workers cause no audit records
+	// maximum number of tracked secrets; with a pipeline's 512 variables, this reaches the
+	// per-consumer limit
+	maxFollowed = 64
+	// how long an unused secret stays tracked, so that short-lived workers cause no audit records
 	linger       = 5 * time.Minute
-	registerWait = 5 * time.Second // how long the first hold of a secret waits for the cluster's acknowledgment
-	noteAfter    = 2 * time.Second // how long an old version is in use before its holders are reported
+	registerWait = 5 * time.Second // how long the first request for a secret waits for the consumer registration
+	noteAfter    = 2 * time.Second // how long an old version may be in use before the processes using it are reported
 	noteEvery    = 10 * time.Second
 )
 
@@ -32,37 +34,39 @@ type processes struct {
 	mu           sync.Mutex
 	all          map[processID]*process
 	followed     map[name.Resource]*followed
-	known        map[string]uint32 // versions that the cluster last acknowledged
-	acknowledged chan struct{}     // closed when known changes
+	known        map[string]uint32 // secret versions that the cluster last acknowledged
+	acknowledged chan struct{}     // closed when the known field changes
 }
 
-// processID includes the user, so that no user can act for another user's process.
+// processID identifies a client process. It includes the user ID, so that one user cannot act for
+// another user's process.
 type processID struct {
 	uid uint32
 	id  string
 }
 
-// process is a process with an open stream. processes.mu guards holds.
+// process is a client process with an open notification stream. Its holds field is guarded by
+// processes.mu.
 type process struct {
-	pid    int // 0: the process is in a PID namespace that the agent can't see
+	pid    int // 0 if the process is in a PID namespace that the agent cannot see
 	name   string
 	end    context.CancelFunc
-	wakeup chan struct{} // wakes its stream
+	wakeup chan struct{} // wakes the handler of the process's stream
 	holds  map[name.Resource]hold
 }
 
-// hold is the oldest version of a secret that a process uses.
+// hold records the oldest version of a secret that a process still uses.
 type hold struct {
 	Version uint32 `json:"version"`
 	Note    string `json:"note"`
 }
 
-// followed is a secret that a process holds or recently held.
+// followed is the state of a tracked secret: one that a process uses or recently used.
 type followed struct {
 	current uint32
-	since   time.Time // when current last changed
+	since   time.Time // when the current version last changed
 	refusal error     // permanent error of the last fetch, if any
-	held    time.Time // when a process was last seen to hold it
+	held    time.Time // when a process was last seen to use the secret
 	stop    context.CancelFunc
 }
 
@@ -87,8 +91,8 @@ func wake(c chan struct{}) {
 	}
 }
 
-// register registers a process. The process inherits the holds of an earlier stream with the same
-// ID.
+// register adds a process and returns a function that removes it. The process inherits the version
+// holds of an earlier stream with the same ID.
 func (ps *processes) register(id processID, p *process) (leave func()) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
@@ -108,8 +112,8 @@ func (ps *processes) register(id processID, p *process) (leave func()) {
 	}
 }
 
-// current returns the current version of each secret that a process holds, or 0 if the cluster
-// denies it.
+// current returns the current version of each secret that p uses. The version is 0 if the cluster
+// denies access to the secret.
 func (ps *processes) current(p *process) map[string]uint32 {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
@@ -123,8 +127,9 @@ func (ps *processes) current(p *process) map[string]uint32 {
 	return versions
 }
 
-// use records that a process holds a secret, and returns the current value. If h has no version,
-// the process keeps its existing hold, or starts to hold the returned version.
+// use records that a process uses a secret, and returns the secret's current value. If h names no
+// version, the process keeps its existing hold; without an existing hold, it starts to hold the
+// returned version.
 func (ps *processes) use(
 	ctx context.Context, id processID, secret name.Resource, h hold,
 ) (*hizov1.RevealResponse, error) {
@@ -134,7 +139,7 @@ func (ps *processes) use(
 			return nil, err
 		}
 		ps.mu.Lock()
-		if e.valid.Err() != nil { // this version may already have been reported as unused
+		if e.valid.Err() != nil { // the entry is stale, so its version may already have been reported as unused
 			ps.mu.Unlock()
 			continue
 		}
@@ -148,12 +153,12 @@ func (ps *processes) use(
 	}
 }
 
-// hold is the part of use that runs with ps.mu held.
+// hold records the version of a secret that p uses. The caller must hold ps.mu.
 func (ps *processes) hold(p *process, secret name.Resource, h hold, current uint32) error {
 	switch {
 	case p == nil:
 		return errNoProcess
-	case h.Version > current: // the cluster would reject the report of the whole host
+	case h.Version > current: // an unknown version would make the cluster reject the host's whole report
 		return invalid("%s has no version %d: name a version that the agent gave out", secret, h.Version)
 	case ps.followed[secret] == nil:
 		if len(ps.followed) == maxFollowed {
@@ -173,7 +178,7 @@ func (ps *processes) hold(p *process, secret name.Resource, h hold, current uint
 	return nil
 }
 
-// releaseHold releases a process's hold on a secret.
+// releaseHold records that a process no longer uses a secret.
 func (ps *processes) releaseHold(id processID, secret name.Resource) error {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
@@ -219,7 +224,7 @@ func (ps *processes) follow(ctx context.Context, secret name.Resource, f *follow
 func (ps *processes) reportVersions(ctx context.Context, report func(map[string]uint32)) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
-	for values.Sleep(ctx, 10*time.Millisecond) { // one scan covers a burst of new processes
+	for values.Sleep(ctx, 10*time.Millisecond) { // the delay batches a burst of new processes into one report
 		select {
 		case <-ps.changed:
 		case <-tick.C:
@@ -231,8 +236,8 @@ func (ps *processes) reportVersions(ctx context.Context, report func(map[string]
 	}
 }
 
-// closeDeadStreams closes the streams of dead processes. Such a stream stays open if a child has
-// inherited it.
+// closeDeadStreams closes the streams of processes that have exited. Such a stream stays open if a
+// child process inherited its socket.
 func (ps *processes) closeDeadStreams() {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
@@ -243,8 +248,8 @@ func (ps *processes) closeDeadStreams() {
 	}
 }
 
-// oldest returns the oldest version in use of each followed secret. It stops following secrets that
-// have been unused for longer than linger.
+// oldest returns the oldest version in use of each tracked secret. It stops tracking secrets that
+// have been unused for longer than the linger period.
 func (ps *processes) oldest() map[string]uint32 {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
@@ -290,7 +295,8 @@ func (ps *processes) awaitKnown(ctx context.Context, secret name.Resource) {
 	}
 }
 
-// confirmingSource is a source that passes the cluster's acknowledgments on to processes.
+// confirmingSource wraps a source and tells the process tracker which versions the cluster has
+// acknowledged.
 type confirmingSource struct {
 	values.Source
 	ps *processes

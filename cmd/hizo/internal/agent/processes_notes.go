@@ -26,20 +26,21 @@ func ConsumerID() string {
 }
 
 // sendNotes reports to the leader which processes still use old versions, until ctx is done. It
-// resends periodically, so that a new leader learns them too.
+// repeats the report periodically, so that a new leader also receives it.
 func (ps *processes) sendNotes(ctx context.Context, consumer string) {
 	var last *hizov1.AckConsumerRequest
 	var sent time.Time
 	for values.Sleep(ctx, time.Second) {
 		req := &hizov1.AckConsumerRequest{Id: consumer, Heartbeat: true, Uses: ps.notes()}
 		if len(req.Uses) > 0 && (!proto.Equal(req, last) || time.Since(sent) > noteEvery) {
-			_, _ = ps.secrets.cluster.Watches().AckConsumer(ctx, req) // resent periodically anyway
+			_, _ = ps.secrets.cluster.Watches().AckConsumer(ctx, req) // a failed report is repeated in the next period
 			last, sent = req, time.Now()
 		}
 	}
 }
 
-// notes describes the holders of each old version that has been reported as in use.
+// notes returns, for each old version that was reported as in use, a description of the processes
+// that use it.
 func (ps *processes) notes() (uses []*hizov1.ConsumerUse) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
@@ -60,8 +61,8 @@ func (ps *processes) notes() (uses []*hizov1.ConsumerUse) {
 	return uses
 }
 
-// describeHolders names one of the processes that hold a version, and counts the others. ps.mu is
-// held.
+// describeHolders names one process that uses the given version, and counts the other such
+// processes. The caller must hold ps.mu.
 func (ps *processes) describeHolders(secret name.Resource, version uint32) string {
 	var all []string
 	for _, p := range ps.all {

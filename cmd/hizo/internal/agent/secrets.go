@@ -15,30 +15,32 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// How long the agent caches a response.
+// TTLs of cached responses.
 const (
-	keepWatched   = 15 * time.Minute // the watch invalidates it earlier, unless a policy depends on the time
+	// TTL while the watch runs; changes invalidate entries earlier, but time-based policies do not
+	keepWatched   = 15 * time.Minute
 	keepUnwatched = 10 * time.Second
-	keepAtLeast   = time.Second // for errors, and between forced refreshes
+	keepAtLeast   = time.Second // TTL of errors, and minimum interval between forced refreshes
 )
 
-// secrets fetches secrets on demand and caches them in memory. One watch, opened at startup,
-// reports changes to them and to the agent's permissions. So only the first request for a secret
-// reaches the cluster.
+// secrets fetches secrets on demand and caches them in memory. A single watch, opened at startup,
+// reports changes to the secrets and to the agent's permissions, so only the first request for a
+// secret reaches the cluster.
 type secrets struct {
 	baseCtx   context.Context
 	cluster   *client.Client
 	execution string
 
-	tried   chan struct{} // closed when the first watch has begun or failed
+	tried   chan struct{} // closed when the first watch has started or failed
 	watched atomic.Bool
 
-	values memo[name.Reference, *hizov1.RevealResponse] // by secret and version, without a field
+	// cached responses, keyed by secret and version (never by field)
+	values memo[name.Reference, *hizov1.RevealResponse]
 	names  memo[struct{}, []listed]
 	keys   memo[name.Resource, awsCredentials]
 }
 
-// listed is a secret with a version.
+// listed is an entry in the list of secrets: a secret and its version.
 type listed struct {
 	Secret  string `json:"secret"`
 	Version uint32 `json:"version"`
@@ -119,8 +121,8 @@ func refused(err error) bool {
 	return statusOf(err) == http.StatusForbidden || statusOf(err) == http.StatusNotFound
 }
 
-// get returns the granted fields of a secret. followed is true if the host reports which version it
-// uses.
+// get returns the fields of a secret that the agent is allowed to read. The followed argument says
+// whether this host reports the version that it uses to the cluster.
 func (s *secrets) get(ctx context.Context, ref name.Reference, followed bool) (*entry[*hizov1.RevealResponse], error) {
 	<-s.tried
 	return s.values.get(ctx, ref, func() (*hizov1.RevealResponse, time.Duration, error) {

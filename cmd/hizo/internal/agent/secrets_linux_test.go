@@ -85,7 +85,8 @@ func testAccess(s *site) {
 	}
 }
 
-// A revocation reaches the agent's memory, and the host goes on reporting its other secrets.
+// A revocation invalidates the agent's in-memory cache, and the agent keeps reporting the versions
+// of its other secrets.
 func testRevoked(s *site) {
 	s.put("other", "x")
 	w := s.host(s.workload.Client, "").worker("a")
@@ -103,12 +104,13 @@ func testRevoked(s *site) {
 	s.shows(2, "")
 }
 
-// fork returns when n real processes have got db.
+// fork starts n real processes and returns when all of them have fetched the secret "db".
 func (h *host) fork(n int, mode string) (end func()) {
 	testenv.Programs(h.t, "perl")
 	cmd := exec.Command("perl", "testdata/clients.pl", h.cfg.Socket.Path, h.db, strconv.Itoa(n), mode)
 	cmd.Stderr = os.Stderr
-	// Linux shares CPU time by session, so the clients do not starve the cluster
+	// Linux shares CPU time by session, so a separate session keeps the clients from starving the
+	// cluster
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	in, err := cmd.StdinPipe()
 	h.must(nil, err)
@@ -133,12 +135,13 @@ func testManyProcesses(s *site) {
 	s.costs("inject:1", func() { h.fork(*processCount, "get")() })
 	s.costs("consume:1", func() {
 		h.fork(*processCount, "follow")()
-		h.fork(8, "follow")() // the workers of the next epoch
+		h.fork(8, "follow")() // a second batch of workers, as in the next epoch of a training job
 		s.shows(1, "")
 	})
 }
 
-// Each host is one consumer, which moves when the last of its 8 workers has.
+// Each host is one consumer, whose reported version advances when the last of its 8 workers has
+// switched.
 func testFleet(s *site) {
 	var hosts []*host
 	var cluster *client.Client
@@ -177,7 +180,7 @@ func testDead(s *site) {
 	end := h.fork(1, "follow")
 	s.shows(1, "")
 	s.put("db", "two")
-	if all := s.consumers(); len(all) != 1 || all[0].GetVersion() != 1 { // with or without a note, which comes after noteAfter
+	if all := s.consumers(); len(all) != 1 || all[0].GetVersion() != 1 { // ignore the consumer's note, which appears only after noteAfter
 		s.t.Fatalf("consumers: %v, want one of version 1", all)
 	}
 	end()
@@ -187,8 +190,8 @@ func testDead(s *site) {
 	s.shows(3, "")
 }
 
-// A connection that never drains is named, also by the next leader. A variable of the same secret
-// makes no second consumer.
+// A process that never releases an old version is named in the consumer's note, even after a leader
+// change. Using the same secret as a variable does not register a second consumer.
 func testStuck(s *site) {
 	h := s.host(s.workload.Client, allowing("'*'")+
 		"variables: {PW: 'hizo://stuck/db#password'}\nfiles: [{path: f, template: '{{variable \"PW\"}}'}]")
@@ -241,7 +244,7 @@ func testAWS(s *site) {
 			s.t.Errorf("another user got %v", got)
 		}
 	}
-	s.costs("inject:2", func() { // the two fields
+	s.costs("inject:2", func() { // one audit record for each of the key's two fields
 		for range 64 {
 			key := get(addr, token)
 			end, _ := time.Parse(time.RFC3339, key["Expiration"])

@@ -32,18 +32,18 @@ import (
 //	GET /v1/values/NAME?after=3&wait=60s    the same, when the generation is newer or the time is over
 //
 // Encoding is "base64" for bytes that are not UTF-8. Errors are {"error": "…", "reason": "…"}. The
-// kernel names the user of the process at the other end (SO_PEERCRED). Values that the
-// configuration does not allow this user are reported as not found.
+// client's user ID comes from the kernel (SO_PEERCRED). Values that this user is not allowed to
+// read are reported as not found.
 
 // Limits of the socket.
 const (
 	maxWait       = 5 * time.Minute
 	maxHeader     = 8 << 10
 	headerTimeout = 10 * time.Second
-	writeTimeout  = 10 * time.Second // for a client that does not read its response
+	writeTimeout  = 10 * time.Second // disconnects a client that does not read its response
 	maxBody       = 64 << 10
-	maxOfUser     = 32       // connections per allowed user, and for all other users combined
-	maxOnDemand   = 32 << 10 // connections of a user who gets secrets on demand: two for each process
+	maxOfUser     = 32       // connection limit per allowed user, and for all other users combined
+	maxOnDemand   = 32 << 10 // connection limit of a user with on-demand secrets, whose processes need two each
 )
 
 // socket is the listening socket and the values that it serves.
@@ -56,7 +56,7 @@ type socket struct {
 	mu         sync.Mutex
 	set        *values.Set
 	generation uint64
-	changed    chan struct{} // closed at the next generation
+	changed    chan struct{} // closed when the served values are updated
 	until      time.Time     // when the values stop being served; zero means never
 }
 
@@ -87,7 +87,8 @@ func listen(cfg SocketConfig, ps *processes, log *slog.Logger) (*socket, error) 
 	return s, nil
 }
 
-// user returns the user at the other end of a connection, or nobody for all who are not allowed.
+// user returns the user ID of the connection's peer, or the constant nobody if that user is not
+// allowed.
 func (s *SocketConfig) user(conn net.Conn) uint32 {
 	if uid, err := sockpeer.UID(conn); err == nil && slices.ContainsFunc(s.Allow, func(a AllowConfig) bool {
 		return a.uid == uid
@@ -97,7 +98,7 @@ func (s *SocketConfig) user(conn net.Conn) uint32 {
 	return nobody
 }
 
-// connections returns how many connections a user may have open.
+// connections returns the maximum number of open connections for a user.
 func (s *SocketConfig) connections(uid uint32) int {
 	if len(s.secretsOf(uid)) > 0 {
 		return maxOnDemand
@@ -149,7 +150,7 @@ func newServer(handler http.Handler, log *slog.Logger) *http.Server {
 			if c, ok := conn.(*peerConn); ok && c.uid != nobody {
 				return context.WithValue(ctx, peerKey{}, c)
 			}
-			return ctx // an unknown user gets nothing
+			return ctx // a peer whose user is unknown gets no access
 		},
 	}
 }
@@ -163,7 +164,7 @@ func serve(server *http.Server, l *limitListener, log *slog.Logger) {
 // close closes the socket and removes it.
 func (s *socket) close() { _ = s.server.Close() }
 
-// update replaces what is served.
+// update replaces the values that the socket serves.
 func (s *socket) update(set *values.Set, until time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -178,7 +179,7 @@ func (s *socket) update(set *values.Set, until time.Time) {
 	s.changed = make(chan struct{})
 }
 
-// allowed returns the variables that the user of a request may get.
+// allowed returns the variables that the requesting user is allowed to read.
 func (s *socket) allowed(r *http.Request) []string {
 	peer := peerOf(r)
 	var out []string
@@ -208,7 +209,7 @@ func reply(w http.ResponseWriter, code int, a any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Cache-Control", "no-store")
 	w.WriteHeader(code)
-	_ = json.NewEncoder(w).Encode(a) // fails if the client has gone
+	_ = json.NewEncoder(w).Encode(a) // encoding fails only if the client has disconnected
 }
 
 func refuse(w http.ResponseWriter, reason, text string) {
@@ -280,7 +281,8 @@ func encode(value []byte) encoded {
 	return encoded{base64.StdEncoding.EncodeToString(value), "base64"}
 }
 
-// await blocks until there is a newer generation, the timeout expires, or the client disconnects.
+// await blocks until the generation number of the served values exceeds the given one, the timeout
+// expires, or the client disconnects.
 func (s *socket) await(ctx context.Context, after uint64, most time.Duration) {
 	timer := time.NewTimer(most)
 	defer timer.Stop()
@@ -308,7 +310,7 @@ type limitListener struct {
 	user  func(net.Conn) uint32
 
 	mu   sync.Mutex
-	open map[uint32]int // open connections by user
+	open map[uint32]int // number of open connections by user ID
 }
 
 func newLimitListener(l net.Listener, user func(net.Conn) uint32, each func(uid uint32) int) *limitListener {
@@ -347,8 +349,8 @@ func (b *limitListener) release(uid uint32) {
 	b.mu.Unlock()
 }
 
-// nobody stands for all users who are unknown or not allowed. No user has this id, because
-// setuid(2) reads it as "no change".
+// nobody is the user ID that stands for all unknown or disallowed users. No real user has this ID,
+// because setuid(2) interprets it as "no change".
 const nobody = math.MaxUint32
 
 // peerConn is a connection that releases its slot in the listener when it is closed.

@@ -19,7 +19,7 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/sockpeer"
 )
 
-// maxProcessName limits the id and the name of a process, in bytes.
+// maxProcessName is the maximum length of a client process's ID and of its name, in bytes.
 const maxProcessName = 64
 
 // routeSecrets registers the endpoints that docs/agent.md describes under "Secrets on demand". Only
@@ -43,7 +43,7 @@ func (s *socket) routeSecrets(mux *http.ServeMux) {
 	}
 }
 
-// secretsOf returns the patterns of the secrets that a user may get.
+// secretsOf returns the patterns of the secrets that a user is allowed to read.
 func (s *SocketConfig) secretsOf(uid uint32) (patterns []string) {
 	for _, a := range s.Allow {
 		if a.uid == uid {
@@ -59,7 +59,8 @@ func matches(patterns []string, secret string) bool {
 	})
 }
 
-// secret returns the secret that a request names, if its user may get it.
+// secret returns the secret named in the request, or an error if the peer is not allowed to read
+// it.
 func (s *socket) secret(r *http.Request, peer *peerConn) (name.Resource, error) {
 	secret, err := name.ParseResource(r.PathValue("secret"))
 	if err != nil {
@@ -129,8 +130,8 @@ func (s *socket) fetch(ctx context.Context, ref name.Reference, id processID) (*
 	return e.value, nil
 }
 
-// stream sends a process the current versions of the secrets that it holds. Its holds are released
-// when the stream closes.
+// stream sends a client process the current versions of the secrets that it uses. When the stream
+// closes, the process no longer counts as using them.
 func (s *socket) stream(w http.ResponseWriter, r *http.Request, peer *peerConn) error {
 	if len(r.PathValue("id")) > maxProcessName || r.ContentLength != 0 { // with an unread body, the server would not notice a disconnect
 		return invalid("the id of a process has at most %d bytes, and this request has no body", maxProcessName)

@@ -16,7 +16,7 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// Template of a file, in Go's text/template, with the functions
+// Template is a file template in Go's text/template syntax, with these additional functions:
 //
 //	secret "hizo://VAULT/PATH#FIELD"   a value by its reference (hizo-lease://… too), or a text with references in braces
 //	variable "NAME"                    a value by its name
@@ -24,8 +24,8 @@ import (
 //	url, libpq                         quote a value for a part of a URL, or for a PostgreSQL connection string
 //	pgpass HOST PORT DB USER PASSWORD  a line of a .pgpass file; with one argument, one field
 //
-// The text after secret and variable must be a constant, so that the agent knows all values before
-// it fetches them.
+// The argument of the secret and variable functions must be a constant, so that the agent knows in
+// advance which values to fetch.
 type Template struct {
 	References []string
 	Variables  []string
@@ -82,7 +82,7 @@ func quoted(quoting string) func(string) (string, error) {
 	}
 }
 
-// walk finds all calls of secret and variable below a node.
+// walk finds all calls of the secret and variable functions in a subtree of the template.
 func (t *Template) walk(node parse.Node) error {
 	switch n := node.(type) {
 	case *parse.ListNode:
@@ -162,7 +162,7 @@ func (t *Template) uses(function, text string) error {
 	return nil
 }
 
-// Render returns the content of the file. Its error holds no part of a value.
+// Render returns the content of the file. Its errors never contain any part of a secret value.
 func (t *Template) Render(set *values.Set) ([]byte, error) {
 	var missing string
 	get := func(variable string) (string, error) {
@@ -183,13 +183,13 @@ func (t *Template) Render(set *values.Set) ([]byte, error) {
 		if missing != "" {
 			return nil, fmt.Errorf("the template uses %s, for which there is no value", missing)
 		}
-		// the original error could contain a value
+		// the original error could contain a secret value
 		return nil, errors.New("the template can't be rendered with these values")
 	}
 	return out.Bytes(), nil
 }
 
-// Uses reports whether the template needs a value.
+// Uses reports whether the template refers to the given variable.
 func (t *Template) Uses(variable string) bool {
 	return slices.Contains(t.References, variable) || slices.Contains(t.Variables, variable)
 }

@@ -11,14 +11,14 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/sockpeer"
 )
 
-// localUsers are the users of this machine whom a listener serves.
+// localUsers is the set of local users who are allowed to use a listener.
 type localUsers struct {
 	uids      []uint32
 	everybody bool
 }
 
-// lookupUsers parses user names, numeric IDs and "*". An empty list means the agent's user. tcp is
-// true if the users connect to a TCP port.
+// lookupUsers parses user names, numeric IDs and "*". An empty list means the agent's own user. The
+// tcp argument says whether the listener is a TCP port.
 func lookupUsers(names []string, tcp bool) (u localUsers, err error) {
 	if len(names) == 0 {
 		u.uids = []uint32{uint32(os.Getuid())}
@@ -43,7 +43,8 @@ func lookupUsers(names []string, tcp bool) (u localUsers, err error) {
 	return u, nil
 }
 
-// user returns the user at the other end of a connection, or nobody for all who are not allowed.
+// user returns the user ID of the connection's peer, or the constant nobody if that user is not
+// allowed.
 func (u localUsers) user(conn net.Conn) uint32 {
 	uid, err := sockpeer.UID(conn)
 	if err == nil && slices.Contains(u.uids, uid) {

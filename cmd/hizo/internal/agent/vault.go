@@ -28,7 +28,8 @@ type vaultAPI struct {
 	execution string
 }
 
-// localToken is the response to every login. It grants no permission: access is decided by admit.
+// localToken is the placeholder token that every login returns. It grants no permission:
+// VaultConfig.admit decides access.
 const localToken = "hizo-agent"
 
 func (v *vaultAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -78,7 +79,7 @@ func (v *vaultAPI) respond(r *http.Request, req wire.Request) (*wire.Response, e
 		Expires: now.Add(time.Hour).Unix(),
 	}
 	segments := strings.Split(req.Path, "/")
-	// A vault can be named auth, and a write to it must not be mistaken for a login.
+	// A Hizo vault can be named "auth", so a write to that vault must not be mistaken for a login.
 	vault, kind, path, notKV := req.KV()
 	if post && notKV != nil && segments[0] == "auth" && (slices.Contains(segments, "login") || req.Path == token.Path) {
 		return token.Auth(now), nil
@@ -131,7 +132,8 @@ func (v *vaultAPI) read(ctx context.Context, req wire.Request, secret name.Resou
 		Execution: v.execution, Secret: secret, Version: number,
 	})
 	if client.IsReason(err, hizov1.ReasonDeleted) || client.IsReason(err, hizov1.ReasonDestroyed) {
-		known, _ := v.describe(ctx, secret.Vault, secret.Path) // without it, the response is a plain 404
+		// if the metadata is unavailable, the response is a plain 404
+		known, _ := v.describe(ctx, secret.Vault, secret.Path)
 		if gone := wire.Gone(known.GetVersions(), number); gone != nil {
 			return gone, nil
 		}
@@ -156,8 +158,8 @@ func (v *vaultAPI) describe(ctx context.Context, vault, path string) (*hizov1.In
 	return got.GetWhole(), err
 }
 
-// list returns the pipeline's secrets in a vault. If the pipeline has none there, the identity
-// needs the list permission.
+// list returns the pipeline's secrets in a vault. If the pipeline has no secrets in that vault, the
+// agent's identity needs the list permission.
 func (v *vaultAPI) list(ctx context.Context, vault, folder string) (*wire.Response, error) {
 	granted, err := v.describe(ctx, vault, "")
 	if err != nil && !client.IsReason(err, hizov1.ReasonPermissionDenied) {

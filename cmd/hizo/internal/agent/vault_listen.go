@@ -31,7 +31,7 @@ type VaultConfig struct {
 	allowed localUsers
 }
 
-// maxVaultOfUser limits the connections of each allowed user, and those of all others together.
+// maxVaultOfUser is the connection limit per allowed user, and for all other users combined.
 const maxVaultOfUser = 256
 
 func (c *VaultConfig) check() (err error) {
@@ -71,8 +71,8 @@ func (v *vaultAPI) listen(log *slog.Logger) (*http.Server, error) {
 	return server, err
 }
 
-// admit rejects other users, and requests that an allowed user's browser or web server makes on
-// behalf of a third party.
+// admit rejects requests from users who are not allowed, and requests that an allowed user's
+// browser or web server makes on behalf of a third party.
 func (c *VaultConfig) admit(r *http.Request) error {
 	if peerOf(r) == nil {
 		return wire.Denied("this user of the machine is not in vault_api.users of the agent")

@@ -1,6 +1,6 @@
-// Package broker lets jobs use upstreams without holding their credentials. It listens locally,
-// keeps the current credential of each upstream, and reports to the cluster which versions its
-// sessions use. The wire protocols are in api/proxy.
+// Package broker is the credential proxy: it lets jobs use upstream servers without holding their
+// credentials. It listens locally, keeps the current credential of each upstream, and reports to
+// the cluster which versions its sessions use. The wire protocols are in api/proxy.
 //
 // Failure model: credentials are in memory only, and all connections close when this process exits.
 // While the cluster is unreachable, new sessions are rejected after one minute, and open ones are
@@ -22,28 +22,29 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// Config of a Broker.
+// Config configures a Broker.
 type Config struct {
 	Cluster   *client.Client
-	Execution string // name of the run in the audit log; the broker adds its id
-	// Drain is how long after a rotation the sessions that use the old value are closed, each once
-	// it is idle. 0 means one minute if the server would disconnect them anyway, and otherwise
-	// never.
+	Execution string // name of the run in the audit log; the broker adds its own ID
+	// Drain is the delay after a rotation before sessions that use the old credential are closed.
+	// Each session is closed once it is idle. If Drain is 0, the delay is one minute for servers
+	// that would disconnect such sessions anyway; on other servers the sessions stay open.
 	Drain time.Duration
 	// Dir returns a private directory for sockets. It is called at most once, and the caller
 	// removes the directory.
 	Dir  func() (string, error)
 	Note func(format string, args ...any)
 
-	maxOfUser int // tests lower it
+	maxOfUser int // connection limit; tests lower it
 }
 
 const (
-	refuseAfter = time.Minute // reject new sessions after this long without confirmation
-	// close open sessions after this long without confirmation, or after an upstream changes
+	refuseAfter = time.Minute // new sessions are rejected if the cluster has not confirmed access for this long
+	// open sessions are closed this long after the last confirmation, or after their upstream
+	// changes
 	closeAfter   = 10 * time.Minute
 	defaultDrain = time.Minute
-	maxOfUser    = 4096 // connections at one listener
+	maxOfUser    = 4096 // connection limit per user and listener
 
 	// The retry delay doubles after each failure, because every denied attempt is audited.
 	retryFirst = 250 * time.Millisecond
@@ -59,7 +60,8 @@ type Broker struct {
 	end     context.CancelFunc
 	working sync.WaitGroup
 
-	// The connection counters and the consumer outlive the last connection.
+	// records is the context of the connection counters and the consumer registration, which must
+	// outlive the last connection.
 	records    context.Context
 	endRecords context.CancelFunc
 	recording  sync.WaitGroup
@@ -67,11 +69,11 @@ type Broker struct {
 	opening  sync.Mutex // held while an upstream or a listener is added
 	resolved map[name.ConnectReference]string
 
-	reporting sync.Mutex // keeps reports in order
+	reporting sync.Mutex // serializes version reports to the cluster
 	consumer  *client.Consumer
 	changed   chan struct{} // signaled when the versions in use may have changed
 
-	mu        sync.Mutex // guards the state of all upstreams; never held during a call
+	mu        sync.Mutex // guards the state of all upstreams; never held during an RPC
 	upstreams map[name.Upstream]*upstream
 }
 
@@ -95,8 +97,8 @@ func (b *Broker) Active() bool {
 	return len(b.upstreams) > 0
 }
 
-// open returns an upstream that has a credential and is registered as its consumer. The caller must
-// hold b.opening.
+// open returns the named upstream, after fetching its credential and registering the broker as a
+// consumer of that credential. The caller must hold b.opening.
 func (b *Broker) open(ctx context.Context, n name.Upstream) (*upstream, error) {
 	if b.baseCtx.Err() != nil {
 		return nil, values.ErrClosed
@@ -113,7 +115,7 @@ func (b *Broker) open(ctx context.Context, n name.Upstream) (*upstream, error) {
 	b.mu.Unlock()
 	if b.consumer == nil {
 		b.consumer = b.cfg.Cluster.Consumer(client.ConsumerConfig{ID: "broker-" + b.id})
-		b.recording.Go(func() { _ = b.consumer.Run(b.records) }) // it returns only the cause of the cancellation
+		b.recording.Go(func() { _ = b.consumer.Run(b.records) }) // Run returns only the cause of the cancellation
 		b.working.Go(func() { b.onSignal(b.changed, "cannot report the versions in use to the cluster", b.report) })
 	}
 	b.working.Go(u.watch)
@@ -146,7 +148,8 @@ func (b *Broker) report(ctx context.Context) error {
 	return b.consumer.Use(ctx, versions)
 }
 
-// onSignal calls do after each signal until it succeeds.
+// onSignal calls the given function after each receive from signals, and retries the call until it
+// succeeds.
 func (b *Broker) onSignal(signals <-chan struct{}, failure string, do func(context.Context) error) {
 	for {
 		select {
@@ -173,7 +176,8 @@ func signal(to chan<- struct{}) {
 	}
 }
 
-// Close closes all connections, records their count, revokes the leases, and wipes the credentials.
+// Close closes all connections, records the connection count in the audit log, revokes the leases,
+// and wipes the credentials.
 func (b *Broker) Close(ctx context.Context) error {
 	b.end()
 	b.opening.Lock()

@@ -31,7 +31,7 @@ func TestBroker(t *testing.T) {
 		return lease.New(lease.Config{Users: map[string]target.Users{"postgresql": postgres.NewUsers()}})
 	}})
 	c.Vault("ml")
-	var all sync.WaitGroup // most of their time is waiting, so they all run at once
+	var all sync.WaitGroup // the subtests mostly wait, so they all run concurrently
 	var staging sync.Mutex
 	for n, test := range map[string]func(*stage){
 		"versions": testVersions, "drain": testDrain, "fresh": testFresh, "refused": testRefused,
@@ -87,11 +87,11 @@ func testDrain(s *stage) {
 	s.awaitUse("[2]")
 }
 
-// The server has the new password before the cluster releases it.
+// The database server switches to the new password before the cluster publishes it.
 func testFresh(s *stage) {
 	s.field("url")
 	s.alter("password-2")
-	s.calls.Lock() // otherwise a slow store loses against the next confirmation of the old password
+	s.calls.Lock() // pause the broker's RPCs, or the old password could be reconfirmed before the new one is stored
 	resume := sync.OnceFunc(s.calls.Unlock)
 	defer resume()
 	tried := make(chan error)
@@ -107,7 +107,8 @@ func testRefused(s *stage) {
 	s.equal(s.try() != nil, true)
 	s.equal(s.Close(s.Context()), nil)
 	s.has(s.records(), "connections so far 1, logins that the server refused 1")
-	s.equal(strings.Count(s.records(), "through"), 1) // a job can't cause releases
+	// a job's failed logins must not make the cluster release the credential again
+	s.equal(strings.Count(s.records(), "through"), 1)
 }
 
 func testWithdrawn(s *stage) {
@@ -126,7 +127,7 @@ func testWithdrawn(s *stage) {
 	s.equal(s.try(), nil)
 }
 
-// A token that is replaced ends nothing. The end of the last one does.
+// Replacing the broker's token closes no session. Revoking its current token does.
 func testTokens(s *stage) {
 	open := must(s.connect())
 	s.awaitState(func(u *upstream) bool { return u.latest.Version == 1 })
@@ -178,7 +179,7 @@ func testLeased(s *stage) {
 		})
 	}
 	must(s.c.Engineer.Policies().DeletePolicy(s.Context(), &hizov1.DeletePolicyRequest{Name: s.name}))
-	awaitGone(first, second) // the job knows the password of the first one
+	awaitGone(first, second) // the first user must be dropped too, because the job knows its password
 	s.grant()
 	s.awaitState(func(u *upstream) bool { return u.current != nil })
 	third := user()
@@ -186,8 +187,8 @@ func testLeased(s *stage) {
 	awaitGone(third)
 }
 
-// A client that keeps its connection follows to the new server, and the old server never sees the
-// new value.
+// When the upstream moves, a keep-alive client is switched to the new server, and the old server
+// never sees the new credential.
 func testMoved(s *stage) {
 	var seen [2]atomic.Value
 	move := func(i int) {
@@ -221,7 +222,7 @@ func testMoved(s *stage) {
 	s.has(err, "has changed")
 }
 
-// A session that is never idle does not outlast the grant for its database.
+// A session that is never idle is still closed after access to its database is revoked.
 func testNarrowed(s *stage) {
 	busy := must(s.connect())
 	s.ask(busy, "begin")

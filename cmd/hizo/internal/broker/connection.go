@@ -10,11 +10,12 @@ import (
 )
 
 const (
-	// confirmationTimeout limits how long a session waits for the cluster's confirmation. It covers
-	// an election and two confirmations.
+	// confirmationTimeout limits how long a session waits for the cluster to confirm access to the
+	// upstream. It is long enough for a leader election and two confirmations.
 	confirmationTimeout = 8 * time.Second
-	// leaseReplaceInterval is the minimum interval between two replacements of a rejected lease,
-	// because a job can make the server reject every lease.
+	// leaseReplaceInterval is the minimum interval between replacements of a lease that the
+	// upstream server rejected. The limit is needed because a job can make the server reject every
+	// lease.
 	leaseReplaceInterval  = time.Minute
 	failureReportInterval = 10 * time.Second
 )
@@ -23,12 +24,12 @@ const (
 type connection struct {
 	u     *upstream
 	conn  net.Conn
-	route *route // the route when the connection was accepted
+	route *route // upstream's route at the time the connection was accepted
 
 	sessions map[*proxy.Credential]*credential // guarded by Broker.mu
 }
 
-// serve returns when the connection has ended.
+// serve proxies one connection of a job, and returns when the connection is closed.
 func (u *upstream) serve(conn net.Conn, pass string) {
 	u.b.mu.Lock()
 	c := &connection{u: u, conn: conn, route: u.route, sessions: map[*proxy.Credential]*credential{}}
@@ -112,13 +113,14 @@ func (c *connection) begin(ctx context.Context, refused *proxy.Credential) (*pro
 // Broker.mu.
 func (c *connection) closeIfOutdated() {
 	if half, ok := c.conn.(interface{ CloseRead() error }); ok && c.route != c.u.route && len(c.sessions) == 0 {
-		_ = half.CloseRead() // it may be closed already
+		_ = half.CloseRead() // the connection may already be closed
 	}
 }
 
-// awaitFresh waits for a newer credential, or until the cluster reconfirms the rejected one. The
-// wait takes a few seconds and is necessary: a server that holds only one password switches to the
-// new one shortly before the cluster releases it. The caller must hold b.mu.
+// awaitFresh waits until there is a newer credential, or until the cluster confirms that the
+// rejected credential is still current. The wait takes a few seconds. It is needed because, during
+// a rotation, a server that holds only one password switches to the new password shortly before the
+// cluster publishes it. The caller must hold b.mu.
 func (u *upstream) awaitFresh(ctx context.Context, refused *credential) {
 	since := time.Now()
 	if refused == u.current && refused.lease != nil && since.Sub(u.leaseTried) >= leaseReplaceInterval {

@@ -18,19 +18,19 @@ type credential struct {
 	*upstreams.Release
 	route *route
 	role  name.LeaseRole
-	lease *leases.Set // nil without a role
+	lease *leases.Set // nil if the upstream has no lease role
 
 	// Guarded by Broker.mu.
 	sessions int
-	drain    event // closes sessions once they are idle
-	end      event // closes sessions immediately
+	drain    event // fires to close sessions once they are idle
+	end      event // fires to close sessions immediately
 }
 
 func newCredential(r *upstreams.Release, to *route) *credential {
 	return &credential{Release: r, route: to, drain: newEvent(), end: newEvent()}
 }
 
-// addLease adds the user of this run's lease to the fields.
+// addLease adds the database user of this run's lease to the credential's fields.
 func (c *credential) addLease(ctx context.Context, from *values.Leases) (err error) {
 	if c.role, err = name.ParseLeaseRole(c.LeaseRole); err != nil {
 		return err
@@ -46,7 +46,8 @@ func (c *credential) addLease(ctx context.Context, from *values.Leases) (err err
 	return nil
 }
 
-// replacedBy schedules the closing of c's sessions. drain is Config.Drain.
+// replacedBy schedules the closing of c's sessions after next has replaced c. The drain argument is
+// Config.Drain.
 func (c *credential) replacedBy(next *credential, drain time.Duration) {
 	// A changed upstream may be more restrictive, so the old sessions must be closed eventually.
 	moved := c.route != next.route || c.Secret != next.Secret || c.LeaseRole != next.LeaseRole

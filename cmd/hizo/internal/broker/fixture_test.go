@@ -25,8 +25,8 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-// stage is a broker with a workload, an upstream, a secret and a database user, which all have the
-// same name.
+// stage is a test fixture: a broker with a workload, an upstream, a secret and a database user,
+// which all have the same name.
 type stage struct {
 	*testing.T
 	*Broker
@@ -34,8 +34,8 @@ type stage struct {
 	pg    *servertest.Postgres
 	name  string
 	put   *hizov1.PutUpstreamRequest
-	token atomic.Value // string
-	calls sync.RWMutex // while it is locked, new calls of the broker wait
+	token atomic.Value // current token of the broker, as a string
+	calls sync.RWMutex // locking it blocks new RPCs of the broker
 }
 
 func newStage(t *testing.T, c *apitest.Cluster, pg *servertest.Postgres, n string) *stage {
@@ -90,7 +90,7 @@ func (s *stage) field(field string) string {
 
 func (s *stage) connect() (*pgconn.PgConn, error) { return pgconn.Connect(s.Context(), s.field("url")) }
 
-// try connects and disconnects.
+// try opens a connection through the broker and closes it again.
 func (s *stage) try() error {
 	conn, err := s.connect()
 	if err == nil {
@@ -99,7 +99,7 @@ func (s *stage) try() error {
 	return err
 }
 
-// ask returns the first value of the response, or the text of the error.
+// ask runs an SQL query and returns the first value of the result, or the text of the error.
 func (s *stage) ask(conn *pgconn.PgConn, sql string) string {
 	r := conn.ExecParams(s.Context(), sql, nil, nil, nil, nil).Read()
 	if r.Err != nil || len(r.Rows) == 0 {
@@ -120,7 +120,7 @@ func (s *stage) awaitState(holds func(*upstream) bool) {
 	})
 }
 
-// inUse lists the version of each consumer.
+// inUse lists the secret version that each consumer uses.
 func (s *stage) inUse() string {
 	var versions []uint32
 	for _, k := range s.c.Leader().Store().Consumers("ml", s.name) {
@@ -133,7 +133,7 @@ func (s *stage) awaitUse(want string) {
 	s.c.Await(s.name+": consumers with the versions "+want, func() bool { return s.inUse() == want })
 }
 
-// records returns the details of this run's records, oldest first.
+// records returns the details of this run's audit records, oldest first.
 func (s *stage) records() string {
 	var rows []string
 	for _, r := range must(s.c.Engineer.Audit().Search(s.Context(), &hizov1.SearchRequest{

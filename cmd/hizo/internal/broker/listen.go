@@ -21,20 +21,22 @@ import (
 
 // Listener configures where jobs connect to an upstream, and which users are allowed.
 type Listener struct {
-	// Open opens a loopback port, or a Unix socket with the given file name, which clients expect.
+	// Open opens a loopback port or a Unix socket. Its argument is the socket file name that
+	// clients of the protocol expect.
 	Open func(socket string) (net.Listener, error)
 	// Admit returns the user of a connection, and reports whether that user is allowed.
 	Admit func(net.Conn) (uid uint32, ok bool)
-	// Pass is the pass of an earlier listener on the same port, which running jobs still use. It is
-	// reused if it is well-formed.
+	// Pass is the local password of an earlier listener on the same port, which running jobs still
+	// use. It is reused if it is well-formed.
 	Pass string
 }
 
-// Endpoint describes a listener by the fields of a reference, such as name.ConnectURL.
+// Endpoint holds the connection details of a listener, keyed by reference field, such as
+// name.ConnectURL.
 type Endpoint map[string]string
 
-// passLength is the length of a pass without its prefix. Clients that check the length of a key,
-// such as GitHub's, expect 36 characters.
+// passLength is the length of a listener's local password (its pass), without the prefix. Clients
+// that check the length of an API key, such as GitHub's, expect 36 characters.
 const passLength = 36
 
 // Listen serves an upstream until Close. Resolve then returns this listener's endpoint.
@@ -48,8 +50,9 @@ func (b *Broker) Listen(ctx context.Context, n name.Upstream, l Listener) (Endpo
 	return u.listen(l)
 }
 
-// Resolve returns the text for a reference, which stays the same until Close. If no listener has
-// that field, it opens one for the user of this process.
+// Resolve returns the connection detail that ref names, such as a URL. The result does not change
+// until Close. If no listener provides that detail, Resolve opens a listener for the user of this
+// process.
 func (b *Broker) Resolve(ctx context.Context, ref name.ConnectReference) (string, error) {
 	b.opening.Lock()
 	defer b.opening.Unlock()
@@ -64,7 +67,7 @@ func (b *Broker) Resolve(ctx context.Context, ref name.ConnectReference) (string
 			ref.Field == name.ConnectURL && runtime.GOOS == "linux" && u.protocol().Local().Socket != "" {
 			at, err = u.listen(Listener{Open: b.privateSocket, Admit: ownUser(runtime.GOOS == "linux")})
 		}
-		if at == nil && ref.Field != name.ConnectSocket { // a URL works without a directory too
+		if at == nil && ref.Field != name.ConnectSocket { // without a socket directory, a URL falls back to TCP
 			at, err = u.listen(Listener{Open: freePort, Admit: ownUser(sockpeer.KnowsLoopback())})
 		}
 		text = at[ref.Field]
@@ -78,7 +81,7 @@ func freePort(string) (net.Listener, error) { return net.Listen("tcp", "127.0.0.
 func (b *Broker) privateSocket(socket string) (net.Listener, error) {
 	dir, err := b.cfg.Dir()
 	if err == nil {
-		dir, err = os.MkdirTemp(dir, "") // the upstream's name may be too long for the path of a socket
+		dir, err = os.MkdirTemp(dir, "") // use a random name: the upstream's name may be too long for a socket path
 	}
 	if err != nil {
 		return nil, err
@@ -86,8 +89,9 @@ func (b *Broker) privateSocket(socket string) (net.Listener, error) {
 	return net.Listen("unix", filepath.Join(dir, socket))
 }
 
-// ownUser admits only the user of this process. Where the kernel cannot identify the peer, the pass
-// or the private directory keeps other users out.
+// ownUser returns an Admit function that allows only the user of this process. Where the kernel
+// cannot identify the peer, the local password or the private socket directory keeps other users
+// out.
 func ownUser(named bool) func(net.Conn) (uint32, bool) {
 	return func(conn net.Conn) (uint32, bool) {
 		uid, err := sockpeer.UID(conn)
@@ -101,7 +105,7 @@ func (u *upstream) protocol() proxy.Protocol {
 	return u.route
 }
 
-// listen starts a listener. b.opening is held.
+// listen starts a listener. The caller must hold b.opening.
 func (u *upstream) listen(cfg Listener) (at Endpoint, err error) {
 	p := u.protocol()
 	local := p.Local()
@@ -122,7 +126,7 @@ func (u *upstream) listen(cfg Listener) (at Endpoint, err error) {
 		u.tcp = at
 	} else {
 		at = Endpoint{name.ConnectSocket: address}
-		if dir := filepath.Dir(address); local.Socket != "" { // clients add the file name themselves
+		if dir := filepath.Dir(address); local.Socket != "" { // clients append the socket's file name to the directory themselves
 			at = Endpoint{name.ConnectSocket: dir, name.ConnectURL: p.URL(proxy.Endpoint{Dir: dir})}
 		}
 		u.unix = at
@@ -135,7 +139,7 @@ func (u *upstream) accept(l net.Listener, cfg Listener, pass string) {
 	defer l.Close()
 	context.AfterFunc(u.b.baseCtx, func() { l.Close() })
 	var mu sync.Mutex
-	open := map[uint32]int{} // connections by user
+	open := map[uint32]int{} // number of open connections by user ID
 	count := func(uid uint32, n int) int {
 		mu.Lock()
 		defer mu.Unlock()
@@ -145,7 +149,7 @@ func (u *upstream) accept(l net.Listener, cfg Listener, pass string) {
 	for u.b.baseCtx.Err() == nil {
 		conn, err := l.Accept()
 		if err != nil {
-			u.reportFailure(err) // for example, this process has too many open files
+			u.reportFailure(err) // Accept failed, for example because too many files are open
 			values.Sleep(u.b.baseCtx, retryFirst)
 			continue
 		}

@@ -15,35 +15,35 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// upstream tracks one upstream of the cluster. One goroutine watches the grant and another loads
-// credentials, so that a slow lease does not delay a revocation.
+// upstream tracks one upstream server. One goroutine watches whether access is still granted and
+// another loads credentials, so that a slow lease request does not delay a revocation.
 type upstream struct {
 	b      *Broker
 	name   name.Upstream
 	handle *upstreams.Handle
 	due    chan struct{} // signaled when the credential may be outdated
 
-	// Guarded by b.opening. nil: there is no such listener yet.
+	// Endpoints of the listeners, or nil if not opened yet. Guarded by b.opening.
 	unix, tcp Endpoint
 
 	// Guarded by b.mu.
-	leases            *values.Leases // only load replaces it
+	leases            *values.Leases // replaced only by the load method
 	route             *route
-	current           *credential          // nil after stop
-	credentials       map[*credential]bool // the current one, and older ones with sessions
+	current           *credential          // current credential; nil once the upstream is stopped
+	credentials       map[*credential]bool // current credential, and older credentials that still have sessions
 	connections       map[*connection]bool
 	latest            upstreams.State // last state reported by the cluster
-	confirmed         time.Time       // start of the last call that confirmed grant and credential
-	cutoff            *time.Timer     // closes all sessions if no confirmation follows
-	tokenRejected     bool            // the cluster rejected a token that may just have been replaced
+	confirmed         time.Time       // start time of the last RPC that confirmed access and the credential
+	cutoff            *time.Timer     // closes all sessions unless the cluster confirms access again
+	tokenRejected     bool            // whether the cluster rejected a token that may just have been replaced
 	revoked           bool
-	stateChanged      chan struct{} // closed and replaced when one of the above changes
-	leaseTried        time.Time     // when a refused lease was last replaced
+	stateChanged      chan struct{} // closed and replaced when one of the fields above changes
+	leaseTried        time.Time     // when a lease that the server rejected was last replaced
 	lastFailureReport time.Time
 }
 
-// route is the server that receives the credentials, with the requests that jobs can make there. A
-// credential is only ever used with its own route.
+// route describes an upstream's server and the requests that jobs are allowed to send to it. A
+// credential is never sent to any route but its own.
 type route struct {
 	proxy.Protocol
 	kind    string
@@ -65,7 +65,7 @@ func (b *Broker) newLeases(h *upstreams.Handle) *values.Leases {
 	return values.NewLeases(b.cfg.Cluster, h.Leases(), b.execution(), b.cfg.Note)
 }
 
-// watch continuously asks the cluster to confirm the grant.
+// watch continuously asks the cluster to confirm that access to the upstream is still granted.
 func (u *upstream) watch() {
 	var have upstreams.State // a request with the zero state returns immediately
 	for pause := retryFirst; u.b.baseCtx.Err() == nil; {
@@ -98,8 +98,8 @@ func (u *upstream) handleGrant(state upstreams.State, asked time.Time) {
 	u.notifyWaiters()
 }
 
-// handleDenial handles a denial and reports whether it is final. A pending call is also denied when
-// a new login replaces its token.
+// handleDenial handles a request that the cluster denied, and reports whether the denial is final.
+// It may not be: a pending RPC is also denied when a new login replaces its token.
 func (u *upstream) handleDenial(why error) bool {
 	u.b.mu.Lock()
 	known := u.revoked
@@ -116,8 +116,8 @@ func (u *upstream) handleDenial(why error) bool {
 	return final
 }
 
-// revokeLeases revokes the leases after the grant is revoked. A job may have changed their
-// passwords, and could otherwise bypass the broker until they expire.
+// revokeLeases revokes the leases after access to the upstream is revoked. A job may have changed
+// the passwords of the leased users, and could otherwise bypass the broker until the leases expire.
 func (u *upstream) revokeLeases(ctx context.Context) {
 	u.b.mu.Lock()
 	old := u.leases
@@ -128,7 +128,7 @@ func (u *upstream) revokeLeases(ctx context.Context) {
 	if old == u.leases {
 		return
 	}
-	// the job often exits when its connections close
+	// ignore cancellation, because the job often exits when its connections close
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), confirmationTimeout)
 	defer cancel()
 	if err := old.Close(ctx); err != nil {
@@ -136,7 +136,8 @@ func (u *upstream) revokeLeases(ctx context.Context) {
 	}
 }
 
-// load fetches a credential unless the current one is up to date. Calls must not overlap.
+// load fetches a credential unless the current credential is up to date. It must not be called
+// concurrently.
 func (u *upstream) load(ctx context.Context) error {
 	u.revokeLeases(ctx)
 	u.b.mu.Lock()

@@ -3,16 +3,17 @@
 // Package child runs commands as child processes, as a shell does. Each child has a process group
 // of its own and gets the terminal and the signals of this process. Its output can be masked.
 //
-//   - Without a terminal, or without masking, the child has the standard streams of this process.
-//     If this process is in the foreground of its terminal, the child takes its place there.
+//   - Without a terminal, or without masking, the child inherits the standard streams of this
+//     process. If this process is in the foreground of its terminal, the child becomes the
+//     foreground process group.
 //   - If masked output goes to a terminal, the child gets a terminal of its own (a PTY) in a
 //     session of its own. Window sizes, keys and ^C are passed on. ^Z stops the child and this
 //     process, as a shell expects.
 //   - A Supervisor starts children one after another, so that a command can be restarted.
 //
-// A child has exited when its first process has exited. Other processes in its group are terminated
-// only by Stop. If this process is killed (SIGKILL), the child keeps running, but its masked output
-// is no longer read.
+// A child counts as exited when its main process has exited. Other processes in its group are
+// terminated only by Stop. If this process is killed (SIGKILL), the child keeps running, but its
+// masked output is no longer read.
 package child
 
 import (
@@ -31,12 +32,13 @@ type Command struct {
 	Path  string
 	Argv  []string
 	Env   []string
-	Files []*os.File // inherited under the same descriptor numbers, which the environment refers to
+	Files []*os.File // extra files, inherited under the same descriptor numbers because the environment refers to them
 	// Masks are the values to hide in the command's output. If nil, the output is not intercepted.
 	Masks *mask.Patterns
 }
 
-// Check rejects arguments that cannot be passed unchanged. That happens only on Windows.
+// Check returns an error for arguments that cannot be passed to the command unchanged. Such
+// arguments exist only on Windows.
 func (Command) Check() error { return nil }
 
 // StartError reports why the system could not start a command.
@@ -57,8 +59,8 @@ func (c Command) Replace() error {
 
 // Status is the exit status of a child.
 type Status struct {
-	Code   int            // exit code, if no signal ended the child
-	Signal syscall.Signal // the signal that ended the child, or 0
+	Code   int            // exit code, if the child was not killed by a signal
+	Signal syscall.Signal // signal that killed the child, or 0
 }
 
 // ExitCode returns the exit code as shells do: 128+n if signal n ended the child.
@@ -76,7 +78,7 @@ func (s Status) Raise() {
 	switch s.Signal {
 	case unix.SIGHUP, unix.SIGINT, unix.SIGTERM, unix.SIGKILL:
 		if pid := unix.Getpid(); pid != 1 && unix.Kill(pid, s.Signal) == nil {
-			time.Sleep(time.Second) // another thread may get the signal
+			time.Sleep(time.Second) // wait to be terminated: the signal may be delivered to another thread
 		}
 	}
 }
@@ -92,21 +94,21 @@ func (s Status) String() string {
 type Child struct {
 	supervisor *Supervisor
 	process    *os.Process
-	pid        int      // also the id of its process group
-	pty        *os.File // our end of the child's own terminal; nil: it has none
+	pid        int      // process ID, which is also the process group ID
+	pty        *os.File // master side of the child's PTY, or nil if it has none
 	outputs    outputs
 	started    time.Time
 
-	exited chan struct{} // closed when the first process has ended and status is set
-	done   chan struct{} // closed when its output has been written, too
-	reaped chan struct{} // closed when all our children in its group have ended
+	exited chan struct{} // closed when the main process has exited and status is set
+	done   chan struct{} // closed when the child has exited and its output has been written
+	reaped chan struct{} // closed when all our child processes in the process group have been reaped
 	status Status
 }
 
 // Pid returns the child's process ID, which is also its process group ID.
 func (c *Child) Pid() int { return c.pid }
 
-// Done is closed when the child has ended and its output has been written.
+// Done returns a channel that is closed when the child has exited and its output has been written.
 func (c *Child) Done() <-chan struct{} { return c.done }
 
 // Status waits for the child to exit and returns its exit status.
@@ -155,8 +157,8 @@ func (c *Child) watch() {
 	}
 }
 
-// groupPoll is how often Stop checks whether the group is empty. Members that are not our children
-// can't be waited for.
+// groupPoll is how often Stop checks whether the process group is empty. Polling is needed because
+// wait(2) works only for our own children.
 const groupPoll = 20 * time.Millisecond
 
 // Stop terminates the child and its whole process group. It sends sig, and SIGKILL to every process

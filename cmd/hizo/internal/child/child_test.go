@@ -24,8 +24,8 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// This binary is the parent of the tests' children as well: TEST_PARENT names the value to mask,
-// "-" for none.
+// TestMain lets the test binary also act as the supervising parent process. TEST_PARENT holds the
+// value to mask, or "-" for no masking.
 func TestMain(m *testing.M) {
 	if value, ok := os.LookupEnv("TEST_PARENT"); ok {
 		os.Exit(parent(value, os.Args[1:]))
@@ -59,7 +59,7 @@ func parent(value string, argv []string) int {
 	}
 }
 
-// screen is a terminal with a parent on it.
+// screen is a pseudoterminal on which a supervising parent process runs.
 type screen struct {
 	t   *testing.T
 	tty *os.File
@@ -76,7 +76,7 @@ func onScreen(t *testing.T, value, script string) *screen {
 	return show(t, exec.Command(os.Args[0], "sh", "-c", script), "TEST_PARENT="+value)
 }
 
-// onShell is an interactive shell in which $RUN runs a parent.
+// onShell starts an interactive shell in which $RUN runs the supervising parent process.
 func onShell(t *testing.T, value, script string) *screen {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "run")
@@ -117,7 +117,7 @@ func show(t *testing.T, cmd *exec.Cmd, env ...string) *screen {
 	return s
 }
 
-// shows waits until the screen has shown a text.
+// shows waits until text appears in the terminal output.
 func (s *screen) shows(text string) {
 	s.t.Helper()
 	stop := time.AfterFunc(time.Minute, func() {
@@ -144,7 +144,7 @@ func (s *screen) types(keys string) {
 	}
 }
 
-// exits waits for the parent and returns its code and all that was shown.
+// exits waits for the parent process and returns its exit code and all terminal output.
 func (s *screen) exits() (int, string) {
 	s.t.Helper()
 	err := s.cmd.Wait()
@@ -161,7 +161,7 @@ func (s *screen) exits() (int, string) {
 	return 0, s.text.String()
 }
 
-// state of a process as the kernel sees it: "T" is stopped.
+// state returns the kernel's state letter for a process, such as "T" for stopped.
 func state(pid int) string {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
@@ -185,13 +185,13 @@ func (s *screen) cooked() bool {
 	return err == nil && term.Lflag&unix.ICANON != 0 && term.Lflag&unix.ECHO != 0
 }
 
-// front reports whether one of these groups is in the foreground, and what it runs with.
+// front reports whether one of the given process groups is in the foreground of the terminal.
 func (s *screen) front(groups ...int) bool {
 	group, err := unix.IoctlGetInt(int(s.tty.Fd()), unix.TIOCGPGRP)
 	return err == nil && slices.Contains(groups, group)
 }
 
-// number reads what follows label on the screen.
+// number returns the number that follows label in the terminal output.
 func (s *screen) number(label string) int {
 	s.t.Helper()
 	s.shows(label)
@@ -239,12 +239,13 @@ func TestTerminalStaysATerminal(t *testing.T) {
 	}
 }
 
-// sleeper makes a shell wait without forking again and again: dash forks with vfork(2), and can't
-// be stopped while what it forks is stopped before its exec.
+// sleeper is a command that lets a shell wait without forking repeatedly. dash forks with vfork(2),
+// so it cannot be stopped while a forked child is stopped before its exec.
 const sleeper = `sleep 1000 >/dev/null &`
 
-// ^Z stops the child and the parent, as the shell that waits expects, and gives the terminal back
-// as it was; fg lets both go on, and so does bg, as far as they do not read.
+// ^Z stops both the child and the parent, as the waiting shell expects, and restores the terminal
+// settings. fg resumes both processes, and so does bg as long as they do not read from the
+// terminal.
 func TestSuspendAndContinue(t *testing.T) {
 	for _, value := range []string{"hunter2", "-"} {
 		t.Run(value, func(t *testing.T) {
@@ -289,7 +290,7 @@ func TestSuspendAndContinue(t *testing.T) {
 	}
 }
 
-// A program that reads keys by itself gets ^Z as a key.
+// A program that puts its terminal into raw mode receives ^Z as ordinary input.
 func TestSuspendKeyOfARawProgram(t *testing.T) {
 	s := onScreen(t, "hunter2", `stty raw; echo ready; dd bs=1 count=1 2>/dev/null | od -An -tx1; stty sane`)
 	s.shows("ready")
@@ -299,8 +300,8 @@ func TestSuspendKeyOfARawProgram(t *testing.T) {
 	}
 }
 
-// In the background of its terminal a masked child runs, keys are the shell's, and nothing stops
-// the parent: it still passes signals on.
+// When the parent is in the background, a masked child keeps running and terminal input goes to the
+// shell. The parent is not stopped, so it still forwards signals.
 func TestBackground(t *testing.T) {
 	s := onShell(t, "hunter2",
 		`echo "parent: $PPID"; `+sleeper+` trap 'kill $!; echo bye; exit 4' USR1; echo in the back hunter2; wait`)
@@ -327,7 +328,7 @@ func TestForwardsSignals(t *testing.T) {
 			unix.SIGTERM, unix.SIGINT, unix.SIGHUP, unix.SIGQUIT, unix.SIGUSR1, unix.SIGUSR2, unix.SIGALRM,
 			unix.SIGABRT, unix.SIGWINCH, 40,
 		} {
-			// Both the child and its own child get it.
+			// The signal must reach both the child and the grandchild.
 			script := `trap 'echo caught; exit 40' ` + strconv.Itoa(int(sig)) + `; (trap 'echo inner; exit' ` +
 				strconv.Itoa(int(sig)) +
 				`; echo up; while :; do sleep 0.02; done) & echo up; while :; do sleep 0.02; done`
@@ -382,7 +383,7 @@ func line(t *testing.T, r *bufio.Reader, want string) {
 	}
 }
 
-// Stop lets the whole group end by itself, and kills what does not.
+// Stop gives the whole process group time to exit, and kills the processes that remain.
 func TestStop(t *testing.T) {
 	t.Run("a member that outlives the leader finishes its work", func(t *testing.T) {
 		_, c, r := start(t,
@@ -403,7 +404,7 @@ func TestStop(t *testing.T) {
 		if st := c.Stop(unix.SIGTERM, 50*time.Millisecond); st.Signal != unix.SIGKILL || st.ExitCode() != 137 {
 			t.Errorf("status %v", st)
 		}
-		if rest, err := io.ReadAll(r); err != nil || len(rest) != 0 { // EOF: nobody is left who could write
+		if rest, err := io.ReadAll(r); err != nil || len(rest) != 0 { // EOF means that all processes holding the pipe have exited
 			t.Errorf("%q, %v", rest, err)
 		}
 	})
@@ -431,7 +432,8 @@ func TestStatus(t *testing.T) {
 	}
 }
 
-// A command without variables gets none. The environment of this process has its credentials.
+// A command with an empty Env gets no variables. It must not inherit the environment of this
+// process, which contains credentials.
 func TestNoVariablesAreNone(t *testing.T) {
 	t.Setenv("HIZO_TOKEN", "of the parent")
 	k := child.NewSupervisor(child.Streams{In: os.Stdin, Out: os.Stdout, Err: os.Stderr})

@@ -1,12 +1,11 @@
 // Package child runs a command on Windows, where no program can replace a process. This process
 // stays as the parent.
 //
-//   - Ctrl-C reaches every process of the console. The command decides what follows, and this
-//     process waits for it.
-//   - If this process is killed, a job object ends the command and everything that the command has
-//     started.
-//   - If the command ends by itself, processes that it left go on, as they would without this
-//     parent.
+//   - Ctrl-C reaches every process of the console. The command decides how to handle it, and this
+//     process waits for the command.
+//   - If this process is killed, a job object terminates the command and all its descendants.
+//   - If the command exits on its own, its remaining descendants keep running, as they would
+//     without this parent.
 package child
 
 import (
@@ -31,9 +30,9 @@ import (
 type Command struct {
 	Path  string
 	Argv  []string
-	Env   []string       // of two names that differ only in case, the later one counts
-	Files []*os.File     // must be empty
-	Masks *mask.Patterns // must be nil
+	Env   []string       // environment; if two names differ only in case, the later entry wins
+	Files []*os.File     // not supported on Windows; must be empty
+	Masks *mask.Patterns // not supported on Windows; must be nil
 }
 
 // StartError reports why the system could not start a command.
@@ -52,8 +51,8 @@ func (c Command) Replace() error {
 	return err
 }
 
-// isBatch reports whether cmd.exe runs the file. Windows ignores dots and blanks at the end of a
-// name.
+// isBatch reports whether the command is a batch file, which cmd.exe runs. Windows ignores trailing
+// dots and spaces in a file name.
 func (c Command) isBatch() bool {
 	extension := strings.ToLower(filepath.Ext(strings.TrimRight(c.Path, ". ")))
 	return extension == ".bat" || extension == ".cmd"
@@ -83,7 +82,7 @@ func (c Command) prepare() (*exec.Cmd, error) {
 	if c.Masks != nil || len(c.Files) > 0 {
 		return nil, errors.New("masked output and open files are not available on Windows")
 	}
-	// nil would mean our own environment
+	// with a nil Env, the child would inherit this process's environment
 	cmd := &exec.Cmd{Path: c.Path, Args: c.Argv, Env: append([]string{}, c.Env...)}
 	if !c.isBatch() {
 		return cmd, nil
@@ -119,25 +118,26 @@ type Streams struct{ In, Out, Err *os.File }
 
 // Supervisor starts a child, and keeps this process alive until the child has ended.
 type Supervisor struct {
-	PassIgnored bool // has no meaning on Windows
+	PassIgnored bool // ignored on Windows
 
 	streams Streams
 	signals chan os.Signal
 }
 
-// NewSupervisor returns a Supervisor. From now on Ctrl-C and Ctrl-Break don't end this process.
+// NewSupervisor returns a Supervisor. From then on, Ctrl-C and Ctrl-Break no longer terminate this
+// process.
 func NewSupervisor(s Streams) *Supervisor {
 	k := &Supervisor{streams: s, signals: make(chan os.Signal, 1)}
-	// After signal.Ignore, Ctrl-C would still end this process. SIGTERM means that the console
-	// window is closing.
+	// Use signal.Notify, because with signal.Ignore Ctrl-C would still terminate this process.
+	// SIGTERM means that the console window is closing.
 	signal.Notify(k.signals, os.Interrupt, syscall.SIGTERM)
 	return k
 }
 
-// Close stops catching the events of the console.
+// Close stops catching console events.
 func (k *Supervisor) Close() { signal.Stop(k.signals) }
 
-// Signals returns the events of the console.
+// Signals returns the channel that receives console events.
 func (k *Supervisor) Signals() <-chan os.Signal { return k.signals }
 
 // Forward does nothing, because the console has already delivered the event to the child.
@@ -160,9 +160,9 @@ func (k *Supervisor) Start(command Command) (*Child, error) {
 	c := &Child{process: cmd.Process, done: make(chan struct{})}
 	go func() {
 		defer close(c.done)
-		_ = cmd.Wait() // ProcessState holds the same information
+		_ = cmd.Wait() // the exit status is read from ProcessState
 		c.status = Status{cmd.ProcessState.ExitCode()}
-		_ = limitJob(job, 0) // on failure, processes that the command left behind are killed when this one exits
+		_ = limitJob(job, 0) // if this fails, the command's remaining descendants are killed when this process exits
 	}()
 	return c, nil
 }
@@ -186,7 +186,7 @@ func joinJob() (windows.Handle, error) {
 func limitJob(job windows.Handle, flags uint32) error {
 	var limits windows.JOBOBJECT_EXTENDED_LIMIT_INFORMATION
 	limits.BasicLimitInformation.LimitFlags = flags | windows.JOB_OBJECT_LIMIT_BREAKAWAY_OK
-	var pinner runtime.Pinner // the call takes the address as a number
+	var pinner runtime.Pinner // the system call takes the address as a uintptr
 	pinner.Pin(&limits)
 	defer pinner.Unpin()
 	_, err := windows.SetInformationJobObject(job, windows.JobObjectExtendedLimitInformation,
@@ -204,7 +204,7 @@ type Child struct {
 // Pid returns the child's process ID.
 func (c *Child) Pid() int { return c.process.Pid }
 
-// Done is closed when the child has ended.
+// Done returns a channel that is closed when the child has exited.
 func (c *Child) Done() <-chan struct{} { return c.done }
 
 // Status waits for the child to exit and returns its exit status.
@@ -213,7 +213,7 @@ func (c *Child) Status() Status {
 	return c.status
 }
 
-// Signal has an effect only for SIGKILL.
+// Signal sends a signal to the child. On Windows only SIGKILL has an effect.
 func (c *Child) Signal(sig syscall.Signal) { _ = c.process.Signal(sig) }
 
 // Stop kills the child, because Windows has no way to ask a single process to exit.

@@ -9,11 +9,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// reapOrphans makes this process a subreaper, and reaps the orphans of its children until over is
-// closed. Zombies would count against the user's process limit. As PID 1 of a container, this
+// reapOrphans makes this process a subreaper and reaps orphaned descendants until the given channel
+// is closed. Zombies would count against the user's process limit. As PID 1 of a container, this
 // process inherits orphans in any case.
 func reapOrphans(over <-chan struct{}) {
-	_ = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) // if it fails, init gets them
+	_ = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) // if this fails, init reaps the orphans
 	ended := make(chan os.Signal, 1)
 	signal.Notify(ended, unix.SIGCHLD)
 	go func() {
@@ -41,8 +41,8 @@ type childInfo struct {
 	pid int32
 }
 
-// reapEnded reaps the orphans that have exited. It returns false if it is blocked by an owned
-// child, because waitid reports one exited child at a time.
+// reapEnded reaps the orphans that have exited. It returns false if an exited child that other code
+// waits for (see owned) is in the way, because waitid reports one exited child at a time.
 func reapEnded() bool {
 	owned.Lock()
 	defer owned.Unlock()

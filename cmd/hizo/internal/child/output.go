@@ -16,15 +16,15 @@ import (
 // child left behind can keep the output open forever.
 const drainAfter = 2 * time.Second
 
-// outputs copies the output of a child to ours and masks it.
+// outputs masks the output of a child and copies it to the output streams of this process.
 type outputs struct {
 	copies sync.WaitGroup
-	read   atomic.Int64 // bytes so far
+	read   atomic.Int64 // number of bytes read so far
 	from   []*os.File
 	to     []*os.File
 }
 
-// add copies from our end of a pipe or terminal to one of our streams.
+// add starts copying from our end of a pipe or PTY to one of our output streams.
 func (o *outputs) add(from, to *os.File) {
 	o.from, o.to = append(o.from, from), append(o.to, to)
 }
@@ -43,7 +43,7 @@ func (o *outputs) start(p *mask.Patterns) {
 	for i, from := range o.from {
 		masker := p.Masker(o.to[i])
 		o.copies.Go(func() {
-			// ends with EIO for a terminal, with EPIPE if nobody reads our output
+			// stops with EIO when a PTY closes, or with EPIPE when our output is closed
 			_, _ = io.Copy(masker, io.TeeReader(from, (*counter)(&o.read)))
 			_ = masker.Close()
 			from.Close() // the child gets SIGPIPE if it writes again
@@ -51,7 +51,7 @@ func (o *outputs) start(p *mask.Patterns) {
 	}
 }
 
-// drain waits until all output is copied, or until there was none for drainAfter.
+// drain waits until all output is copied, or until no output has arrived for the drainAfter period.
 func (o *outputs) drain() {
 	drained := make(chan struct{})
 	go func() { o.copies.Wait(); close(drained) }()
@@ -71,7 +71,7 @@ func (o *outputs) drain() {
 	}
 }
 
-// counter counts what is written to it.
+// counter is an io.Writer that counts the bytes written to it.
 type counter atomic.Int64
 
 func (c *counter) Write(b []byte) (int, error) {
@@ -79,7 +79,7 @@ func (c *counter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// close closes our ends if the child did not start.
+// close closes our ends of the pipes. It is used if the child failed to start.
 func (o *outputs) close() {
 	for _, f := range o.from {
 		f.Close()

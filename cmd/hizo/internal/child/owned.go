@@ -5,15 +5,16 @@ import (
 	"sync"
 )
 
-// owned holds the children whose exit status another part of this program waits for. A Supervisor
-// reaps all others as orphans. It is global because children belong to the whole process.
+// owned holds the child processes whose exit status other code in this program waits for. A
+// Supervisor reaps all other children as orphans. The variable is global because children belong to
+// the whole process.
 var owned = struct {
 	sync.Mutex
 	pids map[int]bool
 }{pids: map[int]bool{}}
 
-// own calls start, which starts a process and returns its id. The caller waits for the process, and
-// then calls disown.
+// own starts a process by calling start, which returns its PID, and protects it from being reaped
+// as an orphan. The caller must wait for the process and then call disown.
 func own(start func() (int, error)) error {
 	owned.Lock()
 	defer owned.Unlock()
@@ -39,8 +40,8 @@ func startOwned(cmd *exec.Cmd) error {
 	})
 }
 
-// Run is cmd.Run for a process that may have a Supervisor. The Supervisor would otherwise take the
-// command's exit status.
+// Run is like cmd.Run, but is safe while a Supervisor is active. With cmd.Run, the Supervisor could
+// reap the command and lose its exit status.
 func Run(cmd *exec.Cmd) error {
 	if err := startOwned(cmd); err != nil {
 		return err

@@ -10,11 +10,11 @@ import (
 )
 
 const (
-	// probeWait is how long a signal is delayed, in case its sender is still signaling the other
-	// processes of the job.
+	// probeWait is how long forwarding a signal is delayed, in case the sender is still signaling
+	// the other processes of the job.
 	probeWait = 250 * time.Millisecond
-	// probeMemory is how long a signal that the probe received can be matched with one that this
-	// process received.
+	// probeMemory is the time window in which a signal that the probe received counts as the same
+	// event as a signal that this process received.
 	probeMemory = time.Second
 )
 
@@ -36,7 +36,8 @@ type observedSignal struct {
 	at     time.Time
 }
 
-// newSignalProbe returns when the first idle process runs, or could not be started.
+// newSignalProbe starts a probe. It returns once the first idle process is running or has failed to
+// start.
 func newSignalProbe() *signalProbe {
 	ctx, stop := context.WithCancel(context.Background())
 	w := &signalProbe{seen: make(chan observedSignal, 8), stop: stop, done: make(chan struct{})}
@@ -62,14 +63,15 @@ func newSignalProbe() *signalProbe {
 	return w
 }
 
-// startIdle starts a process that ends with ctx or with this process. It returns nil if that fails.
+// startIdle starts an idle process that exits when ctx is done or this process exits. It returns
+// nil if the process cannot be started.
 func startIdle(ctx context.Context) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, "/bin/cat")
 	cmd.Env, cmd.Dir, cmd.SysProcAttr = []string{}, "/", &syscall.SysProcAttr{Setsid: true}
 	if _, err := cmd.StdinPipe(); err != nil || startOwned(cmd) != nil {
 		return nil
 	}
-	_ = unix.Prlimit(cmd.Process.Pid, unix.RLIMIT_CORE, &unix.Rlimit{}, nil) // no core dump after SIGQUIT
+	_ = unix.Prlimit(cmd.Process.Pid, unix.RLIMIT_CORE, &unix.Rlimit{}, nil) // prevent a core dump after SIGQUIT
 	return cmd
 }
 

@@ -27,19 +27,19 @@ type Supervisor struct {
 	streams Streams
 	probe   *signalProbe
 	signals chan os.Signal
-	tty     *terminal // of this process; nil: there is none
+	tty     *terminal // terminal of this process, or nil
 
 	mu    sync.Mutex
 	child *Child // the most recently started child
-	keys  bool   // passKeys is running
+	keys  bool   // whether the passKeys goroutine is running
 	over  chan struct{}
 }
 
-// forwardedSignals returns the signals that are passed on to the child. These are not: SIGURG,
-// which the Go runtime uses; SIGCHLD, which is about the child; SIGPIPE, which is about our own
-// output; SIGTTIN and SIGTTOU, which must stop this process when it uses the terminal in the
-// background (if they were caught, the kernel would repeat the call forever); and the signals that
-// C libraries use.
+// forwardedSignals returns the signals that are forwarded to the child. It excludes SIGURG, which
+// the Go runtime uses; SIGCHLD, which reports on the child; SIGPIPE, which concerns our own output;
+// and the signals that C libraries use. It also excludes SIGTTIN and SIGTTOU, which must stop this
+// process when it uses the terminal in the background: if they were caught, the kernel would
+// restart the system call forever.
 func forwardedSignals() []os.Signal {
 	var out []os.Signal
 	for n := syscall.Signal(1); n <= 64; n++ {
@@ -79,7 +79,8 @@ func (k *Supervisor) Close() {
 	}
 }
 
-// Signals returns the signals that this process gets. The caller passes each to Forward.
+// Signals returns the channel of signals that this process receives. The caller must pass each
+// signal to Forward.
 func (k *Supervisor) Signals() <-chan os.Signal { return k.signals }
 
 // Start starts a command. The previous child must be done.
@@ -87,7 +88,7 @@ func (k *Supervisor) Start(cmd Command) (*Child, error) {
 	c := &Child{supervisor: k, exited: make(chan struct{}), done: make(chan struct{}), reaped: make(chan struct{})}
 	files := []*os.File{k.streams.In, k.streams.Out, k.streams.Err}
 	attr := &syscall.SysProcAttr{Setpgid: true}
-	var theirs []*os.File // the child's ends, which are closed here after the start
+	var theirs []*os.File // the child's ends of the pipes or PTY, closed in this process after the start
 	defer func() {
 		for _, f := range theirs {
 			f.Close()
@@ -110,13 +111,14 @@ func (k *Supervisor) Start(cmd Command) (*Child, error) {
 		files[f.Fd()] = f
 	}
 	if c.pty != nil && k.tty != nil {
-		k.tty.makeRaw() // before the child writes, because its own terminal converts line ends already
+		k.tty.makeRaw() // must precede the child's output, whose line endings the PTY has already converted
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.PassIgnored && len(k.ignored) > 0 {
 		signal.Ignore(k.ignored...)
-		defer signal.Notify(k.signals, k.ignored...) // the child may set a handler
+		// catch the signals again after the start, because the child may install a handler
+		defer signal.Notify(k.signals, k.ignored...)
 	}
 	env := append([]string{}, cmd.Env...) // for nil, the child would inherit the environment of this process
 	err := own(func() (int, error) {
@@ -141,8 +143,8 @@ func (k *Supervisor) Start(cmd Command) (*Child, error) {
 	return c, nil
 }
 
-// connect routes the child's output through the masks. The child gets a PTY if our output is a
-// terminal, and a pipe otherwise. It returns the child's ends.
+// connect routes the child's output through the masker. The child gets a PTY if our output is a
+// terminal, and a pipe otherwise. It returns the child's ends of the PTY or pipes.
 func (c *Child) connect(files []*os.File, attr *syscall.SysProcAttr) (theirs []*os.File, err error) {
 	streams := c.supervisor.streams
 	outs := []*os.File{streams.Out, streams.Err}
@@ -165,9 +167,9 @@ func (c *Child) connect(files []*os.File, attr *syscall.SysProcAttr) (theirs []*
 			c.pty = ours
 			c.outputs.add(ours, out)
 			files[fd], theirs = slave, append(theirs, slave)
-			_ = pty.InheritSize(out, ours) // a terminal without a size works too
-			// The terminal belongs to a new session of the child. Ctty is the descriptor's number
-			// in the child.
+			_ = pty.InheritSize(out, ours) // the PTY also works without a window size
+			// Start the child in a new session, with the PTY as its controlling terminal. Ctty is
+			// the descriptor number in the child.
 			*attr = syscall.SysProcAttr{Setsid: true, Setctty: true, Ctty: fd}
 			if isTerminal(streams.In) {
 				files[0] = slave
@@ -192,7 +194,7 @@ func (k *Supervisor) Forward(sig os.Signal) {
 		return
 	}
 	switch {
-	case n == unix.SIGWINCH && c.pty != nil: // the kernel then sends SIGWINCH to the child
+	case n == unix.SIGWINCH && c.pty != nil: // resizing the PTY makes the kernel send SIGWINCH to the child
 		c.resize()
 	case n == unix.SIGTSTP:
 		// The kernel ignores SIGTSTP for a child that leads a session of its own.
@@ -212,14 +214,14 @@ func (k *Supervisor) Forward(sig os.Signal) {
 func (c *Child) resize() {
 	for _, out := range []*os.File{c.supervisor.streams.Out, c.supervisor.streams.Err} {
 		if isTerminal(out) {
-			_ = pty.InheritSize(out, c.pty) // the terminal may have gone
+			_ = pty.InheritSize(out, c.pty) // the terminal may have been closed
 			return
 		}
 	}
 }
 
-// suspend restores the terminal and stops this process, or its whole group if whom is 0. SIGCONT
-// resumes it and is then handled by Forward.
+// suspend restores the terminal and stops this process, or its whole process group if the argument
+// is 0. Forward handles the SIGCONT that resumes the process.
 func (k *Supervisor) suspend(whom int) {
 	if k.tty != nil {
 		k.tty.park()
@@ -244,8 +246,8 @@ func (k *Supervisor) resume(c *Child) {
 	k.tty.makeRaw()
 }
 
-// stopped handles a child that was stopped. On a terminal this process stops as well, because the
-// shell waits for it.
+// stopped handles a child that was suspended by a signal. On a terminal, this process suspends
+// itself too, because the shell is waiting for this process and not for the child.
 func (k *Supervisor) stopped(c *Child, sig syscall.Signal) {
 	switch {
 	case k.tty == nil || sig == unix.SIGSTOP:
@@ -260,7 +262,7 @@ func (k *Supervisor) stopped(c *Child, sig syscall.Signal) {
 	}
 }
 
-// ended takes the terminal back from a child that has ended.
+// ended moves this process back to the terminal's foreground after the child has exited.
 func (k *Supervisor) ended(c *Child) {
 	if k.tty != nil && c.pty == nil {
 		k.tty.reclaimFrom(c.pid)

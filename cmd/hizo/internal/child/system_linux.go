@@ -12,7 +12,7 @@ func withoutSIGTTOU(f func()) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	var block, before unix.Sigset_t
-	block.Val[0] = 1 << (unix.SIGTTOU - 1) // the first word holds signals 1 to 32 at least
+	block.Val[0] = 1 << (unix.SIGTTOU - 1) // the first word of the set covers at least signals 1 to 32
 	if err := unix.PthreadSigmask(unix.SIG_BLOCK, &block, &before); err == nil {
 		defer func() { _ = unix.PthreadSigmask(unix.SIG_SETMASK, &before, nil) }()
 	}

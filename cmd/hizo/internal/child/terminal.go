@@ -14,18 +14,18 @@ import (
 
 func isTerminal(f *os.File) bool { return f != nil && term.IsTerminal(int(f.Fd())) }
 
-// terminal is the terminal that this process reads from. SIGTTOU is blocked while it is changed:
-// otherwise the signal would stop this process, or, if caught, make the kernel repeat the call
-// forever.
+// terminal is the terminal that this process reads from. SIGTTOU is blocked while the terminal's
+// settings are changed. Otherwise the signal would stop this process or, if caught, make the kernel
+// restart the system call forever.
 type terminal struct {
 	fd     int
 	group  int         // process group of this process
-	before *term.State // settings at the start
+	before *term.State // original terminal settings
 
 	mu     sync.Mutex
-	isRaw  bool // makeRaw has changed the settings
-	parked bool // makeRaw is disabled, because this process is about to stop
-	closed bool // makeRaw is disabled permanently
+	isRaw  bool // whether the terminal is in raw mode
+	parked bool // disables makeRaw while this process is being suspended
+	closed bool // disables makeRaw permanently
 }
 
 // openTerminal returns nil if f is not a terminal.
@@ -55,18 +55,19 @@ func (t *terminal) inForeground() bool { return t.foreground() == t.group }
 
 // setForeground puts a process group into the foreground.
 func (t *terminal) setForeground(group int) {
-	// fails if the terminal or the group has gone
+	// fails if the terminal is closed or the process group no longer exists
 	withoutSIGTTOU(func() { _ = unix.IoctlSetPointerInt(t.fd, unix.TIOCSPGRP, group) })
 }
 
-// reclaimFrom puts this process into the foreground if the given group is there.
+// reclaimFrom moves this process to the foreground if the given process group is currently in the
+// foreground.
 func (t *terminal) reclaimFrom(group int) {
 	if t.foreground() == group {
 		t.setForeground(t.group)
 	}
 }
 
-// makeRaw puts the terminal into raw mode, so that the child's own terminal interprets the keys.
+// makeRaw puts the terminal into raw mode, so that the child's PTY interprets the keystrokes.
 func (t *terminal) makeRaw() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -77,7 +78,7 @@ func (t *terminal) makeRaw() {
 	withoutSIGTTOU(func() { _, _ = term.MakeRaw(t.fd) }) // on failure, keys are merely echoed twice
 }
 
-// restore sets the terminal as it was at the start, if this process is in the foreground.
+// restore restores the original terminal settings, if this process is in the foreground.
 func (t *terminal) restore() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -87,9 +88,9 @@ func (t *terminal) restore() {
 	}
 }
 
-// park restores the terminal and keeps it so until unpark. A stop takes a moment to reach all
-// threads of this process, and in that moment none of them may change the terminal, which the shell
-// uses next.
+// park restores the terminal settings and prevents changes until unpark is called. A stop signal
+// takes a moment to reach all threads of this process, and no thread may change the terminal in
+// that time, because the shell uses it next.
 func (t *terminal) park() {
 	t.mu.Lock()
 	t.parked = true
@@ -103,7 +104,7 @@ func (t *terminal) unpark() {
 	t.parked = false
 }
 
-// readable reports whether this process may read keys.
+// readable reports whether this process may read from the terminal.
 func (t *terminal) readable() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -117,12 +118,12 @@ func (t *terminal) close() {
 	t.restore()
 }
 
-// keyPoll is how long passKeys waits for keys before it checks again whether this process is in the
-// foreground.
+// keyPoll is how long passKeys waits for input before it checks again whether this process is in
+// the foreground.
 const keyPoll = 200 * time.Millisecond
 
-// passKeys copies keys to the newest child's terminal while this process is in the foreground. In
-// the background the kernel would stop this process for reading.
+// passKeys copies terminal input to the current child's PTY while this process is in the
+// foreground. Reading in the background would make the kernel stop this process.
 func (k *Supervisor) passKeys() {
 	keys := make([]byte, 4096)
 	for {
@@ -144,7 +145,7 @@ func (k *Supervisor) passKeys() {
 		if err == unix.EINTR || err == unix.EAGAIN {
 			continue
 		}
-		if n <= 0 || err != nil { // the terminal is gone: the child learns it by SIGHUP
+		if n <= 0 || err != nil { // the terminal was closed; the child gets SIGHUP
 			return
 		}
 		k.forwardKeys(keys[:n])
@@ -152,9 +153,9 @@ func (k *Supervisor) passKeys() {
 	}
 }
 
-// forwardKeys passes keys on. The suspend key (^Z) stops the child and this process. The child's
-// own terminal could not do that, because the kernel does not let it stop the leader of its
-// session.
+// forwardKeys writes terminal input to the child's PTY. The suspend key (^Z) stops the child and
+// this process. The PTY cannot do that itself, because the kernel does not let it stop a session
+// leader.
 func (k *Supervisor) forwardKeys(keys []byte) {
 	c := k.newest()
 	for len(keys) > 0 {
@@ -164,7 +165,7 @@ func (k *Supervisor) forwardKeys(keys []byte) {
 			n = i
 		}
 		if n > 0 {
-			_, _ = c.pty.Write(keys[:n]) // fails if the child has ended
+			_, _ = c.pty.Write(keys[:n]) // the write fails if the child has exited
 		}
 		keys = keys[n:]
 		if len(keys) == 0 {

@@ -10,7 +10,7 @@ import (
 // The argument types in this file are validated during parsing. A mistyped name is therefore
 // reported before a command reads a value, prompts or sends a request.
 
-// SecretName is an argument VAULT/PATH.
+// SecretName is a command-line argument of the form VAULT/PATH.
 type SecretName struct{ name.Resource }
 
 // UnmarshalText implements encoding.TextUnmarshaler.
@@ -22,7 +22,7 @@ func (n *SecretName) UnmarshalText(text []byte) (err error) {
 	return err
 }
 
-// PipelineName is an argument VAULT/NAME.
+// PipelineName is a command-line argument of the form VAULT/NAME.
 type PipelineName struct{ name.PipelineName }
 
 // UnmarshalText implements encoding.TextUnmarshaler.
@@ -31,7 +31,7 @@ func (n *PipelineName) UnmarshalText(text []byte) (err error) {
 	return err
 }
 
-// LeaseRoleName is an argument VAULT/ROLE.
+// LeaseRoleName is a command-line argument of the form VAULT/ROLE.
 type LeaseRoleName struct{ name.LeaseRole }
 
 // UnmarshalText implements encoding.TextUnmarshaler.
@@ -40,7 +40,7 @@ func (n *LeaseRoleName) UnmarshalText(text []byte) (err error) {
 	return err
 }
 
-// UpstreamName is an argument VAULT/NAME.
+// UpstreamName is a command-line argument of the form VAULT/NAME.
 type UpstreamName struct{ name.Upstream }
 
 // UnmarshalText implements encoding.TextUnmarshaler.
@@ -49,7 +49,7 @@ func (n *UpstreamName) UnmarshalText(text []byte) (err error) {
 	return err
 }
 
-// VaultPrefix is an argument VAULT or VAULT/PREFIX.
+// VaultPrefix is a command-line argument of the form VAULT or VAULT/PREFIX.
 type VaultPrefix struct{ Text, Vault, Prefix string }
 
 // UnmarshalText implements encoding.TextUnmarshaler.
@@ -60,8 +60,8 @@ func (p *VaultPrefix) UnmarshalText(text []byte) error {
 	return err
 }
 
-// ParseOptions reads the values of --option: NAME=VALUE, or NAME=@FILE for a file's content. The
-// last one of a name wins.
+// ParseOptions parses the --option flags: NAME=VALUE, or NAME=@FILE for a file's content. If a name
+// is repeated, the last value wins.
 func ParseOptions(list []string) (map[string]string, error) {
 	out := make(map[string]string, len(list))
 	for _, text := range list {

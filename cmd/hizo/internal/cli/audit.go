@@ -20,7 +20,8 @@ func ReadCheckpoint(path string) (audit.Note, error) {
 	return note, nil
 }
 
-// ArchiveAdvice tells the user how to find the releases whose audit records have been pruned.
+// ArchiveAdvice returns advice on how to find out which secret values were released in the pruned
+// part of the audit log.
 func ArchiveAdvice(gap *hizov1.AuditGap) string {
 	return fmt.Sprintf("search the archive for values that were released up to %s, or leave that time out with --since",
 		FormatTimeMilli(gap.FirstUnixMs))

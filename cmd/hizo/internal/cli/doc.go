@@ -1,3 +1,3 @@
-// Package cli is what all commands of hizo share: the session with its global flags and client,
-// argument types, prompts, output formats and exit codes.
+// Package cli holds the code that all hizo commands share: the session with its global flags and
+// client, argument types, prompts, output formats and exit codes.
 package cli

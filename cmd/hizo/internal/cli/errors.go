@@ -19,7 +19,8 @@ const (
 	ExitUnknownOutcome = 3
 )
 
-// ExitError exits with this code and prints nothing: the command has already reported the error.
+// ExitError makes hizo exit with the given code without printing anything, because the command has
+// already reported the error.
 type ExitError struct{ Code int }
 
 func (e *ExitError) Error() string { return fmt.Sprintf("exit code %d", e.Code) }
@@ -45,8 +46,8 @@ func (s *Session) Fail(err error) int {
 	return code
 }
 
-// mayContainUntrustedText reports whether err can contain text that others wrote. That holds for
-// all errors from the cluster, except those about the caller's own request.
+// mayContainUntrustedText reports whether err can contain text that other users wrote. Any error
+// from the cluster can, except errors about the caller's own request.
 func mayContainUntrustedText(err error) bool {
 	if e, ok := errors.AsType[*client.Error](err); ok {
 		return e.Reason != hizov1.ReasonInvalid

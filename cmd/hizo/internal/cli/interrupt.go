@@ -11,8 +11,8 @@ import (
 	"google.golang.org/protobuf/types/descriptorpb"
 )
 
-// errInterrupted means that a signal interrupted the command. Session.Fail adds whether a change
-// had already been sent.
+// errInterrupted means that a signal interrupted the command. When Session.Fail prints it, it adds
+// whether a mutating request had already been sent.
 var errInterrupted = errors.New("interrupted")
 
 // RecordRequest records that a request is about to be sent.
@@ -34,8 +34,8 @@ func (s *Session) interrupted() (string, int) {
 		"): check the current state before you repeat the command", ExitUnknownOutcome
 }
 
-// mayChange reports whether a method can have side effects. It is true unless the method is
-// declared free of them: an idempotent method, such as Unseal, can still have some.
+// mayChange reports whether an RPC method can have side effects. It returns true unless the method
+// is declared free of side effects: an idempotent method, such as Unseal, can still change state.
 func mayChange(method string) bool {
 	name := strings.ReplaceAll(strings.TrimPrefix(method, "/"), "/", ".")
 	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(name))

@@ -13,8 +13,8 @@ import (
 	"github.com/hizo/hizo/cluster/clustertest"
 )
 
-// A signal comes after a command's first request. What the command then says depends on that
-// request, not on the one that was cut short.
+// A signal arrives after a command's first request. The error message must depend on whether that
+// request could have changed anything, not on the request that was interrupted.
 func TestInterruptedCommandTellsTheTruth(t *testing.T) {
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}})
 	for method, want := range map[string]string{
@@ -43,7 +43,7 @@ func TestInterruptedCommandTellsTheTruth(t *testing.T) {
 		signal()
 		_, err = s.Client.Cluster().Status(ctx, &hizov1.StatusRequest{})
 		code := s.Fail(err)
-		s.Fail(errInterrupted) // at a prompt
+		s.Fail(errInterrupted) // simulate an interruption at a prompt
 		s.Close()
 		check(stderr.Close())
 		said, err := os.ReadFile(stderr.Name())

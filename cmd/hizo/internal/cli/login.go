@@ -10,7 +10,7 @@ import (
 // servers.
 func LinkURL(web, code string) string { return strings.TrimRight(web, "/") + "/link#" + code }
 
-// ShowLogin shows the login that a call returned, or returns the call's error.
+// ShowLogin prints the result of a login RPC, or returns err if the RPC failed.
 func (s *Session) ShowLogin(l *hizov1.LoginResponse, err error) error {
 	if err != nil {
 		return err

@@ -28,7 +28,7 @@ type Table struct {
 // Add appends a row.
 func (t *Table) Add(cells ...string) { t.Rows = append(t.Rows, cells) }
 
-// Pair is a table of one name and its value.
+// Pair returns a table with a single name-value row.
 func Pair(name, value string) Table { return Table{Rows: [][]string{{name, value}}} }
 
 // Show prints a result in the format that --format asks for: the table, or the message as JSON or
@@ -53,7 +53,7 @@ func (s *Session) ShowResult(m proto.Message, err error, t Table) error {
 	return s.Show(m, t)
 }
 
-// ShowNote prints a confirmation for the table format, and the response m for the others.
+// ShowNote prints a confirmation message in the table format, or the response m in JSON and YAML.
 func (s *Session) ShowNote(m proto.Message, format string, args ...any) error {
 	if s.Flags.Format != "table" {
 		return s.Show(m, Table{})
@@ -74,8 +74,8 @@ func (s *Session) ShowValue(v any, t Table) error {
 	return s.ShowJSON(b)
 }
 
-// ShowText prints one bare text, such as a token, if the format is table, and the message
-// otherwise.
+// ShowText prints only text, such as a token, in the table format, or the response m in JSON and
+// YAML.
 func (s *Session) ShowText(m proto.Message, text string) error {
 	if s.Flags.Format != "table" {
 		return s.Show(m, Table{})
@@ -92,8 +92,8 @@ func (s *Session) ShowSecretText(m proto.Message, text, path string) error {
 	return s.ShowFile(path, WriteNew(path, []byte(text+"\n"), 0o600))
 }
 
-// ShowFile reports that a command wrote its result to path, or returns err if that is not nil. It
-// prints nothing in the table format, and {"file": path} in the others.
+// ShowFile reports that a command wrote its result to path, or returns err if it is not nil. It
+// prints nothing in the table format, and {"file": path} in JSON and YAML.
 func (s *Session) ShowFile(path string, err error) error {
 	if err != nil || s.Flags.Format == "table" {
 		return err
@@ -101,7 +101,7 @@ func (s *Session) ShowFile(path string, err error) error {
 	return s.ShowValue(map[string]string{"file": path}, Table{})
 }
 
-// ShowDocument prints text unchanged in the table format, and {key: text} in the others.
+// ShowDocument prints text unchanged in the table format, and {key: text} in JSON and YAML.
 func (s *Session) ShowDocument(key, text string) error {
 	if s.Flags.Format != "table" {
 		return s.ShowValue(map[string]string{key: text}, Table{})
@@ -120,7 +120,7 @@ func (s *Session) ShowJSON(compact []byte) error {
 	return err
 }
 
-// Encode turns compact JSON into indented JSON or into YAML. The order of the fields stays.
+// Encode converts compact JSON to indented JSON or to YAML, preserving the order of the fields.
 func Encode(format string, compact []byte) ([]byte, error) {
 	compact = escapeJSON(compact)
 	if format == "yaml" {
@@ -152,9 +152,9 @@ func sameAsJSON(text, compact []byte) bool {
 	return json.Unmarshal(back, &got) == nil && json.Unmarshal(compact, &want) == nil && reflect.DeepEqual(got, want)
 }
 
-// escapeJSON escapes characters that a terminal would act on or hide: JSON encoders leave most of
-// them as they are. Such characters occur only inside JSON strings, where the escapes mean the
-// same.
+// escapeJSON escapes control and invisible characters, which a terminal would interpret or hide and
+// which JSON encoders mostly leave unescaped. They occur only inside JSON strings, so escaping does
+// not change the decoded value.
 func escapeJSON(compact []byte) []byte {
 	hidden := func(r rune) bool { return r >= 0x7f && !unicode.IsPrint(r) }
 	if !bytes.ContainsFunc(compact, hidden) {
@@ -196,8 +196,8 @@ func MarshalJSON(v any) ([]byte, error) {
 	return bytes.TrimSpace(b.Bytes()), err
 }
 
-// Stream prints results one by one as they arrive: lines of a table, one JSON object a line, or
-// YAML documents.
+// Stream prints results as they arrive: as table rows, as one JSON object per line, or as YAML
+// documents.
 type Stream struct {
 	Session *Session
 	Format  string // format of one row, with fixed column widths because later rows are not known yet
@@ -205,7 +205,8 @@ type Stream struct {
 	begun   bool
 }
 
-// Print prints one result: the rows, or the compact JSON that encoded returns.
+// Print prints one result. It prints rows in the table format, and otherwise calls the given
+// function to get the result as compact JSON.
 func (p *Stream) Print(encoded func() ([]byte, error), rows ...[]string) error {
 	if p.Session.Flags.Format == "table" {
 		if !p.begun {
@@ -281,8 +282,8 @@ func (t Table) Write(b *strings.Builder) {
 	}
 }
 
-// Printable escapes characters that a terminal would act on or hide. Names and reasons that other
-// people wrote pass through here.
+// Printable escapes control and invisible characters, which a terminal would interpret or hide. Use
+// it for untrusted text, such as names and reasons that other users wrote.
 func Printable(s string) string {
 	clean := func(r rune) bool { return r == utf8.RuneError || r != ' ' && !unicode.IsPrint(r) }
 	if strings.IndexFunc(s, clean) < 0 {
@@ -314,7 +315,7 @@ func YesNo(b bool) string {
 	return "no"
 }
 
-// FormatVersion shows a version, or a dash for 0.
+// FormatVersion formats a version number. It returns "-" for 0.
 func FormatVersion(n uint32) string {
 	if n == 0 {
 		return "-"
@@ -333,7 +334,7 @@ func OrDash(s string) string {
 // ToTerminal reports whether standard output is a terminal.
 func (s *Session) ToTerminal() bool { return term.IsTerminal(int(s.Stdout.Fd())) }
 
-// AddOptions adds a row for each option of a server, with the first line of its value.
+// AddOptions adds a row for each server option. Only the first line of each value is shown.
 func (t *Table) AddOptions(options map[string]string) {
 	for _, key := range slices.Sorted(maps.Keys(options)) {
 		value := options[key]

@@ -27,7 +27,8 @@ func TestPrintable(t *testing.T) {
 	}
 }
 
-// Whatever text others wrote, programs read back exactly that, and terminals nothing else.
+// For any untrusted text, the output decodes to exactly that text and contains no terminal control
+// characters.
 func FuzzFormats(f *testing.F) {
 	f.Add("plain", "two\nlines\n")
 	f.Add("\x1b[31m", "left\u202eright")

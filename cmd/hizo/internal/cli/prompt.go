@@ -11,15 +11,16 @@ import (
 	"golang.org/x/term"
 )
 
-// MaxInput limits standard input and files with values, in bytes. The cluster accepts less.
+// MaxInput is the maximum size of standard input and of files with secret values, in bytes. The
+// cluster's own limit is lower.
 const MaxInput = 1 << 20
 
 // Ask prompts for a secret without echo. It restores the terminal even if a signal interrupts the
 // program.
 func (s *Session) Ask(prompt string) ([]byte, error) {
 	fd := int(s.Stdin.Fd())
-	// Switch the echo off before the prompt appears. ReadPassword does so later, and would show
-	// what is typed until then.
+	// Disable echo before printing the prompt. ReadPassword disables it only later, so early
+	// keystrokes would be visible.
 	before, err := term.MakeRaw(fd)
 	if err != nil {
 		return nil, fmt.Errorf("prompt: %w", err)
@@ -35,14 +36,15 @@ func (s *Session) Ask(prompt string) ([]byte, error) {
 	return text, nil
 }
 
-// Interruptible returns what read returns, or errInterrupted as soon as a signal arrives.
+// Interruptible calls the given function and returns its result, or returns errInterrupted as soon
+// as a signal arrives.
 func (s *Session) Interruptible(read func() ([]byte, error)) ([]byte, error) {
 	type result struct {
 		text []byte
 		err  error
 	}
 	done := make(chan result, 1)
-	go func() { // ends when the read returns, or with the program
+	go func() { // this goroutine runs until the read returns or the program exits
 		text, err := read()
 		done <- result{text, err}
 	}()
@@ -57,8 +59,8 @@ func (s *Session) Interruptible(read func() ([]byte, error)) ([]byte, error) {
 	}
 }
 
-// ReadPassword reads a password from standard input, or asks for it. A new password is asked for
-// twice.
+// ReadPassword reads a password from standard input, or prompts for it. It prompts twice for a new
+// password.
 func (s *Session) ReadPassword(prompt string, fromStdin, isNew bool) ([]byte, error) {
 	if fromStdin {
 		return s.ReadStdinSecret(prompt)
@@ -91,8 +93,8 @@ func (s *Session) ReadPassword(prompt string, fromStdin, isNew bool) ([]byte, er
 	return p, nil
 }
 
-// ReadStdinSecret reads standard input without the newline at its end. what names the secret in
-// errors.
+// ReadStdinSecret reads a secret from standard input and strips the trailing newline. The argument
+// describes the secret in error messages.
 func (s *Session) ReadStdinSecret(what string) ([]byte, error) {
 	b, err := s.ReadStdin()
 	if err != nil {
@@ -124,8 +126,8 @@ func TrimNewline(b []byte) []byte {
 	return bytes.TrimSuffix(bytes.TrimSuffix(b, []byte("\n")), []byte("\r"))
 }
 
-// Confirm prompts for confirmation, unless yes is set. It returns an error for any input other than
-// "yes".
+// Confirm prompts for confirmation, unless the yes argument is true. It returns an error for any
+// input other than "yes".
 func (s *Session) Confirm(question string, yes bool) error {
 	if yes {
 		return nil
@@ -165,8 +167,8 @@ func (s *Session) ReadSecretFile(path, what string) ([]byte, error) {
 	return b, nil
 }
 
-// WarnNewline warns if a value of one line ends with a newline, which `echo value |` adds. Values
-// of several lines, such as keys, end with one on purpose.
+// WarnNewline warns if a single-line value ends with a newline, as added by `echo value |`.
+// Multiline values, such as keys, are expected to end with a newline.
 func (s *Session) WarnNewline(field string, value []byte) {
 	if i := bytes.IndexByte(value, '\n'); i >= 0 && i == len(value)-1 {
 		advice := "use printf '%s' to leave it out"
@@ -178,5 +180,5 @@ func (s *Session) WarnNewline(field string, value []byte) {
 	}
 }
 
-// MaxPolicy limits a policy's text in bytes. The server accepts less.
+// MaxPolicy is the maximum size of a policy's text, in bytes. The server's own limit is lower.
 const MaxPolicy = 256 << 10

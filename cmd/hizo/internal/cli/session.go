@@ -38,7 +38,7 @@ type Session struct {
 	Stderr   *os.File
 	Pipeline string         // VAULT/NAME of the pipeline selected by `hizo run --pipeline`
 	Client   *client.Client // created on first use
-	sent     sync.Map       // keys are the methods that this command has called
+	sent     sync.Map       // set of the RPC methods that this command has called
 }
 
 // Close closes the client, if there is one.
@@ -80,7 +80,8 @@ func (s *Session) ReadCA() ([]byte, error) {
 	return ca, nil
 }
 
-// Connect returns the client that uses the token file. It sends nothing yet.
+// Connect returns a client that authenticates with the token file. It does not contact the cluster
+// yet.
 func (s *Session) Connect() (*client.Client, error) {
 	if s.Client != nil {
 		return s.Client, nil
@@ -130,7 +131,7 @@ func (s *Session) TokenPath() (string, error) {
 	}
 	dir, err := os.UserConfigDir()
 	if OnWindows {
-		dir, err = os.UserCacheDir() // %LocalAppData%, because %AppData% roams to company servers
+		dir, err = os.UserCacheDir() // use %LocalAppData%, because roaming profiles copy %AppData% to company servers
 	}
 	if err != nil {
 		return "", fmt.Errorf("cannot determine the path of the token file (%w): set HIZO_TOKEN_FILE", err)

@@ -21,8 +21,8 @@ func (d *Duration) UnmarshalText(text []byte) error {
 // Seconds returns d in seconds, rounded up, because 0 selects the default in many requests.
 func (d Duration) Seconds() int64 { return int64((time.Duration(d) + time.Second - 1) / time.Second) }
 
-// Time is an argument that is a point in time, in Unix milliseconds: a date, a time, or how long
-// ago.
+// Time is a command-line argument for a point in time, stored as Unix milliseconds. It accepts a
+// date, a time, or a duration before now.
 type Time int64
 
 // UnmarshalText implements encoding.TextUnmarshaler.

@@ -9,7 +9,7 @@
 //	several lines"
 //	REFERENCE=hizo://vault/path#field
 //
-// Variables are not expanded: a '$' stays a '$'. Each name may occur once.
+// Variables are not expanded: '$' is a literal character. Each name may occur only once.
 package dotenv
 
 import (
@@ -18,13 +18,13 @@ import (
 	"unicode/utf8"
 )
 
-// Limits of a file.
+// Limits of an environment file.
 const (
-	MaxFile      = 1 << 20 // bytes
+	MaxFile      = 1 << 20 // maximum file size, in bytes
 	MaxVariables = 4096
 )
 
-// Variable of a file.
+// Variable is a variable defined in an environment file.
 type Variable struct {
 	Name, Value string
 	Line        int
@@ -39,7 +39,7 @@ type Error struct {
 
 func (e *Error) Error() string { return fmt.Sprintf("line %d: %s", e.Line, e.Reason) }
 
-// ValidName reports whether s is a valid name of a variable in all shells.
+// ValidName reports whether s is a valid variable name in all shells.
 func ValidName(s string) bool {
 	for i, c := range []byte(s) {
 		switch {
@@ -52,7 +52,7 @@ func ValidName(s string) bool {
 	return s != ""
 }
 
-// Parse reads a file.
+// Parse parses the text of an environment file.
 func Parse(text string) ([]Variable, error) {
 	p := &parser{text: strings.TrimPrefix(text, "\ufeff"), line: 1}
 	switch {
@@ -151,7 +151,8 @@ func (p *parser) variable() (Variable, error) {
 	return v, nil
 }
 
-// plain removes a comment. A comment begins after white space, because references contain a '#'.
+// plain strips a trailing comment from an unquoted value. A '#' starts a comment only after white
+// space, because secret references also contain '#'.
 func plain(s string) string {
 	if strings.HasPrefix(s, "#") {
 		return ""

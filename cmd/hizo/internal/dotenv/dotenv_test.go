@@ -75,7 +75,8 @@ func TestParseErrorsNameTheLineAndNotTheText(t *testing.T) {
 	}
 }
 
-// Whatever is accepted can be put into an environment, and survives being written in single quotes.
+// Every variable that Parse accepts is valid in an environment, and round-trips when written in
+// single quotes.
 func FuzzParse(f *testing.F) {
 	f.Add("A=1\nexport B='x\ny' # c\nC=\"\\n\"")
 	f.Add("A=hizo://v/p#f")
@@ -100,7 +101,7 @@ func FuzzParse(f *testing.F) {
 			t.Fatalf("written again: %v", err)
 		}
 		for i := range vars {
-			if strings.Contains(vars[i].Value, "\r\n") { // line ends of the file are normalized
+			if strings.Contains(vars[i].Value, "\r\n") { // Parse normalizes line endings, so this value cannot round-trip
 				continue
 			}
 			if back[i].Name != vars[i].Name || back[i].Value != vars[i].Value {

@@ -44,8 +44,8 @@ type StopFlags struct {
 	Keep   []cli.SecretName `placeholder:"VAULT/PATH" help:"Do not rotate these secrets."`
 }
 
-// Stop disables the principal and rotates what it received. It disables first, so that the list
-// of received values is final.
+// Stop disables the principal and rotates the secrets that it received. It disables the principal
+// first, so that the list of received secrets is final.
 func (c *StopFlags) Stop(s *cli.Session, cl *client.Client, principal string) error {
 	stopped, err := cl.Identities().Stop(s.Ctx, &hizov1.StopIdentityRequest{Principal: principal, Reason: c.Reason})
 	if err != nil {
@@ -108,7 +108,7 @@ func (c *StopFlags) values(s *cli.Session, cl *client.Client, principal string) 
 	}
 }
 
-// Show shows the user or workload that a call returned, or returns the call's error.
+// Show prints the user or workload that an RPC returned, or returns err if the RPC failed.
 func Show(s *cli.Session, i *hizov1.Identity, err error) error {
 	return s.ShowResult(i, err, Table(i))
 }

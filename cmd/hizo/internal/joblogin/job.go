@@ -24,14 +24,15 @@ func (c *Job) byCertificate(s *cli.Session, cfg client.Config) (*client.Client, 
 	return c.tokens.connect(s, cfg)
 }
 
-// reloginMargin is how long before a token's maximum expiry the secret id is used for a new login.
-// It is longer than the interval between renewals.
+// reloginMargin is how long before a token's maximum expiry the job logs in again with its secret
+// ID. It is longer than the interval between token renewals.
 const reloginMargin = 2 * time.Hour
 
 var errCredentialExhausted = errors.New("the credential of this job allows no further login")
 
-// bySecretID logs in with a secret id. Until the secret id expires, this process can use it to
-// replace its token, because only this process knows the client key.
+// bySecretID logs in with a secret ID. Until the secret ID expires, this process can reuse it to
+// replace its token. No other process can, because the reuse requires the client key of the first
+// login.
 func (c *Job) bySecretID(s *cli.Session, cfg client.Config) (*client.Client, error) {
 	request, err := secretIDRequest(s, c.LoginWorkload, c.SecretIDFile, 0)
 	if err == nil {
@@ -63,8 +64,8 @@ func (t *workloadTokens) connect(s *cli.Session, cfg client.Config) (_ *client.C
 	return s.Client, err
 }
 
-// refresh logs in again. If that fails, it renews the token: the identity of a CI job, for example,
-// lasts only minutes.
+// refresh logs in again. If the login fails, it renews the current token instead, because some
+// identities, such as that of a CI job, are valid for only minutes.
 func (t *workloadTokens) refresh(ctx context.Context) error {
 	response, err := t.login(ctx)
 	if err == nil {
@@ -83,7 +84,7 @@ func (t *workloadTokens) refresh(ctx context.Context) error {
 // done or the token has expired.
 func (t *workloadTokens) keepAlive(ctx context.Context, note func(format string, args ...any)) {
 	for values.Sleep(ctx, retryLogin) {
-		_, _ = t.get(ctx) // it fails only after the token has expired
+		_, _ = t.get(ctx) // get fails only after the token has expired
 		t.mu.Lock()
 		over := !t.now().Before(t.expires)
 		t.mu.Unlock()
@@ -94,8 +95,9 @@ func (t *workloadTokens) keepAlive(ctx context.Context, note func(format string,
 	}
 }
 
-// KeepAlive reports how long the login can be renewed, and renews it in the background until ctx is
-// done. The returned channel is closed after that report, or if the cluster does not respond.
+// KeepAlive tells the user how long the token can be renewed, and renews it in the background until
+// ctx is done. The returned channel is closed after that message, or if the cluster does not
+// respond.
 func (c *Job) KeepAlive(ctx context.Context, s *cli.Session, note func(format string, args ...any)) <-chan struct{} {
 	reported := make(chan struct{})
 	t := c.tokens
@@ -121,13 +123,14 @@ func (c *Job) KeepAlive(ctx context.Context, s *cli.Session, note func(format st
 
 // TokenState describes the token of a job.
 type TokenState struct {
-	Replaced      bool      // the last refresh logged in again instead of renewing the token
+	Replaced      bool      // whether the last refresh logged in again instead of renewing the token
 	Expires       time.Time // expiry of the token
 	CredentialEnd time.Time // expiry of the credential that can obtain further tokens
 }
 
-// ForceRefresh refreshes the token as if it expired in a minute. With atMaximum, it also acts as if
-// the token could not be renewed beyond that. Tests use it instead of waiting for hours.
+// ForceRefresh refreshes the token as if it were to expire in a minute. If atMaximum is true, that
+// expiry is also treated as the token's maximum. Tests use ForceRefresh instead of waiting for
+// hours.
 func (c *Job) ForceRefresh(ctx context.Context, atMaximum bool) (TokenState, error) {
 	t := c.tokens
 	t.mu.Lock()

@@ -12,8 +12,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// The cluster cannot distinguish a broker from a job that has stolen the broker's credential. This
-// file detects the ways in which a job could obtain it.
+// The cluster cannot distinguish the credential proxy (the broker) from a job that has stolen the
+// proxy's login credential. This file detects the ways in which a job could obtain that credential.
 
 // CheckExposure returns an error that describes how a job running as uid could obtain this
 // process's credential, or nil if it finds no way.
@@ -63,9 +63,9 @@ func (c *Job) loginFile(s *cli.Session) string {
 	return path
 }
 
-// checkNoCopy returns an error if a job of this user could find the credential in the environment
-// or arguments of any process, from which pipes are often filled. Only the first call checks,
-// before the job starts.
+// checkNoCopy returns an error if the credential appears in the environment or arguments of a
+// process that a job of this user could inspect. That often happens when the credential is piped in
+// from a variable. Only the first call, before the job starts, performs the check.
 func (w *Federated) checkNoCopy(credential string) error {
 	if !w.RefuseCopies {
 		return nil
@@ -75,15 +75,15 @@ func (w *Federated) checkNoCopy(credential string) error {
 		return fmt.Errorf("--untrusted: the job could read %s, which holds what hizo logs in with: pass it through the pipe only", where)
 	}
 	credential = strings.TrimSpace(credential)
-	for _, entry := range os.Environ() { // HardenProcess has made our own /proc entry unreadable
+	for _, entry := range os.Environ() { // read our own environment directly: HardenProcess made its /proc entry unreadable
 		if variable, value, _ := strings.Cut(entry, "="); strings.Contains(value, credential) {
 			return refuse("the variable " + variable)
 		}
 	}
-	processes, _ := filepath.Glob("/proc/[0-9]*") // the pattern is valid
+	processes, _ := filepath.Glob("/proc/[0-9]*") // Glob fails only for an invalid pattern
 	for _, dir := range processes {
 		for _, path := range []string{dir + "/environ", dir + "/cmdline"} {
-			if text, _ := os.ReadFile(path); strings.Contains(string(text), credential) { // the job would get the same error
+			if text, _ := os.ReadFile(path); strings.Contains(string(text), credential) { // a file that we cannot read is also unreadable for the job
 				return refuse(path)
 			}
 		}

@@ -9,9 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// readableBy returns the resolved path of a file if uid might be able to read it after this process
-// has, and otherwise "". The groups of a future process are unknown, so any group permission
-// counts. That also covers ACLs, whose mask uses the same bits.
+// readableBy returns the resolved path of a file if the given user might be able to read the file
+// after this process has read it, and otherwise "". The groups of a future process are unknown, so
+// any group permission counts as readable. That also covers ACLs, whose mask uses the group bits.
 func readableBy(uid int, path string) string {
 	if path == "-" {
 		path = "/proc/self/fd/0"
@@ -19,7 +19,7 @@ func readableBy(uid int, path string) string {
 	var st unix.Stat_t
 	var fs unix.Statfs_t
 	if unix.Stat(path, &st) != nil || unix.Statfs(path, &fs) != nil {
-		return path // it may appear before the login
+		return path // the file may be created before the login
 	}
 	if fs.Type == unix.PIPEFS_MAGIC || fs.Type == unix.SOCKFS_MAGIC || st.Mode&unix.S_IFMT == unix.S_IFCHR {
 		return "" // reading consumes the data; this excludes named pipes, whose writer may also serve the next reader
@@ -38,7 +38,7 @@ func readableBy(uid int, path string) string {
 		return ""
 	}
 	if st.Nlink > 1 || strings.HasPrefix(path, "/proc/") {
-		return path // the directories of its other hard links are unknown
+		return path // the file has other hard links, in unknown directories
 	}
 	for dir := filepath.Dir(path); dir != "/" && dir != "."; dir = filepath.Dir(dir) {
 		if unix.Stat(dir, &st) == nil && closed(0o011) {

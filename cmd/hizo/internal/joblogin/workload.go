@@ -30,8 +30,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// Federated has the flags for logging in with an identity that the machine has already, from
-// Kubernetes, a CI system or SPIFFE. That identity and the token that it is exchanged for stay in
+// Federated holds the flags for logging in with an existing platform identity, from Kubernetes, a
+// CI system or SPIFFE. That identity and the Hizo token that it is exchanged for are kept only in
 // memory.
 type Federated struct {
 	WorkloadToken string `xor:"who" placeholder:"FILE" help:"Log in as a workload with the signed token (JWT) in this file; - for standard input. Without another login: HIZO_WORKLOAD_TOKEN_FILE."`
@@ -52,11 +52,11 @@ const kubernetesToken = "/var/run/secrets/hizo/token"
 
 // Limits for fetching identities.
 const (
-	maxIdentity     = 16 << 10 // bytes; matches the server's limit
+	maxIdentity     = 16 << 10 // maximum size of an identity token, in bytes; matches the server's limit
 	identityTimeout = 10 * time.Second
 )
 
-// Given reports whether one of these flags was used.
+// Given reports whether any federated login flag was set.
 func (w *Federated) Given() bool {
 	return w.WorkloadToken != "" || w.Kubernetes || w.GitHub || w.GitLab != "" || w.SPIFFE || w.SPIFFEJWT
 }
@@ -70,7 +70,7 @@ func (w *Federated) FromEnvironment(s *cli.Session) bool {
 	return w.WorkloadToken != ""
 }
 
-// Login logs in once, over a connection of its own.
+// Login logs in once, over a separate connection.
 func (w *Federated) Login(
 	ctx context.Context, s *cli.Session, cfg client.Config, ttl int64,
 ) (*hizov1.LoginResponse, error) {
@@ -105,11 +105,11 @@ func (w *Federated) loginToken(
 	})
 }
 
-// NewClientKey generates the key for one login. If the response is lost and the request is retried,
-// the key proves that the same client is retrying.
+// NewClientKey generates the random client key for one login. If the response is lost and the
+// request is retried, the key proves that the same client is retrying.
 func NewClientKey() []byte {
 	key := make([]byte, 32)
-	rand.Read(key) // never fails
+	rand.Read(key) // rand.Read never returns an error
 	return key
 }
 
@@ -248,7 +248,7 @@ func githubToken(ctx context.Context, audience string) (string, error) {
 	resp, err := cl.Do(req)
 	if err != nil {
 		if e, ok := errors.AsType[*url.Error](err); ok {
-			err = e.Err // without the URL, which may hold secrets
+			err = e.Err // drop the URL, which may contain secrets
 		}
 		return "", fmt.Errorf("no token came from GitHub: %w", err)
 	}
@@ -266,12 +266,11 @@ func githubToken(ctx context.Context, audience string) (string, error) {
 	return tokenFrom([]byte(response.Value), nil)
 }
 
-// connectAndLogin returns a client that has logged in over its own connection, and logs in again
-// shortly before a token expires. Each login reads the machine's identity again, because projected
-// tokens and SVIDs are replaced from time to time.
+// connectAndLogin returns a logged-in client, which logs in again shortly before its token expires.
+// Each login reads the machine's identity again, because projected tokens and SVIDs are rotated.
 func (w *Federated) connectAndLogin(s *cli.Session, cfg client.Config, tokens *workloadTokens) (*client.Client, error) {
 	cfg.Token = tokens.get
-	var svid atomic.Pointer[tls.Certificate] // set during the first login only
+	var svid atomic.Pointer[tls.Certificate] // client certificate; set only during the first login
 	if w.SPIFFE {
 		cert, err := fetchSVID(s.Ctx)
 		if err != nil {
@@ -288,7 +287,7 @@ func (w *Federated) connectAndLogin(s *cli.Session, cfg client.Config, tokens *w
 	tokens.auth = cl.Auth()
 	tokens.login = func(ctx context.Context) (*hizov1.LoginResponse, error) {
 		switch {
-		case w.WorkloadToken == "-" && tokens.token != "": // standard input belongs to the command now
+		case w.WorkloadToken == "-" && tokens.token != "": // standard input cannot be read again: the command has inherited it
 			return nil, errCredentialExhausted
 		case !w.SPIFFE:
 			return w.loginToken(ctx, s, cfg, cl, 0)
@@ -304,23 +303,25 @@ func (w *Federated) connectAndLogin(s *cli.Session, cfg client.Config, tokens *w
 	return cl, nil
 }
 
-// workloadTokens keeps one valid token.
+// workloadTokens is a token source that keeps a workload's token valid by logging in again or
+// renewing it.
 type workloadTokens struct {
 	login           func(ctx context.Context) (*hizov1.LoginResponse, error)
 	now             func() time.Time
-	auth            hizov1.AuthServiceClient // for renewals; nil disables them
-	needsValidToken bool                     // a new login requires an unexpired token
+	auth            hizov1.AuthServiceClient // client for token renewals; nil disables renewal
+	needsValidToken bool                     // whether a new login requires an unexpired token
 
 	mu      sync.Mutex
 	token   string
-	renew   time.Time // from this time on, log in again
+	renew   time.Time // time after which the token is refreshed
 	expires time.Time
-	// In Unix seconds: the token's maximum expiry including renewals, and the expiry of the
-	// credential that obtains further tokens.
+	// maxExpiry is the latest expiry that renewals can give the token. credentialEnd is the expiry
+	// of the login credential. Both are Unix times in seconds.
 	maxExpiry, credentialEnd int64
 }
 
-// loginQueueTimeout is how long a job waits for its turn when many jobs log in from one address.
+// loginQueueTimeout is how long a job waits in the login queue when many jobs log in from one
+// address.
 const loginQueueTimeout = 10 * time.Minute
 
 // retryLogin is the pause after a failed login while the old token is still valid.
@@ -347,8 +348,8 @@ func (t *workloadTokens) get(ctx context.Context) (string, error) {
 	return t.token, nil
 }
 
-// Job has the login flags of commands that run in jobs. Without any of them, the token file is
-// used.
+// Job holds the login flags of commands that run in jobs. If none of the flags is set, the token
+// file is used.
 type Job struct {
 	Federated
 	LoginWorkload string `xor:"who" placeholder:"NAME" help:"Log in as this workload with a one-time secret id. The token stays in memory."`
@@ -357,10 +358,10 @@ type Job struct {
 	Key           string `and:"cert" type:"path" placeholder:"FILE" help:"The certificate's private key (PEM)."`
 	KeepIdentity  bool   `help:"Leave the identity that GitHub, GitLab, Kubernetes or SPIFFE gives this job in the command's environment. The command can then log in as this workload."`
 
-	tokens *workloadTokens // set by connect; nil: the token file is used
+	tokens *workloadTokens // token source, set when connecting; nil if the token file is used
 }
 
-// InheritedEnv is the environment that a command gets from this process.
+// InheritedEnv returns the environment that a command inherits from this process.
 func (c *Job) InheritedEnv() []string {
 	return slurm.ExportAll(values.WithoutCredentials(os.Environ(), c.KeepIdentity, c.GitLab))
 }
@@ -397,7 +398,8 @@ func WithSecretID(
 	return cl.Auth().LoginWorkload(ctx, request)
 }
 
-// secretIDRequest reads the secret id from a file. Without a file it asks for the secret id.
+// secretIDRequest builds a login request with the secret ID from a file. If no file is given, it
+// prompts for the secret ID.
 func secretIDRequest(s *cli.Session, workload, file string, ttl int64) (*hizov1.LoginWorkloadRequest, error) {
 	var id []byte
 	var err error
@@ -418,8 +420,9 @@ func secretIDRequest(s *cli.Session, workload, file string, ttl int64) (*hizov1.
 	}, nil
 }
 
-// WithCertificate logs in with cfg.Certificate, which is an X.509-SVID or a certificate of the
-// cluster's CA. as selects the workload of an SVID. ttl is in seconds, and 0 means the default.
+// WithCertificate logs in with cfg.Certificate, which is an X.509-SVID or a certificate issued by
+// the cluster's CA. For an SVID, the argument "as" selects the workload. The TTL is in seconds, and
+// 0 means the default.
 func WithCertificate(ctx context.Context, cfg client.Config, as string, ttl int64) (*hizov1.LoginResponse, error) {
 	if cert, err := cfg.Certificate(); err == nil && isSVID(cert) {
 		return loginSPIFFE(ctx, cfg, cert, as, ttl)

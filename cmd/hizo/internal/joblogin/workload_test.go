@@ -10,8 +10,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// A token is used until it is nearly over, then the machine logs in again; while that fails it is
-// used to its end.
+// A token is reused until shortly before it expires, and then the workload logs in again. While the
+// login fails, the old token is used until it expires.
 func TestWorkloadTokensStayAlive(t *testing.T) {
 	now := time.Unix(1_800_000_000, 0)
 	logins, failing := 0, false

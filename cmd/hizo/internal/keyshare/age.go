@@ -13,10 +13,11 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 )
 
-// Each key holder has an age identity. The key holder's share of the key that unseals the cluster
-// is encrypted to it.
+// Each key holder has an age identity (a private key). The holder's Shamir share of the unseal key
+// is encrypted to that identity.
 
-// ParseRecipients reads the --operator flags. Each is an age recipient, or @FILE with one in it.
+// ParseRecipients parses the --operator flags. Each value is an age recipient, or @FILE for a file
+// that contains a recipient.
 func ParseRecipients(flags []string) ([]string, error) {
 	var out []string
 	for _, f := range flags {
@@ -42,7 +43,7 @@ func ParseRecipients(flags []string) ([]string, error) {
 	return out, nil
 }
 
-// isAge reports whether age encrypted the file, with or without armor.
+// isAge reports whether b is an age-encrypted file, binary or armored.
 func isAge(b []byte) bool {
 	b = bytes.TrimSpace(b)
 	return bytes.HasPrefix(b, []byte(armor.Header)) || bytes.HasPrefix(b, []byte("age-encryption.org/"))

@@ -9,7 +9,7 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 )
 
-// Flags say where the key holders' shares are.
+// Flags are the flags that locate the key holders' unseal shares.
 type Flags struct {
 	File      []string `arg:"" optional:"" type:"path" help:"Files with one share each, as with --share-file."`
 	ShareFile []string `type:"path" sep:"none" placeholder:"FILE" help:"File with a share, encrypted or not; may be repeated (default: ask, or read standard input)."`

@@ -10,14 +10,14 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/ramdir"
 )
 
-// BrokerFlags are the flags of commands that serve upstreams to jobs.
+// BrokerFlags are the flags of commands that run the credential proxy for jobs.
 type BrokerFlags struct {
 	Untrusted bool          `help:"Refuse to start if a job could read what hizo logs in with, or the memory of hizo."`
 	Drain     time.Duration `placeholder:"DURATION" help:"This long after a rotation, close the connections to upstreams that still use the old value, each when it is idle (default: 1m for leases and rotations that disconnect, otherwise never)."`
 }
 
-// NewBroker returns a broker and a function that closes it. Its sockets are created in the
-// directory under, or on any tmpfs if under is "".
+// NewBroker returns a broker and a function that closes it. The broker's sockets are created below
+// the given directory, or on any tmpfs if the directory is "".
 func (f *BrokerFlags) NewBroker(
 	s *cli.Session, cl *client.Client, execution, under string, note func(format string, args ...any),
 ) (*broker.Broker, func()) {
@@ -36,7 +36,7 @@ func (f *BrokerFlags) NewBroker(
 			note("hizo: could not notify the cluster that this broker has stopped (%v): its leases last until they expire", err)
 		}
 		if dir != nil {
-			_ = dir.Close() // it holds no secrets, and the next run removes what is left
+			_ = dir.Close() // the directory holds no secrets, and the next run removes any leftovers
 		}
 	}
 }

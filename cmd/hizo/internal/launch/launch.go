@@ -1,5 +1,5 @@
-// Package launch has what `hizo run` and `hizo agent` share to start a command: process hardening,
-// files in memory, the credential proxy, and the exit codes of shells.
+// Package launch holds the code that `hizo run` and `hizo agent` share to start a command: process
+// hardening, in-memory files, the credential proxy, and shell exit codes.
 package launch
 
 import (
@@ -18,7 +18,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// startAdvice suggests how to invoke a command that a shell would have started, or returns "".
+// startAdvice returns a hint on how to invoke a command that failed to start but would have started
+// from a shell. It returns "" if there is no hint.
 func startAdvice(command string, err error) string {
 	switch {
 	case cli.OnWindows && strings.EqualFold(filepath.Ext(command), ".ps1"):
@@ -35,7 +36,7 @@ const (
 	exitNotFound      = 127
 )
 
-// closeTimeout limits how long the end of a run waits for the cluster.
+// closeTimeout limits how long the cleanup after a run waits for the cluster.
 const closeTimeout = 10 * time.Second
 
 // CloseSource revokes the leases and unregisters the consumer.
@@ -74,7 +75,7 @@ func CannotStart(s *cli.Session, command string, err error) error {
 	return &cli.ExitError{Code: exitNotExecutable}
 }
 
-// SweepFiles removes the files that killed runs have left in memory.
+// SweepFiles removes the in-memory secret files that killed runs have left behind.
 func SweepFiles(s *cli.Session, under ...string) {
 	if err := ramdir.Sweep(under...); err != nil {
 		s.Note("warning: the files of a killed run could not be removed from memory: %v", err)

@@ -8,11 +8,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// HardenProcess keeps the values out of core dumps and away from debuggers of the same user. The
-// command itself is not affected: exec resets the setting.
+// HardenProcess keeps secret values out of core dumps and away from debuggers of the same user. The
+// child command is not affected, because exec resets the setting.
 func HardenProcess() { _ = unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0) } // best effort
 
-// MemoryFile creates a read-only file in memory, without a name. It is gone when its last
+// MemoryFile creates an anonymous, read-only file in memory. The file is freed when its last
 // descriptor is closed.
 func MemoryFile(label string, content []byte, mode os.FileMode) (*os.File, error) {
 	fd, err := unix.MemfdCreate("hizo-"+label, unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
@@ -23,7 +23,7 @@ func MemoryFile(label string, content []byte, mode os.FileMode) (*os.File, error
 	if _, err := f.Write(content); err != nil {
 		return nil, errors.Join(fmt.Errorf("fill a file in memory: %w", err), f.Close())
 	}
-	if err := f.Chmod(mode); err != nil { // it starts as 0777, which ssh and libpq reject
+	if err := f.Chmod(mode); err != nil { // the initial mode is 0777, which ssh and libpq reject
 		return nil, errors.Join(fmt.Errorf("set the mode of a file in memory: %w", err), f.Close())
 	}
 	const seals = unix.F_SEAL_SEAL | unix.F_SEAL_SHRINK | unix.F_SEAL_GROW | unix.F_SEAL_WRITE
@@ -33,5 +33,6 @@ func MemoryFile(label string, content []byte, mode os.FileMode) (*os.File, error
 	return f, nil
 }
 
-// DescriptorPath is the path of f for a process that has it open under the same number.
+// DescriptorPath returns the path through which a process that inherited f under the same
+// descriptor number can open it.
 func DescriptorPath(f *os.File) string { return fmt.Sprintf("/proc/self/fd/%d", f.Fd()) }

@@ -1,10 +1,10 @@
 // Package mask hides known values in a stream.
 //
-// A Masker looks for all values at once (Aho and Corasick, 1975) and replaces everything that
-// belongs to one of them. So no part of two overlapping values remains, and the result does not
-// depend on how the stream is cut into writes. Bytes that may be the beginning of a value are held
-// back until the next bytes decide, however long that takes. Otherwise a value that is written in
-// two halves would pass.
+// A Masker searches for all values at once (Aho and Corasick, 1975) and replaces every byte that is
+// part of a match. Overlapping values are therefore hidden completely, and the result does not
+// depend on how the stream is split into writes. Bytes that could be the start of a value are
+// buffered, without a timeout, until later bytes confirm or rule out the match. Otherwise a value
+// that is written in two halves would leak.
 package mask
 
 import (
@@ -15,11 +15,11 @@ import (
 	"github.com/hizo/hizo/api/name/spelling"
 )
 
-// Replacement is written for one value, or for several without a gap between them.
+// Replacement is written in place of a masked value, or of several adjacent values.
 const Replacement = "****"
 
-// piece is the greatest length of a pattern, in bytes, and so of the output that is held back.
-// Longer values are hidden in pieces.
+// piece is the maximum length of a pattern in bytes, which also bounds the buffered output. Longer
+// values are split into several patterns.
 const piece = 4 << 10
 
 // Patterns are the byte strings to hide. They hold secret values, so Wipe them after use.
@@ -31,15 +31,15 @@ type Patterns struct {
 // node is a node of the trie. Its children are a linked list, because most nodes have one child
 // only.
 type node struct {
-	child, sibling int32 // 0: none (node 0 is the root, nobody's child)
+	child, sibling int32 // node indexes; 0 means none, because the root (node 0) is never a child
 	fail           int32
 	depth          int32
-	match          int32 // length of the longest pattern that ends here, 0: none
+	match          int32 // length of the longest pattern that ends at this node, or 0
 	b              byte
 }
 
-// New creates the patterns that hide these values: themselves, with line ends as a terminal writes
-// them, their single lines, and their base64, URL, hexadecimal, JSON and Go encodings.
+// New builds the patterns that mask the given values. Each value is matched verbatim, with terminal
+// line endings, line by line, and in its base64, URL, hexadecimal, JSON and Go encodings.
 func New(values ...[]byte) *Patterns {
 	p := &Patterns{nodes: make([]node, 1)}
 	for _, v := range values {
@@ -60,7 +60,8 @@ func New(values ...[]byte) *Patterns {
 
 func (p *Patterns) add(pattern []byte) {
 	if len(pattern) > piece {
-		// Make pieces of equal length. A very short last piece would hide ordinary text.
+		// Split the pattern into pieces of equal length. A very short last piece would also match
+		// ordinary text.
 		n := (len(pattern) + piece - 1) / piece
 		for part := range slices.Chunk(pattern, (len(pattern)+n-1)/n) {
 			p.add(part)
@@ -96,7 +97,8 @@ func (p *Patterns) step(at int32, b byte) int32 {
 	return 0
 }
 
-// next returns the state after a byte: the longest end of the text so far that begins a pattern.
+// next returns the state after reading a byte: the node of the longest suffix of the input that is
+// a prefix of a pattern.
 func (p *Patterns) next(at int32, b byte) int32 {
 	for {
 		if n := p.step(at, b); n != 0 || at == 0 {
@@ -136,9 +138,9 @@ type Masker struct {
 
 	mu      sync.Mutex
 	at      int32
-	pending []byte // bytes that may belong to a value; at most as many as the state is deep
-	hidden  []bool // for each byte of pending
-	open    bool   // the last byte of the output belongs to a Replacement
+	pending []byte // buffered bytes that may belong to a value; no longer than the depth of the current trie node
+	hidden  []bool // whether each pending byte is masked
+	open    bool   // whether the output currently ends with a Replacement
 	out     []byte
 }
 
@@ -154,8 +156,8 @@ func (m *Masker) Write(b []byte) (int, error) {
 		m.pending = append(m.pending, c)
 		m.hidden = append(m.hidden, false)
 		state := &m.p.nodes[m.at]
-		// If a pattern of length L ends here, the state before this byte was at least L-1 deep. So
-		// all bytes of the pattern are still pending.
+		// If a pattern of length L ends here, the previous state had a depth of at least L-1, so
+		// all bytes of the pattern are still buffered.
 		for i := len(m.hidden) - int(state.match); i < len(m.hidden); i++ {
 			m.hidden[i] = true
 		}

@@ -14,7 +14,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/mask"
 )
 
-// through sends text in chunks of the given sizes (the last repeats).
+// through writes text to a Masker in chunks of the given sizes, repeating the last size, and
+// returns the output.
 func through(t testing.TB, p *mask.Patterns, text string, sizes ...int) string {
 	t.Helper()
 	var out bytes.Buffer
@@ -61,8 +62,8 @@ func TestMasks(t *testing.T) {
 	}
 }
 
-// Basic authentication hides "user:password" in base64, where the password starts at any of three
-// alignments.
+// HTTP basic authentication encodes "user:password" in base64, where the password can start at any
+// of three alignments.
 func TestMasksInsideBase64(t *testing.T) {
 	value := "correct horse battery"
 	p := mask.New([]byte(value))
@@ -85,7 +86,7 @@ func TestOverlappingValues(t *testing.T) {
 	}
 }
 
-// What is held back is what may still become a value, and no more.
+// The Masker buffers only bytes that could be the start of a value.
 func TestHoldsBackOnlyBeginnings(t *testing.T) {
 	var out bytes.Buffer
 	m := mask.New([]byte("hunter2")).Masker(&out)
@@ -132,19 +133,19 @@ func TestWriteErrorsAreReported(t *testing.T) {
 	}
 }
 
-// No value comes through, for any values, any text and any cut into writes, and the cut makes no
-// difference.
+// No value appears in the output, for any values and any text, and the output does not depend on
+// how the text is split into writes.
 func FuzzMask(f *testing.F) {
 	f.Add("hunter2", "unter", "say hunter2 and hunhunter2ter2", uint64(1))
 	f.Add("abab", "ba", "abababab", uint64(2))
 	f.Add("a\nbcde\nf", "", "a\r\nbcde\r\nf a\nbcde\nf", uint64(3))
 	f.Fuzz(func(t *testing.T, a, b, text string, seed uint64) {
-		// A value that is made of the replacement's characters can't be told from it.
+		// A value that contains '*' can be indistinguishable from the replacement text.
 		if strings.Contains(a+b, "*") {
 			return
 		}
 		r := rand.New(rand.NewPCG(seed, 0))
-		text += a + text + b + a // both do occur
+		text += a + text + b + a // make sure that both values occur in the text
 		p := mask.New([]byte(a), []byte(b))
 		whole := through(t, p, text, len(text))
 		sizes := make([]int, 8)

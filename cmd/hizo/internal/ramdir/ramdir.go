@@ -27,8 +27,8 @@ const GuardCommand = "__guard"
 // prefix starts the name of every directory. The guard removes no other directories.
 const prefix = "hizo-run-"
 
-// onDisk is true on macOS and Windows, which have no tmpfs. Any directory will do there, and the
-// caller has to tell the user.
+// onDisk is true on macOS and Windows, which have no tmpfs. Any directory is accepted there, and
+// the caller must warn the user that the files are on disk.
 const onDisk = runtime.GOOS != "linux"
 
 // ErrNoMemory means that there is no writable tmpfs.
@@ -37,9 +37,9 @@ var ErrNoMemory = errors.New("no file system in memory (tmpfs) is writable: moun
 // Dir is a private directory in memory.
 type Dir struct {
 	path      string
-	guardPipe *os.File // the guard removes the directory when this is closed
+	guardPipe *os.File // closing this pipe makes the guard process remove the directory
 	guard     *exec.Cmd
-	lock      *os.File // protects the directory from Sweep
+	lock      *os.File // lock that protects the directory from Sweep
 }
 
 // candidates returns the directories where a user normally has a tmpfs.
@@ -50,8 +50,8 @@ func candidates() []string {
 	return []string{os.Getenv("XDG_RUNTIME_DIR"), fmt.Sprintf("/run/user/%d", os.Getuid()), "/dev/shm"}
 }
 
-// New creates a directory below the given one, which must be on a tmpfs. For "" it looks for a
-// tmpfs.
+// New creates a private directory below the given directory, which must be on a tmpfs. If the
+// argument is "", New looks for a writable tmpfs.
 func New(under string) (*Dir, error) {
 	where := []string{under}
 	if under == "" {
@@ -104,7 +104,7 @@ func (d *Dir) startGuard() error {
 	return nil
 }
 
-// Path returns the path of a file.
+// Path returns the path of the named file in the directory.
 func (d *Dir) Path(name string) string { return filepath.Join(d.path, name) }
 
 // Write replaces a file atomically.
@@ -132,7 +132,7 @@ func (d *Dir) Close() error {
 	err := removeAll(d.path)
 	d.lock.Close()
 	d.guardPipe.Close()
-	_ = d.guard.Wait() // it exits because its pipe is closed
+	_ = d.guard.Wait() // the guard exits because its pipe is closed
 	return err
 }
 

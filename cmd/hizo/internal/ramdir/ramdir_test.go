@@ -14,7 +14,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/ramdir"
 )
 
-// This binary is its own guard, and a process that makes a directory and waits to be killed.
+// TestMain lets the test binary also act as the guard process, and as a process that creates a
+// directory and waits to be killed.
 func TestMain(m *testing.M) {
 	if len(os.Args) == 3 && os.Args[1] == ramdir.GuardCommand {
 		if err := ramdir.Guard(os.Args[2], os.Stdin); err != nil {

@@ -47,7 +47,7 @@ func lock(path string) (*os.File, error) {
 func Sweep(under ...string) error {
 	var errs []error
 	for _, dir := range append(candidates(), under...) {
-		entries, _ := os.ReadDir(dir) // most candidates do not exist
+		entries, _ := os.ReadDir(dir) // most candidate directories do not exist
 		for _, e := range entries {
 			if strings.HasPrefix(e.Name(), prefix) && strings.HasSuffix(e.Name(), lockedSuffix) {
 				errs = append(errs, removeUnused(filepath.Join(dir, e.Name())))
@@ -60,7 +60,7 @@ func Sweep(under ...string) error {
 func removeUnused(path string) error {
 	f, err := lock(path)
 	if err != nil {
-		return nil // in use, gone, or of another user
+		return nil // the directory is in use, already removed, or owned by another user
 	}
 	defer f.Close()
 	var st unix.Stat_t

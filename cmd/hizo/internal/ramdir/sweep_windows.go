@@ -11,8 +11,9 @@ import (
 	"github.com/hizo/hizo/cmd/internal/atomicfile"
 )
 
-// lockSuffix names an empty file beside each directory. The file is open as long as the directory
-// is in use. Sweep removes it after the directory, so that a removal that fails is tried again.
+// lockSuffix is the suffix of the empty lock file next to each directory. The file stays open while
+// the directory is in use. Sweep removes the lock file last, so that a failed removal of the
+// directory is retried.
 const lockSuffix = ".lock"
 
 // hold locks a new directory until the returned file is closed, and returns the directory's path.
@@ -44,7 +45,7 @@ func removeUnused(path string) error {
 	const unshared = 0
 	lock, err := windows.CreateFile(name, windows.GENERIC_READ, unshared, nil, windows.OPEN_EXISTING, 0, 0)
 	if err != nil {
-		return nil // in use, gone, or of another user
+		return nil // the directory is in use, already removed, or owned by another user
 	}
 	if err := errors.Join(removeAll(path), windows.CloseHandle(lock)); err != nil {
 		return err
@@ -53,8 +54,8 @@ func removeUnused(path string) error {
 	return nil
 }
 
-// removeAll is os.RemoveAll. Wine 8 lacks a system call that os.RemoveAll needs, so there the files
-// are removed one by one.
+// removeAll is like os.RemoveAll. On Wine 8, which lacks a system call that os.RemoveAll needs, it
+// removes the files one by one.
 func removeAll(path string) error {
 	if err := os.RemoveAll(path); !errors.Is(err, windows.ERROR_INVALID_FUNCTION) {
 		return err

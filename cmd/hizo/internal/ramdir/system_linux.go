@@ -2,7 +2,7 @@ package ramdir
 
 import "golang.org/x/sys/unix"
 
-// executable is this program, even if its file was replaced since it started.
+// executable returns a path to this program that works even if its file was replaced after startup.
 func executable() string { return "/proc/self/exe" }
 
 func inMemory(dir string) bool {

@@ -4,5 +4,5 @@ package ramdir
 
 import "syscall"
 
-// detached keeps the signals of a terminal away from a process.
+// detached returns process attributes that shield a process from terminal signals.
 func detached() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setsid: true} }

@@ -20,8 +20,8 @@ func AddRecipients(t *cli.Table, r *hizov1.Rotation) {
 	}
 }
 
-// noteRecipients prints the recipients of the value that a rotation is replacing. before is the
-// state before the rotation started.
+// noteRecipients prints the identities that received the value that a rotation is replacing. It
+// takes the rotation's state from before the rotation started.
 func noteRecipients(s *cli.Session, before *hizov1.Rotation) {
 	unknown := false
 	for _, e := range before.GetRecipients() {

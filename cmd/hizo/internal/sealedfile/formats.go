@@ -28,7 +28,8 @@ func (f *finder) dotenv() error {
 	return nil
 }
 
-// json finds the strings of a JSON file. The decoder tells the offset at which each ends.
+// json finds the string values in a JSON file. It locates each string by the end offset that the
+// decoder reports.
 func (f *finder) json() error {
 	d := json.NewDecoder(strings.NewReader(f.text))
 	d.UseNumber()
@@ -51,7 +52,8 @@ func (f *finder) lineAt(offset int) int {
 	return 1 + strings.Count(f.text[:min(offset, len(f.text))], "\n")
 }
 
-// jsonValue reads one value. It returns a string to its caller, which knows the mapping around it.
+// jsonValue reads one JSON value. If the value is a string, it is returned as an entry, because
+// only the caller knows the enclosing object.
 func (f *finder) jsonValue(d *json.Decoder, key string) (*entry, error) {
 	before := int(d.InputOffset())
 	token, err := d.Token()
@@ -71,7 +73,7 @@ func (f *finder) jsonValue(d *json.Decoder, key string) (*entry, error) {
 				if err != nil {
 					return nil, err
 				}
-				inner = k.(string) // the decoder accepts nothing else
+				inner = k.(string) // the decoder accepts only strings as object keys
 			}
 			e, err := f.jsonValue(d, inner)
 			if err != nil {
@@ -151,8 +153,8 @@ func (f *finder) yamlNode(node ast.Node, key string) (*entry, error) {
 	case *ast.StringNode:
 		return f.yamlText(n.Value, n.GetToken().Position.Line, key), nil
 	case *ast.LiteralNode:
-		// The text of a block begins on the line after its indicator. An encrypted variable has one
-		// line.
+		// The text of a block scalar begins on the line after its indicator. An encrypted variable
+		// is always a single line.
 		return f.yamlText(strings.TrimRight(n.Value.Value, "\n"), n.GetToken().Position.Line+1, key), nil
 	}
 	return nil, f.group(entries)

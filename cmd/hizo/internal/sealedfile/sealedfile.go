@@ -1,8 +1,7 @@
 // Package sealedfile replaces encrypted variables in configuration files. All other bytes of a file
 // stay as they are: comments, order, quotes and line ends.
 //
-// An encrypted variable belongs to a variable, whose name is written before it in one of these
-// forms:
+// Each ciphertext belongs to a variable, whose name precedes it in one of these forms:
 //
 //	dotenv        NAME=hizo:v1:…
 //	YAML, JSON    NAME: hizo:v1:…                  the innermost key, in a list as well
@@ -21,13 +20,13 @@ import (
 	"github.com/hizo/hizo/api/sealedvalue"
 )
 
-// MaxFile limits a file, in bytes.
+// MaxFile is the maximum size of a file, in bytes.
 const MaxFile = 4 << 20
 
 // Format is the format of a file.
 type Format string
 
-// Formats.
+// Supported file formats.
 const (
 	Dotenv Format = "dotenv"
 	YAML   Format = "yaml"
@@ -40,7 +39,7 @@ type Value struct {
 	Sealed *sealedvalue.Sealed
 	Line   int
 
-	start int // offset of its text in the file, in bytes
+	start int // byte offset of the ciphertext in the file
 }
 
 // Error is a syntax error with its line number. It never quotes the file, which may contain
@@ -55,7 +54,7 @@ func (e *Error) Error() string { return fmt.Sprintf("line %d: %s", e.Line, e.Rea
 // ErrFormat means that the format of a file is unknown.
 var ErrFormat = errors.New("the file's name does not show its format: pass --as dotenv, yaml or json")
 
-// FormatOf returns the format that a file's name shows.
+// FormatOf infers the format of a file from its name.
 func FormatOf(path string) (Format, error) {
 	base := strings.ToLower(filepath.Base(path))
 	switch ext := filepath.Ext(base); {
@@ -93,7 +92,8 @@ func Find(format Format, text []byte) ([]Value, error) {
 	return f.found, nil
 }
 
-// Replace replaces the values that Find found in text by texts, which are in the same order.
+// Replace returns text with each of the values that Find returned replaced by the corresponding
+// element of texts.
 func Replace(text []byte, values []Value, texts []string) []byte {
 	var out []byte
 	at := 0
@@ -112,11 +112,11 @@ type finder struct {
 
 // entry is a string that may be an encrypted variable.
 type entry struct {
-	key   string // the innermost key above it
+	key   string // innermost mapping key that encloses the string
 	value string
 	line  int
 	start int // offset from which to search for the value in the file
-	end   int // offset at which to stop; 0: at the end of the line
+	end   int // offset at which the search stops; 0 means the end of the line
 }
 
 // add adds an entry to the found values if it is an encrypted variable.

@@ -13,7 +13,7 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// sealOf makes encrypted variables with names to tell them by.
+// sealOf returns a distinct encrypted variable for each name.
 func sealOf(t testing.TB, names ...string) map[string]string {
 	t.Helper()
 	key, err := hybrid.NewKey()
@@ -32,7 +32,7 @@ func sealOf(t testing.TB, names ...string) map[string]string {
 	return out
 }
 
-// fill puts encrypted variables in the place of <A>, <B> and <C>.
+// fill replaces the placeholders <A>, <B> and <C> in text with encrypted variables.
 func fill(text string, seals map[string]string) string {
 	for n, s := range seals {
 		text = strings.ReplaceAll(text, "<"+n+">", s)
@@ -40,13 +40,13 @@ func fill(text string, seals map[string]string) string {
 	return text
 }
 
-// Only the encrypted variables change: everything else stays as it is, to the byte.
+// Replace changes only the encrypted variables, and preserves all other bytes of the file.
 func TestReplaceKeepsEverythingElse(t *testing.T) {
 	old, fresh := sealOf(t, "A", "B", "C"), sealOf(t, "A", "B", "C")
 	for what, c := range map[string]struct {
 		format sealedfile.Format
 		text   string
-		found  string // names with lines
+		found  string // expected variable names with their line numbers
 	}{
 		"dotenv": {sealedfile.Dotenv, `# the database
 A=<A>   # sealed for ml/train
@@ -154,7 +154,7 @@ func TestFormatOf(t *testing.T) {
 	}
 }
 
-// Whatever the file: no panic, and putting back what was found changes nothing.
+// Find never panics, and replacing each found value with itself leaves the file unchanged.
 func FuzzFind(f *testing.F) {
 	seals := sealOf(f, "A", "B")
 	for _, text := range []string{

@@ -16,10 +16,10 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
 )
 
-// File is what Parse has read.
+// File is the parsed content of a secrets file.
 type File struct {
 	Format  string
-	Secrets map[string]Secret // by path relative to the import's destination; "" is the destination itself
+	Secrets map[string]Secret // secrets by path relative to the import's destination; "" is the destination itself
 	Notes   []string          // warnings for the user
 }
 
@@ -104,8 +104,8 @@ func (f *File) csv(text []byte) error {
 	return err
 }
 
-// documents reads JSON values that follow each other, as a tool prints them when it is called for
-// several secrets.
+// documents reads a sequence of concatenated JSON values, as produced by calling a tool once for
+// each secret.
 func (f *File) documents(text []byte, auto bool) error {
 	var docs []json.RawMessage
 	for d := json.NewDecoder(bytes.NewReader(text)); ; {
@@ -170,8 +170,8 @@ func Literal(doc []byte) (Secret, error) {
 	return f.Secrets[""], err
 }
 
-// members calls visit for each member of an object, in order. A map would hide that a name occurs
-// twice.
+// members calls visit for each member of a JSON object, in order. Decoding into a map would hide
+// duplicate names.
 func members(doc []byte, visit func(key string, value json.RawMessage) error) error {
 	d := json.NewDecoder(bytes.NewReader(doc))
 	if t, _ := d.Token(); t != json.Delim('{') {

@@ -1,15 +1,16 @@
 // Package secretfile reads and writes files that hold whole secrets: .env, JSON, YAML, and the
 // exports of other tools.
 //
-// One secret is one object. Several are an object of such objects, by their paths:
+// A single secret is a JSON object. Several secrets are an object that maps paths to such objects:
 //
 //	{"TOKEN": "text", "PORT": 5432, "KEY": {"$base64": "/wA="}}
 //	{"$secrets": {"app": {"TOKEN": "text"}, "db/main": {"password": "text"}}}
 //
-// {"$json": VALUE} is VALUE itself, for an object that could be mistaken for one of these forms.
+// {"$json": VALUE} stands for the JSON value VALUE. It escapes an object that could be mistaken for
+// one of these forms.
 //
-// Errors never repeat a value. The errors of the JSON and YAML libraries do, so only their
-// positions are passed on.
+// Errors never contain a secret value. Errors from the JSON and YAML libraries can, so only their
+// positions are reported.
 package secretfile
 
 import (
@@ -25,10 +26,10 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
 )
 
-// Secret is the content of one version.
+// Secret is the content of one secret version.
 type Secret struct {
 	Fields map[string][]byte
-	JSON   []string // sorted names of the fields that are JSON other than a string; null has no bytes
+	JSON   []string // sorted names of the fields that hold non-string JSON values; null is stored as empty
 }
 
 // Names returns the sorted names of the fields.
@@ -49,7 +50,7 @@ func (s Secret) Object() json.RawMessage {
 			out[field] = map[string]string{"$base64": base64.StdEncoding.EncodeToString(value)}
 		case isJSON && len(value) == 0:
 			out[field] = nil
-		case !isJSON || !json.Valid(value): // a rotation may have replaced a number
+		case !isJSON || !json.Valid(value): // a rotation may have replaced a JSON number with plain text
 			out[field] = string(value)
 		case has(value, "$base64") || has(value, "$json"):
 			out[field] = map[string]json.RawMessage{"$json": value}
@@ -60,7 +61,7 @@ func (s Secret) Object() json.RawMessage {
 	return marshal(out)
 }
 
-// Marshal returns compact JSON from which Parse gets the same secrets. The keys are as in
+// Marshal encodes secrets as compact JSON that Parse can read back. The map keys are paths, as in
 // File.Secrets.
 func Marshal(secrets map[string]Secret) []byte {
 	objects := map[string]json.RawMessage{}
@@ -73,7 +74,7 @@ func Marshal(secrets map[string]Secret) []byte {
 	return marshal(map[string]any{"$secrets": objects})
 }
 
-// marshal encodes strings, valid JSON, and maps of them. That can't fail.
+// marshal encodes strings, valid JSON, and maps of those types, for which encoding cannot fail.
 func marshal(v any) []byte {
 	var b bytes.Buffer
 	e := json.NewEncoder(&b)
@@ -82,8 +83,8 @@ func marshal(v any) []byte {
 	return bytes.TrimSpace(b.Bytes())
 }
 
-// Dotenv returns the secret as a .env file, without its types. It is an error if a field can't be a
-// variable.
+// Dotenv returns the secret as a .env file, which loses the JSON types of the fields. It returns an
+// error if a field cannot be represented as a variable.
 func (s Secret) Dotenv() ([]byte, error) {
 	escape := strings.NewReplacer(`\`, `\\`, `"`, `\"`, "$", `\$`, "`", "\\`", "\r", `\r`)
 	var out []byte

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// Vault 2.0.1 has written the files in testdata. The other exports follow the sources and manuals
-// of their tools.
+// fromVault reads an export that Vault 2.0.1 wrote to testdata. The exports of the other tools are
+// modeled on their source code and manuals.
 func fromVault(t *testing.T, file string) string {
 	text, err := os.ReadFile("testdata/vault-" + file)
 	if err != nil {

@@ -9,8 +9,8 @@ import (
 	"strings"
 )
 
-// recognize names the tool that has written a JSON document, or returns "" for plain names and
-// values.
+// recognize returns the name of the tool that exported a JSON document, or "" if the document holds
+// plain names and values.
 func recognize(doc []byte) string {
 	var list []json.RawMessage
 	var computed map[string]struct{ Computed json.RawMessage }
@@ -36,8 +36,8 @@ func recognize(doc []byte) string {
 	return ""
 }
 
-// export reads one document of a tool. If the file has several, secrets that have a name get it as
-// their path.
+// export parses one JSON document that the given tool exported. If the file contains several
+// documents, each named secret is stored under its name as the path.
 func (f *File) export(tool string, doc []byte, several bool) error {
 	switch tool {
 	case "Hizo":
@@ -140,7 +140,7 @@ func (f *File) onePassword(doc []byte, several bool) error {
 		Files  []struct{}
 		Fields []struct {
 			ID, Label string
-			Value     *string // absent in the unused fields of an item's template
+			Value     *string // nil for unused fields of the item's template
 			Section   struct{ Label string }
 		}
 	}
@@ -187,7 +187,8 @@ func (f *File) pathOf(title string, several bool) (string, error) {
 	return path, nil
 }
 
-// rename replaces the characters of a name that Hizo can't use, and says so.
+// rename replaces the characters that Hizo does not allow in a name, and adds a warning for the
+// user.
 func (f *File) rename(old string, unusable *regexp.Regexp) string {
 	renamed := unusable.ReplaceAllString(old, "_")
 	if renamed != old {

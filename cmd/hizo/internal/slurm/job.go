@@ -14,8 +14,8 @@ import (
 	"time"
 )
 
-// RunDir holds the running jobs. It is not in /tmp or /dev/shm, which job_container/tmpfs hides
-// from jobs.
+// RunDir is the directory with the token files of running jobs. It is not in /tmp or /dev/shm,
+// which Slurm's job_container/tmpfs plugin hides from jobs.
 //
 //	JOB@NODE/token     the job's user can read it
 //	JOB@NODE/job.json  the Job as the Prolog saw it
@@ -26,8 +26,8 @@ const (
 	jobFile   = "job.json"
 )
 
-// Job is a job on one node, and the claim "slurm" of its token. It has no text that a user chooses
-// freely, such as a job's name.
+// Job describes a Slurm job on one node, and is encoded as the "slurm" claim of the job's token. It
+// contains no user-controlled text, such as the job's name.
 type Job struct {
 	ID        string `json:"job"`
 	Node      string `json:"node"`
@@ -48,15 +48,15 @@ func JobOf(getenv func(string) string) (Job, error) {
 		ID: getenv("SLURM_JOB_ID"), Node: getenv("SLURMD_NODENAME"), UID: uint32(uid),
 		User: getenv("SLURM_JOB_USER"), Partition: getenv("SLURM_JOB_PARTITION"),
 	}
-	if err != nil || uid == math.MaxUint32 || !jobName.MatchString(j.name()) { // for system calls that id means "no change"
+	if err != nil || uid == math.MaxUint32 || !jobName.MatchString(j.name()) { // system calls interpret the maximum UID as "no change"
 		return Job{},
 			errors.New("SLURM_JOB_ID, SLURM_JOB_UID and SLURMD_NODENAME name no job: this command is for Slurm's Prolog and Epilog")
 	}
 	return j, nil
 }
 
-// Begin writes the token of a job below runDir. It replaces that of an earlier job with the same
-// number.
+// Begin writes the token of a job below runDir. It replaces the token of any earlier job with the
+// same number.
 func (j Job) Begin(runDir, token string) error {
 	dir := filepath.Join(runDir, j.name())
 	for _, d := range []string{runDir, dir} {
@@ -69,13 +69,14 @@ func (j Job) Begin(runDir, token string) error {
 		return err
 	}
 	path := filepath.Join(dir, tokenFile)
-	// neverRead checks this access time
+	// neverRead later checks whether the access time is still 0
 	return errors.Join(os.Chtimes(path, time.Unix(0, 0), time.Time{}), grantRead(path, j.UID))
 }
 
-// End removes the files that Begin wrote. It returns the job as Begin saw it, because Slurm may
-// give the Epilog less information. used is false if the token was never read: jobs that do not use
-// Hizo must neither wait for it nor fill its audit log with failed logins.
+// End removes the files that Begin wrote. It returns the job as Begin recorded it, because Slurm
+// may give the Epilog less information. The second result is false if the token was never read.
+// Jobs that do not use Hizo must neither wait for the cluster nor fill its audit log with failed
+// logins.
 func (j Job) End(runDir string) (begun Job, used bool, err error) {
 	dir := filepath.Join(runDir, j.name())
 	if err := onlyRootWrites(dir); errors.Is(err, fs.ErrNotExist) {

@@ -32,7 +32,7 @@ import (
 	"github.com/hizo/hizo/cmd/internal/atomicfile"
 )
 
-// Files in the directory of a site, beside the scripts prolog, task-prolog and epilog.
+// Files in a site's directory, next to the prolog, task-prolog and epilog scripts.
 const (
 	PublicKeys = "jwks.json"  // for `hizo auth issuer put`
 	Settings   = "slurm.conf" // for Slurm
@@ -41,7 +41,7 @@ const (
 	caFile     = "ca.pem"
 )
 
-// Site is what all nodes of one Slurm cluster share.
+// Site is the configuration that all nodes of one Slurm cluster share.
 type Site struct {
 	Issuer        string   `json:"issuer"`
 	Audience      string   `json:"audience"`
@@ -52,7 +52,8 @@ type Site struct {
 	key jose.JSONWebKey
 }
 
-// rootScript takes the program, its command and the directory.
+// rootScript is the template of the prolog and epilog scripts. Its arguments are the program, the
+// subcommand and the site directory.
 const rootScript = `#!/bin/sh
 # Written by "hizo integration slurm setup". It exits with 0 whatever happens, because Slurm would drain the node.
 export PATH=/usr/bin:/bin
@@ -60,7 +61,8 @@ timeout -s KILL 20 '%[1]s' integration slurm %[2]s --dir '%[3]s' 2>&1 | timeout 
 exit 0
 `
 
-// taskScript takes the addresses, the CA file and RunDir.
+// taskScript is the template of the task-prolog script. Its arguments are the cluster addresses,
+// the CA file and RunDir.
 const taskScript = `#!/bin/sh
 # Written by "hizo integration slurm setup". It runs as the job's user, and Slurm changes the task's environment as it says.
 echo 'export HIZO_ADDRS=%s'
@@ -84,8 +86,8 @@ PrologFlags=Alloc
 // plain matches text that is safe in slurm.conf and between single quotes.
 var plain = regexp.MustCompile(`^[\w/.,:@+\[\]-]+$`)
 
-// Write writes all files of a site into dir, and keeps an existing key. program is the path of hizo
-// on the nodes. Both paths must be absolute, and writable only by root.
+// Write writes all files of a site to dir, and keeps an existing signing key. The program argument
+// is the path of hizo on the Slurm nodes. Both paths must be absolute, and writable only by root.
 func (s Site) Write(dir, program string) error {
 	addrs := strings.Join(s.Addrs, ",")
 	for _, text := range []string{dir, program, addrs, s.Issuer} {
@@ -138,8 +140,8 @@ func Open(dir string) (*Site, error) {
 	return s, err
 }
 
-// Sign returns the token of a job on its node (ES256). Every login retains the subject, so it
-// identifies the job regardless of which claims the binding carries.
+// Sign returns the ES256-signed token of a job on its node. The subject identifies the job, because
+// every login records the subject, whichever other claims the binding keeps.
 func (s *Site) Sign(j Job) (string, error) {
 	signer, err := jose.NewSigner(jose.SigningKey{Algorithm: jose.ES256, Key: s.key}, nil)
 	if err != nil {
@@ -180,7 +182,7 @@ func makeDir(dir string) error {
 	}
 	err := os.Mkdir(dir, 0o755)
 	if err == nil {
-		err = os.Chmod(dir, 0o755) // whatever the umask is
+		err = os.Chmod(dir, 0o755) // override the umask
 	}
 	if err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
@@ -199,7 +201,7 @@ func read(dir, name string) ([]byte, error) {
 func readJSON(dir, name string, v any) error {
 	data, err := read(dir, name)
 	defer clear(data)
-	if err == nil && json.Unmarshal(data, v) != nil { // its error may quote the key
+	if err == nil && json.Unmarshal(data, v) != nil { // drop the JSON error, which may quote the signing key
 		return fmt.Errorf("%s is damaged: copy it from another node", filepath.Join(dir, name))
 	}
 	return err

@@ -23,8 +23,9 @@ func onlyRootWrites(path string) error {
 	return belongsToRoot(path, 0)
 }
 
-// onlyRootReplaces checks the directories above a path, from the top down. In a sticky directory
-// others can't replace root's files.
+// onlyRootReplaces returns an error if a user other than root can replace path. It checks the
+// parent directories from the top down. Sticky directories are safe, because other users cannot
+// replace root's files in them.
 func onlyRootReplaces(path string) error {
 	parent := filepath.Dir(path)
 	if parent == path {
@@ -69,8 +70,8 @@ func grantRead(path string, uid uint32) error {
 	return os.NewSyscallError("setxattr", err)
 }
 
-// neverRead reports whether a file of root still has the access time 0, on a file system that keeps
-// access times.
+// neverRead reports whether a root-owned file has never been read: its access time is still 0, and
+// its file system records access times.
 func neverRead(path string) bool {
 	var file unix.Stat_t
 	var system unix.Statfs_t
@@ -78,8 +79,8 @@ func neverRead(path string) bool {
 		unix.Statfs(path, &system) == nil && system.Flags&unix.ST_NOATIME == 0
 }
 
-// RunAsUser runs this program as the job's user, without groups, variables or open files. It is
-// killed when ctx is done.
+// RunAsUser runs this program as the job's user, without supplementary groups, environment
+// variables or open files. The process is killed when ctx is done.
 func (j Job) RunAsUser(ctx context.Context, args ...string) error {
 	const nogroup = 65534
 	program, err := os.Executable()

@@ -3,9 +3,9 @@ package sockpeer
 
 import "net"
 
-// KnowsLoopback reports whether UID works for TCP connections. That needs sock_diag(7), which Linux
-// has and some sandboxes lack. If it can't find out, it returns true, so that callers keep their
-// checks.
+// KnowsLoopback reports whether [UID] works for loopback TCP connections. That requires
+// sock_diag(7), which Linux has and some sandboxes lack. If the result is inconclusive, it returns
+// true, so that callers keep checking the peer.
 func KnowsLoopback() bool {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

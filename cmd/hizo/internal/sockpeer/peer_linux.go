@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// UID is the user of the process that connected (SO_PEERCRED, unix(7)).
+// UID returns the user ID of the process that connected (SO_PEERCRED, unix(7)).
 func UID(conn net.Conn) (uint32, error) {
 	if c, ok := conn.(*net.TCPConn); ok {
 		return loopbackUID(c)
@@ -23,7 +23,8 @@ func UID(conn net.Conn) (uint32, error) {
 	return cred.Uid, nil
 }
 
-// PID is the process that connected to a Unix socket, or 0 if this process can't see it.
+// PID returns the ID of the process that connected to a Unix socket, or 0 if that process is not
+// visible to this process.
 func PID(conn net.Conn) int {
 	cred, err := peerCredentials(conn)
 	if err != nil {
@@ -54,7 +55,7 @@ func peerCredentials(conn net.Conn) (*unix.Ucred, error) {
 // socketID, diagRequest and diagResponse are inet_diag_sockid, inet_diag_req_v2 and inet_diag_msg
 // of sock_diag(7).
 type socketID struct {
-	Ports     [2][2]byte // the socket's own, then its peer's; big-endian
+	Ports     [2][2]byte // source and destination port, big-endian
 	Addresses [2][16]byte
 	Interface uint32
 	Cookie    uint64
@@ -76,7 +77,7 @@ type diagResponse struct {
 
 // loopbackUID asks the kernel who owns the other end of a TCP connection within this machine.
 func loopbackUID(conn *net.TCPConn) (uint32, error) {
-	// no cookie
+	// INET_DIAG_NOCOOKIE: match the socket by address only
 	req := diagRequest{Family: unix.AF_INET6, Protocol: unix.IPPROTO_TCP, ID: socketID{Cookie: math.MaxUint64}}
 	req.NlMsghdr = unix.NlMsghdr{
 		Len: uint32(binary.Size(req)), Type: unix.SOCK_DIAG_BY_FAMILY, Flags: unix.NLM_F_REQUEST,

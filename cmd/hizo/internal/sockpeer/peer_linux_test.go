@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// tools/clients tests Vault's API with stock clients and a cluster.
+// The tests in tools/clients cover the Vault-compatible API with stock clients and a real cluster.
 
 func TestLoopbackNamesOnlyOpenSockets(t *testing.T) {
 	for _, address := range []string{"127.0.0.1:0", "[::1]:0"} {

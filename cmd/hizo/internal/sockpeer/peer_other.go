@@ -12,5 +12,5 @@ func UID(net.Conn) (uint32, error) {
 	return 0, errors.New("only Linux names the user of a socket's client")
 }
 
-// PID is 0 on other systems than Linux.
+// PID always returns 0 on systems other than Linux.
 func PID(net.Conn) int { return 0 }

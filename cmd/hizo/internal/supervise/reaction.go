@@ -6,22 +6,22 @@ import (
 	"syscall"
 )
 
-// Kind is what happens when values have changed. Files with values are updated in every case.
+// Kind is the type of reaction to changed values. Secret files are updated for every kind.
 type Kind int
 
-// Kinds.
+// Kinds of reaction.
 const (
-	Keep    Kind = iota // do nothing else
+	Keep    Kind = iota // only update the secret files
 	Restart             // stop the command and start it with the new values
-	Signal              // send it a signal
+	Signal              // send the command a signal
 	Exec                // run another command, which gets the new values
 )
 
-// Reaction to changed values.
+// Reaction describes what to do when values change.
 type Reaction struct {
 	Kind    Kind
 	Signal  syscall.Signal
-	Command string // for sh -c
+	Command string // reload command, run with sh -c
 }
 
 // ParseReaction reads "none", "restart", "signal:HUP" or "exec:COMMAND".

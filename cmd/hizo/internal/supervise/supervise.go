@@ -1,10 +1,10 @@
 // Package supervise keeps a command running while its values change.
 //
-// It acts on a change only if the bytes of a value differ. First it waits a random time (the
-// splay), so that a thousand jobs do not act at once. Then it replaces the files and does what is
-// configured: nothing more, send a signal, run a reload command, or restart the command (SIGTERM to
-// its process group, SIGKILL after the grace period, then a new start). When the command ends by
-// itself, the supervision ends with its exit code; the command is not started again.
+// It reacts to a change only if the bytes of a value differ. It first waits for a random delay (the
+// splay), so that a thousand jobs do not react at once. Then it replaces the files and performs the
+// configured reaction: nothing, a signal, a reload command, or a restart (SIGTERM to the process
+// group, SIGKILL after the grace period, then a new start). If the command exits on its own,
+// supervision ends with its exit code; the command is not restarted.
 //
 // A new version counts as in use once everything that received the old value has the new one. For a
 // file, that is after it is replaced and the signal is sent. For a variable, it is after the
@@ -26,13 +26,14 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// Job is the command and the files that get the values.
+// Job delivers values to a command and its secret files.
 type Job interface {
 	// Command updates the files and returns the command for these values.
 	Command(*values.Set) (child.Command, error)
 	// Update replaces the files whose values have changed.
 	Update(*values.Set) error
-	// Live reports whether a value is in a file, which can change while the command runs.
+	// Live reports whether a variable's value is delivered in a file, and so can change while the
+	// command runs.
 	Live(variable string) bool
 }
 
@@ -40,30 +41,30 @@ type Job interface {
 type Config struct {
 	Job        Job
 	Supervisor *child.Supervisor
-	First      *values.Set        // the values at the start
+	First      *values.Set        // initial values
 	Updates    <-chan *values.Set // updated values; nil if they are not watched
 	InUse      func(versions map[string]uint32)
 	OnChange   Reaction
-	Splay      time.Duration  // longest random pause before acting
-	Stop       syscall.Signal // signal that asks the command to end; 0: SIGTERM
-	Grace      time.Duration  // time before SIGKILL, and for a reload command
+	Splay      time.Duration  // maximum random delay before reacting to a change
+	Stop       syscall.Signal // signal that asks the command to exit; 0 means SIGTERM
+	Grace      time.Duration  // grace period before SIGKILL; also the timeout of a reload command
 	Note       func(format string, args ...any)
-	Output     *os.File // of a reload command
+	Output     *os.File // destination of a reload command's output
 }
 
 // supervision is the state of one Run. One goroutine owns it.
 type supervision struct {
 	Config
 	child   *child.Child
-	inUse   *values.Set // the values that the command really uses
-	applied *values.Set // the last values that were acted on; the command may not use all of them yet
-	pending *values.Set // newer values that were not acted on yet
+	inUse   *values.Set // values that the command currently uses
+	applied *values.Set // values of the last reaction; the command may not use all of them yet
+	pending *values.Set // newer values that still await a reaction
 
 	splay     <-chan time.Time
 	stopped   chan child.Status // receives the old child's exit status during a restart; nil otherwise
-	ending    bool              // a termination signal arrived during a restart
-	reloaded  chan error        // receives the result of a reload command; nil: none runs
-	reloading *values.Set       // the values of that reload command
+	ending    bool              // whether a termination signal arrived during a restart
+	reloaded  chan error        // receives the result of the running reload command; nil if none is running
+	reloading *values.Set       // values passed to the running reload command
 }
 
 // Run starts the command and returns the exit status of the last child. It returns an error if the
@@ -145,7 +146,7 @@ func (s *supervision) recordUse(set *values.Set) {
 func (s *supervision) changed(set *values.Set) {
 	idle := s.stopped == nil && s.reloaded == nil
 	if idle && len(set.Changed(s.applied)) == 0 {
-		// The bytes are the same, perhaps under a newer version.
+		// The values are unchanged, although their versions may be newer.
 		s.pending, s.splay, s.applied = nil, nil, set
 		s.recordUse(s.merged(set, func(string) bool { return false }))
 		return
@@ -211,7 +212,7 @@ func (s *supervision) applyPending(ctx context.Context) {
 // restart stops the child in the background. Run starts the next one.
 func (s *supervision) restart() {
 	select {
-	case <-s.child.Done(): // the command has just ended by itself
+	case <-s.child.Done(): // the command has just exited on its own
 		return
 	default:
 	}
@@ -219,8 +220,8 @@ func (s *supervision) restart() {
 	go func(c *child.Child, out chan<- child.Status) { out <- c.Stop(s.Stop, s.Grace) }(s.child, s.stopped)
 }
 
-// merged returns the values that the command uses after it has picked up those values of set for
-// which live returns true.
+// merged returns the values in use, updated from set for each variable for which the live function
+// returns true.
 func (s *supervision) merged(set *values.Set, live func(string) bool) *values.Set {
 	out := &values.Set{Offline: set.Offline}
 	for _, v := range set.Values {
@@ -231,7 +232,7 @@ func (s *supervision) merged(set *values.Set, live func(string) bool) *values.Se
 			out.Values = append(out.Values, old)
 		}
 	}
-	for _, old := range s.inUse.Values { // a removed value, which the command still has
+	for _, old := range s.inUse.Values { // keep removed values that the command still has
 		if _, ok := set.Get(old.Name); !ok && !live(old.Name) {
 			out.Values = append(out.Values, old)
 		}
@@ -265,7 +266,7 @@ func (s *supervision) reload(ctx context.Context, set *values.Set) {
 	}(s.reloaded)
 }
 
-// afterReload handles the end of a reload command.
+// afterReload handles the result of a reload command.
 func (s *supervision) afterReload(err error) {
 	set := s.reloading
 	s.reloaded, s.reloading = nil, nil

@@ -21,7 +21,8 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// This binary is the tests' command as well: TEST_COMMAND says which.
+// TestMain lets the test binary also act as the supervised command. TEST_COMMAND selects its
+// behavior.
 func TestMain(m *testing.M) {
 	if mode := os.Getenv("TEST_COMMAND"); mode != "" {
 		os.Exit(command(mode))
@@ -66,7 +67,7 @@ func command(mode string) int {
 	return 1
 }
 
-// job is this binary with PW as a variable and FILE as a file.
+// job runs the test binary, with PW delivered as an environment variable and FILE as a file.
 type job struct {
 	dir  string
 	mode string
@@ -96,7 +97,7 @@ func set(version uint32, pw, file string) *values.Set {
 	}}
 }
 
-// run is a supervision under way.
+// run is a call to Run that a test has started.
 type run struct {
 	t      *testing.T
 	news   chan *values.Set
@@ -137,7 +138,7 @@ func start(t *testing.T, mode string, cfg supervise.Config) *run {
 	ctx, cancel := context.WithCancel(t.Context())
 	t.Cleanup(func() {
 		cancel()
-		for ended := false; !ended; { // what a test has left running, or is restarting, ends by it
+		for ended := false; !ended; { // SIGUSR1 terminates any command that is still running or restarting
 			_ = unix.Kill(unix.Getpid(), unix.SIGUSR1)
 			select {
 			case <-x.ended:
@@ -185,7 +186,7 @@ func (x *run) exits(want int) {
 	}
 }
 
-// noted counts the notes that hold a text.
+// noted returns the number of messages to the user that contain text.
 func (x *run) noted(text string) (n int) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -205,7 +206,7 @@ func TestRestart(t *testing.T) {
 	x.line("term one uno")
 	x.line("run two due")
 	x.uses("db@1 file@1", "db@2 file@2")
-	// A version with the same bytes restarts nothing, and is acknowledged.
+	// A new version with the same bytes causes no restart, but is reported as in use.
 	x.news <- set(3, "two", "due")
 	x.uses("db@1 file@1", "db@2 file@2", "db@3 file@3")
 	x.news <- set(4, "four", "due")
@@ -217,7 +218,8 @@ func TestRestart(t *testing.T) {
 	x.exits(7)
 }
 
-// The splay delays the restart, and what changes back in it restarts nothing.
+// The random delay (splay) postpones the restart, and a change that is reverted during the delay
+// causes no restart.
 func TestSplay(t *testing.T) {
 	x := start(t, "plain", supervise.Config{
 		OnChange: supervise.Reaction{Kind: supervise.Restart}, Splay: 1000 * time.Hour,
@@ -241,7 +243,7 @@ func TestKillsWhatDoesNotEnd(t *testing.T) {
 	x.exits(3)
 }
 
-// Who asks for the end while a restart is under way gets the end.
+// A termination signal during a restart ends the supervision.
 func TestEndDuringRestart(t *testing.T) {
 	x := start(t, "twice",
 		supervise.Config{OnChange: supervise.Reaction{Kind: supervise.Restart}})
@@ -255,15 +257,15 @@ func TestEndDuringRestart(t *testing.T) {
 	x.exits(5)
 }
 
-// A command that has ended is not started again.
+// A command that exits on its own is not restarted.
 func TestExitEndsSupervision(t *testing.T) {
 	x := start(t, "exit", supervise.Config{OnChange: supervise.Reaction{Kind: supervise.Restart}})
 	x.line("run one uno")
 	x.exits(4)
 }
 
-// A signal brings files into use; a variable of a running command stays the old one, and so does
-// its version.
+// After the signal, new file contents count as in use. An environment variable of the running
+// command keeps its old value, so its old version stays in use.
 func TestSignal(t *testing.T) {
 	x := start(t, "plain", supervise.Config{OnChange: supervise.Reaction{Kind: supervise.Signal, Signal: unix.SIGHUP}})
 	x.line("run one uno")
@@ -273,9 +275,9 @@ func TestSignal(t *testing.T) {
 	x.news <- set(3, "three", "tre")
 	x.line("hup one tre")
 	x.uses("db@1 file@1", "db@2 file@2", "db@2 file@3")
-	x.news <- set(4, "three", "tre") // no change: no signal, and PW is still the one of version 2
+	x.news <- set(4, "three", "tre") // same values: no signal is sent, and PW is still reported as version 2
 	x.uses("db@1 file@1", "db@2 file@2", "db@2 file@3", "db@2 file@4")
-	x.news <- set(5, "one", "tre") // what the command has all along
+	x.news <- set(5, "one", "tre") // PW returns to the value that the command started with
 	x.line("hup one tre")
 	x.uses("db@1 file@1", "db@2 file@2", "db@2 file@3", "db@2 file@4", "db@5 file@5")
 	if n := x.noted("stay as they are"); n != 2 {
@@ -283,7 +285,8 @@ func TestSignal(t *testing.T) {
 	}
 }
 
-// Without a reaction the files are kept up to date, nothing else happens, and a person is told.
+// Without a reaction, the files are kept up to date and the user is notified, but the command is
+// left alone.
 func TestKeep(t *testing.T) {
 	x := start(t, "plain", supervise.Config{})
 	x.line("run one uno")
@@ -312,7 +315,8 @@ func TestExec(t *testing.T) {
 	for x.noted("reload command failed") == 0 {
 		time.Sleep(time.Millisecond)
 	}
-	x.news <- set(4, "bad", "due") // no change: it is not run again, and counts no more than before
+	// same values: the failed reload is not repeated, and the version does not count as in use
+	x.news <- set(4, "bad", "due")
 	x.news <- set(5, "five", "due")
 	x.line("reload five due")
 	x.line("hup one due")

@@ -6,8 +6,8 @@ import (
 	"syscall"
 )
 
-// On Windows a supervision only waits for its command. Config.Updates is nil there, so nothing is
-// signaled or reloaded.
+// On Windows, Run only waits for the command. Config.Updates is nil there, so nothing is signaled
+// or reloaded.
 
 // ParseSignal accepts only "TERM", the default for stopping a command.
 func ParseSignal(name string) (syscall.Signal, error) {

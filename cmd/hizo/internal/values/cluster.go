@@ -25,20 +25,20 @@ type Cluster struct {
 	end     context.CancelFunc
 
 	// Results of the last Fetch. The goroutine that fetches owns them.
-	have     map[string]uint32 // versions by secret, for references without a version
+	have     map[string]uint32 // fetched version of each secret that is referenced without a version
 	leased   bool
 	pipeline string
 	warned   []string
-	stream   *stream // nil: nothing is watched
+	stream   *stream // open watches, or nil if nothing is watched
 
-	// The goroutine that calls Uses owns these.
+	// The goroutine that calls the Uses method owns these fields.
 	consumer *client.Consumer
 	leave    context.CancelFunc
 	left     chan struct{}
 }
 
-// NewCluster creates a source. The caller closes the client, which can be nil if the job gets no
-// values. note reports problems with leases and fields to the user.
+// NewCluster creates a source for job. The caller must close the client, which can be nil if the
+// job needs no values. The note function reports problems with leases and fields to the user.
 func NewCluster(job Job, cluster *client.Client, note func(format string, args ...any)) *Cluster {
 	c := &Cluster{job: job, cluster: cluster, note: note}
 	if cluster != nil {
@@ -48,15 +48,15 @@ func NewCluster(job Job, cluster *client.Client, note func(format string, args .
 	return c
 }
 
-// Client returns the client that NewCluster got.
+// Client returns the client that was passed to NewCluster.
 func (c *Cluster) Client() *client.Client { return c.cluster }
 
 // Leased reports whether the last Fetch returned a value that is valid only while this process
 // runs: a lease, or the address of its broker.
 func (c *Cluster) Leased() bool { return c.leased }
 
-// MissingError names the variables for which the pipeline expects an encrypted variable that the
-// job does not have.
+// MissingError lists the variables whose encrypted values the pipeline expects from the job, but
+// that the job did not supply.
 type MissingError struct {
 	Pipeline  string
 	Variables []string
@@ -85,7 +85,7 @@ func (c *Cluster) Fetch(ctx context.Context) (*Set, error) {
 			return nil, err
 		}
 	}
-	defer got.Wipe() // the set has its own copies
+	defer got.Wipe() // the returned Set has its own copies of the values
 	c.pipeline, set.Offline = got.Pipeline, got.Offline
 	for _, text := range got.Warnings {
 		if !slices.Contains(c.warned, text) {
@@ -123,7 +123,7 @@ func (c *Cluster) Fetch(ctx context.Context) (*Set, error) {
 	return set, nil
 }
 
-// missing returns the names without those variables that the job sets in another way.
+// missing filters names, dropping the variables that the job sets in another way.
 func (c *Cluster) missing(names []string) []string {
 	return slices.DeleteFunc(slices.Clone(names), c.wanted)
 }
@@ -178,7 +178,8 @@ func (c *Cluster) add(set *Set, variable string, ref name.Reference, value secre
 	}
 }
 
-// compose adds a composed variable. fields begins with the values of its references to secrets.
+// compose adds a composed variable, whose value is built from several references. The fields slice
+// starts with the values of the variable's secret references.
 func (c *Cluster) compose(
 	ctx context.Context, set *Set, variable string, text *name.Composition, fields []inject.Value,
 ) error {

@@ -12,7 +12,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// Variables with the identity that a platform gives to a job.
+// Environment variables through which a platform gives a job its identity.
 const (
 	GitHubAddress       = "ACTIONS_ID_TOKEN_REQUEST_URL"
 	GitHubBearer        = "ACTIONS_ID_TOKEN_REQUEST_TOKEN"
@@ -26,8 +26,8 @@ var (
 	own      = []string{"HIZO_TOKEN", "HIZO_TOKEN_FILE", "HIZO_SECRET_ID", "HIZO_SECRET_ID_FILE"}
 )
 
-// Identity reads a variable that this program logs in with. It reads only variables that
-// WithoutCredentials removes.
+// Identity returns the value of a platform identity variable that this program logs in with. It
+// panics if WithoutCredentials would not remove the variable.
 func Identity(variable string) string {
 	if !slices.Contains(platform, variable) {
 		panic(fmt.Sprintf("values: %s is not in the list of variables that commands do not inherit", variable))
@@ -36,10 +36,10 @@ func Identity(variable string) string {
 }
 
 // WithoutCredentials returns env without the variables that a command could use to log in to the
-// cluster. more lists additional names to remove. keepIdentity retains the identity variables of
-// the platform.
+// cluster. It also removes the variables named in the variadic argument. If keepIdentity is true,
+// the platform's identity variables are kept.
 func WithoutCredentials(env []string, keepIdentity bool, more ...string) []string {
-	var secrets []string // a job may have copied them into other variables
+	var secrets []string // credential values, which a job may have copied into other variables
 	for _, entry := range env {
 		name, value, _ := strings.Cut(entry, "=")
 		if value = strings.TrimSpace(value); value != "" &&
@@ -57,18 +57,18 @@ func WithoutCredentials(env []string, keepIdentity bool, more ...string) []strin
 	})
 }
 
-// listed reports whether a variable is one of the given ones. Windows ignores the case of names.
+// listed reports whether names contains name. The comparison is case-insensitive on Windows.
 func listed(names []string, name string) bool {
 	return slices.ContainsFunc(names, func(n string) bool {
 		return n == name || runtime.GOOS == "windows" && strings.EqualFold(n, name)
 	})
 }
 
-// tokenText finds a token, a secret id or an enrollment code of Hizo (auth.TokenKind).
+// tokenText matches a Hizo token, secret ID or enrollment code (auth.TokenKind).
 var tokenText = regexp.MustCompile(`hizo[sel]?_[0-9A-Za-z]{49}`)
 
-// isForCluster reports whether a value is a JWT for a Hizo cluster. GitLab puts one into a variable
-// whose name the job chooses.
+// isForCluster reports whether value is a JWT issued for a Hizo cluster. Such a JWT cannot be
+// recognized by its variable's name, because GitLab lets the job choose the name.
 func isForCluster(value string) bool {
 	parts := strings.Split(value, ".")
 	if len(parts) != 3 {

@@ -12,8 +12,7 @@ import (
 	"github.com/hizo/hizo/api/auth"
 )
 
-// A command inherits nothing that it could log in with, whatever the platform and however the
-// variable is called.
+// A command inherits no login credential, for any platform and under any variable name.
 func TestCredentialsAreNotInherited(t *testing.T) {
 	jwt := func(claims string) string {
 		return "eyJhbGciOiJSUzI1NiJ9." + base64.RawURLEncoding.EncodeToString([]byte(claims)) + ".c2ln"
@@ -44,11 +43,12 @@ func TestCredentialsAreNotInherited(t *testing.T) {
 	}
 }
 
-// Code that reads another variable to log in would let commands inherit it.
+// Every variable that the code reads to log in must be in the list of credentials, or commands
+// would inherit it.
 func TestAllCredentialVariablesAreListed(t *testing.T) {
 	harmless := []string{"HIZO_ADDRS", "HIZO_CACERT", "HIZO_TRUST", "XDG_RUNTIME_DIR", "VISUAL", "EDITOR"}
 	harmless = append(harmless, "COLUMNS", "TERM", "NO_COLOR")
-	// an import reads from Vault with them; they log nobody in to Hizo
+	// imports use these variables to read from Vault; they are not Hizo credentials
 	harmless = append(harmless, `BAO_"+key`, `VAULT_"+key`)
 	read := regexp.MustCompile(`(?:os\.Getenv|os\.LookupEnv)\(([^)]*)\)|env:"([^"]*)"`)
 	var files []string

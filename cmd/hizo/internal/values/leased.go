@@ -13,26 +13,26 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// Leases holds the leases of this run, and renews one lease per role. If that lease is lost or
-// approaches its role's maximum TTL, the next Fetch issues a new one. Leases are revoked only by
-// Close, because the command may still be using old ones.
+// Leases holds the leases of this run, and renews one current lease per role. If the current lease
+// is lost or approaches its role's maximum TTL, the next Fetch issues a new lease. Leases are
+// revoked only by Close, because the command may still be using old leases.
 type Leases struct {
 	cluster   *client.Client
 	service   hizov1.LeaseServiceClient
 	execution string
 	note      func(format string, args ...any)
-	baseCtx   context.Context // canceling it stops the renewals
+	baseCtx   context.Context // context of the background renewals
 	end       context.CancelFunc
-	ended     chan struct{} // receives when a lease was dropped
+	ended     chan struct{} // signaled when a lease is dropped
 	keeping   sync.WaitGroup
 
 	mu   sync.Mutex
 	held map[name.LeaseRole]*leases.Set // the current lease of each role
-	all  []*leases.Set                  // also the dropped ones
+	all  []*leases.Set                  // all leases, including dropped leases
 }
 
-// NewLeases returns an empty Leases. It issues leases through service, which must be a stub of
-// cluster.
+// NewLeases returns an empty Leases. It issues leases through the given service client, which must
+// use the connection of the given cluster client.
 func NewLeases(
 	cluster *client.Client, service hizov1.LeaseServiceClient, execution string, note func(format string, args ...any),
 ) *Leases {
@@ -44,8 +44,8 @@ func NewLeases(
 	return l
 }
 
-// credential returns a field of the lease of a role, and gets the lease if there is none. The
-// caller owns the bytes.
+// credential returns a field of a role's lease, issuing a lease if the role has none. The caller
+// owns the returned bytes.
 func (l *Leases) credential(ctx context.Context, ref name.LeaseReference) (secret.Bytes, error) {
 	set, err := l.Get(ctx, ref.LeaseRole)
 	if err != nil {
@@ -58,7 +58,8 @@ func (l *Leases) credential(ctx context.Context, ref name.LeaseReference) (secre
 	return v.Clone(), nil
 }
 
-// Get returns the current lease of a role, and gets one if there is none. Calls must not overlap.
+// Get returns the current lease of a role, issuing a lease if the role has none. It must not be
+// called concurrently.
 func (l *Leases) Get(ctx context.Context, role name.LeaseRole) (*leases.Set, error) {
 	l.mu.Lock()
 	set := l.held[role]
@@ -81,7 +82,7 @@ func (l *Leases) Get(ctx context.Context, role name.LeaseRole) (*leases.Set, err
 	return set, nil
 }
 
-// Holds reports whether a lease is still the current one of its role.
+// Holds reports whether set is still the current lease of role.
 func (l *Leases) Holds(role name.LeaseRole, set *leases.Set) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -106,7 +107,7 @@ func (l *Leases) keep(role name.LeaseRole, set *leases.Set) {
 	})
 }
 
-// Drop makes the next call of Get get a new lease for a role.
+// Drop discards a role's current lease, so that the next call to Get issues a new lease.
 func (l *Leases) Drop(role name.LeaseRole, set *leases.Set) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -9,17 +9,18 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// holder makes the calls for one lease with the token that obtained it. That token can manage the
-// lease even after it has expired, when the client may have no other token. Calls must not overlap.
+// holder is a lease service client that makes all RPCs for one lease with the token that obtained
+// the lease. Even an expired token can manage its own leases, which matters when the client has no
+// other token. A holder is not safe for concurrent use.
 type holder struct {
 	hizov1.LeaseServiceClient
 	cluster *client.Client
 	token   string
-	until   int64 // Unix time up to which the first token can renew the lease; 0: the server does not say
+	until   int64 // Unix time until which the original token can renew the lease; 0 if unknown
 }
 
-// held makes a call with the holder's token. If there is none or it was revoked, it uses the
-// client's current token.
+// held makes an RPC with the holder's token. If the holder has no token or the token was revoked,
+// it uses the client's current token.
 func held[Request, Response any](
 	ctx context.Context, h *holder, req Request,
 	call func(context.Context, Request, ...grpc.CallOption) (*Response, error),

@@ -11,7 +11,7 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// Value of a variable.
+// Value is the value of a variable, with information about its source.
 type Value struct {
 	Name  string
 	Bytes secret.Bytes
@@ -27,14 +27,15 @@ type Value struct {
 	Brokered bool
 	// Text is the reference or encrypted variable that the variable was set to. It is not secret.
 	Text string
-	// Parts are the values that a composed variable is made of.
+	// Parts are the values from which a composed variable is built.
 	Parts []Value
 }
 
 // Set holds all values of a job, as one call to the cluster returned them.
 type Set struct {
 	Values []Value
-	// Offline is how long the values may be used without asking the cluster again; 0: not at all.
+	// Offline is how long the values may be used without contacting the cluster again. Zero forbids
+	// offline use.
 	Offline time.Duration
 }
 
@@ -47,7 +48,7 @@ func (s *Set) Get(name string) (Value, bool) {
 	return s.Values[i], true
 }
 
-// WithParts returns all values, and the parts of composed ones.
+// WithParts returns all values, including the parts of composed values.
 func (s *Set) WithParts() (all []Value) {
 	for _, v := range s.Values {
 		all = append(append(all, v), v.Parts...)
@@ -55,7 +56,8 @@ func (s *Set) WithParts() (all []Value) {
 	return all
 }
 
-// Only returns the values of some variables. The bytes are shared.
+// Only returns the subset of values whose variables match the predicate. The subset shares its
+// bytes with s.
 func (s *Set) Only(some func(variable string) bool) *Set {
 	out := &Set{Offline: s.Offline}
 	for _, v := range s.Values {
@@ -106,7 +108,8 @@ func (s *Set) Wipe() {
 	}
 }
 
-// Source returns the values of a job. One goroutine calls Fetch and Await, another one calls Uses.
+// Source provides the values of a job. One goroutine may call Fetch and Await while another calls
+// the Uses method.
 type Source interface {
 	// Fetch returns all values, or an error if one of them is missing.
 	Fetch(context.Context) (*Set, error)
@@ -114,8 +117,8 @@ type Source interface {
 	Await(context.Context) error
 	// Uses tells the cluster which version of each secret is in use.
 	Uses(context.Context, map[string]uint32) error
-	// Outdated reports whether a value was replaced between Fetch and the first Uses. Such a value
-	// may already be invalid.
+	// Outdated reports whether a value was replaced between Fetch and the first call to the Uses
+	// method. Such a value may already be invalid.
 	Outdated() bool
 	// Close revokes the leases of this job and unregisters it as a consumer.
 	Close(context.Context) error
@@ -130,9 +133,10 @@ const (
 	retryMax   = 5 * time.Minute
 )
 
-// Follow sends the values whenever they may have changed, until ctx is done. A slow receiver gets
-// only the newest values. If due is true, it starts by fetching. Each distinct failure is reported
-// once through note, and retried.
+// Follow sends the values on the returned channel whenever they may have changed, until ctx is
+// done. A slow receiver gets only the newest values. If the due argument is true, Follow fetches
+// immediately. Failures are retried, and each distinct failure is reported once through the note
+// function.
 func Follow(ctx context.Context, src Source, due bool, note func(format string, args ...any)) <-chan *Set {
 	news := make(chan *Set, 1)
 	go func() {
@@ -205,8 +209,8 @@ type Acknowledger struct {
 	reported map[string]uint32
 }
 
-// NewAcknowledger starts an Acknowledger that runs until ctx is done. reported holds the versions
-// that the cluster already knows.
+// NewAcknowledger starts an Acknowledger that runs until ctx is done. The reported argument holds
+// the versions that the cluster already knows.
 func NewAcknowledger(
 	ctx context.Context, src Source, reported map[string]uint32, note func(format string, args ...any),
 ) *Acknowledger {
@@ -215,8 +219,8 @@ func NewAcknowledger(
 	return a
 }
 
-// Uses reports the versions in use now. It does not wait for the cluster. One goroutine may call
-// it.
+// Uses reports the versions now in use, without waiting for the cluster. It must not be called
+// concurrently.
 func (a *Acknowledger) Uses(versions map[string]uint32) {
 	Replace(a.news, versions)
 }

@@ -28,10 +28,10 @@ func TestSet(t *testing.T) {
 	if got := b.Changed(a); !slices.Equal(got, []string{"B", "C", "D"}) {
 		t.Errorf("changed %q", got)
 	}
-	if got := a.Versions(); !maps.Equal(got, map[string]uint32{"ml/a": 2}) { // the oldest that anything uses
+	if got := a.Versions(); !maps.Equal(got, map[string]uint32{"ml/a": 2}) { // the oldest version that any variable uses
 		t.Errorf("versions %v", got)
 	}
-	a.Values[1].Pinned = true // waits for nothing, and holds nothing up
+	a.Values[1].Pinned = true // a pinned version is not reported, so it delays no rotation
 	if got := a.Versions(); !maps.Equal(got, map[string]uint32{"ml/a": 3}) {
 		t.Errorf("versions %v", got)
 	}
@@ -59,7 +59,7 @@ type source struct {
 	fetches int
 	respond func(n int) (*values.Set, error)
 	heard   []string
-	deaf    int // so many calls of Uses fail
+	deaf    int // number of upcoming Uses calls that fail
 }
 
 func (s *source) Fetch(context.Context) (*values.Set, error) {
@@ -93,8 +93,8 @@ func version(n uint32) *values.Set {
 	return &values.Set{Values: []values.Value{value("A", "x", "ml/a", n)}}
 }
 
-// A failure to fetch is made up for, without waiting for the next change; the newest set only waits
-// to be taken.
+// Follow retries a failed fetch without waiting for the next change, and buffers only the newest
+// set of values.
 func TestFollow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
@@ -120,10 +120,10 @@ func TestFollow(t *testing.T) {
 		if set := <-news; set.Values[0].Version != 4 {
 			t.Errorf("got %+v", set)
 		}
-		if waited := time.Since(start); waited != 3*time.Second { // 1 s, then 2 s
+		if waited := time.Since(start); waited != 3*time.Second { // retry delays of 1 s and 2 s
 			t.Errorf("waited %v", waited)
 		}
-		if len(notes) != 2 { // the failure once, and its end
+		if len(notes) != 2 { // one message for the failure and one for the recovery
 			t.Errorf("notes %q", notes)
 		}
 		src.changed <- errors.New("the stream broke")
@@ -159,12 +159,12 @@ func TestAcknowledger(t *testing.T) {
 		defer cancel()
 		src := &source{}
 		a := values.NewAcknowledger(ctx, src, map[string]uint32{"ml/a": 1}, t.Logf)
-		a.Uses(map[string]uint32{"ml/a": 1}) // known already
+		a.Uses(map[string]uint32{"ml/a": 1}) // the cluster already knows this version
 		synctest.Wait()
 		src.deaf = 2
 		a.Uses(map[string]uint32{"ml/a": 2})
 		synctest.Wait()
-		a.Uses(map[string]uint32{"ml/a": 3}) // while it is away
+		a.Uses(map[string]uint32{"ml/a": 3}) // a newer report while the cluster is unreachable
 		synctest.Wait()
 		time.Sleep(time.Minute)
 		a.Uses(map[string]uint32{"ml/a": 3})

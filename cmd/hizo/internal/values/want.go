@@ -17,14 +17,14 @@ type Want struct {
 	Name   string
 	Ref    *name.Reference // exactly one of Ref, Lease, Sealed, Composed and Connect is set
 	Lease  *name.LeaseReference
-	Sealed string // hizo:v1:…
+	Sealed string // encrypted variable, of the form hizo:v1:…
 
 	Composed *name.Composition      `json:",omitempty"` // the agent binds its cache to the JSON of a Job
 	Connect  *name.ConnectReference `json:",omitempty"`
 }
 
-// Wanted reports whether a text has a reference or is an encrypted variable. Any other text is a
-// plain value.
+// Wanted reports whether text must be resolved by the cluster: it contains a reference or is an
+// encrypted variable. Any other text is a plain value.
 func Wanted(text string) bool {
 	return name.HasReference(text) || sealedvalue.Is(text)
 }
@@ -96,12 +96,12 @@ func WarnOfReferences(argv, inherited []string, set *Set, advice string, note fu
 	}
 }
 
-// Job names all values that one run gets.
+// Job lists the values that one run requests from the cluster.
 type Job struct {
 	Execution string // name of the run in the audit log
 	Wants     []Want
-	Pipeline  bool // also all variables of the workload's pipeline that are not among Wants
-	Consumer  bool // the run reports which versions it uses (Source.Uses)
+	Pipeline  bool // whether to also request the pipeline's variables that are not in Wants
+	Consumer  bool // whether the run reports the versions that it uses (Source.Uses)
 
 	ConsumerID string `json:"-"` // "": a random one
 }
@@ -109,8 +109,8 @@ type Job struct {
 // Empty reports whether the run gets no values.
 func (j Job) Empty() bool { return len(j.Wants) == 0 && !j.Pipeline }
 
-// request builds the request for all values. at holds, for each of Wants, its index in the
-// response, or the index of its first part.
+// request builds the request for all values. The second result maps each element of j.Wants to its
+// index in the response, or to the index of its first part if it is composed.
 func (j Job) request() (r inject.Request, at []int) {
 	r = inject.Request{Execution: j.Execution, Pipeline: j.Pipeline, Consumer: j.Consumer}
 	index := map[name.Reference]int{}

@@ -13,7 +13,8 @@ import (
 // watchSecrets is the maximum number of secrets in one watch.
 const watchSecrets = 64
 
-// stream receives the changes of several watches: those of the secrets, and one of the pipeline.
+// stream merges the events of several watches: the watches on the secrets and the watch on the
+// pipeline.
 type stream struct {
 	secrets []string
 	changes chan watchEvent
@@ -23,8 +24,8 @@ type stream struct {
 // watchEvent is a change, or the error that ended a watch.
 type watchEvent struct {
 	client.Change
-	pipeline bool     // from the watch of the pipeline
-	secrets  []string // of the watch
+	pipeline bool     // whether the event comes from the pipeline watch
+	secrets  []string // secrets that the event's watch covers
 	err      error
 }
 
@@ -66,8 +67,7 @@ func (c *Cluster) Await(ctx context.Context) error {
 	}
 }
 
-// open starts the watches. They go on until the stream is stopped, not only during one call of
-// Await.
+// open starts the watches. They outlive the current Await call and run until the stream is stopped.
 func (c *Cluster) open(secrets []string) *stream {
 	ctx, stop := context.WithCancel(c.baseCtx)
 	s := &stream{secrets: secrets, changes: make(chan watchEvent), stop: stop}
@@ -140,7 +140,8 @@ func (c *Cluster) Uses(ctx context.Context, versions map[string]uint32) error {
 		c.leave, c.left = leave, make(chan struct{})
 		go func() {
 			defer close(c.left)
-			_ = c.consumer.Run(run) // if it fails, the consumer goes stale, and no rotation waits for it
+			// if Run fails, the registration goes stale and rotations stop waiting for this process
+			_ = c.consumer.Run(run)
 		}()
 	}
 	return nil
@@ -149,8 +150,9 @@ func (c *Cluster) Uses(ctx context.Context, versions map[string]uint32) error {
 // Outdated implements Source.
 func (c *Cluster) Outdated() bool { return c.consumer != nil && c.consumer.Outdated() }
 
-// Hold registers this process as a consumer of the values that Fetch has returned. It returns the
-// values to start with: the same ones, or newer ones if a rotation happened in between.
+// Hold registers this process as a consumer of the values that Fetch returned. It returns the
+// values that the command should start with: set itself, or newer values if a rotation happened in
+// between.
 func (c *Cluster) Hold(ctx context.Context, set *Set) (*Set, error) {
 	if err := c.Uses(ctx, set.Versions()); err != nil || !c.Outdated() {
 		return set, err

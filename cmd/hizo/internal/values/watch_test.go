@@ -81,7 +81,7 @@ func TestLargestPipelineIsFetchedHeldAndWatched(t *testing.T) {
 			t.Errorf("%s is %q", want.GetName(), v.Bytes.Reveal())
 		}
 	}
-	must(nil, src.Await(ctx)) // the watch of the pipeline has begun
+	must(nil, src.Await(ctx)) // the first event is the start of the pipeline watch
 	c.Put("ml", path(511), "f", "new")
 	must(nil, src.Await(ctx))
 	must(nil, src.Close(ctx))

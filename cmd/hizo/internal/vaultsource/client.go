@@ -19,7 +19,8 @@ import (
 	"time"
 )
 
-// maxResponse limits one response, in bytes. Vault accepts requests of half this size.
+// maxResponse is the maximum size of a response, in bytes. It is twice the maximum size of a
+// request to Vault.
 const maxResponse = 64 << 20
 
 // Errors that concern one path. Any other error aborts the import.
@@ -36,9 +37,9 @@ type Client struct {
 	token, namespace string
 }
 
-// FromEnvironment takes ADDR, TOKEN, NAMESPACE, CACERT, CLIENT_CERT, CLIENT_KEY and TLS_SERVER_NAME
-// from the variables that begin with BAO_ or else with VAULT_. Without a token there, it reads
-// ~/.vault-token.
+// FromEnvironment creates a client from the environment variables ADDR, TOKEN, NAMESPACE, CACERT,
+// CLIENT_CERT, CLIENT_KEY and TLS_SERVER_NAME, with the prefix BAO_ or else VAULT_. If they provide
+// no token, it reads ~/.vault-token.
 func FromEnvironment() (*Client, error) {
 	env := func(key string) string { return cmp.Or(os.Getenv("BAO_"+key), os.Getenv("VAULT_"+key)) }
 	address, err := url.Parse(strings.TrimSuffix(env("ADDR"), "/"))
@@ -48,7 +49,7 @@ func FromEnvironment() (*Client, error) {
 	}
 	c := &Client{address: *address, token: env("TOKEN"), namespace: env("NAMESPACE")}
 	if home, err := os.UserHomeDir(); err == nil && c.token == "" {
-		text, _ := os.ReadFile(filepath.Join(home, ".vault-token")) // reported below
+		text, _ := os.ReadFile(filepath.Join(home, ".vault-token")) // a missing token is reported below
 		c.token = strings.TrimSpace(string(text))
 	}
 	if c.token == "" {
@@ -78,7 +79,7 @@ func FromEnvironment() (*Client, error) {
 	return c, nil
 }
 
-// get decodes the member "data" of a response.
+// get sends a GET request and decodes the "data" member of the response.
 func (c *Client) get(ctx context.Context, path, query string, data any) error {
 	u := c.address
 	u.Path, u.RawQuery = u.Path+"/v1/"+path, query
@@ -112,7 +113,7 @@ func (c *Client) get(ctx context.Context, path, query string, data any) error {
 	return nil
 }
 
-// list returns the names in a folder. Those of folders end in a slash.
+// list returns the names of the entries in a folder. Names of subfolders end in a slash.
 func (c *Client) list(ctx context.Context, path string) ([]string, error) {
 	var data struct{ Keys []string }
 	err := c.get(ctx, path, "list=true", &data)

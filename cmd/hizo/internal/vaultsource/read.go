@@ -19,13 +19,13 @@ import (
 type Secret struct {
 	secretfile.Secret
 	Path    string    // MOUNT/PATH
-	Created time.Time // zero in version 1 of the KV engine
+	Created time.Time // creation time; zero for version 1 of the KV engine
 }
 
-// Omission is something that is not copied, with the reason or the next step.
+// Omission describes an item that is not copied from Vault, with the reason or the next step.
 type Omission struct{ What, Why string }
 
-// Content is what Read has found.
+// Content is the result of Client.Read.
 type Content struct {
 	Secrets []Secret
 	Omitted []Omission
@@ -34,7 +34,7 @@ type Content struct {
 type mount struct {
 	Type    string
 	Options struct{ Version string }
-	path    string // with a slash at its end
+	path    string // mount path, with a trailing slash
 }
 
 // at returns the API path of a secret. KV version 2 inserts "data" or "metadata" after the mount.
@@ -50,8 +50,9 @@ type reading struct {
 	Content
 }
 
-// Read returns the secrets at and below MOUNT[/PATH]. With "" it reads all mounts that the token
-// sees, and also names the other engines, the policies and the ways to log in.
+// Read returns the secrets at and below MOUNT[/PATH]. For an empty path it reads all mounts that
+// the token can see, and also lists the other secrets engines, the policies and the auth methods as
+// omissions.
 func (c *Client) Read(ctx context.Context, below string) (*Content, error) {
 	r := &reading{Client: c}
 	mounts, err := c.mounts(ctx)
@@ -90,7 +91,7 @@ func (c *Client) Read(ctx context.Context, below string) (*Content, error) {
 			below)
 	}
 	// Vault returns the same error for an expired token and a missing permission. Check the token
-	// again, so that an expired one does not look like a complete import.
+	// again, so that an import cut short by its expiry does not look complete.
 	_, err = c.mounts(ctx)
 	return &r.Content, err
 }
@@ -179,8 +180,8 @@ func (r *reading) secret(ctx context.Context, m mount, path string) error {
 	return nil
 }
 
-// logins maps each auth method to the folder that lists its roles or users, and to the Hizo command
-// that replaces one.
+// logins maps each Vault auth method to the folder that lists its roles or users, and to the Hizo
+// command that creates the equivalent.
 var logins = map[string]struct{ folder, next string }{
 	"approle": {"role", "hizo workload create"}, "userpass": {"users", "hizo user create"},
 	"cert": {"certs", "hizo auth cert issue"},

@@ -10,14 +10,14 @@ import (
 // Audit restricts what audit sinks can do on this machine. Sinks run on the leader, so all nodes
 // need the same settings.
 type Audit struct {
-	// SinkAllow lists networks that are blocked by default but allowed for receivers, like
-	// Rotation.WebhookAllow.
+	// SinkAllow lists networks that audit sinks may send to although they are blocked by default.
+	// See Rotation.WebhookAllow.
 	SinkAllow []string `yaml:"sink_allow"`
-	// SinkDirectories are the directories below which sinks may write files. Without any there are
-	// no file sinks.
+	// SinkDirectories are the directories below which sinks may write files. If the list is empty,
+	// file sinks are disabled.
 	SinkDirectories []string `yaml:"sink_directories"`
-	// ArchiveBuckets lists the buckets that can be an archive, as https://HOST[:PORT]/BUCKET. A
-	// development cluster allows any bucket.
+	// ArchiveBuckets lists the buckets that may be used as an audit archive, as
+	// https://HOST[:PORT]/BUCKET. A development cluster allows any bucket.
 	ArchiveBuckets []string `yaml:"archive_buckets"`
 }
 
@@ -33,7 +33,7 @@ func (c Audit) Networks() (allow []netip.Prefix, err error) {
 	return allow, nil
 }
 
-// check returns all errors.
+// check validates the audit settings and returns all errors.
 func (c Audit) check(dataDir string) error {
 	_, err := c.Networks()
 	for _, dir := range c.SinkDirectories {

@@ -19,8 +19,8 @@ type Backup struct {
 	Cron     string        `yaml:"cron"`
 	TimeZone string        `yaml:"time_zone"` // of cron; default UTC
 
-	// A backup is deleted when it is older than keep_for and there are at least keep newer ones.
-	// Neither set: never.
+	// A backup is deleted when it is older than KeepFor and at least Keep newer backups exist. If
+	// neither is set, backups are never deleted.
 	Keep    int           `yaml:"keep"`
 	KeepFor time.Duration `yaml:"keep_for"`
 }
@@ -41,7 +41,8 @@ func (c Backup) Schedule() schedule.Spec {
 	return schedule.Spec{Every: c.Every, Cron: c.Cron, Zone: c.TimeZone}
 }
 
-// check returns all errors. It does not contact the backup destination.
+// check validates the backup settings and returns all errors. It does not contact the backup
+// destination.
 func (c Backup) check() error {
 	var errs []error
 	if c.Directory != "" && c.S3 != nil {

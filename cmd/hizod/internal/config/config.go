@@ -20,7 +20,7 @@ import (
 	"github.com/hizo/hizo/cmd/internal/timespan"
 )
 
-// maxFileSize limits a configuration file, in bytes. Real ones have less than 4 KiB.
+// maxFileSize is the maximum size of a configuration file, in bytes. Typical files are under 4 KiB.
 const maxFileSize = 1 << 20
 
 // refusalFile is created in data_dir after the HSM rejects the PIN.
@@ -57,33 +57,34 @@ type Config struct {
 	Clock func() time.Time `yaml:"-"` // time.Now, except in tests with old data
 }
 
-// Peers is the port for other nodes.
+// Peers configures the port on which other nodes connect.
 type Peers struct {
 	Listen    string `yaml:"listen"`
 	Advertise string `yaml:"advertise"` // address at which other nodes reach this one; default: Listen
-	// Seeds are addresses at which to look for members that are not at their last known address, as
-	// after a restart of all nodes with new addresses. A DNS name may stand for several nodes.
+	// Seeds are fallback addresses for finding members that are not at their last known address,
+	// for example after all nodes restart with new addresses. A DNS name may resolve to several
+	// nodes.
 	Seeds []string `yaml:"seeds"`
 }
 
-// Clients is the port for clients.
+// Clients configures the port on which clients connect.
 type Clients struct {
 	Listen    string `yaml:"listen"`
 	Advertise string `yaml:"advertise"`
-	// Splice creates a follower forward client connections to the leader, without decrypting them.
-	// It is for clients that can reach one node only.
+	// Splice makes a follower forward client connections to the leader, without decrypting them. It
+	// is for clients that can reach only one node.
 	Splice bool `yaml:"splice"`
 	// Names are the DNS names and IP addresses that HTTP clients use for any node. The leader puts
 	// its list into the certificates of all nodes, so it must be the same on all of them.
 	Names []string `yaml:"names"`
 }
 
-// Gossip is the port for gossip (memberlist), with TCP and UDP.
+// Gossip configures the gossip (memberlist) port, which uses TCP and UDP.
 type Gossip struct {
 	Listen string   `yaml:"listen"` // empty: no gossip
 	CIDRs  []string `yaml:"allowed_cidrs"`
-	// Seeds are further gossip addresses to contact. The members themselves are tried at their
-	// peers' port plus one.
+	// Seeds are additional gossip addresses to contact. Known members are contacted at their peer
+	// port plus one.
 	Seeds []string `yaml:"seeds"`
 }
 
@@ -108,7 +109,7 @@ type PKCS11 struct {
 	KeyPrefix   string `yaml:"key_prefix"`
 }
 
-// Software names the key file of a node without hardware.
+// Software names the key file of a node that has no HSM or TPM.
 type Software struct {
 	File string `yaml:"file"`
 }
@@ -125,17 +126,19 @@ type Raft struct {
 	Profile string `yaml:"profile"` // lan (default) or wan
 	// PreferredLeader moves leadership back to this node once it has been healthy for a minute.
 	PreferredLeader bool `yaml:"preferred_leader"`
-	// SnapshotMiB is how much log, in MiB, is written between two snapshots; default 64.
+	// SnapshotMiB is the amount of Raft log, in MiB, that is written between two snapshots. The
+	// default is 64.
 	SnapshotMiB int `yaml:"snapshot_mib"`
-	// CatchUpMiB is the most log, in MiB, that is kept for a member that is catching up; default
-	// 2048.
+	// CatchUpMiB is the maximum amount of Raft log, in MiB, that is retained for a lagging member.
+	// The default is 2048.
 	CatchUpMiB int `yaml:"catch_up_mib"`
 }
 
 // Rotation restricts what rotations can do on this node. Rotations run on the leader, so all nodes
 // need the same settings.
 type Rotation struct {
-	// Commands that rotations may run, by the names that `hizo rotation set` uses.
+	// Commands are the programs that rotations may run, keyed by the names that `hizo rotation set`
+	// uses.
 	Commands map[string]Command `yaml:"commands"`
 	// WebhookAllow lists networks that are blocked by default but allowed for webhooks. The default
 	// blocks loopback, link-local, metadata services and the cluster itself.
@@ -148,7 +151,7 @@ type Command struct {
 	Args    []string      `yaml:"args"`
 	User    string        `yaml:"user"`    // user that runs it; required if hizod runs as root
 	Timeout time.Duration `yaml:"timeout"` // default 20s
-	// SameUser allows running it as hizod's own user, if that is not root.
+	// SameUser allows the command to run as hizod's own user, unless that user is root.
 	SameUser bool `yaml:"same_user"`
 }
 
@@ -161,14 +164,14 @@ type Disk struct {
 	ReserveMiB *int `yaml:"reserve_mib"`
 }
 
-// Observe is the port for probes and metrics. It has plain HTTP without credentials, so listen on a
-// trusted network.
+// Observe configures the port for health probes and metrics. The port serves plain HTTP without
+// authentication, so it should be reachable only from a trusted network.
 type Observe struct {
 	Listen string  `yaml:"listen"` // empty: no listener
 	Traces *Traces `yaml:"traces"` // absent: none
 }
 
-// Traces says where to send traces of calls.
+// Traces configures where traces of API calls are sent.
 type Traces struct {
 	Endpoint  string   `yaml:"endpoint"`  // HOST:PORT of an OpenTelemetry collector (OTLP over gRPC)
 	Plaintext bool     `yaml:"plaintext"` // without TLS, for a collector on this machine
@@ -217,7 +220,7 @@ func Parse(data []byte) (*Config, error) {
 	return &cfg, cfg.check()
 }
 
-// setDefaults sets the defaults.
+// setDefaults fills in unset fields with their default values.
 func (c *Config) setDefaults() {
 	c.Clock = time.Now
 	def := func(s *string, v string) {
@@ -251,7 +254,7 @@ func (c *Config) setDefaults() {
 	}
 }
 
-// check returns all errors at once.
+// check validates the configuration and returns all errors at once.
 func (c *Config) check() error {
 	var errs []error
 	bad := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
@@ -384,7 +387,7 @@ func (l Log) level() (slog.Level, error) {
 func (l Log) NewLogger(w io.Writer) *slog.Logger {
 	level, err := l.level()
 	if err != nil {
-		level = slog.LevelInfo // check has already rejected an invalid level
+		level = slog.LevelInfo // Config.check has already rejected an invalid level
 	}
 	opts := &slog.HandlerOptions{Level: level}
 	if l.Format == "json" {

@@ -88,7 +88,7 @@ func FuzzParseConfig(f *testing.F) {
 	})
 }
 
-// The example of the Debian package is a configuration, once its node is filled in.
+// The example in the Debian package is a valid configuration once the node name is filled in.
 func TestSystemdExample(t *testing.T) {
 	text, err := os.ReadFile("../../../../deploy/systemd/hizod.yaml")
 	if err != nil {
@@ -119,7 +119,7 @@ func TestConfigErrorsQuoteNothing(t *testing.T) {
 	}
 }
 
-// docs/running.md shows every key there is, and none besides.
+// docs/running.md must document exactly the configuration keys that exist.
 func TestEveryKeyIsDocumented(t *testing.T) {
 	page, err := os.ReadFile("../../../../docs/running.md")
 	if err != nil {
@@ -153,7 +153,7 @@ func TestEveryKeyIsDocumented(t *testing.T) {
 				t.Errorf("docs/running.md does not show %s%s", where, name)
 				continue
 			}
-			if field.Type.Kind() == reflect.Map { // of names that the administrator chooses
+			if field.Type.Kind() == reflect.Map { // map keys are names that the administrator chooses, not configuration keys
 				for _, one := range value.(map[string]any) {
 					value = one
 				}

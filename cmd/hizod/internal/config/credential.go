@@ -9,9 +9,9 @@ import (
 // (systemd.exec(5), "Credentials").
 const credentialsVariable = "CREDENTIALS_DIRECTORY"
 
-// resolveCredential resolves $CREDENTIALS_DIRECTORY/NAME in a path. The directory differs between
-// the service and other commands with the same configuration, so the configuration can't name it.
-// No other variable is resolved.
+// resolveCredential expands $CREDENTIALS_DIRECTORY/NAME in a path. The directory differs between
+// the systemd service and other commands that use the same configuration, so it cannot be
+// hard-coded. No other variable is expanded.
 func resolveCredential(path *string) {
 	if name, ok := strings.CutPrefix(*path, "$"+credentialsVariable+"/"); ok {
 		if dir := os.Getenv(credentialsVariable); dir != "" {

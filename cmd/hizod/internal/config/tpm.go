@@ -60,7 +60,7 @@ func (c TPM) Load() (tpm.Config, error) {
 	return cfg, nil
 }
 
-// KeyFromPEM returns the key in the first block of text, or nil.
+// KeyFromPEM returns the key in the first PEM block of text, or nil if there is no valid key.
 func KeyFromPEM(text []byte, parse func(der []byte) (any, error)) any {
 	if block, _ := pem.Decode(text); block != nil {
 		if key, err := parse(block.Bytes); err == nil {
@@ -70,8 +70,8 @@ func KeyFromPEM(text []byte, parse func(der []byte) (any, error)) any {
 	return nil
 }
 
-// CheckTPMPrepared prevents the server from generating keys in a real TPM, because a setup that
-// fails on every restart would wear out its flash.
+// CheckTPMPrepared prevents the server from generating keys in a hardware TPM, because a setup that
+// fails on every restart would wear out the TPM's flash memory.
 func (c *Config) CheckTPMPrepared() error {
 	if c.Seal.Type != "tpm" || c.Development {
 		return nil

@@ -7,12 +7,13 @@ import (
 	"github.com/hizo/hizo/api/name"
 )
 
-// VaultAPI turns Vault's HTTP API on. The leader serves it for all nodes, so all of them need it.
+// VaultAPI enables the Vault-compatible HTTP API. The leader serves the API, so it must be enabled
+// on all nodes.
 type VaultAPI struct {
-	// Listen is a second port for clients, at which a follower always passes connections on to the
-	// leader. Empty: none.
+	// Listen is the address of an optional second client port, on which a follower always forwards
+	// connections to the leader.
 	Listen string `yaml:"listen"`
-	// JWTMounts are further names for auth/jwt, such as gitlab.
+	// JWTMounts are aliases of the auth/jwt mount, such as gitlab.
 	JWTMounts []string `yaml:"jwt_mounts"`
 }
 

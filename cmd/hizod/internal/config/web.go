@@ -8,14 +8,15 @@ import (
 	"github.com/hizo/hizo/cluster"
 )
 
-// Web configures the port of the web UI. The leader serves the UI, so all nodes need it.
+// Web configures the port of the web UI. The leader serves the UI, so all nodes need this section.
 type Web struct {
 	Listen string `yaml:"listen"`
 	// Name is the DNS name that browsers use for all nodes, with the port unless that is 443.
-	// Passkeys are bound to the DNS name, so changing it invalidates all of them.
+	// Passkeys are bound to the DNS name, so changing the name invalidates all passkeys.
 	Name string `yaml:"name"`
-	// Certificate is a PEM file with the chain for the key of `hizod web-request`. It is read again
-	// when it changes. Only a development cluster on loopback works without one.
+	// Certificate is a PEM file with the certificate chain for the key that `hizod web-request`
+	// generated. The file is reloaded when it changes. It is required, except in a development
+	// cluster on loopback.
 	Certificate string `yaml:"certificate"`
 }
 

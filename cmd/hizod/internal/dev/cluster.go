@@ -23,7 +23,7 @@ const (
 	adminUser       = "admin"
 	operatorCount   = 3
 	unsealThreshold = 2              // number of key holders required to unseal the cluster
-	tokenTTL        = 12 * time.Hour // how long a token is valid; it is renewed after half of this time
+	tokenTTL        = 12 * time.Hour // token lifetime; the token is renewed after half of it
 )
 
 // localCluster is the running cluster.
@@ -32,7 +32,7 @@ type localCluster struct {
 	out     *reporter
 	nodes   []*process
 	client  *client.Client
-	expires time.Time // of the token in admin.token
+	expires time.Time // expiry of the token in admin.token
 }
 
 // start starts all nodes. Their addresses can't change, so it first checks that no other program
@@ -144,7 +144,7 @@ func (c *localCluster) initialize(ctx context.Context) error {
 	if c.client, err = c.dir.client(); err != nil {
 		return err
 	}
-	if err := c.awaitUnsealed(ctx, first); err != nil { // it gets its certificate from the new CA only after the response
+	if err := c.awaitUnsealed(ctx, first); err != nil { // the node gets its certificate from the new CA only after it has responded to Init
 		return err
 	}
 	return atomicfile.Write(c.dir.path("enrollment"), []byte(response.EnrollmentCode+"\n"))
@@ -181,8 +181,8 @@ func (c *localCluster) enroll(ctx context.Context) error {
 	return removeFile(c.dir.path("enrollment"))
 }
 
-// join gives each other node a join token for its key, waits until it has joined, and approves the
-// key.
+// join adds the remaining nodes to the cluster. For each node it issues a join token bound to the
+// node's key, waits until the node has joined, and approves the key.
 func (c *localCluster) join(ctx context.Context) error {
 	keys := make(map[string]string)
 	for _, n := range c.nodes[1:] {
@@ -221,8 +221,8 @@ func (c *localCluster) join(ctx context.Context) error {
 	return nil
 }
 
-// awaitMembers waits until every node is an unsealed voter with a share of the root key. Clusters
-// with fewer than three voters have such shares in development mode only.
+// awaitMembers waits until every node is an unsealed voter with a share of the root key. With fewer
+// than three voters, nodes get such shares only in development mode.
 func (c *localCluster) awaitMembers(ctx context.Context) error {
 	for _, n := range c.nodes {
 		err := n.waitFor(ctx, "it is a voter with a share", func() (bool, error) {
@@ -276,7 +276,7 @@ func NodeStatus(ctx context.Context, one *client.Client) (*hizov1.StatusResponse
 	return one.Cluster().Status(ctx, &hizov1.StatusRequest{})
 }
 
-// renewToken logs in again whenever half of the token's time has passed.
+// renewToken logs in again whenever half of the token's lifetime has passed.
 func (c *localCluster) renewToken(ctx context.Context) {
 	for {
 		select {
@@ -309,7 +309,8 @@ func (c *localCluster) saveToken(login *hizov1.LoginResponse) error {
 	return atomicfile.Write(c.dir.path("admin.token"), []byte(login.Token+"\n"))
 }
 
-// watch reports nodes that exit. With endWithLast, it cancels the run when the last one has exited.
+// watch reports nodes that exit. If endWithLast is true, it calls cancel when the last node has
+// exited.
 func (c *localCluster) watch(ctx context.Context, cancel context.CancelCauseFunc, endWithLast bool) {
 	var mu sync.Mutex
 	left := len(c.nodes)
@@ -353,7 +354,7 @@ func plural(n int, one, many string) string {
 	return many
 }
 
-// readSecretLine reads the one line of a small file.
+// readSecretLine reads a secret from a small, single-line file.
 func readSecretLine(path string) (string, error) {
 	data, err := os.ReadFile(path)
 	if err != nil {

@@ -21,9 +21,10 @@ import (
 
 // Cmd is the command `hizod dev`. It runs a development cluster on this machine.
 //
-// Each node is a process of `hizod server` with its own data, keys and ports. A real cluster keeps
-// the key holders' shares, their keys and the first engineer's password apart. Here they are all in
-// one directory, so the state is marked as development permanently.
+// Each node is a `hizod server` process with its own data, keys and ports. In production, the
+// unseal shares, the key holders' keys and the first engineer's password are stored separately.
+// Here they are all in one directory, so the cluster is permanently marked as a development
+// cluster.
 //
 // The nodes never outlive this process: the kernel kills them when its main thread exits
 // (Pdeathsig).
@@ -36,27 +37,29 @@ type Cmd struct {
 
 const maxNodes = 9
 
-// Time limits. They are far above the usual times, because the machine may be busy.
+// Timeouts. They are generous, because the machine may be busy.
 const (
-	setupTimeout = 2 * time.Minute  // for initializing, joining and distributing shares
-	stopTimeout  = 10 * time.Second // from SIGTERM to SIGKILL
+	setupTimeout = 2 * time.Minute  // timeout for initializing the cluster, joining nodes and distributing shares
+	stopTimeout  = 10 * time.Second // grace period between SIGTERM and SIGKILL
 )
 
-// interruption is the signal that ended a run. Without --exec, a signal is the normal end.
+// interruption is the error for a signal that stopped `hizod dev`. Without --exec, a signal is the
+// normal way to stop.
 type interruption struct{ signal syscall.Signal }
 
 func (i interruption) Error() string { return "terminated by " + unix.SignalName(i.signal) }
 
-// exitCode is the exit code of the command that --exec ran. It is an error without a text.
+// exitCode is an error that carries the exit code of the --exec command and has no message to
+// print.
 type exitCode int
 
 func (exitCode) Error() string   { return "" }
 func (c exitCode) ExitCode() int { return int(c) }
 
-// Run starts the cluster and runs until a signal or the command of --exec ends it.
+// Run starts the cluster and keeps it running until a signal arrives or the --exec command exits.
 func (d *Cmd) Run() error {
-	// The kernel sends Pdeathsig when the thread that started a process ends, so this thread must
-	// live until the end.
+	// The kernel sends Pdeathsig when the thread that started a process exits, so this thread must
+	// live as long as the program.
 	runtime.LockOSThread()
 	ctx, cancel := context.WithCancelCause(context.Background())
 	defer cancel(nil)
@@ -84,8 +87,8 @@ func (d *Cmd) Run() error {
 	return exitCode(128 + int(cause.signal))
 }
 
-// run returns nil if the cluster became ready and then ended normally: by a signal, or with the
-// command of --exec.
+// run returns nil if the cluster became ready and then stopped normally, after a signal or after
+// the --exec command exited.
 func (d *Cmd) run(ctx context.Context, out *reporter) error {
 	dir, err := openDir(d, out)
 	if err != nil {
@@ -105,7 +108,8 @@ func (d *Cmd) run(ctx context.Context, out *reporter) error {
 		cluster.nodes = append(cluster.nodes, node)
 	}
 	defer func() {
-		// Delete the file env first: scripts wait for it to know that the cluster is ready.
+		// Delete the env file first, because scripts take its existence to mean that the cluster is
+		// ready.
 		if err := errors.Join(removeFile(dir.path("env")), removeFile(dir.path("env.ps1")),
 			cluster.stop()); err != nil {
 			out.warn("%v", err)
@@ -157,7 +161,7 @@ func isInterruption(err error) bool {
 	return ok
 }
 
-// reporter prints progress on standard error. Standard output is for the command of --exec.
+// reporter prints progress on standard error. Standard output is reserved for the --exec command.
 type reporter struct {
 	mu    sync.Mutex
 	file  *os.File
@@ -170,8 +174,8 @@ func newReporter(file *os.File) *reporter {
 	return &reporter{file: file, start: time.Now(), color: color}
 }
 
-// line prints one line of progress with the time since the start. mark is the escape sequence of a
-// color.
+// line prints one line of progress with the elapsed time. The mark argument is an ANSI color escape
+// sequence.
 func (r *reporter) line(mark, format string, args ...any) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -188,7 +192,7 @@ func (r *reporter) warn(format string, args ...any) {
 	r.line("\x1b[33m", "WARNING: "+format, args...)
 }
 
-// ready shows the nodes and what to do next.
+// ready prints the list of nodes and the next steps for the user.
 func (r *reporter) ready(c *localCluster, dir *clusterDir, link string) {
 	var b strings.Builder
 	fmt.Fprintf(&b, "\nThe cluster is ready. All its keys are in %s, so use it only for trying things out.\n\n",

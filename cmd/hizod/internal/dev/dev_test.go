@@ -10,8 +10,8 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// A signal may come before the first process was started; a caller that waits for a cluster must
-// not read success.
+// If a signal arrives before the first node has started, `hizod dev` must not report success to a
+// caller that is waiting for the cluster.
 func TestDevInterruptedBeforeTheFirstNode(t *testing.T) {
 	ctx, cancel := context.WithCancelCause(t.Context())
 	cancel(interruption{signal: syscall.SIGINT})

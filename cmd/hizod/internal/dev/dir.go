@@ -41,27 +41,27 @@ import (
 // Ready is set in hizo-dev.json once the setup has finished. Until then the cluster holds no user
 // data, so an interrupted setup starts over.
 type clusterDir struct {
-	root  string // absolute
-	shown string // the path for messages
+	root  string // absolute path of the directory
+	shown string // path as shown in messages
 	plan  clusterPlan
 	lock  *os.File
-	tpms  []*swtpm.TPM // run until Close
+	tpms  []*swtpm.TPM // software TPMs, which run until Close
 }
 
-// clusterPlan is hizo-dev.json.
+// clusterPlan is the content of hizo-dev.json.
 type clusterPlan struct {
 	Format int      `json:"format"`
 	Ready  bool     `json:"ready"`
 	HSM    string   `json:"hsm"` // softhsm, tpm or software
 	Nodes  []member `json:"nodes"`
-	// WebPort is the port of the web UI. Node number i has its own at WebPort+i.
+	// WebPort is the port of the web UI. Node i serves the UI directly on port WebPort+i.
 	WebPort int `json:"web_port"`
 }
 
 const planFormat = 2
 
-// member is the name and the addresses of a node. They can't change, because the cluster knows its
-// members by them.
+// member holds the name and addresses of a node. They must not change, because the cluster
+// identifies its members by them.
 type member struct {
 	Number  int    `json:"number"`
 	Name    string `json:"name"`
@@ -106,8 +106,8 @@ func openDir(cmd *Cmd, out *reporter) (_ *clusterDir, err error) {
 	if err := d.readPlan(); err != nil {
 		return nil, err
 	}
-	// A run that was killed leaves this file. Scripts wait for it, so it must not exist before the
-	// cluster is ready.
+	// Remove the env files that a killed run left behind. Scripts wait for them, so they must not
+	// exist before the cluster is ready.
 	if err := errors.Join(removeFile(d.path("env")), removeFile(d.path("env.ps1"))); err != nil {
 		return nil, err
 	}
@@ -223,7 +223,7 @@ func (d *clusterDir) create(cmd *Cmd, out *reporter) error {
 			return err
 		}
 	}
-	if err := atomicfile.Write(d.path(".gitignore"), []byte("*\n")); err != nil { // the directory holds all keys of the cluster
+	if err := atomicfile.Write(d.path(".gitignore"), []byte("*\n")); err != nil { // keep the directory out of Git, because it holds all keys of the cluster
 		return err
 	}
 	return d.writePlan()
@@ -262,7 +262,7 @@ func FreePorts(n int) ([]int, error) {
 		n)
 }
 
-// portFree checks TCP and UDP, because gossip uses both.
+// portFree reports whether a port is free for both TCP and UDP, because gossip uses both.
 func portFree(port int) bool {
 	addr := net.JoinHostPort("127.0.0.1", strconv.Itoa(port))
 	tcp, err := net.Listen("tcp", addr)
@@ -278,7 +278,8 @@ func portFree(port int) bool {
 	return true
 }
 
-// shownPath returns a relative path if that is shorter.
+// shownPath returns the path to show in messages: the relative path if it is shorter, and otherwise
+// root.
 func shownPath(root string) string {
 	cwd, err := os.Getwd()
 	if err != nil {

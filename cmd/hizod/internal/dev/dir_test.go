@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// quiet is a report that nobody reads.
+// quiet returns a reporter whose output is discarded.
 func quiet(t *testing.T) *reporter {
 	f, err := os.Create(filepath.Join(t.TempDir(), "report"))
 	if err != nil {
@@ -89,7 +89,7 @@ func TestDevDirStartsOverUntilReady(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	// Interrupted: nothing of it stays, and another shape may be chosen.
+	// After an interrupted setup, the old files are deleted and different flags are accepted.
 	if d, err = reopen(Cmd{Nodes: 2, HSM: "software"}); err != nil {
 		t.Fatal(err)
 	}
@@ -100,7 +100,7 @@ func TestDevDirStartsOverUntilReady(t *testing.T) {
 		t.Errorf("%d nodes, want 2", len(d.plan.Nodes))
 	}
 
-	// Ready: everything stays.
+	// After a completed setup, all files are kept.
 	d.plan.Ready = true
 	if err := d.writePlan(); err != nil {
 		t.Fatal(err)

@@ -18,8 +18,8 @@ import (
 	"github.com/hizo/hizo/cmd/internal/atomicfile"
 )
 
-// writeEnv writes DIR/env, DIR/env.ps1 and DIR/vault.env, and returns the variables of the first
-// for a command.
+// writeEnv writes DIR/env, DIR/env.ps1 and DIR/vault.env, and returns the variables in DIR/env for
+// use as a command's environment.
 func (c *localCluster) writeEnv() ([]string, error) {
 	addrs := make([]string, 0, len(c.nodes))
 	for _, n := range c.nodes {
@@ -39,8 +39,8 @@ func (c *localCluster) writeEnv() ([]string, error) {
 	if err := atomicfile.Write(c.dir.path("env.ps1"), script); err != nil {
 		return nil, err
 	}
-	// The Vault variables have their own file, because a user who imports from Vault has them set
-	// for that server.
+	// The VAULT_ variables go in a separate file, so that they do not override the settings of a
+	// user who is importing from a real Vault server.
 	vault := fmt.Appendf(nil,
 		"export VAULT_ADDR=https://%s\nexport VAULT_CACERT=%s\nexport VAULT_TOKEN=\"$(cat %s)\"\n",
 		c.nodes[0].Vault, shellQuote(c.dir.path("ca.pem")), shellQuote(c.dir.path("admin.token")))
@@ -62,7 +62,8 @@ func (c *localCluster) writeEnv() ([]string, error) {
 	return env, atomicfile.Write(c.dir.path("env"), []byte(text.String()))
 }
 
-// findSibling returns the directory of this program if the given one is there and not in the PATH.
+// findSibling returns the directory of this executable, if the named program is in that directory
+// and not in the PATH.
 func findSibling(program string) (string, bool) {
 	if _, err := exec.LookPath(program); err == nil {
 		return "", false
@@ -78,7 +79,7 @@ func findSibling(program string) (string, bool) {
 // shellQuote quotes s as a single word for a POSIX shell.
 func shellQuote(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
 
-// shellWord quotes s only if it has to.
+// shellWord quotes s for a POSIX shell only if quoting is necessary.
 func shellWord(s string) string {
 	if strings.ContainsFunc(s, func(r rune) bool {
 		return (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && (r < '0' || r > '9') &&
@@ -90,8 +91,8 @@ func shellWord(s string) string {
 }
 
 // runCommand runs a shell command and returns its exit code as an error, or nil for 0. The command
-// gets a process group of its own, which is ended when this returns, and the terminal if there is
-// one.
+// runs in its own process group, which is killed when runCommand returns. It gets the terminal, if
+// there is one.
 func runCommand(ctx context.Context, command string, env []string) error {
 	cmd := exec.Command("/bin/sh", "-c", command)
 	cmd.Env = env
@@ -134,7 +135,7 @@ func runCommand(ctx context.Context, command string, env []string) error {
 // killGroup ends all processes of a process group.
 func killGroup(group int) {
 	if unix.Kill(-group, unix.SIGTERM) != nil {
-		return // the group is empty
+		return // the process group is empty
 	}
 	for deadline := time.Now().Add(stopTimeout); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
 		if unix.Kill(-group, 0) != nil {

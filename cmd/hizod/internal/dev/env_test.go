@@ -41,7 +41,7 @@ func TestRunCommandLeavesNothingRunning(t *testing.T) {
 	}
 	proctest.WaitForExit(t, proctest.ReadPID(t, file))
 
-	// Interrupted: the command and what it started end, also where it ignores being asked to.
+	// On an interrupt, the command and its children are terminated, even if they ignore the signal.
 	ctx, cancel := context.WithCancelCause(t.Context())
 	go func() {
 		for ctx.Err() == nil {

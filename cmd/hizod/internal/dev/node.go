@@ -28,10 +28,10 @@ type process struct {
 	out    *reporter
 
 	cmd  *exec.Cmd
-	done chan struct{} // closed when the process has ended and its pid file is gone
+	done chan struct{} // closed when the process has exited and its PID file is removed
 }
 
-// start starts the process in a process group of its own. So Ctrl-C reaches only `hizod dev`, which
+// start starts the node in its own process group, so that Ctrl-C reaches only `hizod dev`, which
 // then stops the nodes.
 func (n *process) start() error {
 	log, err := os.OpenFile(filepath.Join(n.dir, "log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
@@ -81,19 +81,20 @@ func (n *process) exitStatus() string {
 	}
 }
 
-// failure returns the error for a node that ended too early, with the last lines of its log.
+// failure returns the error for a node that exited unexpectedly, with the last lines of its log.
 func (n *process) failure() error {
 	log := filepath.Join(n.dir, "log")
 	return fmt.Errorf("node %s %s; the end of its log, %s:\n%s", n.Name, n.exitStatus(), log, tail(log, 8))
 }
 
-// stopNodes sends SIGTERM to all nodes, and SIGKILL to those that still run after the time.
+// stopNodes sends SIGTERM to all nodes, and SIGKILL to those that are still running after the
+// timeout.
 func stopNodes(nodes []*process, timeout time.Duration) error {
 	var started []*process
 	for _, n := range nodes {
 		if n.cmd != nil {
 			started = append(started, n)
-			_ = n.cmd.Process.Signal(syscall.SIGTERM) // it may have ended already
+			_ = n.cmd.Process.Signal(syscall.SIGTERM) // the process may have exited already
 		}
 	}
 	limit := time.NewTimer(timeout)
@@ -118,7 +119,7 @@ func stopNodes(nodes []*process, timeout time.Duration) error {
 	return errors.Join(errs...)
 }
 
-// waitFor calls check until it returns true. It returns an error if the process ends before.
+// waitFor calls check until it returns true. It returns an error if the process exits first.
 func (n *process) waitFor(ctx context.Context, what string, check func() (bool, error)) error {
 	for {
 		ok, err := check()

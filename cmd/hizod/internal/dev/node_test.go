@@ -13,7 +13,7 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// scriptNode is a node whose program is a shell script.
+// scriptNode returns a fake node that runs a shell script.
 func scriptNode(t *testing.T, script string) *process {
 	t.Helper()
 	dir := t.TempDir()

@@ -99,9 +99,9 @@ func writeConfig(dir *clusterDir, i int, out *reporter) (nodeConfig, error) {
 	return nodeConfig{path: path, data: cfg.DataDir, env: env}, nil
 }
 
-// nodeConfig is what the start of a node needs.
+// nodeConfig holds the settings needed to start a node.
 type nodeConfig struct {
 	path string
 	data string   // data directory
-	env  []string // how the node finds its token
+	env  []string // environment variables that locate the node's HSM token
 }

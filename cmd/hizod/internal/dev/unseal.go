@@ -46,7 +46,8 @@ func (d *clusterDir) operator(i int, kind string) string {
 	return d.path("operators", strconv.Itoa(i+1)+"."+kind)
 }
 
-// saveInitResponse stores the shares and the trust file, which are given out only once.
+// saveInitResponse stores the unseal shares and the trust file, which the cluster returns only
+// once.
 func (d *clusterDir) saveInitResponse(response *hizov1.InitResponse) error {
 	if len(response.OperatorShares) != operatorCount {
 		return fmt.Errorf("initialize: %d shares for %d key holders", len(response.OperatorShares), operatorCount)

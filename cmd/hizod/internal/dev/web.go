@@ -14,7 +14,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// webAddr is where the node with this number serves browsers.
+// webAddr returns the address at which the node with the given number serves the web UI.
 func (p *clusterPlan) webAddr(number int) string {
 	return net.JoinHostPort("127.0.0.1", strconv.Itoa(p.WebPort+number))
 }
@@ -22,7 +22,7 @@ func (p *clusterPlan) webAddr(number int) string {
 // startLoadBalancer runs a minimal load balancer until ctx is done, so that the web UI has one
 // address that survives node failures.
 func (p *clusterPlan) startLoadBalancer(ctx context.Context) error {
-	var last atomic.Int64 // index of the node that took the last connection
+	var last atomic.Int64 // index of the node that accepted the last connection
 	pass := func(browser net.Conn) {
 		defer browser.Close()
 		first := int(last.Load())
@@ -41,8 +41,8 @@ func (p *clusterPlan) startLoadBalancer(ctx context.Context) error {
 			return
 		}
 	}
-	// Browsers try both addresses of localhost. Another program on either of them would get the
-	// link's code.
+	// Listen on both loopback addresses, because browsers try both for localhost. Another program
+	// listening on either address could steal the code in the login link.
 	for _, host := range []string{"127.0.0.1", "::1"} {
 		l, err := net.Listen("tcp", net.JoinHostPort(host, strconv.Itoa(p.WebPort)))
 		if host == "::1" && err != nil && !errors.Is(err, syscall.EADDRINUSE) {
@@ -60,8 +60,8 @@ func (p *clusterPlan) startLoadBalancer(ctx context.Context) error {
 	return nil
 }
 
-// webLink returns the address of the page with a code that logs adminUser in once. Without a code,
-// the password still works.
+// webLink returns the URL of the web UI, with a one-time code that logs in adminUser. If the URL
+// has no code, the user can still log in with the password.
 func (c *localCluster) webLink(ctx context.Context) string {
 	page := fmt.Sprintf("http://localhost:%d/", c.dir.plan.WebPort)
 	code := auth.NewToken(auth.LinkCode)

@@ -22,13 +22,13 @@ import (
 // Vendor is a TPM manufacturer with its own certificate authority.
 type Vendor struct {
 	Certificate *x509.Certificate
-	PEM         []byte // of Certificate
+	PEM         []byte // the Certificate field, PEM-encoded
 	Key         *ecdsa.PrivateKey
 
 	dir string
 }
 
-// NewVendor returns a vendor with a new key. It puts the test in the integration tier.
+// NewVendor returns a vendor with a new key. It skips the test unless the integration tier runs.
 func NewVendor(t testing.TB) *Vendor {
 	t.Helper()
 	testenv.Integration(t, "swtpm-tools")

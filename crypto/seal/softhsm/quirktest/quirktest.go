@@ -25,7 +25,7 @@ type Module struct {
 	dir  string
 }
 
-// Build compiles a module that forwards to the module at the path behind.
+// Build compiles a PKCS#11 module that forwards calls to the module at the given path.
 func Build(t testing.TB, behind string) *Module {
 	t.Helper()
 	dir := t.TempDir()
@@ -39,7 +39,7 @@ func Build(t testing.TB, behind string) *Module {
 	return m
 }
 
-// Set turns these behaviors on, in this order, and all others off.
+// Set enables the named quirks, in the given order, and disables all others.
 func (m *Module) Set(names ...string) {
 	m.t.Helper()
 	on := filepath.Join(m.dir, "on")

@@ -53,7 +53,7 @@ func (c *Cmd) Run(s *cli.Session) error {
 	}
 	launch.SweepFiles(s)
 	ctx := s.Ctx
-	if cfg.Command == nil { // otherwise the command gets the signals, and the agent ends with the command
+	if cfg.Command == nil { // with a command, signals are forwarded to it instead, and the agent exits when it does
 		var stop context.CancelFunc
 		ctx, stop = signal.NotifyContext(ctx, syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
 		defer stop()
@@ -116,7 +116,7 @@ func (c *Cmd) exposed(s *cli.Session, cfg *agent.Config) error {
 	return nil
 }
 
-// show lists the values that the configuration asks the cluster for.
+// show prints the values that the configuration requests from the cluster.
 func (c *Cmd) show(s *cli.Session, job values.Job, cfg *agent.Config) error {
 	t := cli.Table{Head: []string{"VARIABLE", "SOURCE"}}
 	for _, w := range job.Wants {

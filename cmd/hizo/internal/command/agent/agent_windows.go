@@ -6,7 +6,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 )
 
-// Cmd takes any arguments, so that every use gets the same error.
+// Cmd is `hizo agent` on Windows, where it is not supported. It accepts any arguments, so that
+// every invocation fails with the same error.
 type Cmd struct {
 	Arguments []string `arg:"" optional:"" passthrough:"all" help:"The agent does not run on Windows."`
 }

@@ -32,7 +32,7 @@ var RecordHead = []string{
 	"SEQUENCE", "TIME", "PRINCIPAL", "ACTION", "RESOURCE", "DECISION", "OUTCOME", "ADDRESS", "DETAIL",
 }
 
-// RecordRow formats an audit record as a row under RecordHead.
+// RecordRow formats an audit record as a table row with the columns of RecordHead.
 func RecordRow(r *hizov1.AuditRecord) []string {
 	var detail []string
 	if r.GetCount() > 1 {

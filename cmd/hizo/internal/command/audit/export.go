@@ -25,8 +25,8 @@ func (c *exportCmd) Run(s *cli.Session, cl *client.Client) error {
 	return s.ShowFile(c.Output, err)
 }
 
-// export writes the records in a range of sequence numbers. If to is 0, the range ends at the
-// newest checkpoint.
+// export writes the audit records in a range of sequence numbers. If the upper bound is 0, the
+// range ends at the newest checkpoint.
 func export(s *cli.Session, cl *client.Client, from, to uint64, w io.Writer) error {
 	chunks, err := cl.Audit().Export(s.Ctx, &hizov1.ExportRequest{From: from, To: to})
 	if err != nil {

@@ -44,8 +44,8 @@ func (c *proveCmd) Run(s *cli.Session, cl *client.Client) error {
 	}})
 }
 
-// checkProof checks that the proof is about this record and returns the checkpoint that it leads
-// to.
+// checkProof verifies that p is an inclusion proof for the record with the given sequence number,
+// and returns the proof's checkpoint.
 func checkProof(sequence uint64, p *hizov1.ProveResponse) (audit.Note, error) {
 	record, note, err := audit.CheckProof(p.GetLeaf(), p.GetPath(), p.GetCheckpoint())
 	if err == nil && record.Seq != sequence {

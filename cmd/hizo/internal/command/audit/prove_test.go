@@ -11,7 +11,7 @@ import (
 	"github.com/hizo/hizo/cluster/audit"
 )
 
-// proof of one record in a tree of n.
+// proof returns the inclusion proof of one record in a Merkle tree of n records.
 func proof(t *testing.T, sequence, n uint64) *hizov1.ProveResponse {
 	t.Helper()
 	var hashes []tlog.Hash

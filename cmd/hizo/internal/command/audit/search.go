@@ -47,8 +47,8 @@ func (c *searchCmd) Run(s *cli.Session, cl *client.Client) error {
 	return s.Show(found, t)
 }
 
-// searchAudit gets up to limit records (0: all), page by page. If keep is not nil, it selects among
-// them.
+// searchAudit fetches audit records page by page, up to limit records (all if limit is 0). If keep
+// is not nil, only the records that it accepts are returned.
 func searchAudit(
 	s *cli.Session, cl *client.Client, query *hizov1.SearchRequest, limit int, keep func(*hizov1.AuditRecord) bool,
 ) (*hizov1.SearchResponse, error) {
@@ -84,8 +84,8 @@ func searchAudit(
 // login and a request.
 const maxTokenLifetime = 24 * time.Hour
 
-// searchByClaim finds the logins first, and then the records of their tokens. Only the record of a
-// login has its claims, which keeps the log small.
+// searchByClaim first finds the logins with the claim, and then the records of the tokens that
+// those logins issued. To keep the audit log small, claims are stored only in login records.
 func (c *searchCmd) searchByClaim(
 	s *cli.Session, cl *client.Client, query *hizov1.SearchRequest,
 ) (*hizov1.SearchResponse, error) {
@@ -94,7 +94,7 @@ func (c *searchCmd) searchByClaim(
 		SinceUnixMs: max(0, int64(c.Since)-maxTokenLifetime.Milliseconds()), UntilUnixMs: int64(c.Until),
 	}, 0, nil)
 	if len(logins.GetRecords()) == 0 {
-		if err == nil { // the cluster has not checked the other filters yet
+		if err == nil { // run the query anyway, so that the cluster validates the other filters
 			_, err = searchAudit(s, cl, query, 1, nil)
 		}
 		if err == nil {
@@ -119,7 +119,7 @@ func (c *searchCmd) searchByClaim(
 	return found, err
 }
 
-// noteIncomplete explains why a result may lack records.
+// noteIncomplete tells the user why a search result may be incomplete.
 func noteIncomplete(s *cli.Session, nextBefore uint64, gap *hizov1.AuditGap) {
 	if s.Flags.Format == "table" && nextBefore != 0 {
 		s.Note("there may be more: raise --limit")

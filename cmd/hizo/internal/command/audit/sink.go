@@ -22,7 +22,7 @@ type sinkCmd struct {
 	Resend  sinkResendCmd  `cmd:"" help:"Send a range of records again, after a receiver has lost them."`
 }
 
-// sinkFlags describe a sink.
+// sinkFlags are the flags that configure an audit sink.
 type sinkFlags struct {
 	Name           string       `arg:"" help:"Name of the sink."`
 	Kind           string       `required:"" placeholder:"KIND" help:"Kind of receiver: file, syslog, relp, https, splunk, elastic, loki, otlp or s3."`
@@ -34,7 +34,7 @@ type sinkFlags struct {
 	From           uint64       `placeholder:"N" help:"Number of the first record that a new sink gets. Default: the oldest."`
 }
 
-// read returns the sink and its credential. The caller clears the credential.
+// read returns the sink and its credential. The caller must zero the credential after use.
 func (f *sinkFlags) read(s *cli.Session) (sink *hizov1.Sink, credential []byte, err error) {
 	sink = &hizov1.Sink{
 		Name: f.Name, Kind: f.Kind, Private: f.Private, Archive: f.Archive, LockForSeconds: f.LockFor.Seconds(),

@@ -26,7 +26,7 @@ func (c *tailCmd) Run(s *cli.Session, cl *client.Client) error {
 			return out.Print(func() ([]byte, error) { return cli.MessageJSON(r) }, RecordRow(r))
 		})
 		switch {
-		case err == nil, s.Ctx.Err() != nil: // Ctrl-C is the normal end of --follow
+		case err == nil, s.Ctx.Err() != nil: // Ctrl-C is the normal way to stop --follow
 			return nil
 		case !c.Follow || next == 0 || !isConnectionError(err):
 			return err
@@ -45,8 +45,8 @@ func isConnectionError(err error) bool {
 		(e.Code == codes.Unavailable || e.Reason == "" && (e.Code == codes.Unknown || e.Code == codes.Internal))
 }
 
-// tail shows the records of one stream. It returns the sequence number after the last record shown,
-// or 0 if there was none.
+// tail prints the audit records from one gRPC stream. It returns the sequence number after the last
+// record printed, or 0 if it printed none.
 func tail(
 	ctx context.Context, cl *client.Client, r *hizov1.TailRequest, show func(*hizov1.AuditRecord) error,
 ) (next uint64, err error) {

@@ -101,8 +101,8 @@ func (c *verifyCmd) checkSignatures(r audit.Report) error {
 	return nil
 }
 
-// initialState returns the state to verify from: the saved state of the last verification, or else
-// the genesis in the trust file.
+// initialState returns the state at which verification starts: the state that the last verification
+// saved, or else the genesis record in the trust file.
 func (c *verifyCmd) initialState() (audit.State, error) {
 	if c.State != "" {
 		state, err := readState(c.State)
@@ -114,7 +114,7 @@ func (c *verifyCmd) initialState() (audit.State, error) {
 			if trust.Cluster != state.Cluster || trust.Genesis != state.Genesis {
 				return state, fmt.Errorf("%s and %s are of different clusters", c.Trust, c.State)
 			}
-			state.Restores = trust.Restores // only the trust file lists a restore made since the last verification
+			state.Restores = trust.Restores // the saved state lacks any restore made since the last verification
 		}
 		if err == nil || !errors.Is(err, os.ErrNotExist) {
 			return state, err

@@ -10,7 +10,7 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 )
 
-// saveInterval is the time between two writes of --state during a verification.
+// saveInterval is the interval between writes of the --state file during a verification.
 const saveInterval = 2 * time.Second
 
 // progress saves the state of a running verification periodically.
@@ -21,7 +21,7 @@ type progress struct {
 }
 
 // onCheckpoint records the state at a verified checkpoint. It ignores checkpoints with too few
-// signers, so that no later verification resumes from one.
+// signers, so that a later verification never resumes from such a checkpoint.
 func (p *progress) onCheckpoint(state audit.State) error {
 	if len(state.Signers) < p.cmd.MinSigners {
 		return nil
@@ -50,7 +50,7 @@ func (p *progress) saveOnError(why error) error {
 	return fmt.Errorf("only the first %d records are verified (%s): %w", p.state.Size, next, why)
 }
 
-// saveState writes the file of --state, if there is one.
+// saveState writes the --state file, if that flag is set.
 func (c *verifyCmd) saveState(state audit.State) error {
 	if c.State == "" {
 		return nil

@@ -18,8 +18,8 @@ import (
 	"github.com/hizo/hizo/crypto/keyring"
 )
 
-// sealingNode is sealed after its keys were asked for a number of times. An export asks for each of
-// its messages.
+// sealingNode is a node that reports itself sealed after a given number of Keyring calls. An export
+// calls Keyring once per message.
 type sealingNode struct {
 	api.Node
 	left *atomic.Int64
@@ -80,12 +80,12 @@ func TestVerifyGoesOnWhereItWasCutOff(t *testing.T) {
 	}
 }
 
-// A verification that is killed can't write its state any more.
+// Verification saves its state periodically, because a killed process cannot save it at exit.
 func TestVerifyKeepsItsStateOnTheWay(t *testing.T) {
 	p := progress{cmd: &verifyCmd{State: filepath.Join(t.TempDir(), "state"), MinSigners: 2}}
 	one, two := audit.Signers{"n1": nil}, audit.Signers{"n1": nil, "n2": nil}
 	for i, step := range []struct {
-		since   time.Duration // the last write
+		since   time.Duration // time since the last write
 		signers audit.Signers
 		kept    uint64
 	}{{saveInterval, two, 1}, {0, two, 1}, {saveInterval, one, 1}, {saveInterval, two, 4}} {

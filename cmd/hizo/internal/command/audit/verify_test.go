@@ -7,7 +7,8 @@ import (
 	"github.com/hizo/hizo/cluster/audit"
 )
 
-// Records that no member signed can be written by anybody who holds the export.
+// Verification must reject unsigned records, because anyone who holds the export could have forged
+// them.
 func TestVerifyDemandsSignatures(t *testing.T) {
 	signers := audit.Signers{"n1": nil, "n2": nil, "n3": nil}
 	for _, tt := range []struct {

@@ -59,7 +59,8 @@ type idTokenPublishCmd struct {
 	Dir string `arg:"" type:"path" help:"The directory that the web server serves at the URL."`
 }
 
-// Run reports keys as published only after both files are written.
+// Run writes the JWKS and the discovery document. It reports the keys to the cluster as published
+// only after both files are written.
 func (c *idTokenPublishCmd) Run(s *cli.Session, cl *client.Client) error {
 	req, written := &hizov1.PublishIDKeysRequest{}, ""
 	for {

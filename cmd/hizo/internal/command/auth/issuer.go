@@ -10,7 +10,7 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 )
 
-// maxKeySet limits a key set in bytes, as the server does.
+// maxKeySet is the maximum size of a JSON Web Key Set, in bytes. It matches the server's limit.
 const maxKeySet = 256 << 10
 
 type issuerCmd struct {
@@ -41,7 +41,7 @@ type issuerPutCmd struct {
 	RevokeLogins bool         `help:"Revoke all tokens issued through this identity provider."`
 }
 
-// URLs of the identity providers that have a flag of their own.
+// Issuer URLs of the identity providers that have a dedicated flag.
 const (
 	GitHubIssuer = "https://token.actions.githubusercontent.com"
 	GitLabIssuer = "https://gitlab.com"

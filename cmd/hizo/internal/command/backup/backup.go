@@ -69,7 +69,7 @@ func (listCmd) Run(s *cli.Session, cl *client.Client) error {
 	return s.Show(r, t)
 }
 
-// sizeText shows a number of bytes.
+// sizeText formats a size in bytes for display.
 func sizeText(n int64) string {
 	switch {
 	case n >= 1<<30:
@@ -87,7 +87,7 @@ type verifyCmd struct {
 	MinSigners int    `default:"1" placeholder:"N" help:"Fail unless the cluster that signed the backup has at least N members."`
 }
 
-// Run works offline: it needs the trust file, but no node and no key holder's share.
+// Run verifies a backup offline. It needs the trust file, but no running node and no unseal share.
 func (c *verifyCmd) Run(s *cli.Session) error {
 	if c.Trust == "" {
 		return errors.New("no trust file configured: pass --trust FILE, which `hizo cluster init` wrote")

@@ -19,8 +19,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// n1 leads, and the others wait for approval. n1 and n2 have a vendor certificate in their TPM, n3
-// a TPM without a certificate, and n4 a key file.
+// n1 is the leader, and the other nodes wait for approval. n1 and n2 have a vendor certificate in
+// their TPM, n3 has a TPM without a certificate, and n4 has a key file.
 func TestAttest(t *testing.T) {
 	t.Parallel()
 	check := func(err error) {

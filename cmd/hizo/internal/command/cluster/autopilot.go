@@ -41,7 +41,8 @@ func (c *autopilotSetCmd) Run(s *cli.Session, cl *client.Client) error {
 	return s.ShowResult(m, err, membershipTable(m))
 }
 
-// milliseconds converts d, preserving nil, which leaves a setting unchanged.
+// milliseconds converts d to milliseconds. It returns nil for nil, which means that the setting is
+// left unchanged.
 func milliseconds(d *time.Duration) *int64 {
 	if d == nil {
 		return nil

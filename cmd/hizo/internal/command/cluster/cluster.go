@@ -40,7 +40,7 @@ func (membersCmd) Run(s *cli.Session, cl *client.Client) error {
 	return s.ShowResult(m, err, MemberTable(m.GetMembers()...))
 }
 
-// showMember shows the member that a call returned, or returns the call's error.
+// showMember prints the member that an RPC returned, or returns err if the RPC failed.
 func showMember(s *cli.Session, m *hizov1.Member, err error) error {
 	return s.ShowResult(m, err, MemberTable(m))
 }
@@ -130,9 +130,9 @@ func (c *approveCmd) Run(s *cli.Session, cl *client.Client) error {
 	return showMember(s, resp, err)
 }
 
-// key returns the fingerprint to approve: that of --fingerprint, or that of the node's current key,
-// which it prints for comparison with `hizod identity`. The request includes the fingerprint, so
-// that it cannot approve another node that has taken the name in the meantime.
+// key returns the fingerprint to approve. Without --fingerprint it uses the node's current key, and
+// prints the fingerprint for comparison with `hizod identity`. The approval request includes the
+// fingerprint, so that it cannot approve another node that has taken the name in the meantime.
 func (c *approveCmd) key(s *cli.Session, cl *client.Client) (string, error) {
 	if c.Fingerprint != "" {
 		return c.Fingerprint, nil

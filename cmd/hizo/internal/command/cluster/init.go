@@ -37,7 +37,8 @@ func (c *initCmd) Run(s *cli.Session) error {
 		return fmt.Errorf("--threshold %d does not fit %d key holders: choose a number from 1 to %d", c.Threshold,
 			len(operators), len(operators))
 	}
-	// Check the directory before the cluster exists: its shares are shown only once.
+	// Check the output directory before initializing the cluster, because the unseal shares are
+	// returned only once.
 	if c.Out != "" {
 		if err := c.prepare(len(operators)); err != nil {
 			return err
@@ -77,7 +78,8 @@ func (c *initCmd) Run(s *cli.Session) error {
 
 func shareFile(i int) string { return fmt.Sprintf("share-%d.age", i+1) }
 
-// files returns the contents of the files in --out by name. If made is nil, the contents are empty.
+// files returns the contents of the files to write to --out, keyed by file name. If the response is
+// nil, the contents are empty.
 func (c *initCmd) files(made *hizov1.InitResponse, operators int) map[string][]byte {
 	files := map[string][]byte{
 		"ca.pem":     made.GetCaPem(),
@@ -96,7 +98,7 @@ func (c *initCmd) files(made *hizov1.InitResponse, operators int) map[string][]b
 	return files
 }
 
-// prepare creates the directory of --out and checks that all files can be written into it.
+// prepare creates the --out directory and checks that all files can be written to it.
 func (c *initCmd) prepare(operators int) error {
 	if err := os.MkdirAll(c.Out, 0o700); err != nil {
 		return fmt.Errorf("--out: %w", err)
@@ -125,7 +127,8 @@ func (c *initCmd) write(made *hizov1.InitResponse) error {
 	return errors.Join(errs...)
 }
 
-// initialized is the result as JSON. It has strings where the protobuf message has bytes.
+// initialized is the JSON output of `hizo cluster init`. It has strings where the protobuf message
+// has bytes.
 type initialized struct {
 	ClusterID         string   `json:"cluster_id"`
 	CA                string   `json:"ca_pem"`

@@ -11,7 +11,7 @@ func TestMembersShowHowFarBehind(t *testing.T) {
 		"-":           {},
 		"yes":         {AppliedIndex: 7, LagMs: 300},
 		"10s behind":  {AppliedIndex: 7, LagMs: 10_000},
-		"1m0s behind": {LagMs: 60_000}, // still receives its first snapshot
+		"1m0s behind": {LagMs: 60_000}, // a member that is still receiving its first snapshot
 		"no, for 5s":  {AppliedIndex: 7, LagMs: 10_000, UnreachableMs: 5000},
 	} {
 		if got := formatReachability(m); got != want {

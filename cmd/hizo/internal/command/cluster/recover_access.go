@@ -12,8 +12,8 @@ type recoverAccessCmd struct {
 	Out string `type:"path" placeholder:"FILE" help:"Write the code into this new file (mode 0600). Without it, the code is shown once."`
 }
 
-// Run generates a code locally. The cluster receives only its hash, from the key holders, so the
-// code is useless until they approve it.
+// Run generates a recovery code locally. The key holders submit only its hash to the cluster, so
+// the code is useless until they approve it.
 func (c *recoverAccessCmd) Run(s *cli.Session) error {
 	code := auth.NewToken(auth.EnrollmentCode)
 	hash := code.Hash()

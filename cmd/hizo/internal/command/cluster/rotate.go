@@ -45,7 +45,7 @@ func rotateKeys(s *cli.Session, cl *client.Client, req *hizov1.RotateRequest) er
 	return s.Show(k, keyTable(k))
 }
 
-// keyTable shows the rotations of the cluster's own keys.
+// keyTable formats the rotation status of the cluster's own keys as a table.
 func keyTable(list ...*hizov1.KeyRotation) cli.Table {
 	t := cli.Table{Head: []string{"KEYS", "SCHEDULE", "NEXT", "IN PROGRESS SINCE", "LAST"}}
 	for _, k := range list {

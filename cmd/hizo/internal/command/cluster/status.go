@@ -15,15 +15,15 @@ import (
 
 type statusCmd struct{}
 
-// nodeStatus is the response of one node.
+// nodeStatus is one node's response to a status request.
 type nodeStatus struct {
 	addr   string
 	status *hizov1.StatusResponse
 	err    error
 }
 
-// Run queries every address. The cluster's state is taken from the leader, or without one from the
-// node with the highest applied index.
+// Run queries every node. It takes the cluster's state from the leader or, if there is no leader,
+// from the node with the highest applied index.
 func (statusCmd) Run(s *cli.Session) error {
 	nodes, err := queryNodes(s)
 	if err != nil {
@@ -40,7 +40,7 @@ func (statusCmd) Run(s *cli.Session) error {
 		{"leader", strings.TrimSpace(cli.OrDash(best.GetLeaderId()) + " " + best.GetLeaderAddr())},
 		{"cluster time", cli.FormatTimeMilli(best.GetClusterTimeUnixMs())},
 	}}
-	if best.GetLevel() > 0 { // only returned to authenticated clients
+	if best.GetLevel() > 0 { // the level is returned only to authenticated clients
 		t.Add("level", fmt.Sprint(best.GetLevel()))
 	}
 	for _, w := range best.GetWarnings() {
@@ -98,8 +98,8 @@ func queryNode(ctx context.Context, all *client.Client, cfg client.Config, addr 
 	defer one.Close()
 	n.status, n.err = one.Cluster().Status(ctx, &hizov1.StatusRequest{})
 	if client.IsReason(n.err, hizov1.ReasonUnauthenticated) || client.IsReason(n.err, hizov1.ReasonPermissionDenied) {
-		// The token has expired or gives no access to the whole status: show the part that is
-		// public.
+		// The token has expired or is not allowed to read the full status. Retry without it to get
+		// the public part.
 		cfg.Token, cfg.Addrs = nil, []string{addr}
 		public, err := client.New(cfg)
 		if err != nil {
@@ -112,8 +112,8 @@ func queryNode(ctx context.Context, all *client.Client, cfg client.Config, addr 
 	return n
 }
 
-// bestStatus prefers the leader, then nodes that know a leader, then the node that has applied
-// most.
+// bestStatus returns the most authoritative response. It prefers the leader, then nodes that know a
+// leader, then the node with the highest applied index.
 func bestStatus(nodes []nodeStatus) (best *hizov1.StatusResponse) {
 	rank := func(st *hizov1.StatusResponse) uint64 {
 		r := st.GetAppliedIndex() &^ (3 << 62)
@@ -158,7 +158,8 @@ func nodeTable(nodes []nodeStatus) cli.Table {
 	return t
 }
 
-// showStatusJSON shows the best response, with the responses of all nodes in its field "nodes".
+// showStatusJSON prints the most authoritative response, with the responses of all nodes added in
+// the field "nodes".
 func showStatusJSON(s *cli.Session, best *hizov1.StatusResponse, nodes []nodeStatus) error {
 	b, err := cli.MessageJSON(best)
 	if err != nil {

@@ -11,10 +11,10 @@ import (
 
 type unsealCmd struct{ keyshare.Flags }
 
-// Run enters the shares at the first node that can be reached. Each node collects shares in its own
-// memory, so all key holders have to enter theirs at the same node.
+// Run submits the unseal shares to the first reachable node. Each node collects shares in its own
+// memory, so all key holders must submit their shares to the same node.
 func (c *unsealCmd) Run(s *cli.Session) error {
-	cfg, err := s.Config() // without a token: nobody can log in to a sealed cluster
+	cfg, err := s.Config() // no token is used, because a sealed cluster accepts no logins
 	if err != nil {
 		return err
 	}
@@ -48,7 +48,7 @@ func (c *unsealCmd) Run(s *cli.Session) error {
 	return nil
 }
 
-// enter sends shares to one node until it is unsealed or has them all.
+// enter submits shares to one node until the node is unsealed or all shares are submitted.
 func (c *unsealCmd) enter(s *cli.Session, one *client.Client, addr string, shares [][]byte) error {
 	for i, share := range shares {
 		p, err := one.Cluster().Unseal(s.Ctx, &hizov1.UnsealRequest{Share: string(share)})

@@ -12,8 +12,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/launch"
 )
 
-// Bounds of a key's lifetime. In the last 15 minutes of a key, boto3 asks for another one before
-// every request. The cluster allows one hour.
+// Bounds of an access key's lifetime. During a key's last 15 minutes, boto3 refreshes it before
+// every request. The cluster allows at most one hour.
 const (
 	minKeyLifetime = 16 * time.Minute
 	maxKeyLifetime = time.Hour

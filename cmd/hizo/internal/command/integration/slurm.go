@@ -81,14 +81,14 @@ func (c *slurmPrologCmd) Run() error {
 
 type slurmEpilogCmd struct{ slurmDir }
 
-// Timeouts of the Epilog. They are short, because Slurm starts no job on a node while an Epilog
-// runs.
+// Timeouts of the Slurm Epilog. They are short, because Slurm starts no job on a node while an
+// Epilog runs there.
 const (
 	epilogSweep  = 3 * time.Second
-	epilogRevoke = 12 * time.Second // enough for a failover, or for one wait in the login queue
+	epilogRevoke = 12 * time.Second // long enough for a failover, or for one wait in the login queue
 )
 
-// Run performs every step, even if an earlier one fails.
+// Run cleans up after a Slurm job. It performs every step, even if an earlier step fails.
 func (c *slurmEpilogCmd) Run(s *cli.Session) error {
 	launch.HardenProcess()
 	job, err := slurm.JobOf(os.Getenv)
@@ -110,8 +110,8 @@ func (c *slurmEpilogCmd) Run(s *cli.Session) error {
 	return failed
 }
 
-// revoke logs in as the job, so a node needs no permissions of its own. It signs a new token,
-// because the job's may have expired.
+// revoke logs in as the job to revoke its leases, so that a Slurm node needs no permissions of its
+// own. It signs a new token, because the job's token may have expired.
 func (c *slurmEpilogCmd) revoke(ctx context.Context, job slurm.Job) error {
 	ctx, cancel := context.WithTimeout(ctx, epilogRevoke)
 	defer cancel()

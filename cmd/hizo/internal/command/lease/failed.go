@@ -25,7 +25,8 @@ func (c *failedListCmd) Run(s *cli.Session, cl *client.Client) error {
 	})
 }
 
-// failedLeases selects leases whose users could not be dropped.
+// failedLeases holds the flags that select failed leases: those whose database users could not be
+// dropped.
 type failedLeases struct {
 	ID  []string `arg:"" optional:"" name:"id" help:"IDs of the leases."`
 	All bool     `help:"All users that could not be dropped."`

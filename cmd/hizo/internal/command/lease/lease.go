@@ -20,7 +20,7 @@ type Cmd struct {
 	Failed failedCmd `cmd:"" help:"Manage users that could not be dropped at their server."`
 }
 
-// leaseScope selects leases by what they belong to.
+// leaseScope holds the flags that filter leases by what they belong to.
 type leaseScope struct {
 	Role     string        `placeholder:"VAULT/ROLE" help:"Leases of this role."`
 	Pipeline string        `placeholder:"VAULT/NAME" help:"Leases of this pipeline."`
@@ -42,7 +42,7 @@ func (c *listCmd) Run(s *cli.Session, cl *client.Client) error {
 	})
 }
 
-// listLeases shows up to limit leases, which it gets page by page.
+// listLeases fetches leases page by page and prints them, up to the given limit.
 func listLeases(
 	s *cli.Session, limit int, page func(after string, limit uint32) (*hizov1.ListLeasesResponse, error),
 ) error {
@@ -79,7 +79,7 @@ func (c *showCmd) Run(s *cli.Session, cl *client.Client) error {
 	return showLease(s, resp, err)
 }
 
-// showLease shows the lease that a call returned, or returns the call's error.
+// showLease prints the lease that an RPC returned, or returns err if the RPC failed.
 func showLease(s *cli.Session, l *hizov1.Lease, err error) error {
 	if err != nil {
 		return err

@@ -39,7 +39,7 @@ func (c *Cmd) bySSO(s *cli.Session, cl *client.Client) (*hizov1.LoginResponse, e
 	}
 }
 
-// linkCode asks for the one-time link of --bind, and returns its code.
+// linkCode prompts for the one-time link that --bind needs, and returns the code in the link.
 func (c *Cmd) linkCode(s *cli.Session) (string, error) {
 	if !c.Bind {
 		return "", nil

@@ -28,7 +28,8 @@ type keygenCmd struct {
 	Output string `short:"o" type:"path" placeholder:"FILE" help:"Write the identity into this new file (mode 0600). Without it, the identity (the private key) is printed on standard output and the recipient (the public key) on standard error."`
 }
 
-// Run writes the format of age-keygen, so that the tools of age can read the file.
+// Run generates an age identity. It writes the same format as age-keygen, so that the age tools can
+// read the file.
 func (c *keygenCmd) Run(s *cli.Session) error {
 	identity, err := age.GenerateHybridIdentity()
 	if err != nil {
@@ -100,8 +101,8 @@ type confirmCmd struct {
 	Out      string `type:"path" placeholder:"FILE" help:"Write the encrypted share into this new file. The same identity decrypts it."`
 }
 
-// Run finds the share that the identity can decrypt and sends a code that only a reader of the
-// share can compute. The share itself is not sent.
+// Run finds the unseal share that the age identity can decrypt, and sends a confirmation code
+// derived from the share to prove possession. The share itself is not sent.
 func (c *confirmCmd) Run(s *cli.Session, cl *client.Client) error {
 	l, err := cl.Keys().OperatorShares(s.Ctx, &hizov1.OperatorSharesRequest{})
 	if err != nil {

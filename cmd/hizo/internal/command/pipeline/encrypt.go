@@ -20,7 +20,7 @@ type encryptCmd struct {
 	From     string           `default:"-" placeholder:"FILE" help:"Read the value from a file instead of standard input."`
 }
 
-// encryptResult is the result as JSON.
+// encryptResult is the JSON output of `hizo pipeline encrypt`.
 type encryptResult struct {
 	Pipeline    string `json:"pipeline"`
 	Variable    string `json:"variable"`
@@ -30,7 +30,8 @@ type encryptResult struct {
 	Seal        string `json:"seal"`
 }
 
-// Run works offline. It needs the pipeline's key file and the cluster's CA, which signed it.
+// Run encrypts a value offline. It needs the pipeline's key file and the certificate of the
+// cluster's CA, which signed that key.
 func (c *encryptCmd) Run(s *cli.Session) error {
 	p := c.Pipeline.PipelineName
 	if _, err := name.Variable(c.Name); err != nil {

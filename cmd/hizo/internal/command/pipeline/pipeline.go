@@ -35,12 +35,12 @@ type Cmd struct {
 	Reencrypt reencryptCmd `cmd:"" help:"Re-encrypt the encrypted variables in files to the newest keys of their pipelines."`
 }
 
-// pipelineOf is the pipeline that a command is about.
+// pipelineOf is the argument that names a command's pipeline.
 type pipelineOf struct {
 	Pipeline cli.PipelineName `arg:"" name:"vault/name" help:"The pipeline."`
 }
 
-// showPipeline shows the pipeline that a call returned, or returns the call's error.
+// showPipeline prints the pipeline that an RPC returned, or returns err if the RPC failed.
 func showPipeline(s *cli.Session, p *hizov1.Pipeline, err error) error {
 	return s.ShowResult(p, err, pipelineTable(p))
 }

@@ -19,7 +19,7 @@ type reencryptCmd struct {
 	DryRun   bool             `help:"Only show what would change."`
 }
 
-// reencryptResult is the result for one value.
+// reencryptResult is the outcome of re-encrypting one variable.
 type reencryptResult struct {
 	File        string `json:"file"`
 	Line        int    `json:"line"`
@@ -103,14 +103,15 @@ func (c *reencryptCmd) read() ([]configFile, error) {
 // resealKey identifies an encrypted variable, which may occur in several files.
 type resealKey struct{ variable, text string }
 
-// Limits of one request, in values and in bytes. The server accepts more.
+// Limits of one re-encryption request: the number of values and the size in bytes. The server's
+// limits are higher.
 const (
 	resealItems = 64
 	resealBytes = 512 << 10
 )
 
-// resealAll returns the cluster's response for each value. One request holds values of one key
-// only, because the cluster finds the pipeline by the key.
+// resealAll asks the cluster to re-encrypt the values, and returns its response for each value.
+// Requests are batched by encryption key, because the cluster identifies the pipeline by the key.
 func resealAll(
 	s *cli.Session, cl *client.Client, pipeline cli.PipelineName, files []configFile,
 ) (map[resealKey]*hizov1.ReencryptResponse_Item, error) {

@@ -19,7 +19,7 @@ type Cmd struct {
 // Help describes a role argument. The help texts refer to it as ${role}.
 const Help = "SecurityEngineer, Auditor, Operator or PipelineOwner."
 
-// roleOf is the role and the user that a command is about.
+// roleOf holds the role and user arguments of a command.
 type roleOf struct {
 	Role string `arg:"" help:"${role}"`
 	Name string `arg:"" help:"The user: NAME, or user/NAME."`
@@ -39,7 +39,7 @@ func (c *revokeCmd) Run(s *cli.Session, cl *client.Client) error {
 	return showRoles(s, c.Name, r, err)
 }
 
-// showRoles shows the roles that a user has after a change, or returns the change's error.
+// showRoles prints the roles that a user has after a change, or returns err if the change failed.
 func showRoles(s *cli.Session, user string, r *hizov1.RoleResponse, err error) error {
 	return s.ShowResult(r, err, cli.Pair("roles of "+user, cli.OrDash(strings.Join(r.GetRoles(), ", "))))
 }

@@ -75,7 +75,7 @@ func (c *setCmd) Run(s *cli.Session, cl *client.Client) error {
 	return c.dryRun(s, cl)
 }
 
-// showRotation shows the rotation that a call returned, or returns the call's error.
+// showRotation prints the rotation that an RPC returned, or returns err if the RPC failed.
 func showRotation(s *cli.Session, r *hizov1.Rotation, err error) error {
 	return s.ShowResult(r, err, rotationTable(r))
 }

@@ -23,7 +23,7 @@ type runCmd struct {
 
 func (c *runCmd) Run(s *cli.Session, cl *client.Client) error {
 	if !c.Wait && !c.Finished {
-		// Start reports any error
+		// the error is ignored here, because rotations.Start reports it
 		before, _ := cl.Rotations().Get(s.Ctx, &hizov1.GetRotationRequest{Vault: c.Secret.Vault, Path: c.Secret.Path})
 		asked, err := rotations.Start(s, cl, c.Secret, c.Reset, before)
 		return s.ShowResult(asked, err, cli.Table{Rows: [][]string{
@@ -35,7 +35,7 @@ func (c *runCmd) Run(s *cli.Session, cl *client.Client) error {
 	next, stop := iter.Pull2(cl.FollowRotation(ctx, c.request()))
 	defer stop()
 	before, err, _ := next()
-	if err != nil && !client.IsReason(err, hizov1.ReasonPermissionDenied) { // a denied attempt to rotate must be audited
+	if err != nil && !client.IsReason(err, hizov1.ReasonPermissionDenied) { // continue after a denial, so that the denied rotation attempt is audited
 		return err
 	}
 	asked, failed := rotations.Start(s, cl, c.Secret, c.Reset, before.GetRotation())

@@ -20,7 +20,7 @@ import (
 // cannot be refreshed.
 type idTokenFile struct{ variable, audience string }
 
-// idTokenFiles reads the flags --id-token. vars are the other variables of the command.
+// idTokenFiles parses the --id-token flags. The vars argument holds the command's other variables.
 func (c *Cmd) idTokenFiles(vars []variable) (out []idTokenFile, _ error) {
 	for _, flag := range c.IDToken {
 		key, audience, named := strings.Cut(flag, "=")
@@ -38,8 +38,8 @@ func (c *Cmd) idTokenFiles(vars []variable) (out []idTokenFile, _ error) {
 	return out, nil
 }
 
-// keepIDTokens writes the job's ID tokens into its directory, and renews them until stop is called.
-// Call stop also after an error.
+// keepIDTokens writes the job's ID tokens to dir and renews them until the returned function is
+// called. The caller must call that function even after an error.
 func (j *runJob) keepIDTokens(s *cli.Session, dir *ramdir.Dir) (stop func(), _ error) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(s.Ctx)) // a job may need tokens while it shuts down
 	var renewing sync.WaitGroup
@@ -63,8 +63,8 @@ func (j *runJob) keepIDTokens(s *cli.Session, dir *ramdir.Dir) (stop func(), _ e
 	return stop, nil
 }
 
-// renew writes a new token after each third of the lifetime. After a failure the old token stays,
-// and renew tries more often.
+// renew writes a new token whenever a third of the token's lifetime has passed. After a failure it
+// keeps the old token and retries at a shorter interval.
 func (f idTokenFile) renew(
 	ctx context.Context, ttl time.Duration, write func(context.Context) (time.Duration, error),
 	note func(string, ...any),

@@ -15,18 +15,18 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// runJob is the command of one `hizo run`, and how its values are delivered.
+// runJob describes the command that `hizo run` starts, and how secret values are delivered to it.
 type runJob struct {
 	path      string
 	argv      []string
-	vars      []variable // from environment, files and flags; those of the pipeline are added later
+	vars      []variable // variables from the environment, files and flags; pipeline variables are added later
 	idTokens  []idTokenFile
 	wants     values.Job
 	pristine  bool
-	inherited []string    // variables of this process, without credentials
-	mode      os.FileMode // of files in memory
-	dir       *ramdir.Dir // of files in memory; nil: there are none
-	masks     *maskSet    // nil: the output is not masked
+	inherited []string    // environment of this process, without credentials
+	mode      os.FileMode // permissions of the in-memory secret files
+	dir       *ramdir.Dir // directory of the in-memory secret files, or nil if there are none
+	masks     *maskSet    // values to mask in the output; nil disables masking
 }
 
 func (j *runJob) hasFiles() bool {
@@ -93,7 +93,7 @@ func (j *runJob) Command(set *values.Set) (child.Command, error) {
 	}
 	for _, v := range set.Values {
 		if slices.ContainsFunc(j.vars, func(given variable) bool { return given.name == v.Name && given.want == nil }) {
-			continue // a plain value from a file overrides the pipeline's, and a name must not occur twice
+			continue // a plain value from a file overrides the pipeline variable of the same name
 		}
 		if err := j.add(&cmd, v); err != nil {
 			for _, f := range cmd.Files {
@@ -129,8 +129,8 @@ func (j *runJob) add(cmd *child.Command, v values.Value) error {
 	return addVariable(cmd, v.Name, v.Bytes.Reveal())
 }
 
-// maxVariable is the longest NAME=VALUE that Linux takes, in bytes with the final NUL
-// (MAX_ARG_STRLEN).
+// maxVariable is the maximum length of a NAME=VALUE entry on Linux, in bytes, including the final
+// NUL (MAX_ARG_STRLEN).
 const maxVariable = 128 << 10
 
 func addVariable(cmd *child.Command, name string, value []byte) error {
@@ -173,8 +173,8 @@ func (m *maskSet) with(set *values.Set) *mask.Patterns {
 	return m.made
 }
 
-// GuardCmd is a process that removes the files of `hizo run --secret-file` after that process was
-// killed.
+// GuardCmd is the hidden command of the guard process, which removes the files of `hizo run
+// --secret-file` if `hizo run` is killed.
 type GuardCmd struct {
 	Dir string `arg:""`
 }

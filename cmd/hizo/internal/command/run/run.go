@@ -88,7 +88,7 @@ func (c *Cmd) Run(s *cli.Session) error {
 		return err
 	}
 	var status child.Status
-	defer func() { status.Raise() }() // runs after the consumer is unregistered
+	defer func() { status.Raise() }() // deferred first, so that the signal is raised after the consumer is unregistered
 	defer launch.CloseSource(s, source)
 	b, closeBroker := c.NewBroker(s, source.Client(), job.wants.Execution, c.SecretDir, s.Note)
 	defer closeBroker()
@@ -120,8 +120,8 @@ func (c *Cmd) Run(s *cli.Session) error {
 	return &cli.ExitError{Code: status.ExitCode()}
 }
 
-// supervise runs the command as a child process, which is necessary to mask its output, remove its
-// files, or hold or watch its values.
+// supervise runs the command as a child process instead of replacing this process. That is
+// necessary to mask the command's output, to remove its secret files, and for --hold and --watch.
 func (c *Cmd) supervise(
 	s *cli.Session, job *runJob, source *values.Cluster, set *values.Set, cfg supervise.Config,
 ) (child.Status, error) {
@@ -165,12 +165,13 @@ func (c *Cmd) supervise(
 		cfg.Updates = values.Follow(ctx, source, false, s.Note)
 	}
 	cfg.Supervisor = child.NewSupervisor(child.Streams{In: s.Stdin, Out: s.Stdout, Err: s.Stderr})
-	cfg.Supervisor.PassIgnored = c.Hold || cfg.OnChange.Kind == supervise.Keep // other reactions may need these signals
+	// other --watch reactions may need to send SIGHUP or SIGINT
+	cfg.Supervisor.PassIgnored = c.Hold || cfg.OnChange.Kind == supervise.Keep
 	defer cfg.Supervisor.Close()
 	return supervise.Run(ctx, cfg)
 }
 
-// parseReaction reads the flags of --watch.
+// parseReaction parses the flags that configure how --watch reacts to a change.
 func (c *Cmd) parseReaction() (supervise.Reaction, syscall.Signal, error) {
 	reaction, err := supervise.ParseReaction(c.OnChange)
 	if err != nil {
@@ -204,7 +205,7 @@ func (c *Cmd) newJob(argv []string) (*runJob, error) {
 	job.wants.Consumer = c.Hold || c.Watch
 	job.wants.Execution = c.Execution
 	if job.wants.Execution == "" {
-		job.wants.Execution = filepath.Base(argv[0]) // without its arguments, which may be secrets
+		job.wants.Execution = filepath.Base(argv[0]) // only the program name, because the arguments may be secrets
 	}
 	for _, v := range vars {
 		if v.want != nil {
@@ -218,7 +219,8 @@ func (c *Cmd) newJob(argv []string) (*runJob, error) {
 	return job, nil
 }
 
-// newSource returns the source of the job's values. It logs in only if the job needs any.
+// newSource returns the source of the job's values. It logs in only if the job needs values from
+// the cluster.
 func (c *Cmd) newSource(s *cli.Session, wants values.Job) (*values.Cluster, error) {
 	if wants.Empty() && len(c.IDToken) == 0 {
 		return values.NewCluster(wants, nil, s.Note), nil

@@ -32,7 +32,7 @@ func TestEnvironment(t *testing.T) {
 	if want := []string{"PLAIN=", "PW=a=b\nc", "PIPE=p"}; err != nil || !slices.Equal(cmd.Env, want) {
 		t.Errorf("pristine: got %q, %v, want %q", cmd.Env, err, want)
 	}
-	job.vars = append(job.vars, variable{name: "PIPE", plain: "own"}) // of an environment file
+	job.vars = append(job.vars, variable{name: "PIPE", plain: "own"}) // a variable from an environment file
 	cmd, err = job.Command(set("a"))
 	if want := []string{"PLAIN=", "PIPE=own", "PW=a"}; err != nil || !slices.Equal(cmd.Env, want) {
 		t.Errorf("beside the pipeline's: got %q, %v, want %q", cmd.Env, err, want)
@@ -47,7 +47,7 @@ func TestEnvironment(t *testing.T) {
 	}
 }
 
-// What was hidden once stays hidden: the command may print what it had before.
+// Old values stay masked after an update, because the command may still print them.
 func TestMasksGrow(t *testing.T) {
 	m := &maskSet{note: t.Logf}
 	through := func(p *mask.Patterns, text string) string {

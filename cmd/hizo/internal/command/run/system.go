@@ -13,10 +13,10 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// This file has what `hizo run` does differently on Windows and macOS.
+// This file contains the parts of `hizo run` that differ on Windows and macOS.
 
-// adaptToOS rejects flags that this operating system does not support, and adapts the job where it
-// has an alternative.
+// adaptToOS rejects flags that this operating system does not support, and changes the job to use a
+// fallback where one exists.
 func (c *Cmd) adaptToOS(s *cli.Session, job *runJob) error {
 	if runtime.GOOS == "linux" {
 		return nil
@@ -25,12 +25,12 @@ func (c *Cmd) adaptToOS(s *cli.Session, job *runJob) error {
 		return errors.New(
 			"--watch and --mask do not work on Windows: leave them out, or use the client for Linux in WSL")
 	}
-	files := map[string]string{} // by their names in upper case
+	files := map[string]string{} // keyed by uppercase variable name
 	for i, v := range job.vars {
 		if v.as == asVariable {
 			continue
 		}
-		job.vars[i].as = asFile // only Linux has files without a name
+		job.vars[i].as = asFile // only Linux supports anonymous in-memory files
 		if other, ok := files[strings.ToUpper(v.name)]; ok {
 			return fmt.Errorf("%s and %s would be the same file on this system: rename one of them", other, v.name)
 		}
@@ -64,7 +64,7 @@ func (c *Cmd) checkWindowsNames(job *runJob, fetched []values.Value) error {
 		}
 		spelled[upper] = n
 		if name.ReservedVariable(n) || c.AllowReserved {
-			continue // a name that is reserved on all systems has already been allowed explicitly
+			continue // a name that is reserved on all systems can get here only if it was explicitly allowed
 		}
 		if name.ReservedVariable(upper) || slices.Contains([]string{
 			"PATHEXT", "COMSPEC", "SYSTEMROOT", "WINDIR", "PSMODULEPATH", "USERPROFILE",

@@ -19,19 +19,20 @@ type delivery int
 
 const (
 	asVariable   delivery = iota
-	asFile                // a file in memory, whose path is in the variable
-	asDescriptor          // an open file without a name, whose path is in the variable
+	asFile                // the variable holds the path of an in-memory file
+	asDescriptor          // the variable holds the path of an inherited descriptor of an anonymous file
 )
 
 // variable is a variable of the command's environment.
 type variable struct {
 	name  string
-	plain string       // the value, if want is nil
-	want  *values.Want // the secret, lease or encrypted variable to get
+	plain string       // literal value, used if the want field is nil
+	want  *values.Want // secret, lease or encrypted variable to fetch
 	as    delivery
 }
 
-// variables reads environment, files and flags. Later ones win over earlier ones.
+// variables collects the command's variables from the environment, files and flags, in increasing
+// order of precedence.
 func (c *Cmd) variables(environ []string) ([]variable, error) {
 	var out []variable
 	set := func(v variable) {
@@ -80,7 +81,8 @@ func errReserved(variable string) error {
 }
 
 // fromEnvironment finds encrypted variables in the environment, where a job's configuration puts
-// them. It ignores references, which are resolved only in flags and files written for this run.
+// them. It ignores secret references, which are resolved only in the flags and files given to this
+// run.
 func fromEnvironment(environ []string) ([]variable, error) {
 	var out []variable
 	for _, entry := range environ {
@@ -123,7 +125,7 @@ func fromFile(path string) ([]variable, error) {
 
 func fromFlag(flag string) (variable, error) {
 	if name.IsAllFields(flag) {
-		_, err := name.ParseReference(flag) // its error explains where a wildcard is allowed
+		_, err := name.ParseReference(flag) // the parser's error explains where a wildcard is allowed
 		return variable{}, err
 	}
 	key, text, ok := strings.Cut(flag, "=")
@@ -142,7 +144,7 @@ func fromFlag(flag string) (variable, error) {
 	return variable{name: key, want: &want}, nil
 }
 
-// pipelineFlag is --pipeline of a run, with or without VAULT/NAME.
+// pipelineFlag is the --pipeline flag, whose VAULT/NAME value is optional.
 type pipelineFlag struct {
 	given bool
 	name  string

@@ -59,7 +59,8 @@ func (c *editCmd) Run(s *cli.Session, cl *client.Client) error {
 	return showStored(s, c.Secret, put, err)
 }
 
-// edit shows a secret in the editor: as a .env file if that loses nothing, otherwise as JSON.
+// edit opens a secret in the user's editor: as a .env file if that format is lossless for the
+// secret, and otherwise as JSON.
 func edit(s *cli.Session, dir *ramdir.Dir, secret secretfile.Secret) (none secretfile.Secret, err error) {
 	format := "env"
 	text, err := secret.Dotenv()
@@ -75,7 +76,7 @@ func edit(s *cli.Session, dir *ramdir.Dir, secret secretfile.Secret) (none secre
 		return none, err
 	}
 	editor := cmp.Or(os.Getenv("VISUAL"), os.Getenv("EDITOR"), "vi")
-	if isVim(editor) { // it would keep copied lines and the undo history in the home directory
+	if isVim(editor) { // by default Vim saves registers and undo history in the home directory
 		editor += " -n -i NONE -c 'set noundofile nobackup nowritebackup'"
 	}
 	for {
@@ -107,7 +108,7 @@ func isVim(command string) bool {
 	return err == nil && strings.Contains(filepath.Base(path), "vim")
 }
 
-// prompt asks for changes, and stores them as one version.
+// prompt asks for changes interactively and stores them as a single new version.
 func (c *editCmd) prompt(s *cli.Session, cl *client.Client) error {
 	if !s.Interactive() {
 		return errors.New("there is no terminal to type the changes in: use `hizo secret set`")

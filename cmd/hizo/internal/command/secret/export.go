@@ -94,8 +94,8 @@ func (c *exportCmd) text(format string, secrets map[string]secretfile.Secret) ([
 	return cli.Encode("json", compact)
 }
 
-// secretsBelow returns VAULT/PATH of the secrets whose paths begin with prefix. The vault "" stands
-// for all that the caller may list.
+// secretsBelow returns the VAULT/PATH names of the secrets whose paths begin with prefix. An empty
+// vault name selects all vaults that the caller is allowed to list.
 func secretsBelow(s *cli.Session, cl *client.Client, vault, prefix string) (names []string, err error) {
 	if vault == "" && prefix == "" {
 		all, err := cl.Vaults().ListVaults(s.Ctx, &hizov1.ListVaultsRequest{})

@@ -54,8 +54,8 @@ func (c *getCmd) Run(s *cli.Session, cl *client.Client) error {
 	return showRevealed(s, c.Secret, got)
 }
 
-// revealed is a revealed version as JSON. Values that are not UTF-8 are in base64, in a field of
-// their own.
+// revealed is the JSON output for a revealed secret version. Values that are not UTF-8 are
+// base64-encoded, in a separate field.
 type revealed struct {
 	Vault         string            `json:"vault"`
 	Path          string            `json:"path"`

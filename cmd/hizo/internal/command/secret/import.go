@@ -17,7 +17,7 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/secretfile"
 )
 
-// maxImport limits a file with whole secrets, in bytes.
+// maxImport is the maximum size of an imported file, in bytes.
 const maxImport = 64 << 20
 
 type importCmd struct {
@@ -30,7 +30,7 @@ type importCmd struct {
 	DryRun     bool             `help:"Only show what would happen."`
 }
 
-// importStep is one change of an import, and the rows that describe it.
+// importStep is one change that an import makes, with the table rows that describe the change.
 type importStep struct {
 	rows [][]string
 	do   func() error
@@ -144,7 +144,7 @@ func (p *importPlan) planVault(vault string) error {
 	p.steps = append(p.steps, importStep{[][]string{{"create", "vault " + vault, ""}}, func() error {
 		_, err := p.cl.Vaults().CreateVault(p.s.Ctx, &hizov1.CreateVaultRequest{Name: vault})
 		if client.IsReason(err, hizov1.ReasonExists) {
-			return nil // another import was faster
+			return nil // a concurrent import created the vault first
 		}
 		return err
 	}})
@@ -196,9 +196,10 @@ func (p *importPlan) planStore(secret cli.SecretName, content secretfile.Secret,
 	return have, nil
 }
 
-// planVariables adds a step that grants the fields to the pipeline. A pipeline may omit fields on
-// purpose. So if it has variables or is in use, a field that the secret already had is granted only
-// if it is in the file and the user named the pipeline. Existing variables never change.
+// planVariables adds a step that grants the imported fields to the pipeline as variables. A
+// pipeline that has variables or is in use may omit fields on purpose. Such a pipeline gets a field
+// that existed before the import only if the field is in the file and the user named the pipeline
+// explicitly. Existing variables never change.
 func (p *importPlan) planVariables(
 	pipeline cli.PipelineName, named bool, secret cli.SecretName, content secretfile.Secret, before []string,
 ) error {
@@ -244,7 +245,7 @@ func (p *importPlan) planVariables(
 			p.s.Note("warning: the variable %s of %s stays %s", field, pipeline, old)
 		case invalid != nil:
 			p.s.Note("warning: runs do not get %s, which is not a valid variable name: `hizo pipeline env set %s NAME=%s` gives it one", field, pipeline, prefix+field)
-		case name.ReservedVariable(strings.ToUpper(field)): // as for a reference to all fields
+		case name.ReservedVariable(strings.ToUpper(field)): // wildcard references skip reserved names in the same way
 			p.s.Note("warning: runs do not get %s, which controls which code runs: `hizo pipeline env set %s %s=%s --allow-reserved` allows it", field, pipeline, field, prefix+field)
 		case all:
 		case wide != "":

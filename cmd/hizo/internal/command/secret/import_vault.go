@@ -17,7 +17,7 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/vaultsource"
 )
 
-// fromVault copies secrets from a running Vault. It grants nothing.
+// fromVault copies secrets from a running Vault server. It grants no access to them.
 func (c *importCmd) fromVault(s *cli.Session, cl *client.Client) error {
 	if c.Pipeline.Name != "" {
 		return errors.New("an import from Vault grants nothing: leave --pipeline out, and use `hizo pipeline env set`")
@@ -49,13 +49,14 @@ func (c *importCmd) fromVault(s *cli.Session, cl *client.Client) error {
 	return plan.run(c.DryRun)
 }
 
-// addNote adds a row without a change.
+// addNote adds an informational row that has no change to apply.
 func (p *importPlan) addNote(action, what, note string) {
 	p.steps = append(p.steps, importStep{[][]string{{action, what, note}}, func() error { return nil }})
 }
 
-// planCopy adds a step that copies a secret from Vault. Imports are repeated while both systems
-// run, so it skips equal values, and overwrites a newer value only with --replace.
+// planCopy adds a step that copies a secret from Vault. Users repeat imports while both systems are
+// running, so planCopy skips unchanged values, and overwrites a newer value in Hizo only with
+// --replace.
 func (p *importPlan) planCopy(secret cli.SecretName, theirs vaultsource.Secret, replace bool) error {
 	if err := p.planVault(secret.Vault); err != nil {
 		return err

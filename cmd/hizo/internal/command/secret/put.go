@@ -37,8 +37,8 @@ func (c *putCmd) Run(s *cli.Session, cl *client.Client) error {
 		if err := s.Confirm(question, false); err != nil {
 			return err
 		}
-		// The confirmation applies only to the version in the error. If that is missing, Cas is 0
-		// and the put is rejected.
+		// The user's confirmation applies only to the version that the error names. If the error
+		// names no version, Cas is 0 and the put is rejected.
 		current, _ := strconv.ParseUint(e.Metadata[hizov1.InfoCurrentVersion], 10, 32)
 		req.RejectDroppedFields, req.Cas = false, new(uint32(current))
 		put, err = cl.Secrets().Put(s.Ctx, req)
@@ -46,7 +46,7 @@ func (c *putCmd) Run(s *cli.Session, cl *client.Client) error {
 	return showStored(s, c.Secret, put, err)
 }
 
-// showStored shows the version that a call has stored, or returns the call's error.
+// showStored prints the version that an RPC stored, or returns err if the RPC failed.
 func showStored(s *cli.Session, secret cli.SecretName, put *hizov1.PutResponse, err error) error {
 	return s.ShowResult(put, err, cli.Table{
 		Rows: [][]string{{"stored", secret.String()}, {"version", fmt.Sprint(put.GetVersion())}},

@@ -145,7 +145,7 @@ func changeVersions(secret cli.SecretName, versions []uint32) *hizov1.ChangeVers
 	return &hizov1.ChangeVersionsRequest{Vault: secret.Vault, Path: secret.Path, Versions: versions}
 }
 
-// showVersions shows which versions a call has changed, or returns the call's error.
+// showVersions prints the versions that an RPC changed, or returns err if the RPC failed.
 func showVersions(
 	s *cli.Session, done string, secret cli.SecretName, r *hizov1.ChangeVersionsResponse, err error,
 ) error {
@@ -200,8 +200,8 @@ func (c *rollbackCmd) Run(s *cli.Session, cl *client.Client) error {
 	return showStored(s, c.Secret, put, err)
 }
 
-// lastVersions returns the numbers of the previous and the current version. It is an error if one
-// of them is missing.
+// lastVersions returns the numbers of the previous and the current version. It returns an error if
+// either version is missing.
 func lastVersions(s *cli.Session, cl *client.Client, secret cli.SecretName) (previous, current uint32, err error) {
 	v, err := cl.Secrets().Versions(s.Ctx, &hizov1.VersionsRequest{Vault: secret.Vault, Path: secret.Path})
 	for _, item := range v.GetItems() {
@@ -235,8 +235,8 @@ func (c *fieldsCmd) Run(s *cli.Session, cl *client.Client) error {
 	return s.ShowValue(map[string]any{"version": version, "fields": names}, t)
 }
 
-// fieldNames returns the sorted names of a version's fields, and its number. Version 0 is the
-// current one.
+// fieldNames returns the sorted field names and the number of a secret version. Version 0 selects
+// the current version.
 func fieldNames(
 	s *cli.Session, cl *client.Client, secret cli.SecretName, version uint32,
 ) (names []string, found uint32, err error) {

@@ -40,7 +40,7 @@ func (c *watchCmd) Run(s *cli.Session, cl *client.Client) error {
 	shown := 0
 	for change, err := range cl.Watch(s.Ctx, cfg) {
 		if s.Ctx.Err() != nil {
-			return nil // Ctrl-C is the normal end of a watch
+			return nil // Ctrl-C is the normal way to stop a watch
 		}
 		if err != nil {
 			return err
@@ -50,7 +50,7 @@ func (c *watchCmd) Run(s *cli.Session, cl *client.Client) error {
 				return err
 			}
 		}
-		if c.Cursor != "" { // written after the change was shown: after a crash the change is shown again, not lost
+		if c.Cursor != "" { // save the cursor after printing, so that a crash repeats the change instead of losing it
 			if err := atomicfile.Write(c.Cursor, []byte(change.Cursor+"\n")); err != nil {
 				return err
 			}
@@ -66,7 +66,7 @@ func (c *watchCmd) Run(s *cli.Session, cl *client.Client) error {
 	return nil
 }
 
-// changeLine is a change as JSON and YAML show it.
+// changeLine is the JSON and YAML output for one change.
 type changeLine struct {
 	Kind       string            `json:"kind"`
 	Vault      string            `json:"vault,omitempty"`

@@ -24,8 +24,8 @@ type upstreamFinding struct {
 	Text   string `json:"text"`
 }
 
-// Run logs in to the upstream from this machine, as a broker would. The nodes need no route to the
-// server.
+// Run logs in to the upstream server from this machine, as the credential proxy would. The
+// cluster's nodes need no network route to the server.
 func (c *checkCmd) Run(s *cli.Session, cl *client.Client) error {
 	launch.HardenProcess()
 	h := upstreams.NewCheck(cl, c.Upstream.Upstream)

@@ -21,8 +21,8 @@ type disableCmd struct {
 
 const revokeAll = "all"
 
-// Run lists the user's grants before it changes anything. It disables the user before it revokes
-// them, because the user could create new ones until then.
+// Run disables a user. It lists the grants that the user created before it changes anything. It
+// revokes grants only after disabling the user, who could otherwise create new grants.
 func (c *disableCmd) Run(s *cli.Session, cl *client.Client) error {
 	grants, err := c.grants(s, cl)
 	if err != nil {
@@ -57,9 +57,9 @@ func (c *disableCmd) showRemaining(s *cli.Session, cl *client.Client) error {
 	return c.showItemsToReview(s, cl)
 }
 
-// showItemsToReview lists the roles and rotations that the user set up. Each could be a backdoor: a
-// second account of the user, or a server of theirs that receives values. --revoke does not revoke
-// them, because that would lock out colleagues and stop rotations.
+// showItemsToReview lists the roles and rotations that the user set up. Each could be a backdoor,
+// such as a second account or a server of the user's that receives secret values. The --revoke flag
+// leaves them alone, because revoking them would lock out colleagues and stop rotations.
 func (c *disableCmd) showItemsToReview(s *cli.Session, cl *client.Client) error {
 	person := "user/" + c.Name
 	roles, errRoles := cl.Identities().ListRoles(s.Ctx, &hizov1.ListRolesRequest{})
@@ -135,13 +135,13 @@ func resolveGrantNames(grants []*hizov1.Grant, names []string) ([]string, error)
 	return out, nil
 }
 
-// revokeGrants revokes the chosen grants. It continues after an error, and returns the errors of
-// all grants that still work.
+// revokeGrants revokes the chosen grants. It continues after a failure, and returns an error for
+// each grant that remains valid.
 func (c *disableCmd) revokeGrants(s *cli.Session, cl *client.Client, names []string) error {
 	all := len(names) == 1 && names[0] == revokeAll
 	var failed []error
 	for {
-		if all { // list again, because the user may have created one just before being disabled
+		if all { // list again, because the user may have created a grant just before being disabled
 			grants, err := c.grants(s, cl)
 			if err != nil {
 				return fmt.Errorf("%s is disabled, and no grant was revoked: run the command again: %w", c.Name, err)
@@ -160,7 +160,7 @@ func (c *disableCmd) revokeGrants(s *cli.Session, cl *client.Client, names []str
 			}
 			s.Note("revoked %s", n)
 		}
-		if !all || len(failed) == len(names) { // none remains, or only those that cannot be revoked
+		if !all || len(failed) == len(names) { // repeat only when revoking all grants, and only while that makes progress
 			return errors.Join(failed...)
 		}
 	}

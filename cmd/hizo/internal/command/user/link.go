@@ -18,7 +18,7 @@ type linkCmd struct {
 	ByOperators bool   `xor:"replace,login" help:"For the only SecurityEngineer: create a link for a passkey and an account, which works once enough key holders have approved it."`
 }
 
-// Run generates the code locally. The cluster receives only its hash.
+// Run generates the code of a one-time link locally. The cluster receives only the code's hash.
 func (c *linkCmd) Run(s *cli.Session, cl *client.Client) error {
 	code := auth.NewToken(auth.LinkCode)
 	hash := code.Hash()

@@ -1,4 +1,4 @@
-// Package version implements `hizo version`, which prints the build.
+// Package version implements `hizo version`, which prints the version and commit.
 package version
 
 import (
