@@ -178,7 +178,8 @@ func (r *reader) revealWithPasskey(user string) {
 	_, err = hizov1.NewPasskeyServiceClient(web).EnrollPasskey(ctx,
 		&hizov1.EnrollPasskeyRequest{Code: r.createLink(user)})
 	r.must(err)
-	revealed, err := hizov1.NewSecretServiceClient(web).Reveal(ctx, &hizov1.RevealRequest{Vault: "ml", Path: "db"})
+	revealed, err := hizov1.NewSecretServiceClient(web).Reveal(ctx,
+		&hizov1.RevealRequest{Vault: "ml", Path: "db", Field: "password"})
 	r.must(err)
 	keys, err := session.Passkeys().GetPasskeys(ctx, &hizov1.GetPasskeysRequest{})
 	r.must(err)

@@ -88,7 +88,7 @@ before() {
       hizo operator keygen -o ~/ben.key >ben.pub
       ;;
     'cluster join-token')
-      echo "$PASSWORD" | hizo login --enroll --user first --code-file ~/init/enroll*ment --password-stdin
+      echo "$PASSWORD" | hizo login --enroll --user first --code-file ~/init/enrollment --password-stdin
       hizo role grant Operator first
       echo n2 | sha256sum | cut -c-64 >identity-of-n2
       ;;
