@@ -70,6 +70,17 @@ func (c *Client) invoke(ctx context.Context, method string, args, reply any, opt
 	}
 }
 
+// attemptTimeout returns the time limit of one attempt. A busy node may need many seconds to hash a
+// password, and every retry starts the hash again, so such calls get more time.
+func (c *Client) attemptTimeout(method string) time.Duration {
+	switch method {
+	case hizov1.AuthService_Login_FullMethodName, hizov1.AuthService_Enroll_FullMethodName,
+		hizov1.IdentityService_CreateUser_FullMethodName, hizov1.IdentityService_SetPassword_FullMethodName:
+		return 4 * c.cfg.AttemptTimeout
+	}
+	return c.cfg.AttemptTimeout
+}
+
 // attempt sends the request to one node. It reports the request as not sent only if it cannot have
 // reached the node.
 func (c *Client) attempt(ctx context.Context, k *call, args, reply any, opts []grpc.CallOption) (sent bool, err error) {
@@ -77,7 +88,7 @@ func (c *Client) attempt(ctx context.Context, k *call, args, reply any, opts []g
 	if !sentOnce(k.method) {
 		if !slices.Contains(longRunning, k.method) {
 			var cancel context.CancelFunc
-			ctx, cancel = context.WithTimeout(ctx, c.cfg.AttemptTimeout)
+			ctx, cancel = context.WithTimeout(ctx, c.attemptTimeout(k.method))
 			defer cancel()
 		}
 		ctx, giveUp = context.WithCancelCause(ctx)

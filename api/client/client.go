@@ -48,7 +48,8 @@ type Config struct {
 	// Timeout bounds a call whose context has no deadline.
 	Timeout time.Duration
 	// AttemptTimeout bounds one attempt, so that a hanging node does not use up the time of the
-	// call. It does not apply to calls that work for a long time, such as creating a backup.
+	// call. It does not apply to calls that work for a long time, such as creating a backup. Calls
+	// that hash a password get four times as long.
 	AttemptTimeout time.Duration
 	// SuspectAfter is how long an attempt may take before the client asks the other nodes whether
 	// one of them is the leader.

@@ -198,6 +198,27 @@ func TestHangingNodeDoesNotUseUpTheCall(t *testing.T) {
 	})
 }
 
+// A busy node hashes a password more slowly than AttemptTimeout allows for other calls.
+func TestSlowPasswordHashIsNotAbandoned(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ca := newAuthority(t)
+		n := newVirtualNode(t, ca, func(ctx context.Context, _ int) error {
+			select {
+			case <-time.After(2 * client.DefaultAttemptTimeout):
+				return nil
+			case <-ctx.Done():
+				return ctx.Err()
+			}
+		})
+		c := newClient(t, ca, func(cfg *client.Config) {
+			cfg.Timeout, cfg.AttemptTimeout = time.Minute, client.DefaultAttemptTimeout
+		}, n)
+		if _, err := c.Auth().Login(t.Context(), &hizov1.LoginRequest{}); err != nil {
+			t.Fatal(err)
+		}
+	})
+}
+
 // The port accepts connections, but never completes the handshake.
 func TestUnresponsivePortDoesNotUseUpTheCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
